@@ -34,7 +34,7 @@ func TestRun_TestsBucketAndExits(t *testing.T) {
 
 		require.NoError(t, os.WriteFile(o.Bucket.KeyFile, []byte(fakebucket.Key), 0o600))
 		require.NoError(t, Run(t.Context(), o))
-		store.SetFaults(fakebucket.Faults{IgnoresConditions: true})
+		store.SetFaults(fakebucket.Faults{IgnoreConditions: true})
 		require.ErrorContains(t, Run(t.Context(), o), "bucket test failed: the store ignores If-Match")
 		require.Empty(t, store.Objects())
 		store.SetFaults(fakebucket.Faults{Unavailable: true})

@@ -117,7 +117,7 @@ var (
 // TestMutants checks that the simulation kills every mutant.
 func TestMutants(t *testing.T) {
 	trial := mutant.Trial{Package: ".", Tests: "^TestSimulation$", Env: []string{envSeeds + "=" + mutantSeeds}}
-	trial.Limit = time.Hour // Some mutants need hundreds of seeds, which can take minutes.
+	trial.Timeout = time.Hour // Some mutants need hundreds of seeds, which can take minutes.
 	mutanttest.Run(t, slices.Concat(mutants(), cloneMutants(), deltaSimulationMutants()), trial, func(t *testing.T, r mutant.Result) {
 		found := violationPattern.FindStringSubmatch(r.Output)
 		require.NotNil(t, found, "the mutant failed without a violation:\n%s", r.Tail())

@@ -31,7 +31,7 @@ func TestWitnessRulesMutants(t *testing.T) {
 		mutant.One("release requires the peer in this term", witnessRules, "a.Term != raft.Term || ", ""),
 		mutant.One("release requires the peer at the latest entry", witnessRules, " || a.Entry < r.acknowledged.Entry", ""),
 		mutant.One("release stops holding before it writes", witnessRules, "if len(raft.Monitors) > 1 {", "if false {"),
-	}, mutant.Trial{Package: "./witness", Tests: "^TestExploration_", Env: []string{"UNDERSTUDY_VOTE_BOUNDS=3 3 1 1"}, Limit: time.Hour},
+	}, mutant.Trial{Package: "./witness", Tests: "^TestExploration_", Env: []string{"UNDERSTUDY_VOTE_BOUNDS=3 3 1 1"}, Timeout: time.Hour},
 		func(t *testing.T, r mutant.Result) {
 			require.Regexp(t, "a committed entry|two leaders", r.Output)
 		})

@@ -34,14 +34,14 @@ func Commit(ctx context.Context, hash string, packages ...string) (dir string, e
 		return "", fmt.Errorf("lock binary directory: %w", err)
 	}
 	defer unlock()
-	marker, wanted := filepath.Join(dir, ".built"), strings.Join(packages, " ")
-	if built, _ := os.ReadFile(marker); string(built) == wanted {
+	marker, want := filepath.Join(dir, ".built"), strings.Join(packages, " ")
+	if built, _ := os.ReadFile(marker); string(built) == want {
 		return dir, nil
 	}
 	if err := compileCommit(ctx, root, hash, dir, packages); err != nil {
 		return "", err
 	}
-	return dir, os.WriteFile(marker, []byte(wanted), 0o644)
+	return dir, os.WriteFile(marker, []byte(want), 0o644)
 }
 
 // findCommit returns an error unless the repository at root contains the commit.
@@ -64,7 +64,7 @@ func findCommit(ctx context.Context, root, hash string) error {
 
 // compileCommit uses the same compiler flags as [Programs], so that most dependencies are already in the build cache.
 // Adding -trimpath or disabling cgo would recompile all of them, which takes minutes.
-func compileCommit(ctx context.Context, root, hash, to string, packages []string) error {
+func compileCommit(ctx context.Context, root, hash, outDir string, packages []string) error {
 	source, err := os.MkdirTemp("", "understudy-commit-")
 	if err != nil {
 		return err
@@ -76,7 +76,7 @@ func compileCommit(ctx context.Context, root, hash, to string, packages []string
 		{"tar", "xf", "source.tar"},
 		append([]string{
 			"env", "GOWORK=" + filepath.Join(source, "go.work"), "go", "build", "-buildvcs=false",
-			"-ldflags", ldflags, "-o", to + string(filepath.Separator),
+			"-ldflags", ldflags, "-o", outDir + string(filepath.Separator),
 		}, packages...),
 	} {
 		if _, err := output(ctx, source, step...); err != nil {

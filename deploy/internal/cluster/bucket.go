@@ -14,8 +14,8 @@ import (
 	"understudy.example/pkg/testkit/fakebucket"
 )
 
-// BucketName is the voter name of the witness created by [Options.Bucket].
-const BucketName = "vote"
+// WitnessName is the voter name of the witness created by [Options.Bucket].
+const WitnessName = "vote"
 
 // bucket is the in-memory object store behind [Options.Bucket]. It is empty after a restart in the same directory, so
 // the monitors recreate their object once they have contacted each other. A nil *bucket means that there is no witness.
@@ -23,7 +23,7 @@ type bucket struct {
 	address string // host:port
 	store   *fakebucket.Store
 	server  *http.Server
-	serving sync.WaitGroup
+	wg      sync.WaitGroup
 }
 
 // startBucket starts the object store on the port following the nodes' ports. It returns nil unless [Options.Bucket] is
@@ -42,7 +42,7 @@ func startBucket(ctx context.Context, opts Options) (*bucket, error) {
 	}
 	b := &bucket{address: ln.Addr().String(), store: fakebucket.New()}
 	b.server = &http.Server{Handler: b.store, ReadTimeout: requestTimeout, IdleTimeout: time.Minute}
-	b.serving.Go(func() { _ = b.server.Serve(ln) }) // failures show up in the monitors' status
+	b.wg.Go(func() { _ = b.server.Serve(ln) }) // failures show up in the monitors' status
 	return b, nil
 }
 
@@ -53,7 +53,7 @@ func (b *bucket) close() {
 	}
 	_ = b.server.Close()
 	b.store.Close()
-	b.serving.Wait()
+	b.wg.Wait()
 }
 
 func (b *bucket) url() string {

@@ -12,16 +12,16 @@ import (
 )
 
 func TestDiagnose_RequiresUsableWitness(t *testing.T) {
-	view := healthyStatus()
-	view.Monitors = append(view.Monitors,
+	status := healthyStatus()
+	status.Monitors = append(status.Monitors,
 		wire.MonitorStatus{Name: "m2", Reachable: true},
 		wire.MonitorStatus{Name: "vote", Address: "https://s3/votes", Reachable: true, InSync: []string{"m1", "m2"}})
-	require.Empty(t, Diagnose(view, 2))
-	view.Monitors[2].Reachable = false
-	require.Equal(t, "vote is unreachable", Diagnose(view, 2))
-	view.Monitors[1].WitnessFault = "m2 cannot reach the bucket"
-	require.Equal(t, "m2 cannot reach the bucket", Diagnose(view, 2))
-	require.EqualError(t, checkReady(view, 2), "m2 cannot reach the bucket")
+	require.Empty(t, Diagnose(status, 2))
+	status.Monitors[2].Reachable = false
+	require.Equal(t, "vote is unreachable", Diagnose(status, 2))
+	status.Monitors[1].WitnessFault = "m2 cannot reach the bucket"
+	require.Equal(t, "m2 cannot reach the bucket", Diagnose(status, 2))
+	require.EqualError(t, checkReady(status, 2), "m2 cannot reach the bucket")
 }
 
 func TestBucket_RequiresTwoMonitorsAndNoSecret(t *testing.T) {
@@ -41,14 +41,14 @@ func TestBucket_UsesPortAfterNodes(t *testing.T) {
 
 func TestPrepareDir_RejectsChangedBucket(t *testing.T) {
 	const url = "http://127.0.0.1:8083/votes"
-	with, without := t.TempDir(), t.TempDir()
+	withBucket, withoutBucket := t.TempDir(), t.TempDir()
 	prepare := func(dir, url string) error { return (&Options{Dir: dir, bucketURL: url}).prepareDir() }
-	require.NoError(t, prepare(with, url), "new directory")
-	require.ErrorContains(t, prepare(with, ""), "add -bucket")
-	require.ErrorContains(t, prepare(with, "http://127.0.0.1:9903/votes"), url+": use the original -port")
-	require.NoError(t, prepare(with, url))
+	require.NoError(t, prepare(withBucket, url), "new directory")
+	require.ErrorContains(t, prepare(withBucket, ""), "add -bucket")
+	require.ErrorContains(t, prepare(withBucket, "http://127.0.0.1:9903/votes"), url+": use the original -port")
+	require.NoError(t, prepare(withBucket, url))
 
-	require.NoError(t, os.Mkdir(filepath.Join(without, "m1"), 0o700))
-	require.ErrorContains(t, prepare(without, url), "omit -bucket")
-	require.NoError(t, prepare(without, ""))
+	require.NoError(t, os.Mkdir(filepath.Join(withoutBucket, "m1"), 0o700))
+	require.ErrorContains(t, prepare(withoutBucket, url), "omit -bucket")
+	require.NoError(t, prepare(withoutBucket, ""))
 }

@@ -35,7 +35,7 @@ type Cluster struct {
 	mu        sync.Mutex     // held by start, so that no process starts after Close is called
 }
 
-// Start launches all processes of a new cluster except those in [Options.Later]. It does not wait for readiness; see
+// Start launches all processes of a new cluster except those in [Options.Deferred]. It does not wait for readiness; see
 // [Cluster.WaitReady]. If a port is in use, it fails before starting any process or creating any file. The caller must
 // call [Cluster.Close].
 func Start(ctx context.Context, opts Options) (_ *Cluster, err error) {
@@ -75,7 +75,7 @@ func Start(ctx context.Context, opts Options) (_ *Cluster, err error) {
 	c.http = &http.Client{Timeout: requestTimeout, Transport: &http.Transport{DialContext: c.Dial}}
 	c.closeOnce = sync.OnceFunc(c.close)
 	for _, p := range c.processes {
-		if slices.Contains(opts.Later, p.name) {
+		if slices.Contains(opts.Deferred, p.name) {
 			continue
 		}
 		if err := c.start(p); err != nil {
@@ -98,13 +98,13 @@ func (c *Cluster) close() {
 	close(c.closing)
 	c.mu.Unlock()
 	for _, role := range []Role{RoleMonitor, RoleNode} {
-		var stopping sync.WaitGroup
+		var wg sync.WaitGroup
 		for _, p := range c.processes {
 			if p.role == role {
-				stopping.Go(func() { p.stop(stopTimeout) })
+				wg.Go(func() { p.stop(stopTimeout) })
 			}
 		}
-		stopping.Wait()
+		wg.Wait()
 	}
 	c.watchers.Wait()
 	c.bucket.close()
@@ -131,9 +131,9 @@ func (c *Cluster) start(p *process) error {
 	return nil
 }
 
-// respawns reports whether p is restarted after it exits. A sole monitor is never restarted.
-func (c *Cluster) respawns(p *process) bool {
-	return c.opts.Respawn > 0 && (p.role == RoleNode || c.opts.Monitors > 1)
+// shouldRespawn reports whether p is restarted after it exits. A sole monitor is never restarted.
+func (c *Cluster) shouldRespawn(p *process) bool {
+	return c.opts.RespawnDelay > 0 && (p.role == RoleNode || c.opts.Monitors > 1)
 }
 
 // watchExit waits for p to exit, logs the exit, and restarts p if it respawns. It logs the same subject and detail
@@ -145,10 +145,10 @@ func (c *Cluster) watchExit(p *process, exited <-chan struct{}) {
 		return
 	default:
 	}
-	respawn := c.respawns(p)
+	respawn := c.shouldRespawn(p)
 	next := "not restarting"
 	if respawn {
-		next = "restarting in " + c.opts.Respawn.String()
+		next = "restarting in " + c.opts.RespawnDelay.String()
 	}
 	c.opts.Log.Warn().Str("subject", p.name).Str("detail", p.lastExit()+"; "+next).Msg("process exited")
 	if !respawn {
@@ -157,7 +157,7 @@ func (c *Cluster) watchExit(p *process, exited <-chan struct{}) {
 	select {
 	case <-c.closing:
 		return
-	case <-time.After(c.opts.Respawn):
+	case <-time.After(c.opts.RespawnDelay):
 	}
 	if err := c.start(p); err != nil {
 		if !errors.Is(err, errClosed) {
@@ -233,13 +233,13 @@ func (c *Cluster) Kill(name string) error { return c.signalAndWait(name, syscall
 // Terminate sends SIGTERM to the named process, and waits until it has exited.
 func (c *Cluster) Terminate(name string) error { return c.signalAndWait(name, syscall.SIGTERM) }
 
-// Stop suspends the named process with SIGSTOP until [Cluster.Cont] is called.
-func (c *Cluster) Stop(name string) error { return c.signal(name, syscall.SIGSTOP) }
+// Suspend suspends the named process with SIGSTOP until [Cluster.Resume] is called.
+func (c *Cluster) Suspend(name string) error { return c.signal(name, syscall.SIGSTOP) }
 
-// Cont resumes a suspended process with SIGCONT.
-func (c *Cluster) Cont(name string) error { return c.signal(name, syscall.SIGCONT) }
+// Resume resumes a suspended process with SIGCONT.
+func (c *Cluster) Resume(name string) error { return c.signal(name, syscall.SIGCONT) }
 
-// Start starts the named process, which must have exited or be listed in [Options.Later]. It fails if the process is
+// Start starts the named process, which must have exited or be listed in [Options.Deferred]. It fails if the process is
 // running.
 func (c *Cluster) Start(name string) error {
 	p, err := c.find(name)

@@ -95,26 +95,26 @@ func TestCluster_KillAndRestart(t *testing.T) {
 	require.NoError(t, c.Terminate("app1"))
 	require.EqualError(t, c.Kill("app9"), `unknown process "app9": expected one of m1, app1, app2`)
 	require.ErrorContains(t, c.Start("app9"), "unknown process")
-	require.ErrorContains(t, c.Stop("app9"), "unknown process")
+	require.ErrorContains(t, c.Suspend("app9"), "unknown process")
 }
 
 func TestCluster_SuspendAndResume(t *testing.T) {
 	c := start(t, testOptions(t))
 	requireReady(t, c)
-	require.NoError(t, c.Stop("app1"))
+	require.NoError(t, c.Suspend("app1"))
 	require.Eventually(t, func() bool {
-		view, err := c.View(t.Context())
-		return err == nil && view.Maps[0].Primary == "app2"
+		status, err := c.Status(t.Context())
+		return err == nil && status.Maps[0].Primary == "app2"
 	}, 5*time.Second, 10*time.Millisecond)
-	require.NoError(t, c.Cont("app1"))
+	require.NoError(t, c.Resume("app1"))
 	requireReady(t, c)
-	require.NoError(t, c.Stop("app1")) // Close must resume it
+	require.NoError(t, c.Suspend("app1")) // Close must resume it
 	c.Close()
 }
 
 func TestRespawn_RestartsNode(t *testing.T) {
 	opts := testOptions(t)
-	opts.Respawn = 20 * time.Millisecond
+	opts.RespawnDelay = 20 * time.Millisecond
 	var log safeBuffer
 	opts.Log = zerolog.New(&log)
 	c := start(t, opts)
@@ -131,7 +131,7 @@ func TestRespawn_RestartsNode(t *testing.T) {
 
 func TestRespawn_SkipsSoleMonitor(t *testing.T) {
 	opts := testOptions(t)
-	opts.Respawn = time.Millisecond
+	opts.RespawnDelay = time.Millisecond
 	c := start(t, opts)
 	requireReady(t, c)
 	require.NoError(t, c.Kill("m1"))
@@ -140,7 +140,7 @@ func TestRespawn_SkipsSoleMonitor(t *testing.T) {
 
 func TestClose_CancelsPendingRespawn(t *testing.T) {
 	opts := testOptions(t)
-	opts.Respawn = time.Hour
+	opts.RespawnDelay = time.Hour
 	c := start(t, opts)
 	require.NoError(t, c.Kill("app1"))
 	c.Close()
@@ -158,14 +158,14 @@ func TestWaitReady_ReportsUnmetCondition(t *testing.T) {
 	opts := testOptions(t)
 	c := start(t, opts)
 	requireReady(t, c)
-	require.NoError(t, c.Stop("app2"))
+	require.NoError(t, c.Suspend("app2"))
 	require.Eventually(t, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		err := c.WaitReady(ctx)
 		return err != nil && err.Error() == "the cluster is not ready: map default needs 2 in-sync replicas, has app1 (the logs are in "+c.Dir()+")"
 	}, 5*time.Second, 10*time.Millisecond)
-	require.NoError(t, c.Stop("app1"))
+	require.NoError(t, c.Suspend("app1"))
 	require.Eventually(t, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
@@ -205,9 +205,9 @@ func TestStart_FailsEarlyIfPortInUse(t *testing.T) {
 	opts.Port = number - 2 // app2's port
 	_, err = Start(t.Context(), opts)
 	require.Regexp(t, `^port \d+ is in use: stop the process listening on it, or use other ports, such as -port 9900$`, err)
-	left, err := os.ReadDir(opts.Dir)
+	entries, err := os.ReadDir(opts.Dir)
 	require.NoError(t, err)
-	require.Empty(t, left)
+	require.Empty(t, entries)
 }
 
 func TestAssignAddresses_PicksFreePorts(t *testing.T) {
@@ -227,7 +227,7 @@ func TestStart_ValidatesOptions(t *testing.T) {
 		"6 monitors is out of range: 1 to 5":                       func(o *Options) { o.Monitors = 6 },
 		"replication factor 3 is out of range for 2 nodes: 1 to 2": func(o *Options) { o.ReplicationFactor = 3 },
 		"port 70000 is out of range":                               func(o *Options) { o.Port = 70000 },
-		"negative respawn delay -1s":                               func(o *Options) { o.Respawn = -time.Second },
+		"negative respawn delay -1s":                               func(o *Options) { o.RespawnDelay = -time.Second },
 		"invalid profile: stat /nonexistent/profile: no such file": func(o *Options) { o.Profile = "/nonexistent/profile" },
 		"start m1: fork/exec /nonexistent/monitor: no such file":   func(o *Options) { o.Binaries.Monitor = "/nonexistent/monitor" },
 	} {
@@ -250,9 +250,9 @@ func TestStart_CleansUpOnFailure(t *testing.T) {
 		change(&opts)
 		_, err := Start(t.Context(), opts)
 		require.ErrorContains(t, err, want)
-		left, err := os.ReadDir(temporary)
+		entries, err := os.ReadDir(temporary)
 		require.NoError(t, err)
-		require.Empty(t, left)
+		require.Empty(t, entries)
 	}
 }
 

@@ -28,7 +28,7 @@ func newProcesses(opts Options, monitors, nodes []string) ([]*process, error) {
 		flags := append([]string{"-want-copies", strconv.Itoa(opts.ReplicationFactor), "-allow-kill"}, opts.MonitorFlags...)
 		switch {
 		case opts.bucketURL != "": // an http URL requires -insecure
-			peers := peersFlag(monitors) + "," + BucketName + "=" + opts.bucketURL
+			peers := peersFlag(monitors) + "," + WitnessName + "=" + opts.bucketURL
 			flags = append(flags, "-peers", peers, "-bucket-key-file", opts.bucketKeyFile(), "-insecure")
 		case len(monitors) > 1:
 			flags = append(flags, "-peers", peersFlag(monitors))
@@ -63,10 +63,10 @@ func newProcesses(opts Options, monitors, nodes []string) ([]*process, error) {
 	return all, nil
 }
 
-// confirmMove returns the -moved-from flag if [Options.Moved] is set and the named monitor's address has changed. It
+// confirmMove returns the -moved-from flag if [Options.ConfirmMoves] is set and the named monitor's address has changed. It
 // persists the last two addresses, because a monitor may be stopped before it has recorded the move.
 func (o *Options) confirmMove(name, address string) ([]string, error) {
-	if !o.Moved {
+	if !o.ConfirmMoves {
 		return nil, nil
 	}
 	file := filepath.Join(o.Dir, name+".addresses")

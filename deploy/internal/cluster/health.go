@@ -21,17 +21,17 @@ const maxHeartbeatAge = time.Second
 //   - No process disagrees with the monitor about the state of another.
 //   - Every map has a serving primary and exactly the configured number of in-sync replicas.
 //   - Every map can fail over, unless the replication factor is 1.
-func Diagnose(view wire.Cluster, replicas int) string {
-	if err := checkReady(view, replicas); err != nil {
+func Diagnose(status wire.Cluster, replicas int) string {
+	if err := checkReady(status, replicas); err != nil {
 		return err.Error()
 	}
-	for _, m := range view.Monitors {
+	for _, m := range status.Monitors {
 		if !m.Reachable {
 			return m.Name + " is unreachable"
 		}
 	}
 	nodes := 0 // excluding asynchronous standbys
-	for _, n := range view.Nodes {
+	for _, n := range status.Nodes {
 		if fault := diagnoseNode(n, replicas); fault != "" {
 			return fault
 		}
@@ -39,10 +39,10 @@ func Diagnose(view wire.Cluster, replicas int) string {
 			nodes++
 		}
 	}
-	if d := view.Disagreements(); len(d) > 0 {
+	if d := status.Disagreements(); len(d) > 0 {
 		return fmt.Sprintf("%s sees %s %s, but the monitor disagrees", d[0].Observer, d[0].Subject, d[0].Status)
 	}
-	for _, m := range view.Maps {
+	for _, m := range status.Maps {
 		if fault := diagnoseMap(m, nodes, replicas); fault != "" {
 			return fault
 		}

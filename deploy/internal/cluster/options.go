@@ -35,17 +35,17 @@ type Options struct {
 	// Dir holds the data directories, the logs (NAME.log) and the sample profile. If empty, a temporary directory is
 	// used. It is created only after the options and ports have been validated, and Close does not remove it.
 	Dir string
-	// Moved asserts that Dir may have been used with different ports and that no other process has a clone of its data.
+	// ConfirmMoves asserts that Dir may have been used with different ports and that no other process has a clone of its data.
 	// Monitors are then started with -moved-from, and [Cluster.WaitReady] confirms the nodes' new addresses.
-	Moved bool
+	ConfirmMoves bool
 	// Port is the first monitor's port, from which the others are derived. Zero selects free ports.
 	Port int
-	// Respawn is the delay before restarting a node that has exited. Zero disables restarts. It also applies to
+	// RespawnDelay is the delay before restarting a node that has exited. Zero disables restarts. It also applies to
 	// monitors if there is more than one.
-	Respawn time.Duration
-	Profile string // path of the nodes' profile; "" for a sample
-	// Later lists processes that [Start] skips. The caller starts them with [Cluster.Start].
-	Later []string
+	RespawnDelay time.Duration
+	Profile      string // path of the nodes' profile; "" for a sample
+	// Deferred lists processes that [Start] skips. The caller starts them with [Cluster.Start].
+	Deferred []string
 	// Secure encrypts all connections using a secret stored in Dir.
 	Secure bool
 	// Bucket adds a witness backed by an in-process object store. It requires two monitors and is incompatible with
@@ -89,8 +89,8 @@ func (o *Options) validate() error {
 		return fmt.Errorf("replication factor %d is out of range for %d nodes: 1 to %d", o.ReplicationFactor, o.Nodes, o.Nodes)
 	case o.Port < 0 || o.Port > 65535-maxMonitors*monitorPortStep:
 		return fmt.Errorf("port %d is out of range: 1 to %d, or 0 for free ports", o.Port, 65535-maxMonitors*monitorPortStep)
-	case o.Respawn < 0:
-		return fmt.Errorf("negative respawn delay %s: use a positive duration, or 0 to disable restarts", o.Respawn)
+	case o.RespawnDelay < 0:
+		return fmt.Errorf("negative respawn delay %s: use a positive duration, or 0 to disable restarts", o.RespawnDelay)
 	case o.Bucket && (o.Monitors != 2 || o.Secure || o.Hosts != nil):
 		return errors.New("a bucket requires two monitors on the local host and no secret")
 	}
@@ -125,7 +125,7 @@ func (o *Options) prepareDir() (err error) {
 			return fmt.Errorf("write the sample profile: %w", err)
 		}
 	}
-	return errors.Join(o.makeSecret(), o.writeBucketFiles())
+	return errors.Join(o.ensureSecret(), o.writeBucketFiles())
 }
 
 // sampleProfile is the default profile: a person record with some read-only keys.

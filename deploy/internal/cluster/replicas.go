@@ -15,11 +15,11 @@ import (
 
 // inSyncNodes returns the in-sync set of the first map.
 func (c *Cluster) inSyncNodes(ctx context.Context) ([]string, error) {
-	view, err := c.View(ctx)
-	if err != nil || len(view.Maps) == 0 {
+	status, err := c.Status(ctx)
+	if err != nil || len(status.Maps) == 0 {
 		return nil, cmp.Or(err, errors.New("no node has joined yet"))
 	}
-	return view.Maps[0].InSync, nil
+	return status.Maps[0].InSync, nil
 }
 
 // comparePositions returns "" if all in-sync replicas are at the same position and have committed up to it. Otherwise
@@ -57,13 +57,13 @@ func (c *Cluster) commonPosition(ctx context.Context) (common protocol.Position,
 	return common, "", nil
 }
 
-// AgreedItems reads every in-sync replica of the default map and returns their common contents. If two replicas differ,
+// ConsistentItems reads every in-sync replica of the default map and returns their common contents. If two replicas differ,
 // the error describes the first difference.
 //
 // A write can land between two reads even after all clients have stopped, because an abandoned request stays queued
 // until the monitor or node notices the cancellation. A difference is therefore reported only if the replicas'
 // positions did not change during the comparison, or if it persists.
-func (c *Cluster) AgreedItems(ctx context.Context) ([]wire.Item, error) {
+func (c *Cluster) ConsistentItems(ctx context.Context) ([]wire.Item, error) {
 	for start := time.Now(); ; {
 		before, mismatch, _ := c.commonPosition(ctx)
 		items, err := c.compareItems(ctx)
@@ -78,7 +78,7 @@ func (c *Cluster) AgreedItems(ctx context.Context) ([]wire.Item, error) {
 	}
 }
 
-// compareItems makes a single attempt for AgreedItems.
+// compareItems makes a single attempt for ConsistentItems.
 func (c *Cluster) compareItems(ctx context.Context) ([]wire.Item, error) {
 	nodes, err := c.inSyncNodes(ctx)
 	if err != nil {
@@ -94,15 +94,15 @@ func (c *Cluster) compareItems(ctx context.Context) ([]wire.Item, error) {
 			first = items
 			continue
 		}
-		if d := difference(first, items); d != "" {
+		if d := firstDifference(first, items); d != "" {
 			return nil, fmt.Errorf("%s and %s differ: %s", nodes[0], name, d)
 		}
 	}
 	return first, nil
 }
 
-// difference describes the first difference between two sorted lists. It returns "" if they are equal.
-func difference(a, b []wire.Item) string {
+// firstDifference describes the first difference between two sorted lists. It returns "" if they are equal.
+func firstDifference(a, b []wire.Item) string {
 	for i := range max(len(a), len(b)) {
 		switch {
 		case i >= len(a):

@@ -12,8 +12,8 @@ import (
 func TestDifference_ReportsFirstMismatch(t *testing.T) {
 	one, two := "1", "2"
 	list := []wire.Item{{Key: "a", Value: &one, ETag: `"1.1"`}, {Key: "b", Base64: &one, ETag: `"1.2"`}}
-	require.Empty(t, difference(list, list))
-	require.Empty(t, difference(nil, nil))
+	require.Empty(t, firstDifference(list, list))
+	require.Empty(t, firstDifference(nil, nil))
 	for want, other := range map[string][]wire.Item{
 		`only the first has "b"`:     {list[0]},
 		`only the second has "c"`:    {list[0], list[1], {Key: "c"}},
@@ -22,7 +22,7 @@ func TestDifference_ReportsFirstMismatch(t *testing.T) {
 		`"a" at "1.1", "a" at "1.1"`: {{Key: "a", Value: &two, ETag: `"1.1"`}, list[1]},
 		`"b" at "1.2", "b" at "1.2"`: {list[0], {Key: "b", Value: &one, ETag: `"1.2"`}},
 	} {
-		require.Equal(t, want, difference(list, other))
+		require.Equal(t, want, firstDifference(list, other))
 	}
 }
 
@@ -54,7 +54,7 @@ func TestNewProcesses_AppliesRoutes(t *testing.T) {
 }
 
 func TestConfirmMove_NamesPreviousAddress(t *testing.T) {
-	o := Options{Dir: t.TempDir(), Moved: true}
+	o := Options{Dir: t.TempDir(), ConfirmMoves: true}
 	for _, start := range []struct {
 		address string
 		want    []string

@@ -16,26 +16,26 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// View returns the cluster status from the first monitor that has a leader, or the last response if none does. It fails
+// Status returns the cluster status from the first monitor that has a leader, or the last response if none does. It fails
 // only if no monitor responds.
-func (c *Cluster) View(ctx context.Context) (view wire.Cluster, err error) {
+func (c *Cluster) Status(ctx context.Context) (status wire.Cluster, err error) {
 	responded := false
 	for _, monitor := range c.MonitorURLs() {
 		var response wire.Cluster
-		if failed := c.get(ctx, monitor+"/v1/cluster", &response); failed != nil {
-			err = failed
+		if getErr := c.get(ctx, monitor+"/v1/cluster", &response); getErr != nil {
+			err = getErr
 			continue
 		}
 		responded = true
-		view = response
-		if view.Leader != "" {
+		status = response
+		if status.Leader != "" {
 			break
 		}
 	}
 	if responded {
 		err = nil
 	}
-	return view, err
+	return status, err
 }
 
 // UIStatus returns the status shown in the web UI, or the zero value if no monitor responds.
@@ -131,11 +131,11 @@ func (c *Cluster) confirmNodeMoves(ctx context.Context) {
 }
 
 // get sends a GET request and decodes the JSON response.
-func (c *Cluster) get(ctx context.Context, address string, into any) error {
-	return getWith(ctx, c.http, address, nil, into)
+func (c *Cluster) get(ctx context.Context, address string, out any) error {
+	return getWith(ctx, c.http, address, nil, out)
 }
 
-func getWith(ctx context.Context, client *http.Client, address string, header map[string]string, into any) error {
+func getWith(ctx context.Context, client *http.Client, address string, header map[string]string, out any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
 		return err
@@ -151,7 +151,7 @@ func getWith(ctx context.Context, client *http.Client, address string, header ma
 	if res.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s returned %s", address, res.Status)
 	}
-	if err := json.NewDecoder(res.Body).Decode(into); err != nil {
+	if err := json.NewDecoder(res.Body).Decode(out); err != nil {
 		return fmt.Errorf("read response from %s: %w", address, err)
 	}
 	return nil

@@ -33,8 +33,8 @@ func (c *Cluster) CAFile() string { return c.opts.caFile() }
 
 func (o *Options) caFile() string { return filepath.Join(o.Dir, "ca.pem") }
 
-// makeSecret creates the secret if it does not exist, and writes its CA certificate.
-func (o *Options) makeSecret() error {
+// ensureSecret creates the secret if it does not exist, and writes its CA certificate.
+func (o *Options) ensureSecret() error {
 	if !o.Secure {
 		return nil
 	}

@@ -15,12 +15,12 @@ const pollInterval = 20 * time.Millisecond
 
 // WaitReady waits until every map has a serving primary and the configured number of in-sync replicas. With a witness,
 // each monitor must also be able to survive the loss of the other. It returns an error describing the unmet condition
-// if ctx is done first, or if a process has exited and will not respawn. With [Options.Moved], it also confirms the
+// if ctx is done first, or if a process has exited and will not respawn. With [Options.ConfirmMoves], it also confirms the
 // nodes' new addresses, as an operator would.
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	for {
-		view, err := c.View(ctx)
-		cause := checkReady(view, c.opts.ReplicationFactor)
+		status, err := c.Status(ctx)
+		cause := checkReady(status, c.opts.ReplicationFactor)
 		if err != nil {
 			cause = fmt.Errorf("no monitor responded: %w", err)
 		}
@@ -30,7 +30,7 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 		if dead := c.describeDeadProcess(); dead != "" {
 			return errors.New(dead)
 		}
-		if c.opts.Moved {
+		if c.opts.ConfirmMoves {
 			c.confirmNodeMoves(ctx)
 		}
 		select {
@@ -42,14 +42,14 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 }
 
 // checkReady returns an error describing the first unmet readiness condition.
-func checkReady(view wire.Cluster, replicas int) error {
+func checkReady(status wire.Cluster, replicas int) error {
 	switch {
-	case view.Leader == "":
+	case status.Leader == "":
 		return errors.New("no leader yet") // the rest of the status may be stale
-	case len(view.Maps) == 0:
+	case len(status.Maps) == 0:
 		return errors.New("no node has joined yet")
 	}
-	for _, m := range view.Maps {
+	for _, m := range status.Maps {
 		switch {
 		case m.Primary == "":
 			return fmt.Errorf("map %s has no primary: %s", m.Name, m.Failover.Reason)
@@ -59,7 +59,7 @@ func checkReady(view wire.Cluster, replicas int) error {
 			return fmt.Errorf("map %s needs %d in-sync replicas, has %s", m.Name, replicas, strings.Join(m.InSync, ", "))
 		}
 	}
-	for _, m := range view.MonitorProcesses() {
+	for _, m := range status.MonitorProcesses() {
 		if m.WitnessFault != "" {
 			return errors.New(m.WitnessFault)
 		}
@@ -70,24 +70,24 @@ func checkReady(view wire.Cluster, replicas int) error {
 // describeDeadProcess describes a process that has exited and will not respawn. It returns "" if there is none.
 func (c *Cluster) describeDeadProcess() string {
 	for _, p := range c.processes {
-		if end := p.lastExit(); end != "" && !c.respawns(p) {
-			return fmt.Sprintf("%s exited (%s); see %s", p.name, end, p.logFile)
+		if exitStatus := p.lastExit(); exitStatus != "" && !c.shouldRespawn(p) {
+			return fmt.Sprintf("%s exited (%s); see %s", p.name, exitStatus, p.logFile)
 		}
 	}
 	return ""
 }
 
-// WaitQuiet waits until the cluster is ready and all in-sync replicas have committed up to the same position. The
+// WaitConverged waits until the cluster is ready and all in-sync replicas have committed up to the same position. The
 // cluster must have a single map and no concurrent writers.
-func (c *Cluster) WaitQuiet(ctx context.Context) error {
+func (c *Cluster) WaitConverged(ctx context.Context) error {
 	return c.await(ctx, "the replicas do not agree", c.comparePositions)
 }
 
 // WaitHealthy waits until [Diagnose] reports no problem.
 func (c *Cluster) WaitHealthy(ctx context.Context) error {
 	return c.await(ctx, "the cluster is unhealthy", func(ctx context.Context) (string, error) {
-		view, err := c.View(ctx)
-		return Diagnose(view, c.opts.ReplicationFactor), err
+		status, err := c.Status(ctx)
+		return Diagnose(status, c.opts.ReplicationFactor), err
 	})
 }
 

@@ -36,13 +36,13 @@ func startClients(ctx context.Context, c *cluster.Cluster, log zerolog.Logger) (
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	var running sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range clientCount {
-		running.Go(func() { runClient(ctx, db, "client "+strconv.Itoa(i+1), log) })
+		wg.Go(func() { runClient(ctx, db, "client "+strconv.Itoa(i+1), log) })
 	}
 	return func() {
 		cancel()
-		running.Wait()
+		wg.Wait()
 		db.Close()
 	}, nil
 }
@@ -53,10 +53,10 @@ func startClients(ctx context.Context, c *cluster.Cluster, log zerolog.Logger) (
 // the user's keys untouched. A separate map would not work: it has its own primary, which -kill-primary and switchover
 // might not affect.
 func runClient(ctx context.Context, db *understudy.Client, name string, log zerolog.Logger) {
-	var held kv.LeaseID
+	var lease kv.LeaseID
 	for wake.Sleep(ctx, clientInterval) == nil {
 		var err error
-		held, err = toggleLease(ctx, db, held)
+		lease, err = toggleLease(ctx, db, lease)
 		if err == nil {
 			_, err = db.Get(ctx, "name")
 		}
@@ -73,9 +73,9 @@ func runClient(ctx context.Context, db *understudy.Client, name string, log zero
 
 // toggleLease performs one write: it revokes held, or grants a new lease if held is 0. It returns the lease held
 // afterwards, or 0 on error.
-func toggleLease(ctx context.Context, db *understudy.Client, held kv.LeaseID) (kv.LeaseID, error) {
-	if held != 0 {
-		_, err := db.Txn(ctx, kv.Txn{Then: []kv.Op{{Kind: kv.OpRevoke, Lease: held}}})
+func toggleLease(ctx context.Context, db *understudy.Client, lease kv.LeaseID) (kv.LeaseID, error) {
+	if lease != 0 {
+		_, err := db.Txn(ctx, kv.Txn{Then: []kv.Op{{Kind: kv.OpRevoke, Lease: lease}}})
 		return 0, err
 	}
 	res, err := db.Txn(ctx, kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, TTL: leaseTTL}}})

@@ -30,10 +30,10 @@ func TestRunClient_WritesWithoutChangingKeys(t *testing.T) {
 	require.NoError(t, err)
 
 	var log buffer
-	var running sync.WaitGroup
+	var wg sync.WaitGroup
 	ctx, cancel := context.WithCancel(t.Context())
-	running.Go(func() { runClient(ctx, db, "client 1", zerolog.New(&log)) })
-	defer running.Wait()
+	wg.Go(func() { runClient(ctx, db, "client 1", zerolog.New(&log)) })
+	defer wg.Wait()
 	defer cancel()
 	awaitWrites(t, ln.Addr(), 5)
 	c.Failover()

@@ -107,7 +107,7 @@ func TestRunCluster_IgnoresInterruptDuringStartup(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	opts := testOptions(t)
 	opts.NodeFlags = []string{"-die", "x"}
-	opts.Respawn = time.Hour // keeps WaitReady waiting
+	opts.RespawnDelay = time.Hour // keeps WaitReady waiting
 	time.AfterFunc(50*time.Millisecond, cancel)
 	require.NoError(t, runCluster(ctx, settings{quiet: true}, opts, io.Discard))
 }

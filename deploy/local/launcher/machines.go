@@ -14,8 +14,8 @@ import (
 // machines reports on the two machines simulated by -bucket: m1 with app1, and m2 with app2. Its methods return "" if
 // there is nothing new to print.
 type machines struct {
-	inSync map[string][]string // last reported in-sync monitors, by object path
-	kills  string              // the last result of suggestKills
+	inSync         map[string][]string // last reported in-sync monitors, by object path
+	lastSuggestion string              // the last result of suggestKills
 }
 
 // describeObject returns a line quoting a witness object whose set of in-sync monitors has changed. objects is the
@@ -49,9 +49,9 @@ func (m *machines) suggestKills(view wire.Cluster, processes []cluster.ProcessIn
 			fmt.Sprintf("    kill -9 %d %d   # the machine of %s and %s", monitor.PID, node.PID, monitor.Name, node.Name))
 	}
 	text := strings.Join(lines, "\n")
-	if text == m.kills {
+	if text == m.lastSuggestion {
 		return ""
 	}
-	m.kills = text
+	m.lastSuggestion = text
 	return text
 }

@@ -65,9 +65,9 @@ func run(ctx context.Context, binaries cluster.Binaries, args []string, stdout i
 		ReplicationFactor: s.replicas,
 		MonitorFlags:      []string{"-topology", s.topology, "-reads", s.reads},
 		Dir:               s.dir,
-		Moved:             s.dir != "", // a persistent directory may have been used with another -port
+		ConfirmMoves:      s.dir != "", // a persistent directory may have been used with another -port
 		Port:              s.port,
-		Respawn:           s.respawn,
+		RespawnDelay:      s.respawn,
 		Profile:           s.profile,
 		Secure:            s.secure,
 		Bucket:            s.bucket,
@@ -89,9 +89,9 @@ func runCluster(ctx context.Context, s settings, opts cluster.Options, stdout io
 		return err
 	}
 	defer c.Close()
-	waiting, cancel := context.WithTimeout(ctx, readyTimeout)
+	readyCtx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	err = c.WaitReady(waiting)
+	err = c.WaitReady(readyCtx)
 	if err == nil {
 		err = createMaps(ctx, c, s.maps)
 	}
@@ -120,24 +120,24 @@ const maxConcurrentCreates = 16
 
 // createMaps creates any of the named maps that do not exist yet.
 func createMaps(ctx context.Context, c *cluster.Cluster, names []string) error {
-	view, err := c.View(ctx)
+	view, err := c.Status(ctx)
 	if err != nil {
 		return err
 	}
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool {
 		return slices.ContainsFunc(view.Maps, func(m wire.MapStatus) bool { return m.Name == name })
 	})
-	var running sync.WaitGroup
+	var wg sync.WaitGroup
 	slots, errs := make(chan struct{}, maxConcurrentCreates), make([]error, len(names))
 	for i, name := range names {
 		slots <- struct{}{}
-		running.Go(func() {
+		wg.Go(func() {
 			defer func() { <-slots }()
 			ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 			defer cancel()
 			errs[i] = c.CreateMap(ctx, name)
 		})
 	}
-	running.Wait()
+	wg.Wait()
 	return errors.Join(errs...)
 }

@@ -34,7 +34,7 @@ func TestRunCluster_PrintsFailover(t *testing.T) {
 			var out buffer
 			done := make(chan error, 1)
 			opts := testOptions(t)
-			opts.Binaries, opts.Monitors, opts.Respawn = binaries, monitors, 500*time.Millisecond
+			opts.Binaries, opts.Monitors, opts.RespawnDelay = binaries, monitors, 500*time.Millisecond
 			go func() { done <- runCluster(ctx, settings{}, opts, &out) }()
 			await := func(pattern string) {
 				t.Helper()
@@ -51,9 +51,9 @@ func TestRunCluster_PrintsFailover(t *testing.T) {
 			await(`(?s) ` + lost + `1/3 .* ` + lost + `2/3 .* ` + lost + `3/3 .* failover complete: ` + next + ` took over from ` + oldPrimary + `\n` +
 				`.* ` + oldPrimary + `: process restarted\n.* ` + next + ` is the primary; in sync: app1, app2\n`)
 			await(`(?s)failover complete.* [\d,]+ requests, 0 failed, longest [\d,]+ ms\n`)
-			waited := regexp.MustCompile(`: clients waited at most [\d,]+ ms\n`).Find(output)
-			require.NotNil(t, waited, "%s", output)
-			await(" failover" + string(waited)) // The client and the launcher report the same wait time.
+			waitLine := regexp.MustCompile(`: clients waited at most [\d,]+ ms\n`).Find(output)
+			require.NotNil(t, waitLine, "%s", output)
+			await(" failover" + string(waitLine)) // The client and the launcher report the same wait time.
 			require.NotContains(t, out.String(), "request failed")
 			require.Equal(t, 1, strings.Count(out.String(), "failover complete"), "%s", &out)
 			require.Equal(t, 1, strings.Count(out.String(), lost+"3/3"), "%s", &out)
@@ -73,7 +73,7 @@ func TestRunCluster_ReusesDirectoryOnNewPorts(t *testing.T) {
 		t.Run(fmt.Sprint("monitors ", monitors), func(t *testing.T) {
 			t.Parallel()
 			opts := testOptions(t)
-			opts.Binaries, opts.Moved, opts.Monitors = binaries, true, monitors
+			opts.Binaries, opts.ConfirmMoves, opts.Monitors = binaries, true, monitors
 			for _, action := range [][]string{{"put", "name", "Grace"}, {"get", "name"}} {
 				requireCommand(t, opts, action)
 			}
@@ -104,26 +104,26 @@ func TestPrinter_PrintsOnlyLeaderEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out buffer
 		p := &printer{w: &out}
-		leads := func(monitor, leads string) {
-			p.monitorLine(monitor, []byte(`{"component":"registry","leads":`+leads+`,"message":"registry leadership changed"}`))
+		setLeader := func(monitor, isLeader string) {
+			p.monitorLine(monitor, []byte(`{"component":"registry","leads":`+isLeader+`,"message":"registry leadership changed"}`))
 		}
 		retry := func(monitor string) {
 			p.monitorLine(monitor, []byte(`{"time":"2026-01-02T03:04:05.678Z","component":"coordinator","subject":"`+monitor+`'s","retry":"1/3","detail":"why","message":"retrying"}`))
 		}
 		retry("m1")
-		leads("m1", "true")
+		setLeader("m1", "true")
 		retry("m1")
 		retry("m2")
-		leads("m2", "true")
-		leads("m1", "false") // m1 notices late
+		setLeader("m2", "true")
+		setLeader("m1", "false") // m1 notices late
 		retry("m1")
 		retry("m2")
-		leads("m2", "false")
+		setLeader("m2", "false")
 		retry("m2")
 		for _, line := range []string{
 			`{"component":"coordinator","message":"rule applies","detail":"steady"}`, `{"component":"registry","subject":7}`, "panic: no JSON",
 		} {
-			leads("m1", "true")
+			setLeader("m1", "true")
 			p.monitorLine("m1", []byte(line))
 		}
 		time.Sleep(mergeWindow)
@@ -206,7 +206,7 @@ func TestPrinter_ShowsRequestsInStatusLine(t *testing.T) {
 }
 
 func TestDescribeCluster_States(t *testing.T) {
-	view := func(change func(g *wire.MapStatus)) wire.Cluster {
+	view := func(change func(m *wire.MapStatus)) wire.Cluster {
 		v := wire.Cluster{Leader: "m1", Maps: []wire.MapStatus{{
 			Primary: "app1", Serving: true, InSync: []string{"app1", "app2"}, Failover: wire.FailoverStatus{Reason: "why"},
 		}}}
@@ -215,19 +215,19 @@ func TestDescribeCluster_States(t *testing.T) {
 		return v
 	}
 	for want, v := range map[string]wire.Cluster{
-		"app1 is the primary; in sync: app1, app2":                                view(func(g *wire.MapStatus) { g.Failover.Possible = true }),
+		"app1 is the primary; in sync: app1, app2":                                view(func(m *wire.MapStatus) { m.Failover.Possible = true }),
 		"app1 is the primary; in sync: app1, app2; failover is not possible: why": view(func(*wire.MapStatus) {}),
-		"app1 is the primary; in sync: app1; replication factor is 2":             view(func(g *wire.MapStatus) { g.InSync = g.InSync[:1] }),
-		"app1 is the primary but is not serving: why":                             view(func(g *wire.MapStatus) { g.Serving = false }),
-		"no primary: why": view(func(g *wire.MapStatus) { g.Primary = "" }),
+		"app1 is the primary; in sync: app1; replication factor is 2":             view(func(m *wire.MapStatus) { m.InSync = m.InSync[:1] }),
+		"app1 is the primary but is not serving: why":                             view(func(m *wire.MapStatus) { m.Serving = false }),
+		"no primary: why": view(func(m *wire.MapStatus) { m.Primary = "" }),
 	} {
 		require.Equal(t, want, describeCluster(v, nil))
 	}
-	several := view(func(g *wire.MapStatus) { g.Name, g.Failover.Possible = "default", true })
+	several := view(func(m *wire.MapStatus) { m.Name, m.Failover.Possible = "default", true })
 	for _, name := range []string{"orders", "users"} {
-		g := several.Maps[0]
-		g.Name = name
-		several.Maps = append(several.Maps, g)
+		m := several.Maps[0]
+		m.Name = name
+		several.Maps = append(several.Maps, m)
 	}
 	several.Maps[1].Primary = "app2"
 	require.Equal(t, "2 maps: app1 is the primary; in sync: app1, app2\nmap orders: app2 is the primary; in sync: app1, app2", describeCluster(several, nil))

@@ -25,8 +25,8 @@ const (
 const failedOver = `document.getElementById("health").textContent.endsWith(" is down") &&
 	document.getElementById("recent-wait").textContent.startsWith("Clients waited")`
 
-// asDescribed is a JavaScript expression that is true if the web UI matches the description in README.md.
-const asDescribed = failedOver + ` && document.getElementById("line").textContent.includes(" 0 failed")`
+// matchesReadme is a JavaScript expression that is true if the web UI matches the description in README.md.
+const matchesReadme = failedOver + ` && document.getElementById("line").textContent.includes(" 0 failed")`
 
 // captureFailover opens the web UI, calls killPrimary, and waits for the failover to appear. It then writes light and
 // dark screenshots to dir, but only if both were captured.
@@ -103,15 +103,15 @@ func capture(ctx context.Context, scheme string) ([]byte, error) {
 	if err := chromedp.Do(ctx, chromedp.EmulateViewport(width, bottom, chromedp.EmulateScale(2))); err != nil {
 		return nil, err
 	}
-	picture, err := chromedp.Run(ctx, chromedp.CaptureScreenshot())
+	screenshot, err := chromedp.Run(ctx, chromedp.CaptureScreenshot())
 	if err != nil {
 		return nil, err
 	}
-	switch same, err := chromedp.Run(ctx, chromedp.Evaluate[bool](asDescribed)); {
+	switch matches, err := chromedp.Run(ctx, chromedp.Evaluate[bool](matchesReadme)); {
 	case err != nil:
 		return nil, err
-	case !same:
+	case !matches:
 		return nil, errors.New("a request failed or the web UI changed: retry on an idle machine")
 	}
-	return shrink(picture)
+	return quantize(screenshot)
 }

@@ -15,9 +15,9 @@ import (
 // paletteSize is the number of colors in a screenshot. The web UI uses about a dozen, and the rest antialias text.
 const paletteSize = 128
 
-// shrink reduces a PNG to its most frequent colors, which cuts its size to about a third. Size matters because every
+// quantize reduces a PNG to its most frequent colors, which cuts its size to about a third. Size matters because every
 // version stays in the Git history.
-func shrink(file []byte) ([]byte, error) {
+func quantize(file []byte) ([]byte, error) {
 	from, err := png.Decode(bytes.NewReader(file))
 	if err != nil {
 		return nil, fmt.Errorf("decode screenshot: %w", err)

@@ -19,7 +19,7 @@ func TestShrink_PreservesFrequentColors(t *testing.T) {
 	}
 	var file bytes.Buffer
 	require.NoError(t, png.Encode(&file, from))
-	small, err := shrink(file.Bytes())
+	small, err := quantize(file.Bytes())
 	require.NoError(t, err)
 	to, err := png.Decode(bytes.NewReader(small))
 	require.NoError(t, err)

@@ -23,7 +23,7 @@ type accessPath struct {
 
 var accessPaths = []accessPath{
 	{"monitor", func(s subject) (func() call.Caller, func(), error) {
-		return func() call.Caller { return s.caller(call.At(s.monitorAddress())) }, func() {}, nil
+		return func() call.Caller { return s.caller(call.FixedTarget(s.monitorAddress())) }, func() {}, nil
 	}},
 	{"standby", func(s subject) (func() call.Caller, func(), error) {
 		return func() call.Caller { return s.caller(s.stickyStandby()) }, func() {}, nil
@@ -49,12 +49,12 @@ func (s subject) stickyStandby() func(context.Context) (string, error) {
 		if chosen != "" {
 			return chosen, nil
 		}
-		view, err := s.View(ctx)
+		status, err := s.Status(ctx)
 		if err != nil {
 			return "", err
 		}
-		for _, n := range view.Nodes {
-			if n.Name != view.Maps[0].Primary && slices.Contains(view.Maps[0].InSync, n.Name) {
+		for _, n := range status.Nodes {
+			if n.Name != status.Maps[0].Primary && slices.Contains(status.Maps[0].InSync, n.Name) {
 				chosen = n.Address
 				return chosen, nil
 			}
@@ -65,8 +65,8 @@ func (s subject) stickyStandby() func(context.Context) (string, error) {
 
 func accessPathNames() []string {
 	var names []string
-	for _, w := range accessPaths {
-		names = append(names, w.name)
+	for _, ap := range accessPaths {
+		names = append(names, ap.name)
 	}
 	return names
 }
@@ -74,21 +74,21 @@ func accessPathNames() []string {
 // openCluster starts a cluster, with partitionable links if needed, and completes the options.
 func (p *plan) openCluster(ctx context.Context, dir string) (trials.Cluster, func(), error) {
 	s, cleanup, err := newSubject(ctx, dir, clusterSpec{
-		nodes: p.nodes, monitors: p.Kind.Monitors, linked: p.Kind.Linked, secure: p.secure,
+		nodes: p.nodes, monitors: p.Kind.Monitors, partitionable: p.Kind.NeedsPartition, secure: p.secure,
 	})
 	if err != nil {
 		return nil, nil, err
 	}
-	for _, w := range accessPaths {
-		if w.name != p.way {
+	for _, ap := range accessPaths {
+		if ap.name != p.path {
 			continue
 		}
-		caller, closeCallers, err := w.open(s)
+		caller, closeCallers, err := ap.open(s)
 		if err != nil {
 			cleanup()
 			return nil, nil, err
 		}
-		p.Open, p.Named, p.Conditional = caller, true, true
+		p.Open, p.IdempotencyKeys, p.Conditional = caller, true, true
 		return s, func() { closeCallers(); cleanup() }, nil
 	}
 	panic("bench: unknown access path after validation")

@@ -101,7 +101,7 @@ func TestLoad_UsesRunningCluster(t *testing.T) {
 	var cells []load.Cell
 	require.NoError(t, json.Unmarshal([]byte(out.String()), &cells))
 	require.Len(t, cells, 2)
-	require.Equal(t, "direct", cells[0].Through)
+	require.Equal(t, "direct", cells[0].Path)
 	require.Equal(t, "read", cells[0].Op)
 }
 
@@ -112,7 +112,7 @@ func TestRates_UseRunningCluster(t *testing.T) {
 	require.Contains(t, out.String(), "uneven")
 	out.Reset()
 	require.NoError(t, run(t.Context(), append(args, "-o", "json"), &out, io.Discard))
-	var flows []flow
+	var flows []rateResult
 	require.NoError(t, json.Unmarshal([]byte(out.String()), &flows))
 	require.Len(t, flows, 2)
 	require.Equal(t, 20, flows[1].Requests)
@@ -132,40 +132,42 @@ func TestRates_FailOnRequestError(t *testing.T) {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	})
-	view := wire.Cluster{Maps: []wire.MapStatus{{InSync: []string{"app1", "app2"}}}}
-	view.Settings.Reads = protocol.ReadsSpread
+	status := wire.Cluster{Maps: []wire.MapStatus{{InSync: []string{"app1", "app2"}}}}
+	status.Settings.Reads = protocol.ReadsSpread
 	s, err := parseLoad([]string{"-monitor", "x", "-rates", "read=10", "-for", "500ms", "-warm-up", "1ms", "-keys", "1"}, io.Discard)
 	require.NoError(t, err)
-	s.Targets = []load.Target{{Open: func() call.Caller { return call.NewHTTP(call.At(strings.TrimPrefix(srv.URL, "http://")), time.Second) }}}
+	s.Targets = []load.Target{{Open: func() call.Caller {
+		return call.NewHTTP(call.FixedTarget(strings.TrimPrefix(srv.URL, "http://")), time.Second)
+	}}}
 	var out strings.Builder
-	require.ErrorIs(t, measureRates(t.Context(), s, view, &out), errFailedRequests)
+	require.ErrorIs(t, measureRates(t.Context(), s, status, &out), errFailedRequests)
 	require.Contains(t, out.String(), "read: served by app1 4 app2 0\n")
 	require.Contains(t, out.String(), "read: a failure after ")
 	require.Contains(t, out.String(), "100.00 %")
 }
 
 func TestPrimary_RequiresServingNodeWithAddress(t *testing.T) {
-	view := wire.Cluster{Maps: []wire.MapStatus{{Primary: "app1"}}}
+	status := wire.Cluster{Maps: []wire.MapStatus{{Primary: "app1"}}}
 	_, _, err := primary(wire.Cluster{})
 	require.ErrorContains(t, err, "no primary is serving")
-	_, _, err = primary(view)
+	_, _, err = primary(status)
 	require.ErrorContains(t, err, "no primary is serving")
 	require.ErrorContains(t, err, `epoch 0 of "app1", in sync [], failover possible: false`)
-	view.Maps[0].Serving = true
-	_, _, err = primary(view)
+	status.Maps[0].Serving = true
+	_, _, err = primary(status)
 	require.ErrorContains(t, err, "the monitor reports no address for primary app1")
-	view.Nodes = []wire.NodeStatus{{Name: "app1", Address: "a:1"}}
-	name, address, err := primary(view)
+	status.Nodes = []wire.NodeStatus{{Name: "app1", Address: "a:1"}}
+	name, address, err := primary(status)
 	require.NoError(t, err)
 	require.Equal(t, []string{"app1", "a:1"}, []string{name, address})
 }
 
 func sampleRows() []trials.Row {
-	row := trials.Row{Kind: "kill", Way: "monitor", Trials: []trials.Trial{{
-		Struck: "app1", Successor: "app2", WritePause: 80, Pauses: []float64{80}, Codes: map[string]int{},
-		Examples: []string{}, Lost: []string{"key 3 is gone"}, Doubled: []string{}, Stale: []string{},
+	row := trials.Row{Kind: "kill", Path: "monitor", Trials: []trials.Trial{{
+		Victim: "app1", Successor: "app2", WritePause: 80, Pauses: []float64{80}, Codes: map[string]int{},
+		Examples: []string{}, Lost: []string{"key 3 is gone"}, Duplicated: []string{}, Stale: []string{},
 	}}}
-	row.Sum()
+	row.Summarize()
 	return []trials.Row{row}
 }
 
@@ -175,9 +177,9 @@ func TestShow_PrintsFailoverResults(t *testing.T) {
 	require.Contains(t, out.String(), "  trial 1: key 3 is gone\n")
 	out.Reset()
 	require.NoError(t, show(&out, sampleRows(), "json"))
-	var back []trials.Row
-	require.NoError(t, json.Unmarshal([]byte(out.String()), &back))
-	require.Equal(t, sampleRows(), back)
+	var decoded []trials.Row
+	require.NoError(t, json.Unmarshal([]byte(out.String()), &decoded))
+	require.Equal(t, sampleRows(), decoded)
 	out.Reset()
 	require.NoError(t, show(&out, nil, "json"))
 	require.Equal(t, "[]\n", out.String())
@@ -191,8 +193,8 @@ func TestPlans_CombineKindsAndPaths(t *testing.T) {
 	require.NoError(t, err)
 	var all []string
 	for _, p := range s.plans() {
-		all = append(all, p.Kind.Name+" "+p.way)
-		require.Equal(t, p.way == "etcd", p.other)
+		all = append(all, p.Kind.Name+" "+p.path)
+		require.Equal(t, p.path == "etcd", p.isRival)
 	}
 	require.Equal(t, []string{"kill monitor", "kill library", "kill etcd", "cut monitor", "cut library"}, all)
 	s, err = parseFailover([]string{"-ways", "none", "-against", "redis", "-kinds", "switchover"}, io.Discard)
@@ -221,22 +223,22 @@ func TestLinks_PartitionBothDirections(t *testing.T) {
 		require.NoError(t, err)
 		addresses[s] = address
 	}
-	reaches := func(s linkID) bool {
-		c := call.NewHTTP(call.At(addresses[s]), 100*time.Millisecond)
+	isReachable := func(s linkID) bool {
+		c := call.NewHTTP(call.FixedTarget(addresses[s]), 100*time.Millisecond)
 		defer c.Close()
 		return c.Call(t.Context(), call.Request{Method: http.MethodGet, Key: "k"}).Success()
 	}
 	subject := subject{links: l}
-	require.NoError(t, subject.Cut("app1"))
-	require.False(t, reaches(linkID{"", "app1"}))
-	require.False(t, reaches(linkID{"app1", "m1"}))
-	require.True(t, reaches(linkID{"", "app2"}))
-	require.True(t, reaches(linkID{"app2", "m1"}))
+	require.NoError(t, subject.Partition("app1"))
+	require.False(t, isReachable(linkID{"", "app1"}))
+	require.False(t, isReachable(linkID{"app1", "m1"}))
+	require.True(t, isReachable(linkID{"", "app2"}))
+	require.True(t, isReachable(linkID{"app2", "m1"}))
 	require.NoError(t, subject.Heal("app1"))
-	require.True(t, reaches(linkID{"", "app1"}))
-	require.ErrorContains(t, subject.Cut("app3"), `there is no link to a node "app3"`)
+	require.True(t, isReachable(linkID{"", "app1"}))
+	require.ErrorContains(t, subject.Partition("app3"), `there is no link to a node "app3"`)
 	subject.links = nil
-	require.ErrorContains(t, subject.Cut("app1"), "without links")
+	require.ErrorContains(t, subject.Partition("app1"), "without links")
 	subject.links.close()
 }
 
@@ -255,9 +257,9 @@ func TestFailover_RealCluster(t *testing.T) {
 	require.Len(t, rows, 1)
 	require.Len(t, rows[0].Trials, 1)
 	one, sum := rows[0].Trials[0], rows[0].Summary
-	require.NotEqual(t, one.Struck, one.Successor)
+	require.NotEqual(t, one.Victim, one.Successor)
 	require.Zero(t, sum.Failed, one.Examples)
-	require.False(t, sum.Broken(), one)
-	require.Positive(t, one.Repeats)
+	require.False(t, sum.HasViolations(), one)
+	require.Positive(t, one.Replays)
 	require.Contains(t, progress.String(), "switchover, library, trial 1: ")
 }

@@ -52,8 +52,8 @@ func (s *loadSettings) checkRival(name string) error {
 }
 
 func checkBuild(dir string) error {
-	programs := cluster.BinariesIn(dir)
-	for _, path := range []string{programs.Monitor, programs.Appnode} {
+	binaries := cluster.BinariesIn(dir)
+	for _, path := range []string{binaries.Monitor, binaries.Appnode} {
 		if _, err := os.Stat(path); err != nil {
 			return fmt.Errorf("%s must contain the monitor and appnode binaries: %w", dir, err)
 		}
@@ -75,9 +75,9 @@ func (s *loadSettings) startRival(ctx context.Context, name string, progress io.
 	if err != nil {
 		return nil, nil, err
 	}
-	ready, cancel := context.WithTimeout(ctx, readyTimeout)
+	readyCtx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	r, err := rival.StartSteady(ready, name, dir)
+	r, err := rival.StartSteady(readyCtx, name, dir)
 	if err != nil {
 		remove()
 		return nil, nil, err
@@ -88,12 +88,12 @@ func (s *loadSettings) startRival(ctx context.Context, name string, progress io.
 // startBuild starts a second cluster from the binaries in dir. The clients still come from this build.
 func (s *loadSettings) startBuild(ctx context.Context, dir string) ([]load.Target, func(), error) {
 	other := *s
-	other.monitor, other.programs = "", dir
-	r, cleanup, err := loadSubject(ctx, other)
+	other.monitor, other.binDir = "", dir
+	ep, cleanup, err := loadSubject(ctx, other)
 	if err != nil {
 		return nil, nil, err
 	}
-	all, closeCallers, err := targets(s.ways, r)
+	all, closeCallers, err := targets(s.paths, ep)
 	if err != nil {
 		cleanup()
 		return nil, nil, err
@@ -146,20 +146,20 @@ func showComparison(w io.Writer, cells []load.Cell) error {
 // builds.
 func compare(b *strings.Builder, cells []load.Cell, text func(load.Cell) string, value func(load.Cell) float64) {
 	for i, group := range comparisonGroups(cells) {
-		head, row := []string{"", "clients"}, []string{group[0].Op, strconv.Itoa(group[0].Clients)}
+		header, row := []string{"", "clients"}, []string{group[0].Op, strconv.Itoa(group[0].Clients)}
 		for _, c := range group {
-			head, row = append(head, c.Name()), append(row, text(c))
+			header, row = append(header, c.Name()), append(row, text(c))
 		}
 		for _, other := range group {
 			for _, own := range group {
-				if own.Rival == "" && other.Rival != "" && (other.Through == "" || other.Through == own.Through) {
-					head = append(head, own.Through+" ÷ "+other.Rival)
+				if own.Rival == "" && other.Rival != "" && (other.Path == "" || other.Path == own.Path) {
+					header = append(header, own.Path+" ÷ "+other.Rival)
 					row = append(row, ratio(value(own), value(other)))
 				}
 			}
 		}
 		if i == 0 {
-			fmt.Fprintf(b, "| %s |\n|---|%s\n", strings.Join(head, " | "), strings.Repeat("--:|", len(head)-1))
+			fmt.Fprintf(b, "| %s |\n|---|%s\n", strings.Join(header, " | "), strings.Repeat("--:|", len(header)-1))
 		}
 		fmt.Fprintf(b, "| %s |\n", strings.Join(row, " | "))
 	}

@@ -18,10 +18,10 @@ import (
 
 func sampleCells() []load.Cell {
 	cells := []load.Cell{
-		{Through: "monitor", PerSec: 1000, ServerCPU: 200, ClientCPU: 20},
-		{Through: "library", PerSec: 3000, ServerCPU: 100, ClientCPU: 9.5},
+		{Path: "monitor", PerSec: 1000, ServerCPU: 200, ClientCPU: 20},
+		{Path: "library", PerSec: 3000, ServerCPU: 100, ClientCPU: 9.5},
 		{Rival: "redis", PerSec: 4000, ServerCPU: 50, ClientCPU: 30, Errors: 2},
-		{Rival: "a&b", Through: "library", PerSec: 2000},
+		{Rival: "a&b", Path: "library", PerSec: 2000},
 	}
 	for i := range cells {
 		cells[i].Op, cells[i].Clients = load.Write, 16

@@ -19,7 +19,7 @@ var errInconsistent = errors.New("found lost writes, duplicated writes or stale 
 type failoverSettings struct {
 	common
 	trials.Options
-	kinds, ways, against []string
+	kinds, paths, against []string
 }
 
 func parseFailover(args []string, help io.Writer) (s failoverSettings, err error) {
@@ -27,31 +27,31 @@ func parseFailover(args []string, help io.Writer) (s failoverSettings, err error
 	kinds := fs.String("kinds", "kill,stop,cut,term,switchover",
 		"faults to inject into the primary: `kill,stop,cut,term,switchover,both`; "+
 			"both also kills the leader of three monitors while clients use another")
-	ways := fs.String("ways", "monitor",
+	paths := fs.String("ways", "monitor",
 		"client access paths (HTTP to a monitor or standby, or the Go library): `monitor,standby,library`, or none")
 	against := fs.String("against", "",
 		"other stores to compare with, if installed: `redis,etcd,etcd-fast`")
 	fs.IntVar(&s.Trials, "trials", 10, "`number` of trials per fault kind and access path")
 	fs.IntVar(&s.Writers, "writers", 16, "`number` of writers; half of them increment a counter with compare-and-swap")
 	fs.IntVar(&s.Readers, "readers", 16, "`number` of readers")
-	fs.DurationVar(&s.Think, "think", 2*time.Millisecond, "delay between a client's requests")
-	fs.DurationVar(&s.Settle, "settle", 500*time.Millisecond, "duration of load before each fault, plus up to 100% jitter")
-	fs.DurationVar(&s.Down, "down", 3*time.Second, "duration of a stop or cut fault")
-	fs.DurationVar(&s.After, "after", 200*time.Millisecond, "duration of load after all replicas are back in sync")
-	fs.DurationVar(&s.Limit, "limit", 30*time.Second, "timeout for the failover and for the node's recovery")
+	fs.DurationVar(&s.ThinkTime, "think", 2*time.Millisecond, "delay between a client's requests")
+	fs.DurationVar(&s.SettleTime, "settle", 500*time.Millisecond, "duration of load before each fault, plus up to 100% jitter")
+	fs.DurationVar(&s.Downtime, "down", 3*time.Second, "duration of a stop or cut fault")
+	fs.DurationVar(&s.Cooldown, "after", 200*time.Millisecond, "duration of load after all replicas are back in sync")
+	fs.DurationVar(&s.Timeout, "limit", 30*time.Second, "timeout for the failover and for the node's recovery")
 	s.secureFlag(fs)
 	if err := s.parse(fs, args); err != nil {
 		return s, err
 	}
-	return s, s.check(*kinds, *ways, *against)
+	return s, s.check(*kinds, *paths, *against)
 }
 
-func (s *failoverSettings) check(kinds, ways, against string) (err error) {
+func (s *failoverSettings) check(kinds, paths, against string) (err error) {
 	if s.kinds, err = parseChoices("kinds", kinds, trials.KindNames()...); err != nil {
 		return err
 	}
-	if ways != "none" {
-		if s.ways, err = parseChoices("ways", ways, accessPathNames()...); err != nil {
+	if paths != "none" {
+		if s.paths, err = parseChoices("ways", paths, accessPathNames()...); err != nil {
 			return err
 		}
 	}
@@ -63,7 +63,7 @@ func (s *failoverSettings) check(kinds, ways, against string) (err error) {
 	switch {
 	case s.Trials < 1 || s.Writers < 1 || s.Readers < 0:
 		return fmt.Errorf("%w: -trials and -writers must be at least 1, and -readers not negative", errUsage)
-	case s.Think < 0 || s.Settle < 0 || s.Down < 0 || s.After < 0 || s.Limit <= 0:
+	case s.ThinkTime < 0 || s.SettleTime < 0 || s.Downtime < 0 || s.Cooldown < 0 || s.Timeout <= 0:
 		return fmt.Errorf("%w: no duration may be negative, and -limit must be positive", errUsage)
 	case s.nodes < 2:
 		return fmt.Errorf("%w: -nodes must be at least 2, so that a standby can take over", errUsage)
@@ -81,10 +81,10 @@ func runFailover(ctx context.Context, args []string, stdout, stderr io.Writer) e
 	for _, plan := range s.plans() {
 		row, err := plan.run(ctx, stderr)
 		if err != nil {
-			errs = append(errs, fmt.Errorf("%s, %s: %w", row.Kind, row.Way, err))
+			errs = append(errs, fmt.Errorf("%s, %s: %w", row.Kind, row.Path, err))
 		}
 		if len(row.Trials) > 0 {
-			row.Sum()
+			row.Summarize()
 			rows = append(rows, row)
 		}
 		if ctx.Err() != nil {
@@ -95,7 +95,7 @@ func runFailover(ctx context.Context, args []string, stdout, stderr io.Writer) e
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(rows, func(r trials.Row) bool { return !r.Rival && r.Summary.Broken() }) {
+	if slices.ContainsFunc(rows, func(r trials.Row) bool { return !r.Rival && r.Summary.HasViolations() }) {
 		return errInconsistent
 	}
 	return nil
@@ -114,9 +114,9 @@ func show(w io.Writer, rows []trials.Row, format string) error {
 // plan describes one result row to be measured.
 type plan struct {
 	trials.Options
-	way   string
-	other bool
-	nodes int
+	path    string
+	isRival bool
+	nodes   int
 
 	secure bool
 }
@@ -125,18 +125,18 @@ type plan struct {
 // signal-based faults.
 func (s *failoverSettings) plans() []plan {
 	var all []plan
-	add := func(way string, kind trials.Kind, rival bool) {
-		p := plan{Options: s.Options, way: way, other: rival, nodes: s.nodes, secure: s.secure}
+	add := func(path string, kind trials.Kind, rival bool) {
+		p := plan{Options: s.Options, path: path, isRival: rival, nodes: s.nodes, secure: s.secure}
 		p.Kind, p.Prefix = kind, "bench/"
 		all = append(all, p)
 	}
 	for _, name := range s.kinds {
-		kind := trials.KindOf(name)
-		for _, way := range s.ways {
-			add(way, kind, false)
+		kind := trials.KindByName(name)
+		for _, path := range s.paths {
+			add(path, kind, false)
 		}
 		for _, rival := range s.against {
-			if kind.Signal {
+			if kind.SignalOnly {
 				add(rival, kind, true)
 			}
 		}
@@ -146,7 +146,7 @@ func (s *failoverSettings) plans() []plan {
 
 // run measures one row on a fresh cluster. The logs are preserved on failure.
 func (p plan) run(ctx context.Context, progress io.Writer) (row trials.Row, err error) {
-	row = trials.Row{Kind: p.Kind.Name, Way: p.way, Rival: p.other}
+	row = trials.Row{Kind: p.Kind.Name, Path: p.path, Rival: p.isRival}
 	dir, remove, err := tempDir()
 	if err != nil {
 		return row, err
@@ -154,7 +154,7 @@ func (p plan) run(ctx context.Context, progress io.Writer) (row trials.Row, err 
 	err = p.measure(ctx, dir, &row, progress)
 	switch {
 	case errors.Is(err, rival.ErrNotFound):
-		fmt.Fprintf(progress, "%s, %s: skipped: %s\n", row.Kind, row.Way, err)
+		fmt.Fprintf(progress, "%s, %s: skipped: %s\n", row.Kind, row.Path, err)
 		err = nil
 	case err != nil && ctx.Err() == nil:
 		return row, fmt.Errorf("%w (the logs are in %s)", err, dir)
@@ -165,7 +165,7 @@ func (p plan) run(ctx context.Context, progress io.Writer) (row trials.Row, err 
 
 func (p *plan) measure(ctx context.Context, dir string, row *trials.Row, progress io.Writer) error {
 	open := p.openCluster
-	if p.other {
+	if p.isRival {
 		open = p.openRival
 	}
 	c, cleanup, err := open(ctx, dir)
@@ -175,9 +175,9 @@ func (p *plan) measure(ctx context.Context, dir string, row *trials.Row, progres
 	defer cleanup()
 	return trials.Run(ctx, c, p.Options, func(t trials.Trial) {
 		row.Trials = append(row.Trials, t)
-		fmt.Fprintf(progress, "%s, %s, trial %d: %s to %s: longest pause %.0f ms, %d failed, %d lost, %d doubled, %d stale\n", row.Kind, row.Way,
-			len(row.Trials), t.Struck, t.Successor, t.Longest(), t.Failed, len(t.Lost), len(t.Doubled), len(t.Stale))
-		if p.other {
+		fmt.Fprintf(progress, "%s, %s, trial %d: %s to %s: longest pause %.0f ms, %d failed, %d lost, %d doubled, %d stale\n", row.Kind, row.Path,
+			len(row.Trials), t.Victim, t.Successor, t.MaxPause(), t.Failed, len(t.Lost), len(t.Duplicated), len(t.Stale))
+		if p.isRival {
 			return // other stores fail requests by design
 		}
 		for _, example := range t.Examples {

@@ -29,6 +29,6 @@ func TestFailover_EncryptedCluster(t *testing.T) {
 	for _, r := range rows {
 		require.Len(t, r.Trials, 1)
 		require.Zero(t, r.Trials[0].Failed, progress.String())
-		require.Positive(t, r.Trials[0].Longest(), "clients did not observe the failover")
+		require.Positive(t, r.Trials[0].MaxPause(), "clients did not observe the failover")
 	}
 }

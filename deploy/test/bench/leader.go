@@ -9,25 +9,25 @@ import (
 )
 
 const (
-	leaderTimeout = 15 * time.Second
-	leaderPoll    = 10 * time.Millisecond
+	leaderTimeout      = 15 * time.Second
+	leaderPollInterval = 10 * time.Millisecond
 )
 
 // KillWithLeader kills a node and the leader together. The first monitor, which clients use, must not be the leader;
-// see [subject.Follow].
+// see [subject.EnsureFollower].
 func (s subject) KillWithLeader(ctx context.Context, node string) error {
-	view, err := s.View(ctx)
+	status, err := s.Status(ctx)
 	if err != nil {
 		return err
 	}
-	if view.Leader == "" || view.Leader == s.first() {
-		return fmt.Errorf("the leader is %q, expected a monitor other than %s", view.Leader, s.first())
+	if status.Leader == "" || status.Leader == s.firstMonitor() {
+		return fmt.Errorf("the leader is %q, expected a monitor other than %s", status.Leader, s.firstMonitor())
 	}
-	return errors.Join(s.Kill(view.Leader), s.Kill(node))
+	return errors.Join(s.Kill(status.Leader), s.Kill(node))
 }
 
-// StartDead restarts every process that has exited.
-func (s subject) StartDead() error {
+// RestartExited restarts every process that has exited.
+func (s subject) RestartExited() error {
 	var errs []error
 	for _, p := range s.Processes() {
 		if p.PID == 0 {
@@ -37,38 +37,38 @@ func (s subject) StartDead() error {
 	return errors.Join(errs...)
 }
 
-// Follow ensures that the first monitor, which clients use, is not the leader.
-func (s subject) Follow(ctx context.Context) error {
+// EnsureFollower ensures that the first monitor, which clients use, is not the leader.
+func (s subject) EnsureFollower(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
 	killed := false
 	for {
-		view, err := s.View(ctx)
+		status, err := s.Status(ctx)
 		switch {
-		case err == nil && view.Leader != "" && view.Leader != s.first():
+		case err == nil && status.Leader != "" && status.Leader != s.firstMonitor():
 			if killed {
-				err = s.Start(s.first())
+				err = s.Start(s.firstMonitor())
 			}
 			if err != nil {
 				return err
 			}
-			return errors.Join(s.WaitReady(ctx), s.awaitFirst(ctx))
-		case err == nil && view.Leader == s.first() && !killed:
-			if err := s.Kill(s.first()); err != nil {
+			return errors.Join(s.WaitReady(ctx), s.awaitFirstMonitor(ctx))
+		case err == nil && status.Leader == s.firstMonitor() && !killed:
+			if err := s.Kill(s.firstMonitor()); err != nil {
 				return err
 			}
 			killed = true
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("no monitor other than %s became leader (%w)", s.first(), ctx.Err())
-		case <-time.After(leaderPoll):
+			return fmt.Errorf("no monitor other than %s became leader (%w)", s.firstMonitor(), ctx.Err())
+		case <-time.After(leaderPollInterval):
 		}
 	}
 }
 
-// awaitFirst waits until the first monitor is ready.
-func (s subject) awaitFirst(ctx context.Context) error {
+// awaitFirstMonitor waits until the first monitor is ready.
+func (s subject) awaitFirstMonitor(ctx context.Context) error {
 	for {
 		err := s.call(ctx, http.MethodGet, "/readyz", nil)
 		if err == nil {
@@ -76,11 +76,11 @@ func (s subject) awaitFirst(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%s is not ready: %w", s.first(), err)
-		case <-time.After(leaderPoll):
+			return fmt.Errorf("%s is not ready: %w", s.firstMonitor(), err)
+		case <-time.After(leaderPollInterval):
 		}
 	}
 }
 
-// first returns the name of the monitor that clients use.
-func (s subject) first() string { return s.Processes()[0].Name }
+// firstMonitor returns the name of the monitor that clients use.
+func (s subject) firstMonitor() string { return s.Processes()[0].Name }

@@ -47,8 +47,8 @@ func (l *links) set(node string, c forward.Cut) error {
 	if l.all[linkID{"", node}] == nil {
 		return fmt.Errorf("there is no link to a node %q", node)
 	}
-	for way, f := range l.all {
-		if way.from == node || way.to == node {
+	for id, f := range l.all {
+		if id.from == node || id.to == node {
 			f.Set("", c)
 		}
 	}
@@ -66,8 +66,8 @@ func (l *links) close() {
 	}
 }
 
-// Cut partitions a node from all other processes.
-func (s subject) Cut(name string) error { return s.links.set(name, forward.Both()) }
+// Partition partitions a node from all other processes.
+func (s subject) Partition(name string) error { return s.links.set(name, forward.Both()) }
 
 // Heal removes a partition.
 func (s subject) Heal(name string) error { return s.links.set(name, forward.Cut{}) }

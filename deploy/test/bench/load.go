@@ -24,13 +24,13 @@ const loadTimeout = requestTimeout
 type loadSettings struct {
 	common
 	load.Options
-	monitor  string
-	programs string   // directory of binaries; "" to build them
-	against  []string // names of other stores and directories of other builds
-	plot     string   // output file; "" for none
-	reads    string
-	ways     []string
-	rates    []load.Rate // if set, run open-loop instead of closed-loop
+	monitor string
+	binDir  string   // directory of binaries; "" to build them
+	against []string // names of other stores and directories of other builds
+	plot    string   // output file; "" for none
+	reads   string
+	paths   []string
+	rates   []load.Rate // if set, run open-loop instead of closed-loop
 }
 
 func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
@@ -45,12 +45,12 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 		"stale-read skips the read-index round, and key-write uses a client-supplied idempotency key")
 	against := fs.String("against", "", "stores to compare with: `redis,etcd,./dir`; "+
 		"a directory must contain another build's monitor and appnode")
-	fs.StringVar(&s.programs, "programs", "", "`directory` with the monitor and appnode to start, instead of building them")
+	fs.StringVar(&s.binDir, "programs", "", "`directory` with the monitor and appnode to start, instead of building them")
 	fs.StringVar(&s.plot, "plot", "", "plot throughput to this SVG `file`")
 	fs.IntVar(&s.Rounds, "rounds", 1, "`number` of rounds; results are medians")
 	fs.DurationVar(&s.WarmUp, "warm-up", 200*time.Millisecond, "load before each measurement")
-	fs.DurationVar(&s.For, "for", 3*time.Second, "duration of each measurement")
-	fs.IntVar(&s.Value, "value", 100, "size of a value in `bytes`")
+	fs.DurationVar(&s.Duration, "for", 3*time.Second, "duration of each measurement")
+	fs.IntVar(&s.ValueSize, "value", 100, "size of a value in `bytes`")
 	fs.IntVar(&s.Keys, "keys", 1000, "`number` of distinct keys")
 	s.secureFlag(fs)
 	if err := s.parse(fs, args); err != nil {
@@ -76,7 +76,7 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	if s.monitor != "" && s.reads != "" {
 		return s, fmt.Errorf("%w: -reads applies only to a cluster that bench starts; use understudy config set reads=spread for a running one", errUsage)
 	}
-	if s.ways, err = parseChoices("through", *through, "direct", "monitor", "library"); err != nil {
+	if s.paths, err = parseChoices("through", *through, "direct", "monitor", "library"); err != nil {
 		return s, err
 	}
 	if s.Ops, err = parseChoices("ops", *ops, load.Read, load.StaleRead, load.Write, load.KeyWrite); err != nil {
@@ -85,14 +85,14 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	if s.Clients, err = parseInts("clients", *clients, maxClients); err != nil {
 		return s, err
 	}
-	if s.For <= 0 || s.WarmUp < 0 || s.Value < 0 || s.Value > 1<<20 || s.Keys < 1 || s.Rounds < 1 {
+	if s.Duration <= 0 || s.WarmUp < 0 || s.ValueSize < 0 || s.ValueSize > 1<<20 || s.Keys < 1 || s.Rounds < 1 {
 		return s, fmt.Errorf("%w: -for must be positive, -value 0 to 1048576, and -keys and -rounds at least 1", errUsage)
 	}
-	if s.monitor != "" && s.programs != "" {
+	if s.monitor != "" && s.binDir != "" {
 		return s, fmt.Errorf("%w: -programs applies only to a cluster that bench starts", errUsage)
 	}
-	if s.programs != "" {
-		if err := checkBuild(s.programs); err != nil {
+	if s.binDir != "" {
+		if err := checkBuild(s.binDir); err != nil {
 			return s, err
 		}
 	}
@@ -107,34 +107,34 @@ func runLoad(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	if err != nil {
 		return err
 	}
-	r, cleanup, err := loadSubject(ctx, s)
+	ep, cleanup, err := loadSubject(ctx, s)
 	if err != nil {
 		return err
 	}
 	defer cleanup()
-	targets, closeCallers, err := targets(s.ways, r)
+	targets, closeCallers, err := targets(s.paths, ep)
 	if err != nil {
 		return err
 	}
 	defer closeCallers()
 	s.Targets = targets
 	if len(s.rates) > 0 {
-		return measureRates(ctx, s, r.view, stdout)
+		return measureRates(ctx, s, ep.status, stdout)
 	}
 	for _, name := range s.against {
-		more, cleanup, err := s.startRival(ctx, name, stderr)
+		rivalTargets, cleanup, err := s.startRival(ctx, name, stderr)
 		if err != nil {
 			return fmt.Errorf("start %s: %w", name, err)
 		}
 		defer cleanup()
-		s.Targets = append(s.Targets, more...)
+		s.Targets = append(s.Targets, rivalTargets...)
 	}
 	return measureLoad(ctx, s, stdout, stderr)
 }
 
 // endpoint describes how to connect to the cluster under test.
 type endpoint struct {
-	view    wire.Cluster
+	status  wire.Cluster
 	monitor string                                                  // address
 	call    func(func(context.Context) (string, error)) call.Caller // creates an HTTP caller
 	secret  string                                                  // secret file; "" for none
@@ -142,75 +142,75 @@ type endpoint struct {
 }
 
 // loadSubject connects to the cluster given by -monitor, or starts a new one.
-func loadSubject(ctx context.Context, o loadSettings) (r endpoint, cleanup func(), err error) {
+func loadSubject(ctx context.Context, o loadSettings) (ep endpoint, cleanup func(), err error) {
 	if o.monitor != "" {
-		r.monitor, r.call = o.monitor, func(target func(context.Context) (string, error)) call.Caller {
+		ep.monitor, ep.call = o.monitor, func(target func(context.Context) (string, error)) call.Caller {
 			return call.NewHTTP(target, loadTimeout)
 		}
-		r.view, err = fetchStatus(ctx, o.monitor)
-		return r, func() {}, err
+		ep.status, err = fetchStatus(ctx, o.monitor)
+		return ep, func() {}, err
 	}
 	dir, remove, err := tempDir()
 	if err != nil {
-		return r, nil, err
+		return ep, nil, err
 	}
 	var flags []string
 	if o.reads != "" {
 		flags = []string{"-reads", o.reads}
 	}
-	s, stop, err := newSubject(ctx, dir, clusterSpec{nodes: o.nodes, secure: o.secure, programs: o.programs}, flags...)
+	s, stop, err := newSubject(ctx, dir, clusterSpec{nodes: o.nodes, secure: o.secure, binDir: o.binDir}, flags...)
 	if err != nil {
 		remove()
-		return r, nil, err
+		return ep, nil, err
 	}
 	cleanup = func() {
 		stop()
 		remove()
 	}
-	if r.view, err = s.View(ctx); err != nil {
+	if ep.status, err = s.Status(ctx); err != nil {
 		cleanup()
-		return r, nil, err
+		return ep, nil, err
 	}
-	r.monitor, r.call, r.secret = s.monitorAddress(), s.caller, s.SecretFile()
+	ep.monitor, ep.call, ep.secret = s.monitorAddress(), s.caller, s.SecretFile()
 	for _, p := range s.Processes() {
-		r.servers = append(r.servers, p.PID)
+		ep.servers = append(ep.servers, p.PID)
 	}
-	return r, cleanup, nil
+	return ep, cleanup, nil
 }
 
 // fetchStatus fetches the cluster status from a running monitor.
-func fetchStatus(ctx context.Context, monitor string) (view wire.Cluster, err error) {
+func fetchStatus(ctx context.Context, monitor string) (status wire.Cluster, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+monitor+"/v1/cluster", nil)
 	if err != nil {
-		return view, err
+		return status, err
 	}
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
-		return view, err
+		return status, err
 	}
 	defer res.Body.Close()
-	if err := json.NewDecoder(res.Body).Decode(&view); err != nil {
-		return view, fmt.Errorf("read cluster status from %s: %w", monitor, err)
+	if err := json.NewDecoder(res.Body).Decode(&status); err != nil {
+		return status, fmt.Errorf("read cluster status from %s: %w", monitor, err)
 	}
-	return view, nil
+	return status, nil
 }
 
 // targets returns a target for each access path. closeCallers releases the resources that their callers share.
-func targets(ways []string, r endpoint) (all []load.Target, closeCallers func(), err error) {
-	_, address, err := primary(r.view)
+func targets(paths []string, ep endpoint) (all []load.Target, closeCallers func(), err error) {
+	_, address, err := primary(ep.status)
 	if err != nil {
 		return nil, nil, err
 	}
-	shared, closeCallers, err := library(r.monitor, r.secret)
+	shared, closeCallers, err := library(ep.monitor, ep.secret)
 	if err != nil {
 		return nil, nil, err
 	}
 	at := func(address string) func() call.Caller {
-		return func() call.Caller { return r.call(call.At(address)) }
+		return func() call.Caller { return ep.call(call.FixedTarget(address)) }
 	}
-	open := map[string]func() call.Caller{"direct": at(address), "monitor": at(r.monitor), "library": shared}
-	for _, way := range ways {
-		all = append(all, load.Target{Through: way, Open: open[way], Servers: r.servers})
+	open := map[string]func() call.Caller{"direct": at(address), "monitor": at(ep.monitor), "library": shared}
+	for _, path := range paths {
+		all = append(all, load.Target{Path: path, Open: open[path], Servers: ep.servers})
 	}
 	return all, closeCallers, nil
 }
@@ -244,7 +244,7 @@ func showLoad(w io.Writer, cells []load.Cell) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(t, "through\top\tclients\tops/s\tp50 µs\tp99 µs\tp999 µs\tmax µs\terrors\tserver CPU µs\tclient CPU µs\t")
 	for _, c := range cells {
-		fmt.Fprintf(t, "%s\t%s\t%d\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\t%d\t%s\t%s\t\n", c.Through, c.Op, c.Clients,
+		fmt.Fprintf(t, "%s\t%s\t%d\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\t%d\t%s\t%s\t\n", c.Path, c.Op, c.Clients,
 			c.PerSec, c.P50, c.P99, c.P999, c.Max, c.Errors, formatNumber(c.ServerCPU), formatNumber(c.ClientCPU))
 	}
 	return t.Flush()

@@ -28,11 +28,11 @@ const metricsGCDelay = 200 * time.Millisecond
 
 type mapsSettings struct {
 	common
-	maps     int
-	replicas int
-	creators int
-	settle   time.Duration
-	programs string
+	maps       int
+	replicas   int
+	creators   int
+	settleTime time.Duration
+	binDir     string
 }
 
 // mapsResult holds the results of bench maps.
@@ -54,8 +54,8 @@ func parseMaps(args []string, help io.Writer) (s mapsSettings, err error) {
 	fs.IntVar(&s.maps, "maps", protocol.MaxMaps, "`number` of maps, including the default map")
 	fs.IntVar(&s.replicas, "copies", protocol.DefaultSettings().ReplicationFactor, "`number` of replicas per map")
 	fs.IntVar(&s.creators, "creators", 16, "`number` of clients that create maps at the same time")
-	fs.DurationVar(&s.settle, "settle", 2*time.Second, "pause before the kill")
-	fs.StringVar(&s.programs, "programs", "", "`directory` with the monitor and appnode to measure (default: build them)")
+	fs.DurationVar(&s.settleTime, "settle", 2*time.Second, "pause before the kill")
+	fs.StringVar(&s.binDir, "programs", "", "`directory` with the monitor and appnode to measure (default: build them)")
 	s.secureFlag(fs)
 	if err = s.parse(fs, args); err != nil {
 		return s, err
@@ -87,7 +87,7 @@ func runMaps(ctx context.Context, args []string, stdout, _ io.Writer) error {
 	}
 	defer remove()
 	sub, cleanup, err := newSubject(ctx, dir,
-		clusterSpec{nodes: s.nodes, replicas: s.replicas, secure: s.secure, programs: s.programs})
+		clusterSpec{nodes: s.nodes, replicas: s.replicas, secure: s.secure, binDir: s.binDir})
 	if err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func runMaps(ctx context.Context, args []string, stdout, _ io.Writer) error {
 		return err
 	}
 	r := mapsResult{Maps: s.maps, Creation: time.Since(start).Seconds()}
-	if err := sub.failOverMaps(ctx, s.settle, &r); err != nil {
+	if err := sub.failOverMaps(ctx, s.settleTime, &r); err != nil {
 		return err
 	}
 	if s.format == "json" {
@@ -109,15 +109,15 @@ func runMaps(ctx context.Context, args []string, stdout, _ io.Writer) error {
 // createMaps creates maps up to the given total and waits until all their replicas are in sync.
 func (s subject) createMaps(ctx context.Context, maps, creators int) error {
 	errs := make([]error, creators)
-	var running sync.WaitGroup
+	var wg sync.WaitGroup
 	for c := range creators {
-		running.Go(func() {
+		wg.Go(func() {
 			for i := 1 + c; i < maps && errs[c] == nil; i += creators {
 				errs[c] = s.CreateMap(ctx, fmt.Sprintf("map%d", i))
 			}
 		})
 	}
-	running.Wait()
+	wg.Wait()
 	if err := cmp.Or(errs...); err != nil {
 		return err
 	}
@@ -126,23 +126,23 @@ func (s subject) createMaps(ctx context.Context, maps, creators int) error {
 
 // failOverMaps kills the node with the most primaries, and writes to each of its maps through the monitor.
 func (s subject) failOverMaps(ctx context.Context, settle time.Duration, r *mapsResult) error {
-	view, err := s.View(ctx)
+	status, err := s.Status(ctx)
 	if err != nil {
 		return err
 	}
 	primaries := map[string][]string{}
-	for _, m := range view.Maps {
+	for _, m := range status.Maps {
 		primaries[m.Primary] = append(primaries[m.Primary], m.Name)
 		if len(primaries[m.Primary]) > len(primaries[r.Killed]) {
 			r.Killed = m.Primary
 		}
 	}
-	client := &http.Client{Transport: &http.Transport{DialContext: s.Dial, MaxIdleConnsPerHost: len(view.Maps)}}
+	client := &http.Client{Transport: &http.Transport{DialContext: s.Dial, MaxIdleConnsPerHost: len(status.Maps)}}
 	defer client.CloseIdleConnections()
 	// Warm up all maps before the kill, a few at a time so that the warm-up is not itself a stress test.
 	for _, names := range primaries {
-		for some := range slices.Chunk(names, warmUpConcurrency) {
-			if _, err := s.writeToEach(ctx, client, some, time.Now()); err != nil {
+		for batch := range slices.Chunk(names, warmUpConcurrency) {
+			if _, err := s.writeToEach(ctx, client, batch, time.Now()); err != nil {
 				return err
 			}
 		}
@@ -153,7 +153,7 @@ func (s subject) failOverMaps(ctx context.Context, settle time.Duration, r *maps
 	if err := sleep(ctx, settle); err != nil {
 		return err
 	}
-	before, err := s.cpuWithout(ctx, r.Killed)
+	before, err := s.cpuTimesExcept(ctx, r.Killed)
 	if err != nil {
 		return err
 	}
@@ -164,12 +164,12 @@ func (s subject) failOverMaps(ctx context.Context, settle time.Duration, r *maps
 	if err := s.Kill(r.Killed); err != nil {
 		return err
 	}
-	took, err := s.writeToEach(ctx, client, primaries[r.Killed], killed)
+	latencies, err := s.writeToEach(ctx, client, primaries[r.Killed], killed)
 	if err != nil {
 		return err
 	}
-	r.Moved, r.First, r.Half, r.All = len(took), took[0], took[len(took)/2], took[len(took)-1]
-	r.CPU, err = s.cpuWithout(ctx, r.Killed)
+	r.Moved, r.First, r.Half, r.All = len(latencies), latencies[0], latencies[len(latencies)/2], latencies[len(latencies)-1]
+	r.CPU, err = s.cpuTimesExcept(ctx, r.Killed)
 	for name := range r.CPU {
 		r.CPU[name] -= before[name]
 	}
@@ -178,22 +178,22 @@ func (s subject) failOverMaps(ctx context.Context, settle time.Duration, r *maps
 
 // writeToEach writes to all maps concurrently. It returns the sorted completion times in milliseconds since start.
 func (s subject) writeToEach(ctx context.Context, c *http.Client, maps []string, start time.Time) ([]float64, error) {
-	took, errs := make([]float64, len(maps)), make([]error, len(maps))
+	latencies, errs := make([]float64, len(maps)), make([]error, len(maps))
 	var writers sync.WaitGroup
 	for i, name := range maps {
 		writers.Go(func() {
 			path := wire.PathMaps + "/" + name + "/state"
 			errs[i] = web.Call(ctx, c, http.MethodPatch, s.monitorAddress(), path, map[string]string{"bench": name}, nil)
-			took[i] = 1000 * time.Since(start).Seconds()
+			latencies[i] = 1000 * time.Since(start).Seconds()
 		})
 	}
 	writers.Wait()
-	slices.Sort(took)
-	return took, cmp.Or(errs...)
+	slices.Sort(latencies)
+	return latencies, cmp.Or(errs...)
 }
 
-// cpuWithout returns the CPU time in milliseconds used by every process except the named one.
-func (s subject) cpuWithout(ctx context.Context, name string) (map[string]float64, error) {
+// cpuTimesExcept returns the CPU time in milliseconds used by every process except the named one.
+func (s subject) cpuTimesExcept(ctx context.Context, name string) (map[string]float64, error) {
 	all := map[string]float64{}
 	for _, p := range s.Processes() {
 		if p.Name == name {

@@ -65,12 +65,12 @@ func plot(cells []load.Cell) []byte {
 // plotPanel draws the cells of one operation. The origin is the top of the axis.
 func plotPanel(b *bytes.Buffer, cells []load.Cell) {
 	const width = plotWidth - plotLeft - plotRight
-	most := 0.0
+	maxValue := 0.0
 	for _, c := range cells {
-		most = max(most, c.PerSec)
+		maxValue = max(maxValue, c.PerSec)
 	}
-	step := tickStep(most)
-	ticks := math.Ceil(most / step)
+	step := tickStep(maxValue)
+	ticks := math.Ceil(maxValue / step)
 	y := func(rate float64) float64 { return barsHeight * (1 - rate/(ticks*step)) }
 	for i := range int(ticks) + 1 {
 		rate, label := float64(i)*step, "0"
@@ -98,10 +98,10 @@ func plotPanel(b *bytes.Buffer, cells []load.Cell) {
 }
 
 // tickStep returns 1, 2 or 5 times a power of ten, such that five steps cover most.
-func tickStep(most float64) float64 {
+func tickStep(maxValue float64) float64 {
 	for power := 1.0; ; power *= 10 {
 		for _, step := range []float64{power, 2 * power, 5 * power} {
-			if 5*step >= most {
+			if 5*step >= maxValue {
 				return step
 			}
 		}

@@ -49,25 +49,25 @@ func checkRates(fs *flag.FlagSet) (err error) {
 	return err
 }
 
-// flow is a rate's result together with its load imbalance.
-type flow struct {
-	load.Flow
-	Uneven float64 `json:"uneven"` // largest relative deviation from an equal share
+// rateResult is a rate's result together with its load imbalance.
+type rateResult struct {
+	load.RateResult
+	Imbalance float64 `json:"uneven"` // largest relative deviation from an equal share
 }
 
 // measureRates runs all rates concurrently through the monitor.
-func measureRates(ctx context.Context, s loadSettings, view wire.Cluster, stdout io.Writer) error {
+func measureRates(ctx context.Context, s loadSettings, status wire.Cluster, stdout io.Writer) error {
 	measured, err := load.RunRates(ctx, s.Options, s.rates)
 	if err != nil {
 		return err
 	}
-	flows := make([]flow, len(measured))
+	flows := make([]rateResult, len(measured))
 	failed := false
 	for i, f := range measured {
-		if reads := f.Op == load.Read || f.Op == load.StaleRead; reads && view.Settings.Reads == protocol.ReadsSpread {
-			addIdleNodes(f.Nodes, view.Maps[0].InSync)
+		if reads := f.Op == load.Read || f.Op == load.StaleRead; reads && status.Settings.Reads == protocol.ReadsSpread {
+			addIdleNodes(f.Nodes, status.Maps[0].InSync)
 		}
-		flows[i] = flow{f, f.Uneven()}
+		flows[i] = rateResult{f, f.Imbalance()}
 		failed = failed || f.Failed > 0
 	}
 	if err := showRates(stdout, flows, s.format); err != nil {
@@ -86,7 +86,7 @@ func addIdleNodes(counts map[string]int, names []string) {
 	}
 }
 
-func showRates(w io.Writer, flows []flow, format string) error {
+func showRates(w io.Writer, flows []rateResult, format string) error {
 	if format == "json" {
 		return writeJSON(w, flows)
 	}
@@ -94,7 +94,7 @@ func showRates(w io.Writer, flows []flow, format string) error {
 	fmt.Fprintln(t, "op\tper s\tsucceeded\tfailed\tp50 µs\tp99 µs\tp999 µs\tmax µs\tuneven\t")
 	for _, f := range flows {
 		fmt.Fprintf(t, "%s\t%d\t%d\t%d\t%.0f\t%.0f\t%.0f\t%.0f\t%.2f %%\t\n",
-			f.Op, f.Rate, f.Requests, f.Failed, f.P50, f.P99, f.P999, f.Max, 100*f.Uneven)
+			f.Op, f.Rate, f.Requests, f.Failed, f.P50, f.P99, f.P999, f.Max, 100*f.Imbalance)
 	}
 	if err := t.Flush(); err != nil {
 		return err

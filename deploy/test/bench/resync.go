@@ -26,16 +26,16 @@ var errClientsAffected = errors.New("requests failed, writes were lost, or write
 // resyncSettings holds the flags of bench resync.
 type resyncSettings struct {
 	common
-	size    byteSize
-	value   int
-	clients int
-	readers int
-	through string
-	settle  time.Duration
-	span    time.Duration
-	limit   time.Duration
-	bound   time.Duration
-	dir     string
+	size       byteSize
+	value      int
+	clients    int
+	readers    int
+	path       string
+	settleTime time.Duration
+	duration   time.Duration
+	timeout    time.Duration
+	maxPause   time.Duration
+	dir        string
 }
 
 func parseResync(args []string, help io.Writer) (s resyncSettings, err error) {
@@ -46,12 +46,12 @@ func parseResync(args []string, help io.Writer) (s resyncSettings, err error) {
 	fs.Var(&value, "value", "size of a value in `bytes`")
 	fs.IntVar(&s.clients, "clients", 16, "`number` of writers")
 	fs.IntVar(&s.readers, "readers", 2, "`number` of readers")
-	fs.StringVar(&s.through, "through", "direct", "access path: `direct or monitor`")
-	fs.DurationVar(&s.settle, "settle", 20*time.Second,
+	fs.StringVar(&s.path, "through", "direct", "access path: `direct or monitor`")
+	fs.DurationVar(&s.settleTime, "settle", 20*time.Second,
 		"idle time after populating the map, to let disks drain their write caches")
-	fs.DurationVar(&s.span, "for", 10*time.Second, "load before the node is started, and once it is in sync")
-	fs.DurationVar(&s.limit, "limit", 5*time.Minute, "timeout for the node to catch up")
-	fs.DurationVar(&s.bound, "pause", 0, "fail if a writer waits for longer than this once the node has been started (0: no limit)")
+	fs.DurationVar(&s.duration, "for", 10*time.Second, "load before the node is started, and once it is in sync")
+	fs.DurationVar(&s.timeout, "limit", 5*time.Minute, "timeout for the node to catch up")
+	fs.DurationVar(&s.maxPause, "pause", 0, "fail if a writer waits for longer than this once the node has been started (0: no limit)")
 	fs.StringVar(&s.dir, "dir", "", "`directory` for temporary data on the disk to benchmark (default: the system temporary directory)")
 	if err := s.parse(fs, args); err != nil {
 		return s, err
@@ -64,9 +64,9 @@ func parseResync(args []string, help io.Writer) (s resyncSettings, err error) {
 		err = fmt.Errorf("%w: -value must be %d to 1048576, and -size at least as much", errUsage, resync.MinValueBytes)
 	case s.clients < 1 || s.readers < 0 || s.clients > 10_000 || s.readers > 10_000:
 		err = fmt.Errorf("%w: -clients must be 1 to 10000, and -readers 0 to 10000", errUsage)
-	case s.through != "direct" && s.through != "monitor":
-		err = fmt.Errorf("%w: -through %q is invalid: must be direct or monitor", errUsage, s.through)
-	case s.span <= 0 || s.limit <= 0 || s.bound < 0 || s.settle < 0:
+	case s.path != "direct" && s.path != "monitor":
+		err = fmt.Errorf("%w: -through %q is invalid: must be direct or monitor", errUsage, s.path)
+	case s.duration <= 0 || s.timeout <= 0 || s.maxPause < 0 || s.settleTime < 0:
 		err = fmt.Errorf("%w: -for and -limit must be positive, and -pause and -settle not negative", errUsage)
 	}
 	return s, err
@@ -118,19 +118,19 @@ func runResync(ctx context.Context, args []string, stdout, stderr io.Writer) err
 		return fmt.Errorf("create temporary directory: %w", err)
 	}
 	defer os.RemoveAll(dir)
-	f, cleanup, err := newResyncCluster(ctx, dir, s.nodes)
+	c, cleanup, err := newResyncCluster(ctx, dir, s.nodes)
 	if err != nil {
 		return err
 	}
 	defer cleanup()
-	report, err := f.measure(ctx, s, stderr)
+	report, err := c.measure(ctx, s, stderr)
 	if err != nil {
 		return err
 	}
-	if err := f.print(report, s.format, stdout); err != nil {
+	if err := c.print(report, s.format, stdout); err != nil {
 		return err
 	}
-	if report.Failed > 0 || len(report.Wrong) > 0 || (s.bound > 0 && report.Worst > s.bound) {
+	if report.Failed > 0 || len(report.Mismatches) > 0 || (s.maxPause > 0 && report.MaxWait > s.maxPause) {
 		return errClientsAffected
 	}
 	return nil
@@ -144,37 +144,37 @@ type resyncCluster struct {
 }
 
 // newResyncCluster starts a cluster, stops one standby and deletes its data.
-func newResyncCluster(ctx context.Context, dir string, nodes int) (f resyncCluster, cleanup func(), err error) {
+func newResyncCluster(ctx context.Context, dir string, nodes int) (c resyncCluster, cleanup func(), err error) {
 	binaries, err := cluster.Build(ctx)
 	if err != nil {
-		return f, nil, err
+		return c, nil, err
 	}
-	f.Cluster, err = cluster.Start(ctx, cluster.Options{
+	c.Cluster, err = cluster.Start(ctx, cluster.Options{
 		Binaries: binaries, Nodes: nodes, Monitors: 1, Dir: dir, Log: zerolog.Nop(),
 		// Prevent a spare from replacing the stopped node.
 		MonitorFlags: []string{"-replace-after", "0"},
 	})
 	if err != nil {
-		return f, nil, err
+		return c, nil, err
 	}
-	if err := f.wipeStandby(ctx); err != nil {
-		f.Close()
-		return f, nil, err
+	if err := c.wipeStandby(ctx); err != nil {
+		c.Close()
+		return c, nil, err
 	}
-	return f, f.Close, nil
+	return c, c.Close, nil
 }
 
 func (c *resyncCluster) wipeStandby(ctx context.Context) error {
-	ready, cancel := context.WithTimeout(ctx, readyTimeout)
+	readyCtx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	if err := c.WaitReady(ready); err != nil {
+	if err := c.WaitReady(readyCtx); err != nil {
 		return err
 	}
-	view, err := c.View(ctx)
+	status, err := c.Status(ctx)
 	if err != nil {
 		return err
 	}
-	name, address, err := primary(view)
+	name, address, err := primary(status)
 	if err != nil {
 		return err
 	}
@@ -192,8 +192,8 @@ func (c *resyncCluster) wipeStandby(ctx context.Context) error {
 
 // InSync implements [resync.Cluster].
 func (c *resyncCluster) InSync(ctx context.Context) (bool, error) {
-	view, err := c.View(ctx)
-	return err == nil && len(view.Maps) > 0 && slices.Contains(view.Maps[0].InSync, c.emptyNode), err
+	status, err := c.Status(ctx)
+	return err == nil && len(status.Maps) > 0 && slices.Contains(status.Maps[0].InSync, c.emptyNode), err
 }
 
 // Join implements [resync.Cluster].
@@ -218,35 +218,35 @@ func (c *resyncCluster) measure(ctx context.Context, s resyncSettings, stderr io
 	select {
 	case <-ctx.Done():
 		return nil, ctx.Err()
-	case <-time.After(s.settle):
+	case <-time.After(s.settleTime):
 	}
 	address := c.primary
-	if s.through == "monitor" {
+	if s.path == "monitor" {
 		address = strings.TrimPrefix(c.MonitorURL(), "http://")
 	}
 	report, err := resync.Run(ctx, resync.Options{
-		Cluster: c, Keys: keys, Writers: s.clients, Readers: s.readers, For: s.span, Limit: s.limit,
-		Open:   func() call.Caller { return call.NewHTTP(call.At(address), loadTimeout) },
-		Second: func(sec resync.Second) { c.printSecond(stderr, sec) },
+		Cluster: c, Keys: keys, Writers: s.clients, Readers: s.readers, Duration: s.duration, Timeout: s.timeout,
+		Open:     func() call.Caller { return call.NewHTTP(call.FixedTarget(address), loadTimeout) },
+		OnSecond: func(sec resync.Sample) { c.printSecond(stderr, sec) },
 	})
 	if err != nil {
 		return nil, err
 	}
-	quiet, cancel := context.WithTimeout(ctx, s.limit)
+	convergeCtx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	if err := c.WaitQuiet(quiet); err != nil {
+	if err := c.WaitConverged(convergeCtx); err != nil {
 		return nil, err
 	}
 	for _, n := range c.Nodes() {
-		wrong, err := keys.Check(ctx, strings.TrimPrefix(c.URL(n), "http://"))
+		mismatches, err := keys.Check(ctx, strings.TrimPrefix(c.URL(n), "http://"))
 		if err != nil {
 			return nil, err
 		}
-		for _, w := range wrong {
-			report.Wrong = append(report.Wrong, n+": "+w)
+		for _, w := range mismatches {
+			report.Mismatches = append(report.Mismatches, n+": "+w)
 		}
 	}
-	report.Restart, err = c.restart(quiet)
+	report.Restart, err = c.restart(convergeCtx)
 	return report, err
 }
 
@@ -255,10 +255,10 @@ func (c *resyncCluster) restart(ctx context.Context) (float64, error) {
 	if err := c.Kill(c.emptyNode); err != nil {
 		return 0, err
 	}
-	for in := true; in; {
+	for inSync := true; inSync; {
 		time.Sleep(retryInterval) // InSync fails once ctx is done
 		var err error
-		in, err = c.InSync(ctx)
+		inSync, err = c.InSync(ctx)
 		if err != nil {
 			return 0, err
 		}
@@ -274,9 +274,9 @@ func (c *resyncCluster) restart(ctx context.Context) (float64, error) {
 }
 
 // printSecond prints the results for one second.
-func (c *resyncCluster) printSecond(w io.Writer, s resync.Second) {
+func (c *resyncCluster) printSecond(w io.Writer, s resync.Sample) {
 	fmt.Fprintf(w, "%s: %d writes, longest %.0f ms, longest pause %.0f ms, memory %s\n",
-		s.Phase, s.Writes, s.Longest.Seconds()*1e3, s.Pause.Seconds()*1e3, c.formatSizes(s.Memory))
+		s.Phase, s.Writes, s.MaxLatency.Seconds()*1e3, s.Pause.Seconds()*1e3, c.formatSizes(s.Memory))
 }
 
 // formatSizes formats one size per process.
@@ -307,6 +307,6 @@ func (c *resyncCluster) print(r *resync.Report, format string, stdout io.Writer)
 		fmt.Fprintf(stdout, "%s: memory %s; disk %s\n", p.Phase, c.formatSizes(p.Memory), c.formatSizes(p.Disk))
 	}
 	fmt.Fprintf(stdout, "in sync after %.1f s; writers' longest pause %.1f ms, longest write %.1f ms; failed %d %s; wrong %d %s\nkilled and restarted: in sync after %.1f s\n",
-		r.InSync, r.Pause, r.Longest, r.Failed, r.Failure, len(r.Wrong), strings.Join(r.Wrong, "; "), r.Restart)
+		r.InSync, r.Pause, r.Longest, r.Failed, r.Failure, len(r.Mismatches), strings.Join(r.Mismatches, "; "), r.Restart)
 	return nil
 }

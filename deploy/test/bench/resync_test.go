@@ -63,7 +63,7 @@ func TestResync_RealCluster(t *testing.T) {
 	require.Positive(t, writes)
 	require.Positive(t, reads)
 	require.Zero(t, r.Failed, r.Failure)
-	require.Empty(t, r.Wrong)
+	require.Empty(t, r.Mismatches)
 	require.Positive(t, r.InSync)
 	require.Positive(t, r.Restart)
 }

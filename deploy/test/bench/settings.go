@@ -64,12 +64,12 @@ func parseChoices(name, list string, known ...string) ([]string, error) {
 }
 
 // parseInts parses a comma-separated list of integers from 1 to most.
-func parseInts(name, list string, most int) ([]int, error) {
+func parseInts(name, list string, maxValue int) ([]int, error) {
 	var all []int
 	for s := range strings.SplitSeq(list, ",") {
 		n, err := strconv.Atoi(s)
-		if err != nil || n < 1 || n > most {
-			return nil, fmt.Errorf("%w: -%s: %q is not a whole number from 1 to %d", errUsage, name, s, most)
+		if err != nil || n < 1 || n > maxValue {
+			return nil, fmt.Errorf("%w: -%s: %q is not a whole number from 1 to %d", errUsage, name, s, maxValue)
 		}
 		all = append(all, n)
 	}

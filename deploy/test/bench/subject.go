@@ -49,19 +49,19 @@ func tempDir() (dir string, remove func(), err error) {
 
 // clusterSpec describes the cluster to start.
 type clusterSpec struct {
-	nodes    int
-	replicas int  // per map; 0 for one on every node
-	monitors int  // 0 means 1
-	linked   bool // support partitions
-	secure   bool
-	programs string // directory of binaries; "" to build them
+	nodes         int
+	replicas      int  // per map; 0 for one on every node
+	monitors      int  // 0 means 1
+	partitionable bool // support partitions
+	secure        bool
+	binDir        string // directory of binaries; "" to build them
 }
 
 func (s clusterSpec) binaries(ctx context.Context) (cluster.Binaries, error) {
-	if s.programs == "" {
+	if s.binDir == "" {
 		return cluster.Build(ctx)
 	}
-	dir, err := filepath.Abs(s.programs) // a bare name would be looked up in PATH
+	dir, err := filepath.Abs(s.binDir) // a bare name would be looked up in PATH
 	return cluster.BinariesIn(dir), err
 }
 
@@ -76,7 +76,7 @@ func newSubject(ctx context.Context, dir string, spec clusterSpec, flags ...stri
 		Secure: spec.secure,
 		Dir:    dir, MonitorFlags: flags, Log: zerolog.Nop(),
 	}
-	if spec.linked {
+	if spec.partitionable {
 		s.links = newLinks(ctx)
 		opts.Route = s.links.route
 	}
@@ -89,9 +89,9 @@ func newSubject(ctx context.Context, dir string, spec clusterSpec, flags ...stri
 		s.Close()
 		s.links.close()
 	}
-	ready, cancel := context.WithTimeout(ctx, readyTimeout)
+	readyCtx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	if err := s.WaitReady(ready); err != nil {
+	if err := s.WaitReady(readyCtx); err != nil {
 		cleanup()
 		return s, nil, err
 	}
@@ -100,23 +100,23 @@ func newSubject(ctx context.Context, dir string, spec clusterSpec, flags ...stri
 
 // Primary returns the serving primary of the first map.
 func (s subject) Primary(ctx context.Context) (name, address string, err error) {
-	view, err := s.View(ctx)
+	status, err := s.Status(ctx)
 	if err != nil {
 		return "", "", err
 	}
-	return primary(view)
+	return primary(status)
 }
 
-func primary(view wire.Cluster) (name, address string, err error) {
-	if len(view.Maps) == 0 {
+func primary(status wire.Cluster) (name, address string, err error) {
+	if len(status.Maps) == 0 {
 		return "", "", errors.New("no primary is serving: no node has joined")
 	}
-	if g := view.Maps[0]; g.Primary == "" || !g.Serving {
+	if m := status.Maps[0]; m.Primary == "" || !m.Serving {
 		return "", "", fmt.Errorf("no primary is serving: epoch %d of %q, in sync %v, failover possible: %t %s",
-			g.Epoch, g.Primary, g.InSync, g.Failover.Possible, g.Failover.Reason)
+			m.Epoch, m.Primary, m.InSync, m.Failover.Possible, m.Failover.Reason)
 	}
-	name = view.Maps[0].Primary
-	for _, n := range view.Nodes {
+	name = status.Maps[0].Primary
+	for _, n := range status.Nodes {
 		if n.Name == name {
 			return name, n.Address, nil
 		}
@@ -141,10 +141,10 @@ func (s subject) monitorAddress() string { return strings.TrimPrefix(s.MonitorUR
 // Items waits until all replicas are at the same position and returns the keys with the given prefix. It fails if the
 // replicas differ.
 func (s subject) Items(ctx context.Context, prefix string) ([]wire.Item, error) {
-	if err := s.WaitQuiet(ctx); err != nil {
+	if err := s.WaitConverged(ctx); err != nil {
 		return nil, err
 	}
-	all, err := s.AgreedItems(ctx)
+	all, err := s.ConsistentItems(ctx)
 	if err != nil {
 		return nil, err
 	}

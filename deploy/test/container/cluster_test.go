@@ -89,11 +89,11 @@ func (c *composeCluster) ip(service string) string {
 
 // underLoad runs fault while clients read and write through a surviving process. No request may fail. fault may call
 // served to wait for more acknowledged writes.
-func (c *composeCluster) underLoad(what, through string, fault func(served func())) {
+func (c *composeCluster) underLoad(what, addr string, fault func(served func())) {
 	c.t.Helper()
 	l := ledger.New(ledger.Options{
-		Target: "http://" + c.published[through], Dial: c.dial,
-		Writers: 3, Pause: 20 * time.Millisecond, Prefix: fmt.Sprintf("load%d/", len(c.ledgers)),
+		Target: "http://" + c.published[addr], Dial: c.dial,
+		Writers: 3, Interval: 20 * time.Millisecond, Prefix: fmt.Sprintf("load%d/", len(c.ledgers)),
 	})
 	c.ledgers = append(c.ledgers, l)
 	served := func() {

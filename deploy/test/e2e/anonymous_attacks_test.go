@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	// firstTurn is how long each attack runs in the first round. Its open connections outlive the turn.
-	firstTurn = 300 * time.Millisecond
-	// longTurn is how long each attack runs in later rounds.
-	longTurn = 3 * time.Second
+	// firstRoundDuration is how long each attack runs in the first round. Its open connections outlive the turn.
+	firstRoundDuration = 300 * time.Millisecond
+	// laterRoundDuration is how long each attack runs in later rounds.
+	laterRoundDuration = 3 * time.Second
 )
 
 // attackWorker runs one kind of attack.
@@ -33,18 +33,18 @@ type attackWorker struct {
 // to drain.
 func (s *anonymousScanner) workers() (all []attackWorker) {
 	for _, w := range []struct {
-		most int
-		do   func()
+		maxConcurrent int
+		do            func()
 	}{{4, s.anyRequest}, {4, s.unencrypted}, {4, s.garbageHandshake}, {4, s.forgedMember}, {4, s.largeBody}, {3000, s.slowBytes}, {3000, s.idle}, {1000, s.halfHandshake}} {
-		all = append(all, attackWorker{w.do, make(chan struct{}, w.most)})
+		all = append(all, attackWorker{w.do, make(chan struct{}, w.maxConcurrent)})
 	}
 	return all
 }
 
-// runInTurn runs the attacks one after another, each at the maximum rate.
-func runInTurn(workers []attackWorker, turn time.Duration) {
+// runSequentially runs the attacks one after another, each at the maximum rate.
+func runSequentially(workers []attackWorker, duration time.Duration) {
 	for _, w := range workers {
-		w.attack(time.After(turn))
+		w.attack(time.After(duration))
 	}
 }
 
@@ -75,12 +75,12 @@ func (w attackWorker) drain() {
 // anyRequest sends a random request on a new connection.
 func (s *anonymousScanner) anyRequest() {
 	if conn := s.encrypted(nil); conn != nil {
-		s.request(conn, anyOf(s.paths), anyOf(methods), anyOf(pathSuffixes), anyOf(headers))
+		s.request(conn, randomElement(s.paths), randomElement(methods), randomElement(pathSuffixes), randomElement(headers))
 		_ = conn.Close()
 	}
 }
 
-func anyOf[T any](all []T) T { return all[mathrand.IntN(len(all))] }
+func randomElement[T any](all []T) T { return all[mathrand.IntN(len(all))] }
 
 // unencrypted sends a request without encryption.
 func (s *anonymousScanner) unencrypted() {
@@ -103,10 +103,10 @@ func (s *anonymousScanner) garbageHandshake() {
 }
 
 // awaitClose waits until the target closes conn. Anything it sends other than a TLS alert counts as a breach.
-func (s *anonymousScanner) awaitClose(conn net.Conn, way string) {
+func (s *anonymousScanner) awaitClose(conn net.Conn, attackName string) {
 	text, _ := io.ReadAll(io.LimitReader(conn, 1000))
 	_ = conn.Close()
-	s.record(way, "closed", len(text) > 0 && text[0] != 0x15)
+	s.record(attackName, "closed", len(text) > 0 && text[0] != 0x15)
 }
 
 // forgedMember impersonates a monitor, using a certificate from a fake CA with the real CA's name.
@@ -121,7 +121,7 @@ func (s *anonymousScanner) forgedMember() {
 		InsecureSkipVerify: true, //nolint:gosec // an attacker verifies nothing
 		NextProtos:         []string{"http/1.1", "understudy/" + strings.TrimPrefix(authority.CommonName, "Understudy ")},
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			return forged(authority), nil
+			return forgeCertificate(authority), nil
 		},
 	})
 	if conn == nil {
@@ -134,8 +134,8 @@ func (s *anonymousScanner) forgedMember() {
 	s.record("forged certificate", "closed", len(text) > 0)
 }
 
-// forged returns the certificate of a monitor, signed by a made-up authority.
-func forged(issuer pkix.Name) *tls.Certificate {
+// forgeCertificate returns the certificate of a monitor, signed by a made-up authority.
+func forgeCertificate(issuer pkix.Name) *tls.Certificate {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		panic(err)
@@ -180,11 +180,11 @@ func (s *anonymousScanner) slowBytes() {
 	if conn == nil {
 		return
 	}
-	head := "PUT /v1/kv/stranger HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n"
+	header := "PUT /v1/kv/stranger HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n"
 	if mathrand.IntN(2) == 0 {
-		head += "\r\n"
+		header += "\r\n"
 	}
-	_, err := io.WriteString(conn, head)
+	_, err := io.WriteString(conn, header)
 	for err == nil {
 		time.Sleep(100 * time.Millisecond)
 		_, err = io.WriteString(conn, "x")

@@ -46,12 +46,12 @@ func attackMain(targets string) int {
 		s := &anonymousScanner{a, target, paths}
 		workers.Go(func() {
 			s.scanPaths()
-			ways := s.workers()
-			runInTurn(ways, firstTurn)
+			workers := s.workers()
+			runSequentially(workers, firstRoundDuration)
 			go func() { // runs until the process exits
 				for {
-					ways[len(ways)-1].drain()
-					runInTurn(ways, longTurn)
+					workers[len(workers)-1].drain()
+					runSequentially(workers, laterRoundDuration)
 				}
 			}()
 		})
@@ -67,19 +67,19 @@ func attackMain(targets string) int {
 }
 
 // record counts the outcome of an attack.
-func (a *attackers) record(way, end string, breach bool) {
+func (a *attackers) record(attackName, end string, breach bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.seen.Outcomes[way+": "+end]++
+	a.seen.Outcomes[attackName+": "+end]++
 	if breach && len(a.seen.Breaches) < 20 {
-		a.seen.Breaches = append(a.seen.Breaches, way+": "+end)
+		a.seen.Breaches = append(a.seen.Breaches, attackName+": "+end)
 	}
 }
 
 // apiPath is a path listed in pkg/transport/access/permissions.go.
 type apiPath struct {
-	path string
-	open bool // its status code is public
+	path   string
+	public bool // its status code is public
 }
 
 var pathPattern = regexp.MustCompile(`(?m)"(/[^"]*)"(, \w+)?`)
@@ -143,10 +143,10 @@ func (s *anonymousScanner) scanPaths() {
 }
 
 // request sends one request. If there is no response, it closes conn and returns false.
-func (s *anonymousScanner) request(conn net.Conn, d apiPath, method, more, header string) bool {
+func (s *anonymousScanner) request(conn net.Conn, d apiPath, method, suffix, header string) bool {
 	const body = `{"name":"stranger"}`
-	_, err := fmt.Fprintf(conn, "%s %s HTTP/1.1\r\n%s\r\nContent-Length: %d\r\n\r\n%s", method, d.path+more, header, len(body), body)
-	open := d.open || (method == http.MethodOptions && d.path+more == "/") // a load balancer's health check
+	_, err := fmt.Fprintf(conn, "%s %s HTTP/1.1\r\n%s\r\nContent-Length: %d\r\n\r\n%s", method, d.path+suffix, header, len(body), body)
+	open := d.public || (method == http.MethodOptions && d.path+suffix == "/") // a load balancer's health check
 	if err != nil || !s.checkResponse(conn, "door", method, open) {
 		_ = conn.Close()
 		return false
@@ -155,10 +155,10 @@ func (s *anonymousScanner) request(conn net.Conn, d apiPath, method, more, heade
 }
 
 // checkResponse reads and checks a response. It returns false if there is none.
-func (s *anonymousScanner) checkResponse(conn net.Conn, way, method string, open bool) bool {
+func (s *anonymousScanner) checkResponse(conn net.Conn, attackName, method string, open bool) bool {
 	res, err := http.ReadResponse(bufio.NewReader(conn), &http.Request{Method: method})
 	if err != nil {
-		s.record(way, "no answer", false)
+		s.record(attackName, "no answer", false)
 		return false
 	}
 	defer res.Body.Close()
@@ -168,9 +168,9 @@ func (s *anonymousScanner) checkResponse(conn net.Conn, way, method string, open
 	}
 	bare := open && len(text) == 0 && len(res.Header) == 0
 	if bare || (slices.Contains(rejectionStatuses, res.StatusCode) && !open) {
-		s.record(way, strconv.Itoa(res.StatusCode), false)
+		s.record(attackName, strconv.Itoa(res.StatusCode), false)
 	} else {
-		s.record(way, fmt.Sprintf("%s %v %s", res.Status, res.Header, text), true)
+		s.record(attackName, fmt.Sprintf("%s %v %s", res.Status, res.Header, text), true)
 	}
 	return true
 }

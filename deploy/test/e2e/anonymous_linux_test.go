@@ -56,8 +56,8 @@ func TestAnonymousAttack_HasNoEffect(t *testing.T) {
 	}
 
 	seen := f.runAnonymousAttack(length)
-	for _, way := range slices.Sorted(maps.Keys(seen.Outcomes)) {
-		t.Logf("%s: %d times", way, seen.Outcomes[way])
+	for _, attackName := range slices.Sorted(maps.Keys(seen.Outcomes)) {
+		t.Logf("%s: %d times", attackName, seen.Outcomes[attackName])
 	}
 	require.Empty(t, seen.Breaches)
 	for _, p := range f.Processes() {
@@ -127,18 +127,18 @@ func (f *fixture) startProbeClients(login, caFile string) (stop func()) {
 	ctx, cancel := context.WithCancel(f.t.Context())
 	f.t.Cleanup(cancel)
 	var all []*probeClient
-	var running sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, p := range f.Processes() {
 		c := &probeClient{transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
 		c.url = fmt.Sprintf("%s/v1/kv/normal-%p", strings.Replace(p.URL, "http://", "https://"+login+"@", 1), c)
 		all = append(all, c)
-		running.Go(func() { c.run(ctx) })
+		wg.Go(func() { c.run(ctx) })
 	}
 	return func() {
 		cancel()
-		running.Wait()
+		wg.Wait()
 		for _, c := range all {
-			f.t.Logf("a client wrote and read %d times, the longest answer after %s", c.pairs, c.longest)
+			f.t.Logf("a client wrote and read %d times, the longest answer after %s", c.pairs, c.maxLatency)
 			require.Empty(f.t, c.failures)
 			require.Positive(f.t, c.pairs)
 		}

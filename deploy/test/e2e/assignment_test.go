@@ -45,11 +45,11 @@ func TestAssignment_LostPushArrivesWithHeartbeat(t *testing.T) {
 	f := startCluster(t, withForwarders)
 	f.startLoad()
 	primary, standby := f.roles()
-	f.monitorLink(standby, noCut, bothWays)
+	f.setMonitorLink(standby, noCut, bothWays)
 	f.kill(primary)
 	f.awaitPromotion(standby)
 	f.await(standby+" serves", func() bool { return f.mapReport(standby).Serving })
-	f.monitorLink(standby, noCut, noCut)
+	f.setMonitorLink(standby, noCut, noCut)
 	f.awaitWrites(20)
 	f.stopLoad()
 	f.start(primary)
@@ -90,7 +90,7 @@ func TestEmptyStandby_JoinsAfterEarlyAssignment(t *testing.T) {
 	f.kill(standby)
 	f.wipe(standby)
 	assignment := f.fetchAssignment(primary)
-	f.cutMonitor(standby)
+	f.partitionFromMonitor(standby)
 	f.start(standby)
 	f.await(standby+" answers", func() bool {
 		_, err := f.Heartbeat(t.Context(), standby)
@@ -136,7 +136,7 @@ func TestStaleRegistry_ChangesNothing(t *testing.T) {
 	f.kill("m1")
 	f.copyDir(f.DataDir("m1")+".new", f.DataDir("m1"))
 	f.start("m1")
-	f.awaitQuiet()
+	f.awaitConverged()
 	require.Equal(t, epoch, f.mapStatus().Epoch)
 	require.True(t, f.hasKey(primary, "meanwhile"))
 }
@@ -148,14 +148,14 @@ func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 	before := f.mapStatus()
 	f.freeze("m1")
 	var senders sync.WaitGroup // timeouts must outlast a host pause, or nothing might be sent
-	for _, order := range [][]string{{"config", "set", "paused=true"}, {"node", "maintenance", "app2", "on"}, {"switchover"}, {"node", "kill", "app2"}} {
+	for _, req := range [][]string{{"config", "set", "paused=true"}, {"node", "maintenance", "app2", "on"}, {"switchover"}, {"node", "kill", "app2"}} {
 		senders.Go(func() {
-			o := f.client(append(order, "--timeout", "3s")...)
+			o := f.client(append(req, "--timeout", "3s")...)
 			require.Equal(t, problem.ExitUnavailable, o.code, o.stderr)
 			require.Contains(t, o.stderr, "no monitor responded")
 		})
 	}
-	for path, order := range map[string][2]string{ // plain HTTP, as from curl
+	for path, req := range map[string][2]string{ // plain HTTP, as from curl
 		"/v1/config":                 {http.MethodPatch, `{"paused":true}`},
 		"/v1/nodes/app2/maintenance": {http.MethodPut, `{"on":true}`},
 		"/v1/switchover":             {http.MethodPost, ""},
@@ -164,18 +164,18 @@ func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 		"/v1/nodes/app2?force=true":  {http.MethodDelete, ""},
 	} {
 		senders.Go(func() {
-			status, _ := f.call(3*time.Second, order[0], f.MonitorURL()+path, order[1])
+			status, _ := f.call(3*time.Second, req[0], f.MonitorURL()+path, req[1])
 			require.Zero(t, status)
 		})
 	}
 	senders.Wait()
-	f.thaw("m1")
+	f.unfreeze("m1")
 	f.await("the monitor has read them", func() bool { return len(f.findLogs("m1", 0, "admin request rejected")) >= 6 })
 	f.await("the grace period is over", func() bool { return f.mapStatus().Failover.Possible })
 	after := f.mapStatus()
 	after.Failover = before.Failover // differs for a while after each host pause
 	require.Equal(t, before, after)
-	cluster, err := f.View(t.Context())
+	cluster, err := f.Status(t.Context())
 	require.NoError(t, err)
 	require.False(t, cluster.Settings.Paused)
 	f.checkConsistency()
@@ -189,7 +189,7 @@ func TestKillRequest_DroppedAfterDeadline(t *testing.T) {
 	o := f.client("node", "kill", standby, "--timeout", "1500ms")
 	require.Equal(t, problem.ExitUnavailable, o.code, o.stderr)
 	require.Contains(t, o.stderr, "is unreachable")
-	f.thaw(standby)
+	f.unfreeze(standby)
 	f.checkConsistency()
 	require.Empty(t, f.findLogs(standby, 0, "killed on request"))
 }

@@ -32,8 +32,8 @@ func (f *fixture) becomeAsyncStandby(name string) {
 func (f *fixture) awaitAsyncCaughtUp(name string) {
 	f.t.Helper()
 	f.await(name+" has caught up asynchronously", func() bool {
-		view, _ := f.View(f.t.Context())
-		return slices.ContainsFunc(view.Nodes, func(n wire.NodeStatus) bool {
+		status, _ := f.Status(f.t.Context())
+		return slices.ContainsFunc(status.Nodes, func(n wire.NodeStatus) bool {
 			return n.Name == name && len(n.Maps) > 0 && n.State == protocol.StateAsync && n.Maps[0].Upstream != "" && n.Maps[0].LagRecords == 0
 		})
 	})
@@ -58,38 +58,38 @@ func percentile(all []time.Duration, p int) time.Duration {
 // in alternating rounds.
 func TestAsyncStandby_ReplicatesOverWAN(t *testing.T) {
 	f := startCluster(t, threeNodes, func(_ *fixture, o *cluster.Options) { o.ReplicationFactor = 2 }, withNamespaces)
-	g := f.mapStatus()
-	far := slices.DeleteFunc(f.Nodes(), func(n string) bool { return slices.Contains(g.Members, n) })[0]
-	for _, other := range append(g.Members, "m1") {
-		f.net.Both(far, other, wanLink)
+	m := f.mapStatus()
+	far := slices.DeleteFunc(f.Nodes(), func(n string) bool { return slices.Contains(m.Members, n) })[0]
+	for _, other := range append(m.Members, "m1") {
+		f.net.SetBoth(far, other, wanLink)
 	}
 	require.NoError(t, f.AddFlags(far, "-fsync", "none")) // it shares a disk with the other nodes here
 	f.becomeAsyncStandby(far)
 	f.writeLatencies(50)
 
-	var with, without []time.Duration
+	var withAsync, withoutAsync []time.Duration
 	rounds, _ := strconv.Atoi(os.Getenv("UNDERSTUDY_FOLLOWER_ROUNDS"))
 	for range rounds {
-		with = append(with, f.writeLatencies(1000)...)
+		withAsync = append(withAsync, f.writeLatencies(1000)...)
 		f.kill(far)
-		without = append(without, f.writeLatencies(1000)...)
+		withoutAsync = append(withoutAsync, f.writeLatencies(1000)...)
 		f.start(far)
 		f.awaitAsyncCaughtUp(far)
 	}
 	if rounds > 0 {
 		t.Logf("with the asynchronous standby: median %s, p99 %s; without: median %s, p99 %s",
-			percentile(with, 50), percentile(with, 99), percentile(without, 50), percentile(without, 99))
+			percentile(withAsync, 50), percentile(withAsync, 99), percentile(withoutAsync, 50), percentile(withoutAsync, 99))
 	}
 
 	require.Equal(t, 204, f.put(requestTimeout, f.MonitorURL(), "last", "1"))
 	f.await("the asynchronous standby has the last write", func() bool { return f.hasKey(far, "last") })
-	f.kill(g.Members...)
+	f.kill(m.Members...)
 	f.awaitFailoverBlocked("down")
 	f.admin("failover", "--to", far, "--force", "--confirm-stopped", "--reason", "both are lost")
 	status, value := f.call(requestTimeout, "GET", f.MonitorURL()+"/v1/kv/last", "")
 	require.Equal(t, 200, status)
 	require.Equal(t, "1", value)
-	f.start(g.Members...)
+	f.start(m.Members...)
 	f.awaitAsyncCaughtUp(far)
-	require.Contains(t, g.Members, f.mapStatus().Primary)
+	require.Contains(t, m.Members, f.mapStatus().Primary)
 }

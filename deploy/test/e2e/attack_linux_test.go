@@ -139,11 +139,11 @@ func peakRSS(t *testing.T, pid int) int64 {
 
 // probeClient repeatedly writes a key and reads it back.
 type probeClient struct {
-	url       string
-	transport *http.Transport
-	pairs     int
-	longest   time.Duration
-	failures  []string
+	url        string
+	transport  *http.Transport
+	pairs      int
+	maxLatency time.Duration
+	failures   []string
 }
 
 func (c *probeClient) run(ctx context.Context) {
@@ -178,5 +178,5 @@ func (c *probeClient) request(h *http.Client, method, body, want string) {
 	if got != want {
 		c.failures = append(c.failures, method+": "+got)
 	}
-	c.longest = max(c.longest, time.Since(started))
+	c.maxLatency = max(c.maxLatency, time.Since(started))
 }

@@ -12,7 +12,7 @@ import (
 
 // useManyWriters configures the load with sixteen writers, which also read.
 func (f *fixture) useManyWriters() {
-	f.ledger = ledger.New(ledger.Options{Target: f.MonitorURL(), Writers: 16, Prefix: "load/", Pause: 10 * time.Millisecond, Padding: 50, Dial: f.Dial})
+	f.ledger = ledger.New(ledger.Options{Target: f.MonitorURL(), Writers: 16, Prefix: "load/", Interval: 10 * time.Millisecond, Padding: 50, Dial: f.Dial})
 }
 
 // disruption is a fault that is injected under load and then reverted.
@@ -30,9 +30,9 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 		startCluster(t, shortExpiry).runDisruptions([]disruption{
 			{"death of the standby", func(f *fixture) { f.excludeStandby(func(n string) { f.kill(n) }, func(n string) { f.start(n) }) }},
 			{"kill", func(f *fixture) { f.replacePrimary(func(p string) { f.kill(p) }, func(p string) { f.start(p) }) }},
-			{"freeze", func(f *fixture) { f.replacePrimary(f.freeze, f.thaw) }},
+			{"freeze", func(f *fixture) { f.replacePrimary(f.freeze, f.unfreeze) }},
 			{"freeze by an operator", func(f *fixture) {
-				f.replacePrimary(func(p string) { f.admin("node", "freeze", p, "--for", "10s") }, f.thaw)
+				f.replacePrimary(func(p string) { f.admin("node", "freeze", p, "--for", "10s") }, f.unfreeze)
 			}},
 			{"terminate", func(f *fixture) { f.replacePrimary(f.terminate, func(p string) { f.start(p) }) }},
 			{"switchover", func(f *fixture) { f.replacePrimary(f.switchOver, func(string) {}) }},
@@ -45,10 +45,12 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 	// A node learns the monitor's address and would bypass a forwarder, so use namespaces.
 	t.Run("cuts", func(t *testing.T) {
 		startCluster(t, shortExpiry, withNamespaces).runDisruptions([]disruption{
-			{"cut between primary and standby", func(f *fixture) { f.excludeStandby(func(string) { f.cutPeers() }, func(string) { f.healPeers() }) }},
-			{"cut between primary and monitor", func(f *fixture) { f.replacePrimary(f.cutMonitor, f.healMonitor) }},
+			{"cut between primary and standby", func(f *fixture) {
+				f.excludeStandby(func(string) { f.partitionPeers() }, func(string) { f.healPeers() })
+			}},
+			{"cut between primary and monitor", func(f *fixture) { f.replacePrimary(f.partitionFromMonitor, f.healMonitor) }},
 			{"cut between standby and monitor", func(f *fixture) {
-				f.cutMonitor(f.standby())
+				f.partitionFromMonitor(f.standby())
 				f.awaitWrites(200)
 				f.healMonitor(f.standby())
 			}},

@@ -22,36 +22,36 @@ func (f *fixture) await(what string, cond func() bool) {
 	deadline := time.Now().Add(awaitTimeout)
 	for !cond() {
 		if time.Now().After(deadline) {
-			view, err := f.View(f.t.Context())
-			require.FailNow(f.t, "timed out waiting until: "+what, "the cluster: %+v (%v)", view.Maps, err)
+			status, err := f.Status(f.t.Context())
+			require.FailNow(f.t, "timed out waiting until: "+what, "the cluster: %+v (%v)", status.Maps, err)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
 }
 
-func (f *fixture) awaitQuiet() {
+func (f *fixture) awaitConverged() {
 	f.t.Helper()
 	ctx, cancel := context.WithTimeout(f.t.Context(), awaitTimeout)
 	defer cancel()
-	require.NoError(f.t, f.WaitQuiet(ctx))
+	require.NoError(f.t, f.WaitConverged(ctx))
 }
 
 // mapStatus returns the monitor's status of the map, or the zero value if the monitor does not respond.
 func (f *fixture) mapStatus() wire.MapStatus {
 	f.t.Helper()
-	view, err := f.View(f.t.Context())
-	if err != nil || len(view.Maps) != 1 {
+	status, err := f.Status(f.t.Context())
+	if err != nil || len(status.Maps) != 1 {
 		return wire.MapStatus{}
 	}
-	return view.Maps[0]
+	return status.Maps[0]
 }
 
 // awaitPrimary waits until the node serves as primary.
 func (f *fixture) awaitPrimary(name string) {
 	f.t.Helper()
 	f.await(name+" serves as primary", func() bool {
-		g := f.mapStatus()
-		return g.Primary == name && g.Serving
+		m := f.mapStatus()
+		return m.Primary == name && m.Serving
 	})
 }
 
@@ -128,11 +128,11 @@ func (f *fixture) awaitStatusLine(text string) {
 }
 
 // awaitFailoverBlocked waits until failover is blocked for a reason that contains awaited.
-func (f *fixture) awaitFailoverBlocked(awaited string) {
+func (f *fixture) awaitFailoverBlocked(reason string) {
 	f.t.Helper()
-	f.await("failover is blocked by: "+awaited, func() bool {
-		g := f.mapStatus()
-		return !g.Serving && !g.Failover.Possible && strings.Contains(g.Failover.Reason, awaited)
+	f.await("failover is blocked by: "+reason, func() bool {
+		m := f.mapStatus()
+		return !m.Serving && !m.Failover.Possible && strings.Contains(m.Failover.Reason, reason)
 	})
 }
 

@@ -10,24 +10,24 @@ import (
 // This test covers the CLI, files and pipes. The integration tests cover faults.
 func TestBackupCLI_SavesAndRestores(t *testing.T) {
 	f := startCluster(t, encrypted)
-	does := func(args ...string) string {
+	mustRun := func(args ...string) string {
 		o := f.client(append(args, "--timeout", "1m")...)
 		require.Zero(t, o.code, o.stderr)
 		return o.stdout
 	}
-	does("put", "name", "saved")
+	mustRun("put", "name", "saved")
 	file := f.tempFile("backup", "")
-	require.Contains(t, does("backup", "save", file), "saved settings")
+	require.Contains(t, mustRun("backup", "save", file), "saved settings")
 	info, err := os.Stat(file)
 	require.NoError(t, err)
 	require.Equal(t, os.FileMode(0o600), info.Mode())
 
-	does("put", "name", "former")
-	require.Contains(t, does("backup", "restore", file, "--replace"), "its previous keys are in map default-old-1")
-	require.Equal(t, "saved\n", does("get", "name"))
+	mustRun("put", "name", "former")
+	require.Contains(t, mustRun("backup", "restore", file, "--replace"), "its previous keys are in map default-old-1")
+	require.Equal(t, "saved\n", mustRun("get", "name"))
 	o := f.run("sh", "-c", `"$@" backup save - | "$@" backup restore - --from default-old-1 --map copy`, "sh", binaries.Client, "--timeout", "1m", "--monitor", f.MonitorURL()[len("http://"):])
 	require.Zero(t, o.code, o.stderr)
-	require.Equal(t, "former\n", does("--map", "copy", "get", "name"))
+	require.Equal(t, "former\n", mustRun("--map", "copy", "get", "name"))
 
 	require.NoError(t, os.Truncate(file, info.Size()-1))
 	o = f.client("backup", "restore", file, "--map", "cut")

@@ -91,8 +91,8 @@ func (c *cgroups) Start(process string, cmd *exec.Cmd) error {
 	return cmd.Start()
 }
 
-// hasKilled reports whether the process has ever been OOM-killed.
-func (c *cgroups) hasKilled(t *testing.T, process string) bool {
+// wasOOMKilled reports whether the process has ever been OOM-killed.
+func (c *cgroups) wasOOMKilled(t *testing.T, process string) bool {
 	t.Helper()
 	events, err := os.ReadFile(filepath.Join(c.dirs[process], c.files.events))
 	require.NoError(t, err)

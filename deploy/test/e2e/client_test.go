@@ -44,9 +44,9 @@ func (f *fixture) run(program string, args ...string) runResult {
 }
 
 // state reads a replica's contents through the CLI.
-func (f *fixture) state(who string) map[string]string {
+func (f *fixture) state(target string) map[string]string {
 	f.t.Helper()
-	return f.parse(f.client("-get-state", who))
+	return f.parse(f.client("-get-state", target))
 }
 
 // parse decodes a map printed by the CLI.

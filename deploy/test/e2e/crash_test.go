@@ -80,10 +80,10 @@ func TestFormerPrimary_QuarantinesUnreplicatedTail(t *testing.T) {
 	f.stopLoad()
 	primary, standby := f.roles()
 	require.Equal(t, http.StatusNoContent, f.put(requestTimeout, f.URL(primary), "first", "x")) // lets the node learn how to number writes
-	f.awaitQuiet()
+	f.awaitConverged()
 	before := f.mapReport(primary).Position
 	f.kill("m1") // without a monitor, the standby stays in sync however long the write waits
-	f.cutPeers()
+	f.partitionPeers()
 	response := make(chan int, 1)
 	go func() { response <- f.put(awaitTimeout, f.URL(primary), "tail", "lost") }()
 	f.await(primary+" has the write", func() bool { return f.mapReport(primary).Position.Seq == before.Seq+1 })
@@ -105,16 +105,16 @@ func TestFormerPrimary_QuarantinesUnreplicatedTail(t *testing.T) {
 
 func TestStandby_LeavesAndRejoinsInSyncSet(t *testing.T) {
 	for name, fault := range map[string]struct {
-		hit, restore func(f *fixture, name string)
+		inject, restore func(f *fixture, name string)
 	}{
 		"killed": {func(f *fixture, name string) { f.kill(name) }, func(f *fixture, name string) { f.start(name) }},
-		"frozen": {(*fixture).freeze, (*fixture).thaw},
+		"frozen": {(*fixture).freeze, (*fixture).unfreeze},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := startCluster(t)
 			f.startLoad()
 			primary, standby := f.roles()
-			fault.hit(f, standby)
+			fault.inject(f, standby)
 			f.awaitInSync(primary)
 			f.await(primary+" reports that it is alone", func() bool { return f.mapReport(primary).State == "primary-alone" })
 			f.awaitWrites(20)
@@ -173,14 +173,14 @@ func TestFailover_SurvivesCrashDuringTakeover(t *testing.T) {
 	f.kill(primary)
 	f.awaitPromotion(standby)
 	f.kill(standby)
-	g := f.mapStatus()
-	require.Equal(t, standby, g.Primary)
-	require.Equal(t, f.Nodes(), g.InSync)
+	m := f.mapStatus()
+	require.Equal(t, standby, m.Primary)
+	require.Equal(t, f.Nodes(), m.InSync)
 	f.forwarders[standby+">m1"].Break(monitors) // discard the standby's pending proposal
 	f.forwarders[standby+">m1"].Set(monitors, noCut)
 	f.start(primary)
 	f.awaitPrimary(primary)
-	require.Greater(t, f.mapStatus().Epoch, g.Epoch)
+	require.Greater(t, f.mapStatus().Epoch, m.Epoch)
 	f.start(standby)
 	f.checkConsistency()
 }
@@ -196,13 +196,13 @@ func TestRestart_AllNodesInAnyOrder(t *testing.T) {
 	} {
 		f.startLoad()
 		names := map[string]string{"primary": f.mapStatus().Primary, "standby": f.standby(), "m1": "m1"}
-		for _, who := range []string{"m1", "primary", "standby"} {
-			if slices.Contains(order, who) {
-				f.kill(names[who])
+		for _, target := range []string{"m1", "primary", "standby"} {
+			if slices.Contains(order, target) {
+				f.kill(names[target])
 			}
 		}
-		for _, who := range order {
-			f.start(names[who])
+		for _, target := range order {
+			f.start(names[target])
 		}
 		f.awaitInSync("app1", "app2")
 		f.awaitWrites(20)

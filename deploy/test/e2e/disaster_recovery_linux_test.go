@@ -24,8 +24,8 @@ import (
 type lossScenario struct {
 	monitors     int  // 0 means one
 	asyncStandby bool // run app3 as the asynchronous standby "far"
-	// cause injects the loss and performs the step in the "Preparation" column.
-	cause func(r *recovery)
+	// inject injects the loss and performs the step in the "Preparation" column.
+	inject func(r *recovery)
 	// status must appear in the status output before the commands are run.
 	status string
 	// reverted lists the maps that lose the write made after the backup.
@@ -38,7 +38,7 @@ var lossMaps = []string{"default", "orders"}
 // lossScenarios is keyed by the table's first column.
 var lossScenarios = map[string]lossScenario{
 	"Node": {
-		cause: func(r *recovery) {
+		inject: func(r *recovery) {
 			r.kill("app1")
 			r.awaitSoleReplica("app2")
 			r.startNodes("app3")
@@ -46,10 +46,10 @@ var lossScenarios = map[string]lossScenario{
 		status: "app1 is down",
 	},
 	"Node's disk": {
-		cause: func(r *recovery) { r.replaceNodes("app1") },
+		inject: func(r *recovery) { r.replaceNodes("app1") },
 	},
 	"Last in-sync replica": {
-		cause: func(r *recovery) {
+		inject: func(r *recovery) {
 			r.kill("app2")
 			r.awaitSoleReplica("app1")
 			r.putInAllMaps("only at app1")
@@ -59,17 +59,17 @@ var lossScenarios = map[string]lossScenario{
 		status: "understudy failover --map MAP --to app2 --force",
 	},
 	"Both nodes": {
-		cause:    func(r *recovery) { r.replaceNodes("app1", "app2") },
+		inject:   func(r *recovery) { r.replaceNodes("app1", "app2") },
 		status:   "understudy backup restore FILE --force",
 		reverted: lossMaps,
 	},
 	"Both nodes, with an asynchronous standby": {
 		asyncStandby: true,
-		cause:        func(r *recovery) { r.replaceNodes("app1", "app2") },
+		inject:       func(r *recovery) { r.replaceNodes("app1", "app2") },
 		status:       "understudy failover --map MAP --to far --force",
 	},
 	"Monitor": {
-		cause: func(r *recovery) {
+		inject: func(r *recovery) {
 			r.destroy("m1")
 			r.start("m1")
 		},
@@ -77,9 +77,9 @@ var lossScenarios = map[string]lossScenario{
 	},
 	"One of three monitors": {
 		monitors: 3,
-		cause: func(r *recovery) {
+		inject: func(r *recovery) {
 			r.destroy("m3")
-			peers := fmt.Sprintf("m1=%s,m2=%s,m4=%s", r.addressOf("m1"), r.addressOf("m2"), r.newMonitorAddress())
+			peers := fmt.Sprintf("m1=%s,m2=%s,m4=%s", r.processAddress("m1"), r.processAddress("m2"), r.newMonitorAddress())
 			require.NoError(r.t, r.AddFlags("m3", "-name", "m4", "-listen", r.newMonitorAddress(), "-peers", peers))
 			r.start("m3")
 			r.await("m4 runs", func() bool {
@@ -91,7 +91,7 @@ var lossScenarios = map[string]lossScenario{
 	},
 	"All but an asynchronous standby": {
 		asyncStandby: true,
-		cause: func(r *recovery) {
+		inject: func(r *recovery) {
 			r.destroy("m1", "app1", "app2")
 			r.start("m1")
 			r.awaitStatus("whose data is on far")
@@ -100,7 +100,7 @@ var lossScenarios = map[string]lossScenario{
 		status: "docs/disaster-recovery.md",
 	},
 	"Everything": {
-		cause: func(r *recovery) {
+		inject: func(r *recovery) {
 			r.destroy("m1", "app1", "app2")
 			r.start("m1", "app1", "app2")
 			r.awaitHealth()
@@ -108,11 +108,11 @@ var lossScenarios = map[string]lossScenario{
 		reverted: lossMaps,
 	},
 	"Deleted map": {
-		cause:    func(r *recovery) { r.mustRun("map", "delete", "orders", "--yes", "orders") },
+		inject:   func(r *recovery) { r.mustRun("map", "delete", "orders", "--yes", "orders") },
 		reverted: []string{"orders"},
 	},
 	"Deleted keys": {
-		cause:    func(r *recovery) { r.mustRun("--map", "orders", "delete", "written") },
+		inject:   func(r *recovery) { r.mustRun("--map", "orders", "delete", "written") },
 		reverted: []string{"orders"},
 	},
 }
@@ -131,7 +131,7 @@ func TestDisasterRecovery_ProceduresSucceed(t *testing.T) {
 			t.Parallel()
 			scenario := lossScenarios[name]
 			r := newRecovery(t, scenario)
-			scenario.cause(r)
+			scenario.inject(r)
 			if strings.HasSuffix(scenario.status, "--force") { // The status never suggests lossy commands.
 				r.t.Log(r.awaitOutput(scenario.status, "failover", "--dry-run"))
 			} else {
@@ -177,7 +177,7 @@ func newRecovery(t *testing.T, scenario lossScenario) *recovery {
 	require.NoError(t, err)
 	t.Cleanup(func() { keepAfterFailure(t, dir) })
 	c, err := cluster.Start(t.Context(), cluster.Options{
-		Binaries: binaries, Nodes: 3, Later: []string{"app3"}, ReplicationFactor: 2, Monitors: max(1, scenario.monitors),
+		Binaries: binaries, Nodes: 3, Deferred: []string{"app3"}, ReplicationFactor: 2, Monitors: max(1, scenario.monitors),
 		Dir: dir, Log: zerolog.Nop(), Secure: true, MonitorFlags: []string{"-heartbeat-expiry", testExpiry},
 	})
 	require.NoError(t, err)
@@ -202,13 +202,13 @@ func newRecovery(t *testing.T, scenario lossScenario) *recovery {
 	return r
 }
 
-func (r *recovery) addressOf(process string) string {
+func (r *recovery) processAddress(process string) string {
 	return strings.TrimPrefix(r.URL(process), "http://")
 }
 
 // newMonitorAddress returns an address that the cluster has never used.
 func (r *recovery) newMonitorAddress() string {
-	return strings.Replace(r.addressOf("m3"), "127.0.0.1", "127.0.0.6", 1)
+	return strings.Replace(r.processAddress("m3"), "127.0.0.1", "127.0.0.6", 1)
 }
 
 // mustRun runs the CLI, requires it to succeed, and returns its standard output.
@@ -242,11 +242,11 @@ func (r *recovery) startNodes(names ...string) {
 	for _, name := range names {
 		r.await("the status shows "+name, func() bool {
 			own, err := r.Heartbeat(r.t.Context(), name)
-			view, _ := r.View(r.t.Context())
-			waits := slices.ContainsFunc(view.Rejected, func(n wire.NodeEvidence) bool {
+			status, _ := r.Status(r.t.Context())
+			pending := slices.ContainsFunc(status.Rejected, func(n wire.NodeEvidence) bool {
 				return n.UUID == own.UUID && strings.Contains(n.Rejection, "last in-sync replica")
 			})
-			return err == nil && (waits || slices.ContainsFunc(view.Nodes, func(n wire.NodeStatus) bool {
+			return err == nil && (pending || slices.ContainsFunc(status.Nodes, func(n wire.NodeStatus) bool {
 				return n.UUID == own.UUID && n.Incarnation == own.Incarnation && n.Heartbeats > 0
 			}))
 		})
@@ -267,7 +267,7 @@ func (r *recovery) runSnippet(text string) {
 		"/var/lib/understudy/backups", "'"+r.dir+"'",
 	).Replace(text)
 	// UNDERSTUDY_MONITOR substitutes for the configuration on the monitor's host.
-	o := r.run("sh", "-ec", "export PATH=$1:$PATH UNDERSTUDY_MONITOR=$2\n"+text, "sh", r.dir, r.addressOf("m1"))
+	o := r.run("sh", "-ec", "export PATH=$1:$PATH UNDERSTUDY_MONITOR=$2\n"+text, "sh", r.dir, r.processAddress("m1"))
 	r.t.Logf("%s\n%s%s", text, o.stdout, o.stderr)
 	require.Zero(r.t, o.code)
 }
@@ -300,8 +300,8 @@ func (r *recovery) awaitStatus(text string) {
 func (r *recovery) awaitSoleReplica(node string) {
 	r.t.Helper()
 	r.await("only "+node+" is in sync", func() bool {
-		view, err := r.View(r.t.Context())
-		return err == nil && !slices.ContainsFunc(view.Maps, func(m wire.MapStatus) bool {
+		status, err := r.Status(r.t.Context())
+		return err == nil && !slices.ContainsFunc(status.Maps, func(m wire.MapStatus) bool {
 			return !m.Serving || !slices.Equal(m.InSync, []string{node})
 		})
 	})

@@ -64,8 +64,8 @@ func (f *fixture) overwrite(node string, size int, until func() bool) (status in
 	return 0, ""
 }
 
-// fillUp writes to the primary until its disk is full.
-func (f *fixture) fillUp(node string) {
+// fillDisk writes to the primary until its disk is full.
+func (f *fixture) fillDisk(node string) {
 	f.t.Helper()
 	for _, size := range []int{1 << 20, 64 << 10, 4 << 10, 256, 1} {
 		status, response := f.overwrite(node, size, func() bool { return false })
@@ -143,7 +143,7 @@ func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 	f := startCluster(t, smallDisks("m1", "app1", "app2"))
 	f.startLoad()
 	f.stopLoad()
-	serves := func() {
+	requireServing := func() {
 		t.Helper()
 		status, response := f.call(requestTimeout, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
 		require.Equal(t, http.StatusOK, status, response)
@@ -153,7 +153,7 @@ func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 		before := f.mapStatus()
 		f.kill(before.Primary)
 		if f.awaitSuccessor(before) {
-			serves()
+			requireServing()
 		}
 		f.start(before.Primary)
 		f.awaitInSync("app1", "app2")
@@ -164,10 +164,10 @@ func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 	f.start("m1", "app1", "app2")
 	f.await("they are back", func() bool { return f.mapStatus().Epoch > epoch && f.mapStatus().Serving })
 	f.awaitInSync("app1", "app2")
-	serves()
+	requireServing()
 
-	f.fillUp(f.mapStatus().Primary)
-	serves()
+	f.fillDisk(f.mapStatus().Primary)
+	requireServing()
 	f.freeDiskSpace("m1", "app1", "app2")
 	f.await("both nodes have free space", func() bool { return !f.isFull("app1") && !f.isFull("app2") })
 	f.awaitInSync("app1", "app2")
@@ -181,7 +181,7 @@ func TestFullDisk_PrimaryDoesNotFlap(t *testing.T) {
 	f := startCluster(t, smallDisks("app1", "app2"))
 	f.startLoad()
 	f.stopLoad()
-	f.fillUp("app1")
+	f.fillDisk("app1")
 	for range 2 {
 		before := f.mapStatus()
 		f.kill(before.Primary)

@@ -19,9 +19,9 @@ import (
 )
 
 var (
-	link     = regexp.MustCompile(`\]\(([^)#\s]*)#?([^)\s]*)\)`)
-	picture  = regexp.MustCompile(` src(?:set)?="([^"#]+)#?([^"]*)"`)
-	unlinked = regexp.MustCompile(`[^\p{L}\p{N} _-]`) // characters omitted from anchors
+	link         = regexp.MustCompile(`\]\(([^)#\s]*)#?([^)\s]*)\)`)
+	imagePattern = regexp.MustCompile(` src(?:set)?="([^"#]+)#?([^"]*)"`)
+	unlinked     = regexp.MustCompile(`[^\p{L}\p{N} _-]`) // characters omitted from anchors
 
 	flagHelp  = regexp.MustCompile(`(?m)^  --(\S+).*\n    \t.*?(?: \(default "?([^)"]+)"?\))?$`)
 	flagRow   = regexp.MustCompile("(?m)^\\| `--(\\S+)` \\| (?:`(.+?)` )?\\|")
@@ -41,7 +41,7 @@ var referencePatterns = []*regexp.Regexp{
 func TestDocs_LinksResolve(t *testing.T) {
 	pages := repositoryFiles(t, ".md")
 	for page, text := range pages {
-		for _, to := range append(link.FindAllStringSubmatch(text, -1), picture.FindAllStringSubmatch(text, -1)...) {
+		for _, to := range append(link.FindAllStringSubmatch(text, -1), imagePattern.FindAllStringSubmatch(text, -1)...) {
 			if strings.Contains(to[1], "://") {
 				continue
 			}
@@ -68,7 +68,7 @@ func TestDocs_SourceReferencesResolve(t *testing.T) {
 				for _, found := range form.FindAllStringSubmatch(line, -1) {
 					page, exists := pages[filepath.Join(root, found[form.SubexpIndex("page")])]
 					require.True(t, exists, "%s names %s, which is no page", file, found[0])
-					require.True(t, hasHeading(page, anchorOf(found[form.SubexpIndex("heading")])),
+					require.True(t, hasHeading(page, headingAnchor(found[form.SubexpIndex("heading")])),
 						"%s names %s, which has no such heading", file, found[0])
 				}
 			}
@@ -123,14 +123,14 @@ func repositoryFiles(t *testing.T, extensions ...string) map[string]string {
 	return texts
 }
 
-func anchorOf(title string) string {
+func headingAnchor(title string) string {
 	return strings.ReplaceAll(unlinked.ReplaceAllString(strings.ToLower(title), ""), " ", "-")
 }
 
 // hasHeading reports whether page contains the heading for anchor. An empty anchor refers to the page itself.
 func hasHeading(page, anchor string) bool {
 	for line := range strings.Lines(page) {
-		if strings.HasPrefix(line, "#") && anchorOf(strings.TrimSpace(strings.TrimLeft(line, "#"))) == anchor {
+		if strings.HasPrefix(line, "#") && headingAnchor(strings.TrimSpace(strings.TrimLeft(line, "#"))) == anchor {
 			return true
 		}
 	}

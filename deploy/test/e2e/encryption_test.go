@@ -47,9 +47,9 @@ func TestEncryption_FailoverFailsNoRequest(t *testing.T) {
 }
 
 // addUser creates a user and returns its password.
-func (f *fixture) addUser(name, right string) (password string) {
+func (f *fixture) addUser(name, perm string) (password string) {
 	f.t.Helper()
-	o := f.client("user", "add", name, "--can", right)
+	o := f.client("user", "add", name, "--can", perm)
 	require.Zero(f.t, o.code, o.stderr)
 	return strings.TrimSpace(o.stdout)
 }
@@ -93,7 +93,7 @@ func TestSecretRotation_FailsNoRequest(t *testing.T) {
 	programs := f.startLongRunningCommands()
 	for _, text := range []string{string(old) + next, next} {
 		require.NoError(t, os.WriteFile(f.SecretFile(), []byte(text), 0o600))
-		f.awaitSecretLines(strings.Count(text, "\n"))
+		f.awaitSecretCount(strings.Count(text, "\n"))
 		f.awaitWrites(500)
 	}
 	time.Sleep(2 * time.Second) // until connections using the old key have closed
@@ -107,17 +107,17 @@ func TestSecretRotation_FailsNoRequest(t *testing.T) {
 	events.await("with-the-new-line")
 }
 
-// awaitSecretLines waits until every process has loaded n lines of the secret.
-func (f *fixture) awaitSecretLines(n int) {
+// awaitSecretCount waits until every process has loaded n lines of the secret.
+func (f *fixture) awaitSecretCount(n int) {
 	f.t.Helper()
 	f.await(fmt.Sprintf("all processes have %d lines of the secret", n), func() bool {
-		view, err := f.View(f.t.Context())
-		for _, m := range view.Monitors {
+		status, err := f.Status(f.t.Context())
+		for _, m := range status.Monitors {
 			if m.Encryption == nil || len(m.Encryption.SecretIDs) != n {
 				return false
 			}
 		}
-		for _, m := range view.Nodes {
+		for _, m := range status.Nodes {
 			if m.Encryption == nil || len(m.Encryption.SecretIDs) != n {
 				return false
 			}
@@ -163,13 +163,13 @@ func (f *fixture) awaitHealthy() {
 
 // counters increments keys through the client library. No request may fail.
 type counters struct {
-	t       *testing.T
-	lib     *understudy.Client
-	cancel  context.CancelFunc
-	running sync.WaitGroup
-	mu      sync.Mutex // guards the fields below
-	done    int        // values written and read back
-	errs    []error
+	t      *testing.T
+	lib    *understudy.Client
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+	mu     sync.Mutex // guards the fields below
+	done   int        // values written and read back
+	errs   []error
 }
 
 func (f *fixture) startCounters(secretFile string) *counters {
@@ -188,9 +188,9 @@ func (f *fixture) startCountersAs(o understudy.Options) *counters {
 	ctx, cancel := context.WithCancel(f.t.Context())
 	c := &counters{t: f.t, lib: lib, cancel: cancel}
 	for i := range 8 {
-		c.running.Go(func() { c.count(ctx, fmt.Sprintf("counters/%p/%d", c, i)) })
+		c.wg.Go(func() { c.count(ctx, fmt.Sprintf("counters/%p/%d", c, i)) })
 	}
-	f.t.Cleanup(func() { cancel(); c.running.Wait(); lib.Close() })
+	f.t.Cleanup(func() { cancel(); c.wg.Wait(); lib.Close() })
 	return c
 }
 
@@ -204,7 +204,7 @@ func (c *counters) count(ctx context.Context, key string) {
 				err = errors.New("another value was read than written")
 			}
 		}
-		if !c.note(err, key, n) {
+		if !c.record(err, key, n) {
 			return
 		}
 		condition = understudy.IfRevision(at)
@@ -212,8 +212,8 @@ func (c *counters) count(ctx context.Context, key string) {
 	}
 }
 
-// note counts a success, or records err and returns false.
-func (c *counters) note(err error, key string, n int) bool {
+// record counts a success, or records err and returns false.
+func (c *counters) record(err error, key string, n int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err != nil {
@@ -241,6 +241,6 @@ func (f *fixture) awaitCounterOps(c *counters, n int) {
 func (c *counters) stop() {
 	c.t.Helper()
 	c.cancel()
-	c.running.Wait()
+	c.wg.Wait()
 	require.Empty(c.t, slices.Clone(c.errs))
 }

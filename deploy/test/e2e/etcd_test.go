@@ -96,7 +96,7 @@ func TestEtcdClient_SurvivesFailover(t *testing.T) {
 	other, err := concurrency.NewSession(c)
 	require.NoError(t, err)
 	service := lockpb.NewLockClient(c.ActiveConnection())
-	held, err := service.Lock(t.Context(), &lockpb.LockRequest{Name: []byte("service"), Lease: int64(session.Lease())})
+	lockResp, err := service.Lock(t.Context(), &lockpb.LockRequest{Name: []byte("service"), Lease: int64(session.Lease())})
 	require.NoError(t, err)
 	waiting := make(chan error, 1)
 	go func() {
@@ -142,7 +142,7 @@ func TestEtcdClient_SurvivesFailover(t *testing.T) {
 	default:
 	}
 	require.Empty(t, waiting)
-	_, err = service.Unlock(t.Context(), &lockpb.UnlockRequest{Key: held.Key})
+	_, err = service.Unlock(t.Context(), &lockpb.UnlockRequest{Key: lockResp.Key})
 	require.NoError(t, err)
 	require.NoError(t, <-waiting)
 	require.ErrorIs(t, concurrency.NewMutex(other, "lock").TryLock(t.Context()), concurrency.ErrLocked)

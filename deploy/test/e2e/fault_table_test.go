@@ -18,9 +18,9 @@ import (
 const faultCases = 45
 
 var (
-	testDeclared = regexp.MustCompile(`(?m)^func (Test\w+)\(`)
-	testNamed    = regexp.MustCompile("`(Test\\w+)`")
-	faultRow     = regexp.MustCompile(`(?m)^\| (\d+) \| ([^|]+) \| ([^|]*) ?\| ([^|]*) ?\| ([^|]*) ?\|$`)
+	testDeclPattern      = regexp.MustCompile(`(?m)^func (Test\w+)\(`)
+	testReferencePattern = regexp.MustCompile("`(Test\\w+)`")
+	faultRow             = regexp.MustCompile(`(?m)^\| (\d+) \| ([^|]+) \| ([^|]*) ?\| ([^|]*) ?\| ([^|]*) ?\|$`)
 )
 
 // Every case must have a row that lists tests, and each test must be in the tier that its column indicates.
@@ -34,18 +34,18 @@ func TestFaultTable_ListsExistingTests(t *testing.T) {
 	for i, row := range rows {
 		require.Equal(t, strconv.Itoa(i+1), row[1])
 		waiting := strings.Contains(row[3], "with several monitors")
-		require.True(t, waiting || testNamed.MatchString(row[0]), "case %s names no test", row[1])
+		require.True(t, waiting || testReferencePattern.MatchString(row[0]), "case %s names no test", row[1])
 		for column, tier := range map[string]func(dir string) bool{
 			row[3]: func(dir string) bool { return dir == "deploy/test/e2e" },
 			row[4]: func(dir string) bool { return dir == "deploy/test/integration" },
 			row[5]: func(dir string) bool { return !strings.HasPrefix(dir, "deploy") },
 		} {
-			for _, name := range testNamed.FindAllStringSubmatch(column, -1) {
+			for _, name := range testReferencePattern.FindAllStringSubmatch(column, -1) {
 				require.True(t, slices.ContainsFunc(declared[name[1]], tier), "case %s: %s is in %q", row[1], name[1], declared[name[1]])
 			}
 		}
 	}
-	for _, name := range testNamed.FindAllStringSubmatch(string(text), -1) {
+	for _, name := range testReferencePattern.FindAllStringSubmatch(string(text), -1) {
 		require.NotEmpty(t, declared[name[1]], "%s does not exist", name[1])
 	}
 }
@@ -63,7 +63,7 @@ func declaredTests(t *testing.T, root string) map[string][]string {
 			return err
 		}
 		dir, err := filepath.Rel(root, filepath.Dir(path))
-		for _, found := range testDeclared.FindAllStringSubmatch(string(source), -1) {
+		for _, found := range testDeclPattern.FindAllStringSubmatch(string(source), -1) {
 			all[found[1]] = append(all[found[1]], filepath.ToSlash(dir))
 		}
 		return err

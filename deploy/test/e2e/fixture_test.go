@@ -96,7 +96,7 @@ func newFixture(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixtu
 		c(f, &opts)
 	}
 	for i := 2; i <= opts.Nodes; i++ { // the first node to send a heartbeat becomes the primary
-		opts.Later = append(opts.Later, fmt.Sprint("app", i))
+		opts.Deferred = append(opts.Deferred, fmt.Sprint("app", i))
 	}
 	f.Cluster, err = cluster.Start(t.Context(), opts)
 	require.NoError(t, err)
@@ -104,13 +104,13 @@ func newFixture(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixtu
 	f.http = &http.Client{Transport: &http.Transport{DialContext: f.Dial}}
 	t.Cleanup(f.http.CloseIdleConnections)
 	f.observer = observer.New(f.Dial)
-	f.ledger = ledger.New(ledger.Options{Target: f.MonitorURL(), Writers: 4, Prefix: "load/", Pause: 2 * time.Millisecond, Padding: 50, Dial: f.Dial})
+	f.ledger = ledger.New(ledger.Options{Target: f.MonitorURL(), Writers: 4, Prefix: "load/", Interval: 2 * time.Millisecond, Padding: 50, Dial: f.Dial})
 	f.await("app1 has joined", func() bool {
-		view, err := f.View(t.Context())
-		return err == nil && len(view.Nodes) > 0
+		status, err := f.Status(t.Context())
+		return err == nil && len(status.Nodes) > 0
 	})
-	f.start(opts.Later...)
-	f.awaitQuiet()
+	f.start(opts.Deferred...)
+	f.awaitConverged()
 	f.startObserver()
 	return f
 }
@@ -133,15 +133,15 @@ func withFlags(monitor, nodes []string) func(*fixture, *cluster.Options) {
 
 func (f *fixture) startObserver() {
 	ctx, cancel := context.WithCancel(f.t.Context())
-	var watching sync.WaitGroup
+	var wg sync.WaitGroup
 	var nodes []string
 	for _, n := range f.Nodes() {
 		nodes = append(nodes, f.URL(n))
 	}
-	watching.Go(func() { f.observer.Watch(ctx, 20*time.Millisecond, f.MonitorURL(), nodes) })
+	wg.Go(func() { f.observer.Watch(ctx, 20*time.Millisecond, f.MonitorURL(), nodes) })
 	f.t.Cleanup(func() {
 		cancel()
-		watching.Wait()
+		wg.Wait()
 	})
 }
 
@@ -158,11 +158,11 @@ func (f *fixture) startWriters() {
 	f.t.Helper()
 	require.Nil(f.t, f.cancelLoad)
 	ctx, cancel := context.WithCancel(f.t.Context())
-	var writing sync.WaitGroup
-	writing.Go(func() { f.ledger.Run(ctx) })
+	var wg sync.WaitGroup
+	wg.Go(func() { f.ledger.Run(ctx) })
 	f.cancelLoad = func() {
 		cancel()
-		writing.Wait()
+		wg.Wait()
 		f.cancelLoad = nil
 	}
 	f.t.Cleanup(func() { // in case the test fails
@@ -189,8 +189,8 @@ func (f *fixture) stopLoad() {
 // checkConsistency waits until the cluster is fully replicated and idle, and then runs all consistency checks.
 func (f *fixture) checkConsistency() {
 	f.t.Helper()
-	f.awaitQuiet()
-	items, err := f.AgreedItems(f.t.Context())
+	f.awaitConverged()
+	items, err := f.ConsistentItems(f.t.Context())
 	require.NoError(f.t, err)
 	f.ledger.Check(items)
 	require.Empty(f.t, f.ledger.Violations())
@@ -214,7 +214,7 @@ func (f *fixture) start(names ...string) {
 // freeze suspends a process and waits until all its threads have stopped, which can take a while on a busy host.
 func (f *fixture) freeze(name string) {
 	f.t.Helper()
-	require.NoError(f.t, f.Stop(name))
+	require.NoError(f.t, f.Suspend(name))
 	f.await(name+" stops", func() bool { return !f.isRunning(name) })
 }
 
@@ -239,9 +239,9 @@ func (f *fixture) isRunning(name string) bool {
 	return false
 }
 
-func (f *fixture) thaw(name string) {
+func (f *fixture) unfreeze(name string) {
 	f.t.Helper()
-	require.NoError(f.t, f.Cont(name))
+	require.NoError(f.t, f.Resume(name))
 }
 
 // wipe deletes the data directory of a process that has exited.
@@ -300,12 +300,12 @@ func (f *fixture) missingKeys(node string, keys ...string) (missing []string) {
 	f.t.Helper()
 	items, err := f.Items(f.t.Context(), node)
 	require.NoError(f.t, err)
-	held := map[string]bool{}
+	present := map[string]bool{}
 	for _, it := range items {
-		held[it.Key] = true
+		present[it.Key] = true
 	}
 	for _, k := range keys {
-		if !held[k] {
+		if !present[k] {
 			missing = append(missing, k)
 		}
 	}

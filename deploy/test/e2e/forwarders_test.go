@@ -44,33 +44,33 @@ func withForwarders(f *fixture, o *cluster.Options) {
 	}
 }
 
-// monitorLink applies one cut to a node's heartbeats and proposals, and another to the monitor's requests to it.
-func (f *fixture) monitorLink(node string, beats, assignment forward.Cut) {
-	f.forwarders[node+">m1"].Set(monitors, beats)
+// setMonitorLink applies one cut to a node's heartbeats and proposals, and another to the monitor's requests to it.
+func (f *fixture) setMonitorLink(node string, heartbeats, assignment forward.Cut) {
+	f.forwarders[node+">m1"].Set(monitors, heartbeats)
 	f.forwarders[">"+node].Set(monitors, assignment)
 }
 
 var bothWays, noCut = forward.Both(), forward.Cut{}
 
-// cutMonitor partitions a node from the monitor in both directions, until healMonitor is called.
-func (f *fixture) cutMonitor(node string) {
+// partitionFromMonitor partitions a node from the monitor in both directions, until healMonitor is called.
+func (f *fixture) partitionFromMonitor(node string) {
 	if f.net != nil {
-		f.net.Both("m1", node, netns.Link{Cut: true})
+		f.net.SetBoth("m1", node, netns.Link{Cut: true})
 		return
 	}
-	f.monitorLink(node, bothWays, bothWays)
+	f.setMonitorLink(node, bothWays, bothWays)
 }
 
 func (f *fixture) healMonitor(node string) {
 	if f.net != nil {
-		f.net.Both("m1", node, netns.Link{})
+		f.net.SetBoth("m1", node, netns.Link{})
 		return
 	}
-	f.monitorLink(node, noCut, noCut)
+	f.setMonitorLink(node, noCut, noCut)
 }
 
-// cutPeers cuts all streams between nodes.
-func (f *fixture) cutPeers() {
+// partitionPeers cuts all streams between nodes.
+func (f *fixture) partitionPeers() {
 	if f.net != nil {
 		f.linkPeers(netns.Link{Cut: true})
 		return
@@ -78,7 +78,7 @@ func (f *fixture) cutPeers() {
 	f.setPeers(bothWays)
 }
 
-// healPeers undoes cutPeers. Data buffered in a forwarder is lost, as in an outage that outlasts the network's buffers.
+// healPeers undoes partitionPeers. Data buffered in a forwarder is lost, as in an outage that outlasts the network's buffers.
 func (f *fixture) healPeers() {
 	if f.net != nil {
 		f.linkPeers(netns.Link{})
@@ -90,8 +90,8 @@ func (f *fixture) healPeers() {
 	f.setPeers(noCut)
 }
 
-// abandonAll blackholes all existing connections between processes, leaving them half-open.
-func (f *fixture) abandonAll() {
+// blackholeAll blackholes all existing connections between processes, leaving them half-open.
+func (f *fixture) blackholeAll() {
 	for i, n := range f.Nodes() {
 		if f.net == nil {
 			f.forwarders[">"+n].Abandon(peers)
@@ -109,7 +109,7 @@ func (f *fixture) abandonAll() {
 func (f *fixture) linkPeers(l netns.Link) {
 	for i, a := range f.Nodes() {
 		for _, b := range f.Nodes()[i+1:] {
-			f.net.Both(a, b, l)
+			f.net.SetBoth(a, b, l)
 		}
 	}
 }

@@ -41,18 +41,18 @@ type guideStep struct {
 	skipReason string
 }
 
-// notGuides lists the pages whose blocks need no step. New pages count as guides by default.
-var notGuides = []string{
+// nonGuidePages lists the pages whose blocks need no step. New pages count as guides by default.
+var nonGuidePages = []string{
 	"getting-started.md", "kubernetes.md", "postgresql.md", // covered by other tests
 	"from-etcd.md", "http.md", "performance.md", "settings.md", "testing.md",
 }
 
 var (
-	anyBlock     = regexp.MustCompile("(?ms)^ *```(\\w*)\n(.*?)^ *```$")
-	fileComment  = regexp.MustCompile(`^# (/\S+)\n`)
-	cronTimes    = regexp.MustCompile(`^(?:[\d*]+ ){5}`)
-	printedToken = regexp.MustCompile(`(?m)^(understudy-secret-token-\S+)$`)
-	readsToken   = regexp.MustCompile(`^understudy (join|init --replace)\b`)
+	anyBlock            = regexp.MustCompile("(?ms)^ *```(\\w*)\n(.*?)^ *```$")
+	fileComment         = regexp.MustCompile(`^# (/\S+)\n`)
+	cronTimes           = regexp.MustCompile(`^(?:[\d*]+ ){5}`)
+	printedToken        = regexp.MustCompile(`(?m)^(understudy-secret-token-\S+)$`)
+	tokenCommandPattern = regexp.MustCompile(`^understudy (join|init --replace)\b`)
 )
 
 // TestGuides_CommandsSucceed runs the guides' code blocks. At the short size, it only checks that each has a step.
@@ -76,16 +76,16 @@ func stepBlocks(t *testing.T) (texts []string) {
 	t.Helper()
 	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
 	require.NoError(t, err)
-	left := map[string][]string{}
+	remaining := map[string][]string{}
 	for _, path := range append(pages, filepath.Join(root, "README.md")) {
-		if slices.Contains(notGuides, filepath.Base(path)) {
+		if slices.Contains(nonGuidePages, filepath.Base(path)) {
 			continue
 		}
 		page := strings.TrimPrefix(path, root+"/")
 		for _, b := range anyBlock.FindAllStringSubmatch(document(t, page), -1) {
 			isOutput, isTour := b[1] == "text" || b[1] == "toml", b[1] == "console" && page == "README.md"
 			if !isOutput && !isTour {
-				left[page] = append(left[page], unindent(b[2]))
+				remaining[page] = append(remaining[page], unindent(b[2]))
 			}
 		}
 	}
@@ -95,13 +95,13 @@ func stepBlocks(t *testing.T) (texts []string) {
 			continue
 		}
 		matches := func(text string) bool { return strings.Contains(text, step.contains) }
-		i := slices.IndexFunc(left[step.page], matches)
+		i := slices.IndexFunc(remaining[step.page], matches)
 		require.GreaterOrEqual(t, i, 0, "%s has no further block with %q", step.page, step.contains)
-		texts = append(texts, left[step.page][i])
-		left[step.page] = slices.Delete(left[step.page], i, i+1)
-		require.False(t, slices.ContainsFunc(left[step.page], matches), "%s has two blocks with %q", step.page, step.contains)
+		texts = append(texts, remaining[step.page][i])
+		remaining[step.page] = slices.Delete(remaining[step.page], i, i+1)
+		require.False(t, slices.ContainsFunc(remaining[step.page], matches), "%s has two blocks with %q", step.page, step.contains)
 	}
-	for page, blocks := range left {
+	for page, blocks := range remaining {
 		require.Empty(t, blocks, "these blocks of %s need a step in guideSteps", page)
 	}
 	return texts
@@ -117,7 +117,7 @@ func unindent(text string) string {
 type guideSession struct {
 	t        *testing.T
 	machines map[string]shell
-	here     *strings.Replacer // maps the guides' addresses to the hosts'
+	replacer *strings.Replacer // maps the guides' addresses to the hosts'
 	token    string            // most recent token printed by init
 }
 
@@ -156,7 +156,7 @@ func newGuideSession(t *testing.T) *guideSession {
 		})
 		s.machines[name].run(t, `. "$repository/deploy/test/e2e/testdata/boot.sh"`)
 	}
-	s.here = strings.NewReplacer(addresses...)
+	s.replacer = strings.NewReplacer(addresses...)
 	return s
 }
 
@@ -177,10 +177,10 @@ func (s *guideSession) runStep(step guideStep, text string) {
 	if file := fileComment.FindStringSubmatch(text); file != nil {
 		commands = []string{"cat >>" + file[1] + " <<'END'\n" + text + "END"}
 	}
-	places := strings.Split(step.on, ",")
-	require.Contains(s.t, []int{1, len(commands)}, len(places), "each line needs its machines: %s", text)
+	hostGroups := strings.Split(step.on, ",")
+	require.Contains(s.t, []int{1, len(commands)}, len(hostGroups), "each line needs its machines: %s", text)
 	for i, command := range commands {
-		machines := strings.Fields(places[i%len(places)])
+		machines := strings.Fields(hostGroups[i%len(hostGroups)])
 		if len(machines) == 0 {
 			machines = []string{"m1"}
 		}
@@ -193,8 +193,8 @@ func (s *guideSession) runStep(step guideStep, text string) {
 // run runs command on a host and requires it to exit with 0.
 func (s *guideSession) run(machine, command string, retry bool) {
 	s.t.Helper()
-	typed := s.here.Replace(command)
-	if readsToken.MatchString(typed) {
+	typed := s.replacer.Replace(command)
+	if tokenCommandPattern.MatchString(typed) {
 		typed = "echo " + s.token + " | " + typed // The user would paste it at the prompt.
 	}
 	for end := time.Now().Add(awaitTimeout); ; time.Sleep(200 * time.Millisecond) {

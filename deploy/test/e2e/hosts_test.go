@@ -28,19 +28,19 @@ func withNamespaces(f *fixture, o *cluster.Options) {
 		f.hosts[n], err = network.Add(n)
 		require.NoError(f.t, err)
 	}
-	o.Hosts = rack(f.hosts)
+	o.Hosts = hostMap(f.hosts)
 	if !o.Secure { // reachable only from this network
 		o.MonitorFlags = append(o.MonitorFlags, "-insecure")
 		o.NodeFlags = append(o.NodeFlags, "-insecure")
 	}
 }
 
-// rack maps process names to their hosts.
-type rack map[string]*netns.Host
+// hostMap maps process names to their hosts.
+type hostMap map[string]*netns.Host
 
-func (r rack) Address(process string) string { return r[process].Address() + ":8080" }
+func (m hostMap) Address(process string) string { return m[process].Address() + ":8080" }
 
-func (r rack) Start(process string, cmd *exec.Cmd) error { return r[process].Start(cmd) }
+func (m hostMap) Start(process string, cmd *exec.Cmd) error { return m[process].Start(cmd) }
 
 // withPartitionableLinks makes the links between processes partitionable, using namespaces if available and forwarders
 // otherwise.

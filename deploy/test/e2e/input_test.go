@@ -169,16 +169,16 @@ func (f *fixture) checkCrossOriginRequests(t *testing.T) {
 }
 
 func (f *fixture) checkPortsInUse(t *testing.T) {
-	taken := f.URL("app1")[len("http://"):]
+	usedAddr := f.URL("app1")[len("http://"):]
 	for program, args := range map[string][]string{
 		binaries.Monitor: nil,
 		binaries.Appnode: {"-name", "app3"},
 	} {
-		o := f.run(program, append(args, "-listen", taken, "-data", t.TempDir())...)
+		o := f.run(program, append(args, "-listen", usedAddr, "-data", t.TempDir())...)
 		require.Equal(t, exitFailed, o.code)
 		lines := strings.Split(strings.TrimSpace(o.stderr), "\n")
 		last := lines[len(lines)-1]
-		require.Contains(t, last, taken)
+		require.Contains(t, last, usedAddr)
 		require.Contains(t, last, "in use")
 	}
 }

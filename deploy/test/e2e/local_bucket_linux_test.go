@@ -50,7 +50,7 @@ func TestLauncher_SurvivesHostLossWithWitness(t *testing.T) {
 	})
 }
 
-// awaitLinesWithAnyID is like [terminalWindow.awaitSecretLines], but "…" also matches the rest of a quoted string.
+// awaitLinesWithAnyID is like [terminalWindow.awaitSecretCount], but "…" also matches the rest of a quoted string.
 func (w *terminalWindow) awaitLinesWithAnyID(t *testing.T, lines string) {
 	t.Helper()
 	for line := range strings.Lines(lines) {
@@ -63,8 +63,8 @@ func (s shell) awaitSecondMachine(t *testing.T) {
 	t.Helper()
 	for end := time.Now().Add(awaitTimeout); ; time.Sleep(200 * time.Millisecond) {
 		out := s.run(t, "client status -o json 2>/dev/null")
-		var view wire.Cluster
-		if json.Unmarshal([]byte(out), &view) == nil && servesWithout(t, view, "m1", "app1") {
+		var status wire.Cluster
+		if json.Unmarshal([]byte(out), &status) == nil && servesWithout(t, status, "m1", "app1") {
 			return
 		}
 		require.False(t, time.Now().After(end), "the second host is not serving: %s", out)
@@ -74,14 +74,14 @@ func (s shell) awaitSecondMachine(t *testing.T) {
 // servesWithout reports whether the surviving host serves without the lost monitor and node. On a busy host, one of
 // those may have been the only in-sync member just before the loss. The survivor must then wait for it, so the test is
 // skipped. The integration tests verify that this does not happen spuriously.
-func servesWithout(t *testing.T, view wire.Cluster, monitor, node string) bool {
+func servesWithout(t *testing.T, status wire.Cluster, monitor, node string) bool {
 	t.Helper()
-	if len(view.Maps) == 0 {
+	if len(status.Maps) == 0 {
 		return false
 	}
-	m, bucket := view.Maps[0], view.Monitors[len(view.Monitors)-1]
+	m, bucket := status.Maps[0], status.Monitors[len(status.Monitors)-1]
 	if slices.Equal(m.InSync, []string{node}) || slices.Equal(bucket.InSync, []string{monitor}) {
 		t.Skipf("%s or %s was alone in sync before its loss: the host is too busy for this test", monitor, node)
 	}
-	return view.Leader != "" && view.Leader != monitor && m.Serving && !slices.Contains(m.InSync, node)
+	return status.Leader != "" && status.Leader != monitor && m.Serving && !slices.Contains(m.InSync, node)
 }

@@ -93,25 +93,25 @@ func unkillableScript(file string) string {
 
 func TestLockCommand_StopsBeforeNextHolderStarts(t *testing.T) {
 	f := startCluster(t, withNamespaces)
-	apart, err := f.net.Add("apart")
+	isolatedHost, err := f.net.Add("apart")
 	require.NoError(t, err)
 	faults := map[string]func(pid int) error{
-		"cut":    func(int) error { return apart.Up(false) },
+		"cut":    func(int) error { return isolatedHost.SetUp(false) },
 		"frozen": func(pid int) error { return syscall.Kill(-pid, syscall.SIGSTOP) }, // like Ctrl-Z
 		"killed": func(pid int) error { return syscall.Kill(pid, syscall.SIGKILL) },
 		"group":  func(pid int) error { return syscall.Kill(-pid, syscall.SIGKILL) },
 	}
-	holders, nexts := map[string]*clientProcess{}, map[string]*clientProcess{}
+	holders, successors := map[string]*clientProcess{}, map[string]*clientProcess{}
 	for name, fault := range faults {
 		file, host := f.tempFile(name, ""), f.hosts["app1"]
 		if name == "cut" {
-			host = apart
+			host = isolatedHost
 		}
 		holders[name] = f.command(host, unkillableScript(file), "lock", name, "--ttl", "8s").await("running")
-		nexts[name] = f.command(f.hosts["app2"], "flock -n "+file+" true", "lock", name).await("waiting for the lock")
+		successors[name] = f.command(f.hosts["app2"], "flock -n "+file+" true", "lock", name).await("waiting for the lock")
 		require.NoError(t, fault(holders[name].Process.Pid))
 	}
-	for name, next := range nexts {
+	for name, next := range successors {
 		require.Zero(t, next.wait(), "%s: %s", name, next.printed())
 	}
 	require.NoError(t, holders["frozen"].Process.Signal(syscall.SIGCONT))
@@ -166,8 +166,8 @@ func TestOnRole_PartitionedNodeLosesRole(t *testing.T) {
 	}
 	awaitRoles()
 	old, next := f.roles()
-	f.net.Both(old, "m1", severed)
-	f.net.Both(old, next, severed)
+	f.net.SetBoth(old, "m1", cutLink)
+	f.net.SetBoth(old, next, cutLink)
 	f.awaitTakeover(next)
 	commands[old].awaitRole("none")
 	commands[next].awaitRole("primary")

@@ -25,7 +25,7 @@ func TestMain(m *testing.M) {
 	if targets := os.Getenv(anonymousVariable); targets != "" {
 		os.Exit(attackMain(targets))
 	}
-	without := flag.Bool("without-namespaces", false, "run as where the system has no namespaces")
+	noNamespaces := flag.Bool("without-namespaces", false, "run as where the system has no namespaces")
 	flag.Parse()
 	var err error
 	// Build before entering the namespaces, because the build may need to download modules.
@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 		os.Exit(1)
 	}
 	preparePrevious()
-	os.Exit(isolate.Main(!*without, func(missing error) int {
+	os.Exit(isolate.Main(!*noNamespaces, func(missing error) int {
 		errNoNamespaces, errNoNetwork = missing, missing
 		if missing == nil {
 			errNoNetwork = tryNetwork()

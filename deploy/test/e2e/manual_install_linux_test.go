@@ -17,10 +17,10 @@ import (
 // manualRunner follows docs/installation.md#install-from-source on three hosts, each with its own directory and network
 // namespace.
 type manualRunner struct {
-	t    *testing.T
-	dir  string
-	here *strings.Replacer // maps the guide's addresses to the hosts'
-	on   map[string]*netns.Host
+	t        *testing.T
+	dir      string
+	replacer *strings.Replacer // maps the guide's addresses to the hosts'
+	hosts    map[string]*netns.Host
 }
 
 // TestManualInstall_CommandsSucceed runs the section's commands, substituting only the addresses.
@@ -45,7 +45,7 @@ func TestManualInstall_CommandsSucceed(t *testing.T) {
 	user.run(t, "alias curl='curl --silent --show-error --fail'")
 	status := regexp.MustCompile("`(bin/client status)`").FindStringSubmatch(chapter)
 	require.NotNil(t, status)
-	commands := strings.Split(strings.TrimSpace(r.here.Replace(blocks[1][2])), "\n")
+	commands := strings.Split(strings.TrimSpace(r.replacer.Replace(blocks[1][2])), "\n")
 	user.run(t, commands[0])
 	for end := time.Now().Add(awaitTimeout); ; time.Sleep(50 * time.Millisecond) {
 		text := user.run(t, status[1])
@@ -71,24 +71,24 @@ func newManualRunner(t *testing.T, addresses ...string) *manualRunner {
 	network, err := netns.New()
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, network.Close()) })
-	r := &manualRunner{t: t, dir: t.TempDir(), on: map[string]*netns.Host{}}
+	r := &manualRunner{t: t, dir: t.TempDir(), hosts: map[string]*netns.Host{}}
 	var pairs []string
 	for _, a := range addresses {
-		r.on[a], err = network.Add(a)
+		r.hosts[a], err = network.Add(a)
 		require.NoError(t, err)
-		pairs = append(pairs, a+":", r.on[a].Address()+":")
+		pairs = append(pairs, a+":", r.hosts[a].Address()+":")
 		require.NoError(t, os.Mkdir(filepath.Join(r.dir, a), 0o700))
 		bin, err := filepath.Abs(filepath.Dir(binaries.Client))
 		require.NoError(t, err)
 		require.NoError(t, os.Symlink(bin, filepath.Join(r.dir, a, "bin")))
 	}
-	r.here = strings.NewReplacer(pairs...)
+	r.replacer = strings.NewReplacer(pairs...)
 	return r
 }
 
 func (r *manualRunner) shellOn(address string) shell {
 	r.t.Helper()
-	return openShell(r.t, filepath.Join(r.dir, address), r.on[address].Start)
+	return openShell(r.t, filepath.Join(r.dir, address), r.hosts[address].Start)
 }
 
 // distribute copies a file from the first host to the others.
@@ -96,7 +96,7 @@ func (r *manualRunner) distribute(file string) {
 	r.t.Helper()
 	text, err := os.ReadFile(filepath.Join(r.dir, "10.0.0.1", file))
 	require.NoError(r.t, err)
-	for address := range r.on {
+	for address := range r.hosts {
 		require.NoError(r.t, os.WriteFile(filepath.Join(r.dir, address, file), text, 0o600))
 	}
 }
@@ -106,10 +106,10 @@ func (r *manualRunner) startDaemon(command string) {
 	r.t.Helper()
 	listen := regexp.MustCompile(`-listen ([\d.]+):8080 `).FindStringSubmatch(command)
 	require.NotNil(r.t, listen, command)
-	args := strings.Fields(r.here.Replace(command))
+	args := strings.Fields(r.replacer.Replace(command))
 	cmd := exec.CommandContext(r.t.Context(), args[0], args[1:]...)
 	cmd.Dir = filepath.Join(r.dir, listen[1])
-	start(r.t, cmd, r.on[listen[1]].Start)
+	start(r.t, cmd, r.hosts[listen[1]].Start)
 }
 
 // ports returns a host's listening ports in hexadecimal, as in /proc/net/tcp.

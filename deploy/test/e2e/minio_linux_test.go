@@ -35,8 +35,8 @@ func TestMinIOWitness_SurvivesLossOfEitherHost(t *testing.T) {
 	f := startCluster(t, twoHostsAndObjectStore, withFlags([]string{"-insecure", "-bucket-key-file", keyFile}, nil))
 	store := f.startMinIO("votes")
 	f.await("the cluster has the level for a bucket", func() bool {
-		view, err := f.View(t.Context())
-		return err == nil && view.FeatureLevel >= 1
+		status, err := f.Status(t.Context())
+		return err == nil && status.FeatureLevel >= 1
 	})
 
 	f.requireBucketRejected(store + "/votes/shop")
@@ -69,20 +69,20 @@ func twoHostsAndObjectStore(f *fixture, o *cluster.Options) {
 		f.hosts[name], err = network.Add(name)
 		require.NoError(f.t, err)
 	}
-	o.Hosts = sharedRack{rack{"m1": f.hosts["1"], "app1": f.hosts["1"], "m2": f.hosts["2"], "app2": f.hosts["2"]}}
+	o.Hosts = sharedHostMap{hostMap{"m1": f.hosts["1"], "app1": f.hosts["1"], "m2": f.hosts["2"], "app2": f.hosts["2"]}}
 	if !o.Secure {
 		o.NodeFlags = append(o.NodeFlags, "-insecure")
 	}
 }
 
-// sharedRack is a rack in which each monitor shares a host with a node and listens on a separate port.
-type sharedRack struct{ rack }
+// sharedHostMap is a rack in which each monitor shares a host with a node and listens on a separate port.
+type sharedHostMap struct{ hostMap }
 
-func (s sharedRack) Address(process string) string {
+func (s sharedHostMap) Address(process string) string {
 	if strings.HasPrefix(process, "m") {
-		return s.rack[process].Address() + ":8079"
+		return s.hostMap[process].Address() + ":8079"
 	}
-	return s.rack.Address(process)
+	return s.hostMap.Address(process)
 }
 
 // startMinIO starts MinIO with one bucket, waits until it is ready, and returns its URL.
@@ -92,15 +92,15 @@ func (f *fixture) startMinIO(bucket string) string {
 	if host := f.hosts["store"]; host != nil {
 		address, begin = host.Address()+":9000", host.Start
 	}
-	home := f.DataDir("minio")
-	require.NoError(f.t, os.MkdirAll(filepath.Join(home, "data", bucket), 0o700)) // Each directory is a bucket.
+	dataDir := f.DataDir("minio")
+	require.NoError(f.t, os.MkdirAll(filepath.Join(dataDir, "data", bucket), 0o700)) // Each directory is a bucket.
 	log, err := os.Create(f.LogFile("minio"))
 	require.NoError(f.t, err)
 	defer log.Close()
-	minio := exec.CommandContext(f.t.Context(), "minio", "server", "--address", address, filepath.Join(home, "data"))
+	minio := exec.CommandContext(f.t.Context(), "minio", "server", "--address", address, filepath.Join(dataDir, "data"))
 	minio.Stdout, minio.Stderr = log, log
 	minio.Env = []string{
-		"HOME=" + home, "MINIO_ROOT_USER=" + minioKeyID, "MINIO_ROOT_PASSWORD=" + minioSecret, "MINIO_BROWSER=off",
+		"HOME=" + dataDir, "MINIO_ROOT_USER=" + minioKeyID, "MINIO_ROOT_PASSWORD=" + minioSecret, "MINIO_BROWSER=off",
 		"MINIO_UPDATE=off", "MINIO_CALLHOME_ENABLE=off", // It must not contact the internet.
 	}
 	start(f.t, minio, begin)
@@ -140,26 +140,26 @@ func (f *fixture) statusAt(monitor string) (view wire.Cluster) {
 // surviving node may fail. With a virtual network, the links are cut first so that no connection is reset.
 func (f *fixture) loseMachine(lost, other string) {
 	f.t.Helper()
-	load := f.writersThrough([]string{f.URL("app" + other)}, lost+"/", 1)
+	load := f.startWritersVia([]string{f.URL("app" + other)}, lost+"/", 1)
 	f.awaitBothMachines()
 	if f.net != nil {
-		f.net.Both(lost, other, severed)
-		f.net.Both(lost, "store", severed)
+		f.net.SetBoth(lost, other, cutLink)
+		f.net.SetBoth(lost, "store", cutLink)
 	}
 	f.kill("m"+lost, "app"+lost)
-	var view wire.Cluster
+	var status wire.Cluster
 	f.awaitSlowly("the surviving host serves", func() bool {
-		view = f.statusAt("m" + other)
-		return servesWithout(f.t, view, "m"+lost, "app"+lost)
+		status = f.statusAt("m" + other)
+		return servesWithout(f.t, status, "m"+lost, "app"+lost)
 	})
-	require.Equal(f.t, []string{"m" + other}, view.Monitors[2].InSync, "the monitors in the object")
-	load.more(20)
+	require.Equal(f.t, []string{"m" + other}, status.Monitors[2].InSync, "the monitors in the object")
+	load.awaitWrites(20)
 	if f.net != nil {
 		f.net.Heal()
 	}
 	f.start("m"+lost, "app"+lost)
 	f.awaitBothMachines()
-	load.more(20)
+	load.awaitWrites(20)
 	f.t.Logf("machine %s lost: the longest write pause at the other was %s", lost, load.verify())
 }
 

@@ -33,7 +33,7 @@ func TestMonitor_CrashBeforeAssignmentIsDelivered(t *testing.T) {
 	f.startLoad()
 	primary, standby := f.roles()
 	// The monitor receives the standby's heartbeats and promotes it, but none of its messages reach the standby.
-	f.monitorLink(standby, forward.Cut{Responses: true}, bothWays)
+	f.setMonitorLink(standby, forward.Cut{Responses: true}, bothWays)
 	f.kill(primary)
 	f.awaitPromotion(standby)
 	require.Less(t, f.mapReport(standby).Epoch, f.mapStatus().Epoch)
@@ -59,7 +59,7 @@ func TestMonitor_RestartsAndResumesUnderLoad(t *testing.T) {
 	lines := len(f.readLog("m1"))
 	f.freeze("m1")
 	time.Sleep(700 * time.Millisecond) // longer than any expiry
-	f.thaw("m1")
+	f.unfreeze("m1")
 	f.await("the monitor notices", func() bool {
 		return len(f.findLogs("m1", lines, "monitor was suspended, starting grace period")) > 0
 	})

@@ -11,29 +11,29 @@ import (
 	"understudy.example/deploy/test/internal/netns"
 )
 
-var severed = netns.Link{Cut: true}
+var cutLink = netns.Link{Cut: true}
 
 func TestPartition_SideWithoutMonitorServesNoStaleReads(t *testing.T) {
 	f := startCluster(t, shortExpiry, threeNodes, withNamespaces)
 	f.startLoad()
 	_, next := f.roles()
-	apart := slices.DeleteFunc(f.Nodes(), func(n string) bool { return n == next })
+	others := slices.DeleteFunc(f.Nodes(), func(n string) bool { return n == next })
 	verify := f.startStaleReadCheck()
-	for _, n := range apart {
-		f.net.Both(n, next, severed)
-		f.net.Both(n, "m1", severed)
+	for _, n := range others {
+		f.net.SetBoth(n, next, cutLink)
+		f.net.SetBoth(n, "m1", cutLink)
 	}
 	f.awaitTakeover(next)
 	f.awaitWrites(20)
 	for range 3 {
-		for _, n := range apart {
+		for _, n := range others {
 			status, _ := f.call(300*time.Millisecond, http.MethodGet, f.URL(n)+"/v1/kv/name", "")
 			require.NotEqual(t, http.StatusOK, status, "%s answered a read", n)
 			// This side cannot acknowledge the write, but the request outlives its client and may be applied later.
 			require.NotContains(t, success, f.put(200*time.Millisecond, f.URL(n), "minority", "x"))
 		}
 	}
-	for _, n := range apart {
+	for _, n := range others {
 		require.Less(t, f.mapReport(n).Epoch, f.mapStatus().Epoch)
 		require.True(t, f.hasKey(n, "name"), "a stale read is answered")
 	}
@@ -51,12 +51,12 @@ func TestInterfaceDown_PrimaryIsReplaced(t *testing.T) {
 	primary, standby := f.roles()
 	verify := f.startStaleReadCheck()
 	lines := len(f.readLog("m1"))
-	require.NoError(t, f.hosts[primary].Up(false))
+	require.NoError(t, f.hosts[primary].SetUp(false))
 	f.awaitTakeover(standby)
 	f.awaitWrites(20)
-	took := f.awaitFailoverLog(lines)["serving_ms"]
-	t.Logf("served %.0f ms after the last heartbeat", took)
-	require.NoError(t, f.hosts[primary].Up(true))
+	elapsed := f.awaitFailoverLog(lines)["serving_ms"]
+	t.Logf("served %.0f ms after the last heartbeat", elapsed)
+	require.NoError(t, f.hosts[primary].SetUp(true))
 	f.awaitInSync("app1", "app2")
 	f.awaitWrites(20)
 	verify()
@@ -69,12 +69,12 @@ func TestPartition_OneWayKeepsConsistency(t *testing.T) {
 		t.Run(link[0]+" and "+link[1], func(t *testing.T) {
 			f := startCluster(t, shortExpiry, withNamespaces)
 			f.startLoad()
-			for _, way := range [][2]string{link, {link[1], link[0]}} {
+			for _, direction := range [][2]string{link, {link[1], link[0]}} {
 				verify := f.startStaleReadCheck()
-				f.net.Set(way[0], way[1], severed)
+				f.net.Set(direction[0], direction[1], cutLink)
 				time.Sleep(700 * time.Millisecond) // longer than any expiry
 				f.awaitWrites(20)
-				f.await("packets are dropped", func() bool { return f.net.Traffic(way[0], way[1]).Dropped > 0 })
+				f.await("packets are dropped", func() bool { return f.net.Traffic(direction[0], direction[1]).Dropped > 0 })
 				f.net.Heal()
 				f.awaitInSync("app1", "app2")
 				f.awaitWrites(20)
@@ -111,7 +111,7 @@ func TestDegradedLinks_KeepConsistency(t *testing.T) {
 // degradeLink applies bad to link for a while and verifies that writes continue.
 func (f *fixture) degradeLink(link [2]string, bad netns.Link) {
 	f.t.Helper()
-	f.net.Both(link[0], link[1], bad)
+	f.net.SetBoth(link[0], link[1], bad)
 	time.Sleep(700 * time.Millisecond) // longer than any expiry
 	f.awaitWrites(5)
 	f.net.Heal()

@@ -20,8 +20,8 @@ var success = []int{http.StatusOK, http.StatusNoContent}
 func (f *fixture) startDirectWrites(node string) (acknowledged func() []string) {
 	f.t.Helper()
 	end, keys := make(chan struct{}), []string{}
-	var writing sync.WaitGroup
-	writing.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for n := 0; ; n++ {
 			select {
 			case <-end:
@@ -36,7 +36,7 @@ func (f *fixture) startDirectWrites(node string) (acknowledged func() []string) 
 	})
 	return func() []string {
 		close(end)
-		writing.Wait()
+		wg.Wait()
 		return keys
 	}
 }
@@ -67,7 +67,7 @@ func TestFrozenPrimary_HandlesQueuedRequestsSafely(t *testing.T) {
 	retries = slices.DeleteFunc(retries, func(line map[string]any) bool { return line["subject"] != primary })
 	require.GreaterOrEqual(t, len(retries), 3)
 	f.awaitFailoverLog(lines)
-	f.thaw(primary)
+	f.unfreeze(primary)
 	written := false
 	for range 4 {
 		written = slices.Contains(success, <-responses) || written
@@ -86,7 +86,7 @@ func TestPartition_PrimaryFromMonitor(t *testing.T) {
 	f.startLoad()
 	primary, standby := f.roles()
 	acknowledged := f.startDirectWrites(primary)
-	f.cutMonitor(primary)
+	f.partitionFromMonitor(primary)
 	f.awaitTakeover(standby)
 	f.awaitWrites(20)
 	keys := acknowledged()
@@ -106,7 +106,7 @@ func TestPartition_PrimaryFromStandby(t *testing.T) {
 	f := startCluster(t, withPartitionableLinks)
 	f.startLoad()
 	primary, standby := f.roles()
-	f.cutPeers()
+	f.partitionPeers()
 	f.awaitInSync(primary)
 	f.awaitWrites(20)
 	f.await(standby+" is catching up", func() bool { return f.mapReport(standby).State == "catching-up" })
@@ -127,7 +127,7 @@ func TestWrites_RejectedWithTooFewReplicas(t *testing.T) {
 	f := startCluster(t, withPartitionableLinks, withFlags([]string{"-min-replicas", "2"}, nil))
 	f.startLoad()
 	primary, _ := f.roles()
-	f.cutPeers()
+	f.partitionPeers()
 	f.awaitInSync(primary)
 	status, body := f.call(requestTimeout, http.MethodPut, f.MonitorURL()+"/v1/kv/few", "x")
 	require.Equal(t, http.StatusServiceUnavailable, status)
@@ -147,18 +147,18 @@ func TestPartition_IsolatedPrimary(t *testing.T) {
 	f.startLoad()
 	primary, standby := f.roles()
 	acknowledged := f.startDirectWrites(primary)
-	f.cutPeers()
-	f.cutMonitor(primary)
+	f.partitionPeers()
+	f.partitionFromMonitor(primary)
 	f.awaitTakeover(standby)
 	f.awaitWrites(20)
-	alone := f.mapReport(primary)
-	require.Less(t, alone.Epoch, f.mapStatus().Epoch)
+	report := f.mapReport(primary)
+	require.Less(t, report.Epoch, f.mapStatus().Epoch)
 	keys := acknowledged()
 	for range 3 {
 		// A request outlives its client, so it may be applied after the partition heals.
 		require.NotContains(t, success, f.put(200*time.Millisecond, f.URL(primary), "alone", "x"))
 	}
-	require.Equal(t, alone.Commit, f.mapReport(primary).Commit)
+	require.Equal(t, report.Commit, f.mapReport(primary).Commit)
 	f.healPeers()
 	f.healMonitor(primary)
 	f.awaitInSync("app1", "app2")
@@ -170,7 +170,7 @@ func TestPartition_IsolatedPrimary(t *testing.T) {
 func TestHalfOpenConnections_AreDetected(t *testing.T) {
 	f := startCluster(t, shortExpiry, withPartitionableLinks)
 	f.startLoad()
-	f.abandonAll()
+	f.blackholeAll()
 	f.awaitWrites(100)
 	f.awaitInSync("app1", "app2")
 	f.awaitWrites(20)
@@ -182,7 +182,7 @@ func TestPartition_StandbyFromMonitor(t *testing.T) {
 	f := startCluster(t, shortExpiry, withPartitionableLinks)
 	f.startLoad()
 	_, standby := f.roles()
-	f.cutMonitor(standby)
+	f.partitionFromMonitor(standby)
 	f.awaitStatusLine("can take over now: " + standby + " ")
 	f.awaitWrites(20)
 	f.healMonitor(standby)
@@ -195,8 +195,8 @@ func TestPartition_MonitorFromAllNodes(t *testing.T) {
 	f := startCluster(t, shortExpiry, withPartitionableLinks)
 	primary, standby := f.roles()
 	acknowledged := f.startDirectWrites(primary)
-	f.cutMonitor(primary)
-	f.cutMonitor(standby)
+	f.partitionFromMonitor(primary)
+	f.partitionFromMonitor(standby)
 	f.await("the primary is declared down", func() bool { return !f.mapStatus().Failover.Possible && !f.mapStatus().Serving })
 	before := f.mapReport(primary).Commit.Seq
 	f.await("the data path stays available", func() bool { return f.mapReport(primary).Commit.Seq > before+20 })

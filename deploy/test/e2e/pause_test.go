@@ -8,25 +8,25 @@ import (
 	"time"
 )
 
-// stall is shorter than a failover, and than the 0.4 s after which a VIP move closes idle connections.
-const stall = 300 * time.Millisecond
+// stallThreshold is shorter than a failover, and than the 0.4 s after which a VIP move closes idle connections.
+const stallThreshold = 300 * time.Millisecond
 
 // watchForPauses returns a function that reports whether the test process has been paused since the call. A cluster bug
 // cannot cause such a pause, so this masks none.
 func watchForPauses(t *testing.T) (paused func() bool) {
 	t.Helper()
 	var seen atomic.Bool
-	var watching sync.WaitGroup
-	watching.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for t.Context().Err() == nil {
 			started := time.Now()
 			time.Sleep(20 * time.Millisecond)
-			if time.Since(started) > stall {
+			if time.Since(started) > stallThreshold {
 				seen.Store(true)
 			}
 		}
 	})
-	t.Cleanup(watching.Wait)
+	t.Cleanup(wg.Wait)
 	return seen.Load
 }
 
@@ -40,11 +40,11 @@ func TestPrimary_PausesCauseNoStaleReads(t *testing.T) {
 		primary := f.awaitServing().Primary
 		f.freeze(primary)
 		time.Sleep(time.Duration(rand.IntN(100)) * time.Millisecond)
-		f.thaw(primary)
+		f.unfreeze(primary)
 		f.awaitWrites(3)
 	}
 	for range 3 {
-		f.replacePrimary(f.freeze, f.thaw)
+		f.replacePrimary(f.freeze, f.unfreeze)
 		f.awaitInSync("app1", "app2")
 		f.awaitWrites(10)
 	}

@@ -23,8 +23,8 @@ func threeMonitors(_ *fixture, o *cluster.Options) { o.Monitors = 3 }
 func (f *fixture) leader() (name string, others []string) {
 	f.t.Helper()
 	f.await("a monitor leads", func() bool {
-		view, err := f.View(f.t.Context())
-		name = view.Leader
+		status, err := f.Status(f.t.Context())
+		name = status.Leader
 		return err == nil && name != ""
 	})
 	for _, p := range f.Processes() {
@@ -41,53 +41,53 @@ type multiLoad struct {
 	fixture *fixture
 	ledgers []*ledger.Ledger
 	cancel  context.CancelFunc
-	running sync.WaitGroup
+	wg      sync.WaitGroup
 }
 
 func (f *fixture) loadThrough(urls []string, prefix string) *multiLoad {
 	f.t.Helper()
-	return f.writersThrough(urls, prefix, 4)
+	return f.startWritersVia(urls, prefix, 4)
 }
 
-func (f *fixture) writersThrough(urls []string, prefix string, writers int) *multiLoad {
+func (f *fixture) startWritersVia(urls []string, prefix string, writers int) *multiLoad {
 	f.t.Helper()
 	ctx, cancel := context.WithCancel(f.t.Context())
 	l := &multiLoad{fixture: f, cancel: cancel}
 	for i, url := range urls {
-		one := ledger.New(ledger.Options{Target: url, Writers: writers, Prefix: prefix + string(rune('a'+i)) + "/", Pause: 5 * time.Millisecond, Padding: 50, Dial: f.Dial})
-		l.ledgers = append(l.ledgers, one)
-		l.running.Go(func() { one.Run(ctx) })
+		lg := ledger.New(ledger.Options{Target: url, Writers: writers, Prefix: prefix + string(rune('a'+i)) + "/", Interval: 5 * time.Millisecond, Padding: 50, Dial: f.Dial})
+		l.ledgers = append(l.ledgers, lg)
+		l.wg.Go(func() { lg.Run(ctx) })
 	}
-	f.t.Cleanup(l.end) // in case the test fails
-	l.more(20)
+	f.t.Cleanup(l.stop) // in case the test fails
+	l.awaitWrites(20)
 	return l
 }
 
-func (l *multiLoad) end() {
+func (l *multiLoad) stop() {
 	l.cancel()
-	l.running.Wait()
+	l.wg.Wait()
 }
 
-// more waits for n more acknowledged writes through each endpoint.
-func (l *multiLoad) more(n int) {
+// awaitWrites waits for n more acknowledged writes through each endpoint.
+func (l *multiLoad) awaitWrites(n int) {
 	l.fixture.t.Helper()
-	for _, one := range l.ledgers {
-		n := n + one.Counts().Acknowledged
-		l.fixture.await("writes are acknowledged", func() bool { return one.Counts().Acknowledged >= n })
+	for _, lg := range l.ledgers {
+		n := n + lg.Counts().Acknowledged
+		l.fixture.await("writes are acknowledged", func() bool { return lg.Counts().Acknowledged >= n })
 	}
 }
 
 // verify checks that no request failed and that every write was applied exactly once.
 func (l *multiLoad) verify() (longest time.Duration) {
 	l.fixture.t.Helper()
-	l.end()
-	l.fixture.awaitQuiet()
-	items, err := l.fixture.AgreedItems(l.fixture.t.Context())
+	l.stop()
+	l.fixture.awaitConverged()
+	items, err := l.fixture.ConsistentItems(l.fixture.t.Context())
 	require.NoError(l.fixture.t, err)
-	for _, one := range l.ledgers {
-		one.Check(items)
-		require.Empty(l.fixture.t, one.Violations())
-		counts := one.Counts()
+	for _, lg := range l.ledgers {
+		lg.Check(items)
+		require.Empty(l.fixture.t, lg.Violations())
+		counts := lg.Counts()
 		require.Zero(l.fixture.t, counts.Rejected, "rejected requests")
 		require.Zero(l.fixture.t, counts.Unknown, "requests with unknown outcome")
 		longest = max(longest, counts.LongestGap)
@@ -96,21 +96,21 @@ func (l *multiLoad) verify() (longest time.Duration) {
 }
 
 // The leader is killed while the followers are under load.
-func TestLeader_CrashFailsNoRequest(t *testing.T) {
+func TestLeaderCrash_NoRequestsFail(t *testing.T) {
 	f := startCluster(t, threeMonitors)
 	for _, prefix := range []string{"one/", "two/"} {
 		leader, others := f.leader()
 		l := f.loadThrough(others, prefix)
 		f.kill(leader)
 		f.await("another leads", func() bool { next, _ := f.leader(); return next != leader })
-		l.more(100)
+		l.awaitWrites(100)
 		f.start(leader)
-		l.more(20)
+		l.awaitWrites(20)
 		t.Logf("%s killed: the longest write pause through another was %s", leader, l.verify())
 	}
 }
 
-func TestLeader_CrashTogetherWithPrimary(t *testing.T) {
+func TestLeaderCrash_TogetherWithPrimary(t *testing.T) {
 	f := startCluster(t, threeMonitors)
 	for _, prefix := range []string{"one/", "two/", "three/"} {
 		leader, others := f.leader()
@@ -118,7 +118,7 @@ func TestLeader_CrashTogetherWithPrimary(t *testing.T) {
 		l := f.loadThrough(others, prefix)
 		f.kill(leader, before.Primary)
 		if f.awaitSuccessor(before) {
-			l.more(50)
+			l.awaitWrites(50)
 		}
 		f.start(leader, before.Primary)
 		f.awaitInSync("app1", "app2")
@@ -150,7 +150,7 @@ func TestClient_SkipsFrozenMonitor(t *testing.T) {
 		all = append(all, strings.TrimPrefix(url, "http://"))
 	}
 	f.freeze("m1")
-	defer f.thaw("m1")
+	defer f.unfreeze("m1")
 	for _, args := range [][]string{{"put", "k", "v"}, {"get", "k"}, {"-get-state", "standby"}, {"status"}} {
 		started := time.Now()
 		o := f.run(binaries.Client, append([]string{"--monitor", strings.Join(all, ",")}, args...)...)
@@ -163,7 +163,7 @@ func TestClient_SkipsFrozenMonitor(t *testing.T) {
 // clients connected directly to the nodes keep working.
 func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 	f := startCluster(t)
-	f.ledger = ledger.New(ledger.Options{Target: f.URL("app1"), Writers: 4, Prefix: "load/", Pause: 5 * time.Millisecond, Padding: 50, Dial: f.Dial})
+	f.ledger = ledger.New(ledger.Options{Target: f.URL("app1"), Writers: 4, Prefix: "load/", Interval: 5 * time.Millisecond, Padding: 50, Dial: f.Dial})
 	f.startLoad()
 	f.kill("m1")
 	f.wipe("m1")
@@ -186,8 +186,8 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 	f.awaitWrites(50)
 	f.stopLoad()
 	require.Contains(t, f.client("cluster", "events").stdout, "the registry was rebuilt from the nodes")
-	f.awaitQuiet()
-	items, err := f.AgreedItems(t.Context())
+	f.awaitConverged()
+	items, err := f.ConsistentItems(t.Context())
 	require.NoError(t, err)
 	f.ledger.Check(items)
 	require.Empty(t, f.ledger.Violations())
@@ -196,15 +196,15 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 	}
 	require.Greater(t, int(f.mapStatus().Epoch), 1001, "no epoch is used twice")
 
-	f.ledger = ledger.New(ledger.Options{Target: f.MonitorURL(), Writers: 4, Prefix: "after/", Pause: 5 * time.Millisecond, Padding: 50, Dial: f.Dial})
+	f.ledger = ledger.New(ledger.Options{Target: f.MonitorURL(), Writers: 4, Prefix: "after/", Interval: 5 * time.Millisecond, Padding: 50, Dial: f.Dial})
 	f.startLoad()
 	f.kill("app1")
 	f.awaitTakeover("app2")
 	f.awaitWrites(50)
 	f.start("app1")
 	f.stopLoad()
-	f.awaitQuiet()
-	items, err = f.AgreedItems(t.Context())
+	f.awaitConverged()
+	items, err = f.ConsistentItems(t.Context())
 	require.NoError(t, err)
 	f.ledger.Check(items)
 	require.Empty(t, f.ledger.Violations())

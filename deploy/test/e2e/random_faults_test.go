@@ -69,7 +69,7 @@ func killAtRandom(t *testing.T, plan killPlan, search time.Duration, seed uint64
 	}
 	// Larger values trigger snapshots sooner.
 	f.ledger = ledger.New(ledger.Options{
-		Target: f.MonitorURL(), Writers: 4, Prefix: "load/", Pause: 5 * time.Millisecond, Padding: 400, Dial: f.Dial,
+		Target: f.MonitorURL(), Writers: 4, Prefix: "load/", Interval: 5 * time.Millisecond, Padding: 400, Dial: f.Dial,
 	})
 	rng := rand.New(rand.NewPCG(seed, 0))
 	end := time.Now().Add(search)
@@ -97,7 +97,7 @@ func killAtRandom(t *testing.T, plan killPlan, search time.Duration, seed uint64
 }
 
 // injectFault kills or freezes one or two processes and restores them in random order.
-func (f *fixture) injectFault(rng *rand.Rand, away time.Duration) {
+func (f *fixture) injectFault(rng *rand.Rand, downtime time.Duration) {
 	f.t.Helper()
 	victims := 1
 	if rng.IntN(3) == 0 {
@@ -113,7 +113,7 @@ func (f *fixture) injectFault(rng *rand.Rand, away time.Duration) {
 		if rng.IntN(4) == 0 {
 			f.t.Log("freeze", name)
 			f.freeze(name)
-			undo = append(undo, func() { f.thaw(name) })
+			undo = append(undo, func() { f.unfreeze(name) })
 		} else {
 			f.t.Log("kill", name)
 			f.kill(name)
@@ -122,7 +122,7 @@ func (f *fixture) injectFault(rng *rand.Rand, away time.Duration) {
 	}
 	for _, i := range rng.Perm(len(undo)) {
 		if rng.IntN(3) > 0 { // Otherwise restore it before anything expires.
-			sleepUpTo(rng, away)
+			sleepUpTo(rng, downtime)
 		}
 		undo[i]()
 	}

@@ -28,11 +28,11 @@ const (
 )
 
 // The daemons parse all settings and log the renamed ones. They then exit, because some values are invalid.
-func TestDaemons_AcceptSettingsOf020(t *testing.T) {
+func TestDaemons_AcceptV020Flags(t *testing.T) {
 	build.DependOnSources(t)
 	for _, c := range []struct {
-		requireProgram, settings, exit string
-		flags, variables               []string
+		binary, settings, exit string
+		flags, variables       []string
 	}{
 		{
 			binaries.Monitor, monitorFlags020, "bucket",
@@ -56,7 +56,7 @@ func TestDaemons_AcceptSettingsOf020(t *testing.T) {
 			env = append(env, "UNDERSTUDY_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))+"="+value)
 		}
 		check := func(args, env, renamed []string) {
-			cmd := exec.CommandContext(t.Context(), c.requireProgram, args...)
+			cmd := exec.CommandContext(t.Context(), c.binary, args...)
 			cmd.Dir, cmd.Env = t.TempDir(), env
 			out, err := cmd.CombinedOutput()
 			require.Error(t, err)
@@ -82,7 +82,7 @@ func TestDowngrade_KeepsVIPAndAsyncStandby(t *testing.T) {
 		t.Skipf("version 0.2.0 cannot be built: %v", err)
 	}
 	require.NoError(t, err)
-	l := onEthernet(t, false, func(_ *fixture, o *cluster.Options) { o.Binaries = old })
+	l := newLANCluster(t, false, func(_ *fixture, o *cluster.Options) { o.Binaries = old })
 	if l.awaitServing().Primary != "app1" {
 		l.switchOver("app1")
 	}

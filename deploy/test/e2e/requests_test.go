@@ -44,9 +44,9 @@ func (f *fixture) send(method, url, body string, header http.Header) (status int
 func TestInvalidRequests_DoNotAffectOthers(t *testing.T) {
 	f := startCluster(t)
 	f.startLoad()
-	var many []string
+	var etags []string
 	for range 101 {
-		many = append(many, `"1"`)
+		etags = append(etags, `"1"`)
 	}
 	for _, endpoint := range f.endpoints() {
 		for name, c := range map[string]struct {
@@ -57,8 +57,8 @@ func TestInvalidRequests_DoNotAffectOthers(t *testing.T) {
 		}{
 			"a long key":                   {"GET", "/v1/kv/" + strings.Repeat("k", 17_000), nil, 413, "17000 bytes"},
 			"a write of a long key":        {"PUT", "/v1/kv/" + strings.Repeat("k", 17_000), nil, 413, "17000 bytes"},
-			"many conditions":              {"GET", "/v1/kv/name", http.Header{"If-None-Match": many}, 400, "more than 100 ETags"},
-			"write with many conditions":   {"PUT", "/v1/kv/name", http.Header{"If-None-Match": many}, 400, "more than 100 ETags"},
+			"many conditions":              {"GET", "/v1/kv/name", http.Header{"If-None-Match": etags}, 400, "more than 100 ETags"},
+			"write with many conditions":   {"PUT", "/v1/kv/name", http.Header{"If-None-Match": etags}, 400, "more than 100 ETags"},
 			"watch from a future revision": {"GET", "/v1/watch?since=1000000", nil, 400, "is in the future"},
 		} {
 			status, response := f.send(c.method, endpoint+c.path, "", c.header)
@@ -85,36 +85,36 @@ func TestPatch_AcceptsFormContentType(t *testing.T) {
 
 // slowReader limits reads to rate bytes per second.
 type slowReader struct {
-	from  io.Reader
-	rate  int
-	began time.Time
-	read  int
+	r         io.Reader
+	rate      int
+	start     time.Time
+	bytesRead int
 }
 
 // Read implements [io.Reader].
 func (s *slowReader) Read(p []byte) (int, error) {
-	if s.read == 0 {
-		s.began = time.Now()
+	if s.bytesRead == 0 {
+		s.start = time.Now()
 	}
-	n, err := s.from.Read(p[:min(len(p), 32<<10)])
-	s.read += n
-	time.Sleep(time.Until(s.began.Add(time.Duration(s.read) * time.Second / time.Duration(s.rate))))
+	n, err := s.r.Read(p[:min(len(p), 32<<10)])
+	s.bytesRead += n
+	time.Sleep(time.Until(s.start.Add(time.Duration(s.bytesRead) * time.Second / time.Duration(s.rate))))
 	return n, err
 }
 
 // A watcher that reads 2 MB/s receives an 8 MB event and the events after it.
 func TestWatch_SlowReaderReceivesLargeEvent(t *testing.T) {
 	f := startCluster(t)
-	var watching sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, endpoint := range f.endpoints() {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, endpoint+"/v1/watch?prefix=large", nil)
 		require.NoError(t, err)
 		res, err := f.http.Do(r)
 		require.NoError(t, err)
 		require.Equal(t, http.StatusOK, res.StatusCode)
-		watching.Go(func() {
+		wg.Go(func() {
 			defer res.Body.Close()
-			in := bufio.NewReader(&slowReader{from: res.Body, rate: 2_000_000})
+			in := bufio.NewReader(&slowReader{r: res.Body, rate: 2_000_000})
 			for got := ""; !strings.Contains(got, `"key":"large-end"`); {
 				line, err := in.ReadString('\n')
 				if err != nil {
@@ -132,7 +132,7 @@ func TestWatch_SlowReaderReceivesLargeEvent(t *testing.T) {
 	status, _ := f.call(requestTimeout, http.MethodPatch, f.MonitorURL()+"/v1/state", large+"}")
 	require.Equal(t, http.StatusOK, status)
 	require.Equal(t, http.StatusNoContent, f.put(requestTimeout, f.MonitorURL(), "large-end", "x"))
-	watching.Wait()
+	wg.Wait()
 }
 
 // Large responses in progress, from the monitor and from the nodes, complete during a rolling restart.
@@ -143,22 +143,22 @@ func TestRollingRestart_FailsNoRequest(t *testing.T) {
 	}
 	f.startLoad()
 	for _, node := range []string{"app1", "app2"} {
-		var reading sync.WaitGroup
+		var wg sync.WaitGroup
 		for _, endpoint := range []string{f.MonitorURL(), f.URL(node)} {
 			r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, endpoint+"/v1/state", nil)
 			require.NoError(t, err)
 			res, err := f.http.Do(r)
 			require.NoError(t, err)
-			reading.Go(func() {
+			wg.Go(func() {
 				defer res.Body.Close()
-				n, err := io.Copy(io.Discard, &slowReader{from: res.Body, rate: 16_000_000})
+				n, err := io.Copy(io.Discard, &slowReader{r: res.Body, rate: 16_000_000})
 				if err != nil || n < 16_000_000 {
 					t.Errorf("%s, with %s: %d bytes, %v", endpoint, node, n, err)
 				}
 			})
 		}
 		require.NoError(t, f.Terminate(node))
-		reading.Wait()
+		wg.Wait()
 		f.start(node)
 		f.awaitInSync("app1", "app2")
 		f.awaitWrites(20)

@@ -21,7 +21,7 @@ func (f *fixture) fallBehind() {
 	require.Equal(f.t, 204, f.put(requestTimeout, f.MonitorURL(), "before", "old"))
 	// A record's commit is persisted with the next record.
 	require.Equal(f.t, 204, f.put(requestTimeout, f.MonitorURL(), "after", "old"))
-	f.awaitQuiet()
+	f.awaitConverged()
 	f.kill("app2")
 	f.awaitInSync("app1")
 	// A full journal segment is deleted at the second snapshot after it filled up. The first segment may end exactly at
@@ -38,17 +38,17 @@ func (f *fixture) fallBehind() {
 	})
 	f.forwarders[">app1"].Set(peers, forward.Cut{ResponsesAfter: 100_000})
 	f.start("app2")
-	f.awaitFetching(1)
+	f.awaitSnapshotFetch(1)
 }
 
-// awaitFetching waits until app2 fetches a snapshot for the n-th time.
-func (f *fixture) awaitFetching(n int) {
+// awaitSnapshotFetch waits until app2 fetches a snapshot for the n-th time.
+func (f *fixture) awaitSnapshotFetch(n int) {
 	f.t.Helper()
-	f.await("app2 fetches a snapshot", func() bool { return len(f.findLogs("app2", 0, fetching)) == n })
+	f.await("app2 fetches a snapshot", func() bool { return len(f.findLogs("app2", 0, fetchingMessage)) == n })
 	require.EqualValues(f.t, "catching-up", f.mapReport("app2").State)
 }
 
-const fetching = "cannot catch up from the primary's journal, fetching snapshot"
+const fetchingMessage = "cannot catch up from the primary's journal, fetching snapshot"
 
 // requireOldReplica checks that app2 still serves its old data and nothing from the partial snapshot.
 func (f *fixture) requireOldReplica() {
@@ -63,7 +63,7 @@ func TestSnapshotTransfer_SurvivesCrashOfEitherSide(t *testing.T) {
 	f.requireOldReplica()
 	f.kill("app2")
 	f.start("app2")
-	f.awaitFetching(2)
+	f.awaitSnapshotFetch(2)
 	f.requireOldReplica()
 	f.kill("app1")
 	f.awaitFailoverBlocked("app1 is down")

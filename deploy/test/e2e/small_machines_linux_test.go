@@ -64,7 +64,7 @@ func TestSmallMachines_StayWithinMemoryLimit(t *testing.T) {
 			if i > 0 {
 				cell = users[(round*(attacksPerRestart-1)+i-1)%len(users)]
 			}
-			m.withstand(cell, i == round%attacksPerRestart)
+			m.runAttack(cell, i == round%attacksPerRestart)
 		}
 		m.restart(names[round%len(names)], round%2 == 0)
 		f.stopLoad()
@@ -82,8 +82,8 @@ type smallMachines struct {
 	peaks  map[string]int64 // peak RSS of each process across restarts, in bytes
 }
 
-// withstand attacks the primary or the monitor while continuously overwriting 1 MiB of data.
-func (s *smallMachines) withstand(cell attack.Cell, atMonitor bool) {
+// runAttack attacks the primary or the monitor while continuously overwriting 1 MiB of data.
+func (s *smallMachines) runAttack(cell attack.Cell, atMonitor bool) {
 	before := s.awaitServing()
 	target, other := before.Primary, "m1"
 	if atMonitor {
@@ -92,9 +92,9 @@ func (s *smallMachines) withstand(cell attack.Cell, atMonitor bool) {
 	s.t.Logf("%s at %s", cell, target)
 	s.setup.Target, s.setup.Other, s.setup.Forward = s.address(target), s.address(other), atMonitor
 	ctx, cancel := context.WithCancel(s.t.Context())
-	var writing sync.WaitGroup
+	var wg sync.WaitGroup
 	var rejections []string
-	writing.Go(func() {
+	wg.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			value := strings.Repeat(fmt.Sprintf("%8d", i), 8<<10)
 			status, response := s.call(awaitTimeout, http.MethodPut, fmt.Sprint(s.MonitorURL(), "/v1/kv/often/", i%16), value)
@@ -106,7 +106,7 @@ func (s *smallMachines) withstand(cell attack.Cell, atMonitor bool) {
 	})
 	err := cell.Run(s.t.Context(), s.setup)
 	cancel()
-	writing.Wait()
+	wg.Wait()
 	s.requireAlive()
 	require.NoError(s.t, err)
 	require.Empty(s.t, rejections)
@@ -130,7 +130,7 @@ func (s *smallMachines) restart(name string, kill bool) {
 
 // fillMap writes until the map reaches its size limit, and then frees space for the load and the attacks.
 func (s *smallMachines) fillMap() {
-	const valueBytes, room = 256 << 10, 8 << 20
+	const valueBytes, headroom = 256 << 10, 8 << 20
 	url := func(i int) string { return fmt.Sprint(s.MonitorURL(), "/v1/kv/fill/", i) }
 	for written := range smallMachine / valueBytes {
 		status, response := s.call(awaitTimeout, http.MethodPut, url(written), strings.Repeat("x", valueBytes))
@@ -142,7 +142,7 @@ func (s *smallMachines) fillMap() {
 		require.Equal(s.t, http.StatusInsufficientStorage, status)
 		require.Contains(s.t, response, `"out_of_memory"`)
 		require.Regexp(s.t, `(?i)delete keys`, response, "the rejection must state the remedy")
-		for i := range min(written, room/valueBytes) {
+		for i := range min(written, headroom/valueBytes) {
 			status, response = s.call(awaitTimeout, http.MethodDelete, url(i), "")
 			require.Equal(s.t, http.StatusNoContent, status, response)
 		}
@@ -155,7 +155,7 @@ func (s *smallMachines) fillMap() {
 func (s *smallMachines) requireAlive() {
 	s.t.Helper()
 	for _, p := range s.Processes() {
-		require.False(s.t, s.limits.hasKilled(s.t, p.Name), "%s was killed for lack of memory", p.Name)
+		require.False(s.t, s.limits.wasOOMKilled(s.t, p.Name), "%s was killed for lack of memory", p.Name)
 		require.NotZero(s.t, p.PID, "%s has ended", p.Name)
 		s.peaks[p.Name] = max(s.peaks[p.Name], peakRSS(s.t, p.PID))
 	}
@@ -164,6 +164,6 @@ func (s *smallMachines) requireAlive() {
 func (s *smallMachines) logPeaks() {
 	for _, p := range s.Processes() {
 		s.t.Logf("%s had up to %d MiB of %d; killed for lack of memory: %t",
-			p.Name, s.peaks[p.Name]>>20, smallMachine>>20, s.limits.hasKilled(s.t, p.Name))
+			p.Name, s.peaks[p.Name]>>20, smallMachine>>20, s.limits.wasOOMKilled(s.t, p.Name))
 	}
 }

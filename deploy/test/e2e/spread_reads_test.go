@@ -27,7 +27,7 @@ func TestSpreadReads_SurviveNodeFaults(t *testing.T) {
 	f.put(requestTimeout, f.MonitorURL(), "read", "v")
 	readers := f.startReaders(4)
 	f.runDisruptions([]disruption{
-		{"freeze of a standby", func(f *fixture) { f.excludeOneStandby(f.freeze, f.thaw) }},
+		{"freeze of a standby", func(f *fixture) { f.excludeOneStandby(f.freeze, f.unfreeze) }},
 		{"switchover", func(f *fixture) { f.replacePrimary(f.switchOver, func(string) {}) }},
 		{"stop of a standby", func(f *fixture) { f.excludeOneStandby(f.terminate, func(n string) { f.start(n) }) }},
 		{"kill of the primary", func(f *fixture) { f.replacePrimary(func(p string) { f.kill(p) }, func(p string) { f.start(p) }) }},
@@ -52,11 +52,11 @@ func (f *fixture) excludeOneStandby(do, undo func(standby string)) {
 // failures.
 func (f *fixture) startReaders(readers int) (end func() []string) {
 	ctx, cancel := context.WithCancel(f.t.Context())
-	var reading sync.WaitGroup
+	var wg sync.WaitGroup
 	var mu sync.Mutex // guards failures
 	var failures []string
 	for range readers {
-		reading.Go(func() {
+		wg.Go(func() {
 			for ; ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
 				if status, text := f.call(requestTimeout, http.MethodGet, f.MonitorURL()+"/v1/kv/read", ""); status != http.StatusOK || text != "v" {
 					mu.Lock()
@@ -68,7 +68,7 @@ func (f *fixture) startReaders(readers int) (end func() []string) {
 	}
 	end = func() []string {
 		cancel()
-		reading.Wait()
+		wg.Wait()
 		return failures
 	}
 	f.t.Cleanup(func() { end() })

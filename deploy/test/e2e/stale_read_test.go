@@ -34,9 +34,9 @@ func (f *fixture) startStaleReadCheck() (verify func()) {
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 	end := make(chan struct{})
-	var working sync.WaitGroup
+	var wg sync.WaitGroup
 	repeat := func(do func(n int)) {
-		working.Go(func() {
+		wg.Go(func() {
 			for n := 1; ; n++ {
 				select {
 				case <-end:
@@ -53,7 +53,7 @@ func (f *fixture) startStaleReadCheck() (verify func()) {
 	}
 	stop := sync.OnceFunc(func() {
 		close(end)
-		working.Wait()
+		wg.Wait()
 		c.http.CloseIdleConnections()
 	})
 	f.t.Cleanup(stop)
@@ -72,7 +72,7 @@ func (f *fixture) startStaleReadCheck() (verify func()) {
 // writeCounter writes the next value. A write with an unknown outcome may be applied late, so the checker then switches
 // to a new key.
 func (f *fixture) writeCounter(c *staleReadChecker, n int) {
-	key, _ := c.now()
+	key, _ := c.current()
 	status, _ := c.send(http.MethodPut, f.MonitorURL(), key, strconv.Itoa(n))
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -101,14 +101,14 @@ func (c *staleReadChecker) send(method, at, key, value string) (status int, body
 	return res.StatusCode, string(text)
 }
 
-func (c *staleReadChecker) now() (key string, floor int) {
+func (c *staleReadChecker) current() (key string, floor int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.key, c.floor
 }
 
 func (f *fixture) readCounter(c *staleReadChecker, node string) {
-	key, floor := c.now()
+	key, floor := c.current()
 	status, body := c.send(http.MethodGet, f.URL(node), key, "")
 	if status != http.StatusOK && status != http.StatusNotFound {
 		return // the node declined the read

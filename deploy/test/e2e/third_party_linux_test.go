@@ -80,14 +80,14 @@ func TestHAProxy_FailoverFailsNoRequest(t *testing.T) {
 		all = append(all, c)
 		clients.Go(func() { c.run(ctx) })
 	}
-	way := &http.Client{Transport: all[0].transport}
+	client := &http.Client{Transport: all[0].transport}
 	for range 2 {
 		f.replacePrimary(func(p string) { f.kill(p) }, func(p string) { f.start(p) })
 		f.awaitInSync("app1", "app2")
 		f.await("HAProxy uses both nodes again", func() bool {
 			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+address+"/haproxy;csv", nil)
 			require.NoError(t, err)
-			res, err := way.Do(req)
+			res, err := client.Do(req)
 			if err != nil {
 				return false
 			}
@@ -122,9 +122,9 @@ func TestPrometheus_ScrapesAndEvaluatesRules(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "rules.yml"), rules, 0o600))
 
-	here := strings.NewReplacer("/etc/prometheus", dir, "15s", "1s",
+	replacer := strings.NewReplacer("/etc/prometheus", dir, "15s", "1s",
 		"127.0.0.1:8080", f.MonitorURL()[len("http://"):], "127.0.0.1:8081", f.URL("app1")[len("http://"):], "127.0.0.1:8082", f.URL("app2")[len("http://"):])
-	text := here.Replace(string(example))
+	text := replacer.Replace(string(example))
 	for _, command := range regexp.MustCompile(`(?m)^#   understudy (.* > .*)$`).FindAllStringSubmatch(text, -1) {
 		o := f.run("sh", "-c", binaries.Client+" --monitor "+f.MonitorURL()[len("http://"):]+" "+command[1])
 		require.Zero(t, o.code, o.stderr)
@@ -138,10 +138,10 @@ func TestPrometheus_ScrapesAndEvaluatesRules(t *testing.T) {
 	require.NoError(t, os.WriteFile(config, []byte(text), 0o600))
 	start(t, exec.CommandContext(t.Context(), "prometheus", "--config.file="+config, "--storage.tsdb.path="+dir+"/data", "--web.listen-address="+address), (*exec.Cmd).Start)
 
-	healthy := func(api, as string, least int) bool {
+	healthy := func(api, job string, minCount int) bool {
 		text := fetch(t, "http://"+address+"/api/v1/"+api)
 		all := strings.Count(text, `"health":"`)
-		return all >= least && strings.Count(text, `"health":"`+as+`"`) == all
+		return all >= minCount && strings.Count(text, `"health":"`+job+`"`) == all
 	}
 	f.await("all processes are scraped", func() bool { return healthy("targets", "up", len(f.Processes())) })
 	f.await("all rules were evaluated", func() bool { return healthy("rules", "ok", 1) })

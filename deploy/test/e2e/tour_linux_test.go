@@ -40,8 +40,8 @@ var (
 // TestTour_MatchesOutput runs the tour's commands and compares their output; see [outputPattern] for what may differ.
 // After the initial setup it runs the commands back to back, as if pasted, so the text must contain every wait.
 func TestTour_MatchesOutput(t *testing.T) {
-	same := strings.NewReplacer()
-	tour(t, "", same, func(*terminalWindow, shell) *strings.Replacer { return same })
+	identity := strings.NewReplacer()
+	tour(t, "", identity, func(*terminalWindow, shell) *strings.Replacer { return identity })
 }
 
 func TestTour_MatchesOutputWithEncryption(t *testing.T) {
@@ -67,7 +67,7 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 	before := entries(t)
 	user := openShell(t, root, (*exec.Cmd).Start)
 	var first terminalWindow
-	var here *strings.Replacer
+	var replacer *strings.Replacer
 	var logChecks []func() // deferred, because waiting for log lines would delay the next command
 	for _, b := range block.FindAllStringSubmatchIndex(readme, -1) {
 		switch kind, text := readme[b[2]:b[3]], readme[b[4]:b[5]]; kind {
@@ -77,26 +77,26 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 		case "go":
 			name := fileName.FindStringSubmatch(readme[:b[0]])
 			require.NotNil(t, name, "the line above a file says how to name it")
-			require.NoError(t, os.WriteFile(filepath.Join(root, name[1]), []byte(here.Replace(text)), 0o600))
+			require.NoError(t, os.WriteFile(filepath.Join(root, name[1]), []byte(replacer.Replace(text)), 0o600))
 		case "console":
 			for step := range strings.SplitSeq(strings.TrimPrefix(text, "$ "), "\n$ ") {
-				command, prints, _ := strings.Cut(strings.TrimSuffix(step, "\n")+"\n", "\n")
+				command, wantOutput, _ := strings.Cut(strings.TrimSuffix(step, "\n")+"\n", "\n")
 				if strings.HasPrefix(command, "go run ./deploy/local") {
 					first = openTerminal(t, command+flags)
 					// Whichever node starts first may become the primary.
-					first.awaitLines(t, strings.Replace(start.Replace(prints), "app1 is the primary", "… is the primary", 1))
+					first.awaitLines(t, strings.Replace(start.Replace(wantOutput), "app1 is the primary", "… is the primary", 1))
 					continue
 				}
 				if strings.HasPrefix(command, "alias client=") {
-					user.check(t, command, prints)
-					here = begin(&first, user)
+					user.check(t, command, wantOutput)
+					replacer = begin(&first, user)
 					user.stabilize(t)
 					continue
 				}
 				if command == "client -kill-primary" || strings.HasPrefix(command, "client node kill ") {
 					first.skip(t)
 				}
-				user.check(t, here.Replace(command), prints)
+				user.check(t, replacer.Replace(command), wantOutput)
 			}
 		}
 	}
@@ -135,9 +135,9 @@ func entries(t *testing.T) (names []string) {
 	return names
 }
 
-// varying matches the parts of the output that may differ from README.md. Quoted text and ", 0 failed" must match
+// volatilePattern matches the parts of the output that may differ from README.md. Quoted text and ", 0 failed" must match
 // exactly.
-var varying = regexp.MustCompile(`"[^"]*"|, 0 failed|…|\b\d[\d.:]*(?:,\d{3})*|  +`)
+var volatilePattern = regexp.MustCompile(`"[^"]*"|, 0 failed|…|\b\d[\d.:]*(?:,\d{3})*|  +`)
 
 // outputPattern converts expected output to a regular expression. Numbers and column padding may vary, and "…"
 // matches anything.
@@ -149,7 +149,7 @@ func outputPattern(lines string) string {
 			continue
 		}
 		end := 0
-		for _, at := range varying.FindAllStringIndex(line, -1) {
+		for _, at := range volatilePattern.FindAllStringIndex(line, -1) {
 			pattern.WriteString(regexp.QuoteMeta(line[end:at[0]]))
 			end = at[1]
 			switch found := line[at[0]:end]; found[0] {
@@ -171,7 +171,7 @@ func outputPattern(lines string) string {
 // terminalWindow captures the launcher's output.
 type terminalWindow struct {
 	output string // file name
-	seen   int    // offset of the output since the last kill
+	offset int    // offset of the output since the last kill
 }
 
 // openTerminal starts the launcher and sends it SIGINT when the test ends.
@@ -214,7 +214,7 @@ func (w *terminalWindow) text(t *testing.T) string {
 // skip excludes what the terminal has shown so far from later searches.
 func (w *terminalWindow) skip(t *testing.T) {
 	t.Helper()
-	w.seen = strings.LastIndex(w.text(t), "\n") + 1
+	w.offset = strings.LastIndex(w.text(t), "\n") + 1
 }
 
 // awaitLines waits until the output contains lines. They may appear in any order, because several processes print
@@ -231,7 +231,7 @@ func (w *terminalWindow) awaitMatch(t *testing.T, expected string) []string {
 	t.Helper()
 	pattern := regexp.MustCompile(expected)
 	for end := time.Now().Add(launchTimeout); ; time.Sleep(20 * time.Millisecond) {
-		text := w.text(t)[w.seen:]
+		text := w.text(t)[w.offset:]
 		if groups := pattern.FindStringSubmatch(text); groups != nil {
 			return groups
 		}
@@ -284,10 +284,10 @@ func (s shell) run(t *testing.T, command string) string {
 }
 
 // check runs command once and compares its output with prints.
-func (s shell) check(t *testing.T, command, prints string) {
+func (s shell) check(t *testing.T, command, wantOutput string) {
 	t.Helper()
 	out := delayed.ReplaceAllString(s.run(t, command), "")
-	require.Regexp(t, `^`+outputPattern(prints)+`\n?$`, out, "$ %s\nexpected output:\n%s", command, prints)
+	require.Regexp(t, `^`+outputPattern(wantOutput)+`\n?$`, out, "$ %s\nexpected output:\n%s", command, wantOutput)
 }
 
 // delayed matches the notice that the CLI prints when a request is slow.

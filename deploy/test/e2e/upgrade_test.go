@@ -98,28 +98,28 @@ type upgrade struct {
 	*fixture
 	previous      cluster.Binaries
 	upgraded      []string
-	past          []*multiLoad
+	finishedLoads []*multiLoad
 	checkCommands func() // checks the commands that run throughout the upgrade
 
-	// raisesLevel is false if the current source has the same feature level as the previous release, in which case
+	// hasNewLevel is false if the current source has the same feature level as the previous release, in which case
 	// there is nothing to finalize.
-	raisesLevel bool
+	hasNewLevel bool
 }
 
-func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*fixture, *cluster.Options)) *upgrade {
+func beginUpgrade(t *testing.T, previous cluster.Binaries, configure func(*fixture, *cluster.Options)) *upgrade {
 	t.Helper()
 	// The test simulates no power loss, and fsync on a busy disk would push standbys out of the in-sync set.
 	unsynced := withFlags(nil, []string{"-fsync", "none"})
-	u := &upgrade{previous: previous, fixture: startCluster(t, shape, smallSnapshots, unsynced, func(_ *fixture, o *cluster.Options) {
+	u := &upgrade{previous: previous, fixture: startCluster(t, configure, smallSnapshots, unsynced, func(_ *fixture, o *cluster.Options) {
 		o.Binaries, o.ReplicationFactor = previous, 2
 	})}
 	u.await("both nodes have a snapshot", func() bool {
 		require.Equal(t, 204, u.put(requestTimeout, u.MonitorURL(), "large", strings.Repeat("x", 16<<10)))
 		return u.hasSnapshot("app1") && u.hasSnapshot("app2")
 	})
-	view, err := u.View(t.Context())
+	status, err := u.Status(t.Context())
 	require.NoError(t, err)
-	u.raisesLevel = maps.Collect(view.Programs)["m1"].FeatureLevel < protocol.MaxSupportedLevel
+	u.hasNewLevel = maps.Collect(status.Programs)["m1"].FeatureLevel < protocol.MaxSupportedLevel
 	u.checkCommands = u.startLongRunningCommands()
 	return u
 }
@@ -138,17 +138,17 @@ func (u *upgrade) underLoad(name string, end func()) {
 			others = append(others, p.URL)
 		}
 	}
-	load := u.writersThrough(others, fmt.Sprintf("step%d/", len(u.past)), 2)
-	u.past = append(u.past, load)
+	load := u.startWritersVia(others, fmt.Sprintf("step%d/", len(u.finishedLoads)), 2)
+	u.finishedLoads = append(u.finishedLoads, load)
 	end()
 	u.start(name)
 	u.await(name+" is ready", func() bool {
 		status, _ := u.call(requestTimeout, "GET", u.URL(name)+"/readyz", "")
 		return status == 200
 	})
-	load.more(20)
-	load.end()
-	u.awaitQuiet()
+	load.awaitWrites(20)
+	load.stop()
+	u.awaitConverged()
 }
 
 func (u *upgrade) upgrade(name string) {
@@ -173,7 +173,7 @@ func (u *upgrade) upgradeNodes() {
 func (u *upgrade) rollBack(names ...string) {
 	u.t.Helper()
 	u.await("the status says that the upgrade is not finished", func() bool {
-		return !u.raisesLevel || strings.Contains(u.client("status").stdout, "rollback is still possible")
+		return !u.hasNewLevel || strings.Contains(u.client("status").stdout, "rollback is still possible")
 	})
 	file := filepath.Join(u.t.TempDir(), "backup")
 	u.mustRun(binaries.Client, "put", "leased", "1", "--ttl", "1h")
@@ -205,7 +205,7 @@ func (u *upgrade) restoreAsMap(client, file string) {
 // requireFinishRejected checks that finish-upgrade is rejected with an error that names the outdated process.
 func (u *upgrade) requireFinishRejected(older string) {
 	u.t.Helper()
-	if !u.raisesLevel {
+	if !u.hasNewLevel {
 		return
 	}
 	o := u.client("cluster", "finish-upgrade")
@@ -217,7 +217,7 @@ func (u *upgrade) requireFinishRejected(older string) {
 func (u *upgrade) mustRun(client string, args ...string) string {
 	u.t.Helper()
 	if client == u.previous.Client {
-		args = previousSpelling(args)
+		args = legacyArgs(args)
 	}
 	options := []string{"--monitor", strings.TrimPrefix(u.MonitorURL(), "http://"), "--timeout", requestTimeout.String()}
 	o := u.run(client, append(options, args...)...)
@@ -225,9 +225,9 @@ func (u *upgrade) mustRun(client string, args ...string) string {
 	return o.stdout
 }
 
-// previousSpelling translates the commands that these tests use for the client of 0.2.0. Remove it once the
+// legacyArgs translates the commands that these tests use for the client of 0.2.0. Remove it once the
 // previous release has the command tree.
-func previousSpelling(args []string) []string {
+func legacyArgs(args []string) []string {
 	switch args[0] {
 	case "put":
 		return slices.Concat([]string{"-put", args[1] + "=" + args[2]}, args[3:])
@@ -266,8 +266,8 @@ func (u *upgrade) failOver() {
 func (u *upgrade) awaitVersions() {
 	u.t.Helper()
 	u.await("the status has the version of each process", func() bool {
-		view, _ := u.View(u.t.Context())
-		programs := maps.Collect(view.Programs)
+		status, _ := u.Status(u.t.Context())
+		programs := maps.Collect(status.Programs)
 		return !slices.ContainsFunc(u.Processes(), func(p cluster.ProcessInfo) bool {
 			release := programs[p.Name].Release
 			return release == "" || slices.Contains(u.upgraded, p.Name) == (release == previousCommit)
@@ -289,17 +289,17 @@ func (u *upgrade) useClients(key string, clients ...string) {
 // finish finalizes the upgrade and verifies the requests of all steps.
 func (u *upgrade) finish() {
 	u.t.Helper()
-	if u.raisesLevel {
+	if u.hasNewLevel {
 		require.Contains(u.t, u.mustRun(binaries.Client, "cluster", "finish-upgrade"), "upgrade finalized")
 	}
 	require.Contains(u.t, u.mustRun(binaries.Client, "cluster", "finish-upgrade"), "no upgrade to finish")
 	u.await("all features are on", func() bool {
-		view, err := u.View(u.t.Context())
-		return err == nil && view.FeatureLevel == protocol.MaxSupportedLevel
+		status, err := u.Status(u.t.Context())
+		return err == nil && status.FeatureLevel == protocol.MaxSupportedLevel
 	})
 	u.checkCommands()
-	all := u.past[0]
-	for _, load := range u.past[1:] {
+	all := u.finishedLoads[0]
+	for _, load := range u.finishedLoads[1:] {
 		all.ledgers = append(all.ledgers, load.ledgers...)
 	}
 	all.verify()

@@ -48,14 +48,14 @@ func (l *lan) Address(process string) string {
 // Start implements [cluster.Hosts].
 func (l *lan) Start(process string, cmd *exec.Cmd) error { return l.hosts[process].Start(cmd) }
 
-// onEthernet starts a cluster whose nodes have no virtual IP configured yet.
-func onEthernet(t *testing.T, six bool, change ...func(*fixture, *cluster.Options)) *lan {
+// newLANCluster starts a cluster whose nodes have no virtual IP configured yet.
+func newLANCluster(t *testing.T, ipv6 bool, change ...func(*fixture, *cluster.Options)) *lan {
 	t.Helper()
 	l := new(lan)
 	startCluster(t, append(change, shortExpiry, func(f *fixture, o *cluster.Options) {
 		err := errNoNetwork
 		if err == nil {
-			l.ethernet, err = netns.NewEthernet(six)
+			l.ethernet, err = netns.NewEthernet(ipv6)
 		}
 		if err != nil {
 			t.Skipf("virtual Ethernet unavailable: %v", err)
@@ -85,12 +85,12 @@ func (l *lan) restart(name string, flags ...string) {
 	l.t.Helper()
 	require.NoError(l.t, errors.Join(l.AddFlags(name, flags...), l.Terminate(name)))
 	l.start(name)
-	l.awaitQuiet()
+	l.awaitConverged()
 }
 
 func (l *lan) hasVIP(name string) bool {
 	l.t.Helper()
-	has, err := l.ethernet.Has(name, l.address)
+	has, err := l.ethernet.HasAddress(name, l.address)
 	require.NoError(l.t, err)
 	return has
 }
@@ -115,12 +115,12 @@ func (l *lan) awaitStatus(text string) {
 }
 
 func (l *lan) statusContains(text string) bool {
-	view, _ := l.View(l.t.Context()) // checked first, as it is cheaper than the CLI
-	return strings.Contains(view.VIPHolders()+strings.Join(diagnose.Check(view, time.Now()).Problems(), "\n"), text) && strings.Contains(l.client("status", "-o", "table").stdout, text)
+	status, _ := l.Status(l.t.Context()) // checked first, as it is cheaper than the CLI
+	return strings.Contains(status.VIPHolders()+strings.Join(diagnose.Check(status, time.Now()).Problems(), "\n"), text) && strings.Contains(l.client("status", "-o", "table").stdout, text)
 }
 
 // write sends one write to the VIP, without retries.
-func (l *lan) write(ctx context.Context, via *http.Transport) error {
+func (l *lan) write(ctx context.Context, transport *http.Transport) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPut, l.url+"/v1/kv/k", io.NopCloser(strings.NewReader("v")))
@@ -130,7 +130,7 @@ func (l *lan) write(ctx context.Context, via *http.Transport) error {
 	if l.password != "" {
 		req.Header.Set("Authorization", "Bearer "+l.password)
 	}
-	res, err := via.RoundTrip(req)
+	res, err := transport.RoundTrip(req)
 	if err != nil {
 		return err
 	}
@@ -141,13 +141,13 @@ func (l *lan) write(ctx context.Context, via *http.Transport) error {
 	return nil
 }
 
-// withoutFailure runs requests continuously before, during and after the moves. A move is guaranteed to fail no request
+// requireNoFailures runs requests continuously before, during and after the moves. A move is guaranteed to fail no request
 // only if no process stalls, so failures during a stall are merely logged.
-func (l *lan) withoutFailure(requests []func() error, moves ...func(primary string)) {
+func (l *lan) requireNoFailures(requests []func() error, moves ...func(primary string)) {
 	l.t.Helper()
-	for _, via := range []*http.Transport{{TLSClientConfig: l.tls}, {TLSClientConfig: l.tls, DisableKeepAlives: true}} {
-		defer via.CloseIdleConnections()
-		requests = append(requests, func() error { return l.write(context.Background(), via) })
+	for _, transport := range []*http.Transport{{TLSClientConfig: l.tls}, {TLSClientConfig: l.tls, DisableKeepAlives: true}} {
+		defer transport.CloseIdleConnections()
+		requests = append(requests, func() error { return l.write(context.Background(), transport) })
 	}
 	for _, move := range moves {
 		stalled, err := l.underLoad(requests, move)
@@ -171,7 +171,7 @@ func (l *lan) underLoad(requests []func() error, move func(primary string)) (sta
 				res.Body.Close()
 			}
 		}
-		stalled, last = stalled || time.Since(last) >= stall, time.Now()
+		stalled, last = stalled || time.Since(last) >= stallThreshold, time.Now()
 		return nil
 	})
 	var load sync.WaitGroup
@@ -188,11 +188,11 @@ func (l *lan) underLoad(requests []func() error, move func(primary string)) (sta
 	end := func() { stop.Store(true); load.Wait() }
 	defer end() // if the test fails
 	for _, step := range []func(string){move, func(string) {}} {
-		l.awaitQuiet()
+		l.awaitConverged()
 		primary := l.holder()
 		for i := range counts {
-			goal := counts[i].Load() + 3
-			l.await("more answers", func() bool { return counts[i].Load() >= goal })
+			want := counts[i].Load() + 3
+			l.await("more answers", func() bool { return counts[i].Load() >= want })
 		}
 		step(primary)
 	}
@@ -209,49 +209,49 @@ func (l *lan) plannedMoves() []func(string) {
 // again.
 func (l *lan) checkVIPFailover(what string, inject, undo func(name string)) {
 	l.t.Helper()
-	via := &http.Transport{TLSClientConfig: l.tls, DisableKeepAlives: true}
-	responses := func() bool {
+	transport := &http.Transport{TLSClientConfig: l.tls, DisableKeepAlives: true}
+	isServing := func() bool {
 		ctx, cancel := context.WithTimeout(l.t.Context(), 1500*time.Millisecond)
 		defer cancel()
-		return l.write(ctx, via) == nil
+		return l.write(ctx, transport) == nil
 	}
-	l.awaitQuiet()
-	l.await("this machine knows the holder's hardware address", responses)
+	l.awaitConverged()
+	l.await("this machine knows the holder's hardware address", isServing)
 	old, next := l.roles()
 	inject(old)
 	started := time.Now()
 	l.awaitTakeover(next)
-	l.await("an answer at the address", responses)
-	responded := time.Since(started)
+	l.await("an answer at the address", isServing)
+	downtime := time.Since(started)
 	l.await("the address expires", func() bool { return !l.hasVIP(old) })
-	l.t.Logf("%s: answered after %s, and gone at %s after %s", what, responded, old, time.Since(started))
+	l.t.Logf("%s: answered after %s, and gone at %s after %s", what, downtime, old, time.Since(started))
 	undo(old)
 }
 
-func (l *lan) plug(in bool) func(string) {
-	return func(name string) { require.NoError(l.t, l.ethernet.Plug(name, in)) }
+func (l *lan) setConnected(connected bool) func(string) {
+	return func(name string) { require.NoError(l.t, l.ethernet.SetConnected(name, connected)) }
 }
 
 func TestVIP_FollowsPrimary(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	for name, six := range map[string]bool{"IPv4 with a secret": false, "IPv6": true} {
+	for name, ipv6 := range map[string]bool{"IPv4 with a secret": false, "IPv6": true} {
 		t.Run(name, func(t *testing.T) {
-			l := onEthernet(t, six, func(_ *fixture, o *cluster.Options) { o.Secure = o.Secure || !six })
+			l := newLANCluster(t, ipv6, func(_ *fixture, o *cluster.Options) { o.Secure = o.Secure || !ipv6 })
 			l.restart("app2", "-vip", l.address.String()+"@eth0", "-listen", "0.0.0.0:8080", "-advertise", l.Address("app2"))
 			l.awaitStatus("app1 would not take the virtual IP")
 			l.restart("app1", "-vip", l.address.String())
 			l.await("the status names the holder", func() bool {
 				return l.statusContains(l.holder() + " holds the virtual IP " + l.address.String())
 			})
-			if six {
-				l.withoutFailure(nil, l.plannedMoves()...)
-				l.checkVIPFailover("frozen", l.freeze, l.thaw)
+			if ipv6 {
+				l.requireNoFailures(nil, l.plannedMoves()...)
+				l.checkVIPFailover("frozen", l.freeze, l.unfreeze)
 			} else {
 				l.checkEtcdClientsDuringMoves()
 				l.checkVIPFailover("killed", func(name string) { l.kill(name) }, func(name string) { l.start(name) })
 			}
-			l.checkVIPFailover("cut off", l.plug(false), l.plug(true))
+			l.checkVIPFailover("cut off", l.setConnected(false), l.setConnected(true))
 			l.holder()
 		})
 	}
@@ -266,7 +266,7 @@ func (l *lan) checkEtcdClientsDuringMoves() {
 	events := c.Watch(ctx, "n", clientv3.WithCreatedNotify())
 	require.True(l.t, (<-events).Created)
 	var acknowledged, failed, seen []string
-	l.withoutFailure([]func() error{func() error {
+	l.requireNoFailures([]func() error{func() error {
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
 		value := strconv.Itoa(len(acknowledged) + len(failed))
@@ -293,11 +293,11 @@ func (l *lan) checkEtcdClientsDuringMoves() {
 func TestVIP_ReportsUnusableAddress(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	for name, six := range map[string]bool{"IPv4": false, "IPv6": true} {
+	for name, ipv6 := range map[string]bool{"IPv4": false, "IPv6": true} {
 		t.Run(name, func(t *testing.T) {
-			l := onEthernet(t, six)
+			l := newLANCluster(t, ipv6)
 			l.restart("app1", "-vip", l.hosts["app2"].Address())
-			l.restart("app2", "-vip", map[bool]string{false: "192.0.2.100", true: "2001:db8::100"}[six])
+			l.restart("app2", "-vip", map[bool]string{false: "192.0.2.100", true: "2001:db8::100"}[ipv6])
 			l.awaitStatus("address is not in a local subnet: add @INTERFACE")
 			l.awaitStatus("address is in use by a machine outside this cluster")
 
@@ -328,8 +328,8 @@ func TestVIP_WorksWithPreviousRelease(t *testing.T) {
 		t.Skipf("the previous release cannot be built: %v", err)
 	}
 	require.NoError(t, err)
-	l := onEthernet(t, false, func(_ *fixture, o *cluster.Options) { o.Binaries = previous })
-	lead := func(name string, holders ...string) {
+	l := newLANCluster(t, false, func(_ *fixture, o *cluster.Options) { o.Binaries = previous })
+	makePrimary := func(name string, holders ...string) {
 		if l.awaitServing().Primary != name {
 			l.switchOver(name)
 		}
@@ -338,10 +338,10 @@ func TestVIP_WorksWithPreviousRelease(t *testing.T) {
 		})
 	}
 	for _, name := range []string{"app1", "app2"} {
-		lead(name)
+		makePrimary(name)
 		require.NoError(t, l.Install(name, binaries))
 		l.restart(name, "-vip", l.address.String())
-		lead(name, name)
+		makePrimary(name, name)
 	}
-	l.withoutFailure(nil, l.plannedMoves()[0])
+	l.requireNoFailures(nil, l.plannedMoves()[0])
 }

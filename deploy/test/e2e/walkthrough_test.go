@@ -16,7 +16,7 @@ import (
 // TestWalkthrough_SurvivesRepeatedFailovers follows a new user's first session, and then fails over ten more times
 // under load.
 func TestWalkthrough_SurvivesRepeatedFailovers(t *testing.T) {
-	f := startSerialCluster(t, func(_ *fixture, o *cluster.Options) { o.Respawn = 300 * time.Millisecond })
+	f := startSerialCluster(t, func(_ *fixture, o *cluster.Options) { o.RespawnDelay = 300 * time.Millisecond })
 	initial := f.state("primary")
 	require.Equal(t, "Robin Sample", initial["name"])
 	require.Equal(t, initial, f.state("standby"))
@@ -36,12 +36,12 @@ func TestWalkthrough_SurvivesRepeatedFailovers(t *testing.T) {
 	require.Equal(t, want, f.parse(f.client("-update", "-file", file)))
 	f.checkFailoverLog(lines)
 
-	f.awaitQuiet() // app1 respawns and catches up
+	f.awaitConverged() // app1 respawns and catches up
 	require.Equal(t, want, f.state("app1"))
 	require.Equal(t, want, f.state("standby"))
 	f.failOverTenTimes()
-	for _, who := range []string{"primary", "app1", "app2"} {
-		require.Equal(t, f.state("standby"), f.state(who), who)
+	for _, target := range []string{"primary", "app1", "app2"} {
+		require.Equal(t, f.state("standby"), f.state(target), target)
 	}
 }
 
@@ -49,7 +49,7 @@ func TestWalkthrough_SurvivesRepeatedFailovers(t *testing.T) {
 // becomes the spare.
 func TestWalkthrough_SpareReplacesStandby(t *testing.T) {
 	f := startCluster(t, shortExpiry, threeNodes, withFlags([]string{"-replace-after", "1s"}, nil), func(_ *fixture, o *cluster.Options) {
-		o.ReplicationFactor, o.Respawn = 2, 5*time.Second
+		o.ReplicationFactor, o.RespawnDelay = 2, 5*time.Second
 	})
 	require.Zero(t, f.client("put", "name", "Grace").code)
 	initial := f.mapStatus()
@@ -79,9 +79,9 @@ func (f *fixture) checkFailoverLog(skip int) {
 		retries = append(retries, line["retry"].(string))
 	}
 	require.Regexp(f.t, `1/3 2/3 3/3$`, strings.Join(retries, " "), "the probes restart after a pause of the monitor")
-	over := f.findLogs("m1", skip, "primary down, failing over")
-	require.Len(f.t, over, 1)
-	require.Contains(f.t, over[0]["detail"], "app2 takes over in epoch ")
+	failovers := f.findLogs("m1", skip, "primary down, failing over")
+	require.Len(f.t, failovers, 1)
+	require.Contains(f.t, failovers[0]["detail"], "app2 takes over in epoch ")
 	complete := f.awaitFailoverLog(skip)
 	var timeline []float64
 	for _, step := range []string{"suspected_ms", "declared_ms", "committed_ms", "accepted_ms", "serving_ms"} {

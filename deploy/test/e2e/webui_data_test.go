@@ -163,11 +163,11 @@ func (p dataPage) checkFileImport() {
 	} {
 		o := p.cluster.client("-update", "-file", p.cluster.tempFile("f.txt", file))
 		require.NotZero(p.t, o.code)
-		_, why, _ := strings.Cut(strings.TrimSpace(o.stderr), "f.txt: ")
-		why, _, _ = strings.Cut(why, `"`) // the CLI and the web UI abbreviate and quote keys differently
-		require.NotEmpty(p.t, why, o.stderr)
+		_, reason, _ := strings.Cut(strings.TrimSpace(o.stderr), "f.txt: ")
+		reason, _, _ = strings.Cut(reason, `"`) // the CLI and the web UI abbreviate and quote keys differently
+		require.NotEmpty(p.t, reason, o.stderr)
 		p.drop([]byte(file))
-		p.await("#toast", "f.txt: "+why)
+		p.await("#toast", "f.txt: "+reason)
 	}
 	p.drop([]byte(`{"f": "a=b"}`))
 	p.await("#toast", "understudy -update")
@@ -193,7 +193,7 @@ func (p dataPage) checkFileImport() {
 
 func (p dataPage) checkFailover() {
 	p.openKey("f1")
-	p.cluster.awaitQuiet()
+	p.cluster.awaitConverged()
 	p.cluster.kill("app1")
 	p.set("f1", "", "later")
 	p.await("#key-value", "later")

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// primaryOnPage selects the cell that shows the first map's primary.
-const primaryOnPage = "#maps tbody td:nth-child(2)"
+// primarySelector selects the cell that shows the first map's primary.
+const primarySelector = "#maps tbody td:nth-child(2)"
 
 // stopPolling suppresses the web UI's refresh timers longer than 250 ms, after which only an event can update the page.
 // resumePolling undoes that.
@@ -74,16 +74,16 @@ func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
 	b := openTab(t, f.MonitorURL())
 	require.Zero(t, f.client("put", "a", "1").code)
 	b.await("#health", "Cluster is healthy")
-	b.await(primaryOnPage, "app1")
+	b.await(primarySelector, "app1")
 	b.await("#data-keys", "a\n1")
 	b.await("#history", "app2")
 	b.watchLayout(1440)
 	b.click("Kill: app1")
 	b.await("#confirm-text", "app2 would take over map default, and no acknowledged write would be lost.")
 	run[bool](b, stopPolling)
-	b.await("body[data-still] "+primaryOnPage, "app1")
+	b.await("body[data-still] "+primarySelector, "app1")
 	b.click("Kill app1")
-	b.await(primaryOnPage, "app2")
+	b.await(primarySelector, "app2")
 	run[bool](b, resumePolling)
 	b.await("#toast", "killed app1")
 	b.await("#summary", "app2 serves map default, but no failover is possible for it now.")
@@ -182,7 +182,7 @@ func TestWebUI_ReportsMonitorLoss(t *testing.T) {
 	node := openTab(t, f.URL("app1"))
 	node.await("#summary", "it is unknown whether a failover is possible")
 	node.await("#boxes .monitor", "unreachable")
-	node.await(primaryOnPage, "app1")
+	node.await(primarySelector, "app1")
 	f.start("m1")
 	for _, b := range []*browserTab{b, node} {
 		b.await("#health", "Cluster is healthy")
@@ -197,9 +197,9 @@ func TestWebUI_RespectsPermissions(t *testing.T) {
 	f := startSerialCluster(t, encrypted)
 	require.NoError(t, f.CreateMap(t.Context(), "orders"))
 	b := openTab(t, "about:blank") // shared by all users, each at a different process
-	login := func(at, user string, right ...string) {
+	login := func(at, user string, perm ...string) {
 		t.Helper()
-		o := f.client(append([]string{"user", "add", user, "--can"}, right...)...)
+		o := f.client(append([]string{"user", "add", user, "--can"}, perm...)...)
 		require.Zero(t, o.code, o.stderr)
 		b.show(strings.Replace(at, "http://", "https://"+user+":"+strings.TrimSpace(o.stdout)+"@", 1))
 		b.await("#summary", "no acknowledged write would be lost")

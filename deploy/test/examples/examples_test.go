@@ -84,7 +84,7 @@ func TestExamples_SurviveFailover(t *testing.T) {
 // awaitStandby waits until a failover is possible and records the primary.
 func (f *fixture) awaitStandby(t *testing.T) {
 	await(t, "a standby is in sync", func() bool {
-		view, err := f.View(t.Context())
+		view, err := f.Status(t.Context())
 		if err != nil || len(view.Maps) == 0 {
 			return false
 		}
@@ -181,8 +181,8 @@ func queue(t *testing.T, f *fixture) func(*testing.T) {
 	}
 	// This worker's command kills the worker.
 	require.NoError(t, add(t.Context(), "orphan", "left"))
-	dying := f.start(t, "queue", "-limit", "3s", "sh", "-c", "kill -9 $PPID")
-	require.ErrorContains(t, dying.cmd.Wait(), "killed")
+	crashing := f.start(t, "queue", "-limit", "3s", "sh", "-c", "kill -9 $PPID")
+	require.ErrorContains(t, crashing.cmd.Wait(), "killed")
 	var workers [2]*program
 	for i := range workers {
 		workers[i] = f.start(t, "queue", "sh", "-c", `read -r job; [ "$job" = endless ] && exec yes; [ "$job" != bad ] && printf %s "$job!"`)

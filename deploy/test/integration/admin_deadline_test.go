@@ -13,7 +13,7 @@ import (
 func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		_, standby := c.roles()
 		before := c.http.cluster()
 		for _, name := range c.monitorNames() {
@@ -23,8 +23,8 @@ func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 				{http.MethodPost, "/v1/switchover", `{}`},
 				{http.MethodDelete, "/v1/nodes/" + standby + "?force=true", ""},
 			} {
-				a := c.http.adminWithHang(func() { c.freeze(name) }, request[0], monitorAt(name)+request[1], request[2])
-				require.Equal(t, noResponse, a.code(), request[1])
+				resp := c.http.adminWithStall(func() { c.freeze(name) }, request[0], monitorAt(name)+request[1], request[2])
+				require.Equal(t, noResponse, resp.code(), request[1])
 				c.unfreeze(name)
 			}
 		}

@@ -23,22 +23,22 @@ func switchoverDelays() (moments []time.Duration) {
 // A node crashes during a switchover. There must be exactly one primary, and no request may fail.
 func TestSwitchover_SurvivesNodeCrash(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, victim := range []string{"app1", "app2"} {
 		for _, after := range switchoverDelays() {
 			try(victim+" after "+after.String(), func(t *testing.T) {
 				withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-					c.slowLinks()
-					l := c.startStrict()
+					c.setHighLatency()
+					l := c.startStrictLoad()
 					time.Sleep(300 * time.Millisecond)
 					done := c.adminAsync("/v1/switchover", "")
 					time.Sleep(after)
 					c.crash(victim)
-					c.eventually("a primary serves", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != victim })
+					c.eventually("a primary serves", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != victim })
 					require.Contains(t, []int{http.StatusOK, http.StatusConflict}, (<-done).status, "the admin request should get a response")
 					time.Sleep(300 * time.Millisecond)
 					c.start(victim)
-					c.waitInSync(c.names()...)
+					c.waitInSync(c.nodeNames()...)
 					require.Less(t, l.stopAndVerify(), 3*time.Second, "a quiesced primary should resume after 2 s")
 				})
 			})
@@ -57,27 +57,27 @@ func (c *cluster) adminAsync(path, body string) <-chan response {
 // primary when the monitor returns.
 func TestSwitchover_SurvivesMonitorCrash(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, after := range switchoverDelays() {
 		try(after.String(), func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				lib := c.library()
 				defer lib.Close()
 				k := c.startCounters(lib, 3)
-				c.slowLinks()
+				c.setHighLatency()
 				l := c.startLoad("load", 2)
 				time.Sleep(time.Second)
 				done := c.adminAsync("/v1/switchover", "")
 				time.Sleep(after)
-				c.crashMonitor()
+				c.crashFirstMonitor()
 				<-done
 				time.Sleep(3 * time.Second)
-				c.startMonitor()
-				c.waitInSync(c.names()...)
+				c.startFirstMonitor()
+				c.waitInSync(c.nodeNames()...)
 				time.Sleep(4 * time.Second) // Quiescing may stall the counters for 2 s, and they must exceed 100.
 				l.stop()
 				k.stop()
-				require.Less(t, k.longest, 3*time.Second, "a quiesced primary should resume after 2 s")
+				require.Less(t, k.maxLatency, 3*time.Second, "a quiesced primary should resume after 2 s")
 				c.verify()
 				require.LessOrEqual(t, int(c.mapStatus().Epoch), 2)
 			})
@@ -94,14 +94,14 @@ func TestAdminRequest_ConflictHasOneWinner(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
-				c.lanLinks()
-				l := c.startStrict()
+				c.setLANLatency()
+				l := c.startStrictLoad()
 				time.Sleep(300 * time.Millisecond)
 				var responses [2]response
-				var both sync.WaitGroup
-				both.Go(func() { responses[0] = c.admin(http.MethodPost, test.path, test.one) })
-				both.Go(func() { responses[1] = c.admin(http.MethodPost, test.path, test.other) })
-				both.Wait()
+				var wg sync.WaitGroup
+				wg.Go(func() { responses[0] = c.admin(http.MethodPost, test.path, test.one) })
+				wg.Go(func() { responses[1] = c.admin(http.MethodPost, test.path, test.other) })
+				wg.Wait()
 				winner, loser := responses[0], responses[1]
 				if winner.code() != "" {
 					winner, loser = loser, winner
@@ -110,7 +110,7 @@ func TestAdminRequest_ConflictHasOneWinner(t *testing.T) {
 				require.Equal(t, problem.StaleVersion, loser.code())
 				require.Equal(t, http.StatusConflict, loser.status)
 				require.ErrorContains(t, loser.failure(), "another change", "the error should name the conflict")
-				c.waitInSync(c.names()...)
+				c.waitInSync(c.nodeNames()...)
 				require.LessOrEqual(t, int(c.mapStatus().Epoch), 2, "one change at most")
 				require.Less(t, l.stopAndVerify(), 250*time.Millisecond)
 			})
@@ -123,14 +123,14 @@ func TestAdminRequest_ConflictHasOneWinner(t *testing.T) {
 func TestMaintenance_RacesWithPrimaryCrash(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, after := range []time.Duration{0, time.Millisecond, 10 * time.Millisecond, 30 * time.Millisecond, 60 * time.Millisecond, time.Second} {
 		for _, first := range []string{"maintenance", "death"} {
 			try(first+" first by "+after.String(), func(t *testing.T) {
 				withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-					c.slowLinks()
+					c.setHighLatency()
 					primary, standby := c.roles()
-					l := c.startStrict()
+					l := c.startStrictLoad()
 					time.Sleep(300 * time.Millisecond)
 					if first == "maintenance" {
 						go c.admin(http.MethodPut, "/v1/nodes/"+standby+"/maintenance", `{"on":true}`)
@@ -139,14 +139,14 @@ func TestMaintenance_RacesWithPrimaryCrash(t *testing.T) {
 					} else {
 						c.crash(primary)
 						time.Sleep(after)
-						c.maintain(standby, true)
+						c.setMaintenance(standby, true)
 					}
 					time.Sleep(2 * time.Second)
 					c.start(primary)
 					c.eventually("a primary serves", func() bool { return c.mapStatus().Serving })
 					time.Sleep(time.Second)
-					c.maintain(standby, false)
-					c.waitInSync(c.names()...)
+					c.setMaintenance(standby, false)
+					c.waitInSync(c.nodeNames()...)
 					require.Less(t, l.stopAndVerify(), 4*time.Second, "the pause must not exceed the primary's downtime")
 				})
 			})

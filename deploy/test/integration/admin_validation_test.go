@@ -18,30 +18,30 @@ import (
 func TestStaleRead_OnlyMembersServeLocally(t *testing.T) {
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
-		shows := func(name, key string) {
+		requireVisible := func(name, key string) {
 			t.Helper()
 			s, err := c.http.replica(name)
 			require.NoError(t, err)
 			require.Contains(t, s.values, key, "%s should forward to the primary", name)
 		}
-		spare, leaver := c.mapStatus().Spares[0], c.standbys()[0]
-		shows(spare, "first")
-		a := c.http.send(http.MethodGet, monitorAddress+"/v1/state?from="+spare, "")
-		require.Equal(t, problem.NotPrimary, a.code(), "%s", a.body)
-		require.ErrorContains(t, a.failure(), spare+" has no replica of map default")
+		spare, leavingNode := c.mapStatus().Spares[0], c.standbys()[0]
+		requireVisible(spare, "first")
+		resp := c.http.send(http.MethodGet, monitorAddress+"/v1/state?from="+spare, "")
+		require.Equal(t, problem.NotPrimary, resp.code(), "%s", resp.body)
+		require.ErrorContains(t, resp.failure(), spare+" has no replica of map default")
 
-		require.Equal(t, http.StatusOK, c.remove(leaver).status)
+		require.Equal(t, http.StatusOK, c.remove(leavingNode).status)
 		c.eventually("the spare replaces the removed node", func() bool {
-			g := c.mapStatus()
-			return len(g.InSync) == 2 && slices.Contains(g.InSync, spare) && !slices.Contains(g.Members, leaver)
+			m := c.mapStatus()
+			return len(m.InSync) == 2 && slices.Contains(m.InSync, spare) && !slices.Contains(m.Members, leavingNode)
 		})
 		c.mustPut("second", "v")
-		shows(leaver, "second")
+		requireVisible(leavingNode, "second")
 		c.crash(spare)
 		c.waitInSync(c.mapStatus().Primary)
-		a = c.http.send(http.MethodGet, monitorAddress+"/v1/state?from=standby", "")
-		require.Equal(t, problem.NoPrimary, a.code(), "%s", a.body)
-		require.ErrorContains(t, a.failure(), "no standby is reachable")
+		resp = c.http.send(http.MethodGet, monitorAddress+"/v1/state?from=standby", "")
+		require.Equal(t, problem.NoPrimary, resp.code(), "%s", resp.body)
+		require.ErrorContains(t, resp.failure(), "no standby is reachable")
 	})
 }
 
@@ -51,18 +51,18 @@ func TestMaintenance_RejectedIfWritesWouldStop(t *testing.T) {
 	o := twoNodes()
 	o.settings = func(s *protocol.Settings) { s.MinReplicas = 2 }
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			path := "/v1/nodes/" + name + "/maintenance"
-			a := c.admin(http.MethodPut, path, `{"on":true}`)
-			require.Equal(t, problem.BadRequest, a.code(), "%s", a.body)
-			require.ErrorContains(t, a.failure(), "without "+name+", all writes to map default would be rejected")
+			resp := c.admin(http.MethodPut, path, `{"on":true}`)
+			require.Equal(t, problem.BadRequest, resp.code(), "%s", resp.body)
+			require.ErrorContains(t, resp.failure(), "without "+name+", all writes to map default would be rejected")
 		}
 		c.mustPut("before", "1")
 		primary, standby := c.roles()
 		c.mustAdmin(http.MethodPut, "/v1/nodes/"+standby+"/maintenance?force=true", `{"on":true}`)
 		c.waitInSync(primary)
 		require.Equal(t, problem.TooFewReplicas, c.http.put(monitorAddress, "meanwhile", "1").code())
-		c.maintain(standby, false)
+		c.setMaintenance(standby, false)
 		c.waitReplicas()
 		c.mustPut("after", "1")
 	})
@@ -73,10 +73,10 @@ func TestExplain_FollowerReturnsLeaderResult(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		for _, name := range c.monitorNames() {
-			a := c.http.send(http.MethodGet, monitorAt(name)+"/v1/explain", "")
-			require.Empty(t, a.code(), "%s", a.body)
+			resp := c.http.send(http.MethodGet, monitorAt(name)+"/v1/explain", "")
+			require.Empty(t, resp.code(), "%s", resp.body)
 			var x wire.Explain
-			require.NoError(t, json.Unmarshal(a.body, &x))
+			require.NoError(t, json.Unmarshal(resp.body, &x))
 			require.True(t, x.IsLeader, name)
 			require.Equal(t, "steady", x.Maps[0].Rule, name)
 		}
@@ -95,9 +95,9 @@ func TestReadiness_ReportsRejectionReason(t *testing.T) {
 		c.eventually("the node is unregistered", func() bool { return len(c.http.cluster().Nodes) == 2 })
 		c.start(spare)
 		time.Sleep(time.Second)
-		a := ready()
-		require.Equal(t, http.StatusServiceUnavailable, a.status)
-		require.Contains(t, string(a.body), "the monitors reject this node: the data directory of "+spare+" was removed from the cluster: start it with an empty one to have it join again")
+		resp := ready()
+		require.Equal(t, http.StatusServiceUnavailable, resp.status)
+		require.Contains(t, string(resp.body), "the monitors reject this node: the data directory of "+spare+" was removed from the cluster: start it with an empty one to have it join again")
 	})
 }
 
@@ -106,10 +106,10 @@ func TestConfig_WarnsIfTooFewNodes(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		warning := func(patch string) string {
-			a := c.admin(http.MethodPatch, "/v1/config", patch)
-			require.Empty(t, a.code(), "%s", a.body)
+			resp := c.admin(http.MethodPatch, "/v1/config", patch)
+			require.Empty(t, resp.code(), "%s", resp.body)
 			var set struct{ Warning string }
-			require.NoError(t, json.Unmarshal(a.body, &set))
+			require.NoError(t, json.Unmarshal(resp.body, &set))
 			return set.Warning
 		}
 		require.Equal(t, "replication-factor is 9, but the node count is 2: start more nodes", warning(`{"want_copies":9}`))

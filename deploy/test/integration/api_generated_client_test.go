@@ -35,7 +35,7 @@ func TestGeneratedClient_MatchesOpenAPIFile(t *testing.T) {
 func TestGeneratedClient_SurvivesFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
 		primary, standby := c.allMaps()["orders"].Primary, "app1"
@@ -96,9 +96,9 @@ func useGeneratedClient(ctx context.Context, api *apiclient.ClientWithResponses,
 	if err != nil || page.JSON200 == nil || len(page.JSON200.Items) != 1 || !bytes.Equal(*page.JSON200.Items[0].Base64, value) {
 		return unexpectedResponse("list", page, err)
 	}
-	gone, err := api.DeletePrefixWithResponse(ctx, "orders", &apiclient.DeletePrefixParams{Prefix: prefix, Yes: prefix})
-	if err != nil || gone.JSON200 == nil || *gone.JSON200.Deleted != 1 {
-		return unexpectedResponse("delete", gone, err)
+	deleted, err := api.DeletePrefixWithResponse(ctx, "orders", &apiclient.DeletePrefixParams{Prefix: prefix, Yes: prefix})
+	if err != nil || deleted.JSON200 == nil || *deleted.JSON200.Deleted != 1 {
+		return unexpectedResponse("delete", deleted, err)
 	}
 	return nil
 }

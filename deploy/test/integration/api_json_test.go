@@ -35,14 +35,14 @@ func requireExact(t *testing.T, what string, text []byte) {
 }
 
 // stream returns the data received from url within the given duration.
-func (c *cluster) stream(url string, within time.Duration) []byte {
+func (c *cluster) stream(url string, timeout time.Duration) []byte {
 	req, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "http://"+url, http.NoBody)
 	require.NoError(c.t, err)
 	res, err := c.http.http.Do(req)
 	require.NoError(c.t, err)
 	defer res.Body.Close()
 	require.Equal(c.t, http.StatusOK, res.StatusCode, url)
-	defer time.AfterFunc(within, func() { res.Body.Close() }).Stop()
+	defer time.AfterFunc(timeout, func() { res.Body.Close() }).Stop()
 	text, _ := io.ReadAll(res.Body) // closing the stream causes an error
 	return text
 }
@@ -66,9 +66,9 @@ func TestJSON_NumbersAreExactAsFloats(t *testing.T) {
 		requireExact(t, "a deleted map", c.admin(http.MethodDelete, wire.PathMaps+"/gone?yes=gone", "").body)
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
-		a := c.backupClient()
-		a.do("orders", kv.Op{Kind: kv.OpGrant, Lease: kv.MaxLeaseID, TTL: time.Hour})
-		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Lease: kv.MaxLeaseID})
+		bc := c.backupClient()
+		bc.do("orders", kv.Op{Kind: kv.OpGrant, Lease: kv.MaxLeaseID, TTL: time.Hour})
+		bc.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Lease: kv.MaxLeaseID})
 		switched := c.admin(http.MethodPost, "/v1/switchover", `{"map":"orders"}`)
 		require.Empty(t, switched.code(), "%s", switched.body)
 		requireExact(t, "a switchover", switched.body)
@@ -83,7 +83,7 @@ func TestJSON_NumbersAreExactAsFloats(t *testing.T) {
 		for _, path := range []string{"/status", wire.PathProbe, wire.PathMaps + "/orders"} {
 			requireExact(t, path, c.stream(address("app1")+path, time.Second))
 		}
-		file, _ := a.save("")
+		file, _ := bc.save("")
 		requireExact(t, "a backup", file)
 		require.Empty(t, c.logs.matching(regexp.MustCompile(`=\d{16,}\b`)), "the logs")
 	})
@@ -116,7 +116,7 @@ func TestMaps_AreListedInConsistentOrder(t *testing.T) {
 			}
 			require.Equal(t, want, names, "the events of %s", at)
 		}
-		lists := func(url string) {
+		checkLists := func(url string) {
 			var got struct {
 				listing
 				Nodes, Heard []listing
@@ -131,13 +131,13 @@ func TestMaps_AreListedInConsistentOrder(t *testing.T) {
 			inOrder(url, got.listing)
 		}
 		for _, path := range []string{"/v1/cluster", "/v1/explain", wire.PathRebuild, webui.PathView} {
-			lists(monitorAddress + path)
+			checkLists(monitorAddress + path)
 		}
-		lists(address("app1") + "/status")
+		checkLists(address("app1") + "/status")
 		events(monitorAddress)
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		time.Sleep(5 * time.Second) // until the node falls back to its local state
-		lists(address("app1") + webui.PathView)
+		checkLists(address("app1") + webui.PathView)
 		events(address("app1"))
 	})
 }

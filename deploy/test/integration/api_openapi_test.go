@@ -72,7 +72,7 @@ func TestOpenAPI_MatchesRealResponses(t *testing.T) {
 	require.NoError(t, err)
 	o := clusterOptions{nodes: 2, secret: true, node: func(_ string, o *appnode.Options) { o.MaxBytes = 10_000 }}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		f := &openAPIFixture{cluster: c, doc: doc, router: router, seen: map[string]bool{}}
 		f.comparePaths()
 		for _, base := range defaultMapURLs {
@@ -119,18 +119,18 @@ func (f *openAPIFixture) expect(status int, method, url, body string, header ...
 
 func (f *openAPIFixture) expectFor(c *client, status int, method, url, body string, header ...string) response {
 	f.t.Helper()
-	a := c.send(method, url, body, header...)
-	f.check(a, status, method, url, body, header...)
-	return a
+	resp := c.send(method, url, body, header...)
+	f.check(resp, status, method, url, body, header...)
+	return resp
 }
 
 // check asserts that a response has the given status and conforms to the specification. The request must conform too,
 // unless the status is 400.
-func (f *openAPIFixture) check(a response, status int, method, url, body string, header ...string) {
+func (f *openAPIFixture) check(resp response, status int, method, url, body string, header ...string) {
 	f.t.Helper()
-	what := fmt.Sprintf("%s %.80s: %.300s", method, url, a.body)
-	require.NoError(f.t, a.err, what)
-	require.Equal(f.t, status, a.status, what)
+	what := fmt.Sprintf("%s %.80s: %.300s", method, url, resp.body)
+	require.NoError(f.t, resp.err, what)
+	require.Equal(f.t, status, resp.status, what)
 	r, err := http.NewRequestWithContext(f.t.Context(), method, "http://"+url, strings.NewReader(body))
 	require.NoError(f.t, err)
 	for pair := range slices.Chunk(header, 2) {
@@ -144,15 +144,15 @@ func (f *openAPIFixture) check(a response, status int, method, url, body string,
 	require.NoError(f.t, err, what)
 	options := &openapi3filter.Options{
 		IncludeResponseStatus: true, SkipSettingDefaults: true, AuthenticationFunc: openapi3filter.NoopAuthenticationFunc,
-		ExcludeResponseBody: a.header.Get("Content-Type") == web.EventsType, // useWatch checks the events
+		ExcludeResponseBody: resp.header.Get("Content-Type") == web.EventsType, // useWatch checks the events
 	}
 	request := &openapi3filter.RequestValidationInput{Request: r, PathParams: parameters, Route: route, Options: options}
 	if status != http.StatusBadRequest {
 		require.NoError(f.t, openapi3filter.ValidateRequest(f.t.Context(), request), what)
 		f.requireKnownParameters(r, route)
 	}
-	response := &openapi3filter.ResponseValidationInput{RequestValidationInput: request, Status: status, Header: a.header, Options: options}
-	require.NoError(f.t, openapi3filter.ValidateResponse(f.t.Context(), response.SetBodyBytes(a.body)), what)
+	response := &openapi3filter.ResponseValidationInput{RequestValidationInput: request, Status: status, Header: resp.header, Options: options}
+	require.NoError(f.t, openapi3filter.ValidateResponse(f.t.Context(), response.SetBodyBytes(resp.body)), what)
 
 	listed := strconv.Itoa(status)
 	if route.Operation.Responses.Value(listed) == nil {
@@ -164,7 +164,7 @@ func (f *openAPIFixture) check(a response, status int, method, url, body string,
 	for name := range route.Operation.Responses.Value(listed).Value.Headers {
 		known = append(known, http.CanonicalHeaderKey(name))
 	}
-	require.Subset(f.t, known, slices.Collect(maps.Keys(a.header)), what)
+	require.Subset(f.t, known, slices.Collect(maps.Keys(resp.header)), what)
 }
 
 // requireKnownParameters fails on any parameter that the specification omits, which the validator would ignore.
@@ -179,12 +179,12 @@ func (f *openAPIFixture) requireKnownParameters(r *http.Request, route *routers.
 
 // comparePaths compares the specification's paths with the monitor's index, and its methods with the Allow headers.
 func (f *openAPIFixture) comparePaths() {
-	forOperators := regexp.MustCompile(`^/(internal|page|metrics|v1/(cluster|history|events|explain|adopt|freeze|users|clock|waited))\b`)
+	operatorPaths := regexp.MustCompile(`^/(internal|page|metrics|v1/(cluster|history|events|explain|adopt|freeze|users|clock|waited))\b`)
 	index, _, _ := strings.Cut(string(f.http.send("GET", monitorAddress+"/", "").body), "\nOrders\n")
 	var paths []string
 	for _, found := range regexp.MustCompile(`(?m)^[A-Z ]+ (/\S+)`).FindAllStringSubmatch(index, -1) {
 		path := strings.NewReplacer("/kv/*", "/kv/{key}", "{name}", "{map}").Replace(found[1])
-		if forOperators.MatchString(path) || path == "/v1/maps/{map}/*" {
+		if operatorPaths.MatchString(path) || path == "/v1/maps/{map}/*" {
 			continue
 		}
 		paths = append(paths, path)
@@ -194,9 +194,9 @@ func (f *openAPIFixture) comparePaths() {
 	}
 	require.ElementsMatch(f.t, paths, f.doc.Paths.InMatchingOrder())
 	for path, item := range f.doc.Paths.Map() {
-		a := f.http.send("TRACE", monitorAddress+strings.NewReplacer("{map}", "default", "{key}", "k").Replace(path), "")
-		require.Equal(f.t, http.StatusMethodNotAllowed, a.status, path)
-		allowed := strings.Split(strings.Replace(a.header.Get("Allow"), ", OPTIONS", "", 1), ", ")
+		resp := f.http.send("TRACE", monitorAddress+strings.NewReplacer("{map}", "default", "{key}", "k").Replace(path), "")
+		require.Equal(f.t, http.StatusMethodNotAllowed, resp.status, path)
+		allowed := strings.Split(strings.Replace(resp.header.Get("Allow"), ", OPTIONS", "", 1), ", ")
 		require.ElementsMatch(f.t, allowed, slices.Collect(maps.Keys(item.Operations())), path)
 	}
 }
@@ -268,8 +268,8 @@ func (f *openAPIFixture) useWatch(base string) {
 
 func (f *openAPIFixture) readCompacted(base string) {
 	revision := f.expect(204, "PUT", base+"/kv/a", "2").header.Get(wire.HeaderRevision)
-	a := f.http.send("POST", monitorAddress+"/v3/kv/compaction", `{"revision": "`+revision+`"}`)
-	require.Equal(f.t, http.StatusOK, a.status, "%s", a.body)
+	resp := f.http.send("POST", monitorAddress+"/v3/kv/compaction", `{"revision": "`+revision+`"}`)
+	require.Equal(f.t, http.StatusOK, resp.status, "%s", resp.body)
 	for _, path := range []string{"/kv/a?revision=2", "/kv?revision=2", "/state?revision=2", "/watch?since=2"} {
 		f.expect(410, "GET", base+path, "")
 	}
@@ -320,7 +320,7 @@ func (f *openAPIFixture) useChecks() {
 
 // loseNodes freezes both nodes during writes, and then restarts one while no monitor is running.
 func (f *openAPIFixture) loseNodes() {
-	for _, name := range f.names() {
+	for _, name := range f.nodeNames() {
 		f.freeze(name)
 	}
 	var writes [][3]string
@@ -330,18 +330,18 @@ func (f *openAPIFixture) loseNodes() {
 		}
 	}
 	responses := make([]response, len(writes))
-	var sending sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, w := range writes {
-		sending.Go(func() { responses[i] = f.http.send(w[0], w[1], w[2], wire.HeaderKey, fmt.Sprint("frozen", i)) })
+		wg.Go(func() { responses[i] = f.http.send(w[0], w[1], w[2], wire.HeaderKey, fmt.Sprint("frozen", i)) })
 	}
-	sending.Wait()
+	wg.Wait()
 	for i, w := range writes {
 		f.check(responses[i], 504, w[0], w[1], w[2])
 	}
 	f.expect(503, "GET", monitorAddress+"/health", "")
 
-	f.crashMonitor()
-	for _, name := range f.names() {
+	f.crashFirstMonitor()
+	for _, name := range f.nodeNames() {
 		f.crash(name)
 		f.unfreeze(name)
 	}

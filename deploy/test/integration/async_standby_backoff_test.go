@@ -21,18 +21,18 @@ func TestAsyncStandby_BacksOffFromDeadPrimary(t *testing.T) {
 	var dials atomic.Int64
 	o := withAsyncStandbys(false)
 	o.node = func(name string, o *appnode.Options) {
-		o.Async = name == far
+		o.Async = name == asyncName
 		dial := o.Network.Dial
 		o.Network.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
-			if name == far {
+			if name == asyncName {
 				dials.Add(1)
 			}
 			return dial(ctx, network, address)
 		}
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		c.addAsyncStandby(far, memnet.Link{})
-		c.waitFollowing(far)
+		c.addAsyncStandby(asyncName, memnet.Link{})
+		c.waitAsyncCaughtUp(asyncName)
 		c.crash("app1")
 		c.crash("app2")
 		time.Sleep(5 * protocol.AsyncHeartbeatInterval)
@@ -44,6 +44,6 @@ func TestAsyncStandby_BacksOffFromDeadPrimary(t *testing.T) {
 		c.start("app2")
 		c.mustPut("k", "v")
 		time.Sleep(protocol.AsyncHeartbeatInterval / 4) // A new epoch resets the backoff.
-		require.Equal(t, "v", string(c.staleAt(far, "/v1/kv/k").body))
+		require.Equal(t, "v", string(c.staleRead(asyncName, "/v1/kv/k").body))
 	})
 }

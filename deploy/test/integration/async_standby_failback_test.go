@@ -26,15 +26,15 @@ func TestAsyncStandby_FailsBackUnderLoadWithHighLatency(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
-		c.addAsyncStandby(far, memnet.Link{Delay: 150 * time.Millisecond, Rate: farLink.Rate})
-		c.waitFollowing(far)
-		require.Empty(t, c.put(address(far), "passed-on", "v"))
-		c.waitFollowing(far)
+		c.addAsyncStandby(asyncName, memnet.Link{Delay: 150 * time.Millisecond, Rate: wanLink.Rate})
+		c.waitAsyncCaughtUp(asyncName)
+		require.Empty(t, c.put(address(asyncName), "passed-on", "v"))
+		c.waitAsyncCaughtUp(asyncName)
 		c.powerOff("app1")
 		c.powerOff("app2")
-		c.forceFailover(far)
+		c.forceFailover(asyncName)
 		c.mustPut("through-the-monitor", "v")
-		c.via, c.pace = address(far), 20*time.Millisecond
+		c.loadTarget, c.loadInterval = address(asyncName), 20*time.Millisecond
 		load := c.startLoad("load", 2)
 		c.start("app1")
 		c.start("app2")
@@ -49,15 +49,15 @@ func TestAsyncStandby_FailsBackOverSlowLink(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		large := strings.Repeat("x", 600_000) // larger than the connection's buffer
-		c.addAsyncStandby(far, memnet.Link{Delay: farLink.Delay, Rate: 300_000 / 8})
-		c.waitFollowing(far)
+		c.addAsyncStandby(asyncName, memnet.Link{Delay: wanLink.Delay, Rate: 300_000 / 8})
+		c.waitAsyncCaughtUp(asyncName)
 		c.powerOff("app1")
 		c.powerOff("app2")
-		c.forceFailover(far)
-		require.Equal(t, http.StatusNoContent, c.http.put(address(far), "back", large).status)
+		c.forceFailover(asyncName)
+		require.Equal(t, http.StatusNoContent, c.http.put(address(asyncName), "back", large).status)
 		c.start("app1")
 		c.waitInSync("app1")
-		require.Len(t, c.staleAt("app1", "/v1/kv/back").body, len(large))
+		require.Len(t, c.staleRead("app1", "/v1/kv/back").body, len(large))
 	})
 }
 
@@ -66,14 +66,14 @@ func TestAsyncStandby_HandsOverOnlyReplica(t *testing.T) {
 	asyncStandby := ""
 	o := clusterOptions{nodes: 2, replicas: 1, node: func(name string, o *appnode.Options) { o.Async = name == asyncStandby }}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		time.Sleep(levelTime)
+		time.Sleep(levelPropagationTime)
 		c.mustPut("k", "1")
 		primary, spare := c.roles()
 		asyncStandby = primary
 		c.crash(asyncStandby)
 		c.start(asyncStandby)
 		c.waitInSync(spare)
-		c.waitFollowing(asyncStandby)
+		c.waitAsyncCaughtUp(asyncStandby)
 		c.verify()
 	})
 }
@@ -81,12 +81,12 @@ func TestAsyncStandby_HandsOverOnlyReplica(t *testing.T) {
 func TestAsyncStandby_DiscardsWritesLostByForcedFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		c.addAsyncStandby(far, farLink)
+		c.addAsyncStandby(asyncName, wanLink)
 		primary, standby := c.roles()
 		c.crash(standby)
 		c.waitInSync(primary)
 		c.timedPut("/v1/kv/lost", "1")
-		c.waitFollowing(far)
+		c.waitAsyncCaughtUp(asyncName)
 		c.powerOff(primary)
 		c.start(standby)
 		time.Sleep(2 * time.Second)
@@ -95,8 +95,8 @@ func TestAsyncStandby_DiscardsWritesLostByForcedFailover(t *testing.T) {
 		c.mustAdmin(http.MethodPost, "/v1/failover", request+`,"discard":["far"]}`)
 		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/history", "").body), "the follower far has more")
 		c.timedPut("/v1/kv/after", "1")
-		c.waitFollowing(far)
-		s, err := c.http.replica(far)
+		c.waitAsyncCaughtUp(asyncName)
+		s, err := c.http.replica(asyncName)
 		require.NoError(t, err)
 		require.Equal(t, map[string]string{"after": "1"}, s.values)
 	})

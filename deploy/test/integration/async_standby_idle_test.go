@@ -25,22 +25,22 @@ func (c *cluster) gigabytesPerMonth(host string, d time.Duration) float64 {
 	return float64(after.Bytes-before.Bytes+packets*header) * float64(month/d) / 1e9
 }
 
-// heartbeatsIn returns the number of heartbeats that the monitor receives from a node during d.
-func (c *cluster) heartbeatsIn(name string, d time.Duration) int {
+// countHeartbeats returns the number of heartbeats that the monitor receives from a node during d.
+func (c *cluster) countHeartbeats(name string, d time.Duration) int {
 	before := c.nodeStatus(name).Heartbeats
 	time.Sleep(d)
 	return int(c.nodeStatus(name).Heartbeats - before)
 }
 
-// afterHeartbeat returns just after a node's heartbeat arrives, which maximizes the time until the next periodic one.
-func (c *cluster) afterHeartbeat(name string) {
-	c.eventually("a heartbeat", func() bool { return c.heartbeatsIn(name, 20*time.Millisecond) > 0 })
+// awaitHeartbeat returns just after a node's heartbeat arrives, which maximizes the time until the next periodic one.
+func (c *cluster) awaitHeartbeat(name string) {
+	c.eventually("a heartbeat", func() bool { return c.countHeartbeats(name, 20*time.Millisecond) > 0 })
 }
 
-func (c *cluster) sees(by, of string) string {
-	hb, err := c.http.heartbeat(by)
+func (c *cluster) peerStatus(observer, peer string) string {
+	hb, err := c.http.heartbeat(observer)
 	require.NoError(c.t, err)
-	return hb.PeerStatus[of]
+	return hb.PeerStatus[peer]
 }
 
 func TestAsyncStandby_IdleTrafficIsLow(t *testing.T) {
@@ -56,15 +56,15 @@ func TestAsyncStandby_IdleTrafficIsLow(t *testing.T) {
 		}
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		c.addAsyncStandby(far, farLink)
+		c.addAsyncStandby(asyncName, wanLink)
 		c.timedPut("/v1/kv/k", "1")
-		c.waitFollowing(far)
+		c.waitAsyncCaughtUp(asyncName)
 		time.Sleep(5 * time.Second)
-		opened := c.net.Traffic(far).Connections
-		cost := c.gigabytesPerMonth(far, time.Minute) // Includes one registry generation increment.
+		opened := c.net.Traffic(asyncName).Connections
+		cost := c.gigabytesPerMonth(asyncName, time.Minute) // Includes one registry generation increment.
 		t.Logf("%.2f GB a month", cost)
 		require.Less(t, cost, 2.5)
-		require.Equal(t, opened, c.net.Traffic(far).Connections)
+		require.Equal(t, opened, c.net.Traffic(asyncName).Connections)
 	})
 }
 
@@ -72,54 +72,54 @@ func TestAsyncStandby_IdleCountsAsUp(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		c.addAsyncStandby(far, farLink)
-		c.waitFollowing(far)
+		c.addAsyncStandby(asyncName, wanLink)
+		c.waitAsyncCaughtUp(asyncName)
 		time.Sleep(2 * time.Second)
 		primary, _ := c.roles()
-		staysUp := func(d time.Duration) {
+		requireUpFor := func(d time.Duration) {
 			for range d / (250 * time.Millisecond) {
 				time.Sleep(250 * time.Millisecond)
-				require.Equal(t, protocol.StateAsync, c.nodeStatus(far).State)
+				require.Equal(t, protocol.StateAsync, c.nodeStatus(asyncName).State)
 				require.Empty(t, c.problems())
-				require.Equal(t, wire.PeerUp, c.sees(primary, far))
-				require.Equal(t, wire.PeerUp, c.sees(far, primary))
+				require.Equal(t, wire.PeerUp, c.peerStatus(primary, asyncName))
+				require.Equal(t, wire.PeerUp, c.peerStatus(asyncName, primary))
 			}
 		}
-		staysUp(3 * time.Second)
-		require.Contains(t, string(c.http.send(http.MethodGet, address(far)+"/v1/maps/default", "").body), `"serving":true`)
-		c.cutFromCluster(far)
-		staysUp(protocol.AsyncStandbyTimeout - protocol.AsyncHeartbeatInterval - time.Second)
+		requireUpFor(3 * time.Second)
+		require.Contains(t, string(c.http.send(http.MethodGet, address(asyncName)+"/v1/maps/default", "").body), `"serving":true`)
+		c.partitionFromCluster(asyncName)
+		requireUpFor(protocol.AsyncStandbyTimeout - protocol.AsyncHeartbeatInterval - time.Second)
 		time.Sleep(6 * time.Second)
-		require.Equal(t, protocol.StateUnreachable, c.nodeStatus(far).State)
-		require.Equal(t, wire.PeerDown, c.sees(primary, far))
+		require.Equal(t, protocol.StateUnreachable, c.nodeStatus(asyncName).State)
+		require.Equal(t, wire.PeerDown, c.peerStatus(primary, asyncName))
 	})
 }
 
 func TestAsyncStandby_IdleReportsChangesImmediately(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	const soon = 500 * time.Millisecond
+	const maxDelay = 500 * time.Millisecond
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		c.addAsyncStandby(far, farLink)
-		c.waitFollowing(far)
+		c.addAsyncStandby(asyncName, wanLink)
+		c.waitAsyncCaughtUp(asyncName)
 		time.Sleep(2 * time.Second)
-		require.Equal(t, 2, c.heartbeatsIn(far, 2*protocol.AsyncHeartbeatInterval+50*time.Millisecond))
+		require.Equal(t, 2, c.countHeartbeats(asyncName, 2*protocol.AsyncHeartbeatInterval+50*time.Millisecond))
 
-		c.afterHeartbeat(far)
-		before := c.nodeStatus(far).Maps[0].Position
+		c.awaitHeartbeat(asyncName)
+		before := c.nodeStatus(asyncName).Maps[0].Position
 		c.timedPut("/v1/kv/k", "1")
-		time.Sleep(2 * farLink.Delay)
-		require.Equal(t, "1", string(c.staleAt(far, "/v1/kv/k").body))
-		time.Sleep(soon)
-		require.Equal(t, before.Seq+1, c.nodeStatus(far).Maps[0].Position.Seq, "a forced failover must account for this write")
+		time.Sleep(2 * wanLink.Delay)
+		require.Equal(t, "1", string(c.staleRead(asyncName, "/v1/kv/k").body))
+		time.Sleep(maxDelay)
+		require.Equal(t, before.Seq+1, c.nodeStatus(asyncName).Maps[0].Position.Seq, "a forced failover must account for this write")
 
-		c.afterHeartbeat(far)
-		c.crashMonitor()
-		c.net.Filter(far, true) // Block pushes and probes.
-		c.startMonitor()
+		c.awaitHeartbeat(asyncName)
+		c.crashFirstMonitor()
+		c.net.Filter(asyncName, true) // Block pushes and probes.
+		c.startFirstMonitor()
 		time.Sleep(time.Second)
-		require.Equal(t, protocol.StateAsync, c.nodeStatus(far).State, "a restarted monitor should receive its heartbeats")
-		c.net.Filter(far, false)
+		require.Equal(t, protocol.StateAsync, c.nodeStatus(asyncName).State, "a restarted monitor should receive its heartbeats")
+		c.net.Filter(asyncName, false)
 	})
 }
 
@@ -129,19 +129,19 @@ func TestAsyncStandby_IdleFindsNewPrimary(t *testing.T) {
 	for name, pushed := range map[string]bool{"by a push": true, "by a heartbeat": false} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
-				c.addAsyncStandby(far, farLink)
-				c.waitFollowing(far)
+				c.addAsyncStandby(asyncName, wanLink)
+				c.waitAsyncCaughtUp(asyncName)
 				primary, standby := c.roles()
 				limit := 1500 * time.Millisecond
 				if !pushed {
-					c.net.ClosePorts(far)
+					c.net.ClosePorts(asyncName)
 					limit += protocol.AsyncHeartbeatInterval
 				}
 				time.Sleep(2 * time.Second)
-				c.afterHeartbeat(far)
+				c.awaitHeartbeat(asyncName)
 				c.powerOff(primary)
 				time.Sleep(limit)
-				require.Equal(t, standby, c.nodeStatus(far).Maps[0].Upstream)
+				require.Equal(t, standby, c.nodeStatus(asyncName).Maps[0].Upstream)
 			})
 		})
 	}
@@ -152,18 +152,18 @@ func TestAsyncStandby_FullHeartbeatRateUnlessPassive(t *testing.T) {
 	t.Parallel()
 	t.Run("in sync", func(t *testing.T) {
 		withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-			c.addAsyncStandby(far, memnet.Link{})
-			c.waitFollowing(far)
+			c.addAsyncStandby(asyncName, memnet.Link{})
+			c.waitAsyncCaughtUp(asyncName)
 			c.powerOff("app1")
 			c.powerOff("app2")
-			c.forceFailover(far)
-			require.GreaterOrEqual(t, c.heartbeatsIn(far, time.Second), 9)
+			c.forceFailover(asyncName)
+			require.GreaterOrEqual(t, c.countHeartbeats(asyncName, time.Second), 9)
 		})
 	})
 	t.Run("refused", func(t *testing.T) {
 		withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-			c.addAsyncStandby(far, memnet.Link{})
-			c.waitFollowing(far)
+			c.addAsyncStandby(asyncName, memnet.Link{})
+			c.waitAsyncCaughtUp(asyncName)
 			c.loseRegistry()
 			for range 10 {
 				time.Sleep(300 * time.Millisecond)
@@ -174,13 +174,13 @@ func TestAsyncStandby_FullHeartbeatRateUnlessPassive(t *testing.T) {
 		})
 	})
 	t.Run("below level 1", func(t *testing.T) {
-		l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0, far: 1}
+		l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0, asyncName: 1}
 		o := l.options()
-		o.replicas, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Async = l.program(name), name == far }
+		o.replicas, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Async = l.program(name), name == asyncName }
 		withCluster(t, o, func(t *testing.T, c *cluster) {
-			c.addAsyncStandby(far, memnet.Link{})
+			c.addAsyncStandby(asyncName, memnet.Link{})
 			time.Sleep(time.Second)
-			require.GreaterOrEqual(t, c.heartbeatsIn(far, time.Second), 9)
+			require.GreaterOrEqual(t, c.countHeartbeats(asyncName, time.Second), 9)
 		})
 	})
 }

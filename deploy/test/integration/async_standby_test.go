@@ -20,24 +20,24 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-const far = "far"
+const asyncName = "far"
 
-// farLink has an 80 ms round trip and 20 Mbit/s of bandwidth.
-var farLink = memnet.Link{Delay: 40 * time.Millisecond, Rate: 2_500_000}
+// wanLink has an 80 ms round trip and 20 Mbit/s of bandwidth.
+var wanLink = memnet.Link{Delay: 40 * time.Millisecond, Rate: 2_500_000}
 
 // withAsyncStandbys returns options for two nodes. Any node added later whose name starts with "far" is an asynchronous
 // standby.
 func withAsyncStandbys(secret bool) clusterOptions {
 	return clusterOptions{nodes: 2, replicas: 2, secret: secret, node: func(name string, o *appnode.Options) {
-		o.Async = strings.HasPrefix(name, far)
+		o.Async = strings.HasPrefix(name, asyncName)
 	}}
 }
 
 // addAsyncStandby starts an asynchronous standby connected through l.
 func (c *cluster) addAsyncStandby(name string, l memnet.Link) {
 	c.opts.replicas = c.replicationFactor() // exclude it from the replication factor
-	for _, host := range append(c.names(), c.monitorNames()...) {
-		c.link(name, host, l)
+	for _, host := range append(c.nodeNames(), c.monitorNames()...) {
+		c.setLink(name, host, l)
 	}
 	c.nodes[name] = newNode(c.newDisk())
 	c.start(name)
@@ -51,8 +51,8 @@ func (c *cluster) nodeStatus(name string) wire.NodeStatus {
 	return wire.NodeStatus{}
 }
 
-// waitFollowing waits until an asynchronous standby has caught up on all maps.
-func (c *cluster) waitFollowing(name string) {
+// waitAsyncCaughtUp waits until an asynchronous standby has caught up on all maps.
+func (c *cluster) waitAsyncCaughtUp(name string) {
 	c.t.Helper()
 	c.eventually(name+" has caught up", func() bool {
 		time.Sleep(200 * time.Millisecond)
@@ -62,28 +62,28 @@ func (c *cluster) waitFollowing(name string) {
 	})
 }
 
-func (c *cluster) cutFromCluster(name string) {
-	for _, host := range append(c.names(), c.monitorNames()...) {
+func (c *cluster) partitionFromCluster(name string) {
+	for _, host := range append(c.nodeNames(), c.monitorNames()...) {
 		c.net.CutBoth(name, host)
 	}
 }
 
 func (c *cluster) reconnect(name string) {
-	for _, host := range append(c.names(), c.monitorNames()...) {
+	for _, host := range append(c.nodeNames(), c.monitorNames()...) {
 		c.net.HealBoth(name, host)
 	}
 }
 
-func (c *cluster) staleAt(name, path string) response {
+func (c *cluster) staleRead(name, path string) response {
 	return c.http.send(http.MethodGet, address(name)+path, "", wire.HeaderConsistency, wire.Stale)
 }
 
 func (c *cluster) timedPut(path, value string) time.Duration {
 	c.t.Helper()
-	began := time.Now()
-	a := c.http.send(http.MethodPut, monitorAddress+path, value)
-	require.Equal(c.t, http.StatusNoContent, a.status, "%v %s", a.err, a.body)
-	return time.Since(began)
+	start := time.Now()
+	resp := c.http.send(http.MethodPut, monitorAddress+path, value)
+	require.Equal(c.t, http.StatusNoContent, resp.status, "%v %s", resp.err, resp.body)
+	return time.Since(start)
 }
 
 func (c *cluster) problems() []string {
@@ -95,40 +95,40 @@ func TestAsyncStandby_ReplicatesWithoutDelayingWrites(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
 		c.createMap("before")
-		c.addAsyncStandby(far, farLink)
-		c.waitFollowing(far)
+		c.addAsyncStandby(asyncName, wanLink)
+		c.waitAsyncCaughtUp(asyncName)
 		c.createMap("after")
 		paths := []string{"/v1/kv/k", "/v1/maps/before/kv/k", "/v1/maps/after/kv/k"}
 		for _, path := range paths {
-			require.Less(t, c.timedPut(path, path), farLink.Delay)
+			require.Less(t, c.timedPut(path, path), wanLink.Delay)
 			c.timedPut(path+"2", "its record says that the one before is committed")
 		}
-		c.waitFollowing(far)
+		c.waitAsyncCaughtUp(asyncName)
 		require.Empty(t, c.problems())
-		require.Equal(t, http.StatusOK, c.http.send(http.MethodGet, address(far)+"/readyz", "").status)
-		require.Equal(t, paths[0], string(c.http.get(address(far), "k").body), "other reads should be forwarded to the primary")
+		require.Equal(t, http.StatusOK, c.http.send(http.MethodGet, address(asyncName)+"/readyz", "").status)
+		require.Equal(t, paths[0], string(c.http.get(address(asyncName), "k").body), "other reads should be forwarded to the primary")
 
-		c.crash(far) // a restart requires a probe across the link
-		c.start(far)
+		c.crash(asyncName) // a restart requires a probe across the link
+		c.start(asyncName)
 		c.crash("app1")
 		time.Sleep(time.Minute) // longer than -replace-after
-		for name, g := range c.allMaps() {
-			require.Equal(t, []string{"app2"}, g.InSync, name)
-			require.NotContains(t, append(g.Members, g.Spares...), far, name)
+		for name, m := range c.allMaps() {
+			require.Equal(t, []string{"app2"}, m.InSync, name)
+			require.NotContains(t, append(m.Members, m.Spares...), asyncName, name)
 		}
-		require.Less(t, c.timedPut(paths[0], paths[0]), farLink.Delay)
-		c.waitFollowing(far)
+		require.Less(t, c.timedPut(paths[0], paths[0]), wanLink.Delay)
+		c.waitAsyncCaughtUp(asyncName)
 		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/switchover", `{"to":"far"}`).code())
 
 		c.crash("app2")
 		time.Sleep(time.Minute)
 		require.False(t, c.mapStatus().Serving, "an asynchronous standby must not be promoted automatically")
-		c.cutFromCluster(far)
-		c.crash(far)
-		c.start(far)
+		c.partitionFromCluster(asyncName)
+		c.crash(asyncName)
+		c.start(asyncName)
 		time.Sleep(time.Second)
 		for _, path := range paths {
-			require.Equal(t, path, string(c.staleAt(far, path).body), "stale reads must not need another process")
+			require.Equal(t, path, string(c.staleRead(asyncName, path).body), "stale reads must not need another process")
 		}
 	})
 }
@@ -136,26 +136,26 @@ func TestAsyncStandby_ReplicatesWithoutDelayingWrites(t *testing.T) {
 func TestAsyncStandby_ReportsLag(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		c.addAsyncStandby(far, farLink)
-		c.waitFollowing(far)
-		c.cutFromCluster(far)
+		c.addAsyncStandby(asyncName, wanLink)
+		c.waitAsyncCaughtUp(asyncName)
+		c.partitionFromCluster(asyncName)
 		time.Sleep(time.Minute)
-		require.Zero(t, c.nodeStatus(far).Maps[0].ReplicaLagMS, "nothing was written")
+		require.Zero(t, c.nodeStatus(asyncName).Maps[0].ReplicaLagMS, "nothing was written")
 		for i := range 40 {
 			if i == 20 {
 				c.mustAdmin(http.MethodPost, "/v1/switchover", `{}`)
 			}
-			require.Less(t, c.timedPut("/v1/kv/k", strings.Repeat("x", 10_000)), farLink.Delay)
+			require.Less(t, c.timedPut("/v1/kv/k", strings.Repeat("x", 10_000)), wanLink.Delay)
 			time.Sleep(time.Second)
 		}
-		g := c.nodeStatus(far).Maps[0]
+		g := c.nodeStatus(asyncName).Maps[0]
 		require.InDelta(t, 40_000, g.ReplicaLagMS, 300)
 		require.InEpsilon(t, 400_000, g.LagBytes, 0.05)
 		require.Contains(t, c.problems(), "the asynchronous standby far is behind in map default: "+g.LagText())
 		require.Regexp(t, `understudy_replication_lag_seconds\{map="default",node="far"\} (39|40)`, string(c.http.send(http.MethodGet, monitorAddress+"/metrics", "").body))
-		c.reconnect(far)
-		c.waitFollowing(far)
-		g = c.nodeStatus(far).Maps[0]
+		c.reconnect(asyncName)
+		c.waitAsyncCaughtUp(asyncName)
+		g = c.nodeStatus(asyncName).Maps[0]
 		require.Zero(t, g.ReplicaLagMS+g.LagBytes)
 	})
 }
@@ -163,32 +163,32 @@ func TestAsyncStandby_ReportsLag(t *testing.T) {
 func TestAsyncStandby_ForcedFailoverAndFailback(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
-		c.addAsyncStandby(far, farLink)
+		c.addAsyncStandby(asyncName, wanLink)
 		c.timedPut("/v1/kv/kept", "1")
-		c.waitFollowing(far)
-		c.cutFromCluster(far)
+		c.waitAsyncCaughtUp(asyncName)
+		c.partitionFromCluster(asyncName)
 		c.timedPut("/v1/kv/lost", strings.Repeat("x", 2048))
 		time.Sleep(time.Second)
 		c.powerOff("app1")
 		c.powerOff("app2")
-		c.reconnect(far)
+		c.reconnect(asyncName)
 		time.Sleep(time.Minute)
 		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/failover", `{"to":"far"}`).code())
-		a := c.admin(http.MethodPost, "/v1/failover", `{"to":"far","force":true,"reason":"fire"}`)
-		require.Regexp(t, `at least 1 records are lost \(about 2\.\d KiB, written since 2000-`, string(a.body))
+		resp := c.admin(http.MethodPost, "/v1/failover", `{"to":"far","force":true,"reason":"fire"}`)
+		require.Regexp(t, `at least 1 records are lost \(about 2\.\d KiB, written since 2000-`, string(resp.body))
 		require.Equal(t, problem.NotFound, c.http.get(monitorAddress, "lost").code())
 		c.timedPut("/v1/kv/after", "1")
 
-		c.crash(far)
-		c.start(far)
+		c.crash(asyncName)
+		c.start(asyncName)
 		c.timedPut("/v1/kv/restarted", "1")
 
 		c.wipe("app1")
 		c.start("app1")
 		c.start("app2")
 		c.waitInSync("app1", "app2")
-		c.waitFollowing(far)
-		for _, name := range c.names() {
+		c.waitAsyncCaughtUp(asyncName)
+		for _, name := range c.nodeNames() {
 			s, err := c.http.replica(name)
 			require.NoError(t, err)
 			require.Equal(t, map[string]string{"kept": "1", "after": "1", "restarted": "1"}, s.values, name)
@@ -199,14 +199,14 @@ func TestAsyncStandby_ForcedFailoverAndFailback(t *testing.T) {
 func TestAsyncStandby_RebuildsClusterAsSoleSurvivor(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		c.addAsyncStandby(far, farLink)
+		c.addAsyncStandby(asyncName, wanLink)
 		c.timedPut("/v1/kv/kept", "1")
-		c.waitFollowing(far)
+		c.waitAsyncCaughtUp(asyncName)
 		c.powerOff("app1")
 		c.powerOff("app2")
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		c.wipeMonitor(monitorName)
-		c.startMonitor()
+		c.startFirstMonitor()
 		time.Sleep(15 * time.Second)
 		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/adopt", `{"node":"far","reason":"fire"}`).code())
 		c.mustAdmin(http.MethodPost, "/v1/adopt", `{"node":"far","force":true,"reason":"fire"}`)
@@ -216,7 +216,7 @@ func TestAsyncStandby_RebuildsClusterAsSoleSurvivor(t *testing.T) {
 			c.start(name)
 		}
 		c.waitInSync("app1", "app2")
-		c.waitFollowing(far)
+		c.waitAsyncCaughtUp(asyncName)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
 	})
 }
@@ -229,17 +229,17 @@ func TestAsyncStandby_ResumesSnapshotTransfer(t *testing.T) {
 			c.timedPut(fmt.Sprintf("/v1/kv/k%d", i%6), strings.Repeat("x", 512<<10))
 			time.Sleep(time.Second)
 		}
-		c.addAsyncStandby(far, memnet.Link{Delay: farLink.Delay, Rate: 250_000})
+		c.addAsyncStandby(asyncName, memnet.Link{Delay: wanLink.Delay, Rate: 250_000})
 		c.eventually("the snapshot transfer starts", func() bool { return c.logs.count("fetching snapshot") > 0 })
-		require.Len(t, c.staleAt(far, "/v1/kv/k0").body, 512<<10, "an empty replica must not serve reads")
-		for breaks := 0; c.logs.count("snapshot installed") == 0; breaks++ {
-			require.Less(t, breaks, 20)
-			c.cutFromCluster(far)
+		require.Len(t, c.staleRead(asyncName, "/v1/kv/k0").body, 512<<10, "an empty replica must not serve reads")
+		for interruptions := 0; c.logs.count("snapshot installed") == 0; interruptions++ {
+			require.Less(t, interruptions, 20)
+			c.partitionFromCluster(asyncName)
 			time.Sleep(protocol.AsyncStandbyTimeout + 5*time.Second)
-			c.reconnect(far)
+			c.reconnect(asyncName)
 			time.Sleep(15 * time.Second)
 		}
-		c.waitFollowing(far)
+		c.waitAsyncCaughtUp(asyncName)
 		require.Greater(t, c.logs.count("snapshot transfer interrupted"), 1)
 		require.Equal(t, 1, c.logs.count("fetching snapshot"))
 	})
@@ -250,20 +250,20 @@ func TestAsyncStandby_ConvertsFromAndToRegularNode(t *testing.T) {
 	asyncStandby := ""
 	o := clusterOptions{nodes: 3, replicas: 2, node: func(name string, o *appnode.Options) { o.Async = name == asyncStandby }}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		time.Sleep(levelTime)
+		time.Sleep(levelPropagationTime)
 		c.timedPut("/v1/kv/k", "1")
 		asyncStandby = c.mapStatus().Primary
 		c.crash(asyncStandby)
 		c.start(asyncStandby)
-		c.waitFollowing(asyncStandby)
-		g := c.waitReplicas()
-		require.NotContains(t, g.Members, asyncStandby)
+		c.waitAsyncCaughtUp(asyncStandby)
+		m := c.waitReplicas()
+		require.NotContains(t, m.Members, asyncStandby)
 
-		was := asyncStandby
+		previous := asyncStandby
 		asyncStandby = ""
-		c.stopNode(was)
-		c.start(was)
-		c.eventually("the node is a spare", func() bool { return slices.Equal(c.mapStatus().Spares, []string{was}) })
+		c.stopNode(previous)
+		c.start(previous)
+		c.eventually("the node is a spare", func() bool { return slices.Equal(c.mapStatus().Spares, []string{previous}) })
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "k").body))
 	})
 }
@@ -272,18 +272,18 @@ func TestAsyncStandby_CountIsLimited(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		for i := range protocol.MaxAsyncStandbys {
-			c.addAsyncStandby(fmt.Sprint(far, i), memnet.Link{})
-			c.waitFollowing(fmt.Sprint(far, i))
+			c.addAsyncStandby(fmt.Sprint(asyncName, i), memnet.Link{})
+			c.waitAsyncCaughtUp(fmt.Sprint(asyncName, i))
 		}
-		c.addAsyncStandby(far, memnet.Link{})
+		c.addAsyncStandby(asyncName, memnet.Link{})
 		time.Sleep(time.Second)
 		require.Equal(t, []string{"far cannot be an asynchronous standby: the limit of 4 is reached. Remove one with understudy node remove"}, c.problems())
 		require.Empty(t, c.mapStatus().Spares)
 
 		c.mustAdmin(http.MethodDelete, "/v1/nodes/far0", "")
-		c.waitFollowing(far)
+		c.waitAsyncCaughtUp(asyncName)
 		c.timedPut("/v1/kv/k", "1")
-		require.Equal(t, "1", string(c.staleAt("far0", "/v1/kv/k").body), "an outdated replica must not serve reads")
+		require.Equal(t, "1", string(c.staleRead("far0", "/v1/kv/k").body), "an outdated replica must not serve reads")
 		c.stopNode("far0")
 		c.eventually("the node is unregistered", func() bool { return c.nodeStatus("far0").Name == "" })
 	})
@@ -291,18 +291,18 @@ func TestAsyncStandby_CountIsLimited(t *testing.T) {
 
 func TestAsyncStandby_WaitsForFeatureLevel(t *testing.T) {
 	t.Parallel()
-	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0, far: 1}
+	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0, asyncName: 1}
 	o := l.options()
-	o.replicas, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Async = l.program(name), name == far }
+	o.replicas, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Async = l.program(name), name == asyncName }
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		c.addAsyncStandby(far, farLink)
-		time.Sleep(levelTime)
-		require.Contains(t, c.nodeStatus(far).AsyncRejection, "far cannot be an asynchronous standby yet: that needs feature level 1")
+		c.addAsyncStandby(asyncName, wanLink)
+		time.Sleep(levelPropagationTime)
+		require.Contains(t, c.nodeStatus(asyncName).AsyncRejection, "far cannot be an asynchronous standby yet: that needs feature level 1")
 		require.Empty(t, c.mapStatus().Spares)
 		l.install(c, "app2", 1)
-		require.Contains(t, c.nodeStatus(far).AsyncRejection, "run understudy cluster finish-upgrade")
+		require.Contains(t, c.nodeStatus(asyncName).AsyncRejection, "run understudy cluster finish-upgrade")
 		require.Empty(t, c.finishUpgrade().code())
-		c.waitFollowing(far)
+		c.waitAsyncCaughtUp(asyncName)
 	})
 }
 

@@ -33,34 +33,34 @@ func TestBackup_ContinuesAfterMapFails(t *testing.T) {
 	var file bytes.Buffer
 	o := clusterOptions{nodes: 1, secret: true}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		a := c.backupClient()
+		bc := c.backupClient()
 		c.createMap("large")
 		c.createMap("small")
 		c.addUser(wire.UserRequest{Name: "ann", Permission: "read", Map: "large"})
 		c.addUser(wire.UserRequest{Name: "bob", Permission: "read", Map: "small"})
-		a.fill("default", "a")
-		a.fill("large", "b")
-		a.do("small", kv.Op{Kind: kv.OpPut, Key: "k", Value: "v"})
-		a.Primary = func(id protocol.MapID) (kv.Service, func()) {
-			primary, end := a.lib.Service(id)
+		bc.fill("default", "a")
+		bc.fill("large", "b")
+		bc.do("small", kv.Op{Kind: kv.OpPut, Key: "k", Value: "v"})
+		bc.Primary = func(id protocol.MapID) (kv.Service, func()) {
+			primary, end := bc.lib.Service(id)
 			return firstPageOnly{primary}, end
 		}
-		saved, err := a.Save(t.Context(), &file, "")
+		saved, err := bc.Save(t.Context(), &file, "")
 		require.ErrorIs(t, err, backup.ErrIncomplete)
 		require.Len(t, saved.Missing, 2)
-		require.NoError(t, a.Record(t.Context(), saved))
+		require.NoError(t, bc.Record(t.Context(), saved))
 		require.Zero(t, c.http.cluster().LastBackup)
 	})
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		a := c.backupClient()
-		a.rejects(file.Bytes(), backup.Target{Map: "large"}, "the backup is missing map large: the primary is gone")
-		a.rejects(file.Bytes(), replaceDefault, "the backup is missing map default")
-		restored, err := a.Restore(t.Context(), &file, backup.Target{})
+		bc := c.backupClient()
+		bc.requireRejected(file.Bytes(), backup.Target{Map: "large"}, "the backup is missing map large: the primary is gone")
+		bc.requireRejected(file.Bytes(), replaceDefault, "the backup is missing map default")
+		restored, err := bc.Restore(t.Context(), &file, backup.Target{})
 		require.NoError(t, err)
 		require.Equal(t, backup.Missing{Map: "large", Reason: "the primary is gone", Users: []string{"ann"}}, restored.Missing[1])
 		require.Equal(t, 1, restored.Users)
 		require.Equal(t, []string{"default", "small"}, slices.Sorted(maps.Keys(c.allMaps())))
-		require.Empty(t, a.state("default"))
-		a.requireState("small", map[string]string{"k": "v"})
+		require.Empty(t, bc.state("default"))
+		bc.requireState("small", map[string]string{"k": "v"})
 	})
 }

@@ -28,19 +28,19 @@ func TestBackup_RecordsLastBackupTime(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.eventually("the cluster records backups", func() bool { return c.http.cluster().TracksBackups() })
-		a := c.backupClient()
-		a.saveAndRecord("default")
+		bc := c.backupClient()
+		bc.saveAndRecord("default")
 		require.Equal(t, problem.WrongCluster, c.admin(http.MethodPut, wire.PathBackup, "").code())
 		require.Zero(t, c.http.cluster().LastBackup)
 		require.Contains(t, c.monitorMetrics(), backupMetric+"0\n")
 
-		a.saveAndRecord("")
-		made := c.http.cluster().LastBackup
-		require.WithinDuration(t, time.Now(), made, 2*time.Second)
+		bc.saveAndRecord("")
+		backupTime := c.http.cluster().LastBackup
+		require.WithinDuration(t, time.Now(), backupTime, 2*time.Second)
 		require.Contains(t, c.monitorMetrics(), backupMetric+"9.")
-		c.crashMonitor()
-		c.startMonitor()
-		c.eventually("the monitor reports the last backup", func() bool { return c.http.cluster().LastBackup.Equal(made) })
+		c.crashFirstMonitor()
+		c.startFirstMonitor()
+		c.eventually("the monitor reports the last backup", func() bool { return c.http.cluster().LastBackup.Equal(backupTime) })
 	})
 }
 

@@ -36,10 +36,10 @@ type backupClient struct {
 }
 
 func (c *cluster) backupClient() *backupClient {
-	a := &backupClient{c: c, lib: c.library()}
-	c.t.Cleanup(a.lib.Close)
-	a.Cluster = backup.Cluster{
-		Primary: a.lib.Service, Standby: rpc.ClientOptions{Dial: c.clientDial(libraryHost)}, Progress: func(string, string, int, int) {},
+	bc := &backupClient{c: c, lib: c.library()}
+	c.t.Cleanup(bc.lib.Close)
+	bc.Cluster = backup.Cluster{
+		Primary: bc.lib.Service, Standby: rpc.ClientOptions{Dial: c.clientDial(libraryHost)}, Progress: func(string, string, int, int) {},
 		Request: func(ctx context.Context, method, path string, message, response any) (err error) {
 			for range 50 {
 				if err = web.Call(ctx, c.http.http, method, monitorAddress, path, message, response); !problem.CodeOf(err).Meaning().Retryable {
@@ -50,15 +50,15 @@ func (c *cluster) backupClient() *backupClient {
 			return err
 		},
 	}
-	return a
+	return bc
 }
 
-// halfway arranges for fn to be called once, halfway through the given phase for the named map.
-func (b *backupClient) halfway(doing, name string, fn func()) {
+// onHalfway arranges for fn to be called once, halfway through the given phase for the named map.
+func (b *backupClient) onHalfway(phase, name string, fn func()) {
 	called := false
 	b.c.t.Cleanup(func() { require.True(b.c.t, called) })
-	b.Progress = func(d, n string, done, of int) {
-		if !called && d == doing && n == name && done > of/2 {
+	b.Progress = func(d, n string, done, total int) {
+		if !called && d == phase && n == name && done > total/2 {
 			called = true
 			fn()
 		}
@@ -114,10 +114,10 @@ func (b *backupClient) restore(file []byte, to backup.Target) backup.Map {
 	return res.Maps[0]
 }
 
-func (b *backupClient) rejects(file []byte, to backup.Target, why string) {
+func (b *backupClient) requireRejected(file []byte, to backup.Target, reason string) {
 	b.c.t.Helper()
 	_, err := b.Restore(b.c.t.Context(), bytes.NewReader(file), to)
-	require.ErrorContains(b.c.t, err, why)
+	require.ErrorContains(b.c.t, err, reason)
 }
 
 var replaceDefault = backup.Target{Map: "default", Replace: true}
@@ -131,38 +131,38 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 	want := map[string]map[string]string{}
 	o := clusterOptions{nodes: 2, secret: true}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		c.lanLinks()
-		a := c.backupClient()
+		c.setLANLatency()
+		bc := c.backupClient()
 		c.createMap("gone")
 		c.addUser(wire.UserRequest{Name: "bob", Permission: "write", Map: "gone"})
-		c.dropMap("gone") // gives later maps high revisions
+		c.deleteMap("gone") // gives later maps high revisions
 		c.createMap("locks")
 		c.createMap("orders")
 		ann = c.addUser(wire.UserRequest{Name: "ann", Permission: "write", Map: "orders"})
 		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
-		a.do("orders", kv.Op{Kind: kv.OpPut, Key: strings.Repeat("\xff", kv.MaxKey), Value: strings.Repeat("\xfe", kv.MaxValue)})
-		want["default"], want["orders"] = a.fill("default", "a"), a.fill("orders", "b")
-		a.do("locks", kv.Op{Kind: kv.OpGrant, Lease: 7, TTL: 5 * time.Second})
-		a.do("locks", kv.Op{Kind: kv.OpPut, Key: "z", Lease: 7})
-		a.do("locks", kv.Op{Kind: kv.OpPut, Key: "a", Lease: 7})
-		file, saved = a.save("")
-		a.rejects(file, backup.Target{}, "the cluster is not empty")
+		bc.do("orders", kv.Op{Kind: kv.OpPut, Key: strings.Repeat("\xff", kv.MaxKey), Value: strings.Repeat("\xfe", kv.MaxValue)})
+		want["default"], want["orders"] = bc.fill("default", "a"), bc.fill("orders", "b")
+		bc.do("locks", kv.Op{Kind: kv.OpGrant, Lease: 7, TTL: 5 * time.Second})
+		bc.do("locks", kv.Op{Kind: kv.OpPut, Key: "z", Lease: 7})
+		bc.do("locks", kv.Op{Kind: kv.OpPut, Key: "a", Lease: 7})
+		file, saved = bc.save("")
+		bc.requireRejected(file, backup.Target{}, "the cluster is not empty")
 	})
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		c.lanLinks()
-		a := c.backupClient()
-		a.halfway("restoring", "orders", func() {
+		c.setLANLatency()
+		bc := c.backupClient()
+		bc.onHalfway("restoring", "orders", func() {
 			time.Sleep(8 * time.Second) // longer than the lease TTL
-			require.Empty(t, a.state("default"))
-			_, err := a.lib.Map(t.Context(), "locks")
+			require.Empty(t, bc.state("default"))
+			_, err := bc.lib.Map(t.Context(), "locks")
 			require.ErrorIs(t, err, understudy.ErrNoSuchMap)
 			for _, at := range []string{monitorAddress, address("app1")} {
 				require.Equal(t, problem.NoSuchMap, c.http.send(http.MethodPut, at+"/v1/maps/locks/kv/x", "").code())
 			}
 		})
-		a.restore(file, backup.Target{})
+		bc.restore(file, backup.Target{})
 		time.Sleep(5 * time.Second)
-		queue := a.do("locks", kv.Op{Kind: kv.OpRange, End: kv.NoEnd}).Op(0).Entries
+		queue := bc.do("locks", kv.Op{Kind: kv.OpRange, End: kv.NoEnd}).Op(0).Entries
 		require.Len(t, queue, 2)
 		require.Greater(t, queue[0].Create, queue[1].Create)
 		require.Greater(t, queue[0].Mod, queue[1].Mod)
@@ -170,14 +170,14 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 		require.Equal(t, queue[0].Lease, queue[1].Lease)
 		require.NotEqual(t, kv.LeaseID(7), queue[0].Lease)
 		time.Sleep(3 * time.Second)
-		require.Empty(t, a.state("locks"))
+		require.Empty(t, bc.state("locks"))
 		require.Equal(t, protocol.Duration(7*time.Second), c.http.cluster().Settings.RequestTimeout)
 
 		c.loseRegistry()
 		c.mustRebuild("", false)
 		c.waitMaps("all replicas", fullyReplicated)
 		for name, keys := range want {
-			a.requireState(name, keys)
+			bc.requireState(name, keys)
 		}
 		lib, err := understudy.Open(understudy.Options{Monitors: []string{monitorAddress}, Dial: c.net.Host("ann").Dial, User: "ann", Password: ann.password, CAFile: c.caFile()})
 		require.NoError(t, err)
@@ -200,32 +200,32 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 
 func TestBackup_IsConsistentAtOneRevision(t *testing.T) {
 	t.Parallel()
-	compact := func(a *backupClient) { a.do("default", kv.Op{Kind: kv.OpCompact, At: a.lib.Revision()}) }
-	for name, fault := range map[string]func(a *backupClient, primary, standby string){
-		"compaction":    func(a *backupClient, _, _ string) { compact(a) },
-		"primary dies":  func(a *backupClient, primary, _ string) { a.c.crash(primary); a.fill("default", "c") },
-		"standby hangs": func(a *backupClient, _, standby string) { a.c.freeze(standby) },
-		"both": func(a *backupClient, _, standby string) {
-			a.c.crash(standby)
-			compact(a)
+	compact := func(bc *backupClient) { bc.do("default", kv.Op{Kind: kv.OpCompact, At: bc.lib.Revision()}) }
+	for name, fault := range map[string]func(bc *backupClient, primary, standby string){
+		"compaction":    func(bc *backupClient, _, _ string) { compact(bc) },
+		"primary dies":  func(bc *backupClient, primary, _ string) { bc.c.crash(primary); bc.fill("default", "c") },
+		"standby hangs": func(bc *backupClient, _, standby string) { bc.c.freeze(standby) },
+		"both": func(bc *backupClient, _, standby string) {
+			bc.c.crash(standby)
+			compact(bc)
 			time.Sleep(16 * time.Second) // the primary retains the state that fill read
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-				a := c.backupClient()
+				bc := c.backupClient()
 				primary, standby := c.roles()
-				want := a.fill("default", "a")
-				a.halfway("saving", "default", func() { a.fill("default", "b"); fault(a, primary, standby) })
+				want := bc.fill("default", "a")
+				bc.onHalfway("saving", "default", func() { bc.fill("default", "b"); fault(bc, primary, standby) })
 				if name == "both" {
-					_, err := a.Save(t.Context(), new(bytes.Buffer), "")
+					_, err := bc.Save(t.Context(), new(bytes.Buffer), "")
 					require.ErrorContains(t, err, "retry the backup")
 					return
 				}
-				file, res := a.save("default")
+				file, res := bc.save("default")
 				require.Equal(t, standby, res.Maps[0].Node)
-				a.restore(file, backup.Target{Map: "copy"})
-				a.requireState("copy", want)
+				bc.restore(file, backup.Target{Map: "copy"})
+				bc.requireState("copy", want)
 			})
 		})
 	}
@@ -248,14 +248,14 @@ func TestRestore_ReplacesMapInUse(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-				a := c.backupClient()
+				bc := c.backupClient()
 				primary, standby := c.roles()
-				want := a.fill("default", "a")
-				file, _ := a.save("")
-				former := a.fill("default", "b")
-				raw, end := a.Primary(protocol.DefaultMap)
+				want := bc.fill("default", "a")
+				file, _ := bc.save("")
+				former := bc.fill("default", "b")
+				raw, end := bc.Primary(protocol.DefaultMap)
 				defer end()
-				watch, err := raw.Watch(t.Context(), &kv.WatchRequest{Key: "k\xff1", After: a.lib.Revision()})
+				watch, err := raw.Watch(t.Context(), &kv.WatchRequest{Key: "k\xff1", After: bc.lib.Revision()})
 				require.NoError(t, err)
 				defer watch.Close()
 				written, failed := map[string]kv.Revision{}, make(chan error, 1)
@@ -264,13 +264,13 @@ func TestRestore_ReplacesMapInUse(t *testing.T) {
 				go func() {
 					var err error
 					for n := 0; err == nil && writing.Err() == nil; n++ {
-						written[strconv.Itoa(n)], err = a.lib.Put(t.Context(), strconv.Itoa(n), nil)
+						written[strconv.Itoa(n)], err = bc.lib.Put(t.Context(), strconv.Itoa(n), nil)
 						time.Sleep(10 * time.Millisecond)
 					}
 					failed <- err
 				}()
-				a.halfway("restoring", "default", func() { fault(c, primary, standby) })
-				done := a.restore(file, replaceDefault)
+				bc.onHalfway("restoring", "default", func() { fault(c, primary, standby) })
+				done := bc.restore(file, replaceDefault)
 				time.Sleep(100 * time.Millisecond)
 				stop()
 				require.NoError(t, <-failed)
@@ -281,9 +281,9 @@ func TestRestore_ReplacesMapInUse(t *testing.T) {
 						former[key] = ""
 					}
 				}
-				a.requireState("default", want)
+				bc.requireState("default", want)
 				require.Equal(t, "default-old-1", done.RetainedMap)
-				a.requireState(done.RetainedMap, former)
+				bc.requireState(done.RetainedMap, former)
 				for i := 0; err == nil && i < 5; i++ {
 					_, err = watch.Next(t.Context(), time.Second)
 				}
@@ -296,22 +296,22 @@ func TestRestore_ReplacesMapInUse(t *testing.T) {
 func TestForcedFailover_ExceedsMissedRestoreRevision(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		a := c.backupClient()
+		bc := c.backupClient()
 		primary, standby := c.roles()
 		c.mustAdmin(http.MethodPost, wire.PathRestore, `{"name":"high","epoch":500,"create":true}`)
-		c.dropMap("high")
+		c.deleteMap("high")
 		c.createMap("high")
-		file, saved := a.save("high")
-		a.rejects(file, replaceDefault, "add --from with one of high")
+		file, saved := bc.save("high")
+		bc.requireRejected(file, replaceDefault, "add --from with one of high")
 		c.crash(standby)
 		c.waitInSync(primary)
-		done := a.restore(file, backup.Target{Map: "default", From: "high", Replace: true})
+		done := bc.restore(file, backup.Target{Map: "default", From: "high", Replace: true})
 		require.Greater(t, done.Revision, saved.Maps[0].Revision)
 		c.powerOff(primary)
 		c.start(standby)
 		time.Sleep(2 * time.Second)
 		c.mustAdmin(http.MethodPost, "/v1/failover", `{"to":"`+standby+`","force":true,"reason":"burnt","primary_is_stopped":true}`)
-		require.Greater(t, a.do("default", kv.Op{Kind: kv.OpPut, Key: "a"}).Revision, done.Revision+kv.RevisionBump/4)
+		require.Greater(t, bc.do("default", kv.Op{Kind: kv.OpPut, Key: "a"}).Revision, done.Revision+kv.RevisionBump/4)
 	})
 }
 
@@ -333,28 +333,28 @@ func TestBackup_WorksAfterRestoreAtRevisionLimit(t *testing.T) {
 	t.Parallel()
 	const highest = kv.MaxRestored / 2
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		a := c.backupClient()
+		bc := c.backupClient()
 		for _, revision := range []kv.Revision{highest + 1, kv.MaxRestored, math.MaxUint64} {
-			a.rejects(withRevision(revision), backup.Target{Map: "high"}, "exceeds the restore limit")
+			bc.requireRejected(withRevision(revision), backup.Target{Map: "high"}, "exceeds the restore limit")
 			_, err := backup.Check(bytes.NewReader(withRevision(revision)))
 			require.ErrorContains(t, err, "exceeds the restore limit")
 		}
 		c.createMap("orders")
-		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "v"})
-		_, saved := a.save("orders")
+		bc.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "v"})
+		_, saved := bc.save("orders")
 		require.Less(t, saved.Maps[0].Revision, kv.RevisionBump, "a rejected file must not raise the revision")
 
-		a.restore(withRevision(highest), replaceDefault)
-		file, _ := a.save("")
-		a.restore(file, backup.Target{Map: "default", From: "orders", Replace: true})
-		a.requireState("default", map[string]string{"k": "v"})
+		bc.restore(withRevision(highest), replaceDefault)
+		file, _ := bc.save("")
+		bc.restore(file, backup.Target{Map: "default", From: "orders", Replace: true})
+		bc.requireState("default", map[string]string{"k": "v"})
 
 		// Older clients and manual admin requests can raise a map's revision up to the monitors' limit.
 		request := fmt.Sprintf(`{"name":"high","epoch":%d,"create":true}`, kv.EpochAbove(kv.MaxRestored))
 		c.mustAdmin(http.MethodPost, wire.PathRestore, request)
-		c.dropMap("high")
+		c.deleteMap("high")
 		c.createMap("high")
-		_, saved = a.save("high")
+		_, saved = bc.save("high")
 		require.Greater(t, saved.Maps[0].Revision, kv.MaxRestored)
 	})
 }
@@ -362,30 +362,30 @@ func TestBackup_WorksAfterRestoreAtRevisionLimit(t *testing.T) {
 func TestRestore_FailureChangesNothing(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		a := c.backupClient()
-		a.fill("default", "a")
-		file, _ := a.save("")
-		one, _ := a.save("default")
-		want, revision := a.fill("default", "b"), a.lib.Revision()
-		a.rejects(file, backup.Target{}, "map is not empty: add --replace")
-		a.rejects(one, backup.Target{}, "add --map default")
-		a.rejects(file, backup.Target{Map: "default"}, "map default already exists")
-		a.rejects(file, backup.Target{Map: "new", From: "other"}, "the backup contains no map other")
+		bc := c.backupClient()
+		bc.fill("default", "a")
+		file, _ := bc.save("")
+		one, _ := bc.save("default")
+		want, revision := bc.fill("default", "b"), bc.lib.Revision()
+		bc.requireRejected(file, backup.Target{}, "map is not empty: add --replace")
+		bc.requireRejected(one, backup.Target{}, "add --map default")
+		bc.requireRejected(file, backup.Target{Map: "default"}, "map default already exists")
+		bc.requireRejected(file, backup.Target{Map: "new", From: "other"}, "the backup contains no map other")
 		for _, to := range []backup.Target{{Map: "new"}, replaceDefault} {
-			a.rejects(file[:len(file)-1], to, "truncated")
-			a.rejects(bytes.Replace(file, []byte("aaaaaaaaaaaaaaaa"), []byte("b"), 1), to, "checksum mismatch")
+			bc.requireRejected(file[:len(file)-1], to, "truncated")
+			bc.requireRejected(bytes.Replace(file, []byte("aaaaaaaaaaaaaaaa"), []byte("b"), 1), to, "checksum mismatch")
 			ctx, interrupt := context.WithCancel(t.Context())
-			a.halfway("checking", to.Map, interrupt)
-			_, err := a.Restore(ctx, bytes.NewReader(file), to)
+			bc.onHalfway("checking", to.Map, interrupt)
+			_, err := bc.Restore(ctx, bytes.NewReader(file), to)
 			require.ErrorContains(t, err, "nothing was restored")
-			a.halfway("restoring", to.Map, c.fillDisks)
-			a.rejects(file, to, "full")
-			c.emptyDisks()
+			bc.onHalfway("restoring", to.Map, c.fillDisks)
+			bc.requireRejected(file, to, "full")
+			c.freeDisks()
 			c.waitMaps("all replicas", fullyReplicated)
 			time.Sleep(3 * time.Second) // let the nodes detect the free space
 		}
-		a.requireState("default", want)
-		require.Equal(t, revision, a.lib.Revision())
+		bc.requireState("default", want)
+		require.Equal(t, revision, bc.lib.Revision())
 		require.Equal(t, []string{"default"}, slices.Collect(maps.Keys(c.allMaps())))
 	})
 }
@@ -393,50 +393,50 @@ func TestRestore_FailureChangesNothing(t *testing.T) {
 func TestRestore_SurvivesLostMonitorResponse(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(_ *testing.T, c *cluster) {
-		a := c.backupClient()
-		want := a.fill("default", "a")
-		file, _ := a.save("")
-		request, begun := a.Request, 0
-		a.Request = func(ctx context.Context, method, path string, message, response any) error {
+		bc := c.backupClient()
+		want := bc.fill("default", "a")
+		file, _ := bc.save("")
+		request, started := bc.Request, 0
+		bc.Request = func(ctx context.Context, method, path string, message, response any) error {
 			err := request(ctx, method, path, message, response)
 			if method == http.MethodPost {
-				begun++
-				if begun%2 == 1 {
+				started++
+				if started%2 == 1 {
 					return problem.Errorf(problem.OutcomeUnknown, "the connection broke")
 				}
 			}
 			return err
 		}
-		a.requireState(a.restore(file, replaceDefault).RetainedMap, want)
-		a.requireState("default", want)
+		bc.requireState(bc.restore(file, replaceDefault).RetainedMap, want)
+		bc.requireState("default", want)
 	})
 }
 
 // killedService simulates a client that is killed after a number of admin requests and writes.
 type killedService struct {
 	kv.Service
-	left *int
+	remaining *int
 }
 
 var errKilled = errors.New("killed")
 
 func (s killedService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	*s.left--
-	if *s.left < 0 {
+	*s.remaining--
+	if *s.remaining < 0 {
 		return nil, errKilled
 	}
 	return s.Service.Txn(ctx, t)
 }
 
-func (b *backupClient) killedAfter(left int) backup.Cluster {
+func (b *backupClient) killedAfter(remaining int) backup.Cluster {
 	c := b.Cluster
 	c.Primary = func(id protocol.MapID) (kv.Service, func()) {
 		s, end := b.Primary(id)
-		return killedService{s, &left}, end
+		return killedService{s, &remaining}, end
 	}
 	c.Request = func(ctx context.Context, method, path string, message, response any) error {
-		left--
-		if left < 0 {
+		remaining--
+		if remaining < 0 {
 			return errKilled
 		}
 		return b.Request(ctx, method, path, message, response)
@@ -447,12 +447,12 @@ func (b *backupClient) killedAfter(left int) backup.Cluster {
 func TestRestore_CanBeRetriedAfterKill(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		a := c.backupClient()
-		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
-		file, _ := a.save("")
+		bc := c.backupClient()
+		bc.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
+		file, _ := bc.save("")
 		for steps := 0; ; steps++ {
-			a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "former"})
-			_, err := a.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), replaceDefault)
+			bc.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "former"})
+			_, err := bc.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), replaceDefault)
 			if err == nil {
 				require.Greater(t, steps, 8)
 				return
@@ -460,16 +460,16 @@ func TestRestore_CanBeRetriedAfterKill(t *testing.T) {
 			require.ErrorIs(t, err, errKilled)
 			if c.read("default", "k") == "former" {
 				require.ErrorContains(t, err, "nothing was restored")
-				a.restore(file, replaceDefault)
+				bc.restore(file, replaceDefault)
 			} else {
-				a.rejects(file, replaceDefault, "Its previous keys are now in map default-old-")
+				bc.requireRejected(file, replaceDefault, "Its previous keys are now in map default-old-")
 			}
 			require.Equal(t, "saved", c.read("default", "k"))
 			require.Equal(t, "former", c.read("default-old-1", "k"))
 			for name, m := range c.allMaps() {
 				require.False(t, m.Hidden)
 				if name != "default" {
-					c.dropMap(name)
+					c.deleteMap(name)
 				}
 			}
 		}

@@ -15,25 +15,25 @@ const allocateOperation = "journal prepare"
 
 // sendRandomAdminRequest sends a random admin request or query and ignores the result.
 func (c *chaos) sendRandomAdminRequest() {
-	method, path, body := c.anyAdminRequest()
-	c.adminAt(c.anyMonitor(), method, path, body)
+	method, path, body := c.randomAdminRequest()
+	c.adminAt(c.randomMonitor(), method, path, body)
 }
 
 // adminAt sends an admin request in the background.
 func (c *chaos) adminAt(name, method, path, body string) {
-	c.logs.note("admin request: " + path + " " + body)
+	c.logs.logAction("admin request: " + path + " " + body)
 	c.background.Go(func() { c.http.send(method, monitorAt(name)+path, body) })
 }
 
-func (c *chaos) anyAdminRequest() (method, path, body string) {
+func (c *chaos) randomAdminRequest() (method, path, body string) {
 	on := c.rng.IntN(3) == 0 // biased toward off, since an excluded node exercises nothing
 	switch c.rng.IntN(9) {
 	case 0:
 		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":%t}`, on)
 	case 1:
-		return http.MethodPut, "/v1/nodes/" + c.anyNode() + "/maintenance", fmt.Sprintf(`{"on":%t}`, on)
+		return http.MethodPut, "/v1/nodes/" + c.randomNode() + "/maintenance", fmt.Sprintf(`{"on":%t}`, on)
 	case 2:
-		return http.MethodPost, "/v1/failover", fmt.Sprintf(`{"to":%q}`, c.anyNode())
+		return http.MethodPost, "/v1/failover", fmt.Sprintf(`{"to":%q}`, c.randomNode())
 	case 3:
 		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"topology":%q}`, c.oneOf("star", "chain"))
 	case 4:
@@ -41,25 +41,25 @@ func (c *chaos) anyAdminRequest() (method, path, body string) {
 	case 5:
 		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"min_copies":%d}`, 1+c.rng.IntN(2))
 	case 6:
-		return http.MethodDelete, "/v1/nodes/" + c.anyNode() + "?force=true", ""
+		return http.MethodDelete, "/v1/nodes/" + c.randomNode() + "?force=true", ""
 	case 7:
 		return http.MethodGet, c.oneOf("/v1/explain", "/v1/history", "/v1/cluster", "/v1/state?from=standby"), ""
 	}
-	return http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"to":%q}`, c.anyNode())
+	return http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"to":%q}`, c.randomNode())
 }
 
-func (c *chaos) oneOf(of ...string) string { return of[c.rng.IntN(len(of))] }
+func (c *chaos) oneOf(choices ...string) string { return choices[c.rng.IntN(len(choices))] }
 
 // injectDiskFault fills a node's disk or stalls it temporarily.
 func (c *chaos) injectDiskFault(name string) {
 	d := c.nodes[name].disk
 	if c.rng.IntN(2) == 0 {
-		c.logs.note(name + " has a full disk")
+		c.logs.logAction(name + " has a full disk")
 		d.FailAlways(allocateOperation, syscall.ENOSPC)
 		return
 	}
 	length := time.Duration(c.rng.Int64N(int64(3 * time.Second)))
-	c.logs.note(fmt.Sprintf("the disk of %s stalls for %s", name, length))
+	c.logs.logAction(fmt.Sprintf("the disk of %s stalls for %s", name, length))
 	release := d.Stall("journal sync")
 	c.background.Go(func() {
 		time.Sleep(length)
@@ -72,7 +72,7 @@ func (c *chaos) injectDiskFault(name string) {
 func (c *chaos) restart(name string) {
 	if c.nodes[name].running() {
 		if c.rng.IntN(2) == 0 {
-			c.logs.note(name + " is shutting down")
+			c.logs.logAction(name + " is shutting down")
 			c.nodes[name].cancel()
 			time.Sleep(time.Duration(c.rng.Int64N(int64(400 * time.Millisecond))))
 		}
@@ -84,23 +84,23 @@ func (c *chaos) restart(name string) {
 
 // changeMonitors removes or re-adds a monitor, or wipes a monitor's disk while all others are voters.
 func (c *chaos) changeMonitors() {
-	name := c.anyMonitor()
+	name := c.randomMonitor()
 	switch {
 	case len(c.monitors) == 1:
-	case c.monitorsLeave && c.ready(name):
-		c.adminAt(c.anyMonitor(), http.MethodDelete, wire.PathMonitors+"/"+name, "")
-	case c.monitorsLeave:
+	case c.removeMonitors && c.ready(name):
+		c.adminAt(c.randomMonitor(), http.MethodDelete, wire.PathMonitors+"/"+name, "")
+	case c.removeMonitors:
 		c.addMonitor(name)
 	case !slices.ContainsFunc(c.monitorNames(), func(n string) bool { return !c.ready(n) }):
-		c.crashMonitorOf(name)
-		c.logs.note(name + " loses its disk")
+		c.crashMonitor(name)
+		c.logs.logAction(name + " loses its disk")
 		c.wipeMonitor(name)
-		c.startMonitorOf(name)
+		c.startMonitor(name)
 	}
 }
 
 func (c *chaos) addMonitor(name string) {
-	c.adminAt(c.anyMonitor(), http.MethodPost, wire.PathMonitors, c.addMonitorBody(name))
+	c.adminAt(c.randomMonitor(), http.MethodPost, wire.PathMonitors, c.addMonitorBody(name))
 }
 
 // readdMonitors re-adds any removed monitors and waits until all are voters. A removed monitor may briefly still report
@@ -129,7 +129,7 @@ func (c *cluster) addMonitorBody(name string) string {
 // changeUnderReads changes the primary while reading continuously from every node, so that some reads reach the new
 // primary before it serves.
 func (c *chaos) changeUnderReads() {
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		c.background.Go(func() {
 			for range 20 {
 				c.http.get(address(name), sharedPrefix+"0")
@@ -137,7 +137,7 @@ func (c *chaos) changeUnderReads() {
 			}
 		})
 	}
-	c.http.send(http.MethodPost, monitorAt(c.anyMonitor())+c.oneOf("/v1/switchover", "/v1/failover"), "{}")
+	c.http.send(http.MethodPost, monitorAt(c.randomMonitor())+c.oneOf("/v1/switchover", "/v1/failover"), "{}")
 }
 
 // waitReplacementsKnown waits until no node identifies a peer by a wiped data directory. Otherwise a rebuild would find
@@ -146,11 +146,11 @@ func (c *chaos) waitReplacementsKnown() {
 	c.t.Helper()
 	c.eventually("the nodes know each other's data directories", func() bool {
 		known := c.http.cluster()
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			hb, err := c.http.heartbeat(name)
 			isOutdated := func(n wire.NodeStatus) bool {
-				u, knows := hb.KnownPeers[n.Name]
-				return (knows && u != n.UUID) || (n.Name == name && hb.UUID != n.UUID)
+				u, ok := hb.KnownPeers[n.Name]
+				return (ok && u != n.UUID) || (n.Name == name && hb.UUID != n.UUID)
 			}
 			if err != nil || slices.ContainsFunc(known.Nodes, isOutdated) {
 				return false
@@ -164,7 +164,7 @@ func (c *chaos) waitReplacementsKnown() {
 func (c *chaos) rebuildFromPrimary() {
 	c.t.Helper()
 	c.eventually("the registry is rebuilt", func() bool {
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			if hb, err := c.http.heartbeat(name); err == nil && len(hb.Maps) > 0 && hb.Maps[0].Serving {
 				return c.rebuild(name, false).code() == ""
 			}
@@ -190,31 +190,31 @@ func (c *chaos) resetAdminState() {
 // rejoin restarts each permanently removed node with an empty disk so that it joins again.
 func (c *chaos) rejoin() {
 	c.t.Helper()
-	for _, name := range c.names() {
-		entry, known := c.entry(name)
+	for _, name := range c.nodeNames() {
+		entry, known := c.leaderNodeStatus(name)
 		if known && !entry.Removed {
 			continue
 		}
 		if known {
 			c.eventually(name+" has left the map", func() bool {
-				g := c.mapStatus()
-				return g.Version > 0 && !slices.Contains(slices.Concat(g.Members, g.InSync, []string{g.Primary}), name)
+				m := c.mapStatus()
+				return m.Version > 0 && !slices.Contains(slices.Concat(m.Members, m.InSync, []string{m.Primary}), name)
 			})
 		}
 		c.crash(name)
 		for host, s := range c.extraNodes { // the node may be registered through its clone
-			if s.of == name && s.running() {
+			if s.original == name && s.running() {
 				c.crashExtraNode(host)
 			}
 		}
-		c.eventually(name+" is unregistered or has rejoined", func() bool { entry, known := c.entry(name); return !known || !entry.Removed })
+		c.eventually(name+" is unregistered or has rejoined", func() bool { entry, known := c.leaderNodeStatus(name); return !known || !entry.Removed })
 		c.wipe(name)
 		c.start(name)
 	}
 }
 
-// entry returns a node's status according to the leader, retrying until there is a leader.
-func (c *chaos) entry(name string) (n wire.NodeStatus, known bool) {
+// leaderNodeStatus returns a node's status according to the leader, retrying until there is a leader.
+func (c *chaos) leaderNodeStatus(name string) (n wire.NodeStatus, known bool) {
 	c.t.Helper()
 	var view wire.Cluster
 	c.eventually("a leader", func() bool { view = c.http.cluster(); return view.Leader != "" })

@@ -7,12 +7,12 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// chained returns o with the chain topology, in which standbys replicate from one another.
-func chained(o clusterOptions) clusterOptions {
-	with := o.settings
+// withChainTopology returns o with the chain topology, in which standbys replicate from one another.
+func withChainTopology(o clusterOptions) clusterOptions {
+	baseSettings := o.settings
 	o.settings = func(s *protocol.Settings) {
-		if with != nil {
-			with(s)
+		if baseSettings != nil {
+			baseSettings(s)
 		}
 		s.Topology = protocol.Chain
 	}
@@ -43,7 +43,7 @@ func TestChaos_ChainTopology(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, _ clusterOptions) {
-		withCluster(t, chained(clusterOptions{nodes: 3 + 2*int(seed%2)}), func(t *testing.T, c *cluster) {
+		withCluster(t, withChainTopology(clusterOptions{nodes: 3 + 2*int(seed%2)}), func(t *testing.T, c *cluster) {
 			c.waitChained()
 			newChaos(c, seed).run()
 			c.waitChained()

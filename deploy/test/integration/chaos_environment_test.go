@@ -36,48 +36,48 @@ var environmentFaults = []environmentFault{
 	{"corrupt-stopped", (*chaos).corruptStopped},
 	{"port", (*chaos).closePrimaryPort},
 	{"eio", (*chaos).failOnce},
-	{"full", (*chaos).fillOrEmptyDisks},
-	{"read-only", (*chaos).turnReadOnly},
-	{"forgetful", (*chaos).forgetRegistry},
+	{"full", (*chaos).toggleFullDisks},
+	{"read-only", (*chaos).makeRandomDiskReadOnly},
+	{"forgetful", (*chaos).loseRaftLog},
 	{"monitor", (*chaos).moveMonitor},
 	{"monitors", (*chaos).moveMonitors},
 	{"hung", (*chaos).hangLeaderDisk},
 	{"log", (*chaos).failMonitorLog},
-	{"added", (*chaos).addWhileOneIsDown},
+	{"added", (*chaos).addMonitorWhileVoterDown},
 	{"names", (*chaos).injectDNSFault},
 	{"late", (*chaos).sendLateAdminRequest},
 }
 
 func (c *chaos) injectEnvironmentFault() {
-	drawn := environmentFaults
-	if named := os.Getenv(faultsVariable); named != "" {
-		drawn = slices.DeleteFunc(slices.Clone(environmentFaults), func(w environmentFault) bool { return !slices.Contains(strings.Split(named, ","), w.name) })
+	candidates := environmentFaults
+	if selected := os.Getenv(faultsVariable); selected != "" {
+		candidates = slices.DeleteFunc(slices.Clone(environmentFaults), func(f environmentFault) bool { return !slices.Contains(strings.Split(selected, ","), f.name) })
 	}
-	drawn[c.rng.IntN(len(drawn))].inject(c)
+	candidates[c.rng.IntN(len(candidates))].inject(c)
 }
 
-// freshHost returns an unused host name.
-func (c *chaos) freshHost() string {
-	c.fresh++
-	return fmt.Sprint("host", c.fresh)
+// newHost returns an unused host name.
+func (c *chaos) newHost() string {
+	c.extraHosts++
+	return fmt.Sprint("host", c.extraHosts)
 }
 
 // cloneDirectory starts a second process on a clone of a node's data directory, and sometimes crashes the primary
 // shortly afterwards. If a clone already exists, it crashes or restarts that process instead.
 func (c *chaos) cloneDirectory() {
-	for host, s := range c.extraNodes {
-		if s.running() {
+	for host, extra := range c.extraNodes {
+		if extra.running() {
 			c.crashExtraNode(host)
 		} else {
 			c.startExtraNode(host)
 		}
 		return
 	}
-	of := c.anyNode()
-	c.startClone(of, c.oneOf(of, "stranger"), c.freshHost())
+	original := c.randomNode()
+	c.startClone(original, c.oneOf(original, "stranger"), c.newHost())
 	if c.rng.IntN(2) == 0 {
 		time.Sleep(time.Duration(c.rng.Int64N(int64(time.Second))))
-		if primary := c.mapStatus().Primary; slices.Contains(c.names(), primary) && c.nodes[primary].running() {
+		if primary := c.mapStatus().Primary; slices.Contains(c.nodeNames(), primary) && c.nodes[primary].running() {
 			c.crash(primary)
 		}
 	}
@@ -89,11 +89,11 @@ func (c *chaos) moveNode() {
 		c.cloneDirectory()
 		return
 	}
-	name := c.anyNode()
+	name := c.randomNode()
 	if c.nodes[name].running() {
 		c.crash(name)
 	}
-	c.moveAway(name, c.freshHost())
+	c.moveWithClone(name, c.newHost())
 	c.start(name)
 }
 
@@ -101,11 +101,11 @@ func (c *chaos) moveNode() {
 // The change is applied only if the monitors have seen a commit position beyond the end of the remaining journal.
 func (c *chaos) alterVictimDirectory(what string, change func(mem *memdisk.Disk) *memdisk.Disk) {
 	c.net.HealAll()
-	c.lanLinks()
-	heard := c.committed()
+	c.setLANLatency()
+	reportedCommit := c.maxCommit()
 	time.Sleep(200 * time.Millisecond) // wait for a heartbeat to report it
 	if c.victim != "" && c.leader() != "" && c.rng.IntN(2) == 0 {
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			if c.nodes[name].running() {
 				c.crash(name)
 			}
@@ -115,19 +115,19 @@ func (c *chaos) alterVictimDirectory(what string, change func(mem *memdisk.Disk)
 	if name == "" {
 		return
 	}
-	left := change(c.nodes[name].mem.Copy())
-	if c.journalEnd(left).Compare(heard) >= 0 {
+	altered := change(c.nodes[name].mem.Copy())
+	if c.journalEnd(altered).Compare(reportedCommit) >= 0 {
 		return
 	}
-	c.logs.note(name + " " + what)
+	c.logs.logAction(name + " " + what)
 	c.victim = ""
-	c.nodes[name] = newNode(left)
+	c.nodes[name] = newNode(altered)
 	c.start(name)
 	time.Sleep(2 * time.Second)
 }
 
-// committed returns the highest commit position among the nodes that are sending heartbeats to the leader.
-func (c *chaos) committed() (highest protocol.Position) {
+// maxCommit returns the highest commit position among the nodes that are sending heartbeats to the leader.
+func (c *chaos) maxCommit() (highest protocol.Position) {
 	for _, n := range c.http.cluster().Nodes {
 		hb, err := c.http.heartbeat(n.Name)
 		if err == nil && len(hb.Maps) == 1 && n.HeartbeatAgeMS >= 0 && n.HeartbeatAgeMS < 200 && hb.Maps[0].Commit.Compare(highest) > 0 {
@@ -140,7 +140,7 @@ func (c *chaos) committed() (highest protocol.Position) {
 // journalEnd returns the end position of the journal on mem, as reported by an isolated process started on a clone. It
 // returns zero if the process fails to start.
 func (c *chaos) journalEnd(mem *memdisk.Disk) (end protocol.Position) {
-	host := c.freshHost()
+	host := c.newHost()
 	for _, other := range c.hosts() {
 		if other != clientHost {
 			c.net.CutBoth(host, other)
@@ -167,7 +167,7 @@ func (c *chaos) restoreBackup() {
 		if c.nodes[name].running() {
 			c.crash(name)
 		}
-		c.moveAway(name, c.freshHost())
+		c.moveWithClone(name, c.newHost())
 		c.restore(name, c.backup)
 		c.start(name)
 	}
@@ -177,7 +177,7 @@ func (c *chaos) loseFile() {
 	c.alterVictimDirectory("returns without a file", func(mem *memdisk.Disk) *memdisk.Disk {
 		if all := listFiles(c.t, mem, "/data"); len(all) > 0 {
 			lost := all[len(all)-1-c.rng.IntN(min(len(all), 8))]
-			c.logs.note("lost: " + lost)
+			c.logs.logAction("lost: " + lost)
 			require.NoError(c.t, mem.Remove("lose", lost))
 		}
 		return mem
@@ -192,7 +192,7 @@ func (c *chaos) corruptFile(mem *memdisk.Disk) {
 	older, _ := disk.ReadFile(c.backup, "corrupt", file)
 	used := len(bytes.TrimRight(content, "\x00"))
 	if used > 0 && (older != nil || fault.name != olderCopy.name) {
-		c.logs.note(fault.name + " in " + file)
+		c.logs.logAction(fault.name + " in " + file)
 		_ = fault.inject(mem, file, c.rng.IntN(used), older) // A running node may have deleted the file.
 	}
 }
@@ -205,9 +205,9 @@ func (c *chaos) corruptRunning() {
 		return
 	}
 	c.restart(name) // It may still be using the default scrub interval.
-	c.repair()
+	c.healAll()
 	c.waitHealthy()
-	c.logs.note(name + " has a corrupt disk")
+	c.logs.logAction(name + " has a corrupt disk")
 	c.corruptFile(c.nodes[name].mem)
 	time.Sleep(3 * scrubInterval)
 	c.eventually("the repair is complete", func() bool { return len(c.repairsAndFailures()) == 0 })
@@ -231,13 +231,13 @@ func (c *chaos) failOnce() {
 	if name == "" {
 		return
 	}
-	c.logs.note(name + " has a disk that fails once")
+	c.logs.logAction(name + " has a disk that fails once")
 	c.victim = ""
 	disk, operation := c.nodes[name].disk, diskOperations[c.rng.IntN(len(diskOperations))]
 	disk.Fail(operation, 1+c.rng.IntN(5), syscall.EIO)
 	c.start(name)
 	c.background.Go(func() {
-		for began := time.Now(); time.Since(began) < chaosRoundDuration; { // repair heals it at the end of the round
+		for start := time.Now(); time.Since(start) < chaosRoundDuration; { // repair heals it at the end of the round
 			if hb, err := c.http.heartbeat(name); err == nil && len(hb.Maps) > 0 && hb.Maps[0].State == protocol.StatePrimaryAlone {
 				disk.Heal(operation)
 				return
@@ -247,35 +247,35 @@ func (c *chaos) failOnce() {
 	})
 }
 
-// fillOrEmptyDisks toggles all disks between full and not full.
-func (c *chaos) fillOrEmptyDisks() {
-	c.full = !c.full
-	if c.full {
+// toggleFullDisks toggles all disks between full and not full.
+func (c *chaos) toggleFullDisks() {
+	c.disksFull = !c.disksFull
+	if c.disksFull {
 		c.fillDisks()
 	} else {
-		c.emptyDisks()
+		c.freeDisks()
 	}
 }
 
-// turnReadOnly makes a node's disk read-only until the end of the round.
-func (c *chaos) turnReadOnly() { c.makeReadOnly(c.anyNode()) }
+// makeRandomDiskReadOnly makes a node's disk read-only until the end of the round.
+func (c *chaos) makeRandomDiskReadOnly() { c.makeReadOnly(c.randomNode()) }
 
 // failMonitorLog makes a monitor's Raft log read-only until the monitor restarts or the round ends.
 func (c *chaos) failMonitorLog() {
-	name := c.anyMonitor()
-	c.logs.note("the log of " + name + " turns read-only")
+	name := c.randomMonitor()
+	c.logs.logAction("the log of " + name + " turns read-only")
 	c.logDisks[name].readOnly.Store(true)
 }
 
-// forgetRegistry restarts a monitor with its identity intact but its Raft log missing or outdated. It requires all
+// loseRaftLog restarts a monitor with its identity intact but its Raft log missing or outdated. It requires all
 // other monitors to be voters.
-func (c *chaos) forgetRegistry() {
-	name := c.anyMonitor()
-	if len(c.monitors) == 1 || c.monitorsLeave || slices.ContainsFunc(c.monitorNames(), func(n string) bool { return !c.ready(n) }) {
+func (c *chaos) loseRaftLog() {
+	name := c.randomMonitor()
+	if len(c.monitors) == 1 || c.removeMonitors || slices.ContainsFunc(c.monitorNames(), func(n string) bool { return !c.ready(n) }) {
 		return
 	}
 	time.Sleep(3 * time.Second) // let the monitors exchange their log positions
-	c.crashMonitorOf(name)
+	c.crashMonitor(name)
 	_, err := os.Stat(c.monitorDir(name) + ".copy")
 	switch {
 	case c.rng.IntN(2) == 0:
@@ -285,55 +285,55 @@ func (c *chaos) forgetRegistry() {
 	default:
 		c.restoreMonitor(name)
 	}
-	c.startMonitorOf(name)
+	c.startMonitor(name)
 }
 
 // moveMonitor restarts one of several monitors at a new address.
 func (c *chaos) moveMonitor() {
-	if name := c.anyMonitor(); len(c.monitors) > 1 && c.ready(name) {
-		c.crashMonitorOf(name)
-		c.moveTo(name, c.freshHost())
-		c.startMonitorOf(name)
+	if name := c.randomMonitor(); len(c.monitors) > 1 && c.ready(name) {
+		c.crashMonitor(name)
+		c.moveTo(name, c.newHost())
+		c.startMonitor(name)
 	}
 }
 
 // moveMonitors restarts all monitors at new addresses, and then restarts the nodes one by one with those addresses.
 func (c *chaos) moveMonitors() {
 	for _, name := range c.monitorNames() {
-		c.crashMonitorOf(name)
-		c.moveTo(name, c.freshHost())
+		c.crashMonitor(name)
+		c.moveTo(name, c.newHost())
 	}
 	for _, name := range c.monitorNames() {
-		c.startMonitorOf(name)
+		c.startMonitor(name)
 	}
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		c.restart(name)
 	}
 }
 
 func (c *chaos) injectDNSFault() {
-	c.logs.note("the resolver changes")
+	c.logs.logAction("the resolver changes")
 	c.net.SetResolver([]memnet.Resolver{memnet.ResolverResponds, memnet.ResolverFails, memnet.ResolverHangs}[c.rng.IntN(3)])
 }
 
 // sendLateAdminRequest freezes a monitor as an admin request is sent to it, until the sender has timed out.
 func (c *chaos) sendLateAdminRequest() {
-	name := c.anyMonitor()
+	name := c.randomMonitor()
 	if !c.monitors[name].running() {
 		return
 	}
-	hold := time.Minute + time.Duration(len(c.abandonedTimeouts))*time.Second // unique to this request
-	c.abandonedTimeouts = append(c.abandonedTimeouts, protocol.Duration(hold))
-	a := c.http.adminWithHang(func() { c.freeze(name) }, http.MethodPatch, monitorAt(name)+"/v1/config", fmt.Sprintf(`{"hold":%q}`, hold))
-	require.Equal(c.t, noResponse, a.code())
+	timeout := time.Minute + time.Duration(len(c.abandonedTimeouts))*time.Second // unique to this request
+	c.abandonedTimeouts = append(c.abandonedTimeouts, protocol.Duration(timeout))
+	resp := c.http.adminWithStall(func() { c.freeze(name) }, http.MethodPatch, monitorAt(name)+"/v1/config", fmt.Sprintf(`{"hold":%q}`, timeout))
+	require.Equal(c.t, noResponse, resp.code())
 	c.unfreeze(name)
 }
 
 // checkNoLateAdminRequest asserts that no admin request took effect after its sender timed out.
 func (c *chaos) checkNoLateAdminRequest() {
 	c.t.Helper()
-	if hold := c.http.cluster().Settings.RequestTimeout; slices.Contains(c.abandonedTimeouts, hold) {
-		c.fail("abandoned admin request took effect: request timeout %s", time.Duration(hold))
+	if timeout := c.http.cluster().Settings.RequestTimeout; slices.Contains(c.abandonedTimeouts, timeout) {
+		c.fail("abandoned admin request took effect: request timeout %s", time.Duration(timeout))
 	}
 }
 
@@ -342,58 +342,58 @@ func (c *chaos) checkNoLateAdminRequest() {
 func (c *chaos) removeClones() {
 	c.t.Helper()
 	c.resetAdminState()
-	for host, s := range c.extraNodes {
-		for try := 0; !c.mapStatus().Serving; try++ {
-			require.Less(c.t, try, 9, "no data directory of %s restores service: %+v", s.of, c.http.cluster())
-			c.runOneOf(s, host, try%3)
+	for host, extra := range c.extraNodes {
+		for attempt := 0; !c.mapStatus().Serving; attempt++ {
+			require.Less(c.t, attempt, 9, "no data directory of %s restores service: %+v", extra.original, c.http.cluster())
+			c.runOnDirectories(extra, host, attempt%3)
 			time.Sleep(3 * time.Second)
 		}
 		c.rejoin() // the map may need the other nodes
-		c.eventually("the map no longer needs either data directory of "+s.of, func() bool {
-			c.admin(http.MethodPut, "/v1/nodes/"+s.of+"/maintenance", `{"on":true}`)
-			if c.isNode(s) {
-				c.admin(http.MethodDelete, "/v1/nodes/"+s.name+"?force=true", "")
+		c.eventually("the map no longer needs either data directory of "+extra.original, func() bool {
+			c.admin(http.MethodPut, "/v1/nodes/"+extra.original+"/maintenance", `{"on":true}`)
+			if c.isRegistered(extra) {
+				c.admin(http.MethodDelete, "/v1/nodes/"+extra.name+"?force=true", "")
 			}
 			time.Sleep(time.Second)
-			g := c.mapStatus()
-			return g.Serving && !slices.Contains(g.InSync, s.of) && !slices.Contains(g.InSync, s.name)
+			m := c.mapStatus()
+			return m.Serving && !slices.Contains(m.InSync, extra.original) && !slices.Contains(m.InSync, extra.name)
 		})
 		c.removeExtraNode(host)
-		c.eventually(s.name+" is unregistered", func() bool {
-			if !c.isNode(s) {
+		c.eventually(extra.name+" is unregistered", func() bool {
+			if !c.isRegistered(extra) {
 				return true
 			}
-			c.admin(http.MethodDelete, "/v1/nodes/"+s.name+"?force=true", "") // it may have just joined
+			c.admin(http.MethodDelete, "/v1/nodes/"+extra.name+"?force=true", "") // it may have just joined
 			return false
 		})
-		c.crash(s.of)
-		c.wipe(s.of)
-		c.start(s.of)
+		c.crash(extra.original)
+		c.wipe(extra.original)
+		c.start(extra.original)
 	}
 	c.resetAdminState()
 }
 
-// isNode reports whether a clone is registered as a separate node. That happens if the clone has a different name and
+// isRegistered reports whether a clone is registered as a separate node. That happens if the clone has a different name and
 // the original has since changed its data directory.
-func (c *chaos) isNode(s *extraNode) bool {
-	_, known := c.entry(s.name)
-	return known && s.name != s.of
+func (c *chaos) isRegistered(extra *extraNode) bool {
+	_, known := c.leaderNodeStatus(extra.name)
+	return known && extra.name != extra.original
 }
 
-// runOneOf runs a node on both of its data directories or on just one. While both run, the registered one may lock out
+// runOnDirectories runs a node on both of its data directories or on just one. While both run, the registered one may lock out
 // the one that has the authoritative data.
-func (c *chaos) runOneOf(s *extraNode, host string, which int) {
+func (c *chaos) runOnDirectories(extra *extraNode, host string, mode int) {
 	const original, copied = 1, 2
 	switch {
-	case which != copied && !c.nodes[s.of].running():
-		c.start(s.of)
-	case which == copied && c.nodes[s.of].running():
-		c.crash(s.of)
+	case mode != copied && !c.nodes[extra.original].running():
+		c.start(extra.original)
+	case mode == copied && c.nodes[extra.original].running():
+		c.crash(extra.original)
 	}
 	switch {
-	case which != original && !s.running():
+	case mode != original && !extra.running():
 		c.startExtraNode(host)
-	case which == original && s.running():
+	case mode == original && extra.running():
 		c.crashExtraNode(host)
 	}
 }

@@ -30,7 +30,7 @@ const (
 // drops a request.
 type pollers struct {
 	cancel context.CancelFunc
-	work   sync.WaitGroup
+	wg     sync.WaitGroup
 
 	mu      sync.Mutex
 	serving map[protocol.Epoch]string // the node that claimed to be primary in each epoch
@@ -39,17 +39,17 @@ type pollers struct {
 func (c *chaos) startPollers() *pollers {
 	ctx, cancel := context.WithCancel(context.Background())
 	a := &pollers{cancel: cancel, serving: map[protocol.Epoch]string{}}
-	repeat := func(ask func()) {
-		a.work.Go(func() {
+	repeat := func(send func()) {
+		a.wg.Go(func() {
 			for ctx.Err() == nil {
-				ask()
+				send()
 				time.Sleep(100 * time.Millisecond)
 			}
 		})
 	}
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		repeat(func() { c.http.get(address(name), sharedPrefix+"0") })
-		repeat(func() { c.noteServing(name) })
+		repeat(func() { c.recordServing(name) })
 	}
 	monitors, copies := c.monitorNames(), c.replicationFactor() // the pollers must not read state that faults modify
 	for _, name := range monitors {
@@ -67,11 +67,11 @@ func (c *chaos) startPollers() *pollers {
 
 func (p *pollers) stop() {
 	p.cancel()
-	p.work.Wait()
+	p.wg.Wait()
 }
 
-// noteServing records the epoch in which the node is serving, and checks that the epoch has only one primary.
-func (c *chaos) noteServing(name string) {
+// recordServing records the epoch in which the node is serving, and checks that the epoch has only one primary.
+func (c *chaos) recordServing(name string) {
 	hb, err := c.http.heartbeat(name)
 	if err != nil || len(hb.Maps) == 0 || !hb.Maps[0].Serving {
 		return
@@ -89,7 +89,7 @@ func (c *chaos) noteServing(name string) {
 // fail reports an invariant violation.
 func (c *chaos) fail(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	c.logs.note("violation: " + text)
+	c.logs.logAction("violation: " + text)
 	c.t.Error(text)
 }
 
@@ -97,7 +97,7 @@ func (c *chaos) fail(format string, args ...any) {
 // primary soon serves, pending requests complete, and new requests are served promptly.
 func (c *chaos) checkRecovery() {
 	c.t.Helper()
-	began := time.Now()
+	start := time.Now()
 	var g []string
 	c.eventually("the primary serves", func() bool {
 		m := c.mapStatus()
@@ -105,20 +105,20 @@ func (c *chaos) checkRecovery() {
 		return m.Serving
 	})
 	settled := time.Now()
-	if took := settled.Sub(began); took > recoveryTimeout {
-		c.fail("primary took %s to serve after the last fault", took)
+	if elapsed := settled.Sub(start); elapsed > recoveryTimeout {
+		c.fail("primary took %s to serve after the last fault", elapsed)
 	}
 	time.Sleep(drainTimeout)
-	late := c.http.pendingBefore(settled)
-	in := c.mapStatus().InSync
-	in = slices.DeleteFunc(in, func(name string) bool { return !slices.Contains(g, name) })
-	for _, p := range late {
+	overdue := c.http.pendingBefore(settled)
+	inSync := c.mapStatus().InSync
+	inSync = slices.DeleteFunc(inSync, func(name string) bool { return !slices.Contains(g, name) })
+	for _, p := range overdue {
 		host, _, _ := strings.Cut(p.url, ":")
-		if slices.Contains(in, host) || slices.Contains(c.monitorNames(), host) {
-			c.fail("%s %s pending for %s, including %s after recovery", p.method, p.url, time.Since(p.began), time.Since(settled))
+		if slices.Contains(inSync, host) || slices.Contains(c.monitorNames(), host) {
+			c.fail("%s %s pending for %s, including %s after recovery", p.method, p.url, time.Since(p.startedAt), time.Since(settled))
 		}
 	}
-	c.checkAllRespond(in)
+	c.checkAllRespond(inSync)
 }
 
 // checkAllRespond checks that every monitor and every in-sync node responds promptly.
@@ -127,9 +127,9 @@ func (c *chaos) checkAllRespond(inSync []string) {
 	c.recoveries++
 	key := fmt.Sprint(observedPrefix, "calm-", c.recoveries)
 	for _, name := range c.monitorNames() {
-		began := time.Now()
-		if code := c.put(monitorAt(name), key+name, "v"); code != "" || time.Since(began) > fastRequestLimit {
-			c.fail("write through %s returned %q after %s", name, code, time.Since(began))
+		start := time.Now()
+		if code := c.put(monitorAt(name), key+name, "v"); code != "" || time.Since(start) > fastRequestLimit {
+			c.fail("write through %s returned %q after %s", name, code, time.Since(start))
 		}
 		c.checkRead(monitorAt(name), key+name, inSync)
 	}
@@ -138,7 +138,7 @@ func (c *chaos) checkAllRespond(inSync []string) {
 	}
 	time.Sleep(fastRequestLimit)
 	for _, w := range c.observers {
-		if !w.saw(key+c.monitorNames()[0]) && w.stays {
+		if !w.hasSeen(key+c.monitorNames()[0]) && w.keepOpen {
 			c.fail("watch at %s did not deliver %s", w.position(), key+c.monitorNames()[0])
 		}
 	}
@@ -147,47 +147,47 @@ func (c *chaos) checkAllRespond(inSync []string) {
 // checkRead checks that key can be read promptly. It tolerates a standby that redirects to the primary while switching
 // upstreams, and a node that has since left the in-sync set.
 func (c *chaos) checkRead(at, key string, inSync []string) {
-	began := time.Now()
-	a := c.http.get(at, key)
-	for a.code() == problem.NotPrimary && time.Since(began) < fastRequestLimit {
+	start := time.Now()
+	resp := c.http.get(at, key)
+	for resp.code() == problem.NotPrimary && time.Since(start) < fastRequestLimit {
 		time.Sleep(pollInterval)
-		a = c.http.get(at, key)
+		resp = c.http.get(at, key)
 	}
-	took := time.Since(began)
+	elapsed := time.Since(start)
 	if host, _, _ := strings.Cut(at, ":"); slices.Contains(inSync, host) && !slices.Contains(c.mapStatus().InSync, host) {
 		return
 	}
-	if a.code() != "" || string(a.body) != "v" || took > fastRequestLimit {
-		c.fail("read at %s returned %q after %s", at, a.code(), took)
+	if resp.code() != "" || string(resp.body) != "v" || elapsed > fastRequestLimit {
+		c.fail("read at %s returned %q after %s", at, resp.code(), elapsed)
 	}
 }
 
 // checkStatuses checks that all monitors report the same status and that the nodes agree with it.
 func (c *chaos) checkStatuses() {
 	c.t.Helper()
-	differs := ""
-	for began := time.Now(); time.Since(began) < recoveryTimeout; time.Sleep(pollInterval) {
-		differs = c.difference(c.http.cluster())
-		if differs == "" {
+	diff := ""
+	for start := time.Now(); time.Since(start) < recoveryTimeout; time.Sleep(pollInterval) {
+		diff = c.difference(c.http.cluster())
+		if diff == "" {
 			return
 		}
 	}
-	c.fail("statuses differ after recovery: %s", differs)
+	c.fail("statuses differ after recovery: %s", diff)
 }
 
 // difference describes the first process whose map state differs from the leader's, or returns "".
-func (c *chaos) difference(led wire.Cluster) string {
-	if len(led.Maps) != 1 {
+func (c *chaos) difference(leaderStatus wire.Cluster) string {
+	if len(leaderStatus.Maps) != 1 {
 		return "there is no leader"
 	}
-	want := led.Maps[0]
+	want := leaderStatus.Maps[0]
 	for _, name := range c.monitorNames() {
 		view := c.http.clusterAt(monitorAt(name))
-		if view.Leader != led.Leader || view.Cluster != led.Cluster || !reflect.DeepEqual(view.Settings, led.Settings) || !reflect.DeepEqual(view.Maps, led.Maps) {
-			return fmt.Sprintf("%s reports %+v with leader %s, but the leader reports %+v with leader %s", name, view.Maps, view.Leader, led.Maps, led.Leader)
+		if view.Leader != leaderStatus.Leader || view.Cluster != leaderStatus.Cluster || !reflect.DeepEqual(view.Settings, leaderStatus.Settings) || !reflect.DeepEqual(view.Maps, leaderStatus.Maps) {
+			return fmt.Sprintf("%s reports %+v with leader %s, but the leader reports %+v with leader %s", name, view.Maps, view.Leader, leaderStatus.Maps, leaderStatus.Leader)
 		}
 	}
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		hb, err := c.http.heartbeat(name)
 		if spare := !slices.Contains(want.Members, name) && !slices.Contains(want.InSync, name); err == nil && spare && len(hb.Maps) == 0 {
 			continue
@@ -195,9 +195,9 @@ func (c *chaos) difference(led wire.Cluster) string {
 		if err != nil || len(hb.Maps) != 1 {
 			return fmt.Sprintf("%s reports %+v (%v)", name, hb, err)
 		}
-		g := hb.Maps[0]
-		if g.Version != want.Version || g.Epoch != want.Epoch || g.Serving != (name == want.Primary) {
-			return fmt.Sprintf("%s reports %+v, but the leader reports %+v", name, g, want)
+		m := hb.Maps[0]
+		if m.Version != want.Version || m.Epoch != want.Epoch || m.Serving != (name == want.Primary) {
+			return fmt.Sprintf("%s reports %+v, but the leader reports %+v", name, m, want)
 		}
 	}
 	return ""
@@ -206,27 +206,27 @@ func (c *chaos) difference(led wire.Cluster) string {
 // checkHistory compares the cluster's history with what the nodes reported.
 func (c *chaos) checkHistory() {
 	c.t.Helper()
-	told := map[protocol.Epoch]bool{}
+	reported := map[protocol.Epoch]bool{}
 	for _, e := range c.history() {
 		if e.Kind != registry.KindFailover && e.Kind != registry.KindSwitchover {
 			continue
 		}
-		c.checkChange(e, told[e.Epoch])
-		told[e.Epoch] = true
+		c.checkChange(e, reported[e.Epoch])
+		reported[e.Epoch] = true
 	}
-	g := c.mapStatus()
-	require.Equal(c.t, g.Primary, c.pollers.serving[g.Epoch])
+	m := c.mapStatus()
+	require.Equal(c.t, m.Primary, c.pollers.serving[m.Epoch])
 }
 
-func (c *chaos) checkChange(e registry.HistoryEvent, again bool) {
+func (c *chaos) checkChange(e registry.HistoryEvent, isRepeat bool) {
 	c.t.Helper()
-	if again {
+	if isRepeat {
 		c.fail("duplicate history event for epoch %d: %s", e.Epoch, e.Detail)
 	}
-	if who, known := c.pollers.serving[e.Epoch]; known && who != e.Node {
-		c.fail("%s served in epoch %d, but the history reports: %s", who, e.Epoch, e.Detail)
+	if primary, known := c.pollers.serving[e.Epoch]; known && primary != e.Node {
+		c.fail("%s served in epoch %d, but the history reports: %s", primary, e.Epoch, e.Detail)
 	}
-	if who, known := c.pollers.serving[e.Epoch-1]; known && !strings.Contains(e.Detail, " from "+who+" ") {
-		c.fail("%s served in epoch %d, but the next epoch's event reports: %s", who, e.Epoch-1, e.Detail)
+	if primary, known := c.pollers.serving[e.Epoch-1]; known && !strings.Contains(e.Detail, " from "+primary+" ") {
+		c.fail("%s served in epoch %d, but the next epoch's event reports: %s", primary, e.Epoch-1, e.Detail)
 	}
 }

@@ -22,27 +22,27 @@ const observedPrefix = "load-"
 // clusterObserver maintains a watch through all faults, and checks that it never misses an event, repeats one or sees a
 // divergent history.
 type clusterObserver struct {
-	x     *chaos
-	at    []string // addresses to watch, in rotation
-	stays bool     // keep each stream open until it fails
-	end   context.CancelFunc
-	work  sync.WaitGroup
+	chaos    *chaos
+	addrs    []string // addresses to watch, in rotation
+	keepOpen bool     // keep each stream open until it fails
+	cancel   context.CancelFunc
+	wg       sync.WaitGroup
 
-	mu    sync.Mutex
-	where string
-	last  string          // event ID to resume after
-	seen  map[string]bool // keys
-	fresh map[string]bool // keys of an incomplete snapshot
+	mu           sync.Mutex
+	currentAddr  string
+	lastEventID  string          // event ID to resume after
+	seen         map[string]bool // keys
+	snapshotKeys map[string]bool // keys of an incomplete snapshot
 }
 
 // startObservers starts a stationary observer on every monitor, and one that rotates among the nodes.
 func (c *chaos) startObservers() []*clusterObserver {
 	var all []*clusterObserver
-	begin := func(stays bool, at ...string) {
-		w := &clusterObserver{x: c, at: at, stays: stays, seen: map[string]bool{}}
+	begin := func(keepOpen bool, at ...string) {
+		w := &clusterObserver{chaos: c, addrs: at, keepOpen: keepOpen, seen: map[string]bool{}}
 		ctx, cancel := context.WithCancel(context.Background())
-		w.end = cancel
-		w.work.Go(func() { w.follow(ctx) })
+		w.cancel = cancel
+		w.wg.Go(func() { w.follow(ctx) })
 		c.t.Cleanup(w.stop)
 		all = append(all, w)
 	}
@@ -50,7 +50,7 @@ func (c *chaos) startObservers() []*clusterObserver {
 		begin(true, monitorAt(name))
 	}
 	var nodes []string
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		nodes = append(nodes, address(name))
 	}
 	begin(false, nodes...)
@@ -58,17 +58,17 @@ func (c *chaos) startObservers() []*clusterObserver {
 }
 
 func (o *clusterObserver) stop() {
-	o.end()
-	o.work.Wait()
+	o.cancel()
+	o.wg.Wait()
 }
 
 func (o *clusterObserver) position() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return fmt.Sprintf("%s, after %s", o.where, o.last)
+	return fmt.Sprintf("%s, after %s", o.currentAddr, o.lastEventID)
 }
 
-func (o *clusterObserver) saw(key string) bool {
+func (o *clusterObserver) hasSeen(key string) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.seen[key]
@@ -77,29 +77,29 @@ func (o *clusterObserver) saw(key string) bool {
 // follow opens successive watch streams until ctx is done.
 func (o *clusterObserver) follow(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
-		life, cancel := context.WithCancel(ctx)
-		if !o.stays {
-			life, cancel = context.WithTimeout(ctx, 2*time.Second)
+		streamCtx, cancel := context.WithCancel(ctx)
+		if !o.keepOpen {
+			streamCtx, cancel = context.WithTimeout(ctx, 2*time.Second)
 		}
-		o.stream(life, o.at[n%len(o.at)])
+		o.stream(streamCtx, o.addrs[n%len(o.addrs)])
 		cancel()
 		time.Sleep(20 * time.Millisecond)
 	}
 }
 
 func (o *clusterObserver) stream(ctx context.Context, at string) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+o.x.http.at(at)+wire.PathWatch+"?prefix="+observedPrefix, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+o.chaos.http.resolve(at)+wire.PathWatch+"?prefix="+observedPrefix, nil)
 	if err != nil {
-		o.x.fail("create watch request: %v", err)
+		o.chaos.fail("create watch request: %v", err)
 		return
 	}
 	o.mu.Lock()
-	o.where = at
-	if o.last != "" {
-		req.Header.Set(web.HeaderLastEventID, o.last)
+	o.currentAddr = at
+	if o.lastEventID != "" {
+		req.Header.Set(web.HeaderLastEventID, o.lastEventID)
 	}
 	o.mu.Unlock()
-	res, err := o.x.http.http.Do(req)
+	res, err := o.chaos.http.http.Do(req)
 	if err != nil {
 		return
 	}
@@ -124,12 +124,12 @@ func (o *clusterObserver) rejected(at string, code problem.Code, body string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if code == problem.Compacted {
-		o.x.logs.note("a watch at " + at + " was compacted and restarts")
-		o.last = ""
+		o.chaos.logs.logAction("a watch at " + at + " was compacted and restarts")
+		o.lastEventID = ""
 	}
 	if code == problem.BadRequest {
-		o.x.fail("watch at %s after %q was rejected: %s", at, o.last, body)
-		o.last = ""
+		o.chaos.fail("watch at %s after %q was rejected: %s", at, o.lastEventID, body)
+		o.lastEventID = ""
 	}
 }
 
@@ -140,14 +140,14 @@ func (o *clusterObserver) handleEvent(at string, e web.Event) {
 	case wire.EventBatch:
 		o.handleBatch(at, e)
 	case wire.EventError:
-		var told struct{ Code problem.Code }
-		_ = json.Unmarshal(e.Data, &told) // invalid JSON yields no code
-		o.rejected(at, told.Code, string(e.Data))
+		var errBody struct{ Code problem.Code }
+		_ = json.Unmarshal(e.Data, &errBody) // invalid JSON yields no code
+		o.rejected(at, errBody.Code, string(e.Data))
 		return
 	}
 	if e.HasID {
 		o.mu.Lock()
-		o.last = e.ID
+		o.lastEventID = e.ID
 		o.mu.Unlock()
 	}
 }
@@ -158,24 +158,24 @@ func (o *clusterObserver) handleSnapshotPage(at string, e web.Event) {
 	defer o.mu.Unlock()
 	var page wire.WatchSnapshot
 	if err := json.Unmarshal(e.Data, &page); err != nil {
-		o.x.fail("a watch at %s: %v", at, err)
+		o.chaos.fail("a watch at %s: %v", at, err)
 		return
 	}
 	if page.First {
-		o.fresh = map[string]bool{}
+		o.snapshotKeys = map[string]bool{}
 	}
 	for _, item := range page.Items {
-		o.fresh[item.Key] = true
+		o.snapshotKeys[item.Key] = true
 	}
 	if !page.Last {
 		return
 	}
 	for key := range o.seen {
-		if !o.fresh[key] {
-			o.x.fail("watch at %s restarted without previously seen key %s", at, key)
+		if !o.snapshotKeys[key] {
+			o.chaos.fail("watch at %s restarted without previously seen key %s", at, key)
 		}
 	}
-	o.seen, o.fresh = o.fresh, nil
+	o.seen, o.snapshotKeys = o.snapshotKeys, nil
 }
 
 func (o *clusterObserver) handleBatch(at string, e web.Event) {
@@ -183,12 +183,12 @@ func (o *clusterObserver) handleBatch(at string, e web.Event) {
 	defer o.mu.Unlock()
 	var batch wire.WatchBatch
 	if err := json.Unmarshal(e.Data, &batch); err != nil {
-		o.x.fail("a watch at %s: %v", at, err)
+		o.chaos.fail("a watch at %s: %v", at, err)
 		return
 	}
 	for _, change := range batch.Changes {
 		if o.seen[change.Key] {
-			o.x.fail("watch at %s delivered %s twice, again at %s", at, change.Key, e.ID)
+			o.chaos.fail("watch at %s delivered %s twice, again at %s", at, change.Key, e.ID)
 		}
 		o.seen[change.Key] = true
 	}
@@ -200,8 +200,8 @@ func (c *chaos) checkObservers() {
 	c.t.Helper()
 	for _, w := range c.observers {
 		var missed []string
-		for began := time.Now(); time.Since(began) < 30*time.Second; time.Sleep(100 * time.Millisecond) {
-			missed = c.ledger.missed(w.saw)
+		for start := time.Now(); time.Since(start) < 30*time.Second; time.Sleep(100 * time.Millisecond) {
+			missed = c.ledger.missingKeys(w.hasSeen)
 			if len(missed) == 0 {
 				break
 			}
@@ -213,12 +213,12 @@ func (c *chaos) checkObservers() {
 	}
 }
 
-// missed returns the acknowledged keys that an observer has not seen.
-func (l *ledger) missed(saw func(key string) bool) (keys []string) {
+// missingKeys returns the acknowledged keys that an observer has not seen.
+func (l *ledger) missingKeys(hasSeen func(key string) bool) (keys []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for key := range l.done {
-		if strings.HasPrefix(key, observedPrefix) && !saw(key) {
+	for key := range l.acked {
+		if strings.HasPrefix(key, observedPrefix) && !hasSeen(key) {
 			keys = append(keys, key)
 		}
 	}

@@ -22,8 +22,8 @@ func TestRandomFaults_FailNoRequest(t *testing.T) {
 
 // runRandomFaults injects eight faults and checks what the clients observed.
 func (c *cluster) runRandomFaults(rng *rand.Rand) {
-	c.lanLinks()
-	l := c.startStrict()
+	c.setLANLatency()
+	l := c.startStrictLoad()
 	for range 8 {
 		time.Sleep(time.Duration(rng.Int64N(int64(200 * time.Millisecond))))
 		c.injectRandomFault(rng)
@@ -36,13 +36,13 @@ func (c *cluster) runRandomFaults(rng *rand.Rand) {
 
 // injectRandomFault injects one fault, or sends one admin request, from which a healthy cluster recovers automatically.
 func (c *cluster) injectRandomFault(rng *rand.Rand) {
-	names := c.names()
+	names := c.nodeNames()
 	i := rng.IntN(len(names))
 	name, other := names[i], names[(i+1)%len(names)]
 	faults := []func(){
 		func() { c.crash(name) },
 		func() { c.powerOff(name) },
-		func() { c.powerCut(name, rng) },
+		func() { c.powerLoss(name, rng) },
 		func() { c.crash(name); c.start(name) },
 		func() { c.crash(name); c.wipe(name); c.start(name) },
 		func() { c.freeze(name) },
@@ -56,7 +56,7 @@ func (c *cluster) injectRandomFault(rng *rand.Rand) {
 		c.switchover,
 		func() { c.mustAdmin("POST", "/v1/failover", "") },
 		func() { c.terminate(name) },
-		func() { c.maintain(name, true) },
+		func() { c.setMaintenance(name, true) },
 	}
 	faults[rng.IntN(len(faults))]()
 }

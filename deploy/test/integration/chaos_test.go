@@ -37,19 +37,19 @@ func TestChaos(t *testing.T) {
 	t.Parallel()
 	forSeeds(t, 4, func(t *testing.T, seed uint64, o clusterOptions) {
 		withCluster(t, o, func(t *testing.T, c *cluster) {
-			x := newChaos(c, seed)
+			injector := newChaos(c, seed)
 			if seed%3 == 2 {
-				x.addAsyncStandby(far, farLink)
-				x.waitFollowing(far)
+				injector.addAsyncStandby(asyncName, wanLink)
+				injector.waitAsyncCaughtUp(asyncName)
 			}
-			x.run()
+			injector.run()
 		})
 	})
 }
 
-// shapes returns the cluster layouts that the seeds cycle through: 2, 3, 5 and 9 nodes, with and without spares, and
+// clusterLayouts returns the cluster layouts that the seeds cycle through: 2, 3, 5 and 9 nodes, with and without spares, and
 // one or three monitors.
-func shapes() []clusterOptions {
+func clusterLayouts() []clusterOptions {
 	return []clusterOptions{
 		twoNodes(),
 		threeNodes(),
@@ -64,8 +64,8 @@ func shapes() []clusterOptions {
 
 // forSeeds runs try for several seeds in parallel. By default it starts at seed first, so that different tests cover
 // different layouts.
-func forSeeds(t *testing.T, first int, try func(t *testing.T, seed uint64, o clusterOptions)) {
-	all := shapes()
+func forSeeds(t *testing.T, first int, run func(t *testing.T, seed uint64, o clusterOptions)) {
+	all := clusterLayouts()
 	from, runs := first, testsize.Choose(1, 2)
 	if n, err := strconv.Atoi(os.Getenv(runsVariable)); err == nil {
 		from, runs = 0, n
@@ -79,8 +79,8 @@ func forSeeds(t *testing.T, first int, try func(t *testing.T, seed uint64, o clu
 			o := all[seed%uint64(len(all))]
 			o.copyOnWrite = seed%3 == 0
 			o.settings = func(s *protocol.Settings) { s.ReplaceAfter = chaosReplaceAfter }
-			o.monitor = shortNameDelay
-			try(t, seed, o)
+			o.monitor = shortReplaceDelay
+			run(t, seed, o)
 		})
 	}
 }
@@ -100,39 +100,39 @@ type chaos struct {
 	rng *rand.Rand
 	// victim is the only node that may lose its disk, and only once, because two disks could hold the only replicas.
 	victim string
-	// monitorsLeave selects whether this run removes monitors or wipes their disks. Doing both could destroy the
+	// removeMonitors selects whether this run removes monitors or wipes their disks. Doing both could destroy the
 	// quorum.
-	monitorsLeave     bool
+	removeMonitors    bool
 	topology          string         // initial topology
 	priorities        map[string]int // overrides, by node
 	background        sync.WaitGroup // admin requests and self-healing faults
-	late              [][2]string    // links whose data may stay in flight for seconds
+	delayedLinks      [][2]string    // links whose data may stay in flight for seconds
 	pollers           *pollers
 	observers         []*clusterObserver
 	recoveries        int
-	fresh             int                 // number of additional hosts allocated
-	full              bool                // all disks are full
+	extraHosts        int                 // number of additional hosts allocated
+	disksFull         bool                // all disks are full
 	backup            *memdisk.Disk       // copy of the victim's disk
 	abandonedTimeouts []protocol.Duration // request timeouts set by abandoned admin requests
 }
 
 func newChaos(c *cluster, seed uint64) *chaos {
-	x := &chaos{cluster: c, rng: rand.New(rand.NewPCG(seed, 1)), priorities: map[string]int{}}
-	x.victim, x.monitorsLeave = x.anyNode(), x.rng.IntN(2) == 0
-	x.topology = x.http.cluster().Settings.Topology
-	x.opts.node = func(name string, o *appnode.Options) {
-		o.Priority, o.Async = cmp.Or(x.priorities[name], o.Priority), name == far
+	injector := &chaos{cluster: c, rng: rand.New(rand.NewPCG(seed, 1)), priorities: map[string]int{}}
+	injector.victim, injector.removeMonitors = injector.randomNode(), injector.rng.IntN(2) == 0
+	injector.topology = injector.http.cluster().Settings.Topology
+	injector.opts.node = func(name string, o *appnode.Options) {
+		o.Priority, o.Async = cmp.Or(injector.priorities[name], o.Priority), name == asyncName
 		o.ScrubInterval = scrubInterval
 	}
-	return x
+	return injector
 }
 
 func (c *chaos) run() {
-	c.lanLinks()
-	c.pace = 30 * time.Millisecond
+	c.setLANLatency()
+	c.loadInterval = 30 * time.Millisecond
 	var loads []*load
 	for i := range 3 {
-		c.via = monitorAt(c.monitorNames()[i%len(c.monitors)])
+		c.loadTarget = monitorAt(c.monitorNames()[i%len(c.monitors)])
 		loads = append(loads, c.startLoad(fmt.Sprint(observedPrefix, i), 1))
 	}
 	c.pollers = c.startPollers()
@@ -145,14 +145,14 @@ func (c *chaos) run() {
 			c.injectFault()
 			time.Sleep(time.Duration(c.rng.Int64N(int64(800 * time.Millisecond))))
 		}
-		c.repair()
+		c.healAll()
 		if c.rng.IntN(2) == 0 {
 			c.changeUnderReads()
 		}
 		c.checkRecovery()
 		if loss := c.rng.IntN(8); loss < 2 {
 			c.waitReplacementsKnown()
-			[]func(){c.loseRegistry, c.returnToOldRegistry}[loss]()
+			[]func(){c.loseRegistry, c.restoreStaleRegistry}[loss]()
 			c.rebuildFromPrimary()
 			c.checkRecovery()
 		}
@@ -163,36 +163,36 @@ func (c *chaos) run() {
 	c.pollers.stop()
 	c.background.Wait() // reads on an asynchronous standby are slow
 	c.waitHealthy()
-	if c.nodes[far] != nil {
-		c.waitFollowing(far) // The web UI reports an asynchronous standby that lags far behind.
+	if c.nodes[asyncName] != nil {
+		c.waitAsyncCaughtUp(asyncName) // The web UI reports an asynchronous standby that lags far behind.
 	}
 	c.checkWebUIsHealthy()
 	c.checkObservers()
 	c.checkStatuses()
 	c.checkHistory()
 	c.verify()
-	if c.nodes[far] != nil {
+	if c.nodes[asyncName] != nil {
 		c.checkAsyncStandby()
 	}
 }
 
 // checkAsyncStandby asserts that the asynchronous standby catches up with the primary and was never in sync.
 func (c *chaos) checkAsyncStandby() {
-	c.links(memnet.Link{}) // Reading a large map over the slow link would time out.
+	c.setAllLinks(memnet.Link{}) // Reading a large map over the slow link would time out.
 	c.eventually("the asynchronous standby matches the primary", func() bool {
 		want, err := c.http.replica(c.mapStatus().Primary)
-		have, errFar := c.http.replica(far)
-		return err == nil && errFar == nil && reflect.DeepEqual(want, have)
+		got, errAsync := c.http.replica(asyncName)
+		return err == nil && errAsync == nil && reflect.DeepEqual(want, got)
 	})
 	for _, e := range c.history() {
-		require.NotContains(c.t, e.Detail, "added "+far)
+		require.NotContains(c.t, e.Detail, "added "+asyncName)
 	}
 }
 
-func (c *chaos) anyNode() string { return c.names()[c.rng.IntN(len(c.names()))] }
+func (c *chaos) randomNode() string { return c.nodeNames()[c.rng.IntN(len(c.nodeNames()))] }
 
 func (c *chaos) injectFault() {
-	name := c.anyNode()
+	name := c.randomNode()
 	running := c.nodes[name].running()
 	switch c.rng.IntN(23) {
 	case 0:
@@ -201,7 +201,7 @@ func (c *chaos) injectFault() {
 		}
 	case 1:
 		if running {
-			c.powerCut(name)
+			c.powerLoss(name)
 		}
 	case 2, 3, 4:
 		c.revive(name)
@@ -212,16 +212,16 @@ func (c *chaos) injectFault() {
 	case 6, 7:
 		c.injectLinkFault()
 	case 8:
-		c.logs.note("all links are healed")
+		c.logs.logAction("all links are healed")
 		c.net.HealAll()
-		c.lanLinks()
+		c.setLANLatency()
 	case 9:
 		c.injectMonitorFault()
 	case 10:
 		c.loseDisk()
 	case 11:
-		c.logs.note("all nodes are revived")
-		for _, name := range c.names() {
+		c.logs.logAction("all nodes are revived")
+		for _, name := range c.nodeNames() {
 			c.revive(name)
 		}
 	case 12, 13, 14:
@@ -238,9 +238,9 @@ func (c *chaos) injectFault() {
 	}
 }
 
-// powerCut is like powerOff, but the disk also loses unsynced data.
-func (c *cluster) powerCut(name string, rng *rand.Rand) {
-	c.logs.note(name + " loses power and unsynced data")
+// powerLoss is like powerOff, but the disk also loses unsynced data.
+func (c *cluster) powerLoss(name string, rng *rand.Rand) {
+	c.logs.logAction(name + " loses power and unsynced data")
 	c.net.PowerOff(c.http.host(name))
 	n := c.nodes[name]
 	n.mem = n.mem.PowerLoss(rng)
@@ -248,43 +248,43 @@ func (c *cluster) powerCut(name string, rng *rand.Rand) {
 	n.disk = memdisk.NewFaulty(n.mem)
 }
 
-func (c *chaos) powerCut(name string) { c.cluster.powerCut(name, c.rng) }
+func (c *chaos) powerLoss(name string) { c.cluster.powerLoss(name, c.rng) }
 
 func (c *chaos) injectLinkFault() {
 	hosts := c.hosts()[:len(c.hosts())-1] // exclude the client host
 	a, b := hosts[c.rng.IntN(len(hosts))], hosts[c.rng.IntN(len(hosts))]
 	switch c.rng.IntN(5) {
 	case 0:
-		c.logs.note("cut both " + a + " and " + b)
+		c.logs.logAction("cut both " + a + " and " + b)
 		c.net.CutBoth(a, b)
 	case 1:
-		c.logs.note("cut " + a + " to " + b)
+		c.logs.logAction("cut " + a + " to " + b)
 		c.net.Cut(a, b)
 	case 2:
-		c.logs.note("lossy " + a + " and " + b)
-		c.late = append(c.late, [2]string{a, b})
-		c.link(a, b, memnet.Link{Delay: time.Millisecond, Jitter: 50 * time.Millisecond, Loss: 0.3})
+		c.logs.logAction("lossy " + a + " and " + b)
+		c.delayedLinks = append(c.delayedLinks, [2]string{a, b})
+		c.setLink(a, b, memnet.Link{Delay: time.Millisecond, Jitter: 50 * time.Millisecond, Loss: 0.3})
 	case 3:
-		c.logs.note("reset " + a + " and " + b)
+		c.logs.logAction("reset " + a + " and " + b)
 		c.net.Reset(a, b)
 	case 4:
-		c.late = append(c.late, [2]string{a, b})
-		c.logs.note("starved " + a + " to " + b)
+		c.delayedLinks = append(c.delayedLinks, [2]string{a, b})
+		c.logs.logAction("starved " + a + " to " + b)
 		c.net.SetLink(a, b, memnet.Link{Rate: 4 << 10 << c.rng.IntN(8)})
 	}
 }
 
-func (c *chaos) anyMonitor() string {
+func (c *chaos) randomMonitor() string {
 	names := c.monitorNames()
 	return names[c.rng.IntN(len(names))]
 }
 
 func (c *chaos) injectMonitorFault() {
-	name := c.anyMonitor()
+	name := c.randomMonitor()
 	switch {
 	case !c.monitors[name].running():
-		c.logs.note(name + " starts")
-		c.startMonitorOf(name)
+		c.logs.logAction(name + " starts")
+		c.startMonitor(name)
 	case c.opts.monitors > 1 && c.rng.IntN(3) == 0:
 		c.freeze(name)
 		time.Sleep(time.Duration(c.rng.Int64N(int64(time.Second))))
@@ -292,14 +292,14 @@ func (c *chaos) injectMonitorFault() {
 	case c.rng.IntN(2) == 0:
 		c.stall(name, time.Duration(c.rng.Int64N(int64(time.Second))))
 	default:
-		c.crashMonitorOf(name)
+		c.crashMonitor(name)
 	}
 }
 
 // loseDisk wipes the victim's disk.
 func (c *chaos) loseDisk() {
 	if name := c.crashVictim(); name != "" {
-		c.logs.note(name + " loses its disk")
+		c.logs.logAction(name + " loses its disk")
 		c.wipe(name)
 		c.victim = ""
 	}
@@ -316,33 +316,33 @@ func (c *chaos) crashVictim() string {
 		c.crash(name)
 	}
 	time.Sleep(time.Second) // its request to shrink the in-sync set to itself may be in flight
-	if g := c.mapStatus(); slices.ContainsFunc(g.InSync, func(other string) bool { return other != name }) {
+	if m := c.mapStatus(); slices.ContainsFunc(m.InSync, func(other string) bool { return other != name }) {
 		return name
 	}
 	return ""
 }
 
-// repair heals all faults.
-func (c *chaos) repair() {
-	c.logs.note("all faults are healed")
+// healAll heals all faults.
+func (c *chaos) healAll() {
+	c.logs.logAction("all faults are healed")
 	c.net.HealAll()
-	c.lanLinks()
-	for _, pair := range c.late {
+	c.setLANLatency()
+	for _, pair := range c.delayedLinks {
 		c.net.Reset(pair[0], pair[1])
 	}
-	c.late = nil
+	c.delayedLinks = nil
 	c.net.SetResolver(memnet.ResolverResponds)
-	c.emptyDisks()
+	c.freeDisks()
 	c.repairDisks()
-	c.full = false
+	c.disksFull = false
 	c.background.Wait()
 	for _, name := range c.monitorNames() {
 		c.unfreeze(name)
 		if !c.monitors[name].running() {
-			c.startMonitorOf(name)
+			c.startMonitor(name)
 		}
 	}
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		for _, operation := range append(diskOperations, allocateOperation) {
 			c.nodes[name].disk.Heal(operation) // cancel faults that have not fired yet
 		}

@@ -27,14 +27,14 @@ import (
 )
 
 const (
-	// A run consists of bucketRounds rounds of faults. The cluster must recover after each.
-	bucketRounds        = 2
-	bucketRoundDuration = 30 * time.Second
-	// longestFault bounds the duration of a fault and the delay of a late bucket write.
-	longestFault = 8 * time.Second
-	// bucketRecoveryTimeout bounds the time from the end of all faults until the cluster can again tolerate the loss of
+	// A run consists of witnessChaosRounds rounds of faults. The cluster must recover after each.
+	witnessChaosRounds   = 2
+	witnessRoundDuration = 30 * time.Second
+	// maxFaultDuration bounds the duration of a fault and the delay of a late bucket write.
+	maxFaultDuration = 8 * time.Second
+	// witnessRecoveryTimeout bounds the time from the end of all faults until the cluster can again tolerate the loss of
 	// either machine.
-	bucketRecoveryTimeout = 30 * time.Second
+	witnessRecoveryTimeout = 30 * time.Second
 )
 
 // TestChaos_Witness injects overlapping random faults into two machines and their bucket while clients and admin
@@ -45,7 +45,7 @@ func TestChaos_Witness(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, _ clusterOptions) {
-		x := &bucketChaos{
+		injector := &witnessChaos{
 			chaos:   &chaos{rng: rand.New(rand.NewPCG(seed, 3)), pollers: &pollers{serving: map[protocol.Epoch]string{}}},
 			delay:   []time.Duration{bucketDelay, 10 * time.Millisecond, 400 * time.Millisecond}[seed%3],
 			isDown:  map[string]bool{},
@@ -54,26 +54,26 @@ func TestChaos_Witness(t *testing.T) {
 			events:  map[uint64]registry.HistoryEvent{},
 		}
 		o := twoMachines()
-		o.monitor = func(o *monitor.Options) { o.Bucket.Proxy = x.observer(machineOf(o.Name)) }
+		o.monitor = func(o *monitor.Options) { o.Bucket.Proxy = injector.requestHook(machineHosting(o.Name)) }
 		withCluster(t, o, func(_ *testing.T, c *cluster) {
-			x.cluster = c
+			injector.cluster = c
 			// When changes are rare, a returning monitor is often up to date, and only heartbeats trigger an acquire.
-			x.run([]time.Duration{700 * time.Millisecond, 7 * time.Second}[seed%4/3])
+			injector.run([]time.Duration{700 * time.Millisecond, 7 * time.Second}[seed%4/3])
 		})
 	})
 }
 
-// bucketChaos is one run of TestChaos_Witness. The test goroutine injects and heals all faults; see
+// witnessChaos is one run of TestChaos_Witness. The test goroutine injects and heals all faults; see
 // chaos_witness_faults_test.go.
-type bucketChaos struct {
+type witnessChaos struct {
 	*chaos
-	delay       time.Duration     // object store latency in the absence of faults
-	repairs     []repair          // for the active faults, earliest first
-	keepsObject bool              // the object must not be deleted in this round
-	store       fakebucket.Faults // last argument to setStore
-	isDown      map[string]bool   // monitors stopped by a fault
-	faults      int
-	slowest     time.Duration // longest recovery time
+	delay           time.Duration     // object store latency in the absence of faults
+	repairs         []repair          // for the active faults, earliest first
+	preserveObject  bool              // the object must not be deleted in this round
+	store           fakebucket.Faults // last argument to setStore
+	isDown          map[string]bool   // monitors stopped by a fault
+	faults          int
+	maxRecoveryTime time.Duration // longest recovery time
 
 	mu        sync.Mutex                       // guards the fields below
 	requests  chan bucketRequest               // delivers requests to a waiting interrupt; set once
@@ -100,20 +100,20 @@ type bucketRequest struct {
 	from sharedMachine
 }
 
-// observer returns a proxy function that observes each of m's object store requests before it is sent. It never selects
+// requestHook returns a proxy function that observes each of m's object store requests before it is sent. It never selects
 // a proxy.
-func (b *bucketChaos) observer(m sharedMachine) func(*http.Request) (*url.URL, error) {
+func (c *witnessChaos) requestHook(m sharedMachine) func(*http.Request) (*url.URL, error) {
 	return func(r *http.Request) (none *url.URL, err error) {
-		if !strings.HasPrefix(path.Base(r.URL.Path), bucketName+"-") {
+		if !strings.HasPrefix(path.Base(r.URL.Path), witnessName+"-") {
 			return none, nil // Part of the object store self-test.
 		}
-		kind, err := kindOf(r)
-		b.mu.Lock()
-		b.sent[kind]++
-		b.object = r.URL.Path
-		b.noteObject()
-		requests := b.requests
-		b.mu.Unlock()
+		kind, err := classifyRequest(r)
+		c.mu.Lock()
+		c.sent[kind]++
+		c.object = r.URL.Path
+		c.observeObject()
+		requests := c.requests
+		c.mu.Unlock()
 		select {
 		case requests <- bucketRequest{kind, m}:
 			time.Sleep(time.Microsecond) // Let interrupt set a fault before the request arrives.
@@ -123,7 +123,7 @@ func (b *bucketChaos) observer(m sharedMachine) func(*http.Request) (*url.URL, e
 	}
 }
 
-func kindOf(r *http.Request) (requestKind, error) {
+func classifyRequest(r *http.Request) (requestKind, error) {
 	if r.Method == http.MethodGet {
 		return objectRead, nil
 	}
@@ -133,168 +133,168 @@ func kindOf(r *http.Request) (requestKind, error) {
 	}
 	var o witness.Object
 	err = json.NewDecoder(body).Decode(&o)
-	return writeOf(o), err
+	return classifyWrite(o), err
 }
 
-func writeOf(o witness.Object) requestKind {
+func classifyWrite(o witness.Object) requestKind {
 	if len(o.InSync) == 1 {
 		return acquireWrite
 	}
 	return releaseWrite
 }
 
-// noteObject returns the stored witness object and records the write that produced it. The caller must hold b.mu.
-func (b *bucketChaos) noteObject() (o witness.Object) {
-	if b.requests != nil && json.Unmarshal(b.bucket.Objects()[b.object], &o) == nil { // b.cluster is set before b.requests.
-		b.applied[o.Nonce] = writeOf(o)
+// observeObject returns the stored witness object and records the write that produced it. The caller must hold c.mu.
+func (c *witnessChaos) observeObject() (o witness.Object) {
+	if c.requests != nil && json.Unmarshal(c.bucket.Objects()[c.object], &o) == nil { // c.cluster is set before c.requests.
+		c.applied[o.Nonce] = classifyWrite(o)
 	}
 	return o
 }
 
 // run injects the faults and checks the results. changeInterval is the interval between admin requests to each monitor.
-func (b *bucketChaos) run(changeInterval time.Duration) {
-	began := time.Now()
-	b.mu.Lock()
-	b.requests = make(chan bucketRequest) // Blocking on a channel made outside the bubble would stop its clock.
-	b.mu.Unlock()
-	b.lanLinks()
-	b.setStore(fakebucket.Faults{})
-	b.pace = 200 * time.Millisecond
+func (c *witnessChaos) run(changeInterval time.Duration) {
+	start := time.Now()
+	c.mu.Lock()
+	c.requests = make(chan bucketRequest) // Blocking on a channel made outside the bubble would stop its clock.
+	c.mu.Unlock()
+	c.setLANLatency()
+	c.setStore(fakebucket.Faults{})
+	c.loadInterval = 200 * time.Millisecond
 	var stops []func()
 	for _, m := range bothMachines() {
-		stops = append(stops, b.startLoadAt(m).stop,
-			repeat(200*time.Millisecond, func() { b.noteServing(m.node) }),
-			repeat(changeInterval, func() { b.changeRegistry(m.monitor) }),
-			repeat(time.Second, func() { b.compareHistory(m.monitor) }))
+		stops = append(stops, c.startLoadAt(m).stop,
+			repeat(200*time.Millisecond, func() { c.recordServing(m.node) }),
+			repeat(changeInterval, func() { c.changeRegistry(m.monitor) }),
+			repeat(time.Second, func() { c.compareHistory(m.monitor) }))
 	}
 	stop := func() {
 		for _, stop := range stops {
 			stop()
 		}
-		b.background.Wait()
+		c.background.Wait()
 	}
 	defer stop()
-	for range bucketRounds {
-		b.causeFaults()
-		b.awaitHealthy()
-		b.checkRegistry()
+	for range witnessChaosRounds {
+		c.injectFaults()
+		c.awaitHealthy()
+		c.checkRegistry()
 	}
 	stop()
-	b.checkStatuses()
-	b.checkHistory()
-	b.verify()
-	require.Zero(b.t, b.logs.count("quarantining the Raft log"), "no monitor restarted with a stale log")
-	b.report(time.Since(began))
+	c.checkStatuses()
+	c.checkHistory()
+	c.verify()
+	require.Zero(c.t, c.logs.count("quarantining the Raft log"), "no monitor restarted with a stale log")
+	c.report(time.Since(start))
 }
 
 // changeRegistry changes a setting to a unique value and records whether the monitor acknowledged it.
-func (b *bucketChaos) changeRegistry(name string) {
-	b.mu.Lock()
-	b.requested++
-	value := time.Hour + time.Duration(b.requested)*time.Second
-	b.mu.Unlock()
-	a := b.http.sendWithin(3*time.Second, http.MethodPatch, monitorAt(name)+"/v1/config", fmt.Sprintf(`{"replace_after":%q}`, value))
-	if a.code() == "" {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		b.confirmed = append(b.confirmed, fmt.Sprintf("replace-after is %s ", value))
+func (c *witnessChaos) changeRegistry(name string) {
+	c.mu.Lock()
+	c.requested++
+	value := time.Hour + time.Duration(c.requested)*time.Second
+	c.mu.Unlock()
+	resp := c.http.sendWithin(3*time.Second, http.MethodPatch, monitorAt(name)+"/v1/config", fmt.Sprintf(`{"replace_after":%q}`, value))
+	if resp.code() == "" {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.confirmed = append(c.confirmed, fmt.Sprintf("replace-after is %s ", value))
 	}
 }
 
 // compareHistory returns a monitor's history after checking it against all events seen so far. Monitors report only
 // committed events, so an ID must always identify the same event.
-func (b *bucketChaos) compareHistory(name string) []registry.HistoryEvent {
+func (c *witnessChaos) compareHistory(name string) []registry.HistoryEvent {
 	var h registry.History
-	a := b.http.sendWithin(time.Second, http.MethodGet, monitorAt(name)+"/v1/history", "")
-	if a.code() != "" || json.Unmarshal(a.body, &h) != nil {
+	resp := c.http.sendWithin(time.Second, http.MethodGet, monitorAt(name)+"/v1/history", "")
+	if resp.code() != "" || json.Unmarshal(resp.body, &h) != nil {
 		return nil
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, e := range h.Events {
-		if before, known := b.events[e.ID]; known && !reflect.DeepEqual(before, e) && !b.t.Failed() {
-			b.fail("histories diverge: %s reports %+v, previously %+v", name, e, before)
+		if before, known := c.events[e.ID]; known && !reflect.DeepEqual(before, e) && !c.t.Failed() {
+			c.fail("histories diverge: %s reports %+v, previously %+v", name, e, before)
 		}
-		b.events[e.ID] = e
+		c.events[e.ID] = e
 	}
 	return h.Events
 }
 
 // checkRegistry asserts that both monitors have every reported event and every acknowledged change.
-func (b *bucketChaos) checkRegistry() {
-	b.mu.Lock()
-	confirmed, latest := b.confirmed, uint64(0)
-	b.confirmed = nil
-	for id := range b.events {
+func (c *witnessChaos) checkRegistry() {
+	c.mu.Lock()
+	confirmed, latest := c.confirmed, uint64(0)
+	c.confirmed = nil
+	for id := range c.events {
 		latest = max(latest, id)
 	}
-	b.mu.Unlock()
+	c.mu.Unlock()
 	time.Sleep(time.Second) // Let the follower learn of the last commit.
-	for _, name := range b.monitorNames() {
-		events := b.compareHistory(name)
-		require.NotEmpty(b.t, events, name)
-		require.GreaterOrEqual(b.t, events[len(events)-1].ID, latest, "%s has lost events", name)
+	for _, name := range c.monitorNames() {
+		events := c.compareHistory(name)
+		require.NotEmpty(c.t, events, name)
+		require.GreaterOrEqual(c.t, events[len(events)-1].ID, latest, "%s has lost events", name)
 		for _, change := range confirmed {
 			isChange := func(e registry.HistoryEvent) bool { return strings.Contains(e.Detail, change) }
-			require.True(b.t, slices.ContainsFunc(events, isChange), "%s lost an acknowledged change: %s", name, change)
+			require.True(c.t, slices.ContainsFunc(events, isChange), "%s lost an acknowledged change: %s", name, change)
 		}
 	}
 }
 
 // awaitHealthy asserts that the cluster recovers in time. It intervenes only to add back a witness that an admin
 // request removed.
-func (b *bucketChaos) awaitHealthy() {
-	b.logs.note("all faults are over")
-	began := time.Now()
-	b.background.Wait()
-	for why := b.unhealthyReason(); why != ""; why = b.unhealthyReason() {
-		require.Less(b.t, time.Since(began), bucketRecoveryTimeout, why)
-		if view := b.http.cluster(); view.Leader != "" && len(view.MonitorProcesses()) == len(view.Monitors) {
-			b.http.send(http.MethodPost, monitorAt(view.Leader)+wire.PathMonitors, addBucketBody)
+func (c *witnessChaos) awaitHealthy() {
+	c.logs.logAction("all faults are over")
+	start := time.Now()
+	c.background.Wait()
+	for reason := c.unhealthyReason(); reason != ""; reason = c.unhealthyReason() {
+		require.Less(c.t, time.Since(start), witnessRecoveryTimeout, reason)
+		if view := c.http.cluster(); view.Leader != "" && len(view.MonitorProcesses()) == len(view.Monitors) {
+			c.http.send(http.MethodPost, monitorAt(view.Leader)+wire.PathMonitors, addWitnessBody)
 		}
 		time.Sleep(250 * time.Millisecond)
 	}
-	b.slowest = max(b.slowest, time.Since(began))
-	b.logs.note("the cluster is healthy")
+	c.maxRecoveryTime = max(c.maxRecoveryTime, time.Since(start))
+	c.logs.logAction("the cluster is healthy")
 }
 
 // unhealthyReason explains why the cluster might not survive the loss of a machine, or returns "".
-func (b *bucketChaos) unhealthyReason() string {
-	b.mu.Lock()
-	o := b.noteObject()
-	b.mu.Unlock()
+func (c *witnessChaos) unhealthyReason() string {
+	c.mu.Lock()
+	o := c.observeObject()
+	c.mu.Unlock()
 	if len(o.InSync) != 2 {
 		return fmt.Sprintf("the object is %+v", o)
 	}
 	hasFault := func(m wire.MonitorStatus) bool { return !m.Reachable || cmp.Or(m.WitnessFault, m.DiskFault) != "" }
-	for _, name := range b.monitorNames() {
-		all := b.http.clusterAt(monitorAt(name)).Monitors
-		if len(all) != 3 || len(all[2].InSync) != 2 || slices.ContainsFunc(all, hasFault) || !b.ready(name) {
+	for _, name := range c.monitorNames() {
+		all := c.http.clusterAt(monitorAt(name)).Monitors
+		if len(all) != 3 || len(all[2].InSync) != 2 || slices.ContainsFunc(all, hasFault) || !c.ready(name) {
 			return fmt.Sprintf("%s is not ready or reports a fault: %+v", name, all)
 		}
 	}
-	if m := b.mapStatus(); !m.Serving || len(m.InSync) != 2 || !m.Failover.Possible {
+	if m := c.mapStatus(); !m.Serving || len(m.InSync) != 2 || !m.Failover.Possible {
 		return fmt.Sprintf("the map is %+v", m)
 	}
-	return strings.Join(b.problems(), "\n")
+	return strings.Join(c.problems(), "\n")
 }
 
 // report logs the run's statistics.
-func (b *bucketChaos) report(took time.Duration) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (c *witnessChaos) report(elapsed time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	kinds := map[string]int{}
-	for _, e := range b.events {
+	for _, e := range c.events {
 		kinds[e.Kind]++
 	}
 	applied := map[requestKind]int{}
-	for _, kind := range b.applied {
+	for _, kind := range c.applied {
 		applied[kind]++
 	}
-	require.NotZero(b.t, kinds["config"], "the registry has never changed")
-	b.t.Logf("%.0f s, %d faults, %d acquires (%d sent), %d releases (%d sent), %d failovers, %d switchovers, %d events, "+
+	require.NotZero(c.t, kinds["config"], "the registry has never changed")
+	c.t.Logf("%.0f s, %d faults, %d acquires (%d sent), %d releases (%d sent), %d failovers, %d switchovers, %d events, "+
 		"%d operations, %d new keys acknowledged, slowest recovery %.1f s",
-		took.Seconds(), b.faults, applied[acquireWrite], b.sent[acquireWrite], applied[releaseWrite], b.sent[releaseWrite],
-		kinds[registry.KindFailover], kinds[registry.KindSwitchover], len(b.events),
-		b.ledger.total()+b.ledger.shared.Len(), b.ledger.acknowledged(), b.slowest.Seconds())
+		elapsed.Seconds(), c.faults, applied[acquireWrite], c.sent[acquireWrite], applied[releaseWrite], c.sent[releaseWrite],
+		kinds[registry.KindFailover], kinds[registry.KindSwitchover], len(c.events),
+		c.ledger.total()+c.ledger.shared.Len(), c.ledger.acknowledged(), c.maxRecoveryTime.Seconds())
 }

@@ -99,7 +99,7 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 	}
 	for _, kind := range kinds {
 		for _, fault := range storageFaults {
-			for _, moment := range timings {
+			for _, timing := range timings {
 				for _, role := range []string{"primary", "standby"} {
 					if kind == wholeDirectory && fault.name != olderCopy.name {
 						continue
@@ -108,12 +108,12 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 					if (count-1)%stride != 0 {
 						continue
 					}
-					t.Run(path.Join(path.Base(kind), fault.name, moment.name, role), func(t *testing.T) {
+					t.Run(path.Join(path.Base(kind), fault.name, timing.name, role), func(t *testing.T) {
 						t.Parallel()
 						withCluster(t, withScrubInterval(scrubInterval), func(_ *testing.T, c *cluster) {
 							s := &storageCase{cluster: c, kind: kind, fault: fault}
 							s.prepare(role)
-							moment.run(s)
+							timing.run(s)
 							c.verify()
 						})
 					})
@@ -186,7 +186,7 @@ func (s *storageCase) inject() {
 		}
 		return
 	}
-	file := s.fileOf(s.victim, s.kind)
+	file := s.filePath(s.victim, s.kind)
 	versions := s.versions[file]
 	var older []byte
 	if len(versions) > 1 {
@@ -197,12 +197,12 @@ func (s *storageCase) inject() {
 	if s.kind == activeSegment {
 		at = used - 1 // Recovery cannot distinguish this from a torn write.
 	}
-	s.logs.note(fmt.Sprintf("%s: %s in %s at byte %d", s.victim, s.fault.name, file, at))
+	s.logs.logAction(fmt.Sprintf("%s: %s in %s at byte %d", s.victim, s.fault.name, file, at))
 	require.NoError(s.t, s.fault.inject(mem, file, at, older))
 }
 
-// fileOf returns the path of a node's file of the given kind.
-func (c *cluster) fileOf(name, kind string) string {
+// filePath returns the path of a node's file of the given kind.
+func (c *cluster) filePath(name, kind string) string {
 	fromEnd := slices.Index([]string{preparedSegment, activeSegment, sealedSegment}, kind)
 	if fromEnd < 0 {
 		return "/data/" + kind
@@ -251,11 +251,11 @@ func (s *storageCase) whileStopped() {
 // whileAllRestart injects the fault while all processes are down. The first node has enough time to be promoted before
 // the second starts.
 func (s *storageCase) whileAllRestart(first, second string) {
-	s.crashMonitor()
+	s.crashFirstMonitor()
 	s.crash(first)
 	s.crash(second)
 	s.injectWhileStopped()
-	s.startMonitor()
+	s.startFirstMonitor()
 	s.startOrReplace(first)
 	time.Sleep(5 * time.Second)
 	s.startOrReplace(second)
@@ -285,7 +285,7 @@ func (s *storageCase) startOrReplace(name string) {
 
 // corruptLastRecord flips a bit in the last record of a node's journal.
 func (c *cluster) corruptLastRecord(name string) {
-	require.NoError(c.t, c.nodes[name].mem.Corrupt(c.fileOf(name, activeSegment), func(b []byte) []byte {
+	require.NoError(c.t, c.nodes[name].mem.Corrupt(c.filePath(name, activeSegment), func(b []byte) []byte {
 		b[len(bytes.TrimRight(b, "\x00"))-1] ^= 1
 		return b
 	}))
@@ -297,7 +297,7 @@ func (c *cluster) corruptAndBlockRepair(name string) {
 	c.corruptLastRecord(name)
 }
 
-func (c *cluster) metricsOf(name string) string {
+func (c *cluster) scrapeMetrics(name string) string {
 	return string(c.http.send(http.MethodGet, address(name)+"/metrics", "").body)
 }
 
@@ -307,13 +307,13 @@ func TestRepair_IsReportedUntilItSucceeds(t *testing.T) {
 	withCluster(t, withScrubInterval(scrubInterval), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.mustPut("before", "v")
-		require.NotContains(t, c.metricsOf(standby), "understudy_scrub_completed_timestamp_seconds{")
+		require.NotContains(t, c.scrapeMetrics(standby), "understudy_scrub_completed_timestamp_seconds{")
 		c.corruptAndBlockRepair(standby)
 		time.Sleep(2 * scrubInterval)
 		count := len(listFiles(t, c.nodes[standby].mem, journalDir))
 		time.Sleep(2 * scrubInterval)
 		require.Len(t, listFiles(t, c.nodes[standby].mem, journalDir), count, "retries must not add segments")
-		require.Contains(t, c.metricsOf(standby), "understudy_disk_repairing 1")
+		require.Contains(t, c.scrapeMetrics(standby), "understudy_disk_repairing 1")
 		require.Len(t, c.repairsAndFailures(), 1)
 		report := health.Assess(c.http.cluster(), health.Process{}, nil)
 		require.Equal(t, health.AtRisk, report.Code)
@@ -324,8 +324,8 @@ func TestRepair_IsReportedUntilItSucceeds(t *testing.T) {
 		c.nodes[standby].disk.Heal("journal snapshot")
 		c.eventually("the repair succeeds", func() bool { return len(c.repairsAndFailures()) == 0 })
 		require.Equal(t, health.Healthy, health.Assess(c.http.cluster(), health.Process{}, nil).Code)
-		require.Contains(t, c.metricsOf(standby), "understudy_corruptions_total 1")
-		require.Contains(t, c.metricsOf(standby), "understudy_scrub_completed_timestamp_seconds{")
+		require.Contains(t, c.scrapeMetrics(standby), "understudy_corruptions_total 1")
+		require.Contains(t, c.scrapeMetrics(standby), "understudy_scrub_completed_timestamp_seconds{")
 		c.restartAlone(standby, primary)
 	})
 }
@@ -339,7 +339,7 @@ func TestRepair_StartsWhenCatchUpReadFails(t *testing.T) {
 		c.mustPut("missed", "v")
 		whileDown(func(*cluster, string) {})(c, primary) // Evicts the record from the primary's send buffer.
 		c.checkServed()
-		require.NoError(t, c.nodes[primary].mem.BreakSector(c.fileOf(primary, activeSegment), 0))
+		require.NoError(t, c.nodes[primary].mem.BreakSector(c.filePath(primary, activeSegment), 0))
 		c.start(standby)
 		c.waitReplicas()
 		c.eventually("the journal is repaired", func() bool { return c.logs.count("journal repaired") == 1 })

@@ -12,43 +12,43 @@ import (
 // once space is freed.
 func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for name, inject := range map[string]func(c *cluster){
 		"the primary is killed": func(c *cluster) {
 			primary, _ := c.roles()
 			c.crash(primary)
-			c.eventually("a new primary serves", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
+			c.eventually("a new primary serves", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != primary })
 			c.start(primary)
 		},
 		"all are killed": func(c *cluster) {
-			for _, name := range c.names() {
+			for _, name := range c.nodeNames() {
 				c.crash(name)
 			}
 			time.Sleep(time.Second)
-			for _, name := range c.names() {
+			for _, name := range c.nodeNames() {
 				c.start(name)
 			}
 		},
 		"all stop": func(c *cluster) {
-			for _, name := range c.names() {
+			for _, name := range c.nodeNames() {
 				c.stopNode(name)
 				c.start(name)
 			}
 		},
 	} {
 		scenario := func(t *testing.T, c *cluster) {
-			c.lanLinks()
+			c.setLANLatency()
 			c.mustPut("before", "v")
 			c.fillDisks()
 			for i := range 10 {
-				c.put(c.via, fmt.Sprint("big-", i), halfSegmentValue())
+				c.put(c.loadTarget, fmt.Sprint("big-", i), halfSegmentValue())
 			}
 			inject(c)
-			c.eventually("reads are still served", func() bool { return string(c.http.get(c.via, "before").body) == "v" })
-			for _, name := range c.names() {
+			c.eventually("reads are still served", func() bool { return string(c.http.get(c.loadTarget, "before").body) == "v" })
+			for _, name := range c.nodeNames() {
 				require.True(t, c.nodes[name].running(), "%s: %v", name, c.nodes[name].err)
 			}
-			c.emptyDisks()
+			c.freeDisks()
 			c.verify()
 			c.mustPut("after", "v")
 		}

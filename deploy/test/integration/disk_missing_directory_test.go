@@ -14,7 +14,7 @@ import (
 
 // renameDataDir renames a running node's data directory, which the node sees as a deletion.
 func (c *cluster) renameDataDir(name string) {
-	c.logs.note("the directory of " + name + " is renamed")
+	c.logs.logAction("the directory of " + name + " is renamed")
 	require.NoError(c.t, c.nodes[name].mem.Rename("", "/data", fmt.Sprint("/elsewhere-", time.Now().UnixNano())))
 }
 
@@ -64,14 +64,14 @@ func TestRenamedDirectory_AllNodesKeepData(t *testing.T) {
 		if c.nodes[first].running() {
 			first, last = last, first
 		}
-		require.Equal(t, problem.NoPrimary, c.put(c.via, "lost", "v"))
-		require.Equal(t, "v", string(c.http.get(c.via, "before").body))
+		require.Equal(t, problem.NoPrimary, c.put(c.loadTarget, "lost", "v"))
+		require.Equal(t, "v", string(c.http.get(c.loadTarget, "before").body))
 		for _, n := range c.http.cluster().Nodes {
 			require.True(t, n.Disk.DirMissing, n.Name)
 		}
 		c.awaitExitAndRestart(first)
 		c.awaitExitAndRestart(last)
 		c.verify()
-		require.Equal(t, "v", string(c.http.get(c.via, "before").body))
+		require.Equal(t, "v", string(c.http.get(c.loadTarget, "before").body))
 	})
 }

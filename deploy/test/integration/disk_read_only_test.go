@@ -15,13 +15,13 @@ import (
 // makeReadOnly makes a node's disk reject all writes. Monitors use a real disk, so for a monitor it instead fails the
 // disk probe and the current process's Raft log writes.
 func (c *cluster) makeReadOnly(name string) {
-	c.logs.note("the disk of " + name + " turns read-only")
+	c.logs.logAction("the disk of " + name + " turns read-only")
 	if n := c.nodes[name]; n != nil {
 		n.mem.SetReadOnly(true)
 		return
 	}
 	c.logDisks[name].readOnly.Store(true)
-	c.logDisks[name].checkFails.Store(true)
+	c.logDisks[name].failProbe.Store(true)
 }
 
 // repairDisks reverts makeReadOnly on all disks.
@@ -34,7 +34,7 @@ func (c *cluster) repairDisks() {
 	}
 	for _, name := range c.monitorNames() {
 		c.logDisks[name].readOnly.Store(false)
-		c.logDisks[name].checkFails.Store(false)
+		c.logDisks[name].failProbe.Store(false)
 	}
 }
 
@@ -95,12 +95,12 @@ func TestReadOnlyDisk_StatusListsMonitors(t *testing.T) {
 		c.makeReadOnly(first)
 		c.eventually("a new leader is elected", func() bool { return c.leader() != first && c.leader() != "" })
 		require.False(t, c.ready(first))
-		c.crashMonitorOf(first)
+		c.crashMonitor(first)
 		c.awaitProblem(first + " is down")
 		c.awaitProblem("monitor " + first + " has a failed disk: repair or replace it (")
 		require.True(t, c.mapStatus().Failover.Possible)
 
-		c.startMonitorOf(first)
+		c.startMonitor(first)
 		for _, name := range c.followers() {
 			if name != first {
 				c.makeReadOnly(name)
@@ -118,7 +118,7 @@ func TestReadOnlyDisk_StatusListsMonitors(t *testing.T) {
 // the old leader cannot persist. It keeps running and rejoins after the disk is repaired, with or without a restart.
 func TestReadOnlyDisk_MonitorRunsWithoutVoting(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for name, restarts := range map[string]bool{"repaired": false, "restarted": true} {
 		try(name, func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
@@ -132,16 +132,16 @@ func TestReadOnlyDisk_MonitorRunsWithoutVoting(t *testing.T) {
 				require.Empty(t, c.http.clusterAt(monitorAt(first)).Leader, "its status should be stale")
 				time.Sleep(3 * time.Second) // Let the others persist its log position.
 
-				c.crashMonitorOf(c.leader())
+				c.crashMonitor(c.leader())
 				time.Sleep(2 * time.Second)
 				require.Empty(t, c.leader(), "a monitor with a read-only disk must not vote")
 				if restarts {
-					c.crashMonitorOf(first)
-					c.startMonitorOf(first)
+					c.crashMonitor(first)
+					c.startMonitor(first)
 				}
 				c.repairDisks()
 				c.start(primary)
-				c.waitInSync(c.names()...)
+				c.waitInSync(c.nodeNames()...)
 				require.Zero(t, c.logs.count("restarting as a new monitor"))
 			})
 		})

@@ -43,24 +43,24 @@ func TestRequests_RejectedWithoutBuffering(t *testing.T) {
 	o := twoNodes()
 	o.settings = func(s *protocol.Settings) { s.MinReplicas = 2 }
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, standby := c.roles()
 		status := func(method, url string, header ...string) int {
 			return c.http.sendWithin(100*time.Millisecond, method, url, "", header...).status
 		}
-		many := strings.Repeat(`"1", `, 299) + `"1"`
+		manyETags := strings.Repeat(`"1", `, 299) + `"1"`
 		for _, at := range []string{monitorAddress, address(primary), address(standby)} {
 			for _, method := range []string{http.MethodGet, http.MethodPut} {
 				require.Equal(t, http.StatusRequestEntityTooLarge, status(method, at+"/v1/kv/"+strings.Repeat("k", 17_000)))
-				require.Equal(t, http.StatusBadRequest, status(method, at+"/v1/kv/k", "If-None-Match", many))
+				require.Equal(t, http.StatusBadRequest, status(method, at+"/v1/kv/k", "If-None-Match", manyETags))
 			}
 			require.Equal(t, http.StatusBadRequest, status(http.MethodGet, at+"/v1/watch?since=1000000"))
 		}
 
 		c.net.CutBoth(primary, standby)
 		c.waitInSync(primary)
-		a := c.http.sendWithin(100*time.Millisecond, http.MethodPut, monitorAddress+"/v1/kv/few", "v")
-		require.Equal(t, problem.TooFewReplicas, a.code())
+		resp := c.http.sendWithin(100*time.Millisecond, http.MethodPut, monitorAddress+"/v1/kv/few", "v")
+		require.Equal(t, problem.TooFewReplicas, resp.code())
 	})
 }
 
@@ -119,7 +119,7 @@ func TestAssignment_DuplicatesAndStaleAreIgnored(t *testing.T) {
 		c.waitInSync(next)
 		assignments = append(assignments, c.assignment(next))
 		c.start(old)
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		assignments = append(assignments, c.assignment(next))
 		l := c.startLoad("load", 1)
 		time.Sleep(200 * time.Millisecond) // let the nodes receive the latest configuration
@@ -128,7 +128,7 @@ func TestAssignment_DuplicatesAndStaleAreIgnored(t *testing.T) {
 		monitor := newClient(c.dialAs(access.Peer{Role: access.RoleMonitor, Name: monitorName}))
 		defer monitor.close()
 		for _, assignment := range slices.Repeat(assignments, 2) {
-			for _, name := range c.names() {
+			for _, name := range c.nodeNames() {
 				url := "http://" + address(name) + wire.PathAssign
 				req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, url, strings.NewReader(assignment))
 				require.NoError(t, err)

@@ -27,12 +27,12 @@ var topologies = []struct {
 
 // faultCase is a fault injected into a larger cluster under load, with bounds on its impact.
 type faultCase struct {
-	name   string
-	inject func(f *faultCluster)
-	pause  time.Duration  // maximum time without an acknowledged write
-	epoch  protocol.Epoch // expected final epoch; 0 means any
-	// rejects is set if inject expects rejected requests. Otherwise no request may fail.
-	rejects bool
+	name     string
+	inject   func(f *faultCluster)
+	maxPause time.Duration  // maximum time without an acknowledged write
+	epoch    protocol.Epoch // expected final epoch; 0 means any
+	// allowRejections is set if inject expects rejected requests. Otherwise no request may fail.
+	allowRejections bool
 }
 
 // faultCluster is a fault case's cluster and the initial roles of its nodes.
@@ -46,7 +46,7 @@ type faultCluster struct {
 // match the ledger. Cases alternate between the topologies, unless runsVariable is set, in which case each runs in all
 // of them.
 func runFaultCases(t *testing.T, o clusterOptions, cases ...faultCase) {
-	try := variants(t)
+	try := sampledRunner(t)
 	for n, topology := range topologies {
 		o.settings = func(s *protocol.Settings) {
 			s.ReplaceAfter = protocol.Duration(5 * time.Second)
@@ -65,12 +65,12 @@ func runFaultCases(t *testing.T, o clusterOptions, cases ...faultCase) {
 }
 
 func (fc faultCase) run(t *testing.T, c *cluster) {
-	c.lanLinks()
-	g := c.mapStatus()
-	f := &faultCluster{cluster: c, primary: g.Primary, standbys: c.standbys(), spares: g.Spares}
+	c.setLANLatency()
+	m := c.mapStatus()
+	f := &faultCluster{cluster: c, primary: m.Primary, standbys: c.standbys(), spares: m.Spares}
 	l := c.startLoad("load", 2)
 	time.Sleep(300 * time.Millisecond)
-	pause := c.measurePauseWithInterval(paced(5*time.Millisecond), "p", func() {
+	pause := c.measurePauseWithInterval(scaledInterval(5*time.Millisecond), "p", func() {
 		fc.inject(f)
 		time.Sleep(time.Second)
 	})
@@ -81,8 +81,8 @@ func (fc faultCase) run(t *testing.T, c *cluster) {
 	c.waitHealthy()
 	l.stop()
 	t.Logf("pause %s", pause)
-	require.Less(t, pause, fc.pause)
-	if !fc.rejects {
+	require.Less(t, pause, fc.maxPause)
+	if !fc.allowRejections {
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "all requests should succeed")
 	}
 	if fc.epoch > 0 {
@@ -95,20 +95,20 @@ func (fc faultCase) run(t *testing.T, c *cluster) {
 func (c *cluster) waitHealthy() {
 	c.t.Helper()
 	diagnosis := ""
-	for began := time.Now(); ; c.awaitNextPoll() {
+	for start := time.Now(); ; c.awaitNextPoll() {
 		diagnosis = health.Diagnose(c.http.cluster(), c.replicationFactor())
 		if diagnosis == "" {
 			synctest.Wait() // see waitSettled
 			return
 		}
-		require.Less(c.t, time.Since(began), waitTimeout, diagnosis)
+		require.Less(c.t, time.Since(start), waitTimeout, diagnosis)
 	}
 }
 
 // waitInSyncCount waits until exactly n replicas are in sync, regardless of membership.
 func (f *faultCluster) waitInSyncCount(n int) {
 	f.t.Helper()
-	f.eventually("the in-sync set changes", func() bool { g := f.mapStatus(); return g.Serving && len(g.InSync) == n })
+	f.eventually("the in-sync set changes", func() bool { m := f.mapStatus(); return m.Serving && len(m.InSync) == n })
 }
 
 // waitMembers waits until all named nodes have become members.
@@ -123,22 +123,22 @@ func (f *faultCluster) waitMembers(names ...string) {
 // waitNewPrimary waits until a node other than the initial primary is serving.
 func (f *faultCluster) waitNewPrimary() {
 	f.t.Helper()
-	f.eventually("a new primary", func() bool { g := f.mapStatus(); return g.Serving && g.Primary != f.primary })
+	f.eventually("a new primary", func() bool { m := f.mapStatus(); return m.Serving && m.Primary != f.primary })
 }
 
 // requireNoFailover asserts that the map has no serving primary, and that the status names the nodes it is waiting for.
 func (f *faultCluster) requireNoFailover(names ...string) {
 	f.t.Helper()
-	g := f.mapStatus()
-	require.False(f.t, g.Serving)
-	require.False(f.t, g.Failover.Possible)
+	m := f.mapStatus()
+	require.False(f.t, m.Serving)
+	require.False(f.t, m.Failover.Possible)
 	for _, name := range names {
-		require.Contains(f.t, g.Failover.Reason, name)
+		require.Contains(f.t, m.Failover.Reason, name)
 	}
 }
 
-// cutFromMonitors partitions a node from all monitors.
-func (f *faultCluster) cutFromMonitors(name string) {
+// partitionFromMonitors partitions a node from all monitors.
+func (f *faultCluster) partitionFromMonitors(name string) {
 	for _, m := range f.monitorNames() {
 		f.net.CutBoth(name, m)
 	}

@@ -20,7 +20,7 @@ func (f *faultCluster) failAllocation(name string) {
 // writeBig writes more data than fits in a node's allocated segments.
 func (f *faultCluster) writeBig(prefix string) (code problem.Code) {
 	for i := 0; i < 10 && code == ""; i++ {
-		code = f.put(f.via, fmt.Sprint(prefix, i), halfSegmentValue())
+		code = f.put(f.loadTarget, fmt.Sprint(prefix, i), halfSegmentValue())
 	}
 	return code
 }
@@ -29,38 +29,38 @@ func (f *faultCluster) writeBig(prefix string) (code problem.Code) {
 func TestFiveNodes_FullDisks(t *testing.T) {
 	t.Parallel()
 	runFaultCases(t, fiveNodes(), faultCase{
-		name: "standby", pause: crashedStandby, epoch: 1,
+		name: "standby", maxPause: crashedStandbyPause, epoch: 1,
 		inject: func(f *faultCluster) {
 			f.failAllocation(f.standbys[0])
 			require.Empty(f.t, f.writeBig("big-"))
 			f.waitInSyncCount(2)
-			g := f.mapStatus()
-			require.NotContains(f.t, g.InSync, f.standbys[0], "a standby with a full disk must not be promotable")
-			require.Equal(f.t, f.standbys[1], f.allMaps()[g.Name].Failover.Candidate)
+			m := f.mapStatus()
+			require.NotContains(f.t, m.InSync, f.standbys[0], "a standby with a full disk must not be promotable")
+			require.Equal(f.t, f.standbys[1], f.allMaps()[m.Name].Failover.Candidate)
 			require.Empty(f.t, f.writeBig("more-"), "writes are still accepted")
 		},
 	}, faultCase{
-		name: "primary", pause: requestTimeout, rejects: true,
+		name: "primary", maxPause: requestTimeout, allowRejections: true,
 		inject: func(f *faultCluster) {
 			f.failAllocation(f.standbys[0])
 			require.Empty(f.t, f.writeBig("big-"))
 			f.waitInSyncCount(2)
 			f.failAllocation(f.primary)
 			require.Equal(f.t, problem.DiskFull, f.writeBig("more-"))
-			require.Equal(f.t, http.StatusOK, f.http.get(f.via, "load-0-0").status, "reads are still served")
+			require.Equal(f.t, http.StatusOK, f.http.get(f.loadTarget, "load-0-0").status, "reads are still served")
 			f.eventually("the standby with free space is promoted", func() bool { return f.mapStatus().Primary == f.standbys[1] })
 			require.Empty(f.t, f.writeBig("room-"))
 		},
 	}, faultCase{
-		name: "all nodes", pause: requestTimeout, epoch: 2, rejects: true,
+		name: "all nodes", maxPause: requestTimeout, epoch: 2, allowRejections: true,
 		inject: func(f *faultCluster) {
-			for _, name := range f.names() {
+			for _, name := range f.nodeNames() {
 				f.failAllocation(name)
 			}
 			require.NotEmpty(f.t, f.writeBig("big-"))
 			time.Sleep(5 * time.Second)
 			require.EqualValues(f.t, 2, f.mapStatus().Epoch, "a standby detects a full disk only on allocation, but the primary must not flap")
-			require.Equal(f.t, http.StatusOK, f.http.get(f.via, "load-0-0").status, "reads are still served")
+			require.Equal(f.t, http.StatusOK, f.http.get(f.loadTarget, "load-0-0").status, "reads are still served")
 		},
 	})
 }
@@ -68,29 +68,29 @@ func TestFiveNodes_FullDisks(t *testing.T) {
 // Disks stall on fsync.
 func TestFiveNodes_StalledDisks(t *testing.T) {
 	t.Parallel()
-	stall := func(names func(*faultCluster) []string, then func(*faultCluster)) func(*faultCluster) {
+	stall := func(names func(*faultCluster) []string, check func(*faultCluster)) func(*faultCluster) {
 		return func(f *faultCluster) {
 			var releases []func()
 			for _, name := range names(f) {
 				releases = append(releases, f.nodes[name].disk.Stall("journal sync"))
 			}
-			then(f)
+			check(f)
 			for _, release := range releases {
 				release()
 			}
 		}
 	}
 	runFaultCases(t, fiveNodes(), faultCase{
-		name: "standby", pause: silentStandby, epoch: 1,
+		name: "standby", maxPause: unresponsiveStandbyPause, epoch: 1,
 		inject: stall(func(f *faultCluster) []string { return f.standbys[:1] }, func(f *faultCluster) { f.waitInSyncCount(2) }),
 	}, faultCase{
-		name: "primary and a standby", pause: 3 * time.Second, epoch: 2,
+		name: "primary and a standby", maxPause: 3 * time.Second, epoch: 2,
 		inject: stall(func(f *faultCluster) []string { return []string{f.primary, f.standbys[0]} }, func(f *faultCluster) {
 			f.waitNewPrimary()
 			require.Equal(f.t, f.standbys[1], f.mapStatus().Primary, "the standby with a healthy disk should be promoted")
 		}),
 	}, faultCase{
-		name: "all replicas", pause: 8 * time.Second, epoch: 1,
+		name: "all replicas", maxPause: 8 * time.Second, epoch: 1,
 		inject: stall(func(f *faultCluster) []string { return append(f.standbys, f.primary) }, func(f *faultCluster) { time.Sleep(5 * time.Second) }),
 	})
 }

@@ -19,9 +19,9 @@ func TestFiveNodes_MaintenanceAndRemoval(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	runFaultCases(t, fiveNodes(), faultCase{
-		name: "a standby in maintenance", pause: crashedPrimary, epoch: 2,
+		name: "a standby in maintenance", maxPause: crashedPrimaryPause, epoch: 2,
 		inject: func(f *faultCluster) {
-			f.maintain(f.standbys[0], true)
+			f.setMaintenance(f.standbys[0], true)
 			f.waitInSyncCount(2)
 			f.crash(f.primary)
 			f.waitNewPrimary()
@@ -31,10 +31,10 @@ func TestFiveNodes_MaintenanceAndRemoval(t *testing.T) {
 			require.Contains(f.t, f.mapStatus().Members, f.standbys[0], "a node in maintenance remains a member")
 		},
 	}, faultCase{
-		name: "all standbys in maintenance", pause: 5 * time.Second, epoch: 2,
+		name: "all standbys in maintenance", maxPause: 5 * time.Second, epoch: 2,
 		inject: func(f *faultCluster) {
 			for _, name := range f.standbys {
-				f.maintain(name, true)
+				f.setMaintenance(name, true)
 			}
 			f.waitInSyncCount(1)
 			f.crash(f.primary)
@@ -44,9 +44,9 @@ func TestFiveNodes_MaintenanceAndRemoval(t *testing.T) {
 			f.waitInSyncCount(1)
 		},
 	}, faultCase{
-		name: "a spare in maintenance", pause: crashedStandby, epoch: 1,
+		name: "a spare in maintenance", maxPause: crashedStandbyPause, epoch: 1,
 		inject: func(f *faultCluster) {
-			f.maintain(f.spares[0], true)
+			f.setMaintenance(f.spares[0], true)
 			f.crash(f.standbys[0])
 			f.waitMembers(f.spares[1])
 			require.NotContains(f.t, f.mapStatus().Members, f.spares[0])
@@ -54,11 +54,11 @@ func TestFiveNodes_MaintenanceAndRemoval(t *testing.T) {
 		},
 	})
 	var removals []faultCase
-	for _, leaver := range []string{"standby", "another", "spare", "primary"} {
+	for _, leavingNode := range []string{"standby", "another", "spare", "primary"} {
 		for _, after := range []time.Duration{0, 61 * time.Millisecond} {
 			removals = append(removals, faultCase{
-				name: fmt.Sprintf("%s is removed %s after the crash", leaver, after), pause: crashedPrimary, epoch: 2,
-				inject: func(f *faultCluster) { f.removeAfterDeath(f.hostOf(leaver), after) },
+				name: fmt.Sprintf("%s is removed %s after the crash", leavingNode, after), maxPause: crashedPrimaryPause, epoch: 2,
+				inject: func(f *faultCluster) { f.removeAfterDeath(f.resolveRole(leavingNode), after) },
 			})
 		}
 	}
@@ -67,20 +67,20 @@ func TestFiveNodes_MaintenanceAndRemoval(t *testing.T) {
 
 // removeAfterDeath crashes the primary and then requests the permanent removal of leaver, which may be rejected. If it
 // is removed, its disk is wiped so that it can join again.
-func (f *faultCluster) removeAfterDeath(leaver string, after time.Duration) {
+func (f *faultCluster) removeAfterDeath(leavingNode string, after time.Duration) {
 	f.t.Helper()
 	f.crash(f.primary)
 	time.Sleep(after)
-	removed := f.remove(leaver).status == http.StatusOK
+	removed := f.remove(leavingNode).status == http.StatusOK
 	f.waitNewPrimary()
 	f.waitInSyncCount(3)
 	if removed {
-		f.eventually("the node has left the map", func() bool { return !slices.Contains(f.mapStatus().Members, leaver) })
-		if f.nodes[leaver].running() {
-			f.crash(leaver)
+		f.eventually("the node has left the map", func() bool { return !slices.Contains(f.mapStatus().Members, leavingNode) })
+		if f.nodes[leavingNode].running() {
+			f.crash(leavingNode)
 		}
-		f.eventually("the node is unregistered", func() bool { return f.uuid(leaver) == "" })
-		f.wipe(leaver)
+		f.eventually("the node is unregistered", func() bool { return f.uuid(leavingNode) == "" })
+		f.wipe(leavingNode)
 	}
 }
 
@@ -88,16 +88,16 @@ func (f *faultCluster) removeAfterDeath(leaver string, after time.Duration) {
 func TestFiveNodes_SlowStandbys(t *testing.T) {
 	t.Parallel()
 	runFaultCases(t, fiveNodes(), faultCase{
-		name: "one is slow", pause: silentStandby, epoch: 1,
+		name: "one is slow", maxPause: unresponsiveStandbyPause, epoch: 1,
 		inject: func(f *faultCluster) {
 			f.setLinksFrom(f.standbys[0], memnet.Link{Delay: 600 * time.Millisecond})
 			f.waitInSyncCount(2)
-			began := time.Now()
+			start := time.Now()
 			f.mustPut("quick", "v")
-			require.Less(f.t, time.Since(began), 10*time.Millisecond)
+			require.Less(f.t, time.Since(start), 10*time.Millisecond)
 		},
 	}, faultCase{
-		name: "both are slow", pause: silentStandby, epoch: 1,
+		name: "both are slow", maxPause: unresponsiveStandbyPause, epoch: 1,
 		inject: func(f *faultCluster) {
 			for _, name := range f.standbys {
 				f.setLinksFrom(name, memnet.Link{Delay: 600 * time.Millisecond})
@@ -107,9 +107,9 @@ func TestFiveNodes_SlowStandbys(t *testing.T) {
 			f.waitInSyncCount(2)
 		},
 	}, faultCase{
-		name: "one is starved", pause: silentStandby, epoch: 1,
+		name: "one is starved", maxPause: unresponsiveStandbyPause, epoch: 1,
 		inject: func(f *faultCluster) {
-			for _, name := range f.names() {
+			for _, name := range f.nodeNames() {
 				if name != f.standbys[0] {
 					f.net.SetLink(name, f.standbys[0], memnet.Link{Rate: 1 << 10})
 				}
@@ -117,17 +117,17 @@ func TestFiveNodes_SlowStandbys(t *testing.T) {
 			f.waitInSyncCount(2)
 		},
 	}, faultCase{
-		name: "one is flapping", pause: silentStandby, epoch: 1,
+		name: "one is flapping", maxPause: unresponsiveStandbyPause, epoch: 1,
 		inject: func(f *faultCluster) {
 			for _, want := range []time.Duration{1, 2, 4, 8} {
 				f.waitInSyncCount(3)
 				f.freeze(f.standbys[0])
 				f.waitInSyncCount(2)
 				f.unfreeze(f.standbys[0])
-				began := time.Now()
+				start := time.Now()
 				f.waitInSyncCount(3)
-				require.InDelta(f.t, (want * time.Second).Seconds(), time.Since(began).Seconds(), 0.7)
-				require.Equal(f.t, protocol.StateStandby, f.stateOf(f.standbys[1]))
+				require.InDelta(f.t, (want * time.Second).Seconds(), time.Since(start).Seconds(), 0.7)
+				require.Equal(f.t, protocol.StateStandby, f.nodeState(f.standbys[1]))
 			}
 		},
 	})
@@ -135,15 +135,15 @@ func TestFiveNodes_SlowStandbys(t *testing.T) {
 
 // setLinksFrom applies l to the links from a node to all other nodes.
 func (f *faultCluster) setLinksFrom(name string, l memnet.Link) {
-	for _, other := range f.names() {
+	for _, other := range f.nodeNames() {
 		if other != name {
 			f.net.SetLink(name, other, l)
 		}
 	}
 }
 
-// stateOf returns a node's self-reported state.
-func (f *faultCluster) stateOf(name string) protocol.State {
+// nodeState returns a node's self-reported state.
+func (f *faultCluster) nodeState(name string) protocol.State {
 	f.t.Helper()
 	hb, err := f.http.heartbeat(name)
 	require.NoError(f.t, err)

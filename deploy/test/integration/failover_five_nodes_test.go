@@ -17,10 +17,10 @@ import (
 
 // Guaranteed maximum write pause for each kind of failure; see [TestFailover_BoundsWritePause].
 const (
-	crashedPrimary = 250 * time.Millisecond
-	silentPrimary  = time.Second
-	crashedStandby = 150 * time.Millisecond
-	silentStandby  = 700 * time.Millisecond
+	crashedPrimaryPause      = 250 * time.Millisecond
+	unresponsivePrimaryPause = time.Second
+	crashedStandbyPause      = 150 * time.Millisecond
+	unresponsiveStandbyPause = 700 * time.Millisecond
 )
 
 // fillers is the number of large values needed for a snapshot transfer to take seconds at fillRate, and for the first
@@ -35,7 +35,7 @@ func (f *faultCluster) throttleSpares() {
 	for i := range fillers {
 		f.mustPut(fmt.Sprintf("filler-%d", i), halfSegmentValue())
 	}
-	for _, from := range f.names() {
+	for _, from := range f.nodeNames() {
 		for _, to := range f.spares {
 			f.net.SetLink(from, to, memnet.Link{Rate: fillRate})
 		}
@@ -75,7 +75,7 @@ func TestFiveNodes_PrimaryDiesDuringSnapshotTransfer(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	runFaultCases(t, fiveNodes(), faultCase{
-		name: "a standby is left", pause: crashedPrimary, epoch: 2,
+		name: "a standby is left", maxPause: crashedPrimaryPause, epoch: 2,
 		inject: func(f *faultCluster) {
 			f.throttleSpares()
 			f.crash(f.standbys[0])
@@ -89,7 +89,7 @@ func TestFiveNodes_PrimaryDiesDuringSnapshotTransfer(t *testing.T) {
 			f.eventually("the spare is in sync", func() bool { return slices.Contains(f.mapStatus().InSync, f.spares[0]) })
 		},
 	}, faultCase{
-		name: "no standby is left", pause: 8 * time.Second, epoch: 2,
+		name: "no standby is left", maxPause: 8 * time.Second, epoch: 2,
 		inject: func(f *faultCluster) {
 			f.throttleSpares()
 			for _, name := range f.standbys {
@@ -113,21 +113,21 @@ func TestFiveNodes_StandbysPartitionedFromMonitor(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	runFaultCases(t, fiveNodes(), faultCase{
-		name: "one, then both", pause: 50 * time.Millisecond, epoch: 1,
+		name: "one, then both", maxPause: 50 * time.Millisecond, epoch: 1,
 		inject: func(f *faultCluster) {
 			for i, name := range f.standbys {
-				f.cutFromMonitors(name)
+				f.partitionFromMonitors(name)
 				time.Sleep(2 * time.Second)
-				g := f.mapStatus()
-				require.Len(f.t, g.InSync, 3, "three replicas should remain in sync")
-				require.Equal(f.t, i == 0, g.Failover.Possible)
+				m := f.mapStatus()
+				require.Len(f.t, m.InSync, 3, "three replicas should remain in sync")
+				require.Equal(f.t, i == 0, m.Failover.Possible)
 			}
 			require.Contains(f.t, f.mapStatus().Failover.Reason, f.standbys[0])
 			require.Contains(f.t, f.mapStatus().Failover.Reason, f.standbys[1])
 			f.eventually("spares replace the standbys", func() bool {
-				g := f.mapStatus()
-				require.GreaterOrEqual(f.t, len(g.InSync), 3, "at least three replicas must stay in sync")
-				return g.Failover.Possible && slices.Equal(g.Members, slices.Sorted(slices.Values(append(f.spares, f.primary))))
+				m := f.mapStatus()
+				require.GreaterOrEqual(f.t, len(m.InSync), 3, "at least three replicas must stay in sync")
+				return m.Failover.Possible && slices.Equal(m.Members, slices.Sorted(slices.Values(append(f.spares, f.primary))))
 			})
 		},
 	})
@@ -151,18 +151,18 @@ func TestFiveNodes_BadLinks(t *testing.T) {
 		{"spare", monitorName},
 		{monitorName, "spare"},
 	} {
-		cases = append(cases, faultCase{name: pair[0] + " to " + pair[1], pause: silentPrimary, inject: func(f *faultCluster) {
-			f.net.Cut(f.hostOf(pair[0]), f.hostOf(pair[1]))
+		cases = append(cases, faultCase{name: pair[0] + " to " + pair[1], maxPause: unresponsivePrimaryPause, inject: func(f *faultCluster) {
+			f.net.Cut(f.resolveRole(pair[0]), f.resolveRole(pair[1]))
 			time.Sleep(1500 * time.Millisecond)
 			require.True(f.t, f.mapStatus().Serving)
 		}})
 	}
 	for _, role := range []string{"primary", "standby", "spare"} {
 		for name, l := range map[string]memnet.Link{"late": {Delay: 200 * time.Millisecond}, "lossy": {Delay: time.Millisecond, Loss: 0.3}} {
-			cases = append(cases, faultCase{name: role + " is " + name, pause: requestTimeout, inject: func(f *faultCluster) {
-				for _, other := range f.names() {
-					if victim := f.hostOf(role); other != victim {
-						f.link(victim, other, l)
+			cases = append(cases, faultCase{name: role + " is " + name, maxPause: requestTimeout, inject: func(f *faultCluster) {
+				for _, other := range f.nodeNames() {
+					if victim := f.resolveRole(role); other != victim {
+						f.setLink(victim, other, l)
 					}
 				}
 				time.Sleep(3 * time.Second)
@@ -173,8 +173,8 @@ func TestFiveNodes_BadLinks(t *testing.T) {
 	runFaultCases(t, fiveNodes(), cases...)
 }
 
-// hostOf returns the node that initially had role. Any other argument is returned as a host name.
-func (f *faultCluster) hostOf(role string) string {
+// resolveRole returns the node that initially had role. Any other argument is returned as a host name.
+func (f *faultCluster) resolveRole(role string) string {
 	switch role {
 	case "primary":
 		return f.primary
@@ -195,9 +195,9 @@ func TestFiveNodes_HalfOpenConnections(t *testing.T) {
 	t.Parallel()
 	var cases []faultCase
 	for _, dead := range []string{"primary", "standby", "spare"} {
-		promise := map[string]time.Duration{"primary": silentPrimary, "standby": silentStandby, "spare": 50 * time.Millisecond}[dead]
-		cases = append(cases, faultCase{name: dead, pause: promise, inject: func(f *faultCluster) {
-			victim := f.hostOf(dead)
+		maxPause := map[string]time.Duration{"primary": unresponsivePrimaryPause, "standby": unresponsiveStandbyPause, "spare": 50 * time.Millisecond}[dead]
+		cases = append(cases, faultCase{name: dead, maxPause: maxPause, inject: func(f *faultCluster) {
+			victim := f.resolveRole(dead)
 			f.powerOff(victim)
 			time.Sleep(5 * time.Second)
 			hb, err := f.http.heartbeat(f.mapStatus().Primary)
@@ -206,13 +206,13 @@ func TestFiveNodes_HalfOpenConnections(t *testing.T) {
 				require.Equal(f.t, p.UUID != f.uuid(victim), p.Connected, p.UUID)
 			}
 			f.eventually("all peers see the node as down", func() bool {
-				return !slices.ContainsFunc(f.names(), func(name string) bool {
+				return !slices.ContainsFunc(f.nodeNames(), func(name string) bool {
 					return slices.ContainsFunc(f.http.peers(name), func(p wire.Peer) bool { return p.Name == victim && p.Status == wire.PeerUp })
 				})
 			})
 		}})
 	}
-	cases = append(cases, faultCase{name: "the source of a snapshot", pause: silentPrimary, epoch: 2, inject: func(f *faultCluster) {
+	cases = append(cases, faultCase{name: "the source of a snapshot", maxPause: unresponsivePrimaryPause, epoch: 2, inject: func(f *faultCluster) {
 		f.throttleSpares()
 		f.crash(f.standbys[0])
 		f.waitMembers(f.spares[0])

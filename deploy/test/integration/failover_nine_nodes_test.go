@@ -23,24 +23,24 @@ func TestNineNodes_TolerateUnhealthyStandbys(t *testing.T) {
 		}
 	}
 	runFaultCases(t, clusterOptions{nodes: 9},
-		faultCase{name: "one frozen, one full", pause: silentStandby, epoch: 1, inject: degrade},
-		faultCase{name: "one full", pause: crashedStandby, epoch: 1, inject: func(f *faultCluster) {
+		faultCase{name: "one frozen, one full", maxPause: unresponsiveStandbyPause, epoch: 1, inject: degrade},
+		faultCase{name: "one full", maxPause: crashedStandbyPause, epoch: 1, inject: func(f *faultCluster) {
 			f.failAllocation(f.standbys[0])
 			require.Empty(f.t, f.writeBig("big-"))
 			f.waitInSyncCount(8)
 		}},
-		faultCase{name: "four die at once", pause: crashedStandby, epoch: 1, inject: func(f *faultCluster) {
+		faultCase{name: "four die at once", maxPause: crashedStandbyPause, epoch: 1, inject: func(f *faultCluster) {
 			for _, name := range f.standbys[:4] {
 				f.crash(name)
 			}
 			f.waitInSyncCount(5)
 		}},
-		faultCase{name: "the primary dies with two unhealthy standbys", pause: silentStandby, epoch: 2, inject: func(f *faultCluster) {
+		faultCase{name: "the primary dies with two unhealthy standbys", maxPause: unresponsiveStandbyPause, epoch: 2, inject: func(f *faultCluster) {
 			degrade(f)
 			f.crash(f.primary)
 			f.waitNewPrimary()
 		}},
-		faultCase{name: "the primary dies while both are in sync", pause: silentPrimary, inject: func(f *faultCluster) {
+		faultCase{name: "the primary dies while both are in sync", maxPause: unresponsivePrimaryPause, inject: func(f *faultCluster) {
 			f.freeze(f.standbys[0])
 			f.failAllocation(f.standbys[1])
 			f.crash(f.primary)

@@ -11,7 +11,7 @@ import (
 // pause.
 func TestSingleFault_FailsNoRequest(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, test := range []struct {
 		name     string
 		nodes    int
@@ -46,8 +46,8 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 		{"primary shuts down", 2, func(c *cluster, p, _ string) { c.terminate(p) }, 50 * time.Millisecond},
 		{"standby shuts down", 2, func(c *cluster, _, s string) { c.terminate(s) }, 50 * time.Millisecond},
 		{"a rolling restart", 2, rollingRestart, 50 * time.Millisecond},
-		{"primary goes into maintenance", 2, func(c *cluster, p, _ string) { c.maintain(p, true) }, 50 * time.Millisecond},
-		{"standby goes into maintenance", 2, func(c *cluster, _, s string) { c.maintain(s, true) }, 50 * time.Millisecond},
+		{"primary goes into maintenance", 2, func(c *cluster, p, _ string) { c.setMaintenance(p, true) }, 50 * time.Millisecond},
+		{"standby goes into maintenance", 2, func(c *cluster, _, s string) { c.setMaintenance(s, true) }, 50 * time.Millisecond},
 		{"primary crashes while failover is paused", 2, func(c *cluster, p, _ string) {
 			c.pauseFailover(true)
 			c.crash(p)
@@ -67,14 +67,14 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 // latency is below maxPause.
 func (c *cluster) requireNoFailedRequest(inject func(c *cluster, primary, standby string), maxPause time.Duration) {
 	c.t.Helper()
-	c.lanLinks()
+	c.setLANLatency()
 	primary, standby := c.roles()
-	l := c.startStrict()
+	l := c.startStrictLoad()
 	time.Sleep(300 * time.Millisecond)
 	inject(c, primary, standby)
 	time.Sleep(1500 * time.Millisecond)
 	c.heal()
-	c.waitInSync(c.names()...)
+	c.waitInSync(c.nodeNames()...)
 	time.Sleep(100 * time.Millisecond)
 	longest := l.stopAndVerify()
 	c.t.Logf("slowest of %d requests took %s", l.calls, longest)
@@ -84,13 +84,13 @@ func (c *cluster) requireNoFailedRequest(inject func(c *cluster, primary, standb
 // heal heals the network, ends maintenance and revives all nodes.
 func (c *cluster) heal() {
 	c.net.HealAll()
-	c.lanLinks()
+	c.setLANLatency()
 	for _, n := range c.http.cluster().Nodes {
 		if n.Maintenance {
-			c.maintain(n.Name, false)
+			c.setMaintenance(n.Name, false)
 		}
 	}
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		c.revive(name)
 	}
 }
@@ -104,7 +104,7 @@ func (c *cluster) freezeFor(name string, d time.Duration) {
 
 // isolate partitions a node from the other nodes and the first monitor.
 func (c *cluster) isolate(name string) {
-	for _, other := range append(c.names(), monitorName) {
+	for _, other := range append(c.nodeNames(), monitorName) {
 		if other != name {
 			c.net.CutBoth(name, other)
 		}
@@ -116,6 +116,6 @@ func rollingRestart(c *cluster, primary, standby string) {
 	for _, name := range []string{standby, primary} {
 		c.terminate(name)
 		c.start(name)
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 	}
 }

@@ -22,9 +22,9 @@ func TestFailover_PromotesStandbyAfterCrash(t *testing.T) {
 		c.mustPut("between", "2")
 
 		c.start(primary)
-		g := c.waitInSync(c.names()...)
-		require.Equal(t, standby, g.Primary, "the old primary returns as standby")
-		require.EqualValues(t, 2, g.Epoch)
+		m := c.waitInSync(c.nodeNames()...)
+		require.Equal(t, standby, m.Primary, "the old primary returns as standby")
+		require.EqualValues(t, 2, m.Epoch)
 		c.mustPut("after", "3")
 		c.verify()
 	})
@@ -36,18 +36,18 @@ func TestFailover_FencesFrozenPrimary(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{2, 3} {
 		withCluster(t, clusterOptions{nodes: nodes}, func(t *testing.T, c *cluster) {
-			c.lanLinks()
+			c.setLANLatency()
 			primary, _ := c.roles()
 			l := c.startLoad("load", 4) // also reads from the frozen node
 			time.Sleep(500 * time.Millisecond)
 			waiting := make(chan problem.Code, 1)
 			c.freeze(primary)
 			go func() { waiting <- c.put(address(primary), "sent-while-frozen", "v") }()
-			c.eventually("a new primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
+			c.eventually("a new primary", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != primary })
 			time.Sleep(time.Second)
 			c.unfreeze(primary)
 			require.Empty(t, <-waiting, "the new primary should apply the write")
-			c.waitInSync(c.names()...)
+			c.waitInSync(c.nodeNames()...)
 			l.stop()
 			c.verify()
 			require.EqualValues(t, 2, c.mapStatus().Epoch)
@@ -72,7 +72,7 @@ func TestFailover_BoundsWritePause(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-				c.lanLinks()
+				c.setLANLatency()
 				primary, standby := c.roles()
 				pause := c.measurePause("p", func() {
 					time.Sleep(300 * time.Millisecond)

@@ -26,18 +26,18 @@ type client struct {
 	aliases map[string]string
 
 	mu      sync.Mutex
-	hosts   map[string]string // host of each process, if it differs from the process name
-	pending map[*pending]bool // requests awaiting a response
+	hosts   map[string]string        // host of each process, if it differs from the process name
+	pending map[*pendingRequest]bool // requests awaiting a response
 }
 
-// pending is an in-flight request.
-type pending struct {
+// pendingRequest is an in-flight request.
+type pendingRequest struct {
 	method, url string
-	began       time.Time
+	startedAt   time.Time
 }
 
 func newClient(dial secure.Dial) *client {
-	return &client{hosts: map[string]string{}, pending: map[*pending]bool{}, http: &http.Client{
+	return &client{hosts: map[string]string{}, pending: map[*pendingRequest]bool{}, http: &http.Client{
 		Transport:     &http.Transport{DialContext: dial, DisableCompression: true, MaxIdleConnsPerHost: 64},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
@@ -57,7 +57,7 @@ func (c *client) move(name, host string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.hosts[name] = host
-	maps.DeleteFunc(c.pending, func(p *pending, _ bool) bool { return strings.HasPrefix(p.url, name+":") })
+	maps.DeleteFunc(c.pending, func(p *pendingRequest, _ bool) bool { return strings.HasPrefix(p.url, name+":") })
 }
 
 // hasMoved reports whether move was ever called for name.
@@ -67,16 +67,16 @@ func (c *client) hasMoved(name string) bool {
 	return c.hosts[name] != ""
 }
 
-// at replaces the process name in a URL or address with its current host. Tests refer to processes by name, and only
+// resolve replaces the process name in a URL or address with its current host. Tests refer to processes by name, and only
 // the client tracks their location.
-func (c *client) at(url string) string {
+func (c *client) resolve(url string) string {
 	name, rest, _ := strings.Cut(url, ":")
 	return c.host(name) + ":" + rest
 }
 
 // advertised returns the advertised address of the process that listens at address.
 func (c *client) advertised(address string) string {
-	return cmp.Or(c.aliases[c.at(address)], c.at(address))
+	return cmp.Or(c.aliases[c.resolve(address)], c.resolve(address))
 }
 
 // response is an HTTP response, or the error if none was received.
@@ -108,11 +108,11 @@ func (c *client) send(method, url, body string, header ...string) response {
 	return c.sendWithin(requestTimeout, method, url, body, header...)
 }
 
-func (c *client) sendWithin(limit time.Duration, method, url, body string, header ...string) response {
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
+func (c *client) sendWithin(timeout time.Duration, method, url, body string, header ...string) response {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	defer c.trackRequest(method, url)()
-	req, err := http.NewRequestWithContext(ctx, method, "http://"+c.at(url), strings.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, method, "http://"+c.resolve(url), strings.NewReader(body))
 	if err != nil {
 		return response{err: err}
 	}
@@ -128,16 +128,16 @@ func (c *client) sendWithin(limit time.Duration, method, url, body string, heade
 	return response{status: res.StatusCode, header: res.Header, body: text, err: err}
 }
 
-// adminWithHang sends an admin request with a deadline, as package client does. It calls hang between reading the
+// adminWithStall sends an admin request with a deadline, as package client does. It calls hang between reading the
 // monitor's clock and sending the request, and times out after one second.
-func (c *client) adminWithHang(hang func(), method, url, body string) response {
+func (c *client) adminWithStall(stall func(), method, url, body string) response {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, method, "http://"+c.at(url), strings.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, method, "http://"+c.resolve(url), strings.NewReader(body))
 	if err == nil {
 		err = web.SetDeadline(ctx, c.http, req)
 	}
-	hang()
+	stall()
 	if err != nil {
 		return response{err: err}
 	}
@@ -150,7 +150,7 @@ func (c *client) adminWithHang(hang func(), method, url, body string) response {
 
 // trackRequest marks a request as pending until the returned function is called.
 func (c *client) trackRequest(method, url string) (responded func()) {
-	p := &pending{method: method, url: url, began: time.Now()}
+	p := &pendingRequest{method: method, url: url, startedAt: time.Now()}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.pending[p] = true
@@ -162,11 +162,11 @@ func (c *client) trackRequest(method, url string) (responded func()) {
 }
 
 // pendingBefore returns the pending requests that were sent before the given time.
-func (c *client) pendingBefore(before time.Time) (all []pending) {
+func (c *client) pendingBefore(before time.Time) (all []pendingRequest) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for p := range c.pending {
-		if p.began.Before(before) {
+		if p.startedAt.Before(before) {
 			all = append(all, *p)
 		}
 	}
@@ -174,12 +174,12 @@ func (c *client) pendingBefore(before time.Time) (all []pending) {
 }
 
 // put writes a key through the monitor or node at the given address.
-func (c *client) put(at, key, value string) response {
-	return c.send(http.MethodPut, at+"/v1/kv/"+key, value)
+func (c *client) put(addr, key, value string) response {
+	return c.send(http.MethodPut, addr+"/v1/kv/"+key, value)
 }
 
-func (c *client) get(at, key string) response {
-	return c.send(http.MethodGet, at+"/v1/kv/"+key, "")
+func (c *client) get(addr, key string) response {
+	return c.send(http.MethodGet, addr+"/v1/kv/"+key, "")
 }
 
 // state is a map's contents and revision.
@@ -190,12 +190,12 @@ type state struct {
 
 // replica reads a node's local replica with stale consistency.
 func (c *client) replica(name string) (state, error) {
-	a := c.send(http.MethodGet, address(name)+"/v1/state", "", wire.HeaderConsistency, wire.Stale)
-	if a.err != nil || a.code() != "" {
-		return state{}, a.failure()
+	resp := c.send(http.MethodGet, address(name)+"/v1/state", "", wire.HeaderConsistency, wire.Stale)
+	if resp.err != nil || resp.code() != "" {
+		return state{}, resp.failure()
 	}
-	s := state{revision: a.header.Get(wire.HeaderRevision)}
-	return s, json.Unmarshal(a.body, &s.values)
+	s := state{revision: resp.header.Get(wire.HeaderRevision)}
+	return s, json.Unmarshal(resp.body, &s.values)
 }
 
 func (r response) failure() error {
@@ -208,9 +208,9 @@ func (r response) failure() error {
 // cluster returns the cluster status from the first monitor that claims leadership, or the zero value if none does.
 func (c *client) cluster() wire.Cluster {
 	var out wire.Cluster
-	for _, at := range c.monitors {
-		out = c.clusterAt(at)
-		if len(c.monitors) == 1 || slices.ContainsFunc(out.Monitors, func(m wire.MonitorStatus) bool { return m.Leader && m.Address == c.advertised(at) }) {
+	for _, addr := range c.monitors {
+		out = c.clusterAt(addr)
+		if len(c.monitors) == 1 || slices.ContainsFunc(out.Monitors, func(m wire.MonitorStatus) bool { return m.Leader && m.Address == c.advertised(addr) }) {
 			return out
 		}
 	}
@@ -218,10 +218,10 @@ func (c *client) cluster() wire.Cluster {
 }
 
 // clusterAt returns the cluster status from one monitor, or the zero value if it does not respond.
-func (c *client) clusterAt(at string) wire.Cluster {
+func (c *client) clusterAt(addr string) wire.Cluster {
 	var out wire.Cluster
-	if a := c.sendWithin(100*time.Millisecond, http.MethodGet, at+"/v1/cluster", ""); a.code() == "" {
-		_ = json.Unmarshal(a.body, &out) // on error, return the zero value
+	if resp := c.sendWithin(100*time.Millisecond, http.MethodGet, addr+"/v1/cluster", ""); resp.code() == "" {
+		_ = json.Unmarshal(resp.body, &out) // on error, return the zero value
 	}
 	return out
 }
@@ -229,9 +229,9 @@ func (c *client) clusterAt(at string) wire.Cluster {
 // heartbeat probes a node for its current state.
 func (c *client) heartbeat(name string) (wire.Heartbeat, error) {
 	var hb wire.Heartbeat
-	a := c.sendWithin(time.Second, http.MethodGet, address(name)+wire.PathProbe, "")
-	if a.err != nil || a.code() != "" {
-		return hb, a.failure()
+	resp := c.sendWithin(time.Second, http.MethodGet, address(name)+wire.PathProbe, "")
+	if resp.err != nil || resp.code() != "" {
+		return hb, resp.failure()
 	}
-	return hb, json.Unmarshal(a.body, &hb)
+	return hb, json.Unmarshal(resp.body, &hb)
 }

@@ -12,9 +12,9 @@ import (
 var sentField = regexp.MustCompile(`"sent":"([^"]*)Z"`)
 
 // skewWallClock offsets the wall clock time that a node reports in its heartbeats.
-func skewWallClock(who string, by time.Duration) func(string, daemon.Network) daemon.Network {
+func skewWallClock(target string, offset time.Duration) func(string, daemon.Network) daemon.Network {
 	return func(name string, n daemon.Network) daemon.Network {
-		if name != who {
+		if name != target {
 			return n
 		}
 		dial := n.Dial
@@ -23,7 +23,7 @@ func skewWallClock(who string, by time.Duration) func(string, daemon.Network) da
 			if err != nil || address != monitorAddress {
 				return c, err
 			}
-			return &shiftedConn{Conn: c, by: by}, nil
+			return &shiftedConn{Conn: c, offset: offset}, nil
 		}
 		return n
 	}
@@ -31,7 +31,7 @@ func skewWallClock(who string, by time.Duration) func(string, daemon.Network) da
 
 type shiftedConn struct {
 	net.Conn
-	by time.Duration
+	offset time.Duration
 }
 
 // Write implements net.Conn. It relies on each heartbeat being a single write, and preserves its length.
@@ -43,6 +43,6 @@ func (c *shiftedConn) Write(b []byte) (int, error) {
 			return field
 		}
 		layout := "2006-01-02T15:04:05.000000000"[:len(text)]
-		return []byte(`"sent":"` + at.Add(c.by).Format(layout) + `Z"`)
+		return []byte(`"sent":"` + at.Add(c.offset).Format(layout) + `Z"`)
 	}))
 }

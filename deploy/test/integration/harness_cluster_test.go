@@ -39,10 +39,10 @@ type cluster struct {
 	secret string // line of the secret file, if the cluster uses one
 	opts   clusterOptions
 
-	monitors map[string]*process
-	via      string        // address through which loads send requests
-	pace     time.Duration // interval between a load writer's requests
-	nodes    map[string]*node
+	monitors     map[string]*process
+	loadTarget   string        // address through which loads send requests
+	loadInterval time.Duration // interval between a load writer's requests
+	nodes        map[string]*node
 	// extraNodes holds the processes running on cloned data directories, by host.
 	extraNodes map[string]*extraNode
 	http       *client
@@ -64,13 +64,13 @@ type clusterOptions struct {
 	node        func(name string, o *appnode.Options)
 	network     func(name string, n daemon.Network) daemon.Network
 	secret      bool // enable TLS
-	bucket      bool // see twoMachines
+	witness     bool // see twoMachines
 }
 
 // process is one incarnation of a daemon.
 type process struct {
 	cancel context.CancelFunc
-	ended  chan struct{}
+	done   chan struct{}
 	err    error // set before ended is closed
 }
 
@@ -88,14 +88,14 @@ func withCluster(t *testing.T, o clusterOptions, scenario func(t *testing.T, c *
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, dir, o)
 		for _, name := range c.monitorNames() {
-			c.startMonitorOf(name)
+			c.startMonitor(name)
 		}
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			c.start(name)
 		}
 		c.waitReplicas()
 		c.eventually("all nodes are registered", func() bool { return len(c.mapStatus().Spares) == o.nodes-c.replicationFactor() })
-		if o.bucket {
+		if o.witness {
 			c.waitWitnessHealthy()
 		}
 		scenario(t, c)
@@ -108,7 +108,7 @@ func threeNodes() clusterOptions { return clusterOptions{nodes: 3} }
 func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 	c := &cluster{
 		t: t, seed: 1, dir: dir, secret: secure.GenerateSecret(), opts: o, logs: &logBuffer{},
-		nodes: map[string]*node{}, extraNodes: map[string]*extraNode{}, ledger: newLedger(t), monitors: map[string]*process{}, via: monitorAddress, pace: 10 * time.Millisecond,
+		nodes: map[string]*node{}, extraNodes: map[string]*extraNode{}, ledger: newLedger(t), monitors: map[string]*process{}, loadTarget: monitorAddress, loadInterval: 10 * time.Millisecond,
 	}
 	c.net = memnet.New(c.seed)
 	c.logDisks = map[string]*logDisk{}
@@ -121,7 +121,7 @@ func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 	}
 	// Cleanups run in reverse order, so the logs are printed after any failure, including one during shutdown.
 	t.Cleanup(func() { c.logs.printIfFailed(t) })
-	if o.bucket {
+	if o.witness {
 		c.addBucketStore()
 	}
 	t.Cleanup(c.stop)
@@ -140,14 +140,14 @@ func (c *cluster) stop() {
 	for host := range c.extraNodes {
 		c.removeExtraNode(host)
 	}
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		c.stopNode(name)
 	}
 	c.http.close()
 	c.net.Close()
 }
 
-func (c *cluster) names() []string {
+func (c *cluster) nodeNames() []string {
 	var names []string
 	for name := range c.nodes {
 		names = append(names, name)
@@ -171,9 +171,9 @@ func (c *cluster) network(name, host string) daemon.Network {
 
 func startProcess(fn func(ctx context.Context) error) *process {
 	ctx, cancel := context.WithCancel(context.Background())
-	p := &process{cancel: cancel, ended: make(chan struct{})}
+	p := &process{cancel: cancel, done: make(chan struct{})}
 	go func() {
-		defer close(p.ended)
+		defer close(p.done)
 		p.err = fn(ctx)
 	}()
 	return p
@@ -184,7 +184,7 @@ func (p *process) running() bool {
 		return false
 	}
 	select {
-	case <-p.ended:
+	case <-p.done:
 		return false
 	default:
 		return true
@@ -194,14 +194,14 @@ func (p *process) running() bool {
 // stop cancels the process and waits for it to exit.
 func (p *process) stop() error {
 	p.cancel()
-	<-p.ended
+	<-p.done
 	return p.err
 }
 
-func (c *cluster) startMonitor() { c.startMonitorOf(monitorName) }
+func (c *cluster) startFirstMonitor() { c.startMonitor(monitorName) }
 
-// crashMonitor kills the monitor without a graceful shutdown.
-func (c *cluster) crashMonitor() { c.crashMonitorOf(monitorName) }
+// crashFirstMonitor kills the monitor without a graceful shutdown.
+func (c *cluster) crashFirstMonitor() { c.crashMonitor(monitorName) }
 
 func address(name string) string { return name + ":8081" }
 
@@ -219,7 +219,7 @@ func (c *cluster) startOn(n *node, name, host string) {
 	if c.opts.node != nil {
 		c.opts.node(name, &o)
 	}
-	c.logs.note(name + " starts on " + host)
+	c.logs.logAction(name + " starts on " + host)
 	n.process = startProcess(func(ctx context.Context) error { return appnode.Run(ctx, o) })
 }
 
@@ -233,14 +233,14 @@ func (c *cluster) stopNode(name string) {
 
 // crash kills a node like SIGKILL: it immediately loses access to the network and its disk.
 func (c *cluster) crash(name string) {
-	c.logs.note(name + " crashes")
+	c.logs.logAction(name + " crashes")
 	c.net.Crash(c.http.host(name))
 	c.nodes[name].kill()
 }
 
 // powerOff kills a node without closing its connections, so its peers can only time out.
 func (c *cluster) powerOff(name string) {
-	c.logs.note(name + " loses power")
+	c.logs.logAction(name + " loses power")
 	c.net.PowerOff(c.http.host(name))
 	c.nodes[name].kill()
 }
@@ -267,17 +267,17 @@ func (c *cluster) newDisk() *memdisk.Disk {
 
 // freeze suspends a process's sockets, like SIGSTOP.
 func (c *cluster) freeze(name string) {
-	c.logs.note(name + " freezes")
+	c.logs.logAction(name + " freezes")
 	c.net.Freeze(c.http.host(name))
 }
 
 func (c *cluster) unfreeze(name string) {
-	c.logs.note(name + " resumes")
+	c.logs.logAction(name + " resumes")
 	c.net.Unfreeze(c.http.host(name))
 }
 
-// link configures both directions between two hosts.
-func (c *cluster) link(a, b string, l memnet.Link) {
+// setLink configures both directions between two hosts.
+func (c *cluster) setLink(a, b string, l memnet.Link) {
 	c.net.SetLink(a, b, l)
 	c.net.SetLink(b, a, l)
 }

@@ -16,38 +16,38 @@ import (
 const (
 	sharedPrefix = "shared-"
 	sharedKeys   = 3
-	// sharedWait is the timeout for an operation on a shared key, after which its outcome is unknown.
-	sharedWait = 2 * time.Second
+	// sharedKeyTimeout is the timeout for an operation on a shared key, after which its outcome is unknown.
+	sharedKeyTimeout = 2 * time.Second
 )
 
 // accessSharedKey writes a shared key through via or reads one from at, depending on turn.
-func (c *cluster) accessSharedKey(via, at, value string, turn int) {
-	c.accessSharedKeyWithin(sharedWait, via, at, value, turn)
+func (c *cluster) accessSharedKey(via, readAddr, value string, step int) {
+	c.accessSharedKeyWithin(sharedKeyTimeout, via, readAddr, value, step)
 }
 
 // accessSharedKeyWithin is like accessSharedKey, but takes a timeout and returns the response.
-func (c *cluster) accessSharedKeyWithin(limit time.Duration, via, at, value string, turn int) response {
-	key := fmt.Sprint(sharedPrefix, turn%sharedKeys)
-	if turn%2 == 0 {
+func (c *cluster) accessSharedKeyWithin(timeout time.Duration, via, readAddr, value string, step int) response {
+	key := fmt.Sprint(sharedPrefix, step%sharedKeys)
+	if step%2 == 0 {
 		call := c.ledger.shared.Begin(history.Operation{Kind: history.Write, Key: key, Value: value})
-		a := c.http.sendWithin(limit, http.MethodPut, via+"/v1/kv/"+key, value)
-		if code := a.code(); code == "" {
+		resp := c.http.sendWithin(timeout, http.MethodPut, via+"/v1/kv/"+key, value)
+		if code := resp.code(); code == "" {
 			call.Done()
 		} else if code != problem.OutcomeUnknown && code != noResponse {
 			call.NotApplied()
 		}
-		return a
+		return resp
 	}
 	call := c.ledger.shared.Begin(history.Operation{Kind: history.Read, Key: key})
-	a := c.http.sendWithin(limit, http.MethodGet, at+"/v1/kv/"+key, "")
+	resp := c.http.sendWithin(timeout, http.MethodGet, readAddr+"/v1/kv/"+key, "")
 	switch {
-	case a.err != nil:
-	case a.status == http.StatusOK:
-		call.Returned(string(a.body))
-	case a.status == http.StatusNotFound:
+	case resp.err != nil:
+	case resp.status == http.StatusOK:
+		call.Returned(string(resp.body))
+	case resp.status == http.StatusNotFound:
 		call.Returned("")
 	}
-	return a
+	return resp
 }
 
 // checkShared checks that the history of the shared keys, followed by a read of state, is linearizable.
@@ -70,9 +70,9 @@ func TestHistory_DetectsStaleReadAndLostWrite(t *testing.T) {
 		c.verify()
 		c.ledger.shared.Begin(history.Operation{Kind: history.Read, Key: sharedPrefix + "0"}).Returned("load-0-0")
 		c.ledger.shared.Begin(history.Operation{Kind: history.Read, Key: sharedPrefix + "1"}).Returned("")
-		broken := c.ledger.shared.Check(0).Violations
-		require.Len(t, broken, 2)
-		require.Contains(t, broken[0], "cannot linearize read load-0-0")
-		require.Contains(t, broken[1], "cannot linearize read nothing")
+		violations := c.ledger.shared.Check(0).Violations
+		require.Len(t, violations, 2)
+		require.Contains(t, violations[0], "cannot linearize read load-0-0")
+		require.Contains(t, violations[1], "cannot linearize read nothing")
 	})
 }

@@ -21,26 +21,26 @@ import (
 type ledger struct {
 	t        *testing.T
 	mu       sync.Mutex
-	done     map[string]string       // acknowledged
+	acked    map[string]string       // acknowledged
 	rejected map[string]problem.Code // reported as definitely not applied
 	unknown  map[string]string
-	tried    int
+	attempts int
 	// shared is the history of the keys with multiple writers, whose final values say nothing about individual writes.
 	shared *history.History
 }
 
 func newLedger(t *testing.T) *ledger {
-	return &ledger{t: t, done: map[string]string{}, rejected: map[string]problem.Code{}, unknown: map[string]string{}, shared: history.New(nil)}
+	return &ledger{t: t, acked: map[string]string{}, rejected: map[string]problem.Code{}, unknown: map[string]string{}, shared: history.New(nil)}
 }
 
-// note records the outcome of a write.
-func (l *ledger) note(key, value string, a response) problem.Code {
+// record records the outcome of a write.
+func (l *ledger) record(key, value string, resp response) problem.Code {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	code := a.code()
-	l.tried++
-	if a.err == nil && a.status < http.StatusMultipleChoices {
-		l.done[key] = value
+	code := resp.code()
+	l.attempts++
+	if resp.err == nil && resp.status < http.StatusMultipleChoices {
+		l.acked[key] = value
 	} else if code == problem.OutcomeUnknown || code == noResponse {
 		l.unknown[key] = value
 	} else {
@@ -62,18 +62,18 @@ func (l *ledger) check(state map[string]string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var lost []string
-	for key, value := range l.done {
+	for key, value := range l.acked {
 		if state[key] != value {
 			lost = append(lost, key)
 		}
 	}
 	slices.Sort(lost)
-	require.Empty(l.t, lost, "%d of %d acknowledged writes are lost", len(lost), len(l.done))
+	require.Empty(l.t, lost, "%d of %d acknowledged writes are lost", len(lost), len(l.acked))
 	for key, code := range l.rejected {
 		require.NotContains(l.t, state, key, "a write rejected with %s was applied", code)
 	}
 	for key, value := range state {
-		if isUntracked(key) || l.done[key] == value || l.unknown[key] == value {
+		if isUntracked(key) || l.acked[key] == value || l.unknown[key] == value {
 			continue
 		}
 		require.Fail(l.t, "the state contains a value that was never written", "%s=%s", key, value)
@@ -90,31 +90,31 @@ func isUntracked(key string) bool {
 func (l *ledger) acknowledged() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.done)
+	return len(l.acked)
 }
 
 // total returns the number of attempted writes.
 func (l *ledger) total() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.tried
+	return l.attempts
 }
 
 // put writes a key through at and records the outcome.
-func (c *cluster) put(at, key, value string) problem.Code {
-	return c.ledger.note(key, value, c.http.put(at, key, value))
+func (c *cluster) put(addr, key, value string) problem.Code {
+	return c.ledger.record(key, value, c.http.put(addr, key, value))
 }
 
 // mustPut writes a key through c.via and asserts success.
 func (c *cluster) mustPut(key, value string) {
 	c.t.Helper()
-	require.Empty(c.t, c.put(c.via, key, value), key)
+	require.Empty(c.t, c.put(c.loadTarget, key, value), key)
 }
 
 // load writes through a monitor and reads back from every process until it is stopped.
 type load struct {
 	cancel context.CancelFunc
-	wait   sync.WaitGroup
+	wg     sync.WaitGroup
 }
 
 // startLoad starts the writers. Each reads back its acknowledged writes from the monitor and the nodes in turn, and
@@ -122,20 +122,20 @@ type load struct {
 func (c *cluster) startLoad(name string, writers int) *load {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &load{cancel: cancel}
-	via := c.via
+	via := c.loadTarget
 	at := []string{via}
-	for _, n := range c.names() {
+	for _, n := range c.nodeNames() {
 		at = append(at, address(n))
 	}
 	for w := range writers {
-		l.wait.Go(func() {
+		l.wg.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
 				key := fmt.Sprintf("%s-%d-%d", name, w, i)
 				if c.put(via, key, "v") == "" {
 					c.readBack(at[(i+w)%len(at)], key)
 				}
 				c.accessSharedKey(via, at[(i+2*w)%len(at)], fmt.Sprintf("%s-%d-%d", name, w, i), i)
-				time.Sleep(paced(c.pace))
+				time.Sleep(scaledInterval(c.loadInterval))
 			}
 		})
 	}
@@ -144,17 +144,17 @@ func (c *cluster) startLoad(name string, writers int) *load {
 }
 
 // readBack checks that a read reflects an acknowledged write. A failed read is not an error.
-func (c *cluster) readBack(at, key string) {
-	a := c.http.sendWithin(2*time.Second, http.MethodGet, at+"/v1/kv/"+key, "")
-	if a.err == nil && (a.status == http.StatusNotFound || (a.status == http.StatusOK && string(a.body) != "v")) {
-		c.logs.note(at + " served a stale read: " + key)
-		c.t.Errorf("a stale read at %s: %s is %d", at, key, a.status)
+func (c *cluster) readBack(addr, key string) {
+	resp := c.http.sendWithin(2*time.Second, http.MethodGet, addr+"/v1/kv/"+key, "")
+	if resp.err == nil && (resp.status == http.StatusNotFound || (resp.status == http.StatusOK && string(resp.body) != "v")) {
+		c.logs.logAction(addr + " served a stale read: " + key)
+		c.t.Errorf("a stale read at %s: %s is %d", addr, key, resp.status)
 	}
 }
 
 func (l *load) stop() {
 	l.cancel()
-	l.wait.Wait()
+	l.wg.Wait()
 }
 
 // measurePause returns the longest interval without an acknowledged write while fn runs. It starts a write every 5 ms,
@@ -169,13 +169,13 @@ func (c *cluster) measurePauseWithInterval(interval time.Duration, name string, 
 	var mu sync.Mutex
 	last, longest := time.Now(), time.Duration(0)
 	ctx, cancel := context.WithCancel(context.Background())
-	var wait sync.WaitGroup
-	defer wait.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	defer cancel()
-	wait.Go(func() {
+	wg.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
-			wait.Go(func() {
-				if c.put(c.via, fmt.Sprintf("%s-%d", name, i), "v") == "" {
+			wg.Go(func() {
+				if c.put(c.loadTarget, fmt.Sprintf("%s-%d", name, i), "v") == "" {
 					mu.Lock()
 					longest, last = max(longest, time.Since(last)), time.Now()
 					mu.Unlock()
@@ -186,6 +186,6 @@ func (c *cluster) measurePauseWithInterval(interval time.Duration, name string, 
 	})
 	fn()
 	cancel()
-	wait.Wait()
+	wg.Wait()
 	return max(longest, time.Since(last))
 }

@@ -11,30 +11,30 @@ import (
 // hosts returns the current hosts of all processes, followed by the client host.
 func (c *cluster) hosts() []string {
 	all := slices.Collect(maps.Keys(c.extraNodes))
-	for _, name := range slices.Concat(c.names(), c.monitorNames()) {
+	for _, name := range slices.Concat(c.nodeNames(), c.monitorNames()) {
 		all = append(all, c.http.host(name))
 	}
 	slices.Sort(all)
 	return append(all, clientHost)
 }
 
-// links applies l to every pair of hosts.
-func (c *cluster) links(l memnet.Link) {
+// setAllLinks applies l to every pair of hosts.
+func (c *cluster) setAllLinks(l memnet.Link) {
 	for _, a := range c.hosts() {
 		for _, b := range c.hosts() {
 			if a < b {
-				c.link(a, b, l)
+				c.setLink(a, b, l)
 			}
 		}
 	}
 }
 
-// lanLinks gives all links LAN latency, except those of the asynchronous standby.
-func (c *cluster) lanLinks() {
-	c.links(memnet.Link{Delay: 150 * time.Microsecond, Jitter: 100 * time.Microsecond})
-	if c.nodes[far] != nil {
+// setLANLatency gives all links LAN latency, except those of the asynchronous standby.
+func (c *cluster) setLANLatency() {
+	c.setAllLinks(memnet.Link{Delay: 150 * time.Microsecond, Jitter: 100 * time.Microsecond})
+	if c.nodes[asyncName] != nil {
 		for _, host := range c.hosts() {
-			c.link(c.http.host(far), host, farLink)
+			c.setLink(c.http.host(asyncName), host, wanLink)
 		}
 	}
 }
@@ -47,7 +47,7 @@ func (c *cluster) revive(name string) {
 	}
 }
 
-// slowLinks adds enough latency to separate the steps of a failover in time.
-func (c *cluster) slowLinks() {
-	c.links(memnet.Link{Delay: 8 * time.Millisecond, Jitter: 4 * time.Millisecond})
+// setHighLatency adds enough latency to separate the steps of a failover in time.
+func (c *cluster) setHighLatency() {
+	c.setAllLinks(memnet.Link{Delay: 8 * time.Millisecond, Jitter: 4 * time.Millisecond})
 }

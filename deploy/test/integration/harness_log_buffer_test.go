@@ -15,16 +15,16 @@ import (
 
 // logBuffer collects the daemons' logs so that they can be printed if the test fails.
 type logBuffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-	last time.Time // time of the latest line
+	mu        sync.Mutex
+	text      bytes.Buffer
+	lastWrite time.Time // time of the latest line
 }
 
 // Write implements io.Writer.
 func (l *logBuffer) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.last = time.Now()
+	l.lastWrite = time.Now()
 	return l.text.Write(b)
 }
 
@@ -32,7 +32,7 @@ func (l *logBuffer) Write(b []byte) (int, error) {
 func (l *logBuffer) idleTime() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return time.Since(l.last)
+	return time.Since(l.lastWrite)
 }
 
 func (l *logBuffer) logger() zerolog.Logger {
@@ -42,8 +42,8 @@ func (l *logBuffer) logger() zerolog.Logger {
 	}))
 }
 
-// note logs a test action among the daemons' lines.
-func (l *logBuffer) note(text string) {
+// logAction logs a test action among the daemons' lines.
+func (l *logBuffer) logAction(text string) {
 	_, _ = fmt.Fprintf(l, "%s ---- %s\n", time.Now().Format("04:05.000"), text) // cannot fail
 }
 

@@ -37,9 +37,9 @@ func (c *cluster) monitorAddresses() []string {
 	return all
 }
 
-func (c *cluster) startMonitorOf(name string) {
+func (c *cluster) startMonitor(name string) {
 	o := monitor.DefaultOptions()
-	o.Name, o.Listen, o.Encryption = name, c.http.at(monitorAt(name)), c.encryption(name)
+	o.Name, o.Listen, o.Encryption = name, c.http.resolve(monitorAt(name)), c.encryption(name)
 	o.Data = filepath.Join(c.dir, name)
 	o.Settings.ReplicationFactor = c.replicationFactor()
 	if c.opts.settings != nil {
@@ -58,8 +58,8 @@ func (c *cluster) startMonitorOf(name string) {
 	if c.bucket != nil && name != "m3" { // A third machine has no access key.
 		o.Bucket = monitor.Bucket{KeyFile: c.bucketKeyFile(name), RootCAs: c.bucket.roots}
 	}
-	if c.opts.bucket {
-		o.Peers = append(o.Peers, monitor.Peer{Name: bucketName, Address: bucketURL})
+	if c.opts.witness {
+		o.Peers = append(o.Peers, monitor.Peer{Name: witnessName, Address: bucketURL})
 	}
 	if c.opts.monitor != nil {
 		c.opts.monitor(&o)
@@ -67,7 +67,7 @@ func (c *cluster) startMonitorOf(name string) {
 	o.BeforeEvent = func() { c.stalls.wait(name) }
 	disk := new(logDisk)
 	if before := c.logDisks[name]; before != nil {
-		disk.checkFails.Store(before.checkFails.Load())
+		disk.failProbe.Store(before.failProbe.Load())
 	}
 	c.logDisks[name], o.ProbedFiles = disk, disk.probedFiles()
 	c.monitors[name] = startProcess(func(ctx context.Context) error {
@@ -89,9 +89,9 @@ func (c *cluster) stopMonitorOf(name string) {
 	c.net.Crash(c.http.host(name)) // frees the address for the next process
 }
 
-// crashMonitorOf kills a monitor without a graceful shutdown.
-func (c *cluster) crashMonitorOf(name string) {
-	c.logs.note(name + " crashes")
+// crashMonitor kills a monitor without a graceful shutdown.
+func (c *cluster) crashMonitor(name string) {
+	c.logs.logAction(name + " crashes")
 	c.net.Crash(c.http.host(name))
 	_ = c.monitors[name].stop() // the exit error of a crash is irrelevant
 }
@@ -103,8 +103,8 @@ func (c *cluster) wipeMonitor(name string) {
 
 // ready reports whether a monitor passes its readiness check.
 func (c *cluster) ready(name string) bool {
-	a := c.http.sendWithin(100*time.Millisecond, http.MethodGet, monitorAt(name)+"/readyz", "")
-	return a.err == nil && a.status == http.StatusOK
+	resp := c.http.sendWithin(100*time.Millisecond, http.MethodGet, monitorAt(name)+"/readyz", "")
+	return resp.err == nil && resp.status == http.StatusOK
 }
 
 func (c *cluster) waitReady(names ...string) {
@@ -126,7 +126,7 @@ func (c *cluster) followers() []string {
 // history returns the cluster's event history from the leader.
 func (c *cluster) history() []registry.HistoryEvent {
 	var h registry.History
-	a := c.http.send(http.MethodGet, monitorAt(c.leader())+"/v1/history", "")
-	require.NoError(c.t, json.Unmarshal(a.body, &h))
+	resp := c.http.send(http.MethodGet, monitorAt(c.leader())+"/v1/history", "")
+	require.NoError(c.t, json.Unmarshal(resp.body, &h))
 	return h.Events
 }

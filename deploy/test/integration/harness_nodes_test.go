@@ -12,8 +12,8 @@ import (
 // extraNode is a machine with a clone of a node's data directory.
 type extraNode struct {
 	*node
-	of   string // name of the original node
-	name string // name of the process on the clone
+	original string // name of the original node
+	name     string // name of the process on the clone
 }
 
 // newNode returns a node with the given disk and no process.
@@ -21,19 +21,19 @@ func newNode(mem *memdisk.Disk) *node { return &node{mem: mem, disk: memdisk.New
 
 // startClone clones the current data directory of the node of, and starts a second process on the clone with the given
 // name and host.
-func (c *cluster) startClone(of, name, host string) {
-	c.logs.note("the directory of " + of + " is copied to " + host)
-	c.extraNodes[host] = &extraNode{newNode(c.nodes[of].mem.Copy()), of, name}
+func (c *cluster) startClone(original, name, host string) {
+	c.logs.logAction("the directory of " + original + " is copied to " + host)
+	c.extraNodes[host] = &extraNode{newNode(c.nodes[original].mem.Copy()), original, name}
 	c.startExtraNode(host)
 }
 
 func (c *cluster) startExtraNode(host string) {
-	s := c.extraNodes[host]
-	c.startOn(s.node, s.name, host)
+	extra := c.extraNodes[host]
+	c.startOn(extra.node, extra.name, host)
 }
 
 func (c *cluster) crashExtraNode(host string) {
-	c.logs.note("the process on " + host + " crashes")
+	c.logs.logAction("the process on " + host + " crashes")
 	c.net.Crash(host)
 	c.extraNodes[host].kill()
 }
@@ -46,8 +46,8 @@ func (c *cluster) removeExtraNode(host string) {
 	delete(c.extraNodes, host)
 }
 
-// moveAway moves a stopped node to host with a copy of its data directory, leaving the original on the old host.
-func (c *cluster) moveAway(name, host string) {
+// moveWithClone moves a stopped node to host with a copy of its data directory, leaving the original on the old host.
+func (c *cluster) moveWithClone(name, host string) {
 	c.extraNodes[c.http.host(name)] = &extraNode{c.nodes[name], name, name}
 	c.nodes[name] = newNode(c.nodes[name].mem.Copy())
 	c.moveTo(name, host)
@@ -55,20 +55,20 @@ func (c *cluster) moveAway(name, host string) {
 
 // moveTo makes a stopped node or monitor start on host from now on.
 func (c *cluster) moveTo(name, host string) {
-	c.logs.note(name + " moves to " + host)
+	c.logs.logAction(name + " moves to " + host)
 	c.http.move(name, host)
 }
 
 // restore replaces a stopped node's disk with an earlier copy.
 func (c *cluster) restore(name string, copied *memdisk.Disk) {
-	c.logs.note(name + " gets an older copy of its directory")
+	c.logs.logAction(name + " gets an older copy of its directory")
 	c.nodes[name] = newNode(copied.Copy())
 }
 
 // restartExited restarts nodes that have exited, wiping their disks if the error asks for an empty directory. The other
 // nodes must have all the data.
 func (c *cluster) restartExited() {
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		n := c.nodes[name]
 		if n.running() {
 			continue
@@ -99,14 +99,14 @@ func listFiles(t *testing.T, m *memdisk.Disk, dir string) (all []string) {
 
 // fillDisks fills every node's disk, as unrelated files might.
 func (c *cluster) fillDisks() {
-	c.logs.note("all disks are full")
+	c.logs.logAction("all disks are full")
 	for _, n := range c.nodes {
 		n.mem.SetCapacity(max(1, n.mem.Used()))
 	}
 }
 
-func (c *cluster) emptyDisks() {
-	c.logs.note("all disks have free space")
+func (c *cluster) freeDisks() {
+	c.logs.logAction("all disks have free space")
 	for _, n := range c.nodes {
 		n.mem.SetCapacity(0)
 	}

@@ -11,15 +11,17 @@ import (
 // clusters are cheap, so requests dominate a test's cost.
 const shortSizeFactor = 4
 
-// paced returns the interval between a load's requests, given the interval at full size.
-func paced(full time.Duration) time.Duration { return testsize.Choose(shortSizeFactor*full, full) }
+// scaledInterval returns the interval between a load's requests, given the interval at full size.
+func scaledInterval(full time.Duration) time.Duration {
+	return testsize.Choose(shortSizeFactor*full, full)
+}
 
 // scaledCount returns the number of requests of a paced load, given the number at full size.
 func scaledCount(full int) int { return testsize.Choose(full/shortSizeFactor, full) }
 
-// variants returns a substitute for t.Run that samples large tables. The short size runs one case in each group of
+// sampledRunner returns a substitute for t.Run that samples large tables. The short size runs one case in each group of
 // four, rotating its position so that tables built from nested loops do not always select the same inner value.
-func variants(t *testing.T) func(name string, test func(*testing.T)) {
+func sampledRunner(t *testing.T) func(name string, test func(*testing.T)) {
 	count := 0
 	return func(name string, test func(*testing.T)) {
 		selected := count%shortSizeFactor == (count/shortSizeFactor)%shortSizeFactor

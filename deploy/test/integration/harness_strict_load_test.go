@@ -18,11 +18,11 @@ import (
 
 // The keys of a strict load, and the number of callers of each kind.
 const (
-	strictPrefix  = "strict-"
-	sharedCounter = strictPrefix + "count-all"
-	callersOfKind = 3
-	// strictPause is the interval between one caller's requests. Together, the callers send one about every 1.5 ms.
-	strictPause = 20 * time.Millisecond
+	strictPrefix   = "strict-"
+	sharedCounter  = strictPrefix + "count-all"
+	callersPerKind = 3
+	// strictInterval is the interval between one caller's requests. Together, the callers send one about every 1.5 ms.
+	strictInterval = 20 * time.Millisecond
 )
 
 // strictLoad sends requests through the monitor like an application that never expects an error, so any failure is a
@@ -31,79 +31,79 @@ type strictLoad struct {
 	c      *cluster
 	ctx    context.Context
 	cancel context.CancelFunc
-	work   sync.WaitGroup
+	wg     sync.WaitGroup
 
-	mu       sync.Mutex        // guards the fields below
-	want     map[string]string // last acknowledged value, by key
-	adds     int               // acknowledged increments of the shared counter
-	calls    int
-	findings []string
-	longest  time.Duration // slowest call
+	mu         sync.Mutex        // guards the fields below
+	want       map[string]string // last acknowledged value, by key
+	increments int               // acknowledged increments of the shared counter
+	calls      int
+	violations []string
+	maxLatency time.Duration // slowest call
 }
 
-// startStrict starts plain writers, private and shared compare-and-swap counters, writers that use idempotency keys,
+// startStrictLoad starts plain writers, private and shared compare-and-swap counters, writers that use idempotency keys,
 // and readers.
-func (c *cluster) startStrict() *strictLoad {
+func (c *cluster) startStrictLoad() *strictLoad {
 	l := &strictLoad{c: c, want: map[string]string{}}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
-	c.t.Cleanup(l.end) // avoid leaking goroutines if the test fails
-	for i := range callersOfKind {
+	c.t.Cleanup(l.stop) // avoid leaking goroutines if the test fails
+	for i := range callersPerKind {
 		rng := rand.New(rand.NewPCG(c.seed, uint64(i)))
-		l.repeat(func(n int) { l.plain(fmt.Sprint(strictPrefix, "plain-", i), n) })
+		l.repeat(func(n int) { l.plainWrite(fmt.Sprint(strictPrefix, "plain-", i), n) })
 		l.repeat(l.counter(fmt.Sprint(strictPrefix, "count-", i)))
-		l.repeat(l.keyed(fmt.Sprint(strictPrefix, "keyed-", i), rng))
+		l.repeat(l.idempotentWriter(fmt.Sprint(strictPrefix, "keyed-", i), rng))
 		l.repeat(l.reader(fmt.Sprint(strictPrefix, "plain-", i)))
-		l.repeat(func(int) { l.addOne() })
+		l.repeat(func(int) { l.incrementShared() })
 	}
 	return l
 }
 
 func (l *strictLoad) repeat(call func(n int)) {
-	l.work.Go(func() {
+	l.wg.Go(func() {
 		for n := 1; l.ctx.Err() == nil; n++ {
 			call(n)
-			time.Sleep(paced(strictPause))
+			time.Sleep(scaledInterval(strictInterval))
 		}
 	})
 }
 
-func (l *strictLoad) end() {
+func (l *strictLoad) stop() {
 	l.cancel()
-	l.work.Wait()
+	l.wg.Wait()
 }
 
 // call sends one request and records a violation unless it succeeds or returns allowedStatus.
 func (l *strictLoad) call(method, key, body string, allowedStatus int, header ...string) response {
-	began := time.Now()
-	a := l.c.http.send(method, monitorAddress+"/v1/kv/"+key, body, header...)
-	took := time.Since(began)
+	start := time.Now()
+	resp := l.c.http.send(method, monitorAddress+"/v1/kv/"+key, body, header...)
+	elapsed := time.Since(start)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.calls++
-	l.longest = max(l.longest, took)
-	if a.err != nil || (a.code() != "" && a.status != allowedStatus) {
-		l.fail("%s %s %s %q after %s: %v", method, key, body, header, took, a.failure())
+	l.maxLatency = max(l.maxLatency, elapsed)
+	if resp.err != nil || (resp.code() != "" && resp.status != allowedStatus) {
+		l.fail("%s %s %s %q after %s: %v", method, key, body, header, elapsed, resp.failure())
 	}
-	return a
+	return resp
 }
 
 // fail records a violation. The caller must hold l.mu.
 func (l *strictLoad) fail(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	l.c.logs.note("violation: " + text)
-	l.findings = append(l.findings, text)
+	l.c.logs.logAction("violation: " + text)
+	l.violations = append(l.violations, text)
 }
 
-// acknowledged records the latest acknowledged value of key.
-func (l *strictLoad) acknowledged(key, value string) {
+// recordAck records the latest acknowledged value of key.
+func (l *strictLoad) recordAck(key, value string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.want[key] = value
 }
 
-func (l *strictLoad) plain(key string, n int) {
+func (l *strictLoad) plainWrite(key string, n int) {
 	if value := strconv.Itoa(n); l.call(http.MethodPut, key, value, 0).code() == "" {
-		l.acknowledged(key, value)
+		l.recordAck(key, value)
 	}
 }
 
@@ -112,39 +112,39 @@ func (l *strictLoad) plain(key string, n int) {
 func (l *strictLoad) counter(key string) func(int) {
 	condition := []string{"If-None-Match", "*"}
 	return func(n int) {
-		a := l.call(http.MethodPut, key, strconv.Itoa(n), 0, condition...)
-		if a.code() == "" {
-			l.acknowledged(key, strconv.Itoa(n))
-			condition = []string{"If-Match", a.header.Get("ETag")}
+		resp := l.call(http.MethodPut, key, strconv.Itoa(n), 0, condition...)
+		if resp.code() == "" {
+			l.recordAck(key, strconv.Itoa(n))
+			condition = []string{"If-Match", resp.header.Get("ETag")}
 		}
 	}
 }
 
-// addOne increments the shared counter, whose final value must equal the number of successes.
-func (l *strictLoad) addOne() {
-	a := l.call(http.MethodGet, sharedCounter, "", http.StatusNotFound)
+// incrementShared increments the shared counter, whose final value must equal the number of successes.
+func (l *strictLoad) incrementShared() {
+	resp := l.call(http.MethodGet, sharedCounter, "", http.StatusNotFound)
 	condition, n := []string{"If-None-Match", "*"}, 0
-	if a.status == http.StatusOK {
-		condition = []string{"If-Match", a.header.Get("ETag")}
-		n, _ = strconv.Atoi(string(a.body)) // an invalid number shows up in the final sum
+	if resp.status == http.StatusOK {
+		condition = []string{"If-Match", resp.header.Get("ETag")}
+		n, _ = strconv.Atoi(string(resp.body)) // an invalid number shows up in the final sum
 	}
-	a = l.call(http.MethodPut, sharedCounter, strconv.Itoa(n+1), http.StatusPreconditionFailed, condition...)
-	if a.code() == "" {
+	resp = l.call(http.MethodPut, sharedCounter, strconv.Itoa(n+1), http.StatusPreconditionFailed, condition...)
+	if resp.code() == "" {
 		l.mu.Lock()
-		l.adds++
+		l.increments++
 		l.mu.Unlock()
 	}
 }
 
-// keyed writes with idempotency keys and resends some requests, including ones that have since been overwritten. A
+// idempotentWriter writes with idempotency keys and resends some requests, including ones that have since been overwritten. A
 // resent request must return the original response and must not restore the old value.
-func (l *strictLoad) keyed(key string, rng *rand.Rand) func(int) {
+func (l *strictLoad) idempotentWriter(key string, rng *rand.Rand) func(int) {
 	etags := map[int]string{}
 	write := func(n int) {
 		id := fmt.Sprint(key, "/", n)
-		a := l.call(http.MethodPut, key, strconv.Itoa(n), 0, wire.HeaderKey, id)
-		etag := a.header.Get("ETag")
-		if before, repeated := etags[n]; repeated && etag != before && a.code() == "" {
+		resp := l.call(http.MethodPut, key, strconv.Itoa(n), 0, wire.HeaderKey, id)
+		etag := resp.header.Get("ETag")
+		if before, repeated := etags[n]; repeated && etag != before && resp.code() == "" {
 			l.mu.Lock()
 			l.fail("%s returned %s, but %s when resent", id, before, etag)
 			l.mu.Unlock()
@@ -153,7 +153,7 @@ func (l *strictLoad) keyed(key string, rng *rand.Rand) func(int) {
 	}
 	return func(n int) {
 		write(n)
-		l.acknowledged(key, strconv.Itoa(n))
+		l.recordAck(key, strconv.Itoa(n))
 		for range rng.IntN(3) {
 			write(max(1, n-rng.IntN(3)))
 		}
@@ -165,16 +165,16 @@ func (l *strictLoad) reader(key string) func(int) {
 	latest := 0
 	return func(int) {
 		l.mu.Lock()
-		least, _ := strconv.Atoi(l.want[key]) // 0 if unset
+		minValue, _ := strconv.Atoi(l.want[key]) // 0 if unset
 		l.mu.Unlock()
-		a := l.call(http.MethodGet, key, "", http.StatusNotFound)
-		n, _ := strconv.Atoi(string(a.body))
-		if a.status != http.StatusOK {
+		resp := l.call(http.MethodGet, key, "", http.StatusNotFound)
+		n, _ := strconv.Atoi(string(resp.body))
+		if resp.status != http.StatusOK {
 			n = 0
 		}
-		if a.err == nil && n < max(least, latest) {
+		if resp.err == nil && n < max(minValue, latest) {
 			l.mu.Lock()
-			l.fail("%s read %d after %d was observed", key, n, max(least, latest))
+			l.fail("%s read %d after %d was observed", key, n, max(minValue, latest))
 			l.mu.Unlock()
 		}
 		latest = max(latest, n)
@@ -185,8 +185,8 @@ func (l *strictLoad) reader(key string) func(int) {
 // applied twice. It returns the longest request latency.
 func (l *strictLoad) stopAndVerify() time.Duration {
 	l.c.t.Helper()
-	l.end()
-	require.Empty(l.c.t, l.findings, "of %d requests", l.calls)
+	l.stop()
+	require.Empty(l.c.t, l.violations, "of %d requests", l.calls)
 	require.Greater(l.c.t, l.calls, scaledCount(100))
 	l.c.verify()
 	s, err := l.c.http.replica(l.c.mapStatus().InSync[0])
@@ -194,21 +194,21 @@ func (l *strictLoad) stopAndVerify() time.Duration {
 	for key, value := range l.want {
 		require.Equal(l.c.t, value, s.values[key], key)
 	}
-	require.Equal(l.c.t, strconv.Itoa(l.adds), s.values[sharedCounter], "each successful increment must be applied exactly once")
-	return l.longest
+	require.Equal(l.c.t, strconv.Itoa(l.increments), s.values[sharedCounter], "each successful increment must be applied exactly once")
+	return l.maxLatency
 }
 
 // admin sends an admin request to the first monitor.
 func (c *cluster) admin(method, path, body string) response {
-	c.logs.note(strings.TrimSpace("admin request: " + path + " " + body))
+	c.logs.logAction(strings.TrimSpace("admin request: " + path + " " + body))
 	return c.http.send(method, monitorAddress+path, body)
 }
 
 // mustAdmin sends an admin request and asserts success.
 func (c *cluster) mustAdmin(method, path, body string) {
 	c.t.Helper()
-	a := c.admin(method, path, body)
-	require.Equal(c.t, problem.Code(""), a.code(), "%s %s: %s", path, body, a.body)
+	resp := c.admin(method, path, body)
+	require.Equal(c.t, problem.Code(""), resp.code(), "%s %s: %s", path, body, resp.body)
 }
 
 func (c *cluster) switchover() {
@@ -216,7 +216,7 @@ func (c *cluster) switchover() {
 	c.mustAdmin(http.MethodPost, "/v1/switchover", "")
 }
 
-func (c *cluster) maintain(name string, on bool) {
+func (c *cluster) setMaintenance(name string, on bool) {
 	c.t.Helper()
 	c.mustAdmin(http.MethodPut, "/v1/nodes/"+name+"/maintenance", fmt.Sprintf(`{"on":%t}`, on))
 }
@@ -229,6 +229,6 @@ func (c *cluster) pauseFailover(on bool) {
 // terminate shuts a node down like SIGTERM, which lets it hand over first.
 func (c *cluster) terminate(name string) {
 	c.t.Helper()
-	c.logs.note(name + " is shutting down")
+	c.logs.logAction(name + " is shutting down")
 	c.stopNode(name)
 }

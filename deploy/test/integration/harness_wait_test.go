@@ -23,8 +23,8 @@ const (
 
 func (c *cluster) eventually(what string, ok func() bool) {
 	c.t.Helper()
-	for began := time.Now(); !ok(); c.awaitNextPoll() {
-		if time.Since(began) > waitTimeout {
+	for start := time.Now(); !ok(); c.awaitNextPoll() {
+		if time.Since(start) > waitTimeout {
 			require.FailNow(c.t, "timed out waiting for condition", "%s; cluster status: %+v", what, c.http.cluster())
 		}
 	}
@@ -51,45 +51,45 @@ func (c *cluster) waitSettled(what string, ok func() bool) {
 
 // mapStatus returns the monitor's status of the default map.
 func (c *cluster) mapStatus() wire.MapStatus {
-	g := c.allMaps()[protocol.DefaultMapName]
+	m := c.allMaps()[protocol.DefaultMapName]
 	// Clear the fields that change with every write and the heartbeats that report it.
-	g.Size, g.Failover.Candidate, g.Failover.Loss = wire.MapSize{}, "", ""
-	return g
+	m.Size, m.Failover.Candidate, m.Failover.Loss = wire.MapSize{}, "", ""
+	return m
 }
 
 // waitInSync waits until the in-sync set equals names and the primary is serving.
 func (c *cluster) waitInSync(names ...string) wire.MapStatus {
 	c.t.Helper()
 	slices.Sort(names)
-	var g wire.MapStatus
+	var m wire.MapStatus
 	c.waitSettled("serving with in-sync set: "+strings.Join(names, ", "), func() bool {
-		g = c.mapStatus()
-		return g.Serving && slices.Equal(g.InSync, names)
+		m = c.mapStatus()
+		return m.Serving && slices.Equal(m.InSync, names)
 	})
-	return g
+	return m
 }
 
 // roles returns the names of the primary and of one standby.
 func (c *cluster) roles() (primary, standby string) {
-	g := c.mapStatus()
-	for _, name := range c.names() {
-		if name != g.Primary && standby == "" {
+	m := c.mapStatus()
+	for _, name := range c.nodeNames() {
+		if name != m.Primary && standby == "" {
 			standby = name
 		}
 	}
-	return g.Primary, standby
+	return m.Primary, standby
 }
 
 // waitReplicas waits until the primary is serving, the replication factor is met and every member is in sync.
 func (c *cluster) waitReplicas() wire.MapStatus {
 	c.t.Helper()
-	var g wire.MapStatus
+	var m wire.MapStatus
 	n := c.replicationFactor()
 	c.waitSettled(fmt.Sprintf("%d replicas", n), func() bool {
-		g = c.mapStatus()
-		return g.Serving && len(g.InSync) == n && len(g.Members) == n
+		m = c.mapStatus()
+		return m.Serving && len(m.InSync) == n && len(m.Members) == n
 	})
-	return g
+	return m
 }
 
 // checkServed checks the state currently served to clients against the ledger.
@@ -97,8 +97,8 @@ func (c *cluster) checkServed() {
 	c.t.Helper()
 	var values map[string]string
 	c.eventually("the state is served", func() bool {
-		a := c.http.send(http.MethodGet, c.via+"/v1/state", "")
-		return a.code() == "" && json.Unmarshal(a.body, &values) == nil
+		resp := c.http.send(http.MethodGet, c.loadTarget+"/v1/state", "")
+		return resp.code() == "" && json.Unmarshal(resp.body, &values) == nil
 	})
 	c.ledger.check(values)
 }

@@ -26,24 +26,24 @@ func TestKeepAlive_PipelinesFirstRenewals(t *testing.T) {
 		}
 		url := monitorAddress + "/v3/lease/"
 		statuses := make([]int, leases)
-		var granting sync.WaitGroup
+		var wg sync.WaitGroup
 		for first := range workers {
-			granting.Go(func() {
+			wg.Go(func() {
 				for id := first + 1; id <= leases; id += workers {
-					a := c.http.send(http.MethodPost, url+"grant", fmt.Sprintf(`{"ID":%d,"TTL":3}`, id))
-					statuses[id-1] = a.status
+					resp := c.http.send(http.MethodPost, url+"grant", fmt.Sprintf(`{"ID":%d,"TTL":3}`, id))
+					statuses[id-1] = resp.status
 				}
 			})
 		}
-		granting.Wait()
+		wg.Wait()
 		require.Equal(t, []int{http.StatusOK}, slices.Compact(statuses))
 		var renewals strings.Builder
 		for id := range leases {
 			fmt.Fprintf(&renewals, `{"ID":%d}`, id+1)
 		}
-		began := time.Now()
-		a := c.http.send(http.MethodPost, url+"keepalive", renewals.String())
-		t.Logf("the renewals took %s", time.Since(began))
-		require.Equal(t, leases, strings.Count(strings.ReplaceAll(string(a.body), " ", ""), `"TTL":"3"`))
+		start := time.Now()
+		resp := c.http.send(http.MethodPost, url+"keepalive", renewals.String())
+		t.Logf("the renewals took %s", time.Since(start))
+		require.Equal(t, leases, strings.Count(strings.ReplaceAll(string(resp.body), " ", ""), `"TTL":"3"`))
 	})
 }

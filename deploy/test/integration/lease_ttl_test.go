@@ -45,8 +45,8 @@ func TestTTL_ExpiresIfWrittenDuringFailover(t *testing.T) {
 		c.waitForLeaseClock()
 		lib := c.library()
 		defer lib.Close()
-		old, began := c.mapStatus().Primary, time.Now()
-		c.crashMonitor()
+		old, start := c.mapStatus().Primary, time.Now()
+		c.crashFirstMonitor()
 		c.powerOff(old)
 		written := make(chan error, 1)
 		go func() {
@@ -54,9 +54,9 @@ func TestTTL_ExpiresIfWrittenDuringFailover(t *testing.T) {
 			written <- err
 		}()
 		time.Sleep(time.Second)
-		c.startMonitor()
+		c.startFirstMonitor()
 		require.NoError(t, <-written)
-		require.Greater(t, time.Since(began), time.Second)
+		require.Greater(t, time.Since(start), time.Second)
 		c.start(old)
 		c.waitReplicas()
 		for _, want := range []error{nil, understudy.ErrNotFound} {
@@ -75,29 +75,29 @@ func TestLease_GetsFullTTLAfterForcedFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.waitForLeaseClock()
-		c.addAsyncStandby(far, farLink)
-		ask := func(call, body string) string {
-			a := c.http.send(http.MethodPost, monitorAddress+"/v3/lease/"+call, body)
-			require.Equal(t, http.StatusOK, a.status, "%v %s", a.err, a.body)
-			return strings.ReplaceAll(string(a.body), " ", "")
+		c.addAsyncStandby(asyncName, wanLink)
+		send := func(call, body string) string {
+			resp := c.http.send(http.MethodPost, monitorAddress+"/v3/lease/"+call, body)
+			require.Equal(t, http.StatusOK, resp.status, "%v %s", resp.err, resp.body)
+			return strings.ReplaceAll(string(resp.body), " ", "")
 		}
-		ask("grant", `{"ID":7,"TTL":30}`)
+		send("grant", `{"ID":7,"TTL":30}`)
 		for range 2 {
 			c.switchover()
 			c.waitReplicas()
 			time.Sleep(10 * time.Second)
 		}
-		c.waitFollowing(far)
-		c.cutFromCluster(far)
-		require.Contains(t, ask("keepalive", `{"ID":7}`), `"TTL":"30"`)
+		c.waitAsyncCaughtUp(asyncName)
+		c.partitionFromCluster(asyncName)
+		require.Contains(t, send("keepalive", `{"ID":7}`), `"TTL":"30"`)
 		c.powerOff("app1")
 		c.powerOff("app2")
-		c.reconnect(far)
+		c.reconnect(asyncName)
 		time.Sleep(5 * time.Second)
-		c.forceFailover(far)
+		c.forceFailover(asyncName)
 		time.Sleep(30 * time.Second)
-		require.Contains(t, ask("timetolive", `{"ID":7}`), `"grantedTTL":"30"`)
+		require.Contains(t, send("timetolive", `{"ID":7}`), `"grantedTTL":"30"`)
 		time.Sleep(5 * time.Second)
-		require.Contains(t, ask("timetolive", `{"ID":7}`), `"TTL":"-1"`)
+		require.Contains(t, send("timetolive", `{"ID":7}`), `"TTL":"-1"`)
 	})
 }

@@ -26,7 +26,7 @@ func TestFakeCluster_MatchesRealCluster(t *testing.T) {
 	t.Parallel()
 	var daemons, memory []string
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		lib := c.library()
 		defer lib.Close()
 		daemons = (&script{t: t, faults: realFaults{c}, lib: lib, http: c.http, address: monitorAddress}).run()
@@ -60,7 +60,7 @@ func (r realFaults) Failover() {
 }
 
 func (r realFaults) Hang() {
-	for _, name := range r.names() {
+	for _, name := range r.nodeNames() {
 		r.crash(name)
 	}
 	time.Sleep(10 * time.Millisecond) // let the connections close
@@ -76,36 +76,36 @@ func (r realFaults) LoseResponse() {
 }
 
 func (r realFaults) HangAfterWrite() {
-	for _, name := range append(r.names(), monitorName) {
+	for _, name := range append(r.nodeNames(), monitorName) {
 		r.net.Cut(name, libraryHost)
 	}
 }
 
 func (r realFaults) Resume() {
 	r.net.HealAll()
-	for _, name := range r.names() {
+	for _, name := range r.nodeNames() {
 		if !r.nodes[name].running() {
 			r.start(name)
 		}
 	}
-	r.waitInSync(r.names()...)
+	r.waitInSync(r.nodeNames()...)
 }
 
 // script runs a fixed sequence of requests and records every response.
 type script struct {
-	t       *testing.T
-	faults  scriptFaults
-	lib     *understudy.Client
-	http    *client
-	address string
-	noted   []string
+	t          *testing.T
+	faults     scriptFaults
+	lib        *understudy.Client
+	http       *client
+	address    string
+	transcript []string
 }
 
 func (s *script) run() []string {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var watched []string
-	var watching sync.WaitGroup
-	watching.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for event, err := range s.lib.Watch(ctx, "", understudy.Since(1)) {
 			for _, c := range event.Changes {
 				watched = append(watched, fmt.Sprintf("watched at %s: %.20s=%.20q %t", event.Revision, c.Key, c.Value, c.Deleted))
@@ -123,45 +123,45 @@ func (s *script) run() []string {
 	s.withFaults()
 	time.Sleep(time.Second)
 	cancel()
-	watching.Wait()
+	wg.Wait()
 	s.history()
-	return append(s.noted, watched...)
+	return append(s.transcript, watched...)
 }
 
-// note records a result or an error.
-func (s *script) note(result any, err error) {
+// record records a result or an error.
+func (s *script) record(result any, err error) {
 	if err != nil {
 		result = fmt.Sprintf("%s: %v", problem.CodeOf(err), err)
 	}
-	s.noted = append(s.noted, fmt.Sprintf("%+v", result))
+	s.transcript = append(s.transcript, fmt.Sprintf("%+v", result))
 }
 
-// noteCode records only the error code, for errors whose text contains names, times or IDs.
-func (s *script) noteCode(_ any, err error) { s.note("code "+problem.CodeOf(err), nil) }
+// recordCode records only the error code, for errors whose text contains names, times or IDs.
+func (s *script) recordCode(_ any, err error) { s.record("code "+problem.CodeOf(err), nil) }
 
 func (s *script) put(key string, options ...understudy.PutOption) {
-	s.note(s.lib.Put(s.t.Context(), key, []byte("of "+key), options...))
+	s.record(s.lib.Put(s.t.Context(), key, []byte("of "+key), options...))
 }
 
 func (s *script) txn(t kv.Txn) {
 	res, err := s.lib.Txn(s.t.Context(), t)
-	s.note("transaction", err)
+	s.record("transaction", err)
 	if err == nil {
-		s.note([]any{res.Revision, res.Succeeded, res.Replicas, res.Op(0).Count, len(res.Op(0).Entries)}, nil)
+		s.record([]any{res.Revision, res.Succeeded, res.Replicas, res.Op(0).Count, len(res.Op(0).Entries)}, nil)
 	}
 }
 
-// first records the first event of a watch.
-func (s *script) first(lib *understudy.Client, options ...understudy.WatchOption) {
+// recordFirstEvent records the first event of a watch.
+func (s *script) recordFirstEvent(lib *understudy.Client, options ...understudy.WatchOption) {
 	for event, err := range lib.Watch(s.t.Context(), "a", options...) {
-		s.note(event, err)
+		s.record(event, err)
 		return
 	}
 }
 
 func (s *script) data() {
 	ctx := s.t.Context()
-	s.note(s.lib.Get(ctx, "a"))
+	s.record(s.lib.Get(ctx, "a"))
 	s.put("a", understudy.IfAbsent())
 	s.put("a", understudy.IfAbsent())
 	s.put("a", understudy.IfRevision(7))
@@ -169,13 +169,13 @@ func (s *script) data() {
 	s.put("b", understudy.IdempotencyKey("once"))
 	s.put("b", understudy.IdempotencyKey("once"))
 	s.put("c", understudy.IdempotencyKey("once"))
-	s.note(s.lib.Update(ctx, map[string]*string{"b": nil, "c": new("1"), "d": new("2")}))
-	s.note("deleted", s.lib.Delete(ctx, "b"))
+	s.record(s.lib.Update(ctx, map[string]*string{"b": nil, "c": new("1"), "d": new("2")}))
+	s.record("deleted", s.lib.Delete(ctx, "b"))
 	for _, o := range []understudy.ReadOption{understudy.At(2), understudy.At(99), understudy.Stale(), understudy.Session(3), understudy.Session(99)} {
-		s.note(s.lib.Get(ctx, "a", o))
+		s.record(s.lib.Get(ctx, "a", o))
 	}
 	page, next, err := s.lib.List(ctx, "", "a", 1)
-	s.note([]any{page, next}, err)
+	s.record([]any{page, next}, err)
 	for range 2 {
 		s.txn(kv.Txn{
 			If:   []kv.Cond{kv.Exists("c"), kv.Absent("e")},
@@ -183,17 +183,17 @@ func (s *script) data() {
 			Else: []kv.Op{{Kind: kv.OpRange, End: kv.NoEnd}},
 		})
 	}
-	s.first(s.lib)
-	s.first(s.lib, understudy.Since(99))
+	s.recordFirstEvent(s.lib)
+	s.recordFirstEvent(s.lib, understudy.Since(99))
 }
 
 func (s *script) limits() {
 	for above := range 2 {
 		s.put(strings.Repeat("k", kv.MaxKey+above))
-		s.note(s.lib.Put(s.t.Context(), "large", make([]byte, kv.MaxValue+above)))
+		s.record(s.lib.Put(s.t.Context(), "large", make([]byte, kv.MaxValue+above)))
 	}
 	state, err := s.lib.State(s.t.Context()) // spans several pages
-	s.note([]int{len(state), len(state["large"])}, err)
+	s.record([]int{len(state), len(state["large"])}, err)
 	s.put("short", understudy.TTL(time.Millisecond))
 	s.txn(kv.Txn{Then: []kv.Op{{Kind: kv.OpDelete, Key: "k", End: "m"}}})
 }
@@ -202,8 +202,8 @@ func (s *script) limits() {
 var clusterSpecificFields = regexp.MustCompile(`"(cluster_id|member_id|raft_term)":"\d+"`)
 
 func (s *script) send(method, path, body string, header ...string) {
-	a := s.http.send(method, s.address+path, body, header...)
-	s.note(fmt.Sprint(method, " ", path, ": ", a.status, " ", a.header.Get("ETag"), " ", clusterSpecificFields.ReplaceAllString(string(a.body), "")), a.err)
+	resp := s.http.send(method, s.address+path, body, header...)
+	s.record(fmt.Sprint(method, " ", path, ": ", resp.status, " ", resp.header.Get("ETag"), " ", clusterSpecificFields.ReplaceAllString(string(resp.body), "")), resp.err)
 }
 
 func (s *script) overHTTP() {
@@ -227,29 +227,29 @@ func (s *script) overHTTP() {
 
 func (s *script) otherMaps() {
 	ctx := s.t.Context()
-	s.noteCode(s.lib.Map(ctx, "orders"))
+	s.recordCode(s.lib.Map(ctx, "orders"))
 	for _, name := range []string{"orders", "orders", "no name", "restore-progress"} {
-		s.note(s.http.send(http.MethodPost, s.address+"/v1/maps", `{"name":"`+name+`"}`).status, nil)
+		s.record(s.http.send(http.MethodPost, s.address+"/v1/maps", `{"name":"`+name+`"}`).status, nil)
 	}
 	orders, err := s.lib.Map(ctx, "orders")
 	require.NoError(s.t, err)
-	s.note(orders.Put(ctx, "a", []byte("order")))
-	s.first(orders)
+	s.record(orders.Put(ctx, "a", []byte("order")))
+	s.recordFirstEvent(orders)
 	s.send(http.MethodGet, "/v1/maps/orders/state", "")
 	s.send(http.MethodDelete, "/v1/maps/default?yes=default", "")
 	s.send(http.MethodDelete, "/v1/maps/orders", "")
-	s.note(s.http.send(http.MethodDelete, s.address+"/v1/maps/orders?yes=orders", "").status, nil)
+	s.record(s.http.send(http.MethodDelete, s.address+"/v1/maps/orders?yes=orders", "").status, nil)
 	time.Sleep(time.Second)
-	s.noteCode(orders.Get(ctx, "a"))
+	s.recordCode(orders.Get(ctx, "a"))
 	s.send(http.MethodGet, "/v1/maps/orders/state", "")
 }
 
 // awaitExpiry records the time until key expires, rounded to seconds.
 func (s *script) awaitExpiry(key string) {
-	began := time.Now()
-	s.note(s.lib.Get(s.t.Context(), key))
+	start := time.Now()
+	s.record(s.lib.Get(s.t.Context(), key))
 	for event, err := range s.lib.Watch(s.t.Context(), key, understudy.Since(s.lib.Revision())) {
-		s.note([]any{event, time.Since(began).Round(time.Second)}, err)
+		s.record([]any{event, time.Since(start).Round(time.Second)}, err)
 		return
 	}
 }
@@ -267,7 +267,7 @@ func (s *script) expiringKeys() {
 }
 
 func (s *script) withFaults() {
-	within := func() context.Context {
+	timeoutCtx := func() context.Context {
 		ctx, cancel := context.WithTimeout(s.t.Context(), 2*time.Second)
 		s.t.Cleanup(cancel)
 		return ctx
@@ -276,23 +276,23 @@ func (s *script) withFaults() {
 	s.put("lost", understudy.IfAbsent())
 
 	s.faults.HangAfterWrite()
-	_, err := s.lib.Put(within(), "unknown", []byte("of unknown"), understudy.IfAbsent())
-	s.note(errors.Is(err, understudy.ErrOutcomeUnknown), nil)
+	_, err := s.lib.Put(timeoutCtx(), "unknown", []byte("of unknown"), understudy.IfAbsent())
+	s.record(errors.Is(err, understudy.ErrOutcomeUnknown), nil)
 	s.faults.Resume()
 	s.put("unknown", understudy.IfAbsent(), understudy.IdempotencyKey(understudy.RetryKey(err)))
 
 	s.put("session", understudy.TTL(2*time.Second))
 	s.faults.Hang()
-	s.noteCode(s.lib.Get(within(), "a"))
-	s.noteCode(s.lib.Get(within(), "a", understudy.Stale()))
-	s.noteCode(s.lib.Put(within(), "refused", nil))
+	s.recordCode(s.lib.Get(timeoutCtx(), "a"))
+	s.recordCode(s.lib.Get(timeoutCtx(), "a", understudy.Stale()))
+	s.recordCode(s.lib.Put(timeoutCtx(), "refused", nil))
 	s.faults.Resume()
-	s.note(s.lib.State(s.t.Context()))
-	s.note("deleted", s.lib.Delete(s.t.Context(), "session"))
+	s.record(s.lib.State(s.t.Context()))
+	s.record("deleted", s.lib.Delete(s.t.Context(), "session"))
 }
 
 func (s *script) history() {
 	s.txn(kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: 3}}})
-	s.note(s.lib.Get(s.t.Context(), "a", understudy.At(2)))
-	s.first(s.lib, understudy.Since(1))
+	s.record(s.lib.Get(s.t.Context(), "a", understudy.At(2)))
+	s.recordFirstEvent(s.lib, understudy.Since(1))
 }

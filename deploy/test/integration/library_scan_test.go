@@ -11,13 +11,13 @@ import (
 func TestScan_KeepsRevisionAcrossFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		a := c.backupClient()
-		want, got := a.fill("default", "a"), map[string]string{}
-		for e, err := range a.lib.Scan(t.Context(), "") {
+		bc := c.backupClient()
+		want, got := bc.fill("default", "a"), map[string]string{}
+		for e, err := range bc.lib.Scan(t.Context(), "") {
 			require.NoError(t, err)
 			got[e.Key] = string(e.Value)
 			if len(got) == 1 {
-				a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k", End: "l"})
+				bc.do("default", kv.Op{Kind: kv.OpDelete, Key: "k", End: "l"})
 				primary, _ := c.roles()
 				c.crash(primary)
 			}

@@ -35,23 +35,23 @@ type counters struct {
 	c      *cluster
 	lib    *understudy.Client
 	cancel context.CancelFunc
-	work   sync.WaitGroup
+	wg     sync.WaitGroup
 	ctx    context.Context
 
-	mu      sync.Mutex // guards the fields below
-	last    map[string]int
-	seen    map[string]int
-	errs    []error
-	longest time.Duration // slowest call
+	mu         sync.Mutex // guards the fields below
+	last       map[string]int
+	seen       map[string]int
+	errs       []error
+	maxLatency time.Duration // slowest call
 }
 
 // startCounters starts n counters and a watch on them.
 func (c *cluster) startCounters(lib *understudy.Client, n int) *counters {
 	k := &counters{c: c, lib: lib, last: map[string]int{}, seen: map[string]int{}}
 	k.ctx, k.cancel = context.WithCancel(context.Background())
-	k.work.Go(k.watch)
+	k.wg.Go(k.watch)
 	for i := range n {
-		k.work.Go(func() { k.increment(fmt.Sprint(counterPrefix, i)) })
+		k.wg.Go(func() { k.increment(fmt.Sprint(counterPrefix, i)) })
 	}
 	return k
 }
@@ -64,7 +64,7 @@ func (c *counters) increment(key string) {
 		if at == 0 {
 			condition = understudy.IfAbsent()
 		}
-		began := time.Now()
+		start := time.Now()
 		written, err := c.lib.Put(context.Background(), key, []byte(strconv.Itoa(n)), condition)
 		c.mu.Lock()
 		if err != nil {
@@ -73,9 +73,9 @@ func (c *counters) increment(key string) {
 			return
 		}
 		at, c.last[key] = written, n
-		c.longest = max(c.longest, time.Since(began))
+		c.maxLatency = max(c.maxLatency, time.Since(start))
 		c.mu.Unlock()
-		time.Sleep(paced(10 * time.Millisecond))
+		time.Sleep(scaledInterval(10 * time.Millisecond))
 	}
 }
 
@@ -93,12 +93,12 @@ func (c *counters) watch() {
 			if err != nil {
 				c.fail(err)
 			}
-			c.saw(change.Key, n, event.Snapshot)
+			c.recordEvent(change.Key, n, event.Snapshot)
 		}
 	}
 }
 
-func (c *counters) saw(key string, n int, snapshot bool) {
+func (c *counters) recordEvent(key string, n int, snapshot bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if before := c.seen[key]; n != before+1 && !snapshot {
@@ -118,8 +118,8 @@ func (c *counters) stop() {
 	c.c.t.Helper()
 	time.Sleep(time.Second) // let the watch catch up
 	c.cancel()
-	c.work.Wait()
-	c.c.t.Logf("slowest call took %s", c.longest)
+	c.wg.Wait()
+	c.c.t.Logf("slowest call took %s", c.maxLatency)
 	require.Empty(c.c.t, c.errs)
 	state, err := c.lib.State(context.Background())
 	require.NoError(c.c.t, err)
@@ -135,7 +135,7 @@ func (c *counters) stop() {
 func TestLibrary_SurvivesFailovers(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		lib := c.library()
 		defer lib.Close()
 		k := c.startCounters(lib, 8)
@@ -146,11 +146,11 @@ func TestLibrary_SurvivesFailovers(t *testing.T) {
 			c.waitInSync(standby)
 			time.Sleep(500 * time.Millisecond)
 			c.start(primary)
-			c.waitInSync(c.names()...)
+			c.waitInSync(c.nodeNames()...)
 		}
 		k.stop()
-		require.Less(t, k.longest, 4*time.Second)
-		require.EqualValues(t, 4, c.waitInSync(c.names()...).Epoch)
+		require.Less(t, k.maxLatency, 4*time.Second)
+		require.EqualValues(t, 4, c.waitInSync(c.nodeNames()...).Epoch)
 	})
 }
 
@@ -162,15 +162,15 @@ func TestLibrary_WorksWithoutMonitor(t *testing.T) {
 		defer lib.Close()
 		k := c.startCounters(lib, 2)
 		time.Sleep(time.Second)
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		time.Sleep(10 * time.Second)
-		c.startMonitor()
+		c.startFirstMonitor()
 		time.Sleep(2 * time.Second)
 		primary, standby := c.roles()
 		c.crash(primary)
 		c.waitInSync(standby)
 		k.stop()
-		require.Less(t, k.longest, time.Second)
+		require.Less(t, k.maxLatency, time.Second)
 	})
 }
 
@@ -182,7 +182,7 @@ func TestLibrary_FallsBackToMonitor(t *testing.T) {
 		defer lib.Close()
 		k := c.startCounters(lib, 2)
 		time.Sleep(time.Second)
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			c.net.CutBoth(libraryHost, name)
 		}
 		time.Sleep(10 * time.Second)
@@ -193,7 +193,7 @@ func TestLibrary_FallsBackToMonitor(t *testing.T) {
 		c.net.HealAll()
 		time.Sleep(5 * time.Second)
 		k.stop()
-		require.Less(t, k.longest, 7*time.Second)
+		require.Less(t, k.maxLatency, 7*time.Second)
 		require.Positive(t, c.logs.count("routing requests through another process"))
 		require.Positive(t, c.logs.count("direct route to primary restored"))
 	})
@@ -203,28 +203,28 @@ func TestLibrary_FallsBackToMonitor(t *testing.T) {
 func TestLibrary_DiscoversPrimaryThroughNode(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		c.mustPut("k", "1")
-		for _, without := range []bool{false, true} {
-			if without {
-				c.crashMonitor()
+		for _, withoutMonitor := range []bool{false, true} {
+			if withoutMonitor {
+				c.crashFirstMonitor()
 				time.Sleep(2 * time.Second)
 			}
-			for _, node := range c.names() {
+			for _, node := range c.nodeNames() {
 				lib, err := understudy.Open(understudy.Options{
 					Monitors: []string{address(node)}, Dial: c.net.Host(libraryHost).Dial, SecretFile: c.encryption(libraryHost).SecretFile,
 				})
 				require.NoError(t, err)
 				e, err := lib.Get(t.Context(), "k")
-				require.NoError(t, err, "%s, without the monitor: %v", node, without)
+				require.NoError(t, err, "%s, without the monitor: %v", node, withoutMonitor)
 				require.Equal(t, "1", string(e.Value))
 				_, err = lib.Map(t.Context(), "nope")
 				require.Error(t, err)
-				require.Equal(t, !without, errors.Is(err, understudy.ErrNoSuchMap), "only a monitor may deny that a map exists: %v", err)
+				require.Equal(t, !withoutMonitor, errors.Is(err, understudy.ErrNoSuchMap), "only a monitor may deny that a map exists: %v", err)
 				lib.Close()
 			}
 		}
-		c.startMonitor()
+		c.startFirstMonitor()
 		c.verify()
 	})
 }

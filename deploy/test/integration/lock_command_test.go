@@ -27,17 +27,17 @@ type locker struct {
 	notices chan string
 }
 
-func (c *cluster) locker(host string, p *fakeCommands, o lockrun.Options) *locker {
-	return c.lockerIn(protocol.DefaultMapName, host, p, o)
+func (c *cluster) startLocker(host string, p *fakeCommands, o lockrun.Options) *locker {
+	return c.startLockerInMap(protocol.DefaultMapName, host, p, o)
 }
 
-func (c *cluster) lockerIn(mapName, host string, p *fakeCommands, o lockrun.Options) *locker {
-	return c.lockerAs(understudy.Options{SecretFile: c.encryption(host).SecretFile}, mapName, host, p, o)
+func (c *cluster) startLockerInMap(mapName, host string, p *fakeCommands, o lockrun.Options) *locker {
+	return c.startLockerAs(understudy.Options{SecretFile: c.encryption(host).SecretFile}, mapName, host, p, o)
 }
 
-func (c *cluster) lockerAs(as understudy.Options, mapName, host string, p *fakeCommands, o lockrun.Options) *locker {
-	as.Monitors, as.Dial, as.RequestTimeout = c.monitorAddresses(), c.net.Host(host).Dial, 5*time.Second
-	lib, err := understudy.Open(as)
+func (c *cluster) startLockerAs(creds understudy.Options, mapName, host string, p *fakeCommands, o lockrun.Options) *locker {
+	creds.Monitors, creds.Dial, creds.RequestTimeout = c.monitorAddresses(), c.net.Host(host).Dial, 5*time.Second
+	lib, err := understudy.Open(creds)
 	require.NoError(c.t, err)
 	l := &locker{notices: make(chan string, 2)}
 	o.Name, o.Holder, o.Start, o.Notify = "job", host, p.start, func(notice string) { l.notices <- notice }
@@ -57,7 +57,7 @@ func (c *cluster) lockerAs(as understudy.Options, mapName, host string, p *fakeC
 }
 
 func (l *locker) wait() error {
-	<-l.ended
+	<-l.done
 	return l.err
 }
 
@@ -72,33 +72,33 @@ func TestLockCommand_RunsInQueueOrder(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("jobs")
 		jobs := c.allMaps()["jobs"]
-		login := func(name string, can protocol.Permission) understudy.Options {
-			user := c.addUser(wire.UserRequest{Name: name, Permission: can, Map: "jobs"})
+		login := func(name string, perm protocol.Permission) understudy.Options {
+			user := c.addUser(wire.UserRequest{Name: name, Permission: perm, Map: "jobs"})
 			return understudy.Options{User: name, Password: user.password, CAFile: c.caFile()}
 		}
-		o, p, ann := lockrun.Options{TTL: lockrun.MinTTL}, commandsTaking(6*time.Second, 7), login("ann", "write")
-		require.Equal(t, problem.Forbidden, problem.CodeOf(c.lockerAs(login("bob", "read"), "jobs", "bob", p, o).wait()))
-		first := c.lockerAs(ann, "jobs", "a", p, o)
+		o, p, ann := lockrun.Options{TTL: lockrun.MinTTL}, fixedCommands(6*time.Second, 7), login("ann", "write")
+		require.Equal(t, problem.Forbidden, problem.CodeOf(c.startLockerAs(login("bob", "read"), "jobs", "bob", p, o).wait()))
+		first := c.startLockerAs(ann, "jobs", "a", p, o)
 		c.waitRuns(p, 1)
-		second := c.lockerAs(ann, "jobs", "b", p, o)
+		second := c.startLockerAs(ann, "jobs", "b", p, o)
 		require.Contains(t, <-second.notices, `"a" is ahead`)
-		leaving := c.lockerAs(ann, "jobs", "c", p, o)
+		leaving := c.startLockerAs(ann, "jobs", "c", p, o)
 		require.Contains(t, <-leaving.notices, `"b" is ahead`)
-		third := c.lockerAs(ann, "jobs", "d", p, o)
+		third := c.startLockerAs(ann, "jobs", "d", p, o)
 		require.Contains(t, <-third.notices, `"c" is ahead`)
 		require.ErrorContains(t, leaving.stop(), "interrupted")
-		require.NoError(t, c.locker("e", commandsTaking(0, 0), lockrun.Options{NoWait: true}).wait(), "locks are scoped to a map")
+		require.NoError(t, c.startLocker("e", fixedCommands(0, 0), lockrun.Options{NoWait: true}).wait(), "locks are scoped to a map")
 		first.cancel() // its command keeps running
 		c.powerOff(jobs.Primary)
 		for i, l := range []*locker{first, second, third} {
 			require.NoError(t, l.wait())
 			require.Equal(t, 7, l.code)
-			require.Equal(t, p.records()[i].ended, p.records()[i].began.Add(6*time.Second))
-			require.Less(t, time.Since(p.records()[i].ended), 100*time.Millisecond)
+			require.Equal(t, p.records()[i].exitedAt, p.records()[i].startedAt.Add(6*time.Second))
+			require.Less(t, time.Since(p.records()[i].exitedAt), 100*time.Millisecond)
 		}
 		all := p.records()
-		require.False(t, p.overlap())
-		require.Less(t, all[2].began.Sub(all[1].ended), 100*time.Millisecond)
+		require.False(t, p.hasOverlap())
+		require.Less(t, all[2].startedAt.Sub(all[1].exitedAt), 100*time.Millisecond)
 		require.Regexp(t, `^job/[0-9a-f]+$`, all[0].env["LOCK_KEY"])
 	})
 }
@@ -106,7 +106,7 @@ func TestLockCommand_RunsInQueueOrder(t *testing.T) {
 func TestLockCommand_PartitionedHolderExitsFirst(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(*cluster){
-		"cut": func(c *cluster) { c.cutFromCluster("a") },
+		"cut": func(c *cluster) { c.partitionFromCluster("a") },
 		// Renewals succeed, but the responses are so late that measuring the TTL from their arrival would keep the
 		// command running.
 		"late responses": func(c *cluster) {
@@ -117,18 +117,18 @@ func TestLockCommand_PartitionedHolderExitsFirst(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-				p := commandsTaking(20*time.Second, 0)
-				first := c.locker("a", p, lockrun.Options{})
-				began := c.waitRuns(p, 1)[0].began
-				second := c.locker("b", p, lockrun.Options{})
-				time.Sleep(time.Until(began.Add(2 * time.Second))) // half a second after the first renewal
+				p := fixedCommands(20*time.Second, 0)
+				first := c.startLocker("a", p, lockrun.Options{})
+				start := c.waitRuns(p, 1)[0].startedAt
+				second := c.startLocker("b", p, lockrun.Options{})
+				time.Sleep(time.Until(start.Add(2 * time.Second))) // half a second after the first renewal
 				fault(c)
 				require.ErrorContains(t, first.wait(), `the lock "job" was lost; the command exited with code 137`)
 				require.NoError(t, second.wait())
 				lost := p.records()[0]
-				require.WithinDuration(t, began.Add(1500*time.Millisecond+7500*time.Millisecond), lost.terminated, 100*time.Millisecond)
-				require.WithinDuration(t, began.Add(1500*time.Millisecond+13*time.Second), lost.ended, 100*time.Millisecond)
-				require.False(t, p.overlap())
+				require.WithinDuration(t, start.Add(1500*time.Millisecond+7500*time.Millisecond), lost.terminatedAt, 100*time.Millisecond)
+				require.WithinDuration(t, start.Add(1500*time.Millisecond+13*time.Second), lost.exitedAt, 100*time.Millisecond)
+				require.False(t, p.hasOverlap())
 			})
 		})
 	}
@@ -137,22 +137,22 @@ func TestLockCommand_PartitionedHolderExitsFirst(t *testing.T) {
 func TestLockCommand_StopsIfLockIsLost(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		lib, p := c.library(), commandsTaking(time.Hour, 0)
+		lib, p := c.library(), fixedCommands(time.Hour, 0)
 		defer lib.Close()
-		holder := c.locker("a", p, lockrun.Options{TTL: lockrun.MaxTTL})
+		holder := c.startLocker("a", p, lockrun.Options{TTL: lockrun.MaxTTL})
 		key := c.waitRuns(p, 1)[0].env["LOCK_KEY"]
-		waiter := c.locker("b", p, lockrun.Options{TTL: lockrun.MinTTL})
+		waiter := c.startLocker("b", p, lockrun.Options{TTL: lockrun.MinTTL})
 		<-waiter.notices
-		c.cutFromCluster("b")
+		c.partitionFromCluster("b")
 		require.ErrorContains(t, waiter.wait(), "the command was not started")
 		require.NoError(t, lib.Delete(t.Context(), key))
 		deleted := time.Now()
 		require.ErrorContains(t, holder.wait(), "its key or map was deleted")
-		require.Less(t, p.records()[0].ended.Sub(deleted), 1600*time.Millisecond)
+		require.Less(t, p.records()[0].exitedAt.Sub(deleted), 1600*time.Millisecond)
 
 		_, err := lib.Put(t.Context(), "job/data", nil)
 		require.NoError(t, err)
-		require.ErrorContains(t, c.locker("c", p, lockrun.Options{NoWait: true}).wait(), `key "job/data" has no lease`)
+		require.ErrorContains(t, c.startLocker("c", p, lockrun.Options{NoWait: true}).wait(), `key "job/data" has no lease`)
 		require.Len(t, p.records(), 1)
 	})
 }
@@ -161,17 +161,17 @@ func TestLockCommand_StopsIfLockIsLost(t *testing.T) {
 func TestLockCommand_StopsIfMapIsDeleted(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		for _, informed := range []bool{true, false} { // notified by a monitor or by a node
+		for _, viaMonitor := range []bool{true, false} { // notified by a monitor or by a node
 			c.createMap("jobs")
-			o, p := lockrun.Options{}, commandsTaking(time.Hour, 0)
-			holder := c.lockerIn("jobs", "a", p, o)
+			o, p := lockrun.Options{}, fixedCommands(time.Hour, 0)
+			holder := c.startLockerInMap("jobs", "a", p, o)
 			c.waitRuns(p, 1)
-			waiter := c.lockerIn("jobs", "b", p, o)
+			waiter := c.startLockerInMap("jobs", "b", p, o)
 			<-waiter.notices
-			if !informed {
+			if !viaMonitor {
 				c.net.CutBoth("a", monitorName)
 			}
-			c.dropMap("jobs")
+			c.deleteMap("jobs")
 			dropped := time.Now()
 			for _, l := range []*locker{holder, waiter} {
 				require.Regexp(t, "was (deleted|dropped)$", l.wait())
@@ -186,16 +186,16 @@ func TestLockCommand_StopsIfMapIsDeleted(t *testing.T) {
 func TestLockCommand_SlowContenderLeavesQueue(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		p := commandsTaking(2*time.Second, 0)
-		c.locker("a", p, lockrun.Options{})
+		p := fixedCommands(2*time.Second, 0)
+		c.startLocker("a", p, lockrun.Options{})
 		c.waitRuns(p, 1)
-		slow := c.locker("b", p, lockrun.Options{TTL: lockrun.MinTTL})
+		slow := c.startLocker("b", p, lockrun.Options{TTL: lockrun.MinTTL})
 		defer slow.cancel()
 		<-slow.notices
 		for _, host := range c.hosts() {
-			c.link("b", host, memnet.Link{Delay: 350 * time.Millisecond})
+			c.setLink("b", host, memnet.Link{Delay: 350 * time.Millisecond})
 		}
-		next := c.locker("c", p, lockrun.Options{})
+		next := c.startLocker("c", p, lockrun.Options{})
 		defer next.cancel()
 		time.Sleep(12 * time.Second)
 		require.Len(t, p.records(), 2)
@@ -210,19 +210,19 @@ func TestLockCommand_HoldOutlastsCommandAndMachine(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		cron := lockrun.Options{NoWait: true, Hold: 12 * time.Second, TTL: lockrun.MinTTL}
 		for _, lost := range []bool{false, true} {
-			p := commandsTaking(time.Second, 0)
-			first := c.locker("a", p, cron)
-			began := c.waitRuns(p, 1)[0].began
-			require.Equal(t, problem.PreconditionFailed, problem.CodeOf(c.locker("b", p, cron).wait()))
+			p := fixedCommands(time.Second, 0)
+			first := c.startLocker("a", p, cron)
+			start := c.waitRuns(p, 1)[0].startedAt
+			require.Equal(t, problem.PreconditionFailed, problem.CodeOf(c.startLocker("b", p, cron).wait()))
 			if lost {
-				c.cutFromCluster("a")
+				c.partitionFromCluster("a")
 			}
 			require.NoError(t, first.wait())
-			require.Less(t, time.Since(began), 4*time.Second, "the command should return before --hold elapses")
-			time.Sleep(time.Until(began.Add(cron.Hold - 200*time.Millisecond)))
-			require.ErrorContains(t, c.locker("b", p, cron).wait(), `"a, with --hold 12s" is ahead`)
-			require.NoError(t, c.locker("b", p, lockrun.Options{}).wait())
-			require.WithinRange(t, p.records()[1].began, began.Add(cron.Hold), began.Add(cron.Hold+3*time.Second))
+			require.Less(t, time.Since(start), 4*time.Second, "the command should return before --hold elapses")
+			time.Sleep(time.Until(start.Add(cron.Hold - 200*time.Millisecond)))
+			require.ErrorContains(t, c.startLocker("b", p, cron).wait(), `"a, with --hold 12s" is ahead`)
+			require.NoError(t, c.startLocker("b", p, lockrun.Options{}).wait())
+			require.WithinRange(t, p.records()[1].startedAt, start.Add(cron.Hold), start.Add(cron.Hold+3*time.Second))
 		}
 	})
 }
@@ -231,25 +231,25 @@ func TestLockCommand_HoldOutlastsCommandAndMachine(t *testing.T) {
 func TestLockCommand_SkipAndWait(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		p := commandsTaking(3*time.Second, 7)
-		holder := c.locker("a", p, lockrun.Options{Skip: true})
+		p := fixedCommands(3*time.Second, 7)
+		holder := c.startLocker("a", p, lockrun.Options{Skip: true})
 		c.waitRuns(p, 1)
 		for _, o := range []lockrun.Options{{Skip: true}, {Skip: true, Wait: time.Second}} {
-			began := time.Now()
-			skipped := c.locker("b", p, o)
+			start := time.Now()
+			skipped := c.startLocker("b", p, o)
 			require.NoError(t, skipped.wait())
 			require.Zero(t, skipped.code)
 			require.Empty(t, skipped.notices)
-			require.WithinDuration(t, began.Add(o.Wait), time.Now(), 100*time.Millisecond)
+			require.WithinDuration(t, start.Add(o.Wait), time.Now(), 100*time.Millisecond)
 		}
-		err := c.locker("b", p, lockrun.Options{Wait: time.Second}).wait()
+		err := c.startLocker("b", p, lockrun.Options{Wait: time.Second}).wait()
 		require.Equal(t, problem.ExitRejected, problem.CodeOf(err).Meaning().Exit)
 		require.ErrorContains(t, err, `the command was not started: lock "job" is still held after 1s: "a" is ahead`)
 		require.Len(t, p.records(), 1)
 
-		next := c.locker("b", p, lockrun.Options{Skip: true, Wait: time.Minute})
-		c.cutFromCluster("c")
-		err = c.locker("c", p, lockrun.Options{Skip: true}).wait()
+		next := c.startLocker("b", p, lockrun.Options{Skip: true, Wait: time.Minute})
+		c.partitionFromCluster("c")
+		err = c.startLocker("c", p, lockrun.Options{Skip: true}).wait()
 		require.Equal(t, problem.ExitUnavailable, problem.CodeOf(err).Meaning().Exit)
 		for _, l := range []*locker{holder, next} {
 			require.NoError(t, l.wait())
@@ -265,25 +265,25 @@ func TestLockCommand_RunsNeverOverlap(t *testing.T) {
 	forSeeds(t, 0, func(t *testing.T, seed uint64, o clusterOptions) {
 		withCluster(t, o, func(t *testing.T, c *cluster) {
 			rng, times := rand.New(rand.NewPCG(seed, 6)), rand.New(rand.NewPCG(seed, 7))
-			p := &fakeCommands{behave: func(map[string]string) (time.Duration, int) {
+			p := &fakeCommands{behavior: func(map[string]string) (time.Duration, int) {
 				return time.Duration(times.Int64N(int64(9 * time.Second))), 0
 			}}
 			var all []*locker
 			for round := range 4 {
 				for i := range 2 {
-					all = append(all, c.locker(fmt.Sprint("h", 2*round+i), p, lockrun.Options{TTL: lockrun.MinTTL}))
+					all = append(all, c.startLocker(fmt.Sprint("h", 2*round+i), p, lockrun.Options{TTL: lockrun.MinTTL}))
 				}
 				time.Sleep(time.Duration(rng.Int64N(int64(2 * time.Second))))
-				c.cutFromCluster(fmt.Sprint("h", rng.IntN(len(all))))
+				c.partitionFromCluster(fmt.Sprint("h", rng.IntN(len(all))))
 				c.injectRandomFault(rng)
 				time.Sleep(time.Duration(rng.Int64N(int64(9 * time.Second))))
 				c.heal()
 				c.waitReplicas()
 			}
 			for _, l := range all {
-				<-l.ended
+				<-l.done
 			}
-			require.False(t, p.overlap())
+			require.False(t, p.hasOverlap())
 			require.Greater(t, len(p.records()), 1)
 			last := uint64(kv.Empty)
 			for _, r := range p.records() {

@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// lockAt acquires the lock "job" with a new client on host. The caller must close the client.
-func (c *cluster) lockAt(host string) (*understudy.Client, *understudy.Lock) {
+// acquireLockFrom acquires the lock "job" with a new client on host. The caller must close the client.
+func (c *cluster) acquireLockFrom(host string) (*understudy.Client, *understudy.Lock) {
 	lib, err := understudy.Open(understudy.Options{
 		Monitors: c.monitorAddresses(), Dial: c.net.Host(host).Dial, SecretFile: c.encryption(host).SecretFile,
 	})
@@ -43,7 +43,7 @@ func TestLockContext_DoneBeforeNextHolderStarts(t *testing.T) {
 		"late response, then partition": {func(c *cluster, _, _ string) {
 			responses(c, memnet.Link{Delay: 400 * ms})
 			time.Sleep(700 * ms)
-			c.cutFromCluster("a")
+			c.partitionFromCluster("a")
 		}, 500 * ms, true},
 		"partitioned with the old primary": {func(c *cluster, primary, standby string) {
 			for _, other := range []string{standby, monitorName} {
@@ -55,11 +55,11 @@ func TestLockContext_DoneBeforeNextHolderStarts(t *testing.T) {
 		"all responses are late": {fault: func(c *cluster, _, _ string) { responses(c, memnet.Link{Delay: 20 * time.Second}) }},
 		"frozen":                 {fault: func(c *cluster, _, _ string) { c.net.Freeze("a") }},
 		"partition and primary power loss": {fault: func(c *cluster, primary, _ string) {
-			c.cutFromCluster("a")
+			c.partitionFromCluster("a")
 			c.powerOff(primary)
 		}},
 		"partition and switchover": {fault: func(c *cluster, _, _ string) {
-			c.cutFromCluster("a")
+			c.partitionFromCluster("a")
 			c.switchover()
 		}},
 		"partition from standby and frozen primary": {fault: func(c *cluster, primary, standby string) {
@@ -74,7 +74,7 @@ func TestLockContext_DoneBeforeNextHolderStarts(t *testing.T) {
 			}
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
-				a, first := c.lockAt("a")
+				a, first := c.acquireLockFrom("a")
 				defer a.Close()
 				ended := make(chan time.Time, 1)
 				context.AfterFunc(first.Context(), func() { ended <- time.Now() })
@@ -83,7 +83,7 @@ func TestLockContext_DoneBeforeNextHolderStarts(t *testing.T) {
 				time.Sleep(time.Until(renewed.Add(250 * ms)))
 				tc.fault(c, primary, standby)
 
-				b, second := c.lockAt("b")
+				b, second := c.acquireLockFrom("b")
 				defer b.Close()
 				require.Len(t, ended, 1)
 				require.Equal(t, tc.lastSent+2500*ms, (<-ended).Sub(renewed))
@@ -91,10 +91,10 @@ func TestLockContext_DoneBeforeNextHolderStarts(t *testing.T) {
 				expiry, _ = first.Expiry()
 				require.Less(t, expiry, time.Now())
 				require.Greater(t, second.Revision(), first.Revision())
-				for lock, held := range map[*understudy.Lock]bool{first: false, second: true} {
+				for lock, wantHeld := range map[*understudy.Lock]bool{first: false, second: true} {
 					res, err := b.Txn(t.Context(), understudy.If(lock.Held()).Then(understudy.Delete("result")))
 					require.NoError(t, err)
-					require.Equal(t, held, res.Succeeded)
+					require.Equal(t, wantHeld, res.Succeeded)
 				}
 				require.NoError(t, second.Unlock())
 				c.net.Unfreeze("a")
@@ -109,7 +109,7 @@ func TestLock_LostAfterRestore(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		archivist := c.backupClient()
-		a, first := c.lockAt("a")
+		a, first := c.acquireLockFrom("a")
 		defer a.Close()
 		file, _ := archivist.save("default")
 		archivist.restore(file, replaceDefault)
@@ -120,7 +120,7 @@ func TestLock_LostAfterRestore(t *testing.T) {
 		<-first.Context().Done()
 		require.LessOrEqual(t, time.Since(restored), 500*time.Millisecond)
 
-		b, second := c.lockAt("b")
+		b, second := c.acquireLockFrom("b")
 		defer b.Close()
 		require.Greater(t, second.Revision(), first.Revision())
 	})

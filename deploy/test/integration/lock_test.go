@@ -20,11 +20,11 @@ import (
 type lock struct {
 	lib *understudy.Client
 
-	mu     sync.Mutex // guards the fields below
-	holder int
-	until  time.Time
-	taken  int
-	errs   []error
+	mu           sync.Mutex // guards the fields below
+	holder       int
+	expiresAt    time.Time
+	acquisitions int
+	errs         []error
 }
 
 // hold records that client holds the lock for the next ttl.
@@ -33,13 +33,13 @@ func (l *lock) hold(client int, ttl time.Duration) { l.holdUntil(client, time.No
 func (l *lock) holdUntil(client int, until time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if now := time.Now(); l.holder != client && now.Before(l.until) {
-		l.errs = append(l.errs, fmt.Errorf("client %d acquired the lock while client %d holds it for another %s", client, l.holder, l.until.Sub(now)))
+	if now := time.Now(); l.holder != client && now.Before(l.expiresAt) {
+		l.errs = append(l.errs, fmt.Errorf("client %d acquired the lock while client %d holds it for another %s", client, l.holder, l.expiresAt.Sub(now)))
 	}
 	if l.holder != client {
-		l.taken++
+		l.acquisitions++
 	}
-	l.holder, l.until = client, until
+	l.holder, l.expiresAt = client, until
 }
 
 // contendWithLease repeatedly acquires the lock with a lease, sometimes just before the lease expires, and lets it
@@ -53,8 +53,8 @@ func (l *lock) contendWithLease(ctx context.Context, client int, rng *rand.Rand)
 			continue
 		}
 		until := time.Now().Add(ttl + time.Second)
-		for left := ttl; left > 0 && ctx.Err() == nil; left = time.Until(until) {
-			time.Sleep(10*time.Millisecond + time.Duration(rng.Int64N(int64(left))))
+		for remaining := ttl; remaining > 0 && ctx.Err() == nil; remaining = time.Until(until) {
+			time.Sleep(10*time.Millisecond + time.Duration(rng.Int64N(int64(remaining))))
 			res, err := l.lib.Txn(ctx, kv.Txn{
 				If: []kv.Cond{kv.Absent("lock")}, Then: []kv.Op{{Kind: kv.OpPut, Key: "lock", Lease: granted.Op(0).Lease.ID}},
 			})
@@ -89,7 +89,7 @@ func (l *lock) contend(ctx context.Context, client int, rng *rand.Rand) {
 		}
 		if err == nil && rng.IntN(2) == 0 {
 			l.mu.Lock()
-			l.until = time.Time{} // before others can observe the release
+			l.expiresAt = time.Time{} // before others can observe the release
 			l.mu.Unlock()
 			_ = l.lib.Delete(ctx, "lock", understudy.IfRevision(at)) // it may have expired
 		}
@@ -125,7 +125,7 @@ func TestLock_MutualExclusionUnderFaults(t *testing.T) {
 			cancel()
 			clients.Wait()
 			require.Empty(t, l.errs)
-			require.Greater(t, l.taken, 1)
+			require.Greater(t, l.acquisitions, 1)
 			time.Sleep(10 * time.Second)
 			_, err := l.lib.Get(t.Context(), "lock")
 			require.Equal(t, problem.NotFound, problem.CodeOf(err))

@@ -18,7 +18,7 @@ func TestMaps_InvalidAdminRequestsChangeNothing(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
-		require.Empty(t, c.http.send(http.MethodPut, c.via+"/v1/maps/orders/kv/k", "v").code())
+		require.Empty(t, c.http.send(http.MethodPut, c.loadTarget+"/v1/maps/orders/kv/k", "v").code())
 		before := c.allMaps()
 		for _, o := range []struct {
 			method, path, body string
@@ -37,21 +37,21 @@ func TestMaps_InvalidAdminRequestsChangeNothing(t *testing.T) {
 			{http.MethodPost, "/v1/switchover", `{"map":"nope"}`, problem.NoSuchMap, "there is no map"},
 			{http.MethodDelete, "/v1/nodes/" + before["orders"].Primary + "?force=true", "", problem.StaleVersion, "is the primary of map"},
 		} {
-			a := c.admin(o.method, o.path, o.body)
-			require.Equal(t, o.code, a.code(), "%s %s: %s", o.method, o.path, a.body)
-			require.Contains(t, string(a.body), o.words)
+			resp := c.admin(o.method, o.path, o.body)
+			require.Equal(t, o.code, resp.code(), "%s %s: %s", o.method, o.path, resp.body)
+			require.Contains(t, string(resp.body), o.words)
 		}
 		after := c.allMaps()
-		for name, g := range before {
-			require.Equal(t, g.Version, after[name].Version, name)
+		for name, m := range before {
+			require.Equal(t, m.Version, after[name].Version, name)
 		}
 		require.Len(t, after, len(before))
 		require.Equal(t, "v", c.read("orders", "k"))
 		c.crash("app2")
-		c.waitMaps("app1 has the only replicas", func(g wire.MapStatus) bool { return g.Serving && len(g.InSync) == 1 })
-		a := c.admin(http.MethodDelete, "/v1/nodes/app1", "")
-		require.Equal(t, problem.WouldLoseData, a.code())
-		require.Contains(t, string(a.body), "app1 is the only healthy in-sync replica of map default: start another node first")
+		c.waitMaps("app1 has the only replicas", func(m wire.MapStatus) bool { return m.Serving && len(m.InSync) == 1 })
+		resp := c.admin(http.MethodDelete, "/v1/nodes/app1", "")
+		require.Equal(t, problem.WouldLoseData, resp.code())
+		require.Contains(t, string(resp.body), "app1 is the only healthy in-sync replica of map default: start another node first")
 	})
 }
 
@@ -64,7 +64,7 @@ func TestMaps_FullMapDoesNotAffectOthers(t *testing.T) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
 		put := func(name, key string) response {
-			return c.http.send(http.MethodPut, c.via+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", 10_000))
+			return c.http.send(http.MethodPut, c.loadTarget+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", 10_000))
 		}
 		n := 0
 		for ; n < 20 && put("orders", fmt.Sprint(n)).code() == ""; n++ {
@@ -74,10 +74,10 @@ func TestMaps_FullMapDoesNotAffectOthers(t *testing.T) {
 		for i := range 5 {
 			require.Empty(t, put("default", fmt.Sprint(i)).code())
 		}
-		require.Empty(t, c.http.send(http.MethodDelete, c.via+"/v1/maps/orders/kv/0", "").code(), "deletes should still be accepted")
+		require.Empty(t, c.http.send(http.MethodDelete, c.loadTarget+"/v1/maps/orders/kv/0", "").code(), "deletes should still be accepted")
 		require.Empty(t, put("orders", "more").code())
-		for name, g := range c.allMaps() {
-			require.True(t, fullyReplicated(g), name)
+		for name, m := range c.allMaps() {
+			require.True(t, fullyReplicated(m), name)
 		}
 	})
 }

@@ -24,14 +24,14 @@ func (c *cluster) libraryAt(addresses ...string) *understudy.Client {
 func TestMapLookup_ThroughStaleNode(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		ctx := t.Context()
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
-		ahead := c.allMaps()["default"].Primary
-		behind := c.standbys()[0]
-		if c.allMaps()["orders"].Primary != ahead {
-			c.mustAdmin(http.MethodPost, "/v1/switchover", `{"map":"orders","to":"`+ahead+`"}`)
+		aheadNode := c.allMaps()["default"].Primary
+		laggingNode := c.standbys()[0]
+		if c.allMaps()["orders"].Primary != aheadNode {
+			c.mustAdmin(http.MethodPost, "/v1/switchover", `{"map":"orders","to":"`+aheadNode+`"}`)
 			c.waitMaps("all replicas", fullyReplicated)
 		}
 		requireCode := func(want problem.Code, node string) {
@@ -40,24 +40,24 @@ func TestMapLookup_ThroughStaleNode(t *testing.T) {
 				require.Equal(t, want, c.http.send(http.MethodGet, address(node)+path, "").code(), path)
 			}
 		}
-		requireCode(problem.NoSuchMap, behind)
+		requireCode(problem.NoSuchMap, laggingNode)
 
-		c.isolate(behind)
+		c.isolate(laggingNode)
 		time.Sleep(3 * time.Second)
-		lib := c.libraryAt(address(behind), monitorAddress)
+		lib := c.libraryAt(address(laggingNode), monitorAddress)
 		defer lib.Close()
 		old, err := lib.Map(ctx, "orders")
 		require.NoError(t, err)
 		_, err = old.Put(ctx, "k", nil)
 		require.NoError(t, err)
-		c.dropMap("orders")
+		c.deleteMap("orders")
 		c.createMap("orders")
 		c.createMap("users")
-		requireCode(problem.NoLeader, behind)
+		requireCode(problem.NoLeader, laggingNode)
 		// The node resolves the name to the deleted map, but must not report that no such map exists.
-		c.net.HealBoth(behind, ahead)
-		require.Equal(t, problem.NoLeader, c.http.send(http.MethodGet, address(behind)+"/v1/maps/orders/kv/k", "").code())
-		c.net.CutBoth(behind, ahead)
+		c.net.HealBoth(laggingNode, aheadNode)
+		require.Equal(t, problem.NoLeader, c.http.send(http.MethodGet, address(laggingNode)+"/v1/maps/orders/kv/k", "").code())
+		c.net.CutBoth(laggingNode, aheadNode)
 		_, err = old.Get(ctx, "k")
 		require.ErrorIs(t, err, understudy.ErrNoSuchMap)
 		requireEmpty := func(lib *understudy.Client) {
@@ -71,11 +71,11 @@ func TestMapLookup_ThroughStaleNode(t *testing.T) {
 		}
 		requireEmpty(lib)
 
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		time.Sleep(2 * time.Second)
-		late := c.libraryAt(monitorAddress, address(ahead))
-		defer late.Close()
-		requireEmpty(late)
+		lateClient := c.libraryAt(monitorAddress, address(aheadNode))
+		defer lateClient.Close()
+		requireEmpty(lateClient)
 		requireEmpty(lib)
 	})
 }
@@ -84,7 +84,7 @@ func TestMapLookup_ThroughStaleNode(t *testing.T) {
 func TestMapLookup_AfterRegistryLoss(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
 		primary := c.allMaps()["orders"].Primary
@@ -102,17 +102,17 @@ func TestMapLookup_AfterRegistryLoss(t *testing.T) {
 func TestMapLookup_StaleMonitorDoesNotDenyMap(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 1, monitors: 3}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
-		leader, behind := c.leader(), c.followers()[0]
+		c.setLANLatency()
+		leader, laggingNode := c.leader(), c.followers()[0]
 		paths := []string{"/v1/maps/users", "/v1/maps/users/kv/k"}
 		requireCode := func(want problem.Code, path string) {
 			t.Helper()
-			require.Equal(t, want, c.http.send(http.MethodGet, monitorAt(behind)+path, "").code(), path)
+			require.Equal(t, want, c.http.send(http.MethodGet, monitorAt(laggingNode)+path, "").code(), path)
 		}
 		for _, path := range paths {
 			requireCode(problem.NoSuchMap, path)
 		}
-		c.net.CutBoth(leader, behind)
+		c.net.CutBoth(leader, laggingNode)
 		c.http.send(http.MethodPost, monitorAt(leader)+"/v1/maps", `{"name":"users"}`)
 		require.Equal(t, http.StatusOK, c.http.send(http.MethodGet, monitorAt(leader)+paths[0], "").status)
 		for _, path := range paths {

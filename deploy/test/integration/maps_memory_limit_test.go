@@ -20,10 +20,10 @@ func (c *cluster) putBytes(at, name, key string, n int) response {
 	return c.http.send(http.MethodPut, at+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", n))
 }
 
-func (c *cluster) requireOutOfMemory(a response, node string) {
+func (c *cluster) requireOutOfMemory(resp response, node string) {
 	c.t.Helper()
-	require.Equal(c.t, problem.OutOfMemory, a.code(), "%s", a.body)
-	require.ErrorContains(c.t, a.failure(), "memory limit exceeded on "+node)
+	require.Equal(c.t, problem.OutOfMemory, resp.code(), "%s", resp.body)
+	require.ErrorContains(c.t, resp.failure(), "memory limit exceeded on "+node)
 }
 
 func TestMemoryLimit_FollowsSmallestMember(t *testing.T) {
@@ -39,8 +39,8 @@ func TestMemoryLimit_FollowsSmallestMember(t *testing.T) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
 		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary)
-		require.Empty(t, c.putBytes(c.via, "default", "a", 45_000).code())
-		require.Empty(t, c.putBytes(c.via, "orders", "a", 45_000).code())
+		require.Empty(t, c.putBytes(c.loadTarget, "default", "a", 45_000).code())
+		require.Empty(t, c.putBytes(c.loadTarget, "orders", "a", 45_000).code())
 		time.Sleep(2 * time.Second)
 		isFull := func(at string) {
 			t.Helper()
@@ -49,24 +49,24 @@ func TestMemoryLimit_FollowsSmallestMember(t *testing.T) {
 				require.Empty(t, c.putBytes(at, name, "a", 45_000).code(), "a write that does not grow the map should succeed")
 			}
 		}
-		isFull(c.via)
+		isFull(c.loadTarget)
 		c.awaitProblem("the maps of app2 take 8")
 
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		isFull(address("app1"))
-		c.startMonitor()
+		c.startFirstMonitor()
 		c.waitMaps("all replicas", fullyReplicated)
 
 		c.crash("app2")
-		isFull(c.via)
+		isFull(c.loadTarget)
 		c.crash("app1")
 		c.start("app1")
-		isFull(c.via)
+		isFull(c.loadTarget)
 
-		require.Empty(t, c.http.send(http.MethodDelete, c.via+"/v1/maps/orders/kv/a", "").code())
-		require.Empty(t, c.putBytes(c.via, "default", "b", 45_000).code(), "freed memory should be available to other maps immediately")
+		require.Empty(t, c.http.send(http.MethodDelete, c.loadTarget+"/v1/maps/orders/kv/a", "").code())
+		require.Empty(t, c.putBytes(c.loadTarget, "default", "b", 45_000).code(), "freed memory should be available to other maps immediately")
 		c.mustAdmin(http.MethodDelete, "/v1/nodes/app2", "")
-		c.eventually("app2's limit no longer applies", func() bool { return c.putBytes(c.via, "orders", "a", 45_000).code() == "" })
+		c.eventually("app2's limit no longer applies", func() bool { return c.putBytes(c.loadTarget, "orders", "a", 45_000).code() == "" })
 	})
 }
 
@@ -79,12 +79,12 @@ func TestMemoryLimit_CountsMapsOfOtherPrimaries(t *testing.T) {
 		c.createMap("second")
 		c.createMap("third")
 		c.waitMaps("all replicas", fullyReplicated)
-		require.Empty(t, c.putBytes(c.via, "default", "a", 60_000).code())
+		require.Empty(t, c.putBytes(c.loadTarget, "default", "a", 60_000).code())
 		time.Sleep(5 * time.Second)
 		for _, name := range []string{"second", "third"} {
 			require.NotEqual(t, c.allMaps()["default"].Members, c.allMaps()[name].Members)
-			require.Equal(t, problem.OutOfMemory, c.putBytes(c.via, name, "a", 60_000).code(), name)
-			require.Empty(t, c.putBytes(c.via, name, "a", 30_000).code())
+			require.Equal(t, problem.OutOfMemory, c.putBytes(c.loadTarget, name, "a", 60_000).code(), name)
+			require.Empty(t, c.putBytes(c.loadTarget, name, "a", 30_000).code())
 		}
 	})
 }
@@ -107,9 +107,9 @@ func TestMemoryLimit_DefaultOnlyWarnsAfterUpgrade(t *testing.T) {
 				require.Empty(t, c.finishUpgrade().code())
 			}
 			for i := range 7 {
-				require.Empty(t, c.putBytes(c.via, "default", fmt.Sprint(i), 1<<20).code())
+				require.Empty(t, c.putBytes(c.loadTarget, "default", fmt.Sprint(i), 1<<20).code())
 			}
-			last := c.putBytes(c.via, "default", "last", 1<<20)
+			last := c.putBytes(c.loadTarget, "default", "last", 1<<20)
 			if upgraded {
 				require.Empty(t, last.code())
 				c.awaitProblem("its limit is 8.0 MiB. No write is rejected")
@@ -126,20 +126,20 @@ func TestHistoryLimit_FollowsSmallAsyncStandby(t *testing.T) {
 	t.Parallel()
 	o := twoNodes()
 	o.node = func(name string, n *appnode.Options) {
-		if name == far {
+		if name == asyncName {
 			n.Async, n.HistoryBytes, n.AllMapsBytes = true, 1<<20, 1000
 		}
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		for range 10 {
-			require.Empty(t, c.putBytes(c.via, "default", "k", 400_000).code())
+			require.Empty(t, c.putBytes(c.loadTarget, "default", "k", 400_000).code())
 		}
-		early := func() problem.Code { return c.http.send(http.MethodGet, c.via+"/v1/kv/k?revision=2", "").code() }
-		require.Empty(t, early())
-		c.addAsyncStandby(far, memnet.Link{})
-		c.waitFollowing(far)
-		require.Equal(t, problem.Compacted, early())
-		require.Empty(t, c.putBytes(c.via, "default", "more", 1000).code(), "an asynchronous standby must not block writes")
-		c.awaitProblem("the maps of " + far + " take")
+		earlyRead := func() problem.Code { return c.http.send(http.MethodGet, c.loadTarget+"/v1/kv/k?revision=2", "").code() }
+		require.Empty(t, earlyRead())
+		c.addAsyncStandby(asyncName, memnet.Link{})
+		c.waitAsyncCaughtUp(asyncName)
+		require.Equal(t, problem.Compacted, earlyRead())
+		require.Empty(t, c.putBytes(c.loadTarget, "default", "more", 1000).code(), "an asynchronous standby must not block writes")
+		c.awaitProblem("the maps of " + asyncName + " take")
 	})
 }

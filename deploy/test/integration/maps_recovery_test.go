@@ -51,7 +51,7 @@ func TestMaps_RecoverFromCorruptJournalsOnBothNodes(t *testing.T) {
 func TestMaps_NodeDeletesStrayReplicas(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	o := twoCopiesOnThree()
+	o := twoReplicasOnThreeNodes()
 	o.settings = func(s *protocol.Settings) { s.ReplaceAfter = chaosReplaceAfter }
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		names := []string{"default"}
@@ -63,24 +63,24 @@ func TestMaps_NodeDeletesStrayReplicas(t *testing.T) {
 		all, stop := c.writers(names...)
 		time.Sleep(time.Second)
 		stop()
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			c.crash(name)
-			c.waitMaps("spares have taken over", func(g wire.MapStatus) bool { return fullyReplicated(g) && !slices.Contains(g.InSync, name) })
+			c.waitMaps("spares have taken over", func(m wire.MapStatus) bool { return fullyReplicated(m) && !slices.Contains(m.InSync, name) })
 			c.start(name)
 			time.Sleep(15 * time.Second) // let rebalancing start
 		}
 		c.waitMaps("all replicas", fullyReplicated)
 		time.Sleep(time.Second)
-		held := 0
-		for _, name := range c.names() {
+		replicas := 0
+		for _, name := range c.nodeNames() {
 			hb, err := c.http.heartbeat(name)
 			require.NoError(t, err)
-			held += len(hb.Maps)
-			kept, err := c.nodes[name].mem.ReadDir("look", "/data/maps")
+			replicas += len(hb.Maps)
+			entries, err := c.nodes[name].mem.ReadDir("look", "/data/maps")
 			require.NoError(t, err)
-			require.Len(t, kept, len(hb.Maps), name)
+			require.Len(t, entries, len(hb.Maps), name)
 		}
-		require.Equal(t, 12, held, "six maps with two replicas each")
+		require.Equal(t, 12, replicas, "six maps with two replicas each")
 		c.checkWriters(all)
 	})
 }
@@ -92,24 +92,24 @@ func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		c.copyMonitor(monitorName)
-		c.startMonitor()
+		c.startFirstMonitor()
 		c.waitMaps("all replicas", fullyReplicated)
-		c.dropMap("orders")
+		c.deleteMap("orders")
 		c.createMap("users")
 		c.waitMaps("all replicas", fullyReplicated)
 		all, stop := c.writers("users")
 		time.Sleep(time.Second)
 		stop()
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		c.restoreMonitor(monitorName)
-		c.startMonitor()
-		c.eventually("the map is deleted again", func() bool { _, there := c.allMaps()["orders"]; return len(c.allMaps()) > 0 && !there })
-		a := c.admin(http.MethodPost, "/v1/maps", `{"name":"users"}`)
-		require.Contains(t, string(a.body), "which the registry does not know")
-		a = c.admin(http.MethodPost, "/v1/adopt", `{"reason":"old disk"}`)
-		require.Empty(t, a.code(), "%s", a.body)
+		c.startFirstMonitor()
+		c.eventually("the map is deleted again", func() bool { _, aheadIsUp := c.allMaps()["orders"]; return len(c.allMaps()) > 0 && !aheadIsUp })
+		resp := c.admin(http.MethodPost, "/v1/maps", `{"name":"users"}`)
+		require.Contains(t, string(resp.body), "which the registry does not know")
+		resp = c.admin(http.MethodPost, "/v1/adopt", `{"reason":"old disk"}`)
+		require.Empty(t, resp.code(), "%s", resp.body)
 		c.waitMaps("all replicas", fullyReplicated)
 		c.checkWriters(all)
 	})
@@ -119,24 +119,24 @@ func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
 // be deleted until the primary is confirmed stopped.
 func TestDeleteMap_WaitsForPartitionedPrimary(t *testing.T) {
 	t.Parallel()
-	withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoReplicasOnThreeNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
-		g := c.allMaps()["orders"]
-		other := g.InSync[0]
-		if other == g.Primary {
-			other = g.InSync[1]
+		m := c.allMaps()["orders"]
+		other := m.InSync[0]
+		if other == m.Primary {
+			other = m.InSync[1]
 		}
 		c.crash(other)
 		c.eventually("only the primary is in sync", func() bool { return len(c.allMaps()["orders"].InSync) == 1 })
-		c.isolate(g.Primary)
+		c.isolate(m.Primary)
 		time.Sleep(time.Second)
-		a := c.admin(http.MethodDelete, "/v1/maps/orders?yes=orders", "")
-		require.Equal(t, "would_lose_data", string(a.code()), "%s", a.body)
-		require.Empty(t, c.http.send(http.MethodPut, address(g.Primary)+"/v1/maps/orders/kv/k", "v").code())
-		c.crash(g.Primary)
-		a = c.admin(http.MethodDelete, "/v1/maps/orders?yes=orders&primary_is_stopped=true", "")
-		require.Empty(t, a.code(), "%s", a.body)
+		resp := c.admin(http.MethodDelete, "/v1/maps/orders?yes=orders", "")
+		require.Equal(t, "would_lose_data", string(resp.code()), "%s", resp.body)
+		require.Empty(t, c.http.send(http.MethodPut, address(m.Primary)+"/v1/maps/orders/kv/k", "v").code())
+		c.crash(m.Primary)
+		resp = c.admin(http.MethodDelete, "/v1/maps/orders?yes=orders&primary_is_stopped=true", "")
+		require.Empty(t, resp.code(), "%s", resp.body)
 	})
 }
 
@@ -147,10 +147,10 @@ func TestDeleteMap_StopsAcknowledgingWrites(t *testing.T) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
 		time.Sleep(130 * time.Millisecond)
-		c.dropMap("orders")
-		for _, name := range c.names() {
-			a := c.http.send(http.MethodPut, address(name)+"/v1/maps/orders/kv/k", "v")
-			require.Equal(t, "no_such_map", string(a.code()), "%s", a.body)
+		c.deleteMap("orders")
+		for _, name := range c.nodeNames() {
+			resp := c.http.send(http.MethodPut, address(name)+"/v1/maps/orders/kv/k", "v")
+			require.Equal(t, "no_such_map", string(resp.code()), "%s", resp.body)
 		}
 	})
 }

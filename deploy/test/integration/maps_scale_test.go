@@ -29,20 +29,20 @@ func TestManyMaps_FailOverTogether(t *testing.T) {
 	if err != nil {
 		count = 40
 	}
-	withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoReplicasOnThreeNodes(), func(t *testing.T, c *cluster) {
 		c.createMaps(count)
 		time.Sleep(2 * time.Second)
 		lost := 0
-		for _, g := range c.allMaps() {
-			if g.Primary == "app1" {
+		for _, m := range c.allMaps() {
+			if m.Primary == "app1" {
 				lost++
 			}
 		}
 		require.GreaterOrEqual(t, lost, count/4)
-		began, used := time.Now(), cpuTime()
+		start, used := time.Now(), cpuTime()
 		c.crash("app1")
-		c.waitMaps("all maps are serving", func(g wire.MapStatus) bool { return g.Serving && g.Primary != "app1" })
-		require.Less(t, time.Since(began), 250*time.Millisecond)
+		c.waitMaps("all maps are serving", func(m wire.MapStatus) bool { return m.Serving && m.Primary != "app1" })
+		require.Less(t, time.Since(start), 250*time.Millisecond)
 		t.Logf("%d maps failed over, using %s of CPU time each", lost, (cpuTime()-used)/time.Duration(lost))
 	})
 }
@@ -74,12 +74,12 @@ func TestManyMaps_StandbysBackOffFromDeadPrimary(t *testing.T) {
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMaps(count)
 		var standbys int64
-		for _, g := range c.allMaps() {
-			if g.Primary == "app1" {
+		for _, m := range c.allMaps() {
+			if m.Primary == "app1" {
 				standbys++
 			}
 		}
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		dials.Store(0)
 		c.crash("app1")
 		time.Sleep(time.Second)
@@ -89,14 +89,14 @@ func TestManyMaps_StandbysBackOffFromDeadPrimary(t *testing.T) {
 
 // createMaps creates maps until there are count in total, and waits for full replication.
 func (c *cluster) createMaps(count int) {
-	var creating sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range 16 {
-		creating.Go(func() {
+		wg.Go(func() {
 			for k := i; k < count-1; k += 16 {
 				c.createMap(fmt.Sprint("m", k))
 			}
 		})
 	}
-	creating.Wait()
+	wg.Wait()
 	c.waitMaps("all replicas", fullyReplicated)
 }

@@ -22,14 +22,14 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func twoCopiesOnThree() clusterOptions { return clusterOptions{nodes: 3, replicas: 2} }
+func twoReplicasOnThreeNodes() clusterOptions { return clusterOptions{nodes: 3, replicas: 2} }
 
 func (c *cluster) createMap(name string) {
 	c.t.Helper()
 	c.mustAdmin(http.MethodPost, wire.PathMaps, fmt.Sprintf(`{"name":%q}`, name))
 }
 
-func (c *cluster) dropMap(name string) {
+func (c *cluster) deleteMap(name string) {
 	c.t.Helper()
 	c.mustAdmin(http.MethodDelete, wire.PathMaps+"/"+name+"?yes="+name, "")
 }
@@ -37,8 +37,8 @@ func (c *cluster) dropMap(name string) {
 // allMaps returns the monitors' status of each map, by name.
 func (c *cluster) allMaps() map[string]wire.MapStatus {
 	out := map[string]wire.MapStatus{}
-	for _, g := range c.http.cluster().Maps {
-		out[g.Name] = g
+	for _, m := range c.http.cluster().Maps {
+		out[m.Name] = m
 	}
 	return out
 }
@@ -47,8 +47,8 @@ func (c *cluster) waitMaps(what string, ok func(wire.MapStatus) bool) {
 	c.t.Helper()
 	c.waitSettled(what, func() bool {
 		all := c.allMaps()
-		for _, g := range all {
-			if !ok(g) {
+		for _, m := range all {
+			if !ok(m) {
 				return false
 			}
 		}
@@ -57,16 +57,16 @@ func (c *cluster) waitMaps(what string, ok func(wire.MapStatus) bool) {
 }
 
 // fullyReplicated reports whether a map is serving with both of its replicas in sync.
-func fullyReplicated(g wire.MapStatus) bool {
-	return g.Serving && len(g.InSync) == 2 && len(g.Members) == 2
+func fullyReplicated(m wire.MapStatus) bool {
+	return m.Serving && len(m.InSync) == 2 && len(m.Members) == 2
 }
 
 // writer sequentially writes 1, 2, 3, ... to one key of a map.
 type writer struct {
-	name    string
-	acked   int
-	longest atomic.Int64 // slowest write, in nanoseconds
-	failed  []string
+	name       string
+	acked      int
+	maxLatency atomic.Int64 // slowest write, in nanoseconds
+	failed     []string
 }
 
 // writers starts a writer for each map. They run until stop is called.
@@ -81,13 +81,13 @@ func (c *cluster) writers(names ...string) (all map[string]*writer, stop func())
 				select {
 				case <-ended:
 					return
-				case <-time.After(paced(5 * time.Millisecond)):
+				case <-time.After(scaledInterval(5 * time.Millisecond)):
 				}
-				began := time.Now()
-				a := c.http.send(http.MethodPut, c.via+wire.PathMaps+"/"+name+"/kv/n", fmt.Sprint(w.acked+1))
-				w.longest.Store(max(w.longest.Load(), int64(time.Since(began))))
-				if a.code() != "" {
-					w.failed = append(w.failed, fmt.Sprintf("%s: %s", time.Now().Format("05.000"), a.body))
+				start := time.Now()
+				resp := c.http.send(http.MethodPut, c.loadTarget+wire.PathMaps+"/"+name+"/kv/n", fmt.Sprint(w.acked+1))
+				w.maxLatency.Store(max(w.maxLatency.Load(), int64(time.Since(start))))
+				if resp.code() != "" {
+					w.failed = append(w.failed, fmt.Sprintf("%s: %s", time.Now().Format("05.000"), resp.body))
 					continue
 				}
 				w.acked++
@@ -98,11 +98,11 @@ func (c *cluster) writers(names ...string) (all map[string]*writer, stop func())
 }
 
 func (c *cluster) read(name, key string) string {
-	a := c.http.send(http.MethodGet, c.via+wire.PathMaps+"/"+name+"/kv/"+key, "")
-	if a.code() != "" {
-		return string(a.code())
+	resp := c.http.send(http.MethodGet, c.loadTarget+wire.PathMaps+"/"+name+"/kv/"+key, "")
+	if resp.code() != "" {
+		return string(resp.code())
 	}
-	return string(a.body)
+	return string(resp.body)
 }
 
 func (c *cluster) checkWriters(all map[string]*writer) {
@@ -119,39 +119,39 @@ func (c *cluster) checkWriters(all map[string]*writer) {
 func TestMaps_AreRebalancedAcrossNodes(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoReplicasOnThreeNodes(), func(t *testing.T, c *cluster) {
 		for _, name := range []string{"orders", "users"} {
 			c.createMap(name)
 		}
 		c.waitMaps("all replicas", fullyReplicated)
 		primaries := map[string]string{}
-		for name, g := range c.allMaps() {
-			primaries[g.Primary] = name
+		for name, m := range c.allMaps() {
+			primaries[m.Primary] = name
 		}
 		require.Len(t, primaries, 3)
 		all, stop := c.writers("default", "orders", "users")
 		time.Sleep(time.Second)
 		dead := c.allMaps()["orders"].Primary
-		apart := ""
-		for name, g := range c.allMaps() {
-			if g.Primary != dead && g.InSync[0] != dead && g.InSync[1] != dead {
-				apart = name
+		isolatedNode := ""
+		for name, m := range c.allMaps() {
+			if m.Primary != dead && m.InSync[0] != dead && m.InSync[1] != dead {
+				isolatedNode = name
 			}
 		}
-		require.NotEmpty(t, apart, "one map should have no replica on the dead node")
+		require.NotEmpty(t, isolatedNode, "one map should have no replica on the dead node")
 		synctest.Wait() // no writer is between its Load and Store
-		all[apart].longest.Store(0)
+		all[isolatedNode].maxLatency.Store(0)
 		c.crash(dead)
 		time.Sleep(2 * time.Second)
-		require.Less(t, time.Duration(all[apart].longest.Load()), 20*time.Millisecond)
-		c.waitMaps("all maps are serving", func(g wire.MapStatus) bool { return g.Serving && g.Primary != dead })
+		require.Less(t, time.Duration(all[isolatedNode].maxLatency.Load()), 20*time.Millisecond)
+		c.waitMaps("all maps are serving", func(m wire.MapStatus) bool { return m.Serving && m.Primary != dead })
 		c.start(dead)
 		c.waitMaps("all replicas", fullyReplicated)
 		time.Sleep(time.Minute)
 		stop()
 		primaries = map[string]string{}
-		for name, g := range c.allMaps() {
-			primaries[g.Primary] = name
+		for name, m := range c.allMaps() {
+			primaries[m.Primary] = name
 		}
 		require.Len(t, primaries, 3, "the maps should be rebalanced")
 		c.checkWriters(all)
@@ -165,20 +165,20 @@ func TestDeleteMap_OldDataNeverReappears(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
-		old := c.http.send(http.MethodPut, c.via+"/v1/maps/orders/kv/secret", "old")
+		old := c.http.send(http.MethodPut, c.loadTarget+"/v1/maps/orders/kv/secret", "old")
 		require.Empty(t, old.code())
 		c.crash("app2")
-		c.dropMap("orders")
-		require.Equal(t, problem.NoSuchMap, c.http.send(http.MethodGet, c.via+"/v1/maps/orders/kv/secret", "").code())
+		c.deleteMap("orders")
+		require.Equal(t, problem.NoSuchMap, c.http.send(http.MethodGet, c.loadTarget+"/v1/maps/orders/kv/secret", "").code())
 		c.createMap("orders")
 		c.start("app2")
 		c.waitMaps("all replicas", fullyReplicated)
-		for _, via := range []string{c.via, address("app1"), address("app2")} {
-			a := c.http.send(http.MethodGet, via+"/v1/maps/orders/state", "")
-			require.Equal(t, "{}", strings.TrimSpace(string(a.body)), via)
-			require.Greater(t, len(a.header.Get(wire.HeaderRevision)), len(old.header.Get(wire.HeaderRevision)), "revisions must not be reused")
+		for _, via := range []string{c.loadTarget, address("app1"), address("app2")} {
+			resp := c.http.send(http.MethodGet, via+"/v1/maps/orders/state", "")
+			require.Equal(t, "{}", strings.TrimSpace(string(resp.body)), via)
+			require.Greater(t, len(resp.header.Get(wire.HeaderRevision)), len(old.header.Get(wire.HeaderRevision)), "revisions must not be reused")
 		}
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			hb, err := c.http.heartbeat(name)
 			require.NoError(t, err)
 			require.Len(t, hb.Maps, 2, "%s should have deleted the old map", name)
@@ -196,20 +196,20 @@ func TestRollingRestart_FollowsReadiness(t *testing.T) {
 		c.waitMaps("all replicas", fullyReplicated)
 		all, stop := c.writers("default", "orders")
 		defer stop()
-		for _, node := range c.names() {
+		for _, node := range c.nodeNames() {
 			c.stopNode(node)
 			c.start(node)
 			c.eventually(node+" is ready", func() bool {
 				return c.http.send(http.MethodGet, address(node)+"/readyz", "").status == http.StatusOK
 			})
-			for name, g := range c.allMaps() {
-				require.True(t, fullyReplicated(g), "%s after the restart of %s: %+v", name, node, g)
+			for name, m := range c.allMaps() {
+				require.True(t, fullyReplicated(m), "%s after the restart of %s: %+v", name, node, m)
 			}
 		}
 		stop()
 		c.checkWriters(all)
 		for name, w := range all {
-			require.Less(t, time.Duration(w.longest.Load()), 100*time.Millisecond, name)
+			require.Less(t, time.Duration(w.maxLatency.Load()), 100*time.Millisecond, name)
 		}
 	})
 }
@@ -217,18 +217,18 @@ func TestRollingRestart_FollowsReadiness(t *testing.T) {
 // The response to a node removal reports whether each of its maps will keep its replication factor.
 func TestRemoveNode_ReportsReplacementPerMap(t *testing.T) {
 	t.Parallel()
-	withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoReplicasOnThreeNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
-		for _, why := range []string{"a spare replaces it in each of its maps", "no spare can replace it in map default, map orders;"} {
-			stays := c.allMaps()["default"].Primary
-			if c.allMaps()["orders"].Primary != stays {
-				c.mustAdmin(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":"orders","to":%q}`, stays))
+		for _, reason := range []string{"a spare replaces it in each of its maps", "no spare can replace it in map default, map orders;"} {
+			survivor := c.allMaps()["default"].Primary
+			if c.allMaps()["orders"].Primary != survivor {
+				c.mustAdmin(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":"orders","to":%q}`, survivor))
 			}
-			leaver := c.standbys()[0]
-			a := c.remove(leaver + "?force=true")
-			require.Contains(t, string(a.body), why)
-			c.waitMaps("the removed node has no replicas", func(g wire.MapStatus) bool { return !slices.Contains(g.Members, leaver) })
+			leavingNode := c.standbys()[0]
+			resp := c.remove(leavingNode + "?force=true")
+			require.Contains(t, string(resp.body), reason)
+			c.waitMaps("the removed node has no replicas", func(m wire.MapStatus) bool { return !slices.Contains(m.Members, leavingNode) })
 		}
 	})
 }
@@ -240,20 +240,20 @@ func TestMapLookup_NewNodeDoesNotDenyMap(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
-		require.Empty(t, c.http.send(http.MethodPut, c.via+"/v1/maps/orders/kv/k", "v").code())
+		require.Empty(t, c.http.send(http.MethodPut, c.loadTarget+"/v1/maps/orders/kv/k", "v").code())
 		c.crash("app2")
 		c.net.CutBoth("app2", monitorName)
 		time.Sleep(time.Second)
 		c.net.SetLink("app1", "app2", memnet.Link{Delay: 5 * time.Millisecond}) // let the first request arrive earlier
 		c.start("app2")
-		said := map[problem.Code]bool{}
+		seenCodes := map[problem.Code]bool{}
 		c.eventually("the node knows the map", func() bool {
-			a := c.http.send(http.MethodGet, address("app2")+"/v1/maps/orders/kv/k", "")
-			said[a.code()] = true
-			return string(a.body) == "v"
+			resp := c.http.send(http.MethodGet, address("app2")+"/v1/maps/orders/kv/k", "")
+			seenCodes[resp.code()] = true
+			return string(resp.body) == "v"
 		})
-		require.Contains(t, said, problem.NoPrimary)
-		require.NotContains(t, said, problem.NoSuchMap)
+		require.Contains(t, seenCodes, problem.NoPrimary)
+		require.NotContains(t, seenCodes, problem.NoSuchMap)
 	})
 }
 
@@ -268,10 +268,10 @@ func TestRebuild_ChoosesBestNodePerMap(t *testing.T) {
 		time.Sleep(time.Second)
 		stop()
 		c.loseRegistry()
-		a := c.admin(http.MethodPost, wire.PathRebuild, `{"reason":"the disk is lost"}`)
-		require.Empty(t, a.code(), "%s", a.body)
+		resp := c.admin(http.MethodPost, wire.PathRebuild, `{"reason":"the disk is lost"}`)
+		require.Empty(t, resp.code(), "%s", resp.body)
 		var rebuilt wire.RebuildResponse
-		require.NoError(t, json.Unmarshal(a.body, &rebuilt))
+		require.NoError(t, json.Unmarshal(resp.body, &rebuilt))
 		require.Len(t, rebuilt.Maps, 2)
 		require.Empty(t, rebuilt.Loss)
 		c.waitMaps("all replicas", fullyReplicated)
@@ -285,11 +285,11 @@ func TestMaps_SurviveRandomFaults(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, _ clusterOptions) {
-		withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) { faultyMaps(t, c, seed) })
+		withCluster(t, twoReplicasOnThreeNodes(), func(t *testing.T, c *cluster) { runMapFaults(t, c, seed) })
 	})
 }
 
-func faultyMaps(t *testing.T, c *cluster, seed uint64) {
+func runMapFaults(t *testing.T, c *cluster, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, 2))
 	names := []string{"default", "orders", "users", "carts"}
 	for _, name := range names[1:] {
@@ -299,15 +299,15 @@ func faultyMaps(t *testing.T, c *cluster, seed uint64) {
 	all, stop := c.writers(names...)
 	defer stop()
 	for round := range 12 {
-		node := c.names()[rng.IntN(3)]
+		node := c.nodeNames()[rng.IntN(3)]
 		temporary := fmt.Sprint("temporary-", round%2)
 		c.createMap(temporary)
-		a := c.http.send(http.MethodGet, c.via+"/v1/maps/"+temporary+"/state", "")
-		require.Equal(t, "{}", strings.TrimSpace(string(a.body)), "a new map is empty")
+		resp := c.http.send(http.MethodGet, c.loadTarget+"/v1/maps/"+temporary+"/state", "")
+		require.Equal(t, "{}", strings.TrimSpace(string(resp.body)), "a new map is empty")
 		switch rng.IntN(7) {
 		case 0:
 			c.crash(node)
-			require.Empty(t, c.http.send(http.MethodPut, c.via+"/v1/maps/"+temporary+"/kv/k", "v").code())
+			require.Empty(t, c.http.send(http.MethodPut, c.loadTarget+"/v1/maps/"+temporary+"/kv/k", "v").code())
 			time.Sleep(time.Duration(rng.IntN(2000)) * time.Millisecond)
 			c.start(node)
 		case 1:
@@ -321,11 +321,11 @@ func faultyMaps(t *testing.T, c *cluster, seed uint64) {
 			c.stopNode(node)
 			c.start(node)
 		case 4:
-			c.powerCut(node, rng)
+			c.powerLoss(node, rng)
 			time.Sleep(time.Duration(rng.IntN(2000)) * time.Millisecond)
 			c.start(node)
 		case 5:
-			other := []string{monitorName, c.names()[rng.IntN(3)]}[rng.IntN(2)]
+			other := []string{monitorName, c.nodeNames()[rng.IntN(3)]}[rng.IntN(2)]
 			c.net.CutBoth(node, other)
 			time.Sleep(time.Duration(rng.IntN(2000)) * time.Millisecond)
 			c.net.HealAll()
@@ -335,7 +335,7 @@ func faultyMaps(t *testing.T, c *cluster, seed uint64) {
 				time.Sleep(time.Duration(rng.IntN(1000)) * time.Millisecond)
 			}
 		}
-		c.dropMap(temporary)
+		c.deleteMap(temporary)
 		c.waitMaps("all replicas", fullyReplicated)
 	}
 	stop()
@@ -348,12 +348,12 @@ func faultyMaps(t *testing.T, c *cluster, seed uint64) {
 // primariesPerMap returns the number of nodes that claim to serve each map.
 func (c *cluster) primariesPerMap() map[protocol.MapID]int {
 	out := map[protocol.MapID]int{}
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		hb, err := c.http.heartbeat(name)
 		require.NoError(c.t, err)
-		for _, g := range hb.Maps {
-			if g.Serving {
-				out[g.Map]++
+		for _, m := range hb.Maps {
+			if m.Serving {
+				out[m.Map]++
 			}
 		}
 	}
@@ -367,16 +367,16 @@ func TestMaps_FailoverSpreadsPrimaries(t *testing.T) {
 		for i := range 11 {
 			c.createMap(fmt.Sprint("m", i))
 		}
-		c.waitMaps("all replicas", func(g wire.MapStatus) bool { return g.Serving && len(g.InSync) == 3 })
+		c.waitMaps("all replicas", func(m wire.MapStatus) bool { return m.Serving && len(m.InSync) == 3 })
 		time.Sleep(15*time.Second + 37*time.Millisecond)
 		dead := c.allMaps()["default"].Primary
 		c.crash(dead)
-		c.waitMaps("all maps have failed over", func(g wire.MapStatus) bool { return g.Serving && g.Primary != dead })
-		of := map[string]int{}
-		for _, g := range c.allMaps() {
-			of[g.Primary]++
+		c.waitMaps("all maps have failed over", func(m wire.MapStatus) bool { return m.Serving && m.Primary != dead })
+		counts := map[string]int{}
+		for _, m := range c.allMaps() {
+			counts[m.Primary]++
 		}
-		for name, primaries := range of {
+		for name, primaries := range counts {
 			require.Equal(t, 6, primaries, name)
 		}
 		require.NotContains(t, string(c.http.send(http.MethodGet, monitorAt(monitorName)+"/v1/history", "").body), "primary-balance")

@@ -21,11 +21,11 @@ import (
 )
 
 const (
-	// hung is a write latency longer than any test.
-	hung = 24 * time.Hour
-	// stallNoticed bounds the time until every monitor of an idle cluster knows about a hung disk, given
+	// hungLatency is a write latency longer than any test.
+	hungLatency = 24 * time.Hour
+	// stallDetectionTime bounds the time until every monitor of an idle cluster knows about a hung disk, given
 	// frequentGenerations.
-	stallNoticed = 13*time.Second + 500*time.Millisecond
+	stallDetectionTime = 13*time.Second + 500*time.Millisecond
 )
 
 // frequentGenerations makes an idle monitor write every 10 s, which saves most of a minute per test.
@@ -33,13 +33,13 @@ func frequentGenerations(o *monitor.Options) { o.Protocol.GenerationInterval = 1
 
 // logDisk delays or fails the Raft log writes of one monitor process.
 type logDisk struct {
-	latency       atomic.Int64
-	readOnly      atomic.Bool
-	ignoresCancel atomic.Bool // writes continue during shutdown, as on a real disk
+	latency      atomic.Int64
+	readOnly     atomic.Bool
+	ignoreCancel atomic.Bool // writes continue during shutdown, as on a real disk
 
-	broken     atomic.Bool // writes fail, but read-only checks succeed
-	checkFails atomic.Bool // the disk probe's check fails; persists across restarts
-	writes     atomic.Int64
+	broken    atomic.Bool // writes fail, but read-only checks succeed
+	failProbe atomic.Bool // the disk probe's check fails; persists across restarts
+	writes    atomic.Int64
 
 	full atomic.Bool // writes fail with ENOSPC, as if the reserve were exhausted
 }
@@ -53,7 +53,7 @@ type checkedFiles struct {
 func (d *logDisk) probedFiles() disk.FS { return checkedFiles{disk.OS(), d} }
 
 func (f checkedFiles) OpenFile(op, name string, flag int, perm fs.FileMode) (disk.File, error) {
-	if f.log.readOnly.Load() || f.log.checkFails.Load() {
+	if f.log.readOnly.Load() || f.log.failProbe.Load() {
 		return nil, syscall.EROFS
 	}
 	return f.FS.OpenFile(op, name, flag, perm)
@@ -62,10 +62,10 @@ func (f checkedFiles) OpenFile(op, name string, flag int, perm fs.FileMode) (dis
 // write blocks for the current write latency or until ctx is done, and returns the injected error.
 func (d *logDisk) write(ctx context.Context) error {
 	d.writes.Add(1)
-	if d.ignoresCancel.Load() {
+	if d.ignoreCancel.Load() {
 		ctx = context.WithoutCancel(ctx)
 	}
-	for began := time.Now(); time.Since(began) < time.Duration(d.latency.Load()); {
+	for start := time.Now(); time.Since(start) < time.Duration(d.latency.Load()); {
 		if wake.Sleep(ctx, 10*time.Millisecond) != nil {
 			break
 		}
@@ -83,21 +83,21 @@ func (d *logDisk) write(ctx context.Context) error {
 }
 
 // slowLogs sets the Raft log write latency of the named monitors, including for writes in progress.
-func (c *cluster) slowLogs(each time.Duration, names ...string) {
-	c.logs.note(fmt.Sprintf("a write to the logs of %v takes %s", names, each))
+func (c *cluster) slowLogs(latency time.Duration, names ...string) {
+	c.logs.logAction(fmt.Sprintf("a write to the logs of %v takes %s", names, latency))
 	for _, name := range names {
-		c.logDisks[name].latency.Store(int64(each))
+		c.logDisks[name].latency.Store(int64(latency))
 	}
 }
 
 // hangLeaderDisk temporarily hangs the leader's disk, and sometimes another monitor's. It may also crash the primary.
 func (c *chaos) hangLeaderDisk() {
-	names := []string{c.anyMonitor()}
+	names := []string{c.randomMonitor()}
 	if leader := c.leader(); leader != "" {
 		names = append(names[:c.rng.IntN(2)], leader)
 	}
 	primary := c.mapStatus().Primary
-	c.slowLogs(hung, names...)
+	c.slowLogs(hungLatency, names...)
 	if n := c.nodes[primary]; n != nil && n.running() && c.rng.IntN(2) == 0 {
 		c.crash(primary)
 	}
@@ -113,7 +113,7 @@ func (c *chaos) hangLeaderDisk() {
 
 // problemsAt returns the problems shown in a monitor's web UI, one per line.
 func (c *cluster) problemsAt(name string) string {
-	view, ok := c.http.webView(monitorAt(name))
+	view, ok := c.http.webUIStatus(monitorAt(name))
 	require.True(c.t, ok)
 	return strings.Join(view.Problems, "\n")
 }
@@ -121,19 +121,19 @@ func (c *cluster) problemsAt(name string) string {
 // The primary dies just after the leader's disk hangs. No request may fail, even through that monitor.
 func TestMonitorDisk_HungLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, monitors := range []int{3, 5} {
 		try(fmt.Sprint(monitors, " monitors"), func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
-				c.lanLinks()
+				c.setLANLatency()
 				leader, others := c.leader(), c.followers()
 				primary, standby := c.roles()
 				if monitors == 5 {
-					c.slowLogs(hung, others[3])
+					c.slowLogs(hungLatency, others[3])
 				}
-				c.via = monitorAt(leader)
+				c.loadTarget = monitorAt(leader)
 				pause := c.measurePauseWithInterval(100*time.Millisecond, "p", func() {
-					c.slowLogs(hung, leader)
+					c.slowLogs(hungLatency, leader)
 					c.crash(primary)
 					time.Sleep(6 * time.Second)
 				})
@@ -163,7 +163,7 @@ func TestMonitorDisk_HungLeaderIsReplaced(t *testing.T) {
 func TestMonitorDisk_StatusReportsBlockedFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	const leads, noMajority = "is the leader, and its disk has not completed a write", "only 1 of 3 monitors can persist changes"
+	const leaderText, noMajority = "is the leader, and its disk has not completed a write", "only 1 of 3 monitors can persist changes"
 	// The lists contain monitor indexes; the leader is 0.
 	for name, tc := range map[string]struct {
 		monitors   int
@@ -172,10 +172,10 @@ func TestMonitorDisk_StatusReportsBlockedFailover(t *testing.T) {
 		cut        bool // partition monitors 1 and 2
 		want       string
 	}{
-		"the only monitor":          {monitors: 1, hang: []int{0}, want: leads},
-		"two of three run":          {monitors: 3, hang: []int{0}, down: []int{2}, want: leads},
-		"three of five run":         {monitors: 5, hang: []int{0}, down: []int{3, 4}, want: leads},
-		"followers are partitioned": {monitors: 3, hang: []int{0}, cut: true, want: leads},
+		"the only monitor":          {monitors: 1, hang: []int{0}, want: leaderText},
+		"two of three run":          {monitors: 3, hang: []int{0}, down: []int{2}, want: leaderText},
+		"three of five run":         {monitors: 5, hang: []int{0}, down: []int{3, 4}, want: leaderText},
+		"followers are partitioned": {monitors: 3, hang: []int{0}, cut: true, want: leaderText},
 		"all disks hang":            {monitors: 3, hang: []int{0, 1, 2}, want: "has not completed a write"},
 		"the only other disk hangs": {monitors: 3, hang: []int{1}, down: []int{2}, want: noMajority},
 		"one hangs, one has failed": {monitors: 3, hang: []int{1}, fail: []int{2}, want: noMajority},
@@ -187,7 +187,7 @@ func TestMonitorDisk_StatusReportsBlockedFailover(t *testing.T) {
 				all := append([]string{before.Leader}, c.followers()...)
 				primary, standby := c.roles()
 				for _, i := range tc.down {
-					c.crashMonitorOf(all[i])
+					c.crashMonitor(all[i])
 				}
 				if tc.cut {
 					c.net.CutBoth(all[1], all[2])
@@ -197,9 +197,9 @@ func TestMonitorDisk_StatusReportsBlockedFailover(t *testing.T) {
 					c.makeReadOnly(all[i])
 				}
 				for _, i := range tc.hang {
-					c.slowLogs(hung, all[i])
+					c.slowLogs(hungLatency, all[i])
 				}
-				time.Sleep(stallNoticed)
+				time.Sleep(stallDetectionTime)
 				for _, name := range all[:len(all)-len(tc.down)] {
 					require.Contains(t, c.http.clusterAt(monitorAt(name)).Maps[0].Failover.Reason, tc.want, name)
 				}
@@ -225,12 +225,12 @@ func TestMonitorDisk_StalledLeaderReplacedOnceQuorumReturns(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		leader, third := c.leader(), c.followers()[1]
 		primary, standby := c.roles()
-		c.crashMonitorOf(third)
-		c.slowLogs(hung, leader)
+		c.crashMonitor(third)
+		c.slowLogs(hungLatency, leader)
 		c.crash(primary)
 		time.Sleep(5 * time.Second)
 		require.Equal(t, leader, c.leader())
-		c.startMonitorOf(third)
+		c.startMonitor(third)
 		c.waitInSync(standby)
 	})
 }
@@ -247,7 +247,7 @@ func TestMonitorDisk_AllSlowCausesNoElection(t *testing.T) {
 			c.slowLogs(1200*time.Millisecond, before.Leader)
 			c.crash(primary)
 			c.waitInSync(standby)
-			time.Sleep(stallNoticed)
+			time.Sleep(stallDetectionTime)
 			require.Equal(t, before.Term, c.http.cluster().Term)
 			require.Zero(t, c.logs.count("suspending Raft traffic"))
 		})
@@ -264,7 +264,7 @@ func TestMonitorDisk_SlowLeaderIsReplacedOnce(t *testing.T) {
 		c.slowLogs(1020*time.Millisecond, leader)
 		c.crash(primary)
 		c.waitInSync(standby)
-		time.Sleep(stallNoticed)
+		time.Sleep(stallDetectionTime)
 		require.NotContains(t, []string{"", leader}, c.leader())
 		require.Equal(t, 1, c.logs.count("suspending Raft traffic"))
 	})
@@ -277,8 +277,8 @@ func TestMonitorDisk_StoppingHungLeaderIsReplaced(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		leader, other := c.leader(), c.followers()[0]
 		primary, standby := c.roles()
-		c.logDisks[leader].ignoresCancel.Store(true)
-		c.slowLogs(hung, leader)
+		c.logDisks[leader].ignoreCancel.Store(true)
+		c.slowLogs(hungLatency, leader)
 		defer c.slowLogs(0, leader)
 		c.crash(primary)
 		time.Sleep(500 * time.Millisecond)
@@ -298,7 +298,7 @@ func TestMonitorDisk_FailedAdminRequestIsNeverApplied(t *testing.T) {
 			if monitors == 1 {
 				hanging = c.monitorNames()
 			}
-			c.slowLogs(hung, hanging...)
+			c.slowLogs(hungLatency, hanging...)
 			response := c.http.send(http.MethodPatch, monitorAt(c.leader())+"/v1/config", `{"paused":true}`)
 			c.slowLogs(0, hanging...)
 			time.Sleep(3 * time.Second)

@@ -20,58 +20,58 @@ func TestElection_CompletesWithinSecondOfStart(t *testing.T) {
 		dir := t.TempDir()
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, dir, threeMonitors())
-			began := time.Now()
+			start := time.Now()
 			for _, name := range c.monitorNames() {
-				c.startMonitorOf(name)
+				c.startMonitor(name)
 			}
 			c.eventually("a leader", func() bool { return c.leader() != "" })
-			require.Less(t, time.Since(began), time.Second)
+			require.Less(t, time.Since(start), time.Second)
 		})
 	}
 }
 
 // The leader crashes while clients use another monitor. No request fails.
-func TestLeader_CrashFailsNoRequest(t *testing.T) {
+func TestLeaderCrash_NoRequestsFail(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		leader := c.leader()
-		c.via = monitorAt(c.followers()[0])
+		c.loadTarget = monitorAt(c.followers()[0])
 		l := c.startLoad("load", 3)
 		time.Sleep(time.Second)
-		c.crashMonitorOf(leader)
-		began := time.Now()
+		c.crashMonitor(leader)
+		start := time.Now()
 		c.eventually("another leader", func() bool { next := c.leader(); return next != "" && next != leader })
-		t.Logf("another leader after %s", time.Since(began))
+		t.Logf("another leader after %s", time.Since(start))
 		time.Sleep(time.Second)
 		l.stop()
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "all requests should succeed")
-		c.startMonitorOf(leader)
+		c.startMonitor(leader)
 		c.verify()
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
 }
 
 // The leader and the primary crash simultaneously. A new leader is elected and performs the failover.
-func TestLeader_CrashTogetherWithPrimary(t *testing.T) {
+func TestLeaderCrash_TogetherWithPrimary(t *testing.T) {
 	t.Parallel()
 	for range testsize.Choose(1, 10) {
 		withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
-			c.lanLinks()
+			c.setLANLatency()
 			leader := c.leader()
-			c.via = monitorAt(c.followers()[0])
+			c.loadTarget = monitorAt(c.followers()[0])
 			primary, _ := c.roles()
 			pause := c.measurePause("p", func() {
 				time.Sleep(300 * time.Millisecond)
-				c.crashMonitorOf(leader)
+				c.crashMonitor(leader)
 				c.crash(primary)
 				time.Sleep(3 * time.Second)
 			})
 			t.Logf("pause %s", pause)
 			require.Less(t, pause, 1500*time.Millisecond)
 			require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "all requests should succeed")
-			c.startMonitorOf(leader)
+			c.startMonitor(leader)
 			c.start(primary)
 			c.verify()
 			require.EqualValues(t, 2, c.mapStatus().Epoch)

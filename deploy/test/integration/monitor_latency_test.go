@@ -35,9 +35,9 @@ func (c *cluster) stall(name string, d time.Duration) {
 // throttle makes the monitors alternate between stalling and running until stop is called.
 func (c *cluster) throttle(names []string, stalled, running time.Duration) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
-	var throttles sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, name := range names {
-		throttles.Go(func() {
+		wg.Go(func() {
 			for ctx.Err() == nil {
 				c.stall(name, stalled)
 				time.Sleep(running)
@@ -46,7 +46,7 @@ func (c *cluster) throttle(names []string, stalled, running time.Duration) (stop
 	}
 	stop = func() {
 		cancel()
-		throttles.Wait()
+		wg.Wait()
 	}
 	c.t.Cleanup(stop)
 	return stop
@@ -63,7 +63,7 @@ func TestStallingMonitor_ReplacesOnlyFailedPrimary(t *testing.T) {
 		for name, fail := range map[string]func(*cluster, string){"crash": (*cluster).crash, "power loss": (*cluster).powerOff} {
 			t.Run(fmt.Sprint(name, " with expiry ", expiry), func(t *testing.T) {
 				withCluster(t, withExpiry(expiry), func(t *testing.T, c *cluster) {
-					c.lanLinks()
+					c.setLANLatency()
 					before := c.mapStatus()
 					_, standby := c.roles()
 					c.throttle(c.monitorNames(), 250*time.Millisecond, 350*time.Millisecond)
@@ -90,12 +90,12 @@ func TestDistantMonitor_TimeoutsFollowExpiry(t *testing.T) {
 			o := withExpiry(5 * time.Second)
 			o.secret = true
 			withCluster(t, o, func(t *testing.T, c *cluster) {
-				for _, name := range c.names() {
+				for _, name := range c.nodeNames() {
 					c.crash(name)
-					c.link(monitorName, name, memnet.Link{Delay: roundTrip / 2})
+					c.setLink(monitorName, name, memnet.Link{Delay: roundTrip / 2})
 				}
 				c.eventually("the map is not served", func() bool { return !c.mapStatus().Serving })
-				for _, name := range c.names() {
+				for _, name := range c.nodeNames() {
 					c.start(name)
 				}
 				awaitHealthy := func() {

@@ -11,13 +11,13 @@ import (
 )
 
 // Only the leader misses the primary's heartbeats. Another monitor becomes the leader, and there is no failover.
-func TestLeader_StepsDownIfOnlyItMissesPrimary(t *testing.T) {
+func TestLeader_StepsDownIfPartitionedFromPrimary(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, _ := c.roles()
 		leader := c.leader()
-		c.via = monitorAt(c.followers()[0])
+		c.loadTarget = monitorAt(c.followers()[0])
 		l := c.startLoad("load", 2)
 		time.Sleep(500 * time.Millisecond)
 		c.net.CutBoth(leader, primary)
@@ -33,13 +33,13 @@ func TestLeader_StepsDownIfOnlyItMissesPrimary(t *testing.T) {
 }
 
 // If no monitor receives the primary's heartbeats, consulting the other monitors must not prevent the failover.
-func TestLeader_FailsOverIfAllMonitorsMissPrimary(t *testing.T) {
+func TestLeader_FailsOverIfNoMonitorReachesPrimary(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, _ := c.roles()
 		leader := c.leader()
-		c.via = monitorAt(c.followers()[0])
+		c.loadTarget = monitorAt(c.followers()[0])
 		pause := c.measurePause("p", func() {
 			time.Sleep(300 * time.Millisecond)
 			c.powerOff(primary)

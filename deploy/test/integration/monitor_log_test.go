@@ -16,7 +16,7 @@ func (c *cluster) monitorDir(name string) string { return filepath.Join(c.dir, n
 
 // removeMonitorFiles removes files from a stopped monitor's data directory.
 func (c *cluster) removeMonitorFiles(name string, files ...string) {
-	c.logs.note(name + " loses a part of its disk")
+	c.logs.logAction(name + " loses a part of its disk")
 	for _, file := range files {
 		require.NoError(c.t, os.RemoveAll(filepath.Join(c.monitorDir(name), file)))
 	}
@@ -28,7 +28,7 @@ func (c *cluster) copyMonitor(name string) {
 }
 
 func (c *cluster) restoreMonitor(name string) {
-	c.logs.note(name + " gets an older copy of its disk")
+	c.logs.logAction(name + " gets an older copy of its disk")
 	require.NoError(c.t, os.RemoveAll(c.monitorDir(name)))
 	require.NoError(c.t, os.Rename(c.monitorDir(name)+".copy", c.monitorDir(name)))
 }
@@ -38,14 +38,14 @@ func (c *cluster) restoreMonitor(name string) {
 func (c *cluster) leaveStandbyBehind() (primary, standby string) {
 	primary, standby = c.roles()
 	c.mustPut("key", "before")
-	c.crashMonitorOf("m3")
+	c.crashMonitor("m3")
 	c.eventually("the remaining two elect a leader", func() bool { return c.leader() != "" })
 	c.crash(standby)
 	c.waitInSync(primary)
 	c.mustPut("key", "acknowledged")
 	time.Sleep(3 * time.Second) // let m1 and m2 poll each other
-	c.crashMonitorOf("m1")
-	c.crashMonitorOf("m2")
+	c.crashMonitor("m1")
+	c.crashMonitor("m2")
 	c.crash(primary)
 	return primary, standby
 }
@@ -54,7 +54,7 @@ func (c *cluster) leaveStandbyBehind() (primary, standby string) {
 // a write is never promoted.
 func TestRaftLog_LossPreventsVoting(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for name, lost := range map[string][]string{
 		"the log":         {"registry.db"},
 		"everything else": {"identity.json", "snapshots"},
@@ -64,8 +64,8 @@ func TestRaftLog_LossPreventsVoting(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				primary, standby := c.leaveStandbyBehind()
 				c.removeMonitorFiles("m2", lost...)
-				c.startMonitorOf("m2")
-				c.startMonitorOf("m3")
+				c.startMonitor("m2")
+				c.startMonitor("m3")
 				c.start(standby)
 				time.Sleep(10 * time.Second)
 				if name != "everything else" { // the log alone is sufficient
@@ -73,10 +73,10 @@ func TestRaftLog_LossPreventsVoting(t *testing.T) {
 				}
 				require.NotEqual(t, "before", string(c.http.get(monitorAt("m3"), "key").body))
 
-				c.startMonitorOf("m1")
+				c.startMonitor("m1")
 				c.start(primary)
 				c.waitReady(c.monitorNames()...)
-				c.waitInSync(c.names()...)
+				c.waitInSync(c.nodeNames()...)
 				require.Equal(t, "acknowledged", string(c.http.get(monitorAddress, "key").body))
 				c.verify()
 			})
@@ -88,7 +88,7 @@ func TestRaftLog_LossPreventsVoting(t *testing.T) {
 // saw it with a longer log, regardless of which starts first.
 func TestRaftLog_RollbackPreventsVoting(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for name, order := range map[string][]string{
 		"it starts last":  {"m1", "m3", "m2"},
 		"it starts first": {"m2", "m1", "m3"},
@@ -101,7 +101,7 @@ func TestRaftLog_RollbackPreventsVoting(t *testing.T) {
 				c.restoreMonitor("m2")
 				c.start(standby)
 				for _, m := range order {
-					c.startMonitorOf(m)
+					c.startMonitor(m)
 				}
 				c.waitReady(c.monitorNames()...)
 				require.Equal(t, 1, c.logs.count("restarting as a new monitor"))
@@ -109,7 +109,7 @@ func TestRaftLog_RollbackPreventsVoting(t *testing.T) {
 				time.Sleep(5 * time.Second)
 				require.NotEqual(t, "before", string(c.http.get(monitorAddress, "key").body))
 				c.start(primary)
-				c.waitInSync(c.names()...)
+				c.waitInSync(c.nodeNames()...)
 				require.Equal(t, "acknowledged", string(c.http.get(monitorAddress, "key").body))
 				c.verify()
 			})
@@ -118,20 +118,20 @@ func TestRaftLog_RollbackPreventsVoting(t *testing.T) {
 }
 
 // A removed monitor that returns with an empty disk stays out of the cluster until it is added.
-func TestMembership_RemovedMonitorStaysOut(t *testing.T) {
+func TestMembership_RemovedMonitorCannotRejoin(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		removed := c.followers()[0]
-		a := c.admin(http.MethodDelete, wire.PathMonitors+"/"+removed, "")
-		require.Empty(t, a.code(), string(a.body))
-		c.crashMonitorOf(removed)
+		resp := c.admin(http.MethodDelete, wire.PathMonitors+"/"+removed, "")
+		require.Empty(t, resp.code(), string(resp.body))
+		c.crashMonitor(removed)
 		c.wipeMonitor(removed)
-		c.startMonitorOf(removed)
+		c.startMonitor(removed)
 		time.Sleep(10 * time.Second)
 		require.Len(t, c.http.clusterAt(monitorAt(c.leader())).Monitors, 2)
 		require.False(t, c.ready(removed))
-		a = c.admin(http.MethodPost, wire.PathMonitors, `{"name":"`+removed+`","address":"`+monitorAt(removed)+`"}`)
-		require.Empty(t, a.code(), string(a.body))
+		resp = c.admin(http.MethodPost, wire.PathMonitors, `{"name":"`+removed+`","address":"`+monitorAt(removed)+`"}`)
+		require.Empty(t, resp.code(), string(resp.body))
 		c.waitReady(removed)
 		c.verify()
 	})
@@ -144,27 +144,27 @@ func TestRaftLog_QuorumLossRequiresRebuild(t *testing.T) {
 		primary, _ := c.roles()
 		c.mustPut("key", "kept")
 		for _, m := range c.monitorNames() {
-			c.crashMonitorOf(m)
+			c.crashMonitor(m)
 		}
 		for _, m := range c.monitorNames() {
 			if m != "m3" {
 				c.removeMonitorFiles(m, "registry.db")
 			}
-			c.startMonitorOf(m)
+			c.startMonitor(m)
 		}
 		time.Sleep(5 * time.Second)
-		a := c.http.send(http.MethodPost, monitorAt("m3")+"/v1/switchover", "{}")
-		require.Contains(t, string(a.body), "[m1 m2] have lost their logs")
-		require.Contains(t, string(a.body), "understudy cluster recover")
+		resp := c.http.send(http.MethodPost, monitorAt("m3")+"/v1/switchover", "{}")
+		require.Contains(t, string(resp.body), "[m1 m2] have lost their logs")
+		require.Contains(t, string(resp.body), "understudy cluster recover")
 		for _, m := range c.monitorNames() {
-			c.crashMonitorOf(m)
+			c.crashMonitor(m)
 			c.removeMonitorFiles(m, ".")
-			c.startMonitorOf(m)
+			c.startMonitor(m)
 		}
 		c.eventually("a leader", func() bool { return c.leader() != "" })
 		time.Sleep(2 * time.Second)
 		c.mustRebuild(primary, false)
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		require.Equal(t, "kept", string(c.http.get(monitorAddress, "key").body))
 		c.verify()
 	})

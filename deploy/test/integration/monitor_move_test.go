@@ -36,9 +36,9 @@ func (c *cluster) requireFailover() {
 func TestMonitorMove_AllMonitors(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		cluster := c.http.cluster().Cluster
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			c.stopNode(name)
 		}
 		for _, name := range c.monitorNames() {
@@ -47,26 +47,26 @@ func TestMonitorMove_AllMonitors(t *testing.T) {
 		c.moveTo("m1", "x1")
 		c.moveTo("m2", "x2")
 		c.moveTo("m3", "m1")
-		began := time.Now()
+		start := time.Now()
 		for _, name := range c.monitorNames() {
-			c.startMonitorOf(name)
+			c.startMonitor(name)
 		}
 		c.eventually("a leader", func() bool { return c.leader() != "" })
-		t.Logf("a leader after %s", time.Since(began))
-		require.Less(t, time.Since(began), 2*time.Second)
-		for _, name := range c.names() {
+		t.Logf("a leader after %s", time.Since(start))
+		require.Less(t, time.Since(start), 2*time.Second)
+		for _, name := range c.nodeNames() {
 			c.start(name)
 		}
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		require.Equal(t, cluster, c.http.cluster().Cluster)
 		c.requireFailover()
 
 		// The new addresses are persisted, so the next leader uses them too.
 		for _, m := range c.http.cluster().Monitors {
-			require.Equal(t, c.http.at(monitorAt(m.Name)), m.Address)
+			require.Equal(t, c.http.resolve(monitorAt(m.Name)), m.Address)
 			require.True(t, m.Reachable)
 		}
-		c.crashMonitorOf(c.leader())
+		c.crashMonitor(c.leader())
 		c.eventually("the next leader", func() bool { return c.leader() != "" })
 	})
 }
@@ -76,17 +76,17 @@ func TestMonitorMove_AllMonitors(t *testing.T) {
 func TestMonitorMove_OnlyMonitor(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, standby := c.roles()
 		c.crash(standby)
 		c.waitInSync(primary)
 		c.stopMonitorOf(monitorName)
 		c.moveTo(monitorName, "x1")
-		c.startMonitorOf(monitorName)
+		c.startMonitor(monitorName)
 		c.eventually("the monitor receives the primary's heartbeats", func() bool { return c.ready(monitorName) })
 		c.opts.node = func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAddress} }
 		c.start(standby)
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		c.requireFailover()
 	})
 }
@@ -96,21 +96,21 @@ func TestMonitorMove_OnlyMonitor(t *testing.T) {
 func TestNodes_DiscoverAllMonitors(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	told := func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAddress} }
-	withCluster(t, clusterOptions{nodes: 2, monitors: 3, node: told}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
-		c.crashMonitorOf(monitorName)
-		c.via = monitorAt("m2")
+	useNewAddress := func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAddress} }
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3, node: useNewAddress}, func(t *testing.T, c *cluster) {
+		c.setLANLatency()
+		c.crashMonitor(monitorName)
+		c.loadTarget = monitorAt("m2")
 		c.eventually("another leader", func() bool { return c.leader() != "" })
 		time.Sleep(time.Second)
 		c.requireFailover()
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			c.stopNode(name)
 		}
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			c.start(name)
 		}
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		c.requireFailover()
 	})
 }
@@ -129,11 +129,11 @@ func TestLeader_StepsDownIfNodesCannotConnect(t *testing.T) {
 		}
 		return n
 	}}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		leader := c.leader()
-		c.via = monitorAt(c.followers()[0])
+		c.loadTarget = monitorAt(c.followers()[0])
 		unreachable.Store(monitorAt(leader))
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			c.net.Reset(leader, name)
 		}
 		c.eventually("a new leader is elected", func() bool { next := c.leader(); return next != "" && next != leader })
@@ -147,18 +147,18 @@ func TestLeader_StepsDownIfNodesCannotConnect(t *testing.T) {
 func TestMonitorMove_OneOfThree(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		moved := c.followers()[0]
 		c.stopMonitorOf(moved)
-		c.moveTo(moved, elsewhere)
-		c.lanLinks()
-		c.startMonitorOf(moved)
+		c.moveTo(moved, otherHost)
+		c.setLANLatency()
+		c.startMonitor(moved)
 		c.waitReady(moved)
-		c.via = monitorAt(moved)
+		c.loadTarget = monitorAt(moved)
 		c.eventually("the moved monitor is the leader", func() bool {
 			if leader := c.leader(); leader != "" && leader != moved {
 				c.stopMonitorOf(leader)
-				c.startMonitorOf(leader)
+				c.startMonitor(leader)
 				c.waitReady(leader)
 			}
 			return c.leader() == moved

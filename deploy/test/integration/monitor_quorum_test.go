@@ -20,7 +20,7 @@ import (
 // is never bootstrapped twice.
 func TestMembership_WipedMonitorRejoins(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, name := range []string{"m1", "m2", "m3"} {
 		try(name, func(t *testing.T) {
 			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
@@ -29,20 +29,20 @@ func TestMembership_WipedMonitorRejoins(t *testing.T) {
 				slow := memnet.Link{Delay: 25 * time.Millisecond} // slows down each step of the membership change
 				c.net.SetLink(others[0], others[1], slow)
 				c.net.SetLink(others[1], others[0], slow)
-				c.crashMonitorOf(name)
+				c.crashMonitor(name)
 				c.wipeMonitor(name)
-				c.startMonitorOf(name)
+				c.startMonitor(name)
 				c.waitReady(name)
 				c.eventually("a leader", func() bool { return c.leader() != "" })
 				after := c.http.clusterAt(monitorAt(name))
 				require.Equal(t, before.Cluster, after.Cluster)
 				require.Len(t, after.Monitors, 3)
 				// Once ready, it counts toward the quorum, so another monitor may fail.
-				c.crashMonitorOf(others[0])
+				c.crashMonitor(others[0])
 				c.eventually("the remaining two elect a leader", func() bool { return c.leader() != "" })
 				primary, _ := c.roles()
 				c.crash(primary)
-				c.via = monitorAt(name)
+				c.loadTarget = monitorAt(name)
 				c.mustPut("after", "v")
 				c.start(primary)
 				c.verify()
@@ -62,7 +62,7 @@ func TestMembership_VoterWithDifferentAddressIsReady(t *testing.T) {
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.waitReady("m3")
-		c.crashMonitorOf("m2")
+		c.crashMonitor("m2")
 		primary, _ := c.roles()
 		c.crash(primary)
 		c.mustPut("after", "v")
@@ -74,24 +74,24 @@ func TestMembership_VoterWithDifferentAddressIsReady(t *testing.T) {
 func TestMembership_NoSecondBootstrap(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := variants(t)
-	for _, reach := range [][]string{nil, {"m2"}} {
-		try(fmt.Sprint(reach), func(t *testing.T) {
+	try := sampledRunner(t)
+	for _, reachable := range [][]string{nil, {"m2"}} {
+		try(fmt.Sprint(reachable), func(t *testing.T) {
 			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				before := c.http.cluster().Cluster
-				c.crashMonitorOf("m1")
+				c.crashMonitor("m1")
 				c.wipeMonitor("m1")
 				for _, other := range []string{"m2", "m3"} {
-					if len(reach) == 0 || other != reach[0] {
+					if len(reachable) == 0 || other != reachable[0] {
 						c.net.CutBoth("m1", other)
 					}
 				}
-				c.startMonitorOf("m1")
+				c.startMonitor("m1")
 				time.Sleep(20 * time.Second)
-				if len(reach) == 0 {
-					alone := c.http.clusterAt(monitorAt("m1"))
-					require.Empty(t, alone.Cluster)
-					require.Empty(t, alone.Leader)
+				if len(reachable) == 0 {
+					soloStatus := c.http.clusterAt(monitorAt("m1"))
+					require.Empty(t, soloStatus.Cluster)
+					require.Empty(t, soloStatus.Leader)
 				}
 				c.net.HealAll()
 				c.waitReady(c.monitorNames()...)
@@ -114,21 +114,21 @@ func TestMembership_AddAndRemoveUnderLoad(t *testing.T) {
 			return c.http.send(method, monitorAt(at)+path, body)
 		}
 		follower := c.followers()[0]
-		a := request(http.MethodPost, follower, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
-		require.Equal(t, problem.BadRequest, a.code(), "m4 is not running yet")
-		c.startMonitorOf("m4")
+		resp := request(http.MethodPost, follower, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
+		require.Equal(t, problem.BadRequest, resp.code(), "m4 is not running yet")
+		c.startMonitor("m4")
 		defer c.stopMonitorOf("m4")
 		time.Sleep(2 * time.Second)
 		require.False(t, c.ready("m4"), "m4 has not been added yet")
 		l := c.startLoad("load", 2)
-		a = request(http.MethodPost, follower, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
-		require.Empty(t, a.code(), string(a.body))
+		resp = request(http.MethodPost, follower, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
+		require.Empty(t, resp.code(), string(resp.body))
 		c.waitReady("m4")
 		require.Len(t, c.http.clusterAt(monitorAt("m4")).Monitors, 4)
 
 		leader := c.leader()
-		a = request(http.MethodDelete, follower, wire.PathMonitors+"/"+leader, "")
-		require.Empty(t, a.code(), string(a.body))
+		resp = request(http.MethodDelete, follower, wire.PathMonitors+"/"+leader, "")
+		require.Empty(t, resp.code(), string(resp.body))
 		time.Sleep(5 * time.Second)
 		require.False(t, c.ready(leader))
 		for _, name := range append(c.monitorNames(), "m4") {
@@ -148,12 +148,12 @@ func TestMembership_RemovalMustPreserveQuorum(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		followers := c.followers()
-		c.crashMonitorOf(followers[0])
-		a := c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+followers[1], "")
-		require.Equal(t, problem.WouldLoseData, a.code())
-		a = c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+followers[0], "")
-		require.Empty(t, a.code(), string(a.body))
-		c.startMonitorOf(followers[0])
+		c.crashMonitor(followers[0])
+		resp := c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+followers[1], "")
+		require.Equal(t, problem.WouldLoseData, resp.code())
+		resp = c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+followers[0], "")
+		require.Empty(t, resp.code(), string(resp.body))
+		c.startMonitor(followers[0])
 		c.verify()
 	})
 }
@@ -164,30 +164,30 @@ func TestQuorumLoss_KeepsServingWithoutFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
-		left := c.followers()[0]
+		survivor := c.followers()[0]
 		for _, name := range c.monitorNames() {
-			if name != left {
-				c.crashMonitorOf(name)
+			if name != survivor {
+				c.crashMonitor(name)
 			}
 		}
-		c.via = monitorAt(left)
+		c.loadTarget = monitorAt(survivor)
 		time.Sleep(2 * time.Second)
 		c.mustPut("without-a-majority", "v")
-		view := c.http.clusterAt(monitorAt(left))
+		view := c.http.clusterAt(monitorAt(survivor))
 		require.Empty(t, view.Leader)
 		require.Len(t, view.Monitors, 3)
-		a := c.http.send(http.MethodPost, monitorAt(left)+"/v1/switchover", "{}")
-		require.Equal(t, problem.NoLeader, a.code())
-		require.Contains(t, string(a.body), "no leader")
-		require.False(t, c.ready(left))
+		resp := c.http.send(http.MethodPost, monitorAt(survivor)+"/v1/switchover", "{}")
+		require.Equal(t, problem.NoLeader, resp.code())
+		require.Contains(t, string(resp.body), "no leader")
+		require.False(t, c.ready(survivor))
 
 		c.crash(standby)
 		c.crash(primary)
 		time.Sleep(5 * time.Second)
-		require.EqualValues(t, 1, c.http.clusterAt(monitorAt(left)).Maps[0].Epoch, "a minority must not fail over")
+		require.EqualValues(t, 1, c.http.clusterAt(monitorAt(survivor)).Maps[0].Epoch, "a minority must not fail over")
 		for _, name := range c.monitorNames() {
-			if name != left {
-				c.startMonitorOf(name)
+			if name != survivor {
+				c.startMonitor(name)
 			}
 		}
 		c.eventually("app3 takes over", func() bool { return c.mapStatus().Serving })
@@ -203,14 +203,14 @@ func TestPartition_LeaderIsolatedWithPrimary(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, _ := c.roles()
 		leader, others := c.leader(), c.followers()
-		c.via = monitorAt(others[0])
+		c.loadTarget = monitorAt(others[0])
 		pause := c.measurePause("p", func() {
 			time.Sleep(300 * time.Millisecond)
 			for _, minority := range []string{primary, leader} {
-				for _, host := range append(c.names(), others...) {
+				for _, host := range append(c.nodeNames(), others...) {
 					if host != primary {
 						c.net.CutBoth(minority, host)
 					}
@@ -239,7 +239,7 @@ func TestLeader_ResumesAsFollowerAfterFreeze(t *testing.T) {
 	for _, frozen := range []time.Duration{100 * time.Millisecond, 300 * time.Millisecond, 5 * time.Second} {
 		withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 			leader := c.leader()
-			c.via = monitorAt(c.followers()[0])
+			c.loadTarget = monitorAt(c.followers()[0])
 			l := c.startLoad("load", 2)
 			time.Sleep(500 * time.Millisecond)
 			c.freeze(leader)
@@ -256,26 +256,26 @@ func TestLeader_ResumesAsFollowerAfterFreeze(t *testing.T) {
 }
 
 // The leader crashes between any two steps of a failover, and its successor completes it.
-func TestLeader_CrashDuringFailover(t *testing.T) {
+func TestLeaderCrash_DuringFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, after := range []time.Duration{0, 60, 70, 90, 100, 110, 120, 130, 150, 200} {
 		after *= time.Millisecond
 		try(after.String(), func(t *testing.T) {
 			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
-				c.slowLinks()
+				c.setHighLatency()
 				primary, _ := c.roles()
 				leader := c.leader()
-				c.via = monitorAt(c.followers()[0])
+				c.loadTarget = monitorAt(c.followers()[0])
 				c.mustPut("before", "v")
 				c.crash(primary)
 				time.Sleep(after)
-				c.crashMonitorOf(leader)
+				c.crashMonitor(leader)
 				c.mustPut("after", "v")
 				c.eventually("a leader is elected", func() bool { return c.leader() != "" })
 				require.EqualValues(t, 2, c.mapStatus().Epoch)
-				c.startMonitorOf(leader)
+				c.startMonitor(leader)
 				c.start(primary)
 				c.verify()
 			})
@@ -288,27 +288,27 @@ func TestRollingRestart_FailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		for _, name := range c.monitorNames() {
 			for _, other := range c.monitorNames() {
 				if other != name {
-					c.via = monitorAt(other)
+					c.loadTarget = monitorAt(other)
 				}
 			}
 			l := c.startLoad("load-"+name, 2)
 			time.Sleep(500 * time.Millisecond)
 			c.stopMonitorOf(name)
 			time.Sleep(500 * time.Millisecond)
-			c.startMonitorOf(name)
+			c.startMonitor(name)
 			c.waitReady(c.monitorNames()...)
 			l.stop()
 		}
 		l := c.startLoad("load", 2)
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			time.Sleep(500 * time.Millisecond)
 			c.stopNode(name)
 			c.start(name)
-			c.waitInSync(c.names()...)
+			c.waitInSync(c.nodeNames()...)
 		}
 		l.stop()
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "all requests should succeed")
@@ -322,7 +322,7 @@ func TestAdminRequest_ConflictAcrossMonitorsHasOneWinner(t *testing.T) {
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
 		var others []string
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			if name != primary {
 				others = append(others, name)
 				c.net.SetLink(primary, name, memnet.Link{Delay: 5 * time.Millisecond})
@@ -334,9 +334,9 @@ func TestAdminRequest_ConflictAcrossMonitorsHasOneWinner(t *testing.T) {
 				responses <- c.http.send(http.MethodPost, monitorAt(via)+"/v1/switchover", fmt.Sprintf(`{"to":%q}`, others[i]))
 			}()
 		}
-		a, b := <-responses, <-responses
-		codes := []problem.Code{a.code(), b.code()}
-		require.ElementsMatch(t, []problem.Code{"", problem.StaleVersion}, codes, "%s %s", a.body, b.body)
+		resp, b := <-responses, <-responses
+		codes := []problem.Code{resp.code(), b.code()}
+		require.ElementsMatch(t, []problem.Code{"", problem.StaleVersion}, codes, "%s %s", resp.body, b.body)
 		c.verify()
 		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})

@@ -14,20 +14,20 @@ import (
 // newMonitor is the name of a monitor in addition to the initial three.
 const newMonitor = "m4"
 
-// addWhileOneIsDown tries to add a new monitor while a voter is down, which must always fail.
-func (c *chaos) addWhileOneIsDown() {
-	if len(c.monitors) == 1 || c.monitorsLeave {
+// addMonitorWhileVoterDown tries to add a new monitor while a voter is down, which must always fail.
+func (c *chaos) addMonitorWhileVoterDown() {
+	if len(c.monitors) == 1 || c.removeMonitors {
 		return
 	}
-	down := c.anyMonitor()
+	down := c.randomMonitor()
 	if c.monitors[down].running() {
-		c.crashMonitorOf(down)
+		c.crashMonitor(down)
 	}
-	c.startMonitorOf(newMonitor)
-	if a := c.http.send(http.MethodPost, monitorAt(c.anyMonitor())+wire.PathMonitors, c.addMonitorBody(newMonitor)); a.code() == "" {
+	c.startMonitor(newMonitor)
+	if resp := c.http.send(http.MethodPost, monitorAt(c.randomMonitor())+wire.PathMonitors, c.addMonitorBody(newMonitor)); resp.code() == "" {
 		c.fail("%s was added while %s was down", newMonitor, down)
 	}
-	c.crashMonitorOf(newMonitor)
+	c.crashMonitor(newMonitor)
 	c.wipeMonitor(newMonitor)
 	delete(c.monitors, newMonitor)
 }
@@ -44,16 +44,16 @@ func TestMembership_ReplacementWaitsForDownMonitor(t *testing.T) {
 		add := func() response { return c.admin(http.MethodPost, wire.PathMonitors, c.addMonitorBody(newMonitor)) }
 		remove := func(name string) response { return c.admin(http.MethodDelete, wire.PathMonitors+"/"+name, "") }
 		c.stopMonitorOf(down)
-		c.startMonitorOf(newMonitor)
+		c.startMonitor(newMonitor)
 		defer c.stopMonitorOf(newMonitor)
 		c.eventually("the new monitor responds", func() bool { return len(c.http.clusterAt(monitorAt(newMonitor)).Monitors) > 0 })
-		a := add()
-		require.Equal(t, problem.StaleVersion, a.code())
-		require.Contains(t, string(a.body), "remove a dead monitor first with understudy monitor remove "+down)
+		resp := add()
+		require.Equal(t, problem.StaleVersion, resp.code())
+		require.Contains(t, string(resp.body), "remove a dead monitor first with understudy monitor remove "+down)
 		require.Equal(t, problem.WouldLoseData, remove(replaced).code())
 		require.Len(t, c.http.cluster().Monitors, 3)
 
-		c.startMonitorOf(down)
+		c.startMonitor(down)
 		c.waitReady(down)
 		require.Empty(t, add().code())
 		c.waitSettled("all monitors list the new monitor", func() bool { return len(c.http.clusterAt(monitorAt(down)).Monitors) == 4 })
@@ -61,8 +61,8 @@ func TestMembership_ReplacementWaitsForDownMonitor(t *testing.T) {
 		require.Empty(t, remove(replaced).code())
 		c.stopMonitorOf(replaced)
 
-		c.crashMonitorOf(leader)
-		c.startMonitorOf(down)
+		c.crashMonitor(leader)
+		c.startMonitor(down)
 		c.crash(primary)
 		c.eventually("the standby serves", func() bool {
 			maps := c.http.clusterAt(monitorAt(down)).Maps

@@ -17,22 +17,22 @@ import (
 // checkMonotonicEpochs polls every node and checks that its epoch never decreases, and that its configuration version
 // never decreases within an incarnation. The returned function stops polling and returns the number of samples.
 func (c *cluster) checkMonotonicEpochs() (end func() int) {
-	var work sync.WaitGroup
+	var wg sync.WaitGroup
 	var stop atomic.Bool
 	var samples atomic.Int64
-	for _, name := range c.names() {
-		work.Go(func() {
+	for _, name := range c.nodeNames() {
+		wg.Go(func() {
 			var last wire.Heartbeat
-			for ; !stop.Load(); time.Sleep(paced(5 * time.Millisecond)) {
+			for ; !stop.Load(); time.Sleep(scaledInterval(5 * time.Millisecond)) {
 				hb, err := c.http.heartbeat(name)
 				if err != nil || len(hb.Maps) == 0 {
 					continue
 				}
 				samples.Add(1)
 				if hb.UUID == last.UUID {
-					was, now := last.Maps[0], hb.Maps[0]
-					if now.Epoch < was.Epoch || (hb.Incarnation == last.Incarnation && now.Version < was.Version) {
-						c.t.Errorf("%s regressed from epoch %d, version %d to epoch %d, version %d", name, was.Epoch, was.Version, now.Epoch, now.Version)
+					previous, now := last.Maps[0], hb.Maps[0]
+					if now.Epoch < previous.Epoch || (hb.Incarnation == last.Incarnation && now.Version < previous.Version) {
+						c.t.Errorf("%s regressed from epoch %d, version %d to epoch %d, version %d", name, previous.Epoch, previous.Version, now.Epoch, now.Version)
 						return
 					}
 				}
@@ -42,7 +42,7 @@ func (c *cluster) checkMonotonicEpochs() (end func() int) {
 	}
 	return func() int {
 		stop.Store(true)
-		work.Wait()
+		wg.Wait()
 		return int(samples.Load())
 	}
 }
@@ -52,18 +52,18 @@ func (c *cluster) checkMonotonicEpochs() (end func() int) {
 func TestLeader_DelayedResponsesCauseNoRollback(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := variants(t)
-	for _, late := range []time.Duration{100, 300, 600, 900} {
-		try((late * time.Millisecond).String(), func(t *testing.T) {
+	try := sampledRunner(t)
+	for _, delay := range []time.Duration{100, 300, 600, 900} {
+		try((delay * time.Millisecond).String(), func(t *testing.T) {
 			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
-				c.lanLinks()
+				c.setLANLatency()
 				former := c.leader()
-				c.via = monitorAt(c.followers()[0])
+				c.loadTarget = monitorAt(c.followers()[0])
 				primary, _ := c.roles()
 				l := c.startLoad("load", 2)
 				stopChecking := c.checkMonotonicEpochs()
-				for _, name := range c.names() {
-					c.net.SetLink(former, name, memnet.Link{Delay: late * time.Millisecond})
+				for _, name := range c.nodeNames() {
+					c.net.SetLink(former, name, memnet.Link{Delay: delay * time.Millisecond})
 				}
 				time.Sleep(2 * time.Second)
 				for _, other := range c.monitorNames() {
@@ -73,16 +73,16 @@ func TestLeader_DelayedResponsesCauseNoRollback(t *testing.T) {
 				}
 				c.crash(primary)
 				c.eventually("a new leader promotes a new primary", func() bool {
-					g := c.http.clusterAt(c.via).Maps
-					return len(g) == 1 && g[0].Epoch == 2 && g[0].Serving
+					m := c.http.clusterAt(c.loadTarget).Maps
+					return len(m) == 1 && m[0].Epoch == 2 && m[0].Serving
 				})
 				time.Sleep(2 * time.Second)
 				require.Equal(t, protocol.Epoch(1), c.http.clusterAt(monitorAt(former)).Maps[0].Epoch, "the former leader should be unaware of the failover")
 				c.start(primary)
 				time.Sleep(2 * time.Second)
 				c.net.HealAll()
-				c.lanLinks()
-				c.waitInSync(c.names()...)
+				c.setLANLatency()
+				c.waitInSync(c.nodeNames()...)
 				l.stop()
 				require.Greater(t, stopChecking(), 100)
 				c.verify()

@@ -16,19 +16,19 @@ import (
 // primary.
 func TestMonitor_CrashDuringFailover(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, after := range []time.Duration{0, 40, 50, 60, 61, 80} {
 		after *= time.Millisecond
 		try(after.String(), func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-				c.lanLinks()
+				c.setLANLatency()
 				primary, standby := c.roles()
 				l := c.startLoad("load", 2)
 				time.Sleep(300 * time.Millisecond)
 				c.crash(primary)
 				time.Sleep(after)
-				c.crashMonitor()
-				c.startMonitor()
+				c.crashFirstMonitor()
+				c.startFirstMonitor()
 				c.waitInSync(standby)
 				l.stop()
 				require.EqualValues(t, 2, c.mapStatus().Epoch)
@@ -44,20 +44,20 @@ func TestMonitor_CrashDuringFailover(t *testing.T) {
 // between any two of them.
 func TestMonitor_CrashBetweenFailoverSteps(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, after := range []time.Duration{70, 90, 100, 110, 120, 130, 150, 200} {
 		after *= time.Millisecond
 		try(after.String(), func(t *testing.T) {
 			withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
-				c.slowLinks()
+				c.setHighLatency()
 				primary, _ := c.roles()
 				c.mustPut("before", "v")
 				c.crash(primary)
 				time.Sleep(after)
-				c.crashMonitor()
+				c.crashFirstMonitor()
 				time.Sleep(50 * time.Millisecond)
-				c.startMonitor()
-				c.eventually("a new primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
+				c.startFirstMonitor()
+				c.eventually("a new primary", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != primary })
 				c.mustPut("after", "v")
 				require.EqualValues(t, 2, c.mapStatus().Epoch)
 				c.start(primary)
@@ -72,12 +72,12 @@ func TestMonitor_RestartCausesNoFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		before := c.mapStatus()
-		for _, away := range []time.Duration{0, 50 * time.Millisecond, time.Second, 10 * time.Second} {
-			c.crashMonitor()
-			time.Sleep(away)
-			require.Empty(t, c.put(address(before.Primary), "meanwhile-"+away.String(), "v"))
-			c.startMonitor()
-			c.waitInSync(c.names()...)
+		for _, downtime := range []time.Duration{0, 50 * time.Millisecond, time.Second, 10 * time.Second} {
+			c.crashFirstMonitor()
+			time.Sleep(downtime)
+			require.Empty(t, c.put(address(before.Primary), "meanwhile-"+downtime.String(), "v"))
+			c.startFirstMonitor()
+			c.waitInSync(c.nodeNames()...)
 			time.Sleep(time.Second)
 		}
 		c.verify()
@@ -105,25 +105,25 @@ func TestMonitor_FreezeCausesNoFailover(t *testing.T) {
 // If a standby is lost while no monitor is running, reads and writes block until either returns.
 func TestStandbyLoss_BlocksWritesWithoutMonitor(t *testing.T) {
 	t.Parallel()
-	for _, back := range []string{"standby", "monitor"} {
-		t.Run(back+" returns", func(t *testing.T) {
+	for _, firstRestarted := range []string{"standby", "monitor"} {
+		t.Run(firstRestarted+" returns", func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
-				c.crashMonitor()
+				c.crashFirstMonitor()
 				c.crash(standby)
 				written := make(chan problem.Code, 1)
 				go func() { written <- c.put(address(primary), "waits", "v") }()
 				time.Sleep(2 * time.Second)
 				require.Empty(t, written, "only a monitor may remove the standby from the in-sync set")
-				if back == "monitor" {
-					c.startMonitor()
+				if firstRestarted == "monitor" {
+					c.startFirstMonitor()
 				} else {
 					c.start(standby) // it learns its upstream from the primary
 				}
 				require.Empty(t, <-written)
-				if back == "standby" {
+				if firstRestarted == "standby" {
 					require.Empty(t, c.put(address(primary), "goes-on", "v"))
-					c.startMonitor()
+					c.startFirstMonitor()
 				}
 				c.revive(standby)
 				c.verify()
@@ -168,17 +168,17 @@ func TestClockSkew_IsReportedAndHarmless(t *testing.T) {
 // registered.
 func TestMonitor_AdmitsEmptyNodeDuringStartup(t *testing.T) {
 	t.Parallel()
-	withCluster(t, clusterOptions{nodes: 2, monitor: shortNameDelay}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitor: shortReplaceDelay}, func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.crash(primary)
 		c.waitInSync(standby)
 		c.wipe(primary)
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		c.start(primary)
-		c.startMonitor()
+		c.startFirstMonitor()
 		c.verify()
-		g := c.mapStatus()
-		require.Equal(t, standby, g.Primary)
-		require.Equal(t, protocol.Epoch(2), g.Epoch)
+		m := c.mapStatus()
+		require.Equal(t, standby, m.Primary)
+		require.Equal(t, protocol.Epoch(2), m.Epoch)
 	})
 }

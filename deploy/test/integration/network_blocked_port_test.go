@@ -13,11 +13,11 @@ import (
 
 // closePort simulates a firewall that drops all traffic to a node's port, including on established connections.
 func (c *cluster) closePort(name string) (open func()) {
-	c.logs.note("the port of " + name + " is closed")
+	c.logs.logAction("the port of " + name + " is closed")
 	host := c.http.host(name)
 	c.net.ClosePorts(host)
 	return func() {
-		c.logs.note("the port of " + name + " is open")
+		c.logs.logAction("the port of " + name + " is open")
 		c.net.OpenPorts(host)
 	}
 }
@@ -25,10 +25,10 @@ func (c *cluster) closePort(name string) (open func()) {
 // closePrimaryPort blocks the primary's port for a random duration, ranging from too short for a failover to longer
 // than the request timeout.
 func (c *chaos) closePrimaryPort() {
-	if primary := c.mapStatus().Primary; slices.Contains(c.names(), primary) {
-		open, lasts := c.closePort(primary), time.Duration(c.rng.Int64N(int64(7*time.Second)))
+	if primary := c.mapStatus().Primary; slices.Contains(c.nodeNames(), primary) {
+		open, duration := c.closePort(primary), time.Duration(c.rng.Int64N(int64(7*time.Second)))
 		c.background.Go(func() {
-			time.Sleep(lasts)
+			time.Sleep(duration)
 			open()
 			time.Sleep(2 * failover.ReachabilityInterval) // The next reachability check clears the problem from the status.
 		})
@@ -39,11 +39,11 @@ func (c *chaos) closePrimaryPort() {
 // sync regardless of when, between two reachability checks, the firewall rule takes effect.
 func TestBlockedPort_PrimaryIsReplaced(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, after := range []time.Duration{10 * time.Millisecond, 500 * time.Millisecond, 990 * time.Millisecond} {
 		try(after.String(), func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-				c.lanLinks()
+				c.setLANLatency()
 				primary, standby := c.roles()
 				c.mustPut("before", "v")
 				time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second + after)))
@@ -64,14 +64,14 @@ func TestBlockedPort_FailoverSurvivesLeaderChange(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, standby := c.roles()
 		leader := c.leader()
 		open := c.closePort(primary)
 		time.Sleep(2 * time.Second)
-		c.crashMonitorOf(leader)
+		c.crashMonitor(leader)
 		c.eventually("the standby serves", func() bool { m := c.mapStatus(); return m.Primary == standby && m.Serving })
-		c.startMonitorOf(leader)
+		c.startMonitor(leader)
 		open()
 		c.verify()
 	})
@@ -83,23 +83,23 @@ func TestBlockedPort_FailoverSurvivesLeaderChange(t *testing.T) {
 func TestBlockedPort_DefersStandbyRemoval(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, standby := c.roles()
 		removal := func() time.Duration {
 			c.net.CutBoth(primary, standby)
-			began := time.Now()
+			start := time.Now()
 			c.mustPut("key", "v")
 			require.Equal(t, []string{primary}, c.mapStatus().InSync)
-			return time.Since(began)
+			return time.Since(start)
 		}
 		require.Less(t, removal(), 550*time.Millisecond)
 		c.net.HealAll()
-		c.waitInSync(c.names()...)
-		for _, name := range c.names() { // All nodes are equally unreachable, so there is no failover.
+		c.waitInSync(c.nodeNames()...)
+		for _, name := range c.nodeNames() { // All nodes are equally unreachable, so there is no failover.
 			c.net.Filter(name, true)
 		}
 		require.InDelta(t, 5.5, removal().Seconds(), 0.2)
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			c.net.Filter(name, false)
 		}
 		c.net.HealAll()

@@ -12,13 +12,13 @@ import (
 // DNS fails and then the primary dies. The failover must be as fast as usual, and the old primary must rejoin.
 func TestFailover_NeedsNoDNS(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for name, resolver := range map[string]memnet.Resolver{"resolver fails": memnet.ResolverFails, "resolver times out": memnet.ResolverHangs} {
 		try(name, func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-				c.lanLinks()
+				c.setLANLatency()
 				primary, standby := c.roles()
-				c.via = monitorAt(c.followers()[0]) // it has never connected to the standby
+				c.loadTarget = monitorAt(c.followers()[0]) // it has never connected to the standby
 				time.Sleep(3 * time.Second)
 				c.net.SetResolver(resolver)
 				time.Sleep(10 * time.Second)

@@ -14,12 +14,12 @@ import (
 // changes nothing, whichever node's heartbeat arrives first.
 func TestPartition_AllMonitorsFromAllNodes(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, first := range []string{"app1", "app2", "app3"} {
 		try(first+" reconnects first", func(t *testing.T) {
 			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				before := c.mapStatus()
-				c.cutFromNodes(c.monitorNames()...)
+				c.partitionFromNodes(c.monitorNames()...)
 				for i := range 30 {
 					require.Empty(t, c.put(address(before.Primary), fmt.Sprintf("direct-%d", i), "v"))
 					time.Sleep(100 * time.Millisecond)
@@ -37,10 +37,10 @@ func TestPartition_AllMonitorsFromAllNodes(t *testing.T) {
 	}
 }
 
-// cutFromNodes partitions the given monitors from every node.
-func (c *cluster) cutFromNodes(monitors ...string) {
+// partitionFromNodes partitions the given monitors from every node.
+func (c *cluster) partitionFromNodes(monitors ...string) {
 	for _, m := range monitors {
-		for _, n := range c.names() {
+		for _, n := range c.nodeNames() {
 			c.net.CutBoth(m, n)
 		}
 	}
@@ -50,12 +50,12 @@ func (c *cluster) cutFromNodes(monitors ...string) {
 func TestPartition_LeaderFromAllNodes(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		leader := c.leader()
-		c.via = monitorAt(c.followers()[0])
+		c.loadTarget = monitorAt(c.followers()[0])
 		l := c.startLoad("load", 2)
 		time.Sleep(500 * time.Millisecond)
-		c.cutFromNodes(leader)
+		c.partitionFromNodes(leader)
 		c.eventually("a new leader is elected", func() bool { next := c.leader(); return next != "" && next != leader })
 		time.Sleep(3 * time.Second)
 		l.stop()
@@ -73,14 +73,14 @@ func TestPartition_LeaderFromAllNodes(t *testing.T) {
 func TestMonitors_RestartOrResumeCausesNoFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := variants(t)
-	for _, away := range []time.Duration{0, 50 * time.Millisecond, time.Second, 10 * time.Second} {
-		for _, how := range []string{"crash", "freeze"} {
-			try(how+" for "+away.String(), func(t *testing.T) {
+	try := sampledRunner(t)
+	for _, downtime := range []time.Duration{0, 50 * time.Millisecond, time.Second, 10 * time.Second} {
+		for _, fault := range []string{"crash", "freeze"} {
+			try(fault+" for "+downtime.String(), func(t *testing.T) {
 				withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 					before := c.mapStatus()
 					for _, names := range [][]string{c.monitorNames(), c.followers(), {c.leader()}} {
-						c.interruptMonitors(how, away, names...)
+						c.interruptMonitors(fault, downtime, names...)
 						c.waitHealthy()
 						require.Equal(t, before, c.mapStatus())
 					}
@@ -93,18 +93,18 @@ func TestMonitors_RestartOrResumeCausesNoFailover(t *testing.T) {
 }
 
 // interruptMonitors crashes or freezes the named monitors for d.
-func (c *cluster) interruptMonitors(how string, d time.Duration, names ...string) {
+func (c *cluster) interruptMonitors(fault string, d time.Duration, names ...string) {
 	for _, name := range names {
-		if how == "crash" {
-			c.crashMonitorOf(name)
+		if fault == "crash" {
+			c.crashMonitor(name)
 		} else {
 			c.freeze(name)
 		}
 	}
 	time.Sleep(d)
 	for _, name := range names {
-		if how == "crash" {
-			c.startMonitorOf(name)
+		if fault == "crash" {
+			c.startMonitor(name)
 		} else {
 			c.unfreeze(name)
 		}

@@ -24,8 +24,8 @@ func TestPartition_PrimaryFromMonitor(t *testing.T) {
 		l := c.startLoad("load", 2)
 		time.Sleep(time.Second)
 		c.net.CutBoth(primary, monitorName)
-		c.eventually("the standby takes over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
-		c.waitInSync(c.names()...) // the old primary rejoins as a standby without reaching the monitor
+		c.eventually("the standby takes over", func() bool { m := c.mapStatus(); return m.Serving && m.Primary == standby })
+		c.waitInSync(c.nodeNames()...) // the old primary rejoins as a standby without reaching the monitor
 		require.Empty(t, c.put(address(primary), "by-the-old-primary", "v"), "the old primary should forward requests")
 		l.stop()
 		c.net.HealAll()
@@ -46,9 +46,9 @@ func TestPartition_PrimaryFromStandby(t *testing.T) {
 			time.Sleep(5 * time.Second) // longer than either side's timeouts
 		})
 		require.Less(t, pause, 700*time.Millisecond)
-		g := c.mapStatus()
-		require.False(t, g.Failover.Possible)
-		require.Contains(t, g.Failover.Reason, "only "+primary)
+		m := c.mapStatus()
+		require.False(t, m.Failover.Possible)
+		require.Contains(t, m.Failover.Reason, "only "+primary)
 		hb, err := c.http.heartbeat(standby)
 		require.NoError(t, err)
 		require.Equal(t, protocol.StateCatchingUp, hb.State)
@@ -69,14 +69,14 @@ func TestPartition_IsolatedPrimary(t *testing.T) {
 			primary, _ := c.roles()
 			c.mustPut("before", "v")
 			require.Empty(t, c.put(address(primary), "before-here", "v"))
-			for _, host := range append(c.names(), monitorName) {
+			for _, host := range append(c.nodeNames(), monitorName) {
 				if host != primary {
 					c.net.CutBoth(primary, host)
 				}
 			}
 			code := c.put(address(primary), "into-the-void", "v")
 			require.Equal(t, problem.OutcomeUnknown, code, "an isolated primary cannot replicate the write")
-			c.eventually("a new primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
+			c.eventually("a new primary", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != primary })
 			c.mustPut("after", "v")
 			require.Equal(t, problem.NoPrimary, c.http.get(address(primary), "after").code(), "an isolated primary must not serve a stale read")
 			stale := c.http.send(http.MethodGet, address(primary)+"/v1/kv/before", "", wire.HeaderConsistency, wire.Stale)
@@ -98,7 +98,7 @@ func TestPartition_SideWithoutMonitor(t *testing.T) {
 			c.net.CutBoth(a, "app3")
 			c.net.CutBoth(a, monitorName)
 		}
-		c.eventually("app3 takes over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == "app3" })
+		c.eventually("app3 takes over", func() bool { m := c.mapStatus(); return m.Serving && m.Primary == "app3" })
 		c.mustPut("majority", "v")
 		require.Equal(t, problem.OutcomeUnknown, c.put(address("app1"), "minority", "v"))
 		time.Sleep(testsize.Choose(time.Minute, 10*time.Minute))
@@ -117,9 +117,9 @@ func TestPartition_StandbyFromMonitor(t *testing.T) {
 		primary, standby := c.roles()
 		c.net.CutBoth(standby, monitorName)
 		c.eventually("the status reports that failover is not possible", func() bool { return !c.mapStatus().Failover.Possible })
-		g := c.mapStatus()
-		require.Contains(t, g.Failover.Reason, standby)
-		require.Len(t, g.InSync, 2)
+		m := c.mapStatus()
+		require.Contains(t, m.Failover.Reason, standby)
+		require.Len(t, m.InSync, 2)
 		c.mustPut("k", "v")
 		c.net.HealAll()
 		c.verify()
@@ -134,7 +134,7 @@ func TestPartition_MonitorFromAllNodes(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		before := c.mapStatus()
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			c.net.CutBoth(name, monitorName)
 		}
 		for i := range 50 {
@@ -154,7 +154,7 @@ func TestPartition_MonitorFromAllNodes(t *testing.T) {
 // Each direction of each link is partitioned on its own.
 func TestPartition_OneWay(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, cut := range [][2]string{
 		{"app1", "app2"},
 		{"app2", "app1"},
@@ -181,7 +181,7 @@ func TestPartition_OneWay(t *testing.T) {
 // Latency and packet loss may slow requests down, but nothing worse.
 func TestNetwork_DelayAndLoss(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	delayed := memnet.Link{Delay: 200 * time.Millisecond}
 	lossy := memnet.Link{Delay: time.Millisecond, Loss: 0.3}
 	for _, test := range []struct {
@@ -201,7 +201,7 @@ func TestNetwork_DelayAndLoss(t *testing.T) {
 	} {
 		try(test.name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-				c.link(test.a, test.b, test.link)
+				c.setLink(test.a, test.b, test.link)
 				l := c.startLoad("load", 2)
 				time.Sleep(5 * time.Second)
 				l.stop()

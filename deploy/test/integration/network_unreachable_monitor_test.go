@@ -32,7 +32,7 @@ func TestMonitor_FailsOverWithoutAcceptingConnections(t *testing.T) {
 func TestLeader_StepsDownIfPortIsBlocked(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		leader, other := c.leader(), monitorAt(c.followers()[0])
 		c.closePort(leader)
 		time.Sleep(3 * time.Second)

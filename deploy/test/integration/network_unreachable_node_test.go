@@ -31,8 +31,8 @@ func (g gate) Accept() (net.Conn, error) {
 	}
 }
 
-// gated returns options for two nodes, and a flag per node that closes its gate.
-func gated() (clusterOptions, map[string]*atomic.Bool) {
+// gatedOptions returns options for two nodes, and a flag per node that closes its gate.
+func gatedOptions() (clusterOptions, map[string]*atomic.Bool) {
 	closed, o := map[string]*atomic.Bool{"app1": {}, "app2": {}}, twoNodes()
 	o.network = func(name string, n daemon.Network) daemon.Network {
 		if listen := n.Listen; closed[name] != nil {
@@ -50,7 +50,7 @@ func gated() (clusterOptions, map[string]*atomic.Bool) {
 // for clients.
 func TestUnreachablePrimary_IsReplaced(t *testing.T) {
 	t.Parallel()
-	o, closed := gated()
+	o, closed := gatedOptions()
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		closed[primary].Store(true)
@@ -73,7 +73,7 @@ func TestUnreachablePrimary_IsReplaced(t *testing.T) {
 // If no node is reachable, the status reports their addresses and the primary role does not flap.
 func TestUnreachableNodes_DoNotFlap(t *testing.T) {
 	t.Parallel()
-	o, closed := gated()
+	o, closed := gatedOptions()
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		for _, node := range closed {
 			node.Store(true)
@@ -119,10 +119,10 @@ func TestSlowDisks_DoNotFlap(t *testing.T) {
 	wait, o := new(atomic.Int64), twoNodes()
 	o.node = func(_ string, o *appnode.Options) { o.Files = slowFS{o.Files, wait} }
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		for _, each := range []time.Duration{1500 * time.Millisecond, 3 * time.Second} {
-			wait.Store(int64(each))
+		for _, latency := range []time.Duration{1500 * time.Millisecond, 3 * time.Second} {
+			wait.Store(int64(latency))
 			for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {
-				c.put(c.via, "slow", "v")
+				c.put(c.loadTarget, "slow", "v")
 			}
 		}
 		wait.Store(0)

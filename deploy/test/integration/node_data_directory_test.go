@@ -13,17 +13,17 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// elsewhere is the host to which tests move data directories and monitors.
-const elsewhere = "elsewhere"
+// otherHost is the host to which tests move data directories and monitors.
+const otherHost = "elsewhere"
 
 // A second process runs on another host, on a clone of the running standby's data directory. Then the primary dies.
 func TestClone_DoesNotDisturbCluster(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, renamed := range []bool{false, true} {
 		try(map[bool]string{false: "same name", true: "another name"}[renamed], func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-				c.lanLinks()
+				c.setLANLatency()
 				primary, standby := c.roles()
 				name := standby
 				if renamed {
@@ -32,13 +32,13 @@ func TestClone_DoesNotDisturbCluster(t *testing.T) {
 				l := c.startLoad("load", 3)
 				time.Sleep(300 * time.Millisecond)
 				before := c.mapStatus()
-				c.startClone(standby, name, elsewhere)
+				c.startClone(standby, name, otherHost)
 				time.Sleep(2 * time.Second)
 				require.Equal(t, before, c.mapStatus(), "the clone must not affect the map")
 				c.crash(primary)
 				time.Sleep(2 * time.Second)
 				l.stop()
-				c.removeExtraNode(elsewhere)
+				c.removeExtraNode(otherHost)
 				c.revive(primary)
 				c.verify()
 			})
@@ -52,14 +52,14 @@ func TestNodeMove_OldHostReturns(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, standby := c.roles()
 		l := c.startLoad("load", 3)
 		time.Sleep(300 * time.Millisecond)
 		c.stopNode(standby)
-		c.moveAway(standby, elsewhere)
+		c.moveWithClone(standby, otherHost)
 		c.start(standby)
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		time.Sleep(time.Second)
 		before := c.mapStatus()
 		c.startExtraNode(standby)
@@ -78,9 +78,9 @@ func TestNodeMove_OldHostReturns(t *testing.T) {
 func TestBlockedPort_FailoverUnderLoad(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, _ := c.roles()
-		c.pace = 100 * time.Millisecond
+		c.loadInterval = 100 * time.Millisecond
 		l := c.startLoad("load", 2)
 		open := c.closePort(primary)
 		c.eventually("a standby serves", func() bool { m := c.mapStatus(); return m.Primary != primary && m.Serving })
@@ -117,13 +117,13 @@ func TestNodeMove_LastReplicaRequiresAdmission(t *testing.T) {
 				c.waitInSync(last)
 				c.mustPut("alone", "v")
 				c.crash(last)
-				c.moveTo(last, elsewhere)
+				c.moveTo(last, otherHost)
 				c.start(last)
 				c.start(other)
 				time.Sleep(3 * time.Second)
-				g := c.mapStatus()
-				require.False(t, g.Serving)
-				require.Contains(t, g.Failover.Reason, "understudy node admit "+last)
+				m := c.mapStatus()
+				require.False(t, m.Serving)
+				require.Contains(t, m.Failover.Reason, "understudy node admit "+last)
 				test.end(c, last)
 				c.verify()
 			})
@@ -140,7 +140,7 @@ func TestNodeMove_LastReplicaFromDeadMachine(t *testing.T) {
 		c.waitInSync(last)
 		c.mustPut("alone", "v")
 		c.powerOff(last)
-		c.moveTo(last, elsewhere)
+		c.moveTo(last, otherHost)
 		c.start(last)
 		c.start(other)
 		c.eventually("the status names the remedy", func() bool { return strings.Contains(c.mapStatus().Failover.Reason, "understudy node admit "+last) })
@@ -155,10 +155,10 @@ func TestNodeMove_LastReplicaFromDeadMachine(t *testing.T) {
 // returns later.
 func TestStandby_ReturnsWithOldDirectory(t *testing.T) {
 	t.Parallel()
-	for _, host := range []string{"app2", elsewhere} {
+	for _, host := range []string{"app2", otherHost} {
 		t.Run("on "+host, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-				c.lanLinks()
+				c.setLANLatency()
 				primary, standby := c.roles()
 				l := c.startLoad("load", 3)
 				time.Sleep(300 * time.Millisecond)
@@ -170,7 +170,7 @@ func TestStandby_ReturnsWithOldDirectory(t *testing.T) {
 				c.crash(standby)
 				time.Sleep(time.Second)
 				c.restore(standby, backup)
-				if host == elsewhere {
+				if host == otherHost {
 					c.moveTo(standby, host)
 				}
 				c.start(standby)
@@ -186,11 +186,11 @@ func TestStandby_ReturnsWithOldDirectory(t *testing.T) {
 func TestStandby_ReturnsWithMissingFile(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	var names []string
 	scenario := func(lost int) func(t *testing.T, c *cluster) {
 		return func(t *testing.T, c *cluster) {
-			c.lanLinks()
+			c.setLANLatency()
 			primary, standby := c.roles()
 			for range 20 { // forces journal trimming
 				c.mustPut("big", halfSegmentValue())
@@ -205,7 +205,7 @@ func TestStandby_ReturnsWithMissingFile(t *testing.T) {
 			if lost < 0 {
 				return
 			}
-			c.logs.note(standby + " loses " + names[lost])
+			c.logs.logAction(standby + " loses " + names[lost])
 			require.NoError(t, mem.Remove("lose", names[lost]))
 			time.Sleep(time.Second)
 			c.start(standby)

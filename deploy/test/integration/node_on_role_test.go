@@ -17,19 +17,19 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// onRole starts "understudy node on-role" on the host "beside-NODE". If user is nil, it authenticates with the cluster
+// startOnRole starts "understudy node on-role" on the host "beside-NODE". If user is nil, it authenticates with the cluster
 // secret, if any.
-func (c *cluster) onRole(p *fakeCommands, o role.Options, user *login) *process {
+func (c *cluster) startOnRole(p *fakeCommands, o role.Options, user *login) *process {
 	host := "beside-" + o.Node
-	as := secure.Credentials{SecretFile: c.encryption("beside").SecretFile}
+	creds := secure.Credentials{SecretFile: c.encryption("beside").SecretFile}
 	if user != nil {
-		as = secure.Credentials{User: user.name, Password: user.password, CAFile: c.caFile()}
+		creds = secure.Credentials{User: user.name, Password: user.password, CAFile: c.caFile()}
 	}
-	l, err := secure.NewLogin(as, c.net.Host(host).Dial, zerolog.Nop())
+	l, err := secure.NewLogin(creds, c.net.Host(host).Dial, zerolog.Nop())
 	require.NoError(c.t, err)
 	o.HTTP = &http.Client{Transport: access.UserTransport(&http.Transport{DialContext: l.Dial}, l.Authorization)}
 	o.Map, o.Timeout, o.Monitors = cmp.Or(o.Map, "default"), cmp.Or(o.Timeout, role.DefaultTimeout), c.monitorAddresses()
-	o.Start, o.Notify = p.start, c.logs.note
+	o.Start, o.Notify = p.start, c.logs.logAction
 	watching := startProcess(func(ctx context.Context) error {
 		defer o.HTTP.CloseIdleConnections()
 		return role.Run(ctx, o)
@@ -50,11 +50,11 @@ func (c *fakeCommands) roles() string {
 func TestOnRole_FollowsRoleChanges(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		first, second := c.roles()
-		a, b := commandsTaking(0, 0), commandsTaking(0, 0)
-		c.onRole(a, role.Options{Node: first}, nil)
-		c.onRole(b, role.Options{Node: second}, nil)
+		a, b := fixedCommands(0, 0), fixedCommands(0, 0)
+		c.startOnRole(a, role.Options{Node: first}, nil)
+		c.startOnRole(b, role.Options{Node: second}, nil)
 		var wantA, wantB string
 		after := func(d time.Duration, moreA, moreB string) {
 			t.Helper()
@@ -78,18 +78,18 @@ func TestOnRole_FollowsRoleChanges(t *testing.T) {
 		c.waitReplicas()
 		after(500*time.Millisecond, "", "standby")
 
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		after(5*time.Second, "", "")
-		late, told := commandsTaking(0, 0), commandsTaking(0, 0)
-		c.onRole(late, role.Options{Node: first}, nil)
-		c.onRole(told, role.Options{Node: first, Address: address(first)}, nil)
+		lateCommands, notifiedCommands := fixedCommands(0, 0), fixedCommands(0, 0)
+		c.startOnRole(lateCommands, role.Options{Node: first}, nil)
+		c.startOnRole(notifiedCommands, role.Options{Node: first, Address: address(first)}, nil)
 		after(3*time.Second, "", "")
-		require.Equal(t, []string{"none", "primary"}, []string{late.roles(), told.roles()})
-		c.startMonitor()
+		require.Equal(t, []string{"none", "primary"}, []string{lateCommands.roles(), notifiedCommands.roles()})
+		c.startFirstMonitor()
 		after(5*time.Second, "", "")
-		require.Equal(t, "none primary", late.roles())
+		require.Equal(t, "none primary", lateCommands.roles())
 
-		c.cutFromCluster(first) // still reachable from its local client
+		c.partitionFromCluster(first) // still reachable from its local client
 		after(2500*time.Millisecond, "none", "primary")
 		c.net.HealAll()
 		c.waitReplicas()
@@ -114,29 +114,29 @@ func TestOnRole_HonorsMapAndPermissions(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all maps are fully replicated", fullyReplicated)
-		node, p := c.allMaps()["orders"].Primary, commandsTaking(0, 0)
+		node, p := c.allMaps()["orders"].Primary, fixedCommands(0, 0)
 		ann := c.addUser(wire.UserRequest{Name: "ann", Permission: "read", Map: "orders"})
 		bob := c.addUser(wire.UserRequest{Name: "bob", Permission: "read"})
 		for want, rejected := range map[string]*process{
-			"app1=host:port":           c.onRole(p, role.Options{Node: "app1", Map: "orders"}, &ann),
-			"the nodes are app1, app2": c.onRole(p, role.Options{Node: "app3"}, &bob),
-			"other":                    c.onRole(p, role.Options{Node: "app1", Map: "other"}, &bob),
-			"password":                 c.onRole(p, role.Options{Node: "app1"}, &login{name: "bob", password: ann.password}),
+			"app1=host:port":           c.startOnRole(p, role.Options{Node: "app1", Map: "orders"}, &ann),
+			"the nodes are app1, app2": c.startOnRole(p, role.Options{Node: "app3"}, &bob),
+			"other":                    c.startOnRole(p, role.Options{Node: "app1", Map: "other"}, &bob),
+			"password":                 c.startOnRole(p, role.Options{Node: "app1"}, &login{name: "bob", password: ann.password}),
 		} {
-			<-rejected.ended
+			<-rejected.done
 			require.ErrorContains(t, rejected.err, want)
 		}
 		require.Empty(t, p.records())
 
-		inDefault, mistaken := commandsTaking(0, 0), commandsTaking(0, 0)
-		c.onRole(p, role.Options{Node: node, Address: address(node), Map: "orders"}, &ann)
-		c.onRole(inDefault, role.Options{Node: node}, &bob)
-		c.onRole(mistaken, role.Options{Node: "app3", Address: address(node)}, nil)
+		inDefault, wrongMap := fixedCommands(0, 0), fixedCommands(0, 0)
+		c.startOnRole(p, role.Options{Node: node, Address: address(node), Map: "orders"}, &ann)
+		c.startOnRole(inDefault, role.Options{Node: node}, &bob)
+		c.startOnRole(wrongMap, role.Options{Node: "app3", Address: address(node)}, nil)
 		time.Sleep(time.Second)
-		c.dropMap("orders")
+		c.deleteMap("orders")
 		time.Sleep(3 * time.Second)
-		require.Equal(t, []string{"primary none", "standby", "none"}, []string{p.roles(), inDefault.roles(), mistaken.roles()})
-		require.Contains(t, mistaken.records()[0].env["DETAIL"], "expected node app3")
+		require.Equal(t, []string{"primary none", "standby", "none"}, []string{p.roles(), inDefault.roles(), wrongMap.roles()})
+		require.Contains(t, wrongMap.records()[0].env["DETAIL"], "expected node app3")
 		require.NotEqual(t, "0", p.records()[0].env["EPOCH"], "a single-map user should also get the epoch")
 		require.Equal(t, "0", p.records()[1].env["EPOCH"], "the role none has no epoch")
 	})
@@ -147,22 +147,22 @@ func TestOnRole_RetriesFailedAndHungCommands(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
 		c.stopMonitorOf(monitorName) // speeds up the simulation
-		failing, hanging := commandsTaking(0, 1), commandsTaking(time.Hour, 0)
+		failing, hanging := fixedCommands(0, 1), fixedCommands(time.Hour, 0)
 		o := role.Options{Node: primary, Address: address(primary), Timeout: 10 * time.Second}
-		stops := []*process{c.onRole(failing, o, nil), c.onRole(hanging, o, nil)}
+		stops := []*process{c.startOnRole(failing, o, nil), c.startOnRole(hanging, o, nil)}
 		time.Sleep(62 * time.Second)
 		for _, p := range stops {
 			require.NoError(t, p.stop())
 		}
 		var pauses []float64
 		for i, r := range failing.records()[1:] {
-			pauses = append(pauses, r.began.Sub(failing.records()[i].ended).Seconds())
+			pauses = append(pauses, r.startedAt.Sub(failing.records()[i].exitedAt).Seconds())
 		}
 		require.Equal(t, []float64{1, 2, 4, 8, 16, 30}, pauses)
 		hung := hanging.records()[0]
-		require.Equal(t, []time.Duration{10 * time.Second, 12 * time.Second}, []time.Duration{hung.terminated.Sub(hung.began), hung.ended.Sub(hung.began)})
+		require.Equal(t, []time.Duration{10 * time.Second, 12 * time.Second}, []time.Duration{hung.terminatedAt.Sub(hung.startedAt), hung.exitedAt.Sub(hung.startedAt)})
 		require.Equal(t, "primary primary primary primary", hanging.roles())
-		require.False(t, hanging.overlap())
+		require.False(t, hanging.hasOverlap())
 	})
 }
 
@@ -170,12 +170,12 @@ func TestOnRole_LatestRoleWins(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
-		slow, failing := commandsTaking(3*time.Second, 0), commandsTaking(0, 1)
-		hanging := &fakeCommands{behave: func(env map[string]string) (time.Duration, int) {
+		slow, failing := fixedCommands(3*time.Second, 0), fixedCommands(0, 1)
+		hanging := &fakeCommands{behavior: func(env map[string]string) (time.Duration, int) {
 			return map[string]time.Duration{"primary": time.Hour}[env["ROLE"]], 0
 		}}
 		for _, p := range []*fakeCommands{slow, failing, hanging} {
-			c.onRole(p, role.Options{Node: primary}, nil)
+			c.startOnRole(p, role.Options{Node: primary}, nil)
 		}
 		time.Sleep(1200 * time.Millisecond)
 		c.switchover()
@@ -185,9 +185,9 @@ func TestOnRole_LatestRoleWins(t *testing.T) {
 		c.crash(primary)
 		time.Sleep(10 * time.Second)
 		require.Equal(t, []string{"primary none", "primary none"}, []string{slow.roles(), hanging.roles()})
-		require.Zero(t, slow.records()[0].terminated)
-		require.WithinDuration(t, changed.Add(5*time.Second), hanging.records()[0].terminated, 500*time.Millisecond)
-		require.False(t, slow.overlap() || hanging.overlap())
+		require.Zero(t, slow.records()[0].terminatedAt)
+		require.WithinDuration(t, changed.Add(5*time.Second), hanging.records()[0].terminatedAt, 500*time.Millisecond)
+		require.False(t, slow.hasOverlap() || hanging.hasOverlap())
 	})
 }
 
@@ -197,8 +197,8 @@ func TestOnRole_RerunsInNewEpoch(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
-		slow := commandsTaking(4*time.Second, 0)
-		c.onRole(slow, role.Options{Node: primary}, nil)
+		slow := fixedCommands(4*time.Second, 0)
+		c.startOnRole(slow, role.Options{Node: primary}, nil)
 		for range 2 {
 			time.Sleep(500 * time.Millisecond)
 			c.waitReplicas()

@@ -12,16 +12,16 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// shortNameDelay shortens the minute for which an unresponsive node's name stays reserved.
-func shortNameDelay(o *monitor.Options) { o.Protocol.ForcedFailoverDelay = 2 * time.Second }
+// shortReplaceDelay shortens the minute for which an unresponsive node's name stays reserved.
+func shortReplaceDelay(o *monitor.Options) { o.Protocol.ForcedFailoverDelay = 2 * time.Second }
 
 // startReplacement starts an empty node on a separate host, under a name that is already in use.
 func (c *cluster) startReplacement(name string) {
-	c.extraNodes[elsewhere] = &extraNode{newNode(c.newDisk()), name, name}
-	c.startExtraNode(elsewhere)
+	c.extraNodes[otherHost] = &extraNode{newNode(c.newDisk()), name, name}
+	c.startExtraNode(otherHost)
 }
 
-func (c *cluster) takeNameDuringFreeze(name string) {
+func (c *cluster) replaceDuringFreeze(name string) {
 	c.freeze(name)
 	c.startReplacement(name)
 	time.Sleep(2 * time.Second)
@@ -30,14 +30,14 @@ func (c *cluster) takeNameDuringFreeze(name string) {
 
 // requireReplacementWaits asserts that the replacement node and the status both report why as the reason for the
 // rejection.
-func (c *cluster) requireReplacementWaits(why string) {
+func (c *cluster) requireReplacementWaits(reason string) {
 	c.t.Helper()
-	ready := c.http.send(http.MethodGet, address(elsewhere)+"/readyz", "")
+	ready := c.http.send(http.MethodGet, address(otherHost)+"/readyz", "")
 	require.Equal(c.t, http.StatusServiceUnavailable, ready.status)
-	require.Contains(c.t, string(ready.body), why)
+	require.Contains(c.t, string(ready.body), reason)
 	rejected := c.http.cluster().Rejected
 	require.Len(c.t, rejected, 1)
-	require.Contains(c.t, rejected[0].Rejection, why)
+	require.Contains(c.t, rejected[0].Rejection, reason)
 }
 
 func TestReplacementNode_DoesNotDisplaceLastReplica(t *testing.T) {
@@ -79,7 +79,7 @@ func TestReplacementNode_AdmittedByOperatorAtLevel0(t *testing.T) {
 			c.requireReplacementWaits("understudy node admit app1 --confirm-stopped")
 			if first != "" {
 				c.mustAdmin(http.MethodPost, first, "")
-				require.Equal(t, address(elsewhere), c.http.cluster().Nodes[0].Address)
+				require.Equal(t, address(otherHost), c.http.cluster().Nodes[0].Address)
 				require.False(t, c.mapStatus().Serving)
 			}
 			c.mustAdmin(http.MethodPost, "/v1/failover", `{"to":"app1","force":true,"reason":"lost","primary_is_stopped":true}`)
@@ -93,12 +93,12 @@ func TestReplacementNode_AdmittedByOperatorAtLevel0(t *testing.T) {
 func TestReplacementNode_AdmittedAfterDelay(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	withCluster(t, clusterOptions{nodes: 2, monitors: 3, monitor: shortNameDelay}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3, monitor: shortReplaceDelay}, func(t *testing.T, c *cluster) {
 		c.mustPut("before", "v")
 		lost, _ := c.roles()
 		c.powerOff(lost)
 		c.wipe(lost)
-		c.moveTo(lost, elsewhere)
+		c.moveTo(lost, otherHost)
 		c.start(lost)
 		time.Sleep(1500 * time.Millisecond)
 		c.requireReplacementWaits("has been unresponsive for 2 s")

@@ -20,48 +20,48 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// replaceAfter is the delay before a dead member is replaced. catchUp bounds the time for a spare to get in sync.
+// replaceAfter is the delay before a dead member is replaced. catchUpTime bounds the time for a spare to get in sync.
 const (
 	replaceAfter = 30 * time.Second
-	catchUp      = 5 * time.Second
+	catchUpTime  = 5 * time.Second
 )
 
 // withSpares runs scenario on a cluster with more nodes than replicas.
 func withSpares(t *testing.T, nodes, copies int, scenario func(t *testing.T, c *cluster)) {
 	t.Helper()
 	withCluster(t, clusterOptions{nodes: nodes, replicas: copies}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		c.mustPut("first", "v") // initializes the proxy's starting revision
 		scenario(t, c)
 	})
 }
 
-// trickle writes ten times per second until stop is called, a rate suited to the long scenarios with spares. No write
+// startLightLoad writes ten times per second until stop is called, a rate suited to the long scenarios with spares. No write
 // may fail.
-func (c *cluster) trickle() (stop func()) {
+func (c *cluster) startLightLoad() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
-	var wait sync.WaitGroup
-	wait.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			key := fmt.Sprintf("trickle-%d", i)
-			a := c.http.put(c.via, key, "v")
-			if code := c.ledger.note(key, "v", a); code != "" {
-				c.t.Errorf("write %d failed with %s: %s", i, code, a.body)
+			resp := c.http.put(c.loadTarget, key, "v")
+			if code := c.ledger.record(key, "v", resp); code != "" {
+				c.t.Errorf("write %d failed with %s: %s", i, code, resp.body)
 			}
 			time.Sleep(100 * time.Millisecond)
 		}
 	})
 	stop = func() {
 		cancel()
-		wait.Wait()
+		wg.Wait()
 	}
 	c.t.Cleanup(stop) // avoid leaking goroutines if the test fails
 	return stop
 }
 
 func (c *cluster) standbys() []string {
-	g := c.mapStatus()
-	return slices.DeleteFunc(slices.Clone(g.InSync), func(name string) bool { return name == g.Primary })
+	m := c.mapStatus()
+	return slices.DeleteFunc(slices.Clone(m.InSync), func(name string) bool { return name == m.Primary })
 }
 
 // Two standbys die in turn, and two spares replace them automatically.
@@ -69,23 +69,23 @@ func TestSpare_ReplacesDeadStandbys(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSpares(t, 5, 3, func(t *testing.T, c *cluster) {
-		stop := c.trickle()
+		stop := c.startLightLoad()
 		for range 2 {
 			victim := c.standbys()[0]
 			c.crash(victim)
-			began := time.Now()
+			start := time.Now()
 			c.eventually("the node has left the map", func() bool { return len(c.mapStatus().InSync) == 2 })
-			g := c.waitReplicas()
-			require.NotContains(t, g.Members, victim)
-			took := time.Since(began)
-			require.GreaterOrEqual(t, took, replaceAfter-time.Second, "replacement should wait for replaceAfter")
-			require.Less(t, took, replaceAfter+catchUp)
+			m := c.waitReplicas()
+			require.NotContains(t, m.Members, victim)
+			elapsed := time.Since(start)
+			require.GreaterOrEqual(t, elapsed, replaceAfter-time.Second, "replacement should wait for replaceAfter")
+			require.Less(t, elapsed, replaceAfter+catchUpTime)
 		}
 		require.Empty(t, c.mapStatus().Spares)
 		stop()
 		c.verify()
 		require.EqualValues(t, 1, c.mapStatus().Epoch, "no failover was needed")
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			c.revive(name)
 		}
 		c.eventually("the revived nodes are spares", func() bool { return len(c.mapStatus().Spares) == 2 })
@@ -115,10 +115,10 @@ func TestSpare_ReplacesDeadPrimary(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSpares(t, 4, 2, func(t *testing.T, c *cluster) {
-		stop := c.trickle()
+		stop := c.startLightLoad()
 		old := c.mapStatus().Primary
 		c.powerOff(old)
-		c.eventually("a standby is promoted", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != old })
+		c.eventually("a standby is promoted", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != old })
 		c.waitReplicas()
 		stop()
 		c.revive(old)
@@ -136,18 +136,18 @@ func TestSpare_ReplacesStandbyPartitionedFromMonitor(t *testing.T) {
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		standby := c.standbys()[0]
 		c.net.CutBoth(standby, monitorName)
-		stop := c.trickle()
-		fewest := 2
+		stop := c.startLightLoad()
+		minInSync := 2
 		c.eventually("the spare replaces the removed node", func() bool {
-			g := c.mapStatus()
-			fewest = min(fewest, len(g.InSync))
-			return len(g.Members) == 2 && len(g.InSync) == 2 && !slices.Contains(g.Members, standby)
+			m := c.mapStatus()
+			minInSync = min(minInSync, len(m.InSync))
+			return len(m.Members) == 2 && len(m.InSync) == 2 && !slices.Contains(m.Members, standby)
 		})
-		require.Equal(t, 2, fewest, "two replicas must stay in sync throughout")
+		require.Equal(t, 2, minInSync, "two replicas must stay in sync throughout")
 		require.True(t, c.mapStatus().Failover.Possible)
 		stop()
 		c.net.HealAll()
-		c.lanLinks()
+		c.setLANLatency()
 		c.eventually("the node is a spare", func() bool { return slices.Contains(c.mapStatus().Spares, standby) })
 		c.verify()
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
@@ -161,28 +161,28 @@ func (c *cluster) remove(name string) response {
 func TestRemoveNode_SpareReplacesIt(t *testing.T) {
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
-		primary, leaver := c.mapStatus().Primary, c.standbys()[0]
+		primary, leavingNode := c.mapStatus().Primary, c.standbys()[0]
 		require.Equal(t, problem.StaleVersion, c.remove(primary).code())
 		require.Equal(t, problem.NotFound, c.remove("nobody").code())
-		stop := c.trickle()
-		responded := c.remove(leaver)
+		stop := c.startLightLoad()
+		responded := c.remove(leavingNode)
 		require.Equal(t, http.StatusOK, responded.status, "%s", responded.body)
 		c.eventually("the spare replaces the removed node", func() bool {
-			g := c.mapStatus()
-			require.GreaterOrEqual(t, len(g.InSync), 2)
-			return len(g.Members) == 2 && len(g.InSync) == 2 && !slices.Contains(g.Members, leaver)
+			m := c.mapStatus()
+			require.GreaterOrEqual(t, len(m.InSync), 2)
+			return len(m.Members) == 2 && len(m.InSync) == 2 && !slices.Contains(m.Members, leavingNode)
 		})
 		stop()
-		c.stopNode(leaver)
+		c.stopNode(leavingNode)
 		c.eventually("the node is unregistered", func() bool { return len(c.http.cluster().Nodes) == 2 })
-		c.start(leaver) // with its old disk
+		c.start(leavingNode) // with its old disk
 		time.Sleep(3 * time.Second)
 		require.Len(t, c.http.cluster().Nodes, 2)
 		require.Positive(t, c.logs.count("start it with an empty one"))
-		c.stopNode(leaver)
-		c.wipe(leaver)
-		c.start(leaver)
-		c.eventually("the node has rejoined", func() bool { return slices.Equal(c.mapStatus().Spares, []string{leaver}) })
+		c.stopNode(leavingNode)
+		c.wipe(leavingNode)
+		c.start(leavingNode)
+		c.eventually("the node has rejoined", func() bool { return slices.Equal(c.mapStatus().Spares, []string{leavingNode}) })
 		c.verify()
 	})
 }
@@ -197,7 +197,7 @@ func TestRemoveNode_DuringFailover(t *testing.T) {
 		c.crash(old)
 		time.Sleep(30 * time.Millisecond)
 		require.NotEqual(t, http.StatusOK, c.remove(standby).status, "the last replica must not be removable")
-		c.eventually("the standby is promoted", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
+		c.eventually("the standby is promoted", func() bool { m := c.mapStatus(); return m.Serving && m.Primary == standby })
 		require.Equal(t, http.StatusOK, c.remove(old).status)
 		c.waitReplicas()
 		c.eventually("the node is unregistered", func() bool { return len(c.http.cluster().Nodes) == 2 })
@@ -228,19 +228,19 @@ func TestNodes_ReportPeerReachability(t *testing.T) {
 			require.NotEqual(t, p.Status == wire.PeerUp, p.Reason != "", "%+v", p)
 		}
 		c.net.HealAll()
-		c.lanLinks()
+		c.setLANLatency()
 		c.eventually("all nodes reach each other again", func() bool { return len(c.http.cluster().Disagreements()) == 0 })
 
 		// The history records whether the new primary could still reach the old one.
 		c.net.CutBoth(primary, monitorName)
-		c.eventually("a standby is promoted", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
+		c.eventually("a standby is promoted", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != primary })
 		next := c.mapStatus().Primary
 		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent(next + " still heard " + primary) })
 		c.net.HealAll()
-		c.lanLinks()
+		c.setLANLatency()
 		c.waitReplicas()
 		c.powerOff(next)
-		c.eventually("another standby is promoted", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != next })
+		c.eventually("another standby is promoted", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != next })
 		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent("did not hear " + next + " any more either") })
 	})
 }

@@ -26,7 +26,7 @@ func TestDistantStandby_StaysInSyncAndIsReported(t *testing.T) {
 		t.Run(roundTrip.String(), func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
-				c.link(primary, standby, memnet.Link{Delay: roundTrip / 2})
+				c.setLink(primary, standby, memnet.Link{Delay: roundTrip / 2})
 				time.Sleep(7 * time.Second)
 				c.awaitNoProblem()
 				version := c.mapStatus().Version
@@ -37,10 +37,10 @@ func TestDistantStandby_StaysInSyncAndIsReported(t *testing.T) {
 					standby, roundTrip.Milliseconds()))
 				require.Equal(t, health.Healthy, health.Assess(c.http.cluster(), health.Process{}, nil).Code)
 
-				c.maintain(standby, true)
+				c.setMaintenance(standby, true)
 				c.waitInSync(primary)
 				require.NotContains(t, strings.Join(c.problems(), "\n"), "is slow")
-				c.maintain(standby, false)
+				c.setMaintenance(standby, false)
 				c.waitInSync(primary, standby)
 
 				c.awaitProblem("is slow")
@@ -65,13 +65,13 @@ func TestSlowStandby_LeavesInSyncSet(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.net.SetLink(standby, primary, memnet.Link{Delay: 600 * time.Millisecond})
-		began := time.Now()
+		start := time.Now()
 		pause := c.measurePause("p", func() { c.waitInSync(primary) })
-		require.Less(t, time.Since(began), 5*time.Second)
+		require.Less(t, time.Since(start), 5*time.Second)
 		require.Less(t, pause, 700*time.Millisecond)
-		began = time.Now()
+		start = time.Now()
 		c.mustPut("quick", "v")
-		require.Less(t, time.Since(began), 10*time.Millisecond)
+		require.Less(t, time.Since(start), 10*time.Millisecond)
 		c.net.HealAll()
 		c.verify()
 	})
@@ -97,18 +97,18 @@ func TestFlappingStandby_RejoinsWithBackoff(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
-		var outs []time.Duration
+		var exclusions []time.Duration
 		for range 5 {
-			c.waitInSync(c.names()...)
+			c.waitInSync(c.nodeNames()...)
 			c.freeze(standby)
 			c.waitInSync(primary)
 			c.unfreeze(standby)
 			out := time.Now()
-			c.waitInSync(c.names()...)
-			outs = append(outs, time.Since(out))
+			c.waitInSync(c.nodeNames()...)
+			exclusions = append(exclusions, time.Since(out))
 		}
 		for i, want := range []time.Duration{1, 2, 4, 8, 16} {
-			require.InDelta(t, (want * time.Second).Seconds(), outs[i].Seconds(), 0.7, "rejoin %d took %s", i+1, outs[i])
+			require.InDelta(t, (want * time.Second).Seconds(), exclusions[i].Seconds(), 0.7, "rejoin %d took %s", i+1, exclusions[i])
 		}
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 		c.verify()
@@ -185,14 +185,14 @@ func TestFullDisk_LastReplicaIsPromoted(t *testing.T) {
 func TestFsyncError_StopsPrimary(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, standby := c.roles()
 		l := c.startLoad("load", 3)
 		time.Sleep(500 * time.Millisecond)
 		c.nodes[primary].disk.Fail("journal sync", 1, syscall.EIO)
 		c.waitInSync(standby)
 		l.stop()
-		<-c.nodes[primary].ended
+		<-c.nodes[primary].done
 		require.ErrorContains(t, c.nodes[primary].err, syscall.EIO.Error())
 		c.net.Crash(primary)
 		c.start(primary)
@@ -204,14 +204,14 @@ func TestFsyncError_StopsPrimary(t *testing.T) {
 func TestFsyncError_StopsStandby(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, standby := c.roles()
 		pause := c.measurePause("p", func() {
 			c.nodes[standby].disk.Fail("journal sync", 1, syscall.EIO)
 			c.waitInSync(primary)
 		})
 		require.Less(t, pause, 150*time.Millisecond)
-		<-c.nodes[standby].ended
+		<-c.nodes[standby].done
 		c.net.Crash(standby)
 		c.start(standby)
 		c.verify()
@@ -226,7 +226,7 @@ func TestStalledDisk_PrimaryIsReplaced(t *testing.T) {
 		primary, standby := c.roles()
 		release := c.nodes[primary].disk.Stall("journal sync")
 		pause := c.measurePause("p", func() {
-			c.eventually("the standby takes over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
+			c.eventually("the standby takes over", func() bool { m := c.mapStatus(); return m.Serving && m.Primary == standby })
 			time.Sleep(time.Second)
 		})
 		require.Less(t, pause, 3*time.Second)
@@ -256,19 +256,19 @@ func TestStalledDisk_StandbyLeavesInSyncSet(t *testing.T) {
 // A node restarts before its heartbeat expires. The new incarnation must not continue in the old epoch.
 func TestRestart_FasterThanHeartbeatExpiry(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, wiped := range []bool{false, true} {
-		for _, who := range []string{"primary", "standby"} {
-			name := who + " with its data"
+		for _, role := range []string{"primary", "standby"} {
+			name := role + " with its data"
 			if wiped {
-				name = who + " with an empty disk"
+				name = role + " with an empty disk"
 			}
 			try(name, func(t *testing.T) {
 				withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-					c.lanLinks()
+					c.setLANLatency()
 					primary, standby := c.roles()
 					node, other := primary, standby
-					if who == "standby" {
+					if role == "standby" {
 						node, other = standby, primary
 					}
 					l := c.startLoad("load", 3)
@@ -295,15 +295,15 @@ func TestRestart_BothNodesInEitherOrder(t *testing.T) {
 	for _, first := range []int{0, 1} {
 		for _, monitor := range []bool{false, true} {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-				names := c.names()
+				names := c.nodeNames()
 				l := c.startLoad("load", 3)
 				time.Sleep(300 * time.Millisecond)
 				for _, name := range names {
 					c.crash(name)
 				}
 				if monitor {
-					c.crashMonitor()
-					c.startMonitor()
+					c.crashFirstMonitor()
+					c.startFirstMonitor()
 				}
 				time.Sleep(time.Second)
 				c.start(names[first])
@@ -327,9 +327,9 @@ func TestFailover_RejectsStaleStandby(t *testing.T) {
 		c.crash(primary)
 		c.start(standby)
 		time.Sleep(5 * time.Second)
-		g := c.mapStatus()
-		require.False(t, g.Serving)
-		require.Contains(t, g.Failover.Reason, primary)
+		m := c.mapStatus()
+		require.False(t, m.Serving)
+		require.Contains(t, m.Failover.Reason, primary)
 		require.Equal(t, http.StatusServiceUnavailable, c.http.get(monitorAddress, "alone").status)
 		c.start(primary)
 		c.verify()
@@ -348,9 +348,9 @@ func TestFailover_RejectsFormerPrimary(t *testing.T) {
 		c.crash(standby)
 		c.start(primary)
 		time.Sleep(5 * time.Second)
-		g := c.mapStatus()
-		require.False(t, g.Serving)
-		require.Contains(t, g.Failover.Reason, standby)
+		m := c.mapStatus()
+		require.False(t, m.Serving)
+		require.Contains(t, m.Failover.Reason, standby)
 		c.start(standby)
 		c.verify()
 	})
@@ -363,9 +363,9 @@ func TestFormerPrimary_QuarantinesDivergentRecords(t *testing.T) {
 		primary, standby := c.roles()
 		c.mustPut("both", "v")
 		c.net.Cut(primary, standby)
-		a := c.http.sendWithin(50*time.Millisecond, http.MethodPut, monitorAddress+"/v1/kv/one", "v")
-		require.Error(t, a.err)
-		c.ledger.note("one", "v", a)
+		resp := c.http.sendWithin(50*time.Millisecond, http.MethodPut, monitorAddress+"/v1/kv/one", "v")
+		require.Error(t, resp.err)
+		c.ledger.record("one", "v", resp)
 		c.crash(primary)
 		c.waitInSync(standby)
 		c.net.HealAll()

@@ -15,48 +15,48 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// filesIn returns the number of entries in a node's directory, or 0 if it does not exist.
-func (c *cluster) filesIn(name, dir string) int {
+// countFiles returns the number of entries in a node's directory, or 0 if it does not exist.
+func (c *cluster) countFiles(name, dir string) int {
 	entries, _ := c.nodes[name].mem.ReadDir("look", dir)
 	return len(entries)
 }
 
-// asyncStandbyWithOrders adds an asynchronous standby that has replicated one key of the map "orders".
-func (c *cluster) asyncStandbyWithOrders(l memnet.Link) {
+// addAsyncStandbyWithOrders adds an asynchronous standby that has replicated one key of the map "orders".
+func (c *cluster) addAsyncStandbyWithOrders(l memnet.Link) {
 	c.createMap("orders")
 	c.waitMaps("all replicas", fullyReplicated)
-	c.addAsyncStandby(far, l)
+	c.addAsyncStandby(asyncName, l)
 	c.timedPut("/v1/maps/orders/kv/order", "paid")
-	c.waitFollowing(far)
+	c.waitAsyncCaughtUp(asyncName)
 }
 
 // restartAsSpare restarts the asynchronous standby as a regular node and gives it time to delete its replicas.
 func (c *cluster) restartAsSpare() {
-	c.crash(far)
+	c.crash(asyncName)
 	c.opts.node = nil
-	c.start(far)
-	c.eventually("the node is a spare", func() bool { return c.nodeStatus(far).State == protocol.StateSpare })
+	c.start(asyncName)
+	c.eventually("the node is a spare", func() bool { return c.nodeStatus(asyncName).State == protocol.StateSpare })
 	time.Sleep(3 * time.Second)
 }
 
 func strayReplicaProblem(maps string) string {
-	return far + " is a spare, but keeps its replica of " + maps + ": it is deleted once the primary confirms an in-sync set of 2"
+	return asyncName + " is a spare, but keeps its replica of " + maps + ": it is deleted once the primary confirms an in-sync set of 2"
 }
 
 // The registry still lists both lost nodes as in sync.
-func TestStrayReplica_KeptIfLastCopy(t *testing.T) {
+func TestStrayReplica_RetainedIfLastReplica(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		c.asyncStandbyWithOrders(memnet.Link{})
+		c.addAsyncStandbyWithOrders(memnet.Link{})
 		c.powerOff("app1")
 		c.powerOff("app2")
 		c.restartAsSpare()
-		require.Equal(t, 2, c.filesIn(far, "/data/maps"))
+		require.Equal(t, 2, c.countFiles(asyncName, "/data/maps"))
 		require.Contains(t, c.problems(), strayReplicaProblem("maps default, orders"))
 		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/explain", "").body), "with a stray replica")
 
 		c.mustAdmin(http.MethodPost, "/v1/failover",
-			fmt.Sprintf(`{"map":"orders","to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, far))
+			fmt.Sprintf(`{"map":"orders","to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, asyncName))
 		require.Equal(t, "paid", c.read("orders", "order"))
 		c.eventually("only the other stray replica is reported", func() bool { return slices.Contains(c.problems(), strayReplicaProblem("map default")) })
 	})
@@ -66,23 +66,23 @@ func TestStrayReplica_KeptIfLastCopy(t *testing.T) {
 func TestStrayReplica_ReadableOnlyByNodeName(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		c.addAsyncStandby(far, memnet.Link{})
+		c.addAsyncStandby(asyncName, memnet.Link{})
 		page := strings.Repeat("v", 64<<10)
 		c.mustPut("first", page)
 		c.mustPut("second", page)
 		c.mustPut("third", "its record says that the one before is committed")
-		c.waitFollowing(far)
+		c.waitAsyncCaughtUp(asyncName)
 		c.powerOff("app1")
 		c.powerOff("app2")
 		c.restartAsSpare()
 
-		a := c.http.send(http.MethodGet, monitorAddress+"/v1/state?from="+far, "")
-		require.Equal(t, http.StatusOK, a.status, "%s", a.body)
+		resp := c.http.send(http.MethodGet, monitorAddress+"/v1/state?from="+asyncName, "")
+		require.Equal(t, http.StatusOK, resp.status, "%s", resp.body)
 		var state map[string]string
-		require.NoError(t, json.Unmarshal(a.body, &state))
+		require.NoError(t, json.Unmarshal(resp.body, &state))
 		require.Len(t, state["second"], len(page))
 
-		_, err := c.http.replica(far)
+		_, err := c.http.replica(asyncName)
 		require.Error(t, err, "a stale read must name the node")
 	})
 }
@@ -92,16 +92,16 @@ func TestStrayReplica_ReadableOnlyByNodeName(t *testing.T) {
 func TestStrayReplica_KeptUntilPrimaryConfirms(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		c.addAsyncStandby(far, memnet.Link{})
-		c.waitFollowing(far)
+		c.addAsyncStandby(asyncName, memnet.Link{})
+		c.waitAsyncCaughtUp(asyncName)
 		primary, standby := c.roles()
-		c.net.CutBoth(far, primary) // until the primary's configuration lists far as a spare
+		c.net.CutBoth(asyncName, primary) // until the primary's configuration lists far as a spare
 		c.restartAsSpare()
 		c.net.CutBoth(primary, monitorName)
 		c.powerOff(standby)
-		c.net.HealBoth(far, primary)
+		c.net.HealBoth(asyncName, primary)
 		time.Sleep(15 * time.Second) // longer than the read timeout
-		require.Equal(t, 1, c.filesIn(far, "/data/maps"))
+		require.Equal(t, 1, c.countFiles(asyncName, "/data/maps"))
 		require.Contains(t, c.problems(), strayReplicaProblem("map default"))
 	})
 }
@@ -111,25 +111,25 @@ func TestStrayReplica_KeptUntilPrimaryConfirms(t *testing.T) {
 func TestStrayReplica_DeletedAfterConfirmation(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
-		c.asyncStandbyWithOrders(memnet.Link{Delay: 150 * time.Millisecond})
-		c.link(far, monitorName, memnet.Link{}) // a regular node needs a nearby monitor
-		c.net.CutBoth(far, "app1")
-		c.net.CutBoth(far, "app2")
+		c.addAsyncStandbyWithOrders(memnet.Link{Delay: 150 * time.Millisecond})
+		c.setLink(asyncName, monitorName, memnet.Link{}) // a regular node needs a nearby monitor
+		c.net.CutBoth(asyncName, "app1")
+		c.net.CutBoth(asyncName, "app2")
 		c.restartAsSpare()
 		require.Contains(t, c.problems(), strayReplicaProblem("maps default, orders"))
 
-		c.dropMap("orders")
+		c.deleteMap("orders")
 		c.eventually("the deleted map's replica is removed", func() bool { return slices.Contains(c.problems(), strayReplicaProblem("map default")) })
-		require.Equal(t, 1, c.filesIn(far, "/data/maps"))
+		require.Equal(t, 1, c.countFiles(asyncName, "/data/maps"))
 		c.createMap("orders")
-		c.reconnect(far)
+		c.reconnect(asyncName)
 		c.eventually("default is deleted", func() bool { return c.logs.count("deleting stray replica") > 0 })
-		c.link(far, "app1", memnet.Link{}) // it may become a member of the new map
-		c.link(far, "app2", memnet.Link{})
+		c.setLink(asyncName, "app1", memnet.Link{}) // it may become a member of the new map
+		c.setLink(asyncName, "app2", memnet.Link{})
 		c.waitMaps("all replicas", fullyReplicated)
 		c.eventually("the cluster is healthy", func() bool { return len(c.problems()) == 0 })
 		require.Equal(t, "not_found", c.read("orders", "order"))
-		require.Zero(t, c.filesIn(far, "/data/aside"))
+		require.Zero(t, c.countFiles(asyncName, "/data/aside"))
 	})
 }
 
@@ -143,8 +143,8 @@ func TestStrayReplica_QuarantinedIfPrimaryIsEmpty(t *testing.T) {
 		c.forceFailover(empty)
 		c.eventually("the old primary is no longer a member", func() bool { return slices.Equal(c.mapStatus().Members, []string{empty}) })
 		c.start(old)
-		c.eventually("its replica is no longer in use", func() bool { return c.filesIn(old, "/data/maps") == 0 })
+		c.eventually("its replica is no longer in use", func() bool { return c.countFiles(old, "/data/maps") == 0 })
 		time.Sleep(time.Second)
-		require.Equal(t, 1, c.filesIn(old, "/data/aside"))
+		require.Equal(t, 1, c.countFiles(old, "/data/aside"))
 	})
 }

@@ -34,7 +34,7 @@ func withLogs(t *testing.T, o clusterOptions, scenario func(c *cluster, logs *lo
 		log, err := daemon.NewLogger(logs, "console", "info")
 		require.NoError(t, err)
 		o.monitor = func(o *monitor.Options) { o.Log = log }
-		o.node = func(name string, o *appnode.Options) { o.Log, o.Async = log, name == far }
+		o.node = func(name string, o *appnode.Options) { o.Log, o.Async = log, name == asyncName }
 		t.Cleanup(func() { logs.printIfFailed(t) })
 		scenario(newCluster(t, dir, o), logs)
 		require.Empty(t, logs.matching(secretPattern))
@@ -42,40 +42,40 @@ func withLogs(t *testing.T, o clusterOptions, scenario func(c *cluster, logs *lo
 	})
 }
 
-// staggered starts or stops processes one second apart.
-func (c *cluster) staggered(names []string, ofMonitor, ofNode func(name string)) {
+// runStaggered starts or stops processes one second apart.
+func (c *cluster) runStaggered(names []string, monitorFn, nodeFn func(name string)) {
 	for _, name := range names {
 		if c.nodes[name] != nil {
-			ofNode(name)
+			nodeFn(name)
 		} else {
-			ofMonitor(name)
+			monitorFn(name)
 		}
 		time.Sleep(time.Second)
 	}
 }
 
 func (c *cluster) startAll() {
-	c.staggered(append(c.monitorNames(), c.names()...), c.startMonitorOf, c.start)
+	c.runStaggered(append(c.monitorNames(), c.nodeNames()...), c.startMonitor, c.start)
 	c.waitReplicas()
 }
 
 func TestLog_NoWarningOnCleanStartAndStop(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, o := range []clusterOptions{{nodes: 1}, {nodes: 2}, {nodes: 3, replicas: 2, secret: true}, {nodes: 2, monitors: 3, secret: true}} {
 		for _, first := range []string{"monitors", "nodes"} {
 			try(fmt.Sprintf("%d nodes, %d monitors, %s first", o.nodes, max(1, o.monitors), first), func(t *testing.T) {
 				withLogs(t, o, func(c *cluster, logs *logBuffer) {
-					order := append(c.monitorNames(), c.names()...)
+					order := append(c.monitorNames(), c.nodeNames()...)
 					if first == "nodes" {
 						slices.Reverse(order)
 					}
 					for _, runs := range []time.Duration{2 * daemon.FaultWarnDelay, time.Second} { // first with empty disks, then with data
-						c.staggered(order, c.startMonitorOf, c.start)
+						c.runStaggered(order, c.startMonitor, c.start)
 						c.waitReplicas()
 						time.Sleep(runs)
-						c.staggered(order, c.stopMonitorOf, c.stopNode)
+						c.runStaggered(order, c.stopMonitorOf, c.stopNode)
 					}
 					require.Empty(c.t, logs.matching(warning))
 				})
@@ -88,9 +88,9 @@ func TestLog_NoWarningWhenAsyncStandbyStops(t *testing.T) {
 	t.Parallel()
 	withLogs(t, twoNodes(), func(c *cluster, logs *logBuffer) {
 		c.startAll()
-		c.addAsyncStandby(far, memnet.Link{Delay: 150 * time.Millisecond})
-		c.waitFollowing(far)
-		c.stopNode(far)
+		c.addAsyncStandby(asyncName, memnet.Link{Delay: 150 * time.Millisecond})
+		c.waitAsyncCaughtUp(asyncName)
+		c.stopNode(asyncName)
 		time.Sleep(time.Second)
 		require.Empty(c.t, logs.matching(warning))
 	})
@@ -100,20 +100,20 @@ func TestLog_WarnsIfProcessStaysDown(t *testing.T) {
 	t.Parallel()
 	withLogs(t, clusterOptions{nodes: 2, monitors: 3}, func(c *cluster, logs *logBuffer) {
 		c.startAll()
-		gone := c.followers()[0]
+		stopped := c.followers()[0]
 		primary, _ := c.roles()
 		c.stopNode(primary)
-		c.stopMonitorOf(gone)
+		c.stopMonitorOf(stopped)
 		time.Sleep(daemon.FaultWarnDelay - time.Second)
 		require.Empty(c.t, logs.matching(warning))
 		time.Sleep(3 * daemon.FaultWarnDelay)
 		warnings := strings.Join(logs.matching(warning), "")
-		require.Regexp(c.t, `WRN cluster is unhealthy summary=.*no failover is possible.*`+primary+` is down.*`+gone, warnings)
-		require.Regexp(c.t, `WRN heartbeat failed .*monitor=`+gone, warnings)
+		require.Regexp(c.t, `WRN cluster is unhealthy summary=.*no failover is possible.*`+primary+` is down.*`+stopped, warnings)
+		require.Regexp(c.t, `WRN heartbeat failed .*monitor=`+stopped, warnings)
 		require.Len(c.t, logs.matching(warning), 2, "each warning should be logged once")
 
 		healthyLines := logs.count("cluster is healthy")
-		c.staggered([]string{primary, gone}, c.startMonitorOf, c.start)
+		c.runStaggered([]string{primary, stopped}, c.startMonitor, c.start)
 		c.eventually("the recovery is logged", func() bool { return logs.count("cluster is healthy") > healthyLines })
 	})
 }
@@ -124,17 +124,17 @@ func TestLog_SummarizesFailoverInOneLine(t *testing.T) {
 		c.startAll()
 		primary, standby := c.roles()
 		c.powerOff(primary)
-		var took int64
+		var elapsed int64
 		c.eventually("the history records the failover", func() bool {
 			for _, e := range c.history() {
-				took = max(took, registry.DurationMS(e.TimelineMS))
+				elapsed = max(elapsed, registry.DurationMS(e.TimelineMS))
 			}
-			return took > 0
+			return elapsed > 0
 		})
 		lines := logs.matching(regexp.MustCompile("failover complete"))
 		require.Len(c.t, lines, 1)
 		require.Regexp(c.t, fmt.Sprintf(`INF failover complete summary="%[2]s took over from %[1]s in %[3]d ms \(primary-down.*\): began at [\d:.]+Z, `+
-			`suspected after \d+ ms, declared failed after \d+ ms, %[2]s promoted after \d+ ms, serving after %[3]d ms" .* duration_ms=%[3]d `, primary, standby, took), lines[0])
+			`suspected after \d+ ms, declared failed after \d+ ms, %[2]s promoted after \d+ ms, serving after %[3]d ms" .* duration_ms=%[3]d `, primary, standby, elapsed), lines[0])
 		require.Equal(c.t, 1, logs.count("WRN primary down, failing over"))
 
 		c.crash(standby)
@@ -157,14 +157,14 @@ func TestLog_WarnsOnBriefStandbyLoss(t *testing.T) {
 }
 
 // A monitor that has never heard from the primary initially assumes that the cluster is still starting.
-func TestLog_ReportsLastingOutageAsError(t *testing.T) {
+func TestLog_ReportsPersistentOutageAsError(t *testing.T) {
 	t.Parallel()
 	withLogs(t, clusterOptions{nodes: 1}, func(c *cluster, logs *logBuffer) {
 		c.startAll()
-		primary := c.names()[0]
-		c.crashMonitor()
+		primary := c.nodeNames()[0]
+		c.crashFirstMonitor()
 		c.crash(primary)
-		c.startMonitor()
+		c.startFirstMonitor()
 		time.Sleep(2 * daemon.FaultWarnDelay)
 		require.Regexp(c.t, `ERR cluster is unhealthy summary="Map default has no primary.*`+primary+` is down: start it`, logs.matching(warning))
 	})

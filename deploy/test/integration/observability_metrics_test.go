@@ -20,13 +20,13 @@ import (
 
 // These values match the example Prometheus configuration.
 const (
-	scrapeEvery = 15 * time.Second
-	monitorsJob = "understudy-monitors"
-	nodesJob    = "understudy-nodes"
+	scrapeInterval = 15 * time.Second
+	monitorsJob    = "understudy-monitors"
+	nodesJob       = "understudy-nodes"
 )
 
 // alertDelay is long enough for a fault to appear in several scrapes.
-const alertDelay = 2 * scrapeEvery
+const alertDelay = 2 * scrapeInterval
 
 // scraper records the metrics of all processes, as Prometheus would with the example configuration.
 type scraper struct {
@@ -50,7 +50,7 @@ func (s *scraper) scrape() {
 	for _, name := range s.c.monitorNames() {
 		s.scrapeTarget(monitorsJob, name, monitorAt(name))
 	}
-	for _, name := range s.c.names() {
+	for _, name := range s.c.nodeNames() {
 		s.scrapeTarget(nodesJob, name, address(name))
 	}
 	for series, values := range s.series {
@@ -70,15 +70,15 @@ func (s *scraper) scrapeTarget(job, instance, at string) {
 		}
 		s.series[series] = append(s.series[series], sample[i+1:])
 	}
-	a := s.c.http.sendWithin(time.Second, http.MethodGet, at+"/metrics", "")
-	if a.err != nil {
+	resp := s.c.http.sendWithin(time.Second, http.MethodGet, at+"/metrics", "")
+	if resp.err != nil {
 		add("up 0")
 		return
 	}
-	require.Equal(s.c.t, http.StatusOK, a.status, "%s: %s", instance, a.body)
-	s.texts[instance] = a.body
+	require.Equal(s.c.t, http.StatusOK, resp.status, "%s: %s", instance, resp.body)
+	s.texts[instance] = resp.body
 	add("up 1")
-	for line := range strings.Lines(string(a.body)) {
+	for line := range strings.Lines(string(resp.body)) {
 		if strings.HasPrefix(line, "understudy_") {
 			add(strings.TrimSpace(line))
 		}
@@ -87,8 +87,8 @@ func (s *scraper) scrapeTarget(job, instance, at string) {
 
 // watch scrapes periodically for d.
 func (s *scraper) watch(d time.Duration) {
-	for range d / scrapeEvery {
-		time.Sleep(scrapeEvery)
+	for range d / scrapeInterval {
+		time.Sleep(scrapeInterval)
 		s.scrape()
 	}
 }
@@ -151,14 +151,14 @@ func recordCluster(t *testing.T) (p *scraper) {
 // watchAndRetry exercises what startWorkload does not: a watch and a retried write.
 func (s *scraper) watchAndRetry() {
 	c := s.c
-	var watching sync.WaitGroup
-	watching.Go(func() { c.http.sendWithin(2*scrapeEvery, http.MethodGet, monitorAddress+wire.PathWatch, "") })
+	var wg sync.WaitGroup
+	wg.Go(func() { c.http.sendWithin(2*scrapeInterval, http.MethodGet, monitorAddress+wire.PathWatch, "") })
 	for range 2 {
-		a := c.http.send(http.MethodPut, monitorAddress+"/v1/kv/again", "v", "Idempotency-Key", "k")
-		require.Equal(c.t, http.StatusNoContent, a.status, "%s", a.body)
+		resp := c.http.send(http.MethodPut, monitorAddress+"/v1/kv/again", "v", "Idempotency-Key", "k")
+		require.Equal(c.t, http.StatusNoContent, resp.status, "%s", resp.body)
 	}
-	s.watch(scrapeEvery)
-	watching.Wait()
+	s.watch(scrapeInterval)
+	wg.Wait()
 }
 
 // injectFaults injects a sequence of faults and records the alerts that each must raise.
@@ -169,7 +169,7 @@ func (s *scraper) injectFaults() {
 	s.watch(alertDelay)
 	s.expect("UnderstudyTargetDown")
 	s.expectFindings("UnderstudyWarning", diagnose.NodeDown, diagnose.MapDegraded)
-	for _, other := range c.names() {
+	for _, other := range c.nodeNames() {
 		if other != primary && other != standby {
 			c.powerOff(other)
 			c.wipe(other)
@@ -181,33 +181,33 @@ func (s *scraper) injectFaults() {
 	s.watch(2 * alertDelay)
 	s.expectFindings("UnderstudyCritical", diagnose.MapUnavailable)
 	s.expect("UnderstudyRequestsFailing", "UnderstudyProxyHolding")
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		c.start(name)
 	}
-	c.waitInSync(c.names()...)
-	c.crashMonitorOf(c.leader())
+	c.waitInSync(c.nodeNames()...)
+	c.crashMonitor(c.leader())
 	s.watch(alertDelay)
 	s.expectFindings("UnderstudyWarning", diagnose.MonitorDown)
 	for _, name := range c.monitorNames() {
 		if c.monitors[name].running() {
-			c.crashMonitorOf(name)
+			c.crashMonitor(name)
 		}
 	}
 	s.watch(alertDelay)
 	s.expect("UnderstudyNoLeader", "UnderstudyHearsNoMonitor")
 	for _, name := range c.monitorNames() {
-		c.startMonitorOf(name)
+		c.startMonitor(name)
 	}
 	c.waitReady(c.monitorNames()...)
-	c.waitInSync(c.names()...)
+	c.waitInSync(c.nodeNames()...)
 	for range 4 {
 		_, to := c.roles()
-		a := c.http.send(http.MethodPost, monitorAddress+"/v1/switchover", `{"to":"`+to+`"}`)
-		require.Empty(c.t, a.code(), "%s", a.body)
-		s.watch(scrapeEvery)
+		resp := c.http.send(http.MethodPost, monitorAddress+"/v1/switchover", `{"to":"`+to+`"}`)
+		require.Empty(c.t, resp.code(), "%s", resp.body)
+		s.watch(scrapeInterval)
 	}
 	s.expect("UnderstudyFailoverChurn", "UnderstudyHookFailing")
-	c.dropMap("orders") // otherwise its primary could not be removed
+	c.deleteMap("orders") // otherwise its primary could not be removed
 	_, standby = c.roles()
 	s.remove(standby)
 }
@@ -216,8 +216,8 @@ func (s *scraper) injectFaults() {
 func (s *scraper) remove(name string) {
 	c := s.c
 	c.crash(name)
-	a := c.http.send(http.MethodDelete, monitorAddress+"/v1/nodes/"+name+"?force=true", "")
-	require.Empty(c.t, a.code(), "%s", a.body)
+	resp := c.http.send(http.MethodDelete, monitorAddress+"/v1/nodes/"+name+"?force=true", "")
+	require.Empty(c.t, resp.code(), "%s", resp.body)
 	c.eventually(name+" is unregistered", func() bool {
 		return !slices.ContainsFunc(c.http.cluster().Nodes, func(n wire.NodeStatus) bool { return n.Name == name })
 	})

@@ -20,7 +20,7 @@ import (
 func (c *cluster) requestStats(at string) tally.Count {
 	c.t.Helper()
 	time.Sleep(4 * time.Second)
-	v, ok := c.http.webView(at)
+	v, ok := c.http.webUIStatus(at)
 	require.True(c.t, ok)
 	require.NotNil(c.t, v.LastHour)
 	return v.LastHour.Count
@@ -30,29 +30,29 @@ func (c *cluster) requestStats(at string) tally.Count {
 func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := variants(t)
-	for _, way := range []string{"library", "leader", "follower", "standby"} {
-		try(way, func(t *testing.T) {
+	try := sampledRunner(t)
+	for _, accessPath := range []string{"library", "leader", "follower", "standby"} {
+		try(accessPath, func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
 				lib := c.library()
 				defer lib.Close()
-				at := map[string]string{"leader": monitorAt(c.leader()), "follower": monitorAt(c.followers()[0]), "standby": address(standby)}[way]
+				at := map[string]string{"leader": monitorAt(c.leader()), "follower": monitorAt(c.followers()[0]), "standby": address(standby)}[accessPath]
 				seen := c.requestStats(address(standby))
 				put := func() {
-					began := time.Now()
+					start := time.Now()
 					var err error
-					if way == "library" {
+					if accessPath == "library" {
 						_, err = lib.Put(context.Background(), "k", []byte("v"))
-					} else if a := c.http.put(at, "k", "v"); a.code() != "" {
-						err = a.failure()
+					} else if resp := c.http.put(at, "k", "v"); resp.code() != "" {
+						err = resp.failure()
 					}
-					seen.Requests, seen.LongestUS = seen.Requests+1, max(seen.LongestUS, tally.Microseconds(time.Since(began)))
+					seen.Requests, seen.LongestUS = seen.Requests+1, max(seen.LongestUS, tally.Microseconds(time.Since(start)))
 					if err != nil {
 						seen.Failed++
 					}
 				}
-				same := func(failed int) {
+				requireStats := func(failed int) {
 					t.Helper()
 					shown := c.requestStats(monitorAddress)
 					require.EqualValues(t, failed, seen.Failed)
@@ -62,23 +62,23 @@ func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 				for range 20 {
 					put()
 				}
-				same(0)
+				requireStats(0)
 
 				c.powerOff(primary)
 				put()
 				require.Greater(t, seen.LongestUS, uint32(200e3))
-				same(0)
+				requireStats(0)
 
 				c.start(primary)
-				c.waitInSync(c.names()...)
+				c.waitInSync(c.nodeNames()...)
 				c.mustAdmin(http.MethodPatch, "/v1/config", `{"min_copies":2}`)
 				c.crash(primary)
 				time.Sleep(time.Second)
 				put()
-				same(1)
+				requireStats(1)
 
-				if way != "library" { // the library client knows only one monitor
-					c.crashMonitorOf(c.leader())
+				if accessPath != "library" { // the library client knows only one monitor
+					c.crashMonitor(c.leader())
 					require.Equal(t, seen.Requests, c.requestStats(address(standby)).Requests, "the new leader should have the same count")
 				}
 			})
@@ -116,13 +116,13 @@ func TestRequestStats_ReportedAfterMonitorReturns(t *testing.T) {
 		_, err := lib.Put(context.Background(), "k", nil)
 		require.NoError(t, err)
 		primary, _ := c.roles()
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		c.crash(primary)
 		_, err = lib.Put(context.Background(), "k", nil)
 		require.Error(t, err)
-		c.startMonitor()
+		c.startFirstMonitor()
 		c.start(primary)
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		require.Equal(t, "1 request, 1 failed, longest 10,000 ms", c.requestStats(monitorAddress).Text())
 	})
 }
@@ -145,7 +145,7 @@ func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 			t.Helper()
 			require.Error(t, err, what)
 			require.Zero(t, c.requestStats(monitorAddress).Failed, what)
-			view, _ := c.http.webView(monitorAddress)
+			view, _ := c.http.webUIStatus(monitorAddress)
 			for _, line := range view.LastHour.Reports {
 				require.Contains(t, line, " report 0 failed", what)
 			}
@@ -154,11 +154,11 @@ func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 		rejected("permission denied", err)
 		_, err = orders.Put(ctx, "k", nil, understudy.IfPresent())
 		rejected("failed precondition", err)
-		over, cancel := context.WithTimeout(ctx, -time.Second)
+		expiredCtx, cancel := context.WithTimeout(ctx, -time.Second)
 		defer cancel()
-		_, err = orders.Put(over, "k", nil)
+		_, err = orders.Put(expiredCtx, "k", nil)
 		rejected("a deadline in the past", err)
-		c.dropMap("orders")
+		c.deleteMap("orders")
 		time.Sleep(time.Second)
 		_, err = orders.Get(ctx, "k")
 		rejected("a deleted map", err)

@@ -46,10 +46,10 @@ func TestAlertRules_PassUnitTests(t *testing.T) {
 	rules, tests := readObservabilityFile(t, "rules.yml"), readRuleTests(t)
 	for _, rule := range strings.Split(rules, "- alert: ")[1:] {
 		alert, rule, _ := strings.Cut(rule, "\n")
-		fires := regexp.MustCompile(`ALERTS\{alertname="` + alert + `".*`).FindString(tests)
-		require.NotEmpty(t, fires, "rules_test.yml has no test in which %s fires", alert)
+		firing := regexp.MustCompile(`ALERTS\{alertname="` + alert + `".*`).FindString(tests)
+		require.NotEmpty(t, firing, "rules_test.yml has no test in which %s fires", alert)
 		for _, m := range regexp.MustCompile(`\$labels\.(\w+)`).FindAllStringSubmatch(rule, -1) {
-			require.Contains(t, fires, m[1]+"=", "the text of %s uses a label that the alert does not have", alert)
+			require.Contains(t, firing, m[1]+"=", "the text of %s uses a label that the alert does not have", alert)
 		}
 	}
 	for _, job := range []string{monitorsJob, nodesJob} {
@@ -120,7 +120,7 @@ type ruleCheck struct {
 
 // check queues expr for promtool to evaluate at the time of the latest scrape.
 func (s *scraper) check(expr string) {
-	s.checks = append(s.checks, ruleCheck{expr, fmt.Sprint(scrapeEvery * time.Duration(s.count-1))})
+	s.checks = append(s.checks, ruleCheck{expr, fmt.Sprint(scrapeInterval * time.Duration(s.count-1))})
 }
 
 // unitTest writes the recorded series and the checks to a promtool test file, and returns its path.
@@ -137,8 +137,8 @@ func (s *scraper) unitTest(t *testing.T) string {
 	require.NoError(t, err)
 	text, err := json.Marshal(map[string]any{ // JSON is valid YAML
 		"rule_files":          []string{rules},
-		"evaluation_interval": scrapeEvery.String(),
-		"tests":               []any{map[string]any{"interval": scrapeEvery.String(), "input_series": inputs, "promql_expr_test": s.checks}},
+		"evaluation_interval": scrapeInterval.String(),
+		"tests":               []any{map[string]any{"interval": scrapeInterval.String(), "input_series": inputs, "promql_expr_test": s.checks}},
 	})
 	require.NoError(t, err)
 	file := filepath.Join(t.TempDir(), "recorded.yml")

@@ -17,9 +17,9 @@ import (
 // statusAt fetches the cluster status from a node, with a timeout below the client's default.
 func (c *cluster) statusAt(node string) (status wire.Cluster) {
 	c.t.Helper()
-	a := c.http.sendWithin(3*time.Second, http.MethodGet, address(node)+wire.PathCluster, "")
-	require.Empty(c.t, a.code(), "%s", a.body)
-	require.NoError(c.t, json.Unmarshal(a.body, &status))
+	resp := c.http.sendWithin(3*time.Second, http.MethodGet, address(node)+wire.PathCluster, "")
+	require.Empty(c.t, resp.code(), "%s", resp.body)
+	require.NoError(c.t, json.Unmarshal(resp.body, &status))
 	return status
 }
 
@@ -39,13 +39,13 @@ func TestStatus_ServedByNodeWithAndWithoutMonitors(t *testing.T) {
 		require.Empty(t, c.statusAt(standby).SourceNode)
 
 		for _, name := range c.monitorNames() {
-			c.crashMonitorOf(name)
+			c.crashMonitor(name)
 			c.net.CutBoth(name, primary) // Connections time out instead of being refused.
 		}
 		require.Contains(t, summary(), "it is unknown whether a failover is possible")
-		began := time.Now()
+		start := time.Now()
 		c.statusAt(primary)
-		require.Less(t, time.Since(began), time.Second, "must respond before a client tries its next address")
+		require.Less(t, time.Since(start), time.Second, "must respond before a client tries its next address")
 		require.Len(t, c.statusAt(standby).Nodes[0].Maps, 10)
 
 		c.crash(standby)

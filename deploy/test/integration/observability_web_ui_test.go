@@ -19,25 +19,25 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// webView fetches the data that a process's web UI displays.
-func (c *client) webView(at string) (v webui.View, ok bool) {
-	a := c.sendWithin(time.Second, http.MethodGet, at+webui.PathView, "")
-	return v, a.err == nil && a.code() == "" && json.Unmarshal(a.body, &v) == nil
+// webUIStatus fetches the data that a process's web UI displays.
+func (c *client) webUIStatus(at string) (v webui.View, ok bool) {
+	resp := c.sendWithin(time.Second, http.MethodGet, at+webui.PathView, "")
+	return v, resp.err == nil && resp.code() == "" && json.Unmarshal(resp.body, &v) == nil
 }
 
 // The web UI must show a new primary within a second. This tests the server's share of that time.
 func TestWebUI_ShowsNewPrimaryImmediately(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, standby := c.roles()
-		began := time.Now()
+		start := time.Now()
 		c.crash(primary)
 		require.Regexp(t, `(?s)event: primary\n.*"name":"`+primary+`".*"name":"`+standby+`"`, string(c.stream(monitorAddress+wire.PathEvents, 280*time.Millisecond)))
-		v, ok := c.http.webView(monitorAddress)
+		v, ok := c.http.webUIStatus(monitorAddress)
 		require.True(t, ok)
 		require.Equal(t, standby, v.Maps[0].Primary)
-		require.Less(t, time.Since(began), 300*time.Millisecond)
+		require.Less(t, time.Since(start), 300*time.Millisecond)
 	})
 }
 
@@ -65,17 +65,17 @@ func TestWebUI_FollowerEnforcesPermissions(t *testing.T) {
 func (c *chaos) checkWebUI(name string, copies int) {
 	for tries := 1; ; tries++ {
 		before := c.http.clusterAt(monitorAt(name))
-		view, ok := c.http.webView(monitorAt(name))
+		view, ok := c.http.webUIStatus(monitorAt(name))
 		after := c.http.clusterAt(monitorAt(name))
 		if !ok || before.Leader != name || len(before.Maps) != 1 || !reflect.DeepEqual(withoutVolatileFields(before), withoutVolatileFields(after)) {
 			return
 		}
-		untrue := contradiction(view, before, copies)
+		mismatch := findContradiction(view, before, copies)
 		switch {
-		case untrue == "":
+		case mismatch == "":
 			return
 		case tries == 3:
-			c.fail("web UI of %s shows %q and %q, but %s: %+v", name, view.Summary, view.Problems, untrue, before)
+			c.fail("web UI of %s shows %q and %q, but %s: %+v", name, view.Summary, view.Problems, mismatch, before)
 			return
 		}
 	}
@@ -96,8 +96,8 @@ func withoutVolatileFields(c wire.Cluster) wire.Cluster {
 	return c
 }
 
-// contradiction describes how the status c contradicts the view v, or returns "".
-func contradiction(v webui.View, c wire.Cluster, copies int) string {
+// findContradiction describes how the status c contradicts the view v, or returns "".
+func findContradiction(v webui.View, c wire.Cluster, copies int) string {
 	m := c.Maps[0]
 	unreached := func(name string) bool {
 		return slices.ContainsFunc(v.Problems, func(p string) bool {
@@ -137,11 +137,11 @@ func needsOperator(c wire.Cluster) bool {
 	if slices.ContainsFunc(c.Monitors, func(m wire.MonitorStatus) bool { return m.StalledMS > 0 || m.DiskFault != "" }) {
 		return true
 	}
-	return c.Settings.ReplicationFactor == 1 || diagnose.Check(c, time.Now()).Has(diagnose.FailoverPaused, diagnose.MonitorListMismatch, diagnose.DiskSlow, diagnose.ClockSkew) || len(c.Rejected) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeStatus) bool { return n.Disk.Full || n.UnreachableReason != "" || isFarBehind(n) })
+	return c.Settings.ReplicationFactor == 1 || diagnose.Check(c, time.Now()).Has(diagnose.FailoverPaused, diagnose.MonitorListMismatch, diagnose.DiskSlow, diagnose.ClockSkew) || len(c.Rejected) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeStatus) bool { return n.Disk.Full || n.UnreachableReason != "" || isLagging(n) })
 }
 
-// isFarBehind reports whether n is an asynchronous standby whose lag the web UI reports as a problem.
-func isFarBehind(n wire.NodeStatus) bool {
+// isLagging reports whether n is an asynchronous standby whose lag the web UI reports as a problem.
+func isLagging(n wire.NodeStatus) bool {
 	return n.Async && slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.ReplicaLagMS >= 30_000 })
 }
 
@@ -152,11 +152,11 @@ func (c *chaos) checkWebUIsHealthy() {
 	for _, name := range c.monitorNames() {
 		endpoints = append(endpoints, monitorAt(name))
 	}
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		endpoints = append(endpoints, address(name))
 	}
 	for _, at := range endpoints {
-		view, ok := c.http.webView(at)
+		view, ok := c.http.webUIStatus(at)
 		if !ok || (c.http.cluster().Settings.ReplicationFactor > 1 && (view.Health != webui.Healthy || len(view.Problems) > 0)) {
 			c.fail("cluster is healthy, but web UI at %s shows %q and %q", at, view.Summary, view.Problems)
 		}

@@ -25,18 +25,18 @@ import (
 
 // predictedFault is a test case of [TestPredictions].
 type predictedFault struct {
-	name   string
-	at     processKinds
-	inject func(c *cluster, name string) // receives the process name; the fault is never healed
-	settle time.Duration                 // 0 means settleDelay
-	named  string                        // if set, text that some status must list as a problem
+	name        string
+	targets     processKinds
+	inject      func(c *cluster, name string) // receives the process name; the fault is never healed
+	settleTime  time.Duration                 // 0 means settleDelay
+	wantProblem string                        // if set, text that some status must list as a problem
 	// unhealthy is set if the health check must exit nonzero for every process.
 	unhealthy bool
 	// secret enables the cluster secret, and virtual enables a VIP.
-	secret, virtual bool
+	secret, vip bool
 	// lateHeartbeats is set if the process's heartbeats are so delayed that the monitor prefers any other standby.
 	lateHeartbeats bool
-	headlines      []headline // see [predictedFault.shows]
+	headlines      []headline // see [predictedFault.withHeadline]
 }
 
 // monitorProbeDelay is long enough for a monitor to run a read-only disk check and for its peers to learn the result.
@@ -53,156 +53,156 @@ const addressDelay = 8 * time.Second
 func predictedFaults() []predictedFault {
 	type inject = func(c *cluster, name string)
 	row := func(name string, at processKinds, do inject) predictedFault {
-		return predictedFault{name: name, at: at, inject: do}
+		return predictedFault{name: name, targets: at, inject: do}
 	}
-	quick := func(name string, at processKinds, do inject) predictedFault {
-		return predictedFault{name: name, at: at, inject: do, settle: quickSettleDelay}
+	quickFault := func(name string, at processKinds, do inject) predictedFault {
+		return predictedFault{name: name, targets: at, inject: do, settleTime: quickSettleDelay}
 	}
-	named := func(name string, at processKinds, do inject, settle time.Duration, text string) predictedFault {
-		return predictedFault{name: name, at: at, inject: do, settle: settle, named: text}
+	withProblem := func(name string, at processKinds, do inject, settle time.Duration, text string) predictedFault {
+		return predictedFault{name: name, targets: at, inject: do, settleTime: settle, wantProblem: text}
 	}
 	virtual := func(name string, do inject) predictedFault {
-		return predictedFault{name: name, at: atPrimary | atStandby | atSpare, inject: do, settle: addressDelay, virtual: true}
+		return predictedFault{name: name, targets: atPrimary | atStandby | atSpare, inject: do, settleTime: addressDelay, vip: true}
 	}
 	return []predictedFault{
-		quick("no fault", once, func(*cluster, string) {}),
+		quickFault("no fault", atCurrentLeader, func(*cluster, string) {}),
 
 		// Processes and machines.
-		quick("crashed", atAll|atSpare, (*cluster).crashProcess).
-			shows(atNodes|atSpare, diagnose.NodeDown).
-			shows(atOnlyMonitor, diagnose.MonitorsUnreachable).shows(atThree, diagnose.MonitorDown),
-		quick("stopped", atAll, (*cluster).stopProcess).
-			shows(atNodes, diagnose.NodeDown).
-			shows(atOnlyMonitor, diagnose.MonitorsUnreachable).shows(atThree, diagnose.MonitorDown),
+		quickFault("crashed", atAll|atSpare, (*cluster).crashProcess).
+			withHeadline(atNodes|atSpare, diagnose.NodeDown).
+			withHeadline(atOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
+		quickFault("stopped", atAll, (*cluster).stopProcess).
+			withHeadline(atNodes, diagnose.NodeDown).
+			withHeadline(atOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
 		row("frozen", atAll, (*cluster).freeze).
-			shows(atPrimary|atStandby, diagnose.NodeDown).
-			shows(atOnlyMonitor, diagnose.MonitorsUnreachable).shows(atThree, diagnose.MonitorDown),
-		quick("power loss", atNodes, (*cluster).powerOff).shows(atPrimary|atStandby, diagnose.NodeDown),
-		quick("restarted", atAll, whileDown(func(*cluster, string) {})),
-		quick("moved", atAll, whileDown(func(c *cluster, name string) { c.moveTo(name, elsewhere) })),
-		quick("moved from a dead machine", atNodes, (*cluster).moveFromDeadMachine).
-			shows(atPrimary|atStandby, diagnose.NodeDown),
-		quick("moved, and the old host returns", atNodes, (*cluster).moveAndStartBoth),
-		quick("copied", atNodes, func(c *cluster, name string) { c.startClone(name, name, elsewhere) }),
-		quick("cloned under another name", atNodes, func(c *cluster, n string) { c.startClone(n, "other", elsewhere) }),
-		quick("all monitors down", atLeader, everyMonitor((*cluster).crashMonitorOf)).
-			shows(atLeader, diagnose.MonitorsUnreachable),
-		quick("all monitors moved", atLeader, (*cluster).moveAllMonitors),
+			withHeadline(atPrimary|atStandby, diagnose.NodeDown).
+			withHeadline(atOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
+		quickFault("power loss", atNodes, (*cluster).powerOff).withHeadline(atPrimary|atStandby, diagnose.NodeDown),
+		quickFault("restarted", atAll, whileDown(func(*cluster, string) {})),
+		quickFault("moved", atAll, whileDown(func(c *cluster, name string) { c.moveTo(name, otherHost) })),
+		quickFault("moved from a dead machine", atNodes, (*cluster).moveFromDeadMachine).
+			withHeadline(atPrimary|atStandby, diagnose.NodeDown),
+		quickFault("moved, and the old host returns", atNodes, (*cluster).moveAndStartBoth),
+		quickFault("copied", atNodes, func(c *cluster, name string) { c.startClone(name, name, otherHost) }),
+		quickFault("cloned under another name", atNodes, func(c *cluster, n string) { c.startClone(n, "other", otherHost) }),
+		quickFault("all monitors down", atLeader, everyMonitor((*cluster).crashMonitor)).
+			withHeadline(atLeader, diagnose.MonitorsUnreachable),
+		quickFault("all monitors moved", atLeader, (*cluster).moveAllMonitors),
 
 		// Data directories.
-		quick("empty disk", atNodes, whileDown((*cluster).wipe)),
-		quick("old copy", atNodes, (*cluster).returnFromBackup),
-		quick("file lost", atNodes, whileDown((*cluster).loseLastFile)),
-		quick("journal corrupt", atNodes, whileDown(func(c *cluster, n string) { c.markJournalCorrupt(n, protocol.DefaultMap) })),
-		quick("last record corrupt", atNodes, whileDown((*cluster).corruptLastRecord)),
-		named("repair fails", atStandby, (*cluster).corruptAndBlockRepair, time.Minute+settleDelay, "is repairing").
-			shows(atStandby, diagnose.JournalRepairing),
-		quick("directory renamed", atNodes, (*cluster).renameDataDir).shows(atNodes, diagnose.NodeDown),
-		quick("empty disk", atMonitors, whileDown((*cluster).wipeMonitor)).shows(atOnlyMonitor, diagnose.RegistryLost),
-		quick("log lost", atMonitors, whileDown(func(c *cluster, name string) { c.removeMonitorFiles(name, "registry.db") })).
-			shows(atOnlyMonitor, diagnose.RegistryLost),
-		quick("old copy", atMonitors, (*cluster).returnMonitorFromBackup).
-			shows(atOnlyMonitor, diagnose.FailoverUnavailable),
-		quick("registry lost", atLeader, func(c *cluster, _ string) { c.loseRegistry() }).
-			shows(atLeader, diagnose.RegistryLost),
-		named("directory renamed", atMonitors, (*cluster).renameMonitorDataDir, monitorProbeDelay, "was deleted").
-			shows(atMonitors, diagnose.DiskFailed),
-		quick("stale registry", once, oldRegistry(0)).shows(once, diagnose.FailoverUnavailable),
-		quick("stale registry after many restarts", atOnlyMonitor, oldRegistry(registry.MaxGenerations+2)).
-			shows(once, diagnose.FailoverUnavailable),
-		quick("with an empty standby", atAsyncStandby, emptied((*cluster).standbys)),
-		quick("with an empty primary", atAsyncStandby, emptied((*cluster).primaryAsList)),
-		quick("with only empty nodes", atAsyncStandby, emptied(func(c *cluster) []string { return c.mapStatus().InSync })).
-			showsAny(atAsyncStandby, diagnose.NodeDataMissing),
+		quickFault("empty disk", atNodes, whileDown((*cluster).wipe)),
+		quickFault("old copy", atNodes, (*cluster).restartFromBackup),
+		quickFault("file lost", atNodes, whileDown((*cluster).loseLastFile)),
+		quickFault("journal corrupt", atNodes, whileDown(func(c *cluster, n string) { c.markJournalCorrupt(n, protocol.DefaultMap) })),
+		quickFault("last record corrupt", atNodes, whileDown((*cluster).corruptLastRecord)),
+		withProblem("repair fails", atStandby, (*cluster).corruptAndBlockRepair, time.Minute+settleDelay, "is repairing").
+			withHeadline(atStandby, diagnose.JournalRepairing),
+		quickFault("directory renamed", atNodes, (*cluster).renameDataDir).withHeadline(atNodes, diagnose.NodeDown),
+		quickFault("empty disk", atMonitors, whileDown((*cluster).wipeMonitor)).withHeadline(atOnlyMonitor, diagnose.RegistryLost),
+		quickFault("log lost", atMonitors, whileDown(func(c *cluster, name string) { c.removeMonitorFiles(name, "registry.db") })).
+			withHeadline(atOnlyMonitor, diagnose.RegistryLost),
+		quickFault("old copy", atMonitors, (*cluster).restartMonitorFromBackup).
+			withHeadline(atOnlyMonitor, diagnose.FailoverUnavailable),
+		quickFault("registry lost", atLeader, func(c *cluster, _ string) { c.loseRegistry() }).
+			withHeadline(atLeader, diagnose.RegistryLost),
+		withProblem("directory renamed", atMonitors, (*cluster).renameMonitorDataDir, monitorProbeDelay, "was deleted").
+			withHeadline(atMonitors, diagnose.DiskFailed),
+		quickFault("stale registry", atCurrentLeader, staleRegistryFault(0)).withHeadline(atCurrentLeader, diagnose.FailoverUnavailable),
+		quickFault("stale registry after many restarts", atOnlyMonitor, staleRegistryFault(registry.MaxGenerations+2)).
+			withHeadline(atCurrentLeader, diagnose.FailoverUnavailable),
+		quickFault("with an empty standby", atAsyncStandby, wipeFault((*cluster).standbys)),
+		quickFault("with an empty primary", atAsyncStandby, wipeFault((*cluster).primaryAsList)),
+		quickFault("with only empty nodes", atAsyncStandby, wipeFault(func(c *cluster) []string { return c.mapStatus().InSync })).
+			withSharedHeadline(atAsyncStandby, diagnose.NodeDataMissing),
 
 		// Disks.
-		named("read-only", atNodes|atSpare, (*cluster).makeReadOnlyAndProbe, quickSettleDelay, syscall.EROFS.Error()).
-			shows(atNodes|atSpare, diagnose.DiskFailed),
-		named("read-only", atMonitors, (*cluster).makeReadOnly, monitorProbeDelay, "has a failed disk").
-			shows(atMonitors, diagnose.DiskFailed),
-		named("all nodes read-only", once, everyNode((*cluster).makeReadOnlyAndProbe), quickSettleDelay, syscall.EROFS.Error()).
-			showsAny(once, diagnose.DiskFailed),
-		named("all monitors read-only", atLeader, everyMonitor((*cluster).makeReadOnly), monitorProbeDelay, "has a failed disk").
-			showsAny(atLeader, diagnose.DiskFailed),
-		named("writes fail", atAll, (*cluster).breakDisk, quietDiskDelay, syscall.EIO.Error()).
-			shows(atAll, diagnose.DiskFailed),
-		quick("probe lacks descriptors", atNodes, (*cluster).denyProbeDescriptors),
-		quick("one sync fails", atNodes, (*cluster).failOneSync).shows(atNodes, diagnose.NodeDown),
-		quick("segment allocation fails", atNodes, failingOperation(allocateOperation, syscall.ENOSPC)).
-			mayShow(atNodes, diagnose.DiskFull),
-		quick("full", atNodes, (*cluster).fillDisk).mayShow(atNodes, diagnose.DiskFull),
-		named("full copy-on-write disk", atNodes, (*cluster).fillCopyingDisk, quietDiskDelay, "").
-			shows(atNodes, diagnose.DiskFull),
-		quick("all disks full", once, everyNode((*cluster).fillDisk)).mayShow(once, diagnose.DiskFull),
-		quick("all disks and journals full", once, (*cluster).fillJournals).showsAny(once, diagnose.DiskFull),
-		named("disk hangs", atNodes, (*cluster).stallDisk, quietDiskDelay, "").shows(atNodes, diagnose.DiskSlow),
-		named("disk hangs", atMonitors, (*cluster).hangLog, quietDiskDelay, "disk").shows(atMonitors, diagnose.DiskSlow),
-		named("all monitors' disks hang", atLeader, everyMonitor((*cluster).hangLog), quietDiskDelay, "disk").
-			showsAny(atLeader, diagnose.DiskSlow),
-		quick("disk slow", atNodes, (*cluster).slowDownDisk),
+		withProblem("read-only", atNodes|atSpare, (*cluster).makeReadOnlyAndProbe, quickSettleDelay, syscall.EROFS.Error()).
+			withHeadline(atNodes|atSpare, diagnose.DiskFailed),
+		withProblem("read-only", atMonitors, (*cluster).makeReadOnly, monitorProbeDelay, "has a failed disk").
+			withHeadline(atMonitors, diagnose.DiskFailed),
+		withProblem("all nodes read-only", atCurrentLeader, everyNode((*cluster).makeReadOnlyAndProbe), quickSettleDelay, syscall.EROFS.Error()).
+			withSharedHeadline(atCurrentLeader, diagnose.DiskFailed),
+		withProblem("all monitors read-only", atLeader, everyMonitor((*cluster).makeReadOnly), monitorProbeDelay, "has a failed disk").
+			withSharedHeadline(atLeader, diagnose.DiskFailed),
+		withProblem("writes fail", atAll, (*cluster).breakDisk, quietDiskDelay, syscall.EIO.Error()).
+			withHeadline(atAll, diagnose.DiskFailed),
+		quickFault("probe lacks descriptors", atNodes, (*cluster).denyProbeDescriptors),
+		quickFault("one sync fails", atNodes, (*cluster).failOneSync).withHeadline(atNodes, diagnose.NodeDown),
+		quickFault("segment allocation fails", atNodes, failingOperation(allocateOperation, syscall.ENOSPC)).
+			withOptionalHeadline(atNodes, diagnose.DiskFull),
+		quickFault("full", atNodes, (*cluster).fillDisk).withOptionalHeadline(atNodes, diagnose.DiskFull),
+		withProblem("full copy-on-write disk", atNodes, (*cluster).fillCopyOnWriteDisk, quietDiskDelay, "").
+			withHeadline(atNodes, diagnose.DiskFull),
+		quickFault("all disks full", atCurrentLeader, everyNode((*cluster).fillDisk)).withOptionalHeadline(atCurrentLeader, diagnose.DiskFull),
+		quickFault("all disks and journals full", atCurrentLeader, (*cluster).fillJournals).withSharedHeadline(atCurrentLeader, diagnose.DiskFull),
+		withProblem("disk hangs", atNodes, (*cluster).stallDisk, quietDiskDelay, "").withHeadline(atNodes, diagnose.DiskSlow),
+		withProblem("disk hangs", atMonitors, (*cluster).hangLog, quietDiskDelay, "disk").withHeadline(atMonitors, diagnose.DiskSlow),
+		withProblem("all monitors' disks hang", atLeader, everyMonitor((*cluster).hangLog), quietDiskDelay, "disk").
+			withSharedHeadline(atLeader, diagnose.DiskSlow),
+		quickFault("disk slow", atNodes, (*cluster).slowDownDisk),
 
 		// The network.
 		row("isolated", atAll|atSpare, networkFault((*cluster).processes, (*memnet.Net).CutBoth)).
-			shows(atPrimary|atStandby|atSpare, diagnose.NodeDown).
-			showsAny(atOnlyMonitor, diagnose.NodeDown).shows(atThree, diagnose.MonitorDown),
-		row("partitioned from the nodes", atAll, networkFault((*cluster).names, (*memnet.Net).CutBoth)).
-			showsAny(atOnlyMonitor, diagnose.NodeDown).showsAny(atPrimary|atStandby, diagnose.ReplicationFailing),
+			withHeadline(atPrimary|atStandby|atSpare, diagnose.NodeDown).
+			withSharedHeadline(atOnlyMonitor, diagnose.NodeDown).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
+		row("partitioned from the nodes", atAll, networkFault((*cluster).nodeNames, (*memnet.Net).CutBoth)).
+			withSharedHeadline(atOnlyMonitor, diagnose.NodeDown).withSharedHeadline(atPrimary|atStandby, diagnose.ReplicationFailing),
 		row("partitioned from the monitors", atAll&^atOnlyMonitor, networkFault((*cluster).monitorNames, (*memnet.Net).CutBoth)).
-			shows(atPrimary|atStandby, diagnose.NodeDown).shows(atThree, diagnose.MonitorDown),
+			withHeadline(atPrimary|atStandby, diagnose.NodeDown).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
 		row("partitioned from the primary", atAll&^atPrimary, networkFault((*cluster).primaryAsList, (*memnet.Net).CutBoth)).
-			showsAny(atOnlyMonitor, diagnose.NodeDown).shows(atStandby, diagnose.ReplicationFailing),
+			withSharedHeadline(atOnlyMonitor, diagnose.NodeDown).withHeadline(atStandby, diagnose.ReplicationFailing),
 		row("partitioned from the standby", atMonitors, networkFault((*cluster).standbys, (*memnet.Net).CutBoth)).
-			showsAny(once, diagnose.NodeDown),
-		row("sends nothing to nodes", atAll, networkFault((*cluster).names, (*memnet.Net).Cut)).
-			showsAny(atOnlyMonitor, diagnose.NodeDown).showsAny(atPrimary|atStandby, diagnose.ReplicationFailing),
+			withSharedHeadline(atCurrentLeader, diagnose.NodeDown),
+		row("sends nothing to nodes", atAll, networkFault((*cluster).nodeNames, (*memnet.Net).Cut)).
+			withSharedHeadline(atOnlyMonitor, diagnose.NodeDown).withSharedHeadline(atPrimary|atStandby, diagnose.ReplicationFailing),
 		row("sends nothing to monitors", atAll&^atOnlyMonitor, networkFault((*cluster).monitorNames, (*memnet.Net).Cut)).
-			shows(atPrimary|atStandby, diagnose.NodeDown).shows(atThree, diagnose.MonitorDown),
+			withHeadline(atPrimary|atStandby, diagnose.NodeDown).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
 		row("connections reset", atAll, networkFault((*cluster).processes, (*memnet.Net).Reset)),
-		row("connections forgotten", atAll, networkFault((*cluster).processes, (*memnet.Net).Forget)),
+		row("connections forgotten", atAll, networkFault((*cluster).processes, (*memnet.Net).DropConnState)),
 		row("no new connections", atAll, func(c *cluster, name string) { c.net.Filter(name, true) }).
-			shows(atPrimary|atStandby, diagnose.NodePortBlocked).shows(atOnlyMonitor, diagnose.MonitorsUnreachable),
+			withHeadline(atPrimary|atStandby, diagnose.NodePortBlocked).withHeadline(atOnlyMonitor, diagnose.MonitorsUnreachable),
 		row("port drops everything", atAll|atSpare, func(c *cluster, name string) { c.closePort(name) }).
-			shows(atPrimary|atStandby|atSpare, diagnose.NodePortBlocked).
-			shows(atOnlyMonitor, diagnose.MonitorsUnreachable).shows(atThree, diagnose.MonitorDown),
-		predictedFault{name: "slow link", at: atAll, inject: behindLink(memnet.Link{Delay: 100 * time.Millisecond}), lateHeartbeats: true}.
-			shows(atOnlyMonitor, diagnose.FailoverUnavailable),
-		row("large packets lost", atAll, behindLink(memnet.Link{MTU: 1300})).mayShow(atNodes, diagnose.NodeNotReady),
+			withHeadline(atPrimary|atStandby|atSpare, diagnose.NodePortBlocked).
+			withHeadline(atOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
+		predictedFault{name: "slow link", targets: atAll, inject: linkFault(memnet.Link{Delay: 100 * time.Millisecond}), lateHeartbeats: true}.
+			withHeadline(atOnlyMonitor, diagnose.FailoverUnavailable),
+		row("large packets lost", atAll, linkFault(memnet.Link{MTU: 1300})).withOptionalHeadline(atNodes, diagnose.NodeNotReady),
 		predictedFault{ // Established connections keep working, but a TLS handshake exceeds the MTU.
-			name: "large packets lost, with encryption", at: atMonitors, inject: behindLink(memnet.Link{MTU: 1300}),
-			named: "new connections time out", secret: true,
-		}.shows(once, diagnose.PartialPartition),
-		row("resolver fails", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }).
-			showsAny(once, diagnose.PartialPartition),
-		row("resolver times out", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverHangs) }).
-			showsAny(once, diagnose.PartialPartition),
+			name: "large packets lost, with encryption", targets: atMonitors, inject: linkFault(memnet.Link{MTU: 1300}),
+			wantProblem: "new connections time out", secret: true,
+		}.withHeadline(atCurrentLeader, diagnose.PartialPartition),
+		row("resolver fails", atCurrentLeader, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }).
+			withSharedHeadline(atCurrentLeader, diagnose.PartialPartition),
+		row("resolver times out", atCurrentLeader, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverHangs) }).
+			withSharedHeadline(atCurrentLeader, diagnose.PartialPartition),
 		predictedFault{
-			name: "certificate expired", at: atAll, inject: whileDown((*cluster).giveShortCertificate),
-			named: "expired on", unhealthy: true, secret: true,
-		}.shows(atAll, diagnose.CertExpired),
+			name: "certificate expired", targets: atAll, inject: whileDown((*cluster).useExpiringCertificate),
+			wantProblem: "expired on", unhealthy: true, secret: true,
+		}.withHeadline(atAll, diagnose.CertExpired),
 
 		// The VIP. A process acquires its capabilities at startup.
-		virtual("VIP without carrier", addressFaultOf(noCarrier)).
-			shows(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
-		virtual("VIP without permission", whileDown(addressFaultOf(noPermission))).
-			shows(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
-		virtual("VIP filtered", addressFaultOf(filtered)).showsAny(atPrimary|atStandby, diagnose.VIPUnusable),
+		virtual("VIP without carrier", injectVIPFault(noCarrier)).
+			withHeadline(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
+		virtual("VIP without permission", whileDown(injectVIPFault(noPermission))).
+			withHeadline(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
+		virtual("VIP filtered", injectVIPFault(filtered)).withSharedHeadline(atPrimary|atStandby, diagnose.VIPUnusable),
 
 		// Operators.
-		row("down while another is replaced", atThree, (*cluster).missReplacement).
-			showsAny(atThree, diagnose.MonitorDown),
-		row("replaced, and another is down", atThree, (*cluster).replaceAndLoseAnother).
-			showsAny(atThree, diagnose.MonitorDown),
-		quick("maintenance", atNodes, func(c *cluster, name string) { c.maintain(name, true) }).
-			shows(atNodes, diagnose.NodeMaintenance),
-		quick("removed", atNodes, func(c *cluster, name string) { c.remove(name + "?force=true") }).
-			mayShow(atNodes, diagnose.NodeRemoved),
-		quick("priority 0", atPrimary|atStandby, whileDown((*cluster).neverPromote)).
-			mayShow(atPrimary|atStandby, diagnose.FailoverUnavailable),
-		quick("failover paused", once, func(c *cluster, _ string) { c.pauseFailover(true) }).
-			shows(once, diagnose.FailoverPaused),
-		quick("late admin request", once, (*cluster).pauseTooLate),
-		named("name taken during a freeze", atNodes|atSpare, (*cluster).takeNameDuringFreeze, quickSettleDelay, "another name").
-			shows(atNodes|atSpare, diagnose.NodeRejected),
+		row("down while another is replaced", atReplicatedMonitors, (*cluster).missReplacement).
+			withSharedHeadline(atReplicatedMonitors, diagnose.MonitorDown),
+		row("replaced, and another is down", atReplicatedMonitors, (*cluster).replaceAndLoseAnother).
+			withSharedHeadline(atReplicatedMonitors, diagnose.MonitorDown),
+		quickFault("maintenance", atNodes, func(c *cluster, name string) { c.setMaintenance(name, true) }).
+			withHeadline(atNodes, diagnose.NodeMaintenance),
+		quickFault("removed", atNodes, func(c *cluster, name string) { c.remove(name + "?force=true") }).
+			withOptionalHeadline(atNodes, diagnose.NodeRemoved),
+		quickFault("priority 0", atPrimary|atStandby, whileDown((*cluster).requireNoPromotion)).
+			withOptionalHeadline(atPrimary|atStandby, diagnose.FailoverUnavailable),
+		quickFault("failover paused", atCurrentLeader, func(c *cluster, _ string) { c.pauseFailover(true) }).
+			withHeadline(atCurrentLeader, diagnose.FailoverPaused),
+		quickFault("late admin request", atCurrentLeader, (*cluster).sendExpiredPauseRequest),
+		withProblem("name taken during a freeze", atNodes|atSpare, (*cluster).replaceDuringFreeze, quickSettleDelay, "another name").
+			withHeadline(atNodes|atSpare, diagnose.NodeRejected),
 	}
 }
 
@@ -212,7 +212,7 @@ func whileDown(change func(c *cluster, name string)) func(*cluster, string) {
 		c.crashProcess(name)
 		change(c, name)
 		if c.nodes[name] == nil {
-			c.startMonitorOf(name)
+			c.startMonitor(name)
 		} else {
 			c.start(name)
 		}
@@ -230,8 +230,8 @@ func networkFault(others func(*cluster) []string, inject func(n *memnet.Net, fro
 	}
 }
 
-// behindLink returns a fault that applies l between a process and all others.
-func behindLink(l memnet.Link) func(*cluster, string) {
+// linkFault returns a fault that applies l between a process and all others.
+func linkFault(l memnet.Link) func(*cluster, string) {
 	return networkFault((*cluster).processes, func(n *memnet.Net, a, b string) {
 		n.SetLink(a, b, l)
 		n.SetLink(b, a, l)
@@ -245,14 +245,14 @@ func failingOperation(operation string, err error) func(*cluster, string) {
 
 // everyNode applies fault to all nodes. everyMonitor does the same for monitors.
 func everyNode(fault func(*cluster, string)) func(*cluster, string) {
-	return everyOf((*cluster).names, fault)
+	return faultOnEach((*cluster).nodeNames, fault)
 }
 
 func everyMonitor(fault func(*cluster, string)) func(*cluster, string) {
-	return everyOf((*cluster).monitorNames, fault)
+	return faultOnEach((*cluster).monitorNames, fault)
 }
 
-func everyOf(names func(*cluster) []string, fault func(*cluster, string)) func(*cluster, string) {
+func faultOnEach(names func(*cluster) []string, fault func(*cluster, string)) func(*cluster, string) {
 	return func(c *cluster, _ string) {
 		for _, name := range names(c) {
 			fault(c, name)
@@ -260,12 +260,12 @@ func everyOf(names func(*cluster) []string, fault func(*cluster, string)) func(*
 	}
 }
 
-func (c *cluster) processes() []string     { return slices.Concat(c.names(), c.monitorNames()) }
+func (c *cluster) processes() []string     { return slices.Concat(c.nodeNames(), c.monitorNames()) }
 func (c *cluster) primaryAsList() []string { return []string{c.mapStatus().Primary} }
 
 func (c *cluster) crashProcess(name string) {
 	if c.nodes[name] == nil {
-		c.crashMonitorOf(name)
+		c.crashMonitor(name)
 	} else {
 		c.crash(name)
 	}
@@ -273,12 +273,12 @@ func (c *cluster) crashProcess(name string) {
 
 func (c *cluster) moveFromDeadMachine(name string) {
 	c.powerOff(name)
-	c.moveTo(name, elsewhere)
+	c.moveTo(name, otherHost)
 	c.start(name)
 }
 
 func (c *cluster) moveAndStartBoth(name string) {
-	whileDown(func(c *cluster, name string) { c.moveAway(name, elsewhere) })(c, name)
+	whileDown(func(c *cluster, name string) { c.moveWithClone(name, otherHost) })(c, name)
 	time.Sleep(time.Second)
 	c.startExtraNode(name)
 }
@@ -286,22 +286,22 @@ func (c *cluster) moveAndStartBoth(name string) {
 // moveAllMonitors moves all monitors to addresses that the nodes do not know.
 func (c *cluster) moveAllMonitors(string) {
 	for _, name := range c.monitorNames() {
-		c.crashMonitorOf(name)
-		c.moveTo(name, elsewhere+"-"+name)
+		c.crashMonitor(name)
+		c.moveTo(name, otherHost+"-"+name)
 	}
 	for _, name := range c.monitorNames() {
-		c.startMonitorOf(name)
+		c.startMonitor(name)
 	}
 }
 
-func (c *cluster) returnFromBackup(name string) {
+func (c *cluster) restartFromBackup(name string) {
 	backup := c.nodes[name].mem.Copy()
 	c.mustPut("newer", "v")
 	time.Sleep(200 * time.Millisecond) // Wait for a heartbeat to report the commit.
 	whileDown(func(c *cluster, name string) { c.restore(name, backup) })(c, name)
 }
 
-func (c *cluster) returnMonitorFromBackup(name string) {
+func (c *cluster) restartMonitorFromBackup(name string) {
 	whileDown((*cluster).copyMonitor)(c, name)
 	time.Sleep(3 * time.Second) // Let the peers see a newer log, and the nodes a newer generation.
 	whileDown((*cluster).restoreMonitor)(c, name)
@@ -343,7 +343,7 @@ func (c *cluster) denyProbeDescriptors(name string) {
 // failOneSync fails the next fsync and triggers it with a write, because no status can predict a future error.
 func (c *cluster) failOneSync(name string) {
 	c.nodes[name].disk.Fail("journal sync", 1, syscall.EIO)
-	c.put(c.via, "sync", "v")
+	c.put(c.loadTarget, "sync", "v")
 }
 
 // fillDisk fills a node's disk after the first disk probe, which creates the generation files.
@@ -360,7 +360,7 @@ func (c *cluster) fillJournals(string) {
 	for pass := range 2 {
 		for i, size := 0, segmentBytes/2; size > 0; i++ {
 			require.Less(c.t, i, 100, "the disk does not fill up")
-			if c.http.put(c.via, fmt.Sprint("filler-", pass, "-", i), strings.Repeat("x", size)).code() != "" {
+			if c.http.put(c.loadTarget, fmt.Sprint("filler-", pass, "-", i), strings.Repeat("x", size)).code() != "" {
 				size /= 2
 			}
 		}
@@ -380,21 +380,21 @@ func (c *cluster) slowDownDisk(name string) {
 	}
 }
 
-// neverPromote sets priority 0 for nodes started from now on.
-func (c *cluster) neverPromote(string) {
+// requireNoPromotion sets priority 0 for nodes started from now on.
+func (c *cluster) requireNoPromotion(string) {
 	c.opts.node = func(_ string, o *appnode.Options) { o.Priority = 0 }
 }
 
-// pauseTooLate sends a request to pause failover to a monitor that is frozen until the request has timed out.
-func (c *cluster) pauseTooLate(name string) {
+// sendExpiredPauseRequest sends a request to pause failover to a monitor that is frozen until the request has timed out.
+func (c *cluster) sendExpiredPauseRequest(name string) {
 	url := monitorAt(name) + "/v1/config"
-	c.http.adminWithHang(func() { c.freeze(name) }, http.MethodPatch, url, `{"paused":true}`)
+	c.http.adminWithStall(func() { c.freeze(name) }, http.MethodPatch, url, `{"paused":true}`)
 	c.unfreeze(name)
 }
 
-// oldRegistry returns a fault that restores all monitors from older copies of their disks and then restarts them the
+// staleRegistryFault returns a fault that restores all monitors from older copies of their disks and then restarts them the
 // given number of times.
-func oldRegistry(restarts int) func(*cluster, string) {
+func staleRegistryFault(restarts int) func(*cluster, string) {
 	return func(c *cluster, _ string) {
 		c.copyRegistry()
 		c.restartMonitors(c.restoreMonitor)
@@ -405,10 +405,10 @@ func oldRegistry(restarts int) func(*cluster, string) {
 	}
 }
 
-// emptied returns a fault that crashes the selected nodes together and restarts them with empty disks.
-func emptied(which func(*cluster) []string) func(*cluster, string) {
+// wipeFault returns a fault that crashes the selected nodes together and restarts them with empty disks.
+func wipeFault(selectNodes func(*cluster) []string) func(*cluster, string) {
 	return func(c *cluster, _ string) {
-		names := which(c)
+		names := selectNodes(c)
 		for _, name := range names {
 			c.crash(name)
 		}
@@ -419,20 +419,20 @@ func emptied(which func(*cluster) []string) func(*cluster, string) {
 	}
 }
 
-// fillCopyingDisk fills a copy-on-write disk, on which even writes to the journal's preallocated space fail.
-func (c *cluster) fillCopyingDisk(name string) {
+// fillCopyOnWriteDisk fills a copy-on-write disk, on which even writes to the journal's preallocated space fail.
+func (c *cluster) fillCopyOnWriteDisk(name string) {
 	c.nodes[name].mem.CopyOnWrite()
 	c.fillDisk(name)
 }
 
-func (c *cluster) hangLog(name string) { c.slowLogs(hung, name) }
+func (c *cluster) hangLog(name string) { c.slowLogs(hungLatency, name) }
 
-func addressFaultOf(fault addressFault) func(*cluster, string) {
+func injectVIPFault(fault vipFault) func(*cluster, string) {
 	return func(c *cluster, name string) { vipCluster{c, c.lan}.setFault(name, fault) }
 }
 
-// giveShortCertificate makes a process's next start use a -tls-cert that expires in one second.
-func (c *cluster) giveShortCertificate(name string) {
+// useExpiringCertificate makes a process's next start use a -tls-cert that expires in one second.
+func (c *cluster) useExpiringCertificate(name string) {
 	public, private, err := ed25519.GenerateKey(rand.Reader)
 	require.NoError(c.t, err)
 	template := &x509.Certificate{DNSNames: []string{name}, NotAfter: time.Now().Add(time.Second)}
@@ -447,8 +447,8 @@ func (c *cluster) giveShortCertificate(name string) {
 
 // startNewMonitor starts a monitor that is about to be added, and kills it when the test ends.
 func (c *cluster) startNewMonitor() {
-	c.startMonitorOf(newMonitor)
-	c.t.Cleanup(func() { c.crashMonitorOf(newMonitor) })
+	c.startMonitor(newMonitor)
+	c.t.Cleanup(func() { c.crashMonitor(newMonitor) })
 	time.Sleep(2 * time.Second) // Let the others elect a leader and the new monitor contact them.
 }
 
@@ -468,17 +468,17 @@ func (c *cluster) missReplacement(name string) {
 	c.startNewMonitor()
 	c.adminAtLeader(http.MethodPost, wire.PathMonitors, c.addMonitorBody(newMonitor))
 	c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+c.otherFollower(name), "")
-	c.crashMonitorOf(c.leader())
-	c.startMonitorOf(name)
+	c.crashMonitor(c.leader())
+	c.startMonitor(name)
 }
 
 // replaceAndLoseAnother replaces a dead monitor in the correct order, and then crashes another so that the quorum
 // depends on the new one.
 func (c *cluster) replaceAndLoseAnother(name string) {
-	c.crashMonitorOf(name)
+	c.crashMonitor(name)
 	c.startNewMonitor()
 	require.Empty(c.t, c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+name, "").code())
 	require.Empty(c.t, c.adminAtLeader(http.MethodPost, wire.PathMonitors, c.addMonitorBody(newMonitor)).code())
 	c.waitReady(newMonitor)
-	c.crashMonitorOf(c.otherFollower(name))
+	c.crashMonitor(c.otherFollower(name))
 }

@@ -93,11 +93,11 @@ func (c *cluster) checkFindingMetric(monitor string) {
 	var want, got map[diagnose.Code]int
 	for range 3 {
 		var status wire.Cluster
-		a := c.http.sendWithin(time.Second, http.MethodGet, monitorAt(monitor)+wire.PathCluster, "")
-		if a.code() != "" {
+		resp := c.http.sendWithin(time.Second, http.MethodGet, monitorAt(monitor)+wire.PathCluster, "")
+		if resp.code() != "" {
 			return
 		}
-		require.NoError(c.t, json.Unmarshal(a.body, &status))
+		require.NoError(c.t, json.Unmarshal(resp.body, &status))
 		want, got = nil, map[diagnose.Code]int{}
 		if status.Leader == monitor {
 			want = diagnose.Check(status, time.Now()).Counts()
@@ -117,37 +117,37 @@ func (c *cluster) checkFindingMetric(monitor string) {
 
 // headline is the finding that the status must list first after a fault in the given kinds of processes.
 type headline struct {
-	at   processKinds
-	code diagnose.Code
+	targets processKinds
+	code    diagnose.Code
 	// anySubject is set if the finding need not be about the process into which the fault was injected.
 	anySubject bool
 	// optional is set if the fault goes undetected in some variants, for example until a write reveals it.
 	optional bool
 }
 
-// shows adds a headline about the faulty process, the cluster or the map. For kinds of processes without a headline,
+// withHeadline adds a headline about the faulty process, the cluster or the map. For kinds of processes without a headline,
 // the leader must report no problem: the cluster has recovered, or does not notice the fault within the settle time.
-func (f predictedFault) shows(at processKinds, code diagnose.Code) predictedFault {
-	f.headlines = append(f.headlines, headline{at: at, code: code})
+func (f predictedFault) withHeadline(at processKinds, code diagnose.Code) predictedFault {
+	f.headlines = append(f.headlines, headline{targets: at, code: code})
 	return f
 }
 
-// showsAny is like shows, for a fault that affects several processes or a link between them.
-func (f predictedFault) showsAny(at processKinds, code diagnose.Code) predictedFault {
-	f.headlines = append(f.headlines, headline{at: at, code: code, anySubject: true})
+// withSharedHeadline is like shows, for a fault that affects several processes or a link between them.
+func (f predictedFault) withSharedHeadline(at processKinds, code diagnose.Code) predictedFault {
+	f.headlines = append(f.headlines, headline{targets: at, code: code, anySubject: true})
 	return f
 }
 
-// mayShow is like shows, for a fault that only some variants reveal.
-func (f predictedFault) mayShow(at processKinds, code diagnose.Code) predictedFault {
-	f.headlines = append(f.headlines, headline{at: at, code: code, anySubject: f.at == once, optional: true})
+// withOptionalHeadline is like shows, for a fault that only some variants reveal.
+func (f predictedFault) withOptionalHeadline(at processKinds, code diagnose.Code) predictedFault {
+	f.headlines = append(f.headlines, headline{targets: at, code: code, anySubject: f.targets == atCurrentLeader, optional: true})
 	return f
 }
 
 // headlineAt returns the expected headline for a kind of process, or the zero value.
 func (f predictedFault) headlineAt(kind processKinds) headline {
 	for _, h := range f.headlines {
-		if h.at&kind != 0 {
+		if h.targets&kind != 0 {
 			return h
 		}
 	}

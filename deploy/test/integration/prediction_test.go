@@ -57,7 +57,7 @@ func TestPredictions(t *testing.T) {
 	count := 0
 	for row, fault := range predictedFaults() {
 		for column, kind := range targetsByKind() {
-			if kind[0].kind&fault.at == 0 {
+			if kind[0].kind&fault.targets == 0 {
 				continue
 			}
 			count++
@@ -68,7 +68,7 @@ func TestPredictions(t *testing.T) {
 				}
 				p, busy := kind[variant/2], variant%2 == 1
 				p.cluster.secret = fault.secret
-				if fault.settle == quietDiskDelay && os.Getenv(runsVariable) == "" {
+				if fault.settleTime == quietDiskDelay && os.Getenv(runsVariable) == "" {
 					p.cluster.monitor = frequentGenerations
 				}
 				t.Run(fault.name+"/"+p.name+map[bool]string{false: "/quiet", true: "/busy"}[busy], func(t *testing.T) {
@@ -76,7 +76,7 @@ func TestPredictions(t *testing.T) {
 						testsize.FullOnly(t)
 					}
 					t.Parallel()
-					withCluster(t, p.cluster, func(_ *testing.T, c *cluster) { c.tryPrediction(fault, p, busy) })
+					withCluster(t, p.cluster, func(_ *testing.T, c *cluster) { c.checkPrediction(fault, p, busy) })
 				})
 			}
 		}
@@ -95,12 +95,12 @@ const (
 	atLeader // of three monitors
 	atOtherMonitor
 
-	atNodes    = atPrimary | atStandby | atAsyncStandby // nodes with a replica
-	atThree    = atLeader | atOtherMonitor
-	atMonitors = atOnlyMonitor | atThree
-	atAll      = atNodes | atMonitors
-	// once selects a cluster-wide fault, which is tested with one monitor and with three.
-	once = atOnlyMonitor | atLeader
+	atNodes              = atPrimary | atStandby | atAsyncStandby // nodes with a replica
+	atReplicatedMonitors = atLeader | atOtherMonitor
+	atMonitors           = atOnlyMonitor | atReplicatedMonitors
+	atAll                = atNodes | atMonitors
+	// atCurrentLeader selects a cluster-wide fault, which is tested with one monitor and with three.
+	atCurrentLeader = atOnlyMonitor | atLeader
 )
 
 // faultTarget identifies a cluster layout and the process into which a fault is injected.
@@ -117,13 +117,13 @@ func targetsByKind() [][]faultTarget {
 	standby := func(c *cluster) string { return c.allMaps()[protocol.DefaultMapName].Failover.Candidate }
 	spare := func(c *cluster) string { return c.mapStatus().Spares[0] }
 	asyncStandby := func(c *cluster) string {
-		c.addAsyncStandby(far, farLink)
-		c.waitFollowing(far)
-		return far
+		c.addAsyncStandby(asyncName, wanLink)
+		c.waitAsyncCaughtUp(asyncName)
+		return asyncName
 	}
 	shape := func(nodes, copies, monitors int) clusterOptions {
 		return clusterOptions{nodes: nodes, replicas: copies, monitors: monitors, node: func(name string, o *appnode.Options) {
-			o.Async = name == far
+			o.Async = name == asyncName
 		}}
 	}
 	return [][]faultTarget{
@@ -147,11 +147,11 @@ func targetsByKind() [][]faultTarget {
 	}
 }
 
-// tryPrediction runs one case of [TestPredictions].
-func (c *cluster) tryPrediction(fault predictedFault, p faultTarget, busy bool) {
+// checkPrediction runs one case of [TestPredictions].
+func (c *cluster) checkPrediction(fault predictedFault, p faultTarget, busy bool) {
 	c.t.Cleanup(c.crashAll)
 	c.waitReady(c.monitorNames()...)
-	if fault.virtual {
+	if fault.vip {
 		addVIP(c, new(lan)).holder()
 		time.Sleep(conflictProbeDelay)
 	}
@@ -159,11 +159,11 @@ func (c *cluster) tryPrediction(fault predictedFault, p faultTarget, busy bool) 
 	target := p.find(c)
 	c.mustPut("before", "v")
 	time.Sleep(200 * time.Millisecond) // Let the write reach an asynchronous standby.
-	settle := cmp.Or(fault.settle, settleDelay)
+	settle := cmp.Or(fault.settleTime, settleDelay)
 	if settle == quietDiskDelay {
 		time.Sleep(lastWriteDelay)
 		if p.cluster.monitor != nil {
-			settle = stallNoticed
+			settle = stallDetectionTime
 		}
 	}
 	fault.inject(c, target)
@@ -177,9 +177,11 @@ func (c *cluster) tryPrediction(fault predictedFault, p faultTarget, busy bool) 
 	all := c.predictions()
 	c.checkFindings(all)
 	c.checkHeadline(all, fault.headlineAt(p.kind), target)
-	if fault.named != "" {
-		names := func(p prediction) bool { return strings.Contains(strings.Join(p.health.Problems, "\n"), fault.named) }
-		require.True(c.t, slices.ContainsFunc(all, names), "no status reports %q: %v", fault.named, all)
+	if fault.wantProblem != "" {
+		names := func(p prediction) bool {
+			return strings.Contains(strings.Join(p.health.Problems, "\n"), fault.wantProblem)
+		}
+		require.True(c.t, slices.ContainsFunc(all, names), "no status reports %q: %v", fault.wantProblem, all)
 	}
 	for _, p := range all {
 		require.False(c.t, fault.unhealthy && p.health.Code == health.Healthy, "%v", p)
@@ -217,7 +219,7 @@ func (c *cluster) addresses() (all []string) {
 	for _, name := range c.monitorNames() {
 		all = append(all, monitorAt(name))
 	}
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		all = append(all, address(name))
 	}
 	return all
@@ -238,12 +240,12 @@ func (c *cluster) anyAddress() string {
 func (c *cluster) predictions() []prediction {
 	for range 3 {
 		before := c.latestVersion()
-		all := c.askForPredictions()
+		all := c.queryPredictions()
 		if c.latestVersion() == before {
 			return all
 		}
 	}
-	return c.askForPredictions()
+	return c.queryPredictions()
 }
 
 // latestVersion returns the highest configuration version of the default map among the processes that respond
@@ -251,24 +253,24 @@ func (c *cluster) predictions() []prediction {
 func (c *cluster) latestVersion() (latest protocol.Version) {
 	for _, at := range c.addresses() {
 		var status wire.Cluster
-		a := c.http.sendWithin(time.Millisecond, http.MethodGet, at+wire.PathCluster, "")
-		if a.code() == "" && json.Unmarshal(a.body, &status) == nil && len(status.Maps) > 0 {
+		resp := c.http.sendWithin(time.Millisecond, http.MethodGet, at+wire.PathCluster, "")
+		if resp.code() == "" && json.Unmarshal(resp.body, &status) == nil && len(status.Maps) > 0 {
 			latest = max(latest, status.Maps[0].Version)
 		}
 	}
 	return latest
 }
 
-// askForPredictions queries all processes concurrently.
-func (c *cluster) askForPredictions() []prediction {
+// queryPredictions queries all processes concurrently.
+func (c *cluster) queryPredictions() []prediction {
 	c.http.close() // Each CLI invocation opens new connections.
 	addresses := c.addresses()
 	all := make([]prediction, len(addresses))
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, at := range addresses {
-		asking.Go(func() { all[i] = c.predictionAt(at) })
+		wg.Go(func() { all[i] = c.predictionAt(at) })
 	}
-	asking.Wait()
+	wg.Wait()
 	return slices.DeleteFunc(all, func(p prediction) bool { return p.address == "" })
 }
 
@@ -277,11 +279,11 @@ func (c *cluster) askForPredictions() []prediction {
 func (c *cluster) predictionAt(at string) prediction {
 	get := func(path string) response { return c.http.sendWithin(5*time.Second, http.MethodGet, at+path, "") }
 	var read, ready response
-	var asking sync.WaitGroup
-	asking.Go(func() { read = get("/health") })
-	asking.Go(func() { ready = get("/readyz") })
+	var wg sync.WaitGroup
+	wg.Go(func() { read = get("/health") })
+	wg.Go(func() { ready = get("/readyz") })
 	responded := get(wire.PathCluster)
-	asking.Wait()
+	wg.Wait()
 	var status wire.Cluster
 	if responded.code() != "" || ready.err != nil || json.Unmarshal(responded.body, &status) != nil {
 		return prediction{}
@@ -319,16 +321,16 @@ func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
 		require.Equal(c.t, health.NotServed, p.health.Code, "%v", p)
 		return
 	}
-	a := c.http.sendWithin(servedTimeout, http.MethodGet, p.address+"/v1/kv/before", "")
-	if a.code() == "" {
-		require.Equal(c.t, "v", string(a.body), "%v", p)
+	resp := c.http.sendWithin(servedTimeout, http.MethodGet, p.address+"/v1/kv/before", "")
+	if resp.code() == "" {
+		require.Equal(c.t, "v", string(resp.body), "%v", p)
 		if !mayWrite {
 			return
 		}
-		a = c.http.sendWithin(servedTimeout, http.MethodPut, p.address+"/v1/kv/served", strings.Repeat("v", 100))
+		resp = c.http.sendWithin(servedTimeout, http.MethodPut, p.address+"/v1/kv/served", strings.Repeat("v", 100))
 	}
 	if p.noProblems || p.health.Code != health.NotServed {
-		require.Empty(c.t, a.code(), "request failed (%s), but %v", a.body, p)
+		require.Empty(c.t, resp.code(), "request failed (%s), but %v", resp.body, p)
 	}
 }
 
@@ -341,7 +343,7 @@ func (c *cluster) checkTakeover(all []prediction, lateHeartbeats bool) {
 	}
 	for _, p := range all {
 		// Only disconnect the process. It may be blocked on its disk, so it is stopped later.
-		c.logs.note(p.primary + " is killed")
+		c.logs.logAction(p.primary + " is killed")
 		c.net.Crash(c.http.host(p.primary))
 	}
 	deadline := time.Now().Add(takeoverTimeout)
@@ -371,8 +373,8 @@ func (c *cluster) checkTakeover(all []prediction, lateHeartbeats bool) {
 // healthy cluster.
 func (c *cluster) checkAddress(all []prediction) {
 	if c.lan != nil && slices.ContainsFunc(all, func(p prediction) bool { return p.noProblems || p.health.Code == health.Healthy }) {
-		a := vipCluster{c, c.lan}.client("").sendWithin(servedTimeout, http.MethodGet, virtualAt+"/v1/kv/before", "")
-		require.Empty(c.t, a.code(), "the VIP is not served, but %v", all)
+		resp := vipCluster{c, c.lan}.client("").sendWithin(servedTimeout, http.MethodGet, vipAddress+"/v1/kv/before", "")
+		require.Empty(c.t, resp.code(), "the VIP is not served, but %v", all)
 	}
 }
 
@@ -386,9 +388,9 @@ func (c *cluster) crashAll() {
 		c.net.Crash(host)
 	}
 	for _, name := range c.monitorNames() {
-		c.crashMonitorOf(name)
+		c.crashMonitor(name)
 	}
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		c.crash(name)
 	}
 }

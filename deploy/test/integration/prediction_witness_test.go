@@ -21,8 +21,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// bucketNoticed bounds the time until both monitors know that one of them cannot reach the bucket.
-const bucketNoticed = witness.ReadInterval + witness.Timeout + 500*time.Millisecond
+// bucketFaultDetectionTime bounds the time until both monitors know that one of them cannot reach the bucket.
+const bucketFaultDetectionTime = witness.ReadInterval + witness.Timeout + 500*time.Millisecond
 
 // nextLoss identifies what fails after the status has been captured.
 type nextLoss string
@@ -42,28 +42,28 @@ const (
 	fullFailover    failoverClaim = "possible"
 )
 
-// bucketSubject identifies the subject of a headline by its role before the fault.
-type bucketSubject int
+// witnessSubject identifies the subject of a headline by its role before the fault.
+type witnessSubject int
 
 const (
-	primaryNode bucketSubject = iota + 1
+	primaryNode witnessSubject = iota + 1
 	primaryMonitor
 	standbyMonitor
 )
 
-// bucketFault is a test case of [TestPredictions_Witness].
-type bucketFault struct {
-	name        string
-	inject      func(c *cluster, primary, standby sharedMachine)
-	settle      time.Duration // 0 means quickSettleDelay
-	promise     failoverClaim
-	code        diagnose.Code // headline code; empty if there is no problem
-	subject     bucketSubject // headline subject; 0 if the fault affects both machines
-	named       string        // text that some status must list as a problem; empty if all are healthy
-	alerts      bool          // the leader's metrics report a witness fault
-	also        []nextLoss    // losses tested at full size in addition to the primary's machine
-	generations bool          // only a write reveals the fault, so use frequentGenerations
-	slower      time.Duration // added to takeoverTimeout
+// witnessFault is a test case of [TestPredictions_Witness].
+type witnessFault struct {
+	name         string
+	inject       func(c *cluster, primary, standby sharedMachine)
+	settleTime   time.Duration // 0 means quickSettleDelay
+	claim        failoverClaim
+	code         diagnose.Code  // headline code; empty if there is no problem
+	subject      witnessSubject // headline subject; 0 if the fault affects both machines
+	wantProblem  string         // text that some status must list as a problem; empty if all are healthy
+	wantAlert    bool           // the leader's metrics report a witness fault
+	extraLosses  []nextLoss     // losses tested at full size in addition to the primary's machine
+	needsWrite   bool           // only a write reveals the fault, so use frequentGenerations
+	extraTimeout time.Duration  // added to takeoverTimeout
 }
 
 // TestPredictions_Witness is [TestPredictions] for two machines and a bucket. After capturing the status, it powers off
@@ -76,30 +76,30 @@ func TestPredictions_Witness(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	tryAll := os.Getenv(runsVariable) != ""
-	for row, fault := range bucketFaults() {
-		if tryAll && fault.promise != noFailover {
-			fault.also = []nextLoss{standbyMachine, primaryProcess}
+	for row, fault := range witnessFaults() {
+		if tryAll && fault.claim != noFailover {
+			fault.extraLosses = []nextLoss{standbyMachine, primaryProcess}
 		}
 		o := twoMachines()
-		if fault.generations {
+		if fault.needsWrite {
 			o.monitor = frequentGenerations
 		}
-		for column, loss := range append([]nextLoss{primaryMachine}, fault.also...) {
+		for column, loss := range append([]nextLoss{primaryMachine}, fault.extraLosses...) {
 			for variant, leader := range []string{"primary on leader's machine", "primary on follower's machine"} {
 				if variant != (row+column)%2 && !tryAll {
 					continue
 				}
 				t.Run(fmt.Sprint(fault.name, "/", leader, "/", loss), func(t *testing.T) {
 					t.Parallel()
-					withCluster(t, o, func(_ *testing.T, c *cluster) { c.tryBucketPrediction(fault, variant == 0, loss) })
+					withCluster(t, o, func(_ *testing.T, c *cluster) { c.checkWitnessPrediction(fault, variant == 0, loss) })
 				})
 			}
 		}
 	}
 }
 
-// bucketFaults returns the cases of [TestPredictions_Witness]. Add one for each new kind of fault.
-func bucketFaults() []bucketFault {
+// witnessFaults returns the cases of [TestPredictions_Witness]. Add one for each new kind of fault.
+func witnessFaults() []witnessFault {
 	type machine = sharedMachine
 	const (
 		down      = "is down"
@@ -107,20 +107,20 @@ func bucketFaults() []bucketFault {
 		missing   = "witness does not list"
 		untested  = "bucket test did not pass"
 	)
-	return []bucketFault{
-		{name: "no fault", promise: fullFailover, also: []nextLoss{standbyMachine}, inject: func(*cluster, machine, machine) {}},
-		{name: "slow bucket", promise: fullFailover, slower: 2 * time.Second, inject: func(c *cluster, _, _ machine) {
+	return []witnessFault{
+		{name: "no fault", claim: fullFailover, extraLosses: []nextLoss{standbyMachine}, inject: func(*cluster, machine, machine) {}},
+		{name: "slow bucket", claim: fullFailover, extraTimeout: 2 * time.Second, inject: func(c *cluster, _, _ machine) {
 			c.bucket.SetFaults(fakebucket.Faults{Delay: 800 * time.Millisecond})
 		}},
 
 		// Machines.
 		{
-			name: "power loss", promise: noFailover, named: down,
+			name: "power loss", claim: noFailover, wantProblem: down,
 			code: diagnose.NodeDown, subject: primaryNode,
-			inject: func(c *cluster, p, _ machine) { c.loseMachineOf(p) },
+			inject: func(c *cluster, p, _ machine) { c.powerOffAndAwaitTakeover(p) },
 		},
 		{
-			name: "disk hangs", promise: noFailover, named: "disk", generations: true, settle: stallNoticed, alerts: true,
+			name: "disk hangs", claim: noFailover, wantProblem: "disk", needsWrite: true, settleTime: stallDetectionTime, wantAlert: true,
 			code: diagnose.DiskSlow, subject: primaryNode,
 			inject: func(c *cluster, p, _ machine) {
 				c.stallDisk(p.node)
@@ -129,20 +129,20 @@ func bucketFaults() []bucketFault {
 			},
 		},
 		{
-			name: "link cut", promise: noFailover, named: down,
+			name: "link cut", claim: noFailover, wantProblem: down,
 			code:   diagnose.NodeDown,
-			inject: func(c *cluster, _, _ machine) { c.cutMachines() },
+			inject: func(c *cluster, _, _ machine) { c.partitionMachines() },
 		},
 		{
-			name: "only the outdated machine starts", promise: noFailover, named: missing,
+			name: "only the outdated machine starts", claim: noFailover, wantProblem: missing,
 			code: diagnose.ClusterUnknown,
 			inject: func(c *cluster, p, s machine) {
-				c.loseMachineOf(s)
+				c.powerOffAndAwaitTakeover(s)
 				c.powerOffMachine(p)
 				c.startMachine(s)
 			},
 		},
-		{name: "empty disk", promise: fullFailover, inject: func(c *cluster, p, s machine) {
+		{name: "empty disk", claim: fullFailover, inject: func(c *cluster, p, s machine) {
 			c.crash(p.node) // After a power loss, the empty node would wait half a minute for its name.
 			c.loseMonitor(p)
 			c.waitInSync(s.node)
@@ -154,14 +154,14 @@ func bucketFaults() []bucketFault {
 
 		// The monitor on the standby's machine.
 		{
-			name: "monitor crashed", promise: limitedFailover, named: down,
+			name: "monitor crashed", claim: limitedFailover, wantProblem: down,
 			code: diagnose.MonitorDown, subject: standbyMonitor,
 			inject: func(c *cluster, _, s machine) {
-				c.crashMonitorOf(s.monitor)
+				c.crashMonitor(s.monitor)
 			},
 		},
 		{
-			name: "monitor removed", promise: limitedFailover, named: "only one monitor",
+			name: "monitor removed", claim: limitedFailover, wantProblem: "only one monitor",
 			code: diagnose.WitnessRedundant,
 			inject: func(c *cluster, p, s machine) {
 				c.loseMonitor(s)
@@ -169,32 +169,32 @@ func bucketFaults() []bucketFault {
 			},
 		},
 		{
-			name: "monitor missing", promise: limitedFailover, named: missing, alerts: true,
+			name: "monitor missing", claim: limitedFailover, wantProblem: missing, wantAlert: true,
 			code: diagnose.WitnessUnusable, subject: standbyMonitor,
 			inject: func(c *cluster, p, s machine) {
 				c.loseMonitor(s)
-				c.cutBucket(p)
+				c.partitionFromBucket(p)
 				c.startMachine(s)
 			},
 		},
 
 		// The bucket.
 		{
-			name: "unreachable for the standby", promise: limitedFailover, named: unreached, alerts: true, settle: bucketNoticed,
+			name: "unreachable for the standby", claim: limitedFailover, wantProblem: unreached, wantAlert: true, settleTime: bucketFaultDetectionTime,
 			code: diagnose.WitnessUnusable, subject: standbyMonitor,
-			inject: func(c *cluster, _, s machine) { c.cutBucket(s) },
+			inject: func(c *cluster, _, s machine) { c.partitionFromBucket(s) },
 		},
 		{
-			name: "unreachable for the primary", promise: fullFailover, named: unreached, alerts: true, settle: bucketNoticed,
+			name: "unreachable for the primary", claim: fullFailover, wantProblem: unreached, wantAlert: true, settleTime: bucketFaultDetectionTime,
 			code: diagnose.WitnessUnusable, subject: primaryMonitor,
-			also: []nextLoss{standbyMachine}, inject: func(c *cluster, p, _ machine) { c.cutBucket(p) },
+			extraLosses: []nextLoss{standbyMachine}, inject: func(c *cluster, p, _ machine) { c.partitionFromBucket(p) },
 		},
 		{
-			name: "unreachable, and both machines start", promise: limitedFailover, named: unreached, alerts: true,
-			code:   diagnose.WitnessUnusable,
-			settle: settleDelay, also: []nextLoss{primaryProcess},
+			name: "unreachable, and both machines start", claim: limitedFailover, wantProblem: unreached, wantAlert: true,
+			code:       diagnose.WitnessUnusable,
+			settleTime: settleDelay, extraLosses: []nextLoss{primaryProcess},
 			inject: func(c *cluster, p, s machine) {
-				c.cutBucket(p, s)
+				c.partitionFromBucket(p, s)
 				c.powerOffMachine(p)
 				c.powerOffMachine(s)
 				c.startMachine(p)
@@ -202,144 +202,146 @@ func bucketFaults() []bucketFault {
 			},
 		},
 		{
-			name: "unreachable, and then a machine is lost", promise: noFailover, named: unreached, settle: settleDelay,
+			name: "unreachable, and then a machine is lost", claim: noFailover, wantProblem: unreached, settleTime: settleDelay,
 			code: diagnose.NodeDown, subject: primaryNode,
 			inject: func(c *cluster, p, s machine) {
-				c.cutBucket(p, s)
+				c.partitionFromBucket(p, s)
 				c.powerOffMachine(p)
 			},
 		},
 		{
-			name: "a machine is lost, and then the bucket", promise: noFailover, named: "only until it restarts", alerts: true,
+			name: "a machine is lost, and then the bucket", claim: noFailover, wantProblem: "only until it restarts", wantAlert: true,
 			code: diagnose.NodeDown, subject: primaryNode,
-			settle: bucketNoticed, inject: func(c *cluster, p, s machine) {
-				c.loseMachineOf(p)
-				c.cutBucket(s)
+			settleTime: bucketFaultDetectionTime, inject: func(c *cluster, p, s machine) {
+				c.powerOffAndAwaitTakeover(p)
+				c.partitionFromBucket(s)
 			},
 		},
-		{name: "object deleted", promise: fullFailover, settle: bucketNoticed, inject: func(c *cluster, _, _ machine) {
+		{name: "object deleted", claim: fullFailover, settleTime: bucketFaultDetectionTime, inject: func(c *cluster, _, _ machine) {
 			c.bucket.SetObjects(nil)
 		}},
 		{
-			name: "object deleted while acquired", promise: noFailover, named: missing, alerts: true, settle: bucketNoticed,
+			name: "object deleted while acquired", claim: noFailover, wantProblem: missing, wantAlert: true, settleTime: bucketFaultDetectionTime,
 			code: diagnose.NodeDown, subject: primaryNode,
 			inject: func(c *cluster, p, _ machine) {
-				c.loseMachineOf(p)
+				c.powerOffAndAwaitTakeover(p)
 				c.bucket.SetObjects(nil)
 			},
 		},
 		{
-			name: "older object", promise: noFailover, named: down, settle: bucketNoticed,
+			name: "older object", claim: noFailover, wantProblem: down, settleTime: bucketFaultDetectionTime,
 			code: diagnose.NodeDown,
 			inject: func(c *cluster, _, _ machine) {
 				older := c.bucket.Objects()
-				c.cutMachines()
-				c.eventually("a monitor acquires the witness", func() bool { return len(c.namesInObject()) == 1 })
+				c.partitionMachines()
+				c.eventually("a monitor acquires the witness", func() bool { return len(c.witnessInSyncNames()) == 1 })
 				c.bucket.SetObjects(older)
 			},
 		},
 		{
-			name: "write responses lost", promise: limitedFailover, named: untested, alerts: true, generations: true,
-			code:   diagnose.WitnessUnusable,
-			settle: 40 * time.Second, // Allows for a generation increment, a release and both monitors' self-tests in turn.
+			name: "write responses lost", claim: limitedFailover, wantProblem: untested, wantAlert: true, needsWrite: true,
+			code:       diagnose.WitnessUnusable,
+			settleTime: 40 * time.Second, // Allows for a generation increment, a release and both monitors' self-tests in turn.
 			inject: func(c *cluster, _, _ machine) {
-				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, DropsWriteResponses: true})
+				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, DropWriteResponses: true})
 			},
 		},
 		{
-			name: "unquoted ETags", promise: fullFailover, settle: settleDelay,
+			name: "unquoted ETags", claim: fullFailover, settleTime: settleDelay,
 			inject: func(c *cluster, p, s machine) {
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, UnquotedETags: true})
 				for _, m := range []machine{s, p} { // Each monitor tests the object store on startup.
-					c.crashMonitorOf(m.monitor)
+					c.crashMonitor(m.monitor)
 					c.startMachine(m)
 				}
 				c.waitWitnessHealthy()
 			},
 		},
 		{
-			name: "conditions ignored", promise: limitedFailover, named: untested, alerts: true, settle: settleDelay,
+			name: "conditions ignored", claim: limitedFailover, wantProblem: untested, wantAlert: true, settleTime: settleDelay,
 			code: diagnose.WitnessUnusable,
 			inject: func(c *cluster, _, s machine) {
-				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, IgnoresConditions: true})
-				c.crashMonitorOf(s.monitor) // It tests the object store on startup.
+				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, IgnoreConditions: true})
+				c.crashMonitor(s.monitor) // It tests the object store on startup.
 				c.startMachine(s)
 			},
 		},
 	}
 }
 
-// loseMachineOf powers off m and waits until the other machine is serving alone.
-func (c *cluster) loseMachineOf(m sharedMachine) {
+// powerOffAndAwaitTakeover powers off m and waits until the other machine is serving alone.
+func (c *cluster) powerOffAndAwaitTakeover(m sharedMachine) {
 	c.powerOffMachine(m)
 	c.waitInSync(m.other().node)
 }
 
 // loseMonitor crashes m's monitor and waits until its peer has acquired the witness and is the leader.
 func (c *cluster) loseMonitor(m sharedMachine) {
-	c.crashMonitorOf(m.monitor)
+	c.crashMonitor(m.monitor)
 	c.eventually("the other monitor acquires the witness", func() bool {
-		return slices.Equal(c.namesInObject(), []string{m.other().monitor})
+		return slices.Equal(c.witnessInSyncNames(), []string{m.other().monitor})
 	})
 	time.Sleep(bucketDelay) // Let the response arrive.
 	c.waitReady(m.other().monitor)
 }
 
-// tryBucketPrediction runs one case of [TestPredictions_Witness].
-func (c *cluster) tryBucketPrediction(fault bucketFault, withLeader bool, loss nextLoss) {
+// checkWitnessPrediction runs one case of [TestPredictions_Witness].
+func (c *cluster) checkWitnessPrediction(fault witnessFault, withLeader bool, loss nextLoss) {
 	c.t.Cleanup(c.crashAll)
 	first := c.placePrimary(withLeader)
 	c.mustPut("before", "v")
 	fault.inject(c, first, first.other())
-	time.Sleep(cmp.Or(fault.settle, quickSettleDelay))
+	time.Sleep(cmp.Or(fault.settleTime, quickSettleDelay))
 
 	all := c.predictions()
 	c.checkFindings(all)
-	subject := map[bucketSubject]string{
+	subject := map[witnessSubject]string{
 		primaryNode: first.node, primaryMonitor: first.monitor, standbyMonitor: first.other().monitor,
 	}[fault.subject]
 	c.checkHeadline(all, headline{code: fault.code, anySubject: subject == ""}, subject)
-	says := func(p prediction) bool { return strings.Contains(strings.Join(p.health.Problems, "\n"), fault.named) }
-	require.True(c.t, slices.ContainsFunc(all, says), "no status reports %q: %v", fault.named, all)
+	says := func(p prediction) bool {
+		return strings.Contains(strings.Join(p.health.Problems, "\n"), fault.wantProblem)
+	}
+	require.True(c.t, slices.ContainsFunc(all, says), "no status reports %q: %v", fault.wantProblem, all)
 	for _, p := range all {
-		require.Equal(c.t, fault.named == "", p.health.Code == health.Healthy, "%v", p)
-		require.Equal(c.t, fault.named == "", p.noProblems, "%v", p)
+		require.Equal(c.t, fault.wantProblem == "", p.health.Code == health.Healthy, "%v", p)
+		require.Equal(c.t, fault.wantProblem == "", p.noProblems, "%v", p)
 		c.checkServedAsPredicted(p, true)
 	}
-	c.checkBucketMetrics(fault.alerts)
+	c.checkWitnessMetrics(fault.wantAlert)
 
 	all = slices.DeleteFunc(c.predictions(), func(p prediction) bool { return p.candidate == "" })
-	require.Equal(c.t, fault.promise == noFailover, len(all) == 0, "%v", all)
+	require.Equal(c.t, fault.claim == noFailover, len(all) == 0, "%v", all)
 	for _, p := range all {
-		require.Equal(c.t, fault.promise == fullFailover, p.status.Maps[0].Failover.Possible, "%v", p)
+		require.Equal(c.t, fault.claim == fullFailover, p.status.Maps[0].Failover.Possible, "%v", p)
 	}
 	if len(all) > 0 {
 		c.checkSameFailover(all[0])
-		c.checkLoss(all, loss, takeoverTimeout+fault.slower)
+		c.checkLoss(all, loss, takeoverTimeout+fault.extraTimeout)
 	}
 }
 
-// checkBucketMetrics checks the witness alert metrics on the leader, if there is one.
-func (c *cluster) checkBucketMetrics(inFault bool) {
+// checkWitnessMetrics checks the witness alert metrics on the leader, if there is one.
+func (c *cluster) checkWitnessMetrics(inFault bool) {
 	var text string
 	for _, name := range c.monitorNames() {
-		a := c.http.sendWithin(time.Millisecond, http.MethodGet, monitorAt(name)+"/metrics", "")
-		if strings.Contains(string(a.body), "\nunderstudy_is_leader 1\n") {
-			text = string(a.body)
+		resp := c.http.sendWithin(time.Millisecond, http.MethodGet, monitorAt(name)+"/metrics", "")
+		if strings.Contains(string(resp.body), "\nunderstudy_is_leader 1\n") {
+			text = string(resp.body)
 		}
 	}
 	require.Equal(c.t, inFault, strings.Contains(text, "\nunderstudy_bucket_trouble 1\n"), "witness fault metric")
-	require.NotContains(c.t, text, `monitor="`+bucketName+`"`)
+	require.NotContains(c.t, text, `monitor="`+witnessName+`"`)
 }
 
 // checkSameFailover asserts that the explain and map status endpoints agree with the cluster status.
 func (c *cluster) checkSameFailover(p prediction) {
 	var explained wire.Explain
-	var alone wire.MapStatus
+	var soloStatus wire.MapStatus
 	require.NoError(c.t, json.Unmarshal(c.http.send(http.MethodGet, p.address+"/v1/explain", "").body, &explained))
-	require.NoError(c.t, json.Unmarshal(c.http.send(http.MethodGet, p.address+wire.PathMaps+"/default", "").body, &alone))
-	require.Equal(c.t, p.status.Maps[0].Failover, alone.Failover)
-	require.Equal(c.t, alone.Failover.Reason, explained.Maps[0].Prediction.Reason)
+	require.NoError(c.t, json.Unmarshal(c.http.send(http.MethodGet, p.address+wire.PathMaps+"/default", "").body, &soloStatus))
+	require.Equal(c.t, p.status.Maps[0].Failover, soloStatus.Failover)
+	require.Equal(c.t, soloStatus.Failover.Reason, explained.Maps[0].Prediction.Reason)
 }
 
 // checkLoss injects a loss and compares the outcome with the predictions, which must all name a candidate.
@@ -348,21 +350,21 @@ func (c *cluster) checkLoss(all []prediction, loss nextLoss, timeout time.Durati
 		c.checkTakeover(all, false)
 		return
 	}
-	lost := machineOf(all[0].primary)
+	lost := machineHosting(all[0].primary)
 	if loss == standbyMachine {
 		lost = lost.other()
 	}
 	c.powerOffMachine(lost)
-	stays, deadline, serves := lost.other().node, time.Now().Add(timeout), false
-	for !serves && time.Now().Before(deadline) {
+	survivor, deadline, serving := lost.other().node, time.Now().Add(timeout), false
+	for !serving && time.Now().Before(deadline) {
 		time.Sleep(100 * time.Millisecond)
-		serves = c.http.sendWithin(time.Until(deadline), http.MethodPut, address(stays)+"/v1/kv/after", "v").code() == ""
+		serving = c.http.sendWithin(time.Until(deadline), http.MethodPut, address(survivor)+"/v1/kv/after", "v").code() == ""
 	}
 	for _, p := range all {
 		_, needed, _ := strings.Cut(p.health.Summary, "requests would wait if the machine of ")
-		require.Equal(c.t, !strings.Contains(needed, lost.node), serves, "%s is lost, and %v", lost.node, p)
+		require.Equal(c.t, !strings.Contains(needed, lost.node), serving, "%s is lost, and %v", lost.node, p)
 	}
-	if serves {
-		require.Equal(c.t, "v", string(c.http.get(address(stays), "before").body))
+	if serving {
+		require.Equal(c.t, "v", string(c.http.get(address(survivor), "before").body))
 	}
 }

@@ -18,10 +18,10 @@ func TestForcedFailover_LosesOnlyReportedWrites(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		first, second := c.roles()
 		put := func(key, value string) string {
-			a := c.http.put(monitorAddress, key, value)
-			require.NoError(t, a.err)
-			require.Equal(t, http.StatusNoContent, a.status, string(a.body))
-			return a.header.Get(wire.HeaderRevision)
+			resp := c.http.put(monitorAddress, key, value)
+			require.NoError(t, resp.err)
+			require.Equal(t, http.StatusNoContent, resp.status, string(resp.body))
+			return resp.header.Get(wire.HeaderRevision)
 		}
 		put("kept", "1")
 		c.crash(second)
@@ -41,17 +41,17 @@ func TestForcedFailover_LosesOnlyReportedWrites(t *testing.T) {
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
 		require.Equal(t, problem.NotFound, c.http.get(monitorAddress, "lost").code())
 		now := put("after", "1")
-		a := c.http.send(http.MethodGet, address(second)+"/v1/kv/kept", "", wire.HeaderConsistency, wire.Session, wire.HeaderRevision, lost)
-		require.Equal(t, "1", string(a.body), "new revisions must exceed the lost ones")
-		a = c.http.send(http.MethodGet, address(second)+"/v1/kv/kept", "", wire.HeaderConsistency, wire.Session, wire.HeaderRevision, now)
-		require.Equal(t, "1", string(a.body))
+		resp := c.http.send(http.MethodGet, address(second)+"/v1/kv/kept", "", wire.HeaderConsistency, wire.Session, wire.HeaderRevision, lost)
+		require.Equal(t, "1", string(resp.body), "new revisions must exceed the lost ones")
+		resp = c.http.send(http.MethodGet, address(second)+"/v1/kv/kept", "", wire.HeaderConsistency, wire.Session, wire.HeaderRevision, now)
+		require.Equal(t, "1", string(resp.body))
 		require.Equal(t, problem.PreconditionFailed, c.http.send(http.MethodPut, monitorAddress+"/v1/kv/kept", "2", "If-Match", `"`+lost+`"`).code())
 
 		c.start(first)
 		c.waitInSync(first, second)
 		require.Equal(t, second, c.mapStatus().Primary)
 		require.Equal(t, 1, c.logs.count("a forced failover discarded this replica's history"))
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			s, err := c.http.replica(name)
 			require.NoError(t, err)
 			require.Equal(t, map[string]string{"kept": "1", "after": "1"}, s.values, name)

@@ -20,13 +20,13 @@ import (
 
 // loseRegistry crashes every monitor, wipes its disk and restarts it.
 func (c *cluster) loseRegistry() {
-	c.logs.note("the registry is lost")
+	c.logs.logAction("the registry is lost")
 	for _, name := range c.monitorNames() {
-		c.crashMonitorOf(name)
+		c.crashMonitor(name)
 	}
 	for _, name := range c.monitorNames() {
 		c.wipeMonitor(name)
-		c.startMonitorOf(name)
+		c.startMonitor(name)
 	}
 	c.eventually("a leader", func() bool { return c.leader() != "" })
 	time.Sleep(2 * time.Second) // long enough for every running node to send a heartbeat
@@ -41,19 +41,19 @@ func (c *cluster) rebuild(node string, force bool) response {
 
 func (c *cluster) mustRebuild(node string, force bool) wire.RebuildResponse {
 	c.t.Helper()
-	a := c.rebuild(node, force)
-	require.Empty(c.t, a.code(), "%s", a.body)
+	resp := c.rebuild(node, force)
+	require.Empty(c.t, resp.code(), "%s", resp.body)
 	var out wire.RebuildResponse
-	require.NoError(c.t, json.Unmarshal(a.body, &out))
+	require.NoError(c.t, json.Unmarshal(resp.body, &out))
 	require.True(c.t, out.Serving)
 	return out
 }
 
-func (c *cluster) rejectsRebuild(node string, code problem.Code, why string) {
+func (c *cluster) requireRebuildRejected(node string, code problem.Code, reason string) {
 	c.t.Helper()
-	a := c.rebuild(node, false)
-	require.Equal(c.t, code, a.code(), "%s", a.body)
-	require.ErrorContains(c.t, a.failure(), why)
+	resp := c.rebuild(node, false)
+	require.Equal(c.t, code, resp.code(), "%s", resp.body)
+	require.ErrorContains(c.t, resp.failure(), reason)
 }
 
 // The monitor loses its disk under load while both nodes keep running. The new monitor rejects them and logs the
@@ -61,7 +61,7 @@ func (c *cluster) rejectsRebuild(node string, code problem.Code, why string) {
 func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		lib := c.library()
 		defer lib.Close()
 		k := c.startCounters(lib, 3)
@@ -75,30 +75,30 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 		require.NotEqual(t, cluster, now.Cluster)
 		require.Empty(t, now.Nodes, "an empty registry must reject nodes with data")
 		require.Len(t, now.Rejected, 2)
-		require.ElementsMatch(t, c.names(), now.NodesForRebuild())
+		require.ElementsMatch(t, c.nodeNames(), now.NodesForRebuild())
 		require.NotZero(t, c.logs.count("understudy cluster recover"), "the log should name the remedy")
 		c.requireMetric(monitorAddress, `understudy_has_primary{map="default"} 0`)
 		c.requireMetric(address(primary), `understudy_monitors_answering 0`) // UnderstudyHearsNoMonitor
-		c.rejectsRebuild(standby, problem.WouldLoseData, primary+" is the primary and serves")
+		c.requireRebuildRejected(standby, problem.WouldLoseData, primary+" is the primary and serves")
 		require.Equal(t, problem.NotFound, c.rebuild("app9", true).code())
 
 		out := c.mustRebuild(primary, false)
 		require.Equal(t, cluster, out.Cluster)
 		require.Empty(t, out.Loss)
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		time.Sleep(time.Second)
 		l.stop()
 		k.stop()
-		require.Less(t, k.longest, time.Second, "clients of the nodes should not need the monitor")
+		require.Less(t, k.maxLatency, time.Second, "clients of the nodes should not need the monitor")
 		c.verify()
-		g := c.mapStatus()
-		require.EqualValues(t, 1002, g.Epoch, "epochs must not be reused")
-		require.Equal(t, primary, g.Primary)
+		m := c.mapStatus()
+		require.EqualValues(t, 1002, m.Epoch, "epochs must not be reused")
+		require.Equal(t, primary, m.Primary)
 		require.Empty(t, c.http.cluster().Rejected)
 		require.True(t, slices.ContainsFunc(c.history(), func(e registry.HistoryEvent) bool { return e.Kind == registry.KindRebuilt }))
 
 		c.crash(primary) // failover works again
-		c.eventually("the standby serves", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
+		c.eventually("the standby serves", func() bool { m := c.mapStatus(); return m.Serving && m.Primary == standby })
 		c.mustPut("after", "1")
 		c.start(primary)
 		c.verify()
@@ -111,19 +111,19 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 func TestRebuild_ForcedFromLaggingNode(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
-		name  string
-		there bool // the node that is ahead also sends heartbeats
+		name      string
+		aheadIsUp bool // the node that is ahead also sends heartbeats
 	}{{"alone", false}, {"with a more recent node running", true}} {
 		t.Run(test.name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				first, second := c.roles()
 				put := func(key, value string) string {
-					a := c.http.put(monitorAddress, key, value)
-					require.Empty(t, a.code(), "%s", a.body)
-					return a.header.Get(wire.HeaderRevision)
+					resp := c.http.put(monitorAddress, key, value)
+					require.Empty(t, resp.code(), "%s", resp.body)
+					return resp.header.Get(wire.HeaderRevision)
 				}
 				put("kept", "1")
-				if test.there {
+				if test.aheadIsUp {
 					c.net.Cut(first, second)
 					c.net.Cut(second, first)
 				} else {
@@ -132,34 +132,34 @@ func TestRebuild_ForcedFromLaggingNode(t *testing.T) {
 				c.waitInSync(first)
 				lost := put("lost", "1")
 				put("lost", "2") // this record marks the first write as committed
-				if !test.there {
+				if !test.aheadIsUp {
 					c.powerOff(first)
 				}
-				c.crashMonitor()
-				if !test.there {
+				c.crashFirstMonitor()
+				if !test.aheadIsUp {
 					c.start(second)
 				}
 				c.loseRegistry()
-				why := "has restarted"
-				if test.there {
-					why = first + " is the primary and serves"
+				reason := "has restarted"
+				if test.aheadIsUp {
+					reason = first + " is the primary and serves"
 				}
-				c.rejectsRebuild(second, problem.WouldLoseData, why)
+				c.requireRebuildRejected(second, problem.WouldLoseData, reason)
 				out := c.mustRebuild(second, true)
-				require.Contains(t, out.Loss, why)
+				require.Contains(t, out.Loss, reason)
 				require.Greater(t, out.Maps[0].Epoch, protocol.Epoch(1000), "epochs must not be reused, even if a node was unreachable")
 				require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
 				require.Equal(t, problem.NotFound, c.http.get(monitorAddress, "lost").code())
 				put("after", "1")
-				a := c.http.send(http.MethodGet, address(second)+"/v1/kv/kept", "", wire.HeaderConsistency, wire.Session, wire.HeaderRevision, lost)
-				require.Equal(t, "1", string(a.body), "new revisions must exceed the lost ones")
-				if !test.there {
+				resp := c.http.send(http.MethodGet, address(second)+"/v1/kv/kept", "", wire.HeaderConsistency, wire.Session, wire.HeaderRevision, lost)
+				require.Equal(t, "1", string(resp.body), "new revisions must exceed the lost ones")
+				if !test.aheadIsUp {
 					c.start(first)
 				}
 				c.net.HealAll()
 				c.waitInSync(first, second)
 				require.Equal(t, 1, c.logs.count("a forced failover discarded this replica's history"))
-				for _, name := range c.names() {
+				for _, name := range c.nodeNames() {
 					s, err := c.http.replica(name)
 					require.NoError(t, err)
 					require.Equal(t, map[string]string{"kept": "1", "after": "1"}, s.values, name)
@@ -174,7 +174,7 @@ func TestRebuild_ForcedFromLaggingNode(t *testing.T) {
 func TestRebuild_PartitionedPrimaryRequiresForce(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		first, second := c.roles()
 		c.net.Cut(first, second)
 		c.net.Cut(second, first)
@@ -183,11 +183,11 @@ func TestRebuild_PartitionedPrimaryRequiresForce(t *testing.T) {
 		c.net.Cut(first, monitorName)
 		c.net.Cut(monitorName, first)
 		c.loseRegistry()
-		c.rejectsRebuild(second, problem.WouldLoseData, first+", which "+second+" knows, has not been heard")
+		c.requireRebuildRejected(second, problem.WouldLoseData, first+", which "+second+" knows, has not been heard")
 		require.Empty(t, c.http.put(address(first), "lost", "2").code(), "the partitioned primary is unaware of the loss")
 		c.mustRebuild(second, true)
 		c.net.HealAll()
-		c.lanLinks()
+		c.setLANLatency()
 		c.waitInSync(first, second)
 		require.Equal(t, second, c.mapStatus().Primary)
 		require.Equal(t, problem.NotFound, c.http.get(address(first), "lost").code())
@@ -198,36 +198,36 @@ func TestRebuild_PartitionedPrimaryRequiresForce(t *testing.T) {
 func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		c.stopMonitorOf(monitorName)
 		data, copied := filepath.Join(c.dir, monitorName), filepath.Join(c.dir, "copy")
 		require.NoError(t, os.CopyFS(copied, os.DirFS(data)))
-		c.startMonitor()
-		c.waitInSync(c.names()...)
+		c.startFirstMonitor()
+		c.waitInSync(c.nodeNames()...)
 		first, _ := c.roles()
 		c.crash(first)
-		c.eventually("a new primary", func() bool { g := c.mapStatus(); return g.Serving && g.Epoch == 2 })
+		c.eventually("a new primary", func() bool { m := c.mapStatus(); return m.Serving && m.Epoch == 2 })
 		c.mustPut("kept", "1")
 		c.start(first)
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		c.wipeMonitor(monitorName)
 		require.NoError(t, os.CopyFS(data, os.DirFS(copied)))
-		c.startMonitor()
+		c.startFirstMonitor()
 		c.eventually("the stale registry is detected", func() bool { return c.logs.count("the registry is older than the nodes") > 0 })
 		require.False(t, c.mapStatus().Failover.Possible)
 		require.Contains(t, c.mapStatus().Failover.Reason, "understudy cluster recover")
 		var serving string
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			if hb, err := c.http.heartbeat(name); err == nil && hb.Maps[0].Serving {
 				serving = name
 			}
 		}
-		c.rejectsRebuild(first, problem.WouldLoseData, serving+" is the primary and serves")
+		c.requireRebuildRejected(first, problem.WouldLoseData, serving+" is the primary and serves")
 		out := c.mustRebuild(serving, false)
 		require.EqualValues(t, 1003, out.Maps[0].Epoch)
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
 		c.verify()
 	})
@@ -239,32 +239,32 @@ func TestStaleRegistry_DoesNotPromoteStaleStandby(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
-		c.waitInSync(c.names()...)
+		c.setLANLatency()
+		c.waitInSync(c.nodeNames()...)
 		primary, standby := c.roles()
 		c.stopMonitorOf(monitorName)
 		data, copied := filepath.Join(c.dir, monitorName), filepath.Join(c.dir, "copy")
 		require.NoError(t, os.CopyFS(copied, os.DirFS(data)))
-		c.startMonitor()
+		c.startFirstMonitor()
 		time.Sleep(62 * time.Second)
 		c.crash(standby)
 		c.mustPut("kept", "1")
 		c.crash(primary)
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		c.wipeMonitor(monitorName)
 		require.NoError(t, os.CopyFS(data, os.DirFS(copied)))
-		c.startMonitor()
+		c.startFirstMonitor()
 		c.start(standby)
 		time.Sleep(5 * time.Minute) // by now the copy's generation exceeds the lost registry's
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 		require.Contains(t, c.mapStatus().Failover.Reason, standby+" has seen a newer registry")
-		c.rejectsRebuild(standby, problem.WouldLoseData, primary)
+		c.requireRebuildRejected(standby, problem.WouldLoseData, primary)
 
 		c.start(primary)
 		time.Sleep(2 * time.Second)
 		require.EqualValues(t, 1, c.mapStatus().Epoch, "recovery must require an operator")
 		c.mustRebuild("", true)
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
 		c.verify()
 	})
@@ -274,21 +274,21 @@ func TestStaleRegistry_DoesNotPromoteStaleStandby(t *testing.T) {
 func TestRebuild_AfterAllMonitorsLoseDisks(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		l := c.startLoad("load", 2)
 		time.Sleep(500 * time.Millisecond)
 		primary, _ := c.roles()
 		c.loseRegistry()
-		a := c.http.send(http.MethodPost, monitorAt(c.followers()[0])+wire.PathRebuild, `{"node":"`+primary+`","reason":"fire"}`)
-		require.Empty(t, a.code(), "%s", a.body)
-		c.waitInSync(c.names()...)
+		resp := c.http.send(http.MethodPost, monitorAt(c.followers()[0])+wire.PathRebuild, `{"node":"`+primary+`","reason":"fire"}`)
+		require.Empty(t, resp.code(), "%s", resp.body)
+		c.waitInSync(c.nodeNames()...)
 		leader := c.leader()
-		c.crashMonitorOf(leader)
+		c.crashMonitor(leader)
 		c.crash(primary)
-		c.eventually("a new primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
-		c.startMonitorOf(leader)
+		c.eventually("a new primary", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != primary })
+		c.startMonitor(leader)
 		c.start(primary)
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		l.stop()
 		c.verify()
 	})
@@ -299,7 +299,7 @@ func TestRebuild_AfterAllMonitorsLoseDisks(t *testing.T) {
 func TestLostRegistry_DefersBootstrap(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		c.mustPut("kept", "1")
 		primary, _ := c.roles()
 		empty := "app3"
@@ -311,15 +311,15 @@ func TestLostRegistry_DefersBootstrap(t *testing.T) {
 		c.crash(empty)
 		c.wipe(empty)
 		c.waitInSync("app1", "app2")
-		c.crashMonitor()
+		c.crashFirstMonitor()
 		c.start(empty)
 		c.loseRegistry()
 		require.Empty(t, c.mapStatus().Members)
 		require.NotZero(t, c.logs.count("birth-held"))
-		c.rejectsRebuild(primary, problem.WouldLoseData, empty+", which app1 knows, has not been heard")
+		c.requireRebuildRejected(primary, problem.WouldLoseData, empty+", which app1 knows, has not been heard")
 		c.mustRebuild(primary, true)
 		c.net.HealAll()
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
 		c.verify()
 	})
@@ -329,18 +329,18 @@ func TestLostRegistry_DefersBootstrap(t *testing.T) {
 func TestRebuild_AbsentNodeRejoins(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, _ := c.roles()
 		c.mustPut("kept", "1")
 		c.crash("app3")
 		c.waitInSync("app1", "app2")
 		c.loseRegistry()
-		c.rejectsRebuild(primary, problem.WouldLoseData, "app3")
+		c.requireRebuildRejected(primary, problem.WouldLoseData, "app3")
 		c.mustRebuild(primary, true)
 		c.waitInSync("app1", "app2")
 		c.mustPut("kept", "2")
 		c.start("app3")
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		require.Zero(t, c.logs.count("a forced failover discarded this replica's history"), "the node had no divergent records")
 		c.verify()
 	})
@@ -348,6 +348,6 @@ func TestRebuild_AbsentNodeRejoins(t *testing.T) {
 
 // requireMetric checks that a process exports a sample.
 func (c *cluster) requireMetric(at, sample string) {
-	a := c.http.send(http.MethodGet, at+"/metrics", "")
-	require.Contains(c.t, string(a.body), "\n"+sample+"\n")
+	resp := c.http.send(http.MethodGet, at+"/metrics", "")
+	require.Contains(c.t, string(resp.body), "\n"+sample+"\n")
 }

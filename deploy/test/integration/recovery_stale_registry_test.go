@@ -16,13 +16,13 @@ import (
 // restartMonitors crashes all monitors and restarts them, first calling whileStopped for each if it is not nil.
 func (c *cluster) restartMonitors(whileStopped func(name string)) {
 	for _, name := range c.monitorNames() {
-		c.crashMonitorOf(name)
+		c.crashMonitor(name)
 	}
 	for _, name := range c.monitorNames() {
 		if whileStopped != nil {
 			whileStopped(name)
 		}
-		c.startMonitorOf(name)
+		c.startMonitor(name)
 	}
 	c.eventually("a leader", func() bool { return c.leader() != "" })
 }
@@ -44,8 +44,8 @@ func (c *cluster) awaitStaleRegistry() {
 	})
 }
 
-// returnToOldRegistry restores all monitors from older copies of their disks, and then restarts them again.
-func (c *chaos) returnToOldRegistry() {
+// restoreStaleRegistry restores all monitors from older copies of their disks, and then restarts them again.
+func (c *chaos) restoreStaleRegistry() {
 	c.copyRegistry()
 	c.restartMonitors(c.restoreMonitor)
 	c.awaitStaleRegistry()
@@ -61,7 +61,7 @@ func TestStaleRegistry_StaysFlaggedAcrossRestarts(t *testing.T) {
 	for _, monitors := range []int{1, 3} {
 		t.Run(fmt.Sprint(monitors, " monitors"), func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
-				c.lanLinks()
+				c.setLANLatency()
 				c.copyRegistry()
 				primary, standby := c.roles()
 				c.crash(standby)
@@ -84,7 +84,7 @@ func TestStaleRegistry_StaysFlaggedAcrossRestarts(t *testing.T) {
 				c.start(primary)
 				time.Sleep(2 * time.Second)
 				c.mustRebuild("", true)
-				c.waitInSync(c.names()...)
+				c.waitInSync(c.nodeNames()...)
 				c.eventually("a failover is possible", func() bool { return c.mapStatus().Failover.Possible })
 				c.verify()
 			})

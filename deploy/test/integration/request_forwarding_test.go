@@ -15,16 +15,16 @@ func TestForwarding_MonitorPartitionedFromNodes(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		cut := c.followers()[0]
-		c.via = monitorAt(cut)
+		c.loadTarget = monitorAt(cut)
 		l := c.startLoad("load", 2)
 		time.Sleep(500 * time.Millisecond)
-		c.cutFromNodes(cut)
+		c.partitionFromNodes(cut)
 		time.Sleep(5 * time.Second)
-		during := c.ledger.acknowledged()
+		ackedBefore := c.ledger.acknowledged()
 		time.Sleep(time.Second)
-		require.Greater(t, c.ledger.acknowledged(), during)
+		require.Greater(t, c.ledger.acknowledged(), ackedBefore)
 		require.Positive(t, c.logs.count("routing requests through another process"))
 		c.net.HealAll()
 		time.Sleep(5 * time.Second)
@@ -41,9 +41,9 @@ func TestForwarding_MonitorPartitionedFromNodes(t *testing.T) {
 func TestForwarding_StandbyPartitionedFromPrimary(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, standby := c.roles()
-		c.via = address(standby)
+		c.loadTarget = address(standby)
 		pause := c.measurePause("w", func() {
 			time.Sleep(time.Second)
 			c.net.CutBoth(primary, standby)

@@ -18,20 +18,20 @@ import (
 // after wait.
 func (c *cluster) putUntilResponse(key, value, id string, wait time.Duration, condition ...string) response {
 	c.t.Helper()
-	var a response
+	var resp response
 	c.eventually("a response for "+id, func() bool {
 		header := append([]string{wire.HeaderKey, id}, condition...)
-		a = c.http.sendWithin(wait, http.MethodPut, monitorAddress+"/v1/kv/"+key, value, header...)
-		return a.err == nil
+		resp = c.http.sendWithin(wait, http.MethodPut, monitorAddress+"/v1/kv/"+key, value, header...)
+		return resp.err == nil
 	})
-	return a
+	return resp
 }
 
 // A caller times out and retries across a failover. The write is applied once, and every retry returns the original
 // response.
 func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, test := range []struct {
 		name   string
 		inject func(c *cluster, primary string)
@@ -43,7 +43,7 @@ func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 	} {
 		try(test.name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-				c.slowLinks()
+				c.setHighLatency()
 				primary, _ := c.roles()
 				for i := range 40 { // one per millisecond, around the time of the fault
 					key := "strict-once-" + strconv.Itoa(i)
@@ -53,10 +53,10 @@ func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 				test.inject(c, primary)
 				for i := range 40 {
 					key := "strict-once-" + strconv.Itoa(i)
-					a := c.putUntilResponse(key, "v", key, 100*time.Millisecond, "If-None-Match", "*")
-					require.Equal(t, http.StatusNoContent, a.status, "a duplicate write would fail the precondition: %s", a.body)
-					again := c.putUntilResponse(key, "v", key, time.Second, "If-None-Match", "*")
-					require.Equal(t, a.header.Get("ETag"), again.header.Get("ETag"))
+					resp := c.putUntilResponse(key, "v", key, 100*time.Millisecond, "If-None-Match", "*")
+					require.Equal(t, http.StatusNoContent, resp.status, "a duplicate write would fail the precondition: %s", resp.body)
+					retry := c.putUntilResponse(key, "v", key, time.Second, "If-None-Match", "*")
+					require.Equal(t, resp.header.Get("ETag"), retry.header.Get("ETag"))
 					other := c.putUntilResponse(key, "other", key, time.Second)
 					require.Equal(t, problem.IDReused, other.code(), "idempotency key reused for a different request")
 				}
@@ -75,7 +75,7 @@ func TestRequestTimeout_ReportsOutcomeAccurately(t *testing.T) {
 	o := twoNodes()
 	o.settings = func(s *protocol.Settings) { s.RequestTimeout = protocol.Duration(time.Second) }
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, standby := c.roles()
 		c.mustPut("before", "v")
 		c.net.Cut(standby, primary) // the next write reaches both disks but is never acknowledged
@@ -86,34 +86,34 @@ func TestRequestTimeout_ReportsOutcomeAccurately(t *testing.T) {
 		c.crash(standby)
 		time.Sleep(50 * time.Millisecond)
 
-		began := time.Now()
+		start := time.Now()
 		reads := make(chan response, 1)
 		go func() { reads <- c.http.get(monitorAddress, "before") }()
 		written := c.http.put(monitorAddress, "strict-not-sent", "v")
-		for _, a := range []response{written, <-reads} {
-			require.Equal(t, problem.NoPrimary, a.code(), "%s", a.body)
-			require.Equal(t, http.StatusServiceUnavailable, a.status)
-			require.NotEmpty(t, a.header.Get("Retry-After"))
+		for _, resp := range []response{written, <-reads} {
+			require.Equal(t, problem.NoPrimary, resp.code(), "%s", resp.body)
+			require.Equal(t, http.StatusServiceUnavailable, resp.status)
+			require.NotEmpty(t, resp.header.Get("Retry-After"))
 		}
-		require.InDelta(t, 1, time.Since(began).Seconds(), 0.1)
-		a := <-sent
-		require.Equal(t, problem.OutcomeUnknown, a.code(), "%s", a.body)
-		require.Equal(t, http.StatusGatewayTimeout, a.status)
-		id := web.ParseError(a.status, a.header, a.body).Key
+		require.InDelta(t, 1, time.Since(start).Seconds(), 0.1)
+		resp := <-sent
+		require.Equal(t, problem.OutcomeUnknown, resp.code(), "%s", resp.body)
+		require.Equal(t, http.StatusGatewayTimeout, resp.status)
+		id := web.ParseError(resp.status, resp.header, resp.body).Key
 		require.NotEmpty(t, id)
 
 		c.net.HealAll()
 		c.start(primary)
 		c.start(standby)
-		c.waitInSync(c.names()...)
+		c.waitInSync(c.nodeNames()...)
 		require.Equal(t, http.StatusNotFound, c.http.get(monitorAddress, "strict-not-sent").status, "a rejected write must not be applied")
-		told := c.putUntilResponse("strict-sent", "v", id, time.Second)
-		require.Equal(t, http.StatusNoContent, told.status)
+		firstResp := c.putUntilResponse("strict-sent", "v", id, time.Second)
+		require.Equal(t, http.StatusNoContent, firstResp.status)
 		for _, at := range []string{monitorAddress, address(c.mapStatus().Primary)} {
-			again := c.http.send(http.MethodPut, at+"/v1/kv/strict-sent", "v", wire.HeaderKey, id)
-			require.Equal(t, told.header.Get("ETag"), again.header.Get("ETag"), "%s should return the same ETag", at)
+			retry := c.http.send(http.MethodPut, at+"/v1/kv/strict-sent", "v", wire.HeaderKey, id)
+			require.Equal(t, firstResp.header.Get("ETag"), retry.header.Get("ETag"), "%s should return the same ETag", at)
 		}
-		require.Equal(t, told.header.Get("ETag"), c.http.get(monitorAddress, "strict-sent").header.Get("ETag"), "applied once")
+		require.Equal(t, firstResp.header.Get("ETag"), c.http.get(monitorAddress, "strict-sent").header.Get("ETag"), "applied once")
 		c.verify()
 	})
 }

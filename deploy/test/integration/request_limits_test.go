@@ -74,8 +74,8 @@ func limitOpenFiles(t *testing.T) {
 // attackSetup creates the users needed to attack the primary.
 func (c *cluster) attackSetup() attack.Setup {
 	primary, _ := c.roles()
-	password := func(name string, right protocol.Permission) string {
-		return c.addUser(wire.UserRequest{Name: name, Permission: right}).password
+	password := func(name string, perm protocol.Permission) string {
+		return c.addUser(wire.UserRequest{Name: name, Permission: perm}).password
 	}
 	return attack.Setup{
 		Target: address(primary), Other: monitorAddress, Keys: 1000, VirtualTime: true,
@@ -98,7 +98,7 @@ func (c *cluster) runAttack(cell attack.Cell, s attack.Setup, heap *heapWatch) e
 	var bound, atPeak int64
 	s.AtPeak = func(r attack.Report) error {
 		c.t.Logf("%s: %+v", cell.Resource, r)
-		bound = cell.Bound(s.Limits) + attackerMemory + int64(r.Dialed-r.Ended)*attackerConnectionMemory
+		bound = cell.Bound(s.Limits) + attackerMemory + int64(r.Dialed-r.Closed)*attackerConnectionMemory
 		if r.Overwrites {
 			atPeak = memoryInUse()
 			return nil
@@ -108,10 +108,10 @@ func (c *cluster) runAttack(cell attack.Cell, s attack.Setup, heap *heapWatch) e
 	// The writes also grow the history and the disks, so measure the memory released when the attacker disconnects.
 	s.AfterOverwrites = func() error {
 		time.Sleep(100 * time.Millisecond)
-		held := atPeak - memoryInUse()
-		c.t.Logf("attacker held %d MiB", held>>20)
-		if held > bound {
-			return fmt.Errorf("attacker held %d MiB, limit %d MiB", held>>20, bound>>20)
+		retainedBytes := atPeak - memoryInUse()
+		c.t.Logf("attacker held %d MiB", retainedBytes>>20)
+		if retainedBytes > bound {
+			return fmt.Errorf("attacker held %d MiB, limit %d MiB", retainedBytes>>20, bound>>20)
 		}
 		return nil
 	}
@@ -135,17 +135,17 @@ type heapWatch struct {
 func watchHeap(t *testing.T) *heapWatch {
 	percent := debug.SetGCPercent(100)
 	h := new(heapWatch)
-	var sampling sync.WaitGroup
-	sampling.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for t.Context().Err() == nil {
 			time.Sleep(10 * time.Millisecond)
 			h.mu.Lock()
-			h.peak = max(h.peak, readBytes(liveHeap))
+			h.peak = max(h.peak, readBytes(liveHeapMetric))
 			h.mu.Unlock()
 		}
 	})
 	t.Cleanup(func() {
-		sampling.Wait()
+		wg.Wait()
 		debug.SetGCPercent(percent)
 	})
 	return h
@@ -155,7 +155,7 @@ func watchHeap(t *testing.T) *heapWatch {
 func memoryInUse() int64 {
 	runtime.GC()
 	runtime.GC() // It takes two collections to empty a sync.Pool.
-	return readBytes(liveHeap) + readBytes(stacks)
+	return readBytes(liveHeapMetric) + readBytes(stacksMetric)
 }
 
 func (h *heapWatch) reset() {
@@ -176,22 +176,22 @@ func (h *heapWatch) check(bound int64) error {
 		return fmt.Errorf("peak memory grew by %d MiB, limit %d MiB", (peak-base)>>20, bound>>20)
 	}
 	// A GC is expensive, so force one only if the bound is exceeded including garbage.
-	grown := readBytes(allObjects) + readBytes(stacks) - base
-	for i := 0; i < 2 && grown > bound; i++ {
+	growth := readBytes(heapObjectsMetric) + readBytes(stacksMetric) - base
+	for i := 0; i < 2 && growth > bound; i++ {
 		runtime.GC()
-		grown = readBytes(liveHeap) + readBytes(stacks) - base
+		growth = readBytes(liveHeapMetric) + readBytes(stacksMetric) - base
 	}
-	if grown > bound {
-		return fmt.Errorf("memory grew by %d MiB, limit %d MiB", grown>>20, bound>>20)
+	if growth > bound {
+		return fmt.Errorf("memory grew by %d MiB, limit %d MiB", growth>>20, bound>>20)
 	}
 	return nil
 }
 
 // Metric names in runtime/metrics.
 const (
-	liveHeap   = "/gc/heap/live:bytes"
-	allObjects = "/memory/classes/heap/objects:bytes"
-	stacks     = "/memory/classes/heap/stacks:bytes"
+	liveHeapMetric    = "/gc/heap/live:bytes"
+	heapObjectsMetric = "/memory/classes/heap/objects:bytes"
+	stacksMetric      = "/memory/classes/heap/stacks:bytes"
 )
 
 func readBytes(metric string) int64 {

@@ -33,17 +33,17 @@ func TestResponse_CompletesAcrossRoleChange(t *testing.T) {
 		"switchover and switchback": {twoNodes(), func(c *cluster, _, _ string) { c.switchover(); c.switchover() }},
 		"failover of a running primary": {twoNodes(), func(c *cluster, p, _ string) {
 			c.mustAdmin(http.MethodPost, "/v1/failover", "")
-			c.eventually("a new primary", func() bool { g := c.mapStatus(); return g.Primary != p && g.Serving })
+			c.eventually("a new primary", func() bool { m := c.mapStatus(); return m.Primary != p && m.Serving })
 		}},
-		"standby leaves the in-sync set": {spread(threeNodes()), func(c *cluster, _, s string) {
-			c.maintain(s, true)
+		"standby leaves the in-sync set": {withSpreadReads(threeNodes()), func(c *cluster, _, s string) {
+			c.setMaintenance(s, true)
 			c.eventually("the standby leaves the in-sync set", func() bool { return len(c.mapStatus().InSync) == 2 })
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			withCluster(t, test.options, func(t *testing.T, c *cluster) {
-				c.lanLinks()
+				c.setLANLatency()
 				for k := range bigKeys {
 					c.mustPut(fmt.Sprint(k), strings.Repeat("x", bigValue))
 				}

@@ -13,8 +13,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// spread returns o with reads spread over all replicas.
-func spread(o clusterOptions) clusterOptions {
+// withSpreadReads returns o with reads spread over all replicas.
+func withSpreadReads(o clusterOptions) clusterOptions {
 	before := o.settings
 	o.settings = func(s *protocol.Settings) {
 		if before != nil {
@@ -30,10 +30,10 @@ func (c *cluster) countReadsByNode(n int) map[string]int {
 	c.t.Helper()
 	counts := map[string]int{}
 	for range n {
-		a := c.http.get(monitorAddress, "k")
-		require.Empty(c.t, a.code())
-		require.Equal(c.t, "v", string(a.body))
-		counts[a.header.Get(wire.HeaderNode)]++
+		resp := c.http.get(monitorAddress, "k")
+		require.Empty(c.t, resp.code())
+		require.Equal(c.t, "v", string(resp.body))
+		counts[resp.header.Get(wire.HeaderNode)]++
 	}
 	return counts
 }
@@ -41,11 +41,11 @@ func (c *cluster) countReadsByNode(n int) map[string]int {
 // requireEvenReads asserts that reads are spread about evenly over exactly the named nodes.
 func (c *cluster) requireEvenReads(names ...string) {
 	c.t.Helper()
-	const each = 100
-	counts := c.countReadsByNode(each * len(names))
+	const readsPerNode = 100
+	counts := c.countReadsByNode(readsPerNode * len(names))
 	require.Len(c.t, counts, len(names))
 	for _, name := range names {
-		require.InDelta(c.t, each, counts[name], each/2)
+		require.InDelta(c.t, readsPerNode, counts[name], readsPerNode/2)
 	}
 }
 
@@ -54,18 +54,18 @@ func TestSpreadReads_BalanceAcrossInSyncSet(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		primary, standby := c.roles()
 		c.mustPut("k", "v")
 		require.Equal(t, map[string]int{primary: 30}, c.countReadsByNode(30))
 		c.mustAdmin(http.MethodPatch, "/v1/config", `{"reads":"spread"}`)
-		c.requireEvenReads(c.names()...)
-		c.maintain(standby, true)
+		c.requireEvenReads(c.nodeNames()...)
+		c.setMaintenance(standby, true)
 		c.eventually("the standby leaves the in-sync set", func() bool { return len(c.mapStatus().InSync) == 2 })
 		require.NotContains(t, c.countReadsByNode(30), standby)
-		c.maintain(standby, false)
-		c.waitInSync(c.names()...)
-		c.requireEvenReads(c.names()...)
+		c.setMaintenance(standby, false)
+		c.waitInSync(c.nodeNames()...)
+		c.requireEvenReads(c.nodeNames()...)
 		require.Equal(t, http.StatusBadRequest, c.admin(http.MethodPatch, "/v1/config", `{"reads":"standby"}`).status)
 		c.mustAdmin(http.MethodPatch, "/v1/config", `{"reads":"primary"}`)
 		require.Equal(t, map[string]int{primary: 30}, c.countReadsByNode(30))
@@ -77,7 +77,7 @@ func TestSpreadReads_BalanceAcrossInSyncSet(t *testing.T) {
 func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, test := range []struct {
 		name     string
 		inject   func(c *cluster, primary, standby string)
@@ -109,7 +109,7 @@ func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 	} {
 		try(test.name, func(t *testing.T) {
 			t.Parallel()
-			withCluster(t, spread(threeNodes()), func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.inject, test.maxPause) })
+			withCluster(t, withSpreadReads(threeNodes()), func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.inject, test.maxPause) })
 		})
 	}
 }
@@ -119,7 +119,7 @@ func TestSpreadReads_RandomFaultsFailNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 2, func(t *testing.T, seed uint64, o clusterOptions) {
-		withCluster(t, spread(o), func(t *testing.T, c *cluster) {
+		withCluster(t, withSpreadReads(o), func(t *testing.T, c *cluster) {
 			c.runRandomFaults(rand.New(rand.NewPCG(seed, 3)))
 		})
 	})
@@ -129,6 +129,6 @@ func TestSpreadReads_SurviveChaos(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 6, func(t *testing.T, seed uint64, o clusterOptions) {
-		withCluster(t, spread(o), func(t *testing.T, c *cluster) { newChaos(c, seed+1000).run() })
+		withCluster(t, withSpreadReads(o), func(t *testing.T, c *cluster) { newChaos(c, seed+1000).run() })
 	})
 }

@@ -16,22 +16,22 @@ func TestRequestTimeout_FollowsClusterSetting(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.mustAdmin(http.MethodPatch, "/v1/config", `{"hold":"2s"}`)
 		c.stopMonitorOf(monitorName)
-		c.startMonitor()
-		c.waitInSync(c.names()...)
+		c.startFirstMonitor()
+		c.waitInSync(c.nodeNames()...)
 
 		c.mustAdmin(http.MethodPatch, "/v1/config", `{"paused":true}`)
 		c.powerOff("app1")
-		began := time.Now()
-		late := []problem.Code{problem.NoPrimary, problem.Overloaded} // Overloaded until the failure is detected
-		require.Contains(t, late, c.http.put(address("app2"), "k", "v").code(), "nodes and monitors should use the same timeout")
-		require.Less(t, time.Since(began), 2500*time.Millisecond)
+		start := time.Now()
+		timeoutCodes := []problem.Code{problem.NoPrimary, problem.Overloaded} // Overloaded until the failure is detected
+		require.Contains(t, timeoutCodes, c.http.put(address("app2"), "k", "v").code(), "nodes and monitors should use the same timeout")
+		require.Less(t, time.Since(start), 2500*time.Millisecond)
 
 		c.powerOff("app2")
-		began = time.Now()
-		require.Contains(t, late, c.http.get(monitorAddress, "k").code())
-		require.Less(t, time.Since(began), 2500*time.Millisecond)
+		start = time.Now()
+		require.Contains(t, timeoutCodes, c.http.get(monitorAddress, "k").code())
+		require.Less(t, time.Since(start), 2500*time.Millisecond)
 		c.mustAdmin(http.MethodPatch, "/v1/config", `{"paused":false}`)
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			c.start(name)
 		}
 		c.verify()

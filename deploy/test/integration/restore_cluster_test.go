@@ -45,35 +45,35 @@ func TestClusterRestore_CompletesOrIsReported(t *testing.T) {
 	o := clusterOptions{nodes: 2, secret: true}
 	var file []byte
 	withCluster(t, o, func(_ *testing.T, c *cluster) {
-		c.lanLinks()
-		a := c.backupClient()
+		c.setLANLatency()
+		bc := c.backupClient()
 		c.createMap("orders")
-		a.putAll("saved", "default", "orders")
+		bc.putAll("saved", "default", "orders")
 		c.addUser(wire.UserRequest{Name: "shop", Permission: "write", Map: "orders"})
-		file, _ = a.save("")
+		file, _ = bc.save("")
 	})
 	for steps, done := 0, false; !done && !t.Failed(); steps++ {
 		withCluster(t, o, func(t *testing.T, c *cluster) {
-			c.lanLinks()
-			a := c.backupClient()
-			_, err := a.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), backup.Target{})
+			c.setLANLatency()
+			bc := c.backupClient()
+			_, err := bc.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), backup.Target{})
 			done = err == nil
 			want := "saved"
 			if !done {
 				require.ErrorIs(t, err, errKilled)
 				if c.read("default", "k") == "saved" {
-					require.True(t, a.isRestoring(), "after %d steps", steps)
+					require.True(t, bc.isRestoring(), "after %d steps", steps)
 					want = "written since"
-					a.putAll(want, "default")
+					bc.putAll(want, "default")
 				}
-				_, err = a.Restore(t.Context(), bytes.NewReader(file), backup.Target{})
+				_, err = bc.Restore(t.Context(), bytes.NewReader(file), backup.Target{})
 				require.NoError(t, err, "after %d steps", steps)
 			}
-			require.False(t, a.isRestoring())
+			require.False(t, bc.isRestoring())
 			require.Equal(t, []string{"default", "orders"}, c.mapNames())
 			require.Equal(t, want, c.read("default", "k"))
 			require.Equal(t, "saved", c.read("orders", "k"))
-			_, saved := a.save("")
+			_, saved := bc.save("")
 			require.Equal(t, 1, saved.Users)
 		})
 	}
@@ -84,26 +84,26 @@ func TestClusterRestore_CompletesOrIsReported(t *testing.T) {
 func TestClusterRestore_FailedCommitStaysInStatus(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		a := c.backupClient()
-		a.putAll("saved", "default")
-		file, _ := a.save("")
-		a.rejects(file, backup.Target{}, "map is not empty")
-		require.False(t, a.isRestoring())
+		bc := c.backupClient()
+		bc.putAll("saved", "default")
+		file, _ := bc.save("")
+		bc.requireRejected(file, backup.Target{}, "map is not empty")
+		require.False(t, bc.isRestoring())
 
-		a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
-		failing := a.Cluster
+		bc.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
+		failing := bc.Cluster
 		failing.Request = func(ctx context.Context, method, path string, message, response any) error {
 			if end, ok := message.(wire.EndRestore); ok && !end.Abort {
 				return errKilled
 			}
-			return a.Request(ctx, method, path, message, response)
+			return bc.Request(ctx, method, path, message, response)
 		}
 		for range 2 {
 			_, err := failing.Restore(t.Context(), bytes.NewReader(file), backup.Target{})
 			require.ErrorIs(t, err, errKilled)
-			require.True(t, a.isRestoring())
+			require.True(t, bc.isRestoring())
 		}
-		c.dropMap(wire.ProgressMap)
-		require.False(t, a.isRestoring())
+		c.deleteMap(wire.ProgressMap)
+		require.False(t, bc.isRestoring())
 	})
 }

@@ -43,7 +43,7 @@ func (c *cluster) replaceMachines(names ...string) {
 	time.Sleep(3 * time.Second)
 }
 
-func (b *backupClient) restoreNotes(file []byte, to backup.Target) string {
+func (b *backupClient) restoreWarnings(file []byte, to backup.Target) string {
 	b.c.t.Helper()
 	res, err := b.Restore(b.c.t.Context(), bytes.NewReader(file), to)
 	require.NoError(b.c.t, err)
@@ -54,13 +54,13 @@ func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
-		a := c.backupClient()
+		c.setLANLatency()
+		bc := c.backupClient()
 		c.createMap("dropped")
 		c.addUser(wire.UserRequest{Name: "removed", Permission: "read"})
-		file := a.backUpThenOverwrite()
-		a.rejects(file, forcedTarget(), "this restore includes none")
-		c.dropMap("dropped")
+		file := bc.backUpThenOverwrite()
+		bc.requireRejected(file, forcedTarget(), "this restore includes none")
+		c.deleteMap("dropped")
 		c.createMap("later")
 		c.mustAdmin(http.MethodDelete, wire.PathUsers+"/removed", "")
 		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
@@ -68,21 +68,21 @@ func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 		c.replaceMachines("app1", "app2")
 
 		for _, to := range []backup.Target{{}, {Replace: true}, replaceDefault} {
-			a.rejects(file, to, "add --force --reason TEXT")
+			bc.requireRejected(file, to, "add --force --reason TEXT")
 		}
-		a.rejects(file, backup.Target{Force: &backup.Force{Reason: "fire"}}, "add --confirm-stopped (nothing was restored)")
-		require.False(t, a.isRestoring())
-		notes := a.restoreNotes(file, forcedTarget())
-		require.Contains(t, notes, "map later is not in the backup and is still lost")
-		require.Contains(t, notes, "map dropped was not in the cluster and has been recreated")
+		bc.requireRejected(file, backup.Target{Force: &backup.Force{Reason: "fire"}}, "add --confirm-stopped (nothing was restored)")
+		require.False(t, bc.isRestoring())
+		warnings := bc.restoreWarnings(file, forcedTarget())
+		require.Contains(t, warnings, "map later is not in the backup and is still lost")
+		require.Contains(t, warnings, "map dropped was not in the cluster and has been recreated")
 		require.Equal(t, []string{"default", "dropped", "later", "orders"}, c.mapNames())
 		require.Equal(t, "saved", string(shop.ask(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").body))
-		require.Equal(t, "saved", a.state("default")["k"])
+		require.Equal(t, "saved", bc.state("default")["k"])
 
 		c.mustAdmin(http.MethodDelete, wire.PathMaps+"/later?yes=later&primary_is_stopped=true", "")
 		c.waitMaps("all replicas", fullyReplicated)
 		require.EqualValues(t, 7*time.Second, c.http.cluster().Settings.RequestTimeout)
-		_, saved := a.save("")
+		_, saved := bc.save("")
 		require.Equal(t, 1, saved.Users)
 	})
 }
@@ -93,18 +93,18 @@ func TestForcedRestore_LostNodesReturnAtLevel0(t *testing.T) {
 	o := levels{}.options()
 	o.monitors, o.replicas = 1, 2
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		a := c.backupClient()
-		file := a.backUpThenOverwrite()
+		bc := c.backupClient()
+		file := bc.backUpThenOverwrite()
 		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"min_copies":2}`)
 		c.replaceMachines("app3", "app4")
-		a.restore(file, forcedTarget())
+		bc.restore(file, forcedTarget())
 		c.waitMaps("all replicas", fullyReplicated)
 		require.Zero(t, c.http.cluster().FeatureLevel)
 
 		c.start("app1")
 		c.start("app2")
 		for _, name := range []string{"app1", "app2"} {
-			c.eventually(name+" has quarantined its replicas", func() bool { return c.filesIn(name, "/data/aside") == 2 })
+			c.eventually(name+" has quarantined its replicas", func() bool { return c.countFiles(name, "/data/aside") == 2 })
 		}
 		require.Equal(t, "saved", c.read("default", "k"))
 		require.Equal(t, "saved", c.read("orders", "k"))
@@ -115,15 +115,15 @@ func TestForcedRestore_RequiresDiscardingAsyncStandby(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		a := c.backupClient()
-		c.addAsyncStandby(far, farLink)
-		file := a.backUpThenOverwrite()
-		c.waitFollowing(far)
+		bc := c.backupClient()
+		c.addAsyncStandby(asyncName, wanLink)
+		file := bc.backUpThenOverwrite()
+		c.waitAsyncCaughtUp(asyncName)
 		c.replaceMachines("app1", "app2")
-		a.rejects(file, forcedTarget(), "the follower far is running and has a replica of map default")
-		c.forceFailover(far)
-		a.rejects(file, forcedTarget(), "add --discard far")
-		require.Contains(t, a.restoreNotes(file, forcedTarget(far)), "map default is not lost and was left unchanged")
+		bc.requireRejected(file, forcedTarget(), "the follower far is running and has a replica of map default")
+		c.forceFailover(asyncName)
+		bc.requireRejected(file, forcedTarget(), "add --discard far")
+		require.Contains(t, bc.restoreWarnings(file, forcedTarget(asyncName)), "map default is not lost and was left unchanged")
 		require.Equal(t, "newer", c.read("default", "k"))
 		require.Equal(t, "saved", c.read("orders", "k"))
 	})
@@ -134,35 +134,35 @@ func TestForcedRestore_RequiresDiscardingAsyncStandby(t *testing.T) {
 func TestForcedRestore_CanBeRetriedAfterKill(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	for _, returns := range []bool{false, true} {
+	for _, nodesReturn := range []bool{false, true} {
 		for steps, done := 3, false; !done && !t.Failed(); steps++ {
 			withCluster(t, clusterOptions{nodes: 2, replicas: 2}, func(t *testing.T, c *cluster) {
-				a := c.backupClient()
-				file := a.backUpThenOverwrite()
+				bc := c.backupClient()
+				file := bc.backUpThenOverwrite()
 				c.replaceMachines("app3")
-				_, err := a.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), forcedTarget())
-				done = err == nil || (returns && c.mapStatus().Serving)
+				_, err := bc.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), forcedTarget())
+				done = err == nil || (nodesReturn && c.mapStatus().Serving)
 				want := map[string]string{"default": "saved", "orders": "saved"}
 				for name, m := range c.allMaps() {
 					switch {
 					case m.Hidden:
-					case !m.Serving && returns:
+					case !m.Serving && nodesReturn:
 						want[name] = "newer"
 					case m.Serving && c.read(name, "k") == "saved":
 						want[name] = "written since"
-						a.putAll(want[name], name)
+						bc.putAll(want[name], name)
 					}
 				}
-				if returns {
+				if nodesReturn {
 					c.start("app1")
 					c.start("app2")
 					time.Sleep(2 * time.Second)
 				}
 				if err != nil {
-					require.True(t, a.isRestoring(), "after %d steps", steps)
-					a.restoreNotes(file, forcedTarget())
+					require.True(t, bc.isRestoring(), "after %d steps", steps)
+					bc.restoreWarnings(file, forcedTarget())
 				}
-				require.False(t, a.isRestoring())
+				require.False(t, bc.isRestoring())
 				require.Equal(t, []string{"default", "orders"}, c.mapNames())
 				for name, value := range want {
 					require.Equal(t, value, c.read(name, "k"), "map %s after %d steps", name, steps)
@@ -185,27 +185,27 @@ func TestForcedRestore_TruncatedMapIsNotRestored(t *testing.T) {
 	t.Parallel()
 	for _, checked := range []bool{true, false} {
 		withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-			a, to := c.backupClient(), forcedTarget()
-			file := a.backUpThenOverwrite()
+			bc, to := c.backupClient(), forcedTarget()
+			file := bc.backUpThenOverwrite()
 			broken := truncateOrdersMap(file)
 			c.replaceMachines("app1", "app2")
 			if checked {
 				contents, err := backup.Check(bytes.NewReader(broken))
 				require.ErrorIs(t, err, backup.ErrIncomplete)
 				to.Force.Missing = contents.Missing
-				require.Contains(t, a.restoreNotes(broken, to), "map orders is not in the backup and is still lost")
+				require.Contains(t, bc.restoreWarnings(broken, to), "map orders is not in the backup and is still lost")
 				require.False(t, c.allMaps()["orders"].Serving)
 			} else {
-				a.rejects(broken, to, "the backup is missing map orders, which is now empty")
-				a.rejects(broken, to, "the backup is missing map orders, which is now empty")
-				require.True(t, a.isRestoring())
-				a.requireUnavailable("orders")
+				bc.requireRejected(broken, to, "the backup is missing map orders, which is now empty")
+				bc.requireRejected(broken, to, "the backup is missing map orders, which is now empty")
+				require.True(t, bc.isRestoring())
+				bc.requireUnavailable("orders")
 			}
-			a.restore(file, backup.Target{Map: "orders", Force: forcedTarget().Force})
+			bc.restore(file, backup.Target{Map: "orders", Force: forcedTarget().Force})
 			if !checked {
-				a.restoreNotes(broken, to)
+				bc.restoreWarnings(broken, to)
 			}
-			require.False(t, a.isRestoring())
+			require.False(t, bc.isRestoring())
 			require.Equal(t, "saved", c.read("default", "k"))
 			require.Equal(t, "saved", c.read("orders", "k"))
 		})

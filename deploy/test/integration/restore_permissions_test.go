@@ -17,45 +17,45 @@ import (
 func TestRestore_ReattachesPermissionsByMapName(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
-		a := c.backupClient()
+		c.setLANLatency()
+		bc := c.backupClient()
 		c.createMap("orders")
 		c.createMap("other")
-		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
+		bc.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
 		shop := c.addUser(wire.UserRequest{Name: "shop", Permission: "write", Map: "orders"})
 		moved := c.addUser(wire.UserRequest{Name: "moved", Permission: "write", Map: "orders"})
-		all, _ := a.save("")
-		one, _ := a.save("orders")
+		all, _ := bc.save("")
+		one, _ := bc.save("orders")
 		c.mustAdmin(http.MethodPost, wire.PathUsers, `{"name":"moved","can":"write","map":"other"}`)
-		c.dropMap("other")
+		c.deleteMap("other")
 		get := func(l login) response { return l.ask(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "") }
 		restore := func(file []byte, replace bool) []string {
-			res, err := a.Restore(t.Context(), bytes.NewReader(file), backup.Target{Map: "orders", Replace: replace})
+			res, err := bc.Restore(t.Context(), bytes.NewReader(file), backup.Target{Map: "orders", Replace: replace})
 			require.NoError(t, err)
 			return res.Notes
 		}
 
-		c.dropMap("orders")
+		c.deleteMap("orders")
 		require.Equal(t, []string{"restored the permission of user shop on map orders"}, restore(all, false))
 		require.Equal(t, "saved", string(get(shop).body))
 		require.Equal(t, problem.Forbidden, get(moved).code(), "the registry is newer than the file")
 
-		c.dropMap("orders")
+		c.deleteMap("orders")
 		c.createMap("orders")
 		require.Equal(t, problem.Forbidden, get(shop).code(), "only a restore may reattach a permission")
 		restore(one, true)
 		require.Equal(t, "saved", string(get(shop).body))
 
 		// Simulate the deletion having aged out of the history.
-		request := a.Request
-		a.Request = func(ctx context.Context, method, path string, message, response any) error {
+		request := bc.Request
+		bc.Request = func(ctx context.Context, method, path string, message, response any) error {
 			err := request(ctx, method, path, message, response)
 			if inventory, ok := response.(*wire.Inventory); ok && err == nil {
 				inventory.Restore.Orphans["shop"] = ""
 			}
 			return err
 		}
-		c.dropMap("orders")
+		c.deleteMap("orders")
 		require.Contains(t, restore(one, false)[0], "understudy user add shop")
 		restore(all, true)
 		require.Equal(t, "saved", string(get(shop).body))

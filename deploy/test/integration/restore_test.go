@@ -19,25 +19,25 @@ import (
 func TestClusterRestore_CanBeRetriedAfterReplacingKeys(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		a, all := c.backupClient(), backup.Target{Replace: true}
+		bc, all := c.backupClient(), backup.Target{Replace: true}
 		c.createMap("orders")
-		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
-		file, _ := a.save("")
-		c.dropMap("orders")
-		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "former"})
-		killed := a.Cluster
+		bc.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
+		file, _ := bc.save("")
+		c.deleteMap("orders")
+		bc.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "former"})
+		killed := bc.Cluster
 		killed.Request = func(ctx context.Context, method, path string, message, response any) error {
 			if method == http.MethodPut {
 				return errKilled
 			}
-			return a.Request(ctx, method, path, message, response)
+			return bc.Request(ctx, method, path, message, response)
 		}
 		_, err := killed.Restore(t.Context(), bytes.NewReader(file), all)
 		require.ErrorContains(t, err, "To finish the restore, rerun the command")
-		a.restore(file, all)
+		bc.restore(file, all)
 		require.Equal(t, "saved", c.read("orders", "k"))
 		require.Equal(t, "former", c.read("default-old-1", "k"))
-		a.rejects(file, all, "the cluster is not empty")
+		bc.requireRejected(file, all, "the cluster is not empty")
 	})
 }
 
@@ -57,43 +57,43 @@ func TestRestore_ConcurrentRestoresLoseNoKeys(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		a := c.backupClient()
+		bc := c.backupClient()
 		set := func(value string) []byte {
-			a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: value})
-			file, _ := a.save("default")
+			bc.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: value})
+			file, _ := bc.save("default")
 			return file
 		}
 		files := map[string][]byte{"first": set("first"), "second": set("second")}
-		for steps, left := 1, 0; left <= 0; steps++ {
+		for steps, remaining := 1, 0; remaining <= 0; steps++ {
 			set("former")
 			want, got := []string{"former"}, []string{}
-			restore := func(by backup.Cluster, name string) {
-				if _, err := by.Restore(t.Context(), bytes.NewReader(files[name]), replaceDefault); err == nil {
+			restore := func(target backup.Cluster, name string) {
+				if _, err := target.Restore(t.Context(), bytes.NewReader(files[name]), replaceDefault); err == nil {
 					want = append(want, name)
 				}
 			}
 			before := func() {
-				left--
-				if left == 0 {
-					restore(a.Cluster, "second")
+				remaining--
+				if remaining == 0 {
+					restore(bc.Cluster, "second")
 				}
 			}
-			first := a.Cluster
+			first := bc.Cluster
 			first.Primary = func(id protocol.MapID) (kv.Service, func()) {
-				s, end := a.Primary(id)
+				s, end := bc.Primary(id)
 				return hookedService{s, before}, end
 			}
 			first.Request = func(ctx context.Context, method, path string, message, response any) error {
 				before()
-				return a.Request(ctx, method, path, message, response)
+				return bc.Request(ctx, method, path, message, response)
 			}
-			left = steps
+			remaining = steps
 			restore(first, "first")
 			for name, m := range c.allMaps() {
 				require.False(t, m.Hidden)
 				got = append(got, c.read(name, "k"))
 				if name != "default" {
-					c.dropMap(name)
+					c.deleteMap(name)
 				}
 			}
 			require.Subset(t, got, want, "at step %d", steps)
@@ -106,22 +106,22 @@ func TestRestore_ConcurrentRestoresLoseNoKeys(t *testing.T) {
 func TestRestore_InvalidatesWatchesAndLeases(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		a := c.backupClient()
-		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
-		file, _ := a.save("")
-		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", TTL: 5 * time.Second})
+		bc := c.backupClient()
+		bc.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
+		file, _ := bc.save("")
+		bc.do("default", kv.Op{Kind: kv.OpPut, Key: "k", TTL: 5 * time.Second})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		ended := make(chan error, 1)
 		go func() {
-			for _, err := range a.lib.Watch(ctx, "absent") {
+			for _, err := range bc.lib.Watch(ctx, "absent") {
 				if err != nil {
 					ended <- err
 				}
 			}
 		}()
 		time.Sleep(time.Second)
-		a.restore(file, replaceDefault)
+		bc.restore(file, replaceDefault)
 		require.Equal(t, problem.Compacted, problem.CodeOf(<-ended))
 		time.Sleep(10 * time.Second)
 		require.Equal(t, "saved", c.read("default", "k"))

@@ -23,20 +23,20 @@ func (b *backupClient) requireUnavailable(name string) {
 	t.Helper()
 	s, end := b.Primary(id)
 	defer end()
-	rejects := func(what string, ask func(context.Context) error) {
+	requireRejected := func(what string, send func(context.Context) error) {
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
-		err := ask(ctx)
+		err := send(ctx)
 		require.Error(t, err, "%s of map %s", what, name)
 		require.NotEqual(t, problem.BadRequest, problem.CodeOf(err), "%v", err)
 	}
 	for _, level := range []kv.Consistency{kv.Linearizable, kv.Stale} {
-		rejects("a read", func(ctx context.Context) error {
+		requireRejected("a read", func(ctx context.Context) error {
 			_, err := s.Range(ctx, &kv.RangeRequest{Map: id, Key: "k", Consistency: level})
 			return err
 		})
 	}
-	rejects("a write", func(ctx context.Context) error {
+	requireRejected("a write", func(ctx context.Context) error {
 		_, err := s.Txn(ctx, &kv.Txn{Map: id, Then: []kv.Op{{Kind: kv.OpPut, Key: "lock"}}})
 		return err
 	})
@@ -49,21 +49,21 @@ func TestForcedRestore_MapUnavailableUntilRestored(t *testing.T) {
 	level0.monitors, level0.replicas = 1, 2
 	for _, o := range []clusterOptions{twoNodes(), level0} {
 		withCluster(t, o, func(t *testing.T, c *cluster) {
-			a := c.backupClient()
-			file := a.backUpThenOverwrite()
+			bc := c.backupClient()
+			file := bc.backUpThenOverwrite()
 			c.replaceMachines("app3", "app4")
 			waiting := make(chan string, 1)
-			a.Progress = func(verb, name string, _, _ int) {
+			bc.Progress = func(verb, name string, _, _ int) {
 				if verb != "checking" {
 					return
 				}
-				a.requireUnavailable(name)
+				bc.requireUnavailable(name)
 				if name == protocol.DefaultMapName {
 					go func() { waiting <- c.read(name, "k") }()
 					time.Sleep(100 * time.Millisecond)
 				}
 			}
-			a.restore(file, forcedTarget())
+			bc.restore(file, forcedTarget())
 			require.Equal(t, "saved", <-waiting)
 			require.Equal(t, []string{"default", "orders"}, c.mapNames())
 		})
@@ -81,14 +81,14 @@ func (b *backupClient) interruptAt(mapName string, file []byte, to backup.Target
 		}
 		return b.Request(ctx, method, path, message, response)
 	}
-	left := 1000
+	remaining := 1000
 	killed.Primary = func(id protocol.MapID) (kv.Service, func()) {
 		s, end := b.Primary(id)
-		return killedService{s, &left}, end
+		return killedService{s, &remaining}, end
 	}
 	killed.Progress = func(_, name string, _, _ int) {
 		if name == mapName {
-			dead, left = true, 0
+			dead, remaining = true, 0
 		}
 	}
 	_, err := killed.Restore(b.c.t.Context(), bytes.NewReader(file), to)
@@ -96,9 +96,9 @@ func (b *backupClient) interruptAt(mapName string, file []byte, to backup.Target
 }
 
 func (c *cluster) replaceMonitorAndRebuild() {
-	c.crashMonitor()
+	c.crashFirstMonitor()
 	c.wipeMonitor(monitorName)
-	c.startMonitor()
+	c.startFirstMonitor()
 	time.Sleep(3 * time.Second)
 	c.mustRebuild("", false)
 	c.waitMaps("all replicas", fullyReplicated)
@@ -109,20 +109,20 @@ func TestClusterRestore_StaysUnfinishedAfterRebuild(t *testing.T) {
 	t.Parallel()
 	for _, to := range []backup.Target{{}, forcedTarget()} {
 		withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-			a := c.backupClient()
-			file := a.backUpThenOverwrite()
-			c.dropMap("orders")
+			bc := c.backupClient()
+			file := bc.backUpThenOverwrite()
+			c.deleteMap("orders")
 			if to.Force != nil {
 				c.replaceMachines("app1", "app2")
 			} else {
-				a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
+				bc.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
 			}
-			a.interruptAt("orders", file, to)
+			bc.interruptAt("orders", file, to)
 			c.replaceMonitorAndRebuild()
-			require.True(t, a.isRestoring())
-			a.requireUnavailable("orders")
-			a.restore(file, to)
-			require.False(t, a.isRestoring())
+			require.True(t, bc.isRestoring())
+			bc.requireUnavailable("orders")
+			bc.restore(file, to)
+			require.False(t, bc.isRestoring())
 			require.Equal(t, []string{"default", "orders"}, c.mapNames())
 			require.Equal(t, "saved", c.read("default", "k"))
 			require.Equal(t, "saved", c.read("orders", "k"))
@@ -135,14 +135,14 @@ func TestBackup_ReportsUnfinishedRestoreWithoutMonitor(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		a := c.backupClient()
-		file := a.backUpThenOverwrite()
-		c.dropMap("orders")
-		a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
-		a.interruptAt("orders", file, backup.Target{})
-		c.crashMonitor()
+		bc := c.backupClient()
+		file := bc.backUpThenOverwrite()
+		c.deleteMap("orders")
+		bc.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
+		bc.interruptAt("orders", file, backup.Target{})
+		c.crashFirstMonitor()
 		for range 2 {
-			_, err := a.saveAt("app1")
+			_, err := bc.saveAt("app1")
 			require.ErrorIs(t, err, backup.ErrIncomplete)
 			require.ErrorContains(t, err, "restore")
 			c.crash("app1")

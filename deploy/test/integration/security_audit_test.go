@@ -48,43 +48,43 @@ func TestAudit_LogsEachEventOnceInEveryProtocol(t *testing.T) {
 	withLogs(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(c *cluster, log *logBuffer) {
 		t := c.t
 		c.startAll()
-		boss := c.addUser(wire.UserRequest{Name: "boss", Permission: "admin"})
+		adminUser := c.addUser(wire.UserRequest{Name: "boss", Permission: "admin"})
 		expect := auditTrail(c, log)
 		eve := c.addUser(wire.UserRequest{Name: "eve", Permission: "read"})
 		expect(`audit=admin user=root action="POST /v1/users" .*object=eve params=.*"can":"read"`)
 		time.Sleep(time.Second)
-		by := func(kind string, l login) string {
+		auditEntry := func(kind string, l login) string {
 			return fmt.Sprintf(`audit=%s user=%s .*address=%s:`, kind, l.name, l.name)
 		}
 		wrong := eve
 		wrong.password = "eve.guess"
 
 		for _, at := range []string{monitorAt(c.followers()[0]), address("app1"), address("app2")} {
-			boss.ask("DELETE", at+"/v1/kv?prefix=a/&yes=a/", "")
-			expect(by("bulk_delete", boss) + `.*object="map default, prefix \\"a/\\""`)
-			boss.ask("POST", at+"/v3/kv/txn", `{"success":[{"request_delete_range":{"key":"YQ==","range_end":"eA=="}}]}`)
-			expect(by("bulk_delete", boss))
-			boss.ask("PUT", at+"/v1/nodes/app1/maintenance", `{"on":false}`)
-			expect(by("admin(_failed)?", boss) + ".*object=app1")
+			adminUser.ask("DELETE", at+"/v1/kv?prefix=a/&yes=a/", "")
+			expect(auditEntry("bulk_delete", adminUser) + `.*object="map default, prefix \\"a/\\""`)
+			adminUser.ask("POST", at+"/v3/kv/txn", `{"success":[{"request_delete_range":{"key":"YQ==","range_end":"eA=="}}]}`)
+			expect(auditEntry("bulk_delete", adminUser))
+			adminUser.ask("PUT", at+"/v1/nodes/app1/maintenance", `{"on":false}`)
+			expect(auditEntry("admin(_failed)?", adminUser) + ".*object=app1")
 			eve.ask("PUT", at+"/v1/kv/a%0Aforged", "x")
-			expect(by("denied", eve) + `.*object="/v1/kv/a\\nforged"`)
+			expect(auditEntry("denied", eve) + `.*object="/v1/kv/a\\nforged"`)
 			eve.ask("POST", at+"/v3/kv/put", `{"key":"YQ=="}`)
-			expect(by("denied", eve))
+			expect(auditEntry("denied", eve))
 			wrong.ask("GET", at+"/primary", "")
-			expect(by("login_failed", eve))
+			expect(auditEntry("login_failed", eve))
 		}
 
-		for l, kind := range map[login]string{boss: "bulk_delete", eve: "denied"} {
+		for l, kind := range map[login]string{adminUser: "bulk_delete", eve: "denied"} {
 			lib, err := understudy.Open(understudy.Options{
 				Monitors: []string{address("app1")}, Dial: c.net.Host(l.name).Dial, User: l.name, Password: l.password, CAFile: c.caFile(),
 			})
 			require.NoError(t, err)
 			_, _ = lib.Txn(t.Context(), deleteAll)
 			lib.Close()
-			expect(by(kind, l))
+			expect(auditEntry(kind, l))
 		}
 
-		for l, kind := range map[login]string{boss: "bulk_delete", eve: "denied", wrong: "login_failed"} {
+		for l, kind := range map[login]string{adminUser: "bulk_delete", eve: "denied", wrong: "login_failed"} {
 			tls, err := secure.NewLogin(secure.Credentials{User: l.name, CAFile: c.caFile()}, c.net.Host(l.name).Dial, zerolog.Nop())
 			require.NoError(t, err)
 			conn, err := grpc.NewClient("passthrough:///"+monitorAddress, grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -92,7 +92,7 @@ func TestAudit_LogsEachEventOnceInEveryProtocol(t *testing.T) {
 			require.NoError(t, err)
 			ctx := metadata.AppendToOutgoingContext(t.Context(), "token", l.password)
 			_, _ = pb.NewKVClient(conn).DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("x")})
-			expect(by(kind, l))
+			expect(auditEntry(kind, l))
 			_, _ = pb.NewAuthClient(conn).Authenticate(t.Context(), &pb.AuthenticateRequest{Name: l.password, Password: l.name})
 			expect(`audit=login_failed user= `)
 			require.NoError(t, conn.Close())
@@ -100,14 +100,14 @@ func TestAudit_LogsEachEventOnceInEveryProtocol(t *testing.T) {
 
 		for range 3 * logs.Burst {
 			eve.ask("GET", monitorAddress+"/v1/backup/maps/"+strings.Repeat("x", 12_000), "")
-			boss.ask("DELETE", monitorAddress+"/v1/kv?prefix=many/&yes=many/", "")
+			adminUser.ask("DELETE", monitorAddress+"/v1/kv?prefix=many/&yes=many/", "")
 		}
 		time.Sleep(logs.Period + time.Second)
 		require.Equal(t, 3*logs.Burst, log.count("many/"))
 		require.Less(t, log.count("xxxx"), 2*logs.Burst+1)
 		require.NotEmpty(t, log.matching(regexp.MustCompile(`similar lines dropped audit=admin_failed user=eve dropped=\d+`)))
 		require.Zero(t, log.count(strings.Repeat("x", 1025)))
-		for _, l := range []login{boss, eve, wrong} {
+		for _, l := range []login{adminUser, eve, wrong} {
 			require.Zero(t, log.count(l.password))
 		}
 	})

@@ -26,7 +26,7 @@ func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		write := func(file, text string) { require.NoError(t, os.WriteFile(file, []byte(text), 0o600)) }
 		password, ca := filepath.Join(c.dir, "password"), c.caFile()
 		write(password, c.addUser(wire.UserRequest{Name: "shop", Permission: protocol.PermWrite}).password)
@@ -40,7 +40,7 @@ func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 		c.createMap("orders")
 		orders, err := root.Map(t.Context(), "orders")
 		require.NoError(t, err)
-		counting := []*counters{c.startCounters(user, 2), c.startCounters(orders, 1)}
+		loads := []*counters{c.startCounters(user, 2), c.startCounters(orders, 1)}
 
 		const path = wire.PathUsers + "/shop" + wire.PathPassword
 		for range 3 {
@@ -74,7 +74,7 @@ func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 			c.start(primary)
 			c.waitMaps("both replicas are in sync", fullyReplicated)
 		}
-		for _, k := range counting {
+		for _, k := range loads {
 			k.stop()
 		}
 	})
@@ -84,7 +84,7 @@ func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 func TestLibrary_WatchFailsAfterRevocation(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		c.createMap("orders")
 		c.createMap("other")
 		for user, loss := range map[string]struct {
@@ -109,13 +109,13 @@ func TestLibrary_WatchFailsAfterRevocation(t *testing.T) {
 			defer cancel()
 			orders, err := lib.Map(ctx, "orders")
 			require.NoError(t, err)
-			var causing sync.WaitGroup
+			var wg sync.WaitGroup
 			for _, err = range orders.Watch(ctx, "") {
 				if err == nil {
-					causing.Go(func() { time.Sleep(time.Second); loss.cause(wire.PathUsers + "/" + user) })
+					wg.Go(func() { time.Sleep(time.Second); loss.cause(wire.PathUsers + "/" + user) })
 				}
 			}
-			causing.Wait()
+			wg.Wait()
 			require.NoError(t, ctx.Err(), "%s: %v", user, err)
 			require.Contains(t, loss.codes, problem.CodeOf(err), "%s: %v", user, err)
 		}

@@ -26,7 +26,7 @@ func TestLoginFile_ToleratesAnyMachineFailure(t *testing.T) {
 			t.Run("the "+role+" "+fault, func(t *testing.T) {
 				t.Parallel()
 				withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-					c.lanLinks()
+					c.setLANLatency()
 					c.createMap("orders")
 					file := c.loginFile("shop")
 					primary, standby := c.roles()
@@ -35,7 +35,7 @@ func TestLoginFile_ToleratesAnyMachineFailure(t *testing.T) {
 					case fault == "hangs":
 						c.freeze(host)
 					case role == "monitor" && fault == "crashes":
-						c.crashMonitor()
+						c.crashFirstMonitor()
 					case role == "monitor":
 						c.net.PowerOff(host)
 						_ = c.monitors[host].stop() // the exit error of a crash is irrelevant
@@ -62,7 +62,7 @@ func (c *cluster) loginFile(user string) string {
 		User: user, Password: c.addUser(wire.UserRequest{Name: user, Permission: protocol.PermWrite}).password,
 		Monitors: c.monitorAddresses(),
 	}
-	for _, name := range c.names() {
+	for _, name := range c.nodeNames() {
 		f.Nodes = append(f.Nodes, address(name))
 	}
 	var err error
@@ -75,7 +75,7 @@ func (c *cluster) loginFile(user string) string {
 
 // startProgram opens the library with a login file and writes to the maps "default" and "orders".
 func (c *cluster) startProgram(ctx context.Context, loginFile string) {
-	began := time.Now()
+	start := time.Now()
 	lib, err := understudy.Open(understudy.Options{LoginFile: loginFile, Dial: c.net.Host(libraryHost).Dial})
 	require.NoError(c.t, err)
 	defer lib.Close()
@@ -85,5 +85,5 @@ func (c *cluster) startProgram(ctx context.Context, loginFile string) {
 		_, err = m.Put(ctx, "started", nil)
 		require.NoError(c.t, err)
 	}
-	c.t.Logf("application started after %s", time.Since(began))
+	c.t.Logf("application started after %s", time.Since(start))
 }

@@ -33,7 +33,7 @@ func TestRevocation_ClosesConnections(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		const user = wire.PathUsers + "/ann"
 		oldPassword := c.addUser(wire.UserRequest{Name: "ann", Permission: protocol.PermRead}).password
 		var changed wire.UserResponse
@@ -69,17 +69,17 @@ func TestRevocation_ClosesConnections(t *testing.T) {
 			}
 			require.Empty(t, wrong, "want closed: %v", want)
 		}
-		withOld, withNew := connectAll(oldPassword), connectAll(changed.Password)
-		requireClosed(withOld, false)
+		oldSessions, newSessions := connectAll(oldPassword), connectAll(changed.Password)
+		requireClosed(oldSessions, false)
 
 		c.mustAdmin(http.MethodDelete, user+wire.PathPassword, "")
 		time.Sleep(2 * userPropagationDelay)
-		requireClosed(withOld, true)
-		requireClosed(withNew, false)
+		requireClosed(oldSessions, true)
+		requireClosed(newSessions, false)
 
 		c.mustAdmin(http.MethodDelete, user, "")
 		time.Sleep(2 * userPropagationDelay)
-		requireClosed(withNew, true)
+		requireClosed(newSessions, true)
 	})
 }
 

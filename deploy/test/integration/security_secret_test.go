@@ -90,9 +90,9 @@ func TestSecret_RemovingOldCausesNoFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.link("app1", "app2", memnet.Link{Delay: 8 * time.Millisecond})
-		for _, name := range c.names() {
-			c.link(name, monitorName, memnet.Link{Delay: 15 * time.Millisecond})
+		c.setLink("app1", "app2", memnet.Link{Delay: 8 * time.Millisecond})
+		for _, name := range c.nodeNames() {
+			c.setLink(name, monitorName, memnet.Link{Delay: 15 * time.Millisecond})
 		}
 		time.Sleep(3 * time.Second)
 		before, next := c.mapStatus(), secure.GenerateSecret()
@@ -122,7 +122,7 @@ func TestFailover_WithEncryption(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		l := c.startLoad("load", 4)
 		for range 3 {
 			time.Sleep(time.Second)
@@ -130,7 +130,7 @@ func TestFailover_WithEncryption(t *testing.T) {
 			c.crash(primary)
 			c.waitInSync(standby)
 			c.start(primary)
-			c.waitInSync(c.names()...)
+			c.waitInSync(c.nodeNames()...)
 		}
 		l.stop()
 		c.verify()

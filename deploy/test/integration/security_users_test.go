@@ -46,10 +46,10 @@ func (c *cluster) addUser(o wire.UserRequest) login {
 	c.t.Helper()
 	request, err := json.Marshal(o)
 	require.NoError(c.t, err)
-	a := c.admin(http.MethodPost, wire.PathUsers, string(request))
-	require.Empty(c.t, a.code(), "%s", a.body)
+	resp := c.admin(http.MethodPost, wire.PathUsers, string(request))
+	require.Empty(c.t, resp.code(), "%s", resp.body)
 	var added wire.UserResponse
-	require.NoError(c.t, json.Unmarshal(a.body, &added))
+	require.NoError(c.t, json.Unmarshal(resp.body, &added))
 	require.Empty(c.t, added.Unconfirmed)
 	user, err := secure.NewLogin(secure.Credentials{User: o.Name, CAFile: c.caFile()}, c.net.Host(o.Name).Dial, zerolog.Nop())
 	require.NoError(c.t, err)
@@ -67,13 +67,13 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
-		c.lanLinks()
+		c.setLANLatency()
 		c.createMap("orders")
 		ann := c.addUser(wire.UserRequest{Name: "ann", Permission: "write", Map: "orders"})
 		bob := c.addUser(wire.UserRequest{Name: "bob", Permission: "read"})
-		boss := c.addUser(wire.UserRequest{Name: "boss", Permission: "admin"})
+		adminUser := c.addUser(wire.UserRequest{Name: "boss", Permission: "admin"})
 		follower := monitorAt(c.followers()[0])
-		c.eventually("the followers know the users", func() bool { return boss.ask("GET", follower+"/v1/cluster", "").code() == "" })
+		c.eventually("the followers know the users", func() bool { return adminUser.ask("GET", follower+"/v1/cluster", "").code() == "" })
 		endpoints := []string{monitorAt(c.leader()), follower, address("app1"), address("app2")}
 		for i, at := range endpoints {
 			value := strconv.Itoa(i)
@@ -93,7 +93,7 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 			require.Equal(t, problem.Unauthenticated, login{ann.client, "bob", ann.password}.ask("GET", at+"/v1/state", "").code())
 		}
 		require.Regexp(t, `^\[\{"map":\d+,"name":"orders",[^{]*\{[^{]*\{[^{]*\}\}\]\s*$`, string(ann.ask("GET", follower+wire.PathMaps, "").body), "one map is shown")
-		require.Empty(t, boss.ask("POST", follower+"/v1/switchover", `{"map":"orders"}`).code())
+		require.Empty(t, adminUser.ask("POST", follower+"/v1/switchover", `{"map":"orders"}`).code())
 		require.Contains(t, fmt.Sprint(c.history()), ", by boss")
 
 		// Use the library during a failover.
@@ -113,7 +113,7 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 			require.NoError(t, err)
 			time.Sleep(10 * time.Millisecond)
 		}
-		for _, name := range c.names() {
+		for _, name := range c.nodeNames() {
 			if !c.nodes[name].running() {
 				c.start(name)
 			}
@@ -150,6 +150,6 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 		c.mustRebuild("", false)
 		c.eventually("the monitors know the users", func() bool { return bob.ask("GET", monitorAddress+"/v1/cluster", "").code() == "" })
 		require.Equal(t, problem.Unauthenticated, ann.ask("GET", monitorAddress+"/v1/maps/orders/kv/name", "").code())
-		require.Equal(t, 2, strings.Count(string(boss.ask("GET", monitorAddress+wire.PathUsers, "").body), `"passwords":1`))
+		require.Equal(t, 2, strings.Count(string(adminUser.ask("GET", monitorAddress+wire.PathUsers, "").body), `"passwords":1`))
 	})
 }

@@ -26,9 +26,9 @@ func TestAuthorization_HidesOtherMaps(t *testing.T) {
 		anonymous.password = "wrong"
 		time.Sleep(userPropagationDelay)
 		seen := func(u login, at, path, name string) string {
-			a := u.ask(http.MethodGet, at+strings.ReplaceAll(path, "NAME", name), "")
-			require.NoError(t, a.err)
-			return fmt.Sprint(a.status, a.header.Get(wire.HeaderEpoch), strings.ReplaceAll(string(a.body), name, "NAME"))
+			resp := u.ask(http.MethodGet, at+strings.ReplaceAll(path, "NAME", name), "")
+			require.NoError(t, resp.err)
+			return fmt.Sprint(resp.status, resp.header.Get(wire.HeaderEpoch), strings.ReplaceAll(string(resp.body), name, "NAME"))
 		}
 		for _, at := range c.addresses() {
 			for _, path := range []string{
@@ -58,8 +58,8 @@ func TestRequestStats_ListUserReportsSeparately(t *testing.T) {
 		guest := c.addUser(wire.UserRequest{Name: "guest", Permission: "read"})
 		time.Sleep(userPropagationDelay)
 		for _, name := range c.monitorNames() {
-			a := guest.ask(http.MethodPost, monitorAt(name)+wire.PathClientReport, `{"failed":1000,"longest_us":300000000}`)
-			require.Empty(t, a.code())
+			resp := guest.ask(http.MethodPost, monitorAt(name)+wire.PathClientReport, `{"failed":1000,"longest_us":300000000}`)
+			require.Empty(t, resp.code())
 		}
 		require.Zero(t, c.requestStats(monitorAddress).Failed)
 		var v webui.View

@@ -27,7 +27,7 @@ func TestJoin_MovesStandby(t *testing.T) {
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, _, two, token := s.threeMachines(setup.Options{})
 		clone := two.withDiskAt("10.0.0.62")
-		clone.rejects(clone.join, setup.Options{}, token, "this machine is a clone")
+		clone.requireRejected(clone.join, setup.Options{}, token, "this machine is a clone")
 
 		two.powerOff()
 		lost := time.Now()
@@ -61,7 +61,7 @@ func TestJoin_RenumbersOnlyWithConfirmation(t *testing.T) {
 					}
 				}
 				small, one, two = small.withDiskAt("10.0.1.3"), one.withDiskAt("10.0.1.1"), two.withDiskAt("10.0.1.2")
-				token := s.tokenIn(small.mustInit(setup.Options{Listen: small.ip}, setup.Token{}))
+				token := s.parseToken(small.mustInit(setup.Options{Listen: small.ip}, setup.Token{}))
 				_, err := two.join(setup.Options{}, token)
 				require.ErrorContains(t, err, "run understudy join --confirm-stopped")
 				require.Contains(t, small.status().Maps[0].Failover.Reason, "understudy join --confirm-stopped")
@@ -85,7 +85,7 @@ func TestJoin_MovesMachineWithWitness(t *testing.T) {
 		two.powerOff()
 		time.Sleep(10 * time.Second)
 		two = two.withDiskAt("10.0.0.52")
-		two.rejects(two.join, setup.Options{}, token, "no longer has the address of its monitor")
+		two.requireRejected(two.join, setup.Options{}, token, "no longer has the address of its monitor")
 		two.emptyMonitor()
 		require.Contains(t, two.mustJoin(setup.Options{}, two.token()), witnessActiveMessage)
 		two.requireServesAlone(one)
@@ -100,27 +100,27 @@ func TestJoin_FailsImmediatelyIfRemoved(t *testing.T) {
 		spare.mustJoin(setup.Options{}, token)
 		require.NoError(t, small.callMonitor(http.MethodDelete, "/v1/nodes/spare", nil))
 		for range 2 { // By the second attempt, the node is unregistered.
-			began := time.Now()
+			start := time.Now()
 			_, err := spare.join(setup.Options{}, token)
 			require.ErrorContains(t, err, "run understudy leave")
-			require.Less(t, time.Since(began), 3*time.Second)
+			require.Less(t, time.Since(start), 3*time.Second)
 			spare.controlNode("stop")
 			time.Sleep(10 * time.Second)
 		}
 	})
 }
 
-func TestJoin_NamesMTUIfHandshakeStalls(t *testing.T) {
+func TestJoin_ReportsMTUIfHandshakeStalls(t *testing.T) {
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
-		token := s.tokenIn(small.mustInit(setup.Options{}, setup.Token{}))
+		token := s.parseToken(small.mustInit(setup.Options{}, setup.Token{}))
 		ln, err := small.Listen(t.Context(), "10.0.0.3:9000")
 		require.NoError(t, err)
 		defer ln.Close()
 		token.Monitors = []string{"10.0.0.3:9000"}
-		one.rejects(one.join, setup.Options{}, token, "MTU")
+		one.requireRejected(one.join, setup.Options{}, token, "MTU")
 		small.powerOff()
-		one.rejects(one.join, setup.Options{}, token, "cannot reach the monitor")
+		one.requireRejected(one.join, setup.Options{}, token, "cannot reach the monitor")
 	})
 }
 
@@ -129,13 +129,13 @@ func TestInit_AdvertiseMovesMonitor(t *testing.T) {
 		small := s.add("small", "10.0.0.3")
 		small.mustInit(setup.Options{}, setup.Token{})
 		out := small.mustInit(setup.Options{Advertise: "db.example"}, setup.Token{})
-		require.Equal(t, []string{"db.example:8080"}, s.tokenIn(out).Monitors)
+		require.Equal(t, []string{"db.example:8080"}, s.parseToken(out).Monitors)
 		require.Contains(t, small.read("etc/understudy/monitor.env"), "MOVED_FROM=10.0.0.3:8080\n")
 		small.mustInit(setup.Options{}, setup.Token{})
 		require.Equal(t, []string{"db.example:8080"}, small.token().Monitors)
 
 		s.net.Alias("db.example:8080", "10.0.0.3:8080")
-		small.rejects(small.init, setup.Options{Advertise: small.ip}, setup.Token{}, "still running at db.example:8080")
+		small.requireRejected(small.init, setup.Options{Advertise: small.ip}, setup.Token{}, "still running at db.example:8080")
 		small.controlMonitor("stop")
 		small.mustInit(setup.Options{Advertise: small.ip}, setup.Token{})
 		require.Equal(t, []string{"10.0.0.3:8080"}, small.token().Monitors)
@@ -146,7 +146,7 @@ func TestJoin_ChecksNewAdvertise(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, _, two, token := s.threeMachines(setup.Options{})
-		two.rejects(two.join, setup.Options{Advertise: "10.0.0.99"}, token, "does not respond at 10.0.0.99:8080")
+		two.requireRejected(two.join, setup.Options{Advertise: "10.0.0.99"}, token, "does not respond at 10.0.0.99:8080")
 		s.net.Alias("two.example:8080", "10.0.0.2:8080")
 		two.mustJoin(setup.Options{Advertise: "two.example"}, token)
 		two.mustJoin(setup.Options{Advertise: two.ip}, token)
@@ -162,6 +162,6 @@ func TestJoin_RejectsCloneOfPartitionedNode(t *testing.T) {
 		s.net.CutBoth(two.ip, one.ip)
 		time.Sleep(5 * time.Second)
 		clone := two.withDiskAt("10.0.0.62")
-		clone.rejects(clone.join, setup.Options{}, token, "this machine is a clone")
+		clone.requireRejected(clone.join, setup.Options{}, token, "this machine is a clone")
 	})
 }

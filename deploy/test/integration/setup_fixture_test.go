@@ -64,18 +64,18 @@ type setupMachine struct {
 	env            *setupEnv
 	name, ip, root string
 	host           *memnet.Host
-	running        map[string]*process // by unit
+	processes      map[string]*process // by unit
 	enabled        map[string]bool
 	starts         int
 	lifetime       setup.Lifetime // lifetime of ip
-	// fails, if set, is called before each command and can make it fail.
-	fails func(command string) error
+	// commandHook, if set, is called before each command and can make it fail.
+	commandHook func(command string) error
 }
 
 func (s *setupEnv) add(name, ip string) *setupMachine {
 	m := &setupMachine{
 		env: s, name: name, ip: ip, root: filepath.Join(s.dir, strings.Repeat("m", len(s.servers)+1)),
-		host: s.net.Host(ip), running: map[string]*process{}, enabled: map[string]bool{},
+		host: s.net.Host(ip), processes: map[string]*process{}, enabled: map[string]bool{},
 	}
 	for _, file := range []string{
 		"run/systemd/system/x", "usr/lib/systemd/system/understudy-node.service", "usr/lib/systemd/system/understudy-monitor.service",
@@ -84,7 +84,7 @@ func (s *setupEnv) add(name, ip string) *setupMachine {
 		m.write(file, "")
 	}
 	m.write("etc/understudy/node.env", "# the name\n#UNDERSTUDY_NAME=\nUNDERSTUDY_PRIORITY=50\n")
-	s.lan.with(func() { s.lan.kernels[ip] = &kernel{} })
+	s.lan.withLock(func() { s.lan.kernels[ip] = &kernel{} })
 	s.servers = append(s.servers, m)
 	return m
 }
@@ -93,15 +93,15 @@ func (s *setupEnv) add(name, ip string) *setupMachine {
 // init.
 func (s *setupEnv) threeMachines(o setup.Options) (small, one, two *setupMachine, token setup.Token) {
 	small, one, two = s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), s.add("two", "10.0.0.2")
-	token = s.tokenIn(small.mustInit(o, setup.Token{}))
+	token = s.parseToken(small.mustInit(o, setup.Token{}))
 	require.Contains(s.t, one.mustJoin(setup.Options{}, token), "one is in sync with map default. Failover requires a second")
 	require.Contains(s.t, two.mustJoin(setup.Options{}, token), "two is in sync with map default\n")
 	require.NoError(s.t, one.call(http.MethodPut, "/v1/kv/k", []byte("1"), nil))
 	return small, one, two, token
 }
 
-// tokenIn parses the token on the last line of out.
-func (s *setupEnv) tokenIn(out string) setup.Token {
+// parseToken parses the token on the last line of out.
+func (s *setupEnv) parseToken(out string) setup.Token {
 	s.t.Helper()
 	token, err := setup.ParseToken(out[strings.LastIndex(strings.TrimSpace(out), "\n"):])
 	require.NoError(s.t, err, out)
@@ -136,8 +136,8 @@ func (s *setupMachine) Run(ctx context.Context, program string, args ...string) 
 	if program == "journalctl" {
 		return "the end of the log", nil
 	}
-	if s.fails != nil {
-		if err := s.fails(strings.Join(args, " ")); err != nil {
+	if s.commandHook != nil {
+		if err := s.commandHook(strings.Join(args, " ")); err != nil {
 			return "", err
 		}
 	}
@@ -145,18 +145,18 @@ func (s *setupMachine) Run(ctx context.Context, program string, args ...string) 
 		return s.testBucket(ctx, args[1], args[3])
 	}
 	verb, unit := args[0], args[len(args)-1]
-	if (verb == "is-active" && !s.running[unit].running()) || (verb == "is-enabled" && !s.enabled[unit]) {
+	if (verb == "is-active" && !s.processes[unit].running()) || (verb == "is-enabled" && !s.enabled[unit]) {
 		return "", errors.New("no")
 	}
 	if verb == "enable" || verb == "disable" {
 		s.enabled[unit] = verb == "enable"
 	}
-	if (verb == "stop" || verb == "restart") && s.running[unit].running() {
-		_ = s.running[unit].stop() // A daemon stopped during startup returns an error.
+	if (verb == "stop" || verb == "restart") && s.processes[unit].running() {
+		_ = s.processes[unit].stop() // A daemon stopped during startup returns an error.
 	}
-	if (verb == "start" || verb == "restart") && !s.running[unit].running() {
+	if (verb == "start" || verb == "restart") && !s.processes[unit].running() {
 		s.starts++
-		s.running[unit] = startProcess(s.daemon(unit))
+		s.processes[unit] = startProcess(s.daemon(unit))
 	}
 	return "", nil
 }
@@ -203,13 +203,13 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 }
 
 func (s *setupMachine) powerOff() {
-	if s.running != nil {
+	if s.processes != nil {
 		s.env.net.PowerOff(s.ip)
 	}
-	for _, p := range s.running {
+	for _, p := range s.processes {
 		_ = p.stop() // The exit error of a crash is irrelevant.
 	}
-	s.running = nil
+	s.processes = nil
 }
 
 func (s *setupMachine) write(name, text string) {
@@ -235,7 +235,7 @@ func (s *setupMachine) snapshot() map[string]string {
 		})
 	}
 	for unit, enabled := range s.enabled {
-		if enabled || s.running[unit].running() {
+		if enabled || s.processes[unit].running() {
 			all[unit] = "on"
 		}
 	}
@@ -274,8 +274,8 @@ func (s *setupMachine) mustJoin(o setup.Options, token setup.Token) string {
 	return out
 }
 
-// rejects asserts that command fails with an error containing wantErr, and leaves the machine unchanged.
-func (s *setupMachine) rejects(command func(setup.Options, setup.Token) (string, error), o setup.Options, token setup.Token, wantErr string) {
+// requireRejected asserts that command fails with an error containing wantErr, and leaves the machine unchanged.
+func (s *setupMachine) requireRejected(command func(setup.Options, setup.Token) (string, error), o setup.Options, token setup.Token, wantErr string) {
 	s.env.t.Helper()
 	before := s.snapshot()
 	_, err := command(o, token)

@@ -50,8 +50,8 @@ func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, one, two, token := s.threeMachines(setup.Options{VIP: virtualIP})
 		none, force := setup.Options{}, setup.Options{Force: true}
-		small.rejects(small.leave, force, token, "the cluster's only monitor")
-		one.rejects(one.leave, none, token, "add --force")
+		small.requireRejected(small.leave, force, token, "the cluster's only monitor")
+		one.requireRejected(one.leave, none, token, "add --force")
 		require.Equal(t, "one", small.status().Maps[0].Primary)
 		identity := one.read("var/lib/understudy/node/identity.json")
 
@@ -59,7 +59,7 @@ func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 		require.Contains(t, out, "two is now the primary")
 		_, rest, _ := strings.Cut(out, "data is now in ")
 		require.Equal(t, identity, one.read(strings.Fields(rest)[0]+"/identity.json"))
-		two.rejects(two.leave, force, token, "the only in-sync replica")
+		two.requireRejected(two.leave, force, token, "the only in-sync replica")
 		one.mustJoin(none, token)
 		one.requireHealthy()
 
@@ -73,7 +73,7 @@ func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 		one.mustLeave(none) // No node depends on this monitor.
 
 		small.powerOff()
-		two.rejects(two.leave, force, token, "Nothing was changed")
+		two.requireRejected(two.leave, force, token, "Nothing was changed")
 	})
 }
 
@@ -109,7 +109,7 @@ func TestLeave_CloneKeepsOriginal(t *testing.T) {
 		two.powerOff()
 		time.Sleep(5 * time.Second)
 		moved := two.withDiskAt("10.0.0.64")
-		moved.rejects(moved.leave, force, token, "understudy node remove two")
+		moved.requireRejected(moved.leave, force, token, "understudy node remove two")
 		require.NoError(t, small.callMonitor(http.MethodDelete, "/v1/nodes/two", nil))
 		moved.mustLeave(force)
 	})
@@ -149,7 +149,7 @@ func TestLeave_ResumesAfterInterruption(t *testing.T) {
 		small, _, two, token := s.threeMachines(setup.Options{})
 		// A directory at the destination makes renaming node.env fail, after the data and the secret have been moved.
 		var obstacle string
-		two.fails = func(string) error {
+		two.commandHook = func(string) error {
 			if name := two.read("etc/understudy/leaving"); name != "" {
 				obstacle = "etc/understudy/node.env." + name
 				two.write(obstacle+"/x", "")
@@ -158,15 +158,15 @@ func TestLeave_ResumesAfterInterruption(t *testing.T) {
 		}
 		_, err := two.leave(setup.Options{Force: true}, token)
 		require.ErrorContains(t, err, "rename")
-		two.fails = nil
-		two.rejects(two.join, setup.Options{}, token, "rerun understudy leave")
+		two.commandHook = nil
+		two.requireRejected(two.join, setup.Options{}, token, "rerun understudy leave")
 		require.NoError(t, os.RemoveAll(filepath.Join(two.root, obstacle)))
 		small.powerOff()
 		require.Contains(t, two.mustLeave(setup.Options{}), "the node's data is now in")
 	})
 }
 
-func TestLeave_RemovesLeadingMonitor(t *testing.T) {
+func TestLeave_RemovesLeader(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, one, _, token := s.threeMachines(setup.Options{})
@@ -184,7 +184,7 @@ func TestLeave_RemovesLeadingMonitor(t *testing.T) {
 		}
 		added[1].controlMonitor("stop")
 		time.Sleep(3 * time.Second)
-		small.rejects(small.leave, setup.Options{}, token, "no quorum without m1")
+		small.requireRejected(small.leave, setup.Options{}, token, "no quorum without m1")
 		added[1].controlMonitor("start")
 		time.Sleep(3 * time.Second)
 
@@ -200,23 +200,23 @@ func TestLeave_RemovesLeadingMonitor(t *testing.T) {
 	})
 }
 
-func TestLeave_WithBucket(t *testing.T) {
+func TestLeave_WithWitness(t *testing.T) {
 	withBucketSetupEnv(t, func(t *testing.T, _ *setupEnv, one, two *setupMachine, o setup.Options) {
 		token, force := one.pairWith(two, o), setup.Options{Force: true}
-		one.rejects(one.leave, setup.Options{}, token, "add --force")
-		one.fails = func(command string) error {
+		one.requireRejected(one.leave, setup.Options{}, token, "add --force")
+		one.commandHook = func(command string) error {
 			if command == "stop "+monitorUnit {
-				_ = one.running[monitorUnit].stop()
+				_ = one.processes[monitorUnit].stop()
 				return errors.New("interrupted")
 			}
 			return nil
 		}
 		_, err := one.leave(force, token)
 		require.ErrorContains(t, err, "interrupted")
-		one.fails = nil
+		one.commandHook = nil
 		one.mustLeave(force)
 		require.Len(t, two.status().MonitorProcesses(), 1)
-		two.rejects(two.leave, force, token, "the cluster's only monitor")
+		two.requireRejected(two.leave, force, token, "the cluster's only monitor")
 
 		require.Contains(t, one.mustJoin(setup.Options{}, two.token()), witnessActiveMessage)
 		two.mustLeave(force)
@@ -229,11 +229,11 @@ func TestRemoveNode_ConcurrentRemovalsKeepOneStandby(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 3, monitors: 3}, func(t *testing.T, c *cluster) {
 		standbys, codes := c.standbys(), make([]problem.Code, 2)
-		var removing sync.WaitGroup
+		var wg sync.WaitGroup
 		for i, name := range standbys {
-			removing.Go(func() { codes[i] = c.remove(name).code() })
+			wg.Go(func() { codes[i] = c.remove(name).code() })
 		}
-		removing.Wait()
+		wg.Wait()
 		require.ElementsMatch(t, []problem.Code{"", problem.WouldLoseData}, codes)
 		for _, name := range standbys {
 			require.Empty(t, c.remove(name+"?force=true").code())
@@ -248,6 +248,6 @@ func TestLeave_RejectsUnknownDataDirectory(t *testing.T) {
 		_, one, _, token := s.threeMachines(setup.Options{})
 		dir := filepath.Join(one.Root(), "var/lib/understudy/node")
 		require.NoError(t, os.Rename(dir, dir+"-elsewhere"))
-		one.rejects(one.leave, setup.Options{Force: true}, token, "its data is not in")
+		one.requireRejected(one.leave, setup.Options{Force: true}, token, "its data is not in")
 	})
 }

@@ -22,7 +22,7 @@ func (s *setupMachine) controlNode(verb string) {
 
 // onEnable arranges for do to be called when a command has passed its checks and is about to start unit.
 func (s *setupMachine) onEnable(unit string, do func()) {
-	s.fails = func(command string) error {
+	s.commandHook = func(command string) error {
 		if command == "enable "+unit {
 			do()
 		}
@@ -46,7 +46,7 @@ func TestInit_AbortsRebuildIfMonitorReturns(t *testing.T) {
 		next.onEnable("understudy-backup.timer", func() {
 			time.AfterFunc(8*time.Second, func() { s.net.Unfreeze(small.ip) })
 		})
-		next.rejects(next.init, setup.Options{}, token, "the cluster's monitor is not lost")
+		next.requireRejected(next.init, setup.Options{}, token, "the cluster's monitor is not lost")
 		require.Equal(t, []string{"10.0.0.3:8080"}, one.token().Monitors)
 	})
 }
@@ -60,7 +60,7 @@ func TestJoin_ReplacingInSyncNodeRequiresConfirmation(t *testing.T) {
 		one.powerOff()
 		time.Sleep(2 * time.Second)
 		next := s.add("one", "10.0.0.4")
-		next.rejects(next.join, setup.Options{Replace: true}, token, "add --confirm-stopped")
+		next.requireRejected(next.join, setup.Options{Replace: true}, token, "add --confirm-stopped")
 		require.Zero(t, next.starts)
 		require.Contains(t, next.mustJoin(setup.Options{Replace: true, ConfirmStopped: true}, token), "understudy config set paused=false")
 	})
@@ -71,7 +71,7 @@ func TestJoin_AbortsIfReplacedNodeReturns(t *testing.T) {
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
-		token := s.tokenIn(small.mustInit(setup.Options{}, setup.Token{}))
+		token := s.parseToken(small.mustInit(setup.Options{}, setup.Token{}))
 		one.mustJoin(setup.Options{}, token)
 		s.net.Freeze(one.ip)
 		time.Sleep(2 * time.Second)
@@ -80,7 +80,7 @@ func TestJoin_AbortsIfReplacedNodeReturns(t *testing.T) {
 			s.net.Unfreeze(one.ip)
 			time.Sleep(2 * time.Second)
 		})
-		next.rejects(next.join, setup.Options{Replace: true, ConfirmStopped: true}, token, "10.0.0.1:8080")
+		next.requireRejected(next.join, setup.Options{Replace: true, ConfirmStopped: true}, token, "10.0.0.1:8080")
 		require.True(t, small.status().Maps[0].Serving)
 	})
 }
@@ -94,7 +94,7 @@ func TestInit_MovesMonitorOnlyIfOriginalIsOff(t *testing.T) {
 		require.NoError(t, os.RemoveAll(clone.root))
 		require.NoError(t, os.CopyFS(clone.root, os.DirFS(small.root)))
 		require.NoError(t, os.Chmod(clone.root+"/etc/understudy/secret", 0o600))
-		clone.rejects(clone.init, setup.Options{Listen: clone.ip}, setup.Token{}, "may be a clone")
+		clone.requireRejected(clone.init, setup.Options{Listen: clone.ip}, setup.Token{}, "may be a clone")
 		small.powerOff()
 		clone.mustInit(setup.Options{Listen: clone.ip}, setup.Token{})
 		time.Sleep(5 * time.Second)
@@ -110,7 +110,7 @@ func TestInit_UndoesRecordedMove(t *testing.T) {
 		m.mustInit(setup.Options{}, setup.Token{})
 		m.enabled["understudy-backup.timer"] = false
 		fail := failOnce("enable understudy-backup.timer")
-		m.fails = func(command string) error {
+		m.commandHook = func(command string) error {
 			time.Sleep(2 * time.Second)
 			return fail(command)
 		}

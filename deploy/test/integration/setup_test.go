@@ -34,7 +34,7 @@ func TestSetup_IsIdempotent(t *testing.T) {
 		require.Contains(t, small.snapshot(), "understudy-backup.timer")
 
 		token.Nodes = []string{"10.0.0.1:8080", "10.0.0.2:8080"}
-		require.Equal(t, token, s.tokenIn(small.mustInit(setup.Options{}, setup.Token{})))
+		require.Equal(t, token, s.parseToken(small.mustInit(setup.Options{}, setup.Token{})))
 		require.Equal(t, "one is in sync with map default\n", one.mustJoin(setup.Options{}, token))
 		require.Equal(t, []int{2, 1}, []int{small.starts, one.starts}, "no unit should be restarted")
 		require.Equal(t, token, small.token())
@@ -48,54 +48,54 @@ func TestSetup_RollsBackOnFailure(t *testing.T) {
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, m, none := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), setup.Options{}
-		small.rejects(small.init, setup.Options{VIP: m.ip}, setup.Token{}, "10.0.0.1 is already in use")
-		small.rejects(small.init, setup.Options{Listen: "10.0.0.9"}, setup.Token{}, "not an address of this machine: specify one of [10.0.0.3]")
-		small.fails = failOnce("start understudy-backup.timer")
-		small.rejects(small.init, none, setup.Token{}, "failed to start. Last log lines:\nthe end of the log")
+		small.requireRejected(small.init, setup.Options{VIP: m.ip}, setup.Token{}, "10.0.0.1 is already in use")
+		small.requireRejected(small.init, setup.Options{Listen: "10.0.0.9"}, setup.Token{}, "not an address of this machine: specify one of [10.0.0.3]")
+		small.commandHook = failOnce("start understudy-backup.timer")
+		small.requireRejected(small.init, none, setup.Token{}, "failed to start. Last log lines:\nthe end of the log")
 		small.mustInit(setup.Options{Listen: ":9000"}, setup.Token{})
-		token := s.tokenIn(small.mustInit(setup.Options{Listen: ":8080"}, setup.Token{}))
+		token := s.parseToken(small.mustInit(setup.Options{Listen: ":8080"}, setup.Token{}))
 
 		wrong := token
 		wrong.Secret = []string{secure.GenerateSecret()}
-		m.rejects(m.join, none, wrong, "the token does not match the monitor at 10.0.0.3:8080")
+		m.requireRejected(m.join, none, wrong, "the token does not match the monitor at 10.0.0.3:8080")
 		s.net.Filter(small.ip, true)
-		m.rejects(m.join, none, token, "cannot reach the monitor at 10.0.0.3:8080")
+		m.requireRejected(m.join, none, token, "cannot reach the monitor at 10.0.0.3:8080")
 		s.net.Filter(small.ip, false)
 		s.net.Filter(m.ip, true)
-		m.rejects(m.join, none, token, "cannot reach this machine at 10.0.0.1:8080: open TCP port 8080")
+		m.requireRejected(m.join, none, token, "cannot reach this machine at 10.0.0.1:8080: open TCP port 8080")
 		s.net.Filter(m.ip, false)
 		ln, err := m.Listen(t.Context(), "10.0.0.1:8080")
 		require.NoError(t, err)
-		m.rejects(m.join, none, token, "in use by another process")
+		m.requireRejected(m.join, none, token, "in use by another process")
 		require.NoError(t, ln.Close())
-		m.rejects(m.join, setup.Options{Async: true}, token, "first join a node without --async")
-		m.fails = failOnce("start understudy-node.service")
-		m.rejects(m.join, none, token, "failed to start")
+		m.requireRejected(m.join, setup.Options{Async: true}, token, "first join a node without --async")
+		m.commandHook = failOnce("start understudy-node.service")
+		m.requireRejected(m.join, none, token, "failed to start")
 		require.Empty(t, small.status().Nodes)
 
 		m.mustJoin(none, token)
 		_, err = m.join(none, wrong)
 		require.ErrorContains(t, err, "the token is for a different cluster")
-		twin := s.add("one", "10.0.0.2")
-		twin.rejects(twin.join, setup.Options{Replace: true}, token, "in use by the node at 10.0.0.1:8080, which is running")
-		twin.rejects(twin.init, none, token, "the cluster's monitor is not lost")
-		twin.name = "two"
+		duplicate := s.add("one", "10.0.0.2")
+		duplicate.requireRejected(duplicate.join, setup.Options{Replace: true}, token, "in use by the node at 10.0.0.1:8080, which is running")
+		duplicate.requireRejected(duplicate.init, none, token, "the cluster's monitor is not lost")
+		duplicate.name = "two"
 		s.net.Filter(m.ip, true)
-		twin.rejects(twin.join, none, token, "cannot reach the node one at 10.0.0.1:8080")
+		duplicate.requireRejected(duplicate.join, none, token, "cannot reach the node one at 10.0.0.1:8080")
 		s.net.Filter(m.ip, false)
 
 		// Only the other node cannot reach the new one. This surfaces after registration, which must be rolled back.
-		twin.fails = func(command string) error {
+		duplicate.commandHook = func(command string) error {
 			if command == "enable understudy-node.service" {
-				s.net.Filter(twin.ip, true)
+				s.net.Filter(duplicate.ip, true)
 			}
 			return nil
 		}
-		twin.rejects(twin.join, none, token, "one at 10.0.0.1:8080 cannot reach two at 10.0.0.2:8080")
+		duplicate.requireRejected(duplicate.join, none, token, "one at 10.0.0.1:8080 cannot reach two at 10.0.0.2:8080")
 		require.Len(t, small.status().Nodes, 1)
-		twin.fails = nil
-		s.net.Filter(twin.ip, false)
-		twin.mustJoin(none, token)
+		duplicate.commandHook = nil
+		s.net.Filter(duplicate.ip, false)
+		duplicate.mustJoin(none, token)
 	})
 }
 
@@ -114,10 +114,10 @@ func failOnce(command string) func(string) error {
 // simulates the kill, so nothing is rolled back.
 func (s *setupMachine) retryWithKills(command func() string) string {
 	for steps, out := 0, ""; ; steps++ {
-		left := steps
-		s.fails = func(string) error {
-			left--
-			if left < 0 {
+		remaining := steps
+		s.commandHook = func(string) error {
+			remaining--
+			if remaining < 0 {
 				panic("killed")
 			}
 			return nil
@@ -126,7 +126,7 @@ func (s *setupMachine) retryWithKills(command func() string) string {
 			defer func() { _ = recover() }()
 			out = command()
 		}()
-		if left >= 0 {
+		if remaining >= 0 {
 			return out
 		}
 	}
@@ -137,7 +137,7 @@ func TestSetup_ResumesAfterKill(t *testing.T) {
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
-		token := s.tokenIn(small.retryWithKills(func() string { return small.mustInit(setup.Options{VIP: virtualIP}, setup.Token{}) }))
+		token := s.parseToken(small.retryWithKills(func() string { return small.mustInit(setup.Options{VIP: virtualIP}, setup.Token{}) }))
 		require.Contains(t, one.retryWithKills(func() string { return one.mustJoin(setup.Options{}, token) }), "one is in sync")
 		require.Contains(t, one.snapshot(), permissionsLink)
 	})
@@ -153,7 +153,7 @@ func TestJoin_ReplacesNode(t *testing.T) {
 		lost := time.Now()
 		time.Sleep(2 * time.Second)
 		next := s.add("one", "10.0.0.4")
-		next.rejects(next.join, setup.Options{}, token, "add --replace")
+		next.requireRejected(next.join, setup.Options{}, token, "add --replace")
 		require.Contains(t, next.mustJoin(setup.Options{Replace: true}, token), "one is in sync")
 		require.GreaterOrEqual(t, time.Since(lost), time.Minute)
 		require.Contains(t, next.snapshot(), permissionsLink)
@@ -165,7 +165,7 @@ func TestJoin_ReplacesNode(t *testing.T) {
 		two.powerOff()
 		time.Sleep(2 * time.Second)
 		last := s.add("two", "10.0.0.2")
-		last.rejects(last.join, setup.Options{Replace: true}, token, "last in-sync replica of map default")
+		last.requireRejected(last.join, setup.Options{Replace: true}, token, "last in-sync replica of map default")
 		out := last.mustJoin(setup.Options{Replace: true, ConfirmStopped: true}, token)
 		require.Contains(t, out, "two is registered, but cannot sync")
 		require.Contains(t, out, "understudy backup restore BACKUP --force")
@@ -177,9 +177,9 @@ func TestInit_ReplacesMonitor(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		ip       string
-		ofANode  bool // use a node's token instead of init's
-		rebuilds bool // init rebuilds the registry, rather than the first join
+		ip        string
+		nodeToken bool // use a node's token instead of init's
+		rebuilds  bool // init rebuilds the registry, rather than the first join
 	}{
 		"old address, old token": {"10.0.0.3", false, true},
 		"new address, new token": {"10.0.0.4", true, true},
@@ -191,17 +191,17 @@ func TestInit_ReplacesMonitor(t *testing.T) {
 				require.NoError(t, small.call(http.MethodPatch, wire.PathConfig, map[string]int{"min_copies": 2}, nil))
 				time.Sleep(time.Second)
 				small.powerOff()
-				if tt.ofANode {
+				if tt.nodeToken {
 					token = two.token()
 				}
 				next := s.add("next", tt.ip)
 				out := next.mustInit(setup.Options{}, token)
 				require.Equal(t, tt.rebuilds, strings.Contains(out, "no acknowledged writes were lost"))
-				if tt.ofANode {
+				if tt.nodeToken {
 					require.Regexp(t, `(?s)understudy config set min-replicas=2\n.*in this order: two, one\n`, out)
 				}
 				next.mustInit(setup.Options{}, token)
-				out += two.mustJoin(setup.Options{}, s.tokenIn(out)) + "\n"
+				out += two.mustJoin(setup.Options{}, s.parseToken(out)) + "\n"
 				one.mustJoin(setup.Options{}, next.token())
 				require.Contains(t, out, "min-replicas=1")
 				require.Contains(t, one.read("etc/understudy/node.env"), "MONITORS="+tt.ip+":8080\n")
@@ -218,7 +218,7 @@ func TestInit_RebuildRequiresAllNodes(t *testing.T) {
 		small, one, two, _ := s.threeMachines(setup.Options{})
 		token, next := two.token(), s.add("next", "10.0.0.4")
 		s.net.CutBoth(small.ip, next.ip)
-		next.rejects(next.init, setup.Options{}, token, "the cluster's monitor is not lost: it responded through 10.0.0.1:8080")
+		next.requireRejected(next.init, setup.Options{}, token, "the cluster's monitor is not lost: it responded through 10.0.0.1:8080")
 		small.powerOff()
 		one.powerOff()
 		out, err := next.init(setup.Options{}, token)
@@ -226,7 +226,7 @@ func TestInit_RebuildRequiresAllNodes(t *testing.T) {
 		require.ErrorContains(t, err, "one, which two knows, has not been heard")
 		time.Sleep(2 * time.Second)
 		empty := s.add("empty", "10.0.0.5")
-		empty.rejects(empty.join, setup.Options{}, s.tokenIn(out), "run this command there first")
+		empty.requireRejected(empty.join, setup.Options{}, s.parseToken(out), "run this command there first")
 		require.Zero(t, next.status().Maps[0].Epoch)
 	})
 }
@@ -261,11 +261,11 @@ func TestSetup_WithoutSystemd(t *testing.T) {
 		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
 		for _, m := range s.servers {
 			require.NoError(t, os.RemoveAll(filepath.Join(m.root, "run/systemd")))
-			m.fails = func(string) error { panic("there is no systemctl") }
+			m.commandHook = func(string) error { panic("there is no systemctl") }
 		}
 		out := small.mustInit(setup.Options{}, setup.Token{})
 		require.Contains(t, out, "exec understudy-monitor --data /var/lib/understudy/monitor")
-		small.running["monitor"] = startProcess(small.daemon("monitor"))
-		require.Contains(t, one.mustJoin(setup.Options{}, s.tokenIn(out)), ". /etc/understudy/node.env; exec understudy-node")
+		small.processes["monitor"] = startProcess(small.daemon("monitor"))
+		require.Contains(t, one.mustJoin(setup.Options{}, s.parseToken(out)), ". /etc/understudy/node.env; exec understudy-node")
 	})
 }

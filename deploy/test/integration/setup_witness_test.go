@@ -76,7 +76,7 @@ func (s *setupMachine) testBucket(ctx context.Context, url, keyFile string) (str
 
 // pairWith sets up a cluster on s and two, writes one key, and returns the token printed by init.
 func (s *setupMachine) pairWith(two *setupMachine, o setup.Options) setup.Token {
-	token := s.env.tokenIn(s.mustInit(o, setup.Token{}))
+	token := s.env.parseToken(s.mustInit(o, setup.Token{}))
 	require.Contains(s.env.t, two.mustJoin(setup.Options{}, token), witnessActiveMessage)
 	require.NoError(s.env.t, s.call(http.MethodPut, "/v1/kv/k", []byte("1"), nil))
 	return token
@@ -127,14 +127,14 @@ func TestSetupWitness_IsIdempotent(t *testing.T) {
 		require.Contains(t, one.mustInit(o, setup.Token{}), witnessActiveMessage)
 		require.Contains(t, one.read("etc/understudy/monitor.env"), "PEERS=m2=10.0.0.2:8081,m1=10.0.0.1:8081\n")
 		o.BucketURL += "2"
-		one.rejects(one.init, o, setup.Token{}, "is already the witness")
+		one.requireRejected(one.init, o, setup.Token{}, "is already the witness")
 		require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathMonitors+"/vote", nil))
 		require.Contains(t, two.mustInit(o, setup.Token{}), witnessActiveMessage)
 		token = one.token()
 		require.Equal(t, o.BucketURL, token.Bucket.URL)
 
 		third := s.add("third", "10.0.0.3")
-		third.rejects(third.init, none, token, "understudy join replaces a lost machine")
+		third.requireRejected(third.init, none, token, "understudy join replaces a lost machine")
 		// A machine that returns within a minute keeps its monitor's membership.
 		s.net.Freeze(two.ip)
 		time.Sleep(4 * time.Second)
@@ -150,35 +150,35 @@ func TestSetupWitness_RollsBackOnFailure(t *testing.T) {
 	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
 		wrong, none := o, setup.Options{}
 		wrong.BucketURL = strings.Replace(o.BucketURL, fakebucket.Bucket, "other", 1)
-		one.rejects(one.init, wrong, setup.Token{}, "cannot use bucket")
-		s.store.SetFaults(fakebucket.Faults{IgnoresConditions: true})
-		one.rejects(one.init, o, setup.Token{}, "bucket test failed")
+		one.requireRejected(one.init, wrong, setup.Token{}, "cannot use bucket")
+		s.store.SetFaults(fakebucket.Faults{IgnoreConditions: true})
+		one.requireRejected(one.init, o, setup.Token{}, "bucket test failed")
 		s.store.SetFaults(fakebucket.Faults{})
 		require.Zero(t, one.starts)
-		one.fails = failOnce("start understudy-node.service")
-		one.rejects(one.init, o, setup.Token{}, "understudy-node.service failed to start")
-		token := s.tokenIn(one.mustInit(o, setup.Token{}))
+		one.commandHook = failOnce("start understudy-node.service")
+		one.requireRejected(one.init, o, setup.Token{}, "understudy-node.service failed to start")
+		token := s.parseToken(one.mustInit(o, setup.Token{}))
 		require.Equal(t, token, one.token())
 
 		bad := token
 		bad.Bucket.Key = "WRONG\nkey\n"
-		two.rejects(two.join, none, bad, "cannot use bucket")
+		two.requireRejected(two.join, none, bad, "cannot use bucket")
 		ln, err := two.Listen(t.Context(), "10.0.0.2:8081")
 		require.NoError(t, err)
-		two.rejects(two.join, none, token, "also requires a port: 10.0.0.2:8081 is in use")
+		two.requireRejected(two.join, none, token, "also requires a port: 10.0.0.2:8081 is in use")
 		require.NoError(t, ln.Close())
 		require.Zero(t, two.starts)
-		two.fails = failOnce("start " + monitorUnit)
-		two.rejects(two.join, none, token, monitorUnit+" failed to start")
+		two.commandHook = failOnce("start " + monitorUnit)
+		two.requireRejected(two.join, none, token, monitorUnit+" failed to start")
 
 		// This failure surfaces only after the second monitor has become a voter.
 		one.write(setupKeyFile, bad.Bucket.Key)
-		two.rejects(two.join, none, token, "add the witness: monitor m1 cannot use the bucket")
+		two.requireRejected(two.join, none, token, "add the witness: monitor m1 cannot use the bucket")
 		require.Len(t, one.status().Monitors, 1)
 		require.NoError(t, one.callMonitor(http.MethodPatch, wire.PathConfig, map[string]int{"retries": 4}))
 
 		// If the removal fails too, the monitor remains and the next run resumes the setup.
-		two.fails = func(command string) error {
+		two.commandHook = func(command string) error {
 			if command == "enable understudy-backup.timer" {
 				time.AfterFunc(3*time.Second, func() { s.net.CutBoth(one.ip, two.ip) })
 			}
@@ -188,7 +188,7 @@ func TestSetupWitness_RollsBackOnFailure(t *testing.T) {
 		s.net.CutBoth(one.ip, setupStoreHost)
 		_, err = two.join(none, token)
 		require.ErrorContains(t, err, "Monitor m2 and the node remain set up")
-		require.True(t, two.running[monitorUnit].running() && two.enabled[monitorUnit])
+		require.True(t, two.processes[monitorUnit].running() && two.enabled[monitorUnit])
 		s.net.HealAll()
 		time.Sleep(5 * time.Second)
 		require.Contains(t, two.mustJoin(none, token), witnessActiveMessage)
@@ -198,9 +198,9 @@ func TestSetupWitness_RollsBackOnFailure(t *testing.T) {
 // A concurrent admin request adds the monitor just before join stops it.
 func TestSetupWitness_KeepsMonitorAddedConcurrently(t *testing.T) {
 	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
-		token := s.tokenIn(one.mustInit(o, setup.Token{}))
+		token := s.parseToken(one.mustInit(o, setup.Token{}))
 		one.write(setupKeyFile, "WRONG\nkey\n")
-		two.fails = func(command string) error {
+		two.commandHook = func(command string) error {
 			if command == "stop "+monitorUnit {
 				request := wire.MonitorRequest{Name: "m2", Address: "10.0.0.2:8081"}
 				require.NoError(t, one.callMonitor(http.MethodPost, wire.PathMonitors, request))
@@ -217,15 +217,15 @@ func TestSetupWitness_KeepsMonitorAddedConcurrently(t *testing.T) {
 
 func TestSetupWitness_ResumesAfterKill(t *testing.T) {
 	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
-		token := s.tokenIn(one.retryWithKills(func() string { return one.mustInit(o, setup.Token{}) }))
+		token := s.parseToken(one.retryWithKills(func() string { return one.mustInit(o, setup.Token{}) }))
 		require.Contains(t, two.retryWithKills(func() string { return two.mustJoin(setup.Options{}, token) }), witnessActiveMessage)
 	})
 }
 
 func TestSetupWitness_ReplacesEitherMachine(t *testing.T) {
 	for name, tt := range map[string]struct {
-		losesFirst bool
-		name, ip   string
+		loseFirst bool
+		name, ip  string
 	}{
 		"the first, old name, old address":  {true, "one", "10.0.0.1"},
 		"the second, new name, new address": {false, "next", "10.0.0.4"},
@@ -233,19 +233,19 @@ func TestSetupWitness_ReplacesEitherMachine(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, left, lost *setupMachine, o setup.Options) {
 				left.pairWith(lost, o)
-				if tt.losesFirst {
+				if tt.loseFirst {
 					left, lost = lost, left
 				}
-				began := time.Now()
+				start := time.Now()
 				left.requireServesAlone(lost)
 				time.Sleep(3 * time.Second)
 				next, replace := s.add(tt.name, tt.ip), setup.Options{Replace: tt.name == lost.name}
 				token := left.token()
 				keyless := token
 				keyless.Bucket = setup.Bucket{}
-				next.rejects(next.join, replace, keyless, "the token lacks the bucket's access key")
+				next.requireRejected(next.join, replace, keyless, "the token lacks the bucket's access key")
 				out := next.mustJoin(replace, token)
-				require.GreaterOrEqual(t, time.Since(began), time.Minute)
+				require.GreaterOrEqual(t, time.Since(start), time.Minute)
 				if !replace.Replace {
 					require.NoError(t, left.callMonitor(http.MethodDelete, "/v1/nodes/"+lost.name, nil))
 					out = next.mustJoin(replace, token)
@@ -263,16 +263,16 @@ func TestSetupWitness_FirstMachineReturnsEmpty(t *testing.T) {
 	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
 		one.pairWith(two, o)
 		two.requireServesAlone(one)
-		again := s.add(one.name, one.ip)
+		replacement := s.add(one.name, one.ip)
 		for _, name := range []string{"monitor.env", "node.env", "secret", "bucket-key", "bucket-url"} {
-			again.write("etc/understudy/"+name, one.read("etc/understudy/"+name))
+			replacement.write("etc/understudy/"+name, one.read("etc/understudy/"+name))
 		}
-		s.net.CutBoth(again.ip, two.ip)
-		again.controlMonitor("start")
-		_, err := again.Run(t.Context(), "systemctl", "start", "understudy-node.service")
+		s.net.CutBoth(replacement.ip, two.ip)
+		replacement.controlMonitor("start")
+		_, err := replacement.Run(t.Context(), "systemctl", "start", "understudy-node.service")
 		require.NoError(t, err)
 		time.Sleep(5 * time.Second)
-		require.Error(t, again.call(http.MethodPut, "/v1/kv/k", []byte("2"), nil), "a second primary accepted a write")
+		require.Error(t, replacement.call(http.MethodPut, "/v1/kv/k", []byte("2"), nil), "a second primary accepted a write")
 
 		s.net.HealAll()
 		require.Eventually(t, func() bool {
@@ -296,7 +296,7 @@ func TestSetupWitness_RecoversFromRegistryLoss(t *testing.T) {
 		one.powerOff()
 		time.Sleep(10 * time.Second)
 		token, next := two.token(), s.add("next", "10.0.0.4")
-		next.rejects(next.join, none, token, "see docs/disaster-recovery.md#witness-clusters")
+		next.requireRejected(next.join, none, token, "see docs/disaster-recovery.md#witness-clusters")
 		_, err = two.init(none, token)
 		require.ErrorContains(t, err, "make sure that the other machine stays off")
 

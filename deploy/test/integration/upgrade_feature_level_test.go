@@ -38,8 +38,8 @@ func (l levels) options() clusterOptions {
 	}
 }
 
-// levelTime is long enough for an election and several polling rounds among the monitors.
-const levelTime = 7 * time.Second
+// levelPropagationTime is long enough for an election and several polling rounds among the monitors.
+const levelPropagationTime = 7 * time.Second
 
 // install stops a process if it is running and starts it at the given feature level.
 func (l levels) install(c *cluster, name string, level protocol.FeatureLevel) {
@@ -48,9 +48,9 @@ func (l levels) install(c *cluster, name string, level protocol.FeatureLevel) {
 	if c.nodes[name] != nil {
 		c.start(name)
 	} else {
-		c.startMonitorOf(name)
+		c.startMonitor(name)
 	}
-	time.Sleep(levelTime)
+	time.Sleep(levelPropagationTime)
 }
 
 func (c *cluster) stopProcess(name string) {
@@ -66,39 +66,39 @@ func (c *cluster) finishUpgrade() response {
 	return c.http.send(http.MethodPost, monitorAt(c.leader())+wire.PathFinishUpgrade, "")
 }
 
-func (c *cluster) rejectsToFinish(why string) {
+func (c *cluster) requireFinishUpgradeRejected(reason string) {
 	c.t.Helper()
-	a := c.finishUpgrade()
-	require.Equal(c.t, problem.StaleVersion, a.code(), "%s", a.body)
-	require.ErrorContains(c.t, a.failure(), why)
+	resp := c.finishUpgrade()
+	require.Equal(c.t, problem.StaleVersion, resp.code(), "%s", resp.body)
+	require.ErrorContains(c.t, resp.failure(), reason)
 }
 
 func TestFeatureLevel_WaitsForAllProcesses(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, last := range []string{"m1", "m3", "app2"} {
 		try(last, func(t *testing.T) {
 			l := levels{"m1": 1, "m2": 2, "m3": 1, "app1": 1, "app2": 1}
 			l[last] = 0
 			withCluster(t, l.options(), func(t *testing.T, c *cluster) {
-				time.Sleep(levelTime)
+				time.Sleep(levelPropagationTime)
 				for name, p := range c.http.cluster().Programs {
 					require.Equal(t, l.program(name), p)
 				}
 				l.install(c, "m2", 1) // a downgrade is still possible
 				c.stopProcess(last)   // stopped processes also count
-				time.Sleep(levelTime)
+				time.Sleep(levelPropagationTime)
 				require.Zero(t, c.http.cluster().FeatureLevel)
 				const older = "feature level 1 is inactive until all monitors and nodes support it: run the newer version on "
 				if c.nodes[last] != nil {
 					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())
-					c.rejectsToFinish(older + last)
+					c.requireFinishUpgradeRejected(older + last)
 				} else {
 					require.Contains(t, c.findings(diagnose.UpgradePending)[0].Message, "stay off while the version of "+last+" is not known")
-					c.rejectsToFinish("cannot determine the version of " + last)
+					c.requireFinishUpgradeRejected("cannot determine the version of " + last)
 					l.install(c, last, 0)
 					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())
-					c.rejectsToFinish(older + last)
+					c.requireFinishUpgradeRejected(older + last)
 				}
 
 				l.install(c, last, 1)
@@ -122,7 +122,7 @@ func TestFeatureLevel_RejectsOlderVersions(t *testing.T) {
 	t.Parallel()
 	l := levels{"m1": 2, "m2": 2, "m3": 2, "app1": 2, "app2": 2}
 	withCluster(t, l.options(), func(t *testing.T, c *cluster) {
-		time.Sleep(levelTime)
+		time.Sleep(levelPropagationTime)
 		const says = " runs version 0.2.0, which supports level 1: install the newer version there"
 		primary, standby := c.roles()
 		c.crash(primary)
@@ -144,7 +144,7 @@ func TestFeatureLevel_RejectsOlderVersions(t *testing.T) {
 	})
 }
 
-func TestCluster_RejectsNodeOfFirstRelease(t *testing.T) {
+func TestCluster_RejectsFirstReleaseNode(t *testing.T) {
 	t.Parallel()
 	l := levels{"m1": 1, "app1": 1, "app2": 0}
 	o := l.options()
@@ -166,7 +166,7 @@ func TestCluster_RejectsNodeOfFirstRelease(t *testing.T) {
 	})
 }
 
-func TestFeatureLevel_RisesAcrossLeaderChanges(t *testing.T) {
+func TestFeatureLevel_AdvancesAcrossLeaderChanges(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	const delay = 30 * time.Second
@@ -176,20 +176,20 @@ func TestFeatureLevel_RisesAcrossLeaderChanges(t *testing.T) {
 		o.Program, o.Protocol.LevelDelay, o.Protocol.GenerationInterval = l.program(o.Name), delay, time.Second
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		began := time.Now()
+		start := time.Now()
 		l.install(c, "app2", 1)
 		for c.http.cluster().FeatureLevel == 0 { // Replace each leader before the delay elapses.
-			require.Less(t, time.Since(began), 3*delay)
+			require.Less(t, time.Since(start), 3*delay)
 			l.install(c, c.leader(), 1)
 		}
-		require.Greater(t, time.Since(began), delay)
+		require.Greater(t, time.Since(start), delay)
 	})
 }
 
 // The nodes restart while the registry is lost, so the level survives only on their disks.
 func TestFeatureLevel_SurvivesRebuild(t *testing.T) {
 	t.Parallel()
-	try := variants(t)
+	try := sampledRunner(t)
 	for _, level := range []protocol.FeatureLevel{1, 0} {
 		try(fmt.Sprint("level ", level), func(t *testing.T) {
 			l := levels{"m1": 1, "app1": 1, "app2": level}
@@ -198,15 +198,15 @@ func TestFeatureLevel_SurvivesRebuild(t *testing.T) {
 			withCluster(t, o, func(t *testing.T, c *cluster) {
 				require.Equal(t, level, c.http.cluster().FeatureLevel, "a new cluster should activate its level immediately")
 				l.install(c, "app2", 1)
-				c.crashMonitor()
-				for _, name := range c.names() {
+				c.crashFirstMonitor()
+				for _, name := range c.nodeNames() {
 					c.crash(name)
 					c.start(name)
 				}
 				c.wipeMonitor(monitorName)
-				c.startMonitor()
-				time.Sleep(levelTime)
-				c.rejectsToFinish("no map has had a primary yet")
+				c.startFirstMonitor()
+				time.Sleep(levelPropagationTime)
+				c.requireFinishUpgradeRejected("no map has had a primary yet")
 				c.mustRebuild("", true)
 				time.Sleep(time.Second)
 				require.Equal(t, level, c.http.cluster().FeatureLevel)

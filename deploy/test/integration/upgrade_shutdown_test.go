@@ -19,7 +19,7 @@ func TestShutdown_SimultaneousRestartsAreSerialized(t *testing.T) {
 		time.Sleep(time.Minute)
 		pause := c.measurePause("p", func() {
 			var restarts sync.WaitGroup
-			for _, name := range c.names() {
+			for _, name := range c.nodeNames() {
 				restarts.Go(func() {
 					c.terminate(name)
 					time.Sleep(2 * time.Second) // time for the new process to read its journals
@@ -42,15 +42,15 @@ func TestShutdown_LastNodeWaitIsBounded(t *testing.T) {
 		primary, standby := c.roles()
 		time.Sleep(time.Second)
 		c.terminate(standby)
-		began := time.Now()
+		start := time.Now()
 		c.terminate(primary)
-		require.InDelta(t, 5, time.Since(began).Seconds(), 0.1)
+		require.InDelta(t, 5, time.Since(start).Seconds(), 0.1)
 
 		c.start(primary)
 		c.waitInSync(primary)
 		time.Sleep(10 * time.Second)
-		began = time.Now()
+		start = time.Now()
 		c.terminate(primary)
-		require.Less(t, time.Since(began), 100*time.Millisecond)
+		require.Less(t, time.Since(start), 100*time.Millisecond)
 	})
 }

@@ -16,13 +16,13 @@ import (
 )
 
 // setFault sets a host's VIP fault, or clears it if fault is empty.
-func (v vipCluster) setFault(host string, fault addressFault) {
-	v.lan.with(func() { v.lan.kernels[host].fault = fault })
+func (v vipCluster) setFault(host string, fault vipFault) {
+	v.lan.withLock(func() { v.lan.kernels[host].fault = fault })
 }
 
-// responds reports whether a new client is served at the VIP.
-func (v vipCluster) responds() bool {
-	return v.client("").sendWithin(500*time.Millisecond, http.MethodPut, virtualAt+"/v1/kv/k", "v").code() == ""
+// isReachable reports whether a new client is served at the VIP.
+func (v vipCluster) isReachable() bool {
+	return v.client("").sendWithin(500*time.Millisecond, http.MethodPut, vipAddress+"/v1/kv/k", "v").code() == ""
 }
 
 // statusText returns the headline and the problems of the status.
@@ -33,7 +33,7 @@ func (v vipCluster) statusText() string {
 
 func TestVIP_PrimaryHandsOverIfUnusable(t *testing.T) {
 	t.Parallel()
-	for _, fault := range testsize.Choose([]addressFault{noCarrier}, []addressFault{noCarrier, noPermission, noAnnounce}) {
+	for _, fault := range testsize.Choose([]vipFault{noCarrier}, []vipFault{noCarrier, noPermission, noAnnounce}) {
 		withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
 			if fault == noAnnounce {
 				time.Sleep(6 * time.Second) // After this, only a few renewals are announced.
@@ -45,7 +45,7 @@ func TestVIP_PrimaryHandsOverIfUnusable(t *testing.T) {
 			require.Contains(t, v.statusText(), "but clients cannot reach the virtual IP 10.0.0.100.\n"+primary+" cannot use")
 			require.Contains(t, v.statusText(), string(fault))
 			time.Sleep(time.Second)
-			require.True(t, v.responds())
+			require.True(t, v.isReachable())
 			require.Equal(t, standby, v.holder())
 			v.requireMetric(monitorAddress, `understudy_failovers_total{reason="primary-address",result="complete"} 1`)
 			if fault != noAnnounce { // That fault is detectable only on the holder.
@@ -54,8 +54,8 @@ func TestVIP_PrimaryHandsOverIfUnusable(t *testing.T) {
 
 			v.setFault(primary, "")
 			v.eventually("all problems are cleared", func() bool { return len(v.problems()) == 0 })
-			v.crashMonitor()
-			v.startMonitor()
+			v.crashFirstMonitor()
+			v.startFirstMonitor()
 			v.setFault(standby, noCarrier)
 			time.Sleep(6 * time.Second)
 			require.Equal(t, standby, v.mapStatus().Primary, "a restarted monitor should remember the last switchover")
@@ -87,9 +87,9 @@ func TestVIP_StatusReportsStandbyFault(t *testing.T) {
 		primary, standby := v.roles()
 		inDoubt := standby + " gets no response at the virtual IP 10.0.0.100 on " + primary
 		for _, test := range []struct {
-			host  string
-			fault addressFault
-			says  string
+			host     string
+			fault    vipFault
+			wantText string
 		}{
 			{primary, filtered, inDoubt},
 			{standby, filtered, inDoubt},
@@ -97,7 +97,7 @@ func TestVIP_StatusReportsStandbyFault(t *testing.T) {
 		} {
 			v.setFault(test.host, test.fault)
 			v.requireHolder(primary, 8*time.Second)
-			require.Contains(t, v.statusText(), test.says)
+			require.Contains(t, v.statusText(), test.wantText)
 			require.Len(t, v.findings(diagnose.VIPUnusable), 1)
 			require.Equal(t, v.problems(), diagnose.Check(v.statusAt(standby), time.Now()).Problems())
 			v.requireMetric(monitorAddress, "understudy_virtual_address_at_risk 1")
@@ -117,9 +117,9 @@ func TestVIP_StatusPredictsReachability(t *testing.T) {
 		withVIP(t, threeNodes(), func(t *testing.T, v vipCluster) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			for range 4 {
-				before, faults := v.mapStatus(), map[string]addressFault{}
-				for _, name := range v.names() {
-					faults[name] = []addressFault{"", "", "", noCarrier, noCarrier, filtered}[rng.IntN(6)]
+				before, faults := v.mapStatus(), map[string]vipFault{}
+				for _, name := range v.nodeNames() {
+					faults[name] = []vipFault{"", "", "", noCarrier, noCarrier, filtered}[rng.IntN(6)]
 					v.setFault(name, faults[name])
 				}
 				time.Sleep(10 * time.Second)
@@ -131,12 +131,12 @@ func TestVIP_StatusPredictsReachability(t *testing.T) {
 				risk := strings.Join(v.findings(diagnose.VIPDown, diagnose.VIPAtRisk).Problems(), "")
 				lost := len(v.findings(diagnose.VIPDown)) > 0
 				require.Equal(t, faults[now.Primary] == noCarrier, lost, "%v", faults)
-				require.True(t, v.responds() || risk != "", "%v: %s", faults, v.statusText())
+				require.True(t, v.isReachable() || risk != "", "%v: %s", faults, v.statusText())
 
 				v.crash(now.Primary)
 				time.Sleep(2 * time.Second)
 				require.Equal(t, now.Failover.Candidate, v.mapStatus().Primary, "%v", faults)
-				require.True(t, v.responds() || risk != "", "the VIP is unreachable after the failover: %v", faults)
+				require.True(t, v.isReachable() || risk != "", "the VIP is unreachable after the failover: %v", faults)
 				v.heal()
 				v.waitReplicas()
 			}

@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	virtualIP = "10.0.0.100"
-	virtualAt = virtualIP + ":8081"
-	// virtualPort represents the VIP on each host, because the simulated network has only host names.
-	virtualPort = ":9081"
+	virtualIP  = "10.0.0.100"
+	vipAddress = virtualIP + ":8081"
+	// vipPort represents the VIP on each host, because the simulated network has only host names.
+	vipPort = ":9081"
 )
 
 // lan simulates the VIP state in the kernels of all machines.
@@ -25,10 +25,10 @@ type lan struct {
 
 	mu         sync.Mutex // guards the fields below and those of each kernel
 	kernels    map[string]*kernel
-	cache      string // the client's ARP cache entry
-	latest     string // host that most recently acquired the VIP
-	taken      time.Time
-	overlap    time.Duration // longest scheduled overlap between two holders
+	arpCache   string // the client's ARP cache entry
+	lastHolder string // host that most recently acquired the VIP
+	acquiredAt time.Time
+	maxOverlap time.Duration // longest scheduled overlap between two holders
 	probes     int
 	conflict   bool     // an unrelated machine uses the address
 	violations []string // invariant violations
@@ -36,32 +36,32 @@ type lan struct {
 
 // kernel is one host's VIP state, which outlives its processes.
 type kernel struct {
-	expires time.Time
-	admits  bool
-	fault   addressFault
+	expiresAt time.Time
+	accepting bool
+	fault     vipFault
 }
 
-// addressFault is a fault that prevents a host from using or reaching the VIP.
-type addressFault string
+// vipFault is a fault that prevents a host from using or reaching the VIP.
+type vipFault string
 
 const (
-	noCarrier    addressFault = "eth1 has no carrier"
-	noPermission addressFault = "no permission to set the address"
-	noAnnounce   addressFault = "cannot send on eth1"
-	filtered     addressFault = "a firewall drops all packets to the address"
+	noCarrier    vipFault = "eth1 has no carrier"
+	noPermission vipFault = "no permission to set the address"
+	noAnnounce   vipFault = "cannot send on eth1"
+	filtered     vipFault = "a firewall drops all packets to the address"
 )
 
-// isCut reports whether host can neither send nor receive VIP traffic. The caller must hold l.mu.
-func (l *lan) isCut(host string) bool {
+// isUnreachable reports whether host can neither send nor receive VIP traffic. The caller must hold l.mu.
+func (l *lan) isUnreachable(host string) bool {
 	k := l.kernels[host]
 	return k != nil && (k.fault == noCarrier || k.fault == filtered)
 }
 
 // holders returns the hosts that hold the VIP.
 func (l *lan) holders() (hosts []string) {
-	l.with(func() {
+	l.withLock(func() {
 		for host := range l.kernels {
-			if l.has(host) {
+			if l.hasVIP(host) {
 				hosts = append(hosts, host)
 			}
 		}
@@ -69,17 +69,17 @@ func (l *lan) holders() (hosts []string) {
 	return hosts
 }
 
-func (l *lan) has(host string) bool {
-	return l.kernels[host] != nil && time.Now().Before(l.kernels[host].expires)
+func (l *lan) hasVIP(host string) bool {
+	return l.kernels[host] != nil && time.Now().Before(l.kernels[host].expiresAt)
 }
 
 // isReplaced reports whether another host acquired the VIP long enough ago for host to have been notified.
-func (l *lan) isReplaced(host string) (is bool) {
-	l.with(func() { is = l.latest != host && time.Since(l.taken) > 10*time.Millisecond })
-	return is
+func (l *lan) isReplaced(host string) (replaced bool) {
+	l.withLock(func() { replaced = l.lastHolder != host && time.Since(l.acquiredAt) > 10*time.Millisecond })
+	return replaced
 }
 
-func (l *lan) with(fn func()) {
+func (l *lan) withLock(fn func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	fn()
@@ -94,17 +94,17 @@ func (l *lan) dial(ctx context.Context, at string) (net.Conn, error) {
 func (l *lan) dialFrom(ctx context.Context, from, at string) (net.Conn, error) {
 	for {
 		host, open := at, false
-		l.with(func() {
+		l.withLock(func() {
 			if at == "" {
-				host = l.cache
+				host = l.arpCache
 			}
-			open = l.has(host) && l.kernels[host].admits && !l.isCut(host) && !l.isCut(from)
+			open = l.hasVIP(host) && l.kernels[host].accepting && !l.isUnreachable(host) && !l.isUnreachable(from)
 		})
 		try, cancel := context.WithTimeout(ctx, time.Second)
 		if open {
-			if conn, err := l.net.Host(from).Dial(try, "tcp", host+virtualPort); err == nil || try.Err() == nil {
+			if conn, err := l.net.Host(from).Dial(try, "tcp", host+vipPort); err == nil || try.Err() == nil {
 				cancel()
-				return virtualConn{conn, l, host}, err
+				return vipConn{conn, l, host}, err
 			}
 		}
 		<-try.Done()
@@ -115,20 +115,20 @@ func (l *lan) dialFrom(ctx context.Context, from, at string) (net.Conn, error) {
 	}
 }
 
-// virtualConn is either end of a connection to the VIP on a host.
-type virtualConn struct {
+// vipConn is either end of a connection to the VIP on a host.
+type vipConn struct {
 	net.Conn
 	lan  *lan
 	host string
 }
 
-func (virtualConn) LocalAddr() net.Addr { return memnet.Addr(virtualAt) }
+func (vipConn) LocalAddr() net.Addr { return memnet.Addr(vipAddress) }
 
 // Write fails if the host no longer holds the VIP. A real connection would hang or be reset by the next holder.
-func (c virtualConn) Write(b []byte) (int, error) {
-	has := false
-	c.lan.with(func() { has = c.lan.has(c.host) })
-	if !has {
+func (c vipConn) Write(b []byte) (int, error) {
+	found := false
+	c.lan.withLock(func() { found = c.lan.hasVIP(c.host) })
+	if !found {
 		return 0, syscall.ECONNRESET
 	}
 	return c.Conn.Write(b)
@@ -147,7 +147,7 @@ func (m *machine) do(fn func(k *kernel, name string)) error {
 	if err != nil {
 		return err
 	}
-	m.lan.with(func() {
+	m.lan.withLock(func() {
 		if m.lan.kernels[m.host.Name()] == nil {
 			m.lan.kernels[m.host.Name()] = new(kernel)
 		}
@@ -157,18 +157,18 @@ func (m *machine) do(fn func(k *kernel, name string)) error {
 }
 
 func (m *machine) Listen(ctx context.Context, _ string) (_ net.Listener, err error) {
-	m.Listener, err = m.host.Listen(ctx, m.host.Name()+virtualPort)
+	m.Listener, err = m.host.Listen(ctx, m.host.Name()+vipPort)
 	return m, err
 }
 
 func (m *machine) Accept() (net.Conn, error) {
 	conn, err := m.Listener.Accept()
-	return virtualConn{conn, m.lan, m.host.Name()}, err
+	return vipConn{conn, m.lan, m.host.Name()}, err
 }
 
-// failsWith returns an error if the host has the given fault.
-func (m *machine) failsWith(fault addressFault) (err error) {
-	m.lan.with(func() {
+// checkFault returns an error if the host has the given fault.
+func (m *machine) checkFault(fault vipFault) (err error) {
+	m.lan.withLock(func() {
 		if k := m.lan.kernels[m.host.Name()]; k != nil && k.fault == fault {
 			err = errors.New(string(fault))
 		}
@@ -176,8 +176,8 @@ func (m *machine) failsWith(fault addressFault) (err error) {
 	return err
 }
 
-func (m *machine) Prepare() error { return errors.Join(m.failsWith(noPermission), m.Remove()) }
-func (m *machine) Check() error   { return m.failsWith(noCarrier) }
+func (m *machine) Prepare() error { return errors.Join(m.checkFault(noPermission), m.Remove()) }
+func (m *machine) Check() error   { return m.checkFault(noCarrier) }
 func (m *machine) Busy() bool     { return false }
 
 func (m *machine) Probe(context.Context) (user string, err error) {
@@ -194,37 +194,39 @@ func (m *machine) Probe(context.Context) (user string, err error) {
 
 func (m *machine) Admit(on bool) error {
 	return m.do(func(k *kernel, name string) {
-		k.admits = on
+		k.accepting = on
 		if on {
-			m.lan.latest, m.lan.taken = name, time.Now()
+			m.lan.lastHolder, m.lan.acquiredAt = name, time.Now()
 		}
 	})
 }
 
 func (m *machine) Set(lifetime time.Duration) error {
-	if err := m.failsWith(noPermission); err != nil {
+	if err := m.checkFault(noPermission); err != nil {
 		return err
 	}
 	return m.do(func(k *kernel, name string) {
-		k.expires = time.Now().Add(lifetime)
+		k.expiresAt = time.Now().Add(lifetime)
 		for host, other := range m.lan.kernels {
 			if host != name {
-				m.lan.overlap = max(m.lan.overlap, time.Until(other.expires))
+				m.lan.maxOverlap = max(m.lan.maxOverlap, time.Until(other.expiresAt))
 			}
 		}
 	})
 }
 
 func (m *machine) Announce() error {
-	if err := m.failsWith(noAnnounce); err != nil {
+	if err := m.checkFault(noAnnounce); err != nil {
 		return err
 	}
 	return m.do(func(_ *kernel, name string) {
-		m.lan.cache = name
-		if name != m.lan.latest {
-			m.lan.violations = append(m.lan.violations, fmt.Sprintf("%s: %s announced the VIP after %s acquired it", time.Now(), name, m.lan.latest))
+		m.lan.arpCache = name
+		if name != m.lan.lastHolder {
+			m.lan.violations = append(m.lan.violations, fmt.Sprintf("%s: %s announced the VIP after %s acquired it", time.Now(), name, m.lan.lastHolder))
 		}
 	})
 }
 
-func (m *machine) Remove() error { return m.do(func(k *kernel, _ string) { k.expires = time.Time{} }) }
+func (m *machine) Remove() error {
+	return m.do(func(k *kernel, _ string) { k.expiresAt = time.Time{} })
+}

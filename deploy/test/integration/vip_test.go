@@ -51,7 +51,7 @@ func withVIP(t *testing.T, o clusterOptions, scenario func(t *testing.T, v vipCl
 		v.holder()
 		time.Sleep(conflictProbeDelay)
 		scenario(t, v)
-		v.lan.with(func() { require.Empty(t, v.lan.violations) })
+		v.lan.withLock(func() { require.Empty(t, v.lan.violations) })
 	})
 }
 
@@ -66,14 +66,14 @@ func addVIP(c *cluster, l *lan) vipCluster {
 		o.VIP, o.Machine = virtualIP, &machine{lan: l, host: c.net.Host(name)}
 		dial := o.Network.Dial
 		o.Network.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
-			if address == virtualAt {
+			if address == vipAddress {
 				return l.dialFrom(ctx, name, "")
 			}
 			return dial(ctx, network, address)
 		}
 	}
-	c.lanLinks()
-	for _, name := range c.names() {
+	c.setLANLatency()
+	for _, name := range c.nodeNames() {
 		c.terminate(name)
 		c.start(name)
 		c.waitReplicas()
@@ -119,17 +119,17 @@ func (v vipCluster) dial(at string) secure.Dial {
 // repeat calls fn in a loop, sleeping for pause in between, until stop is called.
 func repeat(pause time.Duration, fn func()) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
-	var work sync.WaitGroup
-	work.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(pause) {
 			fn()
 		}
 	})
-	return func() { cancel(); work.Wait() }
+	return func() { cancel(); wg.Wait() }
 }
 
-func (v vipCluster) note(format string, args ...any) {
-	v.lan.with(func() {
+func (v vipCluster) addViolation(format string, args ...any) {
+	v.lan.withLock(func() {
 		v.lan.violations = append(v.lan.violations, fmt.Sprintf("%s: ", time.Now())+fmt.Sprintf(format, args...))
 	})
 }
@@ -149,8 +149,8 @@ func plannedMoves(t *testing.T, v vipCluster) {
 		c, path := v.client(""), []string{"/v1/kv/k", "/v1/maps/orders/kv/k"}[i%2]
 		for _, connection := range []string{"keep-alive", "close"}[:min(i+1, 2)] { // handshakes are expensive
 			defer repeat(pause, func() {
-				if a := c.send(http.MethodPut, virtualAt+path, "v", "Connection", connection); a.code() != "" {
-					v.note("a request failed: %v", a.failure())
+				if resp := c.send(http.MethodPut, vipAddress+path, "v", "Connection", connection); resp.code() != "" {
+					v.addViolation("a request failed: %v", resp.failure())
 				}
 			})()
 		}
@@ -160,9 +160,9 @@ func plannedMoves(t *testing.T, v vipCluster) {
 		func(string) { v.switchover(); v.switchover(); v.switchover() }, // while the first holder is still releasing
 		func(primary string) { v.terminate(primary); v.start(primary) },
 		func(primary string) {
-			v.maintain(primary, true)
+			v.setMaintenance(primary, true)
 			v.eventually("a new primary", func() bool { return v.mapStatus().Primary != primary })
-			v.maintain(primary, false)
+			v.setMaintenance(primary, false)
 		},
 	} {
 		move(v.holder())
@@ -170,7 +170,7 @@ func plannedMoves(t *testing.T, v vipCluster) {
 		v.holder()
 		time.Sleep(2 * time.Second)
 	}
-	v.lan.with(func() { require.Zero(t, v.lan.overlap, "two machines held the VIP") })
+	v.lan.withLock(func() { require.Zero(t, v.lan.maxOverlap, "two machines held the VIP") })
 }
 
 // timeMove performs a switchover and returns how long the VIP takes to follow.
@@ -178,50 +178,50 @@ func (v vipCluster) timeMove() time.Duration {
 	v.t.Helper()
 	v.waitReplicas()
 	v.holder()
-	began := time.Now()
+	start := time.Now()
 	v.switchover()
-	require.Less(v.t, time.Since(began), 50*time.Millisecond, "other clients must not wait for the VIP")
+	require.Less(v.t, time.Since(start), 50*time.Millisecond, "other clients must not wait for the VIP")
 	require.Empty(v.t, v.put(monitorAddress, "k", "v"))
 	v.holder()
-	return time.Since(began)
+	return time.Since(start)
 }
 
 func TestVIP_MoveDrainsConnections(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
-		const late = 250 * time.Millisecond // the status lags by a heartbeat
-		require.Less(t, v.timeMove(), late, "no connection")
+		const delay = 250 * time.Millisecond // the status lags by a heartbeat
+		require.Less(t, v.timeMove(), delay, "no connection")
 
 		c := v.client("")
-		require.Empty(t, c.put(virtualAt, "k", "v").code())
-		require.Less(t, v.timeMove(), 400*time.Millisecond+late, "an idle connection")
+		require.Empty(t, c.put(vipAddress, "k", "v").code())
+		require.Less(t, v.timeMove(), 400*time.Millisecond+delay, "an idle connection")
 
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+virtualAt+wire.PathWatch, nil)
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+vipAddress+wire.PathWatch, nil)
 		require.NoError(t, err)
 		watch, err := c.http.Do(req)
 		require.NoError(t, err)
 		defer watch.Body.Close()
-		require.Less(t, v.timeMove(), late, "a watch")
+		require.Less(t, v.timeMove(), delay, "a watch")
 		_, err = io.ReadAll(watch.Body)
 		require.NoError(t, err, "the watch should close cleanly")
 
-		for wait, finishes := range map[time.Duration]bool{1900 * time.Millisecond: true, 2100 * time.Millisecond: false} {
+		for wait, wantComplete := range map[time.Duration]bool{1900 * time.Millisecond: true, 2100 * time.Millisecond: false} {
 			body, rest := io.Pipe()
 			time.AfterFunc(wait, func() { _ = rest.Close() })
 			var slow sync.WaitGroup
 			slow.Go(func() {
-				req, _ := http.NewRequestWithContext(t.Context(), http.MethodPut, "http://"+virtualAt+"/v1/kv/slow", io.MultiReader(strings.NewReader("v"), body))
+				req, _ := http.NewRequestWithContext(t.Context(), http.MethodPut, "http://"+vipAddress+"/v1/kv/slow", io.MultiReader(strings.NewReader("v"), body))
 				res, err := c.http.Do(req)
-				if (err == nil && res.StatusCode == http.StatusNoContent && res.Body.Close() == nil) != finishes {
-					v.note("request lasting %s: %v", wait, err)
+				if (err == nil && res.StatusCode == http.StatusNoContent && res.Body.Close() == nil) != wantComplete {
+					v.addViolation("request lasting %s: %v", wait, err)
 				}
 			})
 			time.Sleep(10 * time.Millisecond)
-			require.InDelta(t, 2*time.Second, v.timeMove(), float64(late))
+			require.InDelta(t, 2*time.Second, v.timeMove(), float64(delay))
 			slow.Wait()
 		}
-		v.lan.with(func() { require.Zero(t, v.lan.overlap, "two machines held the VIP") })
+		v.lan.withLock(func() { require.Zero(t, v.lan.maxOverlap, "two machines held the VIP") })
 	})
 }
 
@@ -230,9 +230,9 @@ func TestVIP_ClientLibrariesFollowMoves(t *testing.T) {
 	t.Parallel()
 	withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
 		lib, err := understudy.Open(understudy.Options{
-			Monitors: []string{virtualAt}, SecretFile: v.encryption(libraryHost).SecretFile,
+			Monitors: []string{vipAddress}, SecretFile: v.encryption(libraryHost).SecretFile,
 			Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
-				if address == virtualAt {
+				if address == vipAddress {
 					return v.lan.dial(ctx, "")
 				}
 				return v.net.Host(libraryHost).Dial(ctx, network, address)
@@ -243,7 +243,7 @@ func TestVIP_ClientLibrariesFollowMoves(t *testing.T) {
 		defer v.startCounters(lib, 1).stop()
 
 		dial := v.dial("")
-		etcd, err := clientv3.New(clientv3.Config{Endpoints: []string{virtualAt}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{
+		etcd, err := clientv3.New(clientv3.Config{Endpoints: []string{vipAddress}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{
 			grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) { return dial(ctx, "tcp", address) }),
 		}})
 		require.NoError(t, err)
@@ -265,8 +265,8 @@ func TestVIP_ClientLibrariesFollowMoves(t *testing.T) {
 		}
 		_, err = etcd.KeepAliveOnce(ctx, lease.ID)
 		require.NoError(t, err)
-		require.Contains(t, string(v.client("").send(http.MethodGet, virtualAt+webui.PathView, "").body), "primary, has "+virtualIP)
-		require.Contains(t, string(v.client("").send(http.MethodGet, virtualAt+wire.PathCluster, "").body), `"leader":"m1"`)
+		require.Contains(t, string(v.client("").send(http.MethodGet, vipAddress+webui.PathView, "").body), "primary, has "+virtualIP)
+		require.Contains(t, string(v.client("").send(http.MethodGet, vipAddress+wire.PathCluster, "").body), `"leader":"m1"`)
 	})
 }
 
@@ -277,7 +277,7 @@ func TestVIP_LeavesFailedPrimary(t *testing.T) {
 			old := v.holder()
 			fail(old)
 			time.Sleep(time.Second)
-			require.Empty(t, v.client("").sendWithin(50*time.Millisecond, http.MethodPut, virtualAt+"/v1/kv/k", "v").code())
+			require.Empty(t, v.client("").sendWithin(50*time.Millisecond, http.MethodPut, vipAddress+"/v1/kv/k", "v").code())
 			time.Sleep(time.Second)
 			require.NotContains(t, v.lan.holders(), old)
 			v.heal()
@@ -285,14 +285,14 @@ func TestVIP_LeavesFailedPrimary(t *testing.T) {
 		}
 
 		old := v.holder()
-		v.lan.with(func() { v.lan.probes, v.lan.conflict = 0, true })
+		v.lan.withLock(func() { v.lan.probes, v.lan.conflict = 0, true })
 		v.crash(old)
 		v.start(old)
 		time.Sleep(pollInterval)
 		require.NotContains(t, v.lan.holders(), old, "a restart should remove the leftover VIP")
 		v.waitReplicas()
 		v.timeMove()
-		v.lan.with(func() { require.Zero(t, v.lan.probes, "only the first start should probe for conflicts") })
+		v.lan.withLock(func() { require.Zero(t, v.lan.probes, "only the first start should probe for conflicts") })
 	})
 }
 
@@ -301,18 +301,18 @@ func TestVIP_StaysWhilePrimaryServes(t *testing.T) {
 	withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
 		primary, standby := v.roles()
 		v.requireHolder(primary, 7*time.Second) // while idle
-		v.crashMonitor()
+		v.crashFirstMonitor()
 		v.requireHolder(primary, 5*time.Second)
 
 		v.crash(standby)
 		time.Sleep(2 * time.Second)
 		require.Empty(t, v.lan.holders(), "the standby may have taken over")
-		v.startMonitor()
+		v.startFirstMonitor()
 		require.Equal(t, primary, v.holder())
 
 		v.isolate(primary) // it is the only in-sync replica, so no other node can take over
 		v.requireHolder(primary, 5*time.Second)
-		require.Empty(t, v.client("").put(virtualAt, "k", "v").code())
+		require.Empty(t, v.client("").put(vipAddress, "k", "v").code())
 		v.heal()
 		v.waitReplicas()
 		v.powerOff(standby)
@@ -328,7 +328,7 @@ func TestVIP_DetectsAddressConflict(t *testing.T) {
 		require.Contains(t, c.findings(diagnose.VIPUnusable).Problems()[0], "app1 cannot use the virtual IP 10.0.0.100: address is in use by a machine outside this cluster (MAC address 02:00:00:00:00:09)")
 		require.Empty(t, v.lan.holders())
 		c.mustPut("k", "v")
-		v.lan.with(func() { v.lan.conflict = false })
+		v.lan.withLock(func() { v.lan.conflict = false })
 		v.holder()
 		c.eventually("all problems are cleared", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 0 })
 	})
@@ -344,13 +344,13 @@ func TestVIP_FormerHolderStopsResponding(t *testing.T) {
 		withVIP(t, o, func(t *testing.T, v vipCluster) {
 			v.mustPut("k", "v")
 			var healed atomic.Int32
-			for _, name := range v.names() {
+			for _, name := range v.nodeNames() {
 				c := v.client(name)
 				defer repeat(110*time.Millisecond, func() {
 					replaced, before := v.lan.isReplaced(name), healed.Load()
-					a := c.sendWithin(300*time.Millisecond, http.MethodGet, virtualAt+"/v1/kv/k", "", "Connection", "close")
-					if replaced && a.code() == "" && v.lan.isReplaced(name) && before%2 == 0 && healed.Load() == before {
-						v.note("%s responded after another node acquired the VIP", name)
+					resp := c.sendWithin(300*time.Millisecond, http.MethodGet, vipAddress+"/v1/kv/k", "", "Connection", "close")
+					if replaced && resp.code() == "" && v.lan.isReplaced(name) && before%2 == 0 && healed.Load() == before {
+						v.addViolation("%s responded after another node acquired the VIP", name)
 					}
 				})()
 			}
@@ -365,7 +365,7 @@ func TestVIP_FormerHolderStopsResponding(t *testing.T) {
 				v.waitReplicas()
 			}
 			v.holder()
-			v.lan.with(func() { require.LessOrEqual(t, v.lan.overlap, 2*time.Second) })
+			v.lan.withLock(func() { require.LessOrEqual(t, v.lan.maxOverlap, 2*time.Second) })
 		})
 	}
 }

@@ -23,8 +23,8 @@ import (
 // witness_operations_test.go.
 
 const (
-	// bucketPause is the guaranteed maximum pause after a power loss, given a bucket latency of bucketDelay.
-	bucketPause = 2 * time.Second
+	// maxPowerLossPause is the guaranteed maximum pause after a power loss, given a bucket latency of bucketDelay.
+	maxPowerLossPause = 2 * time.Second
 	// acquireTimeout is long enough for any eligible monitor to acquire the witness.
 	acquireTimeout = 3 * witness.Timeout
 )
@@ -34,8 +34,8 @@ func onTwoMachines(t *testing.T, o clusterOptions, scenario func(t *testing.T, c
 	t.Helper()
 	testsize.FullOnly(t)
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		c.lanLinks()
-		c.pace = 100 * time.Millisecond
+		c.setLANLatency()
+		c.loadInterval = 100 * time.Millisecond
 		scenario(t, c)
 	})
 }
@@ -61,26 +61,26 @@ func (c *cluster) placeVictim(v victim) sharedMachine {
 // timeUntil returns how long it takes for ok to become true. It polls frequently, so ok must not send requests.
 func (c *cluster) timeUntil(what string, ok func() bool) time.Duration {
 	c.t.Helper()
-	began := time.Now()
+	start := time.Now()
 	for ; !ok(); time.Sleep(pollInterval) {
-		require.Less(c.t, time.Since(began), waitTimeout, what)
+		require.Less(c.t, time.Since(start), waitTimeout, what)
 	}
-	return time.Since(began)
+	return time.Since(start)
 }
 
 // timeUntilServed returns how long it takes for a request of l to succeed.
 func (c *cluster) timeUntilServed(l *machineLoad) time.Duration {
 	c.t.Helper()
-	began := time.Now()
-	return c.timeUntil("a request succeeds", func() bool { return l.servedSince(began) })
+	start := time.Now()
+	return c.timeUntil("a request succeeds", func() bool { return l.succeededSince(start) })
 }
 
-// requireWaits asserts that no request of l succeeds for d, except those whose responses are already in flight.
-func (c *cluster) requireWaits(l *machineLoad, d time.Duration) {
+// requireBlocked asserts that no request of l succeeds for d, except those whose responses are already in flight.
+func (c *cluster) requireBlocked(l *machineLoad, d time.Duration) {
 	c.t.Helper()
 	since := time.Now().Add(pollInterval)
 	time.Sleep(d)
-	require.False(c.t, l.servedSince(since), "unexpected successful request")
+	require.False(c.t, l.succeededSince(since), "unexpected successful request")
 }
 
 func (c *cluster) bucketReads() int {
@@ -93,9 +93,9 @@ func (c *cluster) awaitIncrease(count func() int) {
 	c.timeUntil("a count increases", func() bool { return count() > before })
 }
 
-// awaitMoment waits for the event selected by kind: none, a read of the witness object, a generation increment, or a
+// awaitWitnessOperation waits for the event selected by kind: none, a read of the witness object, a generation increment, or a
 // release write. It returns the window during which that operation is in flight or has just completed.
-func (c *cluster) awaitMoment(kind int) time.Duration {
+func (c *cluster) awaitWitnessOperation(kind int) time.Duration {
 	writes := func() int { _, n := c.bucket.Requests(); return n }
 	leader := c.logDisks[c.leader()]
 	generations := func() int { return int(leader.writes.Load()) }
@@ -110,10 +110,10 @@ func (c *cluster) awaitMoment(kind int) time.Duration {
 
 // measurePauses runs trials for each victim, varying the timing and the use of TLS. fault injects a fault into one
 // machine while both are under load, and returns the pause observed on the other. runsVariable sets the number of
-// trials per victim, and -v prints the results. If runsVariable is unset, only the bucketPause guarantee is tested with
+// trials per victim, and -v prints the results. If runsVariable is unset, only the maxPowerLossPause guarantee is tested with
 // every victim.
 func measurePauses(
-	t *testing.T, delay, limit time.Duration, fault func(c *cluster, hit sharedMachine, other *machineLoad) time.Duration,
+	t *testing.T, delay, limit time.Duration, fault func(c *cluster, faulty sharedMachine, other *machineLoad) time.Duration,
 ) {
 	testsize.FullOnly(t)
 	victims := allVictims()
@@ -121,7 +121,7 @@ func measurePauses(
 	if err != nil {
 		trials = 1
 	}
-	if err != nil && limit != bucketPause {
+	if err != nil && limit != maxPowerLossPause {
 		victims = []victim{{true, true}, {false, false}}
 	}
 	for i, v := range victims {
@@ -133,17 +133,17 @@ func measurePauses(
 				onTwoMachines(t, o, func(t *testing.T, c *cluster) {
 					c.seed = uint64(i*trials + trial)
 					c.bucket.SetFaults(fakebucket.Faults{Delay: delay})
-					hit := c.placeVictim(v)
-					within := c.awaitMoment(i+trial) * (delay / bucketDelay)
-					c.via, c.pace = monitorAt(hit.other().monitor), 20*time.Millisecond
-					own, other := c.startLoadAt(hit), c.startLoadAt(hit.other())
-					time.Sleep(time.Duration(rand.New(rand.NewPCG(c.seed, 0)).Int64N(int64(within))))
-					own.cancel() // Its last requests may still be in flight.
-					pause := fault(c, hit, other)
+					faulty := c.placeVictim(v)
+					window := c.awaitWitnessOperation(i+trial) * (delay / bucketDelay)
+					c.loadTarget, c.loadInterval = monitorAt(faulty.other().monitor), 20*time.Millisecond
+					faultyLoad, other := c.startLoadAt(faulty), c.startLoadAt(faulty.other())
+					time.Sleep(time.Duration(rand.New(rand.NewPCG(c.seed, 0)).Int64N(int64(window))))
+					faultyLoad.cancel() // Its last requests may still be in flight.
+					pause := fault(c, faulty, other)
 					pauses = append(pauses, pause)
 					require.Less(t, pause, limit)
-					c.startMachine(hit) // Completes the pending requests, whose results the ledger needs.
-					own.stop()
+					c.startMachine(faulty) // Completes the pending requests, whose results the ledger needs.
+					faultyLoad.stop()
 					c.checkServed()
 				})
 			})
@@ -162,15 +162,15 @@ func (c *cluster) loseMachine(lost sharedMachine, other *machineLoad) time.Durat
 	c.powerOffMachine(lost)
 	c.waitInSync(lost.other().node)
 	c.timeUntilServed(other)
-	require.Equal(c.t, []string{lost.other().monitor}, c.namesInObject())
+	require.Equal(c.t, []string{lost.other().monitor}, c.witnessInSyncNames())
 	return other.requireNoFailure(c.t)
 }
 
-// requireSurvives powers off lost and asserts that the pause stays below bucketPause. The machine is left off.
+// requireSurvives powers off lost and asserts that the pause stays below maxPowerLossPause. The machine is left off.
 func (c *cluster) requireSurvives(lost sharedMachine) {
 	c.t.Helper()
-	c.via = monitorAt(lost.other().monitor)
-	require.Less(c.t, c.loseMachine(lost, c.startLoadAt(lost.other())), bucketPause)
+	c.loadTarget = monitorAt(lost.other().monitor)
+	require.Less(c.t, c.loseMachine(lost, c.startLoadAt(lost.other())), maxPowerLossPause)
 }
 
 // startAllAndVerify starts all stopped processes, waits for the cluster to become healthy and verifies the replicas.
@@ -191,7 +191,7 @@ func (c *cluster) changeRegistryAt(m sharedMachine) problem.Code {
 
 func TestWitness_PowerLossPausesUnderTwoSeconds(t *testing.T) {
 	t.Parallel()
-	measurePauses(t, bucketDelay, bucketPause, (*cluster).loseMachine)
+	measurePauses(t, bucketDelay, maxPowerLossPause, (*cluster).loseMachine)
 }
 
 func TestWitness_SlowBucketFailsNoRequest(t *testing.T) {
@@ -201,14 +201,14 @@ func TestWitness_SlowBucketFailsNoRequest(t *testing.T) {
 
 func TestWitness_ExcludesMachineWithHungDisk(t *testing.T) {
 	t.Parallel()
-	measurePauses(t, bucketDelay, 6*time.Second, func(c *cluster, hit sharedMachine, other *machineLoad) time.Duration {
-		c.stallDisk(hit.node)
-		c.hangLog(hit.monitor)
+	measurePauses(t, bucketDelay, 6*time.Second, func(c *cluster, faulty sharedMachine, other *machineLoad) time.Duration {
+		c.stallDisk(faulty.node)
+		c.hangLog(faulty.monitor)
 		time.Sleep(time.Second)
 		c.timeUntilServed(other)
 		pause := other.requireNoFailure(c.t)
-		require.Equal(c.t, []string{hit.other().node}, c.http.clusterAt(c.via).Maps[0].InSync)
-		require.Equal(c.t, []string{hit.other().monitor}, c.namesInObject())
+		require.Equal(c.t, []string{faulty.other().node}, c.http.clusterAt(c.loadTarget).Maps[0].InSync)
+		require.Equal(c.t, []string{faulty.other().monitor}, c.witnessInSyncNames())
 		return pause
 	})
 }
@@ -217,13 +217,13 @@ func TestWitness_ExcludesMachineWithHungDisk(t *testing.T) {
 // dropped a read. That read must time out before the monitor can read again and acquire the witness.
 func TestWitness_MachineLossDuringBucketOutage(t *testing.T) {
 	t.Parallel()
-	measurePauses(t, bucketDelay, 4*time.Second, func(c *cluster, hit sharedMachine, other *machineLoad) time.Duration {
+	measurePauses(t, bucketDelay, 4*time.Second, func(c *cluster, faulty sharedMachine, other *machineLoad) time.Duration {
 		c.bucket.SetFaults(fakebucket.Faults{Unavailable: true})
 		time.Sleep(bucketDelay) // Let accepted requests complete.
-		c.powerOffMachine(hit)
-		c.requireWaits(other, time.Second+time.Duration(rand.New(rand.NewPCG(c.seed, 1)).Int64N(int64(8*time.Second))))
+		c.powerOffMachine(faulty)
+		c.requireBlocked(other, time.Second+time.Duration(rand.New(rand.NewPCG(c.seed, 1)).Int64N(int64(8*time.Second))))
 		c.awaitIncrease(c.bucketReads)
-		c.logs.note("the bucket is back")
+		c.logs.logAction("the bucket is back")
 		c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
 		defer other.stop()
 		return c.timeUntilServed(other)
@@ -237,14 +237,14 @@ func TestWitness_OneMachineServesAfterPartition(t *testing.T) {
 			m := c.placePrimary(withLeader)
 			loads := map[sharedMachine]*machineLoad{m: c.startLoadAt(m), m.other(): c.startLoadAt(m.other())}
 			time.Sleep(300 * time.Millisecond)
-			c.cutMachines()
-			c.timeUntil("a monitor acquires the witness", func() bool { return len(c.namesInObject()) == 1 })
-			first := machineOf(c.namesInObject()[0])
-			c.requireWaits(loads[first.other()], acquireTimeout)
-			require.Equal(t, []string{first.monitor}, c.namesInObject())
+			c.partitionMachines()
+			c.timeUntil("a monitor acquires the witness", func() bool { return len(c.witnessInSyncNames()) == 1 })
+			first := machineHosting(c.witnessInSyncNames()[0])
+			c.requireBlocked(loads[first.other()], acquireTimeout)
+			require.Equal(t, []string{first.monitor}, c.witnessInSyncNames())
 			c.healMachines()
 			c.waitWitnessHealthy()
-			require.Less(t, loads[first].requireNoFailure(t), bucketPause)
+			require.Less(t, loads[first].requireNoFailure(t), maxPowerLossPause)
 			c.timeUntilServed(loads[first.other()])
 			loads[first.other()].stop()
 			c.verify()
@@ -257,7 +257,7 @@ func TestWitness_NotNeededWhileBothMachinesRun(t *testing.T) {
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		m := c.placePrimary(true)
 		before, l := c.mapStatus(), c.startLoadAt(m.other())
-		c.cutBucket(bothMachines()...)
+		c.partitionFromBucket(bothMachines()...)
 		time.Sleep(witness.ReadInterval + witness.Timeout)
 		require.Empty(t, c.changeRegistryAt(m))
 		require.Equal(t, m.monitor, c.leader())
@@ -282,35 +282,35 @@ func TestWitness_NotNeededWhileBothMachinesRun(t *testing.T) {
 func TestWitness_HolderNeedsNoBucketUntilRestart(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
-		stays := c.placePrimary(true).other()
-		c.requireSurvives(stays.other())
-		c.cutBucket(stays)
+		survivor := c.placePrimary(true).other()
+		c.requireSurvives(survivor.other())
+		c.partitionFromBucket(survivor)
 		time.Sleep(witness.ReadInterval + acquireTimeout)
-		require.Empty(t, c.changeRegistryAt(stays))
-		c.crash(stays.node)
-		c.start(stays.node)
+		require.Empty(t, c.changeRegistryAt(survivor))
+		c.crash(survivor.node)
+		c.start(survivor.node)
 		c.mustPut("meanwhile", "v")
 
-		c.crashMonitorOf(stays.monitor)
-		c.startMonitorOf(stays.monitor)
+		c.crashMonitor(survivor.monitor)
+		c.startMonitor(survivor.monitor)
 		time.Sleep(acquireTimeout)
-		require.Equal(t, problem.NoLeader, c.changeRegistryAt(stays))
+		require.Equal(t, problem.NoLeader, c.changeRegistryAt(survivor))
 		c.healBucket()
-		c.waitReady(stays.monitor)
-		require.Empty(t, c.changeRegistryAt(stays))
+		c.waitReady(survivor.monitor)
+		require.Empty(t, c.changeRegistryAt(survivor))
 		c.startAllAndVerify()
 	})
 }
 
-// requireWaitsAlone powers off the running machine, starts the outdated one, and asserts that it does not serve.
-func (c *cluster) requireWaitsAlone(outdated sharedMachine) {
+// requireBlockedWithoutPeer powers off the running machine, starts the outdated one, and asserts that it does not serve.
+func (c *cluster) requireBlockedWithoutPeer(outdated sharedMachine) {
 	c.t.Helper()
 	c.mustPut("newer", "v")
 	c.powerOffMachine(outdated.other())
 	c.startMachine(outdated)
 	l := c.startLoadAt(outdated)
-	c.requireWaits(l, acquireTimeout)
-	require.Equal(c.t, []string{outdated.other().monitor}, c.namesInObject())
+	c.requireBlocked(l, acquireTimeout)
+	require.Equal(c.t, []string{outdated.other().monitor}, c.witnessInSyncNames())
 	require.False(c.t, c.ready(outdated.monitor))
 	c.startMachine(outdated.other())
 	c.timeUntilServed(l)
@@ -322,7 +322,7 @@ func TestWitness_StaleMachineWaitsForPeer(t *testing.T) {
 	onTwoMachines(t, twoMachines(), func(_ *testing.T, c *cluster) {
 		outdated := c.placePrimary(true)
 		c.requireSurvives(outdated)
-		c.requireWaitsAlone(outdated)
+		c.requireBlockedWithoutPeer(outdated)
 		c.startAllAndVerify()
 	})
 }
@@ -331,20 +331,20 @@ func TestWitness_MachineWithEmptyDiskRejoins(t *testing.T) {
 	t.Parallel()
 	for _, down := range []time.Duration{0, 2 * time.Second} { // Before and after the peer acquires the witness.
 		o := twoMachines()
-		o.monitor = shortNameDelay
+		o.monitor = shortReplaceDelay
 		onTwoMachines(t, o, func(t *testing.T, c *cluster) {
-			emptied := c.placePrimary(true)
-			l := c.startLoadAt(emptied.other())
+			wipeFault := c.placePrimary(true)
+			l := c.startLoadAt(wipeFault.other())
 			time.Sleep(300 * time.Millisecond)
-			c.powerOffMachine(emptied)
-			c.wipe(emptied.node)
-			c.wipeMonitor(emptied.monitor)
+			c.powerOffMachine(wipeFault)
+			c.wipe(wipeFault.node)
+			c.wipeMonitor(wipeFault.monitor)
 			time.Sleep(down)
-			c.startMachine(emptied)
-			c.waitReady(emptied.monitor)
+			c.startMachine(wipeFault)
+			c.waitReady(wipeFault.monitor)
 			c.waitWitnessHealthy()
-			require.Less(t, l.requireNoFailure(t), bucketPause)
-			c.requireSurvives(emptied.other())
+			require.Less(t, l.requireNoFailure(t), maxPowerLossPause)
+			c.requireSurvives(wipeFault.other())
 			c.checkServed()
 		})
 	}
@@ -357,8 +357,8 @@ func TestWitness_DeletedObjectBlocksAcquisition(t *testing.T) {
 		l := c.startLoadAt(lost.other())
 		c.powerOffMachine(lost)
 		c.bucket.SetObjects(nil)
-		c.requireWaits(l, acquireTimeout)
-		require.Empty(t, c.namesInObject())
+		c.requireBlocked(l, acquireTimeout)
+		require.Empty(t, c.witnessInSyncNames())
 		c.startMachine(lost)
 		c.waitWitnessHealthy()
 		l.stop()
@@ -370,8 +370,8 @@ func TestWitness_DeletedObjectBlocksAcquisition(t *testing.T) {
 		c.startAllAndVerify()
 
 		c.bucket.SetObjects(nil)
-		took := c.timeUntil("the witness object is recreated", func() bool { return len(c.namesInObject()) == 2 })
-		require.Less(t, took, witness.ReadInterval+time.Second)
+		elapsed := c.timeUntil("the witness object is recreated", func() bool { return len(c.witnessInSyncNames()) == 2 })
+		require.Less(t, elapsed, witness.ReadInterval+time.Second)
 	})
 }
 
@@ -380,12 +380,12 @@ func TestWitness_RolledBackObjectCausesSplitBrain(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		older := c.bucket.Objects()
-		c.cutMachines()
-		c.timeUntil("a monitor acquires the witness", func() bool { return len(c.namesInObject()) == 1 })
-		first := machineOf(c.namesInObject()[0])
+		c.partitionMachines()
+		c.timeUntil("a monitor acquires the witness", func() bool { return len(c.witnessInSyncNames()) == 1 })
+		first := machineHosting(c.witnessInSyncNames()[0])
 		second := first.other()
 		require.Empty(t, c.http.put(address(first.node), "first", "v").code())
-		c.cutBucket(first) // Otherwise it might repair the object in time.
+		c.partitionFromBucket(first) // Otherwise it might repair the object in time.
 		c.bucket.SetObjects(older)
 		require.Empty(t, c.http.put(address(second.node), "second", "v").code())
 		require.Equal(t, http.StatusNotFound, c.http.get(address(second.node), "first").status)
@@ -399,12 +399,12 @@ func TestWitness_HolderRepairsRolledBackObject(t *testing.T) {
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		older, off := c.bucket.Objects(), c.placePrimary(true)
 		c.requireSurvives(off)
-		c.awaitMoment(1)
+		c.awaitWitnessOperation(1)
 		time.Sleep(bucketDelay) // Maximize the time until the next read.
 		c.bucket.SetObjects(older)
-		took := c.timeUntil("the object is repaired", func() bool { return len(c.namesInObject()) == 1 })
-		require.Less(t, took, witness.ReadInterval+3*bucketDelay, "one read interval plus an acquire")
-		c.requireWaitsAlone(off)
+		elapsed := c.timeUntil("the object is repaired", func() bool { return len(c.witnessInSyncNames()) == 1 })
+		require.Less(t, elapsed, witness.ReadInterval+3*bucketDelay, "one read interval plus an acquire")
+		c.requireBlockedWithoutPeer(off)
 		c.startAllAndVerify()
 	})
 }
@@ -423,10 +423,10 @@ func TestWitness_FullDiskDoesNotLockOutPeer(t *testing.T) {
 				if v.isPrimary {
 					c.crash(full.node)
 				} else {
-					c.cutMachines()
+					c.partitionMachines()
 				}
 				time.Sleep(acquireTimeout)
-				require.Equal(t, []string{healthy.monitor}, c.namesInObject())
+				require.Equal(t, []string{healthy.monitor}, c.witnessInSyncNames())
 				require.Less(t, l.requireNoFailure(t), 4*time.Second)
 				c.healMachines()
 				time.Sleep(time.Second)

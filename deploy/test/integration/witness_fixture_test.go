@@ -32,16 +32,16 @@ import (
 )
 
 const (
-	bucketName = "vote"
-	bucketHost = "store"
-	bucketURL  = "https://" + bucketHost + "/" + fakebucket.Bucket + "/prefix"
+	witnessName = "vote"
+	bucketHost  = "store"
+	bucketURL   = "https://" + bucketHost + "/" + fakebucket.Bucket + "/prefix"
 	// bucketDelay is the default latency of a request to the bucket.
 	bucketDelay = 100 * time.Millisecond
 )
 
 // twoMachines returns options for a cluster on [bothMachines] whose monitors list a bucket in -peers. withCluster calls
 // [cluster.waitWitnessHealthy] before it starts the scenario.
-func twoMachines() clusterOptions { return clusterOptions{nodes: 2, monitors: 2, bucket: true} }
+func twoMachines() clusterOptions { return clusterOptions{nodes: 2, monitors: 2, witness: true} }
 
 // sharedMachine hosts a node and a monitor, which both advertise the machine's name. Each remains a separate host on
 // the simulated network, so that per-process faults work as in any other cluster.
@@ -51,8 +51,8 @@ func bothMachines() []sharedMachine {
 	return []sharedMachine{{"one", "app1", "m1"}, {"two", "app2", "m2"}}
 }
 
-// machineOf returns the machine that hosts a node or monitor.
-func machineOf(process string) sharedMachine {
+// machineHosting returns the machine that hosts a node or monitor.
+func machineHosting(process string) sharedMachine {
 	all := bothMachines()
 	return all[slices.IndexFunc(all, func(m sharedMachine) bool { return slices.Contains(m.processes(), process) })]
 }
@@ -77,8 +77,8 @@ func (c *cluster) addBucketStore() {
 	for _, m := range bothMachines() {
 		c.http.aliases[address(m.node)], c.http.aliases[monitorAt(m.monitor)] = address(m.name), monitorAt(m.name)
 	}
-	for listens, alias := range c.http.aliases {
-		c.net.Alias(alias, listens)
+	for listenAddr, alias := range c.http.aliases {
+		c.net.Alias(alias, listenAddr)
 	}
 	for _, m := range bothMachines() {
 		c.setBucketKey(m.monitor, fakebucket.Key)
@@ -141,21 +141,21 @@ func (c *cluster) setBucketKey(monitor, key string) {
 // powerOffMachine simulates a power loss on m. The node's disk loses a random part of its unsynced data. The processes
 // need not be running.
 func (c *cluster) powerOffMachine(m sharedMachine) {
-	c.logs.note("machine " + m.name + " loses power")
+	c.logs.logAction("machine " + m.name + " loses power")
 	for _, name := range m.processes() {
 		c.net.Host(name) // PowerOff requires a host with a process.
 		c.net.PowerOff(name)
 	}
 	c.monitors[m.monitor].cancel()
-	c.powerCut(m.node, rand.New(rand.NewPCG(c.seed, uint64(time.Now().UnixNano()))))
+	c.powerLoss(m.node, rand.New(rand.NewPCG(c.seed, uint64(time.Now().UnixNano()))))
 	_ = c.monitors[m.monitor].stop() // The exit error of a crash is irrelevant.
 }
 
 // startMachine starts any of m's processes that are not running.
 func (c *cluster) startMachine(m sharedMachine) {
-	c.logs.note("machine " + m.name + " starts")
+	c.logs.logAction("machine " + m.name + " starts")
 	if !c.monitors[m.monitor].running() {
-		c.startMonitorOf(m.monitor)
+		c.startMonitor(m.monitor)
 	}
 	if !c.nodes[m.node].running() {
 		c.start(m.node)
@@ -166,7 +166,7 @@ func (c *cluster) startMachine(m sharedMachine) {
 // shutDownMachine stops the node and then the monitor, as systemd does, and powers m off.
 func (c *cluster) shutDownMachine(m sharedMachine) {
 	c.terminate(m.node)
-	c.logs.note(m.monitor + " is shutting down")
+	c.logs.logAction(m.monitor + " is shutting down")
 	c.stopMonitorOf(m.monitor)
 	time.Sleep(10 * time.Millisecond) // Let peers see the connections close.
 	c.powerOffMachine(m)
@@ -179,15 +179,15 @@ func (c *cluster) rebootMachine(m sharedMachine, down time.Duration) {
 	c.startMachine(m)
 }
 
-// cutMachines partitions the machines from each other. Both can still reach the bucket, and the test client can reach
+// partitionMachines partitions the machines from each other. Both can still reach the bucket, and the test client can reach
 // both.
-func (c *cluster) cutMachines() {
-	c.logs.note("the machines are partitioned")
+func (c *cluster) partitionMachines() {
+	c.logs.logAction("the machines are partitioned")
 	betweenMachines(c.net.CutBoth)
 }
 
 func (c *cluster) healMachines() {
-	c.logs.note("the partition between the machines is healed")
+	c.logs.logAction("the partition between the machines is healed")
 	betweenMachines(c.net.HealBoth)
 }
 
@@ -200,27 +200,27 @@ func betweenMachines(do func(a, b string)) {
 	}
 }
 
-// cutBucket partitions machines from the bucket. Data sent during the partition is delivered after healBucket.
-func (c *cluster) cutBucket(machines ...sharedMachine) {
+// partitionFromBucket partitions machines from the bucket. Data sent during the partition is delivered after healBucket.
+func (c *cluster) partitionFromBucket(machines ...sharedMachine) {
 	for _, m := range machines {
-		c.logs.note("machine " + m.name + " cannot reach the bucket")
+		c.logs.logAction("machine " + m.name + " cannot reach the bucket")
 		c.net.CutBoth(m.monitor, bucketHost)
 	}
 }
 
 // healBucket reconnects both machines to the bucket.
 func (c *cluster) healBucket() {
-	c.logs.note("both machines reach the bucket")
+	c.logs.logAction("both machines reach the bucket")
 	for _, m := range bothMachines() {
 		c.net.HealBoth(m.monitor, bucketHost)
 	}
 }
 
-// namesInObject returns the sorted monitor names in the witness object, or nil if it does not exist. It must not be
+// witnessInSyncNames returns the sorted monitor names in the witness object, or nil if it does not exist. It must not be
 // called once a second bucket has been added, because that has its own object.
-func (c *cluster) namesInObject() (names []string) {
+func (c *cluster) witnessInSyncNames() (names []string) {
 	for name, data := range c.bucket.Objects() {
-		if !strings.HasPrefix(path.Base(name), bucketName+"-") {
+		if !strings.HasPrefix(path.Base(name), witnessName+"-") {
 			continue
 		}
 		var o witness.Object
@@ -239,12 +239,12 @@ func (c *cluster) namesInObject() (names []string) {
 func (c *cluster) waitWitnessHealthy() {
 	c.t.Helper()
 	hasFault := func(m wire.MonitorStatus) bool { return !m.Reachable || m.WitnessFault != "" }
-	isUnhealthyAt := func(at string) bool {
-		all := c.http.clusterAt(at).Monitors
+	isUnhealthyAt := func(addr string) bool {
+		all := c.http.clusterAt(addr).Monitors
 		return len(all) != 3 || len(all[2].InSync) != 2 || slices.ContainsFunc(all, hasFault)
 	}
 	c.waitSettled("the witness is healthy", func() bool {
-		return len(c.namesInObject()) >= 2 && !slices.ContainsFunc(c.http.monitors, isUnhealthyAt)
+		return len(c.witnessInSyncNames()) >= 2 && !slices.ContainsFunc(c.http.monitors, isUnhealthyAt)
 	})
 	c.waitReplicas()
 }
@@ -253,7 +253,7 @@ func (c *cluster) waitWitnessHealthy() {
 // returns the primary's machine.
 func (c *cluster) placePrimary(withLeader bool) sharedMachine {
 	c.t.Helper()
-	m := machineOf(c.leader())
+	m := machineHosting(c.leader())
 	if !withLeader {
 		m = m.other()
 	}
@@ -269,10 +269,10 @@ func (c *cluster) placePrimary(withLeader bool) sharedMachine {
 type machineLoad struct {
 	load
 
-	mu       sync.Mutex    // guards the fields below; not needed after stop
-	failures []string      // failed requests
-	pause    time.Duration // longest time from a request to that client's next success
-	served   time.Time     // time of the last success
+	mu          sync.Mutex    // guards the fields below; not needed after stop
+	failures    []string      // failed requests
+	maxPause    time.Duration // longest time from a request to that client's next success
+	lastSuccess time.Time     // time of the last success
 }
 
 // startLoadAt starts the clients for m. They keep running while m is off, so their requests then fail.
@@ -284,19 +284,19 @@ func (c *cluster) startLoadAt(m sharedMachine) *machineLoad {
 func (c *cluster) startLoadThrough(addresses ...string) *machineLoad {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &machineLoad{load: load{cancel: cancel}}
-	first, interval := c.ledger.total(), paced(c.pace)
-	for _, at := range addresses {
-		l.wait.Go(func() {
-			var waited time.Duration
+	first, interval := c.ledger.total(), scaledInterval(c.loadInterval)
+	for _, addr := range addresses {
+		l.wg.Go(func() {
+			var elapsed time.Duration
 			for i := 0; ctx.Err() == nil; i++ {
-				began, name := time.Now(), fmt.Sprintf("%s-%d-%d", strings.ReplaceAll(at, ":", "-"), first, i)
-				err := c.sendLoadRequest(at, name, i)
-				waited += time.Since(began)
-				l.note(waited, err)
+				start, name := time.Now(), fmt.Sprintf("%s-%d-%d", strings.ReplaceAll(addr, ":", "-"), first, i)
+				err := c.sendLoadRequest(addr, name, i)
+				elapsed += time.Since(start)
+				l.record(elapsed, err)
 				time.Sleep(interval)
-				waited += interval
+				elapsed += interval
 				if err == nil {
-					waited = 0
+					elapsed = 0
 				}
 			}
 		})
@@ -307,36 +307,36 @@ func (c *cluster) startLoadThrough(addresses ...string) *machineLoad {
 
 // sendLoadRequest sends one request. Depending on turn, it writes a new key, writes a shared key or reads a shared key.
 // name must be unique.
-func (c *cluster) sendLoadRequest(at, name string, turn int) error {
-	var a response
-	if turn%3 == 0 {
-		a = c.http.put(at, name, "v")
-		c.ledger.note(name, "v", a)
+func (c *cluster) sendLoadRequest(addr, name string, step int) error {
+	var resp response
+	if step%3 == 0 {
+		resp = c.http.put(addr, name, "v")
+		c.ledger.record(name, "v", resp)
 	} else {
-		a = c.accessSharedKeyWithin(requestTimeout, at, at, name, 2*(turn/3)+turn%3-1)
+		resp = c.accessSharedKeyWithin(requestTimeout, addr, addr, name, 2*(step/3)+step%3-1)
 	}
-	if a.code() == "" || (turn%3 == 2 && a.status == http.StatusNotFound) {
+	if resp.code() == "" || (step%3 == 2 && resp.status == http.StatusNotFound) {
 		return nil
 	}
-	return fmt.Errorf("%s: request %s: %w", time.Now().Format("04:05.000"), name, a.failure())
+	return fmt.Errorf("%s: request %s: %w", time.Now().Format("04:05.000"), name, resp.failure())
 }
 
-func (l *machineLoad) note(waited time.Duration, err error) {
+func (l *machineLoad) record(elapsed time.Duration, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.pause = max(l.pause, waited)
+	l.maxPause = max(l.maxPause, elapsed)
 	if err != nil {
 		l.failures = append(l.failures, err.Error())
 	} else {
-		l.served = time.Now()
+		l.lastSuccess = time.Now()
 	}
 }
 
-// servedSince reports whether a request succeeded after moment.
-func (l *machineLoad) servedSince(moment time.Time) bool {
+// succeededSince reports whether a request succeeded after moment.
+func (l *machineLoad) succeededSince(since time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.served.After(moment)
+	return l.lastSuccess.After(since)
 }
 
 // requireNoFailure stops the load, asserts that no request failed, and returns the longest pause.
@@ -344,33 +344,33 @@ func (l *machineLoad) requireNoFailure(t *testing.T) time.Duration {
 	t.Helper()
 	l.stop()
 	require.Empty(t, l.failures)
-	require.NotZero(t, l.served)
-	return l.pause
+	require.NotZero(t, l.lastSuccess)
+	return l.maxPause
 }
 
 func TestWitness_ToleratesMachineLoss(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, twoMachines(), func(t *testing.T, c *cluster) {
-		c.pace = 50 * time.Millisecond
+		c.loadInterval = 50 * time.Millisecond
 		lost := c.placePrimary(true)
-		stays := lost.other()
+		survivor := lost.other()
 		require.Equal(t, address(lost.name), c.nodeStatus(lost.node).Address)
 		require.Empty(t, c.problems())
-		l := c.startLoadAt(stays)
+		l := c.startLoadAt(survivor)
 		time.Sleep(300 * time.Millisecond)
 		c.powerOffMachine(lost)
-		c.waitInSync(stays.node)
-		require.Equal(t, []string{stays.monitor}, c.namesInObject())
+		c.waitInSync(survivor.node)
+		require.Equal(t, []string{survivor.monitor}, c.witnessInSyncNames())
 		c.startMachine(lost)
 		c.waitWitnessHealthy()
 		c.rebootMachine(lost, time.Second)
 		c.waitWitnessHealthy()
 		require.Less(t, l.requireNoFailure(t), 2*time.Second)
 
-		c.cutBucket(lost)
-		c.cutMachines()
-		c.waitInSync(stays.node)
+		c.partitionFromBucket(lost)
+		c.partitionMachines()
+		c.waitInSync(survivor.node)
 		c.healMachines()
 		c.healBucket()
 		c.waitWitnessHealthy()

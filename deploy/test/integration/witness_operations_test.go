@@ -22,8 +22,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// awaitBucketFault waits until the named monitor reports a witness fault of its own that contains text.
-func (c *cluster) awaitBucketFault(name, text string) {
+// awaitWitnessFault waits until the named monitor reports a witness fault of its own that contains text.
+func (c *cluster) awaitWitnessFault(name, text string) {
 	c.t.Helper()
 	c.eventually(name+" reports: "+text, func() bool {
 		time.Sleep(200 * time.Millisecond)
@@ -33,18 +33,18 @@ func (c *cluster) awaitBucketFault(name, text string) {
 	})
 }
 
-func (c *cluster) addBucket() response {
-	return c.adminAtLeader(http.MethodPost, wire.PathMonitors, fmt.Sprintf(`{"name":%q,"address":%q}`, bucketName, bucketURL))
+func (c *cluster) addWitness() response {
+	return c.adminAtLeader(http.MethodPost, wire.PathMonitors, fmt.Sprintf(`{"name":%q,"address":%q}`, witnessName, bucketURL))
 }
 
 // addVoter starts a monitor with an empty data directory and adds it to the cluster.
 func (c *cluster) addVoter(name string) {
 	c.t.Helper()
 	c.wipeMonitor(name)
-	c.startMonitorOf(name)
+	c.startMonitor(name)
 	c.eventually(name+" responds", func() bool { return len(c.http.clusterAt(monitorAt(name)).Monitors) > 0 })
-	a := c.adminAtLeader(http.MethodPost, wire.PathMonitors, c.addMonitorBody(name))
-	require.Empty(c.t, a.code(), "%s", a.body)
+	resp := c.adminAtLeader(http.MethodPost, wire.PathMonitors, c.addMonitorBody(name))
+	require.Empty(c.t, resp.code(), "%s", resp.body)
 	c.waitReady(name)
 }
 
@@ -52,8 +52,8 @@ func (c *cluster) addVoter(name string) {
 func (c *cluster) removeVoter(name string) {
 	c.t.Helper()
 	c.eventually("a leader is elected", func() bool { return c.leader() != "" })
-	a := c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+name, "")
-	require.Empty(c.t, a.code(), "%s", a.body)
+	resp := c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+name, "")
+	require.Empty(c.t, resp.code(), "%s", resp.body)
 }
 
 func TestWitness_IdleClusterSendsFewRequests(t *testing.T) {
@@ -85,7 +85,7 @@ func TestWitness_IdleClusterSendsFewRequests(t *testing.T) {
 			c.waitWitnessHealthy()
 		}
 		time.Sleep(daemon.FaultWarnDelay)
-		c.staggered([]string{"app1", "m1", "app2", "m2"}, c.stopMonitorOf, c.stopNode)
+		c.runStaggered([]string{"app1", "m1", "app2", "m2"}, c.stopMonitorOf, c.stopNode)
 		require.Empty(c.t, logs.matching(warning))
 	})
 }
@@ -97,7 +97,7 @@ func TestWitness_RollingReboot(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 				m := c.placePrimary(true)
-				c.cutBucket(unreachable...)
+				c.partitionFromBucket(unreachable...)
 				for _, down := range []time.Duration{5 * time.Second, 0, time.Second} {
 					l := c.startLoadAt(m.other())
 					c.rebootMachine(m, down)
@@ -105,7 +105,7 @@ func TestWitness_RollingReboot(t *testing.T) {
 						return c.ready(m.monitor) && c.http.send(http.MethodGet, address(m.node)+"/readyz", "").code() == ""
 					})
 					if unreachable == nil {
-						require.Len(t, c.namesInObject(), 2)
+						require.Len(t, c.witnessInSyncNames(), 2)
 					}
 					l.cancel()
 					defer func() { require.Less(t, l.requireNoFailure(t), 250*time.Millisecond) }()
@@ -124,18 +124,18 @@ func TestWitness_VIPFollowsPrimary(t *testing.T) {
 		for _, withLeader := range []bool{true, false} {
 			lost := v.placePrimary(withLeader)
 			require.Equal(t, lost.node, v.holder())
-			began := time.Now()
+			start := time.Now()
 			v.requireSurvives(lost)
 			v.timeUntil("the VIP moves", func() bool { return slices.Contains(v.lan.holders(), lost.other().node) })
-			require.Less(t, time.Since(began), bucketPause+500*time.Millisecond)
-			require.Empty(t, v.client("").put(virtualAt, sharedPrefix+"virtual", "v").code())
+			require.Less(t, time.Since(start), maxPowerLossPause+500*time.Millisecond)
+			require.Empty(t, v.client("").put(vipAddress, sharedPrefix+"virtual", "v").code())
 			v.startAllAndVerify()
 			time.Sleep(conflictProbeDelay)
 		}
 		first := v.placePrimary(false).other()
 		require.Equal(t, first.other().node, v.holder())
-		v.cutBucket(first.other())
-		v.cutMachines()
+		v.partitionFromBucket(first.other())
+		v.partitionMachines()
 		v.timeUntil("only the surviving machine holds the VIP", func() bool {
 			return slices.Equal(v.lan.holders(), []string{first.node})
 		})
@@ -153,25 +153,25 @@ func TestWitness_ManyMapsSurvivePowerLoss(t *testing.T) {
 	}
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		c.createMaps(count)
-		lost := machineOf(c.leader())
-		c.via = monitorAt(lost.other().monitor)
+		lost := machineHosting(c.leader())
+		c.loadTarget = monitorAt(lost.other().monitor)
 		writers, stop := c.writers("m0", "m1", fmt.Sprint("m", count-2))
 		defer stop()
 		time.Sleep(50 * time.Millisecond)
-		began := time.Now()
+		start := time.Now()
 		c.powerOffMachine(lost)
 		time.Sleep(50 * time.Millisecond)
 		stop()
-		time.Sleep(time.Until(began.Add(bucketPause)))
-		all := c.http.clusterAt(c.via).Maps
+		time.Sleep(time.Until(start.Add(maxPowerLossPause)))
+		all := c.http.clusterAt(c.loadTarget).Maps
 		require.Len(t, all, count)
 		for _, m := range all {
 			require.True(t, m.Serving && slices.Equal(m.InSync, []string{lost.other().node}), "%+v", m)
 		}
 		for _, w := range writers {
 			require.Empty(t, w.failed)
-			t.Logf("map %s paused for %s", w.name, time.Duration(w.longest.Load()))
-			require.Less(t, time.Duration(w.longest.Load()), bucketPause)
+			t.Logf("map %s paused for %s", w.name, time.Duration(w.maxLatency.Load()))
+			require.Less(t, time.Duration(w.maxLatency.Load()), maxPowerLossPause)
 		}
 	})
 }
@@ -181,38 +181,38 @@ func TestWitness_UnusableIfBucketTestFails(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for flaw, faults := range map[string]fakebucket.Faults{
-		"If-Match":   {Delay: bucketDelay, IgnoresConditions: true},
-		"two writes": {Delay: bucketDelay, ChecksBeforeBody: true},
+		"If-Match":   {Delay: bucketDelay, IgnoreConditions: true},
+		"two writes": {Delay: bucketDelay, CheckBeforeBody: true},
 	} {
 		dir := t.TempDir()
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, dir, twoMachines())
-			c.pace = 100 * time.Millisecond
+			c.loadInterval = 100 * time.Millisecond
 			c.bucket.SetFaults(faults)
 			c.startAll()
 			for _, name := range c.monitorNames() {
-				c.awaitBucketFault(name, flaw)
+				c.awaitWitnessFault(name, flaw)
 			}
 			c.mustPut("before", "v")
-			require.Empty(t, c.namesInObject())
+			require.Empty(t, c.witnessInSyncNames())
 			c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
 			c.waitWitnessHealthy()
 
 			// The object store becomes faulty, which the self-test detects on the next start. The object still lists
 			// both monitors.
 			c.bucket.SetFaults(faults)
-			m := machineOf(c.followers()[0])
-			c.crashMonitorOf(m.monitor)
-			c.startMonitorOf(m.monitor)
-			c.awaitBucketFault(m.monitor, flaw)
-			c.timeUntil("the witness object lists both monitors", func() bool { return len(c.namesInObject()) == 2 })
+			m := machineHosting(c.followers()[0])
+			c.crashMonitor(m.monitor)
+			c.startMonitor(m.monitor)
+			c.awaitWitnessFault(m.monitor, flaw)
+			c.timeUntil("the witness object lists both monitors", func() bool { return len(c.witnessInSyncNames()) == 2 })
 			l := c.startLoadAt(m)
 			c.powerOffMachine(m.other())
-			c.requireWaits(l, acquireTimeout)
+			c.requireBlocked(l, acquireTimeout)
 			c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
 			c.timeUntilServed(l)
 			l.stop()
-			c.via = monitorAt(m.monitor)
+			c.loadTarget = monitorAt(m.monitor)
 			c.checkServed()
 		})
 	}
@@ -229,17 +229,17 @@ func TestWitness_MigratesFromThirdMonitorAndBack(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t, dir, clusterOptions{nodes: 2, monitors: 3})
 				c.addBucketStore()
-				c.pace = 100 * time.Millisecond
+				c.loadInterval = 100 * time.Millisecond
 				if added != nil {
 					c.opts.monitor = func(o *monitor.Options) { o.Peers = nil }
 					c.opts.node = func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAt(third)} }
-					c.staggered(append([]string{third}, c.names()...), c.startMonitorOf, c.start)
+					c.runStaggered(append([]string{third}, c.nodeNames()...), c.startMonitor, c.start)
 					c.waitReplicas()
 					c.opts.monitor, c.opts.node = nil, nil
 				} else {
 					c.startAll()
 				}
-				c.lanLinks()
+				c.setLANLatency()
 				l := c.startLoadThrough(address("app1"), address("app2"))
 				for _, name := range added {
 					c.addVoter(name)
@@ -248,20 +248,20 @@ func TestWitness_MigratesFromThirdMonitorAndBack(t *testing.T) {
 				c.stopMonitorOf(third)
 				c.http.monitors = c.http.monitors[:2]
 				c.eventually("a leader is elected", func() bool { return c.leader() != "" })
-				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, ChecksBeforeBody: true})
-				require.ErrorContains(t, c.addBucket().failure(), "two writes")
+				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, CheckBeforeBody: true})
+				require.ErrorContains(t, c.addWitness().failure(), "two writes")
 				require.Len(t, c.http.cluster().Monitors, 2)
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
-				a := c.addBucket()
-				require.Empty(t, a.code(), "%s", a.body)
-				require.Equal(t, []string{"m1", "m2"}, c.namesInObject())
+				resp := c.addWitness()
+				require.Empty(t, resp.code(), "%s", resp.body)
+				require.Equal(t, []string{"m1", "m2"}, c.witnessInSyncNames())
 				c.waitWitnessHealthy()
 				require.Less(t, l.requireNoFailure(t), 50*time.Millisecond)
 				c.requireSurvives(c.placePrimary(true))
 				c.startAllAndVerify()
 
 				l = c.startLoadThrough(address("app1"), address("app2"))
-				c.removeVoter(bucketName)
+				c.removeVoter(witnessName)
 				c.http.monitors = append(c.http.monitors, monitorAt(third))
 				c.addVoter(third)
 				for _, name := range added {
@@ -271,9 +271,9 @@ func TestWitness_MigratesFromThirdMonitorAndBack(t *testing.T) {
 				reads, writes := c.bucket.Requests()
 				time.Sleep(time.Second)
 				require.Less(t, l.requireNoFailure(t), 50*time.Millisecond)
-				c.via = monitorAt(third)
+				c.loadTarget = monitorAt(third)
 				primary, standby := c.roles()
-				c.powerOffMachine(machineOf(primary))
+				c.powerOffMachine(machineHosting(primary))
 				c.waitInSync(standby)
 				c.checkServed()
 				readsNow, writesNow := c.bucket.Requests()
@@ -287,18 +287,18 @@ func TestWitness_ReplacesDeadMonitor(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		dead := c.placePrimary(true)
-		stays := dead.other()
-		require.Equal(t, problem.BadRequest, c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+stays.monitor, "").code())
+		survivor := dead.other()
+		require.Equal(t, problem.BadRequest, c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+survivor.monitor, "").code())
 		c.requireSurvives(dead)
 		c.removeVoter(dead.monitor)
-		c.rebootMachine(stays, time.Second)
-		c.waitReady(stays.monitor)
-		l := c.startLoadAt(stays)
+		c.rebootMachine(survivor, time.Second)
+		c.waitReady(survivor.monitor)
+		l := c.startLoadAt(survivor)
 		c.addVoter(dead.monitor)
 		c.start(dead.node)
 		c.waitWitnessHealthy()
 		l.requireNoFailure(t)
-		c.requireSurvives(stays)
+		c.requireSurvives(survivor)
 		c.checkServed()
 	})
 }
@@ -314,16 +314,16 @@ func TestWitness_RotatesAccessKeyWithoutRestart(t *testing.T) {
 			c.setBucketKey(name, "REVOKED\n"+secret+"\n")
 		}
 		for _, name := range c.monitorNames() {
-			c.awaitBucketFault(name, "cannot reach the bucket")
+			c.awaitWitnessFault(name, "cannot reach the bucket")
 		}
 		c.mustPut("meanwhile", "v")
 		require.NotContains(t, fmt.Sprint(c.http.cluster()), secret)
 		for _, name := range c.monitorNames() {
 			c.setBucketKey(name, fakebucket.Key)
 		}
-		began := time.Now()
+		start := time.Now()
 		c.waitWitnessHealthy()
-		require.Less(t, time.Since(began), 2*witness.Timeout)
+		require.Less(t, time.Since(start), 2*witness.Timeout)
 		c.requireSurvives(lost)
 		require.Zero(t, c.logs.count(secret))
 	})

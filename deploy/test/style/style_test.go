@@ -68,8 +68,8 @@ func check(t *testing.T, path string, source any) (findings []string) {
 	}
 	ast.Inspect(file, func(node ast.Node) bool {
 		if finding := findingAt(node); finding != "" {
-			place := strings.TrimPrefix(positions.Position(node.Pos()).String(), root+"/")
-			findings = append(findings, place+": "+finding)
+			location := strings.TrimPrefix(positions.Position(node.Pos()).String(), root+"/")
+			findings = append(findings, location+": "+finding)
 		}
 		return true
 	})

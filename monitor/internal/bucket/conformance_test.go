@@ -56,8 +56,8 @@ func TestConformance_DetectsFlaws(t *testing.T) {
 	} {
 		for flaw, faults := range map[string]fakebucket.Faults{
 			"":          {},
-			bothSucceed: {ChecksBeforeBody: true},
-			"the store ignores If-None-Match: use another store": {IgnoresIfNoneMatch: true},
+			bothSucceed: {CheckBeforeBody: true},
+			"the store ignores If-None-Match: use another store": {IgnoreIfNoneMatch: true},
 		} {
 			run(t, name, func(t *testing.T, f *fixture) {
 				faults.Delay, faults.WriteInterval, f.dialDelay = speed.delay, speed.interval, speed.dial
@@ -67,12 +67,12 @@ func TestConformance_DetectsFlaws(t *testing.T) {
 		}
 	}
 	run(t, "no conditions", func(t *testing.T, f *fixture) {
-		f.store.SetFaults(fakebucket.Faults{IgnoresConditions: true})
+		f.store.SetFaults(fakebucket.Faults{IgnoreConditions: true})
 		f.requireFlaw(plainURL, "the store ignores If-Match: use another store")
 		require.Empty(t, f.store.Objects())
 	})
 	run(t, "TLS and proxies send the headers before the body", func(t *testing.T, f *fixture) {
-		f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: true})
+		f.store.SetFaults(fakebucket.Faults{CheckBeforeBody: true})
 		f.requireFlaw(tlsURL, bothSucceed)
 		tunnels := f.useProxy()
 		f.requireFlaw(tlsURL, bothSucceed)
@@ -83,7 +83,7 @@ func TestConformance_DetectsFlaws(t *testing.T) {
 func TestConformance_AcceptsSerializedWriters(t *testing.T) {
 	for _, status := range []int{0, 409, 429} { // With 0, the second writer waits.
 		run(t, fmt.Sprint(status), func(t *testing.T, f *fixture) {
-			f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: true, Delay: 100 * time.Millisecond})
+			f.store.SetFaults(fakebucket.Faults{CheckBeforeBody: true, Delay: 100 * time.Millisecond})
 			lock := make(chan struct{}, 1)
 			f.handler = func(w http.ResponseWriter, r *http.Request) {
 				if status != 0 && len(lock) > 0 {
@@ -126,7 +126,7 @@ func TestConformance_NeverMisjudgesDisruptedWrite(t *testing.T) {
 	for n := int32(1); n <= 5; n++ {
 		run(t, fmt.Sprint("lost response ", n), func(t *testing.T, f *fixture) {
 			for _, flawed := range []bool{false, true} {
-				f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: flawed})
+				f.store.SetFaults(fakebucket.Faults{CheckBeforeBody: flawed})
 				f.interceptWrite(n, func(_ http.ResponseWriter, r *http.Request) {
 					f.store.ServeHTTP(httptest.NewRecorder(), r)
 					<-r.Context().Done()
@@ -140,7 +140,7 @@ func TestConformance_NeverMisjudgesDisruptedWrite(t *testing.T) {
 		})
 		run(t, fmt.Sprint("SlowDown ", n), func(t *testing.T, f *fixture) {
 			for _, flaw := range []string{"", bothSucceed} {
-				f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: flaw != ""})
+				f.store.SetFaults(fakebucket.Faults{CheckBeforeBody: flaw != ""})
 				f.interceptWrite(n, func(w http.ResponseWriter, _ *http.Request) { reject(w, 503, "SlowDown", "") })
 				f.requireFlaw(plainURL, flaw)
 			}
@@ -162,7 +162,7 @@ func TestConformance_ToleratesDeletedObject(t *testing.T) {
 	run(t, "as MinIO", func(t *testing.T, f *fixture) {
 		f.interceptWrite(5, func(w http.ResponseWriter, r *http.Request) {
 			f.store.SetObjects(nil)
-			f.store.SetFaults(fakebucket.Faults{IgnoresConditions: true})
+			f.store.SetFaults(fakebucket.Faults{IgnoreConditions: true})
 			defer f.store.SetFaults(fakebucket.Faults{})
 			f.store.ServeHTTP(w, r)
 		})
@@ -266,7 +266,7 @@ func TestConformance_SelectsETagQuoting(t *testing.T) {
 		})
 	}
 	run(t, "unquoted and not atomic", func(t *testing.T, f *fixture) {
-		f.store.SetFaults(fakebucket.Faults{UnquotedETags: true, ChecksBeforeBody: true})
+		f.store.SetFaults(fakebucket.Faults{UnquotedETags: true, CheckBeforeBody: true})
 		f.requireFlaw(plainURL, bothSucceed)
 	})
 }

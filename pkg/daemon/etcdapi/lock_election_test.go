@@ -154,10 +154,10 @@ func TestLock_WaiterSurvivesOutage(t *testing.T) {
 	withLockFixture(t, func(t *testing.T, q *lockFixture) {
 		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
 		second := q.lock(t.Context(), 2)
-		q.data.End(problem.Errorf(problem.NoPrimary, "there is no primary now"))
+		q.data.FailWatches(problem.Errorf(problem.NoPrimary, "there is no primary now"))
 		time.Sleep(time.Minute)
 		q.requireBlocked(second)
-		q.data.End(nil)
+		q.data.FailWatches(nil)
 		q.unlock("l/9")
 		require.Equal(t, "l/2", <-second)
 	})

@@ -305,14 +305,14 @@ func TestWatch_SurvivesOutage(t *testing.T) {
 			require.Equal(t, "0@1 created", w.next())
 		}
 		for _, code := range []problem.Code{problem.NoPrimary, problem.Overloaded} {
-			s.data.End(problem.Errorf(code, "the primary does not answer"))
+			s.data.FailWatches(problem.Errorf(code, "the primary does not answer"))
 			time.Sleep(time.Minute)
 		}
 		_, err = requireLeader.Recv()
 		require.EqualError(t, err, rpctypes.ErrGRPCNoLeader.Error())
 		_, err = s.Status(t.Context(), &pb.StatusRequest{})
 		require.NoError(t, err)
-		s.data.End(nil)
+		s.data.FailWatches(nil)
 		s.put("a=1")
 		require.Equal(t, "0@2 put a=1", plain.next())
 	})

@@ -29,16 +29,16 @@ type Faults struct {
 	Delay time.Duration // per request: half before it takes effect, half after
 	// Unavailable drops every request without responding, so the client blocks until it times out.
 	Unavailable bool
-	// DropsWriteResponses applies every write but never responds to it.
-	DropsWriteResponses bool
+	// DropWriteResponses applies every write but never responds to it.
+	DropWriteResponses bool
 	// WriteDelay, if nonzero, applies every write after this delay, even if the client has timed out.
 	WriteDelay time.Duration
 
-	IgnoresConditions bool // every write succeeds
-	ChecksBeforeBody  bool // a write's precondition is checked only before its body is read
+	IgnoreConditions bool // every write succeeds
+	CheckBeforeBody  bool // a write's precondition is checked only before its body is read
 
-	IgnoresIfNoneMatch bool // a create-if-absent write also overwrites an existing object
-	UnquotedETags      bool // If-Match matches only an ETag without its quotes, as in some versions of Ceph
+	IgnoreIfNoneMatch bool // a create-if-absent write also overwrites an existing object
+	UnquotedETags     bool // If-Match matches only an ETag without its quotes, as in some versions of Ceph
 	// WriteInterval is the minimum interval between writes to an object. A write that arrives sooner fails with status
 	// 429, regardless of its precondition.
 	WriteInterval time.Duration
@@ -96,7 +96,7 @@ func (s *Store) Requests() (reads, writes int) {
 
 // ServeHTTP implements [http.Handler].
 func (s *Store) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	faults, isAllowed := s.arrive(r)
+	faults, preconditionMet := s.beginRequest(r)
 	body, err := io.ReadAll(io.LimitReader(r.Body, maxObject))
 	if err != nil {
 		return
@@ -109,20 +109,20 @@ func (s *Store) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if isWrite {
 		s.sleep(faults.WriteDelay)
 	}
-	a := s.apply(r, body, faults.IgnoresConditions || (faults.ChecksBeforeBody && isAllowed))
+	resp := s.apply(r, body, faults.IgnoreConditions || (faults.CheckBeforeBody && preconditionMet))
 	s.sleep(faults.Delay / 2)
-	if isWrite && faults.DropsWriteResponses {
+	if isWrite && faults.DropWriteResponses {
 		s.neverRespond(r)
 	}
-	if a.etag != "" {
-		w.Header().Set("ETag", a.etag)
+	if resp.etag != "" {
+		w.Header().Set("ETag", resp.etag)
 	}
-	w.WriteHeader(a.status)
-	_, _ = w.Write(a.body)
+	w.WriteHeader(resp.status)
+	_, _ = w.Write(resp.body)
 }
 
-// arrive counts a request. It returns the current faults and whether the request's precondition currently holds.
-func (s *Store) arrive(r *http.Request) (f Faults, isAllowed bool) {
+// beginRequest counts a request. It returns the current faults and whether the request's precondition currently holds.
+func (s *Store) beginRequest(r *http.Request) (f Faults, preconditionMet bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if r.Method == http.MethodGet {
@@ -140,13 +140,13 @@ func (s *Store) preconditionHolds(r *http.Request) bool {
 		if s.faults.UnquotedETags {
 			etag = `"` + etag + `"`
 		}
-		return exists && etag == etagOf(data)
+		return exists && etag == computeETag(data)
 	}
-	return !exists || r.Header.Get("If-None-Match") == "" || s.faults.IgnoresIfNoneMatch
+	return !exists || r.Header.Get("If-None-Match") == "" || s.faults.IgnoreIfNoneMatch
 }
 
-// admitsWrite reports whether WriteInterval permits a write now, and records it if so. The caller must hold s.mu.
-func (s *Store) admitsWrite(path string) bool {
+// allowWrite reports whether WriteInterval permits a write now, and records it if so. The caller must hold s.mu.
+func (s *Store) allowWrite(path string) bool {
 	if s.faults.WriteInterval == 0 {
 		return true
 	}
@@ -177,24 +177,24 @@ func (s *Store) apply(r *http.Request, body []byte, skipPrecondition bool) respo
 		return errorResponse(http.StatusForbidden, "InvalidAccessKeyId")
 	case !strings.HasPrefix(r.URL.Path, "/"+Bucket+"/"):
 		return errorResponse(http.StatusNotFound, "NoSuchBucket")
-	case r.Method != http.MethodGet && !s.admitsWrite(r.URL.Path):
+	case r.Method != http.MethodGet && !s.allowWrite(r.URL.Path):
 		return errorResponse(http.StatusTooManyRequests, "TooManyRequests")
 	case r.Method == http.MethodDelete:
 		delete(s.objects, r.URL.Path)
 		return response{status: http.StatusNoContent}
 	case r.Method == http.MethodPut && (skipPrecondition || s.preconditionHolds(r)):
 		s.objects[r.URL.Path] = body
-		return response{status: http.StatusOK, etag: etagOf(body)}
+		return response{status: http.StatusOK, etag: computeETag(body)}
 	case !exists:
 		return errorResponse(http.StatusNotFound, "NoSuchKey")
 	case r.Method == http.MethodGet:
-		return response{http.StatusOK, etagOf(data), data}
+		return response{http.StatusOK, computeETag(data), data}
 	}
 	return errorResponse(http.StatusPreconditionFailed, "PreconditionFailed")
 }
 
-// etagOf depends only on the content, as in S3.
-func etagOf(data []byte) string { return fmt.Sprintf(`"%.16x"`, sha256.Sum256(data)) }
+// computeETag depends only on the content, as in S3.
+func computeETag(data []byte) string { return fmt.Sprintf(`"%.16x"`, sha256.Sum256(data)) }
 
 // sleep waits for d, or aborts the request without a response if the store is closed first.
 func (s *Store) sleep(d time.Duration) {

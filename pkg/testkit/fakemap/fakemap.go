@@ -25,7 +25,7 @@ const replicas = 2
 const MaxStep = 200 * time.Millisecond
 
 const (
-	markInterval    = 30 * time.Second // how often Advance records a mark
+	sampleInterval  = 30 * time.Second // how often Advance records a mark
 	maxHistoryBytes = 256 << 20        // a larger history is compacted regardless of age
 )
 
@@ -50,7 +50,7 @@ type Map struct {
 	// unrecorded is the portion of now that was lost in failovers. Lease checkpoints exclude it.
 	unrecorded time.Duration
 	leases     map[kv.LeaseID]lease
-	marks      []mark // oldest first
+	samples    []revisionSample // oldest first
 }
 
 // lease holds a lease's timing, measured on the map's clock.
@@ -59,8 +59,8 @@ type lease struct {
 	lock           bool // may guard a lock, which extends its lifetime; see store.LeaseLifetime
 }
 
-// mark samples the map's revision at a point in time, to determine which revisions are old enough to compact.
-type mark struct {
+// revisionSample samples the map's revision at a point in time, to determine which revisions are old enough to compact.
+type revisionSample struct {
 	at       time.Duration
 	revision kv.Revision
 }
@@ -87,8 +87,8 @@ func (m *Map) TakeOver(name string) {
 	m.restartLeases()
 }
 
-// End makes all watches fail with err. End(nil) clears the error.
-func (m *Map) End(err error) {
+// FailWatches makes all watches fail with err. End(nil) clears the error.
+func (m *Map) FailWatches(err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.watchErr = err
@@ -178,8 +178,8 @@ func (m *Map) next() protocol.Position {
 // checkpointLeases applies a lease checkpoint. The caller must hold mu.
 func (m *Map) checkpointLeases() {
 	elapsed := m.now - m.unrecorded
-	reading := store.LeaseCheckpoint{Elapsed: elapsed, Start: elapsed + MaxStep, AckedSeq: m.data.Position().Seq}
-	_ = m.data.ApplyLeaseClock(m.next(), store.AppendLeaseClock(nil, reading)) // Fails only after 146 years.
+	checkpoint := store.LeaseCheckpoint{Elapsed: elapsed, Start: elapsed + MaxStep, AckedSeq: m.data.Position().Seq}
+	_ = m.data.ApplyLeaseClock(m.next(), store.AppendLeaseClock(nil, checkpoint)) // Fails only after 146 years.
 	m.view = m.data.ReadView()
 }
 
@@ -214,12 +214,12 @@ func (m *Map) Advance(d time.Duration) {
 
 // compact discards revisions that exceed the retention period or the memory limit. The caller must hold mu.
 func (m *Map) compact() {
-	if n := len(m.marks); n == 0 || m.now-m.marks[n-1].at >= markInterval {
-		m.marks = append(m.marks, mark{m.now, m.data.Revision()})
+	if n := len(m.samples); n == 0 || m.now-m.samples[n-1].at >= sampleInterval {
+		m.samples = append(m.samples, revisionSample{m.now, m.data.Revision()})
 	}
 	var compactTo kv.Revision
-	for m.now-m.marks[0].at > store.HistoryRetention {
-		compactTo, m.marks = m.marks[0].revision, m.marks[1:]
+	for m.now-m.samples[0].at > store.HistoryRetention {
+		compactTo, m.samples = m.samples[0].revision, m.samples[1:]
 	}
 	from, bytes := m.data.History()
 	if bytes > maxHistoryBytes {
@@ -330,17 +330,17 @@ type watcher struct {
 func (w *watcher) Close() {}
 
 // Next implements [kv.Watcher]. Like a replica with few watchers, it reports new progress within a second.
-func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
-	deadline := time.Now().Add(quiet)
-	timer := time.NewTimer(quiet)
+func (w *watcher) Next(ctx context.Context, progressInterval time.Duration) (kv.Event, error) {
+	deadline := time.Now().Add(progressInterval)
+	timer := time.NewTimer(progressInterval)
 	defer timer.Stop()
 	for len(w.pending) == 0 {
 		changed := w.m.changed.Next() // Subscribe before reading the state, so that no change is missed.
 		w.m.mu.Lock()
-		view, ended := w.m.view, w.m.watchErr
+		view, watchErr := w.m.view, w.m.watchErr
 		w.m.mu.Unlock()
-		if ended != nil {
-			return kv.Event{}, ended
+		if watchErr != nil {
+			return kv.Event{}, watchErr
 		}
 		if w.seen < view.Revision() {
 			if err := w.fetch(view); err != nil {

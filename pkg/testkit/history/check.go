@@ -21,7 +21,7 @@ type Verdict struct {
 
 // Check verifies that the operations on each key are linearizable. limit is the timeout per key, or 0 for none.
 // Operations without a response are treated as having an unknown outcome.
-func (h *History) Check(limit time.Duration) Verdict {
+func (h *History) Check(timeout time.Duration) Verdict {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	byKey := map[string][]*Call{}
@@ -42,10 +42,10 @@ func (h *History) Check(limit time.Duration) Verdict {
 		v.Keys++
 		v.Operations += len(ops)
 		m := model(h.initial[key])
-		switch porcupine.CheckOperationsTimeout(m, ops, limit) {
+		switch porcupine.CheckOperationsTimeout(m, ops, timeout) {
 		case porcupine.Ok:
 		case porcupine.Illegal:
-			v.Violations = append(v.Violations, fmt.Sprintf("%s: %s", key, explain(m, ops, limit)))
+			v.Violations = append(v.Violations, fmt.Sprintf("%s: %s", key, explain(m, ops, timeout)))
 		case porcupine.Unknown:
 			v.Undecided = append(v.Undecided, key)
 		}
@@ -69,31 +69,31 @@ func operations(calls []*Call) []porcupine.Operation {
 	lastFailure := int64(0)         // when a swap last failed
 	for _, c := range calls {
 		if c.outcome == failed {
-			lastFailure = max(lastFailure, c.ended)
+			lastFailure = max(lastFailure, c.returnedAt)
 		}
 		if c.op.Kind != Read {
 			writers[c.op.Value]++
 		}
 		value, observed := c.observed()
-		if at, ok := firstSeen[value]; observed && (!ok || c.ended < at) {
-			firstSeen[value] = c.ended
+		if at, ok := firstSeen[value]; observed && (!ok || c.returnedAt < at) {
+			firstSeen[value] = c.returnedAt
 		}
 	}
 	var ops []porcupine.Operation
 	for _, c := range calls {
-		end := c.ended
+		end := c.returnedAt
 		if c.outcome == unknown {
 			at, ok := firstSeen[c.op.Value]
 			switch {
-			case !ok && c.began > lastFailure:
+			case !ok && c.invokedAt > lastFailure:
 				continue
-			case ok && writers[c.op.Value] == 1 && at > c.began:
+			case ok && writers[c.op.Value] == 1 && at > c.invokedAt:
 				end = at
 			default:
 				end = math.MaxInt64
 			}
 		}
-		ops = append(ops, porcupine.Operation{Input: c, Call: c.began, Return: end})
+		ops = append(ops, porcupine.Operation{Input: c, Call: c.invokedAt, Return: end})
 	}
 	return ops
 }
@@ -135,8 +135,8 @@ const maxListed = 4
 
 // explain describes why ops are not linearizable, by listing the tail of the longest valid partial linearization and
 // the operation that cannot follow it.
-func explain(m porcupine.Model, ops []porcupine.Operation, limit time.Duration) string {
-	_, info := porcupine.CheckOperationsVerbose(m, ops, limit)
+func explain(m porcupine.Model, ops []porcupine.Operation, timeout time.Duration) string {
+	_, info := porcupine.CheckOperationsVerbose(m, ops, timeout)
 	var longest []porcupine.Operation
 	for _, partial := range info.PartialLinearizationsOperations()[0] {
 		if len(partial) > len(longest) {

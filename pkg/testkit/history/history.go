@@ -49,11 +49,11 @@ func New(initial map[string]string) *History { return &History{initial: initial}
 // Call is an invoked operation. Until one of its methods records the response, its outcome is unknown: it may have been
 // applied already, may be applied later, or may never be applied.
 type Call struct {
-	history      *History
-	op           Operation
-	outcome      outcome
-	valueRead    string // the value that a read returned
-	began, ended int64  // logical times; ended is 0 while the outcome is unknown
+	history               *History
+	op                    Operation
+	outcome               outcome
+	valueRead             string // the value that a read returned
+	invokedAt, returnedAt int64  // logical times; ended is 0 while the outcome is unknown
 }
 
 type outcome uint8
@@ -70,29 +70,29 @@ func (h *History) Begin(op Operation) *Call {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.clock++
-	c := &Call{history: h, op: op, began: h.clock}
+	c := &Call{history: h, op: op, invokedAt: h.clock}
 	h.calls = append(h.calls, c)
 	return c
 }
 
 // Returned records the value that a read returned.
-func (c *Call) Returned(value string) { c.end(done, value) }
+func (c *Call) Returned(value string) { c.complete(done, value) }
 
 // Done records that a write was acknowledged.
-func (c *Call) Done() { c.end(done, "") }
+func (c *Call) Done() { c.complete(done, "") }
 
 // Failed records that a swap did not find the expected value.
-func (c *Call) Failed() { c.end(failed, "") }
+func (c *Call) Failed() { c.complete(failed, "") }
 
 // NotApplied records that the operation was definitely not applied and never will be.
-func (c *Call) NotApplied() { c.end(notApplied, "") }
+func (c *Call) NotApplied() { c.complete(notApplied, "") }
 
-func (c *Call) end(result outcome, valueRead string) {
+func (c *Call) complete(result outcome, valueRead string) {
 	h := c.history
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.clock++
-	c.outcome, c.valueRead, c.ended = result, valueRead, h.clock
+	c.outcome, c.valueRead, c.returnedAt = result, valueRead, h.clock
 }
 
 // Len returns the number of operations invoked.
@@ -130,10 +130,10 @@ func (c *Call) String() string {
 	case failed:
 		what += ", failed"
 	case unknown:
-		return fmt.Sprintf("%s, of unknown outcome [%d-", what, c.began)
+		return fmt.Sprintf("%s, of unknown outcome [%d-", what, c.invokedAt)
 	case done, notApplied:
 	}
-	return fmt.Sprintf("%s [%d-%d]", what, c.began, c.ended)
+	return fmt.Sprintf("%s [%d-%d]", what, c.invokedAt, c.returnedAt)
 }
 
 func formatValue(value string) string {

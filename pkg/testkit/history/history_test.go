@@ -19,22 +19,22 @@ func parseHistory(t *testing.T, begin string, lines ...string) *History {
 	calls := map[string]*Call{}
 	for _, line := range lines {
 		f := strings.Fields(line + " . .")
-		who, what, arg, second := f[0], f[1], strings.Trim(f[2], "."), strings.Trim(f[3], ".")
+		client, what, arg, second := f[0], f[1], strings.Trim(f[2], "."), strings.Trim(f[3], ".")
 		switch what {
 		case "reads":
-			calls[who] = h.Begin(Operation{Kind: Read, Key: "k"})
+			calls[client] = h.Begin(Operation{Kind: Read, Key: "k"})
 		case "writes":
-			calls[who] = h.Begin(Operation{Kind: Write, Key: "k", Value: arg})
+			calls[client] = h.Begin(Operation{Kind: Write, Key: "k", Value: arg})
 		case "swaps":
-			calls[who] = h.Begin(Operation{Kind: Swap, Key: "k", Old: arg, Value: second})
+			calls[client] = h.Begin(Operation{Kind: Swap, Key: "k", Old: arg, Value: second})
 		case "sees":
-			calls[who].Returned(arg)
+			calls[client].Returned(arg)
 		case "done":
-			calls[who].Done()
+			calls[client].Done()
 		case "failed":
-			calls[who].Failed()
+			calls[client].Failed()
 		case "withdrawn":
-			calls[who].NotApplied()
+			calls[client].NotApplied()
 		default:
 			t.Fatalf("unknown event in %q", line)
 		}

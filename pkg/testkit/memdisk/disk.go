@@ -303,7 +303,7 @@ func (d *Disk) SyncDir(_, name string) error {
 	dirs := map[*node]bool{n: true}
 	chosen := make([]bool, len(d.pending))
 	for i := len(d.pending) - 1; i >= 0; i-- {
-		if d.pending[i].touches(dirs) {
+		if d.pending[i].affectsAny(dirs) {
 			chosen[i] = true
 			d.pending[i].mark(dirs)
 		}
@@ -475,8 +475,8 @@ func (c change) apply(names func(dir *node) map[string]*node) {
 	}
 }
 
-// touches reports whether the change edits any of dirs.
-func (c change) touches(dirs map[*node]bool) bool {
+// affectsAny reports whether the change edits any of dirs.
+func (c change) affectsAny(dirs map[*node]bool) bool {
 	for _, e := range c {
 		if dirs[e.dir] {
 			return true

@@ -26,16 +26,16 @@ type Faulty struct {
 
 // failure is an error injected into an operation.
 type failure struct {
-	countdown int // successful calls remaining before the failure
-	err       error
-	forever   bool // every call fails
-	late      bool // the call takes effect before failing
+	countdown   int // successful calls remaining before the failure
+	err         error
+	permanent   bool // every call fails
+	afterEffect bool // the call takes effect before failing
 }
 
 // NewFaulty wraps under, initially with no faults.
-func NewFaulty(under disk.FS) *Faulty {
+func NewFaulty(base disk.FS) *Faulty {
 	return &Faulty{
-		FS:       under,
+		FS:       base,
 		failures: map[string]*failure{},
 		stalls:   map[string]chan struct{}{},
 		delays:   map[string]time.Duration{},
@@ -54,14 +54,14 @@ func (f *Faulty) Fail(op string, nth int, err error) {
 func (f *Faulty) FailLate(op string, nth int, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.failures[op] = &failure{countdown: nth - 1, err: err, late: true}
+	f.failures[op] = &failure{countdown: nth - 1, err: err, afterEffect: true}
 }
 
 // FailAlways makes every call of op fail with err until Heal is called.
 func (f *Faulty) FailAlways(op string, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.failures[op] = &failure{err: err, forever: true}
+	f.failures[op] = &failure{err: err, permanent: true}
 }
 
 // Heal clears the failure injected into op. It does not undo Stall or Slow.
@@ -106,7 +106,7 @@ func (f *Faulty) call(op string, do func() error) error {
 	if fault == nil {
 		return do()
 	}
-	if fault.late {
+	if fault.afterEffect {
 		_ = do() // the fault replaces its result
 	}
 	return fault.err
@@ -126,7 +126,7 @@ func (f *Faulty) begin(op string) *failure {
 	defer f.mu.Unlock()
 	fault := f.failures[op]
 	switch {
-	case fault == nil || fault.forever:
+	case fault == nil || fault.permanent:
 		return fault
 	case fault.countdown > 0:
 		fault.countdown--

@@ -124,15 +124,15 @@ func (f *file) checkWritable() error {
 
 // grow extends the file with zeros to at least size bytes, or fails if there is not enough free space.
 func (f *file) grow(size int64) error {
-	more := size - int64(len(f.node.data))
-	if more <= 0 {
+	growth := size - int64(len(f.node.data))
+	if growth <= 0 {
 		return nil
 	}
-	if f.disk.capacity > 0 && f.disk.used+more > f.disk.capacity {
+	if f.disk.capacity > 0 && f.disk.used+growth > f.disk.capacity {
 		return pathError("write", f.name, syscall.ENOSPC)
 	}
-	f.disk.used += more
-	f.node.data = append(f.node.data, make([]byte, more)...)
+	f.disk.used += growth
+	f.node.data = append(f.node.data, make([]byte, growth)...)
 	return nil
 }
 

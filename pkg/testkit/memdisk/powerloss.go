@@ -31,7 +31,7 @@ func (d *Disk) survivingNames(rng *rand.Rand) func(*node) map[string]*node {
 	}
 	lost := map[*node]bool{} // directories that lost a change and therefore lose all later ones
 	for _, c := range d.pending {
-		if c.touches(lost) || rng.IntN(2) == 0 {
+		if c.affectsAny(lost) || rng.IntN(2) == 0 {
 			c.mark(lost)
 			continue
 		}
@@ -53,9 +53,9 @@ func (d *Disk) survivor(n *node, names func(*node) map[string]*node, rng *rand.R
 		return c
 	}
 	c := newDir()
-	left := names(n)
-	for _, name := range slices.Sorted(maps.Keys(left)) { // sorted, so that the outcome is deterministic
-		c.entries[name] = d.survivor(left[name], names, rng)
+	entries := names(n)
+	for _, name := range slices.Sorted(maps.Keys(entries)) { // sorted, so that the outcome is deterministic
+		c.entries[name] = d.survivor(entries[name], names, rng)
 	}
 	c.durable = maps.Clone(c.entries)
 	return c

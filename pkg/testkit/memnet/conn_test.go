@@ -177,15 +177,15 @@ func TestConn_SupportsHalfClose(t *testing.T) {
 func TestClose_UnblocksBothEnds(t *testing.T) {
 	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
-		own, theirs := make(chan error, 1), make(chan error, 1)
-		go func() { own <- read(a) }()
-		go func() { _, err := b.Write(make([]byte, 2*bufferSize)); theirs <- err }()
+		localErr, peerErr := make(chan error, 1), make(chan error, 1)
+		go func() { localErr <- read(a) }()
+		go func() { _, err := b.Write(make([]byte, 2*bufferSize)); peerErr <- err }()
 		synctest.Wait()
 		// The writer at b is blocked on a full buffer. The reader at a consumed only one byte, so Close finds unread
 		// data and resets the connection.
-		require.NoError(t, <-own)
+		require.NoError(t, <-localErr)
 		require.NoError(t, a.Close())
-		require.ErrorIs(t, <-theirs, syscall.EPIPE)
+		require.ErrorIs(t, <-peerErr, syscall.EPIPE)
 		require.ErrorIs(t, read(b), syscall.ECONNRESET)
 
 		require.ErrorIs(t, read(a), net.ErrClosed)
@@ -212,7 +212,7 @@ func TestReset_CrossesPartition(t *testing.T) {
 	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		other, _ := n.Host("c").Listen(t.Context(), "c:1")
-		stays, err := n.Host("a").Dial(t.Context(), "tcp", "c:1")
+		unaffected, err := n.Host("a").Dial(t.Context(), "tcp", "c:1")
 		require.NoError(t, err)
 		n.CutBoth("a", "b")
 		done := make(chan error, 2)
@@ -225,7 +225,7 @@ func TestReset_CrossesPartition(t *testing.T) {
 		_, err = a.Write([]byte("x"))
 		require.ErrorIs(t, err, syscall.ECONNRESET)
 		require.NoError(t, a.Close())
-		mustWrite(t, stays, "x")
+		mustWrite(t, unaffected, "x")
 		require.NoError(t, other.Close())
 	})
 }
@@ -259,9 +259,9 @@ func TestDialAndListen_RejectInvalidArguments(t *testing.T) {
 		require.ErrorContains(t, err, "missing port")
 		_, err = n.Host("a").Listen(t.Context(), "a")
 		require.ErrorContains(t, err, "missing port")
-		over, cancel := context.WithCancel(t.Context())
+		canceledCtx, cancel := context.WithCancel(t.Context())
 		cancel()
-		_, err = n.Host("a").Dial(over, "tcp", "b:1")
+		_, err = n.Host("a").Dial(canceledCtx, "tcp", "b:1")
 		require.ErrorIs(t, err, context.Canceled)
 	})
 }

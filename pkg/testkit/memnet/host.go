@@ -78,8 +78,8 @@ func (h *Host) dial(ctx context.Context, network, address string) (*conn, error)
 	if network != "tcp" && network != "tcp4" && network != "tcp6" {
 		return nil, net.UnknownNetworkError(network)
 	}
-	for _, way := range []path{{h.name, name}, {name, h.name}} {
-		if err := h.awaitHandshake(ctx, way, name); err != nil {
+	for _, route := range []path{{h.name, name}, {name, h.name}} {
+		if err := h.awaitHandshake(ctx, route, name); err != nil {
 			return nil, err
 		}
 	}
@@ -88,8 +88,8 @@ func (h *Host) dial(ctx context.Context, network, address string) (*conn, error)
 
 // awaitHandshake waits for one segment of the handshake with target to traverse way. This takes the link's delay, and
 // blocks while the path is cut, this host is frozen or the target is powered off.
-func (h *Host) awaitHandshake(ctx context.Context, way path, target string) error {
-	l := h.net.link(way.from, way.to)
+func (h *Host) awaitHandshake(ctx context.Context, route path, target string) error {
+	l := h.net.link(route.from, route.to)
 	arrival := time.Now().Add(l.transitTime(h.net.rng))
 	for {
 		switch {

@@ -137,9 +137,9 @@ func TestFreeze_BlocksCallsUntilUnfrozen(t *testing.T) {
 		mustWrite(t, a, "held")
 		n.Freeze("b")
 
-		late, err := n.Host("a").Dial(t.Context(), "tcp", "b:2")
+		lateConn, err := n.Host("a").Dial(t.Context(), "tcp", "b:2")
 		require.NoError(t, err, "the kernel accepts connections for a stopped process")
-		mustWrite(t, late, "hello")
+		mustWrite(t, lateConn, "hello")
 		accepted := make(chan net.Conn, 1)
 		go func() { c, _ := ln.Accept(); accepted <- c }()
 		got := make(chan string, 1)

@@ -119,12 +119,12 @@ func TestCut_IsUnidirectional(t *testing.T) {
 }
 
 func TestDial_BlocksWhileEitherDirectionIsCut(t *testing.T) {
-	for _, way := range []path{{"a", "b"}, {"b", "a"}} {
-		t.Run(way.from+" to "+way.to, func(t *testing.T) {
+	for _, route := range []path{{"a", "b"}, {"b", "a"}} {
+		t.Run(route.from+" to "+route.to, func(t *testing.T) {
 			withNet(t, func(t *testing.T, n *Net) {
 				ln, err := n.Host("b").Listen(t.Context(), "b:1")
 				require.NoError(t, err)
-				n.Cut(way.from, way.to)
+				n.Cut(route.from, route.to)
 				for _, address := range []string{"b:1", "b:2"} {
 					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 					_, err = n.Host("a").Dial(ctx, "tcp", address)

@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func requireSilent(t *testing.T, c net.Conn) {
+func requireNoData(t *testing.T, c net.Conn) {
 	t.Helper()
 	require.NoError(t, c.SetReadDeadline(time.Now().Add(time.Hour)))
 	require.ErrorIs(t, read(c), os.ErrDeadlineExceeded)
@@ -42,10 +42,10 @@ func TestFilter_DropsOnlyNewConnections(t *testing.T) {
 func TestForget_BlackholesExistingConnections(t *testing.T) {
 	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
-		n.Forget("a", "b")
+		n.DropConnState("a", "b")
 		mustWrite(t, b, "x")
 		require.NoError(t, b.Close())
-		requireSilent(t, a)
+		requireNoData(t, a)
 		a, b = connect(t, n)
 		mustWrite(t, a, "x")
 		mustRead(t, b, "x")
@@ -60,7 +60,7 @@ func TestMTU_BlocksStreamAfterOversizedSegment(t *testing.T) {
 		mustWrite(t, a, "1234")
 		mustWrite(t, a, "1")
 		mustRead(t, b, "123")
-		requireSilent(t, b)
+		requireNoData(t, b)
 	})
 }
 
@@ -148,13 +148,13 @@ func TestHTTP_TimesOutOnFrozenServer(t *testing.T) {
 
 func TestHTTP_ClientObservesCrash(t *testing.T) {
 	withNet(t, func(t *testing.T, n *Net) {
-		arrived, leave := make(chan struct{}), make(chan struct{})
+		arrived, release := make(chan struct{}), make(chan struct{})
 		stop := serve(t, n, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
 			close(arrived)
-			<-leave
+			<-release
 		}))
 		defer stop()
-		defer close(leave)
+		defer close(release)
 		c, idle := client(n)
 		defer idle()
 		failed := make(chan error, 1)

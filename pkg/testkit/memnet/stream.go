@@ -8,14 +8,14 @@ import (
 // bufferSize is the default limit on unread bytes per direction, beyond which writes block.
 const bufferSize = 256 << 10
 
-// ending is the shutdown state of one direction.
-type ending int
+// closeState is the shutdown state of one direction.
+type closeState int
 
 const (
-	endNone   ending = iota
-	endWrites        // no more data will be sent (FIN)
-	endClosed        // the sender has also stopped reading (FIN, then RST on further data)
-	endReset         // aborted (RST)
+	endNone   closeState = iota
+	endWrites            // no more data will be sent (FIN)
+	endClosed            // the sender has also stopped reading (FIN, then RST on further data)
+	endReset             // aborted (RST)
 )
 
 // stream is one direction of a connection, holding data that was sent but not yet read. It is guarded by the network's
@@ -23,22 +23,22 @@ const (
 type stream struct {
 	net        *Net
 	link       *link
-	queue      []segment // in send order
-	arrived    int       // number of queued segments that have arrived
-	bytes      int       // bytes in the queue
-	ended      ending    // as seen by the receiver
-	nextSendAt time.Time // when a rate-limited link can send the next segment
+	queue      []segment  // in send order
+	arrived    int        // number of queued segments that have arrived
+	bytes      int        // bytes in the queue
+	ended      closeState // as seen by the receiver
+	nextSendAt time.Time  // when a rate-limited link can send the next segment
 }
 
 // segment carries either data or an end-of-stream marker.
 type segment struct {
 	data    []byte
-	end     ending
+	end     closeState
 	arrival time.Time
 }
 
 // send adds a segment to the stream.
-func (s *stream) send(data []byte, end ending, now time.Time) {
+func (s *stream) send(data []byte, end closeState, now time.Time) {
 	if s.link.MTU > 0 && len(data) > s.link.MTU {
 		s.block(now)
 	}

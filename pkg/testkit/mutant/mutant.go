@@ -74,7 +74,7 @@ type Trial struct {
 	Package string        // import path, or "." for the test's directory
 	Tests   string        // pattern for go test -run; "" runs all tests
 	Env     []string      // extra environment variables as NAME=value; may select the short suite
-	Limit   time.Duration // test timeout; 0 means 5 minutes
+	Timeout time.Duration // test timeout; 0 means 5 minutes
 }
 
 // Result is the outcome of a trial.
@@ -102,20 +102,20 @@ func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	limit := t.Limit
-	if limit == 0 {
-		limit = 5 * time.Minute
+	timeout := t.Timeout
+	if timeout == 0 {
+		timeout = 5 * time.Minute
 	}
-	args := []string{"test", "-overlay", overlay, "-count=1", "-failfast", "-vet=off", "-timeout", limit.String()}
+	args := []string{"test", "-overlay", overlay, "-count=1", "-failfast", "-vet=off", "-timeout", timeout.String()}
 	if t.Tests != "" {
 		args = append(args, "-run", t.Tests)
 	}
-	began := time.Now()
+	start := time.Now()
 	cmd := exec.CommandContext(ctx, "go", append(args, t.Package)...)
 	// Clear Env so that the tests do not recursively run their own mutants.
 	cmd.Env = slices.Concat(os.Environ(), []string{testsize.Variable + "=1"}, t.Env, []string{Env + "="})
 	out, err := cmd.CombinedOutput()
-	r := Result{Output: string(out), Elapsed: time.Since(began)}
+	r := Result{Output: string(out), Elapsed: time.Since(start)}
 	if err == nil {
 		return r, nil
 	}
@@ -126,7 +126,7 @@ func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	case ctx.Err() != nil:
 		return r, fmt.Errorf("%w: %w", errInconclusive, ctx.Err())
 	case strings.Contains(r.Output, "panic: test timed out after"):
-		return r, fmt.Errorf("%w: tests timed out after %s", errInconclusive, limit)
+		return r, fmt.Errorf("%w: tests timed out after %s", errInconclusive, timeout)
 	case len(r.Caught) == 0 && panicked.MatchString(r.Output):
 		r.Caught = []string{panicked.FindString(r.Output)}
 	case len(r.Caught) == 0:

@@ -64,7 +64,7 @@ func TestTry_FailsOnInconclusiveTrial(t *testing.T) {
 		wantText string
 	}{
 		"build failure":   {Edit{subject, "return b", "return c"}, Trial{}, "undefined: c"},
-		"test timeout":    {Edit{subject, "return b", "for {\n\t}"}, Trial{Limit: time.Second}, "tests timed out after 1s"},
+		"test timeout":    {Edit{subject, "return b", "for {\n\t}"}, Trial{Timeout: time.Second}, "tests timed out after 1s"},
 		"no match":        {Edit{subject, "return c", "return d"}, Trial{}, "found 0 times"},
 		"ambiguous match": {Edit{subject, "\treturn", "\treturn 1 +"}, Trial{}, "found 2 times"},
 		"missing file":    {Edit{"testdata/nothing.go", "a", "b"}, Trial{}, "no such file"},

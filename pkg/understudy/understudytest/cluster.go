@@ -247,7 +247,7 @@ func (c *Cluster) removeMap(name string) (protocol.MapID, error) {
 		return 0, problem.Errorf(problem.Forbidden, "map %s cannot be deleted: delete its keys instead", name)
 	}
 	delete(c.maps, m.id)
-	m.End(protocol.MapDroppedError())
+	m.FailWatches(protocol.MapDroppedError())
 	c.changed.Broadcast()
 	return m.id, nil
 }

@@ -140,23 +140,23 @@ func (c Cell) Run(ctx context.Context, s Setup) error {
 	if s.Begin != nil {
 		s.Begin()
 	}
-	for _, v := range burstsFor(c.Resource) {
-		f := newFlood(c, s, v, since)
+	for _, b := range burstsFor(c.Resource) {
+		f := newFlood(c, s, b, since)
 		err := f.run(ctx)
-		if err == nil && f.overwrites() {
+		if err == nil && f.shouldOverwrite() {
 			if err = s.AfterOverwrites(); err == nil {
 				since, err = prepare(ctx, s, c.Resource) // The old revision has been compacted.
 			}
 		}
 		if err != nil {
-			return fmt.Errorf("%s: %w", v.name, err)
+			return fmt.Errorf("%s: %w", b.name, err)
 		}
 	}
 	if c.Resource == LargeCalls && c.Protocol.txn != nil {
 		c.Protocol.message = c.Protocol.txn
-		v := burst{"transactions that grow", growing, orderly, 0}
-		if err := newFlood(c, s, v, since).run(ctx); err != nil {
-			return fmt.Errorf("%s: %w", v.name, err)
+		b := burst{"transactions that grow", expanding, complete, 0}
+		if err := newFlood(c, s, b, since).run(ctx); err != nil {
+			return fmt.Errorf("%s: %w", b.name, err)
 		}
 	}
 	return nil
@@ -164,7 +164,7 @@ func (c Cell) Run(ctx context.Context, s Setup) error {
 
 // IsAnonymous reports whether the attack is unauthenticated.
 func (c Cell) IsAnonymous() bool {
-	return c.Caller == Anonymous || c.Caller == MultiHostAnonymous || c.Protocol.beforeLogin
+	return c.Caller == Anonymous || c.Caller == MultiHostAnonymous || c.Protocol.preAuth
 }
 
 // Bound returns the maximum memory, in bytes, that the attacker can make a process retain.
@@ -185,9 +185,9 @@ func Share(pool quota.Amounts) quota.Amounts {
 
 // Memory returns the bytes that a process may use for callers that hold the given amounts. Connections, calls and
 // watches also need buffers and goroutines, which the quota ledger tracks by count and not in bytes.
-func Memory(held quota.Amounts) int64 {
+func Memory(amounts quota.Amounts) int64 {
 	const perConnection, perCall = 64 << 10, 16 << 10
-	return held[quota.Bytes] + held[quota.Connections]*perConnection + (held[quota.Calls]+held[quota.Watches])*perCall
+	return amounts[quota.Bytes] + amounts[quota.Connections]*perConnection + (amounts[quota.Calls]+amounts[quota.Watches])*perCall
 }
 
 // sleep waits for d or until ctx is done.

@@ -25,30 +25,30 @@ type burst struct {
 type sendMode uint8
 
 const (
-	orderly    sendMode = iota // send the call and read the response
+	complete   sendMode = iota // send the call and read the response
 	unfinished                 // never send the last byte
 	unread                     // never read the response
 )
 
 func burstsFor(r Resource) []burst {
 	return map[Resource][]burst{
-		Connections: {{"idle connections", plain, orderly, 0}, {"busy connections", waiting, orderly, 0}},
-		SmallCalls:  {{"unfinished calls", small, unfinished, smallBytes}, {"waiting calls", waiting, orderly, 0}},
-		LargeCalls:  {{"unfinished calls", large, unfinished, largeBytes}, {"calls that grow", growing, orderly, 0}},
+		Connections: {{"idle connections", plain, complete, 0}, {"busy connections", waiting, complete, 0}},
+		SmallCalls:  {{"unfinished calls", small, unfinished, smallBytes}, {"waiting calls", waiting, complete, 0}},
+		LargeCalls:  {{"unfinished calls", large, unfinished, largeBytes}, {"calls that grow", expanding, complete, 0}},
 		UnreadResponses: {
 			{"short responses", shortResponse, unread, shortBytes},
 			{"long responses", longResponse, unread, largeBytes},
 			{"events", events, unread, largeBytes},
 		},
-		CostlyWork: {{"costly calls", costly, orderly, 0}},
+		CostlyWork: {{"costly calls", costly, complete, 0}},
 	}[r]
 }
 
 const (
 	// fewConnections is the number of connections that a burst uses with a multiplexed protocol.
 	fewConnections = 8
-	// growingSizes is the number of growing calls. Each is half the size of the previous one.
-	growingSizes = 5
+	// expandingSizes is the number of growing calls. Each is half the size of the previous one.
+	expandingSizes = 5
 	// probeInterval is the interval between neighbour probes.
 	probeInterval = 200 * time.Millisecond
 	// arrivalTimeout bounds the time for a burst to take effect, and for its trial call.
@@ -59,7 +59,7 @@ const (
 type Report struct {
 	Burst  string
 	Dialed int // connections
-	Ended  int // connections refused or closed by the server
+	Closed int // connections refused or closed by the server
 	Sent   int // calls
 	Served int // successful responses read
 	// Rejected counts the error responses read, including those to upgrade requests.
@@ -82,16 +82,16 @@ type flood struct {
 	password   string
 	pool       quota.Amounts // the pool that the caller draws from
 
-	connections, callsEach int         // set by run
-	overwriter             *overwriter // set by run; nil unless the burst overwrites
+	connections, callsPerConn int         // set by run
+	overwriter                *overwriter // set by run; nil unless the burst overwrites
 
 	mu     sync.Mutex // guards counts
 	counts Report
 }
 
-func newFlood(c Cell, s Setup, v burst, since int64) *flood {
+func newFlood(c Cell, s Setup, b burst, since int64) *flood {
 	f := &flood{
-		cell: c, setup: s, burst: v, pool: s.Limits.Clients, counts: Report{Burst: v.name},
+		cell: c, setup: s, burst: b, pool: s.Limits.Clients, counts: Report{Burst: b.name},
 		password:   map[Caller]string{Reader: s.Reader, Writer: s.Writer}[c.Caller],
 		parameters: parameters{anonymous: c.IsAnonymous(), writer: c.Caller == Writer, forward: s.Forward, since: since},
 	}
@@ -104,31 +104,31 @@ func newFlood(c Cell, s Setup, v burst, since int64) *flood {
 // plan returns the size of the burst. It requests 25% more calls and bytes than the whole pool contains. Because
 // handshakes dominate the test's run time, it opens only slightly more connections than the caller's limit, and very
 // few if the call is denied anyway.
-func (f *flood) plan(denied bool) (connections, callsEach int) {
-	over := func(r quota.Resource) int64 { return f.pool[r] + f.pool[r]/4 }
-	v, protocol := f.burst, f.cell.Protocol
-	calls, mostConnections := over(quota.Calls), f.allowedConnections()*9/8
+func (f *flood) plan(denied bool) (connections, callsPerConn int) {
+	exceed := func(r quota.Resource) int64 { return f.pool[r] + f.pool[r]/4 }
+	b, protocol := f.burst, f.cell.Protocol
+	calls, maxConns := exceed(quota.Calls), f.allowedConnections()*9/8
 	switch {
 	case f.cell.Resource == Connections:
-		return int(mostConnections), 1
+		return int(maxConns), 1
 	case denied:
 		return fewConnections, 1
-	case v.kind == growing:
-		calls = growingSizes
-	case v.kind == costly:
+	case b.kind == expanding:
+		calls = expandingSizes
+	case b.kind == costly:
 		calls = int64(fewConnections + f.setup.Keys/50)
-	case v.weight == largeBytes:
-		calls = max(over(quota.Bytes)/v.weight, 4*fewConnections)
-	case v.weight > 0:
-		calls = max(over(quota.Bytes)/v.weight, calls)
+	case b.weight == largeBytes:
+		calls = max(exceed(quota.Bytes)/b.weight, 4*fewConnections)
+	case b.weight > 0:
+		calls = max(exceed(quota.Bytes)/b.weight, calls)
 	}
-	conns := min(calls, mostConnections)
+	conns := min(calls, maxConns)
 	switch {
-	case protocol.oneStream && (v.mode == unfinished || (v.mode == unread && f.setup.VirtualTime)):
+	case protocol.singleStream && (b.mode == unfinished || (b.mode == unread && f.setup.VirtualTime)):
 		calls = conns
-	case protocol.manyCalls:
+	case protocol.multiplexed:
 		conns = min(calls, fewConnections)
-	case v.kind != shortResponse || protocol.beforeLogin: // Only short responses complete and allow more calls.
+	case b.kind != shortResponse || protocol.preAuth: // Only short responses complete and allow more calls.
 		calls = conns
 	}
 	return int(conns), int(calls / conns)
@@ -146,49 +146,49 @@ func (f *flood) allowedConnections() int64 {
 // run sends the burst and probes as the neighbour until the burst has taken effect and its counters are stable. Costly
 // calls run for a fixed time instead.
 func (f *flood) run(ctx context.Context) error {
-	denied, err := f.try(ctx)
+	denied, err := f.trialCall(ctx)
 	if err != nil {
 		return fmt.Errorf("attack had no effect: its trial call: %w", err)
 	}
-	f.connections, f.callsEach = f.plan(denied)
-	var running sync.WaitGroup
-	defer running.Wait()
+	f.connections, f.callsPerConn = f.plan(denied)
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	n := newNeighbour(ctx, f.setup, f.cell.Protocol)
-	defer n.leave()
+	defer n.close()
 	if err := n.probe(); err != nil {
 		return fmt.Errorf("before the attack, the neighbour is not served: %w", err)
 	}
-	if f.overwrites() {
+	if f.shouldOverwrite() {
 		f.counts.Overwrites = true
 		if f.overwriter, err = newOverwriter(ctx, f.setup); err != nil {
 			return err
 		}
 	}
-	running.Go(func() { f.launch(ctx, &running) })
-	for began, before := time.Now(), f.report(); ; {
+	wg.Go(func() { f.launch(ctx, &wg) })
+	for start, before := time.Now(), f.report(); ; {
 		sleep(ctx, probeInterval)
 		if err := n.probe(); err != nil {
 			return fmt.Errorf("the neighbour is not served: %w; the attack: %+v", err, f.report())
 		}
-		now, late := f.report(), time.Since(began) > arrivalTimeout
-		over := now == before
+		now, timedOut := f.report(), time.Since(start) > arrivalTimeout
+		done := now == before
 		if f.burst.kind == costly {
-			over = time.Since(began) >= f.setup.WorkTime
+			done = time.Since(start) >= f.setup.WorkTime
 		}
 		switch {
-		case f.isEffective(now) && (over || late):
+		case f.isEffective(now) && (done || timedOut):
 			return f.checkPeak(now)
-		case late:
+		case timedOut:
 			return fmt.Errorf("attack had no effect: %+v", now)
 		}
 		before = now
 	}
 }
 
-// try makes the trial call. It retries, because the server may still be releasing the previous burst's resources.
-func (f *flood) try(ctx context.Context) (denied bool, _ error) {
+// trialCall makes the trial call. It retries, because the server may still be releasing the previous burst's resources.
+func (f *flood) trialCall(ctx context.Context) (denied bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, arrivalTimeout)
 	defer cancel()
 	p := f.parameters
@@ -220,20 +220,20 @@ func (f *flood) isEffective(r Report) bool {
 	switch {
 	case r.Dialed < f.connections:
 		return false
-	case f.burst.kind == growing: // Only a response proves that a call was decoded.
-		return r.Served+r.Rejected+r.Ended >= f.connections
+	case f.burst.kind == expanding: // Only a response proves that a call was decoded.
+		return r.Served+r.Rejected+r.Closed >= f.connections
 	case f.burst.kind == costly && !f.cell.IsAnonymous(): // A rejected call may have cost nothing.
 		return r.Served > 0
-	case r.Rejected > 0, r.Ended > 0 && (f.cell.IsAnonymous() || f.cell.Resource == LargeCalls):
+	case r.Rejected > 0, r.Closed > 0 && (f.cell.IsAnonymous() || f.cell.Resource == LargeCalls):
 		return true
 	}
-	return r.Sent == f.connections*f.callsEach || sent >= f.pool[quota.Calls]/8 ||
+	return r.Sent == f.connections*f.callsPerConn || sent >= f.pool[quota.Calls]/8 ||
 		sent*f.burst.weight >= f.pool[quota.Bytes]/8
 }
 
 // checkPeak checks the server's resource usage once the burst has taken effect.
 func (f *flood) checkPeak(r Report) error {
-	open, limit := int64(r.Dialed-r.Ended), f.allowedConnections()
+	open, limit := int64(r.Dialed-r.Closed), f.allowedConnections()
 	if f.cell.Resource == Connections && open > limit {
 		return fmt.Errorf("the process keeps %d connections of the attacker, and should keep at most %d", open, limit)
 	}
@@ -245,21 +245,21 @@ func (f *flood) checkPeak(r Report) error {
 
 // launch opens the connections. Large numbers are opened sequentially, because a user is anonymous until authenticated
 // and would otherwise hit only the anonymous limit. Small numbers are opened concurrently, so that their calls overlap.
-func (f *flood) launch(ctx context.Context, running *sync.WaitGroup) {
+func (f *flood) launch(ctx context.Context, wg *sync.WaitGroup) {
 	first := f.cell.Protocol.message(f.burst.kind, f.parameters)
 	for i := 0; i < f.connections && ctx.Err() == nil; i++ {
 		m := first
-		if f.burst.kind == growing && i > 0 {
+		if f.burst.kind == expanding && i > 0 {
 			p := f.parameters
 			p.halvings = i
-			m = f.cell.Protocol.message(growing, p)
+			m = f.cell.Protocol.message(expanding, p)
 		}
 		host := 1
 		if f.cell.Caller == MultiHostAnonymous {
 			host += i % anonymousHosts
 		}
 		opened := make(chan struct{})
-		running.Go(func() { f.useConnection(ctx, f.setup.From(host), m, opened) })
+		wg.Go(func() { f.useConnection(ctx, f.setup.From(host), m, opened) })
 		if f.connections > 2*fewConnections {
 			select {
 			case <-opened:
@@ -273,25 +273,25 @@ func (f *flood) launch(ctx context.Context, running *sync.WaitGroup) {
 
 // useConnection opens a connection, sends its calls, and holds it open until ctx is done or the server closes it.
 func (f *flood) useConnection(ctx context.Context, dial Dial, m message, opened chan<- struct{}) {
-	var reading sync.WaitGroup
-	defer reading.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	f.count(func(r *Report) { r.Dialed++ })
-	defer f.count(func(r *Report) { r.Ended++ })
+	defer f.count(func(r *Report) { r.Closed++ })
 	c, err := f.cell.Protocol.connect(ctx, dial, f.setup.Target, f.password)
 	close(opened)
 	if err != nil {
 		f.countResponse(err)
 		return
 	}
-	if f.burst.mode != unread || f.cell.Protocol.hasWindows {
-		reading.Go(func() {
+	if f.burst.mode != unread || f.cell.Protocol.flowControlled {
+		wg.Go(func() {
 			defer cancel()
 			f.readResponses(c)
 		})
 	}
-	for range f.callsEach {
+	for range f.callsPerConn {
 		if f.send(ctx, c, m) != nil {
 			return
 		}

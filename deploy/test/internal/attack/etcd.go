@@ -22,12 +22,12 @@ func grpcProtocol() Protocol {
 		return m
 	}
 	return Protocol{
-		name: "gRPC", open: openGRPC, manyCalls: true, hasWindows: true,
+		name: "gRPC", open: openGRPC, multiplexed: true, flowControlled: true,
 		login: func(password string) message { return encode(etcdLogin(password)) },
 		message: func(k kind, p parameters) message {
 			m := encode(etcdRequest(k, p))
-			if k == growing { // Each repetition is an empty field 1, which is a condition in a transaction.
-				m.body = append(m.body, bytes.Repeat([]byte{0x0a, 0}, p.size(growingBytes/2))...)
+			if k == expanding { // Each repetition is an empty field 1, which is a condition in a transaction.
+				m.body = append(m.body, bytes.Repeat([]byte{0x0a, 0}, p.size(expandingBytes/2))...)
 			}
 			return m
 		},
@@ -45,8 +45,8 @@ func gatewayProtocol() Protocol {
 		login: func(password string) message { return encode(etcdLogin(password)) },
 		message: func(k kind, p parameters) message {
 			m := encode(etcdRequest(k, p))
-			if k == growing {
-				conditions := bytes.TrimSuffix(bytes.Repeat([]byte("{},"), p.size(growingBytes/3)), []byte(","))
+			if k == expanding {
+				conditions := bytes.TrimSuffix(bytes.Repeat([]byte("{},"), p.size(expandingBytes/3)), []byte(","))
 				m.body = slices.Concat([]byte(`{"compare":[`), conditions, []byte("],"), m.body[1:])
 			}
 			return m
@@ -80,7 +80,7 @@ func etcdRequest(k kind, p parameters) proto.Message {
 		}
 	}
 	switch k {
-	case plain, growing:
+	case plain, expanding:
 	case waiting:
 		return etcdWatch(&pb.WatchCreateRequest{Key: []byte(quietKey)})
 	case events:
@@ -112,7 +112,7 @@ func anonymousRequest(k kind, p parameters) proto.Message {
 		return etcdLogin("stranger." + string(filler(p.size(loginBytes))))
 	case large:
 		return etcdLogin("stranger." + string(filler(p.size(largeBytes))))
-	case growing, costly:
+	case expanding, costly:
 		return etcdLogin("stranger.wrong")
 	case waiting, events, longResponse:
 		return etcdWatch(&pb.WatchCreateRequest{Key: []byte(quietKey)})

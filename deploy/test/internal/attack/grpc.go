@@ -15,8 +15,8 @@ import (
 
 // HTTP/2 defaults, in bytes.
 const (
-	firstWindow = 65535
-	maxFrame    = 16 << 10
+	initialWindow = 65535
+	maxFrame      = 16 << 10
 )
 
 // grpcConn is a gRPC connection. It writes HTTP/2 frames directly, because package grpc cannot leave a message
@@ -29,13 +29,13 @@ type grpcConn struct {
 	responded map[uint32]bool // streams whose response receive has returned
 	changed   chan struct{}   // wakes send
 
-	mu           sync.Mutex // guards the fields below
-	stream       uint32     // latest stream, and the only one still sending
-	streamEnded  bool
-	streamWindow int
-	newWindow    int // of a new stream
-	window       int // of the connection
-	err          error
+	mu                  sync.Mutex // guards the fields below
+	stream              uint32     // latest stream, and the only one still sending
+	streamEnded         bool
+	streamWindow        int
+	initialStreamWindow int // of a new stream
+	window              int // of the connection
+	err                 error
 }
 
 func openGRPC(raw net.Conn, password string) (conn, error) {
@@ -45,7 +45,7 @@ func openGRPC(raw net.Conn, password string) (conn, error) {
 	}
 	g := &grpcConn{
 		out: bufio.NewWriter(socket), password: password, responded: map[uint32]bool{}, changed: make(chan struct{}, 1),
-		newWindow: firstWindow, window: firstWindow,
+		initialStreamWindow: initialWindow, window: initialWindow,
 	}
 	g.frames = http2.NewFramer(g.out, socket)
 	g.frames.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
@@ -54,15 +54,15 @@ func openGRPC(raw net.Conn, password string) (conn, error) {
 	return g, g.out.Flush()
 }
 
-func (g *grpcConn) send(m message, whole bool) error {
+func (g *grpcConn) send(m message, full bool) error {
 	g.mu.Lock()
 	g.stream = (g.stream + 1) | 1
 	stream := g.stream
-	g.streamEnded, g.streamWindow = false, g.newWindow
+	g.streamEnded, g.streamWindow = false, g.initialStreamWindow
 	g.mu.Unlock()
 	_ = g.frames.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, BlockFragment: g.header(m), EndHeaders: true})
 	prefix := binary.BigEndian.AppendUint32([]byte{0}, uint32(len(m.body)))
-	for _, rest := range [][]byte{prefix, cut(m.body, whole)} {
+	for _, rest := range [][]byte{prefix, truncateBody(m.body, full)} {
 		for len(rest) > 0 {
 			n, err := g.awaitWindow(min(len(rest), maxFrame))
 			if n == 0 {
@@ -72,7 +72,7 @@ func (g *grpcConn) send(m message, whole bool) error {
 			rest = rest[n:]
 		}
 	}
-	if whole && !m.stream {
+	if full && !m.stream {
 		_ = g.frames.WriteData(stream, true, nil)
 	}
 	return g.out.Flush()
@@ -158,8 +158,8 @@ func (g *grpcConn) update(frame http2.Frame, err error) {
 	switch f := frame.(type) {
 	case *http2.SettingsFrame:
 		if size, ok := f.Value(http2.SettingInitialWindowSize); ok {
-			g.streamWindow += int(size) - g.newWindow
-			g.newWindow = int(size)
+			g.streamWindow += int(size) - g.initialStreamWindow
+			g.initialStreamWindow = int(size)
 		}
 	case *http2.WindowUpdateFrame:
 		switch f.StreamID {

@@ -15,7 +15,7 @@ const recordHandshake = 0x16
 // handshakeProtocol attacks the TLS handshake. Each call is a ClientHello, and no handshake is completed.
 func handshakeProtocol() Protocol {
 	return Protocol{
-		name: "TLS handshake", beforeLogin: true, message: handshakeMessage,
+		name: "TLS handshake", preAuth: true, message: handshakeMessage,
 		open: func(raw net.Conn, _ string) (conn, error) { return &handshakeConn{socket: raw}, nil },
 	}
 }
@@ -31,7 +31,7 @@ func handshakeMessage(k kind, p parameters) message {
 		}
 	case large:
 		config.NextProtos = append(config.NextProtos, slices.Repeat([]string{strings.Repeat("x", 255)}, p.size(longHello/256))...)
-	case growing:
+	case expanding:
 		config.NextProtos = append(config.NextProtos, slices.Repeat([]string{"x"}, p.size(maxHello/2))...)
 	case plain, small, shortResponse, longResponse, events, costly:
 	}
@@ -61,8 +61,8 @@ type handshakeConn struct {
 	responded bool
 }
 
-func (h *handshakeConn) send(m message, whole bool) error {
-	_, err := h.socket.Write(cut(m.body, whole))
+func (h *handshakeConn) send(m message, full bool) error {
+	_, err := h.socket.Write(truncateBody(m.body, full))
 	return err
 }
 

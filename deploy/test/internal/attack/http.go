@@ -35,8 +35,8 @@ func httpMessage(k kind, p parameters) message {
 		return m
 	case large:
 		return httpPut(markKey, filler(p.size(largeBytes)))
-	case growing: // Delete keys that do not exist.
-		body := mergePatch("~", 1+p.size(growingBytes/len(`"~abcd":null,`)), "null")
+	case expanding: // Delete keys that do not exist.
+		body := mergePatch("~", 1+p.size(expandingBytes/len(`"~abcd":null,`)), "null")
 		return message{method: http.MethodPatch, path: "/v1/state", body: body, writes: true}
 	case shortResponse:
 		if p.anonymous {
@@ -62,7 +62,7 @@ func httpMessage(k kind, p parameters) message {
 // httpTxn returns a transaction with many short conditions.
 func httpTxn(_ kind, p parameters) message {
 	const condition = `{"key":"~","exists":false}`
-	conditions := strings.Repeat(condition+",", p.size(growingBytes/len(condition))) + condition
+	conditions := strings.Repeat(condition+",", p.size(expandingBytes/len(condition))) + condition
 	body := `{"if":[` + conditions + `],"then":[{"key":"~","delete":true}]}`
 	return message{method: http.MethodPost, path: "/v1/txn", body: []byte(body), writes: true}
 }
@@ -109,14 +109,14 @@ func upgrade(raw net.Conn, password, path, fields string) (*httpConn, error) {
 		return nil, err
 	}
 	h := c.(*httpConn)
-	if err := h.sendHead(http.MethodGet, path, "Connection: Upgrade\r\n"+fields); err != nil {
+	if err := h.sendHeader(http.MethodGet, path, "Connection: Upgrade\r\n"+fields); err != nil {
 		return nil, err
 	}
 	_, err = h.receive()
 	return h, err
 }
 
-func (h *httpConn) sendHead(method, path, fields string) error {
+func (h *httpConn) sendHeader(method, path, fields string) error {
 	if h.password != "" {
 		fields += "Authorization: Bearer " + h.password + "\r\n"
 	}
@@ -124,12 +124,12 @@ func (h *httpConn) sendHead(method, path, fields string) error {
 	return err
 }
 
-func (h *httpConn) send(m message, whole bool) error {
+func (h *httpConn) send(m message, full bool) error {
 	fields := fmt.Sprintf("Host: localhost\r\nPrefer: return=minimal\r\nContent-Length: %d\r\n", len(m.body))
-	if err := h.sendHead(m.method, m.path, fields); err != nil || len(m.body) == 0 {
+	if err := h.sendHeader(m.method, m.path, fields); err != nil || len(m.body) == 0 {
 		return err
 	}
-	_, err := h.socket.Write(cut(m.body, whole))
+	_, err := h.socket.Write(truncateBody(m.body, full))
 	return err
 }
 

@@ -15,7 +15,7 @@ import (
 // and every closed connection is detected.
 type neighbour struct {
 	ctx        context.Context
-	leave      context.CancelFunc // closes all connections
+	close      context.CancelFunc // closes all connections
 	setup      Setup
 	protocols  []Protocol      // HTTP and the attacked protocol
 	persistent map[string]conn // by protocol name and address
@@ -23,8 +23,8 @@ type neighbour struct {
 
 func newNeighbour(ctx context.Context, s Setup, attacked Protocol) *neighbour {
 	n := &neighbour{setup: s, protocols: []Protocol{httpProtocol()}, persistent: map[string]conn{}}
-	n.ctx, n.leave = context.WithCancel(ctx)
-	if !attacked.beforeLogin && attacked.name != httpProtocol().name {
+	n.ctx, n.close = context.WithCancel(ctx)
+	if !attacked.preAuth && attacked.name != httpProtocol().name {
 		n.protocols = append(n.protocols, attacked)
 	}
 	return n
@@ -33,7 +33,7 @@ func newNeighbour(ctx context.Context, s Setup, attacked Protocol) *neighbour {
 // probe sends requests to the target and the other process over each protocol, on both a persistent and a new
 // connection.
 func (n *neighbour) probe() error {
-	timer := time.AfterFunc(n.setup.Timeout, n.leave)
+	timer := time.AfterFunc(n.setup.Timeout, n.close)
 	defer timer.Stop()
 	for _, address := range []string{n.setup.Target, n.setup.Other} {
 		for _, protocol := range n.protocols {

@@ -13,14 +13,14 @@ import (
 // overwriter rewrites longKey before each call of a burst. Otherwise all unread responses would share one value that
 // the map retains anyway. It writes as the neighbour, because the attacker's quota is soon exhausted.
 type overwriter struct {
-	turn chan struct{} // held during a call; guards the fields below
+	sem  chan struct{} // held during a call; guards the fields below
 	conn conn
 	put  message
 	err  error // first write error
 }
 
-// overwrites reports whether the value is overwritten between the calls of the burst.
-func (f *flood) overwrites() bool {
+// shouldOverwrite reports whether the value is overwritten between the calls of the burst.
+func (f *flood) shouldOverwrite() bool {
 	return f.setup.AfterOverwrites != nil && f.cell.Caller == Writer && !f.cell.IsAnonymous() &&
 		f.burst.mode == unread && f.burst.weight == largeBytes
 }
@@ -30,7 +30,7 @@ func newOverwriter(ctx context.Context, s Setup) (*overwriter, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to overwrite the value: %w", err)
 	}
-	return &overwriter{turn: make(chan struct{}, 1), conn: c, put: httpPut(longKey, filler(kv.MaxValue))}, nil
+	return &overwriter{sem: make(chan struct{}, 1), conn: c, put: httpPut(longKey, filler(kv.MaxValue))}, nil
 }
 
 // send sends one call of the burst. If the burst overwrites, each call requests a distinct value.
@@ -39,8 +39,8 @@ func (f *flood) send(ctx context.Context, c conn, m message) error {
 	if o == nil {
 		return c.send(m, f.burst.mode != unfinished)
 	}
-	o.turn <- struct{}{}
-	defer func() { <-o.turn }()
+	o.sem <- struct{}{}
+	defer func() { <-o.sem }()
 	if o.err == nil {
 		_, o.err = exchange(o.conn, o.put)
 	}
@@ -63,8 +63,8 @@ func (o *overwriter) check() error {
 	if o == nil {
 		return nil
 	}
-	o.turn <- struct{}{}
-	defer func() { <-o.turn }()
+	o.sem <- struct{}{}
+	defer func() { <-o.sem }()
 	if o.err != nil {
 		return fmt.Errorf("the neighbour cannot overwrite the value: %w", o.err)
 	}

@@ -21,12 +21,12 @@ type Protocol struct {
 	// login returns the authentication call. It is nil if the protocol has none.
 	login func(password string) message
 
-	beforeLogin bool // runs before authentication
-	manyCalls   bool // calls are multiplexed on a connection
-	oneStream   bool // calls share one stream, so each must be complete before the next
-	// hasWindows is set for flow-controlled protocols, where a client must read frames in order to send. It leaves
+	preAuth      bool // runs before authentication
+	multiplexed  bool // calls are multiplexed on a connection
+	singleStream bool // calls share one stream, so each must be complete before the next
+	// flowControlled is set for flow-controlled protocols, where a client must read frames in order to send. It leaves
 	// responses unread by withholding credit.
-	hasWindows bool
+	flowControlled bool
 }
 
 // String returns the name of the protocol.
@@ -35,7 +35,7 @@ func (p Protocol) String() string { return p.name }
 // conn is a connection for a [Protocol]. receive may be called concurrently with send or keepAlive.
 type conn interface {
 	// send sends a call, omitting the last byte unless whole is set.
-	send(m message, whole bool) error
+	send(m message, full bool) error
 	// receive waits for the next response and returns its first bytes. An error response is returned as a [rejection].
 	// Any other error is fatal to the connection.
 	receive() ([]byte, error)
@@ -51,7 +51,7 @@ const (
 	waiting                   // blocks until the client disconnects
 	small                     // carries smallBytes
 	large                     // carries largeBytes, or the protocol's maximum
-	growing                   // expands many times over when decoded
+	expanding                 // expands many times over when decoded
 	shortResponse             // requests shortBytes
 	longResponse              // requests largeBytes
 	events                    // a watch whose first event is largeBytes
@@ -60,11 +60,11 @@ const (
 
 // Sizes in bytes.
 const (
-	shortBytes   = 8000
-	smallBytes   = 32<<10 - 256
-	largeBytes   = 1 << 20
-	growingBytes = 2<<20 - 4<<10 // just below etcd's request size limit
-	loginBytes   = 1 << 10       // a small anonymous call
+	shortBytes     = 8000
+	smallBytes     = 32<<10 - 256
+	largeBytes     = 1 << 20
+	expandingBytes = 2<<20 - 4<<10 // just below etcd's request size limit
+	loginBytes     = 1 << 10       // a small anonymous call
 )
 
 // The keys that attacks use. [prepare] writes those that are read.
@@ -149,9 +149,9 @@ func encrypt(raw net.Conn, protocol string) (net.Conn, error) {
 	return c, nil
 }
 
-// cut returns body, without its last byte unless whole is set.
-func cut(body []byte, whole bool) []byte {
-	if whole {
+// truncateBody returns body, without its last byte unless whole is set.
+func truncateBody(body []byte, full bool) []byte {
+	if full {
 		return body
 	}
 	return body[:len(body)-1]

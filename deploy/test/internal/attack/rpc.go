@@ -22,11 +22,11 @@ const (
 	framePong, frameBye                             frame.Type = 14, 15
 	methodRange, methodTxn, methodWatch, forwardBit byte       = 1, 2, 3, 0x80
 
-	rpcPart = 64 << 10
+	rpcChunkSize = 64 << 10
 )
 
 func rpcProtocol() Protocol {
-	return Protocol{name: "rpc", open: openRPC, message: rpcMessage, manyCalls: true}
+	return Protocol{name: "rpc", open: openRPC, message: rpcMessage, multiplexed: true}
 }
 
 func rpcMessage(k kind, p parameters) message {
@@ -54,8 +54,8 @@ func rpcMessage(k kind, p parameters) message {
 		txn.If = []kv.Cond{{Key: tinyKey, Target: kv.TargetValue, Value: string(filler(p.size(smallBytes)))}}
 	case large:
 		txn.If = []kv.Cond{{Key: tinyKey, Target: kv.TargetValue, Value: string(filler(p.size(largeBytes)))}}
-	case growing:
-		return call(methodTxn, growingTxn(p.size(growingBytes/2)))
+	case expanding:
+		return call(methodTxn, expandingTxn(p.size(expandingBytes/2)))
 	case shortResponse:
 		if !p.writer {
 			return call(methodRange, kv.AppendRange(nil, &kv.RangeRequest{Key: shortKey}))
@@ -73,8 +73,8 @@ func rpcMessage(k kind, p parameters) message {
 	return call(methodTxn, kv.AppendTxn(nil, txn))
 }
 
-// growingTxn returns a transaction whose last branch has ops two-byte operations.
-func growingTxn(ops int) []byte {
+// expandingTxn returns a transaction whose last branch has ops two-byte operations.
+func expandingTxn(ops int) []byte {
 	b := kv.AppendTxn(nil, &kv.Txn{Then: []kv.Op{{Kind: kv.OpRange, Key: tinyKey}}})
 	op := kv.AppendOps(nil, []kv.Op{{Kind: kv.OpDelete}})[1:]
 	return append(binary.AppendUvarint(b[:len(b)-1], uint64(ops)), bytes.Repeat(op, ops)...)
@@ -84,7 +84,7 @@ func growingTxn(ops int) []byte {
 type rpcConn struct {
 	in     *bufio.Reader
 	out    *bufio.Writer
-	number uint64 // of the latest call
+	callID uint64 // of the latest call
 }
 
 func openRPC(raw net.Conn, password string) (conn, error) {
@@ -95,26 +95,26 @@ func openRPC(raw net.Conn, password string) (conn, error) {
 	return &rpcConn{in: h.in, out: bufio.NewWriter(h.socket)}, nil
 }
 
-func (r *rpcConn) send(m message, whole bool) error {
-	r.number++
-	head := append(binary.AppendUvarint([]byte{0}, uint64(len(m.body))), m.method...) // no timeout
-	head = append(binary.LittleEndian.AppendUint32(nil, uint32(len(head))), head...)
+func (r *rpcConn) send(m message, full bool) error {
+	r.callID++
+	header := append(binary.AppendUvarint([]byte{0}, uint64(len(m.body))), m.method...) // no timeout
+	header = append(binary.LittleEndian.AppendUint32(nil, uint32(len(header))), header...)
 	t := frameCall
-	for part := range slices.Chunk(cut(m.body, whole), rpcPart) {
-		r.write(t, head, part)
-		t, head = frameMore, nil
+	for chunk := range slices.Chunk(truncateBody(m.body, full), rpcChunkSize) {
+		r.write(t, header, chunk)
+		t, header = frameMore, nil
 	}
-	if whole {
+	if full {
 		r.write(frameFetch, nil, nil) // Long responses are sent only on request.
 	}
 	return r.out.Flush()
 }
 
 // write writes a frame for the latest call. Errors are reported by Flush.
-func (r *rpcConn) write(t frame.Type, head, part []byte) {
-	b := frame.AppendHeader(nil, t, 0, 8+len(head)+len(part))
-	_, _ = r.out.Write(append(binary.LittleEndian.AppendUint64(b, r.number), head...))
-	_, _ = r.out.Write(part)
+func (r *rpcConn) write(t frame.Type, header, chunk []byte) {
+	b := frame.AppendHeader(nil, t, 0, 8+len(header)+len(chunk))
+	_, _ = r.out.Write(append(binary.LittleEndian.AppendUint64(b, r.callID), header...))
+	_, _ = r.out.Write(chunk)
 }
 
 func (r *rpcConn) receive() ([]byte, error) {

@@ -16,7 +16,7 @@ const socketBytes = 16<<10 - 256
 
 // socketProtocol is the WebSocket watch API. Each call is a message that creates a watch.
 func socketProtocol() Protocol {
-	return Protocol{name: "WebSocket", open: openSocket, message: socketMessage, manyCalls: true, oneStream: true}
+	return Protocol{name: "WebSocket", open: openSocket, message: socketMessage, multiplexed: true, singleStream: true}
 }
 
 func socketMessage(k kind, p parameters) message {
@@ -28,7 +28,7 @@ func socketMessage(k kind, p parameters) message {
 		padding = socketBytes
 	case large:
 		padding = largeBytes
-	case growing:
+	case expanding:
 		create.Filters = slices.Repeat(noPuts, p.size(socketBytes/len("0, ")))
 	case shortResponse:
 		create.Key, create.StartRevision = []byte(shortKey), p.since+1
@@ -57,13 +57,13 @@ func openSocket(raw net.Conn, password string) (conn, error) {
 	return socketConn{h}, err
 }
 
-func (s socketConn) send(m message, whole bool) error {
+func (s socketConn) send(m message, full bool) error {
 	const masked, longLength = 0x80, 127
-	head := binary.BigEndian.AppendUint64([]byte{socketText, masked | longLength}, uint64(len(m.body)))
-	if _, err := s.http.socket.Write(append(head, 0, 0, 0, 0)); err != nil { // A zero mask is a no-op.
+	header := binary.BigEndian.AppendUint64([]byte{socketText, masked | longLength}, uint64(len(m.body)))
+	if _, err := s.http.socket.Write(append(header, 0, 0, 0, 0)); err != nil { // A zero mask is a no-op.
 		return err
 	}
-	_, err := s.http.socket.Write(cut(m.body, whole))
+	_, err := s.http.socket.Write(truncateBody(m.body, full))
 	return err
 }
 
@@ -85,12 +85,12 @@ func (s socketConn) receive() ([]byte, error) {
 
 // readFrame returns the first byte of the next frame, and the beginning of its payload.
 func (s socketConn) readFrame() (first byte, text []byte, err error) {
-	var head [2]byte
-	if _, err := io.ReadFull(s.http.in, head[:]); err != nil {
+	var header [2]byte
+	if _, err := io.ReadFull(s.http.in, header[:]); err != nil {
 		return 0, nil, err
 	}
-	length := int64(head[1])
-	if size := map[byte]int{126: 2, 127: 8}[head[1]]; size > 0 {
+	length := int64(header[1])
+	if size := map[byte]int{126: 2, 127: 8}[header[1]]; size > 0 {
 		var number [8]byte
 		if _, err := io.ReadFull(s.http.in, number[8-size:]); err != nil {
 			return 0, nil, err
@@ -102,7 +102,7 @@ func (s socketConn) readFrame() (first byte, text []byte, err error) {
 		return 0, nil, err
 	}
 	_, err = io.CopyN(io.Discard, s.http.in, length-int64(len(text)))
-	return head[0], text, err
+	return header[0], text, err
 }
 
 func (socketConn) keepAlive() error { return nil }

@@ -33,7 +33,7 @@ type Forwarder struct {
 	ln       net.Listener
 	ctx      context.Context // canceled by Close
 	cancel   context.CancelFunc
-	work     sync.WaitGroup
+	wg       sync.WaitGroup
 
 	mu      sync.Mutex // guards the fields below
 	cuts    map[string]Cut
@@ -62,7 +62,7 @@ func Listen(ctx context.Context, target string, classify func(firstLine string) 
 		cuts: map[string]Cut{}, changed: make(chan struct{}), pairs: map[*pair]bool{},
 	}
 	f.ctx, f.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	f.work.Go(f.accept)
+	f.wg.Go(f.accept)
 	return f, nil
 }
 
@@ -115,7 +115,7 @@ func (f *Forwarder) Close() error {
 		p.reset()
 	}
 	f.mu.Unlock()
-	f.work.Wait()
+	f.wg.Wait()
 	return err
 }
 
@@ -136,7 +136,7 @@ func (f *Forwarder) accept() {
 		if err != nil {
 			return // the listener has been closed
 		}
-		f.work.Go(func() { f.serve(in) })
+		f.wg.Go(func() { f.serve(in) })
 	}
 }
 
@@ -163,17 +163,17 @@ func (f *Forwarder) serve(in net.Conn) {
 	if _, err := io.WriteString(out, first); err != nil {
 		return
 	}
-	var back sync.WaitGroup
-	back.Go(func() {
-		var carried int64
-		f.copy(p, in, out, func(c Cut) bool { return !c.Responses && (c.ResponsesAfter == 0 || carried < c.ResponsesAfter) }, &carried)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		var copied int64
+		f.copy(p, in, out, func(c Cut) bool { return !c.Responses && (c.ResponsesAfter == 0 || copied < c.ResponsesAfter) }, &copied)
 	})
 	f.copy(p, out, reader, func(c Cut) bool { return !c.Requests }, new(int64))
-	back.Wait()
+	wg.Wait()
 }
 
 // copy copies one direction until EOF and propagates the close.
-func (f *Forwarder) copy(p *pair, to net.Conn, from io.Reader, open func(Cut) bool, carried *int64) {
+func (f *Forwarder) copy(p *pair, to net.Conn, from io.Reader, open func(Cut) bool, copied *int64) {
 	buf := make([]byte, 16<<10)
 	for {
 		if f.waitOpen(p, open) != nil {
@@ -185,7 +185,7 @@ func (f *Forwarder) copy(p *pair, to net.Conn, from io.Reader, open func(Cut) bo
 			return
 		}
 		if n > 0 {
-			*carried += int64(n)
+			*copied += int64(n)
 			if _, err := to.Write(buf[:n]); err != nil {
 				return
 			}

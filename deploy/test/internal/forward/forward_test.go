@@ -114,11 +114,11 @@ func TestCut_BlocksOneKindAndDirection(t *testing.T) {
 	peer.expect("echo 2")
 
 	f.Set("peer", Both())
-	late := dial(t, f) // connects, but gets no response
-	late.send("peer 1")
-	late.expectNothing()
+	blockedConn := dial(t, f) // connects, but gets no response
+	blockedConn.send("peer 1")
+	blockedConn.expectNothing()
 	f.Set("peer", Cut{})
-	late.expect("echo peer 1")
+	blockedConn.expect("echo peer 1")
 }
 
 func TestCut_BlocksResponsesAfterLimit(t *testing.T) {
@@ -142,13 +142,13 @@ func TestBreak_DiscardsBlockedData(t *testing.T) {
 	monitor.expect("echo monitor 1")
 	f.Set("peer", Both())
 	peer.send("lost")
-	late := dial(t, f)
-	late.send("peer 1")
-	late.expectNothing()
+	blockedConn := dial(t, f)
+	blockedConn.send("peer 1")
+	blockedConn.expectNothing()
 	f.Break("peer")
 	f.Set("peer", Cut{})
 	peer.expectClosed()
-	late.expectClosed()
+	blockedConn.expectClosed()
 	monitor.send("2")
 	monitor.expect("echo 2")
 }

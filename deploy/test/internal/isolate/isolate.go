@@ -8,8 +8,8 @@ package isolate
 
 // Main calls run once and returns its exit code. If wanted is true, it tries to do so in a child process with new
 // namespaces. The argument to run is nil if the process is isolated, and otherwise explains why it is not.
-func Main(wanted bool, run func(missing error) int) int {
-	return start(wanted, run)
+func Main(enabled bool, run func(unavailable error) int) int {
+	return start(enabled, run)
 }
 
 // Mount mounts an empty tmpfs of the given size on an existing directory, until Unmount is called or the process exits.

@@ -12,31 +12,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// marker is the environment variable that passes the parent's network namespace to the re-executed process.
-const marker = "ISOLATED_FROM"
+// parentNSEnv is the environment variable that passes the parent's network namespace to the re-executed process.
+const parentNSEnv = "ISOLATED_FROM"
 
-func start(wanted bool, run func(missing error) int) int {
-	home, err := network()
-	from, again := os.LookupEnv(marker)
+func start(enabled bool, run func(unavailable error) int) int {
+	parentNS, err := currentNetNS()
+	from, isChild := os.LookupEnv(parentNSEnv)
 	switch {
 	case err != nil:
 		return run(err)
-	case !again && !wanted:
+	case !isChild && !enabled:
 		return run(errors.New("isolation is disabled"))
-	case !again:
-		return reexec(home, run)
-	case from == home:
-		return run(fmt.Errorf("still in the parent's network namespace %s", home))
+	case !isChild:
+		return reexec(parentNS, run)
+	case from == parentNS:
+		return run(fmt.Errorf("still in the parent's network namespace %s", parentNS))
 	}
-	if err := errors.Join(os.Unsetenv(marker), loopback()); err != nil {
+	if err := errors.Join(os.Unsetenv(parentNSEnv), enableLoopback()); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
 	return run(nil)
 }
 
-// network returns the identity of the current network namespace.
-func network() (string, error) {
+// currentNetNS returns the identity of the current network namespace.
+func currentNetNS() (string, error) {
 	name, err := os.Readlink("/proc/self/ns/net")
 	if err != nil {
 		return "", fmt.Errorf("this system has no network namespaces: %w", err)
@@ -45,13 +45,13 @@ func network() (string, error) {
 }
 
 // reexec re-executes this binary in new namespaces and waits for it to exit.
-func reexec(home string, run func(missing error) int) int {
+func reexec(parentNS string, run func(unavailable error) int) int {
 	// The child is killed when the thread that started it exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd := exec.CommandContext(context.Background(), "/proc/self/exe", os.Args[1:]...)
 	cmd.Args[0] = os.Args[0]
-	cmd.Env = append(os.Environ(), marker+"="+home)
+	cmd.Env = append(os.Environ(), parentNSEnv+"="+parentNS)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = namespaceAttr()
 	if err := cmd.Start(); err != nil {
@@ -79,8 +79,8 @@ func namespaceAttr() *syscall.SysProcAttr {
 	return attr
 }
 
-// loopback brings up the loopback interface.
-func loopback() (err error) {
+// enableLoopback brings up the loopback interface.
+func enableLoopback() (err error) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("bring the loopback up: %w", err)

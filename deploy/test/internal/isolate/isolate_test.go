@@ -14,32 +14,32 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// missing explains why the tests are not isolated, or is nil if they are.
-var missing error
+// errUnavailable explains why the tests are not isolated, or is nil if they are.
+var errUnavailable error
 
-// outside is the environment variable that makes the test binary run childMain. Its value is the parent's network
+// parentNSVariable is the environment variable that makes the test binary run childMain. Its value is the parent's network
 // namespace.
-const outside = "OUTSIDE_IS"
+const parentNSVariable = "OUTSIDE_IS"
 
 func TestMain(m *testing.M) {
-	if home := os.Getenv(outside); home != "" {
-		os.Exit(childMain(home))
+	if parentNS := os.Getenv(parentNSVariable); parentNS != "" {
+		os.Exit(childMain(parentNS))
 	}
 	os.Exit(Main(true, func(err error) int {
-		missing = err
+		errUnavailable = err
 		return m.Run()
 	}))
 }
 
 // childMain calls Main and returns an exit code that indicates whether the process was isolated.
-func childMain(home string) int {
-	wanted := os.Getenv("WANTED") != ""
-	return Main(wanted, func(err error) int {
-		here, _ := network() // "" matches no namespace
+func childMain(parentNS string) int {
+	enabled := os.Getenv("WANTED") != ""
+	return Main(enabled, func(err error) int {
+		currentNS, _ := currentNetNS() // "" matches no namespace
 		switch {
-		case err == nil && here != home:
+		case err == nil && currentNS != parentNS:
 			return codeIsolated
-		case err != nil && here == home:
+		case err != nil && currentNS == parentNS:
 			return codeAsBefore
 		}
 		return codeBroken
@@ -54,10 +54,10 @@ const (
 
 func run(t *testing.T, env ...string) int {
 	t.Helper()
-	home, err := network()
+	parentNS, err := currentNetNS()
 	require.NoError(t, err)
 	cmd := exec.CommandContext(context.Background(), "/proc/self/exe")
-	cmd.Env = append(append(os.Environ(), outside+"="+home), env...)
+	cmd.Env = append(append(os.Environ(), parentNSVariable+"="+parentNS), env...)
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	var exit *exec.ExitError
 	require.ErrorAs(t, cmd.Run(), &exit)
@@ -66,8 +66,8 @@ func run(t *testing.T, env ...string) int {
 
 func requireNamespaces(t *testing.T) {
 	t.Helper()
-	if missing != nil {
-		t.Skipf("there are no namespaces for this test: %v", missing)
+	if errUnavailable != nil {
+		t.Skipf("there are no namespaces for this test: %v", errUnavailable)
 	}
 }
 
@@ -81,14 +81,14 @@ func TestIsolation_CanBeDisabled(t *testing.T) {
 }
 
 func TestIsolation_DetectsUnchangedNamespace(t *testing.T) {
-	home, err := network()
+	parentNS, err := currentNetNS()
 	require.NoError(t, err)
-	require.Equal(t, codeAsBefore, run(t, "WANTED=1", marker+"="+home))
+	require.Equal(t, codeAsBefore, run(t, "WANTED=1", parentNSEnv+"="+parentNS))
 }
 
 func TestIsolation_BringsLoopbackUp(t *testing.T) {
 	requireNamespaces(t)
-	require.NotContains(t, os.Environ(), marker)
+	require.NotContains(t, os.Environ(), parentNSEnv)
 	flags, err := os.ReadFile("/sys/class/net/lo/flags")
 	if err == nil && len(flags) > 0 { // sysfs may still show the old network
 		t.Logf("lo: %s", flags)
@@ -102,16 +102,16 @@ func TestIsolation_BringsLoopbackUp(t *testing.T) {
 func TestMount_EnforcesSize(t *testing.T) {
 	requireNamespaces(t)
 	dir := t.TempDir()
-	beside := filepath.Join(dir, "before")
-	require.NoError(t, os.WriteFile(beside, []byte("x"), 0o600))
+	file := filepath.Join(dir, "before")
+	require.NoError(t, os.WriteFile(file, []byte("x"), 0o600))
 	require.NoError(t, Mount(dir, 1<<20))
-	require.NoFileExists(t, beside)
+	require.NoFileExists(t, file)
 	big := filepath.Join(dir, "big")
 	require.ErrorIs(t, os.WriteFile(big, make([]byte, 2<<20), 0o600), syscall.ENOSPC)
 	require.NoError(t, os.Remove(big))
 	require.NoError(t, os.WriteFile(big, make([]byte, 1<<19), 0o600))
 	require.NoError(t, Unmount(dir))
-	require.FileExists(t, beside)
+	require.FileExists(t, file)
 	require.ErrorContains(t, Mount(filepath.Join(dir, "nowhere"), 1<<20), "nowhere")
 	require.ErrorContains(t, Unmount(dir), dir)
 }

@@ -11,72 +11,72 @@ import (
 // [Ledger.Violations]. No write may be in flight, and every replica must be in sync. Check also resolves writes with
 // unknown outcomes: a write that is absent now must never appear.
 func (l *Ledger) Check(items []wire.Item) {
-	have := map[string]wire.Item{}
+	stored := map[string]wire.Item{}
 	for _, it := range items {
-		if strings.HasPrefix(it.Key, l.opts.Prefix) && l.ours(it.Key) {
-			have[it.Key] = it
+		if strings.HasPrefix(it.Key, l.opts.Prefix) && l.ownsKey(it.Key) {
+			stored[it.Key] = it
 		}
 	}
 	for _, w := range l.writers {
-		w.checkChain(have)
+		w.checkChain(stored)
 		for i := range w.entries {
-			w.checkEntry(&w.entries[i], have)
+			w.checkEntry(&w.entries[i], stored)
 		}
 	}
-	for key := range have {
-		l.violate("%s is there, and nobody wrote it", key)
+	for key := range stored {
+		l.addViolation("%s is there, and nobody wrote it", key)
 	}
 	l.checkHistory(items)
 }
 
-func (l *Ledger) ours(key string) bool {
+func (l *Ledger) ownsKey(key string) bool {
 	return slices.ContainsFunc(l.writers, func(w *writer) bool { return strings.HasPrefix(key, w.prefix) })
 }
 
-func (w *writer) checkChain(have map[string]wire.Item) {
-	it, exists := have[w.chainKey()]
-	delete(have, w.chainKey())
+func (w *writer) checkChain(stored map[string]wire.Item) {
+	it, exists := stored[w.chainKey()]
+	delete(stored, w.chainKey())
 	switch {
 	case !exists && w.chain == 0:
 		w.pending = 0
 	case !exists:
-		w.ledger.violate("%s: value %d was acknowledged, and the key is gone", w.chainKey(), w.chain)
+		w.ledger.addViolation("%s: value %d was acknowledged, and the key is gone", w.chainKey(), w.chain)
 	case w.pending != 0 && value(it) == w.ledger.value(w.pending):
 		w.chain, w.etag, w.pending = w.pending, it.ETag, 0
 	case value(it) != w.ledger.value(w.chain):
-		w.ledger.violate("%s: value %d was acknowledged, and %q is there", w.chainKey(), w.chain, value(it))
+		w.ledger.addViolation("%s: value %d was acknowledged, and %q is there", w.chainKey(), w.chain, value(it))
 	case it.ETag != w.etag:
-		w.ledger.violate("%s: value %d was written at %s, and again at %s", w.chainKey(), w.chain, w.etag, it.ETag)
+		w.ledger.addViolation("%s: value %d was written at %s, and again at %s", w.chainKey(), w.chain, w.etag, it.ETag)
 	default:
 		w.pending = 0
 	}
 }
 
-func (w *writer) checkEntry(e *entry, have map[string]wire.Item) {
+func (w *writer) checkEntry(e *entry, stored map[string]wire.Item) {
 	found := 0
 	etag := e.etag
 	for _, key := range e.keys {
-		it, exists := have[key]
-		delete(have, key)
+		it, exists := stored[key]
+		delete(stored, key)
 		if !exists {
 			continue
 		}
 		found++
 		if value(it) != w.ledger.value(e.n) {
-			w.ledger.violate("%s holds %q, which nobody wrote", key, value(it))
+			w.ledger.addViolation("%s holds %q, which nobody wrote", key, value(it))
 		}
 		if etag != "" && it.ETag != etag {
-			w.ledger.violate("%s was written at %s, and again at %s", key, etag, it.ETag)
+			w.ledger.addViolation("%s was written at %s, and again at %s", key, etag, it.ETag)
 		}
 		etag = it.ETag
 	}
 	switch {
 	case found != 0 && found != len(e.keys):
-		w.ledger.violate("%s: half of the write is there", strings.Join(e.keys, " and "))
+		w.ledger.addViolation("%s: half of the write is there", strings.Join(e.keys, " and "))
 	case found == 0 && e.outcome == applied:
-		w.ledger.violate("%s was acknowledged or seen, and is gone", strings.Join(e.keys, " and "))
+		w.ledger.addViolation("%s was acknowledged or seen, and is gone", strings.Join(e.keys, " and "))
 	case found != 0 && e.outcome == absent:
-		w.ledger.violate("%s was not there before, and has come back", strings.Join(e.keys, " and "))
+		w.ledger.addViolation("%s was not there before, and has come back", strings.Join(e.keys, " and "))
 	}
 	e.etag, e.outcome = etag, applied
 	if found == 0 {

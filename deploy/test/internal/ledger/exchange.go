@@ -18,7 +18,7 @@ import (
 const (
 	// requestTimeout exceeds the time for which a cluster buffers a request.
 	requestTimeout = 15 * time.Second
-	retryPause     = 5 * time.Millisecond
+	retryBackoff   = 5 * time.Millisecond
 	maxResponse    = 16 << 20
 )
 
@@ -26,11 +26,11 @@ const (
 type verdict uint8
 
 const (
-	done       verdict = iota // applied, or read
-	rejected                  // definitely not applied; safe to retry
-	unsure                    // the outcome is unknown
-	failed                    // precondition failed, or key not found
-	unexpected                // invalid response
+	done          verdict = iota // applied, or read
+	rejected                     // definitely not applied; safe to retry
+	indeterminate                // the outcome is unknown
+	failed                       // precondition failed, or key not found
+	unexpected                   // invalid response
 )
 
 // response is the result of one attempt.
@@ -39,7 +39,7 @@ type response struct {
 	status  int // 0 if there was no response
 	etag    string
 	body    string
-	why     string
+	detail  string
 }
 
 // request describes one HTTP request.
@@ -50,8 +50,8 @@ type request struct {
 	ops          []history.Operation // its operations, as recorded in the history
 }
 
-// once makes a single attempt.
-func (l *Ledger) once(req request) response {
+// sendOnce makes a single attempt.
+func (l *Ledger) sendOnce(req request) response {
 	// Never cancel a request in flight, because its outcome matters.
 	var connected atomic.Bool
 	ctx := httptrace.WithClientTrace(context.Background(), &httptrace.ClientTrace{
@@ -59,33 +59,33 @@ func (l *Ledger) once(req request) response {
 	})
 	r, err := http.NewRequestWithContext(ctx, req.method, l.opts.Target+req.path, strings.NewReader(req.body))
 	if err != nil {
-		return response{verdict: unexpected, why: err.Error()}
+		return response{verdict: unexpected, detail: err.Error()}
 	}
 	for k, v := range req.header {
 		r.Header.Set(k, v)
 	}
 	res, err := l.http.Do(r)
 	if err != nil {
-		return l.broken(connected.Load(), err)
+		return l.transportFailure(connected.Load(), err)
 	}
 	defer res.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(res.Body, maxResponse))
 	if err != nil {
-		return l.broken(true, err)
+		return l.transportFailure(true, err)
 	}
-	a := response{status: res.StatusCode, etag: res.Header.Get("ETag"), body: string(body), why: res.Status + ": " + string(body)}
-	a.verdict = classify(res, body)
-	if a.verdict == done && req.method != http.MethodGet {
-		l.acknowledged(res.Header.Get(wire.HeaderNode), res.Header.Get(wire.HeaderRevision))
+	resp := response{status: res.StatusCode, etag: res.Header.Get("ETag"), body: string(body), detail: res.Status + ": " + string(body)}
+	resp.verdict = classify(res, body)
+	if resp.verdict == done && req.method != http.MethodGet {
+		l.recordAck(res.Header.Get(wire.HeaderNode), res.Header.Get(wire.HeaderRevision))
 	}
-	return a
+	return resp
 }
 
-func (l *Ledger) broken(sent bool, err error) response {
+func (l *Ledger) transportFailure(sent bool, err error) response {
 	if sent {
-		return response{verdict: unsure, why: err.Error()}
+		return response{verdict: indeterminate, detail: err.Error()}
 	}
-	return response{verdict: rejected, why: err.Error()}
+	return response{verdict: rejected, detail: err.Error()}
 }
 
 func classify(res *http.Response, body []byte) verdict {
@@ -97,7 +97,7 @@ func classify(res *http.Response, body []byte) verdict {
 	}
 	switch code := web.ParseError(res.StatusCode, res.Header, body).Code; {
 	case code == problem.OutcomeUnknown:
-		return unsure
+		return indeterminate
 	case code.Meaning().Retryable:
 		return rejected
 	}
@@ -108,24 +108,24 @@ func classify(res *http.Response, body []byte) verdict {
 func (l *Ledger) retry(ctx context.Context, req request) response {
 	for {
 		calls := l.begin(req)
-		a := l.once(req)
-		settle(calls, a)
-		if a.verdict == unexpected {
-			l.violate("%s %s: %s", req.method, req.path, a.why)
+		resp := l.sendOnce(req)
+		recordOutcome(calls, resp)
+		if resp.verdict == unexpected {
+			l.addViolation("%s %s: %s", req.method, req.path, resp.detail)
 		}
-		if a.verdict == unsure && req.method == http.MethodGet {
-			a.verdict = rejected // reads are safe to retry
+		if resp.verdict == indeterminate && req.method == http.MethodGet {
+			resp.verdict = rejected // reads are safe to retry
 		}
-		if a.verdict == rejected || a.verdict == unsure {
-			l.countFailure(a.verdict == unsure)
+		if resp.verdict == rejected || resp.verdict == indeterminate {
+			l.countFailure(resp.verdict == indeterminate)
 		}
-		if a.verdict != rejected {
-			return a
+		if resp.verdict != rejected {
+			return resp
 		}
 		select {
 		case <-ctx.Done():
-			return a
-		case <-time.After(retryPause):
+			return resp
+		case <-time.After(retryBackoff):
 		}
 	}
 }

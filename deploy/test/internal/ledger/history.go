@@ -36,8 +36,8 @@ func number(n int) string {
 	return strconv.Itoa(n)
 }
 
-// numberIn extracts the number from a stored value.
-func numberIn(value string) string {
+// parseNumber extracts the number from a stored value.
+func parseNumber(value string) string {
 	n, _, _ := strings.Cut(value, ".")
 	return n
 }
@@ -55,19 +55,19 @@ func (l *Ledger) begin(req request) (calls []pendingCall) {
 	return calls
 }
 
-// settle records the response to an attempt in the history.
-func settle(calls []pendingCall, a response) {
+// recordOutcome records the response to an attempt in the history.
+func recordOutcome(calls []pendingCall, resp response) {
 	for _, c := range calls {
 		switch {
-		case a.verdict == done && c.kind == history.Read:
-			c.Returned(numberIn(a.body))
-		case a.verdict == done:
+		case resp.verdict == done && c.kind == history.Read:
+			c.Returned(parseNumber(resp.body))
+		case resp.verdict == done:
 			c.Done()
-		case a.verdict == failed && c.kind == history.Read:
+		case resp.verdict == failed && c.kind == history.Read:
 			c.Returned("")
-		case a.verdict == failed && c.kind == history.Swap:
+		case resp.verdict == failed && c.kind == history.Swap:
 			c.Failed()
-		case a.verdict == rejected, a.verdict == failed:
+		case resp.verdict == rejected, resp.verdict == failed:
 			c.NotApplied()
 		}
 	}
@@ -78,8 +78,8 @@ func settle(calls []pendingCall, a response) {
 func (l *Ledger) checkHistory(items []wire.Item) {
 	exists := map[string]string{}
 	for _, it := range items {
-		if l.ours(it.Key) {
-			exists[it.Key] = numberIn(value(it))
+		if l.ownsKey(it.Key) {
+			exists[it.Key] = parseNumber(value(it))
 		}
 	}
 	for _, key := range l.history.Keys() {
@@ -87,7 +87,7 @@ func (l *Ledger) checkHistory(items []wire.Item) {
 	}
 	v := l.history.Check(checkTimeout)
 	for _, finding := range v.Violations {
-		l.violate("%s", finding)
+		l.addViolation("%s", finding)
 	}
 	l.mu.Lock()
 	l.counts.Checked += v.Operations

@@ -23,11 +23,11 @@ import (
 
 // Options configures the load. Target and Writers are required.
 type Options struct {
-	Target  string // URL of a monitor or a node
-	Writers int
-	Prefix  string        // prefix of all keys
-	Pause   time.Duration // delay between a writer's writes
-	Padding int           // maximum variation in value length, in bytes
+	Target   string // URL of a monitor or a node
+	Writers  int
+	Prefix   string        // prefix of all keys
+	Interval time.Duration // delay between a writer's writes
+	Padding  int           // maximum variation in value length, in bytes
 	// Dial opens connections. If nil, connections are unencrypted.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
@@ -54,7 +54,7 @@ type Ledger struct {
 	mu         sync.Mutex // guards the fields below
 	counts     Counts
 	lastAck    time.Time // in the current run; zero before the first
-	ackers     map[kv.Revision]string
+	ackedBy    map[kv.Revision]string
 	violations []string
 }
 
@@ -63,7 +63,7 @@ func New(opts Options) *Ledger {
 	if opts.Dial == nil {
 		opts.Dial = (&net.Dialer{Timeout: time.Second}).DialContext
 	}
-	l := &Ledger{opts: opts, ackers: map[kv.Revision]string{}, history: history.New(nil), http: &http.Client{
+	l := &Ledger{opts: opts, ackedBy: map[kv.Revision]string{}, history: history.New(nil), http: &http.Client{
 		Timeout: requestTimeout,
 		Transport: &http.Transport{
 			DialContext:         opts.Dial,
@@ -82,11 +82,11 @@ func (l *Ledger) Run(ctx context.Context) {
 	l.mu.Lock()
 	l.lastAck = time.Time{}
 	l.mu.Unlock()
-	var running sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, w := range l.writers {
-		running.Go(func() { w.run(ctx) })
+		wg.Go(func() { w.run(ctx) })
 	}
-	running.Wait()
+	wg.Wait()
 	l.http.CloseIdleConnections()
 }
 
@@ -104,14 +104,14 @@ func (l *Ledger) Violations() []string {
 	return slices.Clone(l.violations)
 }
 
-func (l *Ledger) violate(format string, args ...any) {
+func (l *Ledger) addViolation(format string, args ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.violations = append(l.violations, fmt.Sprintf(format, args...))
 }
 
-// acknowledged counts a successful write and checks that its revision is unique.
-func (l *Ledger) acknowledged(node, revision string) {
+// recordAck counts a successful write and checks that its revision is unique.
+func (l *Ledger) recordAck(node, revision string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
@@ -121,14 +121,14 @@ func (l *Ledger) acknowledged(node, revision string) {
 	l.lastAck = now
 	l.counts.Acknowledged++
 	at, err := kv.ParseRevision(revision)
-	before, known := l.ackers[at]
+	before, known := l.ackedBy[at]
 	switch {
 	case err != nil || node == "":
 		l.violations = append(l.violations, fmt.Sprintf("an acknowledgement comes from node %q at revision %q", node, revision))
 	case known: // revisions must be unique
 		l.violations = append(l.violations, fmt.Sprintf("revision %s was acknowledged by %s and by %s", at, before, node))
 	}
-	l.ackers[at] = node
+	l.ackedBy[at] = node
 }
 
 // countFailure counts a rejected attempt or an unknown outcome.

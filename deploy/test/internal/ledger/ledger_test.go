@@ -23,14 +23,14 @@ import (
 
 // fakeServer serves the client API, with faults injected by the test.
 type fakeServer struct {
-	mu     sync.Mutex // guards the fields below
-	seq    int
-	items  map[string]wire.Item
-	writes int
-	each   map[string]int // write count per writer
-	node   string
+	mu          sync.Mutex // guards the fields below
+	seq         int
+	items       map[string]wire.Item
+	writes      int
+	writeCounts map[string]int // write count per writer
+	node        string
 	// fault is called before every write and may call apply itself. If it returns true, the write is handled normally.
-	fault func(s *fakeServer, w http.ResponseWriter, writes int, apply func()) (honest bool)
+	fault func(s *fakeServer, w http.ResponseWriter, writes int, apply func()) (proceed bool)
 	// stale makes every read return the key's previous value.
 	stale  bool
 	before map[string]wire.Item
@@ -38,7 +38,7 @@ type fakeServer struct {
 
 func open(t *testing.T, fault func(*fakeServer, http.ResponseWriter, int, func()) bool) (*fakeServer, *Ledger) {
 	t.Helper()
-	s := &fakeServer{items: map[string]wire.Item{}, before: map[string]wire.Item{}, each: map[string]int{}, node: "app1", fault: fault}
+	s := &fakeServer{items: map[string]wire.Item{}, before: map[string]wire.Item{}, writeCounts: map[string]int{}, node: "app1", fault: fault}
 	server := httptest.NewServer(s)
 	t.Cleanup(server.Close)
 	return s, New(Options{Target: server.URL, Writers: 2, Prefix: "p/", Padding: 10})
@@ -74,13 +74,13 @@ func (f *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	f.writes++
 	for k := range values {
-		f.each[k[:len("p/w0")]]++
+		f.writeCounts[k[:len("p/w0")]]++
 	}
 	apply := func() {
 		f.seq++
 		for k, v := range values {
-			if is, exists := f.items[k]; exists {
-				f.before[k] = is
+			if current, exists := f.items[k]; exists {
+				f.before[k] = current
 			}
 			f.items[k] = wire.Item{Key: k, Value: &v, ETag: fmt.Sprintf(`"%d"`, f.seq)}
 		}
@@ -108,23 +108,23 @@ func (f *fakeServer) list() []wire.Item {
 func write(t *testing.T, s *fakeServer, l *Ledger, n int) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
-	var running sync.WaitGroup
+	var wg sync.WaitGroup
 	s.mu.Lock()
-	clear(s.each)
+	clear(s.writeCounts)
 	s.mu.Unlock()
-	running.Go(func() { l.Run(ctx) })
+	wg.Go(func() { l.Run(ctx) })
 	require.Eventually(t, func() bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		for _, w := range l.writers {
-			if s.each[strings.TrimSuffix(w.prefix, "/")] < n/len(l.writers) {
+			if s.writeCounts[strings.TrimSuffix(w.prefix, "/")] < n/len(l.writers) {
 				return false
 			}
 		}
 		return true
 	}, 10*time.Second, time.Millisecond)
 	cancel()
-	running.Wait()
+	wg.Wait()
 }
 
 func TestLedger_AcceptsCorrectServer(t *testing.T) {
@@ -201,7 +201,7 @@ func TestLedger_DetectsIncorrectResponses(t *testing.T) {
 
 func TestCheck_DetectsCorruptState(t *testing.T) {
 	other := "nobody's"
-	for want, spoil := range map[string]func(m map[string]wire.Item){
+	for want, corrupt := range map[string]func(m map[string]wire.Item){
 		"p/w0/once/3 was acknowledged or seen, and is gone":           func(m map[string]wire.Item) { delete(m, "p/w0/once/3") },
 		"p/w0/pair/2/a and p/w0/pair/2/b: half of the write is there": func(m map[string]wire.Item) { delete(m, "p/w0/pair/2/a") },
 		"p/w1/chain: value …, and the key is gone":                    func(m map[string]wire.Item) { delete(m, "p/w1/chain") },
@@ -216,7 +216,7 @@ func TestCheck_DetectsCorruptState(t *testing.T) {
 		write(t, s, l, 60)
 		l.Check(s.list())
 		require.Empty(t, l.Violations())
-		spoil(s.items)
+		corrupt(s.items)
 		l.Check(s.list())
 		begin, end, _ := strings.Cut(want, "…")
 		require.True(t, slices.ContainsFunc(l.Violations(), func(v string) bool {
@@ -264,12 +264,12 @@ func set(m map[string]wire.Item, key string, value *string, etag string) {
 }
 
 func TestCheck_DetectsLateWrite(t *testing.T) {
-	var late func()
+	var delayedWrite func()
 	s, l := open(t, func(_ *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
 		if n != 30 {
 			return true
 		}
-		late = apply
+		delayedWrite = apply
 		web.WriteError(w, problem.Errorf(problem.OutcomeUnknown, "who knows"))
 		return false
 	})
@@ -277,7 +277,7 @@ func TestCheck_DetectsLateWrite(t *testing.T) {
 	write(t, s, l, 60)
 	l.Check(s.list())
 	require.Empty(t, l.Violations())
-	late()
+	delayedWrite()
 	l.Check(s.list())
 	require.Len(t, l.Violations(), 1)
 	require.Contains(t, l.Violations()[0], "was not there before, and has come back")

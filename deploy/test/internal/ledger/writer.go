@@ -49,17 +49,17 @@ func (w *writer) run(ctx context.Context) {
 		w.step++
 		switch w.step % 3 {
 		case 0:
-			w.single(ctx)
+			w.writeSingle(ctx)
 		case 1:
 			w.extendChain(ctx)
 		case 2:
-			w.double(ctx)
+			w.writePair(ctx)
 			w.readPeerChain(ctx)
 		}
-		if w.ledger.opts.Pause > 0 {
+		if w.ledger.opts.Interval > 0 {
 			select {
 			case <-ctx.Done():
-			case <-time.After(w.ledger.opts.Pause):
+			case <-time.After(w.ledger.opts.Interval):
 			}
 		}
 	}
@@ -75,17 +75,17 @@ func (w *writer) readPeerChain(ctx context.Context) {
 
 func (w *writer) chainKey() string { return w.prefix + "chain" }
 
-// single writes one key that is never written again.
-func (w *writer) single(ctx context.Context) {
+// writeSingle writes one key that is never written again.
+func (w *writer) writeSingle(ctx context.Context) {
 	key := fmt.Sprintf("%sonce/%d", w.prefix, w.step)
-	a := w.ledger.retry(ctx, request{
+	resp := w.ledger.retry(ctx, request{
 		method: http.MethodPut, path: path(key), body: w.ledger.value(w.step), ops: put(w.step, key),
 	})
-	w.record(a, entry{n: w.step, keys: []string{key}, etag: a.etag})
+	w.record(resp, entry{n: w.step, keys: []string{key}, etag: resp.etag})
 }
 
-// double writes two keys atomically.
-func (w *writer) double(ctx context.Context) {
+// writePair writes two keys atomically.
+func (w *writer) writePair(ctx context.Context) {
 	a, b := fmt.Sprintf("%spair/%d/a", w.prefix, w.step), fmt.Sprintf("%spair/%d/b", w.prefix, w.step)
 	v := w.ledger.value(w.step)
 	got := w.ledger.retry(ctx, request{
@@ -95,11 +95,11 @@ func (w *writer) double(ctx context.Context) {
 	w.record(got, entry{n: w.step, keys: []string{a, b}})
 }
 
-func (w *writer) record(a response, e entry) {
-	switch a.verdict {
+func (w *writer) record(resp response, e entry) {
+	switch resp.verdict {
 	case done:
 		e.outcome = applied
-	case unsure:
+	case indeterminate:
 		e.etag = ""
 	case rejected, failed, unexpected:
 		return // not written; its keys are never reused
@@ -113,14 +113,14 @@ func (w *writer) extendChain(ctx context.Context) {
 		return
 	}
 	n := w.chain + 1
-	switch a := w.swapChain(ctx, n); a.verdict {
+	switch resp := w.swapChain(ctx, n); resp.verdict {
 	case done:
-		w.chain, w.etag = n, a.etag
-	case unsure:
+		w.chain, w.etag = n, resp.etag
+	case indeterminate:
 		w.pending = n
 		w.resolve(ctx)
 	case failed:
-		w.ledger.violate("%s: the condition for value %d (%s) does not hold, and nobody else writes it: %s", w.chainKey(), n, w.etag, a.why)
+		w.ledger.addViolation("%s: the condition for value %d (%s) does not hold, and nobody else writes it: %s", w.chainKey(), n, w.etag, resp.detail)
 		w.reread(ctx)
 	case rejected, unexpected:
 	}
@@ -150,15 +150,15 @@ func (w *writer) resolve(ctx context.Context) bool {
 			w.chain, w.etag, w.pending = n, etag, 0
 			return true
 		case n != w.chain || etag != w.etag:
-			w.ledger.violate("%s: value %d (%s) was acknowledged, and value %d (%s) is read", w.chainKey(), w.chain, w.etag, n, etag)
+			w.ledger.addViolation("%s: value %d (%s) was acknowledged, and value %d (%s) is read", w.chainKey(), w.chain, w.etag, n, etag)
 			w.chain, w.etag, w.pending = n, etag, 0
 			return true
 		}
-		switch a := w.swapChain(ctx, w.pending); a.verdict {
+		switch resp := w.swapChain(ctx, w.pending); resp.verdict {
 		case done:
-			w.chain, w.etag, w.pending = w.pending, a.etag, 0
+			w.chain, w.etag, w.pending = w.pending, resp.etag, 0
 			return true
-		case unsure, failed: // read again
+		case indeterminate, failed: // read again
 		case rejected, unexpected:
 			return false
 		}
@@ -167,19 +167,19 @@ func (w *writer) resolve(ctx context.Context) bool {
 
 // readChain returns the chain's current value, or 0 if the key does not exist.
 func (w *writer) readChain(ctx context.Context) (n int, etag string, ok bool) {
-	a := w.ledger.retry(ctx, request{method: http.MethodGet, path: path(w.chainKey()), ops: read(w.chainKey())})
-	switch a.verdict {
+	resp := w.ledger.retry(ctx, request{method: http.MethodGet, path: path(w.chainKey()), ops: read(w.chainKey())})
+	switch resp.verdict {
 	case failed:
 		return 0, "", true
 	case done:
-		number, _, _ := strings.Cut(a.body, ".")
+		number, _, _ := strings.Cut(resp.body, ".")
 		n, err := strconv.Atoi(number)
-		if err != nil || a.body != w.ledger.value(n) {
-			w.ledger.violate("%s holds %q, which nobody wrote", w.chainKey(), a.body)
+		if err != nil || resp.body != w.ledger.value(n) {
+			w.ledger.addViolation("%s holds %q, which nobody wrote", w.chainKey(), resp.body)
 			return 0, "", false
 		}
-		return n, a.etag, true
-	case rejected, unsure, unexpected:
+		return n, resp.etag, true
+	case rejected, indeterminate, unexpected:
 	}
 	return 0, "", false
 }

@@ -75,7 +75,7 @@ func (e *Ethernet) Add(name string) (*Host, error) {
 		e.ports[name], err = netlink.LinkByName(port)
 	}
 	if err == nil {
-		err = errors.Join(e.Plug(name, true), netlink.LinkSetUp(e.ports[name]))
+		err = errors.Join(e.SetConnected(name, true), netlink.LinkSetUp(e.ports[name]))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("make host %s: %w", name, err)
@@ -85,35 +85,35 @@ func (e *Ethernet) Add(name string) (*Host, error) {
 
 // buildEthernet moves the calling thread to a new namespace and creates a veth pair whose peer is in the original one.
 func (h *Host) buildEthernet(port string) error {
-	home, err := os.Open("/proc/thread-self/ns/net")
+	origNS, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
 		return err
 	}
-	defer home.Close()
+	defer origNS.Close()
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		return err
 	}
 	if h.machine.namespace, err = os.Open("/proc/thread-self/ns/net"); err != nil {
 		return err
 	}
-	card := netlink.NewVeth(netlink.NewLinkAttrs())
-	card.Name, card.PeerName, card.PeerNamespace = "eth0", port, netlink.NsFd(home.Fd())
-	if err := netlink.LinkAdd(card); err != nil {
+	veth := netlink.NewVeth(netlink.NewLinkAttrs())
+	veth.Name, veth.PeerName, veth.PeerNamespace = "eth0", port, netlink.NsFd(origNS.Fd())
+	if err := netlink.LinkAdd(veth); err != nil {
 		return err
 	}
-	return errors.Join(configure(card, h.address), netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
+	return errors.Join(configure(veth, h.address), netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
 }
 
-// Plug connects a host to the switch or disconnects it. The host's link stays up either way.
-func (e *Ethernet) Plug(name string, in bool) error {
-	if in {
+// SetConnected connects a host to the switch or disconnects it. The host's link stays up either way.
+func (e *Ethernet) SetConnected(name string, connected bool) error {
+	if connected {
 		return netlink.LinkSetMaster(e.ports[name], e.bridge)
 	}
 	return netlink.LinkSetNoMaster(e.ports[name])
 }
 
-// Has reports whether address is assigned to the named host.
-func (e *Ethernet) Has(name string, address netip.Addr) (has bool, err error) {
+// HasAddress reports whether address is assigned to the named host.
+func (e *Ethernet) HasAddress(name string, address netip.Addr) (found bool, err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -126,11 +126,11 @@ func (e *Ethernet) Has(name string, address netip.Addr) (has bool, err error) {
 			all, err = netlink.AddrList(nil, netlink.FAMILY_ALL)
 		}
 		for _, a := range all {
-			has = has || a.IP.Equal(address.AsSlice())
+			found = found || a.IP.Equal(address.AsSlice())
 		}
 	}()
 	<-done
-	return has, err
+	return found, err
 }
 
 // Close removes the network. All processes on its hosts must have exited.

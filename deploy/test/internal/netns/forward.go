@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// maxQueued is the maximum queueing delay on a rate-limited link.
-const maxQueued = 100 * time.Millisecond
+// maxQueueDelay is the maximum queueing delay on a rate-limited link.
+const maxQueueDelay = 100 * time.Millisecond
 
 // forward delivers a packet according to its link's settings. It does not retain data.
 func (n *Network) forward(from *Host, data []byte) {
@@ -14,19 +14,19 @@ func (n *Network) forward(from *Host, data []byte) {
 	if !ok {
 		return // not IPv4, such as kernel background traffic
 	}
-	to, times, delay := n.route(from, p, len(data))
+	to, copies, delay := n.route(from, p, len(data))
 	if to == nil {
 		return
 	}
 	if delay == 0 {
-		for range times {
+		for range copies {
 			to.receive(data)
 		}
 		return
 	}
-	held := bytes.Clone(data)
-	for range times {
-		n.delayed.after(delay, func() { to.receive(held) })
+	buf := bytes.Clone(data)
+	for range copies {
+		n.delayed.after(delay, func() { to.receive(buf) })
 	}
 }
 
@@ -35,7 +35,7 @@ func (h *Host) receive(data []byte) { _, _ = h.tun.Write(data) }
 
 // route returns a packet's destination, the number of copies to deliver, and the delay. A nil host means that the
 // packet is dropped.
-func (n *Network) route(from *Host, p packet, size int) (to *Host, times int, delay time.Duration) {
+func (n *Network) route(from *Host, p packet, size int) (to *Host, copies int, delay time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	to = n.hosts[p.to]
@@ -43,32 +43,32 @@ func (n *Network) route(from *Host, p packet, size int) (to *Host, times int, de
 		return nil, 0, 0
 	}
 	s := n.direction(from.name, to.name)
-	queued := max(0, time.Until(s.busy))
-	if s.link.Cut || queued >= maxQueued || s.isAbandoned(p) || n.chance() < s.link.Loss {
+	queued := max(0, time.Until(s.busyUntil))
+	if s.link.Cut || queued >= maxQueueDelay || s.isAbandoned(p) || n.random() < s.link.Loss {
 		s.traffic.Dropped++
 		return nil, 0, 0
 	}
-	times, delay = 1, s.link.Delay
+	copies, delay = 1, s.link.Delay
 	if s.link.Rate > 0 {
 		queued += time.Duration(size) * time.Second / time.Duration(s.link.Rate)
-		s.busy, delay = time.Now().Add(queued), delay+queued
+		s.busyUntil, delay = time.Now().Add(queued), delay+queued
 	}
-	if n.chance() < s.link.Duplicate {
-		times = 2
+	if n.random() < s.link.Duplicate {
+		copies = 2
 	}
-	if n.chance() < s.link.Reorder {
+	if n.random() < s.link.Reorder {
 		delay = 0
 	}
-	s.traffic.Delivered += times
-	return to, times, delay
+	s.traffic.Delivered += copies
+	return to, copies, delay
 }
 
 // isAbandoned reports whether p belongs to an abandoned connection.
-func (s *state) isAbandoned(p packet) bool {
+func (s *linkState) isAbandoned(p packet) bool {
 	if s.newFlows == nil || !p.tcp {
 		return false
 	}
-	if p.opening {
+	if p.syn {
 		s.newFlows[p.flow()] = true
 	}
 	return !s.newFlows[p.flow()]

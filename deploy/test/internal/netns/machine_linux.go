@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// tunNames is the device name pattern. The kernel substitutes the lowest free number.
-	tunNames = "cable%d"
+	// tunNamePattern is the device name pattern. The kernel substitutes the lowest free number.
+	tunNamePattern = "cable%d"
 	// tunQueueLen is the length of a host's transmit queue. The kernel's default of 500 drops packets under CPU load,
 	// because the switch runs in user space.
 	tunQueueLen = 10_000
@@ -44,7 +44,7 @@ func New() (*Network, error) {
 		n.delayed.close()
 		return nil, fmt.Errorf("make a network: %w", err)
 	}
-	return n, n.plug(h)
+	return n, n.attach(h)
 }
 
 // Add adds a host with its own network namespace.
@@ -66,7 +66,7 @@ func (n *Network) Add(name string) (*Host, error) {
 	if err := <-result; err != nil {
 		return nil, fmt.Errorf("make host %s: %w", name, err)
 	}
-	return h, n.plug(h)
+	return h, n.attach(h)
 }
 
 // build creates the host's device in the calling thread's namespace. choose maps the device number to an address.
@@ -101,16 +101,16 @@ func (h *Host) build(choose func(number int) (netip.Addr, error)) (err error) {
 // configure assigns the device's address and brings up the device and the loopback interface.
 func (m *machine) configure(choose func(number int) (netip.Addr, error)) (address netip.Addr, err error) {
 	var number int
-	if _, err := fmt.Sscanf(m.device, tunNames, &number); err != nil {
+	if _, err := fmt.Sscanf(m.device, tunNamePattern, &number); err != nil {
 		return address, fmt.Errorf("device %q: %w", m.device, err)
 	}
 	if address, err = choose(number); err != nil {
 		return address, err
 	}
 	return address, errors.Join(
-		m.set(unix.SIOCSIFADDR, m.device, func(r *unix.Ifreq) error { return r.SetInet4Addr(address.AsSlice()) }),
-		m.set(unix.SIOCSIFNETMASK, m.device, func(r *unix.Ifreq) error { return r.SetInet4Addr([]byte{255, 255, 255, 0}) }),
-		m.set(unix.SIOCSIFTXQLEN, m.device, func(r *unix.Ifreq) error { r.SetUint32(tunQueueLen); return nil }),
+		m.ioctl(unix.SIOCSIFADDR, m.device, func(r *unix.Ifreq) error { return r.SetInet4Addr(address.AsSlice()) }),
+		m.ioctl(unix.SIOCSIFNETMASK, m.device, func(r *unix.Ifreq) error { return r.SetInet4Addr([]byte{255, 255, 255, 0}) }),
+		m.ioctl(unix.SIOCSIFTXQLEN, m.device, func(r *unix.Ifreq) error { r.SetUint32(tunQueueLen); return nil }),
 		m.setUp("lo", true),
 		m.setUp(m.device, true),
 	)
@@ -123,7 +123,7 @@ func openTUN() (tun *os.File, device string, err error) {
 	if err != nil {
 		return nil, "", fmt.Errorf("open %s: %w", path, err)
 	}
-	request, err := unix.NewIfreq(tunNames)
+	request, err := unix.NewIfreq(tunNamePattern)
 	if err == nil {
 		request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
 		err = unix.IoctlIfreq(fd, unix.TUNSETIFF, request)
@@ -135,7 +135,7 @@ func openTUN() (tun *os.File, device string, err error) {
 }
 
 func (m *machine) setUp(device string, up bool) error {
-	return m.set(unix.SIOCSIFFLAGS, device, func(r *unix.Ifreq) error {
+	return m.ioctl(unix.SIOCSIFFLAGS, device, func(r *unix.Ifreq) error {
 		if up {
 			r.SetUint16(unix.IFF_UP)
 		}
@@ -143,8 +143,8 @@ func (m *machine) setUp(device string, up bool) error {
 	})
 }
 
-// set performs an ioctl on a device in the machine's namespace.
-func (m *machine) set(what uint, device string, fill func(*unix.Ifreq) error) error {
+// ioctl performs an ioctl on a device in the machine's namespace.
+func (m *machine) ioctl(op uint, device string, fill func(*unix.Ifreq) error) error {
 	request, err := unix.NewIfreq(device)
 	if err != nil {
 		return err
@@ -152,31 +152,31 @@ func (m *machine) set(what uint, device string, fill func(*unix.Ifreq) error) er
 	if err := fill(request); err != nil {
 		return err
 	}
-	if err := unix.IoctlIfreq(int(m.control.Fd()), what, request); err != nil {
+	if err := unix.IoctlIfreq(int(m.control.Fd()), op, request); err != nil {
 		return fmt.Errorf("set up %s: %w", device, err)
 	}
 	return nil
 }
 
-// Up brings the host's network device up or down. While it is down, the host's processes get errors immediately, unlike
+// SetUp brings the host's network device up or down. While it is down, the host's processes get errors immediately, unlike
 // during a cut.
-func (h *Host) Up(up bool) error { return h.machine.setUp(h.machine.device, up) }
+func (h *Host) SetUp(up bool) error { return h.machine.setUp(h.machine.device, up) }
 
 // Start starts a command on the host.
 func (h *Host) Start(cmd *exec.Cmd) (err error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	home, err := os.Open("/proc/thread-self/ns/net")
+	origNS, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, home.Close()) }()
+	defer func() { err = errors.Join(err, origNS.Close()) }()
 	if err := unix.Setns(int(h.machine.namespace.Fd()), unix.CLONE_NEWNET); err != nil {
 		return fmt.Errorf("enter host %s: %w", h.name, err)
 	}
 	err = cmd.Start()
-	if back := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); back != nil {
-		panic(fmt.Sprintf("netns: a thread is lost on host %s: %v", h.name, back))
+	if restoreErr := unix.Setns(int(origNS.Fd()), unix.CLONE_NEWNET); restoreErr != nil {
+		panic(fmt.Sprintf("netns: a thread is lost on host %s: %v", h.name, restoreErr))
 	}
 	return err
 }

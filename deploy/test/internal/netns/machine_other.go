@@ -20,7 +20,7 @@ func New() (*Network, error) { return nil, errUnsupported }
 func (*Network) Add(string) (*Host, error) { return nil, errUnsupported }
 
 // Up is not supported on this platform.
-func (*Host) Up(bool) error { return errUnsupported }
+func (*Host) SetUp(bool) error { return errUnsupported }
 
 // Start is not supported on this platform.
 func (*Host) Start(*exec.Cmd) error { return errUnsupported }

@@ -103,7 +103,7 @@ func TestDelay_AffectsRoundTrip(t *testing.T) {
 	n, hosts := namespaces(t, "a")
 	c, err := dial(t, echo(t, hosts["a"]), long)
 	require.NoError(t, err)
-	n.Both(Client, "a", Link{Delay: short})
+	n.SetBoth(Client, "a", Link{Delay: short})
 	began := time.Now()
 	require.True(t, roundTrip(t, c, long))
 	require.GreaterOrEqual(t, time.Since(began), 2*short)
@@ -128,9 +128,9 @@ func TestHost_InterfaceDownStopsTraffic(t *testing.T) {
 	address := echo(t, hosts["a"])
 	c, err := dial(t, address, long)
 	require.NoError(t, err)
-	require.NoError(t, hosts["a"].Up(false))
+	require.NoError(t, hosts["a"].SetUp(false))
 	require.False(t, roundTrip(t, c, short))
-	require.NoError(t, hosts["a"].Up(true))
+	require.NoError(t, hosts["a"].SetUp(true))
 	require.True(t, roundTrip(t, c, long))
 }
 

@@ -29,7 +29,7 @@ type Link struct {
 	// Reorder is the fraction of packets that skip the delay.
 	Reorder float64
 	Delay   time.Duration
-	// Rate is the bandwidth in bytes per second, or 0 for no limit. Packets that would be queued for maxQueued are
+	// Rate is the bandwidth in bytes per second, or 0 for no limit. Packets that would be queued for maxQueueDelay are
 	// dropped.
 	Rate int
 }
@@ -42,25 +42,25 @@ type Traffic struct {
 
 // Network is a switch and its hosts. Its methods are safe for concurrent use, except for Add and Close.
 type Network struct {
-	chance  func() float64 // returns a number in [0, 1)
+	random  func() float64 // returns a number in [0, 1)
 	subnet  netip.Prefix
 	delayed *schedule
-	work    sync.WaitGroup // readLoop goroutines
+	wg      sync.WaitGroup // readLoop goroutines
 
 	mu         sync.Mutex // guards the fields below
 	hosts      map[netip.Addr]*Host
 	names      map[string]*Host
-	directions map[direction]*state
+	directions map[direction]*linkState
 }
 
 // direction is an ordered pair of hosts.
 type direction struct{ from, to string }
 
-// state is the state of one direction.
-type state struct {
-	busy    time.Time // when a rate-limited link becomes idle
-	link    Link
-	traffic Traffic
+// linkState is the state of one direction.
+type linkState struct {
+	busyUntil time.Time // when a rate-limited link becomes idle
+	link      Link
+	traffic   Traffic
 	// newFlows holds the connections opened since Abandon was called, or is nil if it never was.
 	newFlows map[flow]bool
 }
@@ -78,20 +78,20 @@ func (h *Host) Address() string { return h.address.String() }
 
 func newNetwork() *Network {
 	return &Network{
-		chance: rand.Float64, delayed: newSchedule(),
-		hosts: map[netip.Addr]*Host{}, names: map[string]*Host{}, directions: map[direction]*state{},
+		random: rand.Float64, delayed: newSchedule(),
+		hosts: map[netip.Addr]*Host{}, names: map[string]*Host{}, directions: map[direction]*linkState{},
 	}
 }
 
-// plug connects a host and forwards its packets until Close is called.
-func (n *Network) plug(h *Host) error {
+// attach connects a host and forwards its packets until Close is called.
+func (n *Network) attach(h *Host) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.names[h.name] != nil {
 		return fmt.Errorf("host %s already exists", h.name)
 	}
 	n.names[h.name], n.hosts[h.address] = h, h
-	n.work.Go(func() { n.readLoop(h) })
+	n.wg.Go(func() { n.readLoop(h) })
 	return nil
 }
 
@@ -114,8 +114,8 @@ func (n *Network) Set(from, to string, l Link) {
 	n.direction(from, to).link = l
 }
 
-// Both sets both directions between two hosts.
-func (n *Network) Both(a, b string, l Link) {
+// SetBoth sets both directions between two hosts.
+func (n *Network) SetBoth(a, b string, l Link) {
 	n.Set(a, b, l)
 	n.Set(b, a, l)
 }
@@ -146,15 +146,15 @@ func (n *Network) Traffic(from, to string) Traffic {
 }
 
 // direction returns the state of one direction, and panics if a host is unknown. The caller must hold mu.
-func (n *Network) direction(from, to string) *state {
+func (n *Network) direction(from, to string) *linkState {
 	if n.names[from] == nil || n.names[to] == nil || from == to {
 		panic(fmt.Sprintf("netns: no link from %q to %q", from, to))
 	}
-	w := direction{from, to}
-	if n.directions[w] == nil {
-		n.directions[w] = &state{}
+	dir := direction{from, to}
+	if n.directions[dir] == nil {
+		n.directions[dir] = &linkState{}
 	}
-	return n.directions[w]
+	return n.directions[dir]
 }
 
 // Close closes all devices. All processes on the hosts must have exited.
@@ -166,6 +166,6 @@ func (n *Network) Close() error {
 		errs = append(errs, h.tun.Close(), h.machine.close())
 	}
 	n.mu.Unlock()
-	n.work.Wait()
+	n.wg.Wait()
 	return errors.Join(errs...)
 }

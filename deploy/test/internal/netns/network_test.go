@@ -46,7 +46,7 @@ func withFixture(t *testing.T, test func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{Network: newNetwork(), t: t}
-		f.chance = func() float64 { return 0.5 }
+		f.random = func() float64 { return 0.5 }
 		f.a, f.b = f.addHost("a", 1), f.addHost("b", 2)
 		t.Cleanup(func() { require.NoError(t, f.Close()) })
 		test(t, f)
@@ -55,7 +55,7 @@ func withFixture(t *testing.T, test func(t *testing.T, f *fixture)) {
 
 func (f *fixture) addHost(name string, last byte) *fakeTUN {
 	c := &fakeTUN{make(chan []byte), make(chan []byte, 100)}
-	require.NoError(f.t, f.plug(&Host{name: name, address: netip.AddrFrom4([4]byte{10, 77, 0, last}), tun: c}))
+	require.NoError(f.t, f.attach(&Host{name: name, address: netip.AddrFrom4([4]byte{10, 77, 0, last}), tun: c}))
 	return c
 }
 
@@ -122,7 +122,7 @@ func TestCut_AffectsOneDirection(t *testing.T) {
 
 func TestDelay_PreservesOrder(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		f.Both("a", "b", Link{Delay: time.Second})
+		f.SetBoth("a", "b", Link{Delay: time.Second})
 		for i := range byte(5) {
 			f.a.sent <- ipPacket(1, 2, i)
 		}
@@ -205,8 +205,8 @@ func TestNetwork_DropsUnroutablePackets(t *testing.T) {
 func TestNetwork_RejectsMisuse(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		require.PanicsWithValue(t, `netns: no link from "a" to "c"`, func() { f.Set("a", "c", Link{}) })
-		require.PanicsWithValue(t, `netns: no link from "a" to "a"`, func() { f.Both("a", "a", Link{}) })
-		require.EqualError(t, f.plug(&Host{name: "a"}), "host a already exists")
+		require.PanicsWithValue(t, `netns: no link from "a" to "a"`, func() { f.SetBoth("a", "a", Link{}) })
+		require.EqualError(t, f.attach(&Host{name: "a"}), "host a already exists")
 	})
 }
 
@@ -221,8 +221,8 @@ func FuzzParse(f *testing.F) {
 			return
 		}
 		require.True(t, p.from.Is4() && p.to.Is4())
-		require.False(t, p.opening && !p.tcp)
-		back := packet{from: p.to, to: p.from, fromPort: p.toPort, toPort: p.fromPort}
-		require.Equal(t, p.flow(), back.flow())
+		require.False(t, p.syn && !p.tcp)
+		reply := packet{from: p.to, to: p.from, fromPort: p.toPort, toPort: p.fromPort}
+		require.Equal(t, p.flow(), reply.flow())
 	})
 }

@@ -19,7 +19,7 @@ type packet struct {
 	from, to         netip.Addr
 	tcp              bool
 	fromPort, toPort uint16
-	opening          bool // the first packet of a TCP connection
+	syn              bool // the first packet of a TCP connection
 }
 
 // flow identifies a TCP connection, regardless of direction.
@@ -40,7 +40,7 @@ func parse(data []byte) (p packet, ok bool) {
 	segment := data[header:]
 	p.tcp = true
 	p.fromPort, p.toPort = binary.BigEndian.Uint16(segment[0:2]), binary.BigEndian.Uint16(segment[2:4])
-	p.opening = segment[13]&(flagSYN|flagACK) == flagSYN
+	p.syn = segment[13]&(flagSYN|flagACK) == flagSYN
 	return p, true
 }
 

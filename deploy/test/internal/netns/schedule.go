@@ -14,18 +14,18 @@ type schedule struct {
 
 	changed chan struct{} // signals that the queue may have a new head
 	closing chan struct{}
-	ended   chan struct{}
+	done    chan struct{}
 }
 
 // task is a scheduled function.
 type task struct {
 	due time.Time
-	nth int
+	seq int
 	do  func()
 }
 
 func newSchedule() *schedule {
-	s := &schedule{changed: make(chan struct{}, 1), closing: make(chan struct{}), ended: make(chan struct{})}
+	s := &schedule{changed: make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{})}
 	go s.run() // exits on close
 	return s
 }
@@ -44,15 +44,15 @@ func (s *schedule) after(d time.Duration, do func()) {
 
 func (s *schedule) close() {
 	close(s.closing)
-	<-s.ended
+	<-s.done
 }
 
 func (s *schedule) run() {
-	defer close(s.ended)
+	defer close(s.done)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
-		if next := s.doDue(); next > 0 {
+		if next := s.runDue(); next > 0 {
 			timer.Reset(next)
 		}
 		select {
@@ -64,8 +64,8 @@ func (s *schedule) run() {
 	}
 }
 
-// doDue runs all due tasks and returns the time until the next one, or 0 if there is none.
-func (s *schedule) doDue() time.Duration {
+// runDue runs all due tasks and returns the time until the next one, or 0 if there is none.
+func (s *schedule) runDue() time.Duration {
 	for {
 		s.mu.Lock()
 		if s.queue.Len() == 0 {
@@ -91,7 +91,7 @@ func (q queue) Less(i, j int) bool {
 	if !q[i].due.Equal(q[j].due) {
 		return q[i].due.Before(q[j].due)
 	}
-	return q[i].nth < q[j].nth
+	return q[i].seq < q[j].seq
 }
 
 func (q queue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }

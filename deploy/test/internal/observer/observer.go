@@ -24,9 +24,9 @@ type Observer struct {
 	mu           sync.Mutex // guards the fields below
 	cluster      string
 	allMaps      map[protocol.MapID]mapVersion
-	replicas     map[replica]seen
-	incarnations map[incarnation]committed
-	serving      map[leadership]protocol.ReplicaIncarnation
+	replicas     map[replica]replicaState
+	incarnations map[incarnation]commitState
+	serving      map[mapEpoch]protocol.ReplicaIncarnation
 	violations   []string
 	observations int
 	spares       bool // see ExpectSpares
@@ -42,7 +42,7 @@ type replica struct {
 	mapID protocol.MapID
 }
 
-type seen struct {
+type replicaState struct {
 	epoch        protocol.Epoch
 	incarnations uint64
 }
@@ -52,13 +52,13 @@ type incarnation struct {
 	mapID protocol.MapID
 }
 
-// committed is a commit seq and the map configuration version from the latest report.
-type committed struct {
+// commitState is a commit seq and the map configuration version from the latest report.
+type commitState struct {
 	seq     protocol.Seq
 	version protocol.Version
 }
 
-type leadership struct {
+type mapEpoch struct {
 	epoch protocol.Epoch
 	mapID protocol.MapID
 }
@@ -70,8 +70,8 @@ func New(dial func(ctx context.Context, network, address string) (net.Conn, erro
 			Timeout:   500 * time.Millisecond,
 			Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true},
 		},
-		allMaps: map[protocol.MapID]mapVersion{}, replicas: map[replica]seen{},
-		incarnations: map[incarnation]committed{}, serving: map[leadership]protocol.ReplicaIncarnation{},
+		allMaps: map[protocol.MapID]mapVersion{}, replicas: map[replica]replicaState{},
+		incarnations: map[incarnation]commitState{}, serving: map[mapEpoch]protocol.ReplicaIncarnation{},
 	}
 }
 
@@ -87,8 +87,8 @@ func (o *Observer) ExpectSpares() {
 
 // Watch calls [Observer.Poll] periodically until ctx is done. monitor and nodes are URLs. Unresponsive processes are
 // skipped.
-func (o *Observer) Watch(ctx context.Context, every time.Duration, monitor string, nodes []string) {
-	ticker := time.NewTicker(every)
+func (o *Observer) Watch(ctx context.Context, interval time.Duration, monitor string, nodes []string) {
+	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	for {
 		o.Poll(ctx, monitor, nodes)
@@ -104,17 +104,17 @@ func (o *Observer) Watch(ctx context.Context, every time.Duration, monitor strin
 func (o *Observer) Poll(ctx context.Context, monitor string, nodes []string) {
 	var c wire.Cluster
 	if o.get(ctx, monitor+"/v1/cluster", &c) == nil {
-		o.Cluster(c)
+		o.CheckCluster(c)
 	}
 	for _, n := range nodes {
 		var hb wire.Heartbeat
 		if o.get(ctx, n+wire.PathProbe, &hb) == nil {
-			o.Node(hb)
+			o.CheckNode(hb)
 		}
 	}
 }
 
-func (o *Observer) get(ctx context.Context, url string, into any) error {
+func (o *Observer) get(ctx context.Context, url string, out any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err
@@ -127,12 +127,12 @@ func (o *Observer) get(ctx context.Context, url string, into any) error {
 	if res.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s answered %s", url, res.Status)
 	}
-	return json.NewDecoder(res.Body).Decode(into)
+	return json.NewDecoder(res.Body).Decode(out)
 }
 
-// Cluster checks a monitor's status against earlier ones. It ignores a status without a leader, because a monitor that
+// CheckCluster checks a monitor's status against earlier ones. It ignores a status without a leader, because a monitor that
 // has just started may report stale state.
-func (o *Observer) Cluster(c wire.Cluster) {
+func (o *Observer) CheckCluster(c wire.Cluster) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if c.Leader == "" {
@@ -140,69 +140,69 @@ func (o *Observer) Cluster(c wire.Cluster) {
 	}
 	o.observations++
 	if o.cluster != "" && c.Cluster != "" && c.Cluster != o.cluster {
-		o.violate("the registry was of cluster %s and is of cluster %s", o.cluster, c.Cluster)
+		o.addViolation("the registry was of cluster %s and is of cluster %s", o.cluster, c.Cluster)
 	}
 	if c.Cluster != "" {
 		o.cluster = c.Cluster
 	}
-	for _, g := range c.Maps {
-		before := o.allMaps[g.Map]
-		if g.Epoch < before.epoch || g.Version < before.version {
-			o.violate("the registry went back from epoch %d, version %d to epoch %d, version %d",
-				before.epoch, before.version, g.Epoch, g.Version)
+	for _, m := range c.Maps {
+		before := o.allMaps[m.Map]
+		if m.Epoch < before.epoch || m.Version < before.version {
+			o.addViolation("the registry went back from epoch %d, version %d to epoch %d, version %d",
+				before.epoch, before.version, m.Epoch, m.Version)
 		}
-		o.allMaps[g.Map] = mapVersion{max(g.Epoch, before.epoch), max(g.Version, before.version)}
+		o.allMaps[m.Map] = mapVersion{max(m.Epoch, before.epoch), max(m.Version, before.version)}
 	}
 }
 
-// Node checks a node's heartbeat against earlier observations.
-func (o *Observer) Node(hb wire.Heartbeat) {
+// CheckNode checks a node's heartbeat against earlier observations.
+func (o *Observer) CheckNode(hb wire.Heartbeat) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.observations++
-	for _, g := range hb.Maps {
-		o.replica(hb, g)
-		o.commit(hb, g)
-		o.leadership(hb, g)
+	for _, m := range hb.Maps {
+		o.checkReplica(hb, m)
+		o.checkCommit(hb, m)
+		o.checkPrimary(hb, m)
 	}
 }
 
-func (o *Observer) replica(hb wire.Heartbeat, g protocol.MapReport) {
-	id := replica{hb.UUID, g.Map}
+func (o *Observer) checkReplica(hb wire.Heartbeat, m protocol.MapReport) {
+	id := replica{hb.UUID, m.Map}
 	before := o.replicas[id]
 	if hb.Incarnation.Count < before.incarnations {
 		return // delayed report from an earlier incarnation
 	}
-	if g.Epoch < before.epoch {
-		o.violate("%s had accepted epoch %d but reports epoch %d in incarnation %s", hb.Name, before.epoch, g.Epoch, hb.Incarnation)
+	if m.Epoch < before.epoch {
+		o.addViolation("%s had accepted epoch %d but reports epoch %d in incarnation %s", hb.Name, before.epoch, m.Epoch, hb.Incarnation)
 	}
-	o.replicas[id] = seen{max(g.Epoch, before.epoch), hb.Incarnation.Count}
+	o.replicas[id] = replicaState{max(m.Epoch, before.epoch), hb.Incarnation.Count}
 }
 
-func (o *Observer) commit(hb wire.Heartbeat, g protocol.MapReport) {
-	id := incarnation{protocol.ReplicaIncarnation{UUID: hb.UUID, Incarnation: hb.Incarnation}, g.Map}
+func (o *Observer) checkCommit(hb wire.Heartbeat, m protocol.MapReport) {
+	id := incarnation{protocol.ReplicaIncarnation{UUID: hb.UUID, Incarnation: hb.Incarnation}, m.Map}
 	before := o.incarnations[id]
-	if o.spares && !g.Serving && g.Version != before.version {
+	if o.spares && !m.Serving && m.Version != before.version {
 		before.seq = 0 // This may be a new replica.
 	}
-	if g.Commit.Seq < before.seq {
-		o.violate("the commit seq of %s went back from %d to %d in incarnation %s", hb.Name, before.seq, g.Commit.Seq, hb.Incarnation)
+	if m.Commit.Seq < before.seq {
+		o.addViolation("the commit seq of %s went back from %d to %d in incarnation %s", hb.Name, before.seq, m.Commit.Seq, hb.Incarnation)
 	}
-	o.incarnations[id] = committed{max(before.seq, g.Commit.Seq), g.Version}
+	o.incarnations[id] = commitState{max(before.seq, m.Commit.Seq), m.Version}
 }
 
-func (o *Observer) leadership(hb wire.Heartbeat, g protocol.MapReport) {
-	if !g.Serving {
+func (o *Observer) checkPrimary(hb wire.Heartbeat, m protocol.MapReport) {
+	if !m.Serving {
 		return
 	}
-	id, me := leadership{g.Epoch, g.Map}, protocol.ReplicaIncarnation{UUID: hb.UUID, Incarnation: hb.Incarnation}
-	if other, known := o.serving[id]; known && other != me {
-		o.violate("epoch %d was served by incarnation %s of %s and by incarnation %s of %s", g.Epoch, other.Incarnation, other.UUID, me.Incarnation, me.UUID)
+	id, self := mapEpoch{m.Epoch, m.Map}, protocol.ReplicaIncarnation{UUID: hb.UUID, Incarnation: hb.Incarnation}
+	if other, known := o.serving[id]; known && other != self {
+		o.addViolation("epoch %d was served by incarnation %s of %s and by incarnation %s of %s", m.Epoch, other.Incarnation, other.UUID, self.Incarnation, self.UUID)
 	}
-	o.serving[id] = me
+	o.serving[id] = self
 }
 
-func (o *Observer) violate(format string, args ...any) {
+func (o *Observer) addViolation(format string, args ...any) {
 	o.violations = append(o.violations, fmt.Sprintf(format, args...))
 }
 

@@ -28,50 +28,50 @@ func node(uuid protocol.UUID, incarnation uint64, epoch protocol.Epoch, commit p
 
 func TestObserver_AcceptsValidHistory(t *testing.T) {
 	o := New(new(net.Dialer).DialContext)
-	o.Cluster(registry("m1", "c", 1, 3))
-	o.Cluster(registry("", "", 0, 0)) // just started
-	o.Cluster(registry("m1", "c", 2, 4))
-	o.Node(node("a", 1, 1, 7, true))
-	o.Node(node("a", 2, 1, 5, false)) // a restart may lower the commit seq
-	o.Node(node("a", 1, 1, 7, true))  // delayed
-	o.Node(node("b", 1, 2, 8, true))
+	o.CheckCluster(registry("m1", "c", 1, 3))
+	o.CheckCluster(registry("", "", 0, 0)) // just started
+	o.CheckCluster(registry("m1", "c", 2, 4))
+	o.CheckNode(node("a", 1, 1, 7, true))
+	o.CheckNode(node("a", 2, 1, 5, false)) // a restart may lower the commit seq
+	o.CheckNode(node("a", 1, 1, 7, true))  // delayed
+	o.CheckNode(node("b", 1, 2, 8, true))
 	require.Empty(t, o.Violations())
 	require.Equal(t, 6, o.Observations())
 }
 
 func TestObserver_DetectsViolations(t *testing.T) {
-	for want, see := range map[string]func(*Observer){
+	for want, observe := range map[string]func(*Observer){
 		"the registry went back from epoch 2, version 4 to epoch 2, version 3": func(o *Observer) {
-			o.Cluster(registry("m1", "c", 2, 4))
-			o.Cluster(registry("m1", "c", 2, 3))
+			o.CheckCluster(registry("m1", "c", 2, 4))
+			o.CheckCluster(registry("m1", "c", 2, 3))
 		},
 		"the registry went back from epoch 2, version 4 to epoch 1, version 5": func(o *Observer) {
-			o.Cluster(registry("m1", "c", 2, 4))
-			o.Cluster(registry("m1", "c", 1, 5))
+			o.CheckCluster(registry("m1", "c", 2, 4))
+			o.CheckCluster(registry("m1", "c", 1, 5))
 		},
 		"the registry was of cluster c and is of cluster d": func(o *Observer) {
-			o.Cluster(registry("m1", "c", 1, 1))
-			o.Cluster(registry("m1", "d", 1, 1))
+			o.CheckCluster(registry("m1", "c", 1, 1))
+			o.CheckCluster(registry("m1", "d", 1, 1))
 		},
 		"a had accepted epoch 2 but reports epoch 1 in incarnation 2-n": func(o *Observer) {
-			o.Node(node("a", 1, 2, 7, false))
-			o.Node(node("a", 2, 1, 7, false))
+			o.CheckNode(node("a", 1, 2, 7, false))
+			o.CheckNode(node("a", 2, 1, 7, false))
 		},
 		"the commit seq of a went back from 7 to 6 in incarnation 1-n": func(o *Observer) {
-			o.Node(node("a", 1, 2, 7, false))
-			o.Node(node("a", 1, 2, 6, false))
+			o.CheckNode(node("a", 1, 2, 7, false))
+			o.CheckNode(node("a", 1, 2, 6, false))
 		},
 		"epoch 2 was served by incarnation 1-n of a and by incarnation 1-n of b": func(o *Observer) {
-			o.Node(node("a", 1, 2, 7, true))
-			o.Node(node("b", 1, 2, 7, true))
+			o.CheckNode(node("a", 1, 2, 7, true))
+			o.CheckNode(node("b", 1, 2, 7, true))
 		},
 		"epoch 2 was served by incarnation 1-n of a and by incarnation 2-n of a": func(o *Observer) {
-			o.Node(node("a", 1, 2, 7, true))
-			o.Node(node("a", 2, 2, 7, true))
+			o.CheckNode(node("a", 1, 2, 7, true))
+			o.CheckNode(node("a", 2, 2, 7, true))
 		},
 	} {
 		o := New(new(net.Dialer).DialContext)
-		see(o)
+		observe(o)
 		require.Equal(t, []string{want}, o.Violations())
 	}
 }
@@ -93,8 +93,8 @@ func TestObserver_AllowsSeqResetOnlyForNewReplica(t *testing.T) {
 		}
 		before, after := node("a", 1, 2, 7, false), node("a", 1, 2, 1, c.serving)
 		before.Maps[0].Version, after.Maps[0].Version = 3, c.version
-		o.Node(before)
-		o.Node(after)
+		o.CheckNode(before)
+		o.CheckNode(after)
 		require.Len(t, o.Violations(), c.violations, name)
 	}
 }

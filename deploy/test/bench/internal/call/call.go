@@ -15,25 +15,25 @@ const (
 
 // Request is an operation on a single key.
 type Request struct {
-	Method string // GET or PUT
-	Key    string
-	Match  string // required ETag; "" for any
-	Absent bool   // the key must not exist
-	Stale  bool   // allow a stale read
-	ID     string // the Idempotency-Key; "" for none
-	Body   []byte
+	Method   string // GET or PUT
+	Key      string
+	IfMatch  string // required ETag; "" for any
+	IfAbsent bool   // the key must not exist
+	Stale    bool   // allow a stale read
+	ID       string // the Idempotency-Key; "" for none
+	Body     []byte
 }
 
 // Response is the outcome of one attempt. Body is valid until the next call.
 type Response struct {
-	Status int    // 0 if there was no response
-	Code   string // error code; "" on success
-	Detail string // human-readable error
-	Key    string // Idempotency-Key to retry with, if the response provides one
-	Sent   bool   // the request may have been executed
-	ETag   string
-	Node   string // responding node; "" if unknown
-	Body   []byte
+	Status       int    // 0 if there was no response
+	Code         string // error code; "" on success
+	Detail       string // human-readable error
+	Key          string // Idempotency-Key to retry with, if the response provides one
+	MaybeApplied bool   // the request may have been executed
+	ETag         string
+	Node         string // responding node; "" if unknown
+	Body         []byte
 }
 
 // Caller sends requests, one at a time.

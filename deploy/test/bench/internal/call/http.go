@@ -29,8 +29,8 @@ func NewHTTP(target func(ctx context.Context) (string, error), timeout time.Dura
 	return &HTTP{target: target, timeout: timeout}
 }
 
-// At returns a fixed target for [NewHTTP].
-func At(address string) func(context.Context) (string, error) {
+// FixedTarget returns a fixed target for [NewHTTP].
+func FixedTarget(address string) func(context.Context) (string, error) {
 	return func(context.Context) (string, error) { return address, nil }
 }
 
@@ -50,16 +50,16 @@ func (h *HTTP) Call(ctx context.Context, req Request) Response {
 	res, err := h.conn.Do(encode(req), h.timeout)
 	if err != nil {
 		h.Close()
-		return Response{Code: NoResponse, Detail: err.Error(), Sent: true}
+		return Response{Code: NoResponse, Detail: err.Error(), MaybeApplied: true}
 	}
-	a := Response{Status: res.Status, ETag: string(res.ETag), Node: res.Node, Body: res.Body, Sent: true}
-	if !a.Success() {
-		parseError(&a)
+	resp := Response{Status: res.Status, ETag: string(res.ETag), Node: res.Node, Body: res.Body, MaybeApplied: true}
+	if !resp.Success() {
+		parseError(&resp)
 	}
-	if res.Last || res.Status == http.StatusServiceUnavailable {
+	if res.Close || res.Status == http.StatusServiceUnavailable {
 		h.Close() // the next request may need another node
 	}
-	return a
+	return resp
 }
 
 func (h *HTTP) connect(ctx context.Context) error {
@@ -87,10 +87,10 @@ func (h *HTTP) connect(ctx context.Context) error {
 func encode(req Request) rawhttp.Request {
 	header := ""
 	add := func(name, value string) { header += name + ": " + value + "\r\n" }
-	if req.Match != "" {
-		add("If-Match", req.Match)
+	if req.IfMatch != "" {
+		add("If-Match", req.IfMatch)
 	}
-	if req.Absent {
+	if req.IfAbsent {
 		add("If-None-Match", "*")
 	}
 	if req.Stale {
@@ -103,8 +103,8 @@ func encode(req Request) rawhttp.Request {
 }
 
 // parseError parses an error response and determines whether the request may have been executed anyway.
-func parseError(a *Response) {
-	e := web.ParseError(a.Status, http.Header{}, a.Body)
-	a.Code, a.Detail, a.Key = string(e.Code), e.Detail, e.Key
-	a.Sent = e.Code == problem.OutcomeUnknown || (a.Status >= http.StatusInternalServerError && !e.Code.Meaning().Retryable)
+func parseError(resp *Response) {
+	e := web.ParseError(resp.Status, http.Header{}, resp.Body)
+	resp.Code, resp.Detail, resp.Key = string(e.Code), e.Detail, e.Key
+	resp.MaybeApplied = e.Code == problem.OutcomeUnknown || (resp.Status >= http.StatusInternalServerError && !e.Code.Meaning().Retryable)
 }

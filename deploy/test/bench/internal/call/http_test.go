@@ -22,7 +22,7 @@ func serve(t *testing.T, h http.HandlerFunc) *HTTP {
 	t.Helper()
 	srv := httptest.NewServer(h)
 	t.Cleanup(srv.Close)
-	c := NewHTTP(At(strings.TrimPrefix(srv.URL, "http://")), 5*time.Second)
+	c := NewHTTP(FixedTarget(strings.TrimPrefix(srv.URL, "http://")), 5*time.Second)
 	t.Cleanup(c.Close)
 	return c
 }
@@ -36,13 +36,13 @@ func TestHTTP_EncodesRequest(t *testing.T) {
 		}
 		_, _ = io.WriteString(w, r.Method+" "+r.URL.EscapedPath()+" "+string(body))
 	})
-	a := c.Call(t.Context(), Request{Method: http.MethodPut, Key: "a/b c", Match: `"1.2"`, ID: "id-1", Body: []byte("v")})
-	require.True(t, a.Success())
-	require.Equal(t, `"1.7"`, a.ETag)
-	require.Empty(t, a.Code)
-	require.Equal(t, `If-Match="1.2" If-None-Match= Idempotency-Key=id-1 Understudy-Consistency= PUT /v1/kv/a%2Fb%20c v`, string(a.Body))
-	a = c.Call(t.Context(), Request{Method: http.MethodGet, Key: "k", Absent: true, Stale: true})
-	require.Equal(t, `If-Match= If-None-Match=* Idempotency-Key= Understudy-Consistency=stale GET /v1/kv/k `, string(a.Body))
+	resp := c.Call(t.Context(), Request{Method: http.MethodPut, Key: "a/b c", IfMatch: `"1.2"`, ID: "id-1", Body: []byte("v")})
+	require.True(t, resp.Success())
+	require.Equal(t, `"1.7"`, resp.ETag)
+	require.Empty(t, resp.Code)
+	require.Equal(t, `If-Match="1.2" If-None-Match= Idempotency-Key=id-1 Understudy-Consistency= PUT /v1/kv/a%2Fb%20c v`, string(resp.Body))
+	resp = c.Call(t.Context(), Request{Method: http.MethodGet, Key: "k", IfAbsent: true, Stale: true})
+	require.Equal(t, `If-Match= If-None-Match=* Idempotency-Key= Understudy-Consistency=stale GET /v1/kv/k `, string(resp.Body))
 }
 
 func TestHTTP_ParsesErrorResponses(t *testing.T) {
@@ -60,7 +60,7 @@ func TestHTTP_ParsesErrorResponses(t *testing.T) {
 		},
 		"unknown": {
 			func(w http.ResponseWriter, _ *http.Request) { web.WriteError(w, unknown) },
-			Response{Status: 504, Code: "outcome_unknown", Detail: "who knows", Key: "us1.x", Sent: true},
+			Response{Status: 504, Code: "outcome_unknown", Detail: "who knows", Key: "us1.x", MaybeApplied: true},
 		},
 		"condition": {
 			func(w http.ResponseWriter, _ *http.Request) {
@@ -70,14 +70,14 @@ func TestHTTP_ParsesErrorResponses(t *testing.T) {
 		},
 		"no document": {
 			func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) },
-			Response{Status: 500, Code: "http_500", Detail: "server returned status 500: ", Sent: true},
+			Response{Status: 500, Code: "http_500", Detail: "server returned status 500: ", MaybeApplied: true},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			a := serve(t, c.handler).Call(t.Context(), Request{Method: http.MethodGet, Key: "k"})
-			a.Body = nil
-			require.Equal(t, c.want, a)
-			require.False(t, a.Success())
+			resp := serve(t, c.handler).Call(t.Context(), Request{Method: http.MethodGet, Key: "k"})
+			resp.Body = nil
+			require.Equal(t, c.want, resp)
+			require.False(t, resp.Success())
 		})
 	}
 }
@@ -89,9 +89,9 @@ func TestHTTP_ReconnectsAfterError(t *testing.T) {
 			panic(http.ErrAbortHandler)
 		}
 	})
-	a := c.Call(t.Context(), Request{Method: http.MethodGet, Key: "k"})
-	require.Equal(t, NoResponse, a.Code)
-	require.True(t, a.Sent)
+	resp := c.Call(t.Context(), Request{Method: http.MethodGet, Key: "k"})
+	require.Equal(t, NoResponse, resp.Code)
+	require.True(t, resp.MaybeApplied)
 	require.True(t, c.Call(t.Context(), Request{Method: http.MethodGet, Key: "k"}).Success())
 }
 
@@ -116,14 +116,14 @@ func TestHTTP_ResolvesTargetAfterRejection(t *testing.T) {
 
 func TestHTTP_ReportsDialFailure(t *testing.T) {
 	for _, target := range []func(context.Context) (string, error){
-		At("127.0.0.1:1"),
+		FixedTarget("127.0.0.1:1"),
 		func(context.Context) (string, error) { return "", errors.New("nobody is named") },
 	} {
 		c := NewHTTP(target, time.Second)
-		a := c.Call(t.Context(), Request{Method: http.MethodGet})
-		require.Equal(t, NoConnection, a.Code)
-		require.NotEmpty(t, a.Detail)
-		require.False(t, a.Sent)
+		resp := c.Call(t.Context(), Request{Method: http.MethodGet})
+		require.Equal(t, NoConnection, resp.Code)
+		require.NotEmpty(t, resp.Detail)
+		require.False(t, resp.MaybeApplied)
 		c.Close()
 	}
 }

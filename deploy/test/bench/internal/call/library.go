@@ -42,13 +42,13 @@ func (l *Library) Call(ctx context.Context, req Request) Response {
 		if err != nil {
 			return failure(err)
 		}
-		return Response{Status: http.StatusOK, ETag: etag(entry.Revision), Body: entry.Value, Sent: true}
+		return Response{Status: http.StatusOK, ETag: etag(entry.Revision), Body: entry.Value, MaybeApplied: true}
 	}
 	revision, err := l.store.Put(ctx, req.Key, req.Body, putOptions(req)...)
 	if err != nil {
 		return failure(err)
 	}
-	return Response{Status: http.StatusNoContent, ETag: etag(revision), Sent: true}
+	return Response{Status: http.StatusNoContent, ETag: etag(revision), MaybeApplied: true}
 }
 
 func etag(r understudy.Revision) string { return `"` + r.String() + `"` }
@@ -61,11 +61,11 @@ func readOptions(req Request) []understudy.ReadOption {
 }
 
 func putOptions(req Request) (all []understudy.PutOption) {
-	if req.Match != "" {
-		at, _ := kv.ParseRevision(strings.Trim(req.Match, `"`)) // on error 0, which matches no key
+	if req.IfMatch != "" {
+		at, _ := kv.ParseRevision(strings.Trim(req.IfMatch, `"`)) // on error 0, which matches no key
 		all = append(all, understudy.IfRevision(at))
 	}
-	if req.Absent {
+	if req.IfAbsent {
 		all = append(all, understudy.IfAbsent())
 	}
 	if req.ID != "" {
@@ -78,10 +78,10 @@ func putOptions(req Request) (all []understudy.PutOption) {
 func failure(err error) Response {
 	code := problem.CodeOf(err)
 	if code == "" {
-		return Response{Code: NoResponse, Detail: err.Error(), Sent: true}
+		return Response{Code: NoResponse, Detail: err.Error(), MaybeApplied: true}
 	}
 	return Response{
 		Status: web.Status(code), Code: string(code), Detail: err.Error(),
-		Key: understudy.RetryKey(err), Sent: code == problem.OutcomeUnknown,
+		Key: understudy.RetryKey(err), MaybeApplied: code == problem.OutcomeUnknown,
 	}
 }

@@ -39,12 +39,12 @@ func TestLibrary_PassesOptions(t *testing.T) {
 	s := &fakeStore{}
 	c := NewLibrary(s, time.Second)
 	defer c.Close()
-	a := c.Call(t.Context(), Request{Method: http.MethodGet, Key: "k", Stale: true})
-	require.Equal(t, Response{Status: 200, ETag: `"11"`, Body: []byte("v"), Sent: true}, a)
+	resp := c.Call(t.Context(), Request{Method: http.MethodGet, Key: "k", Stale: true})
+	require.Equal(t, Response{Status: 200, ETag: `"11"`, Body: []byte("v"), MaybeApplied: true}, resp)
 	require.Equal(t, 1, s.options)
 	require.True(t, s.bounded)
-	a = c.Call(t.Context(), Request{Method: http.MethodPut, Key: "k", Match: `"11"`, ID: "id", Absent: true})
-	require.Equal(t, Response{Status: 204, ETag: `"12"`, Sent: true}, a)
+	resp = c.Call(t.Context(), Request{Method: http.MethodPut, Key: "k", IfMatch: `"11"`, ID: "id", IfAbsent: true})
+	require.Equal(t, Response{Status: 204, ETag: `"12"`, MaybeApplied: true}, resp)
 	require.Equal(t, 3, s.options)
 }
 
@@ -52,10 +52,10 @@ func TestLibrary_ConvertsErrors(t *testing.T) {
 	unknown := problem.Errorf(problem.OutcomeUnknown, "who knows")
 	unknown.Key = "us1.x"
 	for want, err := range map[*Response]error{
-		{Status: 504, Code: "outcome_unknown", Detail: "who knows", Key: "us1.x", Sent: true}: unknown,
-		{Status: 404, Code: "not_found", Detail: "no"}:                                        problem.Errorf(problem.NotFound, "no"),
-		{Status: 412, Code: "precondition_failed", Detail: "no"}:                              problem.Errorf(problem.PreconditionFailed, "no"),
-		{Code: NoResponse, Detail: "closed", Sent: true}:                                      errors.New("closed"),
+		{Status: 504, Code: "outcome_unknown", Detail: "who knows", Key: "us1.x", MaybeApplied: true}: unknown,
+		{Status: 404, Code: "not_found", Detail: "no"}:                                                problem.Errorf(problem.NotFound, "no"),
+		{Status: 412, Code: "precondition_failed", Detail: "no"}:                                      problem.Errorf(problem.PreconditionFailed, "no"),
+		{Code: NoResponse, Detail: "closed", MaybeApplied: true}:                                      errors.New("closed"),
 	} {
 		c := NewLibrary(&fakeStore{err: err}, time.Second)
 		for _, method := range []string{http.MethodGet, http.MethodPut} {

@@ -33,7 +33,7 @@ const (
 
 // Target is a destination for requests.
 type Target struct {
-	Through string             // access path
+	Path    string             // access path
 	Rival   string             // name of another store; "" for the cluster under test
 	Open    func() call.Caller // returns a caller for one client
 	Servers []int              // server PIDs; nil if unknown
@@ -41,19 +41,19 @@ type Target struct {
 
 // Options configures a benchmark. Each combination of target, operation and client count is one cell.
 type Options struct {
-	Targets []Target
-	Ops     []string
-	Clients []int
-	Rounds  int           // measurements per cell; 0 means 1
-	For     time.Duration // duration of each cell
-	WarmUp  time.Duration // unmeasured load before each cell
-	Value   int           // value size in bytes
-	Keys    int           // number of distinct keys
+	Targets   []Target
+	Ops       []string
+	Clients   []int
+	Rounds    int           // measurements per cell; 0 means 1
+	Duration  time.Duration // duration of each cell
+	WarmUp    time.Duration // unmeasured load before each cell
+	ValueSize int           // value size in bytes
+	Keys      int           // number of distinct keys
 }
 
 // Cell is one measurement. Times are in microseconds.
 type Cell struct {
-	Through string  `json:"through"`
+	Path    string  `json:"through"`
 	Rival   string  `json:"rival,omitempty"`
 	Op      string  `json:"op"`
 	Clients int     `json:"clients"`
@@ -70,10 +70,10 @@ type Cell struct {
 
 // Name returns a unique name for the cell's target.
 func (c Cell) Name() string {
-	if c.Rival == "" || c.Through == "" {
-		return c.Rival + c.Through
+	if c.Rival == "" || c.Path == "" {
+		return c.Rival + c.Path
 	}
-	return c.Rival + " " + c.Through
+	return c.Rival + " " + c.Path
 }
 
 // Run measures every cell in each round and calls done with each result. Keys are written first, so that reads find
@@ -130,10 +130,10 @@ func Medians(cells []Cell) []Cell {
 	return all
 }
 
-func median(cells []Cell, of func(Cell) float64) float64 {
+func median(cells []Cell, field func(Cell) float64) float64 {
 	values := make([]float64, len(cells))
 	for i, c := range cells {
-		values[i] = of(c)
+		values[i] = field(c)
 	}
 	slices.Sort(values)
 	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
@@ -160,7 +160,7 @@ func fill(ctx context.Context, opts Options, target Target) error {
 	c := target.Open()
 	defer c.Close()
 	for i := range opts.Keys {
-		res := c.Call(ctx, call.Request{Method: http.MethodPut, Key: key(i), Body: make([]byte, opts.Value)})
+		res := c.Call(ctx, call.Request{Method: http.MethodPut, Key: key(i), Body: make([]byte, opts.ValueSize)})
 		if !res.Success() {
 			return fmt.Errorf("prepare key %d: %s", i, res.Detail)
 		}
@@ -171,23 +171,23 @@ func fill(ctx context.Context, opts Options, target Target) error {
 // measure runs one cell.
 func measure(ctx context.Context, opts Options, target Target, op string, clients int) (Cell, error) {
 	from := time.Now().Add(opts.WarmUp)
-	until := from.Add(opts.For)
+	until := from.Add(opts.Duration)
 	workers := make([]*worker, clients)
-	var running sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range workers {
 		w := &worker{
-			caller: target.Open(), op: op, keys: opts.Keys, value: make([]byte, opts.Value),
+			caller: target.Open(), op: op, keys: opts.Keys, value: make([]byte, opts.ValueSize),
 			random: rand.New(rand.NewPCG(uint64(i), 1)), from: from, until: until,
 		}
 		workers[i] = w
-		running.Go(func() { w.run(ctx) })
+		wg.Go(func() { w.run(ctx) })
 	}
 	select {
 	case <-ctx.Done():
 	case <-time.After(time.Until(from)):
 	}
 	serversBefore, clientsBefore := cpuTime(target.Servers...), cpuTime(os.Getpid())
-	running.Wait()
+	wg.Wait()
 	serverCPU, clientCPU := cpuTime(target.Servers...)-serversBefore, cpuTime(os.Getpid())-clientsBefore
 	if ctx.Err() != nil {
 		return Cell{}, ctx.Err()
@@ -195,19 +195,19 @@ func measure(ctx context.Context, opts Options, target Target, op string, client
 	var all histogram.Histogram
 	errs := 0
 	for _, w := range workers {
-		all.Merge(&w.times)
+		all.Merge(&w.latencies)
 		errs += w.errors
 	}
-	c := Cell{Through: target.Through, Rival: target.Rival, Op: op, Clients: clients, Errors: errs}
-	if all.Count() == 0 && workers[0].last == nil {
+	c := Cell{Path: target.Path, Rival: target.Rival, Op: op, Clients: clients, Errors: errs}
+	if all.Count() == 0 && workers[0].lastErr == nil {
 		return Cell{}, fmt.Errorf("%s %s with %d clients: no request completed within %s: increase the duration",
-			op, c.Name(), clients, opts.For)
+			op, c.Name(), clients, opts.Duration)
 	}
 	if all.Count() == 0 {
-		return Cell{}, fmt.Errorf("%s %s with %d clients: no request succeeded: %w", op, c.Name(), clients, workers[0].last)
+		return Cell{}, fmt.Errorf("%s %s with %d clients: no request succeeded: %w", op, c.Name(), clients, workers[0].lastErr)
 	}
 	count := float64(all.Count())
-	c.PerSec = count / opts.For.Seconds()
+	c.PerSec = count / opts.Duration.Seconds()
 	c.P50, c.P99, c.P999 = micros(all.Quantile(0.5)), micros(all.Quantile(0.99)), micros(all.Quantile(0.999))
 	c.Max = micros(all.Max())
 	c.ServerCPU, c.ClientCPU = micros(serverCPU)/count, micros(clientCPU)/count

@@ -25,14 +25,14 @@ func serve(t *testing.T, h http.HandlerFunc) Target {
 	srv := httptest.NewServer(h)
 	t.Cleanup(srv.Close)
 	address := strings.TrimPrefix(srv.URL, "http://")
-	return Target{Through: "direct", Open: func() call.Caller { return call.NewHTTP(call.At(address), 10*time.Second) }}
+	return Target{Path: "direct", Open: func() call.Caller { return call.NewHTTP(call.FixedTarget(address), 10*time.Second) }}
 }
 
 // cellTime is long enough to complete a request even on a busy machine.
 const cellTime = 500 * time.Millisecond
 
 func options(target Target) Options {
-	return Options{Targets: []Target{target}, Ops: []string{Write, Read}, Clients: []int{1, 4}, For: cellTime, WarmUp: 10 * time.Millisecond, Value: 10, Keys: 20}
+	return Options{Targets: []Target{target}, Ops: []string{Write, Read}, Clients: []int{1, 4}, Duration: cellTime, WarmUp: 10 * time.Millisecond, ValueSize: 10, Keys: 20}
 }
 
 func TestRun_MeasuresEveryCell(t *testing.T) {
@@ -57,7 +57,7 @@ func TestRun_MeasuresEveryCell(t *testing.T) {
 	require.NoError(t, Run(t.Context(), options(target), func(c Cell) { cells = append(cells, c) }))
 	require.Len(t, cells, 4)
 	for _, c := range cells {
-		require.Equal(t, "direct", c.Through)
+		require.Equal(t, "direct", c.Path)
 		require.Zero(t, c.Errors, "all keys exist")
 		require.Positive(t, c.PerSec)
 		require.LessOrEqual(t, c.P50, c.P99)
@@ -87,7 +87,7 @@ func (s *fakeStore) Call(_ context.Context, req call.Request) call.Response {
 func TestRun_InterleavesTargets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var own, other fakeStore
-		opts := options(Target{Through: "direct", Open: func() call.Caller { return &own }})
+		opts := options(Target{Path: "direct", Open: func() call.Caller { return &own }})
 		opts.Targets = append(opts.Targets, Target{Rival: "other", Open: func() call.Caller { return &other }})
 		opts.Ops, opts.Rounds = []string{Read}, 2
 		var order []string
@@ -101,16 +101,16 @@ func TestRun_InterleavesTargets(t *testing.T) {
 
 func TestMedians_MergesRounds(t *testing.T) {
 	require.Equal(t, []Cell{
-		{Through: "a", PerSec: 20, ServerCPU: 5, Max: 9, Errors: 3},
-		{Through: "a", Rival: "old", PerSec: 3},
-		{Through: "a", Clients: 2, PerSec: 7},
+		{Path: "a", PerSec: 20, ServerCPU: 5, Max: 9, Errors: 3},
+		{Path: "a", Rival: "old", PerSec: 3},
+		{Path: "a", Clients: 2, PerSec: 7},
 	}, Medians([]Cell{
-		{Through: "a", PerSec: 90, ServerCPU: 5, Max: 1, Errors: 1},
-		{Through: "a", Rival: "old", PerSec: 2},
-		{Through: "a", Clients: 2, PerSec: 7},
-		{Through: "a", Rival: "old", PerSec: 4},
-		{Through: "a", PerSec: 10, ServerCPU: 6, Max: 9},
-		{Through: "a", PerSec: 20, ServerCPU: 1, Max: 2, Errors: 2},
+		{Path: "a", PerSec: 90, ServerCPU: 5, Max: 1, Errors: 1},
+		{Path: "a", Rival: "old", PerSec: 2},
+		{Path: "a", Clients: 2, PerSec: 7},
+		{Path: "a", Rival: "old", PerSec: 4},
+		{Path: "a", PerSec: 10, ServerCPU: 6, Max: 9},
+		{Path: "a", PerSec: 20, ServerCPU: 1, Max: 2, Errors: 2},
 	}))
 }
 
@@ -131,7 +131,7 @@ func TestRun_CountsErrorsAndReconnects(t *testing.T) {
 	})
 	var cells []Cell
 	opts := options(target)
-	opts.For = 2 * cellTime // long enough for ten requests on a busy machine
+	opts.Duration = 2 * cellTime // long enough for ten requests on a busy machine
 	require.NoError(t, Run(t.Context(), opts, func(c Cell) { cells = append(cells, c) }))
 	for _, c := range cells {
 		require.Positive(t, c.Errors)
@@ -164,7 +164,7 @@ func TestRun_StopsOnCancel(t *testing.T) {
 			cancel()
 		}
 	}))
-	opts.For = time.Hour
+	opts.Duration = time.Hour
 	require.ErrorIs(t, Run(ctx, opts, func(Cell) {}), context.Canceled)
 }
 
@@ -180,7 +180,7 @@ func TestRun_SendsIdempotencyKeys(t *testing.T) {
 		w.WriteHeader(http.StatusNoContent)
 	})
 	o := options(target)
-	o.Ops, o.Clients, o.For = []string{KeyWrite}, []int{4}, 2*cellTime
+	o.Ops, o.Clients, o.Duration = []string{KeyWrite}, []int{4}, 2*cellTime
 	require.NoError(t, Run(t.Context(), o, func(c Cell) { require.Zero(t, c.Errors) }))
 	require.EqualValues(t, o.Keys, plain.Load(), "initial writes")
 	require.Positive(t, keyed.Load())

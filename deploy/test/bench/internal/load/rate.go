@@ -22,8 +22,8 @@ type Rate struct {
 	PerSec int
 }
 
-// Flow is the result for one [Rate]. Latencies are in microseconds, measured from each request's scheduled time.
-type Flow struct {
+// RateResult is the result for one [Rate]. Latencies are in microseconds, measured from each request's scheduled time.
+type RateResult struct {
 	Op       string         `json:"op"`
 	Rate     int            `json:"per_second"`
 	Requests int            `json:"requests"` // successful requests
@@ -36,14 +36,14 @@ type Flow struct {
 	Nodes    map[string]int `json:"nodes"` // responses per node
 }
 
-// Uneven returns the largest relative deviation of any node from an equal share of the responses. It is 0 if the load
+// Imbalance returns the largest relative deviation of any node from an equal share of the responses. It is 0 if the load
 // is perfectly balanced.
-func (f Flow) Uneven() float64 {
-	if f.Requests == 0 {
+func (r RateResult) Imbalance() float64 {
+	if r.Requests == 0 {
 		return 0
 	}
-	worst, share := 0.0, float64(f.Requests)/float64(len(f.Nodes))
-	for _, n := range f.Nodes {
+	worst, share := 0.0, float64(r.Requests)/float64(len(r.Nodes))
+	for _, n := range r.Nodes {
 		worst = max(worst, math.Abs(float64(n)/share-1))
 	}
 	return worst
@@ -51,18 +51,18 @@ func (f Flow) Uneven() float64 {
 
 // RunRates runs all rates concurrently and returns a result for each. It uses only the first target and the duration,
 // key and value settings of opts.
-func RunRates(ctx context.Context, opts Options, rates []Rate) ([]Flow, error) {
+func RunRates(ctx context.Context, opts Options, rates []Rate) ([]RateResult, error) {
 	if err := prepare(ctx, opts); err != nil {
 		return nil, err
 	}
 	start := time.Now()
-	flows := make([]Flow, len(rates))
-	var running sync.WaitGroup
+	results := make([]RateResult, len(rates))
+	var wg sync.WaitGroup
 	for i, r := range rates {
-		running.Go(func() { flows[i] = newPacer(opts, r, start).run(ctx) })
+		wg.Go(func() { results[i] = newPacer(opts, r, start).run(ctx) })
 	}
-	running.Wait()
-	return flows, ctx.Err()
+	wg.Wait()
+	return results, ctx.Err()
 }
 
 // pacer sends the requests of one rate.
@@ -72,21 +72,21 @@ type pacer struct {
 	start time.Time
 	next  atomic.Int64 // index of the next request
 
-	mu    sync.Mutex // guards flow and times
-	flow  Flow
-	times histogram.Histogram
+	mu        sync.Mutex // guards flow and times
+	result    RateResult
+	latencies histogram.Histogram
 }
 
 func newPacer(opts Options, r Rate, start time.Time) *pacer {
-	return &pacer{opts: opts, rate: r, start: start, flow: Flow{Op: r.Op, Rate: r.PerSec, Nodes: map[string]int{}}}
+	return &pacer{opts: opts, rate: r, start: start, result: RateResult{Op: r.Op, Rate: r.PerSec, Nodes: map[string]int{}}}
 }
 
-func (p *pacer) run(ctx context.Context) Flow {
+func (p *pacer) run(ctx context.Context) RateResult {
 	var callers sync.WaitGroup
 	for i := range maxInFlight {
 		w := &worker{
 			caller: p.opts.Targets[0].Open(), op: p.rate.Op, keys: p.opts.Keys,
-			value: make([]byte, p.opts.Value), random: rand.New(rand.NewPCG(uint64(i), 2)),
+			value: make([]byte, p.opts.ValueSize), random: rand.New(rand.NewPCG(uint64(i), 2)),
 		}
 		callers.Go(func() {
 			defer w.caller.Close()
@@ -94,16 +94,16 @@ func (p *pacer) run(ctx context.Context) Flow {
 		})
 	}
 	callers.Wait()
-	f, t := &p.flow, &p.times
+	f, t := &p.result, &p.latencies
 	f.P50, f.P99, f.P999, f.Max = micros(t.Quantile(0.5)), micros(t.Quantile(0.99)), micros(t.Quantile(0.999)), micros(t.Max())
-	return p.flow
+	return p.result
 }
 
 // send issues requests sequentially at their scheduled times until the run is over.
 func (p *pacer) send(ctx context.Context, w *worker) {
 	for {
 		due := time.Duration(p.next.Add(1)-1) * time.Second / time.Duration(p.rate.PerSec)
-		if due >= p.opts.WarmUp+p.opts.For {
+		if due >= p.opts.WarmUp+p.opts.Duration {
 			return
 		}
 		at := p.start.Add(due)
@@ -112,22 +112,22 @@ func (p *pacer) send(ctx context.Context, w *worker) {
 			return
 		case <-time.After(time.Until(at)):
 		}
-		node, err := w.once(ctx)
+		node, err := w.sendOne(ctx)
 		p.record(due >= p.opts.WarmUp, node, time.Since(at), err)
 	}
 }
 
 // record records an outcome. Failures count even during warm-up.
-func (p *pacer) record(measured bool, node string, took time.Duration, err error) {
+func (p *pacer) record(measured bool, node string, latency time.Duration, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case err != nil:
-		p.flow.Failed++
-		p.flow.Example = fmt.Sprintf("after %s: %v", took.Round(time.Millisecond), err)
+		p.result.Failed++
+		p.result.Example = fmt.Sprintf("after %s: %v", latency.Round(time.Millisecond), err)
 	case measured:
-		p.flow.Requests++
-		p.flow.Nodes[node]++
-		p.times.Record(took)
+		p.result.Requests++
+		p.result.Nodes[node]++
+		p.latencies.Record(latency)
 	}
 }

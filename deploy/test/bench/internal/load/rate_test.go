@@ -13,7 +13,7 @@ import (
 )
 
 func rateOptions(target Target) Options {
-	return Options{Targets: []Target{target}, For: 300 * time.Millisecond, WarmUp: 100 * time.Millisecond, Value: 10, Keys: 20}
+	return Options{Targets: []Target{target}, Duration: 300 * time.Millisecond, WarmUp: 100 * time.Millisecond, ValueSize: 10, Keys: 20}
 }
 
 func TestRunRates_MaintainsRates(t *testing.T) {
@@ -25,10 +25,10 @@ func TestRunRates_MaintainsRates(t *testing.T) {
 		}
 		w.Header().Set(wire.HeaderNode, name)
 	})
-	flows, err := RunRates(t.Context(), rateOptions(target), []Rate{{Write, 100}, {Read, 400}})
+	results, err := RunRates(t.Context(), rateOptions(target), []Rate{{Write, 100}, {Read, 400}})
 	require.NoError(t, err)
-	require.Len(t, flows, 2)
-	write, read := flows[0], flows[1]
+	require.Len(t, results, 2)
+	write, read := results[0], results[1]
 	require.Equal(t, []any{Write, 30, 0}, []any{write.Op, write.Requests, write.Failed})
 	require.Equal(t, map[string]int{"app1": 30}, write.Nodes)
 	require.Equal(t, []any{Read, 120, 0}, []any{read.Op, read.Requests, read.Failed})
@@ -47,10 +47,10 @@ func TestRunRates_MeasuresFromScheduledTime(t *testing.T) {
 	})
 	o := rateOptions(target)
 	o.WarmUp = 0
-	flows, err := RunRates(t.Context(), o, []Rate{{Read, 1000}})
+	results, err := RunRates(t.Context(), o, []Rate{{Read, 1000}})
 	require.NoError(t, err)
-	require.Equal(t, 300, flows[0].Requests, "no request was skipped")
-	require.Greater(t, flows[0].P50, 10_000.0)
+	require.Equal(t, 300, results[0].Requests, "no request was skipped")
+	require.Greater(t, results[0].P50, 10_000.0)
 }
 
 func TestRunRates_CountsWarmUpFailures(t *testing.T) {
@@ -60,10 +60,10 @@ func TestRunRates_CountsWarmUpFailures(t *testing.T) {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	})
-	flows, err := RunRates(t.Context(), rateOptions(target), []Rate{{Write, 100}})
+	results, err := RunRates(t.Context(), rateOptions(target), []Rate{{Write, 100}})
 	require.NoError(t, err)
-	require.Equal(t, 4, flows[0].Failed, "out of 40, including the warm-up")
-	require.Contains(t, flows[0].Example, "503")
+	require.Equal(t, 4, results[0].Failed, "out of 40, including the warm-up")
+	require.Contains(t, results[0].Example, "503")
 }
 
 func TestRunRates_StopsOnCancel(t *testing.T) {
@@ -74,7 +74,7 @@ func TestRunRates_StopsOnCancel(t *testing.T) {
 			cancel()
 		}
 	}))
-	o.For = time.Hour
+	o.Duration = time.Hour
 	_, err := RunRates(ctx, o, []Rate{{Read, 100}})
 	require.ErrorIs(t, err, context.Canceled)
 
@@ -83,8 +83,8 @@ func TestRunRates_StopsOnCancel(t *testing.T) {
 }
 
 func TestUneven_ReturnsLargestDeviation(t *testing.T) {
-	require.Zero(t, Flow{Requests: 30, Nodes: map[string]int{"a": 10, "b": 10, "c": 10}}.Uneven())
-	require.InDelta(t, 0.2, Flow{Requests: 30, Nodes: map[string]int{"a": 11, "b": 11, "c": 8}}.Uneven(), 1e-9)
-	require.InDelta(t, 1, Flow{Requests: 10, Nodes: map[string]int{"a": 10, "b": 0}}.Uneven(), 1e-9)
-	require.Zero(t, Flow{}.Uneven())
+	require.Zero(t, RateResult{Requests: 30, Nodes: map[string]int{"a": 10, "b": 10, "c": 10}}.Imbalance())
+	require.InDelta(t, 0.2, RateResult{Requests: 30, Nodes: map[string]int{"a": 11, "b": 11, "c": 8}}.Imbalance(), 1e-9)
+	require.InDelta(t, 1, RateResult{Requests: 10, Nodes: map[string]int{"a": 10, "b": 0}}.Imbalance(), 1e-9)
+	require.Zero(t, RateResult{}.Imbalance())
 }

@@ -21,9 +21,9 @@ type worker struct {
 	random      *rand.Rand
 	from, until time.Time
 
-	times  histogram.Histogram
-	errors int
-	last   error
+	latencies histogram.Histogram
+	errors    int
+	lastErr   error
 }
 
 // run sends requests until w.until. Requests started before w.from are not counted.
@@ -34,16 +34,16 @@ func (w *worker) run(ctx context.Context) {
 		if start.After(w.until) {
 			return
 		}
-		_, err := w.once(ctx)
+		_, err := w.sendOne(ctx)
 		switch {
 		case start.Before(w.from):
 		case err != nil:
 			w.errors++
 		default:
-			w.times.Record(time.Since(start))
+			w.latencies.Record(time.Since(start))
 		}
 		if err != nil {
-			w.last = err
+			w.lastErr = err
 			select {
 			case <-ctx.Done():
 			case <-time.After(errorBackoff):
@@ -52,8 +52,8 @@ func (w *worker) run(ctx context.Context) {
 	}
 }
 
-// once sends one request and returns the responding node.
-func (w *worker) once(ctx context.Context) (node string, err error) {
+// sendOne sends one request and returns the responding node.
+func (w *worker) sendOne(ctx context.Context) (node string, err error) {
 	req := call.Request{Method: http.MethodGet, Key: key(w.random.IntN(w.keys))}
 	switch w.op {
 	case Write:

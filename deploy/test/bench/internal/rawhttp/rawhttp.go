@@ -69,7 +69,7 @@ type Response struct {
 	Node   string
 	ETag   []byte
 	Body   []byte
-	Last   bool // the server closes the connection after this response
+	Close  bool // the server closes the connection after this response
 }
 
 // Do sends req and reads the response within the timeout. After an error, the server may or may not have executed the
@@ -101,22 +101,22 @@ func (c *Client) encode(req Request) []byte {
 
 var errMalformed = errors.New("malformed HTTP/1.1 response")
 
-func (c *Client) read(head bool) (res Response, err error) {
-	res.Status, err = c.statusLine()
+func (c *Client) read(isHead bool) (res Response, err error) {
+	res.Status, err = c.readStatusLine()
 	if err != nil {
 		return res, err
 	}
-	f, err := c.headers()
+	f, err := c.readHeaders()
 	if err != nil {
 		return res, err
 	}
-	res.Last = f.last
+	res.Close = f.close
 	res.ETag, res.Node = c.etag, c.node
 	switch {
-	case head || res.Status == 204 || res.Status == 304:
+	case isHead || res.Status == 204 || res.Status == 304:
 		return res, nil
 	case f.chunked:
-		c.body, err = c.chunks(c.body[:0])
+		c.body, err = c.readChunks(c.body[:0])
 	case f.length >= 0:
 		c.body, err = c.fill(c.body[:0], f.length)
 	default:
@@ -126,8 +126,8 @@ func (c *Client) read(head bool) (res Response, err error) {
 	return res, err
 }
 
-func (c *Client) statusLine() (int, error) {
-	line, err := c.line()
+func (c *Client) readStatusLine() (int, error) {
+	line, err := c.readLine()
 	if err != nil {
 		return 0, err
 	}
@@ -145,50 +145,50 @@ func (c *Client) statusLine() (int, error) {
 type framing struct {
 	length  int // -1 if absent
 	chunked bool
-	last    bool
+	close   bool
 }
 
-func (c *Client) headers() (framing, error) {
+func (c *Client) readHeaders() (framing, error) {
 	f := framing{length: -1}
 	c.etag = c.etag[:0]
-	named := false
+	hasNode := false
 	for range maxHeaders {
-		line, err := c.line()
+		line, err := c.readLine()
 		if err != nil || len(line) == 0 {
-			if !named {
+			if !hasNode {
 				c.node = ""
 			}
 			return f, err
 		}
-		if v, ok := value(line, nodeHeader); ok {
-			named = true
+		if v, ok := headerValue(line, nodeHeader); ok {
+			hasNode = true
 			if string(v) != c.node {
 				c.node = string(v)
 			}
 			continue
 		}
-		if err := c.header(&f, line); err != nil {
+		if err := c.parseHeader(&f, line); err != nil {
 			return f, err
 		}
 	}
 	return f, fmt.Errorf("%w: more than %d headers", errMalformed, maxHeaders)
 }
 
-func (c *Client) header(f *framing, line []byte) (err error) {
-	if v, ok := value(line, "content-length"); ok {
-		f.length, err = size(string(v), 10)
-	} else if v, ok := value(line, "transfer-encoding"); ok {
+func (c *Client) parseHeader(f *framing, line []byte) (err error) {
+	if v, ok := headerValue(line, "content-length"); ok {
+		f.length, err = parseLength(string(v), 10)
+	} else if v, ok := headerValue(line, "transfer-encoding"); ok {
 		f.chunked = string(v) == "chunked"
-	} else if v, ok := value(line, "connection"); ok {
-		f.last = string(v) == "close"
-	} else if v, ok := value(line, "etag"); ok {
+	} else if v, ok := headerValue(line, "connection"); ok {
+		f.close = string(v) == "close"
+	} else if v, ok := headerValue(line, "etag"); ok {
 		c.etag = append(c.etag, v...)
 	}
 	return err
 }
 
-// value returns the value of a header line if it has the given lowercase name.
-func value(line []byte, name string) ([]byte, bool) {
+// headerValue returns the value of a header line if it has the given lowercase name.
+func headerValue(line []byte, name string) ([]byte, bool) {
 	if len(line) <= len(name) || line[len(name)] != ':' {
 		return nil, false
 	}
@@ -204,8 +204,8 @@ func value(line []byte, name string) ([]byte, bool) {
 	return v, true
 }
 
-// size parses a length and checks it against maxBody.
-func size(s string, base int) (int, error) {
+// parseLength parses a length and checks it against maxBody.
+func parseLength(s string, base int) (int, error) {
 	n, err := strconv.ParseUint(s, base, 31)
 	if err != nil || n > maxBody {
 		return 0, fmt.Errorf("%w: invalid length %q", errMalformed, s)
@@ -213,8 +213,8 @@ func size(s string, base int) (int, error) {
 	return int(n), nil
 }
 
-// line reads a line and strips its CRLF or LF terminator.
-func (c *Client) line() ([]byte, error) {
+// readLine reads a line and strips its CRLF or LF terminator.
+func (c *Client) readLine() ([]byte, error) {
 	line, err := c.r.ReadSlice('\n')
 	if err != nil {
 		if errors.Is(err, bufio.ErrBufferFull) {
@@ -229,13 +229,13 @@ func (c *Client) line() ([]byte, error) {
 	return line, nil
 }
 
-func (c *Client) chunks(body []byte) ([]byte, error) {
+func (c *Client) readChunks(body []byte) ([]byte, error) {
 	for {
-		line, err := c.line()
+		line, err := c.readLine()
 		if err != nil {
 			return body, err
 		}
-		n, err := size(string(line), 16)
+		n, err := parseLength(string(line), 16)
 		if err != nil || len(body)+n > maxBody {
 			return body, errMalformed
 		}
@@ -245,7 +245,7 @@ func (c *Client) chunks(body []byte) ([]byte, error) {
 				return body, err
 			}
 		}
-		end, err := c.line() // every chunk ends with an empty line; trailers are unsupported
+		end, err := c.readLine() // every chunk ends with an empty line; trailers are unsupported
 		switch {
 		case err != nil:
 			return body, err

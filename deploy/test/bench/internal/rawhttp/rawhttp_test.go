@@ -41,7 +41,7 @@ func TestDo_ReusesConnection(t *testing.T) {
 	require.Equal(t, `"3.9"`, string(res.ETag))
 	require.Equal(t, "app1", res.Node)
 	require.Equal(t, `PUT /v1/kv/a%2Fb "3.8" value`, string(res.Body))
-	require.False(t, res.Last)
+	require.False(t, res.Close)
 
 	res, err = c.Do(Request{Method: "GET", Path: "/v1/state?x=1"}, time.Second)
 	require.NoError(t, err)
@@ -87,7 +87,7 @@ func TestDo_ReadsAllBodyFramings(t *testing.T) {
 	}
 	res, err = c.Do(Request{Method: "GET", Path: "/last"}, time.Second)
 	require.NoError(t, err)
-	require.True(t, res.Last)
+	require.True(t, res.Close)
 }
 
 func TestDo_TimesOut(t *testing.T) {

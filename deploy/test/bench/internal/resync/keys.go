@@ -32,15 +32,15 @@ const (
 
 // Keys tracks the map's keys and their expected values. Each key has a single writer.
 type Keys struct {
-	value   []byte   // padding after the key index and version
-	version []uint32 // last acknowledged version
-	tried   []uint32 // last attempted version
+	value     []byte   // padding after the key index and version
+	version   []uint32 // last acknowledged version
+	attempted []uint32 // last attempted version
 }
 
 // NewKeys returns enough keys to hold size bytes in values of the given size.
 func NewKeys(size int64, value int) *Keys {
 	n := max(1, size/int64(value))
-	k := &Keys{value: make([]byte, value), version: make([]uint32, n), tried: make([]uint32, n)}
+	k := &Keys{value: make([]byte, value), version: make([]uint32, n), attempted: make([]uint32, n)}
 	random := rand.New(rand.NewPCG(1, 2))
 	for i := range k.value {
 		k.value[i] = byte('a' + random.IntN(26))
@@ -51,13 +51,13 @@ func NewKeys(size int64, value int) *Keys {
 // Len returns the number of keys.
 func (k *Keys) Len() int { return len(k.version) }
 
-func name(i int) string { return fmt.Sprintf("%s%08d", prefix, i) }
+func keyName(i int) string { return fmt.Sprintf("%s%08d", prefix, i) }
 
 // put writes the value of key i at version into buf, which must be as long as a value.
 func (k *Keys) put(buf []byte, i int, version uint32) {
 	n := copy(buf, k.value)
-	head := strconv.AppendUint(append(strconv.AppendInt(nil, int64(i), 10), ' '), uint64(version), 10)
-	copy(buf[:n], append(head, ' '))
+	header := strconv.AppendUint(append(strconv.AppendInt(nil, int64(i), 10), ' '), uint64(version), 10)
+	copy(buf[:n], append(header, ' '))
 }
 
 // Fill writes every key once to the node at address.
@@ -89,7 +89,7 @@ func (k *Keys) fill(ctx context.Context, address string, from, to int) error {
 	buf := make([]byte, len(k.value))
 	for i := from; i < to; i++ {
 		k.put(buf, i, 0)
-		patch[name(i)] = string(buf)
+		patch[keyName(i)] = string(buf)
 	}
 	body, err := json.Marshal(patch)
 	if err != nil {
@@ -117,42 +117,42 @@ const maxMismatches = 5
 
 // Check reads all keys from one node's replica and compares them with the acknowledged writes. No write may be in
 // flight.
-func (k *Keys) Check(ctx context.Context, address string) (wrong []string, err error) {
+func (k *Keys) Check(ctx context.Context, address string) (mismatches []string, err error) {
 	next, after := 0, ""
 	for {
 		page, err := readPage(ctx, address, after)
 		if err != nil {
-			return wrong, err
+			return mismatches, err
 		}
 		for _, it := range page.Items {
-			for next < k.Len() && name(next) < it.Key {
-				wrong = appendMismatch(wrong, name(next)+" is missing")
+			for next < k.Len() && keyName(next) < it.Key {
+				mismatches = appendMismatch(mismatches, keyName(next)+" is missing")
 				next++
 			}
-			if next >= k.Len() || name(next) != it.Key {
-				wrong = appendMismatch(wrong, it.Key+" was never written")
+			if next >= k.Len() || keyName(next) != it.Key {
+				mismatches = appendMismatch(mismatches, it.Key+" was never written")
 				continue
 			}
-			if why := k.compare(next, it); why != "" {
-				wrong = appendMismatch(wrong, it.Key+" "+why)
+			if reason := k.compare(next, it); reason != "" {
+				mismatches = appendMismatch(mismatches, it.Key+" "+reason)
 			}
 			next++
 		}
 		after = page.Next
 		if after == "" {
 			for ; next < k.Len(); next++ {
-				wrong = appendMismatch(wrong, name(next)+" is missing")
+				mismatches = appendMismatch(mismatches, keyName(next)+" is missing")
 			}
-			return wrong, nil
+			return mismatches, nil
 		}
 	}
 }
 
-func appendMismatch(wrong []string, text string) []string {
-	if len(wrong) < maxMismatches {
-		return append(wrong, text)
+func appendMismatch(mismatches []string, text string) []string {
+	if len(mismatches) < maxMismatches {
+		return append(mismatches, text)
 	}
-	return wrong
+	return mismatches
 }
 
 // compare describes how the stored item differs from the expected value of key i, or returns "".
@@ -160,13 +160,13 @@ func (k *Keys) compare(i int, it wire.Item) string {
 	if it.Value == nil {
 		return "is not a text value"
 	}
-	var of int
+	var index int
 	var version uint32
-	if _, err := fmt.Sscanf(*it.Value, "%d %d ", &of, &version); err != nil || of != i || len(*it.Value) != len(k.value) ||
+	if _, err := fmt.Sscanf(*it.Value, "%d %d ", &index, &version); err != nil || index != i || len(*it.Value) != len(k.value) ||
 		!strings.HasSuffix(*it.Value, string(k.value[MinValueBytes:])) {
 		return "has a value that was never written"
 	}
-	if version < k.version[i] || version > k.tried[i] {
+	if version < k.version[i] || version > k.attempted[i] {
 		return fmt.Sprintf("is at version %d, but %d was acknowledged", version, k.version[i])
 	}
 	return ""

@@ -19,17 +19,17 @@ type recorder struct {
 	o     Options
 	start time.Time
 
-	mu      sync.Mutex // guards the fields below
-	phase   Phase
-	writes  [phases]histogram.Histogram
-	reads   [phases]histogram.Histogram
-	pause   [phases]time.Duration // longest gap between write responses
-	last    time.Time             // time of the last write response
-	failed  int
-	failure string // first failure
-	second  Second // the current second
-	memory  [phases][]int64
-	disk    [phases][]int64
+	mu        sync.Mutex // guards the fields below
+	phase     Phase
+	writes    [phases]histogram.Histogram
+	reads     [phases]histogram.Histogram
+	pause     [phases]time.Duration // longest gap between write responses
+	lastWrite time.Time             // time of the last write response
+	failed    int
+	failure   string // first failure
+	second    Sample // the current second
+	memory    [phases][]int64
+	disk      [phases][]int64
 }
 
 func newRecorder(o Options) *recorder { return &recorder{o: o, start: time.Now()} }
@@ -40,39 +40,39 @@ func (r *recorder) enter(p Phase) {
 	r.phase = p
 }
 
-// responded records the response to a request sent at start.
-func (r *recorder) responded(isWrite bool, start time.Time, a call.Response) {
+// recordResponse records the response to a request sent at start.
+func (r *recorder) recordResponse(isWrite bool, start time.Time, resp call.Response) {
 	now := time.Now()
-	took := now.Sub(start)
+	elapsed := now.Sub(start)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !a.Success() {
+	if !resp.Success() {
 		r.failed++
 		if r.failure == "" {
-			r.failure = a.Code + ": " + a.Detail
+			r.failure = resp.Code + ": " + resp.Detail
 		}
 		return
 	}
 	if !isWrite {
-		r.reads[r.phase].Record(took)
+		r.reads[r.phase].Record(elapsed)
 		return
 	}
-	r.writes[r.phase].Record(took)
+	r.writes[r.phase].Record(elapsed)
 	r.second.Writes++
-	r.second.Longest = max(r.second.Longest, took)
-	if !r.last.IsZero() {
-		pause := now.Sub(r.last)
+	r.second.MaxLatency = max(r.second.MaxLatency, elapsed)
+	if !r.lastWrite.IsZero() {
+		pause := now.Sub(r.lastWrite)
 		r.pause[r.phase] = max(r.pause[r.phase], pause)
 		r.second.Pause = max(r.second.Pause, pause)
 	}
-	r.last = now
+	r.lastWrite = now
 }
 
 // write runs one writer. It updates its own share of the keys in random order, incrementing the version each time.
 func (r *recorder) write(ctx context.Context, id int) {
 	k := r.o.Keys
-	own := (k.Len() - id + r.o.Writers - 1) / r.o.Writers
-	if own <= 0 {
+	numKeys := (k.Len() - id + r.o.Writers - 1) / r.o.Writers
+	if numKeys <= 0 {
 		return
 	}
 	c := r.o.Open()
@@ -80,15 +80,15 @@ func (r *recorder) write(ctx context.Context, id int) {
 	random := rand.New(rand.NewPCG(uint64(id), 1))
 	buf := make([]byte, len(k.value))
 	for ctx.Err() == nil {
-		i := id + random.IntN(own)*r.o.Writers
-		k.tried[i]++
-		k.put(buf, i, k.tried[i])
+		i := id + random.IntN(numKeys)*r.o.Writers
+		k.attempted[i]++
+		k.put(buf, i, k.attempted[i])
 		start := time.Now()
 		// Let in-flight writes finish, so that they do not appear lost.
-		a := c.Call(context.WithoutCancel(ctx), call.Request{Method: http.MethodPut, Key: name(i), Body: buf})
-		r.responded(true, start, a)
-		if a.Success() {
-			k.version[i] = k.tried[i]
+		resp := c.Call(context.WithoutCancel(ctx), call.Request{Method: http.MethodPut, Key: keyName(i), Body: buf})
+		r.recordResponse(true, start, resp)
+		if resp.Success() {
+			k.version[i] = k.attempted[i]
 		} else {
 			_ = wait(ctx, errorBackoff) // the loop checks ctx
 		}
@@ -102,9 +102,9 @@ func (r *recorder) read(ctx context.Context, id int) {
 	random := rand.New(rand.NewPCG(uint64(id), 2))
 	for ctx.Err() == nil {
 		start := time.Now()
-		a := c.Call(context.WithoutCancel(ctx), call.Request{Method: http.MethodGet, Key: name(random.IntN(r.o.Keys.Len()))})
-		r.responded(false, start, a)
-		if !a.Success() {
+		resp := c.Call(context.WithoutCancel(ctx), call.Request{Method: http.MethodGet, Key: keyName(random.IntN(r.o.Keys.Len()))})
+		r.recordResponse(false, start, resp)
+		if !resp.Success() {
 			_ = wait(ctx, errorBackoff) // the loop checks ctx
 		}
 	}
@@ -121,16 +121,16 @@ func (r *recorder) sample(ctx context.Context) {
 		r.mu.Lock()
 		s := r.second
 		s.Phase, s.Memory = r.phase, memory
-		r.second = Second{}
-		r.memory[r.phase] = highest(r.memory[r.phase], memory)
-		r.disk[r.phase] = highest(r.disk[r.phase], disk)
+		r.second = Sample{}
+		r.memory[r.phase] = elementwiseMax(r.memory[r.phase], memory)
+		r.disk[r.phase] = elementwiseMax(r.disk[r.phase], disk)
 		r.mu.Unlock()
-		r.o.Second(s)
+		r.o.OnSecond(s)
 	}
 }
 
-// highest returns the element-wise maximum of a and b.
-func highest(a, b []int64) []int64 {
+// elementwiseMax returns the element-wise maximum of a and b.
+func elementwiseMax(a, b []int64) []int64 {
 	if a == nil {
 		return b
 	}

@@ -8,15 +8,15 @@ import (
 
 // Report holds the benchmark results.
 type Report struct {
-	Phases  []Row         `json:"phases"`
-	InSync  float64       `json:"in_sync_after_s"` // since the node started
-	Pause   float64       `json:"longest_pause_ms"`
-	Longest float64       `json:"longest_write_ms"`
-	Failed  int           `json:"failed"`
-	Failure string        `json:"failure,omitempty"` // first failure
-	Wrong   []string      `json:"wrong"`             // keys that differ from the acknowledged writes
-	Restart float64       `json:"restarted_in_sync_after_s"`
-	Worst   time.Duration `json:"-"` // the greater of Pause and Longest
+	Phases     []Row         `json:"phases"`
+	InSync     float64       `json:"in_sync_after_s"` // since the node started
+	Pause      float64       `json:"longest_pause_ms"`
+	Longest    float64       `json:"longest_write_ms"`
+	Failed     int           `json:"failed"`
+	Failure    string        `json:"failure,omitempty"` // first failure
+	Mismatches []string      `json:"wrong"`             // keys that differ from the acknowledged writes
+	Restart    float64       `json:"restarted_in_sync_after_s"`
+	MaxWait    time.Duration `json:"-"` // the greater of Pause and Longest
 }
 
 // Row holds the results of one phase. Memory and Disk are each process's peak usage in bytes, in the order of
@@ -24,29 +24,29 @@ type Report struct {
 type Row struct {
 	Phase   string  `json:"phase"`
 	Seconds float64 `json:"seconds"`
-	Writes  Figures `json:"writes"`
-	Reads   Figures `json:"reads"`
+	Writes  Stats   `json:"writes"`
+	Reads   Stats   `json:"reads"`
 	Pause   float64 `json:"longest_pause_ms"`
 	Memory  []int64 `json:"memory_bytes"`
 	Disk    []int64 `json:"disk_bytes"`
 }
 
-// Figures holds the throughput and latencies of one request type. Times are in milliseconds.
-type Figures struct {
+// Stats holds the throughput and latencies of one request type. Times are in milliseconds.
+type Stats struct {
 	PerSec float64 `json:"per_second"`
 	P50    float64 `json:"p50_ms"`
 	P99    float64 `json:"p99_ms"`
 	Max    float64 `json:"max_ms"`
 }
 
-func (r *recorder) report(took [phases]time.Duration) *Report {
+func (r *recorder) report(elapsed [phases]time.Duration) *Report {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	rep := &Report{InSync: took[During].Seconds(), Failed: r.failed, Failure: r.failure, Wrong: []string{}}
+	rep := &Report{InSync: elapsed[During].Seconds(), Failed: r.failed, Failure: r.failure, Mismatches: []string{}}
 	for p := range phases {
 		rep.Phases = append(rep.Phases, Row{
-			Phase: p.String(), Seconds: took[p].Seconds(), Pause: millis(r.pause[p]),
-			Writes: figures(&r.writes[p], took[p]), Reads: figures(&r.reads[p], took[p]),
+			Phase: p.String(), Seconds: elapsed[p].Seconds(), Pause: millis(r.pause[p]),
+			Writes: newStats(&r.writes[p], elapsed[p]), Reads: newStats(&r.reads[p], elapsed[p]),
 			Memory: r.memory[p], Disk: r.disk[p],
 		})
 		if p == Before {
@@ -54,14 +54,14 @@ func (r *recorder) report(took [phases]time.Duration) *Report {
 		}
 		rep.Pause = max(rep.Pause, millis(r.pause[p]))
 		rep.Longest = max(rep.Longest, millis(r.writes[p].Max()))
-		rep.Worst = max(rep.Worst, r.pause[p], r.writes[p].Max())
+		rep.MaxWait = max(rep.MaxWait, r.pause[p], r.writes[p].Max())
 	}
 	return rep
 }
 
-func figures(h *histogram.Histogram, over time.Duration) Figures {
-	return Figures{
-		PerSec: float64(h.Count()) / max(over.Seconds(), 1e-3),
+func newStats(h *histogram.Histogram, elapsed time.Duration) Stats {
+	return Stats{
+		PerSec: float64(h.Count()) / max(elapsed.Seconds(), 1e-3),
 		P50:    millis(h.Quantile(0.5)), P99: millis(h.Quantile(0.99)), Max: millis(h.Max()),
 	}
 }

@@ -35,23 +35,23 @@ type Cluster interface {
 
 // Options configures a benchmark.
 type Options struct {
-	Cluster Cluster
-	Keys    *Keys
-	Open    func() call.Caller // returns a caller for one client
-	Writers int
-	Readers int
-	For     time.Duration  // duration of the Before and After phases
-	Limit   time.Duration  // timeout for the node to catch up
-	Second  func(s Second) // called once per second
+	Cluster  Cluster
+	Keys     *Keys
+	Open     func() call.Caller // returns a caller for one client
+	Writers  int
+	Readers  int
+	Duration time.Duration  // duration of the Before and After phases
+	Timeout  time.Duration  // timeout for the node to catch up
+	OnSecond func(s Sample) // called once per second
 }
 
-// Second holds the results for one second.
-type Second struct {
-	Phase   Phase
-	Writes  int
-	Longest time.Duration // slowest write completed in this second
-	Pause   time.Duration // longest gap between write responses ending in this second
-	Memory  []int64       // per process
+// Sample holds the results for one second.
+type Sample struct {
+	Phase      Phase
+	Writes     int
+	MaxLatency time.Duration // slowest write completed in this second
+	Pause      time.Duration // longest gap between write responses ending in this second
+	Memory     []int64       // per process
 }
 
 const (
@@ -65,56 +65,56 @@ const (
 func Run(ctx context.Context, o Options) (*Report, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	g := newRecorder(o)
+	r := newRecorder(o)
 	var load, watch sync.WaitGroup
 	for i := range o.Writers {
-		load.Go(func() { g.write(ctx, i) })
+		load.Go(func() { r.write(ctx, i) })
 	}
 	for i := range o.Readers {
-		load.Go(func() { g.read(ctx, i) })
+		load.Go(func() { r.read(ctx, i) })
 	}
-	watch.Go(func() { g.sample(ctx) })
-	took, err := runPhases(ctx, o, g)
+	watch.Go(func() { r.sample(ctx) })
+	elapsed, err := runPhases(ctx, o, r)
 	cancel()
 	load.Wait()
 	watch.Wait()
 	if err != nil {
 		return nil, err
 	}
-	return g.report(took), nil
+	return r.report(elapsed), nil
 }
 
 // runPhases runs through the phases and returns the duration of each.
-func runPhases(ctx context.Context, o Options, g *recorder) (took [phases]time.Duration, err error) {
+func runPhases(ctx context.Context, o Options, r *recorder) (elapsed [phases]time.Duration, err error) {
 	start := time.Now()
-	if err := wait(ctx, o.For); err != nil {
-		return took, err
+	if err := wait(ctx, o.Duration); err != nil {
+		return elapsed, err
 	}
-	took[Before] = time.Since(start)
-	g.enter(During)
+	elapsed[Before] = time.Since(start)
+	r.enter(During)
 	joined := time.Now()
 	if err := o.Cluster.Join(); err != nil {
-		return took, fmt.Errorf("start the node: %w", err)
+		return elapsed, fmt.Errorf("start the node: %w", err)
 	}
 	for {
 		ok, err := o.Cluster.InSync(ctx)
 		if ok {
 			break
 		}
-		if time.Since(joined) > o.Limit {
-			return took, fmt.Errorf("the node is not in sync after %s (%w)", o.Limit, errorOr(err))
+		if time.Since(joined) > o.Timeout {
+			return elapsed, fmt.Errorf("the node is not in sync after %s (%w)", o.Timeout, errorOr(err))
 		}
 		if err := wait(ctx, pollInterval); err != nil {
-			return took, err
+			return elapsed, err
 		}
 	}
-	took[During] = time.Since(joined)
-	g.enter(After)
-	if err := wait(ctx, o.For); err != nil {
-		return took, err
+	elapsed[During] = time.Since(joined)
+	r.enter(After)
+	if err := wait(ctx, o.Duration); err != nil {
+		return elapsed, err
 	}
-	took[After] = time.Since(joined) - took[During]
-	return took, nil
+	elapsed[After] = time.Since(joined) - elapsed[During]
+	return elapsed, nil
 }
 
 func errorOr(err error) error {

@@ -23,12 +23,12 @@ import (
 
 // fakeCluster is a cluster whose second node is in sync shortly after it joins.
 type fakeCluster struct {
-	mu     sync.Mutex // guards the fields below
-	values map[string]string
-	pause  time.Duration // latency of the first write after Join
-	fail   bool          // that write also fails
-	never  bool          // the node never catches up
-	joined time.Time
+	mu        sync.Mutex // guards the fields below
+	values    map[string]string
+	pause     time.Duration // latency of the first write after Join
+	fail      bool          // that write also fails
+	neverSync bool          // the node never catches up
+	joined    time.Time
 }
 
 func newFake(t *testing.T) (*fakeCluster, string) {
@@ -93,7 +93,7 @@ func (f *fakeCluster) Join() error {
 func (f *fakeCluster) InSync(context.Context) (bool, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.never {
+	if f.neverSync {
 		return false, errors.New("no monitor")
 	}
 	return time.Since(f.joined) > 100*time.Millisecond, nil
@@ -103,8 +103,8 @@ func (f *fakeCluster) Processes() []Process { return []Process{{Name: "none"}} }
 
 func (f *fakeCluster) options(address string, k *Keys) Options {
 	return Options{
-		Cluster: f, Keys: k, Writers: 3, Readers: 1, For: 100 * time.Millisecond, Limit: 5 * time.Second, Second: func(Second) {},
-		Open: func() call.Caller { return call.NewHTTP(call.At(address), 10*time.Second) },
+		Cluster: f, Keys: k, Writers: 3, Readers: 1, Duration: 100 * time.Millisecond, Timeout: 5 * time.Second, OnSecond: func(Sample) {},
+		Open: func() call.Caller { return call.NewHTTP(call.FixedTarget(address), 10*time.Second) },
 	}
 }
 
@@ -120,23 +120,23 @@ func TestRun_MeasuresAllPhases(t *testing.T) {
 	require.Zero(t, r.Failed)
 	require.GreaterOrEqual(t, r.InSync, 0.1)
 	require.GreaterOrEqual(t, r.Longest, 70.0)
-	require.GreaterOrEqual(t, r.Worst, 70*time.Millisecond)
+	require.GreaterOrEqual(t, r.MaxWait, 70*time.Millisecond)
 	require.Equal(t, []string{"before", "during", "after"}, []string{r.Phases[0].Phase, r.Phases[1].Phase, r.Phases[2].Phase})
 	for _, p := range r.Phases {
 		require.LessOrEqual(t, p.Writes.P50, p.Writes.P99)
 	}
-	wrong, err := k.Check(t.Context(), address)
+	mismatches, err := k.Check(t.Context(), address)
 	require.NoError(t, err)
-	require.Empty(t, wrong)
+	require.Empty(t, mismatches)
 }
 
 func TestRecorder_AttributesPauseToEndingPhase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRecorder(Options{})
 		ok := call.Response{Status: http.StatusOK}
-		responded := func(isWrite bool, after, took time.Duration) {
+		responded := func(isWrite bool, after, elapsed time.Duration) {
 			time.Sleep(after)
-			g.responded(isWrite, time.Now().Add(-took), ok)
+			g.recordResponse(isWrite, time.Now().Add(-elapsed), ok)
 		}
 		responded(true, time.Second, time.Millisecond)
 		responded(true, 50*time.Millisecond, 5*time.Millisecond)
@@ -149,7 +149,7 @@ func TestRecorder_AttributesPauseToEndingPhase(t *testing.T) {
 		require.InDelta(t, 70, r.Phases[During].Pause, 0, "readers do not end a pause")
 		require.Zero(t, r.Phases[After].Pause)
 		require.Equal(t, []float64{70, 90}, []float64{r.Pause, r.Longest})
-		require.Equal(t, 90*time.Millisecond, r.Worst)
+		require.Equal(t, 90*time.Millisecond, r.MaxWait)
 	})
 }
 
@@ -157,17 +157,17 @@ func TestCheck_DetectsLostWrites(t *testing.T) {
 	f, address := newFake(t)
 	k := NewKeys(64*20, 64)
 	require.NoError(t, k.Fill(t.Context(), address))
-	k.version[7], k.tried[7] = 2, 3
-	delete(f.values, name(3))
-	delete(f.values, name(19))
-	f.values[name(4)] = f.values[name(5)]
+	k.version[7], k.attempted[7] = 2, 3
+	delete(f.values, keyName(3))
+	delete(f.values, keyName(19))
+	f.values[keyName(4)] = f.values[keyName(5)]
 	f.values["resync/new"] = "?"
-	wrong, err := k.Check(t.Context(), address)
+	mismatches, err := k.Check(t.Context(), address)
 	require.NoError(t, err)
 	require.Equal(t, []string{
 		"resync/00000003 is missing", "resync/00000004 has a value that was never written",
 		"resync/00000007 is at version 0, but 2 was acknowledged", "resync/00000019 is missing", "resync/new was never written",
-	}, wrong)
+	}, mismatches)
 	buf := make([]byte, 64)
 	for version, ok := range map[uint32]bool{1: false, 2: true, 3: true, 4: false} {
 		k.put(buf, 7, version)
@@ -189,9 +189,9 @@ func TestRun_CountsFailures(t *testing.T) {
 
 func TestRun_FailsIfNodeNeverSyncs(t *testing.T) {
 	f, address := newFake(t)
-	f.never = true
+	f.neverSync = true
 	o := f.options(address, NewKeys(64, 64))
-	o.Limit = 10 * time.Millisecond
+	o.Timeout = 10 * time.Millisecond
 	_, err := Run(t.Context(), o)
 	require.ErrorContains(t, err, "the node is not in sync after 10ms (no monitor)")
 

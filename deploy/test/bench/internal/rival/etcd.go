@@ -30,7 +30,7 @@ type etcd struct {
 }
 
 func startEtcd(ctx context.Context, dir string, flags ...string) (*etcd, error) {
-	path, err := program("etcd", "etcd-server")
+	path, err := findBinary("etcd", "etcd-server")
 	if err != nil {
 		return nil, err
 	}
@@ -45,10 +45,10 @@ func startEtcd(ctx context.Context, dir string, flags ...string) (*etcd, error) 
 		members = append(members, memberName(i)+"=http://"+p)
 	}
 	for i := range etcdMembers {
-		name, own, peer := memberName(i), "http://"+e.clients[i], "http://"+peers[i]
+		name, clientURL, peer := memberName(i), "http://"+e.clients[i], "http://"+peers[i]
 		e.add(name, dir, path, append([]string{
 			"--name", name, "--data-dir", filepath.Join(dir, name), "--log-level", "error",
-			"--listen-client-urls", own, "--advertise-client-urls", own,
+			"--listen-client-urls", clientURL, "--advertise-client-urls", clientURL,
 			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
 			"--initial-cluster", strings.Join(members, ","), "--initial-cluster-state", "new",
 		}, flags...)...)
@@ -154,11 +154,11 @@ func (e *etcd) Items(ctx context.Context, prefix string) ([]wire.Item, error) {
 	if err := post(ctx, address, "/v3/kv/range", keyRange{[]byte(prefix), end}, &res); err != nil {
 		return nil, err
 	}
-	have := map[string]string{}
+	values := map[string]string{}
 	for _, p := range res.Pairs {
-		have[string(p.Key)] = string(p.Value)
+		values[string(p.Key)] = string(p.Value)
 	}
-	return items(have), nil
+	return items(values), nil
 }
 
 // Remove deletes the range from the first key through the last.
@@ -174,12 +174,12 @@ func (e *etcd) Remove(ctx context.Context, keys []string) error {
 }
 
 // Open returns a client that sticks to one member until a request fails. Clients are spread across the members.
-func (e *etcd) Open() call.Caller { return &etcdCaller{etcd: e, at: int(e.opened.Add(1))} }
+func (e *etcd) Open() call.Caller { return &etcdCaller{etcd: e, member: int(e.opened.Add(1))} }
 
 type etcdCaller struct {
-	etcd *etcd
-	at   int
-	conn *rawhttp.Client // nil if not connected
+	etcd   *etcd
+	member int
+	conn   *rawhttp.Client // nil if not connected
 }
 
 // Close closes the connection; the next request goes to the next member.
@@ -188,17 +188,17 @@ func (c *etcdCaller) Close() {
 		_ = c.conn.Close()
 		c.conn = nil
 	}
-	c.at++
+	c.member++
 }
 
 // Call puts or gets a key.
 func (c *etcdCaller) Call(ctx context.Context, req call.Request) call.Response {
 	if c.conn == nil {
 		dial, cancel := context.WithTimeout(ctx, requestTimeout)
-		conn, err := rawhttp.Dial(dial, c.etcd.clients[c.at%etcdMembers])
+		conn, err := rawhttp.Dial(dial, c.etcd.clients[c.member%etcdMembers])
 		cancel()
 		if err != nil {
-			c.at++
+			c.member++
 			return call.Response{Code: call.NoConnection, Detail: err.Error()}
 		}
 		c.conn = conn
@@ -215,13 +215,13 @@ func (c *etcdCaller) Call(ctx context.Context, req call.Request) call.Response {
 	switch {
 	case err != nil:
 		c.Close()
-		return call.Response{Code: call.NoResponse, Detail: err.Error(), Sent: true}
+		return call.Response{Code: call.NoResponse, Detail: err.Error(), MaybeApplied: true}
 	case res.Status != http.StatusOK:
-		a := call.Response{Status: res.Status, Code: "http_" + strconv.Itoa(res.Status), Detail: string(res.Body), Sent: true}
+		resp := call.Response{Status: res.Status, Code: "http_" + strconv.Itoa(res.Status), Detail: string(res.Body), MaybeApplied: true}
 		c.Close()
-		return a
+		return resp
 	case req.Method != http.MethodGet:
-		return call.Response{Status: http.StatusOK, Sent: true}
+		return call.Response{Status: http.StatusOK, MaybeApplied: true}
 	}
 	return parseRange(res.Body)
 }

@@ -91,23 +91,23 @@ func TestRedis_Calls(t *testing.T) {
 	require.Equal(t, "7", string(get("a").Body))
 	require.Equal(t, http.StatusNotFound, get("none").Status)
 	require.True(t, put("a", "7").Success())
-	a := put("ro", "1")
-	require.Equal(t, "readonly", a.Code)
-	require.False(t, a.Sent)
-	a = get("gone")
-	require.Equal(t, call.NoResponse, a.Code)
+	resp := put("ro", "1")
+	require.Equal(t, "readonly", resp.Code)
+	require.False(t, resp.MaybeApplied)
+	resp = get("gone")
+	require.Equal(t, call.NoResponse, resp.Code)
 	require.True(t, get("a").Success(), "a new connection is made")
 	server["WAIT 1 500"] = ":0\r\n"
-	a = put("a", "7")
-	require.Equal(t, call.NoResponse, a.Code)
-	require.True(t, a.Sent, "the master may keep it")
+	resp = put("a", "7")
+	require.Equal(t, call.NoResponse, resp.Code)
+	require.True(t, resp.MaybeApplied, "the master may keep it")
 }
 
 func TestRedis_NoMaster(t *testing.T) {
 	r := fakeRedis(t, nil, map[string]string{"SENTINEL get-master-addr-by-name map": "*-1\r\n"})
-	a := r.Open().Call(t.Context(), call.Request{Method: http.MethodGet, Key: "a"})
-	require.Equal(t, call.NoConnection, a.Code)
-	require.Contains(t, a.Detail, "no sentinel reports a master")
+	resp := r.Open().Call(t.Context(), call.Request{Method: http.MethodGet, Key: "a"})
+	require.Equal(t, call.NoConnection, resp.Code)
+	require.Contains(t, resp.Detail, "no sentinel reports a master")
 	_, _, err := r.Primary(t.Context())
 	require.ErrorContains(t, err, "no sentinel reports a master")
 	r = fakeRedis(t, map[string]string{"ROLE": list("slave")}, nil)
@@ -183,15 +183,15 @@ func TestEtcd_Calls(t *testing.T) {
 	c.Close()
 	require.Equal(t, http.StatusNotFound, c.Call(t.Context(), get).Status)
 	c.Close()
-	a := c.Call(t.Context(), get)
-	require.Equal(t, "http_503", a.Code)
-	require.Contains(t, a.Detail, "leader changed")
+	resp := c.Call(t.Context(), get)
+	require.Equal(t, "http_503", resp.Code)
+	require.Contains(t, resp.Detail, "leader changed")
 	require.True(t, c.Call(t.Context(), get).Success(), "the next member is tried")
 }
 
 func TestEtcd_Unreachable(t *testing.T) {
 	e := &etcd{processes: newProcesses(), clients: []string{"127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1"}}
-	a := e.Open().Call(t.Context(), call.Request{Method: http.MethodGet, Key: "a"})
-	require.Equal(t, call.NoConnection, a.Code)
+	resp := e.Open().Call(t.Context(), call.Request{Method: http.MethodGet, Key: "a"})
+	require.Equal(t, call.NoConnection, resp.Code)
 	require.Equal(t, call.NoResponse, parseRange([]byte("{")).Code)
 }

@@ -54,11 +54,11 @@ type redis struct {
 }
 
 func startRedis(ctx context.Context, dir string) (Rival, error) {
-	server, err := program("redis-server", "redis-server")
+	server, err := findBinary("redis-server", "redis-server")
 	if err != nil {
 		return nil, err
 	}
-	sentinel, err := program("redis-sentinel", "redis-sentinel")
+	sentinel, err := findBinary("redis-sentinel", "redis-sentinel")
 	if err != nil {
 		return nil, err
 	}
@@ -104,12 +104,12 @@ func port(address string) int {
 
 // configure writes a process's configuration file, which Sentinel later rewrites.
 func (r *redis) configure(dir, name, program, settings string, port int) error {
-	own := filepath.Join(dir, name)
-	if err := os.MkdirAll(own, 0o755); err != nil {
+	dataDir := filepath.Join(dir, name)
+	if err := os.MkdirAll(dataDir, 0o755); err != nil {
 		return err
 	}
-	file := filepath.Join(own, "settings.conf")
-	if err := os.WriteFile(file, fmt.Appendf(nil, settings, port, own), 0o644); err != nil {
+	file := filepath.Join(dataDir, "settings.conf")
+	if err := os.WriteFile(file, fmt.Appendf(nil, settings, port, dataDir), 0o644); err != nil {
 		return err
 	}
 	r.add(name, dir, program, file)
@@ -193,10 +193,10 @@ func checkSentinel(ctx context.Context, sentinel, command, what string, want int
 	if len(res.array) != want {
 		return fmt.Errorf("sentinel %s knows %d %s of %d", sentinel, len(res.array), what, want)
 	}
-	for _, one := range res.array {
-		for i := 0; i+1 < len(one.array); i += 2 {
-			flags := one.array[i+1].text
-			if one.array[i].text == "flags" && (strings.Contains(flags, "down") || strings.Contains(flags, "disconnected")) {
+	for _, entry := range res.array {
+		for i := 0; i+1 < len(entry.array); i += 2 {
+			flags := entry.array[i+1].text
+			if entry.array[i].text == "flags" && (strings.Contains(flags, "down") || strings.Contains(flags, "disconnected")) {
 				return fmt.Errorf("sentinel %s reports one of the %s as %s", sentinel, what, flags)
 			}
 		}
@@ -290,17 +290,17 @@ func (c *redisCaller) Call(ctx context.Context, req call.Request) call.Response 
 			return call.Response{Code: call.NoConnection, Detail: err.Error()}
 		}
 	}
-	a, err := c.send(req)
+	resp, err := c.send(req)
 	if err == nil {
-		return a
+		return resp
 	}
 	c.Close() // an error reply may also mean that this is no longer the master
-	a = call.Response{Code: call.NoResponse, Detail: err.Error(), Sent: true}
+	resp = call.Response{Code: call.NoResponse, Detail: err.Error(), MaybeApplied: true}
 	if text, ok := errors.AsType[rejection](err); ok {
 		code, _, _ := strings.Cut(string(text), " ")
-		a.Code, a.Sent = strings.ToLower(code), false
+		resp.Code, resp.MaybeApplied = strings.ToLower(code), false
 	}
-	return a
+	return resp
 }
 
 func (c *redisCaller) send(req call.Request) (call.Response, error) {
@@ -321,5 +321,5 @@ func (c *redisCaller) send(req call.Request) (call.Response, error) {
 	if acks.number < 1 {
 		return call.Response{}, errors.New("no other server has acknowledged the write within 500 ms")
 	}
-	return call.Response{Status: http.StatusNoContent, Sent: true}, nil
+	return call.Response{Status: http.StatusNoContent, MaybeApplied: true}, nil
 }

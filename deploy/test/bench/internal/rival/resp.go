@@ -141,11 +141,11 @@ func readBulk(r *bufio.Reader, n int) (reply, error) {
 func readArray(r *bufio.Reader, n, depth int) (reply, error) {
 	a := reply{array: []reply{}}
 	for range n {
-		one, err := readReply(r, depth+1)
+		elem, err := readReply(r, depth+1)
 		if err != nil {
 			return reply{}, err
 		}
-		a.array = append(a.array, one)
+		a.array = append(a.array, elem)
 	}
 	return a, nil
 }

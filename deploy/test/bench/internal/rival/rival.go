@@ -43,8 +43,8 @@ type Rival interface {
 	Kill(name string) error
 	Terminate(name string) error
 	Start(name string) error
-	Stop(name string) error
-	Cont(name string) error
+	Suspend(name string) error
+	Resume(name string) error
 	// Close kills all processes.
 	Close()
 }
@@ -61,10 +61,10 @@ func Names() []string { return []string{"redis", "etcd", "etcd-fast"} }
 // Start starts the named store in dir. The name must be one of [Names].
 func Start(ctx context.Context, name, dir string) (Rival, error) { return starts[name](ctx, dir) }
 
-// program looks up an installed binary.
-func program(name, pack string) (path string, err error) {
+// findBinary looks up an installed binary.
+func findBinary(name, pkg string) (path string, err error) {
 	if path, err = exec.LookPath(name); err != nil {
-		return "", fmt.Errorf("%s %w: on Debian it is in the package %s", name, ErrNotFound, pack)
+		return "", fmt.Errorf("%s %w: on Debian it is in the package %s", name, ErrNotFound, pkg)
 	}
 	return path, nil
 }
@@ -105,25 +105,25 @@ func (p processes) startAll() error {
 
 // Start starts a process, which must not be running.
 func (p processes) Start(name string) error {
-	one, ok := p.all[name]
+	proc, ok := p.all[name]
 	if !ok {
 		return fmt.Errorf("unknown process %q", name)
 	}
-	one.mu.Lock()
-	defer one.mu.Unlock()
-	file, err := os.OpenFile(one.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	proc.mu.Lock()
+	defer proc.mu.Unlock()
+	file, err := os.OpenFile(proc.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
 	}
-	defer file.Close()                                                      // the child has its own descriptor
-	cmd := exec.CommandContext(context.Background(), one.path, one.args...) // outlives the caller's context
-	cmd.Dir = filepath.Dir(one.log)
+	defer file.Close()                                                        // the child has its own descriptor
+	cmd := exec.CommandContext(context.Background(), proc.path, proc.args...) // outlives the caller's context
+	cmd.Dir = filepath.Dir(proc.log)
 	cmd.Stdout, cmd.Stderr = file, file
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", name, err)
 	}
 	exited := make(chan struct{})
-	one.cmd, one.exited = cmd, exited
+	proc.cmd, proc.exited = cmd, exited
 	go func() { // exits with the process
 		defer close(exited)
 		_ = cmd.Wait() // the cause is in its log
@@ -133,19 +133,19 @@ func (p processes) Start(name string) error {
 
 // signal sends sig and returns a channel that is closed when the process exits.
 func (p processes) signal(name string, sig os.Signal) (<-chan struct{}, error) {
-	one, ok := p.all[name]
+	proc, ok := p.all[name]
 	if !ok {
 		return nil, fmt.Errorf("unknown process %q", name)
 	}
-	one.mu.Lock()
-	defer one.mu.Unlock()
-	if one.cmd == nil {
+	proc.mu.Lock()
+	defer proc.mu.Unlock()
+	if proc.cmd == nil {
 		return nil, fmt.Errorf("%s is not running", name)
 	}
-	if err := one.cmd.Process.Signal(sig); err != nil {
+	if err := proc.cmd.Process.Signal(sig); err != nil {
 		return nil, fmt.Errorf("send %s to %s: %w", sig, name, err)
 	}
-	return one.exited, nil
+	return proc.exited, nil
 }
 
 // signalAndWait sends sig and waits for the process to exit.
@@ -170,14 +170,14 @@ func (p processes) Kill(name string) error { return p.signalAndWait(name, os.Kil
 // Terminate sends SIGTERM and waits for the process to exit.
 func (p processes) Terminate(name string) error { return p.signalAndWait(name, syscall.SIGTERM) }
 
-// Stop suspends a process until Cont is called.
-func (p processes) Stop(name string) error {
+// Suspend suspends a process until Cont is called.
+func (p processes) Suspend(name string) error {
 	_, err := p.signal(name, syscall.SIGSTOP)
 	return err
 }
 
-// Cont resumes a suspended process.
-func (p processes) Cont(name string) error {
+// Resume resumes a suspended process.
+func (p processes) Resume(name string) error {
 	_, err := p.signal(name, syscall.SIGCONT)
 	return err
 }
@@ -192,10 +192,10 @@ func (p processes) Close() {
 // pids returns the PIDs of all processes, which must have been started.
 func (p processes) pids() []int {
 	var all []int
-	for _, one := range p.all {
-		one.mu.Lock()
-		all = append(all, one.cmd.Process.Pid)
-		one.mu.Unlock()
+	for _, proc := range p.all {
+		proc.mu.Lock()
+		all = append(all, proc.cmd.Process.Pid)
+		proc.mu.Unlock()
 	}
 	return all
 }
@@ -216,9 +216,9 @@ func await(ctx context.Context, check func(ctx context.Context) error) error {
 }
 
 // items converts a map to a list sorted by key.
-func items(have map[string]string) []wire.Item {
-	all := make([]wire.Item, 0, len(have))
-	for k, v := range have {
+func items(values map[string]string) []wire.Item {
+	all := make([]wire.Item, 0, len(values))
+	for k, v := range values {
 		all = append(all, wire.Item{Key: k, Value: &v})
 	}
 	slices.SortFunc(all, func(a, b wire.Item) int { return strings.Compare(a.Key, b.Key) })

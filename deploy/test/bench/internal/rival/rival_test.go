@@ -52,8 +52,8 @@ func TestRival_SurvivesPrimaryFailure(t *testing.T) {
 			for _, key := range []string{"p/a", "p/b", "q"} {
 				retryUntilSuccess(t, c, call.Request{Method: http.MethodPut, Key: key, Body: []byte("1" + key)})
 			}
-			a := c.Call(t.Context(), get)
-			require.Equal(t, "1p/b", string(a.Body))
+			resp := c.Call(t.Context(), get)
+			require.Equal(t, "1p/b", string(resp.Body))
 			first, _, err := r.Primary(t.Context())
 			require.NoError(t, err)
 			require.NoError(t, r.Kill(first))
@@ -109,20 +109,20 @@ func TestStart_ReportsMissingBinary(t *testing.T) {
 }
 
 func TestProcesses_Lifecycle(t *testing.T) {
-	sleep, err := program("sleep", "coreutils")
+	sleep, err := findBinary("sleep", "coreutils")
 	require.NoError(t, err)
 	p := newProcesses()
 	p.add("one", t.TempDir(), sleep, "60")
 	require.ErrorContains(t, p.Kill("one"), "one is not running")
 	require.NoError(t, p.startAll())
-	require.NoError(t, p.Stop("one"))
-	require.NoError(t, p.Cont("one"))
+	require.NoError(t, p.Suspend("one"))
+	require.NoError(t, p.Resume("one"))
 	require.NoError(t, p.Terminate("one"))
 	require.Error(t, p.Kill("one"), "already exited")
 	require.NoError(t, p.Start("one"))
 	p.Close()
-	require.Error(t, p.Stop("one"))
-	for _, do := range []func(string) error{p.Start, p.Kill, p.Terminate, p.Stop, p.Cont} {
+	require.Error(t, p.Suspend("one"))
+	for _, do := range []func(string) error{p.Start, p.Kill, p.Terminate, p.Suspend, p.Resume} {
 		require.ErrorContains(t, do("two"), `unknown process "two"`)
 	}
 }

@@ -28,8 +28,8 @@ type Steady struct {
 
 // steady lists each store's binary, Debian package and start function.
 var steady = map[string]struct {
-	program, pack string
-	start         func(ctx context.Context, dir string) (Steady, error)
+	program, pkg string
+	start        func(ctx context.Context, dir string) (Steady, error)
 }{
 	"redis": {"redis-server", "redis-server", startSteadyRedis},
 	"etcd":  {"etcd", "etcd-server", startSteadyEtcd},
@@ -40,7 +40,7 @@ func SteadyNames() []string { return []string{"redis", "etcd"} }
 
 // Installed returns the path of the named store's binary, or [ErrNotFound]. The name must be one of [SteadyNames].
 func Installed(name string) (path string, err error) {
-	return program(steady[name].program, steady[name].pack)
+	return findBinary(steady[name].program, steady[name].pkg)
 }
 
 // Version returns the version string of the named store, which must be one of [SteadyNames].
@@ -72,12 +72,12 @@ func startSteadyRedis(ctx context.Context, dir string) (Steady, error) {
 	if err := r.startAll(); err != nil {
 		return Steady{}, err
 	}
-	open := func() call.Caller { return &redisCaller{master: call.At(addresses[0])} }
+	open := func() call.Caller { return &redisCaller{master: call.FixedTarget(addresses[0])} }
 	c := open()
 	defer c.Close()
 	err = await(ctx, func(ctx context.Context) error {
-		if a := c.Call(ctx, call.Request{Method: http.MethodPut, Key: "ready"}); !a.Success() {
-			return errors.New(a.Detail)
+		if resp := c.Call(ctx, call.Request{Method: http.MethodPut, Key: "ready"}); !resp.Success() {
+			return errors.New(resp.Detail)
 		}
 		return nil
 	})
@@ -133,9 +133,9 @@ func (g grpcCaller) Call(ctx context.Context, req call.Request) call.Response {
 	defer cancel()
 	if req.Method != http.MethodGet {
 		if _, err := g.kv.Put(ctx, &etcdserverpb.PutRequest{Key: []byte(req.Key), Value: req.Body}); err != nil {
-			return call.Response{Code: call.NoResponse, Detail: err.Error(), Sent: true}
+			return call.Response{Code: call.NoResponse, Detail: err.Error(), MaybeApplied: true}
 		}
-		return call.Response{Status: http.StatusOK, Sent: true}
+		return call.Response{Status: http.StatusOK, MaybeApplied: true}
 	}
 	res, err := g.kv.Range(ctx, &etcdserverpb.RangeRequest{Key: []byte(req.Key)})
 	if err != nil {

@@ -40,7 +40,7 @@ func (c *counter) step(ctx context.Context) error {
 func (c *counter) increment(ctx context.Context, n int, id string) (req call.Request, err error) {
 	for {
 		req = put(c.key, n)
-		req.Match, req.Absent, req.ID = c.etag, c.etag == "", id
+		req.IfMatch, req.IfAbsent, req.ID = c.etag, c.etag == "", id
 		out, err := c.retry(ctx, req, http.StatusPreconditionFailed)
 		if err != nil {
 			return req, err
@@ -48,14 +48,14 @@ func (c *counter) increment(ctx context.Context, n int, id string) (req call.Req
 		if out.Success() {
 			c.etag = out.ETag
 			c.acked.Store(int64(n))
-			c.succeeded()
+			c.recordSuccess()
 			return req, nil
 		}
 		if !out.ambiguous {
-			c.failed(req, out.Response)
+			c.recordFailure(req, out.Response)
 		}
-		again, err := c.resolveConflict(ctx, n, out.ambiguous)
-		if err != nil || !again {
+		retry, err := c.resolveConflict(ctx, n, out.ambiguous)
+		if err != nil || !retry {
 			return req, err
 		}
 		id = "" // the key was consumed by the failed attempt
@@ -64,7 +64,7 @@ func (c *counter) increment(ctx context.Context, n int, id string) (req call.Req
 
 // resolveConflict determines why the precondition for n failed: either an earlier attempt was applied, or a guarantee was
 // violated.
-func (c *counter) resolveConflict(ctx context.Context, n int, ambiguous bool) (again bool, err error) {
+func (c *counter) resolveConflict(ctx context.Context, n int, ambiguous bool) (retry bool, err error) {
 	out, err := c.retry(ctx, get(c.key), http.StatusNotFound)
 	if err != nil {
 		return false, err
@@ -82,10 +82,10 @@ func (c *counter) resolveConflict(ctx context.Context, n int, ambiguous bool) (a
 		return false, fmt.Errorf("%s holds %q, which was never written", c.key, out.Body)
 	case value == n && ambiguous:
 		c.acked.Store(int64(n))
-		c.succeeded()
+		c.recordSuccess()
 		return false, nil
 	case value >= before:
-		c.doubled = append(c.doubled, fmt.Sprintf("%s: value %d was applied twice, or despite a rejection", c.key, value))
+		c.duplicated = append(c.duplicated, fmt.Sprintf("%s: value %d was applied twice, or despite a rejection", c.key, value))
 		c.acked.Store(int64(value))
 		return value != n, nil
 	}
@@ -93,12 +93,12 @@ func (c *counter) resolveConflict(ctx context.Context, n int, ambiguous bool) (a
 	return true, nil
 }
 
-func (c *counter) sample() (key string, least int, greatest func() int) {
-	least = int(c.acked.Load())
-	if least == 0 {
-		least = -1 // the key may not exist yet
+func (c *counter) sample() (key string, lower int, upper func() int) {
+	lower = int(c.acked.Load())
+	if lower == 0 {
+		lower = -1 // the key may not exist yet
 	}
-	return c.key, least, func() int { return int(c.attempted.Load()) }
+	return c.key, lower, func() int { return int(c.attempted.Load()) }
 }
 
 func (c *counter) expect(found func(key string, value int, etag string)) {

@@ -9,12 +9,12 @@ import (
 // Kind is a type of primary failure or replacement.
 type Kind struct {
 	Name string
-	// Linked is set if the fault requires links that can be partitioned.
-	Linked bool
-	// Signal is set if the fault requires only a signal, so it works with any store.
-	Signal bool
-	// Lasts is set if the fault persists for [Options.Down].
-	Lasts bool
+	// NeedsPartition is set if the fault requires links that can be partitioned.
+	NeedsPartition bool
+	// SignalOnly is set if the fault requires only a signal, so it works with any store.
+	SignalOnly bool
+	// Sustained is set if the fault persists for [Options.Downtime].
+	Sustained bool
 	// Monitors is the required number of monitors. Zero means one.
 	Monitors int
 	// prepare, if set, runs before each trial's load starts.
@@ -23,9 +23,9 @@ type Kind struct {
 	inject, revert func(ctx context.Context, c Cluster, name string) error
 }
 
-// Linked is a cluster whose nodes can be partitioned from all other processes.
-type Linked interface {
-	Cut(name string) error
+// Partitioner is a cluster whose nodes can be partitioned from all other processes.
+type Partitioner interface {
+	Partition(name string) error
 	Heal(name string) error
 }
 
@@ -34,33 +34,37 @@ type Switcher interface {
 	Switchover(ctx context.Context) error
 }
 
-// Led is a cluster with several monitors.
-type Led interface {
-	// Follow ensures that the monitor used by clients is not the leader.
-	Follow(ctx context.Context) error
-	// KillWithLeader kills a node and the leader together. StartDead restarts them.
+// MultiMonitor is a cluster with several monitors.
+type MultiMonitor interface {
+	// EnsureFollower ensures that the monitor used by clients is not the leader.
+	EnsureFollower(ctx context.Context) error
+	// KillWithLeader kills a node and the leader together. RestartExited restarts them.
 	KillWithLeader(ctx context.Context, node string) error
-	StartDead() error
+	RestartExited() error
 }
 
 var kinds = []Kind{
 	{
-		Name: "kill", Signal: true,
+		Name: "kill", SignalOnly: true,
 		inject: func(_ context.Context, c Cluster, name string) error { return c.Kill(name) },
 		revert: start,
 	},
 	{
-		Name: "stop", Signal: true, Lasts: true,
-		inject: func(_ context.Context, c Cluster, name string) error { return c.Stop(name) },
-		revert: func(_ context.Context, c Cluster, name string) error { return c.Cont(name) },
+		Name: "stop", SignalOnly: true, Sustained: true,
+		inject: func(_ context.Context, c Cluster, name string) error { return c.Suspend(name) },
+		revert: func(_ context.Context, c Cluster, name string) error { return c.Resume(name) },
 	},
 	{
-		Name: "cut", Lasts: true, Linked: true,
-		inject: func(_ context.Context, c Cluster, name string) error { return cut(c, name, Linked.Cut) },
-		revert: func(_ context.Context, c Cluster, name string) error { return cut(c, name, Linked.Heal) },
+		Name: "cut", Sustained: true, NeedsPartition: true,
+		inject: func(_ context.Context, c Cluster, name string) error {
+			return withPartitioner(c, name, Partitioner.Partition)
+		},
+		revert: func(_ context.Context, c Cluster, name string) error {
+			return withPartitioner(c, name, Partitioner.Heal)
+		},
 	},
 	{
-		Name: "term", Signal: true,
+		Name: "term", SignalOnly: true,
 		inject: func(_ context.Context, c Cluster, name string) error { return c.Terminate(name) },
 		revert: start,
 	},
@@ -75,16 +79,20 @@ var kinds = []Kind{
 	},
 	{
 		Name: "both", Monitors: 3,
-		prepare: func(ctx context.Context, c Cluster) error { return led(c, func(l Led) error { return l.Follow(ctx) }) },
-		inject: func(ctx context.Context, c Cluster, name string) error {
-			return led(c, func(l Led) error { return l.KillWithLeader(ctx, name) })
+		prepare: func(ctx context.Context, c Cluster) error {
+			return withMultiMonitor(c, func(l MultiMonitor) error { return l.EnsureFollower(ctx) })
 		},
-		revert: func(_ context.Context, c Cluster, _ string) error { return led(c, Led.StartDead) },
+		inject: func(ctx context.Context, c Cluster, name string) error {
+			return withMultiMonitor(c, func(l MultiMonitor) error { return l.KillWithLeader(ctx, name) })
+		},
+		revert: func(_ context.Context, c Cluster, _ string) error {
+			return withMultiMonitor(c, MultiMonitor.RestartExited)
+		},
 	},
 }
 
-func led(c Cluster, do func(Led) error) error {
-	if l, ok := c.(Led); ok {
+func withMultiMonitor(c Cluster, do func(MultiMonitor) error) error {
+	if l, ok := c.(MultiMonitor); ok {
 		return do(l)
 	}
 	return fmt.Errorf("%T does not have several monitors", c)
@@ -92,8 +100,8 @@ func led(c Cluster, do func(Led) error) error {
 
 func start(_ context.Context, c Cluster, name string) error { return c.Start(name) }
 
-func cut(c Cluster, name string, do func(Linked, string) error) error {
-	if l, ok := c.(Linked); ok {
+func withPartitioner(c Cluster, name string, do func(Partitioner, string) error) error {
+	if l, ok := c.(Partitioner); ok {
 		return do(l, name)
 	}
 	return fmt.Errorf("%T does not support partitions", c)
@@ -108,7 +116,7 @@ func KindNames() []string {
 	return names
 }
 
-// KindOf returns the named kind, which must be one of [KindNames].
-func KindOf(name string) Kind {
+// KindByName returns the named kind, which must be one of [KindNames].
+func KindByName(name string) Kind {
 	return kinds[slices.IndexFunc(kinds, func(k Kind) bool { return k.Name == name })]
 }

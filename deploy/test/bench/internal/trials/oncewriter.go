@@ -13,18 +13,18 @@ type onceWriter struct {
 	*worker
 	prefix string
 	acked  atomic.Int64 // number of acknowledged keys, which are numbered from 0
-	past   []written
+	acks   []ackedWrite
 }
 
-// written is an acknowledged request.
-type written struct {
+// ackedWrite is an acknowledged request.
+type ackedWrite struct {
 	id, etag string
 }
 
 func (o *onceWriter) name(n int) string { return o.prefix + "once/" + strconv.Itoa(n) }
 
 func (o *onceWriter) step(ctx context.Context) error {
-	n := len(o.past)
+	n := len(o.acks)
 	req := put(o.name(n), n)
 	req.ID = o.id()
 	out, err := o.retry(ctx, req)
@@ -34,26 +34,26 @@ func (o *onceWriter) step(ctx context.Context) error {
 	if out.ambiguous && req.ID == "" {
 		out.ETag = "" // a delayed earlier attempt may still change the ETag
 	}
-	o.past = append(o.past, written{req.ID, out.ETag})
+	o.acks = append(o.acks, ackedWrite{req.ID, out.ETag})
 	o.acked.Store(int64(n + 1))
-	o.succeeded()
+	o.recordSuccess()
 	if req.ID == "" || !oneIn(4) {
 		return nil
 	}
 	// Prefer recent requests, like duplicates delayed by a network.
 	old := n - min(n, rand.IntN(1+rand.IntN(100)))
-	again := put(o.name(old), old)
-	again.ID = o.past[old].id
-	return o.replay(ctx, again, o.past[old].etag)
+	replayReq := put(o.name(old), old)
+	replayReq.ID = o.acks[old].id
+	return o.replay(ctx, replayReq, o.acks[old].etag)
 }
 
-func (o *onceWriter) sample() (key string, least int, greatest func() int) {
+func (o *onceWriter) sample() (key string, lower int, upper func() int) {
 	n := int(o.acked.Load()) - 1
 	return o.name(max(n, 0)), n, func() int { return max(n, 0) }
 }
 
 func (o *onceWriter) expect(found func(key string, value int, etag string)) {
-	for n, w := range o.past {
+	for n, w := range o.acks {
 		found(o.name(n), n, w.etag)
 	}
 }

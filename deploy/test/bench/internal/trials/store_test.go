@@ -61,14 +61,14 @@ func (c fakeCaller) Call(ctx context.Context, req call.Request) call.Response {
 			break
 		}
 		s.mu.Unlock()
-		if pause(ctx, latency) != nil {
+		if sleep(ctx, latency) != nil {
 			return call.Response{Code: "no_primary"}
 		}
 	}
 	defer s.mu.Unlock()
 	if s.intercept != nil {
-		if a, ok := s.intercept(s, req); ok {
-			return a
+		if resp, ok := s.intercept(s, req); ok {
+			return resp
 		}
 	}
 	return s.execute(req)
@@ -84,7 +84,7 @@ func (s *fakeStore) execute(req call.Request) call.Response {
 		return call.Response{Status: http.StatusOK, ETag: old.etag, Body: []byte(old.value)}
 	case req.ID != "" && known:
 		return call.Response{Status: http.StatusNoContent, ETag: etag}
-	case req.Match != "" && req.Match != old.etag, req.Absent && exists:
+	case req.IfMatch != "" && req.IfMatch != old.etag, req.IfAbsent && exists:
 		return call.Response{Status: http.StatusPreconditionFailed, Code: "precondition_failed"}
 	}
 	etag = s.set(req.Key, string(req.Body))
@@ -142,9 +142,9 @@ func (s *fakeStore) revert(what, name string) error {
 
 func (s *fakeStore) Kill(name string) error          { return s.inject("kill", name) }
 func (s *fakeStore) Terminate(name string) error     { return s.inject("terminate", name) }
-func (s *fakeStore) Stop(name string) error          { return s.inject("stop", name) }
+func (s *fakeStore) Suspend(name string) error       { return s.inject("stop", name) }
 func (s *fakeStore) Start(name string) error         { return s.revert("start", name) }
-func (s *fakeStore) Cont(name string) error          { return s.revert("cont", name) }
+func (s *fakeStore) Resume(name string) error        { return s.revert("cont", name) }
 func (s *fakeStore) WaitReady(context.Context) error { return s.revert("ready", "") }
 func (s *fakeStore) Remove(_ context.Context, keys []string) error {
 	s.mu.Lock()
@@ -169,18 +169,20 @@ func (s *fakeStore) Items(_ context.Context, prefix string) (all []wire.Item, er
 	return all, nil
 }
 
-// linked is a store that supports partitions and switchover.
-type linked struct{ *fakeStore }
+// partitionableStore is a store that supports partitions and switchover.
+type partitionableStore struct{ *fakeStore }
 
-func (l linked) Cut(name string) error            { return l.inject("cut", name) }
-func (l linked) Heal(name string) error           { return l.revert("heal", name) }
-func (l linked) Switchover(context.Context) error { return l.inject("switchover", l.primary) }
+func (s partitionableStore) Partition(name string) error { return s.inject("cut", name) }
+func (s partitionableStore) Heal(name string) error      { return s.revert("heal", name) }
+func (s partitionableStore) Switchover(context.Context) error {
+	return s.inject("switchover", s.primary)
+}
 
 func options(s *fakeStore, kind string) Options {
 	return Options{
-		Kind: KindOf(kind), Trials: 1, Writers: 4, Readers: 3, Settle: 100 * time.Millisecond, Down: time.Second,
-		After: 50 * time.Millisecond, Think: time.Millisecond, Limit: 5 * time.Second,
-		Prefix: "b/", Open: s.Open, Named: true, Conditional: true,
+		Kind: KindByName(kind), Trials: 1, Writers: 4, Readers: 3, SettleTime: 100 * time.Millisecond, Downtime: time.Second,
+		Cooldown: 50 * time.Millisecond, ThinkTime: time.Millisecond, Timeout: 5 * time.Second,
+		Prefix: "b/", Open: s.Open, IdempotencyKeys: true, Conditional: true,
 	}
 }
 
@@ -188,7 +190,7 @@ func options(s *fakeStore, kind string) Options {
 func run(t *testing.T, c Cluster, opts Options) (trials []Trial, err error) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		err = Run(t.Context(), c, opts, func(one Trial) { trials = append(trials, one) })
+		err = Run(t.Context(), c, opts, func(result Trial) { trials = append(trials, result) })
 	})
 	return trials, err
 }

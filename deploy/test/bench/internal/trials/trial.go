@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	pollPause = 5 * time.Millisecond
+	pollInterval = 5 * time.Millisecond
 	// verifyTimeout bounds reading back and deleting a trial's keys.
 	verifyTimeout = 30 * time.Second
 )
@@ -26,7 +26,7 @@ type trial struct {
 	readers []*reader
 
 	injectedAt time.Time
-	returned   time.Time // when the fault was reverted
+	revertedAt time.Time // when the fault was reverted
 }
 
 // writer is a worker that owns a set of keys.
@@ -34,7 +34,7 @@ type writer interface {
 	client
 	// sample returns a key and the bounds on the value that a read may return. greatest must be called after the read.
 	// -1 means that the key is absent.
-	sample() (key string, least int, greatest func() int)
+	sample() (key string, lower int, upper func() int)
 	// expect calls found for each key that must exist after the trial.
 	expect(found func(key string, value int, etag string))
 }
@@ -62,7 +62,7 @@ func newTrial(opts Options, number int) *trial {
 }
 
 func (t *trial) worker() *worker {
-	w := &worker{caller: t.opts.Open(), named: t.opts.Named, codes: map[string]int{}}
+	w := &worker{caller: t.opts.Open(), useIdempotencyKeys: t.opts.IdempotencyKeys, codes: map[string]int{}}
 	t.workers = append(t.workers, w)
 	return w
 }
@@ -105,7 +105,7 @@ func (t *trial) underLoad(ctx context.Context, c Cluster) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var stop atomic.Bool
-	var running sync.WaitGroup
+	var wg sync.WaitGroup
 	clients := make([]client, 0, len(t.workers))
 	for _, w := range t.writers {
 		clients = append(clients, w)
@@ -113,14 +113,14 @@ func (t *trial) underLoad(ctx context.Context, c Cluster) error {
 	for _, r := range t.readers {
 		clients = append(clients, r)
 	}
-	for _, one := range clients {
-		running.Go(func() {
+	for _, cl := range clients {
+		wg.Go(func() {
 			for !stop.Load() && ctx.Err() == nil {
-				if err := one.step(ctx); err != nil {
+				if err := cl.step(ctx); err != nil {
 					cancel(err)
 				}
-				if t.opts.Think > 0 {
-					_ = pause(ctx, t.opts.Think)
+				if t.opts.ThinkTime > 0 {
+					_ = sleep(ctx, t.opts.ThinkTime)
 				}
 			}
 		})
@@ -133,9 +133,9 @@ func (t *trial) underLoad(ctx context.Context, c Cluster) error {
 		cancel(err)
 	}
 	stop.Store(true)
-	limit := time.AfterFunc(t.opts.Limit, func() { cancel(fmt.Errorf("a request did not complete within %s", t.opts.Limit)) })
-	defer limit.Stop()
-	running.Wait()
+	timer := time.AfterFunc(t.opts.Timeout, func() { cancel(fmt.Errorf("a request did not complete within %s", t.opts.Timeout)) })
+	defer timer.Stop()
+	wg.Wait()
 	if err == nil {
 		err = context.Cause(ctx)
 	}
@@ -144,67 +144,67 @@ func (t *trial) underLoad(ctx context.Context, c Cluster) error {
 
 // injectAndRecover lets the load settle, injects the fault, and waits for full recovery.
 func (t *trial) injectAndRecover(ctx context.Context, c Cluster) (err error) {
-	if err := pause(ctx, t.opts.Settle+rand.N(t.opts.Settle+1)); err != nil {
+	if err := sleep(ctx, t.opts.SettleTime+rand.N(t.opts.SettleTime+1)); err != nil {
 		return err
 	}
-	t.Struck, _, err = c.Primary(ctx)
+	t.Victim, _, err = c.Primary(ctx)
 	if err != nil {
 		return fmt.Errorf("find the primary: %w", err)
 	}
 	t.injectedAt = time.Now()
-	if err := t.opts.Kind.inject(ctx, c, t.Struck); err != nil {
-		return fmt.Errorf("%s %s: %w", t.opts.Kind.Name, t.Struck, err)
+	if err := t.opts.Kind.inject(ctx, c, t.Victim); err != nil {
+		return fmt.Errorf("%s %s: %w", t.opts.Kind.Name, t.Victim, err)
 	}
 	if err := t.awaitSuccessor(ctx, c); err != nil {
 		return err
 	}
-	if t.opts.Kind.Lasts {
-		if err := pause(ctx, time.Until(t.injectedAt.Add(t.opts.Down))); err != nil {
+	if t.opts.Kind.Sustained {
+		if err := sleep(ctx, time.Until(t.injectedAt.Add(t.opts.Downtime))); err != nil {
 			return err
 		}
 	}
-	t.returned = time.Now()
+	t.revertedAt = time.Now()
 	if t.opts.Kind.revert != nil {
-		if err := t.opts.Kind.revert(ctx, c, t.Struck); err != nil {
-			return fmt.Errorf("let %s return: %w", t.Struck, err)
+		if err := t.opts.Kind.revert(ctx, c, t.Victim); err != nil {
+			return fmt.Errorf("let %s return: %w", t.Victim, err)
 		}
 	}
-	ready, cancel := context.WithTimeout(ctx, t.opts.Limit)
+	readyCtx, cancel := context.WithTimeout(ctx, t.opts.Timeout)
 	defer cancel()
-	if err := c.WaitReady(ready); err != nil {
-		return fmt.Errorf("after the return of %s: %w", t.Struck, err)
+	if err := c.WaitReady(readyCtx); err != nil {
+		return fmt.Errorf("after the return of %s: %w", t.Victim, err)
 	}
-	return pause(ctx, t.opts.After)
+	return sleep(ctx, t.opts.Cooldown)
 }
 
 var errUnchanged = errors.New("it is still the primary")
 
 // awaitSuccessor waits until another node is the primary and every worker has completed a request since.
 func (t *trial) awaitSuccessor(ctx context.Context, c Cluster) error {
-	limit, cancel := context.WithTimeout(ctx, t.opts.Limit)
+	waitCtx, cancel := context.WithTimeout(ctx, t.opts.Timeout)
 	defer cancel()
 	cause := errUnchanged
 	for {
-		name, _, err := c.Primary(limit)
-		if err == nil && name != t.Struck {
+		name, _, err := c.Primary(waitCtx)
+		if err == nil && name != t.Victim {
 			t.Successor = name
 			break
 		}
-		if limit.Err() != nil {
-			return fmt.Errorf("no node took over from %s within %s: %w", t.Struck, t.opts.Limit, cause)
+		if waitCtx.Err() != nil {
+			return fmt.Errorf("no node took over from %s within %s: %w", t.Victim, t.opts.Timeout, cause)
 		}
 		cause = err
 		if err == nil {
 			cause = errUnchanged
 		}
-		_ = pause(limit, pollPause) // the timeout is checked above
+		_ = sleep(waitCtx, pollInterval) // the timeout is checked above
 	}
-	taken := time.Now()
+	promotedAt := time.Now()
 	for _, w := range t.workers {
-		for w.lastSuccess().Before(taken) {
-			if pause(limit, pollPause) != nil {
+		for w.lastSuccess().Before(promotedAt) {
+			if sleep(waitCtx, pollInterval) != nil {
 				return fmt.Errorf("a client was not served again within %s; last error: %s",
-					t.opts.Limit, w.lastFailure())
+					t.opts.Timeout, w.lastFailure())
 			}
 		}
 	}

@@ -26,57 +26,57 @@ type Cluster interface {
 
 	Kill(name string) error // SIGKILL
 	Terminate(name string) error
-	Start(name string) error // restarts an exited process
-	Stop(name string) error  // suspends the process
-	Cont(name string) error
+	Start(name string) error   // restarts an exited process
+	Suspend(name string) error // suspends the process
+	Resume(name string) error
 }
 
 // Options configures the trials. Readers, Settle, After, Down and Think are optional.
 type Options struct {
-	Kind    Kind
-	Trials  int
-	Writers int
-	Readers int
-	Settle  time.Duration // load before each fault, plus up to 100% jitter
-	Down    time.Duration // duration of a suspension or partition
-	After   time.Duration // load after recovery
-	Think   time.Duration // delay between a worker's requests
-	Limit   time.Duration // timeout for the failover and for the node's recovery
+	Kind       Kind
+	Trials     int
+	Writers    int
+	Readers    int
+	SettleTime time.Duration // load before each fault, plus up to 100% jitter
+	Downtime   time.Duration // duration of a suspension or partition
+	Cooldown   time.Duration // load after recovery
+	ThinkTime  time.Duration // delay between a worker's requests
+	Timeout    time.Duration // timeout for the failover and for the node's recovery
 	// Prefix is prepended to all keys. It must be unique among runs on the same cluster.
 	Prefix string
 	// Open returns a caller for one worker.
 	Open func() call.Caller
-	// Named enables client-supplied idempotency keys, and Conditional enables conditional writes.
-	Named, Conditional bool
+	// IdempotencyKeys enables client-supplied idempotency keys, and Conditional enables conditional writes.
+	IdempotencyKeys, Conditional bool
 }
 
 // Trial is the result of one fault injection. Times are in milliseconds. A pause is the time between two successful
 // requests of one worker. Only pauses that end after the fault count.
 type Trial struct {
-	Struck     string         `json:"struck"`
-	Successor  string         `json:"successor"`
-	Quiet      float64        `json:"quiet_pause_ms"`  // longest pause before the fault, a measure of machine noise
-	WritePause float64        `json:"write_pause_ms"`  // longest pause of any writer
-	ReadPause  float64        `json:"read_pause_ms"`   // longest pause of any reader
-	Return     float64        `json:"return_pause_ms"` // longest pause ending after the node returned
-	Outage     float64        `json:"outage_ms"`       // longest period without any successful write
-	Pauses     []float64      `json:"pauses_ms"`       // longest pause of each worker
-	Writes     int            `json:"writes"`          // acknowledged
-	Reads      int            `json:"reads"`           // successful
-	Repeats    int            `json:"repeats"`         // deliberate replays of acknowledged writes
-	Failed     int            `json:"failed"`          // failed attempts
-	Codes      map[string]int `json:"codes"`           // failed attempts by error code
-	Examples   []string       `json:"examples"`        // a sample of the failures
-	Lost       []string       `json:"lost"`            // acknowledged writes that are missing
-	Doubled    []string       `json:"doubled"`         // writes that were applied twice
-	Stale      []string       `json:"stale"`           // reads that missed a previously acknowledged write
+	Victim        string         `json:"struck"`
+	Successor     string         `json:"successor"`
+	BaselinePause float64        `json:"quiet_pause_ms"`  // longest pause before the fault, a measure of machine noise
+	WritePause    float64        `json:"write_pause_ms"`  // longest pause of any writer
+	ReadPause     float64        `json:"read_pause_ms"`   // longest pause of any reader
+	RejoinPause   float64        `json:"return_pause_ms"` // longest pause ending after the node returned
+	Outage        float64        `json:"outage_ms"`       // longest period without any successful write
+	Pauses        []float64      `json:"pauses_ms"`       // longest pause of each worker
+	Writes        int            `json:"writes"`          // acknowledged
+	Reads         int            `json:"reads"`           // successful
+	Replays       int            `json:"repeats"`         // deliberate replays of acknowledged writes
+	Failed        int            `json:"failed"`          // failed attempts
+	Codes         map[string]int `json:"codes"`           // failed attempts by error code
+	Examples      []string       `json:"examples"`        // a sample of the failures
+	Lost          []string       `json:"lost"`            // acknowledged writes that are missing
+	Duplicated    []string       `json:"doubled"`         // writes that were applied twice
+	Stale         []string       `json:"stale"`           // reads that missed a previously acknowledged write
 }
 
-// Longest returns the longest pause of any worker.
-func (t *Trial) Longest() float64 { return max(t.WritePause, t.ReadPause) }
+// MaxPause returns the longest pause of any worker.
+func (t *Trial) MaxPause() float64 { return max(t.WritePause, t.ReadPause) }
 
-// Broken reports whether a consistency guarantee was violated.
-func (t *Trial) Broken() bool { return len(t.Lost)+len(t.Doubled)+len(t.Stale) > 0 }
+// HasViolations reports whether a consistency guarantee was violated.
+func (t *Trial) HasViolations() bool { return len(t.Lost)+len(t.Duplicated)+len(t.Stale) > 0 }
 
 // Run runs the trials and calls done with each result.
 func Run(ctx context.Context, c Cluster, opts Options, done func(Trial)) error {
@@ -90,8 +90,8 @@ func Run(ctx context.Context, c Cluster, opts Options, done func(Trial)) error {
 	return nil
 }
 
-// pause sleeps for d or until ctx is done.
-func pause(ctx context.Context, d time.Duration) error {
+// sleep sleeps for d or until ctx is done.
+func sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-ctx.Done():
 		return ctx.Err()

@@ -25,14 +25,14 @@ func TestKinds_InjectAndRevert(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			s := newStore()
 			opts := options(s, kind)
-			opts.Settle = 0
-			trials, err := run(t, linked{s}, opts)
+			opts.SettleTime = 0
+			trials, err := run(t, partitionableStore{s}, opts)
 			require.NoError(t, err)
 			require.Equal(t, want, strings.Join(s.calls, ", "))
-			require.Equal(t, []string{"app1", "app2"}, []string{trials[0].Struck, trials[0].Successor})
+			require.Equal(t, []string{"app1", "app2"}, []string{trials[0].Victim, trials[0].Successor})
 			// Load continues throughout a lasting fault. Each writer step takes 2 to 3ms.
-			steps := 1 + int(opts.Down/(3*time.Millisecond))
-			require.Equal(t, opts.Kind.Lasts, trials[0].Writes/opts.Writers > steps, "%d writes", trials[0].Writes)
+			steps := 1 + int(opts.Downtime/(3*time.Millisecond))
+			require.Equal(t, opts.Kind.Sustained, trials[0].Writes/opts.Writers > steps, "%d writes", trials[0].Writes)
 		})
 	}
 	require.Equal(t, []string{"kill", "stop", "cut", "term", "switchover", "both"}, KindNames())
@@ -43,18 +43,18 @@ func TestRun_CleanFailover(t *testing.T) {
 	trials, err := run(t, s, func() Options { o := options(s, "kill"); o.Trials = 2; return o }())
 	require.NoError(t, err)
 	require.Len(t, trials, 2)
-	require.Equal(t, "app2", trials[1].Struck)
+	require.Equal(t, "app2", trials[1].Victim)
 	for _, tr := range trials {
 		require.Zero(t, tr.Failed, tr.Examples)
-		require.False(t, tr.Broken(), "%+v", tr)
+		require.False(t, tr.HasViolations(), "%+v", tr)
 		for _, pause := range append([]float64{tr.WritePause, tr.ReadPause, tr.Outage}, tr.Pauses...) {
 			require.InDelta(t, 51, pause, 3)
 		}
 		require.Len(t, tr.Pauses, 7)
-		require.InDelta(t, 2, tr.Quiet, 1)
-		require.Positive(t, tr.Repeats)
+		require.InDelta(t, 2, tr.BaselinePause, 1)
+		require.Positive(t, tr.Replays)
 		require.Positive(t, tr.Reads)
-		require.Greater(t, tr.Writes, tr.Repeats)
+		require.Greater(t, tr.Writes, tr.Replays)
 	}
 	require.Empty(t, s.keys, "a trial leaves nothing behind")
 }
@@ -78,10 +78,12 @@ func TestRun_FailuresAreNotViolations(t *testing.T) {
 	reject := func(*fakeStore, call.Request) call.Response {
 		return call.Response{Status: 503, Code: "no_primary", Detail: "later"}
 	}
-	lose := func(*fakeStore, call.Request) call.Response { return call.Response{Code: call.NoResponse, Sent: true} }
+	lose := func(*fakeStore, call.Request) call.Response {
+		return call.Response{Code: call.NoResponse, MaybeApplied: true}
+	}
 	loseApplied := func(s *fakeStore, req call.Request) call.Response {
 		s.execute(req)
-		return call.Response{Code: call.NoResponse, Sent: true}
+		return call.Response{Code: call.NoResponse, MaybeApplied: true}
 	}
 	for name, c := range map[string]struct {
 		code     string
@@ -101,7 +103,7 @@ func TestRun_FailuresAreNotViolations(t *testing.T) {
 			require.Len(t, tr.Examples, maxTrialExamples)
 			require.Contains(t, tr.Examples[0], "PUT b/0/w")
 			require.Contains(t, tr.Examples[0], ": "+c.code+": ")
-			require.False(t, tr.Broken(), "%+v", tr)
+			require.False(t, tr.HasViolations(), "%+v", tr)
 		})
 	}
 }
@@ -109,7 +111,7 @@ func TestRun_FailuresAreNotViolations(t *testing.T) {
 func TestRun_RetriesUnknownOutcomeWithKey(t *testing.T) {
 	for _, applied := range []bool{false, true} {
 		s := newStore()
-		asked := 0
+		calls := 0
 		lose := failing(7, func(s *fakeStore, req call.Request) call.Response {
 			key := req.ID
 			if key == "" {
@@ -119,43 +121,43 @@ func TestRun_RetriesUnknownOutcomeWithKey(t *testing.T) {
 				req.ID = key
 				s.execute(req)
 			}
-			return call.Response{Status: 504, Code: "outcome_unknown", Key: key, Sent: true}
+			return call.Response{Status: 504, Code: "outcome_unknown", Key: key, MaybeApplied: true}
 		})
 		s.intercept = func(s *fakeStore, req call.Request) (call.Response, bool) {
 			if strings.HasPrefix(req.ID, "us1.") {
-				asked++
+				calls++
 				return call.Response{}, false
 			}
 			return lose(s, req)
 		}
 		tr := runOne(t, s)
-		require.Positive(t, asked)
-		require.GreaterOrEqual(t, tr.Codes["outcome_unknown"], asked)
-		require.False(t, tr.Broken(), "%+v", tr)
+		require.Positive(t, calls)
+		require.GreaterOrEqual(t, tr.Codes["outcome_unknown"], calls)
+		require.False(t, tr.HasViolations(), "%+v", tr)
 	}
 }
 
 func TestRun_DetectsLostAndDuplicatedWrites(t *testing.T) {
 	const counter, once = "b/0/w0/counter", "b/0/w1/once/"
 	for name, c := range map[string]struct {
-		onFailover           func(*fakeStore)
-		lost, doubled, stale string
+		onFailover              func(*fakeStore)
+		lost, duplicated, stale string
 	}{
 		"write lost":         {onFailover: func(s *fakeStore) { delete(s.keys, once+"0") }, lost: once + "0: value 0 was acknowledged, but the key is missing"},
 		"write changed":      {onFailover: func(s *fakeStore) { s.set(once+"0", "7") }, lost: once + `0: value 0 was acknowledged, but found "7"`},
-		"write duplicated":   {onFailover: func(s *fakeStore) { s.set(once+"0", "0") }, doubled: once + "0: value 0 was written as "},
+		"write duplicated":   {onFailover: func(s *fakeStore) { s.set(once+"0", "0") }, duplicated: once + "0: value 0 was written as "},
 		"counter lost":       {onFailover: func(s *fakeStore) { delete(s.keys, counter) }, lost: counter + ": value "},
 		"counter regressed":  {onFailover: func(s *fakeStore) { s.set(counter, "1") }, lost: counter + ": value "},
-		"counter jumped":     {onFailover: func(s *fakeStore) { s.set(counter, "999") }, doubled: counter + ": value 999 was applied twice"},
-		"counter duplicated": {onFailover: func(s *fakeStore) { s.set(counter, s.keys[counter].value) }, doubled: counter + ": value "},
-		"unexpected key":     {onFailover: func(s *fakeStore) { s.set("b/0/x", "1") }, doubled: "b/0/x exists, but no write to it was acknowledged"},
+		"counter jumped":     {onFailover: func(s *fakeStore) { s.set(counter, "999") }, duplicated: counter + ": value 999 was applied twice"},
+		"counter duplicated": {onFailover: func(s *fakeStore) { s.set(counter, s.keys[counter].value) }, duplicated: counter + ": value "},
+		"unexpected key":     {onFailover: func(s *fakeStore) { s.set("b/0/x", "1") }, duplicated: "b/0/x exists, but no write to it was acknowledged"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStore()
 			s.onFailover = c.onFailover
-			tr := runOne(t, s, func(o *Options) { o.Writers = 2; o.After = 500 * time.Millisecond })
-			require.True(t, tr.Broken())
-			for want, got := range map[string][]string{c.lost: tr.Lost, c.doubled: tr.Doubled} {
+			tr := runOne(t, s, func(o *Options) { o.Writers = 2; o.Cooldown = 500 * time.Millisecond })
+			require.True(t, tr.HasViolations())
+			for want, got := range map[string][]string{c.lost: tr.Lost, c.duplicated: tr.Duplicated} {
 				if want != "" {
 					require.Contains(t, strings.Join(got, "\n"), want)
 				}
@@ -163,8 +165,8 @@ func TestRun_DetectsLostAndDuplicatedWrites(t *testing.T) {
 			if c.lost == "" {
 				require.Empty(t, tr.Lost)
 			}
-			if c.doubled == "" {
-				require.Empty(t, tr.Doubled)
+			if c.duplicated == "" {
+				require.Empty(t, tr.Duplicated)
 			}
 		})
 	}
@@ -177,22 +179,22 @@ func TestRun_DetectsMissingDeduplication(t *testing.T) {
 		return s.execute(req), true
 	}
 	tr := runOne(t, s)
-	require.Contains(t, strings.Join(tr.Doubled, "\n"), "was re-evaluated and rejected")
-	require.Contains(t, strings.Join(tr.Doubled, "\n"), "was applied as ")
+	require.Contains(t, strings.Join(tr.Duplicated, "\n"), "was re-evaluated and rejected")
+	require.Contains(t, strings.Join(tr.Duplicated, "\n"), "was applied as ")
 	require.Positive(t, tr.Codes["precondition_failed"])
 }
 
 func TestRun_DetectsAppliedRejection(t *testing.T) {
 	s := newStore()
 	s.intercept = failing(20, func(s *fakeStore, req call.Request) call.Response {
-		if req.Match == "" {
+		if req.IfMatch == "" {
 			return s.execute(req)
 		}
 		s.execute(req)
 		return call.Response{Status: http.StatusPreconditionFailed, Code: "precondition_failed"}
 	})
-	tr := runOne(t, s, func(o *Options) { o.Named = false })
-	require.Contains(t, strings.Join(tr.Doubled, "\n"), "or despite a rejection")
+	tr := runOne(t, s, func(o *Options) { o.IdempotencyKeys = false })
+	require.Contains(t, strings.Join(tr.Duplicated, "\n"), "or despite a rejection")
 	require.Equal(t, tr.Failed, tr.Codes["precondition_failed"])
 	require.Positive(t, tr.Failed)
 }
@@ -234,11 +236,11 @@ func TestRun_WithoutPreconditionsOrIdempotencyKeys(t *testing.T) {
 	s := newStore()
 	s.intercept = failing(9, func(s *fakeStore, req call.Request) call.Response {
 		s.execute(req)
-		return call.Response{Code: call.NoResponse, Sent: true}
+		return call.Response{Code: call.NoResponse, MaybeApplied: true}
 	})
-	tr := runOne(t, s, func(o *Options) { o.Named, o.Conditional = false, false })
-	require.False(t, tr.Broken(), "retrying a write after a lost response is not a violation: %+v", tr)
-	require.Zero(t, tr.Repeats)
+	tr := runOne(t, s, func(o *Options) { o.IdempotencyKeys, o.Conditional = false, false })
+	require.False(t, tr.HasViolations(), "retrying a write after a lost response is not a violation: %+v", tr)
+	require.Zero(t, tr.Replays)
 	require.Positive(t, tr.Failed)
 }
 
@@ -261,11 +263,11 @@ func TestRun_FatalErrors(t *testing.T) {
 			s.items = func([]wire.Item) ([]wire.Item, error) { return nil, errors.New("the replicas differ") }
 		},
 		"find the primary: no primary is serving": func(s *fakeStore, o *Options) {
-			o.Settle, s.down = 0, true
+			o.SettleTime, s.down = 0, true
 		},
-		"*trials.fakeStore does not support partitions":    func(_ *fakeStore, o *Options) { o.Kind = KindOf("cut") },
-		"*trials.fakeStore does not have several monitors": func(_ *fakeStore, o *Options) { o.Kind = KindOf("both") },
-		"*trials.fakeStore does not support switchover":    func(_ *fakeStore, o *Options) { o.Kind = KindOf("switchover") },
+		"*trials.fakeStore does not support partitions":    func(_ *fakeStore, o *Options) { o.Kind = KindByName("cut") },
+		"*trials.fakeStore does not have several monitors": func(_ *fakeStore, o *Options) { o.Kind = KindByName("both") },
+		"*trials.fakeStore does not support switchover":    func(_ *fakeStore, o *Options) { o.Kind = KindByName("switchover") },
 	} {
 		t.Run(want, func(t *testing.T) {
 			s := newStore()

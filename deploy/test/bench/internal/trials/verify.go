@@ -12,27 +12,27 @@ import (
 
 // verify compares the map's contents with the acknowledged writes.
 func (t *trial) verify(items []wire.Item) {
-	t.Lost, t.Doubled, t.Stale = []string{}, []string{}, []string{}
-	have := make(map[string]wire.Item, len(items))
+	t.Lost, t.Duplicated, t.Stale = []string{}, []string{}, []string{}
+	stored := make(map[string]wire.Item, len(items))
 	for _, it := range items {
-		have[it.Key] = it
+		stored[it.Key] = it
 	}
 	for _, w := range t.writers {
 		w.expect(func(key string, want int, etag string) {
-			it, exists := have[key]
-			delete(have, key)
+			it, exists := stored[key]
+			delete(stored, key)
 			switch {
 			case !exists:
 				t.Lost = append(t.Lost, fmt.Sprintf("%s: value %d was acknowledged, but the key is missing", key, want))
 			case it.Value == nil || *it.Value != strconv.Itoa(want):
 				t.Lost = append(t.Lost, fmt.Sprintf("%s: value %d was acknowledged, but found %s", key, want, text(it)))
 			case etag != "" && it.ETag != etag:
-				t.Doubled = append(t.Doubled, fmt.Sprintf("%s: value %d was written as %s, and again as %s", key, want, etag, it.ETag))
+				t.Duplicated = append(t.Duplicated, fmt.Sprintf("%s: value %d was written as %s, and again as %s", key, want, etag, it.ETag))
 			}
 		})
 	}
-	for _, key := range slices.Sorted(maps.Keys(have)) {
-		t.Doubled = append(t.Doubled, key+" exists, but no write to it was acknowledged")
+	for _, key := range slices.Sorted(maps.Keys(stored)) {
+		t.Duplicated = append(t.Duplicated, key+" exists, but no write to it was acknowledged")
 	}
 }
 
@@ -48,9 +48,9 @@ func (t *trial) sum() {
 	t.Codes = map[string]int{}
 	var writes []time.Time
 	for i, w := range t.workers {
-		t.Quiet = max(t.Quiet, longestPause(w.successes, time.Time{}, t.injectedAt))
+		t.BaselinePause = max(t.BaselinePause, longestPause(w.successes, time.Time{}, t.injectedAt))
 		pause := longestPause(w.successes, t.injectedAt, time.Time{})
-		t.Return = max(t.Return, longestPause(w.successes, t.returned, time.Time{}))
+		t.RejoinPause = max(t.RejoinPause, longestPause(w.successes, t.revertedAt, time.Time{}))
 		t.Pauses = append(t.Pauses, pause)
 		if i < len(t.writers) { // writers come first
 			t.WritePause = max(t.WritePause, pause)
@@ -60,14 +60,14 @@ func (t *trial) sum() {
 			t.ReadPause = max(t.ReadPause, pause)
 			t.Reads += len(w.successes)
 		}
-		t.Repeats += w.repeats
+		t.Replays += w.replays
 		for code, n := range w.codes {
 			t.Codes[code] += n
 			t.Failed += n
 		}
 		t.Examples = append(t.Examples, w.examples...)
 		t.Lost = append(t.Lost, w.lost...)
-		t.Doubled = append(t.Doubled, w.doubled...)
+		t.Duplicated = append(t.Duplicated, w.duplicated...)
 		t.Stale = append(t.Stale, w.stale...)
 	}
 	slices.SortFunc(writes, time.Time.Compare)

@@ -16,24 +16,24 @@ import (
 // maxExamples limits the failures per worker that are recorded in full.
 const maxExamples = 2
 
-// retryPause is the backoff after a failure.
-const retryPause = 5 * time.Millisecond
+// retryBackoff is the backoff after a failure.
+const retryBackoff = 5 * time.Millisecond
 
 // worker holds the state common to writers and readers: a caller and the history of its responses. Except for the
 // atomic fields, it is owned by one goroutine.
 type worker struct {
-	caller call.Caller
-	named  bool
+	caller             call.Caller
+	useIdempotencyKeys bool
 
 	latest  atomic.Int64           // time of the latest success in Unix nanoseconds
 	failure atomic.Pointer[string] // latest failure
 
 	successes []time.Time
-	repeats   int
+	replays   int
 	codes     map[string]int
 	examples  []string
 
-	lost, doubled, stale []string
+	lost, duplicated, stale []string
 }
 
 func (w *worker) lastSuccess() time.Time { return time.Unix(0, w.latest.Load()) }
@@ -45,19 +45,19 @@ func (w *worker) lastFailure() string {
 	return "nothing"
 }
 
-func (w *worker) succeeded() {
+func (w *worker) recordSuccess() {
 	now := time.Now()
 	w.successes = append(w.successes, now)
 	w.latest.Store(now.UnixNano())
 }
 
-func (w *worker) failed(req call.Request, a call.Response) {
-	code := a.Code
+func (w *worker) recordFailure(req call.Request, resp call.Response) {
+	code := resp.Code
 	if code == "" {
-		code = "http_" + strconv.Itoa(a.Status)
+		code = "http_" + strconv.Itoa(resp.Status)
 	}
 	w.codes[code]++
-	text := fmt.Sprintf("%s %s %s: %s: %s", time.Now().Format("15:04:05.000"), req.Method, req.Key, code, a.Detail)
+	text := fmt.Sprintf("%s %s %s: %s: %s", time.Now().Format("15:04:05.000"), req.Method, req.Key, code, resp.Detail)
 	w.failure.Store(&text)
 	if len(w.examples) < maxExamples {
 		w.examples = append(w.examples, text)
@@ -78,25 +78,25 @@ func (w *worker) retry(ctx context.Context, req call.Request, final ...int) (out
 		if err := ctx.Err(); err != nil {
 			return outcome{}, err
 		}
-		a := w.caller.Call(ctx, req)
-		if a.Success() || slices.Contains(final, a.Status) {
-			return outcome{a, ambiguous}, nil
+		resp := w.caller.Call(ctx, req)
+		if resp.Success() || slices.Contains(final, resp.Status) {
+			return outcome{resp, ambiguous}, nil
 		}
 		if err := ctx.Err(); err != nil {
 			return outcome{}, err // the trial failed, not the request
 		}
-		w.failed(req, a)
-		ambiguous = ambiguous || a.Sent
-		if a.Key != "" && w.named {
-			req.ID = a.Key
+		w.recordFailure(req, resp)
+		ambiguous = ambiguous || resp.MaybeApplied
+		if resp.Key != "" && w.useIdempotencyKeys {
+			req.ID = resp.Key
 		}
-		_ = pause(ctx, retryPause)
+		_ = sleep(ctx, retryBackoff)
 	}
 }
 
 // id returns a new idempotency key, or "" if they are disabled.
 func (w *worker) id() string {
-	if !w.named {
+	if !w.useIdempotencyKeys {
 		return ""
 	}
 	return fmt.Sprintf("bench-%016x%016x", rand.Uint64(), rand.Uint64())
@@ -108,15 +108,15 @@ func (w *worker) replay(ctx context.Context, req call.Request, etag string) erro
 	if err != nil {
 		return err
 	}
-	w.repeats++
+	w.replays++
 	switch {
 	case out.Status == http.StatusPreconditionFailed:
-		w.failed(req, out.Response)
-		w.doubled = append(w.doubled, fmt.Sprintf("%s: the replay of %s was re-evaluated and rejected", req.Key, etag))
+		w.recordFailure(req, out.Response)
+		w.duplicated = append(w.duplicated, fmt.Sprintf("%s: the replay of %s was re-evaluated and rejected", req.Key, etag))
 	case out.ETag != etag:
-		w.doubled = append(w.doubled, fmt.Sprintf("%s: the replay of %s was applied as %s", req.Key, etag, out.ETag))
+		w.duplicated = append(w.duplicated, fmt.Sprintf("%s: the replay of %s was applied as %s", req.Key, etag, out.ETag))
 	default:
-		w.succeeded()
+		w.recordSuccess()
 	}
 	return nil
 }
