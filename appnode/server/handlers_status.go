@@ -244,7 +244,12 @@ func (a *statusAPI) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	if readyErr != nil || (rejection != "" && hb.State == protocol.StateSpare) {
 		status = http.StatusServiceUnavailable
 	}
-	a.Respond(w, r, status, readiness{a.Process.Name, hb.State, cmp.Or(rejection, problem.Text(readyErr)), a.node.Rejection().Code})
+	a.Respond(w, r, status, readiness{
+		Name:      a.Process.Name,
+		State:     hb.State,
+		Reason:    cmp.Or(rejection, problem.Text(readyErr)),
+		Rejection: a.node.Rejection().Code,
+	})
 }
 
 // checkReady returns an error if a node is not ready. Stray replicas and those of an asynchronous standby do not

@@ -114,7 +114,12 @@ type replicaManager struct {
 
 // openReplicas opens the journals of all maps in the data directory. [replicaManager.Run] starts the replicas.
 func openReplicas(o replicaManagerOptions) (*replicaManager, error) {
-	m := &replicaManager{opts: o, reconcileNeeded: wake.NewNotifier(), straysFound: wake.NewNotifier(), fatal: make(chan error, 1)}
+	m := &replicaManager{
+		opts:            o,
+		reconcileNeeded: wake.NewNotifier(),
+		straysFound:     wake.NewNotifier(),
+		fatal:           make(chan error, 1),
+	}
 	m.byID.Store(&map[protocol.MapID]*localReplica{})
 	ids := slices.Sorted(maps.Keys(o.Dir.Maps()))
 	opened, err := openEach(ids, func(id protocol.MapID) (*localReplica, error) {

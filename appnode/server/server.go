@@ -156,7 +156,8 @@ func Run(ctx context.Context, o Options) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := o.Secure(access.Peer{Role: access.RoleNode, Name: o.Name, UUID: dir.UUID(), Incarnation: dir.Incarnation()}); err != nil {
+	peer := access.Peer{Role: access.RoleNode, Name: o.Name, UUID: dir.UUID(), Incarnation: dir.Incarnation()}
+	if err := o.Secure(peer); err != nil {
 		return err
 	}
 	n := newNode(o, dir)

@@ -789,7 +789,12 @@ func appendLease(b []byte, l *Lease) []byte {
 }
 
 func (d *Decoder) lease() Lease {
-	return Lease{ID: LeaseID(d.Uvarint()), TTL: d.seconds(), Remaining: d.duration(), Keys: decodeList(d, elemInfo{minSize: 1}, d.Text)}
+	return Lease{
+		ID:        LeaseID(d.Uvarint()),
+		TTL:       d.seconds(),
+		Remaining: d.duration(),
+		Keys:      decodeList(d, elemInfo{minSize: 1}, d.Text),
+	}
 }
 
 // AppendLeases appends a lease response.

@@ -150,13 +150,13 @@ func (m ByMap) Watch(ctx context.Context, w *WatchRequest) (Watcher, error) {
 type ErrorService struct{ Err error }
 
 // Range implements [Service].
-func (r ErrorService) Range(context.Context, *RangeRequest) (*RangeResult, error) { return nil, r.Err }
+func (s ErrorService) Range(context.Context, *RangeRequest) (*RangeResult, error) { return nil, s.Err }
 
 // Txn implements [Service].
-func (r ErrorService) Txn(context.Context, *Txn) (*TxnResult, error) { return nil, r.Err }
+func (s ErrorService) Txn(context.Context, *Txn) (*TxnResult, error) { return nil, s.Err }
 
 // Watch implements [Service].
-func (r ErrorService) Watch(context.Context, *WatchRequest) (Watcher, error) { return nil, r.Err }
+func (s ErrorService) Watch(context.Context, *WatchRequest) (Watcher, error) { return nil, s.Err }
 
 // Lease implements [Service].
-func (r ErrorService) Lease(context.Context, *LeaseRequest) (*LeaseResult, error) { return nil, r.Err }
+func (s ErrorService) Lease(context.Context, *LeaseRequest) (*LeaseResult, error) { return nil, s.Err }

@@ -176,7 +176,7 @@ func Text(err error) string {
 // would lose the code of an oversized error.
 const MaxDetail = 8 << 10
 
-// Truncate truncates text, such as long client input, for use in an error message. It returns at most limit bytes,
+// Truncate shortens text, such as long client input, for use in an error message. It returns at most limit bytes,
 // followed by "…" if text was truncated.
 func Truncate(text string, limit int) string {
 	if len(text) <= limit {

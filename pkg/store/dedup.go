@@ -303,7 +303,13 @@ var plainSuccess = &kv.Outcome{Succeeded: true}
 
 // newDedupEntry returns the response to cache for the record that m has just applied.
 func newDedupEntry(record *txnRecord, m *Map, outcome kv.Outcome) dedupEntry {
-	entry := dedupEntry{hash: record.hash, seq: m.position.Seq, revision: m.revision, rejected: record.rejected, outcome: plainSuccess}
+	entry := dedupEntry{
+		hash:     record.hash,
+		seq:      m.position.Seq,
+		revision: m.revision,
+		rejected: record.rejected,
+		outcome:  plainSuccess,
+	}
 	if outcome.Succeeded && outcome.Ops == nil {
 		return entry
 	}

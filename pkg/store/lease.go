@@ -184,8 +184,8 @@ func (l *leases) ttls(entries []*kv.Entry) []time.Duration {
 	return ttls
 }
 
-// Lease returns a lease and reports whether it exists. If keys is true, the result includes the attached keys. Left is
-// not set, because only the primary tracks it.
+// Lease returns a lease and reports whether it exists. If keys is true, the result includes the attached keys.
+// Remaining is not set, because only the primary tracks it.
 func (s *state) Lease(id kv.LeaseID, keys bool) (l kv.Lease, ok bool) {
 	entry, ok := s.leases.get(id)
 	l.ID, l.TTL = id, entry.ttl

@@ -394,7 +394,11 @@ func (d *decoder) leases(text string) error {
 		if in.Err() == nil && (exists || id == 0 || id > kv.MaxLeaseID || seconds > uint64(kv.MaxTTL/time.Second)) {
 			return fmt.Errorf("%w: invalid lease %d with a TTL of %d seconds", errCorrupt, id, seconds)
 		}
-		l := lease{ttl: time.Duration(seconds) * time.Second, perKey: flags&leasePerKey != 0, nonRenewable: flags&leaseNonRenewable != 0}
+		l := lease{
+			ttl:          time.Duration(seconds) * time.Second,
+			perKey:       flags&leasePerKey != 0,
+			nonRenewable: flags&leaseNonRenewable != 0,
+		}
 		if flags&leaseUnrenewed != 0 {
 			l.grantSeq = d.unrenewed(in, flags&leaseStarted != 0)
 		}
@@ -518,7 +522,12 @@ func (m *Map) redo(e *kv.Entry) change {
 func (d *decoder) session(text string) error {
 	in := kv.NewDecoder(text)
 	name := in.Bytes(len(kv.SessionID{}))
-	s := &session{owner: d.m.dedup.owner, startSeq: protocol.Seq(in.Uvarint()), lowest: in.Uvarint(), lastUsed: int64(in.Uvarint())}
+	s := &session{
+		owner:    d.m.dedup.owner,
+		startSeq: protocol.Seq(in.Uvarint()),
+		lowest:   in.Uvarint(),
+		lastUsed: int64(in.Uvarint()),
+	}
 	switch {
 	case in.Err() != nil:
 		return in.Err()

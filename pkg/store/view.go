@@ -78,7 +78,8 @@ func (v *ReadView) Map(limit int64) *Map {
 
 // copy returns a mutable copy of c. The original must never be modified again.
 func (c content) copy() content {
-	return content{cloneEntries(c.tree), c.bytes, leases{cloneTree(c.leases.byID), cloneTree(c.leases.keys), c.leases.unrenewed}}
+	cloned := leases{cloneTree(c.leases.byID), cloneTree(c.leases.keys), c.leases.unrenewed}
+	return content{cloneEntries(c.tree), c.bytes, cloned}
 }
 
 // cloneEntries is like [cloneTree], for a non-nil tree of entries.

@@ -250,7 +250,8 @@ func (r *Replica) Stats() Stats {
 		JournalBytes: r.records.writtenBytes.Load(), LastScrub: r.scrubber.lastScrub.load(),
 	}
 	stats.Sessions, stats.RequestKeys = view.RequestIDCounts()
-	stats.DedupBytes, stats.DedupLimit = view.DedupBytes(), max(store.MinDedupEntryCost, r.published.memory.dedupBudget().Remaining())
+	stats.DedupBytes = view.DedupBytes()
+	stats.DedupLimit = max(store.MinDedupEntryCost, r.published.memory.dedupBudget().Remaining())
 	now := time.Now()
 	if _, at := r.PrimaryLastContact(); !at.IsZero() {
 		stats.ContactAge = now.Sub(at)

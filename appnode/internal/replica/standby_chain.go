@@ -22,7 +22,8 @@ import (
 )
 
 // This file implements the chain topology, in which each standby receives records from the standby before it, its
-// predecessor. The primary then sends each record once instead of once per standby. See docs/deployment.md#replication-topology.
+// predecessor. The primary then sends each record once instead of once per standby.
+// See docs/deployment.md#replication-topology.
 //
 // Only records travel along the chain. Each standby keeps its own stream to the primary for acknowledgements, confirms
 // and the commit seq, so the commit rules are the same as without a chain. If those were relayed too, one slow standby
@@ -220,7 +221,9 @@ func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 
 // relayRecords sends a stream's records to another standby, starting at next. It returns when disconnected is closed,
 // the stream ends or the records are no longer in memory.
-func (s *standby) relayRecords(conn net.Conn, disconnected <-chan struct{}, stream *incomingStream, next protocol.Seq) error {
+func (s *standby) relayRecords(
+	conn net.Conn, disconnected <-chan struct{}, stream *incomingStream, next protocol.Seq,
+) error {
 	for {
 		chunks, appended, err := stream.inbox.chunksFrom(next)
 		if err != nil {

@@ -131,7 +131,9 @@ func (k *kernel) isSetByNode(a netlink.Addr) bool {
 func (k *kernel) isForeign() bool {
 	// Ignore the error, because an interrupted dump must not prevent a renewal.
 	addresses, _ := netlink.AddrList(k.link, netlink.FAMILY_ALL)
-	return slices.ContainsFunc(addresses, func(a netlink.Addr) bool { return addrPrefix(a).Addr() == k.IP && !k.isSetByNode(a) })
+	return slices.ContainsFunc(addresses, func(a netlink.Addr) bool {
+		return addrPrefix(a).Addr() == k.IP && !k.isSetByNode(a)
+	})
 }
 
 // netlinkAddr returns the VIP with a full-length prefix, so that adding it does not affect routing.
