@@ -64,20 +64,20 @@ func (s *Shared) beginRead(ctx context.Context, timeout time.Duration) *meteredR
 }
 
 // Pace implements [store.Pacer].
-func (w *meteredRead) Pace() (err error) {
-	if w.slot != nil {
-		return w.slot.Yield(w.ctx, w.timeout)
+func (m *meteredRead) Pace() (err error) {
+	if m.slot != nil {
+		return m.slot.Yield(m.ctx, m.timeout)
 	}
-	w.slot, err = w.slots.Acquire(w.ctx, access.CallerFromContext(w.ctx), w.timeout)
+	m.slot, err = m.slots.Acquire(m.ctx, access.CallerFromContext(m.ctx), m.timeout)
 	return err
 }
 
-// withView returns a read view whose reads are charged to w.
-func (w *meteredRead) withView(view *store.ReadView) store.MeteredReadView {
-	return view.Metered(&w.meter)
+// withView returns a read view whose reads are charged to m.
+func (m *meteredRead) withView(view *store.ReadView) store.MeteredReadView {
+	return view.Metered(&m.meter)
 }
 
-func (w *meteredRead) end() { w.slot.Release() }
+func (m *meteredRead) end() { m.slot.Release() }
 
 // errNeedsSlot indicates that a write was interrupted because it is expensive. It is never returned to a client.
 var errNeedsSlot = errors.New("expensive write requires the CPU slot")
