@@ -104,7 +104,7 @@ func (r runner) save(ctx context.Context, c backup.Cluster) (result backup.Resul
 	return result, err
 }
 
-// writeAtomically replaces the named file with the output of fill, leaving it untouched if fill fails. The new file is
+// writeAtomically replaces the named file with the output of write, leaving it untouched if write fails. The new file is
 // readable only by its owner. The temporary name is random because the directory may be writable by other users.
 //
 // An incomplete backup is retained but never replaces an existing one; it gets the suffix ".incomplete" instead.

@@ -238,8 +238,8 @@ func TestAdminCommands_ReportRejection(t *testing.T) {
 func TestAdminCommands_ValidateArguments(t *testing.T) {
 	f := newFakeMonitor(t)
 	for _, c := range []struct {
-		args []string
-		why  string
+		args    []string
+		wantErr string
 	}{
 		{[]string{"status", "--to", "app2"}, "unknown flag"},
 		{[]string{"switchover", "--force"}, "unknown flag"},
@@ -267,7 +267,7 @@ func TestAdminCommands_ValidateArguments(t *testing.T) {
 	} {
 		r := f.run(t, c.args...)
 		require.Equal(t, problem.ExitUsage, r.code, c.args)
-		require.Contains(t, r.stderr, c.why)
+		require.Contains(t, r.stderr, c.wantErr)
 	}
 	require.Empty(t, f.requests())
 }

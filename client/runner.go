@@ -29,7 +29,7 @@ type runner struct {
 // root.
 func (r runner) operandPath(root string) string { return root + "/" + url.PathEscape(r.args.operand) }
 
-// printResult returns a command that fetches a value from the monitors and prints it with text or as JSON.
+// printResult returns a command that fetches a value from the monitors and prints it with format or as JSON.
 func printResult[T any](
 	read func(*admin.Client, context.Context) (T, error),
 	format func(io.Writer, T) error,
@@ -46,7 +46,7 @@ func printResult[T any](
 	}
 }
 
-// sendRequest sends an admin request and prints the response, either as JSON or as formatted by text.
+// sendRequest sends an admin request and prints the response, either as JSON or as formatted by format.
 func sendRequest[T any](ctx context.Context, r runner, method, path string, req any, format func(T) string) error {
 	response, err := admin.Send[T](ctx, r.monitors, method, path, req)
 	switch {

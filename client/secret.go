@@ -35,13 +35,13 @@ func makePrivate(stdout io.Writer) error {
 	return nil
 }
 
-// newSecret prints a new line for a secret file.
+// newSecret prints a new secret for a secret file.
 func (r runner) newSecret(context.Context) error {
 	_, err := fmt.Fprintln(r.Stdout, secure.GenerateSecret())
 	return err
 }
 
-// printCA prints the CA certificate of each line of the secret file.
+// printCA prints the CA certificate of each secret in the secret file.
 func (r runner) printCA(context.Context) error {
 	if err := r.args.loadMachineSettings(r.Machine, r.Env); err != nil {
 		return err

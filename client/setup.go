@@ -177,8 +177,8 @@ const monitorDownAdvice = "see systemctl status understudy-monitor on its machin
 	"Failover is unavailable until it is running. For the last known state, run understudy status on a running node. " +
 	"If the monitor is permanently lost, see understudy help init"
 
-// loadMachineSettings loads the addresses and the secret from this machine's settings, unless flags or environment variables
-// override them. m may be nil.
+// loadMachineSettings loads the addresses and the secret from this machine's settings, unless flags or environment
+// variables override them. m may be nil.
 func (a *arguments) loadMachineSettings(m setup.Machine, env func(string) string) error {
 	hasAddresses := a.monitorFlag != "" || env(envMonitor) != ""
 	hasLogin := a.secretFile != "" || a.user != "" || a.changedFlags["secret-file"]

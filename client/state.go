@@ -106,7 +106,7 @@ func (r runner) latestRevision(ctx context.Context) (kv.Revision, error) {
 	return responseRevision(response)
 }
 
-// readReplica reads the entire map from the replica given by the operand. For awaits, see [admin.Request].
+// readReplica reads the entire map from the replica given by the operand. For blocksOn, see [admin.Request].
 func (r runner) readReplica(ctx context.Context, blocksOn string, header map[string]string) (*admin.Response, error) {
 	path := r.dataPath("/state?from=" + url.QueryEscape(r.args.operand))
 	return r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: path, Header: header, BlocksOn: blocksOn})

@@ -52,7 +52,7 @@ func (r fakeReplicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 }
 
 // inMemoryClient serves h on an in-memory network, which works in virtual time, and returns a client for it. The client
-// first tries the addresses in silent, which never respond.
+// first tries the addresses in unresponsive, which never respond.
 func inMemoryClient(t *testing.T, h http.Handler, timeout time.Duration, notify func(string), unresponsive ...string) *admin.Client {
 	t.Helper()
 	const address = "m1:8080"
@@ -105,7 +105,7 @@ func TestGetState_NeverPrintsStaleDataSilently(t *testing.T) {
 		from                   string
 		primary, replica       kv.Revision
 		catchUpAfter           time.Duration
-		wantRevision, wantText string // shows is "" if the subcommand must fail
+		wantRevision, wantText string // wantRevision is "" if the subcommand must fail
 	}{
 		"a standby catches up":   {"standby", 7, 6, 3 * time.Second, "7", "app1 has not reached revision 7; retrying"},
 		"a standby returns":      {"standby", 7, 0, 3 * time.Second, "7", "no standby is reachable; retrying"},

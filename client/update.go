@@ -54,7 +54,7 @@ func stateForJSON(state map[string]string) map[string]any {
 	return out
 }
 
-// readUpdate parses the named file, or from if name is "-".
+// readUpdate parses the named file, or r if name is "-".
 func readUpdate(name string, r io.Reader) (u keyfile.Update, err error) {
 	if name == "-" {
 		name = "standard input"

@@ -29,7 +29,7 @@ type Cluster struct {
 	// Request sends a request to the monitors and decodes the JSON response. It must apply its own timeout, because a
 	// restore also calls it with a context that is never canceled.
 	Request func(ctx context.Context, method, path string, req, response any) error
-	// Primary returns a service that tracks the map's primary until end is called.
+	// Primary returns a service that tracks the map's primary until release is called.
 	Primary func(protocol.MapID) (_ kv.Service, release func())
 	// Standby supplies Dial and Authorization for direct connections to standbys and other replicas.
 	Standby rpc.ClientOptions
@@ -174,10 +174,10 @@ func (c Cluster) saveMap(
 }
 
 // readPages starts a paginated read of a map or its stage. It fetches the first page eagerly, because the caller needs
-// the revision and key count up front. all yields that page's entries and fetches the remaining pages.
+// the revision and key count up front. entries yields that page's entries and fetches the remaining pages.
 //
-// Later pages of a map are read at the first page's revision. A stage has no history, so all fails if the stage changes
-// between pages.
+// Later pages of a map are read at the first page's revision. A stage has no history, so entries fails if the stage
+// changes between pages.
 func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.RangeResult, entries keySource, err error) {
 	r.End = kv.NoEnd
 	next := func() (*kv.RangeResult, error) {
@@ -218,7 +218,7 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 	}, nil
 }
 
-// withProgress wraps all so that Progress is called for each entry.
+// withProgress wraps entries so that Progress is called for each entry.
 func (c Cluster) withProgress(verb string, m mapLine, entries keySource) keySource {
 	return func(yield func(kv.BackupEntry) error) error {
 		done := 0

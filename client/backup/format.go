@@ -159,7 +159,7 @@ func newKeyLine(mapName string, e *kv.BackupEntry) keyLine {
 	return l
 }
 
-// entry converts the line to an entry, and verifies that it is a valid key of the map described by in.
+// entry converts the line to an entry, and verifies that it is a valid key of the map described by m.
 func (l *keyLine) entry(m mapLine) (e kv.BackupEntry, err error) {
 	switch {
 	case l.Type != typeKey || l.Map != m.Map:

@@ -32,8 +32,8 @@ func (r *restore) permissionsFor(stages ...*stage) map[string]protocol.MapID {
 	return permissions
 }
 
-// deletedMapName returns the name of the user's deleted map, or "". The backup is consulted only if the monitors no longer
-// know the name, because the user may have been reassigned since the backup.
+// deletedMapName returns the name of the user's deleted map, or "". The backup is consulted only if the monitors no
+// longer know the name, because the user may have been reassigned since the backup.
 func (r *restore) deletedMapName(user string) string {
 	if name := r.state.Orphans[user]; name != "" || r.file.Cluster == nil {
 		return name

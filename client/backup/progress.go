@@ -39,7 +39,7 @@ type progressEntry struct {
 	Revision  kv.Revision    `json:"revision"` // map revision after the swap; 0 until the stage is filled
 	// New is set if the restore created the map and has not filled its stage yet.
 	New bool `json:"new,omitempty"`
-	// Forced is set for a forced restore. Overridden is the epoch of the map's last forced failover before the restore.
+	// Forced is set for a forced restore. ForcedEpoch is the epoch of the map's last forced failover before the restore.
 	Forced      bool           `json:"forced,omitempty"`
 	ForcedEpoch protocol.Epoch `json:"overridden,omitempty"`
 }

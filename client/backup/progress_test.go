@@ -13,8 +13,8 @@ import (
 
 func TestBeginProgress_LeavesMapSlotsForRestore(t *testing.T) {
 	for _, c := range []struct {
-		maps            int
-		replace, begins bool
+		maps               int
+		replace, wantBegin bool
 	}{
 		{protocol.MaxMaps - 2, true, true},
 		{protocol.MaxMaps - 1, true, false},
@@ -30,6 +30,6 @@ func TestBeginProgress_LeavesMapSlotsForRestore(t *testing.T) {
 			return nil
 		}
 		require.NoError(t, r.beginProgress(t.Context()))
-		require.Equal(t, c.begins, r.progress.mapID == 7, "%+v", c)
+		require.Equal(t, c.wantBegin, r.progress.mapID == 7, "%+v", c)
 	}
 }

@@ -46,7 +46,7 @@ func newSources(c Cluster, inventory wire.Inventory) *sources {
 	}
 }
 
-// latestReader returns a reader for the map's latest state, valid until end is called.
+// latestReader returns a reader for the map's latest state, valid until release is called.
 func (s *sources) latestReader(m wire.MapSource) (_ kv.Read, release func()) {
 	readPrimary, closePrimary := s.primaryReader(m)
 	i := slices.IndexFunc(m.Standbys, func(address string) bool { return !s.failedStandbys[address] })
@@ -70,8 +70,8 @@ func (s *sources) latestReader(m wire.MapSource) (_ kv.Read, release func()) {
 	}, release
 }
 
-// primaryReader returns a reader for the map's primary, valid until end is called. Only the first page gets a shortened
-// timeout, because no other replica can continue a partially read map.
+// primaryReader returns a reader for the map's primary, valid until release is called. Only the first page gets a
+// shortened timeout, because no other replica can continue a partially read map.
 func (s *sources) primaryReader(m wire.MapSource) (_ kv.Read, release func()) {
 	primary, release := s.cluster.Primary(m.Map)
 	return func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
@@ -136,7 +136,7 @@ func (s *sources) replicaReader(node string, id protocol.MapID, timeout time.Dur
 	return s.connect(s.inventory.Addresses[node], id, timeout)
 }
 
-// connect returns a reader for one address with a per-page timeout, valid until end is called.
+// connect returns a reader for one address with a per-page timeout, valid until release is called.
 func (s *sources) connect(address string, id protocol.MapID, timeout time.Duration) (_ kv.Read, release func()) {
 	o := s.cluster.Standby
 	o.Address, o.Map = address, id

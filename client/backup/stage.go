@@ -41,7 +41,7 @@ func (s *stage) step(ctx context.Context, step kv.Step) error {
 	return s.send(ctx, primary, kv.Restore{Step: step})
 }
 
-// fill starts an empty stage and writes the entries of all to it, then reads them back and compares checksums.
+// fill starts an empty stage and writes entries to it, then reads them back and compares checksums.
 func (s *stage) fill(ctx context.Context, m mapLine, entries keySource) error {
 	primary, release := s.cluster.Primary(s.mapID)
 	defer release()
@@ -68,7 +68,7 @@ func (s *stage) fill(ctx context.Context, m mapLine, entries keySource) error {
 	return err
 }
 
-// addKeys sends the entries of all in batches of about batchBytes and adds them to sent. Each lease gets a new ID so
+// addKeys sends entries in batches of about batchBytes and adds them to sent. Each lease gets a new ID so
 // that its previous holder cannot renew it.
 func (s *stage) addKeys(ctx context.Context, primary kv.Service, entries keySource, sent *digest) error {
 	step, size := kv.Restore{Step: kv.StepAdd}, 0
@@ -102,11 +102,11 @@ func (s *stage) addKeys(ctx context.Context, primary kv.Service, entries keySour
 	return flush()
 }
 
-// readAhead returns a source that runs all in a goroutine, prefetching keys while yield waits for the cluster.
+// readAhead returns a source that runs entries in a goroutine, prefetching keys while yield waits for the cluster.
 //
 // yield is still called in order on the caller's goroutine. Sending steps concurrently would be faster, but a failover
 // could reorder them. At most three batches are in memory: one being read, one in the channel and one being consumed.
-// The source returns only after all does, so if yield fails it waits for any read in progress.
+// The source returns only after entries does, so if yield fails it waits for any read in progress.
 func readAhead(entries keySource) keySource {
 	return func(yield func(kv.BackupEntry) error) error {
 		batches, stop := make(chan []kv.BackupEntry, 1), make(chan struct{})
@@ -129,7 +129,7 @@ func readAhead(entries keySource) keySource {
 	}
 }
 
-// sendBatches sends the entries of all to a channel in batches of about batchBytes, until stop is closed.
+// sendBatches sends entries to a channel in batches of about batchBytes, until stop is closed.
 func sendBatches(entries keySource, out chan<- []kv.BackupEntry, stop <-chan struct{}) error {
 	var batch []kv.BackupEntry
 	size := 0

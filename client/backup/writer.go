@@ -33,7 +33,7 @@ func newWriter(dst io.Writer, h header) (*writer, error) {
 	return w, w.writeSum()
 }
 
-// writeMap writes a map line and the entries of all, with a sum after each of the two. It never writes an invalid line,
+// writeMap writes a map line and its entries, with a sum after each of the two. It never writes an invalid line,
 // so writeMissing may be called after any error other than an output error.
 func (w *writer) writeMap(m mapLine, entries keySource) error {
 	m.Type = typeMap

@@ -58,7 +58,7 @@ func parentPID(pid int) int {
 	return parent
 }
 
-// reapChildren calls ended for each exited child and reports whether any children remain. It does not block.
+// reapChildren calls onExit for each exited child and reports whether any children remain. It does not block.
 func reapChildren(onExit func(pid int, status syscall.WaitStatus)) (hasChildren bool) {
 	for {
 		var status syscall.WaitStatus

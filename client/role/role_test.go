@@ -38,8 +38,8 @@ func (fakeRun) Terminate()         {}
 func (fakeRun) KillAt(time.Time)   {}
 func (f fakeRun) Done() <-chan int { return f }
 
-// recordRuns makes a node serve each response for one second, and returns the role, epoch and event of every run. Each run
-// lasts for takes, and the first exits with firstCode.
+// recordRuns makes a node serve each response for one second, and returns the role, epoch and event of every run. Each
+// run lasts for runTime, and the first exits with firstCode.
 func recordRuns(t *testing.T, runTime time.Duration, firstCode int, responses ...string) (runs []string) {
 	synctest.Test(t, func(t *testing.T) {
 		var node fakeNode

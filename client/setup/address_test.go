@@ -70,7 +70,7 @@ func TestAdmission_BranchesOnRejectionCode(t *testing.T) {
 	require.Equal(t, unconfirmed, stageAfter(problem.DuplicateNode))
 }
 
-// A provisioning tool may repeat the command that once replaced a lost node, also on a clone of the replacement.
+// A provisioning tool may rerun join --replace, even on a clone of the replacement node.
 func TestPlanNode_ReplaceDoesNotConfirmAddressChange(t *testing.T) {
 	j := movedNode()
 	j.options = Options{Replace: true, ConfirmStopped: true}
@@ -80,7 +80,7 @@ func TestPlanNode_ReplaceDoesNotConfirmAddressChange(t *testing.T) {
 }
 
 func TestAdmission_ReportsNodeLimitReason(t *testing.T) {
-	full := admin.Readiness{Rejection: problem.Forbidden, Reason: "no more are possible"}
+	full := admin.Readiness{Rejection: problem.Forbidden, Reason: "node limit reached"}
 	require.Contains(t, nodePlan{name: "new"}.admission(clusterWithLostNode(), full, false).text, full.Reason)
 	require.Contains(t, nodePlan{name: "two"}.admission(clusterWithLostNode(), full, true).text, full.Reason)
 	require.Contains(t, nodePlan{name: "forgotten"}.admission(clusterWithLostNode(), full, true).text, "understudy leave")

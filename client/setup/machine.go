@@ -26,8 +26,8 @@ type Machine interface {
 	Networks() ([]netip.Prefix, error)
 	// Lifetimes returns the lifetime of each address that is known not to be static.
 	Lifetimes() map[netip.Addr]Lifetime
-	// SourceTo returns the source address for the route to host:port. It sends no packets.
-	SourceTo(ctx context.Context, address string) (netip.Addr, error)
+	// SourceAddr returns the source address for the route to host:port. It sends no packets.
+	SourceAddr(ctx context.Context, address string) (netip.Addr, error)
 	Listen(ctx context.Context, address string) (net.Listener, error)
 	Dial(ctx context.Context, network, address string) (net.Conn, error)
 }
@@ -76,8 +76,8 @@ func (Local) Networks() ([]netip.Prefix, error) {
 	return all, nil
 }
 
-// SourceTo implements [Machine]. Connecting a UDP socket only makes the kernel choose a route.
-func (l Local) SourceTo(ctx context.Context, address string) (netip.Addr, error) {
+// SourceAddr implements [Machine]. Connecting a UDP socket only makes the kernel choose a route.
+func (l Local) SourceAddr(ctx context.Context, address string) (netip.Addr, error) {
 	conn, err := l.Dial(ctx, "udp", address)
 	if err != nil {
 		return netip.Addr{}, err

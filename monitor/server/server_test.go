@@ -45,7 +45,7 @@ func TestWatchdog_DetectsHungCoordinator(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	require.NoError(t, ln.Close())
-	log := &logWatcher{text: `"will_be_ended":true`, seen: make(chan struct{})}
+	log := &logWatcher{text: `"will_be_killed":true`, seen: make(chan struct{})}
 	notified := make(chan string, 1000)
 	o := DefaultOptions()
 	o.Listen, o.Data, o.Log = ln.Addr().String(), t.TempDir(), zerolog.New(log)

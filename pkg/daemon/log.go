@@ -84,13 +84,13 @@ func truncate(quoted []byte) []byte {
 	return quoted
 }
 
-// truncatingWriter truncates strings in log lines and abbreviates IDs to eight digits. Full IDs look like keys, so readers and
-// secret scanners would report the log as a leak. This is done in the writer because most IDs are embedded in error
-// messages, including the Raft library's.
+// truncatingWriter truncates strings in log lines and abbreviates IDs to eight digits. Full IDs look like keys, so
+// readers and secret scanners would report the log as a leak. This is done in the writer because most IDs are embedded
+// in error messages, including the Raft library's.
 type truncatingWriter struct{ w io.Writer }
 
 // Write implements [io.Writer].
-func (s truncatingWriter) Write(line []byte) (int, error) {
+func (w truncatingWriter) Write(line []byte) (int, error) {
 	short := line
 	if len(line) > maxLogStringBytes {
 		short = jsonString.ReplaceAllFunc(line, truncate)
@@ -98,7 +98,7 @@ func (s truncatingWriter) Write(line []byte) (int, error) {
 	if mayHaveID(short) {
 		short = longID.ReplaceAll(short, []byte("$1"))
 	}
-	_, err := s.w.Write(short)
+	_, err := w.w.Write(short)
 	return len(line), err
 }
 

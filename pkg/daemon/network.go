@@ -34,8 +34,8 @@ type Network struct {
 	DialNew func(ctx context.Context, network, address string) (net.Conn, error)
 	// Preresolve resolves an address in the background, so that a later Dial does not block on DNS.
 	Preresolve func(address string)
-	// IsMemberHost, if not nil, reports whether host is the IP address of a host passed to Learn. Such hosts are cluster
-	// members, whose TLS handshakes do not queue behind those of clients.
+	// IsMemberHost, if not nil, reports whether host is the IP address of a host passed to Preresolve. Such hosts are
+	// cluster members, whose TLS handshakes do not queue behind those of clients.
 	IsMemberHost func(host string) bool
 }
 

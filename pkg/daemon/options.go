@@ -170,7 +170,7 @@ func (o *Options) Secure(self access.Peer) (err error) {
 	return err
 }
 
-// EncryptionStatus reports which lines of the secret file this process uses. It returns nil without a secret.
+// EncryptionStatus reports which secrets in the secret file this process uses. It returns nil without a secret.
 func (o Options) EncryptionStatus() *wire.Encryption { return o.keys.Status() }
 
 // ReloadSecret reloads the secret and certificate files when they change, and maintains the pre-opened connections,

@@ -72,7 +72,7 @@ func (s Supervisor) Run(ctx context.Context, n Network, address string, log zero
 			s.notify("WATCHDOG=1", log)
 		}
 		if !responded && !warned {
-			log.Warn().Str("address", address).Bool("will_be_ended", everResponded).
+			log.Warn().Str("address", address).Bool("will_be_killed", everResponded).
 				Msg("watchdog self-probe failed")
 		}
 		everResponded = everResponded || responded

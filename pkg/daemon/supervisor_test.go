@@ -19,8 +19,8 @@ import (
 
 const watchdog = 30 * time.Second
 
-// withSupervisor calls play while a Supervisor probes a server that responds only while responses is true. said records the
-// times, in seconds, at which each notification was sent.
+// withSupervisor calls play while a Supervisor probes a server that responds only while responses is true. said records
+// the times, in seconds, at which each notification was sent.
 func withSupervisor(t *testing.T, test func(responsive *atomic.Bool, sent map[string][]int)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

@@ -243,7 +243,7 @@ func (f *fakeNode) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResu
 	}
 	if r.At > 0 && f.compactedReads > 0 {
 		f.compactedReads--
-		return nil, problem.Errorf(problem.Compacted, "revision %s is forgotten", r.At)
+		return nil, problem.Errorf(problem.Compacted, "revision %s is compacted", r.At)
 	}
 	page := *r
 	if r.Limit == 0 || f.shortPages {

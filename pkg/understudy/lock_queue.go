@@ -263,8 +263,8 @@ func (c *contender) findPredecessor(ctx context.Context) (predecessor *kv.Entry,
 	}
 }
 
-// awaitDeletion watches key from the given revision and reports whether it is deleted before until. It returns false on
-// error, because the caller rereads the queue in any case.
+// awaitDeletion watches key from the given revision and reports whether it is deleted before deadline. It returns false
+// on error, because the caller rereads the queue in any case.
 func (c *contender) awaitDeletion(ctx context.Context, key string, after kv.Revision, deadline time.Time) bool {
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
@@ -281,8 +281,8 @@ func (c *contender) awaitDeletion(ctx context.Context, key string, after kv.Revi
 	}
 }
 
-// renew renews the lease once. It returns errPositionLost if the lease no longer exists or the contender's key is no longer
-// attached to it.
+// renew renews the lease once. It returns errPositionLost if the lease no longer exists or the contender's key is no
+// longer attached to it.
 func (c *contender) renew(ctx context.Context) error {
 	res, err := c.client.service.Lease(ctx, &kv.LeaseRequest{Map: c.client.id, ID: c.lease, Renew: true, Keys: true})
 	switch {

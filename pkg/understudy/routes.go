@@ -92,8 +92,8 @@ func (t *routeTable) evictName(name string) {
 	delete(t.names, name)
 }
 
-// hasUnannouncedMap reports whether [Client.Map] has resolved a map that no event has announced, which means that the event
-// source is lagging.
+// hasUnannouncedMap reports whether [Client.Map] has resolved a map that no event has announced, which means that the
+// event source is lagging.
 func (t *routeTable) hasUnannouncedMap() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -42,9 +42,9 @@ type View struct {
 	CanAdminister bool      `json:"may_order"` // the user may send admin requests
 	// Witness is the witness. It is listed separately from the monitors because it serves no web UI.
 	Witness *Witness `json:"bucket,omitempty"`
-	// LastHour summarizes the requests to all maps. It is nil if By is a node or the user may not read all maps.
+	// LastHour summarizes the requests to all maps. It is nil if Reporter is a node or the user may not read all maps.
 	LastHour *tally.Summary `json:"hour,omitempty"`
-	// Changes lists recent primary changes, newest first. It is empty if Hour is nil.
+	// Changes lists recent primary changes, newest first. It is empty if LastHour is nil.
 	Changes []Change `json:"changes,omitempty"`
 }
 
@@ -56,7 +56,7 @@ type Map struct {
 	Serving   bool         `json:"serving"`
 	InSync    []string     `json:"in_sync"`
 	Candidate string       `json:"next"` // the failover candidate, or ""
-	Reason    string       `json:"why"`  // why Next is empty, or would not take over if the machine were lost
+	Reason    string       `json:"why"`  // why Candidate is empty, or would not take over if the machine were lost
 	Loss      string       `json:"loss"` // what a primary failure would lose now; "" if unknown
 	Size      wire.MapSize `json:"size"`
 }
@@ -76,7 +76,7 @@ type Node struct {
 	LagRecords     int64          `json:"lag_records"` // the largest lag among its replicas
 	LagMS          int64          `json:"lag_ms"`
 	AllowKill      bool           `json:"allow_kill"`
-	// Role and Doing are display labels, such as "standby" and "catching up". Doing is empty for an unresponsive node.
+	// Role and Activity are display labels, such as "standby" and "catching up". Activity is empty for an unresponsive node.
 	Role     string `json:"role"`
 	Activity string `json:"doing"`
 	// Sources lists the nodes it replicates from.

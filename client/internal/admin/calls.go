@@ -144,7 +144,7 @@ func (c *Client) AdmitReplacement(ctx context.Context, node string) (wire.MoveRe
 	return Send[wire.MoveResponse](ctx, c, http.MethodPost, path, nil)
 }
 
-// Send sends an admin request with message, if non-nil, as its JSON body, and decodes the response. path must already
+// Send sends an admin request with body, if non-nil, as its JSON body, and decodes the response. path must already
 // be escaped. See [Client.Do] for the errors.
 func Send[T any](ctx context.Context, c *Client, method, path string, body any) (response T, err error) {
 	req := Request{Method: method, Path: path}

@@ -23,7 +23,8 @@ type Event struct {
 // monitor stops sending, it switches to the next one. It returns an [UnreachableError] if no monitor responds within
 // the timeout.
 func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
-	// An OnEvent error would only make the stream reconnect to the next monitor, so OnDisconnect returns fatalErr to stop it.
+	// An OnEvent error would only make the stream reconnect to the next monitor, so OnDisconnect returns fatalErr to stop
+	// it.
 	var fatalErr error
 	lastReceived := time.Now()
 	primaries := map[protocol.MapID]wire.PrimaryEvent{}

@@ -86,7 +86,7 @@ func Parse(name string, data []byte) (Update, error) {
 	return p.update(), nil
 }
 
-// parseJSON parses one of the three supported JSON layouts. first is a prefix of data.
+// parseJSON parses one of the three supported JSON layouts. head is a prefix of data.
 func parseJSON(data, head []byte, tooLarge bool) (Update, error) {
 	switch start := bytes.TrimSpace(data)[0]; {
 	case start == '[':

@@ -42,9 +42,9 @@ func TestParse_AcceptsValidLines(t *testing.T) {
 
 func TestParse_RejectsInvalidLines(t *testing.T) {
 	tests := map[string]struct {
-		file string
-		line int
-		why  string
+		file    string
+		line    int
+		wantErr string
 	}{
 		"no =":                  {"name=Ada\n\n# c\nsurname Lovelace\n", 4, `"surname Lovelace" has no "=": expected key=value`},
 		"an empty key":          {"=Ada", 1, `key is empty`},
@@ -63,7 +63,7 @@ func TestParse_RejectsInvalidLines(t *testing.T) {
 			lineErr, ok := errors.AsType[*lineError](err)
 			require.True(t, ok, "%v", err)
 			require.Equal(t, tt.line, lineErr.Line)
-			require.Contains(t, lineErr.Reason, tt.why)
+			require.Contains(t, lineErr.Reason, tt.wantErr)
 		})
 	}
 }

@@ -43,7 +43,8 @@ func waitClause(c webui.Change) string {
 	return ": " + c.Wait
 }
 
-// formatTimeline formats the steps of a primary change and the number of buffered requests. It returns "" for other events.
+// formatTimeline formats the steps of a primary change and the number of buffered requests. It returns "" for other
+// events.
 func formatTimeline(e registry.HistoryEvent) string {
 	text := formatSteps(e.Kind, e.TimelineMS)
 	if e.BufferedRequests > 0 {

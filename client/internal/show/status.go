@@ -196,8 +196,8 @@ func writeRejectedNodes(w io.Writer, c wire.Cluster) error {
 	return Evidence(w, c.Rejected)
 }
 
-// writeEncryption prints which processes use each line of the secret file, which shows the progress of a secret rotation,
-// unless only one line is in use. It also lists hosts that recently connected without encryption.
+// writeEncryption prints which processes use each secret in the secret file, which shows the progress of a secret
+// rotation, unless only one secret is in use. It also lists hosts that recently connected without encryption.
 func writeEncryption(w io.Writer, c wire.Cluster) error {
 	var all, lines, plaintextHosts []string
 	namesBySecret := map[string][]string{}
@@ -241,7 +241,7 @@ type processEncryption struct {
 }
 
 // runningProcesses returns the reachable monitors and the nodes that have sent a heartbeat. A process without a secret
-// is assigned the line "none".
+// is assigned the ID "none".
 func runningProcesses(c wire.Cluster) (all []processEncryption) {
 	add := func(name string, e *wire.Encryption) {
 		if e == nil {

@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Maps prints the maps in now. Write rates are computed against before, which was sampled elapsed earlier.
+// Maps prints the maps in current. Write rates are computed against before, which was sampled elapsed earlier.
 func Maps(w io.Writer, before, current []wire.MapStatus, elapsed time.Duration) error {
 	writes := map[protocol.MapID]protocol.Seq{}
 	for _, m := range before {

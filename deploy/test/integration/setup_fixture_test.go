@@ -120,7 +120,7 @@ func (s *setupMachine) Lifetimes() map[netip.Addr]setup.Lifetime {
 	return map[netip.Addr]setup.Lifetime{netip.MustParseAddr(s.ip): s.lifetime}
 }
 
-func (s *setupMachine) SourceTo(context.Context, string) (netip.Addr, error) {
+func (s *setupMachine) SourceAddr(context.Context, string) (netip.Addr, error) {
 	return netip.ParseAddr(s.ip)
 }
 

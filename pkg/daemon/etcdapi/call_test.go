@@ -39,7 +39,7 @@ func (f *fixture) fill(keys, valueSize int) {
 func filledRange() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")} }
 
 func TestRequest_BoundedBeforeDecoding(t *testing.T) {
-	s := newFixture(t)
+	f := newFixture(t)
 	deep := []byte{}
 	for range 1000 {
 		deep = protowire.AppendBytes([]byte{2<<3 | 2}, protowire.AppendBytes([]byte{4<<3 | 2}, deep))
@@ -53,18 +53,18 @@ func TestRequest_BoundedBeforeDecoding(t *testing.T) {
 		r.ProtoReflect().SetUnknown([]byte(text))
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		_, err := s.Txn(t.Context(), r)
+		_, err := f.Txn(t.Context(), r)
 		runtime.ReadMemStats(&after)
 		require.ErrorContains(t, err, want)
 		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(10<<20))
 	}
-	_, err := s.Range(t.Context(), filledRange(), grpc.UseCompressor("gzip"))
+	_, err := f.Range(t.Context(), filledRange(), grpc.UseCompressor("gzip"))
 	require.ErrorContains(t, err, "not installed", "a compressed request could expand without bound")
 	for want, body := range map[string]string{
 		"toomanyoperations": `{"success":[` + strings.Repeat("{},", maxParts) + `{}]}`,
 		"recursiondepth":    strings.Repeat(`{"success":[{"request_txn":`, 1000),
 	} {
-		status, text := fetch(t, "POST", s.gateway()+"/v3/kv/txn", body)
+		status, text := fetch(t, "POST", f.gateway()+"/v3/kv/txn", body)
 		require.Equal(t, http.StatusBadRequest, status)
 		require.Contains(t, text, want)
 	}
@@ -72,15 +72,15 @@ func TestRequest_BoundedBeforeDecoding(t *testing.T) {
 
 // The concurrent reads exceed the account's quota, but none of them times out.
 func TestRange_LargeReadsQueueForMemory(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		s.fill(20, 50<<10)
-		s.api.opts.Service = slowPages{s.data}
-		s.occupy(s.account(testCaller), quota.Bytes, 3<<20)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.fill(20, 50<<10)
+		f.api.opts.Service = slowPages{f.data}
+		f.occupy(f.account(testCaller), quota.Bytes, 3<<20)
 		start := time.Now()
 		var all sync.WaitGroup
 		for range 6 {
 			all.Go(func() {
-				res, err := s.Range(t.Context(), filledRange())
+				res, err := f.Range(t.Context(), filledRange())
 				require.NoError(t, err)
 				require.Len(t, res.GetKvs(), 20)
 			})
@@ -103,38 +103,38 @@ func (s slowPages) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResu
 }
 
 func TestHashKV_StopsOnCancel(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		s.fill(20, 50<<10)
-		s.api.opts.Service = slowPages{s.data}
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.fill(20, 50<<10)
+		f.api.opts.Service = slowPages{f.data}
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(2500*time.Microsecond, cancel)
-		_, err := s.HashKV(ctx, &pb.HashKVRequest{})
+		_, err := f.HashKV(ctx, &pb.HashKVRequest{})
 		require.Error(t, err)
 		time.Sleep(2 * time.Millisecond)
-		require.Zero(t, s.used(quota.Calls))
+		require.Zero(t, f.used(quota.Calls))
 	})
 }
 
 // The error must not suggest that the write was not applied.
 func TestPut_OutcomeUnknownIfResponseExceedsQuota(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		s.put("a=" + strings.Repeat("v", 100<<10))
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.put("a=" + strings.Repeat("v", 100<<10))
 		synctest.Wait()
-		s.occupy(s.account(testCaller), quota.Bytes, 0)
-		_, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("a"), Value: []byte("new"), PrevKv: true})
+		f.occupy(f.account(testCaller), quota.Bytes, 0)
+		_, err := f.Put(t.Context(), &pb.PutRequest{Key: []byte("a"), Value: []byte("new"), PrevKv: true})
 		require.EqualError(t, err, rpctypes.ErrGRPCTimeoutDueToLeaderFail.Error())
-		require.Equal(t, "new", s.get("a"))
+		require.Equal(t, "new", f.get("a"))
 	})
 }
 
 func TestPut_SmallResponseBypassesQuota(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		s.put("a=" + strings.Repeat("v", 3<<10))
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.put("a=" + strings.Repeat("v", 3<<10))
 		synctest.Wait()
-		others := s.account(testCaller).Charge()
+		others := f.account(testCaller).Charge()
 		defer others.Release()
 		others.Overdraw(quota.Bytes, quota.LimitsFor(1<<40, 1024).Clients[quota.Bytes]/2-4<<10) // The request itself still fits.
-		res, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("a"), Value: []byte("new"), PrevKv: true})
+		res, err := f.Put(t.Context(), &pb.PutRequest{Key: []byte("a"), Value: []byte("new"), PrevKv: true})
 		require.NoError(t, err)
 		require.Len(t, res.PrevKv.Value, 3<<10)
 	})
@@ -142,12 +142,12 @@ func TestPut_SmallResponseBypassesQuota(t *testing.T) {
 
 // Events wait for memory indefinitely, and leave capacity for the client's other calls.
 func TestWatch_EventsWaitForMemory(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		w := s.watch()
+	withFixture(t, func(t *testing.T, f *fixture) {
+		w := f.watch()
 		w.create(watchKey("a"))
 		require.Equal(t, "0@1 created", w.next())
-		release := s.occupy(s.account(testCaller), quota.Bytes, 0)
-		s.put("a=1")
+		release := f.occupy(f.account(testCaller), quota.Bytes, 0)
+		f.put("a=1")
 		time.Sleep(3 * quota.WaitTimeout)
 		release()
 		require.Equal(t, "0@2 put a=1", w.next())
@@ -155,11 +155,11 @@ func TestWatch_EventsWaitForMemory(t *testing.T) {
 }
 
 func TestServeConn_AdmissionRejectsCall(t *testing.T) {
-	s := newFixture(t)
+	f := newFixture(t)
 	conn, err := grpc.NewClient("passthrough:///app1", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			client, server := net.Pipe()
-			s.api.ServeConn(access.WithPeer(ctx, access.Peer{}), server, func(ctx context.Context) error {
+			f.api.ServeConn(access.WithPeer(ctx, access.Peer{}), server, func(ctx context.Context) error {
 				require.Equal(t, testCaller, access.CallerFromContext(ctx))
 				return problem.Errorf(problem.Overloaded, "too many connections")
 			})
@@ -174,16 +174,16 @@ func TestServeConn_AdmissionRejectsCall(t *testing.T) {
 func TestTxn_LargestResponsesFitSmallMachine(t *testing.T) {
 	testsize.FullOnly(t)
 	for keys, size := range map[int]int{8: 1<<20 - 100, 1250: 0} {
-		s := newFixture(t)
-		s.api.opts.Ledger = ledgerFor(256 << 20)
-		s.fill(keys, size)
+		f := newFixture(t)
+		f.api.opts.Ledger = ledgerFor(256 << 20)
+		f.fill(keys, size)
 		r := &pb.TxnRequest{Success: []*pb.RequestOp{opGet(filledRange())}}
 		for size == 0 && len(r.Success) < maxOps {
 			r.Success = append(r.Success, opGet(filledRange()))
 		}
-		_, err := s.Txn(t.Context(), r, grpc.MaxCallRecvMsgSize(16<<20))
+		_, err := f.Txn(t.Context(), r, grpc.MaxCallRecvMsgSize(16<<20))
 		require.NoError(t, err)
-		status, _ := fetch(t, "POST", s.gateway()+"/v3/kv/txn",
+		status, _ := fetch(t, "POST", f.gateway()+"/v3/kv/txn",
 			`{"success":[{"request_range":{"key":"aw==","range_end":"bA=="}},`+
 				`{"request_put":{"key":"YQ==","value":"`+strings.Repeat("AAAA", kv.MaxValue/3)+`"}}]}`)
 		require.Equal(t, http.StatusOK, status)

@@ -64,7 +64,7 @@ func countParts(data []byte, d protoreflect.MessageDescriptor, depth int) (parts
 	return parts, nil
 }
 
-// decodeProto calls reserve with the number of parts in text, then unmarshals text into to.
+// decodeProto calls reserve with the number of parts in data, then unmarshals data into dst.
 func decodeProto(data []byte, dst proto.Message, reserve func(parts int64) error) error {
 	parts, err := countParts(data, dst.ProtoReflect().Descriptor(), maxNesting)
 	if err != nil {
@@ -90,7 +90,7 @@ func countJSONParts(data []byte) (parts int64, err error) {
 	return max(1, parts) + int64(bytes.Count(data, []byte(","))/elementsPerPart), nil
 }
 
-// decodeJSON unmarshals text into to. As in etcd, empty input is an empty message.
+// decodeJSON unmarshals data into dst. As in etcd, empty input is an empty message.
 func decodeJSON(data []byte, dst any) error {
 	if len(bytes.TrimSpace(data)) == 0 {
 		return nil

@@ -62,34 +62,34 @@ func newSmallFixture(t *testing.T) *fixture {
 }
 
 func newFixtureWithLedger(t *testing.T, p access.Peer, users *access.Users, ledger *quota.Ledger) *fixture {
-	s := &fixture{t: t, data: fakemap.New("app1")}
-	s.api = New(Options{
-		Service: s.data, Route: testRoute, Users: users, Name: "app1", Address: "10.0.0.1:80", Ledger: ledger,
+	f := &fixture{t: t, data: fakemap.New("app1")}
+	f.api = New(Options{
+		Service: f.data, Route: testRoute, Users: users, Name: "app1", Address: "10.0.0.1:80", Ledger: ledger,
 		Cluster: func() string { return "c1" }, Size: func() int64 { return 42 },
 	})
 	done := make(chan error, 1)
-	go func() { done <- s.api.Run(context.Background()) }()
+	go func() { done <- f.api.Run(context.Background()) }()
 	var err error
-	s.conn, err = grpc.NewClient("passthrough:///app1", grpc.WithTransportCredentials(insecure.NewCredentials()),
+	f.conn, err = grpc.NewClient("passthrough:///app1", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
 			client, server := net.Pipe()
-			s.api.ServeConn(access.WithPeer(context.Background(), p), server, admitAll)
+			f.api.ServeConn(access.WithPeer(context.Background(), p), server, admitAll)
 			return client, nil
 		}))
 	require.NoError(t, err)
 	t.Cleanup(func() {
-		require.NoError(t, s.conn.Close())
+		require.NoError(t, f.conn.Close())
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		s.api.Shutdown(ctx)
+		f.api.Shutdown(ctx)
 		require.NoError(t, <-done)
 		for _, r := range []quota.Resource{quota.Calls, quota.Watches, quota.Bytes, quota.Receives} {
-			s.awaitUsed(r, 0)
+			f.awaitUsed(r, 0)
 		}
 	})
-	s.KVClient, s.WatchClient, s.LeaseClient = pb.NewKVClient(s.conn), pb.NewWatchClient(s.conn), pb.NewLeaseClient(s.conn)
-	s.MaintenanceClient, s.ClusterClient = pb.NewMaintenanceClient(s.conn), pb.NewClusterClient(s.conn)
-	return s
+	f.KVClient, f.WatchClient, f.LeaseClient = pb.NewKVClient(f.conn), pb.NewWatchClient(f.conn), pb.NewLeaseClient(f.conn)
+	f.MaintenanceClient, f.ClusterClient = pb.NewMaintenanceClient(f.conn), pb.NewClusterClient(f.conn)
+	return f
 }
 
 // ledgerFor returns the ledger for a process with the given memory size.
@@ -167,11 +167,12 @@ func withToken(ctx context.Context, token string) context.Context {
 }
 
 // withFixture runs f with a new fixture in virtual time.
-func withFixture(t *testing.T, f func(*testing.T, *fixture)) {
-	synctest.Test(t, func(t *testing.T) { f(t, newFixture(t)) })
+func withFixture(t *testing.T, test func(*testing.T, *fixture)) {
+	synctest.Test(t, func(t *testing.T) { test(t, newFixture(t)) })
 }
 
-// gatewayClient serves the JSON gateway on an in-memory network, and returns a client whose connections have small buffers.
+// gatewayClient serves the JSON gateway on an in-memory network, and returns a client whose connections have small
+// buffers.
 func (f *fixture) gatewayClient() *http.Client {
 	n := memnet.New(1)
 	ln, err := n.Host("m").Listen(f.t.Context(), "m:80")

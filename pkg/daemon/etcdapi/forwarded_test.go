@@ -52,11 +52,11 @@ func (f *fixture) forward(free int64) {
 // testConcurrentWatches delivers one revision with the given number of keys to many watches, which together exceed the
 // account's quota.
 func testConcurrentWatches(t *testing.T, watches, keys, valueSize int) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		s.forward(2 << 20)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.forward(2 << 20)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		all, err := s.Watch(ctx)
+		all, err := f.Watch(ctx)
 		require.NoError(t, err)
 		w := watchClient{t, all}
 		for range watches {
@@ -64,7 +64,7 @@ func testConcurrentWatches(t *testing.T, watches, keys, valueSize int) {
 			require.Contains(t, w.next(), "created")
 		}
 		synctest.Wait()
-		s.fill(keys, valueSize)
+		f.fill(keys, valueSize)
 		for left := watches * keys; left > 0; {
 			r, err := w.Recv()
 			require.NoError(t, err, "%d events are missing", left)
@@ -82,14 +82,14 @@ func TestForwardedWatch_LargeRevisionDoesNotDeadlock(t *testing.T) {
 }
 
 func TestForwardedRead_LargeValueDoesNotDeadlock(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		s.fill(1, 100<<10)
-		s.forward(850 << 10)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.fill(1, 100<<10)
+		f.forward(850 << 10)
 		start := time.Now()
 		var all sync.WaitGroup
 		for range 30 {
 			all.Go(func() {
-				_, err := s.Range(t.Context(), filledRange())
+				_, err := f.Range(t.Context(), filledRange())
 				require.NoError(t, err)
 			})
 		}
@@ -114,19 +114,19 @@ func TestForwardedWrite_BoundsWaitingResults(t *testing.T) {
 	const writes, valueSize, share = 40, 120 << 10, 1 << 20
 	synctest.Test(t, func(t *testing.T) {
 		pool := quota.Amounts{quota.Calls: 200, quota.Bytes: 2 * share, quota.Receives: 16}
-		s := newFixtureWithLedger(t, access.Peer{}, nil, quota.NewLedger(quota.Limits{Clients: pool}, access.CallerFromContext))
-		s.api.opts.Name = "monitor"
-		s.fill(1, valueSize)
-		s.forward(share)
-		results := &resultCounter{Service: s.api.opts.Service}
-		s.api.opts.Service = results
-		c := s.client(access.Peer{})
+		f := newFixtureWithLedger(t, access.Peer{}, nil, quota.NewLedger(quota.Limits{Clients: pool}, access.CallerFromContext))
+		f.api.opts.Name = "monitor"
+		f.fill(1, valueSize)
+		f.forward(share)
+		results := &resultCounter{Service: f.api.opts.Service}
+		f.api.opts.Service = results
+		c := f.client(access.Peer{})
 		c.closeWindows()
 		for i := range writes {
 			c.call(i, pb.KV_Put_FullMethodName, &pb.PutRequest{Key: []byte("k0"), IgnoreValue: true, PrevKv: true})
 			synctest.Wait()
 		}
-		finished := writes - s.used(quota.Calls)
+		finished := writes - f.used(quota.Calls)
 		waiting := int(results.returned.Load()) - finished
 		require.Positive(t, waiting)
 		require.Less(t, waiting*valueSize, share)

@@ -77,12 +77,12 @@ func (f *fixture) limitFreeMemory(bytes int64) (release func()) {
 // Although their pages exhaust the quota, every watch receives the revision in a single message.
 func TestForwardedWatch_PagesDoNotDeadlock(t *testing.T) {
 	for keys, size := range map[int]int{1: 100 << 10, 4: 40 << 10} {
-		withMonitor(t, func(t *testing.T, s *fixture) {
+		withMonitor(t, func(t *testing.T, f *fixture) {
 			const watches = 12
-			w := s.watchFilled(watches, false)
-			s.limitFreeMemory(800 << 10)
-			release := s.limitFreeMemory(0)
-			s.fill(keys, size)
+			w := f.watchFilled(watches, false)
+			f.limitFreeMemory(800 << 10)
+			release := f.limitFreeMemory(0)
+			f.fill(keys, size)
 			time.Sleep(time.Second) // All watches now wait for their first page.
 			release()
 			for range watches {
@@ -129,15 +129,15 @@ func TestIdleWatch_ReportsProgressOnDemand(t *testing.T) {
 		primary.Service = s
 		return primary
 	}
-	withWrappedMonitor(t, wrap, func(t *testing.T, s *fixture) {
+	withWrappedMonitor(t, wrap, func(t *testing.T, f *fixture) {
 		write := func(seconds int) {
 			for range seconds {
-				_, err := s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "other"}}})
+				_, err := f.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "other"}}})
 				require.NoError(t, err)
 				time.Sleep(time.Second)
 			}
 		}
-		w := s.watch()
+		w := f.watch()
 		w.create(watchKey("a"))
 		require.Equal(t, "0@1 created", w.next())
 		synctest.Wait()

@@ -309,31 +309,31 @@ func (a *API) serveWebSocket(w http.ResponseWriter, r *http.Request, m *method) 
 }
 
 // read also responds to pings. Each pong is written before reading continues, so pongs cannot accumulate.
-func (s *wsTransport) read() ([]byte, error) {
-	s.reads.Add(1)
-	defer s.reads.Add(1)
-	_, data, err := s.conn.Read(s.ctx)
+func (t *wsTransport) read() ([]byte, error) {
+	t.reads.Add(1)
+	defer t.reads.Add(1)
+	_, data, err := t.conn.Read(t.ctx)
 	if err != nil {
-		s.cancel() // The client closed the connection or violated the protocol.
+		t.cancel() // The client closed the connection or violated the protocol.
 	}
 	return data, err
 }
 
-func (s *wsTransport) write(data []byte) error {
-	ctx, cancel := context.WithTimeout(s.ctx, sendTimeout)
+func (t *wsTransport) write(data []byte) error {
+	ctx, cancel := context.WithTimeout(t.ctx, sendTimeout)
 	defer cancel()
-	return s.conn.Write(ctx, websocket.MessageText, data)
+	return t.conn.Write(ctx, websocket.MessageText, data)
 }
 
-func (s *wsTransport) finish(err error) {
+func (t *wsTransport) finish(err error) {
 	if err != nil {
-		_ = s.write(errorMessage(err)) // the client may have disconnected
+		_ = t.write(errorMessage(err)) // the client may have disconnected
 	}
-	_ = s.conn.Close(websocket.StatusNormalClosure, "") // Blocks for a few seconds at most.
+	_ = t.conn.Close(websocket.StatusNormalClosure, "") // Blocks for a few seconds at most.
 }
 
 // pingLoop pings the client until ctx is done, and cancels the call if the client does not respond.
-func (s *wsTransport) pingLoop(ctx context.Context) {
+func (t *wsTransport) pingLoop(ctx context.Context) {
 	ticker := time.NewTicker(pingInterval)
 	defer ticker.Stop()
 	for {
@@ -342,16 +342,16 @@ func (s *wsTransport) pingLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		before := s.reads.Load()
+		before := t.reads.Load()
 		pingCtx, cancel := context.WithTimeout(ctx, pingTimeout)
-		err := s.conn.Ping(pingCtx)
+		err := t.conn.Ping(pingCtx)
 		cancel()
 		// Only a read can receive the pong, and readLoop does not read while the handler is busy. A timeout therefore
 		// proves that the client is gone only if a single read spanned the whole wait.
-		inconclusive := errors.Is(err, context.DeadlineExceeded) && (before%2 == 0 || s.reads.Load() != before)
+		inconclusive := errors.Is(err, context.DeadlineExceeded) && (before%2 == 0 || t.reads.Load() != before)
 		if err != nil && !inconclusive {
-			s.cancel()
-			_ = s.conn.CloseNow() // The connection may already be closed.
+			t.cancel()
+			_ = t.conn.CloseNow() // The connection may already be closed.
 			return
 		}
 	}

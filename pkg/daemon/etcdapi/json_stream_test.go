@@ -29,10 +29,10 @@ func padded(size int) string {
 }
 
 func TestJSONStream_MultipleMessagesPerBody(t *testing.T) {
-	s := newFixture(t)
-	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
+	f := newFixture(t)
+	_, err := f.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
 	require.NoError(t, err)
-	url := s.gateway() + "/v3/lease/keepalive"
+	url := f.gateway() + "/v3/lease/keepalive"
 	const ok, gone = `"ID":"7","TTL":"60"}}`, `"ID":"8"}}`
 	for _, c := range []struct {
 		body   string
@@ -72,13 +72,13 @@ func repeated(text string, n int) []string {
 
 // A client may read each response before it sends the next message.
 func TestJSONStream_FullDuplex(t *testing.T) {
-	s := newFixture(t)
-	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
+	f := newFixture(t)
+	_, err := f.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	body, in := io.Pipe()
-	r, err := http.NewRequestWithContext(ctx, "POST", s.gateway()+"/v3/lease/keepalive", body)
+	r, err := http.NewRequestWithContext(ctx, "POST", f.gateway()+"/v3/lease/keepalive", body)
 	require.NoError(t, err)
 	go func() { _, _ = io.WriteString(in, `{"ID":"7"}`) }()
 	res, err := http.DefaultClient.Do(r)
@@ -92,7 +92,7 @@ func TestJSONStream_FullDuplex(t *testing.T) {
 		_, err = io.WriteString(in, `{"ID":"7"}`)
 		require.NoError(t, err)
 	}
-	s.api.stop()
+	f.api.stop()
 	require.True(t, lines.Scan())
 	for lines.Scan() {
 		require.Contains(t, lines.Text(), "server stopped")
@@ -110,19 +110,19 @@ func (f *fixture) rawRequest(header, body string) net.Conn {
 }
 
 func TestJSONStream_DisconnectCancelsWatch(t *testing.T) {
-	s := newFixture(t)
+	f := newFixture(t)
 	const create = `{"create_request": {"key": "YQ=="}}`
 	for _, c := range []struct{ header, body string }{
 		{fmt.Sprint("Content-Length: ", len(create)), create},
 		{"Content-Length: 1000", create}, // the body is incomplete
 		{"Transfer-Encoding: chunked", fmt.Sprintf("%x\r\n%s\r\n", len(create), create)},
 	} {
-		conn := s.rawRequest(c.header, c.body)
+		conn := f.rawRequest(c.header, c.body)
 		_, err := conn.Read(make([]byte, 1))
 		require.NoError(t, err)
-		require.Equal(t, 1, s.used(quota.Watches))
+		require.Equal(t, 1, f.used(quota.Watches))
 		require.NoError(t, conn.Close())
-		require.Eventually(t, func() bool { return s.used(quota.Watches) == 0 }, 10*time.Second, time.Millisecond, c.header)
+		require.Eventually(t, func() bool { return f.used(quota.Watches) == 0 }, 10*time.Second, time.Millisecond, c.header)
 	}
 }
 
@@ -139,14 +139,14 @@ func (blockingService) Range(ctx context.Context, _ *kv.RangeRequest) (*kv.Range
 // A drain cancels the request while its body is still open.
 func TestJSONStream_FailsIfCanceledBeforeFirstResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newFixture(t)
-		s.api.opts.Service = blockingService{}
+		f := newFixture(t)
+		f.api.opts.Service = blockingService{}
 		for range 20 { // the outcome depends on a select
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			rest, in := io.Pipe()
 			context.AfterFunc(ctx, func() { _ = in.Close() })
 			w, body := httptest.NewRecorder(), io.MultiReader(strings.NewReader(`{"create_request": {"key": "YQ=="}}`), rest)
-			s.handler(nil).ServeHTTP(w, httptest.NewRequestWithContext(ctx, "POST", "/v3/watch", body))
+			f.handler(nil).ServeHTTP(w, httptest.NewRequestWithContext(ctx, "POST", "/v3/watch", body))
 			cancel()
 			require.NotEqual(t, http.StatusOK, w.Code, "%q", w.Body)
 		}
@@ -154,10 +154,10 @@ func TestJSONStream_FailsIfCanceledBeforeFirstResponse(t *testing.T) {
 }
 
 func TestGateway_BlockedCallRetainsLittleMemory(t *testing.T) {
-	s := newFixture(t)
-	s.put("l/1=")
+	f := newFixture(t)
+	f.put("l/1=")
 	ctx, cancel := context.WithCancel(t.Context())
-	r, err := http.NewRequestWithContext(ctx, "POST", s.gateway()+"/v3/lock/lock", io.MultiReader(strings.NewReader(`{"name": "bA=="}`))) // no Content-Length
+	r, err := http.NewRequestWithContext(ctx, "POST", f.gateway()+"/v3/lock/lock", io.MultiReader(strings.NewReader(`{"name": "bA=="}`))) // no Content-Length
 	require.NoError(t, err)
 	done := make(chan error)
 	go func() {
@@ -167,11 +167,11 @@ func TestGateway_BlockedCallRetainsLittleMemory(t *testing.T) {
 		}
 		done <- err
 	}()
-	require.Eventually(t, func() bool { return s.count("l/") == 2 }, 10*time.Second, time.Millisecond)
-	require.Eventually(t, func() bool { return s.used(quota.Bytes) < 1000 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return f.count("l/") == 2 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return f.used(quota.Bytes) < 1000 }, 10*time.Second, time.Millisecond)
 	cancel()
 	require.ErrorIs(t, <-done, context.Canceled)
-	require.Eventually(t, func() bool { return s.count("l/") == 1 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return f.count("l/") == 1 }, 10*time.Second, time.Millisecond)
 }
 
 // dial opens a WebSocket for the given method.
@@ -201,25 +201,25 @@ func readMessage(t *testing.T, c *websocket.Conn) string {
 }
 
 func TestWebSocket_Watch(t *testing.T) {
-	s := newFixture(t)
-	c := s.dial("watch")
+	f := newFixture(t)
+	c := f.dial("watch")
 	writeMessage(t, c, `{"create_request": {"key": "YQ=="}}`)
 	require.Contains(t, readMessage(t, c), `"revision":"1","raft_term":"7"},"created":true}}`)
 	writeMessage(t, c, `{"create_request": {"key": "Yg=="}}`)
 	require.Contains(t, readMessage(t, c), `"watch_id":"1","created":true}}`)
-	s.put("b=1")
+	f.put("b=1")
 	require.Contains(t, readMessage(t, c), `"watch_id":"1","events":[{"kv":{"key":"Yg=="`)
-	s.put("a=2")
+	f.put("a=2")
 	require.Contains(t, readMessage(t, c), `"events":[{"kv":{"key":"YQ=="`)
 	writeMessage(t, c, `{"cancel_request": {"watch_id": 1}}`)
 	require.Contains(t, readMessage(t, c), `"watch_id":"1","canceled":true}}`)
 	require.NoError(t, c.Close(websocket.StatusNormalClosure, ""))
-	require.Eventually(t, func() bool { return s.used(quota.Watches) == 0 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return f.used(quota.Watches) == 0 }, 10*time.Second, time.Millisecond)
 }
 
 func TestWebSocket_Close(t *testing.T) {
-	s := newFixture(t)
-	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
+	f := newFixture(t)
+	_, err := f.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
 	require.NoError(t, err)
 	for name, c := range map[string]struct {
 		message string
@@ -231,7 +231,7 @@ func TestWebSocket_Close(t *testing.T) {
 		"invalid JSON": {"x", `invalidJSONinrequestbody`, websocket.StatusNormalClosure},
 	} {
 		t.Run(name, func(t *testing.T) {
-			conn := s.dial("lease/keepalive")
+			conn := f.dial("lease/keepalive")
 			writeMessage(t, conn, c.message)
 			if c.last != "" {
 				require.Contains(t, readMessage(t, conn), c.last)
@@ -242,24 +242,24 @@ func TestWebSocket_Close(t *testing.T) {
 			}
 		})
 	}
-	conn := s.dial("watch")
+	conn := f.dial("watch")
 	writeMessage(t, conn, `{"create_request": {"key": "YQ=="}}`)
 	readMessage(t, conn)
-	s.api.stop()
+	f.api.stop()
 	require.Contains(t, readMessage(t, conn), `"message":"etcdserver:serverstopped"`)
 	_, _, err = conn.Read(t.Context())
 	require.Equal(t, websocket.StatusNormalClosure, websocket.CloseStatus(err))
 }
 
 func TestWebSocket_UpgradeRejected(t *testing.T) {
-	s := newFixture(t)
-	_, res, err := websocket.Dial(t.Context(), s.gateway()+"/v3/kv/range", nil)
+	f := newFixture(t)
+	_, res, err := websocket.Dial(t.Context(), f.gateway()+"/v3/kv/range", nil)
 	require.Error(t, err)
 	require.Equal(t, http.StatusNotImplemented, res.StatusCode)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	s.api.Shutdown(ctx)
-	_, res, err = websocket.Dial(t.Context(), s.gateway()+"/v3/watch", nil)
+	f.api.Shutdown(ctx)
+	_, res, err = websocket.Dial(t.Context(), f.gateway()+"/v3/watch", nil)
 	require.Error(t, err)
 	require.Equal(t, http.StatusServiceUnavailable, res.StatusCode)
 }
@@ -283,16 +283,16 @@ func TestJSONStream_DisconnectsStalledReader(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withFixture(t, func(t *testing.T, s *fixture) {
-				end := open(t, s.gatewayClient())
+			withFixture(t, func(t *testing.T, f *fixture) {
+				end := open(t, f.gatewayClient())
 				for range 20 {
-					_, err := s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: strings.Repeat("v", 1<<20)}}})
+					_, err := f.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: strings.Repeat("v", 1<<20)}}})
 					require.NoError(t, err)
 				}
 				time.Sleep(sendTimeout - time.Second)
-				require.Equal(t, 1, s.used(quota.Watches))
+				require.Equal(t, 1, f.used(quota.Watches))
 				time.Sleep(sendTimeout)
-				require.Zero(t, s.used(quota.Watches))
+				require.Zero(t, f.used(quota.Watches))
 				require.NoError(t, end())
 			})
 		})
@@ -300,13 +300,13 @@ func TestJSONStream_DisconnectsStalledReader(t *testing.T) {
 }
 
 func TestJSONStream_IncompleteMessageTimesOut(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		body, in := io.Pipe()
 		send := func(text string) { _, _ = io.WriteString(in, text) }
 		go send(`{"ID":"7"}`)
 		r, err := http.NewRequestWithContext(t.Context(), "POST", "http://m:80/v3/lease/keepalive", body)
 		require.NoError(t, err)
-		res, err := s.gatewayClient().Do(r)
+		res, err := f.gatewayClient().Do(r)
 		require.NoError(t, err)
 		defer res.Body.Close()
 		lines := bufio.NewScanner(res.Body)
@@ -328,8 +328,8 @@ func TestJSONStream_IncompleteMessageTimesOut(t *testing.T) {
 
 // A WebSocket stays open as long as the client responds to pings, even if no call is reading from it.
 func TestWebSocket_ClosesWithoutPongs(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		conn, _, err := websocket.Dial(t.Context(), "ws://m:80/v3/election/observe", &websocket.DialOptions{HTTPClient: s.gatewayClient()})
+	withFixture(t, func(t *testing.T, f *fixture) {
+		conn, _, err := websocket.Dial(t.Context(), "ws://m:80/v3/election/observe", &websocket.DialOptions{HTTPClient: f.gatewayClient()})
 		require.NoError(t, err)
 		writeMessage(t, conn, "{}")
 		writeMessage(t, conn, "{}") // the call never reads it
@@ -339,16 +339,16 @@ func TestWebSocket_ClosesWithoutPongs(t *testing.T) {
 		_, _, err = conn.Read(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		time.Sleep(2 * pingInterval)
-		require.Zero(t, s.used(quota.Watches))
+		require.Zero(t, f.used(quota.Watches))
 
-		conn, _, err = websocket.Dial(t.Context(), "ws://m:80/v3/watch", &websocket.DialOptions{HTTPClient: s.gatewayClient()})
+		conn, _, err = websocket.Dial(t.Context(), "ws://m:80/v3/watch", &websocket.DialOptions{HTTPClient: f.gatewayClient()})
 		require.NoError(t, err)
 		writeMessage(t, conn, `{"create_request": {"key": "YQ=="}}`)
 		readMessage(t, conn) // the client stops reading after this
 		time.Sleep(pingInterval)
-		require.Equal(t, 1, s.used(quota.Watches))
+		require.Equal(t, 1, f.used(quota.Watches))
 		time.Sleep(2 * pingTimeout)
-		require.Zero(t, s.used(quota.Watches))
+		require.Zero(t, f.used(quota.Watches))
 		_ = conn.CloseNow()
 	})
 }

@@ -36,8 +36,8 @@ func fetch(t *testing.T, method, url, body string) (int, string) {
 }
 
 func TestGateway_Methods(t *testing.T) {
-	s := newFixture(t)
-	url := s.gateway()
+	f := newFixture(t)
+	url := f.gateway()
 	for _, c := range []struct{ call, body, want string }{
 		{"kv/put", `{"key": "YQ==", "value": "MQ=="}`, `"revision":"2"`},
 		{"kv/put", `{"key": "YQ==", "value": "Mg==", "prev_kv": true, "unknown": {}}`, `"prev_kv":{"key":"YQ==","create_revision":"2","mod_revision":"2","version":"1","value":"MQ=="}`},
@@ -68,22 +68,22 @@ func TestGateway_Methods(t *testing.T) {
 
 // A large Content-Length alone reserves little memory.
 func TestGateway_ContentLengthReservesLittleMemory(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		body, in := io.Pipe()
 		r := httptest.NewRequestWithContext(t.Context(), "POST", "/v3/kv/put", body)
 		r.ContentLength = 1_500_000
-		go s.handler(nil).ServeHTTP(httptest.NewRecorder(), r)
+		go f.handler(nil).ServeHTTP(httptest.NewRecorder(), r)
 		_, err := io.WriteString(in, "{")
 		require.NoError(t, err)
-		require.Positive(t, s.used(quota.Bytes))
-		require.LessOrEqual(t, s.used(quota.Bytes), 32<<10)
+		require.Positive(t, f.used(quota.Bytes))
+		require.LessOrEqual(t, f.used(quota.Bytes), 32<<10)
 		require.NoError(t, in.Close())
 	})
 }
 
 func TestGateway_RejectsInvalidRequests(t *testing.T) {
-	s := newFixture(t)
-	url := s.gateway()
+	f := newFixture(t)
+	url := f.gateway()
 	for _, c := range []struct {
 		method, call, body string
 		status             int
@@ -106,10 +106,10 @@ func TestGateway_RejectsInvalidRequests(t *testing.T) {
 }
 
 func TestGateway_Watch(t *testing.T) {
-	s := newFixture(t)
+	f := newFixture(t)
 	ctx, leave := context.WithCancel(t.Context())
 	defer leave()
-	r, err := http.NewRequestWithContext(ctx, "POST", s.gateway()+"/v3/watch", strings.NewReader(`{"create_request": {"key": "YQ==", "start_revision": "1", "filters": []}}`))
+	r, err := http.NewRequestWithContext(ctx, "POST", f.gateway()+"/v3/watch", strings.NewReader(`{"create_request": {"key": "YQ==", "start_revision": "1", "filters": []}}`))
 	require.NoError(t, err)
 	res, err := http.DefaultClient.Do(r)
 	require.NoError(t, err)
@@ -121,9 +121,9 @@ func TestGateway_Watch(t *testing.T) {
 		return strings.ReplaceAll(lines.Text(), " ", "")
 	}
 	require.Contains(t, next(), `"created":true}}`)
-	s.put("a=1")
+	f.put("a=1")
 	require.Contains(t, next(), `"events":[{"kv":{"key":"YQ==","create_revision":"2","mod_revision":"2","version":"1","value":"MQ=="}}]}}`)
-	s.api.stop()
+	f.api.stop()
 	require.Contains(t, next(), `{"error":{"code":14,"grpc_code":14,"http_code":503,"http_status":"ServiceUnavailable","message":"etcdserver:serverstopped"}}`)
 	require.False(t, lines.Scan())
 }
@@ -138,11 +138,11 @@ func FuzzGateway(f *testing.F) {
 		f.Add(body)
 	}
 	f.Fuzz(func(t *testing.T, body string) {
-		s := newFixture(t)
-		h := s.handler(http.NotFoundHandler())
+		f := newFixture(t)
+		h := f.handler(http.NotFoundHandler())
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel() // watches return immediately
-		for path := range s.api.jsonCalls() {
+		for path := range f.api.jsonCalls() {
 			w := httptest.NewRecorder()
 			h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "POST", path, strings.NewReader(body)))
 			if !strings.HasPrefix(path, "/v3/election/") { // etcd has no better status for "no leader"

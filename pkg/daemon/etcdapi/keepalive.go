@@ -99,8 +99,8 @@ func receiveIDs(stream keepAliveStream, ids chan<- int64) error {
 	}
 }
 
-// renewBatch renews lease first, concurrently with as many waiting leases as the quota allows, and adds the memory for
-// their responses to reserved. The caller must be the only receiver on waiting.
+// renewBatch renews lease first, concurrently with as many pending leases as the quota allows, and adds the memory for
+// their responses to reserved. The caller must be the only receiver on pending.
 func (s leaseService) renewBatch(ctx context.Context, first int64, pending <-chan int64, reserved *quota.Charge) []*renewal {
 	batch, calls := []*renewal{{id: first}}, reserved.Account().ForBulk().Charge()
 	defer calls.Release()

@@ -53,9 +53,9 @@ func (f *fixture) keepAlive(n int64, delay func(kv.LeaseID) time.Duration) (took
 func TestKeepAlive_RenewsConcurrently(t *testing.T) {
 	const commit = 10 * time.Millisecond
 	for free, commits := range map[int64]time.Duration{0: 7, 1: 4, 4: 3, 5: 2} {
-		withFixture(t, func(t *testing.T, s *fixture) {
-			s.occupy(s.account(testCaller).ForBulk(), quota.Calls, free+1) // The stream is a call too.
-			require.Equal(t, commits*commit, s.keepAlive(7, func(kv.LeaseID) time.Duration { return commit }))
+		withFixture(t, func(t *testing.T, f *fixture) {
+			f.occupy(f.account(testCaller).ForBulk(), quota.Calls, free+1) // The stream is a call too.
+			require.Equal(t, commits*commit, f.keepAlive(7, func(kv.LeaseID) time.Duration { return commit }))
 		})
 	}
 }
@@ -63,8 +63,8 @@ func TestKeepAlive_RenewsConcurrently(t *testing.T) {
 // The client measures the TTL from the response, so a response that was delayed behind a slow renewal must not be
 // delivered.
 func TestKeepAlive_NeverSendsStaleResponse(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		delays := map[kv.LeaseID]time.Duration{1: time.Millisecond, 3: maxRenewalAge + time.Millisecond}
-		s.keepAlive(4, func(id kv.LeaseID) time.Duration { return delays[id] })
+		f.keepAlive(4, func(id kv.LeaseID) time.Duration { return delays[id] })
 	})
 }

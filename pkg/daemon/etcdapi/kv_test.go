@@ -26,8 +26,8 @@ func formatKVs(kvs []*mvccpb.KeyValue) string {
 }
 
 func TestRange(t *testing.T) {
-	s := newFixture(t)
-	s.put("a=3 b=2 c=1 d=4 b=5") // revisions 2 to 6
+	f := newFixture(t)
+	f.put("a=3 b=2 c=1 d=4 b=5") // revisions 2 to 6
 	all := func(r *pb.RangeRequest) *pb.RangeRequest {
 		r.Key, r.RangeEnd = []byte("a"), []byte("z")
 		return r
@@ -61,13 +61,13 @@ func TestRange(t *testing.T) {
 		"create revision range":           {all(&pb.RangeRequest{MinCreateRevision: 3, MaxCreateRevision: 4}), "b=5 c=1", false, 4},
 		"latest created up to a revision": {all(&pb.RangeRequest{MaxCreateRevision: 4, SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_DESCEND, Limit: 1}), "c=1", true, 4},
 	} {
-		res, err := s.Range(t.Context(), c.request)
+		res, err := f.Range(t.Context(), c.request)
 		require.NoError(t, err, name)
 		require.Equal(t, c.found, formatKVs(res.Kvs), name)
 		require.Equal(t, []any{c.more, c.count}, []any{res.More, res.Count}, name)
 		require.EqualValues(t, 6, res.Header.Revision, name)
 
-		stream, err := s.RangeStream(t.Context(), c.request)
+		stream, err := f.RangeStream(t.Context(), c.request)
 		require.NoError(t, err, name)
 		var kvs []*mvccpb.KeyValue
 		var last *pb.RangeResponse
@@ -78,16 +78,16 @@ func TestRange(t *testing.T) {
 		require.Equal(t, c.found, formatKVs(kvs), name)
 		require.Equal(t, []any{c.more, c.count}, []any{last.More, last.Count}, name)
 	}
-	res, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("b")})
+	res, err := f.Range(t.Context(), &pb.RangeRequest{Key: []byte("b")})
 	require.NoError(t, err)
 	require.Equal(t, []int64{3, 6, 2}, []int64{res.Kvs[0].CreateRevision, res.Kvs[0].ModRevision, res.Kvs[0].Version})
 	require.Equal(t, []uint64{hashID("c1"), hashID("10.0.0.1:80"), 7}, []uint64{res.Header.ClusterId, res.Header.MemberId, res.Header.RaftTerm})
 }
 
 func TestRange_RejectsInvalidRequests(t *testing.T) {
-	s := newFixture(t)
-	s.put("a=1 a=2 a=3")
-	_, err := s.Compact(t.Context(), &pb.CompactionRequest{Revision: 3})
+	f := newFixture(t)
+	f.put("a=1 a=2 a=3")
+	_, err := f.Compact(t.Context(), &pb.CompactionRequest{Revision: 3})
 	require.NoError(t, err)
 	for _, c := range []struct {
 		request *pb.RangeRequest
@@ -98,18 +98,18 @@ func TestRange_RejectsInvalidRequests(t *testing.T) {
 		{&pb.RangeRequest{Key: []byte("a"), Revision: 5}, rpctypes.ErrGRPCFutureRev},
 		{&pb.RangeRequest{Key: []byte("a"), SortOrder: 3}, rpctypes.ErrGRPCInvalidSortOption},
 	} {
-		_, err := s.Range(t.Context(), c.request)
+		_, err := f.Range(t.Context(), c.request)
 		require.Equal(t, c.err.Error(), err.Error())
 	}
-	_, err = s.Compact(t.Context(), &pb.CompactionRequest{Revision: 3})
+	_, err = f.Compact(t.Context(), &pb.CompactionRequest{Revision: 3})
 	require.Equal(t, rpctypes.ErrGRPCCompacted.Error(), err.Error())
 }
 
 func TestPutAndDelete(t *testing.T) {
-	s := newFixture(t)
+	f := newFixture(t)
 	put := func(r *pb.PutRequest) (*pb.PutResponse, error) {
 		r.Key = []byte("a")
-		return s.Put(t.Context(), r)
+		return f.Put(t.Context(), r)
 	}
 	rejected := func(want error, r *pb.PutRequest) {
 		t.Helper()
@@ -121,7 +121,7 @@ func TestPutAndDelete(t *testing.T) {
 	rejected(rpctypes.ErrGRPCLeaseNotFound, &pb.PutRequest{Lease: -5})
 	rejected(rpctypes.ErrGRPCValueProvided, &pb.PutRequest{IgnoreValue: true, Value: []byte("1")})
 	rejected(rpctypes.ErrGRPCLeaseProvided, &pb.PutRequest{IgnoreLease: true, Lease: 1})
-	lease, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 10})
+	lease, err := f.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 10})
 	require.NoError(t, err)
 	_, err = put(&pb.PutRequest{Value: []byte("1")})
 	require.NoError(t, err)
@@ -131,25 +131,25 @@ func TestPutAndDelete(t *testing.T) {
 	res, err = put(&pb.PutRequest{IgnoreLease: true, Value: []byte("2"), PrevKv: true})
 	require.NoError(t, err)
 	require.Equal(t, lease.ID, res.PrevKv.Lease)
-	s.put("b=3 c=4")
-	deleted, err := s.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("c"), PrevKv: true})
+	f.put("b=3 c=4")
+	deleted, err := f.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("c"), PrevKv: true})
 	require.NoError(t, err)
 	require.Equal(t, "a=2 b=3", formatKVs(deleted.PrevKvs))
 	require.EqualValues(t, 2, deleted.Deleted)
-	_, err = s.DeleteRange(t.Context(), &pb.DeleteRangeRequest{})
+	_, err = f.DeleteRange(t.Context(), &pb.DeleteRangeRequest{})
 	require.Equal(t, rpctypes.ErrGRPCEmptyKey.Error(), err.Error())
 }
 
 // Clients match on error messages.
 func TestErrors_MapToEtcdErrors(t *testing.T) {
-	s := newFixture(t)
+	f := newFixture(t)
 	for code, want := range map[problem.Code]codes.Code{
 		problem.NoPrimary: codes.Unavailable, problem.OutcomeUnknown: codes.Unavailable, problem.OutOfMemory: codes.ResourceExhausted,
 		problem.Overloaded: codes.ResourceExhausted, problem.Forbidden: codes.PermissionDenied, problem.NotUpdatable: codes.PermissionDenied,
 		problem.BadRequest: codes.InvalidArgument, "": codes.Unknown,
 	} {
-		s.data.Fail = func(*kv.Txn) error { return problem.Errorf(code, "the reason") }
-		_, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
+		f.data.Fail = func(*kv.Txn) error { return problem.Errorf(code, "the reason") }
+		_, err := f.Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
 		require.Equal(t, want, status.Code(err), code)
 		if etcdErrors[code] == nil {
 			require.Equal(t, "the reason", status.Convert(err).Message(), code)
@@ -160,22 +160,22 @@ func TestErrors_MapToEtcdErrors(t *testing.T) {
 	for code := range etcdErrors {
 		require.Contains(t, problem.Codes(), code)
 	}
-	s.data.Fail = func(*kv.Txn) error { return problem.Errorf(problem.BadRequest, "%s", strings.Repeat("\x00", 1<<20)) }
-	_, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
+	f.data.Fail = func(*kv.Txn) error { return problem.Errorf(problem.BadRequest, "%s", strings.Repeat("\x00", 1<<20)) }
+	_, err := f.Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
 	require.Less(t, 3*len(status.Convert(err).Message()), 8<<10, "must fit every client's header limit")
 }
 
 func TestKV_LargeRequestsAndResponses(t *testing.T) {
-	s := newFixture(t)
+	f := newFixture(t)
 	large := make([]byte, kv.MaxValue)
 	for _, key := range []string{"a", "b", "c"} {
-		_, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte(key), Value: large})
+		_, err := f.Put(t.Context(), &pb.PutRequest{Key: []byte(key), Value: large})
 		require.NoError(t, err)
 	}
-	res, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("c")})
+	res, err := f.Range(t.Context(), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("c")})
 	require.NoError(t, err)
 	require.Len(t, res.Kvs, 2)
-	_, err = s.Put(t.Context(), &pb.PutRequest{Key: []byte("a"), Value: append(large, 0)})
+	_, err = f.Put(t.Context(), &pb.PutRequest{Key: []byte("a"), Value: append(large, 0)})
 	require.Equal(t, rpctypes.ErrGRPCRequestTooLarge.Error(), err.Error())
 }
 
@@ -191,11 +191,11 @@ func (c *consistencyRecorder) Range(ctx context.Context, r *kv.RangeRequest) (*k
 }
 
 func TestRange_SerializableUsesRecentConsistency(t *testing.T) {
-	s := newFixture(t)
-	l := &consistencyRecorder{Service: s.data}
-	s.api.opts.Service = l
+	f := newFixture(t)
+	l := &consistencyRecorder{Service: f.data}
+	f.api.opts.Service = l
 	for _, serializable := range []bool{true, false} {
-		_, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("a"), Serializable: serializable})
+		_, err := f.Range(t.Context(), &pb.RangeRequest{Key: []byte("a"), Serializable: serializable})
 		require.NoError(t, err)
 	}
 	require.Equal(t, []kv.Consistency{kv.Recent, kv.Linearizable}, l.levels)

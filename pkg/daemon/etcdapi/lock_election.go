@@ -160,7 +160,7 @@ func (s queueService) Leader(ctx context.Context, r *electionpb.LeaderRequest) (
 	}
 }
 
-// oldest returns the first-created entry in a queue, or nil if it is empty. at and the returned revision are as for
+// oldest returns the first-created entry in a queue, or nil if it is empty. rev and the returned revision are as for
 // [queueService.forEachEntry].
 func (s queueService) oldest(
 	ctx context.Context, queue string, rev kv.Revision,
@@ -205,7 +205,7 @@ func (s queueService) Observe(
 	}
 }
 
-// observe follows the leader as of revision at, or the current leader if at is 0. It sends the leader's value and every
+// observe follows the leader as of revision rev, or the current leader if rev is 0. It sends the leader's value and every
 // update, and returns the revision at which the leader's key is deleted. If there is no leader, it returns the revision
 // at which a key is next added.
 func (s queueService) observe(
@@ -336,7 +336,7 @@ func (s queueService) enqueue(
 	}
 }
 
-// modRevisionIs returns a condition that key was last modified at revision at or, if at is 0, does not exist.
+// modRevisionIs returns a condition that key was last modified at revision rev or, if rev is 0, does not exist.
 func modRevisionIs(key string, rev kv.Revision) kv.Cond {
 	return kv.Cond{Key: key, Target: kv.TargetMod, Numbers: []uint64{uint64(rev)}}
 }
@@ -388,7 +388,7 @@ func (s queueService) awaitFirst(ctx context.Context, c *claim) (rev kv.Revision
 	}
 }
 
-// forEachEntry calls visit for each entry in a queue at revision at, or at the current revision if at is 0. It returns
+// forEachEntry calls visit for each entry in a queue at revision rev, or at the current revision if rev is 0. It returns
 // the revision it read.
 func (s queueService) forEachEntry(
 	ctx context.Context, queue string, rev kv.Revision, visit func(*kv.Entry),

@@ -31,16 +31,16 @@ type lockFixture struct {
 }
 
 // withLockFixture runs f with a lock fixture in virtual time.
-func withLockFixture(t *testing.T, f func(t *testing.T, q *lockFixture)) {
-	withFixture(t, func(t *testing.T, s *fixture) { f(t, newLockFixture(s)) })
+func withLockFixture(t *testing.T, test func(t *testing.T, f *lockFixture)) {
+	withFixture(t, func(t *testing.T, f *fixture) { test(t, newLockFixture(f)) })
 }
 
-func newLockFixture(s *fixture) *lockFixture {
+func newLockFixture(f *fixture) *lockFixture {
 	for id := range int64(9) {
-		_, err := s.LeaseGrant(s.t.Context(), &pb.LeaseGrantRequest{ID: id + 1, TTL: 60})
-		require.NoError(s.t, err)
+		_, err := f.LeaseGrant(f.t.Context(), &pb.LeaseGrantRequest{ID: id + 1, TTL: 60})
+		require.NoError(f.t, err)
 	}
-	return &lockFixture{s, lockpb.NewLockClient(s.conn), electionpb.NewElectionClient(s.conn)}
+	return &lockFixture{f, lockpb.NewLockClient(f.conn), electionpb.NewElectionClient(f.conn)}
 }
 
 // lock starts acquiring the lock "l". The returned channel receives the key or the error message.
@@ -78,23 +78,23 @@ func (f *lockFixture) unlock(key string) {
 }
 
 func TestLock_PassesToNextWaiter(t *testing.T) {
-	withLockFixture(t, func(t *testing.T, q *lockFixture) {
+	withLockFixture(t, func(t *testing.T, f *lockFixture) {
 		ctx := t.Context()
-		require.Equal(t, "l/9", <-q.lock(ctx, 9))
-		require.Equal(t, "l/9", <-q.lock(ctx, 9), "the lease already holds the lock")
-		second, third := q.lock(ctx, 5), q.lock(ctx, 7)
-		q.put("l=0 l0=1") // keys adjacent to the lock's prefix
+		require.Equal(t, "l/9", <-f.lock(ctx, 9))
+		require.Equal(t, "l/9", <-f.lock(ctx, 9), "the lease already holds the lock")
+		second, third := f.lock(ctx, 5), f.lock(ctx, 7)
+		f.put("l=0 l0=1") // keys adjacent to the lock's prefix
 		time.Sleep(time.Hour)
-		q.requireBlocked(second, third)
-		q.unlock("l/9")
+		f.requireBlocked(second, third)
+		f.unlock("l/9")
 		require.Equal(t, "l/5", <-second)
-		q.requireBlocked(third)
-		_, err := q.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: 5})
+		f.requireBlocked(third)
+		_, err := f.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: 5})
 		require.NoError(t, err)
 		require.Equal(t, "l/7", <-third)
-		res, err := q.Lock(ctx, &lockpb.LockRequest{Name: []byte("other")})
+		res, err := f.Lock(ctx, &lockpb.LockRequest{Name: []byte("other")})
 		require.NoError(t, err)
-		left, err := q.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: leaseIn(t, res.Key, "other/"), Keys: true})
+		left, err := f.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: leaseIn(t, res.Key, "other/"), Keys: true})
 		require.NoError(t, err)
 		require.Equal(t, []any{int64(60), [][]byte{res.Key}}, []any{left.GrantedTTL, left.Keys})
 	})
@@ -108,22 +108,22 @@ func leaseIn(t *testing.T, key []byte, prefix string) int64 {
 }
 
 func TestLock_CanceledWaiterLeavesQueue(t *testing.T) {
-	withLockFixture(t, func(t *testing.T, q *lockFixture) {
-		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
+	withLockFixture(t, func(t *testing.T, f *lockFixture) {
+		require.Equal(t, "l/9", <-f.lock(t.Context(), 9))
 		ctx, cancel := context.WithCancel(t.Context())
-		second, third := q.lock(ctx, 2), q.lock(t.Context(), 3)
+		second, third := f.lock(ctx, 2), f.lock(t.Context(), 3)
 		retryCtx, cancelRetry := context.WithCancel(t.Context())
 		defer cancelRetry()
-		fourth := q.lock(ctx, 4)
-		sameAsFourth := q.lock(retryCtx, 4)
+		fourth := f.lock(ctx, 4)
+		sameAsFourth := f.lock(retryCtx, 4)
 		cancel()
 		require.Equal(t, "context canceled", <-second)
 		require.Equal(t, "context canceled", <-fourth)
 		synctest.Wait()
-		require.Equal(t, 3, q.count("l/"), "the key of lease 4 belongs to the newer call")
-		q.unlock("l/9")
+		require.Equal(t, 3, f.count("l/"), "the key of lease 4 belongs to the newer call")
+		f.unlock("l/9")
 		require.Equal(t, "l/3", <-third)
-		q.unlock("l/3")
+		f.unlock("l/3")
 		require.Equal(t, "l/4", <-sameAsFourth)
 	})
 }
@@ -137,63 +137,63 @@ func (f *fixture) count(prefix string) int {
 }
 
 func TestLock_WaiterLeaseRevoked(t *testing.T) {
-	withLockFixture(t, func(t *testing.T, q *lockFixture) {
-		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
-		second := q.lock(t.Context(), 2)
-		_, err := q.LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: 2})
+	withLockFixture(t, func(t *testing.T, f *lockFixture) {
+		require.Equal(t, "l/9", <-f.lock(t.Context(), 9))
+		second := f.lock(t.Context(), 2)
+		_, err := f.LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: 2})
 		require.NoError(t, err)
-		q.unlock("l/9")
+		f.unlock("l/9")
 		require.Equal(t, "mutex: session is expired", <-second)
-		require.Equal(t, "etcdserver: requested lease not found", <-q.lock(t.Context(), 2))
-		require.Equal(t, "etcdserver: requested lease not found", <-q.lock(t.Context(), -2))
-		require.Zero(t, q.count("l/"))
+		require.Equal(t, "etcdserver: requested lease not found", <-f.lock(t.Context(), 2))
+		require.Equal(t, "etcdserver: requested lease not found", <-f.lock(t.Context(), -2))
+		require.Zero(t, f.count("l/"))
 	})
 }
 
 func TestLock_WaiterSurvivesOutage(t *testing.T) {
-	withLockFixture(t, func(t *testing.T, q *lockFixture) {
-		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
-		second := q.lock(t.Context(), 2)
-		q.data.FailWatches(problem.Errorf(problem.NoPrimary, "there is no primary now"))
+	withLockFixture(t, func(t *testing.T, f *lockFixture) {
+		require.Equal(t, "l/9", <-f.lock(t.Context(), 9))
+		second := f.lock(t.Context(), 2)
+		f.data.FailWatches(problem.Errorf(problem.NoPrimary, "there is no primary now"))
 		time.Sleep(time.Minute)
-		q.requireBlocked(second)
-		q.data.FailWatches(nil)
-		q.unlock("l/9")
+		f.requireBlocked(second)
+		f.data.FailWatches(nil)
+		f.unlock("l/9")
 		require.Equal(t, "l/2", <-second)
 	})
 }
 
 func TestLock_LimitsWaiters(t *testing.T) {
-	withLockFixture(t, func(t *testing.T, q *lockFixture) {
-		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
-		release := q.occupy(q.account(testCaller), quota.Watches, 1)
-		last := q.lock(t.Context(), 2)
-		q.requireBlocked(last)
-		require.Equal(t, rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), <-q.lock(t.Context(), 3))
-		require.Equal(t, 2, q.count("l/"))
+	withLockFixture(t, func(t *testing.T, f *lockFixture) {
+		require.Equal(t, "l/9", <-f.lock(t.Context(), 9))
+		release := f.occupy(f.account(testCaller), quota.Watches, 1)
+		last := f.lock(t.Context(), 2)
+		f.requireBlocked(last)
+		require.Equal(t, rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), <-f.lock(t.Context(), 3))
+		require.Equal(t, 2, f.count("l/"))
 		release()
-		q.api.stop()
+		f.api.stop()
 		require.Equal(t, rpctypes.ErrorDesc(rpctypes.ErrGRPCStopped), <-last)
-		require.Equal(t, 1, q.count("l/"))
+		require.Equal(t, 1, f.count("l/"))
 	})
 }
 
 // The connection has seven streams. If waiters took them all, the holder could never send its unlock.
 func TestLock_WaitersLeaveStreamsForUnlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := newLockFixture(newSmallFixture(t))
-		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
+		f := newLockFixture(newSmallFixture(t))
+		require.Equal(t, "l/9", <-f.lock(t.Context(), 9))
 		var waiters []<-chan string
 		for lease := range int64(6) {
-			waiters = append(waiters, q.lock(t.Context(), lease+1))
+			waiters = append(waiters, f.lock(t.Context(), lease+1))
 		}
-		q.requireBlocked(waiters...)
-		rejected := q.lock(t.Context(), 7)
+		f.requireBlocked(waiters...)
+		rejected := f.lock(t.Context(), 7)
 		require.Len(t, rejected, 1)
 		require.Equal(t, status.Convert(errBusy).Message(), <-rejected)
-		q.unlock("l/9")
+		f.unlock("l/9")
 		require.Equal(t, "l/1", <-waiters[0])
-		q.requireBlocked(q.lock(t.Context(), 7))
+		f.requireBlocked(f.lock(t.Context(), 7))
 	})
 }
 
@@ -209,15 +209,15 @@ func (s slowService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) 
 
 // Clients time out and immediately retry with the same lease. No client may lose a lock that it has acquired.
 func TestLock_RetriesDoNotReleaseLock(t *testing.T) {
-	withLockFixture(t, func(t *testing.T, q *lockFixture) {
-		q.api.opts.Service = slowService{q.data}
+	withLockFixture(t, func(t *testing.T, f *lockFixture) {
+		f.api.opts.Service = slowService{f.data}
 		var clients sync.WaitGroup
 		var holders, acquisitions atomic.Int64
 		for lease := range int64(5) {
 			clients.Go(func() {
 				for range 50 {
 					ctx, cancel := context.WithTimeout(t.Context(), rand.N(100*time.Millisecond))
-					res, err := q.Lock(ctx, &lockpb.LockRequest{Name: []byte("l"), Lease: lease + 1})
+					res, err := f.Lock(ctx, &lockpb.LockRequest{Name: []byte("l"), Lease: lease + 1})
 					cancel()
 					if err != nil {
 						continue
@@ -227,11 +227,11 @@ func TestLock_RetriesDoNotReleaseLock(t *testing.T) {
 					}
 					acquisitions.Add(1)
 					time.Sleep(rand.N(30 * time.Millisecond))
-					if q.count(string(res.Key)) == 0 {
+					if f.count(string(res.Key)) == 0 {
 						t.Error("the lock is lost")
 					}
 					holders.Add(-1)
-					q.unlock(string(res.Key))
+					f.unlock(string(res.Key))
 				}
 			})
 		}
@@ -241,11 +241,11 @@ func TestLock_RetriesDoNotReleaseLock(t *testing.T) {
 }
 
 func TestElection(t *testing.T) {
-	withLockFixture(t, func(t *testing.T, q *lockFixture) {
+	withLockFixture(t, func(t *testing.T, f *lockFixture) {
 		ctx, name := t.Context(), []byte("e")
-		_, err := q.Leader(ctx, &electionpb.LeaderRequest{Name: name})
+		_, err := f.Leader(ctx, &electionpb.LeaderRequest{Name: name})
 		require.EqualError(t, err, errNoElectionLeader.Error())
-		observer, err := q.Observe(ctx, &electionpb.LeaderRequest{Name: name})
+		observer, err := f.Observe(ctx, &electionpb.LeaderRequest{Name: name})
 		require.NoError(t, err)
 		next := func() string {
 			res, err := observer.Recv()
@@ -254,12 +254,12 @@ func TestElection(t *testing.T) {
 			return string(res.Kv.Key) + "=" + string(res.Kv.Value)
 		}
 		synctest.Wait()
-		first, err := q.Campaign(ctx, &electionpb.CampaignRequest{Name: name, Lease: 1, Value: []byte("a")})
+		first, err := f.Campaign(ctx, &electionpb.CampaignRequest{Name: name, Lease: 1, Value: []byte("a")})
 		require.NoError(t, err)
 		require.Equal(t, "e/1=a", next())
 		second := make(chan *electionpb.LeaderKey)
 		go func() {
-			res, err := q.Campaign(ctx, &electionpb.CampaignRequest{Name: name, Lease: 2, Value: []byte("b")})
+			res, err := f.Campaign(ctx, &electionpb.CampaignRequest{Name: name, Lease: 2, Value: []byte("b")})
 			if err == nil {
 				second <- res.Leader
 			}
@@ -267,27 +267,27 @@ func TestElection(t *testing.T) {
 		}()
 		synctest.Wait()
 		for _, value := range []string{"a2", "a3"} {
-			_, err = q.Proclaim(ctx, &electionpb.ProclaimRequest{Leader: first.Leader, Value: []byte(value)})
+			_, err = f.Proclaim(ctx, &electionpb.ProclaimRequest{Leader: first.Leader, Value: []byte(value)})
 			require.NoError(t, err)
 		}
-		leader, err := q.Leader(ctx, &electionpb.LeaderRequest{Name: name})
+		leader, err := f.Leader(ctx, &electionpb.LeaderRequest{Name: name})
 		require.NoError(t, err)
 		require.Equal(t, "a3", string(leader.Kv.Value))
-		_, err = q.Resign(ctx, &electionpb.ResignRequest{Leader: first.Leader})
+		_, err = f.Resign(ctx, &electionpb.ResignRequest{Leader: first.Leader})
 		require.NoError(t, err)
 		two := <-second
 		require.Equal(t, []any{"e", "e/2", int64(2)}, []any{string(two.Name), string(two.Key), two.Lease})
 		require.Equal(t, []string{"e/1=a2", "e/1=a3", "e/2=b"}, []string{next(), next(), next()})
 
-		_, err = q.Proclaim(ctx, &electionpb.ProclaimRequest{Leader: first.Leader, Value: []byte("late")})
+		_, err = f.Proclaim(ctx, &electionpb.ProclaimRequest{Leader: first.Leader, Value: []byte("late")})
 		require.EqualError(t, err, errNotLeader.Error())
-		_, err = q.Resign(ctx, &electionpb.ResignRequest{Leader: first.Leader})
+		_, err = f.Resign(ctx, &electionpb.ResignRequest{Leader: first.Leader})
 		require.NoError(t, err)
-		_, err = q.Proclaim(ctx, &electionpb.ProclaimRequest{})
+		_, err = f.Proclaim(ctx, &electionpb.ProclaimRequest{})
 		require.EqualError(t, err, errNoLeaderField.Error())
-		_, err = q.Resign(ctx, &electionpb.ResignRequest{})
+		_, err = f.Resign(ctx, &electionpb.ResignRequest{})
 		require.EqualError(t, err, errNoLeaderField.Error())
-		q.api.stop()
+		f.api.stop()
 		_, err = observer.Recv()
 		require.Equal(t, codes.Unavailable, status.Code(err))
 	})

@@ -27,12 +27,12 @@ func (c *countedPages) Range(ctx context.Context, r *kv.RangeRequest) (*kv.Range
 }
 
 func TestLock_CancelClosesPage(t *testing.T) {
-	withLockFixture(t, func(t *testing.T, q *lockFixture) {
-		q.put("l/1=")
+	withLockFixture(t, func(t *testing.T, f *lockFixture) {
+		f.put("l/1=")
 		ctx, cancel := context.WithCancel(t.Context())
-		pages := &countedPages{Service: q.data, read: cancel}
-		q.api.opts.Service = pages
-		_, err := queueService{API: q.api}.enqueue(ctx, t.Context(), []byte("l"), 1, nil)
+		pages := &countedPages{Service: f.data, read: cancel}
+		f.api.opts.Service = pages
+		_, err := queueService{API: f.api}.enqueue(ctx, t.Context(), []byte("l"), 1, nil)
 		require.ErrorIs(t, err, context.Canceled)
 		require.Zero(t, pages.open)
 	})

@@ -33,11 +33,11 @@ func opTxn(r *pb.TxnRequest) *pb.RequestOp {
 
 // TestTxn_Comparisons covers an existing key, a missing key and a range.
 func TestTxn_Comparisons(t *testing.T) {
-	s := newFixture(t)
-	s.put("a=1 a=2 b=2") // a: create 2, mod 3, version 2; b: create 4, mod 4, version 1
-	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 10})
+	f := newFixture(t)
+	f.put("a=1 a=2 b=2") // a: create 2, mod 3, version 2; b: create 4, mod 4, version 1
+	_, err := f.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 10})
 	require.NoError(t, err)
-	_, err = s.Put(t.Context(), &pb.PutRequest{Key: []byte("l"), Lease: 7})
+	_, err = f.Put(t.Context(), &pb.PutRequest{Key: []byte("l"), Lease: 7})
 	require.NoError(t, err)
 	value := func(v string) *pb.Compare {
 		return &pb.Compare{Target: pb.Compare_VALUE, TargetUnion: &pb.Compare_Value{Value: []byte(v)}}
@@ -88,7 +88,7 @@ func TestTxn_Comparisons(t *testing.T) {
 			cond := proto.CloneOf(c.cond)
 			key, end, _ := strings.Cut(c.keys, "-")
 			cond.Key, cond.RangeEnd, cond.Result = []byte(key), []byte(end), relation
-			res, err := s.Txn(t.Context(), &pb.TxnRequest{Compare: []*pb.Compare{cond}})
+			res, err := f.Txn(t.Context(), &pb.TxnRequest{Compare: []*pb.Compare{cond}})
 			require.NoError(t, err)
 			require.Equal(t, strings.Contains(c.wantTrue, "=!<>"[i:i+1]), res.Succeeded, "%s: %s", c.keys, cond)
 		}
@@ -96,8 +96,8 @@ func TestTxn_Comparisons(t *testing.T) {
 }
 
 func TestTxn_Operations(t *testing.T) {
-	s := newFixture(t)
-	s.put("a=1 b=2 b=3")
+	f := newFixture(t)
+	f.put("a=1 b=2 b=3")
 	rangeAll := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z"), SortOrder: pb.RangeRequest_DESCEND, Limit: 2}
 	missing := &pb.Compare{Key: []byte("x"), Target: pb.Compare_VERSION, TargetUnion: &pb.Compare_Version{}}
 	r := &pb.TxnRequest{
@@ -108,7 +108,7 @@ func TestTxn_Operations(t *testing.T) {
 		},
 		Failure: []*pb.RequestOp{opGet(rangeAll)},
 	}
-	res, err := s.Txn(t.Context(), r)
+	res, err := f.Txn(t.Context(), r)
 	require.NoError(t, err)
 	require.True(t, res.Succeeded)
 	require.EqualValues(t, 5, res.Header.Revision)
@@ -118,9 +118,9 @@ func TestTxn_Operations(t *testing.T) {
 	require.Equal(t, "a=4", formatKVs(res.Responses[3].GetResponseRange().Kvs), "a read observes earlier operations")
 	require.Equal(t, "b=2", formatKVs(res.Responses[4].GetResponseRange().Kvs), "it reads an earlier revision")
 	require.True(t, res.Responses[5].GetResponseTxn().Succeeded)
-	require.Equal(t, "5", s.get("x"))
+	require.Equal(t, "5", f.get("x"))
 
-	res, err = s.Txn(t.Context(), r)
+	res, err = f.Txn(t.Context(), r)
 	require.NoError(t, err)
 	require.False(t, res.Succeeded)
 	require.Equal(t, "x=5 a=4", formatKVs(res.Responses[0].GetResponseRange().Kvs))
@@ -128,10 +128,10 @@ func TestTxn_Operations(t *testing.T) {
 
 // As in etcd, each operation reports the revision that it observes, and a nested transaction reports none.
 func TestTxn_ReportsRevisionPerOperation(t *testing.T) {
-	s := newFixture(t)
-	s.put("a=1")
+	f := newFixture(t)
+	f.put("a=1")
 	read, noopDelete := opGet(&pb.RangeRequest{Key: []byte("a")}), opDelete("x", "")
-	res, err := s.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{
+	res, err := f.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{
 		read, noopDelete, opTxn(&pb.TxnRequest{Success: []*pb.RequestOp{noopDelete, opPut("b", "1"), noopDelete}}), read,
 	}})
 	require.NoError(t, err)
@@ -145,13 +145,13 @@ func TestTxn_ReportsRevisionPerOperation(t *testing.T) {
 	require.EqualValues(t, 3, nestedResp.Responses[2].GetResponseDeleteRange().Header.Revision)
 	require.EqualValues(t, 3, res.Responses[3].GetResponseRange().Header.Revision)
 
-	res, err = s.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{noopDelete}})
+	res, err = f.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{noopDelete}})
 	require.NoError(t, err)
 	require.EqualValues(t, 3, res.Responses[0].GetResponseDeleteRange().Header.Revision, "nothing has changed")
 }
 
 func TestTxn_Validation(t *testing.T) {
-	s := newFixture(t)
+	f := newFixture(t)
 	ops := func(n int) (out []*pb.RequestOp) {
 		for i := range n {
 			out = append(out, opPut(fmt.Sprint("key", i), ""))
@@ -185,14 +185,14 @@ func TestTxn_Validation(t *testing.T) {
 		"empty key and duplicate key":           {[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1"), opPut("a", "2")}, nil), opPut("", "1")}, rpctypes.ErrGRPCEmptyKey},
 		"empty operation":                       {[]*pb.RequestOp{{}}, invalidArgument("empty transaction operation: must be a range, put, delete or transaction")},
 	} {
-		_, err := s.Txn(t.Context(), &pb.TxnRequest{Success: c.success})
+		_, err := f.Txn(t.Context(), &pb.TxnRequest{Success: c.success})
 		if c.err == nil {
 			require.NoError(t, err, name)
 			continue
 		}
 		require.EqualError(t, err, c.err.Error(), name)
 	}
-	require.Empty(t, s.get("never"))
+	require.Empty(t, f.get("never"))
 }
 
 // FuzzTransaction translates arbitrary transactions. Package kv must accept the result, unless it exceeds kv's own
@@ -227,20 +227,20 @@ func FuzzTransaction(f *testing.F) {
 
 // A transaction's historical reads share its result size limit. If they exceed it, nothing is written.
 func TestTxn_BoundsHistoricalReads(t *testing.T) {
-	s := newFixture(t)
-	s.put("a=" + strings.Repeat("v", 1<<20-1))
-	revision := s.put("a=1")
+	f := newFixture(t)
+	f.put("a=" + strings.Repeat("v", 1<<20-1))
+	revision := f.put("a=1")
 	for reads, want := range map[int]string{8: "", 9: rpctypes.ErrGRPCRequestTooLarge.Error()} {
 		r := &pb.TxnRequest{Success: []*pb.RequestOp{opPut(fmt.Sprint("written", reads), "1")}}
 		for range reads {
 			r.Success = append(r.Success, opGet(&pb.RangeRequest{Key: []byte("a"), Revision: revision - 1}))
 		}
-		_, err := s.Txn(t.Context(), r, grpc.MaxCallRecvMsgSize(16<<20))
+		_, err := f.Txn(t.Context(), r, grpc.MaxCallRecvMsgSize(16<<20))
 		if want == "" {
 			require.NoError(t, err)
 			continue
 		}
 		require.EqualError(t, err, want)
-		require.Empty(t, s.get(fmt.Sprint("written", reads)))
+		require.Empty(t, f.get(fmt.Sprint("written", reads)))
 	}
 }

@@ -179,7 +179,7 @@ func (s *watchStream) handle(r *pb.WatchRequest) error {
 	return nil // etcd ignores unknown requests, too.
 }
 
-// send sends r with a header for revision at, using the memory in reserved. It aborts the call if the client does not
+// send sends r with a header for revision rev, using the memory in reserved. It aborts the call if the client does not
 // read the message within [sendTimeout]. The caller must hold mu.
 func (s *watchStream) send(r *pb.WatchResponse, rev kv.Revision, reserved *quota.Charge) error {
 	r.Header = s.api.header(rev)
@@ -384,8 +384,8 @@ type watch struct {
 	interruptPoll context.CancelFunc
 }
 
-// newWatch returns the watch for r, given the map's current revision now. If the watch starts in the future, its source
-// still starts at now and the earlier events are skipped.
+// newWatch returns the watch for r, given the map's current revision. If the watch starts in the future, its source
+// still starts at currentRev and the earlier events are skipped.
 func newWatch(r *pb.WatchCreateRequest, currentRev kv.Revision) *watch {
 	w := &watch{
 		id:             r.WatchId,
@@ -630,7 +630,7 @@ func (w *watch) changes(e *kv.Event) iter.Seq2[*kv.Entry, *kv.Entry] {
 	}
 }
 
-// flush sends the buffered events of revision at, as a fragment if more is set. The caller must hold mu, which flush
+// flush sends the buffered events of revision rev, as a fragment if more is set. The caller must hold mu, which flush
 // may release temporarily; see [watchStream.awaitSendSlot].
 func (s *watchStream) flush(w *watch, rev kv.Revision, more bool) error {
 	if !w.midRevision && !s.awaitSendSlot(w, rev) {
@@ -655,8 +655,8 @@ func (s *watchStream) flush(w *watch, rev kv.Revision, more bool) error {
 	return s.send(&pb.WatchResponse{WatchId: w.id, Events: events, Fragment: more}, rev, &w.memory)
 }
 
-// awaitSendSlot blocks until w may start sending revision at, or is canceled. It returns false if another watch's fragments
-// take longer than [fragmentsTimeout]. The caller must hold mu, which is released while waiting.
+// awaitSendSlot blocks until w may start sending revision rev, or is canceled. It returns false if another watch's
+// fragments take longer than [fragmentsTimeout]. The caller must hold mu, which is released while waiting.
 func (s *watchStream) awaitSendSlot(w *watch, rev kv.Revision) bool {
 	for {
 		s.awaitBarrier(w, rev)
@@ -745,7 +745,7 @@ func (s *watchStream) respondIfReached() {
 	}
 }
 
-// awaitBarrier blocks while revision at, which w is about to send, lies beyond a barrier. The caller must hold mu,
+// awaitBarrier blocks while revision rev, which w is about to send, lies beyond a barrier. The caller must hold mu,
 // which is released while waiting.
 func (s *watchStream) awaitBarrier(w *watch, rev kv.Revision) {
 	for s.barrier != nil && rev > s.barrier.revision && w.ctx.Err() == nil {

@@ -10,11 +10,11 @@ import (
 // etcd's Go client drops a message that arrives between the fragments of another watch.
 func TestWatch_FragmentsAreNotInterleaved(t *testing.T) {
 	for _, free := range []int64{3 << 20, 50 << 20} {
-		withMonitor(t, func(t *testing.T, s *fixture) {
+		withMonitor(t, func(t *testing.T, f *fixture) {
 			const watches, keys = 3, 12
-			w := s.watchFilled(watches, true)
-			s.limitFreeMemory(free)
-			s.fill(keys, 200<<10)
+			w := f.watchFilled(watches, true)
+			f.limitFreeMemory(free)
+			f.fill(keys, 200<<10)
 			for i := 0; i < watches; {
 				first, err := w.Recv()
 				require.NoError(t, err)

@@ -78,12 +78,12 @@ func (c watchClient) next() string {
 func watchKey(text string) *pb.WatchCreateRequest { return &pb.WatchCreateRequest{Key: []byte(text)} }
 
 func TestWatch_DeliversEvents(t *testing.T) {
-	s := newFixture(t)
-	s.put("a=1 a=2 b=3")
-	w := s.watch()
+	f := newFixture(t)
+	f.put("a=1 a=2 b=3")
+	w := f.watch()
 	w.create(watchKey("a"))
 	require.Equal(t, "0@4 created", w.next())
-	s.put("a=4")
+	f.put("a=4")
 	require.Equal(t, "0@5 put a=4", w.next())
 
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte{0}, StartRevision: 3, PrevKv: true, WatchId: 9})
@@ -95,17 +95,17 @@ func TestWatch_DeliversEvents(t *testing.T) {
 	w.cancel(0)
 	require.Equal(t, "0@5 canceled", w.next())
 	w.cancel(77) // etcd does not respond to this
-	_, err := s.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{opDelete("a", "c"), opPut("d", "5")}})
+	_, err := f.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{opDelete("a", "c"), opPut("d", "5")}})
 	require.NoError(t, err)
 	require.Equal(t, "9@6 delete a was 4; delete b was 3; put d=5", w.next())
 	require.NoError(t, w.CloseSend())
-	s.put("d=6")
+	f.put("d=6")
 	require.Equal(t, "9@7 put d=6 was 5", w.next(), "events continue after CloseSend, as in etcd")
 }
 
 func TestWatch_Filters(t *testing.T) {
-	s := newFixture(t)
-	w := s.watch()
+	f := newFixture(t)
+	w := f.watch()
 	for i, f := range []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT, pb.WatchCreateRequest_NODELETE} {
 		r := watchKey("a")
 		r.Filters = []pb.WatchCreateRequest_FilterType{f}
@@ -116,21 +116,21 @@ func TestWatch_Filters(t *testing.T) {
 	r.StartRevision = 4 // a future revision
 	w.create(r)
 	require.Equal(t, "2@1 created", w.next())
-	s.put("a=1")
+	f.put("a=1")
 	require.Equal(t, "1@2 put a=1", w.next())
-	_, err := s.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("a")})
+	_, err := f.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("a")})
 	require.NoError(t, err)
 	require.Equal(t, "0@3 delete a", w.next())
-	s.put("a=2")
+	f.put("a=2")
 	require.ElementsMatch(t, []string{"1@4 put a=2", "2@4 put a=2"}, []string{w.next(), w.next()})
 }
 
 func TestWatch_RejectsInvalidRequests(t *testing.T) {
-	s := newFixture(t)
-	s.put("a=1 a=2 a=3 a=4")
-	_, err := s.Compact(t.Context(), &pb.CompactionRequest{Revision: 4})
+	f := newFixture(t)
+	f.put("a=1 a=2 a=3 a=4")
+	_, err := f.Compact(t.Context(), &pb.CompactionRequest{Revision: 4})
 	require.NoError(t, err)
-	w := s.watch()
+	w := f.watch()
 	r := watchKey("a")
 	r.StartRevision = 3
 	w.create(r)
@@ -157,12 +157,12 @@ func TestWatch_RejectsInvalidRequests(t *testing.T) {
 
 // The previous value is the one before the transaction, even if the transaction puts the key before deleting it.
 func TestWatch_PrevKVOfPutThenDelete(t *testing.T) {
-	s := newFixture(t)
-	s.put("a=1")
-	w := s.watch()
+	f := newFixture(t)
+	f.put("a=1")
+	w := f.watch()
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("c"), PrevKv: true})
 	require.Equal(t, "0@2 created", w.next())
-	_, err := s.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{
+	_, err := f.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{
 		opTxn(&pb.TxnRequest{Success: []*pb.RequestOp{opPut("a", "2"), opPut("b", "2")}}),
 		opTxn(&pb.TxnRequest{Success: []*pb.RequestOp{opDelete("a", "c")}}),
 	}})
@@ -172,8 +172,8 @@ func TestWatch_PrevKVOfPutThenDelete(t *testing.T) {
 
 // A progress response at revision r follows all events up to r and precedes all later ones.
 func TestWatch_ProgressIsOrderedWithEvents(t *testing.T) {
-	s := newFixture(t)
-	w := s.watch()
+	f := newFixture(t)
+	w := f.watch()
 	w.progress()
 	require.Equal(t, "-1@1", w.next())
 	const watches = 10
@@ -186,7 +186,7 @@ func TestWatch_ProgressIsOrderedWithEvents(t *testing.T) {
 		latest := int64(0)
 		for range 100 {
 			for i := range watches {
-				_, _ = s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: fmt.Sprint("key", i)}}})
+				_, _ = f.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: fmt.Sprint("key", i)}}})
 				latest++
 			}
 		}
@@ -214,8 +214,8 @@ func TestWatch_ProgressIsOrderedWithEvents(t *testing.T) {
 }
 
 func TestWatch_FragmentsLargeRevision(t *testing.T) {
-	s := newFixture(t)
-	unfragmented, fragmented := s.watch(), s.watch()
+	f := newFixture(t)
+	unfragmented, fragmented := f.watch(), f.watch()
 	r := &pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("b")}
 	unfragmented.create(r)
 	unfragmented.next()
@@ -226,7 +226,7 @@ func TestWatch_FragmentsLargeRevision(t *testing.T) {
 	for i := range 5 {
 		ops = append(ops, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("a", i), Value: strings.Repeat("x", 600<<10)})
 	}
-	_, err := s.data.Txn(t.Context(), &kv.Txn{Then: ops})
+	_, err := f.data.Txn(t.Context(), &kv.Txn{Then: ops})
 	require.NoError(t, err)
 	all, err := unfragmented.Recv()
 	require.NoError(t, err)
@@ -240,34 +240,34 @@ func TestWatch_FragmentsLargeRevision(t *testing.T) {
 }
 
 func TestWatch_EndsOnShutdown(t *testing.T) {
-	s := newFixture(t)
-	w := s.watch()
+	f := newFixture(t)
+	w := f.watch()
 	w.create(watchKey("a"))
 	w.next()
-	go s.api.Shutdown(t.Context())
+	go f.api.Shutdown(t.Context())
 	_, err := w.Recv()
 	require.EqualError(t, err, rpctypes.ErrGRPCStopped.Error())
 }
 
 func TestWatch_DisconnectsStalledReader(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		w := s.watch()
+	withFixture(t, func(t *testing.T, f *fixture) {
+		w := f.watch()
 		w.create(watchKey("a"))
 		require.Equal(t, "0@1 created", w.next())
 		for range 5 { // more than the connection buffers
-			_, err := s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: strings.Repeat("v", 200<<10)}}})
+			_, err := f.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: strings.Repeat("v", 200<<10)}}})
 			require.NoError(t, err)
 		}
 		time.Sleep(sendTimeout - time.Second)
-		require.Equal(t, 1, s.used(quota.Watches))
+		require.Equal(t, 1, f.used(quota.Watches))
 		time.Sleep(2 * time.Second)
-		require.Zero(t, s.used(quota.Watches))
+		require.Zero(t, f.used(quota.Watches))
 	})
 }
 
 func TestWatch_ProgressNotify(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		w := s.watch()
+	withFixture(t, func(t *testing.T, f *fixture) {
+		w := f.watch()
 		r := watchKey("a")
 		r.ProgressNotify = true
 		w.create(r)
@@ -283,12 +283,12 @@ func TestWatch_ProgressNotify(t *testing.T) {
 
 // A watch can be created during an outage. If the process then stops, the client resumes on another endpoint.
 func TestWatch_CreatedDuringOutage(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		s.api.opts.Service = kv.ErrorService{Err: problem.Errorf(problem.NoPrimary, "there is no primary now")}
-		w := s.watch()
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.api.opts.Service = kv.ErrorService{Err: problem.Errorf(problem.NoPrimary, "there is no primary now")}
+		w := f.watch()
 		w.create(watchKey("a"))
 		time.Sleep(time.Minute)
-		go s.api.Shutdown(t.Context())
+		go f.api.Shutdown(t.Context())
 		_, err := w.Recv()
 		require.EqualError(t, err, rpctypes.ErrGRPCStopped.Error())
 	})
@@ -296,42 +296,42 @@ func TestWatch_CreatedDuringOutage(t *testing.T) {
 
 // By default, a "no leader" error permanently terminates a watch in etcd's Go client.
 func TestWatch_SurvivesOutage(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		plain := s.watch()
-		requireLeader, err := s.Watch(metadata.AppendToOutgoingContext(t.Context(), rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
+	withFixture(t, func(t *testing.T, f *fixture) {
+		plain := f.watch()
+		requireLeader, err := f.Watch(metadata.AppendToOutgoingContext(t.Context(), rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
 		require.NoError(t, err)
 		for _, w := range []watchClient{plain, {t, requireLeader}} {
 			w.create(watchKey("a"))
 			require.Equal(t, "0@1 created", w.next())
 		}
 		for _, code := range []problem.Code{problem.NoPrimary, problem.Overloaded} {
-			s.data.FailWatches(problem.Errorf(code, "the primary does not answer"))
+			f.data.FailWatches(problem.Errorf(code, "the primary does not answer"))
 			time.Sleep(time.Minute)
 		}
 		_, err = requireLeader.Recv()
 		require.EqualError(t, err, rpctypes.ErrGRPCNoLeader.Error())
-		_, err = s.Status(t.Context(), &pb.StatusRequest{})
+		_, err = f.Status(t.Context(), &pb.StatusRequest{})
 		require.NoError(t, err)
-		s.data.FailWatches(nil)
-		s.put("a=1")
+		f.data.FailWatches(nil)
+		f.put("a=1")
 		require.Equal(t, "0@2 put a=1", plain.next())
 	})
 }
 
 // Every watch receives a large value, even if the client's quota cannot cover all of them concurrently.
 func TestWatch_FansOutLargeValue(t *testing.T) {
-	s := newFixture(t)
-	s.occupy(s.account(testCaller), quota.Bytes, 12<<20)
+	f := newFixture(t)
+	f.occupy(f.account(testCaller), quota.Bytes, 12<<20)
 	var all []pb.Watch_WatchClient
 	for range 40 {
-		watch, err := s.Watch(t.Context())
+		watch, err := f.Watch(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("k")}}}))
 		_, err = watch.Recv()
 		require.NoError(t, err)
 		all = append(all, watch)
 	}
-	s.put("k=" + strings.Repeat("v", kv.MaxValue))
+	f.put("k=" + strings.Repeat("v", kv.MaxValue))
 	outcomes := make(chan error, len(all))
 	for _, watch := range all {
 		go func() {

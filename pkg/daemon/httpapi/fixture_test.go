@@ -72,12 +72,12 @@ type fixture struct {
 // newFixture returns a fixture whose map contains the given keys and values. The first pair has revision 2.
 func newFixture(t *testing.T, pairs ...string) *fixture {
 	t.Helper()
-	s := &fixture{t: t, fakeService: &fakeService{Service: fakemap.New("app1")}}
-	s.api = New(Options{Service: s.fakeService, Replicas: fakeReplicas{s.fakeService, "app2"}, Name: "m1", Log: zerolog.Nop()})
+	f := &fixture{t: t, fakeService: &fakeService{Service: fakemap.New("app1")}}
+	f.api = New(Options{Service: f.fakeService, Replicas: fakeReplicas{f.fakeService, "app2"}, Name: "m1", Log: zerolog.Nop()})
 	for i := 0; i < len(pairs); i += 2 {
-		s.set(pairs[i], pairs[i+1])
+		f.set(pairs[i], pairs[i+1])
 	}
-	return s
+	return f
 }
 
 // set writes pairs in one transaction, bypassing the API.

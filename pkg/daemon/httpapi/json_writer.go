@@ -106,13 +106,13 @@ const escapeChunkSize = 256
 func (j *jsonWriter) writeString(text string) {
 	j.writeRaw(`"`)
 	for len(text) > escapeChunkSize && j.err == nil {
-		truncated := escapeChunkSize
-		for !utf8.RuneStart(text[truncated]) {
-			truncated--
+		end := escapeChunkSize
+		for !utf8.RuneStart(text[end]) {
+			end--
 		}
-		j.buf = appendEscaped(j.buf, text[:truncated])
+		j.buf = appendEscaped(j.buf, text[:end])
 		j.flushIfFull()
-		text = text[truncated:]
+		text = text[end:]
 	}
 	if j.err == nil {
 		j.buf = appendEscaped(j.buf, text)

@@ -18,8 +18,8 @@ import (
 )
 
 func TestKey_Get(t *testing.T) {
-	s := newFixture(t, "name", "Ada\x00\xff", "empty", "")
-	w := s.do("GET", "/v1/kv/name", "")
+	f := newFixture(t, "name", "Ada\x00\xff", "empty", "")
+	w := f.do("GET", "/v1/kv/name", "")
 	require.Equal(t, http.StatusOK, w.Code)
 	require.Equal(t, "Ada\x00\xff", w.Body.String())
 	for name, want := range map[string]string{
@@ -28,11 +28,11 @@ func TestKey_Get(t *testing.T) {
 	} {
 		require.Equal(t, want, w.Header().Get(name), name)
 	}
-	w = s.do("GET", "/v1/kv/empty", "")
+	w = f.do("GET", "/v1/kv/empty", "")
 	require.Equal(t, http.StatusOK, w.Code)
 	require.Equal(t, "0", w.Header().Get("Content-Length"))
 
-	w = s.do("GET", "/v1/kv/absent", "")
+	w = f.do("GET", "/v1/kv/absent", "")
 	requireError(t, w, http.StatusNotFound, problem.NotFound, `key "absent" not found`)
 	require.Equal(t, "3", w.Header().Get(wire.HeaderRevision), "a session continues from this revision")
 	require.Equal(t, "app1", w.Header().Get(wire.HeaderNode))
@@ -40,12 +40,12 @@ func TestKey_Get(t *testing.T) {
 
 // Responses share some header values to reduce allocations.
 func TestKey_ResponseHeadersAreIndependent(t *testing.T) {
-	s := newFixture(t, "a", "1")
+	f := newFixture(t, "a", "1")
 	names := []string{"ETag", "Content-Type", "Content-Length", "Cache-Control", wire.HeaderNode, wire.HeaderRevision}
 	for _, name := range names {
-		s.do("GET", "/v1/kv/a", "").Header().Add(name, "added by a wrapper")
+		f.do("GET", "/v1/kv/a", "").Header().Add(name, "added by a wrapper")
 	}
-	w := s.do("GET", "/v1/kv/a", "")
+	w := f.do("GET", "/v1/kv/a", "")
 	for _, name := range names {
 		require.Len(t, w.Header().Values(name), 1, name)
 		require.NotContains(t, w.Header().Get(name), "added", name)
@@ -53,66 +53,66 @@ func TestKey_ResponseHeadersAreIndependent(t *testing.T) {
 }
 
 func TestKey_PutAndDelete(t *testing.T) {
-	s := newFixture(t)
-	w := s.do("PUT", "/v1/kv/a", "\xff raw")
+	f := newFixture(t)
+	w := f.do("PUT", "/v1/kv/a", "\xff raw")
 	require.Equal(t, http.StatusNoContent, w.Code)
 	for name, want := range map[string]string{"ETag": `"2"`, wire.HeaderRevision: "2", wire.HeaderReplicas: "2", wire.HeaderNode: "app1", wire.HeaderDuplicate: ""} {
 		require.Equal(t, want, w.Header().Get(name), name)
 	}
-	require.Equal(t, map[string]string{"a": "\xff raw"}, s.content())
-	require.Equal(t, `"3"`, s.do("PUT", "/v1/kv/a", "").Header().Get("ETag"))
-	require.Equal(t, map[string]string{"a": ""}, s.content())
+	require.Equal(t, map[string]string{"a": "\xff raw"}, f.content())
+	require.Equal(t, `"3"`, f.do("PUT", "/v1/kv/a", "").Header().Get("ETag"))
+	require.Equal(t, map[string]string{"a": ""}, f.content())
 
-	w = s.do("DELETE", "/v1/kv/a", "")
+	w = f.do("DELETE", "/v1/kv/a", "")
 	require.Equal(t, http.StatusNoContent, w.Code)
 	require.Equal(t, "4", w.Header().Get(wire.HeaderRevision))
 	require.Empty(t, w.Header().Get("ETag"))
-	require.Empty(t, s.content())
-	requireError(t, s.do("DELETE", "/v1/kv/a", ""), http.StatusNotFound, problem.NotFound, `key "a" not found`)
+	require.Empty(t, f.content())
+	requireError(t, f.do("DELETE", "/v1/kv/a", ""), http.StatusNotFound, problem.NotFound, `key "a" not found`)
 }
 
 func TestKey_TTL(t *testing.T) {
-	s := newFixture(t)
-	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a?ttl=90s", "v").Code)
-	res, err := s.Lease(t.Context(), &kv.LeaseRequest{})
+	f := newFixture(t)
+	require.Equal(t, http.StatusNoContent, f.do("PUT", "/v1/kv/a?ttl=90s", "v").Code)
+	res, err := f.Lease(t.Context(), &kv.LeaseRequest{})
 	require.NoError(t, err)
 	require.Len(t, res.Leases, 1)
 	require.Equal(t, 90*time.Second, res.Leases[0].TTL)
 	for _, path := range []string{"/v1/kv/a?ttl=soon", "/v1/kv/a?ttl=0s"} {
-		requireError(t, s.do("PUT", path, "v"), http.StatusBadRequest, problem.BadRequest, "such as 30s")
+		requireError(t, f.do("PUT", path, "v"), http.StatusBadRequest, problem.BadRequest, "such as 30s")
 	}
 	for _, ttl := range []string{"1s", "8999999999s", "9000000000s"} {
-		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a?ttl="+ttl, "v").Code, ttl)
+		require.Equal(t, http.StatusNoContent, f.do("PUT", "/v1/kv/a?ttl="+ttl, "v").Code, ttl)
 	}
 	for _, ttl := range []string{"9000000001s", "9300000000s"} {
-		requireError(t, s.do("PUT", "/v1/kv/a?ttl="+ttl, "v"), http.StatusBadRequest, problem.BadRequest, "9000000000")
+		requireError(t, f.do("PUT", "/v1/kv/a?ttl="+ttl, "v"), http.StatusBadRequest, problem.BadRequest, "9000000000")
 	}
-	requireError(t, s.do("PUT", "/v1/kv/a?ttl=1500ms", "v"), http.StatusBadRequest, problem.BadRequest, "must be whole seconds")
-	requireError(t, s.do("DELETE", "/v1/kv/a?ttl=1s", ""), http.StatusBadRequest, problem.BadRequest, "requires PUT")
-	requireError(t, s.do("PUT", "/v1/kv/a?life=1s", ""), http.StatusBadRequest, problem.BadRequest, "only valid query parameter is ttl")
+	requireError(t, f.do("PUT", "/v1/kv/a?ttl=1500ms", "v"), http.StatusBadRequest, problem.BadRequest, "must be whole seconds")
+	requireError(t, f.do("DELETE", "/v1/kv/a?ttl=1s", ""), http.StatusBadRequest, problem.BadRequest, "requires PUT")
+	requireError(t, f.do("PUT", "/v1/kv/a?life=1s", ""), http.StatusBadRequest, problem.BadRequest, "only valid query parameter is ttl")
 }
 
 func TestRead_PastRevision(t *testing.T) {
-	s := newFixture(t, "a", "1", "b", "1")
-	s.do("PUT", "/v1/kv/a", "2")
-	s.do("DELETE", "/v1/kv/b", "")
+	f := newFixture(t, "a", "1", "b", "1")
+	f.do("PUT", "/v1/kv/a", "2")
+	f.do("DELETE", "/v1/kv/b", "")
 	for path, want := range map[string]string{
 		"/v1/kv/a": "2", "/v1/kv/a?revision=3": "1", "/v1/state?revision=3": `{"a":"1","b":"1"}`, "/v1/state": `{"a":"2"}`, "/v1/state?revision=4": `{"a":"2","b":"1"}`,
 		"/v1/kv?revision=2": `{"items":[{"key":"a","value":"1","etag":"\"2\""}]}`,
 	} {
-		w := s.do("GET", path, "")
+		w := f.do("GET", path, "")
 		require.Equal(t, want, strings.TrimSpace(w.Body.String()), path)
 		require.Equal(t, "5", w.Header().Get(wire.HeaderRevision))
 	}
 	for _, path := range []string{"/v1/kv/a", "/v1/state", "/v1/kv"} {
-		requireError(t, s.do("GET", path+"?revision=old", ""), http.StatusBadRequest, problem.BadRequest, "such as 1042")
+		requireError(t, f.do("GET", path+"?revision=old", ""), http.StatusBadRequest, problem.BadRequest, "such as 1042")
 	}
 }
 
 // The key is the rest of the path, unescaped once. Cleaning the path would write a different key.
 func TestKey_PathIsNotCleaned(t *testing.T) {
-	s := newFixture(t)
-	srv := httptest.NewServer(s.api)
+	f := newFixture(t)
+	srv := httptest.NewServer(f.api)
 	defer srv.Close()
 	conn, err := net.Dial("tcp", srv.Listener.Addr().String())
 	require.NoError(t, err)
@@ -131,31 +131,31 @@ func TestKey_PathIsNotCleaned(t *testing.T) {
 		"a%3Fb%23c": "a?b#c", "a+b%20c": "a+b c", "%C3%A9/é": "é/é", "%00%0A": "\x00\n", "%FF": "\xff", "*": "*", "{x}": "{x}",
 	} {
 		require.Equal(t, http.StatusNoContent, send("PUT", "/v1/kv/"+path, "<html>").StatusCode, path)
-		require.Equal(t, map[string]string{key: "<html>"}, s.content(), path)
+		require.Equal(t, map[string]string{key: "<html>"}, f.content(), path)
 		head := send("HEAD", "/v1/kv/"+path, "")
 		require.EqualValues(t, 6, head.ContentLength)
 		require.Equal(t, "application/octet-stream", head.Header.Get("Content-Type"), "a browser must not render it as HTML")
 		require.Equal(t, http.StatusNoContent, send("DELETE", "/v1/kv/"+path, "").StatusCode, path)
 	}
-	require.Empty(t, s.content())
+	require.Empty(t, f.content())
 }
 
 func TestKey_RejectsInvalid(t *testing.T) {
 	long := strings.Repeat("k", 1025)
-	s := newFixture(t)
+	f := newFixture(t)
 	for _, method := range []string{"GET", "PUT", "DELETE"} {
 		for target, detail := range map[string]string{
 			"/v1/kv/":    "key is empty: must be 1 to 1024 bytes",
 			"/v1/kv/a?b": "escape a question mark in a key as %3F",
 			"/v1/kv/a?":  "escape a question mark in a key as %3F",
 		} {
-			requireError(t, s.do(method, target, "x"), http.StatusBadRequest, problem.BadRequest, detail)
+			requireError(t, f.do(method, target, "x"), http.StatusBadRequest, problem.BadRequest, detail)
 		}
-		requireError(t, s.do(method, "/v1/kv/"+long, "x"), http.StatusRequestEntityTooLarge, problem.TooLarge, "is too long: 1025 bytes, limit 1024")
+		requireError(t, f.do(method, "/v1/kv/"+long, "x"), http.StatusRequestEntityTooLarge, problem.TooLarge, "is too long: 1025 bytes, limit 1024")
 	}
-	require.Empty(t, s.writes)
-	require.Empty(t, s.reads)
-	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/"+long[1:], "").Code)
+	require.Empty(t, f.writes)
+	require.Empty(t, f.reads)
+	require.Equal(t, http.StatusNoContent, f.do("PUT", "/v1/kv/"+long[1:], "").Code)
 }
 
 // Key a was last modified at revision 3, and b does not exist.
@@ -184,49 +184,49 @@ func TestKey_ConditionalWrites(t *testing.T) {
 	} {
 		t.Run(c.key+" "+c.header, func(t *testing.T) {
 			for _, method := range []string{"PUT", "DELETE"} {
-				s := newFixture(t, "a", "old", "a", "1")
-				w := s.do(method, "/v1/kv/"+c.key, "new", c.header)
+				f := newFixture(t, "a", "old", "a", "1")
+				w := f.do(method, "/v1/kv/"+c.key, "new", c.header)
 				switch {
 				case !c.wantMatch:
 					requireError(t, w, http.StatusPreconditionFailed, problem.PreconditionFailed, fmt.Sprintf("precondition failed for key %q: read it again", c.key))
 					require.Equal(t, "3", w.Header().Get(wire.HeaderRevision))
-					require.Equal(t, map[string]string{"a": "1"}, s.content())
+					require.Equal(t, map[string]string{"a": "1"}, f.content())
 				case method == "PUT":
 					require.Equal(t, http.StatusNoContent, w.Code, w.Body)
-					require.Equal(t, "new", s.content()[c.key])
+					require.Equal(t, "new", f.content()[c.key])
 				default:
-					require.NotContains(t, s.content(), c.key)
+					require.NotContains(t, f.content(), c.key)
 				}
 			}
 		})
 	}
-	s := newFixture(t, "a", "1")
-	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", "2", `If-Match: "9"`, `If-Match: "2"`).Code, "a list in two lines is one list")
-	requireError(t, s.do("PUT", "/v1/kv/a", "3", `If-Match: "3"`, `If-None-Match: *`), http.StatusPreconditionFailed, problem.PreconditionFailed, "")
+	f := newFixture(t, "a", "1")
+	require.Equal(t, http.StatusNoContent, f.do("PUT", "/v1/kv/a", "2", `If-Match: "9"`, `If-Match: "2"`).Code, "a list in two lines is one list")
+	requireError(t, f.do("PUT", "/v1/kv/a", "3", `If-Match: "3"`, `If-None-Match: *`), http.StatusPreconditionFailed, problem.PreconditionFailed, "")
 }
 
 func TestKey_ConditionalReads(t *testing.T) {
-	s := newFixture(t, "a", "value")
-	w := s.do("GET", "/v1/kv/a", "", `If-None-Match: "1", "2"`)
+	f := newFixture(t, "a", "value")
+	w := f.do("GET", "/v1/kv/a", "", `If-None-Match: "1", "2"`)
 	require.Equal(t, http.StatusNotModified, w.Code)
 	require.Empty(t, w.Body.String())
 	require.Equal(t, `"2"`, w.Header().Get("ETag"))
-	require.Equal(t, "value", s.do("GET", "/v1/kv/a", "", `If-None-Match: "1"`).Body.String())
-	require.Equal(t, "value", s.do("GET", "/v1/kv/a", "", `If-Match: "1", "2"`).Body.String())
-	requireError(t, s.do("GET", "/v1/kv/a", "", `If-Match: "1"`), http.StatusPreconditionFailed, problem.PreconditionFailed, `its ETag is "2"`)
+	require.Equal(t, "value", f.do("GET", "/v1/kv/a", "", `If-None-Match: "1"`).Body.String())
+	require.Equal(t, "value", f.do("GET", "/v1/kv/a", "", `If-Match: "1", "2"`).Body.String())
+	requireError(t, f.do("GET", "/v1/kv/a", "", `If-Match: "1"`), http.StatusPreconditionFailed, problem.PreconditionFailed, `its ETag is "2"`)
 }
 
 func TestKey_RejectsInvalidConditions(t *testing.T) {
-	s := newFixture(t, "a", "1")
+	f := newFixture(t, "a", "1")
 	for _, header := range []string{
 		"If-Match: 2", `If-Match: "2`, `If-Match: "2" "3"`, `If-None-Match: *, "2"`, `If-None-Match: W/2`, `If-Match: "2"x`,
 	} {
 		name, value, _ := strings.Cut(header, ": ")
 		for _, method := range []string{"GET", "PUT", "DELETE"} {
-			requireError(t, s.do(method, "/v1/kv/a", "x", header), http.StatusBadRequest, problem.BadRequest,
+			requireError(t, f.do(method, "/v1/kv/a", "x", header), http.StatusBadRequest, problem.BadRequest,
 				fmt.Sprintf("invalid %s %q: must be * or a list of double-quoted ETags", name, value))
 		}
 	}
-	require.Empty(t, s.writes)
-	require.Empty(t, s.reads)
+	require.Empty(t, f.writes)
+	require.Empty(t, f.reads)
 }

@@ -58,23 +58,23 @@ func TestDocumentedLimits(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newFixture(t)
+			f := newFixture(t)
 			send := func(r request) (status int, response string) {
 				var headers []string
 				if r.header != "" {
 					headers = append(headers, r.header)
 				}
-				w := s.do(r.method, r.target, r.body, headers...)
+				w := f.do(r.method, r.target, r.body, headers...)
 				return w.Code, w.Body.String()
 			}
 			status, response := send(c.atLimit)
 			require.Less(t, status, 300, response)
-			before := s.content()
+			before := f.content()
 			status, response = send(c.overLimit)
 			require.Equal(t, map[problem.Code]int{problem.TooLarge: http.StatusRequestEntityTooLarge, problem.BadRequest: http.StatusBadRequest}[c.code], status)
 			require.Contains(t, response, c.detail)
 			require.Contains(t, response, `"code":"`+string(c.code)+`"`)
-			require.Equal(t, before, s.content())
+			require.Equal(t, before, f.content())
 		})
 	}
 }

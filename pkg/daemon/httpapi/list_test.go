@@ -22,10 +22,10 @@ func (f *fixture) page(q url.Values) (p wire.Page) {
 }
 
 func TestList_ReturnsEntries(t *testing.T) {
-	s := newFixture(t)
-	require.JSONEq(t, `{"items": []}`, s.do("GET", "/v1/kv", "").Body.String())
-	s = newFixture(t, "b", "", "a", "text", "c", "\xff")
-	w := s.do("GET", "/v1/kv", "")
+	f := newFixture(t)
+	require.JSONEq(t, `{"items": []}`, f.do("GET", "/v1/kv", "").Body.String())
+	f = newFixture(t, "b", "", "a", "text", "c", "\xff")
+	w := f.do("GET", "/v1/kv", "")
 	require.JSONEq(t, `{"items": [
 		{"key": "a", "value": "text", "etag": "\"3\""},
 		{"key": "b", "value": "", "etag": "\"2\""},
@@ -35,11 +35,11 @@ func TestList_ReturnsEntries(t *testing.T) {
 }
 
 func TestList_Paginates(t *testing.T) {
-	s := newFixture(t, "p", "before", "p0", "behind")
+	f := newFixture(t, "p", "before", "p0", "behind")
 	var want []string
 	for i := range 250 {
 		want = append(want, fmt.Sprintf("p/%03d", i))
-		s.set(want[i], "v")
+		f.set(want[i], "v")
 	}
 	for limit, pages := range map[string]int{"": 3, "125": 2, "249": 2, "250": 1, "1000": 1} {
 		q := url.Values{"prefix": {"p/"}}
@@ -49,7 +49,7 @@ func TestList_Paginates(t *testing.T) {
 		var got []string
 		count := 0
 		for more := true; more; count++ {
-			p := s.page(q)
+			p := f.page(q)
 			for _, item := range p.Items {
 				got = append(got, item.Key)
 			}
@@ -59,19 +59,19 @@ func TestList_Paginates(t *testing.T) {
 		require.Equal(t, want, got, "limit %s", limit)
 		require.Equal(t, pages, count, "limit %s: the last page has no next key", limit)
 	}
-	require.Empty(t, s.page(url.Values{"prefix": {"p/"}, "after": {"q"}}).Items)
-	require.Len(t, s.page(url.Values{"prefix": {"p/"}, "after": {"a"}}).Items, 100)
+	require.Empty(t, f.page(url.Values{"prefix": {"p/"}, "after": {"q"}}).Items)
+	require.Len(t, f.page(url.Values{"prefix": {"p/"}, "after": {"a"}}).Items, 100)
 }
 
 func TestList_LimitsPageBytes(t *testing.T) {
-	s := newFixture(t)
+	f := newFixture(t)
 	for i := range 5 {
-		s.set(fmt.Sprint(i), strings.Repeat("v", 1<<20))
+		f.set(fmt.Sprint(i), strings.Repeat("v", 1<<20))
 	}
-	p := s.page(url.Values{"limit": {"1000"}})
+	p := f.page(url.Values{"limit": {"1000"}})
 	require.Len(t, p.Items, 3)
 	require.Equal(t, "2", p.Next)
-	p = s.page(url.Values{"after": {p.Next}})
+	p = f.page(url.Values{"after": {p.Next}})
 	require.Len(t, p.Items, 2)
 	require.Empty(t, p.Next)
 }

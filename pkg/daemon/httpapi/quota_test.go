@@ -58,44 +58,44 @@ func (s sendingWriter) Write(b []byte) (int, error) {
 func TestQuota_LargeRequestsWaitForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		value := strings.Repeat("v", kv.MaxValue)
-		s := newChargedFixture(t, "large", value, "text", value[:10<<10])
-		other := s.charge()
+		f := newChargedFixture(t, "large", value, "text", value[:10<<10])
+		other := f.charge()
 		require.NoError(t, other.TryAdd(quota.Bytes, 7<<20))
 		for _, r := range [][3]string{{"PUT", "/v1/kv/a", value}, {"GET", "/v1/kv/large"}, {"GET", "/v1/kv"}, {"GET", "/v1/state"}} {
 			start := time.Now()
-			requireError(t, s.do(r[0], r[1], r[2]), http.StatusServiceUnavailable, problem.Overloaded, "quota exceeded")
+			requireError(t, f.do(r[0], r[1], r[2]), http.StatusServiceUnavailable, problem.Overloaded, "quota exceeded")
 			require.Equal(t, quota.WaitTimeout, time.Since(start))
 		}
-		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", "small").Code)
+		require.Equal(t, http.StatusNoContent, f.do("PUT", "/v1/kv/a", "small").Code)
 		require.JSONEq(t, `{"items":[{"key":"text","value":"`+value[:10<<10]+`","etag":"\"3\""}]}`,
-			s.do("GET", "/v1/kv?prefix=text", "").Body.String())
+			f.do("GET", "/v1/kv?prefix=text", "").Body.String())
 
 		time.AfterFunc(time.Second, other.Release)
-		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", value).Code)
-		require.Zero(t, s.ledger.Used(quota.Bytes), "all charges are released")
+		require.Equal(t, http.StatusNoContent, f.do("PUT", "/v1/kv/a", value).Code)
+		require.Zero(t, f.ledger.Used(quota.Bytes), "all charges are released")
 	})
 }
 
 func TestQuota_ChargesResponseWhileSending(t *testing.T) {
 	for _, size := range []int{1, 100 << 10} {
-		s := newChargedFixture(t, "a", strings.Repeat("v", size))
+		f := newChargedFixture(t, "a", strings.Repeat("v", size))
 		for _, target := range []string{"/v1/kv/a", "/v1/kv", "/v1/state", "/v1/state"} {
-			require.Equal(t, http.StatusOK, s.do("GET", target, "").Code)
-			require.GreaterOrEqual(t, s.onSend, int64(size), target)
-			require.Zero(t, s.ledger.Used(quota.Bytes))
+			require.Equal(t, http.StatusOK, f.do("GET", target, "").Code)
+			require.GreaterOrEqual(t, f.onSend, int64(size), target)
+			require.Zero(t, f.ledger.Used(quota.Bytes))
 		}
 	}
 }
 
 func TestQuota_ChargesPatchBeforeDecoding(t *testing.T) {
-	s := newChargedFixture(t)
+	f := newChargedFixture(t)
 	var patch strings.Builder
 	for i := range 30_000 {
 		_, _ = fmt.Fprintf(&patch, `,"%d":""`, i)
 	}
-	requireError(t, s.do("PATCH", "/v1/state", `{"a":""`+patch.String()+"}"), http.StatusRequestEntityTooLarge, problem.TooLarge, "split it into smaller requests")
-	require.Empty(t, s.writes)
-	require.Equal(t, http.StatusOK, s.do("PATCH", "/v1/state", `{"a":"`+strings.Repeat(`\",`, 30_000)+`"}`).Code, "this is one value")
+	requireError(t, f.do("PATCH", "/v1/state", `{"a":""`+patch.String()+"}"), http.StatusRequestEntityTooLarge, problem.TooLarge, "split it into smaller requests")
+	require.Empty(t, f.writes)
+	require.Equal(t, http.StatusOK, f.do("PATCH", "/v1/state", `{"a":"`+strings.Repeat(`\",`, 30_000)+`"}`).Code, "this is one value")
 }
 
 // A response does not retain its value while it waits for memory, so it returns the value that is current after the
@@ -103,15 +103,15 @@ func TestQuota_ChargesPatchBeforeDecoding(t *testing.T) {
 func TestQuota_RereadsResponseAfterWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, target := range []string{"/v1/kv/a", "/v1/kv", "/v1/state"} {
-			s := newChargedFixture(t, "a", strings.Repeat("old", kv.PageBytes))
-			other := s.charge()
+			f := newChargedFixture(t, "a", strings.Repeat("old", kv.PageBytes))
+			other := f.charge()
 			require.NoError(t, other.TryAdd(quota.Bytes, 7<<20))
 			time.AfterFunc(time.Second, func() {
-				s.set("a", "new")
+				f.set("a", "new")
 				other.Release()
 			})
-			require.Contains(t, s.do("GET", target, "").Body.String(), "new", target)
-			require.Zero(t, s.ledger.Used(quota.Bytes))
+			require.Contains(t, f.do("GET", target, "").Body.String(), "new", target)
+			require.Zero(t, f.ledger.Used(quota.Bytes))
 		}
 	})
 }
@@ -120,21 +120,21 @@ func TestQuota_RereadsResponseAfterWaiting(t *testing.T) {
 func TestQuota_WatchWaitsForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		value := strings.Repeat("v", kv.PageBytes)
-		s := newChargedFixture(t, "a", "small", "b", value, "c", "small")
-		other := s.charge()
+		f := newChargedFixture(t, "a", "small", "b", value, "c", "small")
+		other := f.charge()
 		require.NoError(t, other.TryAdd(quota.Bytes, 7<<20))
 		time.AfterFunc(3*quota.WaitTimeout, other.Release)
-		c := &changeReader{service: s.api.Service, request: kv.WatchRequest{End: kv.NoEnd, After: 2}, memory: s.charge()}
+		c := &changeReader{service: f.api.Service, request: kv.WatchRequest{End: kv.NoEnd, After: 2}, memory: f.charge()}
 		require.NoError(t, c.open(t.Context()))
 		out := newJSONWriter(httptest.NewRecorder())
 		e, err := c.next(t.Context(), time.Second, out)
 		require.NoError(t, err)
 		require.Equal(t, "b", e.Entries[0].Key)
-		require.EqualValues(t, e.Size()-smallEventBytes, s.ledger.Used(quota.Bytes))
+		require.EqualValues(t, e.Size()-smallEventBytes, f.ledger.Used(quota.Bytes))
 		e, err = c.next(t.Context(), time.Second, out)
 		require.NoError(t, err)
 		require.Equal(t, "c", e.Entries[0].Key)
-		require.Zero(t, s.ledger.Used(quota.Bytes))
+		require.Zero(t, f.ledger.Used(quota.Bytes))
 		c.close()
 	})
 }

@@ -23,12 +23,12 @@ func (o observedWrites) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, erro
 }
 
 func TestQuota_ChargesEncodedWrite(t *testing.T) {
-	s, value := newChargedFixture(t), strings.Repeat("v", 10_000)
+	f, value := newChargedFixture(t), strings.Repeat("v", 10_000)
 	var charged int64
-	s.Service = observedWrites{s.Service, func() { charged = s.ledger.Used(quota.Bytes) }}
+	f.Service = observedWrites{f.Service, func() { charged = f.ledger.Used(quota.Bytes) }}
 	for _, r := range [][3]string{{"PUT", "/v1/kv/a", value}, {"PATCH", "/v1/state", `{"a":"` + value + `"}`}} {
 		charged = 0
-		s.do(r[0], r[1], r[2])
+		f.do(r[0], r[1], r[2])
 		require.GreaterOrEqual(t, charged, int64(2*len(value)), r[0])
 	}
 }

@@ -56,7 +56,7 @@ func (e *exchange) getState() error {
 	})
 }
 
-// sendState writes the entries of res as one JSON object and closes res. at is the requested revision, or 0 for the
+// sendState writes the entries of res as one JSON object and closes res. rev is the requested revision, or 0 for the
 // current one.
 func (e *exchange) sendState(res *kv.RangeResult, rev kv.Revision) error {
 	defer res.Close()

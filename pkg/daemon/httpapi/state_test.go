@@ -17,11 +17,11 @@ import (
 )
 
 func TestState_Get(t *testing.T) {
-	s := newFixture(t)
-	require.JSONEq(t, "{}", s.do("GET", "/v1/state", "").Body.String())
-	s.set("name", "Ada\r\n\t\"\\\x01é", "raw", "\xff")
+	f := newFixture(t)
+	require.JSONEq(t, "{}", f.do("GET", "/v1/state", "").Body.String())
+	f.set("name", "Ada\r\n\t\"\\\x01é", "raw", "\xff")
 	for range 2 { // the second response may be cached
-		w := s.do("GET", "/v1/state", "")
+		w := f.do("GET", "/v1/state", "")
 		require.Equal(t, http.StatusOK, w.Code)
 		require.JSONEq(t, `{"name":"Ada\r\n\t\"\\\u0001é","raw":{"base64":"/w=="}}`, w.Body.String())
 		for name, want := range map[string]string{
@@ -30,15 +30,15 @@ func TestState_Get(t *testing.T) {
 			require.Equal(t, want, w.Header().Get(name), name)
 		}
 	}
-	s.set("raw", "text")
-	require.Contains(t, s.do("GET", "/v1/state", "").Body.String(), `"raw":"text"`)
+	f.set("raw", "text")
+	require.Contains(t, f.do("GET", "/v1/state", "").Body.String(), `"raw":"text"`)
 }
 
 // A large value is escaped and sent in chunks, which must not split a UTF-8 sequence.
 func TestState_ChunksLargeValues(t *testing.T) {
 	text, raw := strings.Repeat("aé\n", 100_000), strings.Repeat("\xff\x00", 100_000)
-	s := newFixture(t, "text", text, "raw", raw)
-	w := s.do("GET", "/v1/state", "")
+	f := newFixture(t, "text", text, "raw", raw)
+	w := f.do("GET", "/v1/state", "")
 	var got struct {
 		Text string
 		Raw  struct{ Base64 []byte }
@@ -50,51 +50,51 @@ func TestState_ChunksLargeValues(t *testing.T) {
 
 // JSON cannot represent raw bytes, so binary keys use a special encoding in requests and responses.
 func TestState_BinaryKeys(t *testing.T) {
-	s := newFixture(t, "\xff\x00", "1")
-	require.Equal(t, http.StatusOK, s.do("PATCH", "/v1/state", `{"base64:_w":"2","base64:YmFzZTY0Og":"3"}`).Code)
-	require.Equal(t, map[string]string{"\xff\x00": "1", "\xff": "2", "base64:": "3"}, s.content())
-	require.JSONEq(t, `{"base64:_wA":"1","base64:_w":"2","base64:YmFzZTY0Og":"3"}`, s.do("GET", "/v1/state", "").Body.String())
-	require.Contains(t, s.do("GET", "/v1/kv?prefix=%ff&limit=1", "").Body.String(), `"next":"base64:_w"`)
-	require.Contains(t, s.do("GET", "/v1/kv?prefix=%ff&after=base64:_w", "").Body.String(), `[{"key":"base64:_wA","value":"1"`)
-	requireError(t, s.do("PATCH", "/v1/state", `{"base64:/w==":"4"}`), http.StatusBadRequest, problem.BadRequest, `"base64:" must be followed by`)
+	f := newFixture(t, "\xff\x00", "1")
+	require.Equal(t, http.StatusOK, f.do("PATCH", "/v1/state", `{"base64:_w":"2","base64:YmFzZTY0Og":"3"}`).Code)
+	require.Equal(t, map[string]string{"\xff\x00": "1", "\xff": "2", "base64:": "3"}, f.content())
+	require.JSONEq(t, `{"base64:_wA":"1","base64:_w":"2","base64:YmFzZTY0Og":"3"}`, f.do("GET", "/v1/state", "").Body.String())
+	require.Contains(t, f.do("GET", "/v1/kv?prefix=%ff&limit=1", "").Body.String(), `"next":"base64:_w"`)
+	require.Contains(t, f.do("GET", "/v1/kv?prefix=%ff&after=base64:_w", "").Body.String(), `[{"key":"base64:_wA","value":"1"`)
+	requireError(t, f.do("PATCH", "/v1/state", `{"base64:/w==":"4"}`), http.StatusBadRequest, problem.BadRequest, `"base64:" must be followed by`)
 }
 
 func TestState_ReadsFromNamedReplica(t *testing.T) {
-	s := newFixture(t, "a", "1")
-	require.JSONEq(t, `{"a":"1"}`, s.do("GET", "/v1/state?from=app2", "").Body.String())
-	requireError(t, s.do("GET", "/v1/state?from=app9", ""), http.StatusNotFound, problem.NotFound, "no node is named app9")
-	requireError(t, s.do("GET", "/v1/state?from=", ""), http.StatusBadRequest, problem.BadRequest, "from is empty")
+	f := newFixture(t, "a", "1")
+	require.JSONEq(t, `{"a":"1"}`, f.do("GET", "/v1/state?from=app2", "").Body.String())
+	requireError(t, f.do("GET", "/v1/state?from=app9", ""), http.StatusNotFound, problem.NotFound, "no node is named app9")
+	requireError(t, f.do("GET", "/v1/state?from=", ""), http.StatusBadRequest, problem.BadRequest, "from is empty")
 }
 
 func TestPatch_WritesAtomically(t *testing.T) {
-	s := newFixture(t, "name", "Ada", "gone", "x")
-	w := s.do("PATCH", "/v1/state", `{"name": "Grace", "gone": null, "absent": null, "new": ""}`)
+	f := newFixture(t, "name", "Ada", "gone", "x")
+	w := f.do("PATCH", "/v1/state", `{"name": "Grace", "gone": null, "absent": null, "new": ""}`)
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.JSONEq(t, `{"name":"Grace","new":""}`, w.Body.String())
 	require.Equal(t, "2", w.Header().Get(wire.HeaderReplicas))
 	require.Equal(t, "4", w.Header().Get(wire.HeaderRevision), "one transaction")
-	require.Equal(t, kv.Session, s.reads[0].Consistency)
-	require.EqualValues(t, 4, s.reads[0].MinRevision, "the response reflects the write")
+	require.Equal(t, kv.Session, f.reads[0].Consistency)
+	require.EqualValues(t, 4, f.reads[0].MinRevision, "the response reflects the write")
 
-	w = s.do("PATCH", "/v1/state", `{}`)
+	w = f.do("PATCH", "/v1/state", `{}`)
 	require.JSONEq(t, `{"name":"Grace","new":""}`, w.Body.String())
-	require.Len(t, s.writes, 1, "there was nothing to write")
+	require.Len(t, f.writes, 1, "there was nothing to write")
 }
 
 func TestPatch_PreferMinimal(t *testing.T) {
 	for header, applied := range map[string]bool{
 		"return=minimal": true, "respond-async, Return=Minimal": true, "return=representation": false, "return=minimalist": false,
 	} {
-		s := newFixture(t)
-		w := s.do("PATCH", "/v1/state", `{"a":"1"}`, "Prefer: "+header)
-		require.Equal(t, map[string]string{"a": "1"}, s.content())
+		f := newFixture(t)
+		w := f.do("PATCH", "/v1/state", `{"a":"1"}`, "Prefer: "+header)
+		require.Equal(t, map[string]string{"a": "1"}, f.content())
 		if !applied {
 			require.JSONEq(t, `{"a":"1"}`, w.Body.String())
 			continue
 		}
 		require.Equal(t, http.StatusNoContent, w.Code)
 		require.Equal(t, "return=minimal", w.Header().Get("Preference-Applied"))
-		require.Empty(t, s.reads)
+		require.Empty(t, f.reads)
 	}
 }
 
@@ -124,20 +124,20 @@ var errLost = problem.Errorf(problem.NoPrimary, "there is no primary")
 
 // An error would make the client retry a write that was already applied.
 func TestPatch_SucceedsIfReadBackFails(t *testing.T) {
-	s := newFixture(t)
-	s.response = func(res *kv.RangeResult, r *kv.RangeRequest) { (&fakePages{[][]*kv.Entry{nil}, errLost}).begin(res, r) }
-	w := s.do("PATCH", "/v1/state", `{"a":"1"}`)
+	f := newFixture(t)
+	f.response = func(res *kv.RangeResult, r *kv.RangeRequest) { (&fakePages{[][]*kv.Entry{nil}, errLost}).begin(res, r) }
+	w := f.do("PATCH", "/v1/state", `{"a":"1"}`)
 	require.Equal(t, http.StatusNoContent, w.Code, w.Body)
 	require.Equal(t, "2", w.Header().Get(wire.HeaderRevision))
-	requireError(t, s.do("PATCH", "/v1/state", `{}`), http.StatusServiceUnavailable, problem.NoPrimary, "there is no primary")
+	requireError(t, f.do("PATCH", "/v1/state", `{}`), http.StatusServiceUnavailable, problem.NoPrimary, "there is no primary")
 }
 
 // Once the status is sent, only an aborted connection can signal that the response is incomplete.
 func TestRead_PartialResponseAbortsConnection(t *testing.T) {
-	s := newFixture(t)
-	srv := httptest.NewServer(s.api)
+	f := newFixture(t)
+	srv := httptest.NewServer(f.api)
 	defer srv.Close()
-	s.response = func(res *kv.RangeResult, r *kv.RangeRequest) {
+	f.response = func(res *kv.RangeResult, r *kv.RangeRequest) {
 		(&fakePages{[][]*kv.Entry{{{Key: "a", Value: strings.Repeat("v", 2*chunkSize), Version: 1}}}, errLost}).begin(res, r)
 	}
 	for _, path := range []string{PathState, PathKeys} {
@@ -161,30 +161,30 @@ func (closedWriter) Write([]byte) (int, error) { return 0, net.ErrClosed }
 
 // A large map may be fetched from another node, and its revision may be compacted during the read.
 func TestRead_RestartsAfterCompaction(t *testing.T) {
-	s := newFixture(t, "a", "1")
+	f := newFixture(t, "a", "1")
 	for path, want := range map[string]string{PathState: `{"a":"1"}`, PathKeys: `{"items":[{"key":"a","value":"1","etag":"\"2\""}]}`} {
 		times := 3
-		s.response = func(res *kv.RangeResult, r *kv.RangeRequest) {
+		f.response = func(res *kv.RangeResult, r *kv.RangeRequest) {
 			times--
 			if times > 0 {
 				(&fakePages{[][]*kv.Entry{nil}, problem.Errorf(problem.Compacted, "it is forgotten")}).begin(res, r)
 			}
 		}
-		require.Equal(t, http.StatusGone, s.do("GET", path+"?revision=2", "").Code)
+		require.Equal(t, http.StatusGone, f.do("GET", path+"?revision=2", "").Code)
 		times = 3
-		w := s.do("GET", path, "")
+		w := f.do("GET", path, "")
 		require.Equal(t, http.StatusOK, w.Code, w.Body)
 		require.JSONEq(t, want, w.Body.String())
 	}
 }
 
 func TestRead_StopsAfterDisconnect(t *testing.T) {
-	s := newFixture(t)
+	f := newFixture(t)
 	large := []*kv.Entry{{Key: "a", Value: strings.Repeat("v", 2*chunkSize), Version: 1}}
 	for _, path := range []string{PathState, PathKeys} {
 		rest := &fakePages{remaining: [][]*kv.Entry{large, large, large}}
-		s.response = rest.begin
-		s.api.ServeHTTP(closedWriter{httptest.NewRecorder()}, httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))
+		f.response = rest.begin
+		f.api.ServeHTTP(closedWriter{httptest.NewRecorder()}, httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))
 		require.Len(t, rest.remaining, 1, "only one page is read ahead")
 	}
 }
@@ -202,13 +202,13 @@ func TestPatch_RejectsInvalid(t *testing.T) {
 		"query":      {`{"a": "1"}`, "", "?from=app1", `unknown query parameter "from": this path accepts none`},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newFixture(t)
+			f := newFixture(t)
 			var headers []string
 			if c.header != "" {
 				headers = []string{c.header}
 			}
-			requireError(t, s.do("PATCH", "/v1/state"+c.query, c.body, headers...), http.StatusBadRequest, problem.BadRequest, c.detail)
-			require.Empty(t, s.writes)
+			requireError(t, f.do("PATCH", "/v1/state"+c.query, c.body, headers...), http.StatusBadRequest, problem.BadRequest, c.detail)
+			require.Empty(t, f.writes)
 		})
 	}
 }

@@ -21,19 +21,19 @@ import (
 func TestTxn_IsAtomic(t *testing.T) {
 	const move = `{"if": [{"key": "waiting", "etag": "\"2\""}, {"key": "running", "exists": false}],
 		"then": [{"key": "waiting", "delete": true}, {"key": "running", "value": "job"}]}`
-	s := newFixture(t, "waiting", "job", "running", "other")
-	requireError(t, s.do("POST", "/v1/txn", move), http.StatusPreconditionFailed, problem.PreconditionFailed, "nothing was changed")
-	require.Equal(t, map[string]string{"waiting": "job", "running": "other"}, s.content())
+	f := newFixture(t, "waiting", "job", "running", "other")
+	requireError(t, f.do("POST", "/v1/txn", move), http.StatusPreconditionFailed, problem.PreconditionFailed, "nothing was changed")
+	require.Equal(t, map[string]string{"waiting": "job", "running": "other"}, f.content())
 
-	s.do("DELETE", "/v1/kv/running", "")
-	w := s.do("POST", "/v1/txn", move)
+	f.do("DELETE", "/v1/kv/running", "")
+	w := f.do("POST", "/v1/txn", move)
 	require.Equal(t, http.StatusNoContent, w.Code, w.Body)
-	require.Equal(t, map[string]string{"running": "job"}, s.content())
-	require.Equal(t, `"`+w.Header().Get(wire.HeaderRevision)+`"`, s.do("GET", "/v1/kv/running", "").Header().Get("ETag"))
+	require.Equal(t, map[string]string{"running": "job"}, f.content())
+	require.Equal(t, `"`+w.Header().Get(wire.HeaderRevision)+`"`, f.do("GET", "/v1/kv/running", "").Header().Get("ETag"))
 }
 
 func TestDeletePrefix(t *testing.T) {
-	s := newFixture(t, "a", "1", "a/1", "1", "a/2", "1", "a0", "1", "\xff\xff", "1")
+	f := newFixture(t, "a", "1", "a/1", "1", "a/2", "1", "a0", "1", "\xff\xff", "1")
 	for query, detail := range map[string]string{
 		"":                         "no keys specified",
 		"?yes=default":             "no keys specified",
@@ -44,16 +44,16 @@ func TestDeletePrefix(t *testing.T) {
 		"?prefix=a&yes=a&limit=1":  `parameter "limit"`,
 		"?prefix=a&prefix=b&yes=a": "duplicate query parameter",
 	} {
-		requireError(t, s.do("DELETE", "/v1/kv"+query, ""), http.StatusBadRequest, problem.BadRequest, detail)
+		requireError(t, f.do("DELETE", "/v1/kv"+query, ""), http.StatusBadRequest, problem.BadRequest, detail)
 	}
-	require.Empty(t, s.writes)
-	require.JSONEq(t, `{"deleted":2}`, s.do("DELETE", "/v1/kv?prefix=a/&yes=a/", "").Body.String())
-	require.JSONEq(t, `{"deleted":0}`, s.do("DELETE", "/v1/kv?prefix=a/&yes=a/", "").Body.String())
-	require.JSONEq(t, `{"deleted":1}`, s.do("DELETE", "/v1/kv?prefix=%FF&yes=%FF", "").Body.String())
-	require.Equal(t, map[string]string{"a": "1", "a0": "1"}, s.content())
+	require.Empty(t, f.writes)
+	require.JSONEq(t, `{"deleted":2}`, f.do("DELETE", "/v1/kv?prefix=a/&yes=a/", "").Body.String())
+	require.JSONEq(t, `{"deleted":0}`, f.do("DELETE", "/v1/kv?prefix=a/&yes=a/", "").Body.String())
+	require.JSONEq(t, `{"deleted":1}`, f.do("DELETE", "/v1/kv?prefix=%FF&yes=%FF", "").Body.String())
+	require.Equal(t, map[string]string{"a": "1", "a0": "1"}, f.content())
 	for range 2 {
-		require.JSONEq(t, `{"deleted":2}`, s.do("DELETE", "/v1/kv?prefix=&yes=default", "", "Idempotency-Key: all").Body.String())
-		require.Empty(t, s.content())
+		require.JSONEq(t, `{"deleted":2}`, f.do("DELETE", "/v1/kv?prefix=&yes=default", "", "Idempotency-Key: all").Body.String())
+		require.Empty(t, f.content())
 	}
 }
 
@@ -65,47 +65,47 @@ func (truncatedService) Txn(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 }
 
 func TestDeletePrefix_OmitsTruncatedCount(t *testing.T) {
-	s := newFixture(t)
-	s.api.Service = truncatedService{}
-	require.JSONEq(t, `{}`, s.do("DELETE", "/v1/kv?prefix=a&yes=a", "").Body.String())
+	f := newFixture(t)
+	f.api.Service = truncatedService{}
+	require.JSONEq(t, `{}`, f.do("DELETE", "/v1/kv?prefix=a&yes=a", "").Body.String())
 }
 
 func TestMultiKeyWrite_NamedMap(t *testing.T) {
-	s := newFixture(t)
-	s.api.ResolveMap = func(string) (protocol.MapID, error) { return 7, nil }
-	requireError(t, s.do("DELETE", "/v1/maps/orders/kv?prefix=&yes=default", ""), http.StatusBadRequest, problem.BadRequest, "yes=orders")
+	f := newFixture(t)
+	f.api.ResolveMap = func(string) (protocol.MapID, error) { return 7, nil }
+	requireError(t, f.do("DELETE", "/v1/maps/orders/kv?prefix=&yes=default", ""), http.StatusBadRequest, problem.BadRequest, "yes=orders")
 	for _, r := range [][3]string{
 		{"POST", "/v1/maps/orders/txn", `{"then":[{"key":"a","value":"1"}]}`},
 		{"DELETE", "/v1/maps/orders/kv?prefix=&yes=orders"},
 	} {
-		s.writes = nil
-		requireError(t, s.do(r[0], r[1], r[2], `If-Match: "2"`), http.StatusBadRequest, problem.BadRequest, "conditional headers apply to a single key")
-		requireError(t, s.do(r[0], r[1], r[2], "Idempotency-Key: "), http.StatusBadRequest, problem.BadRequest, "must be 1 to 64")
-		s.do(r[0], r[1], r[2])
-		require.Len(t, s.writes, 1)
-		require.EqualValues(t, 7, s.writes[0].Map)
+		f.writes = nil
+		requireError(t, f.do(r[0], r[1], r[2], `If-Match: "2"`), http.StatusBadRequest, problem.BadRequest, "conditional headers apply to a single key")
+		requireError(t, f.do(r[0], r[1], r[2], "Idempotency-Key: "), http.StatusBadRequest, problem.BadRequest, "must be 1 to 64")
+		f.do(r[0], r[1], r[2])
+		require.Len(t, f.writes, 1)
+		require.EqualValues(t, 7, f.writes[0].Map)
 	}
 }
 
 func TestMultiKeyWrite_ChecksPermissionBeforeReadingBody(t *testing.T) {
-	s := newFixture(t, "a", "1")
+	f := newFixture(t, "a", "1")
 	password, hash := access.NewPassword("eve")
-	s.api.Users = new(access.Users)
-	s.api.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "eve", Permission: protocol.PermRead, Passwords: [][]byte{hash}}}})
-	ctx, err := s.api.Users.Login(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), access.Authorization("eve", password))
+	f.api.Users = new(access.Users)
+	f.api.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "eve", Permission: protocol.PermRead, Passwords: [][]byte{hash}}}})
+	ctx, err := f.api.Users.Login(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), access.Authorization("eve", password))
 	require.NoError(t, err)
 	for method, target := range map[string]string{"POST": "/v1/txn", "DELETE": "/v1/kv?prefix=a&yes=a"} {
 		r := chunked(t, method, target, iotest.ErrReader(errors.New("unexpected body read")))
-		requireError(t, s.send(r.WithContext(ctx)), http.StatusForbidden, problem.Forbidden, "eve")
+		requireError(t, f.send(r.WithContext(ctx)), http.StatusForbidden, problem.Forbidden, "eve")
 	}
-	require.Empty(t, s.writes)
+	require.Empty(t, f.writes)
 }
 
 func TestTxn_ChargedBeforeDecoding(t *testing.T) {
-	s := newChargedFixture(t)
+	f := newChargedFixture(t)
 	body := `{"if":[` + strings.Repeat(`{"key":"a","exists":false},`, 10_000) + `not JSON`
-	requireError(t, s.do("POST", "/v1/txn", body), http.StatusRequestEntityTooLarge, problem.TooLarge, "split it into smaller requests")
-	require.Zero(t, s.ledger.Used(quota.Bytes))
+	requireError(t, f.do("POST", "/v1/txn", body), http.StatusRequestEntityTooLarge, problem.TooLarge, "split it into smaller requests")
+	require.Zero(t, f.ledger.Used(quota.Bytes))
 }
 
 func TestMultiKeyWrite_Limits(t *testing.T) {
@@ -129,12 +129,12 @@ func TestMultiKeyWrite_Limits(t *testing.T) {
 			return [3]string{"DELETE", "/v1/kv?prefix=" + prefix + "&yes=" + prefix}
 		}, "limit 1024"},
 	} {
-		s := newFixture(t)
-		s.err = errors.New("request reached the map")
-		for n, detail := range map[int]string{c.limit - 1: s.err.Error(), c.limit: s.err.Error(), c.limit + 1: c.detail} {
+		f := newFixture(t)
+		f.err = errors.New("request reached the map")
+		for n, detail := range map[int]string{c.limit - 1: f.err.Error(), c.limit: f.err.Error(), c.limit + 1: c.detail} {
 			r := c.request(n)
-			require.Contains(t, s.do(r[0], r[1], r[2]).Body.String(), detail)
+			require.Contains(t, f.do(r[0], r[1], r[2]).Body.String(), detail)
 		}
-		require.Len(t, s.writes, 2)
+		require.Len(t, f.writes, 2)
 	}
 }

@@ -179,7 +179,7 @@ type eventStream struct {
 	midEvent   bool        // the last chunk ended mid-event
 }
 
-// beginEvents sends the headers for a watch that starts after revision at, and returns its stream.
+// beginEvents sends the headers for a watch that starts after revision rev, and returns its stream.
 func (e *exchange) beginEvents(rev kv.Revision) *eventStream {
 	h := e.w.Header()
 	h[wire.HeaderRevision] = []string{rev.String()}
@@ -279,7 +279,7 @@ func (s *eventStream) sendChanges(ctx context.Context, events *changeReader) err
 	return s.err
 }
 
-// pollTimeout returns how long to wait for the next change. reached is the revision up to which changes have been read,
+// pollTimeout returns how long to wait for the next change. readRev is the revision up to which changes have been read,
 // and partial reports whether an event is incomplete. An idle stream wakes only for its keepalive, or when its source
 // reports progress earlier.
 func (s *eventStream) pollTimeout(readRev kv.Revision, partial bool) time.Duration {
@@ -328,7 +328,7 @@ func (s *eventStream) writeChange(e *kv.Entry) {
 	}
 }
 
-// writeKeepAlive writes to a stream that has been idle: revision at as an ID if it is new, and otherwise a comment.
+// writeKeepAlive writes to a stream that has been idle: revision rev as an ID if it is new, and otherwise a comment.
 func (s *eventStream) writeKeepAlive(rev kv.Revision) {
 	if len(s.buf) > 0 {
 		return

@@ -30,26 +30,26 @@ type watchFixture struct {
 	host *memnet.Host
 }
 
-func withWatchFixture(t *testing.T, pairs []string, test func(t *testing.T, s *watchFixture)) {
+func withWatchFixture(t *testing.T, pairs []string, test func(t *testing.T, f *watchFixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		s := newFixture(t, pairs...)
+		f := newFixture(t, pairs...)
 		net := memnet.New(1)
 		ln, err := net.Host("m1").Listen(t.Context(), "m1:1")
 		require.NoError(t, err)
 		ctx, stop := context.WithCancel(t.Context())
 		var serving sync.WaitGroup
 		serving.Go(func() {
-			if err := httpd.Serve(ctx, ln, httpd.Options{Handler: s.api, HostNames: []string{"m1"}, Log: zerolog.Nop(), GracePeriod: time.Second}); err != nil {
+			if err := httpd.Serve(ctx, ln, httpd.Options{Handler: f.api, HostNames: []string{"m1"}, Log: zerolog.Nop(), GracePeriod: time.Second}); err != nil {
 				t.Error(err)
 			}
 		})
 		defer net.Close()
 		defer serving.Wait()
 		defer stop()
-		test(t, &watchFixture{s, net.Host("reader")})
+		test(t, &watchFixture{f, net.Host("reader")})
 		synctest.Wait()
-		require.Zero(t, s.api.Watches(), "every watch is closed")
+		require.Zero(t, f.api.Watches(), "every watch is closed")
 	})
 }
 
@@ -138,8 +138,8 @@ func (f *fakeWatcher) Next(ctx context.Context, timeout time.Duration) (kv.Event
 func (*fakeWatcher) Close() {}
 
 func TestWatch_StartsWithSnapshot(t *testing.T) {
-	withWatchFixture(t, []string{"b", "\xff", "a/1", "x", "a/2", "y"}, func(t *testing.T, s *watchFixture) {
-		r := s.open("?prefix=a/")
+	withWatchFixture(t, []string{"b", "\xff", "a/1", "x", "a/2", "y"}, func(t *testing.T, f *watchFixture) {
+		r := f.open("?prefix=a/")
 		defer r.close()
 		for name, want := range map[string]string{
 			"Content-Type": "text/event-stream", "Cache-Control": "no-cache", wire.HeaderNode: "app1", wire.HeaderRevision: "4",
@@ -148,29 +148,29 @@ func TestWatch_StartsWithSnapshot(t *testing.T) {
 		}
 		require.Equal(t, `4 snapshot {"first":true,"last":true,"items":[{"key":"a/1","value":"x","etag":"\"3\""},{"key":"a/2","value":"y","etag":"\"4\""}]}`, r.event())
 
-		s.set("b", "z")
-		s.set("a/1", "<1>\n", "b", "3", "a/3", "\xfe")
+		f.set("b", "z")
+		f.set("a/1", "<1>\n", "b", "3", "a/3", "\xfe")
 		require.Equal(t, `6 batch {"revision":"6","changes":[{"key":"a/1","value":"<1>\n"},{"key":"a/3","base64":"/g=="}]}`, r.event())
-		require.Equal(t, http.StatusNoContent, s.do("DELETE", "/v1/kv/a/2", "").Code)
+		require.Equal(t, http.StatusNoContent, f.do("DELETE", "/v1/kv/a/2", "").Code)
 		require.Equal(t, `7 batch {"revision":"7","changes":[{"key":"a/2","deleted":true}]}`, r.event())
 	})
 }
 
 func TestWatch_EmptySnapshot(t *testing.T) {
-	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
-		r := s.open("")
+	withWatchFixture(t, nil, func(t *testing.T, f *watchFixture) {
+		r := f.open("")
 		defer r.close()
 		require.Equal(t, `1 snapshot {"first":true,"last":true,"items":[]}`, r.event())
-		s.set("k", "v")
+		f.set("k", "v")
 		require.Equal(t, `2 batch {"revision":"2","changes":[{"key":"k","value":"v"}]}`, r.event())
 	})
 }
 
 // Only the last page has an ID, so a client that received a partial snapshot starts over.
 func TestWatch_PaginatesSnapshot(t *testing.T) {
-	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
-		s.response = (&fakePages{remaining: [][]*kv.Entry{{{Key: "a", Mod: 1, Version: 1}}, {{Key: "b", Mod: 1, Version: 1}}, {{Key: "c", Mod: 1, Version: 1}}}}).begin
-		r := s.open("")
+	withWatchFixture(t, nil, func(t *testing.T, f *watchFixture) {
+		f.response = (&fakePages{remaining: [][]*kv.Entry{{{Key: "a", Mod: 1, Version: 1}}, {{Key: "b", Mod: 1, Version: 1}}, {{Key: "c", Mod: 1, Version: 1}}}}).begin
+		r := f.open("")
 		defer r.close()
 		require.Equal(t, `snapshot {"first":true,"items":[{"key":"a","value":"","etag":"\"1\""}]}`, r.event())
 		require.Equal(t, `snapshot {"items":[{"key":"b","value":"","etag":"\"1\""}]}`, r.event())
@@ -180,9 +180,9 @@ func TestWatch_PaginatesSnapshot(t *testing.T) {
 
 // A reconnecting browser requests the original URL with the ID of the last event.
 func TestWatch_Resumes(t *testing.T) {
-	withWatchFixture(t, []string{"a", "1", "b", "2", "c", "3"}, func(t *testing.T, s *watchFixture) {
+	withWatchFixture(t, []string{"a", "1", "b", "2", "c", "3"}, func(t *testing.T, f *watchFixture) {
 		for _, c := range [][2]string{{"?since=3", "Accept: text/event-stream"}, {"?since=1", "Last-Event-ID: 3"}, {"", "Last-Event-ID: 3"}, {"?since=3", "Last-Event-ID: "}} {
-			r := s.open(c[0], c[1])
+			r := f.open(c[0], c[1])
 			require.Equal(t, "3", r.response.Header.Get(wire.HeaderRevision))
 			require.Equal(t, `4 batch {"revision":"4","changes":[{"key":"c","value":"3"}]}`, r.event())
 			r.close()
@@ -191,43 +191,43 @@ func TestWatch_Resumes(t *testing.T) {
 }
 
 func TestWatch_RejectsInvalidRequests(t *testing.T) {
-	s := newFixture(t)
+	f := newFixture(t)
 	for target, detail := range map[string]string{
 		"?since=":          "since: invalid revision \"\"",
 		"?since=3.1":       `since: invalid revision "3.1": expected a number such as 1042`,
 		"?since=1&since=2": "duplicate query parameter since",
 		"?from=app2":       `unknown query parameter "from": this path accepts prefix, since`,
 	} {
-		requireError(t, s.do("GET", "/v1/watch"+target, ""), http.StatusBadRequest, problem.BadRequest, detail)
+		requireError(t, f.do("GET", "/v1/watch"+target, ""), http.StatusBadRequest, problem.BadRequest, detail)
 	}
-	requireError(t, s.do("GET", "/v1/watch?since=9", ""), http.StatusBadRequest, problem.FutureRevision, "revision 9 is in the future: the map is at 1")
-	requireError(t, s.do("GET", "/v1/watch", "", "Last-Event-ID: x"), http.StatusBadRequest, problem.BadRequest, `Last-Event-ID: invalid revision "x"`)
-	require.Zero(t, s.api.Watches())
+	requireError(t, f.do("GET", "/v1/watch?since=9", ""), http.StatusBadRequest, problem.FutureRevision, "revision 9 is in the future: the map is at 1")
+	requireError(t, f.do("GET", "/v1/watch", "", "Last-Event-ID: x"), http.StatusBadRequest, problem.BadRequest, `Last-Event-ID: invalid revision "x"`)
+	require.Zero(t, f.api.Watches())
 }
 
 // A watch on idle keys receives progress updates, or keepalives if the whole map is idle.
 func TestWatch_SendsProgressAndKeepalives(t *testing.T) {
-	withWatchFixture(t, []string{"a", "1"}, func(t *testing.T, s *watchFixture) {
-		r := s.open("?since=2&prefix=a")
+	withWatchFixture(t, []string{"a", "1"}, func(t *testing.T, f *watchFixture) {
+		r := f.open("?since=2&prefix=a")
 		defer r.close()
 		start := time.Now()
 		require.Equal(t, ": nothing new", r.event())
 		require.Equal(t, keepAliveInterval, time.Since(start))
 		for range 10 {
-			s.set("b", "x")
+			f.set("b", "x")
 		}
 		require.Equal(t, "12", r.event(), "no event, but an id")
 		require.Equal(t, keepAliveInterval+progressInterval, time.Since(start))
-		s.set("a", "2")
+		f.set("a", "2")
 		require.Equal(t, `13 batch {"revision":"13","changes":[{"key":"a","value":"2"}]}`, r.event())
 	})
 }
 
 func TestIdleWatch_WakesOnlyForKeepalives(t *testing.T) {
-	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
-		source := &fakeWatcher{Service: s.fakeService}
-		s.api.Service = source
-		r := s.open("?since=1")
+	withWatchFixture(t, nil, func(t *testing.T, f *watchFixture) {
+		source := &fakeWatcher{Service: f.fakeService}
+		f.api.Service = source
+		r := f.open("?since=1")
 		defer r.close()
 		for range 3 {
 			require.Equal(t, ": nothing new", r.event())
@@ -239,12 +239,12 @@ func TestIdleWatch_WakesOnlyForKeepalives(t *testing.T) {
 
 // A large transaction arrives in parts with arbitrary delays, but is sent as a single event.
 func TestWatch_JoinsPartialEvents(t *testing.T) {
-	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
+	withWatchFixture(t, nil, func(t *testing.T, f *watchFixture) {
 		part := func(key string, more bool) kv.Event {
 			return kv.Event{Revision: 2, Offset: int(key[0] - 'a'), Entries: []*kv.Entry{{Key: key, Mod: 2}}, Partial: more}
 		}
-		s.api.Service = &fakeWatcher{Service: s.fakeService, steps: []step{{event: part("a", true)}, {after: time.Minute, event: part("b", true)}, {event: part("c", false)}}}
-		r := s.open("?since=1")
+		f.api.Service = &fakeWatcher{Service: f.fakeService, steps: []step{{event: part("a", true)}, {after: time.Minute, event: part("b", true)}, {event: part("c", false)}}}
+		r := f.open("?since=1")
 		defer r.close()
 		require.Equal(t, `2 batch {"revision":"2","changes":[{"key":"a","deleted":true},{"key":"b","deleted":true},{"key":"c","deleted":true}]}`, r.event())
 	})
@@ -252,11 +252,11 @@ func TestWatch_JoinsPartialEvents(t *testing.T) {
 
 // The final error is a separate event, even if part of the previous event was still buffered.
 func TestWatch_SendsFinalError(t *testing.T) {
-	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
+	withWatchFixture(t, nil, func(t *testing.T, f *watchFixture) {
 		large := &kv.Entry{Key: "a", Value: strings.Repeat("v", chunkSize+chunkSize/2), Mod: 2, Version: 1}
-		compacted := problem.Errorf(problem.Compacted, "the changes are gone")
-		s.api.Service = &fakeWatcher{Service: s.fakeService, steps: []step{{event: kv.Event{Revision: 2, Entries: []*kv.Entry{large}}}, {err: compacted}}}
-		r := s.open("?since=1")
+		compacted := problem.Errorf(problem.Compacted, "revision compacted")
+		f.api.Service = &fakeWatcher{Service: f.fakeService, steps: []step{{event: kv.Event{Revision: 2, Entries: []*kv.Entry{large}}}, {err: compacted}}}
+		r := f.open("?since=1")
 		defer r.close()
 		require.Equal(t, fmt.Sprintf(`2 batch {"revision":"2","changes":[{"key":"a","value":"%s"}]}`, large.Value), r.event())
 		e, err := r.Next()
@@ -272,12 +272,12 @@ func TestWatch_SendsFinalError(t *testing.T) {
 }
 
 func TestWatch_EndsOnDrain(t *testing.T) {
-	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
-		r := s.open("?since=1")
+	withWatchFixture(t, nil, func(t *testing.T, f *watchFixture) {
+		r := f.open("?since=1")
 		defer r.close()
 		synctest.Wait()
-		require.EqualValues(t, 1, s.api.Watches())
-		s.api.Drain()
+		require.EqualValues(t, 1, f.api.Watches())
+		f.api.Drain()
 		_, err := r.Next()
 		require.Equal(t, io.EOF, err, "without a reason, so that the client reconnects elsewhere")
 	})
@@ -288,11 +288,11 @@ func TestWatch_AbortsConnectionMidEvent(t *testing.T) {
 	large := []*kv.Entry{{Key: "a", Value: strings.Repeat("v", chunkSize+chunkSize/2), Mod: 2, Version: 1}}
 	for name, last := range map[string]step{"the source fails": {err: errLost}, "the process stops": {after: time.Hour}} {
 		t.Run(name, func(t *testing.T) {
-			withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
-				s.api.Service = &fakeWatcher{Service: s.fakeService, steps: []step{{event: kv.Event{Revision: 2, Entries: large, Partial: true}}, last}}
-				r := s.open("?since=1")
+			withWatchFixture(t, nil, func(t *testing.T, f *watchFixture) {
+				f.api.Service = &fakeWatcher{Service: f.fakeService, steps: []step{{event: kv.Event{Revision: 2, Entries: large, Partial: true}}, last}}
+				r := f.open("?since=1")
 				defer r.close()
-				defer time.AfterFunc(time.Second, s.api.Drain).Stop()
+				defer time.AfterFunc(time.Second, f.api.Drain).Stop()
 				_, err := io.ReadAll(r.response.Body)
 				require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 			})
@@ -301,14 +301,14 @@ func TestWatch_AbortsConnectionMidEvent(t *testing.T) {
 }
 
 func TestWatch_DisconnectsStalledReader(t *testing.T) {
-	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
-		r := s.open("?since=1")
+	withWatchFixture(t, nil, func(t *testing.T, f *watchFixture) {
+		r := f.open("?since=1")
 		defer r.close()
-		s.set("a", strings.Repeat("v", 1<<20)) // more than the network buffers
+		f.set("a", strings.Repeat("v", 1<<20)) // more than the network buffers
 		time.Sleep(chunkTimeout - time.Second)
-		require.EqualValues(t, 1, s.api.Watches())
+		require.EqualValues(t, 1, f.api.Watches())
 		time.Sleep(2 * time.Second)
-		require.Zero(t, s.api.Watches())
+		require.Zero(t, f.api.Watches())
 		_, err := r.Next()
 		require.Error(t, err, "the last event is incomplete")
 	})
@@ -316,11 +316,11 @@ func TestWatch_DisconnectsStalledReader(t *testing.T) {
 
 // Events that a slow reader has not consumed remain at the source, regardless of their size.
 func TestWatch_SlowReaderMissesNoEvents(t *testing.T) {
-	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
-		r := s.open("?since=1")
+	withWatchFixture(t, nil, func(t *testing.T, f *watchFixture) {
+		r := f.open("?since=1")
 		defer r.close()
 		for range 60 {
-			s.set("a", strings.Repeat("v", 100<<10))
+			f.set("a", strings.Repeat("v", 100<<10))
 		}
 		for range 60 {
 			require.Contains(t, r.event()[:10], "batch")

@@ -45,7 +45,7 @@ type connection struct {
 	// connection, which may therefore read it without the lock.
 	account quota.Account
 	charge  quota.Charge // the connection's charge in account, held until Close
-	seq     uint64       // listener.arrivals when the connection was assigned to its owner
+	seq     uint64       // listener.lastSeq when the connection was assigned to its owner
 	// request is the in-flight request's charge. HTTP/1.1 has one request at a time, so it is reused to avoid an
 	// allocation.
 	request web.RequestCharge

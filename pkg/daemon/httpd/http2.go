@@ -14,8 +14,8 @@ import (
 // Implementations must be safe for concurrent use.
 type HTTP2 interface {
 	// ServeConn takes ownership of conn and must eventually close it. ctx carries the values of a request context and
-	// may be canceled before the connection closes. ServeConn must call used with the context of each authenticated
-	// call, and reject the call if used fails. The first success charges the connection to that caller; until then it
+	// may be canceled before the connection closes. ServeConn must call admit with the context of each authenticated
+	// call, and reject the call if admit fails. The first success charges the connection to that caller; until then it
 	// may be evicted.
 	ServeConn(ctx context.Context, conn net.Conn, admit func(ctx context.Context) error)
 	// Shutdown waits for in-flight requests until ctx is done, then closes all connections.
@@ -60,7 +60,7 @@ func splitProtocols(h1 http.Handler, h2 HTTP2) http.Handler {
 	})
 }
 
-// admitHTTP2 is the used callback of [HTTP2.ServeConn]. It is safe for concurrent use.
+// admitHTTP2 is the admit callback of [HTTP2.ServeConn]. It is safe for concurrent use.
 func (c *connection) admitHTTP2(ctx context.Context) error {
 	if c.used.Load() {
 		return nil

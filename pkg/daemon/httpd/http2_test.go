@@ -66,26 +66,26 @@ func TestHTTP2_DetectedByPreface(t *testing.T) {
 
 // A client that opens many unused connections does not lock out other clients.
 func TestHTTP2_EvictsUnusedConnections(t *testing.T) {
-	withFixture(t, fixtureOptions{connections: 8}, func(p *fixture) {
+	withFixture(t, fixtureOptions{connections: 8}, func(f *fixture) {
 		echoes := func(c *client, text string) bool {
 			_, _ = io.WriteString(c, text) // errors surface in the response
 			got, _ := io.ReadAll(io.LimitReader(c, int64(len(text))))
 			return string(got) == text
 		}
-		user := p.connect("a")
+		user := f.connect("a")
 		require.True(t, echoes(user, preface+"1"))
 		for range 30 {
-			_, err := io.WriteString(p.connect("a"), preface) // never closed by the client
+			_, err := io.WriteString(f.connect("a"), preface) // never closed by the client
 			require.NoError(t, err)
-			last := p.connect("a")
+			last := f.connect("a")
 			require.True(t, echoes(last, preface+"1"))
 			require.NoError(t, last.Close())
 		}
 		require.True(t, echoes(user, "2"))
 		for range 3 {
-			require.True(t, echoes(p.connect("a"), preface+"1"))
+			require.True(t, echoes(f.connect("a"), preface+"1"))
 		}
-		require.False(t, echoes(p.connect("a"), preface+"1"), "used connections are not idle, and the account is full")
-		require.True(t, echoes(p.connect("b"), preface+"1"))
+		require.False(t, echoes(f.connect("a"), preface+"1"), "used connections are not idle, and the account is full")
+		require.True(t, echoes(f.connect("b"), preface+"1"))
 	})
 }

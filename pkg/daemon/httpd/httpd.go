@@ -51,7 +51,7 @@ type Options struct {
 	GracePeriod time.Duration
 }
 
-// Serve serves HTTP on ln until ctx is done, then gives in-flight requests opts.Grace to finish. It closes ln, and
+// Serve serves HTTP on ln until ctx is done, then gives in-flight requests opts.GracePeriod to finish. It closes ln, and
 // returns nil if it stopped because of ctx. Handlers must close hijacked connections themselves.
 //
 // A request passes through this chain:

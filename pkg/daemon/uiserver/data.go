@@ -63,11 +63,11 @@ type Value struct {
 // Key holds the details of the key that the user has opened.
 type Key struct {
 	Value
-	// Unchanged indicates that the browser already has this revision, so Text and Earlier are omitted.
+	// Unchanged indicates that the browser already has this revision, so Text and History are omitted.
 	Unchanged bool    `json:"same,omitempty"`
 	Writes    uint64  `json:"writes"`            // number of writes since the key was created
 	History   []Value `json:"earlier,omitempty"` // newest first
-	// Compacted indicates that the values preceding Earlier have been compacted.
+	// Compacted indicates that the values preceding History have been compacted.
 	Compacted bool `json:"forgotten,omitempty"`
 
 	HasLease    bool  `json:"ends,omitempty"` // the key has a lease
@@ -180,7 +180,7 @@ func (r staleReader) list(ctx context.Context, prefix, after string) (*Data, err
 	return data, nil
 }
 
-// open returns a key's details, or the zero Key if it does not exist. known is the revision that the browser already
+// open returns a key's details, or the zero Key if it does not exist. cachedRev is the revision that the browser already
 // has.
 func (r staleReader) open(ctx context.Context, key, cachedRev string) (*Key, error) {
 	e, err := r.entry(ctx, key, 0)
@@ -200,7 +200,7 @@ func (r staleReader) open(ctx context.Context, key, cachedRev string) (*Key, err
 	return k, nil
 }
 
-// entry returns key's entry at revision at, or at the current revision if at is 0. It returns nil if there is none.
+// entry returns key's entry at revision rev, or at the current revision if rev is 0. It returns nil if there is none.
 func (r staleReader) entry(ctx context.Context, key string, rev kv.Revision) (*kv.Entry, error) {
 	res, err := r.Range(ctx, &kv.RangeRequest{Map: r.id, Key: key, At: rev, Consistency: kv.Stale, Node: kv.Uncounted})
 	if err != nil {

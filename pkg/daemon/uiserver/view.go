@@ -34,8 +34,8 @@ func UserPermissions(ctx context.Context, users *access.Users) Permissions {
 	}
 }
 
-// NewStatus returns the view of cluster c, restricted to what may allows. by is the name of the process that reported
-// c.
+// NewStatus returns the view of cluster c, restricted to what perms allows. reporter is the name of the process that
+// reported c.
 func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 	v := webui.View{
 		Reporter: reporter, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, CanAdminister: perms.Admin,

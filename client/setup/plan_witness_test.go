@@ -129,7 +129,7 @@ func TestCheckRedundancy_RequiresBothMonitorsAndWitness(t *testing.T) {
 	for want, change := range map[string]func(*wire.Cluster){
 		"two monitors and a witness": func(c *wire.Cluster) { c.Monitors = c.Monitors[:2] },
 		"m2 is not responding":       func(c *wire.Cluster) { c.Monitors[1].Reachable = false },
-		"some trouble":               func(c *wire.Cluster) { c.Monitors[1].WitnessFault = "some trouble" },
+		"witness fault":              func(c *wire.Cluster) { c.Monitors[1].WitnessFault = "witness fault" },
 		"does not list monitor m2":   func(c *wire.Cluster) { c.Monitors[2].InSync = []string{"m1"} },
 	} {
 		status := clusterWithWitness()

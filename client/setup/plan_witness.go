@@ -43,7 +43,7 @@ func colocatedAddress(listen string) (string, error) {
 	return net.JoinHostPort(addrHost(listen), strconv.Itoa(port+1)), nil
 }
 
-// checkBucketInit rejects init with a bucket if it conflicts with the machine's existing setup. running is the local
+// checkBucketInit rejects init with a bucket if it conflicts with the machine's existing setup. localMonitor is the local
 // monitor's response.
 func checkBucketInit(st state, b Bucket, localMonitor response) error {
 	witness, hasWitness := localMonitor.status.Witness()
@@ -164,7 +164,7 @@ func colocatedNode(status wire.Cluster, m wire.MonitorStatus) wire.NodeStatus {
 	return wire.NodeStatus{}
 }
 
-// mayBeLost reports whether the machine of the unresponsive monitor m may be lost. own is the joining node's name.
+// mayBeLost reports whether the machine of the unresponsive monitor m may be lost. self is the joining node's name.
 func (j joinFacts) mayBeLost(m wire.MonitorStatus, self string) bool {
 	n := colocatedNode(j.status, m)
 	return n.Name == self || (!isUp(n) && !n.Maintenance)
@@ -214,14 +214,14 @@ func (j joinFacts) checkMonitor(p monitorPlan, node nodePlan) error {
 	return checkReachable(p.address, node.vip)
 }
 
-// remainingMonitorDelay returns how much longer a monitor must stay unresponsive before its machine is considered lost. The
-// status reports heartbeat ages only for nodes, so watched gives the time for which this command has observed the
+// remainingMonitorDelay returns how much longer a monitor must stay unresponsive before its machine is considered lost.
+// The status reports heartbeat ages only for nodes, so observed gives the time for which this command has observed the
 // monitor to be down.
-func remainingMonitorDelay(status wire.Cluster, lost wire.MonitorStatus, observedDowntime time.Duration) time.Duration {
+func remainingMonitorDelay(status wire.Cluster, lost wire.MonitorStatus, observed time.Duration) time.Duration {
 	if n := colocatedNode(status, lost); n.Name != "" {
-		observedDowntime = max(observedDowntime, time.Duration(min(n.HeartbeatAgeMS, replaceDelay.Milliseconds()))*time.Millisecond)
+		observed = max(observed, time.Duration(min(n.HeartbeatAgeMS, replaceDelay.Milliseconds()))*time.Millisecond)
 	}
-	return max(0, replaceDelay-observedDowntime)
+	return max(0, replaceDelay-observed)
 }
 
 // checkRedundancy returns an error unless either of two monitors could continue alone with the witness.
