@@ -25,4 +25,5 @@ package: ## Build the archive and the Debian package for this machine into dist/
 generate: ## Regenerate the reference documentation, the failover rule table and the OpenAPI test client
 	UPDATE_RULES=1 go test -count=1 ./pkg/protocol -run TestRules_AreListedInDesignDoc
 	go test -count=1 ./client -run TestReference_IsCurrent -update
+	go test -count=1 ./deploy/test/e2e ./deploy/test/integration -run Reference -update
 	go generate work

@@ -23,21 +23,21 @@ var statusMetrics = []struct {
 	{"disk_full", "1 while the disk has no space for journal records.", nil},
 	{"disk_repairing", "1 while this node is repairing a corrupt file.", nil},
 	{"all_maps_bytes", "Memory used by all maps on this node, as counted toward --all-maps-bytes.", nil},
-	{"all_maps_limit_bytes", "The limit of --all-maps-bytes, or its default; absent if there is none.", nil},
+	{"all_maps_limit_bytes", "Effective value of --all-maps-bytes; absent if unlimited.", nil},
 	{"monitors", "Monitors that this node sends heartbeats to.", nil},
 	{"monitors_answering", "Monitors that responded to this node's last heartbeat.", nil},
 	{"peer_up", "1 while the peer is reachable from this node.", []string{"peer"}},
 	{"peer_heard_age_seconds", "Time since the peer last responded to this node.", []string{"peer"}},
 
 	{"is_primary", "1 while this node serves as primary.", []string{"map"}},
-	{"epoch", "The highest epoch that this node has accepted.", []string{"map"}},
+	{"epoch", "Highest epoch that this node has accepted.", []string{"map"}},
 	{"in_sync_replicas", "Size of the in-sync set in the latest map configuration on this node.", []string{"map"}},
 	{"view_replicas", "On a primary: replicas that must store a record before it is acknowledged.", []string{"map"}},
 	{"journal_seq", "Sequence number of the last journal record.", []string{"map"}},
 	{"commit_seq", "Highest sequence number known to be committed.", []string{"map"}},
 	{
 		"scrub_completed_timestamp_seconds",
-		"Unix time at which a scrub last found the journal intact; absent until the first one after a start.",
+		"Unix time at which a scrub last found the journal intact; absent until the first scrub after startup.",
 		[]string{"map"},
 	},
 	{"upstream_connected", "On a standby: 1 while it is streaming from the primary.", []string{"map"}},
@@ -60,10 +60,10 @@ var statusMetrics = []struct {
 	{"watchers", "Open watches on this node.", []string{"map"}},
 	{"state_keys", "Number of keys in the map.", []string{"map"}},
 	{"state_bytes", "Memory used by the map, as counted toward --max-bytes.", []string{"map"}},
-	{"state_limit_bytes", "The limit of --max-bytes; absent if there is none.", []string{"map"}},
+	{"state_limit_bytes", "Value of --max-bytes; absent if unlimited.", []string{"map"}},
 	{
 		"remembered_requests",
-		"Sessions, idempotency keys and bytes in the deduplication cache, which ensures that requests apply only once.",
+		"Sessions, idempotency keys and bytes in the deduplication cache.",
 		[]string{"map", "kind"},
 	},
 	{
@@ -83,7 +83,7 @@ type statusCollector struct {
 func newStatusCollector(n *node) *statusCollector {
 	c := &statusCollector{n: n, desc: map[string]*prometheus.Desc{}}
 	c.desc[journalBytesMetric] = prometheus.NewDesc("understudy_"+journalBytesMetric,
-		"Total bytes of records written to the journal since startup.", []string{"map"}, nil)
+		"Record bytes written to the journal.", []string{"map"}, nil)
 	for _, m := range statusMetrics {
 		c.desc[m.name] = prometheus.NewDesc("understudy_"+m.name, m.help, m.labels, nil)
 	}

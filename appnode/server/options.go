@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// Options configures a node. Start from [DefaultOptions]. docs/settings.md describes the corresponding flags.
+// Options configures a node. Start from [DefaultOptions]. See docs/reference/configuration.md for the flags.
 type Options struct {
 	daemon.Options
 	// Monitors lists the host:port of at least one monitor. The node discovers the others from the registry.

@@ -76,18 +76,19 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 	}
 	fs.SetOutput(stderr)
 	fs.StringVar(&o.Name, "name", o.Name, "unique `name` of this "+kind+required)
-	fs.StringVar(&o.Listen, "listen", o.Listen, "`host:port` to listen on")
+	fs.StringVar(&o.Listen, "listen", o.Listen,
+		"address to listen on, as `host:port`; a non-loopback address requires --secret-file or --insecure")
 	fs.StringVar(&o.Advertise, "advertise", o.Advertise,
-		"`host:port` at which other processes reach this "+kind+" (default: --listen)")
+		"address at which others reach this "+kind+", as `host:port`; required when listening on 0.0.0.0 (default: --listen)")
 	hostFlag(fs, &o.Hosts)
 	fs.StringVar(&o.Data, "data", o.Data, "data `directory`, used exclusively by this "+kind+" (required)")
 	fs.BoolVar(&o.AllowKill, "allow-kill", o.AllowKill,
-		"allow operators to freeze this process with POST /v1/freeze, and to kill a node with POST /v1/kill")
+		"for testing: allow operators to freeze this process and, if it is a node, to kill it")
 	flags.SizeVar(fs, &o.Memory, "memory",
-		"memory limit of this process as a `size` such as 256MiB (default: detected from the machine or cgroup)")
+		"memory limit of this process as a `size` of at least 128MiB (default: detected from the machine or cgroup)")
 	encryptionFlags(fs, &o.Encryption)
-	format := fs.String("log-format", "console", "console or json")
-	level := fs.String("log-level", "info", "debug, info, warn or error")
+	format := fs.String("log-format", "console", "log `format`: console or json")
+	level := fs.String("log-level", "info", "log `level`: debug, info, warn or error")
 	usage := fs.Usage
 	fs.Usage = func() {
 		var text strings.Builder
@@ -125,7 +126,9 @@ func hostFlag(fs *flag.FlagSet, hosts *[]string) {
 	if name, err := os.Hostname(); err == nil {
 		*hosts = append(*hosts, name)
 	}
-	fs.Func("host", "additional host `name,…` of this process, for example that of a load balancer (always accepted: IP addresses, localhost, this machine's name, and the hosts of --listen and --advertise); may be repeated", func(text string) error {
+	const usage = "additional host `name` by which clients reach this process, such as a load balancer's; " +
+		"may be repeated or comma-separated"
+	fs.Func("host", usage, func(text string) error {
 		for name := range strings.SplitSeq(text, ",") {
 			name = strings.TrimSpace(name)
 			if name == "" || strings.ContainsAny(name, ":/*") {

@@ -147,16 +147,16 @@ func StoredName(name string) string {
 func (s Settings) List() []Setting {
 	return []Setting{
 		{"replication-factor", strconv.Itoa(s.ReplicationFactor), "replicas per map"},
-		{"min-replicas", strconv.Itoa(s.MinReplicas), "in-sync replicas that a write needs"},
+		{"min-replicas", strconv.Itoa(s.MinReplicas), "in-sync replicas required to accept writes"},
 		{"request-timeout", s.RequestTimeout.String(), "how long a request waits for a primary"},
 		{"replace-after", s.ReplaceAfter.String(), "how long a member may be down before a spare replaces it, 0s for never"},
 		{"reads", cmp.Or(s.Reads, ReadsPrimary), "which replicas serve reads: primary, or spread over all in-sync replicas"},
 		{"topology", cmp.Or(s.Topology, Star), "how records reach the standbys: star or chain"},
-		{"heartbeat-interval", s.HeartbeatInterval.String(), "interval of each node's heartbeats"},
+		{"heartbeat-interval", s.HeartbeatInterval.String(), "interval between a node's heartbeats"},
 		{"heartbeat-expiry", s.HeartbeatExpiry.String(), "time without a heartbeat before a node is suspected"},
-		{"retries", strconv.Itoa(s.Retries), "failed probes before a suspected node counts as down"},
-		{"retry-interval", s.RetryInterval.String(), "time between two probes"},
-		{"paused", strconv.FormatBool(s.Paused), "true: no automatic failover"},
+		{"retries", strconv.Itoa(s.Retries), "failed probes before a suspected node is declared down"},
+		{"retry-interval", s.RetryInterval.String(), "interval between probes"},
+		{"paused", strconv.FormatBool(s.Paused), "whether automatic failover is paused"},
 	}
 }
 

@@ -62,39 +62,39 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 		"Latency of writing and fsyncing a batch of journal records.",
 		prometheus.ExponentialBuckets(50e-6, 2, 18)) // 50 µs to 6.5 s
 	m.duplicates = m.counter("repeated_requests_total",
-		"Total number of retried writes served from the deduplication cache.")
+		"Retried writes served from the deduplication cache.")
 	m.removals = m.counterVec("standby_removals_total",
-		"Total number of standbys removed from the in-sync set at this primary's request, by reason.",
+		"Standbys removed from the in-sync set at this primary's request, by reason.",
 		"reason", append(slices.Collect(maps.Values(replication.RemovalLabels)), faultReasonLabel)...)
 	m.corruptions = m.counter("corruptions_total",
-		"Total number of corrupt journals and state files detected on this node.")
+		"Corrupt journals and state files detected on this node.")
 	m.snapshotWrites = m.counterVec("snapshots_written_total",
-		"Total number of snapshots written to the local disk, by result.",
+		"Snapshots written to the local disk, by result.",
 		"result", resultOK, resultFailed)
 	m.snapshotWriteDuration = m.histogram("snapshot_write_duration_seconds",
 		"Latency of writing a snapshot to the local disk.",
 		transferBuckets)
 	m.fetches = m.counterVec("resyncs_total",
-		"Total number of resyncs from a snapshot of the primary, by result.",
+		"Resyncs from a snapshot of the primary, by result.",
 		"result", resultOK, resultFailed)
 	m.fetchesInFlight = m.gauge("resync_in_progress",
-		"Whether this replica is resyncing from a snapshot of the primary (1) or not (0).")
+		"Number of replicas currently resyncing from a snapshot of the primary.")
 	m.fetchDuration = m.histogram("resync_duration_seconds",
 		"Duration of fetching and installing a snapshot of the primary, including failed attempts.",
 		transferBuckets)
 	m.fetchBytes = m.counter("resync_received_bytes_total",
-		"Total number of snapshot bytes received from the primary.")
+		"Snapshot bytes received from the primary.")
 	m.sends = m.counterVec("snapshot_sends_total",
-		"Total number of snapshots sent to standbys, by result.",
+		"Snapshots sent to standbys, by result.",
 		"result", resultOK, resultFailed)
 	m.streamedBytes = m.counter("stream_sent_bytes_total",
-		"Total number of bytes that this node has streamed to standbys as primary.")
+		"Bytes streamed to standbys as primary.")
 	m.relayedBytes = m.counter("stream_relayed_bytes_total",
-		"Total number of record bytes relayed to the next standby in a chain.")
+		"Record bytes relayed to the next standby in a chain.")
 	m.sendsInFlight = m.gauge("snapshot_sends_in_progress",
 		"Number of snapshots currently being sent to standbys.")
 	m.sentBytes = m.counter("snapshot_sent_bytes_total",
-		"Total number of snapshot bytes sent to standbys.")
+		"Snapshot bytes sent to standbys.")
 	var errs []error
 	for _, c := range m.collectors {
 		errs = append(errs, reg.Register(c))

@@ -3,7 +3,6 @@ package e2e
 import (
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -23,18 +22,16 @@ var (
 	imagePattern = regexp.MustCompile(` src(?:set)?="([^"#]+)#?([^"]*)"`)
 	unlinked     = regexp.MustCompile(`[^\p{L}\p{N} _-]`) // characters omitted from anchors
 
-	flagHelp  = regexp.MustCompile(`(?m)^  --(\S+).*\n    \t.*?(?: \(default "?([^)"]+)"?\))?$`)
-	flagRow   = regexp.MustCompile("(?m)^\\| `--(\\S+)` \\| (?:`(.+?)` )?\\|")
 	errorRow  = regexp.MustCompile("(?m)^\\| (`.+`) \\| (\\d+) \\|")
 	errorCode = regexp.MustCompile("`(\\w+)`")
 )
 
 // referencePatterns match references to a page, and optionally a heading, in messages and comments.
 var referencePatterns = []*regexp.Regexp{
-	regexp.MustCompile(`(?P<page>docs/[\w-]+\.md)#?(?P<heading>[\w-]*)`),
-	regexp.MustCompile(`[Ss]ee (?P<heading>[A-Z][\w ,'-]*) in (?P<page>docs/[\w-]+\.md)`),
-	regexp.MustCompile(`"(?P<heading>[A-Z][\w ,'-]*)" in (?P<page>docs/[\w-]+\.md)`),
-	regexp.MustCompile(`(?P<page>docs/[\w-]+\.md), "?(?P<heading>[A-Z][\w ,'-]*)[")]`),
+	regexp.MustCompile(`(?P<page>docs/[\w/-]+\.md)#?(?P<heading>[\w-]*)`),
+	regexp.MustCompile(`[Ss]ee (?P<heading>[A-Z][\w ,'-]*) in (?P<page>docs/[\w/-]+\.md)`),
+	regexp.MustCompile(`"(?P<heading>[A-Z][\w ,'-]*)" in (?P<page>docs/[\w/-]+\.md)`),
+	regexp.MustCompile(`(?P<page>docs/[\w/-]+\.md), "?(?P<heading>[A-Z][\w ,'-]*)[")]`),
 }
 
 // TestDocs_LinksResolve checks every relative link and image in the Markdown files.
@@ -135,33 +132,6 @@ func hasHeading(page, anchor string) bool {
 		}
 	}
 	return anchor == ""
-}
-
-// TestDocs_SettingsMatchFlags compares docs/settings.md with the daemons' help output.
-func TestDocs_SettingsMatchFlags(t *testing.T) {
-	build.DependOnSources(t)
-	page, err := os.ReadFile(filepath.Join(root, "docs", "settings.md"))
-	require.NoError(t, err)
-	chapters := map[string]string{}
-	for chapter := range strings.SplitSeq(string(page), "\n## ") {
-		name, text, _ := strings.Cut(chapter, "\n")
-		chapters[name] = text
-	}
-	for program, text := range map[string]string{
-		binaries.Monitor: chapters["Monitor"] + chapters["Cluster"],
-		binaries.Appnode: chapters["Node"],
-	} {
-		help, err := exec.CommandContext(t.Context(), program, "-help").CombinedOutput()
-		require.NoError(t, err)
-		actual, documented := map[string]string{}, map[string]string{}
-		for _, f := range flagHelp.FindAllStringSubmatch(string(help), -1) {
-			actual[f[1]] = f[2]
-		}
-		for _, f := range flagRow.FindAllStringSubmatch(text, -1) {
-			documented[f[1]] = f[2]
-		}
-		require.Equal(t, actual, documented, "the flags of %s and their defaults", filepath.Base(program))
-	}
 }
 
 // TestDocs_ErrorCodesMatchCode compares docs/http.md with the list of codes.

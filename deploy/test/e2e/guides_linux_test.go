@@ -44,7 +44,7 @@ type guideStep struct {
 // nonGuidePages lists the pages whose blocks need no step. New pages count as guides by default.
 var nonGuidePages = []string{
 	"getting-started.md", "kubernetes.md", "postgresql.md", // covered by other tests
-	"from-etcd.md", "http.md", "performance.md", "settings.md", "testing.md",
+	"from-etcd.md", "http.md", "performance.md", "testing.md",
 }
 
 var (

@@ -82,7 +82,7 @@ var statusMetrics = []struct {
 	{"is_leader", "1 if this monitor is the Raft leader.", nil},
 	{"has_leader", "1 if this monitor has a Raft leader.", nil},
 	{"registry_term", "The registry's Raft term.", nil},
-	{"monitor_reachable", "1 if the monitor is reachable from this monitor.", []string{"monitor"}},
+	{"monitor_reachable", "1 if this monitor can reach the named monitor.", []string{"monitor"}},
 	{"bucket_trouble", "1 if a reachable monitor would be unable to acquire the witness; 0 without a witness.", nil},
 	{"failover_paused", "1 if an operator has paused automatic failover.", nil},
 	{"wanted_copies", "The replication factor: the target number of members per map.", nil},
@@ -98,7 +98,7 @@ var statusMetrics = []struct {
 	{"members", "Members of the map, in sync or not.", []string{"map"}},
 	{"spares", "Nodes that could replace a member.", []string{"map"}},
 
-	{"node_state", "1 for the node's state, as this monitor sees it.", []string{"node", "state"}},
+	{"node_state", "1 for the node's state as seen by this monitor, 0 for all others.", []string{"node", "state"}},
 	{"node_maintenance", "1 if the node is in maintenance.", []string{"node"}},
 	{"node_closed", "1 if the node sends heartbeats but is unreachable on new connections.", []string{"node"}},
 	{"heartbeat_age_seconds", "Time since the node's last heartbeat.", []string{"node"}},
