@@ -89,6 +89,7 @@ func (o Options) LimitHeap() {
 	o.Log.Info().Str("memory", protocol.FormatSize(o.Memory)).Str("from", o.memorySource).Str("heap", heap).
 		Str("requests", protocol.FormatSize(budgets.Requests)).Msg("memory limits set")
 	if o.Memory < minMemory {
-		o.Log.Warn().Str("needed", protocol.FormatSize(minMemory)).Msg("insufficient memory: large requests may crash this process")
+		o.Log.Warn().Str("needed", protocol.FormatSize(minMemory)).
+			Msg("insufficient memory: large requests may crash this process")
 	}
 }

@@ -38,7 +38,8 @@ func (c *checker) checkCluster() {
 			"this status is its local view. Check that the monitors are running and connected")
 	}
 	if c.Settings.Paused {
-		c.suggest(FailoverPaused, clusterSubject, "automatic failover is paused", "resume it with", "understudy config set paused=false")
+		c.suggest(FailoverPaused, clusterSubject, "automatic failover is paused",
+			"resume it with", "understudy config set paused=false")
 	}
 	// A cluster that has never been backed up may be new, or used only for testing.
 	if !c.LastBackup.IsZero() && c.now.Sub(c.LastBackup) > maxBackupAge {
@@ -160,7 +161,9 @@ func (c *checker) checkUpgrade() {
 	const pending = "the upgrade is not finalized"
 	switch err := c.CheckLevelSupported(level); {
 	case err != nil:
-		c.add(Finding{Code: VersionSkew, Subject: clusterSubject, Title: "some processes run an older version", Message: err.Error()})
+		c.add(Finding{
+			Code: VersionSkew, Subject: clusterSubject, Title: "some processes run an older version", Message: err.Error(),
+		})
 	case len(unknown) > 0:
 		c.report(UpgradePending, clusterSubject, nil, pending,
 			fmt.Sprintf("the features of level %d stay disabled while the version of %s is unknown", level, strings.Join(unknown, ", ")))
@@ -209,7 +212,8 @@ func (c *checker) checkVIP() {
 	lacksVIP := func(n wire.NodeStatus) bool {
 		return n.Name != "" && (n.VIP.Address != address || n.VIP.Fault != "")
 	}
-	f := Finding{Code: VIPAtRisk, Subject: clusterSubject, Cause: c.cause(KindNode, []string{primary.Name, next.Name}, VIPUnusable)}
+	cause := c.cause(KindNode, []string{primary.Name, next.Name}, VIPUnusable)
+	f := Finding{Code: VIPAtRisk, Subject: clusterSubject, Cause: cause}
 	switch {
 	case primary.VIP.Fault != "":
 		f.Code, f.Title = VIPDown, "clients cannot reach the virtual IP "+address

@@ -62,13 +62,14 @@ func (c *checker) checkNodes() {
 	}
 	if c.ConnectWarning != "" {
 		c.add(Finding{
-			Code: PartialPartition, Subject: clusterSubject, Title: "this monitor cannot connect to every node", Message: c.ConnectWarning,
+			Code: PartialPartition, Subject: clusterSubject,
+			Title: "this monitor cannot connect to every node", Message: c.ConnectWarning,
 		})
 	}
 }
 
-// DescribeConnectTimeouts returns [wire.Cluster.ConnectWarning] for a monitor that receives heartbeats from nodes, but whose
-// connections to them time out. It returns "" if there are no such nodes.
+// DescribeConnectTimeouts returns [wire.Cluster.ConnectWarning] for a monitor that receives heartbeats from nodes, but
+// whose connections to them time out. It returns "" if there are no such nodes.
 func DescribeConnectTimeouts(monitor string, nodes []string, timeout time.Duration) string {
 	if len(nodes) == 0 {
 		return ""
@@ -82,8 +83,8 @@ func DescribeConnectTimeouts(monitor string, nodes []string, timeout time.Durati
 		"or raise heartbeat-expiry if it is slow", monitor, subject, timeout)
 }
 
-// checkUnreachable reports a node whose registered process sends no heartbeats. reached is true if another node can
-// still connect to it.
+// checkUnreachable reports a node whose registered process sends no heartbeats. reachableByPeer is true if another node
+// can still connect to it.
 func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 	s := Subject{KindNode, n.Name}
 	for _, w := range c.Rejected {

@@ -9,7 +9,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// destructivePattern matches the flags and commands that can lose acknowledged writes. Version 0.2.0 spells flags with one dash.
+// destructivePattern matches the flags and commands that can lose acknowledged writes. Version 0.2.0 spells flags with
+// one dash.
 var destructivePattern = regexp.MustCompile(
 	`\B--?(force|discard|confirm-stopped|replace|moved|primary-is-stopped)($|[^\w-])|understudy node admit`)
 

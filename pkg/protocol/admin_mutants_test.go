@@ -23,7 +23,7 @@ func adminRequestMutants() []mutant.Mutant {
 		mutant.One("a healthy primary is not replaced by a full disk", "failover/admin.go", `err != nil && f.cause == ""`, "err != nil && false"),
 		// Quiescing.
 		mutant.One("quiescing times out", "replication/quiesce.go", "now.Sub(p.quiesce.since) >= p.limits.QuiesceTimeout", "false"),
-		mutant.One("a newer configuration reopens the primary", "replication/insync.go", "\tp.resume(\"the map configuration has changed\")\n", ""),
+		mutant.One("a newer configuration resumes the primary", "replication/insync.go", "\tp.resume(\"the map configuration has changed\")\n", ""),
 		mutant.One("a primary is quiesced only when everything is committed", "replication/quiesce.go", "!p.quiesce.reported && p.last.Seq == p.commit", "!p.quiesce.reported"),
 		mutant.One("no standby is added while quiesced", "replication/insync.go", "case p.IsQuiesced():", "case false:"),
 		// Cloned data directories.

@@ -111,7 +111,7 @@ func cloneMutants() []mutant.Mutant {
 
 var (
 	violationPattern = regexp.MustCompile(`seed (\d+): (.*) \(reproduce with`)
-	stepsPattern     = regexp.MustCompile(`caught after world (\d+), after (\d+) steps`)
+	stepsPattern     = regexp.MustCompile(`caught in run (\d+), after (\d+) steps`)
 )
 
 // TestMutants checks that the simulation kills every mutant.

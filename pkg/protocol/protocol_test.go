@@ -91,7 +91,7 @@ func TestStates_AreUnique(t *testing.T) {
 	require.Len(t, slices.Compact(states), 12)
 }
 
-func TestIsPossible_BoundsNumbersByClock(t *testing.T) {
+func TestIsPlausible_BoundsNumbersByClock(t *testing.T) {
 	for _, now := range []time.Time{{}, time.Unix(0, 0), testTime, time.Unix(math.MaxInt32, 0)} {
 		require.True(t, IsPlausible(Epoch(0), now))
 		require.True(t, IsPlausible(Version(basePlausibleLimit), now), "a bad clock must not lock out a cluster")

@@ -40,7 +40,8 @@ type NodeReport struct {
 	// Maps contains a report for each of the node's replicas, sorted by map ID.
 	Maps    []MapReport `json:"maps"`
 	Dropped []MapID     `json:"dropped,omitempty"` // maps that the node knows were deleted
-	// UnreachablePeers lists the nodes that did not respond to this node's last [UnreachableAfter] probes on new connections.
+	// UnreachablePeers lists the nodes that did not respond to this node's last [UnreachableAfter] probes on new
+	// connections.
 	UnreachablePeers []string `json:"closed,omitempty"`
 	// LastContactMS holds the time since last contact with each node that this node has heard from.
 	LastContactMS map[string]int64 `json:"seen_ms,omitempty"`

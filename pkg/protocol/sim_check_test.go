@@ -65,8 +65,8 @@ func (c *checker) fail(sim *simulation, format string, args ...any) {
 	}
 }
 
-// checkAppend checks log matching, and that each epoch belongs to one incarnation. It must be called before e is added to
-// the directory.
+// checkAppend checks log matching, and that each epoch belongs to one incarnation. It must be called before e is added
+// to the directory.
 func (c *checker) checkAppend(sim *simulation, p *process, e entry) {
 	k := seenRecord{e.id, p.dir.last()}
 	if existing, ok := c.byPosition[e.at]; ok && existing != k {
@@ -300,7 +300,7 @@ func TestSimulation_HistoryCheckDetectsInjectedBugs(t *testing.T) {
 }
 
 // requireDetected injects a bug with injectBug and disables the checks of internal state. Within 200 seeds, the client
-// checks must report a violation that contains words.
+// checks must report a violation that contains wantText.
 func requireDetected(t *testing.T, injectBug func(*simulation), wantText string) {
 	t.Helper()
 	for seed := range uint64(200) {

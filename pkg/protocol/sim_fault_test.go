@@ -61,7 +61,7 @@ func (s *simulation) injectFaults() {
 
 func (s *simulation) anyNode() *node { return s.nodes[s.rng.IntN(len(s.nodes))] }
 
-// stop kills n's process, if it is running, and restarts it after away.
+// stop kills n's process, if it is running, and restarts it after downtime.
 func (s *simulation) stop(n *node, downtime time.Duration) {
 	if s.killProcess(n) {
 		s.after(downtime, func() { s.startProcess(n) })
@@ -290,8 +290,8 @@ func (s *simulation) retire(clone *node) {
 	s.startProcess(n)
 }
 
-// shouldKeepClone reports whether the cluster needs clone rather than n. The in-sync directory wins, or else the registered one. If
-// n has lost the directory, clone is needed only as the last in-sync replica.
+// shouldKeepClone reports whether the cluster needs clone rather than n. The in-sync directory wins, or else the
+// registered one. If n has lost the directory, clone is needed only as the last in-sync replica.
 func (s *simulation) shouldKeepClone(clone, n *node) bool {
 	inSyncAddress, inSync := s.reg.Maps[0].Addresses[clone.dir.uuid]
 	switch {
@@ -415,7 +415,7 @@ func (s *simulation) confirmMoves() {
 			continue
 		}
 		s.monitor.event(func() {
-			c, err := s.monitor.core.ConfirmMove(n.name, "somebody", s.now)
+			c, err := s.monitor.core.ConfirmMove(n.name, "operator", s.now)
 			if err != nil {
 				s.tracef("move of %s rejected: %s", n.name, err)
 				return
@@ -584,7 +584,7 @@ func (s *simulation) canConnect(from, to *node) bool {
 	return !to.degradation.unreachable && !s.isPartitioned(from.address, to.address) && !s.isPartitioned(to.address, from.address)
 }
 
-// connect returns the process listening at address, or nil. silent reports that the node there ignores new connections.
+// connect returns the process listening at address, or nil. dropped reports that the node there ignores new connections.
 func (s *simulation) connect(address string) (p *process, dropped bool) {
 	dropped = slices.ContainsFunc(s.nodes, func(n *node) bool { return n.address == address && n.degradation.unreachable })
 	return s.processAt(address), dropped
@@ -719,7 +719,7 @@ func (s *simulation) canLoseRegistry() bool {
 	}
 	for _, clone := range s.clones {
 		if clone.dir.cluster != s.reg.Cluster {
-			return false // a clone that predates the node'clone join would join the new cluster
+			return false // a clone that predates the node's join would join the new cluster
 		}
 		if s.reg.Maps[0].IsInSync(clone.dir.uuid) {
 			return false // only the registry knows which clone is in sync
@@ -743,7 +743,7 @@ func (s *simulation) rebuild() {
 		if !s.monitor.isHealthy() || !s.needsRebuild() {
 			return
 		}
-		c, err := s.monitor.core.Rebuild(failover.RebuildRequest{Node: name, Reason: "disks lost", By: "somebody"}, s.now)
+		c, err := s.monitor.core.Rebuild(failover.RebuildRequest{Node: name, Reason: "disks lost", By: "operator"}, s.now)
 		if err != nil {
 			s.tracef("rebuild from %s rejected: %s", name, err)
 			return
@@ -770,7 +770,7 @@ func (s *simulation) planStaleRegistry() {
 	})
 }
 
-// restoreRegistry restarts all monitors with copied, as soon as its staleness is detectable.
+// restoreRegistry restarts all monitors with snapshot, as soon as its staleness is detectable.
 func (s *simulation) restoreRegistry(snapshot registry.Registry) {
 	if s.faultFree {
 		return
@@ -784,8 +784,8 @@ func (s *simulation) restoreRegistry(snapshot registry.Registry) {
 	s.restartMonitors(snapshot)
 }
 
-// isDetectablyStale reports whether every replica that copied lists as in sync has stored a newer generation. Otherwise
-// the restore may be indistinguishable from a cluster-wide power loss (DESIGN.md, section 6).
+// isDetectablyStale reports whether every replica that snapshot lists as in sync has stored a newer generation.
+// Otherwise the restore may be indistinguishable from a cluster-wide power loss (DESIGN.md, section 6).
 func (s *simulation) isDetectablyStale(snapshot registry.Registry) bool {
 	for _, n := range s.machines() {
 		if d := n.dir; d != nil && snapshot.Maps[0].IsInSync(d.uuid) && snapshot.Generations.Contains(d.generation) {

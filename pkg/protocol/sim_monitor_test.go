@@ -88,7 +88,7 @@ func (s *simulation) elect() {
 // setLeader makes m the leader. A frozen former leader finds out only when it resumes.
 func (s *simulation) setLeader(m *monitorProcess) {
 	if old := s.monitor; old != m {
-		s.tracef("%s leads the registry", m.name)
+		s.tracef("%s became leader", m.name)
 		s.monitor = m
 		old.event(func() { old.core.SetLeader(s.monitor == old, s.now) }) // it may have been re-elected
 	}
@@ -385,7 +385,7 @@ func (p *process) validateAndApply(m *monitorProcess, c protocol.ChangeInSync) {
 }
 
 // heartbeatConn is a node's heartbeat connection to one monitor. Its messages are lost, duplicated and reordered, which
-// is harsher on the mirrors than a real connection that closes on the first loss.
+// stresses the delta encoding more than a real connection that closes on the first loss.
 type heartbeatConn struct {
 	monitor *monitorProcess // the remote end
 	reports direction[protocol.MapReport, *protocol.MapReport]
@@ -393,7 +393,7 @@ type heartbeatConn struct {
 	closed  bool
 }
 
-// direction holds the sending and the receiving mirror for one direction of a connection.
+// direction holds the sending and the receiving codec for one direction of a connection.
 type direction[T any, P protocol.Element[T]] struct{ sender, receiver protocol.DeltaCodec[T, P] }
 
 // connTo returns the node's connection to m, opening one if necessary.
@@ -419,7 +419,7 @@ func (d *direction[T, P]) transmit(sim *simulation, c *heartbeatConn, list []T) 
 			got, _ = fresh.receiver.Merge(fresh.sender.Diff(list))
 		}
 		if !reflect.DeepEqual(got, list) {
-			sim.check.fail(sim, "heartbeat mirror diverged: got %+v, want %+v", got, list)
+			sim.check.fail(sim, "heartbeat delta encoding diverged: got %+v, want %+v", got, list)
 		}
 		return got
 	}
@@ -467,7 +467,7 @@ func (p *process) quiesce(e failover.Effect, response func(protocol.Position, st
 // onQuiesced tells the monitor that the successor has every record.
 func (p *process) onQuiesced(e replication.Effect) {
 	if !p.core.Primary().IsQuiesced() {
-		return // reopened in the meantime
+		return // resumed in the meantime
 	}
 	p.sim.check.checkQuiesced(p.sim, p, e)
 	p.quiescing.at = e.Position
@@ -493,7 +493,7 @@ func (c *checker) checkQuiesced(sim *simulation, p *process, e replication.Effec
 	}
 }
 
-// checkQuiesceDuration checks that a quiesced primary appends nothing and reopens on time.
+// checkQuiesceDuration checks that a quiesced primary appends nothing and resumes on time.
 func (c *checker) checkQuiesceDuration(sim *simulation, p *process) {
 	if !p.core.Primary().IsQuiesced() {
 		return
@@ -517,7 +517,7 @@ func (c *checker) recordFailover(sim *simulation, f failover.Failover) {
 
 // switchOver requests a switchover to a random node.
 func (s *simulation) switchOver() {
-	req := failover.AdminRequest{By: "somebody", Reason: "a change"}
+	req := failover.AdminRequest{By: "operator", Reason: "a change"}
 	if s.rng.IntN(2) == 0 {
 		req.To = s.anyNode().name
 	}
@@ -526,7 +526,7 @@ func (s *simulation) switchOver() {
 
 // failOver requests a manual failover, regardless of the primary's state.
 func (s *simulation) failOver() {
-	req := failover.AdminRequest{By: "somebody", Reason: "a change"}
+	req := failover.AdminRequest{By: "operator", Reason: "a change"}
 	if s.rng.IntN(2) == 0 {
 		req.To = s.anyNode().name
 	}
@@ -550,9 +550,9 @@ func (s *simulation) planRestores() {
 	}
 	s.every(70*time.Millisecond, func() bool {
 		if m := s.monitor; !s.faultFree && rng.IntN(10) == 0 {
-			minEpoch := s.reg.Maps[0].Epoch + protocol.Epoch(rng.IntN(2)*rng.IntN(300)) // less than a rebuild skips
+			minEpoch := s.reg.Maps[0].Epoch + protocol.Epoch(rng.IntN(2)*rng.IntN(300)) // smaller than a rebuild's epoch bump
 			m.event(func() {
-				if c, err := m.core.RaiseEpoch(protocol.DefaultMapName, "somebody", minEpoch, s.now); err == nil {
+				if c, err := m.core.RaiseEpoch(protocol.DefaultMapName, "operator", minEpoch, s.now); err == nil {
 					s.tracef("%s raises the epoch for a restore", m.name)
 					s.check.restores++
 					m.propose(registry.Command{RaiseEpoch: c})

@@ -478,7 +478,7 @@ func (p *process) handshake(s *stream, h replication.Hello, id replication.ConnI
 	}
 	s.pid, s.epoch, s.next, s.acked = id, response.Epoch, response.CommonEnd+1, response.CommonEnd
 	p.peers[s.pid] = s
-	p.sim.tracef("%s welcomes %s at %d in epoch %d (connection %d)", p.n.name, h.UUID, response.CommonEnd, response.Epoch, s.pid)
+	p.sim.tracef("%s accepts %s at %d in epoch %d (connection %d)", p.n.name, h.UUID, response.CommonEnd, response.Epoch, s.pid)
 	s.send(&s.down, p, s.standby, func() { s.standby.handleHelloResponse(s, response) })
 }
 
@@ -609,7 +609,7 @@ func (p *process) read() {
 		return
 	}
 	switch {
-	case p.core.Primary().IsQuiesced(): // new reads wait until the primary reopens
+	case p.core.Primary().IsQuiesced(): // new reads wait until the primary resumes
 	case p.primary != nil && p.core.Serving():
 		p.joinRound(&pendingRead{clientRead: p.sim.check.clients.read(), floor: p.sim.check.readFloor(), readSeq: p.commit})
 	case p.primary == nil && p.upstream != nil && !p.upstream.handshakeAt.IsZero() && p.core.CheckStream(p.upstream.sid, p.upstream.epoch) == nil:

@@ -78,7 +78,7 @@ func TestSimulation(t *testing.T) {
 		total.requests.dedupHits += sim.check.requests.dedupHits
 		total.clients.undecided += sim.check.clients.undecided
 	}
-	t.Logf("%d seeds, %d writes acknowledged, %d reads served, %d primary changes, %d of them switchovers, %d hand-offs, %d replacements, %d rebuilds, %d degraded failovers, %d restores, %d deduplicated requests, %d steps, %d history checks timed out", len(seeds), total.acks, total.reads, total.failovers, total.switchovers, total.gracefulStops, total.replacements, total.rebuilds, total.degradedFailovers, total.restores, total.requests.dedupHits, steps, total.clients.undecided)
+	t.Logf("%d seeds, %d writes acknowledged, %d reads served, %d primary changes, %d of them switchovers, %d graceful stops, %d replacements, %d rebuilds, %d degraded failovers, %d restores, %d deduplicated requests, %d steps, %d history checks timed out", len(seeds), total.acks, total.reads, total.failovers, total.switchovers, total.gracefulStops, total.replacements, total.rebuilds, total.degradedFailovers, total.restores, total.requests.dedupHits, steps, total.clients.undecided)
 	if len(seeds) >= minSeedsForCoverage {
 		require.Greater(t, total.acks, 20*len(seeds), "too little progress for a meaningful test")
 		require.Greater(t, total.reads, 20*len(seeds), "too little progress for a meaningful test")

@@ -16,7 +16,7 @@ type monitorDisk struct {
 func (s *simulation) stallMonitorDisks() {
 	for _, m := range s.monitors {
 		if !m.isDiskStalled() && (m == s.monitor || s.rng.IntN(4) == 0) {
-			s.tracef("the disk of %s hangs", m.name)
+			s.tracef("the disk of %s stalls", m.name)
 			m.disk = monitorDisk{from: s.now, until: s.now.Add(failover.LogStallTimeout/2 + s.downtime())}
 		}
 	}

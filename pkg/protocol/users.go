@@ -36,7 +36,8 @@ type User struct {
 	Passwords [][]byte `json:"passwords"`
 }
 
-// HasPermission reports whether u has the given permission on a map. If on is nil, the permission must cover all maps.
+// HasPermission reports whether u has the given permission on a map. If mapID is nil, the permission must cover all
+// maps.
 func (u User) HasPermission(permission Permission, mapID *MapID) bool {
 	need := slices.Index(permissions, permission)
 	granted := need >= 0 && slices.Index(permissions, u.Permission) >= need
@@ -57,7 +58,8 @@ func (u Users) Find(name string) (index int, found bool) {
 	})
 }
 
-// CheckUser validates a user's name and permission. singleMap indicates that the permission is restricted to a single map.
+// CheckUser validates a user's name and permission. singleMap indicates that the permission is restricted to a single
+// map.
 func CheckUser(name string, permission Permission, singleMap bool) error {
 	if err := CheckName("user", name); err != nil {
 		return err

@@ -17,23 +17,23 @@ func TestWitnessRulesMutants(t *testing.T) {
 	mutanttest.Run(t, []mutant.Mutant{
 		mutant.One("each write has a nonce", witnessRules, "o.Nonce = r.current.nonce", ""),
 		mutant.One("acquire requires this monitor to be listed", witnessRules, "slices.Contains(o.InSync, r.self) && ", ""),
-		mutant.One("acquire removes the other monitor", witnessRules, "InSync: []string{r.self}, Index", "InSync: o.InSync, Entry"),
+		mutant.One("acquire removes the other monitor", witnessRules, "InSync: []string{r.self}, Index", "InSync: o.InSync, Index"),
 		mutant.One("acquire always writes", witnessRules, "\tcase raft.Term != r.current.acquireTerm",
 			"\tcase len(o.InSync) == 1:\n r.HandleWrite()\n return Step{}\n\tcase raft.Term != r.current.acquireTerm"),
 		mutant.One("acquire holds only after the response", witnessRules, "	return r.write(Object{InSync: []string{r.self}",
 			"\tr.HandleWrite()\n\treturn r.write(Object{InSync: []string{r.self}"),
 		mutant.One("a hold lasts one term", witnessRules, " && r.heldTerm == term", ""),
-		mutant.One("an uncommitted entry requires the hold", witnessRules, "!r.IsHeld(term) && entry > committed", "false"),
+		mutant.One("an uncommitted entry requires the hold", witnessRules, "!r.IsHeld(term) && index > committed", "false"),
 		mutant.One("a new object lists no monitor", witnessRules, "InSync: []string{}}", "InSync: raft.Monitors}"),
 		mutant.One("release queries the peer after its read", witnessRules, "return Step{Action: QueryPeer}",
-			"r.heldTerm = 0\n return r.write(Object{InSync: raft.Monitors, Entry: r.acknowledged.Entry})"),
+			"r.heldTerm = 0\n return r.write(Object{InSync: raft.Monitors, Index: r.acknowledged.Index})"),
 		mutant.One("release requires an entry of this term", witnessRules, "r.acknowledged.Term != raft.Term", "false"),
 		mutant.One("release requires the peer in this term", witnessRules, "a.Term != raft.Term || ", ""),
-		mutant.One("release requires the peer at the latest entry", witnessRules, " || a.Entry < r.acknowledged.Entry", ""),
+		mutant.One("release requires the peer at the latest entry", witnessRules, " || a.Index < r.acknowledged.Index", ""),
 		mutant.One("release stops holding before it writes", witnessRules, "if len(raft.Monitors) > 1 {", "if false {"),
 	}, mutant.Trial{Package: "./witness", Tests: "^TestExploration_", Env: []string{"UNDERSTUDY_VOTE_BOUNDS=3 3 1 1"}, Timeout: time.Hour},
 		func(t *testing.T, r mutant.Result) {
-			require.Regexp(t, "a committed entry|two leaders", r.Output)
+			require.Regexp(t, "a committed index|two leaders", r.Output)
 		})
 }
 
@@ -58,7 +58,7 @@ func TestWitnessVoterMutants(t *testing.T) {
 		mutant.One("an earlier term lowers nothing", witnessRules, "term > a.Term || ", "term != a.Term || "),
 		mutant.One("a sole monitor releases only while it holds", witnessRules, "return r.IsHeld(raft.Term)", "return true"),
 		mutant.One("a sole monitor keeps holding", witnessRules, "if len(raft.Monitors) > 1 {", "if true {"),
-		mutant.One("a shorter log starts no release", witnessVoter, "case raft.LastIndex < v.object.Entry:", "case false:"),
+		mutant.One("a shorter log starts no release", witnessVoter, "case raft.LastIndex < v.object.Index:", "case false:"),
 		mutant.One("a stale object ends the hold", witnessVoter, "v.rules.Observe(o)", ""),
 		mutant.One("a rejected write grants no hold", witnessVoter, "if !written {", "if false {"),
 		mutant.One("release requires a store that passed the test", witnessVoter, "v.conformance != passed || ", ""),

@@ -142,7 +142,7 @@ func (m *Membership) runStep(ctx context.Context, b *witnessState, step witness.
 		responses := map[string]witness.Progress{}
 		for _, peer := range m.remotePeers() {
 			if resp := m.queryAllAddresses(ctx, peer); resp.isFrom(peer.id) {
-				responses[peer.id] = witness.Progress{Term: resp.report.Progress.Term, Entry: resp.report.Progress.Commit}
+				responses[peer.id] = witness.Progress{Term: resp.report.Progress.Term, Index: resp.report.Progress.Commit}
 			}
 		}
 		return func(v *witness.Voter, now time.Time, r witness.Raft) witness.Step {

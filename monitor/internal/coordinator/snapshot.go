@@ -184,7 +184,8 @@ func (s *snapshot) buildRoute(cfg protocol.MapConfig, nodes []failover.NodeState
 // isServing reports whether the primary of cfg, which runs on n, is known to be serving.
 func isServing(cfg protocol.MapConfig, n *failover.NodeState) bool {
 	report := n.Report.Map(cfg.Map)
-	return n.Entry.Incarnation == cfg.Primary.Incarnation && report.Serving && report.Epoch == cfg.Epoch && !n.Down && n.UnreachableReason == ""
+	return n.Entry.Incarnation == cfg.Primary.Incarnation && report.Serving && report.Epoch == cfg.Epoch &&
+		!n.Down && n.UnreachableReason == ""
 }
 
 // isBetterStandby reports whether a is preferable to b for reads. In-sync standbys rank first, and ties go to the

@@ -89,7 +89,7 @@ func (m *Monitor) FailOver(req AdminRequest, now time.Time) (uint64, error) {
 // description of the expected loss. The request is rejected if:
 //   - an in-sync replica can take over;
 //   - the old primary may still be running, unless stopped confirms otherwise; or
-//   - a running node that is not listed in o.Discard has more records.
+//   - a running node that is not listed in req.Discard has more records.
 func (m *Monitor) ForcedFailover(req AdminRequest, stopped bool, now time.Time) (requestID uint64, loss string, err error) {
 	f := m.facts(req.Map, now)
 	if err := f.checkAdminRequest(req); err != nil {

@@ -19,7 +19,7 @@ type fixture struct {
 	m   *Monitor
 	reg registry.Registry
 	now time.Time
-	// nodes holds each node's report. Probes of silent nodes time out, and probes of refusing nodes fail with
+	// nodes holds each node's report. Probes of unresponsive nodes time out, and probes of refusing nodes fail with
 	// connection refused.
 	nodes                  map[string]*protocol.NodeReport
 	unresponsive, refusing map[string]bool
@@ -31,7 +31,7 @@ type fixture struct {
 	unreachableSince       time.Time
 
 	sentProbes        []sentProbe
-	pendingProbes     []Effect    // outstanding probes of silent nodes
+	pendingProbes     []Effect    // outstanding probes of unresponsive nodes
 	probeSentAt       []time.Time // send time of each outstanding probe
 	proposed          []registry.Command
 	logs              []Effect

@@ -15,12 +15,12 @@ import (
 // registry lacks.
 //
 // Like a rule, each task reconciles the registry with the nodes' reports and proposes a command if they differ.
-// Commands that change the registry are retried every ProposalTimeout until they take effect. History notes are
+// Commands that change the registry are retried every ProposalTimeout until they take effect. History events are
 // proposed only once.
 type housekeeping struct {
 	generationAt       time.Time // when the registry generation last changed
 	persistNeeded      bool      // a node is stopping or dead, so persist the committed positions soon
-	pendingStaleMarker string    // stale flag to write to the registry; see stale_registry.go
+	pendingStaleMarker string    // stale marker to write to the registry; see stale_registry.go
 	lostMaps           map[protocol.MapID]*lostMap
 
 	// When each kind of command was last proposed.
@@ -85,15 +85,16 @@ func (m *Monitor) highestCommitted() map[protocol.MapID]protocol.Position {
 	return registry.MaxPositions(m.reg.Committed, reported)
 }
 
-// persistCommitted proposes a new registry generation together with the committed positions. It does so when this monitor
-// becomes the leader, when a node stops or dies, and otherwise once per GenerationInterval.
+// persistCommitted proposes a new registry generation together with the committed positions. It does so when this
+// monitor becomes the leader, when a node stops or dies, and otherwise once per GenerationInterval.
 //
 // The positions let even a freshly started monitor detect a node that returns with stale data. The generations detect a
 // stale registry. See ../DESIGN.md, sections 6 and 7.
 func (m *Monitor) persistCommitted(now time.Time) {
 	needsGeneration := m.reg.Generations.Latest().ID != m.generationID() || now.Sub(m.housekeeping.generationAt) >= m.cfg.GenerationInterval
 	needsGeneration = needsGeneration || m.isLevelWaitReset()
-	if (!needsGeneration && !m.housekeeping.persistNeeded) || now.Sub(m.housekeeping.persistProposedAt) < m.cfg.ProposalTimeout {
+	if (!needsGeneration && !m.housekeeping.persistNeeded) ||
+		now.Sub(m.housekeeping.persistProposedAt) < m.cfg.ProposalTimeout {
 		return
 	}
 	committed := m.highestCommitted()
@@ -105,7 +106,8 @@ func (m *Monitor) persistCommitted(now time.Time) {
 	}
 	m.housekeeping.persistProposedAt = now
 	committed = m.reg.WithLevelWaitElapsed(committed, m.level.elapsed)
-	m.propose("", registry.Command{AdvanceGeneration: &registry.AdvanceGeneration{Committed: committed, Generation: m.generationID()}})
+	advance := &registry.AdvanceGeneration{Committed: committed, Generation: m.generationID()}
+	m.propose("", registry.Command{AdvanceGeneration: advance})
 }
 
 // forgetRemoved proposes deleting the entries of removed nodes that are dead and belong to no map.
@@ -139,7 +141,7 @@ func (m *Monitor) reconcileUsers(now time.Time) {
 }
 
 // reconcileMaps reconciles the registry's maps with the nodes' maps. Maps that a stale registry lacks, because they were
-// created after it was copied, are logged and noted in the history. Maps that were deleted since then are deleted
+// created after it was copied, are logged and recorded in the history. Maps that were deleted since then are deleted
 // again.
 func (m *Monitor) reconcileMaps(now time.Time) {
 	lostMaps := map[protocol.MapID]*lostMap{}

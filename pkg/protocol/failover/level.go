@@ -59,8 +59,8 @@ func (m *Monitor) UsedLevel() protocol.FeatureLevel {
 	return level
 }
 
-// accumulate adds the time since the monitor's previous event. Events are at most SuspensionTimeout apart, so any excess is
-// a suspension or a clock jump and is ignored.
+// accumulate adds the time since the monitor's previous event. Events are at most SuspensionTimeout apart, so any
+// excess is a suspension or a clock jump and is ignored.
 func (l *levelWait) accumulate(gap, suspensionTimeout time.Duration) {
 	if l.counting {
 		l.elapsed += min(max(gap, 0), suspensionTimeout)

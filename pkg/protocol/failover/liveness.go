@@ -66,7 +66,9 @@ const (
 )
 
 // HandleProbeResult handles the outcome of an [EffectProbe]. report is used only if outcome is [ProbeResponded].
-func (m *Monitor) HandleProbeResult(name string, probeID uint64, outcome ProbeOutcome, report protocol.NodeReport, now time.Time) {
+func (m *Monitor) HandleProbeResult(
+	name string, probeID uint64, outcome ProbeOutcome, report protocol.NodeReport, now time.Time,
+) {
 	w := m.nodes[name]
 	if w == nil {
 		return
@@ -214,7 +216,8 @@ func (w *watchedNode) declareDown(now time.Time) {
 		if watched := w.m.watchMap(id); watched.plan == nil { // A plan already has a report.
 			watched.report = &Failover{
 				Map: id, Kind: registry.KindFailover, From: w.name, Cause: causeDown,
-				LastContact: maxTime(w.liveness().LastContact, w.m.detector.TimersStart()), SuspectedAt: w.liveness().SuspectedAt, DeclaredDeadAt: now,
+				LastContact: maxTime(w.liveness().LastContact, w.m.detector.TimersStart()),
+				SuspectedAt: w.liveness().SuspectedAt, DeclaredDeadAt: now,
 			}
 		}
 	}
@@ -246,9 +249,9 @@ func (w *watchedNode) probeTimeoutWith(claim protocol.NodeReport) time.Duration 
 	return minProbeTimeout
 }
 
-// absenceLogLevel returns the log level for a message about the node's absence. It returns LogInfo instead of level if the
-// absence is expected: the node has never reported, as during cluster startup, or has announced its shutdown. w may be
-// nil.
+// absenceLogLevel returns the log level for a message about the node's absence. It returns LogInfo instead of level if
+// the absence is expected: the node has never reported, as during cluster startup, or has announced its shutdown. w may
+// be nil.
 func (w *watchedNode) absenceLogLevel(level LogLevel) LogLevel {
 	if w != nil && (w.liveness().LastContact.IsZero() || w.report.Stopping) {
 		return LogInfo
@@ -290,8 +293,8 @@ func (w *watchedNode) queryPeers() {
 	}
 }
 
-// HandlePeerContact handles a response to [EffectQueryPeers]. ago is the time since monitor peer last had contact with the
-// node.
+// HandlePeerContact handles a response to [EffectQueryPeers]. age is the time since monitor peer last had contact with
+// the node.
 func (m *Monitor) HandlePeerContact(peer, node string, age time.Duration, now time.Time) {
 	w := m.nodes[node]
 	if w == nil {
@@ -327,8 +330,8 @@ func (f *facts) betterLeader() string {
 	return ""
 }
 
-// isSignificantlyLater reports whether another process had contact with the primary significantly later than this monitor.
-// Nodes send heartbeats to the monitors in turn, so a small difference proves nothing.
+// isSignificantlyLater reports whether another process had contact with the primary significantly later than this
+// monitor. Nodes send heartbeats to the monitors in turn, so a small difference proves nothing.
 func (f *facts) isSignificantlyLater(remoteContact, localContact time.Time) bool {
 	return remoteContact.Sub(localContact) > 2*time.Duration(f.m.reg.Settings.HeartbeatInterval)
 }

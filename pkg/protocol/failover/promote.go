@@ -28,7 +28,7 @@ const reportSkew = 20 * time.Millisecond
 //     replica is unverified if it is empty, or has neither been primary nor caught up with one since it started. Its
 //     promotion may also wait for that comparison: see unverified.go.
 //
-// Candidates are ranked by these criteria, each of which only breaks ties in the preceding ones (see penalties):
+// Candidates are ranked by these criteria, each of which only breaks ties in the preceding ones (see rankKey):
 //  1. Its disk is not full.
 //  2. It is not leaving the set, in maintenance or removed; then, it is not stopping.
 //  3. It is not the former primary; then, it is not unverified.
@@ -88,7 +88,8 @@ func (e noCandidateError) Error() string { return string(e) }
 func (f *facts) rankKey(w *watchedNode) [7]int {
 	p := f.primary
 	leaving := f.config.IsLeaving(w.entry.UUID) || w.entry.Maintenance || w.entry.Removed
-	noContactSinceFailure := p != nil && p.isDead() && w.liveness().LastContact.Before(p.liveness().SuspectedAt.Add(-reportSkew))
+	noContactSinceFailure := p != nil && p.isDead() &&
+		w.liveness().LastContact.Before(p.liveness().SuspectedAt.Add(-reportSkew))
 	return [...]int{
 		// With a full disk it can serve only reads.
 		boolToInt(w.report.Disk.Full),
@@ -135,7 +136,8 @@ func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 	return nil
 }
 
-// checkReachableFromLeader returns an error if the leader is another monitor and cannot reach this incarnation of the node.
+// checkReachableFromLeader returns an error if the leader is another monitor and cannot reach this incarnation of the
+// node.
 func (w *watchedNode) checkReachableFromLeader() error {
 	if incarnation, ok := w.m.unreachableFromLeader[w.name]; !ok || incarnation != w.entry.Incarnation || w.m.leader {
 		return nil
@@ -183,9 +185,9 @@ func (d *decision) promote(to protocol.ReplicaIncarnation, down, ineligible []pr
 	}})
 }
 
-// downAndIneligible classifies the in-sync replicas for a promotion. The new primary does not wait for those in down, which
-// are dead, corrupt, or the old primary with a stalled disk. Those in unfit are up but have a full disk or cannot be
-// promoted; the registry does not count them as alternatives to a leaving candidate.
+// downAndIneligible classifies the in-sync replicas for a promotion. The new primary does not wait for those in down,
+// which are dead, corrupt, or the old primary with a stalled disk. Those in ineligible are up but have a full disk or
+// cannot be promoted; the registry does not count them as alternatives to a leaving candidate.
 func (f *facts) downAndIneligible() (down, ineligible []protocol.UUID) {
 	for _, u := range f.config.InSync {
 		switch w := f.m.byUUID[u]; {

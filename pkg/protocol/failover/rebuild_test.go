@@ -30,11 +30,11 @@ func lostRegistry(t *testing.T, names ...string) *fixture {
 	return f
 }
 
-// knownPeers returns the Knows field for node me in a cluster of the named nodes.
-func knownPeers(me string, names ...string) map[string]protocol.UUID {
+// knownPeers returns the KnownPeers field for node self in a cluster of the named nodes.
+func knownPeers(self string, names ...string) map[string]protocol.UUID {
 	out := map[string]protocol.UUID{}
 	for _, n := range names {
-		if n != me {
+		if n != self {
 			out[n] = protocol.UUID(n)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// pendingReplacement returns a stand-in: the node as it would be if its replacement were registered. This allows an admin request
+// pendingReplacement returns the node as it would be if its replacement were registered. This allows an admin request
 // to be validated before it changes anything. It returns an error if an operator's confirmation cannot admit a
 // replacement.
 func (w *watchedNode) pendingReplacement(now time.Time) (*watchedNode, error) {
@@ -19,7 +19,7 @@ func (w *watchedNode) pendingReplacement(now time.Time) (*watchedNode, error) {
 	switch {
 	case len(waiting) == 0:
 		return nil, problem.Errorf(problem.StaleVersion,
-			"no replacement node is waiting for the name %s: start the new node first. "+
+			"no pending replacement for node %s: start the new node first. "+
 				"For a data directory that was moved, omit --confirm-stopped", w.name)
 	case len(waiting) > 1:
 		return nil, rebuild.DuplicateNameError(waiting[0].Report, waiting[1].Report)
@@ -29,14 +29,16 @@ func (w *watchedNode) pendingReplacement(now time.Time) (*watchedNode, error) {
 	}
 	entry := registry.NewNodeEntry(waiting[0].Report)
 	entry.Maintenance = w.entry.Maintenance && !w.entry.Removed
-	return &watchedNode{m: w.m, name: w.name, entry: entry, report: waiting[0].Report, replacementContact: waiting[0].LastContact}, nil
+	return &watchedNode{
+		m: w.m, name: w.name, entry: entry, report: waiting[0].Report, replacementContact: waiting[0].LastContact,
+	}, nil
 }
 
 // isPendingReplacement reports whether w was returned by pendingReplacement, rather than being a registered node.
 func (w *watchedNode) isPendingReplacement() bool { return !w.replacementContact.IsZero() }
 
-// pendingReplacements returns the stand-ins for the map's in-sync replicas. A forced failover abandons only those replicas, so its
-// confirmation does not cover other nodes.
+// pendingReplacements returns the pending replacements for the map's in-sync replicas. A forced failover abandons only
+// those replicas, so its confirmation does not cover other nodes.
 func (f *facts) pendingReplacements() (nodes []*watchedNode) {
 	for _, w := range f.m.registered {
 		if !f.config.IsInSync(w.entry.UUID) {
@@ -101,8 +103,8 @@ func (m *Monitor) AdmitForRestore(
 	return m.admissions(targets, stopped, now), nil
 }
 
-// admissions returns the commands that register the stand-ins of the maps in targets, if the operator has confirmed
-// that the old nodes are stopped. targets gives the new primary of each map.
+// admissions returns the commands that register the pending replacements of the maps in targets, if the operator has
+// confirmed that the old nodes are stopped. targets gives the new primary of each map.
 //
 // The primary of any other map may merely be frozen, and the request does not replace it. It therefore keeps its name,
 // unless it is also the old or new primary of a map in targets.

@@ -104,9 +104,11 @@ func (d *decision) dropFinishedReport() {
 	}
 }
 
-// RecordFirstResponse adds to the failover report when the primary of a new epoch first served a request through this monitor,
-// and how many requests had been buffered for it.
-func (m *Monitor) RecordFirstResponse(id protocol.MapID, epoch protocol.Epoch, first time.Time, buffered int, now time.Time) {
+// RecordFirstResponse adds to the failover report when the primary of a new epoch first served a request through this
+// monitor, and how many requests had been buffered for it.
+func (m *Monitor) RecordFirstResponse(
+	id protocol.MapID, epoch protocol.Epoch, first time.Time, buffered int, now time.Time,
+) {
 	watched := m.watchMap(id)
 	for _, report := range []*Failover{watched.report, watched.finished} {
 		if report.isCommitted() && report.Epoch == epoch && report.FirstResponseAt.IsZero() {
@@ -139,8 +141,9 @@ func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
 		Version:          w.finishedVersion,
 		Node:             report.To,
 		BufferedRequests: report.BufferedRequests,
-		Detail:           fmt.Sprintf("%s from %s to %s complete (%s)", report.Kind, report.From, report.To, report.describeCause()),
-		TimelineMS:       report.Timeline(),
+		Detail: fmt.Sprintf("%s from %s to %s complete (%s)",
+			report.Kind, report.From, report.To, report.describeCause()),
+		TimelineMS: report.Timeline(),
 	}}})
 }
 
@@ -164,8 +167,8 @@ type Failover struct {
 	CommittedAt    time.Time // when the promotion appeared in the registry
 	AcceptedAt     time.Time // when the new primary first reported its epoch
 	ServingAt      time.Time // when it reported that it was serving
-	// FirstResponseAt is when the new primary first served a request through the monitor. Held is the number of requests
-	// that the monitor had buffered for it.
+	// FirstResponseAt is when the new primary first served a request through the monitor. BufferedRequests is the
+	// number of requests that the monitor had buffered for it.
 	FirstResponseAt  time.Time
 	BufferedRequests int
 }

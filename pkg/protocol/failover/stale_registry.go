@@ -13,13 +13,13 @@ import (
 // A node that is ahead of the registry proves that the registry is stale, but this evidence is transient. The node may
 // stop or lose its disk, it forgets versions on restart, and after [registry.MaxGenerations] further monitor starts the
 // registry accepts its generation. A stale standby could then be promoted. The leader therefore persists the finding as
-// a stale flag, which only a registry rebuild clears; see [registry.Generations.StaleMarker].
+// a stale marker, which only a registry rebuild clears; see [registry.Generations.StaleMarker].
 //
 // A false positive would block all failovers in a healthy cluster. A node is also ahead of a monitor that lags in
 // applying its log, and no timeout can distinguish the two cases. The leader therefore proceeds in two steps:
 //  1. It writes the node's report to the history.
 //  2. A registry that contains this event also contains every command committed before the report. If the node is still
-//     ahead, the leader sets the flag.
+//     ahead, the leader sets the marker.
 //
 // See ../DESIGN.md, "Stale registry detection".
 
@@ -34,7 +34,7 @@ func (d *decision) rejectStaleRegistry() {
 	f, m := d.facts, d.m
 	d.reject(LogError, f.checkRegistryCurrent())
 	if m.generationID() != m.cfg.Generation {
-		return // The flag is already set, or about to be.
+		return // The marker is already set, or about to be.
 	}
 	report, replica := f.aheadNode.report, f.aheadNode.report.Map(f.id)
 	detail := protocol.SanitizeLine(fmt.Sprintf("%s is ahead of the registry: it has epoch %d, version %d, and generation %d (%s)",
@@ -50,7 +50,7 @@ func (d *decision) rejectStaleRegistry() {
 	}
 }
 
-// generationID returns the ID for the next generation: the stale flag if the registry is stale, and otherwise this
+// generationID returns the ID for the next generation: the stale marker if the registry is stale, and otherwise this
 // monitor's own ID.
 func (m *Monitor) generationID() string {
 	switch {

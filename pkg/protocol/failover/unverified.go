@@ -12,14 +12,14 @@ import (
 // interrupted write, and cannot notice that the disk was rolled back, so the journal may lack acknowledged writes
 // although the replica is in the in-sync set. Only a second replica can reveal that. An unverified replica (see
 // [protocol.MapReport.Unverified]) is therefore compared before it is promoted:
-//   - It ranks below a running standby, which has the map in memory: see penalties.
-//   - It is rejected if it lacks a commit that any node has reported (see checkSameReplica), or if a promotable replica has
-//     a longer journal. Preferring the longer journal is safe even if its tail was never committed.
+//   - It ranks below a running standby, which has the map in memory: see rankKey.
+//   - It is rejected if it lacks a commit that any node has reported (see checkSameReplica), or if a promotable replica
+//     has a longer journal. Preferring the longer journal is safe even if its tail was never committed.
 //   - Its promotion waits for the report of a second in-sync replica. Ranking alone is not enough, because the first
 //     machine to boot would be promoted before the second one reports.
 //
-// One comparison suffices if at most one disk is faulty. The wait is bounded by ForcedFailoverDelay, because the other machine
-// may never return. See "Restarted replicas" in ../DESIGN.md.
+// One comparison suffices if at most one disk is faulty. The wait is bounded by ForcedFailoverDelay, because the other
+// machine may never return. See "Restarted replicas" in ../DESIGN.md.
 
 // isUnverified reports whether the node's replica must be compared before it is promoted. An empty one must, even
 // without the flag: a disk that was rolled back to before the replica's creation reports nothing about the map.
@@ -51,9 +51,9 @@ func (f *facts) isAhead(a, b *watchedNode) bool {
 	return a.report.Map(f.id).Position.Compare(b.report.Map(f.id).Position) > 0
 }
 
-// uncomparedReplicas returns the names of the in-sync replicas for which the candidate's promotion waits: those without a
-// recent report, and those that are ahead but cannot be promoted. It returns nil if the promotion need not wait. While
-// the primary is healthy, the result is a prediction that assumes its failure.
+// uncomparedReplicas returns the names of the in-sync replicas for which the candidate's promotion waits: those without
+// a recent report, and those that are ahead but cannot be promoted. It returns nil if the promotion need not wait.
+// While the primary is healthy, the result is a prediction that assumes its failure.
 func (f *facts) uncomparedReplicas() (names []string) {
 	c := f.candidate
 	if c == nil || !c.isUnverified(f.id) || f.comparisonTimeLeft() <= 0 {

@@ -64,14 +64,14 @@ func (g Generations) GenerationToStore(stored protocol.Generation) protocol.Gene
 	return stored
 }
 
-// staleMarkerPrefix is the ID prefix of a stale flag. Random IDs never start with it.
+// staleMarkerPrefix is the ID prefix of a stale marker. Random IDs never start with it.
 const staleMarkerPrefix = "old:"
 
 // StaleMarker returns the generation ID that flags the registry as stale, or "" if there is none.
 //
-// Encoding the flag as a generation ID avoids the need for a feature level, because an older monitor stores it like any
-// other ID. While the flag is set, every leader uses it in place of its own ID, so the list stops growing and neither
-// the flag nor any other generation is evicted. A registry rebuild clears the list.
+// Encoding the marker as a generation ID avoids the need for a feature level, because an older monitor stores it like
+// any other ID. While the marker is set, every leader uses it in place of its own ID, so the list stops growing and
+// neither the marker nor any other generation is evicted. A registry rebuild clears the list.
 func (g Generations) StaleMarker() string {
 	for _, last := range slices.Backward(g.List) {
 		if g.IsStaleMarker(last.ID) {
@@ -81,13 +81,13 @@ func (g Generations) StaleMarker() string {
 	return ""
 }
 
-// NewStaleMarker returns a stale flag that remains in effect until AcceptedUpTo reaches the latest count plus lead. A
-// registry rebuild must skip more than lead counts, or a delayed command could flag the rebuilt registry.
+// NewStaleMarker returns a stale marker that remains in effect until AcceptedUpTo reaches the latest count plus margin.
+// A registry rebuild must skip more than margin counts, or a delayed command could flag the rebuilt registry.
 func (g Generations) NewStaleMarker(margin uint64) string {
 	return staleMarkerPrefix + strconv.FormatUint(g.Latest().Count+margin, 10)
 }
 
-// IsStaleMarker reports whether id is a stale flag that has not been cleared by a registry rebuild.
+// IsStaleMarker reports whether id is a stale marker that has not been cleared by a registry rebuild.
 func (g Generations) IsStaleMarker(id string) bool {
 	count, ok := strings.CutPrefix(id, staleMarkerPrefix)
 	if !ok {
@@ -110,11 +110,11 @@ func (g Generations) withGeneration(id string) Generations {
 	return g
 }
 
-// AdvanceGeneration starts a new generation and records each map's highest known commit position. It changes no map version, so
-// it never invalidates another command.
+// AdvanceGeneration starts a new generation and records each map's highest known commit position. It changes no map
+// version, so it never invalidates another command.
 type AdvanceGeneration struct {
 	Committed  map[protocol.MapID]protocol.Position `json:"committed"`
-	Generation string                               `json:"stamp"` // random ID of the proposing process, or a stale flag
+	Generation string                               `json:"stamp"` // random ID of the proposing process, or a stale marker
 }
 
 func (o AdvanceGeneration) apply(reg Registry) Registry {

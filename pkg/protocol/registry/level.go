@@ -66,15 +66,17 @@ func (r Registry) LevelWaitElapsed() time.Duration {
 	return time.Duration(entry.Seq) * time.Millisecond
 }
 
-// WithLevelWaitElapsed returns committed plus the entry that makes [Registry.LevelWaitElapsed] return waited, for use in
-// the next [AdvanceGeneration]. It does not modify committed.
+// WithLevelWaitElapsed returns committed plus the entry that makes [Registry.LevelWaitElapsed] return elapsed, for use
+// in the next [AdvanceGeneration]. It does not modify committed.
 func (r Registry) WithLevelWaitElapsed(
 	committed map[protocol.MapID]protocol.Position, elapsed time.Duration,
 ) map[protocol.MapID]protocol.Position {
 	if elapsed == 0 && r.LevelWaitElapsed() == 0 {
 		return committed
 	}
-	entry := protocol.Position{Epoch: protocol.Epoch(r.Generations.Latest().Count + 1), Seq: protocol.Seq(elapsed.Milliseconds())}
+	entry := protocol.Position{
+		Epoch: protocol.Epoch(r.Generations.Latest().Count + 1), Seq: protocol.Seq(elapsed.Milliseconds()),
+	}
 	return MaxPositions(committed, map[protocol.MapID]protocol.Position{r.levelWaitKey(): entry})
 }
 

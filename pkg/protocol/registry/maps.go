@@ -17,7 +17,7 @@ func (r Registry) MapName(id protocol.MapID) string {
 }
 
 // MapByName returns the configuration of the named map, even if it is hidden. Map names are unique. If there is no such
-// map, it returns [protocol.NoMap].
+// map, it returns [protocol.NoSuchMapError].
 func (r Registry) MapByName(name string) (protocol.MapConfig, error) {
 	for _, config := range r.Maps {
 		if config.Name == name {
@@ -49,7 +49,7 @@ func (r Registry) Load() map[protocol.UUID]NodeLoad {
 }
 
 // CreateMap creates a map and selects its members and first primary from Nodes. See "Placement" in DESIGN.md. For the
-// default map, which always exists, the command only clears a [Hold].
+// default map, which always exists, the command only clears a [BootstrapHold].
 type CreateMap struct {
 	Map  protocol.MapID `json:"map"` // chosen at random by the proposer
 	Name string         `json:"name"`
@@ -57,7 +57,7 @@ type CreateMap struct {
 	Nodes []protocol.ReplicaIncarnation `json:"nodes"`
 	By    string                        `json:"by,omitempty"` // operator, recorded in the history
 	// RestoreEpoch is 0 for an ordinary map. Otherwise the map is created hidden, as the target of a restore, and its first
-	// epoch is at least Restore.
+	// epoch is at least RestoreEpoch.
 	RestoreEpoch protocol.Epoch `json:"restore,omitempty"`
 }
 

@@ -22,11 +22,11 @@ type Promote struct {
 	Primary protocol.ReplicaIncarnation `json:"primary"`
 	Down    []protocol.UUID             `json:"down,omitempty"` // replicas that the monitor has declared down
 	// Ineligible lists the replicas that are up but ineligible for promotion. A leaving replica can be promoted only if all
-	// others are down, leaving or unfit.
+	// others are down, leaving or ineligible.
 	Ineligible []protocol.UUID `json:"unfit,omitempty"`
 	Pinned     bool            `json:"placed,omitempty"` // an operator chose the new primary
-	// PrimaryDegraded is set if the old primary is running but degraded: it is unreachable, its disk is full or failed, or it
-	// cannot use the virtual IP.
+	// PrimaryDegraded is set if the old primary is running but degraded: it is unreachable, its disk is full or failed,
+	// or it cannot use the virtual IP.
 	PrimaryDegraded bool   `json:"relieves,omitempty"`
 	Reason          string `json:"reason"`
 }
@@ -80,7 +80,8 @@ func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
 	}, at), nil
 }
 
-// HasAlternative reports whether another in-sync replica is eligible for promotion, that is, not leaving, down or unfit.
+// HasAlternative reports whether another in-sync replica is eligible for promotion, that is, not leaving, down or
+// ineligible.
 func (p Promote) HasAlternative(config protocol.MapConfig) bool {
 	return slices.ContainsFunc(config.InSync, func(u protocol.UUID) bool {
 		return u != p.Primary.UUID && !config.IsLeaving(u) && !slices.Contains(p.Down, u) && !slices.Contains(p.Ineligible, u)

@@ -134,7 +134,7 @@ func TestApply_RandomCommandsKeepInvariants(t *testing.T) {
 	for seed := range uint64(15) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			g := &generator{rng: rand.New(rand.NewPCG(seed, 0))}
-			var reg, shadow registry.Registry // twin receives everything as JSON, like another monitor
+			var reg, shadow registry.Registry // shadow receives everything as JSON, like another monitor
 			reg, _ = reg.Apply(registry.Command{At: testTime, Init: &registry.Init{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 			shadow = jsonRoundTrip(t, reg)
 			var snapshots []registry.Registry

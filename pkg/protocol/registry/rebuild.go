@@ -190,9 +190,9 @@ func (r Rebuild) describe(name string) string {
 	return text + "; nothing acknowledged is lost"
 }
 
-// BootstrapHold defers bootstrapping the default map of an unused registry. It identifies a rejected node that has participated
-// in an epoch, which suggests that an earlier registry was lost. The hold is persisted because clients could otherwise
-// be served an empty map as soon as that node goes down. [Rebuild] and [CreateMap] clear it.
+// BootstrapHold defers bootstrapping the default map of an unused registry. It identifies a rejected node that has
+// participated in an epoch, which suggests that an earlier registry was lost. The hold is persisted because clients
+// could otherwise be served an empty map as soon as that node goes down. [Rebuild] and [CreateMap] clear it.
 type BootstrapHold struct {
 	Node    string `json:"node"`
 	Cluster string `json:"cluster"`

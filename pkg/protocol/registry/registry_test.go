@@ -30,7 +30,7 @@ func replicaID(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
 	return protocol.ReplicaIncarnation{UUID: u, Incarnation: incarnation(n)}
 }
 
-func TestFound_ValidatesCommand(t *testing.T) {
+func TestInit_ValidatesCommand(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	bad := protocol.DefaultSettings()
 	bad.Retries = 0
@@ -120,8 +120,8 @@ func TestHistory_IsNotShared(t *testing.T) {
 func TestApplyAll_EqualsSequentialApply(t *testing.T) {
 	for seed := range uint64(6) {
 		g := &generator{rng: rand.New(rand.NewPCG(seed, 1))}
-		found := &registry.Init{Cluster: "c-1", Settings: protocol.DefaultSettings()}
-		reg, _ := registry.Registry{}.Apply(registry.Command{At: testTime, Init: found})
+		initCommand := &registry.Init{Cluster: "c-1", Settings: protocol.DefaultSettings()}
+		reg, _ := registry.Registry{}.Apply(registry.Command{At: testTime, Init: initCommand})
 		for range 20 {
 			reg.History = slices.Grow(reg.History, 100) // an append that fails to copy would write here
 			spareCapacity := reg.History[len(reg.History):cap(reg.History)]

@@ -93,8 +93,8 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 	}, at), nil
 }
 
-// BackupMetadata returns the users and settings to include in a backup. It omits users restricted to deleted or hidden maps,
-// which the backup does not contain.
+// BackupMetadata returns the users and settings to include in a backup. It omits users restricted to deleted or hidden
+// maps, which the backup does not contain.
 func BackupMetadata(reg Registry) protocol.BackupMetadata {
 	s := protocol.BackupMetadata{Settings: reg.Settings, Users: []protocol.BackupUser{}}
 	for _, u := range reg.Users.List {
@@ -133,8 +133,8 @@ func (r Registry) OrphanedUsers() map[string]string {
 	return orphans
 }
 
-// CheckBackupMetadata validates the users and settings from a backup. mapExists reports whether the named map will exist after the
-// restore.
+// CheckBackupMetadata validates the users and settings from a backup. mapExists reports whether the named map will
+// exist after the restore.
 func CheckBackupMetadata(s *protocol.BackupMetadata, mapExists func(name string) bool) error {
 	if err := s.Settings.Validate(); err != nil {
 		return problem.Errorf(problem.BadRequest, "%v", err)

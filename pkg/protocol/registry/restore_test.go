@@ -71,7 +71,7 @@ func TestEndRestore_KeepsPausedSetting(t *testing.T) {
 	}
 }
 
-func TestOrphans_ListUsersOfDroppedMaps(t *testing.T) {
+func TestOrphanedUsers_ListsUsersOfDeletedMaps(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	for id, name := range map[protocol.MapID]string{7: "dropped", 8: "hidden", 9: "visible"} {
 		create := &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}}

@@ -215,7 +215,7 @@ func (s *clusterState) apply(c registry.Command) bool {
 	return true
 }
 
-// prune drops configurations and requests that are more than late versions old.
+// prune drops configurations and requests that are more than maxStale versions old.
 func (s *clusterState) prune(maxStale int) {
 	if n := len(s.configs); n > maxStale {
 		s.configs = s.configs[n-maxStale:]
@@ -404,7 +404,7 @@ func (s *clusterState) applyMove(mv move) bool {
 	return true
 }
 
-// promote proposes node i's registered incarnation as the primary, based on the configuration on. The registry may
+// promote proposes node i's registered incarnation as the primary, based on the configuration base. The registry may
 // reject it.
 func (s *clusterState) promote(i int, base protocol.MapConfig, down uint8) bool {
 	e := s.reg.Nodes[nodeName(i)]
@@ -434,7 +434,7 @@ func (s *clusterState) startRead(i int) {
 
 // describe formats mv for a trace.
 func (s *clusterState) describe(mv move) string {
-	who := func() string { return nodeName(int(mv.a)) }
+	subject := func() string { return nodeName(int(mv.a)) }
 	connName := func() string {
 		conn := s.conns[mv.a]
 		return fmt.Sprintf("%s-%s", nodeName(conn.from), nodeName(conn.to))
@@ -451,16 +451,16 @@ func (s *clusterState) describe(mv move) string {
 		}
 		return fmt.Sprintf("%s receives from %s: %s", to, strings.Trim(strings.Replace(connName(), to, "", 1), "-"), formatMessages(queue))
 	case moveDial:
-		return who() + " dials " + string(s.machines[mv.a].core.config.Primary.UUID)
+		return subject() + " dials " + string(s.machines[mv.a].core.config.Primary.UUID)
 	case moveConfig:
-		return who() + " receives " + formatConfig(s.configs[mv.b])
+		return subject() + " receives " + formatConfig(s.configs[mv.b])
 	case moveApply:
 		c := s.requests[mv.a]
 		return fmt.Sprintf("the registry receives from %s on v%d: in sync %v", c.Primary, c.Version, c.InSync)
 	case movePromote:
-		return fmt.Sprintf("the monitor promotes %s on v%d, down: %s", who(), s.configs[mv.b].Version, [...]string{"none", "the old primary", "all others"}[mv.c])
+		return fmt.Sprintf("the monitor promotes %s on v%d, down: %s", subject(), s.configs[mv.b].Version, [...]string{"none", "the old primary", "all others"}[mv.c])
 	case moveCrash:
-		return fmt.Sprintf("%s crashes and restarts, unsynced tail %s", who(), [...]string{"lost", "kept"}[mv.b])
+		return fmt.Sprintf("%s crashes and restarts, unsynced tail %s", subject(), [...]string{"lost", "kept"}[mv.b])
 	case moveBreak:
 		return "the connection " + connName() + " breaks"
 	case moveNoticeBreak:
@@ -468,7 +468,7 @@ func (s *clusterState) describe(mv move) string {
 	case moveFault:
 		return "the standby of " + connName() + " reports a full disk"
 	}
-	return who() + map[uint8]string{
+	return subject() + map[uint8]string{
 		moveWrite: " writes", moveRead: " starts a read", moveSync: " completes a sync", moveWork: " continues its role change",
 		moveTick: " checks its standbys", moveRegister: " registers", moveLoseDisk: " loses its disk and starts empty",
 	}[mv.kind]
@@ -485,7 +485,7 @@ func formatMessages(messages []message) string {
 		case p.hello != nil:
 			out = append(out, fmt.Sprintf("hello, epoch %d, %d records", p.hello.Epoch, p.hello.Last))
 		case p.helloResponse:
-			out = append(out, fmt.Sprintf("welcome to epoch %d after %d", p.epoch, p.commonEnd))
+			out = append(out, fmt.Sprintf("hello response, epoch %d, common end %d", p.epoch, p.commonEnd))
 		}
 		for _, r := range p.records {
 			out = append(out, "record "+r.at.String())

@@ -554,8 +554,8 @@ func TestExploration_CoversEveryField(t *testing.T) {
 		{rounds{}, 4}, // lastFastRoundAt stays zero here
 		{appendTimes{}, 1},
 		{protocol.MapConfig{}, 16}, // replicas ignore Hidden; AsyncStandbys stays empty here
-		{registry.NodeEntry{}, 11}, // Program and Async stay empty here
-		{registry.Registry{}, 17},  // fields from Rebuilt onward stay empty here
+		{registry.NodeEntry{}, 11}, // Build and Async stay empty here
+		{registry.Registry{}, 17},  // fields from RebuildEpoch onward stay empty here
 	} {
 		require.Equal(t, c.fields, reflect.TypeOf(c.value).NumField(), "%T has fields that the exploration does not cover", c.value)
 	}

@@ -200,7 +200,7 @@ func (f *fixture) requireNoProposal() {
 	require.Empty(f.t, f.proposals())
 }
 
-// requireRemovedAfter checks that the set left is proposed after exactly wait, with the reason why.
+// requireRemovedAfter checks that remaining is proposed after exactly wait, with the given reason.
 func (f *fixture) requireRemovedAfter(wait time.Duration, reason string, remaining ...protocol.UUID) {
 	f.t.Helper()
 	f.advance(wait - 10*time.Millisecond)

@@ -16,7 +16,7 @@ import (
 //  2. Once it is near the end of the journal, it enters the maximal set (tryEnter), and every subsequent commit waits
 //     for it.
 //  3. Once it has all committed records (isCaughtUp), the primary requests its addition (requestSet).
-//  4. A newer configuration arrives (reconfigured). If it does not include the standby, the standby leaves the maximal
+//  4. A newer configuration arrives (onConfigChange). If it does not include the standby, the standby leaves the maximal
 //     set.
 //
 // Step 2 must precede step 3. The registry may accept the request at any time after step 3, making the standby eligible

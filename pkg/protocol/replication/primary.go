@@ -446,8 +446,8 @@ func (p *Primary) LatestRound() uint64 {
 	return p.latestRound
 }
 
-// IsAlone reports whether the primary is serving with no standby in its maximal set. In that case no other replica can be
-// promoted, so reads need no read-index round.
+// IsAlone reports whether the primary is serving with no standby in its maximal set. In that case no other replica can
+// be promoted, so reads need no read-index round.
 func (p *Primary) IsAlone() bool { return p != nil && p.serving && p.MaximalSetSize() == 1 }
 
 // KeepaliveDue reports whether the caller should start a read-index round even though no read is waiting. These rounds

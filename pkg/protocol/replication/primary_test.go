@@ -81,7 +81,7 @@ func TestMaximalSet_IncludesUnconnectedInSyncReplicas(t *testing.T) {
 	require.Zero(t, s.r.Commit())
 }
 
-func TestAcked_IgnoresStaleAcks(t *testing.T) {
+func TestHandleAck_IgnoresStaleAcks(t *testing.T) {
 	for name, ack := range map[string]func(s *fixture){
 		"on a connection that was replaced":   func(s *fixture) { s.connect(7, "B"); s.ack(1, 2) },
 		"on a connection that has closed":     func(s *fixture) { s.disconnect(1); s.ack(1, 2) },
@@ -105,7 +105,7 @@ func TestAcked_IgnoresStaleAcks(t *testing.T) {
 }
 
 // Acknowledgements received before a disconnect still count, because the records are on the standby's disk.
-func TestAcked_SurvivesDisconnect(t *testing.T) {
+func TestHandleAck_SurvivesDisconnect(t *testing.T) {
 	s := servingPrimary(t, "A", "B")
 	s.appendRecords(1)
 	s.ack(1, 2)
@@ -377,7 +377,7 @@ func TestOutdatedReplica_IsNotAdded(t *testing.T) {
 	require.Equal(t, "it has caught up", s.requireProposed("A", "B", "C").Reason)
 }
 
-func TestAcked_IgnoresOldAddressAfterMove(t *testing.T) {
+func TestHandleAck_IgnoresOldAddressAfterMove(t *testing.T) {
 	s := servingPrimary(t, "A", "B")
 	s.write(1)
 	s.ack(1, 2)

@@ -63,8 +63,8 @@ func (p *Primary) checkQuiesce(epoch protocol.Epoch, successor protocol.UUID) er
 	return nil
 }
 
-// IsQuiesced reports whether the primary is quiesced. If so, new reads and writes must wait for [EffectResume] or the end
-// of the role.
+// IsQuiesced reports whether the primary is quiesced. If so, new reads and writes must wait for [EffectResume] or the
+// end of the role.
 func (p *Primary) IsQuiesced() bool { return p != nil && p.quiesce.successor != "" }
 
 // reportQuiesced emits EffectQuiesced once, as soon as a quiesced primary has committed its entire journal.
@@ -89,6 +89,6 @@ func (p *Primary) resume(reason string) {
 	}
 	successor := p.quiesce.successor
 	p.quiesce = quiesce{}
-	p.log(successor, "reopened: "+reason)
+	p.log(successor, "resumed:  "+reason)
 	p.emit(Effect{Kind: EffectResume, Epoch: p.epoch, Peer: successor, Text: reason})
 }

@@ -121,7 +121,7 @@ func TestQuiesce_RejectsInvalidRequests(t *testing.T) {
 	}
 }
 
-func TestQuiesce_Reopens(t *testing.T) {
+func TestQuiesce_Resumes(t *testing.T) {
 	t.Run("after two seconds", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.mustQuiesce("B")
@@ -156,7 +156,7 @@ func TestQuiesce_Reopens(t *testing.T) {
 		for _, e := range s.effects(EffectLog) {
 			reasons = append(reasons, e.Text)
 		}
-		require.Equal(t, []string{"quiesced for switchover", "reopened: no standby took over within 2s"}, reasons)
+		require.Equal(t, []string{"quiesced for switchover", "resumed:  no standby took over within 2s"}, reasons)
 	})
 	t.Run("not when it is deposed", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
@@ -170,7 +170,7 @@ func TestQuiesce_Reopens(t *testing.T) {
 	})
 }
 
-// An addition would change the configuration, which reopens the primary.
+// An addition would change the configuration, which resumes the primary.
 func TestQuiesce_BlocksAdditions(t *testing.T) {
 	s := servingPrimary(t, "A", "B")
 	s.mustQuiesce("B")

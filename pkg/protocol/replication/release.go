@@ -67,8 +67,8 @@ func (s StrayReplica) confirmedReplicas(c Confirmation) int {
 	return n
 }
 
-// DescribeLoss explains why the replica may hold acknowledged writes that the primary lacks, or returns "" if it cannot. The
-// caller must quarantine such a replica instead of deleting it.
+// DescribeLoss explains why the replica may hold acknowledged writes that the primary lacks, or returns "" if it
+// cannot. The caller must quarantine such a replica instead of deleting it.
 func (s StrayReplica) DescribeLoss(c Confirmation) string {
 	switch {
 	case s.Config.ForcedEpoch > s.Report.Position.Epoch:

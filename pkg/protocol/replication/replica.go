@@ -146,7 +146,7 @@ type phase uint8
 
 const (
 	phaseNoRole   phase = iota // neither primary nor following one
-	phaseChanging              // the old role is stopping; Settled starts the next
+	phaseChanging              // the old role is stopping; CompleteRoleChange starts the next
 	phaseStandby
 	phasePrimary
 )
@@ -163,7 +163,8 @@ const (
 //  1. [Replica.ApplyConfig] applies a configuration that assigns a different role or epoch. The state machine leaves the
 //     old role immediately and rejects messages from all connections.
 //  2. The caller stops the old role's goroutines, syncs the journal and persists the new epoch.
-//  3. The caller calls [Replica.CompleteRoleChange], which starts the role assigned by the latest configuration at that time.
+//  3. The caller calls [Replica.CompleteRoleChange], which starts the role assigned by the latest configuration at that
+//     time.
 //
 // A single-step change would be unsafe. A goroutine of the old role could append a record after the new role had read
 // the end of the journal. A standby's handshake could advertise records that a power loss then destroys. And after a
@@ -230,7 +231,7 @@ func (r *Replica) ApplyConfig(config protocol.MapConfig, now time.Time) (applied
 	r.config = config
 	switch {
 	case r.phase == phaseChanging:
-		// Settled will use the latest configuration.
+		// CompleteRoleChange will use the latest configuration.
 	case r.primary != nil && config.Epoch == r.primary.epoch && config.Primary == r.self:
 		r.primary.onConfigChange(before, now)
 	case r.phase == phaseStandby && config.Epoch == r.accepted && config.Primary == before.Primary && r.isAssigned():
@@ -244,8 +245,8 @@ func (r *Replica) ApplyConfig(config protocol.MapConfig, now time.Time) (applied
 // isAssigned reports whether the configuration needs this replica.
 func (r *Replica) isAssigned() bool { return r.config.WantsReplica(r.self.UUID) }
 
-// beginRoleChange leaves the current role. Messages from all connections are rejected until Settled, so the old role cannot
-// affect the new one.
+// beginRoleChange leaves the current role. Messages from all connections are rejected until CompleteRoleChange, so the
+// old role cannot affect the new one.
 func (r *Replica) beginRoleChange() {
 	if r.primary != nil {
 		r.deposed = true
@@ -257,7 +258,8 @@ func (r *Replica) beginRoleChange() {
 	r.requestRoleCompletion()
 }
 
-// requestRoleCompletion tells the caller to persist the configuration's epoch, if it is new, and then call Settled.
+// requestRoleCompletion tells the caller to persist the configuration's epoch, if it is new, and then call
+// CompleteRoleChange.
 func (r *Replica) requestRoleCompletion() {
 	if r.config.Epoch > r.accepted {
 		r.emit(Effect{Kind: EffectPersistEpoch, Epoch: r.config.Epoch})
@@ -265,10 +267,10 @@ func (r *Replica) requestRoleCompletion() {
 	r.emit(Effect{Kind: EffectCompleteRoleChange})
 }
 
-// CompleteRoleChange completes [EffectCompleteRoleChange] by entering the role that the latest configuration assigns. The old role must have
-// stopped, and accepted is the persisted epoch.
+// CompleteRoleChange completes [EffectCompleteRoleChange] by entering the role that the latest configuration assigns.
+// The old role must have stopped, and accepted is the persisted epoch.
 func (r *Replica) CompleteRoleChange(accepted protocol.Epoch, now time.Time) {
-	assert(r.phase == phaseChanging, "Settled called outside a role change")
+	assert(r.phase == phaseChanging, "CompleteRoleChange called outside a role change")
 	assert(accepted >= r.accepted, "the accepted epoch decreased")
 	assert(r.durable == r.last.Seq, "a role ended with an unsynced tail")
 	r.accepted = accepted

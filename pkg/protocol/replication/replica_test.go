@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func TestTakeConfig_IgnoresOlderConfigs(t *testing.T) {
+func TestApplyConfig_IgnoresOlderConfigs(t *testing.T) {
 	s := newFixture(t, replicaID("B", 1), PersistentState{Accepted: 3})
 	s.requireIgnored(newConfig(9, 2, replicaID("A", 1), "A", "B")) // below the accepted epoch
 	s.applyConfig(newConfig(5, 3, replicaID("A", 1), "A", "B"))
@@ -28,7 +28,7 @@ func TestTakeConfig_IgnoresOlderConfigs(t *testing.T) {
 	require.Equal(t, protocol.Version(6), s.r.MapConfig().Version)
 }
 
-func TestTakeConfig_AssignsRole(t *testing.T) {
+func TestApplyConfig_AssignsRole(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		rec  protocol.MapConfig
@@ -65,7 +65,7 @@ func TestRoleChange_PersistsEpochBetweenRoles(t *testing.T) {
 	require.Equal(t, []EffectKind{EffectEndRole, EffectPersistEpoch, EffectCompleteRoleChange, EffectBeginStandby}, s.kinds())
 }
 
-func TestTakeConfig_KeepsStreamToSamePrimary(t *testing.T) {
+func TestApplyConfig_KeepsStreamToSamePrimary(t *testing.T) {
 	s := newFixture(t, replicaID("B", 1), PersistentState{})
 	s.applyConfig(newConfig(1, 1, replicaID("A", 1), "A", "B"))
 	s.kinds()
@@ -92,7 +92,7 @@ func TestRoleChange_IsSupersededByNewerConfig(t *testing.T) {
 	require.Equal(t, protocol.RoleStandby, s.r.Role())
 }
 
-func TestSettled_PanicsOnInvalidState(t *testing.T) {
+func TestCompleteRoleChange_PanicsOnInvalidState(t *testing.T) {
 	changing := func() *fixture {
 		s := newFixture(t, replicaID("B", 1), PersistentState{Accepted: 1})
 		s.holdEffects = true
@@ -148,7 +148,7 @@ func TestState_FollowsConfig(t *testing.T) {
 	require.Equal(t, protocol.StateStarting, s.r.State(), "the configuration lists an earlier incarnation")
 }
 
-func TestAppended_PanicsOnInvalidPosition(t *testing.T) {
+func TestOnAppend_PanicsOnInvalidPosition(t *testing.T) {
 	saved := PersistentState{Accepted: 2, Last: protocol.Position{Epoch: 2, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}}}
 	for name, p := range map[string]protocol.Position{"a gap": {Epoch: 2, Seq: 7}, "a repetition": {Epoch: 2, Seq: 5}, "an earlier epoch": {Epoch: 1, Seq: 6}} {
 		require.Panics(t, func() { newFixture(t, replicaID("A", 1), saved).r.OnAppend(p, testTime) }, name)
@@ -156,7 +156,7 @@ func TestAppended_PanicsOnInvalidPosition(t *testing.T) {
 	require.Panics(t, func() { newFixture(t, replicaID("A", 1), saved).r.OnSync(6, testTime) }, "sync beyond the journal's end")
 }
 
-func TestAppendedTo_EqualsRepeatedAppended(t *testing.T) {
+func TestOnAppendBatch_EqualsRepeatedOnAppend(t *testing.T) {
 	saved := PersistentState{Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}
 	for _, end := range []protocol.Position{{Epoch: 1, Seq: 6}, {Epoch: 1, Seq: 9}, {Epoch: 2, Seq: 6}, {Epoch: 2, Seq: 9}} {
 		a, b := newFixture(t, replicaID("A", 1), saved), newFixture(t, replicaID("A", 1), saved)
@@ -184,7 +184,7 @@ func TestNew_StartsFromSavedState(t *testing.T) {
 	require.False(t, s.r.HasEffects())
 }
 
-func TestTakeConfig_IgnoresOutOfRangeNumbers(t *testing.T) {
+func TestApplyConfig_IgnoresOutOfRangeNumbers(t *testing.T) {
 	s := newFixture(t, replicaID("B", 1), PersistentState{Accepted: 3})
 	s.applyConfig(newConfig(5, 3, replicaID("A", 1), "A", "B"))
 	s.requireIgnored(newConfig(math.MaxUint64, 4, replicaID("B", 1), "A", "B"))
@@ -313,7 +313,7 @@ func TestRoleChange_ReachesEveryRoleFromEveryOther(t *testing.T) {
 	}
 }
 
-func TestMayExit_WaitsForHandover(t *testing.T) {
+func TestCanExit_WaitsForHandover(t *testing.T) {
 	s := newFixture(t, replicaID("A", 1), PersistentState{})
 	require.True(t, s.r.CanExit(), "it never joined")
 	s = servingPrimary(t, "A", "B")

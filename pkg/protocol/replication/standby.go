@@ -13,8 +13,8 @@ import (
 // role. The message is ignored.
 var ErrStaleConnection = errors.New("the connection has been replaced")
 
-// ErrCommitConflict is returned if the primary's journal lacks records that this replica knows to be committed. The standby
-// keeps its records and does not replicate, and an operator must investigate.
+// ErrCommitConflict is returned if the primary's journal lacks records that this replica knows to be committed. The
+// standby keeps its records and does not replicate, and an operator must investigate.
 var ErrCommitConflict = errors.New("the primary's history would undo committed records")
 
 // ErrHistoryLost is returned if a forced failover discarded records that this replica knows to be committed. The caller
@@ -38,7 +38,7 @@ type HelloResponse struct {
 	Rejected problem.Code // empty if the handshake is accepted
 	Why      string       // optional detail for a rejection
 	// AddressToVerify may accompany a rejection. If the standby's incarnation is running at this address, the caller
-	// can set [Hello.VerifiedAddress] and retry [Primary.Hello].
+	// can set [Hello.VerifiedAddress] and retry [Primary.HandleHello].
 	AddressToVerify string
 	Epoch           protocol.Epoch // the primary's epoch
 	// CommonEnd is the last sequence number of the two journals' common prefix.
@@ -62,8 +62,8 @@ type standbyState struct {
 	primaryCommit protocol.Seq
 }
 
-// StartHandshake registers a new connection to the primary and returns the handshake to send on it. Messages from earlier
-// connections are ignored from then on. It returns [ErrStaleConnection] if the replica is no longer a standby.
+// StartHandshake registers a new connection to the primary and returns the handshake to send on it. Messages from
+// earlier connections are ignored from then on. It returns [ErrStaleConnection] if the replica is no longer a standby.
 func (r *Replica) StartHandshake(conn ConnID) (Hello, error) {
 	if r.phase != phaseStandby {
 		return Hello{}, ErrStaleConnection
@@ -75,11 +75,12 @@ func (r *Replica) StartHandshake(conn ConnID) (Hello, error) {
 	}, nil
 }
 
-// HandleHelloResponse handles an accepted handshake, which established that the journals match up to commonEnd. If the local
-// journal is longer, the caller must save the excess records to a file, truncate them and call [Replica.TruncateTo]
-// before acknowledging commonEnd.
+// HandleHelloResponse handles an accepted handshake, which established that the journals match up to commonEnd. If the
+// local journal is longer, the caller must save the excess records to a file, truncate them and call
+// [Replica.TruncateTo] before acknowledging commonEnd.
 //
-// The caller must not use the connection after an error. See [ErrStaleConnection], [ErrCommitConflict] and [ErrHistoryLost].
+// The caller must not use the connection after an error. See [ErrStaleConnection], [ErrCommitConflict] and
+// [ErrHistoryLost].
 func (r *Replica) HandleHelloResponse(conn ConnID, epoch protocol.Epoch, commonEnd protocol.Seq) error {
 	if err := r.checkConn(conn, epoch); err != nil {
 		return err
@@ -114,8 +115,8 @@ func (r *Replica) TruncateTo(seq protocol.Seq) {
 	r.durable = seq
 }
 
-// OnSnapshotInstalled records that a snapshot from the primary has replaced the entire journal. The snapshot ends at p and
-// contains only committed records.
+// OnSnapshotInstalled records that a snapshot from the primary has replaced the entire journal. The snapshot ends at p
+// and contains only committed records.
 func (r *Replica) OnSnapshotInstalled(p protocol.Position, boundaries []protocol.Boundary) {
 	assert(p.Seq >= r.commit, "installed %s below the commit seq %d", p, r.commit)
 	r.boundaries = slices.Clone(boundaries)
@@ -123,8 +124,8 @@ func (r *Replica) OnSnapshotInstalled(p protocol.Position, boundaries []protocol
 	r.commit = p.Seq
 }
 
-// CheckStream returns [ErrStaleConnection] unless conn is the latest connection, its handshake is complete and epoch is the
-// accepted epoch. The caller must call it before appending records or acknowledging a read-index round.
+// CheckStream returns [ErrStaleConnection] unless conn is the latest connection, its handshake is complete and epoch is
+// the accepted epoch. The caller must call it before appending records or acknowledging a read-index round.
 func (r *Replica) CheckStream(conn ConnID, epoch protocol.Epoch) error {
 	if err := r.checkConn(conn, epoch); err != nil {
 		return err
@@ -135,7 +136,7 @@ func (r *Replica) CheckStream(conn ConnID, epoch protocol.Epoch) error {
 	return nil
 }
 
-// checkConn is like Accepts, but does not require a completed handshake.
+// checkConn is like CheckStream, but does not require a completed handshake.
 func (r *Replica) checkConn(conn ConnID, epoch protocol.Epoch) error {
 	if r.phase != phaseStandby || conn != r.standby.conn || epoch != r.accepted {
 		return ErrStaleConnection

@@ -22,7 +22,7 @@ func TestStandby_HandshakeTruncatesDivergentTail(t *testing.T) {
 	h, err := s.r.StartHandshake(1)
 	require.NoError(t, err)
 	require.Equal(t, Hello{UUID: "B", Incarnation: incarnation(1), Epoch: 2, Last: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}, h)
-	require.ErrorIs(t, s.r.CheckStream(1, 2), ErrStaleConnection, "not welcomed yet")
+	require.ErrorIs(t, s.r.CheckStream(1, 2), ErrStaleConnection, "the handshake is incomplete")
 	require.ErrorIs(t, s.r.HandleCommit(1, 2, 5), ErrStaleConnection)
 	require.NoError(t, s.r.HandleHelloResponse(1, 2, 4))
 	require.NoError(t, s.r.HandleCommit(1, 2, 5))
@@ -37,7 +37,7 @@ func TestStandby_HandshakeTruncatesDivergentTail(t *testing.T) {
 	require.Equal(t, []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, s.r.Boundaries())
 }
 
-func TestDialled_RequiresStandbyRole(t *testing.T) {
+func TestStartHandshake_RequiresStandbyRole(t *testing.T) {
 	for name, s := range map[string]*fixture{
 		"before any configuration": newFixture(t, replicaID("A", 1), PersistentState{}),
 		"a primary":                servingPrimary(t, "A"),
@@ -88,10 +88,10 @@ func TestStandby_RejectsTruncationBelowCommit(t *testing.T) {
 	_, err := s.r.StartHandshake(1)
 	require.NoError(t, err)
 	require.ErrorIs(t, s.r.HandleHelloResponse(1, 2, 2), ErrCommitConflict)
-	require.ErrorIs(t, s.r.CheckStream(1, 2), ErrStaleConnection, "it was not welcomed")
+	require.ErrorIs(t, s.r.CheckStream(1, 2), ErrStaleConnection, "the handshake failed")
 	require.Panics(t, func() { s.r.TruncateTo(2) })
 	require.Panics(t, func() { s.r.TruncateTo(6) })
-	require.ErrorContains(t, s.r.HandleHelloResponse(1, 2, 6), "the journal ends at", "welcomed beyond its end")
+	require.ErrorContains(t, s.r.HandleHelloResponse(1, 2, 6), "the journal ends at", "the common end is beyond the journal")
 	require.NoError(t, s.r.HandleHelloResponse(1, 2, 3))
 	require.Panics(t, func() { s.r.OnAppend(protocol.Position{Epoch: 2, Seq: 6}, s.now) }, "append before truncation")
 }
@@ -101,9 +101,9 @@ func TestStandby_CommitIsMonotonic(t *testing.T) {
 	_, err := s.r.StartHandshake(1)
 	require.NoError(t, err)
 	require.NoError(t, s.r.HandleHelloResponse(1, 2, 5))
-	for _, c := range []struct{ say, have protocol.Seq }{{2, 3}, {4, 4}, {3, 4}, {9, 5}} {
-		require.NoError(t, s.r.HandleCommit(1, 2, c.say))
-		require.Equal(t, c.have, s.r.Commit())
+	for _, c := range []struct{ sendCommit, wantCommit protocol.Seq }{{2, 3}, {4, 4}, {3, 4}, {9, 5}} {
+		require.NoError(t, s.r.HandleCommit(1, 2, c.sendCommit))
+		require.Equal(t, c.wantCommit, s.r.Commit())
 	}
 	s.r.OnAppend(protocol.Position{Epoch: 2, Seq: 6}, s.now)
 	s.sync()
@@ -113,7 +113,7 @@ func TestStandby_CommitIsMonotonic(t *testing.T) {
 	require.Equal(t, protocol.Seq(6), s.r.Commit())
 }
 
-func TestInstalled_ReplacesHistory(t *testing.T) {
+func TestOnSnapshotInstalled_ReplacesHistory(t *testing.T) {
 	s := laggingStandby(t)
 	_, err := s.r.StartHandshake(1)
 	require.NoError(t, err)

@@ -42,7 +42,7 @@ type Raft struct {
 }
 
 // Progress pairs a term with a log index.
-type Progress struct{ Term, Entry uint64 }
+type Progress struct{ Term, Index uint64 }
 
 // Action tells the caller what to do next.
 type Action uint8
@@ -52,9 +52,9 @@ const (
 	Done      Action = iota // nothing remains to be done
 	Reject                  // the rules rejected the operation
 	WriteLog                // write to the local Raft log, then call HandleLogWrite
-	Read                    // read the object, then call Read
+	Read                    // read the object, then call HandleRead
 	QueryPeer               // query the peer's term and commit index, then call HandlePeerResponses
-	Write                   // write the object conditionally, then call Written
+	Write                   // write the object conditionally, then call HandleWrite
 )
 
 // Step is an action and its arguments.
@@ -114,15 +114,15 @@ func NewRules(self string) Rules { return Rules{self: self} }
 // IsHeld reports whether this monitor holds the witness in the given term.
 func (r *Rules) IsHeld(term uint64) bool { return r.heldTerm != 0 && r.heldTerm == term }
 
-// Acknowledge reports whether the witness acknowledges the log up to index entry for the leader of term, and if so
-// records the acknowledgement. If entry is greater than the commit index committed, this monitor must hold the witness
+// Acknowledge reports whether the witness acknowledges the log up to index for the leader of term, and if so
+// records the acknowledgement. If index is greater than the commit index committed, this monitor must hold the witness
 // in that term.
-func (r *Rules) Acknowledge(term, entry, committed uint64) bool {
-	if !r.IsHeld(term) && entry > committed {
+func (r *Rules) Acknowledge(term, index, committed uint64) bool {
+	if !r.IsHeld(term) && index > committed {
 		return false
 	}
-	if a := r.acknowledged; term > a.Term || (term == a.Term && entry > a.Entry) {
-		r.acknowledged = Progress{term, entry}
+	if a := r.acknowledged; term > a.Term || (term == a.Term && index > a.Index) {
+		r.acknowledged = Progress{term, index}
 	}
 	return true
 }
@@ -138,20 +138,20 @@ func (r *Rules) Acquire(term uint64, nonce string) Step {
 func (r *Rules) HandleLogWrite() Step { return Step{Action: Read} }
 
 // Release starts a release. The nonce must be unique. The leader also runs a release when it does not hold the witness,
-// to create a missing object or to update [Object.Entry].
+// to create a missing object or to update [Object.Index].
 func (r *Rules) Release(nonce string) Step {
 	r.current = operation{nonce: nonce}
 	return Step{Action: Read}
 }
 
 // CanAcquire reports whether this monitor is eligible to acquire the witness: o must list it, and its log must reach
-// o.Entry.
+// o.Index.
 func (r *Rules) CanAcquire(o Object, raft Raft) bool {
 	return slices.Contains(o.InSync, r.self) && raft.LastIndex >= o.Index
 }
 
-// HandleRead continues the current operation with the result of reading the object. An empty etag means that the object does
-// not exist. The caller must sample raft after the read has completed.
+// HandleRead continues the current operation with the result of reading the object. An empty etag means that the object
+// does not exist. The caller must sample raft after the read has completed.
 func (r *Rules) HandleRead(o Object, etag string, raft Raft) Step {
 	r.current.etag = etag
 	switch {
@@ -186,15 +186,15 @@ func (r *Rules) CanRelease(responses map[string]Progress, raft Raft) bool {
 		return r.IsHeld(raft.Term)
 	}
 	for _, id := range raft.Monitors {
-		if a := responses[id]; id != r.self && (a.Term != raft.Term || a.Entry < r.acknowledged.Entry) {
+		if a := responses[id]; id != r.self && (a.Term != raft.Term || a.Index < r.acknowledged.Index) {
 			return false
 		}
 	}
 	return true
 }
 
-// HandlePeerResponses continues a release with the peers' responses. The peers must have been queried after the object was
-// read.
+// HandlePeerResponses continues a release with the peers' responses. The peers must have been queried after the object
+// was read.
 func (r *Rules) HandlePeerResponses(responses map[string]Progress, raft Raft) Step {
 	if !r.CanRelease(responses, raft) {
 		return Step{Action: Reject}
@@ -202,7 +202,7 @@ func (r *Rules) HandlePeerResponses(responses map[string]Progress, raft Raft) St
 	if len(raft.Monitors) > 1 { // A sole monitor keeps the witness: if its write failed, it could never reacquire it.
 		r.heldTerm = 0
 	}
-	return r.write(Object{InSync: raft.Monitors, Index: r.acknowledged.Entry})
+	return r.write(Object{InSync: raft.Monitors, Index: r.acknowledged.Index})
 }
 
 // write returns the step for the current operation's single conditional write.

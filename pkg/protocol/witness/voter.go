@@ -18,7 +18,7 @@ const (
 	// witness.
 	PeerTimeout = 300 * time.Millisecond
 	// ReadInterval is the time between reads in the steady state. The reads keep the connection warm and the status
-	// accurate. It is also the minimum time between releases that only advance [Object.Entry].
+	// accurate. It is also the minimum time between releases that only advance [Object.Index].
 	ReadInterval = 10 * time.Second
 
 	// retryDelay is the backoff after a failure that blocks Raft, and the polling interval for a peer that is catching
@@ -40,11 +40,11 @@ type Status struct {
 	InSync           []string `json:"in_sync,omitempty"` // from the last object read or written
 	ConformanceError string   `json:"test,omitempty"`    // why the last conformance test did not pass
 	Acquired         bool     `json:"holds,omitzero"`    // the monitor holds the witness
-	// LogStale is set if the monitor's log ends before [Object.Entry], which prevents it from writing the object.
+	// LogStale is set if the monitor's log ends before [Object.Index], which prevents it from writing the object.
 	LogStale bool `json:"log_is_old,omitzero"`
 }
 
-// MaxFaultLength limits Status.Failure and Status.Test, in bytes.
+// MaxFaultLength limits Status.ReadError and Status.ConformanceError, in bytes.
 const MaxFaultLength = 400
 
 // IsReachable reports whether the last read succeeded.
@@ -60,7 +60,8 @@ func (s Status) CheckCanRunWithoutPeer(name, id string) error {
 	case s.ReadError != "":
 		return fmt.Errorf("monitor %s cannot reach the bucket (%s)", name, protocol.SanitizeLine(s.ReadError, MaxFaultLength))
 	case s.ConformanceError != "":
-		return fmt.Errorf("bucket test did not pass on monitor %s (%s)", name, protocol.SanitizeLine(s.ConformanceError, MaxFaultLength))
+		return fmt.Errorf("bucket test did not pass on monitor %s (%s)",
+			name, protocol.SanitizeLine(s.ConformanceError, MaxFaultLength))
 	case !slices.Contains(s.InSync, id):
 		return fmt.Errorf("the witness does not list monitor %s as in sync, so it may be missing changes", name)
 	case s.LogStale:
@@ -112,7 +113,7 @@ type Voter struct {
 
 	// These two fields let a release complete under continuous load; see Acknowledge.
 	releaseTarget Progress // what had been acknowledged when the leader started polling the peer
-	peerAtTarget  bool     // the peer has reached goal
+	peerAtTarget  bool     // the peer has reached releaseTarget
 
 	lastQuorumAt time.Time // last heartbeat at which the leader had its peer or the witness
 	writeInDoubt bool      // a write failed but may still take effect
@@ -164,23 +165,23 @@ func (v *Voter) Vote(now time.Time, term uint64) (granted, decided bool) {
 	return false, v.election.term != term || !now.Before(v.election.until)
 }
 
-// Acknowledge reports whether the witness acknowledges the log up to index entry. If not, the caller must retry.
+// Acknowledge reports whether the witness acknowledges the log up to index. If not, the caller must retry.
 //
 // A release requires the peer to know that the last acknowledged entry is committed. A follower learns of a commit only
-// with the next entry, so under continuous load it would never catch up. Once the peer reaches goal, the witness
-// therefore stops acknowledging new entries and leaves them to the two monitors, which freezes the index that the
-// release depends on. This lasts until the release completes or an entry has waited too long.
-func (v *Voter) Acknowledge(now time.Time, term, entry uint64, raft Raft) bool {
+// with the next entry, so under continuous load it would never catch up. Once the peer reaches releaseTarget, the
+// witness therefore stops acknowledging new entries and leaves them to the two monitors, which freezes the index that
+// the release depends on. This lasts until the release completes or an entry has waited too long.
+func (v *Voter) Acknowledge(now time.Time, term, index uint64, raft Raft) bool {
 	if v.releaseTarget.Term != term || v.isOverdue(now, raft) {
 		v.clearReleaseTarget()
 	}
-	if v.peerAtTarget && entry <= raft.CommitIndex {
+	if v.peerAtTarget && index <= raft.CommitIndex {
 		return true // This commits nothing. Bypass the rules, which would record the entry and make the release wait for it.
 	}
-	if !v.peerAtTarget && v.rules.Acknowledge(term, entry, raft.CommitIndex) {
+	if !v.peerAtTarget && v.rules.Acknowledge(term, index, raft.CommitIndex) {
 		return true
 	}
-	if p := (Progress{term, entry}); v.pending != p {
+	if p := (Progress{term, index}); v.pending != p {
 		v.pending, v.pendingSince = p, now
 	}
 	return false
@@ -188,11 +189,11 @@ func (v *Voter) Acknowledge(now time.Time, term, entry uint64, raft Raft) bool {
 
 // isOverdue reports whether an entry has waited too long for the peer.
 func (v *Voter) isOverdue(now time.Time, raft Raft) bool {
-	return v.pending.Term == raft.Term && v.pending.Entry > raft.CommitIndex && now.Sub(v.pendingSince) >= PeerTimeout
+	return v.pending.Term == raft.Term && v.pending.Index > raft.CommitIndex && now.Sub(v.pendingSince) >= PeerTimeout
 }
 
 // updatePeerAtTarget updates peerAtTarget, which is true if the peer's response would permit a release had nothing been
-// acknowledged since goal. The first response sets goal.
+// acknowledged since releaseTarget. The first response sets releaseTarget.
 func (v *Voter) updatePeerAtTarget(responses map[string]Progress, raft Raft) {
 	if v.releaseTarget.Term != raft.Term {
 		v.releaseTarget = v.rules.acknowledged
@@ -213,18 +214,19 @@ func (v *Voter) Heartbeat(now time.Time, raft Raft) bool {
 	return now.Before(v.lastQuorumAt.Add(acquireGracePeriod))
 }
 
-// ComparePeerStatus compares the peer's status with this monitor's, and schedules an early read if they saw different objects.
+// ComparePeerStatus compares the peer's status with this monitor's, and schedules an early read if they saw different
+// objects.
 func (v *Voter) ComparePeerStatus(other Status) {
 	if other.IsReachable() && v.status.IsReachable() && !slices.Equal(other.InSync, v.object.InSync) {
 		v.scheduleRead(v.readStarted.Add(retryDelay))
 	}
 }
 
-// SetConformance records the result of a conformance test. flaw describes a violation of conditional write semantics, and err
-// an inconclusive test. A release requires a passed test, but an acquire does not wait for the first test.
+// SetConformance records the result of a conformance test. violation describes a breach of conditional write semantics,
+// and err an inconclusive test. A release requires a passed test, but an acquire does not wait for the first test.
 func (v *Voter) SetConformance(violation string, err error) {
 	switch {
-	case err != nil && v.conformance == failed: // Keep the flaw, which is more informative.
+	case err != nil && v.conformance == failed: // Keep the violation, which is more informative.
 	case err != nil:
 		v.status.ConformanceError = protocol.SanitizeLine(err.Error(), MaxFaultLength)
 	case violation != "":
@@ -285,7 +287,7 @@ func (v *Voter) needsRelease(now time.Time, raft Raft) bool {
 	case raft.SinceContact >= PeerTimeout:
 		return false
 	}
-	isBehind := v.object.Index < v.rules.acknowledged.Entry && now.Sub(v.lastWrite) >= ReadInterval
+	isBehind := v.object.Index < v.rules.acknowledged.Index && now.Sub(v.lastWrite) >= ReadInterval
 	return isBehind || v.writeInDoubt || !slices.Equal(v.object.InSync, raft.Monitors)
 }
 

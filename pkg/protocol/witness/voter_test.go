@@ -273,7 +273,7 @@ func TestRelease_FencesInFlightWrite(t *testing.T) {
 
 func TestIdleLeader_ReadsAndRaisesEntry(t *testing.T) {
 	f := newFixture(t)
-	f.raft.CommitIndex, f.other.Entry = 6, 6
+	f.raft.CommitIndex, f.other.Index = 6, 6
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	require.Empty(t, f.after(ReadInterval-1))
 	require.Equal(t, "query read query write", f.after(1))
@@ -314,7 +314,7 @@ func TestVoter_DeniesVoteOnNonconformingStore(t *testing.T) {
 	require.Equal(t, "log read write", f.run(), "an acquire does not wait for the first test")
 }
 
-func TestCheckAlone_ReportsReason(t *testing.T) {
+func TestCheckCanRunWithoutPeer_ReportsReason(t *testing.T) {
 	require.EqualError(t, Status{}.CheckCanRunWithoutPeer("a", "a"), "monitor a has not read the bucket yet")
 	f := newFixture(t)
 	require.NoError(t, f.checkCanRunWithoutPeer())
@@ -358,13 +358,13 @@ func TestRelease_NeverLowersEntry(t *testing.T) {
 
 	// The object changes after the release has started.
 	f := newFixture(t)
-	f.raft.CommitIndex, f.other.Entry = 6, 6
+	f.raft.CommitIndex, f.other.Index = 6, 6
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	f.beforeAction(Read, func() error { f.object.Index = 10; return nil })
 	require.Equal(t, "query read reject", f.after(ReadInterval))
 	require.Regexp(t, "a clone of this cluster.*restored.*understudy monitor remove.*understudy monitor add", f.checkCanRunWithoutPeer().Error())
 
-	f.raft.LastIndex, f.raft.CommitIndex, f.other.Entry = 11, 11, 11
+	f.raft.LastIndex, f.raft.CommitIndex, f.other.Index = 11, 11, 11
 	require.True(t, f.Acknowledge(f.now, 2, 11, f.raft))
 	require.Equal(t, "query read query write", f.after(retryDelay), "the log has passed the entry")
 	require.NoError(t, f.checkCanRunWithoutPeer())

@@ -97,7 +97,8 @@ func Registry(t testing.TB) registry.Registry {
 	delete(b.reg.Maps, protocol.DefaultMap) // Its configuration is smaller than the others.
 	committed = b.reg.WithLevelWaitElapsed(committed, math.MaxInt64)
 	for i := range registry.MaxGenerations {
-		b.apply(registry.Command{AdvanceGeneration: &registry.AdvanceGeneration{Committed: committed, Generation: generationID(i)}})
+		advance := &registry.AdvanceGeneration{Committed: committed, Generation: generationID(i)}
+		b.apply(registry.Command{AdvanceGeneration: advance})
 	}
 	b.reg.Generations.AcceptedUpTo = math.MaxUint64
 	b.reg.LastBackup = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)

@@ -75,8 +75,8 @@ func (c *Cluster) MustApply(cmd registry.Command) {
 	c.Reg = next
 }
 
-// RequireRejected fails the test unless cmd is rejected with code and leaves the registry unchanged. It returns the error
-// message.
+// RequireRejected fails the test unless cmd is rejected with code and leaves the registry unchanged. It returns the
+// error message.
 func (c *Cluster) RequireRejected(code problem.Code, cmd registry.Command) string {
 	c.T.Helper()
 	before := toJSON(c.T, c.Reg)

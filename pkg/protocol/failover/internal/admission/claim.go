@@ -44,7 +44,7 @@ func (c *claim) matches(report protocol.NodeReport) bool {
 }
 
 // Admit handles a report from a process other than the incumbent. It returns an error if the process is rejected, and
-// may return a step in either case. A probe still outstanding after overdue is retried.
+// may return a step in either case. A probe still outstanding after probeTimeout is retried.
 func (c *Controller) Admit(
 	cluster Cluster, report protocol.NodeReport, probeTimeout time.Duration, now time.Time,
 ) (Step, error) {
@@ -121,7 +121,7 @@ func (s *slot) canMoveUnconfirmed(now time.Time) bool {
 	return s.isDead() && s.checkNotInSync() == nil && now.Sub(s.liveness.IdleSince) >= s.ReplaceDelay
 }
 
-// probe starts a probe of the claimant's address if own is true, and of the incumbent's otherwise.
+// probe starts a probe of the claimant's address if toClaimant is true, and of the incumbent's otherwise.
 func (s *slot) probe(c *claim, toClaimant bool, now time.Time) Step {
 	c.probe, c.probedAt, c.probedClaimant = s.nextProbeID(), now, toClaimant
 	if toClaimant {

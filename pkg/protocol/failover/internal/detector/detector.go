@@ -31,8 +31,8 @@
 //
 // Independently of the timers, each of these events starts a grace period of one Expiry, within which every running
 // node sends a heartbeat. The grace period does not delay the transitions above. It only tells the caller, through
-// [Detector.InGracePeriod], that the nodes' reports may be out of date. After a pause the caller defers its other decisions,
-// but still replaces a dead primary.
+// [Detector.InGracePeriod], that the nodes' reports may be out of date. After a pause the caller defers its other
+// decisions, but still replaces a dead primary.
 //
 // The detector knows nodes only by name. The caller verifies that a message comes from the process being watched,
 // supplies the time, and sends the probes. [Detector.Check] makes both transitions. A Detector is not safe for
@@ -55,7 +55,7 @@ type Config struct {
 	Retries           int           // failed probes after which a suspect is dead
 	RetryInterval     time.Duration // time between probes of a suspect
 	FastRetryInterval time.Duration // RetryInterval after a closed or refused connection
-	PauseThreshold    time.Duration // gap between calls to Awake that counts as a pause of this process
+	PauseThreshold    time.Duration // gap between calls to DetectPause that counts as a pause of this process
 }
 
 // State is the detector's verdict on a node.
@@ -124,7 +124,9 @@ type pendingProbe struct {
 
 // New returns a detector that watches no nodes and is in its grace period.
 func New(cfg Config, now time.Time) *Detector {
-	return &Detector{cfg: cfg, nodes: map[string]*node{}, startedAt: now, timersStart: now, graceStart: now, lastPauseCheck: now}
+	return &Detector{
+		cfg: cfg, nodes: map[string]*node{}, startedAt: now, timersStart: now, graceStart: now, lastPauseCheck: now,
+	}
 }
 
 // Configure changes the timing.
@@ -133,7 +135,8 @@ func (d *Detector) Configure(cfg Config) { d.cfg = cfg }
 // Watch starts watching a new process under name. lastContact is its last heartbeat, or zero if there was none.
 func (d *Detector) Watch(name string, lastContact time.Time) {
 	d.nodes[name] = &node{Status: Status{
-		LastContact: lastContact, LastHeartbeat: lastContact, FirstContact: lastContact, IdleSince: maxTime(lastContact, d.startedAt),
+		LastContact: lastContact, LastHeartbeat: lastContact, FirstContact: lastContact,
+		IdleSince: maxTime(lastContact, d.startedAt),
 	}}
 }
 
@@ -280,9 +283,9 @@ func (d *Detector) NextCheck(last time.Time) (next time.Time) {
 	return next
 }
 
-// DetectPause records that this process is running and returns the time since the previous call. It must be called before
-// every event. A gap above PauseThreshold is a pause, which does not count toward node expiry; the caller must then
-// call [Detector.Resend] for each node.
+// DetectPause records that this process is running and returns the time since the previous call. It must be called
+// before every event. A gap above PauseThreshold is a pause, which does not count toward node expiry; the caller must
+// then call [Detector.Resend] for each node.
 func (d *Detector) DetectPause(now time.Time) (gap time.Duration, paused bool) {
 	gap, d.lastPauseCheck = now.Sub(d.lastPauseCheck), now
 	if gap <= d.cfg.PauseThreshold {

@@ -42,7 +42,9 @@ type Plan struct {
 
 // New returns the plan for a map. nodes must be sorted by name, and must not be modified afterwards.
 func New(config protocol.MapConfig, settings protocol.Settings, nodes []Node) *Plan {
-	p := &Plan{config: config, replicationFactor: settings.ReplicationFactor, replaceAfter: time.Duration(settings.ReplaceAfter)}
+	p := &Plan{
+		config: config, replicationFactor: settings.ReplicationFactor, replaceAfter: time.Duration(settings.ReplaceAfter),
+	}
 	for i := range nodes {
 		if n := &nodes[i]; config.IsMember(n.Entry.UUID) {
 			p.members = append(p.members, n)
@@ -151,7 +153,8 @@ func (p *Plan) nextDeparture() *departure {
 	return nil
 }
 
-// removedDeparture returns the departure of a member whose node was removed or has become an asynchronous standby, or nil.
+// removedDeparture returns the departure of a member whose node was removed or has become an asynchronous standby, or
+// nil.
 func (p *Plan) removedDeparture(n *Node) *departure {
 	mustWait := p.isNeeded(n) && (p.replacement() != nil || p.hasSurplus())
 	switch {
@@ -167,8 +170,8 @@ func (p *Plan) removedDeparture(n *Node) *departure {
 	return &departure{n, n.Entry.Name + " is removed from the cluster", mustWait}
 }
 
-// missingDeparture returns the departure of a member whose node is missing, or nil. The member is kept while no other node can
-// replace it, since it may still return.
+// missingDeparture returns the departure of a member whose node is missing, or nil. The member is kept while no other
+// node can replace it, since it may still return.
 func (p *Plan) missingDeparture(n *Node) *departure {
 	if p.isPrimary(n) || !n.Missing || (p.replacement() == nil && !p.hasSurplus()) {
 		return nil
@@ -177,8 +180,8 @@ func (p *Plan) missingDeparture(n *Node) *departure {
 	return &departure{n, fmt.Sprintf("%s has been unresponsive for %s", n.Entry.Name, p.replaceAfter), p.isNeeded(n)}
 }
 
-// surplusDeparture returns the departure of a member in excess of the replication factor, or nil. It selects a member that
-// cannot catch up, or the standby whose node has the most replicas.
+// surplusDeparture returns the departure of a member in excess of the replication factor, or nil. It selects a member
+// that cannot catch up, or the standby whose node has the most replicas.
 func (p *Plan) surplusDeparture(n *Node) *departure {
 	cannotCatchUp := !p.isInSync(n) && !n.Healthy
 	if !p.hasSurplus() || !p.hasEnoughWithout(n) || (n != p.mostLoadedStandby() && !cannotCatchUp) {

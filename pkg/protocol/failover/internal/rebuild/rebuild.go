@@ -286,8 +286,8 @@ func (p *planner) checkNodes() error {
 	return nil
 }
 
-// checkFeatureLevels returns an error if a running node does not support the feature level that the cluster has used. That
-// node could not read the data, and would keep the rebuilt registry from reaching the level again.
+// checkFeatureLevels returns an error if a running node does not support the feature level that the cluster has used.
+// That node could not read the data, and would keep the rebuilt registry from reaching the level again.
 func (p *planner) checkFeatureLevels() error {
 	var used protocol.FeatureLevel
 	for _, n := range p.evidence {
@@ -484,7 +484,9 @@ func (p *planner) rebuildMap(id protocol.MapID) registry.RebuildMap {
 		Members:         []protocol.UUID{primary.UUID},
 	}
 	candidates := slices.Clone(p.evidence)
-	slices.SortStableFunc(candidates, func(v, n NodeEvidence) int { return boolToInt(n.HasReplica(id)) - boolToInt(v.HasReplica(id)) })
+	slices.SortStableFunc(candidates, func(a, b NodeEvidence) int {
+		return boolToInt(b.HasReplica(id)) - boolToInt(a.HasReplica(id))
+	})
 	for _, n := range candidates {
 		replica := n.Map(id)
 		rebuilt.Name = cmp.Or(rebuilt.Name, replica.Name)

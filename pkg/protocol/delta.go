@@ -5,21 +5,21 @@ import (
 	"slices"
 )
 
-// maxElements limits the length of a [DeltaCodec]'s list. A node may hold more than MaxMaps replicas, because it can still
-// have replicas of maps that were deleted or that the registry has lost.
+// maxElements limits the length of a [DeltaCodec]'s list. A node may hold more than MaxMaps replicas, because it can
+// still have replicas of maps that were deleted or that the registry has lost.
 const maxElements = 4 * MaxMaps
 
-// Element constrains a pointer to an element of a [DeltaCodec]'s list. The list is sorted by map ID and contains at most one
-// element per map.
+// Element constrains a pointer to an element of a [DeltaCodec]'s list. The list is sorted by map ID and contains at
+// most one element per map.
 type Element[T any] interface {
 	*T
 	id() MapID
 	equal(*T) bool
 }
 
-// Delta is the delta between two consecutive lists of a [DeltaCodec]. Set and Gone are sorted by map ID.
+// Delta is the delta between two consecutive lists of a [DeltaCodec]. Set and Removed are sorted by map ID.
 type Delta[T any] struct {
-	Seq     uint64  `json:"after"`          // number of Changes previously sent on the connection
+	Seq     uint64  `json:"after"`          // number of deltas previously sent on the connection
 	Set     []T     `json:"set,omitempty"`  // added or modified elements
 	Removed []MapID `json:"gone,omitempty"` // IDs of removed elements
 }
@@ -27,22 +27,22 @@ type Delta[T any] struct {
 // DeltaCodec delta-encodes a list over a connection. With many maps, sending the full list would inflate every heartbeat
 // and response even though few elements change.
 //
-// Each endpoint keeps one Mirror per direction, holding the list last transmitted. The sender calls Diff and the
-// receiver calls Merge. The zero value holds an empty list, so the first Changes on a connection contains every
-// element. A Mirror is not safe for concurrent use.
+// Each endpoint keeps one DeltaCodec per direction, holding the list last transmitted. The sender calls Diff and the
+// receiver calls Merge. The zero value holds an empty list, so the first Delta on a connection contains every
+// element. A DeltaCodec is not safe for concurrent use.
 //
-// A Mirror is scoped to its connection, so no process depends on state its peer held before a restart or a lost
+// A DeltaCodec is scoped to its connection, so no process depends on state its peer held before a restart or a lost
 // message. Elements are compared by content rather than by version, because a rebuilt or restored registry can reuse a
 // version for a different configuration. See DESIGN.md, section 12.
 type DeltaCodec[T any, P Element[T]] struct {
 	list  []T
-	count uint64 // number of Changes so far
+	count uint64 // number of deltas so far
 }
 
-// ReportCodec mirrors a node's map reports.
+// ReportCodec delta-encodes a node's map reports.
 type ReportCodec = DeltaCodec[MapReport, *MapReport]
 
-// ConfigCodec mirrors the registry's map configurations.
+// ConfigCodec delta-encodes the registry's map configurations.
 type ConfigCodec = DeltaCodec[MapConfig, *MapConfig]
 
 // Diff returns the delta from the previous list to next. It retains next, so the caller must not modify it afterwards.

@@ -10,8 +10,8 @@ import (
 // deltaSimulationMutants returns the delta encoding mutants that the simulation must kill.
 func deltaSimulationMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("a delta applies only to its base list", "changes.go", "c.Seq != m.count", "false"),
-		mutant.One("a report can change within a version", "changes.go", "r.Position == o.Position && ", ""),
+		mutant.One("a delta applies only to its base list", "delta.go", "c.Seq != m.count", "false"),
+		mutant.One("a report can change within a version", "delta.go", "r.Position == o.Position && ", ""),
 	}
 }
 
@@ -19,10 +19,10 @@ func deltaSimulationMutants() []mutant.Mutant {
 // reverts to an earlier value.
 func deltaCodecMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("a delta is based on the previous list", "changes.go", "\tm.list = next\n", "\tif m.count == 0 {\n\t\tm.list = next\n\t}\n"),
-		mutant.One("a delta includes trailing deletions", "changes.go", "c.Removed = append(c.Removed, P(&prev[i]).id())", "_ = i"),
-		mutant.One("a delta preserves map order", "changes.go", " || !isSortedByID[T, P](list)", ""),
-		mutant.One("a delta compares more than the version", "changes.go", "c.Primary == o.Primary && ", ""),
+		mutant.One("a delta is based on the previous list", "delta.go", "\tm.list = next\n", "\tif m.count == 0 {\n\t\tm.list = next\n\t}\n"),
+		mutant.One("a delta includes trailing deletions", "delta.go", "c.Removed = append(c.Removed, P(&prev[i]).id())", "_ = i"),
+		mutant.One("a delta preserves map order", "delta.go", " || !isSortedByID[T, P](list)", ""),
+		mutant.One("a delta compares more than the version", "delta.go", "c.Primary == o.Primary && ", ""),
 	}
 }
 
@@ -36,7 +36,7 @@ func batchMutants() []mutant.Mutant {
 }
 
 func TestDeltaCodecMutants(t *testing.T) {
-	mutanttest.Run(t, deltaCodecMutants(), mutant.Trial{Package: ".", Tests: "^TestMirror_"}, nil)
+	mutanttest.Run(t, deltaCodecMutants(), mutant.Trial{Package: ".", Tests: "^TestDeltaCodec_"}, nil)
 }
 
 func TestBatchMutants(t *testing.T) {

@@ -23,7 +23,7 @@ func configList(digits int) []protocol.MapConfig {
 	return list
 }
 
-func TestMirror_ConvergesBetweenAnyTwoLists(t *testing.T) {
+func TestDeltaCodec_ConvergesBetweenAnyTwoLists(t *testing.T) {
 	for i := range 81 * 81 {
 		before, now := configList(i/81), configList(i%81)
 		var sender, receiver protocol.ConfigCodec
@@ -41,7 +41,7 @@ func TestMirror_ConvergesBetweenAnyTwoLists(t *testing.T) {
 	}
 }
 
-func TestMirror_RejectsInconsistentChanges(t *testing.T) {
+func TestDeltaCodec_RejectsInconsistentDelta(t *testing.T) {
 	type changes = protocol.Delta[protocol.MapConfig]
 	oversized := make([]protocol.MapConfig, 4*protocol.MaxMaps+1)
 	for i := range oversized {
@@ -64,7 +64,7 @@ func TestMirror_RejectsInconsistentChanges(t *testing.T) {
 }
 
 // A field that the comparison omits would never be sent to the receiver.
-func TestMirror_DiffCoversEveryField(t *testing.T) {
+func TestDeltaCodec_DiffCoversEveryField(t *testing.T) {
 	requireEveryField[protocol.MapConfig](t)
 	requireEveryField[protocol.MapReport](t)
 }
