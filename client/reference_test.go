@@ -17,13 +17,31 @@ const referenceIntroduction = `# CLI reference
 
 <!-- Generated from client/commands.go by: go test ./client -run Reference -update -->
 
-This page lists every command of ~understudy~, which is named ~client~ when built from source. ~understudy help COMMAND~ and the man pages contain the same text, with examples. ~understudy completion SHELL~ prints the completion script for bash, zsh or fish.
+This page lists every command of ~understudy~. ~understudy help COMMAND~ and the man pages contain the same text, with examples. ~understudy completion SHELL~ prints the completion script for bash, zsh or fish.
 
-Flags take one dash or two, and may precede or follow operands. Everything after ~--~ is an operand. The exit codes are 0 for success, 1 for failure, 2 for a usage error, 3 if the cluster is unavailable, and 4 if it rejected the request.
+## Conventions
+
+When built from source, ~understudy~, ~understudy-monitor~ and ~understudy-node~ are named ~client~, ~monitor~ and ~appnode~.
+
+Flags take one dash or two, and may precede or follow operands. Everything after ~--~ is an operand. An admin request that has not started within ~--timeout~ is never applied later.
+
+Scripts should use ~-o json~ and the exit code:
+
+| Exit code | Meaning |
+|---|---|
+| 0 | Success |
+| 1 | Failure, such as a missing key |
+| 2 | Usage error |
+| 3 | The cluster is unavailable |
+| 4 | The cluster rejected the request, for example for a missing map |
 
 ## Global flags
 
-Without these flags and their variables, the addresses and the secret come from ~/etc/understudy~, or else the monitor is ~127.0.0.1:8080~. A login file replaces the other connection flags.
+On a cluster machine, root needs no flags, because the addresses and the secret come from ~/etc/understudy~. That secret is not used with ~--user~, with ~--secret-file ''~, or for another cluster on loopback. Without those settings, the default monitor is ~127.0.0.1:8080~.
+
+Other accounts and machines use a [login file](../security.md#login-files), which replaces the other connection flags. ~--login~ overrides their variables, and any other combination is an error. Without a login file or ~--ca-file~, a user trusts the system's root certificates.
+
+For reads, writes, ~status~ and ~health~, ~--monitor~ also accepts a node's address, even while no monitor is running.
 `
 
 // reference renders the command tree as one Markdown page.
