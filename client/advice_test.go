@@ -106,7 +106,7 @@ func TestDocumentation_CommandsParse(t *testing.T) {
 	root, checked := newTestRoot(), 0
 	isCurrent := func(name string) bool {
 		return filepath.Ext(name) == ".md" &&
-			!slices.Contains([]string{"CHANGELOG.md", "docs/changes-0.2.0.md", "docs/reference/cli.md"}, name)
+			!slices.Contains([]string{"CHANGELOG.md", "docs/reference/cli.md"}, name)
 	}
 	walkRepository(t, isCurrent, func(name, text string) {
 		for i, part := range strings.Split(strings.ReplaceAll(text, "\\\n", " "), "```") {
