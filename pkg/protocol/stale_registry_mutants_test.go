@@ -12,7 +12,7 @@ func staleRegistryMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a flagged registry promotes nothing", "failover/facts.go", "return errStaleRegistry", "return nil"),
 		mutant.One("a flagged registry rejects in-sync changes", "failover/removal.go", `if m.staleMarker != "" {`, "if false {"),
-		mutant.One("every leader preserves the stale marker", "failover/stale_registry.go", "return m.staleMarker", `return m.cfg.Generation + "chaos"`),
+		mutant.One("every leader preserves the stale marker", "failover/stale_registry.go", "return m.staleMarker", `return m.cfg.Generation + "x"`),
 		mutant.One("a lagging leader does not set the flag", "failover/stale_registry.go", "return e.Map == f.id && e.Detail == detail", "return true"),
 		mutant.One("a foreign generation does not set the flag", "failover/facts.go", "report.Cluster == f.m.reg.Cluster && !", "!"),
 		mutant.One("a rebuild clears the flag", "registry/generation.go", "until > g.AcceptedUpTo", "until > 0"),
