@@ -70,7 +70,13 @@ func compileCommit(ctx context.Context, root, hash, outDir string, packages []st
 		return err
 	}
 	defer func() { _ = os.RemoveAll(source) }()
-	ldflags := "-s -w -X understudy.example/pkg/sys/version.release=" + hash
+	// Read the module path from the commit, because it may have been changed since.
+	goMod, err := output(ctx, root, "git", "show", hash+":pkg/go.mod")
+	if err != nil {
+		return err
+	}
+	module, _, _ := strings.Cut(strings.TrimPrefix(goMod, "module "), "\n")
+	ldflags := "-s -w -X " + module + "/sys/version.release=" + hash
 	for _, step := range [][]string{
 		{"git", "-C", root, "archive", "-o", filepath.Join(source, "source.tar"), hash},
 		{"tar", "xf", "source.tar"},

@@ -6,24 +6,18 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/build"
-	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
 )
 
 var (
 	link         = regexp.MustCompile(`\]\(([^)#\s]*)#?([^)\s]*)\)`)
 	imagePattern = regexp.MustCompile(` src(?:set)?="([^"#]+)#?([^"]*)"`)
 	unlinked     = regexp.MustCompile(`[^\p{L}\p{N} _-]`) // characters omitted from anchors
-
-	errorRow  = regexp.MustCompile("(?m)^\\| (`.+`) \\| (\\d+) \\|")
-	errorCode = regexp.MustCompile("`(\\w+)`")
 )
 
 // referencePatterns match references to a page, and optionally a heading, in messages and comments.
@@ -132,21 +126,6 @@ func hasHeading(page, anchor string) bool {
 		}
 	}
 	return anchor == ""
-}
-
-// TestDocs_ErrorCodesMatchCode compares docs/http.md with the list of codes.
-func TestDocs_ErrorCodesMatchCode(t *testing.T) {
-	build.DependOnSources(t)
-	page, err := os.ReadFile(filepath.Join(root, "docs", "http.md"))
-	require.NoError(t, err)
-	rows := errorRow.FindAllStringSubmatch(string(page), -1)
-	require.NotEmpty(t, rows)
-	for _, row := range rows {
-		for _, code := range errorCode.FindAllStringSubmatch(row[1], -1) {
-			require.Contains(t, problem.Codes(), problem.Code(code[1]))
-			require.Equal(t, strconv.Itoa(web.Status(problem.Code(code[1]))), row[2], code[1])
-		}
-	}
 }
 
 // A request without a timeout hangs for many minutes if the server's machine loses power, and a write that curl retries

@@ -43,8 +43,8 @@ type guideStep struct {
 
 // nonGuidePages lists the pages whose blocks need no step. New pages count as guides by default.
 var nonGuidePages = []string{
-	"getting-started.md", "kubernetes.md", "postgresql.md", // covered by other tests
-	"from-etcd.md", "http.md", "performance.md", "testing.md",
+	"getting-started.md", "etcd.md", // covered by other tests
+	"http-api.md", "performance.md",
 }
 
 var (

@@ -30,8 +30,15 @@ var skippedSteps = []guideStep{
 	{page: "docs/installation.md", contains: "podman stop", skipReason: withPodman},
 	{page: "docs/installation.md", contains: "podman run --name", skipReason: withPodman},
 	{page: "docs/installation.md", contains: "/opt/understudy", skipReason: "TestTheUnitsOfTheDocumentation in deploy/package"},
-	{page: "docs/programs.md", contains: "[Timer]", skipReason: "TestTheUnitsOfTheDocumentation in deploy/package"},
-	{page: "docs/keys.md", contains: "consul kv export", skipReason: "needs etcd and Consul"},
+	{page: "docs/locks.md", contains: "[Timer]", skipReason: "TestTheUnitsOfTheDocumentation in deploy/package"},
+	{page: "docs/clients.md", contains: "consul kv export", skipReason: "needs etcd and Consul"},
+	{page: "docs/clients.md", contains: "go mod edit", skipReason: "TestClientGuide_ImportsLibrary"},
+	{page: "docs/clients.md", contains: "git grep", skipReason: "TestClientGuide_ChangesModulePath"},
+	{page: "docs/clients.md", contains: "class Client", skipReason: "TestClientGuide_PythonClientRetriesSafely"},
+	{page: "docs/clients.md", contains: "import Client", skipReason: "TestClientGuide_PythonClientRetriesSafely"},
+	{page: "docs/clients.md", contains: "understudytest.New", skipReason: "a Go fragment; see the tests of understudytest"},
+	{page: "docs/clients.md", contains: "-memory", skipReason: "needs the Go toolchain; see the tests of deploy/local/memory"},
+	{page: "docs/locks.md", contains: "c.Lock(", skipReason: "a Go fragment; deploy/test/examples runs a complete program"},
 	{page: "docs/reference.md", contains: "c.Lock(", skipReason: "is a part of a Go function; deploy/test/examples runs a whole one"},
 }
 
@@ -53,9 +60,9 @@ var setUpSteps = []guideStep{
 
 // dataSteps use keys, maps, users and backups.
 var dataSteps = []guideStep{
-	{page: "docs/keys.md", contains: "understudy put", on: "app1"},
+	{page: "docs/clients.md", contains: "understudy put", on: "app1"},
 	{do: `echo "export color='dark blue'" >shop.env && echo 'size : 3' >shop.properties`},
-	{page: "docs/keys.md", contains: "shop.env"},
+	{page: "docs/clients.md", contains: "shop.env"},
 	{do: `[ "$(understudy get color), $(understudy get size)" = "dark blue, 3" ]`},
 	{page: "docs/concepts.md", contains: "map create", on: "app2"},
 	untilHealthy,
@@ -85,23 +92,23 @@ var dataSteps = []guideStep{
 
 // programSteps run user programs, each of which records in a file where it runs.
 var programSteps = []guideStep{
-	{page: "docs/programs.md", contains: "user add", on: "app1"},
+	{page: "docs/locks.md", contains: "user add", on: "app1"},
 	{do: `cp /etc/understudy/jobs.login "$shared"`, on: "app1"},
 	{do: `cp "$shared/jobs.login" /etc/understudy`, on: "app2"},
 	{do: `program backup.sh 'hostname >>"$shared/job"'`, on: bothNodes},
-	{page: "docs/programs.md", contains: "0 3 * * *", on: bothNodes},
+	{page: "docs/locks.md", contains: "0 3 * * *", on: bothNodes},
 	{do: `[ "$(cat "$shared/job")" = app1 ]`},
-	{page: "docs/programs.md", contains: "lock demo", on: "app1"},
+	{page: "docs/locks.md", contains: "lock demo", on: "app1"},
 
 	{do: `for p in mailer web; do program $p "hostname >'$shared/$p'; exec sleep 1000"; done`, on: bothNodes},
-	{page: "docs/programs.md", contains: "mailer.service", on: "app1"},
+	{page: "docs/locks.md", contains: "mailer.service", on: "app1"},
 	{do: "systemctl enable --now mailer", on: "app1"},
 	{do: `grep app1 "$shared/mailer"`, retry: true},
 	{do: "systemctl stop mailer", on: "app1"},
 
 	// The service moves to app2 when its check fails on app1.
 	{do: `program check-web '[ ! -e "/run/fails-at-$1" ]'`, on: bothNodes},
-	{page: "docs/programs.md", contains: "/web.service", on: bothNodes},
+	{page: "docs/locks.md", contains: "/web.service", on: bothNodes},
 	{do: "systemctl enable --now web", on: "app1"},
 	{do: `grep app1 "$shared/web"`, retry: true},
 	{do: "systemctl enable --now web", on: "app2"},
@@ -113,8 +120,8 @@ var programSteps = []guideStep{
 	untilHealthy,
 	{do: "understudy switchover --to app2"},
 	{do: `printf 'Type=oneshot\nExecStart=touch runs\nExecStop=rm -f runs\n' >/etc/systemd/system/reports.service`, on: "app1"},
-	{page: "docs/programs.md", contains: "reports-role.service", on: "app1"},
-	{page: "docs/programs.md", contains: "web-watch.service", on: "app1"},
+	{page: "docs/locks.md", contains: "reports-role.service", on: "app1"},
+	{page: "docs/locks.md", contains: "web-watch.service", on: "app1"},
 	{do: "touch /run/fails-at-10.0.0.2 && systemctl enable --now reports-role web-watch", on: "app1"},
 	{do: `[ "$(primary)" = app1 ] && [ -e runs ]`, on: "app1", retry: true},
 	{do: "systemctl stop web-watch", on: "app1"},
@@ -122,7 +129,7 @@ var programSteps = []guideStep{
 	{do: "understudy switchover --to app2"},
 	{do: "[ ! -e runs ]", on: "app1", retry: true},
 	{do: "systemctl stop reports-role", on: "app1"},
-	{page: "docs/programs.md", contains: "prefer-app1.service", on: "app2"},
+	{page: "docs/locks.md", contains: "prefer-app1.service", on: "app2"},
 	untilHealthy,
 	{do: "systemctl start prefer-app1", on: "app2"},
 }

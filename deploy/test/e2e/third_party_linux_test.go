@@ -42,12 +42,12 @@ func freeAddress(t *testing.T) string {
 	return free[0]
 }
 
-// TestHAProxy_FailoverFailsNoRequest runs HAProxy with the configuration in docs/http.md.
+// TestHAProxy_FailoverFailsNoRequest runs HAProxy with the configuration in docs/http-api.md.
 func TestHAProxy_FailoverFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	requireProgram(t, "haproxy")
 	f := startCluster(t, encrypted)
-	doc, err := os.ReadFile(root + "/docs/http.md")
+	doc, err := os.ReadFile(root + "/docs/http-api.md")
 	require.NoError(t, err)
 	config := regexp.MustCompile("(?ms)^```haproxy\n(.*?)^```$").FindStringSubmatch(string(doc))
 	require.NotNil(t, config)

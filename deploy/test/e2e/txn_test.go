@@ -14,10 +14,10 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// The example request in docs/http.md moves a job exactly once, and the library's conditions evaluate correctly.
+// The example request in docs/http-api.md moves a job exactly once, and the library's conditions evaluate correctly.
 func TestTxn_MultiKeyConditions(t *testing.T) {
 	f := startShortCluster(t)
-	doc, err := os.ReadFile(root + "/docs/http.md")
+	doc, err := os.ReadFile(root + "/docs/http-api.md")
 	require.NoError(t, err)
 	request := regexp.MustCompile(`(?s)curl -m 15 http://127.0.0.1:8080(/v1/txn) -d '(.*?)'`).FindStringSubmatch(string(doc))
 	require.NotNil(t, request)

@@ -33,7 +33,7 @@ import (
 const sources = "../../../pkg/understudy/examples/"
 
 func TestExamples_AreUnder100Lines(t *testing.T) {
-	for _, file := range []string{"shop/main.go", "queue/main.go", "leader/main.go", "config/follow.py"} {
+	for _, file := range []string{"shop/main.go", "queue/main.go", "leader/main.go", "python/follow.py"} {
 		text, err := os.ReadFile(sources + file)
 		require.NoError(t, err)
 		require.Less(t, strings.Count(string(text), "\n"), 100, file)
@@ -221,7 +221,7 @@ func config(t *testing.T, f *fixture) func(*testing.T) {
 	}
 	require.NoError(t, set(t.Context(), 0))
 	file := filepath.Join(t.TempDir(), "config.json")
-	p := start(t, python, sources+"config/follow.py", "--servers", strings.TrimPrefix(f.URL(f.primary), "http://")+","+f.monitor, file)
+	p := start(t, python, "-B", sources+"python/follow.py", "--servers", strings.TrimPrefix(f.URL(f.primary), "http://")+","+f.monitor, file)
 	await(t, "the first state is printed", func() bool { return len(p.lines()) > 0 })
 	end := repeat(t, set)
 	return func(t *testing.T) {

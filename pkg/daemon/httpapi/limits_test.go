@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// TestDocumentedLimits checks each per-request limit in docs/guarantees.md and docs/http.md: the largest accepted
+// TestDocumentedLimits checks each per-request limit in docs/guarantees.md and docs/http-api.md: the largest accepted
 // request, the smallest rejected one, and the error message. The numbers are copied from the documents.
 func TestDocumentedLimits(t *testing.T) {
 	type request struct{ method, target, body, header string }

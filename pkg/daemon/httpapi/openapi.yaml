@@ -1,28 +1,30 @@
-# This file is written by hand. After a change, run: go generate ./deploy/test/internal/apiclient
+# This file is maintained by hand. After changing it, run:
+#   go generate ./deploy/test/internal/apiclient
+#   go test ./deploy/test/integration -run HTTPReference -update
 openapi: 3.0.3
 info:
   title: Understudy
   version: "1"
   description: |
-    Reads, writes and watches the keys of a cluster. docs/http.md explains the same with examples.
+    The API for reading, writing and watching keys. See docs/http-api.md for a guide with examples.
 
-    Ask any monitor or node. During a failover it waits for the new primary, and sends the request again.
+    Send requests to any monitor or node. During a failover, it buffers them and retries on the new primary.
 
-    Keys and values are any bytes. In a path, a key is percent-encoded: `a/b` is `a%2Fb`, and the byte FF is `%FF`.
-    Many clients drop the keys `.` and `..` from a path. Write those in a transaction, and read them in a page.
+    Keys and values are arbitrary bytes. Keys in paths are percent-encoded: `a/b` is `a%2Fb`, and the byte FF is `%FF`.
+    Many clients remove `.` and `..` from paths, so write those keys with a transaction and read them with a list.
 
-    HEAD works wherever GET does. The paths for operators and for the clients of etcd are not described here.
+    Every GET endpoint also supports HEAD. The admin API and the etcd API are not described here.
 servers:
   - url: /
 security:
   - password: []
   - basic: []
-  - {} # A cluster without encryption has no users.
+  - {} # Unencrypted clusters have no authentication.
 tags:
-  - {name: keys, description: "The data of any map. Every cluster has the map `default`."}
-  - {name: short, description: "The same for the map `default`, without its name in the path."}
-  - {name: maps, description: "The maps of the cluster."}
-  - {name: process, description: "Checks for load balancers, and this file. OPTIONS of a check has the status of GET."}
+  - {name: keys, description: "Key operations on a named map. The map `default` always exists."}
+  - {name: short, description: "Shorthand paths for key operations on the map `default`."}
+  - {name: maps, description: "Map management."}
+  - {name: process, description: "Health checks and this specification. Checks return the same status for OPTIONS and GET."}
 
 paths:
   /v1/maps/{map}/kv/{key}:
@@ -32,7 +34,7 @@ paths:
     get:
       operationId: getKey
       tags: [keys]
-      summary: Read the value of a key
+      summary: Get a key's value
       parameters: &getKeyParameters
         - $ref: "#/components/parameters/AtRevision"
         - $ref: "#/components/parameters/Consistency"
@@ -49,14 +51,14 @@ paths:
     put:
       operationId: putKey
       tags: [keys]
-      summary: Set the value of a key
+      summary: Set a key's value
       parameters: &putKeyParameters
         - {name: ttl, in: query, schema: {$ref: "#/components/schemas/TimeToLive"}}
         - $ref: "#/components/parameters/IfMatch"
         - $ref: "#/components/parameters/IfNoneMatch"
         - $ref: "#/components/parameters/IdempotencyKey"
       requestBody: &putKeyBody
-        description: The value, up to 1.5 MiB. It may be empty.
+        description: The value, from 0 bytes to 1.5 MiB.
         content:
           application/octet-stream:
             schema: {type: string, format: binary}
@@ -86,10 +88,10 @@ paths:
     get:
       operationId: listKeys
       tags: [keys]
-      summary: Read a page of keys and values, in the order of the keys
+      summary: List a page of keys and values, in key order
       parameters: &listKeysParameters
         - $ref: "#/components/parameters/Prefix"
-        - {name: after, in: query, description: "`next` of the previous page.", schema: {type: string}}
+        - {name: after, in: query, description: "The previous page's `next` value.", schema: {type: string}}
         - {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 100}}
         - $ref: "#/components/parameters/AtRevision"
         - $ref: "#/components/parameters/Consistency"
@@ -101,18 +103,18 @@ paths:
     delete:
       operationId: deletePrefix
       tags: [keys]
-      summary: Delete all keys with a prefix, at one revision
+      summary: Atomically delete all keys with a prefix
       parameters: &deletePrefixParameters
         - name: prefix
           in: query
           required: true
           allowEmptyValue: true
-          description: The keys that begin with these bytes are deleted. An empty prefix deletes all keys.
+          description: The key prefix to delete. An empty prefix deletes all keys.
           schema: {type: string}
         - name: "yes"
           in: query
           required: true
-          description: The prefix once more. For an empty prefix, the name of the map.
+          description: Confirms the deletion. It must equal the prefix, or the map's name if the prefix is empty.
           schema: {type: string}
         - $ref: "#/components/parameters/IdempotencyKey"
       responses: &deletePrefixResponses
@@ -126,7 +128,7 @@ paths:
     post:
       operationId: txn
       tags: [keys]
-      summary: Change several keys at one revision, if all conditions hold
+      summary: Atomically update several keys if all conditions hold
       parameters: &txnParameters
         - $ref: "#/components/parameters/IdempotencyKey"
       requestBody: &txnBody
@@ -147,11 +149,11 @@ paths:
     get:
       operationId: getState
       tags: [keys]
-      summary: Read all keys and values as one object
+      summary: Get all keys and values as one JSON object
       parameters: &getStateParameters
         - name: from
           in: query
-          description: "`primary`, `standby` or the name of a node: read that copy."
+          description: "The replica to read: `primary`, `standby` or a node's name."
           schema: {type: string}
         - $ref: "#/components/parameters/AtRevision"
         - $ref: "#/components/parameters/Consistency"
@@ -163,11 +165,11 @@ paths:
     patch:
       operationId: patchState
       tags: [keys]
-      summary: Change several keys at one revision
+      summary: Atomically update several keys
       parameters: &patchStateParameters
         - name: Prefer
           in: header
-          description: With `return=minimal`, the answer has no body.
+          description: With `return=minimal`, the response has no body.
           schema: {type: string}
         - $ref: "#/components/parameters/IdempotencyKey"
       requestBody: &patchStateBody
@@ -188,13 +190,13 @@ paths:
     get:
       operationId: watch
       tags: [keys]
-      summary: Follow every change, as server-sent events
-      description: The answer does not end. Use a method of the client that returns the body as a stream.
+      summary: Watch for changes, as server-sent events
+      description: The response is unbounded, so use a client method that streams the body.
       parameters: &watchParameters
         - $ref: "#/components/parameters/Prefix"
         - name: since
           in: query
-          description: Begin with the changes after this revision, and not with a snapshot.
+          description: Start with the changes after this revision instead of a snapshot.
           schema: {$ref: "#/components/schemas/Revision"}
         - {name: Last-Event-ID, in: header, description: Overrides `since`., schema: {type: string}}
         - $ref: "#/components/parameters/Consistency"
@@ -210,13 +212,13 @@ paths:
     get:
       operationId: getDefaultKey
       tags: [short]
-      summary: Read the value of a key
+      summary: Get a key's value
       parameters: *getKeyParameters
       responses: *getKeyResponses
     put:
       operationId: putDefaultKey
       tags: [short]
-      summary: Set the value of a key
+      summary: Set a key's value
       parameters: *putKeyParameters
       requestBody: *putKeyBody
       responses: *putKeyResponses
@@ -230,20 +232,20 @@ paths:
     get:
       operationId: listDefaultKeys
       tags: [short]
-      summary: Read a page of keys and values, in the order of the keys
+      summary: List a page of keys and values, in key order
       parameters: *listKeysParameters
       responses: *listKeysResponses
     delete:
       operationId: deleteDefaultPrefix
       tags: [short]
-      summary: Delete all keys with a prefix, at one revision
+      summary: Atomically delete all keys with a prefix
       parameters: *deletePrefixParameters
       responses: *deletePrefixResponses
   /v1/txn:
     post:
       operationId: defaultTxn
       tags: [short]
-      summary: Change several keys at one revision, if all conditions hold
+      summary: Atomically update several keys if all conditions hold
       parameters: *txnParameters
       requestBody: *txnBody
       responses: *txnResponses
@@ -251,13 +253,13 @@ paths:
     get:
       operationId: getDefaultState
       tags: [short]
-      summary: Read all keys and values as one object
+      summary: Get all keys and values as one JSON object
       parameters: *getStateParameters
       responses: *getStateResponses
     patch:
       operationId: patchDefaultState
       tags: [short]
-      summary: Change several keys at one revision
+      summary: Atomically update several keys
       parameters: *patchStateParameters
       requestBody: *patchStateBody
       responses: *patchStateResponses
@@ -265,7 +267,7 @@ paths:
     get:
       operationId: watchDefault
       tags: [short]
-      summary: Follow every change, as server-sent events
+      summary: Watch for changes, as server-sent events
       parameters: *watchParameters
       responses: *watchResponses
 
@@ -274,10 +276,10 @@ paths:
       operationId: listMaps
       tags: [maps]
       summary: List the maps that the user may read
-      description: Only monitors answer this.
+      description: Served only by monitors.
       responses:
         "200":
-          description: "`default`, then the others by name."
+          description: "The maps, with `default` first and the rest sorted by name."
           content:
             application/json:
               schema: {type: array, items: {$ref: "#/components/schemas/MapStatus"}}
@@ -286,7 +288,7 @@ paths:
       operationId: createMap
       tags: [maps]
       summary: Create a map
-      description: Only monitors answer this. It needs the right `admin`.
+      description: Served only by monitors. Requires `admin` permission.
       requestBody:
         required: true
         content:
@@ -302,10 +304,10 @@ paths:
     get:
       operationId: getMap
       tags: [maps]
-      summary: Read the primary, the copies and the size of a map
+      summary: Get a map's primary, replicas and size
       responses:
         "200":
-          description: The map, as the process that answers knows it.
+          description: The map's status, as known to the responding process.
           content:
             application/json:
               schema: {$ref: "#/components/schemas/MapStatus"}
@@ -315,12 +317,12 @@ paths:
       operationId: dropMap
       tags: [maps]
       summary: Delete a map and all its data
-      description: Only monitors answer this. It needs the right `admin`.
+      description: Served only by monitors. Requires `admin` permission.
       parameters:
-        - {name: "yes", in: query, required: true, description: The name of the map once more., schema: {type: string}}
+        - {name: "yes", in: query, required: true, description: The map's name as confirmation., schema: {type: string}}
         - name: primary_is_stopped
           in: query
-          description: Confirms that a primary which the monitors cannot reach does not run any more.
+          description: Confirms that the primary is stopped, if the monitors cannot reach it.
           schema: {type: boolean}
       responses:
         "200": {$ref: "#/components/responses/MapChanged"}
@@ -331,7 +333,7 @@ paths:
     get:
       operationId: checkHealth
       tags: [process]
-      summary: Could this process answer a read now?
+      summary: Check that the process can serve a read
       security: []
       responses:
         "200": {$ref: "#/components/responses/HealthChecked"}
@@ -340,76 +342,76 @@ paths:
     get:
       operationId: checkLive
       tags: [process]
-      summary: Does this process run?
+      summary: Check that the process is alive
       security: []
       responses:
-        "200": {description: It runs.}
-        "503": {description: A copy of a map hangs in it.}
+        "200": {description: The process is alive.}
+        "503": {description: One of its replicas is deadlocked.}
   /readyz:
     get:
       operationId: checkReady
       tags: [process]
-      summary: Can this process do its work?
+      summary: Check that a node is in sync, or a monitor has caught up
       security: []
       responses:
-        "200": {description: "A node is in sync, or a monitor has caught up with a leader, and is in the object of a bucket that it reaches."}
-        "503": {description: It cannot. A user who may read all maps gets the reason in the body.}
+        "200": {description: "The node is in sync, or the monitor has caught up with the leader and is listed in any reachable witness."}
+        "503": {description: The process is not ready. The body gives the reason to users who may read all maps.}
   /primary:
     get:
       operationId: checkPrimary
       tags: [process]
-      summary: Is this process the primary?
+      summary: Check that the node is the primary
       parameters: &roleParameters
         - name: map
           in: query
-          description: Another map than `default` needs the login of a user who may read it.
+          description: The map to check. Maps other than `default` require read permission.
           schema: {$ref: "#/components/schemas/Name"}
       responses: &roleResponses
         "200":
-          description: It is, and its copy answers reads.
+          description: The node has the role and its replica is serving reads.
           headers:
             Understudy-Epoch:
-              description: The epoch of the copy, for a user who may read the map.
+              description: The replica's epoch. Sent only to users who may read the map.
               schema: {type: string}
-        "401": {description: The login for another map than `default` is missing.}
-        "503": {description: It is not. Monitors always answer so.}
+        "401": {description: Maps other than `default` require authentication.}
+        "503": {description: The process does not have the role. Monitors never do.}
   /replica:
     get:
       operationId: checkReplica
       tags: [process]
-      summary: Is this process a standby in sync?
+      summary: Check that the node is an in-sync standby
       parameters: *roleParameters
       responses: *roleResponses
   /standby:
     get:
       operationId: checkStandby
       tags: [process]
-      summary: Is this process a standby in sync?
+      summary: Check that the node is an in-sync standby
       parameters: *roleParameters
       responses: *roleResponses
   /read-only:
     get:
       operationId: checkReadOnly
       tags: [process]
-      summary: Is this process the primary, or a standby in sync?
+      summary: Check that the node is the primary or an in-sync standby
       parameters: *roleParameters
       responses: *roleResponses
   /v1/openapi.yaml:
     get:
       operationId: getOpenAPI
       tags: [process]
-      summary: Read this file
+      summary: Get the OpenAPI specification
       responses:
         "200":
-          description: The file of the version that this process runs.
+          description: The specification for the responding process's version.
           content:
             application/yaml: {}
         default: {$ref: "#/components/responses/Failed"}
 
 components:
   securitySchemes:
-    password: {type: http, scheme: bearer, description: The password of a user. It has the name in it.}
-    basic: {type: http, scheme: basic, description: The name and the password of a user.}
+    password: {type: http, scheme: bearer, description: A user's password. It embeds the user name.}
+    basic: {type: http, scheme: basic, description: A user's name and password.}
 
   parameters:
     Map:
@@ -421,17 +423,17 @@ components:
       name: key
       in: path
       required: true
-      description: 1 to 1,024 bytes. It may have slashes.
+      description: The key, 1 to 1,024 bytes long. It may contain slashes.
       schema: {type: string, minLength: 1}
     Prefix:
       name: prefix
       in: query
-      description: Only the keys that begin with these bytes.
+      description: Include only keys with this prefix.
       schema: {type: string}
     AtRevision:
       name: revision
       in: query
-      description: Read the map as it was at this revision.
+      description: Read the map as of this revision.
       schema: {$ref: "#/components/schemas/Revision"}
     Consistency:
       name: Understudy-Consistency
@@ -440,47 +442,47 @@ components:
     LeastRevision:
       name: Understudy-Revision
       in: header
-      description: The lowest revision that a `session` read may show. Send the one of your last answer.
+      description: The minimum revision for a `session` read. Send the value from your last response.
       schema: {$ref: "#/components/schemas/Revision"}
     IfMatch:
       name: If-Match
       in: header
-      description: The key must have one of these ETags, each in its quotes. With `*` it must exist.
+      description: The key must match one of these quoted ETags. With `*`, it must exist.
       schema: {type: string}
     IfNoneMatch:
       name: If-None-Match
       in: header
-      description: The key must have none of these ETags. With `*` it must not exist.
+      description: The key must match none of these ETags. With `*`, it must not exist.
       schema: {type: string}
     IdempotencyKey:
       name: Idempotency-Key
       in: header
       description: |
-        A write with this header is applied once, however often it is sent within ten minutes. Choose 1 to 64 printable
-        characters of ASCII, or send the `key` of an `outcome_unknown` error, which may be longer.
+        Writes with the same key are deduplicated for ten minutes. Use 1 to 64 printable ASCII characters,
+        or the `key` of an `outcome_unknown` error, which may be longer.
       schema: {type: string, minLength: 1}
 
   headers:
     EntityTag:
-      description: The revision of the last write to the key, in double quotes.
+      description: The revision of the key's last write, in double quotes.
       required: true
       schema: {type: string, pattern: '^"[0-9]+"$'}
     Node:
-      description: The node whose copy has answered, or the process that has refused the request.
+      description: The node that served the request, or the process that rejected it.
       schema: {type: string}
     MapRevision:
-      description: The revision that the answer shows, or that the write has made.
+      description: The revision that was read, or that the write created.
       schema: {$ref: "#/components/schemas/Revision"}
     Copies:
-      description: The number of nodes that have the write on disk.
+      description: The number of replicas that have the write on disk.
       schema: {type: integer}
     Repeated:
-      description: The write was sent before, and this is its first answer again.
+      description: The write was a duplicate, and this is the original response.
       schema: {type: boolean}
 
   responses:
     ValueRead:
-      description: The value, as it was written.
+      description: The raw value.
       headers: &keyHeaders
         ETag: {$ref: "#/components/headers/EntityTag"}
         Understudy-Node: {$ref: "#/components/headers/Node"}
@@ -492,7 +494,7 @@ components:
       description: The key matches `If-None-Match`.
       headers: *keyHeaders
     PageRead:
-      description: A page. It ends early after 4 MiB.
+      description: A page of keys. It is cut short after 4 MiB.
       headers: &readHeaders
         Understudy-Node: {$ref: "#/components/headers/Node"}
         Understudy-Revision: {$ref: "#/components/headers/MapRevision"}
@@ -507,20 +509,20 @@ components:
           schema: {$ref: "#/components/schemas/State"}
     Events:
       description: |
-        Server-sent events, whose data is JSON. The stream goes on through a failover. If the connection breaks, send
-        the last id as `Last-Event-ID`: nothing is missed or repeated.
+        Server-sent events with JSON data. The stream continues through failovers. To resume it without gaps or
+        duplicates, send the last event ID as `Last-Event-ID`.
 
-        | event | schema of its data |
+        | Event | Data schema |
         |---|---|
         | `snapshot` | `SnapshotEvent` |
         | `batch` | `BatchEvent` |
-        | `error` | `Problem`. The stream ends with it |
+        | `error` | `Problem`; ends the stream |
       headers: *readHeaders
       content:
         text/event-stream:
           schema: {type: string, format: binary}
     KeyWritten:
-      description: The key has the value.
+      description: The key was set.
       headers:
         ETag: {$ref: "#/components/headers/EntityTag"}
         Understudy-Node: {$ref: "#/components/headers/Node"}
@@ -535,19 +537,19 @@ components:
         Understudy-Copies: {$ref: "#/components/headers/Copies"}
         Understudy-Repeated: {$ref: "#/components/headers/Repeated"}
     PrefixDeleted:
-      description: No key has the prefix any more.
+      description: All keys with the prefix were deleted.
       headers: *writeHeaders
       content:
         application/json:
           schema: {$ref: "#/components/schemas/Deletion"}
     StatePatched:
-      description: The write was applied. The body has all keys and values.
+      description: The write was applied. The body contains all keys and values.
       headers: *writeHeaders
       content:
         application/json:
           schema: {$ref: "#/components/schemas/State"}
     Patched:
-      description: The write was applied. No body was wanted, or the map could not be read afterwards.
+      description: The write was applied. The client declined the body, or the map could not be read afterwards.
       headers:
         Understudy-Node: {$ref: "#/components/headers/Node"}
         Understudy-Revision: {$ref: "#/components/headers/MapRevision"}
@@ -560,94 +562,94 @@ components:
         application/json:
           schema: {$ref: "#/components/schemas/MapChange"}
     HealthChecked:
-      description: The answer of etcd.
+      description: The result, in etcd's format.
       content:
         application/json:
           schema: {$ref: "#/components/schemas/Health"}
     Failed:
-      description: Any other error. The schema `ErrorCode` lists the statuses.
+      description: Any other error. See `ErrorCode` for the status codes.
       headers:
         Understudy-Node: {$ref: "#/components/headers/Node"}
         Understudy-Revision: {$ref: "#/components/headers/MapRevision"}
-        Retry-After: {description: The seconds after which the request may be repeated., schema: {type: integer}}
-        WWW-Authenticate: {description: With the status 401., schema: {type: string}}
+        Retry-After: {description: The number of seconds to wait before retrying., schema: {type: integer}}
+        WWW-Authenticate: {description: Sent with status 401., schema: {type: string}}
       content: &problem
         application/problem+json:
           schema: {$ref: "#/components/schemas/Problem"}
     Missing:
-      description: There is no such key or map.
+      description: The key or map does not exist.
       headers: *writeHeaders
       content: *problem
     Conflict:
-      description: The request does not fit the present state. For example, a map with this name exists.
+      description: The request conflicts with the current state, for example because the map already exists.
       headers: &nodeHeader
         Understudy-Node: {$ref: "#/components/headers/Node"}
       content: *problem
     NotKept:
-      description: The revision is no longer kept.
+      description: The revision has been compacted.
       headers: *readHeaders
       content: *problem
     ConditionFailed:
-      description: A condition does not hold. Nothing was changed.
+      description: A precondition failed, and nothing was changed.
       headers:
-        ETag: {description: "Of a key that was read.", schema: {type: string}}
+        ETag: {description: "The key's ETag, for reads.", schema: {type: string}}
         Understudy-Node: {$ref: "#/components/headers/Node"}
         Understudy-Revision: {$ref: "#/components/headers/MapRevision"}
         Understudy-Copies: {$ref: "#/components/headers/Copies"}
         Understudy-Repeated: {$ref: "#/components/headers/Repeated"}
       content: *problem
     MaybeApplied:
-      description: The write may have been applied. Repeat it with the `key` of the answer as `Idempotency-Key`.
+      description: The write may have been applied. Retry it with the error's `key` as the `Idempotency-Key`.
       headers: *nodeHeader
       content: *problem
 
   schemas:
     Name:
       type: string
-      description: The name of a map.
+      description: A map name.
       pattern: "^[A-Za-z0-9_][A-Za-z0-9_.-]{0,62}$"
       example: default
     Revision:
       type: string
-      description: Each change gives its map the next revision.
+      description: A per-map counter that increases with every change.
       pattern: "^[0-9]+$"
       example: "42"
     KeyText:
       type: string
       description: |
-        A key. One that is not UTF-8, or that begins with `base64:`, is written as `base64:` and its bytes in base64url
-        without `=`.
+        A key. Keys that are not UTF-8 or that start with `base64:` are encoded as `base64:` followed by unpadded
+        base64url.
       minLength: 1
     TimeToLive:
       type: string
-      description: The key is deleted after this time, unless it is written again before. It is whole seconds.
+      description: The key's TTL, in whole seconds. The key is deleted when it expires, unless it is rewritten first.
       example: 30s
     ConsistencyLevel:
       type: string
       description: |
-        What a read must show:
+        The state that a read must reflect:
         - `linearizable`, the default: every write that was acknowledged before the request.
         - `session`: everything up to the revision in the header `Understudy-Revision`.
-        - `stale`: what the node has now.
+        - `stale`: the node's local state, which may lag.
       enum: [linearizable, session, stale]
     Item:
       type: object
-      description: A key with its value. That is in `value` if it is UTF-8, and otherwise in `base64`.
+      description: A key/value pair. UTF-8 values are in `value`, and all others in `base64`.
       required: [key, etag]
       properties:
         key: {$ref: "#/components/schemas/KeyText"}
         value: {type: string}
         base64: {type: string, format: byte}
-        etag: {type: string, description: "As the header `ETag`, with its quotes."}
+        etag: {type: string, description: "The key's `ETag`, including its quotes."}
     Page:
       type: object
       required: [items]
       properties:
         items: {type: array, items: {$ref: "#/components/schemas/Item"}}
-        next: {type: string, description: The `after` of the next page. The last page has none.}
+        next: {type: string, description: The `after` value for the next page. Absent on the last page.}
     State:
       type: object
-      description: The value of each key. The names are as in `KeyText`.
+      description: Values by key. Keys are encoded as in `KeyText`.
       additionalProperties: {$ref: "#/components/schemas/StateValue"}
     StateValue:
       oneOf:
@@ -661,7 +663,7 @@ components:
         base64: {type: string, format: byte}
     Patch:
       type: object
-      description: A JSON merge patch (RFC 7396) of strings. `null` deletes a key. The names are as in `KeyText`.
+      description: A JSON merge patch (RFC 7396) of strings. `null` deletes a key. Keys are encoded as in `KeyText`.
       additionalProperties: {type: string, nullable: true}
     Transaction:
       type: object
@@ -670,27 +672,27 @@ components:
         if: {type: array, items: {$ref: "#/components/schemas/Condition"}}
         then:
           type: array
-          description: No key may be changed twice.
+          description: Each key may appear only once.
           minItems: 1
           items: {$ref: "#/components/schemas/Change"}
     Condition:
       type: object
-      description: It has a key, and exactly one of the other fields.
+      description: Contains `key` and exactly one other field.
       required: [key]
       properties:
         key: {$ref: "#/components/schemas/KeyText"}
-        etag: {type: string, description: "The key was last written at this revision. An ETag may keep its quotes."}
+        etag: {type: string, description: "The expected revision of the key's last write. Quotes are optional."}
         exists: {type: boolean}
-        value: {type: string, description: The key has this value.}
-        base64: {type: string, format: byte, description: "The same, for any bytes."}
+        value: {type: string, description: The expected value.}
+        base64: {type: string, format: byte, description: "Like `value`, for binary data."}
     Change:
       type: object
-      description: It has a key, and exactly one of `value`, `base64` and `delete`. A new value may have a `ttl`.
+      description: Contains `key` and exactly one of `value`, `base64` and `delete`. A value may have a `ttl`.
       required: [key]
       properties:
         key: {$ref: "#/components/schemas/KeyText"}
         value: {type: string, description: The new value.}
-        base64: {type: string, format: byte, description: "The same, for any bytes."}
+        base64: {type: string, format: byte, description: "Like `value`, for binary data."}
         delete: {type: boolean, description: Deletes the key if it exists.}
         ttl: {$ref: "#/components/schemas/TimeToLive"}
     Deletion:
@@ -699,25 +701,25 @@ components:
         deleted:
           type: integer
           format: int64
-          description: The number of keys. A repeated answer lacks it if the map had no room to keep it.
+          description: The number of keys deleted. May be absent for a duplicate request if the deduplication cache was full.
     SnapshotEvent:
       type: object
-      description: A part of the keys as they are when the watch begins.
+      description: One chunk of the watch's initial snapshot.
       required: [items]
       properties:
-        first: {type: boolean, description: Forget all keys that you had before.}
+        first: {type: boolean, description: Marks the first chunk. Discard all previous state.}
         last: {type: boolean}
         items: {type: array, items: {$ref: "#/components/schemas/Item"}}
     BatchEvent:
       type: object
-      description: All changes of one write.
+      description: All changes made by one write.
       required: [revision, changes]
       properties:
         revision: {$ref: "#/components/schemas/Revision"}
         changes: {type: array, items: {$ref: "#/components/schemas/ChangedKey"}}
     ChangedKey:
       type: object
-      description: It has a key, and exactly one of the other fields.
+      description: Contains `key` and exactly one other field.
       required: [key]
       properties:
         key: {$ref: "#/components/schemas/KeyText"}
@@ -732,52 +734,52 @@ components:
     MapID:
       type: number
       format: double
-      description: Use the name instead. The id of a map that version 0.1.0 created can be too large to be read exactly.
+      description: Prefer the name, because IDs of maps created by version 0.1.0 can exceed 2^53 and lose precision.
     MapChange:
       type: object
       required: [name, map]
       properties:
         name: {$ref: "#/components/schemas/Name"}
         map: {$ref: "#/components/schemas/MapID"}
-        primary: {type: string, description: The primary of a new map.}
-        members: {type: array, items: {type: string}, description: The nodes with a copy of a new map.}
-        serving: {type: boolean, description: A new map answers requests.}
-        unconfirmed: {type: string, description: The primary of a deleted map. It may still answer clients.}
+        primary: {type: string, description: The new map's primary.}
+        members: {type: array, items: {type: string}, description: The nodes that host the new map's replicas.}
+        serving: {type: boolean, description: Whether the new map is serving requests.}
+        unconfirmed: {type: string, description: The deleted map's primary if it may still be serving clients.}
     MapStatus:
       type: object
       required: [name, map, epoch, version, primary, serving, size, failover]
       properties:
         name: {$ref: "#/components/schemas/Name"}
         map: {$ref: "#/components/schemas/MapID"}
-        epoch: {type: integer, format: int64, description: It grows with each new primary.}
-        version: {type: integer, format: int64, description: It grows with each change of the map's configuration.}
+        epoch: {type: integer, format: int64, description: Increases with each new primary.}
+        version: {type: integer, format: int64, description: Increases with each map configuration change.}
         primary: {type: string}
         serving: {type: boolean}
-        hidden: {type: boolean, description: Its restore has not ended.}
+        hidden: {type: boolean, description: Whether a restore of the map is incomplete.}
         size: {$ref: "#/components/schemas/MapSize"}
-        members: {type: array, nullable: true, items: {type: string}, description: The nodes with a copy.}
+        members: {type: array, nullable: true, items: {type: string}, description: The nodes that host a replica.}
         in_sync: {type: array, nullable: true, items: {type: string}}
         leaving: {type: array, items: {type: string}, description: The nodes that are leaving the in-sync set.}
-        spares: {type: array, nullable: true, items: {type: string}, description: They could replace a member.}
+        spares: {type: array, nullable: true, items: {type: string}, description: The nodes that could replace a member.}
         failover: {$ref: "#/components/schemas/Failover"}
     MapSize:
       type: object
       required: [keys, bytes, writes]
       properties:
         keys: {type: integer, format: int64}
-        bytes: {type: integer, format: int64, description: Of memory.}
-        writes: {type: integer, format: int64, description: Since the map was created.}
+        bytes: {type: integer, format: int64, description: Memory usage.}
+        writes: {type: integer, format: int64, description: Writes since the map was created.}
     Failover:
       type: object
       description: What would happen if the primary failed now.
       required: [possible, candidate, reason, loss, crashed_ms, silent_ms]
       properties:
-        possible: {type: boolean, description: "Beside a bucket, also if the primary's whole machine failed."}
-        candidate: {type: string, description: "The node that would take over. Without `possible`, only from a process that fails."}
+        possible: {type: boolean, description: "Whether failover is possible. With a witness, this covers losing the primary's machine."}
+        candidate: {type: string, description: "The node to be promoted. If `possible` is false, only after a process failure."}
         reason: {type: string}
         loss: {type: string, description: Which writes would be lost.}
-        crashed_ms: {type: integer, format: int64, description: The time to a promotion after a crash.}
-        silent_ms: {type: integer, format: int64, description: "The same after a hang, a power cut or a broken cable."}
+        crashed_ms: {type: integer, format: int64, description: The time until promotion after a crash.}
+        silent_ms: {type: integer, format: int64, description: "The time until promotion after a hang, power loss or partition."}
     Health:
       type: object
       required: [health, reason]
@@ -793,15 +795,15 @@ components:
         title: {type: string}
         status: {type: integer}
         code: {$ref: "#/components/schemas/ErrorCode"}
-        retryable: {type: boolean, description: "The same request may succeed later, and is safe to repeat."}
-        detail: {type: string, description: A sentence that says what is wrong.}
-        key: {type: string, description: "With `outcome_unknown`: the `Idempotency-Key` for a repetition."}
+        retryable: {type: boolean, description: "Whether the request is safe to retry and may succeed later."}
+        detail: {type: string, description: A human-readable explanation.}
+        key: {type: string, description: "For `outcome_unknown`, the `Idempotency-Key` to retry with."}
     ErrorCode:
       type: string
       description: |
-        The kind of an error. docs/http.md explains those that clients meet. A newer version may have more.
+        A machine-readable error code; see docs/http-api.md#errors. Newer versions may add codes.
 
-        | status | codes |
+        | Status | Codes |
         |---|---|
         | 400 | `bad_request`, `future_revision`, `unsupported_version` |
         | 401 | `unauthenticated` |

@@ -165,7 +165,7 @@ func (c *changeReader) next(ctx context.Context, timeout time.Duration, out *jso
 	}
 }
 
-// eventStream sends one watch's server-sent events, as described in docs/http.md, "Watching".
+// eventStream sends one watch's server-sent events, as described in docs/http-api.md#watches.
 //
 // It has no queue: it reads the next change only after writing the previous one, so a slow client's backlog stays in
 // the map's history. An event's ID is the revision from which the client resumes, so the client must never mistake part

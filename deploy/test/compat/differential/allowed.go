@@ -25,20 +25,20 @@ type allowance struct {
 }
 
 var allowed = []allowance{
-	{"Serializable reads are answered by the node that you ask, from its own copy", asOf},
-	{"The shortest lease is one second", func(_ *verifier, r proto.Message, ours, theirs *response) bool {
+	{"Serializable reads are served from the node's local replica", asOf},
+	{"The minimum TTL is one second", func(_ *verifier, r proto.Message, ours, theirs *response) bool {
 		a, ok := ours.message.(*pb.LeaseGrantResponse)
 		b, _ := theirs.message.(*pb.LeaseGrantResponse)
 		return ok && b != nil && a.TTL == 1 && b.TTL == 2 && proto.Equal(a.Header, b.Header) && r.(*pb.LeaseGrantRequest).TTL < 2
 	}},
-	{"Reads without values include the leases of keys", func(_ *verifier, r proto.Message, ours, theirs *response) bool {
+	{"Keys-only reads include lease IDs", func(_ *verifier, r proto.Message, ours, theirs *response) bool {
 		if keysOnly(r) {
 			ours.clearLeases()
 			theirs.clearLeases()
 		}
 		return false
 	}},
-	{"Some errors have another text", func(_ *verifier, _ proto.Message, ours, theirs *response) bool {
+	{"Some error messages differ", func(_ *verifier, _ proto.Message, ours, theirs *response) bool {
 		return ours.err != nil && theirs.err != nil && status.Code(ours.err) == status.Code(theirs.err) && !isEtcdError(ours.err)
 	}},
 }
@@ -65,7 +65,7 @@ func checkAllowed(page string) error {
 }
 
 // retainsPrevious documents why an event may carry a previous value that etcd has compacted.
-const retainsPrevious = "After a compaction at revision 9, a watch from 9 still has the previous value"
+const retainsPrevious = "A watch from the compaction revision still returns that revision's previous values"
 
 // lacksPrevious reports whether two events differ only in such a previous value.
 func (v *verifier) lacksPrevious(ours, theirs *mvccpb.Event) bool {
@@ -127,8 +127,8 @@ func isEtcdError(err error) bool {
 
 // rejections lists requests that etcd accepts but the cluster rejects. They are sent only to the cluster.
 var rejections = []rejection{
-	{"Keys have up to 1,024 bytes", tooLong},
-	{"The ids of leases are positive", func(r proto.Message) (found bool) {
+	{"Keys are limited to 1,024 bytes", tooLong},
+	{"Lease IDs must be positive", func(r proto.Message) (found bool) {
 		eachMessage(r.ProtoReflect(), func(m protoreflect.Message) {
 			grant, _ := m.Interface().(*pb.LeaseGrantRequest)
 			put, _ := m.Interface().(*pb.PutRequest)

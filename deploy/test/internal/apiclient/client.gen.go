@@ -149,19 +149,19 @@ type BinaryValue struct {
 	Base64 []byte `json:"base64"`
 }
 
-// Change It has a key, and exactly one of `value`, `base64` and `delete`. A new value may have a `ttl`.
+// Change Contains `key` and exactly one of `value`, `base64` and `delete`. A value may have a `ttl`.
 type Change struct {
-	// Base64 The same, for any bytes.
+	// Base64 Like `value`, for binary data.
 	Base64 *[]byte `json:"base64,omitempty"`
 
 	// Delete Deletes the key if it exists.
 	Delete *bool `json:"delete,omitempty"`
 
-	// Key A key. One that is not UTF-8, or that begins with `base64:`, is written as `base64:` and its bytes in base64url
-	// without `=`.
+	// Key A key. Keys that are not UTF-8 or that start with `base64:` are encoded as `base64:` followed by unpadded
+	// base64url.
 	Key KeyText `json:"key"`
 
-	// Ttl The key is deleted after this time, unless it is written again before. It is whole seconds.
+	// Ttl The key's TTL, in whole seconds. The key is deleted when it expires, unless it is rewritten first.
 	//
 	// Example: 30s
 	Ttl *TimeToLive `json:"ttl,omitempty"`
@@ -170,38 +170,38 @@ type Change struct {
 	Value *string `json:"value,omitempty"`
 }
 
-// Condition It has a key, and exactly one of the other fields.
+// Condition Contains `key` and exactly one other field.
 type Condition struct {
-	// Base64 The same, for any bytes.
+	// Base64 Like `value`, for binary data.
 	Base64 *[]byte `json:"base64,omitempty"`
 
-	// Etag The key was last written at this revision. An ETag may keep its quotes.
+	// Etag The expected revision of the key's last write. Quotes are optional.
 	Etag   *string `json:"etag,omitempty"`
 	Exists *bool   `json:"exists,omitempty"`
 
-	// Key A key. One that is not UTF-8, or that begins with `base64:`, is written as `base64:` and its bytes in base64url
-	// without `=`.
+	// Key A key. Keys that are not UTF-8 or that start with `base64:` are encoded as `base64:` followed by unpadded
+	// base64url.
 	Key KeyText `json:"key"`
 
-	// Value The key has this value.
+	// Value The expected value.
 	Value *string `json:"value,omitempty"`
 }
 
-// ConsistencyLevel What a read must show:
+// ConsistencyLevel The state that a read must reflect:
 // - `linearizable`, the default: every write that was acknowledged before the request.
 // - `session`: everything up to the revision in the header `Understudy-Revision`.
-// - `stale`: what the node has now.
+// - `stale`: the node's local state, which may lag.
 type ConsistencyLevel string
 
 // Deletion defines model for Deletion.
 type Deletion struct {
-	// Deleted The number of keys. A repeated answer lacks it if the map had no room to keep it.
+	// Deleted The number of keys deleted. May be absent for a duplicate request if the deduplication cache was full.
 	Deleted *int64 `json:"deleted,omitempty"`
 }
 
-// ErrorCode The kind of an error. docs/http.md explains those that clients meet. A newer version may have more.
+// ErrorCode A machine-readable error code; see docs/http-api.md#errors. Newer versions may add codes.
 //
-// | status | codes |
+// | Status | Codes |
 // |---|---|
 // | 400 | `bad_request`, `future_revision`, `unsupported_version` |
 // | 401 | `unauthenticated` |
@@ -219,24 +219,24 @@ type Deletion struct {
 // | 507 | `disk_full`, `out_of_memory` |
 type ErrorCode string
 
-// Item A key with its value. That is in `value` if it is UTF-8, and otherwise in `base64`.
+// Item A key/value pair. UTF-8 values are in `value`, and all others in `base64`.
 type Item struct {
 	Base64 *[]byte `json:"base64,omitempty"`
 
-	// Etag As the header `ETag`, with its quotes.
+	// Etag The key's `ETag`, including its quotes.
 	Etag string `json:"etag"`
 
-	// Key A key. One that is not UTF-8, or that begins with `base64:`, is written as `base64:` and its bytes in base64url
-	// without `=`.
+	// Key A key. Keys that are not UTF-8 or that start with `base64:` are encoded as `base64:` followed by unpadded
+	// base64url.
 	Key   KeyText `json:"key"`
 	Value *string `json:"value,omitempty"`
 }
 
-// KeyText A key. One that is not UTF-8, or that begins with `base64:`, is written as `base64:` and its bytes in base64url
-// without `=`.
+// KeyText A key. Keys that are not UTF-8 or that start with `base64:` are encoded as `base64:` followed by unpadded
+// base64url.
 type KeyText = string
 
-// Name The name of a map.
+// Name A map name.
 //
 // Example: default
 type Name = string
@@ -245,18 +245,18 @@ type Name = string
 type Page struct {
 	Items []Item `json:"items"`
 
-	// Next The `after` of the next page. The last page has none.
+	// Next The `after` value for the next page. Absent on the last page.
 	Next *string `json:"next,omitempty"`
 }
 
-// Patch A JSON merge patch (RFC 7396) of strings. `null` deletes a key. The names are as in `KeyText`.
+// Patch A JSON merge patch (RFC 7396) of strings. `null` deletes a key. Keys are encoded as in `KeyText`.
 type Patch map[string]*string
 
 // Problem An error (RFC 9457).
 type Problem struct {
-	// Code The kind of an error. docs/http.md explains those that clients meet. A newer version may have more.
+	// Code A machine-readable error code; see docs/http-api.md#errors. Newer versions may add codes.
 	//
-	// | status | codes |
+	// | Status | Codes |
 	// |---|---|
 	// | 400 | `bad_request`, `future_revision`, `unsupported_version` |
 	// | 401 | `unauthenticated` |
@@ -274,25 +274,25 @@ type Problem struct {
 	// | 507 | `disk_full`, `out_of_memory` |
 	Code ErrorCode `json:"code"`
 
-	// Detail A sentence that says what is wrong.
+	// Detail A human-readable explanation.
 	Detail string `json:"detail"`
 
-	// Key With `outcome_unknown`: the `Idempotency-Key` for a repetition.
+	// Key For `outcome_unknown`, the `Idempotency-Key` to retry with.
 	Key *string `json:"key,omitempty"`
 
-	// Retryable The same request may succeed later, and is safe to repeat.
+	// Retryable Whether the request is safe to retry and may succeed later.
 	Retryable bool   `json:"retryable"`
 	Status    int    `json:"status"`
 	Title     string `json:"title"`
 	Type      string `json:"type"`
 }
 
-// Revision Each change gives its map the next revision.
+// Revision A per-map counter that increases with every change.
 //
 // Example: 42
 type Revision = string
 
-// State The value of each key. The names are as in `KeyText`.
+// State Values by key. Keys are encoded as in `KeyText`.
 type State map[string]StateValue
 
 // StateValue defines model for StateValue.
@@ -303,7 +303,7 @@ type StateValue struct {
 // StateValue0 defines model for StateValue.0.
 type StateValue0 = string
 
-// TimeToLive The key is deleted after this time, unless it is written again before. It is whole seconds.
+// TimeToLive The key's TTL, in whole seconds. The key is deleted when it expires, unless it is rewritten first.
 //
 // Example: 30s
 type TimeToLive = string
@@ -312,19 +312,19 @@ type TimeToLive = string
 type Transaction struct {
 	If *[]Condition `json:"if,omitempty"`
 
-	// Then No key may be changed twice.
+	// Then Each key may appear only once.
 	Then []Change `json:"then"`
 }
 
-// AtRevision Each change gives its map the next revision.
+// AtRevision A per-map counter that increases with every change.
 //
 // Example: 42
 type AtRevision = Revision
 
-// Consistency What a read must show:
+// Consistency The state that a read must reflect:
 // - `linearizable`, the default: every write that was acknowledged before the request.
 // - `session`: everything up to the revision in the header `Understudy-Revision`.
-// - `stale`: what the node has now.
+// - `stale`: the node's local state, which may lag.
 type Consistency = ConsistencyLevel
 
 // IdempotencyKey defines model for IdempotencyKey.
@@ -339,12 +339,12 @@ type IfNoneMatch = string
 // Key defines model for Key.
 type Key = string
 
-// LeastRevision Each change gives its map the next revision.
+// LeastRevision A per-map counter that increases with every change.
 //
 // Example: 42
 type LeastRevision = Revision
 
-// Map The name of a map.
+// Map A map name.
 //
 // Example: default
 type Map = Name
@@ -373,68 +373,68 @@ type PageRead = Page
 // PrefixDeleted defines model for PrefixDeleted.
 type PrefixDeleted = Deletion
 
-// StatePatched The value of each key. The names are as in `KeyText`.
+// StatePatched Values by key. Keys are encoded as in `KeyText`.
 type StatePatched = State
 
-// StateRead The value of each key. The names are as in `KeyText`.
+// StateRead Values by key. Keys are encoded as in `KeyText`.
 type StateRead = State
 
 // DeletePrefixParams defines parameters for DeletePrefix.
 type DeletePrefixParams struct {
-	// Prefix The keys that begin with these bytes are deleted. An empty prefix deletes all keys.
+	// Prefix The key prefix to delete. An empty prefix deletes all keys.
 	Prefix string `form:"prefix" json:"prefix"`
 
-	// Yes The prefix once more. For an empty prefix, the name of the map.
+	// Yes Confirms the deletion. It must equal the prefix, or the map's name if the prefix is empty.
 	Yes string `form:"yes" json:"yes"`
 
-	// IdempotencyKey A write with this header is applied once, however often it is sent within ten minutes. Choose 1 to 64 printable
-	// characters of ASCII, or send the `key` of an `outcome_unknown` error, which may be longer.
+	// IdempotencyKey Writes with the same key are deduplicated for ten minutes. Use 1 to 64 printable ASCII characters,
+	// or the `key` of an `outcome_unknown` error, which may be longer.
 	IdempotencyKey *IdempotencyKey `json:"Idempotency-Key,omitempty"`
 }
 
 // ListKeysParams defines parameters for ListKeys.
 type ListKeysParams struct {
-	// Prefix Only the keys that begin with these bytes.
+	// Prefix Include only keys with this prefix.
 	Prefix *Prefix `form:"prefix,omitempty" json:"prefix,omitempty"`
 
-	// After `next` of the previous page.
+	// After The previous page's `next` value.
 	After *string `form:"after,omitempty" json:"after,omitempty"`
 	Limit *int    `form:"limit,omitempty" json:"limit,omitempty"`
 
-	// Revision Read the map as it was at this revision.
+	// Revision Read the map as of this revision.
 	Revision              *AtRevision  `form:"revision,omitempty" json:"revision,omitempty"`
 	UnderstudyConsistency *Consistency `json:"Understudy-Consistency,omitempty"`
 
-	// UnderstudyRevision The lowest revision that a `session` read may show. Send the one of your last answer.
+	// UnderstudyRevision The minimum revision for a `session` read. Send the value from your last response.
 	UnderstudyRevision *LeastRevision `json:"Understudy-Revision,omitempty"`
 }
 
 // DeleteKeyParams defines parameters for DeleteKey.
 type DeleteKeyParams struct {
-	// IfMatch The key must have one of these ETags, each in its quotes. With `*` it must exist.
+	// IfMatch The key must match one of these quoted ETags. With `*`, it must exist.
 	IfMatch *IfMatch `json:"If-Match,omitempty"`
 
-	// IfNoneMatch The key must have none of these ETags. With `*` it must not exist.
+	// IfNoneMatch The key must match none of these ETags. With `*`, it must not exist.
 	IfNoneMatch *IfNoneMatch `json:"If-None-Match,omitempty"`
 
-	// IdempotencyKey A write with this header is applied once, however often it is sent within ten minutes. Choose 1 to 64 printable
-	// characters of ASCII, or send the `key` of an `outcome_unknown` error, which may be longer.
+	// IdempotencyKey Writes with the same key are deduplicated for ten minutes. Use 1 to 64 printable ASCII characters,
+	// or the `key` of an `outcome_unknown` error, which may be longer.
 	IdempotencyKey *IdempotencyKey `json:"Idempotency-Key,omitempty"`
 }
 
 // GetKeyParams defines parameters for GetKey.
 type GetKeyParams struct {
-	// Revision Read the map as it was at this revision.
+	// Revision Read the map as of this revision.
 	Revision              *AtRevision  `form:"revision,omitempty" json:"revision,omitempty"`
 	UnderstudyConsistency *Consistency `json:"Understudy-Consistency,omitempty"`
 
-	// UnderstudyRevision The lowest revision that a `session` read may show. Send the one of your last answer.
+	// UnderstudyRevision The minimum revision for a `session` read. Send the value from your last response.
 	UnderstudyRevision *LeastRevision `json:"Understudy-Revision,omitempty"`
 
-	// IfMatch The key must have one of these ETags, each in its quotes. With `*` it must exist.
+	// IfMatch The key must match one of these quoted ETags. With `*`, it must exist.
 	IfMatch *IfMatch `json:"If-Match,omitempty"`
 
-	// IfNoneMatch The key must have none of these ETags. With `*` it must not exist.
+	// IfNoneMatch The key must match none of these ETags. With `*`, it must not exist.
 	IfNoneMatch *IfNoneMatch `json:"If-None-Match,omitempty"`
 }
 
@@ -442,60 +442,60 @@ type GetKeyParams struct {
 type PutKeyParams struct {
 	Ttl *TimeToLive `form:"ttl,omitempty" json:"ttl,omitempty"`
 
-	// IfMatch The key must have one of these ETags, each in its quotes. With `*` it must exist.
+	// IfMatch The key must match one of these quoted ETags. With `*`, it must exist.
 	IfMatch *IfMatch `json:"If-Match,omitempty"`
 
-	// IfNoneMatch The key must have none of these ETags. With `*` it must not exist.
+	// IfNoneMatch The key must match none of these ETags. With `*`, it must not exist.
 	IfNoneMatch *IfNoneMatch `json:"If-None-Match,omitempty"`
 
-	// IdempotencyKey A write with this header is applied once, however often it is sent within ten minutes. Choose 1 to 64 printable
-	// characters of ASCII, or send the `key` of an `outcome_unknown` error, which may be longer.
+	// IdempotencyKey Writes with the same key are deduplicated for ten minutes. Use 1 to 64 printable ASCII characters,
+	// or the `key` of an `outcome_unknown` error, which may be longer.
 	IdempotencyKey *IdempotencyKey `json:"Idempotency-Key,omitempty"`
 }
 
 // GetStateParams defines parameters for GetState.
 type GetStateParams struct {
-	// From `primary`, `standby` or the name of a node: read that copy.
+	// From The replica to read: `primary`, `standby` or a node's name.
 	From *string `form:"from,omitempty" json:"from,omitempty"`
 
-	// Revision Read the map as it was at this revision.
+	// Revision Read the map as of this revision.
 	Revision              *AtRevision  `form:"revision,omitempty" json:"revision,omitempty"`
 	UnderstudyConsistency *Consistency `json:"Understudy-Consistency,omitempty"`
 
-	// UnderstudyRevision The lowest revision that a `session` read may show. Send the one of your last answer.
+	// UnderstudyRevision The minimum revision for a `session` read. Send the value from your last response.
 	UnderstudyRevision *LeastRevision `json:"Understudy-Revision,omitempty"`
 }
 
 // PatchStateParams defines parameters for PatchState.
 type PatchStateParams struct {
-	// Prefer With `return=minimal`, the answer has no body.
+	// Prefer With `return=minimal`, the response has no body.
 	Prefer *string `json:"Prefer,omitempty"`
 
-	// IdempotencyKey A write with this header is applied once, however often it is sent within ten minutes. Choose 1 to 64 printable
-	// characters of ASCII, or send the `key` of an `outcome_unknown` error, which may be longer.
+	// IdempotencyKey Writes with the same key are deduplicated for ten minutes. Use 1 to 64 printable ASCII characters,
+	// or the `key` of an `outcome_unknown` error, which may be longer.
 	IdempotencyKey *IdempotencyKey `json:"Idempotency-Key,omitempty"`
 }
 
 // TxnParams defines parameters for Txn.
 type TxnParams struct {
-	// IdempotencyKey A write with this header is applied once, however often it is sent within ten minutes. Choose 1 to 64 printable
-	// characters of ASCII, or send the `key` of an `outcome_unknown` error, which may be longer.
+	// IdempotencyKey Writes with the same key are deduplicated for ten minutes. Use 1 to 64 printable ASCII characters,
+	// or the `key` of an `outcome_unknown` error, which may be longer.
 	IdempotencyKey *IdempotencyKey `json:"Idempotency-Key,omitempty"`
 }
 
 // WatchParams defines parameters for Watch.
 type WatchParams struct {
-	// Prefix Only the keys that begin with these bytes.
+	// Prefix Include only keys with this prefix.
 	Prefix *Prefix `form:"prefix,omitempty" json:"prefix,omitempty"`
 
-	// Since Begin with the changes after this revision, and not with a snapshot.
+	// Since Start with the changes after this revision instead of a snapshot.
 	Since *Revision `form:"since,omitempty" json:"since,omitempty"`
 
 	// LastEventID Overrides `since`.
 	LastEventID           *string      `json:"Last-Event-ID,omitempty"`
 	UnderstudyConsistency *Consistency `json:"Understudy-Consistency,omitempty"`
 
-	// UnderstudyRevision The lowest revision that a `session` read may show. Send the one of your last answer.
+	// UnderstudyRevision The minimum revision for a `session` read. Send the value from your last response.
 	UnderstudyRevision *LeastRevision `json:"Understudy-Revision,omitempty"`
 }
 
@@ -641,12 +641,12 @@ func WithRequestEditorFn(fn RequestEditorFn) ClientOption {
 // The interface specification for the client above.
 type ClientInterface interface {
 
-	// DeletePrefix Delete all keys with a prefix, at one revision
+	// DeletePrefix Atomically delete all keys with a prefix
 	//
 	// Corresponds with DELETE /v1/maps/{map}/kv (the `DeletePrefix` operationId).
 	DeletePrefix(ctx context.Context, pMap Map, params *DeletePrefixParams, reqEditors ...RequestEditorFn) (*http.Response, error)
 
-	// ListKeys Read a page of keys and values, in the order of the keys
+	// ListKeys List a page of keys and values, in key order
 	//
 	// Corresponds with GET /v1/maps/{map}/kv (the `ListKeys` operationId).
 	ListKeys(ctx context.Context, pMap Map, params *ListKeysParams, reqEditors ...RequestEditorFn) (*http.Response, error)
@@ -656,60 +656,60 @@ type ClientInterface interface {
 	// Corresponds with DELETE /v1/maps/{map}/kv/{key} (the `DeleteKey` operationId).
 	DeleteKey(ctx context.Context, pMap Map, key Key, params *DeleteKeyParams, reqEditors ...RequestEditorFn) (*http.Response, error)
 
-	// GetKey Read the value of a key
+	// GetKey Get a key's value
 	//
 	// Corresponds with GET /v1/maps/{map}/kv/{key} (the `GetKey` operationId).
 	GetKey(ctx context.Context, pMap Map, key Key, params *GetKeyParams, reqEditors ...RequestEditorFn) (*http.Response, error)
 
-	// PutKeyWithBody Set the value of a key
+	// PutKeyWithBody Set a key's value
 	//
 	// Takes any type of body and a specified content type.
 	//
 	// Corresponds with PUT /v1/maps/{map}/kv/{key} (the `PutKey` operationId).
 	PutKeyWithBody(ctx context.Context, pMap Map, key Key, params *PutKeyParams, contentType string, body io.Reader, reqEditors ...RequestEditorFn) (*http.Response, error)
 
-	// GetState Read all keys and values as one object
+	// GetState Get all keys and values as one JSON object
 	//
 	// Corresponds with GET /v1/maps/{map}/state (the `GetState` operationId).
 	GetState(ctx context.Context, pMap Map, params *GetStateParams, reqEditors ...RequestEditorFn) (*http.Response, error)
 
-	// PatchStateWithBody Change several keys at one revision
+	// PatchStateWithBody Atomically update several keys
 	//
 	// Takes any type of body and a specified content type.
 	//
 	// Corresponds with PATCH /v1/maps/{map}/state (the `PatchState` operationId).
 	PatchStateWithBody(ctx context.Context, pMap Map, params *PatchStateParams, contentType string, body io.Reader, reqEditors ...RequestEditorFn) (*http.Response, error)
 
-	// PatchState Change several keys at one revision
+	// PatchState Atomically update several keys
 	//
 	// Takes a body of the `application/json` content type.
 	//
 	// Corresponds with PATCH /v1/maps/{map}/state (the `PatchState` operationId).
 	PatchState(ctx context.Context, pMap Map, params *PatchStateParams, body PatchStateJSONRequestBody, reqEditors ...RequestEditorFn) (*http.Response, error)
 
-	// TxnWithBody Change several keys at one revision, if all conditions hold
+	// TxnWithBody Atomically update several keys if all conditions hold
 	//
 	// Takes any type of body and a specified content type.
 	//
 	// Corresponds with POST /v1/maps/{map}/txn (the `Txn` operationId).
 	TxnWithBody(ctx context.Context, pMap Map, params *TxnParams, contentType string, body io.Reader, reqEditors ...RequestEditorFn) (*http.Response, error)
 
-	// Txn Change several keys at one revision, if all conditions hold
+	// Txn Atomically update several keys if all conditions hold
 	//
 	// Takes a body of the `application/json` content type.
 	//
 	// Corresponds with POST /v1/maps/{map}/txn (the `Txn` operationId).
 	Txn(ctx context.Context, pMap Map, params *TxnParams, body TxnJSONRequestBody, reqEditors ...RequestEditorFn) (*http.Response, error)
 
-	// Watch Follow every change, as server-sent events
+	// Watch Watch for changes, as server-sent events
 	//
-	// The answer does not end. Use a method of the client that returns the body as a stream.
+	// The response is unbounded, so use a client method that streams the body.
 	//
 	// Corresponds with GET /v1/maps/{map}/watch (the `Watch` operationId).
 	Watch(ctx context.Context, pMap Map, params *WatchParams, reqEditors ...RequestEditorFn) (*http.Response, error)
 }
 
-// DeletePrefix Delete all keys with a prefix, at one revision
+// DeletePrefix Atomically delete all keys with a prefix
 //
 // Corresponds with DELETE /v1/maps/{map}/kv (the `DeletePrefix` operationId).
 func (c *Client) DeletePrefix(ctx context.Context, pMap Map, params *DeletePrefixParams, reqEditors ...RequestEditorFn) (*http.Response, error) {
@@ -724,7 +724,7 @@ func (c *Client) DeletePrefix(ctx context.Context, pMap Map, params *DeletePrefi
 	return c.Client.Do(req)
 }
 
-// ListKeys Read a page of keys and values, in the order of the keys
+// ListKeys List a page of keys and values, in key order
 //
 // Corresponds with GET /v1/maps/{map}/kv (the `ListKeys` operationId).
 func (c *Client) ListKeys(ctx context.Context, pMap Map, params *ListKeysParams, reqEditors ...RequestEditorFn) (*http.Response, error) {
@@ -754,7 +754,7 @@ func (c *Client) DeleteKey(ctx context.Context, pMap Map, key Key, params *Delet
 	return c.Client.Do(req)
 }
 
-// GetKey Read the value of a key
+// GetKey Get a key's value
 //
 // Corresponds with GET /v1/maps/{map}/kv/{key} (the `GetKey` operationId).
 func (c *Client) GetKey(ctx context.Context, pMap Map, key Key, params *GetKeyParams, reqEditors ...RequestEditorFn) (*http.Response, error) {
@@ -769,7 +769,7 @@ func (c *Client) GetKey(ctx context.Context, pMap Map, key Key, params *GetKeyPa
 	return c.Client.Do(req)
 }
 
-// PutKeyWithBody Set the value of a key
+// PutKeyWithBody Set a key's value
 //
 // Takes any type of body and a specified content type.
 //
@@ -786,7 +786,7 @@ func (c *Client) PutKeyWithBody(ctx context.Context, pMap Map, key Key, params *
 	return c.Client.Do(req)
 }
 
-// GetState Read all keys and values as one object
+// GetState Get all keys and values as one JSON object
 //
 // Corresponds with GET /v1/maps/{map}/state (the `GetState` operationId).
 func (c *Client) GetState(ctx context.Context, pMap Map, params *GetStateParams, reqEditors ...RequestEditorFn) (*http.Response, error) {
@@ -801,7 +801,7 @@ func (c *Client) GetState(ctx context.Context, pMap Map, params *GetStateParams,
 	return c.Client.Do(req)
 }
 
-// PatchStateWithBody Change several keys at one revision
+// PatchStateWithBody Atomically update several keys
 //
 // Takes any type of body and a specified content type.
 //
@@ -818,7 +818,7 @@ func (c *Client) PatchStateWithBody(ctx context.Context, pMap Map, params *Patch
 	return c.Client.Do(req)
 }
 
-// PatchState Change several keys at one revision
+// PatchState Atomically update several keys
 //
 // Takes a body of the `application/json` content type.
 //
@@ -835,7 +835,7 @@ func (c *Client) PatchState(ctx context.Context, pMap Map, params *PatchStatePar
 	return c.Client.Do(req)
 }
 
-// TxnWithBody Change several keys at one revision, if all conditions hold
+// TxnWithBody Atomically update several keys if all conditions hold
 //
 // Takes any type of body and a specified content type.
 //
@@ -852,7 +852,7 @@ func (c *Client) TxnWithBody(ctx context.Context, pMap Map, params *TxnParams, c
 	return c.Client.Do(req)
 }
 
-// Txn Change several keys at one revision, if all conditions hold
+// Txn Atomically update several keys if all conditions hold
 //
 // Takes a body of the `application/json` content type.
 //
@@ -869,9 +869,9 @@ func (c *Client) Txn(ctx context.Context, pMap Map, params *TxnParams, body TxnJ
 	return c.Client.Do(req)
 }
 
-// Watch Follow every change, as server-sent events
+// Watch Watch for changes, as server-sent events
 //
-// The answer does not end. Use a method of the client that returns the body as a stream.
+// The response is unbounded, so use a client method that streams the body.
 //
 // Corresponds with GET /v1/maps/{map}/watch (the `Watch` operationId).
 func (c *Client) Watch(ctx context.Context, pMap Map, params *WatchParams, reqEditors ...RequestEditorFn) (*http.Response, error) {
@@ -1778,14 +1778,14 @@ func WithBaseURL(baseURL string) ClientOption {
 // ClientWithResponsesInterface is the interface specification for the client with responses above.
 type ClientWithResponsesInterface interface {
 
-	// DeletePrefixWithResponse Delete all keys with a prefix, at one revision
+	// DeletePrefixWithResponse Atomically delete all keys with a prefix
 	//
 	// Returns a wrapper object for the known response body format(s).
 	//
 	// Corresponds with DELETE /v1/maps/{map}/kv (the `DeletePrefix` operationId).
 	DeletePrefixWithResponse(ctx context.Context, pMap Map, params *DeletePrefixParams, reqEditors ...RequestEditorFn) (*DeletePrefixResponse, error)
 
-	// ListKeysWithResponse Read a page of keys and values, in the order of the keys
+	// ListKeysWithResponse List a page of keys and values, in key order
 	//
 	// Returns a wrapper object for the known response body format(s).
 	//
@@ -1799,58 +1799,58 @@ type ClientWithResponsesInterface interface {
 	// Corresponds with DELETE /v1/maps/{map}/kv/{key} (the `DeleteKey` operationId).
 	DeleteKeyWithResponse(ctx context.Context, pMap Map, key Key, params *DeleteKeyParams, reqEditors ...RequestEditorFn) (*DeleteKeyResponse, error)
 
-	// GetKeyWithResponse Read the value of a key
+	// GetKeyWithResponse Get a key's value
 	//
 	// Returns a wrapper object for the known response body format(s).
 	//
 	// Corresponds with GET /v1/maps/{map}/kv/{key} (the `GetKey` operationId).
 	GetKeyWithResponse(ctx context.Context, pMap Map, key Key, params *GetKeyParams, reqEditors ...RequestEditorFn) (*GetKeyResponse, error)
 
-	// PutKeyWithBodyWithResponse Set the value of a key
+	// PutKeyWithBodyWithResponse Set a key's value
 	//
 	// Takes any type of body and a specified content type, and returns a wrapper object for the known response body format(s).
 	//
 	// Corresponds with PUT /v1/maps/{map}/kv/{key} (the `PutKey` operationId).
 	PutKeyWithBodyWithResponse(ctx context.Context, pMap Map, key Key, params *PutKeyParams, contentType string, body io.Reader, reqEditors ...RequestEditorFn) (*PutKeyResponse, error)
 
-	// GetStateWithResponse Read all keys and values as one object
+	// GetStateWithResponse Get all keys and values as one JSON object
 	//
 	// Returns a wrapper object for the known response body format(s).
 	//
 	// Corresponds with GET /v1/maps/{map}/state (the `GetState` operationId).
 	GetStateWithResponse(ctx context.Context, pMap Map, params *GetStateParams, reqEditors ...RequestEditorFn) (*GetStateResponse, error)
 
-	// PatchStateWithBodyWithResponse Change several keys at one revision
+	// PatchStateWithBodyWithResponse Atomically update several keys
 	//
 	// Takes any type of body and a specified content type, and returns a wrapper object for the known response body format(s).
 	//
 	// Corresponds with PATCH /v1/maps/{map}/state (the `PatchState` operationId).
 	PatchStateWithBodyWithResponse(ctx context.Context, pMap Map, params *PatchStateParams, contentType string, body io.Reader, reqEditors ...RequestEditorFn) (*PatchStateResponse, error)
 
-	// PatchStateWithResponse Change several keys at one revision
+	// PatchStateWithResponse Atomically update several keys
 	//
 	// Takes a body of the `application/json` content type, and returns a wrapper object for the known response body format(s).
 	//
 	// Corresponds with PATCH /v1/maps/{map}/state (the `PatchState` operationId).
 	PatchStateWithResponse(ctx context.Context, pMap Map, params *PatchStateParams, body PatchStateJSONRequestBody, reqEditors ...RequestEditorFn) (*PatchStateResponse, error)
 
-	// TxnWithBodyWithResponse Change several keys at one revision, if all conditions hold
+	// TxnWithBodyWithResponse Atomically update several keys if all conditions hold
 	//
 	// Takes any type of body and a specified content type, and returns a wrapper object for the known response body format(s).
 	//
 	// Corresponds with POST /v1/maps/{map}/txn (the `Txn` operationId).
 	TxnWithBodyWithResponse(ctx context.Context, pMap Map, params *TxnParams, contentType string, body io.Reader, reqEditors ...RequestEditorFn) (*TxnResponse, error)
 
-	// TxnWithResponse Change several keys at one revision, if all conditions hold
+	// TxnWithResponse Atomically update several keys if all conditions hold
 	//
 	// Takes a body of the `application/json` content type, and returns a wrapper object for the known response body format(s).
 	//
 	// Corresponds with POST /v1/maps/{map}/txn (the `Txn` operationId).
 	TxnWithResponse(ctx context.Context, pMap Map, params *TxnParams, body TxnJSONRequestBody, reqEditors ...RequestEditorFn) (*TxnResponse, error)
 
-	// WatchWithResponse Follow every change, as server-sent events
+	// WatchWithResponse Watch for changes, as server-sent events
 	//
-	// The answer does not end. Use a method of the client that returns the body as a stream.
+	// The response is unbounded, so use a client method that streams the body.
 	//
 	// Returns a wrapper object for the known response body format(s).
 	//
@@ -2685,7 +2685,7 @@ func (r WatchResponse) ContentType() string {
 	return ""
 }
 
-// DeletePrefixWithResponse Delete all keys with a prefix, at one revision
+// DeletePrefixWithResponse Atomically delete all keys with a prefix
 //
 // Returns a wrapper object for the known response body format(s).
 //
@@ -2698,7 +2698,7 @@ func (c *ClientWithResponses) DeletePrefixWithResponse(ctx context.Context, pMap
 	return ParseDeletePrefixResponse(rsp)
 }
 
-// ListKeysWithResponse Read a page of keys and values, in the order of the keys
+// ListKeysWithResponse List a page of keys and values, in key order
 //
 // Returns a wrapper object for the known response body format(s).
 //
@@ -2724,7 +2724,7 @@ func (c *ClientWithResponses) DeleteKeyWithResponse(ctx context.Context, pMap Ma
 	return ParseDeleteKeyResponse(rsp)
 }
 
-// GetKeyWithResponse Read the value of a key
+// GetKeyWithResponse Get a key's value
 //
 // Returns a wrapper object for the known response body format(s).
 //
@@ -2737,7 +2737,7 @@ func (c *ClientWithResponses) GetKeyWithResponse(ctx context.Context, pMap Map, 
 	return ParseGetKeyResponse(rsp)
 }
 
-// PutKeyWithBodyWithResponse Set the value of a key
+// PutKeyWithBodyWithResponse Set a key's value
 //
 // Takes any type of body and a specified content type, and returns a wrapper object for the known response body format(s).
 //
@@ -2750,7 +2750,7 @@ func (c *ClientWithResponses) PutKeyWithBodyWithResponse(ctx context.Context, pM
 	return ParsePutKeyResponse(rsp)
 }
 
-// GetStateWithResponse Read all keys and values as one object
+// GetStateWithResponse Get all keys and values as one JSON object
 //
 // Returns a wrapper object for the known response body format(s).
 //
@@ -2763,7 +2763,7 @@ func (c *ClientWithResponses) GetStateWithResponse(ctx context.Context, pMap Map
 	return ParseGetStateResponse(rsp)
 }
 
-// PatchStateWithBodyWithResponse Change several keys at one revision
+// PatchStateWithBodyWithResponse Atomically update several keys
 //
 // Takes any type of body and a specified content type, and returns a wrapper object for the known response body format(s).
 //
@@ -2776,7 +2776,7 @@ func (c *ClientWithResponses) PatchStateWithBodyWithResponse(ctx context.Context
 	return ParsePatchStateResponse(rsp)
 }
 
-// PatchStateWithResponse Change several keys at one revision
+// PatchStateWithResponse Atomically update several keys
 //
 // Takes a body of the `application/json` content type, and returns a wrapper object for the known response body format(s).
 //
@@ -2789,7 +2789,7 @@ func (c *ClientWithResponses) PatchStateWithResponse(ctx context.Context, pMap M
 	return ParsePatchStateResponse(rsp)
 }
 
-// TxnWithBodyWithResponse Change several keys at one revision, if all conditions hold
+// TxnWithBodyWithResponse Atomically update several keys if all conditions hold
 //
 // Takes any type of body and a specified content type, and returns a wrapper object for the known response body format(s).
 //
@@ -2802,7 +2802,7 @@ func (c *ClientWithResponses) TxnWithBodyWithResponse(ctx context.Context, pMap 
 	return ParseTxnResponse(rsp)
 }
 
-// TxnWithResponse Change several keys at one revision, if all conditions hold
+// TxnWithResponse Atomically update several keys if all conditions hold
 //
 // Takes a body of the `application/json` content type, and returns a wrapper object for the known response body format(s).
 //
@@ -2815,9 +2815,9 @@ func (c *ClientWithResponses) TxnWithResponse(ctx context.Context, pMap Map, par
 	return ParseTxnResponse(rsp)
 }
 
-// WatchWithResponse Follow every change, as server-sent events
+// WatchWithResponse Watch for changes, as server-sent events
 //
-// The answer does not end. Use a method of the client that returns the body as a stream.
+// The response is unbounded, so use a client method that streams the body.
 //
 // Returns a wrapper object for the known response body format(s).
 //
