@@ -17,7 +17,7 @@ func levelMutants() []mutant.Mutant {
 }
 
 func TestLevelMutants(t *testing.T) {
-	mutanttest.Run(t, levelMutants(), mutant.Trial{Package: "./checkConfigChange", Tests: "Level"}, nil)
+	mutanttest.Run(t, levelMutants(), mutant.Trial{Package: "./registry", Tests: "Level"}, nil)
 }
 
 // levelWaitMutants returns the mutants for the delay before the feature level is raised automatically.

@@ -17,7 +17,7 @@ func rebuildMutants() []mutant.Mutant {
 		mutant.One("all known peers must report", "failover/internal/rebuild/rebuild.go", "if runningDirs[u] {", "if runningDirs[u] || true {"),
 		mutant.One("a different directory does not stand in for a known peer", "failover/internal/rebuild/rebuild.go", "delete(present, name)", "_ = present"),
 		mutant.One("all registered nodes must report", "failover/internal/rebuild/rebuild.go", "for name := range p.reg.Nodes {", "for name := range map[string]bool{} {"),
-		mutant.One("all previously seen nodes must still be running", "failover/internal/rebuild/rebuild.go", `missing[n.Name] = fmt.Sprintf("%s was last heard`, `_ = fmt.Sprintf("%s was last heard`),
+		mutant.One("all previously seen nodes must still be running", "failover/internal/rebuild/rebuild.go", `missing[n.Name] = fmt.Sprintf("%s was last seen`, `_ = fmt.Sprintf("%s was last seen`),
 		mutant.One("a restarted node does not know its peers", "failover/internal/rebuild/rebuild.go", "if !n.IsUnusable() && n.Version() == 0 && (", "if false && ("),
 		mutant.One("a restarted target is a risk even if empty", "failover/internal/rebuild/rebuild.go", "(p.isNextPrimary(n.UUID) || !n.IsEmpty())", "!n.IsEmpty()"),
 		mutant.One("other empty nodes need not know their peers", "failover/internal/rebuild/rebuild.go", "(p.isNextPrimary(n.UUID) || !n.IsEmpty())", "true"),

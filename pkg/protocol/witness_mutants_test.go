@@ -50,7 +50,7 @@ func TestWitnessCloneMutants(t *testing.T) {
 // changes.
 func TestWitnessVoterMutants(t *testing.T) {
 	mutanttest.Run(t, []mutant.Mutant{
-		mutant.One("acquire writes to the log first", witnessRules, "return Step{Action: WriteLog}", "return Step{Action: HandleRead}"),
+		mutant.One("acquire writes to the log first", witnessRules, "return Step{Action: WriteLog}", "return Step{Action: Read}"),
 		mutant.One("acquire requires a log that reaches the entry", witnessRules, " && raft.LastIndex >= o.Index", ""),
 		mutant.One("acquire ends with its term", witnessRules, "raft.Term != r.current.acquireTerm || ", ""),
 		mutant.One("a follower does not acquire", witnessRules, " || raft.Role == Follower", ""),

@@ -159,7 +159,9 @@ func toWireExplanation(cfg protocol.MapConfig, x failover.Explanation) wire.Expl
 		Nodes: []wire.NodePrediction{},
 	}
 	for _, n := range x.Nodes {
-		out.Nodes = append(out.Nodes, wire.NodePrediction{Name: n.Name, InSync: n.InSync, CanBePromoted: n.Promotable, Reason: n.Reason})
+		out.Nodes = append(out.Nodes, wire.NodePrediction{
+			Name: n.Name, InSync: n.InSync, CanBePromoted: n.Promotable, Reason: n.Reason,
+		})
 	}
 	return out
 }

@@ -169,9 +169,9 @@ func TestMaps_CreateAndDrop(t *testing.T) {
 	require.Len(t, f.reg.Maps, 1)
 	require.Equal(t, []protocol.MapID{first.Map}, f.reg.Dropped)
 
-	reevaluate := f.createMap("m00")
-	require.NotEqual(t, first.Map, reevaluate)
-	r := f.reg.Maps[reevaluate]
+	recreated := f.createMap("m00")
+	require.NotEqual(t, first.Map, recreated)
+	r := f.reg.Maps[recreated]
 	require.Greater(t, r.Epoch, first.Epoch, "the epoch must exceed the dropped map's")
 	require.Equal(t, r.Epoch, r.ForcedEpoch, "revisions must not be reused either")
 	require.Equal(t, problem.NoSuchMap, problem.CodeOf(drop(first.Map, "m00")), "decided before it was created again")
@@ -276,7 +276,7 @@ func TestRebuild_RecoversMapUnknownToRegistry(t *testing.T) {
 	require.Equal(t, "orders", f.reg.Maps[77].Name)
 
 	f = newRestoredFixture(t, 0, func(*protocol.NodeReport) {})
-	reevaluate := f.createMap("orders")
+	recreated := f.createMap("orders")
 	f.runCluster(time.Second)
 	for _, n := range f.nodes {
 		n.Maps = slices.Clone(n.Maps)
@@ -285,7 +285,7 @@ func TestRebuild_RecoversMapUnknownToRegistry(t *testing.T) {
 	f.advance(time.Second)
 	f.mustRebuild(RebuildRequest{Reason: "old copy"})
 	require.Equal(t, "orders", f.reg.Maps[77].Name, "the one with the higher epoch")
-	require.Equal(t, fmt.Sprint("orders-", reevaluate), f.reg.Maps[reevaluate].Name)
+	require.Equal(t, fmt.Sprint("orders-", recreated), f.reg.Maps[recreated].Name)
 }
 
 func TestDropMap_WaitsForUnresponsivePrimary(t *testing.T) {
@@ -550,13 +550,13 @@ func BenchmarkTakeover(b *testing.B) {
 				m, now := newLeader(reg, nodes)
 				m.HandleConnClosed("a", incarnation(1), now)
 				applied := 0
-				for reevaluate := true; reevaluate; {
-					reevaluate = false
+				for pending := true; pending; {
+					pending = false
 					for _, e := range m.Effects() {
 						switch {
 						case e.Kind == EffectProbe && e.Node == "a":
 							m.HandleProbeResult("a", e.Probe, ProbeRefused, protocol.NodeReport{}, now)
-							now, reevaluate = now.Add(5*ms), true
+							now, pending = now.Add(5*ms), true
 							m.Tick(now)
 						case e.Kind == EffectProbe:
 							m.HandleProbeResult(e.Node, e.Probe, ProbeResponded, nodes[e.Node[0]-'a'], now)

@@ -106,7 +106,7 @@ func (m *Monitor) AdmitForRestore(
 // admissions returns the commands that register the pending replacements of the maps in targets, if the operator has
 // confirmed that the old nodes are stopped. targets gives the new primary of each map.
 //
-// The primary of any other map may merely be frozen, and the request does not replace it. It therefore keeps its name,
+// The primary of any other map may merely be frozen, and the request does not replace it. It therefore stays registered,
 // unless it is also the old or new primary of a map in targets.
 func (m *Monitor) admissions(targets map[protocol.MapID]string, stopped bool, now time.Time) []*registry.Register {
 	if !stopped {

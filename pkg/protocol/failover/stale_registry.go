@@ -29,7 +29,7 @@ var errStaleRegistry = errors.New("the monitors' registry is stale: a node has s
 	"Start all nodes, then rebuild the registry with understudy cluster recover")
 
 // rejectStaleRegistry is the action of the rule "registry-behind". It performs the next step toward setting the stale
-// flag.
+// marker.
 func (d *decision) rejectStaleRegistry() {
 	f, m := d.facts, d.m
 	d.reject(LogError, f.checkRegistryCurrent())

@@ -89,6 +89,6 @@ func (p *Primary) resume(reason string) {
 	}
 	successor := p.quiesce.successor
 	p.quiesce = quiesce{}
-	p.log(successor, "resumed:  "+reason)
+	p.log(successor, "resumed: "+reason)
 	p.emit(Effect{Kind: EffectResume, Epoch: p.epoch, Peer: successor, Text: reason})
 }

@@ -156,7 +156,7 @@ func TestQuiesce_Resumes(t *testing.T) {
 		for _, e := range s.effects(EffectLog) {
 			reasons = append(reasons, e.Text)
 		}
-		require.Equal(t, []string{"quiesced for switchover", "resumed:  no standby took over within 2s"}, reasons)
+		require.Equal(t, []string{"quiesced for switchover", "resumed: no standby took over within 2s"}, reasons)
 	})
 	t.Run("not when it is deposed", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
