@@ -55,8 +55,8 @@ type inputs struct {
 }
 
 // isConfirmed reports whether a recent read-index round confirmed this node as the primary of its current epoch.
-func (in inputs) isConfirmed(now time.Time) bool {
-	return in.epoch != 0 && in.confirmedEpoch == in.epoch && now.Sub(in.confirmedAt) < maxResponseAge
+func (i inputs) isConfirmed(now time.Time) bool {
+	return i.epoch != 0 && i.confirmedEpoch == i.epoch && now.Sub(i.confirmedAt) < maxResponseAge
 }
 
 // effects is the output of [state.step]. The effects are applied in field order.
