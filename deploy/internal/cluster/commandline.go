@@ -63,8 +63,8 @@ func newProcesses(opts Options, monitors, nodes []string) ([]*process, error) {
 	return all, nil
 }
 
-// confirmMove returns the -moved-from flag if [Options.ConfirmMoves] is set and the named monitor's address has changed. It
-// persists the last two addresses, because a monitor may be stopped before it has recorded the move.
+// confirmMove returns the -moved-from flag if [Options.ConfirmMoves] is set and the named monitor's address has
+// changed. It persists the last two addresses, because a monitor may be stopped before it has recorded the move.
 func (o *Options) confirmMove(name, address string) ([]string, error) {
 	if !o.ConfirmMoves {
 		return nil, nil

@@ -13,7 +13,7 @@ import (
 // maxHeartbeatAge is the maximum age of a healthy node's last heartbeat. It does not apply to asynchronous standbys.
 const maxHeartbeatAge = time.Second
 
-// Diagnose returns the first reason why a cluster is unhealthy, or "" if it is healthy. view is the status reported by
+// Diagnose returns the first reason why a cluster is unhealthy, or "" if it is healthy. status is reported by
 // the leader, and replicas is the replication factor. A cluster is healthy if:
 //   - Every monitor is reachable. If there is a witness, it is reachable too, and either monitor could form a quorum
 //     with it.

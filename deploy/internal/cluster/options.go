@@ -35,8 +35,8 @@ type Options struct {
 	// Dir holds the data directories, the logs (NAME.log) and the sample profile. If empty, a temporary directory is
 	// used. It is created only after the options and ports have been validated, and Close does not remove it.
 	Dir string
-	// ConfirmMoves asserts that Dir may have been used with different ports and that no other process has a clone of its data.
-	// Monitors are then started with -moved-from, and [Cluster.WaitReady] confirms the nodes' new addresses.
+	// ConfirmMoves asserts that Dir may have been used with different ports and that no other process has a clone of its
+	// data. Monitors are then started with -moved-from, and [Cluster.WaitReady] confirms the nodes' new addresses.
 	ConfirmMoves bool
 	// Port is the first monitor's port, from which the others are derived. Zero selects free ports.
 	Port int

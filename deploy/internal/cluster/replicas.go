@@ -57,8 +57,8 @@ func (c *Cluster) commonPosition(ctx context.Context) (common protocol.Position,
 	return common, "", nil
 }
 
-// ConsistentItems reads every in-sync replica of the default map and returns their common contents. If two replicas differ,
-// the error describes the first difference.
+// ConsistentItems reads every in-sync replica of the default map and returns their common contents. If two replicas
+// differ, the error describes the first difference.
 //
 // A write can land between two reads even after all clients have stopped, because an abandoned request stays queued
 // until the monitor or node notices the cancellation. A difference is therefore reported only if the replicas'

@@ -16,8 +16,8 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// Status returns the cluster status from the first monitor that has a leader, or the last response if none does. It fails
-// only if no monitor responds.
+// Status returns the cluster status from the first monitor that has a leader, or the last response if none does. It
+// fails only if no monitor responds.
 func (c *Cluster) Status(ctx context.Context) (status wire.Cluster, err error) {
 	responded := false
 	for _, monitor := range c.MonitorURLs() {

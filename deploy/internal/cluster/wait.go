@@ -15,8 +15,8 @@ const pollInterval = 20 * time.Millisecond
 
 // WaitReady waits until every map has a serving primary and the configured number of in-sync replicas. With a witness,
 // each monitor must also be able to survive the loss of the other. It returns an error describing the unmet condition
-// if ctx is done first, or if a process has exited and will not respawn. With [Options.ConfirmMoves], it also confirms the
-// nodes' new addresses, as an operator would.
+// if ctx is done first, or if a process has exited and will not respawn. With [Options.ConfirmMoves], it also confirms
+// the nodes' new addresses, as an operator would.
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	for {
 		status, err := c.Status(ctx)

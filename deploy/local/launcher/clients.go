@@ -71,7 +71,7 @@ func runClient(ctx context.Context, db *understudy.Client, name string, log zero
 	}
 }
 
-// toggleLease performs one write: it revokes held, or grants a new lease if held is 0. It returns the lease held
+// toggleLease performs one write: it revokes lease, or grants a new one if lease is 0. It returns the lease held
 // afterwards, or 0 on error.
 func toggleLease(ctx context.Context, db *understudy.Client, lease kv.LeaseID) (kv.LeaseID, error) {
 	if lease != 0 {

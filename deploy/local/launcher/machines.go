@@ -37,9 +37,9 @@ func (m *machines) describeObject(objects map[string][]byte) string {
 
 // suggestKills returns commands that kill each machine, once the cluster could survive either loss. It returns them
 // again after a restart changes a PID. processes must be m1, m2, app1 and app2, in that order.
-func (m *machines) suggestKills(view wire.Cluster, processes []cluster.ProcessInfo) string {
+func (m *machines) suggestKills(status wire.Cluster, processes []cluster.ProcessInfo) string {
 	isDown := func(p cluster.ProcessInfo) bool { return p.PID == 0 } // kill -9 0 would kill the user's shell
-	if cluster.Diagnose(view, 2) != "" || slices.ContainsFunc(processes, isDown) {
+	if cluster.Diagnose(status, 2) != "" || slices.ContainsFunc(processes, isDown) {
 		return ""
 	}
 	lines := []string{"either machine may fail now; try one of these, from another terminal:"}

@@ -38,7 +38,7 @@ func TestDescribeObject_ReportsInSyncChanges(t *testing.T) {
 
 func TestSuggestKills_OnlyWhileFaultTolerant(t *testing.T) {
 	both := []string{"app1", "app2"}
-	view := wire.Cluster{
+	status := wire.Cluster{
 		Leader:   "m1",
 		Monitors: []wire.MonitorStatus{{Name: "m1", Reachable: true}, {Name: "m2", Reachable: true}},
 		Maps:     []wire.MapStatus{{Primary: "app1", Serving: true, InSync: both, Members: both, Failover: wire.FailoverStatus{Possible: true}}},
@@ -46,13 +46,13 @@ func TestSuggestKills_OnlyWhileFaultTolerant(t *testing.T) {
 	}
 	processes := []cluster.ProcessInfo{{Name: "m1", PID: 11}, {Name: "m2", PID: 12}, {Name: "app1", PID: 13}, {Name: "app2", PID: 14}}
 	var pair machines
-	require.Contains(t, pair.suggestKills(view, processes),
+	require.Contains(t, pair.suggestKills(status, processes),
 		"\n    kill -9 11 13   # the machine of m1 and app1\n    kill -9 12 14   # the machine of m2 and app2")
-	require.Empty(t, pair.suggestKills(view, processes), "nothing changed")
+	require.Empty(t, pair.suggestKills(status, processes), "nothing changed")
 	processes[1].PID = 0
-	require.Empty(t, pair.suggestKills(view, processes), "m2 exited after the status was read")
-	processes[1].PID, view.Monitors[1].WitnessFault = 15, "m2 is missing from the object"
-	require.Empty(t, pair.suggestKills(view, processes))
-	view.Monitors[1].WitnessFault = ""
-	require.Contains(t, pair.suggestKills(view, processes), "kill -9 15 14 ")
+	require.Empty(t, pair.suggestKills(status, processes), "m2 exited after the status was read")
+	processes[1].PID, status.Monitors[1].WitnessFault = 15, "m2 is missing from the object"
+	require.Empty(t, pair.suggestKills(status, processes))
+	status.Monitors[1].WitnessFault = ""
+	require.Contains(t, pair.suggestKills(status, processes), "kill -9 15 14 ")
 }

@@ -120,12 +120,12 @@ const maxConcurrentCreates = 16
 
 // createMaps creates any of the named maps that do not exist yet.
 func createMaps(ctx context.Context, c *cluster.Cluster, names []string) error {
-	view, err := c.Status(ctx)
+	status, err := c.Status(ctx)
 	if err != nil {
 		return err
 	}
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		return slices.ContainsFunc(view.Maps, func(m wire.MapStatus) bool { return m.Name == name })
+		return slices.ContainsFunc(status.Maps, func(m wire.MapStatus) bool { return m.Name == name })
 	})
 	var wg sync.WaitGroup
 	slots, errs := make(chan struct{}, maxConcurrentCreates), make([]error, len(names))

@@ -206,7 +206,7 @@ func TestPrinter_ShowsRequestsInStatusLine(t *testing.T) {
 }
 
 func TestDescribeCluster_States(t *testing.T) {
-	view := func(change func(m *wire.MapStatus)) wire.Cluster {
+	status := func(change func(m *wire.MapStatus)) wire.Cluster {
 		v := wire.Cluster{Leader: "m1", Maps: []wire.MapStatus{{
 			Primary: "app1", Serving: true, InSync: []string{"app1", "app2"}, Failover: wire.FailoverStatus{Reason: "why"},
 		}}}
@@ -215,15 +215,15 @@ func TestDescribeCluster_States(t *testing.T) {
 		return v
 	}
 	for want, v := range map[string]wire.Cluster{
-		"app1 is the primary; in sync: app1, app2":                                view(func(m *wire.MapStatus) { m.Failover.Possible = true }),
-		"app1 is the primary; in sync: app1, app2; failover is not possible: why": view(func(*wire.MapStatus) {}),
-		"app1 is the primary; in sync: app1; replication factor is 2":             view(func(m *wire.MapStatus) { m.InSync = m.InSync[:1] }),
-		"app1 is the primary but is not serving: why":                             view(func(m *wire.MapStatus) { m.Serving = false }),
-		"no primary: why": view(func(m *wire.MapStatus) { m.Primary = "" }),
+		"app1 is the primary; in sync: app1, app2":                                status(func(m *wire.MapStatus) { m.Failover.Possible = true }),
+		"app1 is the primary; in sync: app1, app2; failover is not possible: why": status(func(*wire.MapStatus) {}),
+		"app1 is the primary; in sync: app1; replication factor is 2":             status(func(m *wire.MapStatus) { m.InSync = m.InSync[:1] }),
+		"app1 is the primary but is not serving: why":                             status(func(m *wire.MapStatus) { m.Serving = false }),
+		"no primary: why": status(func(m *wire.MapStatus) { m.Primary = "" }),
 	} {
 		require.Equal(t, want, describeCluster(v, nil))
 	}
-	several := view(func(m *wire.MapStatus) { m.Name, m.Failover.Possible = "default", true })
+	several := status(func(m *wire.MapStatus) { m.Name, m.Failover.Possible = "default", true })
 	for _, name := range []string{"orders", "users"} {
 		m := several.Maps[0]
 		m.Name = name

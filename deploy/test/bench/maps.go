@@ -22,8 +22,8 @@ const mapsTimeout = 10 * time.Minute
 // warmUpConcurrency is the number of maps warmed up concurrently.
 const warmUpConcurrency = 16
 
-// metricsGCDelay is the delay between reading the CPU times and the kill. It lets the processes garbage-collect the large
-// metrics output for 1,000 maps. The reported CPU times include this delay.
+// metricsGCDelay is the delay between reading the CPU times and the kill. It lets the processes garbage-collect the
+// large metrics output for 1,000 maps. The reported CPU times include this delay.
 const metricsGCDelay = 200 * time.Millisecond
 
 type mapsSettings struct {

@@ -97,7 +97,7 @@ func plotPanel(b *bytes.Buffer, cells []load.Cell) {
 	}
 }
 
-// tickStep returns 1, 2 or 5 times a power of ten, such that five steps cover most.
+// tickStep returns 1, 2 or 5 times a power of ten, such that five steps cover maxValue.
 func tickStep(maxValue float64) float64 {
 	for power := 1.0; ; power *= 10 {
 		for _, step := range []float64{power, 2 * power, 5 * power} {

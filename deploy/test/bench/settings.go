@@ -63,7 +63,7 @@ func parseChoices(name, list string, known ...string) ([]string, error) {
 	return chosen, nil
 }
 
-// parseInts parses a comma-separated list of integers from 1 to most.
+// parseInts parses a comma-separated list of integers from 1 to maxValue.
 func parseInts(name, list string, maxValue int) ([]int, error) {
 	var all []int
 	for s := range strings.SplitSeq(list, ",") {

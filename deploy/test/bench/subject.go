@@ -65,7 +65,7 @@ func (s clusterSpec) binaries(ctx context.Context) (cluster.Binaries, error) {
 	return cluster.BinariesIn(dir), err
 }
 
-// newSubject builds and starts a cluster in dir, passing flags to the monitors. end stops it.
+// newSubject builds and starts a cluster in dir, passing flags to the monitors. cleanup stops it.
 func newSubject(ctx context.Context, dir string, spec clusterSpec, flags ...string) (s subject, cleanup func(), err error) {
 	binaries, err := spec.binaries(ctx)
 	if err != nil {

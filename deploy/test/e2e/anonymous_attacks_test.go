@@ -158,7 +158,7 @@ func (s *anonymousScanner) largeBody() {
 	if conn == nil {
 		return
 	}
-	_, err := io.WriteString(conn, "PUT /v1/kv/stranger HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000000\r\n\r\n")
+	_, err := io.WriteString(conn, "PUT /v1/kv/intruder HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000000\r\n\r\n")
 	for text := make([]byte, 1<<20); err == nil; {
 		_, err = conn.Write(text)
 	}
@@ -180,7 +180,7 @@ func (s *anonymousScanner) slowBytes() {
 	if conn == nil {
 		return
 	}
-	header := "PUT /v1/kv/stranger HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n"
+	header := "PUT /v1/kv/intruder HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n"
 	if mathrand.IntN(2) == 0 {
 		header += "\r\n"
 	}

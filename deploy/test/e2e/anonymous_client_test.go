@@ -118,7 +118,7 @@ var (
 		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-stream/2",
 	}
 	methods           = []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE"}
-	pathSuffixes      = []string{"", "/stranger", "/../v1/kv/stranger"}
+	pathSuffixes      = []string{"", "/intruder", "/../v1/kv/intruder"}
 	rejectionStatuses = []int{
 		http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound, http.StatusMethodNotAllowed,
 		http.StatusExpectationFailed, http.StatusRequestHeaderFieldsTooLarge, http.StatusServiceUnavailable,
@@ -144,7 +144,7 @@ func (s *anonymousScanner) scanPaths() {
 
 // request sends one request. If there is no response, it closes conn and returns false.
 func (s *anonymousScanner) request(conn net.Conn, d apiPath, method, suffix, header string) bool {
-	const body = `{"name":"stranger"}`
+	const body = `{"name":"intruder"}`
 	_, err := fmt.Fprintf(conn, "%s %s HTTP/1.1\r\n%s\r\nContent-Length: %d\r\n\r\n%s", method, d.path+suffix, header, len(body), body)
 	open := d.public || (method == http.MethodOptions && d.path+suffix == "/") // a load balancer's health check
 	if err != nil || !s.checkResponse(conn, "door", method, open) {

@@ -83,14 +83,14 @@ func TestAnonymousAttack_HasNoEffect(t *testing.T) {
 	f.awaitInSync("app1", "app2")
 	library.stop()
 	curls()
-	require.False(t, f.hasKey("app1", "stranger"))
+	require.False(t, f.hasKey("app1", "intruder"))
 	f.requireNoFailedRequests()
 }
 
 // runAnonymousAttack attacks all processes from a new host.
 func (f *fixture) runAnonymousAttack(length time.Duration) (seen attackReport) {
 	f.t.Helper()
-	host, err := f.net.Add("stranger")
+	host, err := f.net.Add("intruder")
 	require.NoError(f.t, err)
 	var targets []string
 	for _, p := range f.Processes() {

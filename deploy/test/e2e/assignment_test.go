@@ -19,17 +19,17 @@ import (
 // fetchAssignment impersonates node to obtain its current assignment from the monitor.
 func (f *fixture) fetchAssignment(node string) string {
 	f.t.Helper()
-	status, beat := f.call(requestTimeout, http.MethodGet, f.URL(node)+wire.PathProbe, "")
-	require.Equal(f.t, http.StatusOK, status, beat)
+	status, body := f.call(requestTimeout, http.MethodGet, f.URL(node)+wire.PathProbe, "")
+	require.Equal(f.t, http.StatusOK, status, body)
 	var hb wire.Heartbeat
-	require.NoError(f.t, json.Unmarshal([]byte(beat), &hb))
+	require.NoError(f.t, json.Unmarshal([]byte(body), &hb))
 	self := access.Peer{Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Incarnation: hb.Incarnation}
 	sender := &heartbeat.Sender{Dial: f.DialAs(self), Monitor: strings.TrimPrefix(f.MonitorURL(), "http://"), Timeout: requestTimeout}
 	defer sender.Close()
-	a, err := sender.Send(f.t.Context(), heartbeat.Message{Beat: []byte(beat), Maps: &hb.NodeReport})
+	assigned, err := sender.Send(f.t.Context(), heartbeat.Message{Beat: []byte(body), Maps: &hb.NodeReport})
 	require.NoError(f.t, err)
-	require.Len(f.t, a.Maps, 1)
-	response, err := json.Marshal(a)
+	require.Len(f.t, assigned.Maps, 1)
+	response, err := json.Marshal(assigned)
 	require.NoError(f.t, err)
 	return string(response)
 }

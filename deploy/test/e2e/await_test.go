@@ -127,7 +127,7 @@ func (f *fixture) awaitStatusLine(text string) {
 	f.await("the status contains: "+text, func() bool { return strings.Contains(f.client("status", "-o", "table").stdout, text) })
 }
 
-// awaitFailoverBlocked waits until failover is blocked for a reason that contains awaited.
+// awaitFailoverBlocked waits until failover is blocked for a reason that contains the given text.
 func (f *fixture) awaitFailoverBlocked(reason string) {
 	f.t.Helper()
 	f.await("failover is blocked by: "+reason, func() bool {

@@ -107,10 +107,10 @@ func TestSecretRotation_FailsNoRequest(t *testing.T) {
 	events.await("with-the-new-line")
 }
 
-// awaitSecretCount waits until every process has loaded n lines of the secret.
+// awaitSecretCount waits until every process has loaded n secrets.
 func (f *fixture) awaitSecretCount(n int) {
 	f.t.Helper()
-	f.await(fmt.Sprintf("all processes have %d lines of the secret", n), func() bool {
+	f.await(fmt.Sprintf("all processes have %d secrets", n), func() bool {
 		status, err := f.Status(f.t.Context())
 		for _, m := range status.Monitors {
 			if m.Encryption == nil || len(m.Encryption.SecretIDs) != n {

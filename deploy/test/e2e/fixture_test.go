@@ -283,9 +283,9 @@ func (f *fixture) call(timeout time.Duration, method, url, body string) (status 
 }
 
 // put writes a key at the given URL and returns the status code.
-func (f *fixture) put(timeout time.Duration, at, key, value string) int {
+func (f *fixture) put(timeout time.Duration, addr, key, value string) int {
 	f.t.Helper()
-	status, _ := f.call(timeout, http.MethodPut, at+"/v1/kv/"+key, value)
+	status, _ := f.call(timeout, http.MethodPut, addr+"/v1/kv/"+key, value)
 	return status
 }
 

@@ -78,7 +78,8 @@ func (f *fixture) partitionPeers() {
 	f.setPeers(bothWays)
 }
 
-// healPeers undoes partitionPeers. Data buffered in a forwarder is lost, as in an outage that outlasts the network's buffers.
+// healPeers undoes partitionPeers. Data buffered in a forwarder is lost, as in an outage that outlasts the network's
+// buffers.
 func (f *fixture) healPeers() {
 	if f.net != nil {
 		f.linkPeers(netns.Link{})

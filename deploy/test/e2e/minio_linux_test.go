@@ -128,12 +128,12 @@ func (f *fixture) requireBucketRejected(url string) {
 }
 
 // statusAt returns a monitor's cluster status, or the zero value if it does not respond.
-func (f *fixture) statusAt(monitor string) (view wire.Cluster) {
+func (f *fixture) statusAt(monitor string) (clusterStatus wire.Cluster) {
 	f.t.Helper()
 	if status, body := f.call(requestTimeout, http.MethodGet, f.URL(monitor)+wire.PathCluster, ""); status == http.StatusOK {
-		require.NoError(f.t, json.Unmarshal([]byte(body), &view))
+		require.NoError(f.t, json.Unmarshal([]byte(body), &clusterStatus))
 	}
-	return view
+	return clusterStatus
 }
 
 // loseMachine kills a host's monitor and node, and restarts them after the other host has taken over. No request to the

@@ -192,7 +192,7 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 	f.ledger.Check(items)
 	require.Empty(t, f.ledger.Violations())
 	for _, seen := range f.observer.Violations() {
-		require.Regexp(t, "the registry (was of cluster|went back)", seen, "only the rebuild itself may be reported")
+		require.Regexp(t, "the registry (changed from cluster|regressed)", seen, "only the rebuild itself may be reported")
 	}
 	require.Greater(t, int(f.mapStatus().Epoch), 1001, "no epoch is used twice")
 

@@ -85,12 +85,12 @@ func newIssuer(t *testing.T, file string) *issuer {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
-	a := &issuer{key, &x509.Certificate{
+	ca := &issuer{key, &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "Example CA"}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	}}
-	a.write(t, a.cert, key, file)
-	return a
+	ca.write(t, ca.cert, key, file)
+	return ca
 }
 
 // issue writes a new certificate and key for localhost.

@@ -84,8 +84,8 @@ func (f *fixture) writeCounter(c *staleReadChecker, n int) {
 }
 
 // send sends a request on a persistent connection. The status is 0 if there was no response.
-func (c *staleReadChecker) send(method, at, key, value string) (status int, body string) {
-	req, err := http.NewRequestWithContext(context.Background(), method, at+"/v1/kv/"+key, strings.NewReader(value))
+func (c *staleReadChecker) send(method, addr, key, value string) (status int, body string) {
+	req, err := http.NewRequestWithContext(context.Background(), method, addr+"/v1/kv/"+key, strings.NewReader(value))
 	if err != nil {
 		return 0, err.Error()
 	}

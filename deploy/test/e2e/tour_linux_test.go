@@ -135,8 +135,8 @@ func entries(t *testing.T) (names []string) {
 	return names
 }
 
-// volatilePattern matches the parts of the output that may differ from README.md. Quoted text and ", 0 failed" must match
-// exactly.
+// volatilePattern matches the parts of the output that may differ from README.md. Quoted text and ", 0 failed" must
+// match exactly.
 var volatilePattern = regexp.MustCompile(`"[^"]*"|, 0 failed|…|\b\d[\d.:]*(?:,\d{3})*|  +`)
 
 // outputPattern converts expected output to a regular expression. Numbers and column padding may vary, and "…"
@@ -283,7 +283,7 @@ func (s shell) run(t *testing.T, command string) string {
 	}
 }
 
-// check runs command once and compares its output with prints.
+// check runs command once and compares its output with wantOutput.
 func (s shell) check(t *testing.T, command, wantOutput string) {
 	t.Helper()
 	out := delayed.ReplaceAllString(s.run(t, command), "")

@@ -141,8 +141,8 @@ func (l *lan) write(ctx context.Context, transport *http.Transport) error {
 	return nil
 }
 
-// requireNoFailures runs requests continuously before, during and after the moves. A move is guaranteed to fail no request
-// only if no process stalls, so failures during a stall are merely logged.
+// requireNoFailures runs requests continuously before, during and after the moves. A move is guaranteed to fail no
+// request only if no process stalls, so failures during a stall are merely logged.
 func (l *lan) requireNoFailures(requests []func() error, moves ...func(primary string)) {
 	l.t.Helper()
 	for _, transport := range []*http.Transport{{TLSClientConfig: l.tls}, {TLSClientConfig: l.tls, DisableKeepAlives: true}} {

@@ -197,11 +197,11 @@ func TestWebUI_RespectsPermissions(t *testing.T) {
 	f := startSerialCluster(t, encrypted)
 	require.NoError(t, f.CreateMap(t.Context(), "orders"))
 	b := openTab(t, "about:blank") // shared by all users, each at a different process
-	login := func(at, user string, perm ...string) {
+	login := func(addr, user string, perm ...string) {
 		t.Helper()
 		o := f.client(append([]string{"user", "add", user, "--can"}, perm...)...)
 		require.Zero(t, o.code, o.stderr)
-		b.show(strings.Replace(at, "http://", "https://"+user+":"+strings.TrimSpace(o.stdout)+"@", 1))
+		b.show(strings.Replace(addr, "http://", "https://"+user+":"+strings.TrimSpace(o.stdout)+"@", 1))
 		b.await("#summary", "no acknowledged write would be lost")
 	}
 	buttons := func() int { return run[int](b, "document.querySelectorAll('td button').length") }

@@ -23,10 +23,10 @@ func switchoverDelays() (moments []time.Duration) {
 // A node crashes during a switchover. There must be exactly one primary, and no request may fail.
 func TestSwitchover_SurvivesNodeCrash(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, victim := range []string{"app1", "app2"} {
 		for _, after := range switchoverDelays() {
-			try(victim+" after "+after.String(), func(t *testing.T) {
+			run(victim+" after "+after.String(), func(t *testing.T) {
 				withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 					c.setHighLatency()
 					l := c.startStrictLoad()
@@ -57,9 +57,9 @@ func (c *cluster) adminAsync(path, body string) <-chan response {
 // primary when the monitor returns.
 func TestSwitchover_SurvivesMonitorCrash(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, after := range switchoverDelays() {
-		try(after.String(), func(t *testing.T) {
+		run(after.String(), func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				lib := c.library()
 				defer lib.Close()
@@ -123,10 +123,10 @@ func TestAdminRequest_ConflictHasOneWinner(t *testing.T) {
 func TestMaintenance_RacesWithPrimaryCrash(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, after := range []time.Duration{0, time.Millisecond, 10 * time.Millisecond, 30 * time.Millisecond, 60 * time.Millisecond, time.Second} {
 		for _, first := range []string{"maintenance", "death"} {
-			try(first+" first by "+after.String(), func(t *testing.T) {
+			run(first+" first by "+after.String(), func(t *testing.T) {
 				withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 					c.setHighLatency()
 					primary, standby := c.roles()

@@ -44,13 +44,13 @@ func TestGeneratedClient_SurvivesFailover(t *testing.T) {
 		}
 		const rounds = 10
 		halfway, ended := make(chan struct{}, 2), make(chan error, 2)
-		for _, at := range []string{monitorAddress, address(standby)} {
-			api, err := apiclient.NewClientWithResponses("http://"+at, apiclient.WithHTTPClient(c.http.http))
+		for _, addr := range []string{monitorAddress, address(standby)} {
+			api, err := apiclient.NewClientWithResponses("http://"+addr, apiclient.WithHTTPClient(c.http.http))
 			require.NoError(t, err)
 			go func() {
 				var err error
 				for i := 0; i < rounds && err == nil; i++ {
-					err = useGeneratedClient(t.Context(), api, at+"/", i)
+					err = useGeneratedClient(t.Context(), api, addr+"/", i)
 					if i == 2 {
 						halfway <- struct{}{}
 					}

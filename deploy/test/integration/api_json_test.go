@@ -106,15 +106,15 @@ func TestMaps_AreListedInConsistentOrder(t *testing.T) {
 			}
 			require.Equal(t, want, names, what)
 		}
-		events := func(at string) {
+		events := func(addr string) {
 			var names []string
-			for line := range strings.Lines(string(c.stream(at+wire.PathEvents, time.Second))) {
+			for line := range strings.Lines(string(c.stream(addr+wire.PathEvents, time.Second))) {
 				var e wire.PrimaryEvent
 				if json.Unmarshal([]byte(strings.TrimPrefix(line, "data:")), &e) == nil && e.Address != "" {
 					names = append(names, e.MapName)
 				}
 			}
-			require.Equal(t, want, names, "the events of %s", at)
+			require.Equal(t, want, names, "the events of %s", addr)
 		}
 		checkLists := func(url string) {
 			var got struct {

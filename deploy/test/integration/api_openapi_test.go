@@ -306,10 +306,10 @@ func (f *openAPIFixture) useMaps() {
 
 func (f *openAPIFixture) useChecks() {
 	primary, standby := f.roles()
-	for _, at := range []string{monitorAddress, address(primary), address(standby)} {
-		require.Equal(f.t, openAPIFile(), f.expect(200, "GET", at+httpapi.PathOpenAPI, "").body)
+	for _, addr := range []string{monitorAddress, address(primary), address(standby)} {
+		require.Equal(f.t, openAPIFile(), f.expect(200, "GET", addr+httpapi.PathOpenAPI, "").body)
 		for _, path := range []string{"/health", "/livez", "/readyz"} {
-			f.expect(200, "GET", at+path, "")
+			f.expect(200, "GET", addr+path, "")
 		}
 	}
 	for i, node := range []string{primary, standby, standby, standby} {

@@ -58,7 +58,7 @@ func (c *cluster) waitAsyncCaughtUp(name string) {
 		time.Sleep(200 * time.Millisecond)
 		n := c.nodeStatus(name)
 		return n.State == protocol.StateAsync && len(n.Maps) == len(c.allMaps()) &&
-			!slices.ContainsFunc(n.Maps, func(g wire.NodeMapStatus) bool { return g.LagRecords > 0 || g.Upstream == "" })
+			!slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.LagRecords > 0 || m.Upstream == "" })
 	})
 }
 
@@ -148,15 +148,15 @@ func TestAsyncStandby_ReportsLag(t *testing.T) {
 			require.Less(t, c.timedPut("/v1/kv/k", strings.Repeat("x", 10_000)), wanLink.Delay)
 			time.Sleep(time.Second)
 		}
-		g := c.nodeStatus(asyncName).Maps[0]
-		require.InDelta(t, 40_000, g.ReplicaLagMS, 300)
-		require.InEpsilon(t, 400_000, g.LagBytes, 0.05)
-		require.Contains(t, c.problems(), "the asynchronous standby far is behind in map default: "+g.LagText())
+		m := c.nodeStatus(asyncName).Maps[0]
+		require.InDelta(t, 40_000, m.ReplicaLagMS, 300)
+		require.InEpsilon(t, 400_000, m.LagBytes, 0.05)
+		require.Contains(t, c.problems(), "the asynchronous standby far is behind in map default: "+m.LagText())
 		require.Regexp(t, `understudy_replication_lag_seconds\{map="default",node="far"\} (39|40)`, string(c.http.send(http.MethodGet, monitorAddress+"/metrics", "").body))
 		c.reconnect(asyncName)
 		c.waitAsyncCaughtUp(asyncName)
-		g = c.nodeStatus(asyncName).Maps[0]
-		require.Zero(t, g.ReplicaLagMS+g.LagBytes)
+		m = c.nodeStatus(asyncName).Maps[0]
+		require.Zero(t, m.ReplicaLagMS+m.LagBytes)
 	})
 }
 

@@ -121,14 +121,14 @@ func TestBackup_ReaderIsLimitedToItsMap(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		ann := c.addUser(wire.UserRequest{Name: "ann", Permission: "read", Map: "orders"})
-		check := func(at string) {
-			got := ann.ask(http.MethodGet, at+wire.PathMapBackup+"/orders", "")
-			require.Contains(t, string(got.body), `"name":"orders"`, at)
+		check := func(addr string) {
+			got := ann.request(http.MethodGet, addr+wire.PathMapBackup+"/orders", "")
+			require.Contains(t, string(got.body), `"name":"orders"`, addr)
 			require.NotRegexp(t, "ann|passwords|settings|default|record", string(got.body))
 			for _, path := range []string{"", "/maps/default", "/maps/none"} {
-				require.Equal(t, problem.Forbidden, ann.ask(http.MethodGet, at+wire.PathBackup+path, "").code(), path)
+				require.Equal(t, problem.Forbidden, ann.request(http.MethodGet, addr+wire.PathBackup+path, "").code(), path)
 			}
-			require.Equal(t, problem.Forbidden, ann.ask(http.MethodPut, at+wire.PathBackup, "").code())
+			require.Equal(t, problem.Forbidden, ann.request(http.MethodPut, addr+wire.PathBackup, "").code())
 		}
 		check(monitorAddress)
 		check(address("app1"))

@@ -156,8 +156,8 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 			require.Empty(t, bc.state("default"))
 			_, err := bc.lib.Map(t.Context(), "locks")
 			require.ErrorIs(t, err, understudy.ErrNoSuchMap)
-			for _, at := range []string{monitorAddress, address("app1")} {
-				require.Equal(t, problem.NoSuchMap, c.http.send(http.MethodPut, at+"/v1/maps/locks/kv/x", "").code())
+			for _, addr := range []string{monitorAddress, address("app1")} {
+				require.Equal(t, problem.NoSuchMap, c.http.send(http.MethodPut, addr+"/v1/maps/locks/kv/x", "").code())
 			}
 		})
 		bc.restore(file, backup.Target{})

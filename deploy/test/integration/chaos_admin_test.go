@@ -109,12 +109,12 @@ func (c *chaos) readdMonitors() {
 	c.t.Helper()
 	for _, name := range c.monitorNames() {
 		c.eventually(name+" is a voter", func() bool {
-			view := c.http.cluster()
-			if slices.ContainsFunc(view.Monitors, func(m wire.MonitorStatus) bool { return m.Name == name }) {
+			status := c.http.cluster()
+			if slices.ContainsFunc(status.Monitors, func(m wire.MonitorStatus) bool { return m.Name == name }) {
 				return true
 			}
-			if view.Leader != "" {
-				c.http.send(http.MethodPost, monitorAt(view.Leader)+wire.PathMonitors, c.addMonitorBody(name))
+			if status.Leader != "" {
+				c.http.send(http.MethodPost, monitorAt(status.Leader)+wire.PathMonitors, c.addMonitorBody(name))
 			}
 			return false
 		})
@@ -191,36 +191,36 @@ func (c *chaos) resetAdminState() {
 func (c *chaos) rejoin() {
 	c.t.Helper()
 	for _, name := range c.nodeNames() {
-		entry, known := c.leaderNodeStatus(name)
-		if known && !entry.Removed {
+		entry, ok := c.leaderNodeStatus(name)
+		if ok && !entry.Removed {
 			continue
 		}
-		if known {
+		if ok {
 			c.eventually(name+" has left the map", func() bool {
 				m := c.mapStatus()
 				return m.Version > 0 && !slices.Contains(slices.Concat(m.Members, m.InSync, []string{m.Primary}), name)
 			})
 		}
 		c.crash(name)
-		for host, s := range c.extraNodes { // the node may be registered through its clone
-			if s.original == name && s.running() {
+		for host, extra := range c.extraNodes { // the node may be registered through its clone
+			if extra.original == name && extra.running() {
 				c.crashExtraNode(host)
 			}
 		}
-		c.eventually(name+" is unregistered or has rejoined", func() bool { entry, known := c.leaderNodeStatus(name); return !known || !entry.Removed })
+		c.eventually(name+" is unregistered or has rejoined", func() bool { entry, ok := c.leaderNodeStatus(name); return !ok || !entry.Removed })
 		c.wipe(name)
 		c.start(name)
 	}
 }
 
 // leaderNodeStatus returns a node's status according to the leader, retrying until there is a leader.
-func (c *chaos) leaderNodeStatus(name string) (n wire.NodeStatus, known bool) {
+func (c *chaos) leaderNodeStatus(name string) (n wire.NodeStatus, ok bool) {
 	c.t.Helper()
-	var view wire.Cluster
-	c.eventually("a leader", func() bool { view = c.http.cluster(); return view.Leader != "" })
-	i := slices.IndexFunc(view.Nodes, func(n wire.NodeStatus) bool { return n.Name == name })
+	var status wire.Cluster
+	c.eventually("a leader", func() bool { status = c.http.cluster(); return status.Leader != "" })
+	i := slices.IndexFunc(status.Nodes, func(n wire.NodeStatus) bool { return n.Name == name })
 	if i < 0 {
 		return n, false
 	}
-	return view.Nodes[i], true
+	return status.Nodes[i], true
 }

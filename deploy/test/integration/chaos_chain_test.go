@@ -23,18 +23,18 @@ func withChainTopology(o clusterOptions) clusterOptions {
 func (c *cluster) waitChained() {
 	c.t.Helper()
 	c.eventually("the chain forms", func() bool {
-		view, relayed := c.http.cluster(), 0
-		if len(view.Maps) != 1 {
+		status, relayed := c.http.cluster(), 0
+		if len(status.Maps) != 1 {
 			return false
 		}
-		for _, n := range view.Nodes {
-			for _, g := range n.Maps {
-				if g.Upstream != "" && g.Upstream != view.Maps[0].Primary {
+		for _, n := range status.Nodes {
+			for _, m := range n.Maps {
+				if m.Upstream != "" && m.Upstream != status.Maps[0].Primary {
 					relayed++
 				}
 			}
 		}
-		return relayed == len(view.Maps[0].InSync)-2
+		return relayed == len(status.Maps[0].InSync)-2
 	})
 }
 

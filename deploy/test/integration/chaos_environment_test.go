@@ -74,7 +74,7 @@ func (c *chaos) cloneDirectory() {
 		return
 	}
 	original := c.randomNode()
-	c.startClone(original, c.oneOf(original, "stranger"), c.newHost())
+	c.startClone(original, c.oneOf(original, "impostor"), c.newHost())
 	if c.rng.IntN(2) == 0 {
 		time.Sleep(time.Duration(c.rng.Int64N(int64(time.Second))))
 		if primary := c.mapStatus().Primary; slices.Contains(c.nodeNames(), primary) && c.nodes[primary].running() {
@@ -373,15 +373,15 @@ func (c *chaos) removeClones() {
 	c.resetAdminState()
 }
 
-// isRegistered reports whether a clone is registered as a separate node. That happens if the clone has a different name and
-// the original has since changed its data directory.
+// isRegistered reports whether a clone is registered as a separate node. That happens if the clone has a different name
+// and the original has since changed its data directory.
 func (c *chaos) isRegistered(extra *extraNode) bool {
-	_, known := c.leaderNodeStatus(extra.name)
-	return known && extra.name != extra.original
+	_, ok := c.leaderNodeStatus(extra.name)
+	return ok && extra.name != extra.original
 }
 
-// runOnDirectories runs a node on both of its data directories or on just one. While both run, the registered one may lock out
-// the one that has the authoritative data.
+// runOnDirectories runs a node on both of its data directories or on just one. While both run, the registered one may
+// lock out the one that has the authoritative data.
 func (c *chaos) runOnDirectories(extra *extraNode, host string, mode int) {
 	const original, copied = 1, 2
 	switch {

@@ -38,9 +38,9 @@ type pollers struct {
 
 func (c *chaos) startPollers() *pollers {
 	ctx, cancel := context.WithCancel(context.Background())
-	a := &pollers{cancel: cancel, serving: map[protocol.Epoch]string{}}
+	p := &pollers{cancel: cancel, serving: map[protocol.Epoch]string{}}
 	repeat := func(send func()) {
-		a.wg.Go(func() {
+		p.wg.Go(func() {
 			for ctx.Err() == nil {
 				send()
 				time.Sleep(100 * time.Millisecond)
@@ -51,18 +51,18 @@ func (c *chaos) startPollers() *pollers {
 		repeat(func() { c.http.get(address(name), sharedPrefix+"0") })
 		repeat(func() { c.recordServing(name) })
 	}
-	monitors, copies := c.monitorNames(), c.replicationFactor() // the pollers must not read state that faults modify
+	monitors, replicas := c.monitorNames(), c.replicationFactor() // the pollers must not read state that faults modify
 	for _, name := range monitors {
 		repeat(func() { c.http.get(monitorAt(name), sharedPrefix+"0") })
-		repeat(func() { c.checkWebUI(name, copies) })
+		repeat(func() { c.checkWebUI(name, replicas) })
 	}
 	bulk, n := strings.Repeat("x", segmentBytes/8), 0
 	repeat(func() { // forces journal trimming and fills the disks
 		n++
 		c.put(monitorAt(monitors[n%len(monitors)]), fmt.Sprint("bulk-", n), bulk)
 	})
-	c.t.Cleanup(a.stop)
-	return a
+	c.t.Cleanup(p.stop)
+	return p
 }
 
 func (p *pollers) stop() {
@@ -78,10 +78,10 @@ func (c *chaos) recordServing(name string) {
 	}
 	epoch := hb.Maps[0].Epoch
 	c.pollers.mu.Lock()
-	other, known := c.pollers.serving[epoch]
+	other, ok := c.pollers.serving[epoch]
 	c.pollers.serving[epoch] = name
 	c.pollers.mu.Unlock()
-	if known && other != name {
+	if ok && other != name {
 		c.fail("%s serves in epoch %d, already served by %s", name, epoch, other)
 	}
 }
@@ -98,10 +98,10 @@ func (c *chaos) fail(format string, args ...any) {
 func (c *chaos) checkRecovery() {
 	c.t.Helper()
 	start := time.Now()
-	var g []string
+	var prevInSync []string
 	c.eventually("the primary serves", func() bool {
 		m := c.mapStatus()
-		g = m.InSync
+		prevInSync = m.InSync
 		return m.Serving
 	})
 	settled := time.Now()
@@ -111,7 +111,7 @@ func (c *chaos) checkRecovery() {
 	time.Sleep(drainTimeout)
 	overdue := c.http.pendingBefore(settled)
 	inSync := c.mapStatus().InSync
-	inSync = slices.DeleteFunc(inSync, func(name string) bool { return !slices.Contains(g, name) })
+	inSync = slices.DeleteFunc(inSync, func(name string) bool { return !slices.Contains(prevInSync, name) })
 	for _, p := range overdue {
 		host, _, _ := strings.Cut(p.url, ":")
 		if slices.Contains(inSync, host) || slices.Contains(c.monitorNames(), host) {
@@ -137,28 +137,28 @@ func (c *chaos) checkAllRespond(inSync []string) {
 		c.checkRead(address(name), key+c.monitorNames()[0], inSync)
 	}
 	time.Sleep(fastRequestLimit)
-	for _, w := range c.observers {
-		if !w.hasSeen(key+c.monitorNames()[0]) && w.keepOpen {
-			c.fail("watch at %s did not deliver %s", w.position(), key+c.monitorNames()[0])
+	for _, obs := range c.observers {
+		if !obs.hasSeen(key+c.monitorNames()[0]) && obs.keepOpen {
+			c.fail("watch at %s did not deliver %s", obs.position(), key+c.monitorNames()[0])
 		}
 	}
 }
 
 // checkRead checks that key can be read promptly. It tolerates a standby that redirects to the primary while switching
 // upstreams, and a node that has since left the in-sync set.
-func (c *chaos) checkRead(at, key string, inSync []string) {
+func (c *chaos) checkRead(addr, key string, inSync []string) {
 	start := time.Now()
-	resp := c.http.get(at, key)
+	resp := c.http.get(addr, key)
 	for resp.code() == problem.NotPrimary && time.Since(start) < fastRequestLimit {
 		time.Sleep(pollInterval)
-		resp = c.http.get(at, key)
+		resp = c.http.get(addr, key)
 	}
 	elapsed := time.Since(start)
-	if host, _, _ := strings.Cut(at, ":"); slices.Contains(inSync, host) && !slices.Contains(c.mapStatus().InSync, host) {
+	if host, _, _ := strings.Cut(addr, ":"); slices.Contains(inSync, host) && !slices.Contains(c.mapStatus().InSync, host) {
 		return
 	}
 	if resp.code() != "" || string(resp.body) != "v" || elapsed > fastRequestLimit {
-		c.fail("read at %s returned %q after %s", at, resp.code(), elapsed)
+		c.fail("read at %s returned %q after %s", addr, resp.code(), elapsed)
 	}
 }
 
@@ -167,7 +167,7 @@ func (c *chaos) checkStatuses() {
 	c.t.Helper()
 	diff := ""
 	for start := time.Now(); time.Since(start) < recoveryTimeout; time.Sleep(pollInterval) {
-		diff = c.difference(c.http.cluster())
+		diff = c.statusMismatch(c.http.cluster())
 		if diff == "" {
 			return
 		}
@@ -175,16 +175,16 @@ func (c *chaos) checkStatuses() {
 	c.fail("statuses differ after recovery: %s", diff)
 }
 
-// difference describes the first process whose map state differs from the leader's, or returns "".
-func (c *chaos) difference(leaderStatus wire.Cluster) string {
+// statusMismatch describes the first process whose map state differs from the leader's, or returns "".
+func (c *chaos) statusMismatch(leaderStatus wire.Cluster) string {
 	if len(leaderStatus.Maps) != 1 {
 		return "there is no leader"
 	}
 	want := leaderStatus.Maps[0]
 	for _, name := range c.monitorNames() {
-		view := c.http.clusterAt(monitorAt(name))
-		if view.Leader != leaderStatus.Leader || view.Cluster != leaderStatus.Cluster || !reflect.DeepEqual(view.Settings, leaderStatus.Settings) || !reflect.DeepEqual(view.Maps, leaderStatus.Maps) {
-			return fmt.Sprintf("%s reports %+v with leader %s, but the leader reports %+v with leader %s", name, view.Maps, view.Leader, leaderStatus.Maps, leaderStatus.Leader)
+		status := c.http.clusterAt(monitorAt(name))
+		if status.Leader != leaderStatus.Leader || status.Cluster != leaderStatus.Cluster || !reflect.DeepEqual(status.Settings, leaderStatus.Settings) || !reflect.DeepEqual(status.Maps, leaderStatus.Maps) {
+			return fmt.Sprintf("%s reports %+v with leader %s, but the leader reports %+v with leader %s", name, status.Maps, status.Leader, leaderStatus.Maps, leaderStatus.Leader)
 		}
 	}
 	for _, name := range c.nodeNames() {
@@ -223,10 +223,10 @@ func (c *chaos) checkChange(e registry.HistoryEvent, isRepeat bool) {
 	if isRepeat {
 		c.fail("duplicate history event for epoch %d: %s", e.Epoch, e.Detail)
 	}
-	if primary, known := c.pollers.serving[e.Epoch]; known && primary != e.Node {
+	if primary, ok := c.pollers.serving[e.Epoch]; ok && primary != e.Node {
 		c.fail("%s served in epoch %d, but the history reports: %s", primary, e.Epoch, e.Detail)
 	}
-	if primary, known := c.pollers.serving[e.Epoch-1]; known && !strings.Contains(e.Detail, " from "+primary+" ") {
+	if primary, ok := c.pollers.serving[e.Epoch-1]; ok && !strings.Contains(e.Detail, " from "+primary+" ") {
 		c.fail("%s served in epoch %d, but the next epoch's event reports: %s", primary, e.Epoch-1, e.Detail)
 	}
 }

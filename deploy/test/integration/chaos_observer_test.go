@@ -38,22 +38,22 @@ type clusterObserver struct {
 // startObservers starts a stationary observer on every monitor, and one that rotates among the nodes.
 func (c *chaos) startObservers() []*clusterObserver {
 	var all []*clusterObserver
-	begin := func(keepOpen bool, at ...string) {
-		w := &clusterObserver{chaos: c, addrs: at, keepOpen: keepOpen, seen: map[string]bool{}}
+	startObserver := func(keepOpen bool, addrs ...string) {
+		obs := &clusterObserver{chaos: c, addrs: addrs, keepOpen: keepOpen, seen: map[string]bool{}}
 		ctx, cancel := context.WithCancel(context.Background())
-		w.cancel = cancel
-		w.wg.Go(func() { w.follow(ctx) })
-		c.t.Cleanup(w.stop)
-		all = append(all, w)
+		obs.cancel = cancel
+		obs.wg.Go(func() { obs.follow(ctx) })
+		c.t.Cleanup(obs.stop)
+		all = append(all, obs)
 	}
 	for _, name := range c.monitorNames() {
-		begin(true, monitorAt(name))
+		startObserver(true, monitorAt(name))
 	}
 	var nodes []string
 	for _, name := range c.nodeNames() {
 		nodes = append(nodes, address(name))
 	}
-	begin(false, nodes...)
+	startObserver(false, nodes...)
 	return all
 }
 
@@ -87,14 +87,14 @@ func (o *clusterObserver) follow(ctx context.Context) {
 	}
 }
 
-func (o *clusterObserver) stream(ctx context.Context, at string) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+o.chaos.http.resolve(at)+wire.PathWatch+"?prefix="+observedPrefix, nil)
+func (o *clusterObserver) stream(ctx context.Context, addr string) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+o.chaos.http.resolve(addr)+wire.PathWatch+"?prefix="+observedPrefix, nil)
 	if err != nil {
 		o.chaos.fail("create watch request: %v", err)
 		return
 	}
 	o.mu.Lock()
-	o.currentAddr = at
+	o.currentAddr = addr
 	if o.lastEventID != "" {
 		req.Header.Set(web.HeaderLastEventID, o.lastEventID)
 	}
@@ -106,43 +106,43 @@ func (o *clusterObserver) stream(ctx context.Context, at string) {
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK {
 		body, _ := io.ReadAll(res.Body) // an unreadable body yields no code
-		o.rejected(at, web.ParseError(res.StatusCode, res.Header, body).Code, string(body))
+		o.handleRejection(addr, web.ParseError(res.StatusCode, res.Header, body).Code, string(body))
 		return
 	}
-	for in := web.NewEventReader(res.Body, 64<<20); ; {
-		e, err := in.Next()
+	for events := web.NewEventReader(res.Body, 64<<20); ; {
+		e, err := events.Next()
 		if err != nil {
 			return
 		}
-		o.handleEvent(at, e)
+		o.handleEvent(addr, e)
 	}
 }
 
-// rejected handles a terminated watch. Its last revision may have been compacted, but must not be unknown to the
+// handleRejection handles a terminated watch. Its last revision may have been compacted, but must not be unknown to the
 // replica, which would indicate a lost write.
-func (o *clusterObserver) rejected(at string, code problem.Code, body string) {
+func (o *clusterObserver) handleRejection(addr string, code problem.Code, body string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if code == problem.Compacted {
-		o.chaos.logs.logAction("a watch at " + at + " was compacted and restarts")
+		o.chaos.logs.logAction("a watch at " + addr + " was compacted and restarts")
 		o.lastEventID = ""
 	}
 	if code == problem.BadRequest {
-		o.chaos.fail("watch at %s after %q was rejected: %s", at, o.lastEventID, body)
+		o.chaos.fail("watch at %s after %q was rejected: %s", addr, o.lastEventID, body)
 		o.lastEventID = ""
 	}
 }
 
-func (o *clusterObserver) handleEvent(at string, e web.Event) {
+func (o *clusterObserver) handleEvent(addr string, e web.Event) {
 	switch e.Name {
 	case wire.EventSnapshot:
-		o.handleSnapshotPage(at, e)
+		o.handleSnapshotPage(addr, e)
 	case wire.EventBatch:
-		o.handleBatch(at, e)
+		o.handleBatch(addr, e)
 	case wire.EventError:
 		var errBody struct{ Code problem.Code }
 		_ = json.Unmarshal(e.Data, &errBody) // invalid JSON yields no code
-		o.rejected(at, errBody.Code, string(e.Data))
+		o.handleRejection(addr, errBody.Code, string(e.Data))
 		return
 	}
 	if e.HasID {
@@ -153,12 +153,12 @@ func (o *clusterObserver) handleEvent(at string, e web.Event) {
 }
 
 // handleSnapshotPage accumulates a snapshot and checks that it contains every key seen before.
-func (o *clusterObserver) handleSnapshotPage(at string, e web.Event) {
+func (o *clusterObserver) handleSnapshotPage(addr string, e web.Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	var page wire.WatchSnapshot
 	if err := json.Unmarshal(e.Data, &page); err != nil {
-		o.chaos.fail("a watch at %s: %v", at, err)
+		o.chaos.fail("a watch at %s: %v", addr, err)
 		return
 	}
 	if page.First {
@@ -172,23 +172,23 @@ func (o *clusterObserver) handleSnapshotPage(at string, e web.Event) {
 	}
 	for key := range o.seen {
 		if !o.snapshotKeys[key] {
-			o.chaos.fail("watch at %s restarted without previously seen key %s", at, key)
+			o.chaos.fail("watch at %s restarted without previously seen key %s", addr, key)
 		}
 	}
 	o.seen, o.snapshotKeys = o.snapshotKeys, nil
 }
 
-func (o *clusterObserver) handleBatch(at string, e web.Event) {
+func (o *clusterObserver) handleBatch(addr string, e web.Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	var batch wire.WatchBatch
 	if err := json.Unmarshal(e.Data, &batch); err != nil {
-		o.chaos.fail("a watch at %s: %v", at, err)
+		o.chaos.fail("a watch at %s: %v", addr, err)
 		return
 	}
 	for _, change := range batch.Changes {
 		if o.seen[change.Key] {
-			o.chaos.fail("watch at %s delivered %s twice, again at %s", at, change.Key, e.ID)
+			o.chaos.fail("watch at %s delivered %s twice, again at %s", addr, change.Key, e.ID)
 		}
 		o.seen[change.Key] = true
 	}
@@ -198,17 +198,17 @@ func (o *clusterObserver) handleBatch(at string, e web.Event) {
 // reach an up-to-date node.
 func (c *chaos) checkObservers() {
 	c.t.Helper()
-	for _, w := range c.observers {
+	for _, obs := range c.observers {
 		var missed []string
 		for start := time.Now(); time.Since(start) < 30*time.Second; time.Sleep(100 * time.Millisecond) {
-			missed = c.ledger.missingKeys(w.hasSeen)
+			missed = c.ledger.missingKeys(obs.hasSeen)
 			if len(missed) == 0 {
 				break
 			}
 		}
-		w.stop()
+		obs.stop()
 		if len(missed) > 0 {
-			c.fail("watch at %s missed %d keys: %s", w.position(), len(missed), strings.Join(missed[:min(len(missed), 5)], ", "))
+			c.fail("watch at %s missed %d keys: %s", obs.position(), len(missed), strings.Join(missed[:min(len(missed), 5)], ", "))
 		}
 	}
 }

@@ -47,8 +47,8 @@ func TestChaos(t *testing.T) {
 	})
 }
 
-// clusterLayouts returns the cluster layouts that the seeds cycle through: 2, 3, 5 and 9 nodes, with and without spares, and
-// one or three monitors.
+// clusterLayouts returns the cluster layouts that the seeds cycle through: 2, 3, 5 and 9 nodes, with and without
+// spares, and one or three monitors.
 func clusterLayouts() []clusterOptions {
 	return []clusterOptions{
 		twoNodes(),
@@ -62,7 +62,7 @@ func clusterLayouts() []clusterOptions {
 	}
 }
 
-// forSeeds runs try for several seeds in parallel. By default it starts at seed first, so that different tests cover
+// forSeeds calls run for several seeds in parallel. By default it starts at seed first, so that different tests cover
 // different layouts.
 func forSeeds(t *testing.T, first int, run func(t *testing.T, seed uint64, o clusterOptions)) {
 	all := clusterLayouts()
@@ -141,7 +141,7 @@ func (c *chaos) run() {
 		if c.victim != "" {
 			c.backup = c.nodes[c.victim].mem.Copy()
 		}
-		for end := time.Now().Add(chaosRoundDuration); time.Now().Before(end); {
+		for deadline := time.Now().Add(chaosRoundDuration); time.Now().Before(deadline); {
 			c.injectFault()
 			time.Sleep(time.Duration(c.rng.Int64N(int64(800 * time.Millisecond))))
 		}

@@ -18,7 +18,7 @@ const addWitnessBody = `{"name":"` + witnessName + `","address":"` + bucketURL +
 
 // machineFault injects a fault, usually into one machine, and returns a function that heals it. Faults overlap, so each
 // must be valid in any state, and healing one may heal others early.
-type machineFault func(b *witnessChaos, m sharedMachine) (end func())
+type machineFault func(c *witnessChaos, m sharedMachine) (heal func())
 
 // repair is the scheduled end of a fault.
 type repair struct {
@@ -31,7 +31,7 @@ type repair struct {
 func suddenFaults() []machineFault {
 	return []machineFault{
 		(*witnessChaos).injectPowerLoss, (*witnessChaos).injectPowerLoss, (*witnessChaos).killMonitor, (*witnessChaos).killNode,
-		(*witnessChaos).freezeSome, (*witnessChaos).cutLink, (*witnessChaos).cutLink, (*witnessChaos).partitionOneWay,
+		(*witnessChaos).freezeRandom, (*witnessChaos).partitionLink, (*witnessChaos).partitionLink, (*witnessChaos).partitionOneWay,
 		(*witnessChaos).partitionMonitors, (*witnessChaos).loseSegments, (*witnessChaos).partitionFromStore, (*witnessChaos).injectStoreFault,
 		(*witnessChaos).injectStoreFault, (*witnessChaos).deleteObject, (*witnessChaos).injectLogFault, (*witnessChaos).removeAndAddWitness,
 	}
@@ -41,22 +41,22 @@ func suddenFaults() []machineFault {
 func (c *witnessChaos) injectFaults() {
 	c.preserveObject = c.rng.IntN(6) == 0
 	if c.preserveObject {
-		c.begin((*witnessChaos).wipeLog, c.randomMachine())
+		c.injectTemporarily((*witnessChaos).wipeLog, c.randomMachine())
 	}
-	for end := time.Now().Add(witnessRoundDuration); time.Now().Before(end); c.advance(c.randomDuration(4 * time.Second)) {
+	for deadline := time.Now().Add(witnessRoundDuration); time.Now().Before(deadline); c.advance(c.randomDuration(4 * time.Second)) {
 		switch m := c.randomMachine(); c.rng.IntN(12) {
 		case 0:
 			c.rollingReboot(m)
 		case 1:
 			c.swapMachines(m)
 		case 2:
-			c.begin((*witnessChaos).stopMonitor, m)
+			c.injectTemporarily((*witnessChaos).shutDownMonitor, m)
 		case 3, 4:
 			c.interruptAcquire(m)
 		case 5, 6:
 			c.interruptRelease(m)
 		default:
-			c.begin(pick(c, suddenFaults()...), m)
+			c.injectTemporarily(pick(c, suddenFaults()...), m)
 		}
 	}
 	for _, r := range c.repairs {
@@ -65,7 +65,7 @@ func (c *witnessChaos) injectFaults() {
 	c.repairs = nil
 }
 
-func pick[T any](b *witnessChaos, choices ...T) T { return choices[b.rng.IntN(len(choices))] }
+func pick[T any](c *witnessChaos, choices ...T) T { return choices[c.rng.IntN(len(choices))] }
 
 func (c *witnessChaos) randomMachine() sharedMachine { return pick(c, bothMachines()...) }
 
@@ -73,14 +73,14 @@ func (c *witnessChaos) randomDuration(d time.Duration) time.Duration {
 	return time.Duration(c.rng.Int64N(int64(d)))
 }
 
-// begin injects a fault and schedules its end after a random delay. Half of the delays are comparable to the monitors'
-// timeouts.
-func (c *witnessChaos) begin(fault machineFault, m sharedMachine) {
+// injectTemporarily injects a fault and schedules its end after a random delay. Half of the delays are comparable to
+// the monitors' timeouts.
+func (c *witnessChaos) injectTemporarily(fault machineFault, m sharedMachine) {
 	c.scheduleRepair(c.inject(fault, m))
 }
 
 // inject injects a fault, which the caller must heal.
-func (c *witnessChaos) inject(fault machineFault, m sharedMachine) (end func()) {
+func (c *witnessChaos) inject(fault machineFault, m sharedMachine) (heal func()) {
 	for _, name := range c.monitorNames() {
 		if p := c.monitors[name]; !p.running() && !c.isDown[name] {
 			require.FailNow(c.t, "monitor exited unexpectedly", "%s: %v", name, p.err)
@@ -90,8 +90,8 @@ func (c *witnessChaos) inject(fault machineFault, m sharedMachine) (end func()) 
 	return fault(c, m)
 }
 
-func (c *witnessChaos) scheduleRepair(end func()) {
-	c.repairs = append(c.repairs, repair{time.Now().Add(c.randomDuration(pick(c, 1500*time.Millisecond, maxFaultDuration))), end})
+func (c *witnessChaos) scheduleRepair(heal func()) {
+	c.repairs = append(c.repairs, repair{time.Now().Add(c.randomDuration(pick(c, 1500*time.Millisecond, maxFaultDuration))), heal})
 	slices.SortStableFunc(c.repairs, func(x, y repair) int { return x.at.Compare(y.at) })
 }
 
@@ -112,7 +112,7 @@ func (c *witnessChaos) rollingReboot(first sharedMachine) {
 		start := c.inject((*witnessChaos).shutDown, m)
 		c.advance(c.randomDuration(2 * time.Second))
 		start()
-		for end := time.Now().Add(c.randomDuration(5 * time.Second)); time.Now().Before(end) && !c.ready(m.monitor); {
+		for deadline := time.Now().Add(c.randomDuration(5 * time.Second)); time.Now().Before(deadline) && !c.ready(m.monitor); {
 			c.advance(200 * time.Millisecond)
 		}
 	}
@@ -122,32 +122,32 @@ func (c *witnessChaos) rollingReboot(first sharedMachine) {
 func (c *witnessChaos) swapMachines(m sharedMachine) {
 	start := c.inject((*witnessChaos).injectPowerLoss, m)
 	c.advance(c.randomDuration(4 * time.Second))
-	c.begin((*witnessChaos).injectPowerLoss, m.other())
+	c.injectTemporarily((*witnessChaos).injectPowerLoss, m.other())
 	start()
 }
 
 // interruptAcquire separates the monitors and disrupts the resulting acquire. They may reconnect while it is in
 // progress.
 func (c *witnessChaos) interruptAcquire(m sharedMachine) {
-	end := c.inject(c.randomPartition(), m)
+	heal := c.inject(c.randomPartition(), m)
 	c.interrupt(pick(c, objectRead, acquireWrite, acquireWrite))
 	if c.rng.IntN(2) == 0 {
-		end()
+		heal()
 	} else {
-		c.scheduleRepair(end)
+		c.scheduleRepair(heal)
 	}
 }
 
 // interruptRelease separates the monitors long enough for an acquire, and disrupts the release after they reconnect.
 func (c *witnessChaos) interruptRelease(m sharedMachine) {
-	end := c.inject(c.randomPartition(), m)
+	heal := c.inject(c.randomPartition(), m)
 	c.advance(time.Second + c.randomDuration(2*time.Second))
-	end()
+	heal()
 	c.interrupt(pick(c, objectRead, releaseWrite, releaseWrite))
 }
 
 func (c *witnessChaos) randomPartition() machineFault {
-	return pick(c, (*witnessChaos).injectPowerLoss, (*witnessChaos).killMonitor, (*witnessChaos).cutLink, (*witnessChaos).partitionMonitors)
+	return pick(c, (*witnessChaos).injectPowerLoss, (*witnessChaos).killMonitor, (*witnessChaos).partitionLink, (*witnessChaos).partitionMonitors)
 }
 
 // interrupt waits a few seconds for a request of the given kind. The object store may apply it late or lose the
@@ -162,7 +162,7 @@ func (c *witnessChaos) interrupt(kind requestKind) {
 				continue
 			}
 			c.logs.logAction(fmt.Sprintf("%s sends a request: %s", r.from.monitor, kind))
-			if f := pick(c, c.lateWrites(), c.lateWrites(), fakebucket.Faults{DropWriteResponses: true}, c.store); f != c.store {
+			if f := pick(c, c.delayedWriteFaults(), c.delayedWriteFaults(), fakebucket.Faults{DropWriteResponses: true}, c.store); f != c.store {
 				before := c.store
 				c.faults++
 				c.setStore(f)
@@ -170,7 +170,7 @@ func (c *witnessChaos) interrupt(kind requestKind) {
 				c.setStore(before)
 			}
 			time.Sleep(c.randomDuration(c.delay * 3 / 2))
-			c.begin(pick(c, c.randomPartition(), pick(c, suddenFaults()...)), pick(c, r.from, r.from.other()))
+			c.injectTemporarily(pick(c, c.randomPartition(), pick(c, suddenFaults()...)), pick(c, r.from, r.from.other()))
 			return
 		}
 	}
@@ -202,9 +202,9 @@ func (c *witnessChaos) killMonitor(m sharedMachine) func() {
 	return c.markDown(m)
 }
 
-func (c *witnessChaos) stopMonitor(m sharedMachine) func() {
+func (c *witnessChaos) shutDownMonitor(m sharedMachine) func() {
 	c.logs.logAction(m.monitor + " is shutting down")
-	c.stopMonitorOf(m.monitor)
+	c.stopMonitor(m.monitor)
 	return c.markDown(m)
 }
 
@@ -227,7 +227,7 @@ func (c *witnessChaos) wipeLog(m sharedMachine) func() {
 	return start
 }
 
-func (c *witnessChaos) freezeSome(m sharedMachine) func() {
+func (c *witnessChaos) freezeRandom(m sharedMachine) func() {
 	names := pick(c, m.processes(), []string{m.monitor}, []string{m.node})
 	for _, name := range names {
 		c.freeze(name)
@@ -255,7 +255,7 @@ func (c *witnessChaos) injectLogFault(m sharedMachine) func() {
 	}
 }
 
-func (c *witnessChaos) cutLink(sharedMachine) func() {
+func (c *witnessChaos) partitionLink(sharedMachine) func() {
 	c.partitionMachines()
 	return c.healMachines
 }
@@ -300,12 +300,12 @@ func (c *witnessChaos) partitionFromStore(m sharedMachine) func() {
 }
 
 func (c *witnessChaos) injectStoreFault(sharedMachine) func() {
-	c.setStore(pick(c, c.lateWrites(),
+	c.setStore(pick(c, c.delayedWriteFaults(),
 		fakebucket.Faults{Delay: c.randomDuration(3 * time.Second)}, fakebucket.Faults{Unavailable: true}, fakebucket.Faults{DropWriteResponses: true}))
 	return func() { c.setStore(fakebucket.Faults{}) }
 }
 
-func (c *witnessChaos) lateWrites() fakebucket.Faults {
+func (c *witnessChaos) delayedWriteFaults() fakebucket.Faults {
 	return fakebucket.Faults{WriteDelay: c.randomDuration(maxFaultDuration - time.Second)}
 }
 

@@ -90,8 +90,8 @@ type requestKind string
 
 const (
 	objectRead   requestKind = "read"
-	acquireWrite requestKind = "take"
-	releaseWrite requestKind = "share"
+	acquireWrite requestKind = "acquire"
+	releaseWrite requestKind = "release"
 )
 
 // bucketRequest is a request for the witness object that is about to be sent.
@@ -100,8 +100,8 @@ type bucketRequest struct {
 	from sharedMachine
 }
 
-// requestHook returns a proxy function that observes each of m's object store requests before it is sent. It never selects
-// a proxy.
+// requestHook returns a proxy function that observes each of m's object store requests before it is sent. It never
+// selects a proxy.
 func (c *witnessChaos) requestHook(m sharedMachine) func(*http.Request) (*url.URL, error) {
 	return func(r *http.Request) (none *url.URL, err error) {
 		if !strings.HasPrefix(path.Base(r.URL.Path), witnessName+"-") {
@@ -212,7 +212,7 @@ func (c *witnessChaos) compareHistory(name string) []registry.HistoryEvent {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, e := range h.Events {
-		if before, known := c.events[e.ID]; known && !reflect.DeepEqual(before, e) && !c.t.Failed() {
+		if before, ok := c.events[e.ID]; ok && !reflect.DeepEqual(before, e) && !c.t.Failed() {
 			c.fail("histories diverge: %s reports %+v, previously %+v", name, e, before)
 		}
 		c.events[e.ID] = e
@@ -249,8 +249,8 @@ func (c *witnessChaos) awaitHealthy() {
 	c.background.Wait()
 	for reason := c.unhealthyReason(); reason != ""; reason = c.unhealthyReason() {
 		require.Less(c.t, time.Since(start), witnessRecoveryTimeout, reason)
-		if view := c.http.cluster(); view.Leader != "" && len(view.MonitorProcesses()) == len(view.Monitors) {
-			c.http.send(http.MethodPost, monitorAt(view.Leader)+wire.PathMonitors, addWitnessBody)
+		if status := c.http.cluster(); status.Leader != "" && len(status.MonitorProcesses()) == len(status.Monitors) {
+			c.http.send(http.MethodPost, monitorAt(status.Leader)+wire.PathMonitors, addWitnessBody)
 		}
 		time.Sleep(250 * time.Millisecond)
 	}

@@ -87,10 +87,10 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 		name string
 		run  func(*storageCase)
 	}{
-		{"running", (*storageCase).whileRunning},
-		{"stopped", (*storageCase).whileStopped},
-		{"all restart, victim first", func(s *storageCase) { s.whileAllRestart(s.victim, s.intact) }},
-		{"all restart, victim last", func(s *storageCase) { s.whileAllRestart(s.intact, s.victim) }},
+		{"running", (*storageCase).runOnline},
+		{"stopped", (*storageCase).runOffline},
+		{"all restart, victim first", func(s *storageCase) { s.runFullRestart(s.victim, s.intact) }},
+		{"all restart, victim last", func(s *storageCase) { s.runFullRestart(s.intact, s.victim) }},
 	}
 	// The strides are primes, so a sample varies in every dimension.
 	stride, count := testsize.Choose(499, 19), 0
@@ -213,9 +213,9 @@ func (c *cluster) filePath(name, kind string) string {
 	return segments[len(segments)-1-fromEnd]
 }
 
-// whileRunning injects the fault into a running node. It asserts that the repair changes no roles, and that the
+// runOnline injects the fault into a running node. It asserts that the repair changes no roles, and that the
 // victim's disk alone has every write afterwards.
-func (s *storageCase) whileRunning() {
+func (s *storageCase) runOnline() {
 	before := s.mapStatus()
 	s.inject()
 	time.Sleep(2 * scrubInterval)
@@ -224,11 +224,11 @@ func (s *storageCase) whileRunning() {
 	}
 	require.Empty(s.t, s.repairsAndFailures())
 	require.Equal(s.t, before, s.mapStatus())
-	s.restartAlone(s.victim, s.intact)
+	s.verifyRestartWithoutPeer(s.victim, s.intact)
 }
 
-// restartAlone checks that one node's disk has every write, and then starts the other node again.
-func (c *cluster) restartAlone(name, other string) {
+// verifyRestartWithoutPeer checks that one node's disk has every write, and then starts the other node again.
+func (c *cluster) verifyRestartWithoutPeer(name, other string) {
 	c.crash(other)
 	c.waitInSync(name)
 	c.crash(name)
@@ -242,15 +242,15 @@ func (c *cluster) repairsAndFailures() []string {
 	return slices.DeleteFunc(c.problems(), func(p string) bool { return !strings.Contains(p, "repair") })
 }
 
-func (s *storageCase) whileStopped() {
+func (s *storageCase) runOffline() {
 	s.crash(s.victim)
 	s.injectWhileStopped()
 	s.startOrReplace(s.victim)
 }
 
-// whileAllRestart injects the fault while all processes are down. The first node has enough time to be promoted before
+// runFullRestart injects the fault while all processes are down. The first node has enough time to be promoted before
 // the second starts.
-func (s *storageCase) whileAllRestart(first, second string) {
+func (s *storageCase) runFullRestart(first, second string) {
 	s.crashFirstMonitor()
 	s.crash(first)
 	s.crash(second)
@@ -326,7 +326,7 @@ func TestRepair_IsReportedUntilItSucceeds(t *testing.T) {
 		require.Equal(t, health.Healthy, health.Assess(c.http.cluster(), health.Process{}, nil).Code)
 		require.Contains(t, c.scrapeMetrics(standby), "understudy_corruptions_total 1")
 		require.Contains(t, c.scrapeMetrics(standby), "understudy_scrub_completed_timestamp_seconds{")
-		c.restartAlone(standby, primary)
+		c.verifyRestartWithoutPeer(standby, primary)
 	})
 }
 
@@ -343,7 +343,7 @@ func TestRepair_StartsWhenCatchUpReadFails(t *testing.T) {
 		c.start(standby)
 		c.waitReplicas()
 		c.eventually("the journal is repaired", func() bool { return c.logs.count("journal repaired") == 1 })
-		c.restartAlone(primary, standby)
+		c.verifyRestartWithoutPeer(primary, standby)
 	})
 }
 
@@ -366,7 +366,7 @@ func TestRepair_ReplacesRecordsThatCannotBeTruncated(t *testing.T) {
 		c.waitReplicas()
 		c.eventually("the journal is repaired", func() bool { return c.logs.count("journal repaired") == 1 })
 		require.NotZero(t, c.logs.count("snapshot installed"))
-		c.restartAlone(primary, standby)
+		c.verifyRestartWithoutPeer(primary, standby)
 	})
 }
 

@@ -12,7 +12,7 @@ import (
 // once space is freed.
 func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for name, inject := range map[string]func(c *cluster){
 		"the primary is killed": func(c *cluster) {
 			primary, _ := c.roles()
@@ -52,8 +52,8 @@ func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 			c.verify()
 			c.mustPut("after", "v")
 		}
-		try(name, func(t *testing.T) { withCluster(t, twoNodes(), scenario) })
-		try(name+", copy-on-write disks", func(t *testing.T) {
+		run(name, func(t *testing.T) { withCluster(t, twoNodes(), scenario) })
+		run(name+", copy-on-write disks", func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, copyOnWrite: true}, scenario)
 		})
 	}

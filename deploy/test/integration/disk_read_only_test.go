@@ -29,8 +29,8 @@ func (c *cluster) repairDisks() {
 	for _, n := range c.nodes {
 		n.mem.SetReadOnly(false)
 	}
-	for _, s := range c.extraNodes {
-		s.mem.SetReadOnly(false)
+	for _, extra := range c.extraNodes {
+		extra.mem.SetReadOnly(false)
 	}
 	for _, name := range c.monitorNames() {
 		c.logDisks[name].readOnly.Store(false)
@@ -118,9 +118,9 @@ func TestReadOnlyDisk_StatusListsMonitors(t *testing.T) {
 // the old leader cannot persist. It keeps running and rejoins after the disk is repaired, with or without a restart.
 func TestReadOnlyDisk_MonitorRunsWithoutVoting(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
-	for name, restarts := range map[string]bool{"repaired": false, "restarted": true} {
-		try(name, func(t *testing.T) {
+	run := sampledRunner(t)
+	for name, restart := range map[string]bool{"repaired": false, "restarted": true} {
+		run(name, func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				c.waitReady(c.monitorNames()...)
 				first := c.leader()
@@ -135,7 +135,7 @@ func TestReadOnlyDisk_MonitorRunsWithoutVoting(t *testing.T) {
 				c.crashMonitor(c.leader())
 				time.Sleep(2 * time.Second)
 				require.Empty(t, c.leader(), "a monitor with a read-only disk must not vote")
-				if restarts {
+				if restart {
 					c.crashMonitor(first)
 					c.startMonitor(first)
 				}

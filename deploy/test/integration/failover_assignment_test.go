@@ -49,12 +49,12 @@ func TestRequests_RejectedWithoutBuffering(t *testing.T) {
 			return c.http.sendWithin(100*time.Millisecond, method, url, "", header...).status
 		}
 		manyETags := strings.Repeat(`"1", `, 299) + `"1"`
-		for _, at := range []string{monitorAddress, address(primary), address(standby)} {
+		for _, addr := range []string{monitorAddress, address(primary), address(standby)} {
 			for _, method := range []string{http.MethodGet, http.MethodPut} {
-				require.Equal(t, http.StatusRequestEntityTooLarge, status(method, at+"/v1/kv/"+strings.Repeat("k", 17_000)))
-				require.Equal(t, http.StatusBadRequest, status(method, at+"/v1/kv/k", "If-None-Match", manyETags))
+				require.Equal(t, http.StatusRequestEntityTooLarge, status(method, addr+"/v1/kv/"+strings.Repeat("k", 17_000)))
+				require.Equal(t, http.StatusBadRequest, status(method, addr+"/v1/kv/k", "If-None-Match", manyETags))
 			}
-			require.Equal(t, http.StatusBadRequest, status(http.MethodGet, at+"/v1/watch?since=1000000"))
+			require.Equal(t, http.StatusBadRequest, status(http.MethodGet, addr+"/v1/watch?since=1000000"))
 		}
 
 		c.net.CutBoth(primary, standby)
@@ -86,15 +86,15 @@ func (c *cluster) assignment(node string) string {
 	c.t.Helper()
 	hb, err := c.http.heartbeat(node)
 	require.NoError(c.t, err)
-	beat, err := json.Marshal(hb)
+	body, err := json.Marshal(hb)
 	require.NoError(c.t, err)
 	self := access.Peer{Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Incarnation: hb.Incarnation}
 	sender := &heartbeat.Sender{Dial: c.dialAs(self), Monitor: monitorAddress, Timeout: time.Second}
 	defer sender.Close()
-	a, err := sender.Send(c.t.Context(), heartbeat.Message{Beat: beat, Maps: &hb.NodeReport})
+	assigned, err := sender.Send(c.t.Context(), heartbeat.Message{Beat: body, Maps: &hb.NodeReport})
 	require.NoError(c.t, err)
-	require.Len(c.t, a.Maps, 1)
-	text, err := json.Marshal(a)
+	require.Len(c.t, assigned.Maps, 1)
+	text, err := json.Marshal(assigned)
 	require.NoError(c.t, err)
 	return string(text)
 }

@@ -46,7 +46,7 @@ type faultCluster struct {
 // match the ledger. Cases alternate between the topologies, unless runsVariable is set, in which case each runs in all
 // of them.
 func runFaultCases(t *testing.T, o clusterOptions, cases ...faultCase) {
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for n, topology := range topologies {
 		o.settings = func(s *protocol.Settings) {
 			s.ReplaceAfter = protocol.Duration(5 * time.Second)
@@ -56,7 +56,7 @@ func runFaultCases(t *testing.T, o clusterOptions, cases ...faultCase) {
 			if i%len(topologies) != n && os.Getenv(runsVariable) == "" {
 				continue
 			}
-			try(topology.name+"/"+fault.name, func(t *testing.T) {
+			run(topology.name+"/"+fault.name, func(t *testing.T) {
 				t.Parallel()
 				withCluster(t, o, fault.run)
 			})

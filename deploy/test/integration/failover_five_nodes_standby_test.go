@@ -65,8 +65,8 @@ func TestFiveNodes_MaintenanceAndRemoval(t *testing.T) {
 	runFaultCases(t, fiveNodes(), removals...)
 }
 
-// removeAfterDeath crashes the primary and then requests the permanent removal of leaver, which may be rejected. If it
-// is removed, its disk is wiped so that it can join again.
+// removeAfterDeath crashes the primary and then requests the permanent removal of leavingNode, which may be rejected.
+// If it is removed, its disk is wiped so that it can join again.
 func (f *faultCluster) removeAfterDeath(leavingNode string, after time.Duration) {
 	f.t.Helper()
 	f.crash(f.primary)

@@ -65,7 +65,7 @@ func (f *faultCluster) requireNoPartialSnapshot() {
 // watchSpares calls requireNoPartialSnapshot repeatedly for d.
 func (f *faultCluster) watchSpares(d time.Duration) {
 	f.t.Helper()
-	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+	for deadline := time.Now().Add(d); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
 		f.requireNoPartialSnapshot()
 	}
 }

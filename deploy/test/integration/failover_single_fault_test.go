@@ -11,7 +11,7 @@ import (
 // pause.
 func TestSingleFault_FailsNoRequest(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, test := range []struct {
 		name     string
 		nodes    int
@@ -56,7 +56,7 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 		}, 3200 * time.Millisecond},
 		{"manual failover", 2, func(c *cluster, _, _ string) { c.mustAdmin("POST", "/v1/failover", "") }, 250 * time.Millisecond},
 	} {
-		try(test.name, func(t *testing.T) {
+		run(test.name, func(t *testing.T) {
 			t.Parallel()
 			withCluster(t, clusterOptions{nodes: test.nodes}, func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.inject, test.maxPause) })
 		})

@@ -67,8 +67,8 @@ func (c *client) hasMoved(name string) bool {
 	return c.hosts[name] != ""
 }
 
-// resolve replaces the process name in a URL or address with its current host. Tests refer to processes by name, and only
-// the client tracks their location.
+// resolve replaces the process name in a URL or address with its current host. Tests refer to processes by name, and
+// only the client tracks their location.
 func (c *client) resolve(url string) string {
 	name, rest, _ := strings.Cut(url, ":")
 	return c.host(name) + ":" + rest
@@ -128,7 +128,7 @@ func (c *client) sendWithin(timeout time.Duration, method, url, body string, hea
 	return response{status: res.StatusCode, header: res.Header, body: text, err: err}
 }
 
-// adminWithStall sends an admin request with a deadline, as package client does. It calls hang between reading the
+// adminWithStall sends an admin request with a deadline, as package client does. It calls stall between reading the
 // monitor's clock and sending the request, and times out after one second.
 func (c *client) adminWithStall(stall func(), method, url, body string) response {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)

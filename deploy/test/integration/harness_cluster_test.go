@@ -36,7 +36,7 @@ type cluster struct {
 	seed   uint64
 	logs   *logBuffer
 	dir    string // parent of the monitors' data directories
-	secret string // line of the secret file, if the cluster uses one
+	secret string // contents of the secret file, if the cluster uses one
 	opts   clusterOptions
 
 	monitors     map[string]*process
@@ -71,7 +71,7 @@ type clusterOptions struct {
 type process struct {
 	cancel context.CancelFunc
 	done   chan struct{}
-	err    error // set before ended is closed
+	err    error // set before done is closed
 }
 
 // node is a machine's disk and its current process, if any.
@@ -135,7 +135,7 @@ func (c *cluster) stop() {
 		c.net.Unfreeze(host)
 	}
 	for _, name := range c.monitorNames() {
-		c.stopMonitorOf(name)
+		c.stopMonitor(name)
 	}
 	for host := range c.extraNodes {
 		c.removeExtraNode(host)

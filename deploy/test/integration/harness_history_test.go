@@ -20,7 +20,7 @@ const (
 	sharedKeyTimeout = 2 * time.Second
 )
 
-// accessSharedKey writes a shared key through via or reads one from at, depending on turn.
+// accessSharedKey writes a shared key through via or reads one from readAddr, depending on step.
 func (c *cluster) accessSharedKey(via, readAddr, value string, step int) {
 	c.accessSharedKeyWithin(sharedKeyTimeout, via, readAddr, value, step)
 }

@@ -100,12 +100,12 @@ func (l *ledger) total() int {
 	return l.attempts
 }
 
-// put writes a key through at and records the outcome.
+// put writes a key through addr and records the outcome.
 func (c *cluster) put(addr, key, value string) problem.Code {
 	return c.ledger.record(key, value, c.http.put(addr, key, value))
 }
 
-// mustPut writes a key through c.via and asserts success.
+// mustPut writes a key through c.loadTarget and asserts success.
 func (c *cluster) mustPut(key, value string) {
 	c.t.Helper()
 	require.Empty(c.t, c.put(c.loadTarget, key, value), key)
@@ -123,18 +123,18 @@ func (c *cluster) startLoad(name string, writers int) *load {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &load{cancel: cancel}
 	via := c.loadTarget
-	at := []string{via}
+	addrs := []string{via}
 	for _, n := range c.nodeNames() {
-		at = append(at, address(n))
+		addrs = append(addrs, address(n))
 	}
 	for w := range writers {
 		l.wg.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
 				key := fmt.Sprintf("%s-%d-%d", name, w, i)
 				if c.put(via, key, "v") == "" {
-					c.readBack(at[(i+w)%len(at)], key)
+					c.readBack(addrs[(i+w)%len(addrs)], key)
 				}
-				c.accessSharedKey(via, at[(i+2*w)%len(at)], fmt.Sprintf("%s-%d-%d", name, w, i), i)
+				c.accessSharedKey(via, addrs[(i+2*w)%len(addrs)], fmt.Sprintf("%s-%d-%d", name, w, i), i)
 				time.Sleep(scaledInterval(c.loadInterval))
 			}
 		})

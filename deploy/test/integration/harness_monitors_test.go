@@ -81,8 +81,8 @@ func (c *cluster) startMonitor(name string) {
 	})
 }
 
-// stopMonitorOf shuts a monitor down gracefully, like SIGTERM.
-func (c *cluster) stopMonitorOf(name string) {
+// stopMonitor shuts a monitor down gracefully, like SIGTERM.
+func (c *cluster) stopMonitor(name string) {
 	if c.monitors[name].running() {
 		require.NoError(c.t, c.monitors[name].stop(), name)
 	}

@@ -19,7 +19,7 @@ type extraNode struct {
 // newNode returns a node with the given disk and no process.
 func newNode(mem *memdisk.Disk) *node { return &node{mem: mem, disk: memdisk.NewFaulty(mem)} }
 
-// startClone clones the current data directory of the node of, and starts a second process on the clone with the given
+// startClone clones the current data directory of original, and starts a second process on the clone with the given
 // name and host.
 func (c *cluster) startClone(original, name, host string) {
 	c.logs.logAction("the directory of " + original + " is copied to " + host)

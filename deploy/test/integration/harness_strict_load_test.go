@@ -136,8 +136,8 @@ func (l *strictLoad) incrementShared() {
 	}
 }
 
-// idempotentWriter writes with idempotency keys and resends some requests, including ones that have since been overwritten. A
-// resent request must return the original response and must not restore the old value.
+// idempotentWriter writes with idempotency keys and resends some requests, including ones that have since been
+// overwritten. A resent request must return the original response and must not restore the old value.
 func (l *strictLoad) idempotentWriter(key string, rng *rand.Rand) func(int) {
 	etags := map[int]string{}
 	write := func(n int) {

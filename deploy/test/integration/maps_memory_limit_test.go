@@ -16,8 +16,8 @@ import (
 )
 
 // putBytes writes an n-byte value to the named map through at.
-func (c *cluster) putBytes(at, name, key string, n int) response {
-	return c.http.send(http.MethodPut, at+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", n))
+func (c *cluster) putBytes(addr, name, key string, n int) response {
+	return c.http.send(http.MethodPut, addr+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", n))
 }
 
 func (c *cluster) requireOutOfMemory(resp response, node string) {
@@ -42,11 +42,11 @@ func TestMemoryLimit_FollowsSmallestMember(t *testing.T) {
 		require.Empty(t, c.putBytes(c.loadTarget, "default", "a", 45_000).code())
 		require.Empty(t, c.putBytes(c.loadTarget, "orders", "a", 45_000).code())
 		time.Sleep(2 * time.Second)
-		isFull := func(at string) {
+		isFull := func(addr string) {
 			t.Helper()
 			for _, name := range []string{"default", "orders"} {
-				c.requireOutOfMemory(c.putBytes(at, name, "b", 20_000), "app2")
-				require.Empty(t, c.putBytes(at, name, "a", 45_000).code(), "a write that does not grow the map should succeed")
+				c.requireOutOfMemory(c.putBytes(addr, name, "b", 20_000), "app2")
+				require.Empty(t, c.putBytes(addr, name, "a", 45_000).code(), "a write that does not grow the map should succeed")
 			}
 		}
 		isFull(c.loadTarget)

@@ -121,9 +121,9 @@ func (c *cluster) problemsAt(name string) string {
 // The primary dies just after the leader's disk hangs. No request may fail, even through that monitor.
 func TestMonitorDisk_HungLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, monitors := range []int{3, 5} {
-		try(fmt.Sprint(monitors, " monitors"), func(t *testing.T) {
+		run(fmt.Sprint(monitors, " monitors"), func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
 				c.setLANLatency()
 				leader, others := c.leader(), c.followers()

@@ -54,13 +54,13 @@ func (c *cluster) leaveStandbyBehind() (primary, standby string) {
 // a write is never promoted.
 func TestRaftLog_LossPreventsVoting(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for name, lost := range map[string][]string{
 		"the log":         {"registry.db"},
 		"everything else": {"identity.json", "snapshots"},
 		"everything":      {"."},
 	} {
-		try(name, func(t *testing.T) {
+		run(name, func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				primary, standby := c.leaveStandbyBehind()
 				c.removeMonitorFiles("m2", lost...)
@@ -88,12 +88,12 @@ func TestRaftLog_LossPreventsVoting(t *testing.T) {
 // saw it with a longer log, regardless of which starts first.
 func TestRaftLog_RollbackPreventsVoting(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for name, order := range map[string][]string{
 		"it starts last":  {"m1", "m3", "m2"},
 		"it starts first": {"m2", "m1", "m3"},
 	} {
-		try(name, func(t *testing.T) {
+		run(name, func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				c.copyMonitor("m2")
 				time.Sleep(2 * time.Second)

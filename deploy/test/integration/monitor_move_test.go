@@ -42,7 +42,7 @@ func TestMonitorMove_AllMonitors(t *testing.T) {
 			c.stopNode(name)
 		}
 		for _, name := range c.monitorNames() {
-			c.stopMonitorOf(name)
+			c.stopMonitor(name)
 		}
 		c.moveTo("m1", "x1")
 		c.moveTo("m2", "x2")
@@ -80,7 +80,7 @@ func TestMonitorMove_OnlyMonitor(t *testing.T) {
 		primary, standby := c.roles()
 		c.crash(standby)
 		c.waitInSync(primary)
-		c.stopMonitorOf(monitorName)
+		c.stopMonitor(monitorName)
 		c.moveTo(monitorName, "x1")
 		c.startMonitor(monitorName)
 		c.eventually("the monitor receives the primary's heartbeats", func() bool { return c.ready(monitorName) })
@@ -149,7 +149,7 @@ func TestMonitorMove_OneOfThree(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()
 		moved := c.followers()[0]
-		c.stopMonitorOf(moved)
+		c.stopMonitor(moved)
 		c.moveTo(moved, otherHost)
 		c.setLANLatency()
 		c.startMonitor(moved)
@@ -157,7 +157,7 @@ func TestMonitorMove_OneOfThree(t *testing.T) {
 		c.loadTarget = monitorAt(moved)
 		c.eventually("the moved monitor is the leader", func() bool {
 			if leader := c.leader(); leader != "" && leader != moved {
-				c.stopMonitorOf(leader)
+				c.stopMonitor(leader)
 				c.startMonitor(leader)
 				c.waitReady(leader)
 			}

@@ -20,9 +20,9 @@ import (
 // is never bootstrapped twice.
 func TestMembership_WipedMonitorRejoins(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, name := range []string{"m1", "m2", "m3"} {
-		try(name, func(t *testing.T) {
+		run(name, func(t *testing.T) {
 			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				before := c.http.cluster()
 				others := slices.DeleteFunc(c.monitorNames(), func(m string) bool { return m == name })
@@ -74,9 +74,9 @@ func TestMembership_VoterWithDifferentAddressIsReady(t *testing.T) {
 func TestMembership_NoSecondBootstrap(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, reachable := range [][]string{nil, {"m2"}} {
-		try(fmt.Sprint(reachable), func(t *testing.T) {
+		run(fmt.Sprint(reachable), func(t *testing.T) {
 			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				before := c.http.cluster().Cluster
 				c.crashMonitor("m1")
@@ -110,14 +110,14 @@ func TestMembership_AddAndRemoveUnderLoad(t *testing.T) {
 	o := threeMonitors()
 	o.secret = true
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		request := func(method, at, path, body string) response {
-			return c.http.send(method, monitorAt(at)+path, body)
+		request := func(method, addr, path, body string) response {
+			return c.http.send(method, monitorAt(addr)+path, body)
 		}
 		follower := c.followers()[0]
 		resp := request(http.MethodPost, follower, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
 		require.Equal(t, problem.BadRequest, resp.code(), "m4 is not running yet")
 		c.startMonitor("m4")
-		defer c.stopMonitorOf("m4")
+		defer c.stopMonitor("m4")
 		time.Sleep(2 * time.Second)
 		require.False(t, c.ready("m4"), "m4 has not been added yet")
 		l := c.startLoad("load", 2)
@@ -132,10 +132,10 @@ func TestMembership_AddAndRemoveUnderLoad(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		require.False(t, c.ready(leader))
 		for _, name := range append(c.monitorNames(), "m4") {
-			if view := c.http.clusterAt(monitorAt(name)); name != leader {
-				require.Len(t, view.Monitors, 3)
-				require.NotEmpty(t, view.Leader)
-				require.NotEqual(t, leader, view.Leader)
+			if status := c.http.clusterAt(monitorAt(name)); name != leader {
+				require.Len(t, status.Monitors, 3)
+				require.NotEmpty(t, status.Leader)
+				require.NotEqual(t, leader, status.Leader)
 			}
 		}
 		require.Equal(t, problem.NotFound, request(http.MethodDelete, follower, wire.PathMonitors+"/m9", "").code())
@@ -173,9 +173,9 @@ func TestQuorumLoss_KeepsServingWithoutFailover(t *testing.T) {
 		c.loadTarget = monitorAt(survivor)
 		time.Sleep(2 * time.Second)
 		c.mustPut("without-a-majority", "v")
-		view := c.http.clusterAt(monitorAt(survivor))
-		require.Empty(t, view.Leader)
-		require.Len(t, view.Monitors, 3)
+		status := c.http.clusterAt(monitorAt(survivor))
+		require.Empty(t, status.Leader)
+		require.Len(t, status.Monitors, 3)
 		resp := c.http.send(http.MethodPost, monitorAt(survivor)+"/v1/switchover", "{}")
 		require.Equal(t, problem.NoLeader, resp.code())
 		require.Contains(t, string(resp.body), "no leader")
@@ -259,10 +259,10 @@ func TestLeader_ResumesAsFollowerAfterFreeze(t *testing.T) {
 func TestLeaderCrash_DuringFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, after := range []time.Duration{0, 60, 70, 90, 100, 110, 120, 130, 150, 200} {
 		after *= time.Millisecond
-		try(after.String(), func(t *testing.T) {
+		run(after.String(), func(t *testing.T) {
 			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				c.setHighLatency()
 				primary, _ := c.roles()
@@ -297,7 +297,7 @@ func TestRollingRestart_FailsNoRequest(t *testing.T) {
 			}
 			l := c.startLoad("load-"+name, 2)
 			time.Sleep(500 * time.Millisecond)
-			c.stopMonitorOf(name)
+			c.stopMonitor(name)
 			time.Sleep(500 * time.Millisecond)
 			c.startMonitor(name)
 			c.waitReady(c.monitorNames()...)

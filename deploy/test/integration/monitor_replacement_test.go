@@ -43,9 +43,9 @@ func TestMembership_ReplacementWaitsForDownMonitor(t *testing.T) {
 		primary, standby := c.roles()
 		add := func() response { return c.admin(http.MethodPost, wire.PathMonitors, c.addMonitorBody(newMonitor)) }
 		remove := func(name string) response { return c.admin(http.MethodDelete, wire.PathMonitors+"/"+name, "") }
-		c.stopMonitorOf(down)
+		c.stopMonitor(down)
 		c.startMonitor(newMonitor)
-		defer c.stopMonitorOf(newMonitor)
+		defer c.stopMonitor(newMonitor)
 		c.eventually("the new monitor responds", func() bool { return len(c.http.clusterAt(monitorAt(newMonitor)).Monitors) > 0 })
 		resp := add()
 		require.Equal(t, problem.StaleVersion, resp.code())
@@ -57,9 +57,9 @@ func TestMembership_ReplacementWaitsForDownMonitor(t *testing.T) {
 		c.waitReady(down)
 		require.Empty(t, add().code())
 		c.waitSettled("all monitors list the new monitor", func() bool { return len(c.http.clusterAt(monitorAt(down)).Monitors) == 4 })
-		c.stopMonitorOf(down)
+		c.stopMonitor(down)
 		require.Empty(t, remove(replaced).code())
-		c.stopMonitorOf(replaced)
+		c.stopMonitor(replaced)
 
 		c.crashMonitor(leader)
 		c.startMonitor(down)

@@ -52,9 +52,9 @@ func (c *cluster) checkMonotonicEpochs() (end func() int) {
 func TestLeader_DelayedResponsesCauseNoRollback(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, delay := range []time.Duration{100, 300, 600, 900} {
-		try((delay * time.Millisecond).String(), func(t *testing.T) {
+		run((delay * time.Millisecond).String(), func(t *testing.T) {
 			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				c.setLANLatency()
 				former := c.leader()

@@ -16,10 +16,10 @@ import (
 // primary.
 func TestMonitor_CrashDuringFailover(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, after := range []time.Duration{0, 40, 50, 60, 61, 80} {
 		after *= time.Millisecond
-		try(after.String(), func(t *testing.T) {
+		run(after.String(), func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				c.setLANLatency()
 				primary, standby := c.roles()
@@ -44,10 +44,10 @@ func TestMonitor_CrashDuringFailover(t *testing.T) {
 // between any two of them.
 func TestMonitor_CrashBetweenFailoverSteps(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, after := range []time.Duration{70, 90, 100, 110, 120, 130, 150, 200} {
 		after *= time.Millisecond
-		try(after.String(), func(t *testing.T) {
+		run(after.String(), func(t *testing.T) {
 			withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 				c.setHighLatency()
 				primary, _ := c.roles()

@@ -39,9 +39,9 @@ func (c *chaos) closePrimaryPort() {
 // sync regardless of when, between two reachability checks, the firewall rule takes effect.
 func TestBlockedPort_PrimaryIsReplaced(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, after := range []time.Duration{10 * time.Millisecond, 500 * time.Millisecond, 990 * time.Millisecond} {
-		try(after.String(), func(t *testing.T) {
+		run(after.String(), func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				c.setLANLatency()
 				primary, standby := c.roles()

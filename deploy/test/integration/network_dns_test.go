@@ -12,9 +12,9 @@ import (
 // DNS fails and then the primary dies. The failover must be as fast as usual, and the old primary must rejoin.
 func TestFailover_NeedsNoDNS(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for name, resolver := range map[string]memnet.Resolver{"resolver fails": memnet.ResolverFails, "resolver times out": memnet.ResolverHangs} {
-		try(name, func(t *testing.T) {
+		run(name, func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				c.setLANLatency()
 				primary, standby := c.roles()

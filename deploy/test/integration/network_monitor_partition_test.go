@@ -14,9 +14,9 @@ import (
 // changes nothing, whichever node's heartbeat arrives first.
 func TestPartition_AllMonitorsFromAllNodes(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, first := range []string{"app1", "app2", "app3"} {
-		try(first+" reconnects first", func(t *testing.T) {
+		run(first+" reconnects first", func(t *testing.T) {
 			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				before := c.mapStatus()
 				c.partitionFromNodes(c.monitorNames()...)
@@ -73,10 +73,10 @@ func TestPartition_LeaderFromAllNodes(t *testing.T) {
 func TestMonitors_RestartOrResumeCausesNoFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, downtime := range []time.Duration{0, 50 * time.Millisecond, time.Second, 10 * time.Second} {
 		for _, fault := range []string{"crash", "freeze"} {
-			try(fault+" for "+downtime.String(), func(t *testing.T) {
+			run(fault+" for "+downtime.String(), func(t *testing.T) {
 				withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 					before := c.mapStatus()
 					for _, names := range [][]string{c.monitorNames(), c.followers(), {c.leader()}} {

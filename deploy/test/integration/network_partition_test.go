@@ -154,7 +154,7 @@ func TestPartition_MonitorFromAllNodes(t *testing.T) {
 // Each direction of each link is partitioned on its own.
 func TestPartition_OneWay(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, cut := range [][2]string{
 		{"app1", "app2"},
 		{"app2", "app1"},
@@ -163,7 +163,7 @@ func TestPartition_OneWay(t *testing.T) {
 		{"app2", monitorName},
 		{monitorName, "app2"},
 	} {
-		try(cut[0]+" to "+cut[1], func(t *testing.T) {
+		run(cut[0]+" to "+cut[1], func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				pause := c.measurePause("p", func() {
 					c.net.Cut(cut[0], cut[1])
@@ -181,7 +181,7 @@ func TestPartition_OneWay(t *testing.T) {
 // Latency and packet loss may slow requests down, but nothing worse.
 func TestNetwork_DelayAndLoss(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	delayed := memnet.Link{Delay: 200 * time.Millisecond}
 	lossy := memnet.Link{Delay: time.Millisecond, Loss: 0.3}
 	for _, test := range []struct {
@@ -199,7 +199,7 @@ func TestNetwork_DelayAndLoss(t *testing.T) {
 		{"loss from standby to monitor", "app2", monitorName, lossy, false},
 		{"loss from primary to monitor", "app1", monitorName, lossy, true},
 	} {
-		try(test.name, func(t *testing.T) {
+		run(test.name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				c.setLink(test.a, test.b, test.link)
 				l := c.startLoad("load", 2)

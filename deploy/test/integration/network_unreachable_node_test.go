@@ -121,7 +121,7 @@ func TestSlowDisks_DoNotFlap(t *testing.T) {
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		for _, latency := range []time.Duration{1500 * time.Millisecond, 3 * time.Second} {
 			wait.Store(int64(latency))
-			for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {
+			for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); {
 				c.put(c.loadTarget, "slow", "v")
 			}
 		}

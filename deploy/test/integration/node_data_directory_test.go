@@ -19,9 +19,9 @@ const otherHost = "elsewhere"
 // A second process runs on another host, on a clone of the running standby's data directory. Then the primary dies.
 func TestClone_DoesNotDisturbCluster(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, renamed := range []bool{false, true} {
-		try(map[bool]string{false: "same name", true: "another name"}[renamed], func(t *testing.T) {
+		run(map[bool]string{false: "same name", true: "another name"}[renamed], func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				c.setLANLatency()
 				primary, standby := c.roles()
@@ -186,7 +186,7 @@ func TestStandby_ReturnsWithOldDirectory(t *testing.T) {
 func TestStandby_ReturnsWithMissingFile(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	var names []string
 	scenario := func(lost int) func(t *testing.T, c *cluster) {
 		return func(t *testing.T, c *cluster) {
@@ -229,6 +229,6 @@ func TestStandby_ReturnsWithMissingFile(t *testing.T) {
 			continue // equivalent to the first segment
 		}
 		kind := regexp.MustCompile("data-[0-9a-f]{32}").ReplaceAllString(name, "data-UUID")
-		try(kind, func(t *testing.T) { withCluster(t, twoNodes(), scenario(i)) })
+		run(kind, func(t *testing.T) { withCluster(t, twoNodes(), scenario(i)) })
 	}
 }

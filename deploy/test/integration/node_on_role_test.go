@@ -17,9 +17,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// startOnRole starts "understudy node on-role" on the host "beside-NODE". If user is nil, it authenticates with the cluster
-// secret, if any.
-func (c *cluster) startOnRole(p *fakeCommands, o role.Options, user *login) *process {
+// startOnRole starts "understudy node on-role" on the host "beside-NODE". If user is nil, it authenticates with the
+// cluster secret, if any.
+func (c *cluster) startOnRole(cmds *fakeCommands, o role.Options, user *login) *process {
 	host := "beside-" + o.Node
 	creds := secure.Credentials{SecretFile: c.encryption("beside").SecretFile}
 	if user != nil {
@@ -29,13 +29,13 @@ func (c *cluster) startOnRole(p *fakeCommands, o role.Options, user *login) *pro
 	require.NoError(c.t, err)
 	o.HTTP = &http.Client{Transport: access.UserTransport(&http.Transport{DialContext: l.Dial}, l.Authorization)}
 	o.Map, o.Timeout, o.Monitors = cmp.Or(o.Map, "default"), cmp.Or(o.Timeout, role.DefaultTimeout), c.monitorAddresses()
-	o.Start, o.Notify = p.start, c.logs.logAction
-	watching := startProcess(func(ctx context.Context) error {
+	o.Start, o.Notify = cmds.start, c.logs.logAction
+	proc := startProcess(func(ctx context.Context) error {
 		defer o.HTTP.CloseIdleConnections()
 		return role.Run(ctx, o)
 	})
-	c.t.Cleanup(func() { _ = watching.stop() }) // tests check the errors they expect
-	return watching
+	c.t.Cleanup(func() { _ = proc.stop() }) // tests check the errors they expect
+	return proc
 }
 
 // roles returns the role of each run, separated by spaces.
@@ -56,56 +56,56 @@ func TestOnRole_FollowsRoleChanges(t *testing.T) {
 		c.startOnRole(a, role.Options{Node: first}, nil)
 		c.startOnRole(b, role.Options{Node: second}, nil)
 		var wantA, wantB string
-		after := func(d time.Duration, moreA, moreB string) {
+		expectAfter := func(d time.Duration, nextA, nextB string) {
 			t.Helper()
 			time.Sleep(d)
-			wantA, wantB = strings.TrimSpace(wantA+" "+moreA), strings.TrimSpace(wantB+" "+moreB)
+			wantA, wantB = strings.TrimSpace(wantA+" "+nextA), strings.TrimSpace(wantB+" "+nextB)
 			require.Equal(t, []string{wantA, wantB}, []string{a.roles(), b.roles()})
 		}
-		after(100*time.Millisecond, "primary", "standby")
+		expectAfter(100*time.Millisecond, "primary", "standby")
 		require.Equal(t, map[string]string{
 			"ROLE": "primary", "EPOCH": "1", "EVENT": "start", "MAP": "default", "NODE": first,
 			"DETAIL": "the role of " + first + " in map default is primary",
 		}, a.records()[0].env)
 
 		c.switchover()
-		after(500*time.Millisecond, "standby", "primary")
+		expectAfter(500*time.Millisecond, "standby", "primary")
 		require.Equal(t, "role-change", a.records()[1].env["EVENT"])
 
 		c.crash(second)
-		after(500*time.Millisecond, "primary", "none")
+		expectAfter(500*time.Millisecond, "primary", "none")
 		c.start(second)
 		c.waitReplicas()
-		after(500*time.Millisecond, "", "standby")
+		expectAfter(500*time.Millisecond, "", "standby")
 
 		c.crashFirstMonitor()
-		after(5*time.Second, "", "")
+		expectAfter(5*time.Second, "", "")
 		lateCommands, notifiedCommands := fixedCommands(0, 0), fixedCommands(0, 0)
 		c.startOnRole(lateCommands, role.Options{Node: first}, nil)
 		c.startOnRole(notifiedCommands, role.Options{Node: first, Address: address(first)}, nil)
-		after(3*time.Second, "", "")
+		expectAfter(3*time.Second, "", "")
 		require.Equal(t, []string{"none", "primary"}, []string{lateCommands.roles(), notifiedCommands.roles()})
 		c.startFirstMonitor()
-		after(5*time.Second, "", "")
+		expectAfter(5*time.Second, "", "")
 		require.Equal(t, "none primary", lateCommands.roles())
 
 		c.partitionFromCluster(first) // still reachable from its local client
-		after(2500*time.Millisecond, "none", "primary")
+		expectAfter(2500*time.Millisecond, "none", "primary")
 		c.net.HealAll()
 		c.waitReplicas()
-		after(1500*time.Millisecond, "standby", "")
+		expectAfter(1500*time.Millisecond, "standby", "")
 
 		c.freeze(first)
-		after(2500*time.Millisecond, "none", "")
+		expectAfter(2500*time.Millisecond, "none", "")
 		c.unfreeze(first)
 		c.waitReplicas()
-		after(1500*time.Millisecond, "standby", "")
+		expectAfter(1500*time.Millisecond, "standby", "")
 
 		c.freeze(second)
-		after(2500*time.Millisecond, "primary", "none")
+		expectAfter(2500*time.Millisecond, "primary", "none")
 		c.unfreeze(second)
 		c.waitReplicas()
-		after(1500*time.Millisecond, "", "standby")
+		expectAfter(1500*time.Millisecond, "", "standby")
 	})
 }
 
@@ -114,31 +114,31 @@ func TestOnRole_HonorsMapAndPermissions(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all maps are fully replicated", fullyReplicated)
-		node, p := c.allMaps()["orders"].Primary, fixedCommands(0, 0)
+		node, cmds := c.allMaps()["orders"].Primary, fixedCommands(0, 0)
 		ann := c.addUser(wire.UserRequest{Name: "ann", Permission: "read", Map: "orders"})
 		bob := c.addUser(wire.UserRequest{Name: "bob", Permission: "read"})
 		for want, rejected := range map[string]*process{
-			"app1=host:port":           c.startOnRole(p, role.Options{Node: "app1", Map: "orders"}, &ann),
-			"the nodes are app1, app2": c.startOnRole(p, role.Options{Node: "app3"}, &bob),
-			"other":                    c.startOnRole(p, role.Options{Node: "app1", Map: "other"}, &bob),
-			"password":                 c.startOnRole(p, role.Options{Node: "app1"}, &login{name: "bob", password: ann.password}),
+			"app1=host:port":           c.startOnRole(cmds, role.Options{Node: "app1", Map: "orders"}, &ann),
+			"the nodes are app1, app2": c.startOnRole(cmds, role.Options{Node: "app3"}, &bob),
+			"other":                    c.startOnRole(cmds, role.Options{Node: "app1", Map: "other"}, &bob),
+			"password":                 c.startOnRole(cmds, role.Options{Node: "app1"}, &login{name: "bob", password: ann.password}),
 		} {
 			<-rejected.done
 			require.ErrorContains(t, rejected.err, want)
 		}
-		require.Empty(t, p.records())
+		require.Empty(t, cmds.records())
 
 		inDefault, wrongMap := fixedCommands(0, 0), fixedCommands(0, 0)
-		c.startOnRole(p, role.Options{Node: node, Address: address(node), Map: "orders"}, &ann)
+		c.startOnRole(cmds, role.Options{Node: node, Address: address(node), Map: "orders"}, &ann)
 		c.startOnRole(inDefault, role.Options{Node: node}, &bob)
 		c.startOnRole(wrongMap, role.Options{Node: "app3", Address: address(node)}, nil)
 		time.Sleep(time.Second)
 		c.deleteMap("orders")
 		time.Sleep(3 * time.Second)
-		require.Equal(t, []string{"primary none", "standby", "none"}, []string{p.roles(), inDefault.roles(), wrongMap.roles()})
+		require.Equal(t, []string{"primary none", "standby", "none"}, []string{cmds.roles(), inDefault.roles(), wrongMap.roles()})
 		require.Contains(t, wrongMap.records()[0].env["DETAIL"], "expected node app3")
-		require.NotEqual(t, "0", p.records()[0].env["EPOCH"], "a single-map user should also get the epoch")
-		require.Equal(t, "0", p.records()[1].env["EPOCH"], "the role none has no epoch")
+		require.NotEqual(t, "0", cmds.records()[0].env["EPOCH"], "a single-map user should also get the epoch")
+		require.Equal(t, "0", cmds.records()[1].env["EPOCH"], "the role none has no epoch")
 	})
 }
 
@@ -146,12 +146,12 @@ func TestOnRole_RetriesFailedAndHungCommands(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
-		c.stopMonitorOf(monitorName) // speeds up the simulation
+		c.stopMonitor(monitorName) // speeds up the simulation
 		failing, hanging := fixedCommands(0, 1), fixedCommands(time.Hour, 0)
 		o := role.Options{Node: primary, Address: address(primary), Timeout: 10 * time.Second}
-		stops := []*process{c.startOnRole(failing, o, nil), c.startOnRole(hanging, o, nil)}
+		procs := []*process{c.startOnRole(failing, o, nil), c.startOnRole(hanging, o, nil)}
 		time.Sleep(62 * time.Second)
-		for _, p := range stops {
+		for _, p := range procs {
 			require.NoError(t, p.stop())
 		}
 		var pauses []float64
@@ -174,8 +174,8 @@ func TestOnRole_LatestRoleWins(t *testing.T) {
 		hanging := &fakeCommands{behavior: func(env map[string]string) (time.Duration, int) {
 			return map[string]time.Duration{"primary": time.Hour}[env["ROLE"]], 0
 		}}
-		for _, p := range []*fakeCommands{slow, failing, hanging} {
-			c.startOnRole(p, role.Options{Node: primary}, nil)
+		for _, cmds := range []*fakeCommands{slow, failing, hanging} {
+			c.startOnRole(cmds, role.Options{Node: primary}, nil)
 		}
 		time.Sleep(1200 * time.Millisecond)
 		c.switchover()

@@ -28,7 +28,7 @@ func (c *cluster) replaceDuringFreeze(name string) {
 	c.unfreeze(name)
 }
 
-// requireReplacementWaits asserts that the replacement node and the status both report why as the reason for the
+// requireReplacementWaits asserts that the replacement node and the status both report reason for the
 // rejection.
 func (c *cluster) requireReplacementWaits(reason string) {
 	c.t.Helper()

@@ -27,17 +27,17 @@ const (
 )
 
 // withSpares runs scenario on a cluster with more nodes than replicas.
-func withSpares(t *testing.T, nodes, copies int, scenario func(t *testing.T, c *cluster)) {
+func withSpares(t *testing.T, nodes, replicas int, scenario func(t *testing.T, c *cluster)) {
 	t.Helper()
-	withCluster(t, clusterOptions{nodes: nodes, replicas: copies}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: nodes, replicas: replicas}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()
 		c.mustPut("first", "v") // initializes the proxy's starting revision
 		scenario(t, c)
 	})
 }
 
-// startLightLoad writes ten times per second until stop is called, a rate suited to the long scenarios with spares. No write
-// may fail.
+// startLightLoad writes ten times per second until stop is called, a rate suited to the long scenarios with spares. No
+// write may fail.
 func (c *cluster) startLightLoad() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
@@ -165,8 +165,8 @@ func TestRemoveNode_SpareReplacesIt(t *testing.T) {
 		require.Equal(t, problem.StaleVersion, c.remove(primary).code())
 		require.Equal(t, problem.NotFound, c.remove("nobody").code())
 		stop := c.startLightLoad()
-		responded := c.remove(leavingNode)
-		require.Equal(t, http.StatusOK, responded.status, "%s", responded.body)
+		resp := c.remove(leavingNode)
+		require.Equal(t, http.StatusOK, resp.status, "%s", resp.body)
 		c.eventually("the spare replaces the removed node", func() bool {
 			m := c.mapStatus()
 			require.GreaterOrEqual(t, len(m.InSync), 2)

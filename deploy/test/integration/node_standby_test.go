@@ -103,9 +103,9 @@ func TestFlappingStandby_RejoinsWithBackoff(t *testing.T) {
 			c.freeze(standby)
 			c.waitInSync(primary)
 			c.unfreeze(standby)
-			out := time.Now()
+			excludedAt := time.Now()
 			c.waitInSync(c.nodeNames()...)
-			exclusions = append(exclusions, time.Since(out))
+			exclusions = append(exclusions, time.Since(excludedAt))
 		}
 		for i, want := range []time.Duration{1, 2, 4, 8, 16} {
 			require.InDelta(t, (want * time.Second).Seconds(), exclusions[i].Seconds(), 0.7, "rejoin %d took %s", i+1, exclusions[i])
@@ -256,14 +256,14 @@ func TestStalledDisk_StandbyLeavesInSyncSet(t *testing.T) {
 // A node restarts before its heartbeat expires. The new incarnation must not continue in the old epoch.
 func TestRestart_FasterThanHeartbeatExpiry(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, wiped := range []bool{false, true} {
 		for _, role := range []string{"primary", "standby"} {
 			name := role + " with its data"
 			if wiped {
 				name = role + " with an empty disk"
 			}
-			try(name, func(t *testing.T) {
+			run(name, func(t *testing.T) {
 				withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 					c.setLANLatency()
 					primary, standby := c.roles()

@@ -20,7 +20,7 @@ import (
 )
 
 var (
-	warning = regexp.MustCompile(`Z (WRN|ERR) `)
+	warningPattern = regexp.MustCompile(`Z (WRN|ERR) `)
 	// secretPattern matches long IDs, fingerprints and fields with sensitive names.
 	secretPattern    = regexp.MustCompile(`\b[0-9a-f]{16,}\b|(secret|password|token|key)=`)
 	timestampPattern = regexp.MustCompile(`^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z [A-Z]{3} `)
@@ -62,22 +62,22 @@ func (c *cluster) startAll() {
 func TestLog_NoWarningOnCleanStartAndStop(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, o := range []clusterOptions{{nodes: 1}, {nodes: 2}, {nodes: 3, replicas: 2, secret: true}, {nodes: 2, monitors: 3, secret: true}} {
 		for _, first := range []string{"monitors", "nodes"} {
-			try(fmt.Sprintf("%d nodes, %d monitors, %s first", o.nodes, max(1, o.monitors), first), func(t *testing.T) {
+			run(fmt.Sprintf("%d nodes, %d monitors, %s first", o.nodes, max(1, o.monitors), first), func(t *testing.T) {
 				withLogs(t, o, func(c *cluster, logs *logBuffer) {
 					order := append(c.monitorNames(), c.nodeNames()...)
 					if first == "nodes" {
 						slices.Reverse(order)
 					}
-					for _, runs := range []time.Duration{2 * daemon.FaultWarnDelay, time.Second} { // first with empty disks, then with data
+					for _, uptime := range []time.Duration{2 * daemon.FaultWarnDelay, time.Second} { // first with empty disks, then with data
 						c.runStaggered(order, c.startMonitor, c.start)
 						c.waitReplicas()
-						time.Sleep(runs)
-						c.runStaggered(order, c.stopMonitorOf, c.stopNode)
+						time.Sleep(uptime)
+						c.runStaggered(order, c.stopMonitor, c.stopNode)
 					}
-					require.Empty(c.t, logs.matching(warning))
+					require.Empty(c.t, logs.matching(warningPattern))
 				})
 			})
 		}
@@ -92,7 +92,7 @@ func TestLog_NoWarningWhenAsyncStandbyStops(t *testing.T) {
 		c.waitAsyncCaughtUp(asyncName)
 		c.stopNode(asyncName)
 		time.Sleep(time.Second)
-		require.Empty(c.t, logs.matching(warning))
+		require.Empty(c.t, logs.matching(warningPattern))
 	})
 }
 
@@ -103,14 +103,14 @@ func TestLog_WarnsIfProcessStaysDown(t *testing.T) {
 		stopped := c.followers()[0]
 		primary, _ := c.roles()
 		c.stopNode(primary)
-		c.stopMonitorOf(stopped)
+		c.stopMonitor(stopped)
 		time.Sleep(daemon.FaultWarnDelay - time.Second)
-		require.Empty(c.t, logs.matching(warning))
+		require.Empty(c.t, logs.matching(warningPattern))
 		time.Sleep(3 * daemon.FaultWarnDelay)
-		warnings := strings.Join(logs.matching(warning), "")
+		warnings := strings.Join(logs.matching(warningPattern), "")
 		require.Regexp(c.t, `WRN cluster is unhealthy summary=.*no failover is possible.*`+primary+` is down.*`+stopped, warnings)
 		require.Regexp(c.t, `WRN heartbeat failed .*monitor=`+stopped, warnings)
-		require.Len(c.t, logs.matching(warning), 2, "each warning should be logged once")
+		require.Len(c.t, logs.matching(warningPattern), 2, "each warning should be logged once")
 
 		healthyLines := logs.count("cluster is healthy")
 		c.runStaggered([]string{primary, stopped}, c.startMonitor, c.start)
@@ -152,7 +152,7 @@ func TestLog_WarnsOnBriefStandbyLoss(t *testing.T) {
 		c.timedPut("/v1/kv/k", "v")
 		c.net.HealBoth(primary, standby)
 		c.waitReplicas()
-		require.Regexp(c.t, `WRN standby removed from the in-sync set .*reason="its acknowledgment timed out" standby=`+standby, logs.matching(warning))
+		require.Regexp(c.t, `WRN standby removed from the in-sync set .*reason="its acknowledgment timed out" standby=`+standby, logs.matching(warningPattern))
 	})
 }
 
@@ -166,6 +166,6 @@ func TestLog_ReportsPersistentOutageAsError(t *testing.T) {
 		c.crash(primary)
 		c.startFirstMonitor()
 		time.Sleep(2 * daemon.FaultWarnDelay)
-		require.Regexp(c.t, `ERR cluster is unhealthy summary="Map default has no primary.*`+primary+` is down: start it`, logs.matching(warning))
+		require.Regexp(c.t, `ERR cluster is unhealthy summary="Map default has no primary.*`+primary+` is down: start it`, logs.matching(warningPattern))
 	})
 }

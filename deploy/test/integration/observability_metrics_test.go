@@ -60,7 +60,7 @@ func (s *scraper) scrape() {
 	}
 }
 
-func (s *scraper) scrapeTarget(job, instance, at string) {
+func (s *scraper) scrapeTarget(job, instance, addr string) {
 	add := func(sample string) {
 		i := strings.LastIndexByte(sample, ' ')
 		name, labels, _ := strings.Cut(strings.TrimSuffix(sample[:i], "}"), "{")
@@ -70,7 +70,7 @@ func (s *scraper) scrapeTarget(job, instance, at string) {
 		}
 		s.series[series] = append(s.series[series], sample[i+1:])
 	}
-	resp := s.c.http.sendWithin(time.Second, http.MethodGet, at+"/metrics", "")
+	resp := s.c.http.sendWithin(time.Second, http.MethodGet, addr+"/metrics", "")
 	if resp.err != nil {
 		add("up 0")
 		return
@@ -85,8 +85,8 @@ func (s *scraper) scrapeTarget(job, instance, at string) {
 	}
 }
 
-// watch scrapes periodically for d.
-func (s *scraper) watch(d time.Duration) {
+// scrapeFor scrapes periodically for d.
+func (s *scraper) scrapeFor(d time.Duration) {
 	for range d / scrapeInterval {
 		time.Sleep(scrapeInterval)
 		s.scrape()
@@ -107,8 +107,8 @@ func (s *scraper) expectFindings(alert string, codes ...diagnose.Code) {
 	}
 }
 
-// startWorkload writes and reads through every monitor until end is called.
-func (c *cluster) startWorkload() (end func()) {
+// startWorkload writes and reads through every monitor until stopWorkload is called.
+func (c *cluster) startWorkload() (stopWorkload func()) {
 	stop, done := make(chan struct{}), sync.WaitGroup{}
 	for i, name := range c.monitorNames() {
 		done.Go(func() {
@@ -128,7 +128,7 @@ func (c *cluster) startWorkload() (end func()) {
 
 // recordCluster runs a cluster, first without faults and then with a sequence of them, and returns what Prometheus
 // would have recorded.
-func recordCluster(t *testing.T) (p *scraper) {
+func recordCluster(t *testing.T) (s *scraper) {
 	o := clusterOptions{
 		nodes: 3, monitors: 3,
 		settings: func(s *protocol.Settings) { s.RequestTimeout = protocol.Duration(time.Second); s.ReplaceAfter = 0 },
@@ -137,15 +137,15 @@ func recordCluster(t *testing.T) (p *scraper) {
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		p = newScraper(c)
+		s = newScraper(c)
 		defer c.startWorkload()()
-		p.watch(time.Minute)
-		p.watchAndRetry()
-		p.watch(time.Minute)
-		p.check("count_over_time(ALERTS[1h])") // without faults, no alert may even be pending
-		p.injectFaults()
+		s.scrapeFor(time.Minute)
+		s.watchAndRetry()
+		s.scrapeFor(time.Minute)
+		s.check("count_over_time(ALERTS[1h])") // without faults, no alert may even be pending
+		s.injectFaults()
 	})
-	return p
+	return s
 }
 
 // watchAndRetry exercises what startWorkload does not: a watch and a retried write.
@@ -157,7 +157,7 @@ func (s *scraper) watchAndRetry() {
 		resp := c.http.send(http.MethodPut, monitorAddress+"/v1/kv/again", "v", "Idempotency-Key", "k")
 		require.Equal(c.t, http.StatusNoContent, resp.status, "%s", resp.body)
 	}
-	s.watch(scrapeInterval)
+	s.scrapeFor(scrapeInterval)
 	wg.Wait()
 }
 
@@ -166,7 +166,7 @@ func (s *scraper) injectFaults() {
 	c := s.c
 	primary, standby := c.roles()
 	c.crash(standby)
-	s.watch(alertDelay)
+	s.scrapeFor(alertDelay)
 	s.expect("UnderstudyTargetDown")
 	s.expectFindings("UnderstudyWarning", diagnose.NodeDown, diagnose.MapDegraded)
 	for _, other := range c.nodeNames() {
@@ -175,10 +175,10 @@ func (s *scraper) injectFaults() {
 			c.wipe(other)
 		}
 	}
-	s.watch(alertDelay)
+	s.scrapeFor(alertDelay)
 	s.expectFindings("UnderstudyAtRisk", diagnose.FailoverUnavailable)
 	c.crash(primary)
-	s.watch(2 * alertDelay)
+	s.scrapeFor(2 * alertDelay)
 	s.expectFindings("UnderstudyCritical", diagnose.MapUnavailable)
 	s.expect("UnderstudyRequestsFailing", "UnderstudyProxyHolding")
 	for _, name := range c.nodeNames() {
@@ -186,14 +186,14 @@ func (s *scraper) injectFaults() {
 	}
 	c.waitInSync(c.nodeNames()...)
 	c.crashMonitor(c.leader())
-	s.watch(alertDelay)
+	s.scrapeFor(alertDelay)
 	s.expectFindings("UnderstudyWarning", diagnose.MonitorDown)
 	for _, name := range c.monitorNames() {
 		if c.monitors[name].running() {
 			c.crashMonitor(name)
 		}
 	}
-	s.watch(alertDelay)
+	s.scrapeFor(alertDelay)
 	s.expect("UnderstudyNoLeader", "UnderstudyHearsNoMonitor")
 	for _, name := range c.monitorNames() {
 		c.startMonitor(name)
@@ -204,7 +204,7 @@ func (s *scraper) injectFaults() {
 		_, to := c.roles()
 		resp := c.http.send(http.MethodPost, monitorAddress+"/v1/switchover", `{"to":"`+to+`"}`)
 		require.Empty(c.t, resp.code(), "%s", resp.body)
-		s.watch(scrapeInterval)
+		s.scrapeFor(scrapeInterval)
 	}
 	s.expect("UnderstudyFailoverChurn", "UnderstudyHookFailing")
 	c.deleteMap("orders") // otherwise its primary could not be removed
@@ -221,7 +221,7 @@ func (s *scraper) remove(name string) {
 	c.eventually(name+" is unregistered", func() bool {
 		return !slices.ContainsFunc(c.http.cluster().Nodes, func(n wire.NodeStatus) bool { return n.Name == name })
 	})
-	s.watch(alertDelay)
+	s.scrapeFor(alertDelay)
 	for series, values := range s.series {
 		if values[s.count-1] != staleSample {
 			require.NotContains(c.t, strings.Replace(series, `instance="`+name+`"`, "", 1), `"`+name+`"`)

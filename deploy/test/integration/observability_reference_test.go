@@ -118,11 +118,11 @@ func metricsReference(t *testing.T) string {
 }
 
 // metricRows scrapes the process at the given address, and returns a table row for each metric, keyed by name.
-func (c *cluster) metricRows(at string) map[string]string {
-	a := c.http.send(http.MethodGet, at+"/metrics", "")
-	require.Equal(c.t, http.StatusOK, a.status, "%v %s", a.err, a.body)
+func (c *cluster) metricRows(addr string) map[string]string {
+	resp := c.http.send(http.MethodGet, addr+"/metrics", "")
+	require.Equal(c.t, http.StatusOK, resp.status, "%v %s", resp.err, resp.body)
 	rows := map[string]string{}
-	for _, m := range metricFamily.FindAllStringSubmatch(string(a.body), -1) {
+	for _, m := range metricFamily.FindAllStringSubmatch(string(resp.body), -1) {
 		var labels []string
 		for _, label := range labelName.FindAllStringSubmatch(m[4], -1) {
 			if label[1] != "le" {

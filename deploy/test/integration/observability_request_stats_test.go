@@ -17,10 +17,10 @@ import (
 )
 
 // requestStats waits for all reports to arrive and returns the request statistics from a process's web UI.
-func (c *cluster) requestStats(at string) tally.Count {
+func (c *cluster) requestStats(addr string) tally.Count {
 	c.t.Helper()
 	time.Sleep(4 * time.Second)
-	v, ok := c.http.webUIStatus(at)
+	v, ok := c.http.webUIStatus(addr)
 	require.True(c.t, ok)
 	require.NotNil(c.t, v.LastHour)
 	return v.LastHour.Count
@@ -30,21 +30,21 @@ func (c *cluster) requestStats(at string) tally.Count {
 func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, accessPath := range []string{"library", "leader", "follower", "standby"} {
-		try(accessPath, func(t *testing.T) {
+		run(accessPath, func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
 				lib := c.library()
 				defer lib.Close()
-				at := map[string]string{"leader": monitorAt(c.leader()), "follower": monitorAt(c.followers()[0]), "standby": address(standby)}[accessPath]
+				addr := map[string]string{"leader": monitorAt(c.leader()), "follower": monitorAt(c.followers()[0]), "standby": address(standby)}[accessPath]
 				seen := c.requestStats(address(standby))
 				put := func() {
 					start := time.Now()
 					var err error
 					if accessPath == "library" {
 						_, err = lib.Put(context.Background(), "k", []byte("v"))
-					} else if resp := c.http.put(at, "k", "v"); resp.code() != "" {
+					} else if resp := c.http.put(addr, "k", "v"); resp.code() != "" {
 						err = resp.failure()
 					}
 					seen.Requests, seen.LongestUS = seen.Requests+1, max(seen.LongestUS, tally.Microseconds(time.Since(start)))
@@ -95,9 +95,9 @@ func TestRequestStats_CountOnlyClientRequests(t *testing.T) {
 			require.Empty(t, c.http.put(monitorAddress, key, strings.Repeat("v", 1<<20)).code())
 		}
 		before := c.requestStats(monitorAddress).Requests
-		for _, at := range []string{monitorAddress, address("app1"), address("app2")} {
+		for _, addr := range []string{monitorAddress, address("app1"), address("app2")} {
 			for _, path := range []string{"/health", webui.PathData + "?map=default&key=a"} {
-				require.Empty(t, c.http.send(http.MethodGet, at+path, "").code(), path)
+				require.Empty(t, c.http.send(http.MethodGet, addr+path, "").code(), path)
 			}
 		}
 		require.Equal(t, before, c.requestStats(monitorAddress).Requests)
@@ -141,7 +141,7 @@ func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 		defer lib.Close()
 		orders, err := lib.Map(ctx, "orders")
 		require.NoError(t, err)
-		rejected := func(what string, err error) {
+		requireNotCounted := func(what string, err error) {
 			t.Helper()
 			require.Error(t, err, what)
 			require.Zero(t, c.requestStats(monitorAddress).Failed, what)
@@ -151,17 +151,17 @@ func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 			}
 		}
 		_, err = lib.Get(ctx, "k")
-		rejected("permission denied", err)
+		requireNotCounted("permission denied", err)
 		_, err = orders.Put(ctx, "k", nil, understudy.IfPresent())
-		rejected("failed precondition", err)
+		requireNotCounted("failed precondition", err)
 		expiredCtx, cancel := context.WithTimeout(ctx, -time.Second)
 		defer cancel()
 		_, err = orders.Put(expiredCtx, "k", nil)
-		rejected("a deadline in the past", err)
+		requireNotCounted("a deadline in the past", err)
 		c.deleteMap("orders")
 		time.Sleep(time.Second)
 		_, err = orders.Get(ctx, "k")
-		rejected("a deleted map", err)
+		requireNotCounted("a deleted map", err)
 	})
 }
 

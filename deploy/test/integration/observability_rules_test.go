@@ -20,22 +20,22 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// observability is the directory containing the alert rules, their unit tests, the dashboard and the example
+// observabilityDir is the directory containing the alert rules, their unit tests, the dashboard and the example
 // configuration.
-const observability = "../../observability"
+const observabilityDir = "../../observability"
 
 // TestObservability_MatchesRunningCluster checks a running cluster's metrics, and validates the alert rules and the
 // dashboard against them.
 func TestObservability_MatchesRunningCluster(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	p := recordCluster(t)
-	t.Run("metric names and help texts", func(t *testing.T) { lintMetrics(t, p.texts) })
-	t.Run("metrics change", func(t *testing.T) { checkMetricsChange(t, p.series) })
-	t.Run("unit tests use real series", func(t *testing.T) { checkRuleTestSeries(t, p.series) })
+	s := recordCluster(t)
+	t.Run("metric names and help texts", func(t *testing.T) { lintMetrics(t, s.texts) })
+	t.Run("metrics change", func(t *testing.T) { checkMetricsChange(t, s.series) })
+	t.Run("unit tests use real series", func(t *testing.T) { checkRuleTestSeries(t, s.series) })
 	t.Run("rules and dashboard", func(t *testing.T) {
-		p.checkDashboard(t)
-		promtool(t, "test", "rules", p.unitTest(t))
+		s.checkDashboard(t)
+		promtool(t, "test", "rules", s.unitTest(t))
 	})
 }
 
@@ -55,9 +55,9 @@ func TestAlertRules_PassUnitTests(t *testing.T) {
 	for _, job := range []string{monitorsJob, nodesJob} {
 		require.Contains(t, readObservabilityFile(t, "prometheus.yml"), "job_name: "+job+"\n")
 	}
-	promtool(t, "check", "config", filepath.Join(observability, "prometheus.yml"))
-	promtool(t, "test", "rules", filepath.Join(observability, "rules_test.yml"))
-	promtool(t, "test", "rules", filepath.Join(observability, "rules_days_test.yml"))
+	promtool(t, "check", "config", filepath.Join(observabilityDir, "prometheus.yml"))
+	promtool(t, "test", "rules", filepath.Join(observabilityDir, "rules_test.yml"))
+	promtool(t, "test", "rules", filepath.Join(observabilityDir, "rules_days_test.yml"))
 }
 
 // TestRunbook_MatchesCodesAndAlerts checks that the runbook has exactly one entry for each code, in the section of its
@@ -92,7 +92,7 @@ func readRuleTests(t *testing.T) string {
 }
 
 func readObservabilityFile(t *testing.T, name string) string {
-	text, err := os.ReadFile(filepath.Join(observability, name))
+	text, err := os.ReadFile(filepath.Join(observabilityDir, name))
 	require.NoError(t, err)
 	return string(text)
 }
@@ -133,7 +133,7 @@ func (s *scraper) unitTest(t *testing.T) string {
 	for series, values := range s.series {
 		inputs = append(inputs, input{series, strings.Join(values, " ")})
 	}
-	rules, err := filepath.Abs(filepath.Join(observability, "rules.yml"))
+	rules, err := filepath.Abs(filepath.Join(observabilityDir, "rules.yml"))
 	require.NoError(t, err)
 	text, err := json.Marshal(map[string]any{ // JSON is valid YAML
 		"rule_files":          []string{rules},
@@ -203,20 +203,20 @@ func lintMetrics(t *testing.T, texts map[string][]byte) {
 	for instance, text := range texts {
 		problems, err := promlint.New(bytes.NewReader(text)).Lint()
 		require.NoError(t, err, instance)
-		for _, x := range problems {
-			require.False(t, strings.HasPrefix(x.Metric, "understudy_"), "%s: %s: %s", instance, x.Metric, x.Text)
+		for _, p := range problems {
+			require.False(t, strings.HasPrefix(p.Metric, "understudy_"), "%s: %s: %s", instance, p.Metric, p.Text)
 		}
-		own := 0
+		numOwn := 0
 		for _, m := range regexp.MustCompile(`(?m)^# HELP (\w+) (.*)$`).FindAllStringSubmatch(string(text), -1) {
 			if !strings.HasPrefix(m[1], "understudy_") {
 				require.Regexp(t, `^(go|process|promhttp)_`, m[1])
 				continue
 			}
-			own++
+			numOwn++
 			require.Regexp(t, `^[A-Z1].*\.$`, m[2], "the help text of %s should be a sentence", m[1])
 			require.LessOrEqual(t, strings.Count(string(text), "\n"+m[1]+"{"), 200, "%s has too many series for so small a cluster", m[1])
 		}
-		require.Greater(t, own, 15, instance)
+		require.Greater(t, numOwn, 15, instance)
 	}
 }
 

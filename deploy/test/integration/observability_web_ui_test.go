@@ -20,8 +20,8 @@ import (
 )
 
 // webUIStatus fetches the data that a process's web UI displays.
-func (c *client) webUIStatus(at string) (v webui.View, ok bool) {
-	resp := c.sendWithin(time.Second, http.MethodGet, at+webui.PathView, "")
+func (c *client) webUIStatus(addr string) (v webui.View, ok bool) {
+	resp := c.sendWithin(time.Second, http.MethodGet, addr+webui.PathView, "")
 	return v, resp.err == nil && resp.code() == "" && json.Unmarshal(resp.body, &v) == nil
 }
 
@@ -50,7 +50,7 @@ func TestWebUI_FollowerEnforcesPermissions(t *testing.T) {
 			user := c.addUser(o)
 			time.Sleep(userPropagationDelay)
 			var v webui.View
-			require.NoError(t, json.Unmarshal(user.ask(http.MethodGet, monitorAt(c.followers()[0])+webui.PathView, "").body, &v))
+			require.NoError(t, json.Unmarshal(user.request(http.MethodGet, monitorAt(c.followers()[0])+webui.PathView, "").body, &v))
 			require.Equal(t, c.leader(), v.Reporter)
 			return []any{len(v.Maps), len(v.Nodes), v.LastHour != nil, v.CanAdminister}
 		}
@@ -62,19 +62,19 @@ func TestWebUI_FollowerEnforcesPermissions(t *testing.T) {
 
 // checkWebUI checks that the leader's web UI is consistent with its status under any fault. The status may change and
 // change back between the requests, so only a persistent mismatch is an error.
-func (c *chaos) checkWebUI(name string, copies int) {
-	for tries := 1; ; tries++ {
+func (c *chaos) checkWebUI(name string, replicas int) {
+	for attempt := 1; ; attempt++ {
 		before := c.http.clusterAt(monitorAt(name))
 		view, ok := c.http.webUIStatus(monitorAt(name))
 		after := c.http.clusterAt(monitorAt(name))
 		if !ok || before.Leader != name || len(before.Maps) != 1 || !reflect.DeepEqual(withoutVolatileFields(before), withoutVolatileFields(after)) {
 			return
 		}
-		mismatch := findContradiction(view, before, copies)
+		mismatch := findContradiction(view, before, replicas)
 		switch {
 		case mismatch == "":
 			return
-		case tries == 3:
+		case attempt == 3:
 			c.fail("web UI of %s shows %q and %q, but %s: %+v", name, view.Summary, view.Problems, mismatch, before)
 			return
 		}
@@ -97,16 +97,16 @@ func withoutVolatileFields(c wire.Cluster) wire.Cluster {
 }
 
 // findContradiction describes how the status c contradicts the view v, or returns "".
-func findContradiction(v webui.View, c wire.Cluster, copies int) string {
+func findContradiction(v webui.View, c wire.Cluster, replicas int) string {
 	m := c.Maps[0]
-	unreached := func(name string) bool {
+	shownAsDown := func(name string) bool {
 		return slices.ContainsFunc(v.Problems, func(p string) bool {
 			return strings.HasPrefix(p, name+" is down: start it, ") || strings.HasPrefix(p, name+" is unresponsive: ") ||
 				strings.HasPrefix(p, name+" is running with an empty data directory")
 		})
 	}
 	for _, n := range c.Nodes {
-		if down := n.State == protocol.StateUnreachable; down != unreached(n.Name) {
+		if down := n.State == protocol.StateUnreachable; down != shownAsDown(n.Name) {
 			return fmt.Sprintf("%s is %s", n.Name, n.State)
 		}
 	}
@@ -123,9 +123,9 @@ func findContradiction(v webui.View, c wire.Cluster, copies int) string {
 	case v.Health == webui.Failure && m.Serving && len(m.InSync) >= c.Settings.MinReplicas &&
 		!diagnose.Check(c, time.Now()).Has(diagnose.PrimaryDiskUnwritable):
 		return "requests are served"
-	case v.Health != webui.Healthy && health.Diagnose(c, copies) == "" && !needsOperator(c):
+	case v.Health != webui.Healthy && health.Diagnose(c, replicas) == "" && !needsOperator(c):
 		return "the cluster is healthy"
-	case v.Health == webui.Healthy && (!m.Serving || len(m.InSync) < copies || (copies > 1 && !m.Failover.Possible)):
+	case v.Health == webui.Healthy && (!m.Serving || len(m.InSync) < replicas || (replicas > 1 && !m.Failover.Possible)):
 		return "the cluster is unhealthy"
 	}
 	return ""
@@ -155,10 +155,10 @@ func (c *chaos) checkWebUIsHealthy() {
 	for _, name := range c.nodeNames() {
 		endpoints = append(endpoints, address(name))
 	}
-	for _, at := range endpoints {
-		view, ok := c.http.webUIStatus(at)
+	for _, addr := range endpoints {
+		view, ok := c.http.webUIStatus(addr)
 		if !ok || (c.http.cluster().Settings.ReplicationFactor > 1 && (view.Health != webui.Healthy || len(view.Problems) > 0)) {
-			c.fail("cluster is healthy, but web UI at %s shows %q and %q", at, view.Summary, view.Problems)
+			c.fail("cluster is healthy, but web UI at %s shows %q and %q", addr, view.Summary, view.Problems)
 		}
 	}
 }

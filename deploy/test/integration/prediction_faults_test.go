@@ -32,7 +32,7 @@ type predictedFault struct {
 	wantProblem string                        // if set, text that some status must list as a problem
 	// unhealthy is set if the health check must exit nonzero for every process.
 	unhealthy bool
-	// secret enables the cluster secret, and virtual enables a VIP.
+	// secret enables the cluster secret, and vip enables a VIP.
 	secret, vip bool
 	// lateHeartbeats is set if the process's heartbeats are so delayed that the monitor prefers any other standby.
 	lateHeartbeats bool
@@ -42,27 +42,27 @@ type predictedFault struct {
 // monitorProbeDelay is long enough for a monitor to run a read-only disk check and for its peers to learn the result.
 const monitorProbeDelay = 4 * time.Second
 
-// quietDiskDelay is long enough for an idle cluster to detect a disk fault that only a write reveals: one minute until
-// the next generation increment, plus time to react.
-const quietDiskDelay = time.Minute + quickSettleDelay
+// idleDiskDetectionDelay is long enough for an idle cluster to detect a disk fault that only a write reveals: one
+// minute until the next generation increment, plus time to react.
+const idleDiskDetectionDelay = time.Minute + quickSettleDelay
 
-// addressDelay is long enough for the nodes to detect that the VIP is unreachable.
-const addressDelay = 8 * time.Second
+// vipDetectionDelay is long enough for the nodes to detect that the VIP is unreachable.
+const vipDetectionDelay = 8 * time.Second
 
 // predictedFaults returns the cases of [TestPredictions]. Add one for each new kind of fault.
 func predictedFaults() []predictedFault {
 	type inject = func(c *cluster, name string)
-	row := func(name string, at processKinds, do inject) predictedFault {
-		return predictedFault{name: name, targets: at, inject: do}
+	row := func(name string, targets processKinds, do inject) predictedFault {
+		return predictedFault{name: name, targets: targets, inject: do}
 	}
-	quickFault := func(name string, at processKinds, do inject) predictedFault {
-		return predictedFault{name: name, targets: at, inject: do, settleTime: quickSettleDelay}
+	quickFault := func(name string, targets processKinds, do inject) predictedFault {
+		return predictedFault{name: name, targets: targets, inject: do, settleTime: quickSettleDelay}
 	}
-	withProblem := func(name string, at processKinds, do inject, settle time.Duration, text string) predictedFault {
-		return predictedFault{name: name, targets: at, inject: do, settleTime: settle, wantProblem: text}
+	withProblem := func(name string, targets processKinds, do inject, settle time.Duration, text string) predictedFault {
+		return predictedFault{name: name, targets: targets, inject: do, settleTime: settle, wantProblem: text}
 	}
-	virtual := func(name string, do inject) predictedFault {
-		return predictedFault{name: name, targets: atPrimary | atStandby | atSpare, inject: do, settleTime: addressDelay, vip: true}
+	withVIPFault := func(name string, do inject) predictedFault {
+		return predictedFault{name: name, targets: atPrimary | atStandby | atSpare, inject: do, settleTime: vipDetectionDelay, vip: true}
 	}
 	return []predictedFault{
 		quickFault("no fault", atCurrentLeader, func(*cluster, string) {}),
@@ -124,20 +124,20 @@ func predictedFaults() []predictedFault {
 			withSharedHeadline(atCurrentLeader, diagnose.DiskFailed),
 		withProblem("all monitors read-only", atLeader, everyMonitor((*cluster).makeReadOnly), monitorProbeDelay, "has a failed disk").
 			withSharedHeadline(atLeader, diagnose.DiskFailed),
-		withProblem("writes fail", atAll, (*cluster).breakDisk, quietDiskDelay, syscall.EIO.Error()).
+		withProblem("writes fail", atAll, (*cluster).breakDisk, idleDiskDetectionDelay, syscall.EIO.Error()).
 			withHeadline(atAll, diagnose.DiskFailed),
 		quickFault("probe lacks descriptors", atNodes, (*cluster).denyProbeDescriptors),
 		quickFault("one sync fails", atNodes, (*cluster).failOneSync).withHeadline(atNodes, diagnose.NodeDown),
 		quickFault("segment allocation fails", atNodes, failingOperation(allocateOperation, syscall.ENOSPC)).
 			withOptionalHeadline(atNodes, diagnose.DiskFull),
 		quickFault("full", atNodes, (*cluster).fillDisk).withOptionalHeadline(atNodes, diagnose.DiskFull),
-		withProblem("full copy-on-write disk", atNodes, (*cluster).fillCopyOnWriteDisk, quietDiskDelay, "").
+		withProblem("full copy-on-write disk", atNodes, (*cluster).fillCopyOnWriteDisk, idleDiskDetectionDelay, "").
 			withHeadline(atNodes, diagnose.DiskFull),
 		quickFault("all disks full", atCurrentLeader, everyNode((*cluster).fillDisk)).withOptionalHeadline(atCurrentLeader, diagnose.DiskFull),
 		quickFault("all disks and journals full", atCurrentLeader, (*cluster).fillJournals).withSharedHeadline(atCurrentLeader, diagnose.DiskFull),
-		withProblem("disk hangs", atNodes, (*cluster).stallDisk, quietDiskDelay, "").withHeadline(atNodes, diagnose.DiskSlow),
-		withProblem("disk hangs", atMonitors, (*cluster).hangLog, quietDiskDelay, "disk").withHeadline(atMonitors, diagnose.DiskSlow),
-		withProblem("all monitors' disks hang", atLeader, everyMonitor((*cluster).hangLog), quietDiskDelay, "disk").
+		withProblem("disk hangs", atNodes, (*cluster).stallDisk, idleDiskDetectionDelay, "").withHeadline(atNodes, diagnose.DiskSlow),
+		withProblem("disk hangs", atMonitors, (*cluster).hangLog, idleDiskDetectionDelay, "disk").withHeadline(atMonitors, diagnose.DiskSlow),
+		withProblem("all monitors' disks hang", atLeader, everyMonitor((*cluster).hangLog), idleDiskDetectionDelay, "disk").
 			withSharedHeadline(atLeader, diagnose.DiskSlow),
 		quickFault("disk slow", atNodes, (*cluster).slowDownDisk),
 
@@ -181,11 +181,11 @@ func predictedFaults() []predictedFault {
 		}.withHeadline(atAll, diagnose.CertExpired),
 
 		// The VIP. A process acquires its capabilities at startup.
-		virtual("VIP without carrier", injectVIPFault(noCarrier)).
+		withVIPFault("VIP without carrier", injectVIPFault(noCarrier)).
 			withHeadline(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
-		virtual("VIP without permission", whileDown(injectVIPFault(noPermission))).
+		withVIPFault("VIP without permission", whileDown(injectVIPFault(noPermission))).
 			withHeadline(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
-		virtual("VIP filtered", injectVIPFault(filtered)).withSharedHeadline(atPrimary|atStandby, diagnose.VIPUnusable),
+		withVIPFault("VIP filtered", injectVIPFault(filtered)).withSharedHeadline(atPrimary|atStandby, diagnose.VIPUnusable),
 
 		// Operators.
 		row("down while another is replaced", atReplicatedMonitors, (*cluster).missReplacement).
@@ -392,8 +392,8 @@ func (c *cluster) sendExpiredPauseRequest(name string) {
 	c.unfreeze(name)
 }
 
-// staleRegistryFault returns a fault that restores all monitors from older copies of their disks and then restarts them the
-// given number of times.
+// staleRegistryFault returns a fault that restores all monitors from older copies of their disks and then restarts them
+// the given number of times.
 func staleRegistryFault(restarts int) func(*cluster, string) {
 	return func(c *cluster, _ string) {
 		c.copyRegistry()
@@ -464,7 +464,7 @@ func (c *cluster) otherFollower(name string) string {
 // missReplacement stops a monitor while an operator tries to replace another, ignoring the responses. The leader then
 // crashes and the stopped monitor returns.
 func (c *cluster) missReplacement(name string) {
-	c.stopMonitorOf(name)
+	c.stopMonitor(name)
 	c.startNewMonitor()
 	c.adminAtLeader(http.MethodPost, wire.PathMonitors, c.addMonitorBody(newMonitor))
 	c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+c.otherFollower(name), "")

@@ -125,8 +125,9 @@ type headline struct {
 	optional bool
 }
 
-// withHeadline adds a headline about the faulty process, the cluster or the map. For kinds of processes without a headline,
-// the leader must report no problem: the cluster has recovered, or does not notice the fault within the settle time.
+// withHeadline adds a headline about the faulty process, the cluster or the map. For kinds of processes without a
+// headline, the leader must report no problem: the cluster has recovered, or does not notice the fault within the
+// settle time.
 func (f predictedFault) withHeadline(at processKinds, code diagnose.Code) predictedFault {
 	f.headlines = append(f.headlines, headline{targets: at, code: code})
 	return f

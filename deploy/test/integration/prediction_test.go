@@ -68,7 +68,7 @@ func TestPredictions(t *testing.T) {
 				}
 				p, busy := kind[variant/2], variant%2 == 1
 				p.cluster.secret = fault.secret
-				if fault.settleTime == quietDiskDelay && os.Getenv(runsVariable) == "" {
+				if fault.settleTime == idleDiskDetectionDelay && os.Getenv(runsVariable) == "" {
 					p.cluster.monitor = frequentGenerations
 				}
 				t.Run(fault.name+"/"+p.name+map[bool]string{false: "/quiet", true: "/busy"}[busy], func(t *testing.T) {
@@ -121,8 +121,8 @@ func targetsByKind() [][]faultTarget {
 		c.waitAsyncCaughtUp(asyncName)
 		return asyncName
 	}
-	shape := func(nodes, copies, monitors int) clusterOptions {
-		return clusterOptions{nodes: nodes, replicas: copies, monitors: monitors, node: func(name string, o *appnode.Options) {
+	shape := func(nodes, replicas, monitors int) clusterOptions {
+		return clusterOptions{nodes: nodes, replicas: replicas, monitors: monitors, node: func(name string, o *appnode.Options) {
 			o.Async = name == asyncName
 		}}
 	}
@@ -160,7 +160,7 @@ func (c *cluster) checkPrediction(fault predictedFault, p faultTarget, busy bool
 	c.mustPut("before", "v")
 	time.Sleep(200 * time.Millisecond) // Let the write reach an asynchronous standby.
 	settle := cmp.Or(fault.settleTime, settleDelay)
-	if settle == quietDiskDelay {
+	if settle == idleDiskDetectionDelay {
 		time.Sleep(lastWriteDelay)
 		if p.cluster.monitor != nil {
 			settle = stallDetectionTime
@@ -227,9 +227,9 @@ func (c *cluster) addresses() (all []string) {
 
 // anyAddress returns the first address through which a read succeeds, falling back to the first monitor.
 func (c *cluster) anyAddress() string {
-	for _, at := range c.addresses() {
-		if c.http.sendWithin(300*time.Millisecond, http.MethodGet, at+"/v1/kv/before", "").code() == "" {
-			return at
+	for _, addr := range c.addresses() {
+		if c.http.sendWithin(300*time.Millisecond, http.MethodGet, addr+"/v1/kv/before", "").code() == "" {
+			return addr
 		}
 	}
 	return monitorAddress
@@ -251,9 +251,9 @@ func (c *cluster) predictions() []prediction {
 // latestVersion returns the highest configuration version of the default map among the processes that respond
 // immediately.
 func (c *cluster) latestVersion() (latest protocol.Version) {
-	for _, at := range c.addresses() {
+	for _, addr := range c.addresses() {
 		var status wire.Cluster
-		resp := c.http.sendWithin(time.Millisecond, http.MethodGet, at+wire.PathCluster, "")
+		resp := c.http.sendWithin(time.Millisecond, http.MethodGet, addr+wire.PathCluster, "")
 		if resp.code() == "" && json.Unmarshal(resp.body, &status) == nil && len(status.Maps) > 0 {
 			latest = max(latest, status.Maps[0].Version)
 		}
@@ -267,8 +267,8 @@ func (c *cluster) queryPredictions() []prediction {
 	addresses := c.addresses()
 	all := make([]prediction, len(addresses))
 	var wg sync.WaitGroup
-	for i, at := range addresses {
-		wg.Go(func() { all[i] = c.predictionAt(at) })
+	for i, addr := range addresses {
+		wg.Go(func() { all[i] = c.predictionAt(addr) })
 	}
 	wg.Wait()
 	return slices.DeleteFunc(all, func(p prediction) bool { return p.address == "" })
@@ -276,16 +276,16 @@ func (c *cluster) queryPredictions() []prediction {
 
 // predictionAt sends the requests of "understudy health" to one process. It returns the zero value if the process does
 // not respond.
-func (c *cluster) predictionAt(at string) prediction {
-	get := func(path string) response { return c.http.sendWithin(5*time.Second, http.MethodGet, at+path, "") }
+func (c *cluster) predictionAt(addr string) prediction {
+	get := func(path string) response { return c.http.sendWithin(5*time.Second, http.MethodGet, addr+path, "") }
 	var read, ready response
 	var wg sync.WaitGroup
 	wg.Go(func() { read = get("/health") })
 	wg.Go(func() { ready = get("/readyz") })
-	responded := get(wire.PathCluster)
+	resp := get(wire.PathCluster)
 	wg.Wait()
 	var status wire.Cluster
-	if responded.code() != "" || ready.err != nil || json.Unmarshal(responded.body, &status) != nil {
+	if resp.code() != "" || ready.err != nil || json.Unmarshal(resp.body, &status) != nil {
 		return prediction{}
 	}
 	var self health.Process
@@ -296,11 +296,11 @@ func (c *cluster) predictionAt(at string) prediction {
 	if read.code() != "" {
 		readErr = read.failure()
 	}
-	view := uiserver.NewStatus(at, status, uiserver.AllPermissions())
+	view := uiserver.NewStatus(addr, status, uiserver.AllPermissions())
 	var printed strings.Builder
 	_ = health.WriteStatus(&printed, status) // Writes to a strings.Builder cannot fail.
 	p := prediction{
-		address: at, health: health.Assess(status, self, readErr), readable: readErr == nil,
+		address: addr, health: health.Assess(status, self, readErr), readable: readErr == nil,
 		noProblems: view.Health == webui.Healthy, status: status,
 		findings: diagnose.Check(status, time.Now()), printed: printed.String(), view: view,
 	}
@@ -347,7 +347,7 @@ func (c *cluster) checkTakeover(all []prediction, lateHeartbeats bool) {
 		c.net.Crash(c.http.host(p.primary))
 	}
 	deadline := time.Now().Add(takeoverTimeout)
-	var at string
+	var addr string
 	for _, p := range all {
 		allowed := []string{p.candidate}
 		if lateHeartbeats {
@@ -355,16 +355,16 @@ func (c *cluster) checkTakeover(all []prediction, lateHeartbeats bool) {
 		}
 		for {
 			if i := slices.IndexFunc(allowed, c.isServingPrimary); i >= 0 {
-				at = address(allowed[i])
+				addr = address(allowed[i])
 				break
 			}
 			require.True(c.t, time.Now().Before(deadline), "%s did not take over, but %v", p.candidate, p)
 			time.Sleep(100 * time.Millisecond)
 		}
 	}
-	require.Equal(c.t, "v", string(c.http.get(at, "before").body), "%v", all)
+	require.Equal(c.t, "v", string(c.http.get(addr, "before").body), "%v", all)
 	if slices.ContainsFunc(all, func(p prediction) bool { return p.noProblems }) {
-		require.Empty(c.t, c.http.put(at, "after", "v").code(), "the new primary rejected a write, but %v", all)
+		require.Empty(c.t, c.http.put(addr, "after", "v").code(), "the new primary rejected a write, but %v", all)
 	}
 	c.checkAddress(all)
 }

@@ -199,7 +199,7 @@ func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()
-		c.stopMonitorOf(monitorName)
+		c.stopMonitor(monitorName)
 		data, copied := filepath.Join(c.dir, monitorName), filepath.Join(c.dir, "copy")
 		require.NoError(t, os.CopyFS(copied, os.DirFS(data)))
 		c.startFirstMonitor()
@@ -242,7 +242,7 @@ func TestStaleRegistry_DoesNotPromoteStaleStandby(t *testing.T) {
 		c.setLANLatency()
 		c.waitInSync(c.nodeNames()...)
 		primary, standby := c.roles()
-		c.stopMonitorOf(monitorName)
+		c.stopMonitor(monitorName)
 		data, copied := filepath.Join(c.dir, monitorName), filepath.Join(c.dir, "copy")
 		require.NoError(t, os.CopyFS(copied, os.DirFS(data)))
 		c.startFirstMonitor()
@@ -347,7 +347,7 @@ func TestRebuild_AbsentNodeRejoins(t *testing.T) {
 }
 
 // requireMetric checks that a process exports a sample.
-func (c *cluster) requireMetric(at, sample string) {
-	resp := c.http.send(http.MethodGet, at+"/metrics", "")
+func (c *cluster) requireMetric(addr, sample string) {
+	resp := c.http.send(http.MethodGet, addr+"/metrics", "")
 	require.Contains(c.t, string(resp.body), "\n"+sample+"\n")
 }

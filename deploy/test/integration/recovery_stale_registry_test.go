@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// restartMonitors crashes all monitors and restarts them, first calling whileStopped for each if it is not nil.
+// restartMonitors crashes all monitors and restarts them, first calling runOffline for each if it is not nil.
 func (c *cluster) restartMonitors(whileStopped func(name string)) {
 	for _, name := range c.monitorNames() {
 		c.crashMonitor(name)

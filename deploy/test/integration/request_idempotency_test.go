@@ -31,7 +31,7 @@ func (c *cluster) putUntilResponse(key, value, id string, wait time.Duration, co
 // response.
 func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, test := range []struct {
 		name   string
 		inject func(c *cluster, primary string)
@@ -41,7 +41,7 @@ func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 		{"freeze", func(c *cluster, p string) { c.freeze(p) }},
 		{"switchover", func(c *cluster, _ string) { c.switchover() }},
 	} {
-		try(test.name, func(t *testing.T) {
+		run(test.name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				c.setHighLatency()
 				primary, _ := c.roles()
@@ -109,9 +109,9 @@ func TestRequestTimeout_ReportsOutcomeAccurately(t *testing.T) {
 		require.Equal(t, http.StatusNotFound, c.http.get(monitorAddress, "strict-not-sent").status, "a rejected write must not be applied")
 		firstResp := c.putUntilResponse("strict-sent", "v", id, time.Second)
 		require.Equal(t, http.StatusNoContent, firstResp.status)
-		for _, at := range []string{monitorAddress, address(c.mapStatus().Primary)} {
-			retry := c.http.send(http.MethodPut, at+"/v1/kv/strict-sent", "v", wire.HeaderKey, id)
-			require.Equal(t, firstResp.header.Get("ETag"), retry.header.Get("ETag"), "%s should return the same ETag", at)
+		for _, addr := range []string{monitorAddress, address(c.mapStatus().Primary)} {
+			retry := c.http.send(http.MethodPut, addr+"/v1/kv/strict-sent", "v", wire.HeaderKey, id)
+			require.Equal(t, firstResp.header.Get("ETag"), retry.header.Get("ETag"), "%s should return the same ETag", addr)
 		}
 		require.Equal(t, firstResp.header.Get("ETag"), c.http.get(monitorAddress, "strict-sent").header.Get("ETag"), "applied once")
 		c.verify()

@@ -77,7 +77,7 @@ func TestSpreadReads_BalanceAcrossInSyncSet(t *testing.T) {
 func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, test := range []struct {
 		name     string
 		inject   func(c *cluster, primary, standby string)
@@ -107,7 +107,7 @@ func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 		{"standby shuts down", func(c *cluster, _, s string) { c.terminate(s) }, 50 * time.Millisecond},
 		{"a rolling restart", rollingRestart, 50 * time.Millisecond},
 	} {
-		try(test.name, func(t *testing.T) {
+		run(test.name, func(t *testing.T) {
 			t.Parallel()
 			withCluster(t, withSpreadReads(threeNodes()), func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.inject, test.maxPause) })
 		})

@@ -15,7 +15,7 @@ func TestRequestTimeout_FollowsClusterSetting(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.mustAdmin(http.MethodPatch, "/v1/config", `{"hold":"2s"}`)
-		c.stopMonitorOf(monitorName)
+		c.stopMonitor(monitorName)
 		c.startFirstMonitor()
 		c.waitInSync(c.nodeNames()...)
 

@@ -76,7 +76,7 @@ func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 		require.Contains(t, warnings, "map later is not in the backup and is still lost")
 		require.Contains(t, warnings, "map dropped was not in the cluster and has been recreated")
 		require.Equal(t, []string{"default", "dropped", "later", "orders"}, c.mapNames())
-		require.Equal(t, "saved", string(shop.ask(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").body))
+		require.Equal(t, "saved", string(shop.request(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").body))
 		require.Equal(t, "saved", bc.state("default")["k"])
 
 		c.mustAdmin(http.MethodDelete, wire.PathMaps+"/later?yes=later&primary_is_stopped=true", "")

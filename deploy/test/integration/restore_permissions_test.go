@@ -28,7 +28,7 @@ func TestRestore_ReattachesPermissionsByMapName(t *testing.T) {
 		one, _ := bc.save("orders")
 		c.mustAdmin(http.MethodPost, wire.PathUsers, `{"name":"moved","can":"write","map":"other"}`)
 		c.deleteMap("other")
-		get := func(l login) response { return l.ask(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "") }
+		get := func(l login) response { return l.request(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "") }
 		restore := func(file []byte, replace bool) []string {
 			res, err := bc.Restore(t.Context(), bytes.NewReader(file), backup.Target{Map: "orders", Replace: replace})
 			require.NoError(t, err)

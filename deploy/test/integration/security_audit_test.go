@@ -59,18 +59,18 @@ func TestAudit_LogsEachEventOnceInEveryProtocol(t *testing.T) {
 		wrong := eve
 		wrong.password = "eve.guess"
 
-		for _, at := range []string{monitorAt(c.followers()[0]), address("app1"), address("app2")} {
-			adminUser.ask("DELETE", at+"/v1/kv?prefix=a/&yes=a/", "")
+		for _, addr := range []string{monitorAt(c.followers()[0]), address("app1"), address("app2")} {
+			adminUser.request("DELETE", addr+"/v1/kv?prefix=a/&yes=a/", "")
 			expect(auditEntry("bulk_delete", adminUser) + `.*object="map default, prefix \\"a/\\""`)
-			adminUser.ask("POST", at+"/v3/kv/txn", `{"success":[{"request_delete_range":{"key":"YQ==","range_end":"eA=="}}]}`)
+			adminUser.request("POST", addr+"/v3/kv/txn", `{"success":[{"request_delete_range":{"key":"YQ==","range_end":"eA=="}}]}`)
 			expect(auditEntry("bulk_delete", adminUser))
-			adminUser.ask("PUT", at+"/v1/nodes/app1/maintenance", `{"on":false}`)
+			adminUser.request("PUT", addr+"/v1/nodes/app1/maintenance", `{"on":false}`)
 			expect(auditEntry("admin(_failed)?", adminUser) + ".*object=app1")
-			eve.ask("PUT", at+"/v1/kv/a%0Aforged", "x")
+			eve.request("PUT", addr+"/v1/kv/a%0Aforged", "x")
 			expect(auditEntry("denied", eve) + `.*object="/v1/kv/a\\nforged"`)
-			eve.ask("POST", at+"/v3/kv/put", `{"key":"YQ=="}`)
+			eve.request("POST", addr+"/v3/kv/put", `{"key":"YQ=="}`)
 			expect(auditEntry("denied", eve))
-			wrong.ask("GET", at+"/primary", "")
+			wrong.request("GET", addr+"/primary", "")
 			expect(auditEntry("login_failed", eve))
 		}
 
@@ -88,7 +88,7 @@ func TestAudit_LogsEachEventOnceInEveryProtocol(t *testing.T) {
 			tls, err := secure.NewLogin(secure.Credentials{User: l.name, CAFile: c.caFile()}, c.net.Host(l.name).Dial, zerolog.Nop())
 			require.NoError(t, err)
 			conn, err := grpc.NewClient("passthrough:///"+monitorAddress, grpc.WithTransportCredentials(insecure.NewCredentials()),
-				grpc.WithContextDialer(func(ctx context.Context, at string) (net.Conn, error) { return tls.Dial(ctx, "tcp", at) }))
+				grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return tls.Dial(ctx, "tcp", addr) }))
 			require.NoError(t, err)
 			ctx := metadata.AppendToOutgoingContext(t.Context(), "token", l.password)
 			_, _ = pb.NewKVClient(conn).DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("x")})
@@ -99,8 +99,8 @@ func TestAudit_LogsEachEventOnceInEveryProtocol(t *testing.T) {
 		}
 
 		for range 3 * logs.Burst {
-			eve.ask("GET", monitorAddress+"/v1/backup/maps/"+strings.Repeat("x", 12_000), "")
-			adminUser.ask("DELETE", monitorAddress+"/v1/kv?prefix=many/&yes=many/", "")
+			eve.request("GET", monitorAddress+"/v1/backup/maps/"+strings.Repeat("x", 12_000), "")
+			adminUser.request("DELETE", monitorAddress+"/v1/kv?prefix=many/&yes=many/", "")
 		}
 		time.Sleep(logs.Period + time.Second)
 		require.Equal(t, 3*logs.Burst, log.count("many/"))

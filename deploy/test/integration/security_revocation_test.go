@@ -47,12 +47,12 @@ func TestRevocation_ClosesConnections(t *testing.T) {
 		connectAll := func(password string) map[string][]*trackedConn {
 			all := map[string][]*trackedConn{}
 			for name, connect := range revocationProtocols() {
-				for _, at := range []string{monitorAddress, address("app1"), address("app2")} {
-					s := &revocableSession{t: t, ctx: ctx, readers: &readers, host: c.net.Host("ann").Dial, ca: ca, at: at, password: password}
+				for _, addr := range []string{monitorAddress, address("app1"), address("app2")} {
+					s := &revocableSession{t: t, ctx: ctx, readers: &readers, host: c.net.Host("ann").Dial, ca: ca, at: addr, password: password}
 					connect(s)
 					time.Sleep(10 * time.Millisecond)
-					all[name+" at "+at] = s.open()
-					require.NotEmpty(t, s.open(), "%s at %s", name, at)
+					all[name+" at "+addr] = s.open()
+					require.NotEmpty(t, s.open(), "%s at %s", name, addr)
 				}
 			}
 			return all

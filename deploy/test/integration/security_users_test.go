@@ -27,7 +27,7 @@ type login struct {
 	name, password string
 }
 
-func (l login) ask(method, url, body string) response {
+func (l login) request(method, url, body string) response {
 	return l.send(method, url, body, "Authorization", access.Authorization(l.name, l.password))
 }
 
@@ -73,27 +73,27 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 		bob := c.addUser(wire.UserRequest{Name: "bob", Permission: "read"})
 		adminUser := c.addUser(wire.UserRequest{Name: "boss", Permission: "admin"})
 		follower := monitorAt(c.followers()[0])
-		c.eventually("the followers know the users", func() bool { return adminUser.ask("GET", follower+"/v1/cluster", "").code() == "" })
+		c.eventually("the followers know the users", func() bool { return adminUser.request("GET", follower+"/v1/cluster", "").code() == "" })
 		endpoints := []string{monitorAt(c.leader()), follower, address("app1"), address("app2")}
-		for i, at := range endpoints {
+		for i, addr := range endpoints {
 			value := strconv.Itoa(i)
-			require.Empty(t, ann.ask("PUT", at+"/v1/maps/orders/kv/name", value).code(), at)
-			require.Equal(t, value, string(bob.ask("GET", at+"/v1/maps/orders/kv/name", "").body), at)
+			require.Empty(t, ann.request("PUT", addr+"/v1/maps/orders/kv/name", value).code(), addr)
+			require.Equal(t, value, string(bob.request("GET", addr+"/v1/maps/orders/kv/name", "").body), addr)
 			for _, rejected := range []response{
-				ann.ask("GET", at+"/v1/kv/name", ""),
-				ann.ask("PUT", at+"/v1/kv/name", "x"),
-				ann.ask("GET", at+"/v1/maps/other/kv/name", ""),
-				ann.ask("GET", at+"/metrics", ""),
-				ann.ask("POST", at+"/v1/switchover", ""),
-				bob.ask("DELETE", at+"/v1/maps/orders/kv/name", ""),
+				ann.request("GET", addr+"/v1/kv/name", ""),
+				ann.request("PUT", addr+"/v1/kv/name", "x"),
+				ann.request("GET", addr+"/v1/maps/other/kv/name", ""),
+				ann.request("GET", addr+"/metrics", ""),
+				ann.request("POST", addr+"/v1/switchover", ""),
+				bob.request("DELETE", addr+"/v1/maps/orders/kv/name", ""),
 			} {
-				require.Equal(t, problem.Forbidden, rejected.code(), "%s: %s", at, rejected.body)
+				require.Equal(t, problem.Forbidden, rejected.code(), "%s: %s", addr, rejected.body)
 			}
-			require.Equal(t, problem.Unauthenticated, ann.send("GET", at+"/v1/maps/orders/kv/name", "").code())
-			require.Equal(t, problem.Unauthenticated, login{ann.client, "bob", ann.password}.ask("GET", at+"/v1/state", "").code())
+			require.Equal(t, problem.Unauthenticated, ann.send("GET", addr+"/v1/maps/orders/kv/name", "").code())
+			require.Equal(t, problem.Unauthenticated, login{ann.client, "bob", ann.password}.request("GET", addr+"/v1/state", "").code())
 		}
-		require.Regexp(t, `^\[\{"map":\d+,"name":"orders",[^{]*\{[^{]*\{[^{]*\}\}\]\s*$`, string(ann.ask("GET", follower+wire.PathMaps, "").body), "one map is shown")
-		require.Empty(t, adminUser.ask("POST", follower+"/v1/switchover", `{"map":"orders"}`).code())
+		require.Regexp(t, `^\[\{"map":\d+,"name":"orders",[^{]*\{[^{]*\{[^{]*\}\}\]\s*$`, string(ann.request("GET", follower+wire.PathMaps, "").body), "one map is shown")
+		require.Empty(t, adminUser.request("POST", follower+"/v1/switchover", `{"map":"orders"}`).code())
 		require.Contains(t, fmt.Sprint(c.history()), ", by boss")
 
 		// Use the library during a failover.
@@ -124,9 +124,9 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 
 		// Remove the user while its watches are open.
 		ended := make(chan time.Time, len(endpoints))
-		for _, at := range endpoints {
+		for _, addr := range endpoints {
 			go func() {
-				ann.ask("GET", at+"/v1/maps/orders/watch", "")
+				ann.request("GET", addr+"/v1/maps/orders/watch", "")
 				ended <- time.Now()
 			}()
 		}
@@ -140,16 +140,16 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 		_, err = orders.Put(t.Context(), "n", nil)
 		require.Equal(t, problem.Unauthenticated, problem.CodeOf(err), "%v", err)
 		require.Less(t, time.Since(removed), userPropagationDelay)
-		for _, at := range endpoints {
-			require.Equal(t, problem.Unauthenticated, ann.ask("GET", at+"/v1/maps/orders/kv/name", "").code(), at)
+		for _, addr := range endpoints {
+			require.Equal(t, problem.Unauthenticated, ann.request("GET", addr+"/v1/maps/orders/kv/name", "").code(), addr)
 		}
 
 		// Lose the registry. The rebuild recovers the users from the nodes.
 		c.loseRegistry()
-		require.Empty(t, bob.ask("GET", address("app1")+"/v1/maps/orders/kv/name", "").code())
+		require.Empty(t, bob.request("GET", address("app1")+"/v1/maps/orders/kv/name", "").code())
 		c.mustRebuild("", false)
-		c.eventually("the monitors know the users", func() bool { return bob.ask("GET", monitorAddress+"/v1/cluster", "").code() == "" })
-		require.Equal(t, problem.Unauthenticated, ann.ask("GET", monitorAddress+"/v1/maps/orders/kv/name", "").code())
-		require.Equal(t, 2, strings.Count(string(adminUser.ask("GET", monitorAddress+wire.PathUsers, "").body), `"passwords":1`))
+		c.eventually("the monitors know the users", func() bool { return bob.request("GET", monitorAddress+"/v1/cluster", "").code() == "" })
+		require.Equal(t, problem.Unauthenticated, ann.request("GET", monitorAddress+"/v1/maps/orders/kv/name", "").code())
+		require.Equal(t, 2, strings.Count(string(adminUser.request("GET", monitorAddress+wire.PathUsers, "").body), `"passwords":1`))
 	})
 }

@@ -25,22 +25,22 @@ func TestAuthorization_HidesOtherMaps(t *testing.T) {
 		anonymous := guest
 		anonymous.password = "wrong"
 		time.Sleep(userPropagationDelay)
-		seen := func(u login, at, path, name string) string {
-			resp := u.ask(http.MethodGet, at+strings.ReplaceAll(path, "NAME", name), "")
+		seen := func(u login, addr, path, name string) string {
+			resp := u.request(http.MethodGet, addr+strings.ReplaceAll(path, "NAME", name), "")
 			require.NoError(t, resp.err)
 			return fmt.Sprint(resp.status, resp.header.Get(wire.HeaderEpoch), strings.ReplaceAll(string(resp.body), name, "NAME"))
 		}
-		for _, at := range c.addresses() {
+		for _, addr := range c.addresses() {
 			for _, path := range []string{
 				"/v1/maps/NAME", "/v1/maps/NAME/state", "/v1/maps/NAME/kv/k", "/v1/maps/NAME/watch", "/v1/backup/maps/NAME",
 				"/primary?map=NAME", "/standby?map=NAME", "/read-only?map=NAME", webui.PathData + "?map=NAME",
 			} {
 				for _, u := range []login{guest, anonymous} {
-					require.Equal(t, seen(u, at, path, "nothing"), seen(u, at, path, "payroll"), at+path)
+					require.Equal(t, seen(u, addr, path, "nothing"), seen(u, addr, path, "payroll"), addr+path)
 				}
 			}
 			for _, path := range []string{"/", "/v1/maps", "/readyz", "/health", webui.PathView} {
-				require.NotContains(t, seen(guest, at, path, "NAME"), "payroll", at+path)
+				require.NotContains(t, seen(guest, addr, path, "NAME"), "payroll", addr+path)
 			}
 		}
 		node := address("app1")
@@ -58,12 +58,12 @@ func TestRequestStats_ListUserReportsSeparately(t *testing.T) {
 		guest := c.addUser(wire.UserRequest{Name: "guest", Permission: "read"})
 		time.Sleep(userPropagationDelay)
 		for _, name := range c.monitorNames() {
-			resp := guest.ask(http.MethodPost, monitorAt(name)+wire.PathClientReport, `{"failed":1000,"longest_us":300000000}`)
+			resp := guest.request(http.MethodPost, monitorAt(name)+wire.PathClientReport, `{"failed":1000,"longest_us":300000000}`)
 			require.Empty(t, resp.code())
 		}
 		require.Zero(t, c.requestStats(monitorAddress).Failed)
 		var v webui.View
-		require.NoError(t, json.Unmarshal(guest.ask(http.MethodGet, monitorAddress+webui.PathView, "").body, &v))
+		require.NoError(t, json.Unmarshal(guest.request(http.MethodGet, monitorAddress+webui.PathView, "").body, &v))
 		require.Less(t, v.LastHour.LongestUS, uint32(300_000_000))
 		require.Equal(t, []string{"Programs of user guest report 3,000 failed, longest 300,000 ms"}, v.LastHour.Reports)
 	})

@@ -101,8 +101,8 @@ func TestSetup_RollsBackOnFailure(t *testing.T) {
 
 // failOnce returns a hook that fails the given systemctl command once.
 func failOnce(command string) func(string) error {
-	return func(given string) error {
-		if given != command {
+	return func(cmdline string) error {
+		if cmdline != command {
 			return nil
 		}
 		command = ""

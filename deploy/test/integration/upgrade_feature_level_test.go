@@ -57,7 +57,7 @@ func (c *cluster) stopProcess(name string) {
 	if c.nodes[name] != nil {
 		c.stopNode(name)
 	} else {
-		c.stopMonitorOf(name)
+		c.stopMonitor(name)
 	}
 }
 
@@ -75,9 +75,9 @@ func (c *cluster) requireFinishUpgradeRejected(reason string) {
 
 func TestFeatureLevel_WaitsForAllProcesses(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, last := range []string{"m1", "m3", "app2"} {
-		try(last, func(t *testing.T) {
+		run(last, func(t *testing.T) {
 			l := levels{"m1": 1, "m2": 2, "m3": 1, "app1": 1, "app2": 1}
 			l[last] = 0
 			withCluster(t, l.options(), func(t *testing.T, c *cluster) {
@@ -189,9 +189,9 @@ func TestFeatureLevel_AdvancesAcrossLeaderChanges(t *testing.T) {
 // The nodes restart while the registry is lost, so the level survives only on their disks.
 func TestFeatureLevel_SurvivesRebuild(t *testing.T) {
 	t.Parallel()
-	try := sampledRunner(t)
+	run := sampledRunner(t)
 	for _, level := range []protocol.FeatureLevel{1, 0} {
-		try(fmt.Sprint("level ", level), func(t *testing.T) {
+		run(fmt.Sprint("level ", level), func(t *testing.T) {
 			l := levels{"m1": 1, "app1": 1, "app2": level}
 			o := l.options()
 			o.monitors = 1

@@ -87,27 +87,27 @@ func (l *lan) withLock(fn func()) {
 
 // dial connects to the VIP, retrying every second like a kernel. at is the host that the client believes holds the VIP;
 // if it is empty, the most recent announcer is used.
-func (l *lan) dial(ctx context.Context, at string) (net.Conn, error) {
-	return l.dialFrom(ctx, clientHost, at)
+func (l *lan) dial(ctx context.Context, addr string) (net.Conn, error) {
+	return l.dialFrom(ctx, clientHost, addr)
 }
 
-func (l *lan) dialFrom(ctx context.Context, from, at string) (net.Conn, error) {
+func (l *lan) dialFrom(ctx context.Context, from, addr string) (net.Conn, error) {
 	for {
-		host, open := at, false
+		host, open := addr, false
 		l.withLock(func() {
-			if at == "" {
+			if addr == "" {
 				host = l.arpCache
 			}
 			open = l.hasVIP(host) && l.kernels[host].accepting && !l.isUnreachable(host) && !l.isUnreachable(from)
 		})
-		try, cancel := context.WithTimeout(ctx, time.Second)
+		run, cancel := context.WithTimeout(ctx, time.Second)
 		if open {
-			if conn, err := l.net.Host(from).Dial(try, "tcp", host+vipPort); err == nil || try.Err() == nil {
+			if conn, err := l.net.Host(from).Dial(run, "tcp", host+vipPort); err == nil || run.Err() == nil {
 				cancel()
 				return vipConn{conn, l, host}, err
 			}
 		}
-		<-try.Done()
+		<-run.Done()
 		cancel()
 		if ctx.Err() != nil {
 			return nil, ctx.Err()

@@ -94,20 +94,20 @@ func (v vipCluster) holder() (name string) {
 // requireHolder asserts that name is the only VIP holder throughout d.
 func (v vipCluster) requireHolder(name string, d time.Duration) {
 	v.t.Helper()
-	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(pollInterval) {
+	for deadline := time.Now().Add(d); time.Now().Before(deadline); time.Sleep(pollInterval) {
 		require.Equal(v.t, []string{name}, v.lan.holders())
 	}
 }
 
 // client returns a client that connects to the VIP. See [lan.dial] for the meaning of at.
-func (v vipCluster) client(at string) *client {
-	c := newClient(v.dial(at))
+func (v vipCluster) client(addr string) *client {
+	c := newClient(v.dial(addr))
 	v.t.Cleanup(c.close)
 	return c
 }
 
-func (v vipCluster) dial(at string) secure.Dial {
-	dial := secure.Dial(func(ctx context.Context, _, _ string) (net.Conn, error) { return v.lan.dial(ctx, at) })
+func (v vipCluster) dial(addr string) secure.Dial {
+	dial := secure.Dial(func(ctx context.Context, _, _ string) (net.Conn, error) { return v.lan.dial(ctx, addr) })
 	if file := v.encryption(clientHost).SecretFile; file != "" {
 		n, _, err := daemon.Encryption{SecretFile: file}.Open(daemon.Network{Dial: dial}, access.Peer{Role: access.RoleClient, Name: "root"}, nil, v.logs.logger())
 		require.NoError(v.t, err)

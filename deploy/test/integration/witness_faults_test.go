@@ -93,8 +93,8 @@ func (c *cluster) awaitIncrease(count func() int) {
 	c.timeUntil("a count increases", func() bool { return count() > before })
 }
 
-// awaitWitnessOperation waits for the event selected by kind: none, a read of the witness object, a generation increment, or a
-// release write. It returns the window during which that operation is in flight or has just completed.
+// awaitWitnessOperation waits for the event selected by kind: none, a read of the witness object, a generation
+// increment, or a release write. It returns the window during which that operation is in flight or has just completed.
 func (c *cluster) awaitWitnessOperation(kind int) time.Duration {
 	writes := func() int { _, n := c.bucket.Requests(); return n }
 	leader := c.logDisks[c.leader()]
@@ -110,8 +110,8 @@ func (c *cluster) awaitWitnessOperation(kind int) time.Duration {
 
 // measurePauses runs trials for each victim, varying the timing and the use of TLS. fault injects a fault into one
 // machine while both are under load, and returns the pause observed on the other. runsVariable sets the number of
-// trials per victim, and -v prints the results. If runsVariable is unset, only the maxPowerLossPause guarantee is tested with
-// every victim.
+// trials per victim, and -v prints the results. If runsVariable is unset, only the maxPowerLossPause guarantee is
+// tested with every victim.
 func measurePauses(
 	t *testing.T, delay, limit time.Duration, fault func(c *cluster, faulty sharedMachine, other *machineLoad) time.Duration,
 ) {

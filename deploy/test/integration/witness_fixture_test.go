@@ -167,7 +167,7 @@ func (c *cluster) startMachine(m sharedMachine) {
 func (c *cluster) shutDownMachine(m sharedMachine) {
 	c.terminate(m.node)
 	c.logs.logAction(m.monitor + " is shutting down")
-	c.stopMonitorOf(m.monitor)
+	c.stopMonitor(m.monitor)
 	time.Sleep(10 * time.Millisecond) // Let peers see the connections close.
 	c.powerOffMachine(m)
 }
@@ -179,8 +179,8 @@ func (c *cluster) rebootMachine(m sharedMachine, down time.Duration) {
 	c.startMachine(m)
 }
 
-// partitionMachines partitions the machines from each other. Both can still reach the bucket, and the test client can reach
-// both.
+// partitionMachines partitions the machines from each other. Both can still reach the bucket, and the test client can
+// reach both.
 func (c *cluster) partitionMachines() {
 	c.logs.logAction("the machines are partitioned")
 	betweenMachines(c.net.CutBoth)
@@ -305,7 +305,7 @@ func (c *cluster) startLoadThrough(addresses ...string) *machineLoad {
 	return l
 }
 
-// sendLoadRequest sends one request. Depending on turn, it writes a new key, writes a shared key or reads a shared key.
+// sendLoadRequest sends one request. Depending on step, it writes a new key, writes a shared key or reads a shared key.
 // name must be unique.
 func (c *cluster) sendLoadRequest(addr, name string, step int) error {
 	var resp response
@@ -332,7 +332,7 @@ func (l *machineLoad) record(elapsed time.Duration, err error) {
 	}
 }
 
-// succeededSince reports whether a request succeeded after moment.
+// succeededSince reports whether a request succeeded after since.
 func (l *machineLoad) succeededSince(since time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

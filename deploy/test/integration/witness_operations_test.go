@@ -85,8 +85,8 @@ func TestWitness_IdleClusterSendsFewRequests(t *testing.T) {
 			c.waitWitnessHealthy()
 		}
 		time.Sleep(daemon.FaultWarnDelay)
-		c.runStaggered([]string{"app1", "m1", "app2", "m2"}, c.stopMonitorOf, c.stopNode)
-		require.Empty(c.t, logs.matching(warning))
+		c.runStaggered([]string{"app1", "m1", "app2", "m2"}, c.stopMonitor, c.stopNode)
+		require.Empty(c.t, logs.matching(warningPattern))
 	})
 }
 
@@ -245,7 +245,7 @@ func TestWitness_MigratesFromThirdMonitorAndBack(t *testing.T) {
 					c.addVoter(name)
 				}
 				c.removeVoter(third)
-				c.stopMonitorOf(third)
+				c.stopMonitor(third)
 				c.http.monitors = c.http.monitors[:2]
 				c.eventually("a leader is elected", func() bool { return c.leader() != "" })
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, CheckBeforeBody: true})
@@ -266,7 +266,7 @@ func TestWitness_MigratesFromThirdMonitorAndBack(t *testing.T) {
 				c.addVoter(third)
 				for _, name := range added {
 					c.removeVoter(name)
-					c.stopMonitorOf(name)
+					c.stopMonitor(name)
 				}
 				reads, writes := c.bucket.Requests()
 				time.Sleep(time.Second)

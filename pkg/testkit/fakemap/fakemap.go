@@ -25,7 +25,7 @@ const replicas = 2
 const MaxStep = 200 * time.Millisecond
 
 const (
-	sampleInterval  = 30 * time.Second // how often Advance records a mark
+	sampleInterval  = 30 * time.Second // how often Advance samples the revision
 	maxHistoryBytes = 256 << 20        // a larger history is compacted regardless of age
 )
 
@@ -87,7 +87,7 @@ func (m *Map) TakeOver(name string) {
 	m.restartLeases()
 }
 
-// FailWatches makes all watches fail with err. End(nil) clears the error.
+// FailWatches makes all watches fail with err. A nil err clears the error.
 func (m *Map) FailWatches(err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -19,7 +19,7 @@ type Verdict struct {
 	Undecided []string
 }
 
-// Check verifies that the operations on each key are linearizable. limit is the timeout per key, or 0 for none.
+// Check verifies that the operations on each key are linearizable. timeout applies per key; 0 disables it.
 // Operations without a response are treated as having an unknown outcome.
 func (h *History) Check(timeout time.Duration) Verdict {
 	h.mu.Lock()

@@ -53,7 +53,7 @@ type Call struct {
 	op                    Operation
 	outcome               outcome
 	valueRead             string // the value that a read returned
-	invokedAt, returnedAt int64  // logical times; ended is 0 while the outcome is unknown
+	invokedAt, returnedAt int64  // logical times; returnedAt is 0 while the outcome is unknown
 }
 
 type outcome uint8

@@ -32,7 +32,7 @@ type failure struct {
 	afterEffect bool // the call takes effect before failing
 }
 
-// NewFaulty wraps under, initially with no faults.
+// NewFaulty wraps base, initially with no faults.
 func NewFaulty(base disk.FS) *Faulty {
 	return &Faulty{
 		FS:       base,

@@ -86,7 +86,7 @@ func (h *Host) dial(ctx context.Context, network, address string) (*conn, error)
 	return h.enqueue(ctx, name, port)
 }
 
-// awaitHandshake waits for one segment of the handshake with target to traverse way. This takes the link's delay, and
+// awaitHandshake waits for one segment of the handshake with target to traverse route. This takes the link's delay, and
 // blocks while the path is cut, this host is frozen or the target is powered off.
 func (h *Host) awaitHandshake(ctx context.Context, route path, target string) error {
 	l := h.net.link(route.from, route.to)

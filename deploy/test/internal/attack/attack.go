@@ -187,7 +187,8 @@ func Share(pool quota.Amounts) quota.Amounts {
 // watches also need buffers and goroutines, which the quota ledger tracks by count and not in bytes.
 func Memory(amounts quota.Amounts) int64 {
 	const perConnection, perCall = 64 << 10, 16 << 10
-	return amounts[quota.Bytes] + amounts[quota.Connections]*perConnection + (amounts[quota.Calls]+amounts[quota.Watches])*perCall
+	return amounts[quota.Bytes] + amounts[quota.Connections]*perConnection +
+		(amounts[quota.Calls]+amounts[quota.Watches])*perCall
 }
 
 // sleep waits for d or until ctx is done.

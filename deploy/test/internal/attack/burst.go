@@ -47,7 +47,7 @@ func burstsFor(r Resource) []burst {
 const (
 	// fewConnections is the number of connections that a burst uses with a multiplexed protocol.
 	fewConnections = 8
-	// expandingSizes is the number of growing calls. Each is half the size of the previous one.
+	// expandingSizes is the number of expanding calls. Each is half the size of the previous one.
 	expandingSizes = 5
 	// probeInterval is the interval between neighbour probes.
 	probeInterval = 200 * time.Millisecond

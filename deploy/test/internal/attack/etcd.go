@@ -67,7 +67,7 @@ func etcdCall(request proto.Message) message {
 	return message{method: pb.KV_Txn_FullMethodName, path: "/v3/kv/txn"}
 }
 
-// etcdRequest returns the request for a kind of call. For growing calls, it returns only the valid prefix.
+// etcdRequest returns the request for a kind of call. For expanding calls, it returns only the valid prefix.
 func etcdRequest(k kind, p parameters) proto.Message {
 	if p.anonymous {
 		return anonymousRequest(k, p)
@@ -109,11 +109,11 @@ func etcdRequest(k kind, p parameters) proto.Message {
 func anonymousRequest(k kind, p parameters) proto.Message {
 	switch k {
 	case small:
-		return etcdLogin("stranger." + string(filler(p.size(loginBytes))))
+		return etcdLogin("intruder." + string(filler(p.size(loginBytes))))
 	case large:
-		return etcdLogin("stranger." + string(filler(p.size(largeBytes))))
+		return etcdLogin("intruder." + string(filler(p.size(largeBytes))))
 	case expanding, costly:
-		return etcdLogin("stranger.wrong")
+		return etcdLogin("intruder.wrong")
 	case waiting, events, longResponse:
 		return etcdWatch(&pb.WatchCreateRequest{Key: []byte(quietKey)})
 	case plain, shortResponse:

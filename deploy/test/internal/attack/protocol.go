@@ -15,7 +15,7 @@ type Protocol struct {
 	open func(raw net.Conn, password string) (conn, error)
 	// message returns a call of kind k, or the protocol's closest equivalent.
 	message func(k kind, p parameters) message
-	// txn, if not nil, replaces message in an additional burst of growing calls. It is for protocols that have a
+	// txn, if not nil, replaces message in an additional burst of expanding calls. It is for protocols that have a
 	// separate transaction decoder.
 	txn func(k kind, p parameters) message
 	// login returns the authentication call. It is nil if the protocol has none.
@@ -34,7 +34,7 @@ func (p Protocol) String() string { return p.name }
 
 // conn is a connection for a [Protocol]. receive may be called concurrently with send or keepAlive.
 type conn interface {
-	// send sends a call, omitting the last byte unless whole is set.
+	// send sends a call, omitting the last byte unless full is set.
 	send(m message, full bool) error
 	// receive waits for the next response and returns its first bytes. An error response is returned as a [rejection].
 	// Any other error is fatal to the connection.
@@ -149,7 +149,7 @@ func encrypt(raw net.Conn, protocol string) (net.Conn, error) {
 	return c, nil
 }
 
-// truncateBody returns body, without its last byte unless whole is set.
+// truncateBody returns body, without its last byte unless full is set.
 func truncateBody(body []byte, full bool) []byte {
 	if full {
 		return body

@@ -166,7 +166,8 @@ func (f *Forwarder) serve(in net.Conn) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		var copied int64
-		f.copy(p, in, out, func(c Cut) bool { return !c.Responses && (c.ResponsesAfter == 0 || copied < c.ResponsesAfter) }, &copied)
+		isOpen := func(c Cut) bool { return !c.Responses && (c.ResponsesAfter == 0 || copied < c.ResponsesAfter) }
+		f.copy(p, in, out, isOpen, &copied)
 	})
 	f.copy(p, out, reader, func(c Cut) bool { return !c.Requests }, new(int64))
 	wg.Wait()

@@ -6,7 +6,7 @@
 // receive the reason as an error.
 package isolate
 
-// Main calls run once and returns its exit code. If wanted is true, it tries to do so in a child process with new
+// Main calls run once and returns its exit code. If enabled is true, it tries to do so in a child process with new
 // namespaces. The argument to run is nil if the process is isolated, and otherwise explains why it is not.
 func Main(enabled bool, run func(unavailable error) int) int {
 	return start(enabled, run)

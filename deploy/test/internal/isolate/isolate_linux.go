@@ -55,7 +55,7 @@ func reexec(parentNS string, run func(unavailable error) int) int {
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = namespaceAttr()
 	if err := cmd.Start(); err != nil {
-		return run(fmt.Errorf("this system does not let uid %d make network and mount namespaces: %w", os.Getuid(), err))
+		return run(fmt.Errorf("this system does not allow uid %d to create network and mount namespaces: %w", os.Getuid(), err))
 	}
 	if err := cmd.Wait(); err != nil && cmd.ProcessState.ExitCode() < 0 {
 		fmt.Fprintln(os.Stderr, "the isolated tests ended with", err)

@@ -6,7 +6,7 @@ import "errors"
 
 var errUnsupported = errors.New("namespaces require Linux")
 
-func start(_ bool, run func(errUnavailable error) int) int { return run(errUnsupported) }
+func start(_ bool, run func(unavailable error) int) int { return run(errUnsupported) }
 
 func mount(string, int64) error { return errUnsupported }
 

@@ -17,8 +17,8 @@ import (
 // errUnavailable explains why the tests are not isolated, or is nil if they are.
 var errUnavailable error
 
-// parentNSVariable is the environment variable that makes the test binary run childMain. Its value is the parent's network
-// namespace.
+// parentNSVariable is the environment variable that makes the test binary run childMain. Its value is the parent's
+// network namespace.
 const parentNSVariable = "OUTSIDE_IS"
 
 func TestMain(m *testing.M) {

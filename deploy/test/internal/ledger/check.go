@@ -24,7 +24,7 @@ func (l *Ledger) Check(items []wire.Item) {
 		}
 	}
 	for key := range stored {
-		l.addViolation("%s is there, and nobody wrote it", key)
+		l.addViolation("%s exists but was never written", key)
 	}
 	l.checkHistory(items)
 }
@@ -40,7 +40,7 @@ func (w *writer) checkChain(stored map[string]wire.Item) {
 	case !exists && w.chain == 0:
 		w.pending = 0
 	case !exists:
-		w.ledger.addViolation("%s: value %d was acknowledged, and the key is gone", w.chainKey(), w.chain)
+		w.ledger.addViolation("%s: value %d was acknowledged, but the key is missing", w.chainKey(), w.chain)
 	case w.pending != 0 && value(it) == w.ledger.value(w.pending):
 		w.chain, w.etag, w.pending = w.pending, it.ETag, 0
 	case value(it) != w.ledger.value(w.chain):
@@ -63,7 +63,7 @@ func (w *writer) checkEntry(e *entry, stored map[string]wire.Item) {
 		}
 		found++
 		if value(it) != w.ledger.value(e.n) {
-			w.ledger.addViolation("%s holds %q, which nobody wrote", key, value(it))
+			w.ledger.addViolation("%s holds %q, which was never written", key, value(it))
 		}
 		if etag != "" && it.ETag != etag {
 			w.ledger.addViolation("%s was written at %s, and again at %s", key, etag, it.ETag)
@@ -72,11 +72,11 @@ func (w *writer) checkEntry(e *entry, stored map[string]wire.Item) {
 	}
 	switch {
 	case found != 0 && found != len(e.keys):
-		w.ledger.addViolation("%s: half of the write is there", strings.Join(e.keys, " and "))
+		w.ledger.addViolation("%s: the write was applied partially", strings.Join(e.keys, " and "))
 	case found == 0 && e.outcome == applied:
-		w.ledger.addViolation("%s was acknowledged or seen, and is gone", strings.Join(e.keys, " and "))
+		w.ledger.addViolation("%s was acknowledged or observed, but is missing", strings.Join(e.keys, " and "))
 	case found != 0 && e.outcome == absent:
-		w.ledger.addViolation("%s was not there before, and has come back", strings.Join(e.keys, " and "))
+		w.ledger.addViolation("%s was absent earlier but has reappeared", strings.Join(e.keys, " and "))
 	}
 	e.etag, e.outcome = etag, applied
 	if found == 0 {

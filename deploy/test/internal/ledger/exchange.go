@@ -73,7 +73,10 @@ func (l *Ledger) sendOnce(req request) response {
 	if err != nil {
 		return l.transportFailure(true, err)
 	}
-	resp := response{status: res.StatusCode, etag: res.Header.Get("ETag"), body: string(body), detail: res.Status + ": " + string(body)}
+	resp := response{
+		status: res.StatusCode, etag: res.Header.Get("ETag"),
+		body: string(body), detail: res.Status + ": " + string(body),
+	}
 	resp.verdict = classify(res, body)
 	if resp.verdict == done && req.method != http.MethodGet {
 		l.recordAck(res.Header.Get(wire.HeaderNode), res.Header.Get(wire.HeaderRevision))

@@ -175,7 +175,7 @@ func TestLedger_DetectsIncorrectResponses(t *testing.T) {
 		}
 	}
 	for want, fault := range map[string]func(*fakeServer, http.ResponseWriter, int, func()) bool{
-		"does not hold, and nobody else writes it": func(_ *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
+		"failed, but the key has no other writer": func(_ *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
 			if n%5 == 0 { // applied despite the rejection
 				apply()
 				web.WriteError(w, problem.Errorf(problem.NoPrimary, "later"))
@@ -202,15 +202,15 @@ func TestLedger_DetectsIncorrectResponses(t *testing.T) {
 func TestCheck_DetectsCorruptState(t *testing.T) {
 	other := "nobody's"
 	for want, corrupt := range map[string]func(m map[string]wire.Item){
-		"p/w0/once/3 was acknowledged or seen, and is gone":           func(m map[string]wire.Item) { delete(m, "p/w0/once/3") },
-		"p/w0/pair/2/a and p/w0/pair/2/b: half of the write is there": func(m map[string]wire.Item) { delete(m, "p/w0/pair/2/a") },
-		"p/w1/chain: value …, and the key is gone":                    func(m map[string]wire.Item) { delete(m, "p/w1/chain") },
-		`p/w1/once/3 holds "nobody's", which nobody wrote`:            func(m map[string]wire.Item) { set(m, "p/w1/once/3", &other, "") },
-		"p/w1/once/3 was written at ":                                 func(m map[string]wire.Item) { set(m, "p/w1/once/3", nil, `"7.7"`) },
-		"p/w0/pair/2/b was written at ":                               func(m map[string]wire.Item) { set(m, "p/w0/pair/2/b", nil, `"7.7"`) },
-		"p/w0/chain: value … was written at":                          func(m map[string]wire.Item) { set(m, "p/w0/chain", nil, `"7.7"`) },
-		"p/w0/other is there, and nobody wrote it":                    func(m map[string]wire.Item) { m["p/w0/other"] = wire.Item{Key: "p/w0/other", Value: &other} },
-		"p/w0/chain: value … was acknowledged, and":                   func(m map[string]wire.Item) { set(m, "p/w0/chain", &other, "") },
+		"p/w0/once/3 was acknowledged or observed, but is missing":         func(m map[string]wire.Item) { delete(m, "p/w0/once/3") },
+		"p/w0/pair/2/a and p/w0/pair/2/b: the write was applied partially": func(m map[string]wire.Item) { delete(m, "p/w0/pair/2/a") },
+		"p/w1/chain: value …, but the key is missing":                      func(m map[string]wire.Item) { delete(m, "p/w1/chain") },
+		`p/w1/once/3 holds "nobody's", which was never written`:            func(m map[string]wire.Item) { set(m, "p/w1/once/3", &other, "") },
+		"p/w1/once/3 was written at ":                                      func(m map[string]wire.Item) { set(m, "p/w1/once/3", nil, `"7.7"`) },
+		"p/w0/pair/2/b was written at ":                                    func(m map[string]wire.Item) { set(m, "p/w0/pair/2/b", nil, `"7.7"`) },
+		"p/w0/chain: value … was written at":                               func(m map[string]wire.Item) { set(m, "p/w0/chain", nil, `"7.7"`) },
+		"p/w0/other exists but was never written":                          func(m map[string]wire.Item) { m["p/w0/other"] = wire.Item{Key: "p/w0/other", Value: &other} },
+		"p/w0/chain: value … was acknowledged, and":                        func(m map[string]wire.Item) { set(m, "p/w0/chain", &other, "") },
 	} {
 		s, l := open(t, nil)
 		write(t, s, l, 60)
@@ -280,5 +280,5 @@ func TestCheck_DetectsLateWrite(t *testing.T) {
 	delayedWrite()
 	l.Check(s.list())
 	require.Len(t, l.Violations(), 1)
-	require.Contains(t, l.Violations()[0], "was not there before, and has come back")
+	require.Contains(t, l.Violations()[0], "was absent earlier but has reappeared")
 }

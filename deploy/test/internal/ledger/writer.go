@@ -120,7 +120,7 @@ func (w *writer) extendChain(ctx context.Context) {
 		w.pending = n
 		w.resolve(ctx)
 	case failed:
-		w.ledger.addViolation("%s: the condition for value %d (%s) does not hold, and nobody else writes it: %s", w.chainKey(), n, w.etag, resp.detail)
+		w.ledger.addViolation("%s: the condition for value %d (%s) failed, but the key has no other writer: %s", w.chainKey(), n, w.etag, resp.detail)
 		w.reread(ctx)
 	case rejected, unexpected:
 	}
@@ -150,7 +150,8 @@ func (w *writer) resolve(ctx context.Context) bool {
 			w.chain, w.etag, w.pending = n, etag, 0
 			return true
 		case n != w.chain || etag != w.etag:
-			w.ledger.addViolation("%s: value %d (%s) was acknowledged, and value %d (%s) is read", w.chainKey(), w.chain, w.etag, n, etag)
+			w.ledger.addViolation("%s: value %d (%s) was acknowledged, and value %d (%s) is read",
+				w.chainKey(), w.chain, w.etag, n, etag)
 			w.chain, w.etag, w.pending = n, etag, 0
 			return true
 		}
@@ -175,7 +176,7 @@ func (w *writer) readChain(ctx context.Context) (n int, etag string, ok bool) {
 		number, _, _ := strings.Cut(resp.body, ".")
 		n, err := strconv.Atoi(number)
 		if err != nil || resp.body != w.ledger.value(n) {
-			w.ledger.addViolation("%s holds %q, which nobody wrote", w.chainKey(), resp.body)
+			w.ledger.addViolation("%s holds %q, which was never written", w.chainKey(), resp.body)
 			return 0, "", false
 		}
 		return n, resp.etag, true

@@ -35,7 +35,7 @@ func NewEthernet(ipv6 bool) (*Ethernet, error) {
 		if err := netlink.LinkAdd(bridge); err == nil {
 			e.bridge = bridge
 		} else if !errors.Is(err, unix.EEXIST) {
-			return nil, fmt.Errorf("make a bridge: %w", err)
+			return nil, fmt.Errorf("create bridge: %w", err)
 		}
 	}
 	return e, configure(e.bridge, e.Address(1))
@@ -78,7 +78,7 @@ func (e *Ethernet) Add(name string) (*Host, error) {
 		err = errors.Join(e.SetConnected(name, true), netlink.LinkSetUp(e.ports[name]))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("make host %s: %w", name, err)
+		return nil, fmt.Errorf("create host %s: %w", name, err)
 	}
 	return h, nil
 }

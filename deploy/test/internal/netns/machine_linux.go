@@ -13,7 +13,7 @@ import (
 
 const (
 	// tunNamePattern is the device name pattern. The kernel substitutes the lowest free number.
-	tunNamePattern = "cable%d"
+	tunNamePattern = "tun%d"
 	// tunQueueLen is the length of a host's transmit queue. The kernel's default of 500 drops packets under CPU load,
 	// because the switch runs in user space.
 	tunQueueLen = 10_000
@@ -34,7 +34,7 @@ func New() (*Network, error) {
 	err := h.build(func(number int) (netip.Addr, error) {
 		// The device number is unique in this process, so the subnet is too.
 		if number > 255 {
-			return netip.Addr{}, errors.New("there are 256 networks already")
+			return netip.Addr{}, errors.New("too many networks (max 256)")
 		}
 		first := netip.AddrFrom4([4]byte{10, 77, byte(number), 1})
 		n.subnet = netip.PrefixFrom(first, 24).Masked()
@@ -42,7 +42,7 @@ func New() (*Network, error) {
 	})
 	if err != nil {
 		n.delayed.close()
-		return nil, fmt.Errorf("make a network: %w", err)
+		return nil, fmt.Errorf("create network: %w", err)
 	}
 	return n, n.attach(h)
 }
@@ -64,7 +64,7 @@ func (n *Network) Add(name string) (*Host, error) {
 		result <- err
 	}()
 	if err := <-result; err != nil {
-		return nil, fmt.Errorf("make host %s: %w", name, err)
+		return nil, fmt.Errorf("create host %s: %w", name, err)
 	}
 	return h, n.attach(h)
 }
@@ -83,7 +83,7 @@ func (h *Host) build(choose func(number int) (netip.Addr, error)) (err error) {
 	}
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return fmt.Errorf("make a socket: %w", err)
+		return fmt.Errorf("create socket: %w", err)
 	}
 	m.control = os.NewFile(uintptr(fd), "control")
 	tun, device, err := openTUN()
@@ -129,7 +129,7 @@ func openTUN() (tun *os.File, device string, err error) {
 		err = unix.IoctlIfreq(fd, unix.TUNSETIFF, request)
 	}
 	if err != nil {
-		return nil, "", errors.Join(fmt.Errorf("make a TUN device: %w", err), unix.Close(fd))
+		return nil, "", errors.Join(fmt.Errorf("create TUN device: %w", err), unix.Close(fd))
 	}
 	return os.NewFile(uintptr(fd), path), request.Name(), nil
 }
@@ -153,13 +153,13 @@ func (m *machine) ioctl(op uint, device string, fill func(*unix.Ifreq) error) er
 		return err
 	}
 	if err := unix.IoctlIfreq(int(m.control.Fd()), op, request); err != nil {
-		return fmt.Errorf("set up %s: %w", device, err)
+		return fmt.Errorf("configure %s: %w", device, err)
 	}
 	return nil
 }
 
-// SetUp brings the host's network device up or down. While it is down, the host's processes get errors immediately, unlike
-// during a cut.
+// SetUp brings the host's network device up or down. While it is down, the host's processes get errors immediately,
+// unlike during a cut.
 func (h *Host) SetUp(up bool) error { return h.machine.setUp(h.machine.device, up) }
 
 // Start starts a command on the host.
@@ -176,7 +176,7 @@ func (h *Host) Start(cmd *exec.Cmd) (err error) {
 	}
 	err = cmd.Start()
 	if restoreErr := unix.Setns(int(origNS.Fd()), unix.CLONE_NEWNET); restoreErr != nil {
-		panic(fmt.Sprintf("netns: a thread is lost on host %s: %v", h.name, restoreErr))
+		panic(fmt.Sprintf("netns: failed to restore network namespace after entering host %s: %v", h.name, restoreErr))
 	}
 	return err
 }

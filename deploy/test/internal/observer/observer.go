@@ -125,13 +125,13 @@ func (o *Observer) get(ctx context.Context, url string, out any) error {
 	}
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s answered %s", url, res.Status)
+		return fmt.Errorf("%s returned %s", url, res.Status)
 	}
 	return json.NewDecoder(res.Body).Decode(out)
 }
 
-// CheckCluster checks a monitor's status against earlier ones. It ignores a status without a leader, because a monitor that
-// has just started may report stale state.
+// CheckCluster checks a monitor's status against earlier ones. It ignores a status without a leader, because a monitor
+// that has just started may report stale state.
 func (o *Observer) CheckCluster(c wire.Cluster) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -140,7 +140,7 @@ func (o *Observer) CheckCluster(c wire.Cluster) {
 	}
 	o.observations++
 	if o.cluster != "" && c.Cluster != "" && c.Cluster != o.cluster {
-		o.addViolation("the registry was of cluster %s and is of cluster %s", o.cluster, c.Cluster)
+		o.addViolation("the registry changed from cluster %s to cluster %s", o.cluster, c.Cluster)
 	}
 	if c.Cluster != "" {
 		o.cluster = c.Cluster
@@ -148,7 +148,7 @@ func (o *Observer) CheckCluster(c wire.Cluster) {
 	for _, m := range c.Maps {
 		before := o.allMaps[m.Map]
 		if m.Epoch < before.epoch || m.Version < before.version {
-			o.addViolation("the registry went back from epoch %d, version %d to epoch %d, version %d",
+			o.addViolation("the registry regressed from epoch %d, version %d to epoch %d, version %d",
 				before.epoch, before.version, m.Epoch, m.Version)
 		}
 		o.allMaps[m.Map] = mapVersion{max(m.Epoch, before.epoch), max(m.Version, before.version)}
@@ -174,7 +174,8 @@ func (o *Observer) checkReplica(hb wire.Heartbeat, m protocol.MapReport) {
 		return // delayed report from an earlier incarnation
 	}
 	if m.Epoch < before.epoch {
-		o.addViolation("%s had accepted epoch %d but reports epoch %d in incarnation %s", hb.Name, before.epoch, m.Epoch, hb.Incarnation)
+		o.addViolation("%s had accepted epoch %d but reports epoch %d in incarnation %s",
+			hb.Name, before.epoch, m.Epoch, hb.Incarnation)
 	}
 	o.replicas[id] = replicaState{max(m.Epoch, before.epoch), hb.Incarnation.Count}
 }
@@ -186,7 +187,8 @@ func (o *Observer) checkCommit(hb wire.Heartbeat, m protocol.MapReport) {
 		before.seq = 0 // This may be a new replica.
 	}
 	if m.Commit.Seq < before.seq {
-		o.addViolation("the commit seq of %s went back from %d to %d in incarnation %s", hb.Name, before.seq, m.Commit.Seq, hb.Incarnation)
+		o.addViolation("the commit seq of %s regressed from %d to %d in incarnation %s",
+			hb.Name, before.seq, m.Commit.Seq, hb.Incarnation)
 	}
 	o.incarnations[id] = commitState{max(before.seq, m.Commit.Seq), m.Version}
 }
@@ -197,7 +199,8 @@ func (o *Observer) checkPrimary(hb wire.Heartbeat, m protocol.MapReport) {
 	}
 	id, self := mapEpoch{m.Epoch, m.Map}, protocol.ReplicaIncarnation{UUID: hb.UUID, Incarnation: hb.Incarnation}
 	if other, known := o.serving[id]; known && other != self {
-		o.addViolation("epoch %d was served by incarnation %s of %s and by incarnation %s of %s", m.Epoch, other.Incarnation, other.UUID, self.Incarnation, self.UUID)
+		o.addViolation("epoch %d was served by incarnation %s of %s and by incarnation %s of %s",
+			m.Epoch, other.Incarnation, other.UUID, self.Incarnation, self.UUID)
 	}
 	o.serving[id] = self
 }

@@ -41,15 +41,15 @@ func TestObserver_AcceptsValidHistory(t *testing.T) {
 
 func TestObserver_DetectsViolations(t *testing.T) {
 	for want, observe := range map[string]func(*Observer){
-		"the registry went back from epoch 2, version 4 to epoch 2, version 3": func(o *Observer) {
+		"the registry regressed from epoch 2, version 4 to epoch 2, version 3": func(o *Observer) {
 			o.CheckCluster(registry("m1", "c", 2, 4))
 			o.CheckCluster(registry("m1", "c", 2, 3))
 		},
-		"the registry went back from epoch 2, version 4 to epoch 1, version 5": func(o *Observer) {
+		"the registry regressed from epoch 2, version 4 to epoch 1, version 5": func(o *Observer) {
 			o.CheckCluster(registry("m1", "c", 2, 4))
 			o.CheckCluster(registry("m1", "c", 1, 5))
 		},
-		"the registry was of cluster c and is of cluster d": func(o *Observer) {
+		"the registry changed from cluster c to cluster d": func(o *Observer) {
 			o.CheckCluster(registry("m1", "c", 1, 1))
 			o.CheckCluster(registry("m1", "d", 1, 1))
 		},
@@ -57,7 +57,7 @@ func TestObserver_DetectsViolations(t *testing.T) {
 			o.CheckNode(node("a", 1, 2, 7, false))
 			o.CheckNode(node("a", 2, 1, 7, false))
 		},
-		"the commit seq of a went back from 7 to 6 in incarnation 1-n": func(o *Observer) {
+		"the commit seq of a regressed from 7 to 6 in incarnation 1-n": func(o *Observer) {
 			o.CheckNode(node("a", 1, 2, 7, false))
 			o.CheckNode(node("a", 1, 2, 6, false))
 		},

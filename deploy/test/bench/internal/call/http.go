@@ -106,5 +106,6 @@ func encode(req Request) rawhttp.Request {
 func parseError(resp *Response) {
 	e := web.ParseError(resp.Status, http.Header{}, resp.Body)
 	resp.Code, resp.Detail, resp.Key = string(e.Code), e.Detail, e.Key
-	resp.MaybeApplied = e.Code == problem.OutcomeUnknown || (resp.Status >= http.StatusInternalServerError && !e.Code.Meaning().Retryable)
+	resp.MaybeApplied = e.Code == problem.OutcomeUnknown ||
+		(resp.Status >= http.StatusInternalServerError && !e.Code.Meaning().Retryable)
 }

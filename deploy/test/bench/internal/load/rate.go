@@ -72,7 +72,7 @@ type pacer struct {
 	start time.Time
 	next  atomic.Int64 // index of the next request
 
-	mu        sync.Mutex // guards flow and times
+	mu        sync.Mutex // guards result and latencies
 	result    RateResult
 	latencies histogram.Histogram
 }

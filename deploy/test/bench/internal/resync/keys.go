@@ -162,8 +162,8 @@ func (k *Keys) compare(i int, it wire.Item) string {
 	}
 	var index int
 	var version uint32
-	if _, err := fmt.Sscanf(*it.Value, "%d %d ", &index, &version); err != nil || index != i || len(*it.Value) != len(k.value) ||
-		!strings.HasSuffix(*it.Value, string(k.value[MinValueBytes:])) {
+	if _, err := fmt.Sscanf(*it.Value, "%d %d ", &index, &version); err != nil || index != i ||
+		len(*it.Value) != len(k.value) || !strings.HasSuffix(*it.Value, string(k.value[MinValueBytes:])) {
 		return "has a value that was never written"
 	}
 	if version < k.version[i] || version > k.attempted[i] {

@@ -132,19 +132,19 @@ func TestRun_MeasuresAllPhases(t *testing.T) {
 
 func TestRecorder_AttributesPauseToEndingPhase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newRecorder(Options{})
+		rec := newRecorder(Options{})
 		ok := call.Response{Status: http.StatusOK}
 		responded := func(isWrite bool, after, elapsed time.Duration) {
 			time.Sleep(after)
-			g.recordResponse(isWrite, time.Now().Add(-elapsed), ok)
+			rec.recordResponse(isWrite, time.Now().Add(-elapsed), ok)
 		}
 		responded(true, time.Second, time.Millisecond)
 		responded(true, 50*time.Millisecond, 5*time.Millisecond)
-		g.enter(During)
+		rec.enter(During)
 		responded(false, 60*time.Millisecond, time.Second)
 		responded(true, 10*time.Millisecond, 90*time.Millisecond)
 		responded(true, 20*time.Millisecond, time.Millisecond)
-		r := g.report([phases]time.Duration{time.Second, time.Second, time.Second})
+		r := rec.report([phases]time.Duration{time.Second, time.Second, time.Second})
 		require.InDelta(t, 50, r.Phases[Before].Pause, 0)
 		require.InDelta(t, 70, r.Phases[During].Pause, 0, "readers do not end a pause")
 		require.Zero(t, r.Phases[After].Pause)

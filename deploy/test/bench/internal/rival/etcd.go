@@ -217,7 +217,9 @@ func (c *etcdCaller) Call(ctx context.Context, req call.Request) call.Response {
 		c.Close()
 		return call.Response{Code: call.NoResponse, Detail: err.Error(), MaybeApplied: true}
 	case res.Status != http.StatusOK:
-		resp := call.Response{Status: res.Status, Code: "http_" + strconv.Itoa(res.Status), Detail: string(res.Body), MaybeApplied: true}
+		resp := call.Response{
+			Status: res.Status, Code: "http_" + strconv.Itoa(res.Status), Detail: string(res.Body), MaybeApplied: true,
+		}
 		c.Close()
 		return resp
 	case req.Method != http.MethodGet:

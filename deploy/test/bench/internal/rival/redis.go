@@ -223,7 +223,7 @@ const batchSize = 1000
 
 // Items reads the keys with the given prefix from the master.
 func (r *redis) Items(ctx context.Context, prefix string) ([]wire.Item, error) {
-	have := map[string]string{}
+	stored := map[string]string{}
 	err := r.onMaster(ctx, func(c *respConn) error {
 		keys, err := c.do("KEYS", prefix+"*")
 		if err != nil {
@@ -242,12 +242,12 @@ func (r *redis) Items(ctx context.Context, prefix string) ([]wire.Item, error) {
 				return errProtocol
 			}
 			for i, v := range values.array {
-				have[chunk[i].text] = v.text
+				stored[chunk[i].text] = v.text
 			}
 		}
 		return nil
 	})
-	return items(have), err
+	return items(stored), err
 }
 
 // Remove deletes keys.

@@ -170,7 +170,7 @@ func (p processes) Kill(name string) error { return p.signalAndWait(name, os.Kil
 // Terminate sends SIGTERM and waits for the process to exit.
 func (p processes) Terminate(name string) error { return p.signalAndWait(name, syscall.SIGTERM) }
 
-// Suspend suspends a process until Cont is called.
+// Suspend suspends a process until Resume is called.
 func (p processes) Suspend(name string) error {
 	_, err := p.signal(name, syscall.SIGSTOP)
 	return err

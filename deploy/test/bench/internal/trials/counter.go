@@ -62,8 +62,8 @@ func (c *counter) increment(ctx context.Context, n int, id string) (req call.Req
 	}
 }
 
-// resolveConflict determines why the precondition for n failed: either an earlier attempt was applied, or a guarantee was
-// violated.
+// resolveConflict determines why the precondition for n failed: either an earlier attempt was applied, or a guarantee
+// was violated.
 func (c *counter) resolveConflict(ctx context.Context, n int, ambiguous bool) (retry bool, err error) {
 	out, err := c.retry(ctx, get(c.key), http.StatusNotFound)
 	if err != nil {

@@ -19,7 +19,7 @@ type Kind struct {
 	Monitors int
 	// prepare, if set, runs before each trial's load starts.
 	prepare func(ctx context.Context, c Cluster) error
-	// inject injects the fault into the named primary, and undo reverts it. undo is nil if there is nothing to revert.
+	// inject injects the fault into the named primary, and revert undoes it. revert is nil if there is nothing to revert.
 	inject, revert func(ctx context.Context, c Cluster, name string) error
 }
 

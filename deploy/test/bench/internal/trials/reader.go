@@ -32,7 +32,8 @@ func (r *reader) step(ctx context.Context) error {
 		r.stale = append(r.stale, fmt.Sprintf("%s: value %d was acknowledged before the read, which returned %d (-1: nothing)",
 			key, lower, value))
 	case value > maxValue:
-		r.stale = append(r.stale, fmt.Sprintf("%s: the read returned %d, but the highest value written was %d", key, value, maxValue))
+		r.stale = append(r.stale, fmt.Sprintf("%s: the read returned %d, but the highest value written was %d",
+			key, value, maxValue))
 	}
 	return nil
 }

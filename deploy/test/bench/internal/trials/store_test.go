@@ -22,8 +22,8 @@ const (
 	takeover = 50 * time.Millisecond
 )
 
-// fakeStore is an unreplicated fake cluster that buffers requests during a failover, like a good proxy. Tests can make it
-// misbehave.
+// fakeStore is an unreplicated fake cluster that buffers requests during a failover, like a good proxy. Tests can make
+// it misbehave.
 type fakeStore struct {
 	mu      sync.Mutex // guards the fields below
 	keys    map[string]entry

@@ -12,7 +12,7 @@ import (
 type Row struct {
 	Kind    string  `json:"kind"`
 	Path    string  `json:"way"`
-	Rival   bool    `json:"rival,omitempty"` // Way names another store
+	Rival   bool    `json:"rival,omitempty"` // Path names another store
 	Trials  []Trial `json:"trials"`
 	Summary Summary `json:"summary"`
 }

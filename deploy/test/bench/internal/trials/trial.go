@@ -32,7 +32,7 @@ type trial struct {
 // writer is a worker that owns a set of keys.
 type writer interface {
 	client
-	// sample returns a key and the bounds on the value that a read may return. greatest must be called after the read.
+	// sample returns a key and the bounds on the value that a read may return. upper must be called after the read.
 	// -1 means that the key is absent.
 	sample() (key string, lower int, upper func() int)
 	// expect calls found for each key that must exist after the trial.
@@ -133,7 +133,9 @@ func (t *trial) underLoad(ctx context.Context, c Cluster) error {
 		cancel(err)
 	}
 	stop.Store(true)
-	timer := time.AfterFunc(t.opts.Timeout, func() { cancel(fmt.Errorf("a request did not complete within %s", t.opts.Timeout)) })
+	timer := time.AfterFunc(t.opts.Timeout, func() {
+		cancel(fmt.Errorf("a request did not complete within %s", t.opts.Timeout))
+	})
 	defer timer.Stop()
 	wg.Wait()
 	if err == nil {
@@ -166,13 +168,13 @@ func (t *trial) injectAndRecover(ctx context.Context, c Cluster) (err error) {
 	t.revertedAt = time.Now()
 	if t.opts.Kind.revert != nil {
 		if err := t.opts.Kind.revert(ctx, c, t.Victim); err != nil {
-			return fmt.Errorf("let %s return: %w", t.Victim, err)
+			return fmt.Errorf("revert fault on %s: %w", t.Victim, err)
 		}
 	}
 	readyCtx, cancel := context.WithTimeout(ctx, t.opts.Timeout)
 	defer cancel()
 	if err := c.WaitReady(readyCtx); err != nil {
-		return fmt.Errorf("after the return of %s: %w", t.Victim, err)
+		return fmt.Errorf("wait for %s to rejoin: %w", t.Victim, err)
 	}
 	return sleep(ctx, t.opts.Cooldown)
 }

@@ -31,7 +31,7 @@ type Cluster interface {
 	Resume(name string) error
 }
 
-// Options configures the trials. Readers, Settle, After, Down and Think are optional.
+// Options configures the trials. Readers, SettleTime, Cooldown, Downtime and ThinkTime are optional.
 type Options struct {
 	Kind       Kind
 	Trials     int

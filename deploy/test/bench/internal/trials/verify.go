@@ -27,7 +27,8 @@ func (t *trial) verify(items []wire.Item) {
 			case it.Value == nil || *it.Value != strconv.Itoa(want):
 				t.Lost = append(t.Lost, fmt.Sprintf("%s: value %d was acknowledged, but found %s", key, want, text(it)))
 			case etag != "" && it.ETag != etag:
-				t.Duplicated = append(t.Duplicated, fmt.Sprintf("%s: value %d was written as %s, and again as %s", key, want, etag, it.ETag))
+				t.Duplicated = append(t.Duplicated, fmt.Sprintf("%s: value %d was written as %s, and again as %s",
+					key, want, etag, it.ETag))
 			}
 		})
 	}
