@@ -62,7 +62,7 @@ func (d *diskProbe) watch(log probedLog) (err error) {
 	return err
 }
 
-// Run probes the disk until ctx is done. It calls failed after each round that leaves Err non-nil.
+// Run probes the disk until ctx is done. It calls onFailure after each round that leaves Err non-nil.
 func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, onFailure func()) error {
 	logged := "" // last state logged, to suppress duplicates
 	return d.Probe.Run(ctx, func(err error) error {

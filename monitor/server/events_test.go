@@ -43,7 +43,7 @@ func (f *fakeEvents) Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-c
 }
 
 // update applies change and notifies subscribers.
-func (f *fakeEvents) update(change func(n *fakeEvents)) {
+func (f *fakeEvents) update(change func(f *fakeEvents)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	last := f.changed
@@ -55,16 +55,16 @@ func (f *fakeEvents) update(change func(n *fakeEvents)) {
 }
 
 func appendEvents(ids ...uint64) func(*fakeEvents) {
-	return func(n *fakeEvents) {
+	return func(f *fakeEvents) {
 		for _, id := range ids {
-			n.history = append(slices.Clip(n.history), registry.HistoryEvent{ID: id, Kind: "note"})
+			f.history = append(slices.Clip(f.history), registry.HistoryEvent{ID: id, Kind: "note"})
 		}
 	}
 }
 
 func setPrimary(name string, epoch protocol.Epoch) func(*fakeEvents) {
-	return func(n *fakeEvents) {
-		n.primaries = []wire.PrimaryEvent{{Cluster: "c1", MapName: "default", Name: name, Address: name + ":8081", Epoch: epoch, Version: 7, Serving: true}}
+	return func(f *fakeEvents) {
+		f.primaries = []wire.PrimaryEvent{{Cluster: "c1", MapName: "default", Name: name, Address: name + ":8081", Epoch: epoch, Version: 7, Serving: true}}
 	}
 }
 
@@ -77,25 +77,25 @@ type fixture struct {
 	stop     context.CancelFunc
 }
 
-func withFixture(t *testing.T, fn func(t *testing.T, n *fixture)) {
+func withFixture(t *testing.T, fn func(t *testing.T, f *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		n := &fixture{t: t, net: memnet.New(1), fake: new(fakeCoordinator), serveErr: make(chan error, 1)}
-		n.fake.update(setPrimary("app1", 1))
-		n.fake.update(appendEvents(1, 2, 3))
-		ln, err := n.net.Host("m1").Listen(t.Context(), "m1:8080")
+		f := &fixture{t: t, net: memnet.New(1), fake: new(fakeCoordinator), serveErr: make(chan error, 1)}
+		f.fake.update(setPrimary("app1", 1))
+		f.fake.update(appendEvents(1, 2, 3))
+		ln, err := f.net.Host("m1").Listen(t.Context(), "m1:8080")
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(t.Context())
-		n.stop = cancel
+		f.stop = cancel
 		go func() {
-			n.serveErr <- httpd.Serve(ctx, ln, httpd.Options{Handler: newAPI(n.fake), HostNames: []string{"m1"}, Log: zerolog.Nop(), GracePeriod: time.Second})
+			f.serveErr <- httpd.Serve(ctx, ln, httpd.Options{Handler: newAPI(f.fake), HostNames: []string{"m1"}, Log: zerolog.Nop(), GracePeriod: time.Second})
 		}()
 		defer func() {
-			n.fake.update(func(n *fakeEvents) { n.changed = nil })
+			f.fake.update(func(f *fakeEvents) { f.changed = nil })
 			cancel()
-			require.NoError(t, <-n.serveErr)
-			n.net.Close()
+			require.NoError(t, <-f.serveErr)
+			f.net.Close()
 		}()
-		fn(t, n)
+		fn(t, f)
 	})
 }
 
@@ -134,12 +134,12 @@ func (s *subscriber) next() string {
 const app1 = `{"cluster":"c1","map":0,"map_name":"default","name":"app1","address":"app1:8081","epoch":1,"version":7,"serving":true}`
 
 func TestEvents_SendCurrentStateThenChanges(t *testing.T) {
-	withFixture(t, func(t *testing.T, n *fixture) {
-		s := n.subscribe("")
+	withFixture(t, func(t *testing.T, f *fixture) {
+		s := f.subscribe("")
 		require.Equal(t, "3 primary "+app1, s.next(), "earlier history must not be sent")
-		n.fake.update(appendEvents(4))
+		f.fake.update(appendEvents(4))
 		require.Contains(t, s.next(), "4 history {\"id\":4,")
-		n.fake.update(func(f *fakeEvents) {
+		f.fake.update(func(f *fakeEvents) {
 			appendEvents(5, 6)(f)
 			setPrimary("app2", 2)(f)
 		})
@@ -152,56 +152,56 @@ func TestEvents_SendCurrentStateThenChanges(t *testing.T) {
 
 // A subscriber first receives every map's primary, and then only those that change.
 func TestEvents_CoverAllMaps(t *testing.T) {
-	withFixture(t, func(t *testing.T, n *fixture) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		setOtherMaps := func(peerReports ...wire.PrimaryEvent) func(*fakeEvents) {
-			return func(n *fakeEvents) { n.primaries = append(n.primaries[:1:1], peerReports...) }
+			return func(f *fakeEvents) { f.primaries = append(f.primaries[:1:1], peerReports...) }
 		}
 		orders, users := wire.PrimaryEvent{Cluster: "c1", Map: 7, MapName: "orders", Name: "app2", Epoch: 1}, wire.PrimaryEvent{Cluster: "c1", Map: 8, MapName: "users", Name: "app1", Epoch: 1}
-		n.fake.update(setOtherMaps(orders))
-		s := n.subscribe("")
+		f.fake.update(setOtherMaps(orders))
+		s := f.subscribe("")
 		require.Equal(t, "3 primary "+app1, s.next())
 		require.Contains(t, s.next(), `"map":7,"map_name":"orders","name":"app2"`)
-		n.fake.update(setOtherMaps(orders, users))
+		f.fake.update(setOtherMaps(orders, users))
 		require.Contains(t, s.next(), `"map_name":"users"`)
 		orders.Epoch = 2
-		n.fake.update(setOtherMaps(orders, users))
+		f.fake.update(setOtherMaps(orders, users))
 		require.Contains(t, s.next(), `"map_name":"orders","name":"app2","address":"","epoch":2`)
-		n.fake.update(setOtherMaps(orders)) // The registry is replaced by an older one, then a newer one.
+		f.fake.update(setOtherMaps(orders)) // The registry is replaced by an older one, then a newer one.
 		synctest.Wait()
-		n.fake.update(setOtherMaps(orders, users))
-		n.fake.update(func(n *fakeEvents) {
-			n.history = append(slices.Clip(n.history), registry.HistoryEvent{ID: 4, Kind: "map-dropped", Map: 7, MapName: "orders"})
-			setOtherMaps(users)(n)
+		f.fake.update(setOtherMaps(orders, users))
+		f.fake.update(func(f *fakeEvents) {
+			f.history = append(slices.Clip(f.history), registry.HistoryEvent{ID: 4, Kind: "map-dropped", Map: 7, MapName: "orders"})
+			setOtherMaps(users)(f)
 		})
 		require.Contains(t, s.next(), `4 history {"id":4,`)
 		require.Equal(t, `4 primary {"cluster":"c1","map":7,"map_name":"orders","name":"","address":"","epoch":0,"version":0,"serving":false,"dropped":true}`, s.next())
-		n.fake.update(appendEvents(5))
+		f.fake.update(appendEvents(5))
 		require.Contains(t, s.next(), "5 history ", "the deletion must be sent only once")
 		require.NoError(t, s.conn.Close())
 	})
 }
 
 func TestEvents_ResumeFromID(t *testing.T) {
-	withFixture(t, func(t *testing.T, n *fixture) {
-		for _, s := range []*subscriber{n.subscribe("?since=1"), n.subscribe("?since=3", web.HeaderLastEventID, "1")} {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		for _, s := range []*subscriber{f.subscribe("?since=1"), f.subscribe("?since=3", web.HeaderLastEventID, "1")} {
 			require.Equal(t, "1 primary "+app1, s.next())
 			require.Contains(t, s.next(), "2 history ")
 			require.Contains(t, s.next(), "3 history ")
 			require.NoError(t, s.conn.Close())
 		}
 		// This monitor lags behind the one that sent event 5.
-		ahead := n.subscribe("?since=5")
+		ahead := f.subscribe("?since=5")
 		require.Equal(t, "5 primary "+app1, ahead.next())
-		n.fake.update(appendEvents(4, 5, 6))
+		f.fake.update(appendEvents(4, 5, 6))
 		require.Contains(t, ahead.next(), "6 history ")
 		require.NoError(t, ahead.conn.Close())
 	})
 }
 
 func TestEvents_SendKeepalives(t *testing.T) {
-	withFixture(t, func(t *testing.T, n *fixture) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		for query, interval := range map[string]time.Duration{"": 10 * time.Second, "?keepalive=500ms": 500 * time.Millisecond} {
-			s := n.subscribe(query)
+			s := f.subscribe(query)
 			s.next()
 			for range 3 {
 				start := time.Now()
@@ -214,15 +214,15 @@ func TestEvents_SendKeepalives(t *testing.T) {
 }
 
 func TestEvents_EndOnShutdown(t *testing.T) {
-	withFixture(t, func(t *testing.T, n *fixture) {
-		s := n.subscribe("")
+	withFixture(t, func(t *testing.T, f *fixture) {
+		s := f.subscribe("")
 		s.next()
 		start := time.Now()
-		n.fake.update(func(f *fakeEvents) {
+		f.fake.update(func(f *fakeEvents) {
 			appendEvents(4)(f)
 			f.changed = nil
 		})
-		n.stop()
+		f.stop()
 		require.Contains(t, s.next(), "4 history ", "pending events must still be sent")
 		_, err := s.body.Next()
 		require.Error(t, err)
@@ -231,12 +231,12 @@ func TestEvents_EndOnShutdown(t *testing.T) {
 }
 
 func TestEvents_DisconnectSlowSubscriber(t *testing.T) {
-	withFixture(t, func(t *testing.T, n *fixture) {
-		s := n.subscribe("")
+	withFixture(t, func(t *testing.T, f *fixture) {
+		s := f.subscribe("")
 		s.next()
 		start := time.Now()
 		for id := uint64(4); ; id++ {
-			n.fake.update(func(f *fakeEvents) {
+			f.fake.update(func(f *fakeEvents) {
 				f.history = []registry.HistoryEvent{{ID: id, Detail: strings.Repeat("x", 1<<18)}}
 			})
 			synctest.Wait()
@@ -255,19 +255,19 @@ func TestEvents_DisconnectSlowSubscriber(t *testing.T) {
 }
 
 func TestEvents_ServeManySubscribers(t *testing.T) {
-	withFixture(t, func(t *testing.T, n *fixture) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		var all []*subscriber
 		for range 300 {
-			s := n.subscribe("")
+			s := f.subscribe("")
 			s.next()
 			all = append(all, s)
 		}
-		n.fake.update(appendEvents(4))
+		f.fake.update(appendEvents(4))
 		for _, s := range all {
 			require.Contains(t, s.next(), "4 history ")
 			require.NoError(t, s.conn.Close())
 		}
-		require.LessOrEqual(t, n.fake.calls, 650, "each subscriber calls Latest once, and again after each change")
+		require.LessOrEqual(t, f.fake.calls, 650, "each subscriber calls Latest once, and again after each change")
 	})
 }
 

@@ -73,7 +73,7 @@ func (c *fakeCoordinator) MapStatus(name string) (wire.MapStatus, error) {
 
 func (c *fakeCoordinator) Ready() error { return c.err }
 
-// echoHandler stands in for a subsystem's handler. It responds with name, the method and the request URI.
+// echoHandler replaces a subsystem's handler. It responds with name, the method and the request URI.
 func echoHandler(name string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = w.Write([]byte(name + " " + r.Method + " " + r.RequestURI))

@@ -60,7 +60,8 @@ func (a *api) propose(w http.ResponseWriter, r *http.Request) (any, error) {
 	}
 	peer := access.PeerFromContext(r.Context())
 	for _, change := range p.Changes() {
-		if primary := change.Primary; peer.Role == access.RoleNode && (peer.UUID != primary.UUID || peer.Incarnation != primary.Incarnation) {
+		primary := change.Primary
+		if peer.Role == access.RoleNode && (peer.UUID != primary.UUID || peer.Incarnation != primary.Incarnation) {
 			return nil, problem.Errorf(problem.Forbidden, "proposal for another node was sent by %s", peer.Name)
 		}
 	}

@@ -111,6 +111,7 @@ func addMonitor(ctx context.Context, req *request, msg wire.MonitorRequest) (any
 // removeMonitor removes a monitor. The response omits it even if this monitor has not yet observed the change.
 func removeMonitor(ctx context.Context, req *request) (any, error) {
 	err := req.Membership.Remove(ctx, req.name)
-	remaining := slices.DeleteFunc(req.Coordinator.Cluster().Monitors, func(m wire.MonitorStatus) bool { return m.Name == req.name })
+	monitors := req.Coordinator.Cluster().Monitors
+	remaining := slices.DeleteFunc(monitors, func(m wire.MonitorStatus) bool { return m.Name == req.name })
 	return wire.Monitors{Monitors: remaining}, err
 }

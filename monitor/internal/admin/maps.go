@@ -63,7 +63,8 @@ func (r *request) toAdminRequest(msg wire.PrimaryChangeRequest) (failover.AdminR
 
 // changePrimary submits the request to the rules by calling begin, and waits for it to complete.
 func (r *request) changePrimary(
-	ctx context.Context, msg wire.PrimaryChangeRequest, begin func(*failover.Monitor, failover.AdminRequest, time.Time) (uint64, error),
+	ctx context.Context, msg wire.PrimaryChangeRequest,
+	begin func(*failover.Monitor, failover.AdminRequest, time.Time) (uint64, error),
 ) (wire.PrimaryChangeResponse, error) {
 	r.params.Map = cmp.Or(msg.Map, protocol.DefaultMapName)
 	f, err := r.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {

@@ -74,7 +74,7 @@ func (r *request) changeUser(ctx context.Context, change registry.ChangeUser) (a
 	return out, nil
 }
 
-// nodesWithOldUsers returns the nodes that have not yet received this version of the user list. known reports whether
+// nodesWithOldUsers returns the nodes that have not yet received this version of the user list. settled reports whether
 // all of them are down, meaning that there is nothing to wait for.
 func nodesWithOldUsers(nodes []failover.NodeState, version protocol.Version) (lagging []string, settled bool) {
 	settled = true

@@ -134,7 +134,7 @@ func (f *fixture) timeoutContext() context.Context {
 	return ctx
 }
 
-// reject responds with an S3 error. more holds additional XML elements.
+// reject responds with an S3 error. extraXML holds additional XML elements.
 func reject(w http.ResponseWriter, status int, code, extraXML string) {
 	w.WriteHeader(status)
 	_, _ = io.WriteString(w, `<?xml version="1.0" encoding="UTF-8"?><Error><Code>`+code+"</Code>"+extraXML+"</Error>")

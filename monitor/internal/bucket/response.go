@@ -69,7 +69,8 @@ func (r response) isThrottled() bool {
 
 // err returns the error for an unexpected response.
 func (r response) err() error {
-	return fmt.Errorf("%s (%s)", r.explain(), strings.TrimSpace(fmt.Sprint(r.status, " ", r.key.sanitize(r.s3Error.Code, maxCodeLen))))
+	code := r.key.sanitize(r.s3Error.Code, maxCodeLen)
+	return fmt.Errorf("%s (%s)", r.explain(), strings.TrimSpace(fmt.Sprint(r.status, " ", code)))
 }
 
 // explain returns the cause of an unexpected response and its remedy.

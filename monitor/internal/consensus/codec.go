@@ -98,7 +98,7 @@ func decodeSnapshot(r io.Reader, program protocol.BuildInfo) (registry.Registry,
 }
 
 // decodeStrict decodes JSON and rejects unknown fields. A monitor that ignored a field would diverge from its peers and
-// omit the field from its next snapshot. what describes the data in errors.
+// omit the field from its next snapshot. desc describes the data in errors.
 func decodeStrict(desc string, data []byte, v any) error {
 	if !json.Valid(data) {
 		return fmt.Errorf("%s is not valid JSON", desc)

@@ -196,7 +196,7 @@ func (p *process) handler(host string) http.Handler {
 		response(w, wire.Monitors{}, p.Remove(store.Context(), store.PathValue("name")))
 	})))
 	mux.Handle("/", access.NewGuard(host).Handler(p.AtLeader(http.HandlerFunc(func(w http.ResponseWriter, store *http.Request) {
-		_, _ = w.Write([]byte(p.Name + " was asked by " + store.RemoteAddr))
+		_, _ = w.Write([]byte(p.Name + " served " + store.RemoteAddr))
 	}))))
 	return mux
 }

@@ -103,7 +103,9 @@ func openLog(ctx context.Context, o Options) (*logStore, error) {
 	}
 	options := &bbolt.Options{Timeout: lockWait(ctx), FreelistType: bbolt.FreelistMapType}
 	path := filepath.Join(dir, LogFile)
-	store := &logStore{reserve: o.Reserve, beforeWrite: o.BeforeWrite, afterWrite: o.AfterWrite, writesChanged: wake.NewNotifier()}
+	store := &logStore{
+		reserve: o.Reserve, beforeWrite: o.BeforeWrite, afterWrite: o.AfterWrite, writesChanged: wake.NewNotifier(),
+	}
 	err := catchCorruption(func() (err error) {
 		if err := checkFile(path, *options); err != nil {
 			return classifyLoadError(err)
@@ -430,7 +432,7 @@ func (s *logStore) oldestWriteAge() time.Duration {
 	return max(time.Since(s.writes[0]), time.Nanosecond)
 }
 
-// stalledMS returns waited in milliseconds if the disk is considered stalled, and 0 otherwise.
+// stalledMS returns oldestWriteAge in milliseconds if the disk is considered stalled, and 0 otherwise.
 func (s *logStore) stalledMS() int64 {
 	if writeAge := s.oldestWriteAge(); writeAge >= failover.LogStallTimeout {
 		return writeAge.Milliseconds()
@@ -444,7 +446,7 @@ func (s *logStore) isStalled() bool { return s.stalledMS() > 0 }
 // StoreLog implements [raft.LogStore].
 func (s *logStore) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
 
-// StoreLogs implements [raft.LogStore]. It first waits out the pause since the last write, so that commands arriving in
+// StoreLogs implements [raft.LogStore]. It first waits out writeDelay since the last write, so that commands arriving in
 // the meantime are batched into the next write.
 func (s *logStore) StoreLogs(entries []*raft.Log) error {
 	if s.writeDelay != nil {

@@ -45,7 +45,7 @@ func TestLogStore_PacesOnlyConsecutiveWrites(t *testing.T) {
 	})
 }
 
-// dirWithEvents returns a closed data directory that contains n notes.
+// dirWithEvents returns a closed data directory that contains n events.
 func dirWithEvents(t *testing.T, n int) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -159,7 +159,7 @@ func TestClassifyLoadError_KeepsOtherCauses(t *testing.T) {
 }
 
 // openCorrupt opens a corrupt directory and asserts that either it is rejected with a reason or its log contains every
-// note.
+// event.
 func openCorrupt(t *testing.T, dir, desc string, want int) (rejected bool) {
 	t.Helper()
 	store, err := openLog(t.Context(), Options{Dir: dir})

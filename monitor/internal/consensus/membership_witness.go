@@ -61,14 +61,14 @@ func (m *Membership) runWitness(ctx context.Context) {
 			}
 		}
 		var dueC <-chan time.Time
-		if b := m.Store.witness(); b != nil {
+		if w := m.Store.witness(); w != nil {
 			var step witness.Step
 			var nextRead time.Time
-			b.withVoter(func(v *witness.Voter, now time.Time, r witness.Raft) {
+			w.withVoter(func(v *witness.Voter, now time.Time, r witness.Raft) {
 				step, nextRead = v.Next(now, r, rand.Text), v.NextRead()
 			})
 			if step.Action != witness.Done {
-				m.runSteps(ctx, b, step)
+				m.runSteps(ctx, w, step)
 				continue
 			}
 			dueC = time.After(time.Until(nextRead))
@@ -87,30 +87,30 @@ func (m *Membership) checkPeersWitness() error {
 	if i < 0 || len(m.Store.members()) == 0 {
 		return nil
 	}
-	switch p, b := m.Peers[i], m.Store.witness(); {
-	case b == nil:
+	switch p, w := m.Peers[i], m.Store.witness(); {
+	case w == nil:
 		return fmt.Errorf("the registry has no witness: correct --peers, or add the bucket with understudy monitor add %s %s",
 			p.Name, p.Address)
-	case b.Name != p.Name || b.Address != p.Address:
-		return fmt.Errorf("the registry has %s=%s: correct --peers, or remove that bucket and add the other", b.Name, b.Address)
+	case w.Name != p.Name || w.Address != p.Address:
+		return fmt.Errorf("the registry has %s=%s: correct --peers, or remove that bucket and add the other", w.Name, w.Address)
 	}
 	return nil
 }
 
 // runSteps executes an acquire, release or read, starting with step.
-func (m *Membership) runSteps(ctx context.Context, b *witnessState, step witness.Step) {
+func (m *Membership) runSteps(ctx context.Context, w *witnessState, step witness.Step) {
 	timeoutCtx, cancel := context.WithTimeout(ctx, witness.Timeout)
 	defer cancel()
-	before := b.status()
+	before := w.status()
 	for step.Action != witness.Done && step.Action != witness.Reject {
-		report, err := m.runStep(timeoutCtx, b, step)
+		report, err := m.runStep(timeoutCtx, w, step)
 		if ctx.Err() != nil {
 			return
 		}
 		if err != nil && step.Action == witness.Write {
 			m.wakeTester.Notify() // If write permission was revoked, only a test keeps that visible in the status.
 		}
-		b.withVoter(func(v *witness.Voter, now time.Time, r witness.Raft) {
+		w.withVoter(func(v *witness.Voter, now time.Time, r witness.Raft) {
 			if err != nil {
 				step = v.HandleError(now, err)
 			} else {
@@ -118,15 +118,15 @@ func (m *Membership) runSteps(ctx context.Context, b *witnessState, step witness
 			}
 		})
 	}
-	m.witnessUpdated(b, before)
+	m.witnessUpdated(w, before)
 }
 
 // stepResult reports a step's result to the voter and returns the next step.
 type stepResult func(v *witness.Voter, now time.Time, r witness.Raft) witness.Step
 
 // runStep executes one step. The result is valid only if the error is nil.
-func (m *Membership) runStep(ctx context.Context, b *witnessState, step witness.Step) (stepResult, error) {
-	url := objectURL(b.Address, b.ID)
+func (m *Membership) runStep(ctx context.Context, w *witnessState, step witness.Step) (stepResult, error) {
+	url := objectURL(w.Address, w.ID)
 	switch step.Action {
 	case witness.WriteLog:
 		// This small write may succeed on a full disk, or complete late on a slow disk.
@@ -172,9 +172,9 @@ func decodeObject(data []byte) witness.Object {
 
 // witnessUpdated wakes the goroutines waiting on the witness. If the witness status differs from before, it logs the
 // change and triggers an announcement.
-func (m *Membership) witnessUpdated(b *witnessState, before witness.Status) {
-	b.changed.Broadcast()
-	now := b.status()
+func (m *Membership) witnessUpdated(w *witnessState, before witness.Status) {
+	w.changed.Broadcast()
+	now := w.status()
 	if reflect.DeepEqual(before, now) {
 		return
 	}
@@ -187,7 +187,7 @@ func (m *Membership) witnessUpdated(b *witnessState, before witness.Status) {
 	case !slices.Equal(before.InSync, now.InSync) || (now.IsReachable() && !before.IsReachable()):
 		m.Log.Info().Strs("in_sync", m.memberNames(now.InSync)).Msg("monitors eligible to acquire the witness")
 	}
-	if now.IsReachable() && !before.IsReachable() && !b.testPassed.Load() {
+	if now.IsReachable() && !before.IsReachable() && !w.testPassed.Load() {
 		m.wakeTester.Notify()
 	}
 }
@@ -223,20 +223,20 @@ func (m *Membership) runBucketTests(ctx context.Context) {
 			}
 		}
 		probeC = nil
-		b := m.Store.witness()
-		if b == nil {
+		w := m.Store.witness()
+		if w == nil {
 			dueC = nil
 			continue
 		}
-		flaw, err := m.testStore(ctx, b.Address)
+		flaw, err := m.testStore(ctx, w.Address)
 		if ctx.Err() != nil {
 			return
 		}
-		before := b.status()
-		b.withVoter(func(v *witness.Voter, _ time.Time, _ witness.Raft) { v.SetConformance(flaw, err) })
-		b.testPassed.Store(flaw == "" && err == nil)
-		m.witnessUpdated(b, before)
-		if b.testPassed.Load() {
+		before := w.status()
+		w.withVoter(func(v *witness.Voter, _ time.Time, _ witness.Raft) { v.SetConformance(flaw, err) })
+		w.testPassed.Store(flaw == "" && err == nil)
+		m.witnessUpdated(w, before)
+		if w.testPassed.Load() {
 			dueC, probeC, delay = time.After(testInterval), time.After(probeInterval), minTestDelay
 		} else {
 			dueC, delay = time.After(delay), min(2*delay, maxTestDelay)
@@ -260,11 +260,11 @@ func (m *Membership) testObjectURL(address string) string {
 // recently or cannot even read. It returns the time until the next probe. Probing the real object would race with
 // acquires.
 func (m *Membership) probeStore(ctx context.Context) (next time.Duration, err error) {
-	b := m.Store.witness()
-	if b == nil || !b.status().IsReachable() {
+	w := m.Store.witness()
+	if w == nil || !w.status().IsReachable() {
 		return probeInterval, nil
 	}
-	b.withVoter(func(v *witness.Voter, now time.Time, _ witness.Raft) {
+	w.withVoter(func(v *witness.Voter, now time.Time, _ witness.Raft) {
 		next = v.LastWrite().Add(probeInterval).Sub(now)
 	})
 	if next > 0 {
@@ -272,7 +272,7 @@ func (m *Membership) probeStore(ctx context.Context) (next time.Duration, err er
 	}
 	ctx, cancel := context.WithTimeout(ctx, witness.Timeout)
 	defer cancel()
-	url := m.testObjectURL(b.Address)
+	url := m.testObjectURL(w.Address)
 	_, etag, err := m.Bucket.Read(ctx, url)
 	if err != nil {
 		return 0, err
@@ -302,7 +302,8 @@ func (m *Membership) TestBucket(ctx context.Context, address string) error {
 // first release.
 func (m *Membership) addWitness(ctx context.Context, req wire.MonitorRequest) error {
 	level := m.Store.State().FeatureLevel
-	err := cmp.Or(protocol.CheckName("monitor", req.Name), wire.CheckBucketURL(req.Address), level.Require(witnessLevel, "a bucket"))
+	err := cmp.Or(protocol.CheckName("monitor", req.Name), wire.CheckBucketURL(req.Address),
+		level.Require(witnessLevel, "a bucket"))
 	if err != nil {
 		return err
 	}
@@ -311,7 +312,7 @@ func (m *Membership) addWitness(ctx context.Context, req wire.MonitorRequest) er
 		return err
 	}
 	defer unlock()
-	if b := m.Store.witness(); b == nil || b.Name != req.Name || b.Address != req.Address {
+	if w := m.Store.witness(); w == nil || w.Name != req.Name || w.Address != req.Address {
 		if err := m.checkNewWitness(ctx, req); err != nil {
 			return err
 		}
@@ -325,8 +326,8 @@ func (m *Membership) addWitness(ctx context.Context, req wire.MonitorRequest) er
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*witness.Timeout)
 	defer cancel()
-	if b := m.Store.witness(); b != nil {
-		b.await(ctx, func(v *witness.Voter, _ time.Time, r witness.Raft) (_, decided bool) {
+	if w := m.Store.witness(); w != nil {
+		w.await(ctx, func(v *witness.Voter, _ time.Time, r witness.Raft) (_, decided bool) {
 			return true, slices.Equal(v.Status(r).InSync, r.Monitors)
 		})
 	}
@@ -343,12 +344,13 @@ func newWitnessMember(o Options, p Peer) (Member, error) {
 // checkNewWitness rejects a witness unless there are exactly two monitors and the conformance test passes on both.
 func (m *Membership) checkNewWitness(ctx context.Context, req wire.MonitorRequest) error {
 	members := m.Store.members()
-	switch b := m.Store.witness(); {
-	case b != nil:
+	switch w := m.Store.witness(); {
+	case w != nil:
 		return problem.Errorf(problem.BadRequest,
-			"%s is already the witness, and only one is allowed: remove it first with understudy monitor remove %s", b.Name, b.Name)
+			"%s is already the witness, and only one is allowed: remove it first with understudy monitor remove %s", w.Name, w.Name)
 	case slices.ContainsFunc(members, func(member Member) bool { return member.Name == req.Name }):
-		return problem.Errorf(problem.DuplicateNode, "name %s is used by a monitor: give the bucket a different name, such as vote", req.Name)
+		return problem.Errorf(problem.DuplicateNode,
+			"name %s is used by a monitor: give the bucket a different name, such as vote", req.Name)
 	case len(members) == 1:
 		return problem.Errorf(problem.BadRequest,
 			"a witness requires exactly two monitors, but there is only one: add a second monitor first with understudy monitor add")
@@ -369,7 +371,8 @@ func (m *Membership) checkNewWitness(ctx context.Context, req wire.MonitorReques
 	peerErrC := make(chan error, 1)
 	go func() {
 		test := wire.BucketTest{V: wire.Format, URL: req.Address}
-		peerErrC <- m.call(ctx, http.MethodPost, m.peerAddress(m.remotePeers()[0]), wire.PathTestBucket, test, new(wire.BucketTest))
+		address := m.peerAddress(m.remotePeers()[0])
+		peerErrC <- m.call(ctx, http.MethodPost, address, wire.PathTestBucket, test, new(wire.BucketTest))
 	}()
 	err := m.TestBucket(ctx, req.Address)
 	return cmp.Or(err, <-peerErrC)
@@ -378,34 +381,34 @@ func (m *Membership) checkNewWitness(ctx context.Context, req wire.MonitorReques
 // checkAdditionWithWitness rejects a third monitor in a cluster with a witness, and a monitor that has the witness's
 // name.
 func (m *Membership) checkAdditionWithWitness(name string) error {
-	b, members := m.Store.witness(), m.Store.members()
+	w, members := m.Store.witness(), m.Store.members()
 	switch {
-	case b == nil || slices.ContainsFunc(members, func(member Member) bool { return member.Name == name }):
-	case name == b.Name:
+	case w == nil || slices.ContainsFunc(members, func(member Member) bool { return member.Name == name }):
+	case name == w.Name:
 		return problem.Errorf(problem.DuplicateNode, "name %s is used by the bucket: give the monitor a different name", name)
 	case len(members) >= 2:
 		return problem.Errorf(problem.BadRequest,
 			"a witness requires exactly two monitors, and %s would be the third: "+
-				"first remove a dead monitor with understudy monitor remove, or the bucket with understudy monitor remove %s", name, b.Name)
+				"first remove a dead monitor with understudy monitor remove, or the bucket with understudy monitor remove %s", name, w.Name)
 	}
 	return nil
 }
 
 // checkRemovalWithWitness is checkRemoval for a cluster with a witness. All remaining voters must be able to commit.
-func (m *Membership) checkRemovalWithWitness(b *witnessState, name string) error {
+func (m *Membership) checkRemovalWithWitness(w *witnessState, name string) error {
 	for _, v := range m.describeMonitors() {
 		switch {
-		case name == b.Name && (!v.Responding || v.CheckDisk() != nil):
+		case name == w.Name && (!v.Responding || v.CheckDisk() != nil):
 			return problem.Errorf(problem.WouldLoseData,
 				"without the witness, every commit requires monitor %s, which is unreachable or cannot write: "+
 					"repair it, or remove it first with understudy monitor remove %s", v.Name, v.Name)
 		case name == v.Name && v.Responding:
 			return problem.Errorf(problem.BadRequest,
 				"a witness requires exactly two monitors, and %s is still running: "+
-					"stop it if you want to replace it, or else remove the bucket first with understudy monitor remove %s", name, b.Name)
+					"stop it if you want to replace it, or else remove the bucket first with understudy monitor remove %s", name, w.Name)
 		}
 	}
-	if name != b.Name && !b.status().Acquired {
+	if name != w.Name && !w.status().Acquired {
 		return problem.Errorf(problem.WouldLoseData,
 			"without %s, every commit requires the witness, which %s does not hold: run understudy status for details", name, m.Name)
 	}
@@ -414,21 +417,22 @@ func (m *Membership) checkRemovalWithWitness(b *witnessState, name string) error
 
 // localWitnessStatus returns what this monitor knows about the witness, or nil if there is no witness.
 func (m *Membership) localWitnessStatus() *witness.Status {
-	if b := m.Store.witness(); b != nil {
-		return new(b.status())
+	if w := m.Store.witness(); w != nil {
+		return new(w.status())
 	}
 	return nil
 }
 
 // recordPeerWitness records the witness status reported by the peer.
 func (m *Membership) recordPeerWitness(report wire.MonitorReport) {
-	b := m.Store.witness()
-	if b == nil || report.Witness == nil || !slices.ContainsFunc(m.remotePeers(), func(p remotePeer) bool { return p.id == report.ID }) {
+	w := m.Store.witness()
+	isSender := func(p remotePeer) bool { return p.id == report.ID }
+	if w == nil || report.Witness == nil || !slices.ContainsFunc(m.remotePeers(), isSender) {
 		return
 	}
-	b.withVoter(func(v *witness.Voter, _ time.Time, _ witness.Raft) { v.ComparePeerStatus(*report.Witness) })
+	w.withVoter(func(v *witness.Voter, _ time.Time, _ witness.Raft) { v.ComparePeerStatus(*report.Witness) })
 	m.Store.wakeWitness.Notify()
-	before := m.peerWitness.Swap(&peerWitnessReport{b, report.ID, *report.Witness})
+	before := m.peerWitness.Swap(&peerWitnessReport{w, report.ID, *report.Witness})
 	if report.Witness.ConformanceError != "" && (before == nil || before.status.ConformanceError == "") {
 		m.wakeTester.Notify() // Only the leader writes, so a follower would otherwise trust the store until its daily test.
 	}
@@ -444,16 +448,16 @@ type peerWitnessReport struct {
 // checkCanRunWithoutPeer returns an error if the given monitor could not continue without its peer. It returns nil if
 // there is no witness.
 func (m *Membership) checkCanRunWithoutPeer(name, id string) error {
-	b := m.Store.witness()
-	if b == nil {
+	w := m.Store.witness()
+	if w == nil {
 		return nil
 	}
-	local := b.status()
+	local := w.status()
 	if name == m.Name {
 		return local.CheckCanRunWithoutPeer(name, id)
 	}
 	var status witness.Status
-	if r := m.peerWitness.Load(); r != nil && r.witness == b && r.id == id {
+	if r := m.peerWitness.Load(); r != nil && r.witness == w && r.id == id {
 		status = r.status
 	}
 	// The peer's report is stale if the peer is down, so prefer the object that this monitor has seen. If it does not
@@ -489,12 +493,14 @@ func (m *Membership) CheckListedByWitness() error {
 
 // WitnessStatus returns the witness's status and whether a witness is configured.
 func (m *Membership) WitnessStatus() (wire.MonitorStatus, bool) {
-	b := m.Store.witness()
-	if b == nil {
+	w := m.Store.witness()
+	if w == nil {
 		return wire.MonitorStatus{}, false
 	}
-	local := b.status()
-	status := wire.MonitorStatus{Name: b.Name, Address: b.Address, Reachable: local.IsReachable(), InSync: m.memberNames(local.InSync)}
+	local := w.status()
+	status := wire.MonitorStatus{
+		Name: w.Name, Address: w.Address, Reachable: local.IsReachable(), InSync: m.memberNames(local.InSync),
+	}
 	if local.Acquired { // The holder's own status shows no fault, but it holds the witness only for the current term.
 		local.Acquired = false
 		status.WitnessFault = problem.Text(local.CheckCanRunWithoutPeer(m.Name, m.Store.id()))

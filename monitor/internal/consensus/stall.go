@@ -107,7 +107,7 @@ func (m *Membership) isDiskFast() bool {
 	}
 }
 
-// isStalledLeader reports whether who is a leader with a stalled disk.
+// isStalledLeader reports whether report is from a leader with a stalled disk.
 func isStalledLeader(report wire.MonitorReport) bool {
 	return report.StalledMS > 0 && report.Leader == report.Name
 }
@@ -126,16 +126,16 @@ func (m *Membership) reachablePeers() (names []string) {
 // describeVoters is like describeMonitors but includes the witness, modeled as a voter with a fast disk that is
 // connected to the monitors eligible to acquire it.
 func (m *Membership) describeVoters() failover.Voters {
-	voters, b := m.describeMonitors(), m.Store.witness()
-	if b == nil {
+	voters, w := m.describeMonitors(), m.Store.witness()
+	if w == nil {
 		return voters
 	}
-	witnessVoter := failover.Voter{Name: b.Name, FastDisk: true}
+	witnessVoter := failover.Voter{Name: w.Name, FastDisk: true}
 	for _, member := range m.Store.members() {
 		i := slices.IndexFunc(voters, func(v failover.Voter) bool { return v.Name == member.Name })
 		if i >= 0 && voters[i].CheckDisk() == nil && m.checkCanRunWithoutPeer(member.Name, member.ID) == nil {
 			witnessVoter.Responding, witnessVoter.ReachablePeers = true, append(witnessVoter.ReachablePeers, member.Name)
-			voters[i].ReachablePeers = append(slices.Clone(voters[i].ReachablePeers), b.Name)
+			voters[i].ReachablePeers = append(slices.Clone(voters[i].ReachablePeers), w.Name)
 		}
 	}
 	return append(voters, witnessVoter)
@@ -154,7 +154,8 @@ func (m *Membership) describeMonitors() failover.Voters {
 			v.CommitIndex, v.Fault = m.Store.progress().Commit, wire.DiskFault(m.Name, m.DiskErr())
 		case resp.isFrom(member.ID):
 			v.Responding, v.OldestWriteAge = true, time.Duration(resp.report.StalledMS)*time.Millisecond
-			v.CommitIndex, v.FastDisk, v.ReachablePeers = resp.report.Progress.Commit, resp.report.FastDisk, resp.report.ReachablePeers
+			v.CommitIndex = resp.report.Progress.Commit
+			v.FastDisk, v.ReachablePeers = resp.report.FastDisk, resp.report.ReachablePeers
 			v.Fault = m.peerDiskFault(member.Name)
 		}
 		out = append(out, v)
@@ -162,8 +163,8 @@ func (m *Membership) describeMonitors() failover.Voters {
 	return out
 }
 
-// CheckCanCommit returns an error if a disk prevents the registry from committing, or if the witness cannot stand in for
-// a monitor that is down. leader is the leader's name.
+// CheckCanCommit returns an error if a disk prevents the registry from committing, or if the witness cannot replace the
+// vote of a monitor that is down. leader is the leader's name.
 func (m *Membership) CheckCanCommit(leader string) error {
 	if err := m.describeVoters().CheckCanCommit(leader); err != nil {
 		return err

@@ -58,7 +58,7 @@ func (s *Store) members() []Member {
 }
 
 // hasRaftState reports whether this monitor has a log or a term, meaning that it belongs or once belonged to a
-// registry. Disk loss resets it to false. The corresponding wire field is Born.
+// registry. Disk loss resets it to false. The corresponding wire field is HasRaftState.
 func (s *Store) hasRaftState() bool { return s.raft.CurrentTerm() > 0 || s.raft.LastIndex() > 0 }
 
 // bootstrap creates a multi-monitor registry by writing voters, which must include this monitor, to the empty log. Only
@@ -120,7 +120,7 @@ func (s *Store) addVoter(ctx context.Context, m Member) error {
 }
 
 // addWitness adds a witness as a voter. It succeeds only on the leader. The history event that follows is also the first
-// entry that the witness acknowledges, which a release requires.
+// entry that the witness acknowledges, which is required before the leader can release it.
 func (s *Store) addWitness(ctx context.Context, b Member) error {
 	err := s.changeMembers(ctx, "add voter "+b.Name, func(timeout time.Duration) raft.Future {
 		return s.raft.AddVoter(raft.ServerID(b.ID), raftAddress(b.ID, b.Address), 0, timeout)
@@ -191,7 +191,7 @@ func (s *Store) updateAddress(ctx context.Context) error {
 	return nil
 }
 
-// changeMembers submits one configuration change and waits for it to commit. what describes the change in the log and
+// changeMembers submits one configuration change and waits for it to commit. desc describes the change in the log and
 // in errors.
 func (s *Store) changeMembers(ctx context.Context, desc string, submit func(time.Duration) raft.Future) error {
 	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
@@ -269,7 +269,7 @@ func (s *Store) progress() wire.LogProgress {
 	return p
 }
 
-// hasReached reports whether this monitor's log has reached h, an earlier result of progress. Only a stale copy of the
+// hasReached reports whether this monitor's log has reached want, an earlier result of progress. Only a stale copy of the
 // log can be behind, because terms never decrease and Raft never truncates committed entries. It compares the last
 // index because the commit index is not persisted across restarts.
 func (s *Store) hasReached(want wire.LogProgress) bool {

@@ -138,7 +138,7 @@ func TestOnChange_IsCalledInOrder(t *testing.T) {
 			require.NoError(t, store.Close())
 			require.IsIncreasing(t, seen)
 			require.GreaterOrEqual(t, len(seen), 21)
-			for i, id := range seen[len(seen)-21:] { // the initial state, then one per note
+			for i, id := range seen[len(seen)-21:] { // the initial state, then one per event
 				require.EqualValues(t, last-20+i, id)
 			}
 		}
@@ -166,7 +166,7 @@ func TestApply_IsSafeForConcurrentUse(t *testing.T) {
 				for i := range perWorker {
 					after, err := store.Apply(context.Background(), eventCommand(w*perWorker+i))
 					if err == nil && len(eventDetails(after)) == 0 {
-						err = fmt.Errorf("note %d is not in the state after it", i)
+						err = fmt.Errorf("event %d is not in the state after it", i)
 					}
 					errs <- err
 				}
@@ -324,7 +324,7 @@ func TestApply_SurvivesKill(t *testing.T) {
 	require.Positive(t, acked)
 }
 
-// writeForever applies numbered notes, starting at the first missing one, and prints the number acknowledged.
+// writeForever applies numbered events, starting at the first missing one, and prints the number acknowledged.
 func writeForever(t *testing.T, dir string) {
 	store := openLeader(t, testOptions(dir))
 	for i := len(eventDetails(store.State())); i < registry.MaxHistory/2; i++ {
@@ -336,7 +336,7 @@ func writeForever(t *testing.T, dir string) {
 }
 
 // killWhileWriting kills a writing process the given time after its tenth acknowledgement, and returns the number of
-// acknowledged notes.
+// acknowledged events.
 func killWhileWriting(t *testing.T, dir string, after time.Duration) (acked int) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestApply_SurvivesKill$")

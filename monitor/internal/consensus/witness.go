@@ -54,18 +54,19 @@ func (s *Store) witness() *witnessState {
 	conf := s.raft.ReloadableConfig()
 	s.lastWitness, conf.ElectionTimeout = nil, electionTimeout
 	if member.ID != "" {
-		s.lastWitness, conf.ElectionTimeout = &witnessState{Member: member, store: s, voter: witness.NewVoter(s.id())}, witness.Timeout
+		s.lastWitness = &witnessState{Member: member, store: s, voter: witness.NewVoter(s.id())}
+		conf.ElectionTimeout = witness.Timeout
 	}
 	_ = s.raft.ReloadConfig(conf) // Both timeouts are valid.
 	s.wakeWitness.Notify()
 	return s.lastWitness
 }
 
-// withVoter calls fn with b.mu held, passing the voter, the current time and the Raft state.
-func (b *witnessState) withVoter(fn func(v *witness.Voter, now time.Time, r witness.Raft)) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	fn(b.voter, time.Now(), b.store.raftState())
+// withVoter calls fn with w.mu held, passing the voter, the current time and the Raft state.
+func (w *witnessState) withVoter(fn func(v *witness.Voter, now time.Time, r witness.Raft)) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	fn(w.voter, time.Now(), w.store.raftState())
 }
 
 // raftState samples the Raft state for the voter. None of these calls blocks on Raft's goroutines.
@@ -88,22 +89,24 @@ func (s *Store) raftState() witness.Raft {
 }
 
 // status returns what this monitor knows about the witness.
-func (b *witnessState) status() (s witness.Status) {
-	b.withVoter(func(v *witness.Voter, _ time.Time, r witness.Raft) { s = v.Status(r) })
+func (w *witnessState) status() (s witness.Status) {
+	w.withVoter(func(v *witness.Voter, _ time.Time, r witness.Raft) { s = v.Status(r) })
 	return s
 }
 
 // isListed reports whether the last known witness object lists the given monitor.
-func (b *witnessState) isListed(id string) bool { return slices.Contains(b.status().InSync, id) }
+func (w *witnessState) isListed(id string) bool { return slices.Contains(w.status().InSync, id) }
 
 // await polls the voter until it reaches a decision, and returns that decision, or false if ctx is done first. Raft
 // signals neither commits nor role changes, so await also polls at the heartbeat interval.
-func (b *witnessState) await(ctx context.Context, poll func(*witness.Voter, time.Time, witness.Raft) (granted, decided bool)) bool {
+func (w *witnessState) await(
+	ctx context.Context, poll func(*witness.Voter, time.Time, witness.Raft) (granted, decided bool),
+) bool {
 	for {
-		changed := b.changed.Next()
+		changed := w.changed.Next()
 		var granted, decided bool
-		b.withVoter(func(v *witness.Voter, now time.Time, r witness.Raft) { granted, decided = poll(v, now, r) })
-		b.store.wakeWitness.Notify()
+		w.withVoter(func(v *witness.Voter, now time.Time, r witness.Raft) { granted, decided = poll(v, now, r) })
+		w.store.wakeWitness.Notify()
 		if decided {
 			return granted
 		}
@@ -152,8 +155,8 @@ func (t *witnessTransport) witnessByID(id raft.ServerID) *witnessState {
 	if !t.store.link.isOpen() { // The link opens only after Raft has started, so the store is fully initialized below.
 		return nil
 	}
-	if b := t.store.witness(); b != nil && b.ID == string(id) {
-		return b
+	if w := t.store.witness(); w != nil && w.ID == string(id) {
+		return w
 	}
 	return nil
 }
@@ -167,11 +170,11 @@ func (t *witnessTransport) RequestPreVote(
 		return t.pacedTransport.RequestPreVote(id, target, args, resp)
 	}
 	resp.Term = args.Term
-	if b := t.witnessByID(id); b != nil {
+	if w := t.witnessByID(id); w != nil {
 		ctx, cancel := context.WithTimeout(t.ctx, witness.PreVoteTimeout) // A later pre-vote extends the voter's own deadline.
 		defer cancel()
-		b.withVoter(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.RequestPreVote(now) })
-		resp.Granted = b.await(ctx, (*witness.Voter).PreVote)
+		w.withVoter(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.RequestPreVote(now) })
+		resp.Granted = w.await(ctx, (*witness.Voter).PreVote)
 	}
 	return nil
 }
@@ -188,9 +191,9 @@ func (t *witnessTransport) RequestVote(
 		return t.recordContact(t.pacedTransport.RequestVote(id, target, args, resp))
 	}
 	resp.Term = args.Term
-	if b := t.witnessByID(id); b != nil {
-		b.withVoter(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.RequestVote(now, args.Term) })
-		resp.Granted = b.await(t.ctx, func(v *witness.Voter, now time.Time, _ witness.Raft) (granted, decided bool) {
+	if w := t.witnessByID(id); w != nil {
+		w.withVoter(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.RequestVote(now, args.Term) })
+		resp.Granted = w.await(t.ctx, func(v *witness.Voter, now time.Time, _ witness.Raft) (granted, decided bool) {
 			if t.store.lastLogTerm() >= args.Term {
 				return false, true
 			}
@@ -219,12 +222,12 @@ func (t *witnessTransport) AppendEntries(
 	if isHeartbeat(args) {
 		t.awaitTick()
 	}
-	b := t.witnessByID(id)
-	if b == nil {
+	w := t.witnessByID(id)
+	if w == nil {
 		return errWitnessNotHeld
 	}
 	resp.Term = args.Term
-	resp.Success = b.await(t.ctx, func(v *witness.Voter, now time.Time, r witness.Raft) (granted, decided bool) {
+	resp.Success = w.await(t.ctx, func(v *witness.Voter, now time.Time, r witness.Raft) (granted, decided bool) {
 		switch {
 		case r.Role != witness.Leader || r.Term != args.Term:
 			return false, true

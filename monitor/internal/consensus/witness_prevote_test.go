@@ -14,9 +14,9 @@ func TestPreVote_BoundsWaitForWitness(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		_, m2 := startPairWithWitness(f)
 		isGranted := func() bool {
-			b, resp := m2.Store.witness(), new(raft.RequestPreVoteResponse)
-			target := raftAddress(b.ID, b.Address)
-			require.NoError(t, m2.Store.transport.RequestPreVote(raft.ServerID(b.ID), target, new(raft.RequestPreVoteRequest), resp))
+			w, resp := m2.Store.witness(), new(raft.RequestPreVoteResponse)
+			target := raftAddress(w.ID, w.Address)
+			require.NoError(t, m2.Store.transport.RequestPreVote(raft.ServerID(w.ID), target, new(raft.RequestPreVoteRequest), resp))
 			return resp.Granted
 		}
 		start := time.Now()

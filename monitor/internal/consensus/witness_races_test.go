@@ -39,7 +39,7 @@ func (p *faultyPath) Read(ctx context.Context, url string) (data []byte, etag st
 
 func (p *faultyPath) Write(ctx context.Context, url, etag string, data []byte) (written bool, err error) {
 	if p.isReadOnly.Load() || (etag != "" && p.failOverwrites.Load()) {
-		return false, errors.New("the store answers 503")
+		return false, errors.New("the store returned 503")
 	}
 	return p.BucketClient.Write(ctx, url, etag, data)
 }
@@ -208,9 +208,9 @@ func TestProbe_ReportsReadOnlyAccess(t *testing.T) {
 
 // raiseWitnessIndex sets the object's entry beyond every log, as if the data directories were stale clones.
 func (f *fixture) raiseWitnessIndex(p *process) {
-	b := p.Store.witness()
+	w := p.Store.witness()
 	f.bucket.locked(func() {
-		url := objectURL(b.Address, b.ID)
+		url := objectURL(w.Address, w.ID)
 		f.bucket.objects[url] = strings.Replace(f.bucket.objects[url], `"entry":`, `"entry":1000`, 1)
 	})
 }

@@ -55,7 +55,7 @@ func (m *memoryBucket) request(ctx context.Context, fn func()) error {
 	})
 	if unavailable {
 		<-ctx.Done()
-		return errors.New("no answer")
+		return errors.New("no response")
 	}
 	return wake.Sleep(ctx, 50*time.Millisecond)
 }
@@ -82,9 +82,9 @@ func (m *memoryBucket) Test(ctx context.Context, _ string) (flaw string, err err
 
 // inSyncNames returns the names of the monitors that p's witness lists as in sync.
 func (f *fixture) inSyncNames(p *process) (names []string) {
-	b := p.Store.witness()
+	w := p.Store.witness()
 	f.bucket.locked(func() {
-		for _, id := range decodeObject([]byte(f.bucket.objects[objectURL(b.Address, b.ID)])).InSync {
+		for _, id := range decodeObject([]byte(f.bucket.objects[objectURL(w.Address, w.ID)])).InSync {
 			name, _, _ := strings.Cut(id, "-")
 			names = append(names, name)
 		}
@@ -236,12 +236,12 @@ func TestWitness_HolderStaysLeaderDuringStall(t *testing.T) {
 
 func TestWitness_RequiresConformingStore(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		f.bucket.flaw = "it lies"
+		f.bucket.flaw = "not atomic"
 		m1, m2 := f.startWithWitness("m1"), f.startWithWitness("m2")
 		time.Sleep(10 * time.Second)
 		f.requireCommits(m1, 0)
 		require.Zero(t, f.bucket.writeCount())
-		require.Equal(t, "bucket test did not pass on monitor m1 (it lies)", witnessFaults(m2)[0])
+		require.Equal(t, "bucket test did not pass on monitor m1 (not atomic)", witnessFaults(m2)[0])
 		f.bucket.locked(func() { f.bucket.flaw = "" })
 		time.Sleep(maxTestDelay)
 		require.Equal(t, []string{"", ""}, witnessFaults(m2))
@@ -260,8 +260,8 @@ func TestAddWitness_RequiresExactlyTwoMonitors(t *testing.T) {
 		require.NoError(t, m1.Remove(t.Context(), "m3"))
 		require.ErrorContains(t, add("m2", bucketURL), "give the bucket a different name")
 		require.ErrorContains(t, add("vote", "https://store"), "is not a valid bucket URL")
-		f.bucket.locked(func() { f.bucket.flaw = "it lies" })
-		require.ErrorContains(t, add("vote", bucketURL), "bucket test failed on monitor m1: it lies")
+		f.bucket.locked(func() { f.bucket.flaw = "not atomic" })
+		require.ErrorContains(t, add("vote", bucketURL), "bucket test failed on monitor m1: not atomic")
 		require.Nil(t, m1.Store.witness())
 
 		f.bucket.locked(func() { f.bucket.flaw = "" })

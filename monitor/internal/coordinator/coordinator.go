@@ -154,7 +154,7 @@ type Coordinator struct {
 
 	// These three fields carry input from callers that must not block on mu. The next step consumes it.
 	registryDirty atomic.Bool   // the registry or its leader has changed since the last refresh
-	recoveries    chan recovery // see Reopened
+	recoveries    chan recovery // see RouteRecovered
 	wakeRun       wake.Notifier // triggers a step in Run, in case no other event arrives
 
 	// These fields are written with mu held and read without it. The values they point to are immutable.

@@ -82,9 +82,9 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 
 // probe requests a node's heartbeat on a new connection and reports the outcome to the rules.
 //
-// A probe normally includes the assignment, so that the node learns this monitor's address. A brief probe omits it,
-// because the assignment contains many maps and the node is probably dead. If the node does respond but is not sending
-// heartbeats to this monitor, a push follows.
+// A probe normally includes the assignment, so that the node learns this monitor's address. It is omitted if
+// omitAssignment is set, because the assignment contains many maps and the node is probably dead. If the node does
+// respond but is not sending heartbeats to this monitor, a push follows.
 func (c *Coordinator) probe(ctx context.Context, e failover.Effect, omitAssignment bool) {
 	ctx, cancel := context.WithTimeout(ctx, e.Timeout)
 	defer cancel()

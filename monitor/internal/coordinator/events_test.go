@@ -85,7 +85,7 @@ func TestChangePrimary_ReturnsWhenStopped(t *testing.T) {
 		require.NoError(t, err)
 		c := New(Options{
 			Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: registryAt(1), isLeader: true}, Config: failover.DefaultConfig(),
-			Dial:       func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
+			Dial:       func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("connection refused") },
 			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 		})
 		accepted := func(*failover.Monitor, time.Time) (uint64, error) { return 1, nil }

@@ -146,7 +146,8 @@ type roundTrip func(*http.Request) (*http.Response, error)
 
 func (r roundTrip) RoundTrip(req *http.Request) (*http.Response, error) { return r(req) }
 
-// A brief probe does not carry this monitor's address, so a push must follow in case the node does not know it.
+// A probe without the assignment does not carry this monitor's address, so a push must follow in case the node does not
+// know it.
 func TestPush_FollowsProbeWithoutAssignment(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "b"}, Address: "app1:1"}

@@ -277,7 +277,10 @@ func (c *Coordinator) Users() wire.Users {
 	reg := c.opts.Store.State()
 	out := wire.Users{Users: []wire.UserStatus{}}
 	for _, u := range reg.Users.List {
-		status := wire.UserStatus{UserRequest: wire.UserRequest{Name: u.Name, Permission: u.Permission}, Passwords: len(u.Passwords)}
+		status := wire.UserStatus{
+			UserRequest: wire.UserRequest{Name: u.Name, Permission: u.Permission},
+			Passwords:   len(u.Passwords),
+		}
 		if u.Map != nil {
 			status.Map = reg.Maps[*u.Map].Name
 			if status.Map == "" {
@@ -319,7 +322,8 @@ func (s status) mapStatus(id protocol.MapID) wire.MapStatus {
 		InSync: names(cfg.InSync), Leaving: names(cfg.Leaving), Members: names(cfg.Members), Spares: s.spares(id),
 		Failover: wire.FailoverStatus{
 			Possible: prediction.Candidate != "", Candidate: prediction.Candidate, Reason: prediction.Reason, Loss: prediction.Loss,
-			CrashFailoverMS: prediction.CrashFailoverTime.Milliseconds(), HangFailoverMS: prediction.TimeoutFailoverTime.Milliseconds(),
+			CrashFailoverMS: prediction.CrashFailoverTime.Milliseconds(),
+			HangFailoverMS:  prediction.TimeoutFailoverTime.Milliseconds(),
 		},
 	}
 	if cfg.Epoch == 0 { // The map has never had a primary.

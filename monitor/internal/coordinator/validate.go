@@ -15,10 +15,12 @@ import (
 // pkg/protocol/failover.
 //
 // The check usually completes within milliseconds, so a deferred change waits here until the deadline set by the rules,
-// and is reviewed again after each successful check. Other changes complete immediately. All changes come from one
+// and is validated again after each successful check. Other changes complete immediately. All changes come from one
 // primary, so the deferred ones share a deadline. Each pass subscribes to nodeReachable before consulting the rules,
 // to avoid a lost wakeup.
-func (c *Coordinator) validateChanges(ctx context.Context, changes []protocol.ChangeInSync, done func(i int, rejection error)) {
+func (c *Coordinator) validateChanges(
+	ctx context.Context, changes []protocol.ChangeInSync, done func(i int, rejection error),
+) {
 	rejections, waiting := make([]error, len(changes)), make([]int, len(changes))
 	for i := range waiting {
 		waiting[i] = i

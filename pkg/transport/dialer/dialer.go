@@ -44,7 +44,7 @@ type Dialer struct {
 
 // hostState is the cache entry for a host name.
 type hostState struct {
-	prefetched bool          // Learn was called for the host
+	prefetched bool          // Prefetch was called for the host
 	addresses  []string      // from the last successful lookup; the most recently reached comes first
 	err        error         // from the last lookup
 	started    time.Time     // start of the last lookup
@@ -107,7 +107,7 @@ func (d *Dialer) Prefetch(address string) {
 	h.prefetched = true
 }
 
-// IsPrefetched reports whether address belongs to a host passed to Learn.
+// IsPrefetched reports whether address belongs to a host passed to Prefetch.
 func (d *Dialer) IsPrefetched(address string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -119,7 +119,7 @@ func (d *Dialer) IsPrefetched(address string) bool {
 	return false
 }
 
-// hostName returns the host in address. named is false if it is empty or an IP address.
+// hostName returns the host in address. isName is false if it is empty or an IP address.
 func hostName(address string) (host string, isName bool) {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil || host == "" {

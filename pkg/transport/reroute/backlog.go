@@ -95,7 +95,7 @@ func (b *backlog) setSleeping(w *waiter, sleeping bool) {
 	w.sleeping = sleeping
 }
 
-// wakeNext removes ended, which may be nil, and wakes the first request that may fit in the size bytes released. Much
+// wakeNext removes completed, which may be nil, and wakes the first request that may fit in the size bytes released. Much
 // larger requests are skipped, or every small request would cause them to be encoded and rejected again.
 func (b *backlog) wakeNext(user string, completed *waiter, size int) {
 	b.mu.Lock()

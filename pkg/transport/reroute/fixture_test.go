@@ -107,7 +107,7 @@ func (f *fixture) setBehavior(name string, b behavior) {
 	f.nodes[name].behavior = b
 }
 
-// setProbeResult sets how a node responds to Serves probes.
+// setProbeResult sets how a node responds to CheckServing probes.
 func (f *fixture) setProbeResult(name string, probe func(context.Context) error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -195,7 +195,7 @@ func (f *fixture) currentRoute() (Route, <-chan struct{}) {
 type node struct {
 	fixture  *fixture
 	name     string
-	probe    func(ctx context.Context) error // responds to Serves probes
+	probe    func(ctx context.Context) error // responds to CheckServing probes
 	behavior behavior
 	watch    func(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error)
 	free     func()   // the Free callback of read responses
@@ -533,7 +533,7 @@ func (s *fakeStore) expireSessions() {
 	}
 }
 
-// requireProblem checks that err has the given code and that its message contains words.
+// requireProblem checks that err has the given code and that its message contains substr.
 func requireProblem(t *testing.T, err error, code problem.Code, substr string) {
 	t.Helper()
 	require.Equal(t, code, problem.CodeOf(err), "%v", err)

@@ -54,7 +54,7 @@ func NewRoute(cluster string, config protocol.MapConfig, nodes []wire.NodeInfo, 
 	return r
 }
 
-// rejection returns the error for a request that must not wait because Refused is set.
+// rejection returns the error for a request that must not wait because RejectReason is set.
 func (r *Route) rejection() error {
 	if r.Primary.Dropped {
 		return problem.Errorf(problem.NoSuchMap, "%s", r.RejectReason)

@@ -9,7 +9,7 @@ import (
 )
 
 // minPartWait is the minimum time one call to the source waits for the rest of an event. Next cannot return until the
-// rest arrives, so it would otherwise spin when quiet is 0.
+// rest arrives, so it would otherwise spin when progressInterval is 0.
 const minPartWait = time.Second
 
 // watcher is a [kv.Watcher] that survives the loss of its replica without missing or duplicating changes.

@@ -367,7 +367,7 @@ type clientCall struct {
 
 	number       uint64
 	frame        []byte          // the frameCall
-	headerEnd    int             // offset of the end of the head in frame
+	headerEnd    int             // offset of the end of the header in frame
 	size         int             // total bytes in frame and the long body, if any
 	longPoll     bool            // see callSpec
 	isWrite      bool            // see callSpec
@@ -383,7 +383,7 @@ type clientCall struct {
 	text            strings.Builder // encoded response
 	longSize        int             // announced size of a long response, or 0
 	err             error           // set if the call failed without a response
-	responsePending bool            // counted in conn.awaited
+	responsePending bool            // counted in conn.pendingResponses
 	finished        bool            // the final frame has arrived or the connection has closed
 	notified        bool            // a value was sent on outcome; reset by fetch
 	abandoned       bool            // the caller has stopped waiting
@@ -405,8 +405,8 @@ func (c *clientCall) encode(ctx context.Context, spec *callSpec) {
 		c.size = c.headerEnd + len(body)
 		return
 	}
-	// The head contains the body length as a varint, so its size is unknown until the body is encoded. To avoid a
-	// second buffer, encode the body after the largest possible head and then shift it down.
+	// The header contains the body length as a varint, so its size is unknown until the body is encoded. To avoid a
+	// second buffer, encode the body after the largest possible header and then shift it down.
 	c.frame = beginCallFrame(c.frame[:0])
 	scratch := len(c.frame) + maxCallHeader
 	if cap(c.frame) < scratch {

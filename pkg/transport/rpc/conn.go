@@ -49,7 +49,7 @@ func (b byeError) Error() string { return "disconnected by peer: " + string(b) }
 //
 // Goroutines. Three goroutines run for the lifetime of the connection. The reader (readLoop) dispatches each frame to
 // the embedding type, the writer (outbox.run) writes the frames queued in the outbox, and the keepalive loop
-// (keepAlive) monitors the peer. Any goroutine may call end, which closes the socket and the outbox and stops all
+// (keepAlive) monitors the peer. Any goroutine may call closeWithCause, which closes the socket and the outbox and stops all
 // three.
 //
 // Invariant. While the connection is in use, the reader blocks only on reading the next frame, never on a write, a
@@ -98,8 +98,8 @@ type conn struct {
 	pendingResponses atomic.Int64
 
 	closeOnce sync.Once
-	done      chan struct{} // closed by end
-	cause     error         // why the connection closed; valid once ended is closed
+	done      chan struct{} // closed by closeWithCause
+	cause     error         // why the connection closed; valid once done is closed
 }
 
 // frameHandler processes a frame on the reader goroutine and must not block. The payload is valid only until it

@@ -27,7 +27,7 @@ const (
 	replaceInterval = time.Second
 	// falseAlarmReplaceInterval applies instead of replaceInterval after the peer turned out to be merely slow.
 	falseAlarmReplaceInterval = 10 * time.Second
-	// recheckInterval is how long a server must keep rejecting Serves before its address is redialed. It is also the
+	// recheckInterval is how long a server must keep rejecting CheckServing before its address is redialed. It is also the
 	// minimum interval between such dials.
 	recheckInterval = time.Second
 	// separationPeriod is how long large and small calls use separate connections after a replacement.

@@ -25,7 +25,7 @@ func TestOutbox_WritesDirectlyOnlyIfItCannotBlock(t *testing.T) {
 		o := newOutbox(local)
 		go func() { _ = o.run() }()
 		defer o.close(false)
-		// writes reports whether the caller writes directly, which blocks because net.Pipe is unbuffered.
+		// writesDirectly reports whether the caller writes directly, which blocks because net.Pipe is unbuffered.
 		writesDirectly := func(m *message, size int) bool {
 			synctest.Wait()
 			posted := make(chan bool, 1)

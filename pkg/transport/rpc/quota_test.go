@@ -28,7 +28,7 @@ func smallLedger() *quota.Ledger {
 }
 
 // withMembers is like withFixture, but connects two cluster members with the quotas of a small machine. The users ann
-// and ben may write only to map 0. as returns the request context for a user.
+// and ben may write only to map 0. userCtx returns the request context for a user.
 func withMembers(t *testing.T, fn func(t *testing.T, f *fixture, userCtx func(user string) context.Context)) {
 	member := access.Peer{Encrypted: true, Role: access.RoleMonitor, Name: "m1"}
 	users, mapID := new(access.Users), new(protocol.MapID)

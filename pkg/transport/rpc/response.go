@@ -58,7 +58,7 @@ func (r *response) Allocate(bytes int64) error {
 	return r.add(bytes, resultFactor*r.overdraftLimit)
 }
 
-// add charges additional bytes. As long as the response totals at most assured bytes, it overdraws the account and
+// add charges additional bytes. As long as the response totals at most overdraftLimit bytes, it overdraws the account and
 // cannot fail.
 func (r *response) add(bytes, overdraftLimit int64) error {
 	switch shortfall := r.used + bytes - r.charge.Amount(quota.Bytes); {

@@ -103,9 +103,9 @@ func (w *watcher) startPoll(interval time.Duration) {
 	}()
 }
 
-// awaitPoll starts a poll unless a suitable one is in flight, and waits up to quiet for its result.
+// awaitPoll starts a poll unless a suitable one is in flight, and waits up to maxWait for its result.
 func (w *watcher) awaitPoll(ctx context.Context, maxWait time.Duration) error {
-	// Keep the interval shorter than quiet, so that the progress notification arrives before the timer fires.
+	// Keep the interval shorter than maxWait, so that the progress notification arrives before the timer fires.
 	interval := min(max(maxWait.Round(progressInterval)-progressInterval, progressInterval), watchPollTimeout)
 	switch {
 	case w.pending == nil:

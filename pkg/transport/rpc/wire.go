@@ -12,7 +12,7 @@ import (
 // frame that the server sends for a call.
 const (
 	// Sent by the client.
-	frameCall   frame.Type = iota + 1 // Starts a call. Contains the head and, if short, the body.
+	frameCall   frame.Type = iota + 1 // Starts a call. Contains the header and, if short, the body.
 	frameMore                         // Contains part of a long body.
 	frameCancel                       // The caller has stopped waiting for the response.
 	frameFetch                        // Requests the response announced by frameLong.
@@ -33,13 +33,13 @@ const (
 	frameBye // The sender is closing the connection, for the given reason.
 )
 
-// Sizes, in bytes. A frameCall payload consists of the call number, the head length, the head (see [callHeader]) and the
+// Sizes, in bytes. A frameCall payload consists of the call number, the header length, the header (see [callHeader]) and the
 // body as encoded by package kv.
 const (
 	callNumberSize   = 8
 	headerLengthSize = 4
 	partHeader       = frame.HeaderSize + callNumberSize // data offset in a frame built by appendPart
-	callHeaderOffset = partHeader + headerLengthSize     // head offset in a frameCall
+	callHeaderOffset = partHeader + headerLengthSize     // header offset in a frameCall
 
 	maxCallHeader = 96       // including the user name
 	maxPart       = 64 << 10 // body or response data per frame
@@ -71,12 +71,12 @@ const (
 // errMalformed indicates that a frame's payload is invalid for its type.
 var errMalformed = errors.New("malformed frame")
 
-// beginCallFrame reserves the bytes that precede the head of a frameCall. dst must be empty.
+// beginCallFrame reserves the bytes that precede the header of a frameCall. dst must be empty.
 func beginCallFrame(dst []byte) []byte {
 	return append(dst, make([]byte, callHeaderOffset)...)
 }
 
-// sealCallFrame fills in the bytes reserved by beginCallFrame. headerEnd is the offset of the end of the head.
+// sealCallFrame fills in the bytes reserved by beginCallFrame. headerEnd is the offset of the end of the header.
 func sealCallFrame(b []byte, t frame.Type, number uint64, headerEnd int) {
 	frame.AppendHeader(b[:0], t, 0, len(b)-frame.HeaderSize)
 	binary.LittleEndian.PutUint64(b[frame.HeaderSize:], number)
@@ -126,7 +126,7 @@ func cutCallNumber(payload []byte) (number uint64, rest []byte, err error) {
 	return binary.LittleEndian.Uint64(payload), payload[callNumberSize:], nil
 }
 
-// cutCallHeader splits a frameCall payload, excluding the call number, into head and body. The head is copied, but body
+// cutCallHeader splits a frameCall payload, excluding the call number, into header and body. The header is copied, but body
 // aliases payload.
 func cutCallHeader(payload []byte) (header headerReader, body []byte, err error) {
 	if len(payload) < headerLengthSize {
@@ -140,7 +140,7 @@ func cutCallHeader(payload []byte) (header headerReader, body []byte, err error)
 	return headerReader{rest: string(payload[:length])}, payload[length:], nil
 }
 
-// maxTimeout is the maximum timeout in a head. Without a limit, a timeout could overflow into a deadline in the past.
+// maxTimeout is the maximum timeout in a header. Without a limit, a timeout could overflow into a deadline in the past.
 const maxTimeout = 24 * time.Hour
 
 // callHeader precedes the body of a call.
@@ -167,7 +167,7 @@ func appendCallHeader(dst []byte, h callHeader) []byte {
 	return append(dst, h.user...)
 }
 
-// headerReader decodes a head. A missing or invalid field sets the sticky failed flag, so a single check at the end
+// headerReader decodes a header. A missing or invalid field sets the sticky failed flag, so a single check at the end
 // suffices.
 type headerReader struct {
 	rest   string

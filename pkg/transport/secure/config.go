@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// protocolPrefix, followed by a line ID, forms the ALPN name with which a member offers that line of the secret.
+// protocolPrefix, followed by a secret ID, forms the ALPN name with which a member offers that secret.
 const protocolPrefix = "understudy/"
 
 const (
@@ -30,22 +30,22 @@ type tlsConfigs struct {
 	expires     time.Time // expiry of the operator's certificate; zero if there is none
 }
 
-// configure returns the TLS configurations for the secret's lines. operatorCert may be the zero value.
+// configure returns the TLS configurations for the given secrets. operatorCert may be the zero value.
 //
 // A single listener serves members, which must present a certificate, and browsers, which would prompt the user if
 // asked for one. One configuration with an optional client certificate therefore does not work. In addition, two
-// members may have different sets of lines during secret rotation, and the server must choose its certificate before it
+// members may have different sets of secrets during secret rotation, and the server must choose its certificate before it
 // sees the client's.
 //
 // The server therefore selects a configuration by the ALPN protocols in the ClientHello:
 //
 //	offered              client         client certificate
-//	understudy/ID, ...   member         required; verified against line ID
+//	understudy/ID, ...   member         required; verified against secret ID
 //	only h2              gRPC client    optional and unverified; its key may identify a user
 //	anything else        other client   not requested
 //
-// A member offers all its lines. The server selects the last line in its own file that was offered, and the client
-// presents its certificate for that line. Lines can thus be added and deleted one process at a time, as long as every
+// A member offers all its secrets. The server selects the last secret in its own file that was offered, and the client
+// presents its certificate for that secret. Secrets can thus be added and deleted one process at a time, as long as every
 // pair of processes has one in common.
 //
 // The invariant is that a peer obtains a role only from a certificate signed by one of the CAs. The offer itself proves
@@ -93,13 +93,13 @@ func (k *Keys) configure(authorities []*Authority, operatorCert operatorCertific
 			}
 			return nil, nil // nil selects c.listen itself.
 		}
-		// Prefer the last line, because it is the one that survives a rotation.
+		// Prefer the last secret, because it is the one that survives a rotation.
 		for _, a := range slices.Backward(authorities) {
 			if protocol := protocolPrefix + a.ID; slices.Contains(h.SupportedProtos, protocol) {
 				return members[protocol], nil
 			}
 		}
-		// No line in common. Present a certificate anyway, so that the client can report the cause too.
+		// No secret in common. Present a certificate anyway, so that the client can report the cause too.
 		if s, ok := h.Conn.(*socket); ok {
 			s.secretMismatch = true
 		}
@@ -108,10 +108,10 @@ func (k *Keys) configure(authorities []*Authority, operatorCert operatorCertific
 	return c
 }
 
-// isMemberProtocol reports whether an ALPN name offers a line of the secret.
+// isMemberProtocol reports whether an ALPN name offers a secret.
 func isMemberProtocol(protocol string) bool { return strings.HasPrefix(protocol, protocolPrefix) }
 
-// memberConfig returns the server configuration for members that use a's line.
+// memberConfig returns the server configuration for members that use a's secret.
 func memberConfig(a *Authority, cert tls.Certificate) *tls.Config {
 	c := baseConfig()
 	c.Time = fixedTime
@@ -128,7 +128,7 @@ func baseConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		NextProtos: []string{http1},
-		// A session ticket would let a peer resume a session after its line was deleted.
+		// A session ticket would let a peer resume a session after its secret was revoked.
 		SessionTicketsDisabled: true,
 		// Dynamic sizing starts a connection with many small records, each costing a system call.
 		DynamicRecordSizingDisabled: true,

@@ -16,8 +16,8 @@ type Conn struct {
 	socket   *socket
 	keys     *Keys
 	peer     access.Peer
-	secretID string      // ID of the line that verified the peer; empty unless both ends are members
-	draining atomic.Bool // the line was deleted, and the connection is about to be closed
+	secretID string      // ID of the secret that verified the peer; empty unless both ends are members
+	draining atomic.Bool // the secret was revoked, and the connection is about to be closed
 }
 
 // Read implements [net.Conn].
@@ -53,7 +53,7 @@ func ConnPeer(c net.Conn) access.Peer {
 	return access.Peer{}
 }
 
-// IsDraining reports whether c is about to be closed because its line of the secret was deleted.
+// IsDraining reports whether c is about to be closed because its secret was revoked.
 func IsDraining(c net.Conn) bool {
 	s, ok := c.(*Conn)
 	return ok && s.draining.Load()
@@ -84,7 +84,7 @@ var errHandshakeTooLarge = errors.New("TLS handshake messages exceed 32 KiB: pre
 type socket struct {
 	net.Conn
 	peeked         []byte      // byte to return from the next Read; may be empty
-	secretMismatch bool        // set during the handshake if the client offered only unknown lines
+	secretMismatch bool        // set during the handshake if the client offered only unknown secrets
 	closing        atomic.Bool // set by [Conn.Close]
 
 	// These fields apply only to TLS connections accepted by a listener.

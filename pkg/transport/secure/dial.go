@@ -81,7 +81,7 @@ func (k *Keys) connect(ctx context.Context, network, address string) (*Conn, err
 }
 
 // memberConn registers and returns a member connection after a successful handshake, on either side. It fails if the
-// line that verified the peer has since been deleted.
+// secret that verified the peer has since been revoked.
 func (k *Keys) memberConn(conn *tls.Conn, s *socket) (*Conn, error) {
 	state := conn.ConnectionState()
 	peer, err := parsePeerCertificate(state.PeerCertificates[0])
@@ -181,7 +181,7 @@ const (
 //
 // A failover opens several connections on its critical path, and a late probe counts as a failure. A new TLS connection
 // costs three round trips and about 1 ms of CPU time. Session resumption does not help: it saves no round trip, and a
-// ticket would outlive a deleted line. After each Dial, the pool therefore prepares a few more connections to the same
+// ticket would outlive a revoked secret. After each Dial, the pool therefore prepares a few more connections to the same
 // address. Using one costs a single round trip, the same as a plaintext connection.
 //
 // An ordinary idle pool is not sufficient, because its connections may have died unnoticed, and a request on a dead
@@ -253,10 +253,10 @@ func (p *idlePool) pop(address string) *Conn {
 	return all[0]
 }
 
-// migrate starts replacing the idle connections that do not use the given line. This succeeds once the peer has the
-// line too.
+// migrate starts replacing the idle connections that do not use the given secret. This succeeds once the peer has the
+// secret too.
 //
-// All connections that use a deleted line are closed together. If that included the idle ones, probes and standbys
+// All connections that use a revoked secret are closed together. If that included the idle ones, probes and standbys
 // would all need new handshakes at the same moment. They could time out, causing a failover from a healthy primary.
 func (p *idlePool) migrate(secretID string) {
 	var old []string
@@ -295,7 +295,7 @@ func (p *idlePool) refill(address string) {
 }
 
 // add opens a connection to address, evicting the oldest one if the pool is full. It reports whether another is needed,
-// because the pool is not full or its oldest connection uses a different line than the new one. An error stops the
+// because the pool is not full or its oldest connection uses a different secret than the new one. An error stops the
 // refill until the next Dial.
 func (p *idlePool) add(ctx context.Context, address string) bool {
 	c, err := p.connect(ctx, "tcp", address)

@@ -8,8 +8,8 @@
 // The main type is [Keys], which listens and dials for a member. [Login] dials for a client application. Read the files
 // in this order:
 //
-//	secret.go     the secret file, and the derivation of an [Authority] from each line
-//	config.go     how a handshake identifies members and negotiates a line
+//	secret.go     the secret file, and the derivation of an [Authority] from each secret
+//	config.go     how a handshake identifies members and negotiates a secret
 //	keys.go       [Keys], and reloading the secret
 //	dial.go       outgoing connections, and the idle pool that avoids handshakes during a failover
 //	listen.go     incoming connections

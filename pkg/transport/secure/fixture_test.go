@@ -68,7 +68,7 @@ func (l *logBuffer) String() string {
 	return l.text.String()
 }
 
-// process starts a process whose secret file contains lines.
+// process starts a process whose secret file contains secrets.
 func (f *fixture) process(name string, secrets []string, change ...func(*Options)) *process {
 	f.Helper()
 	p := &process{fixture: f, file: filepath.Join(f.TempDir(), "secret"), log: new(logBuffer)}

@@ -20,7 +20,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// revokedSecretGrace is how long connections that use a deleted line stay open, so that pending HTTP requests can
+// revokedSecretGrace is how long connections that use a revoked secret stay open, so that pending HTTP requests can
 // complete. The other protocols retry their requests on a new connection.
 const revokedSecretGrace = time.Second
 
@@ -47,15 +47,15 @@ type Options struct {
 
 // Keys provides TLS for a process that has the secret. It is safe for concurrent use.
 //
-// The secret can be rotated at run time. Deleting a line must also close the connections it verified, or a holder of
-// the old secret could stay connected, so Keys tracks all member connections. apply publishes the new lines and then
-// scans the connections under mu, while register checks the line under mu. A handshake that races with the deletion is
-// therefore either rejected, or found and closed.
+// The secret can be rotated at run time. Revoking a secret, by deleting it from the file, must also close the
+// connections it verified, or a holder of the old secret could stay connected, so Keys tracks all member connections.
+// apply publishes the new secrets and then scans the connections under mu, while register checks the secret under mu. A
+// handshake that races with the revocation is therefore either rejected, or found and closed.
 type Keys struct {
 	opts         Options
 	key          *ecdsa.PrivateKey               // key for all certificates this process derives; never persisted
-	secret       fileSource[[]*Authority]        // after Open, used only by reread
-	operatorCert fileSource[operatorCertificate] // after Open, used only by reread
+	secret       fileSource[[]*Authority]        // after Open, used only by reload
+	operatorCert fileSource[operatorCertificate] // after Open, used only by reload
 	current      atomic.Pointer[tlsConfigs]      // replaced when a file changes
 	failures     failures
 	plain        plainHosts
@@ -141,7 +141,7 @@ func (k *Keys) reload() {
 	}
 }
 
-// apply publishes the loaded files to new handshakes, and closes connections that use deleted lines after
+// apply publishes the loaded files to new handshakes, and closes connections that use revoked secrets after
 // revokedSecretGrace.
 func (k *Keys) apply() {
 	k.current.Store(k.configure(k.secret.value, k.operatorCert.value))
@@ -154,8 +154,8 @@ func (k *Keys) apply() {
 	}
 }
 
-// register tracks a member connection so that it is closed when its line is deleted. It returns false if the line has
-// already been deleted.
+// register tracks a member connection so that it is closed when its secret is revoked. It returns false if the secret has
+// already been revoked.
 func (k *Keys) register(c *Conn) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -174,7 +174,7 @@ func (k *Keys) unregister(c *Conn) {
 
 func (k *Keys) hasSecret(secretID string) bool { return slices.Contains(k.SecretIDs(), secretID) }
 
-// SecretIDs returns the IDs of the secret's lines, in order.
+// SecretIDs returns the IDs of the secrets, in file order.
 func (k *Keys) SecretIDs() []string {
 	var ids []string
 	for _, a := range k.current.Load().authorities {

@@ -19,7 +19,7 @@ func TestLimiter_StalledHandshakesHoldNoSlot(t *testing.T) {
 		a, b := f.process("a", secret), f.process("b", secret)
 		b.serveEcho("b")
 		for i := range 300 {
-			conn, err := f.net.Host(fmt.Sprint("stranger", i%50)).Dial(f.Context(), "tcp", "b:80")
+			conn, err := f.net.Host(fmt.Sprint("anon", i%50)).Dial(f.Context(), "tcp", "b:80")
 			require.NoError(f, err)
 			defer conn.Close()
 			_, err = conn.Write([]byte{tlsFirstByte, 3, 1, 2, 0, 1}[:i%7])
@@ -29,7 +29,7 @@ func TestLimiter_StalledHandshakesHoldNoSlot(t *testing.T) {
 		start := time.Now()
 		_, err := a.connect("b")
 		require.NoError(f, err)
-		conn, err := f.anonymousDialer(b, "stranger1")(f.Context(), "tcp", "b:80")
+		conn, err := f.anonymousDialer(b, "anon1")(f.Context(), "tcp", "b:80")
 		require.NoError(f, err)
 		require.NoError(f, roundTrip(conn))
 		require.Zero(f, time.Since(start))

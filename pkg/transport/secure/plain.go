@@ -17,8 +17,8 @@ const (
 	maxPlainHosts = 100
 )
 
-// plainHosts tracks the hosts that connect in plaintext to a process with Options.Plain. The cluster status lists them,
-// so that an operator can tell when it is safe to enforce TLS.
+// plainHosts tracks the hosts that connect in plaintext to a process with Options.AllowPlaintext. The cluster status
+// lists them, so that an operator can tell when it is safe to enforce TLS.
 type plainHosts struct {
 	mu     sync.Mutex // guards byHost and its elements
 	byHost map[string]*plainHost

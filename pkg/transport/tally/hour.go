@@ -45,7 +45,7 @@ func NewHour() *Hour { return &Hour{start: time.Now(), reports: map[string]repor
 // now returns the number of whole seconds since start.
 func (h *Hour) now() int64 { return int64(time.Since(h.start) / time.Second) }
 
-// AddReport adds the delta between a process's report and its previous one. responded is the number of requests that
+// AddReport adds the delta between a process's report and its previous one. served is the number of requests that
 // its replicas have served since it started. Reports may be lost, duplicated or reordered. A process's first report
 // only sets the baseline, because its totals may predate the hour.
 func (h *Hour) AddReport(process string, served uint64, w wire.RequestStats) {

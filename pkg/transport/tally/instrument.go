@@ -25,33 +25,33 @@ type instrumented struct {
 	add func(failed uint64, latency time.Duration)
 }
 
-func (o instrumented) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+func (i instrumented) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 	start := time.Now()
-	res, err := o.Service.Range(ctx, r)
-	o.count(ctx, start, err)
+	res, err := i.Service.Range(ctx, r)
+	i.count(ctx, start, err)
 	return res, err
 }
 
-func (o instrumented) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+func (i instrumented) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	start := time.Now()
-	res, err := o.Service.Txn(ctx, t)
-	o.count(ctx, start, err)
+	res, err := i.Service.Txn(ctx, t)
+	i.count(ctx, start, err)
 	return res, err
 }
 
-func (o instrumented) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
+func (i instrumented) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
 	start := time.Now()
-	res, err := o.Service.Lease(ctx, r)
-	o.count(ctx, start, err)
+	res, err := i.Service.Lease(ctx, r)
+	i.count(ctx, start, err)
 	return res, err
 }
 
-func (o instrumented) count(ctx context.Context, start time.Time, err error) {
+func (i instrumented) count(ctx context.Context, start time.Time, err error) {
 	latency, failed := time.Since(start), uint64(0)
 	if err != nil && isClusterFailure(err) && !canceledEarly(ctx, start, latency) {
 		failed = 1
 	}
-	o.add(failed, latency)
+	i.add(failed, latency)
 }
 
 // canceledEarly reports whether the client gave the cluster no time to respond.

@@ -55,7 +55,7 @@ func (r *receiver) RoundTrip(req *http.Request) (*http.Response, error) {
 func (r *receiver) prepare(t *testing.T, limit time.Duration) *http.Request {
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	t.Cleanup(cancel)
-	adminReq := httptest.NewRequestWithContext(ctx, http.MethodPost, "http://m1:8080/v1/order", strings.NewReader("pause"))
+	adminReq := httptest.NewRequestWithContext(ctx, http.MethodPost, "http://m1:8080/v1/admin", strings.NewReader("pause"))
 	require.NoError(t, SetDeadline(ctx, &http.Client{Transport: r}, adminReq))
 	return adminReq.WithContext(t.Context()) // the receiver does not see the sender's context
 }
@@ -109,7 +109,7 @@ func TestAdminRequest_IsRejectedAfterRestart(t *testing.T) {
 func TestAdminRequest_RejectsMalformedDeadline(t *testing.T) {
 	r := newReceiver()
 	for _, deadline := range []string{"x", "5", ".", r.clock.runID, r.clock.runID + ".x"} {
-		adminReq := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/order", nil)
+		adminReq := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/admin", nil)
 		adminReq.Header.Set(wire.HeaderDeadline, deadline)
 		code, detail := r.deliver(adminReq)
 		require.Equal(t, problem.BadRequest, code, deadline)
@@ -119,14 +119,14 @@ func TestAdminRequest_RejectsMalformedDeadline(t *testing.T) {
 }
 
 func TestSetDeadline_RequiresReceiverClock(t *testing.T) {
-	adminReq, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://m1:8080/v1/order", nil)
+	adminReq, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://m1:8080/v1/admin", nil)
 	require.NoError(t, err)
 	require.ErrorContains(t, SetDeadline(t.Context(), nil, adminReq), "deadline")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	notFound := httptest.NewServer(http.NotFoundHandler())
 	defer notFound.Close()
-	adminReq, err = http.NewRequestWithContext(ctx, http.MethodPost, notFound.URL+"/v1/order", nil)
+	adminReq, err = http.NewRequestWithContext(ctx, http.MethodPost, notFound.URL+"/v1/admin", nil)
 	require.NoError(t, err)
 	require.ErrorContains(t, SetDeadline(ctx, notFound.Client(), adminReq), "404")
 	require.Empty(t, adminReq.Header)
@@ -150,7 +150,7 @@ func TestAdminRequest_IsRejectedOnClosedConnection(t *testing.T) {
 		srv.Start()
 		sender, err := new(net.Dialer).DialContext(t.Context(), "tcp", srv.Listener.Addr().String())
 		require.NoError(t, err)
-		_, err = io.WriteString(sender, "POST /v1/order HTTP/1.1\r\nHost: m1\r\nContent-Length: 5\r\n\r\npause")
+		_, err = io.WriteString(sender, "POST /v1/admin HTTP/1.1\r\nHost: m1\r\nContent-Length: 5\r\n\r\npause")
 		require.NoError(t, err)
 		if closed {
 			require.NoError(t, sender.Close())
@@ -193,7 +193,7 @@ func TestForward_RetriesUnsentRequestElsewhere(t *testing.T) {
 	}}}
 	defer client.CloseIdleConnections()
 	adminReq := func() *http.Request {
-		r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/order", strings.NewReader("all of it"))
+		r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/admin", strings.NewReader("all of it"))
 		r.Body = BufferedBody([]byte("all of it"))
 		return r
 	}

@@ -21,7 +21,7 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// withServer runs test in a synctest bubble with a connection to a server for h. ended receives the duration of each
+// withServer runs test in a synctest bubble with a connection to a server for h. durations receives the duration of each
 // request.
 func withServer(t *testing.T, h http.HandlerFunc, test func(t *testing.T, conn net.Conn, durations <-chan time.Duration)) {
 	t.Helper()

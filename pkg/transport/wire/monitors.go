@@ -40,8 +40,8 @@ type MonitorReport struct {
 	Peers        []string `json:"peers,omitempty"`
 	Cluster      string   `json:"cluster"`
 	Leader       string   `json:"leader"` // name of the leader, as far as this monitor knows
-	// Progress is the progress of this monitor's Raft log. Known is the progress that it has observed for other monitors,
-	// by ID. A monitor that is behind what others have observed has lost part of its log.
+	// Progress is the progress of this monitor's Raft log. PeerProgress is the progress that it has observed for other
+	// monitors, by ID. A monitor that is behind what others have observed has lost part of its log.
 	Progress     LogProgress            `json:"held"`
 	PeerProgress map[string]LogProgress `json:"known,omitempty"`
 	// HeartbeatAgesMS is the time since this monitor last received a heartbeat from each node, in milliseconds.
@@ -55,8 +55,8 @@ type MonitorReport struct {
 
 	// StalledMS is how long a write to this monitor's log has been blocked, in milliseconds, or 0 if under one second.
 	StalledMS int64 `json:"stalled_ms,omitzero"`
-	// FastDisk and Reaches are set only in a response to a leader whose disk is stalled. FastDisk is true if a test
-	// write was fast enough for an election. Reaches lists the monitors that this one can reach.
+	// FastDisk and ReachablePeers are set only in a response to a leader whose disk is stalled. FastDisk is true if a test
+	// write was fast enough for an election. ReachablePeers lists the monitors that this one can reach.
 	FastDisk       bool     `json:"fast_disk,omitzero"`
 	ReachablePeers []string `json:"reaches,omitempty"`
 

@@ -19,7 +19,7 @@ func (l Latencies) Sum() (all uint64) {
 	return all
 }
 
-// LatencyBucket returns the index of the [Latencies] bucket for took.
+// LatencyBucket returns the index of the [Latencies] bucket for latency.
 func LatencyBucket(latency time.Duration) int {
 	const shortest = 64 * time.Microsecond
 	return min(bits.Len64(uint64(max(0, latency)/shortest)), len(Latencies{})-1)
@@ -58,11 +58,11 @@ const (
 	MaxLatency = time.Hour
 )
 
-// Check returns an error if w exceeds a limit.
-func (w ClientReport) Check() error {
-	if w.Failed > MaxFailed || int64(w.LongestUS) > MaxLatency.Microseconds() {
+// Check returns an error if r exceeds a limit.
+func (r ClientReport) Check() error {
+	if r.Failed > MaxFailed || int64(r.LongestUS) > MaxLatency.Microseconds() {
 		return problem.Errorf(problem.BadRequest, "failed is %d and longest_us %d: the limits are %d and %d",
-			w.Failed, w.LongestUS, MaxFailed, MaxLatency.Microseconds())
+			r.Failed, r.LongestUS, MaxFailed, MaxLatency.Microseconds())
 	}
 	return nil
 }
