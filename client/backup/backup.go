@@ -81,7 +81,10 @@ func (c Cluster) Save(ctx context.Context, dst io.Writer, name string) (Result, 
 	if err != nil {
 		return Result{}, err
 	}
-	h := header{CreatedAt: time.Now().UTC().Truncate(time.Second), SourceNode: inventory.SourceNode, NodeRestarted: inventory.Restarted}
+	h := header{
+		CreatedAt:  time.Now().UTC().Truncate(time.Second),
+		SourceNode: inventory.SourceNode, NodeRestarted: inventory.Restarted,
+	}
 	h.Release, _ = version.Info()
 	if name == "" {
 		h.Cluster, h.Restoring = &inventory.Metadata, inventory.Restoring

@@ -36,7 +36,8 @@ func (b Bucket) check(keyName string) error {
 	}
 	isInvalid := func(r rune) bool { return r < '!' || r > '~' }
 	words := strings.Fields(b.Key)
-	if len(b.Key) > maxBucketKeyBytes || len(words) < 2 || len(words) > 4 || strings.ContainsFunc(strings.Join(words, ""), isInvalid) {
+	if len(b.Key) > maxBucketKeyBytes || len(words) < 2 || len(words) > 4 ||
+		strings.ContainsFunc(strings.Join(words, ""), isInvalid) {
 		return fmt.Errorf("%s must contain the access key ID, the secret, and optionally a region and a session token, "+
 			"one per line, in at most %d bytes of ASCII", keyName, maxBucketKeyBytes)
 	}

@@ -64,7 +64,8 @@ func writeGaps(text *strings.Builder, r backup.Result) {
 // BackupContents prints the result of verifying a backup.
 func BackupContents(w io.Writer, c backup.Contents) error {
 	createdAt := c.CreatedAt.UTC().Format(time.RFC3339)
-	if _, err := fmt.Fprintf(w, "the backup is intact, taken at %s by release %s\n", createdAt, oneLine(c.Release)); err != nil {
+	_, err := fmt.Fprintf(w, "the backup is intact, taken at %s by release %s\n", createdAt, oneLine(c.Release))
+	if err != nil {
 		return err
 	}
 	return Backup(w, "found", c.Result)
