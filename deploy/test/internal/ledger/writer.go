@@ -120,7 +120,8 @@ func (w *writer) extendChain(ctx context.Context) {
 		w.pending = n
 		w.resolve(ctx)
 	case failed:
-		w.ledger.addViolation("%s: the condition for value %d (%s) failed, but the key has no other writer: %s", w.chainKey(), n, w.etag, resp.detail)
+		w.ledger.addViolation("%s: the condition for value %d (%s) failed, but the key has no other writer: %s",
+			w.chainKey(), n, w.etag, resp.detail)
 		w.reread(ctx)
 	case rejected, unexpected:
 	}

@@ -159,7 +159,7 @@ func (m *machine) ioctl(op uint, device string, fill func(*unix.Ifreq) error) er
 }
 
 // SetUp brings the host's network device up or down. While it is down, the host's processes get errors immediately,
-// unlike during a cut.
+// unlike during a partition.
 func (h *Host) SetUp(up bool) error { return h.machine.setUp(h.machine.device, up) }
 
 // Start starts a command on the host.
