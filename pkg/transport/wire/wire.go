@@ -32,7 +32,8 @@ const (
 // CheckFormat returns an error if v is not the supported message format.
 func CheckFormat(v int) error {
 	if v != Format {
-		return problem.Errorf(problem.UnsupportedVersion, "unsupported message format %d, expected %d: run the same release everywhere", v, Format)
+		return problem.Errorf(problem.UnsupportedVersion,
+			"unsupported message format %d, expected %d: run the same release everywhere", v, Format)
 	}
 	return nil
 }
