@@ -20,7 +20,7 @@ func degradedPrimaryMutants() []mutant.Mutant {
 		mutant.One("an unchecked standby does not count as reachable", "failover/facts.go", "return w.reachability.responded && ", "return "),
 		mutant.One("peers must reach the standby", "failover/facts.go", " && f.isMoreReachable(w)", ""),
 		mutant.One("an unreachable primary's reports do not count", "failover/facts.go", "return name == f.primary.name", "return false"),
-		mutant.One("unreachable: at most once per cooldown", "failover/facts.go", "&& !f.inDegradedCooldown() && f.isR", "&& f.isR"),
+		mutant.One("unreachable: at most once per cooldown", "failover/facts.go", "&& !f.inDegradedCooldown() && f.isMoreReachable(w)", "&& f.isMoreReachable(w)"),
 		mutant.One("full: at most once per cooldown", "failover/facts.go", "(recovered && !f.inDegradedCooldown())", "recovered"),
 		mutant.One("a full primary that cannot start is replaced immediately", "failover/facts.go", "(takeoverTimedOut ||", "(takeoverTimedOut && false ||"),
 		mutant.One("two nodes may become reachable together", "failover/facts.go", "responded && recovered", "responded"),
