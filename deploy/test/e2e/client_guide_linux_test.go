@@ -72,11 +72,12 @@ func TestClientGuide_ImportsLibrary(t *testing.T) {
 	workspace := regexp.MustCompile("`(go work use .*?)`").FindStringSubmatch(document(t, "docs/clients.md"))
 	require.NotNil(t, workspace)
 	const program = "package main\n\nimport _ \"understudy.example/pkg/understudy\"\n\nfunc main() {}\n"
+	const env = "export GOWORK= GOSUMDB=off\n" // The checksum database would require network access.
 	for _, command := range []string{clientGuideBlock(t, "go mod edit"), "go work init .\n" + workspace[1]} {
 		dir := t.TempDir()
 		require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(program), 0o600))
-		runScript(t, dir, "unset GOWORK; go mod init shop\n"+strings.ReplaceAll(command, "/path/to/understudy", repository))
-		runScript(t, dir, "unset GOWORK; go build")
+		runScript(t, dir, env+"go mod init shop\n"+strings.ReplaceAll(command, "/path/to/understudy", repository))
+		runScript(t, dir, env+"go build")
 	}
 }
 

@@ -6,7 +6,6 @@ package integration
 
 import (
 	"cmp"
-	"flag"
 	"fmt"
 	"maps"
 	"os"
@@ -21,8 +20,6 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-var updateHTTPReference = flag.Bool("update", false, "rewrite the tables in docs/http-api.md")
-
 // The endpoint and error tables in docs/http-api.md are generated from openapi.yaml and package problem.
 func TestHTTPReference_IsCurrent(t *testing.T) {
 	t.Parallel()
@@ -35,7 +32,7 @@ func TestHTTPReference_IsCurrent(t *testing.T) {
 
 	page := replaceGenerated(t, string(current), "endpoints", endpointTable(loadOpenAPI(t)))
 	page = replaceGenerated(t, page, "errors", errorTable())
-	if *updateHTTPReference {
+	if *updateReference {
 		require.NoError(t, os.WriteFile(name, []byte(page), 0o644))
 		return
 	}

@@ -21,7 +21,7 @@ import (
 	"understudy.example/pkg/sys/spool"
 )
 
-var updateReference = flag.Bool("update", false, "rewrite docs/reference/metrics.md")
+var updateReference = flag.Bool("update", false, "rewrite docs/reference/metrics.md and the tables in docs/http-api.md")
 
 const metricsIntroduction = `# Metrics reference
 
