@@ -180,7 +180,7 @@ func (f *openAPIFixture) requireKnownParameters(r *http.Request, route *routers.
 // comparePaths compares the specification's paths with the monitor's index, and its methods with the Allow headers.
 func (f *openAPIFixture) comparePaths() {
 	operatorPaths := regexp.MustCompile(`^/(internal|page|metrics|v1/(cluster|history|events|explain|adopt|freeze|users|clock|waited))\b`)
-	index, _, _ := strings.Cut(string(f.http.send("GET", monitorAddress+"/", "").body), "\nOrders\n")
+	index, _, _ := strings.Cut(string(f.http.send("GET", monitorAddress+"/", "").body), "\nAdmin requests\n")
 	var paths []string
 	for _, found := range regexp.MustCompile(`(?m)^[A-Z ]+ (/\S+)`).FindAllStringSubmatch(index, -1) {
 		path := strings.NewReplacer("/kv/*", "/kv/{key}", "{name}", "{map}").Replace(found[1])
