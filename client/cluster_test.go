@@ -24,7 +24,7 @@ func TestStatusAndEvents_PrintTextAndJSON(t *testing.T) {
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1"})
 	f.on("GET /v1/history", registry.History{Cluster: "c1", Events: []registry.HistoryEvent{{Kind: "founded", Detail: "cluster c1 founded"}}})
 	require.Contains(t, f.run(t, "status", "-o", "table").stdout, "cluster c1, led by m1")
-	require.Contains(t, f.run(t, "cluster", "events").stdout, "cluster c1 founded")
+	require.Contains(t, f.run(t, "cluster", "events").stdout, "cluster c1 initialized")
 
 	var c wire.Cluster
 	require.NoError(t, json.Unmarshal([]byte(f.run(t, "status", "-o", "json").stdout), &c))

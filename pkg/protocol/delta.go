@@ -46,8 +46,8 @@ type ReportCodec = DeltaCodec[MapReport, *MapReport]
 type ConfigCodec = DeltaCodec[MapConfig, *MapConfig]
 
 // Diff returns the delta from the previous list to next. It retains next, so the caller must not modify it afterwards.
-func (m *DeltaCodec[T, P]) Diff(next []T) Delta[T] {
-	c, prev := Delta[T]{Seq: m.count}, m.list
+func (d *DeltaCodec[T, P]) Diff(next []T) Delta[T] {
+	c, prev := Delta[T]{Seq: d.count}, d.list
 	for i := range next {
 		element := P(&next[i])
 		for len(prev) > 0 && P(&prev[0]).id() < element.id() {
@@ -65,21 +65,21 @@ func (m *DeltaCodec[T, P]) Diff(next []T) Delta[T] {
 	for i := range prev {
 		c.Removed = append(c.Removed, P(&prev[i]).id())
 	}
-	m.list = next
-	m.count++
+	d.list = next
+	d.count++
 	return c
 }
 
 // Merge applies c and returns the sender's full list, which the caller must not modify. Previously returned lists are
 // unaffected. It returns false if c is malformed or not based on the previous list, in which case the caller must close
 // the connection.
-func (m *DeltaCodec[T, P]) Merge(c Delta[T]) ([]T, bool) {
-	if c.Seq != m.count {
+func (d *DeltaCodec[T, P]) Merge(c Delta[T]) ([]T, bool) {
+	if c.Seq != d.count {
 		return nil, false
 	}
-	list, set, removed := make([]T, 0, len(m.list)), c.Set, c.Removed
-	for i := range m.list {
-		id := P(&m.list[i]).id()
+	list, set, removed := make([]T, 0, len(d.list)), c.Set, c.Removed
+	for i := range d.list {
+		id := P(&d.list[i]).id()
 		for len(set) > 0 && P(&set[0]).id() < id {
 			list = append(list, set[0])
 			set = set[1:]
@@ -91,15 +91,15 @@ func (m *DeltaCodec[T, P]) Merge(c Delta[T]) ([]T, bool) {
 		case len(removed) > 0 && removed[0] == id:
 			removed = removed[1:]
 		default:
-			list = append(list, m.list[i])
+			list = append(list, d.list[i])
 		}
 	}
 	list = append(list, set...)
 	if len(removed) > 0 || len(list) > maxElements || !isSortedByID[T, P](list) {
 		return nil, false
 	}
-	m.list = list
-	m.count++
+	d.list = list
+	d.count++
 	return list, true
 }
 

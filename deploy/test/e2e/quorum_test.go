@@ -175,7 +175,7 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 	})
 	o := f.client("cluster", "recover", "--to", "app2", "--reason", "the disk is lost")
 	require.Equal(t, 4, o.code)
-	require.Contains(t, o.stderr, "app1 is the primary and serves")
+	require.Contains(t, o.stderr, "app1 is the serving primary")
 	require.Contains(t, o.stderr, "POSITION")
 	o = f.client("cluster", "recover", "--to", "app9", "--reason", "the disk is lost")
 	require.Equal(t, 1, o.code, "there is no such node")

@@ -3,6 +3,7 @@ package e2e
 import (
 	"context"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -66,7 +67,8 @@ func TestWalkthrough_SpareReplacesStandby(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
 	defer cancel()
 	require.NoError(t, f.WaitHealthy(ctx))
-	require.Regexp(t, `(?m)^`+victim+` +- +- +spare `, f.client("status", "-o", "table").stdout)
+	row := regexp.MustCompile(`(?m)^` + victim + ` +- +- +spare `)
+	f.await("the former standby deletes its replica", func() bool { return row.MatchString(f.client("status", "-o", "table").stdout) })
 	f.checkConsistency()
 }
 

@@ -99,7 +99,7 @@ func (p dataPage) checkConflictDetection() {
 	p.await("#key-value", "Paola")
 	p.click("Delete")
 	p.click("Delete the key")
-	p.await("#key-facts", "This key is gone")
+	p.await("#key-facts", "This key was deleted")
 	require.Equal(p.t, "404", p.stored("name"))
 
 	p.click("New key")

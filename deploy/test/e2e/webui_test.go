@@ -220,7 +220,7 @@ func TestWebUI_RespectsPermissions(t *testing.T) {
 	b.await("#data-keys", "a\n1")
 
 	login(f.MonitorURL(), "eve", "read")
-	b.await("#history", "user eve has the right")
+	b.await("#history", "user eve now has read permission")
 	require.Contains(t, b.text("#nodes"), "app2")
 	require.Zero(t, buttons())
 	b.openKey("name")

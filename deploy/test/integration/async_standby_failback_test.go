@@ -91,9 +91,9 @@ func TestAsyncStandby_DiscardsWritesLostByForcedFailover(t *testing.T) {
 		c.start(standby)
 		time.Sleep(2 * time.Second)
 		request := `{"to":"` + standby + `","force":true,"primary_is_stopped":true,"reason":"fire"`
-		require.Contains(t, string(c.admin(http.MethodPost, "/v1/failover", request+"}").body), "the follower far is running and is ahead")
+		require.Contains(t, string(c.admin(http.MethodPost, "/v1/failover", request+"}").body), "the asynchronous standby far is running and is ahead")
 		c.mustAdmin(http.MethodPost, "/v1/failover", request+`,"discard":["far"]}`)
-		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/history", "").body), "the follower far has more")
+		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/history", "").body), "the asynchronous standby far is ahead")
 		c.timedPut("/v1/kv/after", "1")
 		c.waitAsyncCaughtUp(asyncName)
 		s, err := c.http.replica(asyncName)

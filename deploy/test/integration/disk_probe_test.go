@@ -70,7 +70,7 @@ func TestSwitchover_RejectsStandbyWithBadDisk(t *testing.T) {
 	t.Parallel()
 	for want, fault := range map[string]func(*cluster, string){
 		syscall.EIO.Error():  (*cluster).breakDisk,
-		"has a stalled disk": (*cluster).stallDisk,
+		"is blocked on disk I/O": (*cluster).stallDisk,
 	} {
 		withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 			time.Sleep(lastWriteDelay)

@@ -107,7 +107,7 @@ func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
 		c.startFirstMonitor()
 		c.eventually("the map is deleted again", func() bool { _, aheadIsUp := c.allMaps()["orders"]; return len(c.allMaps()) > 0 && !aheadIsUp })
 		resp := c.admin(http.MethodPost, "/v1/maps", `{"name":"users"}`)
-		require.Contains(t, string(resp.body), "which the registry does not know")
+		require.Contains(t, string(resp.body), "which is missing from the registry")
 		resp = c.admin(http.MethodPost, "/v1/adopt", `{"reason":"old disk"}`)
 		require.Empty(t, resp.code(), "%s", resp.body)
 		c.waitMaps("all replicas", fullyReplicated)

@@ -144,7 +144,7 @@ func TestMonitorDisk_HungLeaderIsReplaced(t *testing.T) {
 				require.Empty(t, c.http.clusterAt(monitorAt(leader)).Leader, "its status should be stale")
 				require.False(t, c.ready(leader))
 				next := c.http.cluster()
-				require.Contains(t, c.problemsAt(next.Leader), "the disk of monitor "+leader+" hangs")
+				require.Contains(t, c.problemsAt(next.Leader), "the disk of monitor "+leader+" is stalled")
 				c.start(primary)
 				c.eventually("a failover is possible", func() bool { return c.mapStatus().Failover.Possible })
 

@@ -235,13 +235,13 @@ func TestNodes_ReportPeerReachability(t *testing.T) {
 		c.net.CutBoth(primary, monitorName)
 		c.eventually("a standby is promoted", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != primary })
 		next := c.mapStatus().Primary
-		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent(next + " still heard " + primary) })
+		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent(next + " was in contact with it") })
 		c.net.HealAll()
 		c.setLANLatency()
 		c.waitReplicas()
 		c.powerOff(next)
 		c.eventually("another standby is promoted", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != next })
-		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent("did not hear " + next + " any more either") })
+		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent(next + " (primary-down; confirmed by ") })
 	})
 }
 

@@ -105,7 +105,7 @@ func predictedFaults() []predictedFault {
 			withHeadline(atOnlyMonitor, diagnose.FailoverUnavailable),
 		quickFault("registry lost", atLeader, func(c *cluster, _ string) { c.loseRegistry() }).
 			withHeadline(atLeader, diagnose.RegistryLost),
-		withProblem("directory renamed", atMonitors, (*cluster).renameMonitorDataDir, monitorProbeDelay, "was deleted").
+		withProblem("directory renamed", atMonitors, (*cluster).renameMonitorDataDir, monitorProbeDelay, "deleted, renamed or replaced").
 			withHeadline(atMonitors, diagnose.DiskFailed),
 		quickFault("stale registry", atCurrentLeader, staleRegistryFault(0)).withHeadline(atCurrentLeader, diagnose.FailoverUnavailable),
 		quickFault("stale registry after many restarts", atOnlyMonitor, staleRegistryFault(registry.MaxGenerations+2)).

@@ -79,7 +79,7 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 		require.NotZero(t, c.logs.count("understudy cluster recover"), "the log should name the remedy")
 		c.requireMetric(monitorAddress, `understudy_has_primary{map="default"} 0`)
 		c.requireMetric(address(primary), `understudy_monitors_answering 0`) // UnderstudyHearsNoMonitor
-		c.requireRebuildRejected(standby, problem.WouldLoseData, primary+" is the primary and serves")
+		c.requireRebuildRejected(standby, problem.WouldLoseData, primary+" is the serving primary")
 		require.Equal(t, problem.NotFound, c.rebuild("app9", true).code())
 
 		out := c.mustRebuild(primary, false)
@@ -142,7 +142,7 @@ func TestRebuild_ForcedFromLaggingNode(t *testing.T) {
 				c.loseRegistry()
 				reason := "has restarted"
 				if test.aheadIsUp {
-					reason = first + " is the primary and serves"
+					reason = first + " is the serving primary"
 				}
 				c.requireRebuildRejected(second, problem.WouldLoseData, reason)
 				out := c.mustRebuild(second, true)
@@ -224,7 +224,7 @@ func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 				serving = name
 			}
 		}
-		c.requireRebuildRejected(first, problem.WouldLoseData, serving+" is the primary and serves")
+		c.requireRebuildRejected(first, problem.WouldLoseData, serving+" is the serving primary")
 		out := c.mustRebuild(serving, false)
 		require.EqualValues(t, 1003, out.Maps[0].Epoch)
 		c.waitInSync(c.nodeNames()...)

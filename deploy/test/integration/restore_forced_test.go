@@ -120,7 +120,7 @@ func TestForcedRestore_RequiresDiscardingAsyncStandby(t *testing.T) {
 		file := bc.backUpThenOverwrite()
 		c.waitAsyncCaughtUp(asyncName)
 		c.replaceMachines("app1", "app2")
-		bc.requireRejected(file, forcedTarget(), "the follower far is running and has a replica of map default")
+		bc.requireRejected(file, forcedTarget(), "the asynchronous standby far is running and has a replica of map default")
 		c.forceFailover(asyncName)
 		bc.requireRejected(file, forcedTarget(), "add --discard far")
 		require.Contains(t, bc.restoreWarnings(file, forcedTarget(asyncName)), "map default is not lost and was left unchanged")

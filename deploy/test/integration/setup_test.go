@@ -223,7 +223,7 @@ func TestInit_RebuildRequiresAllNodes(t *testing.T) {
 		one.powerOff()
 		out, err := next.init(setup.Options{}, token)
 		require.Equal(t, problem.WouldLoseData, problem.CodeOf(err))
-		require.ErrorContains(t, err, "one, which two knows, has not been heard")
+		require.ErrorContains(t, err, "one is known to two but has sent no heartbeat")
 		time.Sleep(2 * time.Second)
 		empty := s.add("empty", "10.0.0.5")
 		empty.requireRejected(empty.join, setup.Options{}, s.parseToken(out), "run this command there first")
@@ -251,7 +251,7 @@ func TestJoin_WithThreeMonitors(t *testing.T) {
 		require.Contains(t, s.servers[1].read("etc/understudy/node.env"), "LISTEN=10.0.0.2:8081\n")
 		s.servers[0].powerOff()
 		time.Sleep(5 * time.Second)
-		require.Contains(t, s.add("far", "10.8.0.1").mustJoin(setup.Options{Async: true}, token), "far is a follower")
+		require.Contains(t, s.add("far", "10.8.0.1").mustJoin(setup.Options{Async: true}, token), "far is an asynchronous standby")
 	})
 }
 

@@ -94,7 +94,7 @@ func TestFeatureLevel_WaitsForAllProcesses(t *testing.T) {
 					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())
 					c.requireFinishUpgradeRejected(older + last)
 				} else {
-					require.Contains(t, c.findings(diagnose.UpgradePending)[0].Message, "stay off while the version of "+last+" is not known")
+					require.Contains(t, c.findings(diagnose.UpgradePending)[0].Message, "stay disabled while the version of "+last+" is unknown")
 					c.requireFinishUpgradeRejected("cannot determine the version of " + last)
 					l.install(c, last, 0)
 					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())

@@ -114,7 +114,7 @@ func TestForcedFailover_PromotesOutOfSyncReplica(t *testing.T) {
 	require.ErrorContains(t, err, "A was last seen 1s ago, and may still be serving clients")
 	require.ErrorContains(t, err, "--confirm-stopped")
 	n, loss := f.forceFailover(AdminRequest{To: "C", Reason: "burnt", By: "ann"}, true)
-	require.Equal(t, "C ends at 1.7, A was last heard at 1.10, B was last heard at 1.10: at least 3 records are lost, plus any acknowledged later", loss)
+	require.Equal(t, "C ends at 1.7, A last reported 1.10, B last reported 1.10: at least 3 records are lost, plus any acknowledged later", loss)
 	r := f.reg.Maps[0]
 	require.Equal(t, replicaID("C", 1), r.Primary)
 	require.Equal(t, []protocol.UUID{"C"}, r.InSync)
@@ -192,7 +192,7 @@ func TestForcedFailover_RequiresConfirmationAfterMonitorRestart(t *testing.T) {
 	require.Error(t, err)
 	require.ErrorContains(t, err, "A has sent no heartbeat since this monitor started")
 	_, loss := f.forceFailover(AdminRequest{To: "C", Reason: "burnt"}, true)
-	require.Contains(t, loss, "nothing is known of A, B")
+	require.Contains(t, loss, "no report from A, B")
 	require.Contains(t, f.reg.History[len(f.reg.History)-1].Detail, "never heard by the deciding monitor")
 }
 

@@ -45,7 +45,7 @@ func TestForcedFailover_RequiresDiscardOfLongerJournal(t *testing.T) {
 	require.Zero(t, f.reg.Maps[0].ForcedEpoch)
 	req.Discard = []string{"B"}
 	_, loss := f.forceFailover(req, true)
-	require.Contains(t, loss, "B has more, up to 1.8, and will give it up")
+	require.Contains(t, loss, "B is ahead at 1.8 and will discard those records")
 }
 
 func TestForcedFailover_IgnoresDeadNodeWithLongerJournal(t *testing.T) {

@@ -112,7 +112,7 @@ func TestStaleRegistry_IsRebuiltOnUnknownGeneration(t *testing.T) {
 		n.Maps = []protocol.MapReport{{Epoch: 1, Version: f.reg.Maps[0].Version, Position: protocol.Position{Epoch: 1, Seq: 10}}}
 	}
 	f.advance(2 * time.Second)
-	f.requireRebuildRejected(RebuildRequest{Reason: "r"}, problem.WouldLoseData, "A, which B knows, has not been heard")
+	f.requireRebuildRejected(RebuildRequest{Reason: "r"}, problem.WouldLoseData, "A is known to B but has sent no heartbeat")
 	f.restartAs("A", replicaID("A", 2))
 	f.nodes["A"].Maps[0].Position.Seq = 70
 	f.advance(2 * time.Second)

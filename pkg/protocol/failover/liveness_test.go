@@ -337,7 +337,7 @@ func TestLeaderTransfer_ReplacesFailoverIfPeerReachesPrimary(t *testing.T) {
 	require.Len(t, f.leaderTransfers, 1)
 	require.Equal(t, "m2", f.leaderTransfers[0].Peer)
 	require.Equal(t, "leader-deaf", f.leaderTransfers[0].Command.RecordEvent.Kind)
-	require.Contains(t, f.leaderTransfers[0].Command.RecordEvent.Detail, "monitor m2 does: that monitor leads")
+	require.Contains(t, f.leaderTransfers[0].Command.RecordEvent.Detail, "monitor m2 does: transferring leadership")
 	require.Empty(t, f.promotions())
 	f.m.SetLeader(false, f.now)
 	f.advance(10 * time.Second)
@@ -396,9 +396,9 @@ func TestPromotion_ReportsStandbyContactWithOldPrimary(t *testing.T) {
 	}{
 		"nothing is known":      {func(time.Duration) map[string]int64 { return nil }, "(primary-down)"},
 		"another node seen":     {func(time.Duration) map[string]int64 { return map[string]int64{"C": 0} }, "(primary-down)"},
-		"lost at the same time": {func(s time.Duration) map[string]int64 { return map[string]int64{"A": s.Milliseconds()} }, "; B did not hear A any more either)"},
-		"a little later":        {func(s time.Duration) map[string]int64 { return map[string]int64{"A": max(0, s.Milliseconds()-200)} }, "; B did not hear A any more either)"},
-		"still in contact":      {func(time.Duration) map[string]int64 { return map[string]int64{"A": 0} }, "; B still heard A 500ms after this monitor did)"},
+		"lost at the same time": {func(s time.Duration) map[string]int64 { return map[string]int64{"A": s.Milliseconds()} }, "; confirmed by B)"},
+		"a little later":        {func(s time.Duration) map[string]int64 { return map[string]int64{"A": max(0, s.Milliseconds()-200)} }, "; confirmed by B)"},
+		"still in contact":      {func(time.Duration) map[string]int64 { return map[string]int64{"A": 0} }, "; B was in contact with it 500ms longer than the monitor)"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)

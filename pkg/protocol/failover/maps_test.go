@@ -269,7 +269,7 @@ func TestRebuild_RecoversMapUnknownToRegistry(t *testing.T) {
 	require.Equal(t, "registry-behind", f.reg.History[len(f.reg.History)-1].Kind)
 	_, err := f.m.CreateMap("orders", "", 78, f.now)
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
-	require.ErrorContains(t, err, "holds a map orders (77), which the registry does not know")
+	require.ErrorContains(t, err, "has map orders (77), which is missing from the registry")
 	f.createMap("other")
 	c := f.mustRebuild(RebuildRequest{Reason: "old copy"})
 	require.Empty(t, c.Loss)

@@ -133,7 +133,7 @@ func TestRebuild_AcceptsRestartedEmptyPeer(t *testing.T) {
 	f := lostRegistry(t, "A", "B", "C")
 	f.unresponsive["C"] = true
 	f.advance(2 * time.Second)
-	f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, "C was last heard 2s ago")
+	f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, "C was last seen 2s ago")
 	delete(f.unresponsive, "C")
 	f.nodes["C"] = &protocol.NodeReport{Cluster: "c-0", Name: "C", UUID: "C", Incarnation: incarnation(5), Address: "C:1", Maps: []protocol.MapReport{{}}}
 	f.advance(100 * ms)
@@ -165,33 +165,33 @@ func TestRebuild_RequiresForceOnPossibleLoss(t *testing.T) {
 		{"another ends in a later epoch", func(f *fixture) {
 			f.nodes["B"].Maps[0] = protocol.MapReport{Epoch: 4, Version: 13, Position: protocol.Position{Epoch: 4, Seq: 90}}
 		}, "B ends at 4.90, and A at 3.100"},
-		{"another knows a later epoch", func(f *fixture) { f.nodes["B"].Maps[0].Epoch = 4 }, "B knows epoch 4, and A epoch 3"},
+		{"another knows a later epoch", func(f *fixture) { f.nodes["B"].Maps[0].Epoch = 4 }, "B is at epoch 4, but A at epoch 3"},
 		{"another serves", func(f *fixture) {
 			f.nodes["A"].Maps[0].Serving, f.nodes["B"].Maps[0].Serving = false, true
 		}, "B is the serving primary"},
-		{"another is unresponsive", func(f *fixture) { f.unresponsive["B"] = true; f.advance(5 * time.Second) }, "B was last heard 5s ago"},
-		{"another was never seen", func(f *fixture) { f.nodes["A"].KnownPeers = knownPeers("A", "B", "C", "D") }, "D, which A knows, has not been heard"},
-		{"another directory has its name", func(f *fixture) { f.nodes["A"].KnownPeers["B"] = "B-before" }, "B, which A knows, has not been heard"},
-		{"only another knows it", func(f *fixture) { f.nodes["B"].KnownPeers = knownPeers("B", "A", "D") }, "D, which B knows, has not been heard"},
+		{"another is unresponsive", func(f *fixture) { f.unresponsive["B"] = true; f.advance(5 * time.Second) }, "B was last seen 5s ago"},
+		{"another was never seen", func(f *fixture) { f.nodes["A"].KnownPeers = knownPeers("A", "B", "C", "D") }, "D is known to A but has sent no heartbeat"},
+		{"another directory has its name", func(f *fixture) { f.nodes["A"].KnownPeers["B"] = "B-before" }, "B is known to A but has sent no heartbeat"},
+		{"only another knows it", func(f *fixture) { f.nodes["B"].KnownPeers = knownPeers("B", "A", "D") }, "D is known to B but has sent no heartbeat"},
 		{"it has restarted", func(f *fixture) { f.nodes["A"].Maps[0].Version = 0 }, "A has restarted and does not know"},
 		{"another has restarted", func(f *fixture) { f.nodes["B"].Maps[0].Version = 0 }, "B has restarted and does not know"},
 		{"another is corrupt", func(f *fixture) {
 			f.nodes["B"].Maps = []protocol.MapReport{{Epoch: 3, State: protocol.StateCorrupt}}
-		}, "B has a damaged journal"},
+		}, "B has a corrupt journal"},
 		{"another came with an empty directory", func(f *fixture) {
 			f.nodes["B"] = &protocol.NodeReport{Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1"}
 			f.advance(2 * time.Second)
-		}, "B was last heard 2s ago"},
+		}, "B was last seen 2s ago"},
 		{"another was replaced", func(f *fixture) {
 			f.nodes["B"] = &protocol.NodeReport{Cluster: "c-0", Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1", Maps: []protocol.MapReport{{Version: 12}}}
 			f.advance(2 * time.Second)
-		}, "B was last heard 2s ago"},
+		}, "B was last seen 2s ago"},
 		{"another was replaced and is unknown to its peers", func(f *fixture) {
 			f.nodes["B"] = &protocol.NodeReport{Cluster: "c-0", Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1", Maps: []protocol.MapReport{{Version: 12}}}
 			delete(f.nodes["A"].KnownPeers, "B")
 			delete(f.nodes["C"].KnownPeers, "B")
 			f.advance(2 * time.Second)
-		}, "B was last heard 2s ago"},
+		}, "B was last seen 2s ago"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := lostRegistry(t, "A", "B", "C")
@@ -393,7 +393,7 @@ func TestBootstrap_DeferredForLostRegistry(t *testing.T) {
 	f.unresponsive["A"] = true
 	f.advance(time.Hour)
 	require.Zero(t, f.reg.Maps[0].Version, "it may return")
-	f.requireBlocked("A of cluster c-0 has data")
+	f.requireBlocked("A has data of cluster c-0")
 	c, err := f.m.CreateMap(protocol.DefaultMapName, "ann", 1, f.now)
 	require.NoError(t, err)
 	require.NoError(t, f.apply(registry.Command{CreateMap: c}))

@@ -59,7 +59,7 @@ func TestStaleRegistry_RebuildClearsFlag(t *testing.T) {
 	marker := f.reg.Generations.StaleMarker()
 	f.nodes["B"].Maps[0].Version = f.reg.Maps[0].Version
 	f.advance(time.Second)
-	f.requireRebuildRejected(RebuildRequest{Reason: "r"}, problem.WouldLoseData, "B may know the other nodes only from this old copy")
+	f.requireRebuildRejected(RebuildRequest{Reason: "r"}, problem.WouldLoseData, "B may know the other nodes only from this stale registry")
 	c, err := f.m.Rebuild(RebuildRequest{Reason: "r", Force: true}, f.now)
 	require.NoError(t, err)
 	require.NoError(t, f.apply(registry.Command{Rebuild: c}))

@@ -117,9 +117,9 @@ type AdvanceGeneration struct {
 	Generation string                               `json:"stamp"` // random ID of the proposing process, or a stale marker
 }
 
-func (o AdvanceGeneration) apply(reg Registry) Registry {
-	reg.Committed = MaxPositions(reg.Committed, o.Committed)
-	reg.Generations = reg.Generations.withGeneration(o.Generation)
+func (g AdvanceGeneration) apply(reg Registry) Registry {
+	reg.Committed = MaxPositions(reg.Committed, g.Committed)
+	reg.Generations = reg.Generations.withGeneration(g.Generation)
 	return reg
 }
 

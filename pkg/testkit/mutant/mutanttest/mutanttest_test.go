@@ -50,8 +50,8 @@ func TestRun_ReportsEachOutcome(t *testing.T) {
 		{"judged", "1", true, "something else"},
 		{"survives", "", false, "set UNDERSTUDY_MUTANTS=1 to run"},
 		{"survives", "1", true, "the mutant survived"},
-		{"stale", "", true, "bring the mutant up to date"},
-		{"stale", "1", true, "bring the mutant up to date"},
+		{"stale", "", true, "update the mutant to match the source"},
+		{"stale", "1", true, "update the mutant to match the source"},
 	} {
 		t.Run(test.subject+test.env, func(t *testing.T) {
 			cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestSubject$", "-test.v")
