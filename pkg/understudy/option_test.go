@@ -88,7 +88,7 @@ func TestOpen_RejectsIneffectiveFields(t *testing.T) {
 		wantErr string
 		o       Options
 	}{
-		{"password file requires a user", Options{Password: "p"}},
+		{"a password requires a user name", Options{Password: "p"}},
 		{"password file requires a user", Options{PasswordFile: "p"}},
 		{"CAFile requires a user", Options{CAFile: "ca"}},
 		{"CAFile requires a user", Options{CAFile: "ca", SecretFile: "secret"}},

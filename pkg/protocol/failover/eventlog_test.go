@@ -77,8 +77,8 @@ func TestEventlog_DecodesForcedFailover(t *testing.T) {
 	require.EqualValues(t, 3, lost)
 }
 
-func TestEventlog_DecodesInitialMembers(t *testing.T) {
+func TestHistory_ListsInitialMembers(t *testing.T) {
 	f := newEmptyCluster(t, "b", "a")
 	f.advance(110 * ms)
-	require.Equal(t, "initial members: a, b", eventlog.Describe(f.firstEvent(registry.KindMembers)).Message)
+	require.Equal(t, "initial members: a, b", f.firstEvent(registry.KindMembers).Detail)
 }
