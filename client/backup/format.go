@@ -37,7 +37,7 @@ import (
 // invisible until the entire file has been read.
 //
 // All future releases must be able to read this format. testdata/format1.jsonl is a golden file and must not change.
-// "The format of a backup" in docs/reference.md lists the fields.
+// "File format" in docs/backup-restore.md lists the fields.
 const (
 	typeHeader  = "understudy-backup"
 	typeMap     = "map"

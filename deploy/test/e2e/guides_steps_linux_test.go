@@ -39,7 +39,6 @@ var skippedSteps = []guideStep{
 	{page: "docs/clients.md", contains: "understudytest.New", skipReason: "a Go fragment; see the tests of understudytest"},
 	{page: "docs/clients.md", contains: "-memory", skipReason: "needs the Go toolchain; see the tests of deploy/local/memory"},
 	{page: "docs/locks.md", contains: "c.Lock(", skipReason: "a Go fragment; deploy/test/examples runs a complete program"},
-	{page: "docs/reference.md", contains: "c.Lock(", skipReason: "is a part of a Go function; deploy/test/examples runs a whole one"},
 }
 
 // setUpSteps create a cluster on empty hosts, and then repeat the setup.
