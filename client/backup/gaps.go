@@ -66,7 +66,7 @@ func (r *restore) discard(ctx context.Context, s *stage) error {
 		return s.step(ctx, kv.StepAbort)
 	}
 	r.hidden = slices.DeleteFunc(r.hidden, func(other *stage) bool { return other == s })
-	return r.endMaps(ctx, wire.EndRestore{Abort: true}, s)
+	return r.finishMaps(ctx, wire.EndRestore{Abort: true}, s)
 }
 
 // acceptGaps runs after the entire backup has been read. A single-map restore fails if its map is missing. A cluster

@@ -52,7 +52,7 @@ func (r *restore) regrantPermissions(ctx context.Context, s *stage) error {
 	if len(permissions) == 0 {
 		return nil
 	}
-	if err := r.endMaps(ctx, wire.EndRestore{Permissions: permissions}); err != nil {
+	if err := r.finishMaps(ctx, wire.EndRestore{Permissions: permissions}); err != nil {
 		return fmt.Errorf("map %s was restored, but users of the deleted map of that name may lack permissions: %w. "+
 			"See understudy user list", s.Name, err)
 	}

@@ -132,7 +132,7 @@ func (r *restore) endProgress(ctx context.Context) error {
 	if r.progress.mapID == 0 || (r.Map != "" && len(r.progress.entries) > 0) {
 		return nil
 	}
-	return r.endMaps(ctx, wire.EndRestore{Abort: true}, &stage{mapID: r.progress.mapID})
+	return r.finishMaps(ctx, wire.EndRestore{Abort: true}, &stage{mapID: r.progress.mapID})
 }
 
 // wasStaged reports whether a previous run filled an existing map's stage from the same backup.

@@ -40,5 +40,5 @@ func degradedPrimaryMutants() []mutant.Mutant {
 }
 
 func TestDegradedPrimaryMutants(t *testing.T) {
-	mutanttest.Run(t, degradedPrimaryMutants(), mutant.Trial{Package: "./...", Tests: "Unreachable|Degraded|UnreachableReason|Disk"}, nil)
+	mutanttest.Run(t, degradedPrimaryMutants(), mutant.Trial{Package: "./...", Tests: "Unreachable|Degraded|Closed|Disk"}, nil)
 }

@@ -81,7 +81,7 @@ func servesWithout(t *testing.T, status wire.Cluster, monitor, node string) bool
 	}
 	m, bucket := status.Maps[0], status.Monitors[len(status.Monitors)-1]
 	if slices.Equal(m.InSync, []string{node}) || slices.Equal(bucket.InSync, []string{monitor}) {
-		t.Skipf("%s or %s was alone in sync before its loss: the host is too busy for this test", monitor, node)
+		t.Skipf("%s or %s was the only in-sync replica: the host is too busy for this test", monitor, node)
 	}
 	return status.Leader != "" && status.Leader != monitor && m.Serving && !slices.Contains(m.InSync, node)
 }

@@ -93,10 +93,10 @@ const (
 	atAsyncStandby
 	atOnlyMonitor
 	atLeader // of three monitors
-	atOtherMonitor
+	atFollower
 
 	atNodes              = atPrimary | atStandby | atAsyncStandby // nodes with a replica
-	atReplicatedMonitors = atLeader | atOtherMonitor
+	atReplicatedMonitors = atLeader | atFollower
 	atMonitors           = atOnlyMonitor | atReplicatedMonitors
 	atAll                = atNodes | atMonitors
 	// atCurrentLeader selects a cluster-wide fault, which is tested with one monitor and with three.
@@ -143,7 +143,7 @@ func targetsByKind() [][]faultTarget {
 		},
 		{{"only monitor", atOnlyMonitor, shape(2, 2, 1), (*cluster).leader}},
 		{{"leading monitor", atLeader, shape(2, 2, 3), (*cluster).leader}},
-		{{"other monitor", atOtherMonitor, shape(2, 2, 3), func(c *cluster) string { return c.followers()[0] }}},
+		{{"other monitor", atFollower, shape(2, 2, 3), func(c *cluster) string { return c.followers()[0] }}},
 	}
 }
 
@@ -187,7 +187,7 @@ func (c *cluster) checkPrediction(fault predictedFault, p faultTarget, busy bool
 		require.False(c.t, fault.unhealthy && p.health.Code == health.Healthy, "%v", p)
 		c.checkServedAsPredicted(p, busy)
 	}
-	c.checkAddress(all)
+	c.checkVIP(all)
 	if busy {
 		time.Sleep(time.Second) // These writes may change the in-sync set.
 	}
@@ -366,15 +366,15 @@ func (c *cluster) checkTakeover(all []prediction, lateHeartbeats bool) {
 	if slices.ContainsFunc(all, func(p prediction) bool { return p.noProblems }) {
 		require.Empty(c.t, c.http.put(addr, "after", "v").code(), "the new primary rejected a write, but %v", all)
 	}
-	c.checkAddress(all)
+	c.checkVIP(all)
 }
 
-// checkAddress asserts that a new client is served at the VIP, provided that there is one and some process reported a
+// checkVIP asserts that a new client is served at the VIP, provided that there is one and some process reported a
 // healthy cluster.
-func (c *cluster) checkAddress(all []prediction) {
+func (c *cluster) checkVIP(all []prediction) {
 	if c.lan != nil && slices.ContainsFunc(all, func(p prediction) bool { return p.noProblems || p.health.Code == health.Healthy }) {
 		resp := vipCluster{c, c.lan}.client("").sendWithin(servedTimeout, http.MethodGet, vipAddress+"/v1/kv/before", "")
-		require.Empty(c.t, resp.code(), "the VIP is not served, but %v", all)
+		require.Empty(c.t, resp.code(), "request to the VIP failed, but %v", all)
 	}
 }
 

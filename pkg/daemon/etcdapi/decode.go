@@ -79,9 +79,9 @@ func decodeProto(data []byte, dst proto.Message, reserve func(parts int64) error
 	return nil
 }
 
-// countJSONParts is [countParts] for JSON. It also counts braces and commas inside strings, but keys and values are
+// countJSONElements is [countParts] for JSON. It also counts braces and commas inside strings, but keys and values are
 // base64 and contain none.
-func countJSONParts(data []byte) (parts int64, err error) {
+func countJSONElements(data []byte) (parts int64, err error) {
 	const elementsPerPart = 8 // Non-object elements are numbers or strings, which are much smaller.
 	parts = int64(bytes.Count(data, []byte("{")))
 	if parts > maxParts {

@@ -140,19 +140,19 @@ func (c *call) readBody(ctx context.Context, w http.ResponseWriter, r *http.Requ
 		case c.memory.Amount(quota.Bytes) == 0:
 			return growTo(ctx, &c.memory, bytes)
 		}
-		return c.chargeRequest(ctx, max(bytes, r.ContentLength), expectedParts)
+		return c.chargeRequest(ctx, max(bytes, r.ContentLength), expectedElements)
 	})
 	if err != nil {
 		return nil, err
 	}
-	parts, err := countJSONParts(body)
+	parts, err := countJSONElements(body)
 	if err != nil {
 		return nil, err
 	}
 	return body, c.chargeRequest(ctx, int64(len(body)), parts)
 }
 
-// encodeJSON returns prefix followed by the JSON encoding of response, blocking until memory covers it. The size is
+// encodeJSON returns prefix followed by the JSON encoding of response, blocking until its memory is reserved. The size is
 // first estimated. The estimate is far too low only for responses with many entries, whose JSON size has already been
 // charged.
 func encodeJSON(ctx context.Context, prefix string, response proto.Message, memory *quota.Charge) ([]byte, error) {
