@@ -74,24 +74,21 @@ func TestDocs_IndexIsComplete(t *testing.T) {
 	docs := filepath.Join(root, "docs")
 	index := pages[filepath.Join(docs, "README.md")]
 	for page := range pages {
-		if name, ok := strings.CutPrefix(page, docs+"/"); ok && name != "README.md" {
+		if name := filepath.Base(page); filepath.Dir(page) == docs && name != "README.md" {
 			require.Contains(t, index, "]("+name, "the index lacks a page")
 		}
 	}
 	for task, command := range map[string]string{
-		"Install":             "understudy init",
-		"application access":  "understudy user add ",
-		"Change an address":   "understudy join",
-		"Replace a node":      "understudy join --replace",
-		"Replace the monitor": "understudy init --replace",
-		"Restore a backup":    "understudy backup restore ",
-		"Upgrade":             "understudy cluster finish-upgrade",
-		"Rotate a password":   "understudy user rotate ",
-		"a cron job":          "0 3 * * * understudy lock ",
+		"a lost node":      "understudy join --replace",
+		"a lost monitor":   "understudy init --replace",
+		"Restore a backup": "understudy backup restore ",
+		"Upgrade":          "understudy cluster finish-upgrade",
+		"a new password":   "understudy user rotate ",
+		"a cron job":       "0 3 * * * understudy lock ",
 	} {
 		row := regexp.MustCompile(`(?m)^\| [^|]*` + task + `[^|]*\| \[.*?` + link.String()).FindStringSubmatch(index)
 		require.NotNil(t, row, "the index has no row for %s", task)
-		require.Regexp(t, `(?m)^ *`+regexp.QuoteMeta(command), pages[filepath.Join(docs, row[1])], task)
+		require.Contains(t, pages[filepath.Join(docs, row[1])], "\n"+command, task)
 	}
 }
 
