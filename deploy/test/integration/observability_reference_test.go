@@ -91,7 +91,7 @@ func metricsReference(t *testing.T) string {
 		c.countReadsByNode(2)
 		_, standby := c.roles()
 		c.net.Cut(monitorName, standby)
-		c.countReadsByNode(4) // one of them is retried on the primary
+		c.countReadsByNode(40) // Replicas are chosen at random, and at least one read must try the standby.
 		monitors = c.metricRows(monitorAddress)
 	})
 
