@@ -50,7 +50,7 @@ func TestLauncher_SurvivesHostLossWithWitness(t *testing.T) {
 	})
 }
 
-// awaitLinesWithAnyID is like [terminalWindow.awaitSecretCount], but "…" also matches the rest of a quoted string.
+// awaitLinesWithAnyID is like [terminalWindow.awaitLines], but "…" also matches the rest of a quoted string.
 func (w *terminalWindow) awaitLinesWithAnyID(t *testing.T, lines string) {
 	t.Helper()
 	for line := range strings.Lines(lines) {
