@@ -61,7 +61,7 @@ func TestPeers_ParseAndValidate(t *testing.T) {
 		"is listed twice":                     func(o *Options) { o.Peers = append(o.Peers, Peer{Name: "m2", Address: "h3:1"}) },
 		"m3=h2:8080 is listed":                func(o *Options) { o.Peers = append(o.Peers, Peer{Name: "m3", Address: "h2:8080"}) },
 		"\"m@3\" is not a valid monitor name": func(o *Options) { o.Peers = append(o.Peers, Peer{Name: "m@3", Address: "h3:1"}) },
-		"needs a data director":               func(o *Options) { o.Data = "" },
+		"data directory is required":          func(o *Options) { o.Data = "" },
 	} {
 		bad := o
 		bad.Peers = append([]Peer(nil), o.Peers...)

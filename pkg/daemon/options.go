@@ -146,7 +146,7 @@ func (o Options) Validate(kind string) error {
 		return err
 	}
 	if o.Data == "" {
-		return fmt.Errorf("a %s needs a data directory: --data DIR", kind)
+		return errors.New("data directory is required: --data DIR")
 	}
 	if isExplicit := o.memorySource == "" || o.memorySource == memoryFlag; isExplicit && o.Memory != 0 && o.Memory < minMemory {
 		return fmt.Errorf("--memory of %d bytes is too small: the minimum is %dMiB", o.Memory, minMemory>>20)

@@ -165,8 +165,8 @@ func (c *checker) checkUpgrade() {
 			Code: VersionSkew, Subject: clusterSubject, Title: "some processes run an older version", Message: err.Error(),
 		})
 	case len(unknown) > 0:
-		c.report(UpgradePending, clusterSubject, nil, pending,
-			fmt.Sprintf("the features of level %d stay disabled while the version of %s is unknown", level, strings.Join(unknown, ", ")))
+		c.report(UpgradePending, clusterSubject, nil, pending, fmt.Sprintf(
+			"the features of level %d stay disabled while the version of %s is unknown", level, strings.Join(unknown, ", ")))
 	case c.LevelDelayMS > 0: // Otherwise the cluster is new or rebuilt, or the level is being raised.
 		hours, minutes := c.LevelDelayMS/time.Hour.Milliseconds(), c.LevelDelayMS/time.Minute.Milliseconds()
 		delay := fmt.Sprintf("%dh%dm", hours, minutes%60)

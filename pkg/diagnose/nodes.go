@@ -28,7 +28,9 @@ var transitionalStates = map[protocol.State]string{
 
 func (c *checker) checkNodes() {
 	differences := c.Disagreements()
-	down := slices.DeleteFunc(slices.Clone(c.Nodes), func(n wire.NodeStatus) bool { return n.State != protocol.StateUnreachable })
+	down := slices.DeleteFunc(slices.Clone(c.Nodes), func(n wire.NodeStatus) bool {
+		return n.State != protocol.StateUnreachable
+	})
 	// The most recent failure comes first, so that it becomes the headline.
 	slices.SortStableFunc(down, func(a, b wire.NodeStatus) int { return cmp.Compare(a.HeartbeatAgeMS, b.HeartbeatAgeMS) })
 	for _, n := range down {
@@ -129,7 +131,8 @@ func (c *checker) checkRunning(n wire.NodeStatus) {
 		c.report(DiskSlow, s, nil, "the disk of "+n.Name+" is stalled or very slow",
 			fmt.Sprintf("a write has waited for %d s", n.Disk.OldestUnsyncedMS/1000))
 	}
-	if diskFault != nil && slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool { return m.Primary == n.Name && !m.Hidden }) {
+	isPrimaryOf := func(m wire.MapStatus) bool { return m.Primary == n.Name && !m.Hidden }
+	if diskFault != nil && slices.ContainsFunc(c.Maps, isPrimaryOf) {
 		c.add(Finding{
 			Code: PrimaryDiskUnwritable, Subject: s, Cause: diskFault,
 			Title: "the primary " + n.Name + " cannot store writes",

@@ -71,7 +71,8 @@ func checkSwap(s *state, r *kv.Restore, minRevision kv.Revision) error {
 			latest)
 	}
 	if !r.Replace && s.hasWrittenKeys() {
-		return problem.Errorf(problem.StaleVersion, "map is not empty: add --replace, which saves the existing keys in another map")
+		return problem.Errorf(problem.StaleVersion,
+			"map is not empty: add --replace, which saves the existing keys in another map")
 	}
 	return nil
 }

@@ -56,7 +56,7 @@ func TestMetricsReference_IsCurrent(t *testing.T) {
 			source, err := os.ReadFile(file)
 			require.NoError(t, err)
 			for _, help := range helpLiteral.FindAllStringSubmatch(string(source), -1) {
-				require.True(t, strings.Contains(want, formatHelp(help[1])),
+				require.Contains(t, want, formatHelp(help[1]),
 					"metricsReference produces no series for %s in %s", help[0], file)
 			}
 		}

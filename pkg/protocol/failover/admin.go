@@ -292,7 +292,8 @@ func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, e
 	}
 	claim, moved := w.pendingMove()
 	if !moved && (w.isDead() || w.liveness().LastContact.IsZero()) {
-		return nil, problem.Errorf(problem.StaleVersion, "%s is not sending heartbeats: start it where its data directory is now", node)
+		return nil, problem.Errorf(problem.StaleVersion,
+			"%s is not sending heartbeats: start it where its data directory is now", node)
 	}
 	// A serving primary removes and re-adds the replica without relying on any confirmation, so reject the request if
 	// every map in which the replica is in sync has one.
@@ -314,7 +315,9 @@ func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, e
 	}
 	if moved { // The new process is still only a claim, so the command must also register it.
 		report := claim.Report
-		return &registry.Move{Node: node, UUID: report.UUID, Incarnation: report.Incarnation, By: by, Register: w.registration(report)}, nil
+		return &registry.Move{
+			Node: node, UUID: report.UUID, Incarnation: report.Incarnation, By: by, Register: w.registration(report),
+		}, nil
 	}
 	return &registry.Move{Node: node, UUID: w.entry.UUID, Incarnation: w.entry.Incarnation, By: by}, nil
 }

@@ -91,7 +91,8 @@ func (m *Monitor) highestCommitted() map[protocol.MapID]protocol.Position {
 // The positions let even a freshly started monitor detect a node that returns with stale data. The generations detect a
 // stale registry. See ../DESIGN.md, sections 6 and 7.
 func (m *Monitor) persistCommitted(now time.Time) {
-	needsGeneration := m.reg.Generations.Latest().ID != m.generationID() || now.Sub(m.housekeeping.generationAt) >= m.cfg.GenerationInterval
+	needsGeneration := m.reg.Generations.Latest().ID != m.generationID() ||
+		now.Sub(m.housekeeping.generationAt) >= m.cfg.GenerationInterval
 	needsGeneration = needsGeneration || m.isLevelWaitReset()
 	if (!needsGeneration && !m.housekeeping.persistNeeded) ||
 		now.Sub(m.housekeeping.persistProposedAt) < m.cfg.ProposalTimeout {
@@ -118,7 +119,8 @@ func (m *Monitor) forgetRemoved(now time.Time) {
 			continue
 		}
 		w.forgetProposedAt = now
-		m.propose(w.name, registry.Command{Forget: &registry.Forget{Node: w.name, UUID: w.entry.UUID, Incarnation: w.entry.Incarnation}})
+		forget := &registry.Forget{Node: w.name, UUID: w.entry.UUID, Incarnation: w.entry.Incarnation}
+		m.propose(w.name, registry.Command{Forget: forget})
 	}
 }
 

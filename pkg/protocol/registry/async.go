@@ -10,7 +10,8 @@ import (
 
 // CheckAsyncStandby returns an error if the named node cannot currently register as an asynchronous standby.
 func (r Registry) CheckAsyncStandby(name string) error {
-	if err := r.FeatureLevel.Require(protocol.AsyncStandbyLevel, name+" cannot be an asynchronous standby yet: that"); err != nil {
+	feature := name + " cannot be an asynchronous standby yet: that"
+	if err := r.FeatureLevel.Require(protocol.AsyncStandbyLevel, feature); err != nil {
 		return err
 	}
 	others := slices.DeleteFunc(r.asyncStandbys(), func(u protocol.UUID) bool { return u == r.Nodes[name].UUID })
