@@ -10,7 +10,7 @@ import (
 // deltaSimulationMutants returns the delta encoding mutants that the simulation must kill.
 func deltaSimulationMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("a delta applies only to its base list", "delta.go", "c.Seq != m.count", "false"),
+		mutant.One("a delta applies only to its base list", "delta.go", "c.Seq != d.count", "false"),
 		mutant.One("a report can change within a version", "delta.go", "r.Position == o.Position && ", ""),
 	}
 }
@@ -19,7 +19,7 @@ func deltaSimulationMutants() []mutant.Mutant {
 // reverts to an earlier value.
 func deltaCodecMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("a delta is based on the previous list", "delta.go", "\tm.list = next\n", "\tif m.count == 0 {\n\t\tm.list = next\n\t}\n"),
+		mutant.One("a delta is based on the previous list", "delta.go", "\td.list = next\n", "\tif d.count == 0 {\n\t\td.list = next\n\t}\n"),
 		mutant.One("a delta includes trailing deletions", "delta.go", "c.Removed = append(c.Removed, P(&prev[i]).id())", "_ = i"),
 		mutant.One("a delta preserves map order", "delta.go", " || !isSortedByID[T, P](list)", ""),
 		mutant.One("a delta compares more than the version", "delta.go", "c.Primary == o.Primary && ", ""),

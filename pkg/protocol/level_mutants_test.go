@@ -12,7 +12,7 @@ func levelMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("all nodes must support the level", "registry/level.go", "known = min(known, n.Build.FeatureLevel)", "_ = n"),
 		mutant.One("the level never decreases", "registry/level.go", "max(r.FeatureLevel, known)", "known"),
-		mutant.One("an older binary is rejected", "level.go", "p.FeatureLevel >= cluster", "true"),
+		mutant.One("an older binary is rejected", "level.go", "i.FeatureLevel >= cluster", "true"),
 	}
 }
 
