@@ -238,7 +238,7 @@ func (r runner) printWatchEvent(e understudy.Event) error {
 		verb, revision := "set", eventRevision
 		switch {
 		case e.Snapshot:
-			verb, revision = "is", c.Revision.String()
+			verb, revision = "exists", c.Revision.String()
 		case c.Deleted:
 			verb = "deleted"
 		}

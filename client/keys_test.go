@@ -44,7 +44,7 @@ func TestPut_RetriesWithIdempotencyKey(t *testing.T) {
 func TestWatch_PrintsSnapshotAndChanges(t *testing.T) {
 	for form, want := range map[string][]string{
 		"table": {
-			"2          is      p/a = 1",
+			"2          exists  p/a = 1",
 			"4          set     p/a = a b",
 			"4          set     p/b = (1 bytes)",
 			"5          deleted p/a",
@@ -99,7 +99,7 @@ func TestMapFlag_SelectsMap(t *testing.T) {
 	require.JSONEq(t, `{"k":"of orders"}`, f.run(t, "--map", "orders", "-get-state", "app2").stdout)
 	lines, code := f.runUntilLines(t, 1, "--map", "orders", "watch")
 	require.Equal(t, problem.ExitOK, code)
-	require.Equal(t, "2          is      k = of orders", lines[0])
+	require.Equal(t, "2          exists  k = of orders", lines[0])
 
 	for _, subcommand := range [][]string{{"put", "k", "v"}, {"watch"}} {
 		got := f.run(t, append(subcommand, "--map", "users")...)

@@ -17,5 +17,5 @@ func TestAssess_ReadDoesNotRefuteRejectedWrites(t *testing.T) {
 	}
 	require.Equal(t, AtRisk, Assess(c, Process{}, nil).Code)
 	c.Settings.MinReplicas = 2
-	require.Equal(t, NotServed, Assess(c, Process{}, nil).Code)
+	require.Equal(t, Unavailable, Assess(c, Process{}, nil).Code)
 }

@@ -128,14 +128,14 @@ groups:
           summary: Prometheus does not reach {{ $labels.instance }} ({{ $labels.job }}) of {{ $labels.cluster }}.
           description: The process is down, or Prometheus is cut off from it. `understudy status` tells how the monitors see it.
           runbook: docs/troubleshooting.md#understudytargetdown
-      - alert: UnderstudyHearsNoMonitor
+      - alert: UnderstudyMonitorsUnreachable
         expr: understudy_monitors_answering == 0 and understudy_monitors > 0
         for: 1m
         labels: {severity: ticket}
         annotations:
           summary: No monitor answers {{ $labels.instance }} of {{ $labels.cluster }}.
           description: It goes on in the role that it has, and is held for dead by the monitors. Look at its network, and whether --monitors names the right addresses.
-          runbook: docs/troubleshooting.md#understudyhearsnomonitor
+          runbook: docs/troubleshooting.md#understudymonitorsunreachable
       - alert: UnderstudyDiskFull
         expr: understudy_disk_full == 1
         for: 1m

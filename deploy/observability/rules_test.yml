@@ -144,7 +144,7 @@ tests:
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyStandbyRemovedOften",alertstate="firing",cluster="main",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyResyncFailing",alertstate="firing",cluster="main",instance="app2",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyTargetDown",alertstate="firing",cluster="main",instance="app2",job="understudy-nodes",severity="ticket"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyHearsNoMonitor",alertstate="firing",cluster="main",instance="app2",severity="ticket"}'}
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyMonitorsUnreachable",alertstate="firing",cluster="main",instance="app2",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyDiskFull",alertstate="firing",cluster="main",instance="app3",severity="page"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyDiskStalled",alertstate="firing",cluster="main",instance="app3",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyJournalSyncSlow",alertstate="firing",cluster="main",instance="app3",severity="ticket"}'}

@@ -288,7 +288,7 @@ func (d *Decoder) branches(t *Txn, depth int) {
 }
 
 func appendCond(b []byte, c *Cond) []byte {
-	b = AppendText(AppendText(append(b, byte(c.Target), byte(c.Is)), c.Key), c.End)
+	b = AppendText(AppendText(append(b, byte(c.Target), byte(c.Operator)), c.Key), c.End)
 	if c.Target == TargetValue {
 		return AppendText(b, c.Value)
 	}
@@ -300,7 +300,7 @@ func appendCond(b []byte, c *Cond) []byte {
 }
 
 func (d *Decoder) cond() Cond {
-	c := Cond{Target: Target(d.Byte()), Is: Relation(d.Byte()), Key: d.Text(), End: d.Text()}
+	c := Cond{Target: Target(d.Byte()), Operator: Operator(d.Byte()), Key: d.Text(), End: d.Text()}
 	if c.Target == TargetValue {
 		c.Value = d.Text()
 		return c

@@ -108,7 +108,7 @@ func (g gen) txn(depth int) *Txn {
 }
 
 func (g gen) cond() Cond {
-	c := Cond{Key: g.text(), End: g.text(), Target: Target(g.IntN(int(TargetLease) + 1)), Is: Relation(g.IntN(4))}
+	c := Cond{Key: g.text(), End: g.text(), Target: Target(g.IntN(int(TargetLease) + 1)), Operator: Operator(g.IntN(4))}
 	if c.Target == TargetValue {
 		c.Value = g.text()
 	} else {

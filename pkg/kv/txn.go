@@ -276,7 +276,7 @@ func (o *Op) checkTTL() error {
 type Cond struct {
 	Key, End string // key range, as in [Op]
 	Target   Target
-	Is       Relation
+	Operator Operator
 	Numbers  []uint64 // unless Target is TargetValue: one number, or several for Equal and NotEqual
 	Value    string   // for TargetValue
 }
@@ -294,13 +294,13 @@ const (
 	TargetLease                 // [Entry.Lease]
 )
 
-// Relation is a condition's comparison operator.
-type Relation uint8
+// Operator is a condition's comparison operator.
+type Operator uint8
 
 // The comparison operators. The entry is the left operand, so Less holds if the entry's field is less than the
 // condition's operand. With several numbers, Equal holds if any of them matches and NotEqual if none does.
 const (
-	Equal Relation = iota
+	Equal Operator = iota
 	NotEqual
 	Less
 	Greater
@@ -308,12 +308,12 @@ const (
 
 // Exists returns a condition that holds if key exists.
 func Exists(key string) Cond {
-	return Cond{Key: key, Target: TargetVersion, Is: NotEqual, Numbers: []uint64{0}}
+	return Cond{Key: key, Target: TargetVersion, Operator: NotEqual, Numbers: []uint64{0}}
 }
 
 // Absent returns a condition that holds if key does not exist.
 func Absent(key string) Cond {
-	return Cond{Key: key, Target: TargetVersion, Is: Equal, Numbers: []uint64{0}}
+	return Cond{Key: key, Target: TargetVersion, Operator: Equal, Numbers: []uint64{0}}
 }
 
 // Holds reports whether the condition holds for e. A nil e denotes a missing key.
@@ -330,7 +330,7 @@ func (c *Cond) Holds(e *Entry) bool {
 			TargetLease:   uint64(e.Lease),
 		}[c.Target]
 	}
-	switch c.Is {
+	switch c.Operator {
 	case Equal:
 		return slices.Contains(c.Numbers, n)
 	case NotEqual:
@@ -344,7 +344,7 @@ func (c *Cond) Holds(e *Entry) bool {
 }
 
 func (c *Cond) matchValue(value string) bool {
-	switch c.Is {
+	switch c.Operator {
 	case Equal:
 		return value == c.Value
 	case NotEqual:
@@ -358,14 +358,14 @@ func (c *Cond) matchValue(value string) bool {
 }
 
 func (c *Cond) check() error {
-	if c.Target > TargetLease || c.Is > Greater {
-		return problem.Errorf(problem.BadRequest, "unknown condition target %d or relation %d", c.Target, c.Is)
+	if c.Target > TargetLease || c.Operator > Greater {
+		return problem.Errorf(problem.BadRequest, "unknown condition target %d or operator %d", c.Target, c.Operator)
 	}
 	if len(c.Value) > MaxValue {
 		return problem.Errorf(problem.TooLarge,
 			"condition value for key %s is too large: %d bytes, limit %d", Quote(c.Key), len(c.Value), MaxValue)
 	}
-	if c.Target != TargetValue && (c.Is == Less || c.Is == Greater) && len(c.Numbers) != 1 {
+	if c.Target != TargetValue && (c.Operator == Less || c.Operator == Greater) && len(c.Numbers) != 1 {
 		return problem.Errorf(problem.BadRequest,
 			"a less-than or greater-than condition requires exactly one number, got %d", len(c.Numbers))
 	}
@@ -478,7 +478,7 @@ func (h *hasher) txn(t *Txn) {
 }
 
 func (h *hasher) cond(c *Cond) {
-	h.numbers(uint64(c.Target), uint64(c.Is), 0)
+	h.numbers(uint64(c.Target), uint64(c.Operator), 0)
 	h.text(c.Key)
 	h.text(c.End)
 	if c.Target == TargetValue {

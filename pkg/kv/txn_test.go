@@ -15,10 +15,10 @@ import (
 
 func TestCond_Holds(t *testing.T) {
 	present := &Entry{Key: "k", Value: "m", Create: 3, Mod: 7, Version: 2, Lease: 5}
-	number := func(target Target, is Relation, numbers ...uint64) Cond {
-		return Cond{Key: "k", Target: target, Is: is, Numbers: numbers}
+	number := func(target Target, op Operator, numbers ...uint64) Cond {
+		return Cond{Key: "k", Target: target, Operator: op, Numbers: numbers}
 	}
-	value := func(is Relation, v string) Cond { return Cond{Key: "k", Target: TargetValue, Is: is, Value: v} }
+	value := func(op Operator, v string) Cond { return Cond{Key: "k", Target: TargetValue, Operator: op, Value: v} }
 	for _, tc := range []struct {
 		cond            Cond
 		present, absent bool // expected result if the key exists, and if it does not
@@ -96,9 +96,9 @@ func TestTxn_Check(t *testing.T) {
 		"long end":                 {Txn{Then: []Op{remove("b", long+"kk")}}, "keys are limited to 1024 bytes"},
 		"condition":                {Txn{If: []Cond{{Key: ""}}}, "key is empty"},
 		"target":                   {Txn{If: []Cond{{Key: "a", Target: TargetLease + 1}}}, "unknown condition"},
-		"relation":                 {Txn{If: []Cond{{Key: "a", Is: Greater + 1}}}, "unknown condition"},
-		"less without number":      {Txn{If: []Cond{{Key: "a", Is: Less}}}, "exactly one number, got 0"},
-		"greater with two numbers": {Txn{If: []Cond{{Key: "a", Is: Greater, Numbers: []uint64{1, 2}}}}, "exactly one number, got 2"},
+		"operator":                 {Txn{If: []Cond{{Key: "a", Operator: Greater + 1}}}, "unknown condition"},
+		"less without number":      {Txn{If: []Cond{{Key: "a", Operator: Less}}}, "exactly one number, got 0"},
+		"greater with two numbers": {Txn{If: []Cond{{Key: "a", Operator: Greater, Numbers: []uint64{1, 2}}}}, "exactly one number, got 2"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := tc.txn.Check()
@@ -155,7 +155,7 @@ func TestTxn_HashDistinguishesTransactions(t *testing.T) {
 		{If: []Cond{{Key: "a"}}, Then: []Op{put}},
 		{If: []Cond{{Key: "a", Numbers: []uint64{2}}}, Then: []Op{put}},
 		{If: []Cond{{Key: "a", Numbers: []uint64{1, 1}}}, Then: []Op{put}},
-		{If: []Cond{{Key: "a", Numbers: []uint64{1}, Is: NotEqual}}, Then: []Op{put}},
+		{If: []Cond{{Key: "a", Numbers: []uint64{1}, Operator: NotEqual}}, Then: []Op{put}},
 		{If: []Cond{{Key: "a", Numbers: []uint64{1}, Target: TargetCreate}}, Then: []Op{put}},
 		{If: []Cond{{Key: "a", End: "b", Numbers: []uint64{1}}}, Then: []Op{put}},
 		{If: []Cond{{Key: "a", Target: TargetValue}}, Then: []Op{put}},

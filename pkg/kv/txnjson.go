@@ -63,7 +63,7 @@ func (p *txnParser) condition() error {
 		return problem.Errorf(problem.BadRequest,
 			"condition for key %s requires exactly one of etag, exists, value and base64", Quote(key))
 	}
-	c := Cond{Key: key, Target: TargetValue, Is: Equal}
+	c := Cond{Key: key, Target: TargetValue, Operator: Equal}
 	switch tag, hasTag := fields["etag"]; {
 	case hasTag:
 		revision, err := ParseRevision(strings.Trim(tag, `"`))

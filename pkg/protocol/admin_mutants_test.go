@@ -58,7 +58,7 @@ func adminRequestMutants() []mutant.Mutant {
 }
 
 func TestAdminRequestMutants(t *testing.T) {
-	// Use the short size: full-size searches would run on for a minute after another package has killed the mutant.
+	// Use the short suite: full searches would run on for a minute after another package has killed the mutant.
 	trial := mutant.Trial{Package: "./...", Env: []string{testsize.Variable + "="}}
 	mutanttest.Run(t, adminRequestMutants(), trial, nil)
 }

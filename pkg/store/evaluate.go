@@ -197,7 +197,7 @@ func (s *state) lockLeases(t, executed *kv.Txn) (ids []kv.LeaseID) {
 
 // alwaysFalse is a condition that fails on every state, because its list of accepted numbers is empty. In a resolved
 // transaction, it records that the conditions failed.
-var alwaysFalse = []kv.Cond{{Key: "-", Target: kv.TargetVersion, Is: kv.Equal}}
+var alwaysFalse = []kv.Cond{{Key: "-", Target: kv.TargetVersion, Operator: kv.Equal}}
 
 // resolve evaluates all of t's conditions against s, including nested ones, and returns a resolved transaction, which
 // takes the same branches on any state. A resolved transaction has either only Then, or [alwaysFalse] and only Else.

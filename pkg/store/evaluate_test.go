@@ -366,7 +366,7 @@ func (g txnGenerator) span() (key, end string) {
 func (g txnGenerator) txn(depth int) *kv.Txn {
 	t := new(kv.Txn)
 	for range g.IntN(3) {
-		c := kv.Cond{Target: kv.Target(g.IntN(4)), Is: kv.Relation(g.IntN(4)), Value: fmt.Sprint(g.IntN(100))}
+		c := kv.Cond{Target: kv.Target(g.IntN(4)), Operator: kv.Operator(g.IntN(4)), Value: fmt.Sprint(g.IntN(100))}
 		c.Key, c.End = g.span()
 		if c.Target != kv.TargetValue {
 			c.Value, c.Numbers = "", []uint64{uint64(g.IntN(2)) * g.Uint64N(uint64(g.revision)+2)}

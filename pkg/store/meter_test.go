@@ -38,7 +38,7 @@ func putMany(n int, value string) []kv.Op {
 
 // noVersionIn returns a true condition that compares all keys with n numbers.
 func noVersionIn(n int) kv.Cond {
-	return kv.Cond{End: kv.NoEnd, Target: kv.TargetVersion, Is: kv.NotEqual, Numbers: make([]uint64, n)}
+	return kv.Cond{End: kv.NoEnd, Target: kv.TargetVersion, Operator: kv.NotEqual, Numbers: make([]uint64, n)}
 }
 
 func TestMeter_EnforcesWorkLimit(t *testing.T) {

@@ -167,7 +167,7 @@ func (f *historyFixture) put() kv.Op {
 }
 
 func (f *historyFixture) cond() kv.Cond {
-	c := kv.Cond{Target: kv.Target(f.IntN(5)), Is: kv.Relation(f.IntN(4))}
+	c := kv.Cond{Target: kv.Target(f.IntN(5)), Operator: kv.Operator(f.IntN(4))}
 	c.Key, c.End = f.span()
 	if c.Target == kv.TargetValue {
 		c.Value = f.value()

@@ -109,7 +109,7 @@ func condition(c kv.Cond) DeleteOption {
 // IfRevision makes a Put or Delete fail with [ErrPrecondition] unless the key was last written at one of the given
 // revisions. A nonexistent key has revision 0.
 func IfRevision(revisions ...Revision) DeleteOption {
-	c := kv.Cond{Target: kv.TargetMod, Is: kv.Equal}
+	c := kv.Cond{Target: kv.TargetMod, Operator: kv.Equal}
 	for _, r := range revisions {
 		c.Numbers = append(c.Numbers, uint64(r))
 	}

@@ -26,12 +26,12 @@ func (c Conditions) Then(changes ...kv.Op) kv.Txn { return kv.Txn{If: c, Then: c
 // Unchanged returns a condition that is true if key was last written at revision, as reported by an [Entry] or by
 // [Client.Put]. A nonexistent key has revision 0.
 func Unchanged(key string, revision Revision) Condition {
-	return kv.Cond{Key: key, Target: kv.TargetMod, Is: kv.Equal, Numbers: []uint64{uint64(revision)}}
+	return kv.Cond{Key: key, Target: kv.TargetMod, Operator: kv.Equal, Numbers: []uint64{uint64(revision)}}
 }
 
 // HasValue returns a condition that is true if key exists and is set to value.
 func HasValue(key string, value []byte) Condition {
-	return kv.Cond{Key: key, Target: kv.TargetValue, Is: kv.Equal, Value: string(value)}
+	return kv.Cond{Key: key, Target: kv.TargetValue, Operator: kv.Equal, Value: string(value)}
 }
 
 // Present returns a condition that is true if key exists.

@@ -261,7 +261,7 @@ func TestWatch_SurvivesOutage(t *testing.T) {
 func TestWatch_TerminatesDuringOutage(t *testing.T) {
 	for wantErr, end := range map[string]func(*fixture, context.CancelFunc){
 		"the request was cancelled": func(_ *fixture, cancel context.CancelFunc) { cancel() },
-		"client is closed":      func(f *fixture, _ context.CancelFunc) { f.Close() },
+		"client is closed":          func(f *fixture, _ context.CancelFunc) { f.Close() },
 		"map orders was deleted":    func(f *fixture, _ context.CancelFunc) { f.monitors["m1"].deleteMap() },
 	} {
 		withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {

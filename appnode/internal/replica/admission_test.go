@@ -52,7 +52,7 @@ func (m *member) seedKeys() {
 
 // withCost adds a condition to t that holds and, after [member.seedKeys], costs roughly the given number of steps.
 func withCost(steps int, t *kv.Txn) *kv.Txn {
-	t.If = []kv.Cond{{Key: "k", End: "l", Target: kv.TargetVersion, Is: kv.NotEqual, Numbers: make([]uint64, steps/500*32)}}
+	t.If = []kv.Cond{{Key: "k", End: "l", Target: kv.TargetVersion, Operator: kv.NotEqual, Numbers: make([]uint64, steps/500*32)}}
 	return t
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// This is the only failover test that also runs at the short size, on every host.
+// This is the only failover test that also runs in the short suite, on every host.
 func TestFailover_ReplacesKilledPrimary(t *testing.T) {
 	f := startShortCluster(t)
 	f.startLoad()

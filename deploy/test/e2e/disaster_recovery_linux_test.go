@@ -118,7 +118,7 @@ var lossScenarios = map[string]lossScenario{
 }
 
 // TestDisasterRecovery_ProceduresSucceed runs each row of docs/disaster-recovery.md in a shell, substituting only
-// addresses and paths. At the short size, it only checks that each row has a scenario.
+// addresses and paths. In the short suite, it only checks that each row has a scenario.
 func TestDisasterRecovery_ProceduresSucceed(t *testing.T) {
 	build.DependOnSources(t)
 	t.Parallel()

@@ -70,7 +70,7 @@ func startSerialCluster(t *testing.T, change ...func(*fixture, *cluster.Options)
 	return newFixture(t, change...)
 }
 
-// startShortCluster is like [startCluster], for the few tests that also run at the short size. They must not require
+// startShortCluster is like [startCluster], for the few tests that also run in the short suite. They must not require
 // namespaces, root, or any tool other than Go.
 func startShortCluster(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
 	t.Helper()

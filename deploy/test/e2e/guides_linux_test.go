@@ -55,7 +55,7 @@ var (
 	tokenCommandPattern = regexp.MustCompile(`^understudy (join|init --replace)\b`)
 )
 
-// TestGuides_CommandsSucceed runs the guides' code blocks. At the short size, it only checks that each has a step.
+// TestGuides_CommandsSucceed runs the guides' code blocks. In the short suite, it only checks that each has a step.
 func TestGuides_CommandsSucceed(t *testing.T) {
 	t.Parallel()
 	texts := stepBlocks(t)

@@ -43,7 +43,7 @@ func TestLauncher_SurvivesHostLossWithWitness(t *testing.T) {
 	if !isWritten {
 		return
 	}
-	t.Run("the second start", func(t *testing.T) {
+	t.Run("restart", func(t *testing.T) {
 		launcher := openTerminal(t, command)
 		launcher.awaitLinesWithAnyID(t, atStart)
 		user.check(t, "client get name", "Grace\n")

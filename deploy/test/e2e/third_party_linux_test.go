@@ -22,7 +22,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// requireProgram skips the test if name is not installed. At the full size in CI, it fails the test instead.
+// requireProgram skips the test if name is not installed. In the full suite in CI, it fails the test instead.
 func requireProgram(t *testing.T, name string) {
 	t.Helper()
 	if _, err := exec.LookPath(name); err != nil {

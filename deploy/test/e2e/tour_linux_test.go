@@ -46,7 +46,7 @@ func TestTour_MatchesOutput(t *testing.T) {
 
 func TestTour_MatchesOutputWithEncryption(t *testing.T) {
 	testsize.FullOnly(t)
-	start := strings.NewReplacer("browser: http:", `browser, as a user from "understudy user add": https:`)
+	start := strings.NewReplacer("browser: http:", `browser, logging in as a user created with "understudy user add": https:`)
 	tour(t, " -secure", start, func(first *terminalWindow, user shell) *strings.Replacer {
 		secret := first.awaitMatch(t, `export (UNDERSTUDY_SECRET_FILE=(\S+))`)
 		ca := first.awaitMatch(t, `--cacert (\S+)`)

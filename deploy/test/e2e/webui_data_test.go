@@ -86,7 +86,7 @@ func (p dataPage) checkConflictDetection() {
 	p.set("name", "?ttl=2h", "Linus")
 	p.await("#key-value", "Linus") // behind the dialog
 	p.click("Save")
-	p.await("#edit-problem", "now is: Linus")
+	p.await("#edit-problem", "is now: Linus")
 	require.Equal(p.t, "Linus", p.stored("name"))
 	p.click("Overwrite that")
 	p.await("#key-value", "Grace")
@@ -103,7 +103,7 @@ func (p dataPage) checkConflictDetection() {
 	require.Equal(p.t, "404", p.stored("name"))
 
 	p.click("New key")
-	for key, problem := range map[string]string{"..": "cannot name this key", "base64:!": "unpadded base64url", "age": "now is: 34"} {
+	for key, problem := range map[string]string{"..": "cannot address this key", "base64:!": "unpadded base64url", "age": "is now: 34"} {
 		p.fill("#edit-key", key)
 		run[bool](p.browserTab, "!document.querySelector('#edit-save').click()")
 		p.await("#edit-problem", problem)

@@ -227,7 +227,7 @@ func TestWebUI_RespectsPermissions(t *testing.T) {
 	b.await("#key-value", "Robin Sample")
 	require.Empty(t, b.text("#data-writes")+b.text("#key-writes"))
 	b.drop([]byte("a=1\n"))
-	b.await("#toast", "you may not write to this map")
+	b.await("#toast", "you have no write permission for this map")
 
 	login(f.URL("app2"), "ann", "admin")
 	b.click("Switch over map default")

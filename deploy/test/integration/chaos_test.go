@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// runsVariable sets the number of seeds per randomized test; the default is two at full size. Setting it also
-	// selects the full size, runs each fault case in every topology, and runs each prediction in every variant.
+	// runsVariable sets the number of seeds per randomized test; the default is two in the full suite. Setting it also
+	// selects the full suite, runs each fault case in every topology, and runs each prediction in every variant.
 	runsVariable = "UNDERSTUDY_CHAOS_RUNS"
 	// fromVariable sets the first seed.
 	fromVariable = "UNDERSTUDY_CHAOS_FROM"

@@ -69,7 +69,7 @@ func TestSwitchover_RejectsStandbyWithBadDisk(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for want, fault := range map[string]func(*cluster, string){
-		syscall.EIO.Error():  (*cluster).breakDisk,
+		syscall.EIO.Error():      (*cluster).breakDisk,
 		"is blocked on disk I/O": (*cluster).stallDisk,
 	} {
 		withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {

@@ -38,7 +38,7 @@ func TestLockContext_DoneBeforeNextHolderStarts(t *testing.T) {
 	for name, tc := range map[string]struct {
 		fault    func(c *cluster, primary, standby string)
 		lastSent time.Duration // send time of the last successful renewal, relative to the one before the fault
-		short    bool          // also run at the short size
+		short    bool          // also run in the short suite
 	}{
 		"late response, then partition": {func(c *cluster, _, _ string) {
 			responses(c, memnet.Link{Delay: 400 * ms})

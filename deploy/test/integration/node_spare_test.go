@@ -241,7 +241,8 @@ func TestNodes_ReportPeerReachability(t *testing.T) {
 		c.waitReplicas()
 		c.powerOff(next)
 		c.eventually("another standby is promoted", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != next })
-		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent(next + " (primary-down; confirmed by ") })
+		last := c.mapStatus().Primary
+		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent("primary-down; confirmed by " + last) })
 	})
 }
 

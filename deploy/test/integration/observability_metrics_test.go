@@ -194,7 +194,7 @@ func (s *scraper) injectFaults() {
 		}
 	}
 	s.scrapeFor(alertDelay)
-	s.expect("UnderstudyNoLeader", "UnderstudyHearsNoMonitor")
+	s.expect("UnderstudyNoLeader", "UnderstudyMonitorsUnreachable")
 	for _, name := range c.monitorNames() {
 		c.startMonitor(name)
 	}

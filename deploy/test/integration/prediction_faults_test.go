@@ -62,147 +62,147 @@ func predictedFaults() []predictedFault {
 		return predictedFault{name: name, targets: targets, inject: do, settleTime: settle, wantProblem: text}
 	}
 	withVIPFault := func(name string, do inject) predictedFault {
-		return predictedFault{name: name, targets: atPrimary | atStandby | atSpare, inject: do, settleTime: vipDetectionDelay, vip: true}
+		return predictedFault{name: name, targets: targetPrimary | targetStandby | targetSpare, inject: do, settleTime: vipDetectionDelay, vip: true}
 	}
 	return []predictedFault{
-		quickFault("no fault", atCurrentLeader, func(*cluster, string) {}),
+		quickFault("no fault", targetCurrentLeader, func(*cluster, string) {}),
 
 		// Processes and machines.
-		quickFault("crashed", atAll|atSpare, (*cluster).crashProcess).
-			withHeadline(atNodes|atSpare, diagnose.NodeDown).
-			withHeadline(atOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
-		quickFault("stopped", atAll, (*cluster).stopProcess).
-			withHeadline(atNodes, diagnose.NodeDown).
-			withHeadline(atOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
-		row("frozen", atAll, (*cluster).freeze).
-			withHeadline(atPrimary|atStandby, diagnose.NodeDown).
-			withHeadline(atOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
-		quickFault("power loss", atNodes, (*cluster).powerOff).withHeadline(atPrimary|atStandby, diagnose.NodeDown),
-		quickFault("restarted", atAll, whileDown(func(*cluster, string) {})),
-		quickFault("moved", atAll, whileDown(func(c *cluster, name string) { c.moveTo(name, otherHost) })),
-		quickFault("moved from a dead machine", atNodes, (*cluster).moveFromDeadMachine).
-			withHeadline(atPrimary|atStandby, diagnose.NodeDown),
-		quickFault("moved, and the old host returns", atNodes, (*cluster).moveAndStartBoth),
-		quickFault("copied", atNodes, func(c *cluster, name string) { c.startClone(name, name, otherHost) }),
-		quickFault("cloned under another name", atNodes, func(c *cluster, n string) { c.startClone(n, "other", otherHost) }),
-		quickFault("all monitors down", atLeader, everyMonitor((*cluster).crashMonitor)).
-			withHeadline(atLeader, diagnose.MonitorsUnreachable),
-		quickFault("all monitors moved", atLeader, (*cluster).moveAllMonitors),
+		quickFault("crashed", targetAll|targetSpare, (*cluster).crashProcess).
+			withHeadline(targetNodes|targetSpare, diagnose.NodeDown).
+			withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
+		quickFault("stopped", targetAll, (*cluster).stopProcess).
+			withHeadline(targetNodes, diagnose.NodeDown).
+			withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
+		row("frozen", targetAll, (*cluster).freeze).
+			withHeadline(targetPrimary|targetStandby, diagnose.NodeDown).
+			withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
+		quickFault("power loss", targetNodes, (*cluster).powerOff).withHeadline(targetPrimary|targetStandby, diagnose.NodeDown),
+		quickFault("restarted", targetAll, whileDown(func(*cluster, string) {})),
+		quickFault("moved", targetAll, whileDown(func(c *cluster, name string) { c.moveTo(name, otherHost) })),
+		quickFault("moved from a dead machine", targetNodes, (*cluster).moveFromDeadMachine).
+			withHeadline(targetPrimary|targetStandby, diagnose.NodeDown),
+		quickFault("moved, and the old host returns", targetNodes, (*cluster).moveAndStartBoth),
+		quickFault("copied", targetNodes, func(c *cluster, name string) { c.startClone(name, name, otherHost) }),
+		quickFault("cloned under another name", targetNodes, func(c *cluster, n string) { c.startClone(n, "other", otherHost) }),
+		quickFault("all monitors down", targetLeader, everyMonitor((*cluster).crashMonitor)).
+			withHeadline(targetLeader, diagnose.MonitorsUnreachable),
+		quickFault("all monitors moved", targetLeader, (*cluster).moveAllMonitors),
 
 		// Data directories.
-		quickFault("empty disk", atNodes, whileDown((*cluster).wipe)),
-		quickFault("old copy", atNodes, (*cluster).restartFromBackup),
-		quickFault("file lost", atNodes, whileDown((*cluster).loseLastFile)),
-		quickFault("journal corrupt", atNodes, whileDown(func(c *cluster, n string) { c.markJournalCorrupt(n, protocol.DefaultMap) })),
-		quickFault("last record corrupt", atNodes, whileDown((*cluster).corruptLastRecord)),
-		withProblem("repair fails", atStandby, (*cluster).corruptAndBlockRepair, time.Minute+settleDelay, "is repairing").
-			withHeadline(atStandby, diagnose.JournalRepairing),
-		quickFault("directory renamed", atNodes, (*cluster).renameDataDir).withHeadline(atNodes, diagnose.NodeDown),
-		quickFault("empty disk", atMonitors, whileDown((*cluster).wipeMonitor)).withHeadline(atOnlyMonitor, diagnose.RegistryLost),
-		quickFault("log lost", atMonitors, whileDown(func(c *cluster, name string) { c.removeMonitorFiles(name, "registry.db") })).
-			withHeadline(atOnlyMonitor, diagnose.RegistryLost),
-		quickFault("old copy", atMonitors, (*cluster).restartMonitorFromBackup).
-			withHeadline(atOnlyMonitor, diagnose.FailoverUnavailable),
-		quickFault("registry lost", atLeader, func(c *cluster, _ string) { c.loseRegistry() }).
-			withHeadline(atLeader, diagnose.RegistryLost),
-		withProblem("directory renamed", atMonitors, (*cluster).renameMonitorDataDir, monitorProbeDelay, "deleted, renamed or replaced").
-			withHeadline(atMonitors, diagnose.DiskFailed),
-		quickFault("stale registry", atCurrentLeader, staleRegistryFault(0)).withHeadline(atCurrentLeader, diagnose.FailoverUnavailable),
-		quickFault("stale registry after many restarts", atOnlyMonitor, staleRegistryFault(registry.MaxGenerations+2)).
-			withHeadline(atCurrentLeader, diagnose.FailoverUnavailable),
-		quickFault("with an empty standby", atAsyncStandby, wipeFault((*cluster).standbys)),
-		quickFault("with an empty primary", atAsyncStandby, wipeFault((*cluster).primaryAsList)),
-		quickFault("with only empty nodes", atAsyncStandby, wipeFault(func(c *cluster) []string { return c.mapStatus().InSync })).
-			withSharedHeadline(atAsyncStandby, diagnose.NodeDataMissing),
+		quickFault("empty disk", targetNodes, whileDown((*cluster).wipe)),
+		quickFault("old copy", targetNodes, (*cluster).restartFromBackup),
+		quickFault("file lost", targetNodes, whileDown((*cluster).loseLastFile)),
+		quickFault("journal corrupt", targetNodes, whileDown(func(c *cluster, n string) { c.markJournalCorrupt(n, protocol.DefaultMap) })),
+		quickFault("last record corrupt", targetNodes, whileDown((*cluster).corruptLastRecord)),
+		withProblem("repair fails", targetStandby, (*cluster).corruptAndBlockRepair, time.Minute+settleDelay, "is repairing").
+			withHeadline(targetStandby, diagnose.JournalRepairing),
+		quickFault("directory renamed", targetNodes, (*cluster).renameDataDir).withHeadline(targetNodes, diagnose.NodeDown),
+		quickFault("empty disk", targetMonitors, whileDown((*cluster).wipeMonitor)).withHeadline(targetOnlyMonitor, diagnose.RegistryLost),
+		quickFault("log lost", targetMonitors, whileDown(func(c *cluster, name string) { c.removeMonitorFiles(name, "registry.db") })).
+			withHeadline(targetOnlyMonitor, diagnose.RegistryLost),
+		quickFault("old copy", targetMonitors, (*cluster).restartMonitorFromBackup).
+			withHeadline(targetOnlyMonitor, diagnose.FailoverUnavailable),
+		quickFault("registry lost", targetLeader, func(c *cluster, _ string) { c.loseRegistry() }).
+			withHeadline(targetLeader, diagnose.RegistryLost),
+		withProblem("directory renamed", targetMonitors, (*cluster).renameMonitorDataDir, monitorProbeDelay, "deleted, renamed or replaced").
+			withHeadline(targetMonitors, diagnose.DiskFailed),
+		quickFault("stale registry", targetCurrentLeader, staleRegistryFault(0)).withHeadline(targetCurrentLeader, diagnose.FailoverUnavailable),
+		quickFault("stale registry after many restarts", targetOnlyMonitor, staleRegistryFault(registry.MaxGenerations+2)).
+			withHeadline(targetCurrentLeader, diagnose.FailoverUnavailable),
+		quickFault("with an empty standby", targetAsyncStandby, wipeFault((*cluster).standbys)),
+		quickFault("with an empty primary", targetAsyncStandby, wipeFault((*cluster).primaryAsList)),
+		quickFault("with only empty nodes", targetAsyncStandby, wipeFault(func(c *cluster) []string { return c.mapStatus().InSync })).
+			withSharedHeadline(targetAsyncStandby, diagnose.NodeDataMissing),
 
 		// Disks.
-		withProblem("read-only", atNodes|atSpare, (*cluster).makeReadOnlyAndProbe, quickSettleDelay, syscall.EROFS.Error()).
-			withHeadline(atNodes|atSpare, diagnose.DiskFailed),
-		withProblem("read-only", atMonitors, (*cluster).makeReadOnly, monitorProbeDelay, "has a failed disk").
-			withHeadline(atMonitors, diagnose.DiskFailed),
-		withProblem("all nodes read-only", atCurrentLeader, everyNode((*cluster).makeReadOnlyAndProbe), quickSettleDelay, syscall.EROFS.Error()).
-			withSharedHeadline(atCurrentLeader, diagnose.DiskFailed),
-		withProblem("all monitors read-only", atLeader, everyMonitor((*cluster).makeReadOnly), monitorProbeDelay, "has a failed disk").
-			withSharedHeadline(atLeader, diagnose.DiskFailed),
-		withProblem("writes fail", atAll, (*cluster).breakDisk, idleDiskDetectionDelay, syscall.EIO.Error()).
-			withHeadline(atAll, diagnose.DiskFailed),
-		quickFault("probe lacks descriptors", atNodes, (*cluster).denyProbeDescriptors),
-		quickFault("one sync fails", atNodes, (*cluster).failOneSync).withHeadline(atNodes, diagnose.NodeDown),
-		quickFault("segment allocation fails", atNodes, failingOperation(allocateOperation, syscall.ENOSPC)).
-			withOptionalHeadline(atNodes, diagnose.DiskFull),
-		quickFault("full", atNodes, (*cluster).fillDisk).withOptionalHeadline(atNodes, diagnose.DiskFull),
-		withProblem("full copy-on-write disk", atNodes, (*cluster).fillCopyOnWriteDisk, idleDiskDetectionDelay, "").
-			withHeadline(atNodes, diagnose.DiskFull),
-		quickFault("all disks full", atCurrentLeader, everyNode((*cluster).fillDisk)).withOptionalHeadline(atCurrentLeader, diagnose.DiskFull),
-		quickFault("all disks and journals full", atCurrentLeader, (*cluster).fillJournals).withSharedHeadline(atCurrentLeader, diagnose.DiskFull),
-		withProblem("disk hangs", atNodes, (*cluster).stallDisk, idleDiskDetectionDelay, "").withHeadline(atNodes, diagnose.DiskSlow),
-		withProblem("disk hangs", atMonitors, (*cluster).hangLog, idleDiskDetectionDelay, "disk").withHeadline(atMonitors, diagnose.DiskSlow),
-		withProblem("all monitors' disks hang", atLeader, everyMonitor((*cluster).hangLog), idleDiskDetectionDelay, "disk").
-			withSharedHeadline(atLeader, diagnose.DiskSlow),
-		quickFault("disk slow", atNodes, (*cluster).slowDownDisk),
+		withProblem("read-only", targetNodes|targetSpare, (*cluster).makeReadOnlyAndProbe, quickSettleDelay, syscall.EROFS.Error()).
+			withHeadline(targetNodes|targetSpare, diagnose.DiskFailed),
+		withProblem("read-only", targetMonitors, (*cluster).makeReadOnly, monitorProbeDelay, "has a failed disk").
+			withHeadline(targetMonitors, diagnose.DiskFailed),
+		withProblem("all nodes read-only", targetCurrentLeader, everyNode((*cluster).makeReadOnlyAndProbe), quickSettleDelay, syscall.EROFS.Error()).
+			withSharedHeadline(targetCurrentLeader, diagnose.DiskFailed),
+		withProblem("all monitors read-only", targetLeader, everyMonitor((*cluster).makeReadOnly), monitorProbeDelay, "has a failed disk").
+			withSharedHeadline(targetLeader, diagnose.DiskFailed),
+		withProblem("writes fail", targetAll, (*cluster).breakDisk, idleDiskDetectionDelay, syscall.EIO.Error()).
+			withHeadline(targetAll, diagnose.DiskFailed),
+		quickFault("probe lacks descriptors", targetNodes, (*cluster).denyProbeDescriptors),
+		quickFault("one sync fails", targetNodes, (*cluster).failOneSync).withHeadline(targetNodes, diagnose.NodeDown),
+		quickFault("segment allocation fails", targetNodes, failingOperation(allocateOperation, syscall.ENOSPC)).
+			withOptionalHeadline(targetNodes, diagnose.DiskFull),
+		quickFault("full", targetNodes, (*cluster).fillDisk).withOptionalHeadline(targetNodes, diagnose.DiskFull),
+		withProblem("full copy-on-write disk", targetNodes, (*cluster).fillCopyOnWriteDisk, idleDiskDetectionDelay, "").
+			withHeadline(targetNodes, diagnose.DiskFull),
+		quickFault("all disks full", targetCurrentLeader, everyNode((*cluster).fillDisk)).withOptionalHeadline(targetCurrentLeader, diagnose.DiskFull),
+		quickFault("all disks and journals full", targetCurrentLeader, (*cluster).fillJournals).withSharedHeadline(targetCurrentLeader, diagnose.DiskFull),
+		withProblem("disk hangs", targetNodes, (*cluster).stallDisk, idleDiskDetectionDelay, "").withHeadline(targetNodes, diagnose.DiskSlow),
+		withProblem("disk hangs", targetMonitors, (*cluster).hangLog, idleDiskDetectionDelay, "disk").withHeadline(targetMonitors, diagnose.DiskSlow),
+		withProblem("all monitors' disks hang", targetLeader, everyMonitor((*cluster).hangLog), idleDiskDetectionDelay, "disk").
+			withSharedHeadline(targetLeader, diagnose.DiskSlow),
+		quickFault("disk slow", targetNodes, (*cluster).slowDownDisk),
 
 		// The network.
-		row("isolated", atAll|atSpare, networkFault((*cluster).processes, (*memnet.Net).CutBoth)).
-			withHeadline(atPrimary|atStandby|atSpare, diagnose.NodeDown).
-			withSharedHeadline(atOnlyMonitor, diagnose.NodeDown).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
-		row("partitioned from the nodes", atAll, networkFault((*cluster).nodeNames, (*memnet.Net).CutBoth)).
-			withSharedHeadline(atOnlyMonitor, diagnose.NodeDown).withSharedHeadline(atPrimary|atStandby, diagnose.ReplicationFailing),
-		row("partitioned from the monitors", atAll&^atOnlyMonitor, networkFault((*cluster).monitorNames, (*memnet.Net).CutBoth)).
-			withHeadline(atPrimary|atStandby, diagnose.NodeDown).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
-		row("partitioned from the primary", atAll&^atPrimary, networkFault((*cluster).primaryAsList, (*memnet.Net).CutBoth)).
-			withSharedHeadline(atOnlyMonitor, diagnose.NodeDown).withHeadline(atStandby, diagnose.ReplicationFailing),
-		row("partitioned from the standby", atMonitors, networkFault((*cluster).standbys, (*memnet.Net).CutBoth)).
-			withSharedHeadline(atCurrentLeader, diagnose.NodeDown),
-		row("sends nothing to nodes", atAll, networkFault((*cluster).nodeNames, (*memnet.Net).Cut)).
-			withSharedHeadline(atOnlyMonitor, diagnose.NodeDown).withSharedHeadline(atPrimary|atStandby, diagnose.ReplicationFailing),
-		row("sends nothing to monitors", atAll&^atOnlyMonitor, networkFault((*cluster).monitorNames, (*memnet.Net).Cut)).
-			withHeadline(atPrimary|atStandby, diagnose.NodeDown).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
-		row("connections reset", atAll, networkFault((*cluster).processes, (*memnet.Net).Reset)),
-		row("connections forgotten", atAll, networkFault((*cluster).processes, (*memnet.Net).DropConnState)),
-		row("no new connections", atAll, func(c *cluster, name string) { c.net.Filter(name, true) }).
-			withHeadline(atPrimary|atStandby, diagnose.NodePortBlocked).withHeadline(atOnlyMonitor, diagnose.MonitorsUnreachable),
-		row("port drops everything", atAll|atSpare, func(c *cluster, name string) { c.closePort(name) }).
-			withHeadline(atPrimary|atStandby|atSpare, diagnose.NodePortBlocked).
-			withHeadline(atOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(atReplicatedMonitors, diagnose.MonitorDown),
-		predictedFault{name: "slow link", targets: atAll, inject: linkFault(memnet.Link{Delay: 100 * time.Millisecond}), lateHeartbeats: true}.
-			withHeadline(atOnlyMonitor, diagnose.FailoverUnavailable),
-		row("large packets lost", atAll, linkFault(memnet.Link{MTU: 1300})).withOptionalHeadline(atNodes, diagnose.NodeNotReady),
+		row("isolated", targetAll|targetSpare, networkFault((*cluster).processes, (*memnet.Net).CutBoth)).
+			withHeadline(targetPrimary|targetStandby|targetSpare, diagnose.NodeDown).
+			withSharedHeadline(targetOnlyMonitor, diagnose.NodeDown).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
+		row("partitioned from the nodes", targetAll, networkFault((*cluster).nodeNames, (*memnet.Net).CutBoth)).
+			withSharedHeadline(targetOnlyMonitor, diagnose.NodeDown).withSharedHeadline(targetPrimary|targetStandby, diagnose.ReplicationFailing),
+		row("partitioned from the monitors", targetAll&^targetOnlyMonitor, networkFault((*cluster).monitorNames, (*memnet.Net).CutBoth)).
+			withHeadline(targetPrimary|targetStandby, diagnose.NodeDown).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
+		row("partitioned from the primary", targetAll&^targetPrimary, networkFault((*cluster).primaryAsList, (*memnet.Net).CutBoth)).
+			withSharedHeadline(targetOnlyMonitor, diagnose.NodeDown).withHeadline(targetStandby, diagnose.ReplicationFailing),
+		row("partitioned from the standby", targetMonitors, networkFault((*cluster).standbys, (*memnet.Net).CutBoth)).
+			withSharedHeadline(targetCurrentLeader, diagnose.NodeDown),
+		row("sends nothing to nodes", targetAll, networkFault((*cluster).nodeNames, (*memnet.Net).Cut)).
+			withSharedHeadline(targetOnlyMonitor, diagnose.NodeDown).withSharedHeadline(targetPrimary|targetStandby, diagnose.ReplicationFailing),
+		row("sends nothing to monitors", targetAll&^targetOnlyMonitor, networkFault((*cluster).monitorNames, (*memnet.Net).Cut)).
+			withHeadline(targetPrimary|targetStandby, diagnose.NodeDown).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
+		row("connections reset", targetAll, networkFault((*cluster).processes, (*memnet.Net).Reset)),
+		row("connections forgotten", targetAll, networkFault((*cluster).processes, (*memnet.Net).DropConnState)),
+		row("no new connections", targetAll, func(c *cluster, name string) { c.net.Filter(name, true) }).
+			withHeadline(targetPrimary|targetStandby, diagnose.NodePortBlocked).withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable),
+		row("port drops everything", targetAll|targetSpare, func(c *cluster, name string) { c.closePort(name) }).
+			withHeadline(targetPrimary|targetStandby|targetSpare, diagnose.NodePortBlocked).
+			withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
+		predictedFault{name: "slow link", targets: targetAll, inject: linkFault(memnet.Link{Delay: 100 * time.Millisecond}), lateHeartbeats: true}.
+			withHeadline(targetOnlyMonitor, diagnose.FailoverUnavailable),
+		row("large packets lost", targetAll, linkFault(memnet.Link{MTU: 1300})).withOptionalHeadline(targetNodes, diagnose.NodeNotReady),
 		predictedFault{ // Established connections keep working, but a TLS handshake exceeds the MTU.
-			name: "large packets lost, with encryption", targets: atMonitors, inject: linkFault(memnet.Link{MTU: 1300}),
+			name: "large packets lost, with encryption", targets: targetMonitors, inject: linkFault(memnet.Link{MTU: 1300}),
 			wantProblem: "new connections time out", secret: true,
-		}.withHeadline(atCurrentLeader, diagnose.PartialPartition),
-		row("resolver fails", atCurrentLeader, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }).
-			withSharedHeadline(atCurrentLeader, diagnose.PartialPartition),
-		row("resolver times out", atCurrentLeader, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverHangs) }).
-			withSharedHeadline(atCurrentLeader, diagnose.PartialPartition),
+		}.withHeadline(targetCurrentLeader, diagnose.PartialPartition),
+		row("resolver fails", targetCurrentLeader, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }).
+			withSharedHeadline(targetCurrentLeader, diagnose.PartialPartition),
+		row("resolver times out", targetCurrentLeader, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverHangs) }).
+			withSharedHeadline(targetCurrentLeader, diagnose.PartialPartition),
 		predictedFault{
-			name: "certificate expired", targets: atAll, inject: whileDown((*cluster).useExpiringCertificate),
+			name: "certificate expired", targets: targetAll, inject: whileDown((*cluster).useExpiringCertificate),
 			wantProblem: "expired on", unhealthy: true, secret: true,
-		}.withHeadline(atAll, diagnose.CertExpired),
+		}.withHeadline(targetAll, diagnose.CertExpired),
 
 		// The VIP. A process acquires its capabilities at startup.
 		withVIPFault("VIP without carrier", injectVIPFault(noCarrier)).
-			withHeadline(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
+			withHeadline(targetPrimary|targetStandby|targetSpare, diagnose.VIPUnusable),
 		withVIPFault("VIP without permission", whileDown(injectVIPFault(noPermission))).
-			withHeadline(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
-		withVIPFault("VIP filtered", injectVIPFault(filtered)).withSharedHeadline(atPrimary|atStandby, diagnose.VIPUnusable),
+			withHeadline(targetPrimary|targetStandby|targetSpare, diagnose.VIPUnusable),
+		withVIPFault("VIP filtered", injectVIPFault(filtered)).withSharedHeadline(targetPrimary|targetStandby, diagnose.VIPUnusable),
 
 		// Operators.
-		row("down while another is replaced", atReplicatedMonitors, (*cluster).missReplacement).
-			withSharedHeadline(atReplicatedMonitors, diagnose.MonitorDown),
-		row("replaced, and another is down", atReplicatedMonitors, (*cluster).replaceAndLoseAnother).
-			withSharedHeadline(atReplicatedMonitors, diagnose.MonitorDown),
-		quickFault("maintenance", atNodes, func(c *cluster, name string) { c.setMaintenance(name, true) }).
-			withHeadline(atNodes, diagnose.NodeMaintenance),
-		quickFault("removed", atNodes, func(c *cluster, name string) { c.remove(name + "?force=true") }).
-			withOptionalHeadline(atNodes, diagnose.NodeRemoved),
-		quickFault("priority 0", atPrimary|atStandby, whileDown((*cluster).requireNoPromotion)).
-			withOptionalHeadline(atPrimary|atStandby, diagnose.FailoverUnavailable),
-		quickFault("failover paused", atCurrentLeader, func(c *cluster, _ string) { c.pauseFailover(true) }).
-			withHeadline(atCurrentLeader, diagnose.FailoverPaused),
-		quickFault("late admin request", atCurrentLeader, (*cluster).sendExpiredPauseRequest),
-		withProblem("name taken during a freeze", atNodes|atSpare, (*cluster).replaceDuringFreeze, quickSettleDelay, "another name").
-			withHeadline(atNodes|atSpare, diagnose.NodeRejected),
+		row("down while another is replaced", targetReplicatedMonitors, (*cluster).missReplacement).
+			withSharedHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
+		row("replaced, and another is down", targetReplicatedMonitors, (*cluster).replaceAndLoseAnother).
+			withSharedHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
+		quickFault("maintenance", targetNodes, func(c *cluster, name string) { c.setMaintenance(name, true) }).
+			withHeadline(targetNodes, diagnose.NodeMaintenance),
+		quickFault("removed", targetNodes, func(c *cluster, name string) { c.remove(name + "?force=true") }).
+			withOptionalHeadline(targetNodes, diagnose.NodeRemoved),
+		quickFault("priority 0", targetPrimary|targetStandby, whileDown((*cluster).requireNoPromotion)).
+			withOptionalHeadline(targetPrimary|targetStandby, diagnose.FailoverUnavailable),
+		quickFault("failover paused", targetCurrentLeader, func(c *cluster, _ string) { c.pauseFailover(true) }).
+			withHeadline(targetCurrentLeader, diagnose.FailoverPaused),
+		quickFault("late admin request", targetCurrentLeader, (*cluster).sendExpiredPauseRequest),
+		withProblem("name taken during a freeze", targetNodes|targetSpare, (*cluster).replaceDuringFreeze, quickSettleDelay, "another name").
+			withHeadline(targetNodes|targetSpare, diagnose.NodeRejected),
 	}
 }
 

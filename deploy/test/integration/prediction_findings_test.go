@@ -141,7 +141,7 @@ func (f predictedFault) withSharedHeadline(at processKinds, code diagnose.Code) 
 
 // withOptionalHeadline is like shows, for a fault that only some variants reveal.
 func (f predictedFault) withOptionalHeadline(at processKinds, code diagnose.Code) predictedFault {
-	f.headlines = append(f.headlines, headline{targets: at, code: code, anySubject: f.targets == atCurrentLeader, optional: true})
+	f.headlines = append(f.headlines, headline{targets: at, code: code, anySubject: f.targets == targetCurrentLeader, optional: true})
 	return f
 }
 

@@ -34,7 +34,7 @@ const (
 	takeoverTimeout = 3 * time.Second
 	// servedTimeout is the maximum latency of a request that counts as served.
 	servedTimeout = 3 * time.Second
-	// At the short size, one in predictionSample cases runs.
+	// In the short suite, one in predictionSample cases runs.
 	predictionSample = 31
 )
 
@@ -47,7 +47,7 @@ const (
 //   - status, health, the web UI and the metric agreed, and the headline identified the fault.
 //
 // A write can reveal a fault and thereby correct the status, so a cluster is either quiet, with no writes until the
-// failover, or busy. The full size runs each fault once per kind of process, rotating through the variants: quiet or
+// failover, or busy. The full suite runs each fault once per kind of process, rotating through the variants: quiet or
 // busy, and one or three monitors. If runsVariable is set, all variants run.
 //
 // Some disk faults surface only at the next generation increment. A virtual minute costs one CPU second, so these cases
@@ -87,20 +87,20 @@ func TestPredictions(t *testing.T) {
 type processKinds int
 
 const (
-	atPrimary processKinds = 1 << iota
-	atStandby
-	atSpare
-	atAsyncStandby
-	atOnlyMonitor
-	atLeader // of three monitors
-	atFollower
+	targetPrimary processKinds = 1 << iota
+	targetStandby
+	targetSpare
+	targetAsyncStandby
+	targetOnlyMonitor
+	targetLeader // of three monitors
+	targetFollower
 
-	atNodes              = atPrimary | atStandby | atAsyncStandby // nodes with a replica
-	atReplicatedMonitors = atLeader | atFollower
-	atMonitors           = atOnlyMonitor | atReplicatedMonitors
-	atAll                = atNodes | atMonitors
-	// atCurrentLeader selects a cluster-wide fault, which is tested with one monitor and with three.
-	atCurrentLeader = atOnlyMonitor | atLeader
+	targetNodes              = targetPrimary | targetStandby | targetAsyncStandby // nodes with a replica
+	targetReplicatedMonitors = targetLeader | targetFollower
+	targetMonitors           = targetOnlyMonitor | targetReplicatedMonitors
+	targetAll                = targetNodes | targetMonitors
+	// targetCurrentLeader selects a cluster-wide fault, which is tested with one monitor and with three.
+	targetCurrentLeader = targetOnlyMonitor | targetLeader
 )
 
 // faultTarget identifies a cluster layout and the process into which a fault is injected.
@@ -128,22 +128,22 @@ func targetsByKind() [][]faultTarget {
 	}
 	return [][]faultTarget{
 		{
-			{"primary", atPrimary, shape(2, 2, 1), primary},
-			{"primary with three monitors", atPrimary, shape(2, 2, 3), primary},
+			{"primary", targetPrimary, shape(2, 2, 1), primary},
+			{"primary with three monitors", targetPrimary, shape(2, 2, 3), primary},
 		},
 		{
-			{"standby", atStandby, shape(2, 2, 1), standby},
-			{"one of two standbys", atStandby, shape(3, 3, 1), standby},
-			{"standby with three monitors", atStandby, shape(2, 2, 3), standby},
+			{"standby", targetStandby, shape(2, 2, 1), standby},
+			{"one of two standbys", targetStandby, shape(3, 3, 1), standby},
+			{"standby with three monitors", targetStandby, shape(2, 2, 3), standby},
 		},
-		{{"spare", atSpare, shape(3, 2, 1), spare}},
+		{{"spare", targetSpare, shape(3, 2, 1), spare}},
 		{
-			{"async standby", atAsyncStandby, shape(2, 2, 1), asyncStandby},
-			{"async standby with three monitors", atAsyncStandby, shape(2, 2, 3), asyncStandby},
+			{"async standby", targetAsyncStandby, shape(2, 2, 1), asyncStandby},
+			{"async standby with three monitors", targetAsyncStandby, shape(2, 2, 3), asyncStandby},
 		},
-		{{"only monitor", atOnlyMonitor, shape(2, 2, 1), (*cluster).leader}},
-		{{"leading monitor", atLeader, shape(2, 2, 3), (*cluster).leader}},
-		{{"other monitor", atFollower, shape(2, 2, 3), func(c *cluster) string { return c.followers()[0] }}},
+		{{"only monitor", targetOnlyMonitor, shape(2, 2, 1), (*cluster).leader}},
+		{{"leading monitor", targetLeader, shape(2, 2, 3), (*cluster).leader}},
+		{{"other monitor", targetFollower, shape(2, 2, 3), func(c *cluster) string { return c.followers()[0] }}},
 	}
 }
 
@@ -318,7 +318,7 @@ func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
 		require.NotEmpty(c.t, p.candidate, "%v", p)
 	}
 	if !p.noProblems && !p.readable {
-		require.Equal(c.t, health.NotServed, p.health.Code, "%v", p)
+		require.Equal(c.t, health.Unavailable, p.health.Code, "%v", p)
 		return
 	}
 	resp := c.http.sendWithin(servedTimeout, http.MethodGet, p.address+"/v1/kv/before", "")
@@ -329,7 +329,7 @@ func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
 		}
 		resp = c.http.sendWithin(servedTimeout, http.MethodPut, p.address+"/v1/kv/served", strings.Repeat("v", 100))
 	}
-	if p.noProblems || p.health.Code != health.NotServed {
+	if p.noProblems || p.health.Code != health.Unavailable {
 		require.Empty(c.t, resp.code(), "request failed (%s), but %v", resp.body, p)
 	}
 }

@@ -61,7 +61,7 @@ type witnessFault struct {
 	subject      witnessSubject // headline subject; 0 if the fault affects both machines
 	wantProblem  string         // text that some status must list as a problem; empty if all are healthy
 	wantAlert    bool           // the leader's metrics report a witness fault
-	extraLosses  []nextLoss     // losses tested at full size in addition to the primary's machine
+	extraLosses  []nextLoss     // losses tested in the full suite in addition to the primary's machine
 	needsWrite   bool           // only a write reveals the fault, so use frequentGenerations
 	extraTimeout time.Duration  // added to takeoverTimeout
 }

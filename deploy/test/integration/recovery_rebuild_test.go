@@ -78,7 +78,7 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 		require.ElementsMatch(t, c.nodeNames(), now.NodesForRebuild())
 		require.NotZero(t, c.logs.count("understudy cluster recover"), "the log should name the remedy")
 		c.requireMetric(monitorAddress, `understudy_has_primary{map="default"} 0`)
-		c.requireMetric(address(primary), `understudy_monitors_answering 0`) // UnderstudyHearsNoMonitor
+		c.requireMetric(address(primary), `understudy_monitors_answering 0`) // UnderstudyMonitorsUnreachable
 		c.requireRebuildRejected(standby, problem.WouldLoseData, primary+" is the serving primary")
 		require.Equal(t, problem.NotFound, c.rebuild("app9", true).code())
 

@@ -84,10 +84,10 @@ func TestTxn_Comparisons(t *testing.T) {
 		{"x", lease(0), "="},
 		{"a-m", lease(7), ""},
 	} {
-		for i, relation := range []pb.Compare_CompareResult{pb.Compare_EQUAL, pb.Compare_NOT_EQUAL, pb.Compare_LESS, pb.Compare_GREATER} {
+		for i, operator := range []pb.Compare_CompareResult{pb.Compare_EQUAL, pb.Compare_NOT_EQUAL, pb.Compare_LESS, pb.Compare_GREATER} {
 			cond := proto.CloneOf(c.cond)
 			key, end, _ := strings.Cut(c.keys, "-")
-			cond.Key, cond.RangeEnd, cond.Result = []byte(key), []byte(end), relation
+			cond.Key, cond.RangeEnd, cond.Result = []byte(key), []byte(end), operator
 			res, err := f.Txn(t.Context(), &pb.TxnRequest{Compare: []*pb.Compare{cond}})
 			require.NoError(t, err)
 			require.Equal(t, strings.Contains(c.wantTrue, "=!<>"[i:i+1]), res.Succeeded, "%s: %s", c.keys, cond)

@@ -204,9 +204,9 @@ func parseTags(h http.Header, name, key string, weak bool) (*kv.Cond, error) {
 		}
 		return &c, nil
 	}
-	c := &kv.Cond{Key: key, Target: kv.TargetMod, Is: kv.Equal}
+	c := &kv.Cond{Key: key, Target: kv.TargetMod, Operator: kv.Equal}
 	if negate {
-		c.Is = kv.NotEqual
+		c.Operator = kv.NotEqual
 	}
 	for n := 0; rest != ""; n++ {
 		if n == maxTags {

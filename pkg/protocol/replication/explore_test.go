@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// exploreStates is the maximum number of states per exploration at the full size.
+	// exploreStates is the maximum number of states per exploration in the full suite.
 	exploreStates = 10_000
 	envExplore    = "UNDERSTUDY_EXPLORE" // overrides exploreStates
 )

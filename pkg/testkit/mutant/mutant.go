@@ -94,7 +94,7 @@ var (
 	panicked   = regexp.MustCompile(`(?m)^(panic|fatal error): .{1,100}`)
 )
 
-// Try builds the mutant and runs the trial's tests against it at full size, using dir for temporary files. Test
+// Try builds the mutant and runs the trial's tests against it in the full suite, using dir for temporary files. Test
 // failures are reported in the Result. It returns an error only if the trial could not be completed, such as when the
 // mutant does not compile or its tests do not finish.
 func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {

@@ -59,7 +59,7 @@ export function edit(map, name, shown, done) {
     } else if (now && waiting) {
       seen = { name: key, revision: now.revision };
       if (now.revision === "0") tell("Not saved: the key was deleted in the meantime.", "Create it again");
-      else tell(`Not saved: the key was written at revision ${now.revision}, and now is: ${start(now)}`, "Overwrite that");
+      else tell(`Not saved: the key was written at revision ${now.revision}, and its value is now: ${start(now)}`, "Overwrite that");
     } else {
       (waiting ? tell : toast)(failure.rejected ? `Not saved: ${failure.message}` : `Outcome unknown; it may have been saved: ${failure.message}`, "Save");
     }

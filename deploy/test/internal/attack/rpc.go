@@ -65,7 +65,7 @@ func rpcMessage(k kind, p parameters) message {
 		txn.Then[0].Key = longKey
 	case costly: // No key matches, so each is compared with every version. 32 versions cost one condition.
 		versions := slices.Repeat([]uint64{0}, 1+p.size(32*etcdOps))
-		txn.If = []kv.Cond{{Key: manyKeys, End: manyKeysEnd, Target: kv.TargetVersion, Is: kv.NotEqual, Numbers: versions}}
+		txn.If = []kv.Cond{{Key: manyKeys, End: manyKeysEnd, Target: kv.TargetVersion, Operator: kv.NotEqual, Numbers: versions}}
 	}
 	if p.writer {
 		txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: markKey})

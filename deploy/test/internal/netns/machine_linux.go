@@ -69,8 +69,8 @@ func (n *Network) Add(name string) (*Host, error) {
 	return h, n.attach(h)
 }
 
-// build creates the host's device in the calling thread's namespace. choose maps the device number to an address.
-func (h *Host) build(choose func(number int) (netip.Addr, error)) (err error) {
+// build creates the host's device in the calling thread's namespace. addrFor maps the device number to an address.
+func (h *Host) build(addrFor func(number int) (netip.Addr, error)) (err error) {
 	m := &machine{}
 	h.machine = m
 	defer func() {
@@ -91,7 +91,7 @@ func (h *Host) build(choose func(number int) (netip.Addr, error)) (err error) {
 		return err
 	}
 	m.device = device
-	if h.address, err = m.configure(choose); err != nil {
+	if h.address, err = m.configure(addrFor); err != nil {
 		return errors.Join(err, tun.Close())
 	}
 	h.tun = tun
@@ -99,12 +99,12 @@ func (h *Host) build(choose func(number int) (netip.Addr, error)) (err error) {
 }
 
 // configure assigns the device's address and brings up the device and the loopback interface.
-func (m *machine) configure(choose func(number int) (netip.Addr, error)) (address netip.Addr, err error) {
+func (m *machine) configure(addrFor func(number int) (netip.Addr, error)) (address netip.Addr, err error) {
 	var number int
 	if _, err := fmt.Sscanf(m.device, tunNamePattern, &number); err != nil {
 		return address, fmt.Errorf("device %q: %w", m.device, err)
 	}
-	if address, err = choose(number); err != nil {
+	if address, err = addrFor(number); err != nil {
 		return address, err
 	}
 	return address, errors.Join(

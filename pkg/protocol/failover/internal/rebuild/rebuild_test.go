@@ -39,10 +39,10 @@ func TestRebuild_PromotesLongestJournalAboveKnownEpochs(t *testing.T) {
 
 func TestRebuild_RequiresForceIfWritesMayBeLost(t *testing.T) {
 	for risk, change := range map[string]func([]NodeEvidence) []NodeEvidence{
-		"b ends at":                            func(e []NodeEvidence) []NodeEvidence { return e },
+		"b ends at": func(e []NodeEvidence) []NodeEvidence { return e },
 		"b is known to a but has sent no heartbeat": func(e []NodeEvidence) []NodeEvidence { return e[:1] },
-		"b is the serving primary":             func(e []NodeEvidence) []NodeEvidence { e[1].Maps[0].Serving = true; return e },
-		"a has restarted":                      func(e []NodeEvidence) []NodeEvidence { e[0].Maps[0].Version = 0; return e },
+		"b is the serving primary":                  func(e []NodeEvidence) []NodeEvidence { e[1].Maps[0].Serving = true; return e },
+		"a has restarted":                           func(e []NodeEvidence) []NodeEvidence { e[0].Maps[0].Version = 0; return e },
 	} {
 		t.Run(risk, func(t *testing.T) {
 			req, evidence := Request{Node: "a", Reason: "disks lost"}, change(survivors())
