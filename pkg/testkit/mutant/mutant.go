@@ -98,6 +98,14 @@ var (
 // failures are reported in the Result. It returns an error only if the trial could not be completed, such as when the
 // mutant does not compile or its tests do not finish.
 func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
+	if t.Package == "./..." {
+		// The edited package's own tests catch most mutants, and building all other test binaries dominates the time.
+		own := t
+		own.Package = "./" + filepath.Dir(m.Edits[0].File)
+		if r, err := m.Try(ctx, dir, own); err != nil || len(r.Caught) > 0 {
+			return r, err
+		}
+	}
 	overlay, err := m.writeOverlay(dir)
 	if err != nil {
 		return Result{}, err
