@@ -33,7 +33,7 @@ func TestWitnessRulesMutants(t *testing.T) {
 		mutant.One("release stops holding before it writes", witnessRules, "if len(raft.Monitors) > 1 {", "if false {"),
 	}, mutant.Trial{Package: "./witness", Tests: "^TestExploration_", Env: []string{"UNDERSTUDY_VOTE_BOUNDS=3 3 1 1"}, Timeout: time.Hour},
 		func(t *testing.T, r mutant.Result) {
-			require.Regexp(t, "a committed index|two leaders", r.Output)
+			require.Regexp(t, "committed (entry|index)|two leaders", r.Output)
 		})
 }
 
