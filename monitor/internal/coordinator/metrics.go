@@ -104,7 +104,7 @@ var statusMetrics = []struct {
 	{"heartbeat_age_seconds", "Time since the node's last heartbeat.", []string{"node"}},
 	{"clock_skew_seconds", "The node's wall clock minus this monitor's. No guarantee depends on it.", []string{"node"}},
 	{"replication_lag_records", "Number of records by which the node trails the primary.", []string{"map", "node"}},
-	{"replication_lag_bytes", "Approximate size of the unreplicated records; 0 for an in-sync replica.", []string{"map", "node"}},
+	{"replication_lag_bytes", "Approximate size of unreplicated records; 0 for an in-sync replica.", []string{"map", "node"}},
 	{"replication_lag_seconds", "Age of the oldest unreplicated record.", []string{"map", "node"}},
 }
 
