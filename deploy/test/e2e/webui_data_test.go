@@ -149,7 +149,7 @@ func (p dataPage) checkPagination() {
 	p.click("Next keys")
 	p.openKey("long/z")
 	p.await("#key-facts", "65,537 bytes")
-	p.await("#key-whole", "This is the beginning")
+	p.await("#key-whole", "The preview is truncated")
 	p.click("Previous keys")
 	p.await("#data-keys", "long/0")
 	p.click("Close")
