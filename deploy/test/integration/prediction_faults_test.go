@@ -91,7 +91,7 @@ func predictedFaults() []predictedFault {
 
 		// Data directories.
 		quickFault("empty disk", targetNodes, whileDown((*cluster).wipe)),
-		quickFault("old copy", targetNodes, (*cluster).restartFromBackup),
+		quickFault("stale data directory", targetNodes, (*cluster).restartFromBackup),
 		quickFault("file lost", targetNodes, whileDown((*cluster).loseLastFile)),
 		quickFault("journal corrupt", targetNodes, whileDown(func(c *cluster, n string) { c.markJournalCorrupt(n, protocol.DefaultMap) })),
 		quickFault("last record corrupt", targetNodes, whileDown((*cluster).corruptLastRecord)),
@@ -101,7 +101,7 @@ func predictedFaults() []predictedFault {
 		quickFault("empty disk", targetMonitors, whileDown((*cluster).wipeMonitor)).withHeadline(targetOnlyMonitor, diagnose.RegistryLost),
 		quickFault("log lost", targetMonitors, whileDown(func(c *cluster, name string) { c.removeMonitorFiles(name, "registry.db") })).
 			withHeadline(targetOnlyMonitor, diagnose.RegistryLost),
-		quickFault("old copy", targetMonitors, (*cluster).restartMonitorFromBackup).
+		quickFault("stale registry", targetMonitors, (*cluster).restartMonitorFromBackup).
 			withHeadline(targetOnlyMonitor, diagnose.FailoverUnavailable),
 		quickFault("registry lost", targetLeader, func(c *cluster, _ string) { c.loseRegistry() }).
 			withHeadline(targetLeader, diagnose.RegistryLost),
