@@ -343,6 +343,9 @@ func (p *peerWatcher) addTo(hb *wire.Heartbeat, replicas []*replica.Replica) {
 				hb.KnownPeers[info.Name] = info.UUID
 			}
 		}
+		for _, r := range replicas {
+			hb.AddUnregisteredPeers(r.MapConfig())
+		}
 	}
 	hb.UnreachablePeers = p.unreachableNames()
 	for _, s := range p.snapshot(replicas) {

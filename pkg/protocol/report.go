@@ -2,6 +2,7 @@ package protocol
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"sort"
 	"time"
@@ -45,8 +46,8 @@ type NodeReport struct {
 	UnreachablePeers []string `json:"closed,omitempty"`
 	// LastContactMS holds the time since last contact with each node that this node has heard from.
 	LastContactMS map[string]int64 `json:"seen_ms,omitempty"`
-	// KnownPeers maps the other nodes' names to their data directory UUIDs, as last received from the registry. A registry
-	// rebuild uses it to discover which nodes belonged to the lost registry.
+	// KnownPeers maps the other nodes' names to their data directory UUIDs, as last received from the registry; see also
+	// [NodeReport.AddUnregisteredPeers]. A registry rebuild uses it to discover which directories may have writes.
 	KnownPeers map[string]UUID `json:"knows,omitempty"`
 	// Monitors is the number of monitors listed in the node's --monitors flag.
 	Monitors int `json:"monitors"`
@@ -61,6 +62,20 @@ type NodeReport struct {
 	Generation Generation `json:"stamp"`
 	// VIP is also read by other nodes, to verify that the address is free before acquiring it.
 	VIP VIP `json:"virtual_address,omitzero"`
+}
+
+// AddUnregisteredPeers adds to n.KnownPeers the in-sync replicas and members of config that it lacks, with their UUIDs
+// as names. config is the configuration of one of the node's replicas, and n.KnownPeers must not be nil.
+//
+// The registry's node list omits a data directory that was replaced while in sync, and a stale registry's omits those
+// that joined later. Either may have the only copy of a write.
+func (n *NodeReport) AddUnregisteredPeers(config MapConfig) {
+	known := slices.AppendSeq([]UUID{n.UUID}, maps.Values(n.KnownPeers))
+	for _, u := range slices.Concat(config.InSync, config.Members) {
+		if !slices.Contains(known, u) {
+			n.KnownPeers[string(u)] = u
+		}
+	}
 }
 
 // Map returns the report for map id. If the node has no such replica, only the Map field is set. It uses binary search,

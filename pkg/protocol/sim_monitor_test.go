@@ -1,6 +1,7 @@
 package protocol_test
 
 import (
+	"maps"
 	"math/rand/v2"
 	"reflect"
 	"strconv"
@@ -295,10 +296,13 @@ func (p *process) report() protocol.NodeReport {
 		Cluster: p.dir.cluster, Name: p.n.name, UUID: p.self.UUID, Incarnation: p.self.Incarnation, Address: p.n.address,
 		Priority: protocol.DefaultPriority, State: p.core.State(), Stopping: p.stopping,
 		Maps:       []protocol.MapReport{{Epoch: p.core.AcceptedEpoch(), Version: p.core.MapConfig().Version, Position: p.core.Last(), Commit: p.core.Committed(), Serving: p.core.Serving(), Unverified: p.core.Unverified()}},
-		KnownPeers: p.knownPeers, Generation: p.dir.generation,
+		KnownPeers: maps.Clone(p.knownPeers), Generation: p.dir.generation,
 
 		VIP:   p.sim.vips[p.n.name],
 		Build: protocol.BuildInfo{FeatureLevel: p.level}, Level: p.dir.level,
+	}
+	if r.KnownPeers != nil {
+		r.AddUnregisteredPeers(p.core.MapConfig())
 	}
 	p.addDegradation(&r)
 	return r

@@ -43,6 +43,13 @@ func (m *monitorProcess) checkDisplaced(c *registry.Register) {
 	}
 }
 
+// In this run an operator admits the replacement of the only in-sync node into a stale registry, and then requests a
+// rebuild without force.
+func TestSimulation_RebuildAfterReplacementInStaleRegistry(t *testing.T) {
+	sim := simulate(1798440308788901357, false, []int{7})
+	require.Empty(t, sim.check.violation)
+}
+
 // An empty node starts under the name of the only in-sync node while that node is unavailable. The original must keep
 // its name and resume serving while the other one is still running.
 func TestSimulation_ReplacementNodeCannotDisplaceLastReplica(t *testing.T) {

@@ -2,6 +2,7 @@ package integration
 
 import (
 	"fmt"
+	"net/http"
 	"os"
 	"strings"
 	"testing"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -87,6 +89,94 @@ func TestStaleRegistry_StaysFlaggedAcrossRestarts(t *testing.T) {
 				c.waitInSync(c.nodeNames()...)
 				c.eventually("a failover is possible", func() bool { return c.mapStatus().Failover.Possible })
 				c.verify()
+			})
+		})
+	}
+}
+
+// loseSoleReplica makes the primary acknowledge a write alone and then crashes it. The other nodes keep running. It
+// returns the primary's name and data directory UUID.
+func (c *cluster) loseSoleReplica() (name, uuid string) {
+	name = c.mapStatus().Primary
+	uuid = string(c.nodeStatus(name).UUID)
+	for _, other := range c.nodeNames() {
+		if other != name {
+			c.net.Cut(name, other)
+			c.net.Cut(other, name)
+		}
+	}
+	c.waitInSync(name)
+	require.Empty(c.t, c.http.put(monitorAddress, "lost", "1").code())
+	c.crash(name)
+	c.net.HealAll()
+	c.setLANLatency()
+	return name, uuid
+}
+
+// admitWiped restarts a node with an empty disk, and admits it in place of its old data directory.
+func (c *cluster) admitWiped(name string) {
+	c.wipe(name)
+	c.start(name)
+	c.eventually("the replacement is admitted", func() bool {
+		return c.admin(http.MethodPost, "/v1/nodes/"+name+"/moved?primary_is_stopped=true", "").code() == ""
+	})
+}
+
+// overtakeLostRegistry adds events to a stale registry until the nodes prefer its node list to the one they have.
+func (c *cluster) overtakeLostRegistry() {
+	for range 20 {
+		c.pauseFailover(true)
+		c.pauseFailover(false)
+	}
+	time.Sleep(2 * time.Second)
+}
+
+// The only data directory with an acknowledged write disappears from the survivors' node lists. A rebuild must still
+// count it as missing.
+func TestRebuild_RequiresForceIfSoleReplicaIsUnregistered(t *testing.T) {
+	t.Parallel()
+	for name, lose := range map[string]func(c *cluster) (uuid string){
+		"replaced before the registry is lost": func(c *cluster) string {
+			name, uuid := c.loseSoleReplica()
+			c.admitWiped(name)
+			time.Sleep(time.Second)
+			c.loseRegistry()
+			return uuid
+		},
+		"replaced in a stale registry": func(c *cluster) string {
+			c.copyRegistry()
+			c.switchover() // The standby's configuration stays newer than the stale registry's.
+			c.waitInSync(c.nodeNames()...)
+			_, standby := c.roles()
+			name, uuid := c.loseSoleReplica()
+			c.net.Cut(monitorName, standby)
+			c.net.Cut(standby, monitorName)
+			c.restartMonitors(c.restoreMonitor)
+			c.admitWiped(name)
+			c.net.HealAll()
+			c.overtakeLostRegistry()
+			return uuid
+		},
+		"joined after the stale registry was copied": func(c *cluster) string {
+			c.copyRegistry()
+			c.mustAdmin(http.MethodPatch, "/v1/config", `{"want_copies":3}`)
+			c.nodes["late"] = newNode(c.newDisk())
+			c.start("late")
+			c.waitInSync(c.nodeNames()...)
+			c.mustAdmin(http.MethodPost, "/v1/switchover", `{"to":"late"}`)
+			c.waitInSync(c.nodeNames()...)
+			_, uuid := c.loseSoleReplica()
+			c.restartMonitors(c.restoreMonitor)
+			c.overtakeLostRegistry()
+			return uuid
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+				c.setLANLatency()
+				c.waitInSync(c.nodeNames()...)
+				c.requireRebuildRejected("", problem.WouldLoseData, "data directory "+lose(c))
+				c.mustRebuild("", true)
 			})
 		})
 	}

@@ -175,6 +175,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 	}
 	for name, n := range reg.Nodes {
 		hb.PeerStatus[name], hb.LastContactMS[name], hb.KnownPeers[name] = wire.PeerDown, math.MaxInt64, n.UUID
+		hb.KnownPeers[string(n.UUID)] = n.UUID // as an unregistered peer
 		if len(hb.UnreachablePeers) < 3 {
 			hb.UnreachablePeers = append(hb.UnreachablePeers, name)
 		}

@@ -10,8 +10,8 @@
 //     epoch, then sequence number) also has every acknowledged write.
 //  3. Such a replica is guaranteed to be running if every node known to any running node is running, because only a
 //     primary adds replicas to the set, and it knows them.
-//  4. Nodes are known by name. A data directory that reported earlier and has disappeared counts as missing, even if
-//     another directory now uses its name.
+//  4. A data directory that reported earlier, or that a replica's configuration lists, counts as missing if it is not
+//     running, even if another directory now uses its name.
 //  5. A restarted node does not know the other nodes, which breaks step 3. This is harmless if its journal is empty,
 //     because then it was not in sync. The next primary, however, must always know the other nodes.
 //  6. No other node may keep acknowledging writes, so a primary that is still serving must also be the next primary.
@@ -348,7 +348,11 @@ func (p *planner) missingNodes() map[string]string {
 				continue
 			}
 			delete(present, name) // If a node of this name is running, it has another directory.
-			missing[name] = cmp.Or(missing[name], fmt.Sprintf("%s is known to %s but has sent no heartbeat", name, n.Name))
+			subject := name
+			if name == string(u) {
+				subject = "data directory " + name
+			}
+			missing[name] = cmp.Or(missing[name], fmt.Sprintf("%s is known to %s but has sent no heartbeat", subject, n.Name))
 		}
 	}
 	if p.cluster == p.reg.Cluster {
@@ -384,16 +388,17 @@ func (p *planner) checkNotAhead(n NodeEvidence) error {
 	return nil
 }
 
-// hasOnlyStalePeers reports whether n is a next primary that may know the other nodes only from this stale
-// registry, although more may have joined since. A primary that is serving, or has a newer configuration, learned of
-// them from the newer registry.
+// hasOnlyStalePeers extends step 5 to a node that may have restarted and then learned of the other nodes from this
+// stale registry, although more may have joined since. A newer configuration rules that out. It is harmless if the next
+// primary is serving, because that node knows every replica that was added in its epoch.
 func (p *planner) hasOnlyStalePeers(n NodeEvidence) bool {
 	if p.cluster != p.reg.Cluster || (p.reg.Generations.Contains(n.Generation) && p.reg.Generations.StaleMarker() == "") {
 		return false
 	}
 	for id, next := range p.primaries {
 		replica := n.Map(id)
-		if next.UUID == n.UUID && replica.Version > 0 && replica.Version <= p.reg.Maps[id].Version && !replica.Serving {
+		matters := next.UUID == n.UUID || replica.Position.Seq > 0
+		if matters && replica.Version > 0 && replica.Version <= p.reg.Maps[id].Version && !next.Map(id).Serving {
 			return true
 		}
 	}

@@ -14,8 +14,8 @@ import (
 func survivors() []NodeEvidence {
 	node := func(name, other string, seq protocol.Seq) NodeEvidence {
 		return NodeEvidence{Running: true, NodeReport: protocol.NodeReport{
-			Cluster: "lost", Name: name, UUID: protocol.UUID(name), Address: name + ":1",
-			KnownPeers: map[string]protocol.UUID{other: protocol.UUID(other)},
+			Cluster: "lost", Name: name, UUID: protocol.UUID(name + "1"), Address: name + ":1",
+			KnownPeers: map[string]protocol.UUID{other: protocol.UUID(other + "1")},
 			Maps:       []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: seq}}},
 		}}
 	}
@@ -32,8 +32,8 @@ func TestRebuild_PromotesLongestJournalAboveKnownEpochs(t *testing.T) {
 	require.Equal(t, "lost", command.Cluster)
 	require.Empty(t, command.Loss)
 	require.Equal(t, []registry.RebuildMap{{
-		Name: protocol.DefaultMapName, Primary: protocol.ReplicaIncarnation{UUID: "b"},
-		Epoch: 4 + EpochBump, Version: 13 + EpochBump, Members: []protocol.UUID{"b", "a"},
+		Name: protocol.DefaultMapName, Primary: protocol.ReplicaIncarnation{UUID: "b1"},
+		Epoch: 4 + EpochBump, Version: 13 + EpochBump, Members: []protocol.UUID{"b1", "a1"},
 	}}, command.Maps)
 }
 
@@ -56,9 +56,40 @@ func TestRebuild_RequiresForceIfWritesMayBeLost(t *testing.T) {
 	}
 }
 
+func TestRebuild_RequiresForceIfUnregisteredReplicaIsMissing(t *testing.T) {
+	for name, config := range map[string]protocol.MapConfig{
+		"in sync": {InSync: []protocol.UUID{"old"}, Members: []protocol.UUID{"a1", "b1"}},
+		"member":  {InSync: []protocol.UUID{"a1"}, Members: []protocol.UUID{"a1", "b1", "old"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			evidence := survivors()
+			evidence[0].AddUnregisteredPeers(config)
+			require.Equal(t, map[string]protocol.UUID{"b": "b1", "old": "old"}, evidence[0].KnownPeers)
+			command, err := Plan(emptyRegistry(), evidence, Request{Reason: "disks lost", Force: true})
+			require.NoError(t, err)
+			require.Equal(t, "data directory old is known to a but has sent no heartbeat", command.Loss)
+		})
+	}
+}
+
+// a has restarted and has its configuration from the stale registry. As a former primary, it may have added a replica
+// that b has never heard of.
+func TestRebuild_RequiresForceIfAnyReplicaHasOnlyStalePeers(t *testing.T) {
+	stale := emptyRegistry()
+	stale.Cluster, stale.Maps = "lost", map[protocol.MapID]protocol.MapConfig{protocol.DefaultMap: {Epoch: 3, Version: 10}}
+	evidence := survivors()
+	evidence[0].Maps[0].Version, evidence[0].Generation = 10, protocol.Generation{ID: "newer", Count: 9}
+	_, err := Plan(stale, evidence, Request{Reason: "old image"})
+	require.ErrorContains(t, err, "a may know the other nodes only from this stale registry")
+
+	evidence[1].Maps[0].Serving = true
+	_, err = Plan(stale, evidence, Request{Reason: "old image"})
+	require.NoError(t, err, "a serving primary knows every replica of its epoch")
+}
+
 func TestRebuild_RejectsClonedDataDirectoryDespiteForce(t *testing.T) {
 	evidence := survivors()
-	evidence[1].UUID = "a"
+	evidence[1].UUID = "a1"
 	_, err := Plan(emptyRegistry(), evidence, Request{Reason: "disks lost", Force: true})
 	require.Equal(t, problem.DuplicateNode, problem.CodeOf(err))
 }
