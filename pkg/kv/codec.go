@@ -709,6 +709,9 @@ func (d *Decoder) outcome(depth int) (o Outcome) {
 		}
 		if bits&bitLease != 0 {
 			r.Lease = d.lease()
+			if r.Lease.ID == 0 {
+				d.fail("lease without an ID")
+			}
 		}
 		return r
 	})

@@ -234,6 +234,7 @@ func FuzzDecoder(f *testing.F) {
 			f.Add(c.append(nil, c.generate(gen{rand.New(rand.NewPCG(seed, 1))})))
 		}
 	}
+	f.Add([]byte("0\x01$0\x00\x0000\x00")) // an outcome with lease 0
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for name, c := range codecs {
 			d := NewDecoder(string(b))

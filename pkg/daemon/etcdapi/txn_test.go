@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -200,6 +201,7 @@ func TestTxn_Validation(t *testing.T) {
 func FuzzTransaction(f *testing.F) {
 	for _, r := range []*pb.TxnRequest{
 		{Success: []*pb.RequestOp{opPut("a", "1"), opDelete("b", "c"), opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 1})}},
+		{Success: []*pb.RequestOp{opGet(&pb.RangeRequest{Key: []byte("a")})}},
 		{Compare: []*pb.Compare{{Key: []byte("a")}}, Failure: []*pb.RequestOp{opTxn(&pb.TxnRequest{Success: []*pb.RequestOp{opPut("a", "1")}})}},
 	} {
 		b, err := proto.Marshal(r)
@@ -220,7 +222,11 @@ func FuzzTransaction(f *testing.F) {
 			return
 		}
 		for _, o := range []kv.Outcome{{Succeeded: true}, {}} {
-			require.NotNil(t, (&txnResponder{read: func(*pb.RangeRequest) *pb.RangeResponse { return nil }}).txn(r, &o))
+			responder := txnResponder{
+				read: func(*pb.RangeRequest) *pb.RangeResponse { return nil },
+				sort: func(*pb.RangeRequest, []*mvccpb.KeyValue) {},
+			}
+			require.NotNil(t, responder.txn(r, &o))
 		}
 	})
 }
