@@ -166,6 +166,6 @@ func TestRedact_RemovesDestructiveAdvice(t *testing.T) {
 
 func TestCheck_PauseHidesNoOtherReason(t *testing.T) {
 	c := healthy()
-	c.Settings.Paused, c.Maps[0].Failover = true, wire.FailoverStatus{Reason: "the registry is an old copy"}
-	require.Contains(t, Check(c, now).WithCode(FailoverUnavailable)[0].Message, "the registry is an old copy")
+	c.Settings.Paused, c.Maps[0].Failover = true, wire.FailoverStatus{Reason: "the registry is stale"}
+	require.Contains(t, Check(c, now).WithCode(FailoverUnavailable)[0].Message, "the registry is stale")
 }

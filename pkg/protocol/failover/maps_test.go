@@ -271,7 +271,7 @@ func TestRebuild_RecoversMapUnknownToRegistry(t *testing.T) {
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
 	require.ErrorContains(t, err, "has map orders (77), which is missing from the registry")
 	f.createMap("other")
-	c := f.mustRebuild(RebuildRequest{Reason: "old copy"})
+	c := f.mustRebuild(RebuildRequest{Reason: "stale registry"})
 	require.Empty(t, c.Loss)
 	require.Equal(t, "orders", f.reg.Maps[77].Name)
 
@@ -283,7 +283,7 @@ func TestRebuild_RecoversMapUnknownToRegistry(t *testing.T) {
 		lost(n)
 	}
 	f.advance(time.Second)
-	f.mustRebuild(RebuildRequest{Reason: "old copy"})
+	f.mustRebuild(RebuildRequest{Reason: "stale registry"})
 	require.Equal(t, "orders", f.reg.Maps[77].Name, "the one with the higher epoch")
 	require.Equal(t, fmt.Sprint("orders-", recreated), f.reg.Maps[recreated].Name)
 }
