@@ -107,6 +107,9 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 		return false
 	}
 	n.registry.Store(a)
+	if previous == nil || registry.Generations(a.Generations).Contains(*n.generation.Load()) {
+		n.registry.lastCurrent.Store(a)
+	}
 	n.recordPromotion()
 	defer n.routeChanged.Broadcast()
 	n.monitors.setListed(a.Monitors, time.Duration(a.Settings.HeartbeatInterval))
@@ -186,7 +189,10 @@ func (n *node) pushToMembersOnce(ctx context.Context) {
 // the first one arrives. Stored assignments are immutable, so it is safe for concurrent use.
 type registryCache struct {
 	atomic.Pointer[wire.Assignment]
-	self wire.NodeInfo // this node, which may not be registered yet
+	// lastCurrent is the latest assignment from a registry that recognized this node's generation, or else the first
+	// one. A registry rebuild relies on its node list, because a stale registry's omits the nodes that joined later.
+	lastCurrent atomic.Pointer[wire.Assignment]
+	self        wire.NodeInfo // this node, which may not be registered yet
 }
 
 // config returns a map's configuration, or the zero value if the map is unknown.

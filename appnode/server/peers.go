@@ -336,16 +336,18 @@ func (p *peerWatcher) incarnationAt(ctx context.Context, address string) (protoc
 
 // addTo adds the known peers and their reachability to hb.
 func (p *peerWatcher) addTo(hb *wire.Heartbeat, replicas []*replica.Replica) {
-	if nodes := p.registry.nodes(); nodes != nil {
-		hb.KnownPeers = make(map[string]protocol.UUID, len(nodes))
-		for _, info := range nodes {
+	if a := p.registry.lastCurrent.Load(); a != nil {
+		hb.KnownPeers = make(map[string]protocol.UUID, len(a.Nodes))
+		for _, info := range a.Nodes {
 			if info.UUID != hb.UUID {
 				hb.KnownPeers[info.Name] = info.UUID
 			}
 		}
+		var holders []protocol.UUID
 		for _, r := range replicas {
-			hb.AddUnregisteredPeers(r.MapConfig())
+			holders = r.MapConfig().AppendHolders(holders)
 		}
+		hb.AddUnregisteredPeers(holders)
 	}
 	hb.UnreachablePeers = p.unreachableNames()
 	for _, s := range p.snapshot(replicas) {

@@ -72,6 +72,18 @@ func (c MapConfig) IsPassive(u UUID) bool { return c.IsAsync(u) && !c.IsInSync(u
 // WantsReplica reports whether u should hold a replica of the map.
 func (c MapConfig) WantsReplica(u UUID) bool { return c.IsMember(u) || c.IsInSync(u) || c.IsAsync(u) }
 
+// AppendHolders appends the replicas that are in sync or may be added to the set, unless holders already contains them.
+func (c MapConfig) AppendHolders(holders []UUID) []UUID {
+	for _, group := range [][]UUID{c.InSync, c.Members} {
+		for _, u := range group {
+			if !slices.Contains(holders, u) {
+				holders = append(holders, u)
+			}
+		}
+	}
+	return holders
+}
+
 // CanAdd reports whether u may be added to the in-sync set.
 func (c MapConfig) CanAdd(u UUID) bool {
 	return c.IsMember(u) && !c.IsLeaving(u) && !c.IsInMaintenance(u)

@@ -46,8 +46,9 @@ type NodeReport struct {
 	UnreachablePeers []string `json:"closed,omitempty"`
 	// LastContactMS holds the time since last contact with each node that this node has heard from.
 	LastContactMS map[string]int64 `json:"seen_ms,omitempty"`
-	// KnownPeers maps the other nodes' names to their data directory UUIDs, as last received from the registry; see also
-	// [NodeReport.AddUnregisteredPeers]. A registry rebuild uses it to discover which directories may have writes.
+	// KnownPeers maps the other nodes' names to their data directory UUIDs, as last received from the registry. A
+	// registry that does not recognize Generation cannot replace the list. A registry rebuild uses it to discover which
+	// directories may have writes; see also [NodeReport.AddUnregisteredPeers].
 	KnownPeers map[string]UUID `json:"knows,omitempty"`
 	// Monitors is the number of monitors listed in the node's --monitors flag.
 	Monitors int `json:"monitors"`
@@ -64,14 +65,12 @@ type NodeReport struct {
 	VIP VIP `json:"virtual_address,omitzero"`
 }
 
-// AddUnregisteredPeers adds to n.KnownPeers the in-sync replicas and members of config that it lacks, with their UUIDs
-// as names. config is the configuration of one of the node's replicas, and n.KnownPeers must not be nil.
-//
-// The registry's node list omits a data directory that was replaced while in sync, and a stale registry's omits those
-// that joined later. Either may have the only copy of a write.
-func (n *NodeReport) AddUnregisteredPeers(config MapConfig) {
+// AddUnregisteredPeers adds the data directories that n.KnownPeers lacks, with their UUIDs as names. n.KnownPeers must
+// not be nil. holders comes from [MapConfig.AppendHolders] for the node's replicas. The registry's node list omits a
+// directory that was replaced while in sync, although it may have the only copy of a write.
+func (n *NodeReport) AddUnregisteredPeers(holders []UUID) {
 	known := slices.AppendSeq([]UUID{n.UUID}, maps.Values(n.KnownPeers))
-	for _, u := range slices.Concat(config.InSync, config.Members) {
+	for _, u := range holders {
 		if !slices.Contains(known, u) {
 			n.KnownPeers[string(u)] = u
 		}

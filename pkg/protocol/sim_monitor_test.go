@@ -302,7 +302,7 @@ func (p *process) report() protocol.NodeReport {
 		Build: protocol.BuildInfo{FeatureLevel: p.level}, Level: p.dir.level,
 	}
 	if r.KnownPeers != nil {
-		r.AddUnregisteredPeers(p.core.MapConfig())
+		r.AddUnregisteredPeers(p.core.MapConfig().AppendHolders(nil))
 	}
 	p.addDegradation(&r)
 	return r
@@ -340,14 +340,16 @@ func (p *process) applyRegistry(reg registry.Registry, cfg protocol.MapConfig) {
 	if p.dir.cluster != reg.Cluster {
 		p.dir.generation = protocol.Generation{}
 	}
-	p.dir.generation = reg.Generations.GenerationToStore(p.dir.generation)
-	p.dir.level = max(p.dir.level, reg.FeatureLevel)
-	p.dir.cluster, p.knownPeers = reg.Cluster, map[string]protocol.UUID{}
-	for name, e := range reg.Nodes {
-		if e.UUID != p.self.UUID {
-			p.knownPeers[name] = e.UUID
+	if p.knownPeers == nil || reg.Generations.Contains(p.dir.generation) {
+		p.knownPeers = map[string]protocol.UUID{}
+		for name, e := range reg.Nodes {
+			if e.UUID != p.self.UUID {
+				p.knownPeers[name] = e.UUID
+			}
 		}
 	}
+	p.dir.generation = reg.Generations.GenerationToStore(p.dir.generation)
+	p.dir.cluster, p.dir.level = reg.Cluster, max(p.dir.level, reg.FeatureLevel)
 	p.core.SetRegistered(registeredAddresses(reg))
 	p.applyConfig(cfg)
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -101,13 +102,10 @@ func (c *cluster) loseSoleReplica() (name, uuid string) {
 	uuid = string(c.nodeStatus(name).UUID)
 	for _, other := range c.nodeNames() {
 		if other != name {
-			c.net.Cut(name, other)
-			c.net.Cut(other, name)
+			c.net.CutBoth(name, other)
 		}
 	}
-	c.waitInSync(name)
-	require.Empty(c.t, c.http.put(monitorAddress, "lost", "1").code())
-	c.crash(name)
+	c.writeAloneAndCrash(name)
 	c.net.HealAll()
 	c.setLANLatency()
 	return name, uuid
@@ -122,7 +120,7 @@ func (c *cluster) admitWiped(name string) {
 	})
 }
 
-// overtakeLostRegistry adds events to a stale registry until the nodes prefer its node list to the one they have.
+// overtakeLostRegistry adds events to a stale registry until the nodes prefer its assignments to the ones they have.
 func (c *cluster) overtakeLostRegistry() {
 	for range 20 {
 		c.pauseFailover(true)
@@ -131,53 +129,173 @@ func (c *cluster) overtakeLostRegistry() {
 	time.Sleep(2 * time.Second)
 }
 
-// The only data directory with an acknowledged write disappears from the survivors' node lists. A rebuild must still
-// count it as missing.
+// healDiscardingHeldData heals all partitions without delivering what was sent during them.
+func (c *cluster) healDiscardingHeldData() {
+	hosts := append(c.nodeNames(), monitorName)
+	for i, a := range hosts {
+		for _, b := range hosts[:i] {
+			c.net.DropConnState(a, b)
+		}
+	}
+	c.net.HealAll()
+	time.Sleep(5 * time.Second)
+}
+
+// lateNode joins after the registry was copied.
+const lateNode = "late"
+
+// startLateNode starts a third node and makes room for it in every map.
+func (c *cluster) startLateNode() {
+	c.mustAdmin(http.MethodPatch, "/v1/config", `{"want_copies":3}`)
+	c.nodes[lateNode] = newNode(c.newDisk())
+	c.start(lateNode)
+}
+
+// writeAloneAndCrash waits until name is the only in-sync node, writes through it, and crashes it.
+func (c *cluster) writeAloneAndCrash(name string) {
+	c.waitInSync(name)
+	require.Empty(c.t, c.http.put(address(name), "lost", "1").code())
+	c.crash(name)
+}
+
+// The only data directory with an acknowledged write is not running, and the registry no longer lists it, or never
+// did. Each scenario returns the expected reason for the rejection.
 func TestRebuild_RequiresForceIfSoleReplicaIsUnregistered(t *testing.T) {
 	t.Parallel()
-	for name, lose := range map[string]func(c *cluster) (uuid string){
+	for name, lose := range map[string]func(c *cluster) (reason string){
 		"replaced before the registry is lost": func(c *cluster) string {
 			name, uuid := c.loseSoleReplica()
 			c.admitWiped(name)
 			time.Sleep(time.Second)
 			c.loseRegistry()
-			return uuid
+			return "data directory " + uuid
 		},
 		"replaced in a stale registry": func(c *cluster) string {
 			c.copyRegistry()
 			c.switchover() // The standby's configuration stays newer than the stale registry's.
 			c.waitInSync(c.nodeNames()...)
 			_, standby := c.roles()
-			name, uuid := c.loseSoleReplica()
-			c.net.Cut(monitorName, standby)
-			c.net.Cut(standby, monitorName)
+			name, _ := c.loseSoleReplica()
+			c.net.CutBoth(monitorName, standby)
 			c.restartMonitors(c.restoreMonitor)
 			c.admitWiped(name)
 			c.net.HealAll()
 			c.overtakeLostRegistry()
-			return uuid
+			return name + " is known to " + standby
 		},
-		"joined after the stale registry was copied": func(c *cluster) string {
+		"joined after the copy": func(c *cluster) string {
 			c.copyRegistry()
-			c.mustAdmin(http.MethodPatch, "/v1/config", `{"want_copies":3}`)
-			c.nodes["late"] = newNode(c.newDisk())
-			c.start("late")
+			c.startLateNode()
 			c.waitInSync(c.nodeNames()...)
 			c.mustAdmin(http.MethodPost, "/v1/switchover", `{"to":"late"}`)
 			c.waitInSync(c.nodeNames()...)
-			_, uuid := c.loseSoleReplica()
+			c.loseSoleReplica()
 			c.restartMonitors(c.restoreMonitor)
 			c.overtakeLostRegistry()
-			return uuid
+			return "late is known to"
+		},
+		"the stale configuration overtakes a deposed primary's": func(c *cluster) string {
+			a, b := c.roles()
+			c.copyRegistry()
+			c.startLateNode()
+			c.waitInSync(c.nodeNames()...)
+			time.Sleep(time.Second)
+			for _, name := range []string{a, b} {
+				c.net.CutBoth(name, monitorName)
+				c.net.CutBoth(name, lateNode)
+			}
+			c.writeAloneAndCrash(lateNode)
+			c.restartMonitors(c.restoreMonitor)
+			c.healDiscardingHeldData()
+			c.overtakeLostRegistry()
+			for i := range 6 { // Each request raises the version.
+				c.admin(http.MethodPut, "/v1/nodes/"+b+"/maintenance?force=true", fmt.Sprintf(`{"on":%t}`, i%2 == 0))
+			}
+			time.Sleep(2 * time.Second)
+			return "late is known to"
+		},
+		"the only node that knew it restarts with another map's configuration": func(c *cluster) string {
+			c.createMap("orders")
+			c.waitMaps("all replicas", fullyReplicated)
+			a, b := c.roles()
+			require.Equal(c.t, b, c.allMaps()["orders"].Primary)
+			c.net.CutBoth(a, b)
+			c.waitInSync(a)
+			c.eventually("b serves alone", func() bool { return slices.Equal(c.allMaps()["orders"].InSync, []string{b}) })
+			time.Sleep(time.Second)
+			c.net.CutBoth(b, monitorName)
+			c.net.CutBoth(b, lateNode)
+			c.startLateNode()
+			c.waitInSync(a, lateNode)
+			c.mustAdmin(http.MethodPost, "/v1/switchover", `{"to":"late"}`)
+			c.waitInSync(a, lateNode)
+			c.crash(a)
+			c.writeAloneAndCrash(lateNode)
+			c.loseRegistry()
+			c.healDiscardingHeldData()
+			c.start(a)
+			time.Sleep(2 * time.Second)
+			return a + " has restarted"
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				c.setLANLatency()
 				c.waitInSync(c.nodeNames()...)
-				c.requireRebuildRejected("", problem.WouldLoseData, "data directory "+lose(c))
-				c.mustRebuild("", true)
+				c.requireRebuildRejected("", problem.WouldLoseData, lose(c))
 			})
 		})
 	}
+}
+
+// No surviving replica's configuration lists the node that holds the map.
+func TestRebuild_RequiresForceIfOnlyLateNodeHoldsMap(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 1, replicas: 1}, func(t *testing.T, c *cluster) {
+		c.copyRegistry()
+		c.nodes[lateNode] = newNode(c.newDisk())
+		c.start(lateNode)
+		time.Sleep(2 * time.Second)
+		c.createMap("orders")
+		c.eventually("the new node serves", func() bool { m := c.allMaps()["orders"]; return m.Serving && m.Primary == lateNode })
+		c.crash(lateNode)
+		c.restartMonitors(c.restoreMonitor)
+		c.overtakeLostRegistry()
+		c.requireRebuildRejected("", problem.WouldLoseData, "late is known to")
+	})
+}
+
+// The stale registry lists the standby's former data directory, which has no writes that the primary lacks.
+func TestRebuild_NeedsNoForceIfStandbyWasReplacedAfterCopy(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.copyRegistry()
+		_, standby := c.roles()
+		c.crash(standby)
+		c.wipe(standby)
+		c.start(standby)
+		time.Sleep(5 * time.Second)
+		c.waitInSync(c.nodeNames()...)
+		c.restartMonitors(c.restoreMonitor)
+		c.overtakeLostRegistry()
+		c.mustRebuild("", false)
+		c.waitInSync(c.nodeNames()...)
+	})
+}
+
+// The standby restarts and hears only from a stale registry, which the operator then discards.
+func TestRebuild_RequiresForceAfterStaleRegistryIsDiscarded(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.copyRegistry()
+		primary, standby := c.roles()
+		c.crash(standby)
+		c.writeAloneAndCrash(primary)
+		c.restartMonitors(c.restoreMonitor)
+		c.start(standby)
+		c.awaitStaleRegistry()
+		time.Sleep(2 * time.Second)
+		c.loseRegistry()
+		c.requireRebuildRejected("", problem.WouldLoseData, primary+" is known to "+standby)
+	})
 }

@@ -311,8 +311,7 @@ func (p *planner) findRisks() {
 		if err := p.checkNotAhead(n); err != nil { // Steps 2 and 6.
 			p.risks = append(p.risks, err.Error())
 		}
-		// Step 5. A node that has received no configuration in this incarnation reports version 0.
-		if !n.IsUnusable() && n.Version() == 0 && (p.isNextPrimary(n.UUID) || !n.IsEmpty()) {
+		if p.lacksConfig(n) { // Step 5.
 			p.risks = append(p.risks, n.Name+" has restarted and does not know the other nodes of the cluster")
 		}
 		if p.hasOnlyStalePeers(n) {
@@ -386,6 +385,19 @@ func (p *planner) checkNotAhead(n NodeEvidence) error {
 		}
 	}
 	return nil
+}
+
+// lacksConfig reports whether n has restarted and still lacks a configuration that the argument relies on. A replica
+// that has received none in this incarnation reports version 0.
+func (p *planner) lacksConfig(n NodeEvidence) bool {
+	if !n.IsUnusable() && n.Version() == 0 && (p.isNextPrimary(n.UUID) || !n.IsEmpty()) {
+		return true
+	}
+	// A partitioned peer may have pushed an old assignment, in which only some maps' configurations were acceptable.
+	return slices.ContainsFunc(n.Maps, func(r protocol.MapReport) bool {
+		next, ok := p.primaries[r.Map]
+		return ok && r.Version == 0 && r.Position.Seq > 0 && !next.Map(r.Map).Serving
+	})
 }
 
 // hasOnlyStalePeers extends step 5 to a node that may have restarted and then learned of the other nodes from this

@@ -43,6 +43,10 @@ func TestRebuild_RequiresForceIfWritesMayBeLost(t *testing.T) {
 		"b is known to a but has sent no heartbeat": func(e []NodeEvidence) []NodeEvidence { return e[:1] },
 		"b is the serving primary":                  func(e []NodeEvidence) []NodeEvidence { e[1].Maps[0].Serving = true; return e },
 		"a has restarted":                           func(e []NodeEvidence) []NodeEvidence { e[0].Maps[0].Version = 0; return e },
+		"a has restarted and": func(e []NodeEvidence) []NodeEvidence { // only one of its maps lacks a configuration
+			e[0].Maps = append(e[0].Maps, protocol.MapReport{Map: 1, Epoch: 2, Position: protocol.Position{Epoch: 2, Seq: 5}})
+			return e
+		},
 	} {
 		t.Run(risk, func(t *testing.T) {
 			req, evidence := Request{Node: "a", Reason: "disks lost"}, change(survivors())
@@ -63,7 +67,7 @@ func TestRebuild_RequiresForceIfUnregisteredReplicaIsMissing(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			evidence := survivors()
-			evidence[0].AddUnregisteredPeers(config)
+			evidence[0].AddUnregisteredPeers(config.AppendHolders(nil))
 			require.Equal(t, map[string]protocol.UUID{"b": "b1", "old": "old"}, evidence[0].KnownPeers)
 			command, err := Plan(emptyRegistry(), evidence, Request{Reason: "disks lost", Force: true})
 			require.NoError(t, err)
