@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net/http"
 	"slices"
 	"sort"
@@ -107,7 +108,7 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 		return false
 	}
 	n.registry.Store(a)
-	if previous == nil || registry.Generations(a.Generations).Contains(*n.generation.Load()) {
+	if registry.Generations(a.Generations).Contains(*n.generation.Load()) {
 		n.registry.lastCurrent.Store(a)
 	}
 	n.recordPromotion()
@@ -189,8 +190,7 @@ func (n *node) pushToMembersOnce(ctx context.Context) {
 // the first one arrives. Stored assignments are immutable, so it is safe for concurrent use.
 type registryCache struct {
 	atomic.Pointer[wire.Assignment]
-	// lastCurrent is the latest assignment from a registry that recognized this node's generation, or else the first
-	// one. A registry rebuild relies on its node list, because a stale registry's omits the nodes that joined later.
+	// lastCurrent is the latest assignment from a registry that recognized this node's generation, if any.
 	lastCurrent atomic.Pointer[wire.Assignment]
 	self        wire.NodeInfo // this node, which may not be registered yet
 }
@@ -224,6 +224,24 @@ func (c *registryCache) nodes() []wire.NodeInfo {
 		return a.Nodes
 	}
 	return nil
+}
+
+// knownPeers returns the other nodes' UUIDs by name, or nil before the first assignment. A registry rebuild relies on
+// it, so a stale registry, which is unaware of later joins and replacements, can only add names.
+func (c *registryCache) knownPeers() map[string]protocol.UUID {
+	nodes := c.nodes()
+	if nodes == nil {
+		return nil
+	}
+	if a := c.lastCurrent.Load(); a != nil {
+		nodes = slices.Concat(nodes, a.Nodes)
+	}
+	peers := map[string]protocol.UUID{}
+	for _, info := range nodes {
+		peers[info.Name] = info.UUID
+	}
+	maps.DeleteFunc(peers, func(_ string, u protocol.UUID) bool { return u == c.self.UUID })
+	return peers
 }
 
 // nodesWithSelf returns all nodes, including this one at its current address, even if the registry omits it or lists an

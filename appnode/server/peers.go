@@ -336,13 +336,8 @@ func (p *peerWatcher) incarnationAt(ctx context.Context, address string) (protoc
 
 // addTo adds the known peers and their reachability to hb.
 func (p *peerWatcher) addTo(hb *wire.Heartbeat, replicas []*replica.Replica) {
-	if a := p.registry.lastCurrent.Load(); a != nil {
-		hb.KnownPeers = make(map[string]protocol.UUID, len(a.Nodes))
-		for _, info := range a.Nodes {
-			if info.UUID != hb.UUID {
-				hb.KnownPeers[info.Name] = info.UUID
-			}
-		}
+	hb.KnownPeers = p.registry.knownPeers()
+	if hb.KnownPeers != nil {
 		var holders []protocol.UUID
 		for _, r := range replicas {
 			holders = r.MapConfig().AppendHolders(holders)

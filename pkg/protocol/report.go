@@ -47,7 +47,7 @@ type NodeReport struct {
 	// LastContactMS holds the time since last contact with each node that this node has heard from.
 	LastContactMS map[string]int64 `json:"seen_ms,omitempty"`
 	// KnownPeers maps the other nodes' names to their data directory UUIDs, as last received from the registry. A
-	// registry that does not recognize Generation cannot replace the list. A registry rebuild uses it to discover which
+	// registry that does not recognize Generation can only add names. A registry rebuild uses it to discover which
 	// directories may have writes; see also [NodeReport.AddUnregisteredPeers].
 	KnownPeers map[string]UUID `json:"knows,omitempty"`
 	// Monitors is the number of monitors listed in the node's --monitors flag.

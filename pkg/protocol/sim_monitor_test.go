@@ -340,14 +340,16 @@ func (p *process) applyRegistry(reg registry.Registry, cfg protocol.MapConfig) {
 	if p.dir.cluster != reg.Cluster {
 		p.dir.generation = protocol.Generation{}
 	}
-	if p.knownPeers == nil || reg.Generations.Contains(p.dir.generation) {
-		p.knownPeers = map[string]protocol.UUID{}
-		for name, e := range reg.Nodes {
-			if e.UUID != p.self.UUID {
-				p.knownPeers[name] = e.UUID
-			}
+	if reg.Generations.Contains(p.dir.generation) {
+		p.currentNodes = reg.Nodes
+	}
+	p.knownPeers = map[string]protocol.UUID{}
+	for _, nodes := range []map[string]registry.NodeEntry{reg.Nodes, p.currentNodes} {
+		for name, e := range nodes {
+			p.knownPeers[name] = e.UUID
 		}
 	}
+	maps.DeleteFunc(p.knownPeers, func(_ string, u protocol.UUID) bool { return u == p.self.UUID })
 	p.dir.generation = reg.Generations.GenerationToStore(p.dir.generation)
 	p.dir.cluster, p.dir.level = reg.Cluster, max(p.dir.level, reg.FeatureLevel)
 	p.core.SetRegistered(registeredAddresses(reg))

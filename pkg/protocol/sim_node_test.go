@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/replication"
 )
 
@@ -33,8 +34,9 @@ type process struct {
 	connID       replication.ConnID
 	standbyReads []*pendingRead // reads pending at a standby
 
-	knownPeers map[string]protocol.UUID // the other nodes' directories, from the registry
-	stopping   bool                     // shutting down gracefully
+	knownPeers   map[string]protocol.UUID      // the other nodes' directories, from the registry
+	currentNodes map[string]registry.NodeEntry // from the last registry that recognized this node's generation
+	stopping     bool                          // shutting down gracefully
 	// reachabilityFailures counts consecutive failed reachability checks per node.
 	reachabilityFailures map[string]int
 	quiescing            quiescing

@@ -299,3 +299,21 @@ func TestRebuild_RequiresForceAfterStaleRegistryIsDiscarded(t *testing.T) {
 		c.requireRebuildRejected("", problem.WouldLoseData, primary+" is known to "+standby)
 	})
 }
+
+// A node joins the stale registry and holds a new map alone. The registry is then discarded.
+func TestRebuild_RequiresForceIfNodeJoinedStaleRegistry(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 1, replicas: 1}, func(t *testing.T, c *cluster) {
+		c.copyRegistry()
+		c.restartMonitors(c.restoreMonitor)
+		time.Sleep(2 * time.Second)
+		c.nodes[lateNode] = newNode(c.newDisk())
+		c.start(lateNode)
+		time.Sleep(3 * time.Second)
+		c.createMap("orders")
+		c.crash(lateNode)
+		c.overtakeLostRegistry()
+		c.loseRegistry()
+		c.requireRebuildRejected("", problem.WouldLoseData, "late is known to")
+	})
+}
