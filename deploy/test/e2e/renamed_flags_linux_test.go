@@ -3,6 +3,7 @@ package e2e
 import (
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -96,7 +97,7 @@ func TestDowngrade_KeepsVIPAndAsyncStandby(t *testing.T) {
 		l.awaitAsyncCaughtUp("app2")
 		restart("app1", withNodeEnv(t, release, "UNDERSTUDY_VIRTUAL_ADDRESS="+l.address.String()))
 		require.Equal(t, "app1", l.holder())
-		require.Equal(t, 204, l.put(requestTimeout, l.url, "k", "v"))
+		require.NoError(t, l.write(t.Context(), &http.Transport{TLSClientConfig: l.tls, DisableKeepAlives: true}))
 		heartbeat, err := l.Heartbeat(t.Context(), "app2")
 		require.NoError(t, err)
 		require.True(t, heartbeat.Async)

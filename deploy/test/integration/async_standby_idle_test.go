@@ -103,6 +103,7 @@ func TestAsyncStandby_IdleReportsChangesImmediately(t *testing.T) {
 		c.addAsyncStandby(asyncName, wanLink)
 		c.waitAsyncCaughtUp(asyncName)
 		time.Sleep(2 * time.Second)
+		c.awaitHeartbeat(asyncName) // Otherwise the window may begin just before one, and contain three.
 		require.Equal(t, 2, c.countHeartbeats(asyncName, 2*protocol.AsyncHeartbeatInterval+50*time.Millisecond))
 
 		c.awaitHeartbeat(asyncName)

@@ -34,6 +34,8 @@ type predictedFault struct {
 	unhealthy bool
 	// secret enables the cluster secret, and vip enables a VIP.
 	secret, vip bool
+	// plaintext is set if encryption changes the symptoms, so that the case cannot run with secretVariable.
+	plaintext bool
 	// lateHeartbeats is set if the process's heartbeats are so delayed that the monitor prefers any other standby.
 	lateHeartbeats bool
 	headlines      []headline // see [predictedFault.withHeadline]
@@ -166,7 +168,9 @@ func predictedFaults() []predictedFault {
 			withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
 		predictedFault{name: "slow link", targets: targetAll, inject: linkFault(memnet.Link{Delay: 100 * time.Millisecond}), lateHeartbeats: true}.
 			withHeadline(targetOnlyMonitor, diagnose.FailoverUnavailable),
-		row("large packets lost", targetAll, linkFault(memnet.Link{MTU: 1300})).withOptionalHeadline(targetNodes, diagnose.NodeNotReady),
+		predictedFault{
+			name: "large packets lost", targets: targetAll, inject: linkFault(memnet.Link{MTU: 1300}), plaintext: true,
+		}.withOptionalHeadline(targetNodes, diagnose.NodeNotReady),
 		predictedFault{ // Established connections keep working, but a TLS handshake exceeds the MTU.
 			name: "large packets lost, with encryption", targets: targetMonitors, inject: linkFault(memnet.Link{MTU: 1300}),
 			wantProblem: "new connections time out", secret: true,
@@ -203,6 +207,9 @@ func predictedFaults() []predictedFault {
 		quickFault("late admin request", targetCurrentLeader, (*cluster).sendExpiredPauseRequest),
 		withProblem("name taken during a freeze", targetNodes|targetSpare, (*cluster).replaceDuringFreeze, quickSettleDelay, "another name").
 			withHeadline(targetNodes|targetSpare, diagnose.NodeRejected),
+		predictedFault{
+			name: "large packets lost at a node, with encryption", targets: targetNodes, inject: linkFault(memnet.Link{MTU: 1300}), secret: true,
+		}.withOptionalHeadline(targetNodes, diagnose.NodePortBlocked),
 	}
 }
 

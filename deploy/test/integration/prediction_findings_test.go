@@ -133,13 +133,13 @@ func (f predictedFault) withHeadline(at processKinds, code diagnose.Code) predic
 	return f
 }
 
-// withSharedHeadline is like shows, for a fault that affects several processes or a link between them.
+// withSharedHeadline is like withHeadline, for a fault that affects several processes or a link between them.
 func (f predictedFault) withSharedHeadline(at processKinds, code diagnose.Code) predictedFault {
 	f.headlines = append(f.headlines, headline{targets: at, code: code, anySubject: true})
 	return f
 }
 
-// withOptionalHeadline is like shows, for a fault that only some variants reveal.
+// withOptionalHeadline is like withHeadline, for a fault that only some variants reveal.
 func (f predictedFault) withOptionalHeadline(at processKinds, code diagnose.Code) predictedFault {
 	f.headlines = append(f.headlines, headline{targets: at, code: code, anySubject: f.targets == targetCurrentLeader, optional: true})
 	return f

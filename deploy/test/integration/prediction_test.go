@@ -57,7 +57,7 @@ func TestPredictions(t *testing.T) {
 	count := 0
 	for row, fault := range predictedFaults() {
 		for column, kind := range targetsByKind() {
-			if kind[0].kind&fault.targets == 0 {
+			if kind[0].kind&fault.targets == 0 || (fault.plaintext && os.Getenv(secretVariable) != "") {
 				continue
 			}
 			count++
