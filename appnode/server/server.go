@@ -174,7 +174,7 @@ func Run(ctx context.Context, o Options) (err error) {
 	defer func() { err = errors.Join(err, n.replicas.Close()) }()
 	ln, err := o.Network.Listen(ctx, o.Listen)
 	if err != nil {
-		return err
+		return daemon.IgnoreShutdown(ctx, err)
 	}
 
 	// The goroutines must outlive ctx, because the handoff depends on them.

@@ -100,13 +100,13 @@ func runOnce(ctx context.Context, o Options, externalDial secure.Dial) (err erro
 	log := o.Log
 	ln, err := o.Network.Listen(ctx, o.Listen)
 	if err != nil {
-		return err
+		return daemon.IgnoreShutdown(ctx, err)
 	}
 	bucketClient := o.newBucketClient(externalDial)
 	defer bucketClient.Close()
 	m, err := open(ctx, o, bucketClient)
 	if err != nil {
-		return errors.Join(err, ln.Close())
+		return errors.Join(daemon.IgnoreShutdown(ctx, err), ln.Close())
 	}
 	defer func() { err = errors.Join(err, m.store.Close()) }()
 	log.Info().Str("address", o.Address()).Str("data", o.Data).Msg("monitor starting")

@@ -58,6 +58,15 @@ func (g *Group) Wait() error {
 	return g.err
 }
 
+// IgnoreShutdown returns nil if err was caused by the end of ctx, and err otherwise. A signal that interrupts a
+// daemon's startup is not a failure.
+func IgnoreShutdown(ctx context.Context, err error) error {
+	if ctx.Err() != nil && isContextError(err) {
+		return nil
+	}
+	return err
+}
+
 func isContextError(err error) bool {
 	return errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 }

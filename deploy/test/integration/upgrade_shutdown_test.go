@@ -54,3 +54,19 @@ func TestShutdown_LastNodeWaitIsBounded(t *testing.T) {
 		require.Less(t, time.Since(start), 100*time.Millisecond)
 	})
 }
+
+// The signal races with the startup. Wherever it arrives, the process must exit without an error.
+func TestShutdown_DuringStartupSucceeds(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		_, standby := c.roles()
+		c.stopNode(standby)
+		c.stopMonitor(monitorName)
+		for range 20 {
+			c.start(standby)
+			c.stopNode(standby)
+			c.startFirstMonitor()
+			c.stopMonitor(monitorName)
+		}
+	})
+}
