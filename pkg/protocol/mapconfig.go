@@ -188,3 +188,6 @@ type Generations struct {
 	// elements. Each element covers all counts above its predecessor's.
 	List []Generation `json:"list,omitempty"`
 }
+
+// IsZero reports whether g is empty. It makes JSON's omitzero treat an empty List like a nil one.
+func (g Generations) IsZero() bool { return g.AcceptedUpTo == 0 && len(g.List) == 0 }

@@ -306,6 +306,7 @@ func FuzzAssignment(f *testing.F) {
 	require.NoError(f, err)
 	f.Add(b)
 	f.Add([]byte(`{"settings":{"hold":"1h1h"},"maps":[{"primary":{"boot":""}}]}`))
+	f.Add([]byte(`{"stamps":{"list":[]}}`))
 	f.Fuzz(func(t *testing.T, b []byte) { requireStable[Assignment](t, b) })
 }
 
