@@ -13,7 +13,7 @@ import (
 )
 
 // lastRelease is the latest released version. It is the fallback for source trees without tags.
-const lastRelease = "0.2.0"
+const lastRelease = "0.3.0"
 
 // releaseTag matches a release tag such as v0.2.0. The v is optional.
 var releaseTag = regexp.MustCompile(`(?m)^v?(\d+\.\d+\.\d+)$`)
