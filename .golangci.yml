@@ -30,10 +30,10 @@ linters:
           list-mode: lax
           files: ["${base-path}/pkg/**"]
           deny:
-            - {pkg: understudy.example/monitor, desc: "pkg must not import other modules"}
-            - {pkg: understudy.example/appnode, desc: "pkg must not import other modules"}
-            - {pkg: understudy.example/client, desc: "pkg must not import other modules"}
-            - {pkg: understudy.example/deploy, desc: "pkg must not import other modules"}
+            - {pkg: understudy.example/monitor, desc: "pkg must not import the programs that use it"}
+            - {pkg: understudy.example/appnode, desc: "pkg must not import the programs that use it"}
+            - {pkg: understudy.example/client, desc: "pkg must not import the programs that use it"}
+            - {pkg: understudy.example/deploy, desc: "pkg must not import the programs that use it"}
         monitor:
           list-mode: lax
           files: ["${base-path}/monitor/**"]

@@ -41,10 +41,7 @@ var (
 // repository root.
 func walkRepository(t *testing.T, wanted func(name string) bool, fn func(name, text string)) {
 	t.Helper()
-	// The test cache only tracks files whose paths start with the module directory.
-	module, err := os.Getwd()
-	require.NoError(t, err)
-	repository := os.DirFS(module + "/..")
+	repository := os.DirFS("..")
 	require.NoError(t, fs.WalkDir(repository, ".", func(name string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:

@@ -74,10 +74,7 @@ func reference() string {
 }
 
 func TestReference_IsCurrent(t *testing.T) {
-	// The test cache only tracks files whose paths start with the module directory.
-	module, err := os.Getwd()
-	require.NoError(t, err)
-	name := module + "/../docs/reference/cli.md"
+	const name = "../docs/reference/cli.md"
 	if *updateReference {
 		require.NoError(t, os.WriteFile(name, []byte(reference()), 0o600))
 	}

@@ -39,7 +39,9 @@ jobs:
         with:
           go-version: "1.26"
           check-latest: true
-          cache-dependency-path: "*/go.sum"
+          cache-dependency-path: |
+            go.sum
+            deploy/go.sum
       # With CI set, a test fails if its third-party program is missing, and these targets install none.
       - run: env -u CI make ${{ matrix.target }}
       - name: Check that generated files are current
@@ -57,5 +59,7 @@ jobs:
         with:
           go-version: "1.26"
           check-latest: true # the standard library is checked too, so use its latest patch release
-          cache-dependency-path: "*/go.sum"
-      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./monitor/... ./appnode/... ./client/... ./pkg/...
+          cache-dependency-path: |
+            go.sum
+            deploy/go.sum
+      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./...

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -39,7 +40,7 @@ func Commit(ctx context.Context, hash string, packages ...string) (dir string, e
 		return dir, nil
 	}
 	if err := compileCommit(ctx, root, hash, dir, packages); err != nil {
-		return "", err
+		return "", fmt.Errorf("build commit %s: %w", hash, err)
 	}
 	return dir, os.WriteFile(marker, []byte(want), 0o644)
 }
@@ -70,26 +71,29 @@ func compileCommit(ctx context.Context, root, hash, outDir string, packages []st
 		return err
 	}
 	defer func() { _ = os.RemoveAll(source) }()
-	// Read the module path from the commit, because it may have been changed since.
-	goMod, err := output(ctx, root, "git", "show", hash+":pkg/go.mod")
+
+	archive := filepath.Join(source, "source.tar")
+	if _, err := output(ctx, root, "git", "archive", "-o", archive, hash); err != nil {
+		return err
+	}
+	if _, err := output(ctx, source, "tar", "xf", archive); err != nil {
+		return err
+	}
+
+	// Read the module path from the commit, because it may have been changed since. Every commit has the deploy module.
+	goMod, err := os.ReadFile(filepath.Join(source, "deploy", "go.mod"))
 	if err != nil {
 		return err
 	}
-	module, _, _ := strings.Cut(strings.TrimPrefix(goMod, "module "), "\n")
-	ldflags := "-s -w -X " + module + "/sys/version.release=" + hash
-	for _, step := range [][]string{
-		{"git", "-C", root, "archive", "-o", filepath.Join(source, "source.tar"), hash},
-		{"tar", "xf", "source.tar"},
-		append([]string{
-			"env", "GOWORK=" + filepath.Join(source, "go.work"), "go", "build", "-buildvcs=false",
-			"-ldflags", ldflags, "-o", outDir + string(filepath.Separator),
-		}, packages...),
-	} {
-		if _, err := output(ctx, source, step...); err != nil {
-			return fmt.Errorf("build commit %s: %w", hash, err)
-		}
+	module, _, _ := strings.Cut(strings.TrimPrefix(string(goMod), "module "), "\n")
+	ldflags := "-s -w -X " + path.Dir(module) + "/pkg/sys/version.release=" + hash
+
+	command := []string{
+		"env", "GOWORK=" + filepath.Join(source, "go.work"), "go", "build", "-buildvcs=false",
+		"-ldflags", ldflags, "-o", outDir + string(filepath.Separator),
 	}
-	return nil
+	_, err = output(ctx, source, append(command, packages...)...)
+	return err
 }
 
 // output runs a command in dir and returns its combined output.

@@ -57,7 +57,7 @@ func TestClientGuide_ChangesModulePath(t *testing.T) {
 	runScript(t, clone, command)
 
 	const newPath = "github.com/OWNER/understudy"
-	oldPath := strings.TrimSuffix(strings.Fields(document(t, "pkg/go.mod"))[1], "/pkg")
+	oldPath := strings.Fields(document(t, "go.mod"))[1]
 	require.Empty(t, runScript(t, clone, "git grep -lF "+oldPath+" || [ $? = 1 ]"))
 	require.Contains(t, runScript(t, clone, "go list -deps -test work"), newPath+"/pkg/understudy\n")
 	runScript(t, clone, "go vet "+newPath+"/pkg/kv")
@@ -76,7 +76,7 @@ func TestClientGuide_ImportsLibrary(t *testing.T) {
 	for _, command := range []string{clientGuideBlock(t, "go mod edit"), "go work init .\n" + workspace[1]} {
 		dir := t.TempDir()
 		require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(program), 0o600))
-		runScript(t, dir, env+"go mod init shop\n"+strings.ReplaceAll(command, "/path/to/understudy", repository))
+		runScript(t, dir, env+"go mod init shop\n"+strings.ReplaceAll(command, "/path/to/understudy", "'"+repository+"'"))
 		runScript(t, dir, env+"go build")
 	}
 }

@@ -22,8 +22,8 @@ const root = "../../.."
 func TestStyle_AllSourcesConform(t *testing.T) {
 	build.DependOnSources(t)
 	var findings []string
-	for _, module := range []string{"pkg", "monitor", "appnode", "client", "deploy"} {
-		err := filepath.WalkDir(filepath.Join(root, module), func(path string, _ fs.DirEntry, err error) error {
+	for _, dir := range []string{"pkg", "monitor", "appnode", "client", "deploy"} {
+		err := filepath.WalkDir(filepath.Join(root, dir), func(path string, _ fs.DirEntry, err error) error {
 			if err == nil && filepath.Ext(path) == ".go" {
 				findings = append(findings, check(t, path, nil)...)
 			}
