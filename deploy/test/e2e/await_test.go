@@ -61,7 +61,7 @@ func (f *fixture) awaitInSync(names ...string) {
 	f.await(strings.Join(names, " and ")+" are in sync", func() bool { return slices.Equal(f.mapStatus().InSync, names) })
 }
 
-// awaitSuccessor waits until a primary serves in a later epoch. It returns false if that is impossible: on a busy host,
+// awaitSuccessor waits until a primary serves in a later epoch. It returns false if that is impossible: after a pause,
 // the standbys may have left the in-sync set just before the primary failed.
 func (f *fixture) awaitSuccessor(before wire.MapStatus) (found bool) {
 	f.t.Helper()
@@ -71,13 +71,14 @@ func (f *fixture) awaitSuccessor(before wire.MapStatus) (found bool) {
 		return found || (!m.Serving && slices.Equal(m.InSync, []string{before.Primary}))
 	})
 	if !found {
+		require.True(f.t, f.paused(), "the standbys left the in-sync set, although the host did not pause")
 		f.t.Logf("there was no failover, because only %s was in sync", before.Primary)
 	}
 	return found
 }
 
-// awaitPromotion waits until the registry lists standby as the primary. It skips the test if standby has left the
-// in-sync set. The integration tests verify that standbys do not leave it spuriously.
+// awaitPromotion waits until the registry lists standby as the primary. If standby has left the in-sync set, the test
+// fails, or is skipped if a pause of the host explains the removal.
 func (f *fixture) awaitPromotion(standby string) {
 	f.t.Helper()
 	f.await(standby+" is promoted", func() bool {
@@ -85,7 +86,8 @@ func (f *fixture) awaitPromotion(standby string) {
 		if len(m.InSync) > 0 && !slices.Contains(m.InSync, standby) {
 			require.Empty(f.t, f.ledger.Violations())
 			require.Empty(f.t, f.observer.Violations())
-			f.t.Skipf("%s left the in-sync set before the failover: the host is too busy for this test", standby)
+			require.True(f.t, f.paused(), "%s left the in-sync set, although the host did not pause", standby)
+			f.t.Skipf("the host paused, and %s left the in-sync set before the failover", standby)
 		}
 		return m.Primary == standby
 	})

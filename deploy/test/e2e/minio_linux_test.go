@@ -150,7 +150,7 @@ func (f *fixture) loseMachine(lost, other string) {
 	var status wire.Cluster
 	f.awaitSlowly("the surviving host serves", func() bool {
 		status = f.statusAt("m" + other)
-		return servesWithout(f.t, status, "m"+lost, "app"+lost)
+		return servesWithout(f.t, status, "m"+lost, "app"+lost, f.paused())
 	})
 	require.Equal(f.t, []string{"m" + other}, status.Monitors[2].InSync, "the monitors in the object")
 	load.awaitWrites(20)
