@@ -16,3 +16,20 @@ func TestLibrary_DoesNotLinkRegistry(t *testing.T) {
 	require.Contains(t, deps, "understudy.example/pkg/protocol")
 	require.NotContains(t, deps, "understudy.example/pkg/protocol/registry")
 }
+
+// The library shares its module with the daemons, so go.mod does not keep their dependencies out of applications.
+func TestLibrary_LinksFewModules(t *testing.T) {
+	const thirdParty = "{{with .Module}}{{if not .Main}}{{.Path}}{{end}}{{end}}"
+	out, err := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f", thirdParty, ".").Output()
+	require.NoError(t, err)
+
+	allowed := []string{
+		"github.com/cespare/xxhash/v2",
+		"github.com/mattn/go-colorable",
+		"github.com/mattn/go-isatty",
+		"github.com/rs/zerolog",
+		"golang.org/x/sys",
+	}
+	require.NotEmpty(t, out)
+	require.Subset(t, allowed, strings.Fields(string(out)))
+}
