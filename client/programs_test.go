@@ -16,6 +16,7 @@ import (
 
 	"understudy.example/client/lock"
 	"understudy.example/client/program"
+	"understudy.example/pkg/testkit/testenv"
 )
 
 // TestMain lets the test binary act as the shim process.
@@ -23,6 +24,8 @@ func TestMain(m *testing.M) {
 	if program.IsShim(os.Args) {
 		os.Exit(program.ShimMain(os.Args))
 	}
+
+	testenv.Reset()
 	m.Run()
 }
 

@@ -32,6 +32,14 @@ const memoryFlag = "--memory"
 // UsableMemory returns the process's memory limit in bytes, which [quota.BudgetsFor] divides.
 func (o Options) UsableMemory() int64 { return cmp.Or(o.Memory, assumedMemory) }
 
+// assumedOpenFiles is used if the daemon does not own the process, as in tests on an in-memory network.
+const assumedOpenFiles = 1 << 20
+
+// Limits returns the quotas that the process's memory and open file limits allow.
+func (o Options) Limits() quota.Limits {
+	return quota.LimitsFor(o.UsableMemory(), cmp.Or(o.OpenFiles, assumedOpenFiles))
+}
+
 // detectMemory sets o.Memory from the machine and cgroup, unless the flag has set it.
 func (o *Options) detectMemory() {
 	o.memorySource = memoryFlag

@@ -19,6 +19,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/flags"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/sys/spool"
 	"understudy.example/pkg/sys/version"
 	"understudy.example/pkg/transport/access"
@@ -41,6 +42,8 @@ type Options struct {
 	// Memory is the process's memory limit in bytes. If it is 0, Parse detects it from the machine and cgroup. Without
 	// Parse, as in tests, the daemon then assumes a large machine.
 	Memory int64
+	// OpenFiles is the process's open file limit, which Parse detects. If it is 0, the daemon assumes a high limit.
+	OpenFiles int
 	Encryption
 
 	// The remaining fields are dependencies that tests replace.
@@ -99,10 +102,11 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 		// Package flags handles --version itself, so fs does not list it.
 		_, _ = fmt.Fprintln(stderr, "  --version\n    \tprint the version and the source revision")
 	}
-	if err := ParseFlags(fs, args); err != nil {
+	if err := parser.Parse(fs, args); err != nil {
 		return err
 	}
 	o.detectMemory()
+	o.OpenFiles = quota.OpenFiles()
 	o.Freeze = freeze
 	o.Output = stderr
 	o.Supervisor = supervisorFromEnv(os.Getenv)
@@ -113,12 +117,6 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 	logFormerNames(o.Log, fs, args)
 	warnIgnoredVariables(o.Log, fs, args, os.Environ())
 	return nil
-}
-
-// ParseFlags parses a daemon's command line and environment into fs. For example, UNDERSTUDY_HEARTBEAT_EXPIRY sets
-// --heartbeat-expiry; the command line takes precedence. --help prints the usage and returns [flag.ErrHelp].
-func ParseFlags(fs *flag.FlagSet, args []string) error {
-	return parser.Parse(fs, args)
 }
 
 // hostFlag registers --host, which appends to hosts. The machine's hostname is always included.

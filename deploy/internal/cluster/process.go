@@ -9,6 +9,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -57,6 +59,8 @@ func (p *process) start(s *spawner) (<-chan struct{}, error) {
 	lines := &lineWriter{name: p.name, file: file, onLine: p.onLine}
 	cmd := exec.CommandContext(context.Background(), p.path, p.args...) // outlives the caller's context
 	cmd.Dir = filepath.Dir(p.logFile)
+	// The caller's variables describe another cluster, such as an installed one.
+	cmd.Env = slices.DeleteFunc(cmd.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "UNDERSTUDY_") })
 	cmd.Stdout, cmd.Stderr = lines, lines
 	cmd.WaitDelay = time.Second // Wait must return even if a grandchild keeps the output open
 	cmd.SysProcAttr = childAttributes()

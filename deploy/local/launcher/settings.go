@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/flags"
 )
 
 // settings holds the flag values.
@@ -110,7 +110,7 @@ type usageError struct{ error }
 
 // parseFlags parses args. It returns a usageError, or flag.ErrHelp after it has printed the help.
 func parseFlags(fs *flag.FlagSet, args []string) error {
-	err := daemon.ParseFlags(fs, args)
+	err := new(flags.Parser).Parse(fs, args)
 	if err != nil && !errors.Is(err, flag.ErrHelp) {
 		return usageError{err}
 	}

@@ -14,9 +14,9 @@ import (
 	"strings"
 	"syscall"
 
-	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/understudy/understudytest"
 )
 
@@ -37,7 +37,7 @@ func run(ctx context.Context, args []string, out io.Writer) (int, error) {
 	memory := fs.Bool("memory", true, "run a single in-memory process, for testing applications")
 	port := fs.Int("port", 8080, "port to listen on; 0 selects a free port")
 	maps := fs.String("maps", "", "`names` of additional maps to create, for example orders,users")
-	switch err := daemon.ParseFlags(fs, args); {
+	switch err := new(flags.Parser).Parse(fs, args); {
 	case errors.Is(err, flag.ErrHelp):
 		return problem.ExitOK, nil
 	case err != nil:

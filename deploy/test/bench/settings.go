@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/sys/flags"
 )
 
 // maxClients limits the number of benchmark clients.
@@ -37,7 +37,7 @@ func newFlags(name string, help io.Writer, c *common) *flag.FlagSet {
 
 // parse parses the flags and validates the common ones.
 func (c *common) parse(fs *flag.FlagSet, args []string) error {
-	if err := daemon.ParseFlags(fs, args); err != nil {
+	if err := new(flags.Parser).Parse(fs, args); err != nil {
 		if errors.Is(err, flag.ErrHelp) {
 			return err
 		}

@@ -10,6 +10,7 @@ import (
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/test/internal/isolate"
 	"understudy.example/deploy/test/internal/netns"
+	"understudy.example/pkg/testkit/testenv"
 )
 
 // binaries are the binaries under test, built once per run.
@@ -35,6 +36,11 @@ func TestMain(m *testing.M) {
 		os.Exit(1)
 	}
 	preparePrevious()
+
+	testenv.Reset(secretVariable, searchVariable, seedVariable,
+		"UNDERSTUDY_ATTACK", "UNDERSTUDY_FOLLOWER_ROUNDS", "UNDERSTUDY_PREVIOUS", "UNDERSTUDY_SMALL_MACHINES")
+	testenv.DisableProxies()
+
 	os.Exit(isolate.Main(!*noNamespaces, func(missing error) int {
 		errNoNamespaces, errNoNetwork = missing, missing
 		if missing == nil {

@@ -126,7 +126,7 @@ func TestPrometheus_ScrapesAndEvaluatesRules(t *testing.T) {
 		"127.0.0.1:8080", f.MonitorURL()[len("http://"):], "127.0.0.1:8081", f.URL("app1")[len("http://"):], "127.0.0.1:8082", f.URL("app2")[len("http://"):])
 	text := replacer.Replace(string(example))
 	for _, command := range regexp.MustCompile(`(?m)^#   understudy (.* > .*)$`).FindAllStringSubmatch(text, -1) {
-		o := f.run("sh", "-c", binaries.Client+" --monitor "+f.MonitorURL()[len("http://"):]+" "+command[1])
+		o := f.run("sh", "-c", "'"+binaries.Client+"' --monitor "+f.MonitorURL()[len("http://"):]+" "+command[1])
 		require.Zero(t, o.code, o.stderr)
 	}
 	var lines string

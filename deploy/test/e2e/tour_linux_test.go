@@ -52,7 +52,7 @@ func TestTour_MatchesOutputWithEncryption(t *testing.T) {
 		ca := first.awaitMatch(t, `--cacert (\S+)`)
 		user.run(t, "export "+secret[1])
 		password := strings.TrimSpace(user.run(t, "client user add curl --can write 2>/dev/null"))
-		user.run(t, "alias curl='curl --silent --show-error --cacert "+ca[1]+" --oauth2-bearer "+password+"'")
+		user.run(t, "alias curl='curl --disable --silent --show-error --cacert "+ca[1]+" --oauth2-bearer "+password+"'")
 		return strings.NewReplacer("http://", "https://", "understudy.Options{", fmt.Sprintf("understudy.Options{SecretFile: %q, ", secret[2]))
 	})
 }
@@ -87,7 +87,7 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 					first.awaitLines(t, strings.Replace(start.Replace(wantOutput), "app1 is the primary", "… is the primary", 1))
 					continue
 				}
-				if strings.HasPrefix(command, "alias client=") {
+				if strings.HasPrefix(command, "export PATH=") {
 					user.check(t, command, wantOutput)
 					replacer = begin(&first, user)
 					user.stabilize(t)
@@ -181,6 +181,8 @@ func openTerminal(t *testing.T, command string) terminalWindow {
 	require.NoError(t, err)
 	args := strings.Fields(command)
 	launcher := exec.Command(args[0], args[1:]...) //nolint:noctx // it is stopped as its user does
+	// These variables are meant for another cluster, and must not affect this one.
+	launcher.Env = append(os.Environ(), "UNDERSTUDY_MONITORS=127.0.0.1:9", "UNDERSTUDY_SECRET_FILE=/nonexistent")
 	launcher.Dir, launcher.Stdout, launcher.Stderr = root, output, output
 	start(t, launcher, (*exec.Cmd).Start)
 	t.Cleanup(func() { require.NoError(t, syscall.Kill(-launcher.Process.Pid, syscall.SIGINT)) })
@@ -263,7 +265,7 @@ func openShell(t *testing.T, dir string, start func(*exec.Cmd) error) shell {
 	require.NoError(t, start(cmd))
 	t.Cleanup(func() { _ = cmd.Wait() }) // killed by the test's context
 	s := shell{in, bufio.NewReader(out)}
-	s.run(t, "alias curl='curl --silent --show-error'") // no progress meter, as in a terminal
+	s.run(t, "alias curl='curl --disable --silent --show-error'") // no ~/.curlrc and no progress meter
 	return s
 }
 

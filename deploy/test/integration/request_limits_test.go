@@ -8,7 +8,6 @@ import (
 	"runtime/metrics"
 	"slices"
 	"sync"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -36,17 +35,16 @@ const (
 // and caller share a cluster, because starting it costs more than most cells. Computation takes no virtual time, so
 // TestSmallMachines in package e2e checks that the CPU load causes no failover.
 //
-// The test measures the whole process's heap and lowers its file descriptor limit, so it must not run in parallel.
+// The test measures the whole process's heap, so it must not run in parallel.
 func TestLimits_ContainOneCaller(t *testing.T) {
 	groups := slices.Chunk(attack.Table(), len(attack.Resources()))
 	if !testsize.Full() {
 		groups = slices.Chunk(attack.Find("JSON gateway/small calls/anonymous", "rpc/large calls/reader"), 1)
 	}
-	limitOpenFiles(t)
 	heap := watchHeap(t)
 	o := clusterOptions{nodes: 2, secret: true}
-	o.monitor = func(o *monitor.Options) { o.Memory = attackedMemory }
-	o.node = func(_ string, o *appnode.Options) { o.Memory = attackedMemory }
+	o.monitor = func(o *monitor.Options) { o.Memory, o.OpenFiles = attackedMemory, attackedFiles }
+	o.node = func(_ string, o *appnode.Options) { o.Memory, o.OpenFiles = attackedMemory, attackedFiles }
 	for cells := range groups {
 		t.Run(fmt.Sprint(cells[0].Protocol, "/", cells[0].Caller), func(t *testing.T) {
 			withCluster(t, o, func(t *testing.T, c *cluster) {
@@ -61,14 +59,6 @@ func TestLimits_ContainOneCaller(t *testing.T) {
 			})
 		})
 	}
-}
-
-// limitOpenFiles lowers RLIMIT_NOFILE for the duration of the test. The daemons derive their connection limits from it.
-func limitOpenFiles(t *testing.T) {
-	var before syscall.Rlimit
-	require.NoError(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &before))
-	require.NoError(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: attackedFiles, Max: before.Max}))
-	t.Cleanup(func() { require.NoError(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &before)) })
 }
 
 // attackSetup creates the users needed to attack the primary.

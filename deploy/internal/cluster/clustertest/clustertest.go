@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testenv"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -28,6 +29,8 @@ func Main(tests interface{ Run() int }) int {
 	if args := os.Args[1:]; slices.Contains(args, "-data") {
 		return runFakeDaemon(args)
 	}
+
+	testenv.Reset()
 	return tests.Run()
 }
 

@@ -28,7 +28,7 @@ func start(enabled bool, run func(unavailable error) int) int {
 	case from == parentNS:
 		return run(fmt.Errorf("still in the parent's network namespace %s", parentNS))
 	}
-	if err := errors.Join(os.Unsetenv(parentNSEnv), enableLoopback()); err != nil {
+	if err := errors.Join(os.Unsetenv(parentNSEnv), enableLoopback(), hideInstallation()); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
@@ -95,6 +95,15 @@ func enableLoopback() (err error) {
 		return fmt.Errorf("bring the loopback up: %w", err)
 	}
 	return nil
+}
+
+// hideInstallation covers the settings of an installed cluster, which the client would otherwise use.
+func hideInstallation() error {
+	err := mount("/etc/understudy", 1<<20)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	return err
 }
 
 func mount(dir string, bytes int64) error {

@@ -1,0 +1,12 @@
+package hook
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/testenv"
+)
+
+func TestMain(m *testing.M) {
+	testenv.Reset()
+	m.Run()
+}
