@@ -365,6 +365,46 @@ func TestAddition_BacksOffExponentially(t *testing.T) {
 	returnsAfter(time.Second)
 }
 
+func TestAddition_BackoffAfterRestart(t *testing.T) {
+	for name, c := range map[string]struct {
+		fail  func(*fixture, ConnID)
+		waits []time.Duration // in seconds
+	}{
+		"killed": {(*fixture).disconnect, []time.Duration{1, 1, 1}},
+		"timed out": {func(s *fixture, _ ConnID) {
+			s.write(1)
+			s.advance(450 * ms)
+		}, []time.Duration{1, 2, 4}},
+		"faulty": {func(s *fixture, conn ConnID) {
+			s.r.Primary().HandleFault(conn, 1, "disk full", s.now)
+			s.disconnect(conn)
+		}, []time.Duration{1, 2, 4}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := servingPrimary(t, "A", "B")
+			accept := func(set ...protocol.UUID) {
+				s.requireProposed(set...)
+				s.applyConfig(newConfig(s.r.MapConfig().Version+1, 1, replicaID("A", 1), set...))
+				s.executed = nil
+			}
+
+			conn := connID("B")
+			for _, wait := range c.waits {
+				c.fail(s, conn)
+				s.advance(50 * ms)
+				accept("A")
+
+				conn++
+				s.hello(conn, Hello{UUID: "B", Incarnation: incarnation(uint64(conn)), Epoch: 1})
+				s.respondFor(conn, wait*time.Second-60*ms)
+				s.requireNoProposal()
+				s.respondFor(conn, 100*ms)
+				accept("A", "B")
+			}
+		})
+	}
+}
+
 // After a suspension every response looks overdue, but may merely be unread, so all timeouts restart.
 func TestSuspension_RestartsTimeouts(t *testing.T) {
 	s := servingPrimary(t, "A", "B", "C")
