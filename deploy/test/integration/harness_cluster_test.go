@@ -110,7 +110,7 @@ func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 		t: t, seed: 1, dir: dir, secret: secure.GenerateSecret(), opts: o, logs: &logBuffer{},
 		nodes: map[string]*node{}, extraNodes: map[string]*extraNode{}, ledger: newLedger(t), monitors: map[string]*process{}, loadTarget: monitorAddress, loadInterval: 10 * time.Millisecond,
 	}
-	c.net = memnet.New(c.seed)
+	c.net = newNetwork(t, c.seed)
 	c.logDisks = map[string]*logDisk{}
 	c.http = newClient(c.clientDial(clientHost))
 	for _, name := range c.monitorNames() {

@@ -169,3 +169,17 @@ func TestLog_ReportsPersistentOutageAsError(t *testing.T) {
 		require.Regexp(c.t, `ERR cluster is unhealthy summary="Map default has no primary.*`+primary+` is down: start it`, logs.matching(warningPattern))
 	})
 }
+
+// A follower can receive a new node's first records in a heartbeat before it learns that the node is registered.
+func TestLog_LaggingFollowerDoesNotWarn(t *testing.T) {
+	withLogs(t, clusterOptions{nodes: 2, monitors: 3}, func(c *cluster, logs *logBuffer) {
+		c.runStaggered(append(c.monitorNames(), "app1"), c.startMonitor, c.start)
+		c.net.SetLink(c.leader(), c.followers()[0], memnet.Link{Delay: time.Millisecond})
+
+		c.start("app2")
+		c.waitReplicas()
+		time.Sleep(time.Second)
+
+		require.Empty(c.t, logs.matching(warningPattern))
+	})
+}

@@ -43,7 +43,7 @@ func withSetupEnv(t *testing.T, scenario func(t *testing.T, s *setupEnv)) {
 	t.Helper()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		s := &setupEnv{t: t, dir: dir, net: memnet.New(1), logs: &logBuffer{}}
+		s := &setupEnv{t: t, dir: dir, net: newNetwork(t, 1), logs: &logBuffer{}}
 		s.lan = &lan{net: s.net, kernels: map[string]*kernel{}}
 		s.net.Host(virtualIP)
 		s.net.PowerOff(virtualIP) // Otherwise it would refuse connections, as if the address were in use.
@@ -223,12 +223,19 @@ func (s *setupMachine) read(name string) string {
 	return string(text)
 }
 
-// snapshot returns the files under etc and var, and the units that are running or enabled.
+// snapshot returns the files under etc and var, and the units that are running or enabled. It omits the contents
+// of a running daemon's files, which may change at any time.
 func (s *setupMachine) snapshot() map[string]string {
 	all := map[string]string{}
 	for _, dir := range []string{"etc", "var"} {
 		_ = fs.WalkDir(os.DirFS(s.root), dir, func(name string, e fs.DirEntry, err error) error {
-			if err == nil && !e.IsDir() {
+			if err != nil || e.IsDir() {
+				return nil
+			}
+
+			kind, _, _ := strings.Cut(strings.TrimPrefix(name, "var/lib/understudy/"), "/")
+			all[name] = "in use"
+			if !s.processes["understudy-"+kind+".service"].running() {
 				all[name] = s.read(name)
 			}
 			return nil

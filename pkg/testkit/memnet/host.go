@@ -90,7 +90,7 @@ func (h *Host) dial(ctx context.Context, network, address string) (*conn, error)
 // blocks while the path is cut, this host is frozen or the target is powered off.
 func (h *Host) awaitHandshake(ctx context.Context, route path, target string) error {
 	l := h.net.link(route.from, route.to)
-	arrival := time.Now().Add(l.transitTime(h.net.rng))
+	arrival := time.Now().Add(l.skew + l.transitTime(h.net.rng))
 	for {
 		switch {
 		case ctx.Err() != nil:

@@ -47,7 +47,7 @@ func (s *stream) send(data []byte, end closeState, now time.Time) {
 		start = s.nextSendAt
 	}
 	s.nextSendAt = start.Add(s.link.sendTime(len(data)))
-	arrival := s.nextSendAt.Add(s.link.transitTime(s.net.rng))
+	arrival := s.nextSendAt.Add(s.link.skew + s.link.transitTime(s.net.rng))
 	if k := len(s.queue); k > 0 && s.queue[k-1].arrival.After(arrival) {
 		arrival = s.queue[k-1].arrival // segments are never reordered
 	}
