@@ -50,6 +50,17 @@ func (r runner) listMaps(ctx context.Context) error {
 	return show.Maps(r.Stdout, before, current, time.Since(start))
 }
 
+func (r runner) listNodes(ctx context.Context) error {
+	status, err := r.monitors.Cluster(ctx)
+	switch {
+	case err != nil:
+		return err
+	case r.args.json:
+		return show.JSON(r.Stdout, append([]wire.NodeStatus{}, status.Nodes...))
+	}
+	return show.Nodes(r.Stdout, status)
+}
+
 func checkMapName(args *arguments) error { return protocol.CheckName("map", args.operand) }
 
 func (r runner) createMap(ctx context.Context) error {

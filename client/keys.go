@@ -6,8 +6,11 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"os"
 	"time"
 	"unicode/utf8"
+
+	"golang.org/x/term"
 
 	"understudy.example/client/internal/keyfile"
 	"understudy.example/client/internal/show"
@@ -34,11 +37,23 @@ func checkPrefix(args *arguments) (err error) {
 	return err
 }
 
-// get prints the value's exact bytes and a newline.
+func checkGet(args *arguments) error {
+	if args.raw && args.changedFlags["output"] {
+		return errors.New("--raw prints only the value: remove -o")
+	}
+	return checkKey(args)
+}
+
+// get prints the value's exact bytes and, without --raw, a newline.
 func (r runner) get(ctx context.Context) error {
 	return r.withMap(ctx, func(c *understudy.Client) error {
 		e, err := c.Get(ctx, r.args.operand, r.atRevision())
 		if err != nil {
+			return err
+		}
+
+		if r.args.raw {
+			_, err = r.Stdout.Write(e.Value)
 			return err
 		}
 		if !r.args.json {
@@ -55,17 +70,46 @@ func (r runner) get(ctx context.Context) error {
 	})
 }
 
-func checkPair(args *arguments) error {
-	_, _, err := keyfile.ParsePair(args.operands[0], args.operands[1])
+func checkPair(args *arguments) (err error) {
+	value := ""
+	if len(args.operands) > 1 {
+		value = args.operands[1]
+	}
+	args.operand, _, err = keyfile.ParsePair(args.operand, value)
 	return err
 }
 
 func (r runner) put(ctx context.Context) error {
-	key, value, err := keyfile.ParsePair(r.args.operands[0], r.args.operands[1])
+	value, err := r.valueToPut(ctx)
 	if err != nil {
 		return err
 	}
-	return r.write(ctx, "set", kv.Op{Kind: kv.OpPut, Key: key, Value: value, TTL: r.args.ttl})
+	return r.write(ctx, "set", kv.Op{Kind: kv.OpPut, Key: r.args.operand, Value: value, TTL: r.args.ttl})
+}
+
+const errNoValue usageError = "the value is missing: use put KEY VALUE or put KEY < FILE"
+
+// valueToPut returns the second operand, or standard input if that is "-" or missing. A missing operand requires
+// input, so that "put KEY $UNSET" erases nothing.
+func (r runner) valueToPut(ctx context.Context) (string, error) {
+	isMissing := len(r.args.operands) == 1
+	if !isMissing && r.args.operands[1] != "-" {
+		return r.args.operands[1], nil
+	}
+	if f, ok := r.Stdin.(*os.File); ok && isMissing && term.IsTerminal(int(f.Fd())) {
+		return "", errNoValue
+	}
+
+	value, err := readInput(ctx, r.Stdin, kv.MaxValue+1)
+	switch {
+	case err != nil:
+		return "", fmt.Errorf("read standard input: %w", err)
+	case len(value) > kv.MaxValue:
+		return "", problem.Errorf(problem.TooLarge, "the value is too large: the limit is %d bytes (1.5 MiB)", kv.MaxValue)
+	case len(value) == 0 && isMissing:
+		return "", errNoValue
+	}
+	return string(value), nil
 }
 
 // checkDelete validates the delete flags. A prefix deletion must be confirmed by repeating the prefix with --yes.

@@ -97,3 +97,22 @@ func ignoreInterrupt(ctx context.Context, err error) error {
 	}
 	return err
 }
+
+// readInput reads up to limit bytes. Unlike a plain read from a terminal or a pipe, it returns after Ctrl-C. The read
+// itself cannot be canceled, and ends with the process.
+func readInput(ctx context.Context, in io.Reader, limit int64) ([]byte, error) {
+	var data []byte
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		data, err = io.ReadAll(io.LimitReader(in, limit))
+		done <- err
+	}()
+
+	select {
+	case err := <-done:
+		return data, err
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}

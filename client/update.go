@@ -17,6 +17,12 @@ import (
 // This file implements -update. Package keyfile parses its input.
 
 func checkUpdate(args *arguments) error {
+	if args.quiet && args.changedFlags["output"] {
+		return errors.New("--quiet prints nothing: remove -o")
+	}
+	if len(args.operands) > 0 {
+		return fmt.Errorf("-update takes its file as a flag: use -update -file %s", args.operand)
+	}
 	if args.file == "" {
 		return errors.New("-update requires a file of key=value lines: use -update -file FILE")
 	}
@@ -25,7 +31,7 @@ func checkUpdate(args *arguments) error {
 
 // update sets a file's keys in one transaction and prints the map. The entire file is read before anything is sent.
 func (r runner) update(ctx context.Context) error {
-	u, err := readUpdate(r.args.file, r.Stdin)
+	u, err := readUpdate(ctx, r.args.file, r.args.fileFormat, r.Stdin)
 	if err != nil {
 		return fmt.Errorf("%w (nothing was sent)", err)
 	}
@@ -37,6 +43,10 @@ func (r runner) update(ctx context.Context) error {
 		if err != nil {
 			return r.withRetryHint(err)
 		}
+		if r.args.quiet {
+			return nil
+		}
+
 		state, err := c.State(ctx, understudy.Session(res.Revision))
 		if err != nil {
 			return fmt.Errorf("the keys were set, but the map could not be read afterwards: %w", err)
@@ -54,8 +64,8 @@ func stateForJSON(state map[string]string) map[string]any {
 	return out
 }
 
-// readUpdate parses the named file, or r if name is "-".
-func readUpdate(name string, r io.Reader) (u keyfile.Update, err error) {
+// readUpdate parses the named file, or in if name is "-".
+func readUpdate(ctx context.Context, name string, format keyfile.Format, in io.Reader) (u keyfile.Update, err error) {
 	if name == "-" {
 		name = "standard input"
 	} else {
@@ -67,14 +77,15 @@ func readUpdate(name string, r io.Reader) (u keyfile.Update, err error) {
 		if info, err := f.Stat(); err == nil && info.IsDir() {
 			return u, fmt.Errorf("%s is a directory: specify a file of key=value lines or JSON", name)
 		}
-		r = f
+		in = f
 	}
-	data, err := io.ReadAll(io.LimitReader(r, keyfile.MaxBytes+1))
+
+	data, err := readInput(ctx, in, keyfile.MaxBytes+1)
 	if err == nil {
 		err = backup.RejectEtcdSnapshot(data)
 	}
 	if err == nil {
-		u, err = keyfile.Parse(name, data)
+		u, err = keyfile.Parse(name, format, data)
 	}
 	if err != nil {
 		return u, fmt.Errorf("%s: %w", name, err)

@@ -62,10 +62,10 @@ func TestUpdate_AcceptsJSON(t *testing.T) {
 	require.Equal(t, got, update(got.stdout))
 	require.Equal(t, got, update("{}\n"))
 	for file, want := range map[string]string{
-		`{"a": 1}`:                           `value of key "a" is a number`,
+		`{"a": [1]}`:                         `value of key "a" is nested JSON`,
 		`{"a": "1", "base64:YQ": "2"}`:       `duplicate key "a"`,
 		`{"": "1"}`:                          "key is empty",
-		`{"a": {"b": "c"}}`:                  `value of key "a" is an object, but not a valid {"base64"`,
+		`{"a": {"b": "c"}}`:                  `value of key "a" is nested JSON`,
 		`{"a": {"base64": "_w"}}`:            "not a valid {",
 		`{"a": {"base64": null}}`:            "not a valid {",
 		`{"a": {"base64": "", "b": "/w=="}}`: "not a valid {",
@@ -103,21 +103,21 @@ func TestReadUpdate_LimitsJSONSize(t *testing.T) {
 		return fmt.Sprintf(`{"a":"%[1]s","b":"%[1]s","c":"%[2]s"}`, strings.Repeat("v", kv.MaxValue), strings.Repeat("v", last))
 	}
 	maxSize := 4<<20 - 2*kv.MaxValue - 3*(1+80) - 20 // 20 bytes of request overhead
-	got, err := readUpdate("-", strings.NewReader(file(maxSize)))
+	got, err := readUpdate(t.Context(), "-", "", strings.NewReader(file(maxSize)))
 	require.NoError(t, err)
 	require.NoError(t, got.Txn.Check())
-	_, err = readUpdate("-", strings.NewReader(file(maxSize+1)))
+	_, err = readUpdate(t.Context(), "-", "", strings.NewReader(file(maxSize+1)))
 	require.ErrorContains(t, err, "accepts JSON with up to 4 MiB")
-	_, err = readUpdate("-", io.MultiReader(strings.NewReader(`{"`), endlessReader{}))
+	_, err = readUpdate(t.Context(), "-", "", io.MultiReader(strings.NewReader(`{"`), endlessReader{}))
 	require.ErrorContains(t, err, "accepts JSON with up to 4 MiB")
 }
 
 func TestReadUpdate_RejectsEmptyAndEndlessInput(t *testing.T) {
 	for _, empty := range []string{"", "\n\n", "# nothing\n", "\ufeff"} {
-		_, err := readUpdate("-", strings.NewReader(empty))
+		_, err := readUpdate(t.Context(), "-", "", strings.NewReader(empty))
 		require.ErrorContains(t, err, "the file has no key=value lines")
 	}
-	_, err := readUpdate("-", io.MultiReader(strings.NewReader("a=1\n"), endlessReader{}))
+	_, err := readUpdate(t.Context(), "-", "", io.MultiReader(strings.NewReader("a=1\n"), endlessReader{}))
 	require.ErrorContains(t, err, "the file is larger than 8 MiB")
 }
 
@@ -125,28 +125,28 @@ func TestReadUpdate_ReadsFilesAndStdin(t *testing.T) {
 	dir := t.TempDir()
 	good := filepath.Join(dir, "good")
 	require.NoError(t, os.WriteFile(good, []byte("name=Ada\n"), 0o600))
-	got, err := readUpdate(good, nil)
+	got, err := readUpdate(t.Context(), good, "", nil)
 	require.NoError(t, err)
 	require.Equal(t, []kv.Op{{Kind: kv.OpPut, Key: "name", Value: "Ada"}}, got.Txn.Then)
 
 	for _, key := range []string{"{user}.id", `{"a"}`, `{"id": 1, "of": {"a": "}\""}}.name`, "#\n" + `{"a`} {
-		got, err = readUpdate("-", strings.NewReader(key+"=1"))
+		got, err = readUpdate(t.Context(), "-", "", strings.NewReader(key+"=1"))
 		require.NoError(t, err)
 		require.Equal(t, []kv.Op{{Kind: kv.OpPut, Key: strings.TrimPrefix(key, "#\n"), Value: "1"}}, got.Txn.Then)
 	}
 	for _, broken := range []string{`{"a": "b=c`, `{"a": "}=`, `{"a": "\"}=`, `{"a"="b"}`, `{"a": "b"}` + "\nc=d"} {
-		_, err = readUpdate("-", strings.NewReader(broken))
+		_, err = readUpdate(t.Context(), "-", "", strings.NewReader(broken))
 		require.ErrorContains(t, err, "invalid JSON", broken)
 	}
 
-	_, err = readUpdate("-", failingReader{})
+	_, err = readUpdate(t.Context(), "-", "", failingReader{})
 	require.EqualError(t, err, "standard input: broken pipe")
 
-	_, err = readUpdate("-", strings.NewReader("id"))
+	_, err = readUpdate(t.Context(), "-", "", strings.NewReader("id"))
 	require.EqualError(t, err, `standard input: line 1: "id" has no "=": expected key=value`)
-	_, err = readUpdate(filepath.Join(dir, "missing"), nil)
+	_, err = readUpdate(t.Context(), filepath.Join(dir, "missing"), "", nil)
 	require.ErrorIs(t, err, os.ErrNotExist)
-	_, err = readUpdate(dir, nil)
+	_, err = readUpdate(t.Context(), dir, "", nil)
 	require.ErrorContains(t, err, "is a directory: specify a file of key=value lines")
 }
 
@@ -154,7 +154,7 @@ func TestReadUpdate_RejectsLargeFile(t *testing.T) {
 	large := filepath.Join(t.TempDir(), "large")
 	require.NoError(t, os.WriteFile(large, nil, 0o600))
 	require.NoError(t, os.Truncate(large, 8<<20+1)) // sparse
-	_, err := readUpdate(large, nil)
+	_, err := readUpdate(t.Context(), large, "", nil)
 	require.ErrorContains(t, err, "the file is larger than 8 MiB")
 	require.ErrorContains(t, err, large)
 }

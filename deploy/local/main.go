@@ -14,12 +14,15 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"understudy.example/deploy/internal/build"
 )
 
+// noticeDelay is longer than a build takes when nothing has changed.
+const noticeDelay = 2 * time.Second
+
 func main() {
-	fmt.Fprintln(os.Stderr, "compiling: the first start takes a minute or two")
 	runtime.LockOSThread() // exitWithGoRun applies to this thread, and survives exec
 	err := exitWithGoRun()
 	if err == nil {
@@ -35,7 +38,12 @@ func launch() error {
 	if wantsMemory(os.Args[1:]) {
 		programs = []string{"./deploy/local/memory"}
 	}
+
+	notice := time.AfterFunc(noticeDelay, func() {
+		fmt.Fprintln(os.Stderr, "compiling: the first start takes a minute or two")
+	})
 	dir, err := build.Programs(context.Background(), programs...)
+	notice.Stop()
 	if err != nil {
 		return err
 	}

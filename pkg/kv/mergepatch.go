@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/base64"
 	"fmt"
+	"regexp"
 	"strconv"
 	"unicode/utf16"
 	"unicode/utf8"
@@ -16,10 +17,13 @@ import (
 // errors have the code bad_request and report the offending key or byte offset and what was expected.
 func ParsePatch(text []byte) (map[string]*string, error) { return (&patchParser{text: text}).parse() }
 
+// ErrNestedValue is wrapped by the error of [ParseState] for a value that is an array or an arbitrary object.
+var ErrNestedValue error = problem.Errorf(problem.BadRequest, "nested JSON")
+
 // ParseState parses the JSON representation of a whole map. It is like [ParsePatch], but also accepts values of the
-// form {"base64": "…"} and decodes keys with [ParseKeyText].
+// form {"base64": "…"}, keeps numbers and booleans as their exact text, and decodes keys with [ParseKeyText].
 func ParseState(text []byte) (map[string]*string, error) {
-	byText, err := (&patchParser{text: text, allowBinary: true}).parse()
+	byText, err := (&patchParser{text: text, isState: true}).parse()
 	if err != nil {
 		return nil, err
 	}
@@ -58,9 +62,9 @@ func invalidPatch(format string, args ...any) error {
 
 // patchParser parses one JSON object with string values.
 type patchParser struct {
-	text        []byte
-	pos         int  // offset of the next byte
-	allowBinary bool // accept {"base64": "…"} values
+	text    []byte
+	pos     int  // offset of the next byte
+	isState bool // accept the additional values of ParseState
 }
 
 func (p *patchParser) parse() (map[string]*string, error) {
@@ -115,14 +119,23 @@ func (p *patchParser) member(out map[string]*string) error {
 	return nil
 }
 
-// value parses a string or null. It returns nil for null.
+var numberOrBoolean = regexp.MustCompile(`^(true|false|-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?)`)
+
+// value parses the value of key. It returns nil for null.
 func (p *patchParser) value(key string) (*string, error) {
 	if p.peek() == '"' {
 		s, err := p.str()
 		return &s, err
 	}
-	if p.allowBinary && p.peek() == '{' {
+	if p.isState && p.peek() == '{' {
 		return p.base64Value(key)
+	}
+	if p.isState && p.peek() == '[' {
+		return nil, fmt.Errorf("value of key %s is %w", Quote(key), ErrNestedValue)
+	}
+	if literal := numberOrBoolean.Find(p.text[p.pos:]); p.isState && literal != nil {
+		p.pos += len(literal)
+		return new(string(literal)), nil
 	}
 	if p.atWord("null") {
 		p.pos += len("null")
@@ -150,7 +163,10 @@ func (p *patchParser) base64Value(key string) (*string, error) {
 		return s, err == nil
 	}
 	p.consume('{')
-	if name, _ := text(); name == "base64" && next(':') {
+	if name, _ := text(); name != "base64" {
+		return nil, fmt.Errorf("value of key %s is %w", Quote(key), ErrNestedValue)
+	}
+	if next(':') {
 		encoded, ok := text()
 		if value, err := base64.StdEncoding.DecodeString(encoded); ok && err == nil && next('}') {
 			return new(string(value)), nil

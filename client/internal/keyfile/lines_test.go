@@ -48,7 +48,7 @@ func TestParse_RejectsInvalidLines(t *testing.T) {
 	}{
 		"no =":                  {"name=Ada\n\n# c\nsurname Lovelace\n", 4, `"surname Lovelace" has no "=": expected key=value`},
 		"an empty key":          {"=Ada", 1, `key is empty`},
-		"trailing space in key": {"a=1\nname = Ada\n", 2, `key "name " has leading or trailing whitespace`},
+		"trailing space in key": {"a=1\nname\u00a0= Ada\n", 2, `key "name\u00a0" has leading or trailing whitespace`},
 		"an indented key":       {"  name=Ada\n", 1, `key "  name" has leading or trailing whitespace`},
 		"a duplicate":           {"a=1\nb=2\na=3\n", 3, `duplicate key "a", first set on line 1`},
 		"a bad key":             {"a=1\n\xff=1\n", 2, "invalid UTF-8"},

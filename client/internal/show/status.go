@@ -85,8 +85,16 @@ func Failover(f wire.FailoverStatus) string {
 	return "not possible: " + cmp.Or(f.Reason, "no reason given")
 }
 
-// writeNodes prints one row per replica, and one for each node without replicas.
 func writeNodes(w io.Writer, c wire.Cluster) error {
+	if err := Nodes(w, c); err != nil {
+		return err
+	}
+	_, err := fmt.Fprintln(w)
+	return err
+}
+
+// Nodes prints one row per replica, and one for each node without replicas.
+func Nodes(w io.Writer, c wire.Cluster) error {
 	t := newTable(w, "NODE", "MAP", "ROLE", "STATE", "POSITION", "LAG", "HEARTBEAT", "ADDRESS")
 	for _, n := range c.Nodes {
 		if len(n.Maps) == 0 {
@@ -98,11 +106,7 @@ func writeNodes(w io.Writer, c wire.Cluster) error {
 				heartbeatAge(n.HeartbeatAgeMS), n.Address)
 		}
 	}
-	if err := t.flush(); err != nil {
-		return err
-	}
-	_, err := fmt.Fprintln(w)
-	return err
+	return t.flush()
 }
 
 // upstreamSuffix names the standby that a chained replica replicates from. It returns "" if the upstream is the primary.

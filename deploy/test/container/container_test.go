@@ -42,6 +42,9 @@ func TestContainers_SurviveFaultsAndUpgrade(t *testing.T) {
 	c.swapAddresses()
 	c.upgrade()
 
+	require.Contains(t, h.sh("! podman exec understudy-m1 understudy -kill-primary 2>&1"), "--allow-kill")
+	h.runDocBlock("Try a failover")
+
 	h.sh("podman-compose down; for i in 1 2 3; do ip addr add 10.0.0.$i/32 dev lo; done")
 	h.runDocBlock("Run on three hosts")
 	c = connect(h, "10.0.0.3:8080", "10.0.0.1:8080", "10.0.0.2:8080")

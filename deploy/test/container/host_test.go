@@ -49,7 +49,7 @@ func runIsolated(t *testing.T) {
 	for _, version := range []string{oldVersion, newVersion} {
 		repository.sh("go run ./deploy/package -arch " + runtime.GOARCH + " -version " + version + " -out " + dir + "/dist")
 	}
-	repository.sh("cp --parents deploy/container/Containerfile deploy/container/compose.yaml " + dir)
+	repository.sh("cp --parents deploy/container/Containerfile deploy/container/compose*.yaml " + dir)
 	conf, storage := filepath.Join(dir, "containers.conf"), filepath.Join(dir, "storage.conf")
 	require.NoError(t, os.WriteFile(storage, []byte(storageConf), 0o600))
 	require.NoError(t, os.WriteFile(conf, []byte(containersConf), 0o600))

@@ -1,0 +1,107 @@
+package keyfile
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// Format is the syntax of a file. The zero value asks [Parse] to detect it.
+type Format string
+
+// The supported formats.
+const (
+	Lines      Format = "lines" // literal key=value lines
+	Env        Format = "env"
+	Properties Format = "properties"
+	JSON       Format = "json"
+)
+
+// Set sets f from the value of a command-line flag.
+func (f *Format) Set(name string) error {
+	if !slices.Contains([]Format{Lines, Env, Properties, JSON}, Format(name)) {
+		return errors.New("use env, properties, json or lines")
+	}
+	*f = Format(name)
+	return nil
+}
+
+// A file is treated as JSON if its prefix matches jsonPrefix but not objectAsKey, or if it is entirely valid JSON.
+//
+// A leading brace is not conclusive, because a key may start with one or even be an object, as in {"id":1}=a. In JSON,
+// however, the first "=" is never outside a string. Trying JSON first and falling back to lines would turn malformed
+// JSON into keys.
+var (
+	jsonPrefix  = regexp.MustCompile(`^\s*(\[\s*)?\{\s*("|\}\s*$|$)`)
+	objectAsKey = regexp.MustCompile(`^\s*(\[\s*)?\{("(\\[^=\n]|[^"\\=\n])*"|[^"=\n])*\}[^"=\n]*=`)
+)
+
+// head returns the prefix of data that is used for format detection.
+func head(data []byte) []byte { return data[:min(len(data), 4096)] }
+
+// detect recognizes JSON by its content, and the other formats by the file's name.
+func detect(name string, data []byte) Format {
+	switch base := strings.ToLower(filepath.Base(name)); {
+	case jsonPrefix.Match(head(data)) && !objectAsKey.Match(head(data)), json.Valid(data):
+		return JSON
+	case strings.HasSuffix(base, ".properties"):
+		return Properties
+	case strings.HasSuffix(base, ".env"), strings.HasPrefix(base, ".env."):
+		return Env
+	}
+	return Lines
+}
+
+// storeWholeAdvice is the remedy for a document that has no flat keys.
+const storeWholeAdvice = "to store the file under one key, run understudy put KEY < FILE"
+
+// lookalikes match lines that would mean something else in another format.
+var lookalikes = []struct {
+	pattern *regexp.Regexp
+	advice  string
+}{
+	{
+		regexp.MustCompile(`^(---|\s*- |\s*[^\s=]+:(\s|$))`),
+		"YAML, which no --format reads: " + storeWholeAdvice,
+	},
+	{
+		regexp.MustCompile(`^\s*export\s|^[^=]*=(\s*["']|.*\s#)`),
+		"dotenv: --format env removes quotes, comments and export, and --format lines keeps them",
+	},
+	{
+		regexp.MustCompile(`^\s*!|^[^\s=]+\s+:|\\(u[[:xdigit:]]{4}|[:=]|$)`),
+		"Java properties: --format properties decodes it, and --format lines does not",
+	},
+}
+
+// maxLookalikeLine is the length in bytes beyond which only the two ends of a line are examined, because regular
+// expressions are slow on large values.
+const maxLookalikeLine = 1024
+
+// describeLookalike describes the first line that suggests a format other than [Lines], or returns "" if there is none.
+// It never quotes the line, which often contains a password.
+func describeLookalike(data []byte) string {
+	number := 0
+	for line := range bytes.Lines(data) {
+		number++
+		line = bytes.TrimSpace(line)
+		if !bytes.ContainsAny(line, "-:\"'\\! \t") || line[0] == '#' {
+			continue
+		}
+
+		if len(line) > maxLookalikeLine {
+			line = slices.Concat(line[:maxLookalikeLine/2], line[len(line)-maxLookalikeLine/2:])
+		}
+		for _, other := range lookalikes {
+			if other.pattern.Match(line) {
+				return fmt.Sprintf("line %d looks like %s", number, other.advice)
+			}
+		}
+	}
+	return ""
+}
