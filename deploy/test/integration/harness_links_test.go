@@ -17,7 +17,7 @@ import (
 const skewVariable = "UNDERSTUDY_SKEW"
 
 // maxSkew reorders messages, but is too short to affect the durations that tests assert.
-const maxSkew = 20 * time.Microsecond
+const maxSkew = 500 * time.Microsecond
 
 func newNetwork(t *testing.T, seed uint64) *memnet.Net {
 	n := memnet.New(seed)

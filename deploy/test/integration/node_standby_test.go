@@ -372,8 +372,9 @@ func TestFormerPrimary_QuarantinesDivergentRecords(t *testing.T) {
 		c.start(primary)
 		c.verify()
 		require.Equal(t, 1, c.logs.count("quarantined divergent records"))
-		hb, err := c.http.heartbeat(primary)
-		require.NoError(t, err)
-		require.Equal(t, protocol.StateStandby, hb.State)
+		c.eventually("the former primary learns that it is in sync", func() bool {
+			hb, err := c.http.heartbeat(primary)
+			return err == nil && hb.State == protocol.StateStandby
+		})
 	})
 }
