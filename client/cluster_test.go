@@ -107,6 +107,7 @@ func TestEvents_ResumeFromLastID(t *testing.T) {
 	lastIDs := make(chan string, 10)
 	f.handlers["GET /v1/events"] = func(w http.ResponseWriter, r *http.Request) {
 		lastIDs <- r.Header.Get(web.HeaderLastEventID)
+		w.Header().Set("Content-Type", web.EventsType)
 		_, _ = w.Write(f.primaryEvent(t)) // the duplicate is not printed
 		if len(lastIDs) < 2 {
 			_, _ = w.Write(event(t, "8", wire.EventHistory, promotedEvent))
@@ -132,7 +133,7 @@ func TestEvents_ReportStreamFailures(t *testing.T) {
 	f.on("GET /v1/events", problem.Errorf(problem.Overloaded, "too many subscribers"))
 	got := f.run(t, "cluster", "events", "-f", "--timeout", "200ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.stderr, "no monitor responded at "+f.address+": too many subscribers")
+	require.Contains(t, got.stderr, f.address+": too many subscribers")
 
 	f.on("GET /v1/events", problem.Errorf(problem.Forbidden, "not for you"))
 	got = f.run(t, "cluster", "events", "-f")
@@ -147,7 +148,7 @@ func TestEvents_ReportStreamFailures(t *testing.T) {
 	f.stream("/v1/events")
 	got = f.run(t, "cluster", "events", "-f", "--timeout", "100ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.stderr, "the monitor stopped responding")
+	require.Contains(t, got.stderr, "does not respond")
 }
 
 func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {

@@ -154,7 +154,7 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 // Scripts interpret exit code 1 as "still serving".
 func TestHealth_MapsErrorsToUnavailable(t *testing.T) {
 	f := newFakeMonitor(t)
-	f.on("GET /v1/cluster", "another program")
+	f.on("GET /v1/cluster", `["another program"]`)
 	require.Equal(t, problem.ExitUnavailable, f.run(t, "health").code)
 	require.Equal(t, problem.ExitUnavailable, f.run(t, "health", "--secret-file", filepath.Join(t.TempDir(), "none")).code)
 	require.Equal(t, problem.ExitFailed, f.run(t, "status").code)

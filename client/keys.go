@@ -240,23 +240,24 @@ func (r runner) watch(ctx context.Context) error {
 		stop(problem.Errorf(problem.NoPrimary, "no response within %s: see understudy status", r.args.timeout))
 	})
 	defer firstResponseTimer.Stop()
-	// explain replaces a cancellation with its cause: the timeout, or nil after Ctrl-C.
-	explain := func(err error) error {
-		if errors.Is(err, context.Canceled) {
-			err = context.Cause(watchCtx)
-		}
-		return ignoreInterrupt(ctx, err)
+
+	err = r.useMap(watchCtx, c, func(c *understudy.Client) error {
+		return r.printWatch(watchCtx, c, firstResponseTimer)
+	})
+	if errors.Is(err, context.Canceled) {
+		err = context.Cause(watchCtx)
 	}
-	if r.args.mapName != "" {
-		if c, err = c.Map(watchCtx, r.args.mapName); err != nil {
-			return explain(err)
-		}
-	}
+	return ignoreInterrupt(ctx, err)
+}
+
+// printWatch prints events until the watch ends, and stops firstResponseTimer at the first one.
+func (r runner) printWatch(ctx context.Context, c *understudy.Client, firstResponseTimer *time.Timer) error {
 	started := false
-	for event, err := range c.Watch(watchCtx, r.args.prefix) {
+	for event, err := range c.Watch(ctx, r.args.prefix) {
 		if err != nil {
-			return explain(err)
+			return err
 		}
+
 		firstResponseTimer.Stop()
 		if event.Reset && started {
 			r.notify("the key listing was interrupted; restarting it")

@@ -36,8 +36,7 @@ func (r runner) killNode(ctx context.Context, name string) error {
 	return err
 }
 
-// killPrimary kills a map's primary and waits for its successor. The waits for the standbys and for the failover each
-// get the full timeout.
+// killPrimary kills a map's primary and waits for its successor.
 func (r runner) killPrimary(ctx context.Context) error {
 	before, err := r.awaitStandbys(ctx)
 	if err != nil {
@@ -57,17 +56,23 @@ func (r runner) killPrimary(ctx context.Context) error {
 // awaitStandbys polls until the selected map's standbys are in sync, and returns its status. Otherwise a second
 // -kill-primary could kill the only in-sync replica while the first victim is still restarting.
 func (r runner) awaitStandbys(ctx context.Context) (wire.MapStatus, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
+	wait := r.args.standbyWait()
+	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
+
 	m, needsStandby, err := r.mapToKill(ctx)
 	if err != nil || !needsStandby {
 		return m, err
 	}
 	name := m.Name
-	r.notify(fmt.Sprintf("waiting up to %s for a standby of map %s to be in sync", r.args.timeout, name))
+	r.notify(fmt.Sprintf("waiting up to %s for a standby of map %s to be in sync", wait, name))
 	for wake.Sleep(ctx, failoverPollInterval) == nil {
-		// Errors are retried, because the monitors may be electing a leader.
 		m, needsStandby, err = r.mapToKill(ctx)
+		if _, ok := errors.AsType[*admin.UnreachableError](err); ok && ctx.Err() == nil {
+			return m, err
+		}
+
+		// Other errors are retried, because the monitors may be electing a leader.
 		if err == nil && !needsStandby {
 			return m, nil
 		}
@@ -76,7 +81,7 @@ func (r runner) awaitStandbys(ctx context.Context) (wire.MapStatus, error) {
 		return wire.MapStatus{}, ctx.Err()
 	}
 	return wire.MapStatus{}, problem.Errorf(problem.TooFewReplicas,
-		"a standby of map %s is not in sync after %s, so nothing was killed: see understudy status", name, r.args.timeout)
+		"a standby of map %s is not in sync after %s, so nothing was killed: see understudy status", name, wait)
 }
 
 // mapToKill returns the selected map's status and the result of [lacksStandby]. It fails if the primary is unknown.
@@ -104,10 +109,15 @@ func (r runner) mapToKill(ctx context.Context) (m wire.MapStatus, needsStandby b
 	return m, lacksStandby(cluster, m), nil
 }
 
+// expectedReplicas returns how many replicas of a map are in sync once all nodes are healthy.
+func expectedReplicas(cluster wire.Cluster, m wire.MapStatus) int {
+	return min(cluster.Settings.ReplicationFactor, len(m.Members)+len(m.Spares))
+}
+
 // lacksStandby reports whether an expected standby is out of sync. It returns false if the map can have only one
 // replica, or if failover is limited, meaning that it covers a killed process but not a lost machine.
 func lacksStandby(cluster wire.Cluster, m wire.MapStatus) bool {
-	wantInSync := min(cluster.Settings.ReplicationFactor, len(m.Members)+len(m.Spares))
+	wantInSync := expectedReplicas(cluster, m)
 	hasCandidate := m.Failover.Candidate != ""
 	if wantInSync <= 1 || (hasCandidate && !m.Failover.Possible) {
 		return false

@@ -7,9 +7,13 @@ import (
 	"fmt"
 	"io"
 	"net/url"
+	"sync"
+	"time"
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/reach"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/understudy"
 )
@@ -78,16 +82,47 @@ func (r runner) withMap(ctx context.Context, fn func(*understudy.Client) error) 
 		return err
 	}
 	defer c.Close()
+	return r.useMap(ctx, c, fn)
+}
+
+// useMap is like withMap for an open client. It reports the cause of a delay, and adds a remedy to connection errors.
+func (r runner) useMap(ctx context.Context, c *understudy.Client, fn func(*understudy.Client) error) (err error) {
 	if r.args.mapName != "" {
+		stop := r.explainDelay(ctx, c)
 		c, err = c.Map(ctx, r.args.mapName)
+		stop()
 	}
 	if err == nil {
+		defer r.explainDelay(ctx, c)()
 		err = fn(c)
 	}
-	if errors.Is(err, understudy.ErrNoMonitor) {
+
+	if cause, ok := errors.AsType[*reach.Error](err); ok && !cause.IsPermanent() {
 		return fmt.Errorf("%w: %s", err, cmp.Or(r.args.advice, admin.DefaultAdvice))
 	}
 	return err
+}
+
+// noticeInterval is how often the cause of a delay is looked for. Most failovers are over before the first check.
+const noticeInterval = 600 * time.Millisecond
+
+// explainDelay prints why c has not had its first response, as soon as that is known. The caller must call stop.
+func (r runner) explainDelay(ctx context.Context, c *understudy.Client) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for wake.Sleep(ctx, noticeInterval) == nil && c.Revision() == 0 {
+			if err := c.ConnectionError(); err != nil {
+				r.notify(fmt.Sprintf("%v; retrying for up to %s", err, r.args.timeout))
+				return
+			}
+		}
+	})
+
+	return func() {
+		cancel()
+		wg.Wait()
+	}
 }
 
 // ignoreInterrupt returns err, or nil after Ctrl-C, which is how watch and cluster events --follow normally exit.

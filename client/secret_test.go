@@ -84,10 +84,10 @@ func TestSecretFile_AuthenticatesCommands(t *testing.T) {
 	got := f.run(t, "status", "--secret-file", other, "--timeout", "100ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
 	require.Contains(t, got.stderr, "peer has a different secret or is not an Understudy process")
-	require.NotContains(t, got.stderr, "is one running?")
+	require.NotContains(t, got.stderr, "start a cluster")
 	got = f.run(t, "status")
-	require.Equal(t, problem.ExitFailed, got.code)
-	require.Contains(t, got.stderr, "this port requires TLS: create a login file ")
+	require.Equal(t, problem.ExitRejected, got.code)
+	require.Contains(t, got.stderr, "this port requires TLS and a login")
 }
 
 // With "understudy cluster new-secret > secret", the shell creates a world-readable file.

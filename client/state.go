@@ -1,16 +1,20 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -27,15 +31,13 @@ const nodeNameHint = "-get-state NAME shows a node's replica even if it is behin
 // and an in-sync standby applies a write only after it is acknowledged. The client therefore gets the map's revision
 // with a linearizable read and requires the replica to have reached it.
 func (r runner) getState(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
-	defer cancel()
 	var response *admin.Response
 	var err error
 	switch r.args.operand {
 	case "primary":
 		response, err = r.readReplica(ctx, "primary", nil)
 	case "standby":
-		response, err = r.readStandby(ctx)
+		response, err = r.awaitStandby(ctx)
 	default:
 		response, err = r.readNode(ctx)
 	}
@@ -49,8 +51,41 @@ func (r runner) getState(ctx context.Context) error {
 	return show.JSON(r.Stdout, state)
 }
 
+// awaitStandby is like readStandby, but waits longer while the monitors expect a standby.
+func (r runner) awaitStandby(ctx context.Context) (*admin.Response, error) {
+	wait := r.args.standbyWait()
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+
+	response, err := r.readStandby(ctx)
+	r.monitors = r.monitors.Quiet()
+	for retries := 0; problem.CodeOf(err) == problem.NoPrimary && wait > r.args.timeout && r.expectsStandby(ctx); retries++ {
+		if retries == 0 {
+			r.notify(fmt.Sprintf("a standby is expected; retrying for up to %s", wait))
+		}
+
+		response, err = r.readStandby(ctx)
+		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			return nil, problem.Errorf(problem.NoPrimary,
+				"no standby has caught up after %s: see understudy status; %s", wait, nodeNameHint)
+		}
+	}
+	return response, err
+}
+
+// expectsStandby reports whether a monitor responds and the selected map should have a standby.
+func (r runner) expectsStandby(ctx context.Context) bool {
+	cluster, err := r.monitors.Cluster(ctx)
+	return err == nil && cluster.SourceNode == "" && slices.ContainsFunc(cluster.Maps, func(m wire.MapStatus) bool {
+		return m.Name == cmp.Or(r.args.mapName, protocol.DefaultMapName) && expectedReplicas(cluster, m) > 1
+	})
+}
+
 // readStandby waits for a standby that has applied every acknowledged write, and reads its replica.
 func (r runner) readStandby(ctx context.Context) (*admin.Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
+	defer cancel()
+
 	latest, err := r.latestRevision(ctx)
 	if problem.CodeOf(err) == problem.NoPrimary {
 		return nil, fmt.Errorf("only the primary knows whether a standby has every acknowledged write: %w; %s",
@@ -70,8 +105,11 @@ func (r runner) readStandby(ctx context.Context) (*admin.Response, error) {
 
 // readNode performs a stale read of a node's replica, and warns if it is or may be behind.
 func (r runner) readNode(ctx context.Context) (*admin.Response, error) {
-	compareCtx, cancel := context.WithTimeout(ctx, min(compareTimeout, r.args.timeout/2))
+	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
 	defer cancel()
+
+	compareCtx, cancelCompare := context.WithTimeout(ctx, min(compareTimeout, r.args.timeout/2))
+	defer cancelCompare()
 	latest, primaryErr := r.latestRevision(compareCtx)
 	header := map[string]string{wire.HeaderConsistency: wire.Stale}
 	if primaryErr == nil {
@@ -98,7 +136,7 @@ func (r runner) readNode(ctx context.Context) (*admin.Response, error) {
 
 // latestRevision returns a revision of the map that includes every write acknowledged before the call.
 func (r runner) latestRevision(ctx context.Context) (kv.Revision, error) {
-	req := admin.Request{Method: http.MethodGet, Path: r.dataPath("/kv?limit=1"), BlocksOn: "primary"}
+	req := admin.Request{Method: http.MethodGet, Path: r.dataPath("/kv?limit=1"), BlocksOn: "primary", ExpectsJSON: true}
 	response, err := r.monitors.Do(ctx, req)
 	if err != nil {
 		return 0, err
@@ -109,7 +147,8 @@ func (r runner) latestRevision(ctx context.Context) (kv.Revision, error) {
 // readReplica reads the entire map from the replica given by the operand. For blocksOn, see [admin.Request].
 func (r runner) readReplica(ctx context.Context, blocksOn string, header map[string]string) (*admin.Response, error) {
 	path := r.dataPath("/state?from=" + url.QueryEscape(r.args.operand))
-	return r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: path, Header: header, BlocksOn: blocksOn})
+	req := admin.Request{Method: http.MethodGet, Path: path, Header: header, BlocksOn: blocksOn, ExpectsJSON: true}
+	return r.monitors.Do(ctx, req)
 }
 
 // dataPath returns the URL path of the selected map, followed by rest.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"io"
 	"net"
 	"net/http"
@@ -132,7 +133,7 @@ func TestGetState_NeverPrintsStaleDataSilently(t *testing.T) {
 					var stdout, stderr strings.Builder
 					r := runner{
 						Process:  Process{Stdout: &stdout, Stderr: &stderr},
-						args:     &arguments{operand: c.from, mapName: mapName, timeout: timeout},
+						args:     &arguments{operand: c.from, mapName: mapName, timeout: timeout, changedFlags: map[string]bool{"timeout": true}},
 						monitors: inMemoryClient(t, monitor, timeout, func(text string) { stderr.WriteString(text) }),
 					}
 					err := r.getState(t.Context())
@@ -151,5 +152,64 @@ func TestGetState_NeverPrintsStaleDataSilently(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+func TestStandbyWait_LastsWhileStandbyIsExpected(t *testing.T) {
+	const never = time.Hour
+	getState := runner.getState
+	awaitStandbys := func(r runner, ctx context.Context) error { //nolint:revive // the shape of a method expression
+		_, err := r.awaitStandbys(ctx)
+		return err
+	}
+
+	for name, c := range map[string]struct {
+		run                  func(runner, context.Context) error
+		line, members        string
+		returns, monitorDies time.Duration
+		want                 time.Duration // the command succeeds if this equals returns
+	}{
+		"state, slow restart": {getState, "-get-state standby", "a b", 29 * time.Second, never, 29 * time.Second},
+		"state, no restart":   {getState, "-get-state standby", "a b", never, never, 30 * time.Second},
+		"state, one node":     {getState, "-get-state standby", "a", never, never, 5 * time.Second},
+		"state, explicit":     {getState, "-get-state standby --timeout 2s", "a b", never, never, 2 * time.Second},
+		"state, no monitor":   {getState, "-get-state standby", "a b", never, time.Second, 10 * time.Second},
+		"kill, slow restart":  {awaitStandbys, "-kill-primary", "a b", 29 * time.Second, never, 29 * time.Second},
+		"kill, no restart":    {awaitStandbys, "-kill-primary", "a b", never, never, 30 * time.Second},
+		"kill, explicit":      {awaitStandbys, "-kill-primary --timeout 2s", "a b", never, never, 2 * time.Second},
+		"kill, no monitor":    {awaitStandbys, "-kill-primary", "a b", never, time.Second, 6 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				start := time.Now()
+				monitor := func(w http.ResponseWriter, req *http.Request) {
+					m := wire.MapStatus{Name: "default", Primary: "a", Members: strings.Fields(c.members)}
+					replicas := fakeReplicas{primary: 7, replica: fixedRevision(0)}
+					if time.Since(start) >= c.returns {
+						m.InSync = m.Members
+						m.Failover = wire.FailoverStatus{Possible: true, Candidate: "b"}
+						replicas.replica = fixedRevision(7)
+					}
+
+					switch {
+					case time.Since(start) >= c.monitorDies:
+						<-req.Context().Done()
+					case req.URL.Path == wire.PathCluster:
+						_ = json.NewEncoder(w).Encode(cluster(m))
+					default:
+						replicas.ServeHTTP(w, req)
+					}
+				}
+				p := Process{Args: strings.Fields(c.line), Env: noEnv, Stdout: io.Discard, Stderr: io.Discard}
+				args, err := p.parse()
+				require.NoError(t, err)
+				monitors := inMemoryClient(t, http.HandlerFunc(monitor), args.timeout, p.notify)
+
+				err = c.run(runner{Process: p, args: args, monitors: monitors}, t.Context())
+
+				require.Equal(t, c.want == c.returns, err == nil, "%v", err)
+				require.InDelta(t, c.want.Seconds(), time.Since(start).Seconds(), 0.3)
+			})
+		})
 	}
 }

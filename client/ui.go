@@ -29,7 +29,7 @@ func (r runner) serveUI(ctx context.Context) error {
 	}
 	defer listener.Close()
 	// Report a bad address or bad credentials here, as other commands do, rather than later in the browser.
-	if _, err := r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: webui.PathView}); err != nil {
+	if _, err := r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: webui.PathView, ExpectsJSON: true}); err != nil {
 		return err
 	}
 	return uiproxy.Run(ctx, uiproxy.Options{

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -138,7 +139,8 @@ func TestClient_ValidatesBeforeSending(t *testing.T) {
 	})
 	for _, o := range []Options{
 		{},
-		{Monitors: []string{"http://m1:8080"}},
+		{Monitors: []string{"http://m1:8080/v1"}},
+		{Monitors: []string{"https://m1:8080"}},
 		{Monitors: []string{"m1:8080", ":8080"}},
 		{Monitors: []string{"m1:"}},
 		{Monitors: []string{"m1:8080"}, RequestTimeout: -1},
@@ -265,14 +267,14 @@ func TestClient_ReportsOutageCause(t *testing.T) {
 		f.crash("a")
 		_, err := f.Put(t.Context(), "k", []byte("v"))
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
-		require.ErrorContains(t, err, "nothing was applied: waited for 10s")
+		require.ErrorContains(t, err, "primary a is unreachable: nothing listens at a:8081")
 		require.Empty(t, RetryKey(err))
 
 		f.crash("m1")
 		time.Sleep(time.Second)
 		_, err = f.Get(t.Context(), "k")
-		require.ErrorContains(t, err, "; no monitor responded at m1:8080: ")
-		require.ErrorContains(t, err, "connection refused")
+		require.ErrorContains(t, err, "nothing listens at m1:8080")
+		require.ErrorIs(t, err, syscall.ECONNREFUSED)
 	})
 }
 

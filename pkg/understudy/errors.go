@@ -3,9 +3,11 @@ package understudy
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/reach"
 )
 
 // Sentinel errors wrapped by [Client] methods. Test for them with [errors.Is]; an error may match more than one.
@@ -65,6 +67,26 @@ func newRequestError(p *problem.Error) *requestError {
 	return err
 }
 
+// ConnectionError returns why the client currently cannot reach the map's primary, for display while requests wait. It
+// returns nil if the client is connected, is still connecting, or is waiting for a new primary to start serving. It does
+// not block.
+func (c *Client) ConnectionError() error {
+	monitorErr, probe := c.routes.monitorError(), c.rerouter.ProbeFailure()
+	switch {
+	case c.rerouter.HasRoute(), probe == nil && monitorErr == nil:
+		return nil
+	case probe == nil:
+		return monitorErr
+	}
+
+	cause := &reach.Error{Address: probe.Target.Address, Err: probe.Err}
+	err := fmt.Errorf("primary %s is unreachable: %w", probe.Target.Name, cause)
+	if monitorErr != nil && monitorErr.Address != cause.Address {
+		return fmt.Errorf("%w, and %w", err, monitorErr)
+	}
+	return err
+}
+
 // annotate converts a request's error into the error returned to the application.
 //
 // The rerouter returns no_primary whenever it fails to reach a primary. annotate adds the cause if it is known: access
@@ -87,20 +109,20 @@ func (c *Client) annotateFor(ctx context.Context, id protocol.MapID, err error) 
 	}
 
 	p := *original // Modify a copy, because the rerouter owns the original.
-	monitorErr := c.routes.monitorError()
-	noMonitor := monitorErr != nil && p.Code == problem.NoPrimary && c.ctx.Err() == nil
 	if denied, ok := errors.AsType[*problem.Error](c.routes.accessError(id)); ok && p.Code == problem.NoPrimary {
 		p = *denied
-		noMonitor = false
-	}
-	if noMonitor {
-		p.Detail += "; no monitor responded at " + monitorErr.Error()
 	}
 
 	annotated := newRequestError(&p)
-	if noMonitor {
-		annotated.causes = append(annotated.causes, ErrNoMonitor)
+	if p.Code == problem.NoPrimary && c.ctx.Err() == nil {
+		if cause := c.ConnectionError(); cause != nil && id == c.id && !errors.Is(ctx.Err(), context.Canceled) {
+			p.Detail = cause.Error()
+		}
+		if monitorErr := c.routes.monitorError(); monitorErr != nil {
+			annotated.causes = append(annotated.causes, ErrNoMonitor, monitorErr)
+		}
 	}
+
 	switch {
 	case c.ctx.Err() != nil:
 		annotated.causes = append(annotated.causes, ErrClosed)

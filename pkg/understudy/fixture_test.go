@@ -392,6 +392,7 @@ func (f *fakeMonitor) events(w http.ResponseWriter, r *http.Request) {
 		web.WriteError(w, problem.Errorf(problem.BadRequest, "%v", err))
 		return
 	}
+	w.Header().Set("Content-Type", web.EventsType)
 	f.mu.Lock()
 	f.streams++
 	lastID := len(f.deleted)

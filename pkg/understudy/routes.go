@@ -14,6 +14,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/reach"
 	"understudy.example/pkg/transport/reroute"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
@@ -39,13 +40,13 @@ type routeTable struct {
 	log      zerolog.Logger
 	changed  wake.Signal // signaled when any route may have changed
 
-	mu         sync.Mutex // guards the fields below
-	cluster    string     // cluster ID; empty until a monitor announces a primary
-	primaries  map[protocol.MapID]wire.PrimaryEvent
-	visible    map[protocol.MapID]bool   // maps announced so far; monitors omit those the user cannot access
-	names      map[string]protocol.MapID // cached results of [Client.Map]
-	monitor    string                    // address of the monitor providing events; empty if none
-	monitorErr error                     // error from the last event stream; cleared by a valid event
+	mu        sync.Mutex // guards the fields below
+	cluster   string     // cluster ID; empty until a monitor announces a primary
+	primaries map[protocol.MapID]wire.PrimaryEvent
+	visible   map[protocol.MapID]bool   // maps announced so far; monitors omit those the user cannot access
+	names     map[string]protocol.MapID // cached results of [Client.Map]
+	monitor   string                    // address of the monitor providing events; empty if none
+	failures  reach.Failures            // of the event streams; cleared by a valid event
 }
 
 func newRouteTable(monitors []string, log zerolog.Logger) *routeTable {
@@ -64,12 +65,25 @@ func (t *routeTable) get(id protocol.MapID) (reroute.Route, <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	route := reroute.Route{Primary: t.primaries[id], Monitors: t.monitors}
-	if route.Primary.Dropped {
+	switch err := t.accessErrorLocked(id); {
+	case route.Primary.Dropped:
 		route.RejectReason = "map " + route.Primary.MapName + " was deleted"
-	} else if err := t.accessErrorLocked(id); err != nil {
+	case t.isRejectedLocked():
+		route.RejectReason = t.failures.Cause().Error()
+	case problem.CodeOf(err) == problem.Forbidden:
 		route.RejectReason = err.Error()
 	}
 	return route, changed
+}
+
+// isRejectedLocked reports whether requests should fail instead of waiting, because no address can be used. Once the
+// client has reached its cluster, only a rejected login counts: a certificate mismatch may be a rotation in progress.
+func (t *routeTable) isRejectedLocked() bool {
+	return t.failures.ArePermanent(t.monitors) && (t.cluster == "" || t.isUnauthenticatedLocked())
+}
+
+func (t *routeTable) isUnauthenticatedLocked() bool {
+	return len(t.failures) > 0 && problem.CodeOf(t.failures.Cause()) == problem.Unauthenticated
 }
 
 // cachedID returns the cached ID for name, unless that map is known to have been deleted.
@@ -129,8 +143,8 @@ func (t *routeTable) accessError(id protocol.MapID) error {
 // it. For other maps, [Client.Map] has already checked the permission.
 func (t *routeTable) accessErrorLocked(id protocol.MapID) error {
 	switch {
-	case problem.CodeOf(t.monitorErr) == problem.Unauthenticated:
-		return problem.Errorf(problem.Unauthenticated, "%s", t.monitorErr)
+	case t.isUnauthenticatedLocked():
+		return problem.Errorf(problem.Unauthenticated, "%s", t.failures.Cause())
 	case id == protocol.DefaultMap && len(t.visible) > 0 && !t.visible[id]:
 		return problem.Errorf(problem.Forbidden,
 			"user has no permission for map %s: select another map with Map", protocol.DefaultMapName)
@@ -139,10 +153,10 @@ func (t *routeTable) accessErrorLocked(id protocol.MapID) error {
 }
 
 // monitorError returns the reason no monitor is responding, or nil.
-func (t *routeTable) monitorError() error {
+func (t *routeTable) monitorError() *reach.Error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.monitorErr
+	return t.failures.Cause()
 }
 
 // currentMonitor returns the address of the monitor providing events, or "" if there is none.
@@ -182,7 +196,7 @@ func (t *routeTable) follow(ctx context.Context, client *http.Client, searchDone
 	}
 	stream.OnDisconnect = func(monitor string, err error) error {
 		searchStart = time.Time{}
-		t.monitorLost(fmt.Errorf("%s: %w", monitor, err))
+		t.monitorLost(monitor, err)
 		t.log.Info().Str("monitor", monitor).Err(err).Msg("monitor lost")
 		return nil
 	}
@@ -213,7 +227,7 @@ func (t *routeTable) update(monitor string, e wire.PrimaryEvent) (changed bool, 
 	if e.Cluster == "" || (e.Name == "" && e.Epoch == 0 && !e.Dropped) {
 		// The monitor's registry is empty, so ignore its cluster ID. Monitors that have lost their registry use a new
 		// ID until the registry is rebuilt.
-		t.setMonitorError(nil)
+		t.clearFailuresLocked()
 		return false, nil
 	}
 	if t.cluster != "" && e.Cluster != t.cluster {
@@ -221,7 +235,7 @@ func (t *routeTable) update(monitor string, e wire.PrimaryEvent) (changed bool, 
 			monitor, e.Cluster, t.cluster)
 	}
 	t.cluster = e.Cluster
-	t.setMonitorError(nil)
+	t.clearFailuresLocked()
 	old := t.primaries[e.Map]
 	stale := !e.Dropped && (e.Epoch < old.Epoch || e.Version < old.Version)
 	if e == old || old.Dropped || stale {
@@ -233,19 +247,25 @@ func (t *routeTable) update(monitor string, e wire.PrimaryEvent) (changed bool, 
 }
 
 // monitorLost records that a monitor's event stream was closed or could not be opened.
-func (t *routeTable) monitorLost(err error) {
+func (t *routeTable) monitorLost(monitor string, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.monitor = ""
-	t.setMonitorError(err)
-}
+	if errors.Is(err, errPrimaryNotFound) {
+		return // The monitor did respond.
+	}
 
-// setMonitorError records why no monitor is responding. It wakes the rerouters when the error code changes, because
-// requests must fail immediately on an authentication error and resume waiting once it clears. The caller must hold mu.
-func (t *routeTable) setMonitorError(err error) {
-	before := problem.CodeOf(t.monitorErr)
-	t.monitorErr = err
-	if problem.CodeOf(err) != before {
+	wasRejected := t.isRejectedLocked()
+	t.failures.Add(monitor, err)
+	if t.isRejectedLocked() != wasRejected {
 		t.changed.Broadcast()
 	}
+}
+
+// clearFailuresLocked records that a monitor responds, so that requests wait for a primary again.
+func (t *routeTable) clearFailuresLocked() {
+	if t.failures.ArePermanent(t.monitors) {
+		t.changed.Broadcast()
+	}
+	t.failures = nil
 }

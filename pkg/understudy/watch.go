@@ -129,7 +129,7 @@ func (c *Client) retryWatch(ctx context.Context, err error) bool {
 	code := problem.CodeOf(err)
 	outage := code == problem.NoPrimary || code == problem.Overloaded
 	route, _ := c.routes.get(c.id)
-	if !outage || route.RejectReason != "" || ctx.Err() != nil || c.ctx.Err() != nil {
+	if !outage || route.RejectReason != "" || c.routes.accessError(c.id) != nil || ctx.Err() != nil || c.ctx.Err() != nil {
 		return false
 	}
 	c.options.Log.Warn().Err(err).Msg("watch interrupted, waiting for a primary")

@@ -12,6 +12,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/reach"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
@@ -69,15 +70,15 @@ type Readiness struct {
 // Readiness returns the readiness of the first process that responds. It tries each address once and returns an
 // [UnreachableError] if all fail.
 func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
-	var last error
-	for i := range c.monitors {
+	var failures reach.Failures
+	for i, address := range c.monitors {
 		response, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/readyz", IsHealthCheck: true})
 		if err == nil {
 			return decodeReadiness(response)
 		}
-		last = err
+		failures.Add(address, err)
 	}
-	return Readiness{}, &UnreachableError{Monitors: c.monitors, Cause: last, advice: c.advice}
+	return Readiness{}, &UnreachableError{Cause: failures.Cause(), advice: c.advice}
 }
 
 // decodeReadiness decodes a /readyz response, which is JSON from a node and plain text from a monitor.
@@ -163,7 +164,7 @@ func Send[T any](ctx context.Context, c *Client, method, path string, body any) 
 }
 
 func read[T any](ctx context.Context, c *Client, path string) (T, error) {
-	response, err := c.Do(ctx, Request{Method: http.MethodGet, Path: path})
+	response, err := c.Do(ctx, Request{Method: http.MethodGet, Path: path, ExpectsJSON: true})
 	if err != nil {
 		var zero T
 		return zero, err

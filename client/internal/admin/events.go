@@ -7,8 +7,10 @@ import (
 	"net/http"
 	"time"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/reach"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
@@ -26,11 +28,13 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 	// An OnEvent error would only make the stream reconnect to the next monitor, so OnDisconnect returns fatalErr to stop
 	// it.
 	var fatalErr error
+	var failures reach.Failures
 	lastReceived := time.Now()
 	primaries := map[protocol.MapID]wire.PrimaryEvent{}
 	stream := web.EventStream{HTTP: c.http, Monitors: c.monitors}
 	stream.OnEvent = func(_ string, event web.Event) error {
 		lastReceived = time.Now()
+		failures = nil
 		var e Event
 		e, fatalErr = parseEvent(event)
 		if fatalErr != nil || e == (Event{}) {
@@ -46,14 +50,15 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 		fatalErr = handle(e)
 		return fatalErr
 	}
-	stream.OnDisconnect = func(_ string, err error) error {
+	stream.OnDisconnect = func(monitor string, err error) error {
+		failures.Add(monitor, err)
 		switch {
 		case fatalErr != nil:
 			return fatalErr
-		case web.ErrorStatus(err) < http.StatusInternalServerError:
+		case web.ErrorStatus(err) < http.StatusInternalServerError && problem.CodeOf(err) != problem.Unauthenticated:
 			return err // the other monitors would reject the request too
-		case time.Since(lastReceived) >= c.timeout:
-			return &UnreachableError{Monitors: c.monitors, Cause: rootCause(ctx, err), advice: c.advice}
+		case time.Since(lastReceived) >= c.timeout || failures.ArePermanent(c.monitors):
+			return c.unreachableError(failures)
 		}
 		return nil
 	}

@@ -152,7 +152,7 @@ func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 		senders.Go(func() {
 			o := f.client(append(req, "--timeout", "3s")...)
 			require.Equal(t, problem.ExitUnavailable, o.code, o.stderr)
-			require.Contains(t, o.stderr, "no monitor responded")
+			require.Contains(t, o.stderr, "does not respond")
 		})
 	}
 	for path, req := range map[string][2]string{ // plain HTTP, as from curl

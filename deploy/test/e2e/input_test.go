@@ -93,7 +93,7 @@ func (f *fixture) checkInvalidCommandLines(t *testing.T) {
 	requireRejected(t, f.client("get", "nothing"), exitFailed, `key "nothing" not found`)
 	requireRejected(t, f.client("delete", "gender"), exitRejected, `key "gender" cannot be updated`)
 	requireRejected(t, f.client("node", "kill", "app9"), exitFailed, `node "app9" not found`)
-	requireRejected(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"), exitUnavailable, "no monitor responded at 127.0.0.1:1")
+	requireRejected(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"), exitUnavailable, "nothing listens at 127.0.0.1:1")
 	requireRejected(t, f.run(binaries.Client, "--monitor", "nowhere", "status"), exitUsage, `"nowhere" is not of the form host:port`)
 	requireRejected(t, f.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag --retrys: did you mean --retries?")
 	requireRejected(t, f.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "node name is required, for example --name app1")

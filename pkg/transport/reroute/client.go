@@ -122,6 +122,8 @@ type Client struct {
 	// locking. It is written only with mu held, so a request cannot join the queue just after the route opens.
 	route     atomic.Pointer[route]
 	routeLost wake.Notifier // wakes the resolver when a request fails on a route
+	// probeFailure is why the last probe did not reach the primary, or nil if it did.
+	probeFailure atomic.Pointer[ProbeFailure]
 
 	mu       sync.Mutex // guards the fields below
 	buffered list.List  // of chan struct{}, one per request waiting for a route, in FIFO order
@@ -192,6 +194,15 @@ func (c *Client) SetSpread(on bool) { c.spreader.enabled.Store(on) }
 
 // HasRoute reports whether a primary is known to be serving.
 func (c *Client) HasRoute() bool { return c.route.Load() != nil }
+
+// ProbeFailure describes a probe that did not reach the primary.
+type ProbeFailure struct {
+	Target Target
+	Err    error
+}
+
+// ProbeFailure returns why the primary cannot be reached directly, or nil if it responds or is unknown.
+func (c *Client) ProbeFailure() *ProbeFailure { return c.probeFailure.Load() }
 
 // Buffered returns the number of requests waiting for a primary.
 func (c *Client) Buffered() int {

@@ -1,6 +1,7 @@
 package reroute
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -162,6 +163,7 @@ func (r *resolver) setTarget(t Target) {
 // route.
 func (r *resolver) dropTarget() {
 	r.cancelProbe()
+	r.client.probeFailure.Store(nil)
 	r.client.closeRoute(r.client.route.Load())
 	if r.direct != nil {
 		r.client.disconnect(r.direct.Node)
@@ -252,8 +254,10 @@ func (r *resolver) handleResult(res probeResult) {
 			r.dropTarget()
 		case gotResponse(res.err):
 			r.unreachableSince = time.Time{}
-		case r.unreachableSince.IsZero():
-			r.unreachableSince = res.start
+			r.client.probeFailure.Store(nil)
+		default:
+			r.unreachableSince = cmp.Or(r.unreachableSince, res.start)
+			r.client.probeFailure.Store(&ProbeFailure{Target: r.target, Err: res.err})
 		}
 	}
 	if res.err != nil {

@@ -259,9 +259,13 @@ func (s *EventStream) open(ctx context.Context, monitor string) (*http.Response,
 		req.Header.Set(HeaderLastEventID, s.lastID)
 	}
 	res, err := s.HTTP.Do(req)
-	if err != nil || res.StatusCode == http.StatusOK {
-		return res, err
+	if err != nil {
+		return nil, err
 	}
+	if res.StatusCode == http.StatusOK && strings.HasPrefix(res.Header.Get("Content-Type"), EventsType) {
+		return res, nil
+	}
+
 	defer res.Body.Close()
 	body, _ := io.ReadAll(io.LimitReader(res.Body, MaxError)) // If the body cannot be read, the status suffices.
 	return nil, ParseError(res.StatusCode, res.Header, body)

@@ -125,6 +125,7 @@ func TestEventStream_ResumesOnNextMonitor(t *testing.T) {
 	}
 	sendEvents := func(ids ...string) func(w http.ResponseWriter) {
 		return func(w http.ResponseWriter) {
+			w.Header().Set("Content-Type", EventsType)
 			for _, id := range ids {
 				_, _ = w.Write(AppendEvent(AppendComment(nil, "quiet"), id, "x", []byte(id)))
 			}

@@ -91,7 +91,7 @@ func Do(client *http.Client, req *http.Request, out any) error {
 		return err
 	}
 	if err := json.Unmarshal(response, out); err != nil {
-		return fmt.Errorf("invalid response from %s for %s: %w", req.URL.Host, req.URL.Path, err)
+		return fmt.Errorf("%w from %s for %s: %w", ErrForeignResponse, req.URL.Host, req.URL.Path, err)
 	}
 	return nil
 }

@@ -1,0 +1,105 @@
+// Package reach explains why a client cannot use a cluster's addresses, and decides whether retrying can help. The CLI
+// and the Go library share it, so that both name the same cause.
+package reach
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/web"
+)
+
+// Error is a failure to use one address.
+type Error struct {
+	Address string
+	Err     error
+}
+
+// Unwrap returns the underlying error.
+func (e *Error) Unwrap() error { return e.Err }
+
+// Error names the cause in one short sentence.
+func (e *Error) Error() string {
+	switch {
+	case errors.Is(e.Err, syscall.ECONNREFUSED):
+		return "nothing listens at " + e.Address
+	case e.isForeign():
+		return "the program at " + e.Address + " is not Understudy: check the address"
+	case errors.Is(e.Err, context.DeadlineExceeded), errors.Is(e.Err, os.ErrDeadlineExceeded),
+		errors.Is(e.Err, web.ErrIdleTimeout):
+		return e.Address + " does not respond"
+	}
+
+	// These wrappers only repeat the address.
+	cause := e.Err
+	if wrapper, ok := errors.AsType[*url.Error](cause); ok {
+		cause = wrapper.Err
+	}
+	if wrapper, ok := errors.AsType[*net.OpError](cause); ok {
+		cause = wrapper.Err
+	}
+	return fmt.Sprintf("%s: %v", e.Address, cause)
+}
+
+func (e *Error) isForeign() bool {
+	// net/http has no error type for a response in another protocol. Our own errors may quote any text.
+	isNotHTTP := problem.CodeOf(e.Err) == "" && strings.Contains(e.Err.Error(), "malformed HTTP")
+	return isNotHTTP || web.IsForeign(e.Err)
+}
+
+// IsPermanent reports whether the address rejects the client's credentials or is not Understudy. Any other failure may
+// be a restart or a failover.
+func (e *Error) IsPermanent() bool {
+	_, isMismatch := errors.AsType[secure.MismatchError](e.Err)
+	return isMismatch || e.isForeign() || problem.CodeOf(e.Err) == problem.Unauthenticated
+}
+
+// Failures holds the latest failure at each address, oldest first. The zero value is empty.
+type Failures []*Error
+
+// Add records a failure, which replaces any earlier one at that address.
+func (f *Failures) Add(address string, err error) {
+	*f = slices.DeleteFunc(*f, func(e *Error) bool { return e.Address == address })
+	*f = append(*f, &Error{address, err})
+}
+
+// ArePermanent reports whether every one of addresses has failed permanently, so that retrying is pointless.
+func (f Failures) ArePermanent(addresses []string) bool {
+	for _, address := range addresses {
+		if !slices.ContainsFunc(f, func(e *Error) bool { return e.Address == address && e.IsPermanent() }) {
+			return false
+		}
+	}
+	return len(f) > 0
+}
+
+// Cause returns the most informative failure: a rejection by Understudy, then any permanent failure, and otherwise the
+// latest one. It returns nil if there is none.
+func (f Failures) Cause() *Error {
+	var best *Error
+	for _, e := range f {
+		if best == nil || e.rank() >= best.rank() {
+			best = e
+		}
+	}
+	return best
+}
+
+func (e *Error) rank() int {
+	switch {
+	case problem.CodeOf(e.Err) != "" && !e.isForeign():
+		return 2
+	case e.IsPermanent():
+		return 1
+	}
+	return 0
+}
