@@ -1,11 +1,14 @@
 package main
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -18,10 +21,10 @@ import (
 const closedAddress = "127.0.0.1:1"
 
 func TestConnection_FailsImmediatelyIfEveryAddressIsUnusable(t *testing.T) {
-	page := func(status int) http.HandlerFunc {
+	page := func(status int, body string) http.HandlerFunc {
 		return func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(status)
-			_, _ = io.WriteString(w, "<html>\n</html>")
+			_, _ = io.WriteString(w, body)
 		}
 	}
 	otherProtocol := func(w http.ResponseWriter, _ *http.Request) {
@@ -37,8 +40,9 @@ func TestConnection_FailsImmediatelyIfEveryAddressIsUnusable(t *testing.T) {
 		handler http.HandlerFunc
 		want    string
 	}{
-		"page":           {page(http.StatusOK), "is not Understudy"},
-		"error page":     {page(http.StatusNotFound), "is not Understudy"},
+		"page":           {page(http.StatusOK, "<html>"), "is not Understudy"},
+		"error page":     {page(http.StatusNotFound, "<html>"), "is not Understudy"},
+		"JSON error":     {page(http.StatusNotFound, `{"code":"Missing"}`), "is not Understudy"},
 		"other protocol": {otherProtocol, "is not Understudy"},
 		"login":          {needsLogin, "log in"},
 	} {
@@ -94,4 +98,27 @@ func TestConnection_RejectsHTTPSWithoutCredentials(t *testing.T) {
 
 	require.Equal(t, problem.ExitUsage, got.code)
 	require.Contains(t, got.stderr, "requires a login")
+}
+
+func TestConnection_ReportsSilenceAfterOneSecond(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start, notice := time.Now(), ""
+		silent := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+		monitors := inMemoryClient(t, silent, defaultTimeout, func(text string) { notice += fmt.Sprint(time.Since(start), ": ", text) })
+
+		_, err := monitors.Cluster(t.Context())
+
+		require.Error(t, err)
+		require.Equal(t, "1s: m1:8080 does not respond; retrying for up to 5s", notice)
+	})
+}
+
+func TestGetState_RejectsJSONOfOtherProgram(t *testing.T) {
+	f := newFakeMonitor(t)
+	f.on("GET /v1/state", `{"ok":"true"}`)
+
+	got := f.run(t, "-get-state", "primary")
+
+	require.NotZero(t, got.code)
+	require.Empty(t, got.stdout)
 }

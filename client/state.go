@@ -44,6 +44,10 @@ func (r runner) getState(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if _, err := responseRevision(response); err != nil {
+		return err
+	}
+
 	state, err := admin.Decode[map[string]any](response)
 	if err != nil {
 		return err
@@ -59,7 +63,14 @@ func (r runner) awaitStandby(ctx context.Context) (*admin.Response, error) {
 
 	response, err := r.readStandby(ctx)
 	r.monitors = r.monitors.Quiet()
-	for retries := 0; problem.CodeOf(err) == problem.NoPrimary && wait > r.args.timeout && r.expectsStandby(ctx); retries++ {
+	for retries := 0; problem.CodeOf(err) == problem.NoPrimary && wait > r.args.timeout; retries++ {
+		cluster, statusErr := r.monitors.Cluster(ctx)
+		if _, ok := errors.AsType[*admin.UnreachableError](statusErr); ok && ctx.Err() == nil {
+			return nil, statusErr
+		}
+		if !r.expectsStandby(cluster) {
+			break
+		}
 		if retries == 0 {
 			r.notify(fmt.Sprintf("a standby is expected; retrying for up to %s", wait))
 		}
@@ -73,10 +84,9 @@ func (r runner) awaitStandby(ctx context.Context) (*admin.Response, error) {
 	return response, err
 }
 
-// expectsStandby reports whether a monitor responds and the selected map should have a standby.
-func (r runner) expectsStandby(ctx context.Context) bool {
-	cluster, err := r.monitors.Cluster(ctx)
-	return err == nil && cluster.SourceNode == "" && slices.ContainsFunc(cluster.Maps, func(m wire.MapStatus) bool {
+// expectsStandby reports whether the status is from a monitor and the selected map should have a standby.
+func (r runner) expectsStandby(cluster wire.Cluster) bool {
+	return cluster.SourceNode == "" && slices.ContainsFunc(cluster.Maps, func(m wire.MapStatus) bool {
 		return m.Name == cmp.Or(r.args.mapName, protocol.DefaultMapName) && expectedReplicas(cluster, m) > 1
 	})
 }

@@ -29,7 +29,8 @@ func (r runner) serveUI(ctx context.Context) error {
 	}
 	defer listener.Close()
 	// Report a bad address or bad credentials here, as other commands do, rather than later in the browser.
-	if _, err := r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: webui.PathView, ExpectsJSON: true}); err != nil {
+	probe := admin.Request{Method: http.MethodGet, Path: webui.PathView, ExpectsJSON: true}
+	if _, err := r.monitors.Do(ctx, probe); err != nil {
 		return err
 	}
 	return uiproxy.Run(ctx, uiproxy.Options{
