@@ -2,10 +2,14 @@ package integration
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // All disks fill up, and then the primary is killed or all nodes restart. Reads must continue, and writes must resume
@@ -57,4 +61,25 @@ func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, copyOnWrite: true}, scenario)
 		})
 	}
+}
+
+// Snapshots include the history, so they are large even for a small map. Obsolete journal segments must not take the
+// space that the next snapshot needs.
+func TestSmallVolume_SurvivesOverwrites(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	const history = 4 << 20
+	o := clusterOptions{nodes: 2, node: func(_ string, o *appnode.Options) { o.HistoryBytes = history }}
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		for _, n := range c.nodes {
+			n.mem.SetCapacity(n.mem.Used() + history*7/2)
+		}
+
+		value := strings.Repeat("x", 100_000)
+		for i := range 300 {
+			c.eventually("the write succeeds", func() bool { return c.http.put(monitorAddress, fmt.Sprint(i%2), value).code() == "" })
+			time.Sleep(200 * time.Millisecond)
+		}
+		c.waitReplicas()
+	})
 }
