@@ -126,6 +126,21 @@ func TestDial_TimesOutIfResolverHangs(t *testing.T) {
 	})
 }
 
+// With a silent first name server, the system's resolver responds after 5 s, which is longer than any one dial waits.
+func TestDial_OutlastsSilentNameServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture()
+		f.delay = 5100 * time.Millisecond
+		f.addresses["m1"], f.up["10.0.0.1:80"] = []string{"10.0.0.1"}, true
+
+		for range 5 {
+			_, err := f.timedDial(t, "m1:80")
+			require.Error(t, err)
+		}
+		f.requireDials(t, "m1:80", 100*time.Millisecond, "10.0.0.1:80")
+	})
+}
+
 // The last working address is tried first, and an unresponsive address leaves time for the others.
 func TestDial_PrefersLastWorkingAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
