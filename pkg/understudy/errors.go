@@ -79,7 +79,7 @@ func (c *Client) ConnectionError() error {
 		return monitorErr
 	}
 
-	cause := &reach.Error{Address: probe.Target.Address, Err: probe.Err}
+	cause := &reach.Error{Address: probe.Address, Err: probe.Err}
 	err := fmt.Errorf("primary %s is unreachable: %w", probe.Target.Name, cause)
 	if monitorErr != nil && monitorErr.Address != cause.Address {
 		return fmt.Errorf("%w, and %w", err, monitorErr)

@@ -115,6 +115,7 @@ func TestGateway_Watch(t *testing.T) {
 	require.NoError(t, err)
 	defer res.Body.Close()
 	require.False(t, res.Close, "Patroni could not interrupt this watch")
+	require.Equal(t, "no", res.Header.Get("X-Accel-Buffering"), "nginx would hold back the events")
 	lines := bufio.NewScanner(res.Body)
 	next := func() string {
 		require.True(t, lines.Scan())

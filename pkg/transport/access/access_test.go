@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/transport/web"
 )
 
 // Package accesstest checks the per-route permissions of each role.
@@ -15,7 +17,7 @@ func TestGuard_RejectionStatesWhatIsAllowed(t *testing.T) {
 	g := NewGuard("m1.example.org:8080", "127.0.0.1:8080", "M1.example.org.", "")
 	for _, c := range []struct{ method, path, host, origin, wantText string }{
 		{"GET", "/v1/state", "evil.example:8080", "", "evil.example:8080 is not a host name of this process: use its IP address or localhost or m1.example.org, or add the name with --host"},
-		{"POST", "/internal/assign", "127.0.0.1:8080", "", "/internal/assign is restricted to cluster members, which send Host: understudy.internal"},
+		{"POST", "/internal/assign", "127.0.0.1:8080", "", "/internal/assign requires Host: understudy.internal, so " + web.ProxyAdvice},
 		{"PUT", "/v1/kv/a", "127.0.0.1:8080", "http://evil.example", "cross-origin request from http://evil.example rejected: writes are only allowed from http://127.0.0.1:8080"},
 		{"POST", "/internal/assign", MemberHost, "http://evil.example", "a web page (http://evil.example) is not a member of the cluster"},
 	} {

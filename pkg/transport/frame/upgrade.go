@@ -102,6 +102,9 @@ func AcceptSized(w http.ResponseWriter, r *http.Request, protocol string, size i
 		err := problem.Errorf(problem.UnsupportedVersion,
 			"this path uses the protocol %s, not %q: run the same release everywhere",
 			protocol, r.Header.Get("Upgrade"))
+		if r.Header.Get("Upgrade") == "" {
+			err.Detail = "the Upgrade header for " + protocol + " is missing: " + web.ProxyAdvice
+		}
 		web.WriteError(w, err)
 		return nil, nil, err
 	}

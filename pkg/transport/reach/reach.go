@@ -9,8 +9,8 @@ import (
 	"net"
 	"net/url"
 	"os"
+	"regexp"
 	"slices"
-	"strings"
 	"syscall"
 
 	"understudy.example/pkg/problem"
@@ -33,7 +33,7 @@ func (e *Error) Error() string {
 	case errors.Is(e.Err, syscall.ECONNREFUSED):
 		return "nothing listens at " + e.Address
 	case e.isForeign():
-		return "the program at " + e.Address + " is not Understudy: check the address"
+		return "the program at " + e.Address + " is not Understudy: check the address, and " + web.ProxyAdvice
 	case errors.Is(e.Err, context.DeadlineExceeded), errors.Is(e.Err, os.ErrDeadlineExceeded),
 		errors.Is(e.Err, web.ErrIdleTimeout):
 		return e.Address + " does not respond"
@@ -47,13 +47,17 @@ func (e *Error) Error() string {
 	if wrapper, ok := errors.AsType[*net.OpError](cause); ok {
 		cause = wrapper.Err
 	}
+	if rejection, ok := errors.AsType[*problem.Error](cause); ok {
+		cause = rejection
+	}
 	return fmt.Sprintf("%s: %v", e.Address, cause)
 }
 
+// otherProtocol matches the standard library's untyped errors for a server that lacks HTTP or TLS 1.3.
+var otherProtocol = regexp.MustCompile(`malformed HTTP|tls: protocol version not supported`)
+
 func (e *Error) isForeign() bool {
-	// net/http has no error type for a response in another protocol. Our own errors may quote any text.
-	isNotHTTP := problem.CodeOf(e.Err) == "" && strings.Contains(e.Err.Error(), "malformed HTTP")
-	return isNotHTTP || web.IsForeign(e.Err)
+	return web.IsForeign(e.Err) || (problem.CodeOf(e.Err) == "" && otherProtocol.MatchString(e.Err.Error()))
 }
 
 // IsPermanent reports whether the address rejects the client's credentials or is not Understudy. Any other failure may

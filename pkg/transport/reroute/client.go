@@ -197,11 +197,12 @@ func (c *Client) HasRoute() bool { return c.route.Load() != nil }
 
 // ProbeFailure describes a probe that did not reach the primary.
 type ProbeFailure struct {
-	Target Target
-	Err    error
+	Target  Target
+	Address string // the target's address, or that of a detour
+	Err     error
 }
 
-// ProbeFailure returns why the primary cannot be reached directly, or nil if it responds or is unknown.
+// ProbeFailure returns why the primary cannot be reached, or nil if it responds or is unknown.
 func (c *Client) ProbeFailure() *ProbeFailure { return c.probeFailure.Load() }
 
 // Buffered returns the number of requests waiting for a primary.

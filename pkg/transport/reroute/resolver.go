@@ -10,6 +10,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/web"
 )
 
 // probeDelaysMS is the probe backoff schedule in milliseconds; the last value repeats. The first delays are short
@@ -54,6 +55,7 @@ type resolver struct {
 
 	unreachableSince time.Time // when direct probes stopped getting responses; zero if the last got one
 	detoursTried     int       // selects the next process to try
+	detourAddress    string    // of the last process tried
 
 	probing     bool               // a probe is in flight or its result is unread
 	lastProbed  *candidate         // node of the most recent probe
@@ -192,7 +194,8 @@ func (r *resolver) nextCandidate() *candidate {
 		return r.direct
 	}
 	r.dropDetour()
-	r.detour = newCandidate(r.client.options.Connect(forwarders[r.detoursTried%len(forwarders)], true))
+	r.detourAddress = forwarders[r.detoursTried%len(forwarders)]
+	r.detour = newCandidate(r.client.options.Connect(r.detourAddress, true))
 	r.detoursTried++
 	return r.detour
 }
@@ -257,8 +260,13 @@ func (r *resolver) handleResult(res probeResult) {
 			r.client.probeFailure.Store(nil)
 		default:
 			r.unreachableSince = cmp.Or(r.unreachableSince, res.start)
-			r.client.probeFailure.Store(&ProbeFailure{Target: r.target, Err: res.err})
+			if last := r.client.ProbeFailure(); last == nil || last.Address == r.target.Address {
+				r.recordFailure(r.target.Address, res.err)
+			}
 		}
+	} else if isUpgradeRejected(res.err) {
+		// A client behind an HTTP proxy is not expected to reach the primary directly, so this is the better explanation.
+		r.recordFailure(r.detourAddress, res.err)
 	}
 	if res.err != nil {
 		return
@@ -276,6 +284,17 @@ func (r *resolver) handleResult(res probeResult) {
 		log.Info().Str("primary", r.target.Name).Msg("direct route to primary restored")
 		r.dropDetour()
 	}
+}
+
+// isUpgradeRejected reports whether a probe failed in one of the ways that an HTTP proxy causes: by responding itself,
+// by dropping the Upgrade header or by replacing the Host header.
+func isUpgradeRejected(err error) bool {
+	code := problem.CodeOf(err)
+	return web.IsForeign(err) || code == problem.UnsupportedVersion || code == problem.Forbidden
+}
+
+func (r *resolver) recordFailure(address string, err error) {
+	r.client.probeFailure.Store(&ProbeFailure{Target: r.target, Address: address, Err: err})
 }
 
 // gotResponse reports whether a probe that returned err reached its node. A rejection counts as a response.
