@@ -47,10 +47,11 @@ type Options struct {
 	VIP string
 
 	// Tests override the fields below.
-	Files    Files
-	Protocol replication.Limits
-	Kill     func()  // terminates the process immediately, simulating a crash
-	Machine  Machine // nil means the local kernel
+	Files     Files
+	Protocol  replication.Limits
+	Kill      func()        // terminates the process immediately, simulating a crash
+	ClockSkew time.Duration // added to the wall clock time in heartbeats
+	Machine   Machine       // nil means the local kernel
 }
 
 // Files is the file system of the data directory.

@@ -51,10 +51,16 @@ func (c *checker) checkNodes() {
 		if slices.Contains(rebuildNodes, w.Name) || (cause != nil && cause.Code == NodeDataMissing && isRegisteredAddress) {
 			continue
 		}
-		c.add(Finding{
+
+		f := Finding{
 			Code: NodeRejected, Subject: Subject{KindNode, w.Name}, Cause: cause,
 			Title: "the monitors reject " + w.Name, Message: w.Rejection,
-		})
+		}
+		if w.Clone {
+			f.Title = "a clone of " + w.Name + " runs at " + w.Address
+			f.Cause = nil
+		}
+		c.add(f)
 	}
 	for _, d := range differences {
 		c.add(Finding{
@@ -169,12 +175,14 @@ func (c *checker) checkRunning(n wire.NodeStatus) {
 // checkReplicas reports the state of a node's replicas, with one finding per code for all maps.
 func (c *checker) checkReplicas(n wire.NodeStatus) {
 	s := Subject{KindNode, n.Name}
-	var failing, stray, slow []string
+	var diverged, failing, stray, slow []string
 	var fault string
 	var delayMS int64
 	var mostLagging wire.NodeMapStatus
 	for _, m := range n.Maps {
-		if m.Fault != "" {
+		if m.Diverged {
+			diverged = append(diverged, m.Name)
+		} else if m.Fault != "" {
 			failing, fault = append(failing, m.Name), cmp.Or(fault, m.Fault)
 		}
 		if m.State == protocol.StateSpare && !n.Async {
@@ -186,6 +194,12 @@ func (c *checker) checkReplicas(n wire.NodeStatus) {
 		if m.ReplicaLagMS > mostLagging.ReplicaLagMS {
 			mostLagging = m
 		}
+	}
+
+	if len(diverged) > 0 {
+		c.report(ReplicaDiverged, s, nil, n.Name+" has diverged from the primary of "+mapNames(diverged),
+			"it may hold the only copy of acknowledged writes, and cannot catch up. "+
+				"Keep its data directory, and follow docs/disaster-recovery.md#diverged-replicas")
 	}
 	ownFault, cause := c.cause(KindNode, []string{n.Name}, nodeFaults...), c.replicationCause(n)
 	if len(failing) > 0 {

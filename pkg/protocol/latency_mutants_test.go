@@ -11,7 +11,7 @@ import (
 func latencyMutants() []mutant.Mutant {
 	const insync, peer = "replication/insync.go", "replication/peer.go"
 	return []mutant.Mutant{
-		mutant.One("only the timeout removes a slow standby", insync, "p.ackWaitTime(standby, now) >= p.limits.AckTimeout:", "p.ackWaitTime(standby, now) >= p.limits.AckTimeout/2:"),
+		mutant.One("only the timeout removes a slow standby", insync, "stalled >= p.limits.AckTimeout", "stalled >= p.limits.AckTimeout/2"),
 		mutant.One("a joining standby gets the full timeout", insync, "now.Sub(standby.enteredAt) >= p.limits.AckTimeout", "now.Sub(standby.enteredAt) >= p.limits.AckTimeout/2"),
 		mutant.One("standby latency is compared with the primary's disk", peer, "standby > 2*local+threshold", "standby > threshold"),
 		mutant.One("rounds in flight are bounded", "replication/replica.go", "inFlight < l.MaxRounds", "true"),

@@ -26,6 +26,7 @@ func replacementMutants() []mutant.Mutant {
 		mutant.One("a forced failover skips the primaries of other maps", file, "skipped[w.name] = true", "skipped[w.name] = false"),
 		mutant.One("a forced failover to a replacement requires confirmation", "failover/admin.go", "to.isPendingReplacement() && !stopped", "false"),
 		mutant.One("a replacement may have a longer journal", "failover/discard.go", "longer = append(longer, replacement.Report)", "_ = replacement"),
+		mutant.One("a clone needs an operator", "failover/internal/admission/claim.go", "if s.isKnownClone(report, now) {", "if false {"),
 		mutant.One("a node outside all in-sync sets moves unconfirmed", "failover/internal/admission/claim.go", " || s.canMoveUnconfirmed(now):", ":"),
 		mutant.One("an in-sync node does not move unconfirmed", "failover/internal/admission/claim.go", "s.isDead() && s.checkNotInSync() == nil && ", "s.isDead() && "),
 		mutant.One("an unconfirmed move waits a minute", "failover/internal/admission/claim.go", " && now.Sub(s.liveness.IdleSince) >= s.ReplaceDelay", ""),

@@ -221,6 +221,8 @@ type MapReport struct {
 	Upstream UUID `json:"upstream,omitempty"`
 	// Fault explains why a standby has no stream. It is truncated to about [MaxFaultLength] bytes.
 	Fault string `json:"trouble,omitempty"`
+	// Diverged is set if Fault is that the primary lacks records that this replica knows to be committed.
+	Diverged bool `json:"diverged,omitempty"`
 	// Peers holds a primary's status for each of its standbys.
 	Peers []PeerReport `json:"peers,omitempty"`
 }

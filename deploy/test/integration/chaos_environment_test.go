@@ -45,6 +45,7 @@ var environmentFaults = []environmentFault{
 	{"log", (*chaos).failMonitorLog},
 	{"added", (*chaos).addMonitorWhileVoterDown},
 	{"names", (*chaos).injectDNSFault},
+	{"burst", (*chaos).injectBurst},
 	{"late", (*chaos).sendLateAdminRequest},
 }
 

@@ -332,6 +332,7 @@ func (c *chaos) healAll() {
 	}
 	c.delayedLinks = nil
 	c.net.SetResolver(memnet.ResolverResponds)
+	failedLogs := slices.DeleteFunc(c.monitorNames(), func(name string) bool { return !c.logDisks[name].readOnly.Load() })
 	c.freeDisks()
 	c.repairDisks()
 	c.disksFull = false
@@ -350,6 +351,7 @@ func (c *chaos) healAll() {
 	}
 	c.readdMonitors()
 	c.restartExited()
+	c.waitReady(failedLogs...) // Raft backs off for up to 10 s from a follower that could not append.
 	c.removeClones()
 	c.rejoin()
 	c.checkNoLateAdminRequest()

@@ -2,12 +2,12 @@ package integration
 
 import (
 	"fmt"
-	"os"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 )
@@ -135,13 +135,14 @@ func TestStandbyLoss_BlocksWritesWithoutMonitor(t *testing.T) {
 // Node clocks are reported but never trusted, so a skew of one hour has no effect.
 func TestClockSkew_IsReportedAndHarmless(t *testing.T) {
 	t.Parallel()
-	if os.Getenv(secretVariable) != "" {
-		t.Skip("the test rewrites heartbeats, which TLS prevents")
-	}
 	for _, hours := range []int{-1, 1} {
 		t.Run(fmt.Sprintf("%+dh", hours), func(t *testing.T) {
 			o := twoNodes()
-			o.network = skewWallClock("app2", time.Duration(hours)*time.Hour)
+			o.node = func(name string, o *appnode.Options) {
+				if name == "app2" {
+					o.ClockSkew = time.Duration(hours) * time.Hour
+				}
+			}
 			withCluster(t, o, func(t *testing.T, c *cluster) {
 				time.Sleep(time.Second)
 				for _, n := range c.http.cluster().Nodes {
@@ -180,5 +181,49 @@ func TestMonitor_AdmitsEmptyNodeDuringStartup(t *testing.T) {
 		m := c.mapStatus()
 		require.Equal(t, standby, m.Primary)
 		require.Equal(t, protocol.Epoch(2), m.Epoch)
+	})
+}
+
+func TestMonitor_IdleTrafficIsLow(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.setLANLatency()
+		c.mustPut("k", "v")
+		time.Sleep(5 * time.Second)
+
+		traffic := c.gigabytesPerMonth(monitorName, 20*time.Second)
+		// The estimate assumes a separate ACK for every segment. It is 51 where a real interface counts 46.
+		require.LessOrEqual(t, traffic*46/51, 50.0)
+	})
+}
+
+// Each pause starts a grace period of one expiry, so stalls that are harmless at a long expiry must not count as pauses.
+func TestMonitor_ShortStallsDoNotBlockFailover(t *testing.T) {
+	t.Parallel()
+	withCluster(t, withExpiry(5*time.Second), func(t *testing.T, c *cluster) {
+		primary, standby := c.roles()
+		c.throttle([]string{monitorName}, 250*time.Millisecond, 3750*time.Millisecond)
+		time.Sleep(15 * time.Second)
+		require.EqualValues(t, 1, c.mapStatus().Epoch, "false failover")
+
+		t.Cleanup(c.nodes[primary].disk.Stall("journal sync"))
+		c.mustPut("k", "v")
+		require.Equal(t, standby, c.mapStatus().Primary)
+	})
+}
+
+// Nodes poll each other only once a second, so the monitor is the first to know that one is back.
+func TestStatus_ReturningNodeIsNoPartition(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		_, standby := c.roles()
+		c.crash(standby)
+		time.Sleep(3 * time.Second)
+
+		c.start(standby)
+		for range 100 {
+			require.Empty(t, c.http.cluster().Disagreements())
+			time.Sleep(30 * time.Millisecond)
+		}
 	})
 }

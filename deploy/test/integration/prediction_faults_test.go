@@ -84,8 +84,10 @@ func predictedFaults() []predictedFault {
 		quickFault("moved", targetAll, whileDown(func(c *cluster, name string) { c.moveTo(name, otherHost) })),
 		quickFault("moved from a dead machine", targetNodes, (*cluster).moveFromDeadMachine).
 			withHeadline(targetPrimary|targetStandby, diagnose.NodeDown),
-		quickFault("moved, and the old host returns", targetNodes, (*cluster).moveAndStartBoth),
-		quickFault("copied", targetNodes, func(c *cluster, name string) { c.startClone(name, name, otherHost) }),
+		quickFault("moved, and the old host returns", targetNodes, (*cluster).moveAndStartBoth).
+			withHeadline(targetNodes, diagnose.NodeRejected),
+		quickFault("copied", targetNodes, func(c *cluster, name string) { c.startClone(name, name, otherHost) }).
+			withHeadline(targetNodes, diagnose.NodeRejected),
 		quickFault("cloned under another name", targetNodes, func(c *cluster, n string) { c.startClone(n, "other", otherHost) }),
 		quickFault("all monitors down", targetLeader, everyMonitor((*cluster).crashMonitor)).
 			withHeadline(targetLeader, diagnose.MonitorsUnreachable),

@@ -117,7 +117,7 @@ func toWireEvidence(evidence []failover.NodeEvidence) []wire.NodeEvidence {
 	out := make([]wire.NodeEvidence, 0, len(evidence))
 	for _, h := range evidence {
 		w := wire.NodeEvidence{
-			Name: h.Name, UUID: h.UUID, Address: h.Address, Cluster: h.Cluster, State: h.State,
+			Name: h.Name, UUID: h.UUID, Address: h.Address, Cluster: h.Cluster, State: h.State, Clone: h.Clone,
 			AgeMS: h.Age.Milliseconds(), Running: h.Running, Rejection: h.Rejection, Maps: append([]protocol.MapReport{}, h.Maps...),
 		}
 		protocol.SortMaps(w.Maps, func(m protocol.MapReport) string { return m.Name })
@@ -202,7 +202,7 @@ func (c *Coordinator) Ready() error {
 		if text := wire.DiskFault(c.opts.Name, c.opts.DiskErr()); text != "" {
 			diskErr = errors.New(text)
 		}
-		notReady = cmp.Or(c.checkCanCommit(leader), diskErr, c.rules.CheckGracePeriod(now))
+		notReady = cmp.Or(c.checkCanCommit(leader), diskErr, c.rules.CheckGracePeriod(now), c.rules.CheckRegistryLost(now))
 	})
 	switch {
 	case err != nil:
@@ -389,6 +389,7 @@ func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
 	}
 	if !n.LastContact.IsZero() {
 		out.HeartbeatAgeMS = s.now.Sub(n.LastContact).Milliseconds()
+		out.JustReturned = !n.Down && s.now.Sub(n.UpSince) < wire.PeerDetectionDelay
 	}
 	hb := s.heartbeats[n.Entry.Name]
 	if hb == nil || hb.message.Incarnation != n.Entry.Incarnation {
@@ -421,6 +422,7 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 		State:    report.State,
 		Position: report.Position,
 		Fault:    report.Fault,
+		Diverged: report.Diverged,
 	}
 	switch {
 	case n.Down:
@@ -453,10 +455,10 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 	return out
 }
 
-// rejected returns the nodes that send heartbeats but do not belong to the cluster or run too old a version.
+// rejected returns the nodes that send heartbeats but do not belong to the cluster, are clones, or run too old a version.
 func (s status) rejected() []wire.NodeEvidence {
 	return toWireEvidence(slices.DeleteFunc(s.rules.Evidence(s.now), func(w failover.NodeEvidence) bool {
 		_, registered := s.reg.NodeByUUID(w.UUID)
-		return (registered && w.Build.CheckSupported(w.Name, s.rules.UsedLevel()) == nil) || !w.Running
+		return (registered && !w.Clone && w.Build.CheckSupported(w.Name, s.rules.UsedLevel()) == nil) || !w.Running
 	}))
 }

@@ -17,6 +17,7 @@ import (
 // faultLabels describes the impairments of a running node.
 var faultLabels = map[diagnose.Code]string{
 	diagnose.NodePortBlocked:      "port closed",
+	diagnose.ReplicaDiverged:      "diverged",
 	diagnose.JournalCorrupt:       "data corrupt",
 	diagnose.DataDirMissing:       "data missing",
 	diagnose.DiskFailed:           "disk failed",

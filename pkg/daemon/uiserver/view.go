@@ -131,7 +131,7 @@ func newNode(n wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatu
 	}
 	// These are only warnings for the cluster, but the node itself is out of service.
 	if findings.Has(diagnose.NodeDown, diagnose.NodeDataMissing, diagnose.NodePortBlocked, diagnose.JournalCorrupt,
-		diagnose.DiskFailed) {
+		diagnose.DiskFailed, diagnose.ReplicaDiverged) {
 		out.Health = webui.Failure
 	}
 	if n.Async {

@@ -290,7 +290,15 @@ func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, e
 	if w == nil {
 		return nil, problem.Errorf(problem.NotFound, "no node is named %q", node)
 	}
+
 	claim, moved := w.pendingMove()
+	switch clones := m.admission.Clones(m.cluster(), node, now); {
+	case len(clones) == 1 && w.isDead() && !moved:
+		claim, moved = clones[0], true
+	case len(clones) > 0:
+		return nil, problem.Errorf(problem.DuplicateNode,
+			"%s runs more than once, including at %s: stop all but the one to keep", node, clones[0].Report.Address)
+	}
 	if !moved && (w.isDead() || w.liveness().LastContact.IsZero()) {
 		return nil, problem.Errorf(problem.StaleVersion,
 			"%s is not sending heartbeats: start it where its data directory is now", node)
@@ -309,9 +317,18 @@ func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, e
 			servingPrimary = f.primaryName()
 		}
 	}
+	if claim.Clone && servingPrimary != "" && !needed {
+		return nil, problem.Errorf(problem.StaleVersion, "the original %s is still in sync: retry in a second", node)
+	}
 	if servingPrimary != "" && !needed {
 		return nil, problem.Errorf(problem.StaleVersion,
 			"%s is the serving primary and will add %s automatically", servingPrimary, node)
+	}
+	if claim.Clone && needed {
+		return nil, problem.Errorf(problem.WouldLoseData,
+			"the clone of %s lacks the writes since it was copied: start the original at %s. "+
+				"If the original is lost, see docs/troubleshooting.md#cloned-and-restored-data-directories",
+			node, w.entry.Address)
 	}
 	if moved { // The new process is still only a claim, so the command must also register it.
 		report := claim.Report

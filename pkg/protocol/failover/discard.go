@@ -43,6 +43,9 @@ func (f *facts) longerReplicas(end protocol.Position, discard []string) (longer 
 		if c, ok := f.m.admission.Claim(name); ok && f.now.Sub(c.LastContact) <= protocol.AsyncStandbyTimeout {
 			longer = append(longer, c.Report)
 		}
+		for _, clone := range f.m.admission.Clones(f.m.cluster(), name, f.now) {
+			longer = append(longer, clone.Report)
+		}
 		waiting, _ := f.m.admission.Replacements(f.m.cluster(), name, f.now)
 		for _, replacement := range waiting {
 			longer = append(longer, replacement.Report)

@@ -59,7 +59,7 @@ func (m *Monitor) UsedLevel() protocol.FeatureLevel {
 	return level
 }
 
-// accumulate adds the time since the monitor's previous event. Events are at most SuspensionTimeout apart, so any
+// accumulate adds the time since the monitor's previous event. Events are at most suspensionTimeout apart, so any
 // excess is a suspension or a clock jump and is ignored.
 func (l *levelWait) accumulate(gap, suspensionTimeout time.Duration) {
 	if l.counting {

@@ -30,8 +30,20 @@ func detectorConfig(cfg Config, s protocol.Settings) detector.Config {
 		Retries:           s.Retries,
 		RetryInterval:     time.Duration(s.RetryInterval),
 		FastRetryInterval: cfg.FastProbeInterval,
-		PauseThreshold:    cfg.SuspensionTimeout,
+		PauseThreshold:    pauseThreshold(cfg, s),
+		// Idle time before a pause is taken for part of it, so this stays short even if the threshold is long.
+		IdleInterval: cfg.SuspensionTimeout * 3 / 5,
 	}
+}
+
+// pauseThreshold returns the gap between events above which the monitor considers itself to have been suspended.
+//
+// Every pause starts a grace period of one expiry, so with a long expiry, a low threshold would let short stalls block
+// decisions indefinitely. A stall that goes unnoticed must be harmless, though. It must neither expire a heartbeat nor,
+// if the nodes were paused too, make a disk write look stalled.
+func pauseThreshold(cfg Config, s protocol.Settings) time.Duration {
+	slack := min(time.Duration(s.HeartbeatExpiry-s.HeartbeatInterval), cfg.StallTimeout)
+	return max(cfg.SuspensionTimeout, slack/2)
 }
 
 // liveness returns the failure detector's status of the node.

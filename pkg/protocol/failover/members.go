@@ -5,7 +5,9 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover/internal/admission"
 	"understudy.example/pkg/protocol/failover/internal/placement"
 	"understudy.example/pkg/protocol/registry"
@@ -28,6 +30,14 @@ func (f *facts) checkBootstrap() error {
 		return admission.UnknownJournalError(node.Name)
 	}
 	return admission.ForeignNodeError(&f.m.reg, node)
+}
+
+// CheckRegistryLost returns an error if this registry appears to have replaced a lost one, and so serves no map.
+func (m *Monitor) CheckRegistryLost(now time.Time) error {
+	if _, exists := m.reg.Maps[protocol.DefaultMap]; !exists {
+		return nil
+	}
+	return m.facts(protocol.DefaultMap, now).checkBootstrap()
 }
 
 // deferBootstrap blocks the first promotion. It persists the reason in the registry, so that the block remains in

@@ -5,7 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover/internal/admission"
 	"understudy.example/pkg/protocol/failover/internal/rebuild"
 	"understudy.example/pkg/protocol/registry"
@@ -28,16 +27,17 @@ type NodeEvidence = rebuild.NodeEvidence
 // Evidence returns the processes that have reported to this monitor, sorted by name. Names may repeat.
 func (m *Monitor) Evidence(now time.Time) []NodeEvidence {
 	var evidence []NodeEvidence
-	add := func(report protocol.NodeReport, lastContact time.Time, down bool, rejection string) {
-		age := now.Sub(lastContact)
+	add := func(p admission.Process, down bool) {
+		age := now.Sub(p.LastContact)
 		evidence = append(evidence, NodeEvidence{
-			NodeReport: report, Age: age, Running: !down && age <= admission.RunningTimeout(report), Rejection: rejection,
+			NodeReport: p.Report, Age: age, Running: !down && age <= admission.RunningTimeout(p.Report),
+			Rejection: p.Rejection, Clone: p.Clone,
 		})
 	}
 	for _, name := range sortedKeys(m.nodes) {
 		w := m.nodes[name]
 		if w.isRegistered() && !w.liveness().LastContact.IsZero() {
-			add(w.report, w.liveness().LastContact, w.isDead(), "")
+			add(admission.Process{Report: w.report, LastContact: w.liveness().LastContact}, w.isDead())
 		}
 		c, ok := m.admission.Claim(name)
 		if !ok {
@@ -47,11 +47,11 @@ func (m *Monitor) Evidence(now time.Time) []NodeEvidence {
 		isRestart := admission.Location(c.Report) == admission.Location(w.report) &&
 			c.Report.Build.CheckSupported(name, m.UsedLevel()) == nil
 		if !isRestart && !m.admission.IsRejected(c.Report) {
-			add(c.Report, c.LastContact, false, c.Rejection)
+			add(c, false)
 		}
 	}
 	for node := range m.admission.Rejected() {
-		add(node.Report, node.LastContact, false, node.Rejection)
+		add(node, false)
 	}
 	slices.SortStableFunc(evidence, func(a, b NodeEvidence) int { return strings.Compare(a.Name, b.Name) })
 	return evidence

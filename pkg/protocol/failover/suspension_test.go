@@ -115,7 +115,7 @@ func TestSuspension_ProbesKeepRemainingTime(t *testing.T) {
 	f.unresponsive["A"] = true
 	var longest time.Duration
 	for range 25 {
-		f.suspend(300 * ms)
+		f.suspend(1100 * ms)
 		f.advance(300 * ms)
 		if f.isDown("A") {
 			break
@@ -126,4 +126,28 @@ func TestSuspension_ProbesKeepRemainingTime(t *testing.T) {
 	}
 	require.Equal(t, time.Second, longest, "a third of the expiry")
 	f.requirePromoted("B", "primary-down")
+}
+
+// All machines pause together, so the primary then reports a disk write that has lasted for the whole pause.
+func TestSuspension_CausesNoFailoverAtAnyExpiry(t *testing.T) {
+	for expiry, threshold := range map[time.Duration]time.Duration{300 * ms: 200 * ms, time.Second: 450 * ms, 5 * time.Second: time.Second} {
+		for _, pause := range []time.Duration{threshold - ms, threshold, threshold + ms, 2200 * ms} {
+			reg := registrytest.Bootstrapped(t, "A", "B").Reg
+			reg.Settings.HeartbeatExpiry = protocol.Duration(expiry)
+			f := newReadyFixture(t, reg)
+			f.advance(2 * expiry)
+			f.m.DetectPause(f.now)
+
+			f.suspend(pause)
+			require.Equal(t, pause > threshold, f.m.inGracePeriod(f.now), "expiry %s, pause %s", expiry, pause)
+
+			f.nodes["A"].Disk.OldestUnsyncedMS = pause.Milliseconds()
+			f.heartbeat("B")
+			f.heartbeat("A")
+			f.advance(50 * ms)
+			f.nodes["A"].Disk.OldestUnsyncedMS = 0
+			f.advance(2 * expiry)
+			require.Empty(t, f.promotions(), "expiry %s, pause %s", expiry, pause)
+		}
+	}
 }

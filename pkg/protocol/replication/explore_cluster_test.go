@@ -521,7 +521,7 @@ func (s *clusterState) summary() string {
 func timelessLimits(b *bounds) Limits {
 	const never = 10000 * time.Hour
 	c := DefaultLimits()
-	c.AckTimeout, c.BackoffResetDelay = never, never
+	c.AckTimeout, c.BacklogTimeout, c.BackoffResetDelay = never, never, never
 	c.RequestInterval, c.SuspendThreshold, c.KeepaliveInterval = never, never, never
 	c.ReconnectTimeout, c.MinBackoff, c.MaxBackoff = 0, 0, 0
 	c.MaxEnterLagBytes = 1 << 40

@@ -557,3 +557,31 @@ func TestMaintenance_IsReportedInState(t *testing.T) {
 	p.applyConfig(r)
 	require.Equal(t, protocol.StatePrimary, p.r.State(), "a primary serves until it is replaced")
 }
+
+func TestRemoval_WaitsForStandbyThatMakesProgress(t *testing.T) {
+	for name, c := range map[string]struct {
+		acks      int // 400 ms apart
+		remaining time.Duration
+	}{
+		"progress stops":     {2, 500 * ms},
+		"backlog is too old": {4, 400 * ms},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := servingPrimary(t, "A", "B")
+			seq := s.r.Last().Seq
+			s.write(10)
+
+			for range c.acks {
+				s.advance(400 * ms)
+				seq++
+				s.ack(connID("B"), seq)
+			}
+			s.advance(c.remaining - 10*ms)
+			s.ack(connID("B"), seq) // A repeated acknowledgement is no progress.
+			s.requireNoProposal()
+
+			s.advance(10 * ms)
+			require.Equal(t, reasonAckTimeout, s.requireProposed("A").Reason)
+		})
+	}
+}

@@ -26,9 +26,11 @@ type ConnID uint64
 // Limits holds a replica's timing parameters. They affect only when something happens, never whether it is safe. They
 // are fixed in production and overridden only by tests.
 type Limits struct {
-	// AckTimeout is how long a standby may take to acknowledge a record or read-index round before the primary requests
-	// its removal from the in-sync set. It is also how long a standby has to catch up after entering the maximal set.
+	// AckTimeout is how long the primary waits for a standby that makes no progress before it requests its removal from
+	// the in-sync set. It is also how long a standby has to catch up after entering the maximal set.
 	AckTimeout time.Duration
+	// BacklogTimeout is how long a record or read-index round may wait for a standby that does make progress.
+	BacklogTimeout time.Duration
 	// ReconnectTimeout is how long a standby may take to reconnect before its removal is requested.
 	ReconnectTimeout time.Duration
 
@@ -57,6 +59,7 @@ type Limits struct {
 func DefaultLimits() Limits {
 	return Limits{
 		AckTimeout:        500 * time.Millisecond,
+		BacklogTimeout:    2 * time.Second,
 		ReconnectTimeout:  50 * time.Millisecond,
 		MaxEnterLagBytes:  1 << 20,
 		MinBackoff:        time.Second,

@@ -190,7 +190,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 		hb.Maps = append(hb.Maps, protocol.MapReport{
 			Map: id, Name: reg.Maps[id].Name, Role: protocol.RolePrimary, State: protocol.StatePrimaryAlone,
 			Epoch: math.MaxUint64, Version: math.MaxUint64,
-			Position: at, Durable: math.MaxUint64, Commit: at, Unverified: true,
+			Position: at, Durable: math.MaxUint64, Commit: at, Unverified: true, Diverged: true,
 			Keys: math.MaxInt, Bytes: math.MaxInt64, BytesWritten: math.MaxInt64, BusyMS: math.MaxInt64,
 			Upstream: r.UUID, Fault: strings.Repeat("\x01", protocol.MaxFaultLength), Peers: peers,
 		})

@@ -167,6 +167,8 @@ type NodeEvidence struct {
 	// Rejection is the reason the node is rejected, or empty if it is not.
 	Rejection string               `json:"why,omitempty"`
 	Maps      []protocol.MapReport `json:"maps"`
+	// Clone is set if the process runs on a copy of a registered node's data directory.
+	Clone bool `json:"clone,omitempty"`
 }
 
 const (

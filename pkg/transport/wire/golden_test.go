@@ -57,11 +57,11 @@ var (
 	replica    = protocol.MapReport{
 		Map: 1, Name: "orders", Role: protocol.RolePrimary, State: protocol.StatePrimary, Epoch: 3, Version: 57,
 		Position: protocol.Position{Epoch: 3, Seq: 1042}, Durable: 1041, Commit: protocol.Position{Epoch: 3, Seq: 1040}, Serving: true, Upstream: uuid2, Fault: "connection refused",
-		Keys: 210, Bytes: 65_536, BytesWritten: 1 << 20, BusyMS: 7, Unverified: true,
+		Keys: 210, Bytes: 65_536, BytesWritten: 1 << 20, BusyMS: 7, Unverified: true, Diverged: true,
 		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InMaximalSet: true, Durable: 1040, LagMS: 3, WriteDelayMS: 60}},
 	}
 	evidence = NodeEvidence{
-		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgeMS: 41, Running: true, Rejection: "app1 belongs to another cluster",
+		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgeMS: 41, Running: true, Clone: true, Rejection: "app1 belongs to another cluster",
 		Maps: []protocol.MapReport{replica},
 	}
 	users   = protocol.Users{Version: 8, List: []protocol.User{{Name: "ann", Permission: protocol.PermWrite, Map: new(protocol.MapID(1)), Passwords: [][]byte{{0xde, 0xad}}}}}
@@ -134,10 +134,10 @@ func examples() map[string]any {
 				State: protocol.StateCatchingUp, Maintenance: true, Removed: true, Async: true, AsyncRejection: "app2 does not follow yet", UnreachableReason: "app2 answers no new connections",
 				Maps: []NodeMapStatus{{
 					Map: 1, Name: "orders", Role: protocol.RoleStandby, State: protocol.StateCatchingUp,
-					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, ReplicaLagMS: 7, WriteDelayMS: 60, LagBytes: 4200, Upstream: "app1", Fault: "connection refused",
+					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, ReplicaLagMS: 7, WriteDelayMS: 60, LagBytes: 4200, Upstream: "app1", Fault: "connection refused", Diverged: true,
 				}},
 				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
-				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, VIP: virtual, ClockSkewMS: -3, Disk: nodeDisk, PeerStatus: map[string]string{"app1": "up"}, Monitors: 3,
+				HeartbeatAgeMS: 41, JustReturned: true, Heartbeats: 310, Requests: latencies, AllowKill: true, VIP: virtual, ClockSkewMS: -3, Disk: nodeDisk, PeerStatus: map[string]string{"app1": "up"}, Monitors: 3,
 			}},
 			Rejected: []NodeEvidence{evidence},
 			Settings: settings,

@@ -3,7 +3,7 @@
 // The registry binds each name to one incarnation of one data directory, the incumbent. Any other process that
 // reports under the name is either a claim, which is verified by probes (claim.go), or is rejected and remembered
 // (rejected.go). A process with a different data directory must first wait until the incumbent is known to be gone
-// (replacement.go).
+// (replacement.go), and a clone needs an operator (clone.go).
 //
 // A [Controller] reads the registry and the failure detector's verdicts through [Cluster], changes neither, and returns
 // what the caller must do as a [Step]. It is not safe for concurrent use.
@@ -33,6 +33,7 @@ type Process struct {
 	Report      protocol.NodeReport
 	LastContact time.Time
 	Rejection   string // why its last report was rejected; empty if it was not
+	Clone       bool   // it was found running alongside its original
 }
 
 // Step is what the caller must do next. At most one action is set.

@@ -47,7 +47,7 @@ func (c *Controller) find(report protocol.NodeReport) (int, bool) {
 // reject records a rejected process and returns err, along with a warning the first time. A new registry rejects all
 // nodes of a lost one, so these reports are the input to a rebuild.
 func (c *Controller) reject(report protocol.NodeReport, err error, now time.Time) (Step, error) {
-	p := Process{report, now, err.Error()}
+	p := Process{Report: report, LastContact: now, Rejection: err.Error()}
 	if i, known := c.find(report); known {
 		if report.Incarnation.Count >= c.rejected[i].Report.Incarnation.Count { // Otherwise it is from an earlier incarnation.
 			c.rejected[i] = p

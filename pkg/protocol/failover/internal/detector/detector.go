@@ -56,6 +56,7 @@ type Config struct {
 	RetryInterval     time.Duration // time between probes of a suspect
 	FastRetryInterval time.Duration // RetryInterval after a closed or refused connection
 	PauseThreshold    time.Duration // gap between calls to DetectPause that counts as a pause of this process
+	IdleInterval      time.Duration // time between calls to DetectPause without events; below PauseThreshold
 }
 
 // State is the detector's verdict on a node.
@@ -74,6 +75,7 @@ type Status struct {
 	LastContact   time.Time // last heartbeat or probe response; zero if there was none
 	LastHeartbeat time.Time // last heartbeat
 	FirstContact  time.Time // first LastContact, advanced by each pause of the monitor
+	UpSince       time.Time // first contact with the process, or the first after it was declared dead
 	IdleSince     time.Time // LastContact, advanced by time when the monitor could not receive
 	SuspectedAt   time.Time // start of the current or most recent suspicion
 	DeadAt        time.Time // when the node was last declared dead
@@ -135,7 +137,7 @@ func (d *Detector) Configure(cfg Config) { d.cfg = cfg }
 // Watch starts watching a new process under name. lastContact is its last heartbeat, or zero if there was none.
 func (d *Detector) Watch(name string, lastContact time.Time) {
 	d.nodes[name] = &node{Status: Status{
-		LastContact: lastContact, LastHeartbeat: lastContact, FirstContact: lastContact,
+		LastContact: lastContact, LastHeartbeat: lastContact, FirstContact: lastContact, UpSince: lastContact,
 		IdleSince: maxTime(lastContact, d.startedAt),
 	}}
 }
@@ -197,6 +199,9 @@ func (d *Detector) ProbeSucceeded(name string, now time.Time) (outageEnded bool)
 	}
 	if n.LastContact.IsZero() {
 		n.FirstContact = now
+	}
+	if n.LastContact.IsZero() || n.State == Dead {
+		n.UpSince = now
 	}
 	n.State, n.LastContact, n.IdleSince = Alive, now, now
 	n.Exited, n.PortClosed, n.staleUpTo = false, false, 0
@@ -318,7 +323,7 @@ func (d *Detector) Resend(name string, pause time.Duration, now time.Time, send 
 
 // NextPauseCheck returns when an idle caller must call [Detector.DetectPause] so that it does not appear paused.
 func (d *Detector) NextPauseCheck() time.Time {
-	return d.lastPauseCheck.Add(d.cfg.PauseThreshold * 3 / 5)
+	return d.lastPauseCheck.Add(d.cfg.IdleInterval)
 }
 
 // IsWarmedUp reports whether the monitor has been running and able to receive heartbeats for a full Expiry.

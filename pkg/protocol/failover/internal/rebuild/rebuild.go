@@ -61,6 +61,7 @@ type NodeEvidence struct {
 	Age       time.Duration // the age of the report
 	Running   bool          // the report is recent, and the process has not been declared dead
 	Rejection string        // why the monitor rejects the process; empty if it does not
+	Clone     bool          // it was found running alongside its original
 }
 
 // Plan returns the command that replaces reg, or an error if the rebuild is unnecessary, impossible or unsafe. evidence
