@@ -16,7 +16,7 @@ func replacementMutants() []mutant.Mutant {
 		mutant.One("only a dead node loses its name", "failover/internal/admission/replacement.go", "if s.isDead() && (", "if ("),
 		mutant.One("the same address alone is insufficient", "failover/internal/admission/replacement.go", "s.liveness.Exited && ", ""),
 		mutant.One("a closed connection alone is insufficient", "failover/internal/admission/replacement.go", " && report.Address == s.entry.Address", ""),
-		mutant.One("any report shows that a node has not exited", "failover/internal/detector/detector.go", "n.Exited, n.PortClosed, n.staleUpTo =", "_, n.PortClosed, n.staleUpTo ="),
+		mutant.One("any report shows that a node has not exited", "failover/internal/detector/detector.go", "n.Exited = false", ""),
 		mutant.One("an unregistered restart counts as contact", "failover/internal/admission/replacement.go", "return maxTime(since, c.LastContact)", "return since"),
 		mutant.One("a delayed probe response admits no replacement", "failover/internal/admission/claim.go", "s.checkNameFree(pending.Report, now) != nil", "false"),
 		mutant.One("an admin request cannot displace a live node", file, "!w.isDead() || oldNodeRunning", "oldNodeRunning && false"),

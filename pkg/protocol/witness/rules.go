@@ -121,6 +121,7 @@ func (r *Rules) Acknowledge(term, index, committed uint64) bool {
 	if !r.IsHeld(term) && index > committed {
 		return false
 	}
+
 	if a := r.acknowledged; term > a.Term || (term == a.Term && index > a.Index) {
 		r.acknowledged = Progress{term, index}
 	}
@@ -170,6 +171,7 @@ func (r *Rules) HandleRead(o Object, etag string, raft Raft) Step {
 	case raft.Term != r.current.acquireTerm || raft.Role == Follower:
 		return Step{Action: Reject}
 	}
+
 	return r.write(Object{InSync: []string{r.self}, Index: o.Index})
 }
 
@@ -180,11 +182,13 @@ func (r *Rules) CanRelease(responses map[string]Progress, raft Raft) bool {
 	if r.acknowledged.Term != raft.Term {
 		return false // Only an entry from the current term proves that a peer has all entries from earlier terms.
 	}
+
 	if len(raft.Monitors) == 1 {
 		// No peer can confirm that this monitor is still the leader. The peer's removal may not have committed, and the
 		// peer may have acquired the witness.
 		return r.IsHeld(raft.Term)
 	}
+
 	for _, id := range raft.Monitors {
 		if a := responses[id]; id != r.self && (a.Term != raft.Term || a.Index < r.acknowledged.Index) {
 			return false
@@ -199,6 +203,7 @@ func (r *Rules) HandlePeerResponses(responses map[string]Progress, raft Raft) St
 	if !r.CanRelease(responses, raft) {
 		return Step{Action: Reject}
 	}
+
 	if len(raft.Monitors) > 1 { // A sole monitor keeps the witness: if its write failed, it could never reacquire it.
 		r.heldTerm = 0
 	}

@@ -164,20 +164,29 @@ func (d *Detector) Check(name string, timeout time.Duration, now time.Time) (a A
 	if n.State == Alive && now.Sub(d.expiryStart(n)) > d.Expiry(n.remote) {
 		n.markSuspect(d.cfg.RetryInterval, now)
 	}
+
 	if n.State != Suspect {
 		if !now.Before(d.nextPoll(n)) {
-			n.polledAt, a.Probe = now, d.NextProbeID()
+			n.polledAt = now
+			a.Probe = d.NextProbeID()
 		}
 		return a
 	}
+
+	// A suspect is probed at intervals, and declared dead once every retry has failed.
 	r := &n.retry
 	if r.sent < d.cfg.Retries && !now.Before(r.next) {
 		r.sent++
 		a.Probe, a.Attempt = d.NextProbeID(), r.sent
-		r.next, r.inFlight = now.Add(r.interval), append(r.inFlight, pendingProbe{a.Probe, now.Add(timeout)})
+		r.next = now.Add(r.interval)
+		r.inFlight = append(r.inFlight, pendingProbe{a.Probe, now.Add(timeout)})
 	}
+
 	if r.failed >= d.cfg.Retries {
-		n.State, n.DeadAt, n.PortClosed, a.DeclaredDead = Dead, now, false, true
+		n.State = Dead
+		n.DeadAt = now
+		n.PortClosed = false
+		a.DeclaredDead = true
 	}
 	return a
 }
@@ -186,7 +195,8 @@ func (d *Detector) Check(name string, timeout time.Duration, now time.Time) (a A
 // period starts and Heartbeat reports true.
 func (d *Detector) Heartbeat(name string, now time.Time) (outageEnded bool) {
 	n := d.nodes[name]
-	n.LastHeartbeat, n.Disconnected = now, false
+	n.LastHeartbeat = now
+	n.Disconnected = false
 	return d.ProbeSucceeded(name, now)
 }
 
@@ -195,26 +205,34 @@ func (d *Detector) ProbeSucceeded(name string, now time.Time) (outageEnded bool)
 	n := d.nodes[name]
 	if outage := d.totalOutage(now); outage > 0 && !n.remote {
 		d.startGrace(outage, now)
-		d.timersStart, outageEnded = now, true
+		d.timersStart = now
+		outageEnded = true
 	}
+
 	if n.LastContact.IsZero() {
 		n.FirstContact = now
 	}
 	if n.LastContact.IsZero() || n.State == Dead {
 		n.UpSince = now
 	}
-	n.State, n.LastContact, n.IdleSince = Alive, now, now
-	n.Exited, n.PortClosed, n.staleUpTo = false, false, 0
+
+	n.State = Alive
+	n.LastContact, n.IdleSince = now, now
+	n.Exited = false
+	n.PortClosed = false
+	n.staleUpTo = 0
 	return outageEnded
 }
 
 // ConnClosed records that a watched node's heartbeat connection closed, and reports whether the node is now suspect.
 func (d *Detector) ConnClosed(name string, now time.Time) bool {
 	n := d.nodes[name]
-	n.staleUpTo, n.Disconnected = d.lastProbe, true
+	n.staleUpTo = d.lastProbe
+	n.Disconnected = true
 	if n.LastContact.IsZero() || n.State == Dead {
 		return false
 	}
+
 	if n.State == Alive {
 		n.markSuspect(d.cfg.FastRetryInterval, now)
 	}
@@ -254,8 +272,10 @@ func (d *Detector) ProbeFailed(name string, probe uint64, failure Failure, now t
 		return false
 	}
 	n.retry.inFlight = slices.DeleteFunc(n.retry.inFlight, isThisProbe)
+
 	switch failure {
 	case Stale:
+		// A stale probe proves nothing either way, so it does not use up a retry.
 		n.retry.sent--
 	case Refused:
 		n.accelerateRetries(d.cfg.FastRetryInterval, now)
@@ -274,8 +294,10 @@ func (d *Detector) NextCheck(last time.Time) (next time.Time) {
 			next = t
 		}
 	}
+
 	add(d.graceStart.Add(d.cfg.Expiry))
 	add(d.timersStart.Add(d.cfg.Expiry))
+
 	for _, n := range d.nodes {
 		add(n.LastContact.Add(d.Expiry(n.remote) + 1)) // The expiry must be exceeded.
 		add(d.expiryStart(n).Add(d.Expiry(n.remote) + 1))
@@ -292,10 +314,13 @@ func (d *Detector) NextCheck(last time.Time) (next time.Time) {
 // before every event. A gap above PauseThreshold is a pause, which does not count toward node expiry; the caller must
 // then call [Detector.Resend] for each node.
 func (d *Detector) DetectPause(now time.Time) (gap time.Duration, paused bool) {
-	gap, d.lastPauseCheck = now.Sub(d.lastPauseCheck), now
+	gap = now.Sub(d.lastPauseCheck)
+	d.lastPauseCheck = now
 	if gap <= d.cfg.PauseThreshold {
 		return gap, false
 	}
+
+	// Shift the timers forward so that the pause does not count against any node.
 	d.startGrace(gap, now)
 	d.timersStart = d.timersStart.Add(gap)
 	for _, n := range d.nodes {
@@ -314,6 +339,7 @@ func (d *Detector) Resend(name string, pause time.Duration, now time.Time, send 
 	if n == nil || n.State != Suspect {
 		return
 	}
+
 	for i, p := range n.retry.inFlight {
 		p = pendingProbe{d.NextProbeID(), maxTime(p.deadline.Add(pause), now.Add(d.cfg.FastRetryInterval))}
 		n.retry.inFlight[i] = p
@@ -358,6 +384,7 @@ func (d *Detector) totalOutage(now time.Time) time.Duration {
 			local++
 		}
 	}
+
 	if local < 2 || !d.IsWarmedUp(now) || now.Sub(last) < d.cfg.Expiry {
 		return 0
 	}
@@ -384,6 +411,7 @@ func (d *Detector) nextPoll(n *node) time.Time {
 		return maxTime(n.polledAt, n.DeadAt).Add(deadPollInterval)
 	}
 	since := maxTime(n.LastHeartbeat, d.startedAt)
+
 	// A node that only responds to probes is polled during the grace period too. Otherwise a monitor that receives no
 	// heartbeats at all would go from one grace period to the next.
 	if n.LastContact.Sub(since) <= d.Expiry(n.remote) {
@@ -393,13 +421,16 @@ func (d *Detector) nextPoll(n *node) time.Time {
 }
 
 func (n *node) markSuspect(interval time.Duration, now time.Time) {
-	n.State, n.SuspectedAt, n.retry = Suspect, now, retry{interval: interval, next: now}
+	n.State = Suspect
+	n.SuspectedAt = now
+	n.retry = retry{interval: interval, next: now}
 }
 
 // accelerateRetries shortens the time between probes after a connection was closed or refused.
 func (n *node) accelerateRetries(interval time.Duration, now time.Time) {
 	r := &n.retry
-	n.PortClosed, r.interval = true, min(r.interval, interval)
+	n.PortClosed = true
+	r.interval = min(r.interval, interval)
 	if next := now.Add(r.interval); next.Before(r.next) {
 		r.next = next
 	}
