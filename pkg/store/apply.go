@@ -54,6 +54,7 @@ func parseTxnRecord(payload []byte) (*txnRecord, error) {
 	if err := d.End(); err != nil {
 		return nil, err
 	}
+
 	if err := r.txn.Check(); err != nil {
 		return nil, fmt.Errorf("%w: %w", kv.ErrMalformed, err)
 	}
@@ -87,6 +88,7 @@ func toRejection(err error) rejection {
 	if err == nil {
 		return 0
 	}
+
 	for r := range rejections[1:] {
 		if problem.CodeOf(err) == rejections[r+1].code {
 			return rejection(r + 1)
@@ -130,6 +132,7 @@ func (m *Map) ApplyTxn(pos protocol.Position, payload []byte) error {
 	if err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
 	}
+
 	_, _, err = m.apply(pos, record, nil)
 	return err
 }
@@ -140,10 +143,12 @@ func (m *Map) ApplyProfile(pos protocol.Position, payload []byte) error {
 	if err := m.checkNext(pos); err != nil {
 		return err
 	}
+
 	p, err := ParseProfile(payload)
 	if err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
 	}
+
 	exec := executor{state: &m.state, next: m.revision + 1}
 	if m.profile == nil {
 		for _, key := range p.initialKeys() {
@@ -153,7 +158,9 @@ func (m *Map) ApplyProfile(pos protocol.Position, payload []byte) error {
 		}
 	}
 	m.finish(&exec)
-	m.position, m.profile = pos, p
+
+	m.position = pos
+	m.profile = p
 	return nil
 }
 
@@ -163,14 +170,18 @@ func (m *Map) apply(pos protocol.Position, record *txnRecord, meter *Meter) (kv.
 	if err := m.checkNext(pos); err != nil {
 		return kv.Outcome{}, Applied{}, err
 	}
+
 	exec := executor{state: &m.state, meter: meter, next: m.revision + 1, now: record.time, step: record.step}
 	out := exec.txn(record.txn)
 	m.finish(&exec)
-	m.position, m.time = pos, max(m.time, record.time)
+	m.position = pos
+	m.time = max(m.time, record.time)
+
 	if !record.id.IsZero() {
 		m.dedup.add(record.id, chargedClient(record.id, record.sender), newDedupEntry(record, m, out), m.time)
 	}
 	m.dedup.expire(pos.Seq, m.time)
+
 	return out, Applied{
 		Changed: len(exec.changes) > 0 || exec.swapped,
 		Swapped: exec.swapped,
@@ -195,6 +206,7 @@ func (m *Map) finish(exec *executor) {
 	if len(exec.changes) > 0 {
 		m.history.reserve(exec.next, len(exec.changes))
 	}
+
 	for _, c := range exec.changes {
 		if !exec.meter.Pace(itemSteps) {
 			return // only a dry run can be aborted, and its state is discarded
@@ -203,12 +215,14 @@ func (m *Map) finish(exec *executor) {
 			exec.vacated = append(exec.vacated, vacated)
 		}
 	}
+
 	// Revoke leases only after tracking all changes, because a later change may attach another key.
 	for _, id := range exec.vacated {
 		if m.leases.revokeIfUnused(id) {
 			exec.revoked = append(exec.revoked, id)
 		}
 	}
+
 	if len(exec.changes) > 0 {
 		m.revision = exec.next
 	}
@@ -219,6 +233,7 @@ func (m *Map) finish(exec *executor) {
 func (m *Map) track(c change) (vacated kv.LeaseID) {
 	after, before := c.unpack()
 	m.history.add(c, &after, &before)
+
 	if after.Lease == before.Lease {
 		return 0
 	}
@@ -253,11 +268,13 @@ type executor struct {
 func (e *executor) txn(t *kv.Txn) kv.Outcome {
 	ops, succeeded := takenBranch(t)
 	out := kv.Outcome{Succeeded: succeeded}
+
 	for i := 0; i < len(ops) && e.meter.Pace(itemSteps); i++ {
 		res := e.op(&ops[i])
 		if res.Count == 0 && len(res.Entries) == 0 && res.Txn == nil && res.Lease.ID == 0 {
 			continue // out.Ops stays nil if no operation has a result
 		}
+
 		if out.Ops == nil {
 			out.Ops = make([]kv.OpResult, len(ops))
 		}
@@ -302,8 +319,10 @@ func (e *executor) op(op *kv.Op) (res kv.OpResult) {
 			removed = append(removed, p)
 			return e.meter.Pace(e.searchSteps(key))
 		})
+
 		e.removeAll(removed)
 		res.Count = len(removed)
+
 		e.leases.remove(op.Lease)
 		e.revoked = append(e.revoked, op.Lease)
 	case kv.OpCompact:
@@ -320,6 +339,7 @@ func (e *executor) op(op *kv.Op) (res kv.OpResult) {
 // deleteRange executes a delete. It builds the result first so that a dry run aborts early if the result is too large.
 func (e *executor) deleteRange(op *kv.Op) (res kv.OpResult) {
 	e.meter.Pace(e.countSteps(op.Key, op.End)) // already spent by [state.estimateSteps]
+
 	var removed []*packed
 	if op.End != "" {
 		removed = make([]*packed, 0, count(e.tree, op.Key, op.End))
@@ -331,6 +351,7 @@ func (e *executor) deleteRange(op *kv.Op) (res kv.OpResult) {
 		}
 		return e.meter.Pace(1)
 	})
+
 	e.removeAll(removed)
 	res.Count = len(removed)
 	return res
@@ -363,6 +384,7 @@ func (e *executor) appendResult(entries []*kv.Entry, p *packed) []*kv.Entry {
 	if e.meter != nil {
 		e.meter.returnedBytes = e.readBytes
 	}
+
 	e.meter.spend(itemSteps)
 	if e.readBytes > MaxRead {
 		e.meter.reject(problem.Errorf(problem.TooLarge,

@@ -97,10 +97,12 @@ func newDedupCache() dedupCache {
 func (d *dedupCache) clone() dedupCache {
 	c := *d
 	d.owner, c.owner = new(owner), new(owner)
+
 	if d.sessions != nil {
 		c.sessions = d.sessions.Copy()
 	}
-	c.keys, c.costs.byClient = d.keys.clone(), d.costs.byClient.Copy()
+	c.keys = d.keys.clone()
+	c.costs.byClient = d.costs.byClient.Copy()
 	return c
 }
 
@@ -136,6 +138,7 @@ func (d *dedupCache) lookup(id kv.ID, last protocol.Seq) (entry dedupEntry, foun
 		}
 		return dedupEntry{}, false, nil
 	}
+
 	s := d.session(id.Session)
 	switch {
 	case s == nil && (id.StartSeq <= d.horizon || id.StartSeq > last):
@@ -149,6 +152,7 @@ func (d *dedupCache) lookup(id kv.ID, last protocol.Seq) (entry dedupEntry, foun
 			"response to request %d was discarded after the sender acknowledged it: the session's cache starts at request %d",
 			id.Serial, s.lowest)
 	}
+
 	if e := s.get(id.Serial); e != nil {
 		return e.dedupEntry, true, nil
 	}
@@ -181,10 +185,12 @@ func (d *dedupCache) checkRecord(id kv.ID, pos protocol.Position) error {
 func (d *dedupCache) add(id kv.ID, client uint32, entry dedupEntry, now int64) {
 	d.bytes += entry.size()
 	d.costs.add(client, entry.cost())
+
 	if !id.HasSession() {
 		d.keys.add(&keyEntry{key: strings.Clone(id.Key), client: client, response: entry, time: now})
 		return
 	}
+
 	old := d.session(id.Session)
 	var s *session
 	if old != nil {
@@ -199,6 +205,8 @@ func (d *dedupCache) add(id kv.ID, client uint32, entry dedupEntry, now int64) {
 	if s != old {
 		d.putSession(id.Session, s)
 	}
+
+	// The sender has acknowledged the responses below id.Lowest, so it will not retry their requests.
 	if id.Lowest > s.lowest {
 		s.lowest = id.Lowest
 		for entry := range s.responses {
@@ -209,6 +217,7 @@ func (d *dedupCache) add(id kv.ID, client uint32, entry dedupEntry, now int64) {
 		}
 		s.dropBelow(s.lowest)
 	}
+
 	s.lastUsed = now
 	s.add(sessionEntry{id.Serial, client, entry})
 }
@@ -229,6 +238,7 @@ func (d *dedupCache) expire(seq protocol.Seq, now int64) {
 		}
 		d.subtract(k.client, &k.response)
 	}
+
 	if seq%sweepRecords == 0 && d.sessionCount() > 0 {
 		d.sweep(now)
 	}
@@ -243,6 +253,7 @@ func (d *dedupCache) sweep(now int64) {
 		}
 		return true
 	})
+
 	for _, name := range idle {
 		d.dropSession(name)
 	}
@@ -255,6 +266,7 @@ func (d *dedupCache) evictOldest(now int64) {
 		time int64
 		name string
 	}
+
 	uses := make([]use, 0, d.sessionCount())
 	d.sessions.Scan(func(name string, s *session) bool {
 		uses = append(uses, use{s.lastUsed, name})
@@ -263,6 +275,7 @@ func (d *dedupCache) evictOldest(now int64) {
 	slices.SortFunc(uses, func(a, b use) int {
 		return cmp.Or(cmp.Compare(a.time, b.time), cmp.Compare(a.name, b.name))
 	})
+
 	for i, u := range uses {
 		if i >= max(1, len(uses)/evictDivisor) && !expired(u.time, now) {
 			return
@@ -313,8 +326,11 @@ func newDedupEntry(record *txnRecord, m *Map, outcome kv.Outcome) dedupEntry {
 	if outcome.Succeeded && outcome.Ops == nil {
 		return entry
 	}
+
 	capacity := min(maxResponseBytes, MaxTotalDedupBytes-m.dedup.bytes)
 	out := outcome // copy here so that the common case above does not allocate
+
+	// Drop the entries first, and the operations' results too if the response still does not fit.
 	if !record.id.HasSession() || int64(out.Size()) > capacity {
 		out = withoutEntries(out)
 	}
@@ -386,6 +402,7 @@ func (s *session) mutable(o *owner) *session {
 	if s.owner == o {
 		return s
 	}
+
 	c := *s
 	c.owner = o
 	c.chunks = append(make([]*chunk, 0, len(s.chunks)+2), s.chunks...)
@@ -408,6 +425,7 @@ func (s *session) get(serial uint64) *sessionEntry {
 	if len(s.chunks) == 0 {
 		return nil
 	}
+
 	c := s.chunks[s.chunkIndex(serial)]
 	if i, ok := c.find(serial); ok {
 		return &c.responses[i]
@@ -439,6 +457,7 @@ func (s *session) add(entry sessionEntry) {
 		s.chunks = append(s.chunks, newChunk(s.owner, entry))
 		return
 	}
+
 	i := s.chunkIndex(entry.serial)
 	c := s.mutableChunk(i)
 	at, _ := c.find(entry.serial)
@@ -450,6 +469,7 @@ func (s *session) add(entry sessionEntry) {
 		s.chunks = slices.Insert(s.chunks, i+1, newChunk(s.owner, entry))
 		return
 	}
+
 	// Split the full chunk. Starting a new chunk instead would give each serial in a descending sequence its own chunk.
 	right := newChunk(s.owner, c.responses[chunkLen/2:]...)
 	c.responses = slices.Clip(c.responses[:chunkLen/2])
@@ -472,12 +492,14 @@ func (s *session) dropBelow(lowest uint64) {
 		if n == 0 {
 			break
 		}
+
 		s.count -= n
 		if n == len(c.responses) {
 			s.chunks[0] = nil
 			s.chunks = s.chunks[1:]
 			continue
 		}
+
 		hasOutcome := slices.ContainsFunc(c.responses[:n], func(entry sessionEntry) bool { return entry.outcome != plainSuccess })
 		c = s.mutableChunk(0)
 		c.responses = c.responses[n:]
@@ -547,6 +569,7 @@ func (t *keyTable) get(key string) *keyEntry {
 	if t.byHash == nil {
 		return nil
 	}
+
 	k, _ := t.byHash.Get(keyHash(key))
 	for k != nil && k.key != key {
 		k = k.next
@@ -569,6 +592,7 @@ func (t *keyTable) add(k *keyEntry) {
 		t.byHash = btree.NewMap[uint32, *keyEntry](degree)
 		t.bySeq = btree.NewMap[uint64, *keyEntry](degree)
 	}
+
 	if head, collides := t.byHash.Set(keyHash(k.key), k); collides {
 		linked := *k
 		linked.next = head
@@ -606,6 +630,7 @@ func (t *keyTable) expire(now int64) *keyEntry {
 	if k == nil || !expired(k.time, now) {
 		return nil
 	}
+
 	t.drop(k.key)
 	t.bySeq.Delete(uint64(k.response.seq))
 	return k
@@ -630,6 +655,7 @@ func (k *keyEntry) without(key string) *keyEntry {
 	case k.key == key:
 		return k.next
 	}
+
 	c := *k
 	c.next = k.next.without(key)
 	return &c

@@ -116,18 +116,23 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 			"deduplication cache is full: session has %d cached responses, starting at request %d",
 			cache.limits.responses, max(s.lowest, id.Lowest))
 	}
-	budget, totalUsed := cmp.Or(m.dedupBudget.Bytes, cache.limits.bytes), cache.costs.total+m.dedupBudget.OtherMaps
+
+	budget := cmp.Or(m.dedupBudget.Bytes, cache.limits.bytes)
+	totalUsed := cache.costs.total + m.dedupBudget.OtherMaps
 	if totalUsed+need < budget*3/5 {
 		return nil // It fits even if all usage is this client's.
 	}
+
 	clientUsed := cache.costs.forClient(client)
 	if m.dedupBudget.OtherMaps > 0 {
 		clientUsed += min(m.dedupBudget.OtherMaps, m.dedupBudget.OtherMapsByClient(client))
 	}
+
 	available := budget - (totalUsed - clientUsed)
 	if id.Lowest > 0 {
 		available = max(available, budget/reserveDivisor)
 	}
+
 	if clientUsed+need >= available*3/5 && s != nil {
 		// Only a record can discard the responses that this ID acknowledges, so they must not prevent that record from
 		// being written.
@@ -142,11 +147,13 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 				available += entry.cost()
 			}
 		}
+
 		// The sender cannot acknowledge later responses until it receives this one, so allow extra headroom.
 		if id.Serial == id.Lowest && s.count > 0 && id.Serial < s.latest() && clientUsed+need < available*7/8 {
 			return nil
 		}
 	}
+
 	if clientUsed+need < available*3/5 {
 		return nil
 	}
@@ -161,6 +168,7 @@ func (d *dedupCache) hasExpired(now int64, meter *Meter) (found bool) {
 	if k := d.keys.oldest(); k != nil && expired(k.time, now) {
 		return true
 	}
+
 	if d.sessions != nil {
 		d.sessions.Scan(func(_ string, s *session) bool {
 			found = expired(s.lastUsed, now)
@@ -181,8 +189,10 @@ func (m *Map) ExpireDedupEntries(meter *Meter, next NextRecord, buf []byte) (Eva
 	if !m.dedup.hasExpired(max(m.time, next.Time), meter) {
 		return eval, buf, nil
 	}
+
 	record := &txnRecord{time: next.Time, txn: &kv.Txn{}}
-	eval.Recorded, eval.Retry, eval.Steps = true, true, expirationsPerRecord*changeSteps
+	eval.Recorded, eval.Retry = true, true
+	eval.Steps = expirationsPerRecord * changeSteps
 	meter.Pace(eval.Steps)
 	_, _, err := m.apply(next.Position, record, meter)
 	return eval, appendTxnRecord(buf, record), err

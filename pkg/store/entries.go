@@ -33,12 +33,14 @@ func pack(e *kv.Entry) *packed {
 	var numbers [4 * binary.MaxVarintLen64]byte
 	n := appendNumbers(numbers[:0], uint64(e.Mod), uint64(e.Mod-e.Create), e.Version, uint64(e.Lease))
 	size := len(e.Key) + len(n) + len(e.Value)
+
 	b := make([]byte, packedHeaderSize, packedHeaderSize+size)
 	binary.LittleEndian.PutUint32(b, uint32(size))
 	binary.LittleEndian.PutUint16(b[4:], uint16(len(e.Key)))
 	if e.Deleted() {
 		b[5] |= tombstoneBit >> 8
 	}
+
 	b = append(append(append(b, e.Key...), n...), e.Value...)
 	return (*packed)(unsafe.Pointer(unsafe.SliceData(b)))
 }
@@ -54,7 +56,8 @@ func packedKey(key string) *packed {
 
 // unpack decodes the entry. The key and value alias p's memory.
 func (p *packed) unpack() kv.Entry {
-	text, n := p.text(), p.keySize()
+	text := p.text()
+	n := p.keySize()
 	d := kv.NewDecoder(text[n:])
 	mod := kv.Revision(d.Uvarint())
 	return kv.Entry{
@@ -130,6 +133,7 @@ func ascend(tree *entries, key, end string, fn func(*packed) bool) {
 		}
 		return
 	}
+
 	tree.Ascend(packedKey(key), func(p *packed) bool {
 		return (end == kv.NoEnd || p.key() < end) && fn(p)
 	})

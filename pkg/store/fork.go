@@ -47,19 +47,23 @@ func (m *Map) ApplyEpochStart(pos protocol.Position, payload []byte) error {
 		m.position = pos
 		return nil
 	}
+
 	d := kv.NewDecoder(string(payload))
 	lastSafe := kv.Revision(d.Uvarint())
 	if err := d.End(); err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
 	}
+
 	// Revisions up to the last restore cannot have diverged, and renumbering them would apply the restore's bump twice.
 	lastSafe = min(max(lastSafe, m.restoredRev), m.revision)
 	f := fork{lastSafe, max(m.revision+RevisionBump, epochRevision(pos.Epoch))}
+
 	m.position = pos
 	m.revision += f.resume - lastSafe
 	m.history.reset(m.revision) // earlier revisions may have identified other states
 	m.leases.disableRenewals()
 	m.clock.starts = nil // renewal records may be lost, so restart all leases at the next checkpoint
+
 	m.renumber(f)
 	m.forks = slices.Concat(m.forks[max(0, len(m.forks)+1-maxForks):], []fork{f}) // read views share the old array
 	return nil
@@ -79,6 +83,7 @@ func (m *Map) renumber(f fork) {
 		}
 		return true
 	})
+
 	for _, e := range diverged {
 		e.Mod, e.Create = f.translate(e.Mod), f.translate(e.Create)
 		m.tree.Set(pack(&e))

@@ -136,6 +136,7 @@ func (f *footprint) add(after, before *kv.Entry) int64 {
 		n += entryBytes(after)
 		f.deletedKeys += entryBytes(after)
 	}
+
 	f.total += n
 	return n
 }
@@ -162,6 +163,7 @@ func (h *history) reserve(at kv.Revision, n int) {
 	if newRevision {
 		h.latestBytes = 0
 	}
+
 	if newRevision && (len(h.tail) >= runChanges || h.tailSize.total >= runBytes) {
 		if h.runs == nil {
 			h.runs = btree.NewMap[kv.Revision, *Run](degree)
@@ -169,6 +171,7 @@ func (h *history) reserve(at kv.Revision, n int) {
 		h.runs.Set(h.tail[0].revision(), &Run{changes: slices.Clip(h.tail), size: h.tailSize})
 		h.tail, h.tailSize = nil, footprint{}
 	}
+
 	if h.tail == nil {
 		h.tail = make([]change, 0, max(n, runChanges))
 	} else if n > runChanges {
@@ -189,10 +192,12 @@ func (h *history) add(c change, after, before *kv.Entry) {
 // discarded entries reachable.
 func (h *history) compact(op *kv.Op) {
 	at := op.At
-	h.from, h.base = at, new(baseEntries)
+	h.from = at
+	h.base = new(baseEntries)
 	if !op.Auto {
 		h.clientFrom = at
 	}
+
 	var dropped [][]change
 	var freed footprint
 	drop := func(changes []change, size footprint) {
@@ -200,6 +205,8 @@ func (h *history) compact(op *kv.Op) {
 		freed.total += size.total
 		freed.deletedKeys += size.deletedKeys
 	}
+
+	// Discard whole runs, oldest first, and trim the run that straddles at.
 	allDropped := true // every run so far was discarded entirely
 	for allDropped && h.runs != nil && h.runs.Len() > 0 {
 		first, r, _ := h.runs.Min()
@@ -207,6 +214,7 @@ func (h *history) compact(op *kv.Op) {
 			allDropped = false
 			break
 		}
+
 		h.runs.Delete(first)
 		kept := changesAfter(r.changes, at-1)
 		allDropped = len(kept) == 0
@@ -214,18 +222,22 @@ func (h *history) compact(op *kv.Op) {
 			drop(r.changes, r.size)
 			continue
 		}
+
 		trimmed := r.changes[:len(r.changes)-len(kept)]
 		size := changesFootprint(trimmed)
 		drop(trimmed, size)
 		h.runs.Set(kept[0].revision(), &Run{changes: slices.Clone(kept), size: r.size.minus(size)})
 	}
+
 	if allDropped {
 		kept := changesAfter(h.tail, at-1)
 		trimmed := h.tail[:len(h.tail)-len(kept)]
 		size := changesFootprint(trimmed)
 		drop(trimmed, size)
-		h.tail, h.tailSize = append([]change(nil), kept...), h.tailSize.minus(size)
+		h.tail = append([]change(nil), kept...)
+		h.tailSize = h.tailSize.minus(size)
 	}
+
 	h.bytes -= freed.total
 	h.tombstones.addCompacted(dropped, freed.deletedKeys, at, int64(op.Limit))
 }
@@ -253,6 +265,7 @@ func (h *history) runsAfter(at kv.Revision, limit int, buf []*Run) (runs []*Run,
 			return len(runs) < limit
 		})
 	}
+
 	if len(runs) == limit {
 		return runs, nil
 	}
@@ -269,6 +282,7 @@ func (h *history) ascend(fn func(change) bool) {
 			}
 		}
 	}
+
 	for _, c := range tail {
 		if !fn(c) {
 			return
@@ -286,6 +300,7 @@ func (h *history) descend(at kv.Revision, fn func(change) bool) {
 		}
 		return true
 	}
+
 	if visit(h.tail) && h.runs != nil {
 		h.runs.Reverse(func(_ kv.Revision, r *Run) bool { return r.last() > at && visit(r.changes) })
 	}
@@ -334,7 +349,8 @@ const compactionChanges = 10_000
 // NextCompaction returns the target revision of the next step in an incremental compaction up to revision to. Each step
 // discards about 10,000 changes, or more if a single revision is larger.
 func (s *state) NextCompaction(to kv.Revision) kv.Revision {
-	at, n := to, 0
+	at := to
+	n := 0
 	s.history.scanRuns(func(r *Run) bool {
 		n += len(r.changes)
 		if n >= compactionChanges {
@@ -409,24 +425,29 @@ func (u *undoReader) collect(key, end string) (delta int) {
 		}
 		u.window *= 4
 	}
-	u.start, u.undo = key, nil
+
+	u.start = key
+	u.undo = nil
 	u.view.history.descend(u.at, func(c change) bool {
 		changed := c.after.key()
 		more := u.meter.Pace(1 + sizeSteps(len(changed)))
 		if !kv.Covers(key, end, changed) {
 			return more
 		}
+
 		if c.before != nil {
 			delta++
 		}
 		if !c.after.deleted() {
 			delta--
 		}
+
 		if kv.Covers(key, u.end, changed) && (c.before == nil || c.before.mod() <= u.at) {
 			u.undo = append(u.undo, c)
 		}
 		return more
 	})
+
 	// A key that was deleted and recreated appears more than once. Keep only its oldest change.
 	slices.Reverse(u.undo)
 	slices.SortStableFunc(u.undo, func(a, b change) int {
@@ -445,6 +466,7 @@ func (u *undoReader) ascend(key, end string, fn func(*packed) bool) {
 	if end != "" {
 		key = max(key, u.start) // earlier calls returned all entries before the window
 	}
+
 	for u.merge(key, fn) && u.end != end && u.meter.Err() == nil {
 		key = u.end
 		u.collect(key, end)
@@ -459,6 +481,7 @@ func (u *undoReader) merge(key string, fn func(*packed) bool) (more bool) {
 		more = u.meter.Pace(1) && (p == nil || fn(p)) // nil: the key did not exist yet
 		return more
 	}
+
 	u.view.ascend(key, u.end, func(p *packed) bool {
 		for len(undo) > 0 && undo[0].after.key() <= p.key() {
 			c := undo[0]
@@ -472,6 +495,8 @@ func (u *undoReader) merge(key string, fn func(*packed) bool) (more bool) {
 		}
 		return emit(p)
 	})
+
+	// The remaining changes are for keys that sort after every current key in the window.
 	for _, c := range undo {
 		if !more {
 			break
@@ -495,6 +520,7 @@ func (u *undoReader) ttl(id kv.LeaseID) time.Duration {
 			return u.meter.Pace(itemSteps)
 		})
 	}
+
 	if ttl, ok := u.earlierTTLs[id]; ok {
 		return ttl
 	}
@@ -540,10 +566,13 @@ func (t *tombstones) addCompacted(dropped [][]change, size int64, at kv.Revision
 		*t = tombstones{completeFrom: at}
 		return
 	}
+
+	// When the newer generation is full, it replaces the older one, whose deletions are forgotten.
 	if t.newer.bytes+size > limit/2 {
 		t.completeFrom = max(t.completeFrom, t.older.last+1)
 		t.older, t.newer = t.newer, tombstoneSet{}
 	}
+
 	if size == 0 {
 		return
 	}
@@ -562,6 +591,7 @@ func (t *tombstones) anyAfter(key, end string, after kv.Revision, meter *Meter) 
 		if s.keys == nil || s.last <= after || found {
 			continue
 		}
+
 		ascend(s.keys, key, end, func(p *packed) bool {
 			found = p.mod() > after
 			return !found && meter.Pace(1+sizeSteps(p.keySize()))
@@ -585,6 +615,7 @@ func (s *tombstoneSet) add(p *packed) {
 	if s.keys == nil {
 		s.keys = newEntries()
 	}
+
 	if _, replaced := s.keys.Set(p); !replaced {
 		s.bytes += entrySize(p.keySize(), 0)
 	}

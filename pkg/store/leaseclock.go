@@ -68,6 +68,7 @@ func (c *recordedClock) startTime(l lease) (at time.Duration, ok bool) {
 	if !l.isUnrenewed() {
 		return 0, false
 	}
+
 	i, _ := slices.BinarySearchFunc(c.starts, l.grantSeq, func(s leaseStart, seq protocol.Seq) int {
 		return cmp.Compare(s.seq, seq)
 	})
@@ -103,6 +104,7 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 	if err := m.checkNext(pos); err != nil {
 		return err
 	}
+
 	d := kv.NewDecoder(string(payload))
 	r := LeaseCheckpoint{Elapsed: readClock(d), Start: readClock(d), AckedSeq: protocol.Seq(d.Uvarint())}
 	if r.AckedSeq >= pos.Seq {
@@ -111,8 +113,11 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 	if err := d.End(); err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
 	}
+
 	c := &m.clock
-	m.position, c.running, c.elapsed = pos, true, r.Elapsed
+	m.position = pos
+	c.running, c.elapsed = true, r.Elapsed
+
 	if len(c.starts) > 2*m.leases.len() { // amortizes a scan of n leases over about n checkpoints
 		m.dropUnusedStarts()
 	}
@@ -131,6 +136,7 @@ func (m *Map) dropUnusedStarts() {
 		}
 		return true
 	})
+
 	m.clock.starts = used
 	m.clock.sortStarts()
 }
@@ -143,11 +149,13 @@ func (m *Map) ApplyRenewal(pos protocol.Position, payload []byte) error {
 	if err := m.checkNext(pos); err != nil {
 		return err
 	}
+
 	d := kv.NewDecoder(string(payload))
 	id := kv.LeaseID(d.Uvarint())
 	if err := d.End(); err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
 	}
+
 	m.position = pos
 	if l, ok := m.leases.get(id); ok {
 		l.grantSeq = 0

@@ -124,6 +124,7 @@ func (s *state) put(op *kv.Op, at kv.Revision) change {
 		s.bytes -= entryBytes(&old)
 		s.replacedBytes += entryBytes(&old)
 	}
+
 	s.replacedBytes += nodeSize
 	after := pack(&e)
 	s.tree.SetHint(after, &hint)

@@ -94,6 +94,7 @@ func (m *Meter) callPacer() {
 	if m.err != nil {
 		return
 	}
+
 	if err := m.pacer.Pace(); err != nil && !m.committed {
 		m.err, m.interrupted = err, true
 	}
@@ -107,6 +108,7 @@ func (m *Meter) spend(n int64) bool {
 	if m == nil {
 		return true
 	}
+
 	m.spent += n
 	if m.spent > m.maxSpent && !m.committed {
 		m.reject(problem.Errorf(problem.TooLarge,

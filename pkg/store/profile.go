@@ -53,14 +53,17 @@ func ParseProfile(text []byte) (*Profile, error) {
 	if len(text) > MaxProfile {
 		return nil, fmt.Errorf("profile too large: %d bytes, limit %d", len(text), MaxProfile)
 	}
+
 	doc, err := parseDocument(text)
 	if err != nil {
 		return nil, fmt.Errorf("invalid profile: %w", err)
 	}
+
 	p := &Profile{text: bytes.Clone(text), initial: map[string]string{}, readOnly: map[string]bool{}}
 	if err := p.setInitial(doc.Initial); err != nil {
 		return nil, fmt.Errorf("invalid profile: initial: %w", err)
 	}
+
 	for _, text := range doc.ReadOnly {
 		key, err := kv.ParseKeyText(text)
 		if err != nil {
@@ -68,6 +71,7 @@ func ParseProfile(text []byte) (*Profile, error) {
 		}
 		p.readOnly[key] = true
 	}
+
 	switch doc.OtherKeys {
 	case "", allowOthers:
 	case rejectOthers:
@@ -76,6 +80,7 @@ func ParseProfile(text []byte) (*Profile, error) {
 		return nil, fmt.Errorf("invalid profile: other_keys is %q, expected %q or %q",
 			doc.OtherKeys, allowOthers, rejectOthers)
 	}
+
 	p.updatableHint = p.describeUpdatable()
 	return p, nil
 }
@@ -85,11 +90,13 @@ func parseDocument(text []byte) (profileDocument, error) {
 	if err := kv.CheckUTF8(text); err != nil {
 		return doc, err
 	}
+
 	dec := json.NewDecoder(bytes.NewReader(text))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(&doc); err != nil {
 		return doc, explainJSON(err)
 	}
+
 	if bytes.HasPrefix(bytes.TrimSpace(text), []byte("null")) {
 		return doc, errors.New("found null, expected an object with initial, read_only and other_keys")
 	}
@@ -108,6 +115,7 @@ func explainJSON(err error) error {
 		return fmt.Errorf("%s contains a JSON %s: read_only must be a list of keys, and other_keys %q or %q",
 			e.Field, e.Value, allowOthers, rejectOthers)
 	}
+
 	if name, ok := strings.CutPrefix(err.Error(), "json: unknown field "); ok {
 		return fmt.Errorf("unknown field %s: valid fields are initial, read_only and other_keys", name)
 	}
@@ -118,10 +126,12 @@ func (p *Profile) setInitial(text json.RawMessage) error {
 	if len(text) == 0 {
 		return nil
 	}
+
 	values, err := kv.ParsePatch(text)
 	if err != nil {
 		return err
 	}
+
 	for text, value := range values {
 		key, err := kv.ParseKeyText(text)
 		if err != nil {
@@ -134,6 +144,7 @@ func (p *Profile) setInitial(text json.RawMessage) error {
 			return problem.Errorf(problem.TooLarge,
 				"value of key %s is too large: %d bytes, limit %d", kv.Quote(key), len(*value), kv.MaxValue)
 		}
+
 		p.initial[key] = *value
 	}
 	return nil
@@ -170,6 +181,7 @@ func (p *Profile) Updatable(key string) bool {
 	if !p.onlyInitial {
 		return true
 	}
+
 	_, ok := p.initial[key]
 	return ok
 }
@@ -180,6 +192,7 @@ func (p *Profile) check(s *state, t *kv.Txn, meter *Meter) error {
 	if p == nil {
 		return nil
 	}
+
 	var rejected []string
 	eachWrite(t, func(op *kv.Op) bool {
 		if op.Kind == kv.OpPut || op.End == "" {
@@ -188,6 +201,7 @@ func (p *Profile) check(s *state, t *kv.Txn, meter *Meter) error {
 			}
 			return true
 		}
+
 		s.ascend(op.Key, op.End, func(e *packed) bool {
 			if !p.Updatable(e.key()) {
 				rejected = append(rejected, e.key())
@@ -199,9 +213,11 @@ func (p *Profile) check(s *state, t *kv.Txn, meter *Meter) error {
 	if meter.err != nil {
 		return meter.err
 	}
+
 	if len(rejected) == 0 {
 		return nil
 	}
+
 	noun := "key "
 	if len(rejected) > 1 {
 		noun = "keys "
@@ -219,6 +235,7 @@ func (p *Profile) describeUpdatable() string {
 		}
 	}
 	slices.Sort(keys)
+
 	if !p.onlyInitial {
 		text := "every key can be updated except " + quoteAll(p.readOnlyKeys())
 		if len(keys) > 0 {
@@ -226,6 +243,7 @@ func (p *Profile) describeUpdatable() string {
 		}
 		return text
 	}
+
 	if len(keys) == 0 {
 		return "the profile makes all keys read-only"
 	}

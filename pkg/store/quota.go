@@ -36,15 +36,18 @@ func (q Quota) fits(size int64) bool { return q.Reject == nil || size <= q.Bytes
 
 // checkQuota rejects a resolved transaction that would grow the map beyond its quota.
 func (m *Map) checkQuota(t *kv.Txn, meter *Meter) error {
-	before, maxGrowth := m.footprint(), maxAddedBytes(t)+leaseCost*int64(maxAddedLeases(t))
+	before := m.footprint()
+	maxGrowth := maxAddedBytes(t) + leaseCost*int64(maxAddedLeases(t))
 	if maxGrowth == 0 || m.quota.fits(before+maxGrowth) {
 		return nil
 	}
+
 	// The transaction may also free space by replacing or deleting keys and revoking their leases.
 	trial, err := m.dryRun(t, meter)
 	if err != nil {
 		return err
 	}
+
 	after := trial.footprint()
 	if after <= before || m.quota.fits(after) {
 		return nil
@@ -73,6 +76,7 @@ func (m *Map) checkRestoreQuota(r *kv.Restore) error {
 	default:
 		return nil
 	}
+
 	if m.quota.fits(after) {
 		return nil
 	}

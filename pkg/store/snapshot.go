@@ -77,20 +77,26 @@ func (v *ReadView) EncodeTo(w io.Writer) error {
 	// Collecting the changes takes seconds for a long history. Do it before the first write, because a snapshot
 	// receiver tolerates such a stall only before the first byte.
 	base, _ := v.Metered(nil).readAt(v.history.beforeFirstChange(v.revision), "", kv.NoEnd, 0)
+
 	e := &encoder{out: bufio.NewWriterSize(w, blockSize)}
 	e.state(&v.state)
 	e.leases(&v.state)
 	e.tombstones(&v.history.tombstones.older, blockOldTombstones)
 	e.tombstones(&v.history.tombstones.newer, blockNewTombstones)
+
+	// Write the entries as they were before the history. The decoder replays the changes on top of them.
 	e.flush(blockEntries)
 	base.ascend("", kv.NoEnd, func(p *packed) bool { return e.entry(p, blockEntries) })
 	e.flush(blockChanges)
 	v.history.ascend(func(c change) bool { return e.entry(c.after, blockChanges) })
+
 	v.dedup.encode(e)
 	v.stage.encode(e)
+
 	e.flush(blockEnd)
 	e.buf = append(e.buf, 0) // flush would skip an empty block
 	e.flush(0)
+
 	if e.err == nil {
 		e.err = e.out.Flush()
 	}
@@ -125,11 +131,13 @@ func (e *encoder) state(s *state) {
 	} else {
 		e.buf = append(e.buf, stateFormat)
 	}
+
 	e.buf = appendNumbers(e.buf, uint64(s.position.Epoch), uint64(s.position.Seq))
 	e.buf = appendNumbers(e.buf, uint64(s.revision), uint64(s.time), uint64(s.dedup.horizon))
 	for _, f := range append(slices.Clip(s.forks), fork{}) { // a zero fork terminates the list
 		e.buf = appendNumbers(e.buf, uint64(f.lastSafe), uint64(f.resume))
 	}
+
 	h := &s.history
 	e.buf = appendNumbers(e.buf, uint64(h.from), uint64(h.clientFrom), uint64(h.tombstones.completeFrom), uint64(s.restoredRev))
 	if s.profile != nil {
@@ -145,6 +153,7 @@ func (e *encoder) leases(s *state) {
 		start, started := s.clock.startTime(l)
 		flags := flagIf(l.perKey, leasePerKey) | flagIf(l.nonRenewable, leaseNonRenewable) |
 			flagIf(l.isUnrenewed(), leaseUnrenewed) | flagIf(started, leaseStarted)
+
 		e.buf = appendNumbers(e.buf, uint64(id), uint64(l.ttl/time.Second), flags)
 		if l.isUnrenewed() {
 			e.buf = appendNumbers(e.buf, uint64(l.grantSeq))
@@ -152,6 +161,7 @@ func (e *encoder) leases(s *state) {
 		if started {
 			e.buf = appendNumbers(e.buf, uint64(start))
 		}
+
 		if len(e.buf) >= blockSize {
 			e.flush(blockLeases)
 		}
@@ -192,6 +202,7 @@ func (d *dedupCache) encode(e *encoder) {
 				e.flush(blockSession)
 				e.buf = appendNumbers(append(e.buf, name...), uint64(s.startSeq), s.lowest, uint64(s.lastUsed))
 			}
+
 			startBlock()
 			for _, c := range s.chunks {
 				for i := range c.responses {
@@ -204,6 +215,7 @@ func (d *dedupCache) encode(e *encoder) {
 			return e.err == nil
 		})
 	}
+
 	e.flush(blockKeys)
 	if d.keys.bySeq == nil {
 		return
@@ -229,8 +241,10 @@ func (s *stage) encode(e *encoder) {
 	if s == nil {
 		return
 	}
+
 	e.flush(blockStage)
 	e.buf = appendNumbers(kv.AppendStage(e.buf, s.Stage), uint64(s.backupRevision), uint64(s.lastStepTime))
+
 	e.flush(blockStaged)
 	s.tree.Scan(func(p *packed) bool {
 		entry := p.unpack()
@@ -261,6 +275,7 @@ func DecodeMap(r io.Reader) (*Map, error) {
 	if err != nil {
 		return nil, fmt.Errorf("decode state: %w", err)
 	}
+
 	d.m.clock.sortStarts()
 	return d.m, nil
 }
@@ -288,14 +303,18 @@ func (d *decoder) readBlocks() error {
 		if size < 2 || size > maxBlockBytes {
 			return fmt.Errorf("%w: invalid block size %d", errCorrupt, size)
 		}
+
 		text, err := readText(d.in, int(size))
 		if err != nil {
 			return err
 		}
-		kind, isFirst := text[0], d.prevKind == 0
+
+		kind := text[0]
+		isFirst := d.prevKind == 0
 		if kind < d.prevKind || isFirst != (kind == blockState) {
 			return fmt.Errorf("%w: block %d comes after block %d", errCorrupt, kind, d.prevKind)
 		}
+
 		if kind != d.prevKind {
 			d.prevKey = ""
 		}
@@ -304,6 +323,7 @@ func (d *decoder) readBlocks() error {
 			return err
 		}
 	}
+
 	if _, err := d.in.ReadByte(); err == nil {
 		return fmt.Errorf("%w: trailing data", errCorrupt)
 	} else if !errors.Is(err, io.EOF) {
@@ -359,13 +379,18 @@ func (d *decoder) state(text string) error {
 		return fmt.Errorf("unsupported format %d (this release reads formats %d and %d): use the version that wrote it",
 			text[0], stateFormat, clockFormat)
 	}
+
 	in := kv.NewDecoder(text[1:])
 	m := d.m
 	if text[0] == clockFormat {
 		m.clock = recordedClock{running: true, elapsed: readClock(in)}
 	}
+
 	m.position = protocol.Position{Epoch: protocol.Epoch(in.Uvarint()), Seq: protocol.Seq(in.Uvarint())}
-	m.revision, m.time, m.dedup.horizon = kv.Revision(in.Uvarint()), int64(in.Uvarint()), protocol.Seq(in.Uvarint())
+	m.revision = kv.Revision(in.Uvarint())
+	m.time = int64(in.Uvarint())
+	m.dedup.horizon = protocol.Seq(in.Uvarint())
+
 	for {
 		f := fork{lastSafe: kv.Revision(in.Uvarint()), resume: kv.Revision(in.Uvarint())}
 		if f == (fork{}) { // end of the list, or a decoding error
@@ -373,14 +398,17 @@ func (d *decoder) state(text string) error {
 		}
 		m.forks = append(m.forks, f)
 	}
+
 	m.history.from = kv.Revision(in.Uvarint())
 	m.history.clientFrom = kv.Revision(in.Uvarint())
 	m.history.tombstones.completeFrom = kv.Revision(in.Uvarint())
 	m.restoredRev = kv.Revision(in.Uvarint())
+
 	profile := in.Rest()
 	if err := in.End(); err != nil || profile == "" {
 		return err
 	}
+
 	p, err := ParseProfile([]byte(profile))
 	m.profile = p
 	return err
@@ -389,11 +417,14 @@ func (d *decoder) state(text string) error {
 func (d *decoder) leases(text string) error {
 	in := kv.NewDecoder(text)
 	for in.More() {
-		id, seconds, flags := kv.LeaseID(in.Uvarint()), in.Uvarint(), in.Uvarint()
+		id := kv.LeaseID(in.Uvarint())
+		seconds := in.Uvarint()
+		flags := in.Uvarint()
 		_, exists := d.m.leases.get(id)
 		if in.Err() == nil && (exists || id == 0 || id > kv.MaxLeaseID || seconds > uint64(kv.MaxTTL/time.Second)) {
 			return fmt.Errorf("%w: invalid lease %d with a TTL of %d seconds", errCorrupt, id, seconds)
 		}
+
 		l := lease{
 			ttl:          time.Duration(seconds) * time.Second,
 			perKey:       flags&leasePerKey != 0,
@@ -410,10 +441,12 @@ func (d *decoder) leases(text string) error {
 // unrenewed decodes the remaining fields of an unrenewed lease, records its start time if it has started, and returns
 // its grant seq.
 func (d *decoder) unrenewed(in *kv.Decoder, started bool) protocol.Seq {
-	c, seq := &d.m.clock, protocol.Seq(in.Uvarint())
+	c := &d.m.clock
+	seq := protocol.Seq(in.Uvarint())
 	if !c.running || seq == 0 || seq > d.m.position.Seq {
 		in.Fail("unexpected unrenewed lease from record %d in state at %s", seq, d.m.position)
 	}
+
 	if started {
 		c.starts = append(c.starts, leaseStart{seq, readClock(in)})
 	}
@@ -431,6 +464,7 @@ func (d *decoder) tombstones(text string, s *tombstoneSet) error {
 			return fmt.Errorf("%w: unexpected tombstone for key %s at revision %s",
 				errCorrupt, kv.Quote(e.Key), e.Mod)
 		}
+
 		d.prevKey = e.Key
 		s.add(pack(&kv.Entry{Key: e.Key, Mod: e.Mod}))
 	}
@@ -478,12 +512,14 @@ func (d *decoder) changes(text string) error {
 			return fmt.Errorf("%w: invalid change: key size %d, value size %d",
 				errCorrupt, len(e.Key), len(e.Value))
 		}
+
 		c := d.m.redo(e) // safe before validation, because an error discards the map
 		var before kv.Entry
 		exists := c.before != nil
 		if exists {
 			before = c.before.unpack()
 		}
+
 		isSuccessor := exists
 		if e.Version == 1 {
 			isSuccessor = !exists && e.Create == e.Mod
@@ -494,6 +530,7 @@ func (d *decoder) changes(text string) error {
 			return fmt.Errorf("%w: change to key %s at revision %s is out of sequence",
 				errCorrupt, kv.Quote(e.Key), e.Mod)
 		}
+
 		d.prevChange = e.Mod
 		d.m.history.reserve(e.Mod, 1)
 		d.m.track(c)
@@ -511,6 +548,7 @@ func (m *Map) redo(e *kv.Entry) change {
 		c.before, _ = m.tree.Set(c.after)
 		m.bytes += entryBytes(e)
 	}
+
 	if c.before != nil {
 		before := c.before.unpack()
 		m.bytes -= entryBytes(&before)
@@ -528,6 +566,7 @@ func (d *decoder) session(text string) error {
 		lowest:   in.Uvarint(),
 		lastUsed: int64(in.Uvarint()),
 	}
+
 	switch {
 	case in.Err() != nil:
 		return in.Err()
@@ -539,11 +578,13 @@ func (d *decoder) session(text string) error {
 		if d.m.dedup.sessions == nil {
 			d.m.dedup.sessions = btree.NewMap[string, *session](degree)
 		}
+
 		name = strings.Clone(name) // avoid retaining the whole block
 		d.prevKey = name
 		d.m.dedup.sessions.Load(name, s)
 		d.m.dedup.costs.add(0, sessionCost)
 	}
+
 	for in.More() {
 		entry := sessionEntry{serial: in.Uvarint(), dedupEntry: d.dedupEntry(in)}
 		if in.Err() == nil && (entry.serial < max(s.lowest, 1) || (s.count > 0 && entry.serial <= s.latest())) {
@@ -556,7 +597,8 @@ func (d *decoder) session(text string) error {
 }
 
 func (d *decoder) keys(text string) error {
-	in, t := kv.NewDecoder(text), &d.m.dedup.keys
+	in := kv.NewDecoder(text)
+	t := &d.m.dedup.keys
 	for in.More() {
 		k := &keyEntry{key: in.Text(), client: uint32(in.Uvarint()), time: int64(in.Uvarint())}
 		k.response = d.dedupEntry(in)
@@ -566,12 +608,14 @@ func (d *decoder) keys(text string) error {
 		if err := kv.CheckIDKey(k.key); err != nil {
 			return err
 		}
+
 		last := t.latest()
 		outOfOrder := last != nil && (last.response.seq >= k.response.seq || last.time > k.time)
 		if outOfOrder || t.get(k.key) != nil {
 			return fmt.Errorf("%w: idempotency key of record %d is out of order or duplicated",
 				errCorrupt, k.response.seq)
 		}
+
 		t.add(k)
 		d.m.dedup.costs.add(k.client, k.response.cost())
 	}
@@ -586,10 +630,12 @@ func (d *decoder) dedupEntry(in *kv.Decoder) dedupEntry {
 		rejected: readRejection(in),
 		outcome:  plainSuccess,
 	}
+
 	if out := in.Outcome(); !out.Succeeded || out.Ops != nil || out.Truncated {
 		entry.outcome = &out
 		d.m.dedup.bytes += entry.size()
 	}
+
 	if in.Err() == nil && entry.seq > d.m.position.Seq {
 		in.Fail("cached response at seq %d is ahead of state at %s", entry.seq, d.m.position)
 	}
@@ -603,7 +649,8 @@ func (d *decoder) stage(text string) error {
 }
 
 func (d *decoder) staged(text string) error {
-	in, staged := kv.NewDecoder(text), d.m.stage
+	in := kv.NewDecoder(text)
+	staged := d.m.stage
 	for in.More() {
 		e := in.BackupEntry()
 		if in.Err() != nil {

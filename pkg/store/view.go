@@ -55,7 +55,10 @@ func newReadView(s state) *ReadView {
 // may call it.
 func (s *state) clone() state {
 	c := *s
-	c.tree, c.dedup, c.leases, c.history = s.tree.Copy(), s.dedup.clone(), s.leases.clone(), s.history.clone()
+	c.tree = s.tree.Copy()
+	c.dedup = s.dedup.clone()
+	c.leases = s.leases.clone()
+	c.history = s.history.clone()
 	return c
 }
 
@@ -64,15 +67,19 @@ func (s *state) clone() state {
 func (v *ReadView) Map(limit int64) *Map {
 	s := v.state
 	s.content = s.copy()
+
 	s.dedup.owner = new(owner)
 	s.dedup.sessions = cloneTree(s.dedup.sessions)
 	s.dedup.keys.byHash = cloneTree(s.dedup.keys.byHash)
 	s.dedup.keys.bySeq = cloneTree(s.dedup.keys.bySeq)
 	s.dedup.costs.byClient = cloneTree(s.dedup.costs.byClient)
+
 	s.history.runs = cloneTree(s.history.runs)
 	s.history.tombstones = s.history.tombstones.copyWith(cloneEntries)
 	s.history.tail = slices.Clip(s.history.tail)
-	s.clock.starts, s.forks = slices.Clip(s.clock.starts), slices.Clip(s.forks)
+
+	s.clock.starts = slices.Clip(s.clock.starts)
+	s.forks = slices.Clip(s.forks)
 	return &Map{state: s, maxBytes: limit}
 }
 
@@ -113,6 +120,7 @@ func (v MeteredReadView) Read(t *kv.Txn) (kv.Outcome, error) {
 	if t.Writes() {
 		return kv.Outcome{}, problem.Errorf(problem.BadRequest, "write transaction was sent as a read")
 	}
+
 	t, err := v.resolve(t, v.meter)
 	if err == nil {
 		err = v.checkReads(t)
@@ -120,6 +128,7 @@ func (v MeteredReadView) Read(t *kv.Txn) (kv.Outcome, error) {
 	if err != nil {
 		return kv.Outcome{}, err
 	}
+
 	exec := executor{state: &v.state, meter: v.meter}
 	out := exec.txn(t)
 	if err := v.meter.Err(); err != nil {
@@ -142,6 +151,7 @@ func (v MeteredReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 		}
 		return out, nil
 	}
+
 	source := &pageSource{
 		revision:      v.revision,
 		entries:       treeReader{v.tree},
@@ -149,6 +159,8 @@ func (v MeteredReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 		bytes:         v.bytes,
 		replacedBytes: v.replacedBytes,
 	}
+
+	// For a past revision, continue with the previous page's source if it is cached, or else undo the history.
 	if r.At != 0 && r.At != v.revision {
 		source = v.sources.acquire(r)
 		if source == nil {
@@ -165,6 +177,7 @@ func (v MeteredReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 			source.entries, out.Count = v.readAt(r.At, r.Key, r.End, limit)
 		}
 	}
+
 	full, err := source.read(out, r, v.meter)
 	if err != nil {
 		return nil, err
@@ -173,12 +186,14 @@ func (v MeteredReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 		out.Count = len(out.Entries)
 		return out, nil
 	}
+
 	if p, ok := source.entries.(treeReader); ok {
 		out.Count = count(p.tree, r.Key, r.End)
 	}
 	if full {
 		v.sources.put(source, kv.After(out.Entries[len(out.Entries)-1].Key), r.End)
 	}
+
 	view := v.ReadView // The meter applies only to this page.
 	out.SetPageReader(r, func(_ context.Context, next *kv.RangeRequest) (*kv.RangeResult, error) { return view.Range(next) })
 	return out, nil
@@ -196,6 +211,7 @@ func fillPage(out *kv.RangeResult, r *kv.RangeRequest, src ascender, meter *Mete
 		if out.More {
 			return false
 		}
+
 		out.Entries = append(out.Entries, e)
 		return meter.Pace(itemSteps)
 	})
@@ -245,6 +261,7 @@ func (p *pageSource) read(out *kv.RangeResult, r *kv.RangeRequest, meter *Meter)
 		u.meter = meter
 		defer func() { u.meter = nil }() // The source outlives the request.
 	}
+
 	full = fillPage(out, r, p.entries, meter)
 	if r.Source == kv.ForBackup {
 		out.Details = new(kv.Details)
@@ -260,6 +277,7 @@ func (p *pageSource) ttls(entries []*kv.Entry) ([]time.Duration, error) {
 	if u, ok := p.entries.(*undoReader); ok {
 		ttl = u.ttl
 	}
+
 	ttls := make([]time.Duration, len(entries))
 	for i, e := range entries {
 		if e.Lease == 0 {
@@ -299,14 +317,17 @@ func (p *pageSources) acquire(r *kv.RangeRequest) *pageSource {
 	if r.Node == "" {
 		return nil // a first page must fail on a compacted revision, even if it is still cached
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	i := slices.IndexFunc(p.list, func(source *pageSource) bool {
 		return source.revision == r.At && (!source.exclusive || (source.next == r.Key && source.end == r.End))
 	})
 	if i < 0 {
 		return nil
 	}
+
 	source := p.list[i]
 	if source.exclusive {
 		p.list = slices.Delete(p.list, i, i+1)
@@ -318,18 +339,24 @@ func (p *pageSources) acquire(r *kv.RangeRequest) *pageSource {
 func (p *pageSources) put(source *pageSource, next, end string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.list = slices.DeleteFunc(p.list, func(old *pageSource) bool {
 		return !source.exclusive && !old.exclusive && old.revision == source.revision
 	})
+
+	// Keep the list ordered from the oldest state to the latest, as trim requires.
 	at := len(p.list)
 	for at > 0 && p.list[at-1].replacedBytes > source.replacedBytes {
 		at--
 	}
 	p.list = slices.Insert(p.list, at, source)
-	source.next, source.end, source.lastUsed = next, end, time.Now()
+
+	source.next, source.end = next, end
+	source.lastUsed = time.Now()
 	if u, ok := source.entries.(*undoReader); ok {
 		source.undoBytes = u.bytes()
 	}
+
 	p.trim()
 	if p.timer == nil {
 		p.timer = time.AfterFunc(sourceIdleTimeout, p.dropIdle)
@@ -339,7 +366,8 @@ func (p *pageSources) put(source *pageSource, next, end string) {
 // trim evicts the oldest sources until the rest fit within the memory and count limits. The caller must hold mu.
 func (p *pageSources) trim() {
 	latest := p.list[len(p.list)-1]
-	retained, newer := latest.bytes+latest.undoBytes, latest.replacedBytes
+	retained := latest.bytes + latest.undoBytes
+	newer := latest.replacedBytes
 	for i := len(p.list) - 2; i >= 0; i-- {
 		old := p.list[i]
 		// Adjacent states share all entries except those replaced between them.
@@ -356,9 +384,11 @@ func (p *pageSources) trim() {
 func (p *pageSources) dropIdle() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.list = slices.DeleteFunc(p.list, func(source *pageSource) bool {
 		return time.Since(source.lastUsed) >= sourceIdleTimeout
 	})
+
 	p.timer = nil
 	if len(p.list) > 0 {
 		p.timer = time.AfterFunc(sourceIdleTimeout/2, p.dropIdle)

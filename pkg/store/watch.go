@@ -32,8 +32,10 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 	if err != nil {
 		return out, err
 	}
+
 	*buf, out.ScannedRev, err = v.Changes(at, limit, *buf)
 	defer clear(*buf)
+
 	for i, r := range *buf {
 		parts := r.split()
 		offset := 0 // matching changes in the earlier pieces of a large revision
@@ -42,6 +44,7 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 			if p.last() <= at {
 				continue
 			}
+
 			if p.isPiece {
 				n := p.countIn(w.Key, w.End, v.meter)
 				if n == 0 || (p.last() == w.After+1 && offset+n <= w.Delivered) {
@@ -49,6 +52,7 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 					continue
 				}
 			}
+
 			if !v.meter.Pace(itemSteps * int64(len(p.changes))) {
 				return Events{}, v.meter.Err()
 			}
@@ -57,6 +61,7 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 			if len(out.Items) == 0 {
 				continue
 			}
+
 			out.Pinned = unpacked
 			if !isLast {
 				out.ScannedRev = p.last()
@@ -86,6 +91,7 @@ func (v *ReadView) Changes(at kv.Revision, limit int, buf []*Run) (runs []*Run, 
 	if at+1 < v.history.from { // [ReadView.Resume] may still find a later starting revision
 		return nil, at, CompactedError(v.history.from)
 	}
+
 	runs, tail := v.history.runsAfter(at, limit, buf)
 	if len(runs) == limit {
 		return runs, runs[limit-1].last(), nil
@@ -105,6 +111,7 @@ func (v MeteredReadView) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision
 	if at+1 >= from {
 		return at, nil
 	}
+
 	switch {
 	case w.Delivered > 0, // the remainder of a revision is gone
 		!w.Resumed && at+1 < v.history.clientFrom,
@@ -123,6 +130,7 @@ func (v MeteredReadView) changedBefore(from kv.Revision, key, end string, at kv.
 		found = p.mod() > at && p.mod() < from
 		return !found && v.meter.Pace(1+sizeSteps(p.keySize()))
 	}
+
 	v.ascend(key, end, missed)
 	for !found && v.meter.Err() == nil {
 		base, added := v.history.base.extend(v.ReadView)
@@ -150,17 +158,21 @@ type baseEntries struct {
 func (b *baseEntries) extend(v *ReadView) (tree *entries, added int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.tree == nil {
 		b.tree = newEntries()
 	}
 	if b.upTo >= v.revision {
 		return b.tree.Copy(), 0
 	}
+
 	runs, changes := v.history.runsAfter(b.upTo, 1, nil)
 	b.upTo = v.revision
 	if len(runs) > 0 {
-		changes, b.upTo = runs[0].changes, runs[0].last()
+		changes = runs[0].changes
+		b.upTo = runs[0].last()
 	}
+
 	for _, c := range changes {
 		if c.before != nil && c.before.mod() < v.history.from {
 			b.tree.Set(c.before)
@@ -201,6 +213,7 @@ func (r *Run) split() []*part {
 				r.parts = append(r.parts, p)
 			}
 		}
+
 		if len(whole) > 0 {
 			r.parts = slices.Insert(r.parts, 0, &part{run: r, changes: whole})
 		}
@@ -219,6 +232,7 @@ func (r *Run) ChangedKeys(at kv.Revision) iter.Seq2[string, string] {
 				}
 				continue
 			}
+
 			for _, c := range changesAfter(p.changes, at) {
 				if key := c.after.key(); !yield(key, key) {
 					return
@@ -232,9 +246,11 @@ func (r *Run) ChangedKeys(at kv.Revision) iter.Seq2[string, string] {
 func (r *Run) priorEntries() *priorEntries {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if cached := r.prior.Value(); cached != nil {
 		return cached
 	}
+
 	prior := make(priorEntries, len(r.changes))
 	for _, c := range r.changes {
 		key := changeKey{c.revision(), c.after.key()}
@@ -242,6 +258,7 @@ func (r *Run) priorEntries() *priorEntries {
 			prior[key] = c.before
 		}
 	}
+
 	r.prior = weak.Make(&prior)
 	return &prior
 }
@@ -268,6 +285,7 @@ func (p *part) countIn(key, end string, meter *Meter) (n int) {
 	case key > p.maxKey || (end != "" && end != kv.NoEnd && end <= p.minKey):
 		return 0
 	}
+
 	meter.Pace(int64(len(p.changes)))
 	for _, c := range p.changes {
 		if kv.Covers(key, end, c.after.key()) {
@@ -281,11 +299,14 @@ func (p *part) countIn(key, end string, meter *Meter) (n int) {
 func (p *part) unpack() *Changes {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if unpacked := p.unpacked.Value(); unpacked != nil {
 		return unpacked
 	}
+
 	unpacked := &Changes{keys: make([]string, len(p.changes))}
 	p.unpacked = weak.Make(unpacked)
+
 	entries := make([]*kv.Entry, 2*len(p.changes))
 	after, before := entries[:len(p.changes):len(p.changes)], entries[len(p.changes):]
 	start := 0
@@ -296,6 +317,7 @@ func (p *part) unpack() *Changes {
 			unpacked.events = append(unpacked.events, newEvent(after[start:i:i], before[start:i:i]))
 			start = i
 		}
+
 		if before[i] != nil && before[i].Mod == after[i].Mod { // already modified by this transaction
 			if unpacked.prior == nil {
 				unpacked.prior = p.run.priorEntries()
@@ -303,6 +325,7 @@ func (p *part) unpack() *Changes {
 			before[i] = (*unpacked.prior)[changeKey{after[i].Mod, after[i].Key}].entry()
 		}
 	}
+
 	unpacked.events = append(unpacked.events, newEvent(after[start:], before[start:]))
 	slices.Sort(unpacked.keys)
 	return unpacked
@@ -325,10 +348,12 @@ func (c *Changes) eventsFor(w *kv.WatchRequest, at kv.Revision) (events []kv.Eve
 	if !anyInRange(c.keys, w.Key, w.End) {
 		return nil
 	}
+
 	for _, e := range c.events {
 		if e.Revision <= at {
 			continue
 		}
+
 		if !w.Before {
 			e.Before = nil
 		}
@@ -346,6 +371,7 @@ func filterEvent(e kv.Event, key, end string) kv.Event {
 	if !slices.ContainsFunc(e.Entries, outside) {
 		return e // events are immutable, so no copy is needed
 	}
+
 	filtered := kv.Event{Revision: e.Revision}
 	for i, entry := range e.Entries {
 		if outside(entry) {
