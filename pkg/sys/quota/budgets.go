@@ -48,8 +48,10 @@ func BudgetsFor(memory int64) Budgets {
 		Dedup:    scaled / 32,
 		Buffers:  scaled / 64,
 	}
+
 	rest := b.Heap - b.Requests - 2*b.History - b.Dedup - bufferKinds*b.Buffers
 	b.Maps = max(rest/3, memory/16)
+
 	if memory >= LargeMemory {
 		b.Dedup, b.Buffers = 0, 0
 	}

@@ -86,12 +86,14 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if err := t.Check(); err != nil {
 		return nil, err
 	}
+
 	r := request{client: c, txn: t, isWrite: t.Writes(), start: time.Now()}
 	// A caller can only obtain a session ID from an outcome_unknown error, so an earlier request may have been applied.
 	r.maybeApplied = r.isWrite && t.ID.HasSession()
 	if r.isWrite && t.ID.IsZero() {
 		r.ticket = c.ids.newTicket(access.UserFromContext(ctx))
 	}
+
 	err := r.run(ctx)
 	if err == nil {
 		err = r.renewStaleGrants(ctx)
@@ -99,6 +101,7 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if r.ticket != nil {
 		r.releaseTicket(err)
 	}
+
 	if err != nil {
 		return nil, err
 	}
@@ -126,15 +129,18 @@ func (r *request) run(ctx context.Context) error {
 			return err
 		}
 	}
+
 	ctx, cancel := context.WithDeadline(ctx, r.start.Add(r.client.RequestTimeout()))
 	defer cancel()
 	defer r.leaveBacklog(ctx)
+
 	for attempt := 0; ; attempt++ {
 		delay := r.retryDelay(attempt)
 		if r.overQuota {
 			r.waitInBacklog(ctx, delay)
 			delay = 0
 		}
+
 		rt, err := r.client.awaitRoute(ctx, delay)
 		if err != nil {
 			return r.abortError(err)
@@ -208,13 +214,17 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 	if err == nil {
 		return false, nil
 	}
+
 	failure, responded := errors.AsType[*problem.Error](err)
 	if !responded {
 		failure = r.client.classifyTransportError(ctx, rt, err)
 	}
-	r.connReplaced, r.overQuota = errors.Is(err, rpc.ErrConnReplaced), errors.Is(err, rpc.ErrNoMemory)
+
+	r.connReplaced = errors.Is(err, rpc.ErrConnReplaced)
+	r.overQuota = errors.Is(err, rpc.ErrNoMemory)
 	if r.lastTarget != rt.target {
-		r.lastTarget, r.lastErr = rt.target, nil
+		r.lastTarget = rt.target
+		r.lastErr = nil
 	}
 	if responded || ctx.Err() == nil {
 		r.lastErr = failure
@@ -257,9 +267,11 @@ func (c *Client) classifyTransportError(ctx context.Context, rt *route, err erro
 	if overQuota && !errors.Is(err, rpc.ErrLost) {
 		return problem.RetryLater(problem.Overloaded, "%s: %v", rt.target.Name, err)
 	}
+
 	if ctx.Err() == nil && !overQuota && !errors.Is(err, rpc.ErrConnReplaced) {
 		c.suspectRoute(rt)
 	}
+
 	code := problem.OutcomeUnknown
 	if errors.Is(err, rpc.ErrNotSent) {
 		code = problem.NoPrimary
@@ -302,6 +314,7 @@ func (r *request) abortError(cause error) error {
 	default:
 		reason = errors.New("no primary is available")
 	}
+
 	if r.maybeApplied {
 		return r.outcomeUnknownError("the write may or may not have been applied", reason)
 	}
@@ -310,6 +323,7 @@ func (r *request) abortError(cause error) error {
 	if problem.CodeOf(reason) == problem.Overloaded {
 		code = problem.Overloaded
 	}
+
 	prefix := ""
 	switch {
 	case r.ticket != nil:
@@ -321,6 +335,7 @@ func (r *request) abortError(cause error) error {
 		// Report the elapsed time, because the caller's deadline may be shorter than the request timeout.
 		prefix += "waited for " + time.Since(r.start).Round(time.Millisecond).String() + ": "
 	}
+
 	if problem.CodeOf(reason) == problem.NoSuchMap {
 		return problem.Errorf(problem.NoSuchMap, "%s%s", prefix, reason)
 	}
@@ -333,6 +348,7 @@ func (r *request) outcomeUnknownError(summary string, reason error) error {
 	if r.ticket != nil {
 		id = r.ticket.id()
 	}
+
 	key := id.AsKey()
 	err := problem.Errorf(problem.OutcomeUnknown,
 		"%s: %s; retry the same request with the idempotency key %s", summary, reason, key)
@@ -347,13 +363,16 @@ func (c *Client) Range(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResu
 	if err := req.Check(); err != nil {
 		return nil, err
 	}
+
 	if res := c.rangeAtLocalStandby(ctx, req); res != nil {
 		res.SetPageReader(req, c.Range)
 		return res, nil
 	}
+
 	if c.spreader.enabled.Load() && c.HasRoute() { // A standby needs a read index from the primary.
 		return c.spreader.read(ctx, req)
 	}
+
 	res, err := c.rangeAtPrimary(ctx, req)
 	if err == nil {
 		res.SetPageReader(req, c.rangeAtPrimary)
@@ -370,12 +389,14 @@ func (c *Client) rangeAtLocalStandby(ctx context.Context, req *kv.RangeRequest) 
 	if rt := c.route.Load(); rt != nil && rt.node.isLocal {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, localTimeout)
 	defer cancel()
 	res, err := c.options.Local.Range(ctx, req)
 	if err != nil {
 		return nil
 	}
+
 	c.observeRevision(res.Revision)
 	return res
 }
@@ -401,6 +422,7 @@ func (r *request) runSessionRead(ctx context.Context, req kv.RangeRequest) (*kv.
 		levelReq := req // An earlier attempt may still use the last copy.
 		levelReq.Consistency = level
 		r.rangeReq = &levelReq
+
 		err := r.run(ctx)
 		if level == kv.Stale && problem.CodeOf(err) == problem.FutureRevision {
 			continue // The node may be a lagging former primary.
@@ -408,11 +430,13 @@ func (r *request) runSessionRead(ctx context.Context, req kv.RangeRequest) (*kv.
 		if err != nil {
 			return nil, err
 		}
+
 		if r.rangeRes.Revision >= req.MinRevision {
 			return r.rangeRes, nil
 		}
 		r.rangeRes.Close()
 	}
+
 	return nil, problem.Errorf(problem.BadRequest,
 		"revision %s is in the future: the map is at %s", req.MinRevision, r.rangeRes.Revision)
 }

@@ -95,9 +95,11 @@ func (c *Client) Run(ctx context.Context) error {
 func (r *resolver) run(ctx context.Context) {
 	directTimer := time.NewTimer(directProbeInterval)
 	defer directTimer.Stop()
+
 	var lastTopologyChanged <-chan struct{}
 	for {
 		topology, topologyChanged := r.client.refreshTopology()
+
 		// Detect topology changes here, because the select below may have picked another ready case.
 		select {
 		case <-lastTopologyChanged:
@@ -110,6 +112,7 @@ func (r *resolver) run(ctx context.Context) {
 		if topology.RejectReason != "" {
 			r.client.wakeBuffered()
 		}
+
 		r.setTarget(topology.target())
 		rt := r.client.route.Load()
 		if r.direct != nil && !r.probing && rt == nil {
@@ -248,6 +251,7 @@ func (r *resolver) handleResult(res probeResult) {
 	if res.node != r.direct && res.node != r.detour {
 		return // The probe was for an earlier target.
 	}
+
 	if res.node == r.direct {
 		switch {
 		case problem.CodeOf(res.err) == problem.NoSuchMap:
@@ -268,15 +272,18 @@ func (r *resolver) handleResult(res probeResult) {
 		// A client behind an HTTP proxy is not expected to reach the primary directly, so this is the better explanation.
 		r.recordFailure(r.detourAddress, res.err)
 	}
+
 	if res.err != nil {
 		return
 	}
 	if rt := r.client.route.Load(); rt != nil && rt.node == res.node {
 		return
 	}
+
 	isDetour := res.node == r.detour
 	r.probeCount = 0
 	r.client.openRoute(&route{target: r.target, node: res.node, detour: isDetour})
+
 	log := &r.client.options.Log
 	if isDetour {
 		log.Warn().Str("primary", r.target.Name).Msg("primary unreachable, routing requests through another process")

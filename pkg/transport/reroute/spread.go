@@ -126,11 +126,13 @@ func (s *spreader) readHedged(ctx context.Context, replica *standby, req *kv.Ran
 	start := time.Now()
 	standbyCtx, cancelStandby := context.WithCancel(ctx)
 	defer cancelStandby()
+
 	readAtPrimary := func() (*kv.RangeResult, error) {
 		ctx, cancel := context.WithDeadline(ctx, start.Add(s.client.RequestTimeout()))
 		defer cancel()
 		return s.client.rangeAtPrimary(ctx, req)
 	}
+
 	hedgeDone := make(chan hedgeResult, 1)
 	hedgeTimer := time.AfterFunc(hedgeDelay, func() {
 		hedgedAt := time.Now()
@@ -167,6 +169,7 @@ func (s *spreader) readHedged(ctx context.Context, replica *standby, req *kv.Ran
 		}
 		return readAtPrimary()
 	}
+
 	hedge := <-hedgeDone
 	if hedge.latency < hedgeDelay && hedge.err == nil {
 		s.setSkipUntil(replica, time.Now().Add(standbyBackoff))

@@ -77,6 +77,7 @@ func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) error {
 		err := fmt.Errorf("call too large: %d bytes, limit %d", call.size, MaxCall)
 		return c.set.notSentError(err)
 	}
+
 	err := c.register(ctx, call)
 	if errors.Is(err, errDraining) {
 		return err
@@ -84,16 +85,19 @@ func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) error {
 	if err != nil {
 		return c.set.notSentError(err)
 	}
+
 	call.seal()
 	if !c.post(call) {
 		return errDraining // The connection is closing; run unregisters the call.
 	}
+
 	if err := c.await(ctx, call); err != nil {
 		return err
 	}
 	if c.pendingResponses.Load() == 0 {
 		c.out.markResponded(&call.message) // May enable a direct write for the next call.
 	}
+
 	if call.longSize > 0 {
 		if err := spec.response.admitLong(ctx, call.longSize); err != nil {
 			c.abandon(call)
@@ -107,6 +111,7 @@ func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) error {
 			return err
 		}
 	}
+
 	spec.response.text = call.text.String()
 	c.set.recycle(call)
 	return nil

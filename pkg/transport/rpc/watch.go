@@ -164,6 +164,7 @@ func encodeEvents(
 		return nil, err
 	}
 	defer events.Close()
+
 	deadline := time.Now()
 	if interval > 0 {
 		deadline = deadline.Add(watchPollTimeout)
@@ -180,20 +181,25 @@ func encodeEvents(
 	if err != nil {
 		return nil, err
 	}
-	start, bytesLeft := len(b), kv.PageBytes
+
+	start := len(b)
+	bytesLeft := kv.PageBytes
 	position := *req
 	for err == nil && position.Advance(&event) {
 		part, rest := event.Split(bytesLeft)
-		size, first := part.Size(), len(b) == start
+		size := part.Size()
+		first := len(b) == start
 		if size > bytesLeft && !first {
 			break // Leave the event for the next poll.
 		}
+
 		if b, err = grow(b, size); err != nil {
 			if first {
 				return nil, err
 			}
 			break
 		}
+
 		b = kv.AppendEvent(b, &part)
 		bytesLeft = kv.PageBytes - (len(b) - start)
 		if bytesLeft <= 0 || len(rest.Entries) > 0 {

@@ -165,6 +165,7 @@ func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, addres
 		r.Body = body.clone()
 		r.GetBody = func() (io.ReadCloser, error) { return body.clone(), nil }
 	}
+
 	if !readOnly {
 		_, isAdmin := r.Context().Deadline() // Set by Clock.Guard.
 		ctx, cancel := context.WithTimeout(r.Context(), ForwardTimeout)
@@ -178,6 +179,7 @@ func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, addres
 			}
 		}
 	}
+
 	var proxyErr error
 	proxy := httputil.ReverseProxy{
 		Transport:  client.Transport,
@@ -200,6 +202,7 @@ func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, addres
 		},
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) { proxyErr = err },
 	}
+
 	proxy.ServeHTTP(deadlineWriter{w}, r)
 	if proxyErr == nil || readOnly {
 		return proxyErr
@@ -207,6 +210,7 @@ func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, addres
 	if opErr, ok := errors.AsType[*net.OpError](proxyErr); ok && opErr.Op == "dial" {
 		return proxyErr // Nothing was sent.
 	}
+
 	WriteError(w, problem.Errorf(problem.OutcomeUnknown,
 		"the connection to the monitor at %s was lost before it responded: %v", address, proxyErr))
 	return nil

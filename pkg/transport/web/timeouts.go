@@ -56,6 +56,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(
 	if reserve == nil {
 		reserve = func(bytes int64) error { return charge.chargeBody(w, r, bytes) }
 	}
+
 	size := r.ContentLength
 	switch {
 	case size > limit:
@@ -65,11 +66,13 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(
 	case size < 0:
 		size = limit + 1 // Unknown length: read one extra byte to detect an oversized body.
 	}
+
 	in := BodyReader(w, r, limit)
 	if err := reserve(min(size, initialBufferSize)); err != nil {
 		return nil, err
 	}
 	buf := make([]byte, 0, min(size, initialBufferSize))
+
 	for int64(len(buf)) < size {
 		if len(buf) == cap(buf) {
 			grown := min(size, 4*int64(cap(buf)))
@@ -78,6 +81,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(
 			}
 			buf = append(make([]byte, 0, grown), buf...)
 		}
+
 		n, err := in.Read(buf[len(buf):cap(buf)])
 		buf = buf[:len(buf)+n]
 		if errors.Is(err, io.EOF) && r.ContentLength < 0 {
@@ -87,6 +91,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(
 			return nil, problem.Errorf(problem.BadRequest, "read request body: %v", err)
 		}
 	}
+
 	if int64(len(buf)) > limit {
 		return nil, tooLarge(limit)
 	}
