@@ -73,8 +73,10 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 		return err
 	}
 	defer leave()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer context.AfterFunc(s.stopContext(ctx), cancel)()
+
 	ws := &watchStream{
 		api:           s.API,
 		ctx:           ctx,
@@ -87,6 +89,7 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 	defer ws.progressCharge.Release()
 	defer ws.wg.Wait()
 	defer cancel()
+
 	requests := make(chan *pb.WatchRequest)
 	go func() { // Recv may block until this handler returns, so the handler cannot wait for this goroutine.
 		for {
@@ -98,6 +101,7 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 				cancel() // The client disconnected or the call was aborted.
 				return
 			}
+
 			select {
 			case requests <- r:
 			case <-ctx.Done():
@@ -105,6 +109,7 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 			}
 		}
 	}()
+
 	for {
 		select {
 		case r := <-requests:

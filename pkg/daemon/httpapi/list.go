@@ -21,6 +21,7 @@ func (e *exchange) list() error {
 	if err != nil {
 		return err
 	}
+
 	page := &kv.RangeRequest{Map: e.mapID, Limit: defaultPageItems}
 	if page.Consistency, page.MinRevision, err = parseConsistency(e.r.Header); err != nil {
 		return err
@@ -31,28 +32,34 @@ func (e *exchange) list() error {
 	if page.Key, page.End, err = prefixRange(q["prefix"]); err != nil {
 		return err
 	}
+
 	if q["after"] != "" {
 		after, err := kv.ParseKeyText(q["after"])
 		if err != nil {
 			return err
 		}
+
+		// Appending a zero byte yields the smallest key that sorts after it.
 		page.Key = max(page.Key, after+"\x00")
 		if page.End != kv.NoEnd {
 			page.Key = min(page.Key, page.End) // The range must not be inverted.
 		}
 	}
+
 	if text, ok := q["limit"]; ok {
 		page.Limit, err = strconv.Atoi(text)
 		if err != nil || page.Limit < 1 || page.Limit > maxPageItems {
 			return problem.Errorf(problem.BadRequest, "invalid limit %q: must be a number from 1 to %d", text, maxPageItems)
 		}
 	}
+
 	return retryIfCompacted(page.At, func() error {
 		res, err := e.read(e.r.Context(), e.Service.Range, page)
 		if err != nil {
 			return err
 		}
 		defer res.Close()
+
 		e.setReplicaHeaders(&res.Header)
 		return e.sendPage(res)
 	})

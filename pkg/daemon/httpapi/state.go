@@ -61,6 +61,7 @@ func (e *exchange) getState() error {
 func (e *exchange) sendState(res *kv.RangeResult, rev kv.Revision) error {
 	defer res.Close()
 	e.setReplicaHeaders(&res.Header)
+
 	rev = cmp.Or(rev, res.Revision)
 	cached := e.stateCache.Load()
 	isCached := cached != nil && cached.id == e.mapID && cached.revision == rev
@@ -68,6 +69,7 @@ func (e *exchange) sendState(res *kv.RangeResult, rev kv.Revision) error {
 		e.sendJSON(cached.data)
 		return nil
 	}
+
 	out := newJSONWriter(e.w)
 	out.writeRaw("{")
 	for first := true; ; {
@@ -78,11 +80,13 @@ func (e *exchange) sendState(res *kv.RangeResult, rev kv.Revision) error {
 		if len(entries) == 0 || out.err != nil { // the client may have disconnected
 			break
 		}
+
 		for _, entry := range entries {
 			if !first {
 				out.writeRaw(",")
 			}
 			first = false
+
 			out.writeString(kv.KeyText(entry.Key))
 			out.writeRaw(":")
 			if utf8.ValidString(entry.Value) {
@@ -95,6 +99,7 @@ func (e *exchange) sendState(res *kv.RangeResult, rev kv.Revision) error {
 		}
 	}
 	out.writeRaw("}")
+
 	if text, isComplete := out.buffered(); isComplete {
 		e.stateCache.Store(&encodedState{e.mapID, rev, slices.Clone(text)})
 	}
@@ -112,6 +117,7 @@ func (e *exchange) patchState() error {
 	if err != nil {
 		return err
 	}
+
 	body, err := web.ReadJSON(e.w, e.r, kv.MaxTxn)
 	if err != nil {
 		return err
@@ -124,6 +130,7 @@ func (e *exchange) patchState() error {
 	if err != nil {
 		return err
 	}
+
 	t := &kv.Txn{Map: e.mapID, ID: id, Then: make([]kv.Op, 0, len(changes))}
 	for _, name := range slices.Sorted(maps.Keys(changes)) {
 		key, err := kv.ParseKeyText(name)
@@ -136,6 +143,8 @@ func (e *exchange) patchState() error {
 			t.Then = append(t.Then, kv.Op{Kind: kv.OpDelete, Key: key})
 		}
 	}
+
+	// A session read at the write's revision ensures that the response includes the write.
 	req := &kv.RangeRequest{Map: e.mapID, End: kv.NoEnd}
 	if len(t.Then) > 0 {
 		res, err := e.write(t)
@@ -144,11 +153,13 @@ func (e *exchange) patchState() error {
 		}
 		req.Consistency, req.MinRevision = kv.Session, res.Revision
 	}
+
 	if prefersMinimal(e.r.Header) {
 		e.w.Header().Set("Preference-Applied", preferMinimal)
 		e.sendNoContent()
 		return nil
 	}
+
 	state, err := e.read(e.r.Context(), e.Service.Range, req)
 	if err == nil {
 		err = e.sendState(state, 0)

@@ -41,11 +41,14 @@ func (e *exchange) watch() error {
 	if err != nil {
 		return err
 	}
+
 	e.watches.Add(1)
 	defer e.watches.Add(-1)
+
 	ctx, cancel := context.WithCancel(e.r.Context())
 	defer cancel()
 	defer context.AfterFunc(e.draining, cancel)()
+
 	var state *kv.RangeResult // the snapshot; nil when resuming
 	if !resume {
 		req := &kv.RangeRequest{Map: e.mapID, Key: request.Key, End: request.End}
@@ -59,15 +62,18 @@ func (e *exchange) watch() error {
 		e.setReplicaHeaders(&state.Header)
 		request.After = state.Revision
 	}
+
 	events := &changeReader{service: e.Service, request: *request, memory: e.charge.Account().ForBulk().Charge()}
 	if err := events.open(ctx); err != nil {
 		return err
 	}
 	defer events.close()
+
 	s := e.beginEvents(request.After)
 	if e.r.Method == http.MethodHead {
 		return nil
 	}
+
 	if state != nil {
 		err = s.sendSnapshot(ctx, state)
 		state.Close() // Release the snapshot now, because the watch may be long-lived.
@@ -77,6 +83,7 @@ func (e *exchange) watch() error {
 	if err == nil {
 		err = s.sendChanges(ctx, events)
 	}
+
 	if ctx.Err() == nil && !errors.Is(err, errClientGone) {
 		s.sendError(err)
 	}
