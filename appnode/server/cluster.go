@@ -19,6 +19,7 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 	status := wire.Cluster{SourceNode: n.opts.Name, Maps: []wire.MapStatus{}}
 	addresses, _ := n.monitors.all()
 	self := n.Status()
+
 	assignment := n.registry.Load()
 	if assignment == nil {
 		status.NotJoinedReason = "cluster state is unknown: " + n.opts.Name + " has not reached a monitor since it started"
@@ -27,7 +28,10 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 			Nodes:    []wire.NodeInfo{{Name: self.Name, UUID: self.UUID, Incarnation: self.Incarnation, Address: self.Address}},
 		}
 	}
-	status.Cluster, status.Settings, status.FeatureLevel = assignment.Cluster, assignment.Settings, assignment.FeatureLevel
+
+	status.Cluster = assignment.Cluster
+	status.Settings = assignment.Settings
+	status.FeatureLevel = assignment.FeatureLevel
 	for _, address := range assignment.Monitors {
 		status.Monitors = append(status.Monitors, wire.MonitorStatus{Name: address, Address: address})
 	}
@@ -38,6 +42,7 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 		_, seen := heartbeats[u]
 		return !seen
 	}
+
 	lastSeqs := map[protocol.MapID]protocol.Seq{}
 	for _, config := range assignment.Maps {
 		m := n.mapStatus(config, heartbeats[config.Primary.UUID])
@@ -54,7 +59,10 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 		if !isUnresponsive(info.UUID) {
 			ns = nodeStatus(heartbeats[info.UUID], lastSeqs)
 		}
-		ns.Name, ns.UUID, ns.Incarnation, ns.Address = info.Name, info.UUID, info.Incarnation, info.Address
+		ns.Name = info.Name
+		ns.UUID = info.UUID
+		ns.Incarnation = info.Incarnation
+		ns.Address = info.Address
 		status.Nodes = append(status.Nodes, ns)
 	}
 	slices.SortFunc(status.Nodes, func(x, y wire.NodeStatus) int { return strings.Compare(x.Name, y.Name) })

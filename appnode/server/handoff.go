@@ -62,9 +62,11 @@ func (n *node) handOffRoles(ctx context.Context) {
 	if n.opts.HandOff == 0 {
 		return
 	}
+
 	hasRoles := !n.canExit(start)
 	n.stopping.Store(true)
 	n.heartbeatNow()
+
 	timeout := n.settings().ProbeTimeout(announceTimeout)
 	if n.opts.Async {
 		timeout = asyncStandbyAnnounceTimeout
@@ -76,6 +78,7 @@ func (n *node) handOffRoles(ctx context.Context) {
 	if !hasRoles && n.canExit(start) {
 		return
 	}
+
 	n.log.Info().Msg("handing off roles before shutdown")
 	ticker := time.NewTicker(handOffPollInterval)
 	defer ticker.Stop()
@@ -97,6 +100,7 @@ func (n *node) handOffRoles(ctx context.Context) {
 		case <-ticker.C:
 		}
 	}
+
 	n.log.Info().Dur("took_ms", time.Since(start)).Msg("handoff complete")
 }
 

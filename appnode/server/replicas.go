@@ -156,8 +156,10 @@ func openEach[T any](items []T, open func(T) (*localReplica, error)) ([]*localRe
 // open opens a map's journal and creates its replica without starting it. existing indicates that the data directory
 // lists the map, so the journal must exist. A corrupt journal is not an error, but yields a result with a nil Replica.
 func (m *replicaManager) open(id protocol.MapID, name string, existing bool) (*localReplica, error) {
-	o, log := m.opts, m.opts.Log.With().Str("map", name).Logger()
+	o := m.opts
+	log := m.opts.Log.With().Str("map", name).Logger()
 	lr := &localReplica{ID: id, Name: name, done: make(chan struct{})}
+
 	failure, _ := o.Dir.FailureReason(id)
 	j, recovery, err := journal.Open(journal.Options{
 		FS:            o.Files,
@@ -179,16 +181,20 @@ func (m *replicaManager) open(id protocol.MapID, name string, existing bool) (*l
 	if err != nil {
 		return nil, fmt.Errorf("open map %s: %w", name, err)
 	}
+
 	if recovery.CorruptReason != "" {
 		return m.markCorrupt(lr, recovery.CorruptReason), nil
 	}
 	if recovery.Torn.File != "" {
 		log.Warn().Str("file", recovery.Torn.File).Int64("bytes", recovery.Torn.Bytes).Msg("quarantined torn batch")
 	}
+
 	err = o.Dir.SetMap(id, name)
 	if err == nil {
 		r := o.Replica
-		r.Map, r.Journal, r.Commit = id, j, recovery.Commit
+		r.Map = id
+		r.Journal = j
+		r.Commit = recovery.Commit
 		r.Log = r.Log.With().Str("map", name).Logger()
 		if id == protocol.DefaultMap {
 			r.Profile = o.Profile
@@ -201,6 +207,7 @@ func (m *replicaManager) open(id protocol.MapID, name string, existing bool) (*l
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open map %s: %w", name, err), j.Close())
 	}
+
 	lr.journal = j
 	return lr, nil
 }
@@ -403,6 +410,7 @@ func (m *replicaManager) reconcile(ctx context.Context) error {
 	if err := m.opts.Dir.SetDropped(a.Dropped); err != nil {
 		return err
 	}
+
 	for _, config := range a.Maps {
 		if lr := m.Get(config.Map); lr != nil && lr.Replica != nil {
 			// Assign missed this replica if it was still being opened when the assignment arrived.
@@ -413,6 +421,7 @@ func (m *replicaManager) reconcile(ctx context.Context) error {
 			}
 		}
 	}
+
 	for _, id := range a.Dropped {
 		if lr := m.Get(id); lr != nil {
 			m.opts.Log.Info().Str("map", lr.Name).Msg("map was deleted, removing its data")
@@ -427,6 +436,7 @@ func (m *replicaManager) reconcile(ctx context.Context) error {
 		if err := m.handleCorruption(ctx, config); err != nil {
 			return err
 		}
+
 		// Also reopen a replica that release closed but kept, or it would not appear in any status.
 		_, onDisk := m.opts.Dir.Maps()[config.Map]
 		wanted := onDisk || needsReplica(config, m.opts.Replica.Self.UUID)
@@ -434,6 +444,7 @@ func (m *replicaManager) reconcile(ctx context.Context) error {
 			missing = append(missing, config)
 		}
 	}
+
 	opened, err := openEach(missing, func(config protocol.MapConfig) (*localReplica, error) {
 		_, existing := m.opts.Dir.Maps()[config.Map]
 		return m.open(config.Map, config.Name, existing)

@@ -144,27 +144,33 @@ func Run(ctx context.Context, o Options) (err error) {
 	if err := o.Validate(); err != nil {
 		return err
 	}
+
 	dir, err := datadir.Open(o.Files, o.Data, rand.Reader)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, dir.Close()) }()
+
 	limited, flushLog := logs.Limit(o.Log.With().Str("node", o.Name).Logger())
 	defer flushLog()
 	o.Log = limited
+
 	holder, err := o.openVIP()
 	if err != nil {
 		return err
 	}
+
 	peer := access.Peer{Role: access.RoleNode, Name: o.Name, UUID: dir.UUID(), Incarnation: dir.Incarnation()}
 	if err := o.Secure(peer); err != nil {
 		return err
 	}
+
 	n := newNode(o, dir)
 	n.vip = holder
 	log := n.log
 	log.Info().Str("uuid", string(dir.UUID())).Stringer("boot", dir.Incarnation()).
 		Str("address", o.Address()).Str("data", o.Data).Msg("node starting")
+
 	o.LimitHeap()
 	storedLimits := n.loadMemoryLimits()
 
@@ -172,6 +178,7 @@ func Run(ctx context.Context, o Options) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, n.replicas.Close()) }()
+
 	ln, err := o.Network.Listen(ctx, o.Listen)
 	if err != nil {
 		return daemon.IgnoreShutdown(ctx, err)
@@ -193,6 +200,7 @@ func Run(ctx context.Context, o Options) (err error) {
 	if holder != nil {
 		g.Go("virtual IP", func(ctx context.Context) error { return holder.Run(ctx, vipNode{n}) })
 	}
+
 	err = g.Wait()
 	n.client.CloseIdleConnections()
 	log.Info().Err(err).Msg("node stopped")
@@ -243,6 +251,7 @@ func (n *node) open() error {
 	if err := errors.Join(err, replicaErr, metrics.Register(newStatusCollector(n))); err != nil {
 		return fmt.Errorf("register metrics: %w", err)
 	}
+
 	n.replicas, err = openReplicas(replicaManagerOptions{
 		Dir:          n.dir,
 		Files:        n.opts.Files,
@@ -275,6 +284,7 @@ func (n *node) open() error {
 	if err != nil {
 		return err
 	}
+
 	n.createEndpoint(metrics)
 	return nil
 }

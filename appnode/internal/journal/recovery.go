@@ -48,6 +48,7 @@ func (d directory) recoverJournal() (*Journal, RecoveryResult, error) {
 	if err := d.Reserve.Do(func() error { return disk.MakeDir(d.FS, "journal open", d.Dir) }); err != nil {
 		return nil, RecoveryResult{}, err
 	}
+
 	// Directory entries created by a previous process may not be durable yet. Sync them before relying on them.
 	if err := d.FS.SyncDir("journal open", d.Dir); err != nil {
 		return nil, RecoveryResult{}, err
@@ -55,10 +56,12 @@ func (d directory) recoverJournal() (*Journal, RecoveryResult, error) {
 	if err := d.finishTruncation(); err != nil {
 		return nil, RecoveryResult{}, err
 	}
+
 	s, err := scanDir(d)
 	if err != nil {
 		return nil, RecoveryResult{}, err
 	}
+
 	result := RecoveryResult{Commit: s.history.commit}
 	if s.torn {
 		result.Torn, s, err = s.repair()
@@ -66,6 +69,7 @@ func (d directory) recoverJournal() (*Journal, RecoveryResult, error) {
 			return nil, RecoveryResult{}, err
 		}
 	}
+
 	j, err := s.newJournal()
 	return j, result, err
 }
@@ -101,16 +105,19 @@ func scanDir(d directory) (*scan, error) {
 	case !errors.Is(err, ErrNoSnapshot):
 		return nil, err
 	}
+
 	indexes, err := s.listSegments()
 	if err != nil {
 		return nil, err
 	}
+
 	s.history = history{mapID: d.Map}
 	if s.snapshot != nil {
 		s.history.snapshot = meta.Position
 		s.history.boundaries = meta.Boundaries
 		s.history.commit = meta.Position.Seq
 	}
+
 	if err := s.readSegments(indexes); err != nil {
 		return nil, err
 	}
@@ -124,6 +131,7 @@ func (d directory) verifySnapshot() (Meta, uint64, error) {
 	if err != nil {
 		return Meta{}, 0, err
 	}
+
 	_, err = io.Copy(io.Discard, f)
 	if cerr := f.Close(); err == nil {
 		err = cerr
@@ -138,6 +146,7 @@ func (s *scan) listSegments() (indexes []uint64, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	hasOtherGeneration := false
 	for _, file := range files {
 		generation, i, ok := parseSegmentName(file.Name())
@@ -149,12 +158,14 @@ func (s *scan) listSegments() (indexes []uint64, err error) {
 			s.obsolete = append(s.obsolete, file.Name())
 		}
 	}
+
 	if len(indexes) == 0 && s.dir.Existing && s.snapshot == nil {
 		return nil, corrupt("all segments of an existing journal are missing")
 	}
 	if len(indexes) == 0 && (hasOtherGeneration || s.snapshot != nil) {
 		return nil, corrupt("missing segments for snapshot generation %d", s.generation)
 	}
+
 	slices.Sort(indexes)
 	// An interrupted Trim can leave any subset of the old segments. If the gap has another cause, verify detects the
 	// missing records.
@@ -179,6 +190,7 @@ func (s *scan) readSegments(indexes []uint64) error {
 		if err != nil {
 			return err
 		}
+
 		if seg.header, err = parseSegmentHeader(seg.name, b); err != nil {
 			return err
 		}
@@ -188,6 +200,7 @@ func (s *scan) readSegments(indexes []uint64) error {
 		if seg.header.mapID != s.dir.Map {
 			return fmt.Errorf("%s belongs to map %d, not to map %d", seg.name, seg.header.mapID, s.dir.Map)
 		}
+
 		seg.size = int64(len(b))
 		prev := s.history.last
 		seg.content = parseSegment(b, seg.header.seed(), &s.history)
@@ -200,6 +213,7 @@ func (s *scan) readSegments(indexes []uint64) error {
 		if seg.content.hasLaterHeader {
 			return corrupt("corrupt records after %s, followed by a valid batch in %s", s.history.last, seg.name)
 		}
+
 		s.segments = append(s.segments, seg)
 		if seg.content.hasBatch() {
 			s.lastUsed = len(s.segments) - 1
@@ -222,6 +236,7 @@ func (s *scan) verify() error {
 			first = seg.content.first()
 		}
 	}
+
 	snapshot, last := s.history.snapshot.Seq, s.history.last.Seq
 	if first == 0 {
 		last = snapshot
@@ -235,6 +250,7 @@ func (s *scan) verify() error {
 	case last < tornCommit:
 		return corrupt("journal ends at record %d, but a later record shows that %d was committed", last, tornCommit)
 	}
+
 	if first == 0 {
 		s.history.last = s.history.snapshot
 	}
@@ -282,12 +298,14 @@ func parseSegment(b []byte, seed uint32, h *history) segmentContent {
 			content.hasLaterHeader = hasBatchHeader(b, seed, content.end)
 			return content
 		}
+
 		start := content.end + BatchHeaderSize
 		stop := min(start+int64(hdr.length), int64(len(b)))
 		prefix, complete := h.addBatch(b[start:stop], hdr)
 		if !complete {
 			// The header is valid but a record is not, so search for a later header starting past this one.
-			content.hasTail, content.validPrefix = true, prefix
+			content.hasTail = true
+			content.validPrefix = prefix
 			rest := b[start+int64(prefix.length) : stop]
 			if _, _, err := ParseRecord(rest); errors.As(err, new(recordVersionError)) {
 				content.versionErr = err
@@ -296,6 +314,7 @@ func parseSegment(b []byte, seed uint32, h *history) segmentContent {
 			content.hasLaterHeader = hasBatchHeader(b, seed, content.end+1)
 			return content
 		}
+
 		content.batches = append(content.batches, batch{hdr, content.end})
 		content.end = stop
 	}
@@ -310,6 +329,7 @@ func hasBatchHeader(b []byte, seed uint32, from int64) bool {
 		if i < 0 {
 			return false
 		}
+
 		from += int64(i)
 		if _, ok := parseBatchHeader(b[from:], seed, from); ok {
 			return true
@@ -334,6 +354,7 @@ func highestCommitIn(b []byte, h *history) protocol.Seq {
 			}
 			commit = max(commit, r.Commit)
 		}
+
 		if err != nil || n > len(b) {
 			return commit
 		}
@@ -376,6 +397,7 @@ func (h *history) addBatch(b []byte, hdr batchHeader) (prefix batchHeader, compl
 	if h.last == (protocol.Position{}) {
 		h.startAt(hdr.first)
 	}
+
 	prefix.first = hdr.first
 	for prefix.count < hdr.count {
 		r, n, err := ParseRecord(b[prefix.length:])
@@ -399,6 +421,8 @@ func (h *history) addRecord(r *Record) bool {
 	if checkSuccessor(r, h.mapID, h.last) != nil {
 		return false
 	}
+
+	// The snapshot already lists the epoch boundaries up to its position, so a record that it covers must match them.
 	if r.Seq <= h.snapshot.Seq {
 		if e, _ := epochAt(h.boundaries, r.Seq); e != r.Epoch {
 			return false
@@ -406,6 +430,7 @@ func (h *history) addRecord(r *Record) bool {
 	} else if r.Epoch > h.lastEpoch() {
 		h.boundaries = append(h.boundaries, protocol.Boundary{Epoch: r.Epoch, First: r.Seq})
 	}
+
 	h.last = r.Position()
 	h.commit = max(h.commit, r.Commit)
 	return true
@@ -432,6 +457,7 @@ func (s *scan) repair() (QuarantineFile, *scan, error) {
 	if err != nil {
 		return quarantined, nil, err
 	}
+
 	seg := s.segments[s.lastUsed]
 	intent := truncateIntent{generation: s.generation, index: seg.header.index, offset: seg.content.end}
 	if prefix := seg.content.validPrefix; prefix.count > 0 {
@@ -440,6 +466,8 @@ func (s *scan) repair() (QuarantineFile, *scan, error) {
 	if err := s.dir.truncateDuringRecovery(intent); err != nil {
 		return quarantined, nil, err
 	}
+
+	// Scan again to verify that the truncation removed the torn batch and nothing else.
 	rescan, err := scanDir(s.dir)
 	if err != nil {
 		return quarantined, nil, err
@@ -463,6 +491,7 @@ func (s *scan) quarantineTornBatch() (QuarantineFile, error) {
 		}
 		tail = append(tail, trimZeros(b[seg.content.end:])...)
 	}
+
 	name := fmt.Sprintf("torn-after-%s", s.history.last)
 	err := s.dir.writeQuarantine(&file, name, int64(len(tail)), func(w io.Writer) error {
 		_, err := w.Write(tail)
@@ -497,12 +526,14 @@ func (s *scan) newJournal() (*Journal, error) {
 	if s.snapshot != nil {
 		j.snapshot = s.snapshot.Position
 	}
+
 	if err := s.openSegments(j); err != nil {
 		for _, seg := range j.segments {
 			err = errors.Join(err, seg.file.Close())
 		}
 		return nil, errors.Join(err, j.preparer.close())
 	}
+
 	if j.preparer.next == nil {
 		j.preparer.start(j.active(), 0)
 	}
@@ -517,6 +548,7 @@ func (s *scan) openSegments(j *Journal) error {
 			s.obsolete = append(s.obsolete, scanned.name)
 			continue
 		}
+
 		seg, err := j.dir.openSegment(scanned.header, scanned.size)
 		if err != nil {
 			return err
@@ -525,22 +557,27 @@ func (s *scan) openSegments(j *Journal) error {
 			j.preparer.next = finishedPreparation(seg)
 			continue
 		}
+
 		j.segments = append(j.segments, seg)
 		for _, b := range scanned.content.batches {
 			seg.addBatch(b.header, b.offset)
 		}
+
 		// The previous process may have crashed between a write and its sync, leaving records only in the page cache.
 		// Sync them before reporting them as durable.
 		if err := seg.file.Sync("journal open"); err != nil {
 			return fmt.Errorf("sync %s: %w", scanned.name, err)
 		}
 	}
+
 	if err := s.dir.removeFiles("journal open", s.obsolete); err != nil {
 		return err
 	}
 	if len(j.segments) > 0 {
 		return nil
 	}
+
+	// This is a new journal. A small first segment may still fit on a full disk.
 	seg, err := j.dir.createSegment("journal segment", j.generation, 0, j.opts.firstSegmentSize(), nil)
 	if disk.IsFull(err) {
 		seg, err = j.dir.createSmallSegment("journal segment", j.generation, 0)

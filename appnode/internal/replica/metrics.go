@@ -68,12 +68,14 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 		"reason", append(slices.Collect(maps.Values(replication.RemovalLabels)), faultReasonLabel)...)
 	m.corruptions = m.counter("corruptions_total",
 		"Corrupt journals and state files detected on this node.")
+
 	m.snapshotWrites = m.counterVec("snapshots_written_total",
 		"Snapshots written to the local disk, by result.",
 		"result", resultOK, resultFailed)
 	m.snapshotWriteDuration = m.histogram("snapshot_write_duration_seconds",
 		"Latency of writing a snapshot to the local disk.",
 		transferBuckets)
+
 	m.fetches = m.counterVec("resyncs_total",
 		"Resyncs from a snapshot of the primary, by result.",
 		"result", resultOK, resultFailed)
@@ -84,17 +86,21 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 		transferBuckets)
 	m.fetchBytes = m.counter("resync_received_bytes_total",
 		"Snapshot bytes received from the primary.")
+
 	m.sends = m.counterVec("snapshot_sends_total",
 		"Snapshots sent to standbys, by result.",
 		"result", resultOK, resultFailed)
+
 	m.streamedBytes = m.counter("stream_sent_bytes_total",
 		"Bytes streamed to standbys as primary.")
 	m.relayedBytes = m.counter("stream_relayed_bytes_total",
 		"Record bytes relayed to the next standby in a chain.")
+
 	m.sendsInFlight = m.gauge("snapshot_sends_in_progress",
 		"Number of snapshots currently being sent to standbys.")
 	m.sentBytes = m.counter("snapshot_sent_bytes_total",
 		"Snapshot bytes sent to standbys.")
+
 	var errs []error
 	for _, c := range m.collectors {
 		errs = append(errs, reg.Register(c))

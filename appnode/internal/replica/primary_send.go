@@ -113,6 +113,7 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 	if s.epoch != c.epoch || c.needsSnapshot {
 		return outgoing{empty: true}
 	}
+
 	var out outgoing
 	if c.next <= core.Last().Seq && c.unackedBytes < c.window {
 		switch chunks := s.recent.chunksFrom(c.next); {
@@ -132,16 +133,20 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 			}
 		}
 	}
+
 	c.commitScheduled = false
 	if commit := s.records.publishedSeq(core); commit > c.sentCommit {
 		c.sentCommit = commit
 		c.trailingCommits++
 		out.trailer = frame.AppendUint64(out.trailer, frameCommit, c.epoch, uint64(commit))
 	}
+
 	if n := core.Primary().LatestRound(); n > c.sentConfirm && c.shouldSendConfirm(core) {
-		c.sentConfirm, c.trailingCommits = n, 0
+		c.sentConfirm = n
+		c.trailingCommits = 0
 		out.trailer = frame.AppendUint64(out.trailer, frameConfirm, c.epoch, n)
 	}
+
 	hasRecords := out.records != nil || out.journalFrom > 0
 	if hasRecords {
 		c.trailingCommits = 0

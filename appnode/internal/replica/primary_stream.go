@@ -199,6 +199,7 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 	defer conn.Close()
+
 	_ = conn.SetDeadline(time.Now().Add(helloTimeout)) // If the connection is dead, the read fails too.
 	h, payload, err := frame.Read(in, nil)
 	if err != nil {
@@ -211,9 +212,11 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 		_, _ = conn.Write(encodeJSON(frameReject, 0, rejection))
 		return
 	}
+
 	if hello.Config != nil {
 		s.core.assign(*hello.Config)
 	}
+
 	c, response := s.handshake(req.Context(), conn, h.Epoch, hello)
 	if c == nil {
 		_, _ = conn.Write(response)
@@ -225,6 +228,7 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	}
 	s.opts.sampledLog(zerolog.InfoLevel).Str("standby", hello.Name).Uint64("from", uint64(c.next)).
 		Msg("standby connected")
+
 	var sender sync.WaitGroup
 	sender.Go(func() { s.runSender(c) })
 	err = s.readFrames(c, in)
