@@ -102,8 +102,10 @@ func runOnce(ctx context.Context, o Options, externalDial secure.Dial) (err erro
 	if err != nil {
 		return daemon.IgnoreShutdown(ctx, err)
 	}
+
 	bucketClient := o.newBucketClient(externalDial)
 	defer bucketClient.Close()
+
 	m, err := open(ctx, o, bucketClient)
 	if err != nil {
 		return errors.Join(daemon.IgnoreShutdown(ctx, err), ln.Close())
@@ -140,6 +142,7 @@ func runOnce(ctx context.Context, o Options, externalDial secure.Dial) (err erro
 			return fmt.Errorf("registry failed: %w", m.store.Err())
 		}
 	})
+
 	err = g.Wait()
 	log.Info().Err(err).Msg("monitor stopped")
 	return err
@@ -168,12 +171,14 @@ func open(ctx context.Context, o Options, bucketClient consensus.BucketClient) (
 	if err := errors.Join(err, coordinatorErr, hookErr); err != nil {
 		return nil, fmt.Errorf("register metrics: %w", err)
 	}
+
 	reserve, err := disk.OpenReserve(disk.OS(), filepath.Join(o.Data, "reserve"), reserveBytes)
 	if err != nil {
 		return nil, err
 	}
 	probe := newDiskProbe(cmp.Or(o.ProbedFiles, disk.OS()), o.Data, reserve)
 	m := &monitor{hookMetrics: hookMetrics, users: new(access.Users), disk: probe}
+
 	// The coordinator depends on the store, so the store can report changes before the coordinator exists. It is safe
 	// to drop those notifications because the coordinator reads the latest state on startup.
 	var started atomic.Pointer[coordinator.Coordinator]
@@ -182,6 +187,7 @@ func open(ctx context.Context, o Options, bucketClient consensus.BucketClient) (
 			c.RegistryChanged()
 		}
 	}
+
 	m.store, err = consensus.Open(ctx, consensus.Options{
 		Name:             o.Name,
 		Address:          o.Address(),
@@ -209,8 +215,10 @@ func open(ctx context.Context, o Options, bucketClient consensus.BucketClient) (
 	if err := m.disk.watch(m.store); err != nil {
 		return nil, errors.Join(err, m.store.Close())
 	}
+
 	m.membership = consensus.NewMembership(m.store)
 	m.requests = newRequestTally(m.membership.PeerReports)
+
 	var logFlagsOnce sync.Once
 	o.Protocol.Generation = rand.Text() // See pkg/protocol/DESIGN.md, "Stale registry detection".
 	m.coordinator = coordinator.New(coordinator.Options{
@@ -232,6 +240,7 @@ func open(ctx context.Context, o Options, bucketClient consensus.BucketClient) (
 		Metrics:     coordinatorMetrics,
 		Log:         log.With().Str("component", "coordinator").Logger(),
 	})
+
 	m.newEndpoint(o, metrics)
 	addRoutes(m.endpoint.Router, apiOptions{
 		Coordinator: m.coordinator,
@@ -244,9 +253,11 @@ func open(ctx context.Context, o Options, bucketClient consensus.BucketClient) (
 	admin.Route(m.endpoint.Router, admin.Options{
 		Store: m.store, Coordinator: m.coordinator, Membership: m.membership, Users: m.users,
 	})
+
 	if err := metrics.Register(coordinator.NewCollector(m.coordinator)); err != nil {
 		return nil, errors.Join(fmt.Errorf("register metrics: %w", err), m.store.Close())
 	}
+
 	started.Store(m.coordinator)
 	return m, nil
 }

@@ -229,7 +229,11 @@ func (t *conformanceTest) race(ctx context.Context) (slow, fast response, err er
 	var writes sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx) // The store may respond to the slow write while its body is still blocked.
 	defer cancel()
-	headerSent, fastSent, fastDone, release := wake.NewNotifier(), wake.NewNotifier(), wake.NewNotifier(), wake.NewNotifier()
+
+	headerSent := wake.NewNotifier()
+	fastSent := wake.NewNotifier()
+	fastDone := wake.NewNotifier()
+	release := wake.NewNotifier()
 
 	var slowErr, fastErr error
 	slowReq := t.newWrite(t.etag)
@@ -242,6 +246,7 @@ func (t *conformanceTest) race(ctx context.Context) (slow, fast response, err er
 			return ctx.Err()
 		}
 	}
+
 	t.pace(ctx)
 	writes.Go(func() {
 		defer headerSent.Notify()

@@ -78,6 +78,7 @@ func (r response) explain() string {
 	const urlForm = "write the URL as https://HOST/BUCKET/PREFIX, with the host and port of the S3 API"
 	region := r.key.sanitize(cmp.Or(r.s3Error.Region, r.header.Get("X-Amz-Bucket-Region")), maxCodeLen)
 	isDenied := r.status == http.StatusUnauthorized || r.status == http.StatusForbidden
+
 	switch code := r.s3Error.Code; {
 	case r.status == http.StatusOK && strings.Trim(r.etag(), `"`) == "":
 		return r.host + " responded without an ETag, so it is not an S3 store: " + urlForm
