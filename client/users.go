@@ -65,10 +65,12 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 		return err
 	}
 	defer file.close()
+
 	login, undo, err := r.args.createCertificate()
 	if err != nil {
 		return err
 	}
+
 	var req any
 	if body != nil {
 		req = body(login)
@@ -78,6 +80,7 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 		undo()
 		return err
 	}
+
 	if file != nil {
 		if err := file.finish(changed.Password); err != nil {
 			return err
@@ -85,9 +88,11 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 		changed.Password = "" // only the file receives it
 		defer r.describeLoginFile(&file.login)
 	}
+
 	if r.args.json {
 		return show.JSON(r.Stdout, changed)
 	}
+
 	text := changed.Name + " " + outcome
 	if changed.Password != "" {
 		text += "; its password is shown only once"
@@ -97,6 +102,7 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 		r.notify(strings.Join(changed.Unconfirmed, ", ") +
 			" did not confirm the change and may not apply it until a monitor is reachable")
 	}
+
 	if changed.Password != "" {
 		_, err = fmt.Fprintln(r.Stdout, changed.Password)
 	}
@@ -110,10 +116,12 @@ func (a *arguments) createCertificate() (login wire.Login, undo func(), err erro
 	if a.certDir == "" {
 		return wire.Login{}, func() {}, nil
 	}
+
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return login, nil, fmt.Errorf("generate key: %w", err)
 	}
+
 	// Servers verify only the public key, so the certificate is self-signed and never expires.
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1),
@@ -127,6 +135,7 @@ func (a *arguments) createCertificate() (login wire.Login, undo func(), err erro
 	if err != nil {
 		return login, nil, fmt.Errorf("create certificate: %w", err)
 	}
+
 	private, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return login, nil, fmt.Errorf("encode the key: %w", err)
@@ -135,6 +144,7 @@ func (a *arguments) createCertificate() (login wire.Login, undo func(), err erro
 	if err != nil {
 		return login, nil, fmt.Errorf("encode the public key: %w", err)
 	}
+
 	name := filepath.Join(a.certDir, a.operand)
 	if err := writeNewPEM(name+".key", "PRIVATE KEY", private); err != nil {
 		return login, nil, err
@@ -142,6 +152,7 @@ func (a *arguments) createCertificate() (login wire.Login, undo func(), err erro
 	if err := writeNewPEM(name+".crt", "CERTIFICATE", cert); err != nil {
 		return login, nil, errors.Join(err, os.Remove(name+".key"))
 	}
+
 	undo = func() {
 		// The caller reports the failed request, which matters more.
 		_ = os.Remove(name + ".key")

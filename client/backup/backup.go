@@ -81,23 +81,30 @@ func (c Cluster) Save(ctx context.Context, dst io.Writer, name string) (Result, 
 	if err != nil {
 		return Result{}, err
 	}
+
 	h := header{
 		CreatedAt:  time.Now().UTC().Truncate(time.Second),
 		SourceNode: inventory.SourceNode, NodeRestarted: inventory.Restarted,
 	}
 	h.Release, _ = version.Info()
 	if name == "" {
-		h.Cluster, h.Restoring = &inventory.Metadata, inventory.Restoring
+		h.Cluster = &inventory.Metadata
+		h.Restoring = inventory.Restoring
 	}
 	for _, m := range inventory.Maps {
 		h.Maps = append(h.Maps, m.Name)
 	}
+
 	w, err := newWriter(dst, h)
 	if err != nil {
 		return Result{}, err
 	}
+
 	out := newResult(h.Cluster)
-	out.SourceNode, out.NodeRestarted, out.Restoring = h.SourceNode, h.NodeRestarted, h.Restoring
+	out.SourceNode = h.SourceNode
+	out.NodeRestarted = h.NodeRestarted
+	out.Restoring = h.Restoring
+
 	srcs := newSources(c, inventory)
 	for _, m := range inventory.Maps {
 		saved, maybeStale, err := c.saveMap(ctx, w, m, srcs)
@@ -112,6 +119,8 @@ func (c Cluster) Save(ctx context.Context, dst io.Writer, name string) (Result, 
 			out.Maps = append(out.Maps, saved)
 			continue
 		}
+
+		// A backup of the whole cluster marks an unreadable map as missing and continues.
 		if name == "" && ctx.Err() == nil {
 			missing := newMissing(m.Name, err.Error())
 			out.Missing = append(out.Missing, missing)
@@ -121,6 +130,7 @@ func (c Cluster) Save(ctx context.Context, dst io.Writer, name string) (Result, 
 			return Result{}, fmt.Errorf("save map %s: %w", m.Name, err)
 		}
 	}
+
 	if err := out.check(); err != nil {
 		return out, err
 	}

@@ -77,6 +77,7 @@ type proxy struct {
 // and keeps running while the cluster is unreachable.
 func Run(ctx context.Context, o Options) error {
 	defer o.Listener.Close()
+
 	cluster := &http.Client{Transport: responseFilter{o.Transport}}
 	p := &proxy{
 		token:   rand.Text(),
@@ -92,10 +93,12 @@ func Run(ctx context.Context, o Options) error {
 	defer p.conns.wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	p.finder.update(ctx) // discover the other processes first, in case the monitor fails right after Ready
 	if err := o.Ready("http://" + o.Listener.Addr().String() + "/" + p.token + "/"); err != nil {
 		return err
 	}
+
 	server := &http.Server{
 		Handler:        p,
 		BaseContext:    func(net.Listener) context.Context { return ctx },
@@ -108,11 +111,13 @@ func Run(ctx context.Context, o Options) error {
 
 		DisableGeneralOptionsHandler: true, // "OPTIONS *" would keep a connection open without the token
 	}
+
 	wg.Go(func() { p.finder.run(ctx) })
 	wg.Go(func() {
 		<-ctx.Done()
 		_ = server.Close() // only the listener can fail to close, and it is not reused
 	})
+
 	err := server.Serve(o.Listener)
 	if ctx.Err() != nil {
 		return nil
