@@ -34,7 +34,7 @@ func TestHandlers_ValidateInternalRequests(t *testing.T) {
 		return w
 	}
 	var response wire.Heartbeat
-	require.NoError(t, json.Unmarshal(send("POST", wire.PathAssign, `{"v":1,"cluster":"c-1","event":7}`).Body.Bytes(), &response))
+	require.NoError(t, json.Unmarshal(send("POST", wire.PathAssign, `{"v":2,"cluster":"c-1","event":7}`).Body.Bytes(), &response))
 	require.Equal(t, "c-1", response.Cluster)
 	require.Equal(t, protocol.StateSpare, response.State)
 
@@ -43,7 +43,7 @@ func TestHandlers_ValidateInternalRequests(t *testing.T) {
 		code                 problem.Code
 		detail               string
 	}{
-		{"POST", wire.PathAssign, `{"v":1,"cluster":"c-2","event":8}`, problem.WrongCluster, "app1 belongs to cluster c-1, but the assignment is for cluster c-2"},
+		{"POST", wire.PathAssign, `{"v":2,"cluster":"c-2","event":8}`, problem.WrongCluster, "app1 belongs to cluster c-1, but the assignment is for cluster c-2"},
 		{"POST", wire.PathAssign, `{"v":9,"cluster":"c-1"}`, problem.UnsupportedVersion, "format 9"},
 		{"POST", wire.PathAssign, `c-1`, problem.BadRequest, "invalid request to /internal/assign"},
 		{"GET", wire.PathSnapshot + "?map=1", "", problem.NotPrimary, "app1 has no replica of map 1"},

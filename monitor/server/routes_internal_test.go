@@ -81,17 +81,17 @@ func TestRoutes_ForwardOnlyLeaderRequests(t *testing.T) {
 func TestRoutes_ServeQueryPeerAndJoin(t *testing.T) {
 	p := new(fakeMembership)
 	a := route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: new(fakeCoordinator), Membership: p, Raft: echoHandler("raft")})
-	require.Equal(t, http.StatusOK, do(t, a, "POST", wire.PathJoin, `{"v":1,"name":"m2","id":"m2-x"}`).Code)
+	require.Equal(t, http.StatusOK, do(t, a, "POST", wire.PathJoin, `{"v":2,"name":"m2","id":"m2-x"}`).Code)
 	require.Equal(t, "m2-x", p.joined[0].ID)
 	requireProblem(t, do(t, a, "POST", wire.PathJoin, `{"v":9}`), 400, problem.UnsupportedVersion, "format 9")
 
-	w := do(t, a, "POST", wire.PathQueryPeer, `{"v":1,"name":"m2","id":"m2-x"}`)
+	w := do(t, a, "POST", wire.PathQueryPeer, `{"v":2,"name":"m2","id":"m2-x"}`)
 	require.Contains(t, w.Body.String(), `"name":"m1"`)
 	require.Equal(t, "m2-x", p.queried[0].ID)
 	requireProblem(t, do(t, a, "POST", wire.PathQueryPeer, `{"v":9}`), 400, problem.UnsupportedVersion, "format 9")
 
 	p.err = problem.Errorf(problem.DuplicateNode, "another monitor named m2")
-	requireProblem(t, do(t, a, "POST", wire.PathJoin, `{"v":1,"name":"m2","id":"m2-x"}`), 409, problem.DuplicateNode, "m2")
+	requireProblem(t, do(t, a, "POST", wire.PathJoin, `{"v":2,"name":"m2","id":"m2-x"}`), 409, problem.DuplicateNode, "m2")
 }
 
 // BenchmarkHeartbeat measures a registered node's heartbeat round trip from socket to core and back, including both

@@ -25,7 +25,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-const beat = `{"v":1,"name":"app1","uuid":"u1","boot":"1-aa","address":"127.0.0.1:8081","state":"standby","later_field":{"x":1}}`
+const beat = `{"v":2,"name":"app1","uuid":"u1","boot":"1-aa","address":"127.0.0.1:8081","state":"standby","later_field":{"x":1}}`
 
 func TestHeartbeat_ReachesCoordinator(t *testing.T) {
 	c := new(fakeCoordinator)
@@ -66,13 +66,13 @@ func TestRoutes_RejectInvalidMessages(t *testing.T) {
 			detail string
 		}{
 			"empty":                  {"", 400, problem.BadRequest, "invalid message"},
-			"truncated":              {`{"v":1,"na`, 400, problem.BadRequest, "invalid message"},
+			"truncated":              {`{"v":2,"na`, 400, problem.BadRequest, "invalid message"},
 			"not an object":          {`[]`, 400, problem.BadRequest, "invalid message"},
-			"trailing data":          {`{"v":1}{}`, 400, problem.BadRequest, "invalid message"},
+			"trailing data":          {`{"v":2}{}`, 400, problem.BadRequest, "invalid message"},
 			"no version":             {`{}`, 400, problem.UnsupportedVersion, "format 0"},
-			"another version":        {`{"v":2}`, 400, problem.UnsupportedVersion, "format 2"},
-			"another shape, version": {`{"v":2,"name":7,"change":7}`, 400, problem.UnsupportedVersion, "format 2"},
-			"wrong type":             {`{"v":1,"name":7,"change":7}`, 400, problem.BadRequest, "invalid message"},
+			"another version":        {`{"v":3}`, 400, problem.UnsupportedVersion, "format 3"},
+			"another shape, version": {`{"v":3,"name":7,"change":7}`, 400, problem.UnsupportedVersion, "format 3"},
+			"wrong type":             {`{"v":2,"name":7,"change":7}`, 400, problem.BadRequest, "invalid message"},
 			"too large":              {strings.Repeat(" ", wire.MaxAdminRequest+1), 413, problem.TooLarge, "1048576"},
 		} {
 			t.Run(path+" "+name, func(t *testing.T) {
@@ -96,7 +96,7 @@ func TestRoutes_RejectInvalidMessages(t *testing.T) {
 
 func TestProposal_ReachesCoordinator(t *testing.T) {
 	c := new(fakeCoordinator)
-	w := do(t, newAPI(c), "POST", wire.PathProposal, `{"v":1,"cluster":"c1","change":{"version":7,"epoch":2,"in_sync":["u1"]}}`)
+	w := do(t, newAPI(c), "POST", wire.PathProposal, `{"v":2,"cluster":"c1","change":{"version":7,"epoch":2,"in_sync":["u1"]}}`)
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	var a wire.ProposalResponse
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &a))
@@ -108,7 +108,7 @@ func TestProposal_ReachesCoordinator(t *testing.T) {
 func TestRoutes_PreserveErrorCodes(t *testing.T) {
 	for code := range problem.Codes() {
 		c := &fakeCoordinator{err: &problem.Error{Code: code, Detail: "a reason"}}
-		requireProblem(t, do(t, newAPI(c), "POST", wire.PathProposal, `{"v":1}`), web.Status(code), code, "a reason")
+		requireProblem(t, do(t, newAPI(c), "POST", wire.PathProposal, `{"v":2}`), web.Status(code), code, "a reason")
 		_, err := newSender(t, newAPI(c)).Send(t.Context(), heartbeat.Message{Beat: []byte(beat)})
 		require.Equal(t, &problem.Error{Code: code, Detail: "a reason"}, err)
 	}
@@ -176,8 +176,8 @@ func TestIndex_MatchesRouter(t *testing.T) {
 
 func FuzzDecodeHeartbeat(f *testing.F) {
 	f.Add([]byte(beat))
-	f.Add([]byte(`{"v":2}`))
-	f.Add([]byte(`{"v":1,"maps":[{"position":"1.2","peers":[{"in_view":true}]}],"sent":"2026-01-02T03:04:05Z"}`))
+	f.Add([]byte(`{"v":3}`))
+	f.Add([]byte(`{"v":2,"maps":[{"position":"1.2","peers":[{"in_view":true}]}],"sent":"2026-01-02T03:04:05Z"}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		hb, err := decodeHeartbeat(data)
 		if err != nil {
@@ -240,7 +240,7 @@ func TestRoutes_RejectImpersonatedNode(t *testing.T) {
 		_, err := newSender(t, from).Send(t.Context(), heartbeat.Message{Beat: []byte(beat)})
 		w := httptest.NewRecorder()
 		from.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, wire.PathProposal,
-			strings.NewReader(`{"v":1,"cluster":"c1","change":{"primary":{"uuid":"u1","boot":"1-aa"}}}`)))
+			strings.NewReader(`{"v":2,"cluster":"c1","change":{"primary":{"uuid":"u1","boot":"1-aa"}}}`)))
 		if peer == app1 || !peer.Encrypted {
 			require.NoError(t, err)
 			require.Equal(t, http.StatusOK, w.Code, w.Body)
@@ -260,7 +260,7 @@ func TestProposal_AuthorizesEveryChange(t *testing.T) {
 	for more, status := range map[string]int{"u1": http.StatusOK, "u2": http.StatusForbidden} {
 		w := httptest.NewRecorder()
 		newAPI(c).ServeHTTP(w, httptest.NewRequestWithContext(access.WithPeer(t.Context(), app1), http.MethodPost, wire.PathProposal,
-			strings.NewReader(`{"v":1,"cluster":"c1","change":{"primary":{"uuid":"u1","boot":"1-aa"}},
+			strings.NewReader(`{"v":2,"cluster":"c1","change":{"primary":{"uuid":"u1","boot":"1-aa"}},
 				"more":[{"map":7,"primary":{"uuid":"`+more+`","boot":"1-aa"}}]}`)))
 		require.Equal(t, status, w.Code, w.Body)
 	}

@@ -34,11 +34,12 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/version"
 )
 
 const (
 	op             = "datadir"
-	format         = 1
+	format         = version.DataFormat
 	identityName   = "identity.json"
 	lockName       = "lock"
 	reserveName    = "reserve"
@@ -145,9 +146,6 @@ func Open(fsys disk.FS, dir string, random io.Reader) (*Dir, error) {
 // because d is not yet shared.
 func (d *Dir) load() (err error) {
 	if d.lockInfo, err = d.fs.Stat(op, filepath.Join(d.dir, lockName)); err != nil {
-		return err
-	}
-	if err := d.checkWriterVersion(); err != nil {
 		return err
 	}
 	if err := d.checkFormats(); err != nil {

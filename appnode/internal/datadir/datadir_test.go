@@ -131,10 +131,10 @@ func TestOpen_NeverReplacesInvalidIdentity(t *testing.T) {
 		return fs
 	}
 	for name, text := range map[string]string{
-		"identity.json: invalid JSON": `{"format": 1, "uu`,
+		"identity.json: invalid JSON": `{"format": 2, "uu`,
 		"invalid JSON":                "",
-		"unsupported format 2":        `{"format": 2, "uuid": "00112233445566778899aabbccddeeff"}`,
-		"checksum mismatch":           `{"format": 1, "uuid": "00112233445566778899aabbccddeeff", "boots": 3}`,
+		"unsupported format 3":        `{"format": 3, "uuid": "00112233445566778899aabbccddeeff"}`,
+		"checksum mismatch":           `{"format": 2, "uuid": "00112233445566778899aabbccddeeff", "boots": 3}`,
 	} {
 		fs := newDisk(t)
 		require.NoError(t, disk.WriteFile(fs, "write", "/node/identity.json", []byte(text)))
@@ -512,7 +512,7 @@ func TestOpen_IgnoresUnknownField(t *testing.T) {
 	d := open(t, fs)
 	require.NoError(t, d.SetMap(0, "default"))
 	require.NoError(t, d.Close())
-	const text = `{"format":1,"checksum":"%s","later":["a b"],"epochs":{"0":7}}`
+	const text = `{"format":2,"checksum":"%s","later":["a b"],"epochs":{"0":7}}`
 	sum := crc32.Checksum(fmt.Appendf(nil, text, ""), crc32.MakeTable(crc32.Castagnoli))
 	require.NoError(t, disk.WriteFile(fs, "write", "/node/accepted.json", fmt.Appendf(nil, text, fmt.Sprintf("%08x", sum))))
 	require.EqualValues(t, 7, open(t, fs).AcceptedEpoch(0))
@@ -525,21 +525,35 @@ func TestOpen_RejectsNewerFormatBeforeWriting(t *testing.T) {
 	} {
 		fs := memdisk.New()
 		require.NoError(t, open(t, fs).Close())
-		require.NoError(t, disk.WriteFile(fs, "write", "/node/"+name, []byte(`{"format":2,"uuid":[],"epochs":[]}`)))
+		require.NoError(t, disk.WriteFile(fs, "write", "/node/"+name, []byte(`{"format":3,"uuid":[],"epochs":[]}`)))
 		before, err := disk.ReadFile(fs, "read", "/node/identity.json")
 		require.NoError(t, err)
 		_, err = datadir.Open(fs, "/node", rand.Reader)
-		require.EqualError(t, err, "data directory /node: read "+name+": unsupported format 2 (this binary reads format 1): use the version that wrote it")
+		require.EqualError(t, err, "data directory /node: read "+name+": unsupported format 3 (this binary reads format 2): install the version that wrote it")
 		after, err := disk.ReadFile(fs, "read", "/node/identity.json")
 		require.NoError(t, err)
 		require.Equal(t, before, after)
 	}
 }
 
-// A single flipped bit turns format 1 into 0 or 3. The node can start without these files.
+func TestOpen_RejectsOlderFormatUnmodified(t *testing.T) {
+	fs := memdisk.New()
+	require.NoError(t, open(t, fs).Close())
+	const text = `{"format":1,"checksum":"%s","uuid":"00112233445566778899aabbccddeeff"}`
+	sum := crc32.Checksum(fmt.Appendf(nil, text, ""), crc32.MakeTable(crc32.Castagnoli))
+	require.NoError(t, disk.WriteFile(fs, "write", "/node/identity.json", fmt.Appendf(nil, text, fmt.Sprintf("%08x", sum))))
+	steps := fs.Steps()
+
+	_, err := datadir.Open(fs, "/node", rand.Reader)
+	require.ErrorContains(t, err, "docs/upgrading.md#migrate-from-030")
+	require.NotContains(t, err.Error(), "empty directory")
+	require.Equal(t, steps+1, fs.Steps(), "the only step syncs the parent directory")
+}
+
+// A single flipped bit turns format 2 into 0 or 3. The node can start without these files.
 func TestOpen_DistinguishesCorruptFromNewerFormat(t *testing.T) {
 	const text = `{"format":%d,"checksum":"%s"}`
-	sum := fmt.Sprintf("%08x", crc32.Checksum(fmt.Appendf(nil, text, 1, ""), crc32.MakeTable(crc32.Castagnoli)))
+	sum := fmt.Sprintf("%08x", crc32.Checksum(fmt.Appendf(nil, text, 2, ""), crc32.MakeTable(crc32.Castagnoli)))
 	for _, name := range []string{"accepted.json", "monitors.json", "users.json", "stamp.json"} {
 		for _, flipped := range []int{0, 3} {
 			fs := memdisk.New()

@@ -12,6 +12,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/version"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -126,8 +127,8 @@ func (d *Dir) SetVIP(address string) error {
 	return d.writeJSON(vipName, &vipFile{Address: address})
 }
 
-// checkFormats returns an error if any metadata file has a newer format. It runs before any of them is written, so an
-// older binary leaves such a directory untouched. Other errors are left to each file's reader. It also caches the
+// checkFormats returns an error if any metadata file has another format. It runs before any of them is written, so
+// another version's directory is left untouched. Other errors are left to each file's reader. It also caches the
 // contents of each valid file for [Dir.Scrub].
 func (d *Dir) checkFormats() error {
 	for _, name := range []string{
@@ -244,12 +245,12 @@ type jsonFile interface{ header() *fileHeader }
 
 var errCorrupt = errors.New("file is corrupt: checksum mismatch")
 
-// formatError reports a file with a newer format. Its value is the format version.
+// formatError reports a file with another format. Its value is the format version.
 type formatError uint32
 
 func (e formatError) Error() string {
-	return fmt.Sprintf("unsupported format %d (this binary reads format %d): use the version that wrote it",
-		uint32(e), format)
+	return fmt.Sprintf("unsupported format %d (this binary reads format %d): %s",
+		uint32(e), format, version.FormatAdvice(int(e)))
 }
 
 // encode fills in v's header and returns v as indented JSON.
@@ -273,14 +274,14 @@ func decode(b []byte, v jsonFile) error {
 		return fmt.Errorf("invalid JSON: %w", err)
 	}
 	checksummed := bytes.Replace(compact.Bytes(), []byte(`"checksum":"`+header.Checksum+`"`), []byte(`"checksum":""`), 1)
-	// A bit flip can make the format look newer, so compute the checksum with our own format substituted. If it then
-	// matches, a different format number indicates corruption rather than a newer version.
+	// A bit flip can change the format number, so compute the checksum with our own format substituted. If it then
+	// matches, a different format number indicates corruption rather than another version.
 	storedFormat := fmt.Appendf(nil, `"format":%d`, header.Format)
 	currentFormat := fmt.Appendf(nil, `"format":%d`, format)
 	checksummed = bytes.Replace(checksummed, storedFormat, currentFormat, 1)
 	checksumOK := checksum(checksummed) == header.Checksum
 	switch {
-	case header.Format > format && !checksumOK:
+	case header.Format != 0 && header.Format != format && !checksumOK:
 		return formatError(header.Format)
 	case header.Format != format || !checksumOK:
 		return errCorrupt

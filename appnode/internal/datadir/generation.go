@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
 )
@@ -68,17 +67,6 @@ func (d *Dir) OpenGenerations() (*GenerationStore, error) {
 	// The previous process may have been killed before its sync. If this sync fails, the next write reports the error.
 	_ = s.overwrite(otherGenerationName(s.next), nil)
 	return s, nil
-}
-
-// checkWriterVersion rejects a directory last used by version 0.1.0, the only version that writes an intact generation
-// file without a write number. A missing or corrupt file is inconclusive and is left to [Dir.OpenGenerations].
-func (d *Dir) checkWriterVersion() error {
-	var f generationFile
-	if d.readOptional(generationName, &f) == nil && f.Format != 0 && f.WriteSeq == 0 {
-		return problem.Errorf(problem.UnsupportedVersion,
-			"written by version 0.1.0, which is no longer supported: upgrade the cluster to 0.2.0 first")
-	}
-	return nil
 }
 
 func otherGenerationName(name string) string {

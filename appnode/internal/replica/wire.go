@@ -12,7 +12,7 @@ import (
 )
 
 // StreamProtocol is the protocol name to which a stream connection is upgraded.
-const StreamProtocol = "understudy-stream/2"
+const StreamProtocol = "understudy-stream/3"
 
 // Stream frame types. Each comment gives the sender and the payload. Every frame also carries an epoch.
 const (

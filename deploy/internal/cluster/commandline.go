@@ -24,8 +24,8 @@ func newProcesses(opts Options, monitors, nodes []string) ([]*process, error) {
 		})
 	}
 	for i, address := range monitors {
-		// The former name of -replication-factor is the only one that earlier releases accept.
-		flags := append([]string{"-want-copies", strconv.Itoa(opts.ReplicationFactor), "-allow-kill"}, opts.MonitorFlags...)
+		flags := []string{"-replication-factor", strconv.Itoa(opts.ReplicationFactor), "-allow-kill"}
+		flags = append(flags, opts.MonitorFlags...)
 		switch {
 		case opts.bucketURL != "": // an http URL requires -insecure
 			peers := peersFlag(monitors) + "," + WitnessName + "=" + opts.bucketURL

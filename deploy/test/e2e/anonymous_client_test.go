@@ -112,10 +112,10 @@ var (
 		"Host: localhost\r\nAuthorization: Basic cm9vdDpyb290",
 		"Host: localhost\r\nAuthorization: Bearer root.AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA",
 		"Host: localhost\r\nOrigin: https://localhost\r\nExpect: 100-continue",
-		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-rpc/2",
-		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-heartbeat-1",
-		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-raft-1",
-		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-stream/2",
+		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-rpc/5",
+		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-heartbeat-2",
+		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-raft-2",
+		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-stream/3",
 	}
 	methods           = []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE"}
 	pathSuffixes      = []string{"", "/intruder", "/../v1/kv/intruder"}

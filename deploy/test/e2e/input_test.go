@@ -139,7 +139,7 @@ func (f *fixture) checkInvalidRequests(t *testing.T, name string) {
 
 // checkCrossOriginRequests sends every process the requests that a malicious web page could trigger.
 func (f *fixture) checkCrossOriginRequests(t *testing.T) {
-	record := `{"v": 1, "cluster": "c", "maps": [{"version": 18446744073709551615, "epoch": 18446744073709551615}]}`
+	record := `{"v": 2, "cluster": "c", "maps": [{"version": 18446744073709551615, "epoch": 18446744073709551615}]}`
 	members := "requires Host: understudy.internal"
 	if f.SecretFile() != "" {
 		members = "restricted to monitors or nodes"

@@ -28,18 +28,15 @@ import (
 var latestRelease string
 
 // previousCommit is the commit of the release to upgrade from: the latest release, unless overridden by the
-// environment.
+// environment. It is empty while no release supports a rolling upgrade, and the current build is then upgraded to itself.
 var previousCommit = cmp.Or(os.Getenv("UNDERSTUDY_PREVIOUS"), strings.TrimSpace(latestRelease))
 
 // buildPrevious returns the binaries of the previous release. Only the first call compiles them.
 func buildPrevious(ctx context.Context) (cluster.Binaries, error) {
+	if previousCommit == "" {
+		return binaries, nil
+	}
 	dir, err := build.Commit(ctx, previousCommit, "./monitor", "./appnode", "./client")
-	return cluster.BinariesIn(dir), err
-}
-
-// build020 is like [buildPrevious], but always returns version 0.2.0.
-func build020(ctx context.Context) (cluster.Binaries, error) {
-	dir, err := build.Commit(ctx, "fd0971e2a4beb57b6e109fb5f2d3d76e807a6a36", "./monitor", "./appnode", "./client")
 	return cluster.BinariesIn(dir), err
 }
 
@@ -54,9 +51,6 @@ func preparePrevious() {
 		if needed, _ := regexp.MatchString(selected, test); needed {
 			_, _ = buildPrevious(context.Background()) // the test reports an error
 		}
-	}
-	if needed, _ := regexp.MatchString(selected, "TestDowngrade_KeepsVIPAndAsyncStandby"); needed {
-		_, _ = build020(context.Background()) // the test reports an error
 	}
 }
 
@@ -216,27 +210,10 @@ func (u *upgrade) requireFinishRejected(older string) {
 // mustRun runs the given CLI binary, requires it to succeed, and returns its output.
 func (u *upgrade) mustRun(client string, args ...string) string {
 	u.t.Helper()
-	if client == u.previous.Client {
-		args = legacyArgs(args)
-	}
 	options := []string{"--monitor", strings.TrimPrefix(u.MonitorURL(), "http://"), "--timeout", requestTimeout.String()}
 	o := u.run(client, append(options, args...)...)
 	require.Zero(u.t, o.code, "%s %v: %s", client, args, o.stderr)
 	return o.stdout
-}
-
-// legacyArgs translates the commands that these tests use for the client of 0.2.0. Remove it once the
-// previous release has the command tree.
-func legacyArgs(args []string) []string {
-	switch args[0] {
-	case "put":
-		return slices.Concat([]string{"-put", args[1] + "=" + args[2]}, args[3:])
-	case "backup":
-		return slices.Concat([]string{"-restore"}, args[2:])
-	case "map":
-		return slices.Concat([]string{"-drop-map"}, args[2:])
-	}
-	return slices.Concat([]string{"-" + args[0]}, args[1:])
 }
 
 // downgradeAndUpgrade runs the previous release on files written by the current version.
@@ -270,7 +247,8 @@ func (u *upgrade) awaitVersions() {
 		programs := maps.Collect(status.Programs)
 		return !slices.ContainsFunc(u.Processes(), func(p cluster.ProcessInfo) bool {
 			release := programs[p.Name].Release
-			return release == "" || slices.Contains(u.upgraded, p.Name) == (release == previousCommit)
+			wantPrevious := previousCommit != "" && !slices.Contains(u.upgraded, p.Name)
+			return release == "" || wantPrevious != (release == previousCommit)
 		})
 	})
 }

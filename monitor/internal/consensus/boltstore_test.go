@@ -39,16 +39,39 @@ func rawBuckets(t *testing.T, s boltStore) map[string]map[string]string {
 	return buckets
 }
 
-// A 0.2.0 monitor wrote the file through raft-boltdb. Decoding and rewriting it must reproduce every key and value, so
-// that the log stays readable after both an upgrade and a rollback.
-func TestBoltStore_KeepsRaftBoltDBFormat(t *testing.T) {
-	compressed, err := os.ReadFile("testdata/registry-0.2.0.db.gz")
+// format1Log returns a log file in format 1, which a monitor wrote through raft-boltdb.
+func format1Log(t *testing.T) []byte {
+	t.Helper()
+	compressed, err := os.ReadFile("testdata/registry-format1.db.gz")
 	require.NoError(t, err)
 	r, err := gzip.NewReader(bytes.NewReader(compressed))
 	require.NoError(t, err)
 	content, err := io.ReadAll(r)
 	require.NoError(t, err)
-	old, rewritten := openTestBoltStore(t, content), openTestBoltStore(t, nil)
+	return content
+}
+
+func TestOpen_RejectsOlderFormatUnmodified(t *testing.T) {
+	dir := t.TempDir()
+	path := filepath.Join(dir, LogFile)
+	before := format1Log(t)
+	require.NoError(t, os.WriteFile(path, before, 0o600))
+
+	_, err := Open(t.Context(), testOptions(dir))
+	require.ErrorContains(t, err, "docs/upgrading.md#migrate-from-030")
+
+	after, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.True(t, bytes.Equal(before, after), "the log was modified")
+	files, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	require.Len(t, files, 1)
+}
+
+// Decoding and rewriting a log must reproduce every key and value. Versions can recognize each other's directories only
+// as long as they share this layout.
+func TestBoltStore_KeepsRaftBoltDBFormat(t *testing.T) {
+	old, rewritten := openTestBoltStore(t, format1Log(t)), openTestBoltStore(t, nil)
 	want := rawBuckets(t, old)
 
 	last, err := old.LastIndex()

@@ -12,10 +12,11 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/sys/version"
 )
 
 // format is the on-disk format version of commands, snapshots and the identity.
-const format = 1
+const format = version.DataFormat
 
 // entryHeader is the size of the header that precedes a command's JSON in a log entry: a format byte and the CRC-32C of
 // the JSON. bbolt does not checksum its data, and a bit flip can yield valid JSON with a different meaning.
@@ -125,5 +126,5 @@ func checkFormat(desc string, data []byte) error {
 
 func formatError(desc string, actual int) error {
 	return problem.Errorf(problem.UnsupportedVersion,
-		"%s has format %d, but this release reads format %d: install the version that wrote it", desc, actual, format)
+		"%s has format %d, but this release reads format %d: %s", desc, actual, format, version.FormatAdvice(actual))
 }

@@ -54,8 +54,8 @@ func FuzzDecodeCommand(f *testing.F) {
 }
 
 func FuzzDecodeSnapshot(f *testing.F) {
-	f.Add([]byte(`{"format":1,"registry":{"cluster":"c","maps":{"0":{"epoch":3}}}}`))
-	f.Add([]byte(`{"format":2}`))
+	f.Add([]byte(`{"format":2,"registry":{"cluster":"c","maps":{"0":{"epoch":3}}}}`))
+	f.Add([]byte(`{"format":3}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		state, err := decodeSnapshot(bytes.NewReader(data), protocol.BuildInfo{})
 		if err != nil {

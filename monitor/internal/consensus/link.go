@@ -24,7 +24,7 @@ import (
 
 const (
 	// upgradeProtocol is the value of the Upgrade header.
-	upgradeProtocol = "understudy-raft-1"
+	upgradeProtocol = "understudy-raft-2"
 	// rpcTimeout bounds a dial, and an RPC round trip.
 	rpcTimeout = 500 * time.Millisecond
 	// maxIdleConns is the number of idle connections kept for each voter.

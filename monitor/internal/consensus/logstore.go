@@ -136,7 +136,8 @@ func lockWait(ctx context.Context) time.Duration {
 	return max(wait, time.Nanosecond) // bbolt treats 0 as no timeout.
 }
 
-// checkFile scans the whole database read-only, to detect corruption before it is used.
+// checkFile scans the whole database read-only, to detect corruption or another version's format before anything in
+// the directory is modified.
 func checkFile(path string, options bbolt.Options) (err error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, os.ErrNotExist) || (err == nil && info.Size() == 0) {
@@ -155,6 +156,13 @@ func checkFile(path string, options bbolt.Options) (err error) {
 		if tx.Size() > info.Size() {
 			return fmt.Errorf("file is truncated: %d of %d bytes", info.Size(), tx.Size())
 		}
+
+		if conf := tx.Bucket([]byte(confBucket)); conf != nil {
+			if err := checkFormat(LogFile, conf.Get([]byte(keyIdentity))); err != nil {
+				return err
+			}
+		}
+
 		// The store's first transaction creates both buckets, and would mask the loss of either by recreating it.
 		for _, name := range []string{logsBucket, confBucket} {
 			if tx.ID() > newDatabaseTx && tx.Bucket([]byte(name)) == nil {
@@ -177,10 +185,7 @@ func describeGap(store *logStore, snapshots raft.SnapshotStore) (string, error) 
 	if err != nil {
 		return "", fmt.Errorf("list snapshots: %w", err)
 	}
-	id, err := store.Get([]byte(keyIdentity))
-	if err := checkFormat(LogFile, id); err != nil {
-		return "", err // Another version may store its snapshots elsewhere, so nothing may be quarantined.
-	}
+	_, err = store.Get([]byte(keyIdentity))
 	isNew := errors.Is(err, errKeyNotFound)
 	switch {
 	case err != nil && !isNew:
@@ -262,8 +267,8 @@ func (e corruptError) Error() string {
 
 func (e corruptError) Unwrap() error { return e.cause }
 
-// classifyLoadError wraps an error from loading the registry in a corruptError, unless it has another known cause: a lock, a
-// newer version, permissions or resource exhaustion.
+// classifyLoadError wraps an error from loading the registry in a corruptError, unless it has another known cause: a lock,
+// another version, permissions or resource exhaustion.
 func classifyLoadError(err error) error {
 	_, isSystem := errors.AsType[syscall.Errno](err)
 	if err == nil || (isSystem && !disk.IsCorrupt(err)) || errors.Is(err, bolterrors.ErrTimeout) ||

@@ -63,9 +63,9 @@ func dirWithEvents(t *testing.T, n int) string {
 func TestOpen_RejectsCorruptIdentity(t *testing.T) {
 	dir := dirWithEvents(t, 1)
 	for name, c := range map[string]struct{ text, want string }{
-		"truncated":      {`{"format":1,"na`, "is corrupt"},
-		"without uuid":   {`{"format":1,"name":"m1"}`, "missing name or UUID"},
-		"another format": {`{"format":2,"name":"m1","uuid":"u"}`, "format 2"},
+		"truncated":      {`{"format":2,"na`, "is corrupt"},
+		"without uuid":   {`{"format":2,"name":"m1"}`, "missing name or UUID"},
+		"another format": {`{"format":3,"name":"m1","uuid":"u"}`, "format 3"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			store, err := openLog(t.Context(), Options{Dir: dir})
@@ -328,14 +328,14 @@ func TestQuarantine_KeepsEarlierData(t *testing.T) {
 
 func TestOpen_RejectsNewerSnapshot(t *testing.T) {
 	for newer, wantErr := range map[string]string{
-		`{"format":2,"registry":[]}`:            "has format 2, but this release reads format 1: install",
-		`{"format":1,"registry":{"shards":[]}}`: `unknown field "shards"): install`,
-		`{"format":1,"registry":{"level":1}}`:   "the cluster uses feature level 1",
+		`{"format":3,"registry":[]}`:            "has format 3, but this release reads format 2: install",
+		`{"format":2,"registry":{"shards":[]}}`: `unknown field "shards"): install`,
+		`{"format":2,"registry":{"level":1}}`:   "the cluster uses feature level 1",
 	} {
 		o := testOptions(dirWithEvents(t, 1))
 		snapshots, err := openSnapshots(o)
 		require.NoError(t, err)
-		for i, text := range []string{`{"format":1,"registry":{}}`, newer} {
+		for i, text := range []string{`{"format":2,"registry":{}}`, newer} {
 			sink, err := snapshots.Create(raft.SnapshotVersionMax, uint64(i+1), 1, raft.Configuration{}, 1, nil)
 			require.NoError(t, err)
 			_, err = sink.Write([]byte(text))
@@ -354,7 +354,7 @@ func TestOpen_DoesNotQuarantineNewerLog(t *testing.T) {
 	o := testOptions(dirWithEvents(t, 1))
 	store, err := openLog(t.Context(), o)
 	require.NoError(t, err)
-	require.NoError(t, store.Set([]byte(keyIdentity), []byte(`{"format":2,"name":{}}`)))
+	require.NoError(t, store.Set([]byte(keyIdentity), []byte(`{"format":3,"name":{}}`)))
 	require.NoError(t, store.DeleteRange(1, 2)) // This binary finds no snapshot that covers them.
 	require.NoError(t, store.Close())
 	_, err = Open(t.Context(), o)

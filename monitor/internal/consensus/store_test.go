@@ -392,7 +392,7 @@ func TestOpen_FallsBackToOlderSnapshot(t *testing.T) {
 		for corrupt := range 3 { // none, the latest, both
 			if corrupt > 0 {
 				path := files[len(files)-corrupt]
-				require.NoError(t, os.WriteFile(path, []byte(`{"format":1,"registry":{}}`), 0o600))
+				require.NoError(t, os.WriteFile(path, []byte(`{"format":2,"registry":{}}`), 0o600))
 			}
 			if corrupt == 2 {
 				_, err = Open(t.Context(), testOptions(dir))
@@ -408,9 +408,9 @@ func TestOpen_FallsBackToOlderSnapshot(t *testing.T) {
 
 func TestRestore_RejectsOtherFormat(t *testing.T) {
 	m := newFSM(protocol.BuildInfo{}, func(registry.Registry) {})
-	require.ErrorContains(t, m.Restore(tempFile(t, `{"format":1}`)), "format 1")
+	require.ErrorContains(t, m.Restore(tempFile(t, `{"format":2}`)), "format 2")
 	require.ErrorContains(t, m.Restore(tempFile(t, `{"form`)), "not valid")
-	require.NoError(t, m.Restore(tempFile(t, `{"format":1,"registry":{"cluster":"c"}}`)))
+	require.NoError(t, m.Restore(tempFile(t, `{"format":2,"registry":{"cluster":"c"}}`)))
 	require.Equal(t, "c", m.state.Load().Cluster)
 	require.ErrorContains(t, m.Restore(tempFile(t, `{"format":9,"registry":{}}`)), "format 9")
 	require.ErrorContains(t, m.err(), "format 9")

@@ -31,7 +31,7 @@ import (
 )
 
 // Protocol is the protocol name used in the HTTP upgrade.
-const Protocol = "understudy-rpc/4"
+const Protocol = "understudy-rpc/5"
 
 // Path is the HTTP path at which a process accepts the upgrade.
 const Path = "/internal/rpc"

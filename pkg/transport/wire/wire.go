@@ -18,7 +18,7 @@ package wire
 import "understudy.example/pkg/problem"
 
 // Format is the version of this package's messages. Messages between monitors and nodes carry it in their V field.
-const Format = 1
+const Format = 2
 
 // Message size limits, in bytes.
 const (
