@@ -245,8 +245,12 @@ linters:
         linters: [forbidigo]
         text: "exit:"
       - path: _test\.go$
-        linters: [unparam, bodyclose, noctx, lll]
-      - source: '["`][^"`]{80,}["`]' # keep messages on one line so that grep finds them
+        linters: [unparam, bodyclose, noctx]
+      - path: _test\.go$
+        source: '^.{0,160}$' # test lines may be longer, so that most table rows fit on one
+        linters: [lll]
+      - path-except: _test\.go$
+        source: '["`][^"`]{80,}["`]' # keep messages on one line so that grep finds them
         linters: [lll]
       - path: _test\.go$
         linters: [revive]

@@ -88,7 +88,9 @@ var promotedEvent = registry.HistoryEvent{
 func TestEvents_PrintTextAndJSON(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.stream("/v1/events", f.primaryEvent(t), event(t, "8", wire.EventHistory, promotedEvent), web.AppendComment(nil, "quiet"),
-		event(t, "8", wire.EventPrimary, wire.PrimaryEvent{Cluster: "c1", MapName: "default", Name: "app1", Address: f.address, Epoch: 3, Version: 10, Serving: true}),
+		event(t, "8", wire.EventPrimary, wire.PrimaryEvent{
+			Cluster: "c1", MapName: "default", Name: "app1", Address: f.address, Epoch: 3, Version: 10, Serving: true,
+		}),
 		event(t, "8", wire.EventPrimary, wire.PrimaryEvent{MapName: "default", Epoch: 3}))
 	lines, code := f.runUntilLines(t, 3, "cluster", "events", "-f")
 	require.Equal(t, problem.ExitOK, code)
@@ -98,7 +100,10 @@ func TestEvents_PrintTextAndJSON(t *testing.T) {
 
 	lines, code = f.runUntilLines(t, 2, "cluster", "events", "-f", "-o", "json")
 	require.Equal(t, problem.ExitOK, code)
-	require.JSONEq(t, `{"primary":{"cluster":"c1","map":0,"map_name":"default","name":"app1","address":"`+f.address+`","epoch":3,"version":9,"serving":true}}`, lines[0])
+	require.JSONEq(t,
+		`{"primary":{"cluster":"c1","map":0,"map_name":"default","name":"app1","address":"`+f.address+
+			`","epoch":3,"version":9,"serving":true}}`,
+		lines[0])
 	require.Contains(t, lines[1], `{"history":{"id":8,`)
 }
 
@@ -153,7 +158,10 @@ func TestEvents_ReportStreamFailures(t *testing.T) {
 
 func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 	f := newFakeMonitor(t)
-	changed := wire.PrimaryChangeResponse{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4, TimelineMS: map[string]float64{"sealed": 2, "serving": 12.4}}
+	changed := wire.PrimaryChangeResponse{
+		Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4,
+		TimelineMS: map[string]float64{"sealed": 2, "serving": 12.4},
+	}
 	f.on("POST /v1/switchover", changed)
 	f.reportChange(webui.Change{Wait: "clients waited at most 14 ms", WaitMS: 14})
 	f.on("POST /v1/failover", wire.PrimaryChangeResponse{Map: "default", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records"})
@@ -175,19 +183,43 @@ func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 		{[]string{"monitor", "add", "m4", "127.0.0.1:8110"}, `POST /v1/monitors {"name":"m4","address":"127.0.0.1:8110"}`, "monitors: m1, m4\n"},
 		{[]string{"monitor", "remove", "m2"}, `DELETE /v1/monitors/m2`, "monitors: m1, m4\n"},
 		{[]string{"switchover"}, `POST /v1/switchover {}`, "app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n"},
-		{[]string{"switchover", "--to", "app2"}, `POST /v1/switchover {"to":"app2"}`, "app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n"},
-		{[]string{"switchover", "--map", "orders"}, `POST /v1/switchover {"map":"orders"}`, "app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n"},
+		{
+			[]string{"switchover", "--to", "app2"},
+			`POST /v1/switchover {"to":"app2"}`,
+			"app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n",
+		},
+		{
+			[]string{"switchover", "--map", "orders"},
+			`POST /v1/switchover {"map":"orders"}`,
+			"app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n",
+		},
 		{
 			[]string{"failover", "--to", "app2", "--force", "--reason", "app1 burnt", "--confirm-stopped", "--discard", "far,app3"},
 			`POST /v1/failover {"to":"app2","reason":"app1 burnt","force":true,"primary_is_stopped":true,"discard":["far","app3"]}`,
 			"app2 took over from app1 in epoch 4 (override): clients waited at most 14 ms\nlost: at least 2 records\n",
 		},
-		{[]string{"node", "maintenance", "app2", "on"}, `PUT /v1/nodes/app2/maintenance {"on":true}`, "app2 is in maintenance and no map depends on it; end it with understudy node maintenance app2 off\n"},
-		{[]string{"node", "maintenance", "app2", "on", "--force"}, `PUT /v1/nodes/app2/maintenance?force=true {"on":true}`, "app2 is in maintenance and no map depends on it; end it with understudy node maintenance app2 off\n"},
-		{[]string{"node", "maintenance", "app1", "on"}, `PUT /v1/nodes/app1/maintenance {"on":true}`, "app1 is in maintenance, but do not stop it or remove its data yet: app1 holds the only copy\n"},
+		{
+			[]string{"node", "maintenance", "app2", "on"},
+			`PUT /v1/nodes/app2/maintenance {"on":true}`,
+			"app2 is in maintenance and no map depends on it; end it with understudy node maintenance app2 off\n",
+		},
+		{
+			[]string{"node", "maintenance", "app2", "on", "--force"},
+			`PUT /v1/nodes/app2/maintenance?force=true {"on":true}`,
+			"app2 is in maintenance and no map depends on it; end it with understudy node maintenance app2 off\n",
+		},
+		{
+			[]string{"node", "maintenance", "app1", "on"},
+			`PUT /v1/nodes/app1/maintenance {"on":true}`,
+			"app1 is in maintenance, but do not stop it or remove its data yet: app1 holds the only copy\n",
+		},
 		{[]string{"node", "remove", "app3"}, "DELETE /v1/nodes/app3", "app3 was removed: app4 takes its place\n"},
 		{[]string{"node", "remove", "app3", "--force"}, "DELETE /v1/nodes/app3?force=true", "app3 was removed: app4 takes its place\n"},
-		{[]string{"config", "set", "paused=true"}, `PATCH /v1/config {"paused":true}`, "updated settings: paused=true; automatic failover is paused; start more nodes\n"},
+		{
+			[]string{"config", "set", "paused=true"},
+			`PATCH /v1/config {"paused":true}`,
+			"updated settings: paused=true; automatic failover is paused; start more nodes\n",
+		},
 		{
 			[]string{"config", "set", "replication-factor=3", "request-timeout=1s", "paused=true"},
 			`PATCH /v1/config {"hold":"1s","paused":true,"want_copies":3}`,
@@ -198,7 +230,11 @@ func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 			`PATCH /v1/config {"hold":"1s","min_copies":1,"want_copies":3}`,
 			"updated settings: replication-factor=3 min-replicas=1 request-timeout=1s; automatic failover is paused; start more nodes\n",
 		},
-		{[]string{"config", "set", "min_copies=2", "--force"}, `PATCH /v1/config?force=true {"min_copies":2}`, "updated settings: min-replicas=1; automatic failover is paused; start more nodes\n"},
+		{
+			[]string{"config", "set", "min_copies=2", "--force"},
+			`PATCH /v1/config?force=true {"min_copies":2}`,
+			"updated settings: min-replicas=1; automatic failover is paused; start more nodes\n",
+		},
 		{[]string{"node", "freeze", "app2", "--for", "2s"}, `POST /v1/nodes/app2/freeze {"for":"2s"}`, "app2 is frozen for 2s\n"},
 	} {
 		r := f.run(t, c.args...)
@@ -219,8 +255,11 @@ func TestConfig_ListsAndValidatesSettings(t *testing.T) {
 	f.on("GET /v1/cluster", wire.Cluster{})
 	require.Contains(t, f.run(t, "config", "list").stderr, "has no cluster state yet")
 	for set, wantErr := range map[string]string{
-		"replication-factor": `"replication-factor" is not of the form NAME=VALUE`, "hold=": "is not of the form NAME=VALUE", "copies=2": `unknown setting "copies"`,
-		"retries=many": `invalid value for retries: "many" is not an integer`, "paused=yes": `invalid value for paused: expected true or false, got "yes"`, "request-timeout=1s hold=2s": "hold is specified more than once",
+		"replication-factor": `"replication-factor" is not of the form NAME=VALUE`,
+		"hold=":              "is not of the form NAME=VALUE", "copies=2": `unknown setting "copies"`,
+		"retries=many":               `invalid value for retries: "many" is not an integer`,
+		"paused=yes":                 `invalid value for paused: expected true or false, got "yes"`,
+		"request-timeout=1s hold=2s": "hold is specified more than once",
 	} {
 		r := f.run(t, splitWords("config set "+set)...)
 		require.Equal(t, problem.ExitUsage, r.code)
@@ -299,7 +338,10 @@ func TestClusterRecover_PrintsOutcome(t *testing.T) {
 	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
 	require.Zero(t, r.code, r.stderr)
 	require.Equal(t, []string{`POST /v1/adopt {"node":"app1","reason":"disk lost"}`}, f.requests())
-	require.Equal(t, evidenceTable+"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nno acknowledged writes were lost\n", r.stdout)
+	require.Equal(t,
+		evidenceTable+
+			"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nno acknowledged writes were lost\n",
+		r.stdout)
 
 	rebuilt.Loss, rebuilt.Serving = "app2 was last heard 1m0s ago", false
 	f.on("POST /v1/adopt", rebuilt)

@@ -117,7 +117,8 @@ func TestMapLookup_IsInterruptible(t *testing.T) {
 	}
 	var errs strings.Builder
 	code := Process{
-		Args: []string{"--monitor", f.address, "--map", "orders", "get", "k", "--timeout", "1h"}, Env: func(string) string { return "" }, Stdout: io.Discard, Stderr: &errs,
+		Args: []string{"--monitor", f.address, "--map", "orders", "get", "k", "--timeout", "1h"},
+		Env:  func(string) string { return "" }, Stdout: io.Discard, Stderr: &errs,
 	}.Run(ctx)
 	require.NotZero(t, code)
 	require.Contains(t, errs.String(), "canceled")
@@ -133,15 +134,18 @@ func TestList_PrintsKeys(t *testing.T) {
 	require.Equal(t, "base64:__8\n", f.run(t, "list", "base64:_w").stdout)
 	require.Equal(t, "jobs/1\n", f.run(t, "list", "--revision", "2").stdout)
 	require.Empty(t, f.run(t, "list", "--map", "orders").stdout)
-	require.Equal(t, result{stdout: "{\n  \"jobs/1\": \"<a>\",\n  \"jobs/2\\n\": {\n    \"base64\": \"/w==\"\n  }\n}\n"}, f.run(t, "list", "jobs/", "-o", "json"))
+	require.Equal(t, result{stdout: "{\n  \"jobs/1\": \"<a>\",\n  \"jobs/2\\n\": {\n    \"base64\": \"/w==\"\n  }\n}\n"},
+		f.run(t, "list", "jobs/", "-o", "json"))
 }
 
 func TestDelete_ByPrefix(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.put(t, "jobs", "", "jobs/1", "", "jobs/\xff", "", "jobs0", "", "\xff\x00", "", "-prefix", "")
-	require.Equal(t, result{stdout: "deleted the prefix \"jobs/\" at revision 8, keys: 2, replicas: 2\n"}, f.run(t, "delete", "--prefix", "jobs/", "--yes", "jobs/"))
+	require.Equal(t, result{stdout: "deleted the prefix \"jobs/\" at revision 8, keys: 2, replicas: 2\n"},
+		f.run(t, "delete", "--prefix", "jobs/", "--yes", "jobs/"))
 	require.Contains(t, f.run(t, "delete", "jobs/", "--prefix", "--yes", "jobs/").stdout, "keys: 0")
-	require.JSONEq(t, `{"prefix":"base64:_w","deleted":1,"revision":"9","copies":2}`, f.run(t, "delete", "-o", "json", "--prefix", "base64:_w", "--yes", "base64:_w").stdout)
+	require.JSONEq(t, `{"prefix":"base64:_w","deleted":1,"revision":"9","copies":2}`,
+		f.run(t, "delete", "-o", "json", "--prefix", "base64:_w", "--yes", "base64:_w").stdout)
 	require.Contains(t, f.run(t, "delete", "--", "-prefix").stdout, `deleted "-prefix"`)
 	require.Equal(t, "jobs\njobs0\n", f.run(t, "list").stdout)
 	require.Contains(t, f.run(t, "delete", "--prefix", "", "--yes", "default").stdout, "keys: 2")

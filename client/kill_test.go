@@ -65,7 +65,8 @@ func TestKillPrimary_ReportsClientWait(t *testing.T) {
 		served:                             {},
 	} {
 		f := newFakeMonitor(t)
-		f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+		f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true},
+			wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
 		f.reportChange(change)
 		require.Equal(t, result{problem.ExitOK, "killed app1\napp2 took over in epoch 4 (failover)" + end + "\n", ""}, f.run(t, "-kill-primary"))
 	}
@@ -73,7 +74,8 @@ func TestKillPrimary_ReportsClientWait(t *testing.T) {
 
 func TestKillPrimary_OmitsUnknownDuration(t *testing.T) {
 	f := newFakeMonitor(t)
-	f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+	f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true},
+		wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
 	f.on("GET /v1/history", registry.History{})
 	got := f.run(t, "-kill-primary", "--timeout", "1s")
 	require.Equal(t, problem.ExitOK, got.code, got.stderr)

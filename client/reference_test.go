@@ -13,6 +13,7 @@ import (
 
 var updateReference = flag.Bool("update", false, "rewrite docs/reference/cli.md")
 
+//nolint:lll // Markdown paragraphs are not wrapped.
 const referenceIntroduction = `# CLI reference
 
 <!-- Generated from client/commands.go by: go test ./client -run Reference -update -->

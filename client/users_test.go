@@ -16,7 +16,11 @@ func TestUser_AddsRemovesAndLists(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.on("POST /v1/users", wire.UserResponse{Name: "ann", Password: "ann.secret"})
 	f.on("DELETE /v1/users/ann", wire.UserResponse{Name: "ann", Unconfirmed: []string{"app2"}})
-	f.on("GET /v1/users", wire.Users{Users: []wire.UserStatus{{UserRequest: wire.UserRequest{Name: "ann", Permission: protocol.PermWrite, Map: "orders"}, Passwords: 1}}})
+	f.on("GET /v1/users", wire.Users{
+		Users: []wire.UserStatus{{
+			UserRequest: wire.UserRequest{Name: "ann", Permission: protocol.PermWrite, Map: "orders"}, Passwords: 1,
+		}},
+	})
 	got := f.run(t, "user", "add", "ann", "--can", "write", "--map", "orders")
 	require.Zero(t, got.code, got.stderr)
 	require.Equal(t, "ann.secret\n", got.stdout, "stdout contains only the password")

@@ -43,7 +43,10 @@ func TestHandlers_ValidateInternalRequests(t *testing.T) {
 		code                 problem.Code
 		detail               string
 	}{
-		{"POST", wire.PathAssign, `{"v":2,"cluster":"c-2","event":8}`, problem.WrongCluster, "app1 belongs to cluster c-1, but the assignment is for cluster c-2"},
+		{
+			"POST", wire.PathAssign, `{"v":2,"cluster":"c-2","event":8}`, problem.WrongCluster,
+			"app1 belongs to cluster c-1, but the assignment is for cluster c-2",
+		},
 		{"POST", wire.PathAssign, `{"v":9,"cluster":"c-1"}`, problem.UnsupportedVersion, "format 9"},
 		{"POST", wire.PathAssign, `c-1`, problem.BadRequest, "invalid request to /internal/assign"},
 		{"GET", wire.PathSnapshot + "?map=1", "", problem.NotPrimary, "app1 has no replica of map 1"},
@@ -69,11 +72,17 @@ func TestNotify_TriggersHeartbeat(t *testing.T) {
 // The table lists the audience of each of a node's paths. Every new path needs an entry.
 func TestRoutes_EnforceAccess(t *testing.T) {
 	paths := map[accesstest.Audience][]string{
-		accesstest.Open:     {"OPTIONS /", "/primary", "/replica", "/standby", "/read-only", "/health", "/readyz", "/livez"},
-		accesstest.Users:    {"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/txn", "/v1/openapi.yaml", "/v1/watch", "/v1/maps/{map}/*", "/v1/maps/{map}", "/v1/backup/maps/{name}", "/v1/events", "/", "/page/*", "/page/view", "/page/data"},
-		accesstest.Readers:  {"/metrics", "/v1/cluster"},
-		accesstest.Status:   {"/status", "/heartbeat"},
-		accesstest.Admins:   {"/v1/kill", "/v1/freeze", "/v1/backup", "/v1/switchover", "/v1/nodes/{name}/maintenance", "/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze"},
+		accesstest.Open: {"OPTIONS /", "/primary", "/replica", "/standby", "/read-only", "/health", "/readyz", "/livez"},
+		accesstest.Users: {
+			"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/txn", "/v1/openapi.yaml", "/v1/watch", "/v1/maps/{map}/*",
+			"/v1/maps/{map}", "/v1/backup/maps/{name}", "/v1/events", "/", "/page/*", "/page/view", "/page/data",
+		},
+		accesstest.Readers: {"/metrics", "/v1/cluster"},
+		accesstest.Status:  {"/status", "/heartbeat"},
+		accesstest.Admins: {
+			"/v1/kill", "/v1/freeze", "/v1/backup", "/v1/switchover", "/v1/nodes/{name}/maintenance",
+			"/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze",
+		},
 		accesstest.Callers:  {"/internal/rpc", "/v1/clock"},
 		accesstest.Members:  {"/internal/assign"},
 		accesstest.Monitors: {"/internal/ring", "/internal/seal", "/internal/test-disk"},
@@ -101,7 +110,8 @@ func TestGuard_ClassifiesMembersByPath(t *testing.T) {
 		return nil
 	}
 	for path, want := range map[string]quota.Kind{
-		wire.PathProbe: quota.Member, wire.PathClock: quota.Member, wire.PathAssign: quota.Member, wire.PathQuiesce: quota.Member, wire.PathStream: quota.Member,
+		wire.PathProbe: quota.Member, wire.PathClock: quota.Member, wire.PathAssign: quota.Member,
+		wire.PathQuiesce: quota.Member, wire.PathStream: quota.Member,
 		wire.PathSnapshot: quota.Member, wire.PathHeartbeat: quota.Member, wire.PathRaft: quota.Member,
 		wire.PathWatch: quota.Address, rpc.Path: quota.Address, "/livez": quota.Address,
 	} {

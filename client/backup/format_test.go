@@ -122,7 +122,9 @@ func TestFormat_RoundTripsAtSizeLimits(t *testing.T) {
 	for i := range protocol.MaxMaps {
 		name := fmt.Sprintf("%063d", i)
 		h.Maps = append(h.Maps, name)
-		h.Cluster.Users = append(h.Cluster.Users, protocol.BackupUser{Name: name, Permission: protocol.PermWrite, Map: name, Passwords: [][]byte{make([]byte, 33), make([]byte, 32)}})
+		h.Cluster.Users = append(h.Cluster.Users, protocol.BackupUser{
+			Name: name, Permission: protocol.PermWrite, Map: name, Passwords: [][]byte{make([]byte, 33), make([]byte, 32)},
+		})
 	}
 	e := backupEntry(strings.Repeat("\x00", kv.MaxKey), strings.Repeat("\x00", kv.MaxValue))
 	e.Lease, e.TTL = kv.MaxLeaseID, kv.MaxTTL

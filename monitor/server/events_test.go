@@ -156,7 +156,8 @@ func TestEvents_CoverAllMaps(t *testing.T) {
 		setOtherMaps := func(peerReports ...wire.PrimaryEvent) func(*fakeEvents) {
 			return func(f *fakeEvents) { f.primaries = append(f.primaries[:1:1], peerReports...) }
 		}
-		orders, users := wire.PrimaryEvent{Cluster: "c1", Map: 7, MapName: "orders", Name: "app2", Epoch: 1}, wire.PrimaryEvent{Cluster: "c1", Map: 8, MapName: "users", Name: "app1", Epoch: 1}
+		orders := wire.PrimaryEvent{Cluster: "c1", Map: 7, MapName: "orders", Name: "app2", Epoch: 1}
+		users := wire.PrimaryEvent{Cluster: "c1", Map: 8, MapName: "users", Name: "app1", Epoch: 1}
 		f.fake.update(setOtherMaps(orders))
 		s := f.subscribe("")
 		require.Equal(t, "3 primary "+app1, s.next())
@@ -174,7 +175,9 @@ func TestEvents_CoverAllMaps(t *testing.T) {
 			setOtherMaps(users)(f)
 		})
 		require.Contains(t, s.next(), `4 history {"id":4,`)
-		require.Equal(t, `4 primary {"cluster":"c1","map":7,"map_name":"orders","name":"","address":"","epoch":0,"version":0,"serving":false,"dropped":true}`, s.next())
+		require.Equal(t,
+			`4 primary {"cluster":"c1","map":7,"map_name":"orders","name":"","address":"","epoch":0,"version":0,"serving":false,"dropped":true}`,
+			s.next())
 		f.fake.update(appendEvents(5))
 		require.Contains(t, s.next(), "5 history ", "the deletion must be sent only once")
 		require.NoError(t, s.conn.Close())

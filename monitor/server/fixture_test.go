@@ -85,7 +85,10 @@ func newAPI(c *fakeCoordinator) *endpoint.Router {
 }
 
 func route(process daemon.Options, o apiOptions) *endpoint.Router {
-	r := endpoint.NewRouter(process, endpoint.Handlers{Clients: echoHandler("clients"), RPC: echoHandler("calls"), Health: echoHandler("health"), Metrics: echoHandler("metrics"), Data: echoHandler("data")})
+	r := endpoint.NewRouter(process, endpoint.Handlers{
+		Clients: echoHandler("clients"), RPC: echoHandler("calls"), Health: echoHandler("health"),
+		Metrics: echoHandler("metrics"), Data: echoHandler("data"),
+	})
 	o.Admin, o.Requests = admin.Index(), newRequestTally(func() []wire.MonitorReport { return nil })
 	addRoutes(r, o)
 	admin.Route(r, admin.Options{Membership: new(localLeader)}) // The tests never call these routes.

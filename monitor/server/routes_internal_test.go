@@ -151,7 +151,10 @@ func benchmarkHeartbeat(b *testing.B, monitor string, maps int, changed bool) {
 	}, 10*time.Second, 10*time.Millisecond)
 	at := protocol.Position{Epoch: 3, Seq: 1042}
 	for i := range maps {
-		buffered.Maps = append(buffered.Maps, protocol.MapReport{Map: protocol.MapID(i), Name: fmt.Sprint("map", i), Role: protocol.RoleStandby, State: protocol.StateStandby, Epoch: 3, Version: 57, Position: at, Durable: 1042, Commit: at, Keys: 210, Bytes: 65536})
+		buffered.Maps = append(buffered.Maps, protocol.MapReport{
+			Map: protocol.MapID(i), Name: fmt.Sprint("map", i), Role: protocol.RoleStandby, State: protocol.StateStandby,
+			Epoch: 3, Version: 57, Position: at, Durable: 1042, Commit: at, Keys: 210, Bytes: 65536,
+		})
 	}
 	stale = true
 	b.ReportAllocs()

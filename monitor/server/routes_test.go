@@ -270,7 +270,13 @@ func TestProposal_AuthorizesEveryChange(t *testing.T) {
 // A user with permissions for one map cannot discover which other maps exist.
 func TestMapStatus_HidesOtherMapsFromScopedUser(t *testing.T) {
 	users := new(access.Users)
-	users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Permission: protocol.PermRead, Map: new(protocol.MapID(7))}, {Name: "bob", Permission: protocol.PermRead, Map: new(protocol.MapID(8))}}})
+	users.Set(protocol.Users{
+		Version: 1,
+		List: []protocol.User{
+			{Name: "ann", Permission: protocol.PermRead, Map: new(protocol.MapID(7))},
+			{Name: "bob", Permission: protocol.PermRead, Map: new(protocol.MapID(8))},
+		},
+	})
 	c := new(fakeCoordinator)
 	api := route(daemon.Options{}, apiOptions{Coordinator: c, Membership: new(fakeMembership), Raft: echoHandler("raft"), Users: users})
 	get := func(user string) int {
@@ -295,5 +301,6 @@ func TestRoutes_ServeAdminReads(t *testing.T) {
 	require.Contains(t, do(t, api, "GET", wire.PathRebuild, "").Body.String(), `"heard":[{"name":"app1"`)
 	require.Contains(t, do(t, api, "GET", "/v1/maps/orders", "").Body.String(), `{"map":7,"name":"orders"`)
 	require.Equal(t, "clients GET /v1/maps/orders/kv/k", do(t, api, "GET", "/v1/maps/orders/kv/k", "").Body.String())
-	requireProblem(t, do(t, newAPI(&fakeCoordinator{err: protocol.NoSuchMapError("users")}), "GET", "/v1/maps/users", ""), 404, problem.NoSuchMap, `there is no map "users": create it with`)
+	requireProblem(t, do(t, newAPI(&fakeCoordinator{err: protocol.NoSuchMapError("users")}), "GET", "/v1/maps/users", ""),
+		404, problem.NoSuchMap, `there is no map "users": create it with`)
 }

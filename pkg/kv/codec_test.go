@@ -136,7 +136,10 @@ func (g gen) txnWithID() *Txn {
 }
 
 func (g gen) rangeRequest() *RangeRequest {
-	return &RangeRequest{Map: 1, Key: g.text(), End: g.text(), Limit: g.limit(), Consistency: Stale, MinRevision: Revision(g.number()), At: Revision(g.number())}
+	return &RangeRequest{
+		Map: 1, Key: g.text(), End: g.text(), Limit: g.limit(), Consistency: Stale, MinRevision: Revision(g.number()),
+		At: Revision(g.number()),
+	}
 }
 
 func (g gen) watch() *WatchRequest {
@@ -329,9 +332,12 @@ func TestDecoder_RejectsMalformedInput(t *testing.T) {
 		read    func(d *Decoder)
 		wantErr string
 	}{
-		"long number":      {[]byte("\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02"), func(d *Decoder) { d.Uvarint() }, "overlong"},
-		"unknown op":       {[]byte{1, 9, 0}, func(d *Decoder) { d.Ops() }, "unknown operation 9"},
-		"large limit":      {AppendRange(nil, &RangeRequest{Limit: aboveMaxLimit()}), func(d *Decoder) { d.Range() }, fmt.Sprint("limit ", uint64(aboveMaxLimit()))},
+		"long number": {[]byte("\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02"), func(d *Decoder) { d.Uvarint() }, "overlong"},
+		"unknown op":  {[]byte{1, 9, 0}, func(d *Decoder) { d.Ops() }, "unknown operation 9"},
+		"large limit": {
+			AppendRange(nil, &RangeRequest{Limit: aboveMaxLimit()}), func(d *Decoder) { d.Range() },
+			fmt.Sprint("limit ", uint64(aboveMaxLimit())),
+		},
 		"unknown id":       {[]byte{3}, func(d *Decoder) { d.ID() }, "unknown request ID kind 3"},
 		"serial 0":         {AppendID(nil, ID{Session: SessionID{1}}), func(d *Decoder) { d.ID() }, "invalid request ID"},
 		"lowest above":     {AppendID(nil, ID{Session: SessionID{1}, Serial: 1, Lowest: 2}), func(d *Decoder) { d.ID() }, "invalid request ID"},

@@ -75,12 +75,15 @@ func TestTxn_Check(t *testing.T) {
 		"read and written": {Txn{Then: []Op{put("a", ""), {Kind: OpRange, Key: "a"}}}, ""},
 		"largest":          {Txn{Then: many(7)}, ""},
 
-		"too much":            {Txn{Then: many(8)}, "request too large: 838"},
-		"too much in total":   {Txn{Then: many(4), Else: many(4)}, "request too large: 838"},
-		"too much nested":     {Txn{Then: append(many(4), Op{Kind: OpTxn, Txn: &Txn{Else: many(4)}})}, "request too large: 838"},
-		"too much to compare": {Txn{If: slices.Repeat([]Cond{{Key: "a", Target: TargetValue, Value: strings.Repeat("v", MaxValue)}}, 6)}, "request too large: 943"},
-		"value to compare":    {Txn{If: []Cond{{Key: "a", Target: TargetValue, Value: strings.Repeat("v", MaxValue+1)}}}, "limit 1572864"},
-		"too many numbers":    {Txn{If: []Cond{{Key: "a", Numbers: make([]uint64, MaxTxn)}}}, "request too large: 838"},
+		"too much":          {Txn{Then: many(8)}, "request too large: 838"},
+		"too much in total": {Txn{Then: many(4), Else: many(4)}, "request too large: 838"},
+		"too much nested":   {Txn{Then: append(many(4), Op{Kind: OpTxn, Txn: &Txn{Else: many(4)}})}, "request too large: 838"},
+		"too much to compare": {
+			Txn{If: slices.Repeat([]Cond{{Key: "a", Target: TargetValue, Value: strings.Repeat("v", MaxValue)}}, 6)},
+			"request too large: 943",
+		},
+		"value to compare": {Txn{If: []Cond{{Key: "a", Target: TargetValue, Value: strings.Repeat("v", MaxValue+1)}}}, "limit 1572864"},
+		"too many numbers": {Txn{If: []Cond{{Key: "a", Numbers: make([]uint64, MaxTxn)}}}, "request too large: 838"},
 
 		"value":                    {Txn{Then: []Op{put("a", large+"v")}}, `value of key "a" is too large: 1572865 bytes`},
 		"no key":                   {Txn{Then: []Op{put("", "")}}, "key is empty"},

@@ -10,7 +10,8 @@ import (
 // degradedPrimaryMutants returns the mutants for replacing a primary that is alive but cannot serve.
 func degradedPrimaryMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("one failed reachability check is insufficient", "failover/facts.go", "if w.reachability.failures < protocol.UnreachableAfter {", "if w.reachability.failures < 1 {"),
+		mutant.One("one failed reachability check is insufficient", "failover/facts.go",
+			"if w.reachability.failures < protocol.UnreachableAfter {", "if w.reachability.failures < 1 {"),
 		mutant.One("another node must also fail to reach it", "failover/facts.go", " && slices.Contains(other.report.UnreachablePeers, w.name) {", " {"),
 		mutant.One("stale reports do not count", "failover/facts.go", "other.liveness().LastContact.After(since)", "true"),
 		mutant.One("an unresponsive node is down, not unreachable", "failover/facts.go", "case responded || ignoreFailure:", "case responded:"),
@@ -20,7 +21,8 @@ func degradedPrimaryMutants() []mutant.Mutant {
 		mutant.One("an unchecked standby does not count as reachable", "failover/facts.go", "return w.reachability.responded && ", "return "),
 		mutant.One("peers must reach the standby", "failover/facts.go", " && f.isMoreReachable(w)", ""),
 		mutant.One("an unreachable primary's reports do not count", "failover/facts.go", "return name == f.primary.name", "return false"),
-		mutant.One("unreachable: at most once per cooldown", "failover/facts.go", "&& !f.inDegradedCooldown() && f.isMoreReachable(w)", "&& f.isMoreReachable(w)"),
+		mutant.One("unreachable: at most once per cooldown", "failover/facts.go",
+			"&& !f.inDegradedCooldown() && f.isMoreReachable(w)", "&& f.isMoreReachable(w)"),
 		mutant.One("full: at most once per cooldown", "failover/facts.go", "(recovered && !f.inDegradedCooldown())", "recovered"),
 		mutant.One("a full primary that cannot start is replaced immediately", "failover/facts.go", "(takeoverTimedOut ||", "(takeoverTimedOut && false ||"),
 		mutant.One("two nodes may become reachable together", "failover/facts.go", "responded && recovered", "responded"),

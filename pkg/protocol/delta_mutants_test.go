@@ -30,7 +30,8 @@ func deltaCodecMutants() []mutant.Mutant {
 func batchMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a rejected command leaves no trace in a batch", "registry/registry.go", "!copied || !c.rejectsBeforeWriting()", "!copied"),
-		mutant.One("a rejection does not count as having copied", "registry/registry.go", "if rejections[i] == nil {", "if copied = true; rejections[i] == nil {"),
+		mutant.One("a rejection does not count as having copied", "registry/registry.go",
+			"if rejections[i] == nil {", "if copied = true; rejections[i] == nil {"),
 		mutant.One("a batch copies the history", "registry/registry.go", "slices.Clip(r.History)", "r.History"),
 	}
 }

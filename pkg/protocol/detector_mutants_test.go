@@ -11,11 +11,13 @@ import (
 func detectorMutants() []mutant.Mutant {
 	const monitor, detector = "failover/monitor.go", "failover/internal/detector/detector.go"
 	return []mutant.Mutant{
-		mutant.One("a pause does not count as time without heartbeats", detector, "maxTime(n.IdleSince, d.timersStart)", "maxTime(n.LastContact, d.timersStart)"),
+		mutant.One("a pause does not count as time without heartbeats", detector,
+			"maxTime(n.IdleSince, d.timersStart)", "maxTime(n.LastContact, d.timersStart)"),
 		mutant.One("a pause does not reset the expiry", detector, "d.timersStart = d.timersStart.Add(gap)", "d.timersStart = now"),
 		mutant.One("a pause is not a total loss of contact", detector, "maxTime(last, n.IdleSince)", "maxTime(last, n.LastContact)"),
 		mutant.One("a pause does not delay a failover", "failover/rules.go", ` && (f.failureCause() == "" || !f.m.detector.IsWarmedUp(f.now))`, ""),
-		mutant.One("a pause delays everything but a failover", "failover/rules.go", `f.failureCause() == "" || !f.m.detector.IsWarmedUp(f.now)`, "!f.m.detector.IsWarmedUp(f.now)"),
+		mutant.One("a pause delays everything but a failover", "failover/rules.go",
+			`f.failureCause() == "" || !f.m.detector.IsWarmedUp(f.now)`, "!f.m.detector.IsWarmedUp(f.now)"),
 		mutant.One("a failover waits after a total loss of contact", "failover/rules.go", " || !f.m.detector.IsWarmedUp(f.now)", ""),
 		mutant.One("probes in flight are resent after a pause", monitor, "m.detector.Resend(w.name, gap, now, w.sendRetry)", "_ = w"),
 		mutant.One("a resent probe gets only its remaining time", detector, "p.deadline.Add(pause),", "maxTime(p.deadline, now.Add(100*time.Millisecond)),"),

@@ -12,12 +12,14 @@ func latencyMutants() []mutant.Mutant {
 	const insync, peer = "replication/insync.go", "replication/peer.go"
 	return []mutant.Mutant{
 		mutant.One("only the timeout removes a slow standby", insync, "stalled >= p.limits.AckTimeout", "stalled >= p.limits.AckTimeout/2"),
-		mutant.One("a joining standby gets the full timeout", insync, "now.Sub(standby.enteredAt) >= p.limits.AckTimeout", "now.Sub(standby.enteredAt) >= p.limits.AckTimeout/2"),
+		mutant.One("a joining standby gets the full timeout", insync,
+			"now.Sub(standby.enteredAt) >= p.limits.AckTimeout", "now.Sub(standby.enteredAt) >= p.limits.AckTimeout/2"),
 		mutant.One("standby latency is compared with the primary's disk", peer, "standby > 2*local+threshold", "standby > threshold"),
 		mutant.One("rounds in flight are bounded", "replication/replica.go", "inFlight < l.MaxRounds", "true"),
 		mutant.One("reads share an overlapping round", "replication/primary.go", "!ok || now.Before(at)", "!ok || now.Before(at.Add(-time.Hour))"),
 		mutant.One("rounds do not overlap on a fast link", "replication/primary.go", "p.rounds.lastFastRoundAt = now", "_ = now"),
-		mutant.One("a later round does not restart the timeout", "replication/primary.go", "standby.conn != 0 && standby.pendingSince.IsZero() && ", "standby.conn != 0 && "),
+		mutant.One("a later round does not restart the timeout", "replication/primary.go",
+			"standby.conn != 0 && standby.pendingSince.IsZero() && ", "standby.conn != 0 && "),
 	}
 }
 

@@ -33,7 +33,8 @@ func levelWaitMutants() []mutant.Mutant {
 		mutant.One("a rebuilt cluster is not new", wait, " || l.rebuildEpoch != reg.RebuildEpoch", ""),
 		mutant.One("only a previously used level is restored immediately", wait, "min(next, m.UsedLevel())", "next"),
 		mutant.One("a rebuild rejects older nodes", "failover/internal/rebuild/rebuild.go", "used = max(used, n.Level)", "_ = n"),
-		mutant.One("an older node cannot join a rebuilt cluster", "failover/node.go", "FeatureLevel: m.UsedLevel(), Liveness", "FeatureLevel: m.reg.FeatureLevel, Liveness"),
+		mutant.One("an older node cannot join a rebuilt cluster", "failover/node.go",
+			"FeatureLevel: m.UsedLevel(), Liveness", "FeatureLevel: m.reg.FeatureLevel, Liveness"),
 		mutant.One("an older leader resets the delay", stored, "uint64(entry.Epoch) <= before", "uint64(entry.Epoch) <= before*0"),
 	}
 }

@@ -11,8 +11,10 @@ import (
 func pollingMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a node without heartbeats is polled", "failover/liveness.go", "\t\tw.probe(action.Probe, w.entry.Address)\n", ""),
-		mutant.One("a node with heartbeats is not polled", "failover/internal/detector/detector.go", "return maxTime(since.Add(", "return maxTime(since.Add(-time.Hour).Add("),
-		mutant.One("a dead node is polled less often", "failover/internal/detector/detector.go", "maxTime(n.polledAt, n.DeadAt).Add(deadPollInterval)", "maxTime(n.polledAt, n.DeadAt)"),
+		mutant.One("a node with heartbeats is not polled", "failover/internal/detector/detector.go",
+			"return maxTime(since.Add(", "return maxTime(since.Add(-time.Hour).Add("),
+		mutant.One("a dead node is polled less often", "failover/internal/detector/detector.go",
+			"maxTime(n.polledAt, n.DeadAt).Add(deadPollInterval)", "maxTime(n.polledAt, n.DeadAt)"),
 		mutant.One("peers are queried about the primary", "failover/liveness.go", "\t\tw.queryPeers()\n", ""),
 		mutant.One("a node gets time to learn the monitor's address", "failover/liveness.go", "Add(partitionTimeout)", "Add(0)"),
 		mutant.One("a probe response is not a heartbeat", "failover/node.go", "m.handleReport(report, false, now)", "m.handleReport(report, true, now)"),

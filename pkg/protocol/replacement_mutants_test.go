@@ -11,14 +11,18 @@ import (
 func replacementMutants() []mutant.Mutant {
 	const file = "failover/replacement.go"
 	return []mutant.Mutant{
-		mutant.One("an in-sync directory keeps its name", "failover/internal/admission/replacement.go", "s.checkNotInSync(); err != nil", "s.checkNotInSync(); false"),
-		mutant.One("an unresponsive node keeps its name until the delay", "failover/internal/admission/replacement.go", "now.Sub(s.directoryIdleSince()) >= s.ReplaceDelay", "true"),
+		mutant.One("an in-sync directory keeps its name", "failover/internal/admission/replacement.go",
+			"s.checkNotInSync(); err != nil", "s.checkNotInSync(); false"),
+		mutant.One("an unresponsive node keeps its name until the delay", "failover/internal/admission/replacement.go",
+			"now.Sub(s.directoryIdleSince()) >= s.ReplaceDelay", "true"),
 		mutant.One("only a dead node loses its name", "failover/internal/admission/replacement.go", "if s.isDead() && (", "if ("),
 		mutant.One("the same address alone is insufficient", "failover/internal/admission/replacement.go", "s.liveness.Exited && ", ""),
 		mutant.One("a closed connection alone is insufficient", "failover/internal/admission/replacement.go", " && report.Address == s.entry.Address", ""),
 		mutant.One("any report shows that a node has not exited", "failover/internal/detector/detector.go", "n.Exited = false", ""),
-		mutant.One("an unregistered restart counts as contact", "failover/internal/admission/replacement.go", "return maxTime(since, c.LastContact)", "return since"),
-		mutant.One("a delayed probe response admits no replacement", "failover/internal/admission/claim.go", "s.checkNameFree(pending.Report, now) != nil", "false"),
+		mutant.One("an unregistered restart counts as contact", "failover/internal/admission/replacement.go",
+			"return maxTime(since, c.LastContact)", "return since"),
+		mutant.One("a delayed probe response admits no replacement", "failover/internal/admission/claim.go",
+			"s.checkNameFree(pending.Report, now) != nil", "false"),
 		mutant.One("an admin request cannot displace a live node", file, "!w.isDead() || oldNodeRunning", "oldNodeRunning && false"),
 		mutant.One("an admin request cannot choose between replacements", file, "len(waiting) > 1", "false"),
 		mutant.One("a forced failover admits replacements only with confirmation", file, "if !stopped {", "if false {"),
@@ -28,7 +32,8 @@ func replacementMutants() []mutant.Mutant {
 		mutant.One("a replacement may have a longer journal", "failover/discard.go", "longer = append(longer, replacement.Report)", "_ = replacement"),
 		mutant.One("a clone needs an operator", "failover/internal/admission/claim.go", "if s.isKnownClone(report, now) {", "if false {"),
 		mutant.One("a node outside all in-sync sets moves unconfirmed", "failover/internal/admission/claim.go", " || s.canMoveUnconfirmed(now):", ":"),
-		mutant.One("an in-sync node does not move unconfirmed", "failover/internal/admission/claim.go", "s.isDead() && s.checkNotInSync() == nil && ", "s.isDead() && "),
+		mutant.One("an in-sync node does not move unconfirmed", "failover/internal/admission/claim.go",
+			"s.isDead() && s.checkNotInSync() == nil && ", "s.isDead() && "),
 		mutant.One("an unconfirmed move waits a minute", "failover/internal/admission/claim.go", " && now.Sub(s.liveness.IdleSince) >= s.ReplaceDelay", ""),
 	}
 }

@@ -68,7 +68,10 @@ func TestSettings_MatchDocumentedRanges(t *testing.T) {
 		"min-replicas":       {func(s *Settings, v int64) { s.MinReplicas = int(v) }, 1, 2, 1, "1 to replication-factor (2)", "1 to replication-factor (2)"},
 		"request-timeout":    {func(s *Settings, v int64) { s.RequestTimeout = Duration(v) }, 100 * ms, 300_000 * ms, ms, "100ms to 5m", "100ms to 5m"},
 		"replace-after":      {func(s *Settings, v int64) { s.ReplaceAfter = Duration(v) }, 1000 * ms, 365 * 24 * hour, ms, "at least 1s", "at most 8760h"},
-		"heartbeat-interval": {func(s *Settings, v int64) { s.HeartbeatInterval = Duration(v) }, 10 * ms, 150 * ms, ms, "at least 10ms", "must be at least twice"},
+		"heartbeat-interval": {
+			func(s *Settings, v int64) { s.HeartbeatInterval = Duration(v) }, 10 * ms, 150 * ms, ms, "at least 10ms",
+			"must be at least twice",
+		},
 		"heartbeat-expiry": {
 			func(s *Settings, v int64) { s.HeartbeatExpiry, s.ReplaceAfter = Duration(v), 0 }, 200 * ms, hour, ms,
 			"must be at least twice", "at most 1h",

@@ -55,7 +55,10 @@ type seenRecord struct {
 }
 
 func newChecker() checker {
-	return checker{byPosition: map[protocol.Position]seenRecord{}, starts: map[protocol.Epoch]protocol.ReplicaIncarnation{}, maxAckedByEpoch: map[protocol.Epoch]protocol.Position{}, clients: newClients(), requests: newRequestCheck()}
+	return checker{
+		byPosition: map[protocol.Position]seenRecord{}, starts: map[protocol.Epoch]protocol.ReplicaIncarnation{},
+		maxAckedByEpoch: map[protocol.Epoch]protocol.Position{}, clients: newClients(), requests: newRequestCheck(),
+	}
 }
 
 func (c *checker) fail(sim *simulation, format string, args ...any) {
@@ -70,7 +73,8 @@ func (c *checker) fail(sim *simulation, format string, args ...any) {
 func (c *checker) checkAppend(sim *simulation, p *process, e entry) {
 	k := seenRecord{e.id, p.dir.last()}
 	if existing, ok := c.byPosition[e.at]; ok && existing != k {
-		c.fail(sim, "%s appends record %d at %s after %s, but record %d was appended there after %s", p.n.name, e.id, e.at, k.before, existing.id, existing.before)
+		c.fail(sim, "%s appends record %d at %s after %s, but record %d was appended there after %s", p.n.name, e.id, e.at,
+			k.before, existing.id, existing.before)
 	}
 	c.byPosition[e.at] = k
 	if p.primary != nil && e.startedBy != p.self {
@@ -194,7 +198,8 @@ func (c *checker) checkInvariants(sim *simulation) {
 				c.fail(sim, "%s serves epoch %d before its start is committed: %s is", p.n.name, p.core.AcceptedEpoch(), at)
 			}
 		}
-		if maximalSet := p.core.Primary().MaximalSet(); maximalSet != nil && cfg.Primary == p.self && cfg.Epoch == p.core.AcceptedEpoch() && !sim.isRegistryStale() {
+		if maximalSet := p.core.Primary().MaximalSet(); maximalSet != nil && cfg.Primary == p.self &&
+			cfg.Epoch == p.core.AcceptedEpoch() && !sim.isRegistryStale() {
 			for _, u := range cfg.InSync {
 				if !slices.Contains(maximalSet, u) {
 					c.fail(sim, "maximal set of %s %v lacks %s of the in-sync set %v", p.n.name, maximalSet, u, cfg.InSync)

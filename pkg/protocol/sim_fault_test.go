@@ -29,7 +29,8 @@ func (s *simulation) drawFaults() faultMix {
 	}
 	for _, kind := range []func(*simulation){
 		(*simulation).crash, (*simulation).loseDisk, (*simulation).freeze, (*simulation).partitionLink, (*simulation).isolate,
-		(*simulation).breakStream, (*simulation).killMonitor, (*simulation).freezeMonitor, (*simulation).transferLeadership, (*simulation).runAdminCommand, (*simulation).powerLoss,
+		(*simulation).breakStream, (*simulation).killMonitor, (*simulation).freezeMonitor,
+		(*simulation).transferLeadership, (*simulation).runAdminCommand, (*simulation).powerLoss,
 		(*simulation).switchOver, (*simulation).failOver, (*simulation).pauseTemporarily, (*simulation).restartGracefully, (*simulation).removeNode,
 		(*simulation).cloneDirectory, (*simulation).moveNode, (*simulation).restoreBackup, (*simulation).stallMonitorDisks,
 	} {
@@ -436,7 +437,12 @@ type degradation struct {
 
 // drawDegradation returns a random degradation. Disks fill up for even seeds and fail for odd ones.
 func (s *simulation) drawDegradation(rng *rand.Rand) degradation {
-	return []degradation{{unreachable: true}, {full: s.seed%2 == 0, failed: s.seed%2 == 1}, {stalledSince: s.now}, {unreachable: true, dropsInbound: true}}[rng.IntN(4)]
+	return []degradation{
+		{unreachable: true},
+		{full: s.seed%2 == 0, failed: s.seed%2 == 1},
+		{stalledSince: s.now},
+		{unreachable: true, dropsInbound: true},
+	}[rng.IntN(4)]
 }
 
 // planDegradations degrades random nodes in one of three runs. It uses a separate RNG so as not to perturb a seed's
@@ -489,7 +495,8 @@ func (s *simulation) runReachabilityChecks() {
 // acceptsConnection reports whether n responds on a new connection from the given address.
 func (s *simulation) acceptsConnection(from string, n *node) bool {
 	p := n.process
-	return p != nil && !p.dead && !s.now.Before(p.frozenUntil) && !n.degradation.unreachable && !s.isPartitioned(from, n.address) && !s.isPartitioned(n.address, from)
+	return p != nil && !p.dead && !s.now.Before(p.frozenUntil) && !n.degradation.unreachable && !s.isPartitioned(from, n.address) &&
+		!s.isPartitioned(n.address, from)
 }
 
 // addDegradation adds the node's disk faults and its unreachable peers to r.

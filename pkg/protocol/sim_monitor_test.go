@@ -272,7 +272,8 @@ func (s *simulation) apply(c registry.Command) (protocol.MapConfig, bool) {
 	if cfg.Version == before.Version {
 		return cfg, true
 	}
-	s.tracef("registry v%d: epoch %d of %s, in sync %v, leaving %v, down %v, in maintenance %v, members %v", cfg.Version, cfg.Epoch, cfg.Primary, cfg.InSync, cfg.Leaving, cfg.Down, cfg.InMaintenance, cfg.Members)
+	s.tracef("registry v%d: epoch %d of %s, in sync %v, leaving %v, down %v, in maintenance %v, members %v", cfg.Version,
+		cfg.Epoch, cfg.Primary, cfg.InSync, cfg.Leaving, cfg.Down, cfg.InMaintenance, cfg.Members)
 	for _, n := range s.machines() {
 		s.send(s.monitor.name, n.address, func() {
 			if p := n.process; p != nil {
@@ -295,7 +296,10 @@ func (p *process) report() protocol.NodeReport {
 	r := protocol.NodeReport{
 		Cluster: p.dir.cluster, Name: p.n.name, UUID: p.self.UUID, Incarnation: p.self.Incarnation, Address: p.n.address,
 		Priority: protocol.DefaultPriority, State: p.core.State(), Stopping: p.stopping,
-		Maps:       []protocol.MapReport{{Epoch: p.core.AcceptedEpoch(), Version: p.core.MapConfig().Version, Position: p.core.Last(), Commit: p.core.Committed(), Serving: p.core.Serving(), Unverified: p.core.Unverified()}},
+		Maps: []protocol.MapReport{{
+			Epoch: p.core.AcceptedEpoch(), Version: p.core.MapConfig().Version, Position: p.core.Last(),
+			Commit: p.core.Committed(), Serving: p.core.Serving(), Unverified: p.core.Unverified(),
+		}},
 		KnownPeers: maps.Clone(p.knownPeers), Generation: p.dir.generation,
 
 		VIP:   p.sim.vips[p.n.name],

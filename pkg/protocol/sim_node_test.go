@@ -72,7 +72,10 @@ func (s *simulation) startProcess(n *node) {
 	n.dir.incarnations++
 	p := &process{
 		sim: s, n: n, dir: n.dir, peers: map[replication.ConnID]*stream{},
-		self: protocol.ReplicaIncarnation{UUID: n.dir.uuid, Incarnation: protocol.Incarnation{Count: n.dir.incarnations, Nonce: fmt.Sprintf("x%d", s.rng.Uint32())}},
+		self: protocol.ReplicaIncarnation{
+			UUID:        n.dir.uuid,
+			Incarnation: protocol.Incarnation{Count: n.dir.incarnations, Nonce: fmt.Sprintf("x%d", s.rng.Uint32())},
+		},
 	}
 	n.dir.durable = len(n.dir.records)
 	p.core = replication.New(simConfig(), 0, p.self, n.dir.persistentState())
@@ -460,7 +463,8 @@ func (p *process) handshake(s *stream, h replication.Hello, id replication.ConnI
 	if response.AddressToVerify != "" && h.VerifiedAddress == "" {
 		p.sim.send(p.n.address, response.AddressToVerify, func() {
 			h.VerifiedAddress = "nowhere"
-			if listener := p.sim.processAt(response.AddressToVerify); listener != nil && listener.self == (protocol.ReplicaIncarnation{UUID: h.UUID, Incarnation: h.Incarnation}) {
+			if listener := p.sim.processAt(response.AddressToVerify); listener != nil &&
+				listener.self == (protocol.ReplicaIncarnation{UUID: h.UUID, Incarnation: h.Incarnation}) {
 				h.VerifiedAddress = response.AddressToVerify
 			}
 			p.sim.send(response.AddressToVerify, p.n.address, func() { p.event(func() { p.handshake(s, h, id) }) })

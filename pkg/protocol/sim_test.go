@@ -78,7 +78,10 @@ func TestSimulation(t *testing.T) {
 		total.requests.dedupHits += sim.check.requests.dedupHits
 		total.clients.undecided += sim.check.clients.undecided
 	}
-	t.Logf("%d seeds, %d writes acknowledged, %d reads served, %d primary changes, %d of them switchovers, %d graceful stops, %d replacements, %d rebuilds, %d degraded failovers, %d restores, %d deduplicated requests, %d steps, %d history checks timed out", len(seeds), total.acks, total.reads, total.failovers, total.switchovers, total.gracefulStops, total.replacements, total.rebuilds, total.degradedFailovers, total.restores, total.requests.dedupHits, steps, total.clients.undecided)
+	t.Logf("%d seeds, %d writes acknowledged, %d reads served, %d primary changes, %d of them switchovers, "+
+		"%d graceful stops, %d replacements, %d rebuilds, %d degraded failovers, %d restores, %d deduplicated requests, %d steps, %d history checks timed out",
+		len(seeds), total.acks, total.reads, total.failovers, total.switchovers, total.gracefulStops, total.replacements,
+		total.rebuilds, total.degradedFailovers, total.restores, total.requests.dedupHits, steps, total.clients.undecided)
 	if len(seeds) >= minSeedsForCoverage {
 		require.Greater(t, total.acks, 20*len(seeds), "too little progress for a meaningful test")
 		require.Greater(t, total.reads, 20*len(seeds), "too little progress for a meaningful test")
@@ -585,7 +588,8 @@ func (s *simulation) runningProcess(u protocol.UUID) *process {
 // directory returns the directory of in-sync replica u at the address where it was added, or nil if it is lost.
 func (s *simulation) directory(u protocol.UUID) *directory {
 	for _, n := range s.machines() {
-		if n.dir != nil && n.dir.uuid == u && n.address == s.reg.Maps[0].Addresses[u] && (!n.dir.restored || hasPosition(n.dir, s.check.maxAcked, n.dir.durable)) {
+		if n.dir != nil && n.dir.uuid == u && n.address == s.reg.Maps[0].Addresses[u] &&
+			(!n.dir.restored || hasPosition(n.dir, s.check.maxAcked, n.dir.durable)) {
 			return n.dir
 		}
 	}

@@ -14,7 +14,10 @@ func TestPack_RoundTrips(t *testing.T) {
 	for _, e := range []kv.Entry{
 		{Key: "k", Mod: 7}, // a tombstone
 		{Key: "k", Value: "", Create: 2, Mod: 2, Version: 1},
-		{Key: strings.Repeat("\xff", kv.MaxKey), Value: strings.Repeat("v", kv.MaxValue), Create: 1, Mod: math.MaxUint64, Version: math.MaxUint64, Lease: kv.MaxLeaseID},
+		{
+			Key: strings.Repeat("\xff", kv.MaxKey), Value: strings.Repeat("v", kv.MaxValue), Create: 1,
+			Mod: math.MaxUint64, Version: math.MaxUint64, Lease: kv.MaxLeaseID,
+		},
 	} {
 		p := pack(&e)
 		require.Equal(t, e, p.unpack())

@@ -249,7 +249,10 @@ func (f *historyFixture) request() *kv.Txn {
 		if f.serial == 1 || f.IntN(60) == 0 {
 			f.startSeq, f.serial = f.m.position.Seq, 1
 		}
-		t.ID = kv.ID{Session: kv.SessionID{1, byte(f.startSeq >> 8), byte(f.startSeq)}, StartSeq: f.startSeq, Serial: f.serial, Lowest: f.serial - min(f.serial-1, uint64(f.IntN(40)))}
+		t.ID = kv.ID{
+			Session: kv.SessionID{1, byte(f.startSeq >> 8), byte(f.startSeq)}, StartSeq: f.startSeq, Serial: f.serial,
+			Lowest: f.serial - min(f.serial-1, uint64(f.IntN(40))),
+		}
 	}
 	return t
 }

@@ -116,7 +116,10 @@ func TestDecodeMap_RejectsCorruption(t *testing.T) {
 		"huge block":            {[][]byte{binary.AppendUvarint(nil, 1<<50)}, "invalid block size 1125899906842624"},
 		"profile":               {[][]byte{block(blockState, []byte{stateFormat, 1, 5, 9, 0, 0, 0, 0, 1, 0, 1, 0}, []byte("[]"))}, "invalid profile"},
 		"empty key":             {[][]byte{stateBlock, block(blockEntries, entry("", 1, 1))}, "key size 0"},
-		"key twice":             {[][]byte{stateBlock, block(blockEntries, entry("a", 1, 1)), block(blockEntries, entry("a", 1, 1))}, `key "a" comes after key "a"`},
+		"key twice": {
+			[][]byte{stateBlock, block(blockEntries, entry("a", 1, 1)), block(blockEntries, entry("a", 1, 1))},
+			`key "a" comes after key "a"`,
+		},
 		"key order":             {[][]byte{stateBlock, block(blockEntries, entry("b", 1, 1), entry("a", 1, 1))}, `key "a" comes after key "b"`},
 		"future revision":       {[][]byte{stateBlock, block(blockEntries, entry("a", 1, 10))}, `key "a" has invalid revisions 1 and 10 for a map at 9`},
 		"revision order":        {[][]byte{stateBlock, block(blockEntries, entry("a", 3, 2))}, `key "a" has invalid revisions 3 and 2`},
@@ -127,11 +130,17 @@ func TestDecodeMap_RejectsCorruption(t *testing.T) {
 		"response below lowest": {[][]byte{stateBlock, session(2, 6, 5)}, "response 5 of session 02"},
 		"response 0":            {[][]byte{stateBlock, session(2, 0, 0)}, "response 0 of session 02"},
 		"future response":       {[][]byte{stateBlock, block(blockKeys, keyRecord("a", 1, response(6, 0)))}, "cached response at seq 6"},
-		"unknown rejection":     {[][]byte{stateBlock, block(blockKeys, keyRecord("a", 1, response(1, rejection(len(rejections)))))}, "unknown rejection code 11"},
-		"id twice":              {[][]byte{stateBlock, block(blockKeys, keyRecord("a", 1, response(1, 0)), keyRecord("a", 1, response(2, 0)))}, "or duplicated"},
-		"seq order":             {[][]byte{stateBlock, block(blockKeys, keyRecord("a", 1, response(2, 0)), keyRecord("b", 1, response(2, 0)))}, "out of order"},
-		"time order":            {[][]byte{stateBlock, block(blockKeys, keyRecord("a", 2, response(1, 0)), keyRecord("b", 1, response(2, 0)))}, "out of order"},
-		"invalid key":           {[][]byte{stateBlock, block(blockKeys, keyRecord("\n", 1, response(1, 0)))}, "printable ASCII"},
+		"unknown rejection": {
+			[][]byte{stateBlock, block(blockKeys, keyRecord("a", 1, response(1, rejection(len(rejections)))))},
+			"unknown rejection code 11",
+		},
+		"id twice": {
+			[][]byte{stateBlock, block(blockKeys, keyRecord("a", 1, response(1, 0)), keyRecord("a", 1, response(2, 0)))},
+			"or duplicated",
+		},
+		"seq order":   {[][]byte{stateBlock, block(blockKeys, keyRecord("a", 1, response(2, 0)), keyRecord("b", 1, response(2, 0)))}, "out of order"},
+		"time order":  {[][]byte{stateBlock, block(blockKeys, keyRecord("a", 2, response(1, 0)), keyRecord("b", 1, response(2, 0)))}, "out of order"},
+		"invalid key": {[][]byte{stateBlock, block(blockKeys, keyRecord("\n", 1, response(1, 0)))}, "printable ASCII"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := DecodeMap(bytes.NewReader(bytes.Join(tc.text, nil)))

@@ -207,7 +207,10 @@ func (c *fakeCluster) counts() (applied, duplicates int) {
 // start returns the named node's handler and a function that stops it.
 func (c *fakeCluster) start(name string) (h http.Handler, stop func()) {
 	n := &fakeNode{c, name}
-	calls := rpc.NewServer(rpc.Services{Local: n, Any: n, CheckServing: func(ctx context.Context, _ protocol.MapID, _ bool) error { return n.CheckServing(ctx) }}, nil, zerolog.Nop())
+	calls := rpc.NewServer(rpc.Services{
+		Local: n, Any: n,
+		CheckServing: func(ctx context.Context, _ protocol.MapID, _ bool) error { return n.CheckServing(ctx) },
+	}, nil, zerolog.Nop())
 	mux := http.NewServeMux()
 	mux.Handle(rpc.Path, calls)
 	return mux, calls.Close

@@ -425,7 +425,12 @@ func TestUsers_SurviveReopen(t *testing.T) {
 	initial, err := d.Users()
 	require.NoError(t, err)
 	require.Empty(t, initial)
-	users := protocol.Users{Version: 3, List: []protocol.User{{Name: "ann", Permission: protocol.PermRead, Map: new(protocol.MapID(7)), Passwords: [][]byte{{1, 2}}}}}
+	users := protocol.Users{
+		Version: 3,
+		List: []protocol.User{{
+			Name: "ann", Permission: protocol.PermRead, Map: new(protocol.MapID(7)), Passwords: [][]byte{{1, 2}},
+		}},
+	}
 	require.NoError(t, d.SetUsers(users))
 	require.NoError(t, d.Close())
 	d = open(t, fs)

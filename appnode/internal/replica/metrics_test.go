@@ -75,10 +75,13 @@ func TestMetrics_CountRemovalsByReason(t *testing.T) {
 		reason string
 		count  float64
 	}{
-		"reason from the core":        {func(*protocol.ChangeInSync, *protocol.MapConfig) {}, "overdue", 1},
-		"reason from the standby":     {func(p *protocol.ChangeInSync, _ *protocol.MapConfig) { p.Reason = "its disk has failed" }, faultReasonLabel, 1},
-		"two at once":                 {func(_ *protocol.ChangeInSync, config *protocol.MapConfig) { config.InSync = config.InSync[:1] }, "overdue", 2},
-		"an addition":                 {func(_ *protocol.ChangeInSync, config *protocol.MapConfig) { config.InSync = append(before.InSync, "d") }, "overdue", 0},
+		"reason from the core":    {func(*protocol.ChangeInSync, *protocol.MapConfig) {}, "overdue", 1},
+		"reason from the standby": {func(p *protocol.ChangeInSync, _ *protocol.MapConfig) { p.Reason = "its disk has failed" }, faultReasonLabel, 1},
+		"two at once":             {func(_ *protocol.ChangeInSync, config *protocol.MapConfig) { config.InSync = config.InSync[:1] }, "overdue", 2},
+		"an addition": {
+			func(_ *protocol.ChangeInSync, config *protocol.MapConfig) { config.InSync = append(before.InSync, "d") },
+			"overdue", 0,
+		},
 		"proposed on another version": {func(p *protocol.ChangeInSync, _ *protocol.MapConfig) { p.Version = 6 }, "overdue", 0},
 		"unrelated later change":      {func(_ *protocol.ChangeInSync, config *protocol.MapConfig) { config.Version = 9 }, "overdue", 0},
 		"a promotion":                 {func(_ *protocol.ChangeInSync, config *protocol.MapConfig) { config.Epoch = 4 }, "overdue", 0},

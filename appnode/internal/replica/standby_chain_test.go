@@ -278,7 +278,10 @@ func TestChain_RelaysOnlyWithinEpoch(t *testing.T) {
 		epoch := epochName(1, a.incarnation())
 		require.NotEqual(t, problem.NotPrimary, request(chain[0], epoch, "1").Code, "only the connection is missing")
 		require.Equal(t, problem.NotPrimary, request(a, epoch, "1").Code, "the primary has no stream")
-		for _, other := range []string{epochName(2, a.incarnation()), epochName(1, chain[1].incarnation()), epochName(1, protocol.ReplicaIncarnation{UUID: a.dir.UUID()}), ""} {
+		for _, other := range []string{
+			epochName(2, a.incarnation()), epochName(1, chain[1].incarnation()),
+			epochName(1, protocol.ReplicaIncarnation{UUID: a.dir.UUID()}), "",
+		} {
 			require.Equal(t, problem.NotPrimary, request(chain[0], other, "1").Code, other)
 		}
 		for _, from := range []string{"", "-1", "x"} {

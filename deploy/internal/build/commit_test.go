@@ -19,7 +19,10 @@ func TestFindCommit_RequiresCommitOnlyInFullClone(t *testing.T) {
 	t.Setenv("GIT_CONFIG_GLOBAL", os.DevNull)
 	ctx, full, shallow := t.Context(), t.TempDir(), t.TempDir()
 	git := func(args ...string) string {
-		text, err := output(ctx, full, append([]string{"git", "-c", "user.name=test", "-c", "user.email=test@localhost", "-c", "maintenance.auto=false"}, args...)...)
+		text, err := output(ctx, full,
+			append([]string{
+				"git", "-c", "user.name=test", "-c", "user.email=test@localhost", "-c", "maintenance.auto=false",
+			}, args...)...)
 		require.NoError(t, err)
 		return text
 	}

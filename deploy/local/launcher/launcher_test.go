@@ -85,8 +85,13 @@ func TestRunCluster_PrintsBannerAndStops(t *testing.T) {
 	require.Eventually(t, func() bool { return strings.Contains(out.String(), " status ") }, 10*time.Second, 10*time.Millisecond)
 	text := out.String()
 	require.Regexp(t, `^watch the cluster in a browser: http://127\.0\.0\.1:\d+/\n`, text)
-	require.Regexp(t, `(?m)^NAME +ROLE +URL +PID +LOG\nm1 +monitor +http://127\.0\.0\.1:\d+ +\d+ +/.*/m1\.log\napp1 +node +http://127\.0\.0\.1:\d+ +\d+ +/.*/app1\.log\napp2 `, text)
-	require.Regexp(t, `app1 is the primary; in sync: app1, app2\n  try, from another terminal:\n    go run \./client --monitor 127\.0\.0\.1:\d+ -kill-primary `, text)
+	require.Regexp(t,
+		`(?m)^NAME +ROLE +URL +PID +LOG\nm1 +monitor +http://127\.0\.0\.1:\d+ +\d+ +/.*/m1\.log\n`+
+			`app1 +node +http://127\.0\.0\.1:\d+ +\d+ +/.*/app1\.log\napp2 `,
+		text)
+	require.Regexp(t,
+		`app1 is the primary; in sync: app1, app2\n  try, from another terminal:\n    go run \./client --monitor 127\.0\.0\.1:\d+ -kill-primary `,
+		text)
 	require.Regexp(t, `\n    export PATH=".+":"\$PATH" UNDERSTUDY_MONITOR=127\.0\.0\.1:\d+\n`, text)
 	dir := filepath.Dir(regexp.MustCompile(`/\S+/m1\.log`).FindString(text))
 	require.DirExists(t, dir)

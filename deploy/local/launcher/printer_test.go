@@ -89,7 +89,8 @@ func requireCommand(t *testing.T, opts cluster.Options, action []string) {
 	var out buffer
 	done := make(chan error, 1)
 	go func() { done <- runCluster(ctx, settings{}, opts, &out) }()
-	require.Eventually(t, func() bool { return strings.Contains(out.String(), " is the primary; in sync: app1, app2\n") }, 20*time.Second, 20*time.Millisecond, "%s", &out)
+	require.Eventually(t, func() bool { return strings.Contains(out.String(), " is the primary; in sync: app1, app2\n") },
+		20*time.Second, 20*time.Millisecond, "%s", &out)
 	monitor := regexp.MustCompile(`-monitor (\S+)`).FindStringSubmatch(out.String())[1]
 	output, err := exec.CommandContext(ctx, opts.Binaries.Client, append([]string{"-monitor", monitor}, action...)...).CombinedOutput()
 	require.NoError(t, err, "%s", output)
@@ -108,7 +109,9 @@ func TestPrinter_PrintsOnlyLeaderEvents(t *testing.T) {
 			p.monitorLine(monitor, []byte(`{"component":"registry","leads":`+isLeader+`,"message":"registry leadership changed"}`))
 		}
 		retry := func(monitor string) {
-			p.monitorLine(monitor, []byte(`{"time":"2026-01-02T03:04:05.678Z","component":"coordinator","subject":"`+monitor+`'s","retry":"1/3","detail":"why","message":"retrying"}`))
+			p.monitorLine(monitor,
+				[]byte(`{"time":"2026-01-02T03:04:05.678Z","component":"coordinator","subject":"`+monitor+
+					`'s","retry":"1/3","detail":"why","message":"retrying"}`))
 		}
 		retry("m1")
 		setLeader("m1", "true")
@@ -137,7 +140,8 @@ func TestPrinter_FormatsEvents(t *testing.T) {
 		"failover complete: b took over from a":             {`{"from":"a","to":"b","map":"default","serving_ms":82.6,"message":"failover complete"}`},
 		"map orders: failover complete: b took over from a": {`{"from":"a","to":"b","map":"orders","serving_ms":82.6,"message":"failover complete"}`},
 		"2 maps: failover complete: b took over from a": {
-			`{"from":"a","to":"b","map":"default","serving_ms":82.6,"message":"failover complete"}`, `{"from":"a","to":"b","map":"orders","serving_ms":20,"message":"failover complete"}`,
+			`{"from":"a","to":"b","map":"default","serving_ms":82.6,"message":"failover complete"}`,
+			`{"from":"a","to":"b","map":"orders","serving_ms":20,"message":"failover complete"}`,
 		},
 		"failover complete: a is the primary again": {`{"from":"a","to":"a","serving_ms":82.6,"message":"failover complete"}`},
 		"a: node is back (after 2s)":                {`{"subject":"a","detail":"after 2s","message":"node is back"}`},

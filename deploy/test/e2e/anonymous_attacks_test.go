@@ -35,7 +35,16 @@ func (s *anonymousScanner) workers() (all []attackWorker) {
 	for _, w := range []struct {
 		maxConcurrent int
 		do            func()
-	}{{4, s.anyRequest}, {4, s.unencrypted}, {4, s.garbageHandshake}, {4, s.forgedMember}, {4, s.largeBody}, {3000, s.slowBytes}, {3000, s.idle}, {1000, s.halfHandshake}} {
+	}{
+		{4, s.anyRequest},
+		{4, s.unencrypted},
+		{4, s.garbageHandshake},
+		{4, s.forgedMember},
+		{4, s.largeBody},
+		{3000, s.slowBytes},
+		{3000, s.idle},
+		{1000, s.halfHandshake},
+	} {
 		all = append(all, attackWorker{w.do, make(chan struct{}, w.maxConcurrent)})
 	}
 	return all

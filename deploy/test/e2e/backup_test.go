@@ -25,7 +25,8 @@ func TestBackupCLI_SavesAndRestores(t *testing.T) {
 	mustRun("put", "name", "former")
 	require.Contains(t, mustRun("backup", "restore", file, "--replace"), "its previous keys are in map default-old-1")
 	require.Equal(t, "saved\n", mustRun("get", "name"))
-	o := f.run("sh", "-c", `"$@" backup save - | "$@" backup restore - --from default-old-1 --map copy`, "sh", binaries.Client, "--timeout", "1m", "--monitor", f.MonitorURL()[len("http://"):])
+	o := f.run("sh", "-c", `"$@" backup save - | "$@" backup restore - --from default-old-1 --map copy`, "sh",
+		binaries.Client, "--timeout", "1m", "--monitor", f.MonitorURL()[len("http://"):])
 	require.Zero(t, o.code, o.stderr)
 	require.Equal(t, "former\n", mustRun("--map", "copy", "get", "name"))
 

@@ -96,7 +96,8 @@ func (b *browserTab) await(selector, text string) {
 	b.t.Helper()
 	for end := time.Now().Add(requestTimeout); !strings.Contains(b.text(selector), text); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			require.FailNow(b.t, "the page does not show "+text, "%s is: %s\nthe page:\n%s\nthe browser: %q", selector, b.text(selector), b.text("body"), b.consoleErrors())
+			require.FailNow(b.t, "the page does not show "+text, "%s is: %s\nthe page:\n%s\nthe browser: %q", selector,
+				b.text(selector), b.text("body"), b.consoleErrors())
 		}
 	}
 }

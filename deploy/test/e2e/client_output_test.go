@@ -32,10 +32,12 @@ func TestClientOutput_RoundTrips(t *testing.T) {
 		return name
 	}
 	keys := map[string]any{
-		kv.KeyText(strings.Repeat("\xff", kv.MaxKey)): map[string]string{"base64": base64.StdEncoding.EncodeToString([]byte(strings.Repeat("\xfe", kv.MaxValue)))},
-		kv.KeyText("base64:"):                         `{"base64":"/w=="}`,
-		" a=\n\"<\u2028":                              "\x00\x7f\r\n\\\ufffd😀",
-		"empty":                                       "",
+		kv.KeyText(strings.Repeat("\xff", kv.MaxKey)): map[string]string{
+			"base64": base64.StdEncoding.EncodeToString([]byte(strings.Repeat("\xfe", kv.MaxValue))),
+		},
+		kv.KeyText("base64:"): `{"base64":"/w=="}`,
+		" a=\n\"<\u2028":      "\x00\x7f\r\n\\\ufffd😀",
+		"empty":               "",
 	}
 	for i := range 3000 { // several pages
 		keys[fmt.Sprintf("jobs/%04d", i)] = "waiting"

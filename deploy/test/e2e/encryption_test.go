@@ -70,7 +70,9 @@ func TestCurl_VerifiesServerCertificates(t *testing.T) {
 			require.Equal(t, status, o.stdout, path)
 		}
 		for status, login := range logins {
-			o := f.run("curl", append(login, "--silent", "--show-error", "--cacert", ca, "--write-out", "%{http_code}", "--output", os.DevNull, https+"/v1/state")...)
+			o := f.run("curl",
+				append(login, "--silent", "--show-error", "--cacert", ca, "--write-out", "%{http_code}", "--output",
+					os.DevNull, https+"/v1/state")...)
 			require.Equal(t, strings.TrimSpace(status), o.stdout, o.stderr)
 		}
 		require.NotZero(t, f.run("curl", "--silent", https+"/livez").code, "without the certificate curl refuses the connection")

@@ -41,15 +41,22 @@ func (f *fixture) checkInvalidFiles(t *testing.T) {
 		code int
 		want string
 	}{
-		"a read-only key":    {"name=Eve\ngender=x\n", exitRejected, `key "gender" cannot be updated, so nothing was changed: every key can be updated except "address", "company", "email", "gender", "phone"; updatable initial keys: "about", "age", `},
-		"no equals sign":     {"name=Eve\n\nsurname\n", exitFailed, `line 3: "surname" has no "=": expected key=value (nothing was sent)`},
-		"an empty key":       {"name=Eve\n=x\n", exitFailed, "line 2: key is empty"},
-		"a key twice":        {"name=Eve\nid=2\nname=Mallory\n", exitFailed, `line 3: duplicate key "name", first set on line 1`},
-		"nothing":            {"", exitFailed, "the file has no key=value lines (nothing was sent)"},
-		"comments only":      {"# name=Eve\n\n", exitFailed, "the file has no key=value lines"},
-		"20 MiB":             {strings.Repeat("name=Eve\n", 20<<20/9), exitFailed, "the file is larger than 8 MiB: split it"},
-		"a key over 1,024":   {strings.Repeat("k", 1025) + "=x\n", exitFailed, "bytes, limit 1024"},
-		"a long value":       {"name=" + strings.Repeat("x", 3<<19+1) + "\n", exitFailed, `line 1: the value of "name" is 1572865 bytes: the limit is 1572864 (1.5 MiB)`},
+		"a read-only key": {
+			"name=Eve\ngender=x\n", exitRejected,
+			`key "gender" cannot be updated, so nothing was changed: ` +
+				`every key can be updated except "address", "company", "email", "gender", "phone"; updatable initial keys: "about", "age", `,
+		},
+		"no equals sign":   {"name=Eve\n\nsurname\n", exitFailed, `line 3: "surname" has no "=": expected key=value (nothing was sent)`},
+		"an empty key":     {"name=Eve\n=x\n", exitFailed, "line 2: key is empty"},
+		"a key twice":      {"name=Eve\nid=2\nname=Mallory\n", exitFailed, `line 3: duplicate key "name", first set on line 1`},
+		"nothing":          {"", exitFailed, "the file has no key=value lines (nothing was sent)"},
+		"comments only":    {"# name=Eve\n\n", exitFailed, "the file has no key=value lines"},
+		"20 MiB":           {strings.Repeat("name=Eve\n", 20<<20/9), exitFailed, "the file is larger than 8 MiB: split it"},
+		"a key over 1,024": {strings.Repeat("k", 1025) + "=x\n", exitFailed, "bytes, limit 1024"},
+		"a long value": {
+			"name=" + strings.Repeat("x", 3<<19+1) + "\n", exitFailed,
+			`line 1: the value of "name" is 1572865 bytes: the limit is 1572864 (1.5 MiB)`,
+		},
 		"an indented key":    {" name=Eve\n", exitFailed, "has leading or trailing whitespace"},
 		"no UTF-8":           {"name=Eve\nid=\xff\n", exitFailed, "line 2: invalid UTF-8"},
 		"over 8 MiB as JSON": {strings.Repeat("#", 10) + "\n" + largeLines("name", 9), exitFailed, "split it"},
@@ -93,7 +100,8 @@ func (f *fixture) checkInvalidCommandLines(t *testing.T) {
 	requireRejected(t, f.client("get", "nothing"), exitFailed, `key "nothing" not found`)
 	requireRejected(t, f.client("delete", "gender"), exitRejected, `key "gender" cannot be updated`)
 	requireRejected(t, f.client("node", "kill", "app9"), exitFailed, `node "app9" not found`)
-	requireRejected(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"), exitUnavailable, "nothing listens at 127.0.0.1:1")
+	requireRejected(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"),
+		exitUnavailable, "nothing listens at 127.0.0.1:1")
 	requireRejected(t, f.run(binaries.Client, "--monitor", "nowhere", "status"), exitUsage, `"nowhere" is not of the form host:port`)
 	requireRejected(t, f.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag --retrys: did you mean --retries?")
 	requireRejected(t, f.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "node name is required, for example --name app1")

@@ -124,7 +124,9 @@ func TestLockCommand_StopsBeforeNextHolderStarts(t *testing.T) {
 // An etcd client waits in the same lock queue. The test avoids SIGHUP, which all processes ignore under nohup.
 func TestLockCommand_ForwardsSignalsAndExitCode(t *testing.T) {
 	f := startCluster(t, withFlags(nil, []string{"-fsync", "none"})) // a release times out after 2 s
-	holder := f.command(nil, `trap 'echo usr1' USR1; trap 'exit 9' TERM; sleep 100 & echo $UNDERSTUDY_LOCK_KEY running; until wait; do :; done`, "lock", "job", "--ttl", "1m").await("running")
+	holder := f.command(nil,
+		`trap 'echo usr1' USR1; trap 'exit 9' TERM; sleep 100 & echo $UNDERSTUDY_LOCK_KEY running; until wait; do :; done`,
+		"lock", "job", "--ttl", "1m").await("running")
 	require.Equal(t, 4, f.command(nil, "true", "lock", "job", "--wait", "0").wait())
 	waiter := f.command(nil, "true", "lock", "job").await("waiting")
 	require.NoError(t, waiter.Process.Signal(syscall.SIGUSR1))

@@ -54,7 +54,10 @@ func (f *fixture) startWritersVia(urls []string, prefix string, writers int) *mu
 	ctx, cancel := context.WithCancel(f.t.Context())
 	l := &multiLoad{fixture: f, cancel: cancel}
 	for i, url := range urls {
-		lg := ledger.New(ledger.Options{Target: url, Writers: writers, Prefix: prefix + string(rune('a'+i)) + "/", Interval: 5 * time.Millisecond, Padding: 50, Dial: f.Dial})
+		lg := ledger.New(ledger.Options{
+			Target: url, Writers: writers, Prefix: prefix + string(rune('a'+i)) + "/", Interval: 5 * time.Millisecond,
+			Padding: 50, Dial: f.Dial,
+		})
 		l.ledgers = append(l.ledgers, lg)
 		l.wg.Go(func() { lg.Run(ctx) })
 	}

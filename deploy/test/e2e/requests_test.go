@@ -176,7 +176,10 @@ func TestClient_WorksAfterRegistryRebuild(t *testing.T) {
 	f.wipe("m1")
 	f.start("m1")
 	f.await("the monitor knows the nodes", func() bool { return strings.Contains(f.client("status").stdout, "understudy cluster recover") })
-	c, err := understudy.Open(understudy.Options{Monitors: []string{strings.TrimPrefix(f.MonitorURL(), "http://")}, RequestTimeout: time.Second, SecretFile: f.SecretFile()})
+	c, err := understudy.Open(understudy.Options{
+		Monitors: []string{strings.TrimPrefix(f.MonitorURL(), "http://")}, RequestTimeout: time.Second,
+		SecretFile: f.SecretFile(),
+	})
 	require.NoError(t, err)
 	defer c.Close()
 	_, err = c.Put(t.Context(), "early", []byte("x"))

@@ -57,7 +57,8 @@ func TestHAProxy_FailoverFailsNoRequest(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "ca.pem"), []byte(ca.stdout), 0o600))
 	site := filepath.Join(dir, "site.pem")
 	newIssuer(t, filepath.Join(dir, "site-ca.pem")).issue(t, 1, site, site+".key") // where HAProxy expects the key
-	text := strings.NewReplacer("default_backend understudy", "default_backend understudy\n    stats uri /haproxy", "bind :443", "bind "+address, "/etc/haproxy/", dir+"/",
+	text := strings.NewReplacer("default_backend understudy", "default_backend understudy\n    stats uri /haproxy",
+		"bind :443", "bind "+address, "/etc/haproxy/", dir+"/",
 		"10.0.0.1:8080", strings.TrimPrefix(f.URL("app1"), "http://"), "10.0.0.2:8080", strings.TrimPrefix(f.URL("app2"), "http://")).Replace(config[1])
 	start(t, exec.CommandContext(t.Context(), "haproxy", "-db", "-f", f.tempFile("haproxy.cfg", text)), (*exec.Cmd).Start)
 
@@ -136,7 +137,10 @@ func TestPrometheus_ScrapesAndEvaluatesRules(t *testing.T) {
 	text = regexp.MustCompile(`(?m)^  - job_name: .*\n`).ReplaceAllString(text, "${0}"+strings.ReplaceAll(lines, "$", "$$"))
 	config := filepath.Join(dir, "prometheus.yml")
 	require.NoError(t, os.WriteFile(config, []byte(text), 0o600))
-	start(t, exec.CommandContext(t.Context(), "prometheus", "--config.file="+config, "--storage.tsdb.path="+dir+"/data", "--web.listen-address="+address), (*exec.Cmd).Start)
+	start(t,
+		exec.CommandContext(t.Context(), "prometheus", "--config.file="+config, "--storage.tsdb.path="+dir+"/data",
+			"--web.listen-address="+address),
+		(*exec.Cmd).Start)
 
 	healthy := func(api, job string, minCount int) bool {
 		text := fetch(t, "http://"+address+"/api/v1/"+api)

@@ -116,7 +116,8 @@ func (l *lan) awaitStatus(text string) {
 
 func (l *lan) statusContains(text string) bool {
 	status, _ := l.Status(l.t.Context()) // checked first, as it is cheaper than the CLI
-	return strings.Contains(status.VIPHolders()+strings.Join(diagnose.Check(status, time.Now()).Problems(), "\n"), text) && strings.Contains(l.client("status", "-o", "table").stdout, text)
+	return strings.Contains(status.VIPHolders()+strings.Join(diagnose.Check(status, time.Now()).Problems(), "\n"), text) &&
+		strings.Contains(l.client("status", "-o", "table").stdout, text)
 }
 
 // write sends one write to the VIP, without retries.

@@ -54,7 +54,8 @@ type example func(*testing.T, *fixture) (after func(*testing.T))
 func TestExamples_SurviveFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)
-	bin, err := build.Programs(t.Context(), "./monitor", "./appnode", "./pkg/understudy/examples/shop", "./pkg/understudy/examples/queue", "./pkg/understudy/examples/leader")
+	bin, err := build.Programs(t.Context(), "./monitor", "./appnode", "./pkg/understudy/examples/shop",
+		"./pkg/understudy/examples/queue", "./pkg/understudy/examples/leader")
 	require.NoError(t, err)
 	c, err := cluster.Start(t.Context(), cluster.Options{Binaries: cluster.BinariesIn(bin), Nodes: 2, Monitors: 1, Dir: t.TempDir()})
 	require.NoError(t, err)

@@ -97,7 +97,9 @@ func TestReadiness_ReportsRejectionReason(t *testing.T) {
 		time.Sleep(time.Second)
 		resp := ready()
 		require.Equal(t, http.StatusServiceUnavailable, resp.status)
-		require.Contains(t, string(resp.body), "the monitors reject this node: the data directory of "+spare+" was removed from the cluster: start it with an empty one to have it join again")
+		require.Contains(t, string(resp.body),
+			"the monitors reject this node: the data directory of "+spare+
+				" was removed from the cluster: start it with an empty one to have it join again")
 	})
 }
 

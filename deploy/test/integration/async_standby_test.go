@@ -152,7 +152,8 @@ func TestAsyncStandby_ReportsLag(t *testing.T) {
 		require.InDelta(t, 40_000, m.ReplicaLagMS, 300)
 		require.InEpsilon(t, 400_000, m.LagBytes, 0.05)
 		require.Contains(t, c.problems(), "the asynchronous standby far is behind in map default: "+m.LagText())
-		require.Regexp(t, `understudy_replication_lag_seconds\{map="default",node="far"\} (39|40)`, string(c.http.send(http.MethodGet, monitorAddress+"/metrics", "").body))
+		require.Regexp(t, `understudy_replication_lag_seconds\{map="default",node="far"\} (39|40)`,
+			string(c.http.send(http.MethodGet, monitorAddress+"/metrics", "").body))
 		c.reconnect(asyncName)
 		c.waitAsyncCaughtUp(asyncName)
 		m = c.nodeStatus(asyncName).Maps[0]

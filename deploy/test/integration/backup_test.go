@@ -179,7 +179,10 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 		for name, keys := range want {
 			bc.requireState(name, keys)
 		}
-		lib, err := understudy.Open(understudy.Options{Monitors: []string{monitorAddress}, Dial: c.net.Host("ann").Dial, User: "ann", Password: ann.password, CAFile: c.caFile()})
+		lib, err := understudy.Open(understudy.Options{
+			Monitors: []string{monitorAddress}, Dial: c.net.Host("ann").Dial, User: "ann", Password: ann.password,
+			CAFile: c.caFile(),
+		})
 		require.NoError(t, err)
 		defer lib.Close()
 		orders, err := lib.Map(t.Context(), "orders")

@@ -52,7 +52,9 @@ var environmentFaults = []environmentFault{
 func (c *chaos) injectEnvironmentFault() {
 	candidates := environmentFaults
 	if selected := os.Getenv(faultsVariable); selected != "" {
-		candidates = slices.DeleteFunc(slices.Clone(environmentFaults), func(f environmentFault) bool { return !slices.Contains(strings.Split(selected, ","), f.name) })
+		candidates = slices.DeleteFunc(slices.Clone(environmentFaults), func(f environmentFault) bool {
+			return !slices.Contains(strings.Split(selected, ","), f.name)
+		})
 	}
 	candidates[c.rng.IntN(len(candidates))].inject(c)
 }
@@ -223,7 +225,10 @@ func (c *chaos) corruptStopped() {
 }
 
 // diskOperations lists the node disk operations that failOnce can fail.
-var diskOperations = []string{"datadir", "journal sync", "journal segment write", "journal prepare", "journal trim", "journal snapshot", "journal install", "journal open", "disk probe"}
+var diskOperations = []string{
+	"datadir", "journal sync", "journal segment write", "journal prepare", "journal trim", "journal snapshot",
+	"journal install", "journal open", "disk probe",
+}
 
 // failOnce makes one disk operation fail on the victim, during or soon after its next start. The fault is canceled if
 // the victim becomes the only replica.

@@ -55,7 +55,8 @@ type grayChaos struct {
 type impairment func(injector *grayChaos, nodes []string, duration time.Duration) (severe bool)
 
 var impairments = []impairment{
-	(*grayChaos).blockNewConnections, (*grayChaos).fillDisk, (*grayChaos).slowDisk, (*grayChaos).dropConnectionState, (*grayChaos).loseLargePackets, (*grayChaos).deleteDirectory,
+	(*grayChaos).blockNewConnections, (*grayChaos).fillDisk, (*grayChaos).slowDisk, (*grayChaos).dropConnectionState,
+	(*grayChaos).loseLargePackets, (*grayChaos).deleteDirectory,
 	(*grayChaos).blockPort, (*grayChaos).hangMonitorDisk, (*grayChaos).failMonitorDisk, (*grayChaos).dropCarrier,
 	(*grayChaos).stallMonitors,
 }

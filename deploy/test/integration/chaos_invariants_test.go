@@ -183,8 +183,10 @@ func (c *chaos) statusMismatch(leaderStatus wire.Cluster) string {
 	want := leaderStatus.Maps[0]
 	for _, name := range c.monitorNames() {
 		status := c.http.clusterAt(monitorAt(name))
-		if status.Leader != leaderStatus.Leader || status.Cluster != leaderStatus.Cluster || !reflect.DeepEqual(status.Settings, leaderStatus.Settings) || !reflect.DeepEqual(status.Maps, leaderStatus.Maps) {
-			return fmt.Sprintf("%s reports %+v with leader %s, but the leader reports %+v with leader %s", name, status.Maps, status.Leader, leaderStatus.Maps, leaderStatus.Leader)
+		if status.Leader != leaderStatus.Leader || status.Cluster != leaderStatus.Cluster ||
+			!reflect.DeepEqual(status.Settings, leaderStatus.Settings) || !reflect.DeepEqual(status.Maps, leaderStatus.Maps) {
+			return fmt.Sprintf("%s reports %+v with leader %s, but the leader reports %+v with leader %s", name,
+				status.Maps, status.Leader, leaderStatus.Maps, leaderStatus.Leader)
 		}
 	}
 	for _, name := range c.nodeNames() {

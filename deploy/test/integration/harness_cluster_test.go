@@ -108,7 +108,8 @@ func threeNodes() clusterOptions { return clusterOptions{nodes: 3} }
 func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 	c := &cluster{
 		t: t, seed: 1, dir: dir, secret: secure.GenerateSecret(), opts: o, logs: &logBuffer{},
-		nodes: map[string]*node{}, extraNodes: map[string]*extraNode{}, ledger: newLedger(t), monitors: map[string]*process{}, loadTarget: monitorAddress, loadInterval: 10 * time.Millisecond,
+		nodes: map[string]*node{}, extraNodes: map[string]*extraNode{}, ledger: newLedger(t),
+		monitors: map[string]*process{}, loadTarget: monitorAddress, loadInterval: 10 * time.Millisecond,
 	}
 	c.net = newNetwork(t, c.seed)
 	c.logDisks = map[string]*logDisk{}

@@ -203,7 +203,9 @@ var clusterSpecificFields = regexp.MustCompile(`"(cluster_id|member_id|raft_term
 
 func (s *script) send(method, path, body string, header ...string) {
 	resp := s.http.send(method, s.address+path, body, header...)
-	s.record(fmt.Sprint(method, " ", path, ": ", resp.status, " ", resp.header.Get("ETag"), " ", clusterSpecificFields.ReplaceAllString(string(resp.body), "")), resp.err)
+	s.record(fmt.Sprint(method, " ", path, ": ", resp.status, " ", resp.header.Get("ETag"), " ",
+		clusterSpecificFields.ReplaceAllString(string(resp.body), "")),
+		resp.err)
 }
 
 func (s *script) overHTTP() {

@@ -32,7 +32,8 @@ func (c *cluster) checkMonotonicEpochs() (end func() int) {
 				if hb.UUID == last.UUID {
 					previous, now := last.Maps[0], hb.Maps[0]
 					if now.Epoch < previous.Epoch || (hb.Incarnation == last.Incarnation && now.Version < previous.Version) {
-						c.t.Errorf("%s regressed from epoch %d, version %d to epoch %d, version %d", name, previous.Epoch, previous.Version, now.Epoch, now.Version)
+						c.t.Errorf("%s regressed from epoch %d, version %d to epoch %d, version %d", name, previous.Epoch,
+							previous.Version, now.Epoch, now.Version)
 						return
 					}
 				}

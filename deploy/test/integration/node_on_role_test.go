@@ -160,7 +160,9 @@ func TestOnRole_RetriesFailedAndHungCommands(t *testing.T) {
 		}
 		require.Equal(t, []float64{1, 2, 4, 8, 16, 30}, pauses)
 		hung := hanging.records()[0]
-		require.Equal(t, []time.Duration{10 * time.Second, 12 * time.Second}, []time.Duration{hung.terminatedAt.Sub(hung.startedAt), hung.exitedAt.Sub(hung.startedAt)})
+		require.Equal(t, []time.Duration{10 * time.Second, 12 * time.Second}, []time.Duration{
+			hung.terminatedAt.Sub(hung.startedAt), hung.exitedAt.Sub(hung.startedAt),
+		})
 		require.Equal(t, "primary primary primary primary", hanging.roles())
 		require.False(t, hanging.hasOverlap())
 	})

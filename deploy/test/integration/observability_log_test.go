@@ -134,7 +134,8 @@ func TestLog_SummarizesFailoverInOneLine(t *testing.T) {
 		lines := logs.matching(regexp.MustCompile("failover complete"))
 		require.Len(c.t, lines, 1)
 		require.Regexp(c.t, fmt.Sprintf(`INF failover complete summary="%[2]s took over from %[1]s in %[3]d ms \(primary-down.*\): began at [\d:.]+Z, `+
-			`suspected after \d+ ms, declared failed after \d+ ms, %[2]s promoted after \d+ ms, serving after %[3]d ms" .* duration_ms=%[3]d `, primary, standby, elapsed), lines[0])
+			`suspected after \d+ ms, declared failed after \d+ ms, %[2]s promoted after \d+ ms, serving after %[3]d ms" .* duration_ms=%[3]d `, primary,
+			standby, elapsed), lines[0])
 		require.Equal(c.t, 1, logs.count("WRN primary down, failing over"))
 
 		c.crash(standby)

@@ -23,6 +23,7 @@ import (
 
 var updateReference = flag.Bool("update", false, "rewrite docs/reference/metrics.md and the tables in docs/http-api.md")
 
+//nolint:lll // Markdown paragraphs are not wrapped.
 const metricsIntroduction = `# Metrics reference
 
 <!-- Generated from the daemons' metrics by: go test ./deploy/test/integration -run Reference -update -->

@@ -33,7 +33,8 @@ func TestWebUI_ShowsNewPrimaryImmediately(t *testing.T) {
 		primary, standby := c.roles()
 		start := time.Now()
 		c.crash(primary)
-		require.Regexp(t, `(?s)event: primary\n.*"name":"`+primary+`".*"name":"`+standby+`"`, string(c.stream(monitorAddress+wire.PathEvents, 280*time.Millisecond)))
+		require.Regexp(t, `(?s)event: primary\n.*"name":"`+primary+`".*"name":"`+standby+`"`,
+			string(c.stream(monitorAddress+wire.PathEvents, 280*time.Millisecond)))
 		v, ok := c.http.webUIStatus(monitorAddress)
 		require.True(t, ok)
 		require.Equal(t, standby, v.Maps[0].Primary)
@@ -88,7 +89,10 @@ func withoutVolatileFields(c wire.Cluster) wire.Cluster {
 		c.Maps[i].Size, c.Maps[i].Failover.Candidate = wire.MapSize{}, "" // depends on the journal positions
 	}
 	for i, n := range c.Nodes {
-		c.Nodes[i] = wire.NodeStatus{Name: n.Name, State: n.State, Maintenance: n.Maintenance, Removed: n.Removed, Disk: protocol.Disk{Full: n.Disk.Full}, PeerStatus: n.PeerStatus, UnreachableReason: n.UnreachableReason}
+		c.Nodes[i] = wire.NodeStatus{
+			Name: n.Name, State: n.State, Maintenance: n.Maintenance, Removed: n.Removed,
+			Disk: protocol.Disk{Full: n.Disk.Full}, PeerStatus: n.PeerStatus, UnreachableReason: n.UnreachableReason,
+		}
 	}
 	for i := range c.Rejected {
 		c.Rejected[i].AgeMS = 0
@@ -137,7 +141,13 @@ func needsOperator(c wire.Cluster) bool {
 	if slices.ContainsFunc(c.Monitors, func(m wire.MonitorStatus) bool { return m.StalledMS > 0 || m.DiskFault != "" }) {
 		return true
 	}
-	return c.Settings.ReplicationFactor == 1 || diagnose.Check(c, time.Now()).Has(diagnose.FailoverPaused, diagnose.MonitorListMismatch, diagnose.DiskSlow, diagnose.ClockSkew) || len(c.Rejected) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeStatus) bool { return n.Disk.Full || n.UnreachableReason != "" || isLagging(n) })
+	return c.Settings.ReplicationFactor == 1 ||
+		diagnose.Check(c, time.Now()).Has(diagnose.FailoverPaused, diagnose.MonitorListMismatch, diagnose.DiskSlow,
+			diagnose.ClockSkew) ||
+		len(c.Rejected) > 0 ||
+		slices.ContainsFunc(c.Nodes, func(n wire.NodeStatus) bool {
+			return n.Disk.Full || n.UnreachableReason != "" || isLagging(n)
+		})
 }
 
 // isLagging reports whether n is an asynchronous standby whose lag the web UI reports as a problem.

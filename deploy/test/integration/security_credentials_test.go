@@ -97,7 +97,10 @@ func TestLibrary_WatchFailsAfterRevocation(t *testing.T) {
 				c.admin(http.MethodPost, path+wire.PathPassword, "")
 				c.admin(http.MethodDelete, path+wire.PathPassword, "")
 			}, []problem.Code{problem.Unauthenticated}},
-			"moved": {func(string) { c.addUser(wire.UserRequest{Name: "moved", Permission: protocol.PermRead, Map: "other"}) }, []problem.Code{problem.Forbidden}},
+			"moved": {
+				func(string) { c.addUser(wire.UserRequest{Name: "moved", Permission: protocol.PermRead, Map: "other"}) },
+				[]problem.Code{problem.Forbidden},
+			},
 		} {
 			password := c.addUser(wire.UserRequest{Name: user, Permission: protocol.PermRead, Map: "orders"}).password
 			lib, err := understudy.Open(understudy.Options{

@@ -92,7 +92,8 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 			require.Equal(t, problem.Unauthenticated, ann.send("GET", addr+"/v1/maps/orders/kv/name", "").code())
 			require.Equal(t, problem.Unauthenticated, login{ann.client, "bob", ann.password}.request("GET", addr+"/v1/state", "").code())
 		}
-		require.Regexp(t, `^\[\{"map":\d+,"name":"orders",[^{]*\{[^{]*\{[^{]*\}\}\]\s*$`, string(ann.request("GET", follower+wire.PathMaps, "").body), "one map is shown")
+		require.Regexp(t, `^\[\{"map":\d+,"name":"orders",[^{]*\{[^{]*\{[^{]*\}\}\]\s*$`,
+			string(ann.request("GET", follower+wire.PathMaps, "").body), "one map is shown")
 		require.Empty(t, adminUser.request("POST", follower+"/v1/switchover", `{"map":"orders"}`).code())
 		require.Contains(t, fmt.Sprint(c.history()), ", by boss")
 

@@ -109,7 +109,8 @@ func (v vipCluster) client(addr string) *client {
 func (v vipCluster) dial(addr string) secure.Dial {
 	dial := secure.Dial(func(ctx context.Context, _, _ string) (net.Conn, error) { return v.lan.dial(ctx, addr) })
 	if file := v.encryption(clientHost).SecretFile; file != "" {
-		n, _, err := daemon.Encryption{SecretFile: file}.Open(daemon.Network{Dial: dial}, access.Peer{Role: access.RoleClient, Name: "root"}, nil, v.logs.logger())
+		n, _, err := daemon.Encryption{SecretFile: file}.Open(daemon.Network{Dial: dial},
+			access.Peer{Role: access.RoleClient, Name: "root"}, nil, v.logs.logger())
 		require.NoError(v.t, err)
 		dial = n.DialNew
 	}
@@ -211,7 +212,8 @@ func TestVIP_MoveDrainsConnections(t *testing.T) {
 			time.AfterFunc(wait, func() { _ = rest.Close() })
 			var slow sync.WaitGroup
 			slow.Go(func() {
-				req, _ := http.NewRequestWithContext(t.Context(), http.MethodPut, "http://"+vipAddress+"/v1/kv/slow", io.MultiReader(strings.NewReader("v"), body))
+				req, _ := http.NewRequestWithContext(t.Context(), http.MethodPut, "http://"+vipAddress+"/v1/kv/slow",
+					io.MultiReader(strings.NewReader("v"), body))
 				res, err := c.http.Do(req)
 				if (err == nil && res.StatusCode == http.StatusNoContent && res.Body.Close() == nil) != wantComplete {
 					v.addViolation("request lasting %s: %v", wait, err)
@@ -325,7 +327,8 @@ func TestVIP_DetectsAddressConflict(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		v := addVIP(c, &lan{conflict: true})
 		c.eventually("both nodes report the conflict", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 2 })
-		require.Contains(t, c.findings(diagnose.VIPUnusable).Problems()[0], "app1 cannot use the virtual IP 10.0.0.100: address is in use by a machine outside this cluster (MAC address 02:00:00:00:00:09)")
+		require.Contains(t, c.findings(diagnose.VIPUnusable).Problems()[0],
+			"app1 cannot use the virtual IP 10.0.0.100: address is in use by a machine outside this cluster (MAC address 02:00:00:00:00:09)")
 		require.Empty(t, v.lan.holders())
 		c.mustPut("k", "v")
 		v.lan.withLock(func() { v.lan.conflict = false })

@@ -82,7 +82,8 @@ func TestSettings_PatchAndValidate(t *testing.T) {
 	f := newFixture(t)
 	require.True(t, mustDo[protocol.Settings](f, "PATCH", "/v1/config", `{"paused":true}`).Paused)
 	require.True(t, f.reg.Settings.Paused)
-	require.Equal(t, "replication-factor is 5, but the node count is 3: start more nodes", mustDo[wire.ConfigResponse](f, "PATCH", "/v1/config", `{"want_copies":5}`).Warning)
+	require.Equal(t, "replication-factor is 5, but the node count is 3: start more nodes",
+		mustDo[wire.ConfigResponse](f, "PATCH", "/v1/config", `{"want_copies":5}`).Warning)
 	// The error identifies the invalid setting.
 	for patch, want := range map[string]string{
 		"":                      "empty request body",

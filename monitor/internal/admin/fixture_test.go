@@ -53,7 +53,14 @@ func newFixture(t *testing.T) *fixture {
 	f.rules.SetLeader(true, f.now)
 	for _, name := range []string{"app1", "app2", "app3"} {
 		incarnation := protocol.Incarnation{Count: 1, Nonce: name}
-		f.mustApply(registry.Command{Register: &registry.Register{Node: registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Incarnation: incarnation, Address: name + ":1", Priority: 50}, Empty: true}})
+		f.mustApply(registry.Command{
+			Register: &registry.Register{
+				Node: registry.NodeEntry{
+					Name: name, UUID: protocol.UUID(name), Incarnation: incarnation, Address: name + ":1", Priority: 50,
+				},
+				Empty: true,
+			},
+		})
 	}
 	for range 20 { // until the map has its members
 		f.now = f.now.Add(100 * time.Millisecond)
@@ -62,7 +69,10 @@ func newFixture(t *testing.T) *fixture {
 		f.runEffects()
 	}
 	require.Len(t, f.reg.Maps[0].InSync, 2)
-	f.Router = endpoint.NewRouter(daemon.Options{Log: zerolog.Nop()}, endpoint.Handlers{Clients: http.NotFoundHandler(), RPC: http.NotFoundHandler(), Health: http.NotFoundHandler(), Metrics: http.NotFoundHandler(), Data: http.NotFoundHandler()})
+	f.Router = endpoint.NewRouter(daemon.Options{Log: zerolog.Nop()}, endpoint.Handlers{
+		Clients: http.NotFoundHandler(), RPC: http.NotFoundHandler(), Health: http.NotFoundHandler(),
+		Metrics: http.NotFoundHandler(), Data: http.NotFoundHandler(),
+	})
 	Route(f.Router, Options{Store: f, Coordinator: f, Membership: f})
 	return f
 }
@@ -92,11 +102,17 @@ func (f *fixture) syncNodes() {
 		}
 	}
 	for _, n := range f.reg.Nodes {
-		report := protocol.NodeReport{Cluster: "c1", Name: n.Name, UUID: n.UUID, Incarnation: n.Incarnation, Address: n.Address, Priority: n.Priority, UsersVersion: f.reg.Users.Version}
+		report := protocol.NodeReport{
+			Cluster: "c1", Name: n.Name, UUID: n.UUID, Incarnation: n.Incarnation, Address: n.Address,
+			Priority: n.Priority, UsersVersion: f.reg.Users.Version,
+		}
 		for _, id := range slices.Sorted(maps.Keys(f.reg.Maps)) {
 			if cfg := f.reg.Maps[id]; cfg.IsMember(n.UUID) {
 				at := protocol.Position{Epoch: cfg.Epoch, Seq: 10}
-				report.Maps = append(report.Maps, protocol.MapReport{Map: id, Name: cfg.Name, Epoch: cfg.Epoch, Version: cfg.Version, Position: at, Serving: cfg.Primary.UUID == n.UUID})
+				report.Maps = append(report.Maps, protocol.MapReport{
+					Map: id, Name: cfg.Name, Epoch: cfg.Epoch, Version: cfg.Version, Position: at,
+					Serving: cfg.Primary.UUID == n.UUID,
+				})
 			}
 		}
 		require.NoError(f.t, f.rules.HandleHeartbeat(report, f.now))
@@ -111,10 +127,13 @@ func (f *fixture) runEffects() (done failover.Effect) {
 			case failover.EffectPropose:
 				_, _ = f.Apply(f.t.Context(), e.Command) // Later effects reflect a rejection.
 			case failover.EffectQuiesce:
-				f.rules.HandleQuiesceResponse(failover.QuiesceResponse{Map: e.Map, Request: e.Request, Position: protocol.Position{Epoch: f.reg.Maps[e.Map].Epoch, Seq: 10}}, f.now)
+				f.rules.HandleQuiesceResponse(failover.QuiesceResponse{
+					Map: e.Map, Request: e.Request, Position: protocol.Position{Epoch: f.reg.Maps[e.Map].Epoch, Seq: 10},
+				}, f.now)
 			case failover.EffectRequestDone:
 				done = e
-			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectFirstResponse, failover.EffectQueryPeers, failover.EffectTransferLeadership: // not awaited
+			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectFirstResponse,
+				failover.EffectQueryPeers, failover.EffectTransferLeadership: // not awaited
 			case failover.EffectRaiseLevel: // All binaries are at feature level 0.
 			case failover.EffectTestDisk: // No disk fails.
 			case failover.EffectCheckReachability: // No primary proposes a removal.

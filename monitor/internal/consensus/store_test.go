@@ -430,12 +430,18 @@ func tempFile(t *testing.T, text string) *os.File {
 func TestCodec_RoundTripsLargestRegistry(t *testing.T) {
 	testsize.FullOnly(t)
 	reg := largest.Registry(t)
-	rebuild := &registry.Rebuild{Cluster: reg.Cluster, Reason: largest.Text(protocol.MaxReason), Evidence: largest.Text(protocol.MaxDetail / 2), Loss: largest.Text(protocol.MaxDetail / 4)}
+	rebuild := &registry.Rebuild{
+		Cluster: reg.Cluster, Reason: largest.Text(protocol.MaxReason), Evidence: largest.Text(protocol.MaxDetail / 2),
+		Loss: largest.Text(protocol.MaxDetail / 4),
+	}
 	for _, n := range reg.Nodes {
 		rebuild.Nodes = append(rebuild.Nodes, n)
 	}
 	for id, store := range reg.Maps {
-		rebuild.Maps = append(rebuild.Maps, registry.RebuildMap{Map: id, Name: store.Name, Epoch: store.Epoch, Version: store.Version, Primary: store.Primary, Members: store.Members})
+		rebuild.Maps = append(rebuild.Maps, registry.RebuildMap{
+			Map: id, Name: store.Name, Epoch: store.Epoch, Version: store.Version, Primary: store.Primary,
+			Members: store.Members,
+		})
 	}
 	for _, c := range []registry.Command{
 		{Rebuild: rebuild},

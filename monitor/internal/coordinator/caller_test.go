@@ -42,7 +42,9 @@ func TestMessages_LargestAreAccepted(t *testing.T) {
 	})
 
 	t.Run("events", func(t *testing.T) {
-		for _, e := range []any{reg.History[0], wire.PrimaryEvent{Cluster: reg.Cluster, MapName: largest.Name(0), Name: largest.Name(0), Address: largest.Address(0)}} {
+		for _, e := range []any{reg.History[0], wire.PrimaryEvent{
+			Cluster: reg.Cluster, MapName: largest.Name(0), Name: largest.Name(0), Address: largest.Address(0),
+		}} {
 			text, err := json.Marshal(e)
 			require.NoError(t, err)
 			got, err := web.NewEventReader(bytes.NewReader(web.AppendEvent(nil, "1", "e", text)), wire.MaxEvent).Next()

@@ -52,7 +52,13 @@ func TestCoordinator_HidesStateDuringReplay(t *testing.T) {
 	primary, history, _ := c.Latest()
 	require.Zero(t, primary)
 	require.Empty(t, history)
-	assignment, err := c.Heartbeat(nil, &wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{Cluster: "c", Name: "app1", UUID: "u1", Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 32, Seq: 9}}}}})
+	assignment, err := c.Heartbeat(nil, &wire.Heartbeat{
+		V: wire.Format,
+		NodeReport: protocol.NodeReport{
+			Cluster: "c", Name: "app1", UUID: "u1",
+			Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 32, Seq: 9}}},
+		},
+	})
 	require.NoError(t, err, "the node must not be rejected as unknown")
 	require.Empty(t, assignment.Cluster)
 
@@ -187,14 +193,19 @@ func BenchmarkCluster(b *testing.B) {
 	for i := range beats {
 		name, id := fmt.Sprint("app", i), protocol.UUID(fmt.Sprint("u", i))
 		address := name + ":8081"
-		beats[i] = wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{Cluster: "c", Name: name, UUID: id, Incarnation: incarnation, Address: address}}
+		beats[i] = wire.Heartbeat{
+			V:          wire.Format,
+			NodeReport: protocol.NodeReport{Cluster: "c", Name: name, UUID: id, Incarnation: incarnation, Address: address},
+		}
 		store.state.Nodes[name] = registry.NodeEntry{Name: name, UUID: id, Incarnation: incarnation, Address: address, Priority: 50}
 	}
 	for i := range protocol.MapID(maps) {
 		first, second := &beats[i%nodes], &beats[(i+1)%nodes]
 		members := []protocol.UUID{first.UUID, second.UUID}
 		store.state.Maps[i] = protocol.MapConfig{
-			Map: i, Name: fmt.Sprint("map", i), Epoch: 1, Version: 3, Primary: protocol.ReplicaIncarnation{UUID: first.UUID, Incarnation: incarnation}, InSync: members, Members: members,
+			Map: i, Name: fmt.Sprint("map", i), Epoch: 1, Version: 3,
+			Primary: protocol.ReplicaIncarnation{UUID: first.UUID, Incarnation: incarnation}, InSync: members,
+			Members:   members,
 			Addresses: map[protocol.UUID]string{first.UUID: first.Address, second.UUID: second.Address},
 		}
 		status := protocol.MapReport{Map: i, Epoch: 1, Version: 3, Position: protocol.Position{Epoch: 1, Seq: 9}}

@@ -43,7 +43,12 @@ func TestPush_SendsOnlyLatestStateToBusyNode(t *testing.T) {
 				}
 				got <- a.Maps[0].Version
 				time.Sleep(100 * time.Millisecond)
-				hb, _ := json.Marshal(wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Incarnation: incarnation, Address: node.Address}})
+				hb, _ := json.Marshal(wire.Heartbeat{
+					V: wire.Format,
+					NodeReport: protocol.NodeReport{
+						Cluster: "c", Name: node.Name, UUID: node.UUID, Incarnation: incarnation, Address: node.Address,
+					},
+				})
 				fmt.Fprintf(conn, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(hb), hb)
 			}
 		}

@@ -78,12 +78,16 @@ func TestRoute_IsPublishedPerMap(t *testing.T) {
 	reg.Nodes = map[string]registry.NodeEntry{}
 	for id, name := range map[protocol.MapID]string{0: "app1", 7: "app2"} {
 		reg.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Incarnation: incarnation, Address: name + ":1"}
-		reg.Maps[id] = protocol.MapConfig{Map: id, Name: "of " + name, Epoch: 3, Version: 3, Primary: protocol.ReplicaIncarnation{UUID: protocol.UUID(name), Incarnation: incarnation}}
+		reg.Maps[id] = protocol.MapConfig{
+			Map: id, Name: "of " + name, Epoch: 3, Version: 3,
+			Primary: protocol.ReplicaIncarnation{UUID: protocol.UUID(name), Incarnation: incarnation},
+		}
 	}
 	metrics, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
-		Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: reg, isLeader: true}, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: reg, isLeader: true},
+		Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
 		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 	})
 	c.reg, c.rules = reg, failover.New(c.opts.Config, reg, time.Now())

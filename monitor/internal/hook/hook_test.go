@@ -158,7 +158,8 @@ func TestCommand_ReceivesEvent(t *testing.T) {
 	dir := t.TempDir()
 	n := newFakeHistory()
 	o := options(t, n)
-	o.Command = `cat > "` + dir + `/new" && echo "$UNDERSTUDY_EVENT of $UNDERSTUDY_MAP at $UNDERSTUDY_NODE" >> "` + dir + `/new" && mv "` + dir + `/new" "` + dir + `/told"`
+	o.Command = `cat > "` + dir + `/new" && echo "$UNDERSTUDY_EVENT of $UNDERSTUDY_MAP at $UNDERSTUDY_NODE" >> "` + dir +
+		`/new" && mv "` + dir + `/new" "` + dir + `/told"`
 	start(t, o)
 	n.add(registry.KindNoSpare, "app2")
 	var text []byte

@@ -28,7 +28,10 @@ func echoHandler(name string) http.Handler {
 }
 
 func newRouter(o daemon.Options) *Router {
-	return NewRouter(o, Handlers{Clients: echoHandler("clients"), RPC: echoHandler("calls"), Health: echoHandler("health"), Metrics: echoHandler("metrics"), Data: echoHandler("data")})
+	return NewRouter(o, Handlers{
+		Clients: echoHandler("clients"), RPC: echoHandler("calls"), Health: echoHandler("health"),
+		Metrics: echoHandler("metrics"), Data: echoHandler("data"),
+	})
 }
 
 func doRequest(t *testing.T, r *Router, method, target, body string) *httptest.ResponseRecorder {

@@ -40,14 +40,25 @@ func TestGateway_Methods(t *testing.T) {
 	url := f.gateway()
 	for _, c := range []struct{ call, body, want string }{
 		{"kv/put", `{"key": "YQ==", "value": "MQ=="}`, `"revision":"2"`},
-		{"kv/put", `{"key": "YQ==", "value": "Mg==", "prev_kv": true, "unknown": {}}`, `"prev_kv":{"key":"YQ==","create_revision":"2","mod_revision":"2","version":"1","value":"MQ=="}`},
+		{
+			"kv/put", `{"key": "YQ==", "value": "Mg==", "prev_kv": true, "unknown": {}}`,
+			`"prev_kv":{"key":"YQ==","create_revision":"2","mod_revision":"2","version":"1","value":"MQ=="}`,
+		},
 		{"kv/range", `{"key": "YQ=="}`, `"kvs":[{"key":"YQ==","create_revision":"2","mod_revision":"3","version":"2","value":"Mg=="}],"count":"1"}`},
 		{"kv/range", `{"key": "AA==", "range_end": "AA==", "serializable": true, "limit": "1"}`, `"count":"1"`},
 		{"lease/grant", `{"TTL": 30, "ID": "12"}`, `"ID":"12","TTL":"30"}`},
 		{"lease/keepalive", `{"ID": "12"}`, `"ID":"12","TTL":"30"}}`},
 		{"lease/timetolive", `{"ID": 12}`, `"TTL":"30","grantedTTL":"30"`},
-		{"kv/txn", `{"compare": [{"target": "CREATE", "create_revision": 0, "key": "Yg=="}], "success": [{"request_put": {"key": "Yg==", "lease": "12"}}]}`, `"succeeded":true`},
-		{"kv/txn", `{"compare": [{"target": "MOD", "mod_revision": "1", "key": "Yg=="}], "success": [{"request_delete_range": {"key": "Yg=="}}]}`, `"raft_term":"7"}}`},
+		{
+			"kv/txn",
+			`{"compare": [{"target": "CREATE", "create_revision": 0, "key": "Yg=="}], "success": [{"request_put": {"key": "Yg==", "lease": "12"}}]}`,
+			`"succeeded":true`,
+		},
+		{
+			"kv/txn",
+			`{"compare": [{"target": "MOD", "mod_revision": "1", "key": "Yg=="}], "success": [{"request_delete_range": {"key": "Yg=="}}]}`,
+			`"raft_term":"7"}}`,
+		},
 		{"lease/leases", `{}`, `"leases":[{"ID":"12"}]`},
 		{"lease/revoke", `{"ID": "12"}`, `"revision":"5"`},
 		{"lease/keepalive", `{"ID": "12"}`, `"ID":"12"}}`},
@@ -89,7 +100,10 @@ func TestGateway_RejectsInvalidRequests(t *testing.T) {
 		status             int
 		want               string
 	}{
-		{"POST", "lease/revoke", `{"ID": 5}`, http.StatusNotFound, `{"code":5,"error":"etcdserver:requestedleasenotfound","message":"etcdserver:requestedleasenotfound"}`},
+		{
+			"POST", "lease/revoke", `{"ID": 5}`, http.StatusNotFound,
+			`{"code":5,"error":"etcdserver:requestedleasenotfound","message":"etcdserver:requestedleasenotfound"}`,
+		},
 		{"POST", "kv/range", `{`, http.StatusBadRequest, `invalidJSONinrequestbody`},
 		{"POST", "kv/range", `{"key": 5}`, http.StatusBadRequest, `invalidJSONinrequestbody`},
 		{"POST", "kv/range", `{"key": "YQ==", "revision": 9}`, http.StatusBadRequest, `futurerevision`},
@@ -109,7 +123,8 @@ func TestGateway_Watch(t *testing.T) {
 	f := newFixture(t)
 	ctx, leave := context.WithCancel(t.Context())
 	defer leave()
-	r, err := http.NewRequestWithContext(ctx, "POST", f.gateway()+"/v3/watch", strings.NewReader(`{"create_request": {"key": "YQ==", "start_revision": "1", "filters": []}}`))
+	r, err := http.NewRequestWithContext(ctx, "POST", f.gateway()+"/v3/watch",
+		strings.NewReader(`{"create_request": {"key": "YQ==", "start_revision": "1", "filters": []}}`))
 	require.NoError(t, err)
 	res, err := http.DefaultClient.Do(r)
 	require.NoError(t, err)
@@ -133,8 +148,10 @@ func TestGateway_Watch(t *testing.T) {
 func FuzzGateway(f *testing.F) {
 	for _, body := range []string{
 		`{"key": "YQ==", "range_end": "AA==", "limit": "1", "sort_target": "MOD"}`,
-		`{"compare": [{"target": "MOD", "mod_revision": 1, "key": "Yg=="}], "success": [{"request_put": {"key": "Yg==", "lease": "12"}}], "failure": [{"request_txn": {}}]}`,
-		`{"create_request": {"key": "YQ==", "start_revision": "1"}}`, `{"ID": -1, "TTL": "9000000000"}`, `{"success": [null]}`, `{"success": [{"request_put": null}]}`,
+		`{"compare": [{"target": "MOD", "mod_revision": 1, "key": "Yg=="}], "success": [{"request_put": {"key": ` +
+			`"Yg==", "lease": "12"}}], "failure": [{"request_txn": {}}]}`,
+		`{"create_request": {"key": "YQ==", "start_revision": "1"}}`, `{"ID": -1, "TTL": "9000000000"}`,
+		`{"success": [null]}`, `{"success": [{"request_put": null}]}`,
 	} {
 		f.Add(body)
 	}

@@ -38,28 +38,39 @@ func TestRange(t *testing.T) {
 		more    bool
 		count   int64
 	}{
-		"one key":                         {&pb.RangeRequest{Key: []byte("a")}, "a=3", false, 1},
-		"no key":                          {&pb.RangeRequest{Key: []byte("x")}, "", false, 0},
-		"all keys":                        {&pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}, "a=3 b=5 c=1 d=4", false, 4},
-		"a range":                         {&pb.RangeRequest{Key: []byte("b"), RangeEnd: []byte("d")}, "b=5 c=1", false, 2},
-		"inverted range":                  {&pb.RangeRequest{Key: []byte("d"), RangeEnd: []byte("b")}, "", false, 0},
-		"a limit":                         {all(&pb.RangeRequest{Limit: 2}), "a=3 b=5", true, 4},
-		"limit equals count":              {all(&pb.RangeRequest{Limit: 4}), "a=3 b=5 c=1 d=4", false, 4},
-		"count only":                      {all(&pb.RangeRequest{CountOnly: true}), "", false, 4},
-		"keys only":                       {all(&pb.RangeRequest{KeysOnly: true}), "a= b= c= d=", false, 4},
-		"past revision":                   {all(&pb.RangeRequest{Revision: 4}), "a=3 b=2 c=1", false, 3},
-		"descending":                      {all(&pb.RangeRequest{SortOrder: pb.RangeRequest_DESCEND, Limit: 3}), "d=4 c=1 b=5", true, 4},
-		"by value":                        {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VALUE}), "c=1 a=3 d=4 b=5", false, 4},
-		"by value, keys only":             {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VALUE, KeysOnly: true}), "c= a= d= b=", false, 4},
-		"by value, no order":              {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VALUE, Limit: 1}), "a=3", true, 4}, // only a and b are sorted
-		"a negative revision":             {all(&pb.RangeRequest{MaxModRevision: -1, MinModRevision: -1}), "", false, 4},
-		"by mod revision":                 {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_MOD, SortOrder: pb.RangeRequest_DESCEND, Limit: 1}), "b=5", true, 4},
-		"by create revision":              {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_CREATE}), "a=3 b=5 c=1 d=4", false, 4},
-		"by version":                      {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VERSION, SortOrder: pb.RangeRequest_DESCEND, Limit: 1}), "b=5", true, 4},
-		"min mod revision":                {all(&pb.RangeRequest{MinModRevision: 5}), "b=5 d=4", false, 4},
-		"max mod revision":                {all(&pb.RangeRequest{MaxModRevision: 4, Limit: 1}), "a=3", true, 4},
-		"create revision range":           {all(&pb.RangeRequest{MinCreateRevision: 3, MaxCreateRevision: 4}), "b=5 c=1", false, 4},
-		"latest created up to a revision": {all(&pb.RangeRequest{MaxCreateRevision: 4, SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_DESCEND, Limit: 1}), "c=1", true, 4},
+		"one key":             {&pb.RangeRequest{Key: []byte("a")}, "a=3", false, 1},
+		"no key":              {&pb.RangeRequest{Key: []byte("x")}, "", false, 0},
+		"all keys":            {&pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}, "a=3 b=5 c=1 d=4", false, 4},
+		"a range":             {&pb.RangeRequest{Key: []byte("b"), RangeEnd: []byte("d")}, "b=5 c=1", false, 2},
+		"inverted range":      {&pb.RangeRequest{Key: []byte("d"), RangeEnd: []byte("b")}, "", false, 0},
+		"a limit":             {all(&pb.RangeRequest{Limit: 2}), "a=3 b=5", true, 4},
+		"limit equals count":  {all(&pb.RangeRequest{Limit: 4}), "a=3 b=5 c=1 d=4", false, 4},
+		"count only":          {all(&pb.RangeRequest{CountOnly: true}), "", false, 4},
+		"keys only":           {all(&pb.RangeRequest{KeysOnly: true}), "a= b= c= d=", false, 4},
+		"past revision":       {all(&pb.RangeRequest{Revision: 4}), "a=3 b=2 c=1", false, 3},
+		"descending":          {all(&pb.RangeRequest{SortOrder: pb.RangeRequest_DESCEND, Limit: 3}), "d=4 c=1 b=5", true, 4},
+		"by value":            {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VALUE}), "c=1 a=3 d=4 b=5", false, 4},
+		"by value, keys only": {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VALUE, KeysOnly: true}), "c= a= d= b=", false, 4},
+		"by value, no order":  {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VALUE, Limit: 1}), "a=3", true, 4}, // only a and b are sorted
+		"a negative revision": {all(&pb.RangeRequest{MaxModRevision: -1, MinModRevision: -1}), "", false, 4},
+		"by mod revision": {
+			all(&pb.RangeRequest{SortTarget: pb.RangeRequest_MOD, SortOrder: pb.RangeRequest_DESCEND, Limit: 1}), "b=5",
+			true, 4,
+		},
+		"by create revision": {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_CREATE}), "a=3 b=5 c=1 d=4", false, 4},
+		"by version": {
+			all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VERSION, SortOrder: pb.RangeRequest_DESCEND, Limit: 1}),
+			"b=5", true, 4,
+		},
+		"min mod revision":      {all(&pb.RangeRequest{MinModRevision: 5}), "b=5 d=4", false, 4},
+		"max mod revision":      {all(&pb.RangeRequest{MaxModRevision: 4, Limit: 1}), "a=3", true, 4},
+		"create revision range": {all(&pb.RangeRequest{MinCreateRevision: 3, MaxCreateRevision: 4}), "b=5 c=1", false, 4},
+		"latest created up to a revision": {
+			all(&pb.RangeRequest{
+				MaxCreateRevision: 4, SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_DESCEND, Limit: 1,
+			}),
+			"c=1", true, 4,
+		},
 	} {
 		res, err := f.Range(t.Context(), c.request)
 		require.NoError(t, err, name)

@@ -166,25 +166,42 @@ func TestTxn_Validation(t *testing.T) {
 		success []*pb.RequestOp
 		err     error // nil if accepted
 	}{
-		"128 operations":                        {ops(128), nil},
-		"129 operations":                        {ops(129), rpctypes.ErrGRPCTooManyOps},
-		"128 including enclosing operations":    {[]*pb.RequestOp{nested(ops(127), nil)}, nil},
-		"129 including enclosing operations":    {[]*pb.RequestOp{nested(ops(128), nil)}, rpctypes.ErrGRPCTooManyOps},
-		"a key put twice":                       {[]*pb.RequestOp{opPut("a", "1"), opPut("a", "2")}, rpctypes.ErrGRPCDuplicateKey},
-		"a key put and deleted":                 {[]*pb.RequestOp{opPut("b", "1"), opDelete("a", "c")}, rpctypes.ErrGRPCDuplicateKey},
-		"a key deleted and put":                 {[]*pb.RequestOp{opDelete("b", ""), opPut("b", "1")}, rpctypes.ErrGRPCDuplicateKey},
-		"a key put twice, once nested":          {[]*pb.RequestOp{opPut("a", "1"), nested(nil, []*pb.RequestOp{opPut("a", "2")})}, rpctypes.ErrGRPCDuplicateKey},
-		"a key put in either branch":            {[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1")}, []*pb.RequestOp{opPut("a", "2")})}, nil},
-		"a key put, then deleted":               {[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1")}, nil), nested([]*pb.RequestOp{opDelete("a", "")}, nil)}, nil},
-		"a key deleted, then put":               {[]*pb.RequestOp{nested([]*pb.RequestOp{opDelete("a", "")}, nil), nested([]*pb.RequestOp{opPut("a", "1")}, nil)}, rpctypes.ErrGRPCDuplicateKey},
+		"128 operations":                     {ops(128), nil},
+		"129 operations":                     {ops(129), rpctypes.ErrGRPCTooManyOps},
+		"128 including enclosing operations": {[]*pb.RequestOp{nested(ops(127), nil)}, nil},
+		"129 including enclosing operations": {[]*pb.RequestOp{nested(ops(128), nil)}, rpctypes.ErrGRPCTooManyOps},
+		"a key put twice":                    {[]*pb.RequestOp{opPut("a", "1"), opPut("a", "2")}, rpctypes.ErrGRPCDuplicateKey},
+		"a key put and deleted":              {[]*pb.RequestOp{opPut("b", "1"), opDelete("a", "c")}, rpctypes.ErrGRPCDuplicateKey},
+		"a key deleted and put":              {[]*pb.RequestOp{opDelete("b", ""), opPut("b", "1")}, rpctypes.ErrGRPCDuplicateKey},
+		"a key put twice, once nested": {
+			[]*pb.RequestOp{opPut("a", "1"), nested(nil, []*pb.RequestOp{opPut("a", "2")})}, rpctypes.ErrGRPCDuplicateKey,
+		},
+		"a key put in either branch": {[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1")}, []*pb.RequestOp{opPut("a", "2")})}, nil},
+		"a key put, then deleted": {
+			[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1")}, nil), nested([]*pb.RequestOp{opDelete("a", "")}, nil)},
+			nil,
+		},
+		"a key deleted, then put": {
+			[]*pb.RequestOp{nested([]*pb.RequestOp{opDelete("a", "")}, nil), nested([]*pb.RequestOp{opPut("a", "1")}, nil)},
+			rpctypes.ErrGRPCDuplicateKey,
+		},
 		"a key put within an open-ended delete": {[]*pb.RequestOp{opPut("a", "1"), opDelete("a", "\x00")}, nil},
 		"a key deleted twice":                   {[]*pb.RequestOp{opDelete("a", ""), opDelete("a", "c")}, nil},
 		"no key":                                {[]*pb.RequestOp{opPut("", "1")}, rpctypes.ErrGRPCEmptyKey},
 		"unknown sort target":                   {[]*pb.RequestOp{opGet(&pb.RangeRequest{Key: []byte("a"), SortTarget: 9})}, rpctypes.ErrGRPCInvalidSortOption},
-		"future revision":                       {[]*pb.RequestOp{opPut("never", "1"), opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 999})}, rpctypes.ErrGRPCFutureRev},
-		"future revision in untaken branch":     {[]*pb.RequestOp{nested(nil, []*pb.RequestOp{opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 999})})}, nil},
-		"empty key and duplicate key":           {[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1"), opPut("a", "2")}, nil), opPut("", "1")}, rpctypes.ErrGRPCEmptyKey},
-		"empty operation":                       {[]*pb.RequestOp{{}}, invalidArgument("empty transaction operation: must be a range, put, delete or transaction")},
+		"future revision": {
+			[]*pb.RequestOp{opPut("never", "1"), opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 999})},
+			rpctypes.ErrGRPCFutureRev,
+		},
+		"future revision in untaken branch": {[]*pb.RequestOp{nested(nil, []*pb.RequestOp{opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 999})})}, nil},
+		"empty key and duplicate key": {
+			[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1"), opPut("a", "2")}, nil), opPut("", "1")},
+			rpctypes.ErrGRPCEmptyKey,
+		},
+		"empty operation": {
+			[]*pb.RequestOp{{}},
+			invalidArgument("empty transaction operation: must be a range, put, delete or transaction"),
+		},
 	} {
 		_, err := f.Txn(t.Context(), &pb.TxnRequest{Success: c.success})
 		if c.err == nil {

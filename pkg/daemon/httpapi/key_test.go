@@ -56,7 +56,10 @@ func TestKey_PutAndDelete(t *testing.T) {
 	f := newFixture(t)
 	w := f.do("PUT", "/v1/kv/a", "\xff raw")
 	require.Equal(t, http.StatusNoContent, w.Code)
-	for name, want := range map[string]string{"ETag": `"2"`, wire.HeaderRevision: "2", wire.HeaderReplicas: "2", wire.HeaderNode: "app1", wire.HeaderDuplicate: ""} {
+	for name, want := range map[string]string{
+		"ETag": `"2"`, wire.HeaderRevision: "2", wire.HeaderReplicas: "2", wire.HeaderNode: "app1",
+		wire.HeaderDuplicate: "",
+	} {
 		require.Equal(t, want, w.Header().Get(name), name)
 	}
 	require.Equal(t, map[string]string{"a": "\xff raw"}, f.content())
@@ -97,8 +100,9 @@ func TestRead_PastRevision(t *testing.T) {
 	f.do("PUT", "/v1/kv/a", "2")
 	f.do("DELETE", "/v1/kv/b", "")
 	for path, want := range map[string]string{
-		"/v1/kv/a": "2", "/v1/kv/a?revision=3": "1", "/v1/state?revision=3": `{"a":"1","b":"1"}`, "/v1/state": `{"a":"2"}`, "/v1/state?revision=4": `{"a":"2","b":"1"}`,
-		"/v1/kv?revision=2": `{"items":[{"key":"a","value":"1","etag":"\"2\""}]}`,
+		"/v1/kv/a": "2", "/v1/kv/a?revision=3": "1", "/v1/state?revision=3": `{"a":"1","b":"1"}`, "/v1/state": `{"a":"2"}`,
+		"/v1/state?revision=4": `{"a":"2","b":"1"}`,
+		"/v1/kv?revision=2":    `{"items":[{"key":"a","value":"1","etag":"\"2\""}]}`,
 	} {
 		w := f.do("GET", path, "")
 		require.Equal(t, want, strings.TrimSpace(w.Body.String()), path)
@@ -188,7 +192,8 @@ func TestKey_ConditionalWrites(t *testing.T) {
 				w := f.do(method, "/v1/kv/"+c.key, "new", c.header)
 				switch {
 				case !c.wantMatch:
-					requireError(t, w, http.StatusPreconditionFailed, problem.PreconditionFailed, fmt.Sprintf("precondition failed for key %q: read it again", c.key))
+					requireError(t, w, http.StatusPreconditionFailed, problem.PreconditionFailed,
+						fmt.Sprintf("precondition failed for key %q: read it again", c.key))
 					require.Equal(t, "3", w.Header().Get(wire.HeaderRevision))
 					require.Equal(t, map[string]string{"a": "1"}, f.content())
 				case method == "PUT":

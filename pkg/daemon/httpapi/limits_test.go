@@ -71,7 +71,11 @@ func TestDocumentedLimits(t *testing.T) {
 			require.Less(t, status, 300, response)
 			before := f.content()
 			status, response = send(c.overLimit)
-			require.Equal(t, map[problem.Code]int{problem.TooLarge: http.StatusRequestEntityTooLarge, problem.BadRequest: http.StatusBadRequest}[c.code], status)
+			require.Equal(t,
+				map[problem.Code]int{
+					problem.TooLarge: http.StatusRequestEntityTooLarge, problem.BadRequest: http.StatusBadRequest,
+				}[c.code],
+				status)
 			require.Contains(t, response, c.detail)
 			require.Contains(t, response, `"code":"`+string(c.code)+`"`)
 			require.Equal(t, before, f.content())

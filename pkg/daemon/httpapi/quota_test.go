@@ -93,7 +93,8 @@ func TestQuota_ChargesPatchBeforeDecoding(t *testing.T) {
 	for i := range 30_000 {
 		_, _ = fmt.Fprintf(&patch, `,"%d":""`, i)
 	}
-	requireError(t, f.do("PATCH", "/v1/state", `{"a":""`+patch.String()+"}"), http.StatusRequestEntityTooLarge, problem.TooLarge, "split it into smaller requests")
+	requireError(t, f.do("PATCH", "/v1/state", `{"a":""`+patch.String()+"}"), http.StatusRequestEntityTooLarge,
+		problem.TooLarge, "split it into smaller requests")
 	require.Empty(t, f.writes)
 	require.Equal(t, http.StatusOK, f.do("PATCH", "/v1/state", `{"a":"`+strings.Repeat(`\",`, 30_000)+`"}`).Code, "this is one value")
 }

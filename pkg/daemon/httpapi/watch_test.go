@@ -146,7 +146,9 @@ func TestWatch_StartsWithSnapshot(t *testing.T) {
 		} {
 			require.Equal(t, want, r.response.Header.Get(name), name)
 		}
-		require.Equal(t, `4 snapshot {"first":true,"last":true,"items":[{"key":"a/1","value":"x","etag":"\"3\""},{"key":"a/2","value":"y","etag":"\"4\""}]}`, r.event())
+		require.Equal(t,
+			`4 snapshot {"first":true,"last":true,"items":[{"key":"a/1","value":"x","etag":"\"3\""},{"key":"a/2","value":"y","etag":"\"4\""}]}`,
+			r.event())
 
 		f.set("b", "z")
 		f.set("a/1", "<1>\n", "b", "3", "a/3", "\xfe")
@@ -169,7 +171,13 @@ func TestWatch_EmptySnapshot(t *testing.T) {
 // Only the last page has an ID, so a client that received a partial snapshot starts over.
 func TestWatch_PaginatesSnapshot(t *testing.T) {
 	withWatchFixture(t, nil, func(t *testing.T, f *watchFixture) {
-		f.response = (&fakePages{remaining: [][]*kv.Entry{{{Key: "a", Mod: 1, Version: 1}}, {{Key: "b", Mod: 1, Version: 1}}, {{Key: "c", Mod: 1, Version: 1}}}}).begin
+		f.response = (&fakePages{
+			remaining: [][]*kv.Entry{
+				{{Key: "a", Mod: 1, Version: 1}},
+				{{Key: "b", Mod: 1, Version: 1}},
+				{{Key: "c", Mod: 1, Version: 1}},
+			},
+		}).begin
 		r := f.open("")
 		defer r.close()
 		require.Equal(t, `snapshot {"first":true,"items":[{"key":"a","value":"","etag":"\"1\""}]}`, r.event())
@@ -181,7 +189,12 @@ func TestWatch_PaginatesSnapshot(t *testing.T) {
 // A reconnecting browser requests the original URL with the ID of the last event.
 func TestWatch_Resumes(t *testing.T) {
 	withWatchFixture(t, []string{"a", "1", "b", "2", "c", "3"}, func(t *testing.T, f *watchFixture) {
-		for _, c := range [][2]string{{"?since=3", "Accept: text/event-stream"}, {"?since=1", "Last-Event-ID: 3"}, {"", "Last-Event-ID: 3"}, {"?since=3", "Last-Event-ID: "}} {
+		for _, c := range [][2]string{
+			{"?since=3", "Accept: text/event-stream"},
+			{"?since=1", "Last-Event-ID: 3"},
+			{"", "Last-Event-ID: 3"},
+			{"?since=3", "Last-Event-ID: "},
+		} {
 			r := f.open(c[0], c[1])
 			require.Equal(t, "3", r.response.Header.Get(wire.HeaderRevision))
 			require.Equal(t, `4 batch {"revision":"4","changes":[{"key":"c","value":"3"}]}`, r.event())
@@ -243,7 +256,10 @@ func TestWatch_JoinsPartialEvents(t *testing.T) {
 		part := func(key string, more bool) kv.Event {
 			return kv.Event{Revision: 2, Offset: int(key[0] - 'a'), Entries: []*kv.Entry{{Key: key, Mod: 2}}, Partial: more}
 		}
-		f.api.Service = &fakeWatcher{Service: f.fakeService, steps: []step{{event: part("a", true)}, {after: time.Minute, event: part("b", true)}, {event: part("c", false)}}}
+		f.api.Service = &fakeWatcher{
+			Service: f.fakeService,
+			steps:   []step{{event: part("a", true)}, {after: time.Minute, event: part("b", true)}, {event: part("c", false)}},
+		}
 		r := f.open("?since=1")
 		defer r.close()
 		require.Equal(t, `2 batch {"revision":"2","changes":[{"key":"a","deleted":true},{"key":"b","deleted":true},{"key":"c","deleted":true}]}`, r.event())

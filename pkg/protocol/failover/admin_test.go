@@ -35,11 +35,13 @@ func TestManualFailover_RejectsInvalidTarget(t *testing.T) {
 
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 	require.NoError(t, f.apply(registrytest.Maintenance("B", true)))
-	require.Contains(t, f.requireRejected(problem.StaleVersion)(f.m.FailOver(AdminRequest{To: "B"}, f.now)), "another replica holds every acknowledged write as well")
+	require.Contains(t, f.requireRejected(problem.StaleVersion)(f.m.FailOver(AdminRequest{To: "B"}, f.now)),
+		"another replica holds every acknowledged write as well")
 
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	require.NoError(t, f.apply(registrytest.Maintenance("B", true)))
-	require.Contains(t, f.requireRejected(problem.StaleVersion)(f.m.FailOver(AdminRequest{}, f.now)), "understudy node maintenance B off", "A is healthy and stays")
+	require.Contains(t, f.requireRejected(problem.StaleVersion)(f.m.FailOver(AdminRequest{}, f.now)),
+		"understudy node maintenance B off", "A is healthy and stays")
 	f.unresponsive["A"] = true
 	f.advance(time.Second)
 	f.requirePromoted("B", "primary-down")
@@ -165,12 +167,35 @@ func TestForcedFailover_RejectsInvalidRequests(t *testing.T) {
 		{"of an unknown node", dead, AdminRequest{To: "X", Reason: "burnt"}, problem.NotFound, `no node is named "X"`},
 		{"to a replica in sync", paused, AdminRequest{To: "B", Reason: "burnt"}, problem.StaleVersion, "a failover to it loses nothing"},
 		{"to a replica in sync that is down", dead, AdminRequest{To: "A", Reason: "burnt"}, problem.StaleVersion, "A is down: start it again"},
-		{"with every node down", func() *fixture { f := paused(); f.crash("B"); f.crash("C"); f.advance(time.Second); return f }, AdminRequest{To: "B", Reason: "burnt"}, problem.StaleVersion, "B is down: start it again"},
-		{"to a dead node", func() *fixture { f := dead(); f.crash("C"); f.advance(time.Second); return f }, AdminRequest{To: "C", Reason: "burnt"}, problem.StaleVersion, "C is down"},
-		{"to a stopping node", func() *fixture { f := dead(); f.nodes["C"].Stopping = true; f.heartbeat("C"); return f }, AdminRequest{To: "C", Reason: "burnt"}, problem.StaleVersion, "C is stopping"},
-		{"while the primary is alive", func() *fixture { return newReadyFixture(t, registrytest.Bootstrapped(t, "A").Reg) }, AdminRequest{To: "C", Reason: "burnt"}, problem.WouldLoseData, "a switchover loses nothing"},
+		{
+			"with every node down",
+			func() *fixture { f := paused(); f.crash("B"); f.crash("C"); f.advance(time.Second); return f },
+			AdminRequest{To: "B", Reason: "burnt"},
+			problem.StaleVersion, "B is down: start it again",
+		},
+		{
+			"to a dead node", func() *fixture { f := dead(); f.crash("C"); f.advance(time.Second); return f },
+			AdminRequest{To: "C", Reason: "burnt"},
+			problem.StaleVersion, "C is down",
+		},
+		{
+			"to a stopping node",
+			func() *fixture { f := dead(); f.nodes["C"].Stopping = true; f.heartbeat("C"); return f },
+			AdminRequest{To: "C", Reason: "burnt"},
+			problem.StaleVersion, "C is stopping",
+		},
+		{
+			"while the primary is alive",
+			func() *fixture { return newReadyFixture(t, registrytest.Bootstrapped(t, "A").Reg) },
+			AdminRequest{To: "C", Reason: "burnt"},
+			problem.WouldLoseData, "a switchover loses nothing",
+		},
 		{"while an in-sync replica is available", paused, AdminRequest{To: "C", Reason: "burnt"}, problem.WouldLoseData, "B holds every acknowledged write"},
-		{"by a follower", func() *fixture { f := dead(); f.m.SetLeader(false, f.now); return f }, AdminRequest{To: "C", Reason: "burnt"}, problem.NoLeader, "not the leader"},
+		{
+			"by a follower", func() *fixture { f := dead(); f.m.SetLeader(false, f.now); return f },
+			AdminRequest{To: "C", Reason: "burnt"},
+			problem.NoLeader, "not the leader",
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := c.arrange()
@@ -208,7 +233,13 @@ func TestCheckCanStop_ReportsWhetherReplicaIsNeeded(t *testing.T) {
 	}{
 		{"the only replica", []protocol.UUID{"A"}, func(*fixture) {}, "A", "A is the only replica with every acknowledged write", false},
 		{"the primary, before the switchover", []protocol.UUID{"A", "B"}, func(*fixture) {}, "A", "A is still in sync", true},
-		{"the primary, whose standby is down", []protocol.UUID{"A", "B"}, func(f *fixture) { f.crash("B"); f.advance(time.Second) }, "A", "no other node can take over: no replica that holds every acknowledged write can take over now: B is down", false},
+		{
+			"the primary, whose standby is down",
+			[]protocol.UUID{"A", "B"},
+			func(f *fixture) { f.crash("B"); f.advance(time.Second) }, "A",
+			"no other node can take over: no replica that holds every acknowledged write can take over now: B is down",
+			false,
+		},
 		{"a standby, before it has left", []protocol.UUID{"A", "B"}, func(*fixture) {}, "B", "B is still in sync", true},
 		{"a standby whose primary is down", []protocol.UUID{"A", "B"}, func(f *fixture) {
 			f.holdProposals = true

@@ -234,7 +234,12 @@ func TestDegradedPrimary_CooldownBlocksRebalance(t *testing.T) {
 	f := newMultiMapFixture(t, 2, "a", "b")
 	f.runCluster(time.Minute)
 	for id, config := range f.reg.Maps {
-		require.NoError(t, f.apply(registry.Command{Promote: &registry.Promote{Map: id, Version: config.Version, Primary: replicaID("ub", 1), PrimaryDegraded: true, Reason: "closed"}}))
+		require.NoError(t,
+			f.apply(registry.Command{
+				Promote: &registry.Promote{
+					Map: id, Version: config.Version, Primary: replicaID("ub", 1), PrimaryDegraded: true, Reason: "closed",
+				},
+			}))
 	}
 	f.runCluster(20 * time.Second)
 	f.resetEffects()

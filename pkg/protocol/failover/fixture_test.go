@@ -62,7 +62,10 @@ func newReadyFixture(t *testing.T, reg registry.Registry) *fixture {
 
 func newFixture(t *testing.T, reg registry.Registry) *fixture {
 	t.Helper()
-	f := &fixture{t: t, reg: reg, now: testTime, nodes: map[string]*protocol.NodeReport{}, unresponsive: map[string]bool{}, refusing: map[string]bool{}, probeOnly: map[string]bool{}, rules: map[string]bool{}}
+	f := &fixture{
+		t: t, reg: reg, now: testTime, nodes: map[string]*protocol.NodeReport{}, unresponsive: map[string]bool{},
+		refusing: map[string]bool{}, probeOnly: map[string]bool{}, rules: map[string]bool{},
+	}
 	for _, n := range reg.Nodes {
 		r := reg.Maps[0]
 		f.nodes[n.Name] = &protocol.NodeReport{

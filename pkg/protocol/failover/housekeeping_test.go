@@ -171,7 +171,12 @@ func TestGeneration_RejectsOutOfRangeCount(t *testing.T) {
 // The latest user list wins wherever it is stored, so that a stale registry cannot resurrect a removed user.
 func TestUsers_ImportsLatestList(t *testing.T) {
 	f := newMultiMapFixture(t, 0, "a", "b")
-	require.NoError(t, f.apply(registry.Command{ChangeUser: &registry.ChangeUser{Op: registry.UserSet, Name: "ann", Permission: protocol.PermRead, Password: []byte("p")}}))
+	require.NoError(t,
+		f.apply(registry.Command{
+			ChangeUser: &registry.ChangeUser{
+				Op: registry.UserSet, Name: "ann", Permission: protocol.PermRead, Password: []byte("p"),
+			},
+		}))
 	f.nodes["a"].Users = &protocol.Users{Version: 1}
 	f.runCluster(3 * time.Second)
 	require.Len(t, f.reg.Users.List, 1, "it is not newer")

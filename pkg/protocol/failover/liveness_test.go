@@ -398,7 +398,10 @@ func TestPromotion_ReportsStandbyContactWithOldPrimary(t *testing.T) {
 		"another node seen":     {func(time.Duration) map[string]int64 { return map[string]int64{"C": 0} }, "(primary-down)"},
 		"lost at the same time": {func(s time.Duration) map[string]int64 { return map[string]int64{"A": s.Milliseconds()} }, "; confirmed by B)"},
 		"a little later":        {func(s time.Duration) map[string]int64 { return map[string]int64{"A": max(0, s.Milliseconds()-200)} }, "; confirmed by B)"},
-		"still in contact":      {func(time.Duration) map[string]int64 { return map[string]int64{"A": 0} }, "; B was in contact with it 500ms longer than the monitor)"},
+		"still in contact": {
+			func(time.Duration) map[string]int64 { return map[string]int64{"A": 0} },
+			"; B was in contact with it 500ms longer than the monitor)",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)

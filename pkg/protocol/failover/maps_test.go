@@ -79,7 +79,12 @@ func (f *fixture) reconcileInSync(r protocol.MapConfig) {
 		}
 	}
 	if slices.Contains(set, r.Primary.UUID) && !slices.Equal(sorted(set), sorted(r.InSync)) {
-		require.NoError(f.t, f.apply(registry.Command{ChangeInSync: &protocol.ChangeInSync{Map: r.Map, Version: r.Version, Epoch: r.Epoch, Primary: r.Primary, InSync: set, Added: added}}))
+		require.NoError(f.t,
+			f.apply(registry.Command{
+				ChangeInSync: &protocol.ChangeInSync{
+					Map: r.Map, Version: r.Version, Epoch: r.Epoch, Primary: r.Primary, InSync: set, Added: added,
+				},
+			}))
 		f.runEffects()
 	}
 }
@@ -97,7 +102,9 @@ func (f *fixture) load() map[string]registry.NodeLoad {
 
 func TestCreateMap_SpreadsLoad(t *testing.T) {
 	f := newMultiMapFixture(t, 5, "a", "b", "c")
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 4, Primaries: 2}, "b": {Replicas: 4, Primaries: 2}, "c": {Replicas: 4, Primaries: 2}}, f.load())
+	require.Equal(t, map[string]registry.NodeLoad{
+		"a": {Replicas: 4, Primaries: 2}, "b": {Replicas: 4, Primaries: 2}, "c": {Replicas: 4, Primaries: 2},
+	}, f.load())
 	for _, r := range f.reg.Maps {
 		require.Len(t, r.InSync, 2, r.Name)
 	}
@@ -106,20 +113,25 @@ func TestCreateMap_SpreadsLoad(t *testing.T) {
 // A dead node's maps are spread over the other nodes. When it returns, they are rebalanced one at a time.
 func TestRebalance_RedistributesMapsOfDeadNode(t *testing.T) {
 	f := newMultiMapFixture(t, 11, "a", "b", "c")
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 8, Primaries: 4}, "b": {Replicas: 8, Primaries: 4}, "c": {Replicas: 8, Primaries: 4}}, f.load())
+	require.Equal(t, map[string]registry.NodeLoad{
+		"a": {Replicas: 8, Primaries: 4}, "b": {Replicas: 8, Primaries: 4}, "c": {Replicas: 8, Primaries: 4},
+	}, f.load())
 	f.crash("a")
 	f.runCluster(time.Second)
 	require.Equal(t, 6, f.load()["b"].Primaries)
 	require.Equal(t, 6, f.load()["c"].Primaries)
 	f.runCluster(time.Minute)
-	require.Equal(t, map[string]registry.NodeLoad{"b": {Replicas: 12, Primaries: 6}, "c": {Replicas: 12, Primaries: 6}}, f.load(), "spares have replaced its replicas")
+	require.Equal(t, map[string]registry.NodeLoad{"b": {Replicas: 12, Primaries: 6}, "c": {Replicas: 12, Primaries: 6}},
+		f.load(), "spares have replaced its replicas")
 
 	f.restartAs("a", replicaID("ua", 2))
 	before := f.reg.LastEventID
 	f.runCluster(5 * time.Second)
 	require.Equal(t, registry.NodeLoad{}, f.load()["a"], "nothing moves immediately")
 	f.runCluster(10 * time.Minute)
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 8, Primaries: 4}, "b": {Replicas: 8, Primaries: 4}, "c": {Replicas: 8, Primaries: 4}}, f.load())
+	require.Equal(t, map[string]registry.NodeLoad{
+		"a": {Replicas: 8, Primaries: 4}, "b": {Replicas: 8, Primaries: 4}, "c": {Replicas: 8, Primaries: 4},
+	}, f.load())
 	for _, r := range f.reg.Maps {
 		require.Len(t, r.InSync, 2, r.Name)
 	}
@@ -175,7 +187,11 @@ func TestMaps_CreateAndDrop(t *testing.T) {
 	require.Greater(t, r.Epoch, first.Epoch, "the epoch must exceed the dropped map's")
 	require.Equal(t, r.Epoch, r.ForcedEpoch, "revisions must not be reused either")
 	require.Equal(t, problem.NoSuchMap, problem.CodeOf(drop(first.Map, "m00")), "decided before it was created again")
-	require.Equal(t, problem.StaleVersion, problem.CodeOf(f.apply(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaIncarnation{r.Primary}}})), "a map ID is never reused")
+	require.Equal(t, problem.StaleVersion,
+		problem.CodeOf(f.apply(registry.Command{
+			CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaIncarnation{r.Primary}},
+		})),
+		"a map ID is never reused")
 }
 
 // Each node has the longest journal of a different map. A rebuild without a target node must choose the most complete
@@ -191,7 +207,10 @@ func TestRebuild_ChoosesPrimaryPerMap(t *testing.T) {
 		}
 	}
 	for _, n := range []string{"A", "B"} {
-		f.nodes[n] = &protocol.NodeReport{Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(4), Address: n + ":1", Priority: 50, KnownPeers: knownPeers(n, "A", "B")}
+		f.nodes[n] = &protocol.NodeReport{
+			Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(4), Address: n + ":1", Priority: 50,
+			KnownPeers: knownPeers(n, "A", "B"),
+		}
 	}
 	f.nodes["A"].Maps, f.nodes["B"].Maps, f.nodes["B"].Dropped = report(100, 70), report(90, 80), []protocol.MapID{7}
 	f.advance(time.Second)
@@ -263,7 +282,10 @@ func TestDropMap_RepeatedAfterRegistryRestore(t *testing.T) {
 // reused anyway, the rebuild keeps both maps.
 func TestRebuild_RecoversMapUnknownToRegistry(t *testing.T) {
 	lost := func(n *protocol.NodeReport) {
-		n.Maps = append(n.Maps, protocol.MapReport{Map: 77, Name: "orders", Epoch: 5, Version: 9, Position: protocol.Position{Epoch: 5, Seq: 100}, Serving: n.Name == "b"})
+		n.Maps = append(n.Maps, protocol.MapReport{
+			Map: 77, Name: "orders", Epoch: 5, Version: 9, Position: protocol.Position{Epoch: 5, Seq: 100},
+			Serving: n.Name == "b",
+		})
 	}
 	f := newRestoredFixture(t, 0, lost)
 	require.Equal(t, "registry-behind", f.reg.History[len(f.reg.History)-1].Kind)
@@ -355,7 +377,12 @@ func TestRebalance_KeepsForcedPrimary(t *testing.T) {
 		r := f.reg.Maps[id]
 		if f.reg.NodeName(r.Primary.UUID) == "a" {
 			placed = append(placed, id)
-			require.NoError(t, f.apply(registry.Command{ForcedFailover: &registry.ForcedFailover{Map: id, Version: r.Version, Primary: replicaID("ub", 1), Reason: "x", By: "ann"}}))
+			require.NoError(t,
+				f.apply(registry.Command{
+					ForcedFailover: &registry.ForcedFailover{
+						Map: id, Version: r.Version, Primary: replicaID("ub", 1), Reason: "x", By: "ann",
+					},
+				}))
 			f.runCluster(time.Second)
 		}
 	}
@@ -399,17 +426,24 @@ func TestMembers_SurplusWithFullDiskLeavesFirst(t *testing.T) {
 // round-robin, with the next node as the standby.
 func registryWithMaps(count int) (registry.Registry, []protocol.NodeReport) {
 	names := []string{"a", "b", "c"}
-	reg := registry.Registry{Cluster: "c-1", Settings: protocol.DefaultSettings(), Nodes: map[string]registry.NodeEntry{}, Maps: map[protocol.MapID]protocol.MapConfig{}}
+	reg := registry.Registry{
+		Cluster: "c-1", Settings: protocol.DefaultSettings(), Nodes: map[string]registry.NodeEntry{},
+		Maps: map[protocol.MapID]protocol.MapConfig{},
+	}
 	var nodes []protocol.NodeReport
 	for _, n := range names {
 		reg.Nodes[n] = registry.NodeEntry{Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(1), Address: n + ":1", Priority: protocol.DefaultPriority}
-		nodes = append(nodes, protocol.NodeReport{Cluster: reg.Cluster, Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(1), Address: n + ":1", Priority: protocol.DefaultPriority})
+		nodes = append(nodes, protocol.NodeReport{
+			Cluster: reg.Cluster, Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(1), Address: n + ":1",
+			Priority: protocol.DefaultPriority,
+		})
 	}
 	for i := range count {
 		id, p, s := protocol.MapID(i*7919), i%3, (i+1)%3
 		set := []protocol.UUID{protocol.UUID(names[p]), protocol.UUID(names[s])}
 		reg.Maps[id] = protocol.MapConfig{
-			Map: id, Name: fmt.Sprint("m", i), Version: 3, Epoch: 1, Primary: protocol.ReplicaIncarnation{UUID: set[0], Incarnation: incarnation(1)}, Members: set, InSync: set,
+			Map: id, Name: fmt.Sprint("m", i), Version: 3, Epoch: 1,
+			Primary: protocol.ReplicaIncarnation{UUID: set[0], Incarnation: incarnation(1)}, Members: set, InSync: set,
 			Addresses: map[protocol.UUID]string{set[0]: names[p] + ":1", set[1]: names[s] + ":1"},
 		}
 		g := protocol.MapReport{Map: id, Name: fmt.Sprint("m", i), Epoch: 1, Version: 3, Position: protocol.Position{Epoch: 1, Seq: 10}}
@@ -447,7 +481,9 @@ func TestFailover_SpreadsMapsOverStandbys(t *testing.T) {
 			Addresses: map[protocol.UUID]string{"a": "a:1", "b": "b:1", "c": "c:1"},
 		}
 		for i := range nodes {
-			nodes[i].Maps = append(nodes[i].Maps, protocol.MapReport{Map: id, Epoch: 1, Version: 3, Position: protocol.Position{Epoch: 1, Seq: 10}, Serving: i == 0})
+			nodes[i].Maps = append(nodes[i].Maps, protocol.MapReport{
+				Map: id, Epoch: 1, Version: 3, Position: protocol.Position{Epoch: 1, Seq: 10}, Serving: i == 0,
+			})
 		}
 	}
 	reg.Settings.ReplicationFactor = 3
@@ -534,7 +570,13 @@ func BenchmarkPromote(b *testing.B) {
 		reg, _ = reg.Apply(registry.Command{At: testTime, RecordEvent: &registry.HistoryEvent{Kind: "test", Detail: "a full history"}})
 	}
 	for b.Loop() {
-		_, err := reg.Apply(registry.Command{At: testTime, Promote: &registry.Promote{Map: 0, Version: 3, Primary: protocol.ReplicaIncarnation{UUID: "b", Incarnation: incarnation(1)}, Down: []protocol.UUID{"a"}}})
+		_, err := reg.Apply(registry.Command{
+			At: testTime,
+			Promote: &registry.Promote{
+				Map: 0, Version: 3, Primary: protocol.ReplicaIncarnation{UUID: "b", Incarnation: incarnation(1)},
+				Down: []protocol.UUID{"a"},
+			},
+		})
 		require.NoError(b, err)
 	}
 }

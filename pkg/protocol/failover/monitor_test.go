@@ -50,7 +50,10 @@ func newMonitorPair(t *testing.T, seed uint64) *monitorPair {
 	p.reg = reg
 	for _, name := range sortedKeys(reg.Nodes) {
 		n := reg.Nodes[name]
-		p.nodes[name] = &protocol.NodeReport{Cluster: reg.Cluster, Name: name, UUID: n.UUID, Incarnation: n.Incarnation, Address: n.Address, Priority: n.Priority, Maps: []protocol.MapReport{{Epoch: 1}}}
+		p.nodes[name] = &protocol.NodeReport{
+			Cluster: reg.Cluster, Name: name, UUID: n.UUID, Incarnation: n.Incarnation, Address: n.Address,
+			Priority: n.Priority, Maps: []protocol.MapReport{{Epoch: 1}},
+		}
 		p.startHeartbeats(name)
 	}
 	cfg := DefaultConfig()
@@ -195,7 +198,12 @@ func (p *monitorPair) reconcileInSync(n *protocol.NodeReport) {
 	slices.Sort(set)
 	slices.Sort(inSync)
 	if !slices.Equal(set, inSync) {
-		p.apply(registry.Command{ChangeInSync: &protocol.ChangeInSync{Version: config.Version, Epoch: config.Epoch, Primary: protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation}, InSync: set}})
+		p.apply(registry.Command{
+			ChangeInSync: &protocol.ChangeInSync{
+				Version: config.Version, Epoch: config.Epoch,
+				Primary: protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation}, InSync: set,
+			},
+		})
 	}
 }
 

@@ -183,11 +183,17 @@ func TestRebuild_RequiresForceOnPossibleLoss(t *testing.T) {
 			f.advance(2 * time.Second)
 		}, "B was last seen 2s ago"},
 		{"another was replaced", func(f *fixture) {
-			f.nodes["B"] = &protocol.NodeReport{Cluster: "c-0", Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1", Maps: []protocol.MapReport{{Version: 12}}}
+			f.nodes["B"] = &protocol.NodeReport{
+				Cluster: "c-0", Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1",
+				Maps: []protocol.MapReport{{Version: 12}},
+			}
 			f.advance(2 * time.Second)
 		}, "B was last seen 2s ago"},
 		{"another was replaced and is unknown to its peers", func(f *fixture) {
-			f.nodes["B"] = &protocol.NodeReport{Cluster: "c-0", Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1", Maps: []protocol.MapReport{{Version: 12}}}
+			f.nodes["B"] = &protocol.NodeReport{
+				Cluster: "c-0", Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1",
+				Maps: []protocol.MapReport{{Version: 12}},
+			}
 			delete(f.nodes["A"].KnownPeers, "B")
 			delete(f.nodes["C"].KnownPeers, "B")
 			f.advance(2 * time.Second)
@@ -230,7 +236,10 @@ func TestRebuild_RejectsInvalidRequestsDespiteForce(t *testing.T) {
 		why     string
 	}{
 		{"no such node", func(*fixture) {}, RebuildRequest{Node: "X", Reason: "r"}, problem.NotFound, "nodes seen: A, B"},
-		{"unresponsive node", func(f *fixture) { f.unresponsive["A"] = true; f.advance(2 * time.Second) }, rebuildA(), problem.NotFound, `no node named "A" is sending heartbeats`},
+		{
+			"unresponsive node", func(f *fixture) { f.unresponsive["A"] = true; f.advance(2 * time.Second) }, rebuildA(),
+			problem.NotFound, `no node named "A" is sending heartbeats`,
+		},
 		{"no reason", func(*fixture) {}, RebuildRequest{Node: "A", Reason: " "}, problem.BadRequest, "requires a reason"},
 		{"a follower", func(f *fixture) { f.m.SetLeader(false, f.now) }, rebuildA(), problem.NoLeader, "not the leader"},
 		{"grace period", func(f *fixture) { f.now = f.now.Add(time.Second); f.m.Tick(f.now) }, rebuildA(), problem.NoLeader, "retry shortly"},
@@ -269,7 +278,10 @@ func TestRebuild_RejectsInvalidRequestsDespiteForce(t *testing.T) {
 func TestRebuild_RejectsRegistryInUse(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.requireRebuildRejected(RebuildRequest{Node: "B", Reason: "r", Force: true}, problem.StaleVersion, "the registry is up to date")
-	f.nodes["S"] = &protocol.NodeReport{Cluster: "c-0", Name: "S", UUID: "S", Incarnation: incarnation(1), Address: "S:1", Maps: []protocol.MapReport{{Epoch: 9, Version: 99, Position: protocol.Position{Epoch: 9, Seq: 900}}}}
+	f.nodes["S"] = &protocol.NodeReport{
+		Cluster: "c-0", Name: "S", UUID: "S", Incarnation: incarnation(1), Address: "S:1",
+		Maps: []protocol.MapReport{{Epoch: 9, Version: 99, Position: protocol.Position{Epoch: 9, Seq: 900}}},
+	}
 	f.advance(200 * ms)
 	err := f.m.HandleHeartbeat(*f.nodes["S"], f.now)
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
@@ -362,7 +374,8 @@ func TestRebuild_AdmitsMissedNodeLater(t *testing.T) {
 	foreign.Name, foreign.UUID, foreign.Cluster = "X", "X", "c-7"
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(f.m.HandleHeartbeat(foreign, f.now)))
 	newer := missedNode
-	newer.Name, newer.UUID, newer.Maps = "Y", "Y", []protocol.MapReport{{Epoch: f.reg.RebuildEpoch, Position: protocol.Position{Epoch: f.reg.RebuildEpoch, Seq: 200}}}
+	newer.Name, newer.UUID = "Y", "Y"
+	newer.Maps = []protocol.MapReport{{Epoch: f.reg.RebuildEpoch, Position: protocol.Position{Epoch: f.reg.RebuildEpoch, Seq: 200}}}
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.HandleHeartbeat(newer, f.now)), "the old registry does not know this node")
 }
 
@@ -441,7 +454,10 @@ func TestBootstrap_DeferredAfterMembersAreChosen(t *testing.T) {
 		}}))
 	}
 	require.NoError(t, f.apply(registry.Command{SetMembers: &registry.SetMembers{Members: []protocol.UUID{"ue", "uf"}}}))
-	f.nodes["A"] = &protocol.NodeReport{Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1", Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}}}
+	f.nodes["A"] = &protocol.NodeReport{
+		Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1",
+		Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}},
+	}
 	f.advance(200 * ms)
 	f.addNode("e")
 	f.addNode("f")
@@ -453,7 +469,10 @@ func TestBootstrap_DeferredAfterMembersAreChosen(t *testing.T) {
 // A node that joined the interim registry may stay after the rebuild if it is empty, but not if it has data.
 func TestRebuild_KeepsEmptyNodeOfInterimRegistry(t *testing.T) {
 	f := newEmptyCluster(t)
-	f.nodes["A"] = &protocol.NodeReport{Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1", KnownPeers: knownPeers("A"), Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}}}
+	f.nodes["A"] = &protocol.NodeReport{
+		Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1", KnownPeers: knownPeers("A"),
+		Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}},
+	}
 	f.nodes["B"] = &protocol.NodeReport{Cluster: f.reg.Cluster, Name: "B", UUID: "B", Incarnation: incarnation(1), Address: "B:1"}
 	f.advance(2 * time.Second)
 	former := f.reg.Cluster
@@ -462,6 +481,9 @@ func TestRebuild_KeepsEmptyNodeOfInterimRegistry(t *testing.T) {
 	require.Equal(t, former, f.reg.FormerCluster)
 	f.advance(2 * time.Second)
 	require.Contains(t, f.reg.Nodes, "B")
-	f.nodes["C"] = &protocol.NodeReport{Cluster: former, Name: "C", UUID: "C", Incarnation: incarnation(1), Address: "C:1", Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 1, Seq: 1}}}}
+	f.nodes["C"] = &protocol.NodeReport{
+		Cluster: former, Name: "C", UUID: "C", Incarnation: incarnation(1), Address: "C:1",
+		Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 1, Seq: 1}}},
+	}
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(f.m.HandleHeartbeat(*f.nodes["C"], f.now)))
 }

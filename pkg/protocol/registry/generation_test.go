@@ -28,7 +28,15 @@ func TestGenerations_ContainOwnHistory(t *testing.T) {
 	for _, s := range []protocol.Generation{{}, {ID: "a", Count: 1}, {ID: "a", Count: 2}, {ID: "b", Count: 3}, {ID: "a", Count: 4}, {ID: "a", Count: 5}} {
 		require.True(t, old.Contains(s), s)
 	}
-	for _, s := range []protocol.Generation{{ID: "b", Count: 1}, {ID: "b", Count: 2}, {ID: "a", Count: 3}, {ID: "b", Count: 4}, {ID: "a", Count: 6}, {ID: "c", Count: 6}, {ID: "c", Count: 5}} {
+	for _, s := range []protocol.Generation{
+		{ID: "b", Count: 1},
+		{ID: "b", Count: 2},
+		{ID: "a", Count: 3},
+		{ID: "b", Count: 4},
+		{ID: "a", Count: 6},
+		{ID: "c", Count: 6},
+		{ID: "c", Count: 5},
+	} {
 		require.False(t, old.Contains(s), s)
 	}
 	// The registry advanced after the backup was taken. The restored registry has a new ID, and its count overtakes the

@@ -16,7 +16,11 @@ func leave(node string, n uint64) registry.Command {
 }
 
 func forcedFailover(v protocol.Version, p protocol.ReplicaIncarnation) registry.Command {
-	return registry.Command{ForcedFailover: &registry.ForcedFailover{Version: v, Primary: p, Reason: "the room burnt", By: "ann", ExpectedLoss: "5 records", LastContact: testTime}}
+	return registry.Command{
+		ForcedFailover: &registry.ForcedFailover{
+			Version: v, Primary: p, Reason: "the room burnt", By: "ann", ExpectedLoss: "5 records", LastContact: testTime,
+		},
+	}
 }
 
 func TestMaintenance_KeepsReplicaOutOfSync(t *testing.T) {

@@ -58,7 +58,10 @@ func TestRebuild_ValidatesCommand(t *testing.T) {
 
 	former := registry.Register{Node: registry.NodeEntry{Name: "B", UUID: "B", Incarnation: incarnation(1), Address: "B:1"}, Cluster: "c-0", JournalEpoch: 3}
 	for _, wrong := range []registry.Register{
-		{Node: former.Node, Cluster: "c-1", JournalEpoch: 3}, {Node: former.Node, JournalEpoch: 3}, {Node: former.Node, Cluster: "c-0", JournalEpoch: 4}, {Node: former.Node, Cluster: "c-0"},
+		{Node: former.Node, Cluster: "c-1", JournalEpoch: 3},
+		{Node: former.Node, JournalEpoch: 3},
+		{Node: former.Node, Cluster: "c-0", JournalEpoch: 4},
+		{Node: former.Node, Cluster: "c-0"},
 	} {
 		c.RequireRejected(problem.RegistryBehind, registry.Command{Register: &wrong})
 	}
@@ -85,7 +88,10 @@ func TestRebuild_ClearsMaintenanceOfRemovedNode(t *testing.T) {
 	}}
 	g, err := g.Apply(registry.Command{Rebuild: &registry.Rebuild{
 		ExpectedCluster: "c-1", Cluster: "c-1", Reason: "fire", Nodes: []registry.NodeEntry{{Name: "b", UUID: "B"}, {Name: "c"}},
-		Maps: []registry.RebuildMap{{Name: protocol.DefaultMapName, Epoch: 1, Version: 1, Primary: protocol.ReplicaIncarnation{UUID: "B"}, Members: []protocol.UUID{"B"}}},
+		Maps: []registry.RebuildMap{{
+			Name: protocol.DefaultMapName, Epoch: 1, Version: 1, Primary: protocol.ReplicaIncarnation{UUID: "B"},
+			Members: []protocol.UUID{"B"},
+		}},
 	}})
 	require.NoError(t, err)
 	require.False(t, g.Nodes["b"].Maintenance)

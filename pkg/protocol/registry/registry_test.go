@@ -204,7 +204,12 @@ func TestHistory_SanitizesDetail(t *testing.T) {
 func TestCreateMap_LimitsMapCount(t *testing.T) {
 	c := registrytest.Initialized(t)
 	create := func(i int) registry.Command {
-		return registry.Command{CreateMap: &registry.CreateMap{Map: protocol.MapID(i), Name: "m" + strconv.Itoa(i), Nodes: []protocol.ReplicaIncarnation{{UUID: "A", Incarnation: c.Reg.Nodes["A"].Incarnation}}}}
+		return registry.Command{
+			CreateMap: &registry.CreateMap{
+				Map: protocol.MapID(i), Name: "m" + strconv.Itoa(i),
+				Nodes: []protocol.ReplicaIncarnation{{UUID: "A", Incarnation: c.Reg.Nodes["A"].Incarnation}},
+			},
+		}
 	}
 	drop := func(i int) registry.Command {
 		return registry.Command{DropMap: &registry.DropMap{Map: protocol.MapID(i), Name: "m" + strconv.Itoa(i)}}

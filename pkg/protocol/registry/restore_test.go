@@ -29,7 +29,11 @@ func TestRaiseEpoch_RequiresRunningPrimary(t *testing.T) {
 func TestEndRestore_IsAtomic(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	for id, name := range map[protocol.MapID]string{7: "orders", 8: "left"} {
-		c.MustApply(registry.Command{CreateMap: &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}, RestoreEpoch: 30}})
+		c.MustApply(registry.Command{
+			CreateMap: &registry.CreateMap{
+				Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}, RestoreEpoch: 30,
+			},
+		})
 	}
 	end := func(users []protocol.BackupUser, ids ...protocol.MapID) registry.Command {
 		return registry.Command{EndRestore: &registry.EndRestore{Maps: ids, Metadata: &protocol.BackupMetadata{Settings: c.Reg.Settings, Users: users}}}

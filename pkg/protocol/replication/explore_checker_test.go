@@ -114,7 +114,8 @@ func (c *checker) recordAck(at protocol.Position) {
 }
 
 func (c *checker) checkConfigChange(before, now protocol.MapConfig) {
-	if (now.Version <= before.Version && (now.Epoch != before.Epoch || !slices.Equal(now.InSync, before.InSync))) || now.Version < before.Version || now.Epoch < before.Epoch {
+	if (now.Version <= before.Version && (now.Epoch != before.Epoch || !slices.Equal(now.InSync, before.InSync))) ||
+		now.Version < before.Version || now.Epoch < before.Epoch {
 		c.fail("configuration changes from v%d epoch %d to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
 	}
 	if now.Epoch > before.Epoch && before.Epoch > 0 && !slices.Equal(now.InSync, before.InSync) {

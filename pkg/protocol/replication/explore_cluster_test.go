@@ -458,7 +458,8 @@ func (s *clusterState) describe(mv move) string {
 		c := s.requests[mv.a]
 		return fmt.Sprintf("the registry receives from %s on v%d: in sync %v", c.Primary, c.Version, c.InSync)
 	case movePromote:
-		return fmt.Sprintf("the monitor promotes %s on v%d, down: %s", subject(), s.configs[mv.b].Version, [...]string{"none", "the old primary", "all others"}[mv.c])
+		return fmt.Sprintf("the monitor promotes %s on v%d, down: %s", subject(), s.configs[mv.b].Version,
+			[...]string{"none", "the old primary", "all others"}[mv.c])
 	case moveCrash:
 		return fmt.Sprintf("%s crashes and restarts, unsynced tail %s", subject(), [...]string{"lost", "kept"}[mv.b])
 	case moveBreak:
@@ -553,7 +554,10 @@ func (s *clusterState) register(i int) bool {
 		return false
 	}
 	return s.apply(registry.Command{Register: &registry.Register{
-		Node:  registry.NodeEntry{Name: nodeName(i), UUID: m.self.UUID, Incarnation: m.self.Incarnation, Address: nodeAddress(i), Priority: protocol.DefaultPriority},
+		Node: registry.NodeEntry{
+			Name: nodeName(i), UUID: m.self.UUID, Incarnation: m.self.Incarnation, Address: nodeAddress(i),
+			Priority: protocol.DefaultPriority,
+		},
 		Epoch: m.accepted, Empty: len(m.journal) == 0,
 	}})
 }

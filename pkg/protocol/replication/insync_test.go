@@ -38,7 +38,10 @@ func TestAddition_RequestedOnceCaughtUp(t *testing.T) {
 	require.Equal(t, protocol.Seq(4), s.r.Commit(), "the commit seq waits for B")
 	s.ack(1, 4)
 	c := s.requireProposed("A", "B")
-	require.Equal(t, protocol.ChangeInSync{Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A", "B"}, Added: []protocol.ReplicaIncarnation{replicaID("B", 1)}, Reason: "it has caught up"}, c)
+	require.Equal(t, protocol.ChangeInSync{
+		Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A", "B"},
+		Added: []protocol.ReplicaIncarnation{replicaID("B", 1)}, Reason: "it has caught up",
+	}, c)
 	require.Equal(t, protocol.Seq(4), s.r.Commit())
 	s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A", "B"))
 	s.ack(1, 5)
@@ -92,7 +95,9 @@ func TestAddition_SkipsFrozenStandby(t *testing.T) {
 }
 
 func TestAddition_WaitsUntilPrimaryServes(t *testing.T) {
-	s := newFixture(t, replicaID("A", 2), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s := newFixture(t, replicaID("A", 2), PersistentState{
+		Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}},
+	})
 	s.applyConfig(newConfig(4, 2, replicaID("A", 2), "A", "B"))
 	s.write(1)
 	s.connect(2, "C")
@@ -317,7 +322,9 @@ func TestRemoval_Triggers(t *testing.T) {
 func TestNewPrimary_RemovesAbsentStandbys(t *testing.T) {
 	r := newConfig(4, 2, replicaID("B", 1), "A", "B", "C")
 	r.Down = []protocol.UUID{"A"}
-	s := newFixture(t, replicaID("B", 1), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s := newFixture(t, replicaID("B", 1), PersistentState{
+		Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}},
+	})
 	s.applyConfig(r)
 	require.Equal(t, "the monitor declared it down", s.requireProposed("B", "C").Reason)
 	s.applyConfig(newConfig(5, 2, replicaID("B", 1), "B", "C"))

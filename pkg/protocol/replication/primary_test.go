@@ -50,7 +50,10 @@ func TestCommit_IsMonotonic(t *testing.T) {
 }
 
 func TestPrimary_ServesOnlyAfterEpochStartCommits(t *testing.T) {
-	s := newFixture(t, replicaID("A", 2), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s := newFixture(t, replicaID("A", 2), PersistentState{
+		Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3,
+		Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}},
+	})
 	s.applyConfig(newConfig(4, 2, replicaID("A", 2), "A", "B"))
 	s.appendRecords(1) // the epoch-start, 2.6
 	s.connect(1, "B")
@@ -139,7 +142,8 @@ func TestHello_RejectsInvalidPeers(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) { require.Equal(t, c.code, c.s.hello(5, c.h).Rejected) })
 	}
 	s := newPrimaryFixture()
-	require.Equal(t, HelloResponse{Epoch: 1, CommonEnd: 1}, s.hello(5, Hello{UUID: "B", Epoch: 1, Last: 1, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}))
+	require.Equal(t, HelloResponse{Epoch: 1, CommonEnd: 1},
+		s.hello(5, Hello{UUID: "B", Epoch: 1, Last: 1, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}))
 }
 
 func TestHello_ReplacesOldConnection(t *testing.T) {
@@ -443,7 +447,10 @@ type action struct {
 
 func newScriptedPrimary(t *testing.T, seed uint64, eager bool) *scriptedPrimary {
 	t.Helper()
-	p := &scriptedPrimary{fixture: newFixture(t, replicaID("A", 1), PersistentState{}), rng: rand.New(rand.NewPCG(seed, 1)), eager: eager, peers: map[protocol.UUID]*scriptedStandby{"B": {}, "C": {}}}
+	p := &scriptedPrimary{
+		fixture: newFixture(t, replicaID("A", 1), PersistentState{}), rng: rand.New(rand.NewPCG(seed, 1)), eager: eager,
+		peers: map[protocol.UUID]*scriptedStandby{"B": {}, "C": {}},
+	}
 	p.holdEffects = true
 	p.r.ApplyConfig(newConfig(1, 1, replicaID("A", 1), "A"), p.now)
 	p.recordEffects()
@@ -549,9 +556,15 @@ func (p *scriptedPrimary) dial(u protocol.UUID) {
 	b := p.peers[u]
 	p.conns++
 	b.conn = p.conns
-	p.r.SetRegistered(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(1), Address: "B:1"}, "C": {Incarnation: incarnation(1), Address: "C:1"}, "D": {Incarnation: incarnation(1), Address: "D:1"}})
+	p.r.SetRegistered(map[protocol.UUID]protocol.IncarnationAddress{
+		"B": {Incarnation: incarnation(1), Address: "B:1"}, "C": {Incarnation: incarnation(1), Address: "C:1"},
+		"D": {Incarnation: incarnation(1), Address: "D:1"},
+	})
 	last := p.r.Commit()
-	require.Empty(p.t, p.r.Primary().HandleHello(b.conn, Hello{UUID: u, Incarnation: incarnation(1), Epoch: 1, Last: last, Boundaries: p.r.Boundaries()}, p.now).Rejected)
+	require.Empty(p.t,
+		p.r.Primary().HandleHello(b.conn, Hello{
+			UUID: u, Incarnation: incarnation(1), Epoch: 1, Last: last, Boundaries: p.r.Boundaries(),
+		}, p.now).Rejected)
 	p.acknowledge(u)
 	p.confirm(u, p.r.Primary().LatestRound())
 }

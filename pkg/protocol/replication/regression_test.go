@@ -98,7 +98,9 @@ func TestRegression_AdditionBeforeEpochStartCommits(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Register("A", 2))
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("A", 2)))
-	a := newFixture(t, replicaID("A", 2), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	a := newFixture(t, replicaID("A", 2), PersistentState{
+		Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}},
+	})
 	a.applyConfig(c.Config())
 	require.Zero(t, a.r.Commit())
 	a.write(1) // 2.6
@@ -169,7 +171,9 @@ func TestRegression_DelayedOlderConfig(t *testing.T) {
 func TestRegression_AckFromDivergentHistory(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1)))
-	b := newFixture(t, replicaID("B", 1), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	b := newFixture(t, replicaID("B", 1), PersistentState{
+		Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}},
+	})
 	b.applyConfig(c.Config())
 	b.write(1) // 2.2; A has 1.2
 	response := b.hello(1, Hello{UUID: "A", Incarnation: incarnation(1), Epoch: 2, Last: 2, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
@@ -237,7 +241,9 @@ func TestRegression_TwoAdditionsOnOneVersion(t *testing.T) {
 // A handshake response, "truncate to 3", is delayed. In the meantime the standby has acknowledged 4 and 5 on a newer
 // connection, and they are committed.
 func TestRegression_DelayedHandshakeResponse(t *testing.T) {
-	s := newFixture(t, replicaID("A", 1), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s := newFixture(t, replicaID("A", 1), PersistentState{
+		Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}},
+	})
 	s.applyConfig(newConfig(5, 2, replicaID("B", 1), "A", "B"))
 	_, err := s.r.StartHandshake(1)
 	require.NoError(t, err)
@@ -314,7 +320,9 @@ func TestRegression_MarksNeverCleared(t *testing.T) {
 	// A was marked down by a promotion, and returns.
 	c.MustApply(registrytest.Register("A", 2))
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("A", 2), "B"))
-	a = newFixture(t, replicaID("A", 2), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	a = newFixture(t, replicaID("A", 2), PersistentState{
+		Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}},
+	})
 	a.applyConfig(c.Config())
 	commitChange(c, a, a.requireProposed("A"))
 	require.Empty(t, c.Config().Down, "removal clears the mark")

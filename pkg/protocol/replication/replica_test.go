@@ -38,8 +38,22 @@ func TestApplyConfig_AssignsRole(t *testing.T) {
 		{"primary of an earlier incarnation", newConfig(1, 1, replicaID("B", 1), "B"), protocol.RoleNone},
 		{"standby in sync", newConfig(1, 1, replicaID("A", 1), "A", "B"), protocol.RoleStandby},
 		{"member", newConfig(1, 1, replicaID("A", 1), "A"), protocol.RoleStandby},
-		{"in sync, no longer a member", protocol.MapConfig{Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A", "B"}, Members: []protocol.UUID{"A"}}, protocol.RoleStandby},
-		{"not a member", protocol.MapConfig{Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"}}, protocol.RoleNone},
+		{
+			"in sync, no longer a member",
+			protocol.MapConfig{
+				Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A", "B"},
+				Members: []protocol.UUID{"A"},
+			},
+			protocol.RoleStandby,
+		},
+		{
+			"not a member",
+			protocol.MapConfig{
+				Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A"},
+				Members: []protocol.UUID{"A"},
+			},
+			protocol.RoleNone,
+		},
 		{"before bootstrap", newConfig(1, 0, protocol.ReplicaIncarnation{}), protocol.RoleNone},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -87,7 +101,10 @@ func TestRoleChange_IsSupersededByNewerConfig(t *testing.T) {
 	require.Equal(t, protocol.RoleNone, s.r.Role())
 	require.Zero(t, s.r.AcceptedEpoch(), "nothing is accepted before it is on disk")
 	s.runEffects()
-	require.Equal(t, []EffectKind{EffectEndRole, EffectPersistEpoch, EffectCompleteRoleChange, EffectPersistEpoch, EffectCompleteRoleChange, EffectBeginStandby}, s.kinds())
+	require.Equal(t, []EffectKind{
+		EffectEndRole, EffectPersistEpoch, EffectCompleteRoleChange, EffectPersistEpoch, EffectCompleteRoleChange,
+		EffectBeginStandby,
+	}, s.kinds())
 	require.Equal(t, protocol.Epoch(2), s.r.AcceptedEpoch())
 	require.Equal(t, protocol.RoleStandby, s.r.Role())
 }
@@ -110,7 +127,9 @@ func TestCompleteRoleChange_PanicsOnInvalidState(t *testing.T) {
 
 // If the journal already contains the epoch-start, the epoch has already had its primary.
 func TestReplica_NeverLeadsEpochTwice(t *testing.T) {
-	s := newFixture(t, replicaID("A", 1), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 4}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s := newFixture(t, replicaID("A", 1), PersistentState{
+		Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 4}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}},
+	})
 	s.applyConfig(newConfig(3, 1, replicaID("A", 1), "A"))
 	require.Equal(t, protocol.RoleNone, s.r.Role())
 	s.applyConfig(newConfig(4, 2, replicaID("A", 1), "A"))
@@ -149,7 +168,10 @@ func TestState_FollowsConfig(t *testing.T) {
 }
 
 func TestOnAppend_PanicsOnInvalidPosition(t *testing.T) {
-	saved := PersistentState{Accepted: 2, Last: protocol.Position{Epoch: 2, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}}}
+	saved := PersistentState{
+		Accepted: 2, Last: protocol.Position{Epoch: 2, Seq: 5},
+		Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}},
+	}
 	for name, p := range map[string]protocol.Position{"a gap": {Epoch: 2, Seq: 7}, "a repetition": {Epoch: 2, Seq: 5}, "an earlier epoch": {Epoch: 1, Seq: 6}} {
 		require.Panics(t, func() { newFixture(t, replicaID("A", 1), saved).r.OnAppend(p, testTime) }, name)
 	}
@@ -172,7 +194,10 @@ func TestOnAppendBatch_EqualsRepeatedOnAppend(t *testing.T) {
 }
 
 func TestNew_StartsFromSavedState(t *testing.T) {
-	s := newFixture(t, replicaID("A", 1), PersistentState{Accepted: 3, Last: protocol.Position{Epoch: 2, Seq: 7}, Commit: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 6}}})
+	s := newFixture(t, replicaID("A", 1), PersistentState{
+		Accepted: 3, Last: protocol.Position{Epoch: 2, Seq: 7}, Commit: 5,
+		Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 6}},
+	})
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
 	require.Equal(t, protocol.Seq(7), s.r.Durable())
 	require.Equal(t, protocol.Epoch(3), s.r.AcceptedEpoch())
@@ -213,7 +238,10 @@ func TestRoleChange_ReachesEveryRoleFromEveryOther(t *testing.T) {
 	settled := func(primary protocol.ReplicaIncarnation, inSync ...protocol.UUID) func(*testing.T) *fixture {
 		return func(t *testing.T) *fixture {
 			t.Helper()
-			s := newFixture(t, replicaID("A", 1), PersistentState{Accepted: 2, Last: protocol.Position{Epoch: 2, Seq: 5}, Commit: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}}})
+			s := newFixture(t, replicaID("A", 1), PersistentState{
+				Accepted: 2, Last: protocol.Position{Epoch: 2, Seq: 5}, Commit: 5,
+				Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}},
+			})
 			s.applyConfig(newConfig(10, 3, primary, inSync...))
 			return s
 		}
@@ -221,7 +249,10 @@ func TestRoleChange_ReachesEveryRoleFromEveryOther(t *testing.T) {
 	registered := []roleState{
 		{"just started", func(t *testing.T) *fixture {
 			t.Helper()
-			return newFixture(t, replicaID("A", 1), PersistentState{Accepted: 3, Last: protocol.Position{Epoch: 2, Seq: 5}, Commit: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}}})
+			return newFixture(t, replicaID("A", 1), PersistentState{
+				Accepted: 3, Last: protocol.Position{Epoch: 2, Seq: 5}, Commit: 5,
+				Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}},
+			})
 		}},
 		{"serving primary", func(t *testing.T) *fixture {
 			t.Helper()
@@ -288,7 +319,10 @@ func TestRoleChange_ReachesEveryRoleFromEveryOther(t *testing.T) {
 			r.InMaintenance = []protocol.UUID{"A"}
 			return r
 		}, protocol.RoleStandby, protocol.StateMaintenance},
-		{"its own earlier incarnation", func() protocol.MapConfig { return newConfig(20, 4, replicaID("A", 0), "A") }, protocol.RoleNone, protocol.StateStarting},
+		{
+			"its own earlier incarnation", func() protocol.MapConfig { return newConfig(20, 4, replicaID("A", 0), "A") },
+			protocol.RoleNone, protocol.StateStarting,
+		},
 	}
 	for _, from := range registered {
 		for _, to := range assigned {

@@ -12,7 +12,10 @@ import (
 // committed.
 func laggingStandby(t *testing.T) *fixture {
 	t.Helper()
-	s := newFixture(t, replicaID("B", 1), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s := newFixture(t, replicaID("B", 1), PersistentState{
+		Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3,
+		Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}},
+	})
 	s.applyConfig(newConfig(2, 2, replicaID("A", 1), "A", "B"))
 	return s
 }
@@ -133,7 +136,14 @@ func TestCheckBoundaries_RejectsInvalidLists(t *testing.T) {
 	require.NoError(t, CheckBoundaries(nil, 0))
 	require.NoError(t, CheckBoundaries([]protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 3, First: 5}}, 5))
 	for _, bad := range [][]protocol.Boundary{
-		nil, {{Epoch: 1, First: 2}}, {{Epoch: 0, First: 1}}, {{Epoch: 1, First: 0}}, {{Epoch: 1, First: 1}, {Epoch: 1, First: 3}}, {{Epoch: 2, First: 1}, {Epoch: 1, First: 3}}, {{Epoch: 1, First: 1}, {Epoch: 2, First: 1}}, {{Epoch: 1, First: 1}, {Epoch: 2, First: 6}},
+		nil,
+		{{Epoch: 1, First: 2}},
+		{{Epoch: 0, First: 1}},
+		{{Epoch: 1, First: 0}},
+		{{Epoch: 1, First: 1}, {Epoch: 1, First: 3}},
+		{{Epoch: 2, First: 1}, {Epoch: 1, First: 3}},
+		{{Epoch: 1, First: 1}, {Epoch: 2, First: 1}},
+		{{Epoch: 1, First: 1}, {Epoch: 2, First: 6}},
 	} {
 		require.Error(t, CheckBoundaries(bad, 5), "%v", bad)
 	}
@@ -156,8 +166,20 @@ func TestCommonEnd_FindsDivergence(t *testing.T) {
 		{"one continued in a later epoch", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}}, 4, 4},
 		{"both diverge after 4", history{{Epoch: 1, First: 1}, {Epoch: 3, First: 5}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 7, 4},
 		{"one kept more of epoch 1", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}}, 8, 4},
-		{"the same epochs", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 7}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 7}}, 8, 8},
-		{"different later epochs", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 4, First: 9}}, 12, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 8}}, 20, 7},
+		{
+			"the same epochs",
+			history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 7}},
+			9,
+			history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 7}},
+			8, 8,
+		},
+		{
+			"different later epochs",
+			history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 4, First: 9}},
+			12,
+			history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 8}},
+			20, 7,
+		},
 		{"nothing in common", history{{Epoch: 2, First: 1}}, 5, history{{Epoch: 1, First: 1}}, 5, 0},
 		{"a boundary beyond the end", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 4, 4},
 	} {
@@ -171,7 +193,10 @@ func TestCommonEnd_FindsDivergence(t *testing.T) {
 // A forced failover promoted B, which lacks records that A had committed.
 func TestForcedFailover_ReportsLostHistory(t *testing.T) {
 	rejoin := func(change func(r *protocol.MapConfig)) error {
-		s := newFixture(t, replicaID("A", 2), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 4, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+		s := newFixture(t, replicaID("A", 2), PersistentState{
+			Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 4,
+			Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}},
+		})
 		r := newConfig(7, 3, replicaID("B", 1), "B")
 		r.ForcedEpoch = 2
 		change(&r)
@@ -199,7 +224,10 @@ func TestForcedFailover_ReportsLostHistory(t *testing.T) {
 // After the forced failover, A's divergent records are all beyond its commit seq. They are quarantined and truncated as
 // usual.
 func TestForcedFailover_TruncatesUncommittedTail(t *testing.T) {
-	s := newFixture(t, replicaID("A", 2), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s := newFixture(t, replicaID("A", 2), PersistentState{
+		Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3,
+		Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}},
+	})
 	r := newConfig(7, 2, replicaID("B", 1), "B")
 	r.ForcedEpoch = 2
 	s.applyConfig(r)

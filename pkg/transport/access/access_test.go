@@ -16,9 +16,15 @@ import (
 func TestGuard_RejectionStatesWhatIsAllowed(t *testing.T) {
 	g := NewGuard("m1.example.org:8080", "127.0.0.1:8080", "M1.example.org.", "")
 	for _, c := range []struct{ method, path, host, origin, wantText string }{
-		{"GET", "/v1/state", "evil.example:8080", "", "evil.example:8080 is not a host name of this process: use its IP address or localhost or m1.example.org, or add the name with --host"},
+		{
+			"GET", "/v1/state", "evil.example:8080", "",
+			"evil.example:8080 is not a host name of this process: use its IP address or localhost or m1.example.org, or add the name with --host",
+		},
 		{"POST", "/internal/assign", "127.0.0.1:8080", "", "/internal/assign requires Host: understudy.internal, so " + web.ProxyAdvice},
-		{"PUT", "/v1/kv/a", "127.0.0.1:8080", "http://evil.example", "cross-origin request from http://evil.example rejected: writes are only allowed from http://127.0.0.1:8080"},
+		{
+			"PUT", "/v1/kv/a", "127.0.0.1:8080", "http://evil.example",
+			"cross-origin request from http://evil.example rejected: writes are only allowed from http://127.0.0.1:8080",
+		},
 		{"POST", "/internal/assign", MemberHost, "http://evil.example", "a web page (http://evil.example) is not a member of the cluster"},
 	} {
 		r := httptest.NewRequestWithContext(t.Context(), c.method, c.path, http.NoBody)
@@ -44,7 +50,13 @@ func TestGuard_FiltersHealthBodiesForAnonymousClients(t *testing.T) {
 
 func TestGuard_DetectsCrossOriginByEitherHeader(t *testing.T) {
 	g := NewGuard()
-	for _, header := range [][2]string{{"Origin", "null"}, {"Origin", "::"}, {"Origin", "http://127.0.0.1:81"}, {"Sec-Fetch-Site", "cross-site"}, {"Sec-Fetch-Site", "same-site"}} {
+	for _, header := range [][2]string{
+		{"Origin", "null"},
+		{"Origin", "::"},
+		{"Origin", "http://127.0.0.1:81"},
+		{"Sec-Fetch-Site", "cross-site"},
+		{"Sec-Fetch-Site", "same-site"},
+	} {
 		r := httptest.NewRequestWithContext(t.Context(), "PUT", "/v1/kv/a", http.NoBody)
 		r.Host = "127.0.0.1:80"
 		r.Header.Set(header[0], header[1])
@@ -73,7 +85,10 @@ func TestTransport_ForwardsUserOnlyOnUserPaths(t *testing.T) {
 	defer c.CloseIdleConnections()
 	ctx, err := WithForwardedUser(WithPeer(t.Context(), Peer{Encrypted: true, Role: RoleMonitor}), "ann")
 	require.NoError(t, err)
-	for path, user := range map[string]string{"/v1/monitors/m1": "ann", "/v1/kv/a": "ann", "/internal/monitor/meet": "", "/internal/seal": "", "/heartbeat": "", pathClock: ""} {
+	for path, user := range map[string]string{
+		"/v1/monitors/m1": "ann", "/v1/kv/a": "ann", "/internal/monitor/meet": "", "/internal/seal": "", "/heartbeat": "",
+		pathClock: "",
+	} {
 		r, err := http.NewRequestWithContext(ctx, "GET", s.URL+path, http.NoBody)
 		require.NoError(t, err)
 		res, err := c.Do(r)

@@ -108,7 +108,8 @@ func TestHealthCheck_RevealsOnlyStatusToAnonymousClients(t *testing.T) {
 // The router treats %2F as part of a name, so no admin path may be mistaken for a data path.
 func TestLookupPermission_SeparatesAdminFromDataPaths(t *testing.T) {
 	for path, want := range map[string]audience{
-		"/v1/maps/orders/kv/a": anyUser, "/v1/maps/orders": admins, "/v1/maps//kv": admins, "/v1/maps/orders/kvx": admins, "/v1/kvx": membersOnly, "/v1/nodes/a/kv": admins,
+		"/v1/maps/orders/kv/a": anyUser, "/v1/maps/orders": admins, "/v1/maps//kv": admins, "/v1/maps/orders/kvx": admins,
+		"/v1/kvx": membersOnly, "/v1/nodes/a/kv": admins,
 	} {
 		perm := lookupPermission("DELETE", path)
 		if want == membersOnly {

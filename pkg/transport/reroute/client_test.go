@@ -227,7 +227,9 @@ func withRPCFixture(t *testing.T, entries int, fn func(t *testing.T, f *fixture,
 func serve(t *testing.T, net *memnet.Net, host string, n *pagingNode) (stop func()) {
 	ln, err := net.Host(host).Listen(t.Context(), host+":80")
 	require.NoError(t, err)
-	calls := rpc.NewServer(rpc.Services{Local: n, CheckServing: func(ctx context.Context, _ protocol.MapID, _ bool) error { return n.CheckServing(ctx) }}, nil, zerolog.Nop())
+	calls := rpc.NewServer(rpc.Services{
+		Local: n, CheckServing: func(ctx context.Context, _ protocol.MapID, _ bool) error { return n.CheckServing(ctx) },
+	}, nil, zerolog.Nop())
 	srv := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = srv.Serve(ln) })

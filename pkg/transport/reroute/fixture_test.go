@@ -67,7 +67,10 @@ func withFixture(t *testing.T, change func(f *fixture, o *Options), fn func(t *t
 }
 
 func newFixture(t *testing.T) *fixture {
-	f := &fixture{t: t, store: newFakeStore(), changed: make(chan struct{}), nodes: map[string]*node{}, forwarders: map[string]LocalReplica{}, partitioned: map[string]bool{}}
+	f := &fixture{
+		t: t, store: newFakeStore(), changed: make(chan struct{}), nodes: map[string]*node{},
+		forwarders: map[string]LocalReplica{}, partitioned: map[string]bool{},
+	}
 	for _, name := range []string{"a", "b", "c"} {
 		f.nodes[name] = &node{fixture: f, name: name, probe: probeServing, behavior: responds}
 	}

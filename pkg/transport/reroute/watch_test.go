@@ -74,7 +74,10 @@ func (f *feed) Next(ctx context.Context, progressInterval time.Duration) (kv.Eve
 		}
 		end = f.delivered + 1 + f.rng.IntN(end-f.delivered)
 	}
-	e := kv.Event{Revision: next.Revision, Offset: f.delivered, Entries: next.Entries[f.delivered:end], Before: next.Before[f.delivered:end], Partial: end < len(next.Entries)}
+	e := kv.Event{
+		Revision: next.Revision, Offset: f.delivered, Entries: next.Entries[f.delivered:end],
+		Before: next.Before[f.delivered:end], Partial: end < len(next.Entries),
+	}
 	f.delivered = end
 	if !e.Partial {
 		f.at, f.delivered = next.Revision, 0

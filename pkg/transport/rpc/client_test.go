@@ -54,7 +54,8 @@ func TestCall_RoundTripsMessages(t *testing.T) {
 		found, err := f.Range(t.Context(), read)
 		require.NoError(t, err)
 		defer found.Close()
-		require.Equal(t, kv.RangeResult{Header: header, Entries: entries, More: true}, kv.RangeResult{Header: found.Header, Entries: found.Entries, More: found.More})
+		require.Equal(t, kv.RangeResult{Header: header, Entries: entries, More: true},
+			kv.RangeResult{Header: found.Header, Entries: found.Entries, More: found.More})
 	})
 }
 
@@ -159,12 +160,15 @@ func TestForward_SelectsService(t *testing.T) {
 			return &kv.TxnResult{Header: kv.Header{Node: name}}, nil
 		}}
 	}
-	server := NewServer(Services{Local: namedService("local"), Any: namedService("any"), CheckServing: func(_ context.Context, _ protocol.MapID, forward bool) error {
-		if forward {
-			return nil
-		}
-		return problem.Errorf(problem.NotPrimary, "no")
-	}}, nil, zerolog.Nop())
+	server := NewServer(Services{
+		Local: namedService("local"), Any: namedService("any"),
+		CheckServing: func(_ context.Context, _ protocol.MapID, forward bool) error {
+			if forward {
+				return nil
+			}
+			return problem.Errorf(problem.NotPrimary, "no")
+		},
+	}, nil, zerolog.Nop())
 	srv := httptest.NewServer(server)
 	defer srv.Close()
 	defer server.Close()

@@ -109,7 +109,9 @@ func TestServer_ClosesConnectionsWithBaseContext(t *testing.T) {
 func TestServer_CrashesOnServicePanic(t *testing.T) {
 	const child = "UNDERSTUDY_TEST_CRASH"
 	if os.Getenv(child) != "" {
-		server := NewServer(Services{CheckServing: func(context.Context, protocol.MapID, bool) error { panic(errors.New("an invariant is broken")) }}, nil, zerolog.Nop())
+		server := NewServer(Services{
+			CheckServing: func(context.Context, protocol.MapID, bool) error { panic(errors.New("an invariant is broken")) },
+		}, nil, zerolog.Nop())
 		srv := httptest.NewServer(server)
 		c := NewClient(ClientOptions{Dial: new(net.Dialer).DialContext, Address: srv.Listener.Addr().String()})
 		_ = c.CheckServing(t.Context())
@@ -128,7 +130,10 @@ func TestServer_EnforcesUserPermissions(t *testing.T) {
 	client := access.Peer{Encrypted: true, Role: access.RoleClient, Name: "root"}
 	for _, peer := range []access.Peer{node, client} {
 		users := new(access.Users)
-		users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Permission: protocol.PermWrite}, {Name: "bob", Permission: protocol.PermRead}}})
+		users.Set(protocol.Users{
+			Version: 1,
+			List:    []protocol.User{{Name: "ann", Permission: protocol.PermWrite}, {Name: "bob", Permission: protocol.PermRead}},
+		})
 		withHandler(t, func(f *fixture) http.Handler {
 			f.server = NewServer(Services{Local: f.service, Any: f.service, CheckServing: f.service.CheckServing, Users: users}, f.serverLedger, zerolog.Nop())
 			return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -94,7 +94,10 @@ func (p *process) writeSecret(secrets ...string) {
 }
 
 func node(name string) access.Peer {
-	return access.Peer{Encrypted: true, Role: access.RoleNode, Name: name, UUID: protocol.UUID("of-" + name), Incarnation: protocol.Incarnation{Count: 3, Nonce: "ab12"}}
+	return access.Peer{
+		Encrypted: true, Role: access.RoleNode, Name: name, UUID: protocol.UUID("of-" + name),
+		Incarnation: protocol.Incarnation{Count: 3, Nonce: "ab12"},
+	}
 }
 
 func monitor(name string) access.Peer {

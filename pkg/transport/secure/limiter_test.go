@@ -94,7 +94,9 @@ func TestLimiter_BoundsHandshakeSize(t *testing.T) {
 			}
 			raw, err := f.net.Host("a").Dial(f.Context(), "tcp", "b:80")
 			require.NoError(f, err)
-			conn := tls.Client(raw, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{http2}, Certificates: []tls.Certificate{cert}}) //nolint:gosec // it sends nothing secret
+			conn := tls.Client(raw, &tls.Config{
+				InsecureSkipVerify: true, NextProtos: []string{http2}, Certificates: []tls.Certificate{cert},
+			}) //nolint:gosec // it sends nothing secret
 			require.Equal(f, fits, roundTrip(conn) == nil)
 			if fits {
 				go func() { _, _ = conn.Write(make([]byte, 4*maxHandshakeBytes)) }()

@@ -30,11 +30,14 @@ func withServer(t *testing.T, h http.HandlerFunc, test func(t *testing.T, conn n
 		ln, err := n.Host("m").Listen(t.Context(), "m:80")
 		require.NoError(t, err)
 		durations := make(chan time.Duration, 2)
-		srv := &http.Server{ReadHeaderTimeout: time.Second, ReadTimeout: BodyTimeout, IdleTimeout: time.Hour, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			start := time.Now()
-			h(w, r)
-			durations <- time.Since(start)
-		})}
+		srv := &http.Server{
+			ReadHeaderTimeout: time.Second, ReadTimeout: BodyTimeout, IdleTimeout: time.Hour,
+			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				start := time.Now()
+				h(w, r)
+				durations <- time.Since(start)
+			}),
+		}
 		var serving sync.WaitGroup
 		serving.Go(func() { _ = srv.Serve(ln) })
 		conn, err := n.Host("caller").Dial(t.Context(), "tcp", "m:80")

@@ -50,28 +50,46 @@ var (
 		return s
 	}()
 	virtual    = protocol.VIP{Address: "10.0.0.100", State: protocol.VIPHeld, Usable: true, Fault: "send on eth0: network is down", ProbeFailed: true}
-	encryption = &Encryption{SecretIDs: []string{"f08afd824416e23a"}, PlaintextHosts: []string{"10.0.0.9"}, Expires: time.Date(2027, 3, 1, 12, 0, 0, 0, time.UTC)}
-	waits      = RequestStats{RunID: 1767323045678000, Failed: 2, Second: 31, LongestUS: [6]uint32{900, 74000}}
-	latencies  = Latencies{0, 3, 120, 7, 1}
-	nodeDisk   = protocol.Disk{OldestUnsyncedMS: 12, Full: true, DirMissing: true, Failure: "read-only file system", Repairing: "map default: the checksum of the snapshot is wrong"}
-	replica    = protocol.MapReport{
+	encryption = &Encryption{
+		SecretIDs: []string{"f08afd824416e23a"}, PlaintextHosts: []string{"10.0.0.9"},
+		Expires: time.Date(2027, 3, 1, 12, 0, 0, 0, time.UTC),
+	}
+	waits     = RequestStats{RunID: 1767323045678000, Failed: 2, Second: 31, LongestUS: [6]uint32{900, 74000}}
+	latencies = Latencies{0, 3, 120, 7, 1}
+	nodeDisk  = protocol.Disk{
+		OldestUnsyncedMS: 12, Full: true, DirMissing: true, Failure: "read-only file system",
+		Repairing: "map default: the checksum of the snapshot is wrong",
+	}
+	replica = protocol.MapReport{
 		Map: 1, Name: "orders", Role: protocol.RolePrimary, State: protocol.StatePrimary, Epoch: 3, Version: 57,
-		Position: protocol.Position{Epoch: 3, Seq: 1042}, Durable: 1041, Commit: protocol.Position{Epoch: 3, Seq: 1040}, Serving: true, Upstream: uuid2, Fault: "connection refused",
+		Position: protocol.Position{Epoch: 3, Seq: 1042}, Durable: 1041, Commit: protocol.Position{Epoch: 3, Seq: 1040},
+		Serving: true, Upstream: uuid2, Fault: "connection refused",
 		Keys: 210, Bytes: 65_536, BytesWritten: 1 << 20, BusyMS: 7, Unverified: true, Diverged: true,
 		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InMaximalSet: true, Durable: 1040, LagMS: 3, WriteDelayMS: 60}},
 	}
 	evidence = NodeEvidence{
-		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgeMS: 41, Running: true, Clone: true, Rejection: "app1 belongs to another cluster",
+		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgeMS: 41,
+		Running: true, Clone: true, Rejection: "app1 belongs to another cluster",
 		Maps: []protocol.MapReport{replica},
 	}
-	users   = protocol.Users{Version: 8, List: []protocol.User{{Name: "ann", Permission: protocol.PermWrite, Map: new(protocol.MapID(1)), Passwords: [][]byte{{0xde, 0xad}}}}}
+	users = protocol.Users{
+		Version: 8,
+		List: []protocol.User{{
+			Name: "ann", Permission: protocol.PermWrite, Map: new(protocol.MapID(1)), Passwords: [][]byte{{0xde, 0xad}},
+		}},
+	}
 	text    = "ready"
 	bytes64 = "/wAB"
 )
 
 // examples returns one value of every message type, with every field set.
 func examples() map[string]any {
-	saved := protocol.BackupMetadata{Settings: settings, Users: []protocol.BackupUser{{Name: "ann", Permission: protocol.PermWrite, Map: "orders", Passwords: [][]byte{{0xde, 0xad}}}}}
+	saved := protocol.BackupMetadata{
+		Settings: settings,
+		Users: []protocol.BackupUser{{
+			Name: "ann", Permission: protocol.PermWrite, Map: "orders", Passwords: [][]byte{{0xde, 0xad}},
+		}},
+	}
 	program := protocol.BuildInfo{Release: "0.3.0", FeatureLevel: 2}
 	change := protocol.ChangeInSync{
 		Map: 1, Version: 57, Epoch: 3, Primary: record.Primary,
@@ -81,7 +99,10 @@ func examples() map[string]any {
 	return map[string]any{
 		"override-lost": ForceLostMap{Maps: []protocol.MapID{1, 2}, Check: true, Reason: "fire", ConfirmStopped: true, Discard: []string{"far"}},
 		"inventory": Inventory{
-			Restore:  RestoreState{Orphans: map[string]string{"shop": "orders"}, Progress: 7, Lost: []string{"default"}, ForcedEpochs: map[string]protocol.Epoch{"default": 3}},
+			Restore: RestoreState{
+				Orphans: map[string]string{"shop": "orders"}, Progress: 7, Lost: []string{"default"},
+				ForcedEpochs: map[string]protocol.Epoch{"default": 3},
+			},
 			Metadata: saved, Record: &BackupRecord{Cluster: "c1"},
 			Addresses: map[string]string{"app1": "10.0.0.1:8081"}, SourceNode: "app1", Restarted: true, Restoring: true,
 			Maps: []MapSource{
@@ -91,18 +112,21 @@ func examples() map[string]any {
 		"begin-restore": BeginRestore{Name: "orders", Epoch: 4, Create: true},
 		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Metadata: &saved, Abort: true, Permissions: map[string]protocol.MapID{"shop": 1}},
 		"heartbeat": Heartbeat{
-			V: Format, Sent: sent, Requests: latencies, RequestStats: waits, PeerStatus: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
+			V: Format, Sent: sent, Requests: latencies, RequestStats: waits,
+			PeerStatus: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
 			Memory: Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
 			NodeReport: protocol.NodeReport{
 				VIP:     virtual,
 				Cluster: "c-7f3a", Name: "app1", UUID: uuid1, Incarnation: incarnation1, Address: "127.0.0.1:8081",
 				Priority: 50, State: protocol.StatePrimary, Stopping: true, Async: true, Disk: nodeDisk, Maps: []protocol.MapReport{replica},
-				Dropped: []protocol.MapID{7}, UnreachablePeers: []string{"app3"}, LastContactMS: map[string]int64{"app2": 140}, KnownPeers: map[string]protocol.UUID{"app2": uuid2},
+				Dropped: []protocol.MapID{7}, UnreachablePeers: []string{"app3"},
+				LastContactMS: map[string]int64{"app2": 140}, KnownPeers: map[string]protocol.UUID{"app2": uuid2},
 				Build: program, Level: 1, Monitors: 3, UsersVersion: 8, Users: &users, Generation: protocol.Generation{ID: "91c2f07a", Count: 71},
 			},
 		},
 		"assignment": Assignment{
-			V: Format, FeatureLevel: 1, FromLeader: true, Cluster: "c-7f3a", FormerCluster: "0123", LastEventID: 41, Maps: []protocol.MapConfig{record}, Dropped: []protocol.MapID{7},
+			V: Format, FeatureLevel: 1, FromLeader: true, Cluster: "c-7f3a", FormerCluster: "0123", LastEventID: 41,
+			Maps: []protocol.MapConfig{record}, Dropped: []protocol.MapID{7},
 			Nodes: []NodeInfo{
 				{Name: "app1", UUID: uuid1, Incarnation: incarnation1, Address: "127.0.0.1:8081"},
 				{Name: "app2", UUID: uuid2, Incarnation: incarnation2, Address: "127.0.0.1:8082"},
@@ -120,24 +144,35 @@ func examples() map[string]any {
 			FeatureLevel: 1, LevelDelayMS: 604_800_000,
 			Cluster: "c-7f3a", Leader: "m1", Term: 2, NotJoinedReason: "m1 is in no cluster yet", LastBackup: sent,
 			ConnectWarning: "monitor m1 hears app1, but gets no answer",
-			Monitors:       []MonitorStatus{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}},
+			Monitors: []MonitorStatus{{
+				Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200,
+				DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet",
+				InSync: []string{"m1"}, Program: program, Encryption: encryption,
+			}},
 			Maps: []MapStatus{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
 				Hidden: true, Size: MapSize{Keys: 210, Bytes: 65_536, Writes: 1042},
 				InSync: []string{"app1", "app2"}, Leaving: []string{"app2"}, Members: []string{"app1", "app2", "app3"}, Spares: []string{"app4"},
-				Failover: FailoverStatus{Possible: true, Candidate: "app2", Reason: "app2 is in sync", Loss: "nothing: app2 holds every acknowledged write", CrashFailoverMS: 15, HangFailoverMS: 550},
+				Failover: FailoverStatus{
+					Possible: true, Candidate: "app2", Reason: "app2 is in sync",
+					Loss: "nothing: app2 holds every acknowledged write", CrashFailoverMS: 15, HangFailoverMS: 550,
+				},
 			}},
 			Nodes: []NodeStatus{{
 				Program:    program,
 				Encryption: encryption,
 				Name:       "app2", UUID: uuid2, Incarnation: incarnation2, Address: "127.0.0.1:8082",
-				State: protocol.StateCatchingUp, Maintenance: true, Removed: true, Async: true, AsyncRejection: "app2 does not follow yet", UnreachableReason: "app2 answers no new connections",
+				State: protocol.StateCatchingUp, Maintenance: true, Removed: true, Async: true,
+				AsyncRejection: "app2 does not follow yet", UnreachableReason: "app2 answers no new connections",
 				Maps: []NodeMapStatus{{
 					Map: 1, Name: "orders", Role: protocol.RoleStandby, State: protocol.StateCatchingUp,
-					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, ReplicaLagMS: 7, WriteDelayMS: 60, LagBytes: 4200, Upstream: "app1", Fault: "connection refused", Diverged: true,
+					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, ReplicaLagMS: 7, WriteDelayMS: 60,
+					LagBytes: 4200, Upstream: "app1", Fault: "connection refused", Diverged: true,
 				}},
 				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
-				HeartbeatAgeMS: 41, JustReturned: true, Heartbeats: 310, Requests: latencies, AllowKill: true, VIP: virtual, ClockSkewMS: -3, Disk: nodeDisk, PeerStatus: map[string]string{"app1": "up"}, Monitors: 3,
+				HeartbeatAgeMS: 41, JustReturned: true, Heartbeats: 310, Requests: latencies, AllowKill: true,
+				VIP: virtual, ClockSkewMS: -3, Disk: nodeDisk, PeerStatus: map[string]string{"app1": "up"},
+				Monitors: 3,
 			}},
 			Rejected: []NodeEvidence{evidence},
 			Settings: settings,
@@ -174,7 +209,8 @@ func examples() map[string]any {
 		"removed":     RemoveResponse{Node: "app2", NextSteps: "it is forgotten when it is stopped"},
 		"peer": Peer{
 			Name: "app2", UUID: uuid2, Address: "127.0.0.1:8082", Status: PeerDown, AgeMS: 1400, Reason: "connection refused",
-			State: protocol.StateStandby, MapName: "orders", Role: protocol.RoleStandby, Epoch: 3, Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42,
+			State: protocol.StateStandby, MapName: "orders", Role: protocol.RoleStandby, Epoch: 3,
+			Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42,
 		},
 		"freeze": Freeze{Node: "app2", Duration: protocol.Duration(5 * time.Second)},
 		"monitor_self": MonitorReport{
@@ -191,7 +227,13 @@ func examples() map[string]any {
 		},
 		"bucket_test":   BucketTest{V: Format, URL: "https://s3.example.org/votes/shop"},
 		"monitor_order": MonitorRequest{Name: "m4", Address: "127.0.0.1:8110"},
-		"monitors":      Monitors{Monitors: []MonitorStatus{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}}},
+		"monitors": Monitors{
+			Monitors: []MonitorStatus{{
+				Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200,
+				DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet",
+				InSync: []string{"m1"}, Program: program, Encryption: encryption,
+			}},
+		},
 		"page": Page{
 			Items: []Item{
 				{Key: "name", Value: &text, ETag: `"1042"`},

@@ -12,7 +12,10 @@ func TestDisagreements_CompareNodesWithMonitor(t *testing.T) {
 	c := Cluster{Nodes: []NodeStatus{
 		{Name: "app1", State: protocol.StatePrimary, PeerStatus: map[string]string{"app2": PeerUp, "app3": PeerDown, "gone": PeerDown}},
 		{Name: "app2", State: protocol.StateStandby, PeerStatus: map[string]string{"app1": PeerDown, "app3": PeerUp}},
-		{Name: "app3", State: protocol.StateUnreachable, HeartbeatAgeMS: PeerDetectionDelay.Milliseconds(), PeerStatus: map[string]string{"app1": PeerDown, "app2": PeerDown}},
+		{
+			Name: "app3", State: protocol.StateUnreachable, HeartbeatAgeMS: PeerDetectionDelay.Milliseconds(),
+			PeerStatus: map[string]string{"app1": PeerDown, "app2": PeerDown},
+		},
 	}}
 	require.Equal(t, []Disagreement{
 		{Observer: "app2", Subject: "app1", Status: PeerDown},

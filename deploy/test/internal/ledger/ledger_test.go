@@ -209,8 +209,10 @@ func TestCheck_DetectsCorruptState(t *testing.T) {
 		"p/w1/once/3 was written at ":                                      func(m map[string]wire.Item) { set(m, "p/w1/once/3", nil, `"7.7"`) },
 		"p/w0/pair/2/b was written at ":                                    func(m map[string]wire.Item) { set(m, "p/w0/pair/2/b", nil, `"7.7"`) },
 		"p/w0/chain: value … was written at":                               func(m map[string]wire.Item) { set(m, "p/w0/chain", nil, `"7.7"`) },
-		"p/w0/other exists but was never written":                          func(m map[string]wire.Item) { m["p/w0/other"] = wire.Item{Key: "p/w0/other", Value: &other} },
-		"p/w0/chain: value … was acknowledged, and":                        func(m map[string]wire.Item) { set(m, "p/w0/chain", &other, "") },
+		"p/w0/other exists but was never written": func(m map[string]wire.Item) {
+			m["p/w0/other"] = wire.Item{Key: "p/w0/other", Value: &other}
+		},
+		"p/w0/chain: value … was acknowledged, and": func(m map[string]wire.Item) { set(m, "p/w0/chain", &other, "") },
 	} {
 		s, l := open(t, nil)
 		write(t, s, l, 60)

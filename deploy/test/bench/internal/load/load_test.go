@@ -32,7 +32,10 @@ func serve(t *testing.T, h http.HandlerFunc) Target {
 const cellTime = 500 * time.Millisecond
 
 func options(target Target) Options {
-	return Options{Targets: []Target{target}, Ops: []string{Write, Read}, Clients: []int{1, 4}, Duration: cellTime, WarmUp: 10 * time.Millisecond, ValueSize: 10, Keys: 20}
+	return Options{
+		Targets: []Target{target}, Ops: []string{Write, Read}, Clients: []int{1, 4}, Duration: cellTime,
+		WarmUp: 10 * time.Millisecond, ValueSize: 10, Keys: 20,
+	}
 }
 
 func TestRun_MeasuresEveryCell(t *testing.T) {

@@ -34,7 +34,10 @@ func TestShow_PrintsTableAndHistogram(t *testing.T) {
 	faults[0] = "key is gone"
 	row := Row{Kind: "kill", Path: "monitor", Trials: []Trial{
 		{WritePause: 80, ReadPause: 70, Outage: 60, Writes: 10, Reads: 5, Pauses: []float64{80, 70, 5}},
-		{WritePause: 90, ReadPause: 6000, Writes: 1, Pauses: []float64{90, 6000}, Failed: 3, Codes: map[string]int{"fenced": 1, "no_primary": 2}, Lost: faults, Stale: []string{"old"}},
+		{
+			WritePause: 90, ReadPause: 6000, Writes: 1, Pauses: []float64{90, 6000}, Failed: 3,
+			Codes: map[string]int{"fenced": 1, "no_primary": 2}, Lost: faults, Stale: []string{"old"},
+		},
 	}}
 	row.Summarize()
 	require.Equal(t, Spread{6000, 6000}, row.Summary.Pause)
