@@ -105,7 +105,7 @@ func TestLoadMachineSettings_SuppliesDefaults(t *testing.T) {
 func TestLoadMachineSettings_HandlesStoppedMonitor(t *testing.T) {
 	m := newFakeMachine(t, map[string]string{
 		"etc/understudy/monitor.env": "UNDERSTUDY_LISTEN=127.0.0.1:1\n",
-		"etc/understudy/node.env":    "UNDERSTUDY_VIRTUAL_ADDRESS=10.0.0.100@eth0\n",
+		"etc/understudy/node.env":    "UNDERSTUDY_VIP=10.0.0.100@eth0\n",
 	})
 	noEnv := func(string) string { return "" }
 	args, err := parseLine("status")

@@ -2,10 +2,12 @@ package setup
 
 import (
 	"cmp"
+	"fmt"
 	"net"
 	"slices"
 	"strings"
 
+	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -18,16 +20,11 @@ const (
 	keyPeers        = "UNDERSTUDY_PEERS"
 	keyMovedFrom    = "UNDERSTUDY_MOVED_FROM"
 	keyMonitors     = "UNDERSTUDY_MONITORS"
-	keyAsyncStandby = "UNDERSTUDY_FOLLOWER"
-	keyVIP          = "UNDERSTUDY_VIRTUAL_ADDRESS"
+	keyAsyncStandby = "UNDERSTUDY_ASYNC"
+	keyVIP          = "UNDERSTUDY_VIP"
 
 	keyBucketKeyFile = "UNDERSTUDY_BUCKET_KEY_FILE"
 )
-
-// renamedKeys maps legacy variable names to their current names. Both are read, but only the legacy names are written,
-// because 0.2.0 ignores the current ones: after a downgrade, a node would start without its virtual IP, or as a
-// synchronous standby. Writing both would leave conflicting values as soon as an operator or 0.2.0 changed either.
-var renamedKeys = map[string]string{keyAsyncStandby: "UNDERSTUDY_ASYNC", keyVIP: "UNDERSTUDY_VIP"}
 
 // Default values of the daemons' flags.
 const (
@@ -80,16 +77,8 @@ func parseAssignment(line, key string) (value string, ok bool) {
 	return value, true
 }
 
-// get returns the value of a variable under its current or legacy name, or "" if it is unset.
+// get returns the value of the last assignment to key, or "" if there is none.
 func (s settings) get(key string) string {
-	if newKey, ok := renamedKeys[key]; ok {
-		return cmp.Or(s.last(newKey), s.last(key))
-	}
-	return s.last(key)
-}
-
-// last returns the value of the last assignment to key, or "" if there is none.
-func (s settings) last(key string) string {
 	for _, line := range slices.Backward(s.lines()) {
 		if value, ok := parseAssignment(line, key); ok {
 			return value
@@ -98,26 +87,24 @@ func (s settings) last(key string) string {
 	return ""
 }
 
+// checkNames returns an error if the file sets a variable by its former name, which the daemon would reject.
+func (s settings) checkNames() error {
+	if err := flags.CheckFormerVariables(s.get); err != nil {
+		return fmt.Errorf("%w in %s", err, settingsFile(s.kind))
+	}
+	return nil
+}
+
 // list returns the elements of a comma-separated variable.
 func (s settings) list(key string) []string {
 	return strings.Fields(strings.ReplaceAll(s.get(key), ",", " "))
 }
 
 // with returns a copy of s with v applied. It replaces the effective assignment, or else the package's commented-out
-// line, so that the value stays next to its documentation. Other lines are preserved, except that those using the
-// variable's name from [renamedKeys] are renamed.
+// line, so that the value stays next to its documentation. Other lines are preserved.
 func (s settings) with(v setting) settings {
 	lines, line := s.lines(), v.key+"="+v.value+"\n"
-	keys := []string{v.key, "#" + v.key}
-	if newKey, ok := renamedKeys[v.key]; ok {
-		keys = append(keys, "#"+newKey)
-		for i := range lines {
-			if _, ok := parseAssignment(lines[i], newKey); ok {
-				lines[i] = strings.Replace(lines[i], newKey, v.key, 1)
-			}
-		}
-	}
-	for _, key := range keys {
+	for _, key := range []string{v.key, "#" + v.key} {
 		for i := range slices.Backward(lines) {
 			if _, ok := parseAssignment(lines[i], key); ok {
 				lines[i] = line

@@ -1,7 +1,8 @@
 package setup
 
 import (
-	"strings"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -24,23 +25,23 @@ func TestSettings_ChangeOnlyOneLine(t *testing.T) {
 	require.Equal(t, []string{"x:1", "y:2"}, settings{text: "A=1\nA=\"x:1, \\\ny:2\"\r\n#A=3"}.list("A"))
 }
 
-// Version 0.2.0 ignores the new names, so writing one would lose the setting in a downgrade.
-func TestSettings_ReadBothNamesAndWriteLegacyName(t *testing.T) {
-	for key, names := range map[string]*strings.Replacer{
-		keyVIP:          strings.NewReplacer("OLD", "UNDERSTUDY_VIRTUAL_ADDRESS", "NEW", "UNDERSTUDY_VIP"),
-		keyAsyncStandby: strings.NewReplacer("OLD", "UNDERSTUDY_FOLLOWER", "NEW", "UNDERSTUDY_ASYNC"),
+func TestReadState_RejectsFormerVariables(t *testing.T) {
+	for _, c := range []struct{ kind, text, want string }{
+		{kindNode, "UNDERSTUDY_FOLLOWER=true\n", "rename it to UNDERSTUDY_ASYNC in /etc/understudy/node.env"},
+		{kindNode, "UNDERSTUDY_VIRTUAL_ADDRESS=10.0.0.100\n", "rename it to UNDERSTUDY_VIP in /etc/understudy/node.env"},
+		{kindMonitor, "UNDERSTUDY_HOLD='1s'\n", "rename it to UNDERSTUDY_REQUEST_TIMEOUT in /etc/understudy/monitor.env"},
+		{kindNode, "#UNDERSTUDY_FOLLOWER=true\nUNDERSTUDY_VIRTUAL_ADDRESS=\n", ""},
 	} {
-		for _, c := range []struct{ before, value, after string }{
-			{"", "", "OLD=b\n"},
-			{"#NEW=\nB=1\n", "", "OLD=b\nB=1\n"},
-			{"#NEW=\nOLD=a\n", "a", "#NEW=\nOLD=b\n"},
-			{"NEW=a\n", "a", "OLD=b\n"},
-			{"OLD=a\nNEW=\n", "a", "OLD=a\nOLD=b\n"},
-			{"NEW=a\nOLD=a\n", "a", "OLD=a\nOLD=b\n"},
-		} {
-			s := settings{text: names.Replace(c.before)}
-			require.Equal(t, c.value, s.get(key), s.text)
-			require.Equal(t, names.Replace(c.after), s.with(setting{key, "b"}).text)
+		root := t.TempDir()
+		file := filepath.Join(root, settingsFile(c.kind))
+		require.NoError(t, os.MkdirAll(filepath.Dir(file), 0o700))
+		require.NoError(t, os.WriteFile(file, []byte(c.text), 0o600))
+
+		_, err := readState(root)
+		if c.want == "" {
+			require.NoError(t, err)
+		} else {
+			require.ErrorContains(t, err, c.want)
 		}
 	}
 }

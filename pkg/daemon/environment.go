@@ -11,32 +11,11 @@ import (
 	"understudy.example/pkg/sys/flags"
 )
 
-// parser parses the daemons' flags. Every flag renamed after a release needs an entry here, because an unknown variable
-// only causes a warning: an asynchronous standby would join the in-sync set after the upgrade.
-var parser = flags.Parser{EnvPrefix: EnvPrefix, Renamed: map[string]string{
-	"follower":        "async",
-	"hold":            "request-timeout",
-	"min-copies":      "min-replicas",
-	"virtual-address": "vip",
-	"want-copies":     "replication-factor",
-}}
+var parser = flags.Parser{EnvPrefix: EnvPrefix}
 
-// IsSetInEnv reports whether an environment variable sets the named flag, under its current or a former name.
+// IsSetInEnv reports whether an environment variable sets the named flag.
 func IsSetInEnv(name string) bool {
-	for former, current := range parser.Renamed {
-		if current == name && IsSetInEnv(former) {
-			return true
-		}
-	}
 	return os.Getenv(EnvPrefix+"_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))) != ""
-}
-
-// logFormerNames logs the current name of each renamed flag or variable in use. It is not a warning, because init and
-// join write the former names, so that a machine can be downgraded.
-func logFormerNames(log zerolog.Logger, fs *flag.FlagSet, args []string) {
-	for former, current := range parser.FormerNames(fs, args) {
-		log.Info().Str("former", former).Str("current", current).Msg("setting was renamed, both names are accepted")
-	}
 }
 
 // foreignVariable matches environment entries that start with [EnvPrefix] but are meant for other programs. The CLI's

@@ -2,11 +2,14 @@ package daemon
 
 import (
 	"flag"
+	"io"
 	"strings"
 	"testing"
 
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/sys/spool"
 )
 
 func TestEnvironment_WarnsAboutIgnoredVariables(t *testing.T) {
@@ -15,12 +18,12 @@ func TestEnvironment_WarnsAboutIgnoredVariables(t *testing.T) {
 		{"", "UNDERSTUDY_DATA=/hidden", ""},
 		{args, "UNDERSTUDY_DATA=/a", ""},
 		{args, "UNDERSTUDY_DATA=", ""},
-		{args, "UNDERSTUDY_FOLLOWER=true", ""},
+		{args, "UNDERSTUDY_ASYNC=true", ""},
 		{args, "UNDERSTUDY_DATA=/hidden", "overridden by --data on the command line"},
-		{args, "UNDERSTUDY_FOLLOWER=false", "overridden by --async on the command line"},
+		{args, "UNDERSTUDY_ASYNC=false", "overridden by --async on the command line"},
 		{args, "UNDERSTUDY_ASINC=hidden", "did you mean UNDERSTUDY_ASYNC?"},
-		{args, "UNDERSTUDY_follower=true", "did you mean UNDERSTUDY_ASYNC?"},
-		{args, "UNDERSTUDY_MIN_COPIES=2", "appnode has no such setting: --help lists all flags"},
+		{args, "UNDERSTUDY_async=true", "did you mean UNDERSTUDY_ASYNC?"},
+		{args, "UNDERSTUDY_MIN_REPLICAS=2", "appnode has no such setting: --help lists all flags"},
 		{args, "UNDERSTUDY_PORT=8080", "no such setting"},
 		{"", "UNDERSTUDY_MONITOR=m1:1", "did you mean UNDERSTUDY_MONITORS?"},
 		{args, "UNDERSTUDY_MONITOR=m1:1", ""},
@@ -44,10 +47,28 @@ func TestEnvironment_WarnsAboutIgnoredVariables(t *testing.T) {
 	}
 }
 
-func TestIsSetInEnv_AcceptsFormerNames(t *testing.T) {
-	t.Setenv("UNDERSTUDY_WANT_COPIES", "3")
+func TestIsSetInEnv(t *testing.T) {
 	t.Setenv("UNDERSTUDY_MIN_REPLICAS", "2")
-	require.True(t, IsSetInEnv("replication-factor"))
+	t.Setenv("UNDERSTUDY_REQUEST_TIMEOUT", "")
 	require.True(t, IsSetInEnv("min-replicas"))
 	require.False(t, IsSetInEnv("request-timeout"))
+}
+
+func TestParse_RejectsFormerVariables(t *testing.T) {
+	for former, current := range map[string]string{
+		"UNDERSTUDY_FOLLOWER":        "UNDERSTUDY_ASYNC",
+		"UNDERSTUDY_HOLD":            "UNDERSTUDY_REQUEST_TIMEOUT",
+		"UNDERSTUDY_MIN_COPIES":      "UNDERSTUDY_MIN_REPLICAS",
+		"UNDERSTUDY_VIRTUAL_ADDRESS": "UNDERSTUDY_VIP",
+		"UNDERSTUDY_WANT_COPIES":     "UNDERSTUDY_REPLICATION_FACTOR",
+	} {
+		t.Run(former, func(t *testing.T) {
+			t.Setenv(former, "1")
+			stderr := spool.New(io.Discard)
+			defer stderr.Close()
+
+			err := new(Options).Parse(flag.NewFlagSet("appnode", flag.ContinueOnError), "node", nil, stderr)
+			require.EqualError(t, err, former+" is no longer supported: rename it to "+current)
+		})
+	}
 }

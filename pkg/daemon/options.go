@@ -105,6 +105,9 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 	if err := parser.Parse(fs, args); err != nil {
 		return err
 	}
+	if err := flags.CheckFormerVariables(os.Getenv); err != nil {
+		return err
+	}
 	o.detectMemory()
 	o.OpenFiles = quota.OpenFiles()
 	o.Freeze = freeze
@@ -114,7 +117,6 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 	if o.Log, err = NewLogger(stderr, *format, *level); err != nil {
 		return err
 	}
-	logFormerNames(o.Log, fs, args)
 	warnIgnoredVariables(o.Log, fs, args, os.Environ())
 	return nil
 }

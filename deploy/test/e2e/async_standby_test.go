@@ -54,7 +54,7 @@ func percentile(all []time.Duration, p int) time.Duration {
 	return slices.Sorted(slices.Values(all))[len(all)*p/100]
 }
 
-// If UNDERSTUDY_FOLLOWER_ROUNDS is set, the test also compares write latency with and without the asynchronous standby,
+// If UNDERSTUDY_ASYNC_ROUNDS is set, the test also compares write latency with and without the asynchronous standby,
 // in alternating rounds.
 func TestAsyncStandby_ReplicatesOverWAN(t *testing.T) {
 	f := startCluster(t, threeNodes, func(_ *fixture, o *cluster.Options) { o.ReplicationFactor = 2 }, withNamespaces)
@@ -68,7 +68,7 @@ func TestAsyncStandby_ReplicatesOverWAN(t *testing.T) {
 	f.writeLatencies(50)
 
 	var withAsync, withoutAsync []time.Duration
-	rounds, _ := strconv.Atoi(os.Getenv("UNDERSTUDY_FOLLOWER_ROUNDS"))
+	rounds, _ := strconv.Atoi(os.Getenv("UNDERSTUDY_ASYNC_ROUNDS"))
 	for range rounds {
 		withAsync = append(withAsync, f.writeLatencies(1000)...)
 		f.kill(far)

@@ -38,7 +38,7 @@ func TestMain(m *testing.M) {
 	preparePrevious()
 
 	testenv.Reset(secretVariable, searchVariable, seedVariable,
-		"UNDERSTUDY_ATTACK", "UNDERSTUDY_FOLLOWER_ROUNDS", "UNDERSTUDY_PREVIOUS", "UNDERSTUDY_SMALL_MACHINES")
+		"UNDERSTUDY_ATTACK", "UNDERSTUDY_ASYNC_ROUNDS", "UNDERSTUDY_PREVIOUS", "UNDERSTUDY_SMALL_MACHINES")
 	testenv.DisableProxies()
 
 	os.Exit(isolate.Main(!*noNamespaces, func(missing error) int {

@@ -192,8 +192,8 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 	case "node":
 		o := appnode.DefaultOptions()
 		common(&o.Options)
-		o.Monitors, o.Async, o.Fsync = strings.Split(env["MONITORS"], ","), env["FOLLOWER"] == "true", false
-		o.SegmentBytes, o.VIP, o.Machine = segmentBytes, env["VIRTUAL_ADDRESS"], &machine{lan: s.env.lan, host: s.host}
+		o.Monitors, o.Async, o.Fsync = strings.Split(env["MONITORS"], ","), env["ASYNC"] == "true", false
+		o.SegmentBytes, o.VIP, o.Machine = segmentBytes, env["VIP"], &machine{lan: s.env.lan, host: s.host}
 		return func(ctx context.Context) error { return appnode.Run(ctx, o) }
 	}
 	return func(ctx context.Context) error {

@@ -28,7 +28,7 @@ func TestSetup_IsIdempotent(t *testing.T) {
 		small, one, two, token := s.threeMachines(setup.Options{VIP: virtualIP})
 		small.requireHealthy()
 		require.Equal(t, "# the name\nUNDERSTUDY_NAME=two\nUNDERSTUDY_PRIORITY=50\nUNDERSTUDY_LISTEN=10.0.0.2:8080\n"+
-			"UNDERSTUDY_VIRTUAL_ADDRESS=10.0.0.100\nUNDERSTUDY_MONITORS=10.0.0.3:8080\nUNDERSTUDY_SECRET_FILE=/etc/understudy/secret\n",
+			"UNDERSTUDY_VIP=10.0.0.100\nUNDERSTUDY_MONITORS=10.0.0.3:8080\nUNDERSTUDY_SECRET_FILE=/etc/understudy/secret\n",
 			two.read("etc/understudy/node.env"))
 		require.Contains(t, two.snapshot(), permissionsLink)
 		require.Contains(t, small.snapshot(), "understudy-backup.timer")

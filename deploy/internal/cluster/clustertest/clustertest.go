@@ -44,7 +44,7 @@ func runFakeDaemon(args []string) int {
 	fs.String("peers", "", "")
 	fs.String("profile", "", "")
 	fs.Bool("allow-kill", false, "")
-	fs.Int("want-copies", 0, "")
+	fs.Int("replication-factor", 0, "")
 	fs.String("log-format", "", "")
 	_ = fs.Parse(args)
 	fmt.Println(*name + " starts")
