@@ -11,7 +11,6 @@ package daemon
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	stdlog "log"
@@ -20,6 +19,7 @@ import (
 	"syscall"
 
 	"github.com/rs/zerolog"
+	"github.com/spf13/pflag"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/logs"
@@ -51,7 +51,7 @@ func Main[O Settings](args []string, stderr io.Writer, name string,
 	defer out.Close()
 
 	o, err := options(args, out)
-	if errors.Is(err, flag.ErrHelp) {
+	if errors.Is(err, pflag.ErrHelp) {
 		return problem.ExitOK
 	}
 	if err == nil {

@@ -3,13 +3,13 @@ package daemon
 import (
 	"context"
 	"errors"
-	"flag"
 	"os"
 	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/rs/zerolog"
+	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
@@ -33,7 +33,7 @@ func TestMain_ReturnsExitCode(t *testing.T) {
 		stderr  string
 	}{
 		{"runs", nil, fakeOptions{}, nil, problem.ExitOK, ""},
-		{"help", flag.ErrHelp, fakeOptions{}, errInjected, problem.ExitOK, ""},
+		{"help", pflag.ErrHelp, fakeOptions{}, errInjected, problem.ExitOK, ""},
 		{"invalid flag", errInjected, fakeOptions{}, nil, problem.ExitUsage, "role: injected error\n"},
 		{"invalid value", nil, fakeOptions{errInjected}, nil, problem.ExitUsage, "role: injected error\n"},
 		{"run fails", nil, fakeOptions{}, errInjected, problem.ExitFailed, "role: injected error\n"},

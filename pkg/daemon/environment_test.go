@@ -1,18 +1,18 @@
 package daemon
 
 import (
-	"flag"
 	"io"
 	"strings"
 	"testing"
 
-	"github.com/rs/zerolog"
+	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/sys/spool"
 )
 
-func TestEnvironment_WarnsAboutIgnoredVariables(t *testing.T) {
+func TestEnvironment_ReportsIgnoredVariables(t *testing.T) {
 	const args = "-async -data /a -monitors m1:1"
 	for _, c := range []struct{ args, entry, want string }{
 		{"", "UNDERSTUDY_DATA=/hidden", ""},
@@ -34,16 +34,19 @@ func TestEnvironment_WarnsAboutIgnoredVariables(t *testing.T) {
 		{args, "UNDERSTUDY_PORT_8080_TCP_PROTO=tcp", ""},
 		{args, "HOME=/root", ""},
 	} {
-		fs := flag.NewFlagSet("appnode", flag.ContinueOnError)
+		fs := pflag.NewFlagSet("appnode", pflag.ContinueOnError)
 		fs.Bool("async", false, "")
 		fs.String("data", "", "")
 		fs.String("monitors", "", "")
-		require.NoError(t, fs.Parse(strings.Fields(c.args)))
-		var log strings.Builder
-		warnIgnoredVariables(zerolog.New(&log), fs, strings.Fields(c.args), []string{c.entry})
-		require.Equal(t, c.want == "", log.Len() == 0, "%s: %s", c.entry, log.String())
-		require.Contains(t, log.String(), c.want)
-		require.NotContains(t, log.String(), "hidden", "a value may be a secret")
+		require.NoError(t, flags.Parse(fs, strings.Fields(c.args)))
+
+		ignored, err := readEnvironment(fs, []string{c.entry})
+		require.NoError(t, err)
+
+		variable, _, _ := strings.Cut(c.entry, "=")
+		require.Equal(t, c.want == "", len(ignored) == 0, "%s: %v", c.entry, ignored)
+		require.Contains(t, ignored[variable], c.want)
+		require.NotContains(t, ignored[variable], "hidden", "a value may be a secret")
 	}
 }
 
@@ -67,7 +70,7 @@ func TestParse_RejectsFormerVariables(t *testing.T) {
 			stderr := spool.New(io.Discard)
 			defer stderr.Close()
 
-			err := new(Options).Parse(flag.NewFlagSet("appnode", flag.ContinueOnError), "node", nil, stderr)
+			_, err := new(Options).Parse(Command{}, nil, stderr)
 			require.EqualError(t, err, former+" is no longer supported: rename it to "+current)
 		})
 	}

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"slices"
@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/rs/zerolog"
+	"github.com/spf13/pflag"
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/flags"
@@ -70,14 +71,78 @@ func DefaultOptions() Options {
 	}
 }
 
-// Parse registers the common flags in fs, which may already contain the binary's own flags. It then parses the command
-// line and environment, and sets up o.Log to write to stderr. kind is "monitor" or "node".
-func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *spool.Writer) error {
+// Command describes a daemon's command line.
+type Command struct {
+	Program string           // the name by which the binary was invoked
+	Kind    string           // "monitor" or "node"
+	About   string           // the first paragraph of the help
+	Example string           // the flags of a typical invocation
+	Groups  []*pflag.FlagSet // the daemon's own flags; see [flags.NewGroup]
+}
+
+// helpIntro formats the start of the help from a [Command]'s About, Program and Example.
+const helpIntro = `%s
+
+Example:
+  %s %s
+
+Flags take one dash or two. Each has a variable, such as UNDERSTUDY_LOG_LEVEL for --log-level, which
+the command line overrides. --version prints the version and the source revision.
+`
+
+// Parse reads the common flags and those of c from args and the environment, and sets up o.Log to write to stderr. It
+// returns the names of the flags that either source set.
+func (o *Options) Parse(c Command, args []string, stderr *spool.Writer) (given []string, err error) {
+	encryption := flags.NewGroup("Encryption")
+	encryptionFlags(encryption, &o.Encryption)
+
+	diagnostics := flags.NewGroup("Logging and testing")
+	format := diagnostics.String("log-format", "console", "log `format`: console or json")
+	level := diagnostics.String("log-level", "info", "log `level`: debug, info, warn or error")
+	diagnostics.BoolVar(&o.AllowKill, "allow-kill", o.AllowKill,
+		"for testing: allow operators to freeze this process and, if it is a node, to kill it")
+
+	groups := append([]*pflag.FlagSet{o.processFlags(c.Kind)}, c.Groups...)
+	groups = append(groups, encryption, diagnostics)
+	fs := flags.Merge(c.Program, fmt.Sprintf(helpIntro, c.About, c.Program, c.Example), groups...)
+	fs.SetOutput(stderr)
+
+	if err := flags.Parse(fs, args); err != nil {
+		return nil, err
+	}
+	if err := flags.CheckFormerVariables(os.Getenv); err != nil {
+		return nil, err
+	}
+	ignored, err := readEnvironment(fs, os.Environ())
+	if err != nil {
+		return nil, err
+	}
+
+	if o.Log, err = NewLogger(stderr, *format, *level); err != nil {
+		return nil, err
+	}
+	for _, variable := range slices.Sorted(maps.Keys(ignored)) {
+		o.Log.Warn().Str("variable", variable).Str("detail", ignored[variable]).Msg("ignoring environment variable")
+	}
+
+	o.detectMemory()
+	o.OpenFiles = quota.OpenFiles()
+	o.Freeze = freeze
+	o.Output = stderr
+	o.Supervisor = supervisorFromEnv(os.Getenv)
+
+	fs.Visit(func(f *pflag.Flag) { given = append(given, f.Name) })
+	return given, nil
+}
+
+// processFlags defines the flags for the process's name, addresses and resources.
+func (o *Options) processFlags(kind string) *pflag.FlagSet {
 	required := ""
 	if o.Name == "" {
 		required = " (required)"
 	}
-	fs.SetOutput(stderr)
+
+	fs := flags.NewGroup("Process")
 	fs.StringVar(&o.Name, "name", o.Name, "unique `name` of this "+kind+required)
 	fs.StringVar(&o.Listen, "listen", o.Listen,
 		"address to listen on, as `host:port`; a non-loopback address requires --secret-file or --insecure")
@@ -85,44 +150,13 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 		"address at which others reach this "+kind+", as `host:port`; required when listening on 0.0.0.0 (default: --listen)")
 	hostFlag(fs, &o.Hosts)
 	fs.StringVar(&o.Data, "data", o.Data, "data `directory`, used exclusively by this "+kind+" (required)")
-	fs.BoolVar(&o.AllowKill, "allow-kill", o.AllowKill,
-		"for testing: allow operators to freeze this process and, if it is a node, to kill it")
 	flags.SizeVar(fs, &o.Memory, "memory",
 		"memory limit of this process as a `size` of at least 128MiB (default: detected from the machine or cgroup)")
-	encryptionFlags(fs, &o.Encryption)
-	format := fs.String("log-format", "console", "log `format`: console or json")
-	level := fs.String("log-level", "info", "log `level`: debug, info, warn or error")
-	usage := fs.Usage
-	fs.Usage = func() {
-		var text strings.Builder
-		fs.SetOutput(&text)
-		usage()
-		fs.SetOutput(stderr)
-		_, _ = fmt.Fprint(stderr, strings.ReplaceAll(text.String(), "\n  -", "\n  --"))
-		// Package flags handles --version itself, so fs does not list it.
-		_, _ = fmt.Fprintln(stderr, "  --version\n    \tprint the version and the source revision")
-	}
-	if err := parser.Parse(fs, args); err != nil {
-		return err
-	}
-	if err := flags.CheckFormerVariables(os.Getenv); err != nil {
-		return err
-	}
-	o.detectMemory()
-	o.OpenFiles = quota.OpenFiles()
-	o.Freeze = freeze
-	o.Output = stderr
-	o.Supervisor = supervisorFromEnv(os.Getenv)
-	var err error
-	if o.Log, err = NewLogger(stderr, *format, *level); err != nil {
-		return err
-	}
-	warnIgnoredVariables(o.Log, fs, args, os.Environ())
-	return nil
+	return fs
 }
 
 // hostFlag registers --host, which appends to hosts. The machine's hostname is always included.
-func hostFlag(fs *flag.FlagSet, hosts *[]string) {
+func hostFlag(fs *pflag.FlagSet, hosts *[]string) {
 	if name, err := os.Hostname(); err == nil {
 		*hosts = append(*hosts, name)
 	}

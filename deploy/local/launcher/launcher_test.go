@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"context"
-	"flag"
 	"io"
 	"net"
 	"os"
@@ -15,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/cluster"
@@ -40,7 +40,7 @@ func TestRun_RejectsInvalidFlags(t *testing.T) {
 		require.ErrorContains(t, err, want)
 	}
 	var out strings.Builder
-	require.ErrorIs(t, run(t.Context(), cluster.Binaries{}, []string{"-help"}, &out), flag.ErrHelp)
+	require.ErrorIs(t, run(t.Context(), cluster.Binaries{}, []string{"-help"}, &out), pflag.ErrHelp)
 	require.Contains(t, out.String(), "-respawn")
 }
 

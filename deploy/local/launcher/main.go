@@ -8,7 +8,6 @@ package main
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -18,6 +17,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/spf13/pflag"
 
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/daemon"
@@ -39,7 +40,7 @@ func main() {
 	}
 	stop()
 	switch {
-	case errors.Is(err, flag.ErrHelp):
+	case errors.Is(err, pflag.ErrHelp):
 	case errors.As(err, new(usageError)):
 		fmt.Fprintln(os.Stderr, "local: "+err.Error())
 		os.Exit(2)

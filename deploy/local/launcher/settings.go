@@ -2,11 +2,12 @@ package main
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"strings"
 	"time"
+
+	"github.com/spf13/pflag"
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/flags"
@@ -24,10 +25,10 @@ type settings struct {
 	secure, quiet, bucket  bool
 }
 
-// parseSettings parses and validates the command line. For -help, it writes the usage to help and returns flag.ErrHelp.
+// parseSettings parses and validates the command line. For -help, it writes the usage to help and returns pflag.ErrHelp.
 func parseSettings(args []string, help io.Writer) (settings, error) {
 	var s settings
-	fs := flag.NewFlagSet("local", flag.ContinueOnError)
+	fs := pflag.NewFlagSet("local", pflag.ContinueOnError)
 	fs.SetOutput(help)
 	fs.IntVar(&s.nodes, "nodes", 2, "number of nodes, `1 to 9`: app1, app2, …")
 	fs.IntVar(&s.replicas, "replication-factor", 0, "number of replicas per map; the remaining nodes are spares (default: all)")
@@ -88,9 +89,9 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 }
 
 // useBucket sets the monitor count for -bucket and rejects conflicting flags in fs.
-func (s *settings) useBucket(fs *flag.FlagSet) error {
+func (s *settings) useBucket(fs *pflag.FlagSet) error {
 	isSet := false
-	fs.Visit(func(f *flag.Flag) { isSet = isSet || f.Name == "monitors" })
+	fs.Visit(func(f *pflag.Flag) { isSet = isSet || f.Name == "monitors" })
 	switch {
 	case isSet && s.monitors != 2:
 		return fmt.Errorf("-bucket requires exactly two monitors: omit -monitors %d", s.monitors)
@@ -108,10 +109,10 @@ func (s *settings) useBucket(fs *flag.FlagSet) error {
 // usageError reports an invalid command line.
 type usageError struct{ error }
 
-// parseFlags parses args. It returns a usageError, or flag.ErrHelp after it has printed the help.
-func parseFlags(fs *flag.FlagSet, args []string) error {
-	err := new(flags.Parser).Parse(fs, args)
-	if err != nil && !errors.Is(err, flag.ErrHelp) {
+// parseFlags parses args. It returns a usageError, or pflag.ErrHelp after it has printed the help.
+func parseFlags(fs *pflag.FlagSet, args []string) error {
+	err := flags.Parse(fs, args)
+	if err != nil && !errors.Is(err, pflag.ErrHelp) {
 		return usageError{err}
 	}
 	return err

@@ -5,7 +5,6 @@ package main
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"net"
@@ -13,6 +12,8 @@ import (
 	"os/signal"
 	"strings"
 	"syscall"
+
+	"github.com/spf13/pflag"
 
 	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/problem"
@@ -32,13 +33,13 @@ func main() {
 
 // run serves until ctx is done and returns the exit code.
 func run(ctx context.Context, args []string, out io.Writer) (int, error) {
-	fs := flag.NewFlagSet("local -memory", flag.ContinueOnError)
+	fs := pflag.NewFlagSet("local -memory", pflag.ContinueOnError)
 	fs.SetOutput(out)
 	memory := fs.Bool("memory", true, "run a single in-memory process, for testing applications")
 	port := fs.Int("port", 8080, "port to listen on; 0 selects a free port")
 	maps := fs.String("maps", "", "`names` of additional maps to create, for example orders,users")
-	switch err := new(flags.Parser).Parse(fs, args); {
-	case errors.Is(err, flag.ErrHelp):
+	switch err := flags.Parse(fs, args); {
+	case errors.Is(err, pflag.ErrHelp):
 		return problem.ExitOK, nil
 	case err != nil:
 		return problem.ExitUsage, err

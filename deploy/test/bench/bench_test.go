@@ -2,7 +2,6 @@ package main
 
 import (
 	"encoding/json"
-	"flag"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -10,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/build"
@@ -65,7 +65,7 @@ func TestRun_PrintsHelp(t *testing.T) {
 	require.Contains(t, out.String(), "bench failover")
 	for _, name := range []string{"load", "failover", "resync"} {
 		out.Reset()
-		require.ErrorIs(t, run(t.Context(), []string{name, "-help"}, &out, io.Discard), flag.ErrHelp)
+		require.ErrorIs(t, run(t.Context(), []string{name, "-help"}, &out, io.Discard), pflag.ErrHelp)
 		require.Contains(t, out.String(), "-nodes")
 	}
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"maps"
@@ -11,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"text/tabwriter"
+
+	"github.com/spf13/pflag"
 
 	"understudy.example/deploy/test/bench/internal/load"
 	"understudy.example/pkg/protocol"
@@ -40,8 +41,8 @@ func parseRates(list string) ([]load.Rate, error) {
 }
 
 // checkRates rejects closed-loop flags combined with -rates.
-func checkRates(fs *flag.FlagSet) (err error) {
-	fs.Visit(func(f *flag.Flag) {
+func checkRates(fs *pflag.FlagSet) (err error) {
+	fs.Visit(func(f *pflag.Flag) {
 		if slices.Contains([]string{"clients", "through", "ops", "against", "rounds", "plot"}, f.Name) {
 			err = fmt.Errorf("%w: -%s cannot be used with -rates, which specifies its own operations and goes through the monitor", errUsage, f.Name)
 		}

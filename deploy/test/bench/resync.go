@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"github.com/rs/zerolog"
+	"github.com/spf13/pflag"
 
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/test/bench/internal/call"
@@ -80,7 +80,7 @@ var units = []struct {
 	bytes int64
 }{{"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}, {"", 1}}
 
-var _ flag.Value = (*byteSize)(nil)
+var _ pflag.Value = (*byteSize)(nil)
 
 func (b *byteSize) String() string {
 	for _, u := range units {
@@ -91,7 +91,10 @@ func (b *byteSize) String() string {
 	return "0"
 }
 
-// Set implements [flag.Value].
+// Type implements [pflag.Value].
+func (b *byteSize) Type() string { return "bytes" }
+
+// Set implements [pflag.Value].
 func (b *byteSize) Set(s string) error {
 	for _, u := range units {
 		digits, ok := strings.CutSuffix(s, u.name)

@@ -2,12 +2,13 @@ package main
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/spf13/pflag"
 
 	"understudy.example/pkg/sys/flags"
 )
@@ -23,12 +24,12 @@ type common struct {
 }
 
 // secureFlag defines -secure for the subcommands that support encryption.
-func (c *common) secureFlag(fs *flag.FlagSet) {
+func (c *common) secureFlag(fs *pflag.FlagSet) {
 	fs.BoolVar(&c.secure, "secure", false, "encrypt all connections of the cluster to start")
 }
 
-func newFlags(name string, help io.Writer, c *common) *flag.FlagSet {
-	fs := flag.NewFlagSet("bench "+name, flag.ContinueOnError)
+func newFlags(name string, help io.Writer, c *common) *pflag.FlagSet {
+	fs := pflag.NewFlagSet("bench "+name, pflag.ContinueOnError)
 	fs.SetOutput(help)
 	fs.IntVar(&c.nodes, "nodes", 2, "nodes of the cluster to start, `1 to 9`")
 	fs.StringVar(&c.format, "o", "table", "output format: `table or json`")
@@ -36,9 +37,9 @@ func newFlags(name string, help io.Writer, c *common) *flag.FlagSet {
 }
 
 // parse parses the flags and validates the common ones.
-func (c *common) parse(fs *flag.FlagSet, args []string) error {
-	if err := new(flags.Parser).Parse(fs, args); err != nil {
-		if errors.Is(err, flag.ErrHelp) {
+func (c *common) parse(fs *pflag.FlagSet, args []string) error {
+	if err := flags.Parse(fs, args); err != nil {
+		if errors.Is(err, pflag.ErrHelp) {
 			return err
 		}
 		return fmt.Errorf("%w: %w", errUsage, err)

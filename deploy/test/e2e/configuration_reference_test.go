@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/deploy/internal/flaghelp"
 	"understudy.example/pkg/protocol"
 )
 
@@ -21,8 +22,6 @@ const configurationPage = "docs/reference/configuration.md"
 var updateReference = flag.Bool("update", false, "rewrite the generated parts of "+configurationPage)
 
 var (
-	// flagHelp matches a flag in --help output, capturing its name, usage and any literal default.
-	flagHelp = regexp.MustCompile(`(?m)^  --(\S+).*\n    \t(.*?)(?: \(default "?([^)"]+)"?\))?$`)
 	// codeInUsage matches the flags, variables and URLs in a usage text.
 	codeInUsage = regexp.MustCompile(`--[a-z][a-z-]*|\b[A-Z]+_[A-Z_]+\b|\bNAME=\S*[^\s;]|IP\[@interface\]`)
 	// generatedText matches a generated part of a page, capturing the markers around it.
@@ -83,10 +82,10 @@ func flagTables(t *testing.T) string {
 func flagRows(t *testing.T, program string) (rows []string) {
 	help, err := exec.CommandContext(t.Context(), program, "--help").CombinedOutput()
 	require.NoError(t, err)
-	flags := flagHelp.FindAllStringSubmatch(string(help), -1)
-	require.Len(t, flags, strings.Count(string(help), "\n  --"), "flagHelp must match every flag")
+	flags := flaghelp.Parse(string(help))
+	require.Len(t, flags, strings.Count(string(help), "\n      --"), "every flag must be parsed")
 	for _, f := range flags {
-		name, usage, value := f[1], f[2], f[3]
+		name, usage, value := f.Name, f.Usage, f.Default
 		if settingRanges[name] != "" {
 			continue
 		}

@@ -2,14 +2,12 @@ package flags
 
 import (
 	"bytes"
-	"flag"
-	"fmt"
 	"io"
 	"os"
-	"strings"
 	"testing"
 	"time"
 
+	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/sys/version"
@@ -25,8 +23,8 @@ type settings struct {
 	timeout  time.Duration
 }
 
-func newSet(out *bytes.Buffer) (*flag.FlagSet, *settings) {
-	fs := flag.NewFlagSet("demo", flag.ExitOnError) // Parse must return errors anyway
+func newSet(out *bytes.Buffer) (*pflag.FlagSet, *settings) {
+	fs := pflag.NewFlagSet("demo", pflag.ContinueOnError)
 	fs.SetOutput(out)
 	var s settings
 	fs.DurationVar(&s.expiry, "heartbeat-expiry", 300*time.Millisecond, "how long")
@@ -35,77 +33,23 @@ func newSet(out *bytes.Buffer) (*flag.FlagSet, *settings) {
 	fs.Float64Var(&s.ratio, "ratio", 1, "how much")
 	fs.BoolVar(&s.insecure, "insecure", false, "whether")
 	fs.StringVar(&s.name, "name", "", "who")
-	fs.Int("re_tries", 3, "a name like another")
+	fs.Int("retried-x", 3, "a name like another")
 	fs.StringVar(&s.get, "get", "", "print the value of `KEY`")
 	return fs, &s
 }
 
-func parse(fs *flag.FlagSet, args []string, envPrefix string) error {
-	return Parser{EnvPrefix: envPrefix}.Parse(fs, args)
-}
-
-func TestParser_RenamedFlags(t *testing.T) {
-	p := Parser{EnvPrefix: "DEMO", Renamed: map[string]string{"label": "name", "plain": "insecure", "gone": "absent"}}
-	type names = map[string]string
-	for _, c := range []struct {
-		args, env, name string
-		insecure        bool
-		former          names
-		err             string
-	}{
-		{args: "--name a", name: "a"},
-		{args: "-plain -label a", name: "a", insecure: true, former: names{"--plain": "--insecure", "--label": "--name"}},
-		{env: "PLAIN=1 GONE=1", insecure: true, former: names{"DEMO_PLAIN": "DEMO_INSECURE"}},
-		{env: "LABEL=a NAME=a", name: "a", former: names{"DEMO_LABEL": "DEMO_NAME"}},
-		{env: "LABEL=a NAME=", name: "a", former: names{"DEMO_LABEL": "DEMO_NAME"}},
-		{env: "LABEL= NAME=a", name: "a"},
-		{args: "-label a", env: "NAME=b", name: "a", former: names{"--label": "--name"}},
-		{args: "-name=", env: "LABEL=b", former: names{"DEMO_LABEL": "DEMO_NAME"}},
-		{args: "-label a -name b", err: "--name and --label are the same setting, but have different values"},
-		{env: "PLAIN=true INSECURE=false", err: "DEMO_INSECURE and DEMO_PLAIN are the same setting"},
-		{env: "PLAIN=maybe", err: "true or false (DEMO_PLAIN: "},
-		{args: "-gone", err: "unknown flag --gone"},
-		{args: "-labe", err: "unknown flag --labe: --help lists all flags"},
-	} {
-		t.Run(c.args+","+c.env, func(t *testing.T) {
-			for entry := range strings.FieldsSeq(c.env) {
-				name, value, _ := strings.Cut(entry, "=")
-				t.Setenv("DEMO_"+name, value)
-			}
-			var out bytes.Buffer
-			fs, s := newSet(&out)
-			err := p.Parse(fs, strings.Fields(c.args))
-			if c.err != "" {
-				require.ErrorContains(t, err, c.err)
-				return
-			}
-			require.NoError(t, err)
-			require.Equal(t, c.name, s.name)
-			require.Equal(t, c.insecure, s.insecure)
-			require.Equal(t, fmt.Sprint(c.former), fmt.Sprint(p.FormerNames(fs, strings.Fields(c.args))))
-			require.ErrorIs(t, p.Parse(fs, []string{"-h"}), flag.ErrHelp)
-			require.NotContains(t, out.String(), "label")
-		})
-	}
-}
-
 func TestParse_AcceptsOneOrTwoDashes(t *testing.T) {
 	fs, s := newSet(&bytes.Buffer{})
-	require.NoError(t, parse(fs, []string{"-heartbeat-expiry", "1s", "--retries=7", "-insecure", "--name", "m1"}, ""))
+	require.NoError(t, Parse(fs, []string{"-heartbeat-expiry", "1s", "--retries=7", "-insecure", "--name", "m1"}))
 	require.Equal(t, settings{expiry: time.Second, timeout: time.Second, retries: 7, ratio: 1, insecure: true, name: "m1"}, *s)
 }
 
-func TestParse_ReadsEnvironment(t *testing.T) {
-	t.Setenv("DEMO_HEARTBEAT_EXPIRY", "2s")
-	t.Setenv("DEMO_RETRIES", "9")
+func TestParse_KeepsValuesThatBeginWithDash(t *testing.T) {
 	fs, s := newSet(&bytes.Buffer{})
-	require.NoError(t, parse(fs, []string{"-retries", "4"}, "DEMO"))
-	require.Equal(t, 2*time.Second, s.expiry)
-	require.Equal(t, 4, s.retries, "the command line wins")
-
-	fs, s = newSet(&bytes.Buffer{})
-	require.NoError(t, parse(fs, nil, ""))
-	require.Equal(t, 300*time.Millisecond, s.expiry, "without a prefix the environment is not read")
+	require.NoError(t, Parse(fs, []string{"-insecure", "-retries", "-1", "-get=-x", "--name", "-h"}))
+	require.Equal(t, -1, s.retries)
+	require.Equal(t, "-x", s.get)
+	require.Equal(t, "-h", s.name)
 }
 
 func TestParse_ExplainsErrors(t *testing.T) {
@@ -117,10 +61,11 @@ func TestParse_ExplainsErrors(t *testing.T) {
 		"an underscore":         {[]string{"--heartbeat_expiry=1s"}, "unknown flag --heartbeat_expiry: did you mean --heartbeat-expiry? (--help lists all)"},
 		"a part of a name":      {[]string{"-expiry", "1s"}, "unknown flag --expiry: did you mean --heartbeat-expiry? (--help lists all)"},
 		"two near names":        {[]string{"-tame", "x"}, "unknown flag --tame: did you mean --name? (--help lists all)"},
-		"several near names":    {[]string{"-re-triez", "1"}, "unknown flag --re-triez: did you mean --re_tries or --retries? (--help lists all)"},
+		"several near names":    {[]string{"-re-triez", "1"}, "unknown flag --re-triez: did you mean --retries? (--help lists all)"},
 		"nothing near":          {[]string{"-zzz"}, "unknown flag --zzz: --help lists all flags"},
+		"a flag of go test":     {[]string{"-test.v"}, "unknown flag --test.v"},
 		"no value":              {[]string{"-retries"}, "--retries needs a value: an integer"},
-		"no text":               {[]string{"-name"}, "--name needs a value: a value"},
+		"no text":               {[]string{"-name"}, "--name needs a value: string"},
 		"no placeholder":        {[]string{"-get"}, "--get needs a value: KEY"},
 		"a bad duration":        {[]string{"-timeout", "5"}, "invalid value for --timeout: expected a duration such as 300ms or 10s"},
 		"a bad number":          {[]string{"-retries", "many"}, "invalid value for --retries: expected an integer"},
@@ -135,59 +80,58 @@ func TestParse_ExplainsErrors(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var out bytes.Buffer
 			fs, _ := newSet(&out)
-			require.ErrorContains(t, parse(fs, tt.args, ""), tt.want)
+			require.ErrorContains(t, Parse(fs, tt.args), tt.want)
 			require.Empty(t, out.String(), "nothing is printed")
-
-			require.ErrorContains(t, parse(fs, tt.args, "DEMO"), tt.want)
 		})
 	}
-}
-
-func TestParse_ExplainsEnvironmentErrors(t *testing.T) {
-	t.Setenv("DEMO_TIMEOUT", "soon")
-	fs, _ := newSet(&bytes.Buffer{})
-	err := parse(fs, nil, "DEMO")
-	require.ErrorContains(t, err, "invalid value for --timeout in the environment: expected a duration such as 300ms or 10s")
-	require.ErrorContains(t, err, "DEMO_TIMEOUT")
 }
 
 func TestParse_HelpPrintsUsage(t *testing.T) {
 	for _, arg := range []string{"-h", "-help", "--help"} {
 		var out bytes.Buffer
 		fs, _ := newSet(&out)
-		require.ErrorIs(t, parse(fs, []string{arg}, "DEMO"), flag.ErrHelp)
+		require.ErrorIs(t, Parse(fs, []string{arg}), pflag.ErrHelp)
 		require.Contains(t, out.String(), "Usage of demo:")
 		require.Contains(t, out.String(), "-heartbeat-expiry duration")
 	}
 }
 
-func TestParse_HelpPrintsCustomUsage(t *testing.T) {
+func TestMerge_GroupsHelp(t *testing.T) {
+	storage, logging := NewGroup("Storage"), NewGroup("Logging")
+	storage.Bool("sync", false, "first")
+	storage.Bool("data", false, "second")
+	logging.Int("level", 1, "third")
+
 	var out bytes.Buffer
-	fs, _ := newSet(&out)
-	fs.Usage = func() { out.WriteString("custom usage") }
-	require.ErrorIs(t, parse(fs, []string{"-h"}, ""), flag.ErrHelp)
-	require.Equal(t, "custom usage", out.String())
+	fs := Merge("demo", "Runs a demo.\n", storage, logging)
+	fs.SetOutput(&out)
+	require.ErrorIs(t, Parse(fs, []string{"-sync", "-level", "2", "-h"}), pflag.ErrHelp)
+	require.Equal(t, `Runs a demo.
+
+Storage:
+      --sync   first
+      --data   second
+
+Logging:
+      --level int   third (default 1)
+`, out.String())
 }
 
-// Scripts read the version from stdout. A VERSION variable, as containers may set, is not treated as a flag.
+// Scripts read the version from stdout.
 func TestParse_PrintsVersion(t *testing.T) {
-	t.Setenv("DEMO_VERSION", "1.2.3")
-	for _, prefix := range []string{"", "DEMO"} {
-		read, write, err := os.Pipe()
-		require.NoError(t, err)
-		stdout := os.Stdout
-		os.Stdout = write
-		fs, _ := newSet(&bytes.Buffer{})
-		err = parse(fs, []string{"-name", "m1", "--version"}, prefix)
-		os.Stdout = stdout
-		require.ErrorIs(t, err, flag.ErrHelp)
-		require.NoError(t, write.Close())
-		text, err := io.ReadAll(read)
-		require.NoError(t, err)
-		require.Equal(t, version.Text()+"\n", string(text))
-		fs, _ = newSet(&bytes.Buffer{})
-		require.NoError(t, parse(fs, nil, prefix))
-	}
+	read, write, err := os.Pipe()
+	require.NoError(t, err)
+	stdout := os.Stdout
+	os.Stdout = write
+	defer func() { os.Stdout = stdout }()
+
+	fs, _ := newSet(&bytes.Buffer{})
+	require.ErrorIs(t, Parse(fs, []string{"-name", "m1", "--version"}), pflag.ErrHelp)
+	require.NoError(t, write.Close())
+
+	text, err := io.ReadAll(read)
+	require.NoError(t, err)
+	require.Equal(t, version.Text()+"\n", string(text))
 }
 
 func TestDistance(t *testing.T) {

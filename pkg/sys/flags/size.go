@@ -1,16 +1,17 @@
 package flags
 
 import (
-	"flag"
 	"fmt"
 	"math"
 	"strconv"
 	"strings"
+
+	"github.com/spf13/pflag"
 )
 
 // SizeVar defines a byte size flag that accepts values such as 1048576 or 256MiB. If the flag is not set, *p is
 // unchanged. The help shows no default.
-func SizeVar(fs *flag.FlagSet, p *int64, name, usage string) {
+func SizeVar(fs *pflag.FlagSet, p *int64, name, usage string) {
 	fs.Func(name, usage, func(text string) error {
 		digits, shift := text, 0
 		for i, unit := range []string{"KiB", "MiB", "GiB", "TiB"} {

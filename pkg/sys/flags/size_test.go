@@ -1,17 +1,17 @@
 package flags
 
 import (
-	"flag"
 	"testing"
 
+	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 )
 
 func TestSizeVar(t *testing.T) {
 	parse := func(text string) (n int64, err error) {
-		fs := flag.NewFlagSet("test", flag.ContinueOnError)
+		fs := pflag.NewFlagSet("test", pflag.ContinueOnError)
 		SizeVar(fs, &n, "memory", "`size` of the memory")
-		err = Parser{}.Parse(fs, []string{"-memory", text})
+		err = Parse(fs, []string{"-memory", text})
 		return n, err
 	}
 	for text, want := range map[string]int64{"0": 0, "1000": 1000, "3KiB": 3 << 10, "256MiB": 256 << 20, "8388607TiB": 8388607 << 40} {
