@@ -31,43 +31,43 @@ func TestParsePatch_Valid(t *testing.T) {
 
 func TestParsePatch_Errors(t *testing.T) {
 	for text, wantErr := range map[string]string{
-		``:                         `found end of input, expected an object such as {"name": "Ada"}`,
-		`[]`:                       "found an array, expected an object",
-		`"a"`:                      "found a string, expected an object",
-		`12`:                       "found a number, expected an object",
-		`null`:                     "found a null, expected an object",
-		`hello`:                    `found 'h', expected an object`,
+		``:                         `found end of input at byte 0 while reading an object such as {"name": "Ada"}`,
+		`[]`:                       "found an array at byte 0, expected an object",
+		`"a"`:                      "found a string at byte 0, expected an object",
+		`12`:                       "found a number at byte 0, expected an object",
+		`null`:                     "found a null at byte 0, expected an object",
+		`hello`:                    "invalid character 'h' at start of value at byte 0 while reading an object",
 		`{"age": 41}`:              `value of key "age" is a number: expected a string, or null to delete the key`,
 		`{"age": -1}`:              `value of key "age" is a number`,
 		`{"ok": true}`:             `value of key "ok" is a boolean`,
 		`{"ok": false}`:            `value of key "ok" is a boolean`,
 		`{"a": []}`:                `value of key "a" is an array`,
 		`{"a": {"b": "c"}}`:        `value of key "a" is an object`,
-		`{"a": nulls}`:             `value of key "a" is 'n'`,
-		`{"a": }`:                  `value of key "a" is '}'`,
-		`{"a":`:                    `found end of input at byte 5, expected a value for key "a"`,
-		`{"a"`:                     `found end of input at byte 4, expected a colon after key "a"`,
-		`{"a" "b"}`:                `found a string at byte 5, expected a colon after key "a"`,
-		`{"a":"b"`:                 "found end of input at byte 8, expected a comma or the closing brace",
-		`{"a":"b" "c":"d"}`:        "found a string at byte 9, expected a comma or the closing brace",
-		`{"a":"b",}`:               "found '}' at byte 9, expected a key in double quotes",
-		`{,}`:                      "found ',' at byte 1, expected a key in double quotes",
-		`{a:"b"}`:                  "found 'a' at byte 1, expected a key in double quotes",
-		`{true:"b"}`:               "found a boolean at byte 1, expected a key in double quotes",
-		`{"a":"b"} {}`:             "found an object at byte 10 after the top-level object",
+		`{"a": nulls}`:             "invalid character 's' after object value (expecting ',' or '}') at byte 10",
+		`{"a": }`:                  "missing value after object name at byte 6",
+		`{"a":`:                    "found end of input at byte 5 while reading a value",
+		`{"a"`:                     "found end of input at byte 4 while reading a value",
+		`{"a" "b"}`:                `invalid character '"' after object name (expecting ':') at byte 5`,
+		`{"a":"b"`:                 "found end of input at byte 8 while reading an object",
+		`{"a":"b" "c":"d"}`:        `invalid character '"' after object value (expecting ',' or '}') at byte 9`,
+		`{"a":"b",}`:               "invalid character ',' at start of value at byte 8",
+		`{,}`:                      "invalid character ',' at start of value at byte 1",
+		`{a:"b"}`:                  "invalid character 'a' at start of value at byte 1",
+		`{true:"b"}`:               "object member name must be a string at byte 1",
+		`{"a":"b"} {}`:             "found '{' at byte 10 after the top-level object",
 		`{"a":"b"}x`:               "found 'x' at byte 9 after the top-level object",
 		`{"a":"1","a":"2"}`:        `duplicate key "a"`,
 		`{"a":"1","\u0061":null}`:  `duplicate key "a"`,
-		`{"a":"b`:                  "unterminated string at byte 5",
-		`{"a":"b\"`:                "unterminated string at byte 5",
-		`{"a":"b\`:                 "unterminated string at byte 5",
-		`{"a":"\x"}`:               "invalid escape sequence at byte 6",
-		`{"a":"\u12"}`:             "invalid escape sequence at byte 6",
-		`{"a":"\u+123"}`:           "invalid escape sequence at byte 6",
-		`{"a":"\ud83d"}`:           "unpaired surrogate at byte 6",
-		`{"a":"\ude00\ud83d"}`:     "unpaired surrogate at byte 6",
-		"{\"a\":\"b\nc\"}":         `control character in string at byte 7: escape it as \u000a`,
-		"{\"a\":\"\\n\x1f\"}":      `control character in string at byte 8: escape it as \u001f`,
+		`{"a":"b`:                  "found end of input at byte 7 while reading a value",
+		`{"a":"b\"`:                "found end of input at byte 9 while reading a value",
+		`{"a":"b\`:                 "found end of input at byte 8 while reading a value",
+		`{"a":"\x"}`:               "invalid escape sequence `\\x` in string at byte 6",
+		`{"a":"\u12"}`:             "invalid escape sequence `\\u12\"}` in string at byte 6",
+		`{"a":"\u+123"}`:           "invalid escape sequence `\\u+123` in string at byte 6",
+		`{"a":"\ud83d"}`:           "invalid surrogate pair `\\ud83d\"}` in string at byte 6",
+		`{"a":"\ude00\ud83d"}`:     "invalid surrogate pair `\\ude00\\ud83d` in string at byte 6",
+		"{\"a\":\"b\nc\"}":         `invalid character '\n' in string (expecting non-control character) at byte 7`,
+		"{\"a\":\"\\n\x1f\"}":      `invalid character '\x1f' in string (expecting non-control character) at byte 8`,
 		"{\"a\":\"b\xffc\"}":       "invalid UTF-8 at byte 7",
 		"{\"\xe2\x82\":\"b\xff\"}": "invalid UTF-8 at byte 2",
 		"{\"a\":\"\ufffd\xff\"}":   "invalid UTF-8 at byte 9",
@@ -77,6 +77,16 @@ func TestParsePatch_Errors(t *testing.T) {
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err), text)
 		require.Nil(t, got)
 	}
+}
+
+func TestParsePatch_StopsAtOversizedKey(t *testing.T) {
+	key := strings.Repeat("~", 2*MaxKey)
+	_, err := ParsePatch([]byte(`{"` + key + `":null}`))
+	require.NoError(t, err)
+
+	key += "~"
+	_, err = ParsePatch([]byte(`{"` + key + `":x`))
+	require.Equal(t, CheckKey(key), err)
 }
 
 // FuzzParsePatch compares ParsePatch with encoding/json. They must agree, except on invalid input that encoding/json
@@ -101,7 +111,7 @@ func FuzzParsePatch(f *testing.F) {
 		}
 		lossy := !utf8.Valid(text) || strings.Contains(err.Error(), "duplicate") ||
 			strings.Contains(err.Error(), "surrogate") || string(bytes.TrimSpace(text)) == "null"
-		if !lossy {
+		if !lossy && len(text) <= 2*MaxKey { // a longer text may contain an oversized key
 			require.Error(t, errWant, "rejected with %q", err)
 		}
 	})

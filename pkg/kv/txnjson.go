@@ -3,7 +3,6 @@ package kv
 import (
 	"encoding/base64"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -17,11 +16,13 @@ import (
 // It is as strict as [ParsePatch] and also rejects unknown fields and null, because a misspelled or duplicated "if"
 // would otherwise turn a conditional write into an unconditional one. Any error is a [problem.Error].
 func ParseTxn(text []byte) (*Txn, error) {
-	if err := CheckUTF8(text); err != nil {
+	r, err := newJSONReader(text)
+	if err != nil {
 		return nil, err
 	}
-	p := &txnParser{patchParser: patchParser{text: text}}
-	err := p.object([]string{"if", "then"}, func(name string) error {
+
+	p := &txnParser{jsonReader: r}
+	err = p.fields([]string{"if", "then"}, func(name string) error {
 		if name == "if" {
 			return p.array(p.condition)
 		}
@@ -30,10 +31,10 @@ func ParseTxn(text []byte) (*Txn, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.skipSpace()
-	if p.pos < len(text) {
-		return nil, p.expected("end of input")
+	if err := p.end(); err != nil {
+		return nil, err
 	}
+
 	if len(p.txn.Then) == 0 {
 		return nil, problem.Errorf(problem.BadRequest,
 			`transaction has no changes: add, for example, "then": [{"key": "name", "value": "Ada"}]`)
@@ -43,7 +44,7 @@ func ParseTxn(text []byte) (*Txn, error) {
 
 // txnParser accumulates the parsed conditions and changes in txn.
 type txnParser struct {
-	patchParser
+	*jsonReader
 	txn Txn
 }
 
@@ -131,14 +132,11 @@ func decodeValue(key string, fields map[string]string) (string, error) {
 // item parses a condition or change, and returns its key and its remaining fields as text.
 func (p *txnParser) item(names []string) (key string, fields map[string]string, err error) {
 	fields = map[string]string{}
-	err = p.object(names, func(name string) (err error) {
-		switch {
-		case name == "exists" || name == "delete":
-			fields[name], err = p.boolean()
-		case p.peek() == '"':
-			fields[name], err = p.str()
-		default:
-			err = p.expected("a string")
+	err = p.fields(names, func(name string) (err error) {
+		if name == "exists" || name == "delete" {
+			fields[name], err = p.read("true or false", 't', 'f')
+		} else {
+			fields[name], err = p.read("a string", '"')
 		}
 		return err
 	})
@@ -150,67 +148,20 @@ func (p *txnParser) item(names []string) (key string, fields map[string]string, 
 	return key, fields, err
 }
 
-// boolean parses true or false and returns it as text.
-func (p *txnParser) boolean() (string, error) {
-	word := strconv.FormatBool(p.peek() == 't')
-	if !p.atWord(word) {
-		return "", p.expected("true or false")
-	}
-	p.pos += len(word)
-	return word, nil
-}
-
-// object parses an object in which each of names may appear at most once. It calls value to parse each field's value.
-func (p *txnParser) object(names []string, value func(name string) error) error {
+// fields parses an object in which each of names may appear at most once. It calls value to parse each field's value.
+func (p *txnParser) fields(names []string, value func(name string) error) error {
 	seen := make([]bool, len(names))
-	return p.sequence('{', '}', "an object", func() error {
-		start := p.pos
-		if p.peek() != '"' {
-			return p.expected("a field name in double quotes")
-		}
-		name, err := p.str()
-		if err != nil {
-			return err
-		}
+	return p.object("an object", func(name string) error {
 		i := slices.Index(names, name)
 		switch {
 		case i < 0:
-			return invalidPatch("unknown field %s at byte %d: valid fields are %s",
-				Quote(name), start, strings.Join(names, ", "))
+			return invalidJSON("unknown field %s at byte %d: valid fields are %s",
+				Quote(name), p.offset(), strings.Join(names, ", "))
 		case seen[i]:
-			return invalidPatch("duplicate field %s at byte %d", Quote(name), start)
+			return invalidJSON("duplicate field %s at byte %d", Quote(name), p.offset())
 		}
+
 		seen[i] = true
-		p.skipSpace()
-		if !p.consume(':') {
-			return p.expected("a colon")
-		}
-		p.skipSpace()
 		return value(name)
 	})
-}
-
-func (p *txnParser) array(element func() error) error {
-	return p.sequence('[', ']', "an array", element)
-}
-
-// sequence parses comma-separated elements between the opening and closing delimiters. what describes the sequence in
-// error messages.
-func (p *txnParser) sequence(opening, closing byte, what string, element func() error) error {
-	p.skipSpace()
-	if !p.consume(opening) {
-		return p.expected(what)
-	}
-	p.skipSpace()
-	for first := true; !p.consume(closing); first = false {
-		if !first && !p.consume(',') {
-			return p.expected("a comma or " + string(rune(closing)))
-		}
-		p.skipSpace()
-		if err := element(); err != nil {
-			return err
-		}
-		p.skipSpace()
-	}
-	return nil
 }

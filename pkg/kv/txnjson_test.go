@@ -39,15 +39,15 @@ func TestParseTxn_Errors(t *testing.T) {
 	condition := func(text string) string { return `{"if":[` + text + `],` + then + `}` }
 	change := func(text string) string { return `{"then":[` + text + `]}` }
 	for _, c := range [][2]string{
-		{``, "expected an object"},
+		{``, "end of input at byte 0 while reading an object"},
 		{`{}`, "has no changes"},
 		{change(``), "has no changes"},
 		{`{` + then + `}{}`, "expected end of input"},
-		{`{` + then + `,}`, "a field name"},
-		{`{` + then, "a comma or }"},
-		{`{"then" []}`, "a colon"},
-		{`{"If":[],` + then + `}`, "valid fields are if, then"},
-		{`{"if":[],"if":[],` + then + `}`, "duplicate"},
+		{`{` + then + `,}`, "invalid character ',' at start of value at byte 33"},
+		{`{` + then, "end of input at byte 33 while reading an object"},
+		{`{"then" []}`, "(expecting ':') at byte 8"},
+		{`{"If":[],` + then + `}`, `"If" at byte 1: valid fields are if, then`},
+		{`{"if":[],"if":[],` + then + `}`, `duplicate field "if" at byte 9`},
 		{`{"if":null,` + then + `}`, "expected an array"},
 		{condition(`{"key":"a"}`), "exactly one of etag"},
 		{condition(`{"key":"a","exists":true,"value":"1"}`), "exactly one of etag"},
@@ -70,7 +70,7 @@ func TestParseTxn_Errors(t *testing.T) {
 		{change(`{"key":"a","value":"1","ttl":""}`), "whole seconds"},
 		{change(`{"key":"a","delete":true,"ttl":"1s"}`), "not allowed on a delete"},
 		{change(`{"key":"a","delete":true},{"key":"base64:YQ","value":""}`), "written twice"},
-		{change(`{"key":"a","delete":true},`), "expected an object"},
+		{change(`{"key":"a","delete":true},`), "invalid character ',' at start of value at byte 34"},
 	} {
 		_, err := ParseTxn([]byte(c[0]))
 		require.ErrorContains(t, err, c[1], c[0])
