@@ -193,7 +193,7 @@ func TestPatch_RejectsInvalid(t *testing.T) {
 	for name, c := range map[string]struct{ body, header, query, detail string }{
 		"empty":      {"", "", "", "empty request body: expected a JSON object"},
 		"number":     {`{"age": 41}`, "", "", `value of key "age" is a number: expected a string, or null to delete the key`},
-		"array":      {`[{"a": "b"}]`, "", "", "found an array, expected an object"},
+		"array":      {`[{"a": "b"}]`, "", "", "found an array at byte 0, expected an object"},
 		"twice":      {`{"a": "1", "a": "2"}`, "", "", `duplicate key "a"`},
 		"trailing":   {`{"a": "1"} x`, "", "", "after the top-level object"},
 		"not UTF-8":  {"{\"a\": \"\xff\"}", "", "", "invalid UTF-8"},
