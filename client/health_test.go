@@ -83,7 +83,7 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 			1, "app3 is not ready: it copies",
 		},
 		"this monitor is not ready": {
-			nil, func(f *fakeMonitor) { f.failCheck("/readyz", "not ready: it has no vote yet\n") },
+			nil, func(f *fakeMonitor) { f.failCheck("/readyz", `{"reason":"it has no vote yet"}`) },
 			1, "the monitor is not ready: it has no vote yet\n",
 		},
 		"no failover of one map": {
@@ -136,7 +136,7 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f, c := newFakeMonitor(t), healthyCluster()
 			f.on("GET /health", `{"health":"true"}`)
-			f.on("GET /readyz", "ready")
+			f.on("GET /readyz", `{"ready":true}`)
 			if test.status != nil {
 				test.status(&c)
 			}
@@ -167,7 +167,7 @@ func TestHealth_ToleratesUnresponsiveAddresses(t *testing.T) {
 		c.Leader, c.Maps[0].Failover, c.Maps[1].Failover = "", wire.FailoverStatus{}, wire.FailoverStatus{}
 		f.on("GET /v1/cluster", c)
 		f.on("GET /health", `{"health":"true"}`)
-		f.on("GET /readyz", "ready")
+		f.on("GET /readyz", `{"ready":true}`)
 		var stdout strings.Builder
 		r := runner{
 			Process:  Process{Stdout: &stdout},

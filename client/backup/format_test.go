@@ -57,7 +57,7 @@ func check(from io.Reader) error {
 	return err
 }
 
-// golden returns a backup written by release 0.1.0. The file must never change, because every later release has to read
+// golden returns a backup in format 1. The file must never change, because every later release has to read
 // it.
 func golden(t testing.TB) []byte {
 	text, err := os.ReadFile("testdata/format1.jsonl")

@@ -64,7 +64,6 @@ func TestAdmission_BranchesOnRejectionCode(t *testing.T) {
 		require.Equal(t, rejected, stageAfter(code))
 	}
 	require.Equal(t, moving, stageAfter(problem.DuplicateNode))
-	require.Equal(t, moving, stageAfter(""), "a node of 0.2.0 reports no code")
 	require.Equal(t, syncing, plan.admission(j.status, admin.Readiness{}, true).stage, "the node is still starting")
 	j.status.Maps[0].InSync = []string{"two"}
 	require.Equal(t, unconfirmed, stageAfter(problem.DuplicateNode))

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"understudy.example/pkg/diagnose"
-	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -20,9 +19,6 @@ import (
 // and a node. They perform no I/O and never read the clock.
 
 const (
-	// witnessLevel is the feature level required for a witness.
-	witnessLevel protocol.FeatureLevel = 1
-
 	lostMachineAdvice = "see docs/disaster-recovery.md#witness-clusters"
 	// wipeMonitorAdvice is the advice for clearing the data of a monitor that must not vote again. The commands never delete
 	// it themselves.
@@ -208,8 +204,6 @@ func (j joinFacts) checkMonitor(p monitorPlan, node nodePlan) error {
 	case p.listen == node.listen:
 		return reject("%s configures the monitor on %s, which is the node's address: choose another port there",
 			settingsFile(kindMonitor), p.listen)
-	case !hasWitness && hasHadPrimary(j.status):
-		return cmp.Or(j.status.FeatureLevel.Require(witnessLevel, "a witness"), checkReachable(p.address, node.vip))
 	}
 	return checkReachable(p.address, node.vip)
 }

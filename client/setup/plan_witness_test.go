@@ -20,7 +20,7 @@ func testBucket() Bucket { return Bucket{URL: "https://store/votes/shop", Key: "
 // clusterWithWitness returns a healthy cluster of two machines and a witness.
 func clusterWithWitness() wire.Cluster {
 	return wire.Cluster{
-		Cluster: "c1", Leader: "m1", FeatureLevel: witnessLevel,
+		Cluster: "c1", Leader: "m1",
 		Maps: []wire.MapStatus{{Name: "default", Epoch: 1, Failover: wire.FailoverStatus{Possible: true}}},
 		Monitors: []wire.MonitorStatus{
 			{Name: "m1", Address: "10.0.0.1:8081", Reachable: true, Leader: true},
@@ -87,7 +87,6 @@ func TestPlanMonitor_DecidesPlacement(t *testing.T) {
 		"no key": {
 			change: func(j *joinFacts, _ *nodePlan) { loseMachine(j, 1); j.token.Bucket = Bucket{} }, wantText: "lacks the bucket's access key",
 		},
-		"level 0": {change: func(j *joinFacts, _ *nodePlan) { singleMonitor(j); j.status.FeatureLevel = 0 }, wantText: "cluster finish-upgrade"},
 		"port 65534": {
 			change: func(j *joinFacts, n *nodePlan) { singleMonitor(j); n.listen = "10.0.0.4:65534" },
 			peers:  "m1=10.0.0.1:8081,m2=10.0.0.4:65535",

@@ -193,7 +193,7 @@ groups:
           runbook: docs/troubleshooting.md#understudymaintenanceforgotten
 
       - alert: UnderstudyBackupMissing
-        # A new cluster gets two days for its first backup. Below feature level 1 there is no such series.
+        # A new cluster gets two days for its first backup.
         expr: >-
           max by (cluster) (understudy_last_backup_timestamp_seconds) == 0
           and max by (cluster) (max_over_time(understudy_last_backup_timestamp_seconds[6h] offset 2d)) == 0

@@ -194,13 +194,19 @@ func (a *api) uiStatus(w http.ResponseWriter, r *http.Request) {
 // serveLiveness is the liveness check. It always succeeds.
 func serveLiveness(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "alive") }
 
+// readiness is the response to GET /readyz.
+type readiness struct {
+	Ready  bool   `json:"ready"`
+	Reason string `json:"reason,omitempty"` // why the monitor is not ready
+}
+
 // ready is the readiness check.
-func (a *api) ready(w http.ResponseWriter, _ *http.Request) {
+func (a *api) ready(w http.ResponseWriter, r *http.Request) {
 	if err := a.coordinator.Ready(); err != nil {
-		writeText(w, http.StatusServiceUnavailable, "not ready: "+err.Error())
+		a.Respond(w, r, http.StatusServiceUnavailable, readiness{Reason: err.Error()})
 		return
 	}
-	writeText(w, http.StatusOK, "ready")
+	a.Respond(w, r, http.StatusOK, readiness{Ready: true})
 }
 
 // noReplica fails a load balancer's check for a primary or standby, because a monitor is neither.

@@ -6,6 +6,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
@@ -19,7 +20,7 @@ type connID struct{ _ byte }
 // sign of failure.
 func (a *api) heartbeats(w http.ResponseWriter, r *http.Request) {
 	conn, peer := new(connID), access.PeerFromContext(r.Context())
-	upgraded := a.receiver.Serve(w, r, func(beat []byte, maps *protocol.NodeReport) (*wire.Assignment, error) {
+	err := a.receiver.Serve(w, r, func(beat []byte, maps *protocol.NodeReport) (*wire.Assignment, error) {
 		hb, err := decodeHeartbeat(beat)
 		if err != nil {
 			return nil, err
@@ -35,9 +36,11 @@ func (a *api) heartbeats(w http.ResponseWriter, r *http.Request) {
 		hb.State, hb.Maps, hb.Dropped = maps.State, maps.Maps, maps.Dropped
 		return a.coordinator.Heartbeat(conn, hb)
 	})
-	if upgraded {
-		a.coordinator.ConnClosed(conn)
+	if err != nil {
+		a.Process.Log.Warn().Func(logs.Sampled()).Str("address", r.RemoteAddr).Err(err).Msg("heartbeat connection rejected")
+		return
 	}
+	a.coordinator.ConnClosed(conn)
 }
 
 // decodeHeartbeat decodes and validates a heartbeat. Unknown fields are ignored for forward compatibility.

@@ -128,11 +128,11 @@ func TestRoutes_ServeClusterAndHistory(t *testing.T) {
 func TestHealthChecks_ReflectReadiness(t *testing.T) {
 	c := new(fakeCoordinator)
 	a := newAPI(c)
-	require.Equal(t, "ready\n", do(t, a, "GET", "/readyz", "").Body.String())
+	require.JSONEq(t, `{"ready":true}`, do(t, a, "GET", "/readyz", "").Body.String())
 	c.err = errors.New("no monitor leads yet")
 	w := do(t, a, "GET", "/readyz", "")
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
-	require.Equal(t, "not ready: no monitor leads yet\n", w.Body.String())
+	require.JSONEq(t, `{"ready":false,"reason":"no monitor leads yet"}`, w.Body.String())
 	require.Equal(t, http.StatusOK, do(t, a, "GET", "/livez", "").Code)
 }
 

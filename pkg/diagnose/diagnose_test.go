@@ -17,7 +17,7 @@ var now = time.Date(2026, 3, 14, 0, 0, 0, 0, time.UTC)
 // healthy returns a cluster with 30 maps, whose primary is app1 and whose standby is app2.
 func healthy() wire.Cluster {
 	c := wire.Cluster{
-		Cluster: wire.BoundedClusterID(strings.Repeat("a", 32)), Leader: "m1", Settings: protocol.DefaultSettings(),
+		Cluster: strings.Repeat("a", 32), Leader: "m1", Settings: protocol.DefaultSettings(),
 		Monitors: []wire.MonitorStatus{{Name: "m1", Address: "10.0.0.3:1", Reachable: true}},
 		Nodes: []wire.NodeStatus{
 			{Name: "app1", UUID: "u1", Address: "10.0.0.1:2", State: protocol.StatePrimary},

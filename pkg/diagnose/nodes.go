@@ -259,7 +259,7 @@ func (c *checker) checkMemory() {
 			continue
 		}
 		impact := "No write is rejected for that, but it may run out of memory"
-		if n.Memory.Enforced(c.Cluster.Cluster) && !n.Async {
+		if !n.Async {
 			impact = "Writes that would exceed the limit are rejected"
 			if size > n.Memory.Maps { // It joined with too little memory, or its limit was lowered.
 				impact = "It may run out of memory, and writes that add data are rejected"

@@ -471,16 +471,19 @@ func (d *Decoder) ID() (id ID) {
 	return id
 }
 
+// rangeUncounted encodes [RangeRequest.Uncounted] in the source byte.
+const rangeUncounted = 0x80
+
 // AppendRange appends a range request.
 func AppendRange(b []byte, r *RangeRequest) []byte {
 	b = AppendText(AppendText(binary.AppendUvarint(b, uint64(r.Map)), r.Key), r.End)
-	b = append(binary.AppendUvarint(b, uint64(r.Limit)), byte(r.Consistency), byte(r.Source))
+	b = append(binary.AppendUvarint(b, uint64(r.Limit)), byte(r.Consistency), byte(r.Source)|bitIf(r.Uncounted, rangeUncounted))
 	return AppendText(binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.MinRevision)), uint64(r.At)), r.Node)
 }
 
 // Range reads a range request.
 func (d *Decoder) Range() *RangeRequest {
-	return &RangeRequest{
+	r := &RangeRequest{
 		Map:         d.MapID(),
 		Key:         d.Text(),
 		End:         d.Text(),
@@ -491,14 +494,15 @@ func (d *Decoder) Range() *RangeRequest {
 		At:          Revision(d.Uvarint()),
 		Node:        d.Text(),
 	}
+	r.Uncounted = r.Source&rangeUncounted != 0
+	r.Source &^= rangeUncounted
+	return r
 }
 
 // Watch request flags.
 const (
 	watchBefore  = 1
 	watchResumed = 2
-	// The remaining bits hold a poll's progress interval in seconds. Version 0.2.0 ignores them and sends 0.
-	watchIntervalShift = 2
 )
 
 // AppendWatch appends a watch request.
@@ -510,32 +514,21 @@ func AppendWatch(b []byte, w *WatchRequest) []byte {
 
 // Watch reads a watch request.
 func (d *Decoder) Watch() *WatchRequest {
-	w, _ := d.watch()
+	w := &WatchRequest{Map: d.MapID(), Key: d.Text(), End: d.Text(), After: Revision(d.Uvarint()), Delivered: d.limit()}
+	bits := d.Byte()
+	w.Before, w.Resumed = bits&watchBefore != 0, bits&watchResumed != 0
 	return w
 }
 
-func (d *Decoder) watch() (w *WatchRequest, bits byte) {
-	w = &WatchRequest{Map: d.MapID(), Key: d.Text(), End: d.Text(), After: Revision(d.Uvarint()), Delivered: d.limit()}
-	bits = d.Byte()
-	w.Before, w.Resumed = bits&watchBefore != 0, bits&watchResumed != 0
-	return w, bits
-}
-
 // AppendPoll appends a long-poll request for watch events. interval is how long the server may wait for an event before
-// it reports progress, in whole seconds up to 63. If it is 0, the server responds immediately.
+// it reports progress, in whole seconds up to 255. If it is 0, the server responds immediately.
 func AppendPoll(b []byte, w *WatchRequest, interval time.Duration) []byte {
-	b = AppendWatch(b, w)
-	b[len(b)-1] |= byte(interval/time.Second) << watchIntervalShift
-	return append(b, bitIf(interval > 0, 1))
+	return append(AppendWatch(b, w), byte(interval/time.Second))
 }
 
-// Poll reads a request written by [AppendPoll]. A blocking poll from version 0.2.0 has an interval of one second.
+// Poll reads a request written by [AppendPoll].
 func (d *Decoder) Poll() (w *WatchRequest, interval time.Duration) {
-	w, bits := d.watch()
-	if d.Byte() != 1 {
-		return w, 0
-	}
-	return w, time.Duration(max(1, bits>>watchIntervalShift)) * time.Second
+	return d.Watch(), time.Duration(d.Byte()) * time.Second
 }
 
 // AppendLeaseRequest appends a lease request.

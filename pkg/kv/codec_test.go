@@ -137,8 +137,9 @@ func (g gen) txnWithID() *Txn {
 
 func (g gen) rangeRequest() *RangeRequest {
 	return &RangeRequest{
-		Map: 1, Key: g.text(), End: g.text(), Limit: g.limit(), Consistency: Stale, MinRevision: Revision(g.number()),
-		At: Revision(g.number()),
+		Map: 1, Key: g.text(), End: g.text(), Limit: g.limit(), Consistency: Stale,
+		MinRevision: Revision(g.number()), At: Revision(g.number()),
+		Source: Source(g.number() % 3), Uncounted: g.number()%2 == 1,
 	}
 }
 

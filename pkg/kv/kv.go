@@ -22,7 +22,7 @@
 // use it:
 //   - The binary codec: [Decoder], [Meter], [ErrMalformed], [TxnWrites] and all Append functions.
 //   - The interface between cluster components: [Service], [ByMap] and [ErrorService], with [RangeRequest], [RangeResult],
-//     [Read], [Consistency], [Uncounted], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult],
+//     [Read], [Consistency], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult],
 //     [MemoryQuota], [ReadWithQuota] and [LeaseNotFound].
 //   - Request IDs, which the Go client assigns automatically: [ID], [SessionID], [ParseKey], [CheckIDKey] and
 //     [Txn.Hash].

@@ -23,17 +23,14 @@ type RangeRequest struct {
 	At Revision
 	// Node is empty when requesting the first page. For subsequent pages it is the node that served the previous page.
 	// That node caches the state for a while and so does not need the history, but any replica can serve the page. Only
-	// first pages are counted as client requests; see [Uncounted].
+	// first pages are counted as client requests.
 	//
 	// A stale read without At is always a first page. If it sets Node, it reads that node's replica as is, even if the
 	// node is a spare.
 	Node string
+	// Uncounted marks an internal read, which is excluded from client request metrics.
+	Uncounted bool
 }
-
-// Uncounted is a [RangeRequest.Node] value that marks an internal read, which is excluded from client request metrics.
-// It is not a valid node name, so any replica may serve the read. A separate field would change the wire format and
-// break older versions.
-const Uncounted = "*"
 
 // Check returns a [problem.Error] if the request is invalid.
 func (r *RangeRequest) Check() error {

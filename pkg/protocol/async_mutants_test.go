@@ -10,7 +10,6 @@ import (
 // asyncStandbyMutants returns the mutants for asynchronous standbys.
 func asyncStandbyMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("async standbys require their feature level", "registry/async.go", "Require(protocol.AsyncStandbyLevel,", "Require(0,"),
 		mutant.One("the number of async standbys is limited", "registry/async.go",
 			"len(others) >= protocol.MaxAsyncStandbys", "len(others) > protocol.MaxAsyncStandbys"),
 		mutant.One("a removed node is not an async standby", "registry/async.go", "n.Async && !n.Removed", "n.Async"),

@@ -10,7 +10,6 @@ import (
 // backupMutants returns the mutants for recording backups in the registry.
 func backupMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("recording a backup requires its feature level", "registry/backup.go", "Require(protocol.BackupLevel,", "Require(protocol.FeatureLevel(0),"),
 		mutant.One("the backup must belong to this cluster", "registry/backup.go", "r.Cluster != reg.Cluster", "false"),
 	}
 }

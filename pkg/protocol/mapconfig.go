@@ -141,8 +141,6 @@ func (c MapConfig) Clone() MapConfig {
 // An asynchronous standby is a node that replicates every map but never joins an in-sync set. Writes do not wait for
 // it, so it can be at a remote site. It can be promoted only by an operator. See DESIGN.md, section 13.
 const (
-	// AsyncStandbyLevel is the feature level required for asynchronous standbys.
-	AsyncStandbyLevel FeatureLevel = 1
 	// MaxAsyncStandbys limits the number of asynchronous standbys per cluster, because every primary streams all
 	// records to each of them.
 	MaxAsyncStandbys = 4

@@ -210,7 +210,7 @@ type MapReport struct {
 	Keys    int      `json:"keys"`
 	Bytes   int64    `json:"bytes"` // memory usage, as counted by --max-bytes
 	// Unverified is set from startup until the replica has been primary or has caught up with a primary. Until then,
-	// nothing has verified that its disk still contains every record it acknowledged. Version 0.2.0 omits this field.
+	// nothing has verified that its disk still contains every record it acknowledged.
 	Unverified bool `json:"unverified,omitempty"`
 	// BytesWritten counts the bytes written to a primary's journal. Only differences within an incarnation are meaningful.
 	BytesWritten int64 `json:"written,omitempty"`

@@ -1,7 +1,6 @@
 package protocol
 
 import (
-	"cmp"
 	"fmt"
 	"strconv"
 	"time"
@@ -44,14 +43,12 @@ type Settings struct {
 	MinReplicas       int      `json:"min_copies"`
 	RequestTimeout    Duration `json:"hold"`
 	// Reads selects the replicas that serve linearizable reads routed through a monitor: ReadsPrimary or ReadsSpread.
-	// Older registries leave it empty, which means ReadsPrimary.
-	Reads string `json:"reads,omitempty"`
+	Reads string `json:"reads"`
 	// ReplaceAfter is how long a member may be unresponsive before a spare replaces it. Zero disables replacement.
 	ReplaceAfter Duration `json:"replace_after"`
 	Paused       bool     `json:"paused,omitempty"` // disables automatic failover
-	// Topology selects how records reach the standbys: Star or Chain. Older registries leave it empty, which
-	// means Star.
-	Topology string `json:"topology,omitempty"`
+	// Topology selects how records reach the standbys: Star or Chain.
+	Topology string `json:"topology"`
 }
 
 // DefaultSettings returns the default settings, which the documented failover times assume.
@@ -97,9 +94,9 @@ func (s Settings) Validate() error {
 			s.ReplaceAfter, s.HeartbeatExpiry)
 	case s.ReplaceAfter > Duration(maxReplaceAfter):
 		return fmt.Errorf("replace-after %s is too long: at most 8760h, or 0s for never", s.ReplaceAfter)
-	case s.Reads != "" && s.Reads != ReadsPrimary && s.Reads != ReadsSpread:
+	case s.Reads != ReadsPrimary && s.Reads != ReadsSpread:
 		return fmt.Errorf("reads %q is invalid: use %s or %s", s.Reads, ReadsPrimary, ReadsSpread)
-	case s.Topology != "" && s.Topology != Star && s.Topology != Chain:
+	case s.Topology != Star && s.Topology != Chain:
 		return fmt.Errorf("topology %q is invalid: use %s or %s", s.Topology, Star, Chain)
 	}
 	return nil
@@ -150,8 +147,8 @@ func (s Settings) List() []Setting {
 		{"min-replicas", strconv.Itoa(s.MinReplicas), "in-sync replicas required to accept writes"},
 		{"request-timeout", s.RequestTimeout.String(), "how long a request waits for a primary"},
 		{"replace-after", s.ReplaceAfter.String(), "how long a member may be down before a spare replaces it, 0s for never"},
-		{"reads", cmp.Or(s.Reads, ReadsPrimary), "which replicas serve reads: primary, or spread over all in-sync replicas"},
-		{"topology", cmp.Or(s.Topology, Star), "how records reach the standbys: star or chain"},
+		{"reads", s.Reads, "which replicas serve reads: primary, or spread over all in-sync replicas"},
+		{"topology", s.Topology, "how records reach the standbys: star or chain"},
 		{"heartbeat-interval", s.HeartbeatInterval.String(), "interval between a node's heartbeats"},
 		{"heartbeat-expiry", s.HeartbeatExpiry.String(), "time without a heartbeat before a node is suspected"},
 		{"retries", strconv.Itoa(s.Retries), "failed probes before a suspected node is declared down"},

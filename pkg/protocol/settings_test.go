@@ -41,6 +41,8 @@ func TestSettings_RejectsInvalidValues(t *testing.T) {
 		"replace-after near expiry": {func(s *Settings) {
 			s.HeartbeatExpiry, s.ReplaceAfter = Duration(time.Second), Duration(2*time.Second-2)
 		}, "twice the heartbeat-expiry"},
+		"empty read routing":     {func(s *Settings) { s.Reads = "" }, "primary or spread"},
+		"empty topology":         {func(s *Settings) { s.Topology = "" }, "star or chain"},
 		"invalid read routing":   {func(s *Settings) { s.Reads = "standby" }, "primary or spread"},
 		"negative replace-after": {func(s *Settings) { s.ReplaceAfter = -1 }, "0s for never"},
 		"timeout too short":      {func(s *Settings) { s.RequestTimeout = Duration(99 * time.Millisecond) }, "100ms to 5m"},

@@ -24,9 +24,9 @@ import (
 //   - Large session responses have a separate share. A session's final responses are never acknowledged, so a few large
 //     ones would otherwise cause all of that client's writes to be rejected for ten minutes.
 //
-// A record with an idempotency key identifies its client. A session record does not, because older nodes could not
-// decode it, so only the primary that evaluated the write knows the client. Later primaries charge the response to the
-// unknown client 0. Clients then receive fresh shares, but only of the remaining budget.
+// A record with an idempotency key identifies its client. A session record does not, so only the primary that
+// evaluated the write knows the client. Later primaries charge the response to the unknown client 0.
+// Clients then receive fresh shares, but only of the remaining budget.
 
 const (
 	// DefaultDedupBytes is a map's deduplication cache budget unless overridden by [Map.LimitDedupCache].

@@ -24,9 +24,7 @@ import (
 //     still unrenewed.
 //
 // The invariant is that the holder of an unrenewed lease starts measuring before the start time recorded in the map.
-// Leases that predate the first checkpoint are not considered unrenewed, because their renewals were not logged. Only
-// the first checkpoint depends on the cluster's feature level. After that the replicated state decides, so a primary
-// that has not yet learned the feature level must also log renewals.
+// Leases that predate the first checkpoint are not considered unrenewed, because their renewals were not logged.
 //
 // A checkpoint could be copied into every lease that it starts, but that may be all leases, and the record is written
 // while a switchover is waiting. Each lease therefore stores the seq of its grant, and the map stores a list of start

@@ -59,8 +59,7 @@ const (
 // Snapshot format versions.
 const (
 	stateFormat = 9
-	// clockFormat adds the lease clock and unrenewed leases. It is used only for maps that have a lease checkpoint, so
-	// binaries at feature level 0 can read all other snapshots.
+	// clockFormat adds the lease clock and unrenewed leases. It is used only for maps that have a lease checkpoint.
 	clockFormat = 10
 )
 

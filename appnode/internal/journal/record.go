@@ -49,8 +49,6 @@ const (
 	Txn        Kind = 3 // a transaction
 	LargeTxn   Kind = 4 // a transaction that changes many keys and is slow to apply
 
-	// The kinds below require feature level 1.
-
 	LeaseClock   Kind = 5 // a checkpoint of the primary's lease clock
 	LeaseRenewal Kind = 6 // marks a lease as renewed
 

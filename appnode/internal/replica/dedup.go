@@ -25,16 +25,15 @@ const expiryInterval = time.Minute
 // by pointer identity.
 var expireDedupTxn = new(kv.Txn)
 
-// dedupBudget returns the deduplication cache budget of the most constrained member. A node's budget is enforced only
-// if its limit on total map size is, because the caches of an upgraded cluster may already exceed it.
+// dedupBudget returns the deduplication cache budget of the most constrained member. A node without a limit on total
+// map size imposes none.
 func (a *memoryAccount) dedupBudget() store.DedupBudget {
-	cluster := a.opts.Cluster()
 	a.table.mu.Lock()
 	defer a.table.mu.Unlock()
 	smallest := store.DedupBudget{Bytes: a.opts.DedupBytes}
 	for _, h := range a.hosts {
 		share := quota.BudgetsFor(h.limits.Total).Dedup
-		if share == 0 || !h.constrainsWrites || !h.limits.Enforced(cluster) {
+		if share == 0 || !h.constrainsWrites || h.limits.Maps == 0 {
 			continue
 		}
 		b := store.DedupBudget{Bytes: max(share, store.MinDedupBytes), OtherMaps: h.total().Dedup - a.used.Dedup}

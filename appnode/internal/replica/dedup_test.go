@@ -73,9 +73,6 @@ func TestDedup_MapsShareSmallestMemberBudget(t *testing.T) {
 	first.close()
 	require.EqualValues(t, 16<<20, second.dedupBudget().Remaining())
 	require.Zero(t, budget.OtherMapsByClient(1))
-
-	second.opts.Cluster = func() string { return "upgraded" }
-	require.EqualValues(t, store.DefaultDedupBytes, second.dedupBudget().Remaining())
 }
 
 func TestDedup_IdleMapReleasesExpiredEntries(t *testing.T) {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"strings"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -63,7 +62,7 @@ func (c *Client) CheckRead(ctx context.Context) (err error) {
 type Readiness struct {
 	Name   string // empty for a monitor
 	Reason string // why it is not ready or is rejected by the monitors; empty otherwise
-	// Rejection is the error code with which the monitors reject a node. Nodes of 0.2.0 omit it.
+	// Rejection is the error code with which the monitors reject a node.
 	Rejection problem.Code
 }
 
@@ -73,21 +72,16 @@ func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
 	var failures reach.Failures
 	for i, address := range c.monitors {
 		response, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/readyz", IsHealthCheck: true})
-		if err == nil {
-			return decodeReadiness(response)
+		switch {
+		case err != nil:
+			failures.Add(address, err)
+		case len(response.Body) == 0: // Only users who may read all maps get the details.
+			return Readiness{}, nil
+		default:
+			return Decode[Readiness](response)
 		}
-		failures.Add(address, err)
 	}
 	return Readiness{}, &UnreachableError{Cause: failures.Cause(), advice: c.advice}
-}
-
-// decodeReadiness decodes a /readyz response, which is JSON from a node and plain text from a monitor.
-func decodeReadiness(response *Response) (Readiness, error) {
-	if json.Valid(response.Body) {
-		return Decode[Readiness](response)
-	}
-	_, reason, _ := strings.Cut(string(response.Body), "not ready: ")
-	return Readiness{Reason: strings.TrimSpace(reason)}, nil
 }
 
 // Maps fetches the status of all maps that the user may read.

@@ -34,10 +34,6 @@ func TestMinIOWitness_SurvivesLossOfEitherHost(t *testing.T) {
 	useSecret("a-wrong-secret")
 	f := startCluster(t, twoHostsAndObjectStore, withFlags([]string{"-insecure", "-bucket-key-file", keyFile}, nil))
 	store := f.startMinIO("votes")
-	f.await("the cluster has the level for a bucket", func() bool {
-		status, err := f.Status(t.Context())
-		return err == nil && status.FeatureLevel >= 1
-	})
 
 	f.requireBucketRejected(store + "/votes/shop")
 	useSecret(minioSecret)

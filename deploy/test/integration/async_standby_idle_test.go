@@ -174,14 +174,4 @@ func TestAsyncStandby_FullHeartbeatRateUnlessPassive(t *testing.T) {
 			}
 		})
 	})
-	t.Run("below level 1", func(t *testing.T) {
-		l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0, asyncName: 1}
-		o := l.options()
-		o.replicas, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Async = l.program(name), name == asyncName }
-		withCluster(t, o, func(t *testing.T, c *cluster) {
-			c.addAsyncStandby(asyncName, memnet.Link{})
-			time.Sleep(time.Second)
-			require.GreaterOrEqual(t, c.countHeartbeats(asyncName, time.Second), 9)
-		})
-	})
 }

@@ -290,23 +290,6 @@ func TestAsyncStandby_CountIsLimited(t *testing.T) {
 	})
 }
 
-func TestAsyncStandby_WaitsForFeatureLevel(t *testing.T) {
-	t.Parallel()
-	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0, asyncName: 1}
-	o := l.options()
-	o.replicas, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Async = l.program(name), name == asyncName }
-	withCluster(t, o, func(t *testing.T, c *cluster) {
-		c.addAsyncStandby(asyncName, wanLink)
-		time.Sleep(levelPropagationTime)
-		require.Contains(t, c.nodeStatus(asyncName).AsyncRejection, "far cannot be an asynchronous standby yet: that needs feature level 1")
-		require.Empty(t, c.mapStatus().Spares)
-		l.install(c, "app2", 1)
-		require.Contains(t, c.nodeStatus(asyncName).AsyncRejection, "run understudy cluster finish-upgrade")
-		require.Empty(t, c.finishUpgrade().code())
-		c.waitAsyncCaughtUp(asyncName)
-	})
-}
-
 // findings returns the current findings that match any of codes.
 func (c *cluster) findings(codes ...diagnose.Code) diagnose.Findings {
 	return diagnose.Check(c.http.cluster(), time.Now()).WithCode(codes...)

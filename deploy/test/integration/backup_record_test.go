@@ -27,7 +27,6 @@ func (b *backupClient) saveAndRecord(name string) {
 func TestBackup_RecordsLastBackupTime(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.eventually("the cluster records backups", func() bool { return c.http.cluster().TracksBackups() })
 		bc := c.backupClient()
 		bc.saveAndRecord("default")
 		require.Equal(t, problem.WrongCluster, c.admin(http.MethodPut, wire.PathBackup, "").code())
@@ -41,16 +40,5 @@ func TestBackup_RecordsLastBackupTime(t *testing.T) {
 		c.crashFirstMonitor()
 		c.startFirstMonitor()
 		c.eventually("the monitor reports the last backup", func() bool { return c.http.cluster().LastBackup.Equal(backupTime) })
-	})
-}
-
-func TestBackup_SucceedsBelowRecordingFeatureLevel(t *testing.T) {
-	t.Parallel()
-	withCluster(t, levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1}.options(), func(t *testing.T, c *cluster) {
-		c.backupClient().saveAndRecord("")
-		request := `{"cluster":"` + c.http.cluster().Cluster + `"}`
-		require.Equal(t, problem.UnsupportedVersion, c.admin(http.MethodPut, wire.PathBackup, request).code())
-		require.Zero(t, c.http.cluster().LastBackup)
-		require.NotContains(t, c.monitorMetrics(), backupMetric)
 	})
 }

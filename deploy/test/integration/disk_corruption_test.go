@@ -81,7 +81,7 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 	t.Parallel()
 	kinds := []string{
 		activeSegment, sealedSegment, preparedSegment, "maps/0/snapshot", wholeDirectory,
-		"identity.json", "accepted.json", "monitors.json", "level.json", "stamp.json", "stamp-2.json",
+		"identity.json", "accepted.json", "monitors.json", "stamp.json", "stamp-2.json",
 	}
 	timings := []struct {
 		name string

@@ -20,7 +20,6 @@ func TestKeepAlive_PipelinesFirstRenewals(t *testing.T) {
 	t.Parallel()
 	const leases, workers = 1000, 100
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.waitForLeaseClock()
 		for _, n := range c.nodes {
 			n.disk.Slow("journal sync", 10*time.Millisecond)
 		}

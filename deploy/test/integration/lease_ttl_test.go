@@ -12,17 +12,10 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// waitForLeaseClock waits until the nodes reach the feature level that enables lease checkpoints.
-func (c *cluster) waitForLeaseClock() {
-	c.eventually("level 1", func() bool { return c.http.cluster().FeatureLevel > 0 })
-	time.Sleep(time.Second) // The nodes learn the level on their next heartbeat.
-}
-
 // A key expires even if the primary changes more often than its TTL.
 func TestTTL_ExpiresDespiteSwitchovers(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2}, func(t *testing.T, c *cluster) {
-		c.waitForLeaseClock()
 		lib := c.library()
 		defer lib.Close()
 		_, err := lib.Put(t.Context(), "login", nil, understudy.TTL(4*time.Second))
@@ -42,7 +35,6 @@ func TestTTL_ExpiresDespiteSwitchovers(t *testing.T) {
 func TestTTL_ExpiresIfWrittenDuringFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.waitForLeaseClock()
 		lib := c.library()
 		defer lib.Close()
 		old, start := c.mapStatus().Primary, time.Now()
@@ -74,7 +66,6 @@ func TestLease_GetsFullTTLAfterForcedFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		c.waitForLeaseClock()
 		c.addAsyncStandby(asyncName, wanLink)
 		send := func(call, body string) string {
 			resp := c.http.send(http.MethodPost, monitorAddress+"/v3/lease/"+call, body)

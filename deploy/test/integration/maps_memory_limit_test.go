@@ -89,36 +89,20 @@ func TestMemoryLimit_CountsMapsOfOtherPrimaries(t *testing.T) {
 	})
 }
 
-func TestMemoryLimit_DefaultOnlyWarnsAfterUpgrade(t *testing.T) {
+func TestMemoryLimit_DefaultRejectsWrites(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	for _, upgraded := range []bool{false, true} {
-		l := levels{}
-		if !upgraded {
-			l = levels{"m1": 1, "app1": 1, "app2": 1}
+	o := twoNodes()
+	o.node = func(_ string, n *appnode.Options) { n.Memory = 128 << 20 }
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		for i := range 7 {
+			require.Empty(t, c.putBytes(c.loadTarget, "default", fmt.Sprint(i), 1<<20).code())
 		}
-		o := l.options()
-		o.monitors, o.node = 1, func(name string, n *appnode.Options) { n.Program, n.Memory = l.program(name), 128<<20 }
-		withCluster(t, o, func(t *testing.T, c *cluster) {
-			if upgraded {
-				for _, name := range c.processes() {
-					l.install(c, name, 1)
-				}
-				require.Empty(t, c.finishUpgrade().code())
-			}
-			for i := range 7 {
-				require.Empty(t, c.putBytes(c.loadTarget, "default", fmt.Sprint(i), 1<<20).code())
-			}
-			last := c.putBytes(c.loadTarget, "default", "last", 1<<20)
-			if upgraded {
-				require.Empty(t, last.code())
-				c.awaitProblem("its limit is 8.0 MiB. No write is rejected")
-				return
-			}
-			require.ErrorContains(t, last.failure(), "maps use 7.0 MiB, request needs 1.0 MiB more, limit is 8.0 MiB")
-			c.awaitProblem("its limit is 8.0 MiB. Writes that would exceed the limit are rejected")
-		})
-	}
+
+		last := c.putBytes(c.loadTarget, "default", "last", 1<<20)
+		require.ErrorContains(t, last.failure(), "maps use 7.0 MiB, request needs 1.0 MiB more, limit is 8.0 MiB")
+		c.awaitProblem("its limit is 8.0 MiB. Writes that would exceed the limit are rejected")
+	})
 }
 
 func TestHistoryLimit_FollowsSmallAsyncStandby(t *testing.T) {

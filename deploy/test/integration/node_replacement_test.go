@@ -61,13 +61,12 @@ func TestReplacementNode_DoesNotDisplaceLastReplica(t *testing.T) {
 	})
 }
 
-func TestReplacementNode_AdmittedByOperatorAtLevel0(t *testing.T) {
+func TestReplacementNode_AdmittedByOperator(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	const admit = "/v1/nodes/app1/moved?primary_is_stopped=true"
 	for _, first := range []string{admit, ""} {
-		o := levels{}.options()
-		o.nodes, o.monitors = 1, 1
+		o := clusterOptions{nodes: 1, monitors: 1}
 		withCluster(t, o, func(t *testing.T, c *cluster) {
 			c.startReplacement("app1")
 			time.Sleep(time.Second)

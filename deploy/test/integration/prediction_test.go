@@ -289,8 +289,8 @@ func (c *cluster) predictionAt(addr string) prediction {
 		return prediction{}
 	}
 	var self health.Process
-	if json.Unmarshal(ready.body, &self) != nil { // Monitors respond with plain text.
-		_, self.Reason, _ = strings.Cut(string(ready.body), "not ready: ")
+	if json.Unmarshal(ready.body, &self) != nil {
+		return prediction{}
 	}
 	var readErr error
 	if read.code() != "" {

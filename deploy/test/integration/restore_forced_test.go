@@ -87,11 +87,10 @@ func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 	})
 }
 
-func TestForcedRestore_LostNodesReturnAtLevel0(t *testing.T) {
+func TestForcedRestore_LostNodesReturn(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	o := levels{}.options()
-	o.monitors, o.replicas = 1, 2
+	o := clusterOptions{nodes: 2, monitors: 1, replicas: 2}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		bc := c.backupClient()
 		file := bc.backUpThenOverwrite()

@@ -45,29 +45,25 @@ func (b *backupClient) requireUnavailable(name string) {
 func TestForcedRestore_MapUnavailableUntilRestored(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	level0 := levels{}.options()
-	level0.monitors, level0.replicas = 1, 2
-	for _, o := range []clusterOptions{twoNodes(), level0} {
-		withCluster(t, o, func(t *testing.T, c *cluster) {
-			bc := c.backupClient()
-			file := bc.backUpThenOverwrite()
-			c.replaceMachines("app3", "app4")
-			waiting := make(chan string, 1)
-			bc.Progress = func(verb, name string, _, _ int) {
-				if verb != "checking" {
-					return
-				}
-				bc.requireUnavailable(name)
-				if name == protocol.DefaultMapName {
-					go func() { waiting <- c.read(name, "k") }()
-					time.Sleep(100 * time.Millisecond)
-				}
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		bc := c.backupClient()
+		file := bc.backUpThenOverwrite()
+		c.replaceMachines("app3", "app4")
+		waiting := make(chan string, 1)
+		bc.Progress = func(verb, name string, _, _ int) {
+			if verb != "checking" {
+				return
 			}
-			bc.restore(file, forcedTarget())
-			require.Equal(t, "saved", <-waiting)
-			require.Equal(t, []string{"default", "orders"}, c.mapNames())
-		})
-	}
+			bc.requireUnavailable(name)
+			if name == protocol.DefaultMapName {
+				go func() { waiting <- c.read(name, "k") }()
+				time.Sleep(100 * time.Millisecond)
+			}
+		}
+		bc.restore(file, forcedTarget())
+		require.Equal(t, "saved", <-waiting)
+		require.Equal(t, []string{"default", "orders"}, c.mapNames())
+	})
 }
 
 // interruptAt runs a restore until it starts sending the keys of mapName, and then aborts without cleanup, as if the

@@ -19,15 +19,11 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// levels holds the feature level that each process reports on its next start. No supported version is limited to level
-// 0, so level 0 is simulated by reporting no version, which keeps the cluster at that level.
+// levels holds the feature level that each process reports on its next start.
 type levels map[string]protocol.FeatureLevel
 
 func (l levels) program(name string) protocol.BuildInfo {
-	if l[name] == 0 {
-		return protocol.BuildInfo{}
-	}
-	return protocol.BuildInfo{Release: fmt.Sprintf("0.%d.0", l[name]+1), FeatureLevel: l[name]}
+	return protocol.BuildInfo{Release: fmt.Sprintf("1.%d.0", l[name]), FeatureLevel: l[name]}
 }
 
 func (l levels) options() clusterOptions {
@@ -123,7 +119,7 @@ func TestFeatureLevel_RejectsOlderVersions(t *testing.T) {
 	l := levels{"m1": 2, "m2": 2, "m3": 2, "app1": 2, "app2": 2}
 	withCluster(t, l.options(), func(t *testing.T, c *cluster) {
 		time.Sleep(levelPropagationTime)
-		const says = " runs version 0.2.0, which supports level 1: install the newer version there"
+		const says = " runs version 1.1.0, which supports level 1: install the newer version there"
 		primary, standby := c.roles()
 		c.crash(primary)
 		l.install(c, primary, 1)
@@ -141,28 +137,6 @@ func TestFeatureLevel_RejectsOlderVersions(t *testing.T) {
 		l.install(c, "m3", 2)
 		c.waitReady("m3")
 		c.verify()
-	})
-}
-
-func TestCluster_RejectsFirstReleaseNode(t *testing.T) {
-	t.Parallel()
-	l := levels{"m1": 1, "app1": 1, "app2": 0}
-	o := l.options()
-	o.monitors = 1
-	isOld := false
-	o.node = func(name string, o *appnode.Options) {
-		o.Program = l.program(name)
-		if isOld {
-			o.Program.Release = "0.1.0"
-		}
-	}
-	withCluster(t, o, func(t *testing.T, c *cluster) {
-		isOld = true
-		l.install(c, "app2", 0)
-		status := c.http.cluster()
-		require.Zero(t, status.FeatureLevel)
-		require.Len(t, status.Rejected, 1)
-		require.Contains(t, status.Rejected[0].Rejection, "app2 runs version 0.1.0, which is no longer supported: upgrade it to 0.2.0")
 	})
 }
 

@@ -42,9 +42,7 @@ func inventory(_ context.Context, req *request) (any, error) {
 	if req.r.URL.Path != wire.PathBackup {
 		return out.ForMap(req.name, func(id protocol.MapID) error { return req.Users.CheckRead(req.r.Context(), id) })
 	}
-	if reg.FeatureLevel >= protocol.BackupLevel {
-		out.Record = &wire.BackupRecord{Cluster: reg.Cluster}
-	}
+	out.Record = &wire.BackupRecord{Cluster: reg.Cluster}
 	return out, nil
 }
 

@@ -19,7 +19,7 @@ const confBucket = "conf"
 // errKeyNotFound is returned for a missing stable store key. Raft matches on this exact text.
 var errKeyNotFound = errors.New("not found")
 
-// boltStore reads and writes a bbolt file in the hashicorp/raft-boltdb format used by earlier releases. [logStore]
+// boltStore reads and writes a bbolt file in the hashicorp/raft-boltdb format. [logStore]
 // builds on it to implement Raft's interfaces. It is safe for concurrent use.
 type boltStore struct{ db *bbolt.DB }
 

@@ -22,8 +22,6 @@ import (
 // This file implements the witness's object store requests, its status, and adding a witness. Voting is in witness.go.
 
 const (
-	// witnessLevel is the feature level required for a witness.
-	witnessLevel protocol.FeatureLevel = 1
 
 	// BucketTestTimeout bounds a conformance test. An admin request must be able to complete a test within
 	// [web.ForwardTimeout].
@@ -301,9 +299,7 @@ func (m *Membership) TestBucket(ctx context.Context, address string) error {
 // addWitness adds a witness as the third voter after both monitors have tested the bucket. It waits briefly for the
 // first release.
 func (m *Membership) addWitness(ctx context.Context, req wire.MonitorRequest) error {
-	level := m.Store.State().FeatureLevel
-	err := cmp.Or(protocol.CheckName("monitor", req.Name), wire.CheckBucketURL(req.Address),
-		level.Require(witnessLevel, "a bucket"))
+	err := cmp.Or(protocol.CheckName("monitor", req.Name), wire.CheckBucketURL(req.Address))
 	if err != nil {
 		return err
 	}

@@ -260,7 +260,6 @@ func TestWitness_ReAddingRestoresFailover(t *testing.T) {
 		}
 
 		require.NoError(t, m1.Remove(t.Context(), old.Name))
-		m1.fakeFeatureLevel()
 		require.NoError(t, m1.Add(t.Context(), wire.MonitorRequest{Name: old.Name, Address: bucketURL}))
 		time.Sleep(2 * roundInterval)
 		require.Equal(t, []string{"", "", "", ""}, append(witnessFaults(m1), witnessFaults(m2)...))
@@ -276,7 +275,6 @@ func TestAddWitness_RejectsNonvoterPeer(t *testing.T) {
 		require.True(t, eventually(time.Second, m1.Store.IsLeader))
 		m2 := f.open("m2", "m2", "m1", "m2")
 		require.NoError(t, m1.Store.raft.AddNonvoter(raft.ServerID(m2.Store.id()), m2.Store.transport.LocalAddr(), 0, 0).Error())
-		m1.fakeFeatureLevel()
 		err := m1.Add(t.Context(), wire.MonitorRequest{Name: "vote", Address: bucketURL})
 		require.ErrorContains(t, err, "monitor m2 is not a voter yet")
 		f.requireCommits(m1, 0)

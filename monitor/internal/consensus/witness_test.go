@@ -120,14 +120,6 @@ func (f *fixture) requireCommits(p *process, n int) {
 	require.NoError(f.t, err)
 }
 
-// fakeFeatureLevel sets p's local state to the feature level that a witness requires. Raising it properly would need
-// nodes and a map.
-func (p *process) fakeFeatureLevel() {
-	state := p.Store.State()
-	state.FeatureLevel = witnessLevel
-	p.Store.fsm.state.Store(&state)
-}
-
 func witnessFaults(p *process) (out []string) {
 	for _, v := range p.Statuses("") {
 		out = append(out, v.WitnessFault)
@@ -254,8 +246,6 @@ func TestAddWitness_RequiresExactlyTwoMonitors(t *testing.T) {
 		add := func(name, address string) error {
 			return m1.Add(t.Context(), wire.MonitorRequest{Name: name, Address: address})
 		}
-		require.ErrorContains(t, add("vote", bucketURL), "understudy cluster finish-upgrade")
-		m1.fakeFeatureLevel()
 		require.ErrorContains(t, add("vote", bucketURL), "exactly two monitors, but there are 3")
 		require.NoError(t, m1.Remove(t.Context(), "m3"))
 		require.ErrorContains(t, add("m2", bucketURL), "give the bucket a different name")

@@ -31,7 +31,7 @@ func TestMessages_LargestAreAccepted(t *testing.T) {
 	t.Run("heartbeat and response", func(t *testing.T) {
 		receiver := new(heartbeat.Receiver)
 		monitor := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			receiver.Serve(w, r, func([]byte, *protocol.NodeReport) (*wire.Assignment, error) { return assignment, nil })
+			_ = receiver.Serve(w, r, func([]byte, *protocol.NodeReport) (*wire.Assignment, error) { return assignment, nil })
 		}))
 		defer monitor.Close()
 		node := &heartbeat.Sender{Dial: new(net.Dialer).DialContext, Monitor: strings.TrimPrefix(monitor.URL, "http://"), Timeout: time.Minute}

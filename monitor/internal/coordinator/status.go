@@ -459,6 +459,6 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 func (s status) rejected() []wire.NodeEvidence {
 	return toWireEvidence(slices.DeleteFunc(s.rules.Evidence(s.now), func(w failover.NodeEvidence) bool {
 		_, registered := s.reg.NodeByUUID(w.UUID)
-		return (registered && !w.Clone && w.Build.CheckSupported(w.Name, s.rules.UsedLevel()) == nil) || !w.Running
+		return (registered && !w.Clone && w.Build.CheckLevel(w.Name, s.rules.UsedLevel()) == nil) || !w.Running
 	}))
 }

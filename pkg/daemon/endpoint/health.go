@@ -43,7 +43,7 @@ func newHealth(read func(ctx context.Context) error) *Health { return &Health{re
 // NewMapHealth returns a Health that performs a linearizable read of map id through s.
 func NewMapHealth(s kv.Service, id protocol.MapID) *Health {
 	return newHealth(func(ctx context.Context) error {
-		res, err := s.Range(ctx, &kv.RangeRequest{Map: id, Key: "\x00", Node: kv.Uncounted}) // any key will do
+		res, err := s.Range(ctx, &kv.RangeRequest{Map: id, Key: "\x00", Uncounted: true}) // any key will do
 		if err == nil {
 			res.Close()
 		}

@@ -734,7 +734,7 @@ components:
     MapID:
       type: number
       format: double
-      description: Prefer the name, because IDs of maps created by version 0.1.0 can exceed 2^53 and lose precision.
+      description: An integer below 2^53.
     MapChange:
       type: object
       required: [name, map]

@@ -152,7 +152,7 @@ type staleReader struct {
 func (r staleReader) list(ctx context.Context, prefix, after string) (*Data, error) {
 	query := &kv.RangeRequest{
 		Map: r.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows,
-		Consistency: kv.Stale, Node: kv.Uncounted,
+		Consistency: kv.Stale, Uncounted: true,
 	}
 	if after != "" {
 		query.Key = max(prefix, kv.After(after))
@@ -202,7 +202,7 @@ func (r staleReader) open(ctx context.Context, key, cachedRev string) (*Key, err
 
 // entry returns key's entry at revision rev, or at the current revision if rev is 0. It returns nil if there is none.
 func (r staleReader) entry(ctx context.Context, key string, rev kv.Revision) (*kv.Entry, error) {
-	res, err := r.Range(ctx, &kv.RangeRequest{Map: r.id, Key: key, At: rev, Consistency: kv.Stale, Node: kv.Uncounted})
+	res, err := r.Range(ctx, &kv.RangeRequest{Map: r.id, Key: key, At: rev, Consistency: kv.Stale, Uncounted: true})
 	if err != nil {
 		return nil, err
 	}

@@ -323,7 +323,6 @@ func TestMonitor_AcceptsBoundarySettings(t *testing.T) {
 			s.HeartbeatExpiry, s.ReplaceAfter = protocol.Duration(time.Hour), protocol.Duration(365*24*time.Hour)
 		},
 		"spread": func(s *protocol.Settings) { s.Reads = protocol.ReadsSpread },
-		"reads":  func(s *protocol.Settings) { s.Reads = "" }, // as in an older registry
 		"replace": func(s *protocol.Settings) {
 			s.HeartbeatExpiry, s.ReplaceAfter = protocol.Duration(time.Second), protocol.Duration(2*time.Second)
 		},

@@ -45,7 +45,7 @@ func (m *Monitor) Evidence(now time.Time) []NodeEvidence {
 		}
 		// Omit a plain restart of the registered node, unless its version is too old to be registered.
 		isRestart := admission.Location(c.Report) == admission.Location(w.report) &&
-			c.Report.Build.CheckSupported(name, m.UsedLevel()) == nil
+			c.Report.Build.CheckLevel(name, m.UsedLevel()) == nil
 		if !isRestart && !m.admission.IsRejected(c.Report) {
 			add(c, false)
 		}

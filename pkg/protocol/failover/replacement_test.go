@@ -54,7 +54,7 @@ func (f *fixture) restartEmpty(name string, as protocol.ReplicaIncarnation) {
 	f.admit(name)
 }
 
-// replaceDirectory registers a new directory for a node without waiting for a failover, as a 0.1.0 leader does.
+// replaceDirectory registers a new directory for a node without waiting for a failover.
 func (f *fixture) replaceDirectory(name string, as protocol.ReplicaIncarnation) {
 	f.t.Helper()
 	f.restartAs(name, as)

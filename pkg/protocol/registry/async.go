@@ -10,10 +10,6 @@ import (
 
 // CheckAsyncStandby returns an error if the named node cannot currently register as an asynchronous standby.
 func (r Registry) CheckAsyncStandby(name string) error {
-	feature := name + " cannot be an asynchronous standby yet: that"
-	if err := r.FeatureLevel.Require(protocol.AsyncStandbyLevel, feature); err != nil {
-		return err
-	}
 	others := slices.DeleteFunc(r.asyncStandbys(), func(u protocol.UUID) bool { return u == r.Nodes[name].UUID })
 	if len(others) >= protocol.MaxAsyncStandbys {
 		return problem.Errorf(problem.Forbidden,

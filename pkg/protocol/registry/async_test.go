@@ -13,24 +13,13 @@ import (
 )
 
 func asAsyncStandby(u protocol.UUID, incarnation uint64) registry.Command {
-	c := withLevel(u, incarnation, protocol.AsyncStandbyLevel)
+	c := withLevel(u, incarnation, 0)
 	c.Register.Node.Async = true
 	return c
 }
 
-// readyForAsyncStandbys returns a cluster at AsyncStandbyLevel with A and B in sync. The nodes keep their incarnations.
-func readyForAsyncStandbys(t *testing.T) *registrytest.Cluster {
-	c := registrytest.Bootstrapped(t, "A", "B")
-	c.RequireRejected(problem.UnsupportedVersion, asAsyncStandby("F", 1))
-	for _, n := range c.Reg.Nodes {
-		c.MustApply(withLevel(n.UUID, 1, protocol.AsyncStandbyLevel))
-	}
-	c.MustApply(registry.Command{RaiseLevel: protocol.AsyncStandbyLevel})
-	return c
-}
-
 func TestAsyncStandby_NeverJoinsInSyncSet(t *testing.T) {
-	c := readyForAsyncStandbys(t)
+	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(asAsyncStandby("F", 1))
 	require.True(t, c.Config().IsAsync("F"))
 	c.MustApply(registrytest.Members(c.Version(), "A", "B", "F")) // decided before F was known to be async
@@ -44,14 +33,14 @@ func TestAsyncStandby_NeverJoinsInSyncSet(t *testing.T) {
 }
 
 func TestAsyncStandby_CannotHostNewMap(t *testing.T) {
-	c := readyForAsyncStandbys(t)
+	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(asAsyncStandby("F", 1))
 	f := protocol.ReplicaIncarnation{UUID: "F", Incarnation: c.Reg.Nodes["F"].Incarnation}
 	c.RequireRejected(problem.TooFewReplicas, registry.Command{CreateMap: &registry.CreateMap{Map: 7, Name: "orders", Nodes: []protocol.ReplicaIncarnation{f}}})
 }
 
 func TestAsyncStandby_LeavesMembers(t *testing.T) {
-	c := readyForAsyncStandbys(t)
+	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Members(c.Version(), "A", "B"))
 	c.MustApply(asAsyncStandby("B", 2))
 	require.Equal(t, []protocol.UUID{"A"}, c.Config().Members)
@@ -61,7 +50,7 @@ func TestAsyncStandby_LeavesMembers(t *testing.T) {
 }
 
 func TestAsyncStandby_CountIsLimited(t *testing.T) {
-	c := readyForAsyncStandbys(t)
+	c := registrytest.Bootstrapped(t, "A", "B")
 	for i := range protocol.MaxAsyncStandbys {
 		c.MustApply(asAsyncStandby(protocol.UUID(fmt.Sprint("F", i)), 1))
 	}

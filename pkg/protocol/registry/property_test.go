@@ -40,7 +40,7 @@ func (g *generator) fresh(reg registry.Registry) registry.Command {
 	}
 	switch g.rng.IntN(21) {
 	case 20:
-		return registry.Command{RaiseLevel: protocol.AsyncStandbyLevel}
+		return registry.Command{RaiseLevel: 1}
 	case 17, 18:
 		return registry.Command{Remove: &registry.Remove{Node: g.name(), By: "somebody"}}
 	case 19:
@@ -96,7 +96,7 @@ func (g *generator) register(reg registry.Registry) registry.Command {
 	}
 	c := registrytest.RegisterAs(name, u, b.Count)
 	c.Register.Empty = g.rng.IntN(3) > 0
-	c.Register.Node.Build.FeatureLevel, c.Register.Node.Async = protocol.AsyncStandbyLevel, g.rng.IntN(4) == 0
+	c.Register.Node.Build.FeatureLevel, c.Register.Node.Async = 1, g.rng.IntN(4) == 0
 	return c
 }
 

@@ -167,7 +167,6 @@ func TestApplyAll_RejectionsShareOneCopy(t *testing.T) {
 
 func TestHistory_ListsChangedSettings(t *testing.T) {
 	before, now := protocol.DefaultSettings(), protocol.DefaultSettings()
-	before.Reads, before.Topology = "", "" // as in older registries
 	reg := registry.Registry{Settings: before}
 	unchanged, err := reg.Apply(registry.Command{SetSettings: &registry.SetSettings{Settings: now}})
 	require.NoError(t, err)

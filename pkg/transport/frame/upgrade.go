@@ -100,7 +100,7 @@ func IsRejection(err error) bool { return problem.CodeOf(err) != "" }
 func AcceptSized(w http.ResponseWriter, r *http.Request, protocol string, size int) (net.Conn, *bufio.Reader, error) {
 	if !strings.EqualFold(r.Header.Get("Upgrade"), protocol) {
 		err := problem.Errorf(problem.UnsupportedVersion,
-			"this path uses the protocol %s, not %q: run the same release everywhere",
+			"this path uses the protocol %s, not %.64q: run the same release everywhere",
 			protocol, r.Header.Get("Upgrade"))
 		if r.Header.Get("Upgrade") == "" {
 			err.Detail = "the Upgrade header for " + protocol + " is missing: " + web.ProxyAdvice

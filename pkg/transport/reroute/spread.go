@@ -94,7 +94,7 @@ func (s *spreader) read(ctx context.Context, req *kv.RangeRequest) (res *kv.Rang
 func (s *spreader) choose(req *kv.RangeRequest) *standby {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if req.Node != "" && req.Node != kv.Uncounted { // A continuation page is pinned to the previous page's replica.
+	if req.Node != "" { // A continuation page is pinned to the previous page's replica.
 		if i := slices.IndexFunc(s.standbys, func(other *standby) bool { return other.Name == req.Node }); i >= 0 {
 			return s.standbys[i]
 		}

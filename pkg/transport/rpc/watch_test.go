@@ -178,19 +178,6 @@ func TestWatch_PollsOnlyForNeededProgress(t *testing.T) {
 	})
 }
 
-// Version 0.2.0 reads a poll as a watch request and one byte, and always reports progress after a second.
-func TestPoll_IsCompatibleWithV020(t *testing.T) {
-	want := &kv.WatchRequest{Key: "a", After: 2, Resumed: true}
-	in := kv.NewDecoder(string(kv.AppendPoll(nil, want, watchPollTimeout)))
-	require.Equal(t, want, in.Watch())
-	require.EqualValues(t, 1, in.Byte())
-	require.NoError(t, in.End())
-
-	got, interval := kv.NewDecoder(string(append(kv.AppendWatch(nil, want), 1))).Poll()
-	require.Equal(t, want, got)
-	require.Equal(t, time.Second, interval)
-}
-
 // The previous entries are much larger than the deletions themselves. Each response carries as many pairs as fit.
 func TestWatch_SplitsLargeDeletion(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {

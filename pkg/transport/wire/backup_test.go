@@ -10,10 +10,10 @@ import (
 func TestBackupAge_DescribesLastBackup(t *testing.T) {
 	at := time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 	require.Empty(t, Cluster{}.BackupAge(at))
-	require.Empty(t, Cluster{FeatureLevel: 1, SourceNode: "app1"}.BackupAge(at))
-	require.Contains(t, Cluster{FeatureLevel: 1}.BackupAge(at), "no complete backup is recorded")
+	require.Empty(t, Cluster{Cluster: "c", SourceNode: "app1"}.BackupAge(at))
+	require.Contains(t, Cluster{Cluster: "c"}.BackupAge(at), "no complete backup is recorded")
 
-	c := Cluster{FeatureLevel: 1, LastBackup: at}
+	c := Cluster{Cluster: "c", LastBackup: at}
 	for age, ago := range map[time.Duration]string{
 		-time.Hour:       "0 min",
 		2*time.Hour - 1:  "119 min",

@@ -123,7 +123,7 @@ func (s *slot) isDead() bool       { return s.liveness.State == detector.Dead }
 
 // checkUsable rejects a process whose data directory was removed, or whose version is too old.
 func (s *slot) checkUsable(report protocol.NodeReport) error {
-	return cmp.Or(s.Registry.CheckNotRemoved(s.name, report.UUID), report.Build.CheckSupported(s.name, s.FeatureLevel))
+	return cmp.Or(s.Registry.CheckNotRemoved(s.name, report.UUID), report.Build.CheckLevel(s.name, s.FeatureLevel))
 }
 
 // isForeign reports whether a node belongs to another cluster. A registry rebuild changes the cluster's ID, and an
