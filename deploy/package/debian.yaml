@@ -19,6 +19,7 @@ contents:
   - {src: TREE/usr, dst: /usr}
   - {dst: /etc/understudy, type: dir, file_info: {mode: 0755}} # postinst creates the settings files here
 scripts:
+  preinstall: SCRIPTS/preinst
   postinstall: SCRIPTS/postinst
   preremove: SCRIPTS/prerm
   postremove: SCRIPTS/postrm

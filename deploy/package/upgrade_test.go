@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -29,14 +30,19 @@ func newDpkgRoot(t *testing.T) dpkgRoot {
 // dpkg runs dpkg and returns its output. Any prompt fails the test, because there is no input and no default choice.
 func (r dpkgRoot) dpkg(args ...string) string {
 	r.t.Helper()
+	text, err := r.tryDpkg(args...)
+	require.NoError(r.t, err, "dpkg %v: %s", args, text)
+	return text
+}
+
+func (r dpkgRoot) tryDpkg(args ...string) (string, error) {
 	cmd := exec.CommandContext(r.t.Context(), "dpkg", append([]string{
 		"--root", r.dir, "--log", os.DevNull, "--force-script-chrootless,not-root,bad-path,depends,unsafe-io",
 		"--refuse-confold,confnew,confdef,confmiss",
 	}, args...)...)
 	cmd.Env = []string{"PATH=" + filepath.Join(r.dir, "stubs") + ":" + os.Getenv("PATH")}
 	text, err := cmd.CombinedOutput()
-	require.NoError(r.t, err, "%s: %s", cmd, text)
-	return string(text)
+	return string(text), err
 }
 
 // settings returns the files in /etc/understudy, and checks that they are not world-readable.
@@ -102,6 +108,24 @@ func (u unpacked) upgrades(t *testing.T) {
 		}
 		r.dpkg("--purge", "understudy")
 		require.Equal(t, map[string]string{"secret": "secret"}, r.settings())
+	})
+	t.Run("older data", func(t *testing.T) {
+		for file, content := range map[string]string{
+			"var/lib/understudy/node/identity.json":  "{\n  \"format\": %d,\n",
+			"var/lib/understudy/monitor/registry.db": "\x00\xffMonitor{\"format\":%d,",
+		} {
+			r := newDpkgRoot(t)
+			r.dpkg("--install", current)
+			require.NoError(t, tree(r.dir).write(file, fmt.Sprintf(content, 1), 0o600))
+
+			text, err := r.tryDpkg("--install", next)
+			require.Error(t, err)
+			require.Contains(t, text, "docs/upgrading.md#migrate-from-030")
+			require.Regexp(t, `(?s)ok installed.*Version: 1\.2\.3`, r.dpkg("--status", "understudy"))
+
+			require.NoError(t, tree(r.dir).write(file, fmt.Sprintf(content, 2), 0o600))
+			r.dpkg("--install", next)
+		}
 	})
 	t.Run("missing files", func(t *testing.T) {
 		r := newDpkgRoot(t)

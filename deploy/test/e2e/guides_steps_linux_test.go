@@ -19,6 +19,11 @@ var guideSteps = slices.Concat(skippedSteps, setUpSteps, dataSteps, programSteps
 var skippedSteps = []guideStep{
 	{page: "README.md", contains: "go test work", skipReason: "TestTour_MatchesOutput, and .ci/run"},
 	{page: "docs/installation.md", contains: "apt install", skipReason: withSystemd},
+	{page: "docs/upgrading.md", contains: "backup save", skipReason: withSystemd},
+	{page: "docs/upgrading.md", contains: "systemctl disable", skipReason: withSystemd},
+	{page: "docs/upgrading.md", contains: "mv /etc/understudy", skipReason: withSystemd},
+	{page: "docs/upgrading.md", contains: "understudy init", skipReason: withSystemd},
+	{page: "docs/upgrading.md", contains: "backup restore", skipReason: withSystemd},
 	{page: "docs/upgrading.md", contains: "apt install", skipReason: withSystemd},
 	{page: "docs/disaster-recovery.md", contains: "join --replace", skipReason: withSystemd},
 	{page: "docs/disaster-recovery.md", contains: "BACKUP=", skipReason: "TestDisasterRecovery_ProceduresSucceed"},

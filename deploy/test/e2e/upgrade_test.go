@@ -52,6 +52,9 @@ func preparePrevious() {
 			_, _ = buildPrevious(context.Background()) // the test reports an error
 		}
 	}
+	if needed, _ := regexp.MatchString(selected, "TestMigration_FromFormat1"); needed {
+		_, _ = buildFormat1(context.Background()) // the test reports an error
+	}
 }
 
 func TestUpgrade_FromPreviousRelease(t *testing.T) {

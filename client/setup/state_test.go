@@ -1,0 +1,34 @@
+package setup
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestReadState_RejectsOtherFormats(t *testing.T) {
+	const guide = "docs/upgrading.md#migrate-from-030"
+	for name, tt := range map[string]struct{ file, content, wantErr string }{
+		"older node":      {"node/identity.json", `{"format": 1, "uuid": "u"}`, guide},
+		"current node":    {"node/identity.json", `{"format": 2, "uuid": "u"}`, ""},
+		"newer node":      {"node/identity.json", `{"format": 3, "uuid": "u"}`, "install the version that wrote it"},
+		"older monitor":   {"monitor/registry.db", "\x00Monitor" + `{"format":1,"name":"m1"}`, guide},
+		"current monitor": {"monitor/registry.db", "\x00Monitor" + `{"format":2,"name":"m1"}`, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			root := t.TempDir()
+			path := filepath.Join(root, "var/lib/understudy", tt.file)
+			require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
+			require.NoError(t, os.WriteFile(path, []byte(tt.content), 0o600))
+
+			_, err := readState(root)
+			if tt.wantErr == "" {
+				require.NoError(t, err)
+				return
+			}
+			require.ErrorContains(t, err, tt.wantErr)
+		})
+	}
+}
