@@ -109,6 +109,8 @@ func (j joinFacts) planMonitor(node nodePlan) (p monitorPlan, err error) {
 		return p, reject("the token includes a witness, which requires exactly two monitors, but the cluster has %d: "+
 			"get the current token with understudy cluster token on any cluster machine", len(others))
 	}
+
+	// Keep the monitor's addresses if they are still valid, and otherwise derive them from the node's.
 	colocated, portErr := colocatedAddress(node.listen)
 	planned := j.state.monitor
 	if !j.state.isMonitor() || isUnassigned(planned.listen(), j.networks) {
@@ -121,29 +123,38 @@ func (j joinFacts) planMonitor(node nodePlan) (p monitorPlan, err error) {
 			planned = planned.with(setting{keyAdvertise, advertise})
 		}
 	}
-	p.listen, p.advertise, p.address = planned.get(keyListen), planned.get(keyAdvertise), planned.address()
+	p.listen = planned.get(keyListen)
+	p.advertise = planned.get(keyAdvertise)
+	p.address = planned.address()
+
+	// The monitor is already a member, is the second one, or replaces a lost one. Only its peer remains in others.
 	self := slices.IndexFunc(others, func(m wire.MonitorStatus) bool { return m.Address == p.address })
 	down := slices.IndexFunc(others, func(m wire.MonitorStatus) bool { return !m.Reachable })
 	switch {
 	case self >= 0:
-		p.name, p.isMember = others[self].Name, true
+		p.name = others[self].Name
+		p.isMember = true
 		others = slices.Delete(others, self, self+1)
 	case len(others) == 1 && others[0].Name == "m2":
 		p.name = defaultMonitorName
 	case len(others) == 1:
 		p.name = "m2"
 	case down >= 0 && j.mayBeLost(others[down], node.name):
-		p.name, p.lost = others[down].Name, others[down]
+		p.name = others[down].Name
+		p.lost = others[down]
 		others = slices.Delete(others, down, down+1)
 	}
 	if len(others) != 1 || !others[0].Reachable {
 		return monitorPlan{warning: j.monitorWarning(p.isMember)}, nil
 	}
-	p.peer, p.bucket = others[0], j.token.Bucket
+
+	p.peer = others[0]
+	p.bucket = j.token.Bucket
 	// An old token must not reinstate an access key that has since been rotated.
 	if b := j.state.currentBucket(j.status); p.isMember && b.URL != "" && (hasWitness || b.URL == p.bucket.URL) {
 		p.bucket = b
 	}
+
 	if p.listen == "" {
 		return p, portErr
 	}

@@ -42,6 +42,7 @@ func objectURL(address, name string) string { return strings.TrimSuffix(address,
 func (s *Store) witness() *witnessState {
 	s.witnessMu.Lock()
 	defer s.witnessMu.Unlock()
+
 	var member Member
 	for _, server := range s.raft.GetConfiguration().Configuration().Servers {
 		if wire.IsWitnessAddress(string(server.Address)) {
@@ -51,13 +52,17 @@ func (s *Store) witness() *witnessState {
 	if (s.lastWitness == nil && member.ID == "") || (s.lastWitness != nil && s.lastWitness.Member == member) {
 		return s.lastWitness
 	}
+
+	// The witness was added, removed or replaced.
 	conf := s.raft.ReloadableConfig()
-	s.lastWitness, conf.ElectionTimeout = nil, electionTimeout
+	s.lastWitness = nil
+	conf.ElectionTimeout = electionTimeout
 	if member.ID != "" {
 		s.lastWitness = &witnessState{Member: member, store: s, voter: witness.NewVoter(s.id())}
 		conf.ElectionTimeout = witness.Timeout
 	}
 	_ = s.raft.ReloadConfig(conf) // Both timeouts are valid.
+
 	s.wakeWitness.Notify()
 	return s.lastWitness
 }
@@ -79,7 +84,9 @@ func (s *Store) raftState() witness.Raft {
 	case state == raft.Candidate:
 		r.Role = witness.Candidate
 	}
-	r.LastIndex, r.CommitIndex = s.raft.LastIndex(), s.raft.CommitIndex()
+
+	r.LastIndex = s.raft.LastIndex()
+	r.CommitIndex = s.raft.CommitIndex()
 	for _, m := range s.members() {
 		if m.Voter {
 			r.Monitors = append(r.Monitors, m.ID)
@@ -103,13 +110,16 @@ func (w *witnessState) await(
 	ctx context.Context, poll func(*witness.Voter, time.Time, witness.Raft) (granted, decided bool),
 ) bool {
 	for {
+		// Subscribe before polling, so that no change is missed.
 		changed := w.changed.Next()
+
 		var granted, decided bool
 		w.withVoter(func(v *witness.Voter, now time.Time, r witness.Raft) { granted, decided = poll(v, now, r) })
 		w.store.wakeWitness.Notify()
 		if decided {
 			return granted
 		}
+
 		select {
 		case <-ctx.Done():
 			return false
@@ -169,10 +179,12 @@ func (t *witnessTransport) RequestPreVote(
 	if !wire.IsWitnessAddress(string(target)) {
 		return t.pacedTransport.RequestPreVote(id, target, args, resp)
 	}
+
 	resp.Term = args.Term
 	if w := t.witnessByID(id); w != nil {
 		ctx, cancel := context.WithTimeout(t.ctx, witness.PreVoteTimeout) // A later pre-vote extends the voter's own deadline.
 		defer cancel()
+
 		w.withVoter(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.RequestPreVote(now) })
 		resp.Granted = w.await(ctx, (*witness.Voter).PreVote)
 	}
@@ -190,6 +202,7 @@ func (t *witnessTransport) RequestVote(
 	if !wire.IsWitnessAddress(string(target)) {
 		return t.recordContact(t.pacedTransport.RequestVote(id, target, args, resp))
 	}
+
 	resp.Term = args.Term
 	if w := t.witnessByID(id); w != nil {
 		w.withVoter(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.RequestVote(now, args.Term) })
@@ -219,6 +232,7 @@ func (t *witnessTransport) AppendEntries(
 	if !wire.IsWitnessAddress(string(target)) {
 		return t.recordContact(t.pacedTransport.AppendEntries(id, target, args, resp))
 	}
+
 	if isHeartbeat(args) {
 		t.awaitTick()
 	}
@@ -226,6 +240,7 @@ func (t *witnessTransport) AppendEntries(
 	if w == nil {
 		return errWitnessNotHeld
 	}
+
 	resp.Term = args.Term
 	resp.Success = w.await(t.ctx, func(v *witness.Voter, now time.Time, r witness.Raft) (granted, decided bool) {
 		switch {
