@@ -1,0 +1,145 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"syscall"
+	"time"
+)
+
+const (
+	// probeTimeout is the timeout for probing whether the virtual IP is in use. A host on the same network responds
+	// immediately.
+	probeTimeout = time.Second
+	// defaultRouteProbe is an address reserved for documentation, so it is reached through the default route.
+	defaultRouteProbe = "192.0.2.1:9"
+)
+
+// planAddress chooses the monitor's addresses. monitorOpts is the result of monitorOptions.
+func (i *initSession) planAddress(ctx context.Context, monitorOpts Options) error {
+	networks, err := i.machine.Networks()
+	if err != nil {
+		return err
+	}
+	i.vip = cmp.Or(i.options.VIP, i.state.node.get(keyVIP), i.token.VIP)
+
+	// Choose the defaults for --listen. A replacement keeps the lost monitor's address if this machine has it.
+	host := func() (string, error) { return i.defaultHost(ctx, networks) }
+	port := availablePort(i.state.node)
+	if i.hasBucket() && !i.state.isNode() {
+		port = secondPort // Clients use the node's port, including on the virtual IP.
+	}
+	for _, oldAddress := range i.token.Monitors {
+		if slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Addr().String() == addrHost(oldAddress) }) {
+			host = func() (string, error) { return addrHost(oldAddress), nil }
+			port = addrPort(oldAddress)
+		}
+	}
+
+	listen, err := chooseListen(monitorOpts.Listen, i.state.monitor, host, port)
+	if err != nil {
+		return err
+	}
+	i.planned = i.state.monitor.with(setting{keyListen, listen})
+	i.planned = i.planned.with(setting{keyAdvertise, chooseAdvertise(monitorOpts.Advertise, i.state.monitor, listen)})
+
+	if i.replacesBothMonitors() || i.planned.hasUnknownPeer() {
+		i.planned = i.planned.with(setting{keyPeers, ""})
+		if i.state.hasRegistry {
+			i.planned = i.planned.withUnknownPeer()
+		}
+	}
+
+	if err := checkReachable(i.planned.address(), i.vip); err != nil {
+		return err
+	}
+	return i.planMove(ctx, networks)
+}
+
+// defaultHost returns the monitor's address when --listen is omitted, and prints any alternatives.
+func (i *initSession) defaultHost(ctx context.Context, networks []netip.Prefix) (string, error) {
+	// If there is no route, routeSource is zero and a later rule applies.
+	routeSource, _ := i.machine.SourceAddr(ctx, slices.Concat(i.token.Nodes, i.token.Monitors, []string{defaultRouteProbe})[0])
+	lifetimes := i.machine.Lifetimes()
+	stable := func(ip netip.Addr) netip.Addr { return preferStable(ip, networks, lifetimes, i.vip) }
+	routeSource = stable(routeSource)
+	networks = slices.DeleteFunc(slices.Clone(networks), func(n netip.Prefix) bool { return stable(n.Addr()) != n.Addr() })
+
+	host, err := chooseMonitorHost(networks, i.vip, routeSource)
+	others := slices.DeleteFunc(slices.Clone(networks), func(n netip.Prefix) bool {
+		return n.Addr() == host || n.Addr().Is4() != host.Is4() || n.Addr() == virtualIP(i.vip)
+	})
+	if err == nil && len(others) > 0 {
+		i.printf("this machine has several addresses; the monitor will use %s. If the nodes can reach it only at one of [%s], "+
+			"rerun the command with --listen IP", host, describeNetworks(others))
+	}
+	return host.String(), err
+}
+
+// addressChanged reports whether an existing monitor's address is changing.
+func (i *initSession) addressChanged() bool {
+	return i.state.hasRegistry && i.planned.address() != i.state.monitor.address()
+}
+
+// planMove authorizes the monitor's address change, unless the machine appears to be a clone of a running monitor.
+func (i *initSession) planMove(ctx context.Context, networks []netip.Prefix) error {
+	if !i.addressChanged() {
+		return nil
+	}
+
+	oldAddress := i.state.monitor.address()
+	ip, _ := netip.ParseAddr(addrHost(oldAddress)) // A host name is treated as another machine.
+	if !ip.IsLoopback() && !slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Addr() == ip }) {
+		if resp := i.query(ctx, oldAddress); resp.err == nil && resp.status.SourceNode == "" {
+			return reject("the monitor is still running at %s, so this machine may be a clone of it. "+
+				"To move the monitor here, stop it there permanently, then rerun this command", oldAddress)
+		}
+	}
+
+	i.planned = i.planned.with(setting{keyMovedFrom, oldAddress})
+	return nil
+}
+
+// checkAddresses verifies that the monitor's port and the requested virtual IP are free.
+func (i *initSession) checkAddresses(ctx context.Context) error {
+	if !i.ownsPort(ctx, i.state.monitor, i.planned.listen()) {
+		ln, err := i.listen(ctx, i.planned.listen())
+		if err != nil {
+			return err
+		}
+		_ = ln.Close() // No connections were accepted.
+	}
+	return i.checkVIP(ctx)
+}
+
+// checkVIP rejects a --vip that is already assigned to a host or differs from the cluster's current one.
+func (i *initSession) checkVIP(ctx context.Context) error {
+	requested := i.options.VIP
+	if requested == "" {
+		return nil
+	}
+
+	current := cmp.Or(chooseVIP(i.localMonitor.status), chooseVIP(bestStatus(i.lostCluster)), i.token.VIP)
+	if current != "" && virtualIP(current) != virtualIP(requested) {
+		return reject("the cluster already uses the virtual IP %s: to change it, edit %s in %s on all machines",
+			current, keyVIP, settingsFile(kindNode))
+	}
+	if current != "" || virtualIP(requested) == virtualIP(i.state.node.get(keyVIP)) {
+		return nil // A node may legitimately hold it.
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	conn, err := i.machine.Dial(ctx, "tcp", vipAddress(requested))
+	if err == nil {
+		_ = conn.Close() // Nothing was sent.
+	}
+	if err == nil || errors.Is(err, syscall.ECONNREFUSED) {
+		return reject("%s is already in use: the virtual IP must be an unused address in the nodes' subnet",
+			virtualIP(requested))
+	}
+	return nil
+}
