@@ -65,7 +65,11 @@ func sendRequest[T any](ctx context.Context, r runner, method, path string, req 
 
 // libraryOptions returns the Go library's connection options.
 func (r runner) libraryOptions() understudy.Options {
-	return understudy.Options{Monitors: r.args.monitors, Login: r.login}
+	o := understudy.Options{Monitors: r.args.monitors}
+	if r.login != nil { // a nil pointer would make the interface non-nil
+		o.Login = r.login
+	}
+	return o
 }
 
 // openLibrary returns a Go library client whose requests wait up to --timeout for a primary. The caller must close it.

@@ -10,7 +10,6 @@ import (
 	"unsafe"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
 )
 
 // ErrMalformed is wrapped by every [Decoder] error except size limit errors and errors from a [Meter].
@@ -163,7 +162,7 @@ func (d *Decoder) next(n uint64) string {
 }
 
 // MapID reads a map ID.
-func (d *Decoder) MapID() protocol.MapID { return protocol.MapID(d.Uvarint()) }
+func (d *Decoder) MapID() MapID { return MapID(d.Uvarint()) }
 
 // seconds reads a duration in seconds, which must not exceed MaxTTL.
 func (d *Decoder) seconds() time.Duration {
@@ -456,7 +455,7 @@ func (d *Decoder) ID() (id ID) {
 	case idNone:
 	case idSession:
 		copy(id.Session[:], d.next(uint64(len(id.Session))))
-		id.StartSeq, id.Serial, id.Lowest = protocol.Seq(d.Uvarint()), d.Uvarint(), d.Uvarint()
+		id.StartSeq, id.Serial, id.Lowest = Seq(d.Uvarint()), d.Uvarint(), d.Uvarint()
 		if !id.HasSession() || id.Serial == 0 || id.Lowest > id.Serial {
 			d.fail("invalid request ID: serial %d, lowest %d, session %x", id.Serial, id.Lowest, id.Session)
 		}
@@ -565,7 +564,7 @@ func AppendHeader(b []byte, h *Header) []byte {
 
 // Header reads a response header.
 func (d *Decoder) Header() Header {
-	return Header{Node: d.Text(), Revision: Revision(d.Uvarint()), Seq: protocol.Seq(d.Uvarint())}
+	return Header{Node: d.Text(), Revision: Revision(d.Uvarint()), Seq: Seq(d.Uvarint())}
 }
 
 // minEntrySize is the minimum encoded size of an entry.

@@ -8,7 +8,6 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
 )
 
 // SessionID is the random identifier of a session, a sequence of numbered transactions from one process. The zero value
@@ -25,7 +24,7 @@ type ID struct {
 	Session SessionID // zero for an idempotency key
 	// StartSeq is a journal position that was committed before the session started. It lets a map distinguish a new
 	// session from one that has been evicted.
-	StartSeq protocol.Seq
+	StartSeq Seq
 	Serial   uint64 // starts at 1
 	// Lowest is the session's lowest outstanding serial when this attempt was sent. It is at most Serial; 0 means
 	// unknown.
@@ -117,7 +116,7 @@ func parseSession(text string) (id ID, ok bool) {
 	}
 	startSeq, ok1 := parseUint(parts[1])
 	serial, ok2 := parseUint(parts[2])
-	id.StartSeq, id.Serial = protocol.Seq(startSeq), serial
+	id.StartSeq, id.Serial = Seq(startSeq), serial
 	if !ok1 || !ok2 || serial == 0 {
 		return ID{}, false
 	}

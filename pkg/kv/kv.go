@@ -39,6 +39,16 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
+// These integer types are shared with the replication protocol. Applications refer to them by these names.
+type (
+	// MapID identifies a map, and is never reused. Zero is the map "default".
+	MapID = protocol.MapID
+	// Seq is a record's sequence number in a map's journal.
+	Seq = protocol.Seq
+	// Epoch is a map's equivalent of a Raft term, and increases with each promotion.
+	Epoch = protocol.Epoch
+)
+
 // Revision identifies a state of a map. Revisions increase monotonically and are never reused for a different state. A
 // new map starts at [Empty].
 type Revision uint64
@@ -90,7 +100,7 @@ type Header struct {
 	Revision Revision // revision that was read, or that the transaction produced
 	// Seq is a committed position in the map's journal. The Go client uses it as the [ID.StartSeq] of a new session.
 	// Applications can ignore it.
-	Seq protocol.Seq
+	Seq Seq
 }
 
 // Service executes requests against a map. It is the internal interface between Understudy's components and is not
@@ -108,7 +118,7 @@ type Service interface {
 
 // ByMap is a [Service] that dispatches each request to the service that the function returns for the request's map. If
 // the function fails, the request fails with its error.
-type ByMap func(protocol.MapID) (Service, error)
+type ByMap func(MapID) (Service, error)
 
 // Range implements [Service].
 func (m ByMap) Range(ctx context.Context, r *RangeRequest) (*RangeResult, error) {

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
 )
 
 // LeaseID identifies a lease within a map. The zero value means no lease.
@@ -25,7 +24,7 @@ const (
 
 // LeaseRequest lists a map's leases, or inspects or renews one of them.
 type LeaseRequest struct {
-	Map   protocol.MapID
+	Map   MapID
 	ID    LeaseID // 0 lists all leases, without their keys
 	Renew bool    // restart the lease's TTL
 	Keys  bool    // include the attached keys

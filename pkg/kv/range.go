@@ -5,12 +5,11 @@ import (
 	"context"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
 )
 
 // RangeRequest reads a single key or the half-open range [Key, End).
 type RangeRequest struct {
-	Map         protocol.MapID
+	Map         MapID
 	Key, End    string // an empty End selects only Key; [NoEnd] selects all keys >= Key
 	Limit       int    // maximum number of entries; 0 means no limit
 	Consistency Consistency

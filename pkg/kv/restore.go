@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
 )
 
 // RevisionBump is the unit by which revisions jump after a forced failover or a restore. In epoch e, the map resumes at
@@ -16,7 +15,7 @@ const RevisionBump Revision = 1 << 40
 const MaxRestored = RevisionBump << 21
 
 // EpochAbove returns the first epoch in which all restored revisions are greater than r.
-func EpochAbove(r Revision) protocol.Epoch { return protocol.Epoch(r/RevisionBump) + 1 }
+func EpochAbove(r Revision) Epoch { return Epoch(r/RevisionBump) + 1 }
 
 // Step identifies a restore step.
 type Step uint8

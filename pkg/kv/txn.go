@@ -8,7 +8,6 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
 )
 
 // Transaction limits.
@@ -29,7 +28,7 @@ const (
 // been submitted.
 type Txn struct {
 	// Map is the target map. The Go client sets it.
-	Map protocol.MapID
+	Map MapID
 	// ID makes the transaction idempotent: it is applied only once, however often it is retried. If ID is zero, the Go
 	// client or the first server that handles the transaction assigns one.
 	ID ID

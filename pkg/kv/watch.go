@@ -3,13 +3,11 @@ package kv
 import (
 	"context"
 	"time"
-
-	"understudy.example/pkg/protocol"
 )
 
 // WatchRequest subscribes to all changes to a key or range after revision After. Key and End are as in [RangeRequest].
 type WatchRequest struct {
-	Map      protocol.MapID
+	Map      MapID
 	Key, End string
 	After    Revision
 	// Delivered is the number of changes at revision After+1 that the caller has already received, since a large

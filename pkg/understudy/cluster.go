@@ -12,7 +12,6 @@ import (
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/reroute"
 	"understudy.example/pkg/transport/rpc"
-	"understudy.example/pkg/transport/secure"
 )
 
 const (
@@ -29,7 +28,7 @@ const (
 // release. [Client.Close] stops them all and waits for them to exit.
 type clusterClient struct {
 	options    Options
-	login      *secure.Login
+	login      Login
 	pool       rpc.Pool     // connections shared by all maps
 	http       *http.Client // for the monitors' HTTP API
 	routes     *routeTable
@@ -44,7 +43,7 @@ type clusterClient struct {
 }
 
 // open starts a clusterClient and returns the default map's client. The options must be valid.
-func open(o Options, login *secure.Login) *Client {
+func open(o Options, login Login) *Client {
 	c := &clusterClient{
 		options:    o,
 		login:      login,

@@ -19,7 +19,7 @@ import (
 func TestLoseResponse_AppliesToEtcdClients(t *testing.T) {
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	cluster := understudytest.StartWithEtcd(ln, etcdapi.ForEndpoint, etcdapi.ConnFromContext)
+	cluster := understudytest.Start(etcdapi.Listener(ln))
 	defer cluster.Close()
 	conn, err := grpc.NewClient(ln.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(t, err)

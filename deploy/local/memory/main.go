@@ -52,7 +52,7 @@ func run(ctx context.Context, args []string, out io.Writer) (int, error) {
 	if err != nil {
 		return problem.ExitFailed, fmt.Errorf("%w: choose another port with -port", err)
 	}
-	cluster := understudytest.StartWithEtcd(ln, etcdapi.ForEndpoint, etcdapi.ConnFromContext)
+	cluster := understudytest.Start(etcdapi.Listener(ln))
 	defer cluster.Close()
 	for name := range strings.FieldsFuncSeq(*maps, func(r rune) bool { return r == ',' }) {
 		if err := cluster.CreateMap(name); err != nil {

@@ -32,7 +32,7 @@ func TestFakeCluster_MatchesRealCluster(t *testing.T) {
 		daemons = (&script{t: t, faults: realFaults{c}, lib: lib, http: c.http, address: monitorAddress}).run()
 	})
 	synctest.Test(t, func(t *testing.T) {
-		c := understudytest.StartWithEtcd(nil, etcdapi.ForEndpoint, etcdapi.ConnFromContext)
+		c := understudytest.Start(etcdapi.Listener(nil))
 		defer c.Close()
 		client := newClient(c.Options().Dial)
 		defer client.close()

@@ -103,13 +103,7 @@ func checkReceiver(f *ast.FuncDecl) string {
 	if f.Recv == nil || len(f.Recv.List[0].Names) == 0 {
 		return ""
 	}
-	name, typeName := f.Recv.List[0].Names[0].Name, ""
-	ast.Inspect(f.Recv.List[0].Type, func(node ast.Node) bool {
-		if id, ok := node.(*ast.Ident); ok && typeName == "" {
-			typeName = id.Name
-		}
-		return true
-	})
+	name, typeName := f.Recv.List[0].Names[0].Name, receiverType(f)
 	var initials strings.Builder
 	for _, w := range word.FindAllString(typeName, -1) {
 		initials.WriteString(strings.ToLower(w[:1]))
@@ -118,6 +112,17 @@ func checkReceiver(f *ast.FuncDecl) string {
 		return ""
 	}
 	return fmt.Sprintf("receiver %s is not an initial of %s", name, typeName)
+}
+
+// receiverType returns the name of the type to which a method belongs.
+func receiverType(f *ast.FuncDecl) (typeName string) {
+	ast.Inspect(f.Recv.List[0].Type, func(node ast.Node) bool {
+		if id, ok := node.(*ast.Ident); ok && typeName == "" {
+			typeName = id.Name
+		}
+		return true
+	})
+	return typeName
 }
 
 // checkInit accepts an if or switch init statement only if it is a declaration or assigns to err.

@@ -3,6 +3,7 @@ package etcdapi
 import (
 	"io"
 	stdlog "log"
+	"net"
 
 	"google.golang.org/grpc/grpclog"
 
@@ -24,6 +25,11 @@ func ForEndpoint(e *endpoint.Endpoint, o endpoint.Options, service kv.Service) e
 		Cluster: o.Cluster,
 		Size:    o.Size,
 	})
+}
+
+// Listener wraps ln, which may be nil, so that an in-memory cluster started on it also serves the etcd API.
+func Listener(ln net.Listener) endpoint.EtcdListener {
+	return endpoint.EtcdListener{Listener: ln, New: ForEndpoint, Conn: ConnFromContext}
 }
 
 // RedirectLog routes package grpc's errors from stderr to the standard logger, which package daemon makes non-blocking.

@@ -90,20 +90,21 @@ type Cluster struct {
 
 // Start starts an empty cluster, for callers without a [testing.TB]. It serves the Go client and the HTTP API on ln, or
 // on an in-memory network if ln is nil. The caller must call [Cluster.Close].
-func Start(ln net.Listener) *Cluster { return StartWithEtcd(ln, nil, nil) }
+func Start(ln net.Listener) *Cluster {
+	// Our own binaries inject the etcd API, so that importing this package adds no dependency on gRPC.
+	etcd, servesEtcd := ln.(endpoint.EtcdListener)
+	if servesEtcd {
+		ln = etcd.Listener
+	}
 
-// StartWithEtcd is reserved for Understudy's own binaries and may change in any release.
-//
-// It is like [Start], but also serves the etcd API. grpcConn returns the connection that carries an etcd call. Both
-// functions are injected so that importing this package does not add a dependency on gRPC.
-func StartWithEtcd(ln net.Listener, newEtcd endpoint.NewEtcd, grpcConn func(context.Context) net.Conn) *Cluster {
-	c := &Cluster{id: rand.Text(), epoch: 1, maps: map[protocol.MapID]*namedMap{}, grpcConn: grpcConn}
+	c := &Cluster{id: rand.Text(), epoch: 1, maps: map[protocol.MapID]*namedMap{}, grpcConn: etcd.Conn}
 	c.addMap(protocol.DefaultMapName)
 	if ln == nil {
 		c.network = memnet.New(1)
 		ln = must(c.network.Host("memory").Listen(context.Background(), "memory:8080"))
 	}
 	c.address = ln.Addr().String()
+
 	o := daemon.DefaultOptions()
 	o.Name, o.Listen = "memory", c.address
 	c.endpoint = endpoint.New(endpoint.Options{
@@ -113,11 +114,12 @@ func StartWithEtcd(ln net.Listener, newEtcd endpoint.NewEtcd, grpcConn func(cont
 		ConfigureClient: c.configureRerouter,
 		LocalReplica:    c.replica,
 		ResolveMap:      c.mapID,
-		NewEtcd:         newEtcd,
+		NewEtcd:         etcd.New,
 		Size:            c.defaultMapSize,
 		Cluster:         func() string { return c.id },
 	})
 	c.addRoutes()
+
 	c.group = daemon.NewGroup(context.Background(), o.Log)
 	c.group.Go("clock", c.runClock)
 	c.endpoint.Start(c.group, ln)
