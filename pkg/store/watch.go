@@ -18,7 +18,7 @@ type Events struct {
 }
 
 // Watch returns a watch's next events, or none if the searched runs contain none. It searches at most limit runs, using
-// buf as scratch space. See [ReadView.Resume] for the errors.
+// buf as scratch space. See [MeteredReadView.Resume] for the errors.
 //
 // Thousands of watchers may need the same changes, and a single revision can contain a million changes. If every
 // watcher unpacked them separately, memory would grow with the product of the two. Changes are therefore unpacked in
@@ -88,7 +88,7 @@ func (v *ReadView) Changes(at kv.Revision, limit int, buf []*Run) (runs []*Run, 
 	if at >= v.revision {
 		return buf[:0], at, nil // the watcher may have come from a replica that is ahead of this one
 	}
-	if at+1 < v.history.from { // [ReadView.Resume] may still find a later starting revision
+	if at+1 < v.history.from { // [MeteredReadView.Resume] may still find a later starting revision
 		return nil, at, CompactedError(v.history.from)
 	}
 

@@ -20,7 +20,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// leave has the same signature as init and join, so that it can be passed to [setupMachine.rejects].
+// leave has the same signature as init and join, so that it can be passed to [setupMachine.requireRejected].
 func (s *setupMachine) leave(o setup.Options, _ setup.Token) (string, error) {
 	ctx, cancel := context.WithTimeout(s.env.t.Context(), setup.DefaultTimeout)
 	defer cancel()

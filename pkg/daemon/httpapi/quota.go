@@ -8,7 +8,7 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// pageQuota implements [kv.Room]. It charges the page being sent and releases the charge for the previous one.
+// pageQuota implements [kv.MemoryQuota]. It charges the page being sent and releases the charge for the previous one.
 type pageQuota struct {
 	charge *web.RequestCharge
 }
@@ -19,7 +19,7 @@ func (e *exchange) read(ctx context.Context, read kv.Read, q *kv.RangeRequest) (
 	return kv.ReadWithQuota(ctx, &e.pages, read, q)
 }
 
-// Charge implements [kv.Room]. Local entries are not copied, but a slow client pins them in memory after they are
+// Charge implements [kv.MemoryQuota]. Local entries are not copied, but a slow client pins them in memory after they are
 // overwritten. A page from another process carries its own charge.
 func (p *pageQuota) Charge(page *kv.RangeResult) (shortfall int64) {
 	var needed int64
@@ -35,7 +35,7 @@ func (p *pageQuota) Charge(page *kv.RangeResult) (shortfall int64) {
 	return 0
 }
 
-// Await implements [kv.Room]. It first releases the request's memory, which other requests may be waiting for.
+// Await implements [kv.MemoryQuota]. It first releases the request's memory, which other requests may be waiting for.
 func (p *pageQuota) Await(ctx context.Context, bytes int64) error {
 	p.charge.ShrinkTo(quota.Bytes, 0)
 	return p.charge.Resize(ctx, bytes)

@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// MaxGenerations is the maximum length of [Generations.List].
+// MaxGenerations is the maximum length of [protocol.Generations.List].
 const MaxGenerations = 64
 
 // Generations is a registry's generation history. It detects a stale registry, that is, one restored from an old image

@@ -19,7 +19,7 @@ const minPartWait = time.Second
 //
 // The invariant is that request selects exactly the changes Next has not yet returned. Tracking the last revision is
 // not enough, because a large transaction spans several events and the source can fail between them. request therefore
-// also counts the changes already returned from the next revision. A source may resend those; [kv.WatchRequest.Take]
+// also counts the changes already returned from the next revision. A source may resend those; [kv.WatchRequest.Advance]
 // strips them from each event and advances the request.
 //
 // A watcher has no goroutine or lock. It reconnects within the Next call that lost the source.

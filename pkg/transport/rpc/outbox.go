@@ -45,8 +45,8 @@ const maxRetainedCharges = 256
 //
 // Not every such message qualifies. A blocked write cannot be interrupted without losing the connection, yet a caller
 // must return when its context is done. A caller therefore writes directly only if the write cannot block: the message
-// is at most [frame.NoWait] bytes and the socket buffer is empty. A response to the last frame written proves that the
-// buffer is empty. Having no calls in flight does not, because pings, cancellations and the remainder of a rejected
+// is at most [frame.MaxNonBlocking] bytes and the socket buffer is empty. A response to the last frame written proves
+// the latter. Having no calls in flight does not, because pings, cancellations and the remainder of a rejected
 // call may be unread. A server has no such proof and needs none, because its worker has nothing else to do and blocks
 // no longer than the writer would.
 //
