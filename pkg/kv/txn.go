@@ -201,28 +201,7 @@ const (
 func (o *Op) check(depth int) error {
 	switch o.Kind {
 	case OpPut:
-		if err := CheckKey(o.Key); err != nil {
-			return err
-		}
-		if o.End != "" {
-			return problem.Errorf(problem.BadRequest,
-				"put of key %s must not have a range end", Quote(o.Key))
-		}
-		conflicting := (o.KeepValue && o.Value != "") || (o.KeepLease && (o.Lease != 0 || o.TTL != 0))
-		if conflicting || o.Lease > MaxLeaseID {
-			return problem.Errorf(problem.BadRequest,
-				"put of key %s cannot both keep and set its value or lease", Quote(o.Key))
-		}
-		if o.TTL != 0 {
-			if err := o.checkTTL(); err != nil {
-				return err
-			}
-		}
-		if len(o.Value) > MaxValue {
-			return problem.Errorf(problem.TooLarge,
-				"value of key %s is too large: %d bytes, limit %d", Quote(o.Key), len(o.Value), MaxValue)
-		}
-		return nil
+		return o.checkPut()
 	case OpDelete, OpRange:
 		if o.TTL != 0 || o.Lease != 0 {
 			return problem.Errorf(problem.BadRequest, "a TTL or lease is not allowed on a delete or read")
@@ -252,6 +231,33 @@ func (o *Op) check(depth int) error {
 		return nil
 	}
 	return problem.Errorf(problem.BadRequest, "unknown operation %d", o.Kind)
+}
+
+func (o *Op) checkPut() error {
+	if err := CheckKey(o.Key); err != nil {
+		return err
+	}
+	if o.End != "" {
+		return problem.Errorf(problem.BadRequest,
+			"put of key %s must not have a range end", Quote(o.Key))
+	}
+
+	conflicting := (o.KeepValue && o.Value != "") || (o.KeepLease && (o.Lease != 0 || o.TTL != 0))
+	if conflicting || o.Lease > MaxLeaseID {
+		return problem.Errorf(problem.BadRequest,
+			"put of key %s cannot both keep and set its value or lease", Quote(o.Key))
+	}
+	if o.TTL != 0 {
+		if err := o.checkTTL(); err != nil {
+			return err
+		}
+	}
+
+	if len(o.Value) > MaxValue {
+		return problem.Errorf(problem.TooLarge,
+			"value of key %s is too large: %d bytes, limit %d", Quote(o.Key), len(o.Value), MaxValue)
+	}
+	return nil
 }
 
 func (o *Op) checkTTL() error {

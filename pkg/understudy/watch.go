@@ -80,6 +80,8 @@ func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption
 	if err != nil {
 		return c.annotate(ctx, err)
 	}
+
+	// Start after the requested revision, or else after a snapshot of the current keys.
 	if o.has("Since") {
 		w.After = o.revision
 	} else {
@@ -89,6 +91,7 @@ func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption
 		}
 		w.After = at
 	}
+
 	events, err := c.rerouter.Watch(ctx, w)
 	// Once the caller has received a snapshot, the watch counts as established and must survive an outage.
 	for err != nil && !o.has("Since") && c.retryWatch(ctx, c.annotate(ctx, err)) {
@@ -109,6 +112,7 @@ func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption
 			}
 			return err
 		}
+
 		for _, entry := range e.Entries {
 			next.Changes = append(next.Changes, newChange(entry))
 		}
@@ -116,6 +120,7 @@ func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption
 		if e.Partial || len(next.Changes) == 0 {
 			continue
 		}
+
 		if !yield(next) {
 			return errStopIteration
 		}
