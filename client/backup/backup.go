@@ -88,7 +88,7 @@ func (c Cluster) Save(ctx context.Context, dst io.Writer, name string) (Result, 
 	}
 	h.Release, _ = version.Info()
 	if name == "" {
-		h.Cluster = &inventory.Metadata
+		h.Cluster = (*metadata)(&inventory.Metadata)
 		h.Restoring = inventory.Restoring
 	}
 	for _, m := range inventory.Maps {
@@ -99,12 +99,8 @@ func (c Cluster) Save(ctx context.Context, dst io.Writer, name string) (Result, 
 	if err != nil {
 		return Result{}, err
 	}
-
-	out := newResult(h.Cluster)
-	out.SourceNode = h.SourceNode
-	out.NodeRestarted = h.NodeRestarted
-	out.Restoring = h.Restoring
-
+	out := newResult(h.Cluster.state())
+	out.SourceNode, out.NodeRestarted, out.Restoring = h.SourceNode, h.NodeRestarted, h.Restoring
 	srcs := newSources(c, inventory)
 	for _, m := range inventory.Maps {
 		saved, maybeStale, err := c.saveMap(ctx, w, m, srcs)

@@ -56,12 +56,12 @@ const maxLineBytes = 6*(kv.MaxKey+kv.MaxValue) + 1024
 
 // header is the first line of a backup.
 type header struct {
-	Type      string                   `json:"type"`
-	Format    int                      `json:"format"`
-	Release   string                   `json:"release"`
-	CreatedAt time.Time                `json:"made"`
-	Maps      []string                 `json:"maps"`              // map names, in ascending order
-	Cluster   *protocol.BackupMetadata `json:"cluster,omitempty"` // settings and users; nil in a single-map backup
+	Type      string    `json:"type"`
+	Format    int       `json:"format"`
+	Release   string    `json:"release"`
+	CreatedAt time.Time `json:"made"`
+	Maps      []string  `json:"maps"`              // map names, in ascending order
+	Cluster   *metadata `json:"cluster,omitempty"` // settings and users; nil in a single-map backup
 	// See [Gaps] for these three fields.
 	SourceNode    string `json:"by_node,omitempty"`
 	NodeRestarted bool   `json:"restarted,omitempty"`
@@ -80,7 +80,7 @@ func (h *header) check() error {
 		}
 	}
 	if h.Cluster != nil {
-		if err := registry.CheckBackupMetadata(h.Cluster, h.hasMap); err != nil {
+		if err := registry.CheckBackupMetadata(h.Cluster.state(), h.hasMap); err != nil {
 			return err
 		}
 	}

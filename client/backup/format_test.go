@@ -66,7 +66,7 @@ func golden(t testing.TB) []byte {
 }
 
 func TestFormat_MatchesGoldenFile(t *testing.T) {
-	h := header{typeHeader, 1, "0.1.0", time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC), []string{"default", "empty", "orders"}, &protocol.BackupMetadata{
+	h := header{typeHeader, 1, "0.1.0", time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC), []string{"default", "empty", "orders"}, &metadata{
 		Settings: protocol.DefaultSettings(),
 		Users:    []protocol.BackupUser{{Name: "ann", Permission: protocol.PermWrite, Map: "orders", Passwords: [][]byte{make([]byte, 32)}}},
 	}, "", false, false}
@@ -118,7 +118,7 @@ func TestCheck_DescribesInvalidBackups(t *testing.T) {
 }
 
 func TestFormat_RoundTripsAtSizeLimits(t *testing.T) {
-	h := header{Cluster: &protocol.BackupMetadata{Settings: protocol.DefaultSettings()}}
+	h := header{Cluster: &metadata{Settings: protocol.DefaultSettings()}}
 	for i := range protocol.MaxMaps {
 		name := fmt.Sprintf("%063d", i)
 		h.Maps = append(h.Maps, name)

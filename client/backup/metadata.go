@@ -1,0 +1,66 @@
+package backup
+
+import (
+	"cmp"
+	"encoding/json"
+
+	"understudy.example/pkg/protocol"
+)
+
+// metadata is the cluster state in a backup's header. It is encoded through the types below, so that renaming a field in
+// package protocol cannot make existing backups unreadable.
+type metadata protocol.BackupMetadata
+
+type fileMetadata struct {
+	Settings fileSettings `json:"settings"`
+	Users    []fileUser   `json:"users"`
+}
+
+type fileSettings struct {
+	HeartbeatInterval protocol.Duration `json:"heartbeat_interval"`
+	HeartbeatExpiry   protocol.Duration `json:"heartbeat_expiry"`
+	Retries           int               `json:"retries"`
+	RetryInterval     protocol.Duration `json:"retry_interval"`
+	ReplicationFactor int               `json:"want_copies"`
+	MinReplicas       int               `json:"min_copies"`
+	RequestTimeout    protocol.Duration `json:"hold"`
+	Reads             string            `json:"reads,omitempty"`
+	ReplaceAfter      protocol.Duration `json:"replace_after"`
+	Paused            bool              `json:"paused,omitempty"`
+	Topology          string            `json:"topology,omitempty"`
+}
+
+type fileUser struct {
+	Name       string              `json:"name"`
+	Permission protocol.Permission `json:"can"`
+	Map        string              `json:"map,omitempty"` // empty for all maps
+	Passwords  [][]byte            `json:"passwords"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (m *metadata) MarshalJSON() ([]byte, error) {
+	file := fileMetadata{Settings: fileSettings(m.Settings), Users: []fileUser{}}
+	for _, u := range m.Users {
+		file.Users = append(file.Users, fileUser(u))
+	}
+	return json.Marshal(file)
+}
+
+// UnmarshalJSON implements [json.Unmarshaler].
+func (m *metadata) UnmarshalJSON(data []byte) error {
+	var file fileMetadata
+	if err := json.Unmarshal(data, &file); err != nil {
+		return err
+	}
+
+	*m = metadata{Settings: protocol.Settings(file.Settings)}
+	m.Settings.Reads = cmp.Or(m.Settings.Reads, protocol.ReadsPrimary)
+	m.Settings.Topology = cmp.Or(m.Settings.Topology, protocol.Star)
+	for _, u := range file.Users {
+		m.Users = append(m.Users, protocol.BackupUser(u))
+	}
+	return nil
+}
+
+// state returns m as the type that the monitors accept. It returns nil if m is nil.
+func (m *metadata) state() *protocol.BackupMetadata { return (*protocol.BackupMetadata)(m) }
