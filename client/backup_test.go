@@ -109,7 +109,7 @@ found settings and users: 1
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
 	require.Equal(t, want, run(t, string(text), "backup", "verify", "-"))
-	require.JSONEq(t, `{"made":"2026-03-14T15:09:26Z","release":"0.1.0","settings":true,"users":1,"maps":[
+	require.JSONEq(t, `{"created_at":"2026-03-14T15:09:26Z","release":"0.1.0","settings":true,"users":1,"maps":[
 		{"name":"default","keys":3,"revision":"9","leased":1},
 		{"name":"empty","keys":0,"revision":"9"},
 		{"name":"orders","keys":1,"revision":"9"}]}`, run(t, "", "backup", "verify", file, "-o", "json").stdout)

@@ -89,7 +89,7 @@ func checkDeleteMap(args *arguments) error {
 func (r runner) deleteMap(ctx context.Context) error {
 	query := url.Values{"yes": {r.args.operand}}
 	if r.args.change.ConfirmStopped {
-		query.Set("primary_is_stopped", "true")
+		query.Set("confirm_stopped", "true")
 	}
 	path := r.operandPath(wire.PathMaps) + "?" + query.Encode()
 	return sendRequest(ctx, r, http.MethodDelete, path, nil, func(deleted wire.MapResponse) string {
@@ -212,10 +212,8 @@ func parseSettingValue(example, value string) (any, error) {
 	return value, nil // the monitor validates strings such as durations
 }
 
-// jsonName returns a setting's JSON field name. It accepts current and former names, with dashes or underscores.
-func jsonName(name string) string {
-	return strings.ReplaceAll(protocol.StoredName(strings.ReplaceAll(name, "_", "-")), "-", "_")
-}
+// jsonName returns a setting's JSON field name.
+func jsonName(name string) string { return strings.ReplaceAll(name, "-", "_") }
 
 // checkFailover validates the failover flags. A forced failover requires a target and a reason.
 func checkFailover(args *arguments) error {

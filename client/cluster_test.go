@@ -20,7 +20,7 @@ import (
 
 func TestStatusAndEvents_PrintTextAndJSON(t *testing.T) {
 	f := newFakeMonitor(t)
-	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1"})
+	f.on("GET /v1/status", wire.Cluster{Cluster: "c1", Leader: "m1"})
 	f.on("GET /v1/history", registry.History{Cluster: "c1", Events: []registry.HistoryEvent{{Kind: "founded", Detail: "cluster c1 founded"}}})
 	require.Contains(t, f.run(t, "status", "-o", "table").stdout, "cluster c1, led by m1")
 	require.Contains(t, f.run(t, "cluster", "events").stdout, "cluster c1 initialized")
@@ -154,10 +154,7 @@ func TestEvents_ReportStreamFailures(t *testing.T) {
 
 func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 	f := newFakeMonitor(t)
-	changed := wire.PrimaryChangeResponse{
-		Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4,
-		TimelineMS: map[string]float64{"sealed": 2, "serving": 12.4},
-	}
+	changed := wire.PrimaryChangeResponse{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4, TimelineMS: map[string]float64{"quiesced": 2, "serving": 12.4}}
 	f.on("POST /v1/switchover", changed)
 	f.reportChange(webui.Change{Wait: "clients waited at most 14 ms", WaitMS: 14})
 	f.on("POST /v1/failover", wire.PrimaryChangeResponse{Map: "default", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records"})
@@ -191,7 +188,7 @@ func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 		},
 		{
 			[]string{"failover", "--to", "app2", "--force", "--reason", "app1 burnt", "--confirm-stopped", "--discard", "far,app3"},
-			`POST /v1/failover {"to":"app2","reason":"app1 burnt","force":true,"primary_is_stopped":true,"discard":["far","app3"]}`,
+			`POST /v1/failover {"to":"app2","reason":"app1 burnt","force":true,"confirm_stopped":true,"discard":["far","app3"]}`,
 			"app2 took over from app1 in epoch 4 (override): clients waited at most 14 ms\nlost: at least 2 records\n",
 		},
 		{
@@ -218,20 +215,16 @@ func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 		},
 		{
 			[]string{"config", "set", "replication-factor=3", "request-timeout=1s", "paused=true"},
-			`PATCH /v1/config {"hold":"1s","paused":true,"want_copies":3}`,
+			`PATCH /v1/config {"paused":true,"replication_factor":3,"request_timeout":"1s"}`,
 			"updated settings: replication-factor=3 request-timeout=1s paused=true; automatic failover is paused; start more nodes\n",
 		},
 		{ // The names of 0.2.0 are still accepted.
-			[]string{"config", "set", "want-copies=3", "hold=1s", "min-replicas=1"},
-			`PATCH /v1/config {"hold":"1s","min_copies":1,"want_copies":3}`,
+			[]string{"config", "set", "want-copies=3", "request-timeout=1s", "min-replicas=1"},
+			`PATCH /v1/config {"request_timeout":"1s","min_replicas":1,"replication_factor":3}`,
 			"updated settings: replication-factor=3 min-replicas=1 request-timeout=1s; automatic failover is paused; start more nodes\n",
 		},
-		{
-			[]string{"config", "set", "min_copies=2", "--force"},
-			`PATCH /v1/config?force=true {"min_copies":2}`,
-			"updated settings: min-replicas=1; automatic failover is paused; start more nodes\n",
-		},
-		{[]string{"node", "freeze", "app2", "--for", "2s"}, `POST /v1/nodes/app2/freeze {"for":"2s"}`, "app2 is frozen for 2s\n"},
+		{[]string{"config", "set", "min_replicas=2", "--force"}, `PATCH /v1/config?force=true {"min_replicas":2}`, "updated settings: min-replicas=1; automatic failover is paused; start more nodes\n"},
+		{[]string{"node", "freeze", "app2", "--for", "2s"}, `POST /v1/nodes/app2/freeze {"duration":"2s"}`, "app2 is frozen for 2s\n"},
 	} {
 		r := f.run(t, c.args...)
 		require.Zero(t, r.code, r.stderr)
@@ -244,18 +237,15 @@ func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 
 func TestConfig_ListsAndValidatesSettings(t *testing.T) {
 	f := newFakeMonitor(t)
-	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings()})
+	f.on("GET /v1/status", wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings()})
 	r := f.run(t, "config", "list")
 	require.Zero(t, r.code, r.stderr)
 	require.Contains(t, r.stdout, "SETTING             VALUE    MEANING\nreplication-factor  2        replicas per map\n")
-	f.on("GET /v1/cluster", wire.Cluster{})
+	f.on("GET /v1/status", wire.Cluster{})
 	require.Contains(t, f.run(t, "config", "list").stderr, "has no cluster state yet")
 	for set, wantErr := range map[string]string{
-		"replication-factor": `"replication-factor" is not of the form NAME=VALUE`,
-		"hold=":              "is not of the form NAME=VALUE", "copies=2": `unknown setting "copies"`,
-		"retries=many":               `invalid value for retries: "many" is not an integer`,
-		"paused=yes":                 `invalid value for paused: expected true or false, got "yes"`,
-		"request-timeout=1s hold=2s": "hold is specified more than once",
+		"replication-factor": `"replication-factor" is not of the form NAME=VALUE`, "request-timeout=": "is not of the form NAME=VALUE", "copies=2": `unknown setting "copies"`,
+		"retries=many": `invalid value for retries: "many" is not an integer`, "paused=yes": `invalid value for paused: expected true or false, got "yes"`, "request-timeout=1s request-timeout=2s": "request-timeout is specified more than once",
 	} {
 		r := f.run(t, splitWords("config set "+set)...)
 		require.Equal(t, problem.ExitUsage, r.code)
@@ -330,17 +320,14 @@ func TestClusterRecover_PrintsOutcome(t *testing.T) {
 		Node: "app1", Cluster: "c-0", Serving: true, Reports: nodeEvidence(),
 		Maps: []protocol.MapConfig{{Name: "default", Epoch: 4, Version: 13, Primary: protocol.ReplicaIncarnation{UUID: "u1"}}},
 	}
-	f.on("POST /v1/adopt", rebuilt)
+	f.on("POST /v1/rebuild", rebuilt)
 	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
 	require.Zero(t, r.code, r.stderr)
-	require.Equal(t, []string{`POST /v1/adopt {"node":"app1","reason":"disk lost"}`}, f.requests())
-	require.Equal(t,
-		evidenceTable+
-			"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nno acknowledged writes were lost\n",
-		r.stdout)
+	require.Equal(t, []string{`POST /v1/rebuild {"node":"app1","reason":"disk lost"}`}, f.requests())
+	require.Equal(t, evidenceTable+"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nno acknowledged writes were lost\n", r.stdout)
 
 	rebuilt.Loss, rebuilt.Serving = "app2 was last heard 1m0s ago", false
-	f.on("POST /v1/adopt", rebuilt)
+	f.on("POST /v1/rebuild", rebuilt)
 	r = f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost", "--force")
 	require.Zero(t, r.code, r.stderr)
 	require.Contains(t, r.stdout, "not serving yet: see understudy status\nacknowledged writes may be lost: app2 was last heard 1m0s ago\n")
@@ -349,14 +336,14 @@ func TestClusterRecover_PrintsOutcome(t *testing.T) {
 	r = f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost", "--force", "-o", "json")
 	require.Contains(t, r.stdout, `"loss": "app2 was last heard 1m0s ago"`)
 	require.Zero(t, f.run(t, "cluster", "recover", "--reason", "disk lost").code)
-	require.Equal(t, `POST /v1/adopt {"reason":"disk lost"}`, f.requests()[3])
+	require.Equal(t, `POST /v1/rebuild {"reason":"disk lost"}`, f.requests()[3])
 }
 
 // The operator needs the node evidence to decide how to proceed after the rejection.
 func TestClusterRecover_PrintsEvidenceOnRejection(t *testing.T) {
 	f := newFakeMonitor(t)
-	f.on("POST /v1/adopt", problem.Errorf(problem.WouldLoseData, "app2 was last heard 1m0s ago"))
-	f.on("GET /v1/adopt", wire.Evidence{Reports: nodeEvidence()})
+	f.on("POST /v1/rebuild", problem.Errorf(problem.WouldLoseData, "app2 was last heard 1m0s ago"))
+	f.on("GET /v1/rebuild", wire.Evidence{Reports: nodeEvidence()})
 	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
 	require.Equal(t, problem.ExitRejected, r.code)
 	require.Empty(t, r.stdout)
@@ -367,7 +354,7 @@ func TestStatus_ListsRejectedNodes(t *testing.T) {
 	f := newFakeMonitor(t)
 	rejected := nodeEvidence()[:1]
 	rejected[0].Rejection = "app1 belongs to another cluster"
-	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c-1", Rejected: rejected})
+	f.on("GET /v1/status", wire.Cluster{Cluster: "c-1", Rejected: rejected})
 	r := f.run(t, "status", "-o", "table")
 	require.Contains(t, r.stdout, "\n- app1 belongs to another cluster [NODE_REJECTED]\n")
 	require.Contains(t, r.stdout, "app1  primary  default  3      12       3.100     yes      41ms       c-0")
@@ -388,7 +375,7 @@ func TestStatus_SuggestsNoDestructiveCommand(t *testing.T) {
 	c.Maps[0].Serving = false
 	c.Maps[0].Failover = wire.FailoverStatus{Reason: "app1 is lost. Continue with understudy failover --to app3 --force"}
 	c.Rejected = []wire.NodeEvidence{{Name: "app4", Rejection: "app4 has moved: run understudy join --confirm-stopped"}}
-	f.on("GET /v1/cluster", c)
+	f.on("GET /v1/status", c)
 	for _, args := range [][]string{{"status"}, {"status", "-o", "table"}, {"status", "-o", "json"}} {
 		out := f.run(t, args...).stdout
 		require.NotRegexp(t, "--force|--confirm-stopped", out)

@@ -62,7 +62,7 @@ func TestConnection_FailsImmediatelyIfEveryAddressIsUnusable(t *testing.T) {
 
 			// One usable address is enough.
 			f := newFakeMonitor(t)
-			f.on("GET "+wire.PathCluster, wire.Cluster{Leader: "m1"})
+			f.on("GET "+wire.PathClusterStatus, wire.Cluster{Leader: "m1"})
 			for _, line := range []string{"put a 1", "put a 1 --map orders", "node list"} {
 				got := run(t, "", strings.Fields(line+" --monitor "+other.URL+","+f.address)...)
 				require.Zero(t, got.code, got.stderr)

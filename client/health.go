@@ -35,8 +35,8 @@ func (r runner) health(ctx context.Context) error {
 	} else {
 		err = show.Summary(r.Stdout, report.Summary, report.Problems)
 	}
-	if err != nil || report.Code == health.Healthy {
+	if err != nil || report.ExitCode == health.Healthy {
 		return err
 	}
-	return &program.ExitError{Code: report.Code}
+	return &program.ExitError{Code: report.ExitCode}
 }

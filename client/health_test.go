@@ -143,7 +143,7 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 			if test.checks != nil {
 				test.checks(f)
 			}
-			f.on("GET /v1/cluster", c)
+			f.on("GET /v1/status", c)
 			got := f.run(t, "health", "--timeout", "1m")
 			require.Equal(t, result{test.code, got.stdout, ""}, got)
 			require.Contains(t, got.stdout, test.wantText)
@@ -154,7 +154,7 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 // Scripts interpret exit code 1 as "still serving".
 func TestHealth_MapsErrorsToUnavailable(t *testing.T) {
 	f := newFakeMonitor(t)
-	f.on("GET /v1/cluster", `["another program"]`)
+	f.on("GET /v1/status", `["another program"]`)
 	require.Equal(t, problem.ExitUnavailable, f.run(t, "health").code)
 	require.Equal(t, problem.ExitUnavailable, f.run(t, "health", "--secret-file", filepath.Join(t.TempDir(), "none")).code)
 	require.Equal(t, problem.ExitFailed, f.run(t, "status").code)
@@ -165,7 +165,7 @@ func TestHealth_ToleratesUnresponsiveAddresses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, c := &fakeMonitor{handlers: map[string]http.HandlerFunc{}}, healthyCluster()
 		c.Leader, c.Maps[0].Failover, c.Maps[1].Failover = "", wire.FailoverStatus{}, wire.FailoverStatus{}
-		f.on("GET /v1/cluster", c)
+		f.on("GET /v1/status", c)
 		f.on("GET /health", `{"health":"true"}`)
 		f.on("GET /readyz", `{"ready":true}`)
 		var stdout strings.Builder

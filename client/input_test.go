@@ -110,7 +110,7 @@ func TestVersion_MatchesFlag(t *testing.T) {
 
 func TestNodeList_PrintsNodes(t *testing.T) {
 	f := newFakeMonitor(t)
-	f.on("GET "+wire.PathCluster, wire.Cluster{Leader: "m1", Nodes: []wire.NodeStatus{{Name: "app1", Address: "one:8080"}}})
+	f.on("GET "+wire.PathClusterStatus, wire.Cluster{Leader: "m1", Nodes: []wire.NodeStatus{{Name: "app1", Address: "one:8080"}}})
 
 	require.Regexp(t, `^NODE .*\napp1 .* one:8080\n$`, f.run(t, "node", "list").stdout)
 	require.Regexp(t, `^\[\s*\{\s*"name": "app1"`, f.run(t, "node", "list", "-o", "json").stdout)

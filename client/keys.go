@@ -155,7 +155,7 @@ func (r runner) deletePrefix(ctx context.Context) error {
 				Prefix   string      `json:"prefix"`
 				Deleted  int         `json:"deleted"`
 				Revision kv.Revision `json:"revision"`
-				Copies   int         `json:"copies"`
+				Replicas int         `json:"replicas"`
 			}{prefix, count, res.Revision, res.Replicas})
 		}
 		_, err = fmt.Fprintf(r.Stdout, "deleted the prefix %q at revision %s, keys: %d, replicas: %d\n",
@@ -177,7 +177,7 @@ func (r runner) write(ctx context.Context, verb string, op kv.Op) error {
 			return show.JSON(r.Stdout, struct {
 				Key      string      `json:"key"`
 				Revision kv.Revision `json:"revision"`
-				Copies   int         `json:"copies"`
+				Replicas int         `json:"replicas"`
 			}{kv.KeyText(op.Key), res.Revision, res.Replicas})
 		}
 		_, err = fmt.Fprintf(r.Stdout, "%s %q at revision %s, replicas: %d\n", verb, op.Key, res.Revision, res.Replicas)

@@ -19,7 +19,7 @@ func TestKeys_PutGetAndDelete(t *testing.T) {
 	require.Equal(t, result{problem.ExitOK, "set \"a/b\" at revision 2, replicas: 2\n", ""}, f.run(t, "put", "a/b", "x=y"))
 	require.Equal(t, result{problem.ExitOK, "x=y\n", ""}, f.run(t, "get", "a/b"))
 	require.JSONEq(t, `{"key":"a/b","value":"x=y","etag":"\"2\""}`, f.run(t, "get", "a/b", "-o", "json").stdout)
-	require.JSONEq(t, `{"key":"false","revision":"3","copies":2}`, f.run(t, "put", "false", "", "-o", "json").stdout)
+	require.JSONEq(t, `{"key":"false","revision":"3","replicas":2}`, f.run(t, "put", "false", "", "-o", "json").stdout)
 	f.write(t, kv.Op{Kind: kv.OpPut, Key: "false", Value: "\xff\x00"})
 	require.Equal(t, result{problem.ExitOK, "\xff\x00\n", ""}, f.run(t, "get", "false"), "a key may be called false")
 	require.JSONEq(t, `{"key":"false","base64":"/wA=","etag":"\"4\""}`, f.run(t, "get", "false", "-o", "json").stdout)
@@ -144,8 +144,7 @@ func TestDelete_ByPrefix(t *testing.T) {
 	require.Equal(t, result{stdout: "deleted the prefix \"jobs/\" at revision 8, keys: 2, replicas: 2\n"},
 		f.run(t, "delete", "--prefix", "jobs/", "--yes", "jobs/"))
 	require.Contains(t, f.run(t, "delete", "jobs/", "--prefix", "--yes", "jobs/").stdout, "keys: 0")
-	require.JSONEq(t, `{"prefix":"base64:_w","deleted":1,"revision":"9","copies":2}`,
-		f.run(t, "delete", "-o", "json", "--prefix", "base64:_w", "--yes", "base64:_w").stdout)
+	require.JSONEq(t, `{"prefix":"base64:_w","deleted":1,"revision":"9","replicas":2}`, f.run(t, "delete", "-o", "json", "--prefix", "base64:_w", "--yes", "base64:_w").stdout)
 	require.Contains(t, f.run(t, "delete", "--", "-prefix").stdout, `deleted "-prefix"`)
 	require.Equal(t, "jobs\njobs0\n", f.run(t, "list").stdout)
 	require.Contains(t, f.run(t, "delete", "--prefix", "", "--yes", "default").stdout, "keys: 2")

@@ -30,11 +30,11 @@ func cluster(m wire.MapStatus) wire.Cluster {
 
 // onKill makes the fake report before until its primary is killed, and after from then on.
 func (f *fakeMonitor) onKill(before, after wire.MapStatus) {
-	f.on("GET /v1/cluster", cluster(before))
+	f.on("GET /v1/status", cluster(before))
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.handlers["POST /v1/nodes/"+before.Primary+"/kill"] = func(w http.ResponseWriter, _ *http.Request) {
-		f.on("GET /v1/cluster", cluster(after))
+		f.on("GET /v1/status", cluster(after))
 		_ = json.NewEncoder(w).Encode(wire.KillResponse{Node: before.Primary})
 	}
 }
@@ -44,7 +44,7 @@ func (f *fakeMonitor) onKill(before, after wire.MapStatus) {
 func (f *fakeMonitor) reportChange(change webui.Change) {
 	f.on("GET /v1/history", registry.History{Events: []registry.HistoryEvent{
 		{ID: 1, Epoch: 3, TimelineMS: map[string]float64{"serving": 11}},
-		{ID: 2, Epoch: 4, TimelineMS: map[string]float64{"serving": 96.5, "first_answer": 120}},
+		{ID: 2, Epoch: 4, TimelineMS: map[string]float64{"serving": 96.5, "first_response": 120}},
 		{ID: 3, Epoch: 4, Map: 1, MapName: "orders", TimelineMS: map[string]float64{"serving": 22}},
 		{ID: 4, Epoch: 4},
 	}})
@@ -140,7 +140,7 @@ func TestKillPrimary_WaitsForStandby(t *testing.T) {
 		statuses <- c
 	}
 	f.mu.Lock()
-	f.handlers["GET /v1/cluster"] = func(w http.ResponseWriter, _ *http.Request) {
+	f.handlers["GET /v1/status"] = func(w http.ResponseWriter, _ *http.Request) {
 		status := cluster(healthyPair())
 		select {
 		case status = <-statuses:
@@ -199,11 +199,11 @@ func TestLacksStandby_ClassifiesMapStates(t *testing.T) {
 
 func TestKillPrimary_FailsWithoutPrimary(t *testing.T) {
 	f := newFakeMonitor(t)
-	f.on("GET /v1/cluster", wire.Cluster{Leader: "m1"})
+	f.on("GET /v1/status", wire.Cluster{Leader: "m1"})
 	require.Equal(t, result{problem.ExitFailed, "", "client: " + errNoMap.Error() + "\n"}, f.run(t, "-kill-primary"))
-	f.on("GET /v1/cluster", cluster(wire.MapStatus{Name: "default", Failover: wire.FailoverStatus{Reason: "no node has joined"}}))
+	f.on("GET /v1/status", cluster(wire.MapStatus{Name: "default", Failover: wire.FailoverStatus{Reason: "no node has joined"}}))
 	require.Equal(t, result{problem.ExitUnavailable, "", "client: map default has no primary to kill: no node has joined\n"}, f.run(t, "-kill-primary"))
-	f.on("GET /v1/cluster", wire.Cluster{Maps: []wire.MapStatus{{Primary: "app1", Epoch: 3}}})
+	f.on("GET /v1/status", wire.Cluster{Maps: []wire.MapStatus{{Primary: "app1", Epoch: 3}}})
 	leaderless := f.run(t, "-kill-primary")
 	require.Equal(t, problem.ExitUnavailable, leaderless.code)
 	require.Contains(t, leaderless.stderr, "no leader")

@@ -68,7 +68,7 @@ func TestSecretFile_AuthenticatesCommands(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.address = ln.Addr().String()
 	f.stream("/v1/events", f.primaryEvent(t))
-	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1"})
+	f.on("GET /v1/status", wire.Cluster{Cluster: "c1", Leader: "m1"})
 	srv := &http.Server{Handler: f, ReadHeaderTimeout: time.Minute}
 	go func() { _ = srv.Serve(keys.Listen(ln, nil)) }()
 	defer srv.Close()

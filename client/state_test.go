@@ -194,7 +194,7 @@ func TestStandbyWait_LastsWhileStandbyIsExpected(t *testing.T) {
 					switch {
 					case time.Since(start) >= c.monitorDies:
 						<-req.Context().Done()
-					case req.URL.Path == wire.PathCluster:
+					case req.URL.Path == wire.PathClusterStatus:
 						_ = json.NewEncoder(w).Encode(cluster(m))
 					default:
 						replicas.ServeHTTP(w, req)

@@ -341,7 +341,7 @@ func TestUIProxy_PreservesAdminRequestDeadline(t *testing.T) {
 		f.net.Crash("m1")
 		require.Equal(t, "m2", f.body("POST v1/switchover", wire.HeaderDeadline, clock.RunID+".9000"))
 		time.Sleep(9 * time.Second)
-		require.Contains(t, f.body("POST v1/switchover", wire.HeaderDeadline, clock.RunID+".9000"), problem.TooLate)
+		require.Contains(t, f.body("POST v1/switchover", wire.HeaderDeadline, clock.RunID+".9000"), problem.RequestExpired)
 		requests, _ := f.requests()
 		require.Len(t, requests, 1)
 	})

@@ -56,7 +56,7 @@ func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 	if err := checkPlausible(a, time.Now()); err != nil {
 		return err
 	}
-	if err := n.opts.Program.CheckLevel(n.opts.Name, a.FeatureLevel); err != nil {
+	if err := n.opts.Build.CheckLevel(n.opts.Name, a.FeatureLevel); err != nil {
 		return err
 	}
 	switch cluster := n.dir.Cluster(); cluster {

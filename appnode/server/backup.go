@@ -23,7 +23,7 @@ import (
 func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
 	out, err := a.fetchInventory(r)
 	code := problem.CodeOf(err)
-	rejected := code != "" && code != problem.RegistryBehind && !code.Meaning().Retryable
+	rejected := code != "" && code != problem.StaleRegistry && !code.Meaning().Retryable
 	if err == nil || rejected {
 		a.endpoint.RespondOrFail(w, r, out, err)
 		return

@@ -72,7 +72,7 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 // nodeStatus converts a fresh heartbeat to a node status. lastSeqs holds the last seq on each map's primary.
 func nodeStatus(hb wire.Heartbeat, lastSeqs map[protocol.MapID]protocol.Seq) wire.NodeStatus {
 	ns := wire.NodeStatus{
-		Program:    hb.Build,
+		Build:      hb.Build,
 		State:      hb.State,
 		Async:      hb.Async,
 		Requests:   hb.Requests,

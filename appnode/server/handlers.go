@@ -63,7 +63,7 @@ func (a nodeAPI) addRoutes() {
 	// These are monitor routes. Nodes serve them too, so that clients and the web UI can use any address.
 	r.Get(wire.PathEvents, a.serveEvents)
 	r.Get(wire.PathMaps+"/{map}", a.serveMap)
-	r.Get(wire.PathCluster, a.forwardToMonitor)
+	r.Get(wire.PathClusterStatus, a.forwardToMonitor)
 	r.Get(webui.PathView, a.forwardToMonitor)
 	r.Get(wire.PathBackup, a.serveInventory)
 	r.Get(wire.PathMapBackup+"/{name}", a.serveInventory)
@@ -194,7 +194,7 @@ func (a nodeAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
 
 // isStatusRequest reports whether r requests the cluster status, either as JSON or for the web UI.
 func isStatusRequest(r *http.Request) bool {
-	return r.URL.Path == wire.PathCluster || r.URL.Path == webui.PathView
+	return r.URL.Path == wire.PathClusterStatus || r.URL.Path == webui.PathView
 }
 
 // forwardTo forwards a request to one monitor. If it returns an error, nothing has been written to w.
@@ -215,7 +215,7 @@ func (a nodeAPI) respondWithoutMonitor(w http.ResponseWriter, r *http.Request, e
 	switch {
 	case problem.CodeOf(err) != "":
 		a.endpoint.Fail(w, r, err)
-	case r.URL.Path == wire.PathCluster:
+	case r.URL.Path == wire.PathClusterStatus:
 		a.endpoint.Respond(w, r, http.StatusOK, a.statusWithoutMonitor())
 	case r.URL.Path == webui.PathView && a.registry.Load() != nil:
 		perms := uiserver.UserPermissions(r.Context(), a.users)

@@ -25,14 +25,14 @@ var statusMetrics = []struct {
 	{"all_maps_bytes", "Memory used by all maps on this node, as counted toward --all-maps-bytes.", nil},
 	{"all_maps_limit_bytes", "Effective value of --all-maps-bytes; absent if unlimited.", nil},
 	{"monitors", "Monitors that this node sends heartbeats to.", nil},
-	{"monitors_answering", "Monitors that responded to this node's last heartbeat.", nil},
+	{"monitors_reachable", "Monitors that responded to this node's last heartbeat.", nil},
 	{"peer_up", "1 while the peer is reachable from this node.", []string{"peer"}},
-	{"peer_heard_age_seconds", "Time since the peer last responded to this node.", []string{"peer"}},
+	{"peer_contact_age_seconds", "Time since the peer last responded to this node.", []string{"peer"}},
 
 	{"is_primary", "1 while this node serves as primary.", []string{"map"}},
 	{"epoch", "Highest epoch that this node has accepted.", []string{"map"}},
 	{"in_sync_replicas", "Size of the in-sync set in the latest map configuration on this node.", []string{"map"}},
-	{"view_replicas", "On a primary: replicas that must store a record before it is acknowledged.", []string{"map"}},
+	{"maximal_in_sync_replicas", "On a primary: replicas that must store a record before it is acknowledged.", []string{"map"}},
 	{"journal_seq", "Sequence number of the last journal record.", []string{"map"}},
 	{"commit_seq", "Highest sequence number known to be committed.", []string{"map"}},
 	{
@@ -41,7 +41,7 @@ var statusMetrics = []struct {
 		[]string{"map"},
 	},
 	{"upstream_connected", "On a standby: 1 while it is streaming from the primary.", []string{"map"}},
-	{"upstream_heard_age_seconds", "On a standby: time since the last message from the primary.", []string{"map"}},
+	{"upstream_contact_age_seconds", "On a standby: time since the last message from the primary.", []string{"map"}},
 
 	{"stream_connected", "On a primary: 1 while a standby is connected.", []string{"map", "standby"}},
 	{"replication_lag_records", "On a primary: records that a standby has not acknowledged.", []string{"map", "standby"}},
@@ -58,19 +58,17 @@ var statusMetrics = []struct {
 	},
 
 	{"watchers", "Open watches on this node.", []string{"map"}},
-	{"state_keys", "Number of keys in the map.", []string{"map"}},
-	{"state_bytes", "Memory used by the map, as counted toward --max-bytes.", []string{"map"}},
-	{"state_limit_bytes", "Value of --max-bytes; absent if unlimited.", []string{"map"}},
+	{"map_keys", "Number of keys in the map.", []string{"map"}},
+	{"map_bytes", "Memory used by the map, as counted toward --max-bytes.", []string{"map"}},
+	{"map_limit_bytes", "Value of --max-bytes; absent if unlimited.", []string{"map"}},
+	{"dedup_cache_entries", "Sessions and idempotency keys in the deduplication cache.", []string{"map", "kind"}},
+	{"dedup_cache_bytes", "Size of the deduplication cache.", []string{"map"}},
 	{
-		"remembered_requests",
-		"Sessions, idempotency keys and bytes in the deduplication cache.",
-		[]string{"map", "kind"},
-	},
-	{
-		"remembered_requests_limit",
+		"dedup_cache_limit_entries",
 		"Capacity of the deduplication cache. When it is full, the oldest sessions are evicted or new writes are rejected.",
 		[]string{"map", "kind"},
 	},
+	{"dedup_cache_limit_bytes", "Maximum size of the deduplication cache.", []string{"map"}},
 }
 
 // statusCollector derives metrics from the node's status on each scrape. Ordinary gauges would leave stale series
@@ -137,12 +135,12 @@ func (s scrape) addNode(hb wire.Heartbeat) {
 		s.gauge("all_maps_limit_bytes", float64(hb.Memory.Maps))
 	}
 	s.gauge("monitors", float64(s.n.monitors.countActive()))
-	s.gauge("monitors_answering", float64(s.n.responsiveMonitors.Load()))
+	s.gauge("monitors_reachable", float64(s.n.responsiveMonitors.Load()))
 	for name, state := range hb.PeerStatus {
 		s.gauge("peer_up", boolValue(state == wire.PeerUp), name)
 	}
 	for name, ms := range hb.LastContactMS {
-		s.gauge("peer_heard_age_seconds", float64(ms)/1000, name)
+		s.gauge("peer_contact_age_seconds", float64(ms)/1000, name)
 	}
 }
 
@@ -150,11 +148,11 @@ func (s scrape) addNode(hb wire.Heartbeat) {
 func (s scrape) addReplica(name string, role protocol.Role, stats replica.Stats) {
 	switch role {
 	case protocol.RolePrimary:
-		s.gauge("view_replicas", float64(stats.MaximalSetSize), name)
+		s.gauge("maximal_in_sync_replicas", float64(stats.MaximalSetSize), name)
 	case protocol.RoleStandby:
 		s.gauge("upstream_connected", boolValue(stats.Connected), name)
 		if stats.ContactAge >= 0 {
-			s.gauge("upstream_heard_age_seconds", stats.ContactAge.Seconds(), name)
+			s.gauge("upstream_contact_age_seconds", stats.ContactAge.Seconds(), name)
 		}
 	case protocol.RoleNone:
 	}
@@ -171,17 +169,17 @@ func (s scrape) addReplica(name string, role protocol.Role, stats replica.Stats)
 		s.gauge("scrub_completed_timestamp_seconds", float64(stats.LastScrub.Unix()), name)
 	}
 	s.gauge("watchers", float64(stats.Watchers), name)
-	s.gauge("state_keys", float64(stats.Keys), name)
-	s.gauge("state_bytes", float64(stats.StateBytes), name)
+	s.gauge("map_keys", float64(stats.Keys), name)
+	s.gauge("map_bytes", float64(stats.StateBytes), name)
 	if stats.StateLimit > 0 {
-		s.gauge("state_limit_bytes", float64(stats.StateLimit), name)
+		s.gauge("map_limit_bytes", float64(stats.StateLimit), name)
 	}
-	s.gauge("remembered_requests", float64(stats.Sessions), name, "session")
-	s.gauge("remembered_requests_limit", store.MaxSessions, name, "session")
-	s.gauge("remembered_requests", float64(stats.RequestKeys), name, "key")
-	s.gauge("remembered_requests_limit", float64(stats.DedupLimit/store.MinDedupEntryCost), name, "key")
-	s.gauge("remembered_requests", float64(stats.DedupBytes), name, "bytes")
-	s.gauge("remembered_requests_limit", float64(stats.DedupLimit), name, "bytes")
+	s.gauge("dedup_cache_entries", float64(stats.Sessions), name, "session")
+	s.gauge("dedup_cache_limit_entries", store.MaxSessions, name, "session")
+	s.gauge("dedup_cache_entries", float64(stats.RequestKeys), name, "key")
+	s.gauge("dedup_cache_limit_entries", float64(stats.DedupLimit/store.MinDedupEntryCost), name, "key")
+	s.gauge("dedup_cache_bytes", float64(stats.DedupBytes), name)
+	s.gauge("dedup_cache_limit_bytes", float64(stats.DedupLimit), name)
 	s.out <- prometheus.MustNewConstMetric(s.desc[journalBytesMetric], prometheus.CounterValue,
 		float64(stats.JournalBytes), name)
 }

@@ -43,9 +43,9 @@ type Map struct {
 	Name        string      `json:"name"`
 	Keys        int         `json:"keys"`
 	Revision    kv.Revision `json:"revision"`
-	Node        string      `json:"node,omitempty"`   // set by Save: the node that served the first page
-	RetainedMap string      `json:"kept,omitempty"`   // set by Restore with Replace: the map holding the previous keys
-	Leased      int         `json:"leased,omitempty"` // set by Check: number of keys with a lease
+	Node        string      `json:"node,omitempty"`         // set by Save: the node that served the first page
+	RetainedMap string      `json:"retained_map,omitempty"` // set by Restore with Replace: the map holding the previous keys
+	Leased      int         `json:"leased,omitempty"`       // set by Check: number of keys with a lease
 }
 
 // Result summarizes a backup or restore.

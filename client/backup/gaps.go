@@ -20,11 +20,11 @@ var ErrIncomplete = errors.New("the backup is incomplete")
 type Gaps struct {
 	Missing []Missing `json:"missing,omitempty"`
 	// MaybeStale lists the maps that were read from a replica without confirmation by a primary.
-	MaybeStale []string `json:"may_be_old,omitempty"`
+	MaybeStale []string `json:"maybe_stale,omitempty"`
 	// SourceNode is the node that supplied the map list, users and settings because no monitor did.
-	SourceNode string `json:"by_node,omitempty"`
+	SourceNode string `json:"source_node,omitempty"`
 	// NodeRestarted is set if that node knew only its own replicas and the users. The settings are then the defaults.
-	NodeRestarted bool `json:"restarted,omitempty"`
+	NodeRestarted bool `json:"node_restarted,omitempty"`
 	// Restoring is set if that node knew of an unfinished cluster restore.
 	Restoring bool `json:"restoring,omitempty"`
 }

@@ -35,13 +35,13 @@ type progress struct {
 // progressEntry is a value in the progress map, keyed by the name of the map being restored.
 type progressEntry struct {
 	Map       protocol.MapID `json:"map"`
-	CreatedAt time.Time      `json:"made"`     // when the backup was taken
-	Revision  kv.Revision    `json:"revision"` // map revision after the swap; 0 until the stage is filled
+	CreatedAt time.Time      `json:"created_at"` // when the backup was taken
+	Revision  kv.Revision    `json:"revision"`   // map revision after the swap; 0 until the stage is filled
 	// New is set if the restore created the map and has not filled its stage yet.
 	New bool `json:"new,omitempty"`
 	// Forced is set for a forced restore. ForcedEpoch is the epoch of the map's last forced failover before the restore.
 	Forced      bool           `json:"forced,omitempty"`
-	ForcedEpoch protocol.Epoch `json:"overridden,omitempty"`
+	ForcedEpoch protocol.Epoch `json:"forced_epoch,omitempty"`
 }
 
 // isEmpty reports whether a previous run created the progress map but changed nothing else.

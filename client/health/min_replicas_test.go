@@ -15,7 +15,7 @@ func TestAssess_ReadDoesNotRefuteRejectedWrites(t *testing.T) {
 		Nodes: []wire.NodeStatus{{Name: "app1", State: protocol.StateUnreachable}},
 		Maps:  []wire.MapStatus{{Name: protocol.DefaultMapName, Epoch: 1, Primary: "app1", InSync: []string{"app1"}}},
 	}
-	require.Equal(t, AtRisk, Assess(c, Process{}, nil).Code)
+	require.Equal(t, AtRisk, Assess(c, Process{}, nil).ExitCode)
 	c.Settings.MinReplicas = 2
-	require.Equal(t, Unavailable, Assess(c, Process{}, nil).Code)
+	require.Equal(t, Unavailable, Assess(c, Process{}, nil).ExitCode)
 }

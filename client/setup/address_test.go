@@ -60,7 +60,7 @@ func TestAdmission_BranchesOnRejectionCode(t *testing.T) {
 	stageAfter := func(code problem.Code) stage {
 		return plan.admission(j.status, admin.Readiness{Name: "two", Rejection: code}, true).stage
 	}
-	for _, code := range []problem.Code{problem.Forbidden, problem.WrongCluster, problem.UnsupportedVersion, problem.RegistryBehind} {
+	for _, code := range []problem.Code{problem.Forbidden, problem.WrongCluster, problem.UnsupportedVersion, problem.StaleRegistry} {
 		require.Equal(t, rejected, stageAfter(code))
 	}
 	require.Equal(t, moving, stageAfter(problem.DuplicateNode))

@@ -14,8 +14,8 @@ groups:
         expr: max by (cluster, map) (understudy_failover_possible and on (cluster, instance) understudy_is_leader == 1)
       - record: cluster:understudy_in_sync_replicas:leader
         expr: max by (cluster, map) (understudy_in_sync_replicas and on (cluster, instance) understudy_is_leader == 1)
-      - record: cluster:understudy_wanted_copies:leader
-        expr: max by (cluster) (understudy_wanted_copies and on (cluster, instance) understudy_is_leader == 1)
+      - record: cluster:understudy_replication_factor:leader
+        expr: max by (cluster) (understudy_replication_factor and on (cluster, instance) understudy_is_leader == 1)
       - record: cluster:understudy_node_state:leader
         expr: max by (cluster, node, state) (understudy_node_state{node!=""} and on (cluster, instance) understudy_is_leader == 1)
       - record: cluster:understudy_proxy_errors:ratio_rate5m
@@ -73,14 +73,14 @@ groups:
           summary: The monitors of {{ $labels.cluster }} answer {{ $value | humanizePercentage }} of the requests with 5xx.
           description: A failover alone fails no request, it makes them wait. The field `code` of the answers tells why, `understudy_proxy_requests_total` for which operations.
           runbook: docs/troubleshooting.md#understudyrequestsfailing
-      - alert: UnderstudyProxyHolding
-        expr: max_over_time(understudy_proxy_held_requests[45s]) > 0
+      - alert: UnderstudyProxyBuffering
+        expr: max_over_time(understudy_proxy_buffered_requests[45s]) > 0
         for: 90s
         labels: {severity: page}
         annotations:
           summary: Monitor {{ $labels.instance }} of {{ $labels.cluster }} has held requests for more than a minute, {{ $value }} just now.
           description: They wait for a primary that answers and are refused after request-timeout. Where the map has a primary, this monitor does not reach it; look at its network, and at `understudy status`.
-          runbook: docs/troubleshooting.md#understudyproxyholding
+          runbook: docs/troubleshooting.md#understudyproxybuffering
       - alert: UnderstudyTwoPrimaries
         expr: sum by (cluster, map) (understudy_is_primary) > 1
         for: 30s
@@ -129,7 +129,7 @@ groups:
           description: The process is down, or Prometheus is cut off from it. `understudy status` tells how the monitors see it.
           runbook: docs/troubleshooting.md#understudytargetdown
       - alert: UnderstudyMonitorsUnreachable
-        expr: understudy_monitors_answering == 0 and understudy_monitors > 0
+        expr: understudy_monitors_reachable == 0 and understudy_monitors > 0
         for: 1m
         labels: {severity: ticket}
         annotations:
@@ -167,22 +167,24 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.cluster }} cannot write its snapshot."
           description: Nothing is lost, the journal still holds everything, but it grows until one can be written. The node's log says why; most often the disk has no room for a second copy of the map.
           runbook: docs/troubleshooting.md#understudysnapshotfailing
-      - alert: UnderstudyStateNearLimit
-        expr: understudy_state_bytes / understudy_state_limit_bytes > 0.85
+      - alert: UnderstudyMapNearLimit
+        expr: understudy_map_bytes / understudy_map_limit_bytes > 0.85
         for: 10m
         labels: {severity: ticket}
         annotations:
           summary: The map of {{ $labels.instance }} of {{ $labels.cluster }} takes {{ $value | humanizePercentage }} of --max-bytes.
           description: At 100 % writes that add are answered with 507, and nothing else changes. Delete keys, or start the nodes one after the other with more memory and a higher --max-bytes.
-          runbook: docs/troubleshooting.md#understudystatenearlimit
-      - alert: UnderstudyRequestTableNearlyFull
-        expr: understudy_remembered_requests / understudy_remembered_requests_limit > 0.8
+          runbook: docs/troubleshooting.md#understudymapnearlimit
+      - alert: UnderstudyDedupCacheNearlyFull
+        expr: >
+          understudy_dedup_cache_entries / understudy_dedup_cache_limit_entries > 0.8
+          or label_replace(understudy_dedup_cache_bytes / understudy_dedup_cache_limit_bytes, "kind", "bytes", "", "") > 0.8
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: The table of request ids of {{ $labels.instance }} of {{ $labels.cluster }} is {{ $value | humanizePercentage }} full ({{ $labels.kind }}).
           description: When it is full, new sessions replace the oldest ones, and the writes of a client that has used up its share are refused until answers are ten minutes old. Look for a client that opens a session or makes up an Idempotency-Key more often than it needs to.
-          runbook: docs/troubleshooting.md#understudyrequesttablenearlyfull
+          runbook: docs/troubleshooting.md#understudydedupcachenearlyfull
       - alert: UnderstudyMaintenanceForgotten
         expr: max by (cluster, node) (understudy_node_maintenance) == 1
         for: 4h

@@ -38,14 +38,14 @@ tests:
       - {series: 'understudy_hook_events_total{cluster="main",instance="m1",hook="webhook",result="failed"}', values: '0x10 1+1x300'}
       - {series: 'understudy_proxy_requests_total{cluster="main",instance="m1",op="put",code="204"}', values: '0+95x310'}
       - {series: 'understudy_proxy_requests_total{cluster="main",instance="m1",op="put",code="503"}', values: '0x10 5+5x300'}
-      - {series: 'understudy_proxy_held_requests{cluster="main",instance="m1"}', values: '0x10 7x300'}
+      - {series: 'understudy_proxy_buffered_requests{cluster="main",instance="m1"}', values: '0x10 7x300'}
     promql_expr_test:
       - {eval_time: 10m, expr: ALERTS}
       - eval_time: 5h
         expr: ALERTS{alertstate="firing"}
         exp_samples:
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyRequestsFailing",alertstate="firing",cluster="main",severity="page"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyProxyHolding",alertstate="firing",cluster="main",instance="m1",severity="page"}'}
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyProxyBuffering",alertstate="firing",cluster="main",instance="m1",severity="page"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyMaintenanceForgotten",alertstate="firing",cluster="main",node="app3",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyElectionChurn",alertstate="firing",cluster="main",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyFailoverChurn",alertstate="firing",cluster="main",map="default",severity="ticket"}'}
@@ -120,17 +120,17 @@ tests:
       - {series: 'understudy_standby_removals_total{cluster="main",instance="app1",reason="maintenance"}', values: '0+1x310'}
       - {series: 'understudy_resyncs_total{cluster="main",instance="app2",result="failed"}', values: '0x10 1+1x300'}
       - {series: 'understudy_monitors{cluster="main",instance="app2"}', values: '3x310'}
-      - {series: 'understudy_monitors_answering{cluster="main",instance="app2"}', values: '3x10 0x300'}
+      - {series: 'understudy_monitors_reachable{cluster="main",instance="app2"}', values: '3x10 0x300'}
       - {series: 'understudy_disk_full{cluster="main",instance="app3"}', values: '0x10 1x300'}
       - {series: 'understudy_disk_unsynced_seconds{cluster="main",instance="app3"}', values: '0x10 3x300'}
       - {series: 'understudy_journal_sync_duration_seconds_bucket{cluster="main",instance="app3",le="0.0512"}', values: '0+98x310'}
       - {series: 'understudy_journal_sync_duration_seconds_bucket{cluster="main",instance="app3",le="0.2048"}', values: '0+98x10 1078+100x300'}
       - {series: 'understudy_journal_sync_duration_seconds_bucket{cluster="main",instance="app3",le="+Inf"}', values: '0+98x10 1078+100x300'}
       - {series: 'understudy_snapshots_written_total{cluster="main",instance="app3",result="failed"}', values: '0x10 1+1x300'}
-      - {series: 'understudy_state_bytes{cluster="main",instance="app1",map="default"}', values: '10x10 90x300'}
-      - {series: 'understudy_state_limit_bytes{cluster="main",instance="app1",map="default"}', values: '100x310'}
-      - {series: 'understudy_remembered_requests{cluster="main",instance="app1",map="default",kind="session"}', values: '10x10 90x300'}
-      - {series: 'understudy_remembered_requests_limit{cluster="main",instance="app1",map="default",kind="session"}', values: '100x310'}
+      - {series: 'understudy_map_bytes{cluster="main",instance="app1",map="default"}', values: '10x10 90x300'}
+      - {series: 'understudy_map_limit_bytes{cluster="main",instance="app1",map="default"}', values: '100x310'}
+      - {series: 'understudy_dedup_cache_entries{cluster="main",instance="app1",map="default",kind="session"}', values: '10x10 90x300'}
+      - {series: 'understudy_dedup_cache_limit_entries{cluster="main",instance="app1",map="default",kind="session"}', values: '100x310'}
       - {series: 'understudy_build_info{cluster="main",instance="app1",version="(devel)"}', values: '1x310'}
       # This one has no version label, which differs from "(devel)".
       - {series: 'understudy_build_info{cluster="main",instance="app2"}', values: '_x11 1x300'}
@@ -149,6 +149,6 @@ tests:
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyDiskStalled",alertstate="firing",cluster="main",instance="app3",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyJournalSyncSlow",alertstate="firing",cluster="main",instance="app3",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudySnapshotFailing",alertstate="firing",cluster="main",instance="app3",severity="ticket"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyStateNearLimit",alertstate="firing",cluster="main",map="default",instance="app1",severity="ticket"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyRequestTableNearlyFull",alertstate="firing",cluster="main",map="default",instance="app1",kind="session",severity="ticket"}'}
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyMapNearLimit",alertstate="firing",cluster="main",map="default",instance="app1",severity="ticket"}'}
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyDedupCacheNearlyFull",alertstate="firing",cluster="main",map="default",instance="app1",kind="session",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyVersionsMixed",alertstate="firing",cluster="main",severity="ticket"}'}

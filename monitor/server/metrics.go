@@ -39,7 +39,7 @@ func newClientMetrics(reg prometheus.Registerer, nodes func() []string) *clientM
 			Help: "Reads through this monitor, by the node that served them.",
 		}, []string{"node"}),
 		fallbacks: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "understudy_proxy_reads_resent_total",
+			Name: "understudy_proxy_read_retries_total",
 			Help: "Reads retried on the primary after a standby timed out, by standby.",
 		}, []string{"node"}),
 	}

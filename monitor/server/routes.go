@@ -89,7 +89,7 @@ func addRoutes(r *endpoint.Router, o apiOptions) {
 	a := &api{Router: r, coordinator: o.Coordinator, membership: o.Membership, users: o.Users, requests: o.Requests}
 	r.NotFoundHint = ": GET / lists all paths"
 	r.Get(wire.PathHeartbeat, a.heartbeats)
-	r.Get(wire.PathCluster, serveValue(a, a.coordinator.Cluster))
+	r.Get(wire.PathClusterStatus, serveValue(a, a.coordinator.Cluster))
 	r.Get("/v1/history", serveValue(a, a.coordinator.History))
 	r.Get(wire.PathMaps, a.reply(a.maps))
 	r.Get(wire.PathMaps+"/{name}", a.reply(a.mapStatus))
@@ -248,7 +248,7 @@ func indexEntries() []indexEntry {
 		{"GET", wire.PathMaps + "/{name}", "the status of a map"},
 		{"GET PUT PATCH POST DELETE", wire.PathMaps + "/{map}/*", "/v1/state, /v1/kv, /v1/txn and /v1/watch for a named map"},
 		{"GET", "/v1/openapi.yaml", "OpenAPI description of the client API"},
-		{"GET", wire.PathCluster, "current status of nodes, maps, monitors and settings"},
+		{"GET", wire.PathClusterStatus, "current status of nodes, maps, monitors and settings"},
 		{"GET", "/v1/history", "the cluster's history"},
 		{"GET", wire.PathEvents, "the primary and all later events, as server-sent events"},
 		{"GET", "/v1/explain", "which nodes could take over, and why others could not"},

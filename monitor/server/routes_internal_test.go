@@ -65,7 +65,7 @@ func TestRoutes_ForwardOnlyLeaderRequests(t *testing.T) {
 	}
 	p.leaderRequests = nil
 	for _, call := range [][2]string{
-		{"GET", "/v1/cluster"},
+		{"GET", "/v1/status"},
 		{"GET", "/v1/history"},
 		{"GET", "/readyz"},
 		{"POST", wire.PathQueryPeer},

@@ -25,7 +25,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-const beat = `{"v":2,"name":"app1","uuid":"u1","boot":"1-aa","address":"127.0.0.1:8081","state":"standby","later_field":{"x":1}}`
+const beat = `{"v":1,"name":"app1","uuid":"u1","incarnation":"1-aa","address":"127.0.0.1:8081","state":"standby","later_field":{"x":1}}`
 
 func TestHeartbeat_ReachesCoordinator(t *testing.T) {
 	c := new(fakeCoordinator)
@@ -117,12 +117,12 @@ func TestRoutes_PreserveErrorCodes(t *testing.T) {
 func TestRoutes_ServeClusterAndHistory(t *testing.T) {
 	a := newAPI(new(fakeCoordinator))
 	var cluster wire.Cluster
-	require.NoError(t, json.Unmarshal(do(t, a, "GET", "/v1/cluster", "").Body.Bytes(), &cluster))
+	require.NoError(t, json.Unmarshal(do(t, a, "GET", "/v1/status", "").Body.Bytes(), &cluster))
 	require.Equal(t, "m1", cluster.Leader)
 	var history registry.History
 	require.NoError(t, json.Unmarshal(do(t, a, "GET", "/v1/history", "").Body.Bytes(), &history))
 	require.Len(t, history.Events, 1)
-	require.Equal(t, http.StatusOK, do(t, a, "HEAD", "/v1/cluster", "").Code)
+	require.Equal(t, http.StatusOK, do(t, a, "HEAD", "/v1/status", "").Code)
 }
 
 func TestHealthChecks_ReflectReadiness(t *testing.T) {
@@ -176,8 +176,8 @@ func TestIndex_MatchesRouter(t *testing.T) {
 
 func FuzzDecodeHeartbeat(f *testing.F) {
 	f.Add([]byte(beat))
-	f.Add([]byte(`{"v":3}`))
-	f.Add([]byte(`{"v":2,"maps":[{"position":"1.2","peers":[{"in_view":true}]}],"sent":"2026-01-02T03:04:05Z"}`))
+	f.Add([]byte(`{"v":2}`))
+	f.Add([]byte(`{"v":1,"maps":[{"position":"1.2","peers":[{"in_maximal_set":true}]}],"sent":"2026-01-02T03:04:05Z"}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		hb, err := decodeHeartbeat(data)
 		if err != nil {
@@ -199,16 +199,16 @@ func TestRoutes_EnforceAccess(t *testing.T) {
 			"GET /v1/maps", "GET /v1/maps/{name}", "/v1/events", "/v1/waited", "/v1/backup/maps/{name}",
 			"/", "/page/*", "/page/view", "/page/data",
 		},
-		accesstest.Readers: {"/metrics", "/v1/cluster", "/v1/history", "/v1/explain", "GET /v1/adopt"},
+		accesstest.Readers: {"/metrics", "/v1/status", "/v1/history", "/v1/explain", "GET /v1/rebuild"},
 		accesstest.Admins: {
-			"/v1/adopt", "/v1/backup", "/v1/restore", "/v1/restore/override", "/v1/switchover", "/v1/failover", "/v1/config", "/v1/freeze",
+			"/v1/rebuild", "/v1/backup", "/v1/restore", "/v1/restore/override", "/v1/switchover", "/v1/failover", "/v1/config", "/v1/freeze",
 			"/v1/finish-upgrade",
 			"/v1/nodes/{name}", "/v1/nodes/{name}/maintenance", "/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze", "/v1/nodes/{name}/moved",
 			"/v1/monitors", "/v1/monitors/{name}", "/v1/maps", "/v1/maps/{name}", "/v1/users", "/v1/users/{name}", "/v1/users/{name}/password",
 		},
 		accesstest.Callers:  {"/internal/rpc", "/v1/clock"},
 		accesstest.Members:  {"/internal/proposal"},
-		accesstest.Monitors: {"/internal/raft", "/internal/monitor/meet", "/internal/monitor/join", wire.PathTestBucket},
+		accesstest.Monitors: {"/internal/raft", "/internal/monitor/query", "/internal/monitor/join", wire.PathTestBucket},
 		accesstest.Nodes:    {"/internal/heartbeat"},
 	}
 	accesstest.Check(t, listRoutes(t, newAPI(new(fakeCoordinator))), paths)
@@ -240,7 +240,7 @@ func TestRoutes_RejectImpersonatedNode(t *testing.T) {
 		_, err := newSender(t, from).Send(t.Context(), heartbeat.Message{Beat: []byte(beat)})
 		w := httptest.NewRecorder()
 		from.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, wire.PathProposal,
-			strings.NewReader(`{"v":2,"cluster":"c1","change":{"primary":{"uuid":"u1","boot":"1-aa"}}}`)))
+			strings.NewReader(`{"v":1,"cluster":"c1","change":{"primary":{"uuid":"u1","incarnation":"1-aa"}}}`)))
 		if peer == app1 || !peer.Encrypted {
 			require.NoError(t, err)
 			require.Equal(t, http.StatusOK, w.Code, w.Body)
@@ -260,8 +260,8 @@ func TestProposal_AuthorizesEveryChange(t *testing.T) {
 	for more, status := range map[string]int{"u1": http.StatusOK, "u2": http.StatusForbidden} {
 		w := httptest.NewRecorder()
 		newAPI(c).ServeHTTP(w, httptest.NewRequestWithContext(access.WithPeer(t.Context(), app1), http.MethodPost, wire.PathProposal,
-			strings.NewReader(`{"v":2,"cluster":"c1","change":{"primary":{"uuid":"u1","boot":"1-aa"}},
-				"more":[{"map":7,"primary":{"uuid":"`+more+`","boot":"1-aa"}}]}`)))
+			strings.NewReader(`{"v":1,"cluster":"c1","change":{"primary":{"uuid":"u1","incarnation":"1-aa"}},
+				"more":[{"map":7,"primary":{"uuid":"`+more+`","incarnation":"1-aa"}}]}`)))
 		require.Equal(t, status, w.Code, w.Body)
 	}
 	require.Len(t, c.proposed, 1)
@@ -297,8 +297,8 @@ func TestMapStatus_HidesOtherMapsFromScopedUser(t *testing.T) {
 
 func TestRoutes_ServeAdminReads(t *testing.T) {
 	api := newAPI(new(fakeCoordinator))
-	require.JSONEq(t, `{"users":[{"name":"ann","can":"read","passwords":1}]}`, do(t, api, "GET", wire.PathUsers, "").Body.String())
-	require.Contains(t, do(t, api, "GET", wire.PathRebuild, "").Body.String(), `"heard":[{"name":"app1"`)
+	require.JSONEq(t, `{"users":[{"name":"ann","permission":"read","passwords":1}]}`, do(t, api, "GET", wire.PathUsers, "").Body.String())
+	require.Contains(t, do(t, api, "GET", wire.PathRebuild, "").Body.String(), `"reports":[{"name":"app1"`)
 	require.Contains(t, do(t, api, "GET", "/v1/maps/orders", "").Body.String(), `{"map":7,"name":"orders"`)
 	require.Equal(t, "clients GET /v1/maps/orders/kv/k", do(t, api, "GET", "/v1/maps/orders/kv/k", "").Body.String())
 	requireProblem(t, do(t, newAPI(&fakeCoordinator{err: protocol.NoSuchMapError("users")}), "GET", "/v1/maps/users", ""),

@@ -198,7 +198,7 @@ func open(ctx context.Context, o Options, bucketClient consensus.BucketClient) (
 		AfterWrite:       m.disk.RecordWrite,
 		Peers:            o.Peers,
 		Settings:         o.Settings,
-		Program:          o.Program,
+		Build:            o.Build,
 		Dial:             o.Network.Dial,
 		Bucket:           bucketClient,
 		Encryption:       o.EncryptionStatus,

@@ -138,7 +138,7 @@ func TestClientMetrics_DropRemovedNodes(t *testing.T) {
 	m.observe("get", 503, "", time.Millisecond)     // no node responded
 	m.countFallback("app2")
 	count := func() int {
-		n, err := testutil.GatherAndCount(reg, "understudy_proxy_reads_total", "understudy_proxy_reads_resent_total")
+		n, err := testutil.GatherAndCount(reg, "understudy_proxy_reads_total", "understudy_proxy_read_retries_total")
 		require.NoError(t, err)
 		return n
 	}

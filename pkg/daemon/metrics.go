@@ -43,12 +43,12 @@ func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
 	}
 	for _, kind := range secure.Failures() {
 		rejected := prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name:        "understudy_connections_refused_total",
+			Name:        "understudy_connections_rejected_total",
 			Help:        "Connections rejected before the TLS handshake completed, by reason.",
 			ConstLabels: prometheus.Labels{"reason": string(kind)},
 		}, func() float64 { return float64(keys.FailureCount(kind)) })
 		if err := reg.Register(rejected); err != nil {
-			return fmt.Errorf("register understudy_connections_refused_total: %w", err)
+			return fmt.Errorf("register understudy_connections_rejected_total: %w", err)
 		}
 	}
 	return nil

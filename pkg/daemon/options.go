@@ -49,7 +49,7 @@ type Options struct {
 
 	// The remaining fields are dependencies that tests replace.
 
-	Program protocol.BuildInfo
+	Build   protocol.BuildInfo
 	Network Network
 	// Freeze suspends this process for the given duration, starting shortly after the call returns.
 	Freeze     func(time.Duration) error
@@ -65,7 +65,7 @@ type Options struct {
 func DefaultOptions() Options {
 	release, _ := version.Info()
 	return Options{
-		Program: protocol.BuildInfo{Release: release, FeatureLevel: protocol.MaxSupportedLevel},
+		Build:   protocol.BuildInfo{Release: release, FeatureLevel: protocol.MaxSupportedLevel},
 		Network: TCP(), Log: zerolog.Nop(),
 		Freeze: func(time.Duration) error { return errors.New("this process cannot be frozen") },
 	}

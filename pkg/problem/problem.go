@@ -52,14 +52,14 @@ const (
 
 // Codes for temporary unavailability. The request was not executed and is safe to retry.
 const (
-	NotPrimary     Code = "not_primary"    // the node is not the primary
-	Fenced         Code = "fenced"         // the node has been superseded as primary
-	NoPrimary      Code = "no_primary"     // no primary could be reached in time
-	NoLeader       Code = "no_leader"      // the monitors have no leader
-	TooFewReplicas Code = "too_few_copies" // too few replicas are in sync
-	DiskFull       Code = "disk_full"      // the primary's disk is full
-	Overloaded     Code = "overloaded"     // too many requests are queued, or a response took too long
-	TooLate        Code = "too_late"       // an admin request arrived after its sender timed out
+	NotPrimary     Code = "not_primary"      // the node is not the primary
+	Fenced         Code = "fenced"           // the node has been superseded as primary
+	NoPrimary      Code = "no_primary"       // no primary could be reached in time
+	NoLeader       Code = "no_leader"        // the monitors have no leader
+	TooFewReplicas Code = "too_few_replicas" // too few replicas are in sync
+	DiskFull       Code = "disk_full"        // the primary's disk is full
+	Overloaded     Code = "overloaded"       // too many requests are queued, or a response took too long
+	RequestExpired Code = "request_expired"  // an admin request arrived after its sender timed out
 )
 
 // OutcomeUnknown indicates that a write may or may not have been applied. See [Error.Key] for how to retry it safely.
@@ -71,7 +71,7 @@ const (
 	StaleVersion       Code = "stale_version"       // the request conflicts with the current state
 	WrongCluster       Code = "wrong_cluster"       // the sender or its data belongs to another cluster
 	DuplicateNode      Code = "duplicate_node"      // another node has this name or data directory
-	RegistryBehind     Code = "registry_behind"     // the monitors' registry is older than the nodes' data
+	StaleRegistry      Code = "stale_registry"      // the monitors' registry is older than the nodes' data
 	UnsupportedVersion Code = "unsupported_version" // the receiver does not support the message version
 )
 
@@ -109,7 +109,7 @@ var meanings = map[Code]Meaning{
 	OutOfMemory:        {false, ExitRejected, "map size limit reached"},
 	Overloaded:         {true, ExitUnavailable, "server overloaded"},
 	OutcomeUnknown:     {false, ExitUnavailable, "the write may or may not have been applied"},
-	TooLate:            {true, ExitUnavailable, "admin request received after its deadline"},
+	RequestExpired:     {true, ExitUnavailable, "admin request received after its deadline"},
 	Compacted:          {false, ExitRejected, "revision has been compacted"},
 	FutureRevision:     {false, ExitFailed, "revision is in the future"},
 	KeyNotFound:        {false, ExitRejected, "cannot keep the value or lease of a missing key"},
@@ -119,7 +119,7 @@ var meanings = map[Code]Meaning{
 	StaleVersion:       {false, ExitRejected, "state changed since it was read"},
 	WrongCluster:       {false, ExitRejected, "cluster ID mismatch"},
 	DuplicateNode:      {false, ExitRejected, "duplicate node name or data directory"},
-	RegistryBehind:     {false, ExitRejected, "registry is older than the nodes' data"},
+	StaleRegistry:      {false, ExitRejected, "registry is older than the nodes' data"},
 	Unauthenticated:    {false, ExitRejected, "authentication failed"},
 	Forbidden:          {false, ExitRejected, "permission denied"},
 	UnsupportedVersion: {false, ExitFailed, "unsupported message version"},

@@ -19,9 +19,9 @@ type Element[T any] interface {
 
 // Delta is the delta between two consecutive lists of a [DeltaCodec]. Set and Removed are sorted by map ID.
 type Delta[T any] struct {
-	Seq     uint64  `json:"after"`          // number of deltas previously sent on the connection
-	Set     []T     `json:"set,omitempty"`  // added or modified elements
-	Removed []MapID `json:"gone,omitempty"` // IDs of removed elements
+	Seq     uint64  `json:"seq"`               // number of deltas previously sent on the connection
+	Set     []T     `json:"set,omitempty"`     // added or modified elements
+	Removed []MapID `json:"removed,omitempty"` // IDs of removed elements
 }
 
 // DeltaCodec delta-encodes a list over a connection. With many maps, sending the full list would inflate every heartbeat

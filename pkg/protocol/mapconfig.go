@@ -29,22 +29,22 @@ type MapConfig struct {
 	// instead of waiting for a timeout.
 	Down []UUID `json:"down,omitempty"`
 	// InMaintenance lists the replicas on nodes in maintenance. They may replicate but are not added to InSync.
-	InMaintenance []UUID `json:"held_out,omitempty"`
+	InMaintenance []UUID `json:"in_maintenance,omitempty"`
 	// ForcedEpoch is the latest epoch started by a forced failover, or 0 if none. A journal that ends in an earlier
 	// epoch may contain committed records that the forced failover discarded.
-	ForcedEpoch Epoch `json:"override_epoch,omitempty"`
+	ForcedEpoch Epoch `json:"forced_epoch,omitempty"`
 	// Members lists the replicas assigned to the map, whether or not they are in sync.
 	Members []UUID `json:"members"`
 	// AsyncStandbys lists the cluster's asynchronous standbys, which replicate the map without being members.
-	AsyncStandbys []UUID `json:"followers,omitempty"`
+	AsyncStandbys []UUID `json:"async_standbys,omitempty"`
 	// Hidden is set while the restore that created the map is unfinished. Clients cannot look up a hidden map by name.
 	Hidden bool `json:"hidden,omitempty"`
 	// Pinned is set if an operator chose the primary, which exempts it from rebalancing.
-	Pinned bool `json:"placed,omitempty"`
+	Pinned bool `json:"pinned,omitempty"`
 	// DegradedFailoverAt is when a degraded primary was last replaced: one that was running but did not respond on new
 	// connections, had a full or failed disk, or could not use the virtual IP. It is taken from the deciding monitor's
 	// clock.
-	DegradedFailoverAt time.Time `json:"relieved,omitzero"`
+	DegradedFailoverAt time.Time `json:"degraded_failover_at,omitzero"`
 }
 
 // IsInSync reports whether u is in the in-sync set.
@@ -166,7 +166,7 @@ type ChangeInSync struct {
 	Reason string               `json:"reason"` // recorded in the cluster history
 	// Generation is the latest registry generation persisted by the primary's node. A registry that does not recognize
 	// it is stale and rejects the request.
-	Generation Generation `json:"stamp"`
+	Generation Generation `json:"generation"`
 }
 
 // Generation identifies a point in a registry's history. Nodes persist the latest generation so that a registry
@@ -181,7 +181,7 @@ type Generation struct {
 type Generations struct {
 	// AcceptedUpTo is the count up to which every generation is accepted, because those generations were evicted from
 	// List or predate a registry rebuild. Without it, a node returning from a long outage would block all failovers.
-	AcceptedUpTo uint64 `json:"before,omitempty"`
+	AcceptedUpTo uint64 `json:"accepted_up_to,omitempty"`
 	// List holds the last generation of each run with the same ID, oldest first, up to registry.MaxGenerations
 	// elements. Each element covers all counts above its predecessor's.
 	List []Generation `json:"list,omitempty"`

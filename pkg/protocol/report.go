@@ -26,15 +26,15 @@ type NodeReport struct {
 	Cluster     string      `json:"cluster"` // cluster ID; empty until the node has joined
 	Name        string      `json:"name"`
 	UUID        UUID        `json:"uuid"`
-	Incarnation Incarnation `json:"boot"`
+	Incarnation Incarnation `json:"incarnation"`
 	Address     string      `json:"address"`
 	Priority    int         `json:"priority"` // failover prefers higher values and never selects 0
 	State       State       `json:"state"`
 	Stopping    bool        `json:"stopping,omitempty"` // the node is handing over its roles before exiting
-	Async       bool        `json:"follower,omitempty"` // started as an asynchronous standby; implies priority 0
+	Async       bool        `json:"async,omitempty"`    // started as an asynchronous standby; implies priority 0
 	Disk        Disk        `json:"disk"`
 	// Build identifies the node's binary. It is constant within an incarnation.
-	Build BuildInfo `json:"program,omitzero"`
+	Build BuildInfo `json:"build,omitzero"`
 	// Level is the highest cluster feature level that the node has observed. A rebuilt registry recovers its level from
 	// it.
 	Level FeatureLevel `json:"level,omitempty"`
@@ -43,13 +43,13 @@ type NodeReport struct {
 	Dropped []MapID     `json:"dropped,omitempty"` // maps that the node knows were deleted
 	// UnreachablePeers lists the nodes that did not respond to this node's last [UnreachableAfter] probes on new
 	// connections.
-	UnreachablePeers []string `json:"closed,omitempty"`
+	UnreachablePeers []string `json:"unreachable_peers,omitempty"`
 	// LastContactMS holds the time since last contact with each node that this node has heard from.
-	LastContactMS map[string]int64 `json:"seen_ms,omitempty"`
+	LastContactMS map[string]int64 `json:"last_contact_ms,omitempty"`
 	// KnownPeers maps the other nodes' names to their data directory UUIDs, as last received from the registry. A
 	// registry that does not recognize Generation can only add names. A registry rebuild uses it to discover which
 	// directories may have writes; see also [NodeReport.AddUnregisteredPeers].
-	KnownPeers map[string]UUID `json:"knows,omitempty"`
+	KnownPeers map[string]UUID `json:"known_peers,omitempty"`
 	// Monitors is the number of monitors listed in the node's --monitors flag.
 	Monitors int `json:"monitors"`
 	// StrayMonitors is how many of those monitors do not belong to this registry. It is set by the receiving monitor,
@@ -60,9 +60,9 @@ type NodeReport struct {
 	UsersVersion Version `json:"users_version,omitempty"`
 	Users        *Users  `json:"users,omitempty"`
 	// Generation is the latest registry generation that the node has persisted.
-	Generation Generation `json:"stamp"`
+	Generation Generation `json:"generation"`
 	// VIP is also read by other nodes, to verify that the address is free before acquiring it.
-	VIP VIP `json:"virtual_address,omitzero"`
+	VIP VIP `json:"vip,omitzero"`
 }
 
 // AddUnregisteredPeers adds the data directories that n.KnownPeers lacks, with their UUIDs as names. n.KnownPeers must
@@ -143,7 +143,7 @@ func (n NodeReport) MaxBusyTime() time.Duration {
 func (n NodeReport) CheckPlausible(now time.Time) error {
 	if !IsPlausible(n.Generation.Count, now) {
 		return problem.Errorf(problem.BadRequest,
-			"%s reports registry generation %d, which is out of range: stop it, remove stamp.json from its data directory, and start it again",
+			"%s reports registry generation %d, which is out of range: stop it, remove generation.json from its data directory, and start it again",
 			n.Name, n.Generation.Count)
 	}
 	for _, replica := range n.Maps {
@@ -163,10 +163,10 @@ type Disk struct {
 	OldestUnsyncedMS int64 `json:"oldest_unsynced_ms"`
 	Full             bool  `json:"full,omitempty"`
 	// DirMissing is set if the data directory was deleted, renamed or replaced while the node was running. It implies Full.
-	DirMissing bool `json:"gone,omitempty"`
+	DirMissing bool `json:"dir_missing,omitempty"`
 	// Failure is the disk probe's error, truncated to about [MaxFaultLength] bytes, and is cleared when a probe
 	// succeeds. Running out of space or file descriptors does not count as a failure.
-	Failure string `json:"failed,omitempty"`
+	Failure string `json:"failure,omitempty"`
 	// Repairing describes corruption that the node is repairing from memory, truncated to about [MaxFaultLength] bytes.
 	// It is cleared when the repair succeeds and does not affect failover decisions.
 	Repairing string `json:"repairing,omitempty"`
@@ -213,14 +213,14 @@ type MapReport struct {
 	// nothing has verified that its disk still contains every record it acknowledged.
 	Unverified bool `json:"unverified,omitempty"`
 	// BytesWritten counts the bytes written to a primary's journal. Only differences within an incarnation are meaningful.
-	BytesWritten int64 `json:"written,omitempty"`
+	BytesWritten int64 `json:"bytes_written,omitempty"`
 	// BusyMS is how long a primary has been processing its current batch, excluding waits for other processes.
 	BusyMS int64 `json:"busy_ms,omitempty"`
 	// Upstream is the replica that a standby replicates from: the primary or, in a chain, another standby. It is empty
 	// while the standby has no stream.
 	Upstream UUID `json:"upstream,omitempty"`
 	// Fault explains why a standby has no stream. It is truncated to about [MaxFaultLength] bytes.
-	Fault string `json:"trouble,omitempty"`
+	Fault string `json:"fault,omitempty"`
 	// Diverged is set if Fault is that the primary lacks records that this replica knows to be committed.
 	Diverged bool `json:"diverged,omitempty"`
 	// Peers holds a primary's status for each of its standbys.
@@ -237,9 +237,9 @@ func (r MapReport) BusyTime() time.Duration { return time.Duration(r.BusyMS) * t
 type PeerReport struct {
 	UUID         UUID  `json:"uuid"`
 	Connected    bool  `json:"connected"`
-	InMaximalSet bool  `json:"in_view"`
+	InMaximalSet bool  `json:"in_maximal_set"`
 	Durable      Seq   `json:"durable"`
-	LagMS        int64 `json:"behind_ms"` // age of the oldest unacknowledged record
+	LagMS        int64 `json:"lag_ms"` // age of the oldest unacknowledged record
 	// WriteDelayMS is the write latency added by the standby. It is 0 unless the standby is persistently slow.
 	WriteDelayMS int64 `json:"write_delay_ms,omitempty"`
 }

@@ -39,9 +39,9 @@ type Settings struct {
 	HeartbeatExpiry   Duration `json:"heartbeat_expiry"`
 	Retries           int      `json:"retries"`
 	RetryInterval     Duration `json:"retry_interval"`
-	ReplicationFactor int      `json:"want_copies"`
-	MinReplicas       int      `json:"min_copies"`
-	RequestTimeout    Duration `json:"hold"`
+	ReplicationFactor int      `json:"replication_factor"`
+	MinReplicas       int      `json:"min_replicas"`
+	RequestTimeout    Duration `json:"request_timeout"`
 	// Reads selects the replicas that serve linearizable reads routed through a monitor: ReadsPrimary or ReadsSpread.
 	Reads string `json:"reads"`
 	// ReplaceAfter is how long a member may be unresponsive before a spare replaces it. Zero disables replacement.
@@ -120,24 +120,9 @@ func (s Settings) ProbeTimeout(minimum time.Duration) time.Duration {
 
 // Setting is a single setting formatted for display.
 type Setting struct {
-	Name        string `json:"name"` // monitor flag name; see StoredName for the JSON key in Settings
+	Name        string `json:"name"` // monitor flag name; with underscores, the JSON key in Settings
 	Value       string `json:"value"`
-	Description string `json:"meaning"`
-}
-
-// StoredName returns the name under which a setting appears in the event history and, with underscores instead of
-// dashes, in JSON. Both are stable formats, so a renamed setting keeps its former name there. Any other name is returned
-// unchanged.
-func StoredName(name string) string {
-	switch name {
-	case "replication-factor":
-		return "want-copies"
-	case "min-replicas":
-		return "min-copies"
-	case "request-timeout":
-		return "hold"
-	}
-	return name
+	Description string `json:"description"`
 }
 
 // List returns every setting with its value and description.

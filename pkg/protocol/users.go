@@ -27,7 +27,7 @@ var permissions = []Permission{PermRead, PermWrite, PermAdmin}
 // User is an account for an application or a person.
 type User struct {
 	Name       string     `json:"name"`
-	Permission Permission `json:"can"`
+	Permission Permission `json:"permission"`
 	// Map restricts the user to one map, or is nil for all maps. It is an ID rather than a name so that the permission
 	// does not carry over to a new map that reuses a deleted map's name. Only a restore transfers it.
 	Map *MapID `json:"map,omitempty"`
@@ -85,7 +85,7 @@ type BackupMetadata struct {
 // BackupUser is a [User] in a backup. It refers to its map by name, because a restored map is assigned a new ID.
 type BackupUser struct {
 	Name       string     `json:"name"`
-	Permission Permission `json:"can"`
+	Permission Permission `json:"permission"`
 	Map        string     `json:"map,omitempty"` // empty for all maps
 	Passwords  [][]byte   `json:"passwords"`
 }

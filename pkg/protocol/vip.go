@@ -8,10 +8,10 @@ type VIP struct {
 	// exists and the link is up. Neither Usable nor Fault is set until the first check completes.
 	Usable bool `json:"usable,omitempty"`
 	// Fault explains why the node cannot use the address. It is truncated to about [MaxFaultLength] bytes.
-	Fault string `json:"trouble,omitempty"`
+	Fault string `json:"fault,omitempty"`
 	// ProbeFailed is set on a standby whose last [UnreachableAfter] requests to the address received no response even
 	// though the primary holds it. Either node could be at fault, so no failover rule uses this field.
-	ProbeFailed bool `json:"unanswered,omitempty"`
+	ProbeFailed bool `json:"probe_failed,omitempty"`
 }
 
 // VIPState is the ownership state of the virtual IP on a node.

@@ -12,14 +12,14 @@ type Health string
 
 // The [Health] values, best first.
 const (
-	Healthy Health = "well"
+	Healthy Health = "healthy"
 	Warning Health = "warning" // everything is served, but the cluster is degraded
 	Failure Health = "failure" // requests may block or be rejected
 )
 
 // View is the cluster state shown by the web UI. It reflects one process's knowledge, which may be stale.
 type View struct {
-	Reporter string   `json:"by"` // the reporting process
+	Reporter string   `json:"reporter"` // the reporting process
 	Cluster  string   `json:"cluster"`
 	Health   Health   `json:"health"`
 	Summary  string   `json:"summary"`
@@ -30,7 +30,7 @@ type View struct {
 	// Upgrade describes an upgrade that is not yet finalized, which is not a problem. It is empty otherwise.
 	Upgrade string `json:"upgrade,omitempty"`
 	// FailoverTime describes the expected failover time. It is empty if no map has a candidate.
-	FailoverTime string `json:"takeover"`
+	FailoverTime string `json:"failover_time"`
 	// Backup describes the age of the last complete backup. It is empty if that is unknown or the user may not read all
 	// maps.
 	Backup string `json:"backup,omitempty"`
@@ -39,11 +39,11 @@ type View struct {
 	Maps          []Map     `json:"maps"`
 	Nodes         []Node    `json:"nodes"`
 	Monitors      []Monitor `json:"monitors"`
-	CanAdminister bool      `json:"may_order"` // the user may send admin requests
+	CanAdminister bool      `json:"can_administer"` // the user may send admin requests
 	// Witness is the witness. It is listed separately from the monitors because it serves no web UI.
-	Witness *Witness `json:"bucket,omitempty"`
+	Witness *Witness `json:"witness,omitempty"`
 	// LastHour summarizes the requests to all maps. It is nil if Reporter is a node or the user may not read all maps.
-	LastHour *tally.Summary `json:"hour,omitempty"`
+	LastHour *tally.Summary `json:"last_hour,omitempty"`
 	// Changes lists recent primary changes, newest first. It is empty if LastHour is nil.
 	Changes []Change `json:"changes,omitempty"`
 }
@@ -55,9 +55,9 @@ type Map struct {
 	Primary   string       `json:"primary"` // "" if there is none
 	Serving   bool         `json:"serving"`
 	InSync    []string     `json:"in_sync"`
-	Candidate string       `json:"next"` // the failover candidate, or ""
-	Reason    string       `json:"why"`  // why Candidate is empty, or would not take over if the machine were lost
-	Loss      string       `json:"loss"` // what a primary failure would lose now; "" if unknown
+	Candidate string       `json:"candidate"` // the failover candidate, or ""
+	Reason    string       `json:"reason"`    // why Candidate is empty, or would not take over if the machine were lost
+	Loss      string       `json:"loss"`      // what a primary failure would lose now; "" if unknown
 	Size      wire.MapSize `json:"size"`
 }
 
@@ -68,25 +68,25 @@ type Node struct {
 	Health         Health         `json:"health"`
 	State          string         `json:"state"`
 	Maintenance    bool           `json:"maintenance"`
-	HeartbeatAgeMS int64          `json:"age_ms"` // since the last heartbeat; -1 before the first
+	HeartbeatAgeMS int64          `json:"heartbeat_age_ms"` // since the last heartbeat; -1 before the first
 	Heartbeats     uint64         `json:"heartbeats"`
 	Requests       wire.Latencies `json:"requests"`
 	Primaries      int            `json:"primaries"`   // number of maps it is the primary of
-	Replicas       int            `json:"copies"`      // number of in-sync replicas
+	Replicas       int            `json:"replicas"`    // number of in-sync replicas
 	LagRecords     int64          `json:"lag_records"` // the largest lag among its replicas
 	LagMS          int64          `json:"lag_ms"`
 	AllowKill      bool           `json:"allow_kill"`
 	// Role and Activity are display labels, such as "standby" and "catching up". Activity is empty for an unresponsive node.
 	Role     string `json:"role"`
-	Activity string `json:"doing"`
+	Activity string `json:"activity"`
 	// Sources lists the nodes it replicates from.
 	Sources []string `json:"sources,omitempty"`
 	// VIP is the virtual IP, while the node holds it.
-	VIP string `json:"virtual_address,omitempty"`
+	VIP string `json:"vip,omitempty"`
 	// FailureImpact describes what would happen if the node's process failed now.
-	FailureImpact string `json:"if_failed"`
+	FailureImpact string `json:"failure_impact"`
 	// HeartbeatTimeoutMS is the heartbeat timeout of an asynchronous standby. It is 0 for other nodes.
-	HeartbeatTimeoutMS int64 `json:"silence_ms,omitempty"`
+	HeartbeatTimeoutMS int64 `json:"heartbeat_timeout_ms,omitempty"`
 }
 
 // Monitor is one row of the monitor table.
@@ -96,7 +96,7 @@ type Monitor struct {
 	Leader    bool   `json:"leader"`
 	Reachable bool   `json:"reachable"`
 	// WitnessUnavailable reports whether the monitor would be unable to acquire the witness.
-	WitnessUnavailable bool `json:"lacks_bucket,omitempty"`
+	WitnessUnavailable bool `json:"witness_unavailable,omitempty"`
 }
 
 // Witness is the witness's box in the diagram.
@@ -126,7 +126,7 @@ type Change struct {
 	// Wait is a clause such as "clients waited at most 26 ms", shared by all outputs, and WaitMS is its number. Wait
 	// is empty if unknown. WaitMS is 0 in that case, and if no client was waiting.
 	Wait   string `json:"wait"`
-	WaitMS int64  `json:"waited_ms"`
+	WaitMS int64  `json:"wait_ms"`
 }
 
 // ChangeByReport returns the change whose timeline is in the history event with ID report, or the zero value if there is

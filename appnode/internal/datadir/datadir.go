@@ -5,8 +5,8 @@
 //	accepted.json         accepted epoch of each map
 //	monitors.json         monitor addresses
 //	users.json            users, their permissions and SHA-256 password hashes
-//	stamp.json            latest registry generation
-//	stamp-2.json          the same; writes alternate between the two files
+//	generation.json            latest registry generation
+//	generation-2.json          the same; writes alternate between the two files
 //	level.json            cluster feature level, if above 0
 //	memory.json           peer memory limits, if they differ from this node's
 //	virtual-address.json  virtual IP that passed the conflict check
@@ -74,7 +74,7 @@ type identity struct {
 	fileHeader
 	Cluster      string        `json:"cluster,omitempty"`
 	UUID         protocol.UUID `json:"uuid"`
-	Incarnations uint64        `json:"boots"`
+	Incarnations uint64        `json:"incarnations"`
 	// Maps holds the names of the maps whose data was created here.
 	Maps map[protocol.MapID]string `json:"maps,omitempty"`
 	// Dropped lists deleted maps, oldest first, so that a registry rebuild does not resurrect them.

@@ -69,7 +69,7 @@ func (d *Dir) SetUsers(users protocol.Users) error {
 // levelFile is the content of level.json.
 type levelFile struct {
 	fileHeader
-	FeatureLevel protocol.FeatureLevel `json:"level"`
+	FeatureLevel protocol.FeatureLevel `json:"feature_level"`
 }
 
 // FeatureLevel reads the level last stored by [Dir.SetFeatureLevel], or returns 0 if there is none.

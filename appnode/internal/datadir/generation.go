@@ -19,11 +19,11 @@ import (
 // and is not being written. A torn file fails its checksum, and the other file still contains the last completed write.
 // Each file carries a write number, because the generation's own count resets when a node joins another cluster.
 //
-// If an operator has removed stamp.json, the second file is considered stale.
+// If an operator has removed generation.json, the second file is considered stale.
 
 const (
-	generationName       = "stamp.json"
-	secondGenerationName = "stamp-2.json"
+	generationName       = "generation.json"
+	secondGenerationName = "generation-2.json"
 	// Generation files are padded with spaces to a multiple of generationBytes, so that their size stays constant. It
 	// is one sector, which most disks write atomically.
 	generationBytes = 512
@@ -31,11 +31,11 @@ const (
 	generationOp = "disk probe"
 )
 
-// generationFile is the content of stamp.json and stamp-2.json.
+// generationFile is the content of generation.json and generation-2.json.
 type generationFile struct {
 	fileHeader
-	Generation protocol.Generation `json:"stamp"`
-	WriteSeq   uint64              `json:"write,omitempty"` // write number across both files, starting at 1
+	Generation protocol.Generation `json:"generation"`
+	WriteSeq   uint64              `json:"write_seq,omitempty"` // write number across both files, starting at 1
 }
 
 // GenerationStore persists the latest registry generation. It is not safe for concurrent use.
@@ -92,7 +92,7 @@ func (s *GenerationStore) Set(generation protocol.Generation) error {
 	d, name := s.dir, filepath.Join(s.dir.dir, s.next)
 	var fullErr error
 	// Replace an unreadable file too, because a partial overwrite of a bad block would fail every time.
-	if old, readErr := disk.ReadFile(d.fs, "stamp check", name); readErr != nil || len(old) != len(b) {
+	if old, readErr := disk.ReadFile(d.fs, "generation check", name); readErr != nil || len(old) != len(b) {
 		err = d.writeFile(name, b)
 	} else {
 		err = s.overwrite(s.next, b)

@@ -61,7 +61,7 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 	m.syncDuration = m.histogram("journal_sync_duration_seconds",
 		"Latency of writing and fsyncing a batch of journal records.",
 		prometheus.ExponentialBuckets(50e-6, 2, 18)) // 50 µs to 6.5 s
-	m.duplicates = m.counter("repeated_requests_total",
+	m.duplicates = m.counter("dedup_cache_hits_total",
 		"Retried writes served from the deduplication cache.")
 	m.removals = m.counterVec("standby_removals_total",
 		"Standbys removed from the in-sync set at this primary's request, by reason.",

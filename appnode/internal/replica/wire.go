@@ -37,11 +37,11 @@ type helloMessage struct {
 	Cluster     string               `json:"cluster"`
 	Map         protocol.MapID       `json:"map"`
 	UUID        protocol.UUID        `json:"uuid"`
-	Incarnation protocol.Incarnation `json:"boot"`
+	Incarnation protocol.Incarnation `json:"incarnation"`
 	Name        string               `json:"name"`
 	Last        protocol.Seq         `json:"last"`
 	Boundaries  []protocol.Boundary  `json:"boundaries"`
-	Config      *protocol.MapConfig  `json:"record,omitempty"`
+	Config      *protocol.MapConfig  `json:"config,omitempty"`
 	Memory      wire.MemoryLimits    `json:"memory,omitzero"`
 }
 
@@ -49,7 +49,7 @@ type helloMessage struct {
 // the subsequent records, and the standby must fetch a snapshot.
 type welcomeMessage struct {
 	V         int               `json:"v"`
-	CommonEnd protocol.Seq      `json:"part"`
+	CommonEnd protocol.Seq      `json:"common_end"`
 	Snapshot  bool              `json:"snapshot,omitempty"`
 	Memory    wire.MemoryLimits `json:"memory,omitzero"`
 }
@@ -59,7 +59,7 @@ type rejectMessage struct {
 	V      int                 `json:"v"`
 	Code   problem.Code        `json:"code"`
 	Detail string              `json:"detail"`
-	Config *protocol.MapConfig `json:"record,omitempty"`
+	Config *protocol.MapConfig `json:"config,omitempty"`
 }
 
 // encodeJSON returns a frame whose payload is the JSON encoding of v.

@@ -20,12 +20,12 @@ import (
 // isolated or removed, or from a node that cannot reach a monitor. In that case Cluster queries each address once and
 // prefers a status that reports a leader.
 func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
-	status, err := read[wire.Cluster](ctx, c, wire.PathCluster)
+	status, err := read[wire.Cluster](ctx, c, wire.PathClusterStatus)
 	if err != nil || status.Leader != "" {
 		return status, err
 	}
 	for i := range c.monitors {
-		response, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: wire.PathCluster})
+		response, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: wire.PathClusterStatus})
 		if err != nil {
 			continue
 		}
@@ -135,7 +135,7 @@ func (c *Client) Evidence(ctx context.Context) (wire.Evidence, error) {
 // replacement node waiting under its name. They reject the request if no replacement is waiting or the old process is
 // not down.
 func (c *Client) AdmitReplacement(ctx context.Context, node string) (wire.MoveResponse, error) {
-	path := "/v1/nodes/" + url.PathEscape(node) + "/moved?primary_is_stopped=true"
+	path := "/v1/nodes/" + url.PathEscape(node) + "/moved?confirm_stopped=true"
 	return Send[wire.MoveResponse](ctx, c, http.MethodPost, path, nil)
 }
 

@@ -55,7 +55,7 @@ func formatTimeline(e registry.HistoryEvent) string {
 
 // stepNames holds the display names that differ from the stored name of a step.
 var stepNames = map[string]string{
-	"asked": "requested", "sealed": "quiesced", "declared": "declared down", "first_answer": "first response",
+	"declared": "declared down", "first_response": "first response",
 }
 
 // formatSteps formats the steps of a primary change chronologically. ms maps each step to its time in milliseconds.

@@ -94,7 +94,7 @@ func fitsShortStatus(c wire.Cluster) bool {
 		return false
 	}
 	for _, p := range c.Programs {
-		if p != c.Monitors[0].Program || p.Release == "" || p.FeatureLevel != c.FeatureLevel {
+		if p != c.Monitors[0].Build || p.Release == "" || p.FeatureLevel != c.FeatureLevel {
 			return false
 		}
 	}
@@ -164,7 +164,7 @@ func processList(c wire.Cluster, withMonitors bool) (items []string) {
 			items = append(items, "witness "+b.Name+" with "+strings.Join(b.InSync, " and ")+" ", "at "+b.Address+", ")
 		}
 	}
-	return append(items, "version "+longID.ReplaceAllString(c.Monitors[0].Program.Release, "$1"))
+	return append(items, "version "+longID.ReplaceAllString(c.Monitors[0].Build.Release, "$1"))
 }
 
 // sectionLines returns the output of a [Status] section, without leading or trailing blank lines.

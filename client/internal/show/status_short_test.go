@@ -28,13 +28,13 @@ func healthyCluster(prefix string, monitorCount int) wire.Cluster {
 	for i := range monitorCount {
 		c.Monitors = append(c.Monitors, wire.MonitorStatus{
 			Name: fmt.Sprint("m", i+1), Address: fmt.Sprintf("10.0.0.%d:8079", 3-i), Leader: i == 0, Reachable: true,
-			Program: program, Encryption: secret,
+			Build: program, Encryption: secret,
 		})
 	}
 	for i, state := range []protocol.State{protocol.StatePrimary, protocol.StateStandby} {
 		c.Nodes = append(c.Nodes, wire.NodeStatus{
 			Name: fmt.Sprint(prefix, i+1), Address: fmt.Sprintf("10.0.0.%d:8080", i+1), State: state,
-			Program: program, Encryption: secret, Maps: []wire.NodeMapStatus{{Name: "default", State: state}},
+			Build: program, Encryption: secret, Maps: []wire.NodeMapStatus{{Name: "default", State: state}},
 			VIP: protocol.VIP{Address: "10.0.0.100", Usable: true},
 		})
 	}
@@ -71,9 +71,9 @@ func TestShortStatus_FitsTenLines(t *testing.T) {
 			c := healthyCluster(strings.Repeat("n", length), monitorCount)
 			const release = "v0.0.0-20260102030405-0123456789ab"
 			for i := range c.Monitors {
-				c.Monitors[i].Program.Release = release
+				c.Monitors[i].Build.Release = release
 			}
-			c.Nodes[0].Program.Release, c.Nodes[1].Program.Release = release, release
+			c.Nodes[0].Build.Release, c.Nodes[1].Build.Release = release, release
 			text := shortStatus(t, c)
 			require.LessOrEqual(t, strings.Count(text, "\n"), 10, text)
 			require.NotRegexp(t, `.{81}|[0-9a-f]{9}`, text)
@@ -86,7 +86,7 @@ func TestShortStatus_FallsBackToTablesIfUnusual(t *testing.T) {
 	for name, change := range map[string]func(*wire.Cluster){
 		"no leader":         func(c *wire.Cluster) { c.Leader = "" },
 		"two maps":          func(c *wire.Cluster) { c.Maps = append(c.Maps, c.Maps[0]) },
-		"two versions":      func(c *wire.Cluster) { c.Nodes[1].Program.Release = "0.2.1" },
+		"two versions":      func(c *wire.Cluster) { c.Nodes[1].Build.Release = "0.2.1" },
 		"an upgrade":        func(c *wire.Cluster) { c.FeatureLevel, c.LevelDelayMS = 0, 1000 },
 		"a new secret":      func(c *wire.Cluster) { c.Nodes[1].Encryption = &wire.Encryption{SecretIDs: []string{"a1", "b2"}} },
 		"plaintext clients": func(c *wire.Cluster) { c.Nodes[1].Encryption.PlaintextHosts = []string{"10.0.0.7"} },
@@ -105,11 +105,11 @@ func TestShortStatus_FallsBackToTablesIfUnusual(t *testing.T) {
 func TestShortStatus_KeepsTableForLocalMonitors(t *testing.T) {
 	c := healthyCluster("app", 3)
 	for i := range c.Monitors {
-		c.Monitors[i].Program.Release = "(devel)"
+		c.Monitors[i].Build.Release = "(devel)"
 	}
 	for i := range c.Nodes {
 		n := &c.Nodes[i]
-		n.Address, n.Program.Release = fmt.Sprint("127.0.0.1:1808", i), "(devel)"
+		n.Address, n.Build.Release = fmt.Sprint("127.0.0.1:1808", i), "(devel)"
 		n.VIP = protocol.VIP{}
 	}
 	require.Regexp(t, `(?ms)^default .* possible, to app2$.*^m1 +yes`, shortStatus(t, c))

@@ -22,7 +22,7 @@ func (c *Cluster) Status(ctx context.Context) (status wire.Cluster, err error) {
 	responded := false
 	for _, monitor := range c.MonitorURLs() {
 		var response wire.Cluster
-		if getErr := c.get(ctx, monitor+"/v1/cluster", &response); getErr != nil {
+		if getErr := c.get(ctx, monitor+"/v1/status", &response); getErr != nil {
 			err = getErr
 			continue
 		}

@@ -78,7 +78,7 @@ func startFakeMonitor(t *testing.T) string {
 	t.Cleanup(srv.Close)
 	address := strings.TrimPrefix(srv.URL, "http://")
 	mux.HandleFunc("/v1/kv/", func(http.ResponseWriter, *http.Request) {})
-	mux.HandleFunc("/v1/cluster", func(w http.ResponseWriter, _ *http.Request) {
+	mux.HandleFunc("/v1/status", func(w http.ResponseWriter, _ *http.Request) {
 		_ = json.NewEncoder(w).Encode(wire.Cluster{
 			Maps:  []wire.MapStatus{{Primary: "app1", Serving: true}},
 			Nodes: []wire.NodeStatus{{Name: "app1", Address: address}},

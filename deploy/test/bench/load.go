@@ -180,7 +180,7 @@ func loadSubject(ctx context.Context, o loadSettings) (ep endpoint, cleanup func
 
 // fetchStatus fetches the cluster status from a running monitor.
 func fetchStatus(ctx context.Context, monitor string) (status wire.Cluster, err error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+monitor+"/v1/cluster", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+monitor+"/v1/status", nil)
 	if err != nil {
 		return status, err
 	}

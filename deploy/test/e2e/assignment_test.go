@@ -160,7 +160,7 @@ func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 		"/v1/nodes/app2/maintenance": {http.MethodPut, `{"on":true}`},
 		"/v1/switchover":             {http.MethodPost, ""},
 		"/v1/nodes/app1/kill":        {http.MethodPost, ""},
-		"/v1/nodes/app2/freeze":      {http.MethodPost, `{"for":"5s"}`},
+		"/v1/nodes/app2/freeze":      {http.MethodPost, `{"duration":"5s"}`},
 		"/v1/nodes/app2?force=true":  {http.MethodDelete, ""},
 	} {
 		senders.Go(func() {

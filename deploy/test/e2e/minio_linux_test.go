@@ -126,7 +126,7 @@ func (f *fixture) requireBucketRejected(url string) {
 // statusAt returns a monitor's cluster status, or the zero value if it does not respond.
 func (f *fixture) statusAt(monitor string) (clusterStatus wire.Cluster) {
 	f.t.Helper()
-	if status, body := f.call(requestTimeout, http.MethodGet, f.URL(monitor)+wire.PathCluster, ""); status == http.StatusOK {
+	if status, body := f.call(requestTimeout, http.MethodGet, f.URL(monitor)+wire.PathClusterStatus, ""); status == http.StatusOK {
 		require.NoError(f.t, json.Unmarshal([]byte(body), &clusterStatus))
 	}
 	return clusterStatus

@@ -131,7 +131,7 @@ func TestWrites_RejectedWithTooFewReplicas(t *testing.T) {
 	f.awaitInSync(primary)
 	status, body := f.call(requestTimeout, http.MethodPut, f.MonitorURL()+"/v1/kv/few", "x")
 	require.Equal(t, http.StatusServiceUnavailable, status)
-	require.Contains(t, body, `"code":"too_few_copies"`)
+	require.Contains(t, body, `"code":"too_few_replicas"`)
 	status, _ = f.call(requestTimeout, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
 	require.Equal(t, http.StatusOK, status)
 	f.healPeers()

@@ -114,7 +114,7 @@ func TestConfig_WarnsIfTooFewNodes(t *testing.T) {
 			require.NoError(t, json.Unmarshal(resp.body, &set))
 			return set.Warning
 		}
-		require.Equal(t, "replication-factor is 9, but the node count is 2: start more nodes", warning(`{"want_copies":9}`))
-		require.Empty(t, warning(`{"want_copies":2}`))
+		require.Equal(t, "replication-factor is 9, but the node count is 2: start more nodes", warning(`{"replication_factor":9}`))
+		require.Empty(t, warning(`{"replication_factor":2}`))
 	})
 }

@@ -75,7 +75,7 @@ func TestJSON_NumbersAreExactAsFloats(t *testing.T) {
 		requireExact(t, "a hook's event", <-hooked)
 
 		for _, path := range []string{
-			"/v1/cluster", "/v1/history", "/v1/explain", wire.PathMaps, wire.PathMaps + "/orders", wire.PathRebuild, wire.PathBackup, wire.PathClock,
+			"/v1/status", "/v1/history", "/v1/explain", wire.PathMaps, wire.PathMaps + "/orders", wire.PathRebuild, wire.PathBackup, wire.PathClock,
 			wire.PathEvents + "?since=1", webui.PathView, "/v1/maps/orders/kv", "/v1/maps/orders/watch",
 		} {
 			requireExact(t, path, c.stream(monitorAddress+path, time.Second))
@@ -122,7 +122,7 @@ func TestMaps_AreListedInConsistentOrder(t *testing.T) {
 				Nodes, Heard []listing
 			}
 			require.NoError(t, json.Unmarshal(c.stream(url, time.Second), &got))
-			if strings.HasSuffix(url, "/cluster") {
+			if strings.HasSuffix(url, "/v1/status") {
 				inOrder("a node of "+url, got.Nodes[0])
 			}
 			if len(got.Heard) > 0 {
@@ -130,7 +130,7 @@ func TestMaps_AreListedInConsistentOrder(t *testing.T) {
 			}
 			inOrder(url, got.listing)
 		}
-		for _, path := range []string{"/v1/cluster", "/v1/explain", wire.PathRebuild, webui.PathView} {
+		for _, path := range []string{"/v1/status", "/v1/explain", wire.PathRebuild, webui.PathView} {
 			checkLists(monitorAddress + path)
 		}
 		checkLists(address("app1") + "/status")

@@ -301,7 +301,7 @@ func (f *openAPIFixture) useMaps() {
 	for _, path := range roleChecks {
 		f.expectFor(ann.client, 401, "GET", address("app1")+path+"?map=orders", "")
 	}
-	f.expect(200, "DELETE", all+"/orders?yes=orders&primary_is_stopped=false", "")
+	f.expect(200, "DELETE", all+"/orders?yes=orders&confirm_stopped=false", "")
 }
 
 func (f *openAPIFixture) useChecks() {

@@ -18,7 +18,7 @@ import (
 func (c *cluster) forceFailover(to string) {
 	c.t.Helper()
 	time.Sleep(2 * time.Second)
-	c.mustAdmin(http.MethodPost, "/v1/failover", fmt.Sprintf(`{"to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, to))
+	c.mustAdmin(http.MethodPost, "/v1/failover", fmt.Sprintf(`{"to":%q,"force":true,"confirm_stopped":true,"reason":"fire"}`, to))
 }
 
 // On this link, establishing a TLS connection takes over a second and an acknowledgement takes 300 ms.
@@ -90,7 +90,7 @@ func TestAsyncStandby_DiscardsWritesLostByForcedFailover(t *testing.T) {
 		c.powerOff(primary)
 		c.start(standby)
 		time.Sleep(2 * time.Second)
-		request := `{"to":"` + standby + `","force":true,"primary_is_stopped":true,"reason":"fire"`
+		request := `{"to":"` + standby + `","force":true,"confirm_stopped":true,"reason":"fire"`
 		require.Contains(t, string(c.admin(http.MethodPost, "/v1/failover", request+"}").body), "the asynchronous standby far is running and is ahead")
 		c.mustAdmin(http.MethodPost, "/v1/failover", request+`,"discard":["far"]}`)
 		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/history", "").body), "the asynchronous standby far is ahead")

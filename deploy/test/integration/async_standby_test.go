@@ -209,8 +209,8 @@ func TestAsyncStandby_RebuildsClusterAsSoleSurvivor(t *testing.T) {
 		c.wipeMonitor(monitorName)
 		c.startFirstMonitor()
 		time.Sleep(15 * time.Second)
-		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/adopt", `{"node":"far","reason":"fire"}`).code())
-		c.mustAdmin(http.MethodPost, "/v1/adopt", `{"node":"far","force":true,"reason":"fire"}`)
+		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/rebuild", `{"node":"far","reason":"fire"}`).code())
+		c.mustAdmin(http.MethodPost, "/v1/rebuild", `{"node":"far","force":true,"reason":"fire"}`)
 		c.timedPut("/v1/kv/after", "1")
 		for _, name := range []string{"app1", "app2"} {
 			c.wipe(name)

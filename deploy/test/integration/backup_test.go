@@ -139,7 +139,7 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 		c.createMap("locks")
 		c.createMap("orders")
 		ann = c.addUser(wire.UserRequest{Name: "ann", Permission: "write", Map: "orders"})
-		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
+		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"request_timeout":"7s"}`)
 		bc.do("orders", kv.Op{Kind: kv.OpPut, Key: strings.Repeat("\xff", kv.MaxKey), Value: strings.Repeat("\xfe", kv.MaxValue)})
 		want["default"], want["orders"] = bc.fill("default", "a"), bc.fill("orders", "b")
 		bc.do("locks", kv.Op{Kind: kv.OpGrant, Lease: 7, TTL: 5 * time.Second})
@@ -313,7 +313,7 @@ func TestForcedFailover_ExceedsMissedRestoreRevision(t *testing.T) {
 		c.powerOff(primary)
 		c.start(standby)
 		time.Sleep(2 * time.Second)
-		c.mustAdmin(http.MethodPost, "/v1/failover", `{"to":"`+standby+`","force":true,"reason":"burnt","primary_is_stopped":true}`)
+		c.mustAdmin(http.MethodPost, "/v1/failover", `{"to":"`+standby+`","force":true,"reason":"burnt","confirm_stopped":true}`)
 		require.Greater(t, bc.do("default", kv.Op{Kind: kv.OpPut, Key: "a"}).Revision, done.Revision+kv.RevisionBump/4)
 	})
 }

@@ -39,11 +39,11 @@ func (c *chaos) randomAdminRequest() (method, path, body string) {
 	case 4:
 		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"reads":%q}`, c.oneOf("primary", "spread"))
 	case 5:
-		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"min_copies":%d}`, 1+c.rng.IntN(2))
+		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"min_replicas":%d}`, 1+c.rng.IntN(2))
 	case 6:
 		return http.MethodDelete, "/v1/nodes/" + c.randomNode() + "?force=true", ""
 	case 7:
-		return http.MethodGet, c.oneOf("/v1/explain", "/v1/history", "/v1/cluster", "/v1/state?from=standby"), ""
+		return http.MethodGet, c.oneOf("/v1/explain", "/v1/history", "/v1/status", "/v1/state?from=standby"), ""
 	}
 	return http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"to":%q}`, c.randomNode())
 }
@@ -177,7 +177,7 @@ func (c *chaos) rebuildFromPrimary() {
 func (c *chaos) resetAdminState() {
 	c.t.Helper()
 	c.eventually("admin requests are accepted", func() bool {
-		ok := c.admin(http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":false,"min_copies":1,"topology":%q}`, c.topology)).code() == ""
+		ok := c.admin(http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":false,"min_replicas":1,"topology":%q}`, c.topology)).code() == ""
 		for _, n := range c.http.cluster().Nodes {
 			if n.Maintenance && !n.Removed {
 				ok = c.admin(http.MethodPut, "/v1/nodes/"+n.Name+"/maintenance", `{"on":false}`).code() == "" && ok

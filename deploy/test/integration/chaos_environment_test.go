@@ -330,7 +330,7 @@ func (c *chaos) sendLateAdminRequest() {
 	}
 	timeout := time.Minute + time.Duration(len(c.abandonedTimeouts))*time.Second // unique to this request
 	c.abandonedTimeouts = append(c.abandonedTimeouts, protocol.Duration(timeout))
-	resp := c.http.adminWithStall(func() { c.freeze(name) }, http.MethodPatch, monitorAt(name)+"/v1/config", fmt.Sprintf(`{"hold":%q}`, timeout))
+	resp := c.http.adminWithStall(func() { c.freeze(name) }, http.MethodPatch, monitorAt(name)+"/v1/config", fmt.Sprintf(`{"request_timeout":%q}`, timeout))
 	require.Equal(c.t, noResponse, resp.code())
 	c.unfreeze(name)
 }

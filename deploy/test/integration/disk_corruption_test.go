@@ -81,7 +81,7 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 	t.Parallel()
 	kinds := []string{
 		activeSegment, sealedSegment, preparedSegment, "maps/0/snapshot", wholeDirectory,
-		"identity.json", "accepted.json", "monitors.json", "stamp.json", "stamp-2.json",
+		"identity.json", "accepted.json", "monitors.json", "generation.json", "generation-2.json",
 	}
 	timings := []struct {
 		name string
@@ -219,7 +219,7 @@ func (s *storageCase) runOnline() {
 	before := s.mapStatus()
 	s.inject()
 	time.Sleep(2 * scrubInterval)
-	if !strings.HasPrefix(s.kind, "stamp") { // The next generation overwrites these files.
+	if !strings.HasPrefix(s.kind, "generation") { // The next generation overwrites these files.
 		require.NotZero(s.t, s.logs.count("is corrupt, re"))
 	}
 	require.Empty(s.t, s.repairsAndFailures())
@@ -316,14 +316,14 @@ func TestRepair_IsReportedUntilItSucceeds(t *testing.T) {
 		require.Contains(t, c.scrapeMetrics(standby), "understudy_disk_repairing 1")
 		require.Len(t, c.repairsAndFailures(), 1)
 		report := health.Assess(c.http.cluster(), health.Process{}, nil)
-		require.Equal(t, health.AtRisk, report.Code)
+		require.Equal(t, health.AtRisk, report.ExitCode)
 		require.Contains(t, report.Summary, standby+" is repairing a corrupt file")
 		require.True(t, c.mapStatus().Failover.Possible)
 		c.mustPut("during", "v")
 
 		c.nodes[standby].disk.Heal("journal snapshot")
 		c.eventually("the repair succeeds", func() bool { return len(c.repairsAndFailures()) == 0 })
-		require.Equal(t, health.Healthy, health.Assess(c.http.cluster(), health.Process{}, nil).Code)
+		require.Equal(t, health.Healthy, health.Assess(c.http.cluster(), health.Process{}, nil).ExitCode)
 		require.Contains(t, c.scrapeMetrics(standby), "understudy_corruptions_total 1")
 		require.Contains(t, c.scrapeMetrics(standby), "understudy_scrub_completed_timestamp_seconds{")
 		c.verifyRestartWithoutPeer(standby, primary)

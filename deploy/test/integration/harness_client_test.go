@@ -220,7 +220,7 @@ func (c *client) cluster() wire.Cluster {
 // clusterAt returns the cluster status from one monitor, or the zero value if it does not respond.
 func (c *client) clusterAt(addr string) wire.Cluster {
 	var out wire.Cluster
-	if resp := c.sendWithin(100*time.Millisecond, http.MethodGet, addr+"/v1/cluster", ""); resp.code() == "" {
+	if resp := c.sendWithin(100*time.Millisecond, http.MethodGet, addr+"/v1/status", ""); resp.code() == "" {
 		_ = json.Unmarshal(resp.body, &out) // on error, return the zero value
 	}
 	return out

@@ -108,7 +108,7 @@ func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
 		c.eventually("the map is deleted again", func() bool { _, aheadIsUp := c.allMaps()["orders"]; return len(c.allMaps()) > 0 && !aheadIsUp })
 		resp := c.admin(http.MethodPost, "/v1/maps", `{"name":"users"}`)
 		require.Contains(t, string(resp.body), "which is missing from the registry")
-		resp = c.admin(http.MethodPost, "/v1/adopt", `{"reason":"old disk"}`)
+		resp = c.admin(http.MethodPost, "/v1/rebuild", `{"reason":"old disk"}`)
 		require.Empty(t, resp.code(), "%s", resp.body)
 		c.waitMaps("all replicas", fullyReplicated)
 		c.checkWriters(all)
@@ -135,7 +135,7 @@ func TestDeleteMap_WaitsForPartitionedPrimary(t *testing.T) {
 		require.Equal(t, "would_lose_data", string(resp.code()), "%s", resp.body)
 		require.Empty(t, c.http.send(http.MethodPut, address(m.Primary)+"/v1/maps/orders/kv/k", "v").code())
 		c.crash(m.Primary)
-		resp = c.admin(http.MethodDelete, "/v1/maps/orders?yes=orders&primary_is_stopped=true", "")
+		resp = c.admin(http.MethodDelete, "/v1/maps/orders?yes=orders&confirm_stopped=true", "")
 		require.Empty(t, resp.code(), "%s", resp.body)
 	})
 }

@@ -379,6 +379,6 @@ func TestMaps_FailoverSpreadsPrimaries(t *testing.T) {
 		for name, primaries := range counts {
 			require.Equal(t, 6, primaries, name)
 		}
-		require.NotContains(t, string(c.http.send(http.MethodGet, monitorAt(monitorName)+"/v1/history", "").body), "primary-balance")
+		require.NotContains(t, string(c.http.send(http.MethodGet, monitorAt(monitorName)+"/v1/history", "").body), "primary-rebalance")
 	})
 }

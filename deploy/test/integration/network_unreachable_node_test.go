@@ -82,7 +82,7 @@ func TestUnreachableNodes_DoNotFlap(t *testing.T) {
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 		for _, n := range c.http.cluster().Nodes {
 			require.Contains(t, n.UnreachableReason, n.Address)
-			c.requireMetric(monitorAddress, `understudy_node_closed{node="`+n.Name+`"} 1`)
+			c.requireMetric(monitorAddress, `understudy_node_unreachable{node="`+n.Name+`"} 1`)
 		}
 		for _, node := range closed {
 			node.Store(false)

@@ -64,7 +64,7 @@ func TestReplacementNode_DoesNotDisplaceLastReplica(t *testing.T) {
 func TestReplacementNode_AdmittedByOperator(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	const admit = "/v1/nodes/app1/moved?primary_is_stopped=true"
+	const admit = "/v1/nodes/app1/moved?confirm_stopped=true"
 	for _, first := range []string{admit, ""} {
 		o := clusterOptions{nodes: 1, monitors: 1}
 		withCluster(t, o, func(t *testing.T, c *cluster) {
@@ -81,7 +81,7 @@ func TestReplacementNode_AdmittedByOperator(t *testing.T) {
 				require.Equal(t, address(otherHost), c.http.cluster().Nodes[0].Address)
 				require.False(t, c.mapStatus().Serving)
 			}
-			c.mustAdmin(http.MethodPost, "/v1/failover", `{"to":"app1","force":true,"reason":"lost","primary_is_stopped":true}`)
+			c.mustAdmin(http.MethodPost, "/v1/failover", `{"to":"app1","force":true,"reason":"lost","confirm_stopped":true}`)
 			c.mustPut("k", "v")
 			require.Empty(t, c.http.cluster().Rejected)
 			require.Zero(t, c.http.cluster().FeatureLevel)

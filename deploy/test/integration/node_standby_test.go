@@ -35,7 +35,7 @@ func TestDistantStandby_StaysInSyncAndIsReported(t *testing.T) {
 				require.Equal(t, version, c.mapStatus().Version, "the in-sync set has changed")
 				c.awaitProblem(fmt.Sprintf("standby %s is slow: it adds about %d ms to writes in map default",
 					standby, roundTrip.Milliseconds()))
-				require.Equal(t, health.Healthy, health.Assess(c.http.cluster(), health.Process{}, nil).Code)
+				require.Equal(t, health.Healthy, health.Assess(c.http.cluster(), health.Process{}, nil).ExitCode)
 
 				c.setMaintenance(standby, true)
 				c.waitInSync(primary)

@@ -56,7 +56,7 @@ func TestStrayReplica_RetainedIfLastReplica(t *testing.T) {
 		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/explain", "").body), "with a stray replica")
 
 		c.mustAdmin(http.MethodPost, "/v1/failover",
-			fmt.Sprintf(`{"map":"orders","to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, asyncName))
+			fmt.Sprintf(`{"map":"orders","to":%q,"force":true,"confirm_stopped":true,"reason":"fire"}`, asyncName))
 		require.Equal(t, "paid", c.read("orders", "order"))
 		c.eventually("only the other stray replica is reported", func() bool { return slices.Contains(c.problems(), strayReplicaProblem("map default")) })
 	})

@@ -180,7 +180,7 @@ func (s *scraper) injectFaults() {
 	c.crash(primary)
 	s.scrapeFor(2 * alertDelay)
 	s.expectFindings("UnderstudyCritical", diagnose.MapUnavailable)
-	s.expect("UnderstudyRequestsFailing", "UnderstudyProxyHolding")
+	s.expect("UnderstudyRequestsFailing", "UnderstudyProxyBuffering")
 	for _, name := range c.nodeNames() {
 		c.start(name)
 	}

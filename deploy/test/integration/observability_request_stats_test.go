@@ -71,7 +71,7 @@ func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 
 				c.start(primary)
 				c.waitInSync(c.nodeNames()...)
-				c.mustAdmin(http.MethodPatch, "/v1/config", `{"min_copies":2}`)
+				c.mustAdmin(http.MethodPatch, "/v1/config", `{"min_replicas":2}`)
 				c.crash(primary)
 				time.Sleep(time.Second)
 				put()
@@ -169,7 +169,7 @@ func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 func TestRequestStats_FlushedOnClose(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.mustAdmin(http.MethodPatch, "/v1/config", `{"min_copies":2}`)
+		c.mustAdmin(http.MethodPatch, "/v1/config", `{"min_replicas":2}`)
 		_, standby := c.roles()
 		c.crash(standby)
 		time.Sleep(time.Second)

@@ -224,18 +224,19 @@ func lintMetrics(t *testing.T, texts map[string][]byte) {
 // configuration, measure in-memory disks that take no time, reflect states too brief to be scraped, or track faults
 // that are not injected.
 var constantMetrics = []string{
-	"understudy_build_info", "understudy_state_limit_bytes", "understudy_wanted_copies", "understudy_min_copies", "understudy_monitors",
-	"understudy_remembered_requests_limit", "understudy_certificate_expiry_timestamp_seconds", "understudy_all_maps_limit_bytes",
+	"understudy_build_info", "understudy_map_limit_bytes", "understudy_replication_factor", "understudy_min_replicas", "understudy_monitors",
+	"understudy_dedup_cache_limit_entries", "understudy_dedup_cache_limit_bytes",
+	"understudy_certificate_expiry_timestamp_seconds", "understudy_all_maps_limit_bytes",
 
 	"understudy_replication_lag_seconds", "understudy_snapshot_sends_in_progress", "understudy_resync_in_progress",
 	"understudy_journal_sync_duration_seconds_sum", "understudy_resync_duration_seconds_sum", "understudy_snapshot_write_duration_seconds_sum",
 	"understudy_disk_unsynced_seconds", "understudy_clock_skew_seconds", "understudy_has_leader", "understudy_upstream_connected",
 
-	"understudy_disk_full", "understudy_node_maintenance", "understudy_node_closed",
-	"understudy_stream_relayed_bytes_total", "understudy_differing_views", "understudy_spares", "understudy_failover_paused",
-	"understudy_connections_refused_total", "understudy_virtual_address_at_risk",
-	"understudy_last_backup_timestamp_seconds", "understudy_bucket_trouble",
-	"understudy_proxy_reads_resent_total", "understudy_member_replacements_total",
+	"understudy_disk_full", "understudy_node_maintenance", "understudy_node_unreachable",
+	"understudy_stream_relayed_bytes_total", "understudy_liveness_disagreements", "understudy_spares", "understudy_failover_paused",
+	"understudy_connections_rejected_total", "understudy_vip_at_risk",
+	"understudy_last_backup_timestamp_seconds", "understudy_witness_unavailable",
+	"understudy_proxy_read_retries_total", "understudy_member_replacements_total",
 
 	// TestRepair_IsReportedUntilItSucceeds checks that these change.
 	"understudy_corruptions_total", "understudy_disk_repairing", "understudy_scrub_completed_timestamp_seconds",

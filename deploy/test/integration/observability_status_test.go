@@ -17,7 +17,7 @@ import (
 // statusAt fetches the cluster status from a node, with a timeout below the client's default.
 func (c *cluster) statusAt(node string) (status wire.Cluster) {
 	c.t.Helper()
-	resp := c.http.sendWithin(3*time.Second, http.MethodGet, address(node)+wire.PathCluster, "")
+	resp := c.http.sendWithin(3*time.Second, http.MethodGet, address(node)+wire.PathClusterStatus, "")
 	require.Empty(c.t, resp.code(), "%s", resp.body)
 	require.NoError(c.t, json.Unmarshal(resp.body, &status))
 	return status

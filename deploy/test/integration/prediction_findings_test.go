@@ -76,13 +76,13 @@ func (c *cluster) checkVerdicts(p prediction) {
 	require.Equal(c.t, p.findings.Headline(), p.view.Cause, "%v", p)
 	require.Equal(c.t, p.health.Problems, p.view.Problems)
 	switch own := p.health.Findings.WithCode(diagnose.ReadFailed, diagnose.ProcessNotReady); {
-	case worst == diagnose.Critical && p.health.Code == health.AtRisk:
+	case worst == diagnose.Critical && p.health.ExitCode == health.AtRisk:
 		require.True(c.t, p.readable, "%v", p)
 	case own.MaxSeverity() > worst:
-		require.Equal(c.t, own.MaxSeverity().ExitCode(), p.health.Code, "%v", p)
+		require.Equal(c.t, own.MaxSeverity().ExitCode(), p.health.ExitCode, "%v", p)
 		return
 	default:
-		require.Equal(c.t, worst.ExitCode(), p.health.Code, "%v", p)
+		require.Equal(c.t, worst.ExitCode(), p.health.ExitCode, "%v", p)
 	}
 	require.Contains(c.t, p.health.Summary, p.findings.Verdict(p.status.Maps))
 }
@@ -93,7 +93,7 @@ func (c *cluster) checkFindingMetric(monitor string) {
 	var want, got map[diagnose.Code]int
 	for range 3 {
 		var status wire.Cluster
-		resp := c.http.sendWithin(time.Second, http.MethodGet, monitorAt(monitor)+wire.PathCluster, "")
+		resp := c.http.sendWithin(time.Second, http.MethodGet, monitorAt(monitor)+wire.PathClusterStatus, "")
 		if resp.code() != "" {
 			return
 		}

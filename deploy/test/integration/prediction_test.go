@@ -184,7 +184,7 @@ func (c *cluster) checkPrediction(fault predictedFault, p faultTarget, busy bool
 		require.True(c.t, slices.ContainsFunc(all, names), "no status reports %q: %v", fault.wantProblem, all)
 	}
 	for _, p := range all {
-		require.False(c.t, fault.unhealthy && p.health.Code == health.Healthy, "%v", p)
+		require.False(c.t, fault.unhealthy && p.health.ExitCode == health.Healthy, "%v", p)
 		c.checkServedAsPredicted(p, busy)
 	}
 	c.checkVIP(all)
@@ -253,7 +253,7 @@ func (c *cluster) predictions() []prediction {
 func (c *cluster) latestVersion() (latest protocol.Version) {
 	for _, addr := range c.addresses() {
 		var status wire.Cluster
-		resp := c.http.sendWithin(time.Millisecond, http.MethodGet, addr+wire.PathCluster, "")
+		resp := c.http.sendWithin(time.Millisecond, http.MethodGet, addr+wire.PathClusterStatus, "")
 		if resp.code() == "" && json.Unmarshal(resp.body, &status) == nil && len(status.Maps) > 0 {
 			latest = max(latest, status.Maps[0].Version)
 		}
@@ -282,7 +282,7 @@ func (c *cluster) predictionAt(addr string) prediction {
 	var wg sync.WaitGroup
 	wg.Go(func() { read = get("/health") })
 	wg.Go(func() { ready = get("/readyz") })
-	resp := get(wire.PathCluster)
+	resp := get(wire.PathClusterStatus)
 	wg.Wait()
 	var status wire.Cluster
 	if resp.code() != "" || ready.err != nil || json.Unmarshal(resp.body, &status) != nil {
@@ -314,11 +314,11 @@ func (c *cluster) predictionAt(addr string) prediction {
 // checkServedAsPredicted compares a prediction with what a client of the same process observes. It writes only if
 // mayWrite is set.
 func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
-	if p.health.Code == health.Healthy {
+	if p.health.ExitCode == health.Healthy {
 		require.NotEmpty(c.t, p.candidate, "%v", p)
 	}
 	if !p.noProblems && !p.readable {
-		require.Equal(c.t, health.Unavailable, p.health.Code, "%v", p)
+		require.Equal(c.t, health.Unavailable, p.health.ExitCode, "%v", p)
 		return
 	}
 	resp := c.http.sendWithin(servedTimeout, http.MethodGet, p.address+"/v1/kv/before", "")
@@ -329,7 +329,7 @@ func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
 		}
 		resp = c.http.sendWithin(servedTimeout, http.MethodPut, p.address+"/v1/kv/served", strings.Repeat("v", 100))
 	}
-	if p.noProblems || p.health.Code != health.Unavailable {
+	if p.noProblems || p.health.ExitCode != health.Unavailable {
 		require.Empty(c.t, resp.code(), "request failed (%s), but %v", resp.body, p)
 	}
 }
@@ -372,7 +372,7 @@ func (c *cluster) checkTakeover(all []prediction, lateHeartbeats bool) {
 // checkVIP asserts that a new client is served at the VIP, provided that there is one and some process reported a
 // healthy cluster.
 func (c *cluster) checkVIP(all []prediction) {
-	if c.lan != nil && slices.ContainsFunc(all, func(p prediction) bool { return p.noProblems || p.health.Code == health.Healthy }) {
+	if c.lan != nil && slices.ContainsFunc(all, func(p prediction) bool { return p.noProblems || p.health.ExitCode == health.Healthy }) {
 		resp := vipCluster{c, c.lan}.client("").sendWithin(servedTimeout, http.MethodGet, vipAddress+"/v1/kv/before", "")
 		require.Empty(c.t, resp.code(), "request to the VIP failed, but %v", all)
 	}

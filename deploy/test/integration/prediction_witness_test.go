@@ -304,7 +304,7 @@ func (c *cluster) checkWitnessPrediction(fault witnessFault, withLeader bool, lo
 	}
 	require.True(c.t, slices.ContainsFunc(all, says), "no status reports %q: %v", fault.wantProblem, all)
 	for _, p := range all {
-		require.Equal(c.t, fault.wantProblem == "", p.health.Code == health.Healthy, "%v", p)
+		require.Equal(c.t, fault.wantProblem == "", p.health.ExitCode == health.Healthy, "%v", p)
 		require.Equal(c.t, fault.wantProblem == "", p.noProblems, "%v", p)
 		c.checkServedAsPredicted(p, true)
 	}
@@ -330,7 +330,7 @@ func (c *cluster) checkWitnessMetrics(inFault bool) {
 			text = string(resp.body)
 		}
 	}
-	require.Equal(c.t, inFault, strings.Contains(text, "\nunderstudy_bucket_trouble 1\n"), "witness fault metric")
+	require.Equal(c.t, inFault, strings.Contains(text, "\nunderstudy_witness_unavailable 1\n"), "witness fault metric")
 	require.NotContains(c.t, text, `monitor="`+witnessName+`"`)
 }
 

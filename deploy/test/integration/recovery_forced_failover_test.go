@@ -37,7 +37,7 @@ func TestForcedFailover_LosesOnlyReportedWrites(t *testing.T) {
 		const body = `{"to":"app2","force":true,"reason":"app1 burnt"}`
 		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/failover", `{}`).code(), "no reachable node has all writes")
 		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/failover", body).code(), "the primary sent a heartbeat recently")
-		c.mustAdmin(http.MethodPost, "/v1/failover", `{"to":"app2","force":true,"reason":"app1 burnt","primary_is_stopped":true}`)
+		c.mustAdmin(http.MethodPost, "/v1/failover", `{"to":"app2","force":true,"reason":"app1 burnt","confirm_stopped":true}`)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
 		require.Equal(t, problem.NotFound, c.http.get(monitorAddress, "lost").code())
 		now := put("after", "1")

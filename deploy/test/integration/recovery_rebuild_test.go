@@ -78,7 +78,7 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 		require.ElementsMatch(t, c.nodeNames(), now.NodesForRebuild())
 		require.NotZero(t, c.logs.count("understudy cluster recover"), "the log should name the remedy")
 		c.requireMetric(monitorAddress, `understudy_has_primary{map="default"} 0`)
-		c.requireMetric(address(primary), `understudy_monitors_answering 0`) // UnderstudyMonitorsUnreachable
+		c.requireMetric(address(primary), `understudy_monitors_reachable 0`) // UnderstudyMonitorsUnreachable
 		c.requireRebuildRejected(standby, problem.WouldLoseData, primary+" is the serving primary")
 		require.Equal(t, problem.NotFound, c.rebuild("app9", true).code())
 
@@ -315,7 +315,7 @@ func TestLostRegistry_DefersBootstrap(t *testing.T) {
 		c.start(empty)
 		c.loseRegistry()
 		require.Empty(t, c.mapStatus().Members)
-		require.NotZero(t, c.logs.count("birth-held"))
+		require.NotZero(t, c.logs.count("bootstrap-deferred"))
 		c.requireRebuildRejected(primary, problem.WouldLoseData, empty+" is known to app1 but has sent no heartbeat")
 		c.mustRebuild(primary, true)
 		c.net.HealAll()

@@ -116,7 +116,7 @@ func (c *cluster) admitWiped(name string) {
 	c.wipe(name)
 	c.start(name)
 	c.eventually("the replacement is admitted", func() bool {
-		return c.admin(http.MethodPost, "/v1/nodes/"+name+"/moved?primary_is_stopped=true", "").code() == ""
+		return c.admin(http.MethodPost, "/v1/nodes/"+name+"/moved?confirm_stopped=true", "").code() == ""
 	})
 }
 
@@ -146,7 +146,7 @@ const lateNode = "late"
 
 // startLateNode starts a third node and makes room for it in every map.
 func (c *cluster) startLateNode() {
-	c.mustAdmin(http.MethodPatch, "/v1/config", `{"want_copies":3}`)
+	c.mustAdmin(http.MethodPatch, "/v1/config", `{"replication_factor":3}`)
 	c.nodes[lateNode] = newNode(c.newDisk())
 	c.start(lateNode)
 }

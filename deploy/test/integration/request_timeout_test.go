@@ -14,7 +14,7 @@ import (
 func TestRequestTimeout_FollowsClusterSetting(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.mustAdmin(http.MethodPatch, "/v1/config", `{"hold":"2s"}`)
+		c.mustAdmin(http.MethodPatch, "/v1/config", `{"request_timeout":"2s"}`)
 		c.stopMonitor(monitorName)
 		c.startFirstMonitor()
 		c.waitInSync(c.nodeNames()...)

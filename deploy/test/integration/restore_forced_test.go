@@ -63,7 +63,7 @@ func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 		c.deleteMap("dropped")
 		c.createMap("later")
 		c.mustAdmin(http.MethodDelete, wire.PathUsers+"/removed", "")
-		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
+		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"request_timeout":"7s"}`)
 		shop := c.addUser(wire.UserRequest{Name: "shop", Permission: "write", Map: "orders"})
 		c.replaceMachines("app1", "app2")
 
@@ -79,7 +79,7 @@ func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 		require.Equal(t, "saved", string(shop.request(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").body))
 		require.Equal(t, "saved", bc.state("default")["k"])
 
-		c.mustAdmin(http.MethodDelete, wire.PathMaps+"/later?yes=later&primary_is_stopped=true", "")
+		c.mustAdmin(http.MethodDelete, wire.PathMaps+"/later?yes=later&confirm_stopped=true", "")
 		c.waitMaps("all replicas", fullyReplicated)
 		require.EqualValues(t, 7*time.Second, c.http.cluster().Settings.RequestTimeout)
 		_, saved := bc.save("")
@@ -94,7 +94,7 @@ func TestForcedRestore_LostNodesReturn(t *testing.T) {
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		bc := c.backupClient()
 		file := bc.backUpThenOverwrite()
-		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"min_copies":2}`)
+		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"min_replicas":2}`)
 		c.replaceMachines("app3", "app4")
 		bc.restore(file, forcedTarget())
 		c.waitMaps("all replicas", fullyReplicated)
@@ -147,7 +147,7 @@ func TestForcedRestore_CanBeRetriedAfterKill(t *testing.T) {
 					case m.Hidden:
 					case !m.Serving && nodesReturn:
 						want[name] = "newer"
-					case m.Serving && c.read(name, "k") == "saved":
+					case m.Serving && c.read(name, "k") == "metadata":
 						want[name] = "written since"
 						bc.putAll(want[name], name)
 					}

@@ -26,7 +26,7 @@ func TestRestore_ReattachesPermissionsByMapName(t *testing.T) {
 		moved := c.addUser(wire.UserRequest{Name: "moved", Permission: "write", Map: "orders"})
 		all, _ := bc.save("")
 		one, _ := bc.save("orders")
-		c.mustAdmin(http.MethodPost, wire.PathUsers, `{"name":"moved","can":"write","map":"other"}`)
+		c.mustAdmin(http.MethodPost, wire.PathUsers, `{"name":"moved","permission":"write","map":"other"}`)
 		c.deleteMap("other")
 		get := func(l login) response { return l.request(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "") }
 		restore := func(file []byte, replace bool) []string {

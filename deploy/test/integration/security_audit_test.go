@@ -51,7 +51,7 @@ func TestAudit_LogsEachEventOnceInEveryProtocol(t *testing.T) {
 		adminUser := c.addUser(wire.UserRequest{Name: "boss", Permission: "admin"})
 		expect := auditTrail(c, log)
 		eve := c.addUser(wire.UserRequest{Name: "eve", Permission: "read"})
-		expect(`audit=admin user=root action="POST /v1/users" .*object=eve params=.*"can":"read"`)
+		expect(`audit=admin user=root action="POST /v1/users" .*object=eve params=.*"permission":"read"`)
 		time.Sleep(time.Second)
 		auditEntry := func(kind string, l login) string {
 			return fmt.Sprintf(`audit=%s user=%s .*address=%s:`, kind, l.name, l.name)

@@ -73,7 +73,7 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 		bob := c.addUser(wire.UserRequest{Name: "bob", Permission: "read"})
 		adminUser := c.addUser(wire.UserRequest{Name: "boss", Permission: "admin"})
 		follower := monitorAt(c.followers()[0])
-		c.eventually("the followers know the users", func() bool { return adminUser.request("GET", follower+"/v1/cluster", "").code() == "" })
+		c.eventually("the followers know the users", func() bool { return adminUser.request("GET", follower+"/v1/status", "").code() == "" })
 		endpoints := []string{monitorAt(c.leader()), follower, address("app1"), address("app2")}
 		for i, addr := range endpoints {
 			value := strconv.Itoa(i)
@@ -149,7 +149,7 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 		c.loseRegistry()
 		require.Empty(t, bob.request("GET", address("app1")+"/v1/maps/orders/kv/name", "").code())
 		c.mustRebuild("", false)
-		c.eventually("the monitors know the users", func() bool { return bob.request("GET", monitorAddress+"/v1/cluster", "").code() == "" })
+		c.eventually("the monitors know the users", func() bool { return bob.request("GET", monitorAddress+"/v1/status", "").code() == "" })
 		require.Equal(t, problem.Unauthenticated, ann.request("GET", monitorAddress+"/v1/maps/orders/kv/name", "").code())
 		require.Equal(t, 2, strings.Count(string(adminUser.request("GET", monitorAddress+wire.PathUsers, "").body), `"passwords":1`))
 	})

@@ -319,7 +319,7 @@ func (s *setupMachine) callWith(found setup.Access, method, path string, message
 }
 
 func (s *setupMachine) status() (status wire.Cluster) {
-	require.NoError(s.env.t, s.call(http.MethodGet, wire.PathCluster, nil, &status))
+	require.NoError(s.env.t, s.call(http.MethodGet, wire.PathClusterStatus, nil, &status))
 	return status
 }
 

@@ -81,7 +81,7 @@ func TestLeave_NeedsNoForceIfStandbyRemains(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, _, two, token := s.threeMachines(setup.Options{})
-		require.NoError(t, small.callMonitor(http.MethodPatch, "/v1/config", map[string]int{"want_copies": 2}))
+		require.NoError(t, small.callMonitor(http.MethodPatch, "/v1/config", map[string]int{"replication_factor": 2}))
 		none, third := setup.Options{}, s.add("third", "10.0.0.4")
 		for _, o := range []setup.Options{{Async: true}, {Async: true}, none} {
 			third.mustJoin(o, token)

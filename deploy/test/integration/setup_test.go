@@ -188,7 +188,7 @@ func TestInit_ReplacesMonitor(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 				small, one, two, token := s.threeMachines(setup.Options{})
-				require.NoError(t, small.call(http.MethodPatch, wire.PathConfig, map[string]int{"min_copies": 2}, nil))
+				require.NoError(t, small.call(http.MethodPatch, wire.PathConfig, map[string]int{"min_replicas": 2}, nil))
 				time.Sleep(time.Second)
 				small.powerOff()
 				if tt.nodeToken {

@@ -29,8 +29,8 @@ func (l levels) program(name string) protocol.BuildInfo {
 func (l levels) options() clusterOptions {
 	return clusterOptions{
 		nodes: 2, monitors: 3,
-		monitor: func(o *monitor.Options) { o.Program = l.program(o.Name) },
-		node:    func(name string, o *appnode.Options) { o.Program = l.program(name) },
+		monitor: func(o *monitor.Options) { o.Build = l.program(o.Name) },
+		node:    func(name string, o *appnode.Options) { o.Build = l.program(name) },
 	}
 }
 
@@ -103,8 +103,8 @@ func TestFeatureLevel_WaitsForAllProcesses(t *testing.T) {
 				require.Equal(t, webui.Healthy, view.Health, view.Problems)
 				require.Contains(t, view.Upgrade, "or when you run understudy cluster finish-upgrade")
 
-				require.JSONEq(t, `{"level":1,"raised":true}`, string(c.finishUpgrade().body))
-				require.JSONEq(t, `{"level":1,"raised":false}`, string(c.finishUpgrade().body))
+				require.JSONEq(t, `{"feature_level":1,"raised":true}`, string(c.finishUpgrade().body))
+				require.JSONEq(t, `{"feature_level":1,"raised":false}`, string(c.finishUpgrade().body))
 				require.EqualValues(t, 1, c.http.cluster().FeatureLevel)
 				require.Empty(t, c.findings(diagnose.VersionSkew, diagnose.UpgradePending))
 				c.verify()
@@ -147,7 +147,7 @@ func TestFeatureLevel_AdvancesAcrossLeaderChanges(t *testing.T) {
 	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0}
 	o := l.options()
 	o.monitor = func(o *monitor.Options) {
-		o.Program, o.Protocol.LevelDelay, o.Protocol.GenerationInterval = l.program(o.Name), delay, time.Second
+		o.Build, o.Protocol.LevelDelay, o.Protocol.GenerationInterval = l.program(o.Name), delay, time.Second
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		start := time.Now()

@@ -47,7 +47,7 @@ func TestVIP_PrimaryHandsOverIfUnusable(t *testing.T) {
 			time.Sleep(time.Second)
 			require.True(t, v.isReachable())
 			require.Equal(t, standby, v.holder())
-			v.requireMetric(monitorAddress, `understudy_failovers_total{reason="primary-address",result="complete"} 1`)
+			v.requireMetric(monitorAddress, `understudy_failovers_total{reason="primary-vip-failed",result="complete"} 1`)
 			if fault != noAnnounce { // That fault is detectable only on the holder.
 				require.Contains(t, v.statusText(), primary+" would take over without the virtual IP")
 			}
@@ -100,10 +100,10 @@ func TestVIP_StatusReportsStandbyFault(t *testing.T) {
 			require.Contains(t, v.statusText(), test.wantText)
 			require.Len(t, v.findings(diagnose.VIPUnusable), 1)
 			require.Equal(t, v.problems(), diagnose.Check(v.statusAt(standby), time.Now()).Problems())
-			v.requireMetric(monitorAddress, "understudy_virtual_address_at_risk 1")
+			v.requireMetric(monitorAddress, "understudy_vip_at_risk 1")
 			v.setFault(test.host, "")
 			v.eventually("all problems are cleared", func() bool { return len(v.problems()) == 0 })
-			v.requireMetric(monitorAddress, "understudy_virtual_address_at_risk 0")
+			v.requireMetric(monitorAddress, "understudy_vip_at_risk 0")
 		}
 	})
 }

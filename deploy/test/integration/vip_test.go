@@ -268,7 +268,7 @@ func TestVIP_ClientLibrariesFollowMoves(t *testing.T) {
 		_, err = etcd.KeepAliveOnce(ctx, lease.ID)
 		require.NoError(t, err)
 		require.Contains(t, string(v.client("").send(http.MethodGet, vipAddress+webui.PathView, "").body), "primary, has "+virtualIP)
-		require.Contains(t, string(v.client("").send(http.MethodGet, vipAddress+wire.PathCluster, "").body), `"leader":"m1"`)
+		require.Contains(t, string(v.client("").send(http.MethodGet, vipAddress+wire.PathClusterStatus, "").body), `"leader":"m1"`)
 	})
 }
 

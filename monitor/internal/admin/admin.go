@@ -132,7 +132,7 @@ var table = []definition{
 	{"POST", "/v1/switchover", atLeader, withMessage(switchover), "change the primary gracefully: {to}"},
 	{
 		"POST", "/v1/failover", atLeader, withMessage(manualFailover),
-		"change the primary without its cooperation: {to}; {to, force, reason, primary_is_stopped, discard}",
+		"change the primary without its cooperation: {to}; {to, force, reason, confirm_stopped, discard}",
 	},
 	{"PATCH", "/v1/config", atLeader, configure, "change settings, for example {\"paused\": true}"},
 	{
@@ -164,7 +164,7 @@ var table = []definition{
 	{
 		"POST", "/v1/nodes/{name}/moved", atLeader, recordMove,
 		"record that a node's data directory was moved to its current address; " +
-			"?primary_is_stopped=true: admit a new directory in place of the old one",
+			"?confirm_stopped=true: admit a new directory in place of the old one",
 	},
 	{"DELETE", "/v1/nodes/{name}", atLeader, removeNode, "remove a node from the cluster; a spare takes its place"},
 	{"POST", "/v1/nodes/{name}/kill", anywhere, kill, "kill a node's process to simulate a crash"},

@@ -71,28 +71,27 @@ func TestNodes_MaintenanceAndRemoval(t *testing.T) {
 // A request that would stop all writes requires force.
 func TestRequests_RequireForceToBlockWrites(t *testing.T) {
 	f := newFixture(t)
-	mustDo[protocol.Settings](f, "PATCH", "/v1/config", `{"min_copies":2}`)
+	mustDo[protocol.Settings](f, "PATCH", "/v1/config", `{"min_replicas":2}`)
 	f.requireRejected(problem.BadRequest, "without app2, all writes to map default would be rejected", "PUT", "/v1/nodes/app2/maintenance", `{"on":true}`)
 	mustDo[wire.Maintenance](f, "PUT", "/v1/nodes/app2/maintenance?force=true", `{"on":true}`)
-	f.requireRejected(problem.BadRequest, "min-replicas", "PATCH", "/v1/config", `{"want_copies":3,"min_copies":3}`)
-	mustDo[protocol.Settings](f, "PATCH", "/v1/config?force=true", `{"want_copies":3,"min_copies":3}`)
+	f.requireRejected(problem.BadRequest, "min-replicas", "PATCH", "/v1/config", `{"replication_factor":3,"min_replicas":3}`)
+	mustDo[protocol.Settings](f, "PATCH", "/v1/config?force=true", `{"replication_factor":3,"min_replicas":3}`)
 }
 
 func TestSettings_PatchAndValidate(t *testing.T) {
 	f := newFixture(t)
 	require.True(t, mustDo[protocol.Settings](f, "PATCH", "/v1/config", `{"paused":true}`).Paused)
 	require.True(t, f.reg.Settings.Paused)
-	require.Equal(t, "replication-factor is 5, but the node count is 3: start more nodes",
-		mustDo[wire.ConfigResponse](f, "PATCH", "/v1/config", `{"want_copies":5}`).Warning)
+	require.Equal(t, "replication-factor is 5, but the node count is 3: start more nodes", mustDo[wire.ConfigResponse](f, "PATCH", "/v1/config", `{"replication_factor":5}`).Warning)
 	// The error identifies the invalid setting.
 	for patch, want := range map[string]string{
-		"":                      "empty request body",
-		`{"want_copies":"a"}`:   "want_copies cannot be a JSON string",
-		`{"hold":10}`:           "hold cannot be a JSON number",
-		`[]`:                    "the request body cannot be a JSON array",
-		`{"holds":"10s"}`:       `unknown field "holds"`,
-		`{"hold":"10s"} {}`:     "unexpected data after the JSON object",
-		`{"hold":"10 seconds"}`: "is not of the form 300ms or 10s",
+		"":                                 "empty request body",
+		`{"replication_factor":"a"}`:       "replication_factor cannot be a JSON string",
+		`{"request_timeout":10}`:           "request_timeout cannot be a JSON number",
+		`[]`:                               "the request body cannot be a JSON array",
+		`{"holds":"10s"}`:                  `unknown field "holds"`,
+		`{"request_timeout":"10s"} {}`:     "unexpected data after the JSON object",
+		`{"request_timeout":"10 seconds"}`: "is not of the form 300ms or 10s",
 	} {
 		f.requireRejected(problem.BadRequest, want, "PATCH", "/v1/config", patch)
 	}
@@ -100,23 +99,23 @@ func TestSettings_PatchAndValidate(t *testing.T) {
 
 func TestRebuild_RejectsCurrentRegistry(t *testing.T) {
 	f := newFixture(t)
-	f.requireRejected(problem.StaleVersion, "the registry is up to date", "POST", "/v1/adopt", `{"reason":"lost","force":true}`)
+	f.requireRejected(problem.StaleVersion, "the registry is up to date", "POST", "/v1/rebuild", `{"reason":"lost","force":true}`)
 }
 
 func TestUsers_Lifecycle(t *testing.T) {
 	f := newFixture(t)
-	first := mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","can":"read","map":"default"}`)
+	first := mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","permission":"read","map":"default"}`)
 	require.NotEmpty(t, first.Password)
 	require.Empty(t, first.Unconfirmed)
-	require.Empty(t, mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","can":"write"}`).Password, "an existing user keeps their password")
+	require.Empty(t, mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","permission":"write"}`).Password, "an existing user keeps their password")
 	require.NotEmpty(t, mustDo[wire.UserResponse](f, "POST", wire.PathUsers+"/ann/password", "").Password)
 	require.Len(t, f.reg.Users.List[0].Passwords, 2)
 	mustDo[wire.UserResponse](f, "DELETE", wire.PathUsers+"/ann/password", "")
 	require.Len(t, f.reg.Users.List[0].Passwords, 1)
 	mustDo[wire.UserResponse](f, "DELETE", wire.PathUsers+"/ann", "")
 	require.Empty(t, f.reg.Users.List)
-	f.requireRejected(problem.BadRequest, "maps", "POST", wire.PathUsers, `{"name":"ann","can":"read","maps":"orders"}`)
-	f.requireRejected(problem.NoSuchMap, `there is no map "orders"`, "POST", wire.PathUsers, `{"name":"ann","can":"read","map":"orders"}`)
+	f.requireRejected(problem.BadRequest, "maps", "POST", wire.PathUsers, `{"name":"ann","permission":"read","maps":"orders"}`)
+	f.requireRejected(problem.NoSuchMap, `there is no map "orders"`, "POST", wire.PathUsers, `{"name":"ann","permission":"read","map":"orders"}`)
 	history := f.reg.History[len(f.reg.History)-1]
 	require.Contains(t, history.Detail, "root")
 }
@@ -125,12 +124,12 @@ func TestProcesses_KillAndFreeze(t *testing.T) {
 	f := newFixture(t)
 	require.Equal(t, wire.KillResponse{Node: "app1"}, mustDo[wire.KillResponse](f, "POST", "/v1/nodes/app1/kill", ""))
 	for _, name := range []string{"app2", "m2"} {
-		require.Equal(t, protocol.Duration(5*time.Second), mustDo[wire.Freeze](f, "POST", "/v1/nodes/"+name+"/freeze", `{"for":"5s"}`).Duration)
+		require.Equal(t, protocol.Duration(5*time.Second), mustDo[wire.Freeze](f, "POST", "/v1/nodes/"+name+"/freeze", `{"duration":"5s"}`).Duration)
 	}
 	require.Equal(t, []string{"app1:1/v1/kill", "app2:1/v1/freeze", "m2:1/v1/freeze"}, f.calls)
 	require.Empty(t, f.leaderRequests, "these requests must be handled locally")
 	f.requireRejected(problem.NotFound, "not found", "POST", "/v1/nodes/m2/kill", "")
-	f.requireRejected(problem.BadRequest, "at most 1m0s", "POST", "/v1/nodes/app1/freeze", `{"for":"2m"}`)
+	f.requireRejected(problem.BadRequest, "at most 1m0s", "POST", "/v1/nodes/app1/freeze", `{"duration":"2m"}`)
 	f.err = problem.Errorf(problem.Forbidden, "app1 was started without --allow-kill")
 	f.requireRejected(problem.Forbidden, "-allow-kill", "POST", "/v1/nodes/app1/kill", "")
 }
@@ -158,12 +157,12 @@ func TestRequests_RejectInvalidBody(t *testing.T) {
 		{"POST", "/v1/failover", `{"discard":["app2"]}`, "discard requires force"},
 		{"POST", "/v1/failover", `{"force":true,"to":"app2"}`, "a reason"},
 		{"POST", "/v1/failover", `{"force":true,"reason":"r"}`, "requires a target node"},
-		{"POST", "/v1/failover", `{"primary_is_stopped":true}`, "requires force"},
+		{"POST", "/v1/failover", `{"confirm_stopped":true}`, "requires force"},
 		{"POST", "/v1/maps", `{"nane":"orders"}`, "nane"},
 		{"PUT", "/v1/nodes/app2/maintenance", `on`, "invalid"},
-		{"POST", "/v1/adopt", `{"node":"app1"}`, "a reason"},
-		{"POST", "/v1/adopt", `{"node":"app1","reason":"r","primary_is_stopped":true}`, "primary_is_stopped"},
-		{"POST", "/v1/nodes/app2/freeze", `{"for":"long"}`, "300ms"},
+		{"POST", "/v1/rebuild", `{"node":"app1"}`, "a reason"},
+		{"POST", "/v1/rebuild", `{"node":"app1","reason":"r","confirm_stopped":true}`, "confirm_stopped"},
+		{"POST", "/v1/nodes/app2/freeze", `{"duration":"long"}`, "300ms"},
 	} {
 		f := newFixture(t)
 		before := f.reg.LastEventID

@@ -29,7 +29,7 @@ func manualFailover(ctx context.Context, req *request, msg wire.PrimaryChangeReq
 		return nil, problem.Errorf(problem.BadRequest,
 			"a forced failover requires a target node (to) and a reason")
 	case msg.ConfirmStopped && !msg.Force:
-		return nil, problem.Errorf(problem.BadRequest, "primary_is_stopped requires force")
+		return nil, problem.Errorf(problem.BadRequest, "confirm_stopped requires force")
 	case len(msg.Discard) > 0 && !msg.Force:
 		return nil, problem.Errorf(problem.BadRequest, "discard requires force")
 	case !msg.Force:
@@ -131,7 +131,7 @@ func deleteMap(ctx context.Context, req *request) (any, error) {
 			"deleting map %[1]s destroys all its data: confirm with understudy map delete %[1]s --yes %[1]s or ?yes=%[1]s",
 			req.name)
 	}
-	stopped, out := req.queryFlag("primary_is_stopped"), wire.MapResponse{Name: req.name}
+	stopped, out := req.queryFlag("confirm_stopped"), wire.MapResponse{Name: req.name}
 	var primary protocol.UUID
 	reg, err := req.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
 		cmd, err := m.DropMap(req.name, req.operator, stopped, now)

@@ -39,7 +39,7 @@ type auditParams struct {
 	Node       string `json:"node,omitempty"`
 	Map        string `json:"map,omitempty"`
 	To         string `json:"to,omitempty"`
-	Permission string `json:"can,omitempty"`
+	Permission string `json:"permission,omitempty"`
 	Reason     string `json:"reason,omitempty"`
 	On         *bool  `json:"on,omitempty"`
 	Force      bool   `json:"force,omitempty"`

@@ -225,10 +225,10 @@ func TestApply_UnreadableEntryIsFatal(t *testing.T) {
 	for name, data := range map[string][]byte{
 		"short":           {format, 0},
 		"another format":  entry(t, 9, `{}`),
-		"no JSON":         entry(t, format, `{"note":`),
+		"no JSON":         entry(t, format, `{"record_event":`),
 		"wrong checksum":  append(entry(t, format, `{}`), ' '),
 		"a later command": entry(t, format, `{"split_map":{}}`),
-		"a later field":   entry(t, format, `{"note":{"urgent":true}}`),
+		"a later field":   entry(t, format, `{"record_event":{"urgent":true}}`),
 		"a later level":   entry(t, format, `{"raise_level":1}`),
 		"wrong JSON type": entry(t, format, `[]`),
 	} {
@@ -328,9 +328,9 @@ func TestQuarantine_KeepsEarlierData(t *testing.T) {
 
 func TestOpen_RejectsNewerSnapshot(t *testing.T) {
 	for newer, wantErr := range map[string]string{
-		`{"format":3,"registry":[]}`:            "has format 3, but this release reads format 2: install",
-		`{"format":2,"registry":{"shards":[]}}`: `unknown field "shards"): install`,
-		`{"format":2,"registry":{"level":1}}`:   "the cluster uses feature level 1",
+		`{"format":2,"registry":[]}`:            "has format 2, but this release reads format 1: install",
+		`{"format":1,"registry":{"shards":[]}}`: `unknown field "shards"): install`,
+		`{"format":1,"registry":{"feature_level":1}}`:   "the cluster uses feature level 1",
 	} {
 		o := testOptions(dirWithEvents(t, 1))
 		snapshots, err := openSnapshots(o)

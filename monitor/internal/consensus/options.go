@@ -63,7 +63,7 @@ type Options struct {
 	// DiskErr returns an error if this monitor's disk is not writable. It may be nil, and must not block.
 	DiskErr func() error
 
-	Program  protocol.BuildInfo // this monitor's version and feature level
+	Build    protocol.BuildInfo // this monitor's version and feature level
 	Settings protocol.Settings  // initial settings; ignored by an existing registry
 	Log      zerolog.Logger
 	Rand     io.Reader // entropy for the cluster ID and the log's UUID; nil means crypto/rand

@@ -211,7 +211,7 @@ func (f *fixture) raiseWitnessIndex(p *process) {
 	w := p.Store.witness()
 	f.bucket.locked(func() {
 		url := objectURL(w.Address, w.ID)
-		f.bucket.objects[url] = strings.Replace(f.bucket.objects[url], `"entry":`, `"entry":1000`, 1)
+		f.bucket.objects[url] = strings.Replace(f.bucket.objects[url], `"index":`, `"index":1000`, 1)
 	})
 }
 

@@ -302,7 +302,7 @@ func TestWitness_AllowsReplacingDeadMonitor(t *testing.T) {
 func TestDecodeObject_TreatsInvalidAsEmpty(t *testing.T) {
 	withID := func(n int) string { return fmt.Sprintf(`{"in_sync":["%s"]}`, strings.Repeat("x", n)) }
 	require.Len(t, decodeObject([]byte(withID(protocol.MaxAddress))).InSync, 1)
-	for _, text := range []string{"", "<html>", `{"in_sync":["a"],"entry":-1}`, `{"in_sync":["a","b","c"]}`, withID(protocol.MaxAddress + 1)} {
+	for _, text := range []string{"", "<html>", `{"in_sync":["a"],"index":-1}`, `{"in_sync":["a","b","c"]}`, withID(protocol.MaxAddress + 1)} {
 		require.Zero(t, decodeObject([]byte(text)), text)
 	}
 }

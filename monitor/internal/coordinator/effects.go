@@ -238,7 +238,7 @@ func logFailover(log zerolog.Logger, mapName string, f failover.Failover) {
 	line := log.Info().Str("map", mapName).Uint64("epoch", uint64(f.Epoch)).
 		Str("from", f.From).Str("to", f.To).Str("cause", f.Cause)
 	timeline := f.Timeline()
-	for _, step := range []string{"suspected", "declared", "asked", "sealed", "committed", "accepted", "serving"} {
+	for _, step := range []string{"suspected", "declared", "requested", "quiesced", "committed", "accepted", "serving"} {
 		if ms, ok := timeline[step]; ok {
 			line = line.Float64(step+"_ms", ms)
 		}
@@ -248,6 +248,6 @@ func logFailover(log zerolog.Logger, mapName string, f failover.Failover) {
 
 func logFirstResponse(log zerolog.Logger, mapName string, f failover.Failover) {
 	log.Info().Str("map", mapName).Uint64("epoch", uint64(f.Epoch)).Str("primary", f.To).
-		Float64("first_answer_ms", f.Timeline()["first_answer"]).Int("held", f.BufferedRequests).
+		Float64("first_response_ms", f.Timeline()["first_response"]).Int("buffered", f.BufferedRequests).
 		Msg("new primary served its first request")
 }

@@ -13,7 +13,7 @@ func (c *Coordinator) updateMonitorLevel() {
 	level, allReachable := protocol.FeatureLevel(math.MaxUint32), true
 	for _, m := range c.opts.Membership.Statuses("") {
 		if m.Reachable { // Always true for this monitor.
-			level = min(level, m.Program.FeatureLevel)
+			level = min(level, m.Build.FeatureLevel)
 		} else {
 			allReachable = false
 		}

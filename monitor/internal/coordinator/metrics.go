@@ -45,8 +45,8 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 // increment is visible as an increase from 0.
 var failoverReasons = []string{
 	"primary-down", "primary-restarted", "primary-replaced", "primary-corrupt",
-	"primary-closed", "primary-disk", "primary-busy", "primary-disk-failed", "primary-full",
-	"primary-stopping", "primary-maintenance", "primary-leaving", "primary-address", "primary-balance", "operator",
+	"primary-unreachable", "primary-disk-stalled", "primary-busy", "primary-disk-failed", "primary-disk-full",
+	"primary-stopping", "primary-maintenance", "primary-leaving", "primary-vip-failed", "primary-rebalance", "operator",
 }
 
 func (m *Metrics) countFailover(f failover.Failover) {
@@ -58,7 +58,7 @@ func (m *Metrics) countFailover(f failover.Failover) {
 
 // observeFirstResponse records the time to the first response, as seen by this monitor's clients.
 func (m *Metrics) observeFirstResponse(f failover.Failover) {
-	m.durations.WithLabelValues(f.Kind, "first_answer").Observe(f.Timeline()["first_answer"] / 1000)
+	m.durations.WithLabelValues(f.Kind, "first_response").Observe(f.Timeline()["first_response"] / 1000)
 }
 
 func (m *Metrics) countReplacement() { m.replacements.Inc() }
@@ -83,13 +83,13 @@ var statusMetrics = []struct {
 	{"has_leader", "1 if this monitor has a Raft leader.", nil},
 	{"registry_term", "The registry's Raft term.", nil},
 	{"monitor_reachable", "1 if this monitor can reach the named monitor.", []string{"monitor"}},
-	{"bucket_trouble", "1 if a reachable monitor would be unable to acquire the witness; 0 without a witness.", nil},
+	{"witness_unavailable", "1 if a reachable monitor would be unable to acquire the witness; 0 without a witness.", nil},
 	{"failover_paused", "1 if an operator has paused automatic failover.", nil},
-	{"wanted_copies", "The replication factor: the target number of members per map.", nil},
-	{"min_copies", "Minimum number of in-sync replicas required for a write.", nil},
-	{"differing_views", "Pairs of nodes that disagree with this monitor on whether a node is up.", nil},
+	{"replication_factor", "The replication factor: the target number of members per map.", nil},
+	{"min_replicas", "Minimum number of in-sync replicas required for a write.", nil},
+	{"liveness_disagreements", "Pairs of nodes that disagree with this monitor on whether a node is up.", nil},
 	{"last_backup_timestamp_seconds", "Completion time of the last backup; 0 if none is recorded.", nil},
-	{"virtual_address_at_risk", "1 if the virtual IP may be unreachable, now or after a failover.", nil},
+	{"vip_at_risk", "1 if the virtual IP may be unreachable, now or after a failover.", nil},
 
 	{"has_primary", "1 if the map has a serving primary.", []string{"map"}},
 	{"failover_possible", "1 if another replica would take over if the primary failed.", []string{"map"}},
@@ -100,7 +100,7 @@ var statusMetrics = []struct {
 
 	{"node_state", "1 for the node's state as seen by this monitor, 0 for all others.", []string{"node", "state"}},
 	{"node_maintenance", "1 if the node is in maintenance.", []string{"node"}},
-	{"node_closed", "1 if the node sends heartbeats but is unreachable on new connections.", []string{"node"}},
+	{"node_unreachable", "1 if the node sends heartbeats but is unreachable on new connections.", []string{"node"}},
 	{"heartbeat_age_seconds", "Time since the node's last heartbeat.", []string{"node"}},
 	{"clock_skew_seconds", "The node's wall clock minus this monitor's. No guarantee depends on it.", []string{"node"}},
 	{"replication_lag_records", "Number of records by which the node trails the primary.", []string{"map", "node"}},
@@ -149,16 +149,16 @@ func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
 	for _, m := range status.MonitorProcesses() {
 		sc.gauge("monitor_reachable", boolValue(m.Reachable), m.Name)
 	}
-	sc.gauge("bucket_trouble", boolValue(diagnose.Check(status, time.Now()).Has(diagnose.WitnessUnusable)))
+	sc.gauge("witness_unavailable", boolValue(diagnose.Check(status, time.Now()).Has(diagnose.WitnessUnusable)))
 	sc.gauge("failover_paused", boolValue(status.Settings.Paused))
-	sc.gauge("wanted_copies", float64(status.Settings.ReplicationFactor))
-	sc.gauge("min_copies", float64(status.Settings.MinReplicas))
-	sc.gauge("differing_views", float64(len(status.Disagreements())))
+	sc.gauge("replication_factor", float64(status.Settings.ReplicationFactor))
+	sc.gauge("min_replicas", float64(status.Settings.MinReplicas))
+	sc.gauge("liveness_disagreements", float64(len(status.Disagreements())))
 	if status.TracksBackups() {
 		sc.gauge("last_backup_timestamp_seconds", float64(max(0, status.LastBackup.Unix())))
 	}
 	vipAtRisk := diagnose.Check(status, time.Now()).Has(diagnose.VIPDown, diagnose.VIPAtRisk)
-	sc.gauge("virtual_address_at_risk", boolValue(vipAtRisk))
+	sc.gauge("vip_at_risk", boolValue(vipAtRisk))
 	if len(status.Maps) == 0 { // No node has joined, or the registry was lost. Alerts still need a series.
 		sc.gauge("has_primary", 0, protocol.DefaultMapName)
 		sc.gauge("failover_possible", 0, protocol.DefaultMapName)
@@ -181,7 +181,7 @@ func (s scrape) collectNode(n wire.NodeStatus) {
 		s.gauge("node_state", boolValue(n.State == st), n.Name, string(st))
 	}
 	s.gauge("node_maintenance", boolValue(n.Maintenance), n.Name)
-	s.gauge("node_closed", boolValue(n.UnreachableReason != ""), n.Name)
+	s.gauge("node_unreachable", boolValue(n.UnreachableReason != ""), n.Name)
 	if n.HeartbeatAgeMS >= 0 {
 		s.gauge("heartbeat_age_seconds", float64(n.HeartbeatAgeMS)/1000, n.Name)
 		s.gauge("clock_skew_seconds", float64(n.ClockSkewMS)/1000, n.Name)

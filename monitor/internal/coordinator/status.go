@@ -369,7 +369,7 @@ func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
 		UUID:              n.Entry.UUID,
 		Incarnation:       n.Entry.Incarnation,
 		Address:           n.Entry.Address,
-		Program:           n.Entry.Build,
+		Build:             n.Entry.Build,
 		State:             n.Report.State,
 		Maintenance:       n.Entry.Maintenance,
 		Removed:           n.Entry.Removed,

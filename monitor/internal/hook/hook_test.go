@@ -280,6 +280,6 @@ func TestWebhook_ReportsFailure(t *testing.T) {
 }
 
 func TestNewEvent_DerivesDurationFromTimeline(t *testing.T) {
-	e := registry.HistoryEvent{Kind: registry.KindFailover, TimelineMS: map[string]float64{"declared": 80, "serving": 96.5, "first_answer": 700}}
+	e := registry.HistoryEvent{Kind: registry.KindFailover, TimelineMS: map[string]float64{"declared": 80, "serving": 96.5, "first_response": 700}}
 	require.EqualValues(t, 97, newEvent("c", e).DurationMS)
 }

@@ -104,21 +104,21 @@ func TestRouter_Freeze(t *testing.T) {
 		return nil
 	}}
 	r := newRouter(o)
-	w := doRequest(t, r, "POST", "/v1/freeze", `{"for":"5s"}`)
+	w := doRequest(t, r, "POST", "/v1/freeze", `{"duration":"5s"}`)
 	require.Equal(t, http.StatusAccepted, w.Code, w.Body)
-	require.JSONEq(t, `{"node":"app1","for":"5s"}`, w.Body.String())
+	require.JSONEq(t, `{"node":"app1","duration":"5s"}`, w.Body.String())
 	for body, detail := range map[string]string{
-		`{"for":"2m"}`: "at most 1m0s, not for 2m0s", `{}`: "not for 0s", "": "not for 0s", `{"for":5}`: "invalid JSON", `{"to":"5s"}`: `unknown field "to"`,
+		`{"duration":"2m"}`: "at most 1m0s, not for 2m0s", `{}`: "not for 0s", "": "not for 0s", `{"duration":5}`: "invalid JSON", `{"to":"5s"}`: `unknown field "to"`,
 	} {
 		requireError(t, doRequest(t, r, "POST", "/v1/freeze", body), 400, problem.BadRequest, detail)
 	}
-	expired := httptest.NewRequestWithContext(t.Context(), "POST", "/v1/freeze", strings.NewReader(`{"for":"5s"}`))
+	expired := httptest.NewRequestWithContext(t.Context(), "POST", "/v1/freeze", strings.NewReader(`{"duration":"5s"}`))
 	expired.Header.Set(wire.HeaderDeadline, "another-run.5")
 	w = httptest.NewRecorder()
 	r.ServeHTTP(w, expired)
-	require.Contains(t, w.Body.String(), problem.TooLate, "the sender's deadline has passed")
+	require.Contains(t, w.Body.String(), problem.RequestExpired, "the sender's deadline has passed")
 	o.AllowKill = false
-	requireError(t, doRequest(t, newRouter(o), "POST", "/v1/freeze", `{"for":"5s"}`), 403, problem.Forbidden, "started without --allow-kill")
+	requireError(t, doRequest(t, newRouter(o), "POST", "/v1/freeze", `{"duration":"5s"}`), 403, problem.Forbidden, "started without --allow-kill")
 	require.Equal(t, []time.Duration{5 * time.Second}, frozen)
 }
 

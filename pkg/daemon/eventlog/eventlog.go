@@ -13,7 +13,6 @@ import (
 	"strconv"
 	"strings"
 
-	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 )
 
@@ -37,34 +36,34 @@ var labels = map[string]string{
 	registry.KindForcedFailover: "forced failover",
 	registry.KindRebuilt:        "registry rebuild",
 	"born":                      "bootstrap",
-	"birth-held":                "bootstrap deferred",
+	"bootstrap-deferred":        "bootstrap deferred",
 	"follower":                  "async standby",
-	"leader-deaf":               "leader transfer",
+	"leader-partitioned":        "leader transfer",
 	"level":                     "feature level",
 	"founded":                   "initialized",
 	"forgotten":                 "removal complete",
 	"map-created":               "map created",
 	"map-dropped":               "map deleted",
-	"registry-behind":           "stale registry",
+	"stale-registry":            "stale registry",
 }
 
 // causes maps the failover rules that replace a primary to descriptions. NODE is a placeholder for that primary.
 var causes = map[string]string{
-	"primary-down":        "NODE was down",
-	"primary-restarted":   "NODE restarted",
-	"primary-replaced":    "NODE lost its data directory",
-	"primary-corrupt":     "NODE had a corrupt journal",
-	"primary-closed":      "NODE accepted no connections",
-	"primary-disk":        "NODE had a stalled disk",
-	"primary-busy":        "NODE was overloaded",
-	"primary-disk-failed": "NODE had a failed disk",
-	"primary-full":        "NODE had a full disk",
-	"primary-stopping":    "NODE was shutting down",
-	"primary-maintenance": "NODE entered maintenance",
-	"primary-leaving":     "NODE was leaving the map",
-	"primary-address":     "NODE could not use the VIP",
-	"primary-balance":     "rebalancing",
-	"operator":            "manual",
+	"primary-down":         "NODE was down",
+	"primary-restarted":    "NODE restarted",
+	"primary-replaced":     "NODE lost its data directory",
+	"primary-corrupt":      "NODE had a corrupt journal",
+	"primary-unreachable":  "NODE accepted no connections",
+	"primary-disk-stalled": "NODE had a stalled disk",
+	"primary-busy":         "NODE was overloaded",
+	"primary-disk-failed":  "NODE had a failed disk",
+	"primary-disk-full":    "NODE had a full disk",
+	"primary-stopping":     "NODE was shutting down",
+	"primary-maintenance":  "NODE entered maintenance",
+	"primary-leaving":      "NODE was leaving the map",
+	"primary-vip-failed":   "NODE could not use the VIP",
+	"primary-rebalance":    "rebalancing",
+	"operator":             "manual",
 }
 
 // Describe formats e for display. It accepts events of any kind and from any release.
@@ -96,7 +95,7 @@ func Describe(e registry.HistoryEvent) Entry {
 		entry.Message = "the removal of " + e.Node + " is complete"
 	case "follower":
 		entry.Message = e.Node + " is now an asynchronous standby"
-	case "leader-deaf":
+	case "leader-partitioned":
 		entry.Message = "no failover: leadership moved to a monitor that still receives heartbeats from " + e.Node
 	case "in-sync":
 		entry.Message = "in-sync set: " + e.Detail
@@ -121,7 +120,7 @@ func rewrite(pattern, template string) rewording {
 // rewordings holds the rewordings for each event kind. The registry generates most of these details while it applies a
 // command, so they must be identical in every release and can be reworded only for display.
 var rewordings = map[string][]rewording{
-	"birth-held": {
+	"bootstrap-deferred": {
 		rewrite(`^(\S+) of cluster (\S+) has data, .*`, registry.BootstrapHold{Node: "${1}", Cluster: "${2}"}.Advice()),
 	},
 	"founded": {rewrite(` founded$`, " initialized")},
@@ -158,22 +157,11 @@ var rewordings = map[string][]rewording{
 
 // reword returns the detail of e in current terminology.
 func reword(e registry.HistoryEvent) string {
-	if e.Kind == "config" {
-		return renameSettings(e.Detail)
-	}
 	text := e.Detail
 	for _, r := range rewordings[e.Kind] {
 		text = r.pattern.ReplaceAllString(text, r.template)
 	}
 	return text
-}
-
-// renameSettings replaces the stored names in a list of changed settings with the current ones.
-func renameSettings(detail string) string {
-	for _, s := range protocol.DefaultSettings().List() {
-		detail = strings.ReplaceAll(detail, " "+protocol.StoredName(s.Name)+" is ", " "+s.Name+" is ")
-	}
-	return detail
 }
 
 // change is the decoded detail of a promotion or its timeline.

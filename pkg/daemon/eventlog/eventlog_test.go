@@ -26,7 +26,7 @@ func TestDescribe_RewordsStoredEvents(t *testing.T) {
 			"recovery: app2 resumed as primary (app2 restarted)",
 		},
 		{
-			"switchover", "switchover from app1 to app2 complete (primary-balance: app1 is the primary of 2 maps)", true,
+			"switchover", "switchover from app1 to app2 complete (primary-rebalance: app1 is the primary of 2 maps)", true,
 			"switchover: switchover from app1 to app2 complete (rebalancing: app1 is the primary of 2 maps)",
 		},
 		{
@@ -48,11 +48,11 @@ func TestDescribe_RewordsStoredEvents(t *testing.T) {
 			"promoted: app2 took over from app1 (app1 was down, confirmed by app2)",
 		},
 		{
-			"config", "settings changed: want-copies is 3 (was 2), hold is 1s (was 10s), retries is 1 (was 3)", false,
+			"config", "settings changed: replication-factor is 3 (was 2), request-timeout is 1s (was 10s), retries is 1 (was 3)", false,
 			"config: settings changed: replication-factor is 3 (was 2), request-timeout is 1s (was 10s), retries is 1 (was 3)",
 		},
 		{
-			"birth-held", "app2 of cluster c1 has data, and this registry may have taken the place of its own", false,
+			"bootstrap-deferred", "app2 of cluster c1 has data, and this registry may have taken the place of its own", false,
 			"bootstrap deferred: " + registry.BootstrapHold{Node: "app2", Cluster: "c1"}.Advice(),
 		},
 		{

@@ -320,7 +320,7 @@ paths:
       description: Served only by monitors. Requires `admin` permission.
       parameters:
         - {name: "yes", in: query, required: true, description: The map's name as confirmation., schema: {type: string}}
-        - name: primary_is_stopped
+        - name: confirm_stopped
           in: query
           description: Confirms that the primary is stopped, if the monitors cannot reach it.
           schema: {type: boolean}
@@ -473,7 +473,7 @@ components:
     MapRevision:
       description: The revision that was read, or that the write created.
       schema: {$ref: "#/components/schemas/Revision"}
-    Copies:
+    Replicas:
       description: The number of replicas that have the write on disk.
       schema: {type: integer}
     Repeated:
@@ -527,14 +527,14 @@ components:
         ETag: {$ref: "#/components/headers/EntityTag"}
         Understudy-Node: {$ref: "#/components/headers/Node"}
         Understudy-Revision: {$ref: "#/components/headers/MapRevision"}
-        Understudy-Copies: {$ref: "#/components/headers/Copies"}
+        Understudy-Replicas: {$ref: "#/components/headers/Replicas"}
         Understudy-Repeated: {$ref: "#/components/headers/Repeated"}
     Written:
       description: The write was applied.
       headers: &writeHeaders
         Understudy-Node: {$ref: "#/components/headers/Node"}
         Understudy-Revision: {$ref: "#/components/headers/MapRevision"}
-        Understudy-Copies: {$ref: "#/components/headers/Copies"}
+        Understudy-Replicas: {$ref: "#/components/headers/Replicas"}
         Understudy-Repeated: {$ref: "#/components/headers/Repeated"}
     PrefixDeleted:
       description: All keys with the prefix were deleted.
@@ -553,7 +553,7 @@ components:
       headers:
         Understudy-Node: {$ref: "#/components/headers/Node"}
         Understudy-Revision: {$ref: "#/components/headers/MapRevision"}
-        Understudy-Copies: {$ref: "#/components/headers/Copies"}
+        Understudy-Replicas: {$ref: "#/components/headers/Replicas"}
         Understudy-Repeated: {$ref: "#/components/headers/Repeated"}
         Preference-Applied: {schema: {type: string}}
     MapChanged:
@@ -595,7 +595,7 @@ components:
         ETag: {description: "The key's ETag, for reads.", schema: {type: string}}
         Understudy-Node: {$ref: "#/components/headers/Node"}
         Understudy-Revision: {$ref: "#/components/headers/MapRevision"}
-        Understudy-Copies: {$ref: "#/components/headers/Copies"}
+        Understudy-Replicas: {$ref: "#/components/headers/Replicas"}
         Understudy-Repeated: {$ref: "#/components/headers/Repeated"}
       content: *problem
     MaybeApplied:
@@ -772,14 +772,14 @@ components:
     Failover:
       type: object
       description: What would happen if the primary failed now.
-      required: [possible, candidate, reason, loss, crashed_ms, silent_ms]
+      required: [possible, candidate, reason, loss, crash_failover_ms, hang_failover_ms]
       properties:
         possible: {type: boolean, description: "Whether failover is possible. With a witness, this covers losing the primary's machine."}
         candidate: {type: string, description: "The node to be promoted. If `possible` is false, only after a process failure."}
         reason: {type: string}
         loss: {type: string, description: Which writes would be lost.}
-        crashed_ms: {type: integer, format: int64, description: The time until promotion after a crash.}
-        silent_ms: {type: integer, format: int64, description: "The time until promotion after a hang, power loss or partition."}
+        crash_failover_ms: {type: integer, format: int64, description: The time until promotion after a crash.}
+        hang_failover_ms: {type: integer, format: int64, description: "The time until promotion after a hang, power loss or partition."}
     Health:
       type: object
       required: [health, reason]
@@ -810,13 +810,13 @@ components:
         | 403 | `forbidden` |
         | 404 | `not_found`, `no_such_map`, `key_not_found` |
         | 405 | `bad_request` |
-        | 409 | `stale_version`, `session_expired`, `lease_exists`, `would_lose_data`, `wrong_cluster`, `duplicate_node`, `registry_behind` |
+        | 409 | `stale_version`, `session_expired`, `lease_exists`, `would_lose_data`, `wrong_cluster`, `duplicate_node`, `stale_registry` |
         | 410 | `compacted`, `lease_not_found` |
         | 412 | `precondition_failed` |
         | 413 | `too_large` |
         | 422 | `not_updatable`, `id_reused` |
         | 500 | `internal` |
-        | 503 | `no_primary`, `not_primary`, `fenced`, `no_leader`, `too_few_copies`, `overloaded`, `too_late` |
+        | 503 | `no_primary`, `not_primary`, `fenced`, `no_leader`, `too_few_replicas`, `overloaded`, `request_expired` |
         | 504 | `outcome_unknown` |
         | 507 | `disk_full`, `out_of_memory` |
       enum:
@@ -842,12 +842,12 @@ components:
         - outcome_unknown
         - overloaded
         - precondition_failed
-        - registry_behind
+        - stale_registry
         - session_expired
         - stale_version
-        - too_few_copies
+        - too_few_replicas
         - too_large
-        - too_late
+        - request_expired
         - unauthenticated
         - unsupported_version
         - would_lose_data

@@ -161,7 +161,7 @@ func TestListener_ForwardedRequestsDoNotStarveHeartbeats(t *testing.T) {
 		dial, forAnn := f.keys("node").Dial, access.HeaderUser+": ann"
 		pooled := f.dialWith(dial)
 		require.Equal(t, 1, f.connCount(quota.Member, "node"), "after the handshake")
-		require.Equal(t, 200, pooled.roundTrip("GET /v1/cluster", memberHeader, forAnn))
+		require.Equal(t, 200, pooled.roundTrip("GET /v1/status", memberHeader, forAnn))
 		for range 4 {
 			f.dialWith(dial).send("GET /v1/events?slow", memberHeader, forAnn)
 		}

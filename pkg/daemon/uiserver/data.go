@@ -40,9 +40,9 @@ type Data struct {
 	Node      string      `json:"node"` // the node whose replica was read
 	Revision  kv.Revision `json:"revision"`
 	Rows      []Row       `json:"rows"`
-	Remaining int         `json:"more"` // number of matching keys after Rows
+	Remaining int         `json:"remaining"` // number of matching keys after Rows
 	Open      *Key        `json:"open,omitempty"`
-	CanWrite  bool        `json:"may_write"`
+	CanWrite  bool        `json:"can_write"`
 }
 
 // Row is one key in the list.
@@ -56,23 +56,23 @@ type Value struct {
 	Revision  kv.Revision `json:"revision"` // modification revision; 0 if the key does not exist
 	Size      int         `json:"size"`     // full size in bytes
 	Text      string      `json:"text"`
-	Binary    bool        `json:"binary,omitempty"` // the value is not UTF-8, so Text is hex
-	Truncated bool        `json:"cut,omitempty"`    // Text is truncated
+	Binary    bool        `json:"binary,omitempty"`    // the value is not UTF-8, so Text is hex
+	Truncated bool        `json:"truncated,omitempty"` // Text is truncated
 }
 
 // Key holds the details of the key that the user has opened.
 type Key struct {
 	Value
 	// Unchanged indicates that the browser already has this revision, so Text and History are omitted.
-	Unchanged bool    `json:"same,omitempty"`
+	Unchanged bool    `json:"unchanged,omitempty"`
 	Writes    uint64  `json:"writes"`            // number of writes since the key was created
-	History   []Value `json:"earlier,omitempty"` // newest first
+	History   []Value `json:"history,omitempty"` // newest first
 	// Compacted indicates that the values preceding History have been compacted.
-	Compacted bool `json:"forgotten,omitempty"`
+	Compacted bool `json:"compacted,omitempty"`
 
-	HasLease    bool  `json:"ends,omitempty"` // the key has a lease
-	TTL         int64 `json:"ttl"`            // lease TTL in seconds; 0 if the primary did not respond
-	RemainingMS int64 `json:"left_ms"`        // lower bound on the lease's remaining time
+	HasLease    bool  `json:"has_lease,omitempty"` // the key has a lease
+	TTL         int64 `json:"ttl"`                 // lease TTL in seconds; 0 if the primary did not respond
+	RemainingMS int64 `json:"remaining_ms"`        // lower bound on the lease's remaining time
 }
 
 // DataReader is the handler for [webui.PathData]. It is safe for concurrent use.

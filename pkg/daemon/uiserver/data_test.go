@@ -147,7 +147,7 @@ func TestData_RequiresMapPermission(t *testing.T) {
 		guard := access.NewGuard()
 		guard.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Permission: permission, Map: new(protocol.MapID(7)), Passwords: [][]byte{hash}}}})
 		h := guard.Handler(NewDataReader(fakemap.New("app1"), resolveTestMap, guard.Users))
-		for name, want := range map[string]string{"orders": fmt.Sprintf(`"may_write":%t`, permission == protocol.PermWrite), "default": "forbidden", "none": "forbidden"} {
+		for name, want := range map[string]string{"orders": fmt.Sprintf(`"can_write":%t`, permission == protocol.PermWrite), "default": "forbidden", "none": "forbidden"} {
 			r := httptest.NewRequestWithContext(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), http.MethodGet, "https://127.0.0.1"+webui.PathData+"?map="+name, http.NoBody)
 			r.Header.Set("Authorization", access.Authorization("ann", password))
 			w := httptest.NewRecorder()

@@ -49,7 +49,7 @@ func setLabels(n *webui.Node, status wire.NodeStatus, findings diagnose.Findings
 	case n.Primaries > 0:
 		n.Role, n.Activity = "primary", servingLabel(n.Name, maps)
 	case status.Async:
-		n.Role, n.Activity = "follower", "async replica"
+		n.Role, n.Activity = "async", "async replica"
 	case status.State == protocol.StateSpare:
 		n.Role, n.Activity = "spare", "not in use"
 	case n.Replicas > 0:

@@ -126,7 +126,7 @@ func (f *facts) checkAdminRequest(req AdminRequest) error {
 	case f.m.inGracePeriod(f.now):
 		return problem.Errorf(problem.NoLeader, "%v", f.m.CheckGracePeriod(f.now))
 	case f.checkRegistryCurrent() != nil:
-		return problem.Errorf(problem.RegistryBehind, "%v", f.checkRegistryCurrent())
+		return problem.Errorf(problem.StaleRegistry, "%v", f.checkRegistryCurrent())
 	case f.watched.plan != nil:
 		return problem.Errorf(problem.StaleVersion, "another change is in progress: %s", f.describePlan())
 	case f.isProposalPending():
@@ -423,7 +423,7 @@ func (m *Monitor) CreateMap(name, by string, id protocol.MapID, now time.Time) (
 	}
 	for lostID, lost := range m.housekeeping.lostMaps {
 		if lost.name == name {
-			return nil, problem.Errorf(problem.RegistryBehind, "%s", lost.describe(lostID))
+			return nil, problem.Errorf(problem.StaleRegistry, "%s", lost.describe(lostID))
 		}
 	}
 	command := &registry.CreateMap{Map: id, Name: name, By: by}
@@ -466,7 +466,7 @@ func (m *Monitor) CheckRegistryCurrent(now time.Time) error {
 	}
 	f := m.facts(protocol.DefaultMap, now)
 	if err := f.checkRegistryCurrent(); err != nil {
-		return problem.Errorf(problem.RegistryBehind, "%v", err)
+		return problem.Errorf(problem.StaleRegistry, "%v", err)
 	}
 	if f.config.Epoch == 0 {
 		return problem.Errorf(problem.NoPrimary, "the cluster has no primary yet: see understudy status")

@@ -41,7 +41,7 @@ func TestUnreachablePrimary_IsReplacedOncePerCooldown(t *testing.T) {
 	f.runReachabilityChecks(2 * time.Second)
 	require.Empty(t, f.promotions(), "two failed checks are insufficient")
 	f.runReachabilityChecks(3 * time.Second)
-	p := f.requirePromoted("B", "primary-closed")
+	p := f.requirePromoted("B", "primary-unreachable")
 	require.Empty(t, p.Down, "A is alive and becomes a standby")
 	require.Empty(t, f.quiesces, "quiescing needs a new connection")
 	f.resetEffects()
@@ -50,7 +50,7 @@ func TestUnreachablePrimary_IsReplacedOncePerCooldown(t *testing.T) {
 	f.runReachabilityChecks(9 * time.Minute)
 	require.Empty(t, f.promotions(), "overload that follows the primary must not cause flapping")
 	f.runReachabilityChecks(time.Minute)
-	f.requirePromoted("A", "primary-closed")
+	f.requirePromoted("A", "primary-unreachable")
 }
 
 func TestUnreachablePrimary_RequiresTwoObservers(t *testing.T) {
@@ -122,7 +122,7 @@ func TestUnreachablePrimary_StaysIfStandbyIsUnreachable(t *testing.T) {
 	f.runReachabilityChecks(time.Second)
 	require.Empty(t, f.promotions(), "the same repair may make A reachable")
 	f.runReachabilityChecks(time.Second)
-	f.requirePromoted("B", "primary-closed")
+	f.requirePromoted("B", "primary-unreachable")
 }
 
 // An unresponsive node is down rather than unreachable, so checks that failed during its downtime do not count once it
@@ -149,13 +149,13 @@ func TestFullDisk_ReplacesPrimaryOncePerCooldown(t *testing.T) {
 	f.runReachabilityChecks(2 * time.Second)
 	require.Empty(t, f.promotions(), "the same repair may have freed space on A")
 	f.runReachabilityChecks(time.Second)
-	f.requirePromoted("B", "primary-full")
+	f.requirePromoted("B", "primary-disk-full")
 	f.resetEffects()
 	f.nodes["A"].Disk.Full, f.nodes["B"].Disk.Full = false, true
 	f.runReachabilityChecks(9 * time.Minute)
 	require.Empty(t, f.promotions())
 	f.runReachabilityChecks(time.Minute)
-	f.requirePromoted("A", "primary-full")
+	f.requirePromoted("A", "primary-disk-full")
 }
 
 // A new primary with a full disk cannot even start serving reads.
@@ -163,13 +163,13 @@ func TestFullDisk_ReplacesNonServingPrimaryImmediately(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["A"].Disk.Full = true
 	f.advance(time.Second)
-	f.requirePromoted("B", "primary-full")
+	f.requirePromoted("B", "primary-disk-full")
 	f.nodes["A"].Disk.Full, f.nodes["B"].Disk.Full = false, true
 	f.nodes["B"].Maps = []protocol.MapReport{{Epoch: 2, Position: protocol.Position{Epoch: 2, Seq: 10}}}
 	f.advance(time.Second)
 	f.resetEffects()
 	f.advance(2 * time.Second)
-	f.requirePromoted("A", "primary-full")
+	f.requirePromoted("A", "primary-disk-full")
 }
 
 // The standby could not start serving either, so the two would flap forever.
@@ -177,7 +177,7 @@ func TestFullDisk_KeepsNonServingPrimaryIfStandbyIsFull(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["A"].Disk.Full = true
 	f.advance(time.Second)
-	f.requirePromoted("B", "primary-full")
+	f.requirePromoted("B", "primary-disk-full")
 	f.nodes["B"].Disk.Full = true
 	f.nodes["B"].Maps = []protocol.MapReport{{Epoch: 2, Position: protocol.Position{Epoch: 2, Seq: 10}}}
 	f.advance(time.Second)
@@ -194,7 +194,7 @@ func TestDegradedPrimary_RequiresReachableStandby(t *testing.T) {
 	require.Empty(t, f.promotions())
 	f.m.HandleReachabilityResult("B", true, f.now)
 	f.runEffects()
-	f.requirePromoted("B", "primary-disk")
+	f.requirePromoted("B", "primary-disk-stalled")
 }
 
 func TestDegradedPrimary_YieldsToFasterStandby(t *testing.T) {
@@ -266,7 +266,7 @@ func TestUnreachablePrimary_StaysIfPeersCannotReachStandby(t *testing.T) {
 	require.Empty(t, f.promotions())
 	f.nodes["C"].UnreachablePeers = []string{"A", "B"} // C reaches nobody, so this says nothing about B
 	checkReachability(2)
-	f.requirePromoted("B", "primary-closed")
+	f.requirePromoted("B", "primary-unreachable")
 }
 
 // A standby counts as reachable only after a successful check. None succeeds while it is suspected or before it is
@@ -283,7 +283,7 @@ func TestUnreachablePrimary_StaysUntilStandbyResponds(t *testing.T) {
 	require.Empty(t, f.promotions())
 	f.setUnreachable("A")
 	f.runReachabilityChecks(5 * time.Second)
-	f.requirePromoted("B", "primary-closed")
+	f.requirePromoted("B", "primary-unreachable")
 }
 
 // With a long heartbeat interval, a node's latest report predates the monitor's checks.
@@ -322,7 +322,7 @@ func TestUnreachablePrimary_HandlesLongHeartbeatInterval(t *testing.T) {
 	require.Empty(t, f.promotions(), "C does not reach B")
 	heartbeat("C")
 	checkReachability(1)
-	f.requirePromoted("B", "primary-closed")
+	f.requirePromoted("B", "primary-unreachable")
 }
 
 // A node that is shutting down would soon hand the map back.

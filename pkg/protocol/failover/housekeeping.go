@@ -174,7 +174,7 @@ func (m *Monitor) reconcileMaps(now time.Time) {
 		if lost := lostMaps[id]; !lost.logged && now.Sub(lost.since) >= m.cfg.ProposalTimeout {
 			lost.logged = true
 			m.log(LogError, lost.node, "map missing from registry", lost.describe(id))
-			event := &registry.HistoryEvent{Kind: "registry-behind", Node: lost.node, Detail: lost.describe(id)}
+			event := &registry.HistoryEvent{Kind: "stale-registry", Node: lost.node, Detail: lost.describe(id)}
 			m.propose(lost.node, registry.Command{RecordEvent: event})
 		}
 	}

@@ -84,11 +84,11 @@ func TestStaleRegistry_PromotesNothing(t *testing.T) {
 	require.Equal(t, "m1", f.nodes["B"].Generation.ID)
 	require.Empty(t, f.promotions())
 	require.Equal(t, protocol.Epoch(1), f.reg.Maps[0].Epoch)
-	require.True(t, f.rules["registry-behind"])
+	require.True(t, f.rules["stale-registry"])
 	f.requireBlocked("B has seen a newer registry")
 	f.requireBlocked("understudy cluster recover")
 	_, err := f.m.FailOver(AdminRequest{To: "B", Reason: "r"}, f.now)
-	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
+	require.Equal(t, problem.StaleRegistry, problem.CodeOf(err))
 }
 
 // If the generation has not advanced since the backup, a restore looks like a cluster-wide power loss.
@@ -141,7 +141,7 @@ func TestStaleRegistry_RebuildAcceptsServingPrimary(t *testing.T) {
 		n.Maps = []protocol.MapReport{{Epoch: 1, Version: f.reg.Maps[0].Version, Position: protocol.Position{Epoch: 1, Seq: 70}, Serving: name == "A"}}
 	}
 	f.advance(2 * time.Second)
-	require.True(t, f.rules["registry-behind"])
+	require.True(t, f.rules["stale-registry"])
 	require.Empty(t, f.mustRebuild(RebuildRequest{Reason: "restored"}).Loss)
 }
 

@@ -336,7 +336,7 @@ func TestLeaderTransfer_ReplacesFailoverIfPeerReachesPrimary(t *testing.T) {
 	f.advance(300 * ms)
 	require.Len(t, f.leaderTransfers, 1)
 	require.Equal(t, "m2", f.leaderTransfers[0].Peer)
-	require.Equal(t, "leader-deaf", f.leaderTransfers[0].Command.RecordEvent.Kind)
+	require.Equal(t, "leader-partitioned", f.leaderTransfers[0].Command.RecordEvent.Kind)
 	require.Contains(t, f.leaderTransfers[0].Command.RecordEvent.Detail, "monitor m2 does: transferring leadership")
 	require.Empty(t, f.promotions())
 	f.m.SetLeader(false, f.now)

@@ -288,9 +288,9 @@ func TestRebuild_RecoversMapUnknownToRegistry(t *testing.T) {
 		})
 	}
 	f := newRestoredFixture(t, 0, lost)
-	require.Equal(t, "registry-behind", f.reg.History[len(f.reg.History)-1].Kind)
+	require.Equal(t, "stale-registry", f.reg.History[len(f.reg.History)-1].Kind)
 	_, err := f.m.CreateMap("orders", "", 78, f.now)
-	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
+	require.Equal(t, problem.StaleRegistry, problem.CodeOf(err))
 	require.ErrorContains(t, err, "has map orders (77), which is missing from the registry")
 	f.createMap("other")
 	c := f.mustRebuild(RebuildRequest{Reason: "stale registry"})

@@ -377,7 +377,7 @@ func TestBootstrap_ProceedsAloneAfterOneSecond(t *testing.T) {
 	require.Equal(t, replicaID("ub", 1), f.reg.Maps[0].Primary)
 	f.addNode("a")
 	f.advance(200 * ms)
-	require.Equal(t, []protocol.UUID{"ub", "ua"}, f.reg.Maps[0].Members, "members-wanted")
+	require.Equal(t, []protocol.UUID{"ub", "ua"}, f.reg.Maps[0].Members, "under-replicated")
 	require.Equal(t, replicaID("ub", 1), f.reg.Maps[0].Primary)
 }
 

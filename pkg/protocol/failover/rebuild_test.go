@@ -287,7 +287,7 @@ func TestRebuild_RejectsRegistryInUse(t *testing.T) {
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
 	require.NotContains(t, err.Error(), "cluster recover", "it is a node of another cluster")
 	f.requireRebuildRejected(RebuildRequest{Node: "S", Reason: "r", Force: true}, problem.StaleVersion, "this registry is in use, with A as the primary")
-	require.NotContains(t, f.rules, "birth-held")
+	require.NotContains(t, f.rules, "bootstrap-deferred")
 }
 
 // staleByEpoch returns a monitor whose registry was restored from a backup, while the nodes are at epoch 5.
@@ -299,7 +299,7 @@ func staleByEpoch(t *testing.T) *fixture {
 		n.KnownPeers = knownPeers(name, "A", "B", "C")
 	}
 	f.advance(time.Second)
-	require.True(t, f.rules["registry-behind"])
+	require.True(t, f.rules["stale-registry"])
 	f.requireBlocked("understudy cluster recover")
 	return f
 }
@@ -320,7 +320,7 @@ func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 	f.pushConfig()
 	f.resetEffects()
 	f.advance(time.Second)
-	require.True(t, f.rules["steady"] || f.rules["members-wanted"])
+	require.True(t, f.rules["steady"] || f.rules["under-replicated"])
 	require.Empty(t, f.promotions())
 }
 
@@ -332,7 +332,7 @@ func TestRebuild_AddsNodesUnknownToStaleRegistry(t *testing.T) {
 		Maps: []protocol.MapReport{{Epoch: 5, Version: 40, Position: protocol.Position{Epoch: 5, Seq: 70}}},
 	}
 	f.advance(200 * ms)
-	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.HandleHeartbeat(*f.nodes["D"], f.now)))
+	require.Equal(t, problem.StaleRegistry, problem.CodeOf(f.m.HandleHeartbeat(*f.nodes["D"], f.now)))
 	require.NotContains(t, f.reg.Nodes, "D")
 	f.mustRebuild(RebuildRequest{Node: "B", Reason: "restored"})
 	require.Contains(t, f.reg.Nodes, "D")
@@ -360,7 +360,7 @@ func TestRebuild_AdmitsMissedNodeLater(t *testing.T) {
 	f := newEmptyCluster(t)
 	stray := missedNode
 	stray.Cluster = "c-1"
-	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.HandleHeartbeat(stray, f.now)), "an empty registry accepts only empty journals")
+	require.Equal(t, problem.StaleRegistry, problem.CodeOf(f.m.HandleHeartbeat(stray, f.now)), "an empty registry accepts only empty journals")
 	f.runEffects()
 	require.Empty(t, f.proposed)
 
@@ -374,9 +374,8 @@ func TestRebuild_AdmitsMissedNodeLater(t *testing.T) {
 	foreign.Name, foreign.UUID, foreign.Cluster = "X", "X", "c-7"
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(f.m.HandleHeartbeat(foreign, f.now)))
 	newer := missedNode
-	newer.Name, newer.UUID = "Y", "Y"
-	newer.Maps = []protocol.MapReport{{Epoch: f.reg.RebuildEpoch, Position: protocol.Position{Epoch: f.reg.RebuildEpoch, Seq: 200}}}
-	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.HandleHeartbeat(newer, f.now)), "the old registry does not know this node")
+	newer.Name, newer.UUID, newer.Maps = "Y", "Y", []protocol.MapReport{{Epoch: f.reg.RebuildEpoch, Position: protocol.Position{Epoch: f.reg.RebuildEpoch, Seq: 200}}}
+	require.Equal(t, problem.StaleRegistry, problem.CodeOf(f.m.HandleHeartbeat(newer, f.now)), "the old registry does not know this node")
 }
 
 // A new, empty cluster must not bootstrap its map while a node with another cluster's journal is running. The rebuild
@@ -387,7 +386,7 @@ func TestBootstrap_DeferredForLostRegistry(t *testing.T) {
 	f.addNode("f")
 	f.advance(3 * time.Second)
 	require.Zero(t, f.reg.Maps[0].Version, "clients must not find an empty map")
-	require.True(t, f.rules["birth-held"])
+	require.True(t, f.rules["bootstrap-deferred"])
 	f.requireBlocked("understudy cluster recover")
 	f.mustRebuild(rebuildA())
 	require.NotContains(t, f.reg.Nodes, "e")
@@ -427,7 +426,7 @@ func TestBootstrap_DeferredForNodesOfSameCluster(t *testing.T) {
 	f.addNode("f")
 	f.advance(3 * time.Second)
 	require.Zero(t, f.reg.Maps[0].Version, "clients must not find an empty map")
-	require.True(t, f.rules["birth-held"])
+	require.True(t, f.rules["bootstrap-deferred"])
 	f.requireBlocked("A has a journal that this registry does not know")
 }
 
@@ -442,7 +441,7 @@ func TestBootstrap_DeferredForEmptyMember(t *testing.T) {
 	f.addNode("f")
 	f.advance(3 * time.Second)
 	require.Zero(t, f.reg.Maps[0].Version)
-	require.True(t, f.rules["birth-held"])
+	require.True(t, f.rules["bootstrap-deferred"])
 }
 
 // The old nodes return after the new map has members but before it has a primary.
@@ -463,7 +462,7 @@ func TestBootstrap_DeferredAfterMembersAreChosen(t *testing.T) {
 	f.addNode("f")
 	f.advance(2 * time.Second)
 	require.Zero(t, f.reg.Maps[0].Epoch)
-	require.True(t, f.rules["birth-held"])
+	require.True(t, f.rules["bootstrap-deferred"])
 }
 
 // A node that joined the interim registry may stay after the rebuild if it is empty, but not if it has data.

@@ -64,7 +64,7 @@ type deferralChecks struct {
 // a reachability check succeeds in the meantime. If none does, it rejects the request with err.
 func (m *Monitor) ValidateChange(change protocol.ChangeInSync, now time.Time) (retryUntil time.Time, err error) {
 	if m.staleMarker != "" { // The registry rejects only unknown generations, but any primary may have been replaced.
-		return time.Time{}, problem.Errorf(problem.RegistryBehind, "%v", errStaleRegistry)
+		return time.Time{}, problem.Errorf(problem.StaleRegistry, "%v", errStaleRegistry)
 	}
 	config, primary := m.reg.Maps[change.Map], m.byUUID[change.Primary.UUID]
 	// The registry rejects a stale request. An asynchronous standby never counts as unreachable, so deferring would

@@ -84,7 +84,7 @@ func TestDeferral_KeepsSuccessorOfUnreachablePrimary(t *testing.T) {
 		require.True(t, f.removalDeferred())
 		f.runReachabilityChecks(time.Second)
 	}
-	f.requirePromoted("B", "primary-closed")
+	f.requirePromoted("B", "primary-unreachable")
 }
 
 func TestDeferral_RequiresLiveStandby(t *testing.T) {

@@ -184,16 +184,16 @@ func (f Failover) Timeline() map[string]float64 {
 		at   time.Time
 	}
 	start := f.LastContact
-	steps := []step{{"suspected", f.SuspectedAt}, {"declared", f.DeclaredDeadAt}, {"asked", f.RequestedAt}}
+	steps := []step{{"suspected", f.SuspectedAt}, {"declared", f.DeclaredDeadAt}, {"requested", f.RequestedAt}}
 	if f.Kind == registry.KindSwitchover {
 		start = f.RequestedAt
-		steps = []step{{"asked", f.RequestedAt}, {"sealed", f.QuiescedAt}}
+		steps = []step{{"requested", f.RequestedAt}, {"quiesced", f.QuiescedAt}}
 	}
 	steps = append(steps,
 		step{"committed", f.CommittedAt},
 		step{"accepted", f.AcceptedAt},
 		step{"serving", f.ServingAt},
-		step{"first_answer", f.FirstResponseAt},
+		step{"first_response", f.FirstResponseAt},
 	)
 	timeline := map[string]float64{}
 	for _, s := range steps {
@@ -222,7 +222,7 @@ func (f Failover) Summary() string {
 	for _, step := range []struct{ name, text string }{
 		{"suspected", "suspected"},
 		{"declared", "declared failed"},
-		{"sealed", "all writes at " + f.To},
+		{"quiesced", "all writes at " + f.To},
 		{"committed", f.To + " promoted"},
 		{"serving", "serving"},
 	} {

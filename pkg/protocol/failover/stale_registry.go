@@ -28,7 +28,7 @@ var errStaleRegistry = errors.New("the monitors' registry is stale: a node has s
 	"and acknowledged writes may be missing on the nodes that it counts as in sync. " +
 	"Start all nodes, then rebuild the registry with understudy cluster recover")
 
-// rejectStaleRegistry is the action of the rule "registry-behind". It performs the next step toward setting the stale
+// rejectStaleRegistry is the action of the rule "stale-registry". It performs the next step toward setting the stale
 // marker.
 func (d *decision) rejectStaleRegistry() {
 	f, m := d.facts, d.m
@@ -45,7 +45,7 @@ func (d *decision) rejectStaleRegistry() {
 		m.housekeeping.pendingStaleMarker = m.reg.Generations.NewStaleMarker(rebuild.GenerationBump / 2)
 	case f.now.Sub(m.housekeeping.eventProposedAt) >= m.cfg.ProposalTimeout:
 		m.housekeeping.eventProposedAt = f.now
-		event := &registry.HistoryEvent{Kind: "registry-behind", Map: f.id, Node: f.aheadNode.name, Detail: detail}
+		event := &registry.HistoryEvent{Kind: "stale-registry", Map: f.id, Node: f.aheadNode.name, Detail: detail}
 		m.propose(f.aheadNode.name, registry.Command{RecordEvent: event})
 	}
 }

@@ -49,7 +49,7 @@ func TestStaleRegistry_FlagOutlivesReportingNode(t *testing.T) {
 	f.requireBlocked("registry is stale", "understudy cluster recover")
 	require.False(t, f.m.Explain(0, f.now).Nodes[1].Promotable)
 	_, err := f.m.ValidateChange(*registrytest.Change(f.reg.Maps[0].Version, 1, replicaID("A", 1), "A", "B").ChangeInSync, f.now)
-	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
+	require.Equal(t, problem.StaleRegistry, problem.CodeOf(err))
 	f.m.SetLeader(false, f.now)
 	f.requireBlocked("registry is stale", "understudy cluster recover")
 }

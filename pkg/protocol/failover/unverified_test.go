@@ -35,7 +35,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		f.advance(50 * time.Second)
 		require.Empty(t, f.promotions())
 		prediction := f.m.Prediction(0, f.now)
-		require.Equal(t, "comparison-awaited", prediction.Rule)
+		require.Equal(t, "comparison-pending", prediction.Rule)
 		require.Contains(t, prediction.Reason, "waits up to 11s more for A")
 		require.Contains(t, prediction.Loss, "understudy failover --map default: that loses acknowledged writes if the disk of B")
 		require.Len(t, f.logged("failover blocked"), 1)

@@ -39,7 +39,7 @@ func (f *fixture) requireVIPHandover(from, to string) {
 	f.t.Helper()
 	require.Len(f.t, f.quiesces, 1)
 	f.respondToQuiesce("")
-	f.requirePromoted(protocol.UUID(to), "primary-address: "+from+" cannot use the virtual IP")
+	f.requirePromoted(protocol.UUID(to), "primary-vip-failed: "+from+" cannot use the virtual IP")
 	f.swapRoles(from, to)
 	f.resetEffects()
 }

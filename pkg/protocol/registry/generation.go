@@ -114,7 +114,7 @@ func (g Generations) withGeneration(id string) Generations {
 // version, so it never invalidates another command.
 type AdvanceGeneration struct {
 	Committed  map[protocol.MapID]protocol.Position `json:"committed"`
-	Generation string                               `json:"stamp"` // random ID of the proposing process, or a stale marker
+	Generation string                               `json:"generation"` // random ID of the proposing process, or a stale marker
 }
 
 func (g AdvanceGeneration) apply(reg Registry) Registry {

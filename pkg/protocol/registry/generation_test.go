@@ -74,7 +74,7 @@ func TestStaleRegistry_RejectsInSyncChange(t *testing.T) {
 	c.MustApply(registry.Command{AdvanceGeneration: &registry.AdvanceGeneration{Generation: "m1"}})
 	removeStandby := registrytest.Change(c.Version(), 1, replicaID("A", 1), "A")
 	removeStandby.ChangeInSync.Generation = protocol.Generation{ID: "m1", Count: 2}
-	c.RequireRejected(problem.RegistryBehind, removeStandby)
+	c.RequireRejected(problem.StaleRegistry, removeStandby)
 	removeStandby.ChangeInSync.Generation.Count = 1
 	c.MustApply(removeStandby)
 }

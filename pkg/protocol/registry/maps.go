@@ -58,7 +58,7 @@ type CreateMap struct {
 	By    string                        `json:"by,omitempty"` // operator, recorded in the history
 	// RestoreEpoch is 0 for an ordinary map. Otherwise the map is created hidden, as the target of a restore, and its first
 	// epoch is at least RestoreEpoch.
-	RestoreEpoch protocol.Epoch `json:"restore,omitempty"`
+	RestoreEpoch protocol.Epoch `json:"restore_epoch,omitempty"`
 }
 
 func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {

@@ -23,11 +23,11 @@ type Promote struct {
 	Down    []protocol.UUID             `json:"down,omitempty"` // replicas that the monitor has declared down
 	// Ineligible lists the replicas that are up but ineligible for promotion. A leaving replica can be promoted only if all
 	// others are down, leaving or ineligible.
-	Ineligible []protocol.UUID `json:"unfit,omitempty"`
-	Pinned     bool            `json:"placed,omitempty"` // an operator chose the new primary
+	Ineligible []protocol.UUID `json:"ineligible,omitempty"`
+	Pinned     bool            `json:"pinned,omitempty"` // an operator chose the new primary
 	// PrimaryDegraded is set if the old primary is running but degraded: it is unreachable, its disk is full or failed,
 	// or it cannot use the virtual IP.
-	PrimaryDegraded bool   `json:"relieves,omitempty"`
+	PrimaryDegraded bool   `json:"primary_degraded,omitempty"`
 	Reason          string `json:"reason"`
 }
 
@@ -99,8 +99,8 @@ type ForcedFailover struct {
 	By      string                      `json:"by"` // operator, recorded in the history
 	// ExpectedLoss describes the data loss, as far as it is known. LastContact is the proposing monitor's last contact
 	// with the old primary, or zero if there was none. Both are used only for the history.
-	ExpectedLoss string    `json:"loss_expected"`
-	LastContact  time.Time `json:"last_heard,omitzero"`
+	ExpectedLoss string    `json:"expected_loss"`
+	LastContact  time.Time `json:"last_contact,omitzero"`
 }
 
 func (f ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {

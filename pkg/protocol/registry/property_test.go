@@ -169,10 +169,7 @@ func TestApply_RandomCommandsKeepInvariants(t *testing.T) {
 	for _, kind := range []string{"register", "promote", "change", "members", "maintenance", "config", "leave", "override"} {
 		require.Greater(t, accepted[kind], 30, "insufficient coverage: %v", accepted)
 	}
-	for _, code := range []problem.Code{
-		problem.StaleVersion, problem.DuplicateNode, problem.RegistryBehind, problem.WouldLoseData, problem.NotPrimary,
-		problem.BadRequest, problem.Forbidden,
-	} {
+	for _, code := range []problem.Code{problem.StaleVersion, problem.DuplicateNode, problem.StaleRegistry, problem.WouldLoseData, problem.NotPrimary, problem.BadRequest, problem.Forbidden} {
 		require.Positive(t, rejected[code], "never rejected with %s: %v", code, rejected)
 	}
 }

@@ -19,16 +19,16 @@ import (
 // Rebuild is the only command that can change the cluster ID or skip versions. Epochs and versions remain monotonic
 // even here, because replicas would otherwise ignore the configuration. See "Registry rebuild" in DESIGN.md.
 type Rebuild struct {
-	ExpectedCluster string      `json:"over"`    // expected cluster ID of the registry
-	Cluster         string      `json:"cluster"` // the nodes' cluster ID, which the registry assumes
-	Nodes           []NodeEntry `json:"nodes"`   // nodes that reported
+	ExpectedCluster string      `json:"expected_cluster"` // expected cluster ID of the registry
+	Cluster         string      `json:"cluster"`          // the nodes' cluster ID, which the registry assumes
+	Nodes           []NodeEntry `json:"nodes"`            // nodes that reported
 	// Maps lists all of the cluster's maps, sorted by ID. Dropped lists the deleted maps.
 	Maps            []RebuildMap     `json:"maps"`
 	Dropped         []protocol.MapID `json:"dropped,omitempty"`
-	GenerationFloor uint64           `json:"stamps"` // count up to which generations are accepted afterwards
+	GenerationFloor uint64           `json:"generation_floor"` // count up to which generations are accepted afterwards
 	Reason          string           `json:"reason"`
 	By              string           `json:"by,omitempty"` // operator, recorded in the history
-	Evidence        string           `json:"heard"`        // node reports, recorded in the history
+	Evidence        string           `json:"evidence"`     // node reports, recorded in the history
 	// Loss explains why acknowledged writes may be lost, and is empty if none can be. If it is set, each map's new
 	// epoch is treated as a forced failover.
 	Loss string `json:"loss,omitempty"`
@@ -38,7 +38,7 @@ type Rebuild struct {
 type RebuildMap struct {
 	Map             protocol.MapID              `json:"map"`
 	Name            string                      `json:"name"`
-	ExpectedVersion protocol.Version            `json:"over"` // expected configuration version
+	ExpectedVersion protocol.Version            `json:"expected_version"` // expected configuration version
 	Epoch           protocol.Epoch              `json:"epoch"`
 	Version         protocol.Version            `json:"version"`
 	Primary         protocol.ReplicaIncarnation `json:"primary"`
@@ -203,7 +203,7 @@ func (h BootstrapHold) apply(reg Registry, at time.Time) (Registry, error) {
 		return reg, nil
 	}
 	reg.BootstrapHold = &h
-	return reg.withEvent(HistoryEvent{Kind: "birth-held", Node: h.Node, Detail: h.describe()}, at), nil
+	return reg.withEvent(HistoryEvent{Kind: "bootstrap-deferred", Node: h.Node, Detail: h.describe()}, at), nil
 }
 
 // Advice returns an operator-facing explanation of the hold and the two ways to clear it.

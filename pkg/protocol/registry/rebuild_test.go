@@ -63,7 +63,7 @@ func TestRebuild_ValidatesCommand(t *testing.T) {
 		{Node: former.Node, Cluster: "c-0", JournalEpoch: 4},
 		{Node: former.Node, Cluster: "c-0"},
 	} {
-		c.RequireRejected(problem.RegistryBehind, registry.Command{Register: &wrong})
+		c.RequireRejected(problem.StaleRegistry, registry.Command{Register: &wrong})
 	}
 	c.MustApply(registry.Command{Register: &former})
 

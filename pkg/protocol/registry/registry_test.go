@@ -55,16 +55,6 @@ func TestSetSettings_ValidatesSettings(t *testing.T) {
 	require.Contains(t, wantErr, "min-replicas")
 }
 
-// Monitors of all versions must store the same text for the same command.
-func TestSetSettings_HistoryUsesStoredNames(t *testing.T) {
-	c := registrytest.Initialized(t)
-	s := protocol.DefaultSettings()
-	s.ReplicationFactor, s.MinReplicas, s.RequestTimeout = 4, 2, s.RequestTimeout*2
-	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
-	require.Equal(t, "settings changed: want-copies is 4 (was 3), min-copies is 2 (was 1), hold is 20s (was 10s)",
-		c.Reg.History[len(c.Reg.History)-1].Detail)
-}
-
 // A min-replicas above the number of in-sync replicas would block all writes.
 func TestSetSettings_RejectsUnsatisfiableMinReplicas(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")

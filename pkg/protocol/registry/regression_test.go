@@ -203,7 +203,7 @@ func TestRegister_RejectsUnknownJournal(t *testing.T) {
 	c.MustApply(registry.Command{Init: &registry.Init{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	lagging := registrytest.Register("C", 9)
 	lagging.Register.Empty = false
-	c.RequireRejected(problem.RegistryBehind, lagging)
+	c.RequireRejected(problem.StaleRegistry, lagging)
 	require.Empty(t, c.Reg.Nodes)
 
 	c = registrytest.Bootstrapped(t, "A", "B")

@@ -40,7 +40,7 @@ func (r RaiseEpoch) apply(reg Registry, at time.Time) (Registry, error) {
 // EndRestore atomically makes a restore's hidden maps visible and installs the users and settings.
 type EndRestore struct {
 	Maps     []protocol.MapID         `json:"maps"`
-	Metadata *protocol.BackupMetadata `json:"saved,omitempty"` // if nil, users and settings are unchanged
+	Metadata *protocol.BackupMetadata `json:"metadata,omitempty"` // if nil, users and settings are unchanged
 	// Abort deletes the listed maps that are still hidden, and changes nothing else.
 	Abort bool   `json:"abort,omitempty"`
 	By    string `json:"by,omitempty"`

@@ -15,7 +15,7 @@ import (
 // Object is the witness state stored in the bucket. It records which monitors are in sync.
 type Object struct {
 	InSync []string `json:"in_sync"` // Raft IDs of the monitors that have every committed entry
-	Index  uint64   `json:"entry"`   // lower bound on their last log index; used to detect a stale log
+	Index  uint64   `json:"index"`   // lower bound on their last log index; used to detect a stale log
 	// Nonce is unique to each write. Without it, rewriting the same contents would yield the same ETag, and a delayed
 	// conditional write could still succeed (the ABA problem).
 	Nonce string `json:"nonce"`

@@ -35,13 +35,13 @@ const (
 
 // Status is what one monitor knows about the witness. Monitors exchange it for status reporting.
 type Status struct {
-	ReadDone         bool     `json:"read,omitzero"`     // a read has finished since startup, successfully or not
-	ReadError        string   `json:"failure,omitempty"` // why the last read failed
-	InSync           []string `json:"in_sync,omitempty"` // from the last object read or written
-	ConformanceError string   `json:"test,omitempty"`    // why the last conformance test did not pass
-	Acquired         bool     `json:"holds,omitzero"`    // the monitor holds the witness
+	ReadDone         bool     `json:"read_done,omitzero"`          // a read has finished since startup, successfully or not
+	ReadError        string   `json:"read_error,omitempty"`        // why the last read failed
+	InSync           []string `json:"in_sync,omitempty"`           // from the last object read or written
+	ConformanceError string   `json:"conformance_error,omitempty"` // why the last conformance test did not pass
+	Acquired         bool     `json:"acquired,omitzero"`           // the monitor holds the witness
 	// LogStale is set if the monitor's log ends before [Object.Index], which prevents it from writing the object.
-	LogStale bool `json:"log_is_old,omitzero"`
+	LogStale bool `json:"log_stale,omitzero"`
 }
 
 // MaxFaultLength limits Status.ReadError and Status.ConformanceError, in bytes.

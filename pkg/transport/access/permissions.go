@@ -86,13 +86,13 @@ var permissions = []permission{
 	{"", "/status", readers, members},
 	{"", pathProbe, readers, members},
 	{"", "/metrics", readers, nil},
-	{"", "/v1/cluster", readers, nil},
+	{"", "/v1/status", readers, nil},
 	{"", "/v1/history", readers, nil},
 	{"", "/v1/explain", readers, nil},
-	{"GET", "/v1/adopt", readers, nil},
+	{"GET", "/v1/rebuild", readers, nil},
 
 	// Admin requests.
-	{"", "/v1/adopt", admins, nil},
+	{"", "/v1/rebuild", admins, nil},
 	{"", "/v1/backup", admins, nil},
 	{"", "/v1/config", admins, nil},
 	{"", "/v1/failover", admins, nil},
@@ -112,8 +112,8 @@ var permissions = []permission{
 	{"", "/internal/snapshot", membersOnly, nodes},
 	{"", "/internal/proposal", membersOnly, members}, // monitors forward them to the leader
 	{"", "/internal/assign", membersOnly, members},   // a primary informs nodes that no monitor can reach
-	{"", "/internal/ring", membersOnly, monitors},
-	{"", "/internal/seal", membersOnly, monitors},
+	{"", "/internal/notify", membersOnly, monitors},
+	{"", "/internal/quiesce", membersOnly, monitors},
 	{"", "/internal/test-disk", membersOnly, monitors},
 	{"", "/internal/raft", membersOnly, monitors},
 	{"", "/internal/monitor", membersOnly, monitors},

@@ -121,7 +121,7 @@ type Summary struct {
 	// Count is the total over all steps.
 	Count
 	// Headline is the total formatted as text.
-	Headline string `json:"line"`
+	Headline string `json:"headline"`
 	// Reports contains one line per user whose applications have reported failed or slow requests. See [Reports].
 	Reports []string `json:"reports,omitempty"`
 	// Seconds is the period covered: an hour, or less if the monitor started more recently.

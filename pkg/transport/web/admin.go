@@ -77,7 +77,7 @@ func (c *Clock) Guard(next http.Handler) http.Handler {
 		r.Body = BufferedBody(body)
 		remaining, err := c.timeRemaining(r.Header.Get(wire.HeaderDeadline))
 		if err == nil && (r.Context().Err() != nil || senderHasClosed(r.Context())) {
-			err = problem.Errorf(problem.TooLate, "sender closed the connection: request not executed")
+			err = problem.Errorf(problem.RequestExpired, "sender closed the connection: request not executed")
 		}
 		if err != nil {
 			c.log.Warn().Func(logs.Sampled()).Err(err).Str("method", r.Method).Str("path", r.URL.Path).
@@ -105,10 +105,10 @@ func (c *Clock) timeRemaining(deadline string) (time.Duration, error) {
 		return 0, problem.Errorf(problem.BadRequest,
 			"%s %q is not of the form RUN.MS, as returned by GET %s", wire.HeaderDeadline, deadline, wire.PathClock)
 	case run != c.runID:
-		return 0, problem.Errorf(problem.TooLate,
+		return 0, problem.Errorf(problem.RequestExpired,
 			"process restarted after the request was prepared: request not executed, retry it")
 	case remaining <= 0:
-		return 0, problem.Errorf(problem.TooLate,
+		return 0, problem.Errorf(problem.RequestExpired,
 			"request received %s after its deadline: request not executed, retry it", -remaining)
 	}
 	return remaining, nil

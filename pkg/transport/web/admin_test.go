@@ -88,7 +88,7 @@ func TestAdminRequest_ExecutesOnlyBeforeDeadline(t *testing.T) {
 					require.Equal(t, 900*time.Millisecond-c.after, r.remaining, "the deadline precedes the sender's timeout")
 					return
 				}
-				require.Equal(t, problem.TooLate, code)
+				require.Equal(t, problem.RequestExpired, code)
 				require.Contains(t, detail, "not executed")
 				require.Empty(t, r.executed)
 			})
@@ -101,7 +101,7 @@ func TestAdminRequest_IsRejectedAfterRestart(t *testing.T) {
 	adminReq := newReceiver().prepare(t, time.Minute)
 	r := newReceiver()
 	code, detail := r.deliver(adminReq)
-	require.Equal(t, problem.TooLate, code)
+	require.Equal(t, problem.RequestExpired, code)
 	require.Contains(t, detail, "process restarted")
 	require.Empty(t, r.executed)
 }

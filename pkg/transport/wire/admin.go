@@ -13,7 +13,7 @@ const PathClock = "/v1/clock"
 // Clock is the time since a process started, in milliseconds. An admin request's deadline refers to the receiver's
 // clock, and is sent in [HeaderDeadline] as RUN.MS. See web.Clock for the rationale.
 type Clock struct {
-	RunID string `json:"run"` // identifies this run of the process
+	RunID string `json:"run_id"` // identifies this run of the process
 	MS    int64  `json:"ms"`
 }
 
@@ -34,7 +34,7 @@ type PrimaryChangeRequest struct {
 	// Force and ConfirmStopped apply only to /v1/failover. They allow promoting a node that may lack acknowledged
 	// writes.
 	Force          bool `json:"force,omitempty"`
-	ConfirmStopped bool `json:"primary_is_stopped,omitempty"`
+	ConfirmStopped bool `json:"confirm_stopped,omitempty"`
 	// Discard lists the running nodes whose writes may also be lost. It requires Force.
 	Discard []string `json:"discard,omitempty"`
 }
@@ -56,14 +56,14 @@ type Maintenance struct {
 	Node string `json:"node,omitempty"`
 	On   bool   `json:"on"`
 	// NeededReason explains why the node's replica is still needed during maintenance. It is empty if it is not.
-	NeededReason string `json:"needed,omitempty"`
+	NeededReason string `json:"needed_reason,omitempty"`
 }
 
 // Freeze is the request and response body of POST /v1/nodes/{name}/freeze on a monitor and POST /v1/freeze on any
 // process. It pauses the process temporarily to simulate a hang.
 type Freeze struct {
 	Node     string            `json:"node,omitempty"`
-	Duration protocol.Duration `json:"for"`
+	Duration protocol.Duration `json:"duration"`
 }
 
 // maxFreeze is the maximum duration of a freeze.
@@ -104,7 +104,7 @@ type KillResponse struct {
 }
 
 // MoveResponse is the response to POST /v1/nodes/{name}/moved on a monitor, and confirms that the in-sync replica is now at
-// Address. With ?primary_is_stopped=true, the new data directory at Address has replaced the one at From.
+// Address. With ?confirm_stopped=true, the new data directory at Address has replaced the one at From.
 type MoveResponse struct {
 	Node    string `json:"node"`
 	From    string `json:"from"`
@@ -114,7 +114,7 @@ type MoveResponse struct {
 // RemoveResponse is the response to DELETE /v1/nodes/{name} on a monitor.
 type RemoveResponse struct {
 	Node      string `json:"node"`
-	NextSteps string `json:"why"` // human-readable description of what happens next
+	NextSteps string `json:"next_steps"` // human-readable description of what happens next
 }
 
 // MonitorRequest is the body of POST /v1/monitors, which adds a monitor.
@@ -130,7 +130,7 @@ type Monitors struct {
 
 // PathRebuild is the endpoint for rebuilding the registry from the nodes. POST accepts a [RebuildRequest] and returns
 // [RebuildResponse]. GET returns [Evidence].
-const PathRebuild = "/v1/adopt"
+const PathRebuild = "/v1/rebuild"
 
 // RebuildRequest is a request to rebuild a lost registry from the nodes.
 type RebuildRequest struct {
@@ -146,13 +146,13 @@ type RebuildResponse struct {
 	Maps    []protocol.MapConfig `json:"maps"`
 	Loss    string               `json:"loss,omitempty"` // why acknowledged writes may be lost; empty if none are
 	Serving bool                 `json:"serving"`        // the new primary is already serving
-	Reports []NodeEvidence       `json:"heard"`          // the reports from which the registry was rebuilt
+	Reports []NodeEvidence       `json:"reports"`        // the reports from which the registry was rebuilt
 }
 
 // Evidence contains the last report that the leader received from each node, including rejected nodes.
 type Evidence struct {
 	Cluster string         `json:"cluster"` // the registry's cluster ID
-	Reports []NodeEvidence `json:"heard"`
+	Reports []NodeEvidence `json:"reports"`
 }
 
 // NodeEvidence is a node's last report, used as input to a registry rebuild.
@@ -162,10 +162,10 @@ type NodeEvidence struct {
 	Address string         `json:"address"`
 	Cluster string         `json:"cluster"`
 	State   protocol.State `json:"state"`
-	AgeMS   int64          `json:"ago_ms"` // age of the report
-	Running bool           `json:"there"`  // the node is still reporting
+	AgeMS   int64          `json:"age_ms"`  // age of the report
+	Running bool           `json:"running"` // the node is still reporting
 	// Rejection is the reason the node is rejected, or empty if it is not.
-	Rejection string               `json:"why,omitempty"`
+	Rejection string               `json:"rejection,omitempty"`
 	Maps      []protocol.MapReport `json:"maps"`
 	// Clone is set if the process runs on a copy of a registered node's data directory.
 	Clone bool `json:"clone,omitempty"`
@@ -186,14 +186,14 @@ const (
 // Inventory is the metadata that a backup needs in addition to the keys. It is confidential, because it contains all
 // password hashes.
 type Inventory struct {
-	Metadata protocol.BackupMetadata `json:"saved,omitzero"`
+	Metadata protocol.BackupMetadata `json:"metadata,omitzero"`
 	Maps     []MapSource             `json:"maps"` // sorted by name, excluding hidden maps
 	// Record is the admin request to send after a complete backup. It is nil if the cluster does not record backups.
 	Record *BackupRecord `json:"record,omitempty"`
 	// Addresses maps each node in [MapSource.Replicas] to its address.
 	Addresses map[string]string `json:"addresses,omitempty"`
 	// SourceNode names the node that built the inventory from its local state because no monitor provided one.
-	SourceNode string `json:"by_node,omitempty"`
+	SourceNode string `json:"source_node,omitempty"`
 	// Restarted means that the node has not reached a monitor since it started. It knows only its own replicas and the
 	// users, and the settings are the defaults.
 	Restarted bool `json:"restarted,omitempty"`
@@ -213,7 +213,7 @@ type RestoreState struct {
 	// Lost lists, in sorted order, the visible maps that have no primary and no promotable replica.
 	Lost []string `json:"lost,omitempty"`
 	// ForcedEpochs maps the name of each map that has had a forced failover to the epoch of the latest one.
-	ForcedEpochs map[string]protocol.Epoch `json:"overridden,omitempty"`
+	ForcedEpochs map[string]protocol.Epoch `json:"forced_epochs,omitempty"`
 }
 
 // ForceLostMap assigns a primary to lost maps so that they can be restored. All their writes are discarded.
@@ -225,7 +225,7 @@ type ForceLostMap struct {
 	Check bool `json:"check,omitempty"`
 	// These fields have the same meaning as in a forced [PrimaryChangeRequest].
 	Reason         string   `json:"reason"`
-	ConfirmStopped bool     `json:"primary_is_stopped,omitempty"`
+	ConfirmStopped bool     `json:"confirm_stopped,omitempty"`
 	Discard        []string `json:"discard,omitempty"`
 }
 
@@ -243,7 +243,7 @@ type MapSource struct {
 	Name     string         `json:"name"`
 	Standbys []string       `json:"standbys,omitempty"` // addresses of the in-sync standbys
 	Primary  string         `json:"primary,omitempty"`  // name of the primary node
-	Replicas []string       `json:"copies,omitempty"`   // names of all nodes that should hold a replica
+	Replicas []string       `json:"replicas,omitempty"` // names of all nodes that should hold a replica
 }
 
 // BeginRestore prepares a map for a restore.
@@ -259,10 +259,10 @@ type BeginRestore struct {
 // instead.
 type EndRestore struct {
 	Maps     []protocol.MapID         `json:"maps"`
-	Metadata *protocol.BackupMetadata `json:"saved,omitempty"`
+	Metadata *protocol.BackupMetadata `json:"metadata,omitempty"`
 	Abort    bool                     `json:"abort,omitempty"`
 	// Permissions assigns a map to each of the given users from [RestoreState.Orphans].
-	Permissions map[string]protocol.MapID `json:"rights,omitempty"`
+	Permissions map[string]protocol.MapID `json:"permissions,omitempty"`
 }
 
 const (
@@ -276,7 +276,7 @@ const (
 // UserRequest adds a user or changes an existing user's permissions.
 type UserRequest struct {
 	Name       string              `json:"name"`
-	Permission protocol.Permission `json:"can"`
+	Permission protocol.Permission `json:"permission"`
 	Map        string              `json:"map,omitempty"` // map name; empty means all maps
 }
 

@@ -9,7 +9,7 @@ import (
 const (
 	HeaderNode        = "Understudy-Node"        // node that served the request
 	HeaderRevision    = "Understudy-Revision"    // response revision; in a request, the minimum acceptable
-	HeaderReplicas    = "Understudy-Copies"      // number of replicas that have persisted the write
+	HeaderReplicas    = "Understudy-Replicas"    // number of replicas that have persisted the write
 	HeaderConsistency = "Understudy-Consistency" // linearizable, session or stale
 	HeaderEpoch       = "Understudy-Epoch"       // health checks such as /primary: the replica's epoch
 	HeaderKey         = "Idempotency-Key"        // writes: client-chosen request ID

@@ -144,11 +144,7 @@ func examples() map[string]any {
 			FeatureLevel: 1, LevelDelayMS: 604_800_000,
 			Cluster: "c-7f3a", Leader: "m1", Term: 2, NotJoinedReason: "m1 is in no cluster yet", LastBackup: sent,
 			ConnectWarning: "monitor m1 hears app1, but gets no answer",
-			Monitors: []MonitorStatus{{
-				Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200,
-				DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet",
-				InSync: []string{"m1"}, Program: program, Encryption: encryption,
-			}},
+			Monitors:       []MonitorStatus{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Build: program, Encryption: encryption}},
 			Maps: []MapStatus{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
 				Hidden: true, Size: MapSize{Keys: 210, Bytes: 65_536, Writes: 1042},
@@ -159,7 +155,7 @@ func examples() map[string]any {
 				},
 			}},
 			Nodes: []NodeStatus{{
-				Program:    program,
+				Build:      program,
 				Encryption: encryption,
 				Name:       "app2", UUID: uuid2, Incarnation: incarnation2, Address: "127.0.0.1:8082",
 				State: protocol.StateCatchingUp, Maintenance: true, Removed: true, Async: true,
@@ -221,19 +217,13 @@ func examples() map[string]any {
 			Encryption: encryption,
 			V:          Format, Name: "m2", ID: "m2-3d4e5f60718293a4b5c6d7e8f90a1b2c", Address: "127.0.0.1:8090", HasRaftState: true,
 			Peers: []string{"m1", "m2", "m3"}, Cluster: "c-7f3a", Leader: "m1", RequestStats: waits, HeartbeatAgesMS: map[string]int64{"app1": 41},
-			Program: program, Progress: LogProgress{Term: 4, Commit: 210}, PeerProgress: map[string]LogProgress{"m1-00ff": {Term: 4, Commit: 211}},
+			Build: program, Progress: LogProgress{Term: 4, Commit: 210}, PeerProgress: map[string]LogProgress{"m1-00ff": {Term: 4, Commit: 211}},
 			StalledMS: 1200, FastDisk: true, ReachablePeers: []string{"m1", "m3"}, LibraryStats: waits,
 			Reports: []UserReport{{User: "shop", ClientReport: ClientReport{Failed: 2, LongestUS: 74000}}},
 		},
 		"bucket_test":   BucketTest{V: Format, URL: "https://s3.example.org/votes/shop"},
 		"monitor_order": MonitorRequest{Name: "m4", Address: "127.0.0.1:8110"},
-		"monitors": Monitors{
-			Monitors: []MonitorStatus{{
-				Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200,
-				DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet",
-				InSync: []string{"m1"}, Program: program, Encryption: encryption,
-			}},
-		},
+		"monitors":      Monitors{Monitors: []MonitorStatus{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Build: program, Encryption: encryption}}},
 		"page": Page{
 			Items: []Item{
 				{Key: "name", Value: &text, ETag: `"1042"`},
@@ -339,7 +329,7 @@ func FuzzHeartbeat(f *testing.F) {
 		require.NoError(f, err)
 		f.Add(b)
 	}
-	f.Add([]byte(`{"boot":"4-","maps":[{"position":"1"}]}`))
+	f.Add([]byte(`{"incarnation":"4-","maps":[{"position":"1"}]}`))
 	f.Fuzz(func(t *testing.T, b []byte) { requireStable[Heartbeat](t, b) })
 }
 
@@ -347,8 +337,8 @@ func FuzzAssignment(f *testing.F) {
 	b, err := os.ReadFile(filepath.Join("testdata", "assignment.json"))
 	require.NoError(f, err)
 	f.Add(b)
-	f.Add([]byte(`{"settings":{"hold":"1h1h"},"maps":[{"primary":{"boot":""}}]}`))
-	f.Add([]byte(`{"stamps":{"list":[]}}`))
+	f.Add([]byte(`{"settings":{"request_timeout":"1h1h"},"maps":[{"primary":{"incarnation":""}}]}`))
+	f.Add([]byte(`{"generations":{"list":[]}}`))
 	f.Fuzz(func(t *testing.T, b []byte) { requireStable[Assignment](t, b) })
 }
 

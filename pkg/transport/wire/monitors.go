@@ -15,7 +15,7 @@ const MaxMonitors = 64
 // Endpoints used between monitors.
 const (
 	// PathQueryPeer is where any two monitors exchange their [MonitorReport] via POST.
-	PathQueryPeer = "/internal/monitor/meet"
+	PathQueryPeer = "/internal/monitor/query"
 	// PathJoin is where a monitor posts its [MonitorReport] to the leader, to become a voter or to announce a new
 	// address.
 	PathJoin = "/internal/monitor/join"
@@ -36,37 +36,37 @@ type MonitorReport struct {
 	Address string `json:"address"`
 	// HasRaftState is true if the monitor has ever been a member of a registry. Until then, Peers lists the monitors with which
 	// it intends to bootstrap one.
-	HasRaftState bool     `json:"born"`
+	HasRaftState bool     `json:"has_raft_state"`
 	Peers        []string `json:"peers,omitempty"`
 	Cluster      string   `json:"cluster"`
 	Leader       string   `json:"leader"` // name of the leader, as far as this monitor knows
 	// Progress is the progress of this monitor's Raft log. PeerProgress is the progress that it has observed for other
 	// monitors, by ID. A monitor that is behind what others have observed has lost part of its log.
-	Progress     LogProgress            `json:"held"`
-	PeerProgress map[string]LogProgress `json:"known,omitempty"`
+	Progress     LogProgress            `json:"progress"`
+	PeerProgress map[string]LogProgress `json:"peer_progress,omitempty"`
 	// HeartbeatAgesMS is the time since this monitor last received a heartbeat from each node, in milliseconds.
-	HeartbeatAgesMS map[string]int64   `json:"hears,omitempty"`
-	RequestStats    RequestStats       `json:"waits,omitzero"`
+	HeartbeatAgesMS map[string]int64   `json:"heartbeat_ages_ms,omitempty"`
+	RequestStats    RequestStats       `json:"request_stats,omitzero"`
 	Reports         []UserReport       `json:"reports,omitempty"` // received by this monitor in the last hour
 	Encryption      *Encryption        `json:"encryption,omitempty"`
-	Program         protocol.BuildInfo `json:"program,omitzero"`
+	Build           protocol.BuildInfo `json:"build,omitzero"`
 	// LibraryStats summarizes the slow requests reported to this monitor by the Go library, across all users.
-	LibraryStats RequestStats `json:"library_waits,omitzero"`
+	LibraryStats RequestStats `json:"library_stats,omitzero"`
 
 	// StalledMS is how long a write to this monitor's log has been blocked, in milliseconds, or 0 if under one second.
 	StalledMS int64 `json:"stalled_ms,omitzero"`
 	// FastDisk and ReachablePeers are set only in a response to a leader whose disk is stalled. FastDisk is true if a test
 	// write was fast enough for an election. ReachablePeers lists the monitors that this one can reach.
 	FastDisk       bool     `json:"fast_disk,omitzero"`
-	ReachablePeers []string `json:"reaches,omitempty"`
+	ReachablePeers []string `json:"reachable_peers,omitempty"`
 
 	// UnreachableNodes maps node names to the incarnations that this monitor considers down or unreachable. Only the leader
 	// sets it.
-	UnreachableNodes map[string]protocol.Incarnation `json:"unreached,omitempty"`
+	UnreachableNodes map[string]protocol.Incarnation `json:"unreachable_nodes,omitempty"`
 	// DiskFault is the result of [DiskFault] for this monitor.
-	DiskFault string `json:"disk_trouble,omitempty"`
+	DiskFault string `json:"disk_fault,omitempty"`
 	// Witness is this monitor's status for the witness, if there is one.
-	Witness *witness.Status `json:"bucket,omitempty"`
+	Witness *witness.Status `json:"witness,omitempty"`
 }
 
 // DiskFault returns the status line for a monitor whose disk writes fail with err, or "" if err is nil.
@@ -84,5 +84,5 @@ func DiskFault(monitor string, err error) string {
 // LogProgress is a monitor's Raft term and commit index. Neither decreases unless the monitor has lost part of its log.
 type LogProgress struct {
 	Term   uint64 `json:"term"`
-	Commit uint64 `json:"entry"`
+	Commit uint64 `json:"commit"`
 }

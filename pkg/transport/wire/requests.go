@@ -28,7 +28,7 @@ func LatencyBucket(latency time.Duration) int {
 // RequestStats summarizes a process's failed and slow requests. It repeats the data of earlier messages, so lost or
 // duplicated messages are harmless.
 type RequestStats struct {
-	RunID  int64  `json:"run"`    // identifies this run of the process
+	RunID  int64  `json:"run_id"` // identifies this run of the process
 	Failed uint64 `json:"failed"` // failed requests since process start
 	Second int64  `json:"second"` // current second since process start
 	// LongestUS[i] is the maximum latency, in microseconds, of the requests that completed in second Second-i. The

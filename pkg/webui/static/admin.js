@@ -48,7 +48,7 @@ async function send(method, path, message = {}) {
   const clock = await get("/v1/clock", timeout);
   return get(path, timeout, {
     method, body: JSON.stringify(message),
-    headers: { "Content-Type": "application/json", "Understudy-Deadline": `${clock.run}.${clock.ms + timeout * 0.9}` },
+    headers: { "Content-Type": "application/json", "Understudy-Deadline": `${clock.run_id}.${clock.ms + timeout * 0.9}` },
   });
 }
 
@@ -59,7 +59,7 @@ export function switchover(map) {
   ask({
     title: `Change the primary of map ${map.name}`, button: "Change the primary",
     what: `${map.primary} hands over to the node that you choose. Requests are buffered for a few milliseconds, and none fails.`,
-    choices: others.sort((a, b) => (b === map.next) - (a === map.next)),
+    choices: others.sort((a, b) => (b === map.candidate) - (a === map.candidate)),
     action: async (to) => {
       const done = await send("POST", "/v1/switchover", { map: map.name, to });
       return `${done.to} took over map ${done.map} from ${done.from}`;
@@ -77,7 +77,7 @@ export function maintenance(node) {
     action: async () => {
       const done = await send("PUT", ofNode(node, "maintenance"), { on });
       if (!done.on) return `${done.node} is back from maintenance`;
-      return done.needed ? `${done.node} is in maintenance, but do not stop it or remove its data yet: ${done.needed}` : `${done.node} is in maintenance, and its replica is not needed`;
+      return done.needed_reason ? `${done.node} is in maintenance, but do not stop it or remove its data yet: ${done.needed_reason}` : `${done.node} is in maintenance, and its replica is not needed`;
     },
   });
 }
@@ -85,7 +85,7 @@ export function maintenance(node) {
 export function kill(node) {
   ask({
     title: `Kill ${node.name}`, button: `Kill ${node.name}`,
-    what: `The process exits immediately, as in a crash, and stays down until it is started again. ${node.if_failed}`,
+    what: `The process exits immediately, as in a crash, and stays down until it is started again. ${node.failure_impact}`,
     action: async () => `killed ${(await send("POST", ofNode(node, "kill"))).node}`,
   });
 }
@@ -93,7 +93,7 @@ export function kill(node) {
 export function freeze(node) {
   ask({
     title: `Freeze ${node.name}`, button: `Freeze ${node.name}`,
-    what: `The process stops for ${freezeDuration}, as if it hung. ${node.if_failed}`,
-    action: async () => `${(await send("POST", ofNode(node, "freeze"), { for: freezeDuration })).node} is frozen for ${freezeDuration}`,
+    what: `The process stops for ${freezeDuration}, as if it hung. ${node.failure_impact}`,
+    action: async () => `${(await send("POST", ofNode(node, "freeze"), { duration: freezeDuration })).node} is frozen for ${freezeDuration}`,
   });
 }

@@ -32,7 +32,7 @@ export class Data {
     on("back", "click", () => this.#ask({}, this.#pages.slice(0, -1)));
     on("next", "click", () => this.#ask({}, [...new Set([...this.#pages, this.#data.rows.at(-1).key])]));
     on("new", "click", () => edit(this.#query.map, this.#query.prefix, undefined, (key) => this.#ask({ key })));
-    drop(section, () => this.#data?.may_write && this.#query.map, () => this.#read());
+    drop(section, () => this.#data?.can_write && this.#query.map, () => this.#read());
     document.addEventListener("visibilitychange", () => this.#read());
   }
 
@@ -92,13 +92,13 @@ export class Data {
     list(part("keys"), data.rows, (row) => row.key, (row) => this.#row(row.key, before));
     const count = data.rows.length, { prefix } = this.#query;
     const none = this.#pages.length ? "There are no more keys." : prefix ? "No key has this prefix." : "This map has no keys.";
-    text(part("count"), count === 0 ? none : data.more ? `${data.more.toLocaleString("en")} more` : "");
-    part("back").parentNode.hidden = count > 0 && !data.more && !this.#pages.length;
-    part("back").hidden = part("next").hidden = !data.more && !this.#pages.length;
+    text(part("count"), count === 0 ? none : data.remaining ? `${data.remaining.toLocaleString("en")} more` : "");
+    part("back").parentNode.hidden = count > 0 && !data.remaining && !this.#pages.length;
+    part("back").hidden = part("next").hidden = !data.remaining && !this.#pages.length;
     part("back").disabled = !this.#pages.length;
-    part("next").disabled = !data.more;
-    part("writes").hidden = !data.may_write;
-    this.#key.show(data.open, data.may_write);
+    part("next").disabled = !data.remaining;
+    part("writes").hidden = !data.can_write;
+    this.#key.show(data.open, data.can_write);
   }
 
   // drawSource names the replica that is shown, and links to the same keys on the other replicas.

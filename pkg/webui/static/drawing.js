@@ -20,13 +20,13 @@ export function showDrawing(view, meter) {
   showInvitation(view);
   const nodes = atMost(maxNodes, "nodes", view.nodes.length > 0 ? view.nodes.map(nodeBox) : boxesOfMaps(view.maps));
   const monitors = atMost(maxMonitors, "monitors", view.monitors.map((m) => monitorBox(m, view.monitors.length)));
-  const places = layout(drawing.clientWidth, drawing.clientHeight, monitors.length, Math.max(1, nodes.length), Boolean(view.bucket));
+  const places = layout(drawing.clientWidth, drawing.clientHeight, monitors.length, Math.max(1, nodes.length), Boolean(view.witness));
   drawing.classList.toggle("stacked", Boolean(places.stacked));
 
   const boxes = [
     { kind: "clients", name: "Clients", ...places.clients },
     ...monitors.map((m, i) => ({ ...m, ...places.monitors[i] })),
-    ...(view.bucket ? [{ ...witnessBox(view.bucket, places.witness), ...places.witness }] : []),
+    ...(view.witness ? [{ ...witnessBox(view.witness, places.witness), ...places.witness }] : []),
     ...nodes.map((n, i) => ({ ...n, ...places.nodes[i] })),
   ];
   list(byId("boxes"), boxes, (b) => `${b.kind} ${b.name}`, newBox);
@@ -40,20 +40,20 @@ export function showDrawing(view, meter) {
 }
 
 // showInvitation offers to kill a primary, if another node would take over.
-function showInvitation({ nodes, maps, may_order }) {
-  invitation.hidden = !may_order || !nodes.some((n) => n.allow_kill);
-  const map = maps.find((m) => m.serving && m.next);
+function showInvitation({ nodes, maps, can_administer }) {
+  invitation.hidden = !can_administer || !nodes.some((n) => n.allow_kill);
+  const map = maps.find((m) => m.serving && m.candidate);
   victim = nodes.find((n) => n.name === map?.primary && n.allow_kill);
   invitation.querySelector("button").disabled = !victim;
   text(invitation.querySelector("button"), nodes.filter((n) => n.primaries > 0).length > 1 ? "Kill a primary" : "Kill the primary");
 }
 
 function nodeBox(n) {
-  const gone = !n.doing;
-  const doing = !gone ? n.doing : n.primaries > 0 ? "was primary" : n.age_ms < 1000 ? "" : `for ${duration(n.age_ms)}`;
+  const gone = !n.activity;
+  const activity = !gone ? n.activity : n.primaries > 0 ? "was primary" : n.heartbeat_age_ms < 1000 ? "" : `for ${duration(n.heartbeat_age_ms)}`;
   return {
-    kind: "node", name: n.name, role: n.role, doing, health: n.health, gone,
-    sources: n.sources ?? [], async: n.copies === 0, vip: !gone && Boolean(n.virtual_address),
+    kind: "node", name: n.name, role: n.role, activity, health: n.health, gone,
+    sources: n.sources ?? [], async: n.replicas === 0, vip: !gone && Boolean(n.vip),
   };
 }
 
@@ -62,25 +62,25 @@ function boxesOfMaps(maps) {
   return [...new Set(maps.flatMap((m) => m.in_sync))].sort().map((name) => {
     const own = maps.find((m) => m.primary === name);
     const sources = maps.filter((m) => m.serving && m.primary !== name && m.in_sync.includes(name)).map((m) => m.primary);
-    if (!own) return { kind: "node", name, role: "standby", doing: "in sync", health: "well", sources };
-    return { kind: "node", name, role: "primary", doing: own.serving ? "serving" : "not serving", health: own.serving ? "well" : "failure", sources };
+    if (!own) return { kind: "node", name, role: "standby", activity: "in sync", health: "healthy", sources };
+    return { kind: "node", name, role: "primary", activity: own.serving ? "serving" : "not serving", health: own.serving ? "healthy" : "failure", sources };
   });
 }
 
 function monitorBox(m, count) {
   const role = !m.reachable ? "unreachable" : m.leader && count > 1 ? "leader" : "monitor";
-  return { kind: "monitor", name: m.name, role, health: m.reachable ? "well" : "failure", gone: !m.reachable };
+  return { kind: "monitor", name: m.name, role, health: m.reachable ? "healthy" : "failure", gone: !m.reachable };
 }
 
 function witnessBox({ name, reachable, in_sync = ["empty"] }, { w }) {
   const role = !reachable ? "unreachable" : w < 120 ? "witness" : `witness: ${in_sync.join(", ")}`;
-  return { kind: "witness", name, role, health: reachable ? "well" : "failure", gone: !reachable };
+  return { kind: "witness", name, role, health: reachable ? "healthy" : "failure", gone: !reachable };
 }
 
 // atMost returns at most count boxes. If there are more, one box summarizes the least important ones.
 function atMost(count, plural, boxes) {
   if (boxes.length <= count) return boxes;
-  const weight = (b) => (b.gone ? 4 : ["primary", "leader"].includes(b.role) ? 3 : b.health !== "well" ? 2 : b.role === "standby" ? 1 : 0);
+  const weight = (b) => (b.gone ? 4 : ["primary", "leader"].includes(b.role) ? 3 : b.health !== "healthy" ? 2 : b.role === "standby" ? 1 : 0);
   const shown = new Set([...boxes].sort((a, b) => weight(b) - weight(a)).slice(0, count - 1));
   const rest = { kind: boxes[0].kind, name: `${boxes.length - shown.size} more`, role: plural, health: "old", rest: true, sources: [] };
   return [...boxes.filter((b) => shown.has(b)), rest];
@@ -89,21 +89,21 @@ function atMost(count, plural, boxes) {
 // newBox creates the element of a box. All its text is in normal flow, so no resize can make the parts overlap.
 // A long name is shortened in the middle, because the names in a cluster usually differ at the end.
 function newBox({ kind, name }) {
-  const [role, doing] = [el("span", { class: "role" }), el("span", { class: "doing" })];
+  const [role, activity] = [el("span", { class: "role" }), el("span", { class: "activity" })];
   const long = name.length > 8, parts = long ? [name.slice(0, -3), name.slice(-3)] : [name];
   const label = el("span", { class: long ? "name long" : "name" }, ...parts.map((part) => el("span", {}, part)));
-  const node = el("li", { class: kind, title: name }, label, role, doing);
+  const node = el("li", { class: kind, title: name }, label, role, activity);
   return {
     node,
     update: (box) => {
       Object.assign(node.style, { left: `${box.x}px`, top: `${box.y}px`, width: `${box.w}px`, height: `${box.h}px` });
-      attribute(node, "data-health", box.health ?? "well");
+      attribute(node, "data-health", box.health ?? "healthy");
       attribute(node, "data-role", box.role ?? "");
       node.classList.toggle("gone", Boolean(box.gone));
       node.classList.toggle("vip", Boolean(box.vip));
       const proxy = kind === "monitor" && !box.gone && !box.rest && box.w >= 100;
       text(role, roleName(box.role ?? "") + (proxy ? " (proxy)" : ""));
-      text(doing, box.doing ?? "");
+      text(activity, box.activity ?? "");
     },
   };
 }
@@ -129,10 +129,10 @@ function heartbeats(places, monitors, nodes) {
 }
 
 // witnessLinks returns a line from each monitor to the witness, with a cross if the monitor cannot acquire it.
-function witnessLinks(places, { bucket, monitors }) {
-  if (!bucket) return [];
+function witnessLinks(places, { witness, monitors }) {
+  if (!witness) return [];
   return monitors.flatMap((m, i) => {
-    const { path, x, y } = places.toWitness(i), usable = m.reachable && !m.lacks_bucket;
+    const { path, x, y } = places.toWitness(i), usable = m.reachable && !m.witness_unavailable;
     const wire = line(`witness ${m.name}`, path, usable ? "vote" : "broken");
     return usable ? [wire] : [wire, { key: `no witness ${m.name}`, d: cross, x, y, class: "cross" }];
   });

@@ -23,19 +23,19 @@ const write = (method, path, headers, body) => get(path, timeout, { method, head
 // unchanged is the condition that a key is unchanged since it was shown. A missing key has revision 0.
 const unchanged = (revision) => (revision === "0" ? { "If-None-Match": "*" } : { "If-Match": `"${revision}"` });
 
-const start = (key) => preview({ ...key, text: key.text.slice(0, 200), cut: key.cut || key.text.length > 200 });
+const start = (key) => preview({ ...key, text: key.text.slice(0, 200), truncated: key.truncated || key.text.length > 200 });
 
 // edit lets the user write a key. shown is its current state, or undefined for a new key.
 export function edit(map, name, shown, done) {
   // A text field would alter other values, because it drops carriage returns.
-  const editable = !shown || !(shown.binary || shown.cut || shown.text.includes("\r"));
+  const editable = !shown || !(shown.binary || shown.truncated || shown.text.includes("\r"));
   let seen = { name, revision: shown?.revision ?? "0" };
   text(part("title"), `${shown ? "Change a key of" : "New key in"} map ${map}`);
   Object.assign(part("key"), { value: shown ? oneLine(name) : name, readOnly: Boolean(shown) });
   Object.assign(part("value"), { value: shown && editable ? shown.text : "", disabled: false });
   part("value").placeholder = editable ? "" : "This value cannot be edited here. What you enter replaces it.";
   part("file").value = "";
-  part("ttl").value = !shown?.ends ? "" : shown.ttl % 60 ? `${shown.ttl}s` : `${shown.ttl / 60}m`;
+  part("ttl").value = !shown?.has_lease ? "" : shown.ttl % 60 ? `${shown.ttl}s` : `${shown.ttl / 60}m`;
   const tell = (message, button) => {
     text(part("problem"), message);
     text(part("save"), button);

@@ -8,7 +8,7 @@ const together = 2000; // ms: a failed node may be the primary of several maps
 // The label and color of each step in the timeline of an event.
 const steps = {
   suspected: ["until suspected", 0], declared: ["until declared down", 1],
-  asked: ["until requested", 0], sealed: ["until the old primary quiesced", 1],
+  requested: ["until requested", 0], quiesced: ["until the old primary quiesced", 1],
   committed: ["until promoted", 2], accepted: ["until the new primary accepted", 3], serving: ["until serving", 4],
 };
 
@@ -81,14 +81,14 @@ function change(group) {
     time(event), el("span", { class: "took" }, event.label[0].toUpperCase() + event.label.slice(1) + (wait ? `: ${wait}` : "")),
     el("p", {},
       maps.length > 1 ? `${maps.length} maps, the slowest: ${event.message}` : `map ${maps[0]}: ${event.message}`,
-      event.held ? `; ${event.held} ${event.held === 1 ? "request" : "requests"} buffered at the monitor` : ""),
+      event.buffered_requests ? `; ${event.buffered_requests} ${event.buffered_requests === 1 ? "request" : "requests"} buffered at the monitor` : ""),
     ...timeline(event), el("p", {}, `Phases are measured from ${start}.`));
 }
 
 // timeline returns the bar of a change, and its legend. The rounded phases add up to the duration.
 function timeline(event) {
   let before = 0;
-  const phases = Object.entries(event.timeline_ms).filter(([step]) => step !== "first_answer").sort((a, b) => a[1] - b[1]).map(([step, at]) => {
+  const phases = Object.entries(event.timeline_ms).filter(([step]) => step !== "first_response").sort((a, b) => a[1] - b[1]).map(([step, at]) => {
     const [name, color] = steps[step] ?? [`until ${step}`, 0], took = Math.max(0, Math.round(at) - before);
     before += took;
     return { name, took, class: `phase${color}` };

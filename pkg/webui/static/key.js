@@ -39,25 +39,25 @@ export class Key {
     this.#exists = key.revision !== "0";
     panel.classList.toggle("gone", !this.#exists);
     part("writes").hidden = !mayWrite || !this.#exists;
-    text(part("time"), !key.ends ? "" : key.ttl ? `${duration(key.left_ms / 1000)} left of ${duration(key.ttl)}` : "This key expires, but no primary has reported its TTL.");
+    text(part("time"), !key.has_lease ? "" : key.ttl ? `${duration(key.remaining_ms / 1000)} left of ${duration(key.ttl)}` : "This key expires, but no primary has reported its TTL.");
     if (!this.#exists) {
       text(part("facts"), this.#shown ? `This key was deleted. This was its value at revision ${this.#shown.revision}.` : "There is no such key.");
       return;
     }
-    if (key.same) this.#shown.ttl ||= key.ttl;
+    if (key.unchanged) this.#shown.ttl ||= key.ttl;
     else this.#draw(this.#shown = key);
-    part("change").disabled = Boolean(key.ends && !this.#shown.ttl); // it would be written without its TTL
+    part("change").disabled = Boolean(key.has_lease && !this.#shown.ttl); // it would be written without its TTL
   }
 
   #draw(key) {
     const kind = key.binary ? ", not text" : "";
     text(part("facts"), `Revision ${key.revision} · ${count(key.size, "byte")}${kind} · ${count(key.writes, "write")}`);
-    text(part("value"), key.text + (key.cut ? "…" : ""));
-    part("whole").replaceChildren(...(key.cut ? ["The preview is truncated. "] : []), ...(key.cut || key.binary ? [this.#link(key, "Download the value")] : []));
-    const earlier = key.earlier ?? [], hidden = key.writes - 1 - earlier.length;
+    text(part("value"), key.text + (key.truncated ? "…" : ""));
+    part("whole").replaceChildren(...(key.truncated ? ["The preview is truncated. "] : []), ...(key.truncated || key.binary ? [this.#link(key, "Download the value")] : []));
+    const earlier = key.history ?? [], hidden = key.writes - 1 - earlier.length;
     part("earlier").replaceChildren(...earlier.map((value) => el("li", {}, this.#link(value, value.revision), el("span", { class: "value" }, preview(value)))));
     text(part("older"), key.writes === 1 ? "It has had no other value since it was created."
-      : hidden ? `${count(hidden, "older value")}: ${key.forgotten ? "compacted" : "not shown"}.` : "");
+      : hidden ? `${count(hidden, "older value")}: ${key.compacted ? "compacted" : "not shown"}.` : "");
     part("body").hidden = false;
   }
 

@@ -10,7 +10,7 @@ import { showRecent } from "./recent.js";
 import { showRequests } from "./requests.js";
 
 const byId = (id) => document.getElementById(id);
-const headlines = { well: "Cluster is healthy", warning: "Cluster needs attention", failure: "Requests may fail" };
+const headlines = { healthy: "Cluster is healthy", warning: "Cluster needs attention", failure: "Requests may fail" };
 const meter = new Meter(), maps = new Maps(), history = new History(), data = new Data();
 let cluster, updatedAt, view, drawing;
 
@@ -30,8 +30,8 @@ function show(now) {
   text(byId("problems-title"), count === 0 ? "No problems" : count === 1 ? "1 problem" : `${count} problems`);
   list(byId("problems"), view.problems, (p) => p, (p) => ({ node: el("li", {}, p) }));
   text(byId("upgrade"), view.upgrade ?? "");
-  document.title = view.health === "well" ? "Understudy" : `(!) ${view.cause ?? "Understudy"}`;
-  text(byId("source"), `reported by ${view.by}, via ${location.host}`);
+  document.title = view.health === "healthy" ? "Understudy" : `(!) ${view.cause ?? "Understudy"}`;
+  text(byId("source"), `reported by ${view.reporter}, via ${location.host}`);
 
   showDrawing(view, meter);
   showRecent(view);

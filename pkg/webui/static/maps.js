@@ -20,15 +20,15 @@ export class Maps {
 
   show(view, meter) {
     this.#last = [view, meter];
-    const urgency = { failure: 0, warning: 1, well: 2 };
+    const urgency = { failure: 0, warning: 1, healthy: 2 };
     const found = view.maps.filter((m) => m.name.includes(this.#find.value));
     const urgent = new Set([...found].sort((a, b) => urgency[a.health] - urgency[b.health]).slice(0, few));
-    list(this.#table.tBodies[0], this.#all ? found : found.filter((m) => urgent.has(m)), (m) => m.name, () => this.#row(view.may_order, meter));
+    list(this.#table.tBodies[0], this.#all ? found : found.filter((m) => urgent.has(m)), (m) => m.name, () => this.#row(view.can_administer, meter));
     this.#section.hidden = view.maps.length === 0;
     this.#section.querySelector(".tools").hidden = view.maps.length <= few;
     this.#more.hidden = found.length <= few;
     text(this.#more, this.#all ? "Show fewer maps" : `Show all ${found.length} maps`);
-    text(document.getElementById("takeover"), view.takeover && `Failover begins ${view.takeover} of the primary.`);
+    text(document.getElementById("takeover"), view.failover_time && `Failover begins ${view.failover_time} of the primary.`);
     text(document.getElementById("backup"), view.backup ?? "");
   }
 
@@ -46,7 +46,7 @@ export class Maps {
         text(name, m.name);
         text(primary, m.primary ? (m.serving ? m.primary : `${m.primary} (not known to serve)`) : "none");
         text(inSync, m.in_sync.join(", "));
-        text(next, m.loss ? `${m.next || "no node"} would take over${m.next && m.why ? ", unless the whole machine fails" : ""}` : "unknown");
+        text(next, m.loss ? `${m.candidate || "no node"} would take over${m.candidate && m.reason ? ", unless the whole machine fails" : ""}` : "unknown");
         text(loss, m.loss);
         text(keys, m.size.keys.toLocaleString("en"));
         text(size, bytes(m.size.bytes));

@@ -14,7 +14,7 @@ const keep = (values, value, limit) => {
 const since = (before, now) => (now >= before ? now - before : now);
 
 // isRunningAsyncStandby reports whether a node is a running asynchronous standby. An idle one sends few heartbeats.
-export const isRunningAsyncStandby = (n) => n.health !== "failure" && n.age_ms >= 0 && n.age_ms < n.silence_ms;
+export const isRunningAsyncStandby = (n) => n.health !== "failure" && n.heartbeat_age_ms >= 0 && n.heartbeat_age_ms < n.heartbeat_timeout_ms;
 
 export class Meter {
   #taken = 0;
@@ -30,7 +30,7 @@ export class Meter {
     const expected = length / view.interval_ms;
     let all = 0;
     for (const n of view.nodes) {
-      const node = this.node(n.name), before = node.before, at = now - n.age_ms;
+      const node = this.node(n.name), before = node.before, at = now - n.heartbeat_age_ms;
       const running = isRunningAsyncStandby(n);
       if (running && before?.heartbeats === n.heartbeats) { // It is between two heartbeats, and its rate still holds.
         keep(node.heartbeats, 1, minute);

@@ -8,12 +8,12 @@ const section = document.getElementById("nodes");
 const table = section.querySelector("table");
 
 // roleName returns the display name of a role in the view.
-export const roleName = (role) => ({ follower: "async standby", "no answer": "unresponsive" })[role] ?? role;
+export const roleName = (role) => ({ async: "async standby", "no answer": "unresponsive" })[role] ?? role;
 
 // showNodes shows the node table. measured is true if the meter has new numbers.
 export function showNodes(view, meter, measured) {
   section.hidden = view.nodes.length === 0;
-  list(table.tBodies[0], view.nodes, (n) => n.name, () => newRow(view.may_order, meter));
+  list(table.tBodies[0], view.nodes, (n) => n.name, () => newRow(view.can_administer, meter));
   if (measured) {
     for (const canvas of table.querySelectorAll("canvas")) chart(canvas, meter.node(canvas.dataset.node).heartbeats, minute, 1);
   }
@@ -37,11 +37,11 @@ function newRow(isAdmin, meter) {
       attribute(tr, "data-health", n.health);
       attribute(canvas, "data-node", n.name);
       text(name, n.name);
-      text(state, [roleName(n.role), n.doing, n.virtual_address && `VIP ${n.virtual_address}`].filter(Boolean).join(", "));
+      text(state, [roleName(n.role), n.activity, n.vip && `VIP ${n.vip}`].filter(Boolean).join(", "));
       text(primaries, String(n.primaries));
-      text(replicas, String(n.copies));
-      if (isRunningAsyncStandby(n)) text(lastSeen, `under ${n.silence_ms / 1000} s ago`);
-      else text(lastSeen, n.age_ms < 0 ? "none yet" : n.age_ms < 1000 ? "under 1 s ago" : `last ${duration(n.age_ms)} ago`);
+      text(replicas, String(n.replicas));
+      if (isRunningAsyncStandby(n)) text(lastSeen, `under ${n.heartbeat_timeout_ms / 1000} s ago`);
+      else text(lastSeen, n.heartbeat_age_ms < 0 ? "none yet" : n.heartbeat_age_ms < 1000 ? "under 1 s ago" : `last ${duration(n.heartbeat_age_ms)} ago`);
       text(lag, `${n.lag_records.toLocaleString("en")} ${n.lag_records === 1 ? "write" : "writes"}`);
       text(lagTime, n.lag_ms ? `${n.lag_ms.toLocaleString("en")} ms` : "");
       text(requests, rate(meter.node(n.name)));

@@ -22,7 +22,7 @@ export function showRecent(view) {
   byId("recent").classList.toggle("news", news);
 }
 
-function describe({ maps, hour, changes = [] }) {
+function describe({ maps, last_hour: hour, changes = [] }) {
   const [change] = changes;
   // While a map waits for a primary, an earlier failover would be mistaken for the current one.
   const waiting = maps.filter((m) => m.primary && !m.serving);
@@ -45,7 +45,7 @@ function describe({ maps, hour, changes = [] }) {
     what: to === from ? `${to} resumed as primary${subject && ` of${subject}`}.` : `${to} took over${subject}${from && ` from ${from}`}.`,
     wait: change.measuring ? "Measuring how long clients waited…" : change.wait && `${capital(change.wait)}.`,
     loss: change.loss ?? (lossy ? "An earlier change may have lost writes." : "No acknowledged write was lost."),
-    health: change.loss ? "failure" : lossy ? "warning" : "well",
+    health: change.loss ? "failure" : lossy ? "warning" : "healthy",
     news: age < fresh,
   };
 }

@@ -8,7 +8,7 @@ const minBars = 10;
 const labelWidth = 110; // pixels
 
 let last;
-new ResizeObserver(() => last?.[0].hour && showRequests(...last)).observe(byId("waits").querySelector("canvas"));
+new ResizeObserver(() => last?.[0].last_hour && showRequests(...last)).observe(byId("waits").querySelector("canvas"));
 
 // lineParts returns the totals of the hour, in the words of tally.Count.Text.
 function lineParts({ requests = 0, failed = 0, longest_us: longest = 0 }) {
@@ -23,7 +23,7 @@ function lineParts({ requests = 0, failed = 0, longest_us: longest = 0 }) {
 // showRequests shows the last hour, which the monitor keeps. total has the current rate.
 export function showRequests(view, total) {
   last = [view, total];
-  const { hour, changes = [] } = view;
+  const { last_hour: hour, changes = [] } = view;
   byId("numbers").hidden = !hour;
   if (!hour) return;
   // A narrow screen breaks the line only between its parts.

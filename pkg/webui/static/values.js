@@ -9,7 +9,7 @@ export const count = (n, thing) => `${n.toLocaleString("en")} ${thing}${n === 1 
 // preview returns the beginning of a value as one line.
 export function preview(value) {
   if (value.size === 0) return "(empty)";
-  return `${value.binary ? `(${count(value.size, "byte")}) ` : ""}${oneLine(value.text)}${value.cut ? "…" : ""}`;
+  return `${value.binary ? `(${count(value.size, "byte")}) ` : ""}${oneLine(value.text)}${value.truncated ? "…" : ""}`;
 }
 
 // duration returns seconds in the two largest units, rounded down.

@@ -60,12 +60,12 @@ const (
 	OutcomeUnknown     ErrorCode = "outcome_unknown"
 	Overloaded         ErrorCode = "overloaded"
 	PreconditionFailed ErrorCode = "precondition_failed"
-	RegistryBehind     ErrorCode = "registry_behind"
+	RegistryBehind     ErrorCode = "stale_registry"
 	SessionExpired     ErrorCode = "session_expired"
 	StaleVersion       ErrorCode = "stale_version"
-	TooFewCopies       ErrorCode = "too_few_copies"
+	TooFewCopies       ErrorCode = "too_few_replicas"
 	TooLarge           ErrorCode = "too_large"
-	TooLate            ErrorCode = "too_late"
+	TooLate            ErrorCode = "request_expired"
 	Unauthenticated    ErrorCode = "unauthenticated"
 	UnsupportedVersion ErrorCode = "unsupported_version"
 	WouldLoseData      ErrorCode = "would_lose_data"
@@ -208,13 +208,13 @@ type Deletion struct {
 // | 403 | `forbidden` |
 // | 404 | `not_found`, `no_such_map`, `key_not_found` |
 // | 405 | `bad_request` |
-// | 409 | `stale_version`, `session_expired`, `lease_exists`, `would_lose_data`, `wrong_cluster`, `duplicate_node`, `registry_behind` |
+// | 409 | `stale_version`, `session_expired`, `lease_exists`, `would_lose_data`, `wrong_cluster`, `duplicate_node`, `stale_registry` |
 // | 410 | `compacted`, `lease_not_found` |
 // | 412 | `precondition_failed` |
 // | 413 | `too_large` |
 // | 422 | `not_updatable`, `id_reused` |
 // | 500 | `internal` |
-// | 503 | `no_primary`, `not_primary`, `fenced`, `no_leader`, `too_few_copies`, `overloaded`, `too_late` |
+// | 503 | `no_primary`, `not_primary`, `fenced`, `no_leader`, `too_few_replicas`, `overloaded`, `request_expired` |
 // | 504 | `outcome_unknown` |
 // | 507 | `disk_full`, `out_of_memory` |
 type ErrorCode string
@@ -263,13 +263,13 @@ type Problem struct {
 	// | 403 | `forbidden` |
 	// | 404 | `not_found`, `no_such_map`, `key_not_found` |
 	// | 405 | `bad_request` |
-	// | 409 | `stale_version`, `session_expired`, `lease_exists`, `would_lose_data`, `wrong_cluster`, `duplicate_node`, `registry_behind` |
+	// | 409 | `stale_version`, `session_expired`, `lease_exists`, `would_lose_data`, `wrong_cluster`, `duplicate_node`, `stale_registry` |
 	// | 410 | `compacted`, `lease_not_found` |
 	// | 412 | `precondition_failed` |
 	// | 413 | `too_large` |
 	// | 422 | `not_updatable`, `id_reused` |
 	// | 500 | `internal` |
-	// | 503 | `no_primary`, `not_primary`, `fenced`, `no_leader`, `too_few_copies`, `overloaded`, `too_late` |
+	// | 503 | `no_primary`, `not_primary`, `fenced`, `no_leader`, `too_few_replicas`, `overloaded`, `request_expired` |
 	// | 504 | `outcome_unknown` |
 	// | 507 | `disk_full`, `out_of_memory` |
 	Code ErrorCode `json:"code"`
@@ -2870,9 +2870,9 @@ func ParseDeletePrefixResponse(rsp *http.Response) (*DeletePrefixResponse, error
 	switch {
 	case rsp.StatusCode == 200:
 		var headers DeletePrefixResponse200Headers
-		if values := rsp.Header.Values("Understudy-Copies"); len(values) > 0 {
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
 			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Copies", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
 				return nil, err
 			}
 			headers.UnderstudyCopies = &value
@@ -3103,9 +3103,9 @@ func ParseDeleteKeyResponse(rsp *http.Response) (*DeleteKeyResponse, error) {
 	switch {
 	case rsp.StatusCode == 204:
 		var headers DeleteKeyResponse204Headers
-		if values := rsp.Header.Values("Understudy-Copies"); len(values) > 0 {
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
 			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Copies", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
 				return nil, err
 			}
 			headers.UnderstudyCopies = &value
@@ -3134,9 +3134,9 @@ func ParseDeleteKeyResponse(rsp *http.Response) (*DeleteKeyResponse, error) {
 		response.Headers204 = &headers
 	case rsp.StatusCode == 404:
 		var headers DeleteKeyResponse404Headers
-		if values := rsp.Header.Values("Understudy-Copies"); len(values) > 0 {
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
 			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Copies", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
 				return nil, err
 			}
 			headers.UnderstudyCopies = &value
@@ -3172,9 +3172,9 @@ func ParseDeleteKeyResponse(rsp *http.Response) (*DeleteKeyResponse, error) {
 			}
 			headers.ETag = &value
 		}
-		if values := rsp.Header.Values("Understudy-Copies"); len(values) > 0 {
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
 			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Copies", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
 				return nil, err
 			}
 			headers.UnderstudyCopies = &value
@@ -3345,9 +3345,9 @@ func ParseGetKeyResponse(rsp *http.Response) (*GetKeyResponse, error) {
 		response.Headers304 = &headers
 	case rsp.StatusCode == 404:
 		var headers GetKeyResponse404Headers
-		if values := rsp.Header.Values("Understudy-Copies"); len(values) > 0 {
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
 			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Copies", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
 				return nil, err
 			}
 			headers.UnderstudyCopies = &value
@@ -3400,9 +3400,9 @@ func ParseGetKeyResponse(rsp *http.Response) (*GetKeyResponse, error) {
 			}
 			headers.ETag = &value
 		}
-		if values := rsp.Header.Values("Understudy-Copies"); len(values) > 0 {
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
 			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Copies", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
 				return nil, err
 			}
 			headers.UnderstudyCopies = &value
@@ -3515,9 +3515,9 @@ func ParsePutKeyResponse(rsp *http.Response) (*PutKeyResponse, error) {
 			}
 			headers.ETag = value
 		}
-		if values := rsp.Header.Values("Understudy-Copies"); len(values) > 0 {
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
 			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Copies", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
 				return nil, err
 			}
 			headers.UnderstudyCopies = &value
@@ -3553,9 +3553,9 @@ func ParsePutKeyResponse(rsp *http.Response) (*PutKeyResponse, error) {
 			}
 			headers.ETag = &value
 		}
-		if values := rsp.Header.Values("Understudy-Copies"); len(values) > 0 {
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
 			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Copies", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
 				return nil, err
 			}
 			headers.UnderstudyCopies = &value
@@ -3779,9 +3779,9 @@ func ParsePatchStateResponse(rsp *http.Response) (*PatchStateResponse, error) {
 	switch {
 	case rsp.StatusCode == 200:
 		var headers PatchStateResponse200Headers
-		if values := rsp.Header.Values("Understudy-Copies"); len(values) > 0 {
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
 			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Copies", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
 				return nil, err
 			}
 			headers.UnderstudyCopies = &value
@@ -3817,9 +3817,9 @@ func ParsePatchStateResponse(rsp *http.Response) (*PatchStateResponse, error) {
 			}
 			headers.PreferenceApplied = &value
 		}
-		if values := rsp.Header.Values("Understudy-Copies"); len(values) > 0 {
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
 			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Copies", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
 				return nil, err
 			}
 			headers.UnderstudyCopies = &value
@@ -3935,9 +3935,9 @@ func ParseTxnResponse(rsp *http.Response) (*TxnResponse, error) {
 	switch {
 	case rsp.StatusCode == 204:
 		var headers TxnResponse204Headers
-		if values := rsp.Header.Values("Understudy-Copies"); len(values) > 0 {
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
 			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Copies", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
 				return nil, err
 			}
 			headers.UnderstudyCopies = &value
@@ -3973,9 +3973,9 @@ func ParseTxnResponse(rsp *http.Response) (*TxnResponse, error) {
 			}
 			headers.ETag = &value
 		}
-		if values := rsp.Header.Values("Understudy-Copies"); len(values) > 0 {
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
 			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Copies", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
 				return nil, err
 			}
 			headers.UnderstudyCopies = &value

@@ -103,7 +103,7 @@ func (o *Observer) Watch(ctx context.Context, interval time.Duration, monitor st
 // Poll fetches and checks the state of the monitor and each node once.
 func (o *Observer) Poll(ctx context.Context, monitor string, nodes []string) {
 	var c wire.Cluster
-	if o.get(ctx, monitor+"/v1/cluster", &c) == nil {
+	if o.get(ctx, monitor+"/v1/status", &c) == nil {
 		o.CheckCluster(c)
 	}
 	for _, n := range nodes {

@@ -102,7 +102,7 @@ func TestObserver_AllowsSeqResetOnlyForNewReplica(t *testing.T) {
 func TestWatch_SkipsUnavailableProcesses(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case "/v1/cluster":
+		case "/v1/status":
 			_ = json.NewEncoder(rw).Encode(registry("m1", "c", 1, 1))
 		case wire.PathProbe:
 			_ = json.NewEncoder(rw).Encode(node("a", 1, 1, 1, true))

@@ -108,7 +108,7 @@ func ForeignNodeError(reg *registry.Registry, report protocol.NodeReport) error 
 
 // UnknownJournalError returns the error for a node whose journal was written under a different registry state.
 func UnknownJournalError(name string) error {
-	return problem.Errorf(problem.RegistryBehind,
+	return problem.Errorf(problem.StaleRegistry,
 		"%s has a journal that this registry does not know: if the registry is stale, "+
 			"restore its latest copy, or rebuild it from the nodes with understudy cluster recover", name)
 }
