@@ -244,7 +244,7 @@ func (a *arguments) addDiscarded(text string) error {
 
 func (r runner) failover(ctx context.Context) error {
 	if r.args.dryRun {
-		return printResult((*admin.Client).Explain, show.Explain)(r, ctx)
+		return r.explain(ctx)
 	}
 	return r.changePrimary(ctx, "failover")
 }
@@ -392,7 +392,7 @@ func describeMonitors(current wire.Monitors) string {
 	text += "; witness: " + witness.Name + " at " + witness.Address
 	switch redundant := diagnose.Check(c, time.Now()).WithCode(diagnose.WitnessRedundant); {
 	case len(redundant) > 0:
-		return text + "\n" + redundant[0].Message
+		return text + "\n" + redundant[0].String()
 	case len(witness.InSync) < len(names):
 		return text + "\nthe witness does not list both monitors yet: keep both machines up until understudy health exits 0"
 	}
@@ -409,23 +409,34 @@ func (r runner) finishUpgrade(ctx context.Context) error {
 	})
 }
 
-// status prints the cluster status. With "-o table" it prints all tables even if the cluster is healthy.
+// status prints the cluster status.
 func (r runner) status(ctx context.Context) error {
-	text := show.ShortStatus
-	if r.args.format == "table" {
-		text = show.Status
+	c, err := r.monitors.Cluster(ctx)
+	if err != nil {
+		return err
 	}
-	read := func(client *admin.Client, ctx context.Context) (diagnosedStatus, error) {
-		c, err := client.Cluster(ctx)
-		for i, m := range c.Maps {
-			c.Maps[i].Failover.Reason = diagnose.Redact(m.Failover.Reason)
-		}
-		for i, n := range c.Rejected {
-			c.Rejected[i].Rejection = diagnose.Redact(n.Rejection)
-		}
-		return diagnosedStatus{c, diagnose.Check(c, time.Now())}, err
+	if !r.args.json {
+		return show.Status(r.Stdout, c, show.StatusOptions{
+			Wide:  r.args.format == "wide",
+			Color: r.Env("NO_COLOR") == "" && r.Env("TERM") != "dumb",
+		})
 	}
-	return printResult(read, func(w io.Writer, s diagnosedStatus) error { return text(w, s.Cluster) })(r, ctx)
+
+	for i := range c.Rejected {
+		c.Rejected[i].Rejection.UnsafeStep = ""
+	}
+	return show.JSON(r.Stdout, diagnosedStatus{c, diagnose.Check(c, time.Now())})
+}
+
+// explain prints what a failover would do. It begins with the findings of the status, so that both name the same cause.
+func (r runner) explain(ctx context.Context) error {
+	return printResult((*admin.Client).Explain, func(w io.Writer, e wire.Explain) error {
+		c, err := r.monitors.Cluster(ctx)
+		if err != nil {
+			return err
+		}
+		return show.Explain(w, e, c)
+	})(r, ctx)
 }
 
 // diagnosedStatus is the JSON output of the status command.

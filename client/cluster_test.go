@@ -21,8 +21,8 @@ import (
 func TestStatusAndEvents_PrintTextAndJSON(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.on("GET /v1/status", wire.Cluster{Cluster: "c1", Leader: "m1"})
-	f.on("GET /v1/history", registry.History{Cluster: "c1", Events: []registry.HistoryEvent{{Kind: "founded", Detail: "cluster c1 founded"}}})
-	require.Contains(t, f.run(t, "status", "-o", "table").stdout, "cluster c1, led by m1")
+	f.on("GET /v1/history", registry.History{Cluster: "c1", Events: []registry.HistoryEvent{{Kind: "cluster-initialized", Subject: "c1"}}})
+	require.Contains(t, f.run(t, "status", "-o", "wide").stdout, "cluster c1, led by m1")
 	require.Contains(t, f.run(t, "cluster", "events").stdout, "cluster c1 initialized")
 
 	var c wire.Cluster
@@ -30,7 +30,7 @@ func TestStatusAndEvents_PrintTextAndJSON(t *testing.T) {
 	require.Equal(t, "c1", c.Cluster)
 	var h registry.History
 	require.NoError(t, json.Unmarshal([]byte(f.run(t, "cluster", "events", "-o", "json").stdout), &h))
-	require.Equal(t, "founded", h.Events[0].Kind)
+	require.EqualValues(t, registry.EventKind("cluster-initialized"), h.Events[0].Kind)
 }
 
 func TestJSONOutput_QuotesLargeIntegers(t *testing.T) {
@@ -67,17 +67,19 @@ func TestEvents_IncludeMapName(t *testing.T) {
 	dropped := wire.PrimaryEvent{Cluster: "c1", Map: ordersID, MapName: "orders", Dropped: true}
 	f.stream("/v1/events", f.primaryEvent(t), event(t, "7", wire.EventPrimary, f.ordersPrimary()), f.primaryEvent(t),
 		event(t, "7", wire.EventPrimary, second), event(t, "7", wire.EventPrimary, dropped),
-		event(t, "8", wire.EventHistory, registry.HistoryEvent{ID: 8, Kind: "promoted", Map: ordersID, MapName: "orders", Epoch: 4, Detail: "app1 is down"}))
+		event(t, "8", wire.EventHistory, registry.HistoryEvent{
+			ID: 8, Kind: "promoted", Map: ordersID, MapName: "orders", Epoch: 4, Node: "app2", FormerPrimary: "app1",
+		}))
 	lines, code := f.runUntilLines(t, 4, "cluster", "events", "-f")
 	require.Equal(t, problem.ExitOK, code)
 	require.Contains(t, lines[0], "  primary is app1 at ")
 	require.Contains(t, lines[1], "  map orders: primary is app2 at ")
 	require.Contains(t, lines[2], "  map orders: deleted")
-	require.Contains(t, lines[3], "  promoted: app1 is down (map orders, epoch 4)")
+	require.Contains(t, lines[3], "  promoted: app2 took over from app1 (map orders, epoch 4)")
 }
 
 var promotedEvent = registry.HistoryEvent{
-	ID: 8, At: time.Date(2026, 3, 4, 5, 6, 7, 89e6, time.UTC), Kind: "promoted", Epoch: 4, Detail: "app1 is\ndown",
+	ID: 8, At: time.Date(2026, 3, 4, 5, 6, 7, 89e6, time.UTC), Kind: "promoted", Epoch: 4, Node: "app2", FormerPrimary: "app1",
 	TimelineMS: map[string]float64{"serving": 180.4, "suspected": 30},
 }
 
@@ -91,7 +93,9 @@ func TestEvents_PrintTextAndJSON(t *testing.T) {
 	lines, code := f.runUntilLines(t, 3, "cluster", "events", "-f")
 	require.Equal(t, problem.ExitOK, code)
 	require.Regexp(t, `^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}Z  primary is app1 at `+f.address+`, epoch 3$`, lines[0])
-	require.Equal(t, "2026-03-04 05:06:07.089Z  promoted: app1 is down (epoch 4); steps since the last heartbeat: suspected 30 ms, serving 180 ms", lines[1])
+	require.Equal(t,
+		"2026-03-04 05:06:07.089Z  promoted: app2 took over from app1 (epoch 4); steps since the last heartbeat: suspected 30 ms, serving 180 ms",
+		lines[1])
 	require.Contains(t, lines[2], "no primary")
 
 	lines, code = f.runUntilLines(t, 2, "cluster", "events", "-f", "-o", "json")
@@ -154,10 +158,15 @@ func TestEvents_ReportStreamFailures(t *testing.T) {
 
 func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 	f := newFakeMonitor(t)
-	changed := wire.PrimaryChangeResponse{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4, TimelineMS: map[string]float64{"quiesced": 2, "serving": 12.4}}
+	changed := wire.PrimaryChangeResponse{
+		Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4,
+		TimelineMS: map[string]float64{"quiesced": 2, "serving": 12.4},
+	}
 	f.on("POST /v1/switchover", changed)
 	f.reportChange(webui.Change{Wait: "clients waited at most 14 ms", WaitMS: 14})
-	f.on("POST /v1/failover", wire.PrimaryChangeResponse{Map: "default", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records"})
+	f.on("POST /v1/failover", wire.PrimaryChangeResponse{
+		Map: "default", Kind: "forced-failover", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records",
+	})
 	f.on("PUT /v1/nodes/app2/maintenance", wire.Maintenance{Node: "app2", On: true})
 	f.on("PUT /v1/nodes/app1/maintenance", wire.Maintenance{Node: "app1", On: true, NeededReason: "app1 holds the only copy"})
 	settings := protocol.DefaultSettings()
@@ -189,7 +198,7 @@ func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 		{
 			[]string{"failover", "--to", "app2", "--force", "--reason", "app1 burnt", "--confirm-stopped", "--discard", "far,app3"},
 			`POST /v1/failover {"to":"app2","reason":"app1 burnt","force":true,"confirm_stopped":true,"discard":["far","app3"]}`,
-			"app2 took over from app1 in epoch 4 (override): clients waited at most 14 ms\nlost: at least 2 records\n",
+			"app2 took over from app1 in epoch 4 (forced-failover): clients waited at most 14 ms\nlost: at least 2 records\n",
 		},
 		{
 			[]string{"node", "maintenance", "app2", "on"},
@@ -218,12 +227,16 @@ func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 			`PATCH /v1/config {"paused":true,"replication_factor":3,"request_timeout":"1s"}`,
 			"updated settings: replication-factor=3 request-timeout=1s paused=true; automatic failover is paused; start more nodes\n",
 		},
-		{ // The names of 0.2.0 are still accepted.
-			[]string{"config", "set", "want-copies=3", "request-timeout=1s", "min-replicas=1"},
-			`PATCH /v1/config {"request_timeout":"1s","min_replicas":1,"replication_factor":3}`,
+		{ // Underscores are accepted too.
+			[]string{"config", "set", "replication_factor=3", "request-timeout=1s", "min-replicas=1"},
+			`PATCH /v1/config {"min_replicas":1,"replication_factor":3,"request_timeout":"1s"}`,
 			"updated settings: replication-factor=3 min-replicas=1 request-timeout=1s; automatic failover is paused; start more nodes\n",
 		},
-		{[]string{"config", "set", "min_replicas=2", "--force"}, `PATCH /v1/config?force=true {"min_replicas":2}`, "updated settings: min-replicas=1; automatic failover is paused; start more nodes\n"},
+		{
+			[]string{"config", "set", "min_replicas=2", "--force"},
+			`PATCH /v1/config?force=true {"min_replicas":2}`,
+			"updated settings: min-replicas=1; automatic failover is paused; start more nodes\n",
+		},
 		{[]string{"node", "freeze", "app2", "--for", "2s"}, `POST /v1/nodes/app2/freeze {"duration":"2s"}`, "app2 is frozen for 2s\n"},
 	} {
 		r := f.run(t, c.args...)
@@ -244,8 +257,11 @@ func TestConfig_ListsAndValidatesSettings(t *testing.T) {
 	f.on("GET /v1/status", wire.Cluster{})
 	require.Contains(t, f.run(t, "config", "list").stderr, "has no cluster state yet")
 	for set, wantErr := range map[string]string{
-		"replication-factor": `"replication-factor" is not of the form NAME=VALUE`, "request-timeout=": "is not of the form NAME=VALUE", "copies=2": `unknown setting "copies"`,
-		"retries=many": `invalid value for retries: "many" is not an integer`, "paused=yes": `invalid value for paused: expected true or false, got "yes"`, "request-timeout=1s request-timeout=2s": "request-timeout is specified more than once",
+		"replication-factor": `"replication-factor" is not of the form NAME=VALUE`,
+		"request-timeout=":   "is not of the form NAME=VALUE", "copies=2": `unknown setting "copies"`,
+		"retries=many":                          `invalid value for retries: "many" is not an integer`,
+		"paused=yes":                            `invalid value for paused: expected true or false, got "yes"`,
+		"request-timeout=1s request-timeout=2s": "request-timeout is specified more than once",
 	} {
 		r := f.run(t, splitWords("config set "+set)...)
 		require.Equal(t, problem.ExitUsage, r.code)
@@ -324,7 +340,10 @@ func TestClusterRecover_PrintsOutcome(t *testing.T) {
 	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
 	require.Zero(t, r.code, r.stderr)
 	require.Equal(t, []string{`POST /v1/rebuild {"node":"app1","reason":"disk lost"}`}, f.requests())
-	require.Equal(t, evidenceTable+"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nno acknowledged writes were lost\n", r.stdout)
+	require.Equal(t,
+		evidenceTable+
+			"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nno acknowledged writes were lost\n",
+		r.stdout)
 
 	rebuilt.Loss, rebuilt.Serving = "app2 was last heard 1m0s ago", false
 	f.on("POST /v1/rebuild", rebuilt)
@@ -353,10 +372,10 @@ func TestClusterRecover_PrintsEvidenceOnRejection(t *testing.T) {
 func TestStatus_ListsRejectedNodes(t *testing.T) {
 	f := newFakeMonitor(t)
 	rejected := nodeEvidence()[:1]
-	rejected[0].Rejection = "app1 belongs to another cluster"
+	rejected[0].Rejection.Summary = "app1 belongs to another cluster"
 	f.on("GET /v1/status", wire.Cluster{Cluster: "c-1", Rejected: rejected})
-	r := f.run(t, "status", "-o", "table")
-	require.Contains(t, r.stdout, "\n- app1 belongs to another cluster [NODE_REJECTED]\n")
+	r := f.run(t, "status", "-o", "wide")
+	require.Contains(t, r.stdout, "  Detail:  app1 belongs to another cluster\n")
 	require.Contains(t, r.stdout, "app1  primary  default  3      12       3.100     yes      41ms       c-0")
 }
 
@@ -373,12 +392,18 @@ func TestSwitchover_ToServingPrimarySucceeds(t *testing.T) {
 func TestStatus_SuggestsNoDestructiveCommand(t *testing.T) {
 	f, c := newFakeMonitor(t), healthyCluster()
 	c.Maps[0].Serving = false
-	c.Maps[0].Failover = wire.FailoverStatus{Reason: "app1 is lost. Continue with understudy failover --to app3 --force"}
-	c.Rejected = []wire.NodeEvidence{{Name: "app4", Rejection: "app4 has moved: run understudy join --confirm-stopped"}}
+	c.Maps[0].Failover = wire.FailoverStatus{Reason: protocol.Reason{Code: protocol.ReasonOther, Summary: "app1 is lost"}}
+	c.Rejected = []wire.NodeEvidence{{
+		Name: "app4",
+		Rejection: protocol.Reason{
+			Code: protocol.ReasonOther, Summary: "app4 has moved", NextStep: "Run understudy join",
+			UnsafeStep: "Add --confirm-stopped",
+		},
+	}}
 	f.on("GET /v1/status", c)
-	for _, args := range [][]string{{"status"}, {"status", "-o", "table"}, {"status", "-o", "json"}} {
+	for _, args := range [][]string{{"status"}, {"status", "-o", "wide"}, {"status", "-o", "json"}} {
 		out := f.run(t, args...).stdout
 		require.NotRegexp(t, "--force|--confirm-stopped", out)
-		require.Regexp(t, "(?s)app1 is lost.*MAP_UNAVAILABLE.*understudy join", out)
+		require.Regexp(t, "(?s)app1 is lost.*understudy join", out)
 	}
 }

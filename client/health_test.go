@@ -103,7 +103,7 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 		"the registry is lost":        {noRegistry, nil, 1, "a read succeeded, but"},
 		"no node has joined":          {noRegistry, failRead, 3, "unavailable: No node has joined yet"},
 		"the primary is unresponsive": {func(c *wire.Cluster) { c.Maps[0].Serving = false }, nil, 1, "a read succeeded, but"},
-		"one map is not served":       {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no primary"},
+		"one map is not served":       {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no serving primary"},
 		"writes are rejected":         {func(c *wire.Cluster) { c.Settings.MinReplicas = 3 }, nil, 3, "reject writes"},
 		"reads fail":                  {nil, failRead, 3, "failed: no route"},
 
@@ -122,7 +122,7 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 			func(c *wire.Cluster) { c.Nodes[0].Disk.Failure = "read-only" }, nil, 3, "unavailable: app1 has a failed disk",
 		},
 		"one certificate expired": {
-			func(c *wire.Cluster) { c.Nodes[1].Encryption = expired }, nil, 1, "--tls-cert of app2 has expired",
+			func(c *wire.Cluster) { c.Nodes[1].Encryption = expired }, nil, 1, "--tls-cert of app2 expired on",
 		},
 		"all certificates expired": {
 			func(c *wire.Cluster) {

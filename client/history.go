@@ -60,7 +60,7 @@ func (r runner) awaitChange(
 		for _, e := range history.Events {
 			switch {
 			case cmp.Or(e.MapName, protocol.DefaultMapName) != mapName:
-			case e.Kind == "map-dropped": // earlier events belong to a previous map of this name
+			case e.Kind == registry.KindMapDeleted: // earlier events belong to a previous map of this name
 				report = registry.HistoryEvent{}
 			case e.Epoch == epoch && e.TimelineMS != nil:
 				report = e

@@ -144,7 +144,8 @@ func TestDelete_ByPrefix(t *testing.T) {
 	require.Equal(t, result{stdout: "deleted the prefix \"jobs/\" at revision 8, keys: 2, replicas: 2\n"},
 		f.run(t, "delete", "--prefix", "jobs/", "--yes", "jobs/"))
 	require.Contains(t, f.run(t, "delete", "jobs/", "--prefix", "--yes", "jobs/").stdout, "keys: 0")
-	require.JSONEq(t, `{"prefix":"base64:_w","deleted":1,"revision":"9","replicas":2}`, f.run(t, "delete", "-o", "json", "--prefix", "base64:_w", "--yes", "base64:_w").stdout)
+	require.JSONEq(t, `{"prefix":"base64:_w","deleted":1,"revision":"9","replicas":2}`,
+		f.run(t, "delete", "-o", "json", "--prefix", "base64:_w", "--yes", "base64:_w").stdout)
 	require.Contains(t, f.run(t, "delete", "--", "-prefix").stdout, `deleted "-prefix"`)
 	require.Equal(t, "jobs\njobs0\n", f.run(t, "list").stdout)
 	require.Contains(t, f.run(t, "delete", "--prefix", "", "--yes", "default").stdout, "keys: 2")

@@ -104,7 +104,7 @@ func (r runner) mapToKill(ctx context.Context) (m wire.MapStatus, needsStandby b
 	}
 	m = cluster.Maps[i]
 	if m.Primary == "" {
-		return m, false, problem.Errorf(problem.NoPrimary, "map %s has no primary to kill: %s", name, m.Failover.Reason)
+		return m, false, problem.Errorf(problem.NoPrimary, "map %s has no primary to kill: %s", name, m.Failover.Reason.Error())
 	}
 	return m, lacksStandby(cluster, m), nil
 }
@@ -143,8 +143,8 @@ func (r runner) awaitFailover(ctx context.Context, before wire.MapStatus) (wire.
 		switch {
 		case err == nil && current.Epoch > before.Epoch && current.Serving:
 			return current, nil
-		case err == nil && failoverImpossible(current, before) && current.Failover.Reason != reason:
-			reason = current.Failover.Reason
+		case err == nil && failoverImpossible(current, before) && current.Failover.Reason.Error() != reason:
+			reason = current.Failover.Reason.Error()
 			r.notify("no failover is possible now: " + reason)
 		case err == nil && !failoverImpossible(current, before):
 			reason = ""
@@ -174,7 +174,7 @@ func (r runner) currentStatus(ctx context.Context, before wire.MapStatus) (wire.
 // failoverImpossible reports whether the map is still in its old epoch and the monitor gives a reason why it cannot
 // fail over. If there is a candidate, the limitation concerns only machine loss, and only a process was killed.
 func failoverImpossible(current, before wire.MapStatus) bool {
-	return current.Epoch == before.Epoch && current.Failover.Candidate == "" && current.Failover.Reason != ""
+	return current.Epoch == before.Epoch && current.Failover.Candidate == "" && current.Failover.Reason.Code != ""
 }
 
 // noFailoverError returns the error for a wait that ended without a failover. reason comes from the monitor and may be

@@ -95,7 +95,12 @@ func TestKillPrimary_ExplainsImpossibleFailover(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.onKill(
 		wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true},
-		wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Failover: wire.FailoverStatus{Reason: "app1 held the only copy: start it again"}},
+		wire.MapStatus{
+			Name: "default", Epoch: 3, Primary: "app1",
+			Failover: wire.FailoverStatus{
+				Reason: protocol.Reason{Code: protocol.ReasonOther, Summary: "app1 held the only copy: start it again"},
+			},
+		},
 	)
 	got := f.run(t, "-kill-primary", "--timeout", "100ms")
 	require.Equal(t, problem.ExitRejected, got.code)
@@ -116,7 +121,7 @@ func healthyPair() wire.MapStatus {
 // primaryWithoutStandby returns the status of a map whose standby app2 is not in sync.
 func primaryWithoutStandby() wire.MapStatus {
 	m := healthyPair()
-	m.InSync, m.Failover = []string{"app1"}, wire.FailoverStatus{Reason: "no standby is in sync"}
+	m.InSync, m.Failover = []string{"app1"}, wire.FailoverStatus{Reason: protocol.Reason{Code: protocol.ReasonOther, Summary: "no standby is in sync"}}
 	return m
 }
 
@@ -159,7 +164,7 @@ func TestKillPrimary_WaitsForStandby(t *testing.T) {
 }
 
 func TestLacksStandby_ClassifiesMapStates(t *testing.T) {
-	primaryOnly, noCandidate := []string{"app1"}, wire.FailoverStatus{Reason: "any"}
+	primaryOnly, noCandidate := []string{"app1"}, wire.FailoverStatus{Reason: protocol.Reason{Code: protocol.ReasonOther, Summary: "any"}}
 	for name, tc := range map[string]struct {
 		change func(*wire.Cluster, *wire.MapStatus)
 		want   bool
@@ -201,7 +206,11 @@ func TestKillPrimary_FailsWithoutPrimary(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.on("GET /v1/status", wire.Cluster{Leader: "m1"})
 	require.Equal(t, result{problem.ExitFailed, "", "client: " + errNoMap.Error() + "\n"}, f.run(t, "-kill-primary"))
-	f.on("GET /v1/status", cluster(wire.MapStatus{Name: "default", Failover: wire.FailoverStatus{Reason: "no node has joined"}}))
+	f.on("GET /v1/status",
+		cluster(wire.MapStatus{
+			Name:     "default",
+			Failover: wire.FailoverStatus{Reason: protocol.Reason{Code: protocol.ReasonOther, Summary: "no node has joined"}},
+		}))
 	require.Equal(t, result{problem.ExitUnavailable, "", "client: map default has no primary to kill: no node has joined\n"}, f.run(t, "-kill-primary"))
 	f.on("GET /v1/status", wire.Cluster{Maps: []wire.MapStatus{{Primary: "app1", Epoch: 3}}})
 	leaderless := f.run(t, "-kill-primary")

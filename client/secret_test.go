@@ -73,7 +73,7 @@ func TestSecretFile_AuthenticatesCommands(t *testing.T) {
 	go func() { _ = srv.Serve(keys.Listen(ln, nil)) }()
 	defer srv.Close()
 
-	require.Contains(t, f.run(t, "status", "-o", "table", "--secret-file", file).stdout, "cluster c1")
+	require.Contains(t, f.run(t, "status", "-o", "wide", "--secret-file", file).stdout, "cluster c1")
 	require.Zero(t, f.run(t, "put", "name", "Ada", "--secret-file", file).code)
 	require.Equal(t, "Ada\n", f.run(t, "get", "name", "--secret-file", file).stdout)
 

@@ -8,6 +8,7 @@ import (
 
 	"understudy.example/client/health"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
@@ -39,7 +40,12 @@ func TestHealth_ReportsWitnessFaults(t *testing.T) {
 
 // Only the process is killed, not its machine, so the standby can take over.
 func TestFailoverImpossible_IgnoresLimitedFailover(t *testing.T) {
-	m := wire.MapStatus{Epoch: 3, Failover: wire.FailoverStatus{Candidate: "app2", Reason: "not if its machine fails"}}
+	m := wire.MapStatus{
+		Epoch: 3,
+		Failover: wire.FailoverStatus{
+			Candidate: "app2", Reason: protocol.Reason{Code: protocol.ReasonOther, Summary: "not if its machine fails"},
+		},
+	}
 	require.False(t, failoverImpossible(m, m))
 }
 
@@ -57,7 +63,7 @@ func TestMonitor_AddsAndRemovesWitness(t *testing.T) {
 	all[2].InSync = []string{"m1"}
 	require.Contains(t, describeMonitors(wire.Monitors{Monitors: all}), withBucket+"the witness does not list both monitors yet")
 	require.Contains(t, describeMonitors(wire.Monitors{Monitors: slices.Delete(all, 1, 2)}),
-		"monitors: m1"+withBucket+"the witness has no effect with only one monitor: ")
+		"monitors: m1"+withBucket+"the witness has no effect with only one monitor. ")
 
 	for _, name := range []string{"monitor add m h:1", "monitor remove m"} {
 		require.Greater(t, parseCommand(t, name).timeout*9/10, web.ForwardTimeout, name)

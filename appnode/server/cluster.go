@@ -48,7 +48,10 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 		m := n.mapStatus(config, heartbeats[config.Primary.UUID])
 		// Only a monitor can remove an unresponsive standby, and until then the primary cannot commit writes.
 		m.Serving = m.Serving && !slices.ContainsFunc(config.InSync, isUnresponsive)
-		m.Failover.Reason = "failover requires a monitor, and none is reachable from " + n.opts.Name
+		m.Failover.Reason = protocol.Reason{
+			Code:    protocol.ReasonNoLeader,
+			Summary: "failover requires a monitor, and none is reachable from " + n.opts.Name,
+		}
 		status.Maps = append(status.Maps, m)
 		lastSeqs[m.Map] = m.Size.Writes
 	}

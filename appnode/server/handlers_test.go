@@ -34,7 +34,7 @@ func TestHandlers_ValidateInternalRequests(t *testing.T) {
 		return w
 	}
 	var response wire.Heartbeat
-	require.NoError(t, json.Unmarshal(send("POST", wire.PathAssign, `{"v":1,"cluster":"c-1","last_event_id":7}`).Body.Bytes(), &response))
+	require.NoError(t, json.Unmarshal(send("POST", wire.PathAssign, `{"v":2,"cluster":"c-1","last_event_id":7}`).Body.Bytes(), &response))
 	require.Equal(t, "c-1", response.Cluster)
 	require.Equal(t, protocol.StateSpare, response.State)
 
@@ -43,7 +43,10 @@ func TestHandlers_ValidateInternalRequests(t *testing.T) {
 		code                 problem.Code
 		detail               string
 	}{
-		{"POST", wire.PathAssign, `{"v":1,"cluster":"c-2","last_event_id":8}`, problem.WrongCluster, "app1 belongs to cluster c-1, but the assignment is for cluster c-2"},
+		{
+			"POST", wire.PathAssign, `{"v":2,"cluster":"c-2","last_event_id":8}`, problem.WrongCluster,
+			"app1 belongs to cluster c-1, but the assignment is for cluster c-2",
+		},
 		{"POST", wire.PathAssign, `{"v":9,"cluster":"c-1"}`, problem.UnsupportedVersion, "format 9"},
 		{"POST", wire.PathAssign, `c-1`, problem.BadRequest, "invalid request to /internal/assign"},
 		{"GET", wire.PathSnapshot + "?map=1", "", problem.NotPrimary, "app1 has no replica of map 1"},
@@ -69,11 +72,17 @@ func TestNotify_TriggersHeartbeat(t *testing.T) {
 // The table lists the audience of each of a node's paths. Every new path needs an entry.
 func TestRoutes_EnforceAccess(t *testing.T) {
 	paths := map[accesstest.Audience][]string{
-		accesstest.Open:     {"OPTIONS /", "/primary", "/replica", "/standby", "/read-only", "/health", "/readyz", "/livez"},
-		accesstest.Users:    {"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/txn", "/v1/openapi.yaml", "/v1/watch", "/v1/maps/{map}/*", "/v1/maps/{map}", "/v1/backup/maps/{name}", "/v1/events", "/", "/page/*", "/page/view", "/page/data"},
-		accesstest.Readers:  {"/metrics", "/v1/status"},
-		accesstest.Status:   {"/status", "/heartbeat"},
-		accesstest.Admins:   {"/v1/kill", "/v1/freeze", "/v1/backup", "/v1/switchover", "/v1/nodes/{name}/maintenance", "/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze"},
+		accesstest.Open: {"OPTIONS /", "/primary", "/replica", "/standby", "/read-only", "/health", "/readyz", "/livez"},
+		accesstest.Users: {
+			"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/txn", "/v1/openapi.yaml", "/v1/watch", "/v1/maps/{map}/*",
+			"/v1/maps/{map}", "/v1/backup/maps/{name}", "/v1/events", "/", "/page/*", "/page/view", "/page/data",
+		},
+		accesstest.Readers: {"/metrics", "/v1/status"},
+		accesstest.Status:  {"/status", "/heartbeat"},
+		accesstest.Admins: {
+			"/v1/kill", "/v1/freeze", "/v1/backup", "/v1/switchover", "/v1/nodes/{name}/maintenance",
+			"/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze",
+		},
 		accesstest.Callers:  {"/internal/rpc", "/v1/clock"},
 		accesstest.Members:  {"/internal/assign"},
 		accesstest.Monitors: {"/internal/notify", "/internal/quiesce", "/internal/test-disk"},

@@ -255,11 +255,11 @@ func describeFailover(status wire.Cluster) (text string, isPossible bool) {
 	text = "the witness is active and lists " + strings.Join(witness.InSync, " and ")
 	for _, m := range status.Maps {
 		if !m.Failover.Possible && !m.Hidden {
-			return text + ". But map " + m.Name + " cannot fail over yet: " + m.Failover.Reason, false
+			return text + ". But map " + m.Name + " cannot fail over yet: " + m.Failover.Reason.Error(), false
 		}
 	}
 	if found := diagnose.Check(status, time.Now()).WithCode(diagnose.MachineCritical); len(found) > 0 {
-		return text + ". But " + found[0].Message + ": see understudy status", false
+		return text + ". But " + found[0].Summary + ": see understudy status", false
 	}
 	return text + ": the cluster tolerates the loss of either machine", true
 }

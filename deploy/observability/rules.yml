@@ -103,7 +103,7 @@ groups:
       - alert: UnderstudyStandbyRemovedOften
         # A node that fails is removed once from each of its maps.
         expr: >-
-          sum by (cluster) (increase(understudy_standby_removals_total{reason=~"overdue|disconnected|trouble"}[1h]))
+          sum by (cluster) (increase(understudy_standby_removals_total{reason=~"overdue|disconnected|fault"}[1h]))
           > 4 * count by (cluster) (group by (cluster, map) (understudy_is_primary))
         labels: {severity: ticket}
         annotations:

@@ -180,7 +180,7 @@ func (w *eventWriter) send(primaries []wire.PrimaryEvent, history []registry.His
 				return err
 			}
 		}
-		if e.Kind != "map-dropped" || !w.canReadMap(e.Map) {
+		if e.Kind != registry.KindMapDeleted || !w.canReadMap(e.Map) {
 			continue
 		}
 		delete(w.primaries, e.Map)

@@ -171,7 +171,7 @@ func TestEvents_CoverAllMaps(t *testing.T) {
 		synctest.Wait()
 		f.fake.update(setOtherMaps(orders, users))
 		f.fake.update(func(f *fakeEvents) {
-			f.history = append(slices.Clip(f.history), registry.HistoryEvent{ID: 4, Kind: "map-dropped", Map: 7, MapName: "orders"})
+			f.history = append(slices.Clip(f.history), registry.HistoryEvent{ID: 4, Kind: "map-deleted", Map: 7, MapName: "orders"})
 			setOtherMaps(users)(f)
 		})
 		require.Contains(t, s.next(), `4 history {"id":4,`)
@@ -240,7 +240,7 @@ func TestEvents_DisconnectSlowSubscriber(t *testing.T) {
 		start := time.Now()
 		for id := uint64(4); ; id++ {
 			f.fake.update(func(f *fakeEvents) {
-				f.history = []registry.HistoryEvent{{ID: id, Detail: strings.Repeat("x", 1<<18)}}
+				f.history = []registry.HistoryEvent{{ID: id, Note: strings.Repeat("x", 1<<18)}}
 			})
 			synctest.Wait()
 			time.Sleep(100 * time.Millisecond)

@@ -52,7 +52,7 @@ func (c *fakeCoordinator) Cluster() wire.Cluster {
 }
 
 func (c *fakeCoordinator) History() registry.History {
-	return registry.History{Cluster: "c1", Events: []registry.HistoryEvent{{ID: 1, Kind: "founded"}}}
+	return registry.History{Cluster: "c1", Events: []registry.HistoryEvent{{ID: 1, Kind: "cluster-initialized"}}}
 }
 
 func (c *fakeCoordinator) Explain() (wire.Explain, error) {

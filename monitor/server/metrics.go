@@ -122,7 +122,7 @@ func (m *clientMetrics) registerGauges(reg prometheus.Registerer, ep *endpoint.E
 	gauge := func(name, help string, value func() float64) {
 		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "understudy_proxy_" + name, Help: help}, value))
 	}
-	gauge("held_requests", "Requests buffered on this monitor while waiting for a primary.", func() float64 {
+	gauge("buffered_requests", "Requests buffered on this monitor while waiting for a primary.", func() float64 {
 		buffered := 0
 		for _, c := range ep.Maps.All() {
 			buffered += c.Buffered()

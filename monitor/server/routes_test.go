@@ -25,7 +25,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-const beat = `{"v":1,"name":"app1","uuid":"u1","incarnation":"1-aa","address":"127.0.0.1:8081","state":"standby","later_field":{"x":1}}`
+const beat = `{"v":2,"name":"app1","uuid":"u1","incarnation":"1-aa","address":"127.0.0.1:8081","state":"standby","later_field":{"x":1}}`
 
 func TestHeartbeat_ReachesCoordinator(t *testing.T) {
 	c := new(fakeCoordinator)
@@ -176,8 +176,8 @@ func TestIndex_MatchesRouter(t *testing.T) {
 
 func FuzzDecodeHeartbeat(f *testing.F) {
 	f.Add([]byte(beat))
-	f.Add([]byte(`{"v":2}`))
-	f.Add([]byte(`{"v":1,"maps":[{"position":"1.2","peers":[{"in_maximal_set":true}]}],"sent":"2026-01-02T03:04:05Z"}`))
+	f.Add([]byte(`{"v":3}`))
+	f.Add([]byte(`{"v":2,"maps":[{"position":"1.2","peers":[{"in_maximal_set":true}]}],"sent":"2026-01-02T03:04:05Z"}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		hb, err := decodeHeartbeat(data)
 		if err != nil {
@@ -240,7 +240,7 @@ func TestRoutes_RejectImpersonatedNode(t *testing.T) {
 		_, err := newSender(t, from).Send(t.Context(), heartbeat.Message{Beat: []byte(beat)})
 		w := httptest.NewRecorder()
 		from.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, wire.PathProposal,
-			strings.NewReader(`{"v":1,"cluster":"c1","change":{"primary":{"uuid":"u1","incarnation":"1-aa"}}}`)))
+			strings.NewReader(`{"v":2,"cluster":"c1","change":{"primary":{"uuid":"u1","incarnation":"1-aa"}}}`)))
 		if peer == app1 || !peer.Encrypted {
 			require.NoError(t, err)
 			require.Equal(t, http.StatusOK, w.Code, w.Body)
@@ -260,7 +260,7 @@ func TestProposal_AuthorizesEveryChange(t *testing.T) {
 	for more, status := range map[string]int{"u1": http.StatusOK, "u2": http.StatusForbidden} {
 		w := httptest.NewRecorder()
 		newAPI(c).ServeHTTP(w, httptest.NewRequestWithContext(access.WithPeer(t.Context(), app1), http.MethodPost, wire.PathProposal,
-			strings.NewReader(`{"v":1,"cluster":"c1","change":{"primary":{"uuid":"u1","incarnation":"1-aa"}},
+			strings.NewReader(`{"v":2,"cluster":"c1","change":{"primary":{"uuid":"u1","incarnation":"1-aa"}},
 				"more":[{"map":7,"primary":{"uuid":"`+more+`","incarnation":"1-aa"}}]}`)))
 		require.Equal(t, status, w.Code, w.Body)
 	}

@@ -14,85 +14,184 @@ import (
 // maxBackupAge allows a daily backup to be several hours late.
 const maxBackupAge = 48 * time.Hour
 
+// Impacts that several findings share.
+const (
+	requestsFail = "Reads and writes wait, and then fail"
+	noFailover   = "Failover is unavailable"
+	noReplicas   = "Its replicas are unavailable"
+	noImpact     = "Clients are not affected"
+)
+
 var clusterSubject = Subject{Kind: KindCluster}
 
-func (c *checker) checkCluster() {
+// checkBootstrap reports why the cluster cannot serve any map yet.
+func (c *checker) checkBootstrap() {
 	switch nodesWithData := c.NodesForRebuild(); {
 	case c.Cluster.Cluster == "":
 		c.add(Finding{
-			Code: ClusterUnknown, Subject: clusterSubject, Title: "the state of the cluster is unknown",
-			Message: cmp.Or(c.NotJoinedReason, wire.NoClusterState),
+			Code: ClusterUnknown, Subject: clusterSubject,
+			Summary:  "the state of the cluster is unknown",
+			Impact:   "This process cannot serve requests",
+			NextStep: "Check that a quorum of monitors is running and connected",
+			Detail:   c.NotJoinedReason,
 		})
 	case len(nodesWithData) > 0:
-		c.suggest(RegistryLost, clusterSubject,
-			"this monitor is new, and does not know the cluster whose data is on "+strings.Join(nodesWithData, ", "),
-			"check its data disk and the nodes' --monitors. If nodes are lost too, see docs/disaster-recovery.md. "+
-				"If it replaces a lost monitor, start all nodes and run", "understudy cluster recover --reason 'monitor replaced'")
+		c.add(Finding{
+			Code: RegistryLost, Subject: clusterSubject,
+			Summary:  "this monitor is new, and does not know the cluster whose data is on " + strings.Join(nodesWithData, ", "),
+			Impact:   "This monitor serves no map, and failover is unavailable",
+			NextStep: "Mount the monitor's data disk, or if it is lost, start all nodes and rebuild",
+			Command:  "understudy cluster recover --reason 'monitor replaced'",
+			Detail:   "if nodes are lost too, see docs/disaster-recovery.md",
+		})
 	case len(c.Nodes) == 0:
-		c.suggest(NoNodes, clusterSubject, "no node has joined yet", "add two with", "understudy join")
+		c.add(Finding{
+			Code: NoNodes, Subject: clusterSubject,
+			Summary:  "no node has joined yet",
+			Impact:   requestsFail,
+			NextStep: "Add two nodes",
+			Command:  "understudy join",
+		})
 	case len(c.Maps) == 0:
-		c.report(NoNodes, clusterSubject, nil, "there is no map yet", "wait until the monitors have created it")
-	}
-	if c.SourceNode != "" {
-		c.report(MonitorsUnreachable, clusterSubject, nil, c.SourceNode+" cannot reach any monitor",
-			"this status is its local view. Check that the monitors are running and connected")
-	}
-	if c.Settings.Paused {
-		c.suggest(FailoverPaused, clusterSubject, "automatic failover is paused",
-			"resume it with", "understudy config set paused=false")
-	}
-	// A cluster that has never been backed up may be new, or used only for testing.
-	if !c.LastBackup.IsZero() && c.now.Sub(c.LastBackup) > maxBackupAge {
-		c.suggest(BackupOverdue, clusterSubject, "there was no complete backup for more than two days",
-			"check the backup job, or run", "understudy backup save FILE")
+		c.add(Finding{
+			Code: NoNodes, Subject: clusterSubject,
+			Summary:  "there is no map yet",
+			Impact:   requestsFail,
+			NextStep: "Wait until the monitors have created it",
+		})
 	}
 }
 
-// checkMaps records at most one availability finding per map, because each case implies the later ones.
+func (c *checker) checkCluster() {
+	if c.SourceNode != "" {
+		c.add(Finding{
+			Code: MonitorsUnreachable, Subject: clusterSubject,
+			Summary:  c.SourceNode + " cannot reach any monitor",
+			Impact:   "Failover may be unavailable, and this status is only that node's view",
+			NextStep: "Check that the monitors are running and connected",
+		})
+	}
+
+	isStale := func(m wire.MapStatus) bool { return m.Failover.Reason.Code == protocol.ReasonStaleRegistry }
+	if slices.ContainsFunc(c.Maps, isStale) {
+		c.add(Finding{
+			Code: RegistryStale, Subject: clusterSubject,
+			Summary:  "the monitors' registry is stale",
+			Impact:   noFailover,
+			NextStep: "Start all nodes, then rebuild the registry from them",
+			Command:  "understudy cluster recover --reason 'stale registry'",
+		})
+	}
+
+	if c.Settings.Paused {
+		c.add(Finding{
+			Code: FailoverPaused, Subject: clusterSubject,
+			Summary:  "automatic failover is paused",
+			Impact:   noFailover,
+			NextStep: "Resume it",
+			Command:  "understudy config set paused=false",
+		})
+	}
+
+	// A cluster that has never been backed up may be new, or used only for testing.
+	if !c.LastBackup.IsZero() && c.now.Sub(c.LastBackup) > maxBackupAge {
+		c.add(Finding{
+			Code: BackupOverdue, Subject: clusterSubject,
+			Summary:  "there was no complete backup for more than two days",
+			Impact:   "A restore would lose the writes since then",
+			NextStep: "Check the backup job, or save one now",
+			Command:  "understudy backup save FILE",
+		})
+	}
+}
+
+// checkMaps reports unfinished restores, and the availability of each map.
 func (c *checker) checkMaps() {
 	monitorFault := c.monitorFault()
 	for _, m := range c.Maps {
-		f := Finding{Subject: Subject{KindMap, m.Name}, Command: "understudy failover --dry-run"}
-		replicas, detail := len(m.InSync), m.Failover.Reason
 		if m.Name == wire.ProgressMap {
 			c.add(Finding{
-				Code: RestoreIncomplete, Subject: clusterSubject, Title: "the restore of the cluster is not finished",
-				Message: wire.RestoreUnfinished,
+				Code: RestoreIncomplete, Subject: clusterSubject,
+				Summary:  "the restore of the cluster is not finished",
+				Impact:   "Keys, maps or users may be missing",
+				NextStep: "If it was interrupted, rerun the command, or abandon the restore",
+				Command:  "understudy map delete " + wire.ProgressMap + " --yes " + wire.ProgressMap,
 			})
 		} else if m.Hidden {
-			c.report(MapHidden, f.Subject, nil, "not visible until its restore is finished",
-				"if the restore was interrupted, retry it, or delete the map")
+			c.add(Finding{
+				Code: MapHidden, Subject: Subject{KindMap, m.Name},
+				mapFormat: "the restore of %s is not finished",
+				Impact:    "The map is not visible until then",
+				NextStep:  "If the restore was interrupted, retry it, or delete the map",
+			})
 		}
-		switch {
-		case !m.Serving && !m.Hidden:
-			f.Code, f.Title = MapUnavailable, "no primary is known to serve"
-		case replicas < c.Settings.MinReplicas && !m.Hidden:
-			f.Code, f.Title = MapBelowMinReplicas, "writes are rejected"
-			detail = fmt.Sprintf("%d of %d required replicas in sync (min-replicas)", replicas, c.Settings.MinReplicas)
-		case !m.Failover.Possible && m.Failover.Candidate != "":
-			f.Code, f.Title = FailoverUnavailable, "failover is limited"
-		case !m.Serving, !m.Failover.Possible && c.SourceNode == "":
-			f.Code, f.Title = FailoverUnavailable, "no failover is possible"
-		case replicas < c.Settings.ReplicationFactor && !m.Hidden:
-			f.Code, f.Title = MapDegraded, "replicas are missing"
-			detail = fmt.Sprintf("%d of %d in sync", replicas, c.Settings.ReplicationFactor)
-		default:
+
+		f := c.mapAvailability(m)
+		if f.Code == "" {
 			continue
 		}
+
+		reason := m.Failover.Reason
+		f.Subject = Subject{KindMap, m.Name}
 		f.Cause = c.mapCause(m, monitorFault)
-		// For these causes, the monitor's reason either repeats the cause or describes a running node as down.
-		explained := f.Cause != nil && (f.Cause.Code == NodeDataMissing || f.Cause.Code == RegistryLost)
-		if detail != "" && (!explained || detail != m.Failover.Reason) {
-			f.Message = f.Title + ": " + detail
+		f.NextStep = cmp.Or(f.NextStep, reason.NextStep)
+		if f.NextStep == "" {
+			f.NextStep = "Check which nodes can take over"
+			f.Command = "understudy failover --dry-run"
+		}
+		if f.Cause == nil || slices.Contains(independentReasons, reason.Code) {
+			f.Detail = reason.Summary
 		}
 		c.add(f)
 	}
 }
 
+// independentReasons block a failover without being reported by any other finding.
+var independentReasons = []protocol.ReasonCode{
+	protocol.ReasonStaleDirectory, protocol.ReasonAddressChanged, protocol.ReasonComparisonPending,
+}
+
+// mapAvailability returns the code and texts of a map's finding, or zero. Each case implies the later ones.
+func (c *checker) mapAvailability(m wire.MapStatus) Finding {
+	const addReplica = "Start another node, or wait until one has caught up"
+
+	switch replicas := len(m.InSync); {
+	case !m.Serving && !m.Hidden:
+		return Finding{Code: MapUnavailable, mapFormat: "no primary is serving %s", Impact: requestsFail}
+
+	case replicas < c.Settings.MinReplicas && !m.Hidden:
+		return Finding{
+			Code: MapBelowMinReplicas, mapFormat: "too few replicas of %s are in sync", NextStep: addReplica,
+			Impact: fmt.Sprintf("Writes are rejected, with %d of %d required replicas (min-replicas)",
+				replicas, c.Settings.MinReplicas),
+		}
+
+	case !m.Failover.Possible && m.Failover.Candidate != "":
+		return Finding{
+			Code: FailoverUnavailable, mapFormat: "failover is limited for %s",
+			Impact: "Failover covers the primary's process, but not its machine",
+		}
+
+	case !m.Serving, !m.Failover.Possible && c.SourceNode == "":
+		f := Finding{Code: FailoverUnavailable, mapFormat: "no failover is possible for %s", Impact: noFailover}
+		if replicas == 1 {
+			f.Impact = "Writes have one replica, and failover is unavailable"
+		}
+		return f
+
+	case replicas < c.Settings.ReplicationFactor && !m.Hidden:
+		return Finding{
+			Code: MapDegraded, mapFormat: "replicas are missing for %s", NextStep: addReplica,
+			Impact: fmt.Sprintf("Writes have %d of %d replicas", replicas, c.Settings.ReplicationFactor),
+		}
+	}
+	return Finding{}
+}
+
 // mapCause returns the most likely cause of a map's finding, or nil.
 func (c *checker) mapCause(m wire.MapStatus, monitorFault *Ref) *Ref {
 	members := slices.Concat([]string{m.Primary}, m.InSync, m.Members)
-	cause := cmp.Or(c.cause(KindNode, members, nodeFaults...), c.cause(KindNode, members, DiskSlow, NodeNotReady))
+	cause := cmp.Or(c.cause(KindNode, members, nodeFaults...), c.cause(KindNode, members, DiskSlow, NodeNotReady, PriorityZero))
 	if cause == nil && len(m.InSync) < c.Settings.ReplicationFactor { // The faulty node may no longer be a member.
 		var eligible []string
 		for _, n := range c.Nodes {
@@ -102,6 +201,7 @@ func (c *checker) mapCause(m wire.MapStatus, monitorFault *Ref) *Ref {
 		}
 		cause = c.cause(KindNode, eligible, nodeFaults...)
 	}
+
 	switch {
 	case !m.Failover.Possible && m.Failover.Candidate != "": // The failover is limited.
 		cause = monitorFault
@@ -110,39 +210,55 @@ func (c *checker) mapCause(m wire.MapStatus, monitorFault *Ref) *Ref {
 	case !m.Failover.Possible: // The leader must persist a failover.
 		cause = cmp.Or(cause, c.cause(KindMonitor, []string{c.Leader}, DiskFailed, DiskSlow))
 	}
+
 	if len(m.InSync) >= c.Settings.MinReplicas { // Resuming failover would not bring back a replica.
-		cause = cmp.Or(cause, c.clusterCause(FailoverPaused))
+		cause = cmp.Or(cause, c.clusterCause(FailoverPaused, MonitorLinkSlow))
 	}
-	return cmp.Or(c.clusterCause(RegistryLost, NoNodes), cause)
+	return cmp.Or(c.clusterCause(RegistryLost, NoNodes, RegistryStale), cause)
 }
 
 func (c *checker) checkCertificates() {
-	var findings Findings
 	expired, running := 0, 0
-	for name, e := range c.EncryptionStatuses {
-		f := Finding{
-			Code: CertExpiring, Subject: Subject{KindMonitor, name}, Title: "the --tls-cert of " + name + " expires soon",
-			Message: e.CertificateProblem(name, c.now),
-		}
-		if slices.ContainsFunc(c.Nodes, func(n wire.NodeStatus) bool { return n.Name == name }) {
-			f.Subject.Kind = KindNode
-		}
+	for _, e := range c.EncryptionStatuses {
 		running++
 		if e.HasExpired(c.now) {
-			f.Code, f.Title = CertExpired, "the --tls-cert of "+name+" has expired"
 			expired++
-		}
-		if f.Message != "" {
-			findings = append(findings, f)
 		}
 	}
 	if expired > 0 && expired == running {
-		c.report(CertsAllExpired, clusterSubject, nil, "the --tls-cert of every process has expired",
-			"clients without the secret cannot connect. Renew the files")
+		c.add(Finding{
+			Code: CertsAllExpired, Subject: clusterSubject,
+			Summary:  "the --tls-cert of every process has expired",
+			Impact:   "Clients without the secret cannot connect",
+			NextStep: "Renew the files",
+		})
 	}
-	for _, f := range findings {
-		f.Cause = c.clusterCause(CertsAllExpired)
-		c.add(f)
+
+	for name, e := range c.EncryptionStatuses {
+		if e.CertificateProblem(name, c.now) == "" {
+			continue
+		}
+
+		s := Subject{KindMonitor, name}
+		if slices.ContainsFunc(c.Nodes, func(n wire.NodeStatus) bool { return n.Name == name }) {
+			s.Kind = KindNode
+		}
+		date := e.Expires.UTC().Format("2006-01-02 15:04 MST")
+		if e.HasExpired(c.now) {
+			c.add(Finding{
+				Code: CertExpired, Subject: s, Cause: c.clusterCause(CertsAllExpired),
+				Summary:  "the --tls-cert of " + name + " expired on " + date,
+				Impact:   "Clients without the secret reject it",
+				NextStep: "Renew the file",
+			})
+		} else {
+			c.add(Finding{
+				Code: CertExpiring, Subject: s,
+				Summary:  "the --tls-cert of " + name + " expires on " + date,
+				Impact:   "Clients without the secret will then reject it",
+				NextStep: "Renew the file",
+			})
+		}
 	}
 }
 
@@ -152,30 +268,45 @@ func (c *checker) checkUpgrade() {
 	if level == c.FeatureLevel || c.SourceNode != "" { // Nodes do not track monitor versions.
 		return
 	}
+
 	var unknown []string
 	for _, m := range c.MonitorProcesses() {
 		if !m.Reachable {
 			unknown = append(unknown, m.Name)
 		}
 	}
+
 	const pending = "the upgrade is not finalized"
+	inactive := fmt.Sprintf("The features of level %d stay disabled", level)
 	switch err := c.CheckLevelSupported(level); {
 	case err != nil:
 		c.add(Finding{
-			Code: VersionSkew, Subject: clusterSubject, Title: "some processes run an older version", Message: err.Error(),
+			Code: VersionSkew, Subject: clusterSubject,
+			Summary:  "some processes run an older version",
+			Impact:   inactive,
+			NextStep: "Upgrade them",
+			Detail:   err.Error(),
 		})
 	case len(unknown) > 0:
-		c.report(UpgradePending, clusterSubject, nil, pending, fmt.Sprintf(
-			"the features of level %d stay disabled while the version of %s is unknown", level, strings.Join(unknown, ", ")))
+		c.add(Finding{
+			Code: UpgradePending, Subject: clusterSubject,
+			Summary:  pending,
+			Impact:   inactive,
+			NextStep: "Start " + strings.Join(unknown, ", ") + ", whose version is unknown",
+		})
 	case c.LevelDelayMS > 0: // Otherwise the cluster is new or rebuilt, or the level is being raised.
 		hours, minutes := c.LevelDelayMS/time.Hour.Milliseconds(), c.LevelDelayMS/time.Minute.Milliseconds()
 		delay := fmt.Sprintf("%dh%dm", hours, minutes%60)
 		if hours >= 24 {
 			delay = fmt.Sprintf("%dd%dh", hours/24, hours%24)
 		}
-		c.suggest(UpgradePending, clusterSubject, pending,
-			fmt.Sprintf("rollback is still possible. Feature level %d activates in %s, or when you run", level, delay),
-			"understudy cluster finish-upgrade")
+		c.add(Finding{
+			Code: UpgradePending, Subject: clusterSubject,
+			Summary:  pending,
+			Impact:   fmt.Sprintf("Rollback is still possible, until feature level %d activates in %s", level, delay),
+			NextStep: "Wait, or finalize it now",
+			Command:  "understudy cluster finish-upgrade",
+		})
 	}
 }
 
@@ -192,45 +323,74 @@ func (c *checker) checkVIP() {
 	if address == "" {
 		return
 	}
+
+	const impact = "Clients of the virtual IP fail while that node is the primary"
 	var probeFailure *Ref
 	for _, n := range c.Nodes {
 		switch v, s := n.VIP, (Subject{KindNode, n.Name}); {
 		case n.State == protocol.StateUnreachable || n.Removed:
 		case v.Fault != "":
-			c.report(VIPUnusable, s, nil, n.Name+" cannot use the virtual IP "+v.Address, v.Fault)
+			c.add(Finding{
+				Code: VIPUnusable, Subject: s,
+				Summary:  n.Name + " cannot use the virtual IP " + v.Address,
+				Impact:   impact,
+				NextStep: "Check its network interface, and that no other machine has the address",
+				Detail:   v.Fault,
+			})
 		case v.Address != address && (v.Address != "" || slices.Contains(inSync, n.Name)):
-			c.report(VIPUnusable, s, nil, n.Name+" would not take the virtual IP "+address+" of "+owner.Name,
-				"start it with the same --vip")
+			c.add(Finding{
+				Code: VIPUnusable, Subject: s,
+				Summary:  n.Name + " would not take the virtual IP " + address + " of " + owner.Name,
+				Impact:   impact,
+				NextStep: "Start it with the same --vip",
+			})
 		case v.ProbeFailed && n.Name != primary.Name && primary.VIP.State == protocol.VIPHeld &&
 			primary.VIP.Usable && primary.UnreachableReason == "":
-			c.suggest(VIPUnusable, s, n.Name+" gets no response at the virtual IP "+address+" on "+primary.Name,
-				"either may be at fault, so the address stays. Check the firewalls and the network of both. "+
-					"If clients get no response either, run", "understudy switchover")
-			probeFailure = &Ref{VIPUnusable, s}
+			probeFailure = c.add(Finding{
+				Code: VIPUnusable, Subject: s,
+				Summary:  n.Name + " gets no response at the virtual IP " + address + " on " + primary.Name,
+				Impact:   "Either may be at fault, so the address stays",
+				NextStep: "Check the firewalls of both, and switch over if clients get no response either",
+				Command:  "understudy switchover",
+			})
 		}
 	}
+
+	c.checkVIPClients(address, primary, next, probeFailure)
+}
+
+// checkVIPClients reports whether clients can reach the virtual IP now, and after a failover to next.
+func (c *checker) checkVIPClients(address string, primary, next wire.NodeStatus, probeFailure *Ref) {
 	lacksVIP := func(n wire.NodeStatus) bool {
 		return n.Name != "" && (n.VIP.Address != address || n.VIP.Fault != "")
 	}
-	cause := c.cause(KindNode, []string{primary.Name, next.Name}, VIPUnusable)
-	f := Finding{Code: VIPAtRisk, Subject: clusterSubject, Cause: cause}
+	f := Finding{
+		Code: VIPAtRisk, Subject: clusterSubject, Cause: c.cause(KindNode, []string{primary.Name, next.Name}, VIPUnusable),
+		Impact:   "Requests to the virtual IP may fail",
+		NextStep: "Make the virtual IP usable on every node",
+	}
+
 	switch {
 	case primary.VIP.Fault != "":
-		f.Code, f.Title = VIPDown, "clients cannot reach the virtual IP "+address
+		f.Code = VIPDown
+		f.Summary = "clients cannot reach the virtual IP " + address
+		f.Impact = "Requests to the virtual IP fail"
+
 		// A candidate of last resort takes over only from a failed primary.
 		lastResort := next.Disk.Full || next.Maintenance || next.Removed
 		if next.VIP.Usable && !lacksVIP(next) && !lastResort {
+			f.NextStep = "Wait for " + next.Name + " to take over, which can take ten minutes after another fault, or do it now"
 			f.Command = "understudy switchover"
-			f.Message = f.Title + ": " + next.Name + " could hold it. It takes over after 3 s, unless a fault " +
-				"caused a switchover in the last ten minutes. To skip that wait, run " + f.Command
 		}
 	case lacksVIP(primary):
-		f.Title = "the primary " + primary.Name + " does not have the virtual IP " + address
+		f.Summary = "the primary " + primary.Name + " does not have the virtual IP " + address
 	case probeFailure != nil:
-		f.Title, f.Cause = "it is unknown whether clients can reach the virtual IP "+address, probeFailure
+		f.Summary = "it is unknown whether clients can reach the virtual IP " + address
+		f.Cause = probeFailure
 	case lacksVIP(next):
-		f.Title = fmt.Sprintf("if %s failed now, %s would take over without the virtual IP %s",
+		f.Summary = fmt.Sprintf("if %s failed now, %s would take over without the virtual IP %s",
 			primary.Name, next.Name, address)
+		f.Impact = "Requests to the virtual IP would fail after a failover"
 	default:
 		return
 	}

@@ -37,7 +37,7 @@ func healthy() wire.Cluster {
 func loseStandby(c *wire.Cluster) {
 	c.Nodes[1].State = protocol.StateUnreachable
 	for i := range c.Maps {
-		c.Maps[i].InSync, c.Maps[i].Failover = []string{"app1"}, wire.FailoverStatus{Reason: "app2 is down: start it again"}
+		c.Maps[i].InSync, c.Maps[i].Failover = []string{"app1"}, wire.FailoverStatus{Reason: protocol.Reason{Summary: "app2 is down"}}
 	}
 }
 
@@ -78,7 +78,10 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 		}},
 		{"NODE_DATA_MISSING > FAILOVER_UNAVAILABLE", "app2 is running with an empty data directory", func(c *wire.Cluster) {
 			loseStandby(c)
-			c.Rejected = []wire.NodeEvidence{{Name: "app2", UUID: "new", Address: c.Nodes[1].Address, Rejection: "app2 is down"}}
+			c.Rejected = []wire.NodeEvidence{{
+				Name: "app2", UUID: "new", Address: c.Nodes[1].Address,
+				Rejection: protocol.Reason{Summary: "app2 is down"},
+			}}
 		}},
 		{"DISK_FULL > PRIMARY_DISK_UNWRITABLE DISK_FULL", "app1 has a full disk and app2 has a full disk", func(c *wire.Cluster) {
 			c.Nodes[0].Disk.Full, c.Nodes[1].Disk.Full = true, true
@@ -102,7 +105,7 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 			c.Monitors[1].Reachable = false
 		}},
 		{"MONITOR_COLOCATED", "app1 and m1 are on the same machine", func(c *wire.Cluster) { c.Monitors[0].Address = "10.0.0.1:1" }},
-		{"NODE_REJECTED", "the monitors reject app9", func(c *wire.Cluster) { c.Rejected = []wire.NodeEvidence{{Name: "app9"}} }},
+		{"NODE_REJECTED", "the monitors reject app9 at h:1", func(c *wire.Cluster) { c.Rejected = []wire.NodeEvidence{{Name: "app9", Address: "h:1"}} }},
 		{"STRAY_REPLICA", "app2 is a spare, but keeps its replica of map a", func(c *wire.Cluster) {
 			c.Nodes[1].Maps = []wire.NodeMapStatus{{Name: "a", State: protocol.StateSpare}}
 		}},
@@ -148,24 +151,10 @@ func TestCheck_PredictsNoVIPHandoverToLastChoice(t *testing.T) {
 	require.Empty(t, Check(c, now).WithCode(VIPDown)[0].Command)
 }
 
-func TestRedact_RemovesDestructiveAdvice(t *testing.T) {
-	for text, want := range map[string]string{
-		"a is down. If it is lost, use b: understudy failover --to b --force. See the guide": "a is down",
-		"a is down. If it is lost: client -failover -map MAP -to b -force -reason TEXT":      "a is down",
-		"a is new; to admit it sooner, run client -moved a":                                  "a is new",
-		"node to-replace is down":                                                          "node to-replace is down",
-		"a may still run: stop it, and add --confirm-stopped":                              "a may still run",
-		"b has a replica; to lose it, add --discard b":                                     "b has a replica",
-		"a moved: run understudy join --confirm-stopped there, or understudy node admit a": "a moved: run understudy join there",
-		"understudy join --replace":                                                        "see understudy failover --dry-run",
-		"raise --replace-after: understudy cluster recover":                                "raise --replace-after: understudy cluster recover",
-	} {
-		require.Equal(t, want, Redact(text))
-	}
-}
-
-func TestCheck_PauseHidesNoOtherReason(t *testing.T) {
+func TestCheck_PauseDoesNotHideStaleRegistry(t *testing.T) {
 	c := healthy()
-	c.Settings.Paused, c.Maps[0].Failover = true, wire.FailoverStatus{Reason: "the registry is stale"}
-	require.Contains(t, Check(c, now).WithCode(FailoverUnavailable)[0].Message, "the registry is stale")
+	c.Settings.Paused = true
+	c.Maps[0].Failover = wire.FailoverStatus{Reason: protocol.Reason{Code: protocol.ReasonStaleRegistry}}
+
+	require.Equal(t, "REGISTRY_STALE > FAILOVER_UNAVAILABLE FAILOVER_PAUSED", outline(Check(c, now)))
 }

@@ -13,44 +13,77 @@ import (
 
 func (c *checker) checkMonitors() {
 	processes := c.MonitorProcesses()
-	for i, m := range processes {
-		s := Subject{KindMonitor, m.Name}
-		var diskFault *Ref
-		if m.StalledMS > 0 { // A stalled disk also fails the probe.
-			diskFault = c.report(DiskSlow, s, nil, "the disk of monitor "+m.Name+" is stalled or very slow",
-				fmt.Sprintf("a write has waited for %d s", m.StalledMS/1000))
-		} else if m.DiskFault != "" {
-			diskFault = c.add(Finding{
-				Code: DiskFailed, Subject: s, Title: "monitor " + m.Name + " cannot write to its disk", Message: m.DiskFault,
-			})
-		}
-		switch {
-		case !m.Reachable:
-			c.report(MonitorDown, s, cmp.Or(diskFault, c.clusterCause(MonitorsUnreachable)),
-				"monitor "+m.Name+" is down or unreachable", "start it, or check its network")
-		case m.WitnessFault != "":
-			f := Finding{Code: WitnessUnusable, Subject: s, Title: "monitor " + m.Name + " cannot use the bucket"}
-			f.Message = m.WitnessFault
-			if len(processes) == 2 {
-				f.Message += ": " + m.Name + " cannot continue without " + processes[1-i].Name
-			}
-			c.add(f)
-		}
+	for _, m := range processes {
+		c.checkMonitor(m)
 	}
+
 	witness, hasWitness := c.Witness()
 	if witness.WitnessFault != "" {
 		c.add(Finding{
-			Code: WitnessUnusable, Subject: clusterSubject, Title: "the remaining monitor cannot use the bucket",
-			Message: witness.WitnessFault + ": it continues alone only until it restarts or stalls",
+			Code: WitnessUnusable, Subject: clusterSubject,
+			Summary:  "the remaining monitor cannot use the bucket",
+			Impact:   "It continues alone only until it restarts or stalls",
+			NextStep: checkBucket,
+			Detail:   witness.WitnessFault,
 		})
 	}
+
 	if hasWitness && len(processes) == 1 {
-		c.suggest(WitnessRedundant, clusterSubject, "the witness has no effect with only one monitor",
-			"remove it with understudy monitor remove "+witness.Name+", or add a second monitor with", "understudy monitor add")
+		c.add(Finding{
+			Code: WitnessRedundant, Subject: clusterSubject,
+			Summary:  "the witness has no effect with only one monitor",
+			Impact:   "Failover depends on that monitor",
+			NextStep: "Add a second monitor, or remove the witness",
+			Command:  "understudy monitor remove " + witness.Name,
+		})
 	} else if c.SourceNode == "" { // A node does not know whether there is a witness.
 		c.checkColocation(hasWitness)
 	}
 	c.checkMachines()
+}
+
+const checkBucket = "Check the object store, the access key and the network"
+
+func (c *checker) checkMonitor(m wire.MonitorStatus) {
+	const impact = "It does not count toward the monitors' quorum"
+	s := Subject{KindMonitor, m.Name}
+
+	var diskFault *Ref
+	if m.StalledMS > 0 { // A stalled disk also fails the probe.
+		diskFault = c.add(Finding{
+			Code: DiskSlow, Subject: s,
+			Summary:  "the disk of monitor " + m.Name + " is stalled or very slow",
+			Impact:   impact,
+			NextStep: "Check the disk",
+			Detail:   fmt.Sprintf("a write has waited for %d s", m.StalledMS/1000),
+		})
+	} else if m.DiskFault != "" {
+		diskFault = c.add(Finding{
+			Code: DiskFailed, Subject: s,
+			Summary:  "monitor " + m.Name + " cannot write to its disk",
+			Impact:   impact,
+			NextStep: "Repair the disk, or free space on it",
+			Detail:   m.DiskFault,
+		})
+	}
+
+	switch {
+	case !m.Reachable:
+		c.add(Finding{
+			Code: MonitorDown, Subject: s, Cause: cmp.Or(diskFault, c.clusterCause(MonitorsUnreachable)),
+			Summary:  "monitor " + m.Name + " is down or unreachable",
+			Impact:   impact,
+			NextStep: "Start " + m.Name + ", or check its network",
+		})
+	case m.WitnessFault != "":
+		c.add(Finding{
+			Code: WitnessUnusable, Subject: s,
+			Summary:  "monitor " + m.Name + " cannot use the bucket",
+			Impact:   "It cannot continue without the other monitor",
+			NextStep: checkBucket,
+			Detail:   m.WitnessFault,
+		})
+	}
 }
 
 // monitorFault returns the most likely reason why the monitors lack a quorum, or would lack one after the loss of a
@@ -76,8 +109,13 @@ func (c *checker) checkColocation(hasWitness bool) {
 		if n.Removed || loopback || len(colocated) == 0 || len(c.Monitors)-len(colocated) > len(c.Monitors)/2 {
 			continue
 		}
-		c.report(MonitorColocated, clusterSubject, nil, n.Name+" and "+strings.Join(colocated, ", ")+" are on the same machine",
-			"if it fails, no other node takes over. "+advice)
+
+		c.add(Finding{
+			Code: MonitorColocated, Subject: clusterSubject,
+			Summary:  n.Name + " and " + strings.Join(colocated, ", ") + " are on the same machine",
+			Impact:   "If it fails, no other node takes over",
+			NextStep: advice,
+		})
 		return
 	}
 }
@@ -96,16 +134,23 @@ func (c *checker) checkMachines() {
 			mismatched = append(mismatched, n.Name)
 		}
 	}
+
 	if len(critical) > 0 {
 		c.add(Finding{
 			Code: MachineCritical, Subject: clusterSubject, Cause: c.monitorFault(),
-			Title: "requests would wait if the machine of " + strings.Join(critical, " or ") + " failed",
+			Summary:  "requests would wait if the machine of " + strings.Join(critical, " or ") + " failed",
+			Impact:   "The cluster depends on one machine",
+			NextStep: "Make sure that both monitors run and can use the bucket",
 		})
 	}
 	if len(mismatched) > 0 {
-		c.suggest(MonitorListMismatch, clusterSubject,
-			"the --monitors of "+strings.Join(mismatched, ", ")+" list monitors that do not belong to this cluster",
-			"correct them, or add the monitors with", "understudy monitor add")
+		c.add(Finding{
+			Code: MonitorListMismatch, Subject: clusterSubject,
+			Summary:  "the --monitors of " + strings.Join(mismatched, ", ") + " list monitors that do not belong to this cluster",
+			Impact:   "The cluster has fewer monitors than those nodes expect",
+			NextStep: "Correct the flag, or add the monitors",
+			Command:  "understudy monitor add",
+		})
 	}
 }
 

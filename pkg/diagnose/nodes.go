@@ -12,10 +12,12 @@ import (
 
 // Thresholds above which a finding is reported for a node.
 const (
-	maxAsyncLag  = 30 * time.Second
-	maxDiskWait  = 2 * time.Second
-	maxClockSkew = 5 * time.Second
-	maxMemoryUse = 0.85 // fraction of the limit for all maps
+	maxAsyncLag      = 30 * time.Second
+	maxDiskWait      = 2 * time.Second
+	maxClockSkew     = 5 * time.Second
+	maxSlowHeartbeat = 3 * time.Second  // after this, a node behind a slow link is reported as down
+	maxRestartTime   = 10 * time.Second // after this, a node that is down may have lost its address
+	maxMemoryUse     = 0.85             // fraction of the limit for all maps
 )
 
 // transitionalStates describes the states in which a running node is not ready.
@@ -31,64 +33,86 @@ func (c *checker) checkNodes() {
 	down := slices.DeleteFunc(slices.Clone(c.Nodes), func(n wire.NodeStatus) bool {
 		return n.State != protocol.StateUnreachable
 	})
+
 	// The most recent failure comes first, so that it becomes the headline.
 	slices.SortStableFunc(down, func(a, b wire.NodeStatus) int { return cmp.Compare(a.HeartbeatAgeMS, b.HeartbeatAgeMS) })
 	for _, n := range down {
 		c.checkUnreachable(n, slices.ContainsFunc(differences, func(d wire.Disagreement) bool { return d.Subject == n.Name }))
 	}
+
 	for _, n := range c.Nodes {
 		if n.State != protocol.StateUnreachable {
+			c.checkDisk(n)
 			c.checkRunning(n)
+			c.checkSettings(n)
 		}
 	}
 	for _, n := range c.Nodes {
 		c.checkReplicas(n)
 	}
+
+	c.checkRejected(down)
+	c.checkLinks(differences)
+}
+
+// checkRejected reports the processes that the monitors reject, unless another finding covers them.
+func (c *checker) checkRejected(down []wire.NodeStatus) {
 	rebuildNodes := c.NodesForRebuild()
 	for _, w := range c.Rejected {
-		cause := c.cause(KindNode, []string{w.Name}, NodeDataMissing, NodeDown)
 		isRegisteredAddress := slices.ContainsFunc(down, func(n wire.NodeStatus) bool { return n.Address == w.Address })
-		if slices.Contains(rebuildNodes, w.Name) || (cause != nil && cause.Code == NodeDataMissing && isRegisteredAddress) {
+		lacksData := c.cause(KindNode, []string{w.Name}, NodeDataMissing) != nil
+		if slices.Contains(rebuildNodes, w.Name) || (lacksData && isRegisteredAddress) {
 			continue
 		}
 
 		f := Finding{
-			Code: NodeRejected, Subject: Subject{KindNode, w.Name}, Cause: cause,
-			Title: "the monitors reject " + w.Name, Message: w.Rejection,
+			Code: NodeRejected, Subject: Subject{KindNode, w.Name},
+			Summary:  "the monitors reject " + w.Name + " at " + w.Address,
+			Impact:   "That process holds no replica",
+			NextStep: cmp.Or(w.Rejection.NextStep, "Check its log, and that the monitors can connect to it"),
+			Detail:   w.Rejection.Summary,
 		}
-		if w.Clone {
-			f.Title = "a clone of " + w.Name + " runs at " + w.Address
-			f.Cause = nil
+		if w.Rejection.Code == protocol.ReasonClone {
+			f.Summary = "a clone of " + w.Name + " runs at " + w.Address
+			f.Impact = "It is rejected, but could take the name if the original and the monitors restart"
+			f.Detail = ""
 		}
 		c.add(f)
 	}
+}
+
+// checkLinks reports network faults between processes that are running.
+func (c *checker) checkLinks(differences []wire.Disagreement) {
 	for _, d := range differences {
 		c.add(Finding{
-			Code: PartialPartition, Subject: Subject{KindNode, d.Subject}, Title: d.String(),
-			Cause: c.cause(KindNode, []string{d.Subject}, NodeDataMissing, NodeDown),
-		})
-	}
-	if c.ConnectWarning != "" {
-		c.add(Finding{
-			Code: PartialPartition, Subject: clusterSubject,
-			Title: "this monitor cannot connect to every node", Message: c.ConnectWarning,
+			Code: PartialPartition, Subject: Subject{KindNode, d.Subject}, Cause: c.cause(KindNode, []string{d.Subject}, NodeDataMissing, NodeDown),
+			Summary:  d.String(),
+			Impact:   "Replication or failover may fail between them",
+			NextStep: "Check the network and the firewalls between them",
 		})
 	}
 }
 
-// DescribeConnectTimeouts returns [wire.Cluster.ConnectWarning] for a monitor that receives heartbeats from nodes, but
-// whose connections to them time out. It returns "" if there are no such nodes.
-func DescribeConnectTimeouts(monitor string, nodes []string, timeout time.Duration) string {
-	if len(nodes) == 0 {
-		return ""
+// hasSlowLink reports whether a node's heartbeats still arrive, although the monitor cannot connect to it in time.
+func hasSlowLink(n wire.NodeStatus) bool {
+	return n.ConnectFailed && (n.State != protocol.StateUnreachable || n.HeartbeatAgeMS < maxSlowHeartbeat.Milliseconds())
+}
+
+func (c *checker) checkMonitorLink() {
+	slow := slices.DeleteFunc(slices.Clone(c.Nodes), func(n wire.NodeStatus) bool { return !hasSlowLink(n) })
+	if len(slow) == 0 {
+		return
 	}
-	subject := nodes[0]
-	if len(nodes) > 1 {
-		subject = fmt.Sprintf("%d nodes, such as %s", len(nodes), subject)
+	nodes := slow[0].Name
+	if len(slow) > 1 {
+		nodes = fmt.Sprintf("%d nodes", len(slow))
 	}
-	return fmt.Sprintf("monitor %s receives heartbeats from %s, but new connections time out after %s: requests through "+
-		"this monitor can fail. Check the firewalls and whether the network loses large packets, "+
-		"or raise heartbeat-expiry if it is slow", monitor, subject, timeout)
+	c.add(Finding{
+		Code: MonitorLinkSlow, Subject: clusterSubject,
+		Summary:  "the monitor's link to " + nodes + " is slow or blocked",
+		Impact:   "New connections time out, so requests through this monitor can fail",
+		NextStep: "Check the firewalls, DNS and the MTU, or raise heartbeat-expiry if the link is slow",
+	})
 }
 
 // checkUnreachable reports a node whose registered process sends no heartbeats. reachableByPeer is true if another node
@@ -98,19 +122,39 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 	for _, w := range c.Rejected {
 		hasData := slices.ContainsFunc(w.Maps, func(m protocol.MapReport) bool { return m.Epoch > 0 })
 		if w.Name == n.Name && w.UUID != n.UUID && !hasData {
-			c.report(NodeDataMissing, s, nil, n.Name+" is running with an empty data directory",
-				"the monitors reject it. Check that its data disk is mounted, then restart it. "+
-					"If the data is lost, see docs/disaster-recovery.md")
+			reason := protocol.DataMissingReason(n.Name)
+			c.add(Finding{
+				Code: NodeDataMissing, Subject: s,
+				Summary:  reason.Summary,
+				Impact:   noReplicas,
+				NextStep: reason.NextStep,
+				Detail:   "if the data is lost, see docs/disaster-recovery.md",
+			})
 			return
 		}
 	}
-	title, advice := n.Name+" is down", "start it"
-	if reachableByPeer || n.HeartbeatAgeMS < 0 {
-		title, advice = n.Name+" is unresponsive", "check it and its network"
+
+	f := Finding{
+		Code: NodeDown, Subject: s,
+		Summary:  n.Name + " is down",
+		Impact:   noReplicas,
+		NextStep: "Start " + n.Name,
+		Cause:    c.checkDiskFailed(n), // A failed disk in its last report is probably why it exited.
 	}
-	// A failed disk in the node's last report is probably why it exited.
-	c.report(NodeDown, s, c.checkDiskFailed(n), title,
-		advice+", or run understudy join on its machine if its address has changed")
+	const orRejoin = ", or run understudy join on its machine if its address has changed"
+	switch {
+	case hasSlowLink(n):
+		f.Cause = c.clusterCause(MonitorLinkSlow)
+	case reachableByPeer:
+		f.Summary = n.Name + " is unresponsive, but other nodes can reach it"
+		f.NextStep = "Check the network between " + n.Name + " and the monitor"
+	case n.HeartbeatAgeMS < 0:
+		f.Summary = n.Name + " is unresponsive"
+		f.NextStep += orRejoin
+	case n.HeartbeatAgeMS > maxRestartTime.Milliseconds():
+		f.NextStep += orRejoin
+	}
+	c.add(f)
 }
 
 func (c *checker) checkDiskFailed(n wire.NodeStatus) *Ref {
@@ -118,112 +162,236 @@ func (c *checker) checkDiskFailed(n wire.NodeStatus) *Ref {
 		return nil
 	}
 	return c.add(Finding{
-		Code: DiskFailed, Subject: Subject{KindNode, n.Name}, Title: n.Name + " has a failed disk",
-		Message: n.Disk.Check(n.Name).Error(),
+		Code: DiskFailed, Subject: Subject{KindNode, n.Name},
+		Summary:  n.Name + " has a failed disk",
+		Impact:   cannotWrite,
+		NextStep: "Repair or replace the disk",
+		Detail:   n.Disk.Failure,
 	})
 }
 
-// checkRunning reports the faults of a node that is sending heartbeats.
-func (c *checker) checkRunning(n wire.NodeStatus) {
+const cannotWrite = "It cannot store writes"
+
+// checkDisk reports the disk faults of a node that is sending heartbeats.
+func (c *checker) checkDisk(n wire.NodeStatus) {
 	s := Subject{KindNode, n.Name}
 	diskFault := c.checkDiskFailed(n)
 	switch {
 	case n.Disk.DirMissing:
-		diskFault = c.report(DataDirMissing, s, nil, "the data directory of "+n.Name+" was deleted or replaced",
-			"the node exits once another node has its data, so start one")
+		diskFault = c.add(Finding{
+			Code: DataDirMissing, Subject: s,
+			Summary:  "the data directory of " + n.Name + " was deleted or replaced",
+			Impact:   "It cannot store writes, and exits once another node has its data",
+			NextStep: "Keep it running, and start another node",
+		})
 	case n.Disk.Full:
-		diskFault = c.report(DiskFull, s, nil, n.Name+" has a full disk", "it cannot store writes until you free space")
+		diskFault = c.add(Finding{
+			Code: DiskFull, Subject: s,
+			Summary:  n.Name + " has a full disk",
+			Impact:   cannotWrite,
+			NextStep: "Free space on " + n.Name,
+		})
 	case diskFault == nil && n.Disk.UnsyncedAge() > maxDiskWait:
-		c.report(DiskSlow, s, nil, "the disk of "+n.Name+" is stalled or very slow",
-			fmt.Sprintf("a write has waited for %d s", n.Disk.OldestUnsyncedMS/1000))
+		c.add(Finding{
+			Code: DiskSlow, Subject: s,
+			Summary:  "the disk of " + n.Name + " is stalled or very slow",
+			Impact:   fmt.Sprintf("A write has waited for %d s", n.Disk.OldestUnsyncedMS/1000),
+			NextStep: "Check the disk",
+		})
 	}
+
 	isPrimaryOf := func(m wire.MapStatus) bool { return m.Primary == n.Name && !m.Hidden }
 	if diskFault != nil && slices.ContainsFunc(c.Maps, isPrimaryOf) {
 		c.add(Finding{
 			Code: PrimaryDiskUnwritable, Subject: s, Cause: diskFault,
-			Title: "the primary " + n.Name + " cannot store writes",
+			Summary:  "the primary " + n.Name + " cannot store writes",
+			Impact:   "Writes fail",
+			NextStep: "Fix its disk, or start a standby that can take over",
 		})
 	}
-	switch {
-	case n.UnreachableReason != "":
-		c.add(Finding{Code: NodePortBlocked, Subject: s, Title: n.Name + " accepts no connections", Message: n.UnreachableReason})
-	case n.State == protocol.StateCorrupt:
-		c.report(JournalCorrupt, s, nil, n.Name+" has a corrupt journal", "it needs another replica to recover from")
-	case n.Removed:
-		c.report(NodeRemoved, s, nil, n.Name+" is removed from the cluster", "stop its process")
-	case n.Maintenance, n.State == protocol.StateMaintenance:
-		c.suggest(NodeMaintenance, s, n.Name+" is in maintenance", "end that with", "understudy node maintenance "+n.Name+" off")
-	}
+
 	if n.Disk.Repairing != "" {
 		c.add(Finding{
-			Code: JournalRepairing, Subject: s, Title: n.Name + " is repairing a corrupt file",
-			Message: n.Disk.DescribeRepair(n.Name),
+			Code: JournalRepairing, Subject: s,
+			Summary:  n.Name + " is repairing a corrupt file from memory",
+			Impact:   "A restart now would lose that replica",
+			NextStep: "Do not restart it until the repair completes, and check its disk",
+			Detail:   n.Disk.Repairing,
 		})
 	}
+}
+
+// checkRunning reports why a node that is sending heartbeats is out of service.
+func (c *checker) checkRunning(n wire.NodeStatus) {
+	s := Subject{KindNode, n.Name}
+	switch {
+	case n.UnreachableReason != "":
+		c.add(Finding{
+			Code: NodePortBlocked, Subject: s,
+			Summary:  n.Name + " accepts no connections",
+			Impact:   "It sends heartbeats, but no process can reach it at " + n.Address,
+			NextStep: "Check its firewall and --advertise, or run understudy join there if it has moved",
+		})
+	case n.State == protocol.StateCorrupt:
+		c.add(Finding{
+			Code: JournalCorrupt, Subject: s,
+			Summary:  n.Name + " has a corrupt journal",
+			Impact:   "It needs another replica to recover from",
+			NextStep: "Keep its files, and start the other nodes",
+		})
+	case n.Removed:
+		c.add(Finding{
+			Code: NodeRemoved, Subject: s,
+			Summary:  n.Name + " is removed from the cluster",
+			Impact:   "It gives up its replicas",
+			NextStep: "Stop its process",
+		})
+	case n.Maintenance, n.State == protocol.StateMaintenance:
+		c.add(Finding{
+			Code: NodeMaintenance, Subject: s,
+			Summary:  n.Name + " is in maintenance",
+			Impact:   "It stays out of sync",
+			NextStep: "End the maintenance when you are done",
+			Command:  "understudy node maintenance " + n.Name + " off",
+		})
+	}
+}
+
+// checkSettings reports the flags and the clock of a node that is sending heartbeats.
+func (c *checker) checkSettings(n wire.NodeStatus) {
+	s := Subject{KindNode, n.Name}
+
+	// Priority 0 is a choice, so it is a finding only if it leaves a map without a candidate.
+	needsNode := func(m wire.MapStatus) bool {
+		return m.Failover.Reason.Code == protocol.ReasonPriorityZero && slices.Contains(m.InSync, n.Name)
+	}
+	if n.NeverPromoted && slices.ContainsFunc(c.Maps, needsNode) {
+		c.add(Finding{
+			Code: PriorityZero, Subject: s,
+			Summary:  n.Name + " has priority 0, so it is never promoted",
+			Impact:   noFailover,
+			NextStep: "Restart " + n.Name + " with a --priority above 0",
+		})
+	}
+
 	if n.AsyncRejection != "" {
 		c.add(Finding{
-			Code: AsyncStandbyRejected, Subject: s, Title: n.Name + " is rejected as an asynchronous standby",
-			Message: n.AsyncRejection,
+			Code: AsyncStandbyRejected, Subject: s,
+			Summary:  n.Name + " is rejected as an asynchronous standby",
+			Impact:   "It replicates no map",
+			NextStep: "Remove another asynchronous standby",
+			Detail:   n.AsyncRejection,
 		})
 	}
+
 	if skew := (time.Duration(n.ClockSkewMS) * time.Millisecond).Abs(); skew > maxClockSkew {
-		c.report(ClockSkew, s, nil, fmt.Sprintf("the clock of %s is off by %s", n.Name, skew.Round(time.Second)),
-			"check its time synchronization")
+		c.add(Finding{
+			Code: ClockSkew, Subject: s,
+			Summary:  fmt.Sprintf("the clock of %s is off by %s", n.Name, skew.Round(time.Second)),
+			Impact:   "Its logs are hard to compare, but replication does not depend on clocks",
+			NextStep: "Check its time synchronization",
+		})
 	}
 }
 
 // checkReplicas reports the state of a node's replicas, with one finding per code for all maps.
 func (c *checker) checkReplicas(n wire.NodeStatus) {
 	s := Subject{KindNode, n.Name}
-	var diverged, failing, stray, slow []string
-	var fault string
+	if names, _ := findReplicas(n, func(m wire.NodeMapStatus) bool { return m.Diverged }); names != "" {
+		c.add(Finding{
+			Code: ReplicaDiverged, Subject: s,
+			Summary:  n.Name + " has diverged from the primary of " + names,
+			Impact:   "It may hold the only copy of acknowledged writes, and cannot catch up",
+			NextStep: "Keep its data directory, and follow docs/disaster-recovery.md#diverged-replicas",
+		})
+	}
+
+	cause := c.replicationCause(n)
+	if names, failing := findReplicas(n, func(m wire.NodeMapStatus) bool { return m.Fault != "" && !m.Diverged }); names != "" {
+		cause = c.add(Finding{
+			Code: ReplicationFailing, Subject: s, Cause: cause,
+			Summary:  n.Name + " cannot replicate " + names,
+			Impact:   "It falls behind",
+			NextStep: "Check the network between " + n.Name + " and the primary",
+			Detail:   failing[0].Fault,
+		})
+	}
+
+	if state, ok := transitionalStates[n.State]; ok && c.cause(KindNode, []string{n.Name}, nodeFaults...) == nil {
+		c.add(Finding{
+			Code: NodeNotReady, Subject: s, Cause: cause,
+			Summary:  n.Name + " " + state,
+			Impact:   "It is not ready yet",
+			NextStep: "Wait, and check its log if this persists",
+		})
+	}
+
+	isStray := func(m wire.NodeMapStatus) bool { return m.State == protocol.StateSpare && !n.Async }
+	if names, _ := findReplicas(n, isStray); names != "" {
+		c.add(Finding{
+			Code: StrayReplica, Subject: s, Cause: cause,
+			Summary:  n.Name + " is a spare, but keeps its replica of " + names,
+			Impact:   noImpact,
+			NextStep: fmt.Sprintf("Wait until the primary confirms an in-sync set of %d", c.Settings.ReplicationFactor),
+		})
+	}
+
+	c.checkLag(n, cause)
+}
+
+// checkLag reports an asynchronous standby that is far behind, and a standby that delays writes.
+func (c *checker) checkLag(n wire.NodeStatus, cause *Ref) {
+	s := Subject{KindNode, n.Name}
 	var delayMS int64
 	var mostLagging wire.NodeMapStatus
 	for _, m := range n.Maps {
-		if m.Diverged {
-			diverged = append(diverged, m.Name)
-		} else if m.Fault != "" {
-			failing, fault = append(failing, m.Name), cmp.Or(fault, m.Fault)
-		}
-		if m.State == protocol.StateSpare && !n.Async {
-			stray = append(stray, m.Name)
-		}
-		if m.WriteDelayMS > 0 {
-			slow, delayMS = append(slow, m.Name), max(delayMS, m.WriteDelayMS)
-		}
+		delayMS = max(delayMS, m.WriteDelayMS)
 		if m.ReplicaLagMS > mostLagging.ReplicaLagMS {
 			mostLagging = m
 		}
 	}
 
-	if len(diverged) > 0 {
-		c.report(ReplicaDiverged, s, nil, n.Name+" has diverged from the primary of "+mapNames(diverged),
-			"it may hold the only copy of acknowledged writes, and cannot catch up. "+
-				"Keep its data directory, and follow docs/disaster-recovery.md#diverged-replicas")
-	}
-	ownFault, cause := c.cause(KindNode, []string{n.Name}, nodeFaults...), c.replicationCause(n)
-	if len(failing) > 0 {
-		cause = c.report(ReplicationFailing, s, cause, n.Name+" cannot replicate "+mapNames(failing), fault)
-	}
-	if state, ok := transitionalStates[n.State]; ok && ownFault == nil {
-		c.add(Finding{Code: NodeNotReady, Subject: s, Cause: cause, Title: n.Name + " " + state})
-	}
 	if n.Async && mostLagging.ReplicaLagMS >= maxAsyncLag.Milliseconds() {
-		c.report(AsyncStandbyLagging, s, cause,
-			"the asynchronous standby "+n.Name+" is behind in map "+mostLagging.Name, mostLagging.LagText())
+		c.add(Finding{
+			Code: AsyncStandbyLagging, Subject: s, Cause: cause,
+			Summary:  "the asynchronous standby " + n.Name + " is behind in map " + mostLagging.Name,
+			Impact:   "A forced failover to it would lose the writes that it lacks",
+			Detail:   mostLagging.LagText(),
+			NextStep: "Check its link and its disk",
+		})
 	}
-	if len(stray) > 0 {
-		c.report(StrayReplica, s, cause, n.Name+" is a spare, but keeps its replica of "+mapNames(stray),
-			fmt.Sprintf("it is deleted once the primary confirms an in-sync set of %d", c.Settings.ReplicationFactor))
-	}
-	if len(slow) > 0 {
-		impact := fmt.Sprintf("it adds about %d ms to writes in %s", delayMS, mapNames(slow))
+
+	if names, _ := findReplicas(n, func(m wire.NodeMapStatus) bool { return m.WriteDelayMS > 0 }); names != "" {
+		warning := ""
 		if c.Settings.MinReplicas > 1 {
-			impact += fmt.Sprintf(" (writes are rejected while fewer than %d replicas are in sync)", c.Settings.MinReplicas)
+			warning = fmt.Sprintf("writes are rejected while fewer than %d replicas are in sync", c.Settings.MinReplicas)
 		}
-		c.suggest(StandbySlow, s, "standby "+n.Name+" is slow",
-			impact+". Check its disk and network, or continue without its replicas:", "understudy node maintenance "+n.Name+" on")
+		c.add(Finding{
+			Code: StandbySlow, Subject: s,
+			Summary:  "standby " + n.Name + " is slow",
+			Impact:   fmt.Sprintf("It adds about %d ms to writes in %s", delayMS, names),
+			NextStep: "Check its disk and network, or continue without its replicas",
+			Command:  "understudy node maintenance " + n.Name + " on",
+			Detail:   warning,
+		})
 	}
+}
+
+// findReplicas returns the matching replicas of n, and their maps as formatted by mapNames, or "" if there are none.
+func findReplicas(n wire.NodeStatus, matches func(wire.NodeMapStatus) bool) (string, []wire.NodeMapStatus) {
+	var names []string
+	var replicas []wire.NodeMapStatus
+	for _, m := range n.Maps {
+		if matches(m) {
+			names = append(names, m.Name)
+			replicas = append(replicas, m)
+		}
+	}
+
+	if len(names) == 0 {
+		return "", nil
+	}
+	return mapNames(names), replicas
 }
 
 // replicationCause returns a fault of n or of a primary that it depends on, or nil if there is none.
@@ -247,6 +415,7 @@ func (c *checker) checkMemory() {
 			assigned[name] += m.Size.Bytes
 		}
 	}
+
 	for _, n := range c.Nodes {
 		size := assigned[n.Name]
 		if n.Async {
@@ -258,6 +427,7 @@ func (c *checker) checkMemory() {
 		if n.Removed || n.Memory.Maps == 0 || float64(size) <= maxMemoryUse*float64(n.Memory.Maps) {
 			continue
 		}
+
 		impact := "No write is rejected for that, but it may run out of memory"
 		if !n.Async {
 			impact = "Writes that would exceed the limit are rejected"
@@ -265,10 +435,19 @@ func (c *checker) checkMemory() {
 				impact = "It may run out of memory, and writes that add data are rejected"
 			}
 		}
+
+		next := "Delete keys, add memory or set its --all-maps-bytes"
+		if n.State == protocol.StateUnreachable { // Its limit applies while it is down.
+			next = "Delete keys, or remove " + n.Name + " if it is permanently down"
+		} else if n.Memory.Explicit {
+			next = "Delete keys, or raise its --all-maps-bytes"
+		}
 		c.add(Finding{
-			Code: MemoryNearLimit, Subject: Subject{KindNode, n.Name}, Title: n.Name + " is low on memory",
-			Message: fmt.Sprintf("the maps of %s take %s, and its limit is %s. %s: %s",
-				n.Name, protocol.FormatSize(size), protocol.FormatSize(n.Memory.Maps), impact, n.Memory.Advice(n.Name)),
+			Code: MemoryNearLimit, Subject: Subject{KindNode, n.Name},
+			Summary: fmt.Sprintf("the maps of %s take %s, and its limit is %s",
+				n.Name, protocol.FormatSize(size), protocol.FormatSize(n.Memory.Maps)),
+			Impact:   impact,
+			NextStep: next,
 		})
 	}
 }

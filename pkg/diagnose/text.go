@@ -1,64 +1,38 @@
 package diagnose
 
 import (
+	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
 
-// destructivePattern matches the flags and commands that can lose acknowledged writes. Version 0.2.0 spells flags with
-// one dash.
-var destructivePattern = regexp.MustCompile(
-	`\B--?(force|discard|confirm-stopped|replace|moved|primary-is-stopped)($|[^\w-])|understudy node admit`)
-
-// Redact removes advice that can lose data from a monitor's explanation, starting with the clause that contains it.
-// Only "failover --dry-run" and the recovery guide give such advice, because they also explain the risk. Filtering the
-// text, rather than its source, also covers monitors of other versions.
-func Redact(text string) string {
-	// Without the flag, join is safe and explains what must be confirmed.
-	text = strings.ReplaceAll(text, "understudy join --confirm-stopped", "understudy join")
-	match := destructivePattern.FindStringIndex(text)
-	if match == nil {
-		return text
-	}
-	for _, separator := range []string{". ", ", or ", "; ", ": "} {
-		if end := strings.LastIndex(text[:match[0]], separator); end > 0 {
-			return text[:end]
-		}
-	}
-	return "see understudy failover --dry-run"
-}
-
-// Merged combines map findings that differ only in their subject, and prefixes their texts with the map names. Each
-// merged finding retains the subject of its first map.
+// Merged combines map findings that differ only in their map. Each merged finding names all of its maps in the summary,
+// and retains the subject of the first.
 func (f Findings) Merged() (merged Findings) {
 	type key struct {
-		cause   Ref
-		message string
+		cause                  Ref
+		format, impact, detail string
 	}
-	keyOf := func(x Finding) key {
-		if x.Cause == nil {
-			return key{message: x.Message}
-		}
-		return key{*x.Cause, x.Message}
-	}
+	indexes := map[key]int{}
 	names := map[key][]string{}
+
 	for _, x := range f {
-		if x.Subject.Kind != KindMap || names[keyOf(x)] == nil {
+		if x.mapFormat == "" {
+			merged = append(merged, x)
+			continue
+		}
+
+		k := key{*cmp.Or(x.Cause, &Ref{}), x.mapFormat, x.Impact, x.Detail}
+		if names[k] == nil {
+			indexes[k] = len(merged)
 			merged = append(merged, x)
 		}
-		if x.Subject.Kind == KindMap {
-			names[keyOf(x)] = append(names[keyOf(x)], x.Subject.Name)
-		}
-	}
-	for i, x := range merged {
-		if x.Subject.Kind == KindMap {
-			prefix := mapNames(names[keyOf(x)]) + ": "
-			merged[i].Title, merged[i].Message = prefix+x.Title, prefix+x.Message
-		}
+		names[k] = append(names[k], x.Subject.Name)
+		merged[indexes[k]].Summary = fmt.Sprintf(x.mapFormat, mapNames(names[k]))
 	}
 	return merged
 }
@@ -68,7 +42,7 @@ func (f Findings) Problems() []string {
 	problems := []string{}
 	for _, x := range f.Merged() {
 		if x.Severity > Info {
-			problems = append(problems, x.Message)
+			problems = append(problems, x.String())
 		}
 	}
 	return problems
@@ -80,14 +54,15 @@ func (f Findings) Headline() string {
 	if f.MaxSeverity() <= Info || f[0].Subject.Kind == KindMap {
 		return ""
 	}
-	similar := f.Filter(func(x Finding) bool { return x.Code == f[0].Code && x.Cause == nil && x.Title != f[0].Title })
+
+	similar := f.Filter(func(x Finding) bool { return x.Code == f[0].Code && x.Cause == nil && x.Summary != f[0].Summary })
 	switch len(similar) {
 	case 0:
-		return f[0].Title
+		return f[0].Summary
 	case 1:
-		return f[0].Title + " and " + similar[0].Title
+		return f[0].Summary + " and " + similar[0].Summary
 	}
-	return fmt.Sprintf("%s (and %d more)", f[0].Title, len(similar))
+	return fmt.Sprintf("%s (and %d more)", f[0].Summary, len(similar))
 }
 
 // Verdict returns the headline followed by the summary.
@@ -103,18 +78,19 @@ func (f Findings) Verdict(maps []wire.MapStatus) string {
 func (f Findings) Summary(maps []wire.MapStatus) string {
 	count := func(code Code) int { return len(f.WithCode(code)) }
 	if blocking := f.WithCode(ClusterUnknown, RegistryLost, NoNodes, RestoreIncomplete); len(blocking) > 0 {
-		return Sentence(blocking[0].Title)
+		return Sentence(blocking[0].Summary)
 	}
 	switch failing := f.WithCode(CertsAllExpired, PrimaryDiskUnwritable); {
 	case len(maps) == 0:
 		return "There is no map that you may see."
 	case f.Has(MapUnavailable):
-		return subjectPhrase(maps, count(MapUnavailable), "has", "have") + " no primary that is known to serve."
+		return subjectPhrase(maps, count(MapUnavailable), "has", "have") + " no serving primary."
 	case f.Has(MapBelowMinReplicas):
 		return subjectPhrase(maps, count(MapBelowMinReplicas), "rejects", "reject") + " writes."
 	case len(failing) > 0:
-		return Sentence(failing[0].Title)
+		return Sentence(failing[0].Summary)
 	}
+
 	served, successor := fmt.Sprintf("All %d maps are served", len(maps)), "the primary of any map failed now, another node"
 	if m := maps[0]; len(maps) == 1 {
 		served, successor = m.Primary+" serves map "+m.Name, "it failed now, "+Successor(m)
@@ -130,17 +106,17 @@ func (f Findings) risk(maps []wire.MapStatus) string {
 	noCandidate := len(slices.DeleteFunc(slices.Clone(maps), func(m wire.MapStatus) bool { return m.Failover.Candidate != "" }))
 	switch {
 	case f.Has(VIPDown):
-		return f.WithCode(VIPDown)[0].Title
+		return f.WithCode(VIPDown)[0].Summary
 	case f.Has(MonitorsUnreachable):
 		return "it is unknown whether a failover is possible"
 	case noCandidate > 0:
 		return "no failover is possible for " + objectPhrase(maps, noCandidate, "any") + " now"
 	case f.Has(MachineCritical):
-		return f.WithCode(MachineCritical)[0].Title
+		return f.WithCode(MachineCritical)[0].Summary
 	case f.Has(FailoverUnavailable):
 		return "requests would wait if the machine of a primary failed"
 	case f.Has(VIPAtRisk):
-		return f.WithCode(VIPAtRisk)[0].Title
+		return f.WithCode(VIPAtRisk)[0].Summary
 	case f.Has(MapDegraded):
 		return "replicas are missing for " + objectPhrase(maps, len(f.WithCode(MapDegraded)), "all")
 	}
@@ -198,4 +174,38 @@ func mapNames(names []string) string {
 		return "maps " + strings.Join(names, ", ")
 	}
 	return "map " + names[0]
+}
+
+// faultLabels describes the impairments of a running node.
+var faultLabels = map[Code]string{
+	NodeDataMissing:      "no data",
+	NodePortBlocked:      "port closed",
+	ReplicaDiverged:      "diverged",
+	JournalCorrupt:       "data corrupt",
+	DataDirMissing:       "data missing",
+	DiskFailed:           "disk failed",
+	DiskFull:             "disk full",
+	NodeRemoved:          "removed",
+	NodeMaintenance:      "maintenance",
+	VIPUnusable:          "VIP unusable",
+	AsyncStandbyRejected: "rejected",
+	AsyncStandbyLagging:  "behind",
+}
+
+// stateLabels describes the states of a node that is not ready.
+var stateLabels = map[protocol.State]string{
+	protocol.StateStarting:   "starting",
+	protocol.StateCatchingUp: "catching up",
+	protocol.StateDraining:   "handing over",
+	protocol.StateFenced:     "not serving",
+}
+
+// FaultLabel names the node's [Findings.Impairment] in a few words, for a table or a diagram. It returns "" if the node
+// is healthy or down.
+func (f Findings) FaultLabel(n wire.NodeStatus) string {
+	impairment, ok := f.Impairment(n.Name)
+	if !ok {
+		return ""
+	}
+	return cmp.Or(faultLabels[impairment.Code], stateLabels[n.State])
 }

@@ -45,7 +45,7 @@ func adminRequestMutants() []mutant.Mutant {
 			"if config.IsInSync(u) && !slices.Contains(leaving, u) {", "if false {"),
 		mutant.One("a replica in maintenance leaves the maximal set", "replication/insync.go",
 			"standby.entering = standby.entering && p.config.CanAdd(u)", "_, _ = u, standby"),
-		mutant.One("a leaving replica is removed", "replication/insync.go", "\tcase p.config.IsLeaving(standby.uuid):\n\t\treturn reasonLeaving\n", ""),
+		mutant.One("a leaving replica is removed", "replication/insync.go", "\tcase p.config.IsLeaving(standby.uuid):\n\t\treturn protocol.CauseLeaving\n", ""),
 		mutant.One("an unfit replica does not block a leaving candidate", "registry/promote.go", " && !slices.Contains(p.Ineligible, u)", ""),
 		mutant.One("a node exits only once another replica is in sync", "replication/replica.go",
 			"|| len(r.config.InSync) == 1", "|| len(r.config.InSync) >= 1"),

@@ -27,7 +27,7 @@ func levelWaitMutants() []mutant.Mutant {
 		mutant.One("the level rises only after the delay", wait, "case l.elapsed >= m.cfg.LevelDelay:", "case l.elapsed >= 0:"),
 		mutant.One("a clock jump does not count", wait, "min(max(gap, 0), suspensionTimeout)", "gap"),
 		mutant.One("an older binary resets the delay", wait, "l.elapsed = 0", ""),
-		mutant.One("a reset is persisted immediately", wait, "return m.level.elapsed < m.reg.LevelWaitElapsed()", "return false"),
+		mutant.One("a reset is persisted immediately", wait, "return m.level.elapsed < time.Duration(m.reg.LevelWait)", "return false"),
 		mutant.One("an unresponsive monitor pauses the delay", wait, "case !l.allResponding:", ""),
 		mutant.One("each level has its own delay", wait, " || l.level != reg.FeatureLevel", ""),
 		mutant.One("a rebuilt cluster is not new", wait, " || l.rebuildEpoch != reg.RebuildEpoch", ""),
@@ -35,7 +35,7 @@ func levelWaitMutants() []mutant.Mutant {
 		mutant.One("a rebuild rejects older nodes", "failover/internal/rebuild/rebuild.go", "used = max(used, n.Level)", "_ = n"),
 		mutant.One("an older node cannot join a rebuilt cluster", "failover/node.go",
 			"FeatureLevel: m.UsedLevel(), Liveness", "FeatureLevel: m.reg.FeatureLevel, Liveness"),
-		mutant.One("an older leader resets the delay", stored, "uint64(entry.Epoch) <= before", "uint64(entry.Epoch) <= before*0"),
+		mutant.One("a delayed update does not undo a reset", stored, "min(u.Elapsed, reg.LevelWait)", "u.Elapsed"),
 	}
 }
 

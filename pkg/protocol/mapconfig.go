@@ -162,11 +162,40 @@ type ChangeInSync struct {
 	Primary ReplicaIncarnation `json:"primary"`
 	InSync  []UUID             `json:"in_sync"` // the new set, which must include the primary
 	// Added holds the incarnation of each replica being added, which must match the registered incarnation.
-	Added  []ReplicaIncarnation `json:"added,omitempty"`
-	Reason string               `json:"reason"` // recorded in the cluster history
+	Added []ReplicaIncarnation `json:"added,omitempty"`
+	Cause InSyncCause          `json:"cause"`
+	Note  string               `json:"note,omitempty"` // the fault that the removed standby reported, for display
 	// Generation is the latest registry generation persisted by the primary's node. A registry that does not recognize
 	// it is stale and rejects the request.
 	Generation Generation `json:"generation"`
+}
+
+// InSyncCause is why a primary changes the in-sync set. It appears in the history and as a metric label.
+type InSyncCause string
+
+// The values of [InSyncCause].
+const (
+	CauseNotMember    InSyncCause = "not-member"
+	CauseMaintenance  InSyncCause = "maintenance"
+	CauseLeaving      InSyncCause = "leaving"
+	CauseDeclaredDown InSyncCause = "down"
+	CauseRolledBack   InSyncCause = "rolled-back"
+	CauseDisconnected InSyncCause = "disconnected"
+	CauseOverdue      InSyncCause = "overdue"
+	CauseFault        InSyncCause = "fault"
+	CauseCaughtUp     InSyncCause = "caught-up"
+	CauseAbandoned    InSyncCause = "abandoned"
+)
+
+// RemovalCauses lists the causes for removing a standby. It must not be modified.
+var RemovalCauses = []InSyncCause{
+	CauseNotMember, CauseMaintenance, CauseLeaving, CauseDeclaredDown,
+	CauseRolledBack, CauseDisconnected, CauseOverdue, CauseFault,
+}
+
+// IsFault reports whether c is a fault that the primary detected, rather than a decision by the monitor.
+func (c InSyncCause) IsFault() bool {
+	return c == CauseRolledBack || c == CauseDisconnected || c == CauseOverdue || c == CauseFault
 }
 
 // Generation identifies a point in a registry's history. Nodes persist the latest generation so that a registry
@@ -185,7 +214,11 @@ type Generations struct {
 	// List holds the last generation of each run with the same ID, oldest first, up to registry.MaxGenerations
 	// elements. Each element covers all counts above its predecessor's.
 	List []Generation `json:"list,omitempty"`
+	// StaleUntil flags the registry as stale while it exceeds AcceptedUpTo.
+	StaleUntil uint64 `json:"stale_until,omitempty"`
 }
 
 // IsZero reports whether g is empty. It makes JSON's omitzero treat an empty List like a nil one.
-func (g Generations) IsZero() bool { return g.AcceptedUpTo == 0 && len(g.List) == 0 }
+func (g Generations) IsZero() bool {
+	return g.AcceptedUpTo == 0 && g.StaleUntil == 0 && len(g.List) == 0
+}

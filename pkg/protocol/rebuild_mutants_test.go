@@ -86,7 +86,7 @@ func rebuildMutants() []mutant.Mutant {
 		mutant.One("a primary with an unknown generation cannot change the in-sync set", "registry/insync.go",
 			"case !r.Generations.Contains(c.Generation):", "case false:"),
 		mutant.One("a node retains an unknown generation", "registry/generation.go", " && g.Contains(stored) {", " {"),
-		mutant.One("each monitor start has its own generation ID", "failover/housekeeping.go", "m.reg.Generations.Latest().ID != m.generationID() ||", ""),
+		mutant.One("each monitor start has its own generation ID", "failover/housekeeping.go", "m.reg.Generations.Latest().ID != m.cfg.Generation ||", ""),
 		mutant.One("a rejected node's generation counts", "failover/facts.go", "if f.hasUnknownGeneration(report) &&", "if false &&"),
 		mutant.One("a rebuilt node's last report counts as contact", "failover/node.go", "else if !w.matches(last.Report) {", "else {"),
 	}

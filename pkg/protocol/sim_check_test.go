@@ -171,7 +171,7 @@ func (c *checker) checkConfigChange(sim *simulation, before, now protocol.MapCon
 }
 
 func (c *checker) checkPrediction(sim *simulation, p failover.Prediction) {
-	if (p.Candidate == "") == (p.Reason == "") {
+	if (p.Candidate == "") == (p.Reason.Code == "") {
 		c.fail(sim, "prediction has candidate %q and reason %q", p.Candidate, p.Reason)
 	}
 }

@@ -805,9 +805,9 @@ func (s *simulation) isDetectablyStale(snapshot registry.Registry) bool {
 // isRegistryStale reports whether the registry is a stale backup, whose in-sync set cannot be trusted.
 func (s *simulation) isRegistryStale() bool { return s.loss.stale && s.needsRebuild() }
 
-// checkStaleMarker checks that only a stale registry is flagged, and that only a rebuild clears the flag.
-func (c *checker) checkStaleMarker(sim *simulation, command registry.Command, next registry.Registry) {
-	wasStale, isStale := sim.reg.Generations.StaleMarker() != "", next.Generations.StaleMarker() != ""
+// checkStaleFlag checks that only a stale registry is flagged, and that only a rebuild clears the flag.
+func (c *checker) checkStaleFlag(sim *simulation, command registry.Command, next registry.Registry) {
+	wasStale, isStale := sim.reg.Generations.IsStale(), next.Generations.IsStale()
 	if isStale && !sim.isRegistryStale() {
 		c.fail(sim, "a current registry is flagged as stale")
 	}

@@ -254,7 +254,7 @@ func (s *simulation) apply(c registry.Command) (protocol.MapConfig, bool) {
 	if set := c.SetMembers; set != nil && set.Kind == registry.KindReplaced {
 		s.check.checkReplacement(s, before, cfg)
 	}
-	s.check.checkStaleMarker(s, c, next)
+	s.check.checkStaleFlag(s, c, next)
 	s.checkLevel(c)
 	s.reg = next
 	for _, u := range without(cfg.InSync, before.InSync) {
@@ -363,7 +363,7 @@ func (p *process) applyRegistry(reg registry.Registry, cfg protocol.MapConfig) {
 // propose submits a primary's in-sync change through a random monitor.
 func (p *process) propose(c protocol.ChangeInSync) {
 	sim := p.sim
-	sim.tracef("%s proposes on v%d: %v: %s", p.n.name, c.Version, c.InSync, c.Reason)
+	sim.tracef("%s proposes on v%d: %v: %s", p.n.name, c.Version, c.InSync, c.Cause)
 	for _, added := range c.Added {
 		sim.pendingAdds[added.UUID] = c.Version
 	}

@@ -111,7 +111,7 @@ type Witness struct {
 type Change struct {
 	ID   uint64    `json:"id"`   // history ID of the first promotion
 	At   time.Time `json:"at"`   // time of that promotion
-	Kind string    `json:"kind"` // failover, switchover, override or adopted; "" until known
+	Kind string    `json:"kind"` // failover, switchover, forced-failover or registry-rebuilt; "" until known
 	From string    `json:"from"` // "" until known
 	To   []string  `json:"to"`   // the nodes that took over
 	Maps int       `json:"maps"`

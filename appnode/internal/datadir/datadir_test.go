@@ -558,7 +558,7 @@ func TestOpen_RejectsOlderFormatUnmodified(t *testing.T) {
 // A single flipped bit turns format 2 into 0 or 3. The node can start without these files.
 func TestOpen_DistinguishesCorruptFromNewerFormat(t *testing.T) {
 	const text = `{"format":%d,"checksum":"%s"}`
-	sum := fmt.Sprintf("%08x", crc32.Checksum(fmt.Appendf(nil, text, 1, ""), crc32.MakeTable(crc32.Castagnoli)))
+	sum := fmt.Sprintf("%08x", crc32.Checksum(fmt.Appendf(nil, text, 2, ""), crc32.MakeTable(crc32.Castagnoli)))
 	for _, name := range []string{"accepted.json", "monitors.json", "users.json", "generation.json"} {
 		for _, flipped := range []int{0, 3} {
 			fs := memdisk.New()

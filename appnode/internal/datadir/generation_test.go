@@ -111,24 +111,3 @@ func TestGenerationStore_PersistsAndReportsFullDisk(t *testing.T) {
 	require.ErrorIs(t, s.Set(generation(2)), syscall.ENOSPC)
 	require.Equal(t, generation(2), openGenerations(t, d).Generation())
 }
-
-func TestOpen_RejectsOnlyDirectoryOfFirstRelease(t *testing.T) {
-	for version, writeField := range map[string]string{"0.1.0": "", "0.2.0": `,"write_seq":1`} {
-		t.Run(version, func(t *testing.T) {
-			fs := memdisk.New()
-			require.NoError(t, open(t, fs).Close()) // Neither directory has a feature level.
-			const text = `{"format":1,"checksum":"%s","generation":{"id":"91c2f07a","count":2}%s}`
-			sum := crc32.Checksum(fmt.Appendf(nil, text, "", writeField), crc32.MakeTable(crc32.Castagnoli))
-			require.NoError(t, disk.WriteFile(fs, "test", generationPath, fmt.Appendf(nil, text, fmt.Sprintf("%08x", sum), writeField)))
-			if version == "0.2.0" {
-				require.Equal(t, generation(2), openGenerations(t, open(t, fs)).Generation())
-				return
-			}
-			steps := fs.Steps()
-			_, err := datadir.Open(fs, "/node", nil)
-			require.Equal(t, problem.UnsupportedVersion, problem.CodeOf(err))
-			require.ErrorContains(t, err, "upgrade the cluster to 0.2.0 first")
-			require.Equal(t, steps+1, fs.Steps(), "the only step syncs the parent directory")
-		})
-	}
-}

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -255,8 +256,9 @@ func (c *control) nextEffects() []replication.Effect {
 func (c *control) logConfig(prev, config protocol.MapConfig) {
 	for _, u := range c.opts.Metrics.countRemovals(c.smallestProposal, prev, config) {
 		// This may be the only warning, because the standby can recover before its fault triggers another.
-		if replication.IsFault(c.smallestProposal.Reason) {
-			c.opts.Log.Warn().Str("standby", c.opts.NodeName(u)).Str("reason", c.smallestProposal.Reason).
+		if c.smallestProposal.Cause.IsFault() {
+			c.opts.Log.Warn().Str("standby", c.opts.NodeName(u)).
+				Str("reason", cmp.Or(c.smallestProposal.Note, string(c.smallestProposal.Cause))).
 				Msg("standby removed from the in-sync set")
 		}
 	}
@@ -311,7 +313,7 @@ func (c *control) execute(ctx context.Context, e replication.Effect) error {
 func (c *control) propose(change protocol.ChangeInSync) {
 	if change.Version != c.lastProposal.Version || !slices.Equal(change.InSync, c.lastProposal.InSync) {
 		c.opts.Log.Info().Uint64("version", uint64(change.Version)).Int("in_sync", len(change.InSync)).
-			Str("reason", change.Reason).Msg("proposing in-sync set change")
+			Str("reason", string(change.Cause)).Msg("proposing in-sync set change")
 	}
 	if change.Version != c.smallestProposal.Version || len(change.InSync) < len(c.smallestProposal.InSync) {
 		c.smallestProposal = change

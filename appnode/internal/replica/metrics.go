@@ -1,17 +1,13 @@
 package replica
 
 import (
-	"cmp"
 	"errors"
 	"io"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replication"
 	"understudy.example/pkg/store"
 )
 
@@ -24,8 +20,13 @@ const (
 	resultFailed = "failed"
 )
 
-// faultReasonLabel is the removal reason for a standby that reported its own disk as full or failed.
-const faultReasonLabel = "trouble"
+// removalLabels returns the values of the label "reason".
+func removalLabels() (labels []string) {
+	for _, cause := range protocol.RemovalCauses {
+		labels = append(labels, string(cause))
+	}
+	return labels
+}
 
 // Metrics holds a replica's counters and histograms. It is safe for concurrent use. The server derives the gauges that
 // mirror replica state from [Stats].
@@ -65,7 +66,7 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 		"Retried writes served from the deduplication cache.")
 	m.removals = m.counterVec("standby_removals_total",
 		"Standbys removed from the in-sync set at this primary's request, by reason.",
-		"reason", append(slices.Collect(maps.Values(replication.RemovalLabels)), faultReasonLabel)...)
+		"reason", removalLabels()...)
 	m.corruptions = m.counter("corruptions_total",
 		"Corrupt journals and state files detected on this node.")
 
@@ -185,7 +186,7 @@ func (m *Metrics) countRemovals(
 	if proposal.Version != prev.Version || config.Version != prev.Version+1 || config.Epoch != proposal.Epoch {
 		return nil
 	}
-	reason := cmp.Or(replication.RemovalLabels[proposal.Reason], faultReasonLabel)
+	reason := string(proposal.Cause)
 	for _, u := range prev.InSync {
 		if !config.IsInSync(u) {
 			m.removals.WithLabelValues(reason).Inc()

@@ -69,14 +69,14 @@ func registryWithMetrics(t *testing.T) *prometheus.Registry {
 func TestMetrics_CountRemovalsByReason(t *testing.T) {
 	before := protocol.MapConfig{Version: 7, Epoch: 3, InSync: []protocol.UUID{"a", "b", "c"}}
 	after := protocol.MapConfig{Version: 8, Epoch: 3, InSync: []protocol.UUID{"a", "c"}}
-	proposal := protocol.ChangeInSync{Version: 7, Epoch: 3, Reason: "its acknowledgment timed out"}
+	proposal := protocol.ChangeInSync{Version: 7, Epoch: 3, Cause: protocol.CauseOverdue}
 	for name, test := range map[string]struct {
 		change func(proposal *protocol.ChangeInSync, config *protocol.MapConfig)
 		reason string
 		count  float64
 	}{
 		"reason from the core":    {func(*protocol.ChangeInSync, *protocol.MapConfig) {}, "overdue", 1},
-		"reason from the standby": {func(p *protocol.ChangeInSync, _ *protocol.MapConfig) { p.Reason = "its disk has failed" }, faultReasonLabel, 1},
+		"reason from the standby": {func(p *protocol.ChangeInSync, _ *protocol.MapConfig) { p.Cause = protocol.CauseFault }, "fault", 1},
 		"two at once":             {func(_ *protocol.ChangeInSync, config *protocol.MapConfig) { config.InSync = config.InSync[:1] }, "overdue", 2},
 		"an addition": {
 			func(_ *protocol.ChangeInSync, config *protocol.MapConfig) { config.InSync = append(before.InSync, "d") },
@@ -98,10 +98,10 @@ func TestMetrics_CountRemovalsByReason(t *testing.T) {
 func TestPropose_KeepsReasonOfAbandonedRemoval(t *testing.T) {
 	c := control{opts: &Options{Propose: func(protocol.ChangeInSync) {}}}
 	for _, version := range []protocol.Version{7, 9} {
-		removal := protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a"}, Reason: "the monitor declared it down"}
-		c.propose(protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a", "b", "c"}, Reason: "it has caught up"})
+		removal := protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a"}, Cause: protocol.CauseDeclaredDown}
+		c.propose(protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a", "b", "c"}, Cause: protocol.CauseCaughtUp})
 		c.propose(removal)
-		c.propose(protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a", "b"}, Reason: "an earlier request was abandoned"})
+		c.propose(protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a", "b"}, Cause: protocol.CauseAbandoned})
 		require.Equal(t, removal, c.smallestProposal)
 	}
 }

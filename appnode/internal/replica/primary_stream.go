@@ -442,7 +442,7 @@ func (s *streams) updateLastSeen(core *lockedCore, c *standbyConn, now time.Time
 
 // handleFault handles a standby's report that its disk is full or has failed.
 func (s *streams) handleFault(c *standbyConn, epoch protocol.Epoch, reason string) {
-	s.opts.sampledLog(zerolog.WarnLevel).Str("standby", s.opts.NodeName(c.uuid)).Str("trouble", reason).
+	s.opts.sampledLog(zerolog.WarnLevel).Str("standby", s.opts.NodeName(c.uuid)).Str("fault", reason).
 		Msg("standby cannot store records")
 	core := s.core.lock()
 	defer core.unlock()

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -335,7 +336,7 @@ func TestStalledDisk_StandbyConfirmsReads(t *testing.T) {
 		out := <-write
 		require.NoError(t, out.err)
 		require.InDelta(t, 0.5, out.latency.Seconds(), 0.03)
-		require.Contains(t, f.registry.reasons(), "its acknowledgment timed out")
+		require.Contains(t, f.registry.reasons(), string(protocol.CauseOverdue))
 		require.NoError(t, b.replica.CheckAlive())
 		release()
 		f.registry.waitInSync("a", "b")

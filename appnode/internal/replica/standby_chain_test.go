@@ -216,8 +216,8 @@ func TestChain_RemovesOnlySlowRelay(t *testing.T) {
 			a.sendAsync(put("k", value))
 		}
 		for _, c := range f.registry.proposals[proposalCount:] {
-			require.Contains(t, c.InSync, chain[1].dir.UUID(), c.Reason)
-			require.Contains(t, c.InSync, chain[2].dir.UUID(), c.Reason)
+			require.Contains(t, c.InSync, chain[1].dir.UUID(), c.Cause)
+			require.Contains(t, c.InSync, chain[2].dir.UUID(), c.Cause)
 		}
 		require.NotContains(t, f.registry.inSync(), chain[0].name, "it was too slow")
 		f.net.HealAll()

@@ -133,7 +133,7 @@ func New(a Address, m Machine, log zerolog.Logger) *Holder {
 		address:       a,
 		machine:       m,
 		conns:         httpd.NewVIPConns(a.IP),
-		log:           log.With().Stringer("virtual_address", a.IP).Logger(),
+		log:           log.With().Stringer("vip", a.IP).Logger(),
 		stopped:       make(chan struct{}),
 		inputsChanged: wake.NewNotifier(),
 		queryNeeded:   wake.NewNotifier(),

@@ -26,7 +26,7 @@ func History(w io.Writer, h registry.History, v webui.View) error {
 			epoch = num(e.Epoch)
 		}
 		entry := eventlog.Describe(e)
-		detail := entry.Text()
+		detail := entry.Message
 		if e.TimelineMS != nil {
 			detail += waitClause(v.ChangeByReport(e.ID)) + formatTimeline(e)
 		}
@@ -59,7 +59,7 @@ var stepNames = map[string]string{
 }
 
 // formatSteps formats the steps of a primary change chronologically. ms maps each step to its time in milliseconds.
-func formatSteps(kind string, ms map[string]float64) string {
+func formatSteps(kind registry.EventKind, ms map[string]float64) string {
 	if len(ms) == 0 {
 		return ""
 	}
@@ -86,7 +86,7 @@ func HistoryLine(w io.Writer, e registry.HistoryEvent) error {
 		epoch = fmt.Sprintf(" (%sepoch %d)", name, e.Epoch)
 	}
 	entry := eventlog.Describe(e)
-	_, err := fmt.Fprintf(w, "%s  %s: %s%s%s\n", timestamp(e.At), entry.Label, oneLine(entry.Text()), epoch, formatTimeline(e))
+	_, err := fmt.Fprintf(w, "%s  %s: %s%s%s\n", timestamp(e.At), entry.Label, oneLine(entry.Message), epoch, formatTimeline(e))
 	return err
 }
 

@@ -4,264 +4,255 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"math"
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
 
-// Status prints the cluster status with all tables. See also [ShortStatus].
-func Status(w io.Writer, c wire.Cluster) error {
-	source := fmt.Sprintf("led by %s (term %d)", orNone(c.Leader), c.Term)
-	if c.SourceNode != "" {
-		source = "as reported by " + c.SourceNode + " (no monitor reachable)"
+// statusColumns is the width at which the status wraps its sentences.
+const statusColumns = 100
+
+// StatusOptions configures [Status].
+type StatusOptions struct {
+	Wide  bool // add epochs, positions and versions
+	Color bool // allow color, which is used only on a terminal
+}
+
+// Status prints the cluster status in one layout, whatever the cluster's health: a headline, the processes, the maps if
+// there are several, and one block per root cause.
+func Status(w io.Writer, c wire.Cluster, o StatusOptions) error {
+	findings := diagnose.Check(c, time.Now())
+	color := o.Color && IsTerminal(w)
+
+	blocks := []string{headline(c, findings, color), processTable(c, findings)}
+	if len(c.Maps) > 1 {
+		blocks = append(blocks, mapTable(c, findings))
 	}
-	if _, err := fmt.Fprintf(w, "cluster %s, %s\n", orNone(c.Cluster), source); err != nil {
+	blocks = append(blocks, findingBlocks(findings, color)...)
+	if text := notes(c); text != "" && (o.Wide || findings.MaxSeverity() <= diagnose.Info) {
+		blocks = append(blocks, text)
+	}
+
+	// The blocks have escaped all untrusted text, and the terminal's filter would escape the colors too.
+	unfiltered := w
+	if t, ok := w.(terminal); ok {
+		unfiltered = t.w
+	}
+	if _, err := io.WriteString(unfiltered, strings.Join(blocks, "\n")); err != nil {
 		return err
 	}
-	sections := []func(io.Writer, wire.Cluster) error{
-		writeSummary, writeMaps, writeNotes, writeNodes, writeRejectedNodes, writeMonitors, writeVersions, writeEncryption,
-	}
-	for _, section := range sections {
-		if err := section(w, c); err != nil {
+
+	if o.Wide {
+		if err := writeDetails(w, c); err != nil {
 			return err
 		}
 	}
-	return nil
+	return writeEncryption(w, c)
 }
 
-// writeSummary prints the verdict and all findings, without wrapping them.
-func writeSummary(w io.Writer, c wire.Cluster) error {
-	findings := diagnose.Check(c, time.Now())
-	_, err := fmt.Fprint(w, strings.Join(findingLines(findings.Verdict(c.Maps), findings, math.MaxInt), "\n"), "\n\n")
-	return err
+// severityStyles holds the headline's first word and the ANSI color for each severity.
+var severityStyles = map[diagnose.Severity]struct{ word, color string }{
+	diagnose.OK:       {"HEALTHY", "32"},
+	diagnose.Info:     {"HEALTHY", "32"},
+	diagnose.Warning:  {"WARNING", "33"},
+	diagnose.AtRisk:   {"DEGRADED", "33"},
+	diagnose.Critical: {"UNAVAILABLE", "31"},
 }
 
-// Summary prints a headline followed by a list of problems.
-func Summary(w io.Writer, headline string, problems []string) error {
-	_, err := fmt.Fprintln(w, strings.Join(append([]string{headline}, problems...), "\n- "))
-	return err
-}
-
-func writeMaps(w io.Writer, c wire.Cluster) error {
-	if len(c.NodesForRebuild()) > 0 {
-		return nil // the real maps appear under the rejected nodes; this table would only repeat the headline
+// heading returns a paragraph that begins with word, in the color of severity if color is set.
+func heading(word, sentence string, severity diagnose.Severity, color bool) string {
+	body := wrap(sentence+".", len(word)+2)
+	if color {
+		word = "\x1b[1;" + severityStyles[severity].color + "m" + word + "\x1b[0m"
 	}
-	t := newTable(w, "MAP", "EPOCH", "VERSION", "PRIMARY", "SERVING", "IN SYNC", "FAILOVER")
-	for _, m := range c.Maps {
-		t.row(m.Name, num(m.Epoch), num(m.Version), m.Primary, yesNo(m.Serving),
-			strings.Join(m.InSync, ", "), Failover(m.Failover))
-	}
-	if err := t.flush(); err != nil {
-		return err
-	}
-	_, err := fmt.Fprintln(w)
-	return err
+	return word + "  " + body
 }
 
-// writeNotes prints a paragraph each on the last backup, the virtual IP and spread reads, where applicable.
-func writeNotes(w io.Writer, c wire.Cluster) error {
-	lines := []string{c.BackupAge(time.Now()), c.VIPHolders()}
-	if c.Settings.Reads == protocol.ReadsSpread {
-		lines = append(lines, "reads through a monitor are spread over all in-sync replicas")
-	}
-	lines = slices.DeleteFunc(lines, func(line string) bool { return line == "" })
-	_, err := fmt.Fprint(w, strings.Join(append(lines, ""), "\n\n"))
-	return err
-}
+func headline(c wire.Cluster, findings diagnose.Findings, color bool) string {
+	severity := findings.MaxSeverity()
 
-// Failover describes the current failover candidate, or why failover is impossible.
-func Failover(f wire.FailoverStatus) string {
+	var sentence string
 	switch {
-	case f.Possible:
-		return "possible, to " + orNone(f.Candidate)
-	case f.Candidate != "":
-		return "limited: " + f.Reason
+	case severity > diagnose.Info:
+		sentence = cmp.Or(findings.Headline(), findings.Merged()[0].Summary)
+	case len(c.Maps) == 1:
+		sentence = c.Maps[0].Primary + " is the primary. If it failed, " + diagnose.Successor(c.Maps[0]) + " would take over"
+	default:
+		sentence = fmt.Sprintf("All %d maps are served, and each has a standby that would take over", len(c.Maps))
 	}
-	return "not possible: " + cmp.Or(f.Reason, "no reason given")
+	return heading(severityStyles[severity].word, sentence, severity, color)
 }
 
-func writeNodes(w io.Writer, c wire.Cluster) error {
-	if err := Nodes(w, c); err != nil {
-		return err
-	}
-	_, err := fmt.Fprintln(w)
-	return err
-}
-
-// Nodes prints one row per replica, and one for each node without replicas.
-func Nodes(w io.Writer, c wire.Cluster) error {
-	t := newTable(w, "NODE", "MAP", "ROLE", "STATE", "POSITION", "LAG", "HEARTBEAT", "ADDRESS")
-	for _, n := range c.Nodes {
-		if len(n.Maps) == 0 {
-			t.row(n.Name, "", "", n.Describe(n.State), "", "", heartbeatAge(n.HeartbeatAgeMS), n.Address)
+// findingBlocks returns one block per root cause. Of its consequences, only the worst one's impact is shown.
+func findingBlocks(findings diagnose.Findings, color bool) (blocks []string) {
+	for _, f := range findings.Merged() {
+		if f.Cause != nil {
+			continue
 		}
-		for _, replica := range n.Maps {
-			state := n.Describe(replica.State) + upstreamSuffix(c, replica)
-			t.row(n.Name, replica.Name, string(replica.Role), state, replica.Position.String(), formatLag(replica),
-				heartbeatAge(n.HeartbeatAgeMS), n.Address)
+
+		worst, _ := findings.WorstConsequence(f)
+		impact := strings.Join(slices.Compact([]string{f.Impact, worst.Impact}), ". ")
+
+		const indent = len("  Impact:  ")
+		block := heading(string(f.Code), f.Summary, worst.Severity, color)
+		if detail := cmp.Or(f.Detail, worst.Detail); detail != "" {
+			block += "  Detail:  " + wrap(detail, indent)
 		}
+		block += "  Impact:  " + wrap(impact+".", indent)
+		block += "  Next:    " + wrap(f.NextStep+".", indent)
+		if f.Command != "" {
+			block += "           " + oneLine(f.Command) + "\n" // Never wrap it, so that it can be copied.
+		}
+		blocks = append(blocks, block)
 	}
-	return t.flush()
+	return blocks
 }
 
-// upstreamSuffix names the standby that a chained replica replicates from. It returns "" if the upstream is the primary.
-func upstreamSuffix(c wire.Cluster, replica wire.NodeMapStatus) string {
-	for _, m := range c.Maps {
-		if m.Map == replica.Map && replica.Upstream != "" && replica.Upstream != m.Primary {
-			return " (from " + replica.Upstream + ")"
+// wrap escapes text and breaks it into lines that begin at column indent. The caller indents the first line.
+func wrap(text string, indent int) string {
+	var lines []string
+	for word := range strings.FieldsSeq(oneLine(text)) {
+		last := len(lines) - 1
+		if last >= 0 && indent+utf8.RuneCountInString(lines[last]+" "+word) <= statusColumns {
+			lines[last] += " " + word
+		} else {
+			lines = append(lines, word)
 		}
 	}
-	return ""
+	return strings.Join(lines, "\n"+strings.Repeat(" ", indent)) + "\n"
 }
 
-func writeMonitors(w io.Writer, c wire.Cluster) error {
+// nodeRoles lists the roles in the order of the table.
+var nodeRoles = []protocol.State{protocol.StatePrimary, protocol.StateStandby, protocol.StateAsync, protocol.StateSpare}
+
+func processTable(c wire.Cluster, findings diagnose.Findings) string {
+	var text strings.Builder
+	t := newTable(&text, "NAME", "ROLE", "STATE", "LAG", "ADDRESS")
+
+	for _, role := range nodeRoles {
+		for _, n := range c.Nodes {
+			if nodeRole(c, n) == role {
+				t.row(n.Name, string(role), nodeState(c, n, findings), nodeLag(n), n.Address)
+			}
+		}
+	}
+
+	for _, m := range c.MonitorProcesses() {
+		t.row(m.Name, "monitor", monitorState(c, m), "", m.Address)
+	}
 	if witness, ok := c.Witness(); ok {
-		return writeMonitorsWithWitness(w, c.MonitorProcesses(), witness)
-	}
-	t := newTable(w, "MONITOR", "LEADER", "REACHABLE", "ADDRESS")
-	for _, m := range c.Monitors {
-		t.row(m.Name, yesNo(m.Leader), yesNo(m.Reachable), m.Address)
-	}
-	return t.flush()
-}
-
-// writeMonitorsWithWitness prints the monitor table with a row for the witness and a column for its in-sync set.
-func writeMonitorsWithWitness(w io.Writer, processes []wire.MonitorStatus, witness wire.MonitorStatus) error {
-	t := newTable(w, "MONITOR", "LEADER", "REACHABLE", "IN WITNESS", "ADDRESS")
-	for _, m := range processes {
-		inWitness := "unknown"
+		state := "unreachable"
 		if witness.Reachable {
-			inWitness = yesNo(slices.Contains(witness.InSync, m.Name))
+			state = "lists " + orNone(strings.Join(witness.InSync, ", "))
 		}
-		t.row(m.Name, yesNo(m.Leader), yesNo(m.Reachable), inWitness, m.Address)
+		t.row(witness.Name, "witness", state, "", witness.Address)
 	}
-	t.row(witness.Name, "", yesNo(witness.Reachable), "", witness.Address)
-	return t.flush()
+
+	_ = t.flush() // In-memory writes cannot fail.
+	return text.String()
 }
 
-// writeVersions prints one row per running release and feature level, listing its processes.
-func writeVersions(w io.Writer, c wire.Cluster) error {
-	var order []protocol.BuildInfo
-	names := map[protocol.BuildInfo][]string{}
-	for name, p := range c.Programs {
-		if names[p] == nil {
-			order = append(order, p)
-		}
-		names[p] = append(names[p], name)
+// nodeRole returns the most important role that the registry assigns to n, whether or not n is running.
+func nodeRole(c wire.Cluster, n wire.NodeStatus) protocol.State {
+	isStandby := func(m wire.MapStatus) bool {
+		return slices.Contains(m.Members, n.Name) || slices.Contains(m.InSync, n.Name)
 	}
-	if _, err := fmt.Fprintln(w); err != nil {
-		return err
+	switch {
+	case slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool { return m.Primary == n.Name }):
+		return protocol.StatePrimary
+	case n.Async:
+		return protocol.StateAsync
+	case slices.ContainsFunc(c.Maps, isStandby):
+		return protocol.StateStandby
 	}
-	t := newTable(w, "VERSION", "FEATURE LEVEL", "PROCESSES")
-	for _, p := range order {
-		level := num(p.FeatureLevel)
-		switch {
-		case p.Release == "":
-			level = ""
-		case p.FeatureLevel != c.FeatureLevel:
-			level += " (in use: " + num(c.FeatureLevel) + ")"
-		}
-		t.row(cmp.Or(p.Release, "unknown"), level, strings.Join(names[p], ", "))
-	}
-	return t.flush()
+	return protocol.StateSpare
 }
 
-// formatLag returns how far a replica is behind its primary.
-func formatLag(replica wire.NodeMapStatus) string {
-	if replica.LagRecords == 0 && replica.ReplicaLagMS == 0 {
+func nodeState(c wire.Cluster, n wire.NodeStatus, findings diagnose.Findings) string {
+	if label := findings.FaultLabel(n); label != "" {
+		return label
+	}
+	if n.State == protocol.StateUnreachable {
+		partitioned := findings.ForSubject(diagnose.Subject{Kind: diagnose.KindNode, Name: n.Name}).Has(diagnose.PartialPartition)
+		if partitioned || n.HeartbeatAgeMS < 0 {
+			return "unresponsive"
+		}
+		return "down for " + (time.Duration(n.HeartbeatAgeMS) * time.Millisecond).Round(time.Second).String()
+	}
+
+	isUnserved := func(m wire.MapStatus) bool { return m.Primary == n.Name && !m.Serving }
+	isBehind := func(m wire.MapStatus) bool {
+		return slices.Contains(m.Members, n.Name) && !slices.Contains(m.InSync, n.Name)
+	}
+	switch role := nodeRole(c, n); {
+	case slices.ContainsFunc(c.Maps, isUnserved):
+		return "not serving"
+	case role == protocol.StatePrimary:
+		return "serving"
+	case role == protocol.StateAsync:
+		return "replicating"
+	case role == protocol.StateSpare:
+		return "idle"
+	case slices.ContainsFunc(c.Maps, isBehind):
+		return "not in sync"
+	}
+	return "in sync"
+}
+
+// nodeLag returns the largest lag among a node's standby replicas, or "" if it has none or is down.
+func nodeLag(n wire.NodeStatus) string {
+	standbys := slices.DeleteFunc(slices.Clone(n.Maps), func(m wire.NodeMapStatus) bool { return m.Role != protocol.RoleStandby })
+	if len(standbys) == 0 || n.State == protocol.StateUnreachable {
+		return ""
+	}
+
+	worst := slices.MaxFunc(standbys, func(a, b wire.NodeMapStatus) int { return cmp.Compare(a.LagBytes, b.LagBytes) })
+	if worst.State == protocol.StateStandby { // It has every acknowledged write, whatever its last heartbeat said.
 		return "0"
 	}
-	if replica.ReplicaLagMS < 1000 && replica.LagBytes == 0 {
-		return fmt.Sprintf("%d records, %d ms", replica.LagRecords, replica.ReplicaLagMS)
-	}
-	return fmt.Sprintf("%d records, %s", replica.LagRecords, replica.LagText())
+	return formatLag(worst)
 }
 
-func heartbeatAge(ms int64) string {
-	if ms < 0 {
-		return "never"
+func monitorState(c wire.Cluster, m wire.MonitorStatus) string {
+	switch {
+	case !m.Reachable:
+		return "unreachable"
+	case m.Leader:
+		return "leader"
+	case c.Leader == "":
+		return "no leader"
 	}
-	return (time.Duration(ms) * time.Millisecond).String()
+	return "follower"
 }
 
-// writeRejectedNodes prints the nodes whose heartbeats are rejected.
-func writeRejectedNodes(w io.Writer, c wire.Cluster) error {
-	if len(c.Rejected) == 0 {
-		return nil
+func mapTable(c wire.Cluster, findings diagnose.Findings) string {
+	var text strings.Builder
+	t := newTable(&text, "MAP", "STATE", "PRIMARY", "IN SYNC", "FAILOVER TO")
+	for _, m := range c.Maps {
+		severity := findings.ForSubject(diagnose.Subject{Kind: diagnose.KindMap, Name: m.Name}).MaxSeverity()
+		t.row(m.Name, strings.ToLower(severityStyles[severity].word), m.Primary, strings.Join(m.InSync, ", "), m.Failover.Candidate)
 	}
-	if _, err := fmt.Fprintln(w, "REJECTED NODES"); err != nil {
-		return err
-	}
-	return Evidence(w, c.Rejected)
+
+	_ = t.flush() // In-memory writes cannot fail.
+	return text.String()
 }
 
-// writeEncryption prints which processes use each secret in the secret file, which shows the progress of a secret
-// rotation, unless only one secret is in use. It also lists hosts that recently connected without encryption.
-func writeEncryption(w io.Writer, c wire.Cluster) error {
-	var all, lines, plaintextHosts []string
-	namesBySecret := map[string][]string{}
-	for _, p := range runningProcesses(c) {
-		all = append(all, p.name)
-		for _, line := range p.SecretIDs {
-			if namesBySecret[line] == nil {
-				lines = append(lines, line)
-			}
-			namesBySecret[line] = append(namesBySecret[line], p.name)
-		}
-		for _, host := range p.PlaintextHosts {
-			plaintextHosts = append(plaintextHosts, host+" at "+p.name)
-		}
+// notes returns a line each on the virtual IP, spread reads and the last backup, where applicable.
+func notes(c wire.Cluster) (text string) {
+	spread := ""
+	if c.Settings.Reads == protocol.ReadsSpread {
+		spread = "reads through a monitor are spread over all in-sync replicas"
 	}
-	if len(lines) > 1 {
-		fmt.Fprintln(w)
-		t := newTable(w, "SECRET", "PROCESSES")
-		for _, line := range lines {
-			names := strings.Join(namesBySecret[line], ", ")
-			if slices.Equal(namesBySecret[line], all) {
-				names = "all"
-			}
-			t.row(line, names)
-		}
-		if err := t.flush(); err != nil {
-			return err
-		}
-	}
-	if len(plaintextHosts) == 0 {
-		return nil
-	}
-	_, err := fmt.Fprintf(w, "\nunencrypted connections in the last ten minutes: %s\n", strings.Join(plaintextHosts, ", "))
-	return err
-}
 
-// processEncryption is the encryption state of one monitor or node.
-type processEncryption struct {
-	name string
-	wire.Encryption
-}
-
-// runningProcesses returns the reachable monitors and the nodes that have sent a heartbeat. A process without a secret
-// is assigned the ID "none".
-func runningProcesses(c wire.Cluster) (all []processEncryption) {
-	add := func(name string, e *wire.Encryption) {
-		if e == nil {
-			e = &wire.Encryption{SecretIDs: []string{"none"}}
-		}
-		all = append(all, processEncryption{name, *e})
-	}
-	for _, m := range c.MonitorProcesses() {
-		if m.Reachable {
-			add(m.Name, m.Encryption)
+	for _, note := range []string{c.VIPHolders(), spread, c.BackupAge(time.Now())} {
+		if note != "" {
+			text += wrap(note, 0)
 		}
 	}
-	for _, n := range c.Nodes {
-		if n.HeartbeatAgeMS >= 0 && !n.Removed {
-			add(n.Name, n.Encryption)
-		}
-	}
-	return all
+	return text
 }

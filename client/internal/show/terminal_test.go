@@ -60,7 +60,7 @@ func TestTextOutput_EscapesControlCodes(t *testing.T) {
 	rows.row("\x1b[2J", "two\nlines")
 	require.NoError(t, rows.flush())
 	require.NoError(t, ChangeLine(&b, "1", "set", "k\x1b", []byte("v\x1b\r\n")))
-	require.NoError(t, HistoryLine(&b, registry.HistoryEvent{Detail: "\x1b"}))
+	require.NoError(t, HistoryLine(&b, registry.HistoryEvent{Note: "\x1b"}))
 	require.NotContains(t, b.String(), "\x1b")
 	require.Contains(t, b.String(), `\u001b[2J`)
 	require.Contains(t, b.String(), "two lines")

@@ -61,7 +61,7 @@ func diagnoseMap(m wire.MapStatus, nodes, replicas int) string {
 	case len(m.Spares) != nodes-replicas:
 		return fmt.Sprintf("%d nodes are not members, but the spares are %s", nodes-replicas, strings.Join(m.Spares, ", "))
 	case replicas > 1 && !m.Failover.Possible:
-		return "failover is not possible: " + m.Failover.Reason
+		return "failover is not possible: " + m.Failover.Reason.Error()
 	}
 	return ""
 }

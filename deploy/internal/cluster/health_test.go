@@ -35,14 +35,16 @@ func TestDiagnose_ReportsFaults(t *testing.T) {
 		"replication factor is 2; members are": func(c *wire.Cluster) { c.Maps[0].Members = []string{"a", "b", "c"} },
 		"b is leaving the in-sync set":         func(c *wire.Cluster) { c.Maps[0].Leaving = []string{"b"} },
 		"1 nodes are not members":              func(c *wire.Cluster) { c.Maps[0].Spares = nil },
-		"failover is not possible: why":        func(c *wire.Cluster) { c.Maps[0].Failover = wire.FailoverStatus{Reason: "why"} },
-		"d, e is leaving":                      func(c *wire.Cluster) { c.Maps = append(c.Maps, c.Maps[0]); c.Maps[1].Leaving = []string{"d", "e"} },
-		"m1 is unreachable":                    func(c *wire.Cluster) { c.Monitors[0].Reachable = false },
-		"b is catching-up":                     func(c *wire.Cluster) { c.Nodes[1].State = protocol.StateCatchingUp },
-		"a is primary-alone":                   func(c *wire.Cluster) { c.Nodes[0].State = protocol.StatePrimaryAlone },
-		"b is in maintenance or removed":       func(c *wire.Cluster) { c.Nodes[1].Maintenance = true },
-		"b was last seen 2s ago":               func(c *wire.Cluster) { c.Nodes[1].HeartbeatAgeMS = 2000 },
-		"a sees c down":                        func(c *wire.Cluster) { c.Nodes[0].PeerStatus["c"] = wire.PeerDown },
+		"failover is not possible: why": func(c *wire.Cluster) {
+			c.Maps[0].Failover = wire.FailoverStatus{Reason: protocol.Reason{Code: protocol.ReasonOther, Summary: "why"}}
+		},
+		"d, e is leaving":                func(c *wire.Cluster) { c.Maps = append(c.Maps, c.Maps[0]); c.Maps[1].Leaving = []string{"d", "e"} },
+		"m1 is unreachable":              func(c *wire.Cluster) { c.Monitors[0].Reachable = false },
+		"b is catching-up":               func(c *wire.Cluster) { c.Nodes[1].State = protocol.StateCatchingUp },
+		"a is primary-alone":             func(c *wire.Cluster) { c.Nodes[0].State = protocol.StatePrimaryAlone },
+		"b is in maintenance or removed": func(c *wire.Cluster) { c.Nodes[1].Maintenance = true },
+		"b was last seen 2s ago":         func(c *wire.Cluster) { c.Nodes[1].HeartbeatAgeMS = 2000 },
+		"a sees c down":                  func(c *wire.Cluster) { c.Nodes[0].PeerStatus["c"] = wire.PeerDown },
 	} {
 		c := healthyStatus()
 		injectFault(&c)

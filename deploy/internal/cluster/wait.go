@@ -52,7 +52,7 @@ func checkReady(status wire.Cluster, replicas int) error {
 	for _, m := range status.Maps {
 		switch {
 		case m.Primary == "":
-			return fmt.Errorf("map %s has no primary: %s", m.Name, m.Failover.Reason)
+			return fmt.Errorf("map %s has no primary: %s", m.Name, m.Failover.Reason.Error())
 		case !m.Serving:
 			return fmt.Errorf("%s is the primary of map %s but is not serving yet", m.Primary, m.Name)
 		case len(m.InSync) < replicas:

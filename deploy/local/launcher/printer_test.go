@@ -15,6 +15,7 @@ import (
 
 	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/tally"
 	"understudy.example/pkg/transport/wire"
@@ -106,7 +107,7 @@ func TestPrinter_PrintsOnlyLeaderEvents(t *testing.T) {
 		var out buffer
 		p := &printer{w: &out}
 		setLeader := func(monitor, isLeader string) {
-			p.monitorLine(monitor, []byte(`{"component":"registry","leads":`+isLeader+`,"message":"registry leadership changed"}`))
+			p.monitorLine(monitor, []byte(`{"component":"registry","is_leader":`+isLeader+`,"message":"registry leadership changed"}`))
 		}
 		retry := func(monitor string) {
 			p.monitorLine(monitor,
@@ -212,7 +213,8 @@ func TestPrinter_ShowsRequestsInStatusLine(t *testing.T) {
 func TestDescribeCluster_States(t *testing.T) {
 	status := func(change func(m *wire.MapStatus)) wire.Cluster {
 		v := wire.Cluster{Leader: "m1", Maps: []wire.MapStatus{{
-			Primary: "app1", Serving: true, InSync: []string{"app1", "app2"}, Failover: wire.FailoverStatus{Reason: "why"},
+			Primary: "app1", Serving: true, InSync: []string{"app1", "app2"},
+			Failover: wire.FailoverStatus{Reason: protocol.Reason{Code: protocol.ReasonOther, Summary: "why"}},
 		}}}
 		v.Settings.ReplicationFactor = 2
 		change(&v.Maps[0])

@@ -113,7 +113,7 @@ func primary(status wire.Cluster) (name, address string, err error) {
 	}
 	if m := status.Maps[0]; m.Primary == "" || !m.Serving {
 		return "", "", fmt.Errorf("no primary is serving: epoch %d of %q, in sync %v, failover possible: %t %s",
-			m.Epoch, m.Primary, m.InSync, m.Failover.Possible, m.Failover.Reason)
+			m.Epoch, m.Primary, m.InSync, m.Failover.Possible, m.Failover.Reason.Error())
 	}
 	name = status.Maps[0].Primary
 	for _, n := range status.Nodes {

@@ -126,7 +126,7 @@ func TestStaleRegistry_ChangesNothing(t *testing.T) {
 	f.start("m1")
 	f.await("the monitor sees that its registry is old", func() bool { return len(f.findLogs("m1", 0, "failover blocked")) > 0 })
 	rejected := f.findLogs("m1", 0, "failover blocked")
-	require.Contains(t, rejected[0]["detail"], "the registry is older than the nodes")
+	require.Contains(t, rejected[0]["detail"], "the registry is stale")
 	for _, n := range f.Nodes() {
 		require.Equal(t, epoch, f.mapReport(n).Epoch)
 		require.Equal(t, version, f.mapReport(n).Version)

@@ -126,7 +126,7 @@ func (f *fixture) roles() (primary, standby string) {
 // expiry instead.
 func (f *fixture) awaitStatusLine(text string) {
 	f.t.Helper()
-	f.await("the status contains: "+text, func() bool { return strings.Contains(f.client("status", "-o", "table").stdout, text) })
+	f.await("the status contains: "+text, func() bool { return strings.Contains(f.client("status", "-o", "wide").stdout, text) })
 }
 
 // awaitFailoverBlocked waits until failover is blocked for a reason that contains the given text.
@@ -134,7 +134,7 @@ func (f *fixture) awaitFailoverBlocked(reason string) {
 	f.t.Helper()
 	f.await("failover is blocked by: "+reason, func() bool {
 		m := f.mapStatus()
-		return !m.Serving && !m.Failover.Possible && strings.Contains(m.Failover.Reason, reason)
+		return !m.Serving && !m.Failover.Possible && strings.Contains(m.Failover.Reason.Error(), reason)
 	})
 }
 

@@ -56,17 +56,17 @@ var lossScenarios = map[string]lossScenario{
 			r.destroy("app1")
 			r.startNodes("app1", "app2")
 		},
-		status: "understudy failover --map MAP --to app2 --force",
+		status: "is running with an empty data directory",
 	},
 	"Both nodes": {
 		inject:   func(r *recovery) { r.replaceNodes("app1", "app2") },
-		status:   "understudy backup restore FILE --force",
+		status:   "is running with an empty data directory",
 		reverted: lossMaps,
 	},
 	"Both nodes, with an asynchronous standby": {
 		asyncStandby: true,
 		inject:       func(r *recovery) { r.replaceNodes("app1", "app2") },
-		status:       "understudy failover --map MAP --to far --force",
+		status:       "is running with an empty data directory",
 	},
 	"Monitor": {
 		inject: func(r *recovery) {
@@ -132,11 +132,7 @@ func TestDisasterRecovery_ProceduresSucceed(t *testing.T) {
 			scenario := lossScenarios[name]
 			r := newRecovery(t, scenario)
 			scenario.inject(r)
-			if strings.HasSuffix(scenario.status, "--force") { // The status never suggests lossy commands.
-				r.t.Log(r.awaitOutput(scenario.status, "failover", "--dry-run"))
-			} else {
-				r.awaitStatus(scenario.status)
-			}
+			r.awaitStatus(scenario.status)
 			for _, command := range commands {
 				r.runSnippet(variables + command)
 			}
@@ -244,7 +240,7 @@ func (r *recovery) startNodes(names ...string) {
 			own, err := r.Heartbeat(r.t.Context(), name)
 			status, _ := r.Status(r.t.Context())
 			pending := slices.ContainsFunc(status.Rejected, func(n wire.NodeEvidence) bool {
-				return n.UUID == own.UUID && strings.Contains(n.Rejection, "last in-sync replica")
+				return n.UUID == own.UUID && strings.Contains(n.Rejection.Summary, "last in-sync replica")
 			})
 			return err == nil && (pending || slices.ContainsFunc(status.Nodes, func(n wire.NodeStatus) bool {
 				return n.UUID == own.UUID && n.Incarnation == own.Incarnation && n.Heartbeats > 0
@@ -293,7 +289,7 @@ func (r *recovery) awaitHealth() {
 // awaitStatus waits until the status contains text, and logs the status as an operator would see it.
 func (r *recovery) awaitStatus(text string) {
 	r.t.Helper()
-	r.t.Log(r.awaitOutput(text, "status", "-o", "table"))
+	r.t.Log(r.awaitOutput(text, "status", "-o", "wide"))
 }
 
 // awaitSoleReplica waits until the node serves all maps, and no other node is in sync.

@@ -143,14 +143,14 @@ func TestEncryption_EnabledWithoutDowntime(t *testing.T) {
 		}
 	}
 	restart("-secret-file", secret, "-insecure")
-	o := f.client("status", "-o", "table")
+	o := f.client("status", "-o", "wide")
 	require.Contains(t, o.stdout, "unencrypted connections in the last ten minutes: 127.0.0.1 at ", o.stderr)
 	encrypted := f.startCounters(secret)
 	plain.stop()
 	f.UseSecret(secret)
 	restart("-insecure=false")
 	encrypted.stop()
-	o = f.client("status", "-o", "table")
+	o = f.client("status", "-o", "wide")
 	require.Zero(t, o.code, o.stderr)
 	require.NotContains(t, o.stdout, "unencrypted connections")
 }

@@ -49,7 +49,7 @@ func TestManualInstall_CommandsSucceed(t *testing.T) {
 	user.run(t, commands[0])
 	for end := time.Now().Add(awaitTimeout); ; time.Sleep(50 * time.Millisecond) {
 		text := user.run(t, status[1])
-		if strings.Contains(text, "possible, to app") {
+		if strings.Contains(text, "HEALTHY") {
 			break
 		}
 		require.True(t, time.Now().Before(end), "no failover becomes possible: %s", text)

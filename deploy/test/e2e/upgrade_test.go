@@ -170,7 +170,7 @@ func (u *upgrade) upgradeNodes() {
 func (u *upgrade) rollBack(names ...string) {
 	u.t.Helper()
 	u.await("the status says that the upgrade is not finished", func() bool {
-		return !u.hasNewLevel || strings.Contains(u.client("status").stdout, "rollback is still possible")
+		return !u.hasNewLevel || strings.Contains(u.client("status").stdout, "Rollback is still possible")
 	})
 	file := filepath.Join(u.t.TempDir(), "backup")
 	u.mustRun(binaries.Client, "put", "leased", "1", "--ttl", "1h")

@@ -117,7 +117,7 @@ func (l *lan) awaitStatus(text string) {
 func (l *lan) statusContains(text string) bool {
 	status, _ := l.Status(l.t.Context()) // checked first, as it is cheaper than the CLI
 	return strings.Contains(status.VIPHolders()+strings.Join(diagnose.Check(status, time.Now()).Problems(), "\n"), text) &&
-		strings.Contains(l.client("status", "-o", "table").stdout, text)
+		strings.Contains(l.client("status", "-o", "wide").stdout, text)
 }
 
 // write sends one write to the VIP, without retries.

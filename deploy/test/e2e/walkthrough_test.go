@@ -68,7 +68,7 @@ func TestWalkthrough_SpareReplacesStandby(t *testing.T) {
 	defer cancel()
 	require.NoError(t, f.WaitHealthy(ctx))
 	row := regexp.MustCompile(`(?m)^` + victim + ` +- +- +spare `)
-	f.await("the former standby deletes its replica", func() bool { return row.MatchString(f.client("status", "-o", "table").stdout) })
+	f.await("the former standby deletes its replica", func() bool { return row.MatchString(f.client("status", "-o", "wide").stdout) })
 	f.checkConsistency()
 }
 

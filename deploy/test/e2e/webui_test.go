@@ -123,7 +123,8 @@ const checkLayout = `Promise.all([
 	};
 	const copies = (n, first, prefix) => Array.from({ length: n }, (_, i) => ({ ...first, name: prefix + (i + 1) }));
 	const changes = [0, 1, 2, 4, 7, 9.5].map((s, id) => ({
-		id, kind: id % 2 ? "override" : "failover", from: "app1", to: ["app2"], maps: 1, map: "orders", at: new Date(Date.parse(view.hour.end) - s * 1000),
+		id, kind: id % 2 ? "forced-failover" : "failover", from: "app1", to: ["app2"], maps: 1, map: "orders",
+		at: new Date(Date.parse(view.last_hour.end) - s * 1000),
 	}));
 	for (const width of [40, 700, innerWidth]) {
 		document.body.style.width = width + "px";
@@ -134,7 +135,7 @@ const checkLayout = `Promise.all([
 			check(where, "#boxes li > span");
 			if (document.querySelectorAll("#wires .head.request").length !== 2 * monitors) faults.push(where + ": a proxy has no route");
 		}
-		showRequests({ hour: { ...view.hour, step_seconds: 1, steps: view.hour.steps.slice(-10) }, changes }, {});
+		showRequests({ last_hour: { ...view.last_hour, step_seconds: 1, steps: view.last_hour.steps.slice(-10) }, changes }, {});
 		if (width > 40) check(width, "#waits .changes > *, #waits .most");
 	}
 	showRecent({ ...view, changes });
@@ -158,10 +159,10 @@ func (b *browserTab) requireLossShownAfterSwitchover() {
 		const at = (time) => "2026-01-01T" + time + "Z";
 		const changes = [
 			{ kind: "switchover", map: "default", from: "app2", to: ["app1"], at: at("00:01:00") },
-			{ kind: "override", map: "default", from: "app1", to: ["app2"], at: at("00:00:00"), loss: "3 writes were lost." },
+			{ kind: "forced-failover", map: "default", from: "app1", to: ["app2"], at: at("00:00:00"), loss: "3 writes were lost." },
 		];
 		window.losses = ["00:59:59", "01:00:00"].map((time) => {
-			showRecent({ maps: [], hour: { now: at(time) }, changes });
+			showRecent({ maps: [], last_hour: { now: at(time) }, changes });
 			return document.getElementById("recent-loss").textContent;
 		});
 		document.body.dataset.losses = "";

@@ -119,14 +119,14 @@ func TestMaps_AreListedInConsistentOrder(t *testing.T) {
 		checkLists := func(url string) {
 			var got struct {
 				listing
-				Nodes, Heard []listing
+				Nodes, Reports []listing
 			}
 			require.NoError(t, json.Unmarshal(c.stream(url, time.Second), &got))
 			if strings.HasSuffix(url, "/v1/status") {
 				inOrder("a node of "+url, got.Nodes[0])
 			}
-			if len(got.Heard) > 0 {
-				got.listing = got.Heard[0]
+			if len(got.Reports) > 0 {
+				got.listing = got.Reports[0]
 			}
 			inOrder(url, got.listing)
 		}

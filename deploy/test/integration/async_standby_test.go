@@ -151,7 +151,7 @@ func TestAsyncStandby_ReportsLag(t *testing.T) {
 		m := c.nodeStatus(asyncName).Maps[0]
 		require.InDelta(t, 40_000, m.ReplicaLagMS, 300)
 		require.InEpsilon(t, 400_000, m.LagBytes, 0.05)
-		require.Contains(t, c.problems(), "the asynchronous standby far is behind in map default: "+m.LagText())
+		require.Equal(t, m.LagText(), c.finding(diagnose.AsyncStandbyLagging).Detail)
 		require.Regexp(t, `understudy_replication_lag_seconds\{map="default",node="far"\} (39|40)`,
 			string(c.http.send(http.MethodGet, monitorAddress+"/metrics", "").body))
 		c.reconnect(asyncName)
@@ -278,7 +278,8 @@ func TestAsyncStandby_CountIsLimited(t *testing.T) {
 		}
 		c.addAsyncStandby(asyncName, memnet.Link{})
 		time.Sleep(time.Second)
-		require.Equal(t, []string{"far cannot be an asynchronous standby: the limit of 4 is reached. Remove one with understudy node remove"}, c.problems())
+		require.Len(t, c.problems(), 1)
+		require.Contains(t, c.finding(diagnose.AsyncStandbyRejected).Detail, "the limit of 4 is reached")
 		require.Empty(t, c.mapStatus().Spares)
 
 		c.mustAdmin(http.MethodDelete, "/v1/nodes/far0", "")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -223,12 +224,12 @@ func (c *chaos) checkHistory() {
 func (c *chaos) checkChange(e registry.HistoryEvent, isRepeat bool) {
 	c.t.Helper()
 	if isRepeat {
-		c.fail("duplicate history event for epoch %d: %s", e.Epoch, e.Detail)
+		c.fail("duplicate history event for epoch %d: %s", e.Epoch, eventlog.Describe(e).Message)
 	}
 	if primary, ok := c.pollers.serving[e.Epoch]; ok && primary != e.Node {
-		c.fail("%s served in epoch %d, but the history reports: %s", primary, e.Epoch, e.Detail)
+		c.fail("%s served in epoch %d, but the history reports: %s", primary, e.Epoch, eventlog.Describe(e).Message)
 	}
-	if primary, ok := c.pollers.serving[e.Epoch-1]; ok && !strings.Contains(e.Detail, " from "+primary+" ") {
-		c.fail("%s served in epoch %d, but the next epoch's event reports: %s", primary, e.Epoch-1, e.Detail)
+	if primary, ok := c.pollers.serving[e.Epoch-1]; ok && !strings.HasPrefix(e.FormerPrimary+" ", primary+" ") {
+		c.fail("%s served in epoch %d, but the next epoch's event reports: %s", primary, e.Epoch-1, eventlog.Describe(e).Message)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/testkit/memnet"
@@ -185,7 +186,7 @@ func (c *chaos) checkAsyncStandby() {
 		return err == nil && errAsync == nil && reflect.DeepEqual(want, got)
 	})
 	for _, e := range c.history() {
-		require.NotContains(c.t, e.Detail, "added "+asyncName)
+		require.NotContains(c.t, eventlog.Describe(e).Message, "added "+asyncName)
 	}
 }
 

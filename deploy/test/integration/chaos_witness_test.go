@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/witness"
@@ -197,7 +198,7 @@ func (c *witnessChaos) changeRegistry(name string) {
 	if resp.code() == "" {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.confirmed = append(c.confirmed, fmt.Sprintf("replace-after is %s ", value))
+		c.confirmed = append(c.confirmed, fmt.Sprintf("to replace-after=%s", value))
 	}
 }
 
@@ -235,7 +236,7 @@ func (c *witnessChaos) checkRegistry() {
 		require.NotEmpty(c.t, events, name)
 		require.GreaterOrEqual(c.t, events[len(events)-1].ID, latest, "%s has lost events", name)
 		for _, change := range confirmed {
-			isChange := func(e registry.HistoryEvent) bool { return strings.Contains(e.Detail, change) }
+			isChange := func(e registry.HistoryEvent) bool { return strings.HasSuffix(eventlog.Describe(e).Message, change) }
 			require.True(c.t, slices.ContainsFunc(events, isChange), "%s lost an acknowledged change: %s", name, change)
 		}
 	}
@@ -283,7 +284,7 @@ func (c *witnessChaos) unhealthyReason() string {
 func (c *witnessChaos) report(elapsed time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	kinds := map[string]int{}
+	kinds := map[registry.EventKind]int{}
 	for _, e := range c.events {
 		kinds[e.Kind]++
 	}

@@ -60,8 +60,8 @@ func TestReadOnlyDisk_StandbyIsNotCandidate(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		_, standby := c.roles()
 		c.makeReadOnly(standby)
-		c.awaitProblem(standby + " has a failed disk: repair or replace it (")
-		require.Contains(t, c.mapStatus().Failover.Reason, syscall.EROFS.Error())
+		c.awaitProblem(standby + " has a failed disk (")
+		require.Contains(t, c.mapStatus().Failover.Reason.Error(), syscall.EROFS.Error())
 		require.Equal(t, http.StatusServiceUnavailable, c.http.send(http.MethodGet, address(standby)+"/readyz", "").status)
 		c.repairDisks()
 		c.awaitNoProblem()
@@ -97,7 +97,7 @@ func TestReadOnlyDisk_StatusListsMonitors(t *testing.T) {
 		require.False(t, c.ready(first))
 		c.crashMonitor(first)
 		c.awaitProblem(first + " is down")
-		c.awaitProblem("monitor " + first + " has a failed disk: repair or replace it (")
+		c.awaitProblem("monitor " + first + " has a failed disk")
 		require.True(t, c.mapStatus().Failover.Possible)
 
 		c.startMonitor(first)
@@ -106,7 +106,9 @@ func TestReadOnlyDisk_StatusListsMonitors(t *testing.T) {
 				c.makeReadOnly(name)
 			}
 		}
-		c.awaitProblem("only 1 of 3 monitors can persist changes")
+		c.eventually("the quorum is lost", func() bool {
+			return strings.Contains(c.mapStatus().Failover.Reason.Summary, "only 1 of 3 monitors can persist changes")
+		})
 		require.False(t, c.mapStatus().Failover.Possible)
 		c.repairDisks()
 		c.waitReady(c.monitorNames()...)

@@ -133,7 +133,7 @@ func (f *faultCluster) requireNoFailover(names ...string) {
 	require.False(f.t, m.Serving)
 	require.False(f.t, m.Failover.Possible)
 	for _, name := range names {
-		require.Contains(f.t, m.Failover.Reason, name)
+		require.Contains(f.t, m.Failover.Reason.Error(), name)
 	}
 }
 

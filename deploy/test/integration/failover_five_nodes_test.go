@@ -122,8 +122,8 @@ func TestFiveNodes_StandbysPartitionedFromMonitor(t *testing.T) {
 				require.Len(f.t, m.InSync, 3, "three replicas should remain in sync")
 				require.Equal(f.t, i == 0, m.Failover.Possible)
 			}
-			require.Contains(f.t, f.mapStatus().Failover.Reason, f.standbys[0])
-			require.Contains(f.t, f.mapStatus().Failover.Reason, f.standbys[1])
+			require.Contains(f.t, f.mapStatus().Failover.Reason.Error(), f.standbys[0])
+			require.Contains(f.t, f.mapStatus().Failover.Reason.Error(), f.standbys[1])
 			f.eventually("spares replace the standbys", func() bool {
 				m := f.mapStatus()
 				require.GreaterOrEqual(f.t, len(m.InSync), 3, "at least three replicas must stay in sync")

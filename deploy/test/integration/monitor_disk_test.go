@@ -201,7 +201,7 @@ func TestMonitorDisk_StatusReportsBlockedFailover(t *testing.T) {
 				}
 				time.Sleep(stallDetectionTime)
 				for _, name := range all[:len(all)-len(tc.down)] {
-					require.Contains(t, c.http.clusterAt(monitorAt(name)).Maps[0].Failover.Reason, tc.want, name)
+					require.Contains(t, c.http.clusterAt(monitorAt(name)).Maps[0].Failover.Reason.Error(), tc.want, name)
 				}
 				if tc.fail != nil {
 					c.slowLogs(0, all...)

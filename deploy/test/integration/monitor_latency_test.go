@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
@@ -110,7 +111,7 @@ func TestDistantMonitor_TimeoutsFollowExpiry(t *testing.T) {
 				c.net.Reset(monitorName, before.Primary)
 				time.Sleep(10 * time.Second)
 				require.Equal(t, before.Epoch, c.mapStatus().Epoch, "a connection reset must not cause a failover")
-				require.Empty(t, c.http.cluster().ConnectWarning)
+				require.Empty(t, c.findings(diagnose.MonitorLinkSlow))
 				require.Empty(t, c.http.send(http.MethodPost, address(before.Primary)+"/v1/switchover", "{}").code())
 				awaitHealthy()
 

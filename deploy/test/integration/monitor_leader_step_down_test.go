@@ -26,7 +26,9 @@ func TestLeader_StepsDownIfPartitionedFromPrimary(t *testing.T) {
 		require.EqualValues(t, 1, c.mapStatus().Epoch, "unexpected failover")
 		l.stop()
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "all requests should succeed")
-		require.True(t, slices.ContainsFunc(c.history(), func(e registry.HistoryEvent) bool { return e.Kind == "leader-partitioned" && e.Node == primary }))
+		require.True(t, slices.ContainsFunc(c.history(), func(e registry.HistoryEvent) bool {
+			return e.Kind == registry.KindLeaderTransferred && e.Node == primary
+		}))
 		c.net.HealAll()
 		c.verify()
 	})

@@ -57,7 +57,7 @@ func TestUnreachablePrimary_IsReplaced(t *testing.T) {
 		time.Sleep(4 * time.Second)
 		require.Equal(t, standby, c.mapStatus().Primary)
 		c.mustPut("after", "v")
-		require.Contains(t, c.mapStatus().Failover.Reason, "does not respond on new connections at "+address(primary))
+		require.Contains(t, c.mapStatus().Failover.Reason.Error(), "can connect to it at "+address(primary))
 		closed[primary].Store(false)
 		c.eventually("the node is reachable again", func() bool { return c.mapStatus().Failover.Possible })
 		closed[standby].Store(true)

@@ -64,7 +64,7 @@ func TestClone_NeverTakesNameOfOriginal(t *testing.T) {
 				c.waitReplicas()
 
 				require.Equal(t, address(original), c.nodeStatus(original).Address)
-				require.Equal(t, "a clone of "+original+" runs at "+address(otherHost), c.finding(diagnose.NodeRejected).Title)
+				require.Equal(t, "a clone of "+original+" runs at "+address(otherHost), c.finding(diagnose.NodeRejected).Summary)
 				c.verify()
 
 				c.removeExtraNode(otherHost)

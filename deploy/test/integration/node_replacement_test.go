@@ -34,10 +34,10 @@ func (c *cluster) requireReplacementWaits(reason string) {
 	c.t.Helper()
 	ready := c.http.send(http.MethodGet, address(otherHost)+"/readyz", "")
 	require.Equal(c.t, http.StatusServiceUnavailable, ready.status)
-	require.Contains(c.t, string(ready.body), reason)
 	rejected := c.http.cluster().Rejected
 	require.Len(c.t, rejected, 1)
-	require.Contains(c.t, rejected[0].Rejection, reason)
+	require.Contains(c.t, rejected[0].Rejection.WithUnsafeStep(), reason)
+	require.Contains(c.t, string(ready.body), rejected[0].Rejection.Error())
 }
 
 func TestReplacementNode_DoesNotDisplaceLastReplica(t *testing.T) {

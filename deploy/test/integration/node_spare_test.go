@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -100,7 +101,7 @@ func TestSpare_ReplacesDeadStandbys(t *testing.T) {
 }
 
 // countEvents returns the number of history events of the given kind.
-func (c *cluster) countEvents(kind string) int {
+func (c *cluster) countEvents(kind registry.EventKind) int {
 	n := 0
 	for _, e := range c.http.history() {
 		if e.Kind == kind {
@@ -242,7 +243,7 @@ func TestNodes_ReportPeerReachability(t *testing.T) {
 		c.powerOff(next)
 		c.eventually("another standby is promoted", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != next })
 		last := c.mapStatus().Primary
-		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent("primary-down; confirmed by " + last) })
+		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent("was down, confirmed by " + last) })
 	})
 }
 
@@ -265,6 +266,6 @@ func (c *client) peers(name string) []wire.Peer {
 // hasFailoverEvent reports whether any failover event contains text.
 func (c *cluster) hasFailoverEvent(text string) bool {
 	return slices.ContainsFunc(c.http.history(), func(e registry.HistoryEvent) bool {
-		return e.Kind == registry.KindFailover && strings.Contains(e.Detail, text)
+		return e.Kind == registry.KindFailover && strings.Contains(eventlog.Describe(e).Message, text)
 	})
 }

@@ -33,7 +33,7 @@ func TestDistantStandby_StaysInSyncAndIsReported(t *testing.T) {
 				l := c.startLoad("load", 2)
 				time.Sleep(8 * time.Second)
 				require.Equal(t, version, c.mapStatus().Version, "the in-sync set has changed")
-				c.awaitProblem(fmt.Sprintf("standby %s is slow: it adds about %d ms to writes in map default",
+				c.awaitProblem(fmt.Sprintf("standby %s is slow. It adds about %d ms to writes in map default",
 					standby, roundTrip.Milliseconds()))
 				require.Equal(t, health.Healthy, health.Assess(c.http.cluster(), health.Process{}, nil).ExitCode)
 
@@ -329,7 +329,7 @@ func TestFailover_RejectsStaleStandby(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		m := c.mapStatus()
 		require.False(t, m.Serving)
-		require.Contains(t, m.Failover.Reason, primary)
+		require.Contains(t, m.Failover.Reason.Error(), primary)
 		require.Equal(t, http.StatusServiceUnavailable, c.http.get(monitorAddress, "alone").status)
 		c.start(primary)
 		c.verify()
@@ -350,7 +350,7 @@ func TestFailover_RejectsFormerPrimary(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		m := c.mapStatus()
 		require.False(t, m.Serving)
-		require.Contains(t, m.Failover.Reason, standby)
+		require.Contains(t, m.Failover.Reason.Error(), standby)
 		c.start(standby)
 		c.verify()
 	})

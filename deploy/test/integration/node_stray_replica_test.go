@@ -40,7 +40,7 @@ func (c *cluster) restartAsSpare() {
 }
 
 func strayReplicaProblem(maps string) string {
-	return asyncName + " is a spare, but keeps its replica of " + maps + ": it is deleted once the primary confirms an in-sync set of 2"
+	return asyncName + " is a spare, but keeps its replica of " + maps + ". Clients are not affected. Wait until the primary confirms an in-sync set of 2."
 }
 
 // The registry still lists both lost nodes as in sync.

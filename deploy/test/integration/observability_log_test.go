@@ -153,7 +153,7 @@ func TestLog_WarnsOnBriefStandbyLoss(t *testing.T) {
 		c.timedPut("/v1/kv/k", "v")
 		c.net.HealBoth(primary, standby)
 		c.waitReplicas()
-		require.Regexp(c.t, `WRN standby removed from the in-sync set .*reason="its acknowledgment timed out" standby=`+standby, logs.matching(warningPattern))
+		require.Regexp(c.t, `WRN standby removed from the in-sync set .*reason=overdue standby=`+standby, logs.matching(warningPattern))
 	})
 }
 
@@ -167,7 +167,7 @@ func TestLog_ReportsPersistentOutageAsError(t *testing.T) {
 		c.crash(primary)
 		c.startFirstMonitor()
 		time.Sleep(2 * daemon.FaultWarnDelay)
-		require.Regexp(c.t, `ERR cluster is unhealthy summary="Map default has no primary.*`+primary+` is down: start it`, logs.matching(warningPattern))
+		require.Regexp(c.t, `ERR cluster is unhealthy summary="Map default has no serving primary.*Start `+primary, logs.matching(warningPattern))
 	})
 }
 

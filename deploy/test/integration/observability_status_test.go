@@ -49,7 +49,7 @@ func TestStatus_ServedByNodeWithAndWithoutMonitors(t *testing.T) {
 		require.Len(t, c.statusAt(standby).Nodes[0].Maps, 10)
 
 		c.crash(standby)
-		require.Equal(t, "10 of 10 maps have no primary that is known to serve.", summary(), "writes wait for the standby")
+		require.Equal(t, "10 of 10 maps have no serving primary.", summary(), "writes wait for the standby")
 
 		c.crash(primary)
 		c.start(standby)

@@ -105,7 +105,7 @@ func findContradiction(v webui.View, c wire.Cluster, replicas int) string {
 	m := c.Maps[0]
 	shownAsDown := func(name string) bool {
 		return slices.ContainsFunc(v.Problems, func(p string) bool {
-			return strings.HasPrefix(p, name+" is down: start it, ") || strings.HasPrefix(p, name+" is unresponsive: ") ||
+			return strings.HasPrefix(p, name+" is down. ") || strings.HasPrefix(p, name+" is unresponsive") ||
 				strings.HasPrefix(p, name+" is running with an empty data directory")
 		})
 	}

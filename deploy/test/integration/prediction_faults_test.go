@@ -106,14 +106,14 @@ func predictedFaults() []predictedFault {
 		quickFault("log lost", targetMonitors, whileDown(func(c *cluster, name string) { c.removeMonitorFiles(name, "registry.db") })).
 			withHeadline(targetOnlyMonitor, diagnose.RegistryLost),
 		quickFault("stale registry", targetMonitors, (*cluster).restartMonitorFromBackup).
-			withHeadline(targetOnlyMonitor, diagnose.FailoverUnavailable),
+			withHeadline(targetOnlyMonitor, diagnose.RegistryStale),
 		quickFault("registry lost", targetLeader, func(c *cluster, _ string) { c.loseRegistry() }).
 			withHeadline(targetLeader, diagnose.RegistryLost),
 		withProblem("directory renamed", targetMonitors, (*cluster).renameMonitorDataDir, monitorProbeDelay, "deleted, renamed or replaced").
 			withHeadline(targetMonitors, diagnose.DiskFailed),
-		quickFault("stale registry", targetCurrentLeader, staleRegistryFault(0)).withHeadline(targetCurrentLeader, diagnose.FailoverUnavailable),
+		quickFault("stale registry", targetCurrentLeader, staleRegistryFault(0)).withHeadline(targetCurrentLeader, diagnose.RegistryStale),
 		quickFault("stale registry after many restarts", targetOnlyMonitor, staleRegistryFault(registry.MaxGenerations+2)).
-			withHeadline(targetCurrentLeader, diagnose.FailoverUnavailable),
+			withHeadline(targetCurrentLeader, diagnose.RegistryStale),
 		quickFault("with an empty standby", targetAsyncStandby, wipeFault((*cluster).standbys)),
 		quickFault("with an empty primary", targetAsyncStandby, wipeFault((*cluster).primaryAsList)),
 		quickFault("with only empty nodes", targetAsyncStandby, wipeFault(func(c *cluster) []string { return c.mapStatus().InSync })).
@@ -175,8 +175,8 @@ func predictedFaults() []predictedFault {
 		}.withOptionalHeadline(targetNodes, diagnose.NodeNotReady),
 		predictedFault{ // Established connections keep working, but a TLS handshake exceeds the MTU.
 			name: "large packets lost, with encryption", targets: targetMonitors, inject: linkFault(memnet.Link{MTU: 1300}),
-			wantProblem: "new connections time out", secret: true,
-		}.withHeadline(targetCurrentLeader, diagnose.PartialPartition),
+			wantProblem: "New connections time out", secret: true,
+		}.withHeadline(targetCurrentLeader, diagnose.MonitorLinkSlow),
 		row("resolver fails", targetCurrentLeader, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }).
 			withSharedHeadline(targetCurrentLeader, diagnose.PartialPartition),
 		row("resolver times out", targetCurrentLeader, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverHangs) }).
@@ -203,7 +203,7 @@ func predictedFaults() []predictedFault {
 		quickFault("removed", targetNodes, func(c *cluster, name string) { c.remove(name + "?force=true") }).
 			withOptionalHeadline(targetNodes, diagnose.NodeRemoved),
 		quickFault("priority 0", targetPrimary|targetStandby, whileDown((*cluster).requireNoPromotion)).
-			withOptionalHeadline(targetPrimary|targetStandby, diagnose.FailoverUnavailable),
+			withOptionalHeadline(targetPrimary|targetStandby, diagnose.PriorityZero),
 		quickFault("failover paused", targetCurrentLeader, func(c *cluster, _ string) { c.pauseFailover(true) }).
 			withHeadline(targetCurrentLeader, diagnose.FailoverPaused),
 		quickFault("late admin request", targetCurrentLeader, (*cluster).sendExpiredPauseRequest),

@@ -19,14 +19,15 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// With a single fault, the status output must fit in this many lines and columns.
+// With a single fault, the status output must fit in this many lines and columns. Each further root cause, and each
+// process or map beyond the usual five processes and one map, needs more lines.
 const (
 	statusLines   = 15
 	statusColumns = 100
 )
 
 var (
-	printedCode   = regexp.MustCompile(`\[([A-Z_]+)\]`)
+	printedCode   = regexp.MustCompile(`(?m)^([A-Z]+_[A-Z_]+)  `)
 	findingSeries = regexp.MustCompile(`(?m)^understudy_finding\{code="(\w+)",severity="(.+)"\} (\d+)$`)
 	riskyAdvice   = regexp.MustCompile(`--(force|discard|confirm-stopped|replace)(\s|[.,;]|$)|node admit|backup restore|map drop`)
 )
@@ -44,24 +45,29 @@ func (c *cluster) checkFindings(all []prediction) {
 }
 
 func (c *cluster) checkPrintedStatus(p prediction) {
-	text, verdict := strings.Join(strings.Fields(p.printed), " "), p.findings.Verdict(p.status.Maps)
-	require.Contains(c.t, text, verdict)
+	text := strings.Join(strings.Fields(p.printed), " ")
 	require.NotRegexp(c.t, riskyAdvice, text, "%s suggests a command that can lose data", p.address)
-	if p.findings.MaxSeverity() <= diagnose.Info {
-		return
-	}
-	require.True(c.t, strings.HasPrefix(text, verdict), "%s prints:\n%s", p.address, p.printed)
+	require.Equal(c.t, p.findings.MaxSeverity() <= diagnose.Info, strings.HasPrefix(text, "HEALTHY"), p.printed)
+	require.Regexp(c.t, `^[A-Z]+ `+regexp.QuoteMeta(p.findings.Headline()), text)
+
 	var want, got []string
 	for _, f := range p.findings.Merged() {
-		want = append(want, string(f.Code))
+		if f.Cause == nil {
+			want = append(want, string(f.Code))
+		}
 	}
-	for _, m := range printedCode.FindAllStringSubmatch(text, -1) {
+	for _, m := range printedCode.FindAllStringSubmatch(p.printed, -1) {
 		got = append(got, m[1])
 	}
 	require.Equal(c.t, want, got, "%s prints:\n%s", p.address, p.printed)
+
+	maxLines := statusLines + max(0, len(p.status.Nodes)+len(p.status.Monitors)-5) + 6*max(0, len(got)-1)
+	if len(p.status.Maps) > 1 {
+		maxLines += 2 + len(p.status.Maps)
+	}
 	lines := strings.Split(strings.TrimSuffix(p.printed, "\n"), "\n")
 	tooWide := slices.ContainsFunc(lines, func(line string) bool { return utf8.RuneCountInString(line) > statusColumns })
-	require.False(c.t, tooWide || len(lines) > statusLines, "the status of %s is too large:\n%s", p.address, p.printed)
+	require.False(c.t, tooWide || len(lines) > maxLines, "the status of %s is too large:\n%s", p.address, p.printed)
 }
 
 // checkVerdicts compares health and the web UI with the findings. Only the health check's own requests may change its

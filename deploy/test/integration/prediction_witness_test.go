@@ -341,7 +341,7 @@ func (c *cluster) checkSameFailover(p prediction) {
 	require.NoError(c.t, json.Unmarshal(c.http.send(http.MethodGet, p.address+"/v1/explain", "").body, &explained))
 	require.NoError(c.t, json.Unmarshal(c.http.send(http.MethodGet, p.address+wire.PathMaps+"/default", "").body, &soloStatus))
 	require.Equal(c.t, p.status.Maps[0].Failover, soloStatus.Failover)
-	require.Equal(c.t, soloStatus.Failover.Reason, explained.Maps[0].Prediction.Reason)
+	require.Equal(c.t, soloStatus.Failover.Reason.Error(), explained.Maps[0].Prediction.Reason.Error())
 }
 
 // checkLoss injects a loss and compares the outcome with the predictions, which must all name a candidate.

@@ -32,7 +32,7 @@ func TestForcedFailover_LosesOnlyReportedWrites(t *testing.T) {
 		c.start(second)
 		time.Sleep(2 * time.Second)
 		require.False(t, c.mapStatus().Serving, "a stale standby must not be promoted automatically")
-		require.Contains(t, c.mapStatus().Failover.Reason, first)
+		require.Contains(t, c.mapStatus().Failover.Reason.Error(), first)
 
 		const body = `{"to":"app2","force":true,"reason":"app1 burnt"}`
 		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/failover", `{}`).code(), "no reachable node has all writes")

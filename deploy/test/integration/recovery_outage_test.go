@@ -97,7 +97,7 @@ func TestDivergedReplica_IsReportedAndReadable(t *testing.T) {
 		c.start(primary)
 		time.Sleep(3 * time.Second)
 
-		require.Contains(t, c.finding(diagnose.ReplicaDiverged).Message, "may hold the only copy of acknowledged writes")
+		require.Contains(t, c.finding(diagnose.ReplicaDiverged).Impact, "may hold the only copy of acknowledged writes")
 		require.Zero(t, c.finding(diagnose.NodeNotReady), "it is not catching up")
 		saved := c.http.send(http.MethodGet, monitorAddress+"/v1/state?from="+primary, "", wire.HeaderConsistency, wire.Stale)
 		require.Contains(t, string(saved.body), "second")

@@ -215,9 +215,9 @@ func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 		c.wipeMonitor(monitorName)
 		require.NoError(t, os.CopyFS(data, os.DirFS(copied)))
 		c.startFirstMonitor()
-		c.eventually("the stale registry is detected", func() bool { return c.logs.count("the registry is older than the nodes") > 0 })
+		c.eventually("the stale registry is detected", func() bool { return c.logs.count("the registry is stale") > 0 })
 		require.False(t, c.mapStatus().Failover.Possible)
-		require.Contains(t, c.mapStatus().Failover.Reason, "understudy cluster recover")
+		require.Contains(t, c.mapStatus().Failover.Reason.Error(), "understudy cluster recover")
 		var serving string
 		for _, name := range c.nodeNames() {
 			if hb, err := c.http.heartbeat(name); err == nil && hb.Maps[0].Serving {
@@ -257,7 +257,7 @@ func TestStaleRegistry_DoesNotPromoteStaleStandby(t *testing.T) {
 		c.start(standby)
 		time.Sleep(5 * time.Minute) // by now the copy's generation exceeds the lost registry's
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
-		require.Contains(t, c.mapStatus().Failover.Reason, standby+" has seen a newer registry")
+		require.Contains(t, c.mapStatus().Failover.Reason.Error(), standby+" has seen a newer registry")
 		c.requireRebuildRejected(standby, problem.WouldLoseData, primary)
 
 		c.start(primary)

@@ -43,7 +43,7 @@ func (c *cluster) copyRegistry() {
 func (c *cluster) awaitStaleRegistry() {
 	c.t.Helper()
 	c.eventually("the status recommends a rebuild", func() bool {
-		return strings.Contains(c.mapStatus().Failover.Reason, "understudy cluster recover")
+		return strings.Contains(c.mapStatus().Failover.Reason.Error(), "understudy cluster recover")
 	})
 }
 
@@ -82,7 +82,7 @@ func TestStaleRegistry_StaysFlaggedAcrossRestarts(t *testing.T) {
 				c.start(standby)
 				time.Sleep(3 * time.Second)
 				require.EqualValues(t, 1, c.mapStatus().Epoch)
-				require.Contains(t, c.mapStatus().Failover.Reason, "registry is stale")
+				require.Contains(t, c.mapStatus().Failover.Reason.Error(), "registry is stale")
 
 				c.start(primary)
 				time.Sleep(2 * time.Second)

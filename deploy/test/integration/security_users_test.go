@@ -2,9 +2,9 @@ package integration
 
 import (
 	"encoding/json"
-	"fmt"
 	"net/http"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
@@ -95,7 +96,7 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 		require.Regexp(t, `^\[\{"map":\d+,"name":"orders",[^{]*\{[^{]*\{[^{]*\}\}\]\s*$`,
 			string(ann.request("GET", follower+wire.PathMaps, "").body), "one map is shown")
 		require.Empty(t, adminUser.request("POST", follower+"/v1/switchover", `{"map":"orders"}`).code())
-		require.Contains(t, fmt.Sprint(c.history()), ", by boss")
+		require.True(t, slices.ContainsFunc(c.history(), func(e registry.HistoryEvent) bool { return e.By == "boss" }))
 
 		// Use the library during a failover.
 		lib, err := understudy.Open(understudy.Options{

@@ -64,7 +64,7 @@ func TestJoin_RenumbersOnlyWithConfirmation(t *testing.T) {
 				token := s.parseToken(small.mustInit(setup.Options{Listen: small.ip}, setup.Token{}))
 				_, err := two.join(setup.Options{}, token)
 				require.ErrorContains(t, err, "run understudy join --confirm-stopped")
-				require.Contains(t, small.status().Maps[0].Failover.Reason, "understudy join --confirm-stopped")
+				require.Contains(t, small.status().Maps[0].Failover.Reason.NextStep, "understudy join")
 				out, err := two.join(setup.Options{}, token)
 				require.Contains(t, fmt.Sprint(out, err), "understudy join --confirm-stopped", "a retry must not count as confirmation")
 

@@ -87,13 +87,13 @@ func TestFeatureLevel_WaitsForAllProcesses(t *testing.T) {
 				require.Zero(t, c.http.cluster().FeatureLevel)
 				const older = "feature level 1 is inactive until all monitors and nodes support it: run the newer version on "
 				if c.nodes[last] != nil {
-					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())
+					require.Equal(t, older+last, c.finding(diagnose.VersionSkew).Detail)
 					c.requireFinishUpgradeRejected(older + last)
 				} else {
-					require.Contains(t, c.findings(diagnose.UpgradePending)[0].Message, "stay disabled while the version of "+last+" is unknown")
+					require.Contains(t, c.findings(diagnose.UpgradePending)[0].NextStep, last+", whose version is unknown")
 					c.requireFinishUpgradeRejected("cannot determine the version of " + last)
 					l.install(c, last, 0)
-					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())
+					require.Equal(t, older+last, c.finding(diagnose.VersionSkew).Detail)
 					c.requireFinishUpgradeRejected(older + last)
 				}
 
@@ -101,7 +101,7 @@ func TestFeatureLevel_WaitsForAllProcesses(t *testing.T) {
 				require.Zero(t, c.http.cluster().FeatureLevel)
 				view := uiserver.NewStatus("m1", c.http.cluster(), uiserver.AllPermissions())
 				require.Equal(t, webui.Healthy, view.Health, view.Problems)
-				require.Contains(t, view.Upgrade, "or when you run understudy cluster finish-upgrade")
+				require.Contains(t, view.Upgrade, "finalize it now: understudy cluster finish-upgrade")
 
 				require.JSONEq(t, `{"feature_level":1,"raised":true}`, string(c.finishUpgrade().body))
 				require.JSONEq(t, `{"feature_level":1,"raised":false}`, string(c.finishUpgrade().body))
@@ -126,7 +126,7 @@ func TestFeatureLevel_RejectsOlderVersions(t *testing.T) {
 		c.waitInSync(standby)
 		rejected := c.http.cluster().Rejected
 		require.Len(t, rejected, 1)
-		require.Contains(t, rejected[0].Rejection, primary+says)
+		require.Contains(t, rejected[0].Rejection.WithUnsafeStep(), primary+says)
 		l.install(c, primary, 2)
 
 		l.install(c, "m3", 1)

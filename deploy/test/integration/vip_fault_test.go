@@ -59,7 +59,7 @@ func TestVIP_PrimaryHandsOverIfUnusable(t *testing.T) {
 			v.setFault(standby, noCarrier)
 			time.Sleep(6 * time.Second)
 			require.Equal(t, standby, v.mapStatus().Primary, "a restarted monitor should remember the last switchover")
-			require.Contains(t, v.statusText(), "unless a fault caused a switchover in the last ten minutes")
+			require.Contains(t, v.statusText(), "can take ten minutes after another fault")
 			v.switchover()
 			require.Equal(t, primary, v.holder())
 		})

@@ -328,7 +328,7 @@ func TestVIP_DetectsAddressConflict(t *testing.T) {
 		v := addVIP(c, &lan{conflict: true})
 		c.eventually("both nodes report the conflict", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 2 })
 		require.Contains(t, c.findings(diagnose.VIPUnusable).Problems()[0],
-			"app1 cannot use the virtual IP 10.0.0.100: address is in use by a machine outside this cluster (MAC address 02:00:00:00:00:09)")
+			"app1 cannot use the virtual IP 10.0.0.100 (address is in use by a machine outside this cluster (MAC address 02:00:00:00:00:09)")
 		require.Empty(t, v.lan.holders())
 		c.mustPut("k", "v")
 		v.lan.withLock(func() { v.lan.conflict = false })

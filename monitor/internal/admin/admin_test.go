@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/web"
@@ -82,7 +83,8 @@ func TestSettings_PatchAndValidate(t *testing.T) {
 	f := newFixture(t)
 	require.True(t, mustDo[protocol.Settings](f, "PATCH", "/v1/config", `{"paused":true}`).Paused)
 	require.True(t, f.reg.Settings.Paused)
-	require.Equal(t, "replication-factor is 5, but the node count is 3: start more nodes", mustDo[wire.ConfigResponse](f, "PATCH", "/v1/config", `{"replication_factor":5}`).Warning)
+	require.Equal(t, "replication-factor is 5, but the node count is 3: start more nodes",
+		mustDo[wire.ConfigResponse](f, "PATCH", "/v1/config", `{"replication_factor":5}`).Warning)
 	// The error identifies the invalid setting.
 	for patch, want := range map[string]string{
 		"":                                 "empty request body",
@@ -107,7 +109,8 @@ func TestUsers_Lifecycle(t *testing.T) {
 	first := mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","permission":"read","map":"default"}`)
 	require.NotEmpty(t, first.Password)
 	require.Empty(t, first.Unconfirmed)
-	require.Empty(t, mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","permission":"write"}`).Password, "an existing user keeps their password")
+	require.Empty(t, mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","permission":"write"}`).Password,
+		"an existing user keeps their password")
 	require.NotEmpty(t, mustDo[wire.UserResponse](f, "POST", wire.PathUsers+"/ann/password", "").Password)
 	require.Len(t, f.reg.Users.List[0].Passwords, 2)
 	mustDo[wire.UserResponse](f, "DELETE", wire.PathUsers+"/ann/password", "")
@@ -117,7 +120,7 @@ func TestUsers_Lifecycle(t *testing.T) {
 	f.requireRejected(problem.BadRequest, "maps", "POST", wire.PathUsers, `{"name":"ann","permission":"read","maps":"orders"}`)
 	f.requireRejected(problem.NoSuchMap, `there is no map "orders"`, "POST", wire.PathUsers, `{"name":"ann","permission":"read","map":"orders"}`)
 	history := f.reg.History[len(f.reg.History)-1]
-	require.Contains(t, history.Detail, "root")
+	require.Contains(t, eventlog.Describe(history).Message, "root")
 }
 
 func TestProcesses_KillAndFreeze(t *testing.T) {

@@ -79,7 +79,7 @@ func (r *request) changePrimary(
 	}
 	return wire.PrimaryChangeResponse{
 		Map:        r.Store.State().MapName(f.Map),
-		Kind:       f.Kind,
+		Kind:       string(f.Kind),
 		From:       f.From,
 		To:         f.To,
 		Epoch:      f.Epoch,

@@ -95,12 +95,12 @@ func TestRaftLogger_MapsFieldsAndLevels(t *testing.T) {
 	var out bytes.Buffer
 	l := raftLogger(zerolog.New(&out)).With("peer", "m2").Named("snap")
 	l.Warn("it broke", "error", errors.New("a reason"), "servers", hclog.Fmt("%d of %d", 1, 3), "n", 4)
-	require.JSONEq(t, `{"feature_level":"warn","raft":"it broke","peer":"m2","error":"a reason","servers":"1 of 3","n":4,"message":"raft message"}`, out.String())
+	require.JSONEq(t, `{"level":"warn","raft":"it broke","peer":"m2","error":"a reason","servers":"1 of 3","n":4,"message":"raft message"}`, out.String())
 	for level, want := range map[hclog.Level]string{
 		hclog.Trace: "trace", hclog.Debug: "debug", hclog.Info: "debug", hclog.Warn: "warn", hclog.Error: "error",
 	} {
 		out.Reset()
 		l.Log(level, "x")
-		require.Contains(t, out.String(), `"feature_level":"`+want+`"`)
+		require.Contains(t, out.String(), `"level":"`+want+`"`)
 	}
 }

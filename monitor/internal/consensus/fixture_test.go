@@ -53,7 +53,7 @@ func openLeader(tb testing.TB, o Options) *Store {
 
 // eventCommand returns a command that is always accepted and adds an event to the history.
 func eventCommand(n int) registry.Command {
-	return registry.Command{RecordEvent: &registry.HistoryEvent{Kind: "test", Detail: fmt.Sprint(n)}}
+	return registry.Command{RecordEvent: &registry.HistoryEvent{Kind: "test", Note: fmt.Sprint(n)}}
 }
 
 func register(name string) registry.Command {
@@ -66,7 +66,7 @@ func register(name string) registry.Command {
 func eventDetails(f registry.Registry) (out []string) {
 	for _, e := range f.History {
 		if e.Kind == "test" {
-			out = append(out, e.Detail)
+			out = append(out, e.Note)
 		}
 	}
 	return out

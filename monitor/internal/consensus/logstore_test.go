@@ -328,9 +328,9 @@ func TestQuarantine_KeepsEarlierData(t *testing.T) {
 
 func TestOpen_RejectsNewerSnapshot(t *testing.T) {
 	for newer, wantErr := range map[string]string{
-		`{"format":2,"registry":[]}`:            "has format 2, but this release reads format 1: install",
-		`{"format":1,"registry":{"shards":[]}}`: `unknown field "shards"): install`,
-		`{"format":1,"registry":{"feature_level":1}}`:   "the cluster uses feature level 1",
+		`{"format":3,"registry":[]}`:                  "has format 3, but this release reads format 2: install",
+		`{"format":2,"registry":{"shards":[]}}`:       `unknown field "shards"): install`,
+		`{"format":2,"registry":{"feature_level":1}}`: "the cluster uses feature level 1",
 	} {
 		o := testOptions(dirWithEvents(t, 1))
 		snapshots, err := openSnapshots(o)

@@ -116,7 +116,7 @@ func (s *Store) addVoter(ctx context.Context, m Member) error {
 	if err != nil {
 		return err
 	}
-	return s.addHistory(ctx, "monitor-added", fmt.Sprintf("monitor %s is a voter at %s", m.Name, m.Address))
+	return s.addHistory(ctx, registry.KindMonitorAdded, m.Name, m.Address)
 }
 
 // addWitness adds a witness as a voter. It succeeds only on the leader. The history event that follows is also the first
@@ -128,7 +128,7 @@ func (s *Store) addWitness(ctx context.Context, b Member) error {
 	if err != nil {
 		return err
 	}
-	return s.addHistory(ctx, "monitor-added", fmt.Sprintf("bucket %s is a voter at %s", b.Name, b.Address))
+	return s.addHistory(ctx, registry.KindMonitorAdded, b.Name, b.Address)
 }
 
 // removeVoter removes every member with the given name, including a witness. It succeeds only on the leader, which must
@@ -145,7 +145,7 @@ func (s *Store) removeVoter(ctx context.Context, name string) error {
 			return err
 		}
 	}
-	return s.addHistory(ctx, "monitor-removed", "monitor "+name+" was removed")
+	return s.addHistory(ctx, registry.KindMonitorRemoved, name)
 }
 
 // MovedError indicates that the Raft configuration lists this monitor at a different address, and that
@@ -186,7 +186,7 @@ func (s *Store) updateAddress(ctx context.Context) error {
 			return err
 		}
 		m := serverMember(raft.Server{ID: self, Address: address})
-		return s.addHistory(ctx, "monitor-moved", fmt.Sprintf("monitor %s is at %s", m.Name, m.Address))
+		return s.addHistory(ctx, registry.KindMonitorMoved, m.Name, m.Address)
 	}
 	return nil
 }
@@ -217,9 +217,9 @@ func (s *Store) CheckCommits(ctx context.Context) error {
 	return err
 }
 
-// addHistory adds an event to the cluster's history.
-func (s *Store) addHistory(ctx context.Context, kind, detail string) error {
-	_, err := s.Apply(ctx, registry.Command{RecordEvent: &registry.HistoryEvent{Kind: kind, Detail: detail}})
+// addHistory adds an event about the named voter to the cluster's history.
+func (s *Store) addHistory(ctx context.Context, kind registry.EventKind, name string, values ...string) error {
+	_, err := s.Apply(ctx, registry.Command{RecordEvent: &registry.HistoryEvent{Kind: kind, Subject: name, Values: values}})
 	return err
 }
 

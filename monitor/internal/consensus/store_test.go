@@ -466,14 +466,14 @@ func TestCodec_RoundTripsLargestRegistry(t *testing.T) {
 }
 
 func TestEncodeCommand_EnforcesSizeLimit(t *testing.T) {
-	empty, err := encodeCommand(registry.Command{RecordEvent: &registry.HistoryEvent{}})
+	small, err := encodeCommand(registry.Command{RecordEvent: &registry.HistoryEvent{Note: "a"}})
 	require.NoError(t, err)
-	capacity := maxCommandBytes - (len(empty) - entryHeader)
+	capacity := maxCommandBytes - (len(small) - len("a") - entryHeader)
 	for _, n := range []int{capacity - 1, capacity} {
-		_, err := encodeCommand(registry.Command{RecordEvent: &registry.HistoryEvent{Detail: strings.Repeat("a", n)}})
+		_, err := encodeCommand(registry.Command{RecordEvent: &registry.HistoryEvent{Note: strings.Repeat("a", n)}})
 		require.NoError(t, err)
 	}
-	_, err = encodeCommand(registry.Command{RecordEvent: &registry.HistoryEvent{Detail: strings.Repeat("a", capacity+1)}})
+	_, err = encodeCommand(registry.Command{RecordEvent: &registry.HistoryEvent{Note: strings.Repeat("a", capacity+1)}})
 	require.ErrorContains(t, err, "command too large: 4194305 bytes, limit 4194304")
 }
 

@@ -392,6 +392,10 @@ func (c *Coordinator) refresh(now time.Time) {
 	if !c.catchingUp {
 		c.reg = c.opts.Store.State()
 	}
+	if wasLeader && before.Cluster != "" {
+		logMilestones(c.log, c.reg, before.LastEventID)
+	}
+
 	a := newAssignment(c.reg)
 	a.FromLeader = c.isLeader
 	a.Monitors = c.opts.Membership.Addresses()

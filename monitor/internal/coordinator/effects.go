@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sort"
 	"syscall"
 	"time"
 
@@ -208,6 +209,8 @@ func (c *Coordinator) checkNodes(time.Time) {
 func logEvent(log zerolog.Logger, reg registry.Registry, e failover.Effect) {
 	var line *zerolog.Event
 	switch e.Level {
+	case failover.LogDebug:
+		line = log.Debug()
 	case failover.LogInfo:
 		line = log.Info()
 	case failover.LogWarn:
@@ -221,6 +224,9 @@ func logEvent(log zerolog.Logger, reg registry.Registry, e failover.Effect) {
 	if e.Node != "" {
 		line = line.Str("subject", e.Node)
 	}
+	if e.Rule != "" {
+		line = line.Str("rule", e.Rule)
+	}
 	if e.Sampled {
 		line = line.Func(logs.Sampled())
 	}
@@ -233,6 +239,20 @@ func logEvent(log zerolog.Logger, reg registry.Registry, e failover.Effect) {
 	line.Msg(e.Text)
 }
 
+// logMilestones logs the joins and first primaries after the event with ID after. The rules cannot log them, because
+// they do not learn whether a proposal was committed.
+func logMilestones(log zerolog.Logger, reg registry.Registry, after uint64) {
+	first := sort.Search(len(reg.History), func(i int) bool { return reg.History[i].ID > after })
+	for _, e := range reg.History[first:] {
+		switch {
+		case e.Kind == registry.KindJoined:
+			log.Info().Str("name", e.Node).Str("address", reg.Nodes[e.Node].Address).Msg("node joined")
+		case e.Kind == registry.KindBootstrapped, e.Kind == registry.KindMapCreated && e.Node != "":
+			log.Info().Str("map", reg.MapName(e.Map)).Str("primary", e.Node).Msg("primary elected")
+		}
+	}
+}
+
 // logFailover logs a completed primary change, including the time to each phase.
 func logFailover(log zerolog.Logger, mapName string, f failover.Failover) {
 	line := log.Info().Str("map", mapName).Uint64("epoch", uint64(f.Epoch)).
@@ -243,7 +263,7 @@ func logFailover(log zerolog.Logger, mapName string, f failover.Failover) {
 			line = line.Float64(step+"_ms", ms)
 		}
 	}
-	line.Int64("duration_ms", registry.DurationMS(timeline)).Str("summary", f.Summary()).Msg(f.Kind + " complete")
+	line.Int64("duration_ms", registry.DurationMS(timeline)).Str("summary", f.Summary()).Msg(string(f.Kind) + " complete")
 }
 
 func logFirstResponse(log zerolog.Logger, mapName string, f failover.Failover) {

@@ -52,13 +52,13 @@ var failoverReasons = []string{
 func (m *Metrics) countFailover(f failover.Failover) {
 	m.failovers.WithLabelValues(f.Cause, "complete").Inc()
 	for phase, ms := range f.Timeline() {
-		m.durations.WithLabelValues(f.Kind, phase).Observe(ms / 1000)
+		m.durations.WithLabelValues(string(f.Kind), phase).Observe(ms / 1000)
 	}
 }
 
 // observeFirstResponse records the time to the first response, as seen by this monitor's clients.
 func (m *Metrics) observeFirstResponse(f failover.Failover) {
-	m.durations.WithLabelValues(f.Kind, "first_response").Observe(f.Timeline()["first_response"] / 1000)
+	m.durations.WithLabelValues(string(f.Kind), "first_response").Observe(f.Timeline()["first_response"] / 1000)
 }
 
 func (m *Metrics) countReplacement() { m.replacements.Inc() }

@@ -52,7 +52,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 		for _, n := range s.nodes {
 			out.Nodes = append(out.Nodes, s.nodeStatus(n))
 		}
-		out.Rejected, out.ConnectWarning = s.rejected(), s.connectWarning(c.opts.Name)
+		out.Rejected = s.rejected()
 	})
 	protocol.SortMaps(out.Maps, func(m wire.MapStatus) string { return m.Name })
 	out.Leader, out.NotJoinedReason = leader, problem.Text(c.opts.Membership.CheckJoined())
@@ -78,8 +78,11 @@ func (c *Coordinator) applyMachineLossCheck(m *wire.MapStatus, monitors []wire.M
 	err := diagnose.CheckMachineLoss(monitors, c.opts.Store.State().Nodes[m.Primary].Address)
 	if f := &m.Failover; err != nil && f.Candidate != "" {
 		f.Possible = false
-		f.Reason = fmt.Sprintf("%s would take over if the process of %s failed, but not if its machine did: %v",
-			f.Candidate, m.Primary, err)
+		f.Reason = protocol.Reason{
+			Code: protocol.ReasonMachineCritical,
+			Summary: fmt.Sprintf("%s would take over if the process of %s failed, but not if its machine did: %v",
+				f.Candidate, m.Primary, err),
+		}
 	}
 }
 
@@ -117,7 +120,7 @@ func toWireEvidence(evidence []failover.NodeEvidence) []wire.NodeEvidence {
 	out := make([]wire.NodeEvidence, 0, len(evidence))
 	for _, h := range evidence {
 		w := wire.NodeEvidence{
-			Name: h.Name, UUID: h.UUID, Address: h.Address, Cluster: h.Cluster, State: h.State, Clone: h.Clone,
+			Name: h.Name, UUID: h.UUID, Address: h.Address, Cluster: h.Cluster, State: h.State,
 			AgeMS: h.Age.Milliseconds(), Running: h.Running, Rejection: h.Rejection, Maps: append([]protocol.MapReport{}, h.Maps...),
 		}
 		protocol.SortMaps(w.Maps, func(m protocol.MapReport) string { return m.Name })
@@ -227,8 +230,11 @@ func (c *Coordinator) checkCanCommit(leader string) error {
 		return err
 	}
 	if leader == "" || (leader == c.opts.Name && !c.isLeader) {
-		return errors.New(c.opts.Name +
-			" has no leader: check that a quorum of monitors is running, connected and has free disk space")
+		return protocol.Reason{
+			Code:     protocol.ReasonNoLeader,
+			Summary:  c.opts.Name + " has no leader",
+			NextStep: "Check that a quorum of monitors is running, connected and has free disk space",
+		}
 	}
 	return nil
 }
@@ -317,6 +323,8 @@ func (s status) mapStatus(id protocol.MapID) wire.MapStatus {
 		return out
 	}
 	prediction := s.rules.Prediction(id, s.now)
+	prediction.Reason.UnsafeStep = ""
+
 	out := wire.MapStatus{
 		Map: id, Name: cfg.Name, Hidden: cfg.Hidden, Epoch: cfg.Epoch, Version: cfg.Version,
 		InSync: names(cfg.InSync), Leaving: names(cfg.Leaving), Members: names(cfg.Members), Spares: s.spares(id),
@@ -344,17 +352,6 @@ func (s status) isPrimaryServing(cfg protocol.MapConfig) bool {
 	return i >= 0 && isServing(cfg, &s.nodes[i])
 }
 
-// connectWarning returns [wire.Cluster.ConnectWarning] for the named monitor.
-func (s status) connectWarning(monitor string) string {
-	var nodes []string
-	for _, n := range s.nodes {
-		if n.ConnectFailed {
-			nodes = append(nodes, n.Entry.Name+" at "+n.Entry.Address)
-		}
-	}
-	return diagnose.DescribeConnectTimeouts(monitor, nodes, s.reg.Settings.RPCTimeout(failover.ReachabilityInterval))
-}
-
 // spares returns a map's spares. The slice is never nil, so that it does not encode as JSON null.
 func (s status) spares(id protocol.MapID) []string {
 	if spares := s.rules.Spares(id, s.now); spares != nil {
@@ -374,6 +371,8 @@ func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
 		Maintenance:       n.Entry.Maintenance,
 		Removed:           n.Entry.Removed,
 		UnreachableReason: n.UnreachableReason,
+		ConnectFailed:     n.ConnectFailed,
+		NeverPromoted:     n.Entry.Priority == 0 && !n.Entry.Async,
 		HeartbeatAgeMS:    -1,
 		Maps:              []wire.NodeMapStatus{},
 		PeerStatus:        map[string]string{},
@@ -459,6 +458,7 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 func (s status) rejected() []wire.NodeEvidence {
 	return toWireEvidence(slices.DeleteFunc(s.rules.Evidence(s.now), func(w failover.NodeEvidence) bool {
 		_, registered := s.reg.NodeByUUID(w.UUID)
-		return (registered && !w.Clone && w.Build.CheckLevel(w.Name, s.rules.UsedLevel()) == nil) || !w.Running
+		isClone := w.Rejection.Code == protocol.ReasonClone
+		return (registered && !isClone && w.Build.CheckLevel(w.Name, s.rules.UsedLevel()) == nil) || !w.Running
 	}))
 }

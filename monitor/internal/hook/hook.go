@@ -23,6 +23,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 )
@@ -123,24 +124,25 @@ func latestID(history []registry.HistoryEvent) uint64 {
 	return history[len(history)-1].ID
 }
 
-func shouldDeliver(kind string) bool {
+func shouldDeliver(kind registry.EventKind) bool {
 	switch kind {
 	case registry.KindFailover, registry.KindSwitchover, registry.KindForcedFailover, registry.KindNoSpare:
 		return true
+	default:
+		return false
 	}
-	return false
 }
 
 func newEvent(cluster string, e registry.HistoryEvent) Event {
 	return Event{
 		V:          1,
 		ID:         e.ID,
-		Event:      e.Kind,
+		Event:      string(e.Kind),
 		Cluster:    cluster,
 		Map:        cmp.Or(e.MapName, protocol.DefaultMapName),
 		Epoch:      e.Epoch,
 		Node:       e.Node,
-		Detail:     e.Detail,
+		Detail:     eventlog.Describe(e).Message,
 		At:         e.At,
 		DurationMS: registry.DurationMS(e.TimelineMS),
 	}

@@ -34,7 +34,7 @@ type fakeHistory struct {
 	closed  bool
 }
 
-func newFakeHistory(kinds ...string) *fakeHistory {
+func newFakeHistory(kinds ...registry.EventKind) *fakeHistory {
 	n := &fakeHistory{changed: make(chan struct{})}
 	for _, k := range kinds {
 		n.history = append(n.history, registry.HistoryEvent{ID: uint64(len(n.history) + 1), Kind: k, Node: "app1"})
@@ -42,14 +42,14 @@ func newFakeHistory(kinds ...string) *fakeHistory {
 	return n
 }
 
-func (f *fakeHistory) add(kind, node string) { f.addForMap("", kind, node) }
+func (f *fakeHistory) add(kind registry.EventKind, node string) { f.addForMap("", kind, node) }
 
 // addForMap appends an event for a map. The history records the default map's name as empty.
-func (f *fakeHistory) addForMap(mapName, kind, node string) {
+func (f *fakeHistory) addForMap(mapName string, kind registry.EventKind, node string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.history = append(f.history, registry.HistoryEvent{
-		ID: uint64(len(f.history) + 1), At: time.Now(), Kind: kind, MapName: mapName, Node: node, Epoch: 3, Detail: "as it was",
+		ID: uint64(len(f.history) + 1), At: time.Now(), Kind: kind, MapName: mapName, Node: node, Epoch: 3, Values: []string{"30s"},
 	})
 	close(f.changed)
 	f.changed = make(chan struct{})
@@ -123,7 +123,10 @@ func TestWebhook_ReceivesEvents(t *testing.T) {
 	first := next()
 	require.WithinDuration(t, time.Now(), first.At, time.Minute)
 	first.At = time.Time{}
-	require.Equal(t, Event{V: 1, ID: 3, Event: "no-spare", Cluster: "c-1", Map: "default", Epoch: 3, Node: "app2", Detail: "as it was"}, first)
+	require.Equal(t, Event{
+		V: 1, ID: 3, Event: "no-spare", Cluster: "c-1", Map: "default", Epoch: 3, Node: "app2",
+		Detail: "app2 has been unresponsive for 30s, and no spare can replace it: start another node",
+	}, first)
 	second := next()
 	require.Equal(t, []string{"orders", "app3"}, []string{second.Map, second.Node})
 	require.Empty(t, got)
@@ -175,7 +178,7 @@ func TestCommand_ReceivesEvent(t *testing.T) {
 // The kernel rejects a command whose environment contains a NUL byte or an oversized value.
 func TestCommand_AcceptsAnyDetail(t *testing.T) {
 	for _, text := range []string{strings.Repeat("<", 1<<20), "a\x00b", "a\xffb\nc"} {
-		reg, err := registry.Registry{}.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Kind: registry.KindForcedFailover, Detail: text}})
+		reg, err := registry.Registry{}.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Kind: registry.KindForcedFailover, Note: text}})
 		require.NoError(t, err)
 		e := newEvent("c", reg.History[0])
 		h := New(Options{Command: `cat > /dev/null && test -n "$UNDERSTUDY_DETAIL"`})

@@ -108,7 +108,8 @@ func TestRouter_Freeze(t *testing.T) {
 	require.Equal(t, http.StatusAccepted, w.Code, w.Body)
 	require.JSONEq(t, `{"node":"app1","duration":"5s"}`, w.Body.String())
 	for body, detail := range map[string]string{
-		`{"duration":"2m"}`: "at most 1m0s, not for 2m0s", `{}`: "not for 0s", "": "not for 0s", `{"duration":5}`: "invalid JSON", `{"to":"5s"}`: `unknown field "to"`,
+		`{"duration":"2m"}`: "at most 1m0s, not for 2m0s", `{}`: "not for 0s", "": "not for 0s",
+		`{"duration":5}`: "invalid JSON", `{"to":"5s"}`: `unknown field "to"`,
 	} {
 		requireError(t, doRequest(t, r, "POST", "/v1/freeze", body), 400, problem.BadRequest, detail)
 	}

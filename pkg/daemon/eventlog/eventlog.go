@@ -1,219 +1,232 @@
-// Package eventlog formats cluster history events for the web UI and the CLI.
+// Package eventlog turns cluster history events into text for the CLI, the web UI and hooks.
 //
-// Events are stored in the registry and passed to hooks, so their kinds and the layout of their details are a stable
-// format. Some facts, such as the former primary and the cause of a failover, exist only in the detail text. This
-// package is the only decoder of that format. The event kind selects the layout, and a detail that does not match it is
-// displayed verbatim.
+// The registry stores only facts, so the wording here may change between releases.
 package eventlog
 
 import (
 	"cmp"
 	"fmt"
-	"regexp"
-	"strconv"
+	"slices"
 	"strings"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 )
-
-// KindPromoted is the kind of the event that commits a new primary. It is followed by a timeline event.
-const KindPromoted = "promoted"
 
 // Entry is a stored event together with its display text.
 type Entry struct {
 	registry.HistoryEvent
-	// Label is the display name of the event's kind.
-	Label string `json:"label"`
-	// Message replaces Detail for display. It is empty if Detail needs no rewording.
-	Message string `json:"message,omitempty"`
+	Label   string `json:"label"`   // the display name of the event's kind
+	Message string `json:"message"` // one line of at most [protocol.MaxDetail] bytes
 }
 
-// Text returns the description to display.
-func (e Entry) Text() string { return cmp.Or(e.Message, e.Detail) }
-
-// labels holds the display names that differ from the stored kind.
-var labels = map[string]string{
-	registry.KindForcedFailover: "forced failover",
-	registry.KindRebuilt:        "registry rebuild",
-	"born":                      "bootstrap",
-	"bootstrap-deferred":        "bootstrap deferred",
-	"follower":                  "async standby",
-	"leader-partitioned":        "leader transfer",
-	"level":                     "feature level",
-	"founded":                   "initialized",
-	"forgotten":                 "removal complete",
-	"map-created":               "map created",
-	"map-dropped":               "map deleted",
-	"stale-registry":            "stale registry",
-}
-
-// causes maps the failover rules that replace a primary to descriptions. NODE is a placeholder for that primary.
-var causes = map[string]string{
-	"primary-down":         "NODE was down",
-	"primary-restarted":    "NODE restarted",
-	"primary-replaced":     "NODE lost its data directory",
-	"primary-corrupt":      "NODE had a corrupt journal",
-	"primary-unreachable":  "NODE accepted no connections",
-	"primary-disk-stalled": "NODE had a stalled disk",
-	"primary-busy":         "NODE was overloaded",
-	"primary-disk-failed":  "NODE had a failed disk",
-	"primary-disk-full":    "NODE had a full disk",
-	"primary-stopping":     "NODE was shutting down",
-	"primary-maintenance":  "NODE entered maintenance",
-	"primary-leaving":      "NODE was leaving the map",
-	"primary-vip-failed":   "NODE could not use the VIP",
-	"primary-rebalance":    "rebalancing",
-	"operator":             "manual",
-}
-
-// Describe formats e for display. It accepts events of any kind and from any release.
+// Describe formats e for display. It accepts events of any kind, including unknown ones.
 func Describe(e registry.HistoryEvent) Entry {
-	entry := Entry{HistoryEvent: e, Label: cmp.Or(labels[e.Kind], e.Kind)}
-	if c, ok := decodeChange(e); ok {
-		switch {
-		case e.Kind == KindPromoted && c.from == e.Node:
-			entry.Message = e.Node + " was promoted again in a new epoch"
-		case e.Kind == KindPromoted:
-			entry.Message = e.Node + " took over from " + c.from
-		case e.Kind == registry.KindFailover && c.from == e.Node:
-			entry.Label, entry.Message = "recovery", e.Node+" resumed as primary"
-		default:
-			entry.Message = fmt.Sprintf("%s from %s to %s complete", entry.Label, c.from, e.Node)
-		}
-		cause := strings.ReplaceAll(cmp.Or(causes[c.cause], c.cause), "NODE", c.from)
-		remarks := confirmedPattern.ReplaceAllString(c.remarks, ", confirmed by $1$2")
-		remarks = disputedPattern.ReplaceAllString(remarks, "; $1 was in contact with it $2 longer than the monitor")
-		entry.Message += " (" + cause + remarks + ")"
-		return entry
+	message := summarize(e)
+	if remarks := describeCircumstances(e); remarks != "" {
+		message += " (" + remarks + ")"
 	}
+	return Entry{HistoryEvent: e, Label: label(e), Message: protocol.SanitizeLine(message, protocol.MaxDetail)}
+}
+
+func label(e registry.HistoryEvent) string {
+	if e.Kind == registry.KindFailover && e.FormerPrimary == e.Node {
+		return "recovery"
+	}
+	return strings.ReplaceAll(string(e.Kind), "-", " ")
+}
+
+// summarize says what happened.
+func summarize(e registry.HistoryEvent) string {
+	values := strings.Join(e.Values, ", ")
+	former := strings.Join(e.FormerValues, ", ")
+	mapName := cmp.Or(e.MapName, protocol.DefaultMapName)
+
 	switch e.Kind {
-	case "restarted":
-		entry.Message = e.Node + " restarted"
-	case "replaced":
-		entry.Message = e.Node + " rejoined with a new data directory"
-	case "forgotten":
-		entry.Message = "the removal of " + e.Node + " is complete"
-	case "follower":
-		entry.Message = e.Node + " is now an asynchronous standby"
-	case "leader-partitioned":
-		entry.Message = "no failover: leadership moved to a monitor that still receives heartbeats from " + e.Node
-	case "in-sync":
-		entry.Message = "in-sync set: " + e.Detail
+	case registry.KindBootstrapped:
+		return e.Node + " is the first primary"
+	case registry.KindPromoted, registry.KindFailover, registry.KindSwitchover, registry.KindForcedFailover:
+		return describePrimaryChange(e)
+
+	case registry.KindMapCreated:
+		return "map " + mapName + " was created"
+	case registry.KindMapDeleted:
+		return "map " + mapName + " was deleted"
+	case registry.KindInSync:
+		return "in-sync set: " + describeSetChange(e)
+	case registry.KindMembers, registry.KindReplaced:
+		return "members: " + values
+	case registry.KindNoSpare:
+		return e.Node + " has been unresponsive for " + values + ", and no spare can replace it: start another node"
+	case registry.KindRestoreStarted:
+		return "restore of map " + mapName + " started"
+	case registry.KindMapRestored:
+		return "map " + mapName + " was restored"
+
+	case registry.KindJoined:
+		return e.Node + " joined at " + values
+	case registry.KindRestarted:
+		return e.Node + " restarted"
+	case registry.KindNewDirectory:
+		return e.Node + " rejoined with a new data directory"
+	case registry.KindMoved:
+		return "the data directory of " + e.Node + " was moved from " + former + " to " + values
+	case registry.KindAsyncStandbyAdded:
+		return e.Node + " is now an asynchronous standby"
+	case registry.KindLeaving:
+		return e.Node + " is stopping and leaving the in-sync set"
+	case registry.KindMaintenanceStarted:
+		return e.Node + " entered maintenance"
+	case registry.KindMaintenanceEnded:
+		return e.Node + " left maintenance"
+	case registry.KindRemoved:
+		return e.Node + " was removed from the cluster"
+	case registry.KindRemovalComplete:
+		return "the removal of " + e.Node + " is complete"
+
+	case registry.KindMonitorAdded:
+		return e.Subject + " is a voter at " + values
+	case registry.KindMonitorMoved:
+		return "monitor " + e.Subject + " is at " + values
+	case registry.KindMonitorRemoved:
+		return "monitor " + e.Subject + " was removed"
+	case registry.KindLeaderTransferred:
+		return "no failover: leadership moved to " + e.Subject + ", which still receives heartbeats from " + e.Node
+
+	case registry.KindUserAdded, registry.KindUserChanged:
+		return "user " + e.Subject + " now has " + describeGrant(e.Values)
+	case registry.KindUserRemoved:
+		return "user " + e.Subject + " was removed"
+	case registry.KindPasswordAdded:
+		return "a second password was added for user " + e.Subject
+	case registry.KindPasswordRevoked:
+		return "the older password of user " + e.Subject + " was revoked"
+
+	case registry.KindInitialized:
+		return "cluster " + e.Subject + " initialized"
+	case registry.KindBootstrapDeferred:
+		return registry.BootstrapHold{Node: e.Node, Cluster: e.Subject}.Reason().Error()
+	case registry.KindStaleRegistry:
+		return fmt.Sprintf("%s is ahead of the registry: it has epoch %d, version %d, and generation %d",
+			e.Node, e.Epoch, e.Version, e.Generation.Count)
+	case registry.KindMapMissing:
+		return e.Node + " has map " + e.Subject + ", which is missing from the registry: run understudy cluster recover"
+	case registry.KindRebuilt:
+		return describeRebuild(e)
+	case registry.KindSettingsChanged:
+		return "settings changed from " + former + " to " + values
+	case registry.KindLevelRaised:
+		return "feature level " + values + " is active: all monitors and nodes support it"
+	case registry.KindUsersRecovered:
+		return "a newer list of " + values + " users was recovered from the nodes"
+	case registry.KindClusterRestored:
+		return "the settings and " + values + " users were restored"
+
 	default:
-		if text := reword(e); text != e.Detail {
-			entry.Message = text
+		return join(" ", label(e), e.Node, e.Subject, values)
+	}
+}
+
+// describePrimaryChange describes a promotion, or the event that follows it with the timeline.
+func describePrimaryChange(e registry.HistoryEvent) string {
+	sameNode := e.FormerPrimary == e.Node
+	switch {
+	case e.Kind == registry.KindPromoted && sameNode:
+		return e.Node + " was promoted again in a new epoch"
+	case e.Kind == registry.KindPromoted:
+		return e.Node + " took over from " + e.FormerPrimary
+	case e.Kind == registry.KindFailover && sameNode:
+		return e.Node + " resumed as primary"
+	case e.Kind != registry.KindForcedFailover || e.TimelineMS != nil:
+		return label(e) + " from " + e.FormerPrimary + " to " + e.Node + " complete"
+	case len(e.Values) == 0:
+		return e.Node + " was promoted while out of sync; the leader never saw the old primary"
+	}
+	return e.Node + " was promoted while out of sync; the old primary was last seen at " + e.Values[0]
+}
+
+func describeSetChange(e registry.HistoryEvent) string {
+	var changes []string
+	for _, name := range e.Values {
+		if !slices.Contains(e.FormerValues, name) {
+			changes = append(changes, "added "+name)
 		}
 	}
-	return entry
-}
-
-// A rewording replaces the part of a detail that matches layout with template, as in [regexp.Regexp.Expand].
-type rewording struct {
-	pattern  *regexp.Regexp
-	template string
-}
-
-func rewrite(pattern, template string) rewording {
-	return rewording{regexp.MustCompile(pattern), template}
-}
-
-// rewordings holds the rewordings for each event kind. The registry generates most of these details while it applies a
-// command, so they must be identical in every release and can be reworded only for display.
-var rewordings = map[string][]rewording{
-	"bootstrap-deferred": {
-		rewrite(`^(\S+) of cluster (\S+) has data, .*`, registry.BootstrapHold{Node: "${1}", Cluster: "${2}"}.Advice()),
-	},
-	"founded": {rewrite(` founded$`, " initialized")},
-	"leaving": {rewrite(` and leaves the in-sync set$`, " and leaving the in-sync set")},
-	"level": {
-		rewrite(`^all monitors and nodes know (feature level \d+): .*`, "$1 is active: all monitors and nodes support it"),
-	},
-	"maintenance": {
-		rewrite(` taken out for maintenance$`, " entered maintenance"),
-		rewrite(` back from maintenance$`, " left maintenance"),
-	},
-	"map-created": {rewrite(`^the (map \S+) begins empty`, "$1 was initialized empty")},
-	"map-dropped": {rewrite(`^(map \S+) was dropped`, "$1 was deleted")},
-	"removed":     {rewrite(`^(\S+) is removed`, "$1 was removed")},
-	registry.KindForcedFailover: {
-		rewrite(`^(\S+) made primary by (.*?) though it is not in sync `, "$1 was promoted by $2 while out of sync "),
-		rewrite(`; the old primary was last heard at `, "; the old primary was last seen at "),
-		rewrite(`; the old primary was never heard by the deciding monitor`, "; the leader never saw the old primary"),
-	},
-	registry.KindMembers: {rewrite(`^born with `, "initial members: ")},
-	registry.KindRebuilt: {
-		rewrite(`\); heard: `, "); node reports: "),
-		rewrite(`; what may be lost: `, "; possible data loss: "),
-		rewrite(`; nothing acknowledged is lost$`, "; no acknowledged writes were lost"),
-	},
-	registry.KindRestore: {rewrite(`^a (restore of map \S+) was begun`, "$1 started")},
-	registry.KindUser: {
-		rewrite(`^(user \S+) has the right "(\w+)" for (all maps|map \S+) now`, "$1 now has $2 permission for $3"),
-		rewrite(`^(user \S+) got a second password`, "a second password was added for $1"),
-		rewrite(`^(user \S+) has only the newer password now`, "the older password of $1 was revoked"),
-		rewrite(`^the list of (\d+) users was taken .*`, "a newer list of $1 users was recovered from the nodes"),
-	},
-}
-
-// reword returns the detail of e in current terminology.
-func reword(e registry.HistoryEvent) string {
-	text := e.Detail
-	for _, r := range rewordings[e.Kind] {
-		text = r.pattern.ReplaceAllString(text, r.template)
+	for _, name := range e.FormerValues {
+		if !slices.Contains(e.Values, name) {
+			changes = append(changes, "removed "+name)
+		}
 	}
-	return text
+	return cmp.Or(strings.Join(changes, ", "), "unchanged")
 }
 
-// change is the decoded detail of a promotion or its timeline.
-type change struct {
-	from    string // the former primary
-	cause   string // the name of a failover rule
-	remarks string // the reason and the operator, with leading punctuation
+func describeGrant(values []string) string {
+	switch len(values) {
+	case 0:
+		return "no permission"
+	case 1:
+		return values[0] + " permission for all maps"
+	}
+	return values[0] + " permission for map " + values[1]
 }
 
-// Layouts of the details that contain fields.
-var (
-	promotionPattern = regexp.MustCompile(`^\S+ took over from (\S+) \(([a-z-]+)(.*)\)$`)
-	timelinePattern  = regexp.MustCompile(`^\S+ from (\S+) to \S+ complete \(([a-z-]+)(.*)\)$`)
-	// A failover's remarks may end with the new primary's last contact with the former one. The wordings with
-	// "hear" are those of 0.2.0.
-	confirmedPattern = regexp.MustCompile(`; (?:confirmed by (\S+)|(\S+) did not hear \S+ any more either)$`)
-	disputedPattern  = regexp.MustCompile(`; (\S+) still heard \S+ (\S+) after this monitor did$`)
-	// The greedy prefix skips the operator's reason, which may contain anything.
-	forcedPattern = regexp.MustCompile(`^.*: at least (\d+) records are lost`)
-)
-
-func decodeChange(e registry.HistoryEvent) (c change, ok bool) {
-	var fields []string
-	switch {
-	case e.TimelineMS != nil:
-		fields = timelinePattern.FindStringSubmatch(e.Detail)
-	case e.Kind == KindPromoted:
-		fields = promotionPattern.FindStringSubmatch(e.Detail)
+func describeRebuild(e registry.HistoryEvent) string {
+	text := "the registry was rebuilt from the nodes, with " + e.Node + " as primary; "
+	if e.Lossless {
+		return text + "no acknowledged writes were lost"
 	}
-	if fields == nil {
-		return change{}, false
-	}
-	return change{from: fields[1], cause: fields[2], remarks: fields[3]}, true
+	return text + join(": ", "possible data loss", strings.Join(e.Values, "; "))
 }
 
-// FormerPrimary returns the replaced primary of a promotion or timeline event, or "" for any other event.
-func FormerPrimary(e registry.HistoryEvent) string {
-	c, _ := decodeChange(e)
-	return c.from
+// primaryFaults describes the former primary for each failover rule that replaces it.
+var primaryFaults = map[string]string{
+	"primary-down":         "was down",
+	"primary-restarted":    "restarted",
+	"primary-replaced":     "lost its data directory",
+	"primary-corrupt":      "had a corrupt journal",
+	"primary-unreachable":  "accepted no connections",
+	"primary-disk-stalled": "had a stalled disk",
+	"primary-busy":         "was overloaded",
+	"primary-disk-failed":  "had a failed disk",
+	"primary-disk-full":    "had a full disk",
+	"primary-stopping":     "was shutting down",
+	"primary-maintenance":  "entered maintenance",
+	"primary-leaving":      "was leaving the map",
+	"primary-vip-failed":   "could not use the VIP",
 }
 
-// Loss reports whether e may have lost acknowledged writes, and a lower bound on their number. Only a forced failover
-// or a registry rebuild can lose writes, and either counts as lossy unless its detail proves otherwise.
-func Loss(e registry.HistoryEvent) (minLost uint64, possible bool) {
-	if e.Kind == registry.KindRebuilt {
-		return 0, !strings.HasSuffix(e.Detail, "; nothing acknowledged is lost")
+// otherCauses describes the causes that do not concern the former primary.
+var otherCauses = map[string]string{
+	"primary-rebalance": "rebalancing",
+	"operator":          "manual",
+
+	string(protocol.CauseNotMember):    "it is no longer a member",
+	string(protocol.CauseMaintenance):  "it is in maintenance",
+	string(protocol.CauseLeaving):      "it is leaving",
+	string(protocol.CauseDeclaredDown): "the monitor declared it down",
+	string(protocol.CauseRolledBack):   "its data directory was rolled back",
+	string(protocol.CauseDisconnected): "it disconnected and did not reconnect",
+	string(protocol.CauseOverdue):      "its acknowledgment timed out",
+	string(protocol.CauseFault):        "it reported a fault",
+	string(protocol.CauseCaughtUp):     "it has caught up",
+	string(protocol.CauseAbandoned):    "an earlier request was abandoned",
+}
+
+// describeCircumstances says why the event happened and who requested it, or returns "".
+func describeCircumstances(e registry.HistoryEvent) string {
+	cause := cmp.Or(otherCauses[e.Cause], e.Cause)
+	if fault, ok := primaryFaults[e.Cause]; ok {
+		cause = e.FormerPrimary + " " + fault
 	}
-	if e.Kind != registry.KindForcedFailover {
-		return 0, false
+
+	operator := ""
+	if e.By != "" {
+		operator = "by " + e.By
 	}
-	if fields := forcedPattern.FindStringSubmatch(e.Detail); fields != nil {
-		minLost, _ = strconv.ParseUint(fields[1], 10, 64) // The digits were formatted from a uint64.
-	}
-	return minLost, true
+	return join(", ", join(": ", cause, e.Reason), operator, e.Note)
+}
+
+// join is like [strings.Join], but skips empty parts.
+func join(separator string, parts ...string) string {
+	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), separator)
 }

@@ -772,11 +772,18 @@ components:
     Failover:
       type: object
       description: What would happen if the primary failed now.
-      required: [possible, candidate, reason, loss, crash_failover_ms, hang_failover_ms]
+      required: [possible, candidate, loss, crash_failover_ms, hang_failover_ms]
       properties:
         possible: {type: boolean, description: "Whether failover is possible. With a witness, this covers losing the primary's machine."}
         candidate: {type: string, description: "The node to be promoted. If `possible` is false, only after a process failure."}
-        reason: {type: string}
+        reason:
+          type: object
+          description: Why failover is not possible. Absent if it is.
+          required: [code, summary]
+          properties:
+            code: {type: string, description: "A stable identifier, such as `node_down`."}
+            summary: {type: string}
+            next_step: {type: string}
         loss: {type: string, description: Which writes would be lost.}
         crash_failover_ms: {type: integer, format: int64, description: The time until promotion after a crash.}
         hang_failover_ms: {type: integer, format: int64, description: "The time until promotion after a hang, power loss or partition."}

@@ -7,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/tally"
@@ -85,10 +84,10 @@ func (c *Changes) Update(h registry.History, requests Requests) []webui.Change {
 		switch {
 		case e.TimelineMS != nil:
 			c.addReport(e)
-		case e.Kind == eventlog.KindPromoted || e.Kind == registry.KindForcedFailover:
+		case e.Kind == registry.KindPromoted || e.Kind == registry.KindForcedFailover:
 			c.addPromotion(e)
 		case e.Kind == registry.KindRebuilt && describeLoss(e) != "":
-			c.begin(webui.Change{Kind: e.Kind, To: []string{e.Node}, Maps: 1, Loss: possibleLoss}, e) // No report follows.
+			c.begin(webui.Change{Kind: string(e.Kind), To: []string{e.Node}, Maps: 1, Loss: possibleLoss}, e) // No report follows.
 		}
 	}
 	var all []webui.Change
@@ -102,7 +101,7 @@ func (c *Changes) Update(h registry.History, requests Requests) []webui.Change {
 // addPromotion adds a promotion to its change, or starts a new change. Each forced failover is a separate change
 // because each has its own loss. mu must be held.
 func (c *Changes) addPromotion(e registry.HistoryEvent) {
-	from := eventlog.FormerPrimary(e)
+	from := e.FormerPrimary
 	i := slices.IndexFunc(c.changes, func(t *trackedChange) bool {
 		_, dup := t.promotions[e.Map]
 		return t.From == from && t.Loss == "" && !dup && e.At.Sub(t.promotedAt) < sameChangeWindow
@@ -110,7 +109,7 @@ func (c *Changes) addPromotion(e registry.HistoryEvent) {
 	if i < 0 || e.Kind == registry.KindForcedFailover {
 		change := webui.Change{From: from}
 		if e.Kind == registry.KindForcedFailover {
-			change.Kind, change.From, change.Loss = e.Kind, "", describeLoss(e)
+			change.Kind, change.From, change.Loss = string(e.Kind), "", describeLoss(e)
 		}
 		c.begin(change, e)
 		i = 0
@@ -146,7 +145,7 @@ func (c *Changes) addReport(e registry.HistoryEvent) {
 	if served := start.Add(step("serving")); served.After(t.servingAt) {
 		t.servingAt = served
 	}
-	t.Kind, t.From = e.Kind, cmp.Or(t.From, eventlog.FormerPrimary(e))
+	t.Kind, t.From = string(e.Kind), cmp.Or(t.From, e.FormerPrimary)
 	t.FirstReport, t.LastReport, t.Measuring = cmp.Or(t.FirstReport, e.ID), e.ID, true
 	t.unreported--
 }
@@ -176,8 +175,8 @@ func (t *trackedChange) measure(requests Requests) {
 
 // describeLoss returns the [webui.Change.Loss] text for e, or "" if no writes were lost.
 func describeLoss(e registry.HistoryEvent) string {
-	switch lost, possible := eventlog.Loss(e); {
-	case !possible:
+	switch lost := e.MinLostRecords; {
+	case !e.MayHaveLostWrites():
 		return ""
 	case lost == 0:
 		return possibleLoss

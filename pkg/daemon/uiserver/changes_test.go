@@ -33,13 +33,13 @@ func (f *changesFixture) add(e registry.HistoryEvent) {
 }
 
 func (f *changesFixture) promote(id protocol.MapID, epoch protocol.Epoch, from, to string) {
-	f.add(registry.HistoryEvent{Kind: "promoted", Map: id, Epoch: epoch, Node: to, Detail: to + " took over from " + from + " (primary-down)"})
+	f.add(registry.HistoryEvent{Kind: "promoted", Map: id, Epoch: epoch, Node: to, FormerPrimary: from})
 }
 
 // report adds a timeline in which the new primary served 20 ms after its promotion.
-func (f *changesFixture) report(kind string, id protocol.MapID, epoch protocol.Epoch) {
+func (f *changesFixture) report(kind registry.EventKind, id protocol.MapID, epoch protocol.Epoch) {
 	f.add(registry.HistoryEvent{
-		Kind: kind, Map: id, Epoch: epoch, Detail: kind + " from app1 to app2 complete (primary-down)",
+		Kind: kind, Map: id, Epoch: epoch, FormerPrimary: "app1",
 		TimelineMS: map[string]float64{"committed": 70, "serving": 90},
 	})
 }
@@ -54,7 +54,7 @@ func TestChanges_MeasuresWaitOnceReportsAreDue(t *testing.T) {
 		f.report(registry.KindFailover, 0, 2)
 		f.report(registry.KindFailover, 1, 5)
 		time.Sleep(1019 * time.Millisecond)
-		want.Kind, want.FirstReport, want.LastReport = registry.KindFailover, 3, 4
+		want.Kind, want.FirstReport, want.LastReport = "failover", 3, 4
 		require.Equal(t, []webui.Change{want}, f.update())
 		time.Sleep(time.Millisecond)
 		want.Measuring, want.Wait, want.WaitMS = false, "clients waited at most 26 ms", 26
@@ -95,14 +95,13 @@ func TestChanges_NoWaitWithoutReport(t *testing.T) {
 }
 
 func TestChanges_ForcedFailoverReportsLoss(t *testing.T) {
-	for end, want := range map[string]string{
-		": at least 7 records are lost, plus any acknowledged later": "At least 7 writes were lost.",
-		": at least 0 records are lost, plus any acknowledged later": "Acknowledged writes may have been lost.",
-		"": "Acknowledged writes may have been lost.",
+	for lost, want := range map[uint64]string{
+		7: "At least 7 writes were lost.",
+		0: "Acknowledged writes may have been lost.",
 	} {
 		f := new(changesFixture)
 		f.promote(1, 2, "app1", "app2")
-		f.add(registry.HistoryEvent{Kind: registry.KindForcedFailover, Epoch: 2, Node: "app2", Detail: "(it took over from app1 once)" + end})
+		f.add(registry.HistoryEvent{Kind: registry.KindForcedFailover, Epoch: 2, Node: "app2", MinLostRecords: lost})
 		require.Equal(t, want, f.update()[0].Loss)
 		f.report(registry.KindForcedFailover, 0, 2)
 		require.Equal(t, "app1", f.update()[0].From)
@@ -124,15 +123,14 @@ func TestChanges_RetainsOnlyLatest(t *testing.T) {
 // Otherwise the web UI would keep showing the lossless failover that preceded the registry rebuild.
 func TestChanges_IncludesLossyRebuild(t *testing.T) {
 	f := new(changesFixture)
-	rebuild := func(end string) []webui.Change {
-		f.add(registry.HistoryEvent{Kind: registry.KindRebuilt, Epoch: 9, Node: "app2", Detail: "heard: app2" + end})
+	rebuild := func(lossless bool) []webui.Change {
+		f.add(registry.HistoryEvent{Kind: registry.KindRebuilt, Epoch: 9, Node: "app2", Lossless: lossless})
 		return f.update()
 	}
-	require.Empty(t, rebuild("; nothing acknowledged is lost"))
-	changes := rebuild("; what may be lost: app1 was not heard")
+	require.Empty(t, rebuild(true))
+	changes := rebuild(false)
 	require.Equal(t, []webui.Change{{
-		ID: 2, At: f.history.Events[1].At, Kind: registry.KindRebuilt, To: []string{"app2"}, Maps: 1, Map: "default",
+		ID: 2, At: f.history.Events[1].At, Kind: "registry-rebuilt", To: []string{"app2"}, Maps: 1, Map: "default",
 		Loss: "Acknowledged writes may have been lost.",
 	}}, changes)
-	require.Len(t, rebuild(", and a text that was cut…"), 2)
 }

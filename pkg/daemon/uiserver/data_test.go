@@ -59,7 +59,9 @@ func TestData_PaginatesList(t *testing.T) {
 		require.Len(t, d.Rows, min(n, maxRows))
 		require.Equal(t, max(0, n-maxRows), d.Remaining)
 	}
-	require.Equal(t, Data{Node: "app2", Revision: 23, CanWrite: true, Rows: []Row{{"a/21", Value{Revision: 23, Size: 1, Text: "v"}}}}, readData(t, m, "prefix=a/&after=a/20"))
+	require.Equal(t, Data{
+		Node: "app2", Revision: 23, CanWrite: true, Rows: []Row{{"a/21", Value{Revision: 23, Size: 1, Text: "v"}}},
+	}, readData(t, m, "prefix=a/&after=a/20"))
 	require.Empty(t, readData(t, m, "prefix=a/&after=z").Rows)
 	require.Equal(t, []Row{{"base64:_wA", Value{Revision: 2, Size: 2, Text: "fe 01", Binary: true}}}, readData(t, m, "prefix=base64:_w").Rows)
 	for query, status := range map[string]int{
@@ -145,10 +147,17 @@ func TestData_RequiresMapPermission(t *testing.T) {
 	for _, permission := range []protocol.Permission{protocol.PermRead, protocol.PermWrite} {
 		password, hash := access.NewPassword("ann")
 		guard := access.NewGuard()
-		guard.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Permission: permission, Map: new(protocol.MapID(7)), Passwords: [][]byte{hash}}}})
+		guard.Users.Set(protocol.Users{
+			Version: 1,
+			List:    []protocol.User{{Name: "ann", Permission: permission, Map: new(protocol.MapID(7)), Passwords: [][]byte{hash}}},
+		})
 		h := guard.Handler(NewDataReader(fakemap.New("app1"), resolveTestMap, guard.Users))
-		for name, want := range map[string]string{"orders": fmt.Sprintf(`"can_write":%t`, permission == protocol.PermWrite), "default": "forbidden", "none": "forbidden"} {
-			r := httptest.NewRequestWithContext(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), http.MethodGet, "https://127.0.0.1"+webui.PathData+"?map="+name, http.NoBody)
+		for name, want := range map[string]string{
+			"orders": fmt.Sprintf(`"can_write":%t`, permission == protocol.PermWrite), "default": "forbidden",
+			"none": "forbidden",
+		} {
+			r := httptest.NewRequestWithContext(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), http.MethodGet,
+				"https://127.0.0.1"+webui.PathData+"?map="+name, http.NoBody)
 			r.Header.Set("Authorization", access.Authorization("ann", password))
 			w := httptest.NewRecorder()
 			h.ServeHTTP(w, r)

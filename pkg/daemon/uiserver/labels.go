@@ -1,7 +1,6 @@
 package uiserver
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,29 +12,6 @@ import (
 )
 
 // This file computes the node labels in the cluster diagram.
-
-// faultLabels describes the impairments of a running node.
-var faultLabels = map[diagnose.Code]string{
-	diagnose.NodePortBlocked:      "port closed",
-	diagnose.ReplicaDiverged:      "diverged",
-	diagnose.JournalCorrupt:       "data corrupt",
-	diagnose.DataDirMissing:       "data missing",
-	diagnose.DiskFailed:           "disk failed",
-	diagnose.DiskFull:             "disk full",
-	diagnose.NodeRemoved:          "removed",
-	diagnose.NodeMaintenance:      "maintenance",
-	diagnose.VIPUnusable:          "VIP unusable",
-	diagnose.AsyncStandbyRejected: "rejected",
-	diagnose.AsyncStandbyLagging:  "behind",
-}
-
-// stateLabels describes the states of a node that is not ready.
-var stateLabels = map[protocol.State]string{
-	protocol.StateStarting:   "starting",
-	protocol.StateCatchingUp: "catching up",
-	protocol.StateDraining:   "handing over",
-	protocol.StateFenced:     "not serving",
-}
 
 // setLabels sets n's role and activity from its status and findings. n.Primaries and n.Replicas must already be set.
 func setLabels(n *webui.Node, status wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatus) {
@@ -57,8 +33,8 @@ func setLabels(n *webui.Node, status wire.NodeStatus, findings diagnose.Findings
 	default:
 		n.Role, n.Activity = "standby", "not in sync"
 	}
-	if f, ok := findings.Impairment(n.Name); ok && n.Activity != "" {
-		n.Activity = cmp.Or(faultLabels[f.Code], stateLabels[status.State])
+	if label := findings.FaultLabel(status); label != "" && n.Activity != "" {
+		n.Activity = label
 	}
 }
 
@@ -108,7 +84,7 @@ func describeFailureImpact(node string, maps []wire.MapStatus) string {
 		case m.Failover.Candidate != "":
 			covered, successor = append(covered, m.Name), diagnose.Successor(m)
 		default:
-			uncovered, reason = append(uncovered, m.Name), diagnose.Redact(m.Failover.Reason)
+			uncovered, reason = append(uncovered, m.Name), m.Failover.Reason.Error()
 		}
 	}
 	var text []string

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"understudy.example/pkg/diagnose"
@@ -68,7 +67,7 @@ func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 		}
 		v.Cause, v.Backup = findings.Headline(), diagnose.Sentence(c.BackupAge(time.Now()))
 		for _, f := range findings.WithCode(diagnose.UpgradePending) {
-			v.Upgrade = diagnose.Sentence(f.Message)
+			v.Upgrade = f.String()
 		}
 	} else {
 		findings = findings.Filter(func(f diagnose.Finding) bool {
@@ -110,8 +109,8 @@ func newMap(m wire.MapStatus, findings diagnose.Findings) webui.Map {
 		Serving:   m.Serving,
 		InSync:    append([]string{}, m.InSync...), // An empty list must be [] in JSON, not null.
 		Candidate: m.Failover.Candidate,
-		Reason:    diagnose.Redact(m.Failover.Reason),
-		Loss:      strings.Replace(m.Failover.Loss, "nothing", "nothing would be lost", 1),
+		Reason:    m.Failover.Reason.Error(),
+		Loss:      m.Failover.Loss,
 		Size:      m.Size,
 	}
 }

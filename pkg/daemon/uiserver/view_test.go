@@ -16,10 +16,16 @@ import (
 
 // healthy returns a healthy two-node cluster with the given number of maps.
 func healthy(maps int) wire.Cluster {
-	c := wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings(), Monitors: []wire.MonitorStatus{{Name: "m1", Reachable: true, Leader: true}}}
+	c := wire.Cluster{
+		Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings(),
+		Monitors: []wire.MonitorStatus{{Name: "m1", Reachable: true, Leader: true}},
+	}
 	for i := range maps {
 		m := wire.MapStatus{Map: protocol.MapID(i), Name: "default", Primary: "app1", Serving: true, InSync: []string{"app1", "app2"}}
-		m.Failover = wire.FailoverStatus{Possible: true, Candidate: "app2", Loss: "nothing: app2 holds every acknowledged write", CrashFailoverMS: 15, HangFailoverMS: 550}
+		m.Failover = wire.FailoverStatus{
+			Possible: true, Candidate: "app2", Loss: "nothing: app2 holds every acknowledged write", CrashFailoverMS: 15,
+			HangFailoverMS: 550,
+		}
 		if i > 0 {
 			m.Name = fmt.Sprint("map", i)
 		}
@@ -42,8 +48,8 @@ func TestStatus_WarnsBeforeCertificateExpiry(t *testing.T) {
 		time.Sleep(time.Second)
 		c.Nodes[1].Encryption = &wire.Encryption{Expires: time.Now().Add(-time.Second)}
 		require.Equal(t, []string{
-			"the --tls-cert of app2 expired on 2000-01-01 00:00 UTC, so clients without the secret reject it: renew the file",
-			"the --tls-cert of m1 expires on 2000-01-15 00:00 UTC: renew the file",
+			"the --tls-cert of app2 expired on 2000-01-01 00:00 UTC. Clients without the secret reject it. Renew the file.",
+			"the --tls-cert of m1 expires on 2000-01-15 00:00 UTC. Clients without the secret will then reject it. Renew the file.",
 		}, problems())
 	})
 }
@@ -51,7 +57,13 @@ func TestStatus_WarnsBeforeCertificateExpiry(t *testing.T) {
 func TestStatus_Summary(t *testing.T) {
 	dropStandby := func(c *wire.Cluster, i int) {
 		c.Maps[i].InSync = c.Maps[i].InSync[:1]
-		c.Maps[i].Failover = wire.FailoverStatus{Reason: "no other replica is in sync: only app1 holds every acknowledged write", Loss: "nothing as long as app1 returns with its disk"}
+		c.Maps[i].Failover = wire.FailoverStatus{
+			Reason: protocol.Reason{
+				Code:    protocol.ReasonOther,
+				Summary: "no other replica is in sync: only app1 holds every acknowledged write",
+			},
+			Loss: "nothing as long as app1 returns with its disk",
+		}
 	}
 	for name, test := range map[string]struct {
 		maps    int
@@ -115,9 +127,9 @@ func TestStatus_Summary(t *testing.T) {
 		"no primary": {
 			maps: 2, health: webui.Failure,
 			change: func(c *wire.Cluster) {
-				c.Maps[1].Serving, c.Maps[1].Failover = false, wire.FailoverStatus{Reason: "app1 is down: start it again"}
+				c.Maps[1].Serving, c.Maps[1].Failover = false, wire.FailoverStatus{Reason: protocol.Reason{Summary: "app1 is down"}}
 			},
-			summary: "1 of 2 maps has no primary that is known to serve.",
+			summary: "1 of 2 maps has no serving primary.",
 		},
 		"too few replicas to write": {
 			maps: 1, health: webui.Failure,
@@ -130,27 +142,29 @@ func TestStatus_Summary(t *testing.T) {
 		"the primary cannot be reached": {
 			maps: 1, health: webui.Failure,
 			change: func(c *wire.Cluster) {
-				c.Maps[0].Serving, c.Maps[0].Failover = false, wire.FailoverStatus{Reason: "no other replica is in sync"}
+				c.Maps[0].Serving, c.Maps[0].Failover = false, wire.FailoverStatus{Reason: protocol.Reason{Summary: "no other replica is in sync"}}
 				c.Nodes[0].UnreachableReason = "app1 answers no new connections at host:1"
 			},
-			summary: "Map default has no primary that is known to serve.",
+			summary: "Map default has no serving primary.",
 		},
 		"before the first node": {
 			maps: 1, health: webui.Failure,
 			change: func(c *wire.Cluster) {
-				c.Nodes, c.Maps[0] = nil, wire.MapStatus{Name: "default", Failover: wire.FailoverStatus{Reason: "the map has no primary yet"}}
+				c.Nodes = nil
+				c.Maps[0] = wire.MapStatus{Name: "default", Failover: wire.FailoverStatus{Reason: protocol.Reason{Summary: "the map has no primary yet"}}}
 			},
 			summary: "No node has joined yet.",
 		},
 		"replacement for a lost monitor": {
 			maps: 1, health: webui.Failure,
 			change: func(c *wire.Cluster) {
-				c.Nodes, c.Maps[0] = nil, wire.MapStatus{Name: "default", Failover: wire.FailoverStatus{Reason: "app1 is foreign"}}
+				c.Nodes = nil
+				c.Maps[0] = wire.MapStatus{Name: "default", Failover: wire.FailoverStatus{Reason: protocol.Reason{Summary: "app1 is foreign"}}}
 				data := []protocol.MapReport{{Epoch: 3}}
 				c.Rejected = []wire.NodeEvidence{
-					{Name: "app1", Cluster: "lost", Maps: data, Rejection: "app1 is foreign"},
-					{Name: "app2", Cluster: "lost", Maps: data, Rejection: "app2 is foreign"},
-					{Name: "app3", Rejection: "app3 is too old"},
+					{Name: "app1", Cluster: "lost", Maps: data, Rejection: protocol.Reason{Summary: "app1 is foreign"}},
+					{Name: "app2", Cluster: "lost", Maps: data, Rejection: protocol.Reason{Summary: "app2 is foreign"}},
+					{Name: "app3", Rejection: protocol.Reason{Summary: "app3 is too old"}},
 				}
 			},
 			summary: "This monitor is new, and does not know the cluster whose data is on app1, app2.",
@@ -159,7 +173,10 @@ func TestStatus_Summary(t *testing.T) {
 			maps: 1, health: webui.Warning,
 			change: func(c *wire.Cluster) {
 				c.Maps[0].Epoch = 1
-				c.Rejected = []wire.NodeEvidence{{Name: "app9", Cluster: "other", Maps: []protocol.MapReport{{Epoch: 3}}, Rejection: "app9 is foreign"}}
+				c.Rejected = []wire.NodeEvidence{{
+					Name: "app9", Cluster: "other", Maps: []protocol.MapReport{{Epoch: 3}},
+					Rejection: protocol.Reason{Summary: "app9 is foreign"},
+				}}
 			},
 			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
 		},
@@ -185,7 +202,9 @@ func TestStatus_Summary(t *testing.T) {
 			maps: 1, health: webui.Healthy,
 			change: func(c *wire.Cluster) {
 				c.Monitors = []wire.MonitorStatus{
-					{Name: "m1", Address: "10.0.0.1:8080", Reachable: true}, {Name: "m2", Address: "10.0.0.2:8080", Reachable: true}, {Name: "m3", Address: "10.0.0.3:8080", Reachable: true},
+					{Name: "m1", Address: "10.0.0.1:8080", Reachable: true},
+					{Name: "m2", Address: "10.0.0.2:8080", Reachable: true},
+					{Name: "m3", Address: "10.0.0.3:8080", Reachable: true},
 				}
 				c.Nodes[0].Address, c.Nodes[1].Address = "10.0.0.1:8081", "10.0.0.2:8081"
 			},
@@ -195,7 +214,9 @@ func TestStatus_Summary(t *testing.T) {
 			maps: 1, health: webui.Warning,
 			change: func(c *wire.Cluster) {
 				c.Monitors = []wire.MonitorStatus{
-					{Name: "m1", Address: "[fd00::1]:8080", Reachable: true}, {Name: "m2", Address: "[fd00::2]:8080", Reachable: true}, {Name: "m3", Address: "[fd00::1]:8083", Reachable: true},
+					{Name: "m1", Address: "[fd00::1]:8080", Reachable: true},
+					{Name: "m2", Address: "[fd00::2]:8080", Reachable: true},
+					{Name: "m3", Address: "[fd00::1]:8083", Reachable: true},
 				}
 				c.Nodes[0].Address, c.Nodes[1].Address = "[fd00::1]:8081", "[fd00::2]:8081"
 			},
@@ -230,7 +251,10 @@ func TestStatus_Summary(t *testing.T) {
 				c.Nodes[1].Disk.Full, c.Nodes[1].Maintenance = true, true
 				c.Nodes[0].PeerStatus = map[string]string{"app2": wire.PeerDown}
 				c.Monitors = append(c.Monitors, wire.MonitorStatus{Name: "m2"})
-				c.Rejected = []wire.NodeEvidence{{Name: "app9", Rejection: "app9 belongs to another cluster"}}
+				c.Rejected = []wire.NodeEvidence{{
+					Name:      "app9",
+					Rejection: protocol.Reason{Summary: "app9 belongs to another cluster"},
+				}}
 				c.Nodes[1].Monitors = 3
 			},
 			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
@@ -264,11 +288,14 @@ func TestStatus_PredictsNodeFailure(t *testing.T) {
 	}
 	standby := "It is not the primary of any map. Writes to its maps would pause briefly, until it is removed from their in-sync sets."
 	spare := "No request would wait: it has no in-sync replica."
-	require.Equal(t, []string{"app2 would take over map default, and no acknowledged write would be lost.", standby, spare}, predictions(1, func(*wire.Cluster) {}))
 	require.Equal(t, []string{
-		"Other nodes would take over 2 maps, and no acknowledged write would be lost. No node would take over map map2, and requests would wait: app2 is down: start it again.", standby, spare,
+		"app2 would take over map default, and no acknowledged write would be lost.", standby, spare,
+	}, predictions(1, func(*wire.Cluster) {}))
+	require.Equal(t, []string{
+		"Other nodes would take over 2 maps, and no acknowledged write would be lost. No node would take over map map2, and requests would wait: app2 is down.",
+		standby, spare,
 	}, predictions(3, func(c *wire.Cluster) {
-		c.Maps[2].Failover = wire.FailoverStatus{Reason: "app2 is down: start it again"}
+		c.Maps[2].Failover = wire.FailoverStatus{Reason: protocol.Reason{Summary: "app2 is down"}}
 	}))
 }
 

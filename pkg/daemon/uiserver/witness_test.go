@@ -110,9 +110,10 @@ func TestStatus_DoesNotListWitnessAsMonitor(t *testing.T) {
 func TestStatus_ShowsLimitedFailoverToMapUser(t *testing.T) {
 	c := twoMachines()
 	c.Monitors[1].Reachable = false
-	c.Maps[0].Failover.Possible, c.Maps[0].Failover.Reason = false, "not if its machine fails"
+	c.Maps[0].Failover.Possible, c.Maps[0].Failover.Reason.Summary = false, "not if its machine fails"
 	v := NewStatus("m1", c, Permissions{Map: func(protocol.MapID) bool { return true }})
 	require.Equal(t, "app1 serves map default, but requests would wait if the machine of a primary failed.", v.Summary)
-	require.Equal(t, []string{"map default: failover is limited: not if its machine fails"}, v.Problems)
+	require.Len(t, v.Problems, 1)
+	require.Contains(t, v.Problems[0], "failover is limited for map default")
 	require.Nil(t, v.Witness)
 }

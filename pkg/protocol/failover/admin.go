@@ -99,7 +99,8 @@ func (m *Monitor) ForcedFailover(req AdminRequest, stopped bool, now time.Time) 
 	if err := f.checkForcedFailover(req, to, stopped); err != nil {
 		return 0, "", err
 	}
-	p := plan{kind: registry.KindForcedFailover, loss: f.describeForcedLoss(to)}
+	p := plan{kind: registry.KindForcedFailover}
+	p.loss, p.minLost = f.describeForcedLoss(to)
 	p.lastContact, _ = f.primaryLastContact()
 	return m.startAdminRequest(f, req, p, to), p.loss, nil
 }
@@ -223,8 +224,8 @@ func (f *facts) checkOldPrimaryStopped(stopped bool) error {
 }
 
 // describeForcedLoss describes what a forced failover to the given node would lose, based on the last reported
-// positions.
-func (f *facts) describeForcedLoss(to *watchedNode) string {
+// positions. It also returns a lower bound on the number of lost records.
+func (f *facts) describeForcedLoss(to *watchedNode) (string, protocol.Seq) {
 	end := to.report.Map(f.id).Position
 	positions := []string{fmt.Sprintf("%s ends at %s", to.name, end)}
 	var lost protocol.Seq
@@ -260,13 +261,12 @@ func (f *facts) describeForcedLoss(to *watchedNode) string {
 	if len(unreported) > 0 {
 		text += "; no report from " + strings.Join(unreported, ", ")
 	}
-	// Stored format: package eventlog decodes this text. Do not reword it.
 	text += fmt.Sprintf(": at least %d records are lost", lost)
 	if lag := f.watched.growth.lag(end.Seq, f.now); lag.Bytes > 0 {
 		since := f.now.Add(-lag.Age).UTC().Format(time.RFC3339)
 		text += fmt.Sprintf(" (about %s, written since %s)", protocol.FormatSize(lag.Bytes), since)
 	}
-	return text + ", plus any acknowledged later"
+	return text + ", plus any acknowledged later", lost
 }
 
 // checkReady returns an error unless this monitor is the leader and its grace period is over.
@@ -317,14 +317,14 @@ func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, e
 			servingPrimary = f.primaryName()
 		}
 	}
-	if claim.Clone && servingPrimary != "" && !needed {
+	if claim.IsClone() && servingPrimary != "" && !needed {
 		return nil, problem.Errorf(problem.StaleVersion, "the original %s is still in sync: retry in a second", node)
 	}
 	if servingPrimary != "" && !needed {
 		return nil, problem.Errorf(problem.StaleVersion,
 			"%s is the serving primary and will add %s automatically", servingPrimary, node)
 	}
-	if claim.Clone && needed {
+	if claim.IsClone() && needed {
 		return nil, problem.Errorf(problem.WouldLoseData,
 			"the clone of %s lacks the writes since it was copied: start the original at %s. "+
 				"If the original is lost, see docs/troubleshooting.md#cloned-and-restored-data-directories",

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -121,7 +122,7 @@ func TestForcedFailover_PromotesOutOfSyncReplica(t *testing.T) {
 	require.Equal(t, replicaID("C", 1), r.Primary)
 	require.Equal(t, []protocol.UUID{"C"}, r.InSync)
 	require.Equal(t, protocol.Epoch(2), r.ForcedEpoch)
-	require.Contains(t, f.reg.History[len(f.reg.History)-1].Detail, loss)
+	require.Contains(t, eventlog.Describe(f.reg.History[len(f.reg.History)-1]).Message, loss)
 	f.reportServing("C")
 	f.advance(100 * ms)
 	require.Equal(t, registry.KindForcedFailover, f.requireDone(n).Report.Kind)
@@ -166,12 +167,12 @@ func TestForcedFailover_RejectsInvalidRequests(t *testing.T) {
 		{"without a name", dead, AdminRequest{Reason: "burnt"}, problem.BadRequest, "requires a target node"},
 		{"of an unknown node", dead, AdminRequest{To: "X", Reason: "burnt"}, problem.NotFound, `no node is named "X"`},
 		{"to a replica in sync", paused, AdminRequest{To: "B", Reason: "burnt"}, problem.StaleVersion, "a failover to it loses nothing"},
-		{"to a replica in sync that is down", dead, AdminRequest{To: "A", Reason: "burnt"}, problem.StaleVersion, "A is down: start it again"},
+		{"to a replica in sync that is down", dead, AdminRequest{To: "A", Reason: "burnt"}, problem.StaleVersion, "A is down"},
 		{
 			"with every node down",
 			func() *fixture { f := paused(); f.crash("B"); f.crash("C"); f.advance(time.Second); return f },
 			AdminRequest{To: "B", Reason: "burnt"},
-			problem.StaleVersion, "B is down: start it again",
+			problem.StaleVersion, "B is down",
 		},
 		{
 			"to a dead node", func() *fixture { f := dead(); f.crash("C"); f.advance(time.Second); return f },
@@ -218,7 +219,7 @@ func TestForcedFailover_RequiresConfirmationAfterMonitorRestart(t *testing.T) {
 	require.ErrorContains(t, err, "A has sent no heartbeat since this monitor started")
 	_, loss := f.forceFailover(AdminRequest{To: "C", Reason: "burnt"}, true)
 	require.Contains(t, loss, "no report from A, B")
-	require.Contains(t, f.reg.History[len(f.reg.History)-1].Detail, "never heard by the deciding monitor")
+	require.Contains(t, eventlog.Describe(f.reg.History[len(f.reg.History)-1]).Message, "the leader never saw the old primary")
 }
 
 // An operator may wipe a node that is in maintenance, so CheckCanStop must report whether its replica is still needed.
@@ -237,7 +238,7 @@ func TestCheckCanStop_ReportsWhetherReplicaIsNeeded(t *testing.T) {
 			"the primary, whose standby is down",
 			[]protocol.UUID{"A", "B"},
 			func(f *fixture) { f.crash("B"); f.advance(time.Second) }, "A",
-			"no other node can take over: no replica that holds every acknowledged write can take over now: B is down",
+			"no other node can take over: B is down",
 			false,
 		},
 		{"a standby, before it has left", []protocol.UUID{"A", "B"}, func(*fixture) {}, "B", "B is still in sync", true},

@@ -105,7 +105,7 @@ func TestUnreachableStandby_IsNotPromoted(t *testing.T) {
 	f.crash("A")
 	f.runReachabilityChecks(time.Second)
 	require.Empty(t, f.promotions())
-	f.requireBlocked("B sends heartbeats, but does not respond on new connections at B:1", "firewall")
+	f.requireBlocked("B sends heartbeats, but neither the monitor nor A or C can connect to it at B:1", "firewall")
 	f.setUnreachable()
 	f.runReachabilityChecks(time.Second)
 	f.requirePromoted("B", "primary-down")
@@ -117,7 +117,7 @@ func TestUnreachablePrimary_StaysIfStandbyIsUnreachable(t *testing.T) {
 	f.runReachabilityChecks(time.Minute)
 	require.Empty(t, f.promotions())
 	require.Len(t, f.logged("primary unreachable"), 1)
-	require.Contains(t, f.m.Nodes()[0].UnreachableReason, "neither the monitor nor B or C can reach it")
+	require.Contains(t, f.m.Nodes()[0].UnreachableReason, "neither the monitor nor B or C can connect to it")
 	f.unreachable = []string{"A"}
 	f.runReachabilityChecks(time.Second)
 	require.Empty(t, f.promotions(), "the same repair may make A reachable")

@@ -123,7 +123,7 @@ func (f *fixture) runEffects() {
 		}
 	}
 	p := f.m.Prediction(0, f.now)
-	require.NotEqual(f.t, p.Candidate == "", p.Reason == "", "a prediction has either a candidate or a reason: %+v", p)
+	require.NotEqual(f.t, p.Candidate == "", p.Reason.Error() == "", "a prediction has either a candidate or a reason: %+v", p)
 	f.rules[p.Rule] = true
 }
 

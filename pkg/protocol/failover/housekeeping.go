@@ -18,10 +18,10 @@ import (
 // Commands that change the registry are retried every ProposalTimeout until they take effect. History events are
 // proposed only once.
 type housekeeping struct {
-	generationAt       time.Time // when the registry generation last changed
-	persistNeeded      bool      // a node is stopping or dead, so persist the committed positions soon
-	pendingStaleMarker string    // stale marker to write to the registry; see stale_registry.go
-	lostMaps           map[protocol.MapID]*lostMap
+	generationAt  time.Time // when the registry generation last changed
+	persistNeeded bool      // a node is stopping or dead, so persist the committed positions soon
+	staleUntil    uint64    // stale flag to write to the registry; see stale_registry.go
+	lostMaps      map[protocol.MapID]*lostMap
 
 	// When each kind of command was last proposed.
 	persistProposedAt, dropProposedAt, usersProposedAt, eventProposedAt time.Time
@@ -91,9 +91,9 @@ func (m *Monitor) highestCommitted() map[protocol.MapID]protocol.Position {
 // The positions let even a freshly started monitor detect a node that returns with stale data. The generations detect a
 // stale registry. See ../DESIGN.md, sections 6 and 7.
 func (m *Monitor) persistCommitted(now time.Time) {
-	needsGeneration := m.reg.Generations.Latest().ID != m.generationID() ||
+	needsGeneration := m.reg.Generations.Latest().ID != m.cfg.Generation || m.isStaleFlagPending() ||
 		now.Sub(m.housekeeping.generationAt) >= m.cfg.GenerationInterval
-	needsGeneration = needsGeneration || m.isLevelWaitReset()
+	needsGeneration = (needsGeneration && !m.reg.Generations.IsStale()) || m.isLevelWaitReset()
 	if (!needsGeneration && !m.housekeeping.persistNeeded) ||
 		now.Sub(m.housekeeping.persistProposedAt) < m.cfg.ProposalTimeout {
 		return
@@ -106,8 +106,12 @@ func (m *Monitor) persistCommitted(now time.Time) {
 		}
 	}
 	m.housekeeping.persistProposedAt = now
-	committed = m.reg.WithLevelWaitElapsed(committed, m.level.elapsed)
-	advance := &registry.AdvanceGeneration{Committed: committed, Generation: m.generationID()}
+	advance := &registry.AdvanceGeneration{
+		Committed:  committed,
+		Generation: m.cfg.Generation,
+		LevelWait:  m.reg.NewLevelWait(m.level.elapsed),
+		StaleUntil: m.housekeeping.staleUntil,
+	}
 	m.propose("", registry.Command{AdvanceGeneration: advance})
 }
 
@@ -174,7 +178,7 @@ func (m *Monitor) reconcileMaps(now time.Time) {
 		if lost := lostMaps[id]; !lost.logged && now.Sub(lost.since) >= m.cfg.ProposalTimeout {
 			lost.logged = true
 			m.log(LogError, lost.node, "map missing from registry", lost.describe(id))
-			event := &registry.HistoryEvent{Kind: "stale-registry", Node: lost.node, Detail: lost.describe(id)}
+			event := &registry.HistoryEvent{Kind: registry.KindMapMissing, Node: lost.node, Subject: lost.name}
 			m.propose(lost.node, registry.Command{RecordEvent: event})
 		}
 	}
@@ -198,11 +202,9 @@ func (m *Monitor) requestSpares(now time.Time) {
 				continue
 			}
 			w.spareRequested = true
-			detail := fmt.Sprintf("%s has been unresponsive for %s, and no spare can replace it: start another node",
-				w.name, time.Duration(m.reg.Settings.ReplaceAfter))
 			m.emit(Effect{Kind: EffectPropose, Map: id, Node: w.name, Command: registry.Command{RecordEvent: &registry.HistoryEvent{
 				Kind: registry.KindNoSpare, Map: id, Epoch: f.config.Epoch, Version: f.config.Version,
-				Node: w.name, Detail: detail,
+				Node: w.name, Values: []string{m.reg.Settings.ReplaceAfter.String()},
 			}}})
 		}
 	}

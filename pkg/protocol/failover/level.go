@@ -14,7 +14,7 @@ import (
 //
 // The wait must never be cut short, as it would be with a stored deadline if a clock were set forward or the next
 // leader's clock were ahead. Instead, the leader accumulates its own running time and persists the total with each
-// registry generation (see Registry.LevelWaitElapsed), and the next leader resumes from there. A restart can lose up to
+// registry generation (see Registry.LevelWait), and the next leader resumes from there. A restart can lose up to
 // one GenerationInterval but never gains time.
 //
 // The total is reset when an older version is seen, and is paused while any monitor is unresponsive, because its
@@ -46,7 +46,7 @@ func (m *Monitor) LevelDelay() time.Duration {
 	if m.reg.NextLevel(m.level.monitorLevel) == m.reg.FeatureLevel || m.UsedLevel() > m.reg.FeatureLevel {
 		return 0
 	}
-	return max(0, m.cfg.LevelDelay-m.reg.LevelWaitElapsed())
+	return max(0, m.cfg.LevelDelay-time.Duration(m.reg.LevelWait))
 }
 
 // UsedLevel returns the highest feature level that the cluster has used, which every node must support. It exceeds the
@@ -75,12 +75,13 @@ func (m *Monitor) runLevelWait(now time.Time) {
 		return
 	}
 	if reg.Generations.Latest().ID != m.cfg.Generation || l.level != reg.FeatureLevel || l.rebuildEpoch != reg.RebuildEpoch {
-		l.elapsed, l.level, l.rebuildEpoch = reg.LevelWaitElapsed(), reg.FeatureLevel, reg.RebuildEpoch
+		l.elapsed, l.level, l.rebuildEpoch = time.Duration(reg.LevelWait), reg.FeatureLevel, reg.RebuildEpoch
 	}
 	switch next := reg.CommonLevel(l.monitorLevel); {
 	case next == reg.FeatureLevel:
 		l.elapsed = 0
 	case !l.allResponding:
+	case reg.Generations.IsStale(): // It may lack nodes that run an older version.
 	case !reg.InUse():
 		l.elapsed = m.cfg.LevelDelay // Raise the level as soon as there is a primary.
 	case l.elapsed >= m.cfg.LevelDelay:
@@ -102,4 +103,4 @@ func (m *Monitor) raiseLevel(to protocol.FeatureLevel, now time.Time) {
 
 // isLevelWaitReset reports whether the registry still holds a total from before an older version was seen. A new
 // generation must then overwrite it immediately, or the next leader could resume from it.
-func (m *Monitor) isLevelWaitReset() bool { return m.level.elapsed < m.reg.LevelWaitElapsed() }
+func (m *Monitor) isLevelWaitReset() bool { return m.level.elapsed < time.Duration(m.reg.LevelWait) }

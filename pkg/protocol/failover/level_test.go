@@ -138,10 +138,10 @@ func TestFeatureLevel_RisesWithFirstPrimaryOfNewCluster(t *testing.T) {
 // The monitor may observe a rebuild together with a generation that it proposed before the rebuild.
 func TestFeatureLevel_WaitsAfterRebuild(t *testing.T) {
 	f := newUpgradedFixture(t, registry.Registry{Cluster: "new", Settings: protocol.DefaultSettings()})
-	require.Equal(t, testLevelDelay, f.reg.LevelWaitElapsed())
+	require.Equal(t, testLevelDelay, time.Duration(f.reg.LevelWait))
 	rebuilt := newUpgradedFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	rebuilt.reg.RebuildEpoch, rebuilt.reg.Generations = 1, registry.Generations{AcceptedUpTo: rebuild.GenerationBump}
-	delayed := &registry.AdvanceGeneration{Committed: f.reg.Committed, Generation: f.m.cfg.Generation}
+	delayed := &registry.AdvanceGeneration{LevelWait: f.reg.NewLevelWait(testLevelDelay), Generation: f.m.cfg.Generation}
 	f.reg, f.nodes = rebuilt.reg, rebuilt.nodes
 	require.NoError(t, f.apply(registry.Command{AdvanceGeneration: delayed}))
 	f.requireLevelRisesAfter(testLevelDelay)
@@ -202,4 +202,21 @@ func TestFeatureLevel_RejectsOlderNodeUntilRestored(t *testing.T) {
 	f.m.SetMonitorLevel(1, true)
 	f.advance(200 * ms)
 	require.EqualValues(t, 1, f.reg.FeatureLevel)
+}
+
+func TestLevelWait_DelayedUpdateDoesNotUndoReset(t *testing.T) {
+	var reg registry.Registry
+	advance := func(update registry.LevelWaitUpdate) {
+		var err error
+		reg, err = reg.Apply(registry.Command{AdvanceGeneration: &registry.AdvanceGeneration{Generation: "m1", LevelWait: update}})
+		require.NoError(t, err)
+	}
+	advance(reg.NewLevelWait(time.Hour))
+	require.EqualValues(t, time.Hour, reg.LevelWait)
+
+	delayed := reg.NewLevelWait(2 * time.Hour)
+	advance(reg.NewLevelWait(0))
+	advance(delayed)
+
+	require.Zero(t, reg.LevelWait)
 }

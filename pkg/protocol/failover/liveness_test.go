@@ -6,7 +6,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
@@ -136,7 +138,7 @@ func TestLiveness_StaleResponseDoesNotClearDiskFailure(t *testing.T) {
 	probe := f.m.NextProbeID()
 	require.NoError(t, f.m.HandleHeartbeat(failed, f.now))
 	require.NoError(t, f.m.HandleProbeResponse(healthy, probe, f.now))
-	require.Contains(t, f.m.Prediction(0, f.now).Reason, "has a failed disk")
+	require.Contains(t, f.m.Prediction(0, f.now).Reason.Error(), "has a failed disk")
 	require.NoError(t, f.m.HandleHeartbeat(healthy, f.now))
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 
@@ -336,8 +338,8 @@ func TestLeaderTransfer_ReplacesFailoverIfPeerReachesPrimary(t *testing.T) {
 	f.advance(300 * ms)
 	require.Len(t, f.leaderTransfers, 1)
 	require.Equal(t, "m2", f.leaderTransfers[0].Peer)
-	require.Equal(t, "leader-partitioned", f.leaderTransfers[0].Command.RecordEvent.Kind)
-	require.Contains(t, f.leaderTransfers[0].Command.RecordEvent.Detail, "monitor m2 does: transferring leadership")
+	require.EqualValues(t, registry.EventKind("leader-transferred"), f.leaderTransfers[0].Command.RecordEvent.Kind)
+	require.Contains(t, eventlog.Describe(*f.leaderTransfers[0].Command.RecordEvent).Message, "leadership moved to m2")
 	require.Empty(t, f.promotions())
 	f.m.SetLeader(false, f.now)
 	f.advance(10 * time.Second)
@@ -394,13 +396,13 @@ func TestPromotion_ReportsStandbyContactWithOldPrimary(t *testing.T) {
 		lastContactMS func(idle time.Duration) map[string]int64
 		want          string
 	}{
-		"nothing is known":      {func(time.Duration) map[string]int64 { return nil }, "(primary-down)"},
-		"another node seen":     {func(time.Duration) map[string]int64 { return map[string]int64{"C": 0} }, "(primary-down)"},
-		"lost at the same time": {func(s time.Duration) map[string]int64 { return map[string]int64{"A": s.Milliseconds()} }, "; confirmed by B)"},
-		"a little later":        {func(s time.Duration) map[string]int64 { return map[string]int64{"A": max(0, s.Milliseconds()-200)} }, "; confirmed by B)"},
+		"nothing is known":      {func(time.Duration) map[string]int64 { return nil }, ""},
+		"another node seen":     {func(time.Duration) map[string]int64 { return map[string]int64{"C": 0} }, ""},
+		"lost at the same time": {func(s time.Duration) map[string]int64 { return map[string]int64{"A": s.Milliseconds()} }, "confirmed by B"},
+		"a little later":        {func(s time.Duration) map[string]int64 { return map[string]int64{"A": max(0, s.Milliseconds()-200)} }, "confirmed by B"},
 		"still in contact": {
 			func(time.Duration) map[string]int64 { return map[string]int64{"A": 0} },
-			"; B was in contact with it 500ms longer than the monitor)",
+			"B was in contact with it 500ms longer than the monitor",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -412,7 +414,7 @@ func TestPromotion_ReportsStandbyContactWithOldPrimary(t *testing.T) {
 				f.nodes["B"].LastContactMS = c.lastContactMS(f.now.Add(100 * ms).Sub(failedAt))
 				f.advance(100 * ms)
 			}
-			require.Contains(t, f.promotion().Reason, c.want)
+			require.Equal(t, c.want, f.promotion().Note)
 		})
 	}
 }

@@ -288,7 +288,7 @@ func TestRebuild_RecoversMapUnknownToRegistry(t *testing.T) {
 		})
 	}
 	f := newRestoredFixture(t, 0, lost)
-	require.Equal(t, "stale-registry", f.reg.History[len(f.reg.History)-1].Kind)
+	require.EqualValues(t, registry.EventKind("map-missing"), f.reg.History[len(f.reg.History)-1].Kind)
 	_, err := f.m.CreateMap("orders", "", 78, f.now)
 	require.Equal(t, problem.StaleRegistry, problem.CodeOf(err))
 	require.ErrorContains(t, err, "has map orders (77), which is missing from the registry")
@@ -567,7 +567,7 @@ func BenchmarkTick(b *testing.B) {
 func BenchmarkPromote(b *testing.B) {
 	reg, _ := registryWithMaps(protocol.MaxMaps)
 	for range registry.MaxHistory {
-		reg, _ = reg.Apply(registry.Command{At: testTime, RecordEvent: &registry.HistoryEvent{Kind: "test", Detail: "a full history"}})
+		reg, _ = reg.Apply(registry.Command{At: testTime, RecordEvent: &registry.HistoryEvent{Kind: "test", Note: "a full history"}})
 	}
 	for b.Loop() {
 		_, err := reg.Apply(registry.Command{

@@ -2,9 +2,7 @@ package failover
 
 import (
 	"cmp"
-	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"understudy.example/pkg/protocol"
@@ -25,7 +23,7 @@ func (f *facts) checkBootstrap() error {
 	case !found && f.m.reg.BootstrapHold == nil:
 		return nil
 	case !found:
-		return errors.New(f.m.reg.BootstrapHold.Advice())
+		return f.m.reg.BootstrapHold.Reason()
 	case node.Cluster == f.m.reg.Cluster:
 		return admission.UnknownJournalError(node.Name)
 	}
@@ -64,13 +62,7 @@ func (f *facts) firstMembers() []*watchedNode {
 }
 
 func (d *decision) setFirstMembers() {
-	var names []string
-	nodes := d.facts.firstMembers()
-	for _, w := range nodes {
-		names = append(names, w.name)
-	}
-	// Stored format: package eventlog decodes this text. Do not reword it.
-	d.propose(registry.Command{SetMembers: d.facts.withMembers("", "initial members: "+strings.Join(names, ", "), nodes...)})
+	d.propose(registry.Command{SetMembers: d.facts.withMembers(registry.KindMembers, "", d.facts.firstMembers()...)})
 }
 
 // promoteFirst promotes the first available member by name. A member that has priority 0 or cannot use the virtual IP
@@ -85,7 +77,7 @@ func (d *decision) promoteFirst() {
 			return cmp.Or(zeroPriorityLast(a, b), cmp.Compare(boolToInt(f.hasVIPFault(a)), boolToInt(f.hasVIPFault(b))))
 		})
 		d.propose(registry.Command{Promote: &registry.Promote{
-			Map: f.id, Version: f.config.Version, Primary: w.incarnation(), Reason: w.name + " is the first primary",
+			Map: f.id, Version: f.config.Version, Primary: w.incarnation(),
 		}})
 	}
 }
@@ -127,7 +119,7 @@ func (f *facts) hasMemberToReplace() bool {
 
 // withMembers returns a command that sets the membership to the current members plus added. kind and reason are
 // recorded in the history.
-func (f *facts) withMembers(kind, reason string, added ...*watchedNode) *registry.SetMembers {
+func (f *facts) withMembers(kind registry.EventKind, reason string, added ...*watchedNode) *registry.SetMembers {
 	members := slices.Clone(f.config.Members)
 	for _, w := range added {
 		members = append(members, w.entry.UUID)

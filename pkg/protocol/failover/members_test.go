@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -61,7 +62,7 @@ func TestMembers_SpareReplacesMissingNode(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "C", "uD"}, f.members())
 	last := f.reg.History[len(f.reg.History)-1]
 	require.Equal(t, registry.KindReplaced, last.Kind)
-	require.Equal(t, "B has been unresponsive for 30s: D takes its place", last.Detail)
+	require.Equal(t, "members: A, C, D (B has been unresponsive for 30s: D takes its place)", eventlog.Describe(last).Message)
 	f.advance(2 * replaceAfter)
 	require.Equal(t, []protocol.UUID{"A", "C", "uD"}, f.members(), "only one spare replaces the same member")
 	delete(f.refusing, "B")
@@ -316,7 +317,7 @@ func TestMembers_RequestSpareOnce(t *testing.T) {
 	require.Empty(t, spareRequests())
 	f.advance(3 * replaceAfter)
 	require.Equal(t, []string{"B"}, spareRequests())
-	require.Contains(t, f.reg.History[len(f.reg.History)-1].Detail, "start another node")
+	require.Contains(t, eventlog.Describe(f.reg.History[len(f.reg.History)-1]).Message, "start another node")
 	delete(f.refusing, "B")
 	f.advance(time.Second)
 	f.crash("B")
@@ -415,7 +416,7 @@ func TestBootstrap_RejectsNodeWithStrayMonitors(t *testing.T) {
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
 	evidence := f.m.Evidence(f.now)
 	require.Len(t, evidence, 1)
-	require.Contains(t, evidence[0].Rejection, "start all monitors with the same --peers")
+	require.Contains(t, evidence[0].Rejection.Error(), "start all monitors with the same --peers")
 	f.nodes["A"].StrayMonitors = 0
 	f.advance(3 * time.Second)
 	require.Equal(t, protocol.UUID("A"), f.reg.Maps[0].Primary.UUID)

@@ -2,7 +2,6 @@ package failover
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -48,7 +47,7 @@ const reportSkew = 20 * time.Millisecond
 //
 // The current primary is a candidate only with includePrimary, so that it can start the next epoch after a restart.
 func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, err error) {
-	var reasons []string
+	var reasons []protocol.Reason
 	for _, u := range f.config.InSync {
 		w := f.m.byUUID[u]
 		isExcluded := u == f.config.Primary.UUID && !includePrimary
@@ -56,11 +55,12 @@ func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, err 
 			continue // Mention the primary only if it is dead, in which case its return would help.
 		}
 		if err := f.checkPromotable(u, w); err != nil || isExcluded {
-			reasons = append(reasons, errorText(err))
+			reasons = append(reasons, protocol.ReasonOf(err))
 			continue
 		}
 		candidates = append(candidates, w)
 	}
+
 	switch {
 	case len(candidates) > 0:
 		slices.SortFunc(candidates, func(a, b *watchedNode) int {
@@ -73,16 +73,35 @@ func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, err 
 		})
 		return candidates, nil
 	case len(reasons) == 0:
-		return nil, noCandidateError("no other replica is in sync: only " + f.primaryName() + " holds every acknowledged write")
+		return nil, noCandidateError{protocol.Reason{
+			Code:     protocol.ReasonNoStandby,
+			Summary:  "no other replica is in sync",
+			NextStep: "Start a standby, or wait until it has caught up",
+		}}
 	}
-	return nil, noCandidateError(
-		"no replica that holds every acknowledged write can take over now: " + strings.Join(reasons, "; "))
+	return nil, noCandidateError{combineReasons(reasons)}
+}
+
+// combineReasons returns one reason that lists all summaries. Its code and advice are those of the first reason that is
+// less obvious than a node being down.
+func combineReasons(reasons []protocol.Reason) protocol.Reason {
+	combined := reasons[0]
+	var summaries []string
+	for _, reason := range reasons {
+		summaries = append(summaries, reason.Summary)
+		if combined.Code == protocol.ReasonNodeDown && reason.Code != protocol.ReasonNodeDown {
+			combined = reason
+		}
+	}
+
+	combined.Summary = strings.Join(summaries, ", and ")
+	return combined
 }
 
 // noCandidateError reports that no replica can be promoted.
-type noCandidateError string
+type noCandidateError struct{ protocol.Reason }
 
-func (e noCandidateError) Error() string { return string(e) }
+func (e noCandidateError) Unwrap() error { return e.Reason }
 
 // rankKey returns a candidate's ranking key, most significant element first. Lower is better.
 func (f *facts) rankKey(w *watchedNode) [7]int {
@@ -122,8 +141,11 @@ func (f *facts) checkPromotable(u protocol.UUID, w *watchedNode) error {
 // this.
 func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 	if w == nil {
-		return errors.New(f.m.reg.NodeName(u) +
-			" has an empty data directory in place of the one that was in sync: restore the old one")
+		return protocol.Reason{
+			Code:     protocol.ReasonStaleDirectory,
+			Summary:  f.m.reg.NodeName(u) + " has an empty data directory in place of the one that was in sync",
+			NextStep: "Restore the old data directory",
+		}
 	}
 	if err := cmp.Or(w.checkHealthy(f.id, f.now), w.checkReachableFromLeader()); err != nil {
 		return err
@@ -131,7 +153,7 @@ func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 	// An asynchronous standby also has priority 0, but after a forced failover it may hold the only replica until a
 	// member is in sync.
 	if w.entry.Priority == 0 && !w.entry.Async {
-		return errors.New(w.name + " has priority 0, so it is never promoted")
+		return w.reason(protocol.ReasonPriorityZero, "has priority 0", "Restart "+w.name+" with a --priority above 0")
 	}
 	return nil
 }
@@ -142,7 +164,11 @@ func (w *watchedNode) checkReachableFromLeader() error {
 	if incarnation, ok := w.m.unreachableFromLeader[w.name]; !ok || incarnation != w.entry.Incarnation || w.m.leader {
 		return nil
 	}
-	return errors.New("the leader cannot reach " + w.name + ": check the network and the firewall between them")
+	return protocol.Reason{
+		Code:     protocol.ReasonNodeFaulty,
+		Summary:  "the leader cannot reach " + w.name,
+		NextStep: "Check the network and the firewall between them",
+	}
 }
 
 // failOver promotes the candidate.
@@ -157,7 +183,7 @@ func (d *decision) failOver() {
 		level = LogInfo // This happens on every cluster start, and a crash has already been logged as a warning.
 	}
 	d.log(level, report.From, "primary down, failing over",
-		fmt.Sprintf("%s; %s takes over in epoch %d", report.Cause, report.To, report.Epoch))
+		fmt.Sprintf("%s takes over in epoch %d", report.To, report.Epoch))
 	f.watched.rejection = nil
 	down, ineligible := f.downAndIneligible()
 	d.promote(f.candidate.incarnation(), down, ineligible)
@@ -180,8 +206,10 @@ func (d *decision) promote(to protocol.ReplicaIncarnation, down, ineligible []pr
 		Ineligible:      ineligible,
 		Pinned:          report.Cause == causeOperator,
 		PrimaryDegraded: slices.Contains([]string{causeUnreachable, causeFull, causeFailed, causeVIP}, report.Cause),
-		// Stored format: package eventlog decodes this text. Do not reword it.
-		Reason: fmt.Sprintf("%s took over from %s (%s)", report.To, report.From, report.describeCause()),
+		Cause:           report.Cause,
+		By:              report.By,
+		Reason:          report.Reason,
+		Note:            report.CandidateStatus,
 	}})
 }
 

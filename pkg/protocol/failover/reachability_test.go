@@ -23,7 +23,7 @@ func TestPrediction_ExcludesNodeUnreachableFromLeader(t *testing.T) {
 	f.m.SetUnreachableFromLeader(unreachable)
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate, "the leader relies on its own checks")
 	f.m.leader = false
-	require.Contains(t, f.m.Prediction(0, f.now).Reason, "the leader cannot reach B")
+	require.Contains(t, f.m.Prediction(0, f.now).Reason.Error(), "the leader cannot reach B")
 	f.m.SetUnreachableFromLeader(map[string]protocol.Incarnation{"B": incarnation(7)})
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate, "that was another incarnation")
 }

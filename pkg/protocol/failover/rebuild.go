@@ -31,7 +31,7 @@ func (m *Monitor) Evidence(now time.Time) []NodeEvidence {
 		age := now.Sub(p.LastContact)
 		evidence = append(evidence, NodeEvidence{
 			NodeReport: p.Report, Age: age, Running: !down && age <= admission.RunningTimeout(p.Report),
-			Rejection: p.Rejection, Clone: p.Clone,
+			Rejection: p.Rejection,
 		})
 	}
 	for _, name := range sortedKeys(m.nodes) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover/internal/rebuild"
@@ -98,8 +99,9 @@ func TestRebuild_RecoversLostRegistry(t *testing.T) {
 	event := f.reg.History[len(f.reg.History)-1]
 	require.Equal(t, registry.KindRebuilt, event.Kind)
 	require.Equal(t, "A", event.Node)
-	require.Equal(t, "the registry was rebuilt from the nodes by ann, with A as primary (disk lost); heard: A at 3.100 of epoch 3, version 12, "+
-		"B at 3.100 of epoch 3, version 12, C at 3.100 of epoch 3, version 12; nothing acknowledged is lost", event.Detail)
+	require.Equal(t, "the registry was rebuilt from the nodes, with A as primary; no acknowledged writes were lost "+
+		"(disk lost, by ann, A at 3.100 of epoch 3, version 12, "+
+		"B at 3.100 of epoch 3, version 12, C at 3.100 of epoch 3, version 12)", eventlog.Describe(event).Message)
 	for _, n := range f.m.Nodes() {
 		require.False(t, n.LastContact.IsZero(), "the report from before the rebuild counts")
 	}
@@ -222,7 +224,7 @@ func TestRebuild_RequiresForceOnPossibleLoss(t *testing.T) {
 					require.Greater(t, r.Version, g.Version)
 				}
 			}
-			require.Contains(t, f.reg.History[len(f.reg.History)-1].Detail, "what may be lost: ")
+			require.Contains(t, eventlog.Describe(f.reg.History[len(f.reg.History)-1]).Message, "possible data loss: ")
 		})
 	}
 }
@@ -374,7 +376,8 @@ func TestRebuild_AdmitsMissedNodeLater(t *testing.T) {
 	foreign.Name, foreign.UUID, foreign.Cluster = "X", "X", "c-7"
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(f.m.HandleHeartbeat(foreign, f.now)))
 	newer := missedNode
-	newer.Name, newer.UUID, newer.Maps = "Y", "Y", []protocol.MapReport{{Epoch: f.reg.RebuildEpoch, Position: protocol.Position{Epoch: f.reg.RebuildEpoch, Seq: 200}}}
+	newer.Name, newer.UUID = "Y", "Y"
+	newer.Maps = []protocol.MapReport{{Epoch: f.reg.RebuildEpoch, Position: protocol.Position{Epoch: f.reg.RebuildEpoch, Seq: 200}}}
 	require.Equal(t, problem.StaleRegistry, problem.CodeOf(f.m.HandleHeartbeat(newer, f.now)), "the old registry does not know this node")
 }
 

@@ -19,7 +19,7 @@ func TestRegression_ReplacedDirectoryIsNotPromoted(t *testing.T) {
 	f.crash("A")
 	f.advance(time.Second)
 	require.Empty(t, f.promotions())
-	require.Contains(t, f.m.Prediction(0, f.now).Reason, "B (a replaced data directory)")
+	require.Contains(t, f.m.Prediction(0, f.now).Reason.Error(), "B (a replaced data directory)")
 }
 
 // A restarted primary must get a new epoch instead of resuming its old one.
@@ -54,7 +54,7 @@ func TestRegression_LostRegistryPromotesNothing(t *testing.T) {
 	f.crash("A")
 	f.advance(time.Second)
 	require.Empty(t, f.promotions())
-	require.Contains(t, f.m.Prediction(0, f.now).Reason, "B reports epoch 3")
+	require.Contains(t, f.m.Prediction(0, f.now).Reason.Error(), "B reports epoch 3")
 }
 
 // The monitor can reach B but not A. Its promotion must carry the version that it was based on.

@@ -71,7 +71,7 @@ func TestReplacement_NeverDisplacesLastReplicaAutomatically(t *testing.T) {
 	for _, address := range []string{"A:1", "elsewhere:1"} {
 		f := withReplaceDelay(t, "A")
 		f.crash("A")
-		require.ErrorContains(t, f.runReplacement("A", address, 2*replaceDelay), "understudy node admit A --confirm-stopped")
+		require.Contains(t, protocol.ReasonOf(f.runReplacement("A", address, 2*replaceDelay)).UnsafeStep, "understudy node admit A --confirm-stopped")
 		f.requireDirectory("A", "A")
 		require.Len(t, f.logged("node rejected"), 1)
 		require.Empty(t, f.logged("unexpected process responded to probe"))

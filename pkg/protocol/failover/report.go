@@ -33,7 +33,7 @@ func (f *facts) describeCandidateStatus() string {
 		return fmt.Sprintf("%s was in contact with it %s longer than the monitor",
 			c.name, remoteContact.Sub(localContact).Round(time.Millisecond))
 	}
-	return "confirmed by " + c.name // Stored format: package eventlog decodes this text.
+	return "confirmed by " + c.name
 }
 
 // startReport returns the report for the change being decided. It reuses an uncommitted report from declareDown or an
@@ -133,7 +133,6 @@ func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
 	if !report.FirstResponseAt.IsZero() {
 		m.emit(Effect{Kind: EffectFirstResponse, Map: report.Map, Node: report.To, Report: *report})
 	}
-	// Stored format: package eventlog decodes the detail. Do not reword it.
 	m.emit(Effect{Kind: EffectPropose, Map: report.Map, Command: registry.Command{RecordEvent: &registry.HistoryEvent{
 		Kind:             report.Kind,
 		Map:              report.Map,
@@ -141,9 +140,12 @@ func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
 		Version:          w.finishedVersion,
 		Node:             report.To,
 		BufferedRequests: report.BufferedRequests,
-		Detail: fmt.Sprintf("%s from %s to %s complete (%s)",
-			report.Kind, report.From, report.To, report.describeCause()),
-		TimelineMS: report.Timeline(),
+		FormerPrimary:    report.From,
+		Cause:            report.Cause,
+		By:               report.By,
+		Reason:           report.Reason,
+		Note:             report.CandidateStatus,
+		TimelineMS:       report.Timeline(),
 	}}})
 }
 
@@ -151,11 +153,11 @@ func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
 // clock, and are zero for steps that it did not observe.
 type Failover struct {
 	Map        protocol.MapID
-	Kind       string         // registry.KindFailover, KindSwitchover or KindForcedFailover
-	Epoch      protocol.Epoch // the new epoch; 0 until a promotion is decided
-	From, To   string         // names of the old and new primaries
-	Cause      string         // rule name, or "operator"
-	Reason, By string         // reason and operator of a planned change
+	Kind       registry.EventKind // registry.KindFailover, KindSwitchover or KindForcedFailover
+	Epoch      protocol.Epoch     // the new epoch; 0 until a promotion is decided
+	From, To   string             // names of the old and new primaries
+	Cause      string             // rule name, or "operator"
+	Reason, By string             // reason and operator of a planned change
 	// CandidateStatus describes whether the new primary was still in contact with the old one. It may be empty.
 	CandidateStatus string
 
@@ -235,7 +237,6 @@ func (f Failover) Summary() string {
 
 // describeCause returns the cause, followed by any known details.
 func (f Failover) describeCause() string {
-	// Stored format: package eventlog expects the cause first and the candidate's view last.
 	text := f.Cause
 	if f.Reason != "" {
 		text += ": " + f.Reason

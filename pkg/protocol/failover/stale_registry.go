@@ -1,8 +1,6 @@
 package failover
 
 import (
-	"errors"
-	"fmt"
 	"slices"
 
 	"understudy.example/pkg/protocol"
@@ -13,51 +11,56 @@ import (
 // A node that is ahead of the registry proves that the registry is stale, but this evidence is transient. The node may
 // stop or lose its disk, it forgets versions on restart, and after [registry.MaxGenerations] further monitor starts the
 // registry accepts its generation. A stale standby could then be promoted. The leader therefore persists the finding as
-// a stale marker, which only a registry rebuild clears; see [registry.Generations.StaleMarker].
+// a stale flag, which only a registry rebuild clears; see [registry.Generations.IsStale].
 //
 // A false positive would block all failovers in a healthy cluster. A node is also ahead of a monitor that lags in
 // applying its log, and no timeout can distinguish the two cases. The leader therefore proceeds in two steps:
 //  1. It writes the node's report to the history.
 //  2. A registry that contains this event also contains every command committed before the report. If the node is still
-//     ahead, the leader sets the marker.
+//     ahead, the leader sets the flag.
 //
 // See ../DESIGN.md, "Stale registry detection".
 
 // errStaleRegistry is the reason reported while the registry is flagged as stale and no reporting node is ahead of it.
-var errStaleRegistry = errors.New("the monitors' registry is stale: a node has seen a newer one, " +
-	"and acknowledged writes may be missing on the nodes that it counts as in sync. " +
-	"Start all nodes, then rebuild the registry with understudy cluster recover")
+var errStaleRegistry = staleRegistryReason("a node has seen a newer registry")
 
-// rejectStaleRegistry is the action of the rule "stale-registry". It performs the next step toward setting the stale
-// marker.
-func (d *decision) rejectStaleRegistry() {
-	f, m := d.facts, d.m
-	d.reject(LogError, f.checkRegistryCurrent())
-	if m.generationID() != m.cfg.Generation {
-		return // The marker is already set, or about to be.
-	}
-	report, replica := f.aheadNode.report, f.aheadNode.report.Map(f.id)
-	detail := protocol.SanitizeLine(fmt.Sprintf("%s is ahead of the registry: it has epoch %d, version %d, and generation %d (%s)",
-		f.aheadNode.name, replica.Epoch, replica.Version, report.Generation.Count, report.Generation.ID), protocol.MaxDetail/2)
-	isEvent := func(e registry.HistoryEvent) bool { return e.Map == f.id && e.Detail == detail }
-	switch {
-	case slices.ContainsFunc(m.reg.History, isEvent):
-		m.housekeeping.pendingStaleMarker = m.reg.Generations.NewStaleMarker(rebuild.GenerationBump / 2)
-	case f.now.Sub(m.housekeeping.eventProposedAt) >= m.cfg.ProposalTimeout:
-		m.housekeeping.eventProposedAt = f.now
-		event := &registry.HistoryEvent{Kind: "stale-registry", Map: f.id, Node: f.aheadNode.name, Detail: detail}
-		m.propose(f.aheadNode.name, registry.Command{RecordEvent: event})
+func staleRegistryReason(evidence string) protocol.Reason {
+	return protocol.Reason{
+		Code:     protocol.ReasonStaleRegistry,
+		Summary:  "the registry is stale, because " + evidence,
+		NextStep: "Start all nodes, then rebuild the registry with understudy cluster recover",
 	}
 }
 
-// generationID returns the ID for the next generation: the stale marker if the registry is stale, and otherwise this
-// monitor's own ID.
-func (m *Monitor) generationID() string {
-	switch {
-	case m.staleMarker != "":
-		return m.staleMarker
-	case m.reg.Generations.IsStaleMarker(m.housekeeping.pendingStaleMarker):
-		return m.housekeeping.pendingStaleMarker
+// rejectStaleRegistry is the action of the rule "stale-registry". It performs the next step toward setting the stale
+// flag.
+func (d *decision) rejectStaleRegistry() {
+	f, m := d.facts, d.m
+	d.reject(LogError, f.checkRegistryCurrent())
+	if m.reg.Generations.IsStale() || m.isStaleFlagPending() {
+		return
 	}
-	return m.cfg.Generation
+
+	report := f.aheadNode.report
+	evidence := registry.HistoryEvent{
+		Kind: registry.KindStaleRegistry, Map: f.id, Node: f.aheadNode.name,
+		Epoch: report.Map(f.id).Epoch, Version: report.Map(f.id).Version, Generation: report.Generation,
+	}.Bounded()
+	isEvidence := func(e registry.HistoryEvent) bool {
+		return e.Kind == evidence.Kind && e.Map == evidence.Map && e.Node == evidence.Node &&
+			e.Epoch == evidence.Epoch && e.Version == evidence.Version && e.Generation == evidence.Generation
+	}
+
+	switch {
+	case slices.ContainsFunc(m.reg.History, isEvidence):
+		m.housekeeping.staleUntil = m.reg.Generations.Latest().Count + rebuild.GenerationBump/2
+	case f.now.Sub(m.housekeeping.eventProposedAt) >= m.cfg.ProposalTimeout:
+		m.housekeeping.eventProposedAt = f.now
+		m.propose(evidence.Node, registry.Command{RecordEvent: &evidence})
+	}
+}
+
+// isStaleFlagPending reports whether this monitor has found the registry stale since its last rebuild.
+func (m *Monitor) isStaleFlagPending() bool {
+	return m.housekeeping.staleUntil > m.reg.Generations.AcceptedUpTo
 }

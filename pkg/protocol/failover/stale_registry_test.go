@@ -16,7 +16,7 @@ import (
 func TestStaleRegistry_FlagSurvivesRestarts(t *testing.T) {
 	f := staleByGeneration(t)
 	f.advance(2 * time.Second)
-	before := f.reg.Generations.Latest().Count
+	before := f.reg.Generations
 	for i := range 2 * registry.MaxGenerations {
 		f.refusing["B"] = i < registry.MaxGenerations+1 // At first no node reveals the staleness.
 		f.restartMonitor(fmt.Sprint("start", i))
@@ -27,7 +27,26 @@ func TestStaleRegistry_FlagSurvivesRestarts(t *testing.T) {
 	require.Empty(t, f.promotions())
 	require.False(t, f.reg.Generations.Contains(f.nodes["B"].Generation))
 	f.advance(3 * time.Minute)
-	require.Equal(t, before+3, f.reg.Generations.Latest().Count, "the generation still advances every minute")
+	require.NoError(t, f.apply(registry.Command{AdvanceGeneration: &registry.AdvanceGeneration{Generation: "late"}}))
+	require.Equal(t, before, f.reg.Generations)
+}
+
+// Evicting the oldest generation would raise the count up to which unknown generations are accepted.
+func TestStaleRegistry_FlagEvictsNoGeneration(t *testing.T) {
+	var reg registry.Registry
+	advance := func(c registry.AdvanceGeneration) {
+		var err error
+		reg, err = reg.Apply(registry.Command{AdvanceGeneration: &c})
+		require.NoError(t, err)
+	}
+	for i := range registry.MaxGenerations {
+		advance(registry.AdvanceGeneration{Generation: fmt.Sprint(i)})
+	}
+
+	advance(registry.AdvanceGeneration{Generation: "flagging", StaleUntil: 1000})
+
+	require.True(t, reg.Generations.IsStale())
+	require.False(t, reg.Generations.Contains(protocol.Generation{ID: "unknown", Count: 1}))
 }
 
 // staleByVersion returns a cluster with a stale registry that only A's version revealed. A has since been lost, and the
@@ -56,17 +75,17 @@ func TestStaleRegistry_FlagOutlivesReportingNode(t *testing.T) {
 
 func TestStaleRegistry_RebuildClearsFlag(t *testing.T) {
 	f := staleByVersion(t)
-	marker := f.reg.Generations.StaleMarker()
+	until := f.reg.Generations.StaleUntil
 	f.nodes["B"].Maps[0].Version = f.reg.Maps[0].Version
 	f.advance(time.Second)
 	f.requireRebuildRejected(RebuildRequest{Reason: "r"}, problem.WouldLoseData, "B may know the other nodes only from this stale registry")
 	c, err := f.m.Rebuild(RebuildRequest{Reason: "r", Force: true}, f.now)
 	require.NoError(t, err)
 	require.NoError(t, f.apply(registry.Command{Rebuild: c}))
-	require.NoError(t, f.apply(registry.Command{AdvanceGeneration: &registry.AdvanceGeneration{Generation: marker}}), "a late command")
+	require.NoError(t, f.apply(registry.Command{AdvanceGeneration: &registry.AdvanceGeneration{Generation: "m1", StaleUntil: until}}), "a late command")
 	f.pushConfig()
 	f.advance(time.Second)
-	require.Empty(t, f.reg.Generations.StaleMarker())
+	require.False(t, f.reg.Generations.IsStale())
 	require.Equal(t, "m2", f.reg.Generations.Latest().ID)
 }
 
@@ -76,7 +95,7 @@ func TestStaleRegistry_RebuildPrecedesStoredFlag(t *testing.T) {
 	f.holdProposals = true
 	f.nodes["A"].Generation = protocol.Generation{ID: "m2", Count: 2}
 	f.advance(time.Second)
-	require.Empty(t, f.reg.Generations.StaleMarker())
+	require.False(t, f.reg.Generations.IsStale())
 	_, err := f.m.Rebuild(RebuildRequest{Reason: "r", Force: true}, f.now)
 	require.NoError(t, err)
 }
@@ -96,7 +115,7 @@ func TestStaleRegistry_NotFlaggedByLaggingLeader(t *testing.T) {
 		require.NoError(t, f.apply(c))
 	}
 	f.advance(time.Second)
-	require.Empty(t, f.reg.Generations.StaleMarker())
+	require.False(t, f.reg.Generations.IsStale())
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 }
 
@@ -110,7 +129,7 @@ func TestStaleRegistry_NotFlaggedByForeignGeneration(t *testing.T) {
 	f.crash("c")
 	f.advance(2 * time.Second)
 	require.Contains(t, f.reg.Nodes, "c")
-	require.Empty(t, f.reg.Generations.StaleMarker())
+	require.False(t, f.reg.Generations.IsStale())
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 }
 

@@ -43,7 +43,7 @@ func TestSuspension_PausesExpiryTimer(t *testing.T) {
 		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A").Reg)
 		f.crash("A")
 		throttle(f)
-		require.Contains(t, f.m.Prediction(0, f.now).Reason, "A is down")
+		require.Contains(t, f.m.Prediction(0, f.now).Reason.Error(), "A is down")
 	})
 	t.Run("an unresponsive primary is replaced", func(t *testing.T) {
 		f := cluster(t)

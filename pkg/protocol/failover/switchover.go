@@ -26,8 +26,8 @@ const causeOperator = "operator"
 // there is nothing to roll back: a quiesced primary resumes automatically, and the promotion is a single command. As in
 // any failover, that command is safe even if the primary has resumed. See ../DESIGN.md, section 6.
 type plan struct {
-	requestID uint64 // reported in EffectRequestDone
-	kind      string // registry.KindSwitchover, KindFailover or KindForcedFailover
+	requestID uint64             // reported in EffectRequestDone
+	kind      registry.EventKind // registry.KindSwitchover, KindFailover or KindForcedFailover
 	phase     planPhase
 	epoch     protocol.Epoch              // the epoch being replaced
 	to        protocol.ReplicaIncarnation // the new primary
@@ -38,8 +38,9 @@ type plan struct {
 	reason, by   string
 	quiesceError string // why the primary failed to quiesce
 
-	// loss and lastContact are recorded in the history event of a forced failover.
+	// These fields are recorded in the history event of a forced failover.
 	loss        string
+	minLost     protocol.Seq
 	lastContact time.Time
 }
 
@@ -72,14 +73,14 @@ func (d *decision) startPlan(p plan, to *watchedNode) uint64 {
 	report.Kind, report.Cause = p.kind, p.cause
 	report.Epoch, report.To = f.config.Epoch+1, p.toName
 	report.Reason, report.By, report.RequestedAt = p.reason, p.by, f.now
-	d.log(LogInfo, report.From, p.kind+" started",
+	d.log(LogInfo, report.From, string(p.kind)+" started",
 		fmt.Sprintf("from %s to %s (%s)", report.From, report.To, report.describeCause()))
 	return p.requestID
 }
 
 // isPlanBetween reports whether the map has a plan of the given kind whose phase is in [first, last] and whose
 // promotion is not yet committed. The promotion rules include planPromoting so that they retry a lost proposal.
-func (f *facts) isPlanBetween(kind string, first, last planPhase) bool {
+func (f *facts) isPlanBetween(kind registry.EventKind, first, last planPhase) bool {
 	p := f.watched.plan
 	return p != nil && p.kind == kind && f.config.Epoch == p.epoch && first <= p.phase && p.phase <= last
 }
@@ -152,7 +153,7 @@ func (d *decision) promoteForced() {
 	p.phase = planPromoting
 	d.propose(registry.Command{ForcedFailover: &registry.ForcedFailover{
 		Map: f.id, Version: f.config.Version, Primary: p.to, Reason: p.reason, By: p.by,
-		ExpectedLoss: p.loss, LastContact: p.lastContact,
+		ExpectedLoss: p.loss, MinLostRecords: uint64(p.minLost), LastContact: p.lastContact,
 	}})
 }
 
@@ -218,7 +219,7 @@ func (d *decision) abortPlan() {
 	if p.cause != causeOperator {
 		d.backOff(p.cause)
 	}
-	d.log(LogWarn, p.toName, p.kind+" aborted", reason)
+	d.log(LogWarn, p.toName, string(p.kind)+" aborted", reason)
 	d.m.emit(Effect{Kind: EffectRequestDone, Map: f.id, Node: p.toName, Request: p.requestID, Text: reason})
 }
 

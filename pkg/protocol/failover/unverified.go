@@ -93,7 +93,7 @@ func (f *facts) describeComparison() string {
 
 // describeComparisonRisk names the command that ends the wait for uncomparedReplicas, and what it can lose.
 func (f *facts) describeComparisonRisk() string {
-	return fmt.Sprintf("nothing if %s returns in time. To promote %s now, run understudy failover --map %s: "+
+	return fmt.Sprintf("nothing would be lost if %s returns in time. To promote %s now, run understudy failover --map %s: "+
 		"that loses acknowledged writes if the disk of %[2]s is corrupt or was rolled back",
 		strings.Join(f.uncomparedReplicas(), " or "), f.candidate.name, f.m.reg.MapName(f.id))
 }

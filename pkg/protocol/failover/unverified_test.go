@@ -36,7 +36,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		require.Empty(t, f.promotions())
 		prediction := f.m.Prediction(0, f.now)
 		require.Equal(t, "comparison-pending", prediction.Rule)
-		require.Contains(t, prediction.Reason, "waits up to 11s more for A")
+		require.Contains(t, prediction.Reason.Error(), "waits up to 11s more for A")
 		require.Contains(t, prediction.Loss, "understudy failover --map default: that loses acknowledged writes if the disk of B")
 		require.Len(t, f.logged("failover blocked"), 1)
 		f.restartWithJournal("A", seq(f, 10))
@@ -98,7 +98,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 		f.restartWithJournal("B", seq(f, 10))
 		f.advance(time.Second)
-		require.Contains(t, f.m.Prediction(0, f.now).Reason, "more for A")
+		require.Contains(t, f.m.Prediction(0, f.now).Reason.Error(), "more for A")
 		f.nodes["B"].Maps = []protocol.MapReport{{Epoch: f.reg.Maps[0].Epoch, Position: seq(f, 10)}}
 		f.advance(100 * ms)
 		require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)

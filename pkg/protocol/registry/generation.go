@@ -3,13 +3,11 @@ package registry
 import (
 	"maps"
 	"slices"
-	"strconv"
-	"strings"
 
 	"understudy.example/pkg/protocol"
 )
 
-// MaxGenerations is the maximum length of [protocol.Generations.List].
+// MaxGenerations is the maximum length of [protocol.Generations.List]. The stale flag may add one more.
 const MaxGenerations = 64
 
 // Generations is a registry's generation history. It detects a stale registry, that is, one restored from an old image
@@ -64,38 +62,8 @@ func (g Generations) GenerationToStore(stored protocol.Generation) protocol.Gene
 	return stored
 }
 
-// staleMarkerPrefix is the ID prefix of a stale marker. Random IDs never start with it.
-const staleMarkerPrefix = "old:"
-
-// StaleMarker returns the generation ID that flags the registry as stale, or "" if there is none.
-//
-// Encoding the marker as a generation ID avoids the need for a feature level, because an older monitor stores it like
-// any other ID. While the marker is set, every leader uses it in place of its own ID, so the list stops growing and
-// neither the marker nor any other generation is evicted. A registry rebuild clears the list.
-func (g Generations) StaleMarker() string {
-	for _, last := range slices.Backward(g.List) {
-		if g.IsStaleMarker(last.ID) {
-			return last.ID
-		}
-	}
-	return ""
-}
-
-// NewStaleMarker returns a stale marker that remains in effect until AcceptedUpTo reaches the latest count plus margin.
-// A registry rebuild must skip more than margin counts, or a delayed command could flag the rebuilt registry.
-func (g Generations) NewStaleMarker(margin uint64) string {
-	return staleMarkerPrefix + strconv.FormatUint(g.Latest().Count+margin, 10)
-}
-
-// IsStaleMarker reports whether id is a stale marker that has not been cleared by a registry rebuild.
-func (g Generations) IsStaleMarker(id string) bool {
-	count, ok := strings.CutPrefix(id, staleMarkerPrefix)
-	if !ok {
-		return false
-	}
-	until, err := strconv.ParseUint(count, 10, 64)
-	return err == nil && until > g.AcceptedUpTo
-}
+// IsStale reports whether the registry is flagged as stale. Only a registry rebuild clears the flag.
+func (g Generations) IsStale() bool { return g.StaleUntil > g.AcceptedUpTo }
 
 // withGeneration returns g extended by a generation with the given ID and the next count.
 func (g Generations) withGeneration(id string) Generations {
@@ -103,7 +71,7 @@ func (g Generations) withGeneration(id string) Generations {
 	if n := len(g.List); n > 0 && g.List[n-1].ID == id {
 		g.List = g.List[:n-1]
 	}
-	if len(g.List) >= MaxGenerations {
+	if len(g.List) >= MaxGenerations && !g.IsStale() {
 		g.AcceptedUpTo, g.List = g.List[0].Count, g.List[1:]
 	}
 	g.List = append(slices.Clip(g.List), next)
@@ -114,11 +82,26 @@ func (g Generations) withGeneration(id string) Generations {
 // version, so it never invalidates another command.
 type AdvanceGeneration struct {
 	Committed  map[protocol.MapID]protocol.Position `json:"committed"`
-	Generation string                               `json:"generation"` // random ID of the proposing process, or a stale marker
+	Generation string                               `json:"generation"` // random ID of the proposing process
+	LevelWait  LevelWaitUpdate                      `json:"level_wait,omitzero"`
+	// StaleUntil flags the registry as stale, unless AcceptedUpTo has reached it. A registry rebuild must
+	// skip past this count, or a delayed command could flag the rebuilt registry.
+	StaleUntil uint64 `json:"stale_until,omitempty"`
 }
 
 func (g AdvanceGeneration) apply(reg Registry) Registry {
 	reg.Committed = MaxPositions(reg.Committed, g.Committed)
+	reg.LevelWait = g.LevelWait.apply(reg)
+
+	// A stale registry starts no more generations. Evicting one could make it accept a node's unknown generation, which
+	// the node would then overwrite.
+	if reg.Generations.IsStale() {
+		return reg
+	}
+
+	if g.StaleUntil > reg.Generations.AcceptedUpTo {
+		reg.Generations.StaleUntil = g.StaleUntil
+	}
 	reg.Generations = reg.Generations.withGeneration(g.Generation)
 	return reg
 }

@@ -116,7 +116,7 @@ func TestLeave_MarksOnlyInSyncStandby(t *testing.T) {
 	c.MustApply(leave("B", 1))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 	require.Equal(t, v+1, c.Version())
-	require.Equal(t, "leaving", c.LastEvent().Kind)
+	require.EqualValues(t, "leaving", c.LastEvent().Kind)
 	c.MustApply(leave("B", 1))
 	require.Equal(t, v+1, c.Version(), "leaving is idempotent")
 	c.MustApply(registrytest.Register("B", 2))

@@ -34,54 +34,28 @@ func (r Registry) raiseLevel(to protocol.FeatureLevel, at time.Time) (Registry, 
 		return r, problem.Errorf(problem.StaleVersion,
 			"cannot change the feature level from %d to %d: it can only increase, to a level that all nodes support", r.FeatureLevel, to)
 	}
+
 	r.FeatureLevel = to
-	detail := fmt.Sprintf("all monitors and nodes know feature level %d: its features are on", to)
-	return r.withEvent(HistoryEvent{Kind: "level", Detail: detail}, at), nil
+	r.LevelWait = 0
+	return r.withEvent(HistoryEvent{Kind: KindLevelRaised, Values: []string{fmt.Sprint(to)}}, at), nil
 }
 
-// LevelWaitElapsed returns how long all monitors and nodes have supported a level above the cluster's, as of the latest
-// generation.
-//
-// This duration must survive restarts and leader changes, so it belongs in the registry. Until the level is raised,
-// however, the registry must remain readable by older monitors, which halt on an unknown field. A history event could
-// be evicted by a single failover of many maps, and the generation count also increases on every restart.
-//
-// The duration is therefore stored in [Registry.Committed] under an ID that no map uses. Every release retains the
-// highest position per ID there and reads only the entries of real maps. The position's Seq is the duration in
-// milliseconds. Its Epoch is the count of the accompanying generation, so a newer entry supersedes an older one even if
-// its duration is shorter.
-//
-// The entry is valid only if it was written by the monitor that started the latest generation. Each new leader carries
-// it over in its first generation. A leader running an older release does not, nor does a registry rebuild, so in those
-// cases the duration resets.
-func (r Registry) LevelWaitElapsed() time.Duration {
-	entry, runs := r.Committed[r.levelWaitKey()], r.Generations.List
-	before := r.Generations.AcceptedUpTo // All later generations are from the latest monitor.
-	if len(runs) > 1 {
-		before = runs[len(runs)-2].Count
-	}
-	if uint64(entry.Epoch) <= before {
-		return 0
-	}
-	return time.Duration(entry.Seq) * time.Millisecond
+// LevelWaitUpdate is a new value for [Registry.LevelWait], with the state on which the proposer based it.
+type LevelWaitUpdate struct {
+	Elapsed         protocol.Duration     `json:"elapsed"`
+	FeatureLevel    protocol.FeatureLevel `json:"feature_level"`
+	GenerationCount uint64                `json:"generation_count"`
 }
 
-// WithLevelWaitElapsed returns committed plus the entry that makes [Registry.LevelWaitElapsed] return elapsed, for use
-// in the next [AdvanceGeneration]. It does not modify committed.
-func (r Registry) WithLevelWaitElapsed(
-	committed map[protocol.MapID]protocol.Position, elapsed time.Duration,
-) map[protocol.MapID]protocol.Position {
-	if elapsed == 0 && r.LevelWaitElapsed() == 0 {
-		return committed
-	}
-	entry := protocol.Position{
-		Epoch: protocol.Epoch(r.Generations.Latest().Count + 1), Seq: protocol.Seq(elapsed.Milliseconds()),
-	}
-	return MaxPositions(committed, map[protocol.MapID]protocol.Position{r.levelWaitKey(): entry})
+// NewLevelWait returns the update that sets [Registry.LevelWait] to elapsed with the next [AdvanceGeneration].
+func (r Registry) NewLevelWait(elapsed time.Duration) LevelWaitUpdate {
+	return LevelWaitUpdate{protocol.Duration(elapsed), r.FeatureLevel, r.Generations.Latest().Count}
 }
 
-// levelWaitKey returns the ID under which the duration is stored. Each level has its own ID, so the next upgrade starts
-// from zero.
-func (r Registry) levelWaitKey() protocol.MapID {
-	return protocol.NoMapID - protocol.MapID(r.FeatureLevel)
+// apply returns the new wait. A delayed update can only lower it, or it could undo a reset and cut the wait short.
+func (u LevelWaitUpdate) apply(reg Registry) protocol.Duration {
+	if u.FeatureLevel != reg.FeatureLevel || u.GenerationCount != reg.Generations.Latest().Count {
+		return min(u.Elapsed, reg.LevelWait)
+	}
+	return u.Elapsed
 }

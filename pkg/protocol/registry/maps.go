@@ -73,9 +73,7 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 		return reg, problem.Errorf(problem.WrongCluster, "the registry is not initialized yet")
 	case c.Map == protocol.DefaultMap && reg.BootstrapHold != nil:
 		reg.BootstrapHold = nil
-		return reg.withEvent(HistoryEvent{
-			Kind: "map-created", Detail: "the map " + c.Name + " begins empty" + byOperator(c.By),
-		}, at), nil
+		return reg.withEvent(HistoryEvent{Kind: KindMapCreated, By: c.By}, at), nil
 	case nameTaken:
 		return reg, problem.Errorf(problem.StaleVersion, "map %s already exists", c.Name)
 	case idTaken || slices.Contains(reg.Dropped, c.Map) || c.Map == protocol.DefaultMap || c.Map == protocol.NoMapID:
@@ -101,8 +99,8 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 	}
 	reg = reg.withMap(c.Map, config)
 	return reg.withEvent(HistoryEvent{
-		Kind: "map-created", Map: c.Map, Epoch: config.Epoch, Version: reg.Maps[c.Map].Version,
-		Node: reg.NodeName(config.Primary.UUID), Detail: "map " + c.Name + " was created" + byOperator(c.By),
+		Kind: KindMapCreated, Map: c.Map, Epoch: config.Epoch, Version: reg.Maps[c.Map].Version,
+		Node: reg.NodeName(config.Primary.UUID), By: c.By,
 	}, at), nil
 }
 
@@ -181,7 +179,6 @@ func (d DropMap) apply(reg Registry, at time.Time) (Registry, error) {
 		reg.Dropped = slices.Clone(reg.Dropped[1:])
 	}
 	return reg.withEvent(HistoryEvent{
-		Kind: "map-dropped", Map: d.Map, MapName: d.Name, Epoch: config.Epoch,
-		Detail: "map " + d.Name + " was dropped" + byOperator(d.By),
+		Kind: KindMapDeleted, Map: d.Map, MapName: d.Name, Epoch: config.Epoch, By: d.By,
 	}, at), nil
 }

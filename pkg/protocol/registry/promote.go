@@ -1,7 +1,6 @@
 package registry
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -27,8 +26,13 @@ type Promote struct {
 	Pinned     bool            `json:"pinned,omitempty"` // an operator chose the new primary
 	// PrimaryDegraded is set if the old primary is running but degraded: it is unreachable, its disk is full or failed,
 	// or it cannot use the virtual IP.
-	PrimaryDegraded bool   `json:"primary_degraded,omitempty"`
-	Reason          string `json:"reason"`
+	PrimaryDegraded bool `json:"primary_degraded,omitempty"`
+
+	// The remaining fields are copied to the [HistoryEvent].
+	Cause  string `json:"cause,omitempty"`
+	By     string `json:"by,omitempty"`
+	Reason string `json:"reason,omitempty"`
+	Note   string `json:"note,omitempty"`
 }
 
 func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
@@ -51,12 +55,13 @@ func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
 			"%s is not in the in-sync set of map %s: acknowledged writes may be missing from it",
 			node.Name, reg.MapName(p.Map))
 	case !bootstrap && config.Addresses[p.Primary.UUID] != node.Address:
-		return reg, problem.Errorf(problem.WouldLoseData, "%s", node.ExplainAddressMismatch(config))
+		return reg, node.AddressMismatch(config).Reject(problem.WouldLoseData)
 	case config.IsLeaving(p.Primary.UUID) && p.HasAlternative(config):
 		return reg, problem.Errorf(problem.StaleVersion, "%s is leaving map %s and another replica is in sync",
 			node.Name, reg.MapName(p.Map))
 	}
 
+	former := reg.NodeName(config.Primary.UUID)
 	config = config.Clone()
 	config.Epoch++
 	config.Pinned = p.Pinned
@@ -70,13 +75,14 @@ func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
 		config.Addresses = map[protocol.UUID]string{p.Primary.UUID: node.Address}
 	}
 	reg = reg.withMap(p.Map, config)
-	kind := "promoted"
+
+	kind := KindPromoted
 	if bootstrap {
-		kind = "born"
+		kind = KindBootstrapped
 	}
 	return reg.withEvent(HistoryEvent{
 		Kind: kind, Map: p.Map, Epoch: config.Epoch, Version: reg.Maps[p.Map].Version, Node: node.Name,
-		Detail: p.Reason,
+		FormerPrimary: former, Cause: p.Cause, By: p.By, Reason: p.Reason, Note: p.Note,
 	}, at), nil
 }
 
@@ -98,9 +104,10 @@ type ForcedFailover struct {
 	Reason  string                      `json:"reason"`
 	By      string                      `json:"by"` // operator, recorded in the history
 	// ExpectedLoss describes the data loss, as far as it is known. LastContact is the proposing monitor's last contact
-	// with the old primary, or zero if there was none. Both are used only for the history.
-	ExpectedLoss string    `json:"expected_loss"`
-	LastContact  time.Time `json:"last_contact,omitzero"`
+	// with the old primary, or zero if there was none. These are used only for the history.
+	ExpectedLoss   string    `json:"expected_loss"`
+	MinLostRecords uint64    `json:"min_lost_records,omitempty"`
+	LastContact    time.Time `json:"last_contact,omitzero"`
 }
 
 func (f ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
@@ -120,6 +127,8 @@ func (f ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
 	case strings.TrimSpace(f.Reason) == "":
 		return reg, problem.Errorf(problem.BadRequest, "a forced failover requires a reason")
 	}
+
+	former := reg.NodeName(config.Primary.UUID)
 	config = config.Clone()
 	config.Epoch++
 	config.ForcedEpoch, config.Pinned = config.Epoch, true
@@ -131,19 +140,13 @@ func (f ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
 		config.Members = append(config.Members, u)
 	}
 	reg = reg.withMap(f.Map, config)
-	return reg.withEvent(HistoryEvent{
-		Kind: "override", Map: f.Map, Epoch: config.Epoch, Version: reg.Maps[f.Map].Version, Node: node.Name,
-		Detail: f.describe(node.Name),
-	}, at), nil
-}
 
-// describe formats the forced failover for the history.
-func (f ForcedFailover) describe(name string) string {
-	lastContact := "never heard by the deciding monitor"
-	if !f.LastContact.IsZero() {
-		lastContact = "last heard at " + f.LastContact.UTC().Format(time.RFC3339)
+	event := HistoryEvent{
+		Kind: KindForcedFailover, Map: f.Map, Epoch: config.Epoch, Version: reg.Maps[f.Map].Version, Node: node.Name,
+		FormerPrimary: former, By: f.By, Reason: f.Reason, Note: f.ExpectedLoss, MinLostRecords: f.MinLostRecords,
 	}
-	by := cmp.Or(f.By, "an operator")
-	return name + " made primary by " + by + " though it is not in sync (" + f.Reason +
-		"); the old primary was " + lastContact + "; " + f.ExpectedLoss
+	if !f.LastContact.IsZero() {
+		event.Values = []string{f.LastContact.UTC().Format(time.RFC3339)}
+	}
+	return reg.withEvent(event, at), nil
 }

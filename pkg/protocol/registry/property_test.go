@@ -166,10 +166,13 @@ func TestApply_RandomCommandsKeepInvariants(t *testing.T) {
 			}
 		})
 	}
-	for _, kind := range []string{"register", "promote", "change", "members", "maintenance", "config", "leave", "override"} {
+	for _, kind := range []string{"register", "promote", "change", "members", "maintenance", "config", "leave", "forced-failover"} {
 		require.Greater(t, accepted[kind], 30, "insufficient coverage: %v", accepted)
 	}
-	for _, code := range []problem.Code{problem.StaleVersion, problem.DuplicateNode, problem.StaleRegistry, problem.WouldLoseData, problem.NotPrimary, problem.BadRequest, problem.Forbidden} {
+	for _, code := range []problem.Code{
+		problem.StaleVersion, problem.DuplicateNode, problem.StaleRegistry, problem.WouldLoseData, problem.NotPrimary,
+		problem.BadRequest, problem.Forbidden,
+	} {
 		require.Positive(t, rejected[code], "never rejected with %s: %v", code, rejected)
 	}
 }
@@ -202,7 +205,7 @@ func commandKind(c registry.Command) string {
 	case c.Leave != nil:
 		return "leave"
 	case c.ForcedFailover != nil:
-		return "override"
+		return "forced-failover"
 	}
 	return "other"
 }
@@ -215,13 +218,13 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 	require.GreaterOrEqual(t, b.Version, a.Version)
 	require.GreaterOrEqual(t, b.Epoch, a.Epoch)
 	require.GreaterOrEqual(t, now.LastEventID, old.LastEventID)
-	if kind == "promote" || kind == "change" || kind == "members" || kind == "override" {
+	if kind == "promote" || kind == "change" || kind == "members" || kind == "forced-failover" {
 		require.Equal(t, a.Version+1, b.Version)
 	} else if !reflect.DeepEqual(a, b) {
 		require.Greater(t, b.Version, a.Version, "a changed configuration has a higher version")
 	}
 	switch kind {
-	case "override":
+	case "forced-failover":
 		require.Equal(t, a.Epoch+1, b.Epoch)
 		require.Equal(t, b.Epoch, b.ForcedEpoch)
 		require.Equal(t, []protocol.UUID{b.Primary.UUID}, b.InSync)
@@ -233,10 +236,10 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 		require.Equal(t, a.Epoch, b.Epoch)
 		require.Equal(t, a.Primary, b.Primary, "an epoch belongs to one incarnation")
 	}
-	if kind != "override" {
+	if kind != "forced-failover" {
 		require.Equal(t, a.ForcedEpoch, b.ForcedEpoch)
 	}
-	if kind != "change" && kind != "override" && a.Epoch > 0 {
+	if kind != "change" && kind != "forced-failover" && a.Epoch > 0 {
 		require.Equal(t, a.InSync, b.InSync, "only the primary changes the in-sync set")
 	}
 	requireValidConfig(t, b)

@@ -1,7 +1,6 @@
 package registry
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -82,12 +81,17 @@ func (r Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
 	reg.BootstrapHold = nil
 	reg.DroppedEpoch = max(reg.DroppedEpoch, reg.RebuildEpoch) // The lost registry may have deleted more maps.
 	reg.Generations = Generations{AcceptedUpTo: max(r.GenerationFloor, reg.Generations.Latest().Count)}
+	reg.LevelWait = 0
+
 	first := r.Maps[0]
-	node, _ := reg.NodeByUUID(first.Primary.UUID)
-	return reg.withEventIDsFrom(at).withEvent(HistoryEvent{
-		Kind: KindRebuilt, Map: first.Map, Epoch: first.Epoch, Version: first.Version,
-		Node: node.Name, Detail: r.describe(node.Name),
-	}, at), nil
+	event := HistoryEvent{
+		Kind: KindRebuilt, Map: first.Map, Epoch: first.Epoch, Version: first.Version, Node: reg.NodeName(first.Primary.UUID),
+		By: r.By, Reason: r.Reason, Note: r.Evidence, Lossless: r.Loss == "",
+	}
+	if !event.Lossless {
+		event.Values = []string{r.Loss}
+	}
+	return reg.withEventIDsFrom(at).withEvent(event, at), nil
 }
 
 // check validates the rebuild against reg.
@@ -179,17 +183,6 @@ func (r Registry) withEventIDsFrom(at time.Time) Registry {
 	return r
 }
 
-// describe formats the rebuild for the history.
-func (r Rebuild) describe(name string) string {
-	text := "the registry was rebuilt from the nodes by " + cmp.Or(r.By, "an operator") +
-		", with " + name + " as primary (" + r.Reason + "); heard: " + r.Evidence
-	if r.Loss != "" {
-		return text + "; what may be lost: " + r.Loss
-	}
-	// Stored format: package eventlog decodes this suffix. Do not reword it.
-	return text + "; nothing acknowledged is lost"
-}
-
 // BootstrapHold defers bootstrapping the default map of an unused registry. It identifies a rejected node that has
 // participated in an epoch, which suggests that an earlier registry was lost. The hold is persisted because clients
 // could otherwise be served an empty map as soon as that node goes down. [Rebuild] and [CreateMap] clear it.
@@ -203,18 +196,14 @@ func (h BootstrapHold) apply(reg Registry, at time.Time) (Registry, error) {
 		return reg, nil
 	}
 	reg.BootstrapHold = &h
-	return reg.withEvent(HistoryEvent{Kind: "bootstrap-deferred", Node: h.Node, Detail: h.describe()}, at), nil
+	return reg.withEvent(HistoryEvent{Kind: KindBootstrapDeferred, Node: h.Node, Subject: h.Cluster}, at), nil
 }
 
-// Advice returns an operator-facing explanation of the hold and the two ways to clear it.
-func (h BootstrapHold) Advice() string {
-	return fmt.Sprintf("%s has data of cluster %s, whose registry may have been lost: rebuild it from the nodes with "+
-		"understudy cluster recover, or start with an empty map with understudy map create %s",
-		h.Node, h.Cluster, protocol.DefaultMapName)
-}
-
-// describe formats the hold for the history.
-func (h BootstrapHold) describe() string {
-	return fmt.Sprintf("%s of cluster %s has data, and this registry may have taken the place of its own: have it rebuilt from the nodes with understudy cluster recover, or begin with an empty map with understudy map create %s",
-		h.Node, h.Cluster, protocol.DefaultMapName)
+// Reason explains the hold and the two ways to clear it.
+func (h BootstrapHold) Reason() protocol.Reason {
+	return protocol.Reason{
+		Code:     protocol.ReasonWrongCluster,
+		Summary:  fmt.Sprintf("%s has data of cluster %s, whose registry may have been lost", h.Node, h.Cluster),
+		NextStep: "Run understudy cluster recover, or start empty with understudy map create " + protocol.DefaultMapName,
+	}
 }

@@ -6,7 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -106,7 +105,7 @@ func TestRebuild_EventlogDecodesLoss(t *testing.T) {
 		a := rebuildCommand()
 		a.Loss, a.Reason = loss, "disk lost; nothing acknowledged is lost"
 		c.MustApply(registry.Command{Rebuild: &a})
-		_, lossPossible := eventlog.Loss(c.Reg.History[len(c.Reg.History)-1])
+		lossPossible := c.Reg.History[len(c.Reg.History)-1].MayHaveLostWrites()
 		require.Equal(t, loss != "", lossPossible)
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -78,18 +79,18 @@ func TestHistory_IsOrderedAndBounded(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "C"))
 	e := c.LastEvent()
-	require.Equal(t, "added C; removed B; test", e.Detail)
+	require.Equal(t, "in-sync set: added C, removed B (test)", eventlog.Describe(e).Message)
 	require.Equal(t, c.Reg.LastEventID, e.ID)
 	require.Equal(t, c.Version(), e.Version)
 	require.Equal(t, testTime, e.At)
 	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "C"))
-	require.Equal(t, "unchanged; test", c.LastEvent().Detail)
+	require.Equal(t, "in-sync set: unchanged (test)", eventlog.Describe(c.LastEvent()).Message)
 
 	for i := range registry.MaxHistory + 5 {
-		c.Reg, _ = c.Reg.Apply(registry.Command{At: testTime, RecordEvent: &registry.HistoryEvent{Kind: "note", Detail: fmt.Sprint(i)}})
+		c.Reg, _ = c.Reg.Apply(registry.Command{At: testTime, RecordEvent: &registry.HistoryEvent{Kind: "note", Note: fmt.Sprint(i)}})
 	}
 	require.Len(t, c.Reg.History, registry.MaxHistory)
-	require.Equal(t, fmt.Sprint(registry.MaxHistory+4), c.LastEvent().Detail)
+	require.Equal(t, fmt.Sprint(registry.MaxHistory+4), c.LastEvent().Note)
 	ids := slices.IsSortedFunc(c.Reg.History, func(a, b registry.HistoryEvent) int { return int(a.ID) - int(b.ID) })
 	require.True(t, ids)
 }
@@ -98,10 +99,10 @@ func TestHistory_IsOrderedAndBounded(t *testing.T) {
 func TestHistory_IsNotShared(t *testing.T) {
 	c := registrytest.Initialized(t)
 	for range 5 { // the history's array now has spare capacity
-		one, _ := c.Reg.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Detail: "one"}})
-		two, _ := c.Reg.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Detail: "two"}})
-		require.Equal(t, "one", one.History[len(one.History)-1].Detail)
-		require.Equal(t, "two", two.History[len(two.History)-1].Detail)
+		one, _ := c.Reg.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Note: "one"}})
+		two, _ := c.Reg.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Note: "two"}})
+		require.Equal(t, "one", one.History[len(one.History)-1].Note)
+		require.Equal(t, "two", two.History[len(two.History)-1].Note)
 		c.Reg = two
 	}
 }
@@ -166,26 +167,27 @@ func TestHistory_ListsChangedSettings(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, now, reg.Settings)
 	require.Len(t, reg.History, 1)
-	require.Equal(t, "settings changed: replace-after is 0s (was 30s), paused is true (was false)", reg.History[0].Detail)
+	require.Equal(t, "settings changed from replace-after=30s, paused=false to replace-after=0s, paused=true", eventlog.Describe(reg.History[0]).Message)
 }
 
 // An event's detail must be a single line of bounded, valid UTF-8, whatever the input.
-func TestHistory_SanitizesDetail(t *testing.T) {
+func TestHistory_SanitizesNote(t *testing.T) {
+	const maxNote = protocol.MaxDetail / 2
 	for text, want := range map[string]string{
-		"": "",
-		strings.Repeat("a", protocol.MaxDetail-1):      strings.Repeat("a", protocol.MaxDetail-1),
-		strings.Repeat("a", protocol.MaxDetail):        strings.Repeat("a", protocol.MaxDetail),
-		strings.Repeat("a", protocol.MaxDetail+1):      strings.Repeat("a", protocol.MaxDetail-3) + "…",
-		strings.Repeat("ä", protocol.MaxDetail):        strings.Repeat("ä", protocol.MaxDetail/2-2) + "…",
-		"one\ntwo\x00three\x1b":                        "one two three ",
-		"a\xffb":                                       "a\uFFFDb",
-		strings.Repeat("\xff\x01", protocol.MaxDetail): strings.Repeat("\uFFFD ", protocol.MaxDetail/4-1) + "…",
+		"":                                  "",
+		strings.Repeat("a", maxNote-1):      strings.Repeat("a", maxNote-1),
+		strings.Repeat("a", maxNote):        strings.Repeat("a", maxNote),
+		strings.Repeat("a", maxNote+1):      strings.Repeat("a", maxNote-3) + "…",
+		strings.Repeat("ä", maxNote):        strings.Repeat("ä", maxNote/2-2) + "…",
+		"one\ntwo\x00three\x1b":             "one two three ",
+		"a\xffb":                            "a\uFFFDb",
+		strings.Repeat("\xff\x01", maxNote): strings.Repeat("\uFFFD ", maxNote/4-1) + "…",
 	} {
-		g, err := registry.Registry{}.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Detail: text}})
+		g, err := registry.Registry{}.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Note: text}})
 		require.NoError(t, err)
-		got := g.History[0].Detail
+		got := g.History[0].Note
 		require.True(t, utf8.ValidString(got))
-		require.LessOrEqual(t, len(got), protocol.MaxDetail)
+		require.LessOrEqual(t, len(got), maxNote)
 		require.Equal(t, want, got)
 	}
 }

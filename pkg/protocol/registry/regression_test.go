@@ -81,7 +81,7 @@ func TestRegister_EmptyDirectoryIsNotInSync(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync, "the old directory stays until the primary removes it")
 	require.Equal(t, []protocol.UUID{"A", "B2", "C"}, c.Config().Members, "the new one takes its place as a member")
 	require.Equal(t, v+1, c.Version())
-	require.Equal(t, "replaced", c.LastEvent().Kind)
+	require.EqualValues(t, "replaced", c.LastEvent().Kind)
 	c.RequireRejected(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("B2", 1)))
 	c.RequireRejected(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("B", 1)))
 
@@ -150,7 +150,7 @@ func TestPromote_KeepsInSyncSet(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "B", "C"}, c.Config().InSync)
 	require.Equal(t, []protocol.UUID{"A"}, c.Config().Down)
 	require.Equal(t, replicaID("B", 1), c.Config().Primary)
-	require.Equal(t, "promoted", c.LastEvent().Kind)
+	require.EqualValues(t, "promoted", c.LastEvent().Kind)
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("A", 1), "B"))
 	require.Equal(t, protocol.Epoch(3), c.Config().Epoch)
 }
@@ -236,7 +236,7 @@ func TestPromote_BootstrapsAnyMember(t *testing.T) {
 		Name: protocol.DefaultMapName, Version: 2, Epoch: 1, Primary: replicaID("B", 1), InSync: []protocol.UUID{"B"},
 		Addresses: map[protocol.UUID]string{"B": "B:1"}, Members: []protocol.UUID{"A", "B", "C"},
 	}, c.Config())
-	require.Equal(t, "born", c.LastEvent().Kind)
+	require.EqualValues(t, registry.EventKind("map-bootstrapped"), c.LastEvent().Kind)
 	// Only the first promotion may choose any member. Later ones are restricted to the in-sync set.
 	c.RequireRejected(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("A", 1)))
 }

@@ -2,8 +2,8 @@ package registry
 
 import (
 	"crypto/sha256"
-	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"understudy.example/pkg/problem"
@@ -32,8 +32,8 @@ func (r RaiseEpoch) apply(reg Registry, at time.Time) (Registry, error) {
 	config.Down = nil
 	reg = reg.withMap(r.Map, config)
 	return reg.withEvent(HistoryEvent{
-		Kind: KindRestore, Map: r.Map, Epoch: config.Epoch, Version: reg.Maps[r.Map].Version, Node: node.Name,
-		Detail: "a restore of map " + config.Name + " was begun" + byOperator(r.By),
+		Kind: KindRestoreStarted, Map: r.Map, Epoch: config.Epoch, Version: reg.Maps[r.Map].Version, Node: node.Name,
+		By: r.By,
 	}, at), nil
 }
 
@@ -61,9 +61,7 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 		default:
 			config = config.Clone()
 			config.Hidden = false
-			reg = reg.withMap(id, config).withEvent(HistoryEvent{
-				Kind: KindRestore, Map: id, Detail: "map " + config.Name + " was restored" + byOperator(e.By),
-			}, at)
+			reg = reg.withMap(id, config).withEvent(HistoryEvent{Kind: KindMapRestored, Map: id, By: e.By}, at)
 		}
 	}
 	if e.Metadata == nil || e.Abort {
@@ -88,8 +86,7 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 		reg.Users.List = append(reg.Users.List, user)
 	}
 	return reg.withEvent(HistoryEvent{
-		Kind:   KindRestore,
-		Detail: fmt.Sprintf("the settings and %d users were restored%s", len(reg.Users.List), byOperator(e.By)),
+		Kind: KindClusterRestored, By: e.By, Values: []string{strconv.Itoa(len(reg.Users.List))},
 	}, at), nil
 }
 

@@ -228,7 +228,7 @@ func (s *clusterState) prune(maxStale int) {
 
 // addRequest records a primary's request, unless it is a duplicate.
 func (s *clusterState) addRequest(c protocol.ChangeInSync) {
-	c.Reason = ""
+	c.Cause, c.Note = "", ""
 	c.InSync = slices.Sorted(slices.Values(c.InSync))
 	if !slices.ContainsFunc(s.requests, func(o protocol.ChangeInSync) bool {
 		return o.Version == c.Version && o.Epoch == c.Epoch && o.Primary == c.Primary && slices.Equal(o.InSync, c.InSync) && slices.Equal(o.Added, c.Added)

@@ -201,12 +201,12 @@ func (f *fixture) requireNoProposal() {
 }
 
 // requireRemovedAfter checks that remaining is proposed after exactly wait, with the given reason.
-func (f *fixture) requireRemovedAfter(wait time.Duration, reason string, remaining ...protocol.UUID) {
+func (f *fixture) requireRemovedAfter(wait time.Duration, reason protocol.InSyncCause, remaining ...protocol.UUID) {
 	f.t.Helper()
 	f.advance(wait - 10*time.Millisecond)
 	f.requireNoProposal()
 	f.advance(20 * time.Millisecond)
-	require.Equal(f.t, reason, f.requireProposed(remaining...).Reason)
+	require.Equal(f.t, reason, f.requireProposed(remaining...).Cause)
 }
 
 // kinds returns the kinds of the recorded effects other than EffectLog, and clears them.

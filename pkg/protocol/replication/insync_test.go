@@ -40,7 +40,7 @@ func TestAddition_RequestedOnceCaughtUp(t *testing.T) {
 	c := s.requireProposed("A", "B")
 	require.Equal(t, protocol.ChangeInSync{
 		Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A", "B"},
-		Added: []protocol.ReplicaIncarnation{replicaID("B", 1)}, Reason: "it has caught up",
+		Added: []protocol.ReplicaIncarnation{replicaID("B", 1)}, Cause: protocol.CauseCaughtUp,
 	}, c)
 	require.Equal(t, protocol.Seq(4), s.r.Commit())
 	s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A", "B"))
@@ -84,7 +84,7 @@ func TestAddition_SkipsFrozenStandby(t *testing.T) {
 	s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A", "B"))
 	s.r.Primary().BeginRound(s.now)
 	s.advance(500 * ms)
-	require.Equal(t, "its acknowledgment timed out", s.requireProposed("A").Reason)
+	require.Equal(t, protocol.CauseOverdue, s.requireProposed("A").Cause)
 	s.applyConfig(newConfig(3, 1, replicaID("A", 1), "A"))
 	s.advance(2 * time.Second)
 	s.requireNoProposal()
@@ -190,7 +190,7 @@ func TestMaximalSet_KeepsStandbyDisconnectedAfterRequest(t *testing.T) {
 	s := servingPrimary(t, "A")
 	s.catchUp("B")
 	s.disconnect(1)
-	require.Equal(t, "an earlier request was abandoned", s.requireProposed("A").Reason)
+	require.Equal(t, protocol.CauseAbandoned, s.requireProposed("A").Cause)
 	s.write(1)
 	s.advance(time.Minute)
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
@@ -222,7 +222,7 @@ func TestRemoval_Triggers(t *testing.T) {
 		s.advance(10 * time.Second) // idle, so nothing is outstanding
 		s.requireNoProposal()
 		s.write(1)
-		s.requireRemovedAfter(500*ms, "its acknowledgment timed out", "A")
+		s.requireRemovedAfter(500*ms, protocol.CauseOverdue, "A")
 		require.Equal(t, protocol.Seq(1), s.r.Commit(), "commits wait until the removal is committed")
 		s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A"))
 		require.Equal(t, protocol.Seq(2), s.r.Commit())
@@ -239,7 +239,7 @@ func TestRemoval_Triggers(t *testing.T) {
 	t.Run("a round times out after 500ms", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.r.Primary().BeginRound(s.now)
-		s.requireRemovedAfter(500*ms, "its acknowledgment timed out", "A")
+		s.requireRemovedAfter(500*ms, protocol.CauseOverdue, "A")
 	})
 	t.Run("a confirmed round does not time out", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
@@ -253,20 +253,20 @@ func TestRemoval_Triggers(t *testing.T) {
 		s.r.Primary().BeginRound(s.now)
 		s.write(1)
 		s.ack(1, 2)
-		s.requireRemovedAfter(500*ms, "its acknowledgment timed out", "A")
+		s.requireRemovedAfter(500*ms, protocol.CauseOverdue, "A")
 	})
 	t.Run("a confirmed round is not an ack", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.write(1)
 		s.r.Primary().BeginRound(s.now)
 		s.r.Primary().HandleRoundAck(1, 1, 1)
-		s.requireRemovedAfter(500*ms, "its acknowledgment timed out", "A")
+		s.requireRemovedAfter(500*ms, protocol.CauseOverdue, "A")
 	})
 	t.Run("disconnected for 50ms", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.advance(time.Second)
 		s.disconnect(1)
-		s.requireRemovedAfter(50*ms, "it disconnected and did not reconnect", "A")
+		s.requireRemovedAfter(50*ms, protocol.CauseDisconnected, "A")
 	})
 	t.Run("reconnected within 50ms", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
@@ -292,21 +292,21 @@ func TestRemoval_Triggers(t *testing.T) {
 		require.False(t, s.r.HasEffects())
 		s.r.Primary().HandleFault(1, 1, "disk_full", s.now)
 		s.maybeRunEffects()
-		require.Equal(t, "disk_full", s.requireProposed("A").Reason)
+		require.Equal(t, "disk_full", s.requireProposed("A").Note)
 	})
 	t.Run("leaving", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		r := newConfig(2, 1, replicaID("A", 1), "A", "B")
 		r.Leaving = []protocol.UUID{"B"}
 		s.applyConfig(r)
-		require.Equal(t, "it is leaving", s.requireProposed("A").Reason)
+		require.Equal(t, protocol.CauseLeaving, s.requireProposed("A").Cause)
 	})
 	t.Run("not a member", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		r := newConfig(2, 1, replicaID("A", 1), "A", "B")
 		r.Members = []protocol.UUID{"A", "C"}
 		s.applyConfig(r)
-		require.Equal(t, "it is no longer a member", s.requireProposed("A").Reason)
+		require.Equal(t, protocol.CauseNotMember, s.requireProposed("A").Cause)
 	})
 	t.Run("a down mark is ignored for a connected standby", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
@@ -326,10 +326,10 @@ func TestNewPrimary_RemovesAbsentStandbys(t *testing.T) {
 		Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}},
 	})
 	s.applyConfig(r)
-	require.Equal(t, "the monitor declared it down", s.requireProposed("B", "C").Reason)
+	require.Equal(t, protocol.CauseDeclaredDown, s.requireProposed("B", "C").Cause)
 	s.applyConfig(newConfig(5, 2, replicaID("B", 1), "B", "C"))
 	s.write(1)
-	s.requireRemovedAfter(500*ms, "its acknowledgment timed out", "B")
+	s.requireRemovedAfter(500*ms, protocol.CauseOverdue, "B")
 	require.False(t, s.r.Serving())
 	s.applyConfig(newConfig(6, 2, replicaID("B", 1), "B"))
 	require.True(t, s.r.Serving())
@@ -451,11 +451,11 @@ func TestSuspension_RestartsTimeoutsBeforeFirstTick(t *testing.T) {
 			s.now = s.now.Add(time.Minute)
 			first(s)
 			for _, c := range s.proposals() {
-				require.Contains(t, c.InSync, protocol.UUID("B"), c.Reason)
+				require.Contains(t, c.InSync, protocol.UUID("B"), c.Cause)
 			}
 			s.advance(430 * ms)
 			for _, c := range s.proposals() {
-				require.Contains(t, c.InSync, protocol.UUID("B"), c.Reason)
+				require.Contains(t, c.InSync, protocol.UUID("B"), c.Cause)
 			}
 			s.advance(100 * ms)
 			last := s.proposals()
@@ -490,7 +490,7 @@ func maintenanceConfig(v protocol.Version, inSync ...protocol.UUID) protocol.Map
 func TestMaintenance_RemovesStandbyAndBlocksAddition(t *testing.T) {
 	s := servingPrimary(t, "A", "C")
 	s.applyConfig(maintenanceConfig(2, "A", "C"))
-	require.Equal(t, "it is in maintenance", s.requireProposed("A").Reason)
+	require.Equal(t, protocol.CauseMaintenance, s.requireProposed("A").Cause)
 	s.applyConfig(maintenanceConfig(3, "A"))
 	s.respondFor(2, 5*time.Second)
 	s.requireNoProposal()
@@ -588,7 +588,7 @@ func TestRemoval_WaitsForStandbyThatMakesProgress(t *testing.T) {
 			s.requireNoProposal()
 
 			s.advance(10 * ms)
-			require.Equal(t, reasonAckTimeout, s.requireProposed("A").Reason)
+			require.Equal(t, protocol.CauseOverdue, s.requireProposed("A").Cause)
 		})
 	}
 }

@@ -260,7 +260,7 @@ func TestReadRounds_TimeOutWhileOverlapping(t *testing.T) {
 		p.JoinRound(s.now)
 		s.advance(10 * ms)
 	}
-	require.Equal(t, reasonAckTimeout, s.requireProposed("A").Reason)
+	require.Equal(t, protocol.CauseOverdue, s.requireProposed("A").Cause)
 }
 
 // The first configuration with a higher epoch deposes the primary. Later messages from its standbys must have no
@@ -358,11 +358,11 @@ func TestOutdatedReplica_LeavesInSyncSet(t *testing.T) {
 	s.disconnect(1)
 	s.r.SetRegistered(registeredAddresses(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(2), Address: "B:1"}}))
 	require.Empty(t, s.hello(2, Hello{UUID: "B", Incarnation: incarnation(2), Epoch: 1, Last: 2, Boundaries: s.r.Boundaries()}).Rejected)
-	require.Equal(t, "its data directory was rolled back", s.requireProposed("A").Reason)
+	require.Equal(t, protocol.CauseRolledBack, s.requireProposed("A").Cause)
 	s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A"))
 	s.ack(2, 3)
 	s.advance(DefaultLimits().MinBackoff)
-	require.Equal(t, "it has caught up", s.requireProposed("A", "B").Reason)
+	require.Equal(t, protocol.CauseCaughtUp, s.requireProposed("A", "B").Cause)
 }
 
 // A replica returns with fewer records while its addition is pending. The primary must replace the proposal with one
@@ -378,7 +378,7 @@ func TestOutdatedReplica_IsNotAdded(t *testing.T) {
 	s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A", "C"))
 	s.ack(3, 3)
 	s.advance(20 * ms)
-	require.Equal(t, "it has caught up", s.requireProposed("A", "B", "C").Reason)
+	require.Equal(t, protocol.CauseCaughtUp, s.requireProposed("A", "B", "C").Cause)
 }
 
 func TestHandleAck_IgnoresOldAddressAfterMove(t *testing.T) {
@@ -513,7 +513,7 @@ func (p *scriptedPrimary) recordEffects() {
 			case EffectCompleteRoleChange:
 				p.r.CompleteRoleChange(p.accepted, p.now)
 			case EffectPropose:
-				p.recordAction(fmt.Sprint("proposes ", e.Change.InSync, ": ", e.Change.Reason))
+				p.recordAction(fmt.Sprint("proposes ", e.Change.InSync, ": ", e.Change.Cause))
 				p.after(3*ms, func() { p.apply(e.Change) })
 			case EffectLog:
 				p.recordAction(fmt.Sprint(e.Peer, ": ", e.Text))

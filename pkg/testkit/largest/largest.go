@@ -95,11 +95,13 @@ func Registry(t testing.TB) registry.Registry {
 		committed[mapID(i)] = protocol.Position{Epoch: math.MaxUint64, Seq: math.MaxUint64}
 	}
 	delete(b.reg.Maps, protocol.DefaultMap) // Its configuration is smaller than the others.
-	committed = b.reg.WithLevelWaitElapsed(committed, math.MaxInt64)
 	for i := range registry.MaxGenerations {
 		advance := &registry.AdvanceGeneration{Committed: committed, Generation: generationID(i)}
 		b.apply(registry.Command{AdvanceGeneration: advance})
 	}
+	b.apply(registry.Command{AdvanceGeneration: &registry.AdvanceGeneration{
+		Generation: generationID(0), StaleUntil: math.MaxUint64, LevelWait: b.reg.NewLevelWait(math.MaxInt64),
+	}})
 	b.reg.Generations.AcceptedUpTo = math.MaxUint64
 	b.reg.LastBackup = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
 	for i := range registry.MaxUsers {
@@ -114,8 +116,12 @@ func Registry(t testing.TB) registry.Registry {
 	for i := range protocol.MaxDropped {
 		b.reg.Dropped = append(b.reg.Dropped, mapID(protocol.MaxMaps+i))
 	}
+
+	text := Text(1 << 20)
 	b.apply(registry.Command{RecordEvent: &registry.HistoryEvent{
-		Kind: registry.KindFailover, Map: mapID(0), Node: Name(0), Detail: Text(1 << 20),
+		Kind: registry.KindFailover, Map: mapID(0), Node: Name(0),
+		FormerPrimary: text, Cause: text, By: text, Reason: text, Note: text, Subject: text,
+		Values: []string{text}, FormerValues: []string{text}, Generation: protocol.Generation{ID: text},
 	}})
 	b.reg.History = slices.Repeat(b.reg.History, registry.MaxHistory)
 	return b.reg

@@ -85,7 +85,10 @@ func TestTransport_ForwardsUserOnlyOnUserPaths(t *testing.T) {
 	defer c.CloseIdleConnections()
 	ctx, err := WithForwardedUser(WithPeer(t.Context(), Peer{Encrypted: true, Role: RoleMonitor}), "ann")
 	require.NoError(t, err)
-	for path, user := range map[string]string{"/v1/monitors/m1": "ann", "/v1/kv/a": "ann", "/internal/monitor/query": "", "/internal/quiesce": "", "/heartbeat": "", pathClock: ""} {
+	for path, user := range map[string]string{
+		"/v1/monitors/m1": "ann", "/v1/kv/a": "ann", "/internal/monitor/query": "", "/internal/quiesce": "",
+		"/heartbeat": "", pathClock: "",
+	} {
 		r, err := http.NewRequestWithContext(ctx, "GET", s.URL+path, http.NoBody)
 		require.NoError(t, err)
 		res, err := c.Do(r)

@@ -42,7 +42,7 @@ type PrimaryChangeRequest struct {
 // PrimaryChangeResponse is the response to a successful [PrimaryChangeRequest].
 type PrimaryChangeResponse struct {
 	Map   string         `json:"map"`  // map name
-	Kind  string         `json:"kind"` // "switchover", "failover" or "override" (forced)
+	Kind  string         `json:"kind"` // "switchover", "failover" or "forced-failover"
 	From  string         `json:"from"`
 	To    string         `json:"to"`
 	Epoch protocol.Epoch `json:"epoch"`
@@ -164,11 +164,9 @@ type NodeEvidence struct {
 	State   protocol.State `json:"state"`
 	AgeMS   int64          `json:"age_ms"`  // age of the report
 	Running bool           `json:"running"` // the node is still reporting
-	// Rejection is the reason the node is rejected, or empty if it is not.
-	Rejection string               `json:"rejection,omitempty"`
+	// Rejection is the reason the node is rejected, or zero if it is not.
+	Rejection protocol.Reason      `json:"rejection,omitzero"`
 	Maps      []protocol.MapReport `json:"maps"`
-	// Clone is set if the process runs on a copy of a registered node's data directory.
-	Clone bool `json:"clone,omitempty"`
 }
 
 const (

@@ -69,7 +69,11 @@ var (
 	}
 	evidence = NodeEvidence{
 		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgeMS: 41,
-		Running: true, Clone: true, Rejection: "app1 belongs to another cluster",
+		Running: true,
+		Rejection: protocol.Reason{
+			Code: protocol.ReasonOther, Summary: "app1 belongs to another cluster", NextStep: "Start it",
+			UnsafeStep: "Add --force",
+		},
 		Maps: []protocol.MapReport{replica},
 	}
 	users = protocol.Users{
@@ -93,7 +97,9 @@ func examples() map[string]any {
 	program := protocol.BuildInfo{Release: "0.3.0", FeatureLevel: 2}
 	change := protocol.ChangeInSync{
 		Map: 1, Version: 57, Epoch: 3, Primary: record.Primary,
-		InSync: []protocol.UUID{uuid1, uuid2}, Added: []protocol.ReplicaIncarnation{{UUID: uuid2, Incarnation: incarnation2}}, Reason: "it has caught up",
+		InSync: []protocol.UUID{uuid1, uuid2},
+		Added:  []protocol.ReplicaIncarnation{{UUID: uuid2, Incarnation: incarnation2}}, Cause: protocol.CauseCaughtUp,
+		Note:       "none",
 		Generation: protocol.Generation{ID: "91c2f07a", Count: 71},
 	}
 	return map[string]any{
@@ -132,7 +138,10 @@ func examples() map[string]any {
 				{Name: "app2", UUID: uuid2, Incarnation: incarnation2, Address: "127.0.0.1:8082"},
 			},
 			Monitors: []string{"127.0.0.1:8080", "127.0.0.1:8090"},
-			Settings: settings, Users: users, Generations: protocol.Generations{AcceptedUpTo: 9, List: []protocol.Generation{{ID: "91c2f07a", Count: 71}}},
+			Settings: settings, Users: users,
+			Generations: protocol.Generations{
+				AcceptedUpTo: 9, StaleUntil: 900, List: []protocol.Generation{{ID: "91c2f07a", Count: 71}},
+			},
 		},
 		"new_user":        NewUser{UserRequest{Name: "ann", Permission: protocol.PermWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}},
 		"users":           Users{Users: []UserStatus{{UserRequest{Name: "ann", Permission: protocol.PermWrite, Map: "orders"}, 2}}},
@@ -143,14 +152,21 @@ func examples() map[string]any {
 			SourceNode:   "app1",
 			FeatureLevel: 1, LevelDelayMS: 604_800_000,
 			Cluster: "c-7f3a", Leader: "m1", Term: 2, NotJoinedReason: "m1 is in no cluster yet", LastBackup: sent,
-			ConnectWarning: "monitor m1 hears app1, but gets no answer",
-			Monitors:       []MonitorStatus{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Build: program, Encryption: encryption}},
+			Monitors: []MonitorStatus{{
+				Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200,
+				DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet",
+				InSync: []string{"m1"}, Build: program, Encryption: encryption,
+			}},
 			Maps: []MapStatus{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
 				Hidden: true, Size: MapSize{Keys: 210, Bytes: 65_536, Writes: 1042},
 				InSync: []string{"app1", "app2"}, Leaving: []string{"app2"}, Members: []string{"app1", "app2", "app3"}, Spares: []string{"app4"},
 				Failover: FailoverStatus{
-					Possible: true, Candidate: "app2", Reason: "app2 is in sync",
+					Possible: true, Candidate: "app2",
+					Reason: protocol.Reason{
+						Code: protocol.ReasonOther, Summary: "app2 is in sync", NextStep: "Start it",
+						UnsafeStep: "Add --force",
+					},
 					Loss: "nothing: app2 holds every acknowledged write", CrashFailoverMS: 15, HangFailoverMS: 550,
 				},
 			}},
@@ -166,9 +182,9 @@ func examples() map[string]any {
 					LagBytes: 4200, Upstream: "app1", Fault: "connection refused", Diverged: true,
 				}},
 				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
-				HeartbeatAgeMS: 41, JustReturned: true, Heartbeats: 310, Requests: latencies, AllowKill: true,
-				VIP: virtual, ClockSkewMS: -3, Disk: nodeDisk, PeerStatus: map[string]string{"app1": "up"},
-				Monitors: 3,
+				HeartbeatAgeMS: 41, JustReturned: true, ConnectFailed: true, NeverPromoted: true, Heartbeats: 310,
+				Requests: latencies, AllowKill: true, VIP: virtual, ClockSkewMS: -3, Disk: nodeDisk,
+				PeerStatus: map[string]string{"app1": "up"}, Monitors: 3,
 			}},
 			Rejected: []NodeEvidence{evidence},
 			Settings: settings,
@@ -182,7 +198,10 @@ func examples() map[string]any {
 		},
 		"witnesses": Evidence{Cluster: "c-7f3a", Reports: []NodeEvidence{evidence}},
 		"history": registry.History{Cluster: "c-7f3a", Events: []registry.HistoryEvent{{
-			ID: 9, At: sent, Kind: "promoted", Map: 1, MapName: "orders", Epoch: 3, Version: 56, Node: "app1", Detail: "app2 is down",
+			ID: 9, At: sent, Kind: "promoted", Map: 1, MapName: "orders", Epoch: 3, Version: 56, Node: "app1",
+			FormerPrimary: "app2", Cause: "operator", By: "root", Reason: "new kernel", Note: "confirmed by app1", Subject: "m1",
+			Values: []string{"app1"}, FormerValues: []string{"app2"}, Generation: protocol.Generation{ID: "g", Count: 2},
+			Lossless: true, MinLostRecords: 3,
 			TimelineMS: map[string]float64{"suspected": 301.5, "promoted": 455}, BufferedRequests: 32,
 		}}},
 		"killed":      KillResponse{Node: "app1"},
@@ -194,7 +213,7 @@ func examples() map[string]any {
 			Map: "orders", To: "app2", Reason: "app1 is lost", Force: true, ConfirmStopped: true, Discard: []string{"far"},
 		},
 		"primary_changed": PrimaryChangeResponse{
-			Map: "orders", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records",
+			Map: "orders", Kind: "forced-failover", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records",
 			TimelineMS: map[string]float64{"committed": 4.5, "serving": 9},
 		},
 		"map_order":   MapRequest{Name: "orders"},
@@ -223,7 +242,13 @@ func examples() map[string]any {
 		},
 		"bucket_test":   BucketTest{V: Format, URL: "https://s3.example.org/votes/shop"},
 		"monitor_order": MonitorRequest{Name: "m4", Address: "127.0.0.1:8110"},
-		"monitors":      Monitors{Monitors: []MonitorStatus{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Build: program, Encryption: encryption}}},
+		"monitors": Monitors{
+			Monitors: []MonitorStatus{{
+				Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200,
+				DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet",
+				InSync: []string{"m1"}, Build: program, Encryption: encryption,
+			}},
+		},
 		"page": Page{
 			Items: []Item{
 				{Key: "name", Value: &text, ETag: `"1042"`},

@@ -24,8 +24,7 @@ export class History {
   }
 
   add(event) {
-    // The message is omitted if it equals the detail, and a monitor of 0.2.0 sends no label either.
-    this.#events.unshift({ label: event.kind, message: event.detail || event.kind, ...event });
+    this.#events.unshift(event);
     this.#events.length = Math.min(this.#events.length, maxEvents);
   }
 
@@ -104,7 +103,7 @@ function timeline(event) {
 const ms = (n) => `${Math.round(n).toLocaleString("en")}\u00a0ms`;
 
 function line({ events: [e], maps }) {
-  const namesMap = ["map-created", "map-dropped", "restore"].includes(e.kind), ofMap = e.map_name || e.epoch;
+  const namesMap = ["map-created", "map-deleted", "restore-started", "map-restored"].includes(e.kind), ofMap = e.map_name || e.epoch;
   const where = maps.length > 1 ? `${maps.length} maps: ` : ofMap && !namesMap ? `map ${maps[0]}: ` : "";
   return el("li", {}, time(e), where + e.message);
 }

@@ -4,7 +4,7 @@ import { duration } from "./times.js";
 const byId = (id) => document.getElementById(id);
 const fresh = 60_000; // ms for which a change stands out
 const lossShown = 3_600_000; // ms for which later changes do not hide a loss
-const kinds = { failover: "Failover", switchover: "Switchover", override: "Forced failover", adopted: "Registry rebuild" };
+const kinds = { failover: "Failover", switchover: "Switchover", "forced-failover": "Forced failover", "registry-rebuilt": "Registry rebuild" };
 
 // kindOf returns the title of a change. A failover that promotes the same node again is a recovery.
 export function kindOf({ kind, from, to }) {

@@ -60,12 +60,12 @@ const (
 	OutcomeUnknown     ErrorCode = "outcome_unknown"
 	Overloaded         ErrorCode = "overloaded"
 	PreconditionFailed ErrorCode = "precondition_failed"
-	RegistryBehind     ErrorCode = "stale_registry"
+	RequestExpired     ErrorCode = "request_expired"
 	SessionExpired     ErrorCode = "session_expired"
+	StaleRegistry      ErrorCode = "stale_registry"
 	StaleVersion       ErrorCode = "stale_version"
-	TooFewCopies       ErrorCode = "too_few_replicas"
+	TooFewReplicas     ErrorCode = "too_few_replicas"
 	TooLarge           ErrorCode = "too_large"
-	TooLate            ErrorCode = "request_expired"
 	Unauthenticated    ErrorCode = "unauthenticated"
 	UnsupportedVersion ErrorCode = "unsupported_version"
 	WouldLoseData      ErrorCode = "would_lose_data"
@@ -119,17 +119,17 @@ func (e ErrorCode) Valid() bool {
 		return true
 	case PreconditionFailed:
 		return true
-	case RegistryBehind:
+	case RequestExpired:
 		return true
 	case SessionExpired:
 		return true
+	case StaleRegistry:
+		return true
 	case StaleVersion:
 		return true
-	case TooFewCopies:
+	case TooFewReplicas:
 		return true
 	case TooLarge:
-		return true
-	case TooLate:
 		return true
 	case Unauthenticated:
 		return true
@@ -1860,9 +1860,9 @@ type ClientWithResponsesInterface interface {
 
 // DeletePrefixResponse200Headers the declared response headers of an HTTP 200 response for DeletePrefix
 type DeletePrefixResponse200Headers struct {
-	UnderstudyCopies   *int
 	UnderstudyNode     *string
 	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
 	UnderstudyRevision *Revision
 }
 
@@ -2023,26 +2023,26 @@ func (r ListKeysResponse) ContentType() string {
 
 // DeleteKeyResponse204Headers the declared response headers of an HTTP 204 response for DeleteKey
 type DeleteKeyResponse204Headers struct {
-	UnderstudyCopies   *int
 	UnderstudyNode     *string
 	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
 	UnderstudyRevision *Revision
 }
 
 // DeleteKeyResponse404Headers the declared response headers of an HTTP 404 response for DeleteKey
 type DeleteKeyResponse404Headers struct {
-	UnderstudyCopies   *int
 	UnderstudyNode     *string
 	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
 	UnderstudyRevision *Revision
 }
 
 // DeleteKeyResponse412Headers the declared response headers of an HTTP 412 response for DeleteKey
 type DeleteKeyResponse412Headers struct {
 	ETag               *string
-	UnderstudyCopies   *int
 	UnderstudyNode     *string
 	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
 	UnderstudyRevision *Revision
 }
 
@@ -2147,9 +2147,9 @@ type GetKeyResponse304Headers struct {
 
 // GetKeyResponse404Headers the declared response headers of an HTTP 404 response for GetKey
 type GetKeyResponse404Headers struct {
-	UnderstudyCopies   *int
 	UnderstudyNode     *string
 	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
 	UnderstudyRevision *Revision
 }
 
@@ -2162,9 +2162,9 @@ type GetKeyResponse410Headers struct {
 // GetKeyResponse412Headers the declared response headers of an HTTP 412 response for GetKey
 type GetKeyResponse412Headers struct {
 	ETag               *string
-	UnderstudyCopies   *int
 	UnderstudyNode     *string
 	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
 	UnderstudyRevision *Revision
 }
 
@@ -2253,18 +2253,18 @@ func (r GetKeyResponse) ContentType() string {
 // PutKeyResponse204Headers the declared response headers of an HTTP 204 response for PutKey
 type PutKeyResponse204Headers struct {
 	ETag               string
-	UnderstudyCopies   *int
 	UnderstudyNode     *string
 	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
 	UnderstudyRevision *Revision
 }
 
 // PutKeyResponse412Headers the declared response headers of an HTTP 412 response for PutKey
 type PutKeyResponse412Headers struct {
 	ETag               *string
-	UnderstudyCopies   *int
 	UnderstudyNode     *string
 	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
 	UnderstudyRevision *Revision
 }
 
@@ -2427,18 +2427,18 @@ func (r GetStateResponse) ContentType() string {
 
 // PatchStateResponse200Headers the declared response headers of an HTTP 200 response for PatchState
 type PatchStateResponse200Headers struct {
-	UnderstudyCopies   *int
 	UnderstudyNode     *string
 	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
 	UnderstudyRevision *Revision
 }
 
 // PatchStateResponse204Headers the declared response headers of an HTTP 204 response for PatchState
 type PatchStateResponse204Headers struct {
 	PreferenceApplied  *string
-	UnderstudyCopies   *int
 	UnderstudyNode     *string
 	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
 	UnderstudyRevision *Revision
 }
 
@@ -2520,18 +2520,18 @@ func (r PatchStateResponse) ContentType() string {
 
 // TxnResponse204Headers the declared response headers of an HTTP 204 response for Txn
 type TxnResponse204Headers struct {
-	UnderstudyCopies   *int
 	UnderstudyNode     *string
 	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
 	UnderstudyRevision *Revision
 }
 
 // TxnResponse412Headers the declared response headers of an HTTP 412 response for Txn
 type TxnResponse412Headers struct {
 	ETag               *string
-	UnderstudyCopies   *int
 	UnderstudyNode     *string
 	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
 	UnderstudyRevision *Revision
 }
 
@@ -2870,13 +2870,6 @@ func ParseDeletePrefixResponse(rsp *http.Response) (*DeletePrefixResponse, error
 	switch {
 	case rsp.StatusCode == 200:
 		var headers DeletePrefixResponse200Headers
-		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
-			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
-				return nil, err
-			}
-			headers.UnderstudyCopies = &value
-		}
 		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
 			var value string
 			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
@@ -2890,6 +2883,13 @@ func ParseDeletePrefixResponse(rsp *http.Response) (*DeletePrefixResponse, error
 				return nil, err
 			}
 			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
 		}
 		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
 			var value Revision
@@ -3103,13 +3103,6 @@ func ParseDeleteKeyResponse(rsp *http.Response) (*DeleteKeyResponse, error) {
 	switch {
 	case rsp.StatusCode == 204:
 		var headers DeleteKeyResponse204Headers
-		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
-			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
-				return nil, err
-			}
-			headers.UnderstudyCopies = &value
-		}
 		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
 			var value string
 			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
@@ -3123,6 +3116,13 @@ func ParseDeleteKeyResponse(rsp *http.Response) (*DeleteKeyResponse, error) {
 				return nil, err
 			}
 			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
 		}
 		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
 			var value Revision
@@ -3134,13 +3134,6 @@ func ParseDeleteKeyResponse(rsp *http.Response) (*DeleteKeyResponse, error) {
 		response.Headers204 = &headers
 	case rsp.StatusCode == 404:
 		var headers DeleteKeyResponse404Headers
-		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
-			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
-				return nil, err
-			}
-			headers.UnderstudyCopies = &value
-		}
 		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
 			var value string
 			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
@@ -3154,6 +3147,13 @@ func ParseDeleteKeyResponse(rsp *http.Response) (*DeleteKeyResponse, error) {
 				return nil, err
 			}
 			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
 		}
 		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
 			var value Revision
@@ -3172,13 +3172,6 @@ func ParseDeleteKeyResponse(rsp *http.Response) (*DeleteKeyResponse, error) {
 			}
 			headers.ETag = &value
 		}
-		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
-			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
-				return nil, err
-			}
-			headers.UnderstudyCopies = &value
-		}
 		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
 			var value string
 			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
@@ -3192,6 +3185,13 @@ func ParseDeleteKeyResponse(rsp *http.Response) (*DeleteKeyResponse, error) {
 				return nil, err
 			}
 			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
 		}
 		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
 			var value Revision
@@ -3345,13 +3345,6 @@ func ParseGetKeyResponse(rsp *http.Response) (*GetKeyResponse, error) {
 		response.Headers304 = &headers
 	case rsp.StatusCode == 404:
 		var headers GetKeyResponse404Headers
-		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
-			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
-				return nil, err
-			}
-			headers.UnderstudyCopies = &value
-		}
 		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
 			var value string
 			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
@@ -3365,6 +3358,13 @@ func ParseGetKeyResponse(rsp *http.Response) (*GetKeyResponse, error) {
 				return nil, err
 			}
 			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
 		}
 		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
 			var value Revision
@@ -3400,13 +3400,6 @@ func ParseGetKeyResponse(rsp *http.Response) (*GetKeyResponse, error) {
 			}
 			headers.ETag = &value
 		}
-		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
-			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
-				return nil, err
-			}
-			headers.UnderstudyCopies = &value
-		}
 		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
 			var value string
 			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
@@ -3420,6 +3413,13 @@ func ParseGetKeyResponse(rsp *http.Response) (*GetKeyResponse, error) {
 				return nil, err
 			}
 			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
 		}
 		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
 			var value Revision
@@ -3515,13 +3515,6 @@ func ParsePutKeyResponse(rsp *http.Response) (*PutKeyResponse, error) {
 			}
 			headers.ETag = value
 		}
-		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
-			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
-				return nil, err
-			}
-			headers.UnderstudyCopies = &value
-		}
 		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
 			var value string
 			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
@@ -3535,6 +3528,13 @@ func ParsePutKeyResponse(rsp *http.Response) (*PutKeyResponse, error) {
 				return nil, err
 			}
 			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
 		}
 		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
 			var value Revision
@@ -3553,13 +3553,6 @@ func ParsePutKeyResponse(rsp *http.Response) (*PutKeyResponse, error) {
 			}
 			headers.ETag = &value
 		}
-		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
-			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
-				return nil, err
-			}
-			headers.UnderstudyCopies = &value
-		}
 		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
 			var value string
 			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
@@ -3573,6 +3566,13 @@ func ParsePutKeyResponse(rsp *http.Response) (*PutKeyResponse, error) {
 				return nil, err
 			}
 			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
 		}
 		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
 			var value Revision
@@ -3779,13 +3779,6 @@ func ParsePatchStateResponse(rsp *http.Response) (*PatchStateResponse, error) {
 	switch {
 	case rsp.StatusCode == 200:
 		var headers PatchStateResponse200Headers
-		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
-			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
-				return nil, err
-			}
-			headers.UnderstudyCopies = &value
-		}
 		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
 			var value string
 			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
@@ -3799,6 +3792,13 @@ func ParsePatchStateResponse(rsp *http.Response) (*PatchStateResponse, error) {
 				return nil, err
 			}
 			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
 		}
 		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
 			var value Revision
@@ -3817,13 +3817,6 @@ func ParsePatchStateResponse(rsp *http.Response) (*PatchStateResponse, error) {
 			}
 			headers.PreferenceApplied = &value
 		}
-		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
-			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
-				return nil, err
-			}
-			headers.UnderstudyCopies = &value
-		}
 		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
 			var value string
 			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
@@ -3837,6 +3830,13 @@ func ParsePatchStateResponse(rsp *http.Response) (*PatchStateResponse, error) {
 				return nil, err
 			}
 			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
 		}
 		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
 			var value Revision
@@ -3935,13 +3935,6 @@ func ParseTxnResponse(rsp *http.Response) (*TxnResponse, error) {
 	switch {
 	case rsp.StatusCode == 204:
 		var headers TxnResponse204Headers
-		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
-			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
-				return nil, err
-			}
-			headers.UnderstudyCopies = &value
-		}
 		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
 			var value string
 			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
@@ -3955,6 +3948,13 @@ func ParseTxnResponse(rsp *http.Response) (*TxnResponse, error) {
 				return nil, err
 			}
 			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
 		}
 		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
 			var value Revision
@@ -3973,13 +3973,6 @@ func ParseTxnResponse(rsp *http.Response) (*TxnResponse, error) {
 			}
 			headers.ETag = &value
 		}
-		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
-			var value int
-			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
-				return nil, err
-			}
-			headers.UnderstudyCopies = &value
-		}
 		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
 			var value string
 			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
@@ -3993,6 +3986,13 @@ func ParseTxnResponse(rsp *http.Response) (*TxnResponse, error) {
 				return nil, err
 			}
 			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
 		}
 		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
 			var value Revision

@@ -124,7 +124,7 @@ func Change(v protocol.Version, e protocol.Epoch, p protocol.ReplicaIncarnation,
 		}
 	}
 	return registry.Command{ChangeInSync: &protocol.ChangeInSync{
-		Version: v, Epoch: e, Primary: p, InSync: set, Added: added, Reason: "test",
+		Version: v, Epoch: e, Primary: p, InSync: set, Added: added, Note: "test",
 	}}
 }
 

@@ -32,9 +32,11 @@ type Cluster struct {
 type Process struct {
 	Report      protocol.NodeReport
 	LastContact time.Time
-	Rejection   string // why its last report was rejected; empty if it was not
-	Clone       bool   // it was found running alongside its original
+	Rejection   protocol.Reason // why its last report was rejected; zero if it was not
 }
+
+// IsClone reports whether the process was found running alongside its original.
+func (p Process) IsClone() bool { return p.Rejection.Code == protocol.ReasonClone }
 
 // Step is what the caller must do next. At most one action is set.
 type Step struct {
@@ -68,9 +70,11 @@ func (c *Controller) CheckCluster(reg *registry.Registry, report protocol.NodeRe
 		return c.reject(report, ForeignNodeError(reg, report), now)
 	case report.Cluster == "" && report.StrayMonitors > 0 && !reg.InUse():
 		// Several new registries could each bootstrap a cluster from the same nodes.
-		return c.reject(report, problem.Errorf(problem.WrongCluster,
-			"%s was given more monitors than belong to this cluster: start all monitors with the same --peers "+
-				"and empty data directories, or give the nodes only those that belong together", report.Name), now)
+		return c.reject(report, protocol.Reason{
+			Code:     protocol.ReasonWrongCluster,
+			Summary:  report.Name + " was given more monitors than belong to this cluster",
+			NextStep: "Correct its --monitors, or start all monitors with the same --peers and empty data directories",
+		}.Reject(problem.WrongCluster), now)
 	}
 	return Step{}, nil
 }

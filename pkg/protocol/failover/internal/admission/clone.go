@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"fmt"
 	"time"
 
 	"understudy.example/pkg/problem"
@@ -31,26 +32,25 @@ func (s *slot) canBeClone(report protocol.NodeReport) bool {
 // isKnownClone reports whether a clone was recently running at the report's location.
 func (s *slot) isKnownClone(report protocol.NodeReport, now time.Time) bool {
 	i, ok := s.find(report)
-	return ok && s.rejected[i].Clone && now.Sub(s.rejected[i].LastContact) <= retention && s.canBeClone(report)
+	return ok && s.rejected[i].IsClone() && now.Sub(s.rejected[i].LastContact) <= retention && s.canBeClone(report)
 }
 
 // rejectClone records a process as a clone, and rejects it.
 func (s *slot) rejectClone(report protocol.NodeReport, now time.Time) (Step, error) {
-	step, err := s.reject(report, problem.Errorf(problem.DuplicateNode,
-		"%s at %s is a clone of the node at %s: stop the clone. "+
-			"To keep it instead, stop the original and run understudy node admit %[1]s",
-		s.name, report.Address, s.entry.Address), now)
-
-	i, _ := s.find(report)
-	s.rejected[i].Clone = true
-	return step, err
+	reason := protocol.Reason{
+		Code:       protocol.ReasonClone,
+		Summary:    fmt.Sprintf("%s at %s is a clone of the node at %s", s.name, report.Address, s.entry.Address),
+		NextStep:   "Stop the clone",
+		UnsafeStep: "To keep it instead, stop the original and run understudy node admit " + s.name,
+	}
+	return s.reject(report, reason.Reject(problem.DuplicateNode), now)
 }
 
 // Clones returns the running clones of the named node.
 func (c *Controller) Clones(cluster Cluster, name string, now time.Time) (clones []Process) {
 	s := c.slot(cluster, name)
 	for _, p := range c.rejected {
-		if p.Clone && p.isRunning(now) && s.canBeClone(p.Report) {
+		if p.IsClone() && p.isRunning(now) && s.canBeClone(p.Report) {
 			clones = append(clones, p)
 		}
 	}

@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"fmt"
 	"iter"
 	"slices"
 	"strings"
@@ -47,9 +48,10 @@ func (c *Controller) find(report protocol.NodeReport) (int, bool) {
 // reject records a rejected process and returns err, along with a warning the first time. A new registry rejects all
 // nodes of a lost one, so these reports are the input to a rebuild.
 func (c *Controller) reject(report protocol.NodeReport, err error, now time.Time) (Step, error) {
-	p := Process{Report: report, LastContact: now, Rejection: err.Error()}
+	p := Process{Report: report, LastContact: now, Rejection: protocol.ReasonOf(err)}
 	if i, known := c.find(report); known {
-		if report.Incarnation.Count >= c.rejected[i].Report.Incarnation.Count { // Otherwise it is from an earlier incarnation.
+		// Ignore an earlier incarnation, unless it is a clone, which may have been copied again since.
+		if report.Incarnation.Count >= c.rejected[i].Report.Incarnation.Count || p.IsClone() {
 			c.rejected[i] = p
 		}
 		return Step{}, err
@@ -61,7 +63,7 @@ func (c *Controller) reject(report protocol.NodeReport, err error, now time.Time
 	}
 	i, _ := c.find(report)
 	c.rejected = slices.Insert(c.rejected, i, p)
-	return Step{Warning: "node rejected", Detail: p.Rejection}, err
+	return Step{Warning: "node rejected", Detail: err.Error()}, err
 }
 
 // Rejected yields the rejected processes in the order of their [Location].
@@ -97,18 +99,22 @@ func (c *Controller) RejectedWithData(now time.Time) (protocol.NodeReport, bool)
 // ForeignNodeError returns the error for a node from another cluster. If reg is unused, the message explains how to
 // rebuild a lost registry.
 func ForeignNodeError(reg *registry.Registry, report protocol.NodeReport) error {
-	advice := "point it at its own monitors, or give it an empty data directory"
-	if !reg.InUse() {
-		advice = "if this registry is new because the old one was lost, " +
-			"rebuild it from the nodes with understudy cluster recover --reason TEXT; otherwise " + advice
+	reason := protocol.Reason{
+		Code:     protocol.ReasonWrongCluster,
+		Summary:  fmt.Sprintf("%s belongs to cluster %s and this monitor to %s", report.Name, report.Cluster, reg.Cluster),
+		NextStep: "Point it at its own monitors, or give it an empty data directory",
 	}
-	return problem.Errorf(problem.WrongCluster,
-		"%s belongs to cluster %s and this monitor to %s: %s", report.Name, report.Cluster, reg.Cluster, advice)
+	if !reg.InUse() {
+		reason.NextStep = "Point it at its own monitors, or if they are lost, run understudy cluster recover --reason TEXT"
+	}
+	return reason.Reject(problem.WrongCluster)
 }
 
 // UnknownJournalError returns the error for a node whose journal was written under a different registry state.
 func UnknownJournalError(name string) error {
-	return problem.Errorf(problem.StaleRegistry,
-		"%s has a journal that this registry does not know: if the registry is stale, "+
-			"restore its latest copy, or rebuild it from the nodes with understudy cluster recover", name)
+	return protocol.Reason{
+		Code:     protocol.ReasonStaleRegistry,
+		Summary:  name + " has a journal that this registry does not know",
+		NextStep: "If the registry is stale, restore its latest copy or run understudy cluster recover",
+	}.Reject(problem.StaleRegistry)
 }

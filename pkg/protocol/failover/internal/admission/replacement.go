@@ -35,21 +35,27 @@ func (s *slot) checkNameFree(report protocol.NodeReport, now time.Time) error {
 	if s.isDirectoryRunning(now) {
 		return s.runningError()
 	}
-	conflict := fmt.Sprintf("%s at %s has a different data directory than the %[1]s that is registered at %[3]s",
-		s.name, report.Address, s.entry.Address)
 	if err := s.checkNotInSync(); err != nil {
-		return problem.Errorf(problem.DuplicateNode, "%s, which %v", conflict, err)
+		return err
 	}
 	if s.isDead() && (s.canSkipDelay(report) || now.Sub(s.directoryIdleSince()) >= s.ReplaceDelay) {
 		return nil
 	}
-	return problem.Errorf(problem.DuplicateNode,
-		"%s, which may still be running: the new node replaces it once it has been unresponsive for %.0f s. "+
-			"If both are to run, give the new one another name", conflict, s.ReplaceDelay.Seconds())
+
+	return protocol.Reason{
+		Code:    protocol.ReasonNameInUse,
+		Summary: s.describeConflict("may still be running"),
+		NextStep: fmt.Sprintf("Wait until the old node has been unresponsive for %.0f s, or give the new one another name",
+			s.ReplaceDelay.Seconds()),
+	}.Reject(problem.DuplicateNode)
 }
 
-// checkNotInSync returns an error if the registered directory is in an in-sync set. The message is a suffix for
-// checkNameFree's.
+// describeConflict returns the summary for a process that cannot replace the incumbent, given the incumbent's state.
+func (s *slot) describeConflict(state string) string {
+	return fmt.Sprintf("the %s at %s has a different data directory, and %s", s.name, s.entry.Address, state)
+}
+
+// checkNotInSync returns an error if the registered directory is in an in-sync set.
 func (s *slot) checkNotInSync() (err error) {
 	isOtherUp := func(u protocol.UUID) bool {
 		other, ok := s.Registry.NodeByUUID(u)
@@ -59,13 +65,19 @@ func (s *slot) checkNotInSync() (err error) {
 		switch config := s.Registry.Maps[id]; {
 		case !config.IsInSync(s.entry.UUID):
 		case !slices.ContainsFunc(config.InSync, isOtherUp):
-			return fmt.Errorf("may have the last in-sync replica of map %s: restart the old node, "+
-				"and give the new one another name. Only if the old one is permanently lost and stays off, "+
-				"run understudy node admit %s --confirm-stopped. See docs/disaster-recovery.md",
-				s.Registry.MapName(id), s.name)
+			return protocol.Reason{
+				Code:     protocol.ReasonNameInUse,
+				Summary:  s.describeConflict("may have the last in-sync replica of map " + config.Name),
+				NextStep: "Restart the old node, and give the new one another name",
+				UnsafeStep: "Only if the old one is permanently lost and stays off, run understudy node admit " + s.name +
+					" --confirm-stopped. See docs/disaster-recovery.md",
+			}.Reject(problem.DuplicateNode)
 		case err == nil:
-			err = fmt.Errorf("is still in sync in map %s: the new one waits until that map continues without the old one. "+
-				"If failover is paused, run understudy failover --map %[1]s", s.Registry.MapName(id))
+			err = protocol.Reason{
+				Code:     protocol.ReasonNameInUse,
+				Summary:  s.describeConflict("is still in sync in map " + config.Name),
+				NextStep: "Wait for the failover, or if it is paused, run understudy failover --map " + config.Name,
+			}.Reject(problem.DuplicateNode)
 		}
 	}
 	return err

@@ -123,7 +123,7 @@ func (p *Plan) Rebalance() *registry.SetMembers {
 	return p.change(registry.KindReplaced, reason, to, nil)
 }
 
-func (p *Plan) change(kind, reason string, add, remove *Node) *registry.SetMembers {
+func (p *Plan) change(kind registry.EventKind, reason string, add, remove *Node) *registry.SetMembers {
 	members := slices.Clone(p.config.Members)
 	if add != nil {
 		members = append(members, add.Entry.UUID)

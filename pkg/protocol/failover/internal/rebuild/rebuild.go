@@ -58,10 +58,9 @@ type Request struct {
 // NodeEvidence is the last report of a process, whether it is registered or rejected.
 type NodeEvidence struct {
 	protocol.NodeReport
-	Age       time.Duration // the age of the report
-	Running   bool          // the report is recent, and the process has not been declared dead
-	Rejection string        // why the monitor rejects the process; empty if it does not
-	Clone     bool          // it was found running alongside its original
+	Age       time.Duration   // the age of the report
+	Running   bool            // the report is recent, and the process has not been declared dead
+	Rejection protocol.Reason // why the monitor rejects the process; zero if it does not
 }
 
 // Plan returns the command that replaces reg, or an error if the rebuild is unnecessary, impossible or unsafe. evidence
@@ -240,7 +239,7 @@ func (p *planner) checkNeeded() error {
 		}
 		return nil
 	}
-	if p.reg.Generations.StaleMarker() != "" {
+	if p.reg.Generations.IsStale() {
 		return nil
 	}
 	for _, n := range p.evidence {
@@ -405,7 +404,7 @@ func (p *planner) lacksConfig(n NodeEvidence) bool {
 // stale registry, although more may have joined since. A newer configuration rules that out. It is harmless if the next
 // primary is serving, because that node knows every replica that was added in its epoch.
 func (p *planner) hasOnlyStalePeers(n NodeEvidence) bool {
-	if p.cluster != p.reg.Cluster || (p.reg.Generations.Contains(n.Generation) && p.reg.Generations.StaleMarker() == "") {
+	if p.cluster != p.reg.Cluster || (p.reg.Generations.Contains(n.Generation) && !p.reg.Generations.IsStale()) {
 		return false
 	}
 	for id, next := range p.primaries {

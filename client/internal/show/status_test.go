@@ -1,0 +1,109 @@
+package show
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// healthyCluster returns a cluster with encryption, a VIP and a backup. Node names start with prefix. With three
+// monitors, the nodes share machines with them.
+func healthyCluster(prefix string, monitorCount int) wire.Cluster {
+	program, secret := protocol.BuildInfo{Release: "0.2.0", FeatureLevel: 1}, &wire.Encryption{SecretIDs: []string{"a1"}}
+	c := wire.Cluster{
+		Cluster: "0123456789abcdef0123456789abcdef", Leader: "m1", Term: 2, FeatureLevel: 1, LastBackup: time.Now(),
+		Settings: protocol.Settings{ReplicationFactor: 2, MinReplicas: 1},
+		Maps: []wire.MapStatus{{
+			Name: "default", Epoch: 3, Version: 7, Primary: prefix + "1", Serving: true,
+			InSync:   []string{prefix + "1", prefix + "2"},
+			Failover: wire.FailoverStatus{Possible: true, Candidate: prefix + "2"},
+		}},
+	}
+	for i := range monitorCount {
+		c.Monitors = append(c.Monitors, wire.MonitorStatus{
+			Name: fmt.Sprint("m", i+1), Address: fmt.Sprintf("10.0.0.%d:8079", 3-i), Leader: i == 0, Reachable: true,
+			Build: program, Encryption: secret,
+		})
+	}
+	for i, state := range []protocol.State{protocol.StatePrimary, protocol.StateStandby} {
+		c.Nodes = append(c.Nodes, wire.NodeStatus{
+			Name: fmt.Sprint(prefix, i+1), Address: fmt.Sprintf("10.0.0.%d:8080", i+1), State: state,
+			Build: program, Encryption: secret, Maps: []wire.NodeMapStatus{{Name: "default", State: state, Role: protocol.Role(state)}},
+			VIP: protocol.VIP{Address: "10.0.0.100", Usable: true},
+		})
+	}
+	c.Nodes[0].VIP.State = protocol.VIPHeld
+	return c
+}
+
+func status(t *testing.T, c wire.Cluster) string {
+	t.Helper()
+	var out strings.Builder
+	require.NoError(t, Status(&out, c, StatusOptions{Color: true}))
+	return out.String()
+}
+
+func loseStandby(c *wire.Cluster) {
+	c.Nodes[1].State = protocol.StateUnreachable
+	c.Nodes[1].HeartbeatAgeMS = 3100
+	c.Maps[0].Members = c.Maps[0].InSync
+	c.Maps[0].InSync = []string{"app1"}
+	c.Maps[0].Failover = wire.FailoverStatus{}
+}
+
+func TestStatus_HasOneLayout(t *testing.T) {
+	c := healthyCluster("app", 1)
+	c.LastBackup = time.Time{}
+	require.Equal(t, `HEALTHY  app1 is the primary. If it failed, app2 would take over.
+
+NAME  ROLE     STATE    LAG  ADDRESS
+app1  primary  serving  -    10.0.0.1:8080
+app2  standby  in sync  0    10.0.0.2:8080
+m1    monitor  leader   -    10.0.0.3:8079
+
+app1 holds the virtual IP 10.0.0.100
+no complete backup is recorded: create one with understudy backup save FILE
+`, status(t, c))
+
+	loseStandby(&c)
+	require.Equal(t, `DEGRADED  app2 is down.
+
+NAME  ROLE     STATE        LAG  ADDRESS
+app1  primary  serving      -    10.0.0.1:8080
+app2  standby  down for 3s  -    10.0.0.2:8080
+m1    monitor  leader       -    10.0.0.3:8079
+
+NODE_DOWN  app2 is down.
+  Impact:  Writes have one replica, and failover is unavailable.
+  Next:    Start app2.
+`, status(t, c))
+}
+
+func TestStatus_AddsTableForSeveralMaps(t *testing.T) {
+	c := healthyCluster("app", 1)
+	c.Maps = append(c.Maps, wire.MapStatus{Map: 7, Name: "orders", Primary: "app2", InSync: []string{"app2"}})
+
+	require.Contains(t, status(t, c), `
+MAP      STATE        PRIMARY  IN SYNC     FAILOVER TO
+default  healthy      app1     app1, app2  app2
+orders   unavailable  app2     app2        -
+`)
+}
+
+func TestStatus_ColorsOnlyItsOwnWords(t *testing.T) {
+	c := healthyCluster("app", 1)
+	c.Nodes[1].Disk.Failure = "\x1b[2J"
+	c.Nodes[1].Address = "\x1b[2J"
+
+	for color, wantEscapes := range map[bool]int{true: 4, false: 0} {
+		var out strings.Builder
+		require.NoError(t, Status(terminal{&out}, c, StatusOptions{Color: color, Wide: true}))
+		require.Equal(t, wantEscapes, strings.Count(out.String(), "\x1b"), out.String())
+	}
+}

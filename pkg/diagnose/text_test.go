@@ -1,0 +1,112 @@
+package diagnose
+
+import (
+	"regexp"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// unsafeAdvice matches the flags and commands that can lose acknowledged writes.
+var unsafeAdvice = regexp.MustCompile(`--(force|discard|confirm-stopped|replace)($|[^\w-])|node admit|backup restore`)
+
+func blockFailover(code protocol.ReasonCode) func(*wire.Cluster) {
+	return func(c *wire.Cluster) {
+		c.Maps[0].Failover = wire.FailoverStatus{Reason: protocol.Reason{Code: code, Summary: "blocked", UnsafeStep: "Add --force"}}
+	}
+}
+
+// faults lists changes that, alone or in pairs, cause every finding.
+var faults = []func(*wire.Cluster){
+	loseStandby,
+	addWitness,
+	blockFailover(protocol.ReasonStaleRegistry),
+	blockFailover(protocol.ReasonPriorityZero),
+	func(c *wire.Cluster) { c.Cluster = "" },
+	func(c *wire.Cluster) { c.SourceNode = "app1" },
+	func(c *wire.Cluster) { c.Settings.Paused = true },
+	func(c *wire.Cluster) { c.Settings.MinReplicas = 3 },
+	func(c *wire.Cluster) { c.Settings.ReplicationFactor = 3 },
+	func(c *wire.Cluster) { c.LastBackup = now.AddDate(-1, 0, 0) },
+	func(c *wire.Cluster) { c.LevelDelayMS, c.Monitors[0].Build.FeatureLevel = 1, 1 },
+	func(c *wire.Cluster) { c.Nodes[0].Build.FeatureLevel, c.Nodes[1].Build.FeatureLevel = 1, 1 },
+	func(c *wire.Cluster) { c.Maps = []wire.MapStatus{{Name: "default"}} },
+	func(c *wire.Cluster) { c.Maps[0].Name = wire.ProgressMap },
+	func(c *wire.Cluster) { c.Maps[0].Hidden = true },
+	func(c *wire.Cluster) {
+		c.Rejected = []wire.NodeEvidence{{Name: "app2", Rejection: protocol.Reason{UnsafeStep: "Run node admit"}}}
+	},
+	func(c *wire.Cluster) {
+		c.Rejected = []wire.NodeEvidence{{Name: "app2", Maps: []protocol.MapReport{{Epoch: 1}}}}
+	},
+	func(c *wire.Cluster) {
+		c.Rejected = []wire.NodeEvidence{{Name: "app2", Rejection: protocol.Reason{Code: protocol.ReasonClone}}}
+	},
+	func(c *wire.Cluster) {
+		c.Monitors = append(c.Monitors, wire.MonitorStatus{Name: "vote", Address: "https://s3.example.org/b", WitnessFault: "x"})
+	},
+	func(c *wire.Cluster) { c.Monitors[0].Address = "10.0.0.1:1" },
+	func(c *wire.Cluster) { c.Monitors[0].Reachable = false },
+	func(c *wire.Cluster) { c.Monitors[0].WitnessFault, c.Monitors[0].DiskFault = "timeout", "EIO" },
+	func(c *wire.Cluster) { c.Monitors[0].StalledMS, c.Nodes[0].Disk.OldestUnsyncedMS = 3000, 3000 },
+	func(c *wire.Cluster) { c.Monitors[0].Encryption = &wire.Encryption{Expires: now.Add(time.Hour)} },
+	func(c *wire.Cluster) {
+		c.Nodes[0].Encryption, c.Nodes[1].Encryption = expiredCertificate, expiredCertificate
+	},
+	func(c *wire.Cluster) {
+		c.Nodes[0].Disk = protocol.Disk{Full: true, Failure: "EIO", Repairing: "segment"}
+	},
+	func(c *wire.Cluster) { c.Nodes[0].Disk.DirMissing = true },
+	func(c *wire.Cluster) { c.Nodes[0].VIP = protocol.VIP{Address: "10.0.0.100", Fault: "no carrier"} },
+	func(c *wire.Cluster) { c.Nodes[1].VIP = protocol.VIP{Address: "10.0.0.100", Usable: true} },
+	func(c *wire.Cluster) { c.Nodes[0].PeerStatus = map[string]string{"app2": wire.PeerDown} },
+	func(c *wire.Cluster) { c.Nodes[1].State = protocol.StateCorrupt },
+	func(c *wire.Cluster) { c.Nodes[1].State = protocol.StateCatchingUp },
+	func(c *wire.Cluster) { c.Nodes[1].UnreachableReason = "refused" },
+	func(c *wire.Cluster) { c.Nodes[1].Removed = true },
+	func(c *wire.Cluster) { c.Nodes[1].Maintenance = true },
+	func(c *wire.Cluster) { c.Nodes[1].NeverPromoted = true },
+	func(c *wire.Cluster) { c.Nodes[1].ConnectFailed = true },
+	func(c *wire.Cluster) { c.Nodes[1].ClockSkewMS = 60_000 },
+	func(c *wire.Cluster) { c.Nodes[1].Monitors = 9 },
+	func(c *wire.Cluster) { c.Nodes[1].Memory.Used, c.Nodes[1].Memory.Maps = 2, 1 },
+	func(c *wire.Cluster) { c.Nodes[1].Async, c.Nodes[1].AsyncRejection = true, "too many" },
+	func(c *wire.Cluster) {
+		c.Nodes[1].Maps = []wire.NodeMapStatus{{Name: "a", Diverged: true, State: protocol.StateSpare}}
+	},
+	func(c *wire.Cluster) {
+		c.Nodes[1].Maps = []wire.NodeMapStatus{{Name: "a", Fault: "timeout", WriteDelayMS: 90, ReplicaLagMS: 60_000}}
+	},
+}
+
+var expiredCertificate = &wire.Encryption{Expires: now.Add(-time.Hour)}
+
+func TestFindings_AreShortAndNeverAdviseDataLoss(t *testing.T) {
+	findings := Check(wire.Cluster{Cluster: "new"}, now)
+	for _, first := range faults {
+		for _, second := range faults {
+			c := healthy()
+			c.Maps = c.Maps[:1]
+			first(&c)
+			second(&c)
+			findings = append(findings, Check(c, now)...)
+		}
+	}
+
+	for code, count := range findings.Counts() {
+		require.NotZero(t, count, "no fault causes %s", code)
+	}
+
+	oneSentence := regexp.MustCompile(`^([^.:;]|[.:]\S)+$`)
+	for _, f := range findings {
+		require.NotRegexp(t, unsafeAdvice, f.String())
+		for _, text := range []string{f.Summary, f.Impact, f.NextStep} {
+			require.Regexp(t, oneSentence, text, f.Code)
+			require.LessOrEqual(t, len(text), 100, text)
+		}
+	}
+}
