@@ -35,6 +35,7 @@ func (c *checker) checkBootstrap() {
 			NextStep: "Check that a quorum of monitors is running and connected",
 			Detail:   c.NotJoinedReason,
 		})
+
 	case len(nodesWithData) > 0:
 		c.add(Finding{
 			Code: RegistryLost, Subject: clusterSubject,
@@ -44,6 +45,7 @@ func (c *checker) checkBootstrap() {
 			Command:  "understudy cluster recover --reason 'monitor replaced'",
 			Detail:   "if nodes are lost too, see docs/disaster-recovery.md",
 		})
+
 	case len(c.Nodes) == 0:
 		c.add(Finding{
 			Code: NoNodes, Subject: clusterSubject,
@@ -52,6 +54,7 @@ func (c *checker) checkBootstrap() {
 			NextStep: "Add two nodes",
 			Command:  "understudy join",
 		})
+
 	case len(c.Maps) == 0:
 		c.add(Finding{
 			Code: NoNodes, Subject: clusterSubject,
@@ -404,6 +407,7 @@ func (c *checker) defaultRoles() (primary, next wire.NodeStatus, inSync []string
 	if i < 0 {
 		return primary, next, nil
 	}
+
 	for _, n := range c.Nodes {
 		switch {
 		case n.State == protocol.StateUnreachable:

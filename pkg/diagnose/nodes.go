@@ -232,6 +232,7 @@ func (c *checker) checkRunning(n wire.NodeStatus) {
 			Impact:   "It sends heartbeats, but no process can reach it at " + n.Address,
 			NextStep: "Check its firewall and --advertise, or run understudy join there if it has moved",
 		})
+
 	case n.State == protocol.StateCorrupt:
 		c.add(Finding{
 			Code: JournalCorrupt, Subject: s,
@@ -239,6 +240,7 @@ func (c *checker) checkRunning(n wire.NodeStatus) {
 			Impact:   "It needs another replica to recover from",
 			NextStep: "Keep its files, and start the other nodes",
 		})
+
 	case n.Removed:
 		c.add(Finding{
 			Code: NodeRemoved, Subject: s,
@@ -246,6 +248,7 @@ func (c *checker) checkRunning(n wire.NodeStatus) {
 			Impact:   "It gives up its replicas",
 			NextStep: "Stop its process",
 		})
+
 	case n.Maintenance, n.State == protocol.StateMaintenance:
 		c.add(Finding{
 			Code: NodeMaintenance, Subject: s,

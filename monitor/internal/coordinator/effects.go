@@ -47,6 +47,7 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 				c.opts.Metrics.countReplacement()
 			}
 			c.workers.Go(func() { c.propose(ctx, e) })
+
 		case failover.EffectLog:
 			logEvent(c.log, c.reg, e)
 		case failover.EffectFailover:
@@ -55,20 +56,24 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 		case failover.EffectFirstResponse:
 			logFirstResponse(c.log, c.reg.MapName(e.Report.Map), e.Report)
 			c.opts.Metrics.observeFirstResponse(e.Report)
+
 		case failover.EffectQuiesce:
 			cluster, successor := c.reg.Cluster, c.reg.Nodes[c.reg.NodeName(e.To)].Address
 			c.workers.Go(func() { c.quiesce(ctx, e, cluster, successor) })
 		case failover.EffectTestDisk:
 			c.workers.Go(func() { c.caller.testDisk(ctx, e.Address) }) // The result arrives in the node's heartbeats.
+
 		case failover.EffectRequestDone:
 			if e.Text != "" {
 				c.opts.Metrics.countAbort()
 			}
 			c.adminRequestDone(e)
+
 		case failover.EffectQueryPeers:
 			c.workers.Go(func() { c.queryPeers(ctx, e.Node) })
 		case failover.EffectTransferLeadership:
 			c.workers.Go(func() { c.transferLeadership(ctx, e) })
+
 		case failover.EffectCheckReachability:
 			// The rules expect one failed check per second, which checkNodes normally provides. In a large cluster it
 			// visits each node less often, so an unreachable primary would not be detected until its removals were no

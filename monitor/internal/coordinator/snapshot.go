@@ -74,6 +74,7 @@ func (c *Coordinator) publish() {
 	c.needsPublish = false
 	nodes := c.rules.Nodes()
 	last := c.published.Load()
+
 	next := &snapshot{
 		cluster:       c.reg.Cluster,
 		history:       c.reg.History,
@@ -88,6 +89,7 @@ func (c *Coordinator) publish() {
 			Name: n.Entry.Name, UUID: n.Entry.UUID, Incarnation: n.Entry.Incarnation, Address: n.Entry.Address,
 		})
 	}
+
 	// Every route embeds the node and monitor lists, so a change to either invalidates all routes.
 	topologyChanged := !slices.Equal(next.nodes, last.nodes) || !slices.Equal(next.monitors, last.monitors)
 	for _, id := range last.mapOrder(c.reg) {
@@ -114,6 +116,7 @@ func (c *Coordinator) publish() {
 			superseded = append(superseded, before.changed)
 		}
 	}
+
 	c.published.Store(next)
 	for _, changed := range superseded {
 		close(changed)

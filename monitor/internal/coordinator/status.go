@@ -377,12 +377,14 @@ func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
 		Maps:              []wire.NodeMapStatus{},
 		PeerStatus:        map[string]string{},
 	}
+
 	out.Async = n.Entry.Async || n.Report.Async
 	if out.Async && !n.Entry.Async {
 		if err := s.reg.CheckAsyncStandby(n.Entry.Name); err != nil {
 			out.AsyncRejection = err.Error()
 		}
 	}
+
 	if n.Down || n.LastContact.IsZero() {
 		out.State = protocol.StateUnreachable
 	}
@@ -390,20 +392,28 @@ func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
 		out.HeartbeatAgeMS = s.now.Sub(n.LastContact).Milliseconds()
 		out.JustReturned = !n.Down && s.now.Sub(n.UpSince) < wire.PeerDetectionDelay
 	}
+
 	hb := s.heartbeats[n.Entry.Name]
 	if hb == nil || hb.message.Incarnation != n.Entry.Incarnation {
 		return out
 	}
-	out.Disk, out.ClockSkewMS, out.Monitors = hb.message.Disk, hb.skew.Milliseconds(), hb.message.Monitors
-	out.Encryption, out.AllowKill = hb.message.Encryption, hb.message.AllowKill
-	out.Heartbeats, out.Requests = hb.count, hb.message.Requests
-	out.VIP, out.Memory = hb.message.VIP, hb.message.Memory
+
+	out.Disk = hb.message.Disk
+	out.ClockSkewMS = hb.skew.Milliseconds()
+	out.Monitors = hb.message.Monitors
+	out.Encryption = hb.message.Encryption
+	out.AllowKill = hb.message.AllowKill
+	out.Heartbeats = hb.count
+	out.Requests = hb.message.Requests
+	out.VIP = hb.message.VIP
+	out.Memory = hb.message.Memory
 	if out.State == protocol.StateUnreachable {
 		out.VIP.State = protocol.VIPAbsent // The node's last report is stale.
 	}
 	if hb.message.PeerStatus != nil {
 		out.PeerStatus = hb.message.PeerStatus
 	}
+
 	for _, report := range hb.message.Maps {
 		out.Maps = append(out.Maps, s.nodeMapStatus(n, report))
 	}

@@ -25,6 +25,7 @@ func (c *Coordinator) validateChanges(
 	for i := range waiting {
 		waiting[i] = i
 	}
+
 	for len(waiting) > 0 {
 		responded := c.nodeReachable.Next()
 		var decided, deferred []int
@@ -47,9 +48,11 @@ func (c *Coordinator) validateChanges(
 			}
 			return
 		}
+
 		for _, i := range decided {
 			done(i, rejections[i])
 		}
+
 		waiting = deferred
 		if len(waiting) > 0 {
 			select {

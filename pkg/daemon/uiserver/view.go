@@ -41,6 +41,7 @@ func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 		Maps: []webui.Map{}, Nodes: []webui.Node{}, Monitors: []webui.Monitor{},
 	}
 	findings := diagnose.Check(c, time.Now())
+
 	maps := slices.DeleteFunc(slices.Clone(c.Maps), func(m wire.MapStatus) bool { return !perms.Map(m.Map) })
 	byName := map[string]webui.Map{}
 	for _, m := range maps {
@@ -51,6 +52,7 @@ func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 		byName[m.Name] = newMap(m, findings.ForSubject(diagnose.Subject{Kind: diagnose.KindMap, Name: m.Name}))
 		v.Maps = append(v.Maps, byName[m.Name])
 	}
+
 	if perms.All {
 		for _, n := range c.Nodes {
 			node := newNode(n, findings.ForSubject(diagnose.Subject{Kind: diagnose.KindNode, Name: n.Name}), maps)
@@ -65,7 +67,9 @@ func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 		if witness, ok := c.Witness(); ok {
 			v.Witness = &webui.Witness{Name: witness.Name, Reachable: witness.Reachable, InSync: witness.InSync}
 		}
-		v.Cause, v.Backup = findings.Headline(), diagnose.Sentence(c.BackupAge(time.Now()))
+
+		v.Cause = findings.Headline()
+		v.Backup = diagnose.Sentence(c.BackupAge(time.Now()))
 		for _, f := range findings.WithCode(diagnose.UpgradePending) {
 			v.Upgrade = f.String()
 		}
@@ -78,7 +82,10 @@ func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 			return (f.Subject.Kind == diagnose.KindMap && visible) || slices.Contains(publicCodes, f.Code)
 		})
 	}
-	v.Health, v.Summary, v.Problems = worstHealth(findings), findings.Summary(maps), findings.Problems()
+
+	v.Health = worstHealth(findings)
+	v.Summary = findings.Summary(maps)
+	v.Problems = findings.Problems()
 	if len(maps) == 0 && v.Health == webui.Healthy {
 		v.Health = webui.Warning
 	}
@@ -128,6 +135,7 @@ func newNode(n wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatu
 		AllowKill:      n.AllowKill,
 		FailureImpact:  describeFailureImpact(n.Name, maps),
 	}
+
 	// These are only warnings for the cluster, but the node itself is out of service.
 	if findings.Has(diagnose.NodeDown, diagnose.NodeDataMissing, diagnose.NodePortBlocked, diagnose.JournalCorrupt,
 		diagnose.DiskFailed, diagnose.ReplicaDiverged) {
@@ -136,6 +144,7 @@ func newNode(n wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatu
 	if n.Async {
 		out.HeartbeatTimeoutMS = protocol.AsyncStandbyTimeout.Milliseconds()
 	}
+
 	for _, m := range maps {
 		if m.Primary == n.Name {
 			out.Primaries++
@@ -147,12 +156,14 @@ func newNode(n wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatu
 	for _, m := range n.Maps {
 		out.LagRecords, out.LagMS = max(out.LagRecords, m.LagRecords), max(out.LagMS, m.ReplicaLagMS)
 	}
+
 	if n.VIP.Fault != "" && n.State != protocol.StateUnreachable {
 		out.State += ", cannot use the virtual IP"
 	} else if address := n.HeldVIP(); address != "" {
 		out.VIP = address
 		out.State += ", has " + address
 	}
+
 	setLabels(&out, n, findings, maps)
 	return out
 }

@@ -182,6 +182,7 @@ func (f *facts) checkForcedFailover(req AdminRequest, to *watchedNode, stopped b
 		return problem.Errorf(problem.WouldLoseData,
 			"%s holds every acknowledged write and can take over: a failover to it loses nothing", f.candidate.name)
 	}
+
 	if err := f.m.checkDiscard(req.Discard); err != nil {
 		return err
 	}
@@ -194,6 +195,7 @@ func (f *facts) checkForcedFailover(req AdminRequest, to *watchedNode, stopped b
 			f.m.describeProcess(best), f.config.Name, best.Map(f.id).Position, to.name, end, best.Name,
 			discardFlag(req.Discard, longer))
 	}
+
 	if err := f.checkOldPrimaryStopped(stopped); err != nil {
 		return problem.Errorf(problem.WouldLoseData, "%v", err)
 	}
@@ -228,6 +230,7 @@ func (f *facts) checkOldPrimaryStopped(stopped bool) error {
 func (f *facts) describeForcedLoss(to *watchedNode) (string, protocol.Seq) {
 	end := to.report.Map(f.id).Position
 	positions := []string{fmt.Sprintf("%s ends at %s", to.name, end)}
+
 	var lost protocol.Seq
 	var unreported []string
 	for _, u := range f.config.InSync {
@@ -242,6 +245,7 @@ func (f *facts) describeForcedLoss(to *watchedNode) (string, protocol.Seq) {
 			lost = max(lost, at.Seq-end.Seq)
 		}
 	}
+
 	for _, w := range f.m.registered {
 		at := w.report.Map(f.id).Position
 		if f.config.IsInSync(w.entry.UUID) || at.Compare(end) <= 0 {
@@ -253,10 +257,12 @@ func (f *facts) describeForcedLoss(to *watchedNode) (string, protocol.Seq) {
 			lost = max(lost, at.Seq-end.Seq)
 		}
 	}
+
 	// The reports of a replaced data directory are discarded, but its committed position is retained.
 	if at := f.m.highestCommitted()[f.id]; at.Compare(end) > 0 && at.Seq > end.Seq {
 		lost = max(lost, at.Seq-end.Seq)
 	}
+
 	text := strings.Join(positions, ", ")
 	if len(unreported) > 0 {
 		text += "; no report from " + strings.Join(unreported, ", ")
@@ -303,6 +309,7 @@ func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, e
 		return nil, problem.Errorf(problem.StaleVersion,
 			"%s is not sending heartbeats: start it where its data directory is now", node)
 	}
+
 	// A serving primary removes and re-adds the replica without relying on any confirmation, so reject the request if
 	// every map in which the replica is in sync has one.
 	servingPrimary, needed := "", false
@@ -317,6 +324,7 @@ func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, e
 			servingPrimary = f.primaryName()
 		}
 	}
+
 	if claim.IsClone() && servingPrimary != "" && !needed {
 		return nil, problem.Errorf(problem.StaleVersion, "the original %s is still in sync: retry in a second", node)
 	}

@@ -150,6 +150,7 @@ func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 	if err := cmp.Or(w.checkHealthy(f.id, f.now), w.checkReachableFromLeader()); err != nil {
 		return err
 	}
+
 	// An asynchronous standby also has priority 0, but after a forced failover it may hold the only replica until a
 	// member is in sync.
 	if w.entry.Priority == 0 && !w.entry.Async {
@@ -176,14 +177,18 @@ func (d *decision) failOver() {
 	f := d.facts
 	report := d.startReport()
 	report.CandidateStatus = f.describeCandidateStatus()
-	report.Kind, report.Cause = registry.KindFailover, f.cause
-	report.Epoch, report.To = f.config.Epoch+1, f.candidate.name
+	report.Kind = registry.KindFailover
+	report.Cause = f.cause
+	report.Epoch = f.config.Epoch + 1
+	report.To = f.candidate.name
+
 	level := f.primary.absenceLogLevel(LogWarn)
 	if f.cause == causeRestarted {
 		level = LogInfo // This happens on every cluster start, and a crash has already been logged as a warning.
 	}
 	d.log(level, report.From, "primary down, failing over",
 		fmt.Sprintf("%s takes over in epoch %d", report.To, report.Epoch))
+
 	f.watched.rejection = nil
 	down, ineligible := f.downAndIneligible()
 	d.promote(f.candidate.incarnation(), down, ineligible)
@@ -193,11 +198,13 @@ func (d *decision) failOver() {
 func (d *decision) promote(to protocol.ReplicaIncarnation, down, ineligible []protocol.UUID) {
 	f := d.facts
 	report := f.watched.report
+
 	// Count the promotion immediately, or all maps of a failed node would choose the same successor.
 	load := d.m.load[to.UUID]
 	load.Primaries++
 	d.m.load[to.UUID] = load
 	d.m.changedAt = f.now
+
 	d.propose(registry.Command{Promote: &registry.Promote{
 		Map:             f.id,
 		Version:         f.config.Version,

@@ -65,6 +65,7 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 	if err := protocol.CheckName("map", c.Name); err != nil {
 		return reg, err
 	}
+
 	_, idTaken := reg.Maps[c.Map]
 	_, err := reg.MapByName(c.Name)
 	nameTaken := err == nil
@@ -82,6 +83,7 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 		return reg, problem.Errorf(problem.StaleVersion, "the limit of %d maps is reached: delete one first",
 			len(reg.Maps))
 	}
+
 	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(inc protocol.ReplicaIncarnation) bool {
 		n, ok := reg.NodeByUUID(inc.UUID)
 		return !ok || n.Incarnation != inc.Incarnation || n.Maintenance || n.Removed || n.Async
@@ -89,14 +91,17 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 	if len(nodes) == 0 {
 		return reg, problem.Errorf(problem.TooFewReplicas, "no node is available for map %s: start one and retry", c.Name)
 	}
+
 	config := reg.placeReplicas(nodes)
-	config.Name, config.Hidden = c.Name, c.RestoreEpoch > 0
+	config.Name = c.Name
+	config.Hidden = c.RestoreEpoch > 0
 	config.Epoch = max(reg.DroppedEpoch+1, c.RestoreEpoch)
 	if reg.DroppedEpoch > 0 {
 		// Clients may still hold revisions from a deleted map with the same name. Marking the epoch as forced makes the
 		// new map start above all of them.
 		config.ForcedEpoch = config.Epoch
 	}
+
 	reg = reg.withMap(c.Map, config)
 	return reg.withEvent(HistoryEvent{
 		Kind: KindMapCreated, Map: c.Map, Epoch: config.Epoch, Version: reg.Maps[c.Map].Version,

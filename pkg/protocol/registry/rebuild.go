@@ -48,6 +48,7 @@ func (r Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
 	if err := r.check(reg, at); err != nil {
 		return reg, err
 	}
+
 	if r.Cluster != reg.Cluster {
 		// This registry was initialized as a replacement for the lost one. Nodes that joined it will register again,
 		// and the user list is also recovered from the nodes.
@@ -55,8 +56,10 @@ func (r Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
 		reg.Nodes, reg.Maps, reg.Removed, reg.Committed = nil, nil, nil, nil
 		reg.Users = protocol.Users{}
 	}
+
 	reg = reg.withRebuildNodes(r.Nodes)
 	reg.Dropped = r.Dropped[max(0, len(r.Dropped)-protocol.MaxDropped):]
+
 	configs := map[protocol.MapID]protocol.MapConfig{}
 	for _, m := range r.Maps {
 		node, _ := reg.NodeByUUID(m.Primary.UUID)
@@ -77,6 +80,7 @@ func (r Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
 		configs[m.Map] = reg.withMaintenance(withAsyncStandbys(config, reg.asyncStandbys()))
 		reg.RebuildEpoch = max(reg.RebuildEpoch, m.Epoch)
 	}
+
 	reg.Maps = configs
 	reg.BootstrapHold = nil
 	reg.DroppedEpoch = max(reg.DroppedEpoch, reg.RebuildEpoch) // The lost registry may have deleted more maps.
@@ -104,6 +108,7 @@ func (r Rebuild) check(reg Registry, at time.Time) error {
 		isPrimary := func(n NodeEntry) bool {
 			return protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation} == m.Primary
 		}
+
 		switch {
 		case m.Name == "" || nameTaken:
 			return problem.Errorf(problem.BadRequest, "a registry rebuild requires unique, nonempty map names, but map %d has %q",
@@ -130,6 +135,7 @@ func (r Rebuild) check(reg Registry, at time.Time) error {
 				"the next primary of map %s must be a member of it, and among the nodes", reg.MapName(m.Map))
 		}
 	}
+
 	for _, n := range r.Nodes {
 		if err := n.Build.CheckLevel(n.Name, reg.FeatureLevel); err != nil {
 			return err
@@ -141,6 +147,7 @@ func (r Rebuild) check(reg Registry, at time.Time) error {
 				reg.MapName(id))
 		}
 	}
+
 	switch {
 	case r.ExpectedCluster != reg.Cluster:
 		return problem.Errorf(problem.StaleVersion,

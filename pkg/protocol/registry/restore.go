@@ -67,6 +67,7 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 	if e.Metadata == nil || e.Abort {
 		return reg, nil
 	}
+
 	ids := map[string]*protocol.MapID{}
 	for id, config := range reg.Maps {
 		ids[config.Name] = &id
@@ -78,6 +79,7 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 		return before, problem.Errorf(problem.StaleVersion,
 			"users were added during the restore: remove them first")
 	}
+
 	reg.Settings = e.Metadata.Settings
 	reg.Settings.Paused = before.Settings.Paused // A backup taken during maintenance must not disable failover.
 	reg.Users = protocol.Users{Version: reg.Users.Version + 1}
@@ -85,6 +87,7 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 		user := protocol.User{Name: u.Name, Permission: u.Permission, Map: ids[u.Map], Passwords: u.Passwords}
 		reg.Users.List = append(reg.Users.List, user)
 	}
+
 	return reg.withEvent(HistoryEvent{
 		Kind: KindClusterRestored, By: e.By, Values: []string{strconv.Itoa(len(reg.Users.List))},
 	}, at), nil
