@@ -156,6 +156,7 @@ func (m *migration) requireLoginsWork() {
 func (m *migration) requireClientRejected(b cluster.Binaries) {
 	m.t.Helper()
 	require.NotZero(m.t, m.runClient(b, "put", "mixed", "1", "--timeout", "2s").code)
+	require.NotZero(m.t, m.runClient(b, "status", "--timeout", "2s").code)
 }
 
 // requireDirectoryRejected checks that program fails on the named process's directory without modifying it.
