@@ -11,7 +11,7 @@ import (
 func staleRegistryMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a flagged registry promotes nothing", "failover/facts.go", "return errStaleRegistry", "return nil"),
-		mutant.One("a flagged registry rejects in-sync changes", "failover/removal.go", `if m.reg.Generations.IsStale() {`, "if false {"),
+		mutant.One("a flagged registry rejects in-sync changes", "failover/removal.go", `if m.isStale() {`, "if false {"),
 		mutant.One("a flagged registry starts no generation", "registry/generation.go", "if reg.Generations.IsStale() {", "if false {"),
 		mutant.One("flagging evicts no generation", "registry/generation.go", " && !g.IsStale()", ""),
 		mutant.One("a lagging leader does not set the flag", "failover/stale_registry.go", "return e.Kind ==", "return true || e.Kind =="),

@@ -220,3 +220,17 @@ func TestLevelWait_DelayedUpdateDoesNotUndoReset(t *testing.T) {
 
 	require.Zero(t, reg.LevelWait)
 }
+
+func TestLevelWait_RollbackResetsItWithoutLeader(t *testing.T) {
+	f := newUpgradedFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f.advance(9 * time.Second)
+
+	f.holdProposals = true
+	f.install("C", 0)
+	f.runEffects()
+	f.install("C", 1)
+	f.holdProposals = false
+	f.startNewLeader(1)
+
+	f.requireLevelRisesAfter(testLevelDelay)
+}

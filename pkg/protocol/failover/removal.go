@@ -63,7 +63,7 @@ type deferralChecks struct {
 // the registry. Otherwise the caller waits until retryUntil, which may be in the past, and calls ValidateChange again if
 // a reachability check succeeds in the meantime. If none does, it rejects the request with err.
 func (m *Monitor) ValidateChange(change protocol.ChangeInSync, now time.Time) (retryUntil time.Time, err error) {
-	if m.reg.Generations.IsStale() { // The registry rejects only unknown generations, but any primary may have been replaced.
+	if m.isStale() { // Any primary may have been replaced.
 		return time.Time{}, problem.Errorf(problem.StaleRegistry, "%v", errStaleRegistry)
 	}
 	config, primary := m.reg.Maps[change.Map], m.byUUID[change.Primary.UUID]

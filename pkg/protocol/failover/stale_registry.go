@@ -37,7 +37,7 @@ func staleRegistryReason(evidence string) protocol.Reason {
 func (d *decision) rejectStaleRegistry() {
 	f, m := d.facts, d.m
 	d.reject(LogError, f.checkRegistryCurrent())
-	if m.reg.Generations.IsStale() || m.isStaleFlagPending() {
+	if m.isStale() {
 		return
 	}
 
@@ -59,6 +59,9 @@ func (d *decision) rejectStaleRegistry() {
 		m.propose(evidence.Node, registry.Command{RecordEvent: &evidence})
 	}
 }
+
+// isStale reports whether the registry is known to be stale, even if the flag has not been committed yet.
+func (m *Monitor) isStale() bool { return m.reg.Generations.IsStale() || m.isStaleFlagPending() }
 
 // isStaleFlagPending reports whether this monitor has found the registry stale since its last rebuild.
 func (m *Monitor) isStaleFlagPending() bool {

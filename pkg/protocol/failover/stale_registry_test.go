@@ -146,3 +146,42 @@ func TestGeneration_FollowerToleratesLongerLag(t *testing.T) {
 	f.advance(10 * ms)
 	require.ErrorContains(t, f.m.facts(0, f.now).checkRegistryCurrent(), "registry is stale")
 }
+
+// The proposal of the flag is lost, and the node that revealed the staleness forgets its version in a restart.
+func TestStaleRegistry_BlocksPromotionBeforeFlagCommits(t *testing.T) {
+	f := withGeneration(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
+	f.advance(time.Second)
+	f.resetEffects()
+	f.holdProposals = true
+	f.nodes["A"].Maps[0].Version = f.reg.Maps[0].Version + 1
+	f.advance(800 * ms)
+	for _, c := range f.proposed {
+		if c.RecordEvent != nil {
+			require.NoError(t, f.apply(c))
+		}
+	}
+	f.advance(10 * ms)
+
+	f.resetEffects()
+	f.holdProposals = false
+	f.nodes["A"].Maps[0].Version = 0
+	f.crash("A")
+	f.restartAs("A", replicaID("A", 2))
+	f.refusing["A"] = false
+	f.advance(400 * ms)
+
+	require.Empty(t, f.promotions())
+}
+
+func TestStaleRegistry_RejectsDelayedCommands(t *testing.T) {
+	f := newUpgradedFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f.holdProposals = true
+	f.crash("A")
+	f.advance(time.Second)
+	delayed := f.promotions()[0]
+
+	require.NoError(t, f.apply(registry.Command{AdvanceGeneration: &registry.AdvanceGeneration{Generation: "m1", StaleUntil: 1000}}))
+
+	require.Equal(t, problem.StaleRegistry, problem.CodeOf(f.apply(registry.Command{Promote: &delayed})))
+	require.Equal(t, problem.StaleRegistry, problem.CodeOf(f.apply(registry.Command{RaiseLevel: 1})))
+}
