@@ -34,7 +34,8 @@ type proxySite struct {
 }
 
 func newProxySite(t *testing.T, program string) *proxySite {
-	f := startCluster(t, encrypted, withNamespaces, func(f *fixture, o *cluster.Options) {
+	// Other clusters would delay TLS handshakes beyond the recipes' timeouts.
+	f := startSerialCluster(t, encrypted, withNamespaces, func(f *fixture, o *cluster.Options) {
 		host, err := f.net.Add("proxy")
 		require.NoError(t, err)
 		f.hosts["proxy"] = host

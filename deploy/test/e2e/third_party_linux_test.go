@@ -46,7 +46,7 @@ func freeAddress(t *testing.T) string {
 func TestHAProxy_FailoverFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	requireProgram(t, "haproxy")
-	f := startCluster(t, encrypted)
+	f := startSerialCluster(t, encrypted)
 	doc, err := os.ReadFile(root + "/docs/http-api.md")
 	require.NoError(t, err)
 	config := regexp.MustCompile("(?ms)^```haproxy\n(.*?)^```$").FindStringSubmatch(string(doc))
