@@ -88,6 +88,8 @@ func diagnoseNode(n wire.NodeStatus, replicas int) string {
 		return n.AsyncRejection
 	case n.Async && slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.Fault != "" }):
 		return n.Name + " is failing to replicate a map"
+	case slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.WriteDelayMS > 0 }):
+		return n.Name + " is slow"
 	case n.Maintenance || n.Removed:
 		return n.Name + " is in maintenance or removed"
 	case age < 0 || age > maxAge:

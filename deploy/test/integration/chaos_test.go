@@ -333,7 +333,7 @@ func (c *chaos) healAll() {
 	}
 	c.delayedLinks = nil
 	c.net.SetResolver(memnet.ResolverResponds)
-	failedLogs := slices.DeleteFunc(c.monitorNames(), func(name string) bool { return !c.logDisks[name].readOnly.Load() })
+	logFailed := slices.ContainsFunc(c.monitorNames(), func(name string) bool { return c.logDisks[name].readOnly.Load() })
 	c.freeDisks()
 	c.repairDisks()
 	c.disksFull = false
@@ -352,7 +352,9 @@ func (c *chaos) healAll() {
 	}
 	c.readdMonitors()
 	c.restartExited()
-	c.waitReady(failedLogs...) // Raft backs off for up to 10 s from a follower that could not append.
+	if logFailed && len(c.monitors) > 1 {
+time.Sleep(11 * time.Second) // Raft backs off for about 10 s from a follower that could not append; see seed 1006.
+}
 	c.removeClones()
 	c.rejoin()
 	c.checkNoLateAdminRequest()
