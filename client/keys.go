@@ -115,17 +115,11 @@ func (r runner) valueToPut(ctx context.Context) (string, error) {
 // checkDelete validates the delete flags. A prefix deletion must be confirmed by repeating the prefix with --yes.
 func checkDelete(args *arguments) error {
 	text := args.operand
-	// An empty prefix is confirmed with the map name. Otherwise "$P --prefix --yes $P" would delete all keys if P were
-	// unset.
-	name := cmp.Or(args.mapName, protocol.DefaultMapName)
 	switch {
 	case !args.hasPrefix && args.confirmation != "":
 		return errors.New("--yes requires --prefix: deleting a single key needs no confirmation")
 	case !args.hasPrefix:
 		return checkKey(args)
-	case text == "" && args.confirmation != name:
-		return fmt.Errorf("an empty prefix deletes all keys of map %[1]s: "+
-			"confirm with --yes %[1]s", name)
 	case text != "" && args.confirmation != text:
 		return fmt.Errorf("--prefix deletes all keys that begin with %[1]q: "+
 			"confirm with --yes %[1]q", text)
@@ -134,6 +128,13 @@ func checkDelete(args *arguments) error {
 }
 
 func (r runner) delete(ctx context.Context) error {
+	// An empty prefix is confirmed with the map name. Otherwise "$P --prefix --yes $P" would delete all keys if P were
+	// unset. checkDelete runs too early for this, because the name may come from the login file.
+	name := cmp.Or(r.args.mapName, protocol.DefaultMapName)
+	if r.args.hasPrefix && r.args.operand == "" && r.args.confirmation != name {
+		return usageError(fmt.Sprintf("an empty prefix deletes all keys of map %[1]s: confirm with --yes %[1]s", name))
+	}
+
 	if r.args.hasPrefix {
 		return r.deletePrefix(ctx)
 	}

@@ -151,18 +151,26 @@ func TestDelete_ByPrefix(t *testing.T) {
 	require.Contains(t, f.run(t, "delete", "--prefix", "", "--yes", "default").stdout, "keys: 2")
 }
 
+func TestDelete_EmptyPrefixRequiresMapName(t *testing.T) {
+	for name, flags := range map[string][]string{"default": {"--yes="}, "orders": {"--map", "orders", "--yes", "default"}} {
+		f := newFakeMonitor(t)
+		got := f.run(t, append([]string{"delete", "", "--prefix"}, flags...)...)
+		require.Equal(t, problem.ExitUsage, got.code)
+		require.Contains(t, got.stderr, "deletes all keys of map "+name+": confirm with --yes "+name)
+		require.Empty(t, f.requests())
+	}
+}
+
 func TestDelete_ByPrefixRequiresConfirmation(t *testing.T) {
 	for line, want := range map[string]string{
-		"delete --prefix a":                             `confirm with --yes "a"`,
-		"delete --prefix a/b --yes a":                   `confirm with --yes "a/b"`,
-		"delete '' --prefix --yes=":                     "deletes all keys of map default: confirm with --yes default",
-		"delete '' --prefix --map orders --yes default": "confirm with --yes orders",
-		"delete --prefix base64: --yes base64:":         "key is empty",
-		"delete k --prefix a --yes a":                   "usage:",
-		"delete k --yes k":                              "--yes requires --prefix",
-		"delete --prefix":                               "usage:",
-		"get k -prefix a":                               "unknown flag",
-		"list " + strings.Repeat("p", kv.MaxKey+1):      "too long: 1025 bytes",
+		"delete --prefix a":                        `confirm with --yes "a"`,
+		"delete --prefix a/b --yes a":              `confirm with --yes "a/b"`,
+		"delete --prefix base64: --yes base64:":    "key is empty",
+		"delete k --prefix a --yes a":              "usage:",
+		"delete k --yes k":                         "--yes requires --prefix",
+		"delete --prefix":                          "usage:",
+		"get k -prefix a":                          "unknown flag",
+		"list " + strings.Repeat("p", kv.MaxKey+1): "too long: 1025 bytes",
 	} {
 		_, err := parseLine(line)
 		require.ErrorContains(t, err, want, line)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -24,8 +25,34 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
+// requestedGrant returns the grant given by --can and --map. Without --map, it is for all maps.
+func (a *arguments) requestedGrant() protocol.NamedGrant {
+	return protocol.NamedGrant{Permission: a.permission, Map: cmp.Or(a.mapName, protocol.AllMaps)}
+}
+
+// checkUserAndMap validates both names. It rejects an empty --map, or an unset shell variable would select all maps.
+func checkUserAndMap(args *arguments) error {
+	if args.changedFlags["map"] {
+		if err := protocol.CheckName("map", args.mapName); err != nil {
+			return err
+		}
+	}
+	return protocol.CheckUserName(args.operand)
+}
+
 func checkNewUser(args *arguments) error {
-	return protocol.CheckUser(args.operand, args.permission, args.mapName != "")
+	return cmp.Or(checkUserAndMap(args), args.requestedGrant().Check())
+}
+
+func checkGrantScope(args *arguments) error {
+	if args.changedFlags["map"] == args.allMaps {
+		return errors.New("specify exactly one of --map NAME and --all-maps")
+	}
+	return checkUserAndMap(args)
+}
+
+func checkGrant(args *arguments) error {
+	return cmp.Or(checkGrantScope(args), args.requestedGrant().Check())
 }
 
 func checkRotation(args *arguments) error {
@@ -40,8 +67,29 @@ func checkRotation(args *arguments) error {
 
 func (r runner) addUser(ctx context.Context) error {
 	user := wire.UserRequest{Name: r.args.operand, Permission: r.args.permission, Map: r.args.mapName}
-	return r.changeUser(ctx, http.MethodPost, wire.PathUsers, "now has "+string(user.Permission)+" permission",
+	return r.changeUser(ctx, http.MethodPost, wire.PathUsers, "now has "+user.Grant().String(),
 		func(login wire.Login) any { return wire.NewUser{UserRequest: user, Login: login} })
+}
+
+func (r runner) grant(ctx context.Context) error {
+	return r.changeGrant(ctx, http.MethodPut, wire.GrantRequest{Permission: r.args.permission})
+}
+
+func (r runner) revoke(ctx context.Context) error { return r.changeGrant(ctx, http.MethodDelete, nil) }
+
+// changeGrant sends an admin request for one grant, and prints the user's access before and after it.
+func (r runner) changeGrant(ctx context.Context, method string, body any) error {
+	path := r.operandPath(wire.PathUsers) + wire.PathGrants + "/" + r.args.requestedGrant().Map
+	return sendRequest(ctx, r, method, path, body, func(changed wire.GrantResponse) string {
+		r.warnUnconfirmed(changed.Unconfirmed)
+		return "before: " + show.Access(changed.Before) + "\nafter:  " + show.Access(changed.After)
+	})
+}
+
+func (r runner) warnUnconfirmed(nodes []string) {
+	if len(nodes) > 0 {
+		r.notify(strings.Join(nodes, ", ") + " did not confirm the change and may not apply it until a monitor is reachable")
+	}
 }
 
 func (r runner) removeUser(ctx context.Context) error {
@@ -60,7 +108,7 @@ func (r runner) rotatePassword(ctx context.Context) error {
 // changeUser sends an admin request for a user and reports outcome. body, which may be nil, builds the request from
 // the new credential. Standard output gets only a new password, so that it can be redirected to a password file.
 func (r runner) changeUser(ctx context.Context, method, path, outcome string, body func(wire.Login) any) error {
-	file, err := r.prepareLoginFile(ctx)
+	file, err := r.prepareLoginFile(ctx, r.args.newLoginFile, r.args.operand)
 	if err != nil {
 		return err
 	}
@@ -86,7 +134,7 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 			return err
 		}
 		changed.Password = "" // only the file receives it
-		defer r.describeLoginFile(&file.login)
+		defer r.describeLoginFile(file)
 	}
 
 	if r.args.json {
@@ -98,10 +146,7 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 		text += "; its password is shown only once"
 	}
 	r.notify(text)
-	if len(changed.Unconfirmed) > 0 {
-		r.notify(strings.Join(changed.Unconfirmed, ", ") +
-			" did not confirm the change and may not apply it until a monitor is reachable")
-	}
+	r.warnUnconfirmed(changed.Unconfirmed)
 
 	if changed.Password != "" {
 		_, err = fmt.Fprintln(r.Stdout, changed.Password)

@@ -18,7 +18,7 @@ func TestUser_AddsRemovesAndLists(t *testing.T) {
 	f.on("DELETE /v1/users/ann", wire.UserResponse{Name: "ann", Unconfirmed: []string{"app2"}})
 	f.on("GET /v1/users", wire.Users{
 		Users: []wire.UserStatus{{
-			UserRequest: wire.UserRequest{Name: "ann", Permission: protocol.PermWrite, Map: "orders"}, Passwords: 1,
+			Name: "ann", Grants: []protocol.GrantStatus{{NamedGrant: protocol.NamedGrant{Permission: protocol.PermWrite, Map: "orders"}}}, Passwords: 1,
 		}},
 	})
 	got := f.run(t, "user", "add", "ann", "--can", "write", "--map", "orders")
@@ -30,6 +30,26 @@ func TestUser_AddsRemovesAndLists(t *testing.T) {
 	require.Regexp(t, `(?s)^USER .*\nann +write +orders +1`, f.run(t, "user", "list").stdout)
 }
 
+func TestUser_PrintsAccessBeforeAndAfter(t *testing.T) {
+	grants := []protocol.GrantStatus{
+		{NamedGrant: protocol.NamedGrant{Permission: protocol.PermRead, Map: protocol.AllMaps}},
+		{NamedGrant: protocol.NamedGrant{Permission: protocol.PermWrite, Map: "orders"}, Deleted: true},
+	}
+	f := newFakeMonitor(t)
+	f.on("PUT /v1/users/ann/grants/*", wire.GrantResponse{After: grants[:1]})
+	f.on("DELETE /v1/users/ann/grants/orders", wire.GrantResponse{Before: grants, After: grants[:1], Unconfirmed: []string{"app2"}})
+	f.on("GET /v1/users", wire.Users{Users: []wire.UserStatus{{Name: "ann", Grants: grants}, {Name: "bob"}}})
+
+	got := f.run(t, "user", "grant", "ann", "--can", "read", "--all-maps")
+	require.Equal(t, result{stdout: "before: no access\nafter:  read permission for all maps\n"}, got)
+
+	got = f.run(t, "user", "revoke", "ann", "--map", "orders")
+	require.Contains(t, got.stdout, "before: read permission for all maps, write permission for map orders (deleted)\n")
+	require.Contains(t, got.stderr, "app2 did not confirm the change")
+
+	require.Regexp(t, `ann +read +all maps .*\nann +write +orders \(deleted\) .*\nbob +none `, f.run(t, "user", "list").stdout)
+}
+
 func TestUser_ValidatesCredentialFlags(t *testing.T) {
 	password := filepath.Join(t.TempDir(), "password")
 	require.NoError(t, os.WriteFile(password, []byte("ann.secret\n"), 0o600))
@@ -39,6 +59,13 @@ func TestUser_ValidatesCredentialFlags(t *testing.T) {
 	}{
 		{`"" is not a valid permission`, []string{"user", "add", "ann"}},
 		{"choose another name", []string{"user", "add", "root", "--can", "read"}},
+		{"not a valid map name", []string{"user", "add", "ann", "--can", "read", "--map="}},
+		{"not a valid map name", []string{"user", "grant", "ann", "--can", "read", "--map="}},
+		{"not a valid map name", []string{"user", "grant", "ann", "--can", "read", "--map=*"}},
+		{"exactly one of", []string{"user", "grant", "ann", "--can", "read"}},
+		{"exactly one of", []string{"user", "grant", "ann", "--can", "read", "--all-maps=false"}},
+		{"exactly one of", []string{"user", "revoke", "ann", "--map", "orders", "--all-maps"}},
+		{"whole cluster", []string{"user", "grant", "ann", "--can", "admin", "--map", "orders"}},
 		{"unknown flag", []string{"user", "list", "--can", "read"}},
 		{"--user requires --password-file", []string{"status", "--user", "ann"}},
 		{"require --user", []string{"status", "--password-file", password}},

@@ -36,7 +36,7 @@ import (
 // header and each map line are therefore checksummed immediately. Keys can be verified later, because they stay
 // invisible until the entire file has been read.
 //
-// All future releases must be able to read this format. testdata/format1.jsonl is a golden file and must not change.
+// All future releases must be able to read this format. The golden files in testdata must not change.
 // "File format" in docs/backup-restore.md lists the fields.
 const (
 	typeHeader  = "understudy-backup"
@@ -47,8 +47,8 @@ const (
 )
 
 // formatVersion must be incremented for any change that older releases cannot safely ignore. Readers reject higher
-// versions but ignore unknown fields.
-const formatVersion = 1
+// versions but ignore unknown fields. Format 2 replaced each user's single permission with a list of grants.
+const formatVersion = 2
 
 // maxLineBytes limits the line length. It fits the largest key and value even if JSON escaping expands each byte to
 // six.

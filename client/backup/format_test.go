@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"fmt"
 	"io"
 	"os"
@@ -13,6 +14,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
 )
 
 func backupEntry(key, value string) kv.BackupEntry {
@@ -68,17 +70,55 @@ func golden(t testing.TB) []byte {
 func TestFormat_MatchesGoldenFile(t *testing.T) {
 	h := header{typeHeader, 1, "0.1.0", time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC), []string{"default", "empty", "orders"}, &metadata{
 		Settings: protocol.DefaultSettings(),
-		Users:    []protocol.BackupUser{{Name: "ann", Permission: protocol.PermWrite, Map: "orders", Passwords: [][]byte{make([]byte, 32)}}},
+		Users: []protocol.BackupUser{{
+			Name: "ann", Grants: []protocol.NamedGrant{{Permission: protocol.PermWrite, Map: "orders"}},
+			Passwords: [][]byte{make([]byte, 32)},
+		}},
 	}, "", false, false}
 	lock := backupEntry("lock", "")
 	lock.Lease, lock.TTL = kv.MaxLeaseID, 30*time.Second
 	maps := map[string][]kv.BackupEntry{"default": {backupEntry("base64:x", "<é>\n"), lock, backupEntry("\xff\x00", "\xfe")}, "orders": {backupEntry("a", "1")}}
-	text, err := write(h, maps)
-	require.NoError(t, err)
-	require.Equal(t, string(golden(t)), string(text))
 	gotHeader, got := read(t, golden(t))
 	require.Equal(t, h, gotHeader)
 	require.Equal(t, maps, got)
+
+	h.Format = 2
+	h.Release = "0.4.0"
+	h.Cluster.Users[0].Grants = []protocol.NamedGrant{{Permission: "read", Map: protocol.AllMaps}, {Permission: "write", Map: "orders"}}
+	want, err := os.ReadFile("testdata/format2.jsonl")
+	require.NoError(t, err)
+	text, err := write(h, maps)
+	require.NoError(t, err)
+	require.Equal(t, string(want), string(text))
+
+	gotHeader, got = read(t, want)
+	require.Equal(t, h, gotHeader)
+	require.Equal(t, maps, got)
+}
+
+func TestReader_DecodesAccessByFormat(t *testing.T) {
+	line, _, _ := strings.Cut(string(golden(t)), "\n")
+	for _, c := range []struct{ format, access, want, wantErr string }{
+		{format: "1", access: `"can":"read"`, want: "[read permission for all maps]"},
+		{format: "1", access: `"can":"admin"`, want: "[admin permission for all maps]"},
+		{format: "1", access: `"can":"write","map":"default"`, want: "[write permission for map default]"},
+		{format: "1", access: `"grants":[{"permission":"read","map":"*"}]`, wantErr: "not a valid permission"},
+		{format: "2", access: `"grants":[]`, want: "[]"},
+		{format: "2", access: `"can":"admin"`, want: "[]"},
+		{format: "2", access: `"grants":[{"permission":"read"}]`, wantErr: "not a valid map name"},
+		{format: "2", access: `"grants":[{"permission":"admin","map":"orders"}]`, wantErr: "whole cluster"},
+	} {
+		text := strings.NewReplacer(`"format":1`, `"format":`+c.format, `"can":"write","map":"orders"`, c.access).Replace(line) + "\n"
+		text += fmt.Sprintf(`{"type":"sum","sha256":"%x"}`+"\n", sha256.Sum256([]byte(text)))
+
+		r, err := newReader(strings.NewReader(text))
+		if c.wantErr != "" {
+			require.ErrorContains(t, err, c.wantErr)
+			continue
+		}
+		require.NoError(t, err)
+		require.Equal(t, c.want, fmt.Sprint(r.Cluster.Users[0].Grants), c.access)
+	}
 }
 
 func TestCheck_DetectsEveryTruncationAndBitFlip(t *testing.T) {
@@ -108,7 +148,7 @@ func TestCheck_DescribesInvalidBackups(t *testing.T) {
 	text := string(golden(t))
 	for want, bad := range map[string]string{
 		"not a backup":               "\x1f\x8b\x08",
-		`release "3.0.0" or later`:   `{"type":"understudy-backup","format":2,"release":"3.0.0","maps":{}}` + "\n",
+		`release "3.0.0" or later`:   `{"type":"understudy-backup","format":3,"release":"3.0.0","maps":{}}` + "\n",
 		"line 15: checksum mismatch": strings.Replace(text, `"value":"1"`, `"value":"2"`, 1),
 		"unexpected data after":      text + text,
 		"line exceeds":               text[:40] + strings.Repeat("x", maxLineBytes),
@@ -119,11 +159,15 @@ func TestCheck_DescribesInvalidBackups(t *testing.T) {
 
 func TestFormat_RoundTripsAtSizeLimits(t *testing.T) {
 	h := header{Cluster: &metadata{Settings: protocol.DefaultSettings()}}
+	var grants []protocol.NamedGrant
+	for i := range registry.MaxGrants/registry.MaxUsers + 1 {
+		grants = append(grants, protocol.NamedGrant{Permission: protocol.PermWrite, Map: fmt.Sprintf("%063d", i)})
+	}
 	for i := range protocol.MaxMaps {
 		name := fmt.Sprintf("%063d", i)
 		h.Maps = append(h.Maps, name)
 		h.Cluster.Users = append(h.Cluster.Users, protocol.BackupUser{
-			Name: name, Permission: protocol.PermWrite, Map: name, Passwords: [][]byte{make([]byte, 33), make([]byte, 32)},
+			Name: name, Grants: grants[1:], Passwords: [][]byte{make([]byte, 33), make([]byte, 32)},
 		})
 	}
 	e := backupEntry(strings.Repeat("\x00", kv.MaxKey), strings.Repeat("\x00", kv.MaxValue))
@@ -136,6 +180,9 @@ func TestFormat_RoundTripsAtSizeLimits(t *testing.T) {
 
 	_, err = write(h, map[string][]kv.BackupEntry{h.Maps[0]: {backupEntry("a", strings.Repeat("x", kv.MaxValue+1))}})
 	require.ErrorContains(t, err, "is too large")
+	h.Cluster.Users[0].Grants = grants
+	_, err = newWriter(io.Discard, h)
+	require.ErrorContains(t, err, "too many grants: 5001")
 	h.Maps = append(h.Maps, "more")
 	_, err = newWriter(io.Discard, h)
 	require.ErrorContains(t, err, "1001 maps")

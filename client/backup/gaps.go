@@ -33,7 +33,7 @@ type Gaps struct {
 type Missing struct {
 	Map    string   `json:"map"`
 	Reason string   `json:"reason"`
-	Users  []string `json:"users,omitempty"` // set by Restore: this map's users, which were skipped
+	Users  []string `json:"users,omitempty"` // set by Restore: the users whose grant for this map was skipped
 }
 
 // maxReasonBytes bounds [Missing.Reason].
@@ -70,7 +70,7 @@ func (r *restore) discard(ctx context.Context, s *stage) error {
 }
 
 // acceptGaps runs after the entire backup has been read. A single-map restore fails if its map is missing. A cluster
-// restore skips missing maps and their users. It does not create them empty, because applications would conclude that
+// restore skips missing maps and their grants. It does not create them empty, because applications would conclude that
 // their keys had been deleted.
 func (r *restore) acceptGaps() error {
 	for i := range r.file.gaps.Missing {
@@ -81,12 +81,14 @@ func (r *restore) acceptGaps() error {
 		if r.metadata == nil {
 			continue
 		}
-		r.metadata.Users = slices.DeleteFunc(r.metadata.Users, func(u protocol.BackupUser) bool {
-			if u.Map == m.Map {
+
+		for j := range r.metadata.Users {
+			u := &r.metadata.Users[j]
+			if k := slices.IndexFunc(u.Grants, func(g protocol.NamedGrant) bool { return g.Map == m.Map }); k >= 0 {
+				u.Grants = slices.Delete(u.Grants, k, k+1)
 				m.Users = append(m.Users, u.Name)
 			}
-			return u.Map == m.Map
-		})
+		}
 	}
 	return nil
 }

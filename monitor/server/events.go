@@ -104,7 +104,7 @@ func (a *api) events(w http.ResponseWriter, r *http.Request) {
 		lastID:         sub.since,
 		primaries:      map[protocol.MapID]uint64{},
 		seed:           maphash.MakeSeed(),
-		canReadHistory: a.users.CheckReadAll(r.Context()) == nil,
+		canReadHistory: func() bool { return a.users.CheckReadAll(r.Context()) == nil },
 		canReadMap:     func(id protocol.MapID) bool { return a.users.CheckRead(r.Context(), id) == nil },
 	}
 	if err := writer.run(r.Context(), a.coordinator, state, sub); err != nil {
@@ -119,7 +119,7 @@ func (a *api) events(w http.ResponseWriter, r *http.Request) {
 type eventWriter struct {
 	out            http.ResponseWriter
 	controller     *http.ResponseController
-	canReadHistory bool                      // whether the subscriber may read the history
+	canReadHistory func() bool               // reports whether the subscriber may read the history
 	canReadMap     func(protocol.MapID) bool // reports whether the subscriber may read a map
 	primaries      map[protocol.MapID]uint64 // hash of the last event sent per map; far smaller than a copy
 	seed           maphash.Seed              // seed for those hashes
@@ -175,7 +175,7 @@ func (w *eventWriter) send(primaries []wire.PrimaryEvent, history []registry.His
 	})
 	for _, e := range history[from:] {
 		w.lastID = e.ID
-		if w.canReadHistory {
+		if w.canReadHistory() {
 			if err := w.add(wire.EventHistory, eventlog.Describe(e)); err != nil {
 				return err
 			}

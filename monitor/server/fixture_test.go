@@ -64,7 +64,7 @@ func (c *fakeCoordinator) Evidence() (wire.Evidence, error) {
 }
 
 func (c *fakeCoordinator) Users() wire.Users {
-	return wire.Users{Users: []wire.UserStatus{{UserRequest: wire.UserRequest{Name: "ann", Permission: protocol.PermRead}, Passwords: 1}}}
+	return wire.Users{Users: []wire.UserStatus{{Name: "ann", Grants: []protocol.GrantStatus{}, Passwords: 1}}}
 }
 
 func (c *fakeCoordinator) MapStatus(name string) (wire.MapStatus, error) {

@@ -18,6 +18,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/testkit/grants"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/access/accesstest"
 	"understudy.example/pkg/transport/heartbeat"
@@ -205,6 +206,7 @@ func TestRoutes_EnforceAccess(t *testing.T) {
 			"/v1/finish-upgrade",
 			"/v1/nodes/{name}", "/v1/nodes/{name}/maintenance", "/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze", "/v1/nodes/{name}/moved",
 			"/v1/monitors", "/v1/monitors/{name}", "/v1/maps", "/v1/maps/{name}", "/v1/users", "/v1/users/{name}", "/v1/users/{name}/password",
+			"/v1/users/{name}/grants/{map}",
 		},
 		accesstest.Callers:  {"/internal/rpc", "/v1/clock"},
 		accesstest.Members:  {"/internal/proposal"},
@@ -273,8 +275,8 @@ func TestMapStatus_HidesOtherMapsFromScopedUser(t *testing.T) {
 	users.Set(protocol.Users{
 		Version: 1,
 		List: []protocol.User{
-			{Name: "ann", Permission: protocol.PermRead, Map: new(protocol.MapID(7))},
-			{Name: "bob", Permission: protocol.PermRead, Map: new(protocol.MapID(8))},
+			{Name: "ann", Grants: grants.OneMap(protocol.PermRead, 7)},
+			{Name: "bob", Grants: grants.OneMap(protocol.PermRead, 8)},
 		},
 	})
 	c := new(fakeCoordinator)
@@ -297,7 +299,7 @@ func TestMapStatus_HidesOtherMapsFromScopedUser(t *testing.T) {
 
 func TestRoutes_ServeAdminReads(t *testing.T) {
 	api := newAPI(new(fakeCoordinator))
-	require.JSONEq(t, `{"users":[{"name":"ann","permission":"read","passwords":1}]}`, do(t, api, "GET", wire.PathUsers, "").Body.String())
+	require.JSONEq(t, `{"users":[{"name":"ann","grants":[],"passwords":1}]}`, do(t, api, "GET", wire.PathUsers, "").Body.String())
 	require.Contains(t, do(t, api, "GET", wire.PathRebuild, "").Body.String(), `"reports":[{"name":"app1"`)
 	require.Contains(t, do(t, api, "GET", "/v1/maps/orders", "").Body.String(), `{"map":7,"name":"orders"`)
 	require.Equal(t, "clients GET /v1/maps/orders/kv/k", do(t, api, "GET", "/v1/maps/orders/kv/k", "").Body.String())

@@ -11,37 +11,28 @@ import (
 // in the user list, so the secret works without a registry.
 const RootUser = "root"
 
-// Permission is a user's access level.
-type Permission string
-
-// Permissions. Each implies the preceding ones.
-const (
-	PermRead  Permission = "read"
-	PermWrite Permission = "write"
-	PermAdmin Permission = "admin" // admin requests and everything else
-)
-
-// permissions is ordered from least to most privileged.
-var permissions = []Permission{PermRead, PermWrite, PermAdmin}
-
 // User is an account for an application or a person.
 type User struct {
-	Name       string     `json:"name"`
-	Permission Permission `json:"permission"`
-	// Map restricts the user to one map, or is nil for all maps. It is an ID rather than a name so that the permission
-	// does not carry over to a new map that reuses a deleted map's name. Only a restore transfers it.
-	Map *MapID `json:"map,omitempty"`
+	Name string `json:"name"`
+	// Grants is sorted by map name, with at most one grant for each. A user without grants has no access.
+	Grants []Grant `json:"grants,omitempty"`
 	// Passwords holds the SHA-256 hash of each valid password, oldest first. A fast hash is sufficient because
 	// passwords are randomly generated.
 	Passwords [][]byte `json:"passwords"`
 }
 
-// HasPermission reports whether u has the given permission on a map. If mapID is nil, the permission must cover all
+// HasPermission reports whether any grant gives u the permission on a map. If mapID is nil, the grant must cover all
 // maps.
 func (u User) HasPermission(permission Permission, mapID *MapID) bool {
-	need := slices.Index(permissions, permission)
-	granted := need >= 0 && slices.Index(permissions, u.Permission) >= need
-	return granted && (u.Map == nil || (mapID != nil && *mapID == *u.Map))
+	return slices.ContainsFunc(u.Grants, func(g Grant) bool { return g.covers(mapID) && g.Permission.implies(permission) })
+}
+
+// FindGrant returns the index of the grant for mapName, which may be [AllMaps], or the index at which it would be
+// inserted.
+func (u User) FindGrant(mapName string) (index int, found bool) {
+	return slices.BinarySearchFunc(u.Grants, mapName, func(g Grant, name string) int {
+		return strings.Compare(g.Map, name)
+	})
 }
 
 // Users is the immutable user list, sorted by name. Every change increments Version, which determines the newer of two
@@ -58,22 +49,12 @@ func (u Users) Find(name string) (index int, found bool) {
 	})
 }
 
-// CheckUser validates a user's name and permission. singleMap indicates that the permission is restricted to a single
-// map.
-func CheckUser(name string, permission Permission, singleMap bool) error {
-	if err := CheckName("user", name); err != nil {
-		return err
-	}
-	switch {
-	case name == RootUser:
+// CheckUserName validates a user's name.
+func CheckUserName(name string) error {
+	if name == RootUser {
 		return problem.Errorf(problem.BadRequest, "%s is reserved for the cluster secret: choose another name", name)
-	case !slices.Contains(permissions, permission):
-		return problem.Errorf(problem.BadRequest, "%q is not a valid permission: use read, write or admin", permission)
-	case permission == PermAdmin && singleMap:
-		return problem.Errorf(problem.BadRequest,
-			"the admin permission applies to the whole cluster: omit the map, or use write")
 	}
-	return nil
+	return CheckName("user", name)
 }
 
 // BackupMetadata is the cluster state that a backup contains in addition to the maps.
@@ -82,10 +63,9 @@ type BackupMetadata struct {
 	Users    []BackupUser `json:"users"` // sorted by name
 }
 
-// BackupUser is a [User] in a backup. It refers to its map by name, because a restored map is assigned a new ID.
+// BackupUser is a [User] in a backup. It refers to maps only by name, because a restored map is assigned a new ID.
 type BackupUser struct {
-	Name       string     `json:"name"`
-	Permission Permission `json:"permission"`
-	Map        string     `json:"map,omitempty"` // empty for all maps
-	Passwords  [][]byte   `json:"passwords"`
+	Name      string       `json:"name"`
+	Grants    []NamedGrant `json:"grants,omitempty"` // sorted by map name
+	Passwords [][]byte     `json:"passwords"`
 }

@@ -10,13 +10,13 @@ import (
 // userMutants returns the mutants for users and permissions.
 func userMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("a permission does not imply stronger ones", "users.go", "slices.Index(permissions, u.Permission) >= need", "true"),
-		mutant.One("a map permission does not cover other maps", "users.go", "*mapID == *u.Map", "true"),
-		mutant.One("a map permission does not cover the cluster", "users.go", "mapID != nil && *mapID", "mapID == nil || *mapID"),
-		mutant.One("the root user is reserved", "users.go", "case name == RootUser:", "case false:"),
+		mutant.One("a permission does not imply stronger ones", "grant.go", "slices.Index(permissions, p) >= need", "true"),
+		mutant.One("a map permission does not cover other maps", "grant.go", "*mapID == g.MapID", "true"),
+		mutant.One("a map permission does not cover the cluster", "grant.go", "mapID != nil && *mapID", "mapID == nil || *mapID"),
+		mutant.One("the root user is reserved", "users.go", "name == RootUser", "false"),
 		mutant.One("an older list does not replace a newer one", "registry/users.go", "users.Version <= r.Users.Version ||", ""),
 		mutant.One("an out-of-range list version is rejected", "registry/users.go", "|| !protocol.IsPlausible(users.Version, at)", ""),
-		mutant.One("a restore keeps permissions on visible maps", "registry/restore.go", "\t\tcase config.Hidden:", "\t\tdefault:"),
+		mutant.One("a restore keeps permissions on visible maps", "registry/grants.go", "|| !r.isOrphaned(u.Grants[j])", ""),
 		mutant.One("a rebuilt registry takes its users from the nodes", "registry/rebuild.go", "reg.Users = protocol.Users{}", "_ = reg.Users"),
 	}
 }

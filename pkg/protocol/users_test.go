@@ -27,6 +27,28 @@ func TestUser_PermissionsIncludeWeakerOnes(t *testing.T) {
 		{"", nil, PermRead, nil, false},
 		{PermAdmin, nil, "", nil, false},
 	} {
-		require.Equal(t, test.allowed, User{Permission: test.permission, Map: test.on}.HasPermission(test.do, test.mapID), "%+v", test)
+		grant := Grant{Permission: test.permission, Map: AllMaps}
+		if test.on != nil {
+			grant = Grant{Permission: test.permission, Map: "one", MapID: *test.on}
+		}
+		require.Equal(t, test.allowed, User{Grants: []Grant{grant}}.HasPermission(test.do, test.mapID), "%+v", test)
+	}
+}
+
+func TestUser_StrongestApplicableGrantWins(t *testing.T) {
+	reader := User{Grants: []Grant{{PermRead, AllMaps, 0}, {PermWrite, "one", 1}}}
+	require.True(t, reader.HasPermission(PermWrite, new(MapID(1))))
+	require.True(t, reader.HasPermission(PermRead, new(MapID(2))))
+	require.False(t, reader.HasPermission(PermWrite, new(MapID(2))))
+	require.False(t, reader.HasPermission(PermWrite, nil))
+
+	writer := User{Grants: []Grant{{PermWrite, AllMaps, 0}, {PermRead, "one", 1}}}
+	require.True(t, writer.HasPermission(PermWrite, new(MapID(1))))
+}
+
+func TestUser_WithoutGrantsHasNoAccess(t *testing.T) {
+	for _, id := range []*MapID{nil, new(DefaultMap), new(MapID(1)), new(NoMapID)} {
+		require.False(t, User{}.HasPermission(PermRead, id))
+		require.False(t, User{Grants: []Grant{{}}}.HasPermission(PermRead, id))
 	}
 }

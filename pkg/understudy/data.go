@@ -136,7 +136,7 @@ func (c *Client) readAll(ctx context.Context, r kv.RangeRequest, options []ReadO
 	start := time.Now()
 	for {
 		entries, interrupted, err := c.readAllOnce(ctx, r, options)
-		if !interrupted || c.ctx.Err() != nil || time.Since(start) >= c.rerouter.RequestTimeout() {
+		if !interrupted || c.ctx.Err() != nil || time.Since(start) >= c.requestTimeout() {
 			return entries, err
 		}
 		if wake.Sleep(ctx, retryDelay) != nil {

@@ -71,9 +71,16 @@ func newRequestError(p *problem.Error) *requestError {
 // returns nil if the client is connected, is still connecting, or is waiting for a new primary to start serving. It does
 // not block.
 func (c *Client) ConnectionError() error {
-	monitorErr, probe := c.routes.monitorError(), c.rerouter.ProbeFailure()
+	m, monitorErr := c.resolved(), c.routes.monitorError()
+	if m == nil {
+		m = c.loginMap.defaultMap // which performs the pending lookup
+	}
+
+	probe := m.rerouter.ProbeFailure()
 	switch {
-	case c.rerouter.HasRoute(), probe == nil && monitorErr == nil:
+	case monitorErr == nil && c.routes.seesNoMap() && c.login.Authorization() != "":
+		return errors.New("no map is visible to this user: check its grants with understudy user list")
+	case m.rerouter.HasRoute(), probe == nil && monitorErr == nil:
 		return nil
 	case probe == nil:
 		return monitorErr
@@ -92,10 +99,20 @@ func (c *Client) ConnectionError() error {
 // The rerouter returns no_primary whenever it fails to reach a primary. annotate adds the cause if it is known: access
 // was denied, no monitor is responding, the client was closed, or ctx is done.
 func (c *Client) annotate(ctx context.Context, err error) error {
-	if problem.CodeOf(err) == problem.NoSuchMap {
-		c.routes.markDeleted(c.id)
+	m := c.resolved()
+	if _, isLookup := errors.AsType[lookupError](err); isLookup || m == nil {
+		return c.annotateLookup(ctx, err)
 	}
-	return c.annotateFor(ctx, c.id, err)
+
+	if problem.CodeOf(err) == problem.NoSuchMap {
+		m.routes.markDeleted(m.id)
+	}
+	return m.annotateFor(ctx, m.id, err)
+}
+
+// annotateLookup is like annotate, for a request whose map is not known yet.
+func (c *Client) annotateLookup(ctx context.Context, err error) error {
+	return c.client(protocol.DefaultMap).annotateFor(ctx, protocol.NoMapID, err)
 }
 
 // annotateFor is like annotate, for a request to the given map.

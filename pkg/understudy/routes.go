@@ -46,6 +46,7 @@ type routeTable struct {
 	visible   map[protocol.MapID]bool   // maps announced so far; monitors omit those the user cannot access
 	names     map[string]protocol.MapID // cached results of [Client.Map]
 	monitor   string                    // address of the monitor providing events; empty if none
+	keptAlive bool                      // an event stream has delivered a keep-alive
 	failures  reach.Failures            // of the event streams; cleared by a valid event
 }
 
@@ -152,6 +153,20 @@ func (t *routeTable) accessErrorLocked(id protocol.MapID) error {
 	return nil
 }
 
+func (t *routeTable) recordKeepAlive() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.keptAlive = true
+}
+
+// seesNoMap reports whether an event stream has worked but no map was ever announced, as for a user without grants. That
+// is no reason to reject requests, because a node that has just started can have nothing to announce either.
+func (t *routeTable) seesNoMap() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.keptAlive && len(t.visible) == 0
+}
+
 // monitorError returns the reason no monitor is responding, or nil.
 func (t *routeTable) monitorError() *reach.Error {
 	t.mu.Lock()
@@ -186,6 +201,10 @@ func (t *routeTable) follow(ctx context.Context, client *http.Client, searchDone
 				return err
 			}
 		}
+		if e.Name == "" {
+			t.recordKeepAlive()
+		}
+
 		switch now := time.Now(); {
 		case searchStart.IsZero() || searchDone():
 			searchStart = now

@@ -75,6 +75,14 @@ var errStopIteration = errors.New("iteration stopped by caller")
 
 // watch runs a watch until it fails. It always returns a non-nil error.
 func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption, yield func(Event) bool) error {
+	if c.loginMap != nil {
+		target, err := c.loginMap.resolve(ctx)
+		if err != nil {
+			return c.annotate(ctx, err)
+		}
+		return target.watch(ctx, prefix, options, yield)
+	}
+
 	w := &kv.WatchRequest{Map: c.id, Key: prefix, End: kv.PrefixEnd(prefix)}
 	o, err := applyOptions(options)
 	if err != nil {

@@ -20,6 +20,7 @@ import (
 	"understudy.example/appnode/internal/datadir"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/testkit/grants"
 	"understudy.example/pkg/testkit/largest"
 	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/testkit/testsize"
@@ -428,7 +429,7 @@ func TestUsers_SurviveReopen(t *testing.T) {
 	users := protocol.Users{
 		Version: 3,
 		List: []protocol.User{{
-			Name: "ann", Permission: protocol.PermRead, Map: new(protocol.MapID(7)), Passwords: [][]byte{{1, 2}},
+			Name: "ann", Grants: grants.OneMap(protocol.PermRead, 7), Passwords: [][]byte{{1, 2}},
 		}},
 	}
 	require.NoError(t, d.SetUsers(users))

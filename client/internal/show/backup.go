@@ -56,7 +56,8 @@ func writeGaps(text *strings.Builder, r backup.Result) {
 	for _, m := range r.Missing {
 		fmt.Fprintf(text, "the backup is missing map %s: %s\n", m.Map, oneLine(m.Reason))
 		if len(m.Users) > 0 {
-			fmt.Fprintf(text, "the users of map %s were not restored: %s\n", m.Map, strings.Join(m.Users, ", "))
+			fmt.Fprintf(text, "the grants for map %s were not restored for these users: %s\n",
+				m.Map, strings.Join(m.Users, ", "))
 		}
 	}
 }

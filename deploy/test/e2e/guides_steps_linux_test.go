@@ -75,6 +75,9 @@ var dataSteps = []guideStep{
 	{do: "understudy config set min-replicas=1"},
 
 	{page: "docs/security.md", contains: "user add shop"},
+	{page: "docs/security.md", contains: "user refresh-login"},
+	{page: "docs/security.md", contains: "user grant"},
+	{do: "understudy user grant shop --can write --all-maps && understudy user revoke shop --map default"},
 	{page: "docs/security.md", contains: "rotate shop --write-login"},
 	{page: "docs/security.md", contains: "--finish"},
 	{do: "understudy get name --login shop.login", retry: true},

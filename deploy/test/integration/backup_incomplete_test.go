@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"net/http"
 	"slices"
 	"testing"
 
@@ -37,6 +38,7 @@ func TestBackup_ContinuesAfterMapFails(t *testing.T) {
 		c.createMap("large")
 		c.createMap("small")
 		c.addUser(wire.UserRequest{Name: "ann", Permission: "read", Map: "large"})
+		c.grant("ann", "write", "small")
 		c.addUser(wire.UserRequest{Name: "bob", Permission: "read", Map: "small"})
 		bc.fill("default", "a")
 		bc.fill("large", "b")
@@ -58,7 +60,8 @@ func TestBackup_ContinuesAfterMapFails(t *testing.T) {
 		restored, err := bc.Restore(t.Context(), &file, backup.Target{})
 		require.NoError(t, err)
 		require.Equal(t, backup.Missing{Map: "large", Reason: "the primary is gone", Users: []string{"ann"}}, restored.Missing[1])
-		require.Equal(t, 1, restored.Users)
+		require.Equal(t, 2, restored.Users)
+		require.Contains(t, string(c.admin(http.MethodGet, wire.PathUsers, "").body), `"ann","grants":[{"permission":"write","map":"small"}]`)
 		require.Equal(t, []string{"default", "small"}, slices.Sorted(maps.Keys(c.allMaps())))
 		require.Empty(t, bc.state("default"))
 		bc.requireState("small", map[string]string{"k": "v"})

@@ -2,7 +2,6 @@ package integration
 
 import (
 	"bytes"
-	"context"
 	"net/http"
 	"testing"
 
@@ -26,7 +25,8 @@ func TestRestore_ReattachesPermissionsByMapName(t *testing.T) {
 		moved := c.addUser(wire.UserRequest{Name: "moved", Permission: "write", Map: "orders"})
 		all, _ := bc.save("")
 		one, _ := bc.save("orders")
-		c.mustAdmin(http.MethodPost, wire.PathUsers, `{"name":"moved","permission":"write","map":"other"}`)
+		c.grant("moved", "write", "other")
+		c.revoke("moved", "orders")
 		c.deleteMap("other")
 		get := func(l login) response { return l.request(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "") }
 		restore := func(file []byte, replace bool) []string {
@@ -44,20 +44,6 @@ func TestRestore_ReattachesPermissionsByMapName(t *testing.T) {
 		c.createMap("orders")
 		require.Equal(t, problem.Forbidden, get(shop).code(), "only a restore may reattach a permission")
 		restore(one, true)
-		require.Equal(t, "saved", string(get(shop).body))
-
-		// Simulate the deletion having aged out of the history.
-		request := bc.Request
-		bc.Request = func(ctx context.Context, method, path string, message, response any) error {
-			err := request(ctx, method, path, message, response)
-			if inventory, ok := response.(*wire.Inventory); ok && err == nil {
-				inventory.Restore.Orphans["shop"] = ""
-			}
-			return err
-		}
-		c.deleteMap("orders")
-		require.Contains(t, restore(one, false)[0], "understudy user add shop")
-		restore(all, true)
 		require.Equal(t, "saved", string(get(shop).body))
 	})
 }

@@ -98,7 +98,10 @@ func TestLibrary_WatchFailsAfterRevocation(t *testing.T) {
 				c.admin(http.MethodDelete, path+wire.PathPassword, "")
 			}, []problem.Code{problem.Unauthenticated}},
 			"moved": {
-				func(string) { c.addUser(wire.UserRequest{Name: "moved", Permission: protocol.PermRead, Map: "other"}) },
+				func(string) {
+					c.grant("moved", protocol.PermRead, "other")
+					c.revoke("moved", "orders")
+				},
 				[]problem.Code{problem.Forbidden},
 			},
 		} {

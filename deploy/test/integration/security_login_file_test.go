@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/secure"
@@ -28,7 +29,7 @@ func TestLoginFile_ToleratesAnyMachineFailure(t *testing.T) {
 				withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 					c.setLANLatency()
 					c.createMap("orders")
-					file := c.loginFile("shop")
+					file := c.loginFile("shop", "")
 					primary, standby := c.roles()
 					host := map[string]string{"monitor": monitorName, "primary": primary, "standby": standby}[role]
 					switch {
@@ -56,11 +57,68 @@ func TestLoginFile_ToleratesAnyMachineFailure(t *testing.T) {
 	}
 }
 
-// loginFile adds a user with write permission and returns the path of its login file.
-func (c *cluster) loginFile(user string) string {
+func TestLoginFile_SelectsMap(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.setLANLatency()
+		c.createMap("orders")
+		ctx, file := t.Context(), c.loginFile("shop", "orders")
+		open := func() *understudy.Client {
+			lib, err := understudy.Open(understudy.Options{LoginFile: file, Dial: c.net.Host(libraryHost).Dial})
+			require.NoError(t, err)
+			require.Zero(t, lib.Revision())
+			require.NoError(t, lib.ConnectionError())
+			return lib
+		}
+		lib, late, closed := open(), open(), open()
+		defer lib.Close()
+		defer late.Close()
+		closed.Close()
+		_, err := closed.Get(ctx, "k")
+		require.ErrorIs(t, err, understudy.ErrClosed)
+
+		// Every kind of request goes to the file's map, the only one that the user can access.
+		lock, err := lib.Lock(ctx, "job")
+		require.NoError(t, err)
+		require.NoError(t, lock.Unlock())
+		revision, err := lib.Put(ctx, "k", []byte("v"))
+		require.NoError(t, err)
+		require.Equal(t, revision, lib.Revision())
+		for event, err := range lib.Watch(ctx, "k") {
+			require.NoError(t, err)
+			if event.Complete {
+				require.Len(t, event.Changes, 1)
+				break
+			}
+		}
+
+		// A failed lookup neither falls back to the default map nor is cached.
+		c.revoke("shop", "orders")
+		c.grant("shop", protocol.PermWrite, protocol.DefaultMapName)
+		_, err = late.Put(ctx, "k", nil)
+		require.Equal(t, problem.Forbidden, problem.CodeOf(err), "%v", err)
+		c.grant("shop", protocol.PermWrite, protocol.AllMaps)
+		c.deleteMap("orders")
+		_, err = late.Put(ctx, "k", nil)
+		require.ErrorIs(t, err, understudy.ErrNoSuchMap)
+		c.createMap("orders")
+		_, err = late.Put(ctx, "k", nil)
+		require.NoError(t, err)
+
+		defaultMap, err := late.Map(ctx, protocol.DefaultMapName)
+		require.NoError(t, err)
+		_, err = defaultMap.Get(ctx, "k")
+		require.ErrorIs(t, err, understudy.ErrNotFound)
+		_, err = lib.Get(ctx, "k")
+		require.ErrorIs(t, err, understudy.ErrNoSuchMap, "a client stays with the map that it found")
+	})
+}
+
+// loginFile adds a user with write permission on a map, or on all if mapName is empty, and returns its login file.
+func (c *cluster) loginFile(user, mapName string) string {
 	f := secure.LoginFile{
-		User: user, Password: c.addUser(wire.UserRequest{Name: user, Permission: protocol.PermWrite}).password,
-		Monitors: c.monitorAddresses(),
+		User: user, Password: c.addUser(wire.UserRequest{Name: user, Permission: protocol.PermWrite, Map: mapName}).password,
+		Monitors: c.monitorAddresses(), Map: mapName,
 	}
 	for _, name := range c.nodeNames() {
 		f.Nodes = append(f.Nodes, address(name))

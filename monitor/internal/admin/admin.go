@@ -174,7 +174,15 @@ var table = []definition{
 	},
 	{"POST", wire.PathMonitors, atLeader, withMessage(addMonitor), "add a running monitor: {name, address}"},
 	{"DELETE", wire.PathMonitors + "/{name}", atLeader, removeMonitor, "remove a monitor"},
-	{"POST", wire.PathUsers, atLeader, withMessage(setUser), "add a user or change its permissions: {name, can, map}"},
+	{"POST", wire.PathUsers, atLeader, withMessage(addUser), "add a user: {name, permission, map}"},
+	{
+		"PUT", wire.PathUsers + "/{name}" + wire.PathGrants + "/{map}", atLeader, withMessage(grantAccess),
+		"grant access to a map, or to all maps with *: {permission}",
+	},
+	{
+		"DELETE", wire.PathUsers + "/{name}" + wire.PathGrants + "/{map}", atLeader, withMessage(revokeAccess),
+		"revoke that grant",
+	},
 	{"DELETE", wire.PathUsers + "/{name}", atLeader, withMessage(userAction(registry.UserRemove)), "remove a user"},
 	{
 		"POST", wire.PathUsers + "/{name}" + wire.PathPassword, atLeader, withMessage(userAction(registry.UserNewPassword)),

@@ -104,12 +104,31 @@ func TestRebuild_RejectsCurrentRegistry(t *testing.T) {
 	f.requireRejected(problem.StaleVersion, "the registry is up to date", "POST", "/v1/rebuild", `{"reason":"lost","force":true}`)
 }
 
+func TestGrants_ReportAccessBeforeAndAfter(t *testing.T) {
+	const path = wire.PathUsers + "/ann" + wire.PathGrants
+	f := newFixture(t)
+	f.requireRejected(problem.NotFound, "no user", "PUT", path+"/default", `{"permission":"read"}`)
+	mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","permission":"write","map":"default"}`)
+	f.requireRejected(problem.StaleVersion, "different access", "POST", wire.PathUsers, `{"name":"ann","permission":"write"}`)
+	f.requireRejected(problem.BadRequest, "not a valid permission", "PUT", path+"/*", "")
+	f.requireRejected(problem.BadRequest, "unknown field", "PUT", path+"/*", `{"permission":"read","map":"default"}`)
+	f.requireRejected(problem.BadRequest, "not a valid map name", "PUT", path+"/%252A", `{"permission":"read"}`)
+	f.requireRejected(problem.BadRequest, "unknown field", "DELETE", path+"/default", `{"permission":"write"}`)
+
+	one := protocol.GrantStatus{NamedGrant: protocol.NamedGrant{Permission: protocol.PermWrite, Map: "default"}}
+	all := protocol.GrantStatus{NamedGrant: protocol.NamedGrant{Permission: protocol.PermRead, Map: protocol.AllMaps}}
+	require.Equal(t, wire.GrantResponse{Name: "ann", Before: []protocol.GrantStatus{one}, After: []protocol.GrantStatus{all, one}},
+		mustDo[wire.GrantResponse](f, "PUT", path+"/*", `{"permission":"read"}`))
+	require.Equal(t, []protocol.GrantStatus{one}, mustDo[wire.GrantResponse](f, "DELETE", path+"/%2a", "").After)
+}
+
 func TestUsers_Lifecycle(t *testing.T) {
 	f := newFixture(t)
 	first := mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","permission":"read","map":"default"}`)
 	require.NotEmpty(t, first.Password)
 	require.Empty(t, first.Unconfirmed)
-	require.Empty(t, mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","permission":"write"}`).Password,
+	require.Empty(t,
+		mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","permission":"read","map":"default"}`).Password,
 		"an existing user keeps their password")
 	require.NotEmpty(t, mustDo[wire.UserResponse](f, "POST", wire.PathUsers+"/ann/password", "").Password)
 	require.Len(t, f.reg.Users.List[0].Passwords, 2)

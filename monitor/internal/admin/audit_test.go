@@ -50,3 +50,16 @@ func TestAudit_SamplesFailedBackup(t *testing.T) {
 		require.Contains(t, out.String(), `"audit":"admin_failed"`)
 	}
 }
+
+func TestAudit_RecordsGrantChanges(t *testing.T) {
+	var out strings.Builder
+	f := newFixture(t)
+	f.Mux = chi.NewRouter()
+	Route(f.Router, Options{Store: f, Coordinator: f, Membership: f, Users: &access.Users{Log: zerolog.New(&out)}})
+	mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","permission":"read"}`)
+
+	mustDo[wire.GrantResponse](f, "PUT", "/v1/users/ann/grants/default", `{"permission":"write"}`)
+	require.Regexp(t, `"audit":"admin",.*"PUT .*"object":"ann".*"map":"default","permission":"write"`, out.String())
+	mustDo[wire.GrantResponse](f, "DELETE", "/v1/users/ann/grants/*", "")
+	require.Regexp(t, `"audit":"admin",.*"DELETE .*"object":"ann".*"map":"\*"`, out.String())
+}

@@ -3,8 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"maps"
 	"slices"
 	"time"
 
@@ -58,7 +56,7 @@ func recordBackup(ctx context.Context, req *request, msg wire.BackupRecord) (any
 
 // restoreState returns the state that a restore needs in addition to the maps in reg.
 func (r *request) restoreState(reg registry.Registry) (wire.RestoreState, error) {
-	state := wire.RestoreState{Orphans: reg.OrphanedUsers(), ForcedEpochs: map[string]protocol.Epoch{}}
+	state := wire.RestoreState{Orphans: reg.OrphanedGrants(), ForcedEpochs: map[string]protocol.Epoch{}}
 	var rejection error
 	err := r.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) {
 		if r.queryFlag("force") {
@@ -169,15 +167,10 @@ func beginRestore(ctx context.Context, req *request, msg wire.BeginRestore) (any
 // the restore is aborted. It waits for the maps and users to reach the nodes, which reject requests for them until
 // then.
 func endRestore(ctx context.Context, req *request, msg wire.EndRestore) (any, error) {
-	if len(msg.Maps) > protocol.MaxMaps {
-		return nil, problem.Errorf(problem.BadRequest,
-			"request lists %d maps: the maximum is %d", len(msg.Maps), protocol.MaxMaps)
+	if n := max(len(msg.Maps), len(msg.Regrant)); n > protocol.MaxMaps {
+		return nil, problem.Errorf(problem.BadRequest, "request lists %d maps: the maximum is %d", n, protocol.MaxMaps)
 	}
-	// Transfer permissions first. If the request then fails, they refer to maps that are still hidden, so the next
-	// restore finds these users in [wire.RestoreState.Orphans] again.
-	if err := req.transferPermissions(ctx, msg.Permissions); err != nil {
-		return nil, err
-	}
+
 	// The command deletes only hidden maps, and a registry rebuild may have made the progress map visible.
 	progress, err := req.Store.State().MapByName(wire.ProgressMap)
 	if err == nil && !progress.Hidden && msg.Abort && slices.Contains(msg.Maps, progress.Map) {
@@ -186,7 +179,9 @@ func endRestore(ctx context.Context, req *request, msg wire.EndRestore) (any, er
 			return nil, err
 		}
 	}
-	end := &registry.EndRestore{Maps: msg.Maps, Metadata: msg.Metadata, Abort: msg.Abort, By: req.operator}
+	end := &registry.EndRestore{
+		Maps: msg.Maps, Metadata: msg.Metadata, Regrant: msg.Regrant, Abort: msg.Abort, By: req.operator,
+	}
 	reg, err := req.apply(ctx, registry.Command{EndRestore: end})
 	if err != nil {
 		return nil, err
@@ -201,26 +196,4 @@ func endRestore(ctx context.Context, req *request, msg wire.EndRestore) (any, er
 		return settled && !slices.ContainsFunc(m.Nodes(), lagging)
 	})
 	return struct{}{}, nil
-}
-
-// transferPermissions moves user permissions from deleted maps to their restored counterparts. It skips users that have
-// been removed or assigned to another map since the restore started.
-func (r *request) transferPermissions(ctx context.Context, permissions map[string]protocol.MapID) error {
-	for _, name := range slices.Sorted(maps.Keys(permissions)) {
-		reg := r.Store.State()
-		if _, ok := reg.OrphanedUsers()[name]; !ok {
-			continue
-		}
-		i, _ := reg.Users.Find(name)
-		// An existing user keeps its password. If a concurrent request removes the user, this command recreates it with
-		// an all-zero hash, which no password matches.
-		change := &registry.ChangeUser{
-			Op: registry.UserSet, Name: name, By: r.operator,
-			Permission: reg.Users.List[i].Permission, Map: new(permissions[name]), Password: make([]byte, sha256.Size),
-		}
-		if _, err := r.apply(ctx, registry.Command{ChangeUser: change}); err != nil {
-			return err
-		}
-	}
-	return nil
 }

@@ -1,10 +1,12 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
 
+	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
@@ -13,27 +15,49 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// setUser adds a user or changes an existing user's permissions.
-func setUser(ctx context.Context, req *request, msg wire.NewUser) (any, error) {
-	if err := protocol.CheckUser(msg.Name, msg.Permission, msg.Map != ""); err != nil {
+// addUser adds a user. It never changes an existing one.
+func addUser(ctx context.Context, req *request, msg wire.NewUser) (any, error) {
+	if err := cmp.Or(protocol.CheckUserName(msg.Name), msg.Grant().Check()); err != nil {
 		return nil, err
 	}
-	reg := req.Store.State()
-	exists := slices.ContainsFunc(reg.Users.List, func(u protocol.User) bool { return u.Name == msg.Name })
+
+	_, exists := req.Store.State().Users.Find(msg.Name)
 	if exists && msg.Key != nil {
 		return nil, problem.Errorf(problem.StaleVersion,
 			"user %s already exists: to add a certificate, use understudy user rotate %s --cert DIR",
 			msg.Name, msg.Name)
 	}
-	change := registry.ChangeUser{Op: registry.UserSet, Name: msg.Name, Permission: msg.Permission, Password: msg.Key}
-	if msg.Map != "" {
-		cfg, err := reg.MapByName(msg.Map)
-		if err != nil {
-			return nil, err
-		}
-		change.Map = &cfg.Map
+	return req.changeUser(ctx, registry.ChangeUser{
+		Op: registry.UserAdd, Name: msg.Name, Grant: msg.Grant(), Password: msg.Key,
+	})
+}
+
+func grantAccess(ctx context.Context, req *request, msg wire.GrantRequest) (any, error) {
+	return req.changeGrant(ctx, registry.UserGrant, msg.Permission)
+}
+
+func revokeAccess(ctx context.Context, req *request, _ struct{}) (any, error) {
+	return req.changeGrant(ctx, registry.UserRevoke, "")
+}
+
+// changeGrant sets or revokes the grant named in the path, and waits for the change to reach the nodes.
+func (r *request) changeGrant(ctx context.Context, op registry.UserOp, permission protocol.Permission) (any, error) {
+	mapName, err := endpoint.PathParam(r.r, "map")
+	if err != nil {
+		return nil, err
 	}
-	return req.changeUser(ctx, change)
+	r.params.Map = mapName
+
+	before := r.Store.State().Grants(r.name)
+	reg, err := r.apply(ctx, registry.Command{ChangeUser: &registry.ChangeUser{
+		Op: op, Name: r.name, By: r.operator, Grant: protocol.NamedGrant{Permission: permission, Map: mapName},
+	}})
+	if err != nil {
+		return nil, err
+	}
+
+	unconfirmed := r.awaitUsers(ctx, reg.Users.Version)
+	return wire.GrantResponse{Name: r.name, Before: before, After: reg.Grants(r.name), Unconfirmed: unconfirmed}, nil
 }
 
 // userAction returns a handler that applies the given change to the user named in the path.
@@ -52,7 +76,7 @@ func (r *request) changeUser(ctx context.Context, change registry.ChangeUser) (a
 	if change.Password != nil && !access.IsKey(change.Password) {
 		return nil, problem.Errorf(problem.BadRequest, "invalid certificate key: use understudy user add --cert")
 	}
-	if change.Password == nil && (change.Op == registry.UserSet || change.Op == registry.UserNewPassword) {
+	if change.Password == nil && (change.Op == registry.UserAdd || change.Op == registry.UserNewPassword) {
 		password, change.Password = access.NewPassword(change.Name)
 	}
 	reg, err := r.apply(ctx, registry.Command{ChangeUser: &change})
@@ -60,18 +84,24 @@ func (r *request) changeUser(ctx context.Context, change registry.ChangeUser) (a
 		return nil, err
 	}
 	out := wire.UserResponse{Name: change.Name}
-	// A permissions change keeps the existing password, in which case the generated password is not returned.
+	// Adding an existing user keeps its password, in which case the generated password is not returned.
 	isNew := func(hash []byte) bool { return string(hash) == string(change.Password) }
 	for _, u := range reg.Users.List {
 		if u.Name == change.Name && slices.ContainsFunc(u.Passwords, isNew) {
 			out.Password = password
 		}
 	}
+	out.Unconfirmed = r.awaitUsers(ctx, reg.Users.Version)
+	return out, nil
+}
+
+// awaitUsers waits for a version of the user list to reach the nodes, and returns those that did not confirm it.
+func (r *request) awaitUsers(ctx context.Context, version protocol.Version) (unconfirmed []string) {
 	r.await(ctx, func(m *failover.Monitor, _ time.Time) (settled bool) {
-		out.Unconfirmed, settled = nodesWithOldUsers(m.Nodes(), reg.Users.Version)
+		unconfirmed, settled = nodesWithOldUsers(m.Nodes(), version)
 		return settled
 	})
-	return out, nil
+	return unconfirmed
 }
 
 // nodesWithOldUsers returns the nodes that have not yet received this version of the user list. settled reports whether

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/largest"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/heartbeat"
@@ -39,6 +40,23 @@ func TestMessages_LargestAreAccepted(t *testing.T) {
 		got, err := node.Send(t.Context(), heartbeat.Message{Beat: text, Maps: &beat.NodeReport})
 		require.NoError(t, err)
 		require.Equal(t, assignment, got)
+	})
+
+	t.Run("end of a restore", func(t *testing.T) {
+		var end wire.EndRestore
+		visible := reg
+		visible.Maps = map[protocol.MapID]protocol.MapConfig{}
+		for id, config := range reg.Maps {
+			visible.Maps[id] = protocol.MapConfig{Name: config.Name}
+			end.Maps = append(end.Maps, id)
+		}
+		end.Regrant = end.Maps
+		end.Metadata = new(registry.BackupMetadata(visible))
+
+		text, err := json.Marshal(end)
+		require.NoError(t, err)
+		require.Equal(t, registry.MaxGrants, bytes.Count(text, []byte(`"permission"`)))
+		require.LessOrEqual(t, len(text), wire.MaxAdminRequest)
 	})
 
 	t.Run("events", func(t *testing.T) {

@@ -283,17 +283,7 @@ func (c *Coordinator) Users() wire.Users {
 	reg := c.opts.Store.State()
 	out := wire.Users{Users: []wire.UserStatus{}}
 	for _, u := range reg.Users.List {
-		status := wire.UserStatus{
-			UserRequest: wire.UserRequest{Name: u.Name, Permission: u.Permission},
-			Passwords:   len(u.Passwords),
-		}
-		if u.Map != nil {
-			status.Map = reg.Maps[*u.Map].Name
-			if status.Map == "" {
-				status.Map = fmt.Sprintf("%d (deleted)", *u.Map)
-			}
-		}
-		out.Users = append(out.Users, status)
+		out.Users = append(out.Users, wire.UserStatus{Name: u.Name, Grants: reg.Grants(u.Name), Passwords: len(u.Passwords)})
 	}
 	return out
 }

@@ -205,8 +205,11 @@ func (r *Router) CheckKillAllowed() error {
 
 // PathName returns the unescaped {name} path parameter, or "" if the route has none. Chi matches against the escaped
 // path if the URL has one, and then leaves the value escaped.
-func PathName(r *http.Request) (string, error) {
-	name := chi.URLParam(r, "name")
+func PathName(r *http.Request) (string, error) { return PathParam(r, "name") }
+
+// PathParam is like [PathName] for the route parameter key.
+func PathParam(r *http.Request, key string) (string, error) {
+	name := chi.URLParam(r, key)
 	if r.URL.RawPath == "" {
 		return name, nil
 	}

@@ -93,8 +93,18 @@ func summarize(e registry.HistoryEvent) string {
 	case registry.KindLeaderTransferred:
 		return "no failover: leadership moved to " + e.Subject + ", which still receives heartbeats from " + e.Node
 
-	case registry.KindUserAdded, registry.KindUserChanged:
+	case registry.KindUserAdded:
 		return "user " + e.Subject + " now has " + describeGrant(e.Values)
+	case registry.KindAccessGranted:
+		text := "user " + e.Subject + " was granted " + describeGrant(e.Values)
+		if len(e.FormerValues) > 0 {
+			text += " (previously " + e.FormerValues[0] + ")"
+		}
+		return text
+	case registry.KindAccessRevoked:
+		return "the grant of " + describeGrant(e.FormerValues) + " was revoked from user " + e.Subject
+	case registry.KindAccessRestored:
+		return "the grants of " + values + " were transferred to the restored map"
 	case registry.KindUserRemoved:
 		return "user " + e.Subject + " was removed"
 	case registry.KindPasswordAdded:

@@ -14,6 +14,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/testkit/grants"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"
 )
@@ -91,7 +92,7 @@ func TestMultiKeyWrite_ChecksPermissionBeforeReadingBody(t *testing.T) {
 	f := newFixture(t, "a", "1")
 	password, hash := access.NewPassword("eve")
 	f.api.Users = new(access.Users)
-	f.api.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "eve", Permission: protocol.PermRead, Passwords: [][]byte{hash}}}})
+	f.api.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "eve", Grants: grants.AllMaps(protocol.PermRead), Passwords: [][]byte{hash}}}})
 	ctx, err := f.api.Users.Login(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), access.Authorization("eve", password))
 	require.NoError(t, err)
 	for method, target := range map[string]string{"POST": "/v1/txn", "DELETE": "/v1/kv?prefix=a&yes=a"} {

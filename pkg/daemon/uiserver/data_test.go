@@ -16,6 +16,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/fakemap"
+	"understudy.example/pkg/testkit/grants"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/webui"
 )
@@ -147,10 +148,7 @@ func TestData_RequiresMapPermission(t *testing.T) {
 	for _, permission := range []protocol.Permission{protocol.PermRead, protocol.PermWrite} {
 		password, hash := access.NewPassword("ann")
 		guard := access.NewGuard()
-		guard.Users.Set(protocol.Users{
-			Version: 1,
-			List:    []protocol.User{{Name: "ann", Permission: permission, Map: new(protocol.MapID(7)), Passwords: [][]byte{hash}}},
-		})
+		guard.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Grants: grants.OneMap(permission, 7), Passwords: [][]byte{hash}}}})
 		h := guard.Handler(NewDataReader(fakemap.New("app1"), resolveTestMap, guard.Users))
 		for name, want := range map[string]string{
 			"orders": fmt.Sprintf(`"can_write":%t`, permission == protocol.PermWrite), "default": "forbidden",

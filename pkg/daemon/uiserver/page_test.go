@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/grants"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/webui"
 )
@@ -34,12 +35,7 @@ func TestIndex_ServesHTMLToBrowsers(t *testing.T) {
 func TestIndex_TextRequiresAllMapsPermission(t *testing.T) {
 	password, hash := access.NewPassword("ann")
 	users := new(access.Users)
-	users.Set(protocol.Users{
-		Version: 1,
-		List: []protocol.User{{
-			Name: "ann", Permission: protocol.PermRead, Map: new(protocol.MapID(7)), Passwords: [][]byte{hash},
-		}},
-	})
+	users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Grants: grants.OneMap(protocol.PermRead, 7), Passwords: [][]byte{hash}}}})
 	guard := access.NewGuard()
 	guard.Users = users
 	index := guard.Handler(Index(users, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("text")) }))

@@ -174,14 +174,14 @@ func TestUsers_ImportsLatestList(t *testing.T) {
 	require.NoError(t,
 		f.apply(registry.Command{
 			ChangeUser: &registry.ChangeUser{
-				Op: registry.UserSet, Name: "ann", Permission: protocol.PermRead, Password: []byte("p"),
+				Op: registry.UserAdd, Name: "ann", Grant: protocol.NamedGrant{Permission: protocol.PermRead, Map: protocol.AllMaps}, Password: []byte("p"),
 			},
 		}))
 	f.nodes["a"].Users = &protocol.Users{Version: 1}
 	f.runCluster(3 * time.Second)
 	require.Len(t, f.reg.Users.List, 1, "it is not newer")
 
-	f.nodes["a"].Users = &protocol.Users{Version: 7, List: []protocol.User{{Name: "bob", Permission: protocol.PermRead}}}
+	f.nodes["a"].Users = &protocol.Users{Version: 7, List: []protocol.User{{Name: "bob"}}}
 	f.nodes["b"].Users = &protocol.Users{Version: 8}
 	before := f.reg.LastEventID
 	f.runCluster(3 * time.Second)

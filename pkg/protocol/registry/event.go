@@ -32,6 +32,7 @@ const (
 	KindNoSpare        EventKind = "no-spare"        // Values: the replace-after setting
 	KindRestoreStarted EventKind = "restore-started"
 	KindMapRestored    EventKind = "map-restored"
+	KindAccessRestored EventKind = "access-restored" // Values: the users whose grants were transferred to the map
 )
 
 // Events of a node.
@@ -58,8 +59,9 @@ const (
 
 // Events of the user in Subject.
 const (
-	KindUserAdded       EventKind = "user-added"   // Values: the permission, then its map if it has one
-	KindUserChanged     EventKind = "user-changed" // Values: the same
+	KindUserAdded       EventKind = "user-added"     // Values: the permission, then its map if it has one
+	KindAccessGranted   EventKind = "access-granted" // Values: the same
+	KindAccessRevoked   EventKind = "access-revoked" // FormerValues: the same
 	KindUserRemoved     EventKind = "user-removed"
 	KindPasswordAdded   EventKind = "password-added"
 	KindPasswordRevoked EventKind = "password-revoked"

@@ -41,6 +41,8 @@ func (r RaiseEpoch) apply(reg Registry, at time.Time) (Registry, error) {
 type EndRestore struct {
 	Maps     []protocol.MapID         `json:"maps"`
 	Metadata *protocol.BackupMetadata `json:"metadata,omitempty"` // if nil, users and settings are unchanged
+	// Regrant lists restored maps that take over the grants for deleted maps of the same name.
+	Regrant []protocol.MapID `json:"regrant,omitempty"`
 	// Abort deletes the listed maps that are still hidden, and changes nothing else.
 	Abort bool   `json:"abort,omitempty"`
 	By    string `json:"by,omitempty"`
@@ -56,23 +58,37 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 		case e.Abort:
 			// The map is either deleted already or visible and must be kept.
 		case !ok:
-			return before, problem.Errorf(problem.StaleVersion,
-				"a map of this restore was deleted by an operator or by another restore")
+			return before, errRestoredMapDeleted()
 		default:
 			config = config.Clone()
 			config.Hidden = false
 			reg = reg.withMap(id, config).withEvent(HistoryEvent{Kind: KindMapRestored, Map: id, By: e.By}, at)
 		}
 	}
-	if e.Metadata == nil || e.Abort {
+	if e.Abort {
 		return reg, nil
 	}
 
-	ids := map[string]*protocol.MapID{}
-	for id, config := range reg.Maps {
-		ids[config.Name] = &id
+	for _, id := range e.Regrant {
+		config, ok := reg.Maps[id]
+		if !ok {
+			return before, errRestoredMapDeleted()
+		}
+		reg = reg.regrant(config, e.By, at)
 	}
-	if err := CheckBackupMetadata(e.Metadata, func(name string) bool { return ids[name] != nil }); err != nil {
+	if e.Metadata == nil {
+		return reg, nil
+	}
+
+	ids := map[string]protocol.MapID{}
+	for id, config := range reg.Maps {
+		ids[config.Name] = id
+	}
+	mapExists := func(name string) bool {
+		_, ok := ids[name]
+		return ok
+	}
+	if err := CheckBackupMetadata(e.Metadata, mapExists); err != nil {
 		return before, err
 	}
 	if len(reg.Users.List) > 0 {
@@ -84,7 +100,10 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 	reg.Settings.Paused = before.Settings.Paused // A backup taken during maintenance must not disable failover.
 	reg.Users = protocol.Users{Version: reg.Users.Version + 1}
 	for _, u := range e.Metadata.Users {
-		user := protocol.User{Name: u.Name, Permission: u.Permission, Map: ids[u.Map], Passwords: u.Passwords}
+		user := protocol.User{Name: u.Name, Passwords: u.Passwords}
+		for _, g := range u.Grants {
+			user.Grants = append(user.Grants, protocol.Grant{Permission: g.Permission, Map: g.Map, MapID: ids[g.Map]})
+		}
 		reg.Users.List = append(reg.Users.List, user)
 	}
 
@@ -93,44 +112,24 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 	}, at), nil
 }
 
-// BackupMetadata returns the users and settings to include in a backup. It omits users restricted to deleted or hidden
-// maps, which the backup does not contain.
+func errRestoredMapDeleted() error {
+	return problem.Errorf(problem.StaleVersion, "a map of this restore was deleted by an operator or by another restore")
+}
+
+// BackupMetadata returns the users and settings to include in a backup. It omits grants for deleted or hidden maps, which
+// the backup does not contain.
 func BackupMetadata(reg Registry) protocol.BackupMetadata {
 	s := protocol.BackupMetadata{Settings: reg.Settings, Users: []protocol.BackupUser{}}
-	for _, u := range reg.Users.List {
-		saved := protocol.BackupUser{Name: u.Name, Permission: u.Permission, Passwords: u.Passwords}
-		if u.Map != nil {
-			config, ok := reg.Maps[*u.Map]
-			if !ok || config.Hidden {
-				continue
+	for i, u := range reg.Users.List {
+		saved := protocol.BackupUser{Name: u.Name, Passwords: u.Passwords}
+		for _, g := range reg.userAt(i).Grants {
+			if !reg.isOrphaned(g) {
+				saved.Grants = append(saved.Grants, g.Named())
 			}
-			saved.Map = config.Name
 		}
 		s.Users = append(s.Users, saved)
 	}
 	return s
-}
-
-// OrphanedUsers returns the users restricted to a deleted or hidden map, each with that map's name. A deleted map's name
-// survives only in the history, so it is empty once the event has been evicted.
-func (r Registry) OrphanedUsers() map[string]string {
-	names := map[protocol.MapID]string{}
-	for _, event := range r.History {
-		names[event.Map] = event.MapName
-	}
-	orphans := map[string]string{}
-	for _, u := range r.Users.List {
-		if u.Map == nil {
-			continue
-		}
-		switch config, ok := r.Maps[*u.Map]; {
-		case !ok:
-			orphans[u.Name] = names[*u.Map]
-		case config.Hidden:
-			orphans[u.Name] = config.Name
-		}
-	}
-	return orphans
 }
 
 // CheckBackupMetadata validates the users and settings from a backup. mapExists reports whether the named map will
@@ -142,20 +141,43 @@ func CheckBackupMetadata(s *protocol.BackupMetadata, mapExists func(name string)
 	if len(s.Users) > MaxUsers {
 		return problem.Errorf(problem.BadRequest, "too many users: %d, limit %d", len(s.Users), MaxUsers)
 	}
+
 	// A public key hash carries an additional marker byte.
 	isInvalidHash := func(p []byte) bool { return len(p) != sha256.Size && len(p) != sha256.Size+1 }
+	grants := 0
 	for i, u := range s.Users {
-		switch err := protocol.CheckUser(u.Name, u.Permission, u.Map != ""); {
+		switch err := protocol.CheckUserName(u.Name); {
 		case err != nil:
 			return err
 		case i > 0 && u.Name <= s.Users[i-1].Name:
 			return problem.Errorf(problem.BadRequest, "user %s comes after user %s: users must be sorted by name",
 				u.Name, s.Users[i-1].Name)
-		case u.Map != "" && !mapExists(u.Map):
-			return problem.Errorf(problem.BadRequest, "the map %.70q of user %s is missing", u.Map, u.Name)
 		case len(u.Passwords) == 0 || len(u.Passwords) > maxPasswords || slices.ContainsFunc(u.Passwords, isInvalidHash):
 			return problem.Errorf(problem.BadRequest, "user %s needs the hashes of 1 to %d passwords",
 				u.Name, maxPasswords)
+		}
+		if err := checkBackupGrants(u, mapExists); err != nil {
+			return err
+		}
+		grants += len(u.Grants)
+	}
+
+	if grants > MaxGrants {
+		return problem.Errorf(problem.BadRequest, "too many grants: %d, limit %d", grants, MaxGrants)
+	}
+	return nil
+}
+
+func checkBackupGrants(u protocol.BackupUser, mapExists func(name string) bool) error {
+	for i, g := range u.Grants {
+		switch err := g.Check(); {
+		case err != nil:
+			return err
+		case i > 0 && g.Map <= u.Grants[i-1].Map:
+			return problem.Errorf(problem.BadRequest,
+				"the grants of user %s must be sorted by map, with one for each", u.Name)
+		case g.Map != protocol.AllMaps && !mapExists(g.Map):
+			return problem.Errorf(problem.BadRequest, "the map %q of user %s is missing", g.Map, u.Name)
 		}
 	}
 	return nil

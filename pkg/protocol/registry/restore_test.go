@@ -38,11 +38,21 @@ func TestEndRestore_IsAtomic(t *testing.T) {
 	end := func(users []protocol.BackupUser, ids ...protocol.MapID) registry.Command {
 		return registry.Command{EndRestore: &registry.EndRestore{Maps: ids, Metadata: &protocol.BackupMetadata{Settings: c.Reg.Settings, Users: users}}}
 	}
-	ann := protocol.BackupUser{Name: "ann", Permission: protocol.PermRead, Map: "orders", Passwords: [][]byte{make([]byte, 32)}}
+	reader := func(mapNames ...string) protocol.BackupUser {
+		user := protocol.BackupUser{Name: "ann", Passwords: [][]byte{make([]byte, 32)}}
+		for _, name := range mapNames {
+			user.Grants = append(user.Grants, protocol.NamedGrant{Permission: protocol.PermRead, Map: name})
+		}
+		return user
+	}
+	ann := reader(protocol.AllMaps, "default", "orders")
 	for _, bad := range [][]protocol.BackupUser{
 		{ann, ann},
-		{{Name: "bob", Permission: protocol.PermRead}},
-		{{Name: "bob", Permission: protocol.PermRead, Map: "other", Passwords: ann.Passwords}},
+		{{Name: "bob", Grants: ann.Grants}},
+		{reader("orders", "other")},
+		{reader("")},
+		{reader("orders", "orders")},
+		{reader("orders", "default")},
 		make([]protocol.BackupUser, registry.MaxUsers+1),
 	} {
 		c.RequireRejected(problem.BadRequest, end(bad, 7))
@@ -73,23 +83,4 @@ func TestEndRestore_KeepsPausedSetting(t *testing.T) {
 		c.MustApply(registry.Command{EndRestore: &registry.EndRestore{Metadata: &saved}})
 		require.Equal(t, paused, c.Reg.Settings.Paused)
 	}
-}
-
-func TestOrphanedUsers_ListsUsersOfDeletedMaps(t *testing.T) {
-	c := registrytest.Bootstrapped(t, "A", "B")
-	for id, name := range map[protocol.MapID]string{7: "dropped", 8: "hidden", 9: "visible"} {
-		create := &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}}
-		if name == "hidden" {
-			create.RestoreEpoch = 1
-		}
-		c.MustApply(registry.Command{CreateMap: create})
-		c.MustApply(registry.Command{ChangeUser: &registry.ChangeUser{Op: registry.UserSet, Name: "of-" + name, Permission: protocol.PermRead, Map: &id}})
-	}
-	c.MustApply(registry.Command{DropMap: &registry.DropMap{Map: 7, Name: "dropped"}})
-	for range registry.MaxHistory - 1 {
-		c.Reg, _ = c.Reg.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{}})
-	}
-	require.Equal(t, map[string]string{"of-dropped": "dropped", "of-hidden": "hidden"}, c.Reg.OrphanedUsers())
-	c.MustApply(registry.Command{RecordEvent: &registry.HistoryEvent{}})
-	require.Equal(t, map[string]string{"of-dropped": "", "of-hidden": "hidden"}, c.Reg.OrphanedUsers())
 }

@@ -104,15 +104,7 @@ func Registry(t testing.TB) registry.Registry {
 	}})
 	b.reg.Generations.AcceptedUpTo = math.MaxUint64
 	b.reg.LastBackup = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
-	for i := range registry.MaxUsers {
-		user := registry.ChangeUser{
-			Op: registry.UserSet, Name: Name(i), Permission: protocol.PermWrite, Map: new(mapID(0)), Password: make([]byte, 33),
-		}
-		b.apply(registry.Command{ChangeUser: &user})
-		b.apply(registry.Command{ChangeUser: &registry.ChangeUser{
-			Op: registry.UserNewPassword, Name: user.Name, Password: user.Password,
-		}})
-	}
+	b.fillUsers()
 	for i := range protocol.MaxDropped {
 		b.reg.Dropped = append(b.reg.Dropped, mapID(protocol.MaxMaps+i))
 	}
@@ -125,6 +117,18 @@ func Registry(t testing.TB) registry.Registry {
 	}})
 	b.reg.History = slices.Repeat(b.reg.History, registry.MaxHistory)
 	return b.reg
+}
+
+// fillUsers adds the maximum number of users, passwords and grants.
+func (b *builder) fillUsers() {
+	for i := range registry.MaxUsers {
+		user := protocol.User{Name: Name(i), Passwords: [][]byte{make([]byte, 33), make([]byte, 33)}}
+		for m := range registry.MaxGrants / registry.MaxUsers {
+			user.Grants = append(user.Grants, protocol.Grant{Permission: protocol.PermWrite, Map: Name(m), MapID: mapID(m)})
+		}
+		b.reg.Users.List = append(b.reg.Users.List, user)
+	}
+	b.reg.Users.Version = math.MaxUint64
 }
 
 // fillMap creates a map with replicas on the first nodes.

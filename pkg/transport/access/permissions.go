@@ -74,7 +74,7 @@ var permissions = []permission{
 	{"", "/standby", statusPublic, nil},
 	{"", "/read-only", statusPublic, nil},
 
-	// Cluster state. A user restricted to one map sees only that map.
+	// Cluster state. A user sees only the maps that its grants cover.
 	{"GET", "/v1/maps", anyUser, nil},
 	{"GET", "/v1/backup/maps", anyUser, nil},
 	{"GET", "/v1/events", anyUser, nil},

@@ -13,6 +13,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/grants"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -28,20 +29,20 @@ func enterAs(t *testing.T, u *Users, name string, id protocol.MapID, write bool)
 }
 
 func TestUsers_CancelRequestsWhenPermissionIsRevoked(t *testing.T) {
-	ann := protocol.User{Name: "ann", Permission: protocol.PermWrite}
-	bob := protocol.User{Name: "bob", Permission: protocol.PermRead, Map: new(protocol.MapID(7))}
+	ann := protocol.User{Name: "ann", Grants: grants.AllMaps(protocol.PermWrite)}
+	bob := protocol.User{Name: "bob", Grants: grants.OneMap(protocol.PermRead, 7)}
 	u := new(Users)
 	u.Set(protocol.Users{Version: 1, List: []protocol.User{ann, bob}})
 	isRead, writes, other := enterAs(t, u, "ann", 7, false), enterAs(t, u, "ann", 7, true), enterAs(t, u, "bob", 7, false)
 
-	ann.Permission = protocol.PermRead
+	ann.Grants = grants.AllMaps(protocol.PermRead)
 	u.Set(protocol.Users{Version: 2, List: []protocol.User{ann, bob}})
 	require.Error(t, writes.Err())
 	require.NoError(t, isRead.Err())
 	u.Set(protocol.Users{Version: 3, List: []protocol.User{bob}})
 	require.Error(t, isRead.Err())
 	require.NoError(t, other.Err())
-	bob.Map = new(protocol.MapID(8))
+	bob.Grants = grants.OneMap(protocol.PermRead, 8)
 	u.Set(protocol.Users{Version: 4, List: []protocol.User{bob}})
 	require.Error(t, other.Err())
 }
@@ -51,7 +52,7 @@ func TestUsers_CancelRequestsWhenPasswordIsRemoved(t *testing.T) {
 	first, a := NewPassword("ann")
 	second, b := NewPassword("ann")
 	u := new(Users)
-	u.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Permission: protocol.PermRead, Passwords: [][]byte{a, b}}}})
+	u.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Grants: grants.AllMaps(protocol.PermRead), Passwords: [][]byte{a, b}}}})
 	enter := func(password string) (context.Context, error) {
 		r := httptest.NewRequestWithContext(WithPeer(t.Context(), Peer{Encrypted: true}), "GET", "/v1/kv/a", http.NoBody)
 		r.Header.Set("Authorization", "bearer "+password)
@@ -67,7 +68,7 @@ func TestUsers_CancelRequestsWhenPasswordIsRemoved(t *testing.T) {
 	require.NoError(t, err)
 	current, err := enter(second)
 	require.NoError(t, err)
-	u.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "ann", Permission: protocol.PermRead, Passwords: [][]byte{b}}}})
+	u.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "ann", Grants: grants.AllMaps(protocol.PermRead), Passwords: [][]byte{b}}}})
 	require.Error(t, old.Err())
 	require.NoError(t, current.Err())
 	_, err = enter(first)
@@ -87,7 +88,7 @@ func TestLogin_IsRetryableWithoutUserList(t *testing.T) {
 func TestHealthCheck_RevealsOnlyStatusToAnonymousClients(t *testing.T) {
 	password, hash := NewPassword("ann")
 	g := NewGuard()
-	g.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Permission: protocol.PermRead, Passwords: [][]byte{hash}}}})
+	g.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Grants: grants.AllMaps(protocol.PermRead), Passwords: [][]byte{hash}}}})
 	h := g.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", "4")
 		w.Header().Set(wire.HeaderEpoch, "3")
@@ -125,7 +126,7 @@ func TestLogin_RejectsPublicKeyAsPassword(t *testing.T) {
 	public := []byte("a public key")
 	key := KeyCredential(public)
 	var u Users
-	u.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "kube", Permission: protocol.PermWrite, Passwords: [][]byte{key}}}})
+	u.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "kube", Grants: grants.AllMaps(protocol.PermWrite), Passwords: [][]byte{key}}}})
 	verifiedCtx := WithPeer(t.Context(), Peer{Encrypted: true, Key: string(key)})
 	ctx, err := u.LoginByKey(verifiedCtx)
 	require.NoError(t, err)
@@ -137,14 +138,14 @@ func TestLogin_RejectsPublicKeyAsPassword(t *testing.T) {
 	}
 	_, err = u.LoginByKey(WithPeer(t.Context(), Peer{Encrypted: true, Key: string(KeyCredential([]byte("another")))}))
 	require.Equal(t, problem.Unauthenticated, problem.CodeOf(err))
-	u.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "kube", Permission: protocol.PermWrite, Passwords: [][]byte{hashPassword("p")}}}})
+	u.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "kube", Grants: grants.AllMaps(protocol.PermWrite), Passwords: [][]byte{hashPassword("p")}}}})
 	require.Error(t, u.CheckRead(ctx, 0), "the certificate was replaced")
 }
 
 func TestLogin_AcceptsWebSocketSubprotocol(t *testing.T) {
 	password, hash := NewPassword("ann")
 	g := NewGuard()
-	g.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Permission: protocol.PermRead, Passwords: [][]byte{hash}}}})
+	g.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Grants: grants.AllMaps(protocol.PermRead), Passwords: [][]byte{hash}}}})
 	h := g.Handler(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	for protocols, status := range map[string]int{
 		"Bearer, " + password: http.StatusOK, "Bearer," + password: http.StatusOK,

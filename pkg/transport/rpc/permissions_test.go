@@ -10,12 +10,13 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/testkit/grants"
 )
 
 // The quota fits the encoded body, but not the decoded transaction.
 func TestServer_RejectsUnauthorizedWriteBeforeDecoding(t *testing.T) {
 	withMembers(t, func(t *testing.T, f *fixture, userCtx func(string) context.Context) {
-		f.server.services.Users.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "ann", Permission: protocol.PermRead}}})
+		f.server.services.Users.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "ann", Grants: grants.AllMaps(protocol.PermRead)}}})
 		other := f.serverLedger.Charge(userCtx("ann"))
 		other.Overdraw(quota.Bytes, 28<<20-100<<10)
 		defer other.Release()

@@ -17,6 +17,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/testkit/grants"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/access"
@@ -31,9 +32,9 @@ func smallLedger() *quota.Ledger {
 // and ben may write only to map 0. userCtx returns the request context for a user.
 func withMembers(t *testing.T, fn func(t *testing.T, f *fixture, userCtx func(user string) context.Context)) {
 	member := access.Peer{Encrypted: true, Role: access.RoleMonitor, Name: "m1"}
-	users, mapID := new(access.Users), new(protocol.MapID)
+	users := new(access.Users)
 	users.Set(protocol.Users{Version: 1, List: []protocol.User{
-		{Name: "ann", Permission: protocol.PermWrite, Map: mapID}, {Name: "ben", Permission: protocol.PermWrite, Map: mapID},
+		{Name: "ann", Grants: grants.OneMap(protocol.PermWrite, 0)}, {Name: "ben", Grants: grants.OneMap(protocol.PermWrite, 0)},
 	}})
 	withHandler(t, func(f *fixture) http.Handler {
 		f.clientLedger, f.serverLedger = smallLedger(), smallLedger()

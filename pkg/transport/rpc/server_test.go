@@ -19,6 +19,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/testkit/grants"
 	"understudy.example/pkg/transport/access"
 )
 
@@ -132,7 +133,7 @@ func TestServer_EnforcesUserPermissions(t *testing.T) {
 		users := new(access.Users)
 		users.Set(protocol.Users{
 			Version: 1,
-			List:    []protocol.User{{Name: "ann", Permission: protocol.PermWrite}, {Name: "bob", Permission: protocol.PermRead}},
+			List:    []protocol.User{{Name: "ann", Grants: grants.AllMaps(protocol.PermWrite)}, {Name: "bob", Grants: grants.AllMaps(protocol.PermRead)}},
 		})
 		withHandler(t, func(f *fixture) http.Handler {
 			f.server = NewServer(Services{Local: f.service, Any: f.service, CheckServing: f.service.CheckServing, Users: users}, f.serverLedger, zerolog.Nop())

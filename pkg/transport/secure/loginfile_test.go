@@ -27,6 +27,8 @@ func loginFor(t *testing.T, secret string, monitors ...string) *LoginFile {
 func TestParseLoginFile_RequiresCompleteValidFile(t *testing.T) {
 	f := loginFor(t, GenerateSecret(), "m1:80", "[fd00::3]:80")
 	f.Nodes, f.VIP = []string{"10.0.0.1:80"}, "10.0.0.100:80"
+	require.NotContains(t, string(f.Text()), "\nmap=")
+	f.Map = "orders"
 	text := f.Text()
 	got, err := ParseLoginFile(text)
 	require.NoError(t, err)
@@ -47,6 +49,7 @@ func TestParseLoginFile_RequiresCompleteValidFile(t *testing.T) {
 		{"\nnodes=", "\nmonitors=", "line 8 has an unknown or repeated name"},
 		{`password="`, `password=`, "line 6 is not of the form"},
 		{`user="shop"`, `user="ann"`, "missing or invalid password"},
+		{`map="orders"`, `map="$(id)"`, "invalid map name"},
 		{"m1:80", "m1", "is not a valid address"},
 		{"m1:80,[fd00::3]:80", "", "missing monitor address"},
 		{"-----END CERTIFICATE-----\n", "-----END CERTIFICATE-----\n-----BEGIN", "invalid authority"},

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"time"
 
 	"understudy.example/pkg/problem"
@@ -203,9 +204,8 @@ type Inventory struct {
 
 // RestoreState is the cluster state that a restore needs in addition to the maps.
 type RestoreState struct {
-	// Orphans maps each user whose permission refers to a deleted or hidden map to that map's name. The name is empty
-	// if the monitors no longer know it.
-	Orphans map[string]string `json:"orphans,omitempty"`
+	// Orphans lists the users that have a grant for a deleted or hidden map, by the name of that map.
+	Orphans map[string][]string `json:"orphans,omitempty"`
 	// Progress is the ID of [ProgressMap], or 0 if that map does not exist or is lost.
 	Progress protocol.MapID `json:"progress,omitempty"`
 	// Lost lists, in sorted order, the visible maps that have no primary and no promotable replica.
@@ -259,8 +259,8 @@ type EndRestore struct {
 	Maps     []protocol.MapID         `json:"maps"`
 	Metadata *protocol.BackupMetadata `json:"metadata,omitempty"`
 	Abort    bool                     `json:"abort,omitempty"`
-	// Permissions assigns a map to each of the given users from [RestoreState.Orphans].
-	Permissions map[string]protocol.MapID `json:"permissions,omitempty"`
+	// Regrant lists restored maps that take over the grants in [RestoreState.Orphans].
+	Regrant []protocol.MapID `json:"regrant,omitempty"`
 }
 
 const (
@@ -269,13 +269,34 @@ const (
 	// PathPassword is a suffix to a user's path. POST accepts a [Login] and adds a second password. DELETE revokes the
 	// older one.
 	PathPassword = "/password"
+	// PathGrants is a suffix to a user's path, and is followed by /MAP, or by /* for all maps. PUT accepts a
+	// [GrantRequest], and DELETE revokes the grant. Both return a [GrantResponse].
+	PathGrants = "/grants"
 )
 
-// UserRequest adds a user or changes an existing user's permissions.
+// UserRequest adds a user with one grant. It is rejected if the user exists with any other grants.
 type UserRequest struct {
 	Name       string              `json:"name"`
 	Permission protocol.Permission `json:"permission"`
 	Map        string              `json:"map,omitempty"` // map name; empty means all maps
+}
+
+// Grant returns the requested grant.
+func (r UserRequest) Grant() protocol.NamedGrant {
+	return protocol.NamedGrant{Permission: r.Permission, Map: cmp.Or(r.Map, protocol.AllMaps)}
+}
+
+// GrantRequest sets a user's permission for the map in the path.
+type GrantRequest struct {
+	Permission protocol.Permission `json:"permission"`
+}
+
+// GrantResponse lists all of a user's grants before and after a change.
+type GrantResponse struct {
+	Name        string                 `json:"name"`
+	Before      []protocol.GrantStatus `json:"before"`
+	After       []protocol.GrantStatus `json:"after"`
+	Unconfirmed []string               `json:"unconfirmed,omitempty"` // as in [UserResponse]
 }
 
 // NewUser is a [UserRequest] with a [Login], which is used if the user does not exist yet.
@@ -298,8 +319,9 @@ type Users struct {
 
 // UserStatus describes a user, omitting the passwords themselves.
 type UserStatus struct {
-	UserRequest
-	Passwords int `json:"passwords"` // number of valid passwords
+	Name      string                 `json:"name"`
+	Grants    []protocol.GrantStatus `json:"grants"`
+	Passwords int                    `json:"passwords"` // number of valid passwords
 }
 
 // UserResponse is the response to changing a user.

@@ -79,7 +79,7 @@ var (
 	users = protocol.Users{
 		Version: 8,
 		List: []protocol.User{{
-			Name: "ann", Permission: protocol.PermWrite, Map: new(protocol.MapID(1)), Passwords: [][]byte{{0xde, 0xad}},
+			Name: "ann", Grants: []protocol.Grant{{Permission: protocol.PermWrite, Map: "orders", MapID: 1}}, Passwords: [][]byte{{0xde, 0xad}},
 		}},
 	}
 	text    = "ready"
@@ -91,7 +91,7 @@ func examples() map[string]any {
 	saved := protocol.BackupMetadata{
 		Settings: settings,
 		Users: []protocol.BackupUser{{
-			Name: "ann", Permission: protocol.PermWrite, Map: "orders", Passwords: [][]byte{{0xde, 0xad}},
+			Name: "ann", Grants: []protocol.NamedGrant{{Permission: protocol.PermWrite, Map: "orders"}}, Passwords: [][]byte{{0xde, 0xad}},
 		}},
 	}
 	program := protocol.BuildInfo{Release: "0.3.0", FeatureLevel: 2}
@@ -102,11 +102,12 @@ func examples() map[string]any {
 		Note:       "none",
 		Generation: protocol.Generation{ID: "91c2f07a", Count: 71},
 	}
+	grants := []protocol.GrantStatus{{NamedGrant: protocol.NamedGrant{Permission: protocol.PermWrite, Map: "orders"}, Deleted: true}}
 	return map[string]any{
 		"override-lost": ForceLostMap{Maps: []protocol.MapID{1, 2}, Check: true, Reason: "fire", ConfirmStopped: true, Discard: []string{"far"}},
 		"inventory": Inventory{
 			Restore: RestoreState{
-				Orphans: map[string]string{"shop": "orders"}, Progress: 7, Lost: []string{"default"},
+				Orphans: map[string][]string{"orders": {"shop"}}, Progress: 7, Lost: []string{"default"},
 				ForcedEpochs: map[string]protocol.Epoch{"default": 3},
 			},
 			Metadata: saved, Record: &BackupRecord{Cluster: "c1"},
@@ -116,7 +117,7 @@ func examples() map[string]any {
 			},
 		},
 		"begin-restore": BeginRestore{Name: "orders", Epoch: 4, Create: true},
-		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Metadata: &saved, Abort: true, Permissions: map[string]protocol.MapID{"shop": 1}},
+		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Metadata: &saved, Abort: true, Regrant: []protocol.MapID{1}},
 		"heartbeat": Heartbeat{
 			V: Format, Sent: sent, Requests: latencies, RequestStats: waits,
 			PeerStatus: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
@@ -144,7 +145,9 @@ func examples() map[string]any {
 			},
 		},
 		"new_user":        NewUser{UserRequest{Name: "ann", Permission: protocol.PermWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}},
-		"users":           Users{Users: []UserStatus{{UserRequest{Name: "ann", Permission: protocol.PermWrite, Map: "orders"}, 2}}},
+		"users":           Users{Users: []UserStatus{{Name: "ann", Grants: grants, Passwords: 2}}},
+		"grant":           GrantRequest{Permission: protocol.PermWrite},
+		"grant_changed":   GrantResponse{Name: "ann", Before: grants, After: []protocol.GrantStatus{}, Unconfirmed: []string{"app2"}},
 		"user_changed":    UserResponse{Name: "ann", Password: "ann.3q2-7w", Unconfirmed: []string{"app2"}},
 		"proposal":        Proposal{V: Format, Cluster: "c-7f3a", Change: change, More: []protocol.ChangeInSync{change}},
 		"proposal_answer": ProposalResponse{V: Format, Config: record, More: []protocol.MapConfig{record}},

@@ -16,6 +16,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/grants"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 )
@@ -81,16 +82,16 @@ var (
 // identities returns one identity of each kind, and the users they log in as.
 func identities() ([]identity, *access.Users) {
 	list := protocol.Users{Version: 1}
-	login := func(name string, perm protocol.Permission, mapID *protocol.MapID) map[string]string {
+	login := func(name string, granted []protocol.Grant) map[string]string {
 		password, hash := access.NewPassword(name)
-		list.List = append(list.List, protocol.User{Name: name, Permission: perm, Map: mapID, Passwords: [][]byte{hash}})
+		list.List = append(list.List, protocol.User{Name: name, Grants: granted, Passwords: [][]byte{hash}})
 		return map[string]string{"Authorization": access.Authorization(name, password)}
 	}
 	admin := []Audience{Open, Users, Callers, Readers, Status, Admins}
 	reader := []Audience{Open, Users, Callers, Readers, Status}
 	singleMap := []Audience{Open, Users, Callers}
-	dan := login("dan", protocol.PermWrite, new(protocol.MapID(7)))
-	ann := login("ann", protocol.PermAdmin, nil)
+	dan := login("dan", grants.OneMap(protocol.PermWrite, 7))
+	ann := login("ann", grants.AllMaps(protocol.PermAdmin))
 	bearer := map[string]string{"Authorization": "Bearer " + basicAuthPassword(ann)}
 	forged := maps.Clone(ann)
 	forged[access.HeaderUser] = "root"
@@ -106,8 +107,8 @@ func identities() ([]identity, *access.Users) {
 		{"an admin", unauthenticated, ann, admin, problem.Forbidden},
 		{"an admin with the password alone", unauthenticated, bearer, admin, problem.Forbidden},
 		{"an admin who names another user", unauthenticated, forged, []Audience{Open}, problem.Forbidden},
-		{"a writer", unauthenticated, login("bob", protocol.PermWrite, nil), reader, problem.Forbidden},
-		{"a reader", unauthenticated, login("eve", protocol.PermRead, nil), reader, problem.Forbidden},
+		{"a writer", unauthenticated, login("bob", grants.AllMaps(protocol.PermWrite)), reader, problem.Forbidden},
+		{"a reader", unauthenticated, login("eve", grants.AllMaps(protocol.PermRead)), reader, problem.Forbidden},
 		{"a writer of one map", unauthenticated, dan, singleMap, problem.Forbidden},
 		{"a wrong password", unauthenticated, wrongPassword, []Audience{Open}, problem.Unauthenticated},
 		{"an unauthenticated client", unauthenticated, nil, []Audience{Open}, problem.Unauthenticated},

@@ -1,0 +1,143 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/metadata"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+)
+
+func (c *cluster) grant(user string, permission protocol.Permission, mapName string) {
+	c.t.Helper()
+	c.mustAdmin(http.MethodPut, wire.PathUsers+"/"+user+wire.PathGrants+"/"+mapName, fmt.Sprintf(`{"permission":%q}`, permission))
+}
+
+func (c *cluster) revoke(user, mapName string) {
+	c.t.Helper()
+	c.mustAdmin(http.MethodDelete, wire.PathUsers+"/"+user+wire.PathGrants+"/"+mapName, "")
+}
+
+// A user watches two maps in every protocol, through the monitor and both nodes, and loses one grant at a time.
+func TestRevoke_EndsOnlyWatchesOfThatMap(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.setLANLatency()
+		c.createMap("orders")
+		ann := c.addUser(wire.UserRequest{Name: "ann", Permission: protocol.PermWrite, Map: "orders"})
+		c.grant("ann", protocol.PermRead, "default")
+		var readers sync.WaitGroup
+		defer readers.Wait()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+
+		ended := make(chan string, 100)
+		open := map[string][]string{}
+		ca := c.caFile()
+		endpoints := []string{monitorAddress, address("app1"), address("app2")}
+		for _, addr := range endpoints {
+			s := &revocableSession{t: t, ctx: ctx, readers: &readers, host: c.net.Host("ann").Dial, ca: ca, at: addr, password: ann.password}
+			start := func(mapName, kind string, watch func()) {
+				name := fmt.Sprintf("%s watch of %s at %s", kind, mapName, addr)
+				open[mapName] = append(open[mapName], name)
+				readers.Go(func() {
+					watch()
+					ended <- name
+				})
+			}
+			for _, name := range []string{"default", "orders"} {
+				start(name, "HTTP", func() { ann.request("GET", addr+"/v1/maps/"+name+"/watch", "") })
+				start(name, "library", s.libraryWatch(name))
+			}
+			start("default", "etcd JSON", func() { ann.request("POST", addr+"/v3/watch", `{"create_request":{"key":"aw=="}}`) })
+			start("default", "etcd gRPC", s.etcdWatch())
+		}
+		time.Sleep(time.Second)
+		require.Empty(t, ended)
+
+		for _, name := range []string{"default", "orders"} {
+			c.revoke("ann", name)
+			time.Sleep(userPropagationDelay)
+			var got []string
+			for len(ended) > 0 {
+				got = append(got, <-ended)
+			}
+			require.ElementsMatch(t, open[name], got)
+		}
+
+		// Without grants, the user can do nothing.
+		for _, addr := range endpoints {
+			for _, path := range []string{"/v1/state", "/v1/maps/orders/state", "/v1/status", "/metrics", "/v1/backup/maps/orders"} {
+				require.Equal(t, problem.Forbidden, ann.request("GET", addr+path, "").code(), addr+path)
+			}
+			require.Equal(t, problem.Forbidden, ann.request("PUT", addr+"/v1/users/ann/grants/*", `{"permission":"admin"}`).code())
+		}
+		lib, err := understudy.Open(understudy.Options{Monitors: endpoints, Dial: c.net.Host("ann").Dial, User: "ann", Password: ann.password, CAFile: ca})
+		require.NoError(t, err)
+		defer lib.Close()
+		_, err = lib.Get(ctx, "k")
+		require.ErrorContains(t, err, "check its grants")
+	})
+}
+
+func TestRevoke_StopsHistoryOnOpenEventStream(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		ann := c.addUser(wire.UserRequest{Name: "ann", Permission: protocol.PermRead})
+		stream := make(chan response, 1)
+		go func() { stream <- ann.request("GET", monitorAddress+"/v1/events", "") }()
+		time.Sleep(time.Second)
+
+		c.addUser(wire.UserRequest{Name: "earlier", Permission: protocol.PermRead})
+		time.Sleep(time.Second)
+		c.revoke("ann", protocol.AllMaps)
+		c.createMap("confidential")
+		time.Sleep(time.Second)
+		c.mustAdmin(http.MethodDelete, wire.PathUsers+"/ann", "")
+
+		events := string((<-stream).body)
+		require.Contains(t, events, "earlier")
+		require.NotContains(t, events, "confidential")
+	})
+}
+
+// libraryWatch returns a function that watches a map until access to it is denied.
+func (s *revocableSession) libraryWatch(mapName string) func() {
+	lib, err := understudy.Open(understudy.Options{Monitors: []string{s.at}, Dial: s.dial, User: "ann", Password: s.password, CAFile: s.ca})
+	require.NoError(s.t, err)
+	m, err := lib.Map(s.ctx, mapName)
+	require.NoError(s.t, err)
+
+	return func() {
+		defer lib.Close()
+		for _, err := range m.Watch(s.ctx, "") {
+			if err != nil && problem.CodeOf(err) != problem.Forbidden {
+				s.t.Errorf("watch of %s at %s: %v", mapName, s.at, err)
+			}
+		}
+	}
+}
+
+// etcdWatch opens a watch, and returns a function that waits for its stream to end.
+func (s *revocableSession) etcdWatch() func() {
+	stream, err := pb.NewWatchClient(s.grpc()).Watch(metadata.AppendToOutgoingContext(s.ctx, "token", s.password))
+	require.NoError(s.t, err)
+	create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("k")}}
+	require.NoError(s.t, stream.Send(&pb.WatchRequest{RequestUnion: create}))
+
+	return func() {
+		for err == nil {
+			_, err = stream.Recv()
+		}
+	}
+}
