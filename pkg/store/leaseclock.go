@@ -31,7 +31,7 @@ import (
 // times ordered by seq. See section 4 of pkg/kv/DESIGN.md.
 
 // LeaseCheckpointInterval is the interval between lease checkpoints while a map has an unrenewed lease.
-const LeaseCheckpointInterval = time.Minute
+const LeaseCheckpointInterval = 5 * time.Second
 
 // maxClockValue, about 146 years, caps decoded lease clock values so that sums cannot overflow.
 const maxClockValue = math.MaxInt64 / 2
@@ -76,10 +76,19 @@ func (c *recordedClock) startTime(l lease) (at time.Duration, ok bool) {
 	return c.starts[i].at, true
 }
 
-// sortStarts sorts the start times and deduplicates them by seq.
+// sortStarts sorts the start times and deduplicates them.
 func (c *recordedClock) sortStarts() {
 	slices.SortFunc(c.starts, func(a, b leaseStart) int { return cmp.Or(cmp.Compare(a.seq, b.seq), cmp.Compare(b.at, a.at)) })
 	c.starts = slices.CompactFunc(c.starts, func(a, b leaseStart) bool { return a.seq == b.seq })
+
+	// The last grant with a start time covers the earlier ones, so the list needs one entry per checkpoint, not per lease.
+	var merged []leaseStart
+	for i, start := range c.starts {
+		if i == len(c.starts)-1 || start.at != c.starts[i+1].at {
+			merged = append(merged, start)
+		}
+	}
+	c.starts = merged
 }
 
 // AppendLeaseClock appends the payload of a lease checkpoint record.
@@ -116,7 +125,7 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 	m.position = pos
 	c.running, c.elapsed = true, r.Elapsed
 
-	if len(c.starts) > 2*m.leases.len() { // amortizes a scan of n leases over about n checkpoints
+	if m.NextCheckpointScansLeases() {
 		m.dropUnusedStarts()
 	}
 	if n := len(c.starts); n == 0 || c.starts[n-1].seq < r.AckedSeq {
@@ -125,7 +134,11 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 	return nil
 }
 
-// dropUnusedStarts retains one start time for each grant that still has an unrenewed lease.
+// NextCheckpointScansLeases reports whether the next checkpoint prunes the start times. The threshold amortizes a scan of
+// n leases over about n checkpoints.
+func (s *state) NextCheckpointScansLeases() bool { return len(s.clock.starts) > 2*s.leases.len() }
+
+// dropUnusedStarts retains only the start times that an unrenewed lease still uses.
 func (m *Map) dropUnusedStarts() {
 	var used []leaseStart
 	m.leases.scan(func(_ kv.LeaseID, l lease) bool {

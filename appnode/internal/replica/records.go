@@ -466,7 +466,7 @@ func (c chunk) apply(m *store.Map, upTo protocol.Seq, allowLarge bool) (rest chu
 		if lastSeq := m.Position().Seq; rec.Seq != lastSeq+1 {
 			return c, fmt.Errorf("out-of-order record %d after %d", rec.Seq, lastSeq)
 		}
-		if rec.Kind == journal.LargeTxn && !allowLarge {
+		if !allowLarge && isSlowToApply(m, rec) {
 			return c, errLargeTxn
 		}
 		if err := applyRecord(m, rec); err != nil {
@@ -475,6 +475,13 @@ func (c chunk) apply(m *store.Map, upTo protocol.Seq, allowLarge bool) (rest chu
 		c.data, c.first = c.data[n:], rec.Seq+1
 	}
 	return c, nil
+}
+
+// isSlowToApply reports whether a record must be applied like a large transaction, without the core lock.
+func isSlowToApply(m *store.Map, rec journal.Record) bool {
+	isForcedFailover := rec.Kind == journal.EpochStart && len(rec.Payload) > 0
+	visitsAllLeases := isForcedFailover || (rec.Kind == journal.LeaseClock && m.NextCheckpointScansLeases())
+	return rec.Kind == journal.LargeTxn || (visitsAllLeases && m.LeaseCount() > leasesPerLock)
 }
 
 func applyRecord(m *store.Map, rec journal.Record) error {

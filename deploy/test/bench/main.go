@@ -23,6 +23,7 @@ const usage = `bench starts a cluster and benchmarks it:
   bench failover  injects faults into the primary under load and checks what clients observe
   bench resync    resynchronizes an empty node under load and reports the impact on writers
   bench maps      creates many maps, kills a node, and reports when all its maps accept writes again
+  bench sessions  fills a map with expiring keys, kills the primary, and reports memory and pauses
 
 Run bench SUBCOMMAND -help to list the flags.
 `
@@ -46,7 +47,7 @@ func main() {
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if len(args) == 0 {
-		return fmt.Errorf("%w: specify a subcommand: load, failover, resync or maps", errUsage)
+		return fmt.Errorf("%w: specify a subcommand: load, failover, resync, maps or sessions", errUsage)
 	}
 	switch args[0] {
 	case "load":
@@ -57,9 +58,11 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return runResync(ctx, args[1:], stdout, stderr)
 	case "maps":
 		return runMaps(ctx, args[1:], stdout, stderr)
+	case "sessions":
+		return runSessions(ctx, args[1:], stdout)
 	case "-h", "-help", "--help":
 		_, err := io.WriteString(stdout, usage)
 		return err
 	}
-	return fmt.Errorf("%w: %q is invalid: must be load, failover, resync or maps", errUsage, args[0])
+	return fmt.Errorf("%w: %q is invalid: must be load, failover, resync, maps or sessions", errUsage, args[0])
 }

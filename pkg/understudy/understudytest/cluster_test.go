@@ -85,7 +85,7 @@ func TestTTL_NeverExpiresEarly(t *testing.T) {
 	})
 }
 
-// Each failover occurs 10 s after a lease checkpoint. The key's TTL counts from the first checkpoint.
+// The failovers are more frequent than the TTL. The key's TTL counts from the first checkpoint.
 func TestTTL_ExpiresDespiteFailovers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := understudytest.NewCluster(t)
@@ -93,7 +93,7 @@ func TestTTL_ExpiresDespiteFailovers(t *testing.T) {
 		_, err := c.Put(t.Context(), "a", nil, understudy.TTL(100*time.Second))
 		require.NoError(t, err)
 		for _, want := range []error{nil, nil, understudy.ErrNotFound} {
-			time.Sleep(70 * time.Second)
+			time.Sleep(45 * time.Second)
 			cluster.Failover()
 			_, err = c.Get(t.Context(), "a")
 			require.ErrorIs(t, err, want)
