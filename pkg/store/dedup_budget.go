@@ -119,13 +119,22 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 
 	budget := cmp.Or(m.dedupBudget.Bytes, cache.limits.bytes)
 	totalUsed := cache.costs.total + m.dedupBudget.OtherMaps
-	if totalUsed+need < budget*3/5 {
+	resultsUsed := outcomeFactor * cache.bytes
+	resultsAreScarce := budget > cache.limits.bytes && resultsUsed+need >= cache.limits.bytes*3/5
+	if totalUsed+need < budget*3/5 && !resultsAreScarce {
 		return nil // It fits even if all usage is this client's.
 	}
 
 	clientUsed := cache.costs.forClient(client)
 	if m.dedupBudget.OtherMaps > 0 {
 		clientUsed += min(m.dedupBudget.OtherMaps, m.dedupBudget.OtherMapsByClient(client))
+	}
+
+	// The space for results does not grow with the budget. Once it runs low, the default budget applies again, or one client
+	// could have the others' results truncated. Their plain responses do not count toward it.
+	if resultsAreScarce {
+		budget = cache.limits.bytes
+		totalUsed = min(totalUsed, clientUsed+resultsUsed)
 	}
 
 	available := budget - (totalUsed - clientUsed)

@@ -199,3 +199,19 @@ func TestReadView_DerivedMapsHaveSeparateForks(t *testing.T) {
 	require.NoError(t, second.ApplyEpochStart(at(5, 1), AppendFork(nil, 1)))
 	require.Equal(t, before, encode(t, view))
 }
+
+func TestDedupBudget_GrowsOnlyForPlainResponses(t *testing.T) {
+	f := newBudgetFixture(t)
+	f.m.dedup.limits.bytes = testBudget
+	f.m.LimitDedupCache(DedupBudget{Bytes: 10 * testBudget})
+	keys := func(client uint32) int {
+		return f.fill(client, func(n int) kv.ID { return kv.ID{Key: fmt.Sprint(client, "-", n)} })
+	}
+	require.Equal(t, 600, keys(1))
+
+	f.txn = newTxn(put("a", ""), kv.Op{Kind: kv.OpRange, Key: "a"})
+	require.Positive(t, keys(2))
+	require.Less(t, outcomeFactor*f.m.dedup.bytes, int64(testBudget*2/3), "one client leaves space for the others' results")
+	require.Positive(t, keys(3))
+	require.Less(t, outcomeFactor*f.m.dedup.bytes, int64(testBudget))
+}

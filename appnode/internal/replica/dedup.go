@@ -25,21 +25,33 @@ const expiryInterval = time.Minute
 // by pointer identity.
 var expireDedupTxn = new(kv.Txn)
 
-// dedupBudget returns the deduplication cache budget of the most constrained member. A node without a limit on total
-// map size imposes none.
+// dedupBudget returns the deduplication cache budget of the most constrained member.
 func (a *memoryAccount) dedupBudget() store.DedupBudget {
 	a.table.mu.Lock()
 	defer a.table.mu.Unlock()
+
+	perMap := store.DedupBudget{Bytes: store.DefaultDedupBytes}
 	smallest := store.DedupBudget{Bytes: a.opts.DedupBytes}
 	for _, h := range a.hosts {
-		share := quota.BudgetsFor(h.limits.Total).Dedup
-		if share == 0 || !h.constrainsWrites || h.limits.Maps == 0 {
+		if !h.constrainsWrites {
 			continue
 		}
+
+		share := quota.BudgetsFor(h.limits.Total).Dedup
 		b := store.DedupBudget{Bytes: max(share, store.MinDedupBytes), OtherMaps: h.total().Dedup - a.used.Dedup}
-		if b.Remaining() < smallest.Remaining() {
+
+		// A large node, or one without a limit on total map size, allows each map at least the default.
+		isLarge := h.limits.Total >= quota.LargeMemory || h.limits.Maps == 0
+		if isLarge && b.Remaining() <= perMap.Remaining() {
+			b = perMap
+		}
+		if smallest.Bytes == 0 || b.Remaining() < smallest.Remaining() {
 			smallest = b
 		}
+	}
+
+	if smallest.Bytes == 0 {
+		return perMap
 	}
 	if smallest.OtherMaps > 0 {
 		smallest.OtherMapsByClient = a.otherMapsDedupBytes

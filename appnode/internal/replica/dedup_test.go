@@ -93,3 +93,13 @@ func TestDedup_IdleMapReleasesExpiredEntries(t *testing.T) {
 		f.requireSameState(a, b)
 	})
 }
+
+func TestDedup_BudgetGrowsWithSmallestMember(t *testing.T) {
+	for memory, want := range map[int64]int64{2 << 30: 64 << 20, 4 << 30: 256 << 20, 8 << 30: 256 << 20, 32 << 30: 1 << 30} {
+		s := NewShared(wire.MemoryLimits{Total: 64 << 30, Maps: 1})
+		s.SetLimits("b", wire.MemoryLimits{Total: memory, Maps: 1})
+		a := newTestAccount(s, protocol.MapConfig{Members: []protocol.UUID{"a", "b"}})
+
+		require.Equal(t, want, a.dedupBudget().Remaining())
+	}
+}

@@ -1,6 +1,6 @@
 package quota
 
-// LargeMemory is the memory size in bytes beyond which only the Maps and Heap budgets keep growing.
+// LargeMemory is the memory size in bytes beyond which only the Maps, Dedup and Heap budgets keep growing.
 const LargeMemory int64 = 4 << 30
 
 // Budgets divides a process's memory, in bytes. The budgets are limits; nothing is preallocated.
@@ -9,9 +9,9 @@ const LargeMemory int64 = 4 << 30
 //	Heap      15/16, less 32 MiB                208      448    928  3,808  15,328
 //	Requests  1/4, from 64 to 192 MiB            64      128    192    192     192
 //	History   1/16, up to 256 MiB                16       32     64    256     256
-//	Dedup     1/32                                8       16     32      -       -
+//	Dedup     1/32                                8       16     32    128     512
 //	Buffers   1/64                                4        8     16      -       -
-//	Maps      1/3 of the remaining heap          28       66    165    885   4,725
+//	Maps      1/3 of the remaining heap          28       66    165    885   4,597
 //
 // Values are in MiB. The remaining heap is computed by subtracting History twice and Buffers five times. Maps gets a
 // third of it because a map can occupy three times its size: a node holds two states of a map while it receives a
@@ -26,7 +26,7 @@ type Budgets struct {
 	Requests int64
 	// History is for the past revisions of all maps.
 	History int64
-	// Dedup is for the deduplication caches of all maps. If it is 0, only the per-map limit applies. The caches' own
+	// Dedup is for the deduplication caches of all maps. From [LargeMemory] on, a map may exceed it. The caches' own
 	// budget is at least 16 MiB, but most responses use less than half of their accounted size.
 	Dedup int64
 	// Buffers applies to each of five buffer kinds, summed over all maps: recent records, uncommitted records, records
@@ -45,7 +45,7 @@ func BudgetsFor(memory int64) Budgets {
 		Heap:     max(memory-memory/16-(32<<20), memory/2),
 		Requests: LimitsFor(memory, 0).Clients[Bytes],
 		History:  scaled / 16,
-		Dedup:    scaled / 32,
+		Dedup:    memory / 32,
 		Buffers:  scaled / 64,
 	}
 
@@ -53,7 +53,7 @@ func BudgetsFor(memory int64) Budgets {
 	b.Maps = max(rest/3, memory/16)
 
 	if memory >= LargeMemory {
-		b.Dedup, b.Buffers = 0, 0
+		b.Buffers = 0
 	}
 	return b
 }
