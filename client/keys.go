@@ -261,7 +261,7 @@ func (r runner) printWatch(ctx context.Context, c *understudy.Client, firstRespo
 
 		firstResponseTimer.Stop()
 		if event.Reset && started {
-			r.notify("the key listing was interrupted; restarting it")
+			r.notify("the watch was interrupted; listing all keys again")
 		}
 		started = true
 		if err := r.printWatchEvent(event); err != nil {

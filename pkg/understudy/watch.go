@@ -26,8 +26,8 @@ type Change struct {
 type Event struct {
 	// Snapshot is set if Changes describes existing keys rather than a new write.
 	Snapshot bool
-	// Reset is set on the first event of a snapshot, and tells the caller to discard all previously delivered state. An
-	// interrupted snapshot restarts with another Reset event.
+	// Reset is set on the first event of a snapshot, and tells the caller to discard all previously delivered state. A
+	// watch sends another snapshot if the first is interrupted, or if it has missed changes.
 	Reset bool
 	// Complete is set on the last event of a snapshot.
 	Complete bool
@@ -59,8 +59,9 @@ const watchIdleTimeout = time.Minute
 // Iteration stops after an error, which means that ctx is done, the client was closed, the map was deleted
 // ([ErrNoSuchMap]) or the cluster rejected the watch.
 //
-// The error code is [problem.Compacted] if the next changes have been compacted, because the Since revision is too old
-// or the caller was too slow or disconnected for too long. To recover, start a new watch without Since.
+// The next changes are no longer available after a restore or a forced failover, or if the caller was too slow or
+// disconnected for too long. The watch then continues with a new snapshot; see [Event.Reset]. A watch with [Since] ends
+// with the error code [problem.Compacted] instead.
 func (c *Client) Watch(ctx context.Context, prefix string, options ...WatchOption) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		err := c.watch(ctx, prefix, options, func(e Event) bool { return yield(e, nil) })
@@ -89,17 +90,29 @@ func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption
 		return c.annotate(ctx, err)
 	}
 
-	// Start after the requested revision, or else after a snapshot of the current keys.
 	if o.has("Since") {
 		w.After = o.revision
-	} else {
-		at, err := c.yieldSnapshot(ctx, w, o, yield)
+		return c.yieldChanges(ctx, w, o, yield)
+	}
+
+	// A caller that asked for a snapshot can handle another, so a gap in the history does not end its watch.
+	for established := false; ; established = true {
+		w.After, err = c.yieldSnapshot(ctx, w, o, established, yield)
 		if err != nil {
 			return err
 		}
-		w.After = at
-	}
 
+		err = c.yieldChanges(ctx, w, o, yield)
+		if problem.CodeOf(err) != problem.Compacted {
+			return err
+		}
+		c.options.Log.Warn().Err(err).Msg("watch missed changes, starting with a new snapshot")
+		_ = wake.Sleep(ctx, retryDelay) // If ctx is done, the next attempt reports it.
+	}
+}
+
+// yieldChanges yields the changes after w.After until the watch fails. It always returns a non-nil error.
+func (c *Client) yieldChanges(ctx context.Context, w *kv.WatchRequest, o callOptions, yield func(Event) bool) error {
 	events, err := c.rerouter.Watch(ctx, w)
 	// Once the caller has received a snapshot, the watch counts as established and must survive an outage.
 	for err != nil && !o.has("Since") && c.retryWatch(ctx, c.annotate(ctx, err)) {
@@ -161,9 +174,9 @@ func newChange(e *kv.Entry) Change {
 // yieldSnapshot yields the current state of the watched keys and returns its revision. If a page cannot be read, it
 // restarts from a newer state.
 func (c *Client) yieldSnapshot(
-	ctx context.Context, w *kv.WatchRequest, o callOptions, yield func(Event) bool,
+	ctx context.Context, w *kv.WatchRequest, o callOptions, established bool, yield func(Event) bool,
 ) (Revision, error) {
-	for started := false; ; started = true {
+	for started := established; ; started = true {
 		res, err := c.readWith(ctx, &kv.RangeRequest{Key: w.Key, End: w.End}, o)
 		if err != nil {
 			if started && c.retryWatch(ctx, err) {

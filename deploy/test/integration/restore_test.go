@@ -3,6 +3,7 @@ package integration
 import (
 	"bytes"
 	"context"
+	"iter"
 	"net/http"
 	"testing"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/understudy"
 )
 
 func TestClusterRestore_CanBeRetriedAfterReplacingKeys(t *testing.T) {
@@ -112,17 +114,26 @@ func TestRestore_InvalidatesWatchesAndLeases(t *testing.T) {
 		bc.do("default", kv.Op{Kind: kv.OpPut, Key: "k", TTL: 5 * time.Second})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
+		next, stop := iter.Pull2(bc.lib.Watch(ctx, "absent"))
+		defer stop()
+		first, err, _ := next()
+		require.NoError(t, err)
+
 		ended := make(chan error, 1)
 		go func() {
-			for _, err := range bc.lib.Watch(ctx, "absent") {
-				if err != nil {
-					ended <- err
-				}
+			for _, err := range bc.lib.Watch(ctx, "absent", understudy.Since(first.Revision)) {
+				ended <- err
 			}
 		}()
 		time.Sleep(time.Second)
 		bc.restore(file, replaceDefault)
 		require.Equal(t, problem.Compacted, problem.CodeOf(<-ended))
+
+		second, err, _ := next()
+		require.NoError(t, err)
+		require.True(t, second.Reset, "a watch that began with a snapshot continues with another")
+		require.Greater(t, second.Revision, first.Revision)
+
 		time.Sleep(10 * time.Second)
 		require.Equal(t, "saved", c.read("default", "k"))
 	})
