@@ -6,7 +6,9 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"iter"
 	"os"
+	"strconv"
 	"time"
 	"unicode/utf8"
 
@@ -21,7 +23,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// This file implements the key commands: get, put, delete, list and watch.
+// This file implements the key commands: get, put, increment, delete, list and watch.
 
 // checkKey decodes the operand in place into the key's bytes.
 func checkKey(args *arguments) (err error) {
@@ -51,26 +53,34 @@ func (r runner) get(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-
-		if r.args.raw {
-			_, err = r.Stdout.Write(e.Value)
-			return err
-		}
-		if !r.args.json {
-			_, err = r.Stdout.Write(append(e.Value, '\n'))
-			return err
-		}
-		item := wire.Item{Key: kv.KeyText(e.Key), ETag: `"` + e.Revision.String() + `"`}
-		if utf8.Valid(e.Value) {
-			item.Value = new(string(e.Value))
-		} else {
-			item.Base64 = new(base64.StdEncoding.EncodeToString(e.Value))
-		}
-		return show.JSON(r.Stdout, item)
+		return r.printEntry(e)
 	})
 }
 
+// printEntry prints the result of get, increment or touch.
+func (r runner) printEntry(e understudy.Entry) (err error) {
+	if r.args.raw {
+		_, err = r.Stdout.Write(e.Value)
+		return err
+	}
+	if !r.args.json {
+		_, err = r.Stdout.Write(append(e.Value, '\n'))
+		return err
+	}
+	item := wire.Item{Key: kv.KeyText(e.Key), ETag: `"` + e.Revision.String() + `"`}
+	if utf8.Valid(e.Value) {
+		item.Value = new(string(e.Value))
+	} else {
+		item.Base64 = new(base64.StdEncoding.EncodeToString(e.Value))
+	}
+	return show.JSON(r.Stdout, item)
+}
+
 func checkPair(args *arguments) (err error) {
+	if args.keepTTL && args.ttl != 0 {
+		return errors.New("--ttl and --keep-ttl are mutually exclusive")
+	}
+
 	value := ""
 	if len(args.operands) > 1 {
 		value = args.operands[1]
@@ -84,7 +94,8 @@ func (r runner) put(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return r.write(ctx, "set", kv.Op{Kind: kv.OpPut, Key: r.args.operand, Value: value, TTL: r.args.ttl})
+	op := kv.Op{Kind: kv.OpPut, Key: r.args.operand, Value: value, TTL: r.args.ttl, KeepLease: r.args.keepTTL}
+	return r.write(ctx, "set", op)
 }
 
 const errNoValue usageError = "the value is missing: use put KEY VALUE or put KEY < FILE"
@@ -110,6 +121,31 @@ func (r runner) valueToPut(ctx context.Context) (string, error) {
 		return "", errNoValue
 	}
 	return string(value), nil
+}
+
+// setDelta parses --by. Unlike an integer flag, it does not read 010 as octal.
+func (a *arguments) setDelta(text string) error {
+	delta, ok := kv.ParseInteger(text)
+	if !ok {
+		return errors.New("must be a 64-bit integer such as 1 or -5")
+	}
+	a.delta = delta
+	return nil
+}
+
+func (r runner) increment(ctx context.Context) error {
+	op := understudy.Increment(r.args.operand, r.args.delta)
+	op.TTL = r.args.ttl
+
+	return r.withMap(ctx, func(c *understudy.Client) error {
+		res, err := c.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, r.idempotencyKey())
+		if err != nil {
+			return r.withRetryHint(err)
+		}
+
+		sum := strconv.AppendInt(nil, res.Op(0).Number, 10)
+		return r.printEntry(understudy.Entry{Key: op.Key, Value: sum, Revision: res.Revision})
+	})
 }
 
 // checkDelete validates the delete flags. A prefix deletion must be confirmed by repeating the prefix with --yes.
@@ -170,10 +206,12 @@ func (r runner) write(ctx context.Context, verb string, op kv.Op) error {
 	return r.withMap(ctx, func(c *understudy.Client) error {
 		res, err := c.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, r.idempotencyKey())
 		switch {
+		case errors.Is(err, understudy.ErrNotFound):
+			return kv.NotFound(op.Key)
 		case err != nil:
 			return r.withRetryHint(err)
 		case op.Kind == kv.OpDelete && res.Op(0).Count == 0:
-			return problem.Errorf(problem.NotFound, "key %s not found", kv.Quote(op.Key))
+			return kv.NotFound(op.Key)
 		case r.args.json:
 			return show.JSON(r.Stdout, struct {
 				Key      string      `json:"key"`
@@ -214,8 +252,10 @@ func (r runner) withRetryHint(err error) error {
 func (r runner) list(ctx context.Context) error {
 	return r.withMap(ctx, func(c *understudy.Client) error {
 		out := show.NewList(r.Stdout, r.args.json)
-		for e, err := range c.Scan(ctx, r.args.prefix, r.atRevision()) {
-			if err == nil {
+		for e, err := range r.listedEntries(ctx, c) {
+			if e.IsPrefix {
+				err = out.AddPrefix(e.Key)
+			} else if err == nil {
 				err = out.Add(e.Key, string(e.Value))
 			}
 			if err != nil {
@@ -224,6 +264,43 @@ func (r runner) list(ctx context.Context) error {
 		}
 		return out.End()
 	})
+}
+
+func checkList(args *arguments) error {
+	switch {
+	case args.changedFlags["delimiter"] && args.delimiter == "":
+		return errors.New("--delimiter is empty: use a separator such as /")
+	case args.delimiter != "" && args.revision != 0:
+		return errors.New("--delimiter lists only the current keys: remove --revision")
+	}
+	return checkPrefix(args)
+}
+
+// listedEntries returns the entries that list prints. With --delimiter, each page is read at its own revision.
+func (r runner) listedEntries(ctx context.Context, c *understudy.Client) iter.Seq2[understudy.Entry, error] {
+	if r.args.delimiter == "" {
+		return c.Scan(ctx, r.args.prefix, r.atRevision())
+	}
+
+	return func(yield func(understudy.Entry, error) bool) {
+		for after := ""; ; {
+			entries, next, err := c.List(ctx, r.args.prefix, after, 0, understudy.Delimiter(r.args.delimiter))
+			if err != nil {
+				yield(understudy.Entry{}, err)
+				return
+			}
+
+			for _, e := range entries {
+				if !yield(e, nil) {
+					return
+				}
+			}
+			if next == "" {
+				return
+			}
+			after = next
+		}
+	}
 }
 
 // watch prints all keys and then every change until interrupted. The timeout applies only to the first response.

@@ -28,6 +28,15 @@ func TestKeys_PutGetAndDelete(t *testing.T) {
 	require.Equal(t, missing, f.run(t, "delete", "other"))
 }
 
+// The large value fills a page.
+func TestList_PrintsFolders(t *testing.T) {
+	f := newFakeMonitor(t)
+	f.put(t, "a/1", "", "a/2/x", "", "b", strings.Repeat("v", kv.PageBytes), "c/1", "")
+
+	require.Equal(t, result{problem.ExitOK, "a/\nb\nc/\n", ""}, f.run(t, "list", "--delimiter", "/"))
+	require.JSONEq(t, `{"a/1":"","a/2/":{"is_prefix":true}}`, f.run(t, "list", "a/", "--delimiter", "/", "-o", "json").stdout)
+}
+
 // A write with an unknown outcome prints an idempotency key, which the same subcommand accepts for a retry.
 func TestPut_RetriesWithIdempotencyKey(t *testing.T) {
 	f := newFakeMonitor(t)

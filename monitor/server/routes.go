@@ -240,13 +240,14 @@ type indexEntry struct{ methods, path, summary string }
 func indexEntries() []indexEntry {
 	return []indexEntry{
 		{"GET PATCH", "/v1/state", "the whole map; ?from=primary, standby or a node's name: read from that replica"},
-		{"GET DELETE", "/v1/kv", "a page of keys: ?prefix=&after=&limit=; delete all with a prefix: ?prefix=P&yes=P"},
-		{"GET PUT DELETE", "/v1/kv/*", "one key"},
+		{"GET DELETE", "/v1/kv", "a page of keys: ?prefix=&delimiter=&after=&limit=; delete all with a prefix: ?prefix=P&yes=P"},
+		{"GET PUT POST DELETE", "/v1/kv/*", "one key; POST with ?increment=1 or ?touch=30m"},
+		{"GET", "/v1/ttl/*", "the remaining TTL of a key"},
 		{"POST", "/v1/txn", "update several keys conditionally: {if, then}"},
 		{"GET", wire.PathWatch, "keys matching ?prefix=, then all later changes; ?since=REVISION: all changes after that revision"},
 		{"GET", wire.PathMaps, "the status of all maps"},
 		{"GET", wire.PathMaps + "/{name}", "the status of a map"},
-		{"GET PUT PATCH POST DELETE", wire.PathMaps + "/{map}/*", "/v1/state, /v1/kv, /v1/txn and /v1/watch for a named map"},
+		{"GET PUT PATCH POST DELETE", wire.PathMaps + "/{map}/*", "/v1/state, /v1/kv, /v1/ttl, /v1/txn and /v1/watch of a map"},
 		{"GET", "/v1/openapi.yaml", "OpenAPI description of the client API"},
 		{"GET", wire.PathClusterStatus, "current status of nodes, maps, monitors and settings"},
 		{"GET", "/v1/history", "the cluster's history"},

@@ -196,7 +196,7 @@ func TestRoutes_EnforceAccess(t *testing.T) {
 	paths := map[accesstest.Audience][]string{
 		accesstest.Open: {"OPTIONS /", "/livez", "/readyz", "/health", "/primary", "/replica", "/standby", "/read-only"},
 		accesstest.Users: {
-			"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/txn", "/v1/openapi.yaml", "/v1/watch", "/v1/maps/{map}/*",
+			"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/ttl/*", "/v1/txn", "/v1/openapi.yaml", "/v1/watch", "/v1/maps/{map}/*",
 			"GET /v1/maps", "GET /v1/maps/{name}", "/v1/events", "/v1/waited", "/v1/backup/maps/{name}",
 			"/", "/page/*", "/page/view", "/page/data",
 		},

@@ -334,11 +334,12 @@ const (
 	opKind  = 0x0f
 	opPrev  = 0x10
 	opEnd   = 0x20 // the operation has an End
-	opExtra = 0x40 // the operation sets Lease, TTL, KeepValue or KeepLease
+	opExtra = 0x40 // the operation sets Lease, TTL, KeepValue, KeepLease or Increment
 
 	keepValue = 1
 	keepLease = 2
 	hasTTL    = 4
+	increment = 8
 )
 
 func appendOp(b []byte, op *Op) []byte {
@@ -349,7 +350,8 @@ func appendOp(b []byte, op *Op) []byte {
 	if op.End != "" {
 		header |= opEnd
 	}
-	extra := bitIf(op.KeepValue, keepValue) | bitIf(op.KeepLease, keepLease) | bitIf(op.TTL != 0, hasTTL)
+	extra := bitIf(op.KeepValue, keepValue) | bitIf(op.KeepLease, keepLease) | bitIf(op.TTL != 0, hasTTL) |
+		bitIf(op.Increment, increment)
 	if op.Lease != 0 || extra != 0 {
 		header |= opExtra
 	}
@@ -387,6 +389,7 @@ func (d *Decoder) op(depth int) Op {
 	if header&opExtra != 0 {
 		extra := d.Byte()
 		op.KeepValue, op.KeepLease, op.Lease = extra&keepValue != 0, extra&keepLease != 0, LeaseID(d.Uvarint())
+		op.Increment = extra&increment != 0
 		if extra&hasTTL != 0 {
 			op.TTL = d.seconds()
 		}
@@ -477,7 +480,8 @@ const rangeUncounted = 0x80
 func AppendRange(b []byte, r *RangeRequest) []byte {
 	b = AppendText(AppendText(binary.AppendUvarint(b, uint64(r.Map)), r.Key), r.End)
 	b = append(binary.AppendUvarint(b, uint64(r.Limit)), byte(r.Consistency), byte(r.Source)|bitIf(r.Uncounted, rangeUncounted))
-	return AppendText(binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.MinRevision)), uint64(r.At)), r.Node)
+	b = AppendText(binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.MinRevision)), uint64(r.At)), r.Node)
+	return AppendText(AppendText(b, r.Prefix), r.Delimiter)
 }
 
 // Range reads a range request.
@@ -492,6 +496,8 @@ func (d *Decoder) Range() *RangeRequest {
 		MinRevision: Revision(d.Uvarint()),
 		At:          Revision(d.Uvarint()),
 		Node:        d.Text(),
+		Prefix:      d.Text(),
+		Delimiter:   d.Text(),
 	}
 	r.Uncounted = r.Source&rangeUncounted != 0
 	r.Source &^= rangeUncounted
@@ -551,6 +557,7 @@ const (
 	bitMore      = 1 // OpResult, RangeResult and Event.Partial
 	bitTxn       = 2 // OpResult
 	bitLease     = 4 // OpResult
+	bitNumber    = 8 // OpResult
 	bitBefore    = 2 // Event
 	bitDuplicate = 1 // TxnResult
 	bitDetails   = 2 // RangeResult
@@ -671,8 +678,12 @@ func AppendOutcome(b []byte, o *Outcome) []byte {
 	b = binary.AppendUvarint(b, uint64(len(o.Ops)))
 	for i := range o.Ops {
 		r := &o.Ops[i]
-		b = append(b, bitIf(r.More, bitMore)|bitIf(r.Txn != nil, bitTxn)|bitIf(r.Lease.ID != 0, bitLease))
+		b = append(b, bitIf(r.More, bitMore)|bitIf(r.Txn != nil, bitTxn)|bitIf(r.Lease.ID != 0, bitLease)|
+			bitIf(r.Number != 0, bitNumber))
 		b = AppendEntries(binary.AppendUvarint(b, uint64(r.Count)), r.Entries)
+		if r.Number != 0 {
+			b = binary.AppendUvarint(b, uint64(r.Number))
+		}
 		if r.Txn != nil {
 			b = AppendOutcome(b, r.Txn)
 		}
@@ -696,6 +707,9 @@ func (d *Decoder) outcome(depth int) (o Outcome) {
 	o.Ops = decodeList(d, elemInfo{minSize: 3}, func() OpResult {
 		bits := d.Byte()
 		r := OpResult{More: bits&bitMore != 0, Count: d.limit(), Entries: d.Entries()}
+		if bits&bitNumber != 0 {
+			r.Number = int64(d.Uvarint())
+		}
 		if bits&bitTxn != 0 && d.admit(1, unsafe.Sizeof(o), 0) {
 			r.Txn = new(d.outcome(depth + 1))
 		}

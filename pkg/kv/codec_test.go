@@ -85,7 +85,7 @@ func (g gen) txn(depth int) *Txn {
 	op := func() Op {
 		o := Op{
 			Kind: OpKind(1 + g.IntN(int(OpCompact))), Key: g.text(), End: g.text(), Prev: g.flag(),
-			KeepValue: g.flag(), KeepLease: g.flag(), Lease: LeaseID(g.number()),
+			KeepValue: g.flag(), KeepLease: g.flag(), Increment: g.flag(), Lease: LeaseID(g.number()),
 		}
 		if g.flag() {
 			o.TTL = g.ttl()
@@ -139,7 +139,7 @@ func (g gen) rangeRequest() *RangeRequest {
 	return &RangeRequest{
 		Map: 1, Key: g.text(), End: g.text(), Limit: g.limit(), Consistency: Stale,
 		MinRevision: Revision(g.number()), At: Revision(g.number()),
-		Source: Source(g.number() % 3), Uncounted: g.number()%2 == 1,
+		Source: Source(g.number() % 3), Uncounted: g.number()%2 == 1, Prefix: g.text(), Delimiter: g.text(),
 	}
 }
 
@@ -159,7 +159,7 @@ func (g gen) header() Header {
 
 func (g gen) outcome(depth int) Outcome {
 	return Outcome{Succeeded: g.flag(), Ops: list(g, func() OpResult {
-		r := OpResult{Count: g.limit(), Entries: g.entries(), More: g.flag()}
+		r := OpResult{Count: g.limit(), Entries: g.entries(), More: g.flag(), Number: int64(g.number())}
 		if depth > 1 && g.flag() {
 			r.Txn = new(g.outcome(depth - 1))
 		}

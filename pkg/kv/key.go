@@ -21,6 +21,11 @@ func CheckKey(key string) error {
 	return nil
 }
 
+// NotFound returns the error for a key that does not exist.
+func NotFound(key string) *problem.Error {
+	return problem.Errorf(problem.NotFound, "key %s not found", Quote(key))
+}
+
 // checkRange validates the range from key to end. A bound may be one byte longer than [MaxKey] so that [After] works
 // for every key.
 func checkRange(key, end string) error {

@@ -23,12 +23,13 @@
 //   - The binary codec: [Decoder], [Meter], [ErrMalformed], [TxnWrites] and all Append functions.
 //   - The interface between cluster components: [Service], [ByMap] and [ErrorService], with [RangeRequest], [RangeResult],
 //     [Read], [Consistency], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult],
-//     [MemoryQuota], [ReadWithQuota] and [LeaseNotFound].
+//     [MemoryQuota], [ReadWithQuota], [ReadTTL] and [LeaseNotFound].
 //   - Request IDs, which the Go client assigns automatically: [ID], [SessionID], [ParseKey], [CheckIDKey] and
 //     [Txn.Hash].
 //   - Backup and restore: [Restore], [ParseRestore], [Step], [BackupEntry], [Stage], [Source], [Details],
 //     [RevisionBump], [MaxRestored] and [EpochAbove].
-//   - Helpers for HTTP bodies and error messages: [ParsePatch], [ParseState], [ParseTxn], [CheckUTF8] and [Quote].
+//   - Helpers for HTTP bodies and error messages: [ParsePatch], [ParseState], [ParseTxn], [ParseTTL], [RoundTTL],
+//     [ParseInteger], [CheckUTF8], [NotFound] and [Quote].
 package kv
 
 import (

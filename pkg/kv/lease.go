@@ -10,7 +10,7 @@ import (
 //
 // A lease expires if it is not renewed within its TTL, and the map then deletes all keys attached to it. A put with a
 // TTL grants a per-key lease, which is also revoked when its last key is detached, usually because the key was
-// overwritten or deleted.
+// deleted or overwritten without a TTL. Overwriting the key with a TTL grants the same lease again.
 type LeaseID uint64
 
 // MaxLeaseID is the largest lease ID. The etcd API represents lease IDs as signed integers.

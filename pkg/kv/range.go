@@ -3,6 +3,7 @@ package kv
 import (
 	"cmp"
 	"context"
+	"strings"
 
 	"understudy.example/pkg/problem"
 )
@@ -29,6 +30,40 @@ type RangeRequest struct {
 	Node string
 	// Uncounted marks an internal read, which is excluded from client request metrics.
 	Uncounted bool
+	// Delimiter, if not empty, lists by folder, as in S3: all keys with the same [RangeRequest.Folder] are returned as one
+	// entry that sets only Key, to that folder. The response is then a single page, and its Count covers only that page.
+	Delimiter string
+	Prefix    string // with Delimiter: the prefix being listed, in which delimiters are ignored
+}
+
+// Folder returns key up to and including the first Delimiter after Prefix. ok is false if there is none.
+func (r *RangeRequest) Folder(key string) (folder string, ok bool) {
+	if r.Delimiter == "" || !strings.HasPrefix(key, r.Prefix) {
+		return "", false
+	}
+
+	_, rest, ok := strings.Cut(key[len(r.Prefix):], r.Delimiter)
+	if !ok {
+		return "", false
+	}
+	return key[:len(key)-len(rest)], true
+}
+
+// StartAfter narrows the range to the keys that follow key and, if key is in a folder, that whole folder.
+func (r *RangeRequest) StartAfter(key string) {
+	start := After(key)
+	if folder, ok := r.Folder(key); ok {
+		start = PrefixEnd(folder)
+		if start == NoEnd { // No key can follow this folder.
+			r.Key, r.End = folder, folder
+			return
+		}
+	}
+
+	r.Key = max(r.Key, start)
+	if r.End != NoEnd {
+		r.Key = min(r.Key, r.End) // The range must not be inverted.
+	}
 }
 
 // Check returns a [problem.Error] if the request is invalid.
@@ -41,6 +76,13 @@ func (r *RangeRequest) Check() error {
 	}
 	if r.At > 0 && r.At != r.MinRevision && (r.Consistency == Session || r.MinRevision > 0) {
 		return problem.Errorf(problem.BadRequest, "read at revision %s cannot specify a different minimum revision", r.At)
+	}
+
+	if n := max(len(r.Prefix), len(r.Delimiter)); n > MaxKey {
+		return problem.Errorf(problem.BadRequest, "prefix or delimiter too long: %d bytes, limit %d", n, MaxKey)
+	}
+	if r.Delimiter != "" && (r.At != 0 || r.Source != FromMap || r.End == "") {
+		return problem.Errorf(problem.BadRequest, "a delimiter lists only the current keys: omit the revision or the delimiter")
 	}
 	return checkRange(r.Key, r.End)
 }
@@ -129,7 +171,8 @@ type Read func(ctx context.Context, r *RangeRequest) (*RangeResult, error)
 
 // SetPageReader makes [RangeResult.Next] fetch subsequent pages with read. request is the request that produced r.
 func (r *RangeResult) SetPageReader(request *RangeRequest, read Read) {
-	if !r.More {
+	// Later pages may be read from the history, which is sequential and cannot skip a folder.
+	if !r.More || request.Delimiter != "" {
 		return
 	}
 	r.read, r.next = read, *request

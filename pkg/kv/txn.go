@@ -3,6 +3,7 @@ package kv
 import (
 	"encoding/binary"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
@@ -172,8 +173,11 @@ type Op struct {
 
 	Lease     LeaseID       // OpPut: the lease to attach the key to; OpGrant, OpRevoke: the lease itself
 	TTL       time.Duration // OpGrant, or OpPut without a Lease: time to live, in whole seconds
-	KeepValue bool          // OpPut: keep the value and set only the lease; the key must exist
+	KeepValue bool          // OpPut: keep the value and set only the lease; the key must exist. See [Op.IsTouch].
 	KeepLease bool          // OpPut: keep the lease and set only the value; the key must exist
+	// Increment makes an OpPut add Value, a decimal integer, to the key's value. A missing key counts as 0. An existing
+	// key keeps its lease, so Lease and TTL apply only to a new key. In a record, Value is the sum.
+	Increment bool
 	// At is the first revision that an OpCompact retains. For OpRange, it only makes the transaction fail if that
 	// revision is unreadable; the result always reflects the current state.
 	At Revision
@@ -181,6 +185,14 @@ type Op struct {
 	// keys have not changed since.
 	Auto bool
 }
+
+// IsTouch reports whether o is a put with KeepValue and a TTL. If the key has a lease of its own, a touch only restarts
+// that lease, without a revision or a watch event. With Prev, it returns the entry as it is afterwards.
+func (o *Op) IsTouch() bool { return o.Kind == OpPut && o.KeepValue && o.TTL != 0 }
+
+// ReturnsLease reports whether the result of o contains a lease that the caller may rely on as a lock. The leases in a
+// late response are renewed, which would stretch the TTL of a counter or a session, so increments and touches omit theirs.
+func (o *Op) ReturnsLease() bool { return o.TTL != 0 && !o.Increment && !o.IsTouch() }
 
 // OpKind is the kind of an operation.
 type OpKind uint8
@@ -199,6 +211,12 @@ const (
 )
 
 func (o *Op) check(depth int) error {
+	if o.Increment {
+		if err := o.checkIncrement(); err != nil {
+			return err
+		}
+	}
+
 	switch o.Kind {
 	case OpPut:
 		return o.checkPut()
@@ -260,10 +278,32 @@ func (o *Op) checkPut() error {
 	return nil
 }
 
+func (o *Op) checkIncrement() error {
+	if o.Kind != OpPut || o.KeepValue || o.KeepLease {
+		return problem.Errorf(problem.BadRequest,
+			"increment of key %s must be a put without KeepValue or KeepLease", Quote(o.Key))
+	}
+	if _, ok := ParseInteger(o.Value); !ok {
+		return problem.Errorf(problem.BadRequest,
+			"invalid increment %s for key %s: must be a 64-bit integer such as 1 or -5", Quote(o.Value), Quote(o.Key))
+	}
+	return nil
+}
+
+// ParseInteger parses a counter's value, a signed 64-bit decimal integer.
+func ParseInteger(text string) (n int64, ok bool) {
+	if len(text) > len("-9223372036854775808") { // strconv would copy a large value into its error.
+		return 0, false
+	}
+
+	n, err := strconv.ParseInt(text, 10, 64)
+	return n, err == nil
+}
+
 func (o *Op) checkTTL() error {
 	if o.TTL <= 0 {
 		return problem.Errorf(problem.BadRequest,
-			"invalid TTL of 0s or less: must be whole seconds from 1 to %d", MaxTTL/time.Second)
+			"invalid TTL of 0s or less: must be positive and at most %ds", MaxTTL/time.Second)
 	}
 	if o.TTL < MinTTL || o.TTL > MaxTTL || o.TTL%time.Second != 0 {
 		return problem.Errorf(problem.BadRequest,
@@ -392,7 +432,7 @@ type Outcome struct {
 	Succeeded bool // the conditions held
 	// Truncated reports that the transaction was a duplicate and its cached response omits the returned entries, or all
 	// results. This happens for client-chosen idempotency keys, for responses larger than 1 MiB, and once the map's
-	// cached responses total 64 MiB.
+	// cached responses total 64 MiB. A transaction with a single operation loses only its entries.
 	Truncated bool
 	// Ops holds one result per operation of the executed branch. It is nil if no operation produced a result, so access
 	// it through [Outcome.Op].
@@ -405,7 +445,8 @@ type OpResult struct {
 	Entries []*Entry // OpRange: the entries; OpPut and OpDelete with Prev: the previous entries
 	More    bool     // OpRange: the range has more entries than Limit
 	Txn     *Outcome // OpTxn: the outcome of the nested transaction
-	Lease   Lease    // OpGrant, and OpPut with a TTL: the new lease
+	Lease   Lease    // the granted lease, if [Op.ReturnsLease]
+	Number  int64    // OpPut with Increment: the sum
 }
 
 // Op returns the result of the executed branch's operation at index i, or the zero value if there is none.
@@ -497,7 +538,8 @@ func (h *hasher) cond(c *Cond) {
 }
 
 func (h *hasher) op(op *Op) {
-	h.numbers(uint64(op.Kind), uint64(bitIf(op.Prev, 1)|bitIf(op.KeepValue, 2)|bitIf(op.KeepLease, 4)), uint64(op.Lease))
+	flags := bitIf(op.Prev, 1) | bitIf(op.KeepValue, 2) | bitIf(op.KeepLease, 4) | bitIf(op.Increment, 8)
+	h.numbers(uint64(op.Kind), uint64(flags), uint64(op.Lease))
 	h.text(op.Key)
 	h.text(op.End)
 	if op.TTL != 0 {

@@ -206,6 +206,8 @@ func TestTxn_CheckLeases(t *testing.T) {
 		"revoke without ID":            {[]Op{{Kind: OpRevoke}}, "missing or invalid lease ID"},
 		"revoke with other operations": {[]Op{{Kind: OpRevoke, Lease: 7}, put}, "alone in its transaction"},
 		"compaction without revision":  {[]Op{{Kind: OpCompact}}, "missing or invalid compaction revision"},
+		"incremented delete":           {[]Op{{Kind: OpDelete, Key: "k", Value: "1", Increment: true}}, "must be a put"},
+		"incremented and kept":         {[]Op{{Kind: OpPut, Key: "k", Value: "1", Increment: true, KeepLease: true}}, "must be a put"},
 		"kept and set":                 {[]Op{{Kind: OpPut, Key: "k", Value: "v", KeepValue: true}}, "both keep and set"},
 	} {
 		err := (&Txn{Then: tc.ops}).Check()

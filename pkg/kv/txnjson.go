@@ -4,7 +4,6 @@ import (
 	"encoding/base64"
 	"slices"
 	"strings"
-	"time"
 
 	"understudy.example/pkg/problem"
 )
@@ -51,7 +50,7 @@ type txnParser struct {
 // The valid fields of a condition and of a change.
 var (
 	conditionFields = []string{"key", "etag", "exists", "value", "base64"}
-	changeFields    = []string{"key", "value", "base64", "delete", "ttl"}
+	changeFields    = []string{"key", "value", "base64", "increment", "delete", "ttl"}
 )
 
 // condition parses an element of "if".
@@ -93,21 +92,23 @@ func (p *txnParser) change() error {
 	}
 	op := Op{Kind: OpPut, Key: key}
 	if ttl, ok := fields["ttl"]; ok {
-		if op.TTL, err = time.ParseDuration(ttl); err != nil || op.TTL == 0 {
-			return problem.Errorf(problem.BadRequest,
-				"key %s has invalid ttl %s: expected whole seconds, such as 30s or 10m", Quote(key), Quote(ttl))
+		if op.TTL, err = ParseTTL(ttl); err != nil {
+			return problem.Errorf(problem.BadRequest, "key %s has an %s", Quote(key), err)
 		}
 		delete(fields, "ttl")
 	}
 	if fields["delete"] == "false" {
 		delete(fields, "delete")
 	}
-	switch {
+	switch delta, isIncrement := fields["increment"]; {
 	case len(fields) != 1:
 		return problem.Errorf(problem.BadRequest,
-			`change to key %s requires exactly one of value, base64 and "delete": true`, Quote(key))
+			`change to key %s requires exactly one of value, base64, increment and "delete": true`, Quote(key))
 	case fields["delete"] == "true":
 		op.Kind = OpDelete
+	case isIncrement:
+		op.Increment = true
+		op.Value = delta
 	default:
 		op.Value, err = decodeValue(key, fields)
 	}

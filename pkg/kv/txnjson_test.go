@@ -12,7 +12,8 @@ import (
 
 const txnWithAllFields = ` { "if" : [ {"key":"a","etag":"\"7\""} , {"etag":"8","key":"b"}, {"key":"c","exists":true},
 	{"key":"d","exists":false}, {"key":"e","value":""}, {"key":"base64:_w","base64":"/w=="} ],
-	"then": [{"key":"a","value":"\u00e9","delete":false}, {"key":"b","base64":"AP8=","ttl":"1m"}, {"key":"c","delete":true}] } `
+	"then": [{"key":"a","value":"\u00e9","delete":false}, {"key":"b","base64":"AP8=","ttl":"1m"}, {"key":"c","delete":true},
+	{"key":"n","increment":"-2","ttl":"60"}] } `
 
 func TestParseTxn_Valid(t *testing.T) {
 	got, err := ParseTxn([]byte(txnWithAllFields))
@@ -30,6 +31,7 @@ func TestParseTxn_Valid(t *testing.T) {
 			{Kind: OpPut, Key: "a", Value: "é"},
 			{Kind: OpPut, Key: "b", Value: "\x00\xff", TTL: time.Minute},
 			{Kind: OpDelete, Key: "c"},
+			{Kind: OpPut, Key: "n", Value: "-2", Increment: true, TTL: time.Minute},
 		},
 	}, got)
 }
@@ -59,15 +61,19 @@ func TestParseTxn_Errors(t *testing.T) {
 		{condition(`{"key":"a","etag":"W/\"7\""}`), "expected a revision"},
 		{condition(`{"key":"a","base64":"_w"}`), "invalid base64 for key"},
 		{condition(`{"key":"a","ttl":"1s"}`), "unknown field"},
+		{change(`{"key":"a","increment":"1","value":"1"}`), "exactly one of value"},
+		{change(`{"key":"a","increment":""}`), "64-bit integer"},
+		{change(`{"key":"a","increment":"1.5"}`), "64-bit integer"},
+		{change(`{"key":"a","increment":1}`), "expected a string"},
 		{change(`{"key":"a"}`), "exactly one of value"},
 		{change(`{"key":"a","delete":false}`), "exactly one of value"},
 		{change(`{"key":"a","delete":true,"value":""}`), "exactly one of value"},
 		{change(`{"key":"a","value":null}`), "expected a string"},
 		{change(`{"key":"a","value":"\ud800"}`), "surrogate"},
 		{change(`{"key":"a","value":"` + "\xff" + `"}`), "invalid UTF-8"},
-		{change(`{"key":"a","value":"1","ttl":"0s"}`), "whole seconds"},
-		{change(`{"key":"a","value":"1","ttl":"-1s"}`), "whole seconds"},
-		{change(`{"key":"a","value":"1","ttl":""}`), "whole seconds"},
+		{change(`{"key":"a","value":"1","ttl":"0s"}`), "use a positive duration"},
+		{change(`{"key":"a","value":"1","ttl":"-1s"}`), "use a positive duration"},
+		{change(`{"key":"a","value":"1","ttl":""}`), "use a positive duration"},
 		{change(`{"key":"a","delete":true,"ttl":"1s"}`), "not allowed on a delete"},
 		{change(`{"key":"a","delete":true},{"key":"base64:YQ","value":""}`), "written twice"},
 		{change(`{"key":"a","delete":true},`), "invalid character ',' at start of value at byte 34"},

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/tidwall/btree"
 
@@ -112,11 +113,18 @@ type Applied struct {
 	Changed bool  // the revision advanced
 	Steps   int64 // cost of applying the record, in [Meter] steps
 	Swapped bool  // a restore replaced all keys and leases
-	Granted []kv.Lease
+	Granted []Grant
 	Revoked []kv.LeaseID
 	Locks   []kv.LeaseID // leases of conditionally written keys, which may be locks
 
 	maintenance bool // the record is a compaction or restore step
+}
+
+// Grant is a lease that a record granted.
+type Grant struct {
+	ID     kv.LeaseID
+	TTL    time.Duration
+	Reused bool // the lease already existed, so a lock may depend on it
 }
 
 // ApplyTxn applies a transaction record whose payload was returned by [Map.Execute]. pos must be the next position. On
@@ -258,7 +266,7 @@ type executor struct {
 	// The fields below accumulate the effects of the operations.
 
 	changes   []change
-	granted   []kv.Lease
+	granted   []Grant
 	vacated   []kv.LeaseID // leases from which a key was detached
 	revoked   []kv.LeaseID
 	readBytes int  // size of the returned entries, checked against MaxRead
@@ -271,7 +279,7 @@ func (e *executor) txn(t *kv.Txn) kv.Outcome {
 
 	for i := 0; i < len(ops) && e.meter.Pace(itemSteps); i++ {
 		res := e.op(&ops[i])
-		if res.Count == 0 && len(res.Entries) == 0 && res.Txn == nil && res.Lease.ID == 0 {
+		if res.Count == 0 && len(res.Entries) == 0 && res.Txn == nil && res.Lease.ID == 0 && res.Number == 0 {
 			continue // out.Ops stays nil if no operation has a result
 		}
 
@@ -286,15 +294,10 @@ func (e *executor) txn(t *kv.Txn) kv.Outcome {
 func (e *executor) op(op *kv.Op) (res kv.OpResult) {
 	switch op.Kind {
 	case kv.OpPut:
-		e.meter.Pace(e.putSteps(op))
-		c := e.put(op, e.next)
-		e.changes = append(e.changes, c)
-		if op.TTL != 0 {
-			res.Lease = e.grant(op, true)
+		if op.IsTouch() {
+			return e.touch(op)
 		}
-		if op.Prev && c.before != nil {
-			res.Entries = e.appendResult(nil, c.before)
-		}
+		res = e.putKey(op)
 	case kv.OpDelete:
 		res = e.deleteRange(op)
 	case kv.OpRange:
@@ -358,10 +361,10 @@ func (e *executor) deleteRange(op *kv.Op) (res kv.OpResult) {
 }
 
 func (e *executor) grant(op *kv.Op, perKey bool) kv.Lease {
+	before := e.leases.len()
 	e.leases.set(op.Lease, lease{ttl: op.TTL, perKey: perKey, grantSeq: e.grantSeq()})
-	l := kv.Lease{ID: op.Lease, TTL: op.TTL, Remaining: op.TTL}
-	e.granted = append(e.granted, l)
-	return l
+	e.granted = append(e.granted, Grant{ID: op.Lease, TTL: op.TTL, Reused: e.leases.len() == before})
+	return kv.Lease{ID: op.Lease, TTL: op.TTL, Remaining: op.TTL}
 }
 
 // removeAll deletes the given entries, which must exist and be sorted by key.

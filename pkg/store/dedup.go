@@ -80,7 +80,7 @@ type dedupCache struct {
 	horizon  protocol.Seq                 // highest start seq of any dropped session
 	sessions *btree.Map[string, *session] // keyed by [kv.SessionID]; allocated lazily
 	keys     keyTable
-	bytes    int64 // total size of all responses, at most about MaxTotalDedupBytes
+	bytes    int64 // total size of all responses; only minimal ones are added beyond MaxTotalDedupBytes
 	costs    dedupCosts
 }
 
@@ -309,6 +309,9 @@ type dedupEntry struct {
 const (
 	maxResponseBytes   = 1 << 20  // per response
 	MaxTotalDedupBytes = 64 << 20 // per map
+	// minResponseBytes is the size of a single result without entries, such as a counter's sum. Such a response is always
+	// cached in full, because it cannot be read again. The budget bounds the number of these responses.
+	minResponseBytes = 80
 )
 
 // plainSuccess is the outcome of nearly all writes. Cached responses share it to save memory.
@@ -327,7 +330,7 @@ func newDedupEntry(record *txnRecord, m *Map, outcome kv.Outcome) dedupEntry {
 		return entry
 	}
 
-	capacity := min(maxResponseBytes, MaxTotalDedupBytes-m.dedup.bytes)
+	capacity := min(maxResponseBytes, max(minResponseBytes, MaxTotalDedupBytes-m.dedup.bytes))
 	out := outcome // copy here so that the common case above does not allocate
 
 	// Drop the entries first, and the operations' results too if the response still does not fit.

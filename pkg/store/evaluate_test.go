@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -267,6 +268,11 @@ func TestTxn_RejectsDeletionOfTooManyKeys(t *testing.T) {
 type mapModel struct {
 	entries  map[string]kv.Entry
 	revision kv.Revision
+
+	writes []*kv.Op // the puts and deletes of the current transaction
+	// newLease returns the ID of the lease that the current transaction granted for key. It is random, so the model has
+	// to ask the map.
+	newLease func(key string) kv.LeaseID
 }
 
 func entriesInRange(entries map[string]kv.Entry, key, end string) (found []*kv.Entry) {
@@ -278,14 +284,65 @@ func entriesInRange(entries map[string]kv.Entry, key, end string) (found []*kv.E
 	return found
 }
 
-// execute applies t and returns the changed entries.
-func (m *mapModel) execute(t *kv.Txn) (out kv.Outcome, changed []*kv.Entry) {
+// execute applies t and returns the changed entries, or the code with which t is rejected.
+func (m *mapModel) execute(t *kv.Txn) (out kv.Outcome, changed []*kv.Entry, code problem.Code) {
+	m.writes = nil
 	before := maps.Clone(m.entries)
 	out = m.branch(t, before, &changed)
+	code = m.rejection(before)
+	if code != "" {
+		m.entries = before
+		return kv.Outcome{Succeeded: true}, nil, code
+	}
+
 	if len(changed) > 0 {
 		m.revision++
 	}
-	return out, changed
+	return out, changed, ""
+}
+
+// rejection returns the error code for touching a missing key, or for writing a touched or incremented key twice.
+func (m *mapModel) rejection(before map[string]kv.Entry) (code problem.Code) {
+	for _, op := range m.writes {
+		if _, exists := before[op.Key]; op.KeepValue && !exists {
+			return problem.KeyNotFound
+		}
+
+		overlaps := func(other *kv.Op) bool { return other != op && kv.Covers(other.Key, other.End, op.Key) }
+		if (op.KeepValue || op.Increment) && slices.ContainsFunc(m.writes, overlaps) {
+			code = problem.BadRequest
+		}
+	}
+	return code
+}
+
+// put executes a put, an increment or a touch. All generated values are numbers, and all leases are private.
+func (m *mapModel) put(op *kv.Op, changed *[]*kv.Entry) (r kv.OpResult) {
+	old, exists := m.entries[op.Key]
+	e := kv.Entry{Key: op.Key, Value: op.Value, Create: m.revision + 1, Mod: m.revision + 1, Version: old.Version + 1}
+	if exists {
+		e.Create = old.Create
+	}
+	if exists && op.Prev {
+		r.Entries = []*kv.Entry{&old}
+	}
+
+	switch {
+	case op.KeepValue && old.Lease != 0:
+		return r
+	case op.KeepValue:
+		e.Value, e.Lease = old.Value, m.newLease(op.Key)
+		r.Entries = []*kv.Entry{&e}
+	case op.Increment:
+		current, _ := strconv.ParseInt(old.Value, 10, 64)
+		delta, _ := strconv.ParseInt(op.Value, 10, 64)
+		r.Number = current + delta
+		e.Value, e.Lease = fmt.Sprint(r.Number), old.Lease
+	}
+
+	m.entries[op.Key] = e
+	*changed = append(*changed, &e)
+	return r
 }
 
 func (m *mapModel) branch(t *kv.Txn, before map[string]kv.Entry, changed *[]*kv.Entry) kv.Outcome {
@@ -304,7 +361,7 @@ func (m *mapModel) branch(t *kv.Txn, before map[string]kv.Entry, changed *[]*kv.
 	hasResults := false
 	for i := range ops {
 		r := m.op(&ops[i], before, changed)
-		hasResults = hasResults || r.Count > 0 || r.Entries != nil || r.Txn != nil
+		hasResults = hasResults || r.Count > 0 || r.Entries != nil || r.Txn != nil || r.Number != 0
 		out.Ops = append(out.Ops, r)
 	}
 	if !hasResults {
@@ -314,18 +371,14 @@ func (m *mapModel) branch(t *kv.Txn, before map[string]kv.Entry, changed *[]*kv.
 }
 
 func (m *mapModel) op(op *kv.Op, before map[string]kv.Entry, changed *[]*kv.Entry) (r kv.OpResult) {
+	if op.Kind == kv.OpPut || op.Kind == kv.OpDelete {
+		m.writes = append(m.writes, op)
+	}
+
 	found := entriesInRange(m.entries, op.Key, op.End)
 	switch op.Kind {
 	case kv.OpPut:
-		e := kv.Entry{Key: op.Key, Value: op.Value, Create: m.revision + 1, Mod: m.revision + 1, Version: 1}
-		if old, ok := m.entries[op.Key]; ok {
-			e.Create, e.Version = old.Create, old.Version+1
-		}
-		m.entries[op.Key] = e
-		*changed = append(*changed, &e)
-		if op.Prev {
-			r.Entries = found
-		}
+		r = m.put(op, changed)
 	case kv.OpDelete:
 		for _, e := range found {
 			delete(m.entries, e.Key)
@@ -388,7 +441,11 @@ func (g txnGenerator) ops(depth int) (ops []kv.Op) {
 		op.Key, op.End = g.span()
 		switch op.Kind {
 		case kv.OpPut:
-			op.End, op.Value = "", fmt.Sprint(g.IntN(100))
+			op.End, op.Value = "", fmt.Sprint(g.IntN(100)-20)
+			op.Increment = g.IntN(3) == 0
+			if g.IntN(4) == 0 {
+				op = touch(op.Key)
+			}
 		case kv.OpDelete:
 			if g.IntN(4) > 0 {
 				op.End = ""
@@ -417,6 +474,7 @@ func TestTxn_MatchesReferenceModel(t *testing.T) {
 	for seed := range uint64(5) {
 		gen, m, standby := txnGenerator{rand.New(rand.NewPCG(seed, 3)), kv.Empty}, NewMap(), NewMap()
 		model := &mapModel{entries: map[string]kv.Entry{}, revision: kv.Empty}
+		model.newLease = func(key string) kv.LeaseID { return byKey(&m.state)[key].Lease }
 		write(t, m, del("absent")) // produces no record
 		for _, m := range []*Map{m, standby} {
 			err := m.ApplyEpochStart(at(1, 1), nil)
@@ -434,7 +492,8 @@ func TestTxn_MatchesReferenceModel(t *testing.T) {
 			require.NoError(t, err)
 			require.LessOrEqual(t, len(payload), txn.Size()+128, "must fit the journal's size bound")
 			before := model.revision
-			out, changed := model.execute(txn)
+			out, changed, code := model.execute(txn)
+			require.Equal(t, code, problem.CodeOf(eval.Err))
 			require.Equal(t, out, eval.Outcome)
 			require.Equal(t, changed, changedAfter(m, before))
 			require.Equal(t, model.revision, eval.Revision)

@@ -20,8 +20,8 @@ import (
 // record:
 //   - A checkpoint record contains a [LeaseCheckpoint]. An unrenewed lease is measured from the first checkpoint taken
 //     after the response to its grant.
-//   - A renewal record permanently marks a lease as renewed. The primary never responds to a renewal while the lease is
-//     still unrenewed.
+//   - A renewal record marks a lease as renewed until it is granted again. The primary responds to a renewal only if
+//     [state.CoversRenewal] holds.
 //
 // The invariant is that the holder of an unrenewed lease starts measuring before the start time recorded in the map.
 // Leases that predate the first checkpoint are not considered unrenewed, because their renewals were not logged.
@@ -182,6 +182,14 @@ func (e *executor) grantSeq() protocol.Seq {
 		return 0
 	}
 	return e.position.Seq + 1
+}
+
+// CoversRenewal reports whether every later epoch would honor a renewal that arrived when the records up to ackedSeq had
+// been responded to. That holds if the lease is marked as renewed, or if a later record granted it, because it then starts
+// after the renewal. Without the second case, the lease of a key that is constantly overwritten could never be renewed.
+func (s *state) CoversRenewal(id kv.LeaseID, ackedSeq protocol.Seq) bool {
+	l, _ := s.leases.get(id)
+	return !l.isUnrenewed() || l.grantSeq > ackedSeq
 }
 
 // LeaseClock returns the lease clock value at the last checkpoint, or 0 if there is none.

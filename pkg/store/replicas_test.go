@@ -162,6 +162,16 @@ func (f *historyFixture) put() kv.Op {
 		op.KeepLease = true
 	case 4:
 		op.TTL, op.Lease = time.Second, kv.LeaseID(f.IntN(2))
+	case 5:
+		if f.IntN(3) == 0 {
+			op = touch(op.Key)
+		}
+	}
+
+	if f.IntN(10) == 0 && !op.KeepValue && !op.KeepLease {
+		op.Key += "n"[:f.IntN(2)] // The other keys rarely hold a number.
+		op.Value = fmt.Sprint(int64(f.Uint64()) >> (60 * f.IntN(2)))
+		op.Increment = true
 	}
 	return op
 }
@@ -315,6 +325,7 @@ func (f *historyFixture) step() {
 		f.read()
 		f.watch()
 	}
+	f.listFolder()
 	if f.IntN(25) == 0 {
 		f.replicate()
 	}
@@ -429,6 +440,40 @@ func (f *historyFixture) read() {
 	}
 	got := read(f.T, res)
 	require.Equal(f, []any{want, count, count > len(want)}, []any{got, res.Count, res.More}, "%+v", r)
+}
+
+// listFolder compares the pages of a listing by folder with the model.
+func (f *historyFixture) listFolder() {
+	prefix := []string{"", "k", "k0", "\xff"}[f.IntN(4)]
+	delimiter := []string{"0", "1", "00", "k", "\x00", "\xff"}[f.IntN(6)]
+
+	var want, got []kv.Entry
+	for _, e := range f.states[len(f.states)-1].entries {
+		rest, ok := strings.CutPrefix(e.Key, prefix)
+		if name, _, isFolder := strings.Cut(rest, delimiter); isFolder {
+			e = kv.Entry{Key: prefix + name + delimiter}
+		}
+		if ok {
+			want = append(want, e)
+		}
+	}
+	want = slices.Compact(want)
+
+	r := &kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix), Limit: f.IntN(10), Prefix: prefix, Delimiter: delimiter}
+	for more := true; more; {
+		res, err := f.m.ReadView().Range(r)
+		require.NoError(f, err)
+		page := read(f.T, res)
+		require.True(f, r.Limit == 0 || len(page) <= r.Limit)
+
+		got = append(got, page...)
+		more = len(page) > 0
+		require.Equal(f, len(got) < len(want), res.More)
+		if more {
+			r.StartAfter(page[len(page)-1].Key)
+		}
+	}
+	require.Equal(f, want, got)
 }
 
 // watch compares the events after a random revision with the model.

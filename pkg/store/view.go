@@ -182,7 +182,7 @@ func (v MeteredReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !out.More {
+	if !out.More || r.Delimiter != "" {
 		out.Count = len(out.Entries)
 		return out, nil
 	}
@@ -202,6 +202,10 @@ func (v MeteredReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 // fillPage sets out.Entries and out.More. It reports whether the page size limit was reached, in which case the client
 // will request another page.
 func fillPage(out *kv.RangeResult, r *kv.RangeRequest, src ascender, meter *Meter) (full bool) {
+	if r.Delimiter != "" {
+		src = folderReader{src, *r, meter}
+	}
+
 	size := 0
 	src.ascend(r.Key, r.End, func(p *packed) bool {
 		e := p.entry()
@@ -227,6 +231,35 @@ type ascender interface {
 type treeReader struct{ tree *entries }
 
 func (t treeReader) ascend(key, end string, fn func(*packed) bool) { ascend(t.tree, key, end, fn) }
+
+// folderReader is an [ascender] that replaces the keys of each folder with one entry; see [kv.RangeRequest.Delimiter]. It
+// seeks past each folder, so its cost does not depend on their sizes, and src must not be an [undoReader].
+type folderReader struct {
+	src     ascender
+	request kv.RangeRequest
+	meter   *Meter
+}
+
+// seekSteps is the approximate cost of skipping a folder.
+const seekSteps = 30
+
+func (f folderReader) ascend(key, end string, fn func(*packed) bool) {
+	for {
+		folder, found := "", false
+		f.src.ascend(key, end, func(p *packed) bool {
+			folder, found = f.request.Folder(p.key())
+			return !found && fn(p)
+		})
+		if !found || !fn(pack(&kv.Entry{Key: folder})) {
+			return
+		}
+
+		key = kv.PrefixEnd(folder)
+		if key == kv.NoEnd || !f.meter.Pace(seekSteps) {
+			return
+		}
+	}
+}
 
 const (
 	// minSourceBytes is the memory that page sources may retain regardless of how small the map is.

@@ -1,6 +1,7 @@
 package understudy
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"maps"
@@ -17,9 +18,10 @@ type Entry struct {
 	Key      string
 	Value    []byte
 	Revision Revision // revision of the key's last write; see IfRevision and Unchanged
+	IsPrefix bool     // the entry is a folder, with neither a value nor a revision; see Delimiter
 }
 
-func newEntry(e *kv.Entry) Entry { return Entry{e.Key, []byte(e.Value), e.Mod} }
+func newEntry(e *kv.Entry) Entry { return Entry{Key: e.Key, Value: []byte(e.Value), Revision: e.Mod} }
 
 // Get returns the entry for key, or [ErrNotFound] if the key does not exist.
 func (c *Client) Get(ctx context.Context, key string, options ...ReadOption) (Entry, error) {
@@ -29,36 +31,44 @@ func (c *Client) Get(ctx context.Context, key string, options ...ReadOption) (En
 	}
 	defer res.Close()
 	if len(res.Entries) == 0 {
-		return Entry{}, newRequestError(problem.Errorf(problem.NotFound, "key %s not found", kv.Quote(key)))
+		return Entry{}, notFound(key)
 	}
 	return newEntry(res.Entries[0]), nil
 }
+
+func notFound(key string) error { return newRequestError(kv.NotFound(key)) }
 
 // maxListLimit is the maximum number of entries returned by one List call.
 const maxListLimit = 1000
 
 // List returns a page of up to limit entries whose keys start with prefix, in key order. A limit outside the range 1 to
-// 1,000 is treated as 1,000.
+// 1,000 is treated as 1,000. Use [Delimiter] to list by folder.
 //
 // Pass an empty after for the first page, and the returned next for each subsequent page. next is empty on the last
 // page. Each page is consistent, but the map may change between calls; use [Client.Scan] to read a whole range at one
 // revision.
 func (c *Client) List(
-	ctx context.Context, prefix, after string, limit int, options ...ReadOption,
+	ctx context.Context, prefix, after string, limit int, options ...ListOption,
 ) (entries []Entry, next string, err error) {
+	o, err := applyOptions(options)
+	if err != nil {
+		return nil, "", c.annotate(ctx, err)
+	}
 	if limit <= 0 || limit > maxListLimit {
 		limit = maxListLimit
 	}
-	// Request one extra entry to detect whether another page follows.
-	r := kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix), Limit: limit + 1}
+
+	r := kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix), Limit: limit, Prefix: prefix, Delimiter: o.delimiter}
 	if after != "" {
-		// Start at the successor of after, clamped to the prefix range.
-		r.Key = max(prefix, after+"\x00")
-		if r.End != kv.NoEnd {
-			r.Key = min(r.Key, r.End)
-		}
+		r.StartAfter(after)
 	}
-	all, err := c.readAll(ctx, r, options)
+	if r.Delimiter != "" {
+		return c.listFolder(ctx, &r, o)
+	}
+
+	// Request one extra entry to detect whether another page follows.
+	r.Limit++
+	all, err := c.readAll(ctx, r, o)
 	if len(all) > limit {
 		all = all[:limit]
 		next = all[limit-1].Key
@@ -67,6 +77,29 @@ func (c *Client) List(
 		entries = append(entries, newEntry(e))
 	}
 	return entries, next, err
+}
+
+// listFolder implements [Client.List] for a request with a delimiter, whose response is a single page.
+func (c *Client) listFolder(
+	ctx context.Context, r *kv.RangeRequest, o callOptions,
+) (entries []Entry, next string, err error) {
+	res, err := c.readWith(ctx, r, o)
+	if err != nil {
+		return nil, "", err
+	}
+	defer res.Close()
+
+	for _, e := range res.Entries {
+		if folder, ok := r.Folder(e.Key); ok {
+			entries = append(entries, Entry{Key: folder, IsPrefix: true})
+		} else {
+			entries = append(entries, newEntry(e))
+		}
+		if res.More {
+			next = e.Key
+		}
+	}
+	return entries, next, nil
 }
 
 // Scan returns an iterator over the entries whose keys start with prefix, in key order. All entries are read at the
@@ -100,7 +133,12 @@ func (c *Client) Scan(ctx context.Context, prefix string, options ...ReadOption)
 // State returns the map's entire contents at a single revision. The result must fit in memory; use [Client.Scan] for
 // large maps.
 func (c *Client) State(ctx context.Context, options ...ReadOption) (map[string]string, error) {
-	entries, err := c.readAll(ctx, kv.RangeRequest{End: kv.NoEnd}, options)
+	o, err := applyOptions(options)
+	if err != nil {
+		return nil, c.annotate(ctx, err)
+	}
+
+	entries, err := c.readAll(ctx, kv.RangeRequest{End: kv.NoEnd}, o)
 	state := make(map[string]string, len(entries))
 	for _, e := range entries {
 		state[e.Key] = e.Value
@@ -132,10 +170,10 @@ func (c *Client) readWith(ctx context.Context, r *kv.RangeRequest, o callOptions
 
 // readAll returns every entry in a range at a single revision. If a later page fails, for example because the revision
 // was compacted, it restarts the read until the request timeout expires.
-func (c *Client) readAll(ctx context.Context, r kv.RangeRequest, options []ReadOption) ([]*kv.Entry, error) {
+func (c *Client) readAll(ctx context.Context, r kv.RangeRequest, o callOptions) ([]*kv.Entry, error) {
 	start := time.Now()
 	for {
-		entries, interrupted, err := c.readAllOnce(ctx, r, options)
+		entries, interrupted, err := c.readAllOnce(ctx, r, o)
 		if !interrupted || c.ctx.Err() != nil || time.Since(start) >= c.requestTimeout() {
 			return entries, err
 		}
@@ -147,9 +185,9 @@ func (c *Client) readAll(ctx context.Context, r kv.RangeRequest, options []ReadO
 
 // readAllOnce makes a single attempt for readAll. interrupted reports whether the error occurred after the first page.
 func (c *Client) readAllOnce(
-	ctx context.Context, r kv.RangeRequest, options []ReadOption,
+	ctx context.Context, r kv.RangeRequest, o callOptions,
 ) (all []*kv.Entry, interrupted bool, err error) {
-	res, err := c.read(ctx, &r, options)
+	res, err := c.readWith(ctx, &r, o)
 	if err != nil {
 		return nil, false, err
 	}
@@ -168,7 +206,8 @@ func (c *Client) readAllOnce(
 }
 
 // Put sets key to value and returns the revision of the write. The caller must not modify value until Put returns. Use
-// [IfRevision], [IfAbsent] or [IfPresent] to make the write conditional, and [TTL] to make the key expire.
+// [IfRevision], [IfAbsent] or [IfPresent] to make the write conditional, and [TTL] to make the key expire. Without
+// [TTL] or [KeepTTL], the key loses any TTL that it had.
 func (c *Client) Put(ctx context.Context, key string, value []byte, options ...PutOption) (Revision, error) {
 	res, err := writeKey(ctx, c, kv.Op{Kind: kv.OpPut, Key: key, Value: string(value)}, options)
 	if err != nil {
@@ -177,12 +216,54 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, options ...P
 	return res.Revision, nil
 }
 
+// Increment atomically adds delta to the decimal integer stored at key, and returns the sum. A missing key counts as 0.
+// Like every write, it is applied exactly once, even across a failover. [TTL] applies only if the call creates the key.
+//
+// It fails with code bad_request, and changes nothing, if the value or the sum is not a signed 64-bit integer.
+func (c *Client) Increment(ctx context.Context, key string, delta int64, options ...IncrementOption) (int64, error) {
+	res, err := writeKey(ctx, c, Increment(key, delta), options)
+	if err != nil {
+		return 0, err
+	}
+	return res.Op(0).Number, nil
+}
+
+// Touch returns the entry for key and sets its TTL to ttl, rounded up to seconds. It returns [ErrNotFound] if the key
+// does not exist, and requires write permission.
+//
+// If the key was written with a [TTL], its revision does not change and watches see no event, so Touch does not break
+// a concurrent [IfRevision]. Any other key is rewritten once. The TTL may start well before Touch returns, so do not use
+// it to hold a lock.
+func (c *Client) Touch(ctx context.Context, key string, ttl time.Duration, options ...WriteOption) (Entry, error) {
+	op := kv.Op{Kind: kv.OpPut, Key: key, TTL: requestedTTL(ttl), KeepValue: true, Prev: true}
+	res, err := writeKey(ctx, c, op, options)
+	if err != nil {
+		return Entry{}, err
+	}
+
+	entries := res.Op(0).Entries
+	if len(entries) == 0 { // The write was a retry, and the deduplication cache did not retain the entry.
+		return c.Get(ctx, key)
+	}
+	return newEntry(entries[0]), nil
+}
+
+// TTL returns a lower bound on the time until key expires, which is 0 if its deletion is due. expires is false if the
+// key has no TTL. It returns [ErrNotFound] if the key does not exist.
+func (c *Client) TTL(ctx context.Context, key string) (remaining time.Duration, expires bool, err error) {
+	res, err := kv.ReadTTL(ctx, c.service, c.id, key)
+	if err != nil {
+		return 0, false, c.annotate(ctx, err)
+	}
+	return res.Remaining, res.Expires, nil
+}
+
 // Delete removes key. It returns [ErrNotFound] if the key does not exist, or [ErrPrecondition] if a condition such as
 // [IfRevision] is not met.
 func (c *Client) Delete(ctx context.Context, key string, options ...DeleteOption) error {
 	res, err := writeKey(ctx, c, kv.Op{Kind: kv.OpDelete, Key: key}, options)
 	if err == nil && res.Op(0).Count == 0 {
-		err = newRequestError(problem.Errorf(problem.NotFound, "key %s not found", kv.Quote(key)))
+		err = notFound(key)
 	}
 	return err
 }
@@ -236,13 +317,19 @@ func writeKey[O PutOption](ctx context.Context, c *Client, op kv.Op, options []O
 	if err != nil {
 		return nil, c.annotate(ctx, err)
 	}
-	op.TTL = o.ttl
+
+	op.TTL = cmp.Or(op.TTL, o.ttl)
+	op.KeepLease = o.keepTTL
 	t := &kv.Txn{Then: []kv.Op{op}}
 	for _, condition := range o.conditions {
 		condition.Key = op.Key
 		t.If = append(t.If, condition)
 	}
+
 	res, err := c.txn(ctx, t, o)
+	if problem.CodeOf(err) == problem.KeyNotFound {
+		return nil, notFound(op.Key)
+	}
 	if err == nil && !res.Succeeded {
 		err = newRequestError(problem.Errorf(problem.PreconditionFailed,
 			"precondition failed for key %s", kv.Quote(op.Key)))

@@ -29,6 +29,7 @@ var (
 // sentinels maps error codes to their sentinel errors.
 var sentinels = map[problem.Code]error{
 	problem.NotFound:           ErrNotFound,
+	problem.KeyNotFound:        ErrNotFound,
 	problem.NoSuchMap:          ErrNoSuchMap,
 	problem.PreconditionFailed: ErrPrecondition,
 	problem.OutcomeUnknown:     ErrOutcomeUnknown,

@@ -16,25 +16,36 @@ type (
 	// [Client.Watch]. See [Stale], [Session] and [At].
 	ReadOption interface {
 		WatchOption
+		ListOption
 		forReads()
+	}
+	// ListOption configures [Client.List]. It is either [Delimiter] or a [ReadOption].
+	ListOption interface {
+		option
+		forList()
 	}
 	// WatchOption configures [Client.Watch]. It is either [Since] or a [ReadOption].
 	WatchOption interface {
 		option
 		forWatch()
 	}
-	// WriteOption configures [Client.Put], [Client.Delete], [Client.Update] and [Client.Txn]. See [IdempotencyKey].
+	// WriteOption configures any method that writes, such as [Client.Touch] or [Client.Txn]. See [IdempotencyKey].
 	WriteOption interface {
 		DeleteOption
 		forWrites()
 	}
-	// DeleteOption configures [Client.Delete] and [Client.Put]. It is [IfRevision], [IfAbsent], [IfPresent] or a
-	// [WriteOption].
+	// DeleteOption configures [Client.Delete], [Client.Put] and [Client.Increment]. It is [IfRevision], [IfAbsent],
+	// [IfPresent] or a [WriteOption].
 	DeleteOption interface {
-		PutOption
+		IncrementOption
 		forDelete()
 	}
-	// PutOption configures [Client.Put]. It is either [TTL] or a [DeleteOption].
+	// IncrementOption configures [Client.Increment] and [Client.Put]. It is either [TTL] or a [DeleteOption].
+	IncrementOption interface {
+		PutOption
+		forIncrement()
+	}
+	// PutOption configures [Client.Put]. It is either [KeepTTL] or an [IncrementOption].
 	PutOption interface {
 		option
 		forPut()
@@ -51,11 +62,13 @@ type setter struct {
 	set  func(*callOptions) error
 }
 
-func (setter) forReads()  {}
-func (setter) forWatch()  {}
-func (setter) forWrites() {}
-func (setter) forDelete() {}
-func (setter) forPut()    {}
+func (setter) forReads()     {}
+func (setter) forList()      {}
+func (setter) forWatch()     {}
+func (setter) forWrites()    {}
+func (setter) forDelete()    {}
+func (setter) forIncrement() {}
+func (setter) forPut()       {}
 
 func (s setter) apply(o *callOptions) error {
 	if s.name != "" {
@@ -76,6 +89,8 @@ type callOptions struct {
 	conditions  []kv.Cond // Key is filled in by the call
 	id          kv.ID
 	ttl         time.Duration
+	keepTTL     bool
+	delimiter   string
 }
 
 func (c *callOptions) has(name string) bool { return slices.Contains(c.names, name) }
@@ -95,6 +110,8 @@ func applyOptions[O option](options []O) (result callOptions, err error) {
 		err = problem.Errorf(problem.BadRequest, "a watch with Since reads no snapshot: omit Stale, Session and At")
 	case result.has("Stale") && result.has("Session"):
 		err = problem.Errorf(problem.BadRequest, "options Stale and Session are mutually exclusive")
+	case result.keepTTL && result.ttl != 0:
+		err = problem.Errorf(problem.BadRequest, "options TTL and KeepTTL are mutually exclusive")
 	}
 	return result, err
 }
@@ -167,8 +184,8 @@ func At(revision Revision) ReadOption {
 	}}
 }
 
-// TTL makes the key written by a Put expire after d, unless it is overwritten first. d must be a positive whole number
-// of seconds. A key never expires early, but may expire late: the countdown pauses while there is no primary, and a
+// TTL makes the key written by a Put expire after d, unless it is overwritten first. d must be positive, and is rounded up
+// to seconds. A key never expires early, but may expire late: the countdown pauses while there is no primary, and a
 // failover can add about two minutes. In a few cases a failover restarts the countdown; see section 4 of
 // pkg/kv/DESIGN.md. In a transaction, use [PutFor].
 //
@@ -178,13 +195,35 @@ func At(revision Revision) ReadOption {
 //
 // If a conditional Put was applied but its key may have expired before the response, it fails with code
 // lease_not_found, and the caller does not hold the lock.
-func TTL(d time.Duration) PutOption {
+func TTL(d time.Duration) IncrementOption {
 	return setter{"TTL", func(o *callOptions) error {
 		o.ttl = requestedTTL(d)
 		return nil
 	}}
 }
 
+// KeepTTL makes a Put change only the value, so that the key expires when it would have anyway. The Put fails with
+// [ErrNotFound] if the key does not exist, so it cannot revive a session that has expired or been deleted.
+func KeepTTL() PutOption {
+	return setter{"KeepTTL", func(o *callOptions) error {
+		o.keepTTL = true
+		return nil
+	}}
+}
+
+// Delimiter makes [Client.List] list by folder, as in S3. Keys that contain delimiter after the prefix are grouped into
+// entries with [Entry.IsPrefix], which share the order and the limit of the other entries. A page also ends after 64 KiB,
+// so continue until next is empty. Delimiter cannot be combined with [At].
+func Delimiter(delimiter string) ListOption {
+	return setter{"Delimiter", func(o *callOptions) error {
+		if delimiter == "" {
+			return problem.Errorf(problem.BadRequest, `delimiter is empty: use a separator such as "/", or omit Delimiter`)
+		}
+		o.delimiter = delimiter
+		return nil
+	}}
+}
+
 // requestedTTL converts d to the TTL of a [kv.Op]. A zero TTL there means no expiry, so zero is mapped to a negative
 // duration, which [kv.Txn.Check] rejects.
-func requestedTTL(d time.Duration) time.Duration { return cmp.Or(d, -1) }
+func requestedTTL(d time.Duration) time.Duration { return cmp.Or(kv.RoundTTL(d), -1) }

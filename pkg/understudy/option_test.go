@@ -14,7 +14,7 @@ import (
 )
 
 func TestOptions_CompileOnlyWhereApplicable(t *testing.T) {
-	reads, oneKey := []string{"Get", "List", "Scan", "State", "Watch"}, []string{"Delete", "Put"}
+	reads, oneKey := []string{"Get", "List", "Scan", "State", "Watch"}, []string{"Delete", "Increment", "Put"}
 	for _, tc := range []struct {
 		option any
 		calls  []string
@@ -26,8 +26,10 @@ func TestOptions_CompileOnlyWhereApplicable(t *testing.T) {
 		{IfRevision, oneKey},
 		{IfAbsent, oneKey},
 		{IfPresent, oneKey},
-		{TTL, []string{"Put"}},
-		{IdempotencyKey, []string{"Delete", "Put", "Txn", "Update"}},
+		{TTL, []string{"Increment", "Put"}},
+		{KeepTTL, []string{"Put"}},
+		{Delimiter, []string{"List"}},
+		{IdempotencyKey, []string{"Delete", "Increment", "Put", "Touch", "Txn", "Update"}},
 	} {
 		var calls []string
 		result := reflect.TypeOf(tc.option).Out(0)
@@ -49,6 +51,10 @@ func TestOptions_RejectsIneffective(t *testing.T) {
 			f.follow(ctx, r, options...)
 			return r.err
 		}
+		list := func(options ...ListOption) error {
+			_, _, err := f.List(ctx, "", "", 0, options...)
+			return err
+		}
 		put, zeroTTL := If().Then(Put("a", nil)), If().Then(PutFor("a", nil, 0))
 		for _, tc := range []struct {
 			wantErr string
@@ -56,7 +62,12 @@ func TestOptions_RejectsIneffective(t *testing.T) {
 		}{
 			{"TTL of 0s or less", errOf(f.Put(ctx, "a", nil, TTL(0)))},
 			{"TTL of 0s or less", errOf(f.Put(ctx, "a", nil, TTL(-time.Second)))},
-			{"invalid TTL 999ms", errOf(f.Put(ctx, "a", nil, TTL(999*time.Millisecond)))},
+			{"to 9000000000", errOf(f.Put(ctx, "a", nil, TTL(kv.MaxTTL+1)))},
+			{"TTL of 0s or less", errOf(f.Touch(ctx, "a", 0))},
+			{"TTL of 0s or less", errOf(f.Increment(ctx, "a", 1, TTL(0)))},
+			{"mutually exclusive", errOf(f.Put(ctx, "a", nil, TTL(time.Second), KeepTTL()))},
+			{"delimiter is empty", list(Delimiter(""))},
+			{"omit the revision", list(Delimiter("/"), At(1))},
 			{"TTL of 0s or less", errOf(f.Txn(ctx, zeroTTL))},
 			{"TTL of 0s or less", errOf(f.Txn(ctx, If().Then(kv.Op{Kind: kv.OpTxn, Txn: &zeroTTL})))},
 			{"duplicate option TTL", errOf(f.Put(ctx, "a", nil, TTL(time.Second), TTL(time.Hour)))},

@@ -1,6 +1,7 @@
 package understudy
 
 import (
+	"strconv"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -20,7 +21,7 @@ type Conditions []Condition
 func If(conditions ...Condition) Conditions { return conditions }
 
 // Then returns a transaction that applies changes atomically, at a single revision, if the conditions are met.
-// Construct the changes with [Put], [PutFor] and [Delete]. A transaction must not modify the same key twice.
+// Construct the changes with [Put], [PutFor], [Increment] and [Delete]. A transaction must not modify the same key twice.
 func (c Conditions) Then(changes ...kv.Op) kv.Txn { return kv.Txn{If: c, Then: changes} }
 
 // Unchanged returns a condition that is true if key was last written at revision, as reported by an [Entry] or by
@@ -48,6 +49,13 @@ func Put(key string, value []byte) kv.Op {
 // PutFor is like [Put], but the key expires after ttl, as with [TTL]. A zero ttl makes the transaction fail.
 func PutFor(key string, value []byte, ttl time.Duration) kv.Op {
 	return kv.Op{Kind: kv.OpPut, Key: key, Value: string(value), TTL: requestedTTL(ttl)}
+}
+
+// Increment returns an operation that adds delta to the counter at key, as [Client.Increment] does. The sum is in the
+// Number field of the operation's result. If the transaction has several operations, check the result's Truncated field
+// first, because the response to a retry can omit the sums.
+func Increment(key string, delta int64) kv.Op {
+	return kv.Op{Kind: kv.OpPut, Key: key, Value: strconv.FormatInt(delta, 10), Increment: true}
 }
 
 // Delete returns an operation that removes key, for use with [Conditions.Then]. A missing key is not an error.

@@ -417,7 +417,7 @@ type batch struct {
 	// writes are the requests awaiting a response, which is sent once all records up to chunk.last are committed.
 	// Rejected requests wait too, because they were evaluated against a state that includes those records.
 	writes  []evaluatedWrite
-	granted []kv.Lease // leases granted by these requests
+	granted []store.Grant // leases granted by these requests
 	// interrupted are the requests whose evaluation was cut short. The writer responds to them before appending the
 	// batch.
 	interrupted []evaluatedWrite

@@ -41,7 +41,14 @@ func NewList(w io.Writer, asJSON bool) *List {
 }
 
 // Add appends an entry. Output is buffered, so an error may relate to an earlier entry.
-func (l *List) Add(key, value string) error {
+func (l *List) Add(key, value string) error { return l.add(key, Value(value)) }
+
+// AddPrefix is like [List.Add] for a folder, whose JSON value is {"is_prefix": true}.
+func (l *List) AddPrefix(prefix string) error {
+	return l.add(prefix, map[string]bool{"is_prefix": true})
+}
+
+func (l *List) add(key string, value any) error {
 	l.count++
 	switch {
 	case l.json == nil:
@@ -58,14 +65,14 @@ func (l *List) Add(key, value string) error {
 }
 
 // writeMember buffers separator followed by one JSON object member.
-func (l *List) writeMember(separator, key, value string) {
+func (l *List) writeMember(separator, key string, value any) {
 	encode := func(before string, v any) {
 		l.text.WriteString(before)
 		_ = l.json.Encode(v)              // encoding strings into a buffer cannot fail
 		l.text.Truncate(l.text.Len() - 1) // drop the encoder's trailing newline
 	}
 	encode(separator+"\n  ", kv.KeyText(key))
-	encode(": ", Value(value))
+	encode(": ", value)
 }
 
 // keyLine formats a key as a single line that get and delete accept. Keys with control characters are encoded as

@@ -179,11 +179,11 @@ func (f *openAPIFixture) requireKnownParameters(r *http.Request, route *routers.
 
 // comparePaths compares the specification's paths with the monitor's index, and its methods with the Allow headers.
 func (f *openAPIFixture) comparePaths() {
-	operatorPaths := regexp.MustCompile(`^/(internal|page|metrics|v1/(cluster|history|events|explain|adopt|freeze|users|clock|waited))\b`)
+	operatorPaths := regexp.MustCompile(`^/(internal|page|metrics|v1/(status|history|events|explain|rebuild|freeze|users|clock|waited))\b`)
 	index, _, _ := strings.Cut(string(f.http.send("GET", monitorAddress+"/", "").body), "\nAdmin requests\n")
 	var paths []string
 	for _, found := range regexp.MustCompile(`(?m)^[A-Z ]+ (/\S+)`).FindAllStringSubmatch(index, -1) {
-		path := strings.NewReplacer("/kv/*", "/kv/{key}", "{name}", "{map}").Replace(found[1])
+		path := strings.NewReplacer("/kv/*", "/kv/{key}", "/ttl/*", "/ttl/{key}", "{name}", "{map}").Replace(found[1])
 		if operatorPaths.MatchString(path) || path == "/v1/maps/{map}/*" {
 			continue
 		}
@@ -204,6 +204,9 @@ func (f *openAPIFixture) comparePaths() {
 // openAPIWrites lists the method, path and body of each write operation.
 var openAPIWrites = [][3]string{
 	{"PUT", "/kv/w", "1"},
+	{"POST", "/kv/w?increment=1&ttl=60"},
+	{"POST", "/kv/w?touch=1h"},
+	{"POST", "/txn", `{"then": [{"key": "w", "increment": "-1"}]}`},
 	{"DELETE", "/kv/w"},
 	{"DELETE", "/kv?prefix=w&yes=w"},
 	{"PATCH", "/state", `{"w": "1", "x": null}`},
@@ -211,7 +214,7 @@ var openAPIWrites = [][3]string{
 }
 
 // openAPIWriteStatuses lists the expected statuses when openAPIWrites are sent in order.
-var openAPIWriteStatuses = []int{204, 204, 200, 200, 204}
+var openAPIWriteStatuses = []int{204, 200, 200, 200, 204, 200, 200, 204}
 
 func (f *openAPIFixture) useKeys(base string) {
 	key := base + "/kv/a%2F%FF"
@@ -222,6 +225,12 @@ func (f *openAPIFixture) useKeys(base string) {
 	for _, method := range []string{"GET", "PUT", "DELETE"} {
 		f.expect(412, method, key, "", "If-Match", `"1"`)
 	}
+	f.expect(412, "POST", key+"?touch=1h", "", "If-Match", `"1"`)
+	f.expect(200, "GET", base+"/ttl/a%2F%FF", "")
+	f.expect(200, "GET", base+"/kv?delimiter=/", "")
+	f.expect(404, "GET", base+"/ttl/none", "")
+	f.expect(404, "PUT", base+"/kv/none?ttl=keep", "")
+	f.expect(404, "POST", base+"/kv/none?touch=1h", "")
 	f.expect(404, "GET", base+"/kv/none", "")
 	f.expect(404, "DELETE", base+"/kv/none", "")
 	require.Contains(f.t, string(f.expect(200, "GET", base+"/kv?limit=1", "").body), `"next"`)
@@ -236,7 +245,7 @@ func (f *openAPIFixture) useKeys(base string) {
 		}
 		f.expect(422, w[0], base+w[1], w[2], wire.HeaderKey, base)
 	}
-	for _, path := range []string{"/kv/k", "/kv", "/state", "/watch"} {
+	for _, path := range []string{"/kv/k", "/ttl/k", "/kv", "/state", "/watch"} {
 		f.expect(400, "GET", base+path+"?unknown=1", "")
 	}
 	f.expect(413, "PUT", base+"/kv/"+strings.Repeat("k", 1025), "")
@@ -298,6 +307,14 @@ func (f *openAPIFixture) useMaps() {
 		f.expectFor(ann.client, openAPIWriteStatuses[i], w[0], all+"/orders"+w[1], w[2], basic...)
 		f.expectFor(ann.client, 403, w[0], all+"/default"+w[1], w[2], basic...)
 	}
+	f.expectFor(ann.client, 200, "GET", all+"/orders/ttl/w", "", basic...)
+	f.expectFor(ann.client, 403, "GET", all+"/default/ttl/w", "", basic...)
+
+	reader := f.addUser(wire.UserRequest{Name: "reader", Permission: "read", Map: "orders"})
+	bearer := []string{"Authorization", "Bearer " + reader.password}
+	f.expectFor(reader.client, 200, "GET", all+"/orders/ttl/w", "", bearer...)
+	f.expectFor(reader.client, 403, "POST", all+"/orders/kv/w?touch=1h", "", bearer...)
+
 	for _, path := range roleChecks {
 		f.expectFor(ann.client, 401, "GET", address("app1")+path+"?map=orders", "")
 	}

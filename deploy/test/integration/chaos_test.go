@@ -136,6 +136,7 @@ func (c *chaos) run() {
 		c.loadTarget = monitorAt(c.monitorNames()[i%len(c.monitors)])
 		loads = append(loads, c.startLoad(fmt.Sprint(observedPrefix, i), 1))
 	}
+	counter := c.startCounterLoad()
 	c.pollers = c.startPollers()
 	c.observers = c.startObservers()
 	for range chaosRounds {
@@ -161,12 +162,14 @@ func (c *chaos) run() {
 	for _, l := range loads {
 		l.stop()
 	}
+	counter.stop()
 	c.pollers.stop()
 	c.background.Wait() // reads on an asynchronous standby are slow
 	c.waitHealthy()
 	if c.nodes[asyncName] != nil {
 		c.waitAsyncCaughtUp(asyncName) // The web UI reports an asynchronous standby that lags far behind.
 	}
+	counter.check()
 	c.checkWebUIsHealthy()
 	c.checkObservers()
 	c.checkStatuses()

@@ -92,3 +92,26 @@ func TestLease_GetsFullTTLAfterForcedFailover(t *testing.T) {
 		require.Contains(t, send("timetolive", `{"ID":7}`), `"TTL":"-1"`)
 	})
 }
+
+// A touch has no revision, but it must reach the standby like any other write.
+func TestTouch_SurvivesFailover(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		lib := c.library()
+		defer lib.Close()
+		revision, err := lib.Put(t.Context(), "login", nil, understudy.TTL(time.Second))
+		require.NoError(t, err)
+		_, err = lib.Touch(t.Context(), "login", 6*time.Second)
+		require.NoError(t, err)
+
+		c.crash(c.mapStatus().Primary)
+		time.Sleep(6 * time.Second)
+		entry, err := lib.Get(t.Context(), "login")
+		require.NoError(t, err)
+		require.Equal(t, revision, entry.Revision)
+
+		time.Sleep(3 * time.Second)
+		_, _, err = lib.TTL(t.Context(), "login")
+		require.ErrorIs(t, err, understudy.ErrNotFound)
+	})
+}

@@ -1,6 +1,8 @@
 package httpapi
 
 import (
+	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"strconv"
@@ -13,21 +15,24 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// parseKey returns the key in the path: everything after [keyPrefix], unescaped once, with slashes and dots preserved.
-// The query may contain only parameter, whose value is returned, or "" if it is absent.
-func (e *exchange) parseKey(parameter string) (key, value string, err error) {
-	q, err := parseQuery(e.r, parameter)
-	if err != nil || e.r.URL.ForceQuery {
-		return "", "", problem.Errorf(problem.BadRequest,
-			"the only valid query parameter is %s; escape a question mark in a key as %%3F", parameter)
+// parseKey returns the key in the path: everything after prefix, unescaped once, with slashes and dots preserved. It also
+// returns the query, which may contain only the given parameters.
+func (e *exchange) parseKey(prefix string, parameters ...string) (key string, query map[string]string, err error) {
+	query, err = parseQuery(e.r, parameters...)
+	if e.r.URL.ForceQuery {
+		err = errors.New("the query is empty")
 	}
-	key = e.path[len(keyPrefix):]
-	return key, q[parameter], kv.CheckKey(key)
+	if err != nil {
+		return "", nil, problem.Errorf(problem.BadRequest, "%s; escape a question mark in a key as %%3F", err)
+	}
+
+	key = e.path[len(prefix):]
+	return key, query, kv.CheckKey(key)
 }
 
 // getKey handles GET for a key. The response body is the raw value.
 func (e *exchange) getKey() error {
-	key, at, err := e.parseKey("revision")
+	key, query, err := e.parseKey(keyPrefix, "revision")
 	if err != nil {
 		return err
 	}
@@ -36,7 +41,7 @@ func (e *exchange) getKey() error {
 		return err
 	}
 	q := &kv.RangeRequest{Map: e.mapID, Key: key}
-	if q.At, err = parseRevision(at); err != nil {
+	if q.At, err = parseRevision(query["revision"]); err != nil {
 		return err
 	}
 	if q.Consistency, q.MinRevision, err = parseConsistency(e.r.Header); err != nil {
@@ -49,7 +54,7 @@ func (e *exchange) getKey() error {
 	defer res.Close()
 	e.setReplicaHeaders(&res.Header)
 	if len(res.Entries) == 0 {
-		return keyNotFound(key)
+		return kv.NotFound(key)
 	}
 	entry := res.Entries[0]
 	e.setEntryHeaders(entry)
@@ -63,7 +68,7 @@ func (e *exchange) getKey() error {
 		e.w.WriteHeader(e.status)
 		return nil
 	}
-	_, _ = io.WriteString(web.ResponseBodyWriter(e.w, len(entry.Value)), entry.Value) // the client may have disconnected
+	e.writeValue(entry.Value)
 	return nil
 }
 
@@ -81,16 +86,50 @@ func (e *exchange) setEntryHeaders(entry *kv.Entry) {
 	h["Content-Type"], h["Cache-Control"] = octetStream, noCache
 }
 
-func keyNotFound(key string) error {
-	return problem.Errorf(problem.NotFound, "key %s not found", kv.Quote(key))
+// writeValue writes the body that [exchange.setEntryHeaders] has announced.
+func (e *exchange) writeValue(value string) {
+	_, _ = io.WriteString(web.ResponseBodyWriter(e.w, len(value)), value) // the client may have disconnected
+}
+
+// getTTL handles GET for a key's remaining TTL, which it rounds down to seconds. The TTL changes while the key's ETag does
+// not, so it is a separate resource that must not be cached.
+func (e *exchange) getTTL() error {
+	key, _, err := e.parseKey(ttlPrefix)
+	if err != nil {
+		return err
+	}
+	res, err := kv.ReadTTL(e.r.Context(), e.Service, e.mapID, key)
+	if err != nil {
+		return err
+	}
+
+	body := "{}"
+	if res.Expires {
+		body = fmt.Sprintf(`{"ttl":"%ds"}`, res.Remaining/time.Second)
+	}
+
+	e.setReplicaHeaders(&res.Header)
+	h := e.w.Header()
+	h["Content-Type"], h["Cache-Control"] = jsonContentType, noStore
+	_, _ = io.WriteString(e.w, body) // the client may have disconnected
+	return nil
 }
 
 // putKey handles PUT for a key. The request body is the new value.
 func (e *exchange) putKey() error {
-	t, err := e.keyTxn()
+	t, query, err := e.keyTxn(kv.OpPut, "ttl")
 	if err != nil {
 		return err
 	}
+
+	op := &t.Then[0]
+	op.KeepLease = query["ttl"] == "keep"
+	if ttl, ok := query["ttl"]; ok && !op.KeepLease {
+		if op.TTL, err = kv.ParseTTL(ttl); err != nil {
+			return err
+		}
+	}
+
 	if e.r.Header.Get("Content-Range") != "" {
 		return problem.Errorf(problem.BadRequest, "Content-Range is not supported: write the whole value")
 	}
@@ -98,7 +137,7 @@ func (e *exchange) putKey() error {
 	if err != nil {
 		return err
 	}
-	t.Then[0].Kind, t.Then[0].Value = kv.OpPut, string(value)
+	op.Value = string(value)
 	e.charge.ShrinkTo(quota.Bytes, 2*int64(len(value))) // Keep quota for the copy, and its encoding if forwarded.
 	if _, err := e.write(t); err != nil {
 		return err
@@ -108,54 +147,135 @@ func (e *exchange) putKey() error {
 	return nil
 }
 
-// deleteKey handles DELETE for a key. It fails if the key does not exist.
-func (e *exchange) deleteKey() error {
-	t, err := e.keyTxn()
+// postKey handles POST for a key, which increments or touches it. The response has the form of a GET.
+func (e *exchange) postKey() error {
+	t, query, err := e.keyTxn(kv.OpPut, "increment", "ttl", "touch")
 	if err != nil {
 		return err
 	}
-	t.Then[0].Kind = kv.OpDelete
+
+	_, isIncrement := query["increment"]
+	_, isTouch := query["touch"]
+	switch {
+	case !isIncrement && !isTouch:
+		return problem.Errorf(problem.BadRequest, "POST requires ?increment=1 or ?touch=30m: use PUT to set a value")
+	case isTouch && len(query) > 1:
+		return problem.Errorf(problem.BadRequest, "touch cannot be combined with increment or ttl: use ?touch=30m alone")
+	}
+
+	if e.r.ContentLength != 0 { // A chunked body may still be empty.
+		body, err := web.ReadBody(e.w, e.r, kv.MaxValue, nil)
+		if err != nil {
+			return err
+		}
+		if len(body) > 0 {
+			return problem.Errorf(problem.BadRequest, "increment and touch take no request body: use PUT to set a value")
+		}
+	}
+
+	if isTouch {
+		return e.touchKey(t, query["touch"])
+	}
+	return e.incrementKey(t, query)
+}
+
+// incrementKey turns the put in t into an increment, and responds with the sum.
+func (e *exchange) incrementKey(t *kv.Txn, query map[string]string) (err error) {
+	e.operation = "increment"
+	op := &t.Then[0]
+	op.Increment = true
+	op.Value = query["increment"]
+	if ttl, ok := query["ttl"]; ok {
+		if op.TTL, err = kv.ParseTTL(ttl); err != nil {
+			return err
+		}
+	}
+
+	res, err := e.write(t)
+	if err != nil {
+		return err
+	}
+
+	sum := strconv.FormatInt(res.Op(0).Number, 10)
+	e.setEntryHeaders(&kv.Entry{Value: sum, Mod: res.Revision})
+	e.writeValue(sum)
+	return nil
+}
+
+// touchKey turns the put in t into a touch, and responds with the key's value.
+func (e *exchange) touchKey(t *kv.Txn, ttl string) (err error) {
+	e.operation = "touch"
+	op := &t.Then[0]
+	op.KeepValue, op.Prev = true, true
+	if op.TTL, err = kv.ParseTTL(ttl); err != nil {
+		return err
+	}
+
+	res, err := e.write(t)
+	if err != nil {
+		return err
+	}
+
+	// Read the key again if the deduplication cache did not retain it, or if its value must first wait for memory.
+	page := &kv.RangeResult{Entries: res.Op(0).Entries}
+	e.pages = pageQuota{charge: e.charge}
+	if len(page.Entries) == 0 || e.pages.Charge(page) > 0 {
+		page, err = e.read(e.r.Context(), e.Service.Range, &kv.RangeRequest{Map: e.mapID, Key: op.Key})
+		if err != nil {
+			return err
+		}
+		defer page.Close()
+		e.setReplicaHeaders(&page.Header)
+	}
+	if len(page.Entries) == 0 {
+		return kv.NotFound(op.Key)
+	}
+
+	e.setEntryHeaders(page.Entries[0])
+	e.writeValue(page.Entries[0].Value)
+	return nil
+}
+
+// deleteKey handles DELETE for a key. It fails if the key does not exist.
+func (e *exchange) deleteKey() error {
+	t, _, err := e.keyTxn(kv.OpDelete)
+	if err != nil {
+		return err
+	}
 	res, err := e.write(t)
 	if err != nil {
 		return err
 	}
 	if res.Op(0).Count == 0 {
-		return keyNotFound(t.Then[0].Key)
+		return kv.NotFound(t.Then[0].Key)
 	}
 	e.sendNoContent()
 	return nil
 }
 
-// keyTxn returns a transaction with the request's conditions and one operation on its key. The caller sets the
-// operation's kind.
-func (e *exchange) keyTxn() (*kv.Txn, error) {
-	key, ttl, err := e.parseKey("ttl")
+// keyTxn returns a transaction with the request's conditions and one operation on its key, and the query, which may
+// contain only the given parameters.
+func (e *exchange) keyTxn(kind kv.OpKind, parameters ...string) (t *kv.Txn, query map[string]string, err error) {
+	key, query, err := e.parseKey(keyPrefix, parameters...)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	match, noneMatch, err := parseConditions(e.r.Header, key)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	id, err := parseWriteID(e.r)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
+
 	// Allocate the transaction and its operation together.
 	alloc := &struct {
 		txn kv.Txn
 		op  [1]kv.Op
-	}{op: [1]kv.Op{{Key: key}}}
-	t := &alloc.txn
-	t.Map, t.ID, t.If, t.Then = e.mapID, id, nonNilConditions(match, noneMatch), alloc.op[:]
-	if ttl != "" {
-		t.Then[0].TTL, err = time.ParseDuration(ttl)
-		if err != nil || t.Then[0].TTL == 0 || e.r.Method != http.MethodPut {
-			return nil, problem.Errorf(problem.BadRequest,
-				"invalid ttl %q: requires PUT and whole seconds such as 30s or 10m, at most %ds", ttl, kv.MaxTTL/time.Second)
-		}
-	}
-	return t, nil
+	}{op: [1]kv.Op{{Kind: kind, Key: key}}}
+	alloc.txn = kv.Txn{Map: e.mapID, ID: id, If: nonNilConditions(match, noneMatch), Then: alloc.op[:]}
+	return &alloc.txn, query, nil
 }
 
 const (

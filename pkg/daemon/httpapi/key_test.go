@@ -84,15 +84,14 @@ func TestKey_TTL(t *testing.T) {
 	for _, path := range []string{"/v1/kv/a?ttl=soon", "/v1/kv/a?ttl=0s"} {
 		requireError(t, f.do("PUT", path, "v"), http.StatusBadRequest, problem.BadRequest, "such as 30s")
 	}
-	for _, ttl := range []string{"1s", "8999999999s", "9000000000s"} {
+	for _, ttl := range []string{"1500ms", "60", "7d", "8999999999s", "9000000000s"} {
 		require.Equal(t, http.StatusNoContent, f.do("PUT", "/v1/kv/a?ttl="+ttl, "v").Code, ttl)
 	}
 	for _, ttl := range []string{"9000000001s", "9300000000s"} {
 		requireError(t, f.do("PUT", "/v1/kv/a?ttl="+ttl, "v"), http.StatusBadRequest, problem.BadRequest, "9000000000")
 	}
-	requireError(t, f.do("PUT", "/v1/kv/a?ttl=1500ms", "v"), http.StatusBadRequest, problem.BadRequest, "must be whole seconds")
-	requireError(t, f.do("DELETE", "/v1/kv/a?ttl=1s", ""), http.StatusBadRequest, problem.BadRequest, "requires PUT")
-	requireError(t, f.do("PUT", "/v1/kv/a?life=1s", ""), http.StatusBadRequest, problem.BadRequest, "only valid query parameter is ttl")
+	requireError(t, f.do("DELETE", "/v1/kv/a?ttl=1s", ""), http.StatusBadRequest, problem.BadRequest, "accepts none")
+	requireError(t, f.do("PUT", "/v1/kv/a?life=1s", ""), http.StatusBadRequest, problem.BadRequest, "accepts ttl")
 }
 
 func TestRead_PastRevision(t *testing.T) {
@@ -234,4 +233,65 @@ func TestKey_RejectsInvalidConditions(t *testing.T) {
 	}
 	require.Empty(t, f.writes)
 	require.Empty(t, f.reads)
+}
+
+func TestIncrement_RespondsWithSum(t *testing.T) {
+	f := newFixture(t)
+	for range 2 {
+		w := f.do("POST", "/v1/kv/n?increment=5&ttl=60", "", "Idempotency-Key: once")
+		require.Equal(t, "5", w.Body.String())
+		require.Equal(t, `"2"`, w.Header().Get("ETag"))
+	}
+
+	require.Equal(t, "0", f.do("POST", "/v1/kv/n?increment=-5&ttl=1h", "").Body.String())
+	require.JSONEq(t, `{"ttl":"60s"}`, f.do("GET", "/v1/ttl/n", "").Body.String())
+
+	w := f.do("POST", "/v1/txn", `{"then":[{"key":"a","value":""},{"key":"n","increment":"7"},{"key":"base64:_w","increment":"0"}]}`)
+	require.JSONEq(t, `{"values":{"n":"7","base64:_w":"0"}}`, w.Body.String())
+}
+
+func TestTouch_RespondsLikeGet(t *testing.T) {
+	f := newFixture(t)
+	f.do("PUT", "/v1/kv/s?ttl=60", "Ada")
+	f.set("other", "")
+
+	for range 2 { // The cached response has no entry.
+		w := f.do("POST", "/v1/kv/s?touch=30m", "", "Idempotency-Key: once", `If-Match: "2"`)
+		require.Equal(t, "Ada", w.Body.String())
+		require.Equal(t, `"2"`, w.Header().Get("ETag"))
+		require.Equal(t, "3", w.Header().Get("Understudy-Revision"))
+	}
+
+	require.Equal(t, http.StatusNoContent, f.do("PUT", "/v1/kv/s?ttl=keep", "Grace").Code)
+	w := f.do("GET", "/v1/ttl/s", "")
+	require.JSONEq(t, `{"ttl":"1800s"}`, w.Body.String())
+	require.Equal(t, "no-store", w.Header().Get("Cache-Control"))
+	require.JSONEq(t, `{}`, f.do("GET", "/v1/ttl/other", "").Body.String())
+
+	for method, target := range map[string]string{"GET": "/v1/ttl/gone", "POST": "/v1/kv/gone?touch=1", "PUT": "/v1/kv/gone?ttl=keep"} {
+		requireError(t, f.do(method, target, ""), http.StatusNotFound, problem.NotFound, `key "gone" not found`)
+	}
+}
+
+func TestPost_RejectsInvalidRequests(t *testing.T) {
+	f := newFixture(t, "n", "1", "text", "x")
+	for target, detail := range map[string]string{
+		"n":                               "use PUT to set a value",
+		"n?ttl=1":                         "requires ?increment",
+		"n?increment":                     "must be a 64-bit integer",
+		"n?increment=1.5":                 "must be a 64-bit integer",
+		"n?increment=9223372036854775807": "would overflow",
+		"n?increment=1&increment=1":       "duplicate query parameter",
+		"n?increment=1&ttl=keep":          "invalid TTL",
+		"n?increment=1&ttl=":              "invalid TTL",
+		"n?increment=1&touch=1":           "cannot be combined",
+		"n?touch=1&ttl=1":                 "cannot be combined",
+		"n?touch=0":                       "invalid TTL",
+		"text?increment=1":                "is not a 64-bit integer",
+	} {
+		requireError(t, f.do("POST", "/v1/kv/"+target, ""), http.StatusBadRequest, problem.BadRequest, detail)
+	}
+
+	requireError(t, f.do("POST", "/v1/kv/n?increment=1", "5"), http.StatusBadRequest, problem.BadRequest, "no request body")
+	require.Equal(t, map[string]string{"n": "1", "text": "x"}, f.content())
 }

@@ -51,10 +51,10 @@ func TestDocumentedLimits(t *testing.T) {
 			request{"PUT", "/v1/kv/a", "1", "Idempotency-Key: " + long("k", 65)},
 			problem.BadRequest, "must be 1 to 64",
 		},
-		"a ttl has whole seconds, one at least": {
-			request{"PUT", "/v1/kv/a?ttl=1s", "1", ""},
-			request{"PUT", "/v1/kv/a?ttl=999ms", "1", ""},
-			problem.BadRequest, "whole seconds from 1 to 9000000000",
+		"a ttl is positive": {
+			request{"PUT", "/v1/kv/a?ttl=1ns", "1", ""},
+			request{"PUT", "/v1/kv/a?ttl=0", "1", ""},
+			problem.BadRequest, "use a positive duration",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -17,7 +17,7 @@ const (
 
 // list handles GET for [PathKeys], returning one page of keys and values.
 func (e *exchange) list() error {
-	q, err := parseQuery(e.r, "prefix", "after", "limit", "revision")
+	q, err := parseQuery(e.r, "prefix", "delimiter", "after", "limit", "revision")
 	if err != nil {
 		return err
 	}
@@ -33,17 +33,19 @@ func (e *exchange) list() error {
 		return err
 	}
 
+	if delimiter, ok := q["delimiter"]; ok {
+		if delimiter == "" {
+			return problem.Errorf(problem.BadRequest, "delimiter is empty: use a separator such as /, or omit the parameter")
+		}
+		page.Prefix, page.Delimiter = q["prefix"], delimiter
+	}
+
 	if q["after"] != "" {
 		after, err := kv.ParseKeyText(q["after"])
 		if err != nil {
 			return err
 		}
-
-		// Appending a zero byte yields the smallest key that sorts after it.
-		page.Key = max(page.Key, after+"\x00")
-		if page.End != kv.NoEnd {
-			page.Key = min(page.Key, page.End) // The range must not be inverted.
-		}
+		page.StartAfter(after)
 	}
 
 	if text, ok := q["limit"]; ok {
@@ -61,6 +63,10 @@ func (e *exchange) list() error {
 		defer res.Close()
 
 		e.setReplicaHeaders(&res.Header)
+		if page.Delimiter != "" {
+			e.sendFolder(page, res)
+			return nil
+		}
 		return e.sendPage(res)
 	})
 }
@@ -101,4 +107,38 @@ func (e *exchange) sendPage(res *kv.RangeResult) error {
 	out.writeRaw("}")
 	out.finish(jsonContentType)
 	return nil
+}
+
+// sendFolder is like sendPage for a request with a delimiter, whose response is a single page. It lists the folders in
+// "prefixes".
+func (e *exchange) sendFolder(request *kv.RangeRequest, res *kv.RangeResult) {
+	out := newJSONWriter(e.w)
+	out.writeRaw(`{"items":[`)
+	var folders []string
+	separator := ""
+	for _, entry := range res.Entries {
+		if folder, ok := request.Folder(entry.Key); ok {
+			folders = append(folders, folder)
+			continue
+		}
+		out.writeRaw(separator)
+		out.writeItem(entry)
+		separator = ","
+	}
+
+	out.writeRaw(`],"prefixes":[`)
+	for i, folder := range folders {
+		if i > 0 {
+			out.writeRaw(",")
+		}
+		out.writeString(kv.KeyText(folder))
+	}
+	out.writeRaw("]")
+
+	if res.More {
+		out.writeRaw(`,"next":`)
+		out.writeString(kv.KeyText(res.Entries[len(res.Entries)-1].Key))
+	}
+	out.writeRaw("}")
+	out.finish(jsonContentType)
 }

@@ -53,7 +53,10 @@ paths:
       tags: [keys]
       summary: Set a key's value
       parameters: &putKeyParameters
-        - {name: ttl, in: query, schema: {$ref: "#/components/schemas/TimeToLive"}}
+        - name: ttl
+          in: query
+          description: The new TTL, or `keep` to change only the value of an existing key. Without it, the key does not expire.
+          schema: {$ref: "#/components/schemas/TimeToLive"}
         - $ref: "#/components/parameters/IfMatch"
         - $ref: "#/components/parameters/IfNoneMatch"
         - $ref: "#/components/parameters/IdempotencyKey"
@@ -64,6 +67,34 @@ paths:
             schema: {type: string, format: binary}
       responses: &putKeyResponses
         "204": {$ref: "#/components/responses/KeyWritten"}
+        "404": {$ref: "#/components/responses/Missing"}
+        "412": {$ref: "#/components/responses/ConditionFailed"}
+        "504": {$ref: "#/components/responses/MaybeApplied"}
+        default: {$ref: "#/components/responses/Failed"}
+    post:
+      operationId: postKey
+      tags: [keys]
+      summary: Increment a counter, or get a value and set its TTL
+      description: Requires exactly one of `increment` and `touch`, and `write` permission.
+      parameters: &postKeyParameters
+        - name: increment
+          in: query
+          description: Adds this number to the key's decimal value. A missing key counts as 0.
+          schema: {type: integer, format: int64}
+        - name: ttl
+          in: query
+          description: With `increment`, the key's TTL if the request creates it.
+          schema: {$ref: "#/components/schemas/TimeToLive"}
+        - name: touch
+          in: query
+          description: Sets the TTL of an existing key. A key that was written with a TTL keeps its ETag.
+          schema: {$ref: "#/components/schemas/TimeToLive"}
+        - $ref: "#/components/parameters/IfMatch"
+        - $ref: "#/components/parameters/IfNoneMatch"
+        - $ref: "#/components/parameters/IdempotencyKey"
+      responses: &postKeyResponses
+        "200": {$ref: "#/components/responses/ValueUpdated"}
+        "404": {$ref: "#/components/responses/Missing"}
         "412": {$ref: "#/components/responses/ConditionFailed"}
         "504": {$ref: "#/components/responses/MaybeApplied"}
         default: {$ref: "#/components/responses/Failed"}
@@ -82,6 +113,19 @@ paths:
         "504": {$ref: "#/components/responses/MaybeApplied"}
         default: {$ref: "#/components/responses/Failed"}
 
+  /v1/maps/{map}/ttl/{key}:
+    parameters:
+      - $ref: "#/components/parameters/Map"
+      - $ref: "#/components/parameters/Key"
+    get:
+      operationId: getTTL
+      tags: [keys]
+      summary: Get a key's remaining TTL
+      responses: &getTTLResponses
+        "200": {$ref: "#/components/responses/TTLRead"}
+        "404": {$ref: "#/components/responses/Missing"}
+        default: {$ref: "#/components/responses/Failed"}
+
   /v1/maps/{map}/kv:
     parameters:
       - $ref: "#/components/parameters/Map"
@@ -91,6 +135,10 @@ paths:
       summary: List a page of keys and values, in key order
       parameters: &listKeysParameters
         - $ref: "#/components/parameters/Prefix"
+        - name: delimiter
+          in: query
+          description: Groups the keys that contain this text after the prefix into `prefixes`. Not allowed with `revision`.
+          schema: {type: string, minLength: 1}
         - {name: after, in: query, description: "The previous page's `next` value.", schema: {type: string}}
         - {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 100}}
         - $ref: "#/components/parameters/AtRevision"
@@ -138,6 +186,7 @@ paths:
           application/json:
             schema: {$ref: "#/components/schemas/Transaction"}
       responses: &txnResponses
+        "200": {$ref: "#/components/responses/Incremented"}
         "204": {$ref: "#/components/responses/Written"}
         "412": {$ref: "#/components/responses/ConditionFailed"}
         "504": {$ref: "#/components/responses/MaybeApplied"}
@@ -222,12 +271,26 @@ paths:
       parameters: *putKeyParameters
       requestBody: *putKeyBody
       responses: *putKeyResponses
+    post:
+      operationId: postDefaultKey
+      tags: [short]
+      summary: Increment a counter, or get a value and set its TTL
+      parameters: *postKeyParameters
+      responses: *postKeyResponses
     delete:
       operationId: deleteDefaultKey
       tags: [short]
       summary: Delete a key
       parameters: *deleteKeyParameters
       responses: *deleteKeyResponses
+  /v1/ttl/{key}:
+    parameters:
+      - $ref: "#/components/parameters/Key"
+    get:
+      operationId: getDefaultTTL
+      tags: [short]
+      summary: Get a key's remaining TTL
+      responses: *getTTLResponses
   /v1/kv:
     get:
       operationId: listDefaultKeys
@@ -494,13 +557,19 @@ components:
       description: The key matches `If-None-Match`.
       headers: *keyHeaders
     PageRead:
-      description: A page of keys. It is cut short after 4 MiB.
+      description: A page of keys. It is cut short after 4 MiB, or 64 KiB with `delimiter`.
       headers: &readHeaders
         Understudy-Node: {$ref: "#/components/headers/Node"}
         Understudy-Revision: {$ref: "#/components/headers/MapRevision"}
       content:
         application/json:
           schema: {$ref: "#/components/schemas/Page"}
+    TTLRead:
+      description: The key exists. The response is always linearizable, and must not be cached.
+      headers: *readHeaders
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/RemainingTTL"}
     StateRead:
       description: All keys and values.
       headers: *readHeaders
@@ -523,12 +592,18 @@ components:
           schema: {type: string, format: binary}
     KeyWritten:
       description: The key was set.
-      headers:
+      headers: &keyWriteHeaders
         ETag: {$ref: "#/components/headers/EntityTag"}
         Understudy-Node: {$ref: "#/components/headers/Node"}
         Understudy-Revision: {$ref: "#/components/headers/MapRevision"}
         Understudy-Replicas: {$ref: "#/components/headers/Replicas"}
         Understudy-Repeated: {$ref: "#/components/headers/Repeated"}
+    ValueUpdated:
+      description: The raw value. After an increment, that is the sum in decimal.
+      headers: *keyWriteHeaders
+      content:
+        application/octet-stream:
+          schema: {type: string, format: binary}
     Written:
       description: The write was applied.
       headers: &writeHeaders
@@ -536,6 +611,12 @@ components:
         Understudy-Revision: {$ref: "#/components/headers/MapRevision"}
         Understudy-Replicas: {$ref: "#/components/headers/Replicas"}
         Understudy-Repeated: {$ref: "#/components/headers/Repeated"}
+    Incremented:
+      description: The write was applied, and contained increments.
+      headers: *writeHeaders
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Sums"}
     PrefixDeleted:
       description: All keys with the prefix were deleted.
       headers: *writeHeaders
@@ -622,8 +703,32 @@ components:
       minLength: 1
     TimeToLive:
       type: string
-      description: The key's TTL, in whole seconds. The key is deleted when it expires, unless it is rewritten first.
+      description: |
+        The key's TTL, as seconds or a duration: `60`, `30m` or `7d`. It must be positive, and is rounded up to seconds.
+        The key is deleted when it expires, unless it is rewritten or touched first.
       example: 30s
+    RemainingTTL:
+      type: object
+      properties:
+        ttl:
+          type: string
+          description: A lower bound on the time until expiry, in seconds. Absent if the key does not expire.
+          pattern: "^[0-9]+s$"
+          example: 59s
+    Integer:
+      type: string
+      description: A signed 64-bit integer in decimal.
+      pattern: "^-?[0-9]+$"
+      example: "1"
+    Sums:
+      type: object
+      properties:
+        values:
+          type: object
+          description: |
+            The new values of the incremented keys, which are encoded as in `KeyText`. May be absent for a duplicate of a
+            request with several changes, if the deduplication cache could not retain them.
+          additionalProperties: {$ref: "#/components/schemas/Integer"}
     ConsistencyLevel:
       type: string
       description: |
@@ -646,6 +751,10 @@ components:
       required: [items]
       properties:
         items: {type: array, items: {$ref: "#/components/schemas/Item"}}
+        prefixes:
+          type: array
+          description: With `delimiter`, the folders. They share one order and one limit with `items`.
+          items: {$ref: "#/components/schemas/KeyText"}
         next: {type: string, description: The `after` value for the next page. Absent on the last page.}
     State:
       type: object
@@ -687,12 +796,15 @@ components:
         base64: {type: string, format: byte, description: "Like `value`, for binary data."}
     Change:
       type: object
-      description: Contains `key` and exactly one of `value`, `base64` and `delete`. A value may have a `ttl`.
+      description: |
+        Contains `key` and exactly one of `value`, `base64`, `increment` and `delete`. All but `delete` may have a `ttl`,
+        which an increment applies only if it creates the key.
       required: [key]
       properties:
         key: {$ref: "#/components/schemas/KeyText"}
         value: {type: string, description: The new value.}
         base64: {type: string, format: byte, description: "Like `value`, for binary data."}
+        increment: {$ref: "#/components/schemas/Integer"}
         delete: {type: boolean, description: Deletes the key if it exists.}
         ttl: {$ref: "#/components/schemas/TimeToLive"}
     Deletion:

@@ -199,7 +199,7 @@ func TestPatch_RejectsInvalid(t *testing.T) {
 		"not UTF-8":  {"{\"a\": \"\xff\"}", "", "", "invalid UTF-8"},
 		"condition":  {`{"a": "1"}`, `If-Match: "2"`, "", "conditional headers apply to a single key"},
 		"none-match": {`{"a": "1"}`, `If-None-Match: *`, "", "conditional headers apply to a single key"},
-		"query":      {`{"a": "1"}`, "", "?from=app1", `unknown query parameter "from": this path accepts none`},
+		"query":      {`{"a": "1"}`, "", "?from=app1", `unknown query parameter "from": this request accepts none`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)

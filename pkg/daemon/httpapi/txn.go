@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"net/http"
+	"slices"
+	"strconv"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -29,11 +31,41 @@ func (e *exchange) postTxn() error {
 		return err
 	}
 	t.Map, t.ID = e.mapID, id
-	if _, err := e.write(t); err != nil {
+	res, err := e.write(t)
+	if err != nil {
 		return err
 	}
-	e.sendNoContent()
+
+	switch {
+	case !slices.ContainsFunc(t.Then, func(op kv.Op) bool { return op.Increment }):
+		e.sendNoContent()
+	case res.Truncated: // The write was a retry, and the deduplication cache did not retain the sums.
+		e.sendJSON([]byte("{}"))
+	default:
+		e.sendSums(t.Then, &res.Outcome)
+	}
 	return nil
+}
+
+// sendSums writes the new value of each key that ops incremented.
+func (e *exchange) sendSums(ops []kv.Op, outcome *kv.Outcome) {
+	out := newJSONWriter(e.w)
+	out.writeRaw(`{"values":{`)
+
+	separator := ""
+	for i := range ops {
+		if !ops[i].Increment {
+			continue
+		}
+		out.writeRaw(separator)
+		out.writeString(kv.KeyText(ops[i].Key))
+		out.writeRaw(":")
+		out.writeString(strconv.FormatInt(outcome.Op(i).Number, 10))
+		separator = ","
+	}
+
+	out.writeRaw("}}")
+	out.finish(jsonContentType)
 }
 
 // deletePrefix handles DELETE for [PathKeys]. It deletes all keys with a prefix in one transaction.

@@ -209,7 +209,7 @@ func TestWatch_RejectsInvalidRequests(t *testing.T) {
 		"?since=":          "since: invalid revision \"\"",
 		"?since=3.1":       `since: invalid revision "3.1": expected a number such as 1042`,
 		"?since=1&since=2": "duplicate query parameter since",
-		"?from=app2":       `unknown query parameter "from": this path accepts prefix, since`,
+		"?from=app2":       `unknown query parameter "from": this request accepts prefix, since`,
 	} {
 		requireError(t, f.do("GET", "/v1/watch"+target, ""), http.StatusBadRequest, problem.BadRequest, detail)
 	}

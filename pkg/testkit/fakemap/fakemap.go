@@ -259,7 +259,7 @@ func (m *Map) updateLeases(a *store.Applied) {
 		m.restartLeases()
 	}
 	for _, l := range a.Granted {
-		m.startLease(l.ID, l.TTL, false)
+		m.startLease(l.ID, l.TTL, m.leases[l.ID].lock) // A reused lease keeps its margin.
 	}
 	for _, id := range a.Locks {
 		if l, ok := m.leases[id]; ok {

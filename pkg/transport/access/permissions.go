@@ -50,10 +50,12 @@ var permissions = []permission{
 	// Data.
 	{"", "/v1/kv", anyUser, nil},
 	{"", "/v1/state", anyUser, nil},
+	{"", "/v1/ttl", anyUser, nil},
 	{"", "/v1/txn", anyUser, nil},
 	{"", "/v1/watch", anyUser, nil},
 	{"", "/v1/maps/*/kv", anyUser, nil},
 	{"", "/v1/maps/*/state", anyUser, nil},
+	{"", "/v1/maps/*/ttl", anyUser, nil},
 	{"", "/v1/maps/*/txn", anyUser, nil},
 	{"", "/v1/maps/*/watch", anyUser, nil},
 	{"", pathRPC, anyUser, members},

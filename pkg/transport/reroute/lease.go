@@ -144,6 +144,10 @@ func (r *request) renew(ctx context.Context, g grant) error {
 // isBenignRevocation reports whether the write counts as successful even though lease g no longer exists. A key's lease is
 // also revoked when a later write replaces or deletes the key, which can happen before any response arrives and is not
 // an error. However, an expired lock must not be reported as acquired, because another client may now hold it.
+//
+// An overwrite with a TTL usually reuses the lease, whose renewal then succeeds. That also proves that the key has not
+// expired, because an expired lease is never reused. If the key still has a lease that could not be renewed, a forced
+// failover has intervened.
 func (r *request) isBenignRevocation(ctx context.Context, g grant) (bool, error) {
 	if g.key == "" {
 		return false, nil
@@ -174,7 +178,7 @@ func (r *request) tooRecentToExpire(ttl time.Duration) bool {
 // transactions, because a response without results does not show which one ran.
 func (r *request) anyMayHaveExpired(ops []kv.Op) bool {
 	return slices.ContainsFunc(ops, func(op kv.Op) bool {
-		if op.TTL != 0 && !r.tooRecentToExpire(op.TTL) {
+		if op.ReturnsLease() && !r.tooRecentToExpire(op.TTL) {
 			return true
 		}
 		return op.Kind == kv.OpTxn && (r.anyMayHaveExpired(op.Txn.Then) || r.anyMayHaveExpired(op.Txn.Else))

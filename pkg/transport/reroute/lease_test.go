@@ -145,3 +145,18 @@ func TestAppendGrants_FindsNestedLeases(t *testing.T) {
 	require.Equal(t, []grant{{1, time.Minute, "a"}, {3, time.Minute, "c"}, {2, time.Minute, "b"}},
 		appendGrants(nil, txn, &kv.Outcome{Succeeded: true, Ops: []kv.OpResult{lease(1), {Txn: inner}, lease(2)}}))
 }
+
+// Increments and touches hold no locks, so a cached response without results is valid however old it is.
+func TestLease_OnlyLocksExpireInTruncatedResponse(t *testing.T) {
+	for op, want := range map[kv.Op]problem.Code{
+		{Kind: kv.OpPut, TTL: time.Minute}:                  problem.LeaseNotFound,
+		{Kind: kv.OpPut, TTL: time.Minute, Increment: true}: "",
+		{Kind: kv.OpPut, TTL: time.Minute, KeepValue: true}: "",
+	} {
+		r := request{
+			txn:    &kv.Txn{If: []kv.Cond{kv.Absent("k")}, Then: []kv.Op{op}},
+			txnRes: &kv.TxnResult{Duplicate: true, Outcome: kv.Outcome{Succeeded: true, Truncated: true}},
+		}
+		require.Equal(t, want, problem.CodeOf(r.renewStaleGrants(t.Context())))
+	}
+}

@@ -149,7 +149,8 @@ type BinaryValue struct {
 	Base64 []byte `json:"base64"`
 }
 
-// Change Contains `key` and exactly one of `value`, `base64` and `delete`. A value may have a `ttl`.
+// Change Contains `key` and exactly one of `value`, `base64`, `increment` and `delete`. All but `delete` may have a `ttl`,
+// which an increment applies only if it creates the key.
 type Change struct {
 	// Base64 Like `value`, for binary data.
 	Base64 *[]byte `json:"base64,omitempty"`
@@ -157,11 +158,18 @@ type Change struct {
 	// Delete Deletes the key if it exists.
 	Delete *bool `json:"delete,omitempty"`
 
+	// Increment A signed 64-bit integer in decimal.
+	//
+	// Example: 1
+	Increment *Integer `json:"increment,omitempty"`
+
 	// Key A key. Keys that are not UTF-8 or that start with `base64:` are encoded as `base64:` followed by unpadded
 	// base64url.
 	Key KeyText `json:"key"`
 
-	// Ttl The key's TTL, in whole seconds. The key is deleted when it expires, unless it is rewritten first.
+	// Ttl The key's TTL, as seconds or a duration: `60`, `30m` or `7d`. It must be positive, and is rounded up to seconds.
+	// The key is deleted when it expires, unless it is rewritten or touched first.
+	//
 	//
 	// Example: 30s
 	Ttl *TimeToLive `json:"ttl,omitempty"`
@@ -219,6 +227,11 @@ type Deletion struct {
 // | 507 | `disk_full`, `out_of_memory` |
 type ErrorCode string
 
+// Integer A signed 64-bit integer in decimal.
+//
+// Example: 1
+type Integer = string
+
 // Item A key/value pair. UTF-8 values are in `value`, and all others in `base64`.
 type Item struct {
 	Base64 *[]byte `json:"base64,omitempty"`
@@ -247,6 +260,9 @@ type Page struct {
 
 	// Next The `after` value for the next page. Absent on the last page.
 	Next *string `json:"next,omitempty"`
+
+	// Prefixes With `delimiter`, the folders. They share one order and one limit with `items`.
+	Prefixes *[]KeyText `json:"prefixes,omitempty"`
 }
 
 // Patch A JSON merge patch (RFC 7396) of strings. `null` deletes a key. Keys are encoded as in `KeyText`.
@@ -287,6 +303,14 @@ type Problem struct {
 	Type      string `json:"type"`
 }
 
+// RemainingTTL defines model for RemainingTTL.
+type RemainingTTL struct {
+	// Ttl A lower bound on the time until expiry, in seconds. Absent if the key does not expire.
+	//
+	// Example: 59s
+	Ttl *string `json:"ttl,omitempty"`
+}
+
 // Revision A per-map counter that increases with every change.
 //
 // Example: 42
@@ -303,7 +327,15 @@ type StateValue struct {
 // StateValue0 defines model for StateValue.0.
 type StateValue0 = string
 
-// TimeToLive The key's TTL, in whole seconds. The key is deleted when it expires, unless it is rewritten first.
+// Sums defines model for Sums.
+type Sums struct {
+	// Values The new values of the incremented keys, which are encoded as in `KeyText`. May be absent for a duplicate of a
+	// request with several changes, if the deduplication cache could not retain them.
+	Values *map[string]Integer `json:"values,omitempty"`
+}
+
+// TimeToLive The key's TTL, as seconds or a duration: `60`, `30m` or `7d`. It must be positive, and is rounded up to seconds.
+// The key is deleted when it expires, unless it is rewritten or touched first.
 //
 // Example: 30s
 type TimeToLive = string
@@ -358,6 +390,9 @@ type ConditionFailed = Problem
 // Failed An error (RFC 9457).
 type Failed = Problem
 
+// Incremented defines model for Incremented.
+type Incremented = Sums
+
 // MaybeApplied An error (RFC 9457).
 type MaybeApplied = Problem
 
@@ -379,6 +414,9 @@ type StatePatched = State
 // StateRead Values by key. Keys are encoded as in `KeyText`.
 type StateRead = State
 
+// TTLRead defines model for TTLRead.
+type TTLRead = RemainingTTL
+
 // DeletePrefixParams defines parameters for DeletePrefix.
 type DeletePrefixParams struct {
 	// Prefix The key prefix to delete. An empty prefix deletes all keys.
@@ -396,6 +434,9 @@ type DeletePrefixParams struct {
 type ListKeysParams struct {
 	// Prefix Include only keys with this prefix.
 	Prefix *Prefix `form:"prefix,omitempty" json:"prefix,omitempty"`
+
+	// Delimiter Groups the keys that contain this text after the prefix into `prefixes`. Not allowed with `revision`.
+	Delimiter *string `form:"delimiter,omitempty" json:"delimiter,omitempty"`
 
 	// After The previous page's `next` value.
 	After *string `form:"after,omitempty" json:"after,omitempty"`
@@ -438,8 +479,31 @@ type GetKeyParams struct {
 	IfNoneMatch *IfNoneMatch `json:"If-None-Match,omitempty"`
 }
 
+// PostKeyParams defines parameters for PostKey.
+type PostKeyParams struct {
+	// Increment Adds this number to the key's decimal value. A missing key counts as 0.
+	Increment *int64 `form:"increment,omitempty" json:"increment,omitempty"`
+
+	// Ttl With `increment`, the key's TTL if the request creates it.
+	Ttl *TimeToLive `form:"ttl,omitempty" json:"ttl,omitempty"`
+
+	// Touch Sets the TTL of an existing key. A key that was written with a TTL keeps its ETag.
+	Touch *TimeToLive `form:"touch,omitempty" json:"touch,omitempty"`
+
+	// IfMatch The key must match one of these quoted ETags. With `*`, it must exist.
+	IfMatch *IfMatch `json:"If-Match,omitempty"`
+
+	// IfNoneMatch The key must match none of these ETags. With `*`, it must not exist.
+	IfNoneMatch *IfNoneMatch `json:"If-None-Match,omitempty"`
+
+	// IdempotencyKey Writes with the same key are deduplicated for ten minutes. Use 1 to 64 printable ASCII characters,
+	// or the `key` of an `outcome_unknown` error, which may be longer.
+	IdempotencyKey *IdempotencyKey `json:"Idempotency-Key,omitempty"`
+}
+
 // PutKeyParams defines parameters for PutKey.
 type PutKeyParams struct {
+	// Ttl The new TTL, or `keep` to change only the value of an existing key. Without it, the key does not expire.
 	Ttl *TimeToLive `form:"ttl,omitempty" json:"ttl,omitempty"`
 
 	// IfMatch The key must match one of these quoted ETags. With `*`, it must exist.
@@ -661,6 +725,13 @@ type ClientInterface interface {
 	// Corresponds with GET /v1/maps/{map}/kv/{key} (the `GetKey` operationId).
 	GetKey(ctx context.Context, pMap Map, key Key, params *GetKeyParams, reqEditors ...RequestEditorFn) (*http.Response, error)
 
+	// PostKey Increment a counter, or get a value and set its TTL
+	//
+	// Requires exactly one of `increment` and `touch`, and `write` permission.
+	//
+	// Corresponds with POST /v1/maps/{map}/kv/{key} (the `PostKey` operationId).
+	PostKey(ctx context.Context, pMap Map, key Key, params *PostKeyParams, reqEditors ...RequestEditorFn) (*http.Response, error)
+
 	// PutKeyWithBody Set a key's value
 	//
 	// Takes any type of body and a specified content type.
@@ -686,6 +757,11 @@ type ClientInterface interface {
 	//
 	// Corresponds with PATCH /v1/maps/{map}/state (the `PatchState` operationId).
 	PatchState(ctx context.Context, pMap Map, params *PatchStateParams, body PatchStateJSONRequestBody, reqEditors ...RequestEditorFn) (*http.Response, error)
+
+	// GetTTL Get a key's remaining TTL
+	//
+	// Corresponds with GET /v1/maps/{map}/ttl/{key} (the `GetTTL` operationId).
+	GetTTL(ctx context.Context, pMap Map, key Key, reqEditors ...RequestEditorFn) (*http.Response, error)
 
 	// TxnWithBody Atomically update several keys if all conditions hold
 	//
@@ -769,6 +845,23 @@ func (c *Client) GetKey(ctx context.Context, pMap Map, key Key, params *GetKeyPa
 	return c.Client.Do(req)
 }
 
+// PostKey Increment a counter, or get a value and set its TTL
+//
+// Requires exactly one of `increment` and `touch`, and `write` permission.
+//
+// Corresponds with POST /v1/maps/{map}/kv/{key} (the `PostKey` operationId).
+func (c *Client) PostKey(ctx context.Context, pMap Map, key Key, params *PostKeyParams, reqEditors ...RequestEditorFn) (*http.Response, error) {
+	req, err := NewPostKeyRequest(c.Server, pMap, key, params)
+	if err != nil {
+		return nil, err
+	}
+	req = req.WithContext(ctx)
+	if err := c.applyEditors(ctx, req, reqEditors); err != nil {
+		return nil, err
+	}
+	return c.Client.Do(req)
+}
+
 // PutKeyWithBody Set a key's value
 //
 // Takes any type of body and a specified content type.
@@ -825,6 +918,21 @@ func (c *Client) PatchStateWithBody(ctx context.Context, pMap Map, params *Patch
 // Corresponds with PATCH /v1/maps/{map}/state (the `PatchState` operationId).
 func (c *Client) PatchState(ctx context.Context, pMap Map, params *PatchStateParams, body PatchStateJSONRequestBody, reqEditors ...RequestEditorFn) (*http.Response, error) {
 	req, err := NewPatchStateRequest(c.Server, pMap, params, body)
+	if err != nil {
+		return nil, err
+	}
+	req = req.WithContext(ctx)
+	if err := c.applyEditors(ctx, req, reqEditors); err != nil {
+		return nil, err
+	}
+	return c.Client.Do(req)
+}
+
+// GetTTL Get a key's remaining TTL
+//
+// Corresponds with GET /v1/maps/{map}/ttl/{key} (the `GetTTL` operationId).
+func (c *Client) GetTTL(ctx context.Context, pMap Map, key Key, reqEditors ...RequestEditorFn) (*http.Response, error) {
+	req, err := NewGetTTLRequest(c.Server, pMap, key)
 	if err != nil {
 		return nil, err
 	}
@@ -1004,6 +1112,18 @@ func NewListKeysRequest(server string, pMap Map, params *ListKeysParams) (*http.
 		if params.Prefix != nil {
 
 			if queryFrag, err := runtime.StyleParamWithOptions("form", true, "prefix", *params.Prefix, runtime.StyleParamOptions{ParamLocation: runtime.ParamLocationQuery, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			} else {
+				for _, qp := range strings.Split(queryFrag, "&") {
+					rawQueryFragments = append(rawQueryFragments, qp)
+				}
+			}
+
+		}
+
+		if params.Delimiter != nil {
+
+			if queryFrag, err := runtime.StyleParamWithOptions("form", true, "delimiter", *params.Delimiter, runtime.StyleParamOptions{ParamLocation: runtime.ParamLocationQuery, Type: "string", Format: ""}); err != nil {
 				return nil, err
 			} else {
 				for _, qp := range strings.Split(queryFrag, "&") {
@@ -1276,6 +1396,135 @@ func NewGetKeyRequest(server string, pMap Map, key Key, params *GetKeyParams) (*
 			}
 
 			req.Header.Set("If-None-Match", headerParam3)
+		}
+
+	}
+
+	return req, nil
+}
+
+// NewPostKeyRequest constructs an http.Request for the PostKey method
+func NewPostKeyRequest(server string, pMap Map, key Key, params *PostKeyParams) (*http.Request, error) {
+	var err error
+
+	var pathParam0 string
+
+	pathParam0, err = runtime.StyleParamWithOptions("simple", false, "map", pMap, runtime.StyleParamOptions{ParamLocation: runtime.ParamLocationPath, Type: "string", Format: ""})
+	if err != nil {
+		return nil, err
+	}
+
+	var pathParam1 string
+
+	pathParam1, err = runtime.StyleParamWithOptions("simple", false, "key", key, runtime.StyleParamOptions{ParamLocation: runtime.ParamLocationPath, Type: "string", Format: ""})
+	if err != nil {
+		return nil, err
+	}
+
+	serverURL, err := url.Parse(server)
+	if err != nil {
+		return nil, err
+	}
+
+	operationPath := "/v1/maps/" + pathParam0 + "/kv/" + pathParam1
+	if operationPath[0] == '/' {
+		operationPath = "." + operationPath
+	}
+
+	queryURL, err := serverURL.Parse(operationPath)
+	if err != nil {
+		return nil, err
+	}
+
+	if params != nil {
+		// queryValues collects non-styled parameters (passthrough, JSON)
+		// that are safe to round-trip through url.Values.Encode().
+		queryValues := queryURL.Query()
+		// rawQueryFragments collects pre-encoded query fragments from
+		// styled parameters, preserving literal commas as delimiters
+		// per the OpenAPI spec (e.g. "color=blue,black,brown").
+		var rawQueryFragments []string
+
+		if params.Increment != nil {
+
+			if queryFrag, err := runtime.StyleParamWithOptions("form", true, "increment", *params.Increment, runtime.StyleParamOptions{ParamLocation: runtime.ParamLocationQuery, Type: "integer", Format: "int64"}); err != nil {
+				return nil, err
+			} else {
+				for _, qp := range strings.Split(queryFrag, "&") {
+					rawQueryFragments = append(rawQueryFragments, qp)
+				}
+			}
+
+		}
+
+		if params.Ttl != nil {
+
+			if queryFrag, err := runtime.StyleParamWithOptions("form", true, "ttl", *params.Ttl, runtime.StyleParamOptions{ParamLocation: runtime.ParamLocationQuery, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			} else {
+				for _, qp := range strings.Split(queryFrag, "&") {
+					rawQueryFragments = append(rawQueryFragments, qp)
+				}
+			}
+
+		}
+
+		if params.Touch != nil {
+
+			if queryFrag, err := runtime.StyleParamWithOptions("form", true, "touch", *params.Touch, runtime.StyleParamOptions{ParamLocation: runtime.ParamLocationQuery, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			} else {
+				for _, qp := range strings.Split(queryFrag, "&") {
+					rawQueryFragments = append(rawQueryFragments, qp)
+				}
+			}
+
+		}
+
+		if encoded := queryValues.Encode(); encoded != "" {
+			rawQueryFragments = append(rawQueryFragments, encoded)
+		}
+		queryURL.RawQuery = strings.Join(rawQueryFragments, "&")
+	}
+
+	req, err := http.NewRequest(http.MethodPost, queryURL.String(), nil)
+	if err != nil {
+		return nil, err
+	}
+
+	if params != nil {
+
+		if params.IfMatch != nil {
+			var headerParam0 string
+
+			headerParam0, err = runtime.StyleParamWithOptions("simple", false, "If-Match", *params.IfMatch, runtime.StyleParamOptions{ParamLocation: runtime.ParamLocationHeader, Type: "string", Format: ""})
+			if err != nil {
+				return nil, err
+			}
+
+			req.Header.Set("If-Match", headerParam0)
+		}
+
+		if params.IfNoneMatch != nil {
+			var headerParam1 string
+
+			headerParam1, err = runtime.StyleParamWithOptions("simple", false, "If-None-Match", *params.IfNoneMatch, runtime.StyleParamOptions{ParamLocation: runtime.ParamLocationHeader, Type: "string", Format: ""})
+			if err != nil {
+				return nil, err
+			}
+
+			req.Header.Set("If-None-Match", headerParam1)
+		}
+
+		if params.IdempotencyKey != nil {
+			var headerParam2 string
+
+			headerParam2, err = runtime.StyleParamWithOptions("simple", false, "Idempotency-Key", *params.IdempotencyKey, runtime.StyleParamOptions{ParamLocation: runtime.ParamLocationHeader, Type: "string", Format: ""})
+			if err != nil {
+				return nil, err
+			}
+
+			req.Header.Set("Idempotency-Key", headerParam2)
 		}
 
 	}
@@ -1562,6 +1811,47 @@ func NewPatchStateRequestWithBody(server string, pMap Map, params *PatchStatePar
 	return req, nil
 }
 
+// NewGetTTLRequest constructs an http.Request for the GetTTL method
+func NewGetTTLRequest(server string, pMap Map, key Key) (*http.Request, error) {
+	var err error
+
+	var pathParam0 string
+
+	pathParam0, err = runtime.StyleParamWithOptions("simple", false, "map", pMap, runtime.StyleParamOptions{ParamLocation: runtime.ParamLocationPath, Type: "string", Format: ""})
+	if err != nil {
+		return nil, err
+	}
+
+	var pathParam1 string
+
+	pathParam1, err = runtime.StyleParamWithOptions("simple", false, "key", key, runtime.StyleParamOptions{ParamLocation: runtime.ParamLocationPath, Type: "string", Format: ""})
+	if err != nil {
+		return nil, err
+	}
+
+	serverURL, err := url.Parse(server)
+	if err != nil {
+		return nil, err
+	}
+
+	operationPath := "/v1/maps/" + pathParam0 + "/ttl/" + pathParam1
+	if operationPath[0] == '/' {
+		operationPath = "." + operationPath
+	}
+
+	queryURL, err := serverURL.Parse(operationPath)
+	if err != nil {
+		return nil, err
+	}
+
+	req, err := http.NewRequest(http.MethodGet, queryURL.String(), nil)
+	if err != nil {
+		return nil, err
+	}
+
+	return req, nil
+}
+
 // NewTxnRequest calls the generic Txn builder with application/json body
 func NewTxnRequest(server string, pMap Map, params *TxnParams, body TxnJSONRequestBody) (*http.Request, error) {
 	var bodyReader io.Reader
@@ -1806,6 +2096,15 @@ type ClientWithResponsesInterface interface {
 	// Corresponds with GET /v1/maps/{map}/kv/{key} (the `GetKey` operationId).
 	GetKeyWithResponse(ctx context.Context, pMap Map, key Key, params *GetKeyParams, reqEditors ...RequestEditorFn) (*GetKeyResponse, error)
 
+	// PostKeyWithResponse Increment a counter, or get a value and set its TTL
+	//
+	// Requires exactly one of `increment` and `touch`, and `write` permission.
+	//
+	// Returns a wrapper object for the known response body format(s).
+	//
+	// Corresponds with POST /v1/maps/{map}/kv/{key} (the `PostKey` operationId).
+	PostKeyWithResponse(ctx context.Context, pMap Map, key Key, params *PostKeyParams, reqEditors ...RequestEditorFn) (*PostKeyResponse, error)
+
 	// PutKeyWithBodyWithResponse Set a key's value
 	//
 	// Takes any type of body and a specified content type, and returns a wrapper object for the known response body format(s).
@@ -1833,6 +2132,13 @@ type ClientWithResponsesInterface interface {
 	//
 	// Corresponds with PATCH /v1/maps/{map}/state (the `PatchState` operationId).
 	PatchStateWithResponse(ctx context.Context, pMap Map, params *PatchStateParams, body PatchStateJSONRequestBody, reqEditors ...RequestEditorFn) (*PatchStateResponse, error)
+
+	// GetTTLWithResponse Get a key's remaining TTL
+	//
+	// Returns a wrapper object for the known response body format(s).
+	//
+	// Corresponds with GET /v1/maps/{map}/ttl/{key} (the `GetTTL` operationId).
+	GetTTLWithResponse(ctx context.Context, pMap Map, key Key, reqEditors ...RequestEditorFn) (*GetTTLResponse, error)
 
 	// TxnWithBodyWithResponse Atomically update several keys if all conditions hold
 	//
@@ -2250,9 +2556,128 @@ func (r GetKeyResponse) ContentType() string {
 	return ""
 }
 
+// PostKeyResponse200Headers the declared response headers of an HTTP 200 response for PostKey
+type PostKeyResponse200Headers struct {
+	ETag               string
+	UnderstudyNode     *string
+	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
+	UnderstudyRevision *Revision
+}
+
+// PostKeyResponse404Headers the declared response headers of an HTTP 404 response for PostKey
+type PostKeyResponse404Headers struct {
+	UnderstudyNode     *string
+	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
+	UnderstudyRevision *Revision
+}
+
+// PostKeyResponse412Headers the declared response headers of an HTTP 412 response for PostKey
+type PostKeyResponse412Headers struct {
+	ETag               *string
+	UnderstudyNode     *string
+	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
+	UnderstudyRevision *Revision
+}
+
+// PostKeyResponse504Headers the declared response headers of an HTTP 504 response for PostKey
+type PostKeyResponse504Headers struct {
+	UnderstudyNode *string
+}
+
+// PostKeyResponseDefaultHeaders the declared response headers of an HTTP default response for PostKey
+type PostKeyResponseDefaultHeaders struct {
+	RetryAfter         *int
+	UnderstudyNode     *string
+	UnderstudyRevision *Revision
+	WWWAuthenticate    *string
+}
+
+type PostKeyResponse struct {
+	Body         []byte
+	HTTPResponse *http.Response
+	// ApplicationproblemJSON404 the response for an HTTP 404 `application/problem+json` response
+	ApplicationproblemJSON404 *Missing
+	// ApplicationproblemJSON412 the response for an HTTP 412 `application/problem+json` response
+	ApplicationproblemJSON412 *ConditionFailed
+	// ApplicationproblemJSON504 the response for an HTTP 504 `application/problem+json` response
+	ApplicationproblemJSON504 *MaybeApplied
+	// ApplicationproblemJSONDefault the response for an HTTP default `application/problem+json` response
+	ApplicationproblemJSONDefault *Failed
+	// Headers200 the parsed response headers for an HTTP 200 response
+	Headers200 *PostKeyResponse200Headers
+	// Headers404 the parsed response headers for an HTTP 404 response
+	Headers404 *PostKeyResponse404Headers
+	// Headers412 the parsed response headers for an HTTP 412 response
+	Headers412 *PostKeyResponse412Headers
+	// Headers504 the parsed response headers for an HTTP 504 response
+	Headers504 *PostKeyResponse504Headers
+	// HeadersDefault the parsed response headers for an HTTP default response
+	HeadersDefault *PostKeyResponseDefaultHeaders
+}
+
+// GetApplicationproblemJSON404 returns the response for an HTTP 404 `application/problem+json` response
+func (r PostKeyResponse) GetApplicationproblemJSON404() *Missing {
+	return r.ApplicationproblemJSON404
+}
+
+// GetApplicationproblemJSON412 returns the response for an HTTP 412 `application/problem+json` response
+func (r PostKeyResponse) GetApplicationproblemJSON412() *ConditionFailed {
+	return r.ApplicationproblemJSON412
+}
+
+// GetApplicationproblemJSON504 returns the response for an HTTP 504 `application/problem+json` response
+func (r PostKeyResponse) GetApplicationproblemJSON504() *MaybeApplied {
+	return r.ApplicationproblemJSON504
+}
+
+// GetApplicationproblemJSONDefault returns the response for an HTTP default `application/problem+json` response
+func (r PostKeyResponse) GetApplicationproblemJSONDefault() *Failed {
+	return r.ApplicationproblemJSONDefault
+}
+
+// GetBody returns the raw response body bytes
+func (r PostKeyResponse) GetBody() []byte {
+	return r.Body
+}
+
+// Status returns HTTPResponse.Status
+func (r PostKeyResponse) Status() string {
+	if r.HTTPResponse != nil {
+		return r.HTTPResponse.Status
+	}
+	return http.StatusText(0)
+}
+
+// StatusCode returns HTTPResponse.StatusCode
+func (r PostKeyResponse) StatusCode() int {
+	if r.HTTPResponse != nil {
+		return r.HTTPResponse.StatusCode
+	}
+	return 0
+}
+
+// ContentType is a convenience method to retrieve the Content-Type value from the HTTP response headers
+func (r PostKeyResponse) ContentType() string {
+	if r.HTTPResponse != nil {
+		return r.HTTPResponse.Header.Get("Content-Type")
+	}
+	return ""
+}
+
 // PutKeyResponse204Headers the declared response headers of an HTTP 204 response for PutKey
 type PutKeyResponse204Headers struct {
 	ETag               string
+	UnderstudyNode     *string
+	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
+	UnderstudyRevision *Revision
+}
+
+// PutKeyResponse404Headers the declared response headers of an HTTP 404 response for PutKey
+type PutKeyResponse404Headers struct {
 	UnderstudyNode     *string
 	UnderstudyRepeated *bool
 	UnderstudyReplicas *int
@@ -2284,6 +2709,8 @@ type PutKeyResponseDefaultHeaders struct {
 type PutKeyResponse struct {
 	Body         []byte
 	HTTPResponse *http.Response
+	// ApplicationproblemJSON404 the response for an HTTP 404 `application/problem+json` response
+	ApplicationproblemJSON404 *Missing
 	// ApplicationproblemJSON412 the response for an HTTP 412 `application/problem+json` response
 	ApplicationproblemJSON412 *ConditionFailed
 	// ApplicationproblemJSON504 the response for an HTTP 504 `application/problem+json` response
@@ -2292,12 +2719,19 @@ type PutKeyResponse struct {
 	ApplicationproblemJSONDefault *Failed
 	// Headers204 the parsed response headers for an HTTP 204 response
 	Headers204 *PutKeyResponse204Headers
+	// Headers404 the parsed response headers for an HTTP 404 response
+	Headers404 *PutKeyResponse404Headers
 	// Headers412 the parsed response headers for an HTTP 412 response
 	Headers412 *PutKeyResponse412Headers
 	// Headers504 the parsed response headers for an HTTP 504 response
 	Headers504 *PutKeyResponse504Headers
 	// HeadersDefault the parsed response headers for an HTTP default response
 	HeadersDefault *PutKeyResponseDefaultHeaders
+}
+
+// GetApplicationproblemJSON404 returns the response for an HTTP 404 `application/problem+json` response
+func (r PutKeyResponse) GetApplicationproblemJSON404() *Missing {
+	return r.ApplicationproblemJSON404
 }
 
 // GetApplicationproblemJSON412 returns the response for an HTTP 412 `application/problem+json` response
@@ -2518,6 +2952,97 @@ func (r PatchStateResponse) ContentType() string {
 	return ""
 }
 
+// GetTTLResponse200Headers the declared response headers of an HTTP 200 response for GetTTL
+type GetTTLResponse200Headers struct {
+	UnderstudyNode     *string
+	UnderstudyRevision *Revision
+}
+
+// GetTTLResponse404Headers the declared response headers of an HTTP 404 response for GetTTL
+type GetTTLResponse404Headers struct {
+	UnderstudyNode     *string
+	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
+	UnderstudyRevision *Revision
+}
+
+// GetTTLResponseDefaultHeaders the declared response headers of an HTTP default response for GetTTL
+type GetTTLResponseDefaultHeaders struct {
+	RetryAfter         *int
+	UnderstudyNode     *string
+	UnderstudyRevision *Revision
+	WWWAuthenticate    *string
+}
+
+type GetTTLResponse struct {
+	Body         []byte
+	HTTPResponse *http.Response
+	// JSON200 the response for an HTTP 200 `application/json` response
+	JSON200 *TTLRead
+	// ApplicationproblemJSON404 the response for an HTTP 404 `application/problem+json` response
+	ApplicationproblemJSON404 *Missing
+	// ApplicationproblemJSONDefault the response for an HTTP default `application/problem+json` response
+	ApplicationproblemJSONDefault *Failed
+	// Headers200 the parsed response headers for an HTTP 200 response
+	Headers200 *GetTTLResponse200Headers
+	// Headers404 the parsed response headers for an HTTP 404 response
+	Headers404 *GetTTLResponse404Headers
+	// HeadersDefault the parsed response headers for an HTTP default response
+	HeadersDefault *GetTTLResponseDefaultHeaders
+}
+
+// GetJSON200 returns the response for an HTTP 200 `application/json` response
+func (r GetTTLResponse) GetJSON200() *TTLRead {
+	return r.JSON200
+}
+
+// GetApplicationproblemJSON404 returns the response for an HTTP 404 `application/problem+json` response
+func (r GetTTLResponse) GetApplicationproblemJSON404() *Missing {
+	return r.ApplicationproblemJSON404
+}
+
+// GetApplicationproblemJSONDefault returns the response for an HTTP default `application/problem+json` response
+func (r GetTTLResponse) GetApplicationproblemJSONDefault() *Failed {
+	return r.ApplicationproblemJSONDefault
+}
+
+// GetBody returns the raw response body bytes
+func (r GetTTLResponse) GetBody() []byte {
+	return r.Body
+}
+
+// Status returns HTTPResponse.Status
+func (r GetTTLResponse) Status() string {
+	if r.HTTPResponse != nil {
+		return r.HTTPResponse.Status
+	}
+	return http.StatusText(0)
+}
+
+// StatusCode returns HTTPResponse.StatusCode
+func (r GetTTLResponse) StatusCode() int {
+	if r.HTTPResponse != nil {
+		return r.HTTPResponse.StatusCode
+	}
+	return 0
+}
+
+// ContentType is a convenience method to retrieve the Content-Type value from the HTTP response headers
+func (r GetTTLResponse) ContentType() string {
+	if r.HTTPResponse != nil {
+		return r.HTTPResponse.Header.Get("Content-Type")
+	}
+	return ""
+}
+
+// TxnResponse200Headers the declared response headers of an HTTP 200 response for Txn
+type TxnResponse200Headers struct {
+	UnderstudyNode     *string
+	UnderstudyRepeated *bool
+	UnderstudyReplicas *int
+	UnderstudyRevision *Revision
+}
+
 // TxnResponse204Headers the declared response headers of an HTTP 204 response for Txn
 type TxnResponse204Headers struct {
 	UnderstudyNode     *string
@@ -2551,12 +3076,16 @@ type TxnResponseDefaultHeaders struct {
 type TxnResponse struct {
 	Body         []byte
 	HTTPResponse *http.Response
+	// JSON200 the response for an HTTP 200 `application/json` response
+	JSON200 *Incremented
 	// ApplicationproblemJSON412 the response for an HTTP 412 `application/problem+json` response
 	ApplicationproblemJSON412 *ConditionFailed
 	// ApplicationproblemJSON504 the response for an HTTP 504 `application/problem+json` response
 	ApplicationproblemJSON504 *MaybeApplied
 	// ApplicationproblemJSONDefault the response for an HTTP default `application/problem+json` response
 	ApplicationproblemJSONDefault *Failed
+	// Headers200 the parsed response headers for an HTTP 200 response
+	Headers200 *TxnResponse200Headers
 	// Headers204 the parsed response headers for an HTTP 204 response
 	Headers204 *TxnResponse204Headers
 	// Headers412 the parsed response headers for an HTTP 412 response
@@ -2565,6 +3094,11 @@ type TxnResponse struct {
 	Headers504 *TxnResponse504Headers
 	// HeadersDefault the parsed response headers for an HTTP default response
 	HeadersDefault *TxnResponseDefaultHeaders
+}
+
+// GetJSON200 returns the response for an HTTP 200 `application/json` response
+func (r TxnResponse) GetJSON200() *Incremented {
+	return r.JSON200
 }
 
 // GetApplicationproblemJSON412 returns the response for an HTTP 412 `application/problem+json` response
@@ -2737,6 +3271,21 @@ func (c *ClientWithResponses) GetKeyWithResponse(ctx context.Context, pMap Map, 
 	return ParseGetKeyResponse(rsp)
 }
 
+// PostKeyWithResponse Increment a counter, or get a value and set its TTL
+//
+// Requires exactly one of `increment` and `touch`, and `write` permission.
+//
+// Returns a wrapper object for the known response body format(s).
+//
+// Corresponds with POST /v1/maps/{map}/kv/{key} (the `PostKey` operationId).
+func (c *ClientWithResponses) PostKeyWithResponse(ctx context.Context, pMap Map, key Key, params *PostKeyParams, reqEditors ...RequestEditorFn) (*PostKeyResponse, error) {
+	rsp, err := c.PostKey(ctx, pMap, key, params, reqEditors...)
+	if err != nil {
+		return nil, err
+	}
+	return ParsePostKeyResponse(rsp)
+}
+
 // PutKeyWithBodyWithResponse Set a key's value
 //
 // Takes any type of body and a specified content type, and returns a wrapper object for the known response body format(s).
@@ -2787,6 +3336,19 @@ func (c *ClientWithResponses) PatchStateWithResponse(ctx context.Context, pMap M
 		return nil, err
 	}
 	return ParsePatchStateResponse(rsp)
+}
+
+// GetTTLWithResponse Get a key's remaining TTL
+//
+// Returns a wrapper object for the known response body format(s).
+//
+// Corresponds with GET /v1/maps/{map}/ttl/{key} (the `GetTTL` operationId).
+func (c *ClientWithResponses) GetTTLWithResponse(ctx context.Context, pMap Map, key Key, reqEditors ...RequestEditorFn) (*GetTTLResponse, error) {
+	rsp, err := c.GetTTL(ctx, pMap, key, reqEditors...)
+	if err != nil {
+		return nil, err
+	}
+	return ParseGetTTLResponse(rsp)
 }
 
 // TxnWithBodyWithResponse Atomically update several keys if all conditions hold
@@ -3465,6 +4027,204 @@ func ParseGetKeyResponse(rsp *http.Response) (*GetKeyResponse, error) {
 	return response, nil
 }
 
+// ParsePostKeyResponse parses an HTTP response from a PostKeyWithResponse call
+func ParsePostKeyResponse(rsp *http.Response) (*PostKeyResponse, error) {
+	bodyBytes, err := io.ReadAll(rsp.Body)
+	defer func() { _ = rsp.Body.Close() }()
+	if err != nil {
+		return nil, err
+	}
+
+	response := &PostKeyResponse{
+		Body:         bodyBytes,
+		HTTPResponse: rsp,
+	}
+
+	switch {
+	case strings.Contains(rsp.Header.Get("Content-Type"), "json") && rsp.StatusCode == 404:
+		var dest Missing
+		if err := runtime.JSONUnmarshal(bodyBytes, &dest); err != nil {
+			return nil, err
+		}
+		response.ApplicationproblemJSON404 = &dest
+
+	case strings.Contains(rsp.Header.Get("Content-Type"), "json") && rsp.StatusCode == 412:
+		var dest ConditionFailed
+		if err := runtime.JSONUnmarshal(bodyBytes, &dest); err != nil {
+			return nil, err
+		}
+		response.ApplicationproblemJSON412 = &dest
+
+	case strings.Contains(rsp.Header.Get("Content-Type"), "json") && rsp.StatusCode == 504:
+		var dest MaybeApplied
+		if err := runtime.JSONUnmarshal(bodyBytes, &dest); err != nil {
+			return nil, err
+		}
+		response.ApplicationproblemJSON504 = &dest
+
+	case strings.Contains(rsp.Header.Get("Content-Type"), "json") && true:
+		var dest Failed
+		if err := runtime.JSONUnmarshal(bodyBytes, &dest); err != nil {
+			return nil, err
+		}
+		response.ApplicationproblemJSONDefault = &dest
+
+	}
+
+	switch {
+	case rsp.StatusCode == 200:
+		var headers PostKeyResponse200Headers
+		if values := rsp.Header.Values("ETag"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "ETag", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: true, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.ETag = value
+		}
+		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyNode = &value
+		}
+		if values := rsp.Header.Values("Understudy-Repeated"); len(values) > 0 {
+			var value bool
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Repeated", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "boolean", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
+		}
+		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
+			var value Revision
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Revision", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRevision = &value
+		}
+		response.Headers200 = &headers
+	case rsp.StatusCode == 404:
+		var headers PostKeyResponse404Headers
+		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyNode = &value
+		}
+		if values := rsp.Header.Values("Understudy-Repeated"); len(values) > 0 {
+			var value bool
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Repeated", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "boolean", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
+		}
+		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
+			var value Revision
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Revision", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRevision = &value
+		}
+		response.Headers404 = &headers
+	case rsp.StatusCode == 412:
+		var headers PostKeyResponse412Headers
+		if values := rsp.Header.Values("ETag"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "ETag", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.ETag = &value
+		}
+		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyNode = &value
+		}
+		if values := rsp.Header.Values("Understudy-Repeated"); len(values) > 0 {
+			var value bool
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Repeated", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "boolean", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
+		}
+		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
+			var value Revision
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Revision", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRevision = &value
+		}
+		response.Headers412 = &headers
+	case rsp.StatusCode == 504:
+		var headers PostKeyResponse504Headers
+		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyNode = &value
+		}
+		response.Headers504 = &headers
+	case true:
+		var headers PostKeyResponseDefaultHeaders
+		if values := rsp.Header.Values("Retry-After"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Retry-After", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.RetryAfter = &value
+		}
+		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyNode = &value
+		}
+		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
+			var value Revision
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Revision", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRevision = &value
+		}
+		if values := rsp.Header.Values("WWW-Authenticate"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "WWW-Authenticate", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.WWWAuthenticate = &value
+		}
+		response.HeadersDefault = &headers
+	}
+
+	return response, nil
+}
+
 // ParsePutKeyResponse parses an HTTP response from a PutKeyWithResponse call
 func ParsePutKeyResponse(rsp *http.Response) (*PutKeyResponse, error) {
 	bodyBytes, err := io.ReadAll(rsp.Body)
@@ -3481,6 +4241,13 @@ func ParsePutKeyResponse(rsp *http.Response) (*PutKeyResponse, error) {
 	switch {
 	case rsp.StatusCode == 204:
 		break // No content-type
+
+	case strings.Contains(rsp.Header.Get("Content-Type"), "json") && rsp.StatusCode == 404:
+		var dest Missing
+		if err := runtime.JSONUnmarshal(bodyBytes, &dest); err != nil {
+			return nil, err
+		}
+		response.ApplicationproblemJSON404 = &dest
 
 	case strings.Contains(rsp.Header.Get("Content-Type"), "json") && rsp.StatusCode == 412:
 		var dest ConditionFailed
@@ -3544,6 +4311,37 @@ func ParsePutKeyResponse(rsp *http.Response) (*PutKeyResponse, error) {
 			headers.UnderstudyRevision = &value
 		}
 		response.Headers204 = &headers
+	case rsp.StatusCode == 404:
+		var headers PutKeyResponse404Headers
+		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyNode = &value
+		}
+		if values := rsp.Header.Values("Understudy-Repeated"); len(values) > 0 {
+			var value bool
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Repeated", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "boolean", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
+		}
+		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
+			var value Revision
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Revision", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRevision = &value
+		}
+		response.Headers404 = &headers
 	case rsp.StatusCode == 412:
 		var headers PutKeyResponse412Headers
 		if values := rsp.Header.Values("ETag"); len(values) > 0 {
@@ -3892,6 +4690,128 @@ func ParsePatchStateResponse(rsp *http.Response) (*PatchStateResponse, error) {
 	return response, nil
 }
 
+// ParseGetTTLResponse parses an HTTP response from a GetTTLWithResponse call
+func ParseGetTTLResponse(rsp *http.Response) (*GetTTLResponse, error) {
+	bodyBytes, err := io.ReadAll(rsp.Body)
+	defer func() { _ = rsp.Body.Close() }()
+	if err != nil {
+		return nil, err
+	}
+
+	response := &GetTTLResponse{
+		Body:         bodyBytes,
+		HTTPResponse: rsp,
+	}
+
+	switch {
+	case strings.Contains(rsp.Header.Get("Content-Type"), "json") && rsp.StatusCode == 200:
+		var dest TTLRead
+		if err := runtime.JSONUnmarshal(bodyBytes, &dest); err != nil {
+			return nil, err
+		}
+		response.JSON200 = &dest
+
+	case strings.Contains(rsp.Header.Get("Content-Type"), "json") && rsp.StatusCode == 404:
+		var dest Missing
+		if err := runtime.JSONUnmarshal(bodyBytes, &dest); err != nil {
+			return nil, err
+		}
+		response.ApplicationproblemJSON404 = &dest
+
+	case strings.Contains(rsp.Header.Get("Content-Type"), "json") && true:
+		var dest Failed
+		if err := runtime.JSONUnmarshal(bodyBytes, &dest); err != nil {
+			return nil, err
+		}
+		response.ApplicationproblemJSONDefault = &dest
+
+	}
+
+	switch {
+	case rsp.StatusCode == 200:
+		var headers GetTTLResponse200Headers
+		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyNode = &value
+		}
+		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
+			var value Revision
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Revision", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRevision = &value
+		}
+		response.Headers200 = &headers
+	case rsp.StatusCode == 404:
+		var headers GetTTLResponse404Headers
+		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyNode = &value
+		}
+		if values := rsp.Header.Values("Understudy-Repeated"); len(values) > 0 {
+			var value bool
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Repeated", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "boolean", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
+		}
+		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
+			var value Revision
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Revision", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRevision = &value
+		}
+		response.Headers404 = &headers
+	case true:
+		var headers GetTTLResponseDefaultHeaders
+		if values := rsp.Header.Values("Retry-After"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Retry-After", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.RetryAfter = &value
+		}
+		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyNode = &value
+		}
+		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
+			var value Revision
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Revision", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRevision = &value
+		}
+		if values := rsp.Header.Values("WWW-Authenticate"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "WWW-Authenticate", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.WWWAuthenticate = &value
+		}
+		response.HeadersDefault = &headers
+	}
+
+	return response, nil
+}
+
 // ParseTxnResponse parses an HTTP response from a TxnWithResponse call
 func ParseTxnResponse(rsp *http.Response) (*TxnResponse, error) {
 	bodyBytes, err := io.ReadAll(rsp.Body)
@@ -3906,6 +4826,13 @@ func ParseTxnResponse(rsp *http.Response) (*TxnResponse, error) {
 	}
 
 	switch {
+	case strings.Contains(rsp.Header.Get("Content-Type"), "json") && rsp.StatusCode == 200:
+		var dest Incremented
+		if err := runtime.JSONUnmarshal(bodyBytes, &dest); err != nil {
+			return nil, err
+		}
+		response.JSON200 = &dest
+
 	case rsp.StatusCode == 204:
 		break // No content-type
 
@@ -3933,6 +4860,37 @@ func ParseTxnResponse(rsp *http.Response) (*TxnResponse, error) {
 	}
 
 	switch {
+	case rsp.StatusCode == 200:
+		var headers TxnResponse200Headers
+		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
+			var value string
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Node", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyNode = &value
+		}
+		if values := rsp.Header.Values("Understudy-Repeated"); len(values) > 0 {
+			var value bool
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Repeated", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "boolean", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRepeated = &value
+		}
+		if values := rsp.Header.Values("Understudy-Replicas"); len(values) > 0 {
+			var value int
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Replicas", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "integer", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyReplicas = &value
+		}
+		if values := rsp.Header.Values("Understudy-Revision"); len(values) > 0 {
+			var value Revision
+			if err := runtime.BindStyledParameterWithOptions("simple", "Understudy-Revision", values[0], &value, runtime.BindStyledParameterOptions{ParamLocation: runtime.ParamLocationHeader, Explode: false, Required: false, Type: "string", Format: ""}); err != nil {
+				return nil, err
+			}
+			headers.UnderstudyRevision = &value
+		}
+		response.Headers200 = &headers
 	case rsp.StatusCode == 204:
 		var headers TxnResponse204Headers
 		if values := rsp.Header.Values("Understudy-Node"); len(values) > 0 {
