@@ -34,6 +34,12 @@ func (s *loadSettings) checkAgainst() error {
 	return nil
 }
 
+// rivalOps lists the operations that each other store is measured with.
+var rivalOps = map[string][]string{
+	"redis": {load.Read, load.Write, load.TTLWrite, load.Touch, load.Increment},
+	"etcd":  {load.Read, load.Write, load.Increment},
+}
+
 func (s *loadSettings) checkRival(name string) error {
 	if isBuild(name) {
 		return checkBuild(name)
@@ -42,8 +48,8 @@ func (s *loadSettings) checkRival(name string) error {
 	case !slices.Contains(rival.SteadyNames(), name):
 		return fmt.Errorf("%w: -against: %q is not one of: %s, or a directory such as ./old",
 			errUsage, name, strings.Join(rival.SteadyNames(), ", "))
-	case slices.Contains(s.Ops, load.StaleRead) || slices.Contains(s.Ops, load.KeyWrite):
-		return fmt.Errorf("%w: -against %s supports only -ops read,write", errUsage, name)
+	case slices.ContainsFunc(s.Ops, func(op string) bool { return !slices.Contains(rivalOps[name], op) }):
+		return fmt.Errorf("%w: -against %s supports only -ops %s", errUsage, name, strings.Join(rivalOps[name], ","))
 	case s.secure:
 		return fmt.Errorf("%w: -secure cannot be used with -against %s, which would run without encryption", errUsage, name)
 	}

@@ -41,8 +41,9 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 		"run open-loop through the monitor at these concurrent rates: `write=100,read=1000`; fails if any request fails")
 	clients := fs.String("clients", "1,16,64,256", "`numbers` of clients")
 	through := fs.String("through", "direct,monitor,library", "access path: `direct,monitor,library`")
-	ops := fs.String("ops", "read,write", "operations: `read,stale-read,write,key-write`; "+
-		"stale-read skips the read-index round, and key-write uses a client-supplied idempotency key")
+	ops := fs.String("ops", "read,write", "operations: `read,stale-read,write,key-write,ttl-write,touch,increment`; "+
+		"stale-read skips the read-index round, key-write uses a client-supplied idempotency key, "+
+		"and increment uses a single key")
 	against := fs.String("against", "", "stores to compare with: `redis,etcd,./dir`; "+
 		"a directory must contain another build's monitor and appnode")
 	fs.StringVar(&s.binDir, "programs", "", "`directory` with the monitor and appnode to start, instead of building them")
@@ -79,7 +80,8 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	if s.paths, err = parseChoices("through", *through, "direct", "monitor", "library"); err != nil {
 		return s, err
 	}
-	if s.Ops, err = parseChoices("ops", *ops, load.Read, load.StaleRead, load.Write, load.KeyWrite); err != nil {
+	allOps := []string{load.Read, load.StaleRead, load.Write, load.KeyWrite, load.TTLWrite, load.Touch, load.Increment}
+	if s.Ops, err = parseChoices("ops", *ops, allOps...); err != nil {
 		return s, err
 	}
 	if s.Clients, err = parseInts("clients", *clients, maxClients); err != nil {

@@ -5,6 +5,7 @@ package call
 import (
 	"context"
 	"net/http"
+	"time"
 )
 
 // Error codes for attempts that did not return a problem document.
@@ -15,13 +16,16 @@ const (
 
 // Request is an operation on a single key.
 type Request struct {
-	Method   string // GET or PUT
+	Method   string // GET, PUT, or POST to increment or touch
 	Key      string
 	IfMatch  string // required ETag; "" for any
 	IfAbsent bool   // the key must not exist
 	Stale    bool   // allow a stale read
 	ID       string // the Idempotency-Key; "" for none
 	Body     []byte
+
+	Increment bool          // a POST adds 1 instead of touching the key
+	TTL       time.Duration // for a touch or a PUT; 0 for none
 }
 
 // Response is the outcome of one attempt. Body is valid until the next call.

@@ -99,7 +99,17 @@ func encode(req Request) rawhttp.Request {
 	if req.ID != "" {
 		add(wire.HeaderKey, req.ID)
 	}
-	return rawhttp.Request{Method: req.Method, Path: "/v1/kv/" + url.PathEscape(req.Key), Header: header, Body: req.Body}
+
+	path := "/v1/kv/" + url.PathEscape(req.Key)
+	switch {
+	case req.Increment:
+		path += "?increment=1"
+	case req.Method == http.MethodPost:
+		path += "?touch=" + req.TTL.String()
+	case req.TTL != 0:
+		path += "?ttl=" + req.TTL.String()
+	}
+	return rawhttp.Request{Method: req.Method, Path: path, Header: header, Body: req.Body}
 }
 
 // parseError parses an error response and determines whether the request may have been executed anyway.

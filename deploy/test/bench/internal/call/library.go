@@ -3,6 +3,7 @@ package call
 import (
 	"context"
 	"net/http"
+	"strconv"
 	"strings"
 	"time"
 
@@ -16,6 +17,8 @@ import (
 type Store interface {
 	Get(ctx context.Context, key string, options ...understudy.ReadOption) (understudy.Entry, error)
 	Put(ctx context.Context, key string, value []byte, options ...understudy.PutOption) (understudy.Revision, error)
+	Increment(ctx context.Context, key string, delta int64, options ...understudy.IncrementOption) (int64, error)
+	Touch(ctx context.Context, key string, ttl time.Duration, options ...understudy.WriteOption) (understudy.Entry, error)
 }
 
 // Library is a [Caller] that uses the Go library.
@@ -37,18 +40,32 @@ func (l *Library) Call(ctx context.Context, req Request) Response {
 	// Ignore cancellation, because the outcome of an in-flight write must be known.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.timeout)
 	defer cancel()
-	if req.Method == http.MethodGet {
-		entry, err := l.store.Get(ctx, req.Key, readOptions(req)...)
+
+	switch {
+	case req.Method == http.MethodGet:
+		return entryResponse(l.store.Get(ctx, req.Key, readOptions(req)...))
+	case req.Increment:
+		sum, err := l.store.Increment(ctx, req.Key, 1)
 		if err != nil {
 			return failure(err)
 		}
-		return Response{Status: http.StatusOK, ETag: etag(entry.Revision), Body: entry.Value, MaybeApplied: true}
+		return Response{Status: http.StatusOK, Body: strconv.AppendInt(nil, sum, 10), MaybeApplied: true}
+	case req.Method == http.MethodPost:
+		return entryResponse(l.store.Touch(ctx, req.Key, req.TTL))
 	}
+
 	revision, err := l.store.Put(ctx, req.Key, req.Body, putOptions(req)...)
 	if err != nil {
 		return failure(err)
 	}
 	return Response{Status: http.StatusNoContent, ETag: etag(revision), MaybeApplied: true}
+}
+
+func entryResponse(entry understudy.Entry, err error) Response {
+	if err != nil {
+		return failure(err)
+	}
+	return Response{Status: http.StatusOK, ETag: etag(entry.Revision), Body: entry.Value, MaybeApplied: true}
 }
 
 func etag(r understudy.Revision) string { return `"` + r.String() + `"` }
@@ -64,6 +81,9 @@ func putOptions(req Request) (all []understudy.PutOption) {
 	if req.IfMatch != "" {
 		at, _ := kv.ParseRevision(strings.Trim(req.IfMatch, `"`)) // on error 0, which matches no key
 		all = append(all, understudy.IfRevision(at))
+	}
+	if req.TTL != 0 {
+		all = append(all, understudy.TTL(req.TTL))
 	}
 	if req.IfAbsent {
 		all = append(all, understudy.IfAbsent())

@@ -15,6 +15,7 @@ import (
 
 // fakeStore returns the same response to every request.
 type fakeStore struct {
+	Store
 	options int
 	bounded bool
 	err     error

@@ -29,6 +29,14 @@ const (
 	Write     = "write"
 	HopWrite  = "hop-write" // with a request ID assigned by the first hop
 	KeyWrite  = "key-write" // with a client-supplied idempotency key
+	TTLWrite  = "ttl-write" // overwrites a key with a TTL
+	Touch     = "touch"     // reads a key and restarts its TTL
+	Increment = "increment" // all clients increment the same key
+)
+
+const (
+	counterKey = "bench/counter"
+	keyTTL     = 24 * time.Hour // no key expires during a benchmark
 )
 
 // Target is a destination for requests.

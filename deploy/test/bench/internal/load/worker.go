@@ -60,6 +60,13 @@ func (w *worker) sendOne(ctx context.Context) (node string, err error) {
 		req.Method, req.Body = http.MethodPut, w.value
 	case KeyWrite:
 		req.Method, req.Body, req.ID = http.MethodPut, w.value, strconv.FormatUint(w.random.Uint64(), 36)
+	case TTLWrite:
+		req.Method, req.Body = http.MethodPut, w.value
+		req.TTL = keyTTL
+	case Touch:
+		req.Method, req.TTL = http.MethodPost, keyTTL
+	case Increment:
+		req = call.Request{Method: http.MethodPost, Key: counterKey, Increment: true}
 	case StaleRead:
 		req.Stale = true
 	}

@@ -278,7 +278,7 @@ func (c *redisCaller) Close() {
 	}
 }
 
-// Call sets or gets a key.
+// Call reads or writes a key. It discards the value that a write returns.
 func (c *redisCaller) Call(ctx context.Context, req call.Request) call.Response {
 	if c.conn == nil {
 		address, err := c.master(ctx)
@@ -314,7 +314,7 @@ func (c *redisCaller) send(req call.Request) (call.Response, error) {
 		}
 		return call.Response{Status: http.StatusOK, Body: []byte(res.text)}, nil
 	}
-	acks, err := c.conn.pipeline([]string{"SET", req.Key, string(req.Body)}, []string{"WAIT", "1", "500"})
+	acks, err := c.conn.pipeline(writeCommand(req), []string{"WAIT", "1", "500"})
 	if err != nil {
 		return call.Response{}, err
 	}
@@ -322,4 +322,18 @@ func (c *redisCaller) send(req call.Request) (call.Response, error) {
 		return call.Response{}, errors.New("no other server has acknowledged the write within 500 ms")
 	}
 	return call.Response{Status: http.StatusNoContent, MaybeApplied: true}, nil
+}
+
+// writeCommand returns the Redis command for a write.
+func writeCommand(req call.Request) []string {
+	seconds := strconv.Itoa(int(req.TTL.Seconds()))
+	switch {
+	case req.Increment:
+		return []string{"INCR", req.Key}
+	case req.Method == http.MethodPost:
+		return []string{"GETEX", req.Key, "EX", seconds}
+	case req.TTL != 0:
+		return []string{"SET", req.Key, string(req.Body), "EX", seconds}
+	}
+	return []string{"SET", req.Key, string(req.Body)}
 }

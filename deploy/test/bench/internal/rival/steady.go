@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"net/http"
 	"os/exec"
+	"strconv"
 	"strings"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -127,8 +129,15 @@ type grpcCaller struct{ kv etcdserverpb.KVClient }
 // Close is a no-op, because the connection is shared.
 func (grpcCaller) Close() {}
 
-// Call puts a key, or gets it linearizably.
+// Call puts or increments a key, or gets it linearizably.
 func (g grpcCaller) Call(ctx context.Context, req call.Request) call.Response {
+	if req.Increment {
+		if err := g.increment(ctx, []byte(req.Key)); err != nil {
+			return call.Response{Code: call.NoResponse, Detail: err.Error(), MaybeApplied: true}
+		}
+		return call.Response{Status: http.StatusOK, MaybeApplied: true}
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
 	if req.Method != http.MethodGet {
@@ -145,4 +154,41 @@ func (g grpcCaller) Call(ctx context.Context, req call.Request) call.Response {
 		return call.Response{Status: http.StatusNotFound, Code: "not_found"}
 	}
 	return call.Response{Status: http.StatusOK, Body: res.Kvs[0].Value}
+}
+
+// incrementTimeout is long because a client can lose every compare-and-swap until the others stop.
+const incrementTimeout = 5 * time.Minute
+
+// increment adds 1 to a key in a compare-and-swap loop. A failed attempt returns the current value, which saves a read.
+func (g grpcCaller) increment(ctx context.Context, key []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, incrementTimeout)
+	defer cancel()
+
+	get := &etcdserverpb.RangeRequest{Key: key}
+	current, err := g.kv.Range(ctx, get)
+	if err != nil {
+		return err
+	}
+
+	for {
+		var value, revision int64
+		if len(current.Kvs) > 0 {
+			revision = current.Kvs[0].ModRevision
+			if value, err = strconv.ParseInt(string(current.Kvs[0].Value), 10, 64); err != nil {
+				return err
+			}
+		}
+
+		unchanged := &etcdserverpb.Compare_ModRevision{ModRevision: revision}
+		put := &etcdserverpb.PutRequest{Key: key, Value: strconv.AppendInt(nil, value+1, 10)}
+		res, err := g.kv.Txn(ctx, &etcdserverpb.TxnRequest{
+			Compare: []*etcdserverpb.Compare{{Key: key, Target: etcdserverpb.Compare_MOD, TargetUnion: unchanged}},
+			Success: []*etcdserverpb.RequestOp{{Request: &etcdserverpb.RequestOp_RequestPut{RequestPut: put}}},
+			Failure: []*etcdserverpb.RequestOp{{Request: &etcdserverpb.RequestOp_RequestRange{RequestRange: get}}},
+		})
+		if err != nil || res.Succeeded {
+			return err
+		}
+		current = res.Responses[0].GetResponseRange()
+	}
 }
