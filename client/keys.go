@@ -67,7 +67,11 @@ func (r runner) printEntry(e understudy.Entry) (err error) {
 		_, err = r.Stdout.Write(append(e.Value, '\n'))
 		return err
 	}
-	item := wire.Item{Key: kv.KeyText(e.Key), ETag: `"` + e.Revision.String() + `"`}
+
+	item := struct {
+		wire.KeyChange
+		Revision kv.Revision `json:"revision"`
+	}{wire.KeyChange{Key: kv.KeyText(e.Key)}, e.Revision}
 	if utf8.Valid(e.Value) {
 		item.Value = new(string(e.Value))
 	} else {
@@ -76,7 +80,30 @@ func (r runner) printEntry(e understudy.Entry) (err error) {
 	return show.JSON(r.Stdout, item)
 }
 
+func (a *arguments) setIfRevision(text string) (err error) {
+	a.ifRevision, err = kv.ParseRevision(text)
+	if err != nil || a.ifRevision == 0 {
+		return errors.New("use the revision from get -o json, or --if-absent for a new key")
+	}
+	return nil
+}
+
+// condition returns the conditions of --if-absent and --if-revision, and the error to report if they are not met.
+func (a *arguments) condition() (conditions []kv.Cond, unmet error) {
+	switch key := a.operand; {
+	case a.ifAbsent:
+		return []kv.Cond{kv.Absent(key)}, problem.Errorf(problem.PreconditionFailed, "key %s already exists", kv.Quote(key))
+	case a.ifRevision != 0:
+		return []kv.Cond{understudy.Unchanged(key, a.ifRevision)}, problem.Errorf(problem.PreconditionFailed,
+			"key %s is not at revision %s: read it again with get -o json", kv.Quote(key), a.ifRevision)
+	}
+	return nil, nil
+}
+
 func checkPair(args *arguments) (err error) {
+	if args.ifAbsent && (args.ifRevision != 0 || args.keepTTL) {
+		return errors.New("--if-absent requires a new key, but --if-revision and --keep-ttl an existing one")
+	}
 	if args.keepTTL && args.ttl != 0 {
 		return errors.New("--ttl and --keep-ttl are mutually exclusive")
 	}
@@ -204,12 +231,15 @@ func (r runner) deletePrefix(ctx context.Context) error {
 // write executes one operation and prints its revision and replica count. verb is "set" or "deleted".
 func (r runner) write(ctx context.Context, verb string, op kv.Op) error {
 	return r.withMap(ctx, func(c *understudy.Client) error {
-		res, err := c.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, r.idempotencyKey())
+		conditions, unmet := r.args.condition()
+		res, err := c.Txn(ctx, kv.Txn{If: conditions, Then: []kv.Op{op}}, r.idempotencyKey())
 		switch {
 		case errors.Is(err, understudy.ErrNotFound):
 			return kv.NotFound(op.Key)
 		case err != nil:
 			return r.withRetryHint(err)
+		case !res.Succeeded:
+			return unmet
 		case op.Kind == kv.OpDelete && res.Op(0).Count == 0:
 			return kv.NotFound(op.Key)
 		case r.args.json:
@@ -252,7 +282,17 @@ func (r runner) withRetryHint(err error) error {
 func (r runner) list(ctx context.Context) error {
 	return r.withMap(ctx, func(c *understudy.Client) error {
 		out := show.NewList(r.Stdout, r.args.json)
+		if r.args.format == "table" {
+			out = show.NewTableList(r.Stdout)
+		}
+
+		count := 0
 		for e, err := range r.listedEntries(ctx, c) {
+			count++
+			if r.args.limit > 0 && count > r.args.limit {
+				break
+			}
+
 			if e.IsPrefix {
 				err = out.AddPrefix(e.Key)
 			} else if err == nil {
@@ -268,6 +308,8 @@ func (r runner) list(ctx context.Context) error {
 
 func checkList(args *arguments) error {
 	switch {
+	case args.changedFlags["limit"] && args.limit < 1:
+		return fmt.Errorf("--limit %d is not positive: omit it to list all keys", args.limit)
 	case args.changedFlags["delimiter"] && args.delimiter == "":
 		return errors.New("--delimiter is empty: use a separator such as /")
 	case args.delimiter != "" && args.revision != 0:

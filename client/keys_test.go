@@ -18,11 +18,11 @@ func TestKeys_PutGetAndDelete(t *testing.T) {
 	missing := result{problem.ExitFailed, "", "client: key \"other\" not found\n"}
 	require.Equal(t, result{problem.ExitOK, "set \"a/b\" at revision 2, replicas: 2\n", ""}, f.run(t, "put", "a/b", "x=y"))
 	require.Equal(t, result{problem.ExitOK, "x=y\n", ""}, f.run(t, "get", "a/b"))
-	require.JSONEq(t, `{"key":"a/b","value":"x=y","etag":"\"2\""}`, f.run(t, "get", "a/b", "-o", "json").stdout)
+	require.JSONEq(t, `{"key":"a/b","value":"x=y","revision":"2"}`, f.run(t, "get", "a/b", "-o", "json").stdout)
 	require.JSONEq(t, `{"key":"false","revision":"3","replicas":2}`, f.run(t, "put", "false", "", "-o", "json").stdout)
 	f.write(t, kv.Op{Kind: kv.OpPut, Key: "false", Value: "\xff\x00"})
 	require.Equal(t, result{problem.ExitOK, "\xff\x00\n", ""}, f.run(t, "get", "false"), "a key may be called false")
-	require.JSONEq(t, `{"key":"false","base64":"/wA=","etag":"\"4\""}`, f.run(t, "get", "false", "-o", "json").stdout)
+	require.JSONEq(t, `{"key":"false","base64":"/wA=","revision":"4"}`, f.run(t, "get", "false", "-o", "json").stdout)
 	require.Equal(t, result{problem.ExitOK, "deleted \"a/b\" at revision 5, replicas: 2\n", ""}, f.run(t, "delete", "a/b"))
 	require.Equal(t, missing, f.run(t, "get", "other"))
 	require.Equal(t, missing, f.run(t, "delete", "other"))
@@ -186,4 +186,39 @@ func TestDelete_ByPrefixRequiresConfirmation(t *testing.T) {
 	}
 	_, err := parseLine("list " + strings.Repeat("p", kv.MaxKey))
 	require.NoError(t, err)
+}
+
+func TestPut_AppliesOnlyIfConditionHolds(t *testing.T) {
+	f := newFakeMonitor(t)
+	require.Zero(t, f.run(t, "put", "k", "first", "--if-absent").code)
+	require.Zero(t, f.run(t, "put", "k", "second", "--if-revision", "2").code)
+
+	for flags, want := range map[string]string{
+		"--if-absent":                 `key "k" already exists`,
+		"--if-revision 2":             `key "k" is not at revision 2`,
+		"--if-revision 0":             "--if-absent for a new key",
+		"--if-revision 3 --if-absent": "requires a new key",
+	} {
+		got := f.run(t, strings.Fields("put k third "+flags)...)
+		require.NotZero(t, got.code)
+		require.Contains(t, got.stderr, want)
+	}
+	require.Equal(t, "second\n", f.run(t, "get", "k").stdout)
+}
+
+func TestList_LimitsKeysAndPrintsTable(t *testing.T) {
+	f := newFakeMonitor(t)
+	f.run(t, "put", "a", "two\nlines")
+	f.run(t, "put", "dir/b", "plain")
+
+	for limit, want := range map[string]string{"1": "a\n", "2": "a\ndir/b\n", "3": "a\ndir/b\n"} {
+		require.Equal(t, want, f.run(t, "list", "--limit", limit).stdout)
+	}
+	require.Equal(t, problem.ExitUsage, f.run(t, "list", "--limit", "0").code)
+	require.JSONEq(t, `{"a":"two\nlines"}`, f.run(t, "list", "--limit", "1", "-o", "json").stdout)
+
+	require.Equal(t, `KEY    VALUE
+a      "two\nlines"
+dir/b  plain
+`, f.run(t, "list", "-o", "table").stdout)
 }

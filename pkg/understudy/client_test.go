@@ -488,3 +488,22 @@ func TestClose_BoundsWaitForHungMonitor(t *testing.T) {
 		})
 	}
 }
+
+func TestDeletePrefix_DeletesOnlyMatchingKeys(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
+		for _, key := range []string{"a/1", "a/2", "a0"} {
+			f.put(key)
+		}
+
+		_, err := f.DeletePrefix(t.Context(), "")
+		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
+
+		for _, want := range []int{2, 0} {
+			count, err := f.DeletePrefix(t.Context(), "a/")
+			require.NoError(t, err)
+			require.Equal(t, want, count)
+		}
+		_, err = f.Get(t.Context(), "a0")
+		require.NoError(t, err)
+	})
+}

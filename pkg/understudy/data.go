@@ -258,6 +258,21 @@ func (c *Client) TTL(ctx context.Context, key string) (remaining time.Duration, 
 	return res.Remaining, res.Expires, nil
 }
 
+// DeletePrefix atomically removes all keys that start with prefix, and returns their number. It rejects an empty prefix,
+// so that an unset variable cannot empty the map. In rare cases, the response to a retry omits the number, which is then 0.
+func (c *Client) DeletePrefix(ctx context.Context, prefix string, options ...WriteOption) (int, error) {
+	if prefix == "" {
+		return 0, newRequestError(problem.Errorf(problem.BadRequest, "the prefix is empty: to delete all keys, use Txn"))
+	}
+
+	op := kv.Op{Kind: kv.OpDelete, Key: prefix, End: kv.PrefixEnd(prefix)}
+	res, err := c.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, options...)
+	if err != nil {
+		return 0, err
+	}
+	return res.Op(0).Count, nil
+}
+
 // Delete removes key. It returns [ErrNotFound] if the key does not exist, or [ErrPrecondition] if a condition such as
 // [IfRevision] is not met.
 func (c *Client) Delete(ctx context.Context, key string, options ...DeleteOption) error {

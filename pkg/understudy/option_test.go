@@ -29,7 +29,7 @@ func TestOptions_CompileOnlyWhereApplicable(t *testing.T) {
 		{TTL, []string{"Increment", "Put"}},
 		{KeepTTL, []string{"Put"}},
 		{Delimiter, []string{"List"}},
-		{IdempotencyKey, []string{"Delete", "Increment", "Put", "Touch", "Txn", "Update"}},
+		{IdempotencyKey, []string{"Delete", "DeletePrefix", "Increment", "Put", "Touch", "Txn", "Update"}},
 	} {
 		var calls []string
 		result := reflect.TypeOf(tc.option).Out(0)

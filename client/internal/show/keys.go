@@ -7,9 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strconv"
 	"unicode/utf8"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 )
 
 // Value returns the JSON form of a value: a string, or {"base64": "…"} if it is not valid UTF-8.
@@ -27,6 +29,7 @@ type List struct {
 	text  bytes.Buffer
 	json  *json.Encoder // writes to text; nil if only keys are printed
 	count int
+	rows  *table // writes to text; nil unless a table is printed
 }
 
 // NewList returns a List that prints to w. The caller must call [List.End] or [List.Abort].
@@ -40,11 +43,41 @@ func NewList(w io.Writer, asJSON bool) *List {
 	return l
 }
 
+// rowsPerAlignment is the number of table rows that are buffered to align them.
+const rowsPerAlignment = 1000
+
+// NewTableList is like [NewList], but prints a table of keys and the beginnings of their values.
+func NewTableList(w io.Writer) *List {
+	l := &List{w: w}
+	l.rows = new(newTable(&l.text, "KEY", "VALUE"))
+	return l
+}
+
+// maxCellBytes is the length at which a table truncates a value.
+const maxCellBytes = 200
+
+func (l *List) addRow(key, cell string) error {
+	l.count++
+	l.rows.row(keyLine(key), problem.Truncate(cell, maxCellBytes))
+	if l.count%rowsPerAlignment != 0 {
+		return nil
+	}
+	return l.flush()
+}
+
 // Add appends an entry. Output is buffered, so an error may relate to an earlier entry.
-func (l *List) Add(key, value string) error { return l.add(key, Value(value)) }
+func (l *List) Add(key, value string) error {
+	if l.rows != nil {
+		return l.addRow(key, valueText(value))
+	}
+	return l.add(key, Value(value))
+}
 
 // AddPrefix is like [List.Add] for a folder, whose JSON value is {"is_prefix": true}.
 func (l *List) AddPrefix(prefix string) error {
+	if l.rows != nil {
+		return l.addRow(prefix, "(folder)")
+	}
 	return l.add(prefix, map[string]bool{"is_prefix": true})
 }
 
@@ -106,20 +139,32 @@ func (l *List) Abort(cause error) error {
 }
 
 func (l *List) flush() error {
+	if l.rows != nil {
+		_ = l.rows.flush() // In-memory writes cannot fail.
+	}
+
 	defer l.text.Reset()
 	_, err := l.text.WriteTo(l.w)
 	return err
 }
 
-// ChangeLine prints one line of watch output. It prints only the length of a non-UTF-8 value, and omits a nil value.
+// valueText formats a value for one line. It quotes text that would otherwise be ambiguous, such as text with a newline,
+// and returns only the length of a non-UTF-8 value.
+func valueText(value string) string {
+	switch {
+	case !utf8.ValidString(value):
+		return fmt.Sprintf("(%d bytes)", len(value))
+	case value == "" || value[0] == '"' || oneLine(value) != value:
+		return strconv.Quote(value)
+	}
+	return value
+}
+
+// ChangeLine prints one line of watch output. It omits a nil value.
 func ChangeLine(w io.Writer, revision, verb, key string, value []byte) error {
 	text := ""
-	switch {
-	case value == nil:
-	case utf8.Valid(value):
-		text = " = " + oneLine(string(value))
-	default:
-		text = fmt.Sprintf(" = (%d bytes)", len(value))
+	if value != nil {
+		text = " = " + valueText(string(value))
 	}
 	_, err := fmt.Fprintf(w, "%-10s %-7s %s%s\n", revision, verb, oneLine(kv.KeyText(key)), text)
 	return err

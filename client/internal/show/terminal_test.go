@@ -64,5 +64,5 @@ func TestTextOutput_EscapesControlCodes(t *testing.T) {
 	require.NotContains(t, b.String(), "\x1b")
 	require.Contains(t, b.String(), `\u001b[2J`)
 	require.Contains(t, b.String(), "two lines")
-	require.Contains(t, b.String(), `= v\u001b`)
+	require.Contains(t, b.String(), `= "v\x1b\r\n"`)
 }
