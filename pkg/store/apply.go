@@ -226,6 +226,9 @@ func (m *Map) finish(exec *executor) {
 
 	// Revoke leases only after tracking all changes, because a later change may attach another key.
 	for _, id := range exec.vacated {
+		if !exec.meter.Pace(itemSteps) {
+			return
+		}
 		if m.leases.revokeIfUnused(id) {
 			exec.revoked = append(exec.revoked, id)
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -195,4 +196,32 @@ func TestMeter_InterruptsEveryKindOfRead(t *testing.T) {
 		require.NoError(t, err, name)
 		require.Equal(t, want, got, name)
 	}
+}
+
+type pacerFunc func()
+
+func (f pacerFunc) Pace() error {
+	f()
+	return nil
+}
+
+// A writer that reports no progress is taken for a hung primary.
+func TestMeter_PacesRevocationsOfDeletedKeys(t *testing.T) {
+	const keys = 20_000
+	m := NewMap()
+	var puts []kv.Op
+	for i := range keys {
+		puts = append(puts, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("s/", i), TTL: time.Hour})
+	}
+	_, _, err := m.Execute(newTxn(puts...), at(1, 1), 1, nil)
+	require.NoError(t, err)
+	require.Equal(t, keys, m.LeaseCount())
+
+	leasesAtLastPace := keys
+	meter := NewMeter(0, pacerFunc(func() { leasesAtLastPace = m.LeaseCount() }))
+	deleteAll := newTxn(kv.Op{Kind: kv.OpDelete, Key: "s/", End: "s0"})
+	_, _, err = m.ExecuteMetered(&meter, deleteAll, NextRecord{Position: at(1, 2), Time: 1}, nil)
+
+	require.NoError(t, err)
+	require.Less(t, leasesAtLastPace, keys/2)
 }

@@ -186,7 +186,7 @@ func At(revision Revision) ReadOption {
 
 // TTL makes the key written by a Put expire after d, unless it is overwritten first. d must be positive, and is rounded up
 // to seconds. A key never expires early, but may expire late: the countdown pauses while there is no primary, and a
-// failover can add about two minutes. In a few cases a failover restarts the countdown; see section 4 of
+// failover can add 12 s and 1% of d. In a few cases a failover restarts the countdown; see section 4 of
 // pkg/kv/DESIGN.md. In a transaction, use [PutFor].
 //
 // A Put with TTL and [IfAbsent] acquires a simple lock, because no other such Put succeeds until the key expires or is

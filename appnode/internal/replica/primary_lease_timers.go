@@ -86,20 +86,32 @@ func (c *leaseClock) timer(id kv.LeaseID, now time.Time) (leaseTimer, bool) {
 	return t, ok
 }
 
-// set adds or replaces a lease's timer.
+// set adds or replaces a lease's timer. A later deadline is indexed only when the earlier one is due, because a commit
+// restarts all timers of a batch without releasing the core lock.
 func (c *leaseClock) set(id kv.LeaseID, t leaseTimer) {
-	if old, ok := c.leases[id]; ok {
-		c.deadlines.Delete(leaseDeadline{old.deadline(), id})
+	if old, ok := c.leases[id]; ok && old.indexedAt <= t.deadline() {
+		t.indexedAt = old.indexedAt
+		c.leases[id] = t
+		return
 	}
+	c.index(id, t)
+}
+
+// index adds or replaces a lease's timer, and indexes its current deadline.
+func (c *leaseClock) index(id kv.LeaseID, t leaseTimer) {
+	if old, ok := c.leases[id]; ok {
+		c.deadlines.Delete(leaseDeadline{old.indexedAt, id})
+	}
+	t.indexedAt = t.deadline()
 	c.leases[id] = t
-	c.deadlines.Load(leaseDeadline{t.deadline(), id}) // Load is faster than Set for the latest deadline.
+	c.deadlines.Load(leaseDeadline{t.indexedAt, id}) // Load is faster than Set for the latest deadline.
 }
 
 // remove deletes the timer of a lease that has ended.
 func (c *leaseClock) remove(id kv.LeaseID) {
 	if t, ok := c.leases[id]; ok {
 		delete(c.leases, id)
-		c.deadlines.Delete(leaseDeadline{t.deadline(), id})
+		c.deadlines.Delete(leaseDeadline{t.indexedAt, id})
 	}
 	if c.loading != nil {
 		c.loading.ended[id] = true
@@ -124,21 +136,31 @@ func (c *leaseClock) rollBack(m *store.Map, changed []kv.LeaseID, now time.Time)
 	}
 }
 
-// hasExpired reports whether any lease has expired.
-func (c *leaseClock) hasExpired() bool {
+// hasDueTimer reports whether a lease may have expired.
+func (c *leaseClock) hasDueTimer() bool {
 	first, ok := c.deadlines.Min()
 	return ok && first.at <= uint64(c.elapsed)
 }
 
-// expired returns up to maxExpiredPerBatch expired leases without removing them.
+// expired visits up to maxExpiredPerBatch due timers. It returns the expired leases without removing them, and indexes
+// the others again.
 func (c *leaseClock) expired() (ids []kv.LeaseID) {
+	var due []kv.LeaseID
 	c.deadlines.Scan(func(d leaseDeadline) bool {
 		if d.at > uint64(c.elapsed) {
 			return false
 		}
-		ids = append(ids, d.id)
-		return len(ids) < maxExpiredPerBatch
+		due = append(due, d.id)
+		return len(due) < maxExpiredPerBatch
 	})
+
+	for _, id := range due {
+		if t := c.leases[id]; c.isExpired(t) {
+			ids = append(ids, id)
+		} else {
+			c.index(id, t)
+		}
+	}
 	return ids
 }
 
@@ -163,14 +185,17 @@ func (e *primaryEpoch) rollBackLeases() {
 		return
 	}
 
-	e.forLeaseChunks(e.changedLeases, func(ids []kv.LeaseID) { e.leaseClock.rollBack(e.latest, ids, time.Now()) })
+	inLockedChunks(e, e.changedLeases, func(ids []kv.LeaseID) { e.leaseClock.rollBack(e.latest, ids, time.Now()) })
 }
 
-// forLeaseChunks calls fn with the core lock held, for up to leasesPerLock of the IDs at a time.
-func (e *primaryEpoch) forLeaseChunks(ids []kv.LeaseID, fn func([]kv.LeaseID)) {
-	for chunk := range slices.Chunk(ids, leasesPerLock) {
+// inLockedChunks calls fn with the core lock held, for up to leasesPerLock items at a time. Only the writer calls it.
+func inLockedChunks[T any](e *primaryEpoch, items []T, fn func([]T)) {
+	for chunk := range slices.Chunk(items, leasesPerLock) {
 		core := e.core.lock()
 		fn(chunk)
+		if len(chunk) == leasesPerLock {
+			e.busySince.setNow() // The writer is making progress.
+		}
 		core.unlock()
 	}
 }

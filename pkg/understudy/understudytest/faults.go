@@ -21,7 +21,7 @@ type faults struct {
 
 // Failover simulates a crash by promoting the other node to primary of all maps. It returns immediately. Requests are
 // delayed by 100 ms and then succeed, and watches resume. As in a real cluster, the TTL of renewed leases restarts,
-// while other leases and expiring keys continue counting down but lose up to two minutes of elapsed time.
+// while other leases and expiring keys continue counting down but lose a few seconds of elapsed time.
 func (c *Cluster) Failover() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
