@@ -75,20 +75,22 @@ func expired(lastUsed, now int64) bool { return now-lastUsed > int64(DedupRetent
 // [owner] extends this to the sessions they contain. See section 8 of pkg/protocol/DESIGN.md and section 3 of
 // pkg/kv/DESIGN.md.
 type dedupCache struct {
-	limits   dedupLimits
-	owner    *owner                       // identifies the sessions that this cache may modify in place
-	horizon  protocol.Seq                 // highest start seq of any dropped session
-	sessions *btree.Map[string, *session] // keyed by [kv.SessionID]; allocated lazily
-	keys     keyTable
-	bytes    int64 // total size of all responses; only minimal ones are added beyond MaxTotalDedupBytes
-	costs    dedupCosts
+	limits      dedupLimits
+	owner       *owner                       // identifies the sessions that this cache may modify in place
+	horizon     protocol.Seq                 // highest start seq of any dropped session
+	sessions    *btree.Map[string, *session] // keyed by [kv.SessionID]; allocated lazily
+	keys        keyTable
+	bytes       int64 // total size of all responses; only minimal ones are added beyond MaxTotalDedupBytes
+	costs       dedupCosts
+	resultCosts dedupCosts // the part of costs that is due to results
 }
 
 func newDedupCache() dedupCache {
 	return dedupCache{
-		limits: dedupLimits{MaxSessions, MaxSessionDedupEntries, DefaultDedupBytes},
-		owner:  new(owner),
-		costs:  dedupCosts{byClient: btree.NewMap[uint32, int64](degree)},
+		limits:      dedupLimits{MaxSessions, MaxSessionDedupEntries, DefaultDedupBytes},
+		owner:       new(owner),
+		costs:       dedupCosts{byClient: btree.NewMap[uint32, int64](degree)},
+		resultCosts: dedupCosts{byClient: btree.NewMap[uint32, int64](degree)},
 	}
 }
 
@@ -103,6 +105,7 @@ func (d *dedupCache) clone() dedupCache {
 	}
 	c.keys = d.keys.clone()
 	c.costs.byClient = d.costs.byClient.Copy()
+	c.resultCosts.byClient = d.resultCosts.byClient.Copy()
 	return c
 }
 
@@ -185,6 +188,7 @@ func (d *dedupCache) checkRecord(id kv.ID, pos protocol.Position) error {
 func (d *dedupCache) add(id kv.ID, client uint32, entry dedupEntry, now int64) {
 	d.bytes += entry.size()
 	d.costs.add(client, entry.cost())
+	d.resultCosts.add(client, entry.resultCost())
 
 	if !id.HasSession() {
 		d.keys.add(&keyEntry{key: strings.Clone(id.Key), client: client, response: entry, time: now})
@@ -226,6 +230,7 @@ func (d *dedupCache) add(id kv.ID, client uint32, entry dedupEntry, now int64) {
 func (d *dedupCache) subtract(client uint32, entry *dedupEntry) {
 	d.bytes -= entry.size()
 	d.costs.add(client, -entry.cost())
+	d.resultCosts.add(client, -entry.resultCost())
 }
 
 // expire evicts expired keys and idle sessions while applying the record at seq, whose map time is now. It must be

@@ -55,7 +55,10 @@ const (
 )
 
 // cost returns the number of bytes charged against the budget.
-func (e *dedupEntry) cost() int64 { return max(MinDedupEntryCost, outcomeFactor*e.size()) }
+func (e *dedupEntry) cost() int64 { return max(MinDedupEntryCost, e.resultCost()) }
+
+// resultCost returns the part of the cost that is due to results.
+func (e *dedupEntry) resultCost() int64 { return outcomeFactor * e.size() }
 
 // dedupCosts tracks the budget charged for cached responses.
 type dedupCosts struct {
@@ -70,6 +73,10 @@ func (c *dedupCosts) forClient(client uint32) int64 {
 
 // add charges n bytes to client. A negative n is a refund.
 func (c *dedupCosts) add(client uint32, n int64) {
+	if n == 0 {
+		return
+	}
+
 	c.total += n
 	if clientUsed := c.forClient(client) + n; clientUsed != 0 {
 		c.byClient.Set(client, clientUsed)
@@ -118,23 +125,36 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 	}
 
 	budget := cmp.Or(m.dedupBudget.Bytes, cache.limits.bytes)
-	totalUsed := cache.costs.total + m.dedupBudget.OtherMaps
-	resultsUsed := outcomeFactor * cache.bytes
-	resultsAreScarce := budget > cache.limits.bytes && resultsUsed+need >= cache.limits.bytes*3/5
-	if totalUsed+need < budget*3/5 && !resultsAreScarce {
+	responses := dedupPool{m.dedupBudget, &cache.costs, (*dedupEntry).cost}
+	responses.Bytes = budget
+	if err := responses.checkShare(id, s, client, need, meter); err != nil || budget <= cache.limits.bytes {
+		return err
+	}
+
+	// The space for results does not grow with the budget. It is shared by the same rules, or one client could have the
+	// others' results truncated.
+	results := dedupPool{DedupBudget{Bytes: cache.limits.bytes}, &cache.resultCosts, (*dedupEntry).resultCost}
+	return results.checkShare(id, s, client, need, meter)
+}
+
+// dedupPool is a budget that clients share, with this map's charges against it.
+type dedupPool struct {
+	DedupBudget
+	costs  *dedupCosts
+	costOf func(*dedupEntry) int64
+}
+
+// checkShare applies the rules of [Map.checkCapacity] to one pool. s is the ID's session, or nil.
+func (p dedupPool) checkShare(id kv.ID, s *session, client uint32, need int64, meter *Meter) error {
+	budget := p.Bytes
+	totalUsed := p.costs.total + p.OtherMaps
+	if totalUsed+need < budget*3/5 {
 		return nil // It fits even if all usage is this client's.
 	}
 
-	clientUsed := cache.costs.forClient(client)
-	if m.dedupBudget.OtherMaps > 0 {
-		clientUsed += min(m.dedupBudget.OtherMaps, m.dedupBudget.OtherMapsByClient(client))
-	}
-
-	// The space for results does not grow with the budget. Once it runs low, the default budget applies again, or one client
-	// could have the others' results truncated. Their plain responses do not count toward it.
-	if resultsAreScarce {
-		budget = cache.limits.bytes
-		totalUsed = min(totalUsed, clientUsed+resultsUsed)
+	clientUsed := p.costs.forClient(client)
+	if p.OtherMaps > 0 {
+		clientUsed += min(p.OtherMaps, p.OtherMapsByClient(client))
 	}
 
 	available := budget - (totalUsed - clientUsed)
@@ -151,9 +171,9 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 			}
 			meter.Pace(entry.cost() / MinDedupEntryCost)
 			if entry.client == client {
-				clientUsed -= entry.cost()
+				clientUsed -= p.costOf(&entry.dedupEntry)
 			} else {
-				available += entry.cost()
+				available += p.costOf(&entry.dedupEntry)
 			}
 		}
 

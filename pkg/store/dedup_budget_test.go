@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -214,4 +215,19 @@ func TestDedupBudget_GrowsOnlyForPlainResponses(t *testing.T) {
 	require.Less(t, outcomeFactor*f.m.dedup.bytes, int64(testBudget*2/3), "one client leaves space for the others' results")
 	require.Positive(t, keys(3))
 	require.Less(t, outcomeFactor*f.m.dedup.bytes, int64(testBudget))
+}
+
+func TestDedupBudget_ResultsOfOneClientDoNotBlockAnother(t *testing.T) {
+	f := newBudgetFixture(t)
+	f.m.dedup.limits.bytes = testBudget
+	f.m.LimitDedupCache(DedupBudget{Bytes: 10 * testBudget})
+	for n := range 100 {
+		require.NoError(t, f.send(1, keyIDs("a")(n)).Err)
+	}
+
+	f.txn = newTxn(kv.Op{Kind: kv.OpPut, Key: "session", TTL: time.Hour})
+	require.Positive(t, f.fill(2, keyIDs("b")))
+
+	require.NoError(t, f.send(1, kv.ID{Key: "z"}).Err)
+	require.NoError(t, f.send(1, serial(1, 1)).Err)
 }

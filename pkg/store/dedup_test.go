@@ -472,6 +472,7 @@ func TestDedup_MatchesReferenceModel(t *testing.T) {
 
 func (f *dedupFixture) requireMatchesModel(cache *dedupCache) {
 	f.t.Helper()
+	require.Equal(f.t, outcomeFactor*cache.bytes, cache.resultCosts.total)
 	got := toModel(cache)
 	require.Equal(f.t, f.model.horizon, got.horizon)
 	require.Equal(f.t, f.model.sessions, got.sessions)

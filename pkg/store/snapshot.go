@@ -591,6 +591,7 @@ func (d *decoder) session(text string) error {
 		}
 		s.add(entry)
 		d.m.dedup.costs.add(0, entry.cost())
+		d.m.dedup.resultCosts.add(0, entry.resultCost())
 	}
 	return in.End()
 }
@@ -617,6 +618,7 @@ func (d *decoder) keys(text string) error {
 
 		t.add(k)
 		d.m.dedup.costs.add(k.client, k.response.cost())
+		d.m.dedup.resultCosts.add(k.client, k.response.resultCost())
 	}
 	return in.End()
 }

@@ -73,6 +73,7 @@ func (v *ReadView) Map(limit int64) *Map {
 	s.dedup.keys.byHash = cloneTree(s.dedup.keys.byHash)
 	s.dedup.keys.bySeq = cloneTree(s.dedup.keys.bySeq)
 	s.dedup.costs.byClient = cloneTree(s.dedup.costs.byClient)
+	s.dedup.resultCosts.byClient = cloneTree(s.dedup.resultCosts.byClient)
 
 	s.history.runs = cloneTree(s.history.runs)
 	s.history.tombstones = s.history.tombstones.copyWith(cloneEntries)
