@@ -27,6 +27,19 @@ func (r Registry) userAt(i int) protocol.User {
 	return user
 }
 
+// usersWithCurrentMapNames applies [Registry.userAt] to all users.
+func (r Registry) usersWithCurrentMapNames() protocol.Users {
+	users := r.Users
+	users.List = slices.Clone(users.List)
+	for i := range users.List {
+		if user := r.userAt(i); !slices.Equal(user.Grants, users.List[i].Grants) {
+			users.List[i] = user
+			users.Version = r.Users.Version + 1
+		}
+	}
+	return users
+}
+
 // checkGrant returns an error if user cannot be given g.
 func (r Registry) checkGrant(user protocol.User, g protocol.NamedGrant) error {
 	if err := g.Check(); err != nil {

@@ -147,3 +147,16 @@ func TestUserGrants_FollowRenamedMap(t *testing.T) {
 	f.MustApply(revoke("orders-7"))
 	require.False(t, f.can(protocol.PermRead, 7))
 }
+
+func TestUserGrants_KeepLastNameOfDeletedMap(t *testing.T) {
+	f := newGrantFixture(t)
+	renamed := f.Reg.Maps[7]
+	renamed.Name = "orders-7"
+	f.Reg.Maps[7] = renamed
+	f.MustApply(registry.Command{DropMap: &registry.DropMap{Map: 7, Name: "orders-7"}})
+	f.createMap(9, "orders")
+
+	f.MustApply(registry.Command{EndRestore: &registry.EndRestore{Regrant: []protocol.MapID{9}}})
+
+	require.False(t, f.can(protocol.PermRead, 9))
+}
