@@ -88,6 +88,12 @@ func TestFeatureLevel_RisesAfterDelay(t *testing.T) {
 			f.advance(10 * ms)
 			f.m.SetMonitorLevel(1, true)
 		}, testLevelDelay - 10*ms},
+		"a monitor is rolled back and the leader changes": {func(f *fixture) {
+			f.advance(600 * ms)
+			f.m.SetMonitorLevel(0, true)
+			f.advance(10 * ms)
+			f.startNewLeader(1)
+		}, testLevelDelay},
 		"a node is rolled back and the leader changes": {func(f *fixture) {
 			f.advance(600 * ms)
 			f.install("C", 0)
