@@ -356,8 +356,8 @@ func (c *chaos) healAll() {
 	c.readdMonitors()
 	c.restartExited()
 	if logFailed && len(c.monitors) > 1 {
-time.Sleep(11 * time.Second) // Raft backs off for about 10 s from a follower that could not append; see seed 1006.
-}
+		time.Sleep(11 * time.Second) // Raft backs off for about 10 s from a follower that could not append; see seed 1006.
+	}
 	c.removeClones()
 	c.rejoin()
 	c.checkNoLateAdminRequest()
