@@ -30,7 +30,7 @@ func TestStatusAndEvents_PrintTextAndJSON(t *testing.T) {
 	require.Equal(t, "c1", c.Cluster)
 	var h registry.History
 	require.NoError(t, json.Unmarshal([]byte(f.run(t, "cluster", "events", "-o", "json").stdout), &h))
-	require.EqualValues(t, registry.EventKind("cluster-initialized"), h.Events[0].Kind)
+	require.Equal(t, registry.EventKind("cluster-initialized"), h.Events[0].Kind)
 }
 
 func TestJSONOutput_QuotesLargeIntegers(t *testing.T) {

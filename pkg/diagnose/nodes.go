@@ -85,7 +85,8 @@ func (c *checker) checkRejected(down []wire.NodeStatus) {
 func (c *checker) checkLinks(differences []wire.Disagreement) {
 	for _, d := range differences {
 		c.add(Finding{
-			Code: PartialPartition, Subject: Subject{KindNode, d.Subject}, Cause: c.cause(KindNode, []string{d.Subject}, NodeDataMissing, NodeDown),
+			Code: PartialPartition, Subject: Subject{KindNode, d.Subject},
+			Cause:    c.cause(KindNode, []string{d.Subject}, NodeDataMissing, NodeDown),
 			Summary:  d.String(),
 			Impact:   "Replication or failover may fail between them",
 			NextStep: "Check the network and the firewalls between them",

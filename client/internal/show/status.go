@@ -206,7 +206,9 @@ func nodeState(c wire.Cluster, n wire.NodeStatus, findings diagnose.Findings) st
 
 // nodeLag returns the largest lag among a node's standby replicas, or "" if it has none or is down.
 func nodeLag(n wire.NodeStatus) string {
-	standbys := slices.DeleteFunc(slices.Clone(n.Maps), func(m wire.NodeMapStatus) bool { return m.Role != protocol.RoleStandby })
+	standbys := slices.DeleteFunc(slices.Clone(n.Maps), func(m wire.NodeMapStatus) bool {
+		return m.Role != protocol.RoleStandby
+	})
 	if len(standbys) == 0 || n.State == protocol.StateUnreachable {
 		return ""
 	}
@@ -235,7 +237,8 @@ func mapTable(c wire.Cluster, findings diagnose.Findings) string {
 	t := newTable(&text, "MAP", "STATE", "PRIMARY", "IN SYNC", "FAILOVER TO")
 	for _, m := range c.Maps {
 		severity := findings.ForSubject(diagnose.Subject{Kind: diagnose.KindMap, Name: m.Name}).MaxSeverity()
-		t.row(m.Name, strings.ToLower(severityStyles[severity].word), m.Primary, strings.Join(m.InSync, ", "), m.Failover.Candidate)
+		health := strings.ToLower(severityStyles[severity].word)
+		t.row(m.Name, health, m.Primary, strings.Join(m.InSync, ", "), m.Failover.Candidate)
 	}
 
 	_ = t.flush() // In-memory writes cannot fail.

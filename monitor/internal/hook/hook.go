@@ -125,12 +125,8 @@ func latestID(history []registry.HistoryEvent) uint64 {
 }
 
 func shouldDeliver(kind registry.EventKind) bool {
-	switch kind {
-	case registry.KindFailover, registry.KindSwitchover, registry.KindForcedFailover, registry.KindNoSpare:
-		return true
-	default:
-		return false
-	}
+	return kind == registry.KindFailover || kind == registry.KindSwitchover || kind == registry.KindForcedFailover ||
+		kind == registry.KindNoSpare
 }
 
 func newEvent(cluster string, e registry.HistoryEvent) Event {

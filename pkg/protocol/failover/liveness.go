@@ -360,6 +360,8 @@ func (d *decision) transferLeadership() {
 	reason := fmt.Sprintf("this monitor receives no heartbeats from %s, but monitor %s does: "+
 		"transferring leadership instead of failing over", name, to)
 	d.log(LogWarn, name, "transferring leadership", reason)
-	event := &registry.HistoryEvent{Kind: registry.KindLeaderTransferred, Map: f.id, Epoch: f.config.Epoch, Node: name, Subject: to}
+	event := &registry.HistoryEvent{
+		Kind: registry.KindLeaderTransferred, Map: f.id, Epoch: f.config.Epoch, Node: name, Subject: to,
+	}
 	d.m.emit(Effect{Kind: EffectTransferLeadership, Map: f.id, Peer: to, Command: registry.Command{RecordEvent: event}})
 }

@@ -338,7 +338,7 @@ func TestLeaderTransfer_ReplacesFailoverIfPeerReachesPrimary(t *testing.T) {
 	f.advance(300 * ms)
 	require.Len(t, f.leaderTransfers, 1)
 	require.Equal(t, "m2", f.leaderTransfers[0].Peer)
-	require.EqualValues(t, registry.EventKind("leader-transferred"), f.leaderTransfers[0].Command.RecordEvent.Kind)
+	require.Equal(t, registry.EventKind("leader-transferred"), f.leaderTransfers[0].Command.RecordEvent.Kind)
 	require.Contains(t, eventlog.Describe(*f.leaderTransfers[0].Command.RecordEvent).Message, "leadership moved to m2")
 	require.Empty(t, f.promotions())
 	f.m.SetLeader(false, f.now)

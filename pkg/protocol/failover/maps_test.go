@@ -288,7 +288,7 @@ func TestRebuild_RecoversMapUnknownToRegistry(t *testing.T) {
 		})
 	}
 	f := newRestoredFixture(t, 0, lost)
-	require.EqualValues(t, registry.EventKind("map-missing"), f.reg.History[len(f.reg.History)-1].Kind)
+	require.Equal(t, registry.EventKind("map-missing"), f.reg.History[len(f.reg.History)-1].Kind)
 	_, err := f.m.CreateMap("orders", "", 78, f.now)
 	require.Equal(t, problem.StaleRegistry, problem.CodeOf(err))
 	require.ErrorContains(t, err, "has map orders (77), which is missing from the registry")

@@ -236,7 +236,7 @@ func TestPromote_BootstrapsAnyMember(t *testing.T) {
 		Name: protocol.DefaultMapName, Version: 2, Epoch: 1, Primary: replicaID("B", 1), InSync: []protocol.UUID{"B"},
 		Addresses: map[protocol.UUID]string{"B": "B:1"}, Members: []protocol.UUID{"A", "B", "C"},
 	}, c.Config())
-	require.EqualValues(t, registry.EventKind("map-bootstrapped"), c.LastEvent().Kind)
+	require.Equal(t, registry.EventKind("map-bootstrapped"), c.LastEvent().Kind)
 	// Only the first promotion may choose any member. Later ones are restricted to the in-sync set.
 	c.RequireRejected(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("A", 1)))
 }

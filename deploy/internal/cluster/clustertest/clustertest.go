@@ -88,7 +88,8 @@ func runFakeMonitor(listen string) int {
 			lastSeen[name] = time.Now()
 			return
 		}
-		m := wire.MapStatus{Name: protocol.DefaultMapName, Epoch: 1, Failover: wire.FailoverStatus{Reason: protocol.Reason{Code: protocol.ReasonOther, Summary: "no node has joined"}}}
+		reason := protocol.Reason{Code: protocol.ReasonOther, Summary: "no node has joined"}
+		m := wire.MapStatus{Name: protocol.DefaultMapName, Epoch: 1, Failover: wire.FailoverStatus{Reason: reason}}
 		for n, at := range lastSeen {
 			if time.Since(at) < 200*time.Millisecond {
 				m.InSync = append(m.InSync, n)

@@ -16,7 +16,6 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/testkit/grants"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 )
@@ -90,8 +89,8 @@ func identities() ([]identity, *access.Users) {
 	admin := []Audience{Open, Users, Callers, Readers, Status, Admins}
 	reader := []Audience{Open, Users, Callers, Readers, Status}
 	singleMap := []Audience{Open, Users, Callers}
-	dan := login("dan", grants.OneMap(protocol.PermWrite, 7))
-	ann := login("ann", grants.AllMaps(protocol.PermAdmin))
+	dan := login("dan", []protocol.Grant{{Permission: protocol.PermWrite, Map: "map7", MapID: 7}})
+	ann := login("ann", allMaps(protocol.PermAdmin))
 	bearer := map[string]string{"Authorization": "Bearer " + basicAuthPassword(ann)}
 	forged := maps.Clone(ann)
 	forged[access.HeaderUser] = "root"
@@ -107,8 +106,8 @@ func identities() ([]identity, *access.Users) {
 		{"an admin", unauthenticated, ann, admin, problem.Forbidden},
 		{"an admin with the password alone", unauthenticated, bearer, admin, problem.Forbidden},
 		{"an admin who names another user", unauthenticated, forged, []Audience{Open}, problem.Forbidden},
-		{"a writer", unauthenticated, login("bob", grants.AllMaps(protocol.PermWrite)), reader, problem.Forbidden},
-		{"a reader", unauthenticated, login("eve", grants.AllMaps(protocol.PermRead)), reader, problem.Forbidden},
+		{"a writer", unauthenticated, login("bob", allMaps(protocol.PermWrite)), reader, problem.Forbidden},
+		{"a reader", unauthenticated, login("eve", allMaps(protocol.PermRead)), reader, problem.Forbidden},
 		{"a writer of one map", unauthenticated, dan, singleMap, problem.Forbidden},
 		{"a wrong password", unauthenticated, wrongPassword, []Audience{Open}, problem.Unauthenticated},
 		{"an unauthenticated client", unauthenticated, nil, []Audience{Open}, problem.Unauthenticated},
@@ -205,4 +204,8 @@ func requireResponse(t *testing.T, w *httptest.ResponseRecorder, allowed bool, c
 	var body web.ErrorBody
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &body))
 	require.Equal(t, code, body.Code)
+}
+
+func allMaps(permission protocol.Permission) []protocol.Grant {
+	return []protocol.Grant{{Permission: permission, Map: protocol.AllMaps}}
 }
