@@ -54,7 +54,7 @@ func TestWatch_PrintsSnapshotAndChanges(t *testing.T) {
 	for form, want := range map[string][]string{
 		"table": {
 			"2          exists  p/a = 1",
-			"4          set     p/a = a b",
+			`4          set     p/a = "a\nb"`,
 			"4          set     p/b = (1 bytes)",
 			"5          deleted p/a",
 		},
