@@ -83,7 +83,7 @@ func TestLeaseCheckpoint_SurvivesSwitchover(t *testing.T) {
 	})
 }
 
-// Checkpoints are written once a minute, only while an unrenewed lease exists, and are recovered on restart.
+// Checkpoints are written periodically, only while an unrenewed lease exists, and are recovered on restart.
 func TestLeaseCheckpoint_SurvivesCrash(t *testing.T) {
 	testsize.FullOnly(t)
 	withFixture(t, []string{"a"}, func(t *testing.T, f *fixture) {
@@ -92,13 +92,13 @@ func TestLeaseCheckpoint_SurvivesCrash(t *testing.T) {
 		f.registry.waitInSync("a")
 		id := a.putWithTTL("k", time.Hour)
 		before := a.seq()
-		time.Sleep(3*time.Minute + 30*time.Second)
+		time.Sleep(store.LeaseCheckpointInterval * 7 / 2)
 		require.Equal(t, before+3, a.seq())
 		a.crash()
 		a.start()
 		f.registry.promote("a")
 		f.registry.waitInSync("a")
-		requireApprox(t, 58*time.Minute, a.remaining(id))
+		requireApprox(t, time.Hour-2*store.LeaseCheckpointInterval, a.remaining(id))
 
 		before = a.seq()
 		for range 2 {

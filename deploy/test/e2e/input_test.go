@@ -128,7 +128,7 @@ func (f *fixture) checkInvalidRequests(t *testing.T, name string) {
 		"a request over 8 MiB": {"PATCH", state, `{"name": "` + strings.Repeat("x", 9<<20) + `"}`, 413, "too_large", "8388608"},
 		"a key over 1,024":     {"PUT", key + strings.Repeat("k", 1025), "x", 413, "too_large", "1025"},
 		"no key":               {"PUT", key, "x", 400, "bad_request", "key is empty"},
-		"another method":       {"POST", key + "name", "x", 405, "bad_request", "POST"},
+		"another method":       {"PATCH", key + "name", "x", 405, "bad_request", "PATCH"},
 		"another path":         {"GET", "/v2/state", "", 404, "not_found", "/v2/state"},
 		"a replica of no node": {"GET", state + "?from=app9", "", 404, "not_found", "app9"},
 		"a write to a replica": {"PATCH", state + "?from=standby", `{"name": "Eve"}`, 400, "bad_request", "from"},

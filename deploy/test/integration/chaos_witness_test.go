@@ -292,7 +292,7 @@ func (c *witnessChaos) report(elapsed time.Duration) {
 	for _, kind := range c.applied {
 		applied[kind]++
 	}
-	require.NotZero(c.t, kinds["config"], "the registry has never changed")
+	require.NotZero(c.t, kinds[registry.KindSettingsChanged], "the registry has never changed")
 	c.t.Logf("%.0f s, %d faults, %d acquires (%d sent), %d releases (%d sent), %d failovers, %d switchovers, %d events, "+
 		"%d operations, %d new keys acknowledged, slowest recovery %.1f s",
 		elapsed.Seconds(), c.faults, applied[acquireWrite], c.sent[acquireWrite], applied[releaseWrite], c.sent[releaseWrite],
