@@ -80,7 +80,6 @@ type dedupCache struct {
 	horizon     protocol.Seq                 // highest start seq of any dropped session
 	sessions    *btree.Map[string, *session] // keyed by [kv.SessionID]; allocated lazily
 	keys        keyTable
-	bytes       int64 // total size of all responses; only minimal ones are added beyond MaxTotalDedupBytes
 	costs       dedupCosts
 	resultCosts dedupCosts // the part of costs that is due to results
 }
@@ -184,11 +183,18 @@ func (d *dedupCache) checkRecord(id kv.ID, pos protocol.Position) error {
 	return nil
 }
 
-// add caches the response for a new ID, which lookup must have neither found nor rejected. now is the map time.
-func (d *dedupCache) add(id kv.ID, client uint32, entry dedupEntry, now int64) {
-	d.bytes += entry.size()
+// charge counts a cached response toward its client's costs.
+func (d *dedupCache) charge(client uint32, entry *dedupEntry) {
 	d.costs.add(client, entry.cost())
 	d.resultCosts.add(client, entry.resultCost())
+}
+
+// resultBytes returns the total size of all responses. Only minimal ones are added beyond [MaxTotalDedupBytes].
+func (d *dedupCache) resultBytes() int64 { return d.resultCosts.total / outcomeFactor }
+
+// add caches the response for a new ID, which lookup must have neither found nor rejected. now is the map time.
+func (d *dedupCache) add(id kv.ID, client uint32, entry dedupEntry, now int64) {
+	d.charge(client, &entry)
 
 	if !id.HasSession() {
 		d.keys.add(&keyEntry{key: strings.Clone(id.Key), client: client, response: entry, time: now})
@@ -228,7 +234,6 @@ func (d *dedupCache) add(id kv.ID, client uint32, entry dedupEntry, now int64) {
 
 // subtract removes a discarded response from the size and cost totals.
 func (d *dedupCache) subtract(client uint32, entry *dedupEntry) {
-	d.bytes -= entry.size()
 	d.costs.add(client, -entry.cost())
 	d.resultCosts.add(client, -entry.resultCost())
 }
@@ -335,7 +340,7 @@ func newDedupEntry(record *txnRecord, m *Map, outcome kv.Outcome) dedupEntry {
 		return entry
 	}
 
-	capacity := min(maxResponseBytes, max(minResponseBytes, MaxTotalDedupBytes-m.dedup.bytes))
+	capacity := min(maxResponseBytes, max(minResponseBytes, MaxTotalDedupBytes-m.dedup.resultBytes()))
 	out := outcome // copy here so that the common case above does not allocate
 
 	// Drop the entries first, and the operations' results too if the response still does not fit.

@@ -10,7 +10,7 @@ import (
 )
 
 // This file bounds the memory used by a [dedupCache]. A single budget, in bytes, covers the responses for both sessions
-// and idempotency keys.
+// and idempotency keys. If it exceeds the default, results still share only the default.
 //
 // Responses must not be evicted early, so the only way to stay within the budget is to reject new IDs. Only the primary
 // does so, before it evaluates a transaction. Other replicas cache the response of every record, and a duplicate ID

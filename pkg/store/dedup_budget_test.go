@@ -212,9 +212,9 @@ func TestDedupBudget_GrowsOnlyForPlainResponses(t *testing.T) {
 
 	f.txn = newTxn(put("a", ""), kv.Op{Kind: kv.OpRange, Key: "a"})
 	require.Positive(t, keys(2))
-	require.Less(t, outcomeFactor*f.m.dedup.bytes, int64(testBudget*2/3), "one client leaves space for the others' results")
+	require.Less(t, outcomeFactor*f.m.dedup.resultBytes(), int64(testBudget*2/3), "one client leaves space for the others' results")
 	require.Positive(t, keys(3))
-	require.Less(t, outcomeFactor*f.m.dedup.bytes, int64(testBudget))
+	require.Less(t, outcomeFactor*f.m.dedup.resultBytes(), int64(testBudget))
 }
 
 func TestDedupBudget_ResultsOfOneClientDoNotBlockAnother(t *testing.T) {

@@ -472,7 +472,6 @@ func TestDedup_MatchesReferenceModel(t *testing.T) {
 
 func (f *dedupFixture) requireMatchesModel(cache *dedupCache) {
 	f.t.Helper()
-	require.Equal(f.t, outcomeFactor*cache.bytes, cache.resultCosts.total)
 	got := toModel(cache)
 	require.Equal(f.t, f.model.horizon, got.horizon)
 	require.Equal(f.t, f.model.sessions, got.sessions)
@@ -480,6 +479,17 @@ func (f *dedupFixture) requireMatchesModel(cache *dedupCache) {
 	for i := range got.keys {
 		require.Equal(f.t, f.model.keys[i], got.keys[i])
 	}
+
+	var resultBytes int64
+	for _, k := range got.keys {
+		resultBytes += k.response.size()
+	}
+	for _, s := range got.sessions {
+		for _, entry := range s.responses {
+			resultBytes += entry.size()
+		}
+	}
+	require.Equal(f.t, resultBytes, cache.resultBytes())
 }
 
 // restart continues with a clone or a decoded snapshot of the state. It then modifies the old state, which must not

@@ -65,7 +65,7 @@ func TestIncrement_SetsTTLOnlyOnCreation(t *testing.T) {
 func TestIncrement_RetryReturnsOriginalSum(t *testing.T) {
 	for _, cachedBytes := range []int64{0, MaxTotalDedupBytes} {
 		m := NewMap()
-		m.dedup.bytes = cachedBytes
+		m.dedup.resultCosts.total = outcomeFactor * cachedBytes
 		txn := withID(kv.ID{Key: "once"}, newTxn(increment("n", "-5")))
 		execute(t, m, txn)
 		write(t, m, increment("n", "100"))

@@ -590,8 +590,7 @@ func (d *decoder) session(text string) error {
 			return fmt.Errorf("%w: response %d of session %x is out of order", errCorrupt, entry.serial, name)
 		}
 		s.add(entry)
-		d.m.dedup.costs.add(0, entry.cost())
-		d.m.dedup.resultCosts.add(0, entry.resultCost())
+		d.m.dedup.charge(0, &entry.dedupEntry)
 	}
 	return in.End()
 }
@@ -617,8 +616,7 @@ func (d *decoder) keys(text string) error {
 		}
 
 		t.add(k)
-		d.m.dedup.costs.add(k.client, k.response.cost())
-		d.m.dedup.resultCosts.add(k.client, k.response.resultCost())
+		d.m.dedup.charge(k.client, &k.response)
 	}
 	return in.End()
 }
@@ -634,7 +632,6 @@ func (d *decoder) dedupEntry(in *kv.Decoder) dedupEntry {
 
 	if out := in.Outcome(); !out.Succeeded || out.Ops != nil || out.Truncated {
 		entry.outcome = &out
-		d.m.dedup.bytes += entry.size()
 	}
 
 	if in.Err() == nil && entry.seq > d.m.position.Seq {
