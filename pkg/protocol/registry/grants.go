@@ -27,14 +27,17 @@ func (r Registry) userAt(i int) protocol.User {
 	return user
 }
 
-// usersWithCurrentMapNames applies [Registry.userAt] to all users.
-func (r Registry) usersWithCurrentMapNames() protocol.Users {
-	users := r.Users
-	users.List = slices.Clone(users.List)
-	for i := range users.List {
-		if user := r.userAt(i); !slices.Equal(user.Grants, users.List[i].Grants) {
-			users.List[i] = user
-			users.Version = r.Users.Version + 1
+// renameGrants returns users with all grants for a map under its current name. Access depends on the map's ID, so the
+// list needs no new version. One could hide a newer list that a rebuilt registry has yet to import from the nodes.
+func renameGrants(users []protocol.User, config protocol.MapConfig) []protocol.User {
+	users = slices.Clone(users)
+	for i, user := range users {
+		for _, g := range user.Grants {
+			if g.MapID == config.Map && g.Map != config.Name {
+				replaceGrant(&users[i], g.Map)
+				g.Map = config.Name
+				replaceGrant(&users[i], g.Map, g)
+			}
 		}
 	}
 	return users

@@ -153,7 +153,9 @@ func TestUserGrants_KeepLastNameOfDeletedMap(t *testing.T) {
 	renamed := f.Reg.Maps[7]
 	renamed.Name = "orders-7"
 	f.Reg.Maps[7] = renamed
+	version := f.Reg.Users.Version
 	f.MustApply(registry.Command{DropMap: &registry.DropMap{Map: 7, Name: "orders-7"}})
+	require.Equal(t, version, f.Reg.Users.Version, "a newer list on the nodes must remain newer")
 	f.createMap(9, "orders")
 
 	f.MustApply(registry.Command{EndRestore: &registry.EndRestore{Regrant: []protocol.MapID{9}}})

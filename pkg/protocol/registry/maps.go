@@ -175,7 +175,7 @@ func (d DropMap) apply(reg Registry, at time.Time) (Registry, error) {
 	case d.Map == protocol.DefaultMap:
 		return reg, problem.Errorf(problem.Forbidden, "map %s cannot be deleted: delete its keys instead", d.Name)
 	}
-	reg.Users = reg.usersWithCurrentMapNames() // A restore finds the grants by the map's last name.
+	reg.Users.List = renameGrants(reg.Users.List, config) // A restore finds the grants by the map's last name.
 	delete(reg.Maps, d.Map)
 	reg.Committed = maps.Clone(reg.Committed)
 	delete(reg.Committed, d.Map)
