@@ -331,7 +331,8 @@ func (c *checker) checkReplicas(n wire.NodeStatus) {
 	}
 
 	isStray := func(m wire.NodeMapStatus) bool { return m.State == protocol.StateSpare && !n.Async }
-	if names, _ := findReplicas(n, isStray); names != "" {
+	// A spare that has just returned has not had time to delete its replica. Chaos seed 1106 shows this.
+	if names, _ := findReplicas(n, isStray); names != "" && !n.JustReturned {
 		c.add(Finding{
 			Code: StrayReplica, Subject: s, Cause: cause,
 			Summary:  n.Name + " is a spare, but keeps its replica of " + names,

@@ -143,7 +143,7 @@ func needsOperator(c wire.Cluster) bool {
 	}
 	return c.Settings.ReplicationFactor == 1 ||
 		diagnose.Check(c, time.Now()).Has(diagnose.FailoverPaused, diagnose.MonitorListMismatch, diagnose.DiskSlow,
-			diagnose.ClockSkew, diagnose.StrayReplica) || // A spare can return with its replica; see seed 1106.
+			diagnose.ClockSkew) ||
 		len(c.Rejected) > 0 ||
 		slices.ContainsFunc(c.Nodes, func(n wire.NodeStatus) bool {
 			return n.Disk.Full || n.UnreachableReason != "" || isLagging(n)
