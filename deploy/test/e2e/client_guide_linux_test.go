@@ -120,7 +120,7 @@ func TestClientGuide_PythonClientRetriesSafely(t *testing.T) {
 	disconnect()
 
 	require.NoError(t, python.Wait())
-	require.Regexp(t, `^204\nb'Ada' "\d+"\n$`, stdout.String())
+	require.Equal(t, "204\nb'Ada' \"3\"\n", stdout.String())
 	require.Equal(t, first, stored(), "the retry was applied again")
 }
 

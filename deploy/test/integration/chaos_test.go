@@ -336,7 +336,7 @@ func (c *chaos) healAll() {
 	}
 	c.delayedLinks = nil
 	c.net.SetResolver(memnet.ResolverResponds)
-	logFailed := slices.ContainsFunc(c.monitorNames(), func(name string) bool { return c.logDisks[name].readOnly.Load() })
+	failedLogs := slices.DeleteFunc(c.monitorNames(), func(name string) bool { return !c.logDisks[name].readOnly.Load() })
 	c.freeDisks()
 	c.repairDisks()
 	c.disksFull = false
@@ -355,7 +355,8 @@ func (c *chaos) healAll() {
 	}
 	c.readdMonitors()
 	c.restartExited()
-	if logFailed && len(c.monitors) > 1 {
+	c.waitReady(failedLogs...)
+	if len(failedLogs) > 0 && len(c.monitors) > 1 {
 		time.Sleep(11 * time.Second) // Raft backs off for about 10 s from a follower that could not append; see seed 1006.
 	}
 	c.removeClones()
