@@ -19,7 +19,7 @@ func setLabels(n *webui.Node, status wire.NodeStatus, findings diagnose.Findings
 	case findings.Has(diagnose.NodeDataMissing):
 		n.Role = "no data"
 	case status.State == protocol.StateUnreachable && (findings.Has(diagnose.PartialPartition) || n.HeartbeatAgeMS < 0):
-		n.Role = "no answer" // It may be running: another node reaches it, or it has never sent a heartbeat here.
+		n.Role = "unresponsive" // It may be running: another node reaches it, or it has never sent a heartbeat here.
 	case status.State == protocol.StateUnreachable:
 		n.Role = "down"
 	case n.Primaries > 0:

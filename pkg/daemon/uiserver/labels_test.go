@@ -23,7 +23,7 @@ func TestStatus_CauseAndNodeLabels(t *testing.T) {
 		{func(c *wire.Cluster) {
 			c.Nodes[1].State, c.Nodes[1].HeartbeatAgeMS = protocol.StateUnreachable, 5000
 			c.Nodes[0].PeerStatus = map[string]string{"app2": wire.PeerUp}
-		}, "app2 is unresponsive, but other nodes can reach it", "no answer: "},
+		}, "app2 is unresponsive, but other nodes can reach it", "unresponsive: "},
 		{func(c *wire.Cluster) {
 			down(c, "app3", 9000)
 			down(c, "app4", 500)

@@ -8,7 +8,7 @@ const section = document.getElementById("nodes");
 const table = section.querySelector("table");
 
 // roleName returns the display name of a role in the view.
-export const roleName = (role) => ({ async: "async standby", "no answer": "unresponsive" })[role] ?? role;
+export const roleName = (role) => ({ async: "async standby" })[role] ?? role;
 
 // showNodes shows the node table. measured is true if the meter has new numbers.
 export function showNodes(view, meter, measured) {
