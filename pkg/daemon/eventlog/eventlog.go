@@ -36,7 +36,7 @@ func label(e registry.HistoryEvent) string {
 	return strings.ReplaceAll(string(e.Kind), "-", " ")
 }
 
-// summarize says what happened.
+// summarize describes the event itself.
 func summarize(e registry.HistoryEvent) string {
 	values := strings.Join(e.Values, ", ")
 	former := strings.Join(e.FormerValues, ", ")
@@ -222,7 +222,7 @@ var otherCauses = map[string]string{
 	string(protocol.CauseAbandoned):    "an earlier request was abandoned",
 }
 
-// describeCircumstances says why the event happened and who requested it, or returns "".
+// describeCircumstances explains why the event happened and who requested it, or returns "".
 func describeCircumstances(e registry.HistoryEvent) string {
 	cause := cmp.Or(otherCauses[e.Cause], e.Cause)
 	if fault, ok := primaryFaults[e.Cause]; ok {
