@@ -374,8 +374,8 @@ type undoReader struct {
 	meter *Meter // meter of the current request
 	at    kv.Revision
 
-	// The current window is [start, end). undo holds the first change after at for each key in the window, sorted by
-	// key.
+	// The current window is [start, end). undo holds the first change after at for each key in the window that
+	// existed then, sorted by key.
 	undo   []change
 	start  string
 	end    string
@@ -442,21 +442,19 @@ func (u *undoReader) collect(key, end string) (delta int) {
 			delta--
 		}
 
-		if kv.Covers(key, u.end, changed) && (c.before == nil || c.before.mod() <= u.at) {
+		// At most one change per key replaced its entry as of u.at. Later keys need none, because merge skips them.
+		if c.before != nil && c.before.mod() <= u.at && kv.Covers(key, u.end, changed) {
 			u.undo = append(u.undo, c)
 		}
 		return more
 	})
 
-	// A key that was deleted and recreated appears more than once. Keep only its oldest change.
-	slices.Reverse(u.undo)
-	slices.SortStableFunc(u.undo, func(a, b change) int {
+	slices.SortFunc(u.undo, func(a, b change) int {
 		if !u.meter.Pace(itemSteps + sizeSteps(a.after.keySize())) {
 			return 0 // treating all items as equal finishes the sort quickly
 		}
 		return cmp.Compare(a.after.key(), b.after.key())
 	})
-	u.undo = slices.CompactFunc(u.undo, func(a, b change) bool { return a.after.key() == b.after.key() })
 	return delta
 }
 
@@ -478,7 +476,7 @@ func (u *undoReader) merge(key string, fn func(*packed) bool) (more bool) {
 	undo := u.undo[sort.Search(len(u.undo), func(i int) bool { return u.undo[i].after.key() >= key }):]
 	more = true
 	emit := func(p *packed) bool {
-		more = u.meter.Pace(1) && (p == nil || fn(p)) // nil: the key did not exist yet
+		more = u.meter.Pace(1) && (p.mod() > u.at || fn(p)) // a later entry's key did not exist at u.at
 		return more
 	}
 
