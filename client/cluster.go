@@ -64,6 +64,15 @@ func (r runner) listNodes(ctx context.Context) error {
 func checkMapName(args *arguments) error { return protocol.CheckName("map", args.operand) }
 
 func (r runner) createMap(ctx context.Context) error {
+	if r.args.ifAbsent {
+		err := sendRequest(ctx, r, http.MethodGet, r.operandPath(wire.PathMaps), nil, func(m wire.MapResponse) string {
+			return "map " + m.Name + " already exists"
+		})
+		if problem.CodeOf(err) != problem.NoSuchMap {
+			return err
+		}
+	}
+
 	req := wire.MapRequest{Name: r.args.operand}
 	return sendRequest(ctx, r, http.MethodPost, wire.PathMaps, req, func(created wire.MapResponse) string {
 		text := "created map " + created.Name + " on " + strings.Join(created.Members, ", ") +

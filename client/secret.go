@@ -16,7 +16,9 @@ func alwaysPrintsSecret(*arguments) bool { return true }
 
 func printsBackup(a *arguments) bool { return a.operand == "-" }
 
-func printsPassword(a *arguments) bool { return a.certDir == "" && a.newLoginFile == "" && !a.finish }
+func printsPassword(a *arguments) bool {
+	return a.newLoginFile == "-" || (a.certDir == "" && a.newLoginFile == "" && a.newPasswordFile == "" && !a.finish)
+}
 
 // makePrivate removes group and other permissions from the file that standard output is redirected to, if any. Shells
 // usually create it world-readable.

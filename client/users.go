@@ -41,6 +41,12 @@ func checkUserAndMap(args *arguments) error {
 }
 
 func checkNewUser(args *arguments) error {
+	switch {
+	case args.changedFlags["new-password-file"] && args.newPasswordFile == "":
+		return errors.New("--new-password-file requires a file name")
+	case args.newPasswordFile != "" && args.certDir != "":
+		return errors.New("--new-password-file and --cert are mutually exclusive")
+	}
 	return cmp.Or(checkUserAndMap(args), args.requestedGrant().Check())
 }
 
@@ -67,8 +73,59 @@ func checkRotation(args *arguments) error {
 
 func (r runner) addUser(ctx context.Context) error {
 	user := wire.UserRequest{Name: r.args.operand, Permission: r.args.permission, Map: r.args.mapName}
-	return r.changeUser(ctx, http.MethodPost, wire.PathUsers, "now has "+user.Grant().String(),
-		func(login wire.Login) any { return wire.NewUser{UserRequest: user, Login: login} })
+	password, err := r.readNewPassword(ctx)
+	if err != nil {
+		return err
+	}
+
+	body := func(login wire.Login) any {
+		req := wire.NewUser{UserRequest: user, Login: login}
+		if password != "" {
+			req.PasswordHash = access.HashPassword(password)
+		}
+		return req
+	}
+	return r.changeUser(ctx, userChange{
+		method: http.MethodPost, path: wire.PathUsers, outcome: "now has " + user.Grant().String(),
+		body: body, password: password,
+	})
+}
+
+// passwordCommand returns a shell command that prints a valid password for user.
+func passwordCommand(user string) string {
+	return `echo "` + user + `.$(openssl rand -base64 32 | tr +/ -_ | tr -d =)"`
+}
+
+// maxPasswordFileBytes exceeds the length of any valid password.
+const maxPasswordFileBytes = 1024
+
+// readNewPassword returns the password in --new-password-file, or "" without that flag. Only the generated form is
+// valid, because a bearer token must name its user, and the fast hash would not protect a guessable password.
+func (r runner) readNewPassword(ctx context.Context) (string, error) {
+	if r.args.newPasswordFile == "" {
+		return "", nil
+	}
+
+	in := r.Stdin
+	if r.args.newPasswordFile != "-" {
+		f, err := os.Open(r.args.newPasswordFile)
+		if err != nil {
+			return "", err
+		}
+		defer f.Close()
+		in = f
+	}
+	text, err := readInput(ctx, in, maxPasswordFileBytes)
+	if err != nil {
+		return "", err
+	}
+
+	password := strings.TrimSpace(string(text))
+	if !access.IsValidPassword(r.args.operand, password) {
+		return "", usageError(fmt.Sprintf("the new password must be %q followed by 32 random bytes in base64url: "+
+			"generate one with %s", r.args.operand+".", passwordCommand(r.args.operand)))
+	}
+	return password, nil
 }
 
 func (r runner) grant(ctx context.Context) error {
@@ -93,21 +150,35 @@ func (r runner) warnUnconfirmed(nodes []string) {
 }
 
 func (r runner) removeUser(ctx context.Context) error {
-	return r.changeUser(ctx, http.MethodDelete, r.operandPath(wire.PathUsers), "was removed", nil)
+	return r.changeUser(ctx, userChange{
+		method: http.MethodDelete, path: r.operandPath(wire.PathUsers), outcome: "was removed",
+	})
 }
 
 func (r runner) rotatePassword(ctx context.Context) error {
 	path := r.operandPath(wire.PathUsers) + wire.PathPassword
 	if r.args.finish {
-		return r.changeUser(ctx, http.MethodDelete, path, "now has only the newer credential", nil)
+		return r.changeUser(ctx, userChange{
+			method: http.MethodDelete, path: path, outcome: "now has only the newer credential",
+		})
 	}
-	return r.changeUser(ctx, http.MethodPost, path, "now has a second credential",
-		func(login wire.Login) any { return login })
+	return r.changeUser(ctx, userChange{
+		method: http.MethodPost, path: path, outcome: "now has a second credential",
+		body: func(login wire.Login) any { return login },
+	})
 }
 
-// changeUser sends an admin request for a user and reports outcome. body, which may be nil, builds the request from
-// the new credential. Standard output gets only a new password, so that it can be redirected to a password file.
-func (r runner) changeUser(ctx context.Context, method, path, outcome string, body func(wire.Login) any) error {
+// userChange is an admin request for a user.
+type userChange struct {
+	method, path string
+	outcome      string               // reported after the user's name
+	body         func(wire.Login) any // builds the request from the new credential; may be nil
+	password     string               // the user's password, if the caller chose it
+}
+
+// changeUser sends the request and reports its outcome. Standard output gets only a new password or login, so that it
+// can be redirected to a file.
+func (r runner) changeUser(ctx context.Context, change userChange) error {
 	file, err := r.prepareLoginFile(ctx, r.args.newLoginFile, r.args.operand)
 	if err != nil {
 		return err
@@ -120,17 +191,17 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 	}
 
 	var req any
-	if body != nil {
-		req = body(login)
+	if change.body != nil {
+		req = change.body(login)
 	}
-	changed, err := admin.Send[wire.UserResponse](ctx, r.monitors, method, path, req)
+	changed, err := admin.Send[wire.UserResponse](ctx, r.monitors, change.method, change.path, req)
 	if err != nil {
 		undo()
 		return err
 	}
 
 	if file != nil {
-		if err := file.finish(changed.Password); err != nil {
+		if err := file.finish(cmp.Or(changed.Password, change.password)); err != nil {
 			return err
 		}
 		changed.Password = "" // only the file receives it
@@ -141,7 +212,7 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 		return show.JSON(r.Stdout, changed)
 	}
 
-	text := changed.Name + " " + outcome
+	text := changed.Name + " " + change.outcome
 	if changed.Password != "" {
 		text += "; its password is shown only once"
 	}

@@ -71,12 +71,22 @@ func (a nodeAPI) addRoutes() {
 	// Admin requests carry a deadline. The first is sent by the monitor, and the others are forwarded to a monitor.
 	r.AddAdminRoutes(func(r chi.Router) {
 		r.Post(wire.PathQuiesce, a.serveQuiesce)
-		r.Post("/v1/switchover", a.forwardToMonitor)
 		r.Put(wire.PathBackup, a.forwardToMonitor)
-		r.Put("/v1/nodes/{name}/maintenance", a.forwardToMonitor)
-		r.Post("/v1/nodes/{name}/kill", a.forwardToMonitor)
-		r.Post("/v1/nodes/{name}/freeze", a.forwardToMonitor)
+		r.Delete(wire.PathMaps+"/{map}", a.forwardToMonitor)
+		for _, pattern := range forwardedPatterns {
+			r.HandleFunc(pattern, a.forwardToMonitor)
+		}
 	})
+}
+
+// forwardedPatterns lists the routes that a node forwards with any method, so that one load balancer address serves
+// every command. TestNode_ForwardsEveryAdminRequest compares them with the monitor's routes.
+var forwardedPatterns = []string{
+	"/v1/config", "/v1/explain", "/v1/failover", "/v1/history", "/v1/nodes/*", "/v1/switchover",
+	wire.PathFinishUpgrade, wire.PathMaps, wire.PathRebuild,
+	wire.PathMonitors, wire.PathMonitors + "/*",
+	wire.PathRestore, wire.PathForceLostMap,
+	wire.PathUsers, wire.PathUsers + "/*",
 }
 
 // serveAssign applies an assignment pushed by a monitor or a primary, and responds with this node's heartbeat.

@@ -75,13 +75,14 @@ func TestRoutes_EnforceAccess(t *testing.T) {
 		accesstest.Open: {"OPTIONS /", "/primary", "/replica", "/standby", "/read-only", "/health", "/readyz", "/livez"},
 		accesstest.Users: {
 			"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/ttl/*", "/v1/txn", "/v1/openapi.yaml", "/v1/watch", "/v1/maps/{map}/*",
-			"/v1/maps/{map}", "/v1/backup/maps/{name}", "/v1/events", "/", "/page/*", "/page/view", "/page/data",
+			"GET /v1/maps", "HEAD /v1/maps", "GET /v1/maps/{map}", "/v1/backup/maps/{name}", "/v1/events", "/", "/page/*", "/page/view", "/page/data",
 		},
-		accesstest.Readers: {"/metrics", "/v1/status"},
+		accesstest.Readers: {"/metrics", "/v1/status", "/v1/explain", "/v1/history", "GET /v1/rebuild", "HEAD /v1/rebuild"},
 		accesstest.Status:  {"/status", "/heartbeat"},
 		accesstest.Admins: {
-			"/v1/kill", "/v1/freeze", "/v1/backup", "/v1/switchover", "/v1/nodes/{name}/maintenance",
-			"/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze",
+			"/v1/kill", "/v1/freeze", "/v1/backup", "/v1/switchover", "/v1/nodes/*", "/v1/config", "/v1/failover",
+			"/v1/finish-upgrade", "/v1/maps", "/v1/maps/{map}", "/v1/rebuild", "/v1/monitors", "/v1/monitors/*",
+			"/v1/restore", "/v1/restore/override", "/v1/users", "/v1/users/*", "/debug/pprof/*",
 		},
 		accesstest.Callers:  {"/internal/rpc", "/v1/clock"},
 		accesstest.Members:  {"/internal/assign"},

@@ -269,6 +269,7 @@ func indexEntries() []indexEntry {
 		{"GET", webui.Files, "scripts and styles for the web UI"},
 		{"POST", wire.PathClientReport, "for the Go library: report failed and slow requests for the web UI"},
 		{"GET", "/metrics", "metrics for Prometheus"},
+		{"GET", "/debug/pprof/*", "runtime profiles, with --pprof"},
 		{"GET", wire.PathHeartbeat, "for nodes: heartbeats, on an upgraded connection"},
 		{"POST", wire.PathProposal, "for nodes: a proposal to change an in-sync set"},
 		{"POST", wire.PathQueryPeer, "for monitors: exchange status"},

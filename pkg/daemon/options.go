@@ -40,6 +40,7 @@ type Options struct {
 	Hosts     []string // additional host names; see package access
 	Data      string   // the data directory
 	AllowKill bool     // whether operators may freeze this process, or kill it if it is a node
+	Pprof     bool     // whether administrators may read runtime profiles
 	// Memory is the process's memory limit in bytes. If it is 0, Parse detects it from the machine and cgroup. Without
 	// Parse, as in tests, the daemon then assumes a large machine.
 	Memory int64
@@ -99,6 +100,7 @@ func (o *Options) Parse(c Command, args []string, stderr *spool.Writer) (given [
 	diagnostics := flags.NewGroup("Logging and testing")
 	format := diagnostics.String("log-format", "console", "log `format`: console or json")
 	level := diagnostics.String("log-level", "info", "log `level`: debug, info, warn or error")
+	diagnostics.BoolVar(&o.Pprof, "pprof", o.Pprof, "serve Go runtime profiles to administrators at /debug/pprof/")
 	diagnostics.BoolVar(&o.AllowKill, "allow-kill", o.AllowKill,
 		"for testing: allow operators to freeze this process and, if it is a node, to kill it")
 

@@ -1,8 +1,10 @@
 package admin
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"slices"
 	"time"
 
@@ -21,15 +23,12 @@ func addUser(ctx context.Context, req *request, msg wire.NewUser) (any, error) {
 		return nil, err
 	}
 
-	_, exists := req.Store.State().Users.Find(msg.Name)
-	if exists && msg.Key != nil {
-		return nil, problem.Errorf(problem.StaleVersion,
-			"user %s already exists: to add a certificate, use understudy user rotate %s --cert DIR",
-			msg.Name, msg.Name)
+	if msg.PasswordHash != nil && (len(msg.PasswordHash) != sha256.Size || msg.Key != nil) {
+		return nil, problem.Errorf(problem.BadRequest, "password_hash must be a SHA-256 hash, and cannot be combined with key")
 	}
-	return req.changeUser(ctx, registry.ChangeUser{
-		Op: registry.UserAdd, Name: msg.Name, Grant: msg.Grant(), Password: msg.Key,
-	})
+
+	change := registry.ChangeUser{Op: registry.UserAdd, Name: msg.Name, Grant: msg.Grant(), Password: msg.PasswordHash}
+	return req.changeUser(ctx, change, msg.Login)
 }
 
 func grantAccess(ctx context.Context, req *request, msg wire.GrantRequest) (any, error) {
@@ -63,36 +62,52 @@ func (r *request) changeGrant(ctx context.Context, op registry.UserOp, permissio
 // userAction returns a handler that applies the given change to the user named in the path.
 func userAction(do registry.UserOp) func(context.Context, *request, wire.Login) (any, error) {
 	return func(ctx context.Context, req *request, login wire.Login) (any, error) {
-		return req.changeUser(ctx, registry.ChangeUser{Op: do, Name: req.name, Password: login.Key})
+		return req.changeUser(ctx, registry.ChangeUser{Op: do, Name: req.name}, login)
 	}
 }
 
 // changeUser applies a user change and waits for it to reach the nodes, which could otherwise reject a new user or
-// serve a removed user. If the change requires a password and includes no certificate key, a password is generated. It
+// serve a removed user. If the change requires a credential and the caller supplied none, a password is generated. It
 // appears only in the response; the registry stores its hash.
-func (r *request) changeUser(ctx context.Context, change registry.ChangeUser) (any, error) {
+func (r *request) changeUser(ctx context.Context, change registry.ChangeUser, login wire.Login) (any, error) {
 	change.By = r.operator
-	var password string
-	if change.Password != nil && !access.IsKey(change.Password) {
-		return nil, problem.Errorf(problem.BadRequest, "invalid certificate key: use understudy user add --cert")
+	if login.Key != nil {
+		if !access.IsKey(login.Key) {
+			return nil, problem.Errorf(problem.BadRequest, "invalid certificate key: use understudy user add --cert")
+		}
+		change.Password = login.Key
 	}
+
+	out := wire.UserResponse{Name: change.Name}
 	if change.Password == nil && (change.Op == registry.UserAdd || change.Op == registry.UserNewPassword) {
-		password, change.Password = access.NewPassword(change.Name)
+		out.Password, change.Password = access.NewPassword(change.Name)
 	}
+
 	reg, err := r.apply(ctx, registry.Command{ChangeUser: &change})
 	if err != nil {
 		return nil, err
 	}
-	out := wire.UserResponse{Name: change.Name}
-	// Adding an existing user keeps its password, in which case the generated password is not returned.
-	isNew := func(hash []byte) bool { return string(hash) == string(change.Password) }
-	for _, u := range reg.Users.List {
-		if u.Name == change.Name && slices.ContainsFunc(u.Passwords, isNew) {
-			out.Password = password
+
+	// Adding an existing user keeps its credentials. Checking the result also covers a concurrent addition.
+	if change.Op == registry.UserAdd && !hasCredential(reg.Users, change.Name, change.Password) {
+		switch {
+		case login.Key != nil:
+			return nil, problem.Errorf(problem.StaleVersion,
+				"user %s already exists: to add a certificate, use understudy user rotate %[1]s --cert DIR", change.Name)
+		case out.Password == "":
+			return nil, problem.Errorf(problem.StaleVersion,
+				"user %s already exists with a different password: to replace it, use understudy user rotate %[1]s", change.Name)
 		}
+		out.Password = ""
 	}
+
 	out.Unconfirmed = r.awaitUsers(ctx, reg.Users.Version)
 	return out, nil
+}
+
+func hasCredential(users protocol.Users, name string, credential []byte) bool {
+	i, ok := users.Find(name)
+	return ok && slices.ContainsFunc(users.List[i].Passwords, func(c []byte) bool { return bytes.Equal(c, credential) })
 }
 
 // awaitUsers waits for a version of the user list to reach the nodes, and returns those that did not confirm it.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/http/pprof"
 	"net/url"
 	"strings"
 	"time"
@@ -59,6 +60,7 @@ func NewRouter(args daemon.Options, h Handlers) *Router {
 	r.Get(webui.Files, webui.ServeFile)
 	r.Method(http.MethodGet, webui.PathData, h.Data)
 	r.Method(http.MethodGet, wire.PathClock, r.clock)
+	r.Get("/debug/pprof/*", r.serveProfile)
 	r.AddAdminRoutes(func(m chi.Router) { m.Post("/v1/freeze", r.freeze) })
 	return r
 }
@@ -191,6 +193,24 @@ func (r *Router) freeze(w http.ResponseWriter, req *http.Request) {
 	r.Users.Audit(req.Context(), access.AuditAdmin, "freeze", r.Process.Name).Dur("for_ms", time.Duration(args.Duration)).
 		Msg("frozen on request")
 	r.Respond(w, req, http.StatusAccepted, wire.Freeze{Node: r.Process.Name, Duration: args.Duration})
+}
+
+// serveProfile serves package pprof's profiles. It omits the command line, which can contain a webhook's token.
+func (r *Router) serveProfile(w http.ResponseWriter, req *http.Request) {
+	if !r.Process.Pprof {
+		r.Fail(w, req, problem.Errorf(problem.NotFound, "profiling is disabled: start %s with --pprof", r.Process.Name))
+		return
+	}
+
+	w = web.WithWriteDeadlines(w)
+	switch chi.URLParam(req, "*") {
+	case "profile":
+		pprof.Profile(w, req)
+	case "trace":
+		pprof.Trace(w, req)
+	default:
+		pprof.Index(w, req)
+	}
 }
 
 // CheckKillAllowed returns an error unless the process was started with --allow-kill, which lets operators kill or

@@ -24,7 +24,7 @@ func NewPassword(name string) (password string, hash []byte) {
 	b := make([]byte, passwordBytes)
 	_, _ = rand.Read(b) // It never fails.
 	password = name + "." + base64.RawURLEncoding.EncodeToString(b)
-	return password, hashPassword(password)
+	return password, HashPassword(password)
 }
 
 // IsValidPassword reports whether text has the format that [NewPassword] produces for the user. It rejects a truncated
@@ -32,7 +32,7 @@ func NewPassword(name string) (password string, hash []byte) {
 func IsValidPassword(name, text string) bool {
 	random, ok := strings.CutPrefix(text, name+".")
 	b, err := base64.RawURLEncoding.DecodeString(random)
-	return ok && err == nil && len(b) == passwordBytes
+	return ok && err == nil && len(b) == passwordBytes && !strings.ContainsAny(random, "\r\n") // base64 skips those
 }
 
 // keyPrefix is the first byte of a public key credential, and distinguishes it from a password hash. A public key is not
@@ -51,7 +51,8 @@ func IsKey(credential []byte) bool {
 	return len(credential) == 1+sha256.Size && credential[0] == keyPrefix
 }
 
-func hashPassword(password string) []byte {
+// HashPassword returns the credential that the registry stores for a password: its SHA-256 hash.
+func HashPassword(password string) []byte {
 	sum := sha256.Sum256([]byte(password))
 	return sum[:]
 }

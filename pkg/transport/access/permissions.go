@@ -107,6 +107,7 @@ var permissions = []permission{
 	{"", "/v1/restore", admins, nil},
 	{"", "/v1/switchover", admins, nil},
 	{"", "/v1/users", admins, nil},
+	{"", "/debug/pprof", admins, nil},
 
 	// Between members.
 	{"", "/internal/heartbeat", membersOnly, nodes},

@@ -138,7 +138,7 @@ func TestLogin_RejectsPublicKeyAsPassword(t *testing.T) {
 	}
 	_, err = u.LoginByKey(WithPeer(t.Context(), Peer{Encrypted: true, Key: string(KeyCredential([]byte("another")))}))
 	require.Equal(t, problem.Unauthenticated, problem.CodeOf(err))
-	u.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "kube", Grants: grants.AllMaps(protocol.PermWrite), Passwords: [][]byte{hashPassword("p")}}}})
+	u.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "kube", Grants: grants.AllMaps(protocol.PermWrite), Passwords: [][]byte{HashPassword("p")}}}})
 	require.Error(t, u.CheckRead(ctx, 0), "the certificate was replaced")
 }
 

@@ -203,7 +203,7 @@ func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, addres
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) { proxyErr = err },
 	}
 
-	proxy.ServeHTTP(deadlineWriter{w}, r)
+	proxy.ServeHTTP(WithWriteDeadlines(w), r)
 	if proxyErr == nil || readOnly {
 		return proxyErr
 	}
@@ -226,7 +226,9 @@ type copyBuffers struct{}
 func (copyBuffers) Get() []byte { return make([]byte, copyBufferSize) }
 func (copyBuffers) Put([]byte)  {}
 
-// deadlineWriter sets a deadline on each write, in case the client has stopped reading.
+// WithWriteDeadlines returns a writer that sets a deadline on each write to w, in case the client has stopped reading.
+func WithWriteDeadlines(w http.ResponseWriter) http.ResponseWriter { return deadlineWriter{w} }
+
 type deadlineWriter struct{ http.ResponseWriter }
 
 // Write implements [io.Writer].

@@ -303,6 +303,9 @@ type GrantResponse struct {
 type NewUser struct {
 	UserRequest
 	Login
+	// PasswordHash is the result of access.HashPassword for a password that the caller generated. If the user exists,
+	// it must already have that password. It cannot be combined with Key.
+	PasswordHash []byte `json:"password_hash,omitempty"`
 }
 
 // Login requests a new credential for a user: either a certificate's public key or a password.

@@ -144,7 +144,7 @@ func examples() map[string]any {
 				AcceptedUpTo: 9, StaleUntil: 900, List: []protocol.Generation{{ID: "91c2f07a", Count: 71}},
 			},
 		},
-		"new_user":        NewUser{UserRequest{Name: "ann", Permission: protocol.PermWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}},
+		"new_user":        NewUser{UserRequest{Name: "ann", Permission: protocol.PermWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}, []byte{4}},
 		"users":           Users{Users: []UserStatus{{Name: "ann", Grants: grants, Passwords: 2}}},
 		"grant":           GrantRequest{Permission: protocol.PermWrite},
 		"grant_changed":   GrantResponse{Name: "ann", Before: grants, After: []protocol.GrantStatus{}, Unconfirmed: []string{"app2"}},
