@@ -1,6 +1,6 @@
 # Shortcuts for the commands in CONTRIBUTING.md. No target installs system packages or needs root.
 
-.PHONY: help build test lint check package generate
+.PHONY: help build test lint check package image generate
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "make %-9s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -20,6 +20,14 @@ check: ## Run the linters and the short, 32-bit, full and race suites, skipping 
 
 package: ## Build the archive and the Debian package for this machine into dist/
 	go run ./deploy/package
+
+IMAGE ?= localhost/understudy
+TAG ?= $(shell awk '/^appVersion:/ { print $$2 }' deploy/helm/Chart.yaml)
+CONTAINER_TOOL ?= $(if $(shell command -v podman),podman,docker)
+
+image: package ## Build the container image IMAGE:TAG, by default the one that the Helm chart expects
+	BUILDAH_FORMAT=docker $(CONTAINER_TOOL) build -t $(IMAGE):$(TAG) -f deploy/container/Containerfile \
+		--build-arg VERSION="$$(head -1 dist/SHA256SUMS | cut -d_ -f2)" dist
 
 # The golden files in pkg/transport/wire are left out on purpose: they pin the protocol, so updating them is a decision.
 generate: ## Regenerate the reference documentation, the failover rule table and the OpenAPI test client

@@ -1,0 +1,111 @@
+{{- define "understudy.name" -}}
+{{ .Values.nameOverride | default .Chart.Name }}
+{{- end }}
+
+{{/* The prefix of all resource names. validate.yaml limits its length. */}}
+{{- define "understudy.fullname" -}}
+{{- $name := include "understudy.name" . -}}
+{{- $default := contains $name .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $name) -}}
+{{ .Values.fullnameOverride | default $default }}
+{{- end }}
+
+{{- define "understudy.selectorLabels" -}}
+app.kubernetes.io/name: {{ include "understudy.name" . | quote }}
+app.kubernetes.io/instance: {{ quote .Release.Name }}
+{{- end }}
+
+{{/* Selects monitors and nodes, but not the pods of jobs. */}}
+{{- define "understudy.memberLabels" -}}
+{{ include "understudy.selectorLabels" . }}
+understudy/member: "true"
+{{- end }}
+
+{{- define "understudy.labels" -}}
+{{ include "understudy.selectorLabels" . }}
+app.kubernetes.io/version: {{ quote .Chart.AppVersion }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 }}
+{{- end }}
+
+{{/* The DNS suffix of the release's Services. */}}
+{{- define "understudy.domain" -}}
+{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The value of --peers: NAME=HOST:PORT for each monitor. */}}
+{{- define "understudy.peers" -}}
+{{- range $i := until (int .Values.monitor.replicaCount) -}}
+{{- $pod := printf "%s-monitor-%d" (include "understudy.fullname" $) $i -}}
+{{ if $i }},{{ end }}{{ $pod }}={{ $pod }}.{{ include "understudy.domain" $ }}:8080
+{{- end -}}
+{{- end }}
+
+{{/* The value of --monitors: HOST:PORT for each monitor. */}}
+{{- define "understudy.monitors" -}}
+{{- range $i := until (int .Values.monitor.replicaCount) -}}
+{{ if $i }},{{ end }}{{ include "understudy.fullname" $ }}-monitor-{{ $i }}.{{ include "understudy.domain" $ }}:8080
+{{- end -}}
+{{- end }}
+
+{{/* The value of --host: every name of the Service for applications. */}}
+{{- define "understudy.hosts" -}}
+{{- $name := include "understudy.fullname" . -}}
+{{ $name }},{{ $name }}.{{ .Release.Namespace }},{{ $name }}.{{ .Release.Namespace }}.svc,
+{{- $name }}.{{ include "understudy.domain" . }}
+{{- range .Values.service.extraHosts }},{{ . }}{{ end -}}
+{{- end }}
+
+{{/* The fields of every pod. Arguments: the root context, and the values of monitor, node or jobs. */}}
+{{- define "understudy.pod" -}}
+{{- $root := first . -}}
+{{- $values := last . -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+imagePullSecrets: {{ toJson $root.Values.imagePullSecrets }}
+securityContext: {{ toJson $root.Values.podSecurityContext }}
+nodeSelector: {{ toJson $values.nodeSelector }}
+tolerations: {{ toJson $values.tolerations }}
+{{- end }}
+
+{{- define "understudy.secretVolume" -}}
+- name: secret
+  secret:
+    secretName: {{ quote .Values.existingSecret }}
+    defaultMode: 0440
+    items: [{key: secret, path: secret}]
+{{- end }}
+
+{{/*
+The fields of every container, with the same arguments. They end with volumeMounts, so that the caller can add more.
+The variables let the CLI run without flags. It falls back to the Service, where nodes respond without a monitor.
+*/}}
+{{- define "understudy.container" -}}
+{{- $root := first . -}}
+{{- $values := last . -}}
+image: "{{ $root.Values.image.repository }}:{{ $root.Values.image.tag | default $root.Chart.AppVersion }}"
+imagePullPolicy: {{ $root.Values.image.pullPolicy }}
+securityContext: {{ toJson $root.Values.securityContext }}
+resources: {{ toJson $values.resources }}
+terminationMessagePolicy: FallbackToLogsOnError
+env:
+  - name: POD_NAME
+    valueFrom: {fieldRef: {fieldPath: metadata.name}}
+  - name: UNDERSTUDY_SECRET_FILE
+    value: /etc/understudy/secret
+  - name: UNDERSTUDY_MONITOR
+    value: {{ include "understudy.monitors" $root }},{{ include "understudy.fullname" $root }}:8080
+  {{- with $values.extraEnv }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+volumeMounts:
+  - {name: secret, mountPath: /etc/understudy, readOnly: true}
+{{- end }}
+
+{{/* The spec of a PersistentVolumeClaim, from a persistence value. */}}
+{{- define "understudy.claim" -}}
+accessModes: [ReadWriteOnce]
+resources: {requests: {storage: {{ quote .size }}}}
+{{- with .storageClass }}
+storageClassName: {{ quote . }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,71 @@
+{{- /* Rejects values that cannot work, where the schema could not explain why. It renders nothing. */}}
+{{- $name := include "understudy.fullname" . }}
+
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,43}$" $name) }}
+  {{- fail (printf "%q cannot prefix the names of pods and Services: set fullnameOverride to a DNS label of at most 44 characters that begins with a letter" $name) }}
+{{- end }}
+{{- if not (has (int .Values.monitor.replicaCount) (list 1 3 5)) }}
+  {{- fail "monitor.replicaCount must be 1, 3 or 5, because failover needs a majority of the monitors" }}
+{{- end }}
+{{- if lt (int .Values.node.replicaCount) 2 }}
+  {{- fail "node.replicaCount must be at least 2, because failover needs a standby" }}
+{{- end }}
+{{- if has "default" .Values.maps }}
+  {{- fail "the map \"default\" always exists: remove it from maps" }}
+{{- end }}
+{{- if and .Values.backup.destination .Values.backup.existingClaim }}
+  {{- fail "backups go to one place: set either backup.destination or backup.existingClaim" }}
+{{- end }}
+{{- if and (or .Values.backup.existingSecret .Values.backup.serviceAccountName) (not .Values.backup.destination) }}
+  {{- fail "backup has credentials, but no bucket: set backup.destination to s3://BUCKET/PREFIX" }}
+{{- end }}
+{{- if and .Values.podMonitor.enabled (not .Values.podMonitor.existingSecret) }}
+  {{- fail "metrics require a login: set podMonitor.existingSecret as in docs/kubernetes.md#monitor" }}
+{{- end }}
+
+{{- $seen := list }}
+{{- range .Values.users }}
+  {{- if has .name $seen }}
+    {{- fail (printf "user %s is listed twice: a declared user has one grant" .name) }}
+  {{- end }}
+  {{- if and (eq .can "admin") .map }}
+    {{- fail (printf "user %s cannot be an administrator of one map: omit map, or use can: write" .name) }}
+  {{- end }}
+  {{- $seen = append $seen .name }}
+{{- end }}
+
+{{- /* The remaining checks need the API server. Without it, as in "helm template", lookup finds nothing. */}}
+
+{{- /* A missing Secret would leave pods waiting. A parent chart may be about to create it. */}}
+{{- if and .Chart.IsRoot (lookup "v1" "Secret" .Release.Namespace "") }}
+  {{- if not (lookup "v1" "Secret" .Release.Namespace .Values.existingSecret | dig "data" "secret" "") }}
+    {{- fail (printf "Secret %s with the key \"secret\" is missing: create it as in docs/kubernetes.md#install" .Values.existingSecret) }}
+  {{- end }}
+  {{- range .Values.users }}
+    {{- if not (lookup "v1" "Secret" $.Release.Namespace .existingSecret | dig "data" "password" "") }}
+      {{- fail (printf "Secret %s with the key \"password\" is missing: create it for user %s" .existingSecret .name) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- /* The monitors store their addresses on volumes that outlive the release. */}}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-monitor-0" $name) }}
+{{- with dig "metadata" "annotations" "understudy/monitors" "" $claim }}
+  {{- if ne . (include "understudy.monitors" $) }}
+    {{- fail (printf "monitor.replicaCount and clusterDomain are fixed at installation, and the volumes belong to the monitors %s: keep the former values, or restore a backup into a new release" .) }}
+  {{- end }}
+{{- end }}
+
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+  {{- $installed := dig "metadata" "annotations" "understudy/persistence" "" . }}
+  {{- if and $installed (eq (get .metadata.labels "app.kubernetes.io/instance") $.Release.Name) }}
+    {{- $component := get .metadata.labels "app.kubernetes.io/component" }}
+    {{- if ne .metadata.name (printf "%s-%s" $name $component) }}
+      {{- if $.Chart.IsRoot }}
+        {{- fail (printf "renaming %s would start an empty cluster: keep the former nameOverride and fullnameOverride" .metadata.name) }}
+      {{- end }}
+    {{- else if ne $installed (toJson (get $.Values $component).persistence) }}
+      {{- fail (printf "%s.persistence is fixed at %s: see docs/kubernetes.md#enlarge-the-volumes" $component $installed) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
