@@ -55,6 +55,7 @@ func (n *node) fetchInventory(r *http.Request) (out wire.Inventory, err error) {
 // localInventory builds an inventory from the latest assignment or, if there is none, from the local replicas.
 func (n *node) localInventory() (wire.Inventory, error) {
 	reg := registry.Registry{
+		Cluster:  n.dir.Cluster(),
 		Settings: protocol.DefaultSettings(),
 		Users:    n.users.List(),
 		Nodes:    map[string]registry.NodeEntry{},

@@ -9,9 +9,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// BuildInventory returns the inventory for a backup. It uses only the settings, users, nodes and maps in reg.
+// BuildInventory returns the inventory for a backup. It uses only the cluster ID, settings, users, nodes and maps in reg.
 func BuildInventory(reg registry.Registry) wire.Inventory {
-	out := wire.Inventory{Metadata: registry.BackupMetadata(reg), Addresses: map[string]string{}}
+	out := wire.Inventory{Cluster: reg.Cluster, Metadata: registry.BackupMetadata(reg), Addresses: map[string]string{}}
 	nodes := map[protocol.UUID]registry.NodeEntry{}
 	for _, n := range reg.Nodes {
 		nodes[n.UUID] = n

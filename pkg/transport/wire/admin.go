@@ -185,6 +185,8 @@ const (
 // Inventory is the metadata that a backup needs in addition to the keys. It is confidential, because it contains all
 // password hashes.
 type Inventory struct {
+	// Cluster is the cluster's ID. It is empty in the inventory of a single map.
+	Cluster  string                  `json:"cluster,omitempty"`
 	Metadata protocol.BackupMetadata `json:"metadata,omitzero"`
 	Maps     []MapSource             `json:"maps"` // sorted by name, excluding hidden maps
 	// Record is the admin request to send after a complete backup. It is nil if the cluster does not record backups.

@@ -110,7 +110,7 @@ func examples() map[string]any {
 				Orphans: map[string][]string{"orders": {"shop"}}, Progress: 7, Lost: []string{"default"},
 				ForcedEpochs: map[string]protocol.Epoch{"default": 3},
 			},
-			Metadata: saved, Record: &BackupRecord{Cluster: "c1"},
+			Cluster: "c1", Metadata: saved, Record: &BackupRecord{Cluster: "c1"},
 			Addresses: map[string]string{"app1": "10.0.0.1:8081"}, SourceNode: "app1", Restarted: true, Restoring: true,
 			Maps: []MapSource{
 				{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}, Primary: "app1", Replicas: []string{"app1"}},
