@@ -8,21 +8,21 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"slices"
+	"time"
 
 	"understudy.example/client/backup"
 	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/archive"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/transport/rpc"
 )
 
 // checkBackup validates the operand and flags common to all backup commands.
 func checkBackup(args *arguments) error {
 	if args.operand == "" {
-		return errors.New("missing file: specify a path, or - for standard input or output")
+		return errors.New("missing file: specify a path, s3://BUCKET/PREFIX, or - for standard input or output")
 	}
 	if args.mapName != "" {
 		if err := protocol.CheckName("map", args.mapName); err != nil {
@@ -32,18 +32,49 @@ func checkBackup(args *arguments) error {
 	if args.sourceMap != "" && args.mapName == "" {
 		return errors.New("--from requires --map with the name to restore the map as")
 	}
-	return nil
+	return archive.CheckLocation(args.operand)
+}
+
+// checkSave validates the operand and flags of backup save.
+func checkSave(args *arguments) error {
+	switch {
+	case args.changedFlags["keep"] && args.keep < 1:
+		return errors.New("--keep must be at least 1: omit it to keep all backups")
+	case args.keep > 0 && !args.namesArchive():
+		return fmt.Errorf("--keep requires an existing directory or s3://BUCKET/PREFIX, but %q is neither", args.operand)
+	case args.mapName != "" && args.namesArchive():
+		return errors.New("--map requires a file or -, because a directory or S3 prefix holds backups of the whole cluster")
+	}
+	return checkBackup(args)
+}
+
+// namesArchive reports whether the operand is a directory or a URL.
+func (a *arguments) namesArchive() bool { return a.operand != "-" && archive.IsArchive(a.operand) }
+
+// archiveOptions returns the options for stored backups. The caller must end progress.
+func (r runner) archiveOptions(progress *show.Progress) archive.Options {
+	return archive.Options{
+		Env:      r.Env,
+		Timeout:  r.args.timeout,
+		Progress: progress.ShowVerified,
+		Notify: func(notice string) {
+			progress.End()
+			r.notify(notice)
+		},
+	}
 }
 
 // runBackupOrRestore connects package backup to the cluster, calls fn, and prints the result to w. verb is "saved" or
-// "restored". An incomplete backup has both a result and an error.
-func (r runner) runBackupOrRestore(w io.Writer, verb string, fn func(backup.Cluster) (backup.Result, error)) error {
+// "restored". A backup that is incomplete, or whose pruning failed, has both a result and an error.
+func (r runner) runBackupOrRestore(
+	w io.Writer, verb string, progress *show.Progress, fn func(backup.Cluster) (backup.Result, error),
+) error {
 	c, err := r.openLibrary()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	progress := show.NewProgress(r.Stderr)
+
 	result, err := fn(backup.Cluster{
 		Primary:  c.Service,
 		Progress: progress.Show,
@@ -57,9 +88,10 @@ func (r runner) runBackupOrRestore(w io.Writer, verb string, fn func(backup.Clus
 		},
 	})
 	progress.End()
+
 	protocol.SortMaps(result.Maps, func(m backup.Map) string { return m.Name })
 	switch {
-	case err != nil && !errors.Is(err, backup.ErrIncomplete):
+	case err != nil && !errors.Is(err, backup.ErrIncomplete) && !errors.Is(err, archive.ErrNotPruned):
 		return err
 	case r.args.json:
 		return errors.Join(err, show.JSON(w, result))
@@ -67,7 +99,7 @@ func (r runner) runBackupOrRestore(w io.Writer, verb string, fn func(backup.Clus
 	return errors.Join(err, show.Backup(w, verb, result))
 }
 
-// backup writes a backup to the file given by the operand, or to standard output.
+// backup writes a backup to the file, directory or S3 prefix given by the operand, or to standard output.
 func (r runner) backup(ctx context.Context) error {
 	summary := r.Stdout
 	if r.args.operand == "-" {
@@ -79,68 +111,61 @@ func (r runner) backup(ctx context.Context) error {
 		}
 		summary = r.Stderr // keep the summary out of the backup stream
 	}
-	return r.runBackupOrRestore(summary, "saved", func(c backup.Cluster) (backup.Result, error) {
-		result, err := r.save(ctx, c)
-		if err != nil {
+
+	progress := show.NewProgress(r.Stderr)
+	return r.runBackupOrRestore(summary, "saved", progress, func(c backup.Cluster) (backup.Result, error) {
+		result, err := r.save(ctx, c, progress)
+		if err != nil && !errors.Is(err, archive.ErrNotPruned) {
 			return result, err
 		}
+
 		// The backup is valid regardless. If recording fails repeatedly, the cluster status reports a problem.
 		if err := c.Record(ctx, result); err != nil {
 			r.notify("backup complete, but failed to record it in the cluster status: " + err.Error())
 		}
-		return result, nil
+		return result, err
 	})
 }
 
-// save writes the backup. If the destination is a file, it is durable when save returns.
-func (r runner) save(ctx context.Context, c backup.Cluster) (result backup.Result, err error) {
-	if r.args.operand == "-" {
+// save writes the backup. Unless the destination is standard output, it is durable when save returns.
+func (r runner) save(ctx context.Context, c backup.Cluster, progress *show.Progress) (result backup.Result, err error) {
+	switch {
+	case r.args.operand == "-":
 		return c.Save(ctx, r.Stdout, r.args.mapName)
+	case r.args.namesArchive():
+		return r.saveToArchive(ctx, c, progress)
 	}
-	err = writeAtomically(r.args.operand, func(w io.Writer) error {
+
+	err = archive.WriteFile(r.args.operand, func(w io.Writer) error {
 		result, err = c.Save(ctx, w, r.args.mapName)
 		return err
 	})
 	return result, err
 }
 
-// writeAtomically replaces the named file with the output of write, leaving it untouched if write fails. The new file is
-// readable only by its owner. The temporary name is random because the directory may be writable by other users.
-//
-// An incomplete backup is retained but never replaces an existing one; it gets the suffix ".incomplete" instead.
-func writeAtomically(name string, write func(io.Writer) error) error {
-	existing, err := os.Lstat(name)
-	exists := err == nil
-	if exists && !existing.Mode().IsRegular() {
-		return fmt.Errorf("%s is not a regular file: specify one, or use - for standard output", name)
-	}
-	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*.tmp")
+// saveToArchive adds a backup to a directory or an S3 prefix, and applies --keep.
+func (r runner) saveToArchive(ctx context.Context, c backup.Cluster, progress *show.Progress) (backup.Result, error) {
+	dest, err := archive.Open(ctx, r.args.operand, r.archiveOptions(progress))
 	if err != nil {
-		return fmt.Errorf("create the backup: %w", err)
+		return backup.Result{}, err
 	}
-	err = write(f)
-	var incompleteErr error
-	if errors.Is(err, backup.ErrIncomplete) {
-		if exists && existing.Size() > 0 {
-			name += ".incomplete"
-		}
-		incompleteErr = fmt.Errorf("%w (partial backup written to %s)", err, name)
-		err = nil
+	inventory, err := c.Inventory(ctx, "")
+	if err != nil {
+		return backup.Result{}, err
 	}
-	if err == nil {
-		err = f.Sync()
-	}
-	err = errors.Join(err, f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), name)
-	}
-	if err == nil {
-		return errors.Join(incompleteErr, disk.OS().SyncDir("sync the backup", filepath.Dir(name)))
-	}
-	if disk.IsFull(err) {
-		err = fmt.Errorf("%w: free disk space or use another disk", err)
-	}
-	return errors.Join(fmt.Errorf("%w (%s was not changed)", err, name), os.Remove(f.Name()))
+
+	var result backup.Result
+	location, err := dest.Save(ctx, archive.SaveRequest{
+		Cluster: inventory.Cluster,
+		Time:    time.Now(),
+		Keep:    r.args.keep,
+		Write: func(w io.Writer) (err error) {
+			result, err = c.SaveInventory(ctx, w, "", inventory)
+			return err
+		},
+	})
+	result.Location = location
+	return result, err
 }
 
 // checkRestore validates the restore flags. A forced restore requires a reason.
@@ -156,31 +181,17 @@ func checkRestore(args *arguments) error {
 	return checkBackup(args)
 }
 
-// restore restores the backup in the file given by the operand, or on standard input.
+// restore restores the backup given by the operand.
 func (r runner) restore(ctx context.Context) error {
-	src := r.Stdin
-	var contents backup.Contents
-	if r.args.operand != "-" {
-		f, err := os.Open(r.args.operand)
-		if err != nil {
-			return err
-		}
-		defer f.Close()
-		// Verify the file first so that a corrupt one puts no load on the cluster. A pipe cannot be read twice and is
-		// verified only during the restore.
-		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
-			if err := verifyBackupFile(ctx, f, info.Size()); err != nil {
-				return fmt.Errorf("%s: %w (nothing was restored)", r.args.operand, err)
-			}
-			if r.args.change.Force {
-				// A lost map that is missing from the file must not be failed over. The restore itself reports any
-				// error.
-				contents, _ = backup.Check(&interruptibleReader{ctx: ctx, src: io.NewSectionReader(f, 0, info.Size())})
-			}
-		}
-		src = f
+	progress := show.NewProgress(r.Stderr)
+	src, contents, err := r.openForRestore(ctx, progress)
+	progress.End()
+	if err != nil {
+		return fmt.Errorf("%w (nothing was restored)", err)
 	}
-	return r.runBackupOrRestore(r.Stdout, "restored", func(c backup.Cluster) (backup.Result, error) {
+	defer src.Close()
+
+	return r.runBackupOrRestore(r.Stdout, "restored", progress, func(c backup.Cluster) (backup.Result, error) {
 		target := backup.Target{Map: r.args.mapName, From: r.args.sourceMap, Replace: r.args.replace}
 		if change := r.args.change; change.Force {
 			target.Force = &backup.Force{
@@ -188,6 +199,7 @@ func (r runner) restore(ctx context.Context) error {
 			}
 		}
 		result, err := c.Restore(ctx, &interruptibleReader{ctx: ctx, src: src}, target)
+		result.Location = contents.Location
 		return result, cmp.Or(err, checkRestored(result, target))
 	})
 }
@@ -201,32 +213,105 @@ func checkRestored(result backup.Result, target backup.Target) error {
 		backup.ErrIncomplete)
 }
 
-// verifyBackupFile returns an error if the backup is truncated or modified. It verifies the checksums first, which is
-// fast, and decodes the keys only on failure, to locate the first invalid line.
-func verifyBackupFile(ctx context.Context, f io.ReaderAt, size int64) error {
-	newReader := func() io.Reader { return &interruptibleReader{ctx: ctx, src: io.NewSectionReader(f, 0, size)} }
-	if backup.IsIntact(newReader()) {
-		return nil
+// openForRestore opens the backup given by the operand. It verifies a stored backup first, so that a corrupt one puts no
+// load on the cluster. A stream is verified only during the restore. contents is empty unless the keys were decoded.
+func (r runner) openForRestore(
+	ctx context.Context, progress *show.Progress,
+) (src io.ReadCloser, contents backup.Contents, err error) {
+	if r.args.namesStream() {
+		src, _, err = r.openStream()
+		return src, contents, err
 	}
-	_, err := backup.Check(newReader())
-	return err
+
+	file, err := archive.Find(ctx, r.args.operand, r.archiveOptions(progress))
+	if err != nil {
+		return nil, contents, err
+	}
+
+	switch {
+	case file.Selected || !file.IsIntact(ctx):
+		// Decoding is slower than the checksums, but locates the first invalid line. It also finds gaps, which are
+		// acceptable only in a backup that the operator named.
+		contents, err = checkFile(ctx, file)
+	case r.args.change.Force:
+		// A lost map that is missing from the file must not be failed over. The restore itself reports invalid contents.
+		contents, err = checkFile(ctx, file)
+		if !errors.Is(err, archive.ErrUnavailable) {
+			err = nil
+		}
+	}
+	if err != nil {
+		return nil, contents, err
+	}
+
+	src, err = file.Open(ctx)
+	return src, contents, err
 }
 
-// verifyBackup reads the entire backup from the operand's file or standard input, and prints a summary.
-func (r runner) verifyBackup(ctx context.Context) error {
-	src, name := r.Stdin, "standard input"
-	if r.args.operand != "-" {
-		f, err := os.Open(r.args.operand)
-		if err != nil {
-			return err
-		}
-		defer f.Close()
-		src, name = f, r.args.operand
+// namesStream reports whether the operand is neither an archive nor a regular file, and so cannot be read twice.
+func (a *arguments) namesStream() bool {
+	if a.namesArchive() {
+		return false
 	}
+	info, err := os.Stat(a.operand)
+	return a.operand == "-" || err != nil || !info.Mode().IsRegular()
+}
+
+// openStream opens standard input or the pipe given by the operand, and returns its name for errors.
+func (r runner) openStream() (_ io.ReadCloser, name string, _ error) {
+	if r.args.operand == "-" {
+		return io.NopCloser(r.Stdin), "standard input", nil
+	}
+	f, err := os.Open(r.args.operand)
+	return f, r.args.operand, err
+}
+
+// checkFile verifies a stored backup. It never falls back to an earlier one, because only the operator can accept the
+// loss of further writes.
+func checkFile(ctx context.Context, file archive.File) (backup.Contents, error) {
+	contents, err := file.Check(ctx)
+	if file.Selected {
+		contents.Location = file.Location
+	}
+
+	switch {
+	case err == nil:
+		return contents, nil
+	case file.Previous == "" || errors.Is(err, archive.ErrUnavailable) || ctx.Err() != nil:
+		return contents, fmt.Errorf("%s: %w", file.Location, err)
+	}
+	return contents, fmt.Errorf("%s: %w. The previous backup is %s", file.Location, err, file.Previous)
+}
+
+// readContents verifies the backup given by the operand.
+func (r runner) readContents(ctx context.Context) (backup.Contents, error) {
+	if !r.args.namesStream() {
+		progress := show.NewProgress(r.Stderr)
+		defer progress.End()
+
+		file, err := archive.Find(ctx, r.args.operand, r.archiveOptions(progress))
+		if err != nil {
+			return backup.Contents{}, err
+		}
+		return checkFile(ctx, file)
+	}
+
+	src, name, err := r.openStream()
+	if err != nil {
+		return backup.Contents{}, err
+	}
+	defer src.Close()
+
 	contents, err := backup.Check(&interruptibleReader{ctx: ctx, src: src})
 	if err != nil {
 		err = fmt.Errorf("%s: %w", name, err)
 	}
+	return contents, err
+}
+
+// verifyBackup reads the entire backup given by the operand, and prints a summary.
+func (r runner) verifyBackup(ctx context.Context) error {
+	contents, err := r.readContents(ctx)
 	protocol.SortMaps(contents.Maps, func(m backup.Map) string { return m.Name })
 	switch {
 	case err != nil && !errors.Is(err, backup.ErrIncomplete):

@@ -16,40 +16,6 @@ import (
 	"understudy.example/client/backup"
 )
 
-func TestWriteAtomically_KeepsPreviousBackupOnFullDisk(t *testing.T) {
-	dir := t.TempDir()
-	file := filepath.Join(dir, "backup")
-	require.NoError(t, os.WriteFile(file, []byte("earlier"), 0o600))
-	err := writeAtomically(file, func(w io.Writer) error {
-		_, _ = io.WriteString(w, "half")
-		return syscall.ENOSPC
-	})
-	require.ErrorContains(t, err, "free disk space")
-	text, err := os.ReadFile(file)
-	require.NoError(t, err)
-	require.Equal(t, "earlier", string(text))
-	left, err := os.ReadDir(dir)
-	require.NoError(t, err)
-	require.Len(t, left, 1)
-	require.ErrorContains(t, writeAtomically(dir, nil), "not a regular file")
-}
-
-func TestWriteAtomically_KeepsPreviousBackupIfIncomplete(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "backup")
-	for _, c := range []struct{ text, in string }{{"first", file}, {"second", file + ".incomplete"}} {
-		err := writeAtomically(file, func(w io.Writer) error {
-			_, _ = io.WriteString(w, c.text)
-			return backup.ErrIncomplete
-		})
-		require.ErrorContains(t, err, "partial backup written to "+c.in+")")
-		for name, want := range map[string]string{file: "first", c.in: c.text} {
-			text, err := os.ReadFile(name)
-			require.NoError(t, err)
-			require.Equal(t, want, string(text))
-		}
-	}
-}
-
 func TestBackupVerify_ListsMissingMaps(t *testing.T) {
 	var file []byte
 	for _, line := range []string{
@@ -84,6 +50,13 @@ func TestInterruptibleReader_UnblocksOnCancel(t *testing.T) {
 func TestBackup_ValidatesFlags(t *testing.T) {
 	for want, args := range map[string][]string{
 		"missing file":           {"backup", "save", ""},
+		"must be at least 1":     {"backup", "save", ".", "--keep", "0"},
+		"an existing directory":  {"backup", "save", "f", "--keep", "1"},
+		`"-" is neither`:         {"backup", "save", "-", "--keep", "1"},
+		"--map requires a file":  {"backup", "save", "s3://backups", "--map", "a"},
+		"unsupported URL":        {"backup", "save", "https://store/backups"},
+		"invalid bucket name":    {"backup", "verify", "s3://store:9000/backups"},
+		"invalid prefix":         {"backup", "restore", "s3://backups/a/../b"},
 		"unknown flag":           {"backup", "save", "f", "--replace"},
 		"requires --reason TEXT": {"backup", "restore", "f", "--force"},
 		"require --force":        {"backup", "restore", "f", "--confirm-stopped"},
@@ -96,7 +69,23 @@ func TestBackup_ValidatesFlags(t *testing.T) {
 	}
 }
 
-// deploy/package/backup.sh parses the per-map lines.
+func TestBackup_RejectsCorruptLatestBackup(t *testing.T) {
+	dir := t.TempDir()
+	text, err := os.ReadFile("backup/testdata/format1.jsonl")
+	require.NoError(t, err)
+	valid := filepath.Join(dir, "backup-19990101T000000.000Z-c1.jsonl")
+	require.NoError(t, os.WriteFile(valid, text, 0o600))
+	require.Contains(t, run(t, "", "backup", "verify", dir).stdout, "\nfound backup "+valid+"\n")
+
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "backup-19990102T000000.000Z-c1.jsonl"), text[:len(text)-1], 0o600))
+	f := newFakeMonitor(t)
+	for _, got := range []result{run(t, "", "backup", "verify", dir), f.run(t, "backup", "restore", dir)} {
+		require.Equal(t, 1, got.code)
+		require.Contains(t, got.stderr, "The previous backup is "+valid)
+	}
+	require.Empty(t, f.requests())
+}
+
 func TestBackupVerify_NeedsNoCluster(t *testing.T) {
 	const file = "backup/testdata/format1.jsonl"
 	want := result{stdout: `the backup is intact, taken at 2026-03-14T15:09:26Z by release 0.1.0

@@ -53,6 +53,8 @@ type Result struct {
 	Maps     []Map `json:"maps"`
 	Settings bool  `json:"settings"`
 	Users    int   `json:"users"`
+	// Location is the backup's path or URL, if the CLI named or selected it.
+	Location string `json:"location,omitempty"`
 	// Notes describes anything else that a restore did or left to the operator.
 	Notes []string `json:"notes,omitempty"`
 	Gaps
@@ -77,11 +79,15 @@ func newResult(s *protocol.BackupMetadata) Result {
 // such [Gaps], Save returns both the result and [ErrIncomplete]. After any other error the output is truncated, and a
 // restore rejects it.
 func (c Cluster) Save(ctx context.Context, dst io.Writer, name string) (Result, error) {
-	inventory, err := c.inventory(ctx, name)
+	inventory, err := c.Inventory(ctx, name)
 	if err != nil {
 		return Result{}, err
 	}
+	return c.SaveInventory(ctx, dst, name, inventory)
+}
 
+// SaveInventory is like [Cluster.Save], for a caller that has already called [Cluster.Inventory] with the same name.
+func (c Cluster) SaveInventory(ctx context.Context, dst io.Writer, name string, inventory wire.Inventory) (Result, error) {
 	h := header{
 		CreatedAt:  time.Now().UTC().Truncate(time.Second),
 		SourceNode: inventory.SourceNode, NodeRestarted: inventory.Restarted,
@@ -134,8 +140,8 @@ func (c Cluster) Save(ctx context.Context, dst io.Writer, name string) (Result, 
 	return out, nil
 }
 
-// inventory fetches the list of what to back up for the named map, or for the cluster.
-func (c Cluster) inventory(ctx context.Context, name string) (out wire.Inventory, err error) {
+// Inventory fetches the list of what to back up for the named map, or for the cluster.
+func (c Cluster) Inventory(ctx context.Context, name string) (out wire.Inventory, err error) {
 	path := wire.PathBackup
 	if name != "" {
 		path = wire.PathMapBackup + "/" + url.PathEscape(name)

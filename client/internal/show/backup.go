@@ -28,6 +28,9 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 	if r.Settings {
 		fmt.Fprintf(&text, "%s settings and users: %d\n", verb, r.Users)
 	}
+	if r.Location != "" {
+		fmt.Fprintf(&text, "%s backup %s\n", verb, r.Location)
+	}
 	writeGaps(&text, r)
 	for _, note := range r.Notes {
 		text.WriteString(note + "\n")
@@ -92,10 +95,25 @@ func NewProgress(w io.Writer) *Progress {
 
 // Show displays the number of keys processed in a map, at most five times per second.
 func (p *Progress) Show(verb, name string, done, total int) {
-	if p.tty != nil && time.Since(p.lastShown) >= progressInterval {
-		p.lastShown = time.Now()
+	if p.beginUpdate() {
 		fmt.Fprintf(p.tty, "%s%s map %s: %d of %d keys", clearLine, verb, escapeControls(name), done, total)
 	}
+}
+
+// ShowVerified is like Show, for the number of bytes verified in a backup.
+func (p *Progress) ShowVerified(done, total int64) {
+	if p.beginUpdate() {
+		fmt.Fprintf(p.tty, "%sverifying backup: %d of %d MiB", clearLine, done>>20, total>>20)
+	}
+}
+
+// beginUpdate reports whether the line is due for an update, and if so starts the next interval.
+func (p *Progress) beginUpdate() bool {
+	if p.tty == nil || time.Since(p.lastShown) < progressInterval {
+		return false
+	}
+	p.lastShown = time.Now()
+	return true
 }
 
 // End erases the progress line.

@@ -24,9 +24,7 @@ const minioKeyID, minioSecret = "understudy", "the-secret-of-this-test"
 // signatures, as the witness. It then fails each host in turn under load through the other.
 func TestMinIOWitness_SurvivesLossOfEitherHost(t *testing.T) {
 	testsize.FullOnly(t)
-	if _, err := exec.LookPath("minio"); err != nil { // Unlike other tools, it is optional in CI.
-		t.Skip("minio is not installed (conda-forge: package minio-server)")
-	}
+	requireMinIO(t)
 	keyFile := filepath.Join(t.TempDir(), "key")
 	useSecret := func(secret string) {
 		require.NoError(t, os.WriteFile(keyFile, []byte(minioKeyID+"\n"+secret+"\n"), 0o600))
@@ -79,6 +77,14 @@ func (s sharedHostMap) Address(process string) string {
 		return s.hostMap[process].Address() + ":8079"
 	}
 	return s.hostMap.Address(process)
+}
+
+// requireMinIO skips the test unless MinIO is installed.
+func requireMinIO(t *testing.T) {
+	t.Helper()
+	if _, err := exec.LookPath("minio"); err != nil { // Unlike other tools, it is optional in CI.
+		t.Skip("minio is not installed (conda-forge: package minio-server)")
+	}
 }
 
 // startMinIO starts MinIO with one bucket, waits until it is ready, and returns its URL.

@@ -33,8 +33,13 @@ func (b *backupClient) saveAt(node string) (backup.Contents, error) {
 	at.Request = func(ctx context.Context, method, path string, message, response any) error {
 		return web.Call(ctx, c.http.http, method, address(node), path, message, response)
 	}
+
+	inventory, err := at.Inventory(t.Context(), "")
+	require.NoError(t, err)
+	require.NotEmpty(t, inventory.Cluster, "backups are named after it")
+
 	var file bytes.Buffer
-	saved, saveErr := at.Save(t.Context(), &file, "")
+	saved, saveErr := at.SaveInventory(t.Context(), &file, "", inventory)
 	require.NoError(t, at.Record(t.Context(), saved))
 	found, err := backup.Check(&file)
 	require.Equal(t, saveErr, err)

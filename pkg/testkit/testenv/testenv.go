@@ -21,7 +21,8 @@ func Reset(keep ...string) {
 	// Unsetenv and Setenv fail only for invalid names.
 	for _, entry := range os.Environ() {
 		name, _, _ := strings.Cut(entry, "=")
-		if strings.HasPrefix(name, "UNDERSTUDY_") && name != testsize.Variable && !slices.Contains(keep, name) {
+		isSetting := strings.HasPrefix(name, "UNDERSTUDY_") || strings.HasPrefix(name, "AWS_")
+		if isSetting && name != testsize.Variable && !slices.Contains(keep, name) {
 			_ = os.Unsetenv(name)
 		}
 	}

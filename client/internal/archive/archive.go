@@ -1,0 +1,253 @@
+// Package archive names, finds and prunes the backups in a directory or under an S3 prefix.
+//
+// An archive has no index that could disagree with its files. A name contains the time and the cluster's ID, and
+// everything else is read from the backups themselves. retention.go decides what to delete, without any I/O.
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
+	"time"
+
+	"understudy.example/client/backup"
+)
+
+// storage is a flat set of files: a directory or an S3 prefix. It need not be safe for concurrent use.
+type storage interface {
+	// list calls fn for each file whose name starts with namePrefix, and possibly for others.
+	list(ctx context.Context, fn func(name string, size int64)) error
+	// open returns a file's contents and size. The error matches [fs.ErrNotExist] if there is no such file.
+	open(ctx context.Context, name string) (io.ReadCloser, int64, error)
+	// create durably stores the output of write. The file never becomes visible with only part of the output.
+	create(ctx context.Context, name string, write func(io.Writer) error) error
+	rename(ctx context.Context, from, to string) error
+	remove(ctx context.Context, name string) error
+	// location returns the path or URL of a file.
+	location(name string) string
+}
+
+// Options configures access to backups. All fields are required.
+type Options struct {
+	// Env returns the AWS_* variables. For profiles and roles, the S3 library also reads the process's environment.
+	Env func(string) string
+	// Timeout limits how long a connection to the object store may make no progress.
+	Timeout time.Duration
+	// Notify receives messages for the operator.
+	Notify func(string)
+	// Progress receives the number of bytes that have been verified in a backup.
+	Progress func(done, total int64)
+}
+
+// Archive is a directory or an S3 prefix that holds backups. It is not safe for concurrent use.
+type Archive struct {
+	storage storage
+	opts    Options
+}
+
+// IsArchive reports whether location is a directory or a URL.
+func IsArchive(location string) bool {
+	info, err := os.Stat(location)
+	return isURL(location) || (err == nil && info.IsDir())
+}
+
+// Open returns the archive at location, which is an existing directory or s3://BUCKET/PREFIX.
+func Open(ctx context.Context, location string, opts Options) (*Archive, error) {
+	if !IsArchive(location) {
+		return nil, fmt.Errorf("%s is not a directory: specify an existing one, or s3://BUCKET/PREFIX", location)
+	}
+	if !isURL(location) {
+		return &Archive{storage: directory(location), opts: opts}, nil
+	}
+
+	b, err := openBucket(ctx, location, opts)
+	if err != nil {
+		return nil, err
+	}
+	return &Archive{storage: b, opts: opts}, nil
+}
+
+// SaveRequest describes a backup to add to an archive.
+type SaveRequest struct {
+	Cluster string    // the cluster's ID
+	Time    time.Time // the current time
+	Keep    int       // the number of complete backups to retain; 0 disables verification and pruning
+	// Write produces the backup. If it returns [backup.ErrIncomplete], its output is stored as an incomplete backup.
+	Write func(io.Writer) error
+}
+
+// ErrNotPruned indicates that a complete backup was saved and verified, but that old backups may remain.
+var ErrNotPruned = errors.New("the backup was saved, but pruning failed")
+
+// Save adds a backup and prunes the same cluster's earlier ones. It returns the new backup's path or URL if one was
+// stored, even with an error. It deletes complete backups only after it has read back and verified the new one.
+func (a *Archive) Save(ctx context.Context, req SaveRequest) (location string, err error) {
+	added, ok := parseName(formatName(req.Cluster, req.Time))
+	if !ok {
+		return "", fmt.Errorf("name the backup: invalid cluster ID %q", req.Cluster)
+	}
+
+	// A killed run leaves a temporary file, whose space this run may need.
+	if req.Keep > 0 {
+		history, err := a.history(ctx, added)
+		if err != nil {
+			return "", err
+		}
+		if err := a.remove(ctx, history[temporary]); err != nil {
+			return "", err
+		}
+	}
+
+	var incompleteErr error
+	err = a.storage.create(ctx, added.name, func(w io.Writer) error {
+		err := req.Write(w)
+		if errors.Is(err, backup.ErrIncomplete) {
+			incompleteErr = err
+			return nil
+		}
+		return err
+	})
+	if err != nil {
+		return "", err
+	}
+
+	if incompleteErr != nil {
+		location, err = a.markIncomplete(ctx, added, req.Keep > 0)
+		return location, errors.Join(incompleteErr, err)
+	}
+	if req.Keep > 0 {
+		err = a.prune(ctx, added, req.Keep)
+	}
+	return a.storage.location(added.name), err
+}
+
+// markIncomplete renames a new backup that has gaps, optionally prunes other such backups, and returns its location.
+//
+// An upload must be named before its gaps are known. If the process dies before the rename, the file fails
+// verification, so it still does not count as a complete backup.
+func (a *Archive) markIncomplete(ctx context.Context, added entry, prune bool) (string, error) {
+	name := added.name + incompleteSuffix
+	if err := a.storage.rename(ctx, added.name, name); err != nil {
+		return a.storage.location(added.name), err
+	}
+
+	location := a.storage.location(name)
+	if !prune {
+		return location, nil
+	}
+	history, err := a.history(ctx, added)
+	if err != nil {
+		return location, err
+	}
+	return location, a.remove(ctx, surplusIncomplete(history[incomplete]))
+}
+
+// prune verifies the backup that was just added and applies the retention rules.
+func (a *Archive) prune(ctx context.Context, added entry, keep int) error {
+	verifyErr := a.verify(ctx, &added)
+	pruneErr := a.pruneBefore(ctx, added, verifyErr == nil, keep)
+
+	switch {
+	case verifyErr != nil:
+		return errors.Join(fmt.Errorf("verify the new backup %s: %w", a.storage.location(added.name), verifyErr), pruneErr)
+	case pruneErr != nil:
+		return fmt.Errorf("%w: %w", ErrNotPruned, pruneErr)
+	}
+	return nil
+}
+
+// pruneBefore verifies the backups that precede added, and deletes those that the rules do not retain.
+func (a *Archive) pruneBefore(ctx context.Context, added entry, addedIsValid bool, keep int) error {
+	history, err := a.history(ctx, added)
+	if err != nil {
+		return err
+	}
+
+	var valid, invalid []entry
+	for _, e := range history[complete] {
+		if e.name == added.name {
+			continue
+		}
+		switch err := a.verify(ctx, &e); {
+		case err == nil:
+			valid = append(valid, e)
+		case errors.Is(err, ErrUnavailable) || ctx.Err() != nil:
+			return err // the backup may be valid, and the only evidence of a data loss
+		case errors.Is(err, fs.ErrNotExist): // pruned by a concurrent run
+		default:
+			a.opts.Notify(fmt.Sprintf("%s fails verification: %v", e.name, err))
+			invalid = append(invalid, e)
+		}
+	}
+
+	if !addedIsValid {
+		// The verifier itself may be at fault, so delete no more than this run added.
+		surplus := surplusInvalid(append(invalid, added), keep)
+		return a.remove(ctx, surplus[:min(1, len(surplus))])
+	}
+
+	surplus, notes := surplusComplete(append(valid, added), keep)
+	for _, note := range notes {
+		a.opts.Notify(note)
+	}
+	expired := expiredIncomplete(history[incomplete], added.time)
+	return a.remove(ctx, slices.Concat(surplus, surplusInvalid(invalid, keep), expired))
+}
+
+// verify reads an entire backup and sets e.keys.
+func (a *Archive) verify(ctx context.Context, e *entry) error {
+	contents, err := a.file(e.name).Check(ctx)
+	if err != nil {
+		return err
+	}
+
+	e.keys = map[string]int{}
+	for _, m := range contents.Maps {
+		e.keys[m.Name] = m.Keys - m.Leased
+	}
+	return nil
+}
+
+// list returns the files that Save has named, oldest first.
+func (a *Archive) list(ctx context.Context) ([]entry, error) {
+	var entries []entry
+	err := a.storage.list(ctx, func(name string, size int64) {
+		if e, ok := parseName(name); ok {
+			e.size = size
+			entries = append(entries, e)
+		}
+	})
+	slices.SortFunc(entries, func(a, b entry) int { return a.time.Compare(b.time) })
+	return entries, err
+}
+
+// history returns the files of last's cluster up to its time, oldest first. Later ones come from a concurrent run or
+// a wrong clock, and must not displace the backups that are really the latest.
+func (a *Archive) history(ctx context.Context, last entry) (map[kind][]entry, error) {
+	entries, err := a.list(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	byKind := map[kind][]entry{}
+	for _, e := range entries {
+		if e.cluster == last.cluster && !e.time.After(last.time) {
+			byKind[e.kind] = append(byKind[e.kind], e)
+		}
+	}
+	return byKind, nil
+}
+
+func (a *Archive) remove(ctx context.Context, entries []entry) error {
+	for _, e := range entries {
+		if err := a.storage.remove(ctx, e.name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		a.opts.Notify("deleted " + e.name)
+	}
+	return nil
+}

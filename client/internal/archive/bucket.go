@@ -1,0 +1,240 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"crypto/md5"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
+)
+
+const (
+	// partBytes is the memory that an upload needs. S3 accepts maxParts parts, which limits a backup to 78 GiB.
+	partBytes = 8 << 20
+	maxParts  = 10000
+	// abortTimeout limits the cleanup after a failed upload, which also delays the exit after Ctrl-C.
+	abortTimeout = 5 * time.Second
+)
+
+// ErrUnavailable marks a failure of the network or the object store, which implies nothing about the requested object.
+var ErrUnavailable = errors.New("the object store is unavailable")
+
+var urlPattern = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9]*://`)
+
+// isURL accepts any scheme, so that an unsupported one is rejected instead of being mistaken for a path.
+func isURL(location string) bool { return urlPattern.MatchString(location) }
+
+// CheckLocation returns an error if location is a URL, but not a valid S3 URL.
+func CheckLocation(location string) error {
+	if !isURL(location) {
+		return nil
+	}
+	_, _, err := parseURL(location)
+	return err
+}
+
+// parseURL splits s3://BUCKET/PREFIX. As in the AWS CLI, the prefix is not percent-encoded. The returned prefix is empty
+// or ends with a slash. Errors do not quote the URL, which may contain a password.
+func parseURL(location string) (name, prefix string, err error) {
+	rest, ok := strings.CutPrefix(location, "s3://")
+	if !ok {
+		return "", "", errors.New("unsupported URL: use s3://BUCKET/PREFIX, and set AWS_ENDPOINT_URL for stores other than AWS")
+	}
+
+	name, prefix, _ = strings.Cut(rest, "/")
+	if s3utils.CheckValidBucketName(name) != nil || strings.Contains(name, ":") {
+		return "", "", errors.New("invalid bucket name: use s3://BUCKET/PREFIX, without a host, port or access key")
+	}
+	if prefix == "" {
+		return name, "", nil
+	}
+
+	prefix = strings.TrimSuffix(prefix, "/")
+	if prefix == "." || !fs.ValidPath(prefix) {
+		return "", "", fmt.Errorf(`invalid prefix %q: it must be UTF-8, without empty, "." or ".." segments`, prefix)
+	}
+	return name, prefix + "/", nil
+}
+
+// bucket is the [storage] under an S3 prefix.
+type bucket struct {
+	s3     *minio.Core
+	name   string
+	prefix string // empty, or ends with a slash
+}
+
+func openBucket(ctx context.Context, location string, opts Options) (*bucket, error) {
+	name, prefix, err := parseURL(location)
+	if err != nil {
+		return nil, err
+	}
+
+	s3, err := newS3Client(ctx, opts)
+	if err != nil {
+		return nil, err
+	}
+	return &bucket{s3: s3, name: name, prefix: prefix}, nil
+}
+
+// root returns the same bucket without a prefix.
+func (b *bucket) root() *bucket { return &bucket{s3: b.s3, name: b.name} }
+
+func (b *bucket) location(name string) string { return "s3://" + b.name + "/" + b.prefix + name }
+
+func (b *bucket) list(ctx context.Context, fn func(name string, size int64)) error {
+	for object := range b.s3.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: b.prefix + namePrefix}) {
+		if object.Err != nil {
+			return b.wrap("list", "", object.Err)
+		}
+		fn(strings.TrimPrefix(object.Key, b.prefix), object.Size)
+	}
+	return ctx.Err() // a canceled listing may end without an error
+}
+
+func (b *bucket) open(ctx context.Context, name string) (io.ReadCloser, int64, error) {
+	body, info, _, err := b.s3.GetObject(ctx, b.name, b.prefix+name, minio.GetObjectOptions{})
+	if err != nil {
+		return nil, 0, b.wrap("read", name, err)
+	}
+	return download{body}, info.Size, nil
+}
+
+// download marks read errors with ErrUnavailable, so that a broken connection is not mistaken for a truncated backup.
+type download struct{ io.ReadCloser }
+
+func (d download) Read(b []byte) (int, error) {
+	n, err := d.ReadCloser.Read(b)
+	if err != nil && !errors.Is(err, io.EOF) {
+		err = fmt.Errorf("%w: %w", ErrUnavailable, err)
+	}
+	return n, err
+}
+
+// create uses a multipart upload, which is invisible until it is completed. The library's PutObject would need a pipe,
+// and completes the upload if its reader fails with [io.ErrUnexpectedEOF].
+func (b *bucket) create(ctx context.Context, name string, write func(io.Writer) error) error {
+	id, err := b.s3.NewMultipartUpload(ctx, b.name, b.prefix+name, minio.PutObjectOptions{})
+	if err != nil {
+		return b.wrap("upload", name, err)
+	}
+
+	u := &upload{ctx: ctx, bucket: b, name: name, id: id, buffer: make([]byte, 0, partBytes)}
+	err = write(u)
+	if err == nil {
+		err = u.complete()
+	}
+	if err != nil {
+		u.abort()
+	}
+	return err
+}
+
+func (b *bucket) rename(ctx context.Context, from, to string) error {
+	source := minio.CopySrcOptions{Bucket: b.name, Object: b.prefix + from}
+	target := minio.CopyDestOptions{Bucket: b.name, Object: b.prefix + to}
+	if _, err := b.s3.ComposeObject(ctx, target, source); err != nil { // CopyObject is limited to 5 GiB
+		return b.wrap("rename", from, err)
+	}
+	return b.remove(ctx, from)
+}
+
+func (b *bucket) remove(ctx context.Context, name string) error {
+	return b.wrap("delete", name, b.s3.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}))
+}
+
+// wrap classifies an error of the library, and adds the operation and a remedy. It returns nil if err is nil.
+func (b *bucket) wrap(operation, name string, err error) error {
+	if err == nil {
+		return nil
+	}
+
+	response, _ := errors.AsType[minio.ErrorResponse](err)
+	detail := response.Code + ": " + strings.TrimSuffix(response.Message, ".")
+	switch status := response.StatusCode; {
+	case errors.Is(err, context.Canceled):
+	case response.Code == minio.NoSuchKey:
+		err = fs.ErrNotExist
+	case response.Code == minio.NoSuchBucket:
+		err = fmt.Errorf("bucket %s does not exist at %s: create it, or check AWS_ENDPOINT_URL", b.name, b.s3.EndpointURL())
+	case status == http.StatusForbidden:
+		err = fmt.Errorf("%w (%s): check the access key and its permissions", fs.ErrPermission, detail)
+	case status == 0 || status == http.StatusTooManyRequests || status >= http.StatusInternalServerError:
+		err = fmt.Errorf("%w: %w", ErrUnavailable, err)
+	default:
+		err = errors.New(detail)
+	}
+	return fmt.Errorf("%s %s: %w", operation, b.location(name), err)
+}
+
+// upload is a writer that sends its input as the parts of a multipart upload, one at a time.
+type upload struct {
+	ctx    context.Context
+	bucket *bucket
+	name   string
+	id     string
+	buffer []byte // the next part
+	parts  []minio.CompletePart
+}
+
+func (u *upload) key() string { return u.bucket.prefix + u.name }
+
+func (u *upload) Write(b []byte) (written int, err error) {
+	for written < len(b) {
+		if len(u.buffer) == partBytes {
+			if err := u.sendPart(); err != nil {
+				return written, err
+			}
+		}
+
+		n := min(len(b)-written, partBytes-len(u.buffer))
+		u.buffer = append(u.buffer, b[written:written+n]...)
+		written += n
+	}
+	return written, nil
+}
+
+func (u *upload) sendPart() error {
+	number := len(u.parts) + 1
+	if number > maxParts {
+		return fmt.Errorf("the backup exceeds the upload limit of %d GiB: save it to a directory", maxParts*partBytes>>30)
+	}
+
+	// More object stores support Content-MD5 than chunked signatures, and buckets with object lock require a checksum.
+	sum := md5.Sum(u.buffer)
+	opts := minio.PutObjectPartOptions{Md5Base64: base64.StdEncoding.EncodeToString(sum[:]), DisableContentSha256: true}
+	body := bytes.NewReader(u.buffer)
+	part, err := u.bucket.s3.PutObjectPart(u.ctx, u.bucket.name, u.key(), u.id, number, body, body.Size(), opts)
+	if err != nil {
+		return u.bucket.wrap("upload", u.name, err)
+	}
+
+	u.parts = append(u.parts, minio.CompletePart{PartNumber: number, ETag: part.ETag})
+	u.buffer = u.buffer[:0]
+	return nil
+}
+
+// complete sends the last part and makes the object visible.
+func (u *upload) complete() error {
+	if err := u.sendPart(); err != nil {
+		return err
+	}
+	_, err := u.bucket.s3.CompleteMultipartUpload(u.ctx, u.bucket.name, u.key(), u.id, u.parts, minio.PutObjectOptions{})
+	return u.bucket.wrap("upload", u.name, err)
+}
+
+// abort discards the parts. If that fails, they stay invisible until the bucket's lifecycle rule deletes them.
+func (u *upload) abort() {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(u.ctx), abortTimeout)
+	defer cancel()
+	_ = u.bucket.s3.AbortMultipartUpload(ctx, u.bucket.name, u.key(), u.id)
+}

@@ -1,0 +1,151 @@
+package archive
+
+import (
+	"context"
+	"encoding/pem"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// These tests need no object store. TestMinIOBackup_SavesAndRestores uses a real one.
+
+func TestS3Library_IsLinkedOnlyByCLI(t *testing.T) {
+	deps := func(packages ...string) string {
+		cmd := exec.CommandContext(t.Context(), "go", append([]string{"list", "-deps", "-buildvcs=false"}, packages...)...)
+		cmd.Dir = "../../.."
+		out, err := cmd.Output()
+		require.NoError(t, err)
+		return string(out)
+	}
+	require.Contains(t, deps("./client"), "github.com/minio/")
+	require.NotContains(t, deps("./monitor", "./appnode", "./pkg/..."), "github.com/minio/")
+}
+
+const accessKey = "AWS_ACCESS_KEY_ID=static AWS_SECRET_ACCESS_KEY=secret "
+
+// setEnv sets the variables in a space-separated list of assignments, and hides the host's profiles.
+func setEnv(t *testing.T, assignments string) {
+	t.Setenv("HOME", "")
+	t.Setenv("AWS_REGION", "eu-test-1")
+	for assignment := range strings.FieldsSeq(assignments) {
+		name, value, _ := strings.Cut(assignment, "=")
+		t.Setenv(name, value)
+	}
+}
+
+func tempFile(t *testing.T, text string) string {
+	name := filepath.Join(t.TempDir(), "file")
+	require.NoError(t, os.WriteFile(name, []byte(text), 0o600))
+	return name
+}
+
+// serveS3 points the AWS_* variables at an HTTPS server.
+func serveS3(t *testing.T, handler http.HandlerFunc) {
+	server := httptest.NewTLSServer(handler)
+	t.Cleanup(server.Close)
+
+	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+	t.Setenv("AWS_CA_BUNDLE", tempFile(t, string(ca)))
+	t.Setenv("AWS_ENDPOINT_URL", "overridden")
+	t.Setenv("AWS_ENDPOINT_URL_S3", server.URL)
+}
+
+func TestOpen_RejectsInvalidSettings(t *testing.T) {
+	for settings, want := range map[string]string{
+		"AWS_ACCESS_KEY_ID=id":                     "set both",
+		"AWS_PROFILE=missing":                      "load AWS_PROFILE missing",
+		"AWS_WEB_IDENTITY_TOKEN_FILE=/nonexistent": "open /nonexistent",
+		"AWS_CA_BUNDLE=/dev/null":                  "no PEM certificate",
+		"AWS_ENDPOINT_URL=store:9000":              "invalid AWS_ENDPOINT_URL",
+		"AWS_ENDPOINT_URL=https://store/bucket":    "invalid AWS_ENDPOINT_URL",
+		"AWS_ENDPOINT_URL=https://id:key@store":    "invalid AWS_ENDPOINT_URL",
+	} {
+		t.Run(settings, func(t *testing.T) {
+			setEnv(t, settings)
+			_, err := Open(t.Context(), "s3://backups", testOptions())
+			require.ErrorContains(t, err, want)
+		})
+	}
+}
+
+func TestOpen_SelectsCredentials(t *testing.T) {
+	role := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = io.WriteString(w, `{"AccessKeyId":"role","SecretAccessKey":"s","Token":"of-role","Expiration":"2200-01-01T00:00:00Z"}`)
+	}))
+	defer role.Close()
+	t.Setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", role.URL)
+	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", tempFile(t,
+		"[default]\naws_access_key_id=default\naws_secret_access_key=s\n[shop]\naws_access_key_id=named\naws_secret_access_key=s\n"))
+
+	headers := make(chan http.Header, maxAttempts)
+	serveS3(t, func(w http.ResponseWriter, r *http.Request) {
+		headers <- r.Header
+		_, _ = io.WriteString(w, "<ListBucketResult/>")
+	})
+
+	for id, c := range map[string]struct{ settings, token string }{
+		"static":  {accessKey + "AWS_SESSION_TOKEN=session AWS_PROFILE=shop", "session"},
+		"named":   {"AWS_PROFILE=shop", ""},
+		"default": {"", ""},
+		"role":    {"AWS_SHARED_CREDENTIALS_FILE=", "of-role"},
+	} {
+		t.Run(id, func(t *testing.T) {
+			setEnv(t, c.settings)
+			_, err := Find(t.Context(), "s3://backups", testOptions())
+			require.ErrorContains(t, err, "no complete backup")
+
+			sent := <-headers
+			require.Regexp(t, "Credential="+id+`/\d+/eu-test-1/`, sent.Get("Authorization"))
+			require.Equal(t, c.token, sent.Get("X-Amz-Security-Token"))
+		})
+	}
+}
+
+func TestDownload_TimesOutIfStoreHangs(t *testing.T) {
+	setEnv(t, accessKey)
+	serveS3(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Last-Modified", january(1).Format(http.TimeFormat))
+		_, _ = io.WriteString(w, header)
+		_ = http.NewResponseController(w).Flush()
+		<-r.Context().Done()
+	})
+
+	opts := testOptions()
+	opts.Timeout = 100 * time.Millisecond
+	a, err := Open(t.Context(), "s3://backups", opts)
+	require.NoError(t, err)
+
+	_, err = a.file("name").Check(t.Context())
+	require.ErrorIs(t, err, ErrUnavailable)
+}
+
+func TestUpload_IsAbortedAfterInterrupt(t *testing.T) {
+	setEnv(t, accessKey)
+	requests := make(chan string, 10)
+	serveS3(t, func(w http.ResponseWriter, r *http.Request) {
+		requests <- r.Method + " " + r.URL.RawQuery
+		_, _ = io.WriteString(w, "<InitiateMultipartUploadResult><UploadId>7</UploadId></InitiateMultipartUploadResult>")
+	})
+	b, err := openBucket(t.Context(), "s3://backups", testOptions())
+	require.NoError(t, err)
+
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	err = b.create(ctx, "name", func(io.Writer) error {
+		interrupt()
+		return ctx.Err()
+	})
+
+	require.ErrorIs(t, err, context.Canceled)
+	require.Len(t, requests, 2)
+	require.Equal(t, []string{"POST uploads=", "DELETE uploadId=7"}, []string{<-requests, <-requests})
+}

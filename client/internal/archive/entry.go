@@ -1,0 +1,61 @@
+package archive
+
+import (
+	"regexp"
+	"time"
+)
+
+// A backup is named backup-TIME-CLUSTER.jsonl. The milliseconds distinguish runs that start in the same second.
+const (
+	namePrefix       = "backup-"
+	timeLayout       = "20060102T150405.000Z"
+	extension        = ".jsonl"
+	incompleteSuffix = ".incomplete"
+)
+
+var namePattern = regexp.MustCompile(`^backup-(\d{8}T\d{6}\.\d{3}Z)-([0-9a-f]+)\.jsonl(|\.incomplete|\.\d+\.tmp)$`)
+
+// kind is the state of a file according to its name.
+type kind int
+
+const (
+	complete   kind = iota
+	incomplete      // intact, but with gaps
+	temporary       // being written to a directory, or left there by a killed run
+)
+
+// entry describes a file that [Archive.Save] has named.
+type entry struct {
+	name    string
+	cluster string
+	time    time.Time
+	kind    kind
+	size    int64
+	// keys is the number of keys in each map, once the backup is verified. It excludes keys with a lease, because locks
+	// and sessions are transient.
+	keys map[string]int
+}
+
+func formatName(cluster string, t time.Time) string {
+	return namePrefix + t.UTC().Format(timeLayout) + "-" + cluster + extension
+}
+
+// parseName returns the entry for a name, and reports whether [Archive.Save] could have chosen it.
+func parseName(name string) (entry, bool) {
+	match := namePattern.FindStringSubmatch(name)
+	if match == nil {
+		return entry{}, false
+	}
+
+	t, err := time.Parse(timeLayout, match[1])
+	e := entry{name: name, cluster: match[2], time: t}
+	switch match[3] {
+	case "":
+		e.kind = complete
+	case incompleteSuffix:
+		e.kind = incomplete
+	default:
+		e.kind = temporary
+	}
+	return e, err == nil
+}

@@ -1,0 +1,209 @@
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+)
+
+const s3Prefix = "s3://backups/shop"
+
+// TestMinIOBackup_SavesAndRestores runs the CLI against a real object store. The steps share a cluster and a bucket.
+func TestMinIOBackup_SavesAndRestores(t *testing.T) {
+	testsize.FullOnly(t)
+	requireMinIO(t)
+	s := &s3Backups{fixture: startCluster(t, encrypted)}
+	s.endpoint = s.startMinIO("backups")
+
+	s.checkRotation()
+	s.checkRejections()
+	s.checkBrokenUploads()
+	s.checkBrokenDownloads()
+	s.checkIncompleteBackup()
+}
+
+// s3Backups is a cluster that is backed up to MinIO.
+type s3Backups struct {
+	*fixture
+	endpoint string
+}
+
+// backup runs a backup command as in the container image, without a home or temporary directory. setting, if not empty,
+// overrides a variable.
+func (s *s3Backups) backup(setting string, args ...string) runResult {
+	s.t.Helper()
+	env := []string{
+		"-i", "TMPDIR=/nonexistent", "UNDERSTUDY_MONITOR=" + s.MonitorURL(), "UNDERSTUDY_SECRET_FILE=" + s.SecretFile(),
+		"AWS_ENDPOINT_URL=" + s.endpoint, "AWS_ACCESS_KEY_ID=" + minioKeyID, "AWS_SECRET_ACCESS_KEY=" + minioSecret,
+	}
+	return s.run("env", slices.Concat(env, strings.Fields(setting), []string{binaries.Client, "backup"}, args)...)
+}
+
+func (s *s3Backups) succeeds(o runResult) (stdout string) {
+	s.t.Helper()
+	require.Zero(s.t, o.code, o.stderr)
+	return o.stdout
+}
+
+// requireFailure checks that a backup command fails with the message, and leaves the bucket unchanged.
+func (s *s3Backups) requireFailure(message, setting string, args ...string) {
+	s.t.Helper()
+	before := s.objects()
+	o := s.backup(setting, args...)
+	s.t.Log(o.stderr)
+
+	require.Equal(s.t, 1, o.code)
+	require.Contains(s.t, o.stderr, message)
+	require.NotRegexp(s.t, "a-wrong-secret|"+minioSecret, o.stderr)
+	require.Equal(s.t, before, s.objects())
+}
+
+// save takes a backup and returns its URL.
+func (s *s3Backups) save(setting, keep string) string {
+	s.t.Helper()
+	var result struct{ Location string }
+	out := s.succeeds(s.backup(setting, "save", s3Prefix, "--keep", keep, "-o", "json"))
+	require.NoError(s.t, json.Unmarshal([]byte(out), &result))
+	return result.Location
+}
+
+// objects returns the URLs under the prefix. MinIO stores each object in a directory of that name.
+func (s *s3Backups) objects() (urls []string) {
+	s.t.Helper()
+	entries, err := os.ReadDir(filepath.Join(s.DataDir("minio"), "data", "backups", "shop"))
+	require.NoError(s.t, err)
+	for _, e := range entries {
+		urls = append(urls, s3Prefix+"/"+e.Name())
+	}
+	return urls
+}
+
+// proxy starts a proxy to MinIO that lets fault modify each exchange, and returns the setting that selects it.
+func (s *s3Backups) proxy(fault func(http.ResponseWriter, *http.Request) http.ResponseWriter) string {
+	target, err := url.Parse(s.endpoint)
+	require.NoError(s.t, err)
+	forward := httputil.NewSingleHostReverseProxy(target)
+	forward.Transport = &http.Transport{DisableKeepAlives: true}
+	forward.ErrorLog = log.New(io.Discard, "", 0)
+
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { forward.ServeHTTP(fault(w, r), r) }))
+	s.t.Cleanup(server.Close)
+	return "AWS_ENDPOINT_URL=" + server.URL
+}
+
+func (s *s3Backups) checkRotation() {
+	var saved []string
+	for _, value := range []string{"first", "second", "third"} {
+		s.succeeds(s.client("put", "name", value))
+		saved = append(saved, s.save("", "2"))
+	}
+	require.Equal(s.t, saved[1:], s.objects())
+	require.Contains(s.t, s.succeeds(s.backup("", "verify", s3Prefix+"/")), saved[2])
+
+	for value, source := range map[string]string{"second": saved[1], "third": s3Prefix} {
+		s.succeeds(s.backup("", "restore", source, "--map", value))
+		require.Equal(s.t, value+"\n", s.succeeds(s.client("get", "name", "--map", value)))
+	}
+}
+
+func (s *s3Backups) checkRejections() {
+	for _, command := range []string{"save", "verify", "restore"} {
+		s.requireFailure("check the access key", "AWS_SECRET_ACCESS_KEY=a-wrong-secret", command, s3Prefix)
+		s.requireFailure("bucket missing does not exist", "", command, "s3://missing/shop")
+	}
+	s.requireFailure("no complete backup", "", "verify", strings.TrimSuffix(s3Prefix, "p"))
+
+	unresponsive := s.proxy(func(_ http.ResponseWriter, r *http.Request) http.ResponseWriter {
+		<-r.Context().Done()
+		panic(http.ErrAbortHandler)
+	})
+	s.requireFailure("timeout", unresponsive, "verify", s3Prefix, "--timeout", "200ms")
+}
+
+func (s *s3Backups) checkBrokenUploads() {
+	// JSON expands each control character to six bytes, so the backup needs two parts.
+	for i := range 14 {
+		s.succeeds(s.client("put", fmt.Sprint("large", i), strings.Repeat("\x01", 110_000)))
+	}
+
+	var breaks atomic.Int32
+	breaking := s.proxy(func(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
+		if r.URL.Query().Get("partNumber") == "2" && breaks.Add(-1) >= 0 {
+			_, _ = io.CopyN(io.Discard, r.Body, r.ContentLength/2)
+			panic(http.ErrAbortHandler)
+		}
+		return w
+	})
+
+	breaks.Store(1000)
+	s.requireFailure("the object store is unavailable", breaking, "save", s3Prefix, "--keep", "1")
+
+	// A single break is retried.
+	breaks.Store(1)
+	saved := s.save(breaking, "1")
+	require.Equal(s.t, []string{saved}, s.objects())
+}
+
+// truncatingWriter breaks the connection after a number of bytes.
+type truncatingWriter struct {
+	http.ResponseWriter
+	remaining int
+}
+
+func (t *truncatingWriter) Write(b []byte) (int, error) {
+	t.remaining -= len(b)
+	if t.remaining < 0 {
+		panic(http.ErrAbortHandler)
+	}
+	return t.ResponseWriter.Write(b)
+}
+
+// checkBrokenDownloads lets a restore verify the backup, and breaks all later downloads.
+func (s *s3Backups) checkBrokenDownloads() {
+	var downloads atomic.Int32
+	breaking := s.proxy(func(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
+		if path.Ext(r.URL.Path) == ".jsonl" && downloads.Add(1) > 1 {
+			return &truncatingWriter{w, 2 << 20}
+		}
+		return w
+	})
+
+	s.requireFailure("nothing was restored", breaking, "restore", s3Prefix, "--from", "default", "--map", "partial")
+	require.NotContains(s.t, s.succeeds(s.client("map", "list")), "partial")
+	s.requireFailure("the object store is unavailable", breaking, "verify", s3Prefix)
+}
+
+func (s *s3Backups) checkIncompleteBackup() {
+	for _, name := range []string{"second", "third"} { // each would add a timeout
+		s.succeeds(s.client("map", "delete", name, "--yes", name))
+	}
+	complete := s.objects()[0]
+	s.kill("app1", "app2")
+
+	// On a busy host, the short timeout can also expire at the monitor or the object store.
+	s.await("an incomplete backup is stored", func() bool {
+		o := s.backup("", "save", s3Prefix, "--keep", "1", "--timeout", "1s")
+		require.NotZero(s.t, o.code)
+		return strings.Contains(o.stdout, ".jsonl.incomplete\n")
+	})
+	if !s.paused() {
+		require.Len(s.t, s.objects(), 2)
+		require.Contains(s.t, s.succeeds(s.backup("", "verify", s3Prefix)), complete)
+	}
+}
