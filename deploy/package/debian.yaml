@@ -13,7 +13,7 @@ license: MIT
 depends:
   - passwd
 recommends:
-  - ca-certificates # for witness buckets and HTTPS webhooks
+  - ca-certificates # for witness buckets, S3 backups and HTTPS webhooks
 disable_globbing: true
 contents:
   - {src: TREE/usr, dst: /usr}

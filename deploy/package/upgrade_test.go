@@ -81,7 +81,7 @@ func pack(t *testing.T, dir, version string) string {
 func (u unpacked) upgrades(t *testing.T) {
 	require.NoError(t, os.RemoveAll(filepath.Join(u.dir, "usr/bin"))) // Unpacking the binaries takes seconds.
 	templates := map[string]string{}
-	for _, name := range []string{"monitor.env", "node.env"} {
+	for _, name := range []string{"monitor.env", "node.env", "backup.env"} {
 		templates[name] = u.read(t, "usr/share/understudy/"+name)
 	}
 	current := pack(t, u.dir, "1.2.3")

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -185,7 +184,7 @@ func newRecovery(t *testing.T, scenario lossScenario) *recovery {
 	r.mustRun("map", "create", "orders")
 	r.password = r.tempFile("password", r.mustRun("user", "add", "shop", "--can", "read", "--map", "orders"))
 	r.putInAllMaps("before")
-	r.mustRun("backup", "save", filepath.Join(r.dir, "daily-20260314T001500Z.jsonl"))
+	r.mustRun("backup", "save", r.dir, "--keep", "7")
 	r.putInAllMaps("after")
 	if scenario.asyncStandby {
 		require.NoError(t, r.AddFlags("app3", "-name", "far", "-async"))

@@ -27,6 +27,7 @@ var skippedSteps = []guideStep{
 	{page: "docs/upgrading.md", contains: "apt install", skipReason: withSystemd},
 	{page: "docs/disaster-recovery.md", contains: "join --replace", skipReason: withSystemd},
 	{page: "docs/disaster-recovery.md", contains: "BACKUP=", skipReason: "TestDisasterRecovery_ProceduresSucceed"},
+	{page: "docs/backup-restore.md", contains: "s3://", skipReason: "TestMinIOBackup_SavesAndRestores"},
 	{page: "docs/installation.md", contains: "bin/monitor", skipReason: "TestManualInstall_CommandsSucceed"},
 	{page: "docs/installation.md", contains: "bin/client", skipReason: "TestManualInstall_CommandsSucceed"},
 	{page: "docs/installation.md", contains: "podman build", skipReason: withPodman},
@@ -96,7 +97,7 @@ var dataSteps = []guideStep{
 	{page: "docs/security.md", contains: "audit="},
 	{page: "docs/security.md", contains: "understudy cluster ca", on: "app1"},
 
-	{page: "docs/backup-restore.md", contains: "backup save", on: "app1"},
+	{page: "docs/backup-restore.md", contains: "backup save cluster.backup", on: "app1"},
 	{page: "docs/backup-restore.md", contains: "systemctl start"},
 	{page: "docs/backup-restore.md", contains: "BACKUP="},
 	{do: `cp "$BACKUP" "$shared/backup" && understudy put a 2 --map orders`},

@@ -19,9 +19,10 @@ unit() {
   printf 'Type=%s\nEnvironmentFile=/etc/understudy/%s.env\nExecStart=%s\n' "$2" "$3" "$4" >"/etc/systemd/system/$1.service"
 }
 backups=/var/lib/understudy/backups
+backup_command=$(sed -z 's/\\\n//g' "$repository/deploy/package/backup.service" | sed -n 's/^ExecStart=//p')
 unit understudy-monitor notify monitor "'$monitor' -data /var/lib/understudy/monitor -heartbeat-expiry $expiry"
 unit understudy-node notify node "'$node' -data /var/lib/understudy/node"
-unit understudy-backup oneshot monitor "mkdir -p $backups; sh '$repository/deploy/package/backup.sh' $backups"
+unit understudy-backup oneshot monitor "mkdir -p $backups; $backup_command"
 touch /etc/systemd/system/understudy-backup.timer
 
 # program NAME COMMAND installs a stub for one of the reader's own programs.
