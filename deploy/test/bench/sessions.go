@@ -26,6 +26,7 @@ const (
 
 // sessionsResult holds the results of bench sessions.
 type sessionsResult struct {
+	InSyncChanges   int     `json:"in_sync_changes"` // before the kill
 	Sessions        int     `json:"sessions"`
 	FillS           float64 `json:"fill_s"`
 	BytesPerSession int64   `json:"bytes_per_session"` // the highest resident size of any node, divided by Sessions
@@ -67,13 +68,25 @@ func runSessions(ctx context.Context, args []string, stdout io.Writer) error {
 	defer client.Close()
 
 	r, err := (&sessionLoad{subject: sub, client: client}).measure(ctx, *sessions, *duration)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case settings.format == "json":
-		return writeJSON(stdout, r)
 	}
-	_, err = fmt.Fprintf(stdout, "%d sessions written in %.0f s, at most %d resident bytes each\n"+
+	if err := r.print(stdout, settings.format); err != nil {
+		return err
+	}
+
+	// The figures took minutes to obtain, so they are printed even if the run fails here.
+	if r.InSyncChanges > 0 {
+		return fmt.Errorf("the in-sync set changed %d times without a fault", r.InSyncChanges)
+	}
+	return nil
+}
+
+func (r sessionsResult) print(w io.Writer, format string) error {
+	if format == "json" {
+		return writeJSON(w, r)
+	}
+	_, err := fmt.Fprintf(w, "%d sessions written in %.0f s, at most %d resident bytes each\n"+
 		"%d more expired, with no failover and a longest write of %d ms\nlongest write after a crash: %d ms\n",
 		r.Sessions, r.FillS, r.BytesPerSession, r.Expired, r.SteadyPauseMS, r.CrashPauseMS)
 	return err
@@ -108,10 +121,10 @@ func (l *sessionLoad) measure(ctx context.Context, sessions int, duration time.D
 	if err != nil {
 		return r, err
 	}
-	if after.Maps[0].Version != before.Maps[0].Version {
-		return r, fmt.Errorf("the primary or the in-sync set changed without a fault: epoch %d, version %d",
-			after.Maps[0].Epoch, after.Maps[0].Version)
+	if after.Maps[0].Epoch != before.Maps[0].Epoch {
+		return r, fmt.Errorf("the primary changed without a fault: epoch %d", after.Maps[0].Epoch)
 	}
+	r.InSyncChanges = int(after.Maps[0].Version - before.Maps[0].Version)
 	r.Expired = l.written - after.Maps[0].Size.Keys
 
 	if err := l.Kill(after.Maps[0].Primary); err != nil {
