@@ -87,7 +87,7 @@ func (r sessionsResult) print(w io.Writer, format string) error {
 		return writeJSON(w, r)
 	}
 	_, err := fmt.Fprintf(w, "%d sessions written in %.0f s, at most %d resident bytes each\n"+
-		"%d more expired, with no failover and a longest write of %d ms\nlongest write after a crash: %d ms\n",
+		"%d more expired, with no failover and a longest write of %d ms\nlongest pause after a crash: %d ms\n",
 		r.Sessions, r.FillS, r.BytesPerSession, r.Expired, r.SteadyPauseMS, r.CrashPauseMS)
 	return err
 }
@@ -127,10 +127,15 @@ func (l *sessionLoad) measure(ctx context.Context, sessions int, duration time.D
 	r.InSyncChanges = int(after.Maps[0].Version - before.Maps[0].Version)
 	r.Expired = l.written - after.Maps[0].Size.Keys
 
+	// Kill returns once the kernel has freed the process's memory. A client would have waited during that time too.
+	killedAt := time.Now()
 	if err := l.Kill(after.Maps[0].Primary); err != nil {
 		return r, err
 	}
-	r.CrashPauseMS, err = l.churn(ctx, duration)
+	exitMS := time.Since(killedAt).Milliseconds()
+
+	longestMS, err := l.churn(ctx, duration)
+	r.CrashPauseMS = exitMS + longestMS
 	r.BytesPerSession = l.peakMemory / int64(sessions)
 	return r, err
 }
