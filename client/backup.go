@@ -161,7 +161,7 @@ func (r runner) saveToArchive(ctx context.Context, c backup.Cluster, progress *s
 		Keep:    r.args.keep,
 		Write: func(w io.Writer) (err error) {
 			result, err = c.SaveInventory(ctx, w, "", inventory)
-			return err
+			return cmp.Or(err, result.CheckCurrent())
 		},
 	})
 	result.Location = location

@@ -14,6 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/backup"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
 )
 
 func TestBackupVerify_ListsMissingMaps(t *testing.T) {
@@ -84,6 +86,21 @@ func TestBackup_RejectsCorruptLatestBackup(t *testing.T) {
 		require.Contains(t, got.stderr, "The previous backup is "+valid)
 	}
 	require.Empty(t, f.requests())
+}
+
+func TestBackupSave_MarksRestartedNodesBackupIncomplete(t *testing.T) {
+	f := newFakeMonitor(t)
+	f.on("GET "+wire.PathBackup, wire.Inventory{
+		Cluster: "c1", SourceNode: "app1", Restarted: true,
+		Metadata:  protocol.BackupMetadata{Settings: protocol.DefaultSettings()},
+		Maps:      []wire.MapSource{{Map: ordersID, Name: "orders", Replicas: []string{"app2"}}},
+		Addresses: map[string]string{"app2": f.address},
+	})
+
+	got := f.run(t, "backup", "save", t.TempDir(), "--keep", "1")
+	require.Contains(t, got.stdout, "saved map orders", got.stderr)
+	require.Contains(t, got.stdout, ".jsonl.incomplete\n")
+	require.Equal(t, 1, got.code)
 }
 
 func TestBackupVerify_NeedsNoCluster(t *testing.T) {

@@ -53,7 +53,16 @@ func (g Gaps) check() error {
 		return fmt.Errorf("%w: missing map %s: %s", ErrIncomplete, g.Missing[0].Map, g.Missing[0].Reason)
 	case n > 1:
 		return fmt.Errorf("%w: missing map %s and %d more", ErrIncomplete, g.Missing[0].Map, n-1)
-	case len(g.MaybeStale) > 0 && g.SourceNode == "":
+	case g.SourceNode == "":
+		return g.CheckCurrent()
+	}
+	return nil
+}
+
+// CheckCurrent returns an error wrapping [ErrIncomplete] if a map may be stale, even if no monitor was available. Such a
+// backup can contain older data than the one before it, so it must not replace that one.
+func (g Gaps) CheckCurrent() error {
+	if len(g.MaybeStale) > 0 {
 		return fmt.Errorf("%w: it may be missing the latest writes to map %.500s", ErrIncomplete, strings.Join(g.MaybeStale, ", "))
 	}
 	return nil

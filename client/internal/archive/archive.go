@@ -204,6 +204,9 @@ func (a *Archive) verify(ctx context.Context, e *entry) error {
 	if err != nil {
 		return err
 	}
+	if err := contents.CheckCurrent(); err != nil {
+		return err
+	}
 
 	e.keys = map[string]int{}
 	for _, m := range contents.Maps {

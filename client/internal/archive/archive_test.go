@@ -198,6 +198,18 @@ func TestSave_CountsOnlyVerifiedBackups(t *testing.T) {
 	f.requireFiles(names[1:], added)
 }
 
+// Without a monitor, a stale backup passes backup.Check. It must not displace a current one, even if it was not renamed.
+func TestSave_DoesNotCountStaleBackups(t *testing.T) {
+	fromNode := strings.Replace(header, `"maps"`, `"by_node":"app1","maps"`, 1)
+	stale := withSum(withSum(withSum(fromNode) + `{"type":"map","map":"orders","revision":"9","keys":0,"may_be_old":true}` + "\n"))
+	_, err := backup.Check(strings.NewReader(stale))
+	require.NoError(t, err)
+
+	f := newFixture(t)
+	names := f.putDaily(backupOf(0, 0), stale)
+	f.requireFiles(names, f.mustSave(2, backupOf(0, 0)))
+}
+
 func TestSave_IgnoresExpiredLeases(t *testing.T) {
 	f := newFixture(t)
 	f.putDaily(backupOf(9, 8), backupOf(1, 0))
