@@ -149,7 +149,12 @@ func (a *Archive) markIncomplete(ctx context.Context, added entry, prune bool) (
 // prune verifies the backup that was just added and applies the retention rules.
 func (a *Archive) prune(ctx context.Context, added entry, keep int) error {
 	verifyErr := a.verify(ctx, &added)
-	pruneErr := a.pruneBefore(ctx, added, verifyErr == nil, keep)
+
+	// Without read access every backup would seem invalid, and each retry would delete a good one.
+	var pruneErr error
+	if !errors.Is(verifyErr, fs.ErrPermission) {
+		pruneErr = a.pruneBefore(ctx, added, verifyErr == nil, keep)
+	}
 
 	switch {
 	case verifyErr != nil:

@@ -248,6 +248,23 @@ func TestSave_DeletesNothingIfDownloadBreaks(t *testing.T) {
 	f.requireFiles(names, added)
 }
 
+// writeOnly is a storage whose access key lacks the permission to read.
+type writeOnly struct{ storage }
+
+func (writeOnly) open(context.Context, string) (io.ReadCloser, int64, error) {
+	return nil, 0, os.ErrPermission
+}
+
+func TestSave_DeletesNothingIfReadsAreDenied(t *testing.T) {
+	f := newFixture(t)
+	names := f.putDaily(slices.Repeat([]string{backupOf(1, 0)}, 7)...)
+	f.storage = writeOnly{f.storage}
+
+	added, err := f.save(7, backupOf(1, 0), nil)
+	require.ErrorIs(t, err, os.ErrPermission)
+	f.requireFiles(names, added)
+}
+
 func TestFind_SelectsLatestCompleteBackup(t *testing.T) {
 	f := newFixture(t)
 	f.put(formatName(ourCluster, january(8))+".incomplete", "")
