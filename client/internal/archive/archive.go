@@ -5,6 +5,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -250,12 +251,18 @@ func (a *Archive) history(ctx context.Context, last entry) (map[kind][]entry, er
 	return byKind, nil
 }
 
+// remove deletes the entries. It continues past a file that is protected, which would otherwise block pruning permanently.
 func (a *Archive) remove(ctx context.Context, entries []entry) error {
+	var firstErr error
 	for _, e := range entries {
-		if err := a.storage.remove(ctx, e.name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		switch err := a.storage.remove(ctx, e.name); {
+		case err == nil || errors.Is(err, fs.ErrNotExist):
+			a.opts.Notify("deleted " + e.name)
+		case errors.Is(err, fs.ErrPermission):
+			firstErr = cmp.Or(firstErr, err)
+		default:
 			return err
 		}
-		a.opts.Notify("deleted " + e.name)
 	}
-	return nil
+	return firstErr
 }

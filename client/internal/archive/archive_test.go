@@ -265,6 +265,29 @@ func TestSave_DeletesNothingIfReadsAreDenied(t *testing.T) {
 	f.requireFiles(names, added)
 }
 
+// immutableFile is a storage in which one file cannot be deleted.
+type immutableFile struct {
+	storage
+	name string
+}
+
+func (i immutableFile) remove(ctx context.Context, name string) error {
+	if name == i.name {
+		return os.ErrPermission
+	}
+	return i.storage.remove(ctx, name)
+}
+
+func TestSave_PrunesPastImmutableBackup(t *testing.T) {
+	f := newFixture(t)
+	names := f.putDaily(backupOf(1, 0), backupOf(1, 0))
+	f.storage = immutableFile{f.storage, names[0]}
+
+	added, err := f.save(1, backupOf(1, 0), nil)
+	require.ErrorIs(t, err, ErrNotPruned)
+	f.requireFiles(names[:1], added)
+}
+
 func TestFind_SelectsLatestCompleteBackup(t *testing.T) {
 	f := newFixture(t)
 	f.put(formatName(ourCluster, january(8))+".incomplete", "")
