@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/backup"
+	"understudy.example/client/internal/archive"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
@@ -101,6 +102,15 @@ func TestBackupSave_MarksRestartedNodesBackupIncomplete(t *testing.T) {
 	require.Contains(t, got.stdout, "saved map orders", got.stderr)
 	require.Contains(t, got.stdout, ".jsonl.incomplete\n")
 	require.Equal(t, 1, got.code)
+}
+
+func TestBackupSave_IsNotRetriedIfOnlyPruningFails(t *testing.T) {
+	unit, err := os.ReadFile("../deploy/package/backup.service")
+	require.NoError(t, err)
+
+	code := new(command).exitCode(fmt.Errorf("%w: %w", archive.ErrNotPruned, os.ErrPermission))
+	require.Equal(t, 5, code)
+	require.Contains(t, string(unit), fmt.Sprintf("\nRestartPreventExitStatus=%d\n", code))
 }
 
 func TestBackupVerify_NeedsNoCluster(t *testing.T) {

@@ -35,6 +35,7 @@ Scripts should use ~-o json~ and the exit code:
 | 2 | Usage error |
 | 3 | The cluster is unavailable |
 | 4 | The cluster rejected the request, for example for a missing map |
+| 5 | A backup was saved, but pruning failed |
 
 ## Global flags
 
