@@ -11,6 +11,7 @@ import (
 	"io/fs"
 	"net/http"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -19,9 +20,11 @@ import (
 )
 
 const (
-	// partBytes is the memory that an upload needs. S3 accepts maxParts parts, which limits a backup to 78 GiB.
+	// An upload holds two parts in memory. S3 accepts maxParts parts, which limits a backup to 78 GiB.
 	partBytes = 8 << 20
 	maxParts  = 10000
+	// writeDelay is how long each write waits for the part in flight; see [upload].
+	writeDelay = time.Second
 	// abortTimeout limits the cleanup after a failed upload, which also delays the exit after Ctrl-C.
 	abortTimeout = 5 * time.Second
 )
@@ -128,12 +131,16 @@ func (b *bucket) create(ctx context.Context, name string, write func(io.Writer) 
 		return b.wrap("upload", name, err)
 	}
 
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
 	u := &upload{ctx: ctx, bucket: b, name: name, id: id, buffer: make([]byte, 0, partBytes)}
 	err = write(u)
 	if err == nil {
 		err = u.complete()
 	}
 	if err != nil {
+		cancel()
 		u.abort()
 	}
 	return err
@@ -177,21 +184,38 @@ func (b *bucket) wrap(operation, name string, err error) error {
 }
 
 // upload is a writer that sends its input as the parts of a multipart upload, one at a time.
+//
+// A replica retains a backup's read view for only 10 s after each page, and a busy map may have compacted that revision.
+// Blocking for a whole part would therefore fail on a slow link, and so would filling the next part immediately and then
+// blocking. Instead, writes proceed slowly while a part is in flight, so that the backup keeps requesting pages.
 type upload struct {
 	ctx    context.Context
 	bucket *bucket
 	name   string
 	id     string
 	buffer []byte // the next part
-	parts  []minio.CompletePart
+
+	// done is closed when the latest part has been sent, and is nil before the first. Until it is closed, the sending
+	// goroutine owns the fields below it.
+	done    chan struct{}
+	sending []byte
+	parts   []minio.CompletePart
+	err     error
 }
 
 func (u *upload) key() string { return u.bucket.prefix + u.name }
 
 func (u *upload) Write(b []byte) (written int, err error) {
+	if u.done != nil {
+		select {
+		case <-u.done:
+		case <-time.After(writeDelay):
+		}
+	}
+
 	for written < len(b) {
 		if len(u.buffer) == partBytes {
-			if err := u.sendPart(); err != nil {
+			if err := u.startPart(); err != nil {
 				return written, err
 			}
 		}
@@ -203,6 +227,29 @@ func (u *upload) Write(b []byte) (written int, err error) {
 	return written, nil
 }
 
+// wait blocks until no part is in flight, and returns the error of the latest one.
+func (u *upload) wait() error {
+	if u.done != nil {
+		<-u.done
+	}
+	return u.err
+}
+
+// startPart waits for the previous part, and then sends the buffer in the background.
+func (u *upload) startPart() error {
+	if err := u.wait(); err != nil {
+		return err
+	}
+
+	u.sending, u.buffer = u.buffer, slices.Grow(u.sending[:0], partBytes)
+	u.done = make(chan struct{})
+	go func() {
+		defer close(u.done)
+		u.err = u.sendPart()
+	}()
+	return nil
+}
+
 func (u *upload) sendPart() error {
 	number := len(u.parts) + 1
 	if number > maxParts {
@@ -210,30 +257,35 @@ func (u *upload) sendPart() error {
 	}
 
 	// More object stores support Content-MD5 than chunked signatures, and buckets with object lock require a checksum.
-	sum := md5.Sum(u.buffer)
+	sum := md5.Sum(u.sending)
 	opts := minio.PutObjectPartOptions{Md5Base64: base64.StdEncoding.EncodeToString(sum[:]), DisableContentSha256: true}
-	body := bytes.NewReader(u.buffer)
+	body := bytes.NewReader(u.sending)
 	part, err := u.bucket.s3.PutObjectPart(u.ctx, u.bucket.name, u.key(), u.id, number, body, body.Size(), opts)
 	if err != nil {
 		return u.bucket.wrap("upload", u.name, err)
 	}
 
 	u.parts = append(u.parts, minio.CompletePart{PartNumber: number, ETag: part.ETag})
-	u.buffer = u.buffer[:0]
 	return nil
 }
 
 // complete sends the last part and makes the object visible.
 func (u *upload) complete() error {
-	if err := u.sendPart(); err != nil {
+	if err := u.startPart(); err != nil {
 		return err
 	}
+	if err := u.wait(); err != nil {
+		return err
+	}
+
 	_, err := u.bucket.s3.CompleteMultipartUpload(u.ctx, u.bucket.name, u.key(), u.id, u.parts, minio.PutObjectOptions{})
 	return u.bucket.wrap("upload", u.name, err)
 }
 
 // abort discards the parts. If that fails, they stay invisible until the bucket's lifecycle rule deletes them.
 func (u *upload) abort() {
+	_ = u.wait() // the upload has already failed
+
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(u.ctx), abortTimeout)
 	defer cancel()
 	_ = u.bucket.s3.AbortMultipartUpload(ctx, u.bucket.name, u.key(), u.id)

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"bytes"
 	"context"
 	"encoding/pem"
 	"io"
@@ -11,9 +12,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/minio/minio-go/v7"
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
 )
 
 // These tests need no object store. TestMinIOBackup_SavesAndRestores uses a real one.
@@ -148,4 +153,54 @@ func TestUpload_IsAbortedAfterInterrupt(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 	require.Len(t, requests, 2)
 	require.Equal(t, []string{"POST uploads=", "DELETE uploadId=7"}, []string{<-requests, <-requests})
+}
+
+// slowStore is a transport to an object store that takes a minute to receive each part.
+type slowStore struct{ received bytes.Buffer }
+
+func (s *slowStore) RoundTrip(r *http.Request) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	if r.Method != http.MethodPut {
+		_, err := w.WriteString("<Result><Bucket>backups</Bucket><UploadId>7</UploadId></Result>")
+		return w.Result(), err
+	}
+
+	select {
+	case <-time.After(time.Minute):
+		_, err := s.received.ReadFrom(r.Body)
+		return w.Result(), err
+	case <-r.Context().Done():
+		return nil, r.Context().Err()
+	}
+}
+
+// A replica discards a backup's read view if no page is requested for 10 s.
+func TestUpload_AcceptsPagesDuringSlowPart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := new(slowStore)
+		s3, err := minio.NewCore("store", &minio.Options{Transport: store, Region: "eu-test-1"})
+		require.NoError(t, err)
+		b := &bucket{s3: s3, name: "backups"}
+
+		var written bytes.Buffer
+		require.NoError(t, b.create(t.Context(), "name", func(w io.Writer) error {
+			for i := range 2*partBytes/kv.PageBytes + 2 {
+				start := time.Now()
+				_, err := io.MultiWriter(w, &written).Write(bytes.Repeat([]byte{byte(i % 251)}, kv.PageBytes))
+				require.NoError(t, err)
+				require.LessOrEqual(t, time.Since(start), time.Second)
+			}
+			return nil
+		}))
+		require.True(t, bytes.Equal(written.Bytes(), store.received.Bytes()))
+
+		// A failure cancels the part in flight.
+		start := time.Now()
+		err = b.create(t.Context(), "name", func(w io.Writer) error {
+			_, _ = w.Write(written.Bytes()[:partBytes+1])
+			return io.ErrUnexpectedEOF
+		})
+		require.ErrorIs(t, err, io.ErrUnexpectedEOF)
+		require.Zero(t, time.Since(start))
+	})
 }
