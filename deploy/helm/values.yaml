@@ -49,6 +49,9 @@ monitor:
   extraArgs: []
   # -- Further environment variables, in the form of a container's env.
   extraEnv: []
+  # -- Further volumes and their mounts, for files such as that of --tls-cert.
+  extraVolumes: []
+  extraVolumeMounts: []
   # -- These are copied to the pods.
   podAnnotations: {}
   podLabels: {}
@@ -69,6 +72,8 @@ node:
     limits: {memory: 1Gi}
   extraArgs: []
   extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
   podAnnotations: {}
   podLabels: {}
   nodeSelector: {}
@@ -104,6 +109,9 @@ jobs:
   resources:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 512Mi}
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
   nodeSelector: {}
   tolerations: []
 

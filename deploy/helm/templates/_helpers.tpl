@@ -67,12 +67,16 @@ nodeSelector: {{ toJson $values.nodeSelector }}
 tolerations: {{ toJson $values.tolerations }}
 {{- end }}
 
-{{- define "understudy.secretVolume" -}}
+{{/* The volumes of every pod, with the same arguments. */}}
+{{- define "understudy.volumes" -}}
 - name: secret
   secret:
-    secretName: {{ quote .Values.existingSecret }}
+    secretName: {{ quote (first .).Values.existingSecret }}
     defaultMode: 0440
     items: [{key: secret, path: secret}]
+{{- with (last .).extraVolumes }}
+{{ toYaml . }}
+{{- end }}
 {{- end }}
 
 {{/*
@@ -99,6 +103,9 @@ env:
   {{- end }}
 volumeMounts:
   - {name: secret, mountPath: /etc/understudy, readOnly: true}
+  {{- with $values.extraVolumeMounts }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
 {{- end }}
 
 {{/* The spec of a PersistentVolumeClaim, from a persistence value. */}}

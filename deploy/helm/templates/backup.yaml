@@ -14,6 +14,10 @@ spec:
     spec:
       backoffLimit: 3
       activeDeadlineSeconds: 21600 # a pod that cannot start must not block later backups
+      podFailurePolicy:
+        rules:
+          - action: FailJob # after a usage error, or if only pruning failed
+            onExitCodes: {operator: In, values: [2, 5]}
       template:
         metadata:
           labels:
@@ -38,7 +42,7 @@ spec:
                 - {name: backups, mountPath: /backups}
                 {{- end }}
           volumes:
-            {{- include "understudy.secretVolume" . | nindent 12 }}
+            {{- include "understudy.volumes" (list . .Values.jobs) | nindent 12 }}
             {{- if $backup.existingClaim }}
             - name: backups
               persistentVolumeClaim: {claimName: {{ quote $backup.existingClaim }}}

@@ -53,7 +53,7 @@ spec:
           command: [understudy, map, list, --timeout=1m]
           {{- $container | nindent 10 }}
       volumes:
-        {{- include "understudy.secretVolume" . | nindent 8 }}
+        {{- include "understudy.volumes" (list . .Values.jobs) | nindent 8 }}
         {{- range $i, $user := .Values.users }}
         - name: user-{{ $i }}
           secret: {secretName: {{ quote .existingSecret }}, defaultMode: 0440}

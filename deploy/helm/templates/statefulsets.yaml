@@ -87,7 +87,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
       volumes:
-        {{- include "understudy.secretVolume" $ | nindent 8 }}
+        {{- include "understudy.volumes" (list $ $values) | nindent 8 }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

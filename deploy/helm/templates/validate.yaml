@@ -23,6 +23,12 @@
   {{- fail "metrics require a login: set podMonitor.existingSecret as in docs/kubernetes.md#monitor" }}
 {{- end }}
 
+{{- range keys .Values.monitor.podLabels .Values.node.podLabels }}
+  {{- if regexMatch "^(understudy/member|app.kubernetes.io/(name|instance|component))$" . }}
+    {{- fail (printf "the chart selects its pods by the label %s: remove it from podLabels" .) }}
+  {{- end }}
+{{- end }}
+
 {{- $seen := list }}
 {{- range .Values.users }}
   {{- if has .name $seen }}

@@ -20,7 +20,8 @@ const (
 	// allFeatures enables every optional template.
 	allFeatures = "maps={orders},users[0].name=shop,users[0].can=write,users[0].existingSecret=shop," +
 		"backup.existingClaim=backups,podMonitor.enabled=true,podMonitor.existingSecret=metrics," +
-		"node.extraEnv[0].name=A,node.extraEnv[0].value=b,node.extraArgs={--pprof},node.podLabels.team=shop"
+		"node.extraEnv[0].name=A,node.extraEnv[0].value=b,node.extraArgs={--pprof},node.podLabels.team=shop," +
+		"jobs.extraVolumes[0].name=ca,jobs.extraVolumeMounts[0].name=ca,jobs.extraVolumeMounts[0].mountPath=/ca"
 )
 
 func requireHelm(t *testing.T) {
@@ -138,6 +139,8 @@ func TestChart_ExplainsImpossibleValues(t *testing.T) {
 		"backup.existingSecret=s3": "no bucket",
 		"podMonitor.enabled=true":  "require a login",
 
+		"node.podLabels.understudy/member=no":                   "remove it from podLabels",
+		"backup.destination=s3://minio:9000/b":                  "pattern",
 		allFeatures + ",backup.destination=s3://b":              "one place",
 		allFeatures + ",users[0].can=admin,users[0].map=orders": "administrator of one map",
 	} {

@@ -18,4 +18,4 @@ spec:
       command: [understudy, health, "--monitor={{ include "understudy.fullname" . }}:8080", --timeout=30s]
       {{- include "understudy.container" (list . .Values.jobs) | nindent 6 }}
   volumes:
-    {{- include "understudy.secretVolume" . | nindent 4 }}
+    {{- include "understudy.volumes" (list . .Values.jobs) | nindent 4 }}
