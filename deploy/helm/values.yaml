@@ -18,7 +18,7 @@ clusterDomain: cluster.local
 
 # -- A Secret whose key "secret" holds the output of "understudy cluster new-secret". The chart never changes it.
 existingSecret: understudy
-# -- Allows -kill-primary and freezing, for trials.
+# -- Allows -kill-primary, for trials.
 allowKill: false
 
 podAntiAffinity:

@@ -16,7 +16,7 @@ import (
 // but the first can be omitted with -skip.
 func TestKubernetes_LosesNoWrite(t *testing.T) {
 	if os.Getenv("UNDERSTUDY_KUBERNETES") == "" {
-		t.Skip("set UNDERSTUDY_KUBERNETES=1: it needs root and the Kubernetes programs, and takes 15 minutes")
+		t.Skip("set UNDERSTUDY_KUBERNETES=1: it needs root and the Kubernetes programs, and takes ten minutes")
 	}
 	if os.Getenv(dirVariable) == "" {
 		build.DependOnSources(t)
@@ -162,7 +162,7 @@ func restoreFromS3(t *testing.T) {
 	follow(t, "Uninstall")
 	require.Empty(t, sh(t, "kubectl get pvc -o name"))
 
-	t.Log(follow(t, "Restore"))
+	follow(t, "Restore")
 	require.Equal(t, want, readAll(t))
 }
 

@@ -81,6 +81,10 @@ func underLoad(t *testing.T, disrupt func()) (library, plainHTTP *writer) {
 	for _, w := range []*writer{library, plainHTTP} {
 		t.Logf("%s: %d acknowledged, %d failed, longest pause %s",
 			w.name, len(w.acknowledged), len(w.failures), w.longestPause.Round(time.Millisecond))
+		if len(w.failures) > 0 {
+			t.Log("first failure:", w.failures[0])
+		}
+
 		require.NotEmpty(t, w.acknowledged)
 		for _, acknowledged := range w.acknowledged {
 			require.Equal(t, acknowledged.key, stored[acknowledged], "lost a write to %s", acknowledged.mapName)

@@ -194,7 +194,8 @@ power_on() {
   ip link set "$1" master lan up
 }
 
-# power_off removes the link first, so that no packet announces the loss.
+# power_off removes the link first, so that no packet announces the loss. The cgroups must go too, as in a reboot:
+# a starting kubelet spends 3 s on each one of a dead container before it starts any pod.
 power_off() {
   [ "$1" != k3 ] || ip route replace $service_range via 10.0.0.1
   ip link del "$1"
