@@ -48,8 +48,9 @@ type fakeNode struct {
 	adminRequests []string // executed so far
 	opts          daemon.Options
 
-	rejection problem.Error
-	replica   kv.Service // returned for every map
+	unregistered bool
+	rejection    problem.Error
+	replica      kv.Service // returned for every map
 }
 
 // Status implements [statusSource].
@@ -62,6 +63,8 @@ func (n *fakeNode) Peers() []wire.Peer { return n.peers }
 func (n *fakeNode) PrimaryAddress() string { return "10.0.0.2:8081" }
 
 // Rejection implements [statusSource].
+func (n *fakeNode) IsRegistered() bool { return !n.unregistered }
+
 func (n *fakeNode) Rejection() problem.Error { return n.rejection }
 
 // LocalService implements [statusSource].
