@@ -147,7 +147,7 @@ func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 			require.Zero(t, c.requestStats(monitorAddress).Failed, what)
 			view, _ := c.http.webUIStatus(monitorAddress)
 			for _, line := range view.LastHour.Reports {
-				require.Contains(t, line, " report 0 failed", what)
+				require.Contains(t, line, ": 0 failed", what)
 			}
 		}
 		_, err = lib.Get(ctx, "k")

@@ -65,6 +65,6 @@ func TestRequestStats_ListUserReportsSeparately(t *testing.T) {
 		var v webui.View
 		require.NoError(t, json.Unmarshal(guest.request(http.MethodGet, monitorAddress+webui.PathView, "").body, &v))
 		require.Less(t, v.LastHour.LongestUS, uint32(300_000_000))
-		require.Equal(t, []string{"Programs of user guest report 3,000 failed, longest 300,000 ms"}, v.LastHour.Reports)
+		require.Equal(t, []string{"Client-side requests of user guest: 3,000 failed, longest 300,000 ms"}, v.LastHour.Reports)
 	})
 }

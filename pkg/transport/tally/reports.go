@@ -72,8 +72,8 @@ func addReport(sums map[string]wire.ClientReport, user string, w wire.ClientRepo
 	sums[user] = wire.ClientReport{Failed: sums[user].Failed + w.Failed, LongestUS: max(sums[user].LongestUS, w.LongestUS)}
 }
 
-// ReportText returns a line such as "Programs of user shop report 3 failed, longest 74 ms".
+// ReportText returns a line such as "Client-side requests of user shop: 3 failed, longest 74 ms".
 func ReportText(r wire.UserReport) string {
-	return fmt.Sprintf("Programs of user %s report %s failed, longest %s ms",
+	return fmt.Sprintf("Client-side requests of user %s: %s failed, longest %s ms",
 		r.User, withCommas(r.Failed), withCommas(milliseconds(r.LongestUS)))
 }

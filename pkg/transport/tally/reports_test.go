@@ -20,7 +20,7 @@ func TestReports_ExpireAfterOneHour(t *testing.T) {
 		}
 		all := r.Read(wire.UserReport{User: "shop", ClientReport: wire.ClientReport{Failed: 1000}})
 		require.Len(t, all, 1)
-		require.Equal(t, "Programs of user shop report 1,055 failed, longest 74 ms", ReportText(all[0]))
+		require.Equal(t, "Client-side requests of user shop: 1,055 failed, longest 74 ms", ReportText(all[0]))
 		time.Sleep(time.Hour)
 		require.Empty(t, r.Read())
 	})
