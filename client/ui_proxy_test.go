@@ -215,6 +215,7 @@ func TestUIProxy_ForwardsOnlyUIRequests(t *testing.T) {
 			{"POST v1/users"},
 			{"GET v1/backup"},
 			{"DELETE v1/maps/m"},
+			{"PATCH v1/maps/m/state"},
 			{"POST page/view"},
 		} {
 			res, body := f.send(rejected[0], rejected[1:]...)
@@ -224,7 +225,7 @@ func TestUIProxy_ForwardsOnlyUIRequests(t *testing.T) {
 		var want []string
 		for _, request := range []string{
 			"GET page/data?map=m", "GET v1/events?since=3", "GET v1/maps/m/kv/a%2F%2F..%ff?revision=2",
-			"PUT v1/maps/m/kv/%2F v", "DELETE v1/maps/m/kv/k", "PATCH v1/maps/m/state {}", "POST v1/switchover {}",
+			"PUT v1/maps/m/kv/%2F v", "DELETE v1/maps/m/kv/k", "POST v1/switchover {}",
 			"PUT v1/nodes/n/maintenance {}", "POST v1/nodes/n/kill", "POST v1/nodes/n/freeze {}",
 		} {
 			// Simulate a port remapped by ssh -L.

@@ -23,7 +23,9 @@ type View struct {
 	Cluster  string   `json:"cluster"`
 	Health   Health   `json:"health"`
 	Summary  string   `json:"summary"`
-	Problems []string `json:"problems"`
+	Problems []string `json:"problems"` // Findings as one line each, for logs
+	// Findings lists the findings that need attention. It is never nil.
+	Findings []Finding `json:"findings"`
 	// Cause identifies the faulty machine, such as "app1 is down". It is empty if the cluster is healthy or no machine
 	// is at fault.
 	Cause string `json:"cause,omitempty"`
@@ -46,6 +48,16 @@ type View struct {
 	LastHour *tally.Summary `json:"last_hour,omitempty"`
 	// Changes lists recent primary changes, newest first. It is empty if LastHour is nil.
 	Changes []Change `json:"changes,omitempty"`
+}
+
+// Finding is one entry in the list of problems. Its texts are those of a diagnose.Finding.
+type Finding struct {
+	Health   Health `json:"health"`
+	Summary  string `json:"summary"`
+	Detail   string `json:"detail,omitempty"`
+	Impact   string `json:"impact"`
+	NextStep string `json:"next_step"`
+	Command  string `json:"command,omitempty"`
 }
 
 // Map is one row of the map table.

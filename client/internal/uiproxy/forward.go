@@ -25,7 +25,7 @@ const (
 // from the browser. The browser must not receive cookies, redirects, or a challenge for a password that would be
 // ignored.
 var (
-	requestHeaders  = []string{"Content-Type", "If-Match", "If-None-Match", "Prefer", web.HeaderLastEventID}
+	requestHeaders  = []string{"Content-Type", "If-Match", "If-None-Match", web.HeaderLastEventID}
 	responseHeaders = []string{"Content-Type", "Content-Length", "Etag"}
 )
 

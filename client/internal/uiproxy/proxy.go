@@ -145,7 +145,6 @@ func (p *proxy) newMux() http.Handler {
 
 	mux.HandleFunc("PUT /v1/maps/{map}/kv/{key...}", p.serveWrite)
 	mux.HandleFunc("DELETE /v1/maps/{map}/kv/{key...}", p.serveWrite)
-	mux.HandleFunc("PATCH /v1/maps/{map}/state", p.serveWrite)
 
 	mux.Handle("POST /v1/switchover", guarded)
 	mux.Handle("PUT /v1/nodes/{name}/maintenance", guarded)

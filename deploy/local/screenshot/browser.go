@@ -81,7 +81,7 @@ func waitFor(ctx context.Context, what string, done func() bool) error {
 // redrawDelay is the maximum time the web UI takes to redraw its charts in a new color scheme.
 const redrawDelay = 2200 * time.Millisecond
 
-// capture returns a PNG screenshot in the given color scheme, cropped below the request counts. A taller image would
+// capture returns a PNG screenshot in the given color scheme, cropped below the overview. A taller image would
 // push the commands in README.md below the fold.
 func capture(ctx context.Context, scheme string) ([]byte, error) {
 	media := emulation.SetEmulatedMediaParams{
@@ -95,8 +95,8 @@ func capture(ctx context.Context, scheme string) ([]byte, error) {
 	if err := wake.Sleep(ctx, redrawDelay); err != nil {
 		return nil, err
 	}
-	const belowNumbers = `Math.ceil(document.getElementById("numbers").getBoundingClientRect().bottom)`
-	bottom, err := chromedp.Run(ctx, chromedp.Evaluate[int64](belowNumbers))
+	const belowOverview = `Math.ceil(document.getElementById("state").getBoundingClientRect().bottom)`
+	bottom, err := chromedp.Run(ctx, chromedp.Evaluate[int64](belowOverview))
 	if err != nil {
 		return nil, err
 	}

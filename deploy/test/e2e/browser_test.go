@@ -30,11 +30,7 @@ func openTab(t *testing.T, url string) *browserTab {
 	t.Helper()
 	path, err := exec.LookPath("chromium")
 	if err != nil {
-		const missing = "chromium is not installed, so the page is not tested (Debian: package chromium)"
-		if os.Getenv("CI") == "true" {
-			t.Fatal(missing)
-		}
-		t.Skip(missing)
+		skipUnlessCI(t, "chromium is not installed, so the page is not tested (Debian: package chromium)")
 	}
 	options := append(slices.Clone(chromedp.DefaultExecAllocatorOptions[:]),
 		chromedp.ExecPath(path), chromedp.DisableGPU, chromedp.IgnoreCertErrors,
@@ -61,6 +57,44 @@ func openTab(t *testing.T, url string) *browserTab {
 	}()
 	b.show(url)
 	return b
+}
+
+// skipUnlessCI skips a test that lacks a tool, or fails it in CI.
+func skipUnlessCI(t *testing.T, reason string) {
+	t.Helper()
+	if os.Getenv("CI") == "true" {
+		t.Fatal(reason)
+	}
+	t.Skip(reason)
+}
+
+// openView clicks a link in the navigation bar.
+func (b *browserTab) openView(name string) {
+	b.t.Helper()
+	b.click(name)
+	b.await("header [aria-current]", name)
+}
+
+// resize sets the window's width in pixels.
+func (b *browserTab) resize(width int64) {
+	b.t.Helper()
+	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
+	defer cancel()
+	require.NoError(b.t, chromedp.Do(ctx, chromedp.EmulateViewport(width, 900)))
+
+	// The diagram adapts to the new width in the next frame.
+	run[bool](b, `requestAnimationFrame(() => requestAnimationFrame(() => { document.body.dataset.width = innerWidth; })), true`)
+	b.await(fmt.Sprintf("body[data-width='%d']", width), "Understudy")
+}
+
+// resolve evaluates a script that returns a promise, and returns the promise's value.
+func resolve[T any](b *browserTab, script string) T {
+	b.t.Helper()
+	run[bool](b, `delete document.body.dataset.settled, (`+script+`)
+		.then((value) => { window.result = () => value; }, (error) => { window.result = () => { throw error; }; })
+		.then(() => { document.body.dataset.settled = ""; }), true`)
+	b.await("body[data-settled] h1", "Understudy")
+	return run[T](b, "window.result()")
 }
 
 func (b *browserTab) show(url string) {
@@ -102,11 +136,11 @@ func (b *browserTab) await(selector, text string) {
 	}
 }
 
-// click clicks a button as soon as it is enabled and unobscured. label is matched against the ARIA label or, failing
+// click clicks a button or link as soon as it is enabled and unobscured. label is matched against the ARIA label or, failing
 // that, the text. A single script does this because chromedp's queries and mouse events are much slower.
 func (b *browserTab) click(label string) {
 	b.t.Helper()
-	script := fmt.Sprintf(`[...document.querySelectorAll("button:enabled")].some(e => {
+	script := fmt.Sprintf(`[...document.querySelectorAll("button:enabled, a")].some(e => {
 		if ((e.ariaLabel ?? e.textContent.trim()) !== %q || !e.checkVisibility()) return false;
 		e.scrollIntoView({ block: "nearest", inline: "nearest" });
 		const { x, y, width, height } = e.getBoundingClientRect();

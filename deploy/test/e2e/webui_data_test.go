@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"encoding/base64"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -9,8 +8,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"understudy.example/pkg/kv"
 )
 
 // fill types text into an input field.
@@ -24,31 +21,29 @@ func (b *browserTab) openKey(key string) {
 	b.t.Helper()
 	b.await("#data-keys", key+"\n")
 	run[bool](b, fmt.Sprintf("![...document.querySelectorAll('#data-keys .key')].find(e => e.textContent === %q).click()", key))
+	b.await("#data-keys [aria-current=true]", key)
 	b.await("#key-facts", "Revision")
 }
 
-// drop simulates dropping a file named f.txt onto the page.
-func (b *browserTab) drop(file []byte) {
+// reload opens the current URL in a new document.
+func (b *browserTab) reload() {
 	b.t.Helper()
-	run[bool](b, fmt.Sprintf(`(dataTransfer => {
-		const text = atob(%q), bytes = new Uint8Array(text.length);
-		for (let i = 0; i < text.length; i++) bytes[i] = text.charCodeAt(i);
-		dataTransfer.items.add(new File([bytes], "f.txt"));
-		document.querySelector("#toast").textContent = "";
-		return document.body.dispatchEvent(new DragEvent("drop", { dataTransfer, bubbles: true, cancelable: true }));
-	})(new DataTransfer())`, base64.StdEncoding.EncodeToString(file)))
+	current := run[string](b, "location.href")
+	b.show("about:blank")
+	b.show(current)
 }
 
 // All checks share one cluster and the standby's web UI.
 func TestWebUI_BrowsesAndEditsData(t *testing.T) {
 	f := startSerialCluster(t, unencrypted)
-	b := openTab(t, f.URL("app2"))
+	b := openTab(t, f.URL("app2")+"/#/keys")
 	b.await("#data-source", "Replica on app2, a standby")
 	p := dataPage{f, b}
 	p.checkConflictDetection()
 	p.checkUnusualKeys()
 	p.checkPagination()
-	p.checkFileImport()
+	p.checkFolders()
+	p.checkJSONIndentation()
 	p.checkFailover()
 	for _, message := range b.consoleErrors() {
 		require.Contains(t, message, "Failed to load resource", "only rejected requests may be logged")
@@ -63,6 +58,13 @@ type dataPage struct {
 func (p dataPage) set(key, query, value string) {
 	p.t.Helper()
 	require.Equal(p.t, http.StatusNoContent, p.cluster.put(requestTimeout, p.cluster.MonitorURL(), url.PathEscape(key)+query, value))
+}
+
+// setAll writes the keys of a JSON object.
+func (p dataPage) setAll(object string) {
+	p.t.Helper()
+	o := p.cluster.client("-update", "--quiet", "-file", p.cluster.tempFile("keys.json", object))
+	require.Zero(p.t, o.code, o.stderr)
 }
 
 func (p dataPage) stored(key string) string {
@@ -81,21 +83,21 @@ func (p dataPage) checkConflictDetection() {
 	p.await("#key-earlier", "Robin Sample")
 	p.await("#key-time", "left of 2 h")
 
-	p.click("Change")
+	p.click("Edit")
 	p.fill("#edit-value", "Grace")
 	p.set("name", "?ttl=2h", "Linus")
 	p.await("#key-value", "Linus") // behind the dialog
 	p.click("Save")
 	p.await("#edit-problem", "is now: Linus")
 	require.Equal(p.t, "Linus", p.stored("name"))
-	p.click("Overwrite that")
+	p.click("Overwrite")
 	p.await("#key-value", "Grace")
 	p.await("#key-time", "left of 2 h")
 
 	p.click("Delete")
 	p.set("name", "", "Paola")
 	p.click("Delete the key")
-	p.await("#toast", "Not done: the key was written or deleted in the meantime")
+	p.await("#toast", "Rejected: the key was written or deleted in the meantime")
 	p.await("#key-value", "Paola")
 	p.click("Delete")
 	p.click("Delete the key")
@@ -108,17 +110,22 @@ func (p dataPage) checkConflictDetection() {
 		run[bool](p.browserTab, "!document.querySelector('#edit-save').click()")
 		p.await("#edit-problem", problem)
 	}
-	p.click("Cancel the change")
+	p.click("Cancel editing")
 }
 
 func (p dataPage) checkUnusualKeys() {
-	const html = "<img src=x onerror=alert(1)>/../?#%"
+	const html = "<img src=x onerror=alert(1)>/../?#%&key=+"
 	p.set(html, "", html)
 	p.fill("#data-prefix", "<")
-	p.openKey(html)
+	p.click("<img src=x onerror=alert(1)>/")
+	p.click("../")
+	p.openKey("?#%&key=+")
+	p.reload()
+	p.await("#data-breadcrumbs", "<img src=x onerror=alert(1)>/")
+	require.Equal(p.t, html, p.text("#key-name"))
 	require.Equal(p.t, html, p.text("#key-value"))
 	require.Zero(p.t, run[int](p.browserTab, "document.querySelectorAll('#data img').length"))
-	p.click("Change")
+	p.click("Edit")
 	p.fill("#edit-value", "é\n")
 	p.click("Save")
 	p.await("#key-earlier", html)
@@ -126,9 +133,11 @@ func (p dataPage) checkUnusualKeys() {
 
 	p.set("\xff\x00/", "", "\x00\xfe")
 	p.fill("#data-prefix", "base64:_w")
+	p.click("base64:_wAv") // the key is also its own folder
+	p.await("#data-breadcrumbs", "base64:_wAv")
 	p.openKey("base64:_wAv")
 	require.Equal(p.t, "00 fe", p.text("#key-value"))
-	p.click("Change")
+	p.click("Edit")
 	p.click("Save")
 	p.await("#edit-problem", "enter the new value")
 	p.fill("#edit-value", "text")
@@ -139,59 +148,82 @@ func (p dataPage) checkUnusualKeys() {
 
 func (p dataPage) checkPagination() {
 	keys := `{"long/z": "` + strings.Repeat("x", 64<<10+1) + `"`
-	for i := range 20 {
+	for i := range 100 {
 		keys += fmt.Sprintf(`, "long/%d": ""`, i)
 	}
-	status, response := p.cluster.call(requestTimeout, http.MethodPatch, p.cluster.MonitorURL()+"/v1/state", keys+"}")
-	require.Equal(p.t, http.StatusOK, status, response)
+	p.setAll(keys + "}")
 	p.fill("#data-prefix", "long/")
-	p.await("#data-count", "1 more")
-	p.click("Next keys")
-	p.openKey("long/z")
+	p.click("Next page")
+	p.openKey("z")
 	p.await("#key-facts", "65,537 bytes")
 	p.await("#key-whole", "The preview is truncated")
-	p.click("Previous keys")
-	p.await("#data-keys", "long/0")
+	p.click("Previous page")
+	p.await("#data-keys li:first-child", "0\n(empty)")
 	p.click("Close")
 }
 
-func (p dataPage) checkFileImport() {
-	p.fill("#data-prefix", "f")
-	for _, file := range []string{
-		"", "# f=1\n \n", "f=1\nno pair\n", "=1", "f=1\n\nf=2", " f=1", "f\u0085=1", "f=\xff", `{"f":1}=1` + "\nno pair",
-		strings.Repeat("f", kv.MaxKey+1) + "=1", "f=" + strings.Repeat("v", kv.MaxValue+1),
-	} {
-		o := p.cluster.client("-update", "-file", p.cluster.tempFile("f.txt", file))
-		require.NotZero(p.t, o.code)
-		_, reason, _ := strings.Cut(strings.TrimSpace(o.stderr), "f.txt: ")
-		reason, _, _ = strings.Cut(reason, `"`) // the CLI and the web UI abbreviate and quote keys differently
-		require.NotEmpty(p.t, reason, o.stderr)
-		p.drop([]byte(file))
-		p.await("#toast", "f.txt: "+reason)
-	}
-	p.drop([]byte(`{"f": "a=b"}`))
-	p.await("#toast", "understudy -update")
-	p.drop([]byte("f=1\nemail=a\n"))
-	p.click("Set 2 keys")
-	p.await("#toast", "Not done")
-	require.Equal(p.t, "404", p.stored("f"), "all or none")
-
-	longest := strings.Repeat("f", kv.MaxKey)
-	file := "\ufefff1=a=b\r\n  # \xff\n\nf2=\nf3= \ufeff\"\\ \r\r\n__proto__=p\nbase64:_g=x\n" + longest + "=last"
-	p.drop([]byte(file))
-	p.click("Set 6 keys")
-	p.await("#data-keys", "f1\na=b")
-	p.await("#toast", "set 6 keys")
-	want := map[string]string{"f1": "a=b", "f2": "", "f3": " \ufeff\"\\ \r", "__proto__": "p", "\xfe": "x", longest: "last"}
-	for range 2 { // once as set by the web UI, once by the CLI
-		for key, value := range want {
-			require.Equal(p.t, value, p.stored(key))
+// checkFolders reaches one of 100,000 keys with one click per level, edits it, and opens it again from its URL.
+func (p dataPage) checkFolders() {
+	for region := range 20 {
+		pairs := make([]string, 5000)
+		for i := range pairs {
+			pairs[i] = fmt.Sprintf(`"cache/r%02d/h%02d/k%02d": "old"`, region, i/100, i%100)
 		}
-		require.Zero(p.t, p.cluster.client("-update", "-file", p.cluster.tempFile("f.txt", file)).code)
+		p.setAll("{" + strings.Join(pairs, ",") + "}")
+	}
+
+	for _, folder := range []string{"All keys", "cache/", "r19/", "h49/"} {
+		p.click(folder)
+	}
+	p.openKey("k99")
+	p.click("Edit")
+	p.fill("#edit-value", "new")
+	p.click("Save")
+	p.await("#key-value", "new")
+	require.Equal(p.t, "new", p.stored("cache/r19/h49/k99"))
+
+	// Back returns from another view, closes the key and leaves the folder.
+	p.openView("Nodes")
+	run[bool](p.browserTab, "!history.back()")
+	p.await("#key-value", "new")
+	run[bool](p.browserTab, "!history.go(-2)")
+	p.await("#data-keys", "h49/")
+	require.Empty(p.t, p.text("#key"))
+	run[bool](p.browserTab, "!history.go(2)")
+	p.await("#key-value", "new")
+
+	require.Equal(p.t, "#/keys?map=default&prefix=cache/r19/h49/&key=cache/r19/h49/k99", run[string](p.browserTab, "location.hash"))
+	p.reload()
+	p.await("#key-value", "new")
+	p.click("All keys")
+}
+
+func (p dataPage) checkJSONIndentation() {
+	const value = `{"2":12345678901234567890, "1":[1.0,{}],"1":"\u00e9\",:[\\"}`
+	const indented = `{
+  "2": 12345678901234567890,
+  "1": [
+    1.0,
+    {}
+  ],
+  "1": "\u00e9\",:[\\"
+}`
+	p.set("json", "", value)
+	p.openKey("json")
+	require.Equal(p.t, indented, p.text("#key-value"))
+
+	p.click("Edit")
+	p.click("Save")
+	p.await("#key-facts", "2 writes")
+	require.Equal(p.t, value, p.stored("json"))
+
+	for _, text := range []string{"", " 1 ", "null", `{"a":1,}`, strings.Repeat("[", 100) + strings.Repeat("]", 100)} {
+		require.Equal(p.t, text, resolve[string](p.browserTab, fmt.Sprintf(`import("./page/json.js").then((m) => m.indentJSON(%q))`, text)))
 	}
 }
 
 func (p dataPage) checkFailover() {
+	p.set("f1", "", "a=b")
 	p.openKey("f1")
 	p.cluster.awaitConverged()
 	p.cluster.kill("app1")

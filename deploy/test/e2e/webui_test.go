@@ -1,12 +1,9 @@
 package e2e
 
 import (
-	"context"
-	"fmt"
 	"strings"
 	"testing"
 
-	"github.com/chromedp/chromedp"
 	"github.com/stretchr/testify/require"
 )
 
@@ -24,29 +21,41 @@ const (
 )
 
 // trackLayoutShifts is a script that records in window.moved every element below the diagram that moves after a DOM
-// change. It returns whether the page fits the window's width.
+// change, in any view. It returns whether the page fits the window's width.
 const trackLayoutShifts = `(() => {
-	const all = [...document.querySelectorAll("#recent, #advice, main > section, figure, canvas, tr, td, #data-panes")];
+	const all = [...document.querySelectorAll("#recent, #advice, section, figure, canvas, tr, td, #data-panes")];
+	const sections = [...document.querySelectorAll("[data-view]")];
+	const display = (view) => sections.forEach((s) => { s.hidden = s.dataset.view !== view; });
 	const place = (e) => (({ x, y }) => (x + scrollX).toFixed(1) + " " + (y + scrollY).toFixed(1))(e.getBoundingClientRect());
-	const first = all.map(place);
-	window.moved = new Set();
+	let fits = true;
+	const measure = () => {
+		const current = sections.find((s) => !s.hidden).dataset.view, places = new Map();
+		for (const view of new Set(sections.map((s) => s.dataset.view))) {
+			display(view);
+			for (const e of all) if (e.checkVisibility()) places.set(e, place(e));
+			fits &&= document.documentElement.scrollWidth <= innerWidth;
+		}
+		display(current);
+		return places;
+	};
+
 	window.observer?.disconnect();
-	window.observer = new MutationObserver(() => all.forEach((e, i) => {
-		if (e.checkVisibility() && place(e) !== first[i]) moved.add((e.id || e.dataset.column || e.tagName) + " from " + first[i] + " to " + place(e));
-	}));
+	const first = measure();
+	window.moved = new Set();
+	window.observer = new MutationObserver(() => {
+		for (const [e, now] of measure()) {
+			if (now !== first.get(e)) moved.add((e.id || e.dataset.column || e.tagName) + " from " + first.get(e) + " to " + now);
+		}
+		observer.takeRecords(); // caused by measure
+	});
 	observer.observe(document.body, { subtree: true, childList: true, attributes: true, characterData: true });
-	return document.documentElement.scrollWidth <= innerWidth;
+	return fits;
 })()`
 
 // watchLayout sets the window's width in pixels and runs [trackLayoutShifts].
 func (b *browserTab) watchLayout(width int64) {
 	b.t.Helper()
-	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
-	defer cancel()
-	require.NoError(b.t, chromedp.Do(ctx, chromedp.EmulateViewport(width, 900)))
-	// The diagram adapts to the new width in the next frame.
-	run[bool](b, `requestAnimationFrame(() => requestAnimationFrame(() => { document.body.dataset.width = innerWidth; })), true`)
-	b.await(fmt.Sprintf("body[data-width='%d']", width), "Understudy")
+	b.resize(width)
 	require.True(b.t, run[bool](b, trackLayoutShifts), "the page is wider than the window")
 }
 
@@ -59,9 +68,13 @@ func (b *browserTab) awaitFailover(dead, serving string) {
 	b.await("#recent", serving+" took over from "+dead)
 	b.await("#recent", "No acknowledged write was lost.")
 	b.await("#waits .changes", "failover")
+
+	b.openView("Events")
+	b.await("#health-badge", "Cluster needs attention")
 	b.await("#history .change", "failover from "+dead)
 	b.await("#history .change", "until declared down")
 	b.await("#history .change .took", "wait") // whether or not clients waited
+	b.openView("Overview")
 }
 
 // After killing the primary, the web UI must show its successor within a second. That cannot be timed on a busy host,
@@ -74,9 +87,20 @@ func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
 	b := openTab(t, f.MonitorURL())
 	require.Zero(t, f.client("put", "a", "1").code)
 	b.await("#health", "Cluster is healthy")
-	b.await(primarySelector, "app1")
+	b.openView("Keys")
 	b.await("#data-keys", "a\n1")
+	b.openView("Events")
 	b.await("#history", "app2")
+	b.openView("Nodes")
+	b.await(primarySelector, "app1")
+	f.await("the heartbeat chart begins with a sample", func() bool {
+		return run[bool](b, `(c => {
+			const pixel = new OffscreenCanvas(1, 1).getContext("2d"); // reading c repeatedly would log a warning
+			pixel.drawImage(c, 0, 1 - c.height);
+			return pixel.getImageData(0, 0, 1, 1).data[3] > 0;
+		})(document.querySelector("#nodes canvas"))`)
+	})
+
 	b.watchLayout(1440)
 	b.click("Kill: app1")
 	b.await("#confirm-text", "app2 would take over map default, and no acknowledged write would be lost.")
@@ -86,6 +110,7 @@ func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
 	b.await(primarySelector, "app2")
 	run[bool](b, resumePolling)
 	b.await("#toast", "killed app1")
+	b.openView("Overview")
 	b.await("#summary", "app2 serves map default, but no failover is possible for it now.")
 	b.awaitFailover("app1", "app2")
 	b.await("#line", " 0 failed, longest ")
@@ -179,16 +204,20 @@ func TestWebUI_ReportsMonitorLoss(t *testing.T) {
 	b.await("#health", "Cluster is healthy")
 	f.kill("m1")
 	b.await("#lost", "is not responding")
+	b.await("#health-badge", "Status unknown")
 	require.Equal(t, f.URL("app1")+"/", run[string](b, "document.querySelector('#lost a').href"))
 	node := openTab(t, f.URL("app1"))
 	node.await("#summary", "it is unknown whether a failover is possible")
 	node.await("#boxes .monitor", "unreachable")
+	node.openView("Nodes")
 	node.await(primarySelector, "app1")
+	node.openView("Overview")
 	f.start("m1")
 	for _, b := range []*browserTab{b, node} {
 		b.await("#health", "Cluster is healthy")
 		require.Empty(t, b.text("#lost"))
 	}
+	node.openView("Events")
 	node.await("#history", "app1 is the first primary")
 }
 
@@ -209,37 +238,50 @@ func TestWebUI_RespectsPermissions(t *testing.T) {
 
 	login(f.URL("app1"), "dan", "write", "--map", "orders")
 	require.Equal(t, 1, run[int](b, "document.querySelectorAll('#maps tbody tr').length"))
-	require.Contains(t, b.text("#maps"), "orders")
 	require.Contains(t, b.text("#boxes"), "serving")
 	require.Empty(t, b.text("#invitation"))
-	require.Empty(t, b.text("#nodes")+b.text("#history")+b.text("#numbers"))
+	require.Empty(t, b.text("#numbers"))
+	b.openView("Nodes")
+	require.Contains(t, b.text("#maps"), "orders")
+	require.Empty(t, b.text("#nodes table"))
 	require.Zero(t, buttons())
+	b.openView("Events")
+	require.Empty(t, b.text("#history ol"))
 
+	b.openView("Keys")
 	b.await("#data", "This map has no keys.")
-	b.drop([]byte("a=1\n"))
-	b.click("Set 1 key")
+	b.click("New key")
+	b.fill("#edit-key", "a")
+	b.fill("#edit-value", "1")
+	b.click("Save")
 	b.await("#data-keys", "a\n1")
 
 	login(f.MonitorURL(), "eve", "read")
+	b.openView("Events")
 	b.await("#history", "user eve now has read permission")
+	b.openView("Nodes")
 	require.Contains(t, b.text("#nodes"), "app2")
 	require.Zero(t, buttons())
+	b.openView("Keys")
 	b.openKey("name")
 	b.await("#key-value", "Robin Sample")
-	require.Empty(t, b.text("#data-writes")+b.text("#key-writes"))
-	b.drop([]byte("a=1\n"))
-	b.await("#toast", "you have no write permission for this map")
+	require.Empty(t, b.text("#data-new")+b.text("#key-writes"))
+	run[bool](b, `(e => { e.value = "orders"; return e.dispatchEvent(new Event("change")); })(document.querySelector("#data-map"))`)
+	b.await("#data-keys", "a\n1")
+	require.Equal(t, "#/keys?map=orders", run[string](b, "location.hash"))
 
 	login(f.URL("app2"), "ann", "admin")
+	b.openView("Nodes")
 	b.click("Switch over map default")
 	b.click("Change the primary")
 	f.await("the page shows an answer", func() bool {
 		response := b.text("#toast")
-		if strings.Contains(response, "Not done: this monitor was suspended") {
+		if strings.Contains(response, "Rejected: this monitor was suspended") {
 			t.Skipf("the host paused, and the page does not repeat an order: %s", response)
 		}
 		return strings.Contains(response, "app2 took over map default from app1")
 	})
+	b.openView("Events")
 	b.await("#history", "switchover from app1 to app2 complete (manual, by ann)")
 	require.Empty(t, b.consoleErrors())
 }

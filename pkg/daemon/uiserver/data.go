@@ -1,6 +1,7 @@
 package uiserver
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -17,9 +18,12 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
+// delimiter separates the folders in a key.
+const delimiter = "/"
+
 // Limits for [webui.PathData].
 const (
-	maxRows     = 20
+	maxRows     = 100
 	maxRowBytes = 4 << 20 // the list is cut short once its values reach this size
 )
 
@@ -35,19 +39,28 @@ const (
 	detailTimeout = time.Second
 )
 
-// Data is the web UI's view of one replica of a map: a list of keys and optionally one open key.
+// Data is the web UI's view of one replica of a map: one page of a folder, and optionally one open key.
 type Data struct {
-	Node      string      `json:"node"` // the node whose replica was read
-	Revision  kv.Revision `json:"revision"`
-	Rows      []Row       `json:"rows"`
-	Remaining int         `json:"remaining"` // number of matching keys after Rows
-	Open      *Key        `json:"open,omitempty"`
-	CanWrite  bool        `json:"can_write"`
+	Node        string       `json:"node"` // the node whose replica was read
+	Revision    kv.Revision  `json:"revision"`
+	Breadcrumbs []Breadcrumb `json:"breadcrumbs,omitempty"` // the folders in the prefix, outermost first
+	Rows        []Row        `json:"rows"`
+	More        bool         `json:"more"` // another page follows
+	Open        *Key         `json:"open,omitempty"`
+	CanWrite    bool         `json:"can_write"`
 }
 
-// Row is one key in the list.
+// Breadcrumb is a folder that contains the listed keys.
+type Breadcrumb struct {
+	Prefix string `json:"prefix"`
+	Name   string `json:"name"` // Prefix relative to the parent folder
+}
+
+// Row is a key or a subfolder in the list.
 type Row struct {
-	Key string `json:"key"`
+	Key    string `json:"key"`
+	Name   string `json:"name"`             // Key relative to the listed folder, unless it equals that folder
+	Folder bool   `json:"folder,omitempty"` // Key is a prefix, and Value is zero
 	Value
 }
 
@@ -148,36 +161,57 @@ type staleReader struct {
 	id protocol.MapID
 }
 
-// list returns the first page of keys that have prefix and sort after the key after.
+// list returns the first page of the keys and subfolders that have prefix and sort after the row after.
 func (r staleReader) list(ctx context.Context, prefix, after string) (*Data, error) {
-	query := &kv.RangeRequest{
-		Map: r.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows,
-		Consistency: kv.Stale, Uncounted: true,
-	}
-	if after != "" {
-		query.Key = max(prefix, kv.After(after))
-		if query.End != kv.NoEnd {
-			query.Key = min(query.Key, query.End)
+	folder := prefix[:strings.LastIndex(prefix, delimiter)+1]
+	data := &Data{Breadcrumbs: breadcrumbs(folder), Rows: []Row{}, More: true}
+
+	// A read with a delimiter returns at most kv.PageBytes, so large values need several reads.
+	for size := 0; data.More && len(data.Rows) < maxRows && size < maxRowBytes; {
+		query := &kv.RangeRequest{
+			Map: r.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows - len(data.Rows),
+			Prefix: prefix, Delimiter: delimiter, Consistency: kv.Stale, Uncounted: true,
 		}
-	}
-	res, err := r.Range(ctx, query)
-	if err != nil {
-		return nil, err
-	}
-	defer res.Close()
-	data := &Data{Node: res.Node, Revision: res.Revision, Rows: []Row{}, Remaining: res.Count}
-	for size := 0; size < maxRowBytes && !res.Last(); {
-		entries, err := res.Next(ctx)
+		if after != "" {
+			query.StartAfter(after)
+		}
+		res, err := r.Range(ctx, query)
 		if err != nil {
 			return nil, err
 		}
-		for _, e := range entries {
-			data.Rows = append(data.Rows, Row{kv.KeyText(e.Key), newValue(e, maxPreviewBytes)})
-			data.Remaining--
+
+		data.Node = res.Node
+		data.Revision = res.Revision
+		data.More = res.More
+		for _, e := range res.Entries {
+			_, isFolder := query.Folder(e.Key)
+			data.Rows = append(data.Rows, Row{
+				Key:    kv.KeyText(e.Key),
+				Name:   kv.KeyText(cmp.Or(strings.TrimPrefix(e.Key, folder), e.Key)),
+				Folder: isFolder,
+				Value:  newValue(e, maxPreviewBytes),
+			})
 			size += len(e.Value)
+			after = e.Key
 		}
+		res.Close()
 	}
 	return data, nil
+}
+
+// maxBreadcrumbs bounds the size of the breadcrumbs, which is otherwise quadratic in the depth of the folder.
+const maxBreadcrumbs = 32
+
+// breadcrumbs splits folder into its levels. The last one stands for all levels beyond [maxBreadcrumbs].
+func breadcrumbs(folder string) (crumbs []Breadcrumb) {
+	end := 0
+	for _, name := range strings.SplitAfterN(folder, delimiter, maxBreadcrumbs) {
+		if name != "" {
+			end += len(name)
+			crumbs = append(crumbs, Breadcrumb{Prefix: kv.KeyText(folder[:end]), Name: kv.KeyText(name)})
+		}
+	}
+	return crumbs
 }
 
 // open returns a key's details, or the zero Key if it does not exist. cachedRev is the revision that the browser already

@@ -55,22 +55,52 @@ func TestData_PaginatesList(t *testing.T) {
 	m := fakemap.New("app2")
 	do(t, m, put("\xff\x00", "\xfe\x01"))
 	for n := 1; n <= maxRows+1; n++ {
-		do(t, m, put(fmt.Sprintf("a/%02d", n), "v"))
+		do(t, m, put(fmt.Sprintf("a/%03d", n), "v"))
 		d := readData(t, m, "prefix=a/")
 		require.Len(t, d.Rows, min(n, maxRows))
-		require.Equal(t, max(0, n-maxRows), d.Remaining)
+		require.Equal(t, n > maxRows, d.More)
 	}
 	require.Equal(t, Data{
-		Node: "app2", Revision: 23, CanWrite: true, Rows: []Row{{"a/21", Value{Revision: 23, Size: 1, Text: "v"}}},
-	}, readData(t, m, "prefix=a/&after=a/20"))
+		Node: "app2", Revision: 103, CanWrite: true, Breadcrumbs: []Breadcrumb{{"a/", "a/"}},
+		Rows: []Row{{Key: "a/101", Name: "101", Value: Value{Revision: 103, Size: 1, Text: "v"}}},
+	}, readData(t, m, "prefix=a/&after=a/100"))
 	require.Empty(t, readData(t, m, "prefix=a/&after=z").Rows)
-	require.Equal(t, []Row{{"base64:_wA", Value{Revision: 2, Size: 2, Text: "fe 01", Binary: true}}}, readData(t, m, "prefix=base64:_w").Rows)
+	require.Equal(t, []Row{{Key: "base64:_wA", Name: "base64:_wA", Value: Value{Revision: 2, Size: 2, Text: "fe 01", Binary: true}}},
+		readData(t, m, "prefix=base64:_w").Rows)
 	for query, status := range map[string]int{
 		"map=none": 404, "map=default&key=base64:!": 400,
 		"map=default&prefix=" + strings.Repeat("k", kv.MaxKey): 200, "map=default&prefix=" + strings.Repeat("k", kv.MaxKey+1): 413,
 	} {
 		require.Equal(t, status, requestData(t.Context(), NewDataReader(m, resolveTestMap, nil), query).Code, query)
 	}
+}
+
+func TestData_ListsByFolder(t *testing.T) {
+	m := fakemap.New("app1")
+	for _, key := range []string{"a/", "a//x", "a/b", "a/b/1", "a/b/2", "a/\xff/x", "z"} {
+		do(t, m, put(key, "v"))
+	}
+
+	for query, want := range map[string][]string{
+		"prefix=":              {"folder a/", "z"},
+		"after=a/":             {"z"},
+		"prefix=a/":            {"a/", "folder /", "b", "folder b/", "folder base64:_y8"},
+		"prefix=a/b":           {"b", "folder b/"},
+		"prefix=base64:YS__Lw": {"x"},
+	} {
+		var names []string
+		for _, row := range readData(t, m, query).Rows {
+			if row.Folder {
+				row.Name = "folder " + row.Name
+			}
+			names = append(names, row.Name)
+		}
+		require.Equal(t, want, names, query)
+	}
+
+	require.Equal(t, []Breadcrumb{{"a/", "a/"}, {"a//", "/"}}, readData(t, m, "prefix=a//x").Breadcrumbs)
+	require.Equal(t, []Breadcrumb{{"a/", "a/"}, {"base64:YS__Lw", "base64:_y8"}}, readData(t, m, "prefix=base64:YS__Lw").Breadcrumbs)
+	require.Len(t, readData(t, m, "prefix="+strings.Repeat("/", kv.MaxKey)).Breadcrumbs, maxBreadcrumbs)
 }
 
 func TestData_LimitsListBytes(t *testing.T) {
@@ -80,7 +110,7 @@ func TestData_LimitsListBytes(t *testing.T) {
 	}
 	d := readData(t, m, "prefix=")
 	require.Len(t, d.Rows, 3)
-	require.Equal(t, 1, d.Remaining)
+	require.True(t, d.More)
 }
 
 func TestNewValue_Truncates(t *testing.T) {

@@ -86,6 +86,7 @@ func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 	v.Health = worstHealth(findings)
 	v.Summary = findings.Summary(maps)
 	v.Problems = findings.Problems()
+	v.Findings = newFindings(findings)
 	if len(maps) == 0 && v.Health == webui.Healthy {
 		v.Health = webui.Warning
 	}
@@ -106,6 +107,24 @@ func worstHealth(findings diagnose.Findings) webui.Health {
 		return webui.Warning
 	}
 	return webui.Healthy
+}
+
+// newFindings returns the merged findings above [diagnose.Info].
+func newFindings(findings diagnose.Findings) []webui.Finding {
+	out := []webui.Finding{}
+	for _, f := range findings.Merged() {
+		if f.Severity > diagnose.Info {
+			out = append(out, webui.Finding{
+				Health:   worstHealth(diagnose.Findings{f}),
+				Summary:  f.Summary,
+				Detail:   f.Detail,
+				Impact:   f.Impact,
+				NextStep: f.NextStep,
+				Command:  f.Command,
+			})
+		}
+	}
+	return out
 }
 
 func newMap(m wire.MapStatus, findings diagnose.Findings) webui.Map {

@@ -269,6 +269,12 @@ func TestStatus_Summary(t *testing.T) {
 			require.Equal(t, test.summary, v.Summary)
 			require.Equal(t, test.health, v.Health)
 			require.Equal(t, test.health == webui.Healthy, len(v.Problems) == 0)
+
+			require.Len(t, v.Findings, len(v.Problems))
+			for i, f := range v.Findings {
+				require.Contains(t, v.Problems[i], f.Summary)
+				require.Contains(t, v.Problems[i], f.Impact+". "+f.NextStep)
+			}
 			text, err := json.Marshal(v)
 			require.NoError(t, err)
 			require.NotContains(t, string(text), "null", "scripts expect lists")

@@ -28,7 +28,7 @@ export function ask({ title, what, button, choices = [], action }) {
     try {
       toast(await action(choice.querySelector("input:checked")?.value));
     } catch (e) {
-      toast(e.rejected ? `Not done: ${e.message}` : `No response, so the request may have taken effect: ${e.message}`);
+      toast(e.rejected ? `Rejected: ${e.message}` : `No response, so the request may have taken effect: ${e.message}`);
     }
   };
   dialog.showModal();
@@ -70,7 +70,7 @@ export function switchover(map) {
 export function maintenance(node) {
   const on = !node.maintenance;
   ask({
-    title: on ? `Start maintenance of ${node.name}` : `End maintenance of ${node.name}`, button: on ? "Begin" : "End",
+    title: on ? `Start maintenance of ${node.name}` : `End maintenance of ${node.name}`, button: on ? "Start maintenance" : "End maintenance",
     what: on
       ? `${node.name} hands over the maps of which it is the primary, and its replicas are no longer kept in sync. Then no write waits for it. It stays in the cluster, and no spare replaces it.`
       : `${node.name} catches up, and its replicas rejoin the in-sync sets.`,

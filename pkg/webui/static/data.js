@@ -1,82 +1,131 @@
 import { attribute, el, list, text } from "./dom.js";
-import { drop, edit } from "./edit.js";
+import { edit } from "./edit.js";
 import { direct, get } from "./feed.js";
 import { Key } from "./key.js";
+import { currentRoute, routeHash } from "./router.js";
 import { oneLine, preview } from "./values.js";
 
-const pollInterval = 500; // ms
+const minPollInterval = 500; // ms
+const maxPollInterval = 2000; // ms
 const timeout = 15_000; // ms: a read may wait for a primary
 const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
 const section = document.getElementById("data");
 const part = (name) => document.getElementById(`data-${name}`);
 
-// Data is the key browser for a map. It has at most one request in flight, and no stream.
-export class Data {
-  #query; // map, prefix and key
-  #pages = []; // the last key of each page before this one
+// KeyBrowser lists a map's keys by folder. Its controls only change the URL, and applyRoute then loads what the URL
+// selects. It polls only while it is visible, with at most one request in flight.
+export class KeyBrowser {
+  #query = {}; // map, prefix, after and key
+  #previousPages = new Map(); // the cursor of the previous page, by cursor
   #view;
   #data;
-  #key = new Key(() => this.#read(), () => this.#ask({ key: "" }));
-  #reading;
+  #panel = new Key(() => this.#poll(), () => this.#navigate({ key: "" }));
+  #controller;
   #timer;
 
   constructor() {
-    const link = new URLSearchParams(location.hash.slice(1)); // from the web UI of another process
-    this.#query = Object.fromEntries(["map", "prefix", "key"].map((name) => [name, link.get(name) ?? ""]));
-    this.#query.map ||= "default";
-    part("prefix").value = this.#query.prefix;
-    const on = (name, event, act) => part(name).addEventListener(event, act);
-    on("map", "change", () => this.#ask({ map: part("map").value, key: "" }, []));
-    on("prefix", "input", () => this.#ask({ prefix: part("prefix").value }, []));
-    on("back", "click", () => this.#ask({}, this.#pages.slice(0, -1)));
-    on("next", "click", () => this.#ask({}, [...new Set([...this.#pages, this.#data.rows.at(-1).key])]));
-    on("new", "click", () => edit(this.#query.map, this.#query.prefix, undefined, (key) => this.#ask({ key })));
-    drop(section, () => this.#data?.can_write && this.#query.map, () => this.#read());
-    document.addEventListener("visibilitychange", () => this.#read());
+    const on = (name, event, listener) => part(name).addEventListener(event, listener);
+    on("map", "change", () => location.assign(routeHash("keys", { map: part("map").value })));
+    on("back", "click", () => this.#navigate({ after: this.#previousPages.get(this.#query.after) }));
+    on("next", "click", () => this.#nextPage());
+    on("new", "click", () => edit(this.#query.map, this.#query.prefix, undefined, (key) => this.#navigate({ key })));
+
+    // Typing must not add a history entry per character.
+    on("prefix", "input", () => location.replace(this.#hash({ prefix: part("prefix").value, after: "" })));
+    document.addEventListener("visibilitychange", () => this.#poll());
   }
 
-  // show updates the browser from the cluster view, which lists the maps that the user may read.
+  // show updates the map selector from the cluster status, which lists the maps that the user may read.
   show(view) {
-    const first = section.hidden, names = view.maps.map((m) => m.name);
-    if (names.length === 0) return; // the monitors may briefly report none
-    this.#view = view;
-    section.hidden = false;
-    list(part("map"), names, (name) => name, (name) => ({ node: el("option", {}, name) }));
-    part("map").parentNode.hidden = names.length === 1;
-    if (!names.includes(this.#query.map)) this.#ask({ map: names.includes("default") ? "default" : names[0], key: "" }, []);
-    else if (first) this.#ask({});
-    if (first && location.hash) this.#key.reveal();
-  }
-
-  #ask(change, pages = this.#pages) {
-    if ("map" in change) { // the previous map's rows must not stay clickable
-      this.#data = undefined;
-      list(part("keys"), []);
-      part("writes").hidden = part("back").parentNode.hidden = true;
+    if (view.maps.length === 0) { // the monitors may briefly report none
+      if (!this.#view) text(part("source"), "No maps are available.");
+      return;
     }
-    Object.assign(this.#query, change);
-    this.#pages = pages;
-    part("map").value = this.#query.map;
-    part("next").disabled = true; // until the keys have loaded
-    this.#key.open(this.#query.map, this.#query.key);
-    this.#read();
+
+    const first = !this.#view;
+    this.#view = view;
+    list(part("map"), view.maps, (m) => m.name, (m) => ({ node: el("option", {}, m.name) }));
+
+    if (first) this.applyRoute();
+    else if (part("map").value !== this.#query.map) part("map").value = this.#query.map;
   }
 
-  async #read() {
+  // applyRoute loads the map, folder and key in the URL.
+  applyRoute() {
+    const { name, params } = currentRoute();
+    if (name !== "keys" || !this.#view) return;
+
+    const { maps } = this.#view;
+    const query = Object.fromEntries(["map", "prefix", "after", "key"].map((p) => [p, params.get(p) ?? ""]));
+    query.map ||= (maps.find((m) => m.name === "default") ?? maps[0]).name;
+
+    const samePrefix = query.map === this.#query.map && query.prefix === this.#query.prefix;
+    if (!samePrefix) this.#previousPages.clear();
+    if (!samePrefix || query.after !== this.#query.after) this.#clearList();
+    if (query.map !== this.#query.map) {
+      part("new").hidden = true;
+      list(part("breadcrumbs"), []);
+    }
+
+    this.#query = query;
+    part("map").value = query.map;
+    if (part("prefix").value !== query.prefix) part("prefix").value = query.prefix;
+    this.#panel.open(query.map, query.key);
+    this.#poll();
+  }
+
+  #hash(changes) {
+    return routeHash("keys", { ...this.#query, ...changes });
+  }
+
+  #folderHash(prefix) {
+    return routeHash("keys", { map: this.#query.map, prefix });
+  }
+
+  #navigate(changes) {
+    location.assign(this.#hash(changes));
+  }
+
+  #nextPage() {
+    const after = this.#data.rows.at(-1).key;
+    this.#previousPages.set(after, this.#query.after);
+    this.#navigate({ after });
+  }
+
+  // clearList removes the rows, which must not stay clickable while others load, and keeps the keyboard focus nearby.
+  #clearList() {
+    if (part("panes").contains(document.activeElement)) part("breadcrumbs").focus();
+
+    this.#data = undefined;
+    list(part("keys"), []);
+    text(part("empty"), "");
+    part("pages").hidden = true;
+  }
+
+  async #poll() {
     clearTimeout(this.#timer);
-    this.#reading?.abort();
-    if (document.hidden || !this.#view) return;
-    const reading = this.#reading = new AbortController(), began = performance.now();
-    const params = new URLSearchParams({ ...this.#query, after: this.#pages.at(-1) ?? "", known: this.#key.revision });
-    const late = setTimeout(() => this.#showError("No response yet."), 4 * pollInterval);
-    const response = await get(`/page/data?${params}`, timeout, { signal: AbortSignal.any([reading.signal, AbortSignal.timeout(timeout)]) }).catch((e) => e);
-    clearTimeout(late);
-    if (reading.signal.aborted) return;
+    this.#controller?.abort();
+    if (document.hidden || section.hidden || !this.#view) return;
+
+    const controller = new AbortController();
+    this.#controller = controller;
+    const signal = AbortSignal.any([controller.signal, AbortSignal.timeout(timeout)]);
+    const params = new URLSearchParams({ ...this.#query, known: this.#panel.revision });
+
+    const startedAt = performance.now();
+    const slowTimer = setTimeout(() => this.#showError("No response yet."), maxPollInterval);
+    const response = await get(`/page/data?${params}`, timeout, { signal }).catch((e) => e);
+    clearTimeout(slowTimer);
+    if (controller.signal.aborted) return;
+
     // Large values take long to read, so they are read less often.
-    this.#timer = setTimeout(() => this.#read(), Math.min(Math.max(pollInterval, 5 * (performance.now() - began)), 4 * pollInterval));
-    if (!response.rows) this.#showError(response.rejected ? `The data cannot be read: ${response.message}.` : `${location.host} is not responding.`);
-    else this.#draw(response);
+    const delay = Math.min(Math.max(minPollInterval, 5 * (performance.now() - startedAt)), maxPollInterval);
+    this.#timer = setTimeout(() => this.#poll(), delay);
+
+    if (response.rows) this.#draw(response);
+    else if (response.rejected) this.#showError(`Failed to read the keys: ${response.message}.`);
+    else this.#showError(`${location.host} is not responding.`);
   }
 
   #showError(message) {
@@ -85,52 +134,78 @@ export class Data {
   }
 
   #draw(data) {
-    const before = this.#data;
+    const { revision } = this.#data ?? data;
     this.#data = data;
     section.classList.remove("old");
+
     this.#drawSource(data);
-    list(part("keys"), data.rows, (row) => row.key, (row) => this.#row(row.key, before));
-    const count = data.rows.length, { prefix } = this.#query;
-    const none = this.#pages.length ? "There are no more keys." : prefix ? "No key has this prefix." : "This map has no keys.";
-    text(part("count"), count === 0 ? none : data.remaining ? `${data.remaining.toLocaleString("en")} more` : "");
-    part("back").parentNode.hidden = count > 0 && !data.remaining && !this.#pages.length;
-    part("back").hidden = part("next").hidden = !data.remaining && !this.#pages.length;
-    part("back").disabled = !this.#pages.length;
-    part("next").disabled = !data.remaining;
-    part("writes").hidden = !data.can_write;
-    this.#key.show(data.open, data.can_write);
+    this.#drawBreadcrumbs(data);
+    list(part("keys"), data.rows, (row) => row.key, (row) => row.folder ? this.#newFolderRow(row) : this.#newKeyRow(row, revision));
+    this.#drawPagination(data);
+
+    part("new").hidden = !data.can_write;
+    this.#panel.show(data.open, data.can_write);
   }
 
   // drawSource names the replica that is shown, and links to the same keys on the other replicas.
   #drawSource({ node, revision }) {
-    const map = this.#view.maps.find((m) => m.name === this.#query.map);
-    const role = node === map.primary ? "the primary" : map.in_sync.includes(node) ? "a standby" : "which is not in sync and may lack writes";
+    const { primary, in_sync: inSync = [] } = this.#view.maps.find((m) => m.name === this.#query.map) ?? {};
+    let role = "which is not in sync and may lack writes";
+    if (node === primary) role = "the primary";
+    else if (inSync.includes(node)) role = "a standby";
     text(part("source"), `Replica on ${node}, ${role}, at revision ${revision}.`);
-    const others = this.#view.nodes.filter((n) => direct && n.name !== node && map.in_sync.includes(n.name));
+
+    const others = this.#view.nodes.filter((n) => direct && n.name !== node && inSync.includes(n.name));
     list(part("others"), others, (n) => n.name, (n) => {
       const link = el("a", {}, `View on ${n.name}`);
-      return { node: link, update: ({ address }) => attribute(link, "href", `${location.protocol}//${address}/#${new URLSearchParams(this.#query)}`) };
+      return { node: link, update: ({ address }) => attribute(link, "href", `${location.protocol}//${address}/${this.#hash()}`) };
     });
   }
 
-  // row returns a list row, which flashes when the key is written.
-  #row(key, before) {
-    const [value, revision] = [el("span", { class: "value" }), el("span", { class: "revision" })];
-    const open = () => {
-      this.#ask({ key });
-      this.#key.reveal();
-    };
-    const button = el("button", { type: "button", click: open }, el("span", { class: "key" }, oneLine(key)), value, revision);
-    let seen = BigInt(before?.revision ?? this.#data.revision);
+  #drawBreadcrumbs({ breadcrumbs = [] }) {
+    const crumbs = [{ name: "All keys", prefix: "" }, ...breadcrumbs];
+    list(part("breadcrumbs"), crumbs, (crumb) => crumb.prefix, ({ name, prefix }) => {
+      const link = el("a", { href: this.#folderHash(prefix) }, oneLine(name));
+      return { node: el("li", {}, link), update: () => attribute(link, "aria-current", String(prefix === this.#query.prefix)) };
+    });
+  }
+
+  #drawPagination({ rows, more }) {
+    const { prefix, after } = this.#query;
+    let empty = "This map has no keys.";
+    if (after) empty = "There are no more keys.";
+    else if (prefix) empty = "No key has this prefix.";
+    text(part("empty"), rows.length ? "" : empty);
+
+    // Keys can only be listed forward, so the previous page is unknown after a reload.
+    text(part("back"), after && !this.#previousPages.has(after) ? "First page" : "Previous page");
+    part("back").disabled = !after;
+    part("next").disabled = !more;
+    part("pages").hidden = !after && !more;
+  }
+
+  #newFolderRow({ key, name }) {
+    const link = el("a", { class: "folder", href: this.#folderHash(key) }, el("span", { class: "key" }, oneLine(name)));
+    return { node: el("li", {}, link) };
+  }
+
+  // newKeyRow returns a row that flashes whenever the key is written after sinceRevision.
+  #newKeyRow({ key, name }, sinceRevision) {
+    const value = el("span", { class: "value" });
+    const revision = el("span", { class: "revision" });
+    const link = el("a", { href: this.#hash({ key }) }, el("span", { class: "key" }, oneLine(name)), value, revision);
+    let seen = BigInt(sinceRevision);
+
     return {
-      node: el("li", {}, button),
+      node: el("li", {}, link),
       update: (row) => {
         text(value, preview(row));
         text(revision, row.revision);
-        attribute(button, "aria-current", String(key === this.#query.key));
+        attribute(link, "aria-current", String(key === this.#query.key));
+
         if (BigInt(row.revision) <= seen || reducedMotion.matches) return;
         seen = BigInt(row.revision);
-        button.animate({ backgroundColor: ["color-mix(in srgb, Highlight 30%, transparent)", "transparent"] }, 1500);
+        link.animate({ backgroundColor: ["color-mix(in srgb, Highlight 30%, transparent)", "transparent"] }, 1500);
       },
     };
   }

@@ -46,7 +46,7 @@ export function list(parent, items, key, make) {
   kept.set(parent, now);
 }
 
-// lines returns a box of a fixed height, for a text that changes.
+// lines returns a box with a minimum height, so that changing text does not shift the layout.
 export const lines = (...children) => el("div", { class: "lines" }, ...children);
 
 // row returns a table row with a cell for each column. On a phone each cell shows its column's name.

@@ -3,8 +3,7 @@
 import { ask, toast } from "./admin.js";
 import { text } from "./dom.js";
 import { get } from "./feed.js";
-import { readPairs } from "./pairs.js";
-import { count, keyPath, mapPath, oneLine, preview, rejection } from "./values.js";
+import { count, keyPath, oneLine, preview, rejection } from "./values.js";
 
 const timeout = 30_000; // ms
 const maxValue = 3 << 19; // bytes
@@ -30,7 +29,7 @@ export function edit(map, name, shown, done) {
   // A text field would alter other values, because it drops carriage returns.
   const editable = !shown || !(shown.binary || shown.truncated || shown.text.includes("\r"));
   let seen = { name, revision: shown?.revision ?? "0" };
-  text(part("title"), `${shown ? "Change a key of" : "New key in"} map ${map}`);
+  text(part("title"), `${shown ? "Edit key in" : "New key in"} map ${map}`);
   Object.assign(part("key"), { value: shown ? oneLine(name) : name, readOnly: Boolean(shown) });
   Object.assign(part("value"), { value: shown && editable ? shown.text : "", disabled: false });
   part("value").placeholder = editable ? "" : "This value cannot be edited here. What you enter replaces it.";
@@ -54,12 +53,12 @@ export function edit(map, name, shown, done) {
     const waiting = save === own && dialog.open; // the user may have closed the dialog
     if (!failure) {
       if (waiting) dialog.close();
-      toast(`set "${oneLine(key)}"`);
+      toast(`saved "${oneLine(key)}"`);
       done(key);
     } else if (now && waiting) {
       seen = { name: key, revision: now.revision };
-      if (now.revision === "0") tell("Not saved: the key was deleted in the meantime.", "Create it again");
-      else tell(`Not saved: the key was written at revision ${now.revision}, and its value is now: ${start(now)}`, "Overwrite that");
+      if (now.revision === "0") tell("Not saved: the key was deleted in the meantime.", "Recreate");
+      else tell(`Not saved: the key was written at revision ${now.revision}, and its value is now: ${start(now)}`, "Overwrite");
     } else {
       (waiting ? tell : toast)(failure.rejected ? `Not saved: ${failure.message}` : `Outcome unknown; it may have been saved: ${failure.message}`, "Save");
     }
@@ -70,8 +69,8 @@ export function edit(map, name, shown, done) {
 
 export function remove(map, name, shown, done) {
   ask({
-    title: `Delete a key of map ${map}`, button: "Delete the key",
-    what: `${oneLine(name)} is deleted, unless it was written after revision ${shown.revision}. Its value then: ${start(shown)}`,
+    title: `Delete key from map ${map}`, button: "Delete the key",
+    what: `${oneLine(name)} will be deleted, unless it has changed since revision ${shown.revision}. Value: ${start(shown)}`,
     action: async () => {
       await write("DELETE", keyPath(map, name), unchanged(shown.revision)).catch((e) => {
         throw e.code === "precondition_failed" ? rejection("the key was written or deleted in the meantime. Review it and retry.") : e;
@@ -79,40 +78,4 @@ export function remove(map, name, shown, done) {
       return `deleted "${oneLine(name)}"`;
     },
   });
-}
-
-// drop accepts files of key=value lines that are chosen, or dropped anywhere in the window. writable returns
-// the map that is shown, if the user may write to it.
-export function drop(section, writable, done) {
-  async function take(files) {
-    const map = writable(), [file] = files;
-    try {
-      if (!map) throw rejection("you have no write permission for this map");
-      if (files.length > 1) throw rejection("drop one file at a time");
-      const pairs = await readPairs(file), keys = count(pairs.size, "key");
-      const some = [...pairs.keys()].slice(0, 5).map(oneLine).join(", ") + (pairs.size > 5 ? ", …" : "");
-      ask({
-        title: `Set ${keys} in map ${map}`, button: `Set ${keys}`,
-        what: `${file.name} has ${some}. They are written atomically, and existing keys are overwritten.`,
-        action: async () => {
-          await write("PATCH", `${mapPath(map)}/state`, { Prefer: "return=minimal" }, JSON.stringify(Object.fromEntries(pairs))).finally(done);
-          return `set ${keys} from ${file.name}`;
-        },
-      });
-    } catch (e) {
-      toast(`${file.name}: ${e.message} (nothing was sent)`);
-    }
-  }
-  const chooser = document.getElementById("data-file");
-  document.getElementById("data-choose").addEventListener("click", () => chooser.click());
-  chooser.addEventListener("change", () => take([...chooser.files]).finally(() => { chooser.value = ""; }));
-  for (const name of ["dragover", "dragleave", "drop"]) {
-    document.addEventListener(name, (e) => {
-      if (!e.dataTransfer.types.includes("Files") || e.target === part("file")) return;
-      e.preventDefault(); // the browser would show the file instead of the web UI
-      if (document.querySelector("dialog[open]")) return;
-      section.classList.toggle("target", name === "dragover" && Boolean(writable()));
-      if (name === "drop" && e.dataTransfer.files.length) take([...e.dataTransfer.files]);
-    });
-  }
 }

@@ -1,8 +1,7 @@
-import { el, list, text } from "./dom.js";
+import { el, list } from "./dom.js";
 import { clock } from "./times.js";
 
 const maxEvents = 200;
-const few = 10;
 const together = 2000; // ms: a failed node may be the primary of several maps
 
 // The label and color of each step in the timeline of an event.
@@ -16,12 +15,6 @@ const steps = {
 export class History {
   #events = [];
   #changes = []; // from the view, for the client waits
-  #all = false;
-  #more = document.querySelector("#history .more button");
-
-  constructor() {
-    this.#more.addEventListener("click", () => { this.#all = !this.#all; this.show(); });
-  }
 
   add(event) {
     this.#events.unshift(event);
@@ -42,10 +35,8 @@ export class History {
       const [{ id, timeline_ms }] = group.events;
       if (timeline_ms) group.wait = this.#changes.find((c) => c.first_report <= id && id <= c.last_report)?.wait;
     }
-    document.getElementById("history").hidden = lines.length === 0;
-    list(document.querySelector("#history ol"), this.#all ? lines : lines.slice(0, few), key, (g) => ({ node: g.events[0].timeline_ms ? change(g) : line(g) }));
-    this.#more.hidden = lines.length <= few;
-    text(this.#more, this.#all ? "Show fewer events" : "Show more events");
+    document.getElementById("history-empty").hidden = lines.length > 0;
+    list(document.querySelector("#history ol"), lines, key, (g) => ({ node: g.events[0].timeline_ms ? change(g) : line(g) }));
   }
 }
 

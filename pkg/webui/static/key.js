@@ -1,10 +1,17 @@
 import { el, text } from "./dom.js";
 import { edit, remove } from "./edit.js";
 import { here } from "./feed.js";
+import { indentJSON } from "./json.js";
 import { count, duration, keyPath, oneLine, preview } from "./values.js";
 
 const panel = document.getElementById("key");
 const part = (name) => document.getElementById(`key-${name}`);
+
+function describeTTL(key) {
+  if (!key.has_lease) return "";
+  if (!key.ttl) return "This key expires, but no primary has reported its TTL.";
+  return `TTL: ${duration(key.remaining_ms / 1000)} left of ${duration(key.ttl)}`;
+}
 
 // Key shows the key that is open: its value, its TTL and its history.
 export class Key {
@@ -24,39 +31,51 @@ export class Key {
 
   open(map, name) {
     if (map === this.#map && name === this.#name) return;
-    [this.#map, this.#name, this.#shown, this.#exists] = [map, name, undefined, false];
+
+    this.#map = map;
+    this.#name = name;
+    this.#shown = undefined;
+    this.#exists = false;
+
     panel.hidden = name === "";
     part("body").hidden = part("writes").hidden = true;
     text(part("name"), oneLine(name));
     text(part("facts"), "");
     text(part("time"), "");
+    panel.focus(); // also scrolls it into view
   }
-
-  reveal() { panel.scrollIntoView({ block: "nearest" }); }
 
   show(key, mayWrite) {
     if (!key) return;
     this.#exists = key.revision !== "0";
     panel.classList.toggle("gone", !this.#exists);
     part("writes").hidden = !mayWrite || !this.#exists;
-    text(part("time"), !key.has_lease ? "" : key.ttl ? `${duration(key.remaining_ms / 1000)} left of ${duration(key.ttl)}` : "This key expires, but no primary has reported its TTL.");
+    text(part("time"), describeTTL(key));
+
     if (!this.#exists) {
       text(part("facts"), this.#shown ? `This key was deleted. This was its value at revision ${this.#shown.revision}.` : "There is no such key.");
       return;
     }
     if (key.unchanged) this.#shown.ttl ||= key.ttl;
-    else this.#draw(this.#shown = key);
+    else this.#draw(key);
     part("change").disabled = Boolean(key.has_lease && !this.#shown.ttl); // it would be written without its TTL
   }
 
   #draw(key) {
-    const kind = key.binary ? ", not text" : "";
+    this.#shown = key;
+    const kind = key.binary ? ", binary" : "";
     text(part("facts"), `Revision ${key.revision} · ${count(key.size, "byte")}${kind} · ${count(key.writes, "write")}`);
-    text(part("value"), key.text + (key.truncated ? "…" : ""));
-    part("whole").replaceChildren(...(key.truncated ? ["The preview is truncated. "] : []), ...(key.truncated || key.binary ? [this.#link(key, "Download the value")] : []));
+
+    const displayed = key.truncated ? `${key.text}…` : indentJSON(key.text);
+    text(part("value"), displayed);
+
+    part("whole").replaceChildren();
+    if (displayed !== key.text) part("whole").append(key.truncated ? "The preview is truncated. " : "Indented for display. ");
+    if (displayed !== key.text || key.binary) part("whole").append(this.#link(key, "Download the value"));
+
     const earlier = key.history ?? [], hidden = key.writes - 1 - earlier.length;
     part("earlier").replaceChildren(...earlier.map((value) => el("li", {}, this.#link(value, value.revision), el("span", { class: "value" }, preview(value)))));
-    text(part("older"), key.writes === 1 ? "It has had no other value since it was created."
+    text(part("older"), key.writes === 1 ? "The key has not changed since it was created."
       : hidden ? `${count(hidden, "older value")}: ${key.compacted ? "compacted" : "not shown"}.` : "");
     part("body").hidden = false;
   }

@@ -24,7 +24,6 @@ export class Maps {
     const found = view.maps.filter((m) => m.name.includes(this.#find.value));
     const urgent = new Set([...found].sort((a, b) => urgency[a.health] - urgency[b.health]).slice(0, few));
     list(this.#table.tBodies[0], this.#all ? found : found.filter((m) => urgent.has(m)), (m) => m.name, () => this.#row(view.can_administer, meter));
-    this.#section.hidden = view.maps.length === 0;
     this.#section.querySelector(".tools").hidden = view.maps.length <= few;
     this.#more.hidden = found.length <= few;
     text(this.#more, this.#all ? "Show fewer maps" : `Show all ${found.length} maps`);
@@ -44,7 +43,7 @@ export class Maps {
         map = m;
         attribute(node, "data-health", m.health);
         text(name, m.name);
-        text(primary, m.primary ? (m.serving ? m.primary : `${m.primary} (not known to serve)`) : "none");
+        text(primary, m.primary ? (m.serving ? m.primary : `${m.primary} (unconfirmed)`) : "none");
         text(inSync, m.in_sync.join(", "));
         text(next, m.loss ? `${m.candidate || "no node"} would take over${m.candidate && m.reason ? ", unless the whole machine fails" : ""}` : "unknown");
         text(loss, m.loss);

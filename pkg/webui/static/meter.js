@@ -3,7 +3,7 @@
 const minSampleInterval = 950; // ms: views triggered by an event arrive sooner and are not sampled
 const over = 5; // samples for latencies and for writes, which nodes report once a second
 
-export const minute = 60; // samples
+const minute = 60; // samples
 
 const sum = (values) => values.reduce((a, b) => a + b, 0);
 const keep = (values, value, limit) => {
@@ -22,10 +22,10 @@ export class Meter {
   #maps = new Map();
   total = {}; // has a rate from the second view on
 
-  // update measures a view that arrived now, and returns whether there are new numbers.
+  // update measures a view that arrived now.
   update(view, now) {
     const length = now - this.#taken, first = this.#taken === 0;
-    if (length < minSampleInterval && !first) return false;
+    if (length < minSampleInterval && !first) return;
     this.#taken = now;
     const expected = length / view.interval_ms;
     let all = 0;
@@ -55,7 +55,6 @@ export class Meter {
       keep(readings, { at: now, writes: m.size.writes }, over + 1);
       this.#maps.set(m.name, readings);
     }
-    return true;
   }
 
   node(name) {

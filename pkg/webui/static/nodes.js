@@ -1,7 +1,7 @@
 import { freeze, kill, maintenance } from "./admin.js";
 import { chart } from "./chart.js";
 import { attribute, el, lines, list, row, text } from "./dom.js";
-import { isRunningAsyncStandby, minute, p99, rate } from "./meter.js";
+import { isRunningAsyncStandby, p99, rate } from "./meter.js";
 import { duration } from "./times.js";
 
 const section = document.getElementById("nodes");
@@ -10,12 +10,16 @@ const table = section.querySelector("table");
 // roleName returns the display name of a role in the view.
 export const roleName = (role) => ({ async: "async standby" })[role] ?? role;
 
-// showNodes shows the node table. measured is true if the meter has new numbers.
-export function showNodes(view, meter, measured) {
-  section.hidden = view.nodes.length === 0;
+// showNodes shows the node table.
+export function showNodes(view, meter) {
+  table.hidden = view.nodes.length === 0;
+  text(document.getElementById("nodes-note"), table.hidden ? "No nodes to show. Nodes are visible only to users who may read all maps." : "The heartbeat charts cover the time since this page was opened, up to one minute.");
   list(table.tBodies[0], view.nodes, (n) => n.name, () => newRow(view.can_administer, meter));
-  if (measured) {
-    for (const canvas of table.querySelectorAll("canvas")) chart(canvas, meter.node(canvas.dataset.node).heartbeats, minute, 1);
+
+  // The samples fill the whole width, because empty space would look like missed heartbeats.
+  for (const canvas of table.querySelectorAll("canvas")) {
+    const { heartbeats } = meter.node(canvas.dataset.node);
+    chart(canvas, heartbeats, heartbeats.length, 1);
   }
 }
 

@@ -28,7 +28,7 @@ function describe({ maps, last_hour: hour, changes = [] }) {
   const waiting = maps.filter((m) => m.primary && !m.serving);
   if (waiting.length > 0) {
     const [{ name, loss }] = waiting;
-    const what = `Requests to ${waiting.length > 1 ? `${waiting.length} maps` : `map ${name}`} wait, or fail.`;
+    const what = `Requests to ${waiting.length > 1 ? `${waiting.length} maps` : `map ${name}`} are blocked or failing.`;
     return { title: "No node has taken over", what, loss: loss && `${capital(loss)}.`, health: "warning", news: true };
   }
   if (!hour) return { title: "Failovers", what: "Available only from a monitor, and only to users who may read all maps." };

@@ -19,8 +19,6 @@ export function duration(seconds) {
   return first < 0 ? "0 s" : parts.slice(first, first + 2).filter(([n]) => n >= 1).map(([n, unit]) => `${Math.floor(n)} ${unit}`).join(" ");
 }
 
-export const mapPath = (map) => `/v1/maps/${encodeURIComponent(map)}`;
-
 // keyPath returns the path of a key. A binary key is encoded as "base64:" followed by base64url.
 export function keyPath(map, key) {
   let escaped = encodeURIComponent(key.toWellFormed());
@@ -29,7 +27,7 @@ export function keyPath(map, key) {
     escaped = atob(key.slice(7).replaceAll("-", "+").replaceAll("_", "/")).replace(/[^]/g, (c) => `%${c.charCodeAt(0).toString(16).padStart(2, "0")}`);
   }
   if (/^(\.|%2e){1,2}$/.test(escaped)) throw rejection("a browser cannot address this key by URL: use the command line");
-  return `${mapPath(map)}/kv/${escaped}`;
+  return `/v1/maps/${encodeURIComponent(map)}/kv/${escaped}`;
 }
 
 // rejection returns an error which guarantees that nothing was changed.

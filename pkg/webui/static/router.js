@@ -1,0 +1,34 @@
+// The route is kept in the URL's fragment, as in #/keys?map=default&prefix=config/. The server therefore needs no
+// routes, and links keep the path, which contains the token of "understudy cluster ui".
+
+const views = ["overview", "keys", "nodes", "events"];
+
+// currentRoute returns the view and the parameters in the URL. An unknown view selects the overview.
+export function currentRoute() {
+  const [, name, query] = location.hash.match(/^#\/(\w+)\??(.*)/) ?? [];
+  return { name: views.includes(name) ? name : "overview", params: new URLSearchParams(query) };
+}
+
+// routeHash returns the fragment for a view, omitting empty parameters.
+export function routeHash(name, params) {
+  const query = new URLSearchParams(Object.entries(params).filter(([, value]) => value));
+  return `#/${name}?${query.toString().replaceAll("%2F", "/")}`;
+}
+
+// startRouter displays the current view and calls onChange, immediately and after every navigation.
+export function startRouter(onChange) {
+  let previous;
+
+  function navigate() {
+    const { name } = currentRoute();
+    for (const section of document.querySelectorAll("[data-view]")) section.hidden = section.dataset.view !== name;
+    for (const view of views) document.getElementById(`nav-${view}`).ariaCurrent = view === name ? "page" : null;
+
+    if (name !== previous) scrollTo(0, 0);
+    previous = name;
+    onChange();
+  }
+
+  addEventListener("hashchange", navigate);
+  navigate();
+}
