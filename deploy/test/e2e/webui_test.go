@@ -14,7 +14,7 @@ const primarySelector = "#maps tbody td:nth-child(2)"
 // resumePolling undoes that.
 const (
 	stopPolling = `(start => {
-		window.setTimeout = (run, ms) => (run.name === "read" && ms > 250 ? void (document.body.dataset.still = "") : start(run, ms));
+		window.setTimeout = (run, ms) => (run.name === "poll" && ms > 250 ? void (document.body.dataset.still = "") : start(run, ms));
 		window.goOn = () => { window.setTimeout = start; return document.dispatchEvent(new Event("visibilitychange")); };
 	})(setTimeout.bind(window)), true`
 	resumePolling = "window.goOn()"
@@ -135,8 +135,8 @@ func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
 // It stores each exception and overlap in window.faults, and the last failover of a dropped map in window.dropped.
 // It does not yield while drawing, so the real status cannot interfere.
 const checkLayout = `Promise.all([
-	fetch("/page/view").then((r) => r.json()), import("./page/drawing.js"), import("./page/requests.js"), import("./page/recent.js"),
-]).then(([view, { showDrawing }, { showRequests }, { showRecent }]) => {
+	fetch("/page/view").then((r) => r.json()), import("./page/topology.js"), import("./page/requests.js"), import("./page/failover.js"),
+]).then(([view, { renderTopology }, { renderRequests }, { renderLastFailover }]) => {
 	const faults = window.faults = [], meter = { writes: () => 1, total: {} };
 	const check = (where, selector) => {
 		const all = [...document.querySelectorAll(selector)].map((e) => [e, e.getBoundingClientRect()]);
@@ -154,16 +154,16 @@ const checkLayout = `Promise.all([
 	for (const width of [40, 700, innerWidth]) {
 		document.body.style.width = width + "px";
 		for (const [monitors, nodes, bucket] of [[1, 2], [2, 2, { name: "bucket", reachable: true }], [5, 9]]) {
-			showDrawing({ ...view, bucket, monitors: copies(monitors, view.monitors[0], "m"), nodes: copies(nodes, view.nodes[0], "app") }, meter);
+			renderTopology({ ...view, bucket, monitors: copies(monitors, view.monitors[0], "m"), nodes: copies(nodes, view.nodes[0], "app") }, meter);
 			const where = [width, monitors, nodes].join("/");
 			check(where, "#boxes li, #wires text");
 			check(where, "#boxes li > span");
 			if (document.querySelectorAll("#wires .head.request").length !== 2 * monitors) faults.push(where + ": a proxy has no route");
 		}
-		showRequests({ last_hour: { ...view.last_hour, step_seconds: 1, steps: view.last_hour.steps.slice(-10) }, changes }, {});
+		renderRequests({ last_hour: { ...view.last_hour, step_seconds: 1, steps: view.last_hour.steps.slice(-10) }, changes }, {});
 		if (width > 40) check(width, "#waits .changes > *, #waits .most");
 	}
-	showRecent({ ...view, changes });
+	renderLastFailover({ ...view, changes });
 	window.dropped = document.getElementById("recent-what").textContent;
 }).catch((e) => { window.faults = [String(e.stack)]; }).finally(() => { document.body.dataset.checked = ""; }), true`
 
@@ -180,14 +180,14 @@ func (b *browserTab) requireNoOverlap() {
 // shown for an hour. Rendering and reading happen in one step, so the real status cannot interfere.
 func (b *browserTab) requireLossShownAfterSwitchover() {
 	b.t.Helper()
-	run[bool](b, `import("./page/recent.js").then(({ showRecent }) => {
+	run[bool](b, `import("./page/failover.js").then(({ renderLastFailover }) => {
 		const at = (time) => "2026-01-01T" + time + "Z";
 		const changes = [
 			{ kind: "switchover", map: "default", from: "app2", to: ["app1"], at: at("00:01:00") },
 			{ kind: "forced-failover", map: "default", from: "app1", to: ["app2"], at: at("00:00:00"), loss: "3 writes were lost." },
 		];
 		window.losses = ["00:59:59", "01:00:00"].map((time) => {
-			showRecent({ maps: [], last_hour: { now: at(time) }, changes });
+			renderLastFailover({ maps: [], last_hour: { now: at(time) }, changes });
 			return document.getElementById("recent-loss").textContent;
 		});
 		document.body.dataset.losses = "";

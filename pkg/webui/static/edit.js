@@ -1,9 +1,9 @@
 // Writes from the web UI use the client API, so its permissions and errors apply.
 
-import { ask, toast } from "./admin.js";
-import { text } from "./dom.js";
-import { get } from "./feed.js";
-import { count, keyPath, oneLine, preview, rejection } from "./values.js";
+import { confirmAction, toast } from "./admin.js";
+import { setText } from "./dom.js";
+import { fetchJSON } from "./feed.js";
+import { pluralize, keyPath, escapeControls, preview, rejection } from "./values.js";
 
 const timeout = 30_000; // ms
 const maxValue = 3 << 19; // bytes
@@ -17,65 +17,69 @@ part("cancel").addEventListener("click", () => dialog.close());
 part("save").addEventListener("click", (e) => e.detail < 2 && save());
 part("file").addEventListener("change", () => { part("value").disabled = part("file").files.length > 0; });
 
-const write = (method, path, headers, body) => get(path, timeout, { method, headers, body });
+const write = (method, path, headers, body) => fetchJSON(path, timeout, { method, headers, body });
 
-// unchanged is the condition that a key is unchanged since it was shown. A missing key has revision 0.
-const unchanged = (revision) => (revision === "0" ? { "If-None-Match": "*" } : { "If-Match": `"${revision}"` });
+// preconditionHeaders is the condition that a key is unchanged since it was shown. A missing key has revision 0.
+const preconditionHeaders = (revision) => (revision === "0" ? { "If-None-Match": "*" } : { "If-Match": `"${revision}"` });
 
-const start = (key) => preview({ ...key, text: key.text.slice(0, 200), truncated: key.truncated || key.text.length > 200 });
+const shortPreview = (key) => preview({ ...key, text: key.text.slice(0, 200), truncated: key.truncated || key.text.length > 200 });
 
-// edit lets the user write a key. shown is its current state, or undefined for a new key.
-export function edit(map, name, shown, done) {
+const formatTTL = (seconds) => (seconds % 60 ? `${seconds}s` : `${seconds / 60}m`);
+
+// editKey lets the user write a key. shown is its current state, or undefined for a new key.
+export function editKey(map, name, shown, onDone) {
   // A text field would alter other values, because it drops carriage returns.
   const editable = !shown || !(shown.binary || shown.truncated || shown.text.includes("\r"));
-  let seen = { name, revision: shown?.revision ?? "0" };
-  text(part("title"), `${shown ? "Edit key in" : "New key in"} map ${map}`);
-  Object.assign(part("key"), { value: shown ? oneLine(name) : name, readOnly: Boolean(shown) });
+  let expected = { name, revision: shown?.revision ?? "0" };
+  setText(part("title"), `${shown ? "Edit key in" : "New key in"} map ${map}`);
+  Object.assign(part("key"), { value: shown ? escapeControls(name) : name, readOnly: Boolean(shown) });
   Object.assign(part("value"), { value: shown && editable ? shown.text : "", disabled: false });
   part("value").placeholder = editable ? "" : "This value cannot be edited here. What you enter replaces it.";
   part("file").value = "";
-  part("ttl").value = !shown?.has_lease ? "" : shown.ttl % 60 ? `${shown.ttl}s` : `${shown.ttl / 60}m`;
-  const tell = (message, button) => {
-    text(part("problem"), message);
-    text(part("save"), button);
+  part("ttl").value = shown?.has_lease ? formatTTL(shown.ttl) : "";
+  const setStatus = (message, button) => {
+    setText(part("problem"), message);
+    setText(part("save"), button);
     part("save").disabled = false;
   };
-  tell("", "Save");
-  const own = save = async () => {
+  setStatus("", "Save");
+  const submit = async () => {
     const key = shown ? name : part("key").value, ttl = part("ttl").value.trim(), value = part("file").files[0] ?? part("value").value;
     part("save").disabled = true;
-    const failure = await (async () => {
+    const error = await (async () => {
       if (!editable && value === "") throw rejection("enter the new value, or choose a file");
-      if (value.size > maxValue) throw rejection(`the file is too large: ${count(value.size, "byte")}, limit 1.5 MiB`);
-      await write("PUT", keyPath(map, key) + (ttl && `?${new URLSearchParams({ ttl })}`), unchanged(key === seen.name ? seen.revision : "0"), value);
+      if (value.size > maxValue) throw rejection(`the file is too large: ${pluralize(value.size, "byte")}, limit 1.5 MiB`);
+      await write("PUT", keyPath(map, key) + (ttl && `?${new URLSearchParams({ ttl })}`), preconditionHeaders(key === expected.name ? expected.revision : "0"), value);
     })().catch((e) => e);
-    const now = failure?.code === "precondition_failed" && await get(`/page/data?${new URLSearchParams({ map, key, prefix: key })}`, timeout).then((d) => d.open, () => false);
-    const waiting = save === own && dialog.open; // the user may have closed the dialog
-    if (!failure) {
-      if (waiting) dialog.close();
-      toast(`saved "${oneLine(key)}"`);
-      done(key);
-    } else if (now && waiting) {
-      seen = { name: key, revision: now.revision };
-      if (now.revision === "0") tell("Not saved: the key was deleted in the meantime.", "Recreate");
-      else tell(`Not saved: the key was written at revision ${now.revision}, and its value is now: ${start(now)}`, "Overwrite");
+    const latest = error?.code === "precondition_failed" && await fetchJSON(`/page/data?${new URLSearchParams({ map, key, prefix: key })}`, timeout).then((d) => d.open, () => false);
+    const stillOpen = save === submit && dialog.open; // the user may have closed the dialog
+    if (!error) {
+      if (stillOpen) dialog.close();
+      toast(`saved "${escapeControls(key)}"`);
+      onDone(key);
+    } else if (latest && stillOpen) {
+      expected = { name: key, revision: latest.revision };
+      if (latest.revision === "0") setStatus("Not saved: the key was deleted in the meantime.", "Recreate");
+      else setStatus(`Not saved: the key was written at revision ${latest.revision}, and its value is now: ${shortPreview(latest)}`, "Overwrite");
     } else {
-      (waiting ? tell : toast)(failure.rejected ? `Not saved: ${failure.message}` : `Outcome unknown; it may have been saved: ${failure.message}`, "Save");
+      (stillOpen ? setStatus : toast)(error.rejected ? `Not saved: ${error.message}` : `Outcome unknown; it may have been saved: ${error.message}`, "Save");
     }
   };
+
+  save = submit;
   dialog.showModal();
   part(shown ? "value" : "key").focus();
 }
 
-export function remove(map, name, shown, done) {
-  ask({
+export function deleteKey(map, name, shown, onDone) {
+  confirmAction({
     title: `Delete key from map ${map}`, button: "Delete the key",
-    what: `${oneLine(name)} will be deleted, unless it has changed since revision ${shown.revision}. Value: ${start(shown)}`,
+    description: `${escapeControls(name)} will be deleted, unless it has changed since revision ${shown.revision}. Value: ${shortPreview(shown)}`,
     action: async () => {
-      await write("DELETE", keyPath(map, name), unchanged(shown.revision)).catch((e) => {
+      await write("DELETE", keyPath(map, name), preconditionHeaders(shown.revision)).catch((e) => {
         throw e.code === "precondition_failed" ? rejection("the key was written or deleted in the meantime. Review it and retry.") : e;
-      }).finally(done);
-      return `deleted "${oneLine(name)}"`;
+      }).finally(onDone);
+      return `deleted "${escapeControls(name)}"`;
     },
   });
 }

@@ -4,40 +4,40 @@ const pollInterval = 1000, pollTimeout = 2500; // ms
 const debounce = 40; // ms: events arrive in bursts
 const minInterval = 250; // ms: minimum between two polls
 
-// subscribe calls handlers.view with each view, handlers.event with each event of the cluster, and handlers.lost with
+// subscribe calls handlers.onStatus with each status, handlers.onEvent with each event of the cluster, and handlers.onError with
 // an error message while polling fails. It returns a function that replays all events.
 export function subscribe(handlers) {
-  let timer, reading = false, urgent = false, began = 0, last = 0, stream, failed = 0;
+  let timer, inFlight = false, urgent = false, startedAt = 0, lastEventId = 0, stream, failures = 0;
 
   function schedule() {
     clearTimeout(timer);
-    if (!reading && !document.hidden) timer = setTimeout(read, urgent ? Math.max(debounce, began + minInterval - performance.now()) : pollInterval);
+    if (!inFlight && !document.hidden) timer = setTimeout(poll, urgent ? Math.max(debounce, startedAt + minInterval - performance.now()) : pollInterval);
   }
 
-  async function read() {
-    reading = true;
+  async function poll() {
+    inFlight = true;
     urgent = false;
-    began = performance.now();
-    const view = await get("/page/view", pollTimeout).catch((e) => {
+    startedAt = performance.now();
+    const status = await fetchJSON("/page/view", pollTimeout).catch((e) => {
       // One rejection is normal while the monitors elect a leader.
-      if (++failed > 1 || !e.rejected) handlers.lost(e.message, e.rejected);
+      if (++failures > 1 || !e.rejected) handlers.onError(e.message, e.rejected);
     });
-    reading = false;
+    inFlight = false;
     schedule();
-    if (!view) return;
-    if (failed) listen(); // An event stream has no timeout, and hangs if its server has lost power.
-    failed = 0;
-    handlers.view(view);
+    if (!status) return;
+    if (failures) connect(); // An event stream has no timeout, and hangs if its server has lost power.
+    failures = 0;
+    handlers.onStatus(status);
   }
 
-  function listen() {
+  function connect() {
     stream?.close();
     if (document.hidden) return;
-    stream = new EventSource(here(`/v1/events?since=${last}`));
+    stream = new EventSource(apiURL(`/v1/events?since=${lastEventId}`));
     for (const name of ["primary", "history"]) {
       stream.addEventListener(name, (e) => {
-        last = Number(e.lastEventId) || last;
-        handlers.event(name, JSON.parse(e.data));
+        lastEventId = Number(e.lastEventId) || lastEventId;
+        handlers.onEvent(name, JSON.parse(e.data));
         if (urgent) return;
         urgent = true;
         schedule();
@@ -45,32 +45,32 @@ export function subscribe(handlers) {
     }
     stream.onerror = () => {
       stream.close();
-      setTimeout(listen, pollInterval);
+      setTimeout(connect, pollInterval);
     };
   }
 
   // A hidden tab closes its stream, because browsers allow only six connections per host and each
   // stream uses one.
-  function visible() {
+  function onVisibilityChange() {
     urgent = true;
-    listen();
+    connect();
     schedule();
   }
-  document.addEventListener("visibilitychange", visible);
-  visible();
-  return () => { last = 0; listen(); };
+  document.addEventListener("visibilitychange", onVisibilityChange);
+  onVisibilityChange();
+  return () => { lastEventId = 0; connect(); };
 }
 
-// here returns a URL without any credentials in the current URL, because fetch rejects those.
+// apiURL returns a URL without any credentials in the current URL, because fetch rejects those.
 // It keeps the current path, which contains the token of understudy cluster ui.
-export const here = (path) => location.origin + location.pathname.replace(/\/$/, "") + path;
+export const apiURL = (path) => location.origin + location.pathname.replace(/\/$/, "") + path;
 
-// direct is false behind understudy cluster ui. The browser then has no credentials for other processes.
-export const direct = location.pathname === "/";
+// isDirect is false behind understudy cluster ui. The browser then has no credentials for other processes.
+export const isDirect = location.pathname === "/";
 
-// get reads JSON. A failure carries the server's message and code; rejected means that nothing was changed.
-export async function get(path, timeout, options) {
-  const response = await fetch(here(path), { cache: "no-store", signal: AbortSignal.timeout(timeout), ...options });
+// fetchJSON reads JSON. A failure carries the server's message and code; rejected means that nothing was changed.
+export async function fetchJSON(path, timeout, options) {
+  const response = await fetch(apiURL(path), { cache: "no-store", signal: AbortSignal.timeout(timeout), ...options });
   const body = await response.json().catch((e) => {
     if (response.ok && e.name !== "SyntaxError") throw e; // the body was truncated, not empty
     return {};

@@ -1,11 +1,11 @@
-import { el, list, text } from "./dom.js";
-import { count } from "./values.js";
+import { el, renderList, setText } from "./dom.js";
+import { pluralize } from "./values.js";
 
-// showFindings lists each finding with its summary, impact and next step.
-export function showFindings({ findings, upgrade = "" }) {
-  text(document.getElementById("problems-title"), findings.length ? count(findings.length, "problem") : "No problems");
-  list(document.getElementById("problems"), findings, JSON.stringify, newFinding);
-  text(document.getElementById("upgrade"), upgrade);
+// renderFindings lists each finding with its summary, impact and next step.
+export function renderFindings({ findings, upgrade = "" }) {
+  setText(document.getElementById("problems-title"), findings.length ? pluralize(findings.length, "problem") : "No problems");
+  renderList(document.getElementById("problems"), findings, JSON.stringify, newFinding);
+  setText(document.getElementById("upgrade"), upgrade);
 }
 
 function newFinding({ health, summary, detail, impact, next_step: nextStep, command }) {

@@ -1,4 +1,4 @@
-// This module computes the geometry of the drawing. It does not touch the DOM.
+// This module computes the geometry of the diagram. It does not touch the DOM.
 //
 // Requests flow from top to bottom: clients, monitors, nodes. Nodes stay in name order, so a failover moves no box.
 // Lines of one kind share a rail, because one line per pair would be unreadable with nine nodes. Nodes that do not fit
@@ -61,20 +61,25 @@ function fromClients(clients, x) {
 }
 
 function sideBySide(width, height, clients, monitors, count) {
-  const few = count <= 2, h = 92;
-  const spacing = few ? Math.min(220, width / 5) : Math.min(40, Math.max(gap, (width - count * 150) / count));
-  const railY = requestY + 18, free = height - h - (few ? 0 : 44); // the last 44 are for the replication rail
+  const isPair = count <= 2, h = 92;
+  const spacing = isPair ? Math.min(220, width / 5) : Math.min(40, Math.max(gap, (width - count * 150) / count));
+  const railY = requestY + 18, free = height - h - (isPair ? 0 : 44); // the last 44 are for the replication rail
   const y = Math.min(free, railY + 96), bottom = y + h, writesY = bottom + 24, heartY = (railY + y) / 2;
-  const nodes = row(width, count, Math.min(few ? 260 : 200, (width - (count - 1) * spacing) / count), spacing, y, h);
+  const nodes = row(width, count, Math.min(isPair ? 260 : 200, (width - (count - 1) * spacing) / count), spacing, y, h);
   // Requests enter a node on its outer side, next to the heartbeats.
   const side = (i) => (centerX(nodes[i]) < width / 2 - 1 ? -1 : 1);
   const entry = (i, part) => Math.round(centerX(nodes[i]) + side(i) * nodes[i].w * part);
+
+  let labelOffset = 46;
+  if (count === 1) labelOffset = -56;
+  else if (isPair) labelOffset = (nodes[1].x - nodes[0].x) / 2;
+
   return {
     nodes,
-    rail: (ofMonitors, ofNodes) => span([...ofMonitors.map((i) => monitors[i]), ...ofNodes.map((i) => nodes[i])].map(centerX), railY),
+    rail: (monitorIndexes, nodeIndexes) => span([...monitorIndexes.map((i) => monitors[i]), ...nodeIndexes.map((i) => nodes[i])].map(centerX), railY),
     toMonitor: (i) => upTo(monitors[i], railY),
     heartbeat: (i) => ({ path: [[centerX(nodes[i]), y], [centerX(nodes[i]), railY]], x: centerX(nodes[i]), y: heartY }),
-    heartbeatLabel: { x: centerX(nodes[0]) + (count === 1 ? -56 : few ? (nodes[1].x - nodes[0].x) / 2 : 46), y: heartY + 4 },
+    heartbeatLabel: { x: centerX(nodes[0]) + labelOffset, y: heartY + 4 },
     proxied: (from, to) => [...fromProxy(monitors[from], entry(to, 0.2)), [entry(to, 0.2), y - tip]],
     direct(to) {
       const x = entry(to, 0.4), outer = [clients, ...monitors].flatMap((b) => [b.x - margin + 6, b.x + b.w + margin - 6]);
@@ -83,10 +88,10 @@ function sideBySide(width, height, clients, monitors, count) {
     },
     writes(from, to) {
       const a = nodes[from], b = nodes[to];
-      if (!few) return [[centerX(a) - 14, bottom], [centerX(a) - 14, writesY], [centerX(b) + 14, writesY], [centerX(b) + 14, bottom + tip]];
+      if (!isPair) return [[centerX(a) - 14, bottom], [centerX(a) - 14, writesY], [centerX(b) + 14, writesY], [centerX(b) + 14, bottom + tip]];
       return (from < to ? [a.x + a.w, b.x - tip] : [a.x, b.x + b.w + tip]).map((x) => [x, centerY(a)]);
     },
-    writesLabel: (ends) => (few ? { x: width / 2, y: y + h / 2 - 11 } : { x: (centerX(nodes[ends[0]]) + centerX(nodes[ends.at(-1)])) / 2, y: writesY + 17 }),
+    writesLabel: (ends) => (isPair ? { x: width / 2, y: y + h / 2 - 11 } : { x: (centerX(nodes[ends[0]]) + centerX(nodes[ends.at(-1)])) / 2, y: writesY + 17 }),
   };
 }
 
@@ -98,7 +103,7 @@ function stacked(width, height, clients, monitors, count) {
   const down = (to) => [[requestX, y(to) - 6], [right + tip, y(to) - 6]];
   return {
     stacked: true, nodes,
-    rail: (ofMonitors, ofNodes) => [...span([railX, ...ofMonitors.map((i) => centerX(monitors[i]))], railY).reverse(), [railX, y(ofNodes.at(-1))]],
+    rail: (monitorIndexes, nodeIndexes) => [...span([railX, ...monitorIndexes.map((i) => centerX(monitors[i]))], railY).reverse(), [railX, y(nodeIndexes.at(-1))]],
     toMonitor: (i) => upTo(monitors[i], railY),
     heartbeat: (i) => ({ path: [[left, y(i)], [railX, y(i)]], x: (left + railX) / 2, y: y(i) }),
     heartbeatLabel: { x: 8, y: (top + y(count - 1)) / 2, turn: -90 },

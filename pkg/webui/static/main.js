@@ -1,80 +1,80 @@
-import { KeyBrowser } from "./data.js";
-import { attribute, el, text } from "./dom.js";
-import { showDrawing } from "./drawing.js";
-import { direct, subscribe } from "./feed.js";
-import { showFindings } from "./findings.js";
-import { History } from "./history.js";
-import { Maps } from "./maps.js";
+import { KeyBrowser } from "./key-browser.js";
+import { setAttribute, el, setText } from "./dom.js";
+import { renderTopology } from "./topology.js";
+import { isDirect, subscribe } from "./feed.js";
+import { renderFindings } from "./findings.js";
+import { EventLog } from "./history.js";
+import { MapTable } from "./maps.js";
 import { Meter } from "./meter.js";
-import { showNodes } from "./nodes.js";
-import { showRecent } from "./recent.js";
-import { showRequests } from "./requests.js";
+import { renderNodes } from "./nodes.js";
+import { renderLastFailover } from "./failover.js";
+import { renderRequests } from "./requests.js";
 import { startRouter } from "./router.js";
 
 const byId = (id) => document.getElementById(id);
 const headlines = { healthy: "Cluster is healthy", warning: "Cluster needs attention", failure: "Requests may fail" };
-const meter = new Meter(), maps = new Maps(), history = new History(), keyBrowser = new KeyBrowser();
-let cluster, updatedAt, view, drawing;
+const meter = new Meter(), maps = new MapTable(), eventLog = new EventLog(), keyBrowser = new KeyBrowser();
+let cluster, updatedAt, status, pendingFrame;
 
-const replay = subscribe({ view: show, event, lost });
+const replay = subscribe({ onStatus, onEvent, onError });
 startRouter(() => {
   keyBrowser.applyRoute();
-  if (view) showNodes(view, meter); // a hidden canvas cannot be drawn
+  if (status) renderNodes(status, meter); // a hidden canvas cannot be drawn
 });
 
-function show(now) {
-  view = now;
+function onStatus(latest) {
+  status = latest;
   updatedAt = new Date();
   byId("lost").hidden = true;
   document.body.classList.remove("lost");
-  meter.update(view, performance.now());
+  meter.update(status, performance.now());
 
-  attribute(byId("state"), "data-health", view.health);
-  text(byId("health"), view.cause ?? headlines[view.health]);
-  text(byId("summary"), view.summary);
-  showBadge(view.health, headlines[view.health]);
-  document.title = view.health === "healthy" ? "Understudy" : `(!) ${view.cause ?? "Understudy"}`;
-  text(byId("source"), `Reported by ${view.reporter}, via ${location.host}`);
+  setAttribute(byId("state"), "data-health", status.health);
+  setText(byId("health"), status.cause ?? headlines[status.health]);
+  setText(byId("summary"), status.summary);
+  renderBadge(status.health, headlines[status.health]);
+  document.title = status.health === "healthy" ? "Understudy" : `(!) ${status.cause ?? "Understudy"}`;
+  setText(byId("source"), `Reported by ${status.reporter}, via ${location.host}`);
 
-  showDrawing(view, meter);
-  showFindings(view);
-  showRecent(view);
-  showRequests(view, meter.total);
-  history.showWaits(view.changes ?? []);
-  maps.show(view, meter);
-  keyBrowser.show(view);
-  showNodes(view, meter);
+  renderTopology(status, meter);
+  renderFindings(status);
+  renderLastFailover(status);
+  renderRequests(status, meter.total);
+  eventLog.renderWaits(status.changes ?? []);
+  maps.render(status, meter);
+  keyBrowser.render(status);
+  renderNodes(status, meter);
 }
 
-function showBadge(health, label) {
-  attribute(byId("health-badge"), "data-health", health);
-  text(byId("health-badge"), label);
+function renderBadge(health, label) {
+  setAttribute(byId("health-badge"), "data-health", health);
+  setText(byId("health-badge"), label);
 }
 
-function event(name, e) {
+function onEvent(name, e) {
   if (name === "history") {
-    history.add(e);
-    drawing ??= requestAnimationFrame(() => { drawing = undefined; history.show(); });
+    eventLog.add(e);
+    pendingFrame ??= requestAnimationFrame(() => { pendingFrame = undefined; eventLog.render(); });
     return;
   }
-  const before = cluster;
+  const previous = cluster;
   cluster = e.cluster;
-  if (before && before !== cluster) { // a new registry restarts the event IDs
-    history.clear();
+  if (previous && previous !== cluster) { // a new registry restarts the event IDs
+    eventLog.clear();
     replay();
   }
 }
 
-// lost marks the status as stale, and links to the web UI of the other processes.
-function lost(reason, rejected) {
-  text(byId("lost-text"), rejected ? `${location.host} cannot report the cluster status: ${reason}.` : `${location.host} is not responding.`);
-  showBadge("old", "Status unknown");
+// onError marks the status as stale, and links to the web UI of the other processes.
+function onError(reason, rejected) {
+  setText(byId("lost-text"), rejected ? `${location.host} cannot report the cluster status: ${reason}.` : `${location.host} is not responding.`);
+  renderBadge("old", "Status unknown");
   if (updatedAt) {
-    attribute(byId("state"), "data-health", "old");
-    text(byId("health"), `Last known status, as of ${updatedAt.toLocaleTimeString("en-GB")}`);
+    setAttribute(byId("state"), "data-health", "old");
+    setText(byId("health"), `Last known status, as of ${updatedAt.toLocaleTimeString("en-GB")}`);
     document.title = "(?) Understudy";
   }
-  const others = [...(view?.monitors ?? []), ...(view?.nodes ?? [])].filter((p) => direct && p.address !== location.host);
+  const others = [...(status?.monitors ?? []), ...(status?.nodes ?? [])].filter((p) => isDirect && p.address !== location.host);
   const links = others.flatMap((p) => [" ", el("a", { href: `${location.protocol}//${p.address}/${location.hash}` }, p.name)]);
   byId("lost-links").replaceChildren(...(links.length ? ["Open the web UI at:", ...links] : []));
   byId("lost").hidden = false;

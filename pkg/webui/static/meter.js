@@ -1,58 +1,58 @@
-// The meter turns the counters in two views into rates.
+// The meter turns the counters in two statuses into rates.
 
-const minSampleInterval = 950; // ms: views triggered by an event arrive sooner and are not sampled
-const over = 5; // samples for latencies and for writes, which nodes report once a second
+const minSampleInterval = 950; // ms: polls triggered by an event arrive sooner and are not sampled
+const rateSamples = 5; // samples for latencies and for writes, which nodes report once a second
 
-const minute = 60; // samples
+const heartbeatSamples = 60; // samples
 
 const sum = (values) => values.reduce((a, b) => a + b, 0);
-const keep = (values, value, limit) => {
+const pushBounded = (values, value, limit) => {
   values.push(value);
   if (values.length > limit) values.shift();
 };
-// since returns the increase of a counter, which a restart resets.
-const since = (before, now) => (now >= before ? now - before : now);
+// counterDelta returns the increase of a counter, which a restart resets.
+const counterDelta = (before, now) => (now >= before ? now - before : now);
 
 // isRunningAsyncStandby reports whether a node is a running asynchronous standby. An idle one sends few heartbeats.
 export const isRunningAsyncStandby = (n) => n.health !== "failure" && n.heartbeat_age_ms >= 0 && n.heartbeat_age_ms < n.heartbeat_timeout_ms;
 
 export class Meter {
-  #taken = 0;
+  #sampledAt = 0;
   #nodes = new Map();
   #maps = new Map();
-  total = {}; // has a rate from the second view on
+  total = {}; // has a rate from the second sample on
 
-  // update measures a view that arrived now.
-  update(view, now) {
-    const length = now - this.#taken, first = this.#taken === 0;
-    if (length < minSampleInterval && !first) return;
-    this.#taken = now;
-    const expected = length / view.interval_ms;
+  // update measures a status that arrived now.
+  update(status, now) {
+    const interval = now - this.#sampledAt, first = this.#sampledAt === 0;
+    if (interval < minSampleInterval && !first) return;
+    this.#sampledAt = now;
+    const expected = interval / status.interval_ms;
     let all = 0;
-    for (const n of view.nodes) {
+    for (const n of status.nodes) {
       const node = this.node(n.name), before = node.before, at = now - n.heartbeat_age_ms;
       const running = isRunningAsyncStandby(n);
       if (running && before?.heartbeats === n.heartbeats) { // It is between two heartbeats, and its rate still holds.
-        keep(node.heartbeats, 1, minute);
+        pushBounded(node.heartbeats, 1, heartbeatSamples);
         all += node.rate;
         continue;
       }
       node.before = { at, heartbeats: n.heartbeats, requests: n.requests };
       if (!before) continue;
-      const fraction = running ? 1 : Math.min(1, since(before.heartbeats, n.heartbeats) / expected);
-      if (n.heartbeats) keep(node.heartbeats, fraction, minute);
+      const fraction = running ? 1 : Math.min(1, counterDelta(before.heartbeats, n.heartbeats) / expected);
+      if (n.heartbeats) pushBounded(node.heartbeats, fraction, heartbeatSamples);
       const restarted = sum(n.requests) < sum(before.requests);
       const served = n.requests.map((count, i) => (restarted ? count : count - before.requests[i]));
       // The counters are those of the last heartbeat. A node that is down has not sent one recently.
-      const elapsed = at - before.at, regular = running ? elapsed > 0 : Math.abs(elapsed - length) < length / 5;
-      node.rate = (sum(served) * 1000) / (regular ? elapsed : length);
-      keep(node.latencies, served, over);
+      const elapsed = at - before.at, regular = running ? elapsed > 0 : Math.abs(elapsed - interval) < interval / 5;
+      node.rate = (sum(served) * 1000) / (regular ? elapsed : interval);
+      pushBounded(node.latencies, served, rateSamples);
       all += node.rate;
     }
     if (!first) this.total.rate = all;
-    for (const m of view.maps) {
+    for (const m of status.maps) {
       const readings = this.#maps.get(m.name) ?? [];
-      keep(readings, { at: now, writes: m.size.writes }, over + 1);
+      pushBounded(readings, { at: now, writes: m.size.writes }, rateSamples + 1);
       this.#maps.set(m.name, readings);
     }
   }
@@ -65,23 +65,26 @@ export class Meter {
   // writes returns a map's writes per second.
   writes(name) {
     const readings = this.#maps.get(name) ?? [], first = readings[0], last = readings.at(-1);
-    return readings.length > 1 ? (since(first.writes, last.writes) * 1000) / (last.at - first.at) : 0;
+    return readings.length > 1 ? (counterDelta(first.writes, last.writes) * 1000) / (last.at - first.at) : 0;
   }
 }
 
-// rate formats the requests per second.
-export const rate = (of) => Math.round(of.rate).toLocaleString("en");
+// formatRate formats the requests per second.
+export const formatRate = ({ rate }) => Math.round(rate).toLocaleString("en");
 
 // p99 returns an upper bound on the 99th percentile of recent latencies. The first histogram bucket ends
 // at 64 µs, and each further one at twice the previous bound.
 export function p99({ latencies }) {
   const all = new Array(16).fill(0);
   for (const l of latencies) l.forEach((count, i) => { all[i] += count; });
-  let left = sum(all) * 0.99;
-  if (left === 0) return "–";
-  const i = all.findIndex((count) => (left -= count) <= 0);
+  let remaining = sum(all) * 0.99;
+  if (remaining === 0) return "–";
+  const i = all.findIndex((count) => { remaining -= count; return remaining <= 0; });
   const ms = 0.064 * 2 ** Math.min(i, 14);
   if (i === 15) return `over ${Math.round(ms / 1000)} s`;
-  const digits = ms < 1 ? 100 : ms < 10 ? 10 : 1;
-  return `${Math.ceil(ms * digits) / digits} ms`;
+
+  let scale = 1;
+  if (ms < 1) scale = 100;
+  else if (ms < 10) scale = 10;
+  return `${Math.ceil(ms * scale) / scale} ms`;
 }

@@ -1,17 +1,17 @@
-import { chart } from "./chart.js";
-import { attribute, el, list, text } from "./dom.js";
-import { rate } from "./meter.js";
-import { kindOf } from "./recent.js";
+import { drawBarChart } from "./chart.js";
+import { setAttribute, el, renderList, setText } from "./dom.js";
+import { formatRate } from "./meter.js";
+import { changeTitle } from "./failover.js";
 
 const byId = (id) => document.getElementById(id);
 const minBars = 10;
 const labelWidth = 110; // pixels
 
-let last;
-new ResizeObserver(() => last?.[0].last_hour && showRequests(...last)).observe(byId("waits").querySelector("canvas"));
+let lastArgs;
+new ResizeObserver(() => lastArgs?.[0].last_hour && renderRequests(...lastArgs)).observe(byId("waits").querySelector("canvas"));
 
-// lineParts returns the totals of the hour, in the words of tally.Count.Text.
-function lineParts({ requests = 0, failed = 0, longest_us: longest = 0 }) {
+// totalsParts returns the totals of the hour, in the words of tally.Count.Text.
+function totalsParts({ requests = 0, failed = 0, longest_us: longest = 0 }) {
   if (!requests) return [{ part: "no requests" }];
   return [
     { part: `${requests.toLocaleString("en")} ${requests === 1 ? "request" : "requests"},` },
@@ -20,56 +20,56 @@ function lineParts({ requests = 0, failed = 0, longest_us: longest = 0 }) {
   ];
 }
 
-// showRequests shows the last hour, which the monitor keeps. total has the current rate.
-export function showRequests(view, total) {
-  last = [view, total];
-  const { last_hour: hour, changes = [] } = view;
+// renderRequests shows the last hour, which the monitor keeps. total has the current rate.
+export function renderRequests(status, total) {
+  lastArgs = [status, total];
+  const { last_hour: hour, changes = [] } = status;
   byId("numbers").hidden = !hour;
   if (!hour) return;
   // A narrow screen breaks the line only between its parts.
-  const parts = lineParts(hour).map((part, i) => ({ ...part, i }));
-  list(byId("line"), parts, (p) => p.i, () => {
+  const parts = totalsParts(hour).map((part, i) => ({ ...part, i }));
+  renderList(byId("line"), parts, (p) => p.i, () => {
     const span = el("span");
     return {
       node: el("span", {}, span, " "),
       update: ({ part, failed }) => {
-        text(span, part);
-        attribute(span, "class", failed ? "failed" : "");
+        setText(span, part);
+        setAttribute(span, "class", failed ? "failed" : "");
       },
     };
   });
-  text(byId("period"), `in the last ${period(hour.seconds)}`);
-  list(byId("reports"), hour.reports ?? [], (line) => line, (line) => ({ node: el("span", {}, line) }));
+  setText(byId("period"), `in the last ${formatPeriod(hour.seconds)}`);
+  renderList(byId("reports"), hour.reports ?? [], (line) => line, (line) => ({ node: el("span", {}, line) }));
 
-  const { steps, longest_us: longest = 0 } = hour, places = Math.max(minBars, steps.length);
+  const { steps, longest_us: longest = 0 } = hour, slots = Math.max(minBars, steps.length);
   const column = (name) => steps.map((s) => s[name] ?? 0);
   const [requests, failed, waits] = ["requests", "failed", "longest_us"].map(column);
-  const when = (i) => ago((steps.length - 1 - i) * hour.step_seconds);
-  text(byId("rate"), total.rate === undefined ? "" : `${rate(total)} now`);
-  text(byId("failures"), hour.failed ? `last failure ${when(failed.findLastIndex(Boolean))}` : "");
-  text(byId("wait"), hour.requests ? `${Math.ceil(longest / 1000).toLocaleString("en")} ms, ${when(waits.lastIndexOf(longest))}` : "");
-  for (const from of document.querySelectorAll("#numbers .from")) text(from, ago(places * hour.step_seconds));
+  const when = (i) => formatAgo((steps.length - 1 - i) * hour.step_seconds);
+  setText(byId("rate"), total.rate === undefined ? "" : `${formatRate(total)} now`);
+  setText(byId("failures"), hour.failed ? `last failure ${when(failed.findLastIndex(Boolean))}` : "");
+  setText(byId("wait"), hour.requests ? `${Math.ceil(longest / 1000).toLocaleString("en")} ms, ${when(waits.lastIndexOf(longest))}` : "");
+  for (const from of document.querySelectorAll("#numbers .from")) setText(from, formatAgo(slots * hour.step_seconds));
 
   // A mark's place is its distance from the right end, as a fraction of the width.
-  const marks = changes.map((c) => ({ ...c, place: (Date.parse(hour.end) - Date.parse(c.at)) / (places * hour.step_seconds * 1000) }));
+  const marks = changes.map((c) => ({ ...c, place: (Date.parse(hour.end) - Date.parse(c.at)) / (slots * hour.step_seconds * 1000) }));
   const perSecond = (values) => values.map((n) => n / hour.step_seconds);
-  plot(byId("rates"), perSecond(requests), places, marks, compact, { marked: perSecond(failed), unfinished: true });
-  plot(byId("waits"), waits.map((us) => us / 1000), places, marks, (n) => (n < 1000 ? `${n} ms` : `${n / 1000} s`));
+  plot(byId("rates"), perSecond(requests), slots, marks, formatCompact, { marked: perSecond(failed), unfinished: true });
+  plot(byId("waits"), waits.map((us) => us / 1000), slots, marks, (n) => (n < 1000 ? `${n} ms` : `${n / 1000} s`));
 }
 
 // plot draws a chart with its scale, and a marker for each change of primary. format formats the top of the scale.
-function plot(figure, values, places, marks, format, options) {
+function plot(figure, values, slots, marks, format, options) {
   const max = roundUp(Math.max(1, ...values)), canvas = figure.querySelector("canvas"), width = canvas.clientWidth;
-  text(figure.querySelector(".most"), format(max));
-  chart(canvas, values, places, max, options);
-  const markers = marks.filter((m) => m.place <= 1).map((m) => ({ key: m.id, kind: kindOf(m).toLowerCase(), right: Math.max(0, m.place) * width }));
-  list(figure.querySelector(".changes"), [...markers, ...labels(markers, width)], (m) => m.key, ({ label }) => {
+  setText(figure.querySelector(".most"), format(max));
+  drawBarChart(canvas, values, slots, max, options);
+  const markers = marks.filter((m) => m.place <= 1).map((m) => ({ key: m.id, kind: changeTitle(m).toLowerCase(), right: Math.max(0, m.place) * width }));
+  renderList(figure.querySelector(".changes"), [...markers, ...labels(markers, width)], (m) => m.key, ({ label }) => {
     const node = el(label ? "span" : "i");
     return {
       node,
       update: ({ right, label = "" }) => {
         Object.assign(node.style, { right: `${right}px`, maxWidth: `${labelWidth - 6}px` });
-        text(node, label);
+        setText(node, label);
       },
     };
   });
@@ -85,7 +85,8 @@ function labels(markers, width) {
     else groups.push({ key: `label ${key}`, right: start, kinds: [kind] });
   }
   return groups.map(({ key, right, kinds }) => {
-    const label = kinds.length === 1 ? kinds[0] : new Set(kinds).size === 1 ? `${kinds.length} × ${kinds[0]}` : `${kinds.length} changes`;
+    if (kinds.length === 1) return { key, right, label: kinds[0] };
+    const label = new Set(kinds).size === 1 ? `${kinds.length} × ${kinds[0]}` : `${kinds.length} changes`;
     return { key, right, label };
   });
 }
@@ -96,6 +97,14 @@ function roundUp(n) {
   return Math.ceil(n / unit) * unit;
 }
 
-const compact = (n) => n.toLocaleString("en", n < 100_000 ? {} : { notation: "compact" });
-const period = (s) => (s < 120 ? `${s} s` : s < 3600 ? `${Math.round(s / 60)} min` : "hour");
-const ago = (s) => (s === 0 ? "just now" : s < 3600 ? `${period(s)} ago` : "an hour ago");
+const formatCompact = (n) => n.toLocaleString("en", n < 100_000 ? {} : { notation: "compact" });
+
+function formatPeriod(seconds) {
+  if (seconds < 120) return `${seconds} s`;
+  return seconds < 3600 ? `${Math.round(seconds / 60)} min` : "hour";
+}
+
+function formatAgo(seconds) {
+  if (seconds === 0) return "just now";
+  return seconds < 3600 ? `${formatPeriod(seconds)} ago` : "an hour ago";
+}

@@ -1,19 +1,19 @@
 // Formatting of keys and values for display and for URLs.
 
-// oneLine escapes invisible and bidirectional control characters.
-export const oneLine = (text) => text.replace(/[\p{Cc}\p{Bidi_Control}\u200b\u2028\u2029\ufeff]/gu, (c) =>
+// escapeControls escapes invisible and bidirectional control characters.
+export const escapeControls = (text) => text.replace(/[\p{Cc}\p{Bidi_Control}\u200b\u2028\u2029\ufeff]/gu, (c) =>
   ({ "\n": "\\n", "\r": "\\r", "\t": "\\t" })[c] ?? `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
 
-export const count = (n, thing) => `${n.toLocaleString("en")} ${thing}${n === 1 ? "" : "s"}`;
+export const pluralize = (n, noun) => `${n.toLocaleString("en")} ${noun}${n === 1 ? "" : "s"}`;
 
 // preview returns the beginning of a value as one line.
 export function preview(value) {
   if (value.size === 0) return "(empty)";
-  return `${value.binary ? `(${count(value.size, "byte")}) ` : ""}${oneLine(value.text)}${value.truncated ? "…" : ""}`;
+  return `${value.binary ? `(${pluralize(value.size, "byte")}) ` : ""}${escapeControls(value.text)}${value.truncated ? "…" : ""}`;
 }
 
-// duration returns seconds in the two largest units, rounded down.
-export function duration(seconds) {
+// formatDuration returns seconds in the two largest units, rounded down.
+export function formatDuration(seconds) {
   const parts = [[seconds / 86400, "d"], [seconds / 3600 % 24, "h"], [seconds / 60 % 60, "min"], [seconds % 60, "s"]];
   const first = parts.findIndex(([n]) => n >= 1);
   return first < 0 ? "0 s" : parts.slice(first, first + 2).filter(([n]) => n >= 1).map(([n, unit]) => `${Math.floor(n)} ${unit}`).join(" ");
@@ -24,7 +24,7 @@ export function keyPath(map, key) {
   let escaped = encodeURIComponent(key.toWellFormed());
   if (key.startsWith("base64:")) {
     if (!/^base64:([\w-]{4})*([\w-]{2,3})?$/.test(key)) throw rejection('"base64:" must be followed by unpadded base64url');
-    escaped = atob(key.slice(7).replaceAll("-", "+").replaceAll("_", "/")).replace(/[^]/g, (c) => `%${c.charCodeAt(0).toString(16).padStart(2, "0")}`);
+    escaped = atob(key.slice(7).replaceAll("-", "+").replaceAll("_", "/")).replace(/./gs, (c) => `%${c.charCodeAt(0).toString(16).padStart(2, "0")}`);
   }
   if (/^(\.|%2e){1,2}$/.test(escaped)) throw rejection("a browser cannot address this key by URL: use the command line");
   return `/v1/maps/${encodeURIComponent(map)}/kv/${escaped}`;

@@ -1,9 +1,9 @@
-import { attribute, el, list, text } from "./dom.js";
-import { edit } from "./edit.js";
-import { direct, get } from "./feed.js";
-import { Key } from "./key.js";
+import { setAttribute, el, renderList, setText } from "./dom.js";
+import { editKey } from "./edit.js";
+import { isDirect, fetchJSON } from "./feed.js";
+import { KeyPanel } from "./key-panel.js";
 import { currentRoute, routeHash } from "./router.js";
-import { oneLine, preview } from "./values.js";
+import { escapeControls, preview } from "./values.js";
 
 const minPollInterval = 500; // ms
 const maxPollInterval = 2000; // ms
@@ -18,9 +18,9 @@ const part = (name) => document.getElementById(`data-${name}`);
 export class KeyBrowser {
   #query = {}; // map, prefix, after and key
   #previousPages = new Map(); // the cursor of the previous page, by cursor
-  #view;
+  #status;
   #data;
-  #panel = new Key(() => this.#poll(), () => this.#navigate({ key: "" }));
+  #panel = new KeyPanel(() => this.#poll(), () => this.#navigate({ key: "" }));
   #controller;
   #timer;
 
@@ -29,23 +29,23 @@ export class KeyBrowser {
     on("map", "change", () => location.assign(routeHash("keys", { map: part("map").value })));
     on("back", "click", () => this.#navigate({ after: this.#previousPages.get(this.#query.after) }));
     on("next", "click", () => this.#nextPage());
-    on("new", "click", () => edit(this.#query.map, this.#query.prefix, undefined, (key) => this.#navigate({ key })));
+    on("new", "click", () => editKey(this.#query.map, this.#query.prefix, undefined, (key) => this.#navigate({ key })));
 
     // Typing must not add a history entry per character.
     on("prefix", "input", () => location.replace(this.#hash({ prefix: part("prefix").value, after: "" })));
     document.addEventListener("visibilitychange", () => this.#poll());
   }
 
-  // show updates the map selector from the cluster status, which lists the maps that the user may read.
-  show(view) {
-    if (view.maps.length === 0) { // the monitors may briefly report none
-      if (!this.#view) text(part("source"), "No maps are available.");
+  // render updates the map selector from the cluster status, which lists the maps that the user may read.
+  render(status) {
+    if (status.maps.length === 0) { // the monitors may briefly report none
+      if (!this.#status) setText(part("source"), "No maps are available.");
       return;
     }
 
-    const first = !this.#view;
-    this.#view = view;
-    list(part("map"), view.maps, (m) => m.name, (m) => ({ node: el("option", {}, m.name) }));
+    const first = !this.#status;
+    this.#status = status;
+    renderList(part("map"), status.maps, (m) => m.name, (m) => ({ node: el("option", {}, m.name) }));
 
     if (first) this.applyRoute();
     else if (part("map").value !== this.#query.map) part("map").value = this.#query.map;
@@ -54,9 +54,9 @@ export class KeyBrowser {
   // applyRoute loads the map, folder and key in the URL.
   applyRoute() {
     const { name, params } = currentRoute();
-    if (name !== "keys" || !this.#view) return;
+    if (name !== "keys" || !this.#status) return;
 
-    const { maps } = this.#view;
+    const { maps } = this.#status;
     const query = Object.fromEntries(["map", "prefix", "after", "key"].map((p) => [p, params.get(p) ?? ""]));
     query.map ||= (maps.find((m) => m.name === "default") ?? maps[0]).name;
 
@@ -65,7 +65,7 @@ export class KeyBrowser {
     if (!samePrefix || query.after !== this.#query.after) this.#clearList();
     if (query.map !== this.#query.map) {
       part("new").hidden = true;
-      list(part("breadcrumbs"), []);
+      renderList(part("breadcrumbs"), []);
     }
 
     this.#query = query;
@@ -98,15 +98,15 @@ export class KeyBrowser {
     if (part("panes").contains(document.activeElement)) part("breadcrumbs").focus();
 
     this.#data = undefined;
-    list(part("keys"), []);
-    text(part("empty"), "");
+    renderList(part("keys"), []);
+    setText(part("empty"), "");
     part("pages").hidden = true;
   }
 
   async #poll() {
     clearTimeout(this.#timer);
     this.#controller?.abort();
-    if (document.hidden || section.hidden || !this.#view) return;
+    if (document.hidden || section.hidden || !this.#status) return;
 
     const controller = new AbortController();
     this.#controller = controller;
@@ -115,7 +115,7 @@ export class KeyBrowser {
 
     const startedAt = performance.now();
     const slowTimer = setTimeout(() => this.#showError("No response yet."), maxPollInterval);
-    const response = await get(`/page/data?${params}`, timeout, { signal }).catch((e) => e);
+    const response = await fetchJSON(`/page/data?${params}`, timeout, { signal }).catch((e) => e);
     clearTimeout(slowTimer);
     if (controller.signal.aborted) return;
 
@@ -123,69 +123,69 @@ export class KeyBrowser {
     const delay = Math.min(Math.max(minPollInterval, 5 * (performance.now() - startedAt)), maxPollInterval);
     this.#timer = setTimeout(() => this.#poll(), delay);
 
-    if (response.rows) this.#draw(response);
+    if (response.rows) this.#render(response);
     else if (response.rejected) this.#showError(`Failed to read the keys: ${response.message}.`);
     else this.#showError(`${location.host} is not responding.`);
   }
 
   #showError(message) {
     section.classList.add("old");
-    text(part("source"), this.#data ? `${message} Showing revision ${this.#data.revision}.` : message);
+    setText(part("source"), this.#data ? `${message} Showing revision ${this.#data.revision}.` : message);
   }
 
-  #draw(data) {
+  #render(data) {
     const { revision } = this.#data ?? data;
     this.#data = data;
     section.classList.remove("old");
 
-    this.#drawSource(data);
-    this.#drawBreadcrumbs(data);
-    list(part("keys"), data.rows, (row) => row.key, (row) => row.folder ? this.#newFolderRow(row) : this.#newKeyRow(row, revision));
-    this.#drawPagination(data);
+    this.#renderSource(data);
+    this.#renderBreadcrumbs(data);
+    renderList(part("keys"), data.rows, (row) => row.key, (row) => row.folder ? this.#newFolderRow(row) : this.#newKeyRow(row, revision));
+    this.#renderPagination(data);
 
     part("new").hidden = !data.can_write;
-    this.#panel.show(data.open, data.can_write);
+    this.#panel.render(data.open, data.can_write);
   }
 
-  // drawSource names the replica that is shown, and links to the same keys on the other replicas.
-  #drawSource({ node, revision }) {
-    const { primary, in_sync: inSync = [] } = this.#view.maps.find((m) => m.name === this.#query.map) ?? {};
+  // renderSource names the replica that is shown, and links to the same keys on the other replicas.
+  #renderSource({ node, revision }) {
+    const { primary, in_sync: inSync = [] } = this.#status.maps.find((m) => m.name === this.#query.map) ?? {};
     let role = "which is not in sync and may lack writes";
     if (node === primary) role = "the primary";
     else if (inSync.includes(node)) role = "a standby";
-    text(part("source"), `Replica on ${node}, ${role}, at revision ${revision}.`);
+    setText(part("source"), `Replica on ${node}, ${role}, at revision ${revision}.`);
 
-    const others = this.#view.nodes.filter((n) => direct && n.name !== node && inSync.includes(n.name));
-    list(part("others"), others, (n) => n.name, (n) => {
+    const others = this.#status.nodes.filter((n) => isDirect && n.name !== node && inSync.includes(n.name));
+    renderList(part("others"), others, (n) => n.name, (n) => {
       const link = el("a", {}, `View on ${n.name}`);
-      return { node: link, update: ({ address }) => attribute(link, "href", `${location.protocol}//${address}/${this.#hash()}`) };
+      return { node: link, update: ({ address }) => setAttribute(link, "href", `${location.protocol}//${address}/${this.#hash()}`) };
     });
   }
 
-  #drawBreadcrumbs({ breadcrumbs = [] }) {
+  #renderBreadcrumbs({ breadcrumbs = [] }) {
     const crumbs = [{ name: "All keys", prefix: "" }, ...breadcrumbs];
-    list(part("breadcrumbs"), crumbs, (crumb) => crumb.prefix, ({ name, prefix }) => {
-      const link = el("a", { href: this.#folderHash(prefix) }, oneLine(name));
-      return { node: el("li", {}, link), update: () => attribute(link, "aria-current", String(prefix === this.#query.prefix)) };
+    renderList(part("breadcrumbs"), crumbs, (crumb) => crumb.prefix, ({ name, prefix }) => {
+      const link = el("a", { href: this.#folderHash(prefix) }, escapeControls(name));
+      return { node: el("li", {}, link), update: () => setAttribute(link, "aria-current", String(prefix === this.#query.prefix)) };
     });
   }
 
-  #drawPagination({ rows, more }) {
+  #renderPagination({ rows, more }) {
     const { prefix, after } = this.#query;
     let empty = "This map has no keys.";
     if (after) empty = "There are no more keys.";
     else if (prefix) empty = "No key has this prefix.";
-    text(part("empty"), rows.length ? "" : empty);
+    setText(part("empty"), rows.length ? "" : empty);
 
     // Keys can only be listed forward, so the previous page is unknown after a reload.
-    text(part("back"), after && !this.#previousPages.has(after) ? "First page" : "Previous page");
+    setText(part("back"), after && !this.#previousPages.has(after) ? "First page" : "Previous page");
     part("back").disabled = !after;
     part("next").disabled = !more;
     part("pages").hidden = !after && !more;
   }
 
   #newFolderRow({ key, name }) {
-    const link = el("a", { class: "folder", href: this.#folderHash(key) }, el("span", { class: "key" }, oneLine(name)));
+    const link = el("a", { class: "folder", href: this.#folderHash(key) }, el("span", { class: "key" }, escapeControls(name)));
     return { node: el("li", {}, link) };
   }
 
@@ -193,15 +193,15 @@ export class KeyBrowser {
   #newKeyRow({ key, name }, sinceRevision) {
     const value = el("span", { class: "value" });
     const revision = el("span", { class: "revision" });
-    const link = el("a", { href: this.#hash({ key }) }, el("span", { class: "key" }, oneLine(name)), value, revision);
+    const link = el("a", { href: this.#hash({ key }) }, el("span", { class: "key" }, escapeControls(name)), value, revision);
     let seen = BigInt(sinceRevision);
 
     return {
       node: el("li", {}, link),
       update: (row) => {
-        text(value, preview(row));
-        text(revision, row.revision);
-        attribute(link, "aria-current", String(key === this.#query.key));
+        setText(value, preview(row));
+        setText(revision, row.revision);
+        setAttribute(link, "aria-current", String(key === this.#query.key));
 
         if (BigInt(row.revision) <= seen || reducedMotion.matches) return;
         seen = BigInt(row.revision);

@@ -1,8 +1,8 @@
-import { el, text } from "./dom.js";
-import { edit, remove } from "./edit.js";
-import { here } from "./feed.js";
+import { el, setText } from "./dom.js";
+import { editKey, deleteKey } from "./edit.js";
+import { apiURL } from "./feed.js";
 import { indentJSON } from "./json.js";
-import { count, duration, keyPath, oneLine, preview } from "./values.js";
+import { pluralize, formatDuration, keyPath, escapeControls, preview } from "./values.js";
 
 const panel = document.getElementById("key");
 const part = (name) => document.getElementById(`key-${name}`);
@@ -10,20 +10,20 @@ const part = (name) => document.getElementById(`key-${name}`);
 function describeTTL(key) {
   if (!key.has_lease) return "";
   if (!key.ttl) return "This key expires, but no primary has reported its TTL.";
-  return `TTL: ${duration(key.remaining_ms / 1000)} left of ${duration(key.ttl)}`;
+  return `TTL: ${formatDuration(key.remaining_ms / 1000)} left of ${formatDuration(key.ttl)}`;
 }
 
-// Key shows the key that is open: its value, its TTL and its history.
-export class Key {
+// KeyPanel shows the key that is open: its value, its TTL and its history.
+export class KeyPanel {
   #map;
   #name = "";
   #shown; // the last state in which the key existed
   #exists = false;
 
-  constructor(changed, close) {
-    part("change").addEventListener("click", () => edit(this.#map, this.#name, this.#shown, changed));
-    part("delete").addEventListener("click", () => remove(this.#map, this.#name, this.#shown, changed));
-    part("close").addEventListener("click", close);
+  constructor(onChange, onClose) {
+    part("change").addEventListener("click", () => editKey(this.#map, this.#name, this.#shown, onChange));
+    part("delete").addEventListener("click", () => deleteKey(this.#map, this.#name, this.#shown, onChange));
+    part("close").addEventListener("click", onClose);
   }
 
   // revision is the revision of the displayed value, so that the server can omit it.
@@ -39,51 +39,51 @@ export class Key {
 
     panel.hidden = name === "";
     part("body").hidden = part("writes").hidden = true;
-    text(part("name"), oneLine(name));
-    text(part("facts"), "");
-    text(part("time"), "");
+    setText(part("name"), escapeControls(name));
+    setText(part("facts"), "");
+    setText(part("time"), "");
     panel.focus(); // also scrolls it into view
   }
 
-  show(key, mayWrite) {
+  render(key, canWrite) {
     if (!key) return;
     this.#exists = key.revision !== "0";
     panel.classList.toggle("gone", !this.#exists);
-    part("writes").hidden = !mayWrite || !this.#exists;
-    text(part("time"), describeTTL(key));
+    part("writes").hidden = !canWrite || !this.#exists;
+    setText(part("time"), describeTTL(key));
 
     if (!this.#exists) {
-      text(part("facts"), this.#shown ? `This key was deleted. This was its value at revision ${this.#shown.revision}.` : "There is no such key.");
+      setText(part("facts"), this.#shown ? `This key was deleted. This was its value at revision ${this.#shown.revision}.` : "There is no such key.");
       return;
     }
     if (key.unchanged) this.#shown.ttl ||= key.ttl;
-    else this.#draw(key);
+    else this.#render(key);
     part("change").disabled = Boolean(key.has_lease && !this.#shown.ttl); // it would be written without its TTL
   }
 
-  #draw(key) {
+  #render(key) {
     this.#shown = key;
     const kind = key.binary ? ", binary" : "";
-    text(part("facts"), `Revision ${key.revision} · ${count(key.size, "byte")}${kind} · ${count(key.writes, "write")}`);
+    setText(part("facts"), `Revision ${key.revision} · ${pluralize(key.size, "byte")}${kind} · ${pluralize(key.writes, "write")}`);
 
     const displayed = key.truncated ? `${key.text}…` : indentJSON(key.text);
-    text(part("value"), displayed);
+    setText(part("value"), displayed);
 
     part("whole").replaceChildren();
     if (displayed !== key.text) part("whole").append(key.truncated ? "The preview is truncated. " : "Indented for display. ");
     if (displayed !== key.text || key.binary) part("whole").append(this.#link(key, "Download the value"));
 
-    const earlier = key.history ?? [], hidden = key.writes - 1 - earlier.length;
+    const earlier = key.history ?? [], omittedCount = key.writes - 1 - earlier.length;
     part("earlier").replaceChildren(...earlier.map((value) => el("li", {}, this.#link(value, value.revision), el("span", { class: "value" }, preview(value)))));
-    text(part("older"), key.writes === 1 ? "The key has not changed since it was created."
-      : hidden ? `${count(hidden, "older value")}: ${key.compacted ? "compacted" : "not shown"}.` : "");
+    const omitted = omittedCount ? `${pluralize(omittedCount, "older value")}: ${key.compacted ? "compacted" : "not shown"}.` : "";
+    setText(part("older"), key.writes === 1 ? "The key has not changed since it was created." : omitted);
     part("body").hidden = false;
   }
 
   // link downloads a value. The current one may be older than all retained revisions.
   #link(value, label) {
     try {
-      const href = here(keyPath(this.#map, this.#name)) + (value === this.#shown ? "" : `?revision=${value.revision}`);
+      const href = apiURL(keyPath(this.#map, this.#name)) + (value === this.#shown ? "" : `?revision=${value.revision}`);
       return el("a", { href, download: "value", title: `Download the value of revision ${value.revision}` }, label);
     } catch {
       return el("span", {}, value === this.#shown ? "" : label); // this key has no URL

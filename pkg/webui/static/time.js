@@ -1,0 +1,9 @@
+export const formatTime = (at) => new Date(at).toLocaleTimeString("en-GB");
+
+export function formatAge(ms) {
+  const s = Math.floor(ms / 1000);
+  if (s < 120) return `${s} s`;
+  if (s < 7200) return `${Math.floor(s / 60)} min`;
+  if (s < 172_800) return `${Math.floor(s / 3600)} h`;
+  return `${Math.floor(s / 86_400)} days`;
+}
