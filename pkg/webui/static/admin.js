@@ -20,9 +20,20 @@ export function confirmAction({ title, description, button, choices = [], action
   setText(dialog.querySelector("h2"), title);
   setText(document.getElementById("confirm-text"), description);
   setText(confirmButton, button);
+
   choice.hidden = choices.length === 0;
-  choice.replaceChildren(choice.firstElementChild, ...choices.map((name, i) =>
-    el("label", {}, el("input", { type: "radio", name: "choice", value: name, ...(i === 0 && { checked: "" }) }), ` ${name}`)));
+  choice.replaceChildren(
+    choice.firstElementChild,
+    ...choices.map((name, i) =>
+      el(
+        "label",
+        {},
+        el("input", { type: "radio", name: "choice", value: name, ...(i === 0 && { checked: "" }) }),
+        ` ${name}`,
+      ),
+    ),
+  );
+
   onConfirm = async () => {
     toast(`${title}: in progress`);
     try {
@@ -31,6 +42,7 @@ export function confirmAction({ title, description, button, choices = [], action
       toast(e.rejected ? `Rejected: ${e.message}` : `No response, so the request may have taken effect: ${e.message}`);
     }
   };
+
   dialog.showModal();
 }
 
@@ -47,8 +59,12 @@ export function toast(message) {
 async function adminRequest(method, path, message = {}) {
   const clock = await fetchJSON("/v1/clock", timeout);
   return fetchJSON(path, timeout, {
-    method, body: JSON.stringify(message),
-    headers: { "Content-Type": "application/json", "Understudy-Deadline": `${clock.run_id}.${clock.ms + timeout * 0.9}` },
+    method,
+    body: JSON.stringify(message),
+    headers: {
+      "Content-Type": "application/json",
+      "Understudy-Deadline": `${clock.run_id}.${clock.ms + timeout * 0.9}`,
+    },
   });
 }
 
@@ -57,7 +73,8 @@ const nodePath = (node, verb) => `/v1/nodes/${encodeURIComponent(node.name)}/${v
 export function switchover(map) {
   const others = map.in_sync.filter((name) => name !== map.primary);
   confirmAction({
-    title: `Change the primary of map ${map.name}`, button: "Change the primary",
+    title: `Change the primary of map ${map.name}`,
+    button: "Change the primary",
     description: `${map.primary} hands over to the node that you choose. Requests are buffered for a few milliseconds, and none fails.`,
     choices: others.sort((a, b) => (b === map.candidate) - (a === map.candidate)),
     action: async (to) => {
@@ -70,21 +87,25 @@ export function switchover(map) {
 export function maintenance(node) {
   const on = !node.maintenance;
   confirmAction({
-    title: on ? `Start maintenance of ${node.name}` : `End maintenance of ${node.name}`, button: on ? "Start maintenance" : "End maintenance",
+    title: on ? `Start maintenance of ${node.name}` : `End maintenance of ${node.name}`,
+    button: on ? "Start maintenance" : "End maintenance",
     description: on
       ? `${node.name} hands over the maps of which it is the primary, and its replicas are no longer kept in sync. Then no write waits for it. It stays in the cluster, and no spare replaces it.`
       : `${node.name} catches up, and its replicas rejoin the in-sync sets.`,
     action: async () => {
       const result = await adminRequest("PUT", nodePath(node, "maintenance"), { on });
       if (!result.on) return `${result.node} is back from maintenance`;
-      return result.needed_reason ? `${result.node} is in maintenance, but do not stop it or remove its data yet: ${result.needed_reason}` : `${result.node} is in maintenance, and its replica is not needed`;
+      return result.needed_reason
+        ? `${result.node} is in maintenance, but do not stop it or remove its data yet: ${result.needed_reason}`
+        : `${result.node} is in maintenance, and its replica is not needed`;
     },
   });
 }
 
 export function kill(node) {
   confirmAction({
-    title: `Kill ${node.name}`, button: `Kill ${node.name}`,
+    title: `Kill ${node.name}`,
+    button: `Kill ${node.name}`,
     description: `The process exits immediately, as in a crash, and stays down until it is started again. ${node.failure_impact}`,
     action: async () => `killed ${(await adminRequest("POST", nodePath(node, "kill"))).node}`,
   });
@@ -92,8 +113,10 @@ export function kill(node) {
 
 export function freeze(node) {
   confirmAction({
-    title: `Freeze ${node.name}`, button: `Freeze ${node.name}`,
+    title: `Freeze ${node.name}`,
+    button: `Freeze ${node.name}`,
     description: `The process stops for ${freezeDuration}, as if it hung. ${node.failure_impact}`,
-    action: async () => `${(await adminRequest("POST", nodePath(node, "freeze"), { duration: freezeDuration })).node} is frozen for ${freezeDuration}`,
+    action: async () =>
+      `${(await adminRequest("POST", nodePath(node, "freeze"), { duration: freezeDuration })).node} is frozen for ${freezeDuration}`,
   });
 }

@@ -32,16 +32,21 @@ const childrenByParent = new WeakMap(); // by parent: its children, by key
 // renderList shows one child for each item, in their order. create returns a child with an update function,
 // which is kept for as long as there is an item with this key.
 export function renderList(parent, items, key, create) {
-  const previous = childrenByParent.get(parent) ?? new Map(), current = new Map();
+  const previous = childrenByParent.get(parent) ?? new Map();
+  const current = new Map();
   let cursor = parent.firstChild;
+
   for (const item of items) {
-    const k = key(item), child = previous.get(k) ?? create(item);
+    const k = key(item);
+    const child = previous.get(k) ?? create(item);
     previous.delete(k);
     current.set(k, child);
     child.update?.(item);
+
     if (child.node === cursor) cursor = cursor.nextSibling;
     else parent.insertBefore(child.node, cursor);
   }
+
   for (const child of previous.values()) child.node.remove();
   childrenByParent.set(parent, current);
 }
@@ -52,7 +57,19 @@ export const textBlock = (...children) => el("div", { class: "lines" }, ...child
 // tableRow returns a table row with a cell for each column. On a phone each cell shows its column's name.
 export function tableRow(table, ...cells) {
   const columns = [...table.tHead.rows[0].cells];
-  return el("tr", { role: "row" }, ...cells.map((content, i) => el("td", {
-    role: "cell", class: columns[i].className, "data-column": columns[i].textContent,
-  }, content)));
+  return el(
+    "tr",
+    { role: "row" },
+    ...cells.map((content, i) =>
+      el(
+        "td",
+        {
+          role: "cell",
+          class: columns[i].className,
+          "data-column": columns[i].textContent,
+        },
+        content,
+      ),
+    ),
+  );
 }

@@ -3,7 +3,7 @@
 import { confirmAction, toast } from "./admin.js";
 import { setText } from "./dom.js";
 import { fetchJSON } from "./feed.js";
-import { pluralize, keyPath, escapeControls, preview, rejection } from "./values.js";
+import { escapeControls, keyPath, pluralize, preview, rejection } from "./values.js";
 
 const timeout = 30_000; // ms
 const maxValue = 3 << 19; // bytes
@@ -13,16 +13,21 @@ const part = (name) => document.getElementById(`edit-${name}`);
 let save; // the action of its button
 
 part("cancel").addEventListener("click", () => dialog.close());
+
 // The second click of a double click would overwrite what the first one has found.
 part("save").addEventListener("click", (e) => e.detail < 2 && save());
-part("file").addEventListener("change", () => { part("value").disabled = part("file").files.length > 0; });
+part("file").addEventListener("change", () => {
+  part("value").disabled = part("file").files.length > 0;
+});
 
 const write = (method, path, headers, body) => fetchJSON(path, timeout, { method, headers, body });
 
 // preconditionHeaders is the condition that a key is unchanged since it was shown. A missing key has revision 0.
-const preconditionHeaders = (revision) => (revision === "0" ? { "If-None-Match": "*" } : { "If-Match": `"${revision}"` });
+const preconditionHeaders = (revision) =>
+  revision === "0" ? { "If-None-Match": "*" } : { "If-Match": `"${revision}"` };
 
-const shortPreview = (key) => preview({ ...key, text: key.text.slice(0, 200), truncated: key.truncated || key.text.length > 200 });
+const shortPreview = (key) =>
+  preview({ ...key, text: key.text.slice(0, 200), truncated: key.truncated || key.text.length > 200 });
 
 const formatTTL = (seconds) => (seconds % 60 ? `${seconds}s` : `${seconds / 60}m`);
 
@@ -31,27 +36,47 @@ export function editKey(map, name, shown, onDone) {
   // A text field would alter other values, because it drops carriage returns.
   const editable = !shown || !(shown.binary || shown.truncated || shown.text.includes("\r"));
   let expected = { name, revision: shown?.revision ?? "0" };
+
   setText(part("title"), `${shown ? "Edit key in" : "New key in"} map ${map}`);
   Object.assign(part("key"), { value: shown ? escapeControls(name) : name, readOnly: Boolean(shown) });
   Object.assign(part("value"), { value: shown && editable ? shown.text : "", disabled: false });
   part("value").placeholder = editable ? "" : "This value cannot be edited here. What you enter replaces it.";
   part("file").value = "";
   part("ttl").value = shown?.has_lease ? formatTTL(shown.ttl) : "";
+
   const setStatus = (message, button) => {
     setText(part("problem"), message);
     setText(part("save"), button);
     part("save").disabled = false;
   };
   setStatus("", "Save");
+
   const submit = async () => {
-    const key = shown ? name : part("key").value, ttl = part("ttl").value.trim(), value = part("file").files[0] ?? part("value").value;
+    const key = shown ? name : part("key").value;
+    const ttl = part("ttl").value.trim();
+    const value = part("file").files[0] ?? part("value").value;
     part("save").disabled = true;
+
     const error = await (async () => {
       if (!editable && value === "") throw rejection("enter the new value, or choose a file");
-      if (value.size > maxValue) throw rejection(`the file is too large: ${pluralize(value.size, "byte")}, limit 1.5 MiB`);
-      await write("PUT", keyPath(map, key) + (ttl && `?${new URLSearchParams({ ttl })}`), preconditionHeaders(key === expected.name ? expected.revision : "0"), value);
+      if (value.size > maxValue) {
+        throw rejection(`the file is too large: ${pluralize(value.size, "byte")}, limit 1.5 MiB`);
+      }
+      await write(
+        "PUT",
+        keyPath(map, key) + (ttl && `?${new URLSearchParams({ ttl })}`),
+        preconditionHeaders(key === expected.name ? expected.revision : "0"),
+        value,
+      );
     })().catch((e) => e);
-    const latest = error?.code === "precondition_failed" && await fetchJSON(`/page/data?${new URLSearchParams({ map, key, prefix: key })}`, timeout).then((d) => d.open, () => false);
+
+    const latest =
+      error?.code === "precondition_failed" &&
+      (await fetchJSON(`/page/data?${new URLSearchParams({ map, key, prefix: key })}`, timeout).then(
+        (d) => d.open,
+        () => false,
+      ));
+
     const stillOpen = save === submit && dialog.open; // the user may have closed the dialog
     if (!error) {
       if (stillOpen) dialog.close();
@@ -59,10 +84,19 @@ export function editKey(map, name, shown, onDone) {
       onDone(key);
     } else if (latest && stillOpen) {
       expected = { name: key, revision: latest.revision };
-      if (latest.revision === "0") setStatus("Not saved: the key was deleted in the meantime.", "Recreate");
-      else setStatus(`Not saved: the key was written at revision ${latest.revision}, and its value is now: ${shortPreview(latest)}`, "Overwrite");
+      if (latest.revision === "0") {
+        setStatus("Not saved: the key was deleted in the meantime.", "Recreate");
+      } else {
+        setStatus(
+          `Not saved: the key was written at revision ${latest.revision}, and its value is now: ${shortPreview(latest)}`,
+          "Overwrite",
+        );
+      }
     } else {
-      (stillOpen ? setStatus : toast)(error.rejected ? `Not saved: ${error.message}` : `Outcome unknown; it may have been saved: ${error.message}`, "Save");
+      (stillOpen ? setStatus : toast)(
+        error.rejected ? `Not saved: ${error.message}` : `Outcome unknown; it may have been saved: ${error.message}`,
+        "Save",
+      );
     }
   };
 
@@ -73,12 +107,17 @@ export function editKey(map, name, shown, onDone) {
 
 export function deleteKey(map, name, shown, onDone) {
   confirmAction({
-    title: `Delete key from map ${map}`, button: "Delete the key",
+    title: `Delete key from map ${map}`,
+    button: "Delete the key",
     description: `${escapeControls(name)} will be deleted, unless it has changed since revision ${shown.revision}. Value: ${shortPreview(shown)}`,
     action: async () => {
-      await write("DELETE", keyPath(map, name), preconditionHeaders(shown.revision)).catch((e) => {
-        throw e.code === "precondition_failed" ? rejection("the key was written or deleted in the meantime. Review it and retry.") : e;
-      }).finally(onDone);
+      await write("DELETE", keyPath(map, name), preconditionHeaders(shown.revision))
+        .catch((e) => {
+          throw e.code === "precondition_failed"
+            ? rejection("the key was written or deleted in the meantime. Review it and retry.")
+            : e;
+        })
+        .finally(onDone);
       return `deleted "${escapeControls(name)}"`;
     },
   });

@@ -4,11 +4,16 @@ import { formatAge } from "./time.js";
 const byId = (id) => document.getElementById(id);
 const highlightPeriod = 60_000; // ms for which a change stands out
 const lossWarningPeriod = 3_600_000; // ms for which later changes do not hide a loss
-const kinds = { failover: "Failover", switchover: "Switchover", "forced-failover": "Forced failover", "registry-rebuilt": "Registry rebuild" };
+const kinds = {
+  failover: "Failover",
+  switchover: "Switchover",
+  "forced-failover": "Forced failover",
+  "registry-rebuilt": "Registry rebuild",
+};
 
 // changeTitle returns the title of a change. A failover that promotes the same node again is a recovery.
 export function changeTitle({ kind, from, to }) {
-  return kind === "failover" && to.every((name) => name === from) ? "Recovery" : kinds[kind] ?? "New primary";
+  return kind === "failover" && to.every((name) => name === from) ? "Recovery" : (kinds[kind] ?? "New primary");
 }
 
 // renderLastFailover shows the last change of primary and its cost to clients.
@@ -24,17 +29,34 @@ export function renderLastFailover(status) {
 
 function describe({ maps, last_hour: hour, changes = [] }) {
   const [change] = changes;
+
   // While a map waits for a primary, an earlier failover would be mistaken for the current one.
   const waiting = maps.filter((m) => m.primary && !m.serving);
   if (waiting.length > 0) {
     const [{ name, loss }] = waiting;
     const summary = `Requests to ${waiting.length > 1 ? `${waiting.length} maps` : `map ${name}`} are blocked or failing.`;
-    return { title: "No node has taken over", summary, loss: loss && `${capitalize(loss)}.`, health: "warning", highlighted: true };
+
+    return {
+      title: "No node has taken over",
+      summary,
+      loss: loss && `${capitalize(loss)}.`,
+      health: "warning",
+      highlighted: true,
+    };
   }
-  if (!hour) return { title: "Failovers", summary: "Available only from a monitor, and only to users who may read all maps." };
-  if (!change) return { title: "No recent failover", summary: "After a failover, this shows how long clients waited and whether writes were lost." };
+
+  if (!hour) {
+    return { title: "Failovers", summary: "Available only from a monitor, and only to users who may read all maps." };
+  }
+  if (!change) {
+    return {
+      title: "No recent failover",
+      summary: "After a failover, this shows how long clients waited and whether writes were lost.",
+    };
+  }
 
   const age = Math.max(0, Date.parse(hour.now) - Date.parse(change.at));
+
   // A forced failover is often followed immediately by a switchover, or by the failover of another map.
   const lossy = changes.some((c) => c.loss && Date.parse(hour.now) - Date.parse(c.at) < lossWarningPeriod);
   const earlierHealth = lossy ? "warning" : "healthy";
@@ -42,9 +64,13 @@ function describe({ maps, last_hour: hour, changes = [] }) {
   const subject = subjectOf(change, maps);
   const to = change.to.length > 2 ? `${change.to.length} nodes` : change.to.map(abbreviate).join(" and ");
   const from = abbreviate(change.from);
+
   return {
     title: `${changeTitle(change)}, ${age < 2000 ? "just now" : `${formatAge(age)} ago`}`,
-    summary: to === from ? `${to} resumed as primary${subject && ` of${subject}`}.` : `${to} took over${subject}${from && ` from ${from}`}.`,
+    summary:
+      to === from
+        ? `${to} resumed as primary${subject && ` of${subject}`}.`
+        : `${to} took over${subject}${from && ` from ${from}`}.`,
     wait: change.measuring ? "Measuring how long clients waited…" : change.wait && `${capitalize(change.wait)}.`,
     loss: change.loss ?? (lossy ? "An earlier change may have lost writes." : "No acknowledged write was lost."),
     health: change.loss ? "failure" : earlierHealth,
@@ -56,7 +82,9 @@ function describe({ maps, last_hour: hour, changes = [] }) {
 // because the diagram no longer shows its primary.
 function subjectOf(change, maps) {
   const exists = maps.some((m) => m.name === change.map);
-  if (change.maps > 1) return ` ${change.maps} maps${!exists || change.maps > maps.length ? " (some since deleted)" : ""}`;
+  if (change.maps > 1) {
+    return ` ${change.maps} maps${!exists || change.maps > maps.length ? " (some since deleted)" : ""}`;
+  }
   return exists && maps.length === 1 ? "" : ` map ${abbreviate(change.map)}${exists ? "" : " (since deleted)"}`;
 }
 

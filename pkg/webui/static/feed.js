@@ -1,23 +1,33 @@
 // The feed polls the cluster status every second, and immediately after an event.
 
-const pollInterval = 1000, pollTimeout = 2500; // ms
+const pollInterval = 1000; // ms
+const pollTimeout = 2500; // ms
 const debounce = 40; // ms: events arrive in bursts
 const minInterval = 250; // ms: minimum between two polls
 
-// subscribe calls handlers.onStatus with each status, handlers.onEvent with each event of the cluster, and handlers.onError with
-// an error message while polling fails. It returns a function that replays all events.
+// subscribe calls handlers.onStatus with each status, handlers.onEvent with each event of the cluster, and
+// handlers.onError with an error message while polling fails. It returns a function that replays all events.
 export function subscribe(handlers) {
-  let timer, inFlight = false, urgent = false, startedAt = 0, lastEventId = 0, stream, failures = 0;
+  let timer;
+  let inFlight = false;
+  let urgent = false;
+  let startedAt = 0;
+  let lastEventId = 0;
+  let stream;
+  let failures = 0;
 
   function schedule() {
     clearTimeout(timer);
-    if (!inFlight && !document.hidden) timer = setTimeout(poll, urgent ? Math.max(debounce, startedAt + minInterval - performance.now()) : pollInterval);
+    if (!inFlight && !document.hidden) {
+      timer = setTimeout(poll, urgent ? Math.max(debounce, startedAt + minInterval - performance.now()) : pollInterval);
+    }
   }
 
   async function poll() {
     inFlight = true;
     urgent = false;
     startedAt = performance.now();
+
     const status = await fetchJSON("/page/view", pollTimeout).catch((e) => {
       // One rejection is normal while the monitors elect a leader.
       if (++failures > 1 || !e.rejected) handlers.onError(e.message, e.rejected);
@@ -25,6 +35,7 @@ export function subscribe(handlers) {
     inFlight = false;
     schedule();
     if (!status) return;
+
     if (failures) connect(); // An event stream has no timeout, and hangs if its server has lost power.
     failures = 0;
     handlers.onStatus(status);
@@ -33,6 +44,7 @@ export function subscribe(handlers) {
   function connect() {
     stream?.close();
     if (document.hidden) return;
+
     stream = new EventSource(apiURL(`/v1/events?since=${lastEventId}`));
     for (const name of ["primary", "history"]) {
       stream.addEventListener(name, (e) => {
@@ -43,6 +55,7 @@ export function subscribe(handlers) {
         schedule();
       });
     }
+
     stream.onerror = () => {
       stream.close();
       setTimeout(connect, pollInterval);
@@ -56,9 +69,13 @@ export function subscribe(handlers) {
     connect();
     schedule();
   }
+
   document.addEventListener("visibilitychange", onVisibilityChange);
   onVisibilityChange();
-  return () => { lastEventId = 0; connect(); };
+  return () => {
+    lastEventId = 0;
+    connect();
+  };
 }
 
 // apiURL returns a URL without any credentials in the current URL, because fetch rejects those.
@@ -75,6 +92,10 @@ export async function fetchJSON(path, timeout, options) {
     if (response.ok && e.name !== "SyntaxError") throw e; // the body was truncated, not empty
     return {};
   });
+
   if (response.ok) return body;
-  throw Object.assign(new Error(body.detail ?? `unexpected HTTP status ${response.status}`), { rejected: !["outcome_unknown", "lease_not_found"].includes(body.code), code: body.code });
+  throw Object.assign(new Error(body.detail ?? `unexpected HTTP status ${response.status}`), {
+    rejected: !["outcome_unknown", "lease_not_found"].includes(body.code),
+    code: body.code,
+  });
 }

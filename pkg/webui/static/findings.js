@@ -3,7 +3,10 @@ import { pluralize } from "./values.js";
 
 // renderFindings lists each finding with its summary, impact and next step.
 export function renderFindings({ findings, upgrade = "" }) {
-  setText(document.getElementById("problems-title"), findings.length ? pluralize(findings.length, "problem") : "No problems");
+  setText(
+    document.getElementById("problems-title"),
+    findings.length ? pluralize(findings.length, "problem") : "No problems",
+  );
   renderList(document.getElementById("problems"), findings, JSON.stringify, newFinding);
   setText(document.getElementById("upgrade"), upgrade);
 }

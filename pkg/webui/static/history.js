@@ -6,9 +6,13 @@ const groupWindow = 2000; // ms: a failed node may be the primary of several map
 
 // The label and color of each step in the timeline of an event.
 const steps = {
-  suspected: ["until suspected", 0], declared: ["until declared down", 1],
-  requested: ["until requested", 0], quiesced: ["until the old primary quiesced", 1],
-  committed: ["until promoted", 2], accepted: ["until the new primary accepted", 3], serving: ["until serving", 4],
+  suspected: ["until suspected", 0],
+  declared: ["until declared down", 1],
+  requested: ["until requested", 0],
+  quiesced: ["until the old primary quiesced", 1],
+  committed: ["until promoted", 2],
+  accepted: ["until the new primary accepted", 3],
+  serving: ["until serving", 4],
 };
 
 // EventLog lists the cluster's events, latest first. The monitor supplies their wording: see package eventlog.
@@ -21,7 +25,9 @@ export class EventLog {
     this.#events.length = Math.min(this.#events.length, maxEvents);
   }
 
-  clear() { this.#events = []; }
+  clear() {
+    this.#events = [];
+  }
 
   renderWaits(changes) {
     if (JSON.stringify(changes) === JSON.stringify(this.#changes)) return;
@@ -35,8 +41,11 @@ export class EventLog {
       const [{ id, timeline_ms }] = group.events;
       if (timeline_ms) group.wait = this.#changes.find((c) => c.first_report <= id && id <= c.last_report)?.wait;
     }
+
     document.getElementById("history-empty").hidden = lines.length > 0;
-    renderList(document.querySelector("#history ol"), lines, groupKey, (g) => ({ node: g.events[0].timeline_ms ? changeItem(g) : eventItem(g) }));
+    renderList(document.querySelector("#history ol"), lines, groupKey, (g) => ({
+      node: g.events[0].timeline_ms ? changeItem(g) : eventItem(g),
+    }));
   }
 }
 
@@ -44,8 +53,13 @@ export class EventLog {
 function groupEvents(events, kind) {
   const groups = [];
   for (const e of events) {
-    const signature = kind(e), at = Date.parse(e.at), map = e.map_name ?? (e.map ? "(deleted)" : "default");
-    const group = groups.find((g) => g.signature === signature && Math.abs(g.at - at) < groupWindow && !g.maps.includes(map));
+    const signature = kind(e);
+    const at = Date.parse(e.at);
+    const map = e.map_name ?? (e.map ? "(deleted)" : "default");
+
+    const group = groups.find(
+      (g) => g.signature === signature && Math.abs(g.at - at) < groupWindow && !g.maps.includes(map),
+    );
     if (group) {
       group.maps.push(map);
       group.events.push(e);
@@ -65,36 +79,68 @@ const slowest = (group) => group.events.reduce((a, b) => (timeToServe(b) > timeT
 
 // changeItem shows a change of the primary: first how long clients waited, then its phases.
 function changeItem(group) {
-  const event = slowest(group), { maps, wait } = group;
-  const start = event.kind === "switchover" ? "the switchover request" : "the last heartbeat, when the old primary may still have served";
-  return el("li", { class: "change" },
-    timestamp(event), el("span", { class: "took" }, event.label[0].toUpperCase() + event.label.slice(1) + (wait ? `: ${wait}` : "")),
-    el("p", {},
+  const event = slowest(group);
+  const { maps, wait } = group;
+  const start =
+    event.kind === "switchover"
+      ? "the switchover request"
+      : "the last heartbeat, when the old primary may still have served";
+  return el(
+    "li",
+    { class: "change" },
+    timestamp(event),
+    el("span", { class: "took" }, event.label[0].toUpperCase() + event.label.slice(1) + (wait ? `: ${wait}` : "")),
+    el(
+      "p",
+      {},
       maps.length > 1 ? `${maps.length} maps, the slowest: ${event.message}` : `map ${maps[0]}: ${event.message}`,
-      event.buffered_requests ? `; ${event.buffered_requests} ${event.buffered_requests === 1 ? "request" : "requests"} buffered at the monitor` : ""),
-    ...timeline(event), el("p", {}, `Phases are measured from ${start}.`));
+      event.buffered_requests
+        ? `; ${event.buffered_requests} ${event.buffered_requests === 1 ? "request" : "requests"} buffered at the monitor`
+        : "",
+    ),
+    ...timeline(event),
+    el("p", {}, `Phases are measured from ${start}.`),
+  );
 }
 
 // timeline returns the bar of a change, and its legend. The rounded phases add up to the duration.
 function timeline(event) {
   let before = 0;
-  const phases = Object.entries(event.timeline_ms).filter(([step]) => step !== "first_response").sort((a, b) => a[1] - b[1]).map(([step, at]) => {
-    const [name, color] = steps[step] ?? [`until ${step}`, 0], took = Math.max(0, Math.round(at) - before);
-    before += took;
-    return { name, took, class: `phase${color}` };
-  }).filter((p) => p.took > 0);
-  const bar = el("div", { class: "bar", "aria-hidden": "true" }, ...phases.map((p) => {
-    const part = el("i", { class: p.class });
-    part.style.flexGrow = p.took;
-    return part;
-  }));
-  return [bar, el("div", { class: "phases" }, ...phases.map((p) => el("span", { class: p.class }, `${formatMillis(p.took)} ${p.name}`)))];
+  const phases = Object.entries(event.timeline_ms)
+    .filter(([step]) => step !== "first_response")
+    .sort((a, b) => a[1] - b[1])
+    .map(([step, at]) => {
+      const [name, color] = steps[step] ?? [`until ${step}`, 0];
+      const took = Math.max(0, Math.round(at) - before);
+      before += took;
+      return { name, took, class: `phase${color}` };
+    })
+    .filter((p) => p.took > 0);
+
+  const bar = el(
+    "div",
+    { class: "bar", "aria-hidden": "true" },
+    ...phases.map((p) => {
+      const part = el("i", { class: p.class });
+      part.style.flexGrow = p.took;
+      return part;
+    }),
+  );
+  return [
+    bar,
+    el(
+      "div",
+      { class: "phases" },
+      ...phases.map((p) => el("span", { class: p.class }, `${formatMillis(p.took)} ${p.name}`)),
+    ),
+  ];
 }
 
 const formatMillis = (n) => `${Math.round(n).toLocaleString("en")}\u00a0ms`;
 
 function eventItem({ events: [e], maps }) {
-  const namesMap = ["map-created", "map-deleted", "restore-started", "map-restored"].includes(e.kind), ofMap = e.map_name || e.epoch;
+  const namesMap = ["map-created", "map-deleted", "restore-started", "map-restored"].includes(e.kind);
+  const ofMap = e.map_name || e.epoch;
 
   let where = "";
   if (maps.length > 1) where = `${maps.length} maps: `;
@@ -103,6 +149,11 @@ function eventItem({ events: [e], maps }) {
 }
 
 function timestamp(e) {
-  const at = new Date(e.at), today = at.toDateString() === new Date().toDateString();
-  return el("time", { datetime: e.at }, today ? formatTime(e.at) : `${at.toISOString().slice(0, 10)} ${formatTime(e.at)}`);
+  const at = new Date(e.at);
+  const today = at.toDateString() === new Date().toDateString();
+  return el(
+    "time",
+    { datetime: e.at },
+    today ? formatTime(e.at) : `${at.toISOString().slice(0, 10)} ${formatTime(e.at)}`,
+  );
 }

@@ -1,6 +1,6 @@
-import { setAttribute, el, renderList, setText } from "./dom.js";
+import { el, renderList, setAttribute, setText } from "./dom.js";
 import { editKey } from "./edit.js";
-import { isDirect, fetchJSON } from "./feed.js";
+import { fetchJSON, isDirect } from "./feed.js";
 import { KeyPanel } from "./key-panel.js";
 import { currentRoute, routeHash } from "./router.js";
 import { escapeControls, preview } from "./values.js";
@@ -20,7 +20,10 @@ export class KeyBrowser {
   #previousPages = new Map(); // the cursor of the previous page, by cursor
   #status;
   #data;
-  #panel = new KeyPanel(() => this.#poll(), () => this.#navigate({ key: "" }));
+  #panel = new KeyPanel(
+    () => this.#poll(),
+    () => this.#navigate({ key: "" }),
+  );
   #controller;
   #timer;
 
@@ -38,14 +41,20 @@ export class KeyBrowser {
 
   // render updates the map selector from the cluster status, which lists the maps that the user may read.
   render(status) {
-    if (status.maps.length === 0) { // the monitors may briefly report none
+    if (status.maps.length === 0) {
+      // the monitors may briefly report none
       if (!this.#status) setText(part("source"), "No maps are available.");
       return;
     }
 
     const first = !this.#status;
     this.#status = status;
-    renderList(part("map"), status.maps, (m) => m.name, (m) => ({ node: el("option", {}, m.name) }));
+    renderList(
+      part("map"),
+      status.maps,
+      (m) => m.name,
+      (m) => ({ node: el("option", {}, m.name) }),
+    );
 
     if (first) this.applyRoute();
     else if (part("map").value !== this.#query.map) part("map").value = this.#query.map;
@@ -140,7 +149,12 @@ export class KeyBrowser {
 
     this.#renderSource(data);
     this.#renderBreadcrumbs(data);
-    renderList(part("keys"), data.rows, (row) => row.key, (row) => row.folder ? this.#newFolderRow(row) : this.#newKeyRow(row, revision));
+    renderList(
+      part("keys"),
+      data.rows,
+      (row) => row.key,
+      (row) => (row.folder ? this.#newFolderRow(row) : this.#newKeyRow(row, revision)),
+    );
     this.#renderPagination(data);
 
     part("new").hidden = !data.can_write;
@@ -156,18 +170,36 @@ export class KeyBrowser {
     setText(part("source"), `Replica on ${node}, ${role}, at revision ${revision}.`);
 
     const others = this.#status.nodes.filter((n) => isDirect && n.name !== node && inSync.includes(n.name));
-    renderList(part("others"), others, (n) => n.name, (n) => {
-      const link = el("a", {}, `View on ${n.name}`);
-      return { node: link, update: ({ address }) => setAttribute(link, "href", `${location.protocol}//${address}/${this.#hash()}`) };
-    });
+    renderList(
+      part("others"),
+      others,
+      (n) => n.name,
+      (n) => {
+        const link = el("a", {}, `View on ${n.name}`);
+
+        return {
+          node: link,
+          update: ({ address }) => setAttribute(link, "href", `${location.protocol}//${address}/${this.#hash()}`),
+        };
+      },
+    );
   }
 
   #renderBreadcrumbs({ breadcrumbs = [] }) {
     const crumbs = [{ name: "All keys", prefix: "" }, ...breadcrumbs];
-    renderList(part("breadcrumbs"), crumbs, (crumb) => crumb.prefix, ({ name, prefix }) => {
-      const link = el("a", { href: this.#folderHash(prefix) }, escapeControls(name));
-      return { node: el("li", {}, link), update: () => setAttribute(link, "aria-current", String(prefix === this.#query.prefix)) };
-    });
+    renderList(
+      part("breadcrumbs"),
+      crumbs,
+      (crumb) => crumb.prefix,
+      ({ name, prefix }) => {
+        const link = el("a", { href: this.#folderHash(prefix) }, escapeControls(name));
+
+        return {
+          node: el("li", {}, link),
+          update: () => setAttribute(link, "aria-current", String(prefix === this.#query.prefix)),
+        };
+      },
+    );
   }
 
   #renderPagination({ rows, more }) {
@@ -185,7 +217,11 @@ export class KeyBrowser {
   }
 
   #newFolderRow({ key, name }) {
-    const link = el("a", { class: "folder", href: this.#folderHash(key) }, el("span", { class: "key" }, escapeControls(name)));
+    const link = el(
+      "a",
+      { class: "folder", href: this.#folderHash(key) },
+      el("span", { class: "key" }, escapeControls(name)),
+    );
     return { node: el("li", {}, link) };
   }
 
@@ -193,7 +229,13 @@ export class KeyBrowser {
   #newKeyRow({ key, name }, sinceRevision) {
     const value = el("span", { class: "value" });
     const revision = el("span", { class: "revision" });
-    const link = el("a", { href: this.#hash({ key }) }, el("span", { class: "key" }, escapeControls(name)), value, revision);
+    const link = el(
+      "a",
+      { href: this.#hash({ key }) },
+      el("span", { class: "key" }, escapeControls(name)),
+      value,
+      revision,
+    );
     let seen = BigInt(sinceRevision);
 
     return {

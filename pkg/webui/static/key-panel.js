@@ -1,8 +1,8 @@
 import { el, setText } from "./dom.js";
-import { editKey, deleteKey } from "./edit.js";
+import { deleteKey, editKey } from "./edit.js";
 import { apiURL } from "./feed.js";
 import { indentJSON } from "./json.js";
-import { pluralize, formatDuration, keyPath, escapeControls, preview } from "./values.js";
+import { escapeControls, formatDuration, keyPath, pluralize, preview } from "./values.js";
 
 const panel = document.getElementById("key");
 const part = (name) => document.getElementById(`key-${name}`);
@@ -27,7 +27,9 @@ export class KeyPanel {
   }
 
   // revision is the revision of the displayed value, so that the server can omit it.
-  get revision() { return this.#exists ? this.#shown.revision : ""; }
+  get revision() {
+    return this.#exists ? this.#shown.revision : "";
+  }
 
   open(map, name) {
     if (map === this.#map && name === this.#name) return;
@@ -47,15 +49,22 @@ export class KeyPanel {
 
   render(key, canWrite) {
     if (!key) return;
+
     this.#exists = key.revision !== "0";
     panel.classList.toggle("gone", !this.#exists);
     part("writes").hidden = !canWrite || !this.#exists;
     setText(part("time"), describeTTL(key));
 
     if (!this.#exists) {
-      setText(part("facts"), this.#shown ? `This key was deleted. This was its value at revision ${this.#shown.revision}.` : "There is no such key.");
+      setText(
+        part("facts"),
+        this.#shown
+          ? `This key was deleted. This was its value at revision ${this.#shown.revision}.`
+          : "There is no such key.",
+      );
       return;
     }
+
     if (key.unchanged) this.#shown.ttl ||= key.ttl;
     else this.#render(key);
     part("change").disabled = Boolean(key.has_lease && !this.#shown.ttl); // it would be written without its TTL
@@ -64,18 +73,30 @@ export class KeyPanel {
   #render(key) {
     this.#shown = key;
     const kind = key.binary ? ", binary" : "";
-    setText(part("facts"), `Revision ${key.revision} · ${pluralize(key.size, "byte")}${kind} · ${pluralize(key.writes, "write")}`);
+    setText(
+      part("facts"),
+      `Revision ${key.revision} · ${pluralize(key.size, "byte")}${kind} · ${pluralize(key.writes, "write")}`,
+    );
 
     const displayed = key.truncated ? `${key.text}…` : indentJSON(key.text);
     setText(part("value"), displayed);
 
     part("whole").replaceChildren();
-    if (displayed !== key.text) part("whole").append(key.truncated ? "The preview is truncated. " : "Indented for display. ");
+    if (displayed !== key.text) {
+      part("whole").append(key.truncated ? "The preview is truncated. " : "Indented for display. ");
+    }
     if (displayed !== key.text || key.binary) part("whole").append(this.#link(key, "Download the value"));
 
-    const earlier = key.history ?? [], omittedCount = key.writes - 1 - earlier.length;
-    part("earlier").replaceChildren(...earlier.map((value) => el("li", {}, this.#link(value, value.revision), el("span", { class: "value" }, preview(value)))));
-    const omitted = omittedCount ? `${pluralize(omittedCount, "older value")}: ${key.compacted ? "compacted" : "not shown"}.` : "";
+    const earlier = key.history ?? [];
+    const omittedCount = key.writes - 1 - earlier.length;
+    part("earlier").replaceChildren(
+      ...earlier.map((value) =>
+        el("li", {}, this.#link(value, value.revision), el("span", { class: "value" }, preview(value))),
+      ),
+    );
+    const omitted = omittedCount
+      ? `${pluralize(omittedCount, "older value")}: ${key.compacted ? "compacted" : "not shown"}.`
+      : "";
     setText(part("older"), key.writes === 1 ? "The key has not changed since it was created." : omitted);
     part("body").hidden = false;
   }
@@ -83,7 +104,8 @@ export class KeyPanel {
   // link downloads a value. The current one may be older than all retained revisions.
   #link(value, label) {
     try {
-      const href = apiURL(keyPath(this.#map, this.#name)) + (value === this.#shown ? "" : `?revision=${value.revision}`);
+      const href =
+        apiURL(keyPath(this.#map, this.#name)) + (value === this.#shown ? "" : `?revision=${value.revision}`);
       return el("a", { href, download: "value", title: `Download the value of revision ${value.revision}` }, label);
     } catch {
       return el("span", {}, value === this.#shown ? "" : label); // this key has no URL

@@ -4,11 +4,16 @@
 // Lines of one kind share a rail, because one line per pair would be unreadable with nine nodes. Nodes that do not fit
 // side by side are stacked. A box is {x, y, w, h}, and a path is a list of [x, y] points, all in pixels.
 
-const minWidth = 260, minHeight = 300; // a hidden or tiny container must not produce negative sizes
-const minNodeWidth = 104, gap = 10;
+const minWidth = 260;
+const minHeight = 300; // a hidden or tiny container must not produce negative sizes
+const minNodeWidth = 104;
+const gap = 10;
 const margin = 16; // on both sides of the monitors, for the direct route
-const clientsTop = 4, clientsHeight = 30;
-const monitorTop = 66, monitorHeight = 46, monitorBottom = monitorTop + monitorHeight;
+const clientsTop = 4;
+const clientsHeight = 30;
+const monitorTop = 66;
+const monitorHeight = 46;
+const monitorBottom = monitorTop + monitorHeight;
 const requestY = monitorBottom + 20; // the rail from the monitors to the primaries
 const tip = 2; // between an arrowhead and its box
 
@@ -16,20 +21,41 @@ const tip = 2; // between an arrowhead and its box
 // The witness is placed after the first monitor.
 export function layout(width, height, monitorCount, nodeCount, hasWitness) {
   [width, height] = [Math.max(width, minWidth), Math.max(height, minHeight)];
-  const count = monitorCount + (hasWitness ? 1 : 0), spacing = hasWitness ? Math.min(40, width / 22) : Math.min(gap, width / 70);
+
+  const count = monitorCount + (hasWitness ? 1 : 0);
+  const spacing = hasWitness ? Math.min(40, width / 22) : Math.min(gap, width / 70);
   const w = Math.min(count > 3 ? 120 : 160, (width - 2 * margin - (count - 1) * spacing) / count);
-  const monitors = row(width, count, w, spacing, monitorTop, monitorHeight), [witness] = hasWitness ? monitors.splice(1, 1) : [];
+  const monitors = row(width, count, w, spacing, monitorTop, monitorHeight);
+  const [witness] = hasWitness ? monitors.splice(1, 1) : [];
   const [clients] = row(width, 1, Math.min(140, width / 3.5), 0, clientsTop, clientsHeight);
+
   const arrange = nodeCount * (minNodeWidth + gap) - gap <= width ? sideBySide : stacked;
+
   return {
-    clients, monitors, witness,
+    clients,
+    monitors,
+    witness,
     toProxy(i) {
       const y = clientsTop + clientsHeight + 12;
-      return [[centerX(clients), clientsTop + clientsHeight], [centerX(clients), y], [centerX(monitors[i]), y], [centerX(monitors[i]), monitorTop - tip]];
+      return [
+        [centerX(clients), clientsTop + clientsHeight],
+        [centerX(clients), y],
+        [centerX(monitors[i]), y],
+        [centerX(monitors[i]), monitorTop - tip],
+      ];
     },
     toWitness(i) {
-      const [left, right] = i === 0 ? [monitors[i], witness] : [witness, monitors[i]], y = centerY(witness);
-      return { path: [[left.x + left.w, y], [right.x, y]], x: (left.x + left.w + right.x) / 2, y };
+      const [left, right] = i === 0 ? [monitors[i], witness] : [witness, monitors[i]];
+      const y = centerY(witness);
+
+      return {
+        path: [
+          [left.x + left.w, y],
+          [right.x, y],
+        ],
+        x: (left.x + left.w + right.x) / 2,
+        y,
+      };
     },
     ...arrange(width, height, clients, monitors, nodeCount),
   };
@@ -43,29 +69,54 @@ function row(width, count, w, spacing, y, h) {
 
 const centerX = (box) => Math.round(box.x + box.w / 2);
 const centerY = (box) => Math.round(box.y + box.h / 2);
-const span = (xs, y) => [[Math.min(...xs), y], [Math.max(...xs), y]];
-const upTo = (monitor, y) => [[centerX(monitor), y], [centerX(monitor), monitorBottom]];
+const span = (xs, y) => [
+  [Math.min(...xs), y],
+  [Math.max(...xs), y],
+];
+const upTo = (monitor, y) => [
+  [centerX(monitor), y],
+  [centerX(monitor), monitorBottom],
+];
 
 // fromProxy returns the start of a path from a monitor along the request rail to x. It leaves the monitor on the side
 // that faces x, so that it does not cross that monitor's heartbeats.
 function fromProxy(monitor, x) {
   const usual = centerX(monitor) + (x < centerX(monitor) ? -1 : 1) * Math.min(24, monitor.w / 4);
   const exit = Math.abs(usual - x) < 8 ? x : usual; // straight down instead of a tiny step
-  return [[exit, monitorBottom], [exit, requestY], [x, requestY]];
+  return [
+    [exit, monitorBottom],
+    [exit, requestY],
+    [x, requestY],
+  ];
 }
 
 // fromClients returns the start of a direct route, which passes the monitors at x, and the position of its label.
 function fromClients(clients, x) {
-  const y = centerY(clients), start = x < clients.x ? clients.x : clients.x + clients.w;
-  return { start: [[start, y], [x, y]], label: { x: (start + x) / 2, y: y - 6, width: Math.abs(x - start) } };
+  const y = centerY(clients);
+  const start = x < clients.x ? clients.x : clients.x + clients.w;
+
+  return {
+    start: [
+      [start, y],
+      [x, y],
+    ],
+    label: { x: (start + x) / 2, y: y - 6, width: Math.abs(x - start) },
+  };
 }
 
 function sideBySide(width, height, clients, monitors, count) {
-  const isPair = count <= 2, h = 92;
+  const isPair = count <= 2;
+  const h = 92;
   const spacing = isPair ? Math.min(220, width / 5) : Math.min(40, Math.max(gap, (width - count * 150) / count));
-  const railY = requestY + 18, free = height - h - (isPair ? 0 : 44); // the last 44 are for the replication rail
-  const y = Math.min(free, railY + 96), bottom = y + h, writesY = bottom + 24, heartY = (railY + y) / 2;
+
+  const railY = requestY + 18;
+  const free = height - h - (isPair ? 0 : 44); // the last 44 are for the replication rail
+  const y = Math.min(free, railY + 96);
+  const bottom = y + h;
+  const writesY = bottom + 24;
+  const heartY = (railY + y) / 2;
   const nodes = row(width, count, Math.min(isPair ? 260 : 200, (width - (count - 1) * spacing) / count), spacing, y, h);
+
   // Requests enter a node on its outer side, next to the heartbeats.
   const side = (i) => (centerX(nodes[i]) < width / 2 - 1 ? -1 : 1);
   const entry = (i, part) => Math.round(centerX(nodes[i]) + side(i) * nodes[i].w * part);
@@ -76,43 +127,97 @@ function sideBySide(width, height, clients, monitors, count) {
 
   return {
     nodes,
-    rail: (monitorIndexes, nodeIndexes) => span([...monitorIndexes.map((i) => monitors[i]), ...nodeIndexes.map((i) => nodes[i])].map(centerX), railY),
+    rail: (monitorIndexes, nodeIndexes) =>
+      span([...monitorIndexes.map((i) => monitors[i]), ...nodeIndexes.map((i) => nodes[i])].map(centerX), railY),
     toMonitor: (i) => upTo(monitors[i], railY),
-    heartbeat: (i) => ({ path: [[centerX(nodes[i]), y], [centerX(nodes[i]), railY]], x: centerX(nodes[i]), y: heartY }),
+    heartbeat: (i) => ({
+      path: [
+        [centerX(nodes[i]), y],
+        [centerX(nodes[i]), railY],
+      ],
+      x: centerX(nodes[i]),
+      y: heartY,
+    }),
     heartbeatLabel: { x: centerX(nodes[0]) + labelOffset, y: heartY + 4 },
     proxied: (from, to) => [...fromProxy(monitors[from], entry(to, 0.2)), [entry(to, 0.2), y - tip]],
     direct(to) {
-      const x = entry(to, 0.4), outer = [clients, ...monitors].flatMap((b) => [b.x - margin + 6, b.x + b.w + margin - 6]);
-      const pass = side(to) < 0 ? Math.min(x, ...outer) : Math.max(x, ...outer), { start, label } = fromClients(clients, pass);
+      const x = entry(to, 0.4);
+      const outer = [clients, ...monitors].flatMap((b) => [b.x - margin + 6, b.x + b.w + margin - 6]);
+      const pass = side(to) < 0 ? Math.min(x, ...outer) : Math.max(x, ...outer);
+      const { start, label } = fromClients(clients, pass);
       return { path: [...start, [pass, requestY - 10], [x, requestY - 10], [x, y - tip]], label, side: side(to) };
     },
     writes(from, to) {
-      const a = nodes[from], b = nodes[to];
-      if (!isPair) return [[centerX(a) - 14, bottom], [centerX(a) - 14, writesY], [centerX(b) + 14, writesY], [centerX(b) + 14, bottom + tip]];
+      const a = nodes[from];
+      const b = nodes[to];
+      if (!isPair) {
+        return [
+          [centerX(a) - 14, bottom],
+          [centerX(a) - 14, writesY],
+          [centerX(b) + 14, writesY],
+          [centerX(b) + 14, bottom + tip],
+        ];
+      }
       return (from < to ? [a.x + a.w, b.x - tip] : [a.x, b.x + b.w + tip]).map((x) => [x, centerY(a)]);
     },
-    writesLabel: (ends) => (isPair ? { x: width / 2, y: y + h / 2 - 11 } : { x: (centerX(nodes[ends[0]]) + centerX(nodes[ends.at(-1)])) / 2, y: writesY + 17 }),
+    writesLabel: (ends) =>
+      isPair
+        ? { x: width / 2, y: y + h / 2 - 11 }
+        : { x: (centerX(nodes[ends[0]]) + centerX(nodes[ends.at(-1)])) / 2, y: writesY + 17 },
   };
 }
 
 function stacked(width, height, clients, monitors, count) {
-  const railY = requestY + 10, top = railY + 10, left = 36, right = width - 56;
-  const step = Math.max(25, Math.min(56, (height - top) / count)), h = Math.floor(step) - 3;
-  const nodes = Array.from({ length: count }, (_, i) => ({ x: left, y: Math.round(top + i * step), w: right - left, h }));
-  const y = (i) => centerY(nodes[i]), railX = 14, writesX = right + 20, requestX = width - 6;
-  const down = (to) => [[requestX, y(to) - 6], [right + tip, y(to) - 6]];
+  const railY = requestY + 10;
+  const top = railY + 10;
+  const left = 36;
+  const right = width - 56;
+  const step = Math.max(25, Math.min(56, (height - top) / count));
+  const h = Math.floor(step) - 3;
+  const nodes = Array.from({ length: count }, (_, i) => ({
+    x: left,
+    y: Math.round(top + i * step),
+    w: right - left,
+    h,
+  }));
+
+  const y = (i) => centerY(nodes[i]);
+  const railX = 14;
+  const writesX = right + 20;
+  const requestX = width - 6;
+  const down = (to) => [
+    [requestX, y(to) - 6],
+    [right + tip, y(to) - 6],
+  ];
+
   return {
-    stacked: true, nodes,
-    rail: (monitorIndexes, nodeIndexes) => [...span([railX, ...monitorIndexes.map((i) => centerX(monitors[i]))], railY).reverse(), [railX, y(nodeIndexes.at(-1))]],
+    stacked: true,
+    nodes,
+    rail: (monitorIndexes, nodeIndexes) => [
+      ...span([railX, ...monitorIndexes.map((i) => centerX(monitors[i]))], railY).reverse(),
+      [railX, y(nodeIndexes.at(-1))],
+    ],
     toMonitor: (i) => upTo(monitors[i], railY),
-    heartbeat: (i) => ({ path: [[left, y(i)], [railX, y(i)]], x: (left + railX) / 2, y: y(i) }),
+    heartbeat: (i) => ({
+      path: [
+        [left, y(i)],
+        [railX, y(i)],
+      ],
+      x: (left + railX) / 2,
+      y: y(i),
+    }),
     heartbeatLabel: { x: 8, y: (top + y(count - 1)) / 2, turn: -90 },
     proxied: (from, to) => [...fromProxy(monitors[from], requestX), ...down(to)],
     direct(to) {
       const { start, label } = fromClients(clients, requestX);
       return { path: [...start, ...down(to)], label, side: 1 };
     },
-    writes: (from, to) => [[right, y(from) + 6], [writesX, y(from) + 6], [writesX, y(to) + 6], [right + tip, y(to) + 6]],
+    writes: (from, to) => [
+      [right, y(from) + 6],
+      [writesX, y(from) + 6],
+      [writesX, y(to) + 6],
+      [right + tip, y(to) + 6],
+    ],
     writesLabel: (ends) => ({ x: writesX + 4, y: y(ends.at(-1)) + 23 }),
   };
 }

@@ -1,20 +1,27 @@
-import { KeyBrowser } from "./key-browser.js";
-import { setAttribute, el, setText } from "./dom.js";
-import { renderTopology } from "./topology.js";
+import { el, setAttribute, setText } from "./dom.js";
+import { renderLastFailover } from "./failover.js";
 import { isDirect, subscribe } from "./feed.js";
 import { renderFindings } from "./findings.js";
 import { EventLog } from "./history.js";
+import { KeyBrowser } from "./key-browser.js";
 import { MapTable } from "./maps.js";
 import { Meter } from "./meter.js";
 import { renderNodes } from "./nodes.js";
-import { renderLastFailover } from "./failover.js";
 import { renderRequests } from "./requests.js";
 import { startRouter } from "./router.js";
+import { renderTopology } from "./topology.js";
 
 const byId = (id) => document.getElementById(id);
 const headlines = { healthy: "Cluster is healthy", warning: "Cluster needs attention", failure: "Requests may fail" };
-const meter = new Meter(), maps = new MapTable(), eventLog = new EventLog(), keyBrowser = new KeyBrowser();
-let cluster, updatedAt, status, pendingFrame;
+const meter = new Meter();
+const maps = new MapTable();
+const eventLog = new EventLog();
+const keyBrowser = new KeyBrowser();
+
+let cluster;
+let updatedAt;
+let status;
+let pendingFrame;
 
 const replay = subscribe({ onStatus, onEvent, onError });
 startRouter(() => {
@@ -54,12 +61,17 @@ function renderBadge(health, label) {
 function onEvent(name, e) {
   if (name === "history") {
     eventLog.add(e);
-    pendingFrame ??= requestAnimationFrame(() => { pendingFrame = undefined; eventLog.render(); });
+    pendingFrame ??= requestAnimationFrame(() => {
+      pendingFrame = undefined;
+      eventLog.render();
+    });
     return;
   }
+
   const previous = cluster;
   cluster = e.cluster;
-  if (previous && previous !== cluster) { // a new registry restarts the event IDs
+  if (previous && previous !== cluster) {
+    // A new registry restarts the event IDs.
     eventLog.clear();
     replay();
   }
@@ -67,16 +79,27 @@ function onEvent(name, e) {
 
 // onError marks the status as stale, and links to the web UI of the other processes.
 function onError(reason, rejected) {
-  setText(byId("lost-text"), rejected ? `${location.host} cannot report the cluster status: ${reason}.` : `${location.host} is not responding.`);
+  setText(
+    byId("lost-text"),
+    rejected ? `${location.host} cannot report the cluster status: ${reason}.` : `${location.host} is not responding.`,
+  );
   renderBadge("old", "Status unknown");
+
   if (updatedAt) {
     setAttribute(byId("state"), "data-health", "old");
     setText(byId("health"), `Last known status, as of ${updatedAt.toLocaleTimeString("en-GB")}`);
     document.title = "(?) Understudy";
   }
-  const others = [...(status?.monitors ?? []), ...(status?.nodes ?? [])].filter((p) => isDirect && p.address !== location.host);
-  const links = others.flatMap((p) => [" ", el("a", { href: `${location.protocol}//${p.address}/${location.hash}` }, p.name)]);
+
+  const others = [...(status?.monitors ?? []), ...(status?.nodes ?? [])].filter(
+    (p) => isDirect && p.address !== location.host,
+  );
+  const links = others.flatMap((p) => [
+    " ",
+    el("a", { href: `${location.protocol}//${p.address}/${location.hash}` }, p.name),
+  ]);
   byId("lost-links").replaceChildren(...(links.length ? ["Open the web UI at:", ...links] : []));
+
   byId("lost").hidden = false;
   document.body.classList.add("lost");
 }

@@ -1,5 +1,5 @@
 import { switchover } from "./admin.js";
-import { setAttribute, el, textBlock, renderList, tableRow, setText } from "./dom.js";
+import { el, renderList, setAttribute, setText, tableRow, textBlock } from "./dom.js";
 
 const collapsedRows = 10; // rows shown initially
 
@@ -15,28 +15,53 @@ export class MapTable {
   constructor() {
     const redraw = () => this.render(...this.#lastArgs);
     this.#filter.addEventListener("input", redraw);
-    this.#toggle.addEventListener("click", () => { this.#expanded = !this.#expanded; redraw(); });
+    this.#toggle.addEventListener("click", () => {
+      this.#expanded = !this.#expanded;
+      redraw();
+    });
   }
 
   render(status, meter) {
     this.#lastArgs = [status, meter];
+
     const urgency = { failure: 0, warning: 1, healthy: 2 };
     const matches = status.maps.filter((m) => m.name.includes(this.#filter.value));
     const urgent = new Set([...matches].sort((a, b) => urgency[a.health] - urgency[b.health]).slice(0, collapsedRows));
-    renderList(this.#table.tBodies[0], this.#expanded ? matches : matches.filter((m) => urgent.has(m)), (m) => m.name, () => this.#newRow(status.can_administer, meter));
+    renderList(
+      this.#table.tBodies[0],
+      this.#expanded ? matches : matches.filter((m) => urgent.has(m)),
+      (m) => m.name,
+      () => this.#newRow(status.can_administer, meter),
+    );
+
     this.#section.querySelector(".tools").hidden = status.maps.length <= collapsedRows;
     this.#toggle.hidden = matches.length <= collapsedRows;
     setText(this.#toggle, this.#expanded ? "Show fewer maps" : `Show all ${matches.length} maps`);
-    setText(document.getElementById("takeover"), status.failover_time && `Failover begins ${status.failover_time} of the primary.`);
+    setText(
+      document.getElementById("takeover"),
+      status.failover_time && `Failover begins ${status.failover_time} of the primary.`,
+    );
     setText(document.getElementById("backup"), status.backup ?? "");
   }
 
   #newRow(isAdmin, meter) {
     const [name, primary, inSync, candidate, loss, keys, size, writes] = Array.from({ length: 8 }, () => el("span"));
+
     let map;
     const button = el("button", { type: "button", click: () => switchover(map) }, "Switch over");
-    const node = tableRow(this.#table, textBlock(name), textBlock(primary), textBlock(inSync), textBlock(candidate, el("small", {}, loss)), keys, size, writes, isAdmin ? button : "");
+    const node = tableRow(
+      this.#table,
+      textBlock(name),
+      textBlock(primary),
+      textBlock(inSync),
+      textBlock(candidate, el("small", {}, loss)),
+      keys,
+      size,
+      writes,
+      isAdmin ? button : "",
+    );
     primary.className = "sign";
+
     return {
       node,
       update: (m) => {
@@ -45,11 +70,18 @@ export class MapTable {
         setText(name, m.name);
         setText(primary, m.primary && !m.serving ? `${m.primary} (unconfirmed)` : m.primary || "none");
         setText(inSync, m.in_sync.join(", "));
-        setText(candidate, m.loss ? `${m.candidate || "no node"} would take over${m.candidate && m.reason ? ", unless the whole machine fails" : ""}` : "unknown");
+        setText(
+          candidate,
+          m.loss
+            ? `${m.candidate || "no node"} would take over${m.candidate && m.reason ? ", unless the whole machine fails" : ""}`
+            : "unknown",
+        );
         setText(loss, m.loss);
+
         setText(keys, m.size.keys.toLocaleString("en"));
         setText(size, formatBytes(m.size.bytes));
         setText(writes, Math.round(meter.writes(m.name)).toLocaleString("en"));
+
         button.disabled = m.in_sync.length < 2;
         setAttribute(button, "aria-label", `Switch over map ${m.name}`);
       },
@@ -58,7 +90,10 @@ export class MapTable {
 }
 
 function formatBytes(n) {
-  for (const [unit, size] of [["GiB", 2 ** 30], ["MiB", 2 ** 20]]) {
+  for (const [unit, size] of [
+    ["GiB", 2 ** 30],
+    ["MiB", 2 ** 20],
+  ]) {
     if (n >= size) return `${(n / size).toFixed(1)} ${unit}`;
   }
   return `${(n / 1024).toFixed(1)} KiB`;

@@ -1,7 +1,7 @@
 import { freeze, kill, maintenance } from "./admin.js";
 import { drawBarChart } from "./chart.js";
-import { setAttribute, el, textBlock, renderList, tableRow, setText } from "./dom.js";
-import { isRunningAsyncStandby, p99, formatRate } from "./meter.js";
+import { el, renderList, setAttribute, setText, tableRow, textBlock } from "./dom.js";
+import { formatRate, isRunningAsyncStandby, p99 } from "./meter.js";
 import { formatAge } from "./time.js";
 
 const section = document.getElementById("nodes");
@@ -13,8 +13,18 @@ export const roleName = (role) => ({ async: "async standby" })[role] ?? role;
 // renderNodes shows the node table.
 export function renderNodes(status, meter) {
   table.hidden = status.nodes.length === 0;
-  setText(document.getElementById("nodes-note"), table.hidden ? "No nodes to show. Nodes are visible only to users who may read all maps." : "The heartbeat charts cover the time since this page was opened, up to one minute.");
-  renderList(table.tBodies[0], status.nodes, (n) => n.name, () => newRow(status.can_administer, meter));
+  setText(
+    document.getElementById("nodes-note"),
+    table.hidden
+      ? "No nodes to show. Nodes are visible only to users who may read all maps."
+      : "The heartbeat charts cover the time since this page was opened, up to one minute.",
+  );
+  renderList(
+    table.tBodies[0],
+    status.nodes,
+    (n) => n.name,
+    () => newRow(status.can_administer, meter),
+  );
 
   // The samples fill the whole width, because empty space would look like missed heartbeats.
   for (const canvas of table.querySelectorAll("canvas")) {
@@ -31,22 +41,39 @@ function heartbeatAge(n) {
 }
 
 function newRow(isAdmin, meter) {
-  const [name, state, primaries, replicas, lastSeen, lag, lagTime, requests, latency] = Array.from({ length: 9 }, () => el("span"));
+  const [name, state, primaries, replicas, lastSeen, lag, lagTime, requests, latency] = Array.from({ length: 9 }, () =>
+    el("span"),
+  );
   const canvas = el("canvas", { "aria-hidden": "true" });
   state.className = "sign";
+
   let node;
   const actions = {
     maintenance: el("button", { type: "button", click: () => maintenance(node) }),
     freeze: el("button", { type: "button", click: () => freeze(node) }, "Freeze"),
     kill: el("button", { type: "button", click: () => kill(node) }, "Kill"),
   };
-  const tr = tableRow(table, textBlock(name), textBlock(state), el("div", {}, canvas, el("small", {}, lastSeen)), primaries, replicas, el("div", {}, lag, el("small", {}, lagTime)), requests, latency, isAdmin ? el("span", {}, ...Object.values(actions)) : "");
+
+  const tr = tableRow(
+    table,
+    textBlock(name),
+    textBlock(state),
+    el("div", {}, canvas, el("small", {}, lastSeen)),
+    primaries,
+    replicas,
+    el("div", {}, lag, el("small", {}, lagTime)),
+    requests,
+    latency,
+    isAdmin ? el("span", {}, ...Object.values(actions)) : "",
+  );
+
   return {
     node: tr,
     update: (n) => {
       node = n;
       setAttribute(tr, "data-health", n.health);
       setAttribute(canvas, "data-node", n.name);
+
       setText(name, n.name);
       setText(state, [roleName(n.role), n.activity, n.vip && `VIP ${n.vip}`].filter(Boolean).join(", "));
       setText(primaries, String(n.primaries));
@@ -56,10 +83,13 @@ function newRow(isAdmin, meter) {
       setText(lagTime, n.lag_ms ? `${n.lag_ms.toLocaleString("en")} ms` : "");
       setText(requests, formatRate(meter.node(n.name)));
       setText(latency, p99(meter.node(n.name)));
+
       setText(actions.maintenance, n.maintenance ? "End maintenance" : "Maintenance");
       actions.freeze.hidden = actions.kill.hidden = !n.allow_kill;
       actions.freeze.disabled = actions.kill.disabled = n.health === "failure";
-      for (const button of Object.values(actions)) setAttribute(button, "aria-label", `${button.textContent}: ${n.name}`);
+      for (const button of Object.values(actions)) {
+        setAttribute(button, "aria-label", `${button.textContent}: ${n.name}`);
+      }
     },
   };
 }

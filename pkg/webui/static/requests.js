@@ -1,14 +1,16 @@
 import { drawBarChart } from "./chart.js";
-import { setAttribute, el, renderList, setText } from "./dom.js";
-import { formatRate } from "./meter.js";
+import { el, renderList, setAttribute, setText } from "./dom.js";
 import { changeTitle } from "./failover.js";
+import { formatRate } from "./meter.js";
 
 const byId = (id) => document.getElementById(id);
 const minBars = 10;
 const labelWidth = 110; // pixels
 
 let lastArgs;
-new ResizeObserver(() => lastArgs?.[0].last_hour && renderRequests(...lastArgs)).observe(byId("waits").querySelector("canvas"));
+new ResizeObserver(() => lastArgs?.[0].last_hour && renderRequests(...lastArgs)).observe(
+  byId("waits").querySelector("canvas"),
+);
 
 // totalsParts returns the totals of the hour, in the words of tally.Count.Text.
 function totalsParts({ requests = 0, failed = 0, longest_us: longest = 0 }) {
@@ -26,53 +28,94 @@ export function renderRequests(status, total) {
   const { last_hour: hour, changes = [] } = status;
   byId("numbers").hidden = !hour;
   if (!hour) return;
+
   // A narrow screen breaks the line only between its parts.
   const parts = totalsParts(hour).map((part, i) => ({ ...part, i }));
-  renderList(byId("line"), parts, (p) => p.i, () => {
-    const span = el("span");
-    return {
-      node: el("span", {}, span, " "),
-      update: ({ part, failed }) => {
-        setText(span, part);
-        setAttribute(span, "class", failed ? "failed" : "");
-      },
-    };
-  });
-  setText(byId("period"), `in the last ${formatPeriod(hour.seconds)}`);
-  renderList(byId("reports"), hour.reports ?? [], (line) => line, (line) => ({ node: el("span", {}, line) }));
+  renderList(
+    byId("line"),
+    parts,
+    (p) => p.i,
+    () => {
+      const span = el("span");
 
-  const { steps, longest_us: longest = 0 } = hour, slots = Math.max(minBars, steps.length);
+      return {
+        node: el("span", {}, span, " "),
+        update: ({ part, failed }) => {
+          setText(span, part);
+          setAttribute(span, "class", failed ? "failed" : "");
+        },
+      };
+    },
+  );
+
+  setText(byId("period"), `in the last ${formatPeriod(hour.seconds)}`);
+  renderList(
+    byId("reports"),
+    hour.reports ?? [],
+    (line) => line,
+    (line) => ({ node: el("span", {}, line) }),
+  );
+
+  const { steps, longest_us: longest = 0 } = hour;
+  const slots = Math.max(minBars, steps.length);
   const column = (name) => steps.map((s) => s[name] ?? 0);
   const [requests, failed, waits] = ["requests", "failed", "longest_us"].map(column);
   const when = (i) => formatAgo((steps.length - 1 - i) * hour.step_seconds);
+
   setText(byId("rate"), total.rate === undefined ? "" : `${formatRate(total)} now`);
   setText(byId("failures"), hour.failed ? `last failure ${when(failed.findLastIndex(Boolean))}` : "");
-  setText(byId("wait"), hour.requests ? `${Math.ceil(longest / 1000).toLocaleString("en")} ms, ${when(waits.lastIndexOf(longest))}` : "");
+  setText(
+    byId("wait"),
+    hour.requests ? `${Math.ceil(longest / 1000).toLocaleString("en")} ms, ${when(waits.lastIndexOf(longest))}` : "",
+  );
   for (const from of document.querySelectorAll("#numbers .from")) setText(from, formatAgo(slots * hour.step_seconds));
 
   // A mark's place is its distance from the right end, as a fraction of the width.
-  const marks = changes.map((c) => ({ ...c, place: (Date.parse(hour.end) - Date.parse(c.at)) / (slots * hour.step_seconds * 1000) }));
+  const marks = changes.map((c) => ({
+    ...c,
+    place: (Date.parse(hour.end) - Date.parse(c.at)) / (slots * hour.step_seconds * 1000),
+  }));
   const perSecond = (values) => values.map((n) => n / hour.step_seconds);
-  plot(byId("rates"), perSecond(requests), slots, marks, formatCompact, { marked: perSecond(failed), unfinished: true });
-  plot(byId("waits"), waits.map((us) => us / 1000), slots, marks, (n) => (n < 1000 ? `${n} ms` : `${n / 1000} s`));
+  plot(byId("rates"), perSecond(requests), slots, marks, formatCompact, {
+    marked: perSecond(failed),
+    unfinished: true,
+  });
+  plot(
+    byId("waits"),
+    waits.map((us) => us / 1000),
+    slots,
+    marks,
+    (n) => (n < 1000 ? `${n} ms` : `${n / 1000} s`),
+  );
 }
 
 // plot draws a chart with its scale, and a marker for each change of primary. format formats the top of the scale.
 function plot(figure, values, slots, marks, format, options) {
-  const max = roundUp(Math.max(1, ...values)), canvas = figure.querySelector("canvas"), width = canvas.clientWidth;
+  const max = roundUp(Math.max(1, ...values));
+  const canvas = figure.querySelector("canvas");
+  const width = canvas.clientWidth;
   setText(figure.querySelector(".most"), format(max));
   drawBarChart(canvas, values, slots, max, options);
-  const markers = marks.filter((m) => m.place <= 1).map((m) => ({ key: m.id, kind: changeTitle(m).toLowerCase(), right: Math.max(0, m.place) * width }));
-  renderList(figure.querySelector(".changes"), [...markers, ...labels(markers, width)], (m) => m.key, ({ label }) => {
-    const node = el(label ? "span" : "i");
-    return {
-      node,
-      update: ({ right, label = "" }) => {
-        Object.assign(node.style, { right: `${right}px`, maxWidth: `${labelWidth - 6}px` });
-        setText(node, label);
-      },
-    };
-  });
+
+  const markers = marks
+    .filter((m) => m.place <= 1)
+    .map((m) => ({ key: m.id, kind: changeTitle(m).toLowerCase(), right: Math.max(0, m.place) * width }));
+  renderList(
+    figure.querySelector(".changes"),
+    [...markers, ...labels(markers, width)],
+    (m) => m.key,
+    ({ label }) => {
+      const node = el(label ? "span" : "i");
+
+      return {
+        node,
+        update: ({ right, label = "" }) => {
+          Object.assign(node.style, { right: `${right}px`, maxWidth: `${labelWidth - 6}px` });
+          setText(node, label);
+        },
+      };
+    },
+  );
 }
 
 // labels returns the labels for markers, which are ordered from right to left. Markers that are too close for separate
@@ -80,10 +123,12 @@ function plot(figure, values, slots, marks, format, options) {
 function labels(markers, width) {
   const groups = [];
   for (const { key, kind, right } of markers) {
-    const start = Math.max(0, Math.min(right, width - labelWidth)), previous = groups.at(-1);
+    const start = Math.max(0, Math.min(right, width - labelWidth));
+    const previous = groups.at(-1);
     if (previous && start < previous.right + labelWidth) previous.kinds.push(kind);
     else groups.push({ key: `label ${key}`, right: start, kinds: [kind] });
   }
+
   return groups.map(({ key, right, kinds }) => {
     if (kinds.length === 1) return { key, right, label: kinds[0] };
     const label = new Set(kinds).size === 1 ? `${kinds.length} × ${kinds[0]}` : `${kinds.length} changes`;
@@ -93,7 +138,8 @@ function labels(markers, width) {
 
 // roundUp returns the next round number, such as 15, 300 or 5,000.
 function roundUp(n) {
-  const power = 10 ** Math.floor(Math.log10(n)), unit = n > 10 && n < 2 * power ? power / 2 : power;
+  const power = 10 ** Math.floor(Math.log10(n));
+  const unit = n > 10 && n < 2 * power ? power / 2 : power;
   return Math.ceil(n / unit) * unit;
 }
 

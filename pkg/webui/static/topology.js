@@ -1,16 +1,21 @@
 import { kill } from "./admin.js";
-import { setAttribute, el, renderList, svgEl, setText } from "./dom.js";
+import { el, renderList, setAttribute, setText, svgEl } from "./dom.js";
 import { layout } from "./layout.js";
 import { roleName } from "./nodes.js";
 import { formatAge } from "./time.js";
 
 const byId = (id) => document.getElementById(id);
-const diagram = byId("drawing"), killPrompt = byId("invitation");
-const maxNodes = 9, maxMonitors = 5; // boxes
+const diagram = byId("drawing");
+const killPrompt = byId("invitation");
+const maxNodes = 9;
+const maxMonitors = 5; // boxes
 const maxAnimated = 9; // arrows of one kind
-const heart = "M0 5C-9-1-4-8 0-3C4-8 9-1 0 5Z", cross = "M-5-5L5 5M5-5L-5 5", arrowhead = "M1 0L-9-5.5V5.5Z";
+const heart = "M0 5C-9-1-4-8 0-3C4-8 9-1 0 5Z";
+const cross = "M-5-5L5 5M5-5L-5 5";
+const arrowhead = "M1 0L-9-5.5V5.5Z";
 
-let lastArgs, killTarget;
+let lastArgs;
+let killTarget;
 new ResizeObserver(() => lastArgs && renderTopology(...lastArgs)).observe(diagram);
 killPrompt.querySelector("button").addEventListener("click", () => kill(killTarget));
 
@@ -18,9 +23,24 @@ killPrompt.querySelector("button").addEventListener("click", () => kill(killTarg
 export function renderTopology(status, meter) {
   lastArgs = [status, meter];
   renderKillPrompt(status);
-  const nodes = limitBoxes(maxNodes, "nodes", status.nodes.length > 0 ? status.nodes.map(nodeBox) : boxesOfMaps(status.maps));
-  const monitors = limitBoxes(maxMonitors, "monitors", status.monitors.map((m) => monitorBox(m, status.monitors.length)));
-  const geometry = layout(diagram.clientWidth, diagram.clientHeight, monitors.length, Math.max(1, nodes.length), Boolean(status.witness));
+
+  const nodes = limitBoxes(
+    maxNodes,
+    "nodes",
+    status.nodes.length > 0 ? status.nodes.map(nodeBox) : boxesOfMaps(status.maps),
+  );
+  const monitors = limitBoxes(
+    maxMonitors,
+    "monitors",
+    status.monitors.map((m) => monitorBox(m, status.monitors.length)),
+  );
+  const geometry = layout(
+    diagram.clientWidth,
+    diagram.clientHeight,
+    monitors.length,
+    Math.max(1, nodes.length),
+    Boolean(status.witness),
+  );
   diagram.classList.toggle("stacked", Boolean(geometry.stacked));
 
   const boxes = [
@@ -33,8 +53,10 @@ export function renderTopology(status, meter) {
 
   const writing = status.maps.some((m) => meter.writes(m.name) > 0);
   const edges = [
-    ...heartbeats(geometry, monitors, nodes), ...witnessLinks(geometry, status),
-    ...requests(geometry, monitors, nodes, status.maps, writing || meter.total.rate > 0), ...writes(geometry, nodes, writing),
+    ...heartbeats(geometry, monitors, nodes),
+    ...witnessLinks(geometry, status),
+    ...requests(geometry, monitors, nodes, status.maps, writing || meter.total.rate > 0),
+    ...writes(geometry, nodes, writing),
   ];
   renderList(byId("wires"), edges, (w) => w.key, newEdge);
 }
@@ -45,7 +67,10 @@ function renderKillPrompt({ nodes, maps, can_administer }) {
   const map = maps.find((m) => m.serving && m.candidate);
   killTarget = nodes.find((n) => n.name === map?.primary && n.allow_kill);
   killPrompt.querySelector("button").disabled = !killTarget;
-  setText(killPrompt.querySelector("button"), nodes.filter((n) => n.primaries > 0).length > 1 ? "Kill a primary" : "Kill the primary");
+  setText(
+    killPrompt.querySelector("button"),
+    nodes.filter((n) => n.primaries > 0).length > 1 ? "Kill a primary" : "Kill the primary",
+  );
 }
 
 function nodeBox(n) {
@@ -55,8 +80,15 @@ function nodeBox(n) {
   else if (down && n.heartbeat_age_ms >= 1000) activity = `for ${formatAge(n.heartbeat_age_ms)}`;
 
   return {
-    kind: "node", name: n.name, role: n.role, activity, health: n.health, down,
-    sources: n.sources ?? [], async: n.replicas === 0, vip: !down && Boolean(n.vip),
+    kind: "node",
+    name: n.name,
+    role: n.role,
+    activity,
+    health: n.health,
+    down,
+    sources: n.sources ?? [],
+    async: n.replicas === 0,
+    vip: !down && Boolean(n.vip),
   };
 }
 
@@ -64,20 +96,44 @@ function nodeBox(n) {
 function boxesOfMaps(maps) {
   return [...new Set(maps.flatMap((m) => m.in_sync))].sort().map((name) => {
     const own = maps.find((m) => m.primary === name);
-    const sources = maps.filter((m) => m.serving && m.primary !== name && m.in_sync.includes(name)).map((m) => m.primary);
+    const sources = maps
+      .filter((m) => m.serving && m.primary !== name && m.in_sync.includes(name))
+      .map((m) => m.primary);
     if (!own) return { kind: "node", name, role: "standby", activity: "in sync", health: "healthy", sources };
-    return { kind: "node", name, role: "primary", activity: own.serving ? "serving" : "not serving", health: own.serving ? "healthy" : "failure", sources };
+
+    return {
+      kind: "node",
+      name,
+      role: "primary",
+      activity: own.serving ? "serving" : "not serving",
+      health: own.serving ? "healthy" : "failure",
+      sources,
+    };
   });
 }
 
 function monitorBox(m, count) {
   const role = m.leader && count > 1 ? "leader" : "monitor";
-  return { kind: "monitor", name: m.name, role: m.reachable ? role : "unreachable", health: m.reachable ? "healthy" : "failure", down: !m.reachable };
+
+  return {
+    kind: "monitor",
+    name: m.name,
+    role: m.reachable ? role : "unreachable",
+    health: m.reachable ? "healthy" : "failure",
+    down: !m.reachable,
+  };
 }
 
 function witnessBox({ name, reachable, in_sync = ["empty"] }, { w }) {
   const role = w < 120 ? "witness" : `witness: ${in_sync.join(", ")}`;
-  return { kind: "witness", name, role: reachable ? role : "unreachable", health: reachable ? "healthy" : "failure", down: !reachable };
+
+  return {
+    kind: "witness",
+    name,
+    role: reachable ? role : "unreachable",
+    health: reachable ? "healthy" : "failure",
+    down: !reachable,
+  };
 }
 
 function importance(box) {
@@ -92,7 +148,14 @@ function limitBoxes(count, plural, boxes) {
   if (boxes.length <= count) return boxes;
 
   const shown = new Set([...boxes].sort((a, b) => importance(b) - importance(a)).slice(0, count - 1));
-  const rest = { kind: boxes[0].kind, name: `${boxes.length - shown.size} more`, role: plural, health: "old", rest: true, sources: [] };
+  const rest = {
+    kind: boxes[0].kind,
+    name: `${boxes.length - shown.size} more`,
+    role: plural,
+    health: "old",
+    rest: true,
+    sources: [],
+  };
   return [...boxes.filter((b) => shown.has(b)), rest];
 }
 
@@ -100,9 +163,11 @@ function limitBoxes(count, plural, boxes) {
 // A long name is shortened in the middle, because the names in a cluster usually differ at the end.
 function newBox({ kind, name }) {
   const [role, activity] = [el("span", { class: "role" }), el("span", { class: "activity" })];
-  const long = name.length > 8, parts = long ? [name.slice(0, -3), name.slice(-3)] : [name];
+  const long = name.length > 8;
+  const parts = long ? [name.slice(0, -3), name.slice(-3)] : [name];
   const label = el("span", { class: long ? "name long" : "name" }, ...parts.map((part) => el("span", {}, part)));
   const node = el("li", { class: kind, title: name }, label, role, activity);
+
   return {
     node,
     update: (box) => {
@@ -111,6 +176,7 @@ function newBox({ kind, name }) {
       setAttribute(node, "data-role", box.role ?? "");
       node.classList.toggle("gone", Boolean(box.down));
       node.classList.toggle("vip", Boolean(box.vip));
+
       const proxy = kind === "monitor" && !box.down && !box.rest && box.w >= 100;
       setText(role, roleName(box.role ?? "") + (proxy ? " (proxy)" : ""));
       setText(activity, box.activity ?? "");
@@ -124,15 +190,19 @@ const running = (boxes) => boxes.flatMap((b, i) => (b.down ? [] : [i]));
 // heartbeats returns the lines from the nodes to the monitors. A cross replaces the heart of an unresponsive node.
 function heartbeats(geometry, monitors, nodes) {
   if (monitors.length === 0 || nodes.length === 0) return [];
+
   const flowing = running(monitors).length > 0 && running(nodes).length > 0;
   return [
     line("rail", geometry.rail([...monitors.keys()], [...nodes.keys()]), "broken"),
     ...(flowing ? [line("beats", geometry.rail(running(monitors), running(nodes)), "beat")] : []),
     ...monitors.map((m, i) => line(`monitor ${m.name}`, geometry.toMonitor(i), flowing && !m.down ? "beat" : "broken")),
     ...nodes.flatMap((n, i) => {
-      const { path, x, y } = geometry.heartbeat(i), beats = flowing && !n.down;
+      const { path, x, y } = geometry.heartbeat(i);
+      const beats = flowing && !n.down;
       const edge = line(`beat ${n.name}`, path, beats ? "beat" : "broken");
-      return n.rest ? [edge] : [edge, { key: `heart ${n.name}`, d: beats ? heart : cross, x, y, class: beats ? "heart" : "cross" }];
+      return n.rest
+        ? [edge]
+        : [edge, { key: `heart ${n.name}`, d: beats ? heart : cross, x, y, class: beats ? "heart" : "cross" }];
     }),
     { key: "heartbeats label", label: "heartbeats", ...geometry.heartbeatLabel },
   ];
@@ -142,7 +212,8 @@ function heartbeats(geometry, monitors, nodes) {
 function witnessLinks(geometry, { witness, monitors }) {
   if (!witness) return [];
   return monitors.flatMap((m, i) => {
-    const { path, x, y } = geometry.toWitness(i), usable = m.reachable && !m.witness_unavailable;
+    const { path, x, y } = geometry.toWitness(i);
+    const usable = m.reachable && !m.witness_unavailable;
     const edge = line(`witness ${m.name}`, path, usable ? "vote" : "broken");
     return usable ? [edge] : [edge, { key: `no witness ${m.name}`, d: cross, x, y, class: "cross" }];
   });
@@ -153,18 +224,34 @@ function witnessLinks(geometry, { witness, monitors }) {
 // does not report which route clients use, so all are drawn.
 function requests(geometry, monitors, nodes, maps, busy) {
   const primaries = running(nodes).filter((i) => maps.some((m) => m.serving && m.primary === nodes[i].name));
-  const proxies = running(monitors), edges = [], labels = new Map(); // at most one label per side
+  const proxies = running(monitors);
+  const edges = [];
+  const labels = new Map(); // at most one label per side
+
   for (const to of primaries) {
-    const { path, label, side } = geometry.direct(to), vip = nodes[to].vip;
+    const { path, label, side } = geometry.direct(to);
+    const vip = nodes[to].vip;
     edges.push(...arrow(`direct ${to}`, path, proxies.length > 0 ? "direct" : "request", busy && proxies.length === 0));
-    const names = [...(monitors.length > 0 ? [`direct: ${vip ? "VIP, " : ""}Go library`, vip ? "VIP, Go library" : "Go library"] : []), vip ? "VIP" : "direct"];
+
+    const names = [
+      ...(monitors.length > 0
+        ? [`direct: ${vip ? "VIP, " : ""}Go library`, vip ? "VIP, Go library" : "Go library"]
+        : []),
+      vip ? "VIP" : "direct",
+    ];
     const name = monitors.length === 0 ? "requests" : names.find((n) => n.length * 6.5 < label.width);
-    if (name && (vip || !labels.has(side))) labels.set(side, { key: `direct label ${side}`, label: name, x: label.x, y: label.y });
+    if (name && (vip || !labels.has(side))) {
+      labels.set(side, { key: `direct label ${side}`, label: name, x: label.x, y: label.y });
+    }
   }
+
   for (const from of proxies) {
     edges.push(...arrow(`clients ${from}`, geometry.toProxy(from), "request", busy));
     const animated = busy && proxies.length * primaries.length <= maxAnimated;
-    for (const to of primaries) edges.push(...arrow(`proxy ${from} ${to}`, geometry.proxied(from, to), "request", animated));
+
+    for (const to of primaries) {
+      edges.push(...arrow(`proxy ${from} ${to}`, geometry.proxied(from, to), "request", animated));
+    }
   }
   return [...edges, ...labels.values()];
 }
@@ -172,12 +259,24 @@ function requests(geometry, monitors, nodes, maps, busy) {
 // writes returns the replication arrows to each node from its upstream nodes.
 function writes(geometry, nodes, writing) {
   const index = (name) => nodes.findIndex((n) => n.name === name);
-  const links = nodes.flatMap((n, to) => n.sources.map(index).filter((from) => from >= 0).map((from) => ({ from, to, async: n.async })));
+  const links = nodes.flatMap((n, to) =>
+    n.sources
+      .map(index)
+      .filter((from) => from >= 0)
+      .map((from) => ({ from, to, async: n.async })),
+  );
   if (links.length === 0) return [];
+
   const ends = links.flatMap((l) => [l.from, l.to]).sort((a, b) => a - b);
   return [
     ...links.flatMap(({ from, to, async }, i) =>
-      arrow(`writes ${from} ${to}`, geometry.writes(from, to), async ? "writes async" : "writes", writing && i < maxAnimated)),
+      arrow(
+        `writes ${from} ${to}`,
+        geometry.writes(from, to),
+        async ? "writes async" : "writes",
+        writing && i < maxAnimated,
+      ),
+    ),
     { key: "writes label", label: "writes", ...geometry.writesLabel(ends) },
   ];
 }
@@ -186,13 +285,15 @@ const line = (key, path, kind) => ({ key, d: `M${path.map((point) => point.join(
 
 // arrow returns a line with an arrowhead and, if animated, dots that move along it.
 function arrow(key, path, kind, animated) {
-  const [[fromX, fromY], [x, y]] = path.slice(-2), turn = (Math.atan2(y - fromY, x - fromX) * 180) / Math.PI;
+  const [[fromX, fromY], [x, y]] = path.slice(-2);
+  const turn = (Math.atan2(y - fromY, x - fromX) * 180) / Math.PI;
   const head = { key: `${key} head`, d: arrowhead, x, y, turn, class: `head ${kind}` };
   return [line(key, path, kind), head, ...(animated ? [line(`${key} dots`, path, `dots ${kind}`)] : [])];
 }
 
 function newEdge({ label }) {
   const node = svgEl(label ? "text" : "path", {});
+
   return {
     node,
     update: ({ d, label, x = 0, y = 0, turn = 0, class: kind = "" }) => {

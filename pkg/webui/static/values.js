@@ -1,8 +1,11 @@
 // Formatting of keys and values for display and for URLs.
 
 // escapeControls escapes invisible and bidirectional control characters.
-export const escapeControls = (text) => text.replace(/[\p{Cc}\p{Bidi_Control}\u200b\u2028\u2029\ufeff]/gu, (c) =>
-  ({ "\n": "\\n", "\r": "\\r", "\t": "\\t" })[c] ?? `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
+export const escapeControls = (text) =>
+  text.replace(
+    /[\p{Cc}\p{Bidi_Control}\u200b\u2028\u2029\ufeff]/gu,
+    (c) => ({ "\n": "\\n", "\r": "\\r", "\t": "\\t" })[c] ?? `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`,
+  );
 
 export const pluralize = (n, noun) => `${n.toLocaleString("en")} ${noun}${n === 1 ? "" : "s"}`;
 
@@ -14,19 +17,38 @@ export function preview(value) {
 
 // formatDuration returns seconds in the two largest units, rounded down.
 export function formatDuration(seconds) {
-  const parts = [[seconds / 86400, "d"], [seconds / 3600 % 24, "h"], [seconds / 60 % 60, "min"], [seconds % 60, "s"]];
+  const parts = [
+    [seconds / 86400, "d"],
+    [(seconds / 3600) % 24, "h"],
+    [(seconds / 60) % 60, "min"],
+    [seconds % 60, "s"],
+  ];
   const first = parts.findIndex(([n]) => n >= 1);
-  return first < 0 ? "0 s" : parts.slice(first, first + 2).filter(([n]) => n >= 1).map(([n, unit]) => `${Math.floor(n)} ${unit}`).join(" ");
+  return first < 0
+    ? "0 s"
+    : parts
+        .slice(first, first + 2)
+        .filter(([n]) => n >= 1)
+        .map(([n, unit]) => `${Math.floor(n)} ${unit}`)
+        .join(" ");
 }
 
 // keyPath returns the path of a key. A binary key is encoded as "base64:" followed by base64url.
 export function keyPath(map, key) {
   let escaped = encodeURIComponent(key.toWellFormed());
   if (key.startsWith("base64:")) {
-    if (!/^base64:([\w-]{4})*([\w-]{2,3})?$/.test(key)) throw rejection('"base64:" must be followed by unpadded base64url');
-    escaped = atob(key.slice(7).replaceAll("-", "+").replaceAll("_", "/")).replace(/./gs, (c) => `%${c.charCodeAt(0).toString(16).padStart(2, "0")}`);
+    if (!/^base64:([\w-]{4})*([\w-]{2,3})?$/.test(key)) {
+      throw rejection('"base64:" must be followed by unpadded base64url');
+    }
+    escaped = atob(key.slice(7).replaceAll("-", "+").replaceAll("_", "/")).replace(
+      /./gs,
+      (c) => `%${c.charCodeAt(0).toString(16).padStart(2, "0")}`,
+    );
   }
-  if (/^(\.|%2e){1,2}$/.test(escaped)) throw rejection("a browser cannot address this key by URL: use the command line");
+
+  if (/^(\.|%2e){1,2}$/.test(escaped)) {
+    throw rejection("a browser cannot address this key by URL: use the command line");
+  }
   return `/v1/maps/${encodeURIComponent(map)}/kv/${escaped}`;
 }
 
