@@ -61,10 +61,8 @@ function renderBadge(health, label) {
 function onEvent(name, e) {
   if (name === "history") {
     eventLog.add(e);
-    pendingFrame ??= requestAnimationFrame(() => {
-      pendingFrame = undefined;
-      eventLog.render();
-    });
+    cancelAnimationFrame(pendingFrame); // render a burst of events once
+    pendingFrame = requestAnimationFrame(() => eventLog.render());
     return;
   }
 
