@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 
@@ -164,12 +165,12 @@ func (p dataPage) checkPagination() {
 
 // checkFolders reaches one of 100,000 keys with one click per level, edits it, and opens it again from its URL.
 func (p dataPage) checkFolders() {
-	for region := range 20 {
-		pairs := make([]string, 5000)
-		for i := range pairs {
-			pairs[i] = fmt.Sprintf(`"cache/r%02d/h%02d/k%02d": "old"`, region, i/100, i%100)
-		}
-		p.setAll("{" + strings.Join(pairs, ",") + "}")
+	pairs := make([]string, 100_000)
+	for i := range pairs {
+		pairs[i] = fmt.Sprintf(`"cache/r%02d/h%02d/k%02d": "old"`, i/5000, i/100%50, i%100)
+	}
+	for batch := range slices.Chunk(pairs, 25_000) {
+		p.setAll("{" + strings.Join(batch, ",") + "}")
 	}
 
 	for _, folder := range []string{"All keys", "cache/", "r19/", "h49/"} {

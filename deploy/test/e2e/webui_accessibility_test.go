@@ -1,0 +1,106 @@
+package e2e
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/chromedp"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+)
+
+var screenshotDir = flag.String("screenshots", "", "`directory` in which TestWebUI_IsAccessible saves every view")
+
+// findViolations is a script that resolves to the serious and critical violations that axe-core finds.
+const findViolations = `axe.run({ preload: false, resultTypes: ["violations"] }).then(({ violations }) => violations
+	.filter((v) => ["serious", "critical"].includes(v.impact))
+	.flatMap((v) => v.nodes.map((n) => v.id + ": " + n.target + ": " + n.failureSummary)))`
+
+// findClipped is a script that returns the elements whose content is cut off or wider than the window. One-line
+// previews of values end in an ellipsis by design.
+const findClipped = `[...document.querySelectorAll("body, body :not(.sr-only, .value, input, select)")]
+	.filter((e) => e.checkVisibility() && (e === document.body || getComputedStyle(e).overflow !== "visible"))
+	.filter((e) => e.scrollHeight > e.clientHeight + 1 || e.scrollWidth > e.clientWidth + 1)
+	.map((e) => e.outerHTML.slice(0, 100))`
+
+// No view has a serious violation or clipped text, whether the cluster is healthy or both nodes are down.
+func TestWebUI_IsAccessible(t *testing.T) {
+	testsize.FullOnly(t)
+	axe, err := os.ReadFile(filepath.Join(root, ".ci/node_modules/axe-core/axe.min.js"))
+	if err != nil {
+		skipUnlessCI(t, "axe-core is not installed: run npm ci --prefix .ci")
+	}
+
+	f := startSerialCluster(t, unencrypted)
+	b := openTab(t, f.MonitorURL())
+	run[bool](b, string(axe)+"; true")
+
+	p := dataPage{f, b}
+	p.set("config/flags/beta", "", "true")
+	p.set("config/database", "", "none")
+	p.set("config/database", "?ttl=2h", `{"host":"db.example.com","ports":[5432,5433]}`)
+	b.await("#health", "Cluster is healthy")
+	b.auditViews("healthy", "Replica on")
+
+	// The failover adds a timeline to the events.
+	f.awaitConverged()
+	f.kill("app1")
+	b.await("#history .change", "failover from app1")
+	f.kill("app2")
+	b.openView("Overview")
+	for _, text := range []string{"app1 is down", "app2 is down", "Impact", "Next step"} {
+		b.await("#problems", text)
+	}
+	b.auditViews("outage", "Showing revision")
+}
+
+// auditViews audits every view, ending with the events. state labels failures and screenshots, and keySource is the
+// status line that the key browser must show.
+func (b *browserTab) auditViews(state, keySource string) {
+	b.t.Helper()
+	for _, view := range []struct{ name, query, selector, text string }{
+		{"overview", "", "#boxes", "app1"},
+		{"keys", "?prefix=config/&key=config/database", "#key-value", "5432"},
+		{"nodes", "", "#nodes", "app1"},
+		{"events", "", "#history", "app1"},
+	} {
+		run[string](b, fmt.Sprintf("location.hash = %q", "#/"+view.name+view.query))
+		b.await(view.selector, view.text)
+		if view.name == "keys" {
+			b.await("#data-source", keySource)
+		}
+
+		// Colors and layout are independent, so two of the four combinations suffice.
+		b.audit(state+"-"+view.name, "light", 1366)
+		b.audit(state+"-"+view.name, "dark", 390)
+	}
+}
+
+// audit checks the current view in a color scheme and at a width in pixels.
+func (b *browserTab) audit(name, scheme string, width int64) {
+	b.t.Helper()
+	name = fmt.Sprintf("%s-%s-%d", name, scheme, width)
+	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
+	defer cancel()
+
+	media := emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}}
+	_, err := chromedp.Call(ctx, emulation.SetEmulatedMedia, media)
+	require.NoError(b.t, err)
+	b.resize(width)
+
+	assert.Empty(b.t, resolve[[]string](b, findViolations), name)
+	assert.Empty(b.t, run[[]string](b, findClipped), name)
+
+	if *screenshotDir != "" {
+		png, err := chromedp.Run(ctx, chromedp.FullScreenshot(100))
+		require.NoError(b.t, err)
+		require.NoError(b.t, os.WriteFile(filepath.Join(*screenshotDir, name+".png"), png, 0o600))
+	}
+}
