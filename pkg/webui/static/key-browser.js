@@ -132,7 +132,7 @@ export class KeyBrowser {
     const delay = Math.min(Math.max(minPollInterval, 5 * (performance.now() - startedAt)), maxPollInterval);
     this.#timer = setTimeout(() => this.#poll(), delay);
 
-    if (response.rows) this.#render(response);
+    if (response.rows) this.#renderData(response);
     else if (response.rejected) this.#showError(`Failed to read the keys: ${response.message}.`);
     else this.#showError(`${location.host} is not responding.`);
   }
@@ -142,7 +142,7 @@ export class KeyBrowser {
     setText(part("source"), this.#data ? `${message} Showing revision ${this.#data.revision}.` : message);
   }
 
-  #render(data) {
+  #renderData(data) {
     const { revision } = this.#data ?? data;
     this.#data = data;
     section.classList.remove("old");

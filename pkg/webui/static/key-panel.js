@@ -66,11 +66,11 @@ export class KeyPanel {
     }
 
     if (key.unchanged) this.#shown.ttl ||= key.ttl;
-    else this.#render(key);
+    else this.#renderValue(key);
     part("change").disabled = Boolean(key.has_lease && !this.#shown.ttl); // it would be written without its TTL
   }
 
-  #render(key) {
+  #renderValue(key) {
     this.#shown = key;
     const kind = key.binary ? ", binary" : "";
     setText(
