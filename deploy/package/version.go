@@ -10,10 +10,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"understudy.example/pkg/sys/version"
 )
 
-// lastRelease is the latest released version. It is the fallback for source trees without tags.
-const lastRelease = "0.3.0"
+// lastRelease is the fallback for source trees without tags.
+const lastRelease = version.LastRelease
 
 // releaseTag matches a release tag such as v0.2.0. The v is optional.
 var releaseTag = regexp.MustCompile(`(?m)^v?(\d+\.\d+\.\d+)$`)
@@ -44,12 +46,12 @@ func (o options) sourceVersion(ctx context.Context) (string, error) {
 	if release := latestRelease(ownTags); release != "" && changes == "" {
 		return release, nil
 	}
-	version := fmt.Sprintf("%s+dev.%s.g%.7s",
+	dev := fmt.Sprintf("%s+dev.%s.g%.7s",
 		latestRelease(allTags+lastRelease), o.commitTime(ctx).Format("20060102.150405"), hash)
 	if changes != "" {
-		version += ".dirty"
+		dev += ".dirty"
 	}
-	return version, nil
+	return dev, nil
 }
 
 // latestRelease returns the highest release version among newline-separated tags, or "" if there is none.

@@ -5,13 +5,17 @@ import (
 	"fmt"
 	"runtime"
 	"runtime/debug"
+	"strings"
 )
 
+// LastRelease is the latest released version. It is the fallback for source trees without tags.
+const LastRelease = "0.3.0"
+
 // release is the version of a packaged binary, suffixed with "+dev" unless it is a release. deploy/package sets it
-// through the linker. It is empty in other builds, whose version is "(devel)".
+// through the linker. It is empty in other builds.
 var release string
 
-// Info returns the binary's version and source revision, or "unknown". The revision ends in "+dirty" if there were
+// Info returns the binary's version, and its source revision or "unknown". The revision ends in "+dirty" if there were
 // uncommitted changes.
 func Info() (version, revision string) {
 	info, ok := debug.ReadBuildInfo()
@@ -23,13 +27,16 @@ func Info() (version, revision string) {
 
 // fromBuildInfo is Info for the given build information. A non-empty release overrides the module version.
 func fromBuildInfo(info *debug.BuildInfo, release string) (version, revision string) {
-	version, revision = "unknown", "unknown"
-	if info.Main.Version != "" {
-		version = info.Main.Version
+	version, revision = LastRelease+"+dev", "unknown"
+
+	// Without a tag, Go records "(devel)" or a pseudo-version of 0.0.0.
+	if tagged, ok := strings.CutPrefix(info.Main.Version, "v"); ok && !strings.HasPrefix(tagged, "0.0.0-") {
+		version = tagged
 	}
 	if release != "" {
 		version = release
 	}
+
 	dirty := ""
 	for _, s := range info.Settings {
 		switch {

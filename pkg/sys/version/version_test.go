@@ -16,8 +16,10 @@ func TestFromBuildInfo(t *testing.T) {
 		version, revision string
 	}{
 		"a package":          {debug.BuildInfo{Main: debug.Module{Version: "(devel)"}, Settings: committed}, "0.1.0", "0.1.0", "c0508"},
-		"go build":           {debug.BuildInfo{Main: debug.Module{Version: "(devel)"}, Settings: changed}, "", "(devel)", "c0508+dirty"},
-		"without build info": {debug.BuildInfo{}, "", "unknown", "unknown"},
+		"go build":           {debug.BuildInfo{Main: debug.Module{Version: "(devel)"}, Settings: changed}, "", LastRelease + "+dev", "c0508+dirty"},
+		"without build info": {debug.BuildInfo{}, "", LastRelease + "+dev", "unknown"},
+		"without tags":       {debug.BuildInfo{Main: debug.Module{Version: "v0.0.0-20260102030405-c0508"}}, "", LastRelease + "+dev", "unknown"},
+		"go install":         {debug.BuildInfo{Main: debug.Module{Version: "v0.1.0"}}, "", "0.1.0", "unknown"},
 		"without VCS info":   {debug.BuildInfo{Main: debug.Module{Version: "(devel)"}}, "0.1.0", "0.1.0", "unknown"},
 	} {
 		t.Run(name, func(t *testing.T) {
