@@ -30,7 +30,7 @@ const root = "../../.."
 // The tour starts in README.md and continues in docs/getting-started.md. It has these kinds of code block:
 //   - console: commands, each prefixed with "$ ", and their output;
 //   - text: an excerpt of the launcher's output after the most recent kill;
-//   - go: a file, named on the preceding line;
+//   - go: a file, named on the preceding line, or a commented function from the library's tests;
 //   - sh: commands for the user's own hosts.
 var (
 	block    = regexp.MustCompile("(?ms)^```(\\w+)\n(.*?)^```$")
@@ -75,6 +75,10 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 			window := first
 			logChecks = append(logChecks, func() { window.awaitLines(t, text) })
 		case "go":
+			if strings.HasPrefix(text, "//") {
+				require.Contains(t, document(t, "pkg/understudy/recipes_test.go"), text)
+				continue
+			}
 			name := fileName.FindStringSubmatch(readme[:b[0]])
 			require.NotNil(t, name, "the line above a file says how to name it")
 			require.NoError(t, os.WriteFile(filepath.Join(root, name[1]), []byte(replacer.Replace(text)), 0o600))

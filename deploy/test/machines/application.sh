@@ -1,7 +1,7 @@
 # The test application. ./run sources this file inside its namespaces. The application runs outside the machines and
 # logs in as the user shop. $work/written lists the acknowledged keys, each of which has its own name as its value.
 
-# log_in [MACHINE] creates the login file and tests it with curl, as in README.md.
+# log_in [MACHINE] creates the login file and tests it with curl, as in docs/http-api.md.
 log_in() {
   succeeds "${1:-m1}" understudy user add shop --can write --write-login shop.login
   on "${1:-m1}" cat shop.login | (umask 077 && tee "$work/ca.pem" >"$work/shop.login")
