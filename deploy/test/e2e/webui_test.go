@@ -153,8 +153,8 @@ const checkLayout = `Promise.all([
 	}));
 	for (const width of [40, 700, innerWidth]) {
 		document.body.style.width = width + "px";
-		for (const [monitors, nodes, bucket] of [[1, 2], [2, 2, { name: "bucket", reachable: true }], [5, 9]]) {
-			renderTopology({ ...view, bucket, monitors: copies(monitors, view.monitors[0], "m"), nodes: copies(nodes, view.nodes[0], "app") }, meter);
+		for (const [monitors, nodes, witness] of [[1, 2], [2, 2, { name: "bucket", reachable: true }], [5, 9]]) {
+			renderTopology({ ...view, witness, monitors: copies(monitors, view.monitors[0], "m"), nodes: copies(nodes, view.nodes[0], "app") }, meter);
 			const where = [width, monitors, nodes].join("/");
 			check(where, "#boxes li, #wires text");
 			check(where, "#boxes li > span");
