@@ -42,6 +42,7 @@ func TestWebUI_BrowsesAndEditsData(t *testing.T) {
 	p := dataPage{f, b}
 	p.checkConflictDetection()
 	p.checkUnusualKeys()
+	p.checkNewKeyPrefix()
 	p.checkPagination()
 	p.checkFolders()
 	p.checkJSONIndentation()
@@ -145,6 +146,41 @@ func (p dataPage) checkUnusualKeys() {
 	p.click("Save")
 	p.await("#key-value", "text")
 	require.Equal(p.t, "text", p.stored("\xff\x00/"))
+}
+
+// checkNewKeyPrefix checks that the editor suggests the folder only if appending a name yields a key in that folder.
+func (p dataPage) checkNewKeyPrefix() {
+	for _, folder := range []struct{ prefix, label, want string }{
+		{"a%0Ab/", `a\nb/`, ""},
+		{"base64:_y8", "base64:_y8", ""},
+		{"config/", "config/", "config/"},
+	} {
+		run[string](p.browserTab, fmt.Sprintf("location.hash = %q", "#/keys?prefix="+folder.prefix))
+		p.await("#data-breadcrumbs", folder.label)
+		p.click("New key")
+		require.Equal(p.t, folder.want, run[string](p.browserTab, "document.querySelector('#edit-key').value"))
+		p.click("Cancel editing")
+	}
+}
+
+// checkBackWhileEditing saves a new key after Back has selected another map. That map's key of the same name must not
+// open, because the user would take it for the new one. The map orders must contain a=1.
+func (p dataPage) checkBackWhileEditing() {
+	p.openView("Keys")
+	p.await("#data-keys", "age\n34")
+	run[string](p.browserTab, `location.hash = "#/keys?map=orders"`)
+	p.await("#data-keys", "a\n1")
+
+	p.click("New key")
+	p.fill("#edit-key", "age")
+	p.fill("#edit-value", "1")
+	run[bool](p.browserTab, "!history.back()")
+	p.await("#data-keys", "age\n34")
+	p.click("Save")
+
+	p.await("#toast", `saved "age"`)
+	require.Equal(p.t, "#/keys", run[string](p.browserTab, "location.hash"))
+	require.Equal(p.t, "34", p.stored("age"))
 }
 
 func (p dataPage) checkPagination() {

@@ -271,6 +271,7 @@ func TestWebUI_RespectsPermissions(t *testing.T) {
 	require.Equal(t, "#/keys?map=orders", run[string](b, "location.hash"))
 
 	login(f.URL("app2"), "ann", "admin")
+	dataPage{f, b}.checkBackWhileEditing()
 	b.openView("Nodes")
 	b.click("Switch over map default")
 	b.click("Change the primary")

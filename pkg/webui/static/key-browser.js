@@ -32,7 +32,7 @@ export class KeyBrowser {
     on("map", "change", () => location.assign(routeHash("keys", { map: part("map").value })));
     on("back", "click", () => this.#navigate({ after: this.#previousPages.get(this.#query.after) }));
     on("next", "click", () => this.#nextPage());
-    on("new", "click", () => editKey(this.#query.map, this.#query.prefix, undefined, (key) => this.#navigate({ key })));
+    on("new", "click", () => this.#createKey());
 
     // Typing must not add a history entry per character.
     on("prefix", "input", () => location.replace(this.#hash({ prefix: part("prefix").value, after: "" })));
@@ -94,6 +94,19 @@ export class KeyBrowser {
 
   #navigate(changes) {
     location.assign(this.#hash(changes));
+  }
+
+  #createKey() {
+    const { map, prefix } = this.#query;
+    const { hash } = location;
+
+    // A name cannot be appended to base64, and a text field drops line breaks.
+    const name = /^base64:|[\r\n]/.test(prefix) ? "" : prefix;
+
+    editKey(map, name, undefined, (key) => {
+      // Back works while the editor is open, and may have selected another map.
+      if (location.hash === hash) this.#navigate({ key });
+    });
   }
 
   #nextPage() {
