@@ -20,7 +20,7 @@ start() { "${@:2}" </dev/null >>"$TESTBED/log/$1" 2>&1 & }
 
 retry() {
   for _ in $(seq 180); do
-    "$@" >/dev/null 2>&1 && return
+    "$@" >/dev/null 2>&1 && return 0 # in a trap, a bare return would use the status from before it
     sleep 1
   done
   "$@"
@@ -100,7 +100,7 @@ run() {
   pack_sandbox_image
 
   isolate testbed-$$ control_plane "$@" &
-  trap 'jobs -pr | xargs -r kill -9; remove_cgroups testbed-$$' EXIT
+  trap 'kill -9 %+ 2>/dev/null || true; remove_cgroups testbed-$$' EXIT
   wait $!
 }
 
