@@ -37,6 +37,8 @@ func (c *Conn) Read(b []byte) (int, error) {
 func (c *Conn) Close() error {
 	if c.secretID == "" {
 		c.socket.closing.Store(true)
+		cork(Socket(c.socket)) // see socket.Close
+
 		// A Read may be blocked responding to a key update, and crypto/tls would wait for it.
 		_ = c.socket.SetWriteDeadline(time.Now().Add(closeNotifyTimeout))
 		return c.Conn.Close()
@@ -138,6 +140,18 @@ func (s *socket) SetWriteDeadline(t time.Time) error {
 		}
 	}
 	return s.Conn.SetWriteDeadline(t)
+}
+
+// Close implements [net.Conn]. During [Conn.Close], it sends the corked alert and a FIN in one segment.
+//
+// Both ends often close simultaneously, and one that has not read the other's alert then sends a reset instead of a FIN.
+// Linux's connection tracking can ignore such a reset if it has seen no FIN. For five minutes, a Kubernetes Service
+// would send any new connection from the same port to the same pod, even if that pod is gone.
+func (s *socket) Close() error {
+	if tcp, ok := Socket(s).(*net.TCPConn); ok && s.closing.Load() {
+		_ = tcp.CloseWrite() // It fails if the peer has already reset the connection.
+	}
+	return s.Conn.Close()
 }
 
 // NetConn returns the wrapped connection, as [tls.Conn] does.
