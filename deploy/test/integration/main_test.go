@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 		panic(err)
 	}
 
-	if os.Getenv(runsVariable) != "" || os.Getenv(fromVariable) != "" {
+	if !testsize.Full() && (os.Getenv(runsVariable) != "" || os.Getenv(fromVariable) != "") {
 		_ = os.Setenv(testsize.Variable, "1") // fails only for an invalid name
 	}
 	m.Run()

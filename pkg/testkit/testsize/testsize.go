@@ -1,6 +1,6 @@
 // Package testsize selects between the short and the full test suite.
 //
-// The short suite is the default and takes two minutes. The full suite, which .ci/run uses, runs every case at full
+// The short suite is the default and takes two minutes. The full suite, which .ci/run uses, runs every test at full
 // load.
 package testsize
 
@@ -15,6 +15,9 @@ const Variable = "UNDERSTUDY_ALL"
 // Full reports whether the full suite is selected. Call it from a test rather than TestMain, or go test will not record
 // the dependency on the variable and may reuse a cached result from the other suite.
 func Full() bool { return os.Getenv(Variable) != "" }
+
+// Long reports whether the full suite includes the exhaustive cases that only .ci/long has time for.
+func Long() bool { return os.Getenv(Variable) == "long" }
 
 // Choose returns the value for the selected suite.
 func Choose[T any](short, full T) T {
