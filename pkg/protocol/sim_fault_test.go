@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
@@ -419,10 +420,21 @@ func (s *simulation) confirmMoves() {
 			c, err := s.monitor.core.ConfirmMove(n.name, "operator", s.now)
 			if err != nil {
 				s.tracef("move of %s rejected: %s", n.name, err)
+				if s.faultFree && problem.CodeOf(err) == problem.WouldLoseData {
+					s.after(0, s.forgetClones)
+				}
 				return
 			}
 			s.apply(registry.Command{Move: c})
 		})
+	}
+}
+
+// forgetClones restarts every monitor, as the troubleshooting guide instructs if only a supposed clone is left.
+func (s *simulation) forgetClones() {
+	for i, m := range s.monitors {
+		m.dead = true
+		s.startMonitor(i)
 	}
 }
 

@@ -87,3 +87,9 @@ func TestSimulation_ReplacementNodeCannotDisplaceLastReplica(t *testing.T) {
 		require.True(t, old.process.core.Serving(), "seed %d", seed)
 	}
 }
+
+// A clone takes the name while the last in-sync replica moves, so the monitors mistake the original for the clone. They
+// cannot tell which has the latest writes, and reject the move until they are restarted.
+func TestSimulation_RecoversOriginalMistakenForClone(t *testing.T) {
+	require.Empty(t, simulate(1798513170764995187, false, nil).check.violation)
+}
