@@ -10,7 +10,6 @@ import (
 
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/chromedp"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/testkit/testsize"
@@ -95,8 +94,8 @@ func (b *browserTab) audit(name, scheme string, width int64) {
 	require.NoError(b.t, err)
 	b.resize(width)
 
-	assert.Empty(b.t, resolve[[]string](b, findViolations), name)
-	assert.Empty(b.t, run[[]string](b, findClipped), name)
+	require.Empty(b.t, resolve[[]string](b, findViolations), name)
+	require.Empty(b.t, run[[]string](b, findClipped), name)
 
 	if *screenshotDir != "" {
 		png, err := chromedp.Run(ctx, chromedp.FullScreenshot(100))

@@ -247,12 +247,12 @@ func (p dataPage) checkJSONIndentation() {
 }`
 	p.set("json", "", value)
 	p.openKey("json")
-	require.Equal(p.t, indented, p.text("#key-value"))
+	require.Equal(p.t, indented, p.text("#key-value")) //nolint:testifylint // the exact bytes matter
 
 	p.click("Edit")
 	p.click("Save")
 	p.await("#key-facts", "2 writes")
-	require.Equal(p.t, value, p.stored("json"))
+	require.Equal(p.t, value, p.stored("json")) //nolint:testifylint // the exact bytes matter
 
 	for _, text := range []string{"", " 1 ", "null", `{"a":1,}`, strings.Repeat("[", 100) + strings.Repeat("]", 100)} {
 		require.Equal(p.t, text, resolve[string](p.browserTab, fmt.Sprintf(`import("./page/json.js").then((m) => m.indentJSON(%q))`, text)))
