@@ -564,7 +564,8 @@ func (s *simulation) degradePrimary() {
 	if changed := s.reg.Maps[0].Epoch != before.Epoch; changed != wantFailover {
 		s.check.fail(s, "primary is degraded (%+v, all nodes: %v), unexpected failover=%v: %+v", kind, all, changed, s.monitor.core.Prediction(0, s.now))
 	}
-	if inSync := s.reg.Maps[0].InSync; kind.dropsInbound && !wantFailover && len(inSync) > 1 {
+	// A registry that awaits a forced rebuild must not change the in-sync set.
+	if inSync := s.reg.Maps[0].InSync; kind.dropsInbound && !wantFailover && len(inSync) > 1 && !s.needsRebuild() {
 		s.check.fail(s, "no standby takes over, and the primary still waits for %v", inSync)
 	}
 	s.checkNoFlapping(kind, wantFailover)

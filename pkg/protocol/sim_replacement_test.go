@@ -93,3 +93,11 @@ func TestSimulation_ReplacementNodeCannotDisplaceLastReplica(t *testing.T) {
 func TestSimulation_RecoversOriginalMistakenForClone(t *testing.T) {
 	require.Empty(t, simulate(1798513170764995187, false, nil).check.violation)
 }
+
+// A wiped node keeps a stale registry from being rebuilt without force, and then the primary loses its standby.
+func TestSimulation_StaleRegistryKeepsInSyncSet(t *testing.T) {
+	sim := simulate(1798513918111929007, false, nil)
+	require.Empty(t, sim.check.violation)
+	require.True(t, sim.needsRebuild())
+	require.Len(t, sim.reg.Maps[0].InSync, 2)
+}
