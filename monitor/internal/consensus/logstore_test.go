@@ -61,13 +61,13 @@ func dirWithEvents(t *testing.T, n int) string {
 }
 
 func TestOpen_RejectsCorruptIdentity(t *testing.T) {
-	dir := dirWithEvents(t, 1)
 	for name, c := range map[string]struct{ text, want string }{
 		"truncated":      {`{"format":2,"na`, "is corrupt"},
 		"without uuid":   {`{"format":2,"name":"m1"}`, "missing name or UUID"},
 		"another format": {`{"format":3,"name":"m1","uuid":"u"}`, "format 3"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			dir := dirWithEvents(t, 1)
 			store, err := openLog(t.Context(), Options{Dir: dir})
 			require.NoError(t, err)
 			require.NoError(t, store.Set([]byte(keyIdentity), []byte(c.text)))
