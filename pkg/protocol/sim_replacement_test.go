@@ -96,10 +96,7 @@ func TestSimulation_RecoversOriginalMistakenForClone(t *testing.T) {
 
 // A wiped node keeps a stale registry from being rebuilt without force, and then the primary loses its standby.
 func TestSimulation_StaleRegistryKeepsInSyncSet(t *testing.T) {
-	if !testsize.Long() {
-		t.Skipf("set %s=long: this seed takes 40 s", testsize.Variable)
-	}
-
+	testsize.LongOnly(t)
 	sim := simulate(1798513918111929007, false, nil)
 	require.Empty(t, sim.check.violation)
 	require.True(t, sim.needsRebuild())

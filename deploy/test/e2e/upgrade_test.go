@@ -59,6 +59,10 @@ func preparePrevious() {
 
 func TestUpgrade_FromPreviousRelease(t *testing.T) {
 	testsize.FullOnly(t)
+	if previousCommit == "" {
+		testsize.LongOnly(t) // upgrading a build to itself is only a rolling restart
+	}
+
 	previous, err := buildPrevious(t.Context())
 	if errors.Is(err, build.ErrNoHistory) {
 		t.Skipf("the previous release cannot be built: %v", err)

@@ -69,7 +69,7 @@ func (c *cluster) clientDial(host string) secure.Dial {
 
 // The secret is rotated one process at a time, under load.
 func TestSecret_RotationFailsNoRequest(t *testing.T) {
-	testsize.FullOnly(t)
+	testsize.LongOnly(t) // the full suite rotates the secret with real processes
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(_ *testing.T, c *cluster) {
 		c.requireNoFailedRequest(func(c *cluster, _, _ string) {

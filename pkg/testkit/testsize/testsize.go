@@ -34,3 +34,11 @@ func FullOnly(t testing.TB) {
 		t.Skipf("set %s=1 to run this test", Variable)
 	}
 }
+
+// LongOnly skips the test unless [Long] is true.
+func LongOnly(t testing.TB) {
+	t.Helper()
+	if !Long() {
+		t.Skipf("set %s=long to run this test", Variable)
+	}
+}
