@@ -22,7 +22,7 @@ const findViolations = `axe.run({ preload: false, resultTypes: ["violations"] })
 	.filter((v) => ["serious", "critical"].includes(v.impact))
 	.flatMap((v) => v.nodes.map((n) => v.id + ": " + n.target + ": " + n.failureSummary)))`
 
-// findClipped is a script that returns the elements whose content is cut off or wider than the window. One-line
+// findClipped is a script that returns the elements whose content is clipped or wider than the window. One-line
 // previews of values end in an ellipsis by design.
 const findClipped = `[...document.querySelectorAll("body, body :not(.sr-only, .value, input, select)")]
 	.filter((e) => e.checkVisibility() && (e === document.body || getComputedStyle(e).overflow !== "visible"))
