@@ -34,10 +34,12 @@ func (s *loadSettings) checkAgainst() error {
 	return nil
 }
 
-// rivalOps lists the operations that each other store is measured with.
+// rivalOps lists the operations that each other store is measured with. Redis has only stale reads, which
+// it performs for both kinds.
 var rivalOps = map[string][]string{
-	"redis": {load.Read, load.Write, load.TTLWrite, load.Touch, load.Increment},
-	"etcd":  {load.Read, load.Write, load.Increment},
+	"redis":     {load.Read, load.StaleRead, load.Write, load.TTLWrite, load.Touch, load.Increment},
+	"etcd":      {load.Read, load.StaleRead, load.Write, load.Increment},
+	"etcd-http": {load.Read, load.Write},
 }
 
 func (s *loadSettings) checkRival(name string) error {

@@ -44,7 +44,7 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	ops := fs.String("ops", "read,write", "operations: `read,stale-read,write,key-write,ttl-write,touch,increment`; "+
 		"stale-read skips the read-index round, key-write uses a client-supplied idempotency key, "+
 		"and increment uses a single key")
-	against := fs.String("against", "", "stores to compare with: `redis,etcd,./dir`; "+
+	against := fs.String("against", "", "stores to compare with: `redis,etcd,etcd-http,./dir`; "+
 		"a directory must contain another build's monitor and appnode")
 	fs.StringVar(&s.binDir, "programs", "", "`directory` with the monitor and appnode to start, instead of building them")
 	fs.StringVar(&s.plot, "plot", "", "plot throughput to this SVG `file`")

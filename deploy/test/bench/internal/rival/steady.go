@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -21,7 +22,7 @@ import (
 // Steady is a store configured for throughput, with no fault injection.
 //
 // A [Rival] would be at a disadvantage under load: its Redis runs a third server and three sentinels on the same cores,
-// and its etcd translates every request from JSON.
+// and its etcd clients also connect to followers.
 type Steady struct {
 	Open    func() call.Caller // returns a caller for one client
 	Servers []int              // server PIDs
@@ -33,12 +34,13 @@ var steady = map[string]struct {
 	program, pkg string
 	start        func(ctx context.Context, dir string) (Steady, error)
 }{
-	"redis": {"redis-server", "redis-server", startSteadyRedis},
-	"etcd":  {"etcd", "etcd-server", startSteadyEtcd},
+	"redis":     {"redis-server", "redis-server", startSteadyRedis},
+	"etcd":      {"etcd", "etcd-server", startSteadyEtcd},
+	"etcd-http": {"etcd", "etcd-server", startSteadyGateway},
 }
 
 // SteadyNames returns the stores supported by [StartSteady].
-func SteadyNames() []string { return []string{"redis", "etcd"} }
+func SteadyNames() []string { return []string{"redis", "etcd", "etcd-http"} }
 
 // Installed returns the path of the named store's binary, or [ErrNotFound]. The name must be one of [SteadyNames].
 func Installed(name string) (path string, err error) {
@@ -90,27 +92,45 @@ func startSteadyRedis(ctx context.Context, dir string) (Steady, error) {
 	return Steady{Open: open, Servers: r.pids(), Close: r.Close}, nil
 }
 
-// startSteadyEtcd starts three members. All clients share one gRPC connection, like the users of a single etcd client.
-// It connects to the leader, which saves etcd a hop.
-func startSteadyEtcd(ctx context.Context, dir string) (_ Steady, err error) {
-	e, err := startEtcd(ctx, dir)
+// startReadyEtcd starts three members and returns the leader's address. Connecting to the leader saves etcd a hop.
+func startReadyEtcd(ctx context.Context, dir string) (e *etcd, leader string, err error) {
+	e, err = startEtcd(ctx, dir)
+	if err != nil {
+		return nil, "", err
+	}
+
+	err = e.WaitReady(ctx)
+	if err == nil {
+		_, leader, err = e.Primary(ctx)
+	}
+	if err != nil {
+		e.Close()
+		return nil, "", err
+	}
+	return e, leader, nil
+}
+
+// startSteadyGateway starts etcd for HTTP clients, each of which has its own connection to the leader's JSON gateway.
+func startSteadyGateway(ctx context.Context, dir string) (Steady, error) {
+	e, leader, err := startReadyEtcd(ctx, dir)
 	if err != nil {
 		return Steady{}, err
 	}
-	defer func() {
-		if err != nil {
-			e.Close()
-		}
-	}()
-	if err := e.WaitReady(ctx); err != nil {
-		return Steady{}, err
-	}
-	_, leader, err := e.Primary(ctx)
+
+	open := func() call.Caller { return &etcdCaller{etcd: e, member: slices.Index(e.clients, leader)} }
+	return Steady{Open: open, Servers: e.pids(), Close: e.Close}, nil
+}
+
+// startSteadyEtcd starts etcd for clients that share one gRPC connection, like the users of a single etcd client.
+func startSteadyEtcd(ctx context.Context, dir string) (Steady, error) {
+	e, leader, err := startReadyEtcd(ctx, dir)
 	if err != nil {
 		return Steady{}, err
 	}
+
 	conn, err := grpc.NewClient(leader, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
+		e.Close()
 		return Steady{}, err
 	}
 	return Steady{
@@ -129,7 +149,7 @@ type grpcCaller struct{ kv etcdserverpb.KVClient }
 // Close is a no-op, because the connection is shared.
 func (grpcCaller) Close() {}
 
-// Call puts or increments a key, or gets it linearizably.
+// Call puts, increments or gets a key.
 func (g grpcCaller) Call(ctx context.Context, req call.Request) call.Response {
 	if req.Increment {
 		if err := g.increment(ctx, []byte(req.Key)); err != nil {
@@ -146,7 +166,7 @@ func (g grpcCaller) Call(ctx context.Context, req call.Request) call.Response {
 		}
 		return call.Response{Status: http.StatusOK, MaybeApplied: true}
 	}
-	res, err := g.kv.Range(ctx, &etcdserverpb.RangeRequest{Key: []byte(req.Key)})
+	res, err := g.kv.Range(ctx, &etcdserverpb.RangeRequest{Key: []byte(req.Key), Serializable: req.Stale})
 	if err != nil {
 		return call.Response{Code: call.NoResponse, Detail: err.Error()}
 	}
