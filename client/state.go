@@ -35,7 +35,7 @@ func (r runner) getState(ctx context.Context) error {
 	var err error
 	switch r.args.operand {
 	case "primary":
-		response, err = r.readReplica(ctx, "primary", nil)
+		response, err = r.monitors.Do(ctx, r.replicaRequest("primary", nil))
 	case "standby":
 		response, err = r.awaitStandby(ctx)
 	default:
@@ -104,9 +104,13 @@ func (r runner) readStandby(ctx context.Context) (*admin.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	response, err := r.readReplica(ctx, "such standby", map[string]string{
+
+	req := r.replicaRequest("such standby", map[string]string{
 		wire.HeaderConsistency: wire.Session, wire.HeaderRevision: latest.String(),
 	})
+	req.BlockedNotice = "no standby is in sync yet"
+
+	response, err := r.monitors.Do(ctx, req)
 	if problem.CodeOf(err) == problem.NoPrimary {
 		return nil, fmt.Errorf("found no standby with every acknowledged write: %w; %s", err, nodeNameHint)
 	}
@@ -126,7 +130,7 @@ func (r runner) readNode(ctx context.Context) (*admin.Response, error) {
 		// The node waits briefly for this revision, so that an in-sync standby is not reported as behind.
 		header[wire.HeaderRevision] = latest.String()
 	}
-	response, err := r.readReplica(ctx, "running node "+r.args.operand, header)
+	response, err := r.monitors.Do(ctx, r.replicaRequest("running node "+r.args.operand, header))
 	if err != nil {
 		return nil, err
 	}
@@ -154,11 +158,10 @@ func (r runner) latestRevision(ctx context.Context) (kv.Revision, error) {
 	return responseRevision(response)
 }
 
-// readReplica reads the entire map from the replica given by the operand. For blocksOn, see [admin.Request].
-func (r runner) readReplica(ctx context.Context, blocksOn string, header map[string]string) (*admin.Response, error) {
+// replicaRequest returns a read of the whole replica given by the operand. For blocksOn, see [admin.Request].
+func (r runner) replicaRequest(blocksOn string, header map[string]string) admin.Request {
 	path := r.dataPath("/state?from=" + url.QueryEscape(r.args.operand))
-	req := admin.Request{Method: http.MethodGet, Path: path, Header: header, BlocksOn: blocksOn, ExpectsJSON: true}
-	return r.monitors.Do(ctx, req)
+	return admin.Request{Method: http.MethodGet, Path: path, Header: header, BlocksOn: blocksOn, ExpectsJSON: true}
 }
 
 // dataPath returns the URL path of the selected map, followed by rest.

@@ -213,3 +213,23 @@ func TestStandbyWait_LastsWhileStandbyIsExpected(t *testing.T) {
 		})
 	}
 }
+
+// The quick start reads the standby while the killed node restarts, which must not look like a fault.
+func TestGetState_AnnouncesWaitForStandby(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		monitor := func(w http.ResponseWriter, req *http.Request) {
+			if req.URL.Query().Get("from") == "standby" {
+				time.Sleep(3 * time.Second)
+			}
+			fakeReplicas{primary: 7, replica: fixedRevision(7)}.ServeHTTP(w, req)
+		}
+		p := Process{Args: []string{"-get-state", "standby"}, Env: noEnv, Stdout: io.Discard}
+		args, err := p.parse()
+		require.NoError(t, err)
+
+		var notices []string
+		monitors := inMemoryClient(t, http.HandlerFunc(monitor), args.timeout, func(s string) { notices = append(notices, s) })
+		require.NoError(t, runner{Process: p, args: args, monitors: monitors}.getState(t.Context()))
+		require.Equal(t, []string{"no standby is in sync yet; retrying for up to 5s"}, notices)
+	})
+}
