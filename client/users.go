@@ -40,6 +40,13 @@ func checkUserAndMap(args *arguments) error {
 	return protocol.CheckUserName(args.operand)
 }
 
+func checkPermission(args *arguments) error {
+	if args.permission == "" {
+		return errors.New("the permission is missing: add --can read, --can write or --can admin")
+	}
+	return args.requestedGrant().Check()
+}
+
 func checkNewUser(args *arguments) error {
 	switch {
 	case args.changedFlags["new-password-file"] && args.newPasswordFile == "":
@@ -47,7 +54,7 @@ func checkNewUser(args *arguments) error {
 	case args.newPasswordFile != "" && args.certDir != "":
 		return errors.New("--new-password-file and --cert are mutually exclusive")
 	}
-	return cmp.Or(checkUserAndMap(args), args.requestedGrant().Check())
+	return cmp.Or(checkUserAndMap(args), checkPermission(args))
 }
 
 func checkGrantScope(args *arguments) error {
@@ -58,7 +65,7 @@ func checkGrantScope(args *arguments) error {
 }
 
 func checkGrant(args *arguments) error {
-	return cmp.Or(checkGrantScope(args), args.requestedGrant().Check())
+	return cmp.Or(checkGrantScope(args), checkPermission(args))
 }
 
 func checkRotation(args *arguments) error {

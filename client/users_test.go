@@ -57,7 +57,8 @@ func TestUser_ValidatesCredentialFlags(t *testing.T) {
 		wantText string
 		args     []string
 	}{
-		{`"" is not a valid permission`, []string{"user", "add", "ann"}},
+		{"the permission is missing: add --can", []string{"user", "add", "ann"}},
+		{`"rw" is not a valid permission`, []string{"user", "add", "ann", "--can", "rw"}},
 		{"choose another name", []string{"user", "add", "root", "--can", "read"}},
 		{"not a valid map name", []string{"user", "add", "ann", "--can", "read", "--map="}},
 		{"not a valid map name", []string{"user", "grant", "ann", "--can", "read", "--map="}},
