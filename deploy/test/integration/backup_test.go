@@ -190,7 +190,7 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 		_, err = orders.Put(t.Context(), "x", nil)
 		require.NoError(t, err)
 		_, err = lib.Map(t.Context(), "locks")
-		require.ErrorContains(t, err, " permission")
+		require.ErrorContains(t, err, "user ann has no grant for this map")
 		_, err = orders.Txn(t.Context(), kv.Txn{Then: []kv.Op{(&kv.Restore{Step: kv.StepBegin, ID: 1, Replace: true}).Op()}})
 		require.ErrorContains(t, err, "lacks admin permission")
 		id := c.allMaps()["orders"].Map

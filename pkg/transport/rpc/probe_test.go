@@ -18,7 +18,8 @@ func TestCheckServing_RequiresMapPermission(t *testing.T) {
 		}
 		other := NewClient(ClientOptions{Dial: f.net.Host("a").Dial, Address: address, Conns: 1, Map: 7})
 		defer other.Close()
-		require.EqualError(t, other.CheckServing(userCtx("ann")), "user ann lacks read permission for this map")
+		require.EqualError(t, other.CheckServing(userCtx("ann")),
+			"user ann has no grant for this map: check that the request selects the right map, or see understudy user list")
 		require.ErrorContains(t, other.CheckServing(userCtx(protocol.RootUser)), "payroll")
 		require.ErrorContains(t, other.CheckServing(t.Context()), "payroll", "a member may probe any map")
 		require.Equal(t, problem.NotPrimary, problem.CodeOf(f.CheckServing(userCtx("carl"))), "anyone may probe the default map")

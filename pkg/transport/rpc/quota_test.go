@@ -109,7 +109,7 @@ func TestServer_AuthorizesBeforeReadingBody(t *testing.T) {
 		p.write(b)
 		got, payload := p.read()
 		require.Equal(t, frameLast, got)
-		require.Contains(t, string(payload), "user ann lacks read permission")
+		require.Contains(t, string(payload), "user ann has no grant for this map")
 		require.Zero(t, f.serverLedger.Used(quota.Bytes))
 	})
 }
