@@ -23,7 +23,11 @@ func (e *exchange) parseKey(prefix string, parameters ...string) (key string, qu
 		err = errors.New("the query is empty")
 	}
 	if err != nil {
-		return "", nil, problem.Errorf(problem.BadRequest, "%s; escape a question mark in a key as %%3F", err)
+		remedy := "escape a question mark in a key as %3F"
+		if given := e.r.URL.Query(); e.r.Method != http.MethodPost && (given.Has("touch") || given.Has("increment")) {
+			remedy = "touch and increment require the method POST"
+		}
+		return "", nil, problem.Errorf(problem.BadRequest, "%s; %s", err, remedy)
 	}
 
 	key = e.path[len(prefix):]
