@@ -186,8 +186,8 @@ func At(revision Revision) ReadOption {
 
 // TTL makes the key written by a Put expire after d, unless it is overwritten first. d must be positive, and is rounded up
 // to seconds. A key never expires early, but may expire late: the countdown pauses while there is no primary, and a
-// failover can add 12 s and 1% of d. In a few cases a failover restarts the countdown; see section 4 of
-// pkg/kv/DESIGN.md. In a transaction, use [PutFor].
+// failover can add 12 s and 1% of d. In a few cases a failover restarts the countdown; see "Key expiration" in
+// docs/guarantees.md. In a transaction, use [PutFor]. For counters, see [Client.Increment].
 //
 // A Put with TTL and [IfAbsent] acquires a simple lock, because no other such Put succeeds until the key expires or is
 // deleted. Measure the TTL from before the call rather than from its return, because the process may be paused in
