@@ -82,7 +82,7 @@ func TestRoutes_EnforceAccess(t *testing.T) {
 		accesstest.Admins: {
 			"/v1/kill", "/v1/freeze", "/v1/backup", "/v1/switchover", "/v1/nodes/*", "/v1/config", "/v1/failover",
 			"/v1/finish-upgrade", "/v1/maps", "/v1/maps/{map}", "/v1/rebuild", "/v1/monitors", "/v1/monitors/*",
-			"/v1/restore", "/v1/restore/override", "/v1/users", "/v1/users/*", "/debug/pprof/*",
+			"/v1/restore", "/v1/restore/force", "/v1/users", "/v1/users/*", "/debug/pprof/*",
 		},
 		accesstest.Callers:  {"/internal/rpc", "/v1/clock"},
 		accesstest.Members:  {"/internal/assign"},

@@ -168,7 +168,7 @@ func Run(ctx context.Context, o Options) (err error) {
 	n := newNode(o, dir)
 	n.vip = holder
 	log := n.log
-	log.Info().Str("uuid", string(dir.UUID())).Stringer("boot", dir.Incarnation()).
+	log.Info().Str("uuid", string(dir.UUID())).Stringer("incarnation", dir.Incarnation()).
 		Str("address", o.Address()).Str("data", o.Data).Msg("node starting")
 
 	o.LimitHeap()

@@ -202,7 +202,7 @@ func TestRoutes_EnforceAccess(t *testing.T) {
 		},
 		accesstest.Readers: {"/metrics", "/v1/status", "/v1/history", "/v1/explain", "GET /v1/rebuild"},
 		accesstest.Admins: {
-			"/v1/rebuild", "/v1/backup", "/v1/restore", "/v1/restore/override", "/v1/switchover", "/v1/failover", "/v1/config", "/v1/freeze",
+			"/v1/rebuild", "/v1/backup", "/v1/restore", "/v1/restore/force", "/v1/switchover", "/v1/failover", "/v1/config", "/v1/freeze",
 			"/v1/finish-upgrade", "/debug/pprof/*",
 			"/v1/nodes/{name}", "/v1/nodes/{name}/maintenance", "/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze", "/v1/nodes/{name}/moved",
 			"/v1/monitors", "/v1/monitors/{name}", "/v1/maps", "/v1/maps/{name}", "/v1/users", "/v1/users/{name}", "/v1/users/{name}/password",

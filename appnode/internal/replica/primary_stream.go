@@ -258,7 +258,7 @@ func (s *streams) handshake(
 	defer cancel()
 	incarnation, err := s.opts.IncarnationAt(ctx, verifyAddr)
 	if err != nil || incarnation != (protocol.ReplicaIncarnation{UUID: m.UUID, Incarnation: m.Incarnation}) {
-		s.opts.sampledLog(zerolog.WarnLevel).Err(err).Str("standby", m.Name).Stringer("boot", m.Incarnation).
+		s.opts.sampledLog(zerolog.WarnLevel).Err(err).Str("standby", m.Name).Stringer("incarnation", m.Incarnation).
 			Str("address", verifyAddr).Msg("rejected standby: a clone of its data directory is in sync")
 		return nil, response
 	}

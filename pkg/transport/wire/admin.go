@@ -179,7 +179,7 @@ const (
 	// PathRestore accepts a [BeginRestore] on POST, returning [MapResponse], and an [EndRestore] on PUT.
 	PathRestore = "/v1/restore"
 	// PathForceLostMap accepts a [ForceLostMap] on POST.
-	PathForceLostMap = PathRestore + "/override"
+	PathForceLostMap = PathRestore + "/force"
 )
 
 // Inventory is the metadata that a backup needs in addition to the keys. It is confidential, because it contains all
