@@ -166,10 +166,11 @@ func (p dataPage) checkNewKeyPrefix() {
 // checkBackWhileEditing saves a new key after Back has selected another map. That map's key of the same name must not
 // open, because the user would take it for the new one. The map orders must contain a=1.
 func (p dataPage) checkBackWhileEditing() {
-	p.openView("Keys")
+	run[string](p.browserTab, `location.hash = "#/keys"`)
 	p.await("#data-keys", "age\n34")
 	run[string](p.browserTab, `location.hash = "#/keys?map=orders"`)
 	p.await("#data-keys", "a\n1")
+	require.Equal(p.t, "#/keys?map=orders", run[string](p.browserTab, "document.querySelector('#nav-keys').hash"))
 
 	p.click("New key")
 	p.fill("#edit-key", "age")

@@ -78,6 +78,7 @@ export class KeyBrowser {
     }
 
     this.#query = query;
+    document.getElementById("nav-keys").href = routeHash("keys", { map: params.get("map") });
     part("map").value = query.map;
     if (part("prefix").value !== query.prefix) part("prefix").value = query.prefix;
     this.#panel.open(query.map, query.key);

@@ -12,6 +12,7 @@ export function currentRoute() {
 // routeHash returns the fragment for a view, omitting empty parameters.
 export function routeHash(name, params) {
   const query = new URLSearchParams(Object.entries(params).filter(([, value]) => value));
+  if (query.size === 0) return `#/${name}`;
   return `#/${name}?${query.toString().replaceAll("%2F", "/")}`;
 }
 
