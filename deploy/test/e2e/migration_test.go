@@ -46,6 +46,7 @@ func TestMigration_FromFormat1(t *testing.T) {
 	m.mustRun(m.old, "backup", "save", backup)
 	require.Zero(t, m.run(m.old.Client, "backup", "verify", backup).code)
 	m.requireClientRejected(binaries)
+	require.Contains(t, m.runClient(binaries, "backup", "save", backup).stderr, "the cluster runs an incompatible release")
 
 	// A new node cannot join the old monitor.
 	m.stop("app2")
