@@ -65,6 +65,7 @@ func TestMigration_FromFormat1(t *testing.T) {
 	m.start("app2")
 	m.awaitConverged()
 	m.requireClientRejected(m.old)
+	m.awaitLogLine("m1", "failed to accept connection", "127.0.0.1:")
 
 	m.mustRun(binaries, "backup", "restore", backup)
 	require.Equal(t, want, m.contents(binaries))

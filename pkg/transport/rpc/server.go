@@ -85,7 +85,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer s.removeConn(c)
 	socket, in, err := frame.Accept(w, r, Protocol)
 	if frame.IsRejection(err) {
-		s.log.Warn().Func(logs.Sampled()).Err(err).Msg("failed to accept connection")
+		s.log.Warn().Func(logs.Sampled()).Str("address", r.RemoteAddr).Err(err).Msg("failed to accept connection")
 	}
 	if err != nil {
 		return
