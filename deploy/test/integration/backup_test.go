@@ -305,7 +305,7 @@ func TestForcedFailover_ExceedsMissedRestoreRevision(t *testing.T) {
 		c.deleteMap("high")
 		c.createMap("high")
 		file, saved := bc.save("high")
-		bc.requireRejected(file, replaceDefault, "add --from with one of high")
+		bc.requireRejected(file, replaceDefault, "copy another map with --from: high")
 		c.crash(standby)
 		c.waitInSync(primary)
 		done := bc.restore(file, backup.Target{Map: "default", From: "high", Replace: true})
