@@ -148,7 +148,8 @@ func (t *routeTable) accessErrorLocked(id protocol.MapID) error {
 		return problem.Errorf(problem.Unauthenticated, "%s", t.failures.Cause())
 	case id == protocol.DefaultMap && len(t.visible) > 0 && !t.visible[id]:
 		return problem.Errorf(problem.Forbidden,
-			"user has no permission for map %s: select another map with Map", protocol.DefaultMapName)
+			"user has no permission for map %s: select another map with --map, or with Client.Map in Go",
+			protocol.DefaultMapName)
 	}
 	return nil
 }
