@@ -48,9 +48,8 @@ type fakeNode struct {
 	adminRequests []string // executed so far
 	opts          daemon.Options
 
-	unregistered bool
-	rejection    problem.Error
-	replica      kv.Service // returned for every map
+	rejection problem.Error
+	replica   kv.Service // returned for every map
 }
 
 // Status implements [statusSource].
@@ -62,9 +61,10 @@ func (n *fakeNode) Peers() []wire.Peer { return n.peers }
 // PrimaryAddress implements [statusSource].
 func (n *fakeNode) PrimaryAddress() string { return "10.0.0.2:8081" }
 
-// Rejection implements [statusSource].
-func (n *fakeNode) IsRegistered() bool { return !n.unregistered }
+// CheckSpare implements [statusSource].
+func (n *fakeNode) CheckSpare() error { return nil }
 
+// Rejection implements [statusSource].
 func (n *fakeNode) Rejection() problem.Error { return n.rejection }
 
 // LocalService implements [statusSource].
