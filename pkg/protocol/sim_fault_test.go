@@ -420,7 +420,7 @@ func (s *simulation) confirmMoves() {
 			c, err := s.monitor.core.ConfirmMove(n.name, "operator", s.now)
 			if err != nil {
 				s.tracef("move of %s rejected: %s", n.name, err)
-				if s.faultFree && problem.CodeOf(err) == problem.WouldLoseData {
+				if s.faultFree && problem.CodeOf(err) == problem.WouldLoseData && s.reg.Nodes[n.name].Address != cfg.Addresses[n.dir.uuid] {
 					s.after(0, s.forgetClones)
 				}
 				return
@@ -543,6 +543,7 @@ func (s *simulation) degradePrimary() {
 		return
 	}
 	s.runUntil(s.now.Add(3 * time.Second))
+	s.forceRebuild()
 	if s.check.violation != "" || s.healthProblem() != "" {
 		return
 	}
@@ -564,8 +565,7 @@ func (s *simulation) degradePrimary() {
 	if changed := s.reg.Maps[0].Epoch != before.Epoch; changed != wantFailover {
 		s.check.fail(s, "primary is degraded (%+v, all nodes: %v), unexpected failover=%v: %+v", kind, all, changed, s.monitor.core.Prediction(0, s.now))
 	}
-	// A registry that awaits a forced rebuild must not change the in-sync set.
-	if inSync := s.reg.Maps[0].InSync; kind.dropsInbound && !wantFailover && len(inSync) > 1 && !s.needsRebuild() {
+	if inSync := s.reg.Maps[0].InSync; kind.dropsInbound && !wantFailover && len(inSync) > 1 {
 		s.check.fail(s, "no standby takes over, and the primary still waits for %v", inSync)
 	}
 	s.checkNoFlapping(kind, wantFailover)
@@ -678,6 +678,7 @@ type registryLoss struct {
 	count   int    // registries lost so far
 	cluster string // the nodes' cluster ID; empty if nothing was lost
 	rebuilt bool
+	force   bool // the operator has given up on an unforced rebuild
 	stale   bool // the disks were restored from a backup, not wiped
 }
 
@@ -756,14 +757,31 @@ func (s *simulation) canLoseRegistry() bool {
 	return true
 }
 
-// rebuild requests an unforced rebuild from a random node. The monitor rejects it while writes could be lost.
+// forceRebuild has an operator force the rebuild of a stale registry whose replicas are all healthy. No write may be lost.
+func (s *simulation) forceRebuild() {
+	if s.check.violation != "" || !s.isRegistryStale() || s.healthProblem() != "" {
+		return
+	}
+	s.loss.force = true
+	s.runUntil(s.now.Add(3 * time.Second))
+	if s.needsRebuild() {
+		s.check.fail(s, "the forced rebuild was not accepted")
+	}
+	s.recover()
+}
+
+// rebuild requests a rebuild from a random node. Unless it is forced, the monitor rejects it while writes could be lost.
 func (s *simulation) rebuild() {
 	name := s.nodes[s.loss.rng.IntN(len(s.nodes))].name
 	s.monitor.event(func() {
 		if !s.monitor.isHealthy() || !s.needsRebuild() {
 			return
 		}
-		c, err := s.monitor.core.Rebuild(failover.RebuildRequest{Node: name, Reason: "disks lost", By: "operator"}, s.now)
+		req := failover.RebuildRequest{Node: name, Reason: "disks lost", By: "operator"}
+		if s.loss.force {
+			req.Node, req.Force = "", true // the monitor chooses the best replica
+		}
+		c, err := s.monitor.core.Rebuild(req, s.now)
 		if err != nil {
 			s.tracef("rebuild from %s rejected: %s", name, err)
 			return

@@ -95,10 +95,9 @@ func TestSimulation_RecoversOriginalMistakenForClone(t *testing.T) {
 }
 
 // A wiped node keeps a stale registry from being rebuilt without force, and then the primary loses its standby.
-func TestSimulation_StaleRegistryKeepsInSyncSet(t *testing.T) {
-	testsize.LongOnly(t)
+func TestSimulation_FailsOverAfterForcedRebuild(t *testing.T) {
 	sim := simulate(1798513918111929007, false, nil)
 	require.Empty(t, sim.check.violation)
-	require.True(t, sim.needsRebuild())
-	require.Len(t, sim.reg.Maps[0].InSync, 2)
+	require.True(t, sim.loss.force)
+	require.Positive(t, sim.check.degradedFailovers)
 }
