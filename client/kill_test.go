@@ -73,6 +73,7 @@ func TestKillPrimary_ReportsClientWait(t *testing.T) {
 }
 
 func TestKillPrimary_OmitsUnknownDuration(t *testing.T) {
+	t.Parallel()
 	f := newFakeMonitor(t)
 	f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true},
 		wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
@@ -221,6 +222,7 @@ func TestKillPrimary_FailsWithoutPrimary(t *testing.T) {
 
 // The switchover has already completed, and a retry notice would suggest that it is being resent.
 func TestSwitchover_SucceedsIfHistoryIsUnavailable(t *testing.T) {
+	t.Parallel()
 	f := newFakeMonitor(t)
 	f.on("POST /v1/switchover", wire.PrimaryChangeResponse{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4})
 	f.mu.Lock()

@@ -134,6 +134,7 @@ func TestAsyncStandby_ReplicatesWithoutDelayingWrites(t *testing.T) {
 }
 
 func TestAsyncStandby_ReportsLag(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(asyncName, wanLink)
@@ -162,6 +163,7 @@ func TestAsyncStandby_ReportsLag(t *testing.T) {
 }
 
 func TestAsyncStandby_ForcedFailoverAndFailback(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(asyncName, wanLink)

@@ -13,6 +13,7 @@ import (
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // gate is a listener that can reject new connections while leaving established ones open.
@@ -115,6 +116,7 @@ func (f slowFile) Datasync(op string) error {
 
 // If all disks are slow, changing the primary would only add a pause.
 func TestSlowDisks_DoNotFlap(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	wait, o := new(atomic.Int64), twoNodes()
 	o.node = func(_ string, o *appnode.Options) { o.Files = slowFS{o.Files, wait} }

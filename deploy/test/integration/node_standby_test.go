@@ -293,7 +293,7 @@ func TestRestart_FasterThanHeartbeatExpiry(t *testing.T) {
 func TestRestart_BothNodesInEitherOrder(t *testing.T) {
 	t.Parallel()
 	for _, first := range []int{0, 1} {
-		for _, monitor := range []bool{false, true} {
+		for _, monitor := range testsize.Choose([]bool{true}, []bool{false, true}) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				names := c.nodeNames()
 				l := c.startLoad("load", 3)

@@ -161,6 +161,7 @@ func (c *cluster) writeAloneAndCrash(name string) {
 // The only data directory with an acknowledged write is not running, and the registry no longer lists it, or never
 // did. Each scenario returns the expected reason for the rejection.
 func TestRebuild_RequiresForceIfSoleReplicaIsUnregistered(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	for name, lose := range map[string]func(c *cluster) (reason string){
 		"replaced before the registry is lost": func(c *cluster) string {

@@ -85,7 +85,6 @@ func (f *fixture) resetEffects() {
 }
 
 func (f *fixture) runEffects() {
-	f.t.Helper()
 	iterations := 0
 	for effects := f.m.Effects(); len(effects) > 0; effects = f.m.Effects() {
 		iterations++
@@ -177,7 +176,6 @@ func (f *fixture) advance(t time.Duration) {
 
 // heartbeat sends a node's heartbeat, unless a fault prevents it.
 func (f *fixture) heartbeat(name string) {
-	f.t.Helper()
 	if !f.unresponsive[name] && !f.refusing[name] && !f.probeOnly[name] {
 		_ = f.m.HandleHeartbeat(*f.nodes[name], f.now) // a rejection surfaces in later effects
 		f.runEffects()
