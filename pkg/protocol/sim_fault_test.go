@@ -408,12 +408,16 @@ func (s *simulation) restartSuperseded() {
 	}
 }
 
-// confirmMoves has an operator confirm the move of each in-sync replica that has no clone.
+// confirmMoves has an operator admit each node that has no clone, if it is an in-sync replica that moved or the monitors
+// still take it for a clone after the faults have ended.
 func (s *simulation) confirmMoves() {
 	cfg := s.reg.Maps[0]
 	for _, n := range s.nodes {
-		if n.dir == nil || !cfg.IsInSync(n.dir.uuid) || cfg.Addresses[n.dir.uuid] == n.address ||
-			slices.ContainsFunc(s.clones, func(c *node) bool { return c.dir.uuid == n.dir.uuid }) {
+		if n.dir == nil || slices.ContainsFunc(s.clones, func(c *node) bool { return c.dir.uuid == n.dir.uuid }) {
+			continue
+		}
+		moved := cfg.IsInSync(n.dir.uuid) && cfg.Addresses[n.dir.uuid] != n.address
+		if !moved && (!s.faultFree || !s.isRejectedAsClone(n)) {
 			continue
 		}
 		s.monitor.event(func() {
@@ -428,6 +432,12 @@ func (s *simulation) confirmMoves() {
 			s.apply(registry.Command{Move: c})
 		})
 	}
+}
+
+func (s *simulation) isRejectedAsClone(n *node) bool {
+	return slices.ContainsFunc(s.monitor.core.Evidence(s.now), func(e failover.NodeEvidence) bool {
+		return e.Address == n.address && e.Rejection.Code == protocol.ReasonClone
+	})
 }
 
 // forgetClones restarts every monitor, as the troubleshooting guide instructs if only a supposed clone is left.

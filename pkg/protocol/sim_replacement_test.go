@@ -94,6 +94,11 @@ func TestSimulation_RecoversOriginalMistakenForClone(t *testing.T) {
 	require.Empty(t, simulate(1798513170764995187, false, nil).check.violation)
 }
 
+// A clone takes a standby's name and is then retired. The original, no longer in sync, stays rejected until it is admitted.
+func TestSimulation_AdmitsStandbyMistakenForClone(t *testing.T) {
+	require.Empty(t, simulate(1798527549003919300, false, nil).check.violation)
+}
+
 // A wiped node keeps a stale registry from being rebuilt without force, and then the primary loses its standby.
 func TestSimulation_FailsOverAfterForcedRebuild(t *testing.T) {
 	sim := simulate(1798513918111929007, false, nil)
