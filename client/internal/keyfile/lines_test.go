@@ -2,6 +2,7 @@ package keyfile
 
 import (
 	"errors"
+	"regexp"
 	"strings"
 	"testing"
 	"unicode/utf8"
@@ -81,7 +82,7 @@ func FuzzParse(f *testing.F) {
 		for k, v := range m {
 			require.NoError(t, kv.CheckKey(k))
 			require.True(t, utf8.ValidString(v))
-			require.Contains(t, file, k+"="+v)
+			require.Regexp(t, regexp.QuoteMeta(k)+`(=|[ \t]+=[ \t]*)`+regexp.QuoteMeta(v), file)
 		}
 	})
 }
