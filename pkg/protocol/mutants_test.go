@@ -110,16 +110,23 @@ func mutants() []mutant.Mutant {
 			"standby.ackedRound = max(standby.ackedRound, number)\n\t\tif p.rounds.inFlight > 1 {\n\t\t\tstandby.ackedRound = p.latestRound\n\t\t}"),
 		mutant.One("a read at a primary with standbys waits for a round", "replication/primary.go",
 			"next := p.latestRound + 1", "if p.rounds.inFlight == 0 {\n\t\treturn 0\n\t}\n\tnext := p.latestRound + 1"),
-		mutant.One("a standby that is being added must confirm", "replication/primary.go",
-			"if p.InMaximalSet(u) {\n\t\t\tlowest = min(lowest, standby.ackedRound)",
-			"if p.config.IsInSync(u) {\n\t\t\tlowest = min(lowest, standby.ackedRound)"),
-		mutant.One("a primary is alone only if no standby is being added", "replication/primary.go", "p.MaximalSetSize() == 1", "len(p.config.InSync) == 1"),
 		mutant.One("a round is confirmed only in the accepted epoch", "replication/standby.go",
 			"func (r *Replica) CheckStream(conn ConnID, epoch protocol.Epoch) error {\n\tif err := r.checkConn(conn, epoch); err != nil {",
 			"func (r *Replica) CheckStream(conn ConnID, epoch protocol.Epoch) error {\n\tif r.phase == phasePrimary {\n"+
 				"\t\treturn nil\n\t}\n\tif err := r.checkConn(conn, epoch); err != nil {"),
 		mutant.One("every configuration change bumps the version", "registry/registry.go",
 			"config.Version = r.Maps[id].Version + 1", "config.Version = max(1, r.Maps[id].Version)"),
+	}
+}
+
+// pendingAdditionMutants returns the mutants for reads while a standby is being added. The exploration must kill them,
+// and so must a scripted simulation, because they can survive thousands of random ones.
+func pendingAdditionMutants() []mutant.Mutant {
+	return []mutant.Mutant{
+		mutant.One("a standby that is being added must confirm", "replication/primary.go",
+			"if p.InMaximalSet(u) {\n\t\t\tlowest = min(lowest, standby.ackedRound)",
+			"if p.config.IsInSync(u) {\n\t\t\tlowest = min(lowest, standby.ackedRound)"),
+		mutant.One("a primary is alone only if no standby is being added", "replication/primary.go", "p.MaximalSetSize() == 1", "len(p.config.InSync) == 1"),
 	}
 }
 
@@ -156,5 +163,12 @@ func TestMutants(t *testing.T) {
 		if steps := stepsPattern.FindString(r.Output); steps != "" {
 			t.Logf("%s: %s", steps, found[2])
 		}
+	})
+}
+
+func TestPendingAdditionMutants(t *testing.T) {
+	trial := mutant.Trial{Package: ".", Tests: "^TestSimulation_PrimaryMissesAddition$"}
+	mutanttest.Run(t, pendingAdditionMutants(), trial, func(t *testing.T, r mutant.Result) {
+		require.Contains(t, r.Output, "serves a read at", "the mutant failed without a stale read")
 	})
 }

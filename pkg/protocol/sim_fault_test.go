@@ -143,8 +143,10 @@ func (s *simulation) partitionLink() {
 	}
 }
 
-func (s *simulation) isolate() {
-	n, d := s.anyNode(), s.downtime()
+func (s *simulation) isolate() { s.isolateNode(s.anyNode(), s.downtime()) }
+
+// isolateNode partitions n from every other process for d.
+func (s *simulation) isolateNode(n *node, d time.Duration) {
 	for _, m := range s.monitors {
 		s.partition(n.address, m.name, d)
 		s.partition(m.name, n.address, d)

@@ -103,3 +103,33 @@ func TestSimulation_StandbyMovesFromUnresponsiveAddress(t *testing.T) {
 		require.Equal(t, clone.address, sim.reg.Maps[0].Addresses[clone.dir.uuid], "seed %d", seed)
 	}
 }
+
+// The registry adds a standby to the in-sync set, but the primary is partitioned before it learns that. The standby takes
+// over, so the old primary must not serve reads as if it were still alone. Random faults rarely hit this window.
+func TestSimulation_PrimaryMissesAddition(t *testing.T) {
+	for seed := range testsize.Choose[uint64](1, 4) {
+		sim := newHealthySimulation(t, seed, "a", "b")
+		primary, standby := sim.nodes[0], sim.nodes[1]
+		if standby.hasDirectory(sim.reg.Maps[0].Primary.UUID) {
+			primary, standby = standby, primary
+		}
+
+		sim.killProcess(standby)
+		sim.runUntil(sim.now.Add(time.Second))
+		require.True(t, primary.process.core.Primary().IsAlone(), "seed %d", seed)
+
+		// Advance one event at a time, so that the partition begins before the monitor's response arrives.
+		sim.startProcess(standby)
+		deadline := sim.now.Add(simRecoveryTimeout)
+		for !sim.reg.Maps[0].IsInSync(standby.dir.uuid) && sim.now.Before(deadline) && sim.check.violation == "" {
+			sim.runUntil(sim.queue[0].at)
+		}
+		sim.isolateNode(primary, time.Hour)
+
+		sim.runUntil(sim.now.Add(2 * time.Second))
+		require.Empty(t, sim.check.violation, "seed %d", seed)
+		require.True(t, standby.process.core.Serving(), "seed %d", seed)
+		require.True(t, primary.process.core.Serving(), "seed %d", seed)
+		require.False(t, primary.process.core.MapConfig().IsInSync(standby.dir.uuid), "seed %d", seed)
+	}
+}
