@@ -137,7 +137,7 @@ func processTable(c wire.Cluster, findings diagnose.Findings) string {
 	for _, role := range nodeRoles {
 		for _, n := range c.Nodes {
 			if nodeRole(c, n) == role {
-				t.row(n.Name, string(role), nodeState(c, n, findings), nodeLag(n), n.Address)
+				t.row(n.Name, string(role), nodeState(c, n, findings), nodeLag(c, n), n.Address)
 			}
 		}
 	}
@@ -205,7 +205,7 @@ func nodeState(c wire.Cluster, n wire.NodeStatus, findings diagnose.Findings) st
 }
 
 // nodeLag returns the largest lag among a node's standby replicas, or "" if it has none or is down.
-func nodeLag(n wire.NodeStatus) string {
+func nodeLag(c wire.Cluster, n wire.NodeStatus) string {
 	standbys := slices.DeleteFunc(slices.Clone(n.Maps), func(m wire.NodeMapStatus) bool {
 		return m.Role != protocol.RoleStandby
 	})
@@ -213,10 +213,17 @@ func nodeLag(n wire.NodeStatus) string {
 		return ""
 	}
 
-	worst := slices.MaxFunc(standbys, func(a, b wire.NodeMapStatus) int { return cmp.Compare(a.LagBytes, b.LagBytes) })
-	if worst.State == protocol.StateStandby { // It has every acknowledged write, whatever its last heartbeat said.
+	// An in-sync replica has every acknowledged write, whatever its last heartbeat said.
+	behind := slices.DeleteFunc(standbys, func(replica wire.NodeMapStatus) bool {
+		return slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool {
+			return m.Map == replica.Map && slices.Contains(m.InSync, n.Name)
+		})
+	})
+	if len(behind) == 0 {
 		return "0"
 	}
+
+	worst := slices.MaxFunc(behind, func(a, b wire.NodeMapStatus) int { return cmp.Compare(a.LagBytes, b.LagBytes) })
 	return formatLag(worst)
 }
 

@@ -85,6 +85,21 @@ NODE_DOWN  app2 is down.
 `, status(t, c))
 }
 
+// The registry adds a standby to the in-sync set before the standby learns that and reports it in a heartbeat.
+func TestStatus_LagFollowsInSyncSet(t *testing.T) {
+	c := healthyCluster("app", 1)
+	replica := &c.Nodes[1].Maps[0]
+	replica.State = protocol.StateCatchingUp
+	replica.LagRecords = 3
+	replica.ReplicaLagMS = 5
+	require.Contains(t, status(t, c), "app2  standby  in sync  0    10.0.0.2:8080")
+
+	replica.State = protocol.StateStandby
+	c.Maps[0].Members = c.Maps[0].InSync
+	c.Maps[0].InSync = []string{"app1"}
+	require.Contains(t, status(t, c), "app2  standby  not in sync  3 records, 5 ms  10.0.0.2:8080")
+}
+
 func TestStatus_AddsTableForSeveralMaps(t *testing.T) {
 	c := healthyCluster("app", 1)
 	c.Maps = append(c.Maps, wire.MapStatus{Map: 7, Name: "orders", Primary: "app2", InSync: []string{"app2"}})
