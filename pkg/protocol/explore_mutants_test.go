@@ -20,7 +20,7 @@ var counterexamplePattern = regexp.MustCompile(`Messages: +\t(.*): found in (\d+
 // TestExplorationMutants checks that the exploration kills every mutant, and logs the shortest counterexample.
 func TestExplorationMutants(t *testing.T) {
 	trial := mutant.Trial{Package: "./replication", Tests: "^TestExploration$", Env: []string{"UNDERSTUDY_EXPLORE=" + mutantStates}}
-	mutanttest.Run(t, slices.Concat(mutants(), pendingAdditionMutants()), trial, func(t *testing.T, r mutant.Result) {
+	mutanttest.Run(t, slices.Concat(mutants(), scriptedMutants()), trial, func(t *testing.T, r mutant.Result) {
 		shortest, scope, finding := 1<<30, "", ""
 		for _, f := range counterexamplePattern.FindAllStringSubmatch(r.Output, -1) {
 			if n, err := strconv.Atoi(f[2]); err == nil && n < shortest {

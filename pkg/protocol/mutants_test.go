@@ -16,18 +16,20 @@ import (
 // mutantSeeds is the maximum number of random seeds to simulate per mutant.
 const mutantSeeds = "5000"
 
+const notInSyncCase = "case !bootstrap && !config.IsInSync(p.Primary.UUID):"
+
+// anyAddress limits the address check to in-sync replicas. Only they have a recorded address, so the check would mask
+// the mutants that promote another replica.
+var anyAddress = mutant.Edit{
+	File: "registry/promote.go",
+	Old:  "case !bootstrap && config.Addresses[",
+	New:  "case config.IsInSync(p.Primary.UUID) && config.Addresses[",
+}
+
 // mutants returns one mutant per core safety rule. Both the simulation and the exploration must kill each of them.
 func mutants() []mutant.Mutant {
 	const changeVersionCheck = "func (r Registry) changeInSync(c protocol.ChangeInSync, at time.Time) (Registry, " +
 		"error) {\n\tconfig, err := r.checkVersion(c.Map, c.Version)"
-	const promoteVersionCheck = "func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {\n\tconfig, err := reg.checkVersion(p.Map, p.Version)"
-	const notInSyncCase = "case !bootstrap && !config.IsInSync(p.Primary.UUID):"
-	// Only in-sync replicas have a recorded address, so the address check would mask these mutants.
-	anyAddress := mutant.Edit{
-		File: "registry/promote.go",
-		Old:  "case !bootstrap && config.Addresses[",
-		New:  "case config.IsInSync(p.Primary.UUID) && config.Addresses[",
-	}
 	return []mutant.Mutant{
 		mutant.One("a standby counts until its removal is committed", "replication/primary.go",
 			"if p.config.IsInSync(u) {\n\t\treturn true\n\t}",
@@ -49,15 +51,6 @@ func mutants() []mutant.Mutant {
 				Old:  "for _, u := range f.config.InSync {\n\t\tw := f.m.byUUID[u]\n\t\tisExcluded",
 				New:  "for _, u := range f.config.Members {\n\t\tw := f.m.byUUID[u]\n\t\tisExcluded",
 			},
-		}},
-		{Rule: "Promote is validated against the current set", Edits: []mutant.Edit{
-			{
-				File: "registry/promote.go", Old: promoteVersionCheck,
-				New: strings.Replace(promoteVersionCheck, "reg.checkVersion(p.Map, p.Version)",
-					"reg.checkVersion(p.Map, reg.Maps[p.Map].Version)", 1),
-			},
-			{File: "registry/promote.go", Old: notInSyncCase, New: "case false:"},
-			anyAddress,
 		}},
 		mutant.One("Promote preserves the in-sync set", "registry/promote.go",
 			"\tconfig.Primary = p.Primary\n\tconfig.Down",
@@ -119,10 +112,20 @@ func mutants() []mutant.Mutant {
 	}
 }
 
-// pendingAdditionMutants returns the mutants for reads while a standby is being added. The exploration must kill them,
-// and so must a scripted simulation, because they can survive thousands of random ones.
-func pendingAdditionMutants() []mutant.Mutant {
+// scriptedMutants returns the mutants for core rules that matter only in a window of about a millisecond. They can
+// survive thousands of random simulations, so the exploration and a scripted simulation must kill each of them.
+func scriptedMutants() []mutant.Mutant {
+	const promoteVersionCheck = "func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {\n\tconfig, err := reg.checkVersion(p.Map, p.Version)"
 	return []mutant.Mutant{
+		{Rule: "Promote is validated against the current set", Edits: []mutant.Edit{
+			{
+				File: "registry/promote.go", Old: promoteVersionCheck,
+				New: strings.Replace(promoteVersionCheck, "reg.checkVersion(p.Map, p.Version)",
+					"reg.checkVersion(p.Map, reg.Maps[p.Map].Version)", 1),
+			},
+			{File: "registry/promote.go", Old: notInSyncCase, New: "case false:"},
+			anyAddress,
+		}},
 		mutant.One("a standby that is being added must confirm", "replication/primary.go",
 			"if p.InMaximalSet(u) {\n\t\t\tlowest = min(lowest, standby.ackedRound)",
 			"if p.config.IsInSync(u) {\n\t\t\tlowest = min(lowest, standby.ackedRound)"),
@@ -166,9 +169,9 @@ func TestMutants(t *testing.T) {
 	})
 }
 
-func TestPendingAdditionMutants(t *testing.T) {
-	trial := mutant.Trial{Package: ".", Tests: "^TestSimulation_PrimaryMissesAddition$"}
-	mutanttest.Run(t, pendingAdditionMutants(), trial, func(t *testing.T, r mutant.Result) {
-		require.Contains(t, r.Output, "serves a read at", "the mutant failed without a stale read")
+func TestScriptedMutants(t *testing.T) {
+	trial := mutant.Trial{Package: ".", Tests: "^TestSimulation_(PrimaryMissesAddition|DelayedPromotion)$"}
+	mutanttest.Run(t, scriptedMutants(), trial, func(t *testing.T, r mutant.Result) {
+		require.Contains(t, r.Output, "was acknowledged", "the mutant failed without a lost write or a stale read")
 	})
 }

@@ -30,6 +30,14 @@ func newHealthySimulation(t *testing.T, seed uint64, names ...string) *simulatio
 	return sim
 }
 
+// primaryAndStandby returns the nodes of a two-node cluster by role.
+func (s *simulation) primaryAndStandby() (primary, standby *node) {
+	if s.nodes[0].hasDirectory(s.reg.Maps[0].Primary.UUID) {
+		return s.nodes[0], s.nodes[1]
+	}
+	return s.nodes[1], s.nodes[0]
+}
+
 // All machines lose power, and one journal loses its tail. The monitors know only the commits in the registry, so some
 // of the lost records are acknowledged writes that nobody has reported. The nodes return in random order.
 func TestSimulation_TruncatedJournalAfterPowerLoss(t *testing.T) {
@@ -87,10 +95,7 @@ func TestSimulation_StallingMonitors(t *testing.T) {
 func TestSimulation_StandbyMovesFromUnresponsiveAddress(t *testing.T) {
 	for seed := range testsize.Choose[uint64](1, 4) {
 		sim := newHealthySimulation(t, seed, "a", "b")
-		original := sim.nodes[0]
-		if original.hasDirectory(sim.reg.Maps[0].Primary.UUID) {
-			original = sim.nodes[1]
-		}
+		_, original := sim.primaryAndStandby()
 		original.process.frozenUntil = sim.now.Add(simReplaceDelay + 3*time.Second)
 		clone := &node{name: original.name, address: sim.newAddress(original), dir: sim.copyDirectory(original.dir)}
 		sim.clones = append(sim.clones, clone)
@@ -109,10 +114,7 @@ func TestSimulation_StandbyMovesFromUnresponsiveAddress(t *testing.T) {
 func TestSimulation_PrimaryMissesAddition(t *testing.T) {
 	for seed := range testsize.Choose[uint64](1, 4) {
 		sim := newHealthySimulation(t, seed, "a", "b")
-		primary, standby := sim.nodes[0], sim.nodes[1]
-		if standby.hasDirectory(sim.reg.Maps[0].Primary.UUID) {
-			primary, standby = standby, primary
-		}
+		primary, standby := sim.primaryAndStandby()
 
 		sim.killProcess(standby)
 		sim.runUntil(sim.now.Add(time.Second))
@@ -132,4 +134,20 @@ func TestSimulation_PrimaryMissesAddition(t *testing.T) {
 		require.True(t, primary.process.core.Serving(), "seed %d", seed)
 		require.False(t, primary.process.core.MapConfig().IsInSync(standby.dir.uuid), "seed %d", seed)
 	}
+}
+
+// A monitor's promotion is delayed until the primary has removed that standby and acknowledged writes without it.
+func TestSimulation_DelayedPromotion(t *testing.T) {
+	sim := newHealthySimulation(t, 0, "a", "b")
+	primary, standby := sim.primaryAndStandby()
+	promote := registry.Promote{Version: sim.reg.Maps[0].Version, Primary: standby.process.self}
+
+	sim.partition(primary.address, standby.address, time.Hour)
+	sim.runUntil(sim.now.Add(time.Second))
+	require.True(t, primary.process.core.Primary().IsAlone())
+
+	_, applied := sim.apply(registry.Command{Promote: &promote})
+	sim.runUntil(sim.now.Add(time.Second))
+	require.Empty(t, sim.check.violation)
+	require.False(t, applied)
 }
