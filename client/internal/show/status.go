@@ -214,17 +214,25 @@ func nodeLag(c wire.Cluster, n wire.NodeStatus) string {
 	}
 
 	// An in-sync replica has every acknowledged write, whatever its last heartbeat said.
-	behind := slices.DeleteFunc(standbys, func(replica wire.NodeMapStatus) bool {
-		return slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool {
-			return m.Map == replica.Map && slices.Contains(m.InSync, n.Name)
-		})
-	})
+	behind := slices.DeleteFunc(standbys, func(replica wire.NodeMapStatus) bool { return isInSync(c, n, replica) })
 	if len(behind) == 0 {
 		return "0"
 	}
 
-	worst := slices.MaxFunc(behind, func(a, b wire.NodeMapStatus) int { return cmp.Compare(a.LagBytes, b.LagBytes) })
-	return formatLag(worst)
+	return formatLag(slices.MaxFunc(behind, func(a, b wire.NodeMapStatus) int {
+		return cmp.Or(cmp.Compare(a.LagBytes, b.LagBytes), cmp.Compare(a.LagRecords, b.LagRecords))
+	}))
+}
+
+// isInSync reports whether a standby replica of n is in its map's in-sync set. A monitor knows that before the replica
+// does, but a status from a node has only a cached set, which may be older than the replica's own report.
+func isInSync(c wire.Cluster, n wire.NodeStatus, replica wire.NodeMapStatus) bool {
+	if c.SourceNode != "" {
+		return replica.State == protocol.StateStandby
+	}
+	return slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool {
+		return m.Map == replica.Map && slices.Contains(m.InSync, n.Name)
+	})
 }
 
 func monitorState(c wire.Cluster, m wire.MonitorStatus) string {

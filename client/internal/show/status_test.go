@@ -100,6 +100,20 @@ func TestStatus_LagFollowsInSyncSet(t *testing.T) {
 	require.Contains(t, status(t, c), "app2  standby  not in sync  3 records, 5 ms  10.0.0.2:8080")
 }
 
+// Without a monitor, the in-sync sets come from a node's cache, and lags are known only in records.
+func TestStatus_LagWithoutMonitorFollowsReplicas(t *testing.T) {
+	c := healthyCluster("app", 1)
+	c.SourceNode = "app1"
+	c.Maps = append(c.Maps, wire.MapStatus{Map: 7, Name: "orders", Primary: "app1", InSync: []string{"app1", "app2"}})
+	require.Equal(t, "0", nodeLag(c, c.Nodes[1]))
+
+	c.Nodes[1].Maps = []wire.NodeMapStatus{
+		{Role: protocol.RoleStandby, State: protocol.StateCatchingUp, LagRecords: 1},
+		{Map: 7, Role: protocol.RoleStandby, State: protocol.StateCatchingUp, LagRecords: 9000},
+	}
+	require.Equal(t, "9000 records, 0 ms", nodeLag(c, c.Nodes[1]))
+}
+
 func TestStatus_AddsTableForSeveralMaps(t *testing.T) {
 	c := healthyCluster("app", 1)
 	c.Maps = append(c.Maps, wire.MapStatus{Map: 7, Name: "orders", Primary: "app2", InSync: []string{"app2"}})
