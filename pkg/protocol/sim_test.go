@@ -24,7 +24,7 @@ import (
 // Simulation sizes, and the environment variables that extend a run or replay one seed.
 const (
 	simSeeds            = 44               // fixed seeds in the full suite
-	simShortSeeds       = 12               // fixed seeds in the short suite
+	simShortSeeds       = 6                // fixed seeds in the short suite
 	minSeedsForCoverage = 600              // with fewer seeds, rare events may not occur
 	simFaultDuration    = 12 * time.Second // virtual time during which faults are injected
 	simRecoveryTimeout  = 40 * time.Second // deadline for recovery

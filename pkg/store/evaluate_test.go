@@ -15,6 +15,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // All conditions, including nested ones, see the state before the transaction. Reads see the effects of earlier
@@ -227,6 +228,7 @@ func TestProfile_FirstWritesInitialEntries(t *testing.T) {
 
 // Without a work limit, a small request with many ranges would block all others for minutes.
 func TestTxn_RejectsConditionsOnTooManyKeys(t *testing.T) {
+	testsize.FullOnly(t)
 	m := NewMap()
 	const keys = 10_000
 	ops := make([]kv.Op, keys)
@@ -471,7 +473,7 @@ func TestTxn_MatchesReferenceModel(t *testing.T) {
 		txn *kv.Txn
 		v   Evaluation
 	}
-	for seed := range uint64(5) {
+	for seed := range testsize.Choose[uint64](2, 5) {
 		gen, m, standby := txnGenerator{rand.New(rand.NewPCG(seed, 3)), kv.Empty}, NewMap(), NewMap()
 		model := &mapModel{entries: map[string]kv.Entry{}, revision: kv.Empty}
 		model.newLease = func(key string) kv.LeaseID { return byKey(&m.state)[key].Lease }

@@ -16,6 +16,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 func TestWatch_DeliversEveryChangeOnce(t *testing.T) {
@@ -462,6 +463,7 @@ func TestIdleWatchers_ReportProgressAfterCompaction(t *testing.T) {
 
 // A large part of the history expires at the same time. It is compacted in steps so that writes are not blocked.
 func TestHistory_IsCompactedIncrementally(t *testing.T) {
+	testsize.FullOnly(t)
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.fixture.limitHistory(1 << 30)
 		txn := &kv.Txn{}

@@ -11,6 +11,7 @@ import (
 // A monitor freezes as admin requests arrive, and resumes after their senders have timed out. None of them may be
 // applied.
 func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()

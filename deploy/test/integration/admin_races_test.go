@@ -56,6 +56,7 @@ func (c *cluster) adminAsync(path, body string) <-chan response {
 // The monitor crashes during a switchover. Clients that can reach the nodes see no errors, and there is exactly one
 // primary when the monitor returns.
 func TestSwitchover_SurvivesMonitorCrash(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for _, after := range switchoverDelays() {

@@ -46,6 +46,7 @@ func TestAsyncStandby_FailsBackUnderLoadWithHighLatency(t *testing.T) {
 
 // The link has the minimum bandwidth specified in docs/deployment.md#asynchronous-standbys.
 func TestAsyncStandby_FailsBackOverSlowLink(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		large := strings.Repeat("x", 600_000) // larger than the connection's buffer

@@ -200,6 +200,7 @@ func TestAsyncStandby_ForcedFailoverAndFailback(t *testing.T) {
 }
 
 func TestAsyncStandby_RebuildsClusterAsSoleSurvivor(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(asyncName, wanLink)

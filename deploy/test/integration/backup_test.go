@@ -363,6 +363,7 @@ func TestBackup_WorksAfterRestoreAtRevisionLimit(t *testing.T) {
 }
 
 func TestRestore_FailureChangesNothing(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		bc := c.backupClient()
@@ -448,6 +449,7 @@ func (b *backupClient) killedAfter(remaining int) backup.Cluster {
 }
 
 func TestRestore_CanBeRetriedAfterKill(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		bc := c.backupClient()

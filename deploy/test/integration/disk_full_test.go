@@ -15,6 +15,7 @@ import (
 // All disks fill up, and then the primary is killed or all nodes restart. Reads must continue, and writes must resume
 // once space is freed.
 func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for name, inject := range map[string]func(c *cluster){

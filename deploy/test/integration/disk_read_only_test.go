@@ -119,6 +119,7 @@ func TestReadOnlyDisk_StatusListsMonitors(t *testing.T) {
 // The leader's disk becomes read-only just before the primary dies, so the other monitors elect a leader in a term that
 // the old leader cannot persist. It keeps running and rejoins after the disk is repaired, with or without a restart.
 func TestReadOnlyDisk_MonitorRunsWithoutVoting(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for name, restart := range map[string]bool{"repaired": false, "restarted": true} {

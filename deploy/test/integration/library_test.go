@@ -156,6 +156,7 @@ func TestLibrary_SurvivesFailovers(t *testing.T) {
 
 // A monitor outage alone does not affect an application that can reach the nodes.
 func TestLibrary_WorksWithoutMonitor(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		lib := c.library()
@@ -176,6 +177,7 @@ func TestLibrary_WorksWithoutMonitor(t *testing.T) {
 
 // An application that cannot reach the nodes falls back to the monitor, and returns to the direct route once it can.
 func TestLibrary_FallsBackToMonitor(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		lib := c.library()

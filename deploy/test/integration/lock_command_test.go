@@ -68,6 +68,7 @@ func (c *cluster) waitRuns(p *fakeCommands, n int) []runRecord {
 
 // The users have permissions on only one map. A failover affects neither the holder nor the queue.
 func TestLockCommand_RunsInQueueOrder(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("jobs")
@@ -104,6 +105,7 @@ func TestLockCommand_RunsInQueueOrder(t *testing.T) {
 }
 
 func TestLockCommand_PartitionedHolderExitsFirst(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for name, fault := range map[string]func(*cluster){
 		"cut": func(c *cluster) { c.partitionFromCluster("a") },

@@ -32,3 +32,12 @@ func TestMain(m *testing.M) {
 	}
 	m.Run()
 }
+
+// skipInShortSuite is like [testsize.FullOnly], except that the test also runs in the search for rare orders of
+// messages, which repeats the short suite with skewed links.
+func skipInShortSuite(t *testing.T) {
+	t.Helper()
+	if os.Getenv(skewVariable) == "" {
+		testsize.FullOnly(t)
+	}
+}

@@ -24,6 +24,7 @@ import (
 // Set UNDERSTUDY_MAPS=1000 and use -v to measure the CPU time per map, summed over all processes. Computation takes no
 // virtual time, so this figure is what determines the real duration of a 1,000-map failover.
 func TestManyMaps_FailOverTogether(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	count, err := strconv.Atoi(os.Getenv("UNDERSTUDY_MAPS"))
 	if err != nil {

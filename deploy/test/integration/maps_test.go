@@ -362,6 +362,7 @@ func (c *cluster) primariesPerMap() map[protocol.MapID]int {
 
 // Every node replicates every map. When one dies, its primary roles are spread evenly over the others.
 func TestMaps_FailoverSpreadsPrimaries(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 		for i := range 11 {

@@ -120,6 +120,7 @@ func (c *cluster) problemsAt(name string) string {
 
 // The primary dies just after the leader's disk hangs. No request may fail, even through that monitor.
 func TestMonitorDisk_HungLeaderIsReplaced(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for _, monitors := range []int{3, 5} {

@@ -55,6 +55,7 @@ func TestLeaderCrash_NoRequestsFail(t *testing.T) {
 
 // The leader and the primary crash simultaneously. A new leader is elected and performs the failover.
 func TestLeaderCrash_TogetherWithPrimary(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for range testsize.Choose(1, 10) {
 		withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {

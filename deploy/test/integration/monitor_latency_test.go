@@ -59,6 +59,7 @@ func withExpiry(expiry time.Duration) clusterOptions {
 
 // With an expiry of 5 s, the probe timeout exceeds the interval between stalls.
 func TestStallingMonitor_ReplacesOnlyFailedPrimary(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for _, expiry := range testsize.Choose([]time.Duration{5 * time.Second}, []time.Duration{300 * time.Millisecond, 5 * time.Second}) {
 		for name, fail := range map[string]func(*cluster, string){"crash": (*cluster).crash, "power loss": (*cluster).powerOff} {

@@ -12,6 +12,7 @@ import (
 
 // Only the leader misses the primary's heartbeats. Another monitor becomes the leader, and there is no failover.
 func TestLeader_StepsDownIfPartitionedFromPrimary(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -36,6 +37,7 @@ func TestLeader_StepsDownIfPartitionedFromPrimary(t *testing.T) {
 
 // If no monitor receives the primary's heartbeats, consulting the other monitors must not prevent the failover.
 func TestLeader_FailsOverIfNoMonitorReachesPrimary(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()

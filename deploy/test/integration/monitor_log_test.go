@@ -53,6 +53,7 @@ func (c *cluster) leaveStandbyBehind() (primary, standby string) {
 // A monitor that lost part of its disk must not vote for a peer that missed committed entries, so a standby that lacks
 // a write is never promoted.
 func TestRaftLog_LossPreventsVoting(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for name, lost := range map[string][]string{
@@ -87,6 +88,7 @@ func TestRaftLog_LossPreventsVoting(t *testing.T) {
 // A monitor is restored from an older copy of its disk. It restarts as a new monitor as soon as it contacts a peer that
 // saw it with a longer log, regardless of which starts first.
 func TestRaftLog_RollbackPreventsVoting(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for name, order := range map[string][]string{
@@ -119,6 +121,7 @@ func TestRaftLog_RollbackPreventsVoting(t *testing.T) {
 
 // A removed monitor that returns with an empty disk stays out of the cluster until it is added.
 func TestMembership_RemovedMonitorCannotRejoin(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		removed := c.followers()[0]
@@ -139,6 +142,7 @@ func TestMembership_RemovedMonitorCannotRejoin(t *testing.T) {
 
 // If all monitors, or all but one, lose their logs, the registry must be rebuilt from the nodes.
 func TestRaftLog_QuorumLossRequiresRebuild(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()

@@ -34,6 +34,7 @@ func (c *cluster) requireFailover() {
 // All monitors move at the same time, and all processes restart with the new addresses. The monitors must find each
 // other and fail over as before. m3 takes over m1's old address.
 func TestMonitorMove_AllMonitors(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -74,6 +75,7 @@ func TestMonitorMove_AllMonitors(t *testing.T) {
 // The only monitor moves while the nodes are running. They are configured with only the old address, and one is down
 // during the move.
 func TestMonitorMove_OnlyMonitor(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -117,6 +119,7 @@ func TestNodes_DiscoverAllMonitors(t *testing.T) {
 
 // The leader can reach the nodes but they cannot connect to it, so another monitor must take over.
 func TestLeader_StepsDownIfNodesCannotConnect(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	var unreachable atomic.Value
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3, network: func(name string, n daemon.Network) daemon.Network {
@@ -145,6 +148,7 @@ func TestLeader_StepsDownIfNodesCannotConnect(t *testing.T) {
 
 // One of three monitors moves while everything else is running. It then becomes the leader, and the primary dies.
 func TestMonitorMove_OneOfThree(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()

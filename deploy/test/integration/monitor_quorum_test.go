@@ -19,6 +19,7 @@ import (
 // A monitor that lost its disk rejoins as a new voter, even if it was the leader or has the lowest name. The registry
 // is never bootstrapped twice.
 func TestMembership_WipedMonitorRejoins(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for _, name := range []string{"m1", "m2", "m3"} {

@@ -15,6 +15,7 @@ import (
 // The monitor crashes at various points during a failover and restarts. It must complete the failover with exactly one
 // primary.
 func TestMonitor_CrashDuringFailover(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for _, after := range []time.Duration{0, 40, 50, 60, 61, 80} {
@@ -43,6 +44,7 @@ func TestMonitor_CrashDuringFailover(t *testing.T) {
 // On a fast network, the steps of a failover are less than a millisecond apart. Slow links let the monitor crash
 // between any two of them.
 func TestMonitor_CrashBetweenFailoverSteps(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for _, after := range []time.Duration{70, 90, 100, 110, 120, 130, 150, 200} {
@@ -104,6 +106,7 @@ func TestMonitor_FreezeCausesNoFailover(t *testing.T) {
 
 // If a standby is lost while no monitor is running, reads and writes block until either returns.
 func TestStandbyLoss_BlocksWritesWithoutMonitor(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for _, firstRestarted := range []string{"standby", "monitor"} {
 		t.Run(firstRestarted+" returns", func(t *testing.T) {
@@ -134,6 +137,7 @@ func TestStandbyLoss_BlocksWritesWithoutMonitor(t *testing.T) {
 
 // Node clocks are reported but never trusted, so a skew of one hour has no effect.
 func TestClockSkew_IsReportedAndHarmless(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for _, hours := range []int{-1, 1} {
 		t.Run(fmt.Sprintf("%+dh", hours), func(t *testing.T) {
@@ -185,6 +189,7 @@ func TestMonitor_AdmitsEmptyNodeDuringStartup(t *testing.T) {
 }
 
 func TestMonitor_IdleTrafficIsLow(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -199,6 +204,7 @@ func TestMonitor_IdleTrafficIsLow(t *testing.T) {
 
 // Each pause starts a grace period of one expiry, so stalls that are harmless at a long expiry must not count as pauses.
 func TestMonitor_ShortStallsDoNotBlockFailover(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, withExpiry(5*time.Second), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()

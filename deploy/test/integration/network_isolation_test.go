@@ -17,6 +17,7 @@ func (c *cluster) isNodeReady(name string) bool {
 // A node that cannot know whether it is still in sync must not look healthy, either to a rollout or to a watcher. The
 // loss of only the monitor, or only the standby, leaves no such doubt.
 func TestIsolation_EndsReadinessAndWatches(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	isolate := func(c *cluster, name, other string) {
 		c.net.CutBoth(name, other)

@@ -13,6 +13,7 @@ import (
 // All monitors are partitioned from the nodes. Clients that can reach the primary are served, and healing the partition
 // changes nothing, whichever node's heartbeat arrives first.
 func TestPartition_AllMonitorsFromAllNodes(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for _, first := range []string{"app1", "app2", "app3"} {
@@ -48,6 +49,7 @@ func (c *cluster) partitionFromNodes(monitors ...string) {
 
 // Only the leader is partitioned from the nodes. Another monitor becomes the leader, and the primary is unchanged.
 func TestPartition_LeaderFromAllNodes(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()

@@ -91,6 +91,7 @@ func TestPartition_IsolatedPrimary(t *testing.T) {
 // In the partition {app1, app2 | app3, monitor}, the side without the monitor never acknowledges a write, however long
 // the partition lasts.
 func TestPartition_SideWithoutMonitor(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 		require.Empty(t, c.put(address("app1"), "before", "v"))
@@ -153,6 +154,7 @@ func TestPartition_MonitorFromAllNodes(t *testing.T) {
 
 // Each direction of each link is partitioned on its own.
 func TestPartition_OneWay(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for _, cut := range [][2]string{
@@ -180,6 +182,7 @@ func TestPartition_OneWay(t *testing.T) {
 
 // Latency and packet loss may slow requests down, but nothing worse.
 func TestNetwork_DelayAndLoss(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	delayed := memnet.Link{Delay: 200 * time.Millisecond}

@@ -30,6 +30,7 @@ func TestMonitor_FailsOverWithoutAcceptingConnections(t *testing.T) {
 // A leader whose port is blocked keeps its outbound connections to the other monitors, and its probes succeed. It
 // receives no heartbeats or proposals, however, so another monitor must take over.
 func TestLeader_StepsDownIfPortIsBlocked(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()

@@ -50,6 +50,7 @@ func gatedOptions() (clusterOptions, map[string]*atomic.Bool) {
 // A primary that keeps its established connections but accepts no new ones still sends heartbeats, yet is unreachable
 // for clients.
 func TestUnreachablePrimary_IsReplaced(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	o, closed := gatedOptions()
 	withCluster(t, o, func(t *testing.T, c *cluster) {
@@ -73,6 +74,7 @@ func TestUnreachablePrimary_IsReplaced(t *testing.T) {
 
 // If no node is reachable, the status reports their addresses and the primary role does not flap.
 func TestUnreachableNodes_DoNotFlap(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	o, closed := gatedOptions()
 	withCluster(t, o, func(t *testing.T, c *cluster) {

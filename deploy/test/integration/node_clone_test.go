@@ -36,6 +36,7 @@ func withClone(t *testing.T, monitors int, scenario func(t *testing.T, c *cluste
 }
 
 func TestClone_NeverTakesNameOfOriginal(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for name, outage := range map[string]func(c *cluster, original string){
 		"crash":      (*cluster).crash,

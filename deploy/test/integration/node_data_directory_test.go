@@ -18,6 +18,7 @@ const otherHost = "elsewhere"
 
 // A second process runs on another host, on a clone of the running standby's data directory. Then the primary dies.
 func TestClone_DoesNotDisturbCluster(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for _, renamed := range []bool{false, true} {
@@ -76,6 +77,7 @@ func TestNodeMove_OldHostReturns(t *testing.T) {
 
 // A firewall drops all traffic to the primary's port under load. Then the primary dies.
 func TestBlockedPort_FailoverUnderLoad(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -96,6 +98,7 @@ func TestBlockedPort_FailoverUnderLoad(t *testing.T) {
 // The last replica moves to another host. Only an operator knows whether the old host still has it too, so promotion
 // waits for an admin request or for the old host to return.
 func TestNodeMove_LastReplicaRequiresAdmission(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for _, test := range []struct {
 		name string
@@ -156,6 +159,7 @@ func TestNodeMove_LastReplicaFromDeadMachine(t *testing.T) {
 // Both nodes stop, and the standby is restored from a disk backup, at the same or a different address. The primary
 // returns later.
 func TestStandby_ReturnsWithOldDirectory(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for _, host := range []string{"app2", otherHost} {
 		t.Run("on "+host, func(t *testing.T) {

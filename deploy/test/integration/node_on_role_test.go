@@ -48,6 +48,7 @@ func (c *fakeCommands) roles() string {
 }
 
 func TestOnRole_FollowsRoleChanges(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -110,6 +111,7 @@ func TestOnRole_FollowsRoleChanges(t *testing.T) {
 }
 
 func TestOnRole_HonorsMapAndPermissions(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
@@ -143,6 +145,7 @@ func TestOnRole_HonorsMapAndPermissions(t *testing.T) {
 }
 
 func TestOnRole_RetriesFailedAndHungCommands(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()

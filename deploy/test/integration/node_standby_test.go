@@ -120,6 +120,7 @@ func halfSegmentValue() string { return strings.Repeat("x", segmentBytes/2) }
 
 // A standby reports its full disk and is removed from the in-sync set immediately, so writes continue.
 func TestFullDisk_StandbyLeavesInSyncSet(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
@@ -239,6 +240,7 @@ func TestStalledDisk_PrimaryIsReplaced(t *testing.T) {
 }
 
 func TestStalledDisk_StandbyLeavesInSyncSet(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
@@ -291,6 +293,7 @@ func TestRestart_FasterThanHeartbeatExpiry(t *testing.T) {
 
 // Both nodes crash and return in either order, with or without a monitor restart.
 func TestRestart_BothNodesInEitherOrder(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for _, first := range []int{0, 1} {
 		for _, monitor := range testsize.Choose([]bool{true}, []bool{false, true}) {

@@ -109,6 +109,7 @@ func TestStrayReplica_KeptUntilPrimaryConfirms(t *testing.T) {
 // The confirmation crosses a high-latency TLS link. Deleting a map requires no confirmation, and a new map with the
 // same name is unrelated to the stray replica.
 func TestStrayReplica_DeletedAfterConfirmation(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
 		c.addAsyncStandbyWithOrders(memnet.Link{Delay: 150 * time.Millisecond})

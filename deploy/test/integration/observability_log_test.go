@@ -97,6 +97,7 @@ func TestLog_NoWarningWhenAsyncStandbyStops(t *testing.T) {
 }
 
 func TestLog_WarnsIfProcessStaysDown(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withLogs(t, clusterOptions{nodes: 2, monitors: 3}, func(c *cluster, logs *logBuffer) {
 		c.startAll()
@@ -173,6 +174,7 @@ func TestLog_ReportsPersistentOutageAsError(t *testing.T) {
 
 // A follower can receive a new node's first records in a heartbeat before it learns that the node is registered.
 func TestLog_LaggingFollowerDoesNotWarn(t *testing.T) {
+	skipInShortSuite(t)
 	withLogs(t, clusterOptions{nodes: 2, monitors: 3}, func(c *cluster, logs *logBuffer) {
 		c.runStaggered(append(c.monitorNames(), "app1"), c.startMonitor, c.start)
 		c.net.SetLink(c.leader(), c.followers()[0], memnet.Link{Delay: time.Millisecond})

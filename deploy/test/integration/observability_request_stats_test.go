@@ -89,6 +89,7 @@ func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 // Health checks and the web UI do not count as requests. A paginated read counts once, even at a standby that queries
 // the primary.
 func TestRequestStats_CountOnlyClientRequests(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		for _, key := range []string{"a", "a", "b", "c"} {
@@ -109,6 +110,7 @@ func TestRequestStats_CountOnlyClientRequests(t *testing.T) {
 
 // The library retains its statistics while no monitor responds.
 func TestRequestStats_ReportedAfterMonitorReturns(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		lib := c.library()
@@ -129,6 +131,7 @@ func TestRequestStats_ReportedAfterMonitorReturns(t *testing.T) {
 
 // A request that would fail in any cluster says nothing about this cluster's health.
 func TestRequestStats_ExcludeClientErrors(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
 		ctx := t.Context()

@@ -44,6 +44,7 @@ func TestWebUI_ShowsNewPrimaryImmediately(t *testing.T) {
 
 // A follower queries the leader on behalf of the user.
 func TestWebUI_FollowerEnforcesPermissions(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")

@@ -78,6 +78,7 @@ func (c *cluster) shutDownInOrder() {
 // After a total outage, a rolled-back standby is promoted because the intact primary returns too late. The status must
 // point to the writes that only the former primary has, and the documented procedure must retrieve them.
 func TestDivergedReplica_IsReportedAndReadable(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitor: shortReplaceDelay}, func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()

@@ -109,6 +109,7 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 // Only a lagging node survives. A forced rebuild from it loses the writes that it lacks, as the response warns, and the
 // node that has those writes discards them when it returns.
 func TestRebuild_ForcedFromLaggingNode(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for _, test := range []struct {
 		name      string
@@ -196,6 +197,7 @@ func TestRebuild_PartitionedPrimaryRequiresForce(t *testing.T) {
 
 // The monitor restarts from an outdated copy of its disk.
 func TestRebuild_RecoversStaleRegistry(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -272,6 +274,7 @@ func TestStaleRegistry_DoesNotPromoteStaleStandby(t *testing.T) {
 
 // All three monitors lose their disks. The rebuild request is sent to a follower.
 func TestRebuild_AfterAllMonitorsLoseDisks(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -297,6 +300,7 @@ func TestRebuild_AfterAllMonitorsLoseDisks(t *testing.T) {
 // A node starts with an empty disk while the registry is lost. The monitor must not bootstrap an empty map alongside
 // the existing one. The node has joined the new cluster by then, and moves to the rebuilt one.
 func TestLostRegistry_DefersBootstrap(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -327,6 +331,7 @@ func TestLostRegistry_DefersBootstrap(t *testing.T) {
 
 // A node that was down during the rebuild rejoins automatically.
 func TestRebuild_AbsentNodeRejoins(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()

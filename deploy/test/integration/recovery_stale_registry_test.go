@@ -251,6 +251,7 @@ func TestRebuild_RequiresForceIfSoleReplicaIsUnregistered(t *testing.T) {
 
 // No surviving replica's configuration lists the node that holds the map.
 func TestRebuild_RequiresForceIfOnlyLateNodeHoldsMap(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 1, replicas: 1}, func(t *testing.T, c *cluster) {
 		c.copyRegistry()
@@ -268,6 +269,7 @@ func TestRebuild_RequiresForceIfOnlyLateNodeHoldsMap(t *testing.T) {
 
 // The stale registry lists the standby's former data directory, which has no writes that the primary lacks.
 func TestRebuild_NeedsNoForceIfStandbyWasReplacedAfterCopy(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.copyRegistry()
@@ -286,6 +288,7 @@ func TestRebuild_NeedsNoForceIfStandbyWasReplacedAfterCopy(t *testing.T) {
 
 // The standby restarts and hears only from a stale registry, which the operator then discards.
 func TestRebuild_RequiresForceAfterStaleRegistryIsDiscarded(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.copyRegistry()
@@ -303,6 +306,7 @@ func TestRebuild_RequiresForceAfterStaleRegistryIsDiscarded(t *testing.T) {
 
 // A node joins the stale registry and holds a new map alone. The registry is then discarded.
 func TestRebuild_RequiresForceIfNodeJoinedStaleRegistry(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 1, replicas: 1}, func(t *testing.T, c *cluster) {
 		c.copyRegistry()

@@ -39,6 +39,7 @@ func TestForwarding_MonitorPartitionedFromNodes(t *testing.T) {
 
 // A standby that can reach the monitor but not the primary forwards requests through the monitor.
 func TestForwarding_StandbyPartitionedFromPrimary(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()

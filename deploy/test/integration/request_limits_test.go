@@ -37,6 +37,7 @@ const (
 //
 // The test measures the whole process's heap, so it must not run in parallel.
 func TestLimits_ContainOneCaller(t *testing.T) {
+	skipInShortSuite(t)
 	groups := slices.Chunk(attack.Table(), len(attack.Resources()))
 	if !testsize.Full() {
 		groups = slices.Chunk(attack.Find("JSON gateway/small calls/anonymous", "rpc/large calls/reader"), 1)

@@ -14,6 +14,7 @@ import (
 )
 
 func TestRestore_ReattachesPermissionsByMapName(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()

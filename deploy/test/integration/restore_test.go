@@ -19,6 +19,7 @@ import (
 )
 
 func TestClusterRestore_CanBeRetriedAfterReplacingKeys(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		bc, all := c.backupClient(), backup.Target{Replace: true}

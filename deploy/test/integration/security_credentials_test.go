@@ -82,6 +82,7 @@ func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 
 // A watch retries through outages, so it must not mistake a revoked permission for one.
 func TestLibrary_WatchFailsAfterRevocation(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()

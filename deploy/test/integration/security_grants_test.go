@@ -30,6 +30,7 @@ func (c *cluster) revoke(user, mapName string) {
 
 // A user watches two maps in every protocol, through the monitor and both nodes, and loses one grant at a time.
 func TestRevoke_EndsOnlyWatchesOfThatMap(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -91,6 +92,7 @@ func TestRevoke_EndsOnlyWatchesOfThatMap(t *testing.T) {
 }
 
 func TestRevoke_StopsHistoryOnOpenEventStream(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		ann := c.addUser(wire.UserRequest{Name: "ann", Permission: protocol.PermRead})

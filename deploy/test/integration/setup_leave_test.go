@@ -226,6 +226,7 @@ func TestLeave_WithWitness(t *testing.T) {
 }
 
 func TestRemoveNode_ConcurrentRemovalsKeepOneStandby(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 3, monitors: 3}, func(t *testing.T, c *cluster) {
 		standbys, codes := c.standbys(), make([]problem.Code, 2)

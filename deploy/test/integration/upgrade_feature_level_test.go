@@ -70,6 +70,7 @@ func (c *cluster) requireFinishUpgradeRejected(reason string) {
 }
 
 func TestFeatureLevel_WaitsForAllProcesses(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for _, last := range []string{"m1", "m3", "app2"} {

@@ -32,6 +32,7 @@ func (v vipCluster) statusText() string {
 }
 
 func TestVIP_PrimaryHandsOverIfUnusable(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for _, fault := range testsize.Choose([]vipFault{noCarrier}, []vipFault{noCarrier, noPermission, noAnnounce}) {
 		withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {

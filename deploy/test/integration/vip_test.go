@@ -229,6 +229,7 @@ func TestVIP_MoveDrainsConnections(t *testing.T) {
 
 // Open streams must not prevent the VIP from moving.
 func TestVIP_ClientLibrariesFollowMoves(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
 		lib, err := understudy.Open(understudy.Options{
@@ -273,6 +274,7 @@ func TestVIP_ClientLibrariesFollowMoves(t *testing.T) {
 }
 
 func TestVIP_LeavesFailedPrimary(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
 		for _, fail := range []func(string){v.crash, v.powerOff, v.freeze, v.isolate} {
@@ -299,6 +301,7 @@ func TestVIP_LeavesFailedPrimary(t *testing.T) {
 }
 
 func TestVIP_StaysWhilePrimaryServes(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
 		primary, standby := v.roles()
@@ -323,6 +326,7 @@ func TestVIP_StaysWhilePrimaryServes(t *testing.T) {
 }
 
 func TestVIP_DetectsAddressConflict(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		v := addVIP(c, &lan{conflict: true})

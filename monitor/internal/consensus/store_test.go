@@ -305,6 +305,7 @@ func TestApply_IsDurableInClone(t *testing.T) {
 const childDir = "UNDERSTUDY_TEST_REGISTRY_DIR"
 
 func TestApply_SurvivesKill(t *testing.T) {
+	testsize.FullOnly(t)
 	if dir := os.Getenv(childDir); dir != "" {
 		writeForever(t, dir)
 	}

@@ -10,6 +10,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // setUnreachable makes the named nodes ignore new connections. Their peers check once per second, and report them after
@@ -345,6 +346,7 @@ func TestDegradedPrimary_IsNotReplacedByStoppingNode(t *testing.T) {
 
 // Otherwise rebalancing would return maps to a slow disk until its next stall.
 func TestRebalance_AvoidsSlowDisk(t *testing.T) {
+	testsize.FullOnly(t)
 	f := newMultiMapFixture(t, 3, "a", "b")
 	f.runCluster(time.Minute)
 	f.resetEffects()

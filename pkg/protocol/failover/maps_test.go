@@ -12,6 +12,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // newMultiMapFixture returns a cluster with the given number of maps in addition to the default map. Its nodes have
@@ -112,6 +113,7 @@ func TestCreateMap_SpreadsLoad(t *testing.T) {
 
 // A dead node's maps are spread over the other nodes. When it returns, they are rebalanced one at a time.
 func TestRebalance_RedistributesMapsOfDeadNode(t *testing.T) {
+	testsize.FullOnly(t)
 	f := newMultiMapFixture(t, 11, "a", "b", "c")
 	require.Equal(t, map[string]registry.NodeLoad{
 		"a": {Replicas: 8, Primaries: 4}, "b": {Replicas: 8, Primaries: 4}, "c": {Replicas: 8, Primaries: 4},

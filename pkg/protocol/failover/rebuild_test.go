@@ -13,6 +13,7 @@ import (
 	"understudy.example/pkg/protocol/failover/internal/rebuild"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // lostRegistry returns a monitor with a new, empty registry and nodes that belong to an earlier cluster. The first node
@@ -384,6 +385,7 @@ func TestRebuild_AdmitsMissedNodeLater(t *testing.T) {
 // A new, empty cluster must not bootstrap its map while a node with another cluster's journal is running. The rebuild
 // drops the nodes that had joined the new cluster.
 func TestBootstrap_DeferredForLostRegistry(t *testing.T) {
+	testsize.FullOnly(t)
 	f := lostRegistry(t, "A", "B")
 	f.addNode("e")
 	f.addNode("f")
