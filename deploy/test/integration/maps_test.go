@@ -223,6 +223,8 @@ func TestRemoveNode_ReportsReplacementPerMap(t *testing.T) {
 		for _, reason := range []string{"a spare replaces it in each of its maps", "no spare can replace it in map default, map orders;"} {
 			survivor := c.allMaps()["default"].Primary
 			if c.allMaps()["orders"].Primary != survivor {
+				// A new standby can be in sync before its heartbeat has told the monitor that it has the map.
+				c.eventually("it can take over", func() bool { return c.allMaps()["orders"].Failover.Candidate == survivor })
 				c.mustAdmin(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":"orders","to":%q}`, survivor))
 			}
 			leavingNode := c.standbys()[0]
