@@ -45,6 +45,7 @@ func TestJSONOutput_QuotesLargeIntegers(t *testing.T) {
 }
 
 func TestMap_ListsCreatesAndDeletes(t *testing.T) {
+	t.Parallel()
 	f := newFakeMonitor(t)
 	f.on("GET /v1/maps", []wire.MapStatus{{Name: "default", Primary: "app1"}, {Map: ordersID, Name: "orders", Primary: "app2"}})
 	require.Regexp(t, `(?s)^MAP .*\ndefault +app1 .*\norders +app2 `, f.run(t, "map", "list").stdout)
@@ -134,6 +135,7 @@ func TestEvents_ResumeFromLastID(t *testing.T) {
 }
 
 func TestEvents_ReportStreamFailures(t *testing.T) {
+	t.Parallel()
 	f := newFakeMonitor(t)
 	f.on("GET /v1/events", problem.Errorf(problem.Overloaded, "too many subscribers"))
 	got := f.run(t, "cluster", "events", "-f", "--timeout", "200ms")

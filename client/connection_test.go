@@ -21,6 +21,7 @@ import (
 const closedAddress = "127.0.0.1:1"
 
 func TestConnection_FailsImmediatelyIfEveryAddressIsUnusable(t *testing.T) {
+	t.Parallel()
 	page := func(status int, body string) http.HandlerFunc {
 		return func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(status)

@@ -58,6 +58,7 @@ func (f *fakeMonitor) reportChange(change webui.Change) {
 }
 
 func TestKillPrimary_ReportsClientWait(t *testing.T) {
+	t.Parallel()
 	const served = "; it served 97 ms after the last heartbeat of app1"
 	for end, change := range map[string]webui.Change{
 		": clients waited at most 26 ms":   {Wait: "clients waited at most 26 ms", WaitMS: 26},
@@ -138,6 +139,7 @@ func TestKillPrimary_KillsNothingWithoutStandby(t *testing.T) {
 // The standby is in sync at the fourth poll, after a poll without a leader. No takeover follows, so the command uses up
 // a second, full timeout.
 func TestKillPrimary_WaitsForStandby(t *testing.T) {
+	t.Parallel()
 	const timeout = 500 * time.Millisecond
 	f := newFakeMonitor(t)
 	f.onKill(healthyPair(), healthyPair())

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"flag"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -26,6 +27,11 @@ func TestMain(m *testing.M) {
 	}
 
 	testenv.Reset()
+
+	// The parallel tests wait for timeouts. This is only a default, because m.Run parses the command line.
+	if err := flag.Set("test.parallel", "8"); err != nil {
+		panic(err)
+	}
 	m.Run()
 }
 

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // These tests must not run in parallel, because the death of a shim makes this process kill all its descendants.
@@ -83,6 +85,7 @@ func TestRun_SignalsAllDescendants(t *testing.T) {
 }
 
 func TestRun_KillsLeftoverProcesses(t *testing.T) {
+	testsize.FullOnly(t)
 	s := start(t, false, sigtermIgnoringDaemon+"read x; exit 0")
 	pid := s.pid()
 	s.in.Close()

@@ -21,6 +21,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 )
@@ -42,6 +43,7 @@ func (w *logWatcher) Write(line []byte) (int, error) {
 // A monitor whose rules hang still accepts connections, but its watchdog must detect the hang. The test runs in real
 // time because synctest cannot advance past a blocked mutex.
 func TestWatchdog_DetectsHungCoordinator(t *testing.T) {
+	testsize.FullOnly(t)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	require.NoError(t, ln.Close())

@@ -24,7 +24,7 @@ type upgrade struct {
 
 // The feature level must never rise early under random faults, and must rise once the faults stop.
 func TestSimulation_RollingUpgrade(t *testing.T) {
-	for seed := range testsize.Choose[uint64](3, 30) {
+	for seed := range testsize.Choose[uint64](1, 30) {
 		sim := newSimulation(seed, false, nil)
 		sim.upgrade = &upgrade{oldVersionSeenAt: sim.start}
 		sim.run()

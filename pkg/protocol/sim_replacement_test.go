@@ -46,6 +46,7 @@ func (m *monitorProcess) checkDisplaced(c *registry.Register) {
 // In this run an operator admits the replacement of the only in-sync node into a stale registry, and then requests a
 // rebuild without force.
 func TestSimulation_RebuildAfterReplacementInStaleRegistry(t *testing.T) {
+	testsize.FullOnly(t)
 	sim := simulate(1798440308788901357, false, []int{7})
 	require.Empty(t, sim.check.violation)
 }
@@ -101,6 +102,7 @@ func TestSimulation_AdmitsStandbyMistakenForClone(t *testing.T) {
 
 // A wiped node keeps a stale registry from being rebuilt without force, and then the primary loses its standby.
 func TestSimulation_FailsOverAfterForcedRebuild(t *testing.T) {
+	testsize.FullOnly(t)
 	sim := simulate(1798513918111929007, false, nil)
 	require.Empty(t, sim.check.violation)
 	require.True(t, sim.loss.force)

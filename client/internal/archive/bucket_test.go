@@ -19,11 +19,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // These tests need no object store. TestMinIOBackup_SavesAndRestores uses a real one.
 
 func TestS3Library_IsLinkedOnlyByCLI(t *testing.T) {
+	testsize.FullOnly(t)
 	deps := func(packages ...string) string {
 		cmd := exec.CommandContext(t.Context(), "go", append([]string{"list", "-deps", "-buildvcs=false"}, packages...)...)
 		cmd.Dir = "../../.."

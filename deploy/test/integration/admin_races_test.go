@@ -22,6 +22,7 @@ func switchoverDelays() (moments []time.Duration) {
 
 // A node crashes during a switchover. There must be exactly one primary, and no request may fail.
 func TestSwitchover_SurvivesNodeCrash(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for _, victim := range []string{"app1", "app2"} {

@@ -70,6 +70,7 @@ func TestMaintenance_RejectedIfWritesWouldStop(t *testing.T) {
 
 // Every monitor returns the leader's explanation.
 func TestExplain_FollowerReturnsLeaderResult(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		for _, name := range c.monitorNames() {

@@ -63,6 +63,7 @@ func TestAsyncStandby_FailsBackOverSlowLink(t *testing.T) {
 }
 
 func TestAsyncStandby_HandsOverOnlyReplica(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	asyncStandby := ""
 	o := clusterOptions{nodes: 2, replicas: 1, node: func(name string, o *appnode.Options) { o.Async = name == asyncStandby }}

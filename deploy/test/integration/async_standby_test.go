@@ -250,6 +250,7 @@ func TestAsyncStandby_ResumesSnapshotTransfer(t *testing.T) {
 }
 
 func TestAsyncStandby_ConvertsFromAndToRegularNode(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	asyncStandby := ""
 	o := clusterOptions{nodes: 3, replicas: 2, node: func(name string, o *appnode.Options) { o.Async = name == asyncStandby }}
@@ -273,6 +274,7 @@ func TestAsyncStandby_ConvertsFromAndToRegularNode(t *testing.T) {
 }
 
 func TestAsyncStandby_CountIsLimited(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		for i := range protocol.MaxAsyncStandbys {

@@ -91,6 +91,7 @@ func TestBackup_ThroughNode(t *testing.T) {
 }
 
 func TestBackup_UsesLatestReplicaWithoutPrimary(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(asyncName, memnet.Link{})

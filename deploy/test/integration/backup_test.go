@@ -236,6 +236,7 @@ func TestBackup_IsConsistentAtOneRevision(t *testing.T) {
 
 // No request may fail, and every acknowledged write must end up in either the previous contents or the restored map.
 func TestRestore_ReplacesMapInUse(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for name, fault := range map[string]func(c *cluster, primary, standby string){
 		"no fault":     func(*cluster, string, string) {},
@@ -333,6 +334,7 @@ func withRevision(revision kv.Revision) []byte {
 }
 
 func TestBackup_WorksAfterRestoreAtRevisionLimit(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	const highest = kv.MaxRestored / 2
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -395,6 +397,7 @@ func TestRestore_FailureChangesNothing(t *testing.T) {
 }
 
 func TestRestore_SurvivesLostMonitorResponse(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(_ *testing.T, c *cluster) {
 		bc := c.backupClient()

@@ -54,6 +54,7 @@ func TestRenamedDirectory_NodeHandsOver(t *testing.T) {
 // All data directories disappear. One node exits, possibly after handing over. The other's in-memory state remains
 // readable, and is replicated to the first node once that restarts.
 func TestRenamedDirectory_AllNodesKeepData(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.mustPut("before", "v")

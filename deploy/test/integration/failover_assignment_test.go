@@ -111,6 +111,7 @@ func (c *cluster) dialAs(self access.Peer) secure.Dial {
 }
 
 func TestAssignment_DuplicatesAndStaleAreIgnored(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		old, next := c.roles()

@@ -57,6 +57,7 @@ func TestFailover_FencesFrozenPrimary(t *testing.T) {
 
 // Checks the guaranteed write pauses with default settings and 0.2 ms network latency.
 func TestFailover_BoundsWritePause(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for _, test := range []struct {
 		name     string

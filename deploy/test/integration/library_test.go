@@ -203,6 +203,7 @@ func TestLibrary_FallsBackToMonitor(t *testing.T) {
 
 // A new client can discover the primary through any node, even with no monitor running.
 func TestLibrary_DiscoversPrimaryThroughNode(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()

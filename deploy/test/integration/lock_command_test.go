@@ -208,6 +208,7 @@ func TestLockCommand_SlowContenderLeavesQueue(t *testing.T) {
 
 // Two machines start the same job at slightly different times.
 func TestLockCommand_HoldOutlastsCommandAndMachine(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		cron := lockrun.Options{NoWait: true, Hold: 12 * time.Second, TTL: lockrun.MinTTL}

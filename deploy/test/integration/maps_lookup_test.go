@@ -22,6 +22,7 @@ func (c *cluster) libraryAt(addresses ...string) *understudy.Client {
 
 // A node is partitioned while one map is recreated and another is created. The monitor is lost later.
 func TestMapLookup_ThroughStaleNode(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -82,6 +83,7 @@ func TestMapLookup_ThroughStaleNode(t *testing.T) {
 
 // The nodes still serve all maps, so a monitor with an empty registry must not deny that they exist.
 func TestMapLookup_AfterRegistryLoss(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -100,6 +102,7 @@ func TestMapLookup_AfterRegistryLoss(t *testing.T) {
 }
 
 func TestMapLookup_StaleMonitorDoesNotDenyMap(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 1, monitors: 3}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()

@@ -28,6 +28,7 @@ func (c *cluster) markJournalCorrupt(name string, id protocol.MapID) {
 
 // Both nodes restart, each with a corrupt journal for a different map. Each map recovers from its healthy replica.
 func TestMaps_RecoverFromCorruptJournalsOnBothNodes(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
@@ -88,6 +89,7 @@ func TestMaps_NodeDeletesStrayReplicas(t *testing.T) {
 // The monitor's disk is restored to before a map was deleted. The map is deleted again, and maps created since then are
 // missing until the registry is rebuilt.
 func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
@@ -118,6 +120,7 @@ func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
 // A map's primary is its only in-sync replica and is partitioned. It would keep acknowledging writes, so the map cannot
 // be deleted until the primary is confirmed stopped.
 func TestDeleteMap_WaitsForPartitionedPrimary(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoReplicasOnThreeNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")

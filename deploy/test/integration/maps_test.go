@@ -190,6 +190,7 @@ func TestDeleteMap_OldDataNeverReappears(t *testing.T) {
 // The nodes are restarted one at a time, each as soon as the previous one is ready, as Kubernetes does. One node has no
 // replicas. No request fails, and no map lacks a primary for long.
 func TestRollingRestart_FollowsReadiness(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 5, replicas: 2}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
@@ -216,6 +217,7 @@ func TestRollingRestart_FollowsReadiness(t *testing.T) {
 
 // The response to a node removal reports whether each of its maps will keep its replication factor.
 func TestRemoveNode_ReportsReplacementPerMap(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoReplicasOnThreeNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
@@ -262,6 +264,7 @@ func TestMapLookup_NewNodeDoesNotDenyMap(t *testing.T) {
 // The registry is lost and no node has the latest state of every map. The rebuild must choose the best node for each
 // map.
 func TestRebuild_ChoosesBestNodePerMap(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")

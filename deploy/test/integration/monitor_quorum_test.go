@@ -54,6 +54,7 @@ func TestMembership_WipedMonitorRejoins(t *testing.T) {
 
 // A monitor votes under the address that its peers have for it, even if they reject the one it reports.
 func TestMembership_VoterWithDifferentAddressIsReady(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	o := threeMonitors()
 	o.monitor = func(o *monitor.Options) {
@@ -319,6 +320,7 @@ func TestRollingRestart_FailsNoRequest(t *testing.T) {
 
 // Conflicting admin requests are sent concurrently through two monitors. One succeeds and the other is rejected.
 func TestAdminRequest_ConflictAcrossMonitorsHasOneWinner(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()

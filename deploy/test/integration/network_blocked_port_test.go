@@ -38,6 +38,7 @@ func (c *chaos) closePrimaryPort() {
 // A primary whose port is blocked loses its standby before the monitor finds it unreachable. The standby must remain in
 // sync regardless of when, between two reachability checks, the firewall rule takes effect.
 func TestBlockedPort_PrimaryIsReplaced(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for _, after := range []time.Duration{10 * time.Millisecond, 500 * time.Millisecond, 990 * time.Millisecond} {
@@ -81,6 +82,7 @@ func TestBlockedPort_FailoverSurvivesLeaderChange(t *testing.T) {
 // proceeds without waiting for a retry. If only the monitor cannot connect to it, the removal is deferred for five
 // seconds.
 func TestBlockedPort_DefersStandbyRemoval(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()

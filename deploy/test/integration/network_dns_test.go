@@ -11,6 +11,7 @@ import (
 
 // DNS fails and then the primary dies. The failover must be as fast as usual, and the old primary must rejoin.
 func TestFailover_NeedsNoDNS(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for name, resolver := range map[string]memnet.Resolver{"resolver fails": memnet.ResolverFails, "resolver times out": memnet.ResolverHangs} {

@@ -160,6 +160,7 @@ func (c *cluster) remove(name string) response {
 }
 
 func TestRemoveNode_SpareReplacesIt(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		primary, leavingNode := c.mapStatus().Primary, c.standbys()[0]
@@ -191,6 +192,7 @@ func TestRemoveNode_SpareReplacesIt(t *testing.T) {
 // The only other replica cannot be removed while the primary is dead, and a removal during a failover must not leave
 // the map stuck.
 func TestRemoveNode_DuringFailover(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		c.mustPut("before", "1")

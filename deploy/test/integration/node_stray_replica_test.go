@@ -90,6 +90,7 @@ func TestStrayReplica_ReadableOnlyByNodeName(t *testing.T) {
 // The primary responds and reports that it is serving, but its standby is dead and it cannot reach a monitor to remove
 // it.
 func TestStrayReplica_KeptUntilPrimaryConfirms(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(asyncName, memnet.Link{})
@@ -136,6 +137,7 @@ func TestStrayReplica_DeletedAfterConfirmation(t *testing.T) {
 
 // A forced failover promoted an empty node, whose confirmation does not cover the earlier writes.
 func TestStrayReplica_QuarantinedIfPrimaryIsEmpty(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, replicas: 1}, func(t *testing.T, c *cluster) {
 		c.mustPut("k", "1")

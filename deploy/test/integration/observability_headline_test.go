@@ -64,6 +64,7 @@ func TestStatus_NamesSlowMonitorLink(t *testing.T) {
 
 // A node whose disk is not mounted starts with an empty directory. A forced failover would lose writes that still exist.
 func TestDryRun_AdvisesMountingDisk(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2}, func(t *testing.T, c *cluster) {
 		c.crash("app2")

@@ -85,6 +85,7 @@ func TestLog_NoWarningOnCleanStartAndStop(t *testing.T) {
 }
 
 func TestLog_NoWarningWhenAsyncStandbyStops(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withLogs(t, twoNodes(), func(c *cluster, logs *logBuffer) {
 		c.startAll()

@@ -59,6 +59,7 @@ func (c *cluster) requireRebuildRejected(node string, code problem.Code, reason 
 // The monitor loses its disk under load while both nodes keep running. The new monitor rejects them and logs the
 // remedy, clients that can reach the nodes are unaffected, and the rebuild preserves every acknowledged write.
 func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -173,6 +174,7 @@ func TestRebuild_ForcedFromLaggingNode(t *testing.T) {
 // The primary is running alone and partitioned from the new monitor, so a rebuild requires force. The primary learns of
 // the forced rebuild as soon as it is reachable, even though it had seen a higher version.
 func TestRebuild_PartitionedPrimaryRequiresForce(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()

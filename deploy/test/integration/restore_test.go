@@ -107,6 +107,7 @@ func TestRestore_ConcurrentRestoresLoseNoKeys(t *testing.T) {
 // The watched key exists in neither state, so only the swap can terminate the watch. The lease would expire during the
 // test.
 func TestRestore_InvalidatesWatchesAndLeases(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		bc := c.backupClient()

@@ -58,6 +58,7 @@ func TestLoginFile_ToleratesAnyMachineFailure(t *testing.T) {
 }
 
 func TestLoginFile_SelectsMap(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()

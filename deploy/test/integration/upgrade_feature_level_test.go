@@ -163,6 +163,7 @@ func TestFeatureLevel_AdvancesAcrossLeaderChanges(t *testing.T) {
 
 // The nodes restart while the registry is lost, so the level survives only on their disks.
 func TestFeatureLevel_SurvivesRebuild(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	for _, level := range []protocol.FeatureLevel{1, 0} {

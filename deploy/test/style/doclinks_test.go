@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/build"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // docLink matches a doc link, capturing its target.
@@ -20,6 +21,7 @@ var docLink = regexp.MustCompile(`[ (]\[\*?([A-Za-z]\w*(?:\.\w+){0,2})\]\B`)
 
 // The test does not resolve imports, so packages with the same name count as one, and other modules are not checked.
 func TestDocLinks_Resolve(t *testing.T) {
+	testsize.FullOnly(t)
 	build.DependOnSources(t)
 
 	positions := token.NewFileSet()

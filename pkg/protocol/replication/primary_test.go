@@ -12,6 +12,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 func TestCommit_IsMinimumOfMaximalSet(t *testing.T) {
@@ -644,7 +645,8 @@ func requireSameActions(t *testing.T, seed uint64, duration, slack time.Duration
 
 func TestNextTick_MatchesContinuousTicking(t *testing.T) {
 	ticks, actionCount := 0, 0
-	const seeds, runTime = 30, 13 * time.Second
+	const runTime = 13 * time.Second
+	seeds := testsize.Choose(10, 30)
 	for seed := range uint64(seeds) {
 		actions, n := requireSameActions(t, seed, runTime, tickSlack, func(p *scriptedPrimary) {
 			for at := time.Second; at < 9*time.Second; at += 2500 * ms {

@@ -172,6 +172,7 @@ func TestRun_StopsOnCancel(t *testing.T) {
 }
 
 func TestRun_SendsIdempotencyKeys(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	var plain, keyed atomic.Int64
 	target := serve(t, func(w http.ResponseWriter, r *http.Request) {
