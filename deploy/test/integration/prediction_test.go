@@ -34,8 +34,8 @@ const (
 	takeoverTimeout = 3 * time.Second
 	// servedTimeout is the maximum latency of a request that counts as served.
 	servedTimeout = 3 * time.Second
-	// In the short suite, one in predictionSample cases runs.
-	predictionSample = 31
+	// In the short suite, one in predictionSample cases runs. It is even, so that the full suite has those cases too.
+	predictionSample = 34
 )
 
 // TestPredictions treats the status as a prediction. Each case injects one of [predictedFaults] into one kind of
@@ -47,8 +47,8 @@ const (
 //   - status, health, the web UI and the metric agreed, and the headline identified the fault.
 //
 // A write can reveal a fault and thereby correct the status, so a cluster is either quiet, with no writes until the
-// failover, or busy. The full suite runs each fault once per kind of process, rotating through the variants: quiet or
-// busy, and one or three monitors. If runsVariable is set, all variants run.
+// failover, or busy. Each fault has one case per kind of process, rotating through the variants: quiet or busy, and one
+// or three monitors. The full suite runs every other case. If runsVariable is set, every variant is a case.
 //
 // Some disk faults surface only at the next generation increment. A virtual minute costs one CPU second, so these cases
 // use a shorter interval unless runsVariable is set.
@@ -61,7 +61,7 @@ func TestPredictions(t *testing.T) {
 				continue
 			}
 			count++
-			sampled := count%predictionSample == 0
+			inShortSuite, inFullSuite := count%predictionSample == 0, count%2 == 0
 			for variant := range 2 * len(kind) {
 				if variant != (row+column)%(2*len(kind)) && os.Getenv(runsVariable) == "" {
 					continue
@@ -72,7 +72,10 @@ func TestPredictions(t *testing.T) {
 					p.cluster.monitor = frequentGenerations
 				}
 				t.Run(fault.name+"/"+p.name+map[bool]string{false: "/quiet", true: "/busy"}[busy], func(t *testing.T) {
-					if !sampled {
+					if !inFullSuite {
+						testsize.LongOnly(t)
+					}
+					if !inShortSuite {
 						testsize.FullOnly(t)
 					}
 					t.Parallel()

@@ -110,7 +110,7 @@ func TestSecret_RemovingOldCausesNoFailover(t *testing.T) {
 
 // TestChaos_Encrypted runs a small sample of TestChaos with TLS.
 func TestChaos_Encrypted(t *testing.T) {
-	testsize.FullOnly(t)
+	testsize.LongOnly(t)
 	t.Parallel()
 	for seed, o := range []clusterOptions{{nodes: 3}, {nodes: 3, replicas: 2, monitors: 3}} {
 		o.secret = true

@@ -1,7 +1,7 @@
 // Package testsize selects between the short and the full test suite.
 //
-// The short suite is the default and takes two minutes. The full suite, which .ci/run uses, runs every test at full
-// load.
+// The short suite is the default and takes two minutes. The full suite, which .ci/run uses, runs at full load. It
+// leaves a few expensive tests of rare scenarios to .ci/long.
 package testsize
 
 import (
