@@ -133,8 +133,8 @@ func scriptedMutants() []mutant.Mutant {
 	}
 }
 
-// cloneMutants returns the mutants for telling a data directory or a registry apart from its clones. Only the
-// simulation runs them, because the exploration does not model clones.
+// cloneMutants returns the mutants for telling a data directory apart from its clones. Only the simulation runs them,
+// because the exploration does not model clones.
 func cloneMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("an in-sync standby must run at its recorded address", "replication/primary.go",
@@ -146,7 +146,6 @@ func cloneMutants() []mutant.Mutant {
 			{File: "registry/promote.go", Old: "case !bootstrap && config.Addresses[p.Primary.UUID] != node.Address:", New: "case false:"},
 			{File: "failover/node.go", Old: "if config.Addresses[w.entry.UUID] != w.entry.Address {", New: "if false {"},
 		}},
-		mutant.One("a stale registry promotes nothing", "failover/facts.go", " || f.hasUnknownGeneration(w.report)", ""),
 		mutant.One("a replica that lacks committed records is not promoted", "failover/node.go", "end.Compare(committed) < 0 &&", "false &&"),
 	}
 }

@@ -7,9 +7,10 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// staleRegistryMutants returns the mutants for the registry's stale flag.
+// staleRegistryMutants returns the mutants for detecting and flagging a stale registry.
 func staleRegistryMutants() []mutant.Mutant {
 	return []mutant.Mutant{
+		mutant.One("an unknown generation proves the registry stale", "failover/facts.go", " || f.hasUnknownGeneration(w.report)", ""),
 		mutant.One("a flagged registry promotes nothing", "failover/facts.go", "return errStaleRegistry", "return nil"),
 		mutant.One("a flagged registry rejects in-sync changes", "failover/removal.go", `if m.isStale() {`, "if false {"),
 		mutant.One("a flagged registry starts no generation", "registry/generation.go", "if reg.Generations.IsStale() {", "if false {"),
