@@ -225,10 +225,10 @@ func nodeLag(c wire.Cluster, n wire.NodeStatus) string {
 }
 
 // isInSync reports whether a standby replica of n is in its map's in-sync set. A monitor knows that before the replica
-// does, but a status from a node has only a cached set, which may be older than the replica's own report.
+// does. A status from a node has only a cached set, and either that or the replica's own report may be outdated.
 func isInSync(c wire.Cluster, n wire.NodeStatus, replica wire.NodeMapStatus) bool {
-	if c.SourceNode != "" {
-		return replica.State == protocol.StateStandby
+	if c.SourceNode != "" && replica.State != protocol.StateStandby {
+		return false
 	}
 	return slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool {
 		return m.Map == replica.Map && slices.Contains(m.InSync, n.Name)

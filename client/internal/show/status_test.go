@@ -112,6 +112,10 @@ func TestStatus_LagWithoutMonitorFollowsReplicas(t *testing.T) {
 		{Map: 7, Role: protocol.RoleStandby, State: protocol.StateCatchingUp, LagRecords: 9000},
 	}
 	require.Equal(t, "9000 records, 0 ms", nodeLag(c, c.Nodes[1]))
+
+	c.Nodes[1].Maps[1].State = protocol.StateStandby
+	c.Maps[1].InSync = []string{"app1"}
+	require.Equal(t, "9000 records, 0 ms", nodeLag(c, c.Nodes[1]), "app2 has not learned of its removal")
 }
 
 func TestStatus_AddsTableForSeveralMaps(t *testing.T) {
