@@ -21,8 +21,8 @@ import (
 
 // The primary of many maps dies. All of them must fail over as fast as a single map.
 //
-// Set UNDERSTUDY_MAPS=1000 and use -v to measure the CPU time per map, summed over all processes. Computation takes no
-// virtual time, so this figure is what determines the real duration of a 1,000-map failover.
+// Set UNDERSTUDY_ALL=1 and UNDERSTUDY_MAPS=1000 and use -v to measure the CPU time per map, summed over all processes.
+// Computation takes no virtual time, so this figure is what determines the real duration of a 1,000-map failover.
 func TestManyMaps_FailOverTogether(t *testing.T) {
 	skipInShortSuite(t)
 	t.Parallel()

@@ -48,7 +48,8 @@ const (
 //
 // A write can reveal a fault and thereby correct the status, so a cluster is either quiet, with no writes until the
 // failover, or busy. Each fault has one case per kind of process, rotating through the variants: quiet or busy, and one
-// or three monitors. The full suite runs every other case. If runsVariable is set, every variant is a case.
+// or three monitors. The full suite runs every other case, and at least one per fault. If runsVariable is set, all
+// cases run in all variants.
 //
 // Some disk faults surface only at the next generation increment. A virtual minute costs one CPU second, so these cases
 // use a shorter interval unless runsVariable is set.
@@ -61,7 +62,8 @@ func TestPredictions(t *testing.T) {
 				continue
 			}
 			count++
-			inShortSuite, inFullSuite := count%predictionSample == 0, count%2 == 0
+			inShortSuite := count%predictionSample == 0
+			inFullSuite := count%2 == 0 || fault.targets == kind[0].kind || os.Getenv(runsVariable) != ""
 			for variant := range 2 * len(kind) {
 				if variant != (row+column)%(2*len(kind)) && os.Getenv(runsVariable) == "" {
 					continue
