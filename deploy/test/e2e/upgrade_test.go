@@ -28,14 +28,11 @@ import (
 var latestRelease string
 
 // previousCommit is the commit of the release to upgrade from: the latest release, unless overridden by the
-// environment. It is empty while no release supports a rolling upgrade, and the current build is then upgraded to itself.
+// environment.
 var previousCommit = cmp.Or(os.Getenv("UNDERSTUDY_PREVIOUS"), strings.TrimSpace(latestRelease))
 
 // buildPrevious returns the binaries of the previous release. Only the first call compiles them.
 func buildPrevious(ctx context.Context) (cluster.Binaries, error) {
-	if previousCommit == "" {
-		return binaries, nil
-	}
 	dir, err := build.Commit(ctx, previousCommit, "./monitor", "./appnode", "./client")
 	return cluster.BinariesIn(dir), err
 }
@@ -59,10 +56,6 @@ func preparePrevious() {
 
 func TestUpgrade_FromPreviousRelease(t *testing.T) {
 	testsize.FullOnly(t)
-	if previousCommit == "" {
-		testsize.LongOnly(t) // upgrading a build to itself is only a rolling restart
-	}
-
 	previous, err := buildPrevious(t.Context())
 	if errors.Is(err, build.ErrNoHistory) {
 		t.Skipf("the previous release cannot be built: %v", err)
@@ -254,7 +247,7 @@ func (u *upgrade) awaitVersions() {
 		programs := maps.Collect(status.Programs)
 		return !slices.ContainsFunc(u.Processes(), func(p cluster.ProcessInfo) bool {
 			release := programs[p.Name].Release
-			wantPrevious := previousCommit != "" && !slices.Contains(u.upgraded, p.Name)
+			wantPrevious := !slices.Contains(u.upgraded, p.Name)
 			return release == "" || wantPrevious != (release == previousCommit)
 		})
 	})
