@@ -31,15 +31,10 @@ const nodeNameHint = "-get-state NAME shows a node's replica even if it is behin
 // and an in-sync standby applies a write only after it is acknowledged. The client therefore gets the map's revision
 // with a linearizable read and requires the replica to have reached it.
 func (r runner) getState(ctx context.Context) error {
-	var response *admin.Response
-	var err error
-	switch r.args.operand {
-	case "primary":
-		response, err = r.monitors.Do(ctx, r.replicaRequest("primary", nil))
-	case "standby":
-		response, err = r.awaitStandby(ctx)
-	default:
-		response, err = r.readNode(ctx)
+	response, err := r.readReplica(ctx)
+	for problem.CodeOf(err) == problem.Expiring && ctx.Err() == nil {
+		r.monitors = r.monitors.Quiet() // The first attempt has reported the delay.
+		response, err = r.readReplica(ctx)
 	}
 	if err != nil {
 		return err
@@ -53,6 +48,18 @@ func (r runner) getState(ctx context.Context) error {
 		return err
 	}
 	return show.JSON(r.Stdout, state)
+}
+
+// readReplica reads the replica given by the operand. It fails with the code expiring if the primary is deleting so
+// many expired keys that the timeout does not suffice.
+func (r runner) readReplica(ctx context.Context) (*admin.Response, error) {
+	switch r.args.operand {
+	case "primary":
+		return r.monitors.Do(ctx, r.replicaRequest("primary", map[string]string{wire.HeaderReportExpiring: "true"}))
+	case "standby":
+		return r.awaitStandby(ctx)
+	}
+	return r.readNode(ctx)
 }
 
 // awaitStandby is like readStandby, but waits longer while the monitors expect a standby.
@@ -125,6 +132,10 @@ func (r runner) readNode(ctx context.Context) (*admin.Response, error) {
 	compareCtx, cancelCompare := context.WithTimeout(ctx, min(compareTimeout, r.args.timeout/2))
 	defer cancelCompare()
 	latest, primaryErr := r.latestRevision(compareCtx)
+	if problem.CodeOf(primaryErr) == problem.Expiring {
+		return nil, primaryErr
+	}
+
 	header := map[string]string{wire.HeaderConsistency: wire.Stale}
 	if primaryErr == nil {
 		// The node waits briefly for this revision, so that an in-sync standby is not reported as behind.
@@ -148,9 +159,11 @@ func (r runner) readNode(ctx context.Context) (*admin.Response, error) {
 	return response, nil
 }
 
-// latestRevision returns a revision of the map that includes every write acknowledged before the call.
+// latestRevision returns a revision of the map that includes every write acknowledged before the call, and the
+// deletion of every key that had expired by then.
 func (r runner) latestRevision(ctx context.Context) (kv.Revision, error) {
 	req := admin.Request{Method: http.MethodGet, Path: r.dataPath("/kv?limit=1"), BlocksOn: "primary", ExpectsJSON: true}
+	req.Header = map[string]string{wire.HeaderReportExpiring: "true"}
 	response, err := r.monitors.Do(ctx, req)
 	if err != nil {
 		return 0, err

@@ -17,12 +17,14 @@ func TestTTL_IsSetKeptAndPrinted(t *testing.T) {
 		{"touch n --ttl 7d", "1"},
 		{"put n 20 --keep-ttl", `set "n" at revision 4, replicas: 2`},
 		{"increment n --by -010 --ttl 60", "10"},
-		{"ttl n", "168h0m0s"},
 		{"increment new --ttl 59.5s", "1"},
-		{"ttl new -o json", "{\n  \"ttl\": \"60s\"\n}"},
 	} {
 		require.Equal(t, result{problem.ExitOK, step[1] + "\n", ""}, f.run(t, strings.Fields(step[0])...), step[0])
 	}
+
+	// The TTLs run in real time, and are rounded down.
+	require.Regexp(t, `^(168h0m0s|167h59m\d+s)\n$`, f.run(t, "ttl", "n").stdout)
+	require.Regexp(t, `^\{\n  "ttl": "(60|[1-5]\d)s"\n\}\n$`, f.run(t, "ttl", "new", "-o", "json").stdout)
 
 	for _, line := range []string{"ttl gone", "touch gone --ttl 1", "put gone v --keep-ttl"} {
 		require.Equal(t, f.run(t, "get", "gone"), f.run(t, strings.Fields(line)...), line)

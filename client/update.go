@@ -11,6 +11,7 @@ import (
 	"understudy.example/client/internal/keyfile"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/understudy"
 )
 
@@ -39,7 +40,7 @@ func (r runner) update(ctx context.Context) error {
 		r.notify(note)
 	}
 	return r.withMap(ctx, func(c *understudy.Client) error {
-		res, err := c.Txn(ctx, u.Txn, r.idempotencyKey())
+		_, err := whileExpiring(ctx, func() (*kv.TxnResult, error) { return c.Txn(ctx, u.Txn, r.idempotencyKey()) })
 		if err != nil {
 			return r.withRetryHint(err)
 		}
@@ -47,12 +48,24 @@ func (r runner) update(ctx context.Context) error {
 			return nil
 		}
 
-		state, err := c.State(ctx, understudy.Session(res.Revision))
+		// A session read would be cheaper, but could show expired keys.
+		state, err := whileExpiring(ctx, func() (map[string]string, error) { return c.State(ctx) })
 		if err != nil {
 			return fmt.Errorf("the keys were set, but the map could not be read afterwards: %w", err)
 		}
 		return show.JSON(r.Stdout, stateForJSON(state))
 	})
+}
+
+// whileExpiring repeats a call that timed out while the primary was making progress in deleting expired keys. Such a
+// call has no effect.
+func whileExpiring[T any](ctx context.Context, call func() (T, error)) (T, error) {
+	for {
+		result, err := call()
+		if problem.CodeOf(err) != problem.Expiring || ctx.Err() != nil {
+			return result, err
+		}
+	}
 }
 
 // stateForJSON converts a map's contents to the form that -get-state prints.

@@ -59,6 +59,7 @@ const (
 	TooFewReplicas Code = "too_few_replicas" // too few replicas are in sync
 	DiskFull       Code = "disk_full"        // the primary's disk is full
 	Overloaded     Code = "overloaded"       // too many requests are queued, or a response took too long
+	Expiring       Code = "expiring"         // the request covers many expired keys, and their deletion is making progress
 	RequestExpired Code = "request_expired"  // an admin request arrived after its sender timed out
 )
 
@@ -108,6 +109,7 @@ var meanings = map[Code]Meaning{
 	DiskFull:           {true, ExitUnavailable, "disk full"},
 	OutOfMemory:        {false, ExitRejected, "map size limit reached"},
 	Overloaded:         {true, ExitUnavailable, "server overloaded"},
+	Expiring:           {true, ExitUnavailable, "expired keys are still being deleted"},
 	OutcomeUnknown:     {false, ExitUnavailable, "the write may or may not have been applied"},
 	RequestExpired:     {true, ExitUnavailable, "admin request received after its deadline"},
 	Compacted:          {false, ExitRejected, "revision has been compacted"},

@@ -355,7 +355,7 @@ func (m *mapModel) branch(t *kv.Txn, before map[string]kv.Entry, changed *[]*kv.
 			found = []*kv.Entry{nil}
 		}
 		for _, e := range found {
-			if !c.Holds(e) {
+			if !c.Holds(e, 0) {
 				out.Succeeded, ops = false, t.Else
 			}
 		}

@@ -76,17 +76,18 @@ func epochRevision(e protocol.Epoch) kv.Revision {
 
 // renumber assigns new revisions to all keys modified after f.lastSafe.
 func (m *Map) renumber(f fork) {
-	var diverged []kv.Entry
+	var diverged []*packed
 	m.tree.Scan(func(p *packed) bool {
 		if p.mod() > f.lastSafe {
-			diverged = append(diverged, p.unpack())
+			diverged = append(diverged, p)
 		}
 		return true
 	})
 
-	for _, e := range diverged {
+	for _, p := range diverged {
+		e := p.unpack()
 		e.Mod, e.Create = f.translate(e.Mod), f.translate(e.Create)
-		m.tree.Set(pack(&e))
+		m.rewrite(p, &e, p.deadline())
 	}
 }
 

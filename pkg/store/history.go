@@ -126,9 +126,13 @@ func changesFootprint(changes []change) (size footprint) {
 }
 
 // add accounts for one change and returns its size. A put's new entry is excluded, because it is charged to the map or
-// to the key's next change.
+// to the key's next change. An entry with a deadline is the exception: a touch replaces it in the map with a copy, and
+// the history then retains the original.
 func (f *footprint) add(after, before *kv.Entry) int64 {
 	n := int64(changeCost)
+	if after.Lease == kv.DeadlineLease {
+		n += entryBytes(after)
+	}
 	if before.Key != "" {
 		n += entryBytes(before)
 	}
@@ -512,7 +516,7 @@ func (u *undoReader) ttl(id kv.LeaseID) time.Duration {
 	if u.earlierTTLs == nil {
 		u.earlierTTLs = map[kv.LeaseID]time.Duration{}
 		u.view.history.descend(u.at, func(c change) bool {
-			if _, before := c.unpack(); before.Lease != 0 && before.Mod <= u.at {
+			if _, before := c.unpack(); leaseOf(&before) != 0 && before.Mod <= u.at {
 				u.earlierTTLs[before.Lease] = c.beforeTTL
 			}
 			return u.meter.Pace(itemSteps)

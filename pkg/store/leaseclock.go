@@ -205,16 +205,14 @@ func (s *state) IsCheckpointDue(elapsed time.Duration) bool {
 }
 
 // NeedsFirstCheckpoint reports whether t may add leases to a map that has never been checkpointed. Unless a checkpoint
-// precedes t, those leases restart in every epoch.
-func (s *state) NeedsFirstCheckpoint(t *kv.Txn) bool {
+// precedes t, those leases restart in every epoch. clock is as in [NextRecord].
+func (s *state) NeedsFirstCheckpoint(t *kv.Txn, clock kv.Instant) bool {
 	if s.clock.running {
 		return false
 	}
-	return mayGrant(t) || (s.stage != nil && s.stage.leases.len() > 0 && t.HasRestore())
-}
 
-// mayGrant reports whether any branch of t grants a lease.
-func mayGrant(t *kv.Txn) bool {
-	grants := func(op kv.Op) bool { return op.TTL != 0 || (op.Kind == kv.OpTxn && mayGrant(op.Txn)) }
-	return slices.ContainsFunc(t.Then, grants) || slices.ContainsFunc(t.Else, grants)
+	grants := func(op *kv.Op) bool {
+		return op.Kind == kv.OpGrant || (op.TTL != 0 && clock == 0) // Level 0: a put with a TTL grants a lease.
+	}
+	return anyOp(t, grants) || (s.stage != nil && s.stage.leases.len() > 0 && t.HasRestore())
 }

@@ -101,7 +101,10 @@ func (m *Meter) callPacer() {
 }
 
 // setLimit sets the work limit for a transaction on s.
-func (m *Meter) setLimit(s *state) { m.maxSpent = maxSteps + int64(s.Len()) + s.bytes/bytesPerStep }
+func (m *Meter) setLimit(s *state) { m.maxSpent = s.workLimit() }
+
+// workLimit returns the number of repeatable steps that a transaction may spend.
+func (s *state) workLimit() int64 { return maxSteps + int64(s.Len()) + s.bytes/bytesPerStep }
 
 // spend charges n steps against the work limit and reports whether the work may continue.
 func (m *Meter) spend(n int64) bool {
@@ -196,10 +199,20 @@ func (h *history) compactionSteps(at kv.Revision) (steps int64) {
 type MeteredReadView struct {
 	*ReadView
 	meter *Meter
+	now   kv.Instant // see [MeteredReadView.WithClock]
 }
 
 // Metered returns v bound to meter.
-func (v *ReadView) Metered(meter *Meter) MeteredReadView { return MeteredReadView{v, meter} }
+func (v *ReadView) Metered(meter *Meter) MeteredReadView {
+	return MeteredReadView{ReadView: v, meter: meter}
+}
+
+// WithClock returns v with the expiry clock from which its reads compute remaining TTLs. now is as in
+// [NextRecord.Clock]. Reads do not hide the keys that are due by then: see [MeteredReadView.DueKeys].
+func (v MeteredReadView) WithClock(now kv.Instant) MeteredReadView {
+	v.now = now
+	return v
+}
 
 // Read is [MeteredReadView.Read] without a pacer.
 func (v *ReadView) Read(t *kv.Txn) (kv.Outcome, error) { return v.Metered(new(Meter)).Read(t) }

@@ -19,9 +19,9 @@ type Quota struct {
 // existing records.
 func (m *Map) SetQuota(q Quota) { m.quota = q }
 
-// Footprint returns the bytes of entries and leases charged against the quota shared by all maps. During a restore, it
-// is the larger of the current size and the size after the swap, so that concurrent restores cannot overcommit the
-// quota.
+// Footprint returns the bytes of entries, leases and deadlines charged against the quota shared by all maps. During a
+// restore, it is the larger of the current size and the size after the swap, so that concurrent restores
+// cannot overcommit the quota.
 func (s *state) Footprint() int64 {
 	if s.stage != nil && !s.stage.Swapped {
 		return max(s.footprint(), s.stage.footprint())
@@ -29,7 +29,9 @@ func (s *state) Footprint() int64 {
 	return s.footprint()
 }
 
-func (c *content) footprint() int64 { return c.bytes + leaseCost*int64(c.leases.len()) }
+func (c *content) footprint() int64 {
+	return c.bytes + leaseCost*int64(c.leases.len()) + deadlineCost*int64(c.deadlines.len())
+}
 
 // fits reports whether size is within the quota.
 func (q Quota) fits(size int64) bool { return q.Reject == nil || size <= q.Bytes }
@@ -37,7 +39,7 @@ func (q Quota) fits(size int64) bool { return q.Reject == nil || size <= q.Bytes
 // checkQuota rejects a resolved transaction that would grow the map beyond its quota.
 func (m *Map) checkQuota(t *kv.Txn, meter *Meter) error {
 	before := m.footprint()
-	maxGrowth := maxAddedBytes(t) + leaseCost*int64(maxAddedLeases(t))
+	maxGrowth := maxAddedBytes(t) + maxAddedExpiryCost(t)
 	if maxGrowth == 0 || m.quota.fits(before+maxGrowth) {
 		return nil
 	}
@@ -66,7 +68,9 @@ func (m *Map) checkRestoreQuota(r *kv.Restore) error {
 		for i := range r.Entries {
 			e := &r.Entries[i].Entry
 			after += entryBytes(e)
-			if _, exists := m.stage.leases.get(e.Lease); !exists && e.Lease != 0 {
+			if e.Lease == kv.DeadlineLease {
+				after += deadlineCost
+			} else if _, exists := m.stage.leases.get(e.Lease); !exists && e.Lease != 0 {
 				granted[e.Lease] = true
 			}
 		}

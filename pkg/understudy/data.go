@@ -248,8 +248,8 @@ func (c *Client) Touch(ctx context.Context, key string, ttl time.Duration, optio
 	return newEntry(entries[0]), nil
 }
 
-// TTL returns a lower bound on the time until key expires, which is 0 if its deletion is due. expires is false if the
-// key has no TTL. It returns [ErrNotFound] if the key does not exist.
+// TTL returns the time until key expires, rounded down to milliseconds. For a key with a lease, it is a lower bound.
+// expires is false if the key has no TTL. It returns [ErrNotFound] if the key does not exist.
 func (c *Client) TTL(ctx context.Context, key string) (remaining time.Duration, expires bool, err error) {
 	res, err := kv.ReadTTL(ctx, c.service, c.id, key)
 	if err != nil {

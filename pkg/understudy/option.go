@@ -185,13 +185,13 @@ func At(revision Revision) ReadOption {
 }
 
 // TTL makes the key written by a Put expire after d, unless it is overwritten first. d must be positive, and is rounded up
-// to seconds. A key never expires early, but may expire late: the countdown pauses while there is no primary, and a
-// failover can add 12 s and 1% of d. In a few cases a failover restarts the countdown; see "Key expiration" in
-// docs/guarantees.md. In a transaction, use [PutFor]. For counters, see [Client.Increment].
+// to seconds. The TTL starts when the primary evaluates the write. The key never expires early, and no linearizable read
+// returns it afterward; see "Key expiration" in docs/guarantees.md. In a transaction, use [PutFor]. For counters, see
+// [Client.Increment].
 //
 // A Put with TTL and [IfAbsent] acquires a simple lock, because no other such Put succeeds until the key expires or is
-// deleted. Measure the TTL from before the call rather than from its return, because the process may be paused in
-// between.
+// deleted. Measure the TTL from before the call rather than from its return, and subtract 1% for differences in clock
+// rates. [Client.Lock] is safer, because it renews the lock and outlasts outages.
 //
 // If a conditional Put was applied but its key may have expired before the response, it fails with code
 // lease_not_found, and the caller does not hold the lock.

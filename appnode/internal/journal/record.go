@@ -52,7 +52,9 @@ const (
 	LeaseClock   Kind = 5 // a checkpoint of the primary's lease clock
 	LeaseRenewal Kind = 6 // marks a lease as renewed
 
-	lastKind = LeaseRenewal
+	Expiry Kind = 7 // the primary's expiry clock, and the due keys that it deletes
+
+	lastKind = Expiry
 )
 
 // String returns the kind's name as used in the documentation.
@@ -70,6 +72,8 @@ func (k Kind) String() string {
 		return "lease clock"
 	case LeaseRenewal:
 		return "lease renewal"
+	case Expiry:
+		return "expiry"
 	}
 	return fmt.Sprintf("kind(%d)", uint8(k))
 }
@@ -209,6 +213,21 @@ func SeqRange(b []byte) (first, last protocol.Seq, err error) {
 		offset += n
 	}
 	return first, last, nil
+}
+
+// LastRecordOfKind returns the last record of the given kind in b, which must have passed [SeqRange]. It validates
+// only that record. ok is false if there is none, or if it is corrupt.
+func LastRecordOfKind(b []byte, kind Kind) (_ Record, ok bool) {
+	var last []byte
+	for n := 0; len(b) > 0; b = b[n:] {
+		n, _ = PeekRecord(b)
+		if Kind(b[offKind]) == kind {
+			last = b
+		}
+	}
+
+	r, _, err := ParseRecord(last)
+	return r, err == nil
 }
 
 // recordVersionError reports a record with an unknown version, kind or flag. Its checksum is valid, so it was written

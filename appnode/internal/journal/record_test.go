@@ -78,7 +78,7 @@ func TestParseRecord_RejectsInvalidFields(t *testing.T) {
 	for wantErr, b := range map[string][]byte{
 		"with format 1,":      tamperedRecord(func(b []byte) { b[8] = 1 }),
 		"kind 0":              tamperedRecord(func(b []byte) { b[9] = 0 }),
-		"kind 7":              tamperedRecord(func(b []byte) { b[9] = 7 }),
+		"kind 8":              tamperedRecord(func(b []byte) { b[9] = 8 }),
 		"with format 3,":      tamperedRecord(func(b []byte) { b[11] = 1 }), // must be zero
 		"start at 1":          tamperedRecord(func(b []byte) { binary.LittleEndian.PutUint64(b[20:], 0) }),
 		"must be below":       tamperedRecord(func(b []byte) { binary.LittleEndian.PutUint64(b[36:], 1042) }),

@@ -138,6 +138,10 @@ func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (eva
 	if err := w.checkCaller(); err != nil {
 		return store.Evaluation{Err: err, Interrupted: true}, buf, nil
 	}
+	if w.isExpiry {
+		return e.executeExpiry(w, next, buf)
+	}
+
 	var start time.Time
 	if w.holdsSlot() {
 		start = time.Now()

@@ -296,6 +296,11 @@ func (c *control) execute(ctx context.Context, e replication.Effect) error {
 		c.opts.OnChange()
 	case replication.EffectPropose:
 		c.propose(e.Change)
+		if e.Change.Cause == protocol.CauseCaughtUp {
+			core := c.core.lock()
+			c.primary.announceClock(core)
+			core.unlock()
+		}
 	case replication.EffectDropPeer:
 		c.streams.drop(e.Conn)
 	case replication.EffectQuiesced:

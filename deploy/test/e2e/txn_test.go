@@ -50,9 +50,11 @@ func TestTxn_MultiKeyConditions(t *testing.T) {
 	require.True(t, cond(understudy.HasValue("running/7", []byte("resize"))))
 	require.False(t, cond(understudy.HasValue("running/7", []byte("other"))))
 
-	res, err := c.Txn(t.Context(), understudy.If().Then(understudy.PutFor("waiting/7", []byte("resize"), time.Hour)))
+	_, err = c.Txn(t.Context(), understudy.If().Then(understudy.PutFor("waiting/7", []byte("resize"), time.Hour)))
 	require.NoError(t, err)
-	require.Equal(t, time.Hour, res.Op(0).Lease.TTL)
+	remaining, _, err := c.TTL(t.Context(), "waiting/7")
+	require.NoError(t, err)
+	require.InDelta(t, time.Hour, remaining, float64(10*time.Minute))
 	require.Equal(t, http.StatusPreconditionFailed, move(), "the job runs already")
 	require.True(t, cond(understudy.Present("waiting/7")))
 }

@@ -144,7 +144,7 @@ func TestClockSkew_IsReportedAndHarmless(t *testing.T) {
 			o := twoNodes()
 			o.node = func(name string, o *appnode.Options) {
 				if name == "app2" {
-					o.ClockSkew = time.Duration(hours) * time.Hour
+					o.WallClock = func() time.Time { return time.Now().Add(time.Duration(hours) * time.Hour) }
 				}
 			}
 			withCluster(t, o, func(t *testing.T, c *cluster) {

@@ -22,6 +22,7 @@ var etcdErrors = map[problem.Code]error{
 	problem.TooFewReplicas:  rpctypes.ErrGRPCUnhealthy,
 	problem.DiskFull:        rpctypes.ErrGRPCNoSpace,
 	problem.OutOfMemory:     rpctypes.ErrGRPCNoSpace,
+	problem.Expiring:        rpctypes.ErrGRPCRequestTooManyRequests,
 	problem.Overloaded:      rpctypes.ErrGRPCRequestTooManyRequests,
 	problem.OutcomeUnknown:  rpctypes.ErrGRPCTimeoutDueToLeaderFail,
 	problem.Compacted:       rpctypes.ErrGRPCCompacted,

@@ -63,10 +63,10 @@ func (e *exchange) getKey() error {
 	entry := res.Entries[0]
 	e.setEntryHeaders(entry)
 	switch {
-	case match != nil && !match.Holds(entry):
+	case match != nil && !match.Holds(entry, 0):
 		return problem.Errorf(problem.PreconditionFailed,
 			"precondition failed for key %s: its ETag is \"%s\"", kv.Quote(key), entry.Mod)
-	case noneMatch != nil && !noneMatch.Holds(entry):
+	case noneMatch != nil && !noneMatch.Holds(entry, 0):
 		delete(e.w.Header(), "Content-Length")
 		e.status = http.StatusNotModified
 		e.w.WriteHeader(e.status)

@@ -77,10 +77,9 @@ func TestKey_PutAndDelete(t *testing.T) {
 func TestKey_TTL(t *testing.T) {
 	f := newFixture(t)
 	require.Equal(t, http.StatusNoContent, f.do("PUT", "/v1/kv/a?ttl=90s", "v").Code)
-	res, err := f.Lease(t.Context(), &kv.LeaseRequest{})
+	res, err := kv.ReadTTL(t.Context(), f, 0, "a")
 	require.NoError(t, err)
-	require.Len(t, res.Leases, 1)
-	require.Equal(t, 90*time.Second, res.Leases[0].TTL)
+	require.InDelta(t, 90*time.Second, res.Remaining, float64(20*time.Second))
 	for _, path := range []string{"/v1/kv/a?ttl=soon", "/v1/kv/a?ttl=0s"} {
 		requireError(t, f.do("PUT", path, "v"), http.StatusBadRequest, problem.BadRequest, "such as 30s")
 	}

@@ -935,7 +935,7 @@ components:
         | 413 | `too_large` |
         | 422 | `not_updatable`, `id_reused` |
         | 500 | `internal` |
-        | 503 | `no_primary`, `not_primary`, `fenced`, `no_leader`, `too_few_replicas`, `overloaded`, `request_expired` |
+        | 503 | `no_primary`, `not_primary`, `fenced`, `no_leader`, `too_few_replicas`, `overloaded`, `expiring`, `request_expired` |
         | 504 | `outcome_unknown` |
         | 507 | `disk_full`, `out_of_memory` |
       enum:
@@ -960,6 +960,7 @@ components:
         - out_of_memory
         - outcome_unknown
         - overloaded
+        - expiring
         - precondition_failed
         - stale_registry
         - session_expired

@@ -6,6 +6,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // pageQuota implements [kv.MemoryQuota]. It charges the page being sent and releases the charge for the previous one.
@@ -15,6 +16,7 @@ type pageQuota struct {
 
 // read reads a range, charging each page as it is read.
 func (e *exchange) read(ctx context.Context, read kv.Read, q *kv.RangeRequest) (*kv.RangeResult, error) {
+	q.ReportExpiring = e.r.Header[wire.HeaderReportExpiring] != nil
 	e.pages = pageQuota{charge: e.charge}
 	return kv.ReadWithQuota(ctx, &e.pages, read, q)
 }

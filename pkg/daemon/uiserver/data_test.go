@@ -165,7 +165,8 @@ func (n noPrimary) Lease(ctx context.Context, _ *kv.LeaseRequest) (*kv.LeaseResu
 func TestData_OnlyRemainingTTLNeedsPrimary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := fakemap.New("app1")
-		do(t, m, kv.Op{Kind: kv.OpPut, Key: "k", Value: "v", TTL: time.Minute})
+		do(t, m, kv.Op{Kind: kv.OpGrant, Lease: 7, TTL: time.Minute})
+		do(t, m, kv.Op{Kind: kv.OpPut, Key: "k", Value: "v", Lease: 7})
 		k := readData(t, m, "key=k").Open
 		require.Equal(t, []any{true, int64(60), int64(60_000)}, []any{k.HasLease, k.TTL, k.RemainingMS})
 		start := time.Now()

@@ -32,8 +32,9 @@ const (
 // runsPerFetch is the number of runs of changes that a watcher fetches from the history at a time.
 const runsPerFetch = 256
 
-// Map implements [kv.Service] and is safe for concurrent use. It has its own clock, which only [Map.Advance] advances;
-// leases expire and revisions are compacted only when it does.
+// Map implements [kv.Service] and is safe for concurrent use. It has its own lease clock, which only [Map.Advance]
+// advances; leases expire and revisions are compacted only when it does. Deadlines are measured in real time. A due key
+// is deleted before a request can observe it, or else by Advance.
 type Map struct {
 	// Fail, if set, is called with the map's mutex held before each transaction. A non-nil error fails the transaction.
 	Fail func(*kv.Txn) error
@@ -114,8 +115,16 @@ func (m *Map) Range(_ context.Context, r *kv.RangeRequest) (*kv.RangeResult, err
 	if err := r.Check(); err != nil {
 		return nil, err
 	}
-	view, name := m.State()
-	res, err := view.Range(r)
+
+	m.mu.Lock()
+	now := m.expiryClock()
+	if r.WaitsForExpiry() {
+		m.expireDueKeys(now)
+	}
+	view, name := m.view, m.primary
+	m.mu.Unlock()
+
+	res, err := view.Metered(nil).WithClock(now).Range(r)
 	if err != nil {
 		return nil, err
 	}
@@ -142,7 +151,10 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if t.Writes() {
 		return m.write(t)
 	}
-	out, err := m.view.Read(t)
+
+	now := m.expiryClock()
+	m.expireDueKeys(now)
+	out, err := m.view.Metered(new(store.Meter)).WithClock(now).Read(t)
 	if err != nil {
 		return nil, err
 	}
@@ -151,13 +163,20 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 
 // write executes a transaction that may modify the map. The caller must hold mu.
 func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
-	if m.data.NeedsFirstCheckpoint(t) {
+	next := store.NextRecord{Time: m.created.UnixNano() + int64(time.Since(m.created)), Clock: m.expiryClock()}
+	if m.data.NeedsFirstCheckpoint(t, next.Clock) {
 		m.checkpointLeases()
 	}
-	result, _, err := m.data.Execute(t, m.next(), m.created.UnixNano()+int64(time.Since(m.created)), nil)
-	if err != nil {
-		return nil, fmt.Errorf("execute transaction: %w", err)
+
+	result := store.Evaluation{Retry: true}
+	for result.Retry {
+		var err error
+		next.Position = m.next()
+		if result, _, err = m.data.ExecuteMetered(new(store.Meter), t, next, nil); err != nil {
+			return nil, fmt.Errorf("execute transaction: %w", err)
+		}
 	}
+
 	m.view = m.data.ReadView()
 	m.changed.Broadcast()
 	m.updateLeases(&result.Applied)
@@ -167,6 +186,19 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Replicas: replicas, Duplicate: result.Duplicate}
 	res.Revision = result.Revision
 	return res, nil
+}
+
+// expiryClock returns the time on which deadlines are measured. As in a real cluster, it runs through outages.
+func (m *Map) expiryClock() kv.Instant { return kv.Instant(1).Add(time.Since(m.created)) }
+
+// expireDueKeys deletes all keys that are due at now. The caller must hold mu.
+func (m *Map) expireDueKeys(now kv.Instant) {
+	for m.data.HasDueKeys(now) {
+		next := store.NextRecord{Position: m.next(), Clock: now}
+		_, _, _ = m.data.Expire(m.data.EarliestDueKeys(now), next, nil) // Fails only for an invalid position.
+		m.view = m.data.ReadView()
+		m.changed.Broadcast()
+	}
 }
 
 // next returns the position of the next record. The caller must hold mu.
@@ -192,10 +224,12 @@ func (m *Map) renew(l kv.Lease) {
 	}
 }
 
-// Advance advances the map's clock by d, revokes expired leases and compacts the history.
+// Advance advances the lease clock by d, deletes due keys, revokes expired leases and compacts the history.
 func (m *Map) Advance(d time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.expireDueKeys(m.expiryClock())
+
 	m.now += d
 	var expired []kv.LeaseID
 	for id, l := range m.leases {

@@ -11,7 +11,7 @@
 //   - resolver.go finds the route to the primary, and forwarder.go offers it to other processes.
 //   - backlog.go queues requests that are over quota.
 //   - ids.go allocates write IDs.
-//   - lease.go keeps stale lease responses from reaching the caller.
+//   - lease.go and deadline.go keep late responses from reporting an expired lock.
 //   - spread.go balances reads across standbys, and replicas.go reads from a replica the caller chooses.
 //   - watch.go resumes watches on another replica.
 package reroute

@@ -80,8 +80,9 @@ type request struct {
 }
 
 // Txn implements [kv.Service]. It gives up when ctx is done or the request timeout expires. Errors are of type
-// [problem.Error]. The codes no_primary and overloaded guarantee that this call has not applied anything and never
-// will. The code outcome_unknown means the write may have been applied, and includes the idempotency key for a retry.
+// [problem.Error]. The codes no_primary, overloaded and expiring guarantee that this call has not applied anything and
+// never will. The code outcome_unknown means the write may have been applied, and includes the idempotency key for a
+// retry.
 func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if err := t.Check(); err != nil {
 		return nil, err
@@ -97,6 +98,9 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	err := r.run(ctx)
 	if err == nil {
 		err = r.renewStaleGrants(ctx)
+	}
+	if err == nil {
+		err = r.checkDeadlines(ctx)
 	}
 	if r.ticket != nil {
 		r.releaseTicket(err)
@@ -158,11 +162,14 @@ func (r *request) run(ctx context.Context) error {
 // the next one. After a stalled connection is replaced, they would fill full-size packets, which are exactly what a
 // path with a misconfigured MTU drops, so the new connection would stall too.
 func (r *request) retryDelay(attempt int) time.Duration {
-	if r.connReplaced || r.overQuota || (r.lastErr != nil && r.lastErr.Code == problem.Overloaded) {
+	if r.connReplaced || r.overQuota || (r.lastErr != nil && isBusy(r.lastErr.Code)) {
 		return randomOverloadDelay()
 	}
 	return attemptDelaysMS[min(attempt, len(attemptDelaysMS)-1)] * time.Millisecond
 }
+
+// isBusy reports whether code comes from a working primary that will serve the request later.
+func isBusy(code problem.Code) bool { return code == problem.Overloaded || code == problem.Expiring }
 
 func randomOverloadDelay() time.Duration { return overloadDelay/2 + rand.N(overloadDelay) }
 
@@ -241,7 +248,9 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 		return true, nil
 	case code == problem.SessionExpired && r.ticket != nil:
 		return r.changeSession(failure)
-	case code == problem.Overloaded:
+	case code == problem.Expiring && r.rangeReq != nil && r.rangeReq.ReportExpiring:
+		return false, failure
+	case isBusy(code):
 		// Overload is transient. After a failover it may be caused by all buffered requests arriving together.
 		return true, nil
 	case r.maybeApplied && (code == problem.TooFewReplicas || code == problem.DiskFull):
@@ -299,7 +308,7 @@ func (r *request) changeSession(rejection *problem.Error) (retry bool, final err
 }
 
 // abortError returns the error for a request that cause stopped before a final response. The code is outcome_unknown if a
-// write may have been applied, and otherwise no_primary, overloaded or no_such_map.
+// write may have been applied, and otherwise no_primary, overloaded, expiring or no_such_map.
 func (r *request) abortError(cause error) error {
 	timedOut := errors.Is(cause, context.DeadlineExceeded)
 	reason := cause
@@ -320,8 +329,8 @@ func (r *request) abortError(cause error) error {
 	}
 
 	code := problem.NoPrimary
-	if problem.CodeOf(reason) == problem.Overloaded {
-		code = problem.Overloaded
+	if isBusy(problem.CodeOf(reason)) {
+		code = problem.CodeOf(reason)
 	}
 
 	prefix := ""

@@ -11,10 +11,13 @@ const (
 	HeaderRevision    = "Understudy-Revision"    // response revision; in a request, the minimum acceptable
 	HeaderReplicas    = "Understudy-Replicas"    // number of replicas that have persisted the write
 	HeaderConsistency = "Understudy-Consistency" // linearizable, session or stale
-	HeaderEpoch       = "Understudy-Epoch"       // health checks such as /primary: the replica's epoch
-	HeaderKey         = "Idempotency-Key"        // writes: client-chosen request ID
-	HeaderDeadline    = "Understudy-Deadline"    // admin requests: deadline on the receiver's clock
-	HeaderDuplicate   = "Understudy-Repeated"    // "true" if the write was applied by an earlier request
+	// HeaderReportExpiring makes a read fail with the code expiring as soon as the primary reports it. The CLI uses it to
+	// tell progress from an outage before its own timeout.
+	HeaderReportExpiring = "Understudy-Report-Expiring"
+	HeaderEpoch          = "Understudy-Epoch"    // health checks such as /primary: the replica's epoch
+	HeaderKey            = "Idempotency-Key"     // writes: client-chosen request ID
+	HeaderDeadline       = "Understudy-Deadline" // admin requests: deadline on the receiver's clock
+	HeaderDuplicate      = "Understudy-Repeated" // "true" if the write was applied by an earlier request
 )
 
 // Consistency levels for HeaderConsistency.

@@ -295,7 +295,7 @@ func TestTTL_LateResponse(t *testing.T) {
 	}
 }
 
-// An oversized response is cached without its leases. Replaying it must not create a second lock holder.
+// An oversized response is cached without its results. Replaying it must not create a second lock holder.
 func TestTTL_TruncatedDuplicateResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := understudytest.NewCluster(t)
@@ -303,6 +303,7 @@ func TestTTL_TruncatedDuplicateResponse(t *testing.T) {
 		for i := range 30_000 {
 			changes = append(changes, understudy.Delete(strconv.Itoa(i)))
 		}
+		changes = append(changes, kv.Op{Kind: kv.OpRange, Key: "lock"}) // Without any result, nothing is truncated.
 		acquire := understudy.If(understudy.Absent("lock")).Then(changes...)
 		_, err := c.Txn(t.Context(), acquire, understudy.IdempotencyKey("first"))
 		require.NoError(t, err)

@@ -20,8 +20,8 @@ type faults struct {
 }
 
 // Failover simulates a crash by promoting the other node to primary of all maps. It returns immediately. Requests are
-// delayed by 100 ms and then succeed, and watches resume. As in a real cluster, the TTL of renewed leases restarts,
-// while other leases and expiring keys continue counting down but lose a few seconds of elapsed time.
+// delayed by 100 ms and then succeed, and watches resume. As in a real cluster, keys with a TTL expire on time.
+// Renewed leases restart, and other leases continue counting down but lose a few seconds of elapsed time.
 func (c *Cluster) Failover() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -34,8 +34,9 @@ func (c *Cluster) Failover() {
 }
 
 // Hang leaves the cluster without a primary until [Cluster.Resume] is called. In the meantime, no writes are applied
-// and no keys expire. Requests block, and fail with code no_primary when the client's RequestTimeout expires or their
-// context is done. Established watches continue after Resume.
+// and leases do not run. The TTLs of keys do run, and keys that are due are deleted after Resume. Requests block, and
+// fail with code no_primary when the client's RequestTimeout expires or their context is done. Established watches
+// continue after Resume.
 //
 // Stale and session reads over HTTP are still served, as they would be by a standby. The same reads from the Go client
 // block, because it queries only the primary.

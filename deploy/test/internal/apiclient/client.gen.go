@@ -42,6 +42,7 @@ const (
 	Compacted          ErrorCode = "compacted"
 	DiskFull           ErrorCode = "disk_full"
 	DuplicateNode      ErrorCode = "duplicate_node"
+	Expiring           ErrorCode = "expiring"
 	Fenced             ErrorCode = "fenced"
 	Forbidden          ErrorCode = "forbidden"
 	FutureRevision     ErrorCode = "future_revision"
@@ -82,6 +83,8 @@ func (e ErrorCode) Valid() bool {
 	case DiskFull:
 		return true
 	case DuplicateNode:
+		return true
+	case Expiring:
 		return true
 	case Fenced:
 		return true
@@ -222,7 +225,7 @@ type Deletion struct {
 // | 413 | `too_large` |
 // | 422 | `not_updatable`, `id_reused` |
 // | 500 | `internal` |
-// | 503 | `no_primary`, `not_primary`, `fenced`, `no_leader`, `too_few_replicas`, `overloaded`, `request_expired` |
+// | 503 | `no_primary`, `not_primary`, `fenced`, `no_leader`, `too_few_replicas`, `overloaded`, `expiring`, `request_expired` |
 // | 504 | `outcome_unknown` |
 // | 507 | `disk_full`, `out_of_memory` |
 type ErrorCode string
@@ -285,7 +288,7 @@ type Problem struct {
 	// | 413 | `too_large` |
 	// | 422 | `not_updatable`, `id_reused` |
 	// | 500 | `internal` |
-	// | 503 | `no_primary`, `not_primary`, `fenced`, `no_leader`, `too_few_replicas`, `overloaded`, `request_expired` |
+	// | 503 | `no_primary`, `not_primary`, `fenced`, `no_leader`, `too_few_replicas`, `overloaded`, `expiring`, `request_expired` |
 	// | 504 | `outcome_unknown` |
 	// | 507 | `disk_full`, `out_of_memory` |
 	Code ErrorCode `json:"code"`
