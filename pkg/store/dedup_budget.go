@@ -46,7 +46,7 @@ const (
 	// MinDedupEntryCost approximates the memory used by a response without results, including its key and index
 	// overhead.
 	MinDedupEntryCost = 256
-	// outcomeFactor converts the encoded size of a larger response to its cost. In memory, a response takes up to 2.6
+	// outcomeFactor converts the encoded size of a larger response to its cost. In memory, a response takes up to 3
 	// times its encoded size. With the default budget, this factor prevents one client from filling
 	// [MaxTotalDedupBytes] and causing other clients' responses to be truncated.
 	outcomeFactor = DefaultDedupBytes / MaxTotalDedupBytes

@@ -2,6 +2,7 @@ package store
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -271,7 +272,11 @@ type mapModel struct {
 	entries  map[string]kv.Entry
 	revision kv.Revision
 
-	writes []*kv.Op // the puts and deletes of the current transaction
+	now       kv.Instant // the expiry clock, or 0 at feature level 0
+	deadlines map[string]kv.Instant
+
+	writes          []*kv.Op              // the puts and deletes of the current transaction
+	deadlinesBefore map[string]kv.Instant // as of the start of the current transaction
 	// newLease returns the ID of the lease that the current transaction granted for key. It is random, so the model has
 	// to ask the map.
 	newLease func(key string) kv.LeaseID
@@ -289,11 +294,12 @@ func entriesInRange(entries map[string]kv.Entry, key, end string) (found []*kv.E
 // execute applies t and returns the changed entries, or the code with which t is rejected.
 func (m *mapModel) execute(t *kv.Txn) (out kv.Outcome, changed []*kv.Entry, code problem.Code) {
 	m.writes = nil
-	before := maps.Clone(m.entries)
+	before, deadlinesBefore := maps.Clone(m.entries), maps.Clone(m.deadlines)
+	m.deadlinesBefore = deadlinesBefore
 	out = m.branch(t, before, &changed)
 	code = m.rejection(before)
 	if code != "" {
-		m.entries = before
+		m.entries, m.deadlines = before, deadlinesBefore
 		return kv.Outcome{Succeeded: true}, nil, code
 	}
 
@@ -301,6 +307,29 @@ func (m *mapModel) execute(t *kv.Txn) (out kv.Outcome, changed []*kv.Entry, code
 		m.revision++
 	}
 	return out, changed, ""
+}
+
+// expire deletes the due keys that t covers, in one revision, and returns their tombstones.
+func (m *mapModel) expire(t *kv.Txn) (changed []*kv.Entry) {
+	for _, key := range slices.Sorted(maps.Keys(m.deadlines)) {
+		if m.deadlines[key] <= m.now && covers(t, key) {
+			delete(m.entries, key)
+			delete(m.deadlines, key)
+			changed = append(changed, &kv.Entry{Key: key, Mod: m.revision + 1})
+		}
+	}
+
+	if len(changed) > 0 {
+		m.revision++
+	}
+	return changed
+}
+
+// covers reports whether a condition or operation of t covers key, in either branch.
+func covers(t *kv.Txn, key string) bool {
+	inCond := func(c kv.Cond) bool { return kv.Covers(c.Key, c.End, key) }
+	inOp := func(op kv.Op) bool { return kv.Covers(op.Key, op.End, key) || (op.Txn != nil && covers(op.Txn, key)) }
+	return slices.ContainsFunc(t.If, inCond) || slices.ContainsFunc(slices.Concat(t.Then, t.Else), inOp)
 }
 
 // rejection returns the error code for touching a missing key, or for writing a touched or incremented key twice.
@@ -330,16 +359,25 @@ func (m *mapModel) put(op *kv.Op, changed *[]*kv.Entry) (r kv.OpResult) {
 	}
 
 	switch {
+	case op.Increment && exists:
+	case op.TTL != 0 && m.now != 0:
+		m.deadlines[op.Key] = m.now + 1 + kv.Instant(op.TTL/time.Millisecond)
+		e.Lease = kv.DeadlineLease
+	default:
+		delete(m.deadlines, op.Key)
+	}
+
+	switch {
 	case op.KeepValue && old.Lease != 0:
 		return r
 	case op.KeepValue:
-		e.Value, e.Lease = old.Value, m.newLease(op.Key)
+		e.Value, e.Lease = old.Value, cmp.Or(e.Lease, m.newLease(op.Key))
 		r.Entries = []*kv.Entry{&e}
 	case op.Increment:
 		current, _ := strconv.ParseInt(old.Value, 10, 64)
 		delta, _ := strconv.ParseInt(op.Value, 10, 64)
 		r.Number = current + delta
-		e.Value, e.Lease = fmt.Sprint(r.Number), old.Lease
+		e.Value, e.Lease = fmt.Sprint(r.Number), cmp.Or(e.Lease, old.Lease)
 	}
 
 	m.entries[op.Key] = e
@@ -355,7 +393,11 @@ func (m *mapModel) branch(t *kv.Txn, before map[string]kv.Entry, changed *[]*kv.
 			found = []*kv.Entry{nil}
 		}
 		for _, e := range found {
-			if !c.Holds(e, 0) {
+			var deadline kv.Instant
+			if e != nil {
+				deadline = m.deadlinesBefore[e.Key]
+			}
+			if !c.Holds(e, deadline) {
 				out.Succeeded, ops = false, t.Else
 			}
 		}
@@ -363,7 +405,7 @@ func (m *mapModel) branch(t *kv.Txn, before map[string]kv.Entry, changed *[]*kv.
 	hasResults := false
 	for i := range ops {
 		r := m.op(&ops[i], before, changed)
-		hasResults = hasResults || r.Count > 0 || r.Entries != nil || r.Txn != nil || r.Number != 0
+		hasResults = hasResults || r.Count > 0 || r.Entries != nil || r.Txn != nil || r.Number != 0 || r.Expiry.Now != 0
 		out.Ops = append(out.Ops, r)
 	}
 	if !hasResults {
@@ -384,6 +426,7 @@ func (m *mapModel) op(op *kv.Op, before map[string]kv.Entry, changed *[]*kv.Entr
 	case kv.OpDelete:
 		for _, e := range found {
 			delete(m.entries, e.Key)
+			delete(m.deadlines, e.Key)
 			*changed = append(*changed, &kv.Entry{Key: e.Key, Mod: m.revision + 1})
 		}
 		r.Count = len(found)
@@ -397,6 +440,9 @@ func (m *mapModel) op(op *kv.Op, before map[string]kv.Entry, changed *[]*kv.Entr
 			found = found[:op.Limit]
 		}
 		r.Entries = found
+		if op.Precise {
+			r.Expiry = kv.Expiry{Deadline: m.deadlines[op.Key], Now: m.now}
+		}
 	case kv.OpTxn:
 		r.Txn = new(m.branch(op.Txn, before, changed))
 	case kv.OpGrant, kv.OpRevoke, kv.OpCompact, kv.OpRestore:
@@ -408,6 +454,7 @@ func (m *mapModel) op(op *kv.Op, before map[string]kv.Entry, changed *[]*kv.Entr
 type txnGenerator struct {
 	*rand.Rand
 	revision kv.Revision
+	now      kv.Instant // as in [mapModel]
 }
 
 func (g txnGenerator) span() (key, end string) {
@@ -431,11 +478,17 @@ func (g txnGenerator) txn(depth int) *kv.Txn {
 		if c.Target != kv.TargetValue {
 			c.Value, c.Numbers = "", []uint64{uint64(g.IntN(2)) * g.Uint64N(uint64(g.revision)+2)}
 		}
+		if g.now != 0 && c.Target != kv.TargetValue && g.IntN(4) == 0 {
+			c.Target, c.Numbers = kv.TargetDeadline, []uint64{uint64(g.IntN(2)) * uint64(g.now.Add(g.ttl()))}
+		}
 		t.If = append(t.If, c)
 	}
 	t.Then, t.Else = g.ops(depth), g.ops(depth)
 	return t
 }
+
+// ttl returns a TTL that lasts for a few transactions.
+func (g txnGenerator) ttl() time.Duration { return time.Duration(1+g.IntN(40)) * time.Millisecond }
 
 func (g txnGenerator) ops(depth int) (ops []kv.Op) {
 	for range g.IntN(4) {
@@ -448,12 +501,16 @@ func (g txnGenerator) ops(depth int) (ops []kv.Op) {
 			if g.IntN(4) == 0 {
 				op = touch(op.Key)
 			}
+			if g.now != 0 && g.IntN(2) == 0 {
+				op.TTL, op.Precise = g.ttl(), true
+			}
 		case kv.OpDelete:
 			if g.IntN(4) > 0 {
 				op.End = ""
 			}
 		case kv.OpRange:
 			op.Prev, op.Limit = false, g.IntN(5)
+			op.Precise = g.now != 0 && op.End == "" && g.IntN(2) == 0
 		case kv.OpTxn:
 			if depth == 3 {
 				continue
@@ -468,14 +525,15 @@ func (g txnGenerator) ops(depth int) (ops []kv.Op) {
 
 // TestTxn_MatchesReferenceModel executes random transactions and compares every response and state with the model. A
 // second map applies the records and is periodically reloaded from its snapshot. Its state must remain identical.
+// Even seeds run with deadlines, and odd seeds at feature level 0.
 func TestTxn_MatchesReferenceModel(t *testing.T) {
 	type exchange struct {
 		txn *kv.Txn
 		v   Evaluation
 	}
 	for seed := range testsize.Choose[uint64](2, 5) {
-		gen, m, standby := txnGenerator{rand.New(rand.NewPCG(seed, 3)), kv.Empty}, NewMap(), NewMap()
-		model := &mapModel{entries: map[string]kv.Entry{}, revision: kv.Empty}
+		gen, m, standby := txnGenerator{Rand: rand.New(rand.NewPCG(seed, 3)), revision: kv.Empty}, NewMap(), NewMap()
+		model := &mapModel{entries: map[string]kv.Entry{}, revision: kv.Empty, deadlines: map[string]kv.Instant{}}
 		model.newLease = func(key string) kv.LeaseID { return byKey(&m.state)[key].Lease }
 		write(t, m, del("absent")) // produces no record
 		for _, m := range []*Map{m, standby} {
@@ -484,21 +542,36 @@ func TestTxn_MatchesReferenceModel(t *testing.T) {
 		}
 		var responses []exchange
 		for n := range uint64(1500) {
+			if seed%2 == 0 {
+				gen.now += kv.Instant(1 + gen.IntN(2))
+				model.now = gen.now
+			}
 			txn := gen.txn(1)
 			txn.ID = serial(n+1, 1)
 			if txn.Check() != nil {
 				continue
 			}
+
+			before := model.revision
+			expired := model.expire(txn)
 			pos := at(1, m.position.Seq+1)
-			eval, payload, err := m.Execute(txn, pos, int64(n), nil)
+			eval, payload, err := m.ExecuteMetered(new(Meter), txn, NextRecord{Position: pos, Time: int64(n), Clock: gen.now}, nil)
+			if eval.IsExpiry {
+				require.NoError(t, standby.ApplyExpiry(pos, payload))
+				require.Equal(t, expired, changedAfter(standby, before))
+				pos.Seq++
+				eval, payload, err = m.ExecuteMetered(new(Meter), txn, NextRecord{Position: pos, Time: int64(n), Clock: gen.now}, nil)
+			}
 			require.NoError(t, err)
 			require.LessOrEqual(t, len(payload), txn.Size()+128, "must fit the journal's size bound")
-			before := model.revision
+
+			before = model.revision
 			out, changed, code := model.execute(txn)
 			require.Equal(t, code, problem.CodeOf(eval.Err))
 			require.Equal(t, out, eval.Outcome)
 			require.Equal(t, changed, changedAfter(m, before))
 			require.Equal(t, model.revision, eval.Revision)
+			require.Equal(t, model.deadlines, dumpDeadlines(t, &m.content))
 
 			require.NoError(t, standby.ApplyTxn(pos, payload))
 			require.Equal(t, changed, changedAfter(standby, before), "a watch sees the same at every replica")

@@ -50,7 +50,9 @@ func TestReplicas_AgreeOnRandomHistories(t *testing.T) {
 				f.profile = []byte(profiles[f.IntN(len(profiles))])
 			}
 			f.restores = seed%3 == 0
-			for range steps {
+			upgradeAt := []int{steps, 0, steps / 3}[(seed+seed/3)%3]
+			for i := range steps {
+				f.hasDeadlines = i >= upgradeAt
 				f.step()
 			}
 			f.replicate()
@@ -73,17 +75,18 @@ const manyKeys = 400
 type historyFixture struct {
 	*testing.T
 	*rand.Rand
-	m, standby *Map
-	epoch      protocol.Epoch
-	now        int64
-	startSeq   protocol.Seq // start seq of the latest session
-	serial     uint64       // latest serial in that session
-	keys       int          // size of the key space
-	size       int          // typical value size
-	leases     []kv.LeaseID
-	profile    []byte // nil if there is no profile
-	restores   bool
-	leaseModel leaseTimeModel
+	m, standby   *Map
+	epoch        protocol.Epoch
+	now          int64
+	startSeq     protocol.Seq // start seq of the latest session
+	serial       uint64       // latest serial in that session
+	keys         int          // size of the key space
+	size         int          // typical value size
+	leases       []kv.LeaseID
+	profile      []byte // nil if there is no profile
+	restores     bool
+	hasDeadlines bool // the cluster has reached the feature level
+	leaseModel   leaseTimeModel
 
 	states      []pastState // the state after each change
 	log         []change    // every change
@@ -168,6 +171,10 @@ func (f *historyFixture) put() kv.Op {
 		}
 	}
 
+	if op.TTL != 0 && f.IntN(10) == 0 {
+		op.TTL += time.Duration(f.IntN(1000)) * time.Millisecond
+		op.Precise = true
+	}
 	if f.IntN(10) == 0 && !op.KeepValue && !op.KeepLease {
 		op.Key += "n"[:f.IntN(2)] // The other keys rarely hold a number.
 		op.Value = fmt.Sprint(int64(f.Uint64()) >> (60 * f.IntN(2)))
@@ -177,7 +184,7 @@ func (f *historyFixture) put() kv.Op {
 }
 
 func (f *historyFixture) cond() kv.Cond {
-	c := kv.Cond{Target: kv.Target(f.IntN(5)), Operator: kv.Operator(f.IntN(4))}
+	c := kv.Cond{Target: kv.Target(f.IntN(5) + f.IntN(10)/9), Operator: kv.Operator(f.IntN(4))}
 	c.Key, c.End = f.span()
 	if c.Target == kv.TargetValue {
 		c.Value = f.value()
@@ -212,7 +219,7 @@ func (f *historyFixture) ops(depth int) (ops []kv.Op) {
 		case 0, 1:
 			op = kv.Op{Kind: kv.OpDelete, Key: k, End: end, Prev: f.IntN(3) == 0}
 		case 2, 3:
-			op = kv.Op{Kind: kv.OpRange, Key: k, End: end, Limit: f.IntN(5)}
+			op = kv.Op{Kind: kv.OpRange, Key: k, End: end, Limit: f.IntN(5), Precise: end == "" && f.IntN(10) == 0}
 		case 4:
 			if depth < 4 {
 				op = kv.Op{Kind: kv.OpTxn, Txn: f.txn(depth + 1)}
@@ -284,13 +291,27 @@ func (f *historyFixture) step() {
 		f.leaseRecord(pos)
 		return
 	}
+	if f.hasDeadlines && f.IntN(12) == 0 {
+		next := f.nextRecord()
+		eval, payload, err := f.m.Expire(f.m.EarliestDueKeys(next.Clock), next, nil)
+		require.NoError(f, err)
+		f.applyExpiry(next, eval, payload)
+		return
+	}
 	txn := f.request()
 	if txn.Check() != nil {
 		return
 	}
 	from, bytes := f.m.history.from, f.m.bytes
-	eval, payload, err := f.m.Execute(txn, pos, f.now, nil)
+	next := f.nextRecord()
+	eval, payload, err := f.m.ExecuteMetered(new(Meter), txn, next, nil)
+	for err == nil && eval.IsExpiry {
+		f.applyExpiry(next, eval, payload)
+		next = f.nextRecord()
+		eval, payload, err = f.m.ExecuteMetered(new(Meter), txn, next, nil)
+	}
 	require.NoError(f, err)
+	pos = next.Position
 	require.LessOrEqual(f, len(payload), kv.MaxTxn+256, "must fit in a record")
 	if limit := f.m.maxBytes; limit > 0 {
 		require.LessOrEqual(f, f.m.bytes, max(limit, bytes))
@@ -329,6 +350,21 @@ func (f *historyFixture) step() {
 	if f.IntN(25) == 0 {
 		f.replicate()
 	}
+}
+
+func (f *historyFixture) nextRecord() NextRecord {
+	next := NextRecord{Position: at(f.epoch, f.m.position.Seq+1), Time: f.now}
+	if f.hasDeadlines {
+		next.Clock = kv.Instant(1).Add(time.Duration(f.now))
+	}
+	return next
+}
+
+// applyExpiry replicates an expiry record, and records its deletions in the model.
+func (f *historyFixture) applyExpiry(next NextRecord, eval Evaluation, payload []byte) {
+	require.True(f, eval.Recorded)
+	require.NoError(f, f.standby.ApplyExpiry(next.Position, payload))
+	f.recordChanges()
 }
 
 // checkEncoding checks that the outcome round-trips through the codec and does not exceed its reported size.
@@ -407,7 +443,7 @@ func (f *historyFixture) formatLeases(s *state) string {
 		return true
 	})
 	for _, e := range contents(s) {
-		require.Equal(f, e.Lease, keys[e.Key], "the key %s outlives its lease", e.Key)
+		require.Equal(f, leaseOf(&e), keys[e.Key], "the key %s outlives its lease", e.Key)
 		delete(keys, e.Key)
 	}
 	require.Empty(f, keys)
@@ -550,6 +586,9 @@ func (f *historyFixture) backupEntries(staged *stage) (all []kv.BackupEntry) {
 		e.Create = max(1, e.Mod>>f.IntN(3))
 		if f.IntN(3) == 0 {
 			e.Lease, e.TTL = f.lease(), []time.Duration{kv.MinTTL, kv.MaxTTL}[f.IntN(2)]
+		}
+		if f.IntN(4) == 0 && (f.hasDeadlines || f.IntN(50) == 0) {
+			e.Lease, e.TTL = kv.DeadlineLease, []time.Duration{time.Millisecond, time.Minute, kv.MaxTTL}[f.IntN(3)]
 		}
 		if e.Key > staged.lastKey() {
 			all = append(all, e)

@@ -64,7 +64,7 @@ func TestReadView_SafeForConcurrentReaders(t *testing.T) {
 
 // A read view is immutable, regardless of later writes.
 func TestReadView_IsImmutable(t *testing.T) {
-	gen, m := txnGenerator{rand.New(rand.NewPCG(1, 2)), kv.Empty}, NewMap()
+	gen, m := txnGenerator{Rand: rand.New(rand.NewPCG(1, 2)), revision: kv.Empty}, NewMap()
 	var views []*ReadView
 	var want [][]kv.Entry
 	for range 300 {

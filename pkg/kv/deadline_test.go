@@ -1,0 +1,78 @@
+package kv
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+)
+
+func TestPrecise_IsValidated(t *testing.T) {
+	put := func(ttl time.Duration) Op { return Op{Kind: OpPut, Key: "k", TTL: ttl, Precise: true} }
+	for name, tc := range map[string]struct {
+		op      Op
+		wantErr string
+	}{
+		"shortest":     {op: put(time.Millisecond)},
+		"longest":      {op: put(MaxTTL)},
+		"read":         {op: Op{Kind: OpRange, Key: "k", Precise: true}},
+		"too short":    {put(time.Millisecond - 1), "whole milliseconds"},
+		"too long":     {put(MaxTTL + time.Millisecond), "whole milliseconds"},
+		"no TTL":       {put(0), "can be precise"},
+		"range":        {Op{Kind: OpRange, Key: "a", End: "b", Precise: true}, "can be precise"},
+		"grant":        {Op{Kind: OpGrant, TTL: time.Second, Precise: true}, "can be precise"},
+		"not precise":  {Op{Kind: OpPut, Key: "k", TTL: 1500 * time.Millisecond}, "whole seconds"},
+		"deadline":     {Op{Kind: OpPut, Key: "k", Deadline: 5}, "set a TTL"},
+		"copied lease": {Op{Kind: OpPut, Key: "k", Lease: DeadlineLease}, "use KeepLease"},
+	} {
+		err := (&Txn{Else: []Op{{Kind: OpTxn, Txn: &Txn{Then: []Op{tc.op}}}}}).Check()
+		if tc.wantErr == "" {
+			require.NoError(t, err, name)
+		} else {
+			require.ErrorContains(t, err, tc.wantErr, name)
+		}
+	}
+}
+
+// Version 0.4.0 ignores unknown flags, so it would read 1,500 ms as 1,500 s. It rejects unknown kinds and sources.
+func TestPrecise_IsEncodedAsUnknownKind(t *testing.T) {
+	for _, op := range []Op{{Kind: OpPut, TTL: 1500 * time.Millisecond, Precise: true}, {Kind: OpRange, Precise: true}} {
+		require.Greater(t, OpKind(appendOp(nil, &op)[0]&opKind), OpRestore)
+		require.Equal(t, op.Kind == OpPut, TxnWrites(string(AppendTxn(nil, &Txn{Then: []Op{op}}))))
+	}
+
+	const sourceOffset = 5
+	require.Greater(t, Source(AppendRange(nil, &RangeRequest{WithTTLs: true})[sourceOffset]&^rangeUncounted), FromStage)
+}
+
+func TestHash_DistinguishesMillisecondsFromSeconds(t *testing.T) {
+	seconds := &Txn{Then: []Op{{Kind: OpPut, Key: "k", TTL: 5 * time.Second}}}
+	milliseconds := &Txn{Then: []Op{{Kind: OpPut, Key: "k", TTL: 5 * time.Millisecond, Precise: true}}}
+	require.NotEqual(t, seconds.Hash(), milliseconds.Hash())
+}
+
+func TestRangeWithTTLs_FallsBackOnlyIfRejected(t *testing.T) {
+	for code, wantRequests := range map[problem.Code][]bool{problem.BadRequest: {true, false}, problem.NoPrimary: {true}} {
+		var requests []bool
+		read := func(_ context.Context, r *RangeRequest) (*RangeResult, error) {
+			requests = append(requests, r.WithTTLs)
+			if r.WithTTLs {
+				return nil, problem.Errorf(code, "failed")
+			}
+			return new(RangeResult), nil
+		}
+
+		_, err := RangeWithTTLs(t.Context(), read, RangeRequest{Key: "k"})
+		require.Equal(t, code == problem.BadRequest, err == nil)
+		require.Equal(t, wantRequests, requests)
+	}
+}
+
+func TestInstant_SubDoesNotOverflow(t *testing.T) {
+	require.Equal(t, MaxTTL, MaxInstant.Sub(1))
+	require.Equal(t, -MaxTTL, Instant(1).Sub(MaxInstant))
+	require.Zero(t, Expiry{Deadline: 1, Now: MaxInstant}.Remaining())
+}
