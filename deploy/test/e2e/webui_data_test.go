@@ -41,6 +41,7 @@ func TestWebUI_BrowsesAndEditsData(t *testing.T) {
 	b.await("#data-source", "Replica on app2, a standby")
 	p := dataPage{f, b}
 	p.checkConflictDetection()
+	p.checkTTLEditing()
 	p.checkUnusualKeys()
 	p.checkNewKeyPrefix()
 	p.checkPagination()
@@ -83,18 +84,18 @@ func (p dataPage) checkConflictDetection() {
 	p.set("name", "?ttl=2h", "Ada")
 	p.await("#key-value", "Ada")
 	p.await("#key-earlier", "Robin Sample")
-	p.await("#key-time", "left of 2 h")
+	p.await("#key-time", "TTL: 1 h 5")
 
 	p.click("Edit")
 	p.fill("#edit-value", "Grace")
-	p.set("name", "?ttl=2h", "Linus")
+	p.set("name", "?ttl=3h", "Linus")
 	p.await("#key-value", "Linus") // behind the dialog
 	p.click("Save")
 	p.await("#edit-problem", "is now: Linus")
 	require.Equal(p.t, "Linus", p.stored("name"))
 	p.click("Overwrite")
 	p.await("#key-value", "Grace")
-	p.await("#key-time", "left of 2 h")
+	p.await("#key-time", "TTL: 2 h 5")
 
 	p.click("Delete")
 	p.set("name", "", "Paola")
@@ -113,6 +114,33 @@ func (p dataPage) checkConflictDetection() {
 		p.await("#edit-problem", problem)
 	}
 	p.click("Cancel editing")
+}
+
+// checkTTLEditing checks that a key becomes permanent only if the user clears its TTL.
+func (p dataPage) checkTTLEditing() {
+	p.set("token", "?ttl=2h", "first")
+	p.openKey("token")
+
+	// The key vanishes while it is edited, as if it had expired.
+	p.click("Edit")
+	p.fill("#edit-value", "second")
+	status, _ := p.cluster.call(requestTimeout, http.MethodDelete, p.cluster.MonitorURL()+"/v1/kv/token", "")
+	require.Equal(p.t, http.StatusNoContent, status)
+	p.click("Save")
+	p.click("Recreate")
+	p.await("#edit-problem", "there is no TTL to keep")
+
+	p.fill("#edit-ttl", "5h")
+	p.click("Save")
+	p.await("#key-value", "second")
+	p.await("#key-time", "TTL: 4 h 5")
+
+	p.click("Edit")
+	p.fill("#edit-value", "third")
+	p.fill("#edit-ttl", "")
+	p.click("Save")
+	p.await("#key-value", "third")
+	require.Empty(p.t, p.text("#key-time"))
 }
 
 func (p dataPage) checkUnusualKeys() {

@@ -83,9 +83,10 @@ type Key struct {
 	// Compacted indicates that the values preceding History have been compacted.
 	Compacted bool `json:"compacted,omitempty"`
 
-	HasLease    bool  `json:"has_lease,omitempty"` // the key has a lease
-	TTL         int64 `json:"ttl"`                 // lease TTL in seconds; 0 if the primary did not respond
-	RemainingMS int64 `json:"remaining_ms"`        // lower bound on the lease's remaining time
+	HasDeadline bool  `json:"has_deadline,omitempty"`
+	HasLease    bool  `json:"has_lease,omitempty"`
+	TTL         int64 `json:"ttl"`          // lease TTL in seconds; 0 if the primary did not respond
+	RemainingMS int64 `json:"remaining_ms"` // lower bound on the time until the deadline or the lease's expiry
 }
 
 // DataReader is the handler for [webui.PathData]. It is safe for concurrent use.
@@ -217,15 +218,28 @@ func breadcrumbs(folder string) (crumbs []Breadcrumb) {
 // open returns a key's details, or the zero Key if it does not exist. cachedRev is the revision that the browser already
 // has.
 func (r staleReader) open(ctx context.Context, key, cachedRev string) (*Key, error) {
-	e, err := r.entry(ctx, key, 0)
-	if err != nil || e == nil {
-		return &Key{}, err
+	query := kv.RangeRequest{Map: r.id, Key: key, Consistency: kv.Stale, Uncounted: true}
+	res, err := kv.RangeWithTTLs(ctx, r.Range, query)
+	if err != nil {
+		return nil, err
 	}
+	if len(res.Entries) == 0 {
+		res.Close()
+		return &Key{}, nil
+	}
+	e := res.Entries[0]
+	res.Close()
+
 	k := &Key{Value: newValue(e, maxValueBytes), Unchanged: cachedRev == e.Mod.String(), Writes: e.Version}
-	k.HasLease = e.Lease != 0
-	if k.HasLease {
+	switch {
+	case e.Lease == kv.DeadlineLease && res.Details != nil: // Level 0: Details is nil after a fallback.
+		k.HasDeadline = true
+		k.RemainingMS = res.Details.TTLs[0].Milliseconds()
+	case e.Lease != 0:
+		k.HasLease = true
 		r.addLeaseTime(ctx, k, e.Lease)
 	}
+
 	if k.Unchanged {
 		k.Text = ""
 	} else {
@@ -234,7 +248,7 @@ func (r staleReader) open(ctx context.Context, key, cachedRev string) (*Key, err
 	return k, nil
 }
 
-// entry returns key's entry at revision rev, or at the current revision if rev is 0. It returns nil if there is none.
+// entry returns key's entry at revision rev, or nil if there is none.
 func (r staleReader) entry(ctx context.Context, key string, rev kv.Revision) (*kv.Entry, error) {
 	res, err := r.Range(ctx, &kv.RangeRequest{Map: r.id, Key: key, At: rev, Consistency: kv.Stale, Uncounted: true})
 	if err != nil {

@@ -162,7 +162,20 @@ func (n noPrimary) Lease(ctx context.Context, _ *kv.LeaseRequest) (*kv.LeaseResu
 	return nil, ctx.Err()
 }
 
-func TestData_OnlyRemainingTTLNeedsPrimary(t *testing.T) {
+func TestData_ReportsDeadlineWithoutPrimary(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := fakemap.New("app1")
+		do(t, m, kv.Op{Kind: kv.OpPut, Key: "k", Value: "v", TTL: time.Minute})
+		time.Sleep(20 * time.Second)
+
+		start := time.Now()
+		k := readData(t, noPrimary{m}, "key=k").Open
+		require.Equal(t, []any{true, false, int64(40_000)}, []any{k.HasDeadline, k.HasLease, k.RemainingMS})
+		require.Zero(t, time.Since(start))
+	})
+}
+
+func TestData_OnlyLeaseTimeNeedsPrimary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := fakemap.New("app1")
 		do(t, m, kv.Op{Kind: kv.OpGrant, Lease: 7, TTL: time.Minute})

@@ -29,8 +29,6 @@ const preconditionHeaders = (revision) =>
 const shortPreview = (key) =>
   preview({ ...key, text: key.text.slice(0, 200), truncated: key.truncated || key.text.length > 200 });
 
-const formatTTL = (seconds) => (seconds % 60 ? `${seconds}s` : `${seconds / 60}m`);
-
 // editKey lets the user write a key. shown is its current state, or undefined for a new key.
 export function editKey(map, name, shown, onDone) {
   // A text field would alter other values, because it drops carriage returns.
@@ -42,7 +40,7 @@ export function editKey(map, name, shown, onDone) {
   Object.assign(part("value"), { value: shown && editable ? shown.text : "", disabled: false });
   part("value").placeholder = editable ? "" : "This value cannot be edited here. What you enter replaces it.";
   part("file").value = "";
-  part("ttl").value = shown?.has_lease ? formatTTL(shown.ttl) : "";
+  part("ttl").value = shown?.has_deadline || shown?.has_lease ? "keep" : "";
 
   const setStatus = (message, button) => {
     setText(part("problem"), message);
@@ -55,17 +53,19 @@ export function editKey(map, name, shown, onDone) {
     const key = shown ? name : part("key").value;
     const ttl = part("ttl").value.trim();
     const value = part("file").files[0] ?? part("value").value;
+    const revision = key === expected.name ? expected.revision : "0";
     part("save").disabled = true;
 
     const error = await (async () => {
       if (!editable && value === "") throw rejection("enter the new value, or choose a file");
+      if (ttl === "keep" && revision === "0") throw rejection("there is no TTL to keep: enter one, or clear the field");
       if (value.size > maxValue) {
         throw rejection(`the file is too large: ${pluralize(value.size, "byte")}, limit 1.5 MiB`);
       }
       await write(
         "PUT",
         keyPath(map, key) + (ttl && `?${new URLSearchParams({ ttl })}`),
-        preconditionHeaders(key === expected.name ? expected.revision : "0"),
+        preconditionHeaders(revision),
         value,
       );
     })().catch((e) => e);

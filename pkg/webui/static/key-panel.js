@@ -8,6 +8,7 @@ const panel = document.getElementById("key");
 const part = (name) => document.getElementById(`key-${name}`);
 
 function describeTTL(key) {
+  if (key.has_deadline) return `TTL: ${formatDuration(key.remaining_ms / 1000)} left`;
   if (!key.has_lease) return "";
   if (!key.ttl) return "This key expires, but no primary has reported its TTL.";
   return `TTL: ${formatDuration(key.remaining_ms / 1000)} left of ${formatDuration(key.ttl)}`;
@@ -65,9 +66,7 @@ export class KeyPanel {
       return;
     }
 
-    if (key.unchanged) this.#shown.ttl ||= key.ttl;
-    else this.#renderValue(key);
-    part("change").disabled = Boolean(key.has_lease && !this.#shown.ttl); // it would be written without its TTL
+    if (!key.unchanged) this.#renderValue(key);
   }
 
   #renderValue(key) {
