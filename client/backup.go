@@ -192,7 +192,7 @@ func (r runner) restore(ctx context.Context) error {
 	defer src.Close()
 
 	return r.runBackupOrRestore(r.Stdout, "restored", progress, func(c backup.Cluster) (backup.Result, error) {
-		target := backup.Target{Map: r.args.mapName, From: r.args.sourceMap, Replace: r.args.replace}
+		target := backup.Target{Map: r.args.mapName, From: r.args.sourceMap, Replace: r.args.replace, IgnoreAge: r.args.ignoreAge}
 		if change := r.args.change; change.Force {
 			target.Force = &backup.Force{
 				Reason: change.Reason, ConfirmStopped: change.ConfirmStopped, Discard: change.Discard, Missing: contents.Missing,

@@ -136,6 +136,12 @@ found settings and users: 1
 	require.Contains(t, truncated.stderr, "standard input: the backup is truncated at line 15")
 }
 
+func TestBackupVerify_CountsDeadlines(t *testing.T) {
+	const file = "backup/testdata/deadlines.jsonl"
+	require.Contains(t, run(t, "", "backup", "verify", file).stdout, "keys: 3, with a deadline: 3\n")
+	require.Contains(t, run(t, "", "backup", "verify", file, "-o", "json").stdout, `"expiring"`)
+}
+
 func TestBackupSave_RejectsTerminal(t *testing.T) {
 	f := newFakeMonitor(t)
 	backUpTo := func(device string) (code int, message string) {

@@ -13,6 +13,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -46,6 +47,9 @@ type Map struct {
 	Node        string      `json:"node,omitempty"`         // set by Save: the node that served the first page
 	RetainedMap string      `json:"retained_map,omitempty"` // set by Restore with Replace: the map holding the previous keys
 	Leased      int         `json:"leased,omitempty"`       // set by Check: number of keys with a lease
+	Expiring    int         `json:"expiring,omitempty"`     // set by Check: number of keys with a deadline
+	// SkippedExpired is the number of keys that a restore omitted because their deadline had passed. Keys excludes them.
+	SkippedExpired int `json:"skipped_expired,omitempty"`
 }
 
 // Result summarizes a backup or restore.
@@ -68,6 +72,14 @@ func newResult(s *protocol.BackupMetadata) Result {
 		return Result{}
 	}
 	return Result{Settings: true, Users: len(s.Users)}
+}
+
+// noteExpiredKeys adds a note if keys were skipped as expired. A wrong clock can make all of them appear expired.
+func (r *Result) noteExpiredKeys() {
+	if slices.ContainsFunc(r.Maps, func(m Map) bool { return m.SkippedExpired > 0 }) {
+		r.Notes = append(r.Notes, "keys that have expired by this machine's clock were skipped: "+
+			"to restore them with the TTL that they had left in the backup, add --ignore-age")
+	}
 }
 
 // Save writes a backup of the named map or, if name is empty, of all maps, users and settings.
@@ -195,15 +207,18 @@ func (c Cluster) saveMap(
 // the revision and key count up front. entries yields that page's entries and fetches the remaining pages.
 //
 // Later pages of a map are read at the first page's revision. A stage has no history, so entries fails if the stage
-// changes between pages.
+// changes between pages. To get deadlines, the caller must wrap read with [withTTLs].
 func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.RangeResult, entries keySource, err error) {
 	r.End = kv.NoEnd
+	var arrived time.Time // when the latest page was received
 	next := func() (*kv.RangeResult, error) {
 		// Pass a copy, because an abandoned attempt may still use the request after read has returned.
 		page, err := read(ctx, new(r))
 		if err != nil {
 			return nil, err
 		}
+
+		arrived = time.Now()
 		page.Close() // only releases server-side memory quota; in a client the entries stay valid
 		if page.Details == nil || (page.More && len(page.Entries) == 0) {
 			return nil, errors.New("incomplete page in response: check that all processes run the same release")
@@ -217,13 +232,13 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 	if r.Source == kv.ForBackup {
 		r.Consistency, r.At, r.MinRevision = kv.Session, first.Revision, first.Revision
 	}
-	return first, func(yield func(kv.BackupEntry) error) (err error) {
+	return first, func(yield func(entry) error) (err error) {
 		for page := first; err == nil; page, err = next() {
 			if page.Details.Stage != first.Details.Stage {
 				return problem.Errorf(problem.StaleVersion, "another restore of the map has started")
 			}
 			for i, e := range page.Entries {
-				if err := yield(kv.BackupEntry{Entry: *e, TTL: page.Details.TTLs[i]}); err != nil {
+				if err := yield(newEntry(e, page.Details.TTLs[i], arrived)); err != nil {
 					return err
 				}
 			}
@@ -238,9 +253,9 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 
 // withProgress wraps entries so that Progress is called for each entry.
 func (c Cluster) withProgress(verb string, m mapLine, entries keySource) keySource {
-	return func(yield func(kv.BackupEntry) error) error {
+	return func(yield func(entry) error) error {
 		done := 0
-		return entries(func(e kv.BackupEntry) error {
+		return entries(func(e entry) error {
 			done++
 			c.Progress(verb, m.Map, done, m.Keys)
 			return yield(e)

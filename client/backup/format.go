@@ -138,10 +138,17 @@ type keyLine struct {
 	Mod     kv.Revision `json:"mod_revision"`
 	Version uint64      `json:"version"`
 	Lease   kv.LeaseID  `json:"lease,omitempty,string"`
-	TTL     uint64      `json:"ttl,omitempty"` // granted lease TTL, in seconds
+	// TTL is the granted TTL of the lease or, with Expires, the TTL that remained. It is in seconds, rounded up.
+	TTL uint64 `json:"ttl,omitempty"`
+	// Expires is the key's deadline in [expiresLayout], or empty if it has none. Lease is then meaningless.
+	Expires string `json:"expires,omitempty"`
 }
 
-func newKeyLine(mapName string, e *kv.BackupEntry) keyLine {
+// expiresLayout is RFC 3339 with milliseconds. Its width is fixed, so that scripts can compare times as strings.
+const expiresLayout = "2006-01-02T15:04:05.000Z07:00"
+
+// newKeyLine returns the line for a map's nth key, counting from 1.
+func newKeyLine(mapName string, n int, e *entry) keyLine {
 	l := keyLine{
 		Type:    typeKey,
 		Map:     mapName,
@@ -151,16 +158,23 @@ func newKeyLine(mapName string, e *kv.BackupEntry) keyLine {
 		Mod:     e.Mod,
 		Version: e.Version,
 		Lease:   e.Lease,
-		TTL:     uint64(e.TTL / time.Second),
+		TTL:     uint64(kv.RoundTTL(e.TTL) / time.Second),
 	}
 	if !utf8.ValidString(e.Value) {
 		l.Value, l.Base64 = nil, []byte(e.Value)
+	}
+
+	if e.hasDeadline() {
+		l.Expires = e.expires.Add(time.Millisecond - 1).UTC().Format(expiresLayout) // Format rounds down.
+
+		// Level 0: the CLI of 0.4.0 ignores Expires.
+		l.Lease = inventedLease(n)
 	}
 	return l
 }
 
 // entry converts the line to an entry, and verifies that it is a valid key of the map described by m.
-func (l *keyLine) entry(m mapLine) (e kv.BackupEntry, err error) {
+func (l *keyLine) entry(m mapLine) (e entry, err error) {
 	switch {
 	case l.Type != typeKey || l.Map != m.Map:
 		return e, fmt.Errorf("expected one of the %d keys of map %s", m.Keys, m.Map)
@@ -168,7 +182,10 @@ func (l *keyLine) entry(m mapLine) (e kv.BackupEntry, err error) {
 		return e, errors.New("key must have exactly one of value and base64")
 	case l.TTL > uint64(kv.MaxTTL/time.Second):
 		return e, fmt.Errorf("lease TTL of %d seconds exceeds the maximum", l.TTL)
+	case l.Lease > kv.MaxLeaseID:
+		return e, fmt.Errorf("lease ID %d exceeds the maximum", l.Lease)
 	}
+
 	e.Entry = kv.Entry{Value: string(l.Base64), Create: l.Create, Mod: l.Mod, Version: l.Version, Lease: l.Lease}
 	e.TTL = time.Duration(l.TTL) * time.Second
 	if l.Value != nil {
@@ -178,6 +195,14 @@ func (l *keyLine) entry(m mapLine) (e kv.BackupEntry, err error) {
 	if err != nil {
 		return e, err
 	}
+
+	if l.Expires != "" {
+		e.Lease = kv.DeadlineLease
+		e.expires, err = time.Parse(time.RFC3339, l.Expires)
+		if err != nil {
+			return e, fmt.Errorf("invalid expiry time %.40q", l.Expires)
+		}
+	}
 	return e, e.Check(m.Revision)
 }
 
@@ -185,7 +210,3 @@ func (l *keyLine) entry(m mapLine) (e kv.BackupEntry, err error) {
 func sumLine(h hash.Hash) string {
 	return `{"type":"` + typeSum + `","sha256":"` + hex.EncodeToString(h.Sum(nil)) + "\"}\n"
 }
-
-// keySource streams one map's entries from a backup or a cluster. It calls yield for each entry in key order and stops
-// at the first read or callback error. It may be called only once.
-type keySource func(yield func(kv.BackupEntry) error) error

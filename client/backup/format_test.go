@@ -17,18 +17,18 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-func backupEntry(key, value string) kv.BackupEntry {
-	return kv.BackupEntry{Entry: kv.Entry{Key: key, Value: value, Create: 2, Mod: 7, Version: 3}}
+func backupEntry(key, value string) entry {
+	return entry{BackupEntry: kv.BackupEntry{Entry: kv.Entry{Key: key, Value: value, Create: 2, Mod: 7, Version: 3}}}
 }
 
-func write(h header, maps map[string][]kv.BackupEntry) ([]byte, error) {
+func write(h header, maps map[string][]entry) ([]byte, error) {
 	var out bytes.Buffer
 	w, err := newWriter(&out, h)
 	for _, name := range h.Maps {
 		if err != nil {
 			break
 		}
-		err = w.writeMap(mapLine{Map: name, Revision: 9, Keys: len(maps[name])}, func(yield func(kv.BackupEntry) error) error {
+		err = w.writeMap(mapLine{Map: name, Revision: 9, Keys: len(maps[name])}, func(yield func(entry) error) error {
 			for _, e := range maps[name] {
 				if err := yield(e); err != nil {
 					return err
@@ -40,13 +40,13 @@ func write(h header, maps map[string][]kv.BackupEntry) ([]byte, error) {
 	return out.Bytes(), err
 }
 
-func read(t *testing.T, text []byte) (header, map[string][]kv.BackupEntry) {
+func read(t *testing.T, text []byte) (header, map[string][]entry) {
 	t.Helper()
 	r, err := newReader(bytes.NewReader(text))
 	require.NoError(t, err)
-	maps := map[string][]kv.BackupEntry{}
+	maps := map[string][]entry{}
 	require.NoError(t, r.forEachMap(func(m mapLine, all keySource) error {
-		return all(func(e kv.BackupEntry) error {
+		return all(func(e entry) error {
 			maps[m.Map] = append(maps[m.Map], e)
 			return nil
 		})
@@ -77,7 +77,7 @@ func TestFormat_MatchesGoldenFile(t *testing.T) {
 	}, "", false, false}
 	lock := backupEntry("lock", "")
 	lock.Lease, lock.TTL = kv.MaxLeaseID, 30*time.Second
-	maps := map[string][]kv.BackupEntry{"default": {backupEntry("base64:x", "<é>\n"), lock, backupEntry("\xff\x00", "\xfe")}, "orders": {backupEntry("a", "1")}}
+	maps := map[string][]entry{"default": {backupEntry("base64:x", "<é>\n"), lock, backupEntry("\xff\x00", "\xfe")}, "orders": {backupEntry("a", "1")}}
 	gotHeader, got := read(t, golden(t))
 	require.Equal(t, h, gotHeader)
 	require.Equal(t, maps, got)
@@ -172,13 +172,13 @@ func TestFormat_RoundTripsAtSizeLimits(t *testing.T) {
 	}
 	e := backupEntry(strings.Repeat("\x00", kv.MaxKey), strings.Repeat("\x00", kv.MaxValue))
 	e.Lease, e.TTL = kv.MaxLeaseID, kv.MaxTTL
-	maps := map[string][]kv.BackupEntry{h.Maps[0]: {e}}
+	maps := map[string][]entry{h.Maps[0]: {e}}
 	text, err := write(h, maps)
 	require.NoError(t, err)
 	_, got := read(t, text)
 	require.Equal(t, maps, got)
 
-	_, err = write(h, map[string][]kv.BackupEntry{h.Maps[0]: {backupEntry("a", strings.Repeat("x", kv.MaxValue+1))}})
+	_, err = write(h, map[string][]entry{h.Maps[0]: {backupEntry("a", strings.Repeat("x", kv.MaxValue+1))}})
 	require.ErrorContains(t, err, "is too large")
 	h.Cluster.Users[0].Grants = grants
 	_, err = newWriter(io.Discard, h)

@@ -8,18 +8,16 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"understudy.example/pkg/kv"
 )
 
 // backupWithGap returns a backup of maps a and b. Map a announces two keys and is aborted after yielding keys. If keys
 // is nil, it is aborted before it starts.
-func backupWithGap(t *testing.T, keys []kv.BackupEntry) []byte {
+func backupWithGap(t *testing.T, keys []entry) []byte {
 	var out bytes.Buffer
 	w, err := newWriter(&out, header{Maps: []string{"a", "b"}})
 	require.NoError(t, err)
 	if keys != nil {
-		require.Error(t, w.writeMap(mapLine{Map: "a", Revision: 9, Keys: 2}, func(yield func(kv.BackupEntry) error) error {
+		require.Error(t, w.writeMap(mapLine{Map: "a", Revision: 9, Keys: 2}, func(yield func(entry) error) error {
 			for _, e := range keys {
 				if err := yield(e); err != nil {
 					return err
@@ -29,15 +27,15 @@ func backupWithGap(t *testing.T, keys []kv.BackupEntry) []byte {
 		}))
 	}
 	require.NoError(t, w.writeMissing(newMissing("a", "no primary")))
-	require.NoError(t, w.writeMap(mapLine{Map: "b", Revision: 9, Keys: 1}, func(yield func(kv.BackupEntry) error) error {
+	require.NoError(t, w.writeMap(mapLine{Map: "b", Revision: 9, Keys: 1}, func(yield func(entry) error) error {
 		return yield(backupEntry("k", "v"))
 	}))
 	return out.Bytes()
 }
 
 func TestCheck_ReportsMapAbortedAtAnyPoint(t *testing.T) {
-	threeKeys := []kv.BackupEntry{backupEntry("1", ""), backupEntry("2", ""), backupEntry("3", "")}
-	for i, keys := range [][]kv.BackupEntry{nil, {}, threeKeys[:1], threeKeys[:2], threeKeys, {backupEntry("", "invalid")}} {
+	threeKeys := []entry{backupEntry("1", ""), backupEntry("2", ""), backupEntry("3", "")}
+	for i, keys := range [][]entry{nil, {}, threeKeys[:1], threeKeys[:2], threeKeys, {backupEntry("", "invalid")}} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			text := backupWithGap(t, keys)
 			require.True(t, IsIntact(bytes.NewReader(text)))
@@ -50,7 +48,7 @@ func TestCheck_ReportsMapAbortedAtAnyPoint(t *testing.T) {
 }
 
 func TestCheck_DistinguishesCorruptionFromMissingMap(t *testing.T) {
-	text := backupWithGap(t, []kv.BackupEntry{backupEntry("1", "")})
+	text := backupWithGap(t, []entry{backupEntry("1", "")})
 	for i := range text {
 		changed := bytes.Clone(text)
 		changed[i] ^= 1

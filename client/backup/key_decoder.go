@@ -107,6 +107,8 @@ func (l *keyLine) set(name []byte, kind jsontext.Kind, value []byte) (err error)
 		l.Lease = kv.LeaseID(id)
 	case "ttl":
 		l.TTL, err = strconv.ParseUint(string(value), 10, 64)
+	case "expires":
+		l.Expires = string(value)
 	default:
 		return errNeedsSlowPath
 	}

@@ -14,7 +14,7 @@ func FuzzKeyDecoder(f *testing.F) {
 	for line := range bytes.Lines(golden(f)) {
 		f.Add(string(bytes.TrimSuffix(line, []byte("\n"))))
 	}
-	for name := range strings.FieldsSeq(`type map key value base64 create_revision mod_revision version lease ttl
+	for name := range strings.FieldsSeq(`type map key value base64 create_revision mod_revision version lease ttl expires
 		KEY Key k\u0065y other`) {
 		for value := range strings.FieldsSeq(`"" "a" "7" "07" "+7" "-7" "\u0037" "null" "YQ==" "YQ" "Y\nQ==" "\"\\\/\b"
 			"\x" "\ud83d\ude00" "\ud83d" "\ude00a" "18446744073709551615" "18446744073709551616" 0 7 07 -0 7.0 7e0

@@ -68,10 +68,10 @@ func (r *restore) readProgress(ctx context.Context) error {
 	defer release()
 	_, entries, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: id, Source: kv.ForBackup})
 	if err == nil {
-		err = entries(func(e kv.BackupEntry) error {
-			var entry progressEntry
-			err := json.Unmarshal([]byte(e.Value), &entry)
-			r.progress.entries[e.Key] = entry
+		err = entries(func(e entry) error {
+			var stored progressEntry
+			err := json.Unmarshal([]byte(e.Value), &stored)
+			r.progress.entries[e.Key] = stored
 			return err
 		})
 	}

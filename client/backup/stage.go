@@ -24,6 +24,7 @@ type stage struct {
 	mapID     protocol.MapID
 	restoreID uint64 // random; distinguishes this restore's steps from another's
 	replace   bool   // the map may be non-empty
+	ignoreAge bool   // see [Target.IgnoreAge]
 }
 
 // send sends one restore step to the primary.
@@ -41,10 +42,12 @@ func (s *stage) step(ctx context.Context, step kv.Step) error {
 	return s.send(ctx, primary, kv.Restore{Step: step})
 }
 
-// fill starts an empty stage and writes entries to it, then reads them back and compares checksums.
+// fill starts an empty stage and writes the entries that have not expired to it, then reads them back and compares
+// checksums. Keys that expire in the meantime do not disturb the comparison, because a stage never deletes them.
 func (s *stage) fill(ctx context.Context, m mapLine, entries keySource) error {
 	primary, release := s.cluster.Primary(s.mapID)
 	defer release()
+
 	m.Map = s.Name
 	if err := s.send(ctx, primary, kv.Restore{Step: kv.StepBegin, Revision: m.Revision}); err != nil {
 		return err
@@ -53,13 +56,15 @@ func (s *stage) fill(ctx context.Context, m mapLine, entries keySource) error {
 	if err := s.addKeys(ctx, primary, s.cluster.withProgress("restoring", m, readAhead(entries)), sent); err != nil {
 		return err
 	}
-	first, staged, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: s.mapID, Source: kv.FromStage})
+	m.Keys -= s.SkippedExpired
+
+	first, staged, err := readPages(ctx, withTTLs(primary.Range), kv.RangeRequest{Map: s.mapID, Source: kv.FromStage})
 	if err != nil {
 		return err
 	}
 	s.Keys, s.Revision = m.Keys, first.Details.Stage.Revision
-	err = s.cluster.withProgress("checking", m, readAhead(staged))(func(e kv.BackupEntry) error {
-		stored.add(e)
+	err = s.cluster.withProgress("checking", m, readAhead(staged))(func(e entry) error {
+		stored.add(e.BackupEntry)
 		return nil
 	})
 	if err == nil && !bytes.Equal(sent.Sum(nil), stored.Sum(nil)) {
@@ -68,38 +73,74 @@ func (s *stage) fill(ctx context.Context, m mapLine, entries keySource) error {
 	return err
 }
 
-// addKeys sends entries in batches of about batchBytes and adds them to sent. Each lease gets a new ID so
-// that its previous holder cannot renew it.
+// addKeys sends entries in batches and adds them to sent. It skips and counts those that have expired.
 func (s *stage) addKeys(ctx context.Context, primary kv.Service, entries keySource, sent *digest) error {
-	step, size := kv.Restore{Step: kv.StepAdd}, 0
-	flush := func() error {
-		err := s.send(ctx, primary, step)
-		step.Entries, size = step.Entries[:0], 0
-		return err
-	}
-	// leases maps lease IDs in the backup to new leases. ID 0 means no lease and maps to itself.
-	leases := map[kv.LeaseID]kv.Lease{0: {}}
-	lastID := rand.N(kv.MaxLeaseID / 2)
-	err := entries(func(e kv.BackupEntry) error {
-		l, ok := leases[e.Lease]
-		if !ok {
-			lastID++
-			l = kv.Lease{ID: lastID, TTL: e.TTL}
-			leases[e.Lease] = l
+	leases := newLeaseIDs()
+	var staged []kv.BackupEntry
+
+	return entries.forEachBatch(func(batch []entry) error {
+		err := withLeaseFallback(func(useLeases bool) error {
+			staged = s.appendStaged(staged[:0], batch, leases, useLeases)
+			return s.send(ctx, primary, kv.Restore{Step: kv.StepAdd, Entries: staged})
+		})
+		if err != nil {
+			return err
 		}
-		e.Lease, e.TTL = l.ID, l.TTL
-		sent.add(e)
-		step.Entries = append(step.Entries, e)
-		size += e.Size()
-		if size >= batchBytes {
-			return flush()
+
+		s.SkippedExpired += len(batch) - len(staged)
+		for _, e := range staged {
+			sent.add(e)
 		}
 		return nil
 	})
-	if err != nil || size == 0 {
-		return err
+}
+
+// appendStaged appends the entries of batch that have not expired, in the form in which to stage them. The caller must
+// send them immediately, because the primary counts their TTLs from the step.
+func (s *stage) appendStaged(staged []kv.BackupEntry, batch []entry, leases *leaseIDs, useLeases bool) []kv.BackupEntry {
+	for _, e := range batch {
+		switch {
+		case e.hasDeadline():
+			e.TTL = e.remainingTTL(s.ignoreAge)
+			if e.TTL == 0 {
+				continue
+			}
+			if useLeases { // Level 0
+				e.Lease, e.TTL = leases.next(), kv.RoundTTL(e.TTL)
+			}
+		case e.Lease != 0:
+			l := leases.replace(kv.Lease{ID: e.Lease, TTL: e.TTL})
+			e.Lease, e.TTL = l.ID, l.TTL
+		}
+		staged = append(staged, e.BackupEntry)
 	}
-	return flush()
+	return staged
+}
+
+// leaseIDs gives each restored lease a new ID, so that its previous holder cannot renew it.
+type leaseIDs struct {
+	last     kv.LeaseID
+	replaced map[kv.LeaseID]kv.Lease // by the ID in the backup
+}
+
+func newLeaseIDs() *leaseIDs {
+	return &leaseIDs{last: rand.N(kv.MaxLeaseID / 2), replaced: map[kv.LeaseID]kv.Lease{}}
+}
+
+// next returns an unused ID.
+func (l *leaseIDs) next() kv.LeaseID {
+	l.last++
+	return l.last
+}
+
+// replace returns the lease that stands for saved. All calls with the same ID return the same lease.
+func (l *leaseIDs) replace(saved kv.Lease) kv.Lease {
+	restored, ok := l.replaced[saved.ID]
+	if !ok {
+		restored = kv.Lease{ID: l.next(), TTL: saved.TTL}
+		l.replaced[saved.ID] = restored
+	}
+	return restored
 }
 
 // readAhead returns a source that runs entries in a goroutine, prefetching keys while yield waits for the cluster.
@@ -108,8 +149,8 @@ func (s *stage) addKeys(ctx context.Context, primary kv.Service, entries keySour
 // could reorder them. At most three batches are in memory: one being read, one in the channel and one being consumed.
 // The source returns only after entries does, so if yield fails it waits for any read in progress.
 func readAhead(entries keySource) keySource {
-	return func(yield func(kv.BackupEntry) error) error {
-		batches, stop := make(chan []kv.BackupEntry, 1), make(chan struct{})
+	return func(yield func(entry) error) error {
+		batches, stop := make(chan []entry, 1), make(chan struct{})
 		var wg sync.WaitGroup
 		var readErr error
 		defer wg.Wait()
@@ -130,10 +171,10 @@ func readAhead(entries keySource) keySource {
 }
 
 // sendBatches sends entries to a channel in batches of about batchBytes, until stop is closed.
-func sendBatches(entries keySource, out chan<- []kv.BackupEntry, stop <-chan struct{}) error {
-	var batch []kv.BackupEntry
+func sendBatches(entries keySource, out chan<- []entry, stop <-chan struct{}) error {
+	var batch []entry
 	size := 0
-	err := entries(func(e kv.BackupEntry) error {
+	err := entries(func(e entry) error {
 		select {
 		case <-stop:
 			return context.Canceled
@@ -147,7 +188,7 @@ func sendBatches(entries keySource, out chan<- []kv.BackupEntry, stop <-chan str
 			case <-stop:
 				return context.Canceled
 			}
-			batch, size = make([]kv.BackupEntry, 0, len(batch)), 0
+			batch, size = make([]entry, 0, len(batch)), 0
 		}
 		return nil
 	})
@@ -167,7 +208,17 @@ type digest struct {
 }
 
 func (d *digest) add(e kv.BackupEntry) {
-	e.Mod = 0 // the map assigns a new modification revision, so it cannot be compared
+	// Level 0: a page that was read without TTLs has invented leases, whose IDs are far above those of [leaseIDs].
+	if e.Lease >= lowestServerInventedLease {
+		e.Lease = kv.DeadlineLease
+	}
+
+	// The map assigns a new modification revision, and deadlines run in the stage, so neither can be compared.
+	e.Mod = 0
+	if e.Lease == kv.DeadlineLease {
+		e.TTL = 0
+	}
+
 	d.buffer = kv.AppendBackupEntry(d.buffer[:0], &e)
 	d.Write(d.buffer)
 }

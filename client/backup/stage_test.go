@@ -8,8 +8,6 @@ import (
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
-
-	"understudy.example/pkg/kv"
 )
 
 // source yields n keys, two per step, and then returns err.
@@ -19,7 +17,7 @@ type source struct {
 	done    bool
 }
 
-func (s *source) all(yield func(kv.BackupEntry) error) error {
+func (s *source) all(yield func(entry) error) error {
 	defer func() { s.done = true }()
 	value := strings.Repeat("x", batchBytes/2)
 	for s.read < s.n {
@@ -34,7 +32,7 @@ func (s *source) all(yield func(kv.BackupEntry) error) error {
 func TestReadAhead_PreservesOrderAndError(t *testing.T) {
 	for n := range 10 {
 		consumed := 0
-		require.NoError(t, readAhead((&source{n: n}).all)(func(e kv.BackupEntry) error {
+		require.NoError(t, readAhead((&source{n: n}).all)(func(e entry) error {
 			consumed++
 			require.Equal(t, strconv.Itoa(consumed), e.Key)
 			return nil
@@ -49,7 +47,7 @@ func TestReadAhead_IsBoundedAndStopsOnFailure(t *testing.T) {
 	for _, n := range []int{1, 5, 100} {
 		synctest.Test(t, func(t *testing.T) {
 			s, rejected := &source{n: n}, errors.New("refused")
-			require.Equal(t, rejected, readAhead(s.all)(func(kv.BackupEntry) error {
+			require.Equal(t, rejected, readAhead(s.all)(func(entry) error {
 				synctest.Wait()
 				return rejected
 			}))

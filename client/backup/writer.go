@@ -47,7 +47,7 @@ func (w *writer) writeMap(m mapLine, entries keySource) error {
 		return err
 	}
 	n := 0
-	err := entries(func(e kv.BackupEntry) error {
+	err := entries(func(e entry) error {
 		n++
 		if n > m.Keys {
 			return nil // reported below
@@ -55,7 +55,7 @@ func (w *writer) writeMap(m mapLine, entries keySource) error {
 		if err := e.Check(m.Revision); err != nil {
 			return err
 		}
-		return w.enc.Encode(newKeyLine(m.Map, &e))
+		return w.enc.Encode(newKeyLine(m.Map, n, &e))
 	})
 	switch {
 	case err != nil:

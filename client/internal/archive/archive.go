@@ -216,7 +216,7 @@ func (a *Archive) verify(ctx context.Context, e *entry) error {
 
 	e.keys = map[string]int{}
 	for _, m := range contents.Maps {
-		e.keys[m.Name] = m.Keys - m.Leased
+		e.keys[m.Name] = m.Keys - m.Leased - m.Expiring
 	}
 	return nil
 }

@@ -38,7 +38,7 @@ func withSum(text string) string {
 
 const header = `{"type":"understudy-backup","format":2,"maps":["orders"]}` + "\n"
 
-// backupOf returns a backup with the given number of keys, some of which have a lease.
+// backupOf returns a backup with the given number of keys, some of which have a lease or a deadline.
 func backupOf(keys, leased int) string {
 	var text strings.Builder
 	text.WriteString(withSum(withSum(header) + fmt.Sprintf(`{"type":"map","map":"orders","revision":"9","keys":%d}`+"\n", keys)))
@@ -46,6 +46,9 @@ func backupOf(keys, leased int) string {
 		fmt.Fprintf(&text, `{"type":"key","map":"orders","key":"%03d","value":"","create_revision":"2","mod_revision":"2","version":1`, i)
 		if i < leased {
 			text.WriteString(`,"lease":"5","ttl":60`)
+		}
+		if i < leased/2 {
+			text.WriteString(`,"expires":"1999-01-01T00:01:00.000Z"`)
 		}
 		text.WriteString("}\n")
 	}

@@ -31,8 +31,8 @@ type entry struct {
 	time    time.Time
 	kind    kind
 	size    int64
-	// keys is the number of keys in each map, once the backup is verified. It excludes keys with a lease, because locks
-	// and sessions are transient.
+	// keys is the number of keys in each map, once the backup is verified. It excludes keys with a lease or a deadline,
+	// because locks and sessions are transient.
 	keys map[string]int
 }
 

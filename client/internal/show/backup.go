@@ -17,6 +17,12 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 		if m.Leased > 0 {
 			fmt.Fprintf(&text, ", with a lease: %d", m.Leased)
 		}
+		if m.Expiring > 0 {
+			fmt.Fprintf(&text, ", with a deadline: %d", m.Expiring)
+		}
+		if m.SkippedExpired > 0 {
+			fmt.Fprintf(&text, ", skipped as expired: %d", m.SkippedExpired)
+		}
 		if m.Node != "" {
 			text.WriteString(", read from " + m.Node)
 		}

@@ -30,6 +30,14 @@ func TestBackupCLI_SavesAndRestores(t *testing.T) {
 	require.Zero(t, o.code, o.stderr)
 	require.Equal(t, "former\n", mustRun("--map", "copy", "get", "name"))
 
+	// The golden file has a key that was due when it was saved.
+	aged, err := os.ReadFile("../../../client/backup/testdata/deadlines.jsonl")
+	require.NoError(t, err)
+	agedFile := f.tempFile("aged", string(aged))
+	require.Regexp(t, `skipped as expired: \d\n.*--ignore-age`, mustRun("backup", "restore", agedFile, "--map", "aged"))
+	require.Contains(t, mustRun("backup", "restore", agedFile, "--map", "aged-json", "-o", "json"), `"skipped_expired"`)
+	require.Contains(t, mustRun("backup", "restore", agedFile, "--map", "ageless", "--ignore-age"), "keys: 3\n")
+
 	require.NoError(t, os.Truncate(file, info.Size()-1))
 	o = f.client("backup", "restore", file, "--map", "cut")
 	require.Equal(t, 1, o.code)

@@ -87,10 +87,13 @@ func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 	})
 }
 
+// The cluster stays at level 0, because a forced restore must also work before an upgrade is finalized.
 func TestForcedRestore_LostNodesReturn(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	o := clusterOptions{nodes: 2, monitors: 1, replicas: 2}
+	o := levels{}.options()
+	o.monitors = 1
+	o.replicas = 2
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		bc := c.backupClient()
 		file := bc.backUpThenOverwrite()

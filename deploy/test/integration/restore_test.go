@@ -104,16 +104,19 @@ func TestRestore_ConcurrentRestoresLoseNoKeys(t *testing.T) {
 	})
 }
 
-// The watched key exists in neither state, so only the swap can terminate the watch. The lease would expire during the
-// test.
+// The watched key exists in neither state, so only the swap can terminate the watch. The lease and the deadline
+// would expire during the test.
 func TestRestore_InvalidatesWatchesAndLeases(t *testing.T) {
 	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		bc := c.backupClient()
 		bc.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
+		bc.do("default", kv.Op{Kind: kv.OpPut, Key: "session", Value: "saved"})
 		file, _ := bc.save("")
-		bc.do("default", kv.Op{Kind: kv.OpPut, Key: "k", TTL: 5 * time.Second})
+		bc.do("default", kv.Op{Kind: kv.OpGrant, Lease: 7, TTL: 5 * time.Second})
+		bc.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Lease: 7})
+		bc.do("default", kv.Op{Kind: kv.OpPut, Key: "session", TTL: 5 * time.Second})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		next, stop := iter.Pull2(bc.lib.Watch(ctx, "absent"))
@@ -138,5 +141,6 @@ func TestRestore_InvalidatesWatchesAndLeases(t *testing.T) {
 
 		time.Sleep(10 * time.Second)
 		require.Equal(t, "saved", c.read("default", "k"))
+		require.Equal(t, "saved", c.read("default", "session"))
 	})
 }

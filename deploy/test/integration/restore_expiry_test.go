@@ -1,0 +1,287 @@
+package integration
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/backup"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+)
+
+// restoreSlack is how much later than its original deadline a restored key may expire, due to delays and rounding.
+const restoreSlack = 100 * time.Millisecond
+
+func putWithTTL(key string, ttl time.Duration) kv.Op {
+	return kv.Op{Kind: kv.OpPut, Key: key, Value: "saved", TTL: ttl}
+}
+
+// putExpiring writes a key with a TTL, and returns the earliest time at which it may expire.
+func (b *backupClient) putExpiring(name, key string, ttl time.Duration) time.Time {
+	earliest := time.Now().Add(ttl)
+	b.do(name, putWithTTL(key, ttl))
+	return earliest
+}
+
+// requireExpiresAt waits until just before earliest, when the key must exist, and then until it must be gone.
+func (b *backupClient) requireExpiresAt(name, key string, earliest time.Time, slack time.Duration) {
+	b.c.t.Helper()
+	time.Sleep(time.Until(earliest) - 10*time.Millisecond)
+	require.Contains(b.c.t, b.state(name), key, "expired early")
+
+	time.Sleep(time.Until(earliest) + slack)
+	require.NotContains(b.c.t, b.state(name), key, "expired late")
+}
+
+func TestRestore_KeepsDeadlines(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.setLANLatency()
+		bc := c.backupClient()
+		bc.do("default", kv.Op{Kind: kv.OpPut, Key: "permanent"}, putWithTTL("short", 2*time.Second))
+		deadline := bc.putExpiring("default", "long", 5*time.Second)
+		time.Sleep(time.Second)
+		file, _ := bc.save("default")
+
+		time.Sleep(1500 * time.Millisecond)
+		res, err := bc.Restore(t.Context(), bytes.NewReader(file), backup.Target{Map: "copy"})
+		require.NoError(t, err)
+		require.Equal(t, 2, res.Maps[0].Keys)
+		require.Equal(t, 1, res.Maps[0].SkippedExpired)
+		require.Contains(t, res.Notes[0], "--ignore-age")
+
+		bc.requireState("copy", map[string]string{"permanent": "", "long": "saved"})
+		bc.requireExpiresAt("copy", "long", deadline, restoreSlack)
+	})
+}
+
+// The option applies to the backup's keys, but not to those that it replaces.
+func TestRestore_IgnoresAgeOnRequest(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		bc := c.backupClient()
+		bc.putExpiring("default", "token", 30*time.Second)
+		time.Sleep(10500 * time.Millisecond)
+		file, _ := bc.save("default")
+		time.Sleep(25 * time.Second)
+
+		// One previous key becomes due while it is copied.
+		previous := bc.putExpiring("default", "previous", 10*time.Second)
+		bc.putExpiring("default", "due", 2*time.Second)
+		bc.onHalfway("restoring", "default-old-1", func() { time.Sleep(3 * time.Second) })
+
+		start := time.Now()
+		res, err := bc.Restore(t.Context(), bytes.NewReader(file), backup.Target{Map: "default", Replace: true, IgnoreAge: true})
+		require.NoError(t, err)
+		require.Equal(t, 1, res.Maps[0].Keys)
+		require.Empty(t, res.Notes)
+
+		bc.requireState("default-old-1", map[string]string{"previous": "saved"})
+		bc.requireExpiresAt("default-old-1", "previous", previous, restoreSlack)
+		bc.requireExpiresAt("default", "token", start.Add(20*time.Second), time.Second)
+	})
+}
+
+// The key is staged in the first step, and is due when it is read back from the next primary.
+func TestRestore_RunsDeadlinesInStage(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		bc := c.backupClient()
+		want := bc.fill("default", "a")
+		want["b"] = "saved"
+		bc.putExpiring("default", "a", 5*time.Second)
+		deadline := bc.putExpiring("default", "b", 20*time.Second)
+		file, _ := bc.save("default")
+
+		primary, _ := c.roles()
+		bc.onHalfway("restoring", "default", func() {
+			c.crash(primary)
+			time.Sleep(8 * time.Second)
+		})
+		require.Equal(t, len(want)+1, bc.restore(file, replaceDefault).Keys)
+
+		bc.requireState("default", want)
+		bc.requireExpiresAt("default", "b", deadline, restoreSlack)
+	})
+}
+
+// The keys of an interrupted cluster restore expire before it is resumed, which also advances the map's revision.
+func TestClusterRestore_ResumesAfterKeysExpire(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		bc, all := c.backupClient(), backup.Target{Replace: true}
+		c.createMap("orders")
+		bc.putExpiring("default", "short", 10*time.Second)
+		bc.putExpiring("orders", "short", 10*time.Second)
+		deadline := bc.putExpiring("orders", "long", 30*time.Second)
+		file, _ := bc.save("")
+		c.deleteMap("orders")
+
+		killed := bc.Cluster
+		killed.Request = func(ctx context.Context, method, path string, message, response any) error {
+			if method == http.MethodPut {
+				return errKilled
+			}
+			return bc.Request(ctx, method, path, message, response)
+		}
+		_, err := killed.Restore(t.Context(), bytes.NewReader(file), all)
+		require.ErrorContains(t, err, "To finish the restore, rerun the command")
+
+		time.Sleep(12 * time.Second)
+		orders := bc.restore(file, all)
+		require.Equal(t, []any{"orders", 1, 1}, []any{orders.Name, orders.Keys, orders.SkippedExpired})
+		require.Empty(t, bc.state("default"))
+		require.Empty(t, bc.state("default-old-1"))
+		bc.requireExpiresAt("orders", "long", deadline, restoreSlack)
+	})
+}
+
+func TestBackup_DoesNotWaitForExpiry(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		bc := c.backupClient()
+
+		// The keys are so long that their expiry record does not fit into the journal's preallocated space.
+		var puts []kv.Op
+		for i := range 1000 {
+			puts = append(puts, putWithTTL(fmt.Sprintf("%01000d", i), 20*time.Second))
+		}
+		bc.do("default", puts...)
+		time.Sleep(10 * time.Second)
+		c.fillDisks()
+		time.Sleep(25 * time.Second)
+
+		start := time.Now()
+		file, saved := bc.save("default")
+		require.Less(t, time.Since(start), time.Second)
+		require.Equal(t, len(puts), saved.Maps[0].Keys, "the keys cannot be deleted")
+
+		c.freeDisks()
+		time.Sleep(5 * time.Second)
+		require.Equal(t, len(puts), bc.restore(file, backup.Target{Map: "copy"}).SkippedExpired)
+	})
+}
+
+// The keys expire between the pages, and the later pages are served from the history of another replica.
+func TestBackup_IncludesKeysThatExpireDuringIt(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		bc := c.backupClient()
+		want := bc.fill("default", "a")
+		bc.putExpiring("default", "z", 2*time.Second)
+
+		_, standby := c.roles()
+		bc.onHalfway("saving", "default", func() {
+			c.crash(standby)
+			time.Sleep(3 * time.Second)
+		})
+		file, saved := bc.save("default")
+		require.Equal(t, len(want)+1, saved.Maps[0].Keys)
+
+		time.Sleep(time.Second)
+		require.Equal(t, 1, bc.restore(file, replaceDefault).SkippedExpired)
+		bc.requireState("default", want)
+	})
+}
+
+func TestRestore_GivesFullLeasesToKeysOfOldBackup(t *testing.T) {
+	t.Parallel()
+	file, err := os.ReadFile("../../../client/backup/testdata/release-0.4.0.jsonl")
+	require.NoError(t, err)
+
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		bc := c.backupClient()
+		require.Equal(t, 3, bc.restore(file, replaceDefault).Keys)
+
+		primary, release := bc.Primary(protocol.DefaultMap)
+		defer release()
+		for key, ttl := range map[string]time.Duration{"config": 0, "session/1": 30 * time.Minute, "session/2": 90 * time.Second} {
+			res, err := kv.ReadTTL(t.Context(), primary, protocol.DefaultMap, key)
+			require.NoError(t, err)
+			require.InDelta(t, ttl.Seconds(), res.Remaining.Seconds(), 2, key)
+		}
+	})
+}
+
+// saveExpiringKeys returns a backup of a cluster at the current level, in which "short" has 1 s left and "long" 20 s.
+// Every test starts at the same virtual time, so the backup is about as old as the cluster that restores it.
+func saveExpiringKeys(t *testing.T) (file []byte, deadline time.Time) {
+	t.Helper()
+	withCluster(t, twoNodes(), func(_ *testing.T, c *cluster) {
+		bc := c.backupClient()
+		bc.putExpiring("default", "short", time.Second)
+		deadline = bc.putExpiring("default", "long", 20*time.Second).Round(0)
+		file, _ = bc.save("default")
+	})
+	return file, deadline
+}
+
+// leaseSlack is how much later than its TTL a lease that stands for a deadline may expire.
+const leaseSlack = 4 * time.Second
+
+func TestRestore_UsesLeasesAtLevel0(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+	file, deadline := saveExpiringKeys(t)
+
+	withCluster(t, levels{}.options(), func(t *testing.T, c *cluster) {
+		time.Sleep(levelPropagationTime)
+		bc := c.backupClient()
+		require.Equal(t, 1, bc.restore(file, replaceDefault).SkippedExpired)
+
+		long := bc.do("default", kv.Op{Kind: kv.OpRange, Key: "long"}).Op(0).Entries[0]
+		require.NotEqual(t, kv.DeadlineLease, long.Lease)
+		bc.requireExpiresAt("default", "long", deadline, leaseSlack)
+	})
+}
+
+// mixedService rejects every other request for TTLs, as if it had reached a server of version 0.4.0.
+type mixedService struct {
+	kv.Service
+	requests int
+}
+
+func (s *mixedService) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	if r.WithTTLs {
+		s.requests++
+		if s.requests%2 == 1 {
+			return nil, problem.Errorf(problem.BadRequest, "unknown read source")
+		}
+	}
+	return s.Service.Range(ctx, r)
+}
+
+func TestRestore_VerifiesPagesWithInventedLeases(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		bc := c.backupClient()
+		bc.fill("default", "a")
+		for i := range 20 {
+			bc.putExpiring("default", fmt.Sprint("k\xff", i, "/token"), time.Hour)
+		}
+		want := bc.state("default")
+		file, _ := bc.save("default")
+
+		bc.Primary = func(id protocol.MapID) (kv.Service, func()) {
+			s, release := bc.lib.Service(id)
+			return &mixedService{Service: s}, release
+		}
+		bc.restore(file, replaceDefault)
+		bc.requireState("default", want)
+		bc.requireState("default-old-1", want)
+	})
+}
