@@ -15,8 +15,10 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/archive"
 	"understudy.example/client/internal/show"
+	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/understudy"
 )
 
 // checkBackup validates the operand and flags common to all backup commands.
@@ -178,11 +180,36 @@ func checkRestore(args *arguments) error {
 	case !change.Force && (change.Reason != "" || change.ConfirmStopped || len(change.Discard) > 0):
 		return errors.New("--reason, --confirm-stopped and --discard require --force")
 	}
+
+	if args.changedFlags["prefix"] {
+		if err := checkRestorePrefix(args); err != nil {
+			return err
+		}
+	}
 	return checkBackup(args)
+}
+
+// checkRestorePrefix validates the flags that accompany --prefix, and decodes the prefix.
+func checkRestorePrefix(args *arguments) (err error) {
+	switch {
+	case args.prefix == "":
+		return errors.New("--prefix is empty: specify a prefix, or use --replace to restore the whole map")
+	case args.mapName == "":
+		return errors.New("--prefix requires --map with the map to write to, such as --map default")
+	case args.replace || args.change.Force:
+		return errors.New("--prefix writes to the live map, so it cannot be combined with --replace or --force")
+	}
+
+	args.prefix, err = kv.ParseKeyText(args.prefix)
+	return err
 }
 
 // restore restores the backup given by the operand.
 func (r runner) restore(ctx context.Context) error {
+	if r.args.prefix != "" {
+		return r.restorePrefix(ctx)
+	}
+
 	progress := show.NewProgress(r.Stderr)
 	src, contents, err := r.openForRestore(ctx, progress)
 	progress.End()
@@ -192,7 +219,9 @@ func (r runner) restore(ctx context.Context) error {
 	defer src.Close()
 
 	return r.runBackupOrRestore(r.Stdout, "restored", progress, func(c backup.Cluster) (backup.Result, error) {
-		target := backup.Target{Map: r.args.mapName, From: r.args.sourceMap, Replace: r.args.replace, IgnoreAge: r.args.ignoreAge}
+		target := backup.Target{
+			Map: r.args.mapName, From: r.args.sourceMap, Replace: r.args.replace, IgnoreAge: r.args.ignoreAge,
+		}
 		if change := r.args.change; change.Force {
 			target.Force = &backup.Force{
 				Reason: change.Reason, ConfirmStopped: change.ConfirmStopped, Discard: change.Discard, Missing: contents.Missing,
@@ -202,6 +231,66 @@ func (r runner) restore(ctx context.Context) error {
 		result.Location = contents.Location
 		return result, cmp.Or(err, checkRestored(result, target))
 	})
+}
+
+// restorePrefix puts the backup's keys that have the prefix into the live map.
+func (r runner) restorePrefix(ctx context.Context) error {
+	progress := show.NewProgress(r.Stderr)
+	src, contents, err := r.openVerified(ctx, progress)
+	progress.End()
+	if err != nil {
+		return fmt.Errorf("%w (nothing was restored)", err)
+	}
+	defer src.Close()
+
+	var result backup.Result
+	err = r.withMap(ctx, func(c *understudy.Client) (err error) {
+		defer progress.End()
+		result, err = backup.PrefixRestore{
+			Map:       r.args.mapName,
+			From:      cmp.Or(r.args.sourceMap, r.args.mapName),
+			Prefix:    r.args.prefix,
+			IgnoreAge: r.args.ignoreAge,
+			Txn:       func(ctx context.Context, t kv.Txn) (*kv.TxnResult, error) { return c.Txn(ctx, t) },
+			Progress:  progress.Show,
+		}.Run(ctx, &interruptibleReader{ctx: ctx, src: src}, contents)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	result.Location = contents.Location
+	if r.args.json {
+		return show.JSON(r.Stdout, result)
+	}
+	return show.Backup(r.Stdout, "restored selected keys of", result)
+}
+
+// openVerified decodes the entire backup given by the operand, and then opens it again. It accepts gaps only in a backup
+// that the operator named.
+func (r runner) openVerified(
+	ctx context.Context, progress *show.Progress,
+) (src io.ReadCloser, contents backup.Contents, err error) {
+	if r.args.namesStream() {
+		if _, err := os.Stat(r.args.operand); err != nil && r.args.operand != "-" {
+			return nil, contents, err
+		}
+		return nil, contents, usageError("--prefix verifies the whole backup before it writes, " +
+			"so it cannot read from a pipe: save the backup to a file first")
+	}
+
+	file, err := archive.Find(ctx, r.args.operand, r.archiveOptions(progress))
+	if err != nil {
+		return nil, contents, err
+	}
+	contents, err = checkFile(ctx, file)
+	if err != nil && (file.Selected || !errors.Is(err, backup.ErrIncomplete)) {
+		return nil, contents, err
+	}
+
+	src, err = file.Open(ctx)
+	return src, contents, err
 }
 
 // checkRestored returns an error if a cluster restore skipped maps that are missing from the backup.

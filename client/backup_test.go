@@ -52,20 +52,24 @@ func TestInterruptibleReader_UnblocksOnCancel(t *testing.T) {
 
 func TestBackup_ValidatesFlags(t *testing.T) {
 	for want, args := range map[string][]string{
-		"missing file":           {"backup", "save", ""},
-		"must be at least 1":     {"backup", "save", ".", "--keep", "0"},
-		"an existing directory":  {"backup", "save", "f", "--keep", "1"},
-		`"-" is neither`:         {"backup", "save", "-", "--keep", "1"},
-		"--map requires a file":  {"backup", "save", "s3://backups", "--map", "a"},
-		"unsupported URL":        {"backup", "save", "https://store/backups"},
-		"invalid bucket name":    {"backup", "verify", "s3://store:9000/backups"},
-		"invalid prefix":         {"backup", "restore", "s3://backups/a/../b"},
-		"unknown flag":           {"backup", "save", "f", "--replace"},
-		"requires --reason TEXT": {"backup", "restore", "f", "--force"},
-		"require --force":        {"backup", "restore", "f", "--confirm-stopped"},
-		"--from requires --map":  {"backup", "restore", "f", "--from", "a"},
-		"not a valid map name":   {"backup", "restore", "f", "--map", "a/b"},
-		"--map is empty":         {"backup", "restore", "f", "--map", "", "--replace"},
+		"missing file":            {"backup", "save", ""},
+		"must be at least 1":      {"backup", "save", ".", "--keep", "0"},
+		"an existing directory":   {"backup", "save", "f", "--keep", "1"},
+		`"-" is neither`:          {"backup", "save", "-", "--keep", "1"},
+		"--map requires a file":   {"backup", "save", "s3://backups", "--map", "a"},
+		"unsupported URL":         {"backup", "save", "https://store/backups"},
+		"invalid bucket name":     {"backup", "verify", "s3://store:9000/backups"},
+		"invalid prefix":          {"backup", "restore", "s3://backups/a/../b"},
+		"unknown flag":            {"backup", "save", "f", "--replace"},
+		"requires --reason TEXT":  {"backup", "restore", "f", "--force"},
+		"require --force":         {"backup", "restore", "f", "--confirm-stopped"},
+		"--from requires --map":   {"backup", "restore", "f", "--from", "a"},
+		"not a valid map name":    {"backup", "restore", "f", "--map", "a/b"},
+		"--map is empty":          {"backup", "restore", "f", "--map", "", "--replace"},
+		"--prefix is empty":       {"backup", "restore", "f", "--map", "a", "--prefix", ""},
+		"--prefix requires --map": {"backup", "restore", "f", "--prefix", "p"},
+		"combined with --replace": {"backup", "restore", "f", "--map", "a", "--prefix", "p", "--replace"},
+		"--replace or --force":    {"backup", "restore", "f", "--map", "a", "--prefix", "p", "--force", "--reason", "r"},
 	} {
 		_, err := parseWords(args, noEnv)
 		require.ErrorContains(t, err, want)
@@ -85,6 +89,26 @@ func TestBackup_RejectsCorruptLatestBackup(t *testing.T) {
 	for _, got := range []result{run(t, "", "backup", "verify", dir), f.run(t, "backup", "restore", dir)} {
 		require.Equal(t, 1, got.code)
 		require.Contains(t, got.stderr, "The previous backup is "+valid)
+	}
+	require.Empty(t, f.requests())
+}
+
+func TestBackupRestorePrefix_VerifiesBeforeWriting(t *testing.T) {
+	text, err := os.ReadFile("backup/testdata/format2.jsonl")
+	require.NoError(t, err)
+	truncated := filepath.Join(t.TempDir(), "backup")
+	require.NoError(t, os.WriteFile(truncated, text[:len(text)-1], 0o600)) // The selected map is intact.
+
+	f := newFakeMonitor(t)
+	for source, want := range map[string]string{
+		truncated:             "truncated at line 15",
+		truncated + ".absent": "no such file",
+		"-":                   "cannot read from a pipe",
+	} {
+		got := f.run(t, "backup", "restore", source, "--map", "default", "--prefix", "base64:_w")
+		require.NotZero(t, got.code)
+		require.Contains(t, got.stderr, want)
+		require.Contains(t, got.stderr, "nothing was restored")
 	}
 	require.Empty(t, f.requests())
 }

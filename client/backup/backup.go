@@ -1,9 +1,9 @@
 // Package backup saves a cluster's data to a stream and restores it. It runs in the client and holds only a few pages
 // of keys in memory.
 //
-// The entry points are [Cluster.Save] and [Cluster.Restore]. [Check] and [IsIntact] verify a backup offline. Start with
-// format.go, which describes the file format; sources.go selects the replica that each map is read from. Section 6 of
-// pkg/kv/DESIGN.md describes the server side of a restore.
+// The entry points are [Cluster.Save], [Cluster.Restore] and [PrefixRestore]. [Check] and [IsIntact] verify a backup
+// offline. Start with format.go, which describes the file format; sources.go selects the replica that each map is read
+// from. Section 6 of pkg/kv/DESIGN.md describes the server side of a restore.
 package backup
 
 import (
@@ -43,13 +43,15 @@ type Cluster struct {
 type Map struct {
 	Name        string      `json:"name"`
 	Keys        int         `json:"keys"`
-	Revision    kv.Revision `json:"revision"`
+	Revision    kv.Revision `json:"revision,omitzero"`      // 0 if a [PrefixRestore] wrote nothing
 	Node        string      `json:"node,omitempty"`         // set by Save: the node that served the first page
 	RetainedMap string      `json:"retained_map,omitempty"` // set by Restore with Replace: the map holding the previous keys
 	Leased      int         `json:"leased,omitempty"`       // set by Check: number of keys with a lease
 	Expiring    int         `json:"expiring,omitempty"`     // set by Check: number of keys with a deadline
 	// SkippedExpired is the number of keys that a restore omitted because their deadline had passed. Keys excludes them.
 	SkippedExpired int `json:"skipped_expired,omitempty"`
+	// SkippedLeased is the number of keys with a lease that a [PrefixRestore] omitted. Keys excludes them.
+	SkippedLeased int `json:"skipped_leased,omitempty"`
 }
 
 // Result summarizes a backup or restore.

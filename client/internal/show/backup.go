@@ -9,11 +9,16 @@ import (
 	"understudy.example/client/backup"
 )
 
-// Backup prints the result of a backup or a restore. verb is "saved", "restored" or "found".
+// Backup prints the result of a backup or a restore. verb begins each line, such as "saved" or "restored".
 func Backup(w io.Writer, verb string, r backup.Result) error {
 	var text strings.Builder
 	for _, m := range r.Maps {
-		fmt.Fprintf(&text, "%s map %s at revision %s, keys: %d", verb, m.Name, m.Revision, m.Keys)
+		fmt.Fprintf(&text, "%s map %s", verb, m.Name)
+		if m.Revision != 0 {
+			fmt.Fprintf(&text, " at revision %s", m.Revision)
+		}
+		fmt.Fprintf(&text, ", keys: %d", m.Keys)
+
 		if m.Leased > 0 {
 			fmt.Fprintf(&text, ", with a lease: %d", m.Leased)
 		}
@@ -23,6 +28,10 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 		if m.SkippedExpired > 0 {
 			fmt.Fprintf(&text, ", skipped as expired: %d", m.SkippedExpired)
 		}
+		if m.SkippedLeased > 0 {
+			fmt.Fprintf(&text, ", skipped with a lease: %d", m.SkippedLeased)
+		}
+
 		if m.Node != "" {
 			text.WriteString(", read from " + m.Node)
 		}

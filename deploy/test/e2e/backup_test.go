@@ -38,6 +38,11 @@ func TestBackupCLI_SavesAndRestores(t *testing.T) {
 	require.Contains(t, mustRun("backup", "restore", agedFile, "--map", "aged-json", "-o", "json"), `"skipped_expired"`)
 	require.Contains(t, mustRun("backup", "restore", agedFile, "--map", "ageless", "--ignore-age"), "keys: 3\n")
 
+	old, err := os.ReadFile("../../../client/backup/testdata/release-0.4.0.jsonl")
+	require.NoError(t, err)
+	require.Equal(t, "restored selected keys of map copy, keys: 0, skipped with a lease: 2\n",
+		mustRun("backup", "restore", f.tempFile("old", string(old)), "--from", "default", "--map", "copy", "--prefix", "session/"))
+
 	require.NoError(t, os.Truncate(file, info.Size()-1))
 	o = f.client("backup", "restore", file, "--map", "cut")
 	require.Equal(t, 1, o.code)

@@ -105,9 +105,10 @@ var dataSteps = []guideStep{
 	{page: "docs/backup-restore.md", contains: "BACKUP="},
 	{do: `cp "$BACKUP" "$shared/backup" && understudy put a 2 --map orders`},
 	{page: "docs/backup-restore.md", contains: "--replace"},
-	{page: "docs/backup-restore.md", contains: "--from"},
-	{do: `[ "$(for m in orders orders-copy orders-old-1; do understudy get a --map $m; done | tr -d '\n')" = 112 ]`},
-	{do: "for m in orders orders-copy orders-old-1; do understudy map delete $m --yes $m; done"},
+	{do: `[ "$(understudy get a --map orders)" = 1 ] && understudy put a 3 --map orders`},
+	{page: "docs/backup-restore.md", contains: "--prefix"},
+	{do: `[ "$(for m in orders orders-old-1; do understudy get a --map $m; done | tr -d '\n')" = 12 ]`},
+	{do: "for m in orders orders-old-1; do understudy map delete $m --yes $m; done"},
 	{page: "docs/backup-restore.md", contains: "--map orders\n"},
 	{do: `[ "$(understudy get a --map orders)" = 1 ] && understudy map delete orders --yes orders`},
 }

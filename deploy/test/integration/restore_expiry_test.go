@@ -248,6 +248,40 @@ func TestRestore_UsesLeasesAtLevel0(t *testing.T) {
 	})
 }
 
+func TestPrefixRestore_KeepsRemainingTTL(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+	file, deadline := saveExpiringKeys(t)
+	checked, err := backup.Check(bytes.NewReader(file))
+	require.NoError(t, err)
+
+	for name, level := range map[string]struct {
+		options clusterOptions
+		slack   time.Duration
+	}{
+		"deadlines": {twoNodes(), restoreSlack},
+		"level 0":   {levels{}.options(), leaseSlack},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, level.options, func(t *testing.T, c *cluster) {
+				time.Sleep(levelPropagationTime)
+				bc := c.backupClient()
+				bc.putAll("newer", "default")
+
+				res, err := backup.PrefixRestore{
+					Map: "default", From: "default", Prefix: "lo", Progress: bc.Progress,
+					Txn: func(ctx context.Context, txn kv.Txn) (*kv.TxnResult, error) { return bc.lib.Txn(ctx, txn) },
+				}.Run(t.Context(), bytes.NewReader(file), checked)
+				require.NoError(t, err)
+				require.Equal(t, []backup.Map{{Name: "default", Keys: 1, Revision: bc.lib.Revision()}}, res.Maps)
+
+				bc.requireState("default", map[string]string{"k": "newer", "long": "saved"})
+				bc.requireExpiresAt("default", "long", deadline, level.slack)
+			})
+		})
+	}
+}
+
 // mixedService rejects every other request for TTLs, as if it had reached a server of version 0.4.0.
 type mixedService struct {
 	kv.Service
