@@ -151,7 +151,8 @@ func (c *contender) awaitFirst(ctx context.Context) error {
 		nextAttempt := time.Now().Add(c.renewInterval())
 		predecessor, revision, err := c.findPredecessor(ctx)
 		// Require a recent renewal. Otherwise the lock's context could be canceled before the next renewal completes.
-		if err == nil && predecessor == nil && time.Now().After(c.renewalSentAt.add(c.ttl/4)) {
+		// The renewal and the read took two round trips, and the next renewal must fit a third into half of the TTL.
+		if err == nil && predecessor == nil && time.Now().After(c.renewalSentAt.add(c.ttl/3)) {
 			err = fmt.Errorf("responses are too slow for a TTL of %s", c.ttl)
 		}
 		if err == nil {

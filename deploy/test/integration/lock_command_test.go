@@ -195,7 +195,7 @@ func TestLockCommand_SlowContenderLeavesQueue(t *testing.T) {
 		defer slow.cancel()
 		<-slow.notices
 		for _, host := range c.hosts() {
-			c.setLink("b", host, memnet.Link{Delay: 350 * time.Millisecond})
+			c.setLink("b", host, memnet.Link{Delay: 450 * time.Millisecond})
 		}
 		next := c.startLocker("c", p, lockrun.Options{})
 		defer next.cancel()

@@ -63,6 +63,9 @@ func toEtcdError(err error) error {
 // give up on etcd's "too many requests".
 var errBusy = status.Error(codes.Unavailable, "too many requests in flight from this client: retry later")
 
+// errLeaseTooSlow fails a grant or renewal that took so long that no TTL is left to report.
+var errLeaseTooSlow = status.Error(codes.Unavailable, "responses are too slow for the lease: use a longer TTL")
+
 // streamError adapts err for rejecting or terminating a watch or keepalive stream.
 func streamError(err error) error {
 	if errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {

@@ -21,14 +21,9 @@ import (
 // sequentially, a thousand renewals would outlast a short TTL, so pending requests are batched and share a commit.
 // Responses are sent in request order.
 
-const (
-	// maxRenewalBatch limits a stream's concurrent renewals. Each one after the first is charged as a call; without
-	// quota for that, the stream renews one lease at a time.
-	maxRenewalBatch = 128
-	// maxRenewalAge is how stale a response may become while it waits for the rest of its batch. The client measures
-	// the TTL from the response, and the primary's safety margin allows for one second.
-	maxRenewalAge = time.Second
-)
+// maxRenewalBatch limits a stream's concurrent renewals. Each one after the first is charged as a call; without quota
+// for that, the stream renews one lease at a time.
+const maxRenewalBatch = 128
 
 // keepAliveStream is the server side of a LeaseKeepAlive call.
 type keepAliveStream = grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]
@@ -36,8 +31,20 @@ type keepAliveStream = grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.Lea
 // renewal is one keepalive request and its result.
 type renewal struct {
 	id     int64
+	sentAt time.Time // when the request that produced result was sent
 	result *kv.LeaseResult
 	err    error
+}
+
+// hasLease reports whether the lease exists and was renewed.
+func (r *renewal) hasLease() bool { return r.err == nil && len(r.result.Leases) > 0 }
+
+// ttl returns the TTL to report in a response that is sent now, in seconds. It is 0 unless r.hasLease.
+func (r *renewal) ttl() int64 {
+	if !r.hasLease() {
+		return 0
+	}
+	return reportedSeconds(r.result.Leases[0].TTL, r.sentAt)
 }
 
 // LeaseKeepAlive implements [pb.LeaseServer]. An expired or revoked lease is reported with TTL 0.
@@ -70,10 +77,8 @@ func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 		if err := awaitBytes(ctx, &reserved, emptyResponseCost); err != nil {
 			return err
 		}
-		start := time.Now()
-		batch := s.renewBatch(ctx, id, ids, &reserved)
-		for _, r := range batch {
-			if len(batch) > 1 && r.err == nil && time.Since(start) > maxRenewalAge {
+		for _, r := range s.renewBatch(ctx, id, ids, &reserved) {
+			if r.hasLease() && r.ttl() == 0 { // The TTL may have elapsed while waiting for the rest of the batch.
 				s.renew(ctx, r)
 			}
 			if err := s.respondToRenewal(ctx, r, &rejected, &reserved); err != nil {
@@ -118,8 +123,16 @@ func (s leaseService) renewBatch(ctx context.Context, first int64, pending <-cha
 	return batch
 }
 
+// renew renews the lease r.id and stores the outcome in r. It tries a second time if the first took most of the TTL,
+// typically because it waited for a failover.
 func (s leaseService) renew(ctx context.Context, r *renewal) {
-	r.result, r.err = s.lookUpOrRenew(ctx, r.id, kv.LeaseRequest{Renew: true})
+	for range 2 {
+		r.sentAt = time.Now()
+		r.result, r.err = s.lookUpOrRenew(ctx, r.id, kv.LeaseRequest{Renew: true})
+		if !r.hasLease() || !isMostlyElapsed(r.result.Leases[0].TTL, r.sentAt) {
+			return
+		}
+	}
 }
 
 // respondToRenewal sends the response for r, or returns the error that terminates the stream. It records in rejected
@@ -134,9 +147,10 @@ func (s leaseService) respondToRenewal(ctx context.Context, r, rejected *renewal
 	case r.id == rejected.id:
 		*rejected = renewal{}
 	}
-	response := &pb.LeaseKeepAliveResponse{Header: s.header(r.result.Revision), ID: r.id}
-	if len(r.result.Leases) > 0 {
-		response.TTL = int64(r.result.Leases[0].TTL / time.Second)
+
+	response := &pb.LeaseKeepAliveResponse{Header: s.header(r.result.Revision), ID: r.id, TTL: r.ttl()}
+	if r.hasLease() && response.TTL == 0 { // The client would conclude that the lease has expired.
+		return errLeaseTooSlow
 	}
 	return callFromContext(ctx).stream.send(response, reserved)
 }

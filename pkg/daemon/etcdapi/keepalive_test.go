@@ -3,6 +3,7 @@ package etcdapi
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
 )
 
@@ -29,7 +31,7 @@ func (s *slowFirstRenewals) Lease(_ context.Context, r *kv.LeaseRequest) (*kv.Le
 	return &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute}}}, nil
 }
 
-// keepAlive renews leases 1 to n on one stream, and checks the order and age of the responses.
+// keepAlive renews leases 1 to n on one stream, and checks the order and TTLs of the responses.
 func (f *fixture) keepAlive(n int64, delay func(kv.LeaseID) time.Duration) (took time.Duration) {
 	slow := &slowFirstRenewals{Service: f.data, delay: delay}
 	f.api.opts.Service = slow
@@ -45,7 +47,9 @@ func (f *fixture) keepAlive(n int64, delay func(kv.LeaseID) time.Duration) (took
 		require.NoError(f.t, err)
 		require.Equal(f.t, id+1, res.ID)
 		at, _ := slow.renewed.Load(kv.LeaseID(res.ID))
-		require.LessOrEqual(f.t, time.Since(at.(time.Time)), maxRenewalAge)
+		require.Positive(f.t, res.TTL)
+		reliedOn := time.Since(at.(time.Time)) + time.Duration(res.TTL)*time.Second
+		require.LessOrEqual(f.t, reliedOn, time.Minute+protocol.MaxLeaseAge)
 	}
 	return time.Since(start)
 }
@@ -60,11 +64,74 @@ func TestKeepAlive_RenewsConcurrently(t *testing.T) {
 	}
 }
 
-// The client measures the TTL from the response, so a response that was delayed behind a slow renewal must not be
-// delivered.
+// The client measures the TTL from the response, so a response that was delayed behind a slow renewal must report a
+// shorter TTL, or be renewed again if none is left.
 func TestKeepAlive_NeverSendsStaleResponse(t *testing.T) {
-	withFixture(t, func(t *testing.T, f *fixture) {
-		delays := map[kv.LeaseID]time.Duration{1: time.Millisecond, 3: maxRenewalAge + time.Millisecond}
-		f.keepAlive(4, func(id kv.LeaseID) time.Duration { return delays[id] })
-	})
+	for _, delay := range []time.Duration{protocol.MaxLeaseAge + time.Millisecond, 2 * time.Minute} {
+		withFixture(t, func(t *testing.T, f *fixture) {
+			delays := map[kv.LeaseID]time.Duration{1: time.Millisecond, 3: delay}
+			f.keepAlive(4, func(id kv.LeaseID) time.Duration { return delays[id] })
+		})
+	}
+}
+
+// slowResponses delays the responses to transactions and lease requests: the first by first, and all others by later.
+type slowResponses struct {
+	kv.Service
+	first, later time.Duration
+	started      atomic.Bool
+}
+
+func (s *slowResponses) wait() {
+	if s.started.Swap(true) {
+		time.Sleep(s.later)
+	} else {
+		time.Sleep(s.first)
+	}
+}
+
+func (s *slowResponses) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	s.wait()
+	return s.Service.Txn(ctx, t)
+}
+
+func (s *slowResponses) Lease(_ context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
+	s.wait()
+	return &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: 5 * time.Second}}}, nil
+}
+
+// Grants and renewals of a 5 s lease deduct the latency that the lock margin does not cover.
+func TestLease_ReportsShorterTTLWhenSlow(t *testing.T) {
+	for name, tc := range map[string]struct {
+		first, later time.Duration
+		ttl          int64 // 0 if the call fails
+	}{
+		"within the margin": {time.Second, time.Second, 5},
+		"short backlog":     {1300 * time.Millisecond, 1300 * time.Millisecond, 4},
+		"longest backlog":   {protocol.MaxCommitDelay, protocol.MaxCommitDelay, 3},
+		"failover":          {4 * time.Second, 0, 5},
+		"too slow":          {6 * time.Second, 6 * time.Second, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFixture(t, func(t *testing.T, f *fixture) {
+				var wantErr error
+				if tc.ttl == 0 {
+					wantErr = errLeaseTooSlow
+				}
+
+				f.api.opts.Service = &slowResponses{Service: f.data, first: tc.first, later: tc.later}
+				granted, err := f.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 5})
+				require.ErrorIs(t, err, wantErr)
+				require.Equal(t, tc.ttl, granted.GetTTL())
+
+				f.api.opts.Service = &slowResponses{Service: f.data, first: tc.first, later: tc.later}
+				alive, err := f.LeaseKeepAlive(t.Context())
+				require.NoError(t, err)
+				require.NoError(t, alive.Send(&pb.LeaseKeepAliveRequest{ID: 7}))
+				renewed, err := alive.Recv()
+				require.ErrorIs(t, err, wantErr)
+				require.Equal(t, tc.ttl, renewed.GetTTL())
+			})
+		})
+	}
 }

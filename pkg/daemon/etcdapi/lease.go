@@ -9,6 +9,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 )
 
 // elementSize is the approximate per-key overhead in a list, in bytes. A lease takes three times as much.
@@ -30,11 +31,42 @@ func (s leaseService) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 		return nil, invalidArgument("invalid lease ID %d: must be positive, or 0 to assign one", r.ID)
 	}
 	ttl := time.Duration(max(minTTL, r.TTL)) * time.Second
+
+	sentAt := time.Now()
 	result, h, err := s.executeOp(ctx, kv.Op{Kind: kv.OpGrant, Lease: kv.LeaseID(r.ID), TTL: ttl})
 	if err != nil {
 		return nil, err
 	}
-	return &pb.LeaseGrantResponse{Header: h, ID: int64(result.Lease.ID), TTL: int64(result.Lease.TTL / time.Second)}, nil
+	response := &pb.LeaseGrantResponse{Header: h, ID: int64(result.Lease.ID)}
+	response.TTL = reportedSeconds(result.Lease.TTL, sentAt)
+	if !isMostlyElapsed(result.Lease.TTL, sentAt) {
+		return response, nil
+	}
+
+	// The client would have too little time for its first keepalive.
+	renewed := renewal{id: response.ID}
+	s.renew(ctx, &renewed)
+	response.TTL = renewed.ttl()
+	switch {
+	case renewed.err != nil:
+		return nil, renewed.err
+	case !renewed.hasLease():
+		return nil, rpctypes.ErrGRPCLeaseNotFound
+	case response.TTL == 0:
+		return nil, errLeaseTooSlow
+	}
+	return response, nil
+}
+
+// reportedSeconds returns the TTL to report for a lease that was granted or renewed by a request sent at sentAt. etcd
+// clients measure the TTL from the response, so a slow response reports less than was granted.
+func reportedSeconds(ttl time.Duration, sentAt time.Time) int64 {
+	return int64(protocol.ReportedTTL(ttl, time.Since(sentAt)) / time.Second)
+}
+
+// isMostlyElapsed reports whether reportedSeconds is less than half of ttl.
+func isMostlyElapsed(ttl time.Duration, sentAt time.Time) bool {
+	return time.Duration(reportedSeconds(ttl, sentAt))*time.Second < ttl/2
 }
 
 // LeaseRevoke implements [pb.LeaseServer].

@@ -59,7 +59,7 @@ type Limits struct {
 func DefaultLimits() Limits {
 	return Limits{
 		AckTimeout:        500 * time.Millisecond,
-		BacklogTimeout:    2 * time.Second,
+		BacklogTimeout:    protocol.BacklogTimeout,
 		ReconnectTimeout:  50 * time.Millisecond,
 		MaxEnterLagBytes:  1 << 20,
 		MinBackoff:        time.Second,

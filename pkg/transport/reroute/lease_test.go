@@ -12,7 +12,11 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 )
+
+// lateResponse is a latency after which the leases of any write must be renewed.
+const lateResponse = protocol.MaxWriteDelay + time.Millisecond
 
 // putWithTTL returns a put of a key with a TTL of one minute.
 func putWithTTL(value string, conditions ...kv.Cond) *kv.Txn {
@@ -22,7 +26,7 @@ func putWithTTL(value string, conditions ...kv.Cond) *kv.Txn {
 // respondsThenDies executes a request after a delay and then makes the node unreachable.
 func (f *fixture) respondsThenDies(name string) behavior {
 	return func(ctx context.Context, apply func() error) error {
-		err := respondsAfter(2*maxLeaseAge)(ctx, apply)
+		err := respondsAfter(lateResponse)(ctx, apply)
 		f.setBehavior(name, refusesConn)
 		f.setProbeResult(name, probeRefused)
 		return err
@@ -64,7 +68,7 @@ func TestLease_ExpiresBeforeResponse(t *testing.T) {
 	} {
 		withFixture(t, nil, func(t *testing.T, f *fixture) {
 			f.setPrimary("a")
-			f.setBehavior("a", sequence(respondsAfter(2*maxLeaseAge), failsWith(problem.LeaseNotFound)))
+			f.setBehavior("a", sequence(respondsAfter(lateResponse), failsWith(problem.LeaseNotFound)))
 			_, err := f.Txn(t.Context(), tc.txn)
 			require.Equal(t, tc.code, problem.CodeOf(err), name)
 			require.Equal(t, 1, f.store.count("v"))
@@ -79,7 +83,7 @@ func TestLease_RenewsManyAfterLostResponse(t *testing.T) {
 		for i := range 5000 {
 			txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint(i), Value: "v", TTL: time.Minute})
 		}
-		f.leaseAge = maxLeaseAge
+		f.leaseAge = protocol.MaxLeaseAge
 		f.setPrimary("a")
 		f.setBehavior("a", sequence(losesResponse, respondsAfter(2*time.Millisecond)))
 		res, err := f.Txn(t.Context(), txn)
@@ -91,7 +95,7 @@ func TestLease_RenewsManyAfterLostResponse(t *testing.T) {
 
 // A key whose TTL has just started is not renewed, because it would then restart in every epoch.
 func TestLease_SkipsRenewalIfFresh(t *testing.T) {
-	const half = maxLeaseAge / 2
+	const half = protocol.MaxLeaseAge / 2
 	for _, tc := range []struct {
 		age, delay time.Duration // age of the lease; latency of the lease query
 		renewed    bool
@@ -107,32 +111,49 @@ func TestLease_SkipsRenewalIfFresh(t *testing.T) {
 	}
 }
 
-// Lease responses that took more than a second are not returned to the caller.
-func TestLease_DiscardsStaleResponses(t *testing.T) {
-	withFixture(t, nil, func(t *testing.T, f *fixture) {
-		f.setPrimary("a")
-		for _, tc := range []struct {
-			latency time.Duration
-			calls   int
-		}{{0, 1}, {maxLeaseAge, 1}, {maxLeaseAge + time.Millisecond, 2}} {
-			before := len(f.requests("a"))
-			f.setBehavior("a", sequence(respondsAfter(tc.latency), responds))
-			_, err := f.Lease(t.Context(), &kv.LeaseRequest{ID: 7, Renew: true})
-			require.NoError(t, err)
-			require.Len(t, f.requests("a"), before+tc.calls)
+// A slow lease response is returned, but does not overstate the remaining TTL by more than the margin covers.
+func TestLease_DeductsLatencyFromRemainingTTL(t *testing.T) {
+	for latency, deducted := range map[time.Duration]time.Duration{
+		0:                                  0,
+		protocol.MaxLeaseAge:               0,
+		protocol.MaxLeaseAge + time.Second: time.Second,
+		protocol.MaxWriteDelay:             protocol.MaxWriteDelay - protocol.MaxLeaseAge,
+	} {
+		withFixture(t, nil, func(t *testing.T, f *fixture) {
+			f.setPrimary("a")
+			f.setBehavior("a", respondsAfter(latency))
 
-			before = len(f.requests("a"))
-			f.setBehavior("a", sequence(respondsAfter(tc.latency), responds))
-			_, err = f.Txn(t.Context(), putWithTTL("v"))
+			res, err := f.Lease(t.Context(), &kv.LeaseRequest{ID: 7, Renew: true})
 			require.NoError(t, err)
-			require.Len(t, f.requests("a"), before+tc.calls)
+			require.Equal(t, time.Minute-deducted, res.Leases[0].Remaining)
+			require.Len(t, f.requests("a"), 1)
+		})
+	}
+}
+
+// A slow write is followed by lease requests only if a backlog cannot explain its latency, or if it may have acquired a
+// lock whose margin does not cover the latency.
+func TestLease_RenewsOnlyLateGrants(t *testing.T) {
+	for name, tc := range map[string]struct {
+		txn    *kv.Txn
+		maxAge time.Duration
+	}{
+		"key":   {putWithTTL("v"), protocol.MaxWriteDelay},
+		"lock":  {putWithTTL("v", kv.Absent("k")), protocol.LockMargin},
+		"lease": {&kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, Value: "v", TTL: time.Minute}}}, protocol.MaxWriteDelay},
+	} {
+		for _, latency := range []time.Duration{tc.maxAge, tc.maxAge + time.Millisecond} {
+			withFixture(t, nil, func(t *testing.T, f *fixture) {
+				f.leaseAge = latency
+				f.setPrimary("a")
+				f.setBehavior("a", sequence(respondsAfter(latency), responds))
+
+				_, err := f.Txn(t.Context(), tc.txn)
+				require.NoError(t, err)
+				require.Equal(t, latency > tc.maxAge, slices.Contains(f.requests("a"), "lease 7"), "%s after %s", name, latency)
+			})
 		}
-		f.setBehavior("a", respondsAfter(2*maxLeaseAge))
-		start := time.Now()
-		_, err := f.Lease(t.Context(), &kv.LeaseRequest{ID: 7})
-		require.True(t, problem.CodeOf(err).Meaning().Retryable, "%v", err)
-		require.LessOrEqual(t, time.Since(start), f.RequestTimeout()+maxLeaseAge)
-	})
+	}
 }
 
 // Leases granted by nested transactions must be renewed too.

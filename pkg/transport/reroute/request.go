@@ -66,6 +66,8 @@ type request struct {
 	leaseRes *kv.LeaseResult
 	txnRes   *kv.TxnResult
 
+	leaseSentAt time.Time // start of the latest attempt at leaseReq
+
 	isWrite      bool    // txn can modify the map
 	ticket       *ticket // holds the write ID; nil for reads and caller-supplied IDs
 	maybeApplied bool    // an attempt may have been applied, with an unknown result
@@ -192,6 +194,7 @@ func (r *request) send(ctx context.Context, rt *route) (err error) {
 			r.recordResponse(rt, r.rangeRes.Revision)
 		}
 	case r.leaseReq != nil:
+		r.leaseSentAt = time.Now()
 		r.leaseRes, err = rt.node.Lease(ctx, r.leaseReq)
 		if err == nil {
 			r.recordResponse(rt, r.leaseRes.Revision)

@@ -31,6 +31,22 @@ var allowed = []allowance{
 		b, _ := theirs.message.(*pb.LeaseGrantResponse)
 		return ok && b != nil && a.TTL == 1 && b.TTL == 2 && proto.Equal(a.Header, b.Header) && r.(*pb.LeaseGrantRequest).TTL < 2
 	}},
+	{"its response reports a TTL that is shorter", func(_ *verifier, _ proto.Message, ours, theirs *response) bool {
+		full, ok := theirs.message.(interface{ GetTTL() int64 })
+		restore := func(ttl *int64) {
+			if ok && *ttl > 0 && *ttl < full.GetTTL() && full.GetTTL()-*ttl < maxRoundSeconds {
+				*ttl = full.GetTTL()
+			}
+		}
+
+		switch m := ours.message.(type) {
+		case *pb.LeaseGrantResponse:
+			restore(&m.TTL)
+		case *pb.LeaseKeepAliveResponse:
+			restore(&m.TTL)
+		}
+		return false
+	}},
 	{"Keys-only reads include lease IDs", func(_ *verifier, r proto.Message, ours, theirs *response) bool {
 		if keysOnly(r) {
 			ours.clearLeases()

@@ -1,0 +1,128 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/understudy"
+)
+
+// A burst of writes keeps a healthy standby behind, but in sync. Every request is then slow, but locks and leases must
+// still be granted, be renewed and expire.
+func TestBacklog_KeepsLeasesWorking(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+
+	// The writers pause for 50 ms after each write, so the actual backlog is that much shorter.
+	for _, backlog := range []time.Duration{1400 * time.Millisecond, protocol.BacklogTimeout - 50*time.Millisecond} {
+		// Level 0: a put with a TTL grants a lease.
+		for _, level := range []protocol.FeatureLevel{0, protocol.MaxSupportedLevel} {
+			o := withLargeSegments()
+			o.monitor = func(o *monitor.Options) { o.Build = levels{o.Name: level}.program(o.Name) }
+
+			t.Run(fmt.Sprint(backlog, " at level ", level), func(t *testing.T) {
+				withCluster(t, o, func(t *testing.T, c *cluster) { checkLeasesUnderBacklog(t, c, backlog) })
+			})
+		}
+	}
+}
+
+func checkLeasesUnderBacklog(t *testing.T, c *cluster, backlog time.Duration) {
+	const (
+		length    = 25 * time.Second
+		valueSize = 100_000
+		rate      = 2_500_000 // bytes per second
+	)
+
+	ctx, lib := t.Context(), c.library()
+	defer lib.Close()
+	primary, standby := c.roles()
+	version := c.mapStatus().Version
+	c.setLink(primary, standby, memnet.Link{Delay: 200 * time.Microsecond, Rate: rate, Buffer: 8e6})
+
+	// etcd calls a method of the etcd API, and returns the response body.
+	etcd := func(method, body string) (string, error) {
+		resp := c.http.send(http.MethodPost, monitorAddress+"/v3/"+method, body)
+		if resp.err != nil || resp.status != http.StatusOK {
+			return "", fmt.Errorf("%s: %d %s: %w", method, resp.status, resp.body, resp.err)
+		}
+		return string(resp.body), nil
+	}
+	mustEtcd := func(method, body string) string {
+		result, err := etcd(method, body)
+		require.NoError(t, err)
+		return result
+	}
+
+	held, err := lib.Lock(ctx, "held")
+	require.NoError(t, err)
+	mustEtcd("lease/grant", `{"ID":7,"TTL":10}`)
+
+	// Each writer has one value in flight, so their number determines the backlog.
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	end := time.Now().Add(length)
+	wg.Go(func() { c.burst(address(primary), int(backlog.Seconds()*rate/valueSize), valueSize, length) })
+	time.Sleep(backlog)
+
+	// repeat makes a call until the burst ends. It also checks that the calls were as slow as intended.
+	repeat := func(name string, call func() error) {
+		wg.Go(func() {
+			var longest time.Duration
+			for time.Now().Before(end) {
+				start := time.Now()
+				if err := call(); err != nil {
+					t.Errorf("%s: %v", name, err)
+					return
+				}
+				longest = max(longest, time.Since(start))
+				time.Sleep(100 * time.Millisecond)
+			}
+			t.Logf("%s took up to %s", name, longest)
+			if longest < backlog*9/10 {
+				t.Errorf("%s took only %s", name, longest)
+			}
+		})
+	}
+	repeat("keepalive", func() error {
+		body, err := etcd("lease/keepalive", `{"ID":7}`)
+		if err == nil && !strings.Contains(body, `"TTL"`) {
+			return fmt.Errorf("no TTL in %s", body)
+		}
+		return err
+	})
+	repeat("put with a TTL", func() error {
+		_, err := lib.Put(ctx, fmt.Sprint("session/", time.Until(end)), nil, understudy.TTL(time.Hour))
+		return err
+	})
+	repeat("conditional put with a TTL", func() error {
+		key := fmt.Sprint("leader/", time.Until(end))
+		_, err := lib.Txn(ctx, understudy.If(understudy.Absent(key)).Then(understudy.PutFor(key, nil, time.Hour)))
+		return err
+	})
+
+	// A new lock is acquired, and a lease that is granted and then abandoned expires.
+	mustEtcd("lease/grant", `{"ID":8,"TTL":5}`)
+	require.Contains(t, mustEtcd("lease/timetolive", `{"ID":8}`), `"grantedTTL":"5"`)
+	acquired, err := lib.TryLock(ctx, "acquired")
+	require.NoError(t, err)
+	time.Sleep(3 * time.Second)
+	require.Contains(t, mustEtcd("lease/timetolive", `{"ID":8}`), `"TTL":"-1"`)
+	require.True(t, time.Now().Before(end), "the burst ended too soon")
+
+	wg.Wait()
+	require.NoError(t, context.Cause(held.Context()))
+	require.NoError(t, context.Cause(acquired.Context()))
+	require.Equal(t, version, c.mapStatus().Version, "the standby left the in-sync set")
+}
