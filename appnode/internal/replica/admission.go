@@ -162,8 +162,8 @@ func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (eva
 }
 
 // isLarge reports whether a record that takes the given number of steps to apply must be marked as a large transaction,
-// for which a standby releases the core lock. Steps accumulate across records, because a lagging standby applies
-// thousands at a time and could respond to neither its primary nor the monitors while holding the lock.
+// for which a standby releases the core lock. Steps accumulate across records, because a standby applies hundreds at
+// a time, and its [applyBudget] only estimates their cost.
 func (e *primaryEpoch) isLarge(steps int64) bool {
 	e.stepsSinceLarge += steps
 	if e.stepsSinceLarge < batchSteps {

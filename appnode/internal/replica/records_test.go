@@ -166,7 +166,7 @@ func TestLargeTxn_BoundsPendingRecords(t *testing.T) {
 		f.sizeShift = 12
 		records := b.replica.records
 		core := b.replica.core.lock()
-		records.large = new(largeTxn) // never completes
+		records.job = new(applyJob) // never completes
 		core.unlock()
 		value := strings.Repeat("v", 1<<20)
 		for i := range 2 * maxUncommittedBytes >> 20 {
@@ -177,7 +177,7 @@ func TestLargeTxn_BoundsPendingRecords(t *testing.T) {
 		for _, b := range records.tail {
 			pendingBytes += len(b.chunk.data)
 		}
-		records.large = nil
+		records.job = nil
 		records.publish(core)
 		core.unlock()
 		require.Less(t, pendingBytes, maxUncommittedBytes+2*maxBatchBytes)
