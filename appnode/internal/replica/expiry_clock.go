@@ -35,9 +35,9 @@ type ClockOffsets interface {
 // clock cannot provide that, because it differs between machines and can be stepped. Map time cannot either: it must
 // stop during an outage, or a retry after the outage would find its idempotency key expired.
 //
-// The clock therefore runs on the machine's uptime, and a standby sets it from each expiry record that it receives,
-// even backward. Keeping the later of the two would let a fast clock gain without limit. The wall clock only measures
-// the time for which the process was stopped. See section 4 of pkg/kv/DESIGN.md.
+// The clock therefore runs on the machine's uptime, and a standby sets it from each expiry record or snapshot that it
+// receives, even backward. Keeping the later of the two would let a fast clock gain without limit. The wall clock only
+// measures the time for which the process was stopped. See section 4 of pkg/kv/DESIGN.md.
 type expiryClock struct {
 	opts *Options
 	base atomic.Pointer[clockBase]

@@ -1,0 +1,55 @@
+package replica
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+)
+
+// writeExpiring puts n keys under prefix in one transaction. Each key has about 100 bytes.
+func (m *member) writeExpiring(prefix string, n int, ttl time.Duration) {
+	m.fixture.t.Helper()
+	txn := &kv.Txn{}
+	for i := range n {
+		txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: expiringKey(prefix, i), Value: "v", TTL: ttl})
+	}
+	require.NoError(m.fixture.t, (<-m.sendAsync(txn)).err)
+}
+
+func expiringKey(prefix string, i int) string { return fmt.Sprintf("%s%0100d", prefix, i) }
+
+// A replica that has never received an expiry record counts from its own start. It must not keep that clock when it
+// gets the map's deadlines from a snapshot, because a primary with a full disk sends no record to correct it.
+func TestExpiryClock_IsSetFromSnapshot(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.level = protocol.LevelDeadlines
+		f.addMember("b")
+		time.Sleep(10 * time.Minute)
+		f.addMember("a")
+		a, b := f.member("a"), f.member("b")
+
+		f.net.CutBoth("a", "b")
+		f.registry.promote("a")
+		f.registry.waitInSync("a")
+		a.writeExpiring("token", 1, 5*time.Minute)
+		for range 4 {
+			a.fill("filler", 2*testSnapshot)
+			time.Sleep(time.Second)
+		}
+		fillDisk(f, a)
+
+		f.net.HealAll()
+		f.registry.waitInSync("a", "b")
+		f.registry.promote("b", "a")
+		f.eventually("b serves", func() bool { return b.replica.Status().Serving })
+
+		value, err := b.read(expiringKey("token", 0))
+		require.NoError(t, err)
+		require.Equal(t, "v", value)
+	})
+}
