@@ -155,6 +155,9 @@ func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (eva
 	}
 	w.steps += metered.meter.Steps()
 	metered.write = nil // Don't pin the request until the next write.
+	if eval.IsExpiry {
+		w.countExpiryRecord(&eval)
+	}
 	if w.holdsSlot() && !eval.Retry {
 		w.evalTimeC <- time.Since(start)
 	}

@@ -39,6 +39,17 @@ func expiringError() error {
 	return problem.RetryLater(problem.Expiring, "expired keys in the request's range are still being deleted")
 }
 
+// countExpiryRecord counts an expiry record that had to precede w's transaction, and turns eval into a rejection if
+// there have been too many. Like any rejection, it is delivered once the records have committed, so retries cannot build
+// a backlog.
+func (w *write) countExpiryRecord(eval *store.Evaluation) {
+	w.expiryRecords++
+	if w.expiryRecords > maxExpiryRecordsPerWrite {
+		eval.Retry = false
+		eval.Err = expiringError()
+	}
+}
+
 // newExpiryWrite returns a write for an expiry record that deletes keys, unless they are no longer due.
 func newExpiryWrite(keys []string) *write {
 	size := binary.MaxVarintLen64

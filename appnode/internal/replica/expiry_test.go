@@ -8,8 +8,24 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
 )
+
+// withDeadlines is like withPair, at the feature level of deadlines and with large segments.
+func withDeadlines(t *testing.T, test func(t *testing.T, f *fixture, a, b *member)) {
+	t.Helper()
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.level = protocol.LevelDeadlines
+		f.sizeShift = 10
+		f.addMember("a")
+		f.addMember("b")
+		f.registry.promote("a")
+		f.registry.waitInSync("a", "b")
+		test(t, f, f.member("a"), f.member("b"))
+	})
+}
 
 // writeExpiring puts n keys under prefix in one transaction. Each key has about 100 bytes.
 func (m *member) writeExpiring(prefix string, n int, ttl time.Duration) {
@@ -51,5 +67,28 @@ func TestExpiryClock_IsSetFromSnapshot(t *testing.T) {
 		value, err := b.read(expiringKey("token", 0))
 		require.NoError(t, err)
 		require.Equal(t, "v", value)
+	})
+}
+
+// Each attempt of a write that covers a mass expiry deletes thousands of keys. Its retries must not outrun the link.
+func TestExpiry_RetriedWriteKeepsStandbyInSync(t *testing.T) {
+	withDeadlines(t, func(t *testing.T, f *fixture, a, _ *member) {
+		for i := range 6 {
+			a.writeExpiring(fmt.Sprint(i), 10_000, time.Minute)
+		}
+		f.net.SetLink("a", "b", memnet.Link{Rate: 1_500_000, Buffer: 8e6})
+		version := f.registry.config().Version
+		time.Sleep(time.Minute + 10*time.Millisecond)
+
+		deleteAll := &kv.Txn{Then: []kv.Op{{Kind: kv.OpDelete, End: kv.NoEnd}}}
+		out := <-a.sendAsync(deleteAll)
+		require.Equal(t, problem.Expiring, out.code())
+		for out.code() == problem.Expiring {
+			time.Sleep(250 * time.Millisecond)
+			out = <-a.sendAsync(deleteAll)
+		}
+
+		require.NoError(t, out.err)
+		require.Equal(t, version, f.registry.config().Version, "the standby left the in-sync set")
 	})
 }
