@@ -2,6 +2,7 @@ package replica
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -90,5 +91,28 @@ func TestExpiry_RetriedWriteKeepsStandbyInSync(t *testing.T) {
 
 		require.NoError(t, out.err)
 		require.Equal(t, version, f.registry.config().Version, "the standby left the in-sync set")
+	})
+}
+
+// A touch has a tiny record but copies the value, and each uncommitted batch retains its own copy.
+func TestTouch_CopiesCountTowardBackpressure(t *testing.T) {
+	withDeadlines(t, func(t *testing.T, f *fixture, a, _ *member) {
+		op := kv.Op{Kind: kv.OpPut, Key: "session", Value: strings.Repeat("v", kv.MaxValue), TTL: time.Hour}
+		require.NoError(t, (<-a.sendAsync(&kv.Txn{Then: []kv.Op{op}})).err)
+		touch := &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "session", KeepValue: true, TTL: time.Hour}}}
+		limit := max(a.replica.published.memory.uncommittedLimit(), minBufferBytes) / kv.MaxValue
+		before := a.seq()
+
+		f.net.SetLink("b", "a", memnet.Link{Delay: 500 * time.Millisecond})
+		var results []<-chan outcome
+		for range 2 * limit {
+			results = append(results, a.sendAsync(touch))
+			time.Sleep(3 * time.Millisecond)
+		}
+		require.LessOrEqual(t, int(a.seq()-before), limit+1)
+
+		for _, result := range results {
+			require.NoError(t, (<-result).err)
+		}
 	})
 }
