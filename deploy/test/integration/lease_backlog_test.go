@@ -67,6 +67,8 @@ func checkLeasesUnderBacklog(t *testing.T, c *cluster, backlog time.Duration) {
 
 	held, err := lib.Lock(ctx, "held")
 	require.NoError(t, err)
+	short, err := lib.Lock(ctx, "short", understudy.LockTTL(6*time.Second))
+	require.NoError(t, err)
 	mustEtcd("lease/grant", `{"ID":7,"TTL":10}`)
 
 	// Each writer has one value in flight, so their number determines the backlog.
@@ -123,6 +125,7 @@ func checkLeasesUnderBacklog(t *testing.T, c *cluster, backlog time.Duration) {
 
 	wg.Wait()
 	require.NoError(t, context.Cause(held.Context()))
+	require.NoError(t, context.Cause(short.Context()))
 	require.NoError(t, context.Cause(acquired.Context()))
 	require.Equal(t, version, c.mapStatus().Version, "the standby left the in-sync set")
 }
