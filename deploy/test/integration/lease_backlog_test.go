@@ -104,6 +104,14 @@ func checkLeasesUnderBacklog(t *testing.T, c *cluster, backlog time.Duration) {
 		}
 		return err
 	})
+	for _, url := range []string{monitorAddress + "/health", address(standby) + "/standby"} {
+		repeat(url, func() error {
+			if resp := c.http.send(http.MethodGet, url, ""); resp.status != http.StatusOK {
+				return fmt.Errorf("status %d: %s", resp.status, resp.body)
+			}
+			return nil
+		})
+	}
 	repeat("put with a TTL", func() error {
 		_, err := lib.Put(ctx, fmt.Sprint("session/", time.Until(end)), nil, understudy.TTL(time.Hour))
 		return err

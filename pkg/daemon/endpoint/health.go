@@ -14,8 +14,9 @@ import (
 )
 
 const (
-	// healthTimeout limits a probe read. It is longer than a failover and shorter than load balancer timeouts.
-	healthTimeout = time.Second
+	// healthTimeout limits a probe read. The read waits for the backlog of an in-sync standby, so a shorter limit
+	// would report a map as unavailable during a burst of writes.
+	healthTimeout = protocol.MaxCommitDelay
 	// healthCacheTTL is how long a probe's result is cached, measured from the start of the read.
 	healthCacheTTL = 100 * time.Millisecond
 )
@@ -51,8 +52,8 @@ func NewMapHealth(s kv.Service, id protocol.MapID) *Health {
 	})
 }
 
-// Err returns nil if the map is serving reads. It blocks for at most a second. The read runs with the process's
-// permissions because health checks carry no credentials.
+// Err returns nil if the map is serving reads. It blocks for about three seconds at most. The read runs with the
+// process's permissions because health checks carry no credentials.
 func (h *Health) Err() error {
 	probe, isNew := h.join()
 	if isNew {
