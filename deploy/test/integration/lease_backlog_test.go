@@ -127,9 +127,10 @@ func checkLeasesUnderBacklog(t *testing.T, c *cluster, backlog time.Duration) {
 	require.Contains(t, mustEtcd("lease/timetolive", `{"ID":8}`), `"grantedTTL":"5"`)
 	acquired, err := lib.TryLock(ctx, "acquired")
 	require.NoError(t, err)
-	time.Sleep(3 * time.Second)
-	require.Contains(t, mustEtcd("lease/timetolive", `{"ID":8}`), `"TTL":"-1"`)
-	require.True(t, time.Now().Before(end), "the burst ended too soon")
+	for time.Now().Before(end) && !strings.Contains(mustEtcd("lease/timetolive", `{"ID":8}`), `"TTL":"-1"`) {
+		time.Sleep(100 * time.Millisecond)
+	}
+	require.True(t, time.Now().Before(end), "the lease did not expire during the burst")
 
 	wg.Wait()
 	require.NoError(t, context.Cause(held.Context()))
