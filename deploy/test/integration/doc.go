@@ -21,13 +21,14 @@
 //   - maps: creating, deleting, placing and limiting maps
 //   - request: forwarding, timeouts, idempotency and quotas
 //   - api, library: the HTTP API and the Go client library
-//   - lease, lock: TTLs, leases and locks
+//   - deadline: keys that expire
+//   - lease, lock: leases and locks
 //   - admin: validation of admin requests, and their races with failures
 //   - security: TLS, users, permissions and the audit log
 //   - observability: logs, metrics, alerts, status and the web UI
 //   - backup, restore, recovery: backups, registry rebuilds and forced failovers
 //   - setup, upgrade: init, join, leave and rolling upgrades
 //
-// A bubble cannot simulate wall clock jumps, a process suspended between two instructions, or a real disk. Those are
-// covered by deploy/test/e2e.
+// A bubble cannot simulate a process suspended between two instructions, or a real disk. Those are covered by
+// deploy/test/e2e.
 package integration

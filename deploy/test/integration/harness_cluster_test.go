@@ -47,6 +47,7 @@ type cluster struct {
 	extraNodes map[string]*extraNode
 	http       *client
 	ledger     *ledger
+	clocks     map[string]*machineClock // see [cluster.clock]
 
 	logDisks map[string]*logDisk // for each monitor's current process
 	stalls   monitorStalls
@@ -114,6 +115,7 @@ func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 	}
 	c.net = newNetwork(t, c.seed)
 	c.logDisks = map[string]*logDisk{}
+	c.clocks = map[string]*machineClock{}
 	c.http = newClient(c.clientDial(clientHost))
 	for _, name := range c.monitorNames() {
 		c.http.monitors = append(c.http.monitors, monitorAt(name))
@@ -218,6 +220,7 @@ func (c *cluster) startOn(n *node, name, host string) {
 	o.Monitors = c.monitorAddresses()
 	o.SegmentBytes, o.SnapshotBytes = segmentBytes, 4*segmentBytes
 	o.Network, o.Log = c.network(name, host), c.logs.logger()
+	o.WallClock, o.Uptime = c.clock(host).wall, c.clock(host).uptime
 	if c.opts.node != nil {
 		c.opts.node(name, &o)
 	}

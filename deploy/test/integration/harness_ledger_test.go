@@ -83,7 +83,8 @@ func (l *ledger) check(state map[string]string) {
 
 // isUntracked reports whether key is checked by something other than the ledger.
 func isUntracked(key string) bool {
-	return slices.ContainsFunc([]string{sharedPrefix, strictPrefix, counterPrefix}, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
+	prefixes := []string{sharedPrefix, strictPrefix, counterPrefix, deadlinePrefix}
+	return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 }
 
 // acknowledged returns the number of acknowledged writes.

@@ -1,0 +1,287 @@
+package integration
+
+import (
+	"encoding/base64"
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/understudy"
+)
+
+// callEtcd calls a method of etcd's JSON API, and returns the response without spaces. KEY in body stands for key.
+func (c *cluster) callEtcd(method, key, body string) string {
+	c.t.Helper()
+	body = strings.ReplaceAll(body, "KEY", base64.StdEncoding.EncodeToString([]byte(key)))
+	resp := c.http.send(http.MethodPost, monitorAddress+"/v3/"+method, body)
+	require.Equal(c.t, http.StatusOK, resp.status, "%v %s", resp.err, resp.body)
+	return strings.ReplaceAll(string(resp.body), " ", "")
+}
+
+// keyProbes returns, for each kind of linearizable request, a function that reports whether it finds a key.
+func (c *cluster) keyProbes(lib *understudy.Client) map[string]func(key string) bool {
+	ctx := c.t.Context()
+	primary, standby := c.roles()
+
+	found := func(err error) bool {
+		if err != nil {
+			require.ErrorIs(c.t, err, understudy.ErrNotFound)
+		}
+		return err == nil
+	}
+	lists := func(url, key string) bool {
+		resp := c.http.send(http.MethodGet, url, "")
+		require.Empty(c.t, resp.code())
+		return strings.Contains(string(resp.body), `"`+key+`"`)
+	}
+
+	return map[string]func(key string) bool{
+		"get at the monitor":  func(key string) bool { return c.exists(monitorAddress, key) },
+		"get at the primary":  func(key string) bool { return c.exists(address(primary), key) },
+		"get at the standby":  func(key string) bool { return c.exists(address(standby), key) },
+		"list":                func(key string) bool { return lists(monitorAddress+"/v1/kv?prefix=k", key) },
+		"list by folder":      func(key string) bool { return lists(monitorAddress+"/v1/kv?delimiter=/", key) },
+		"list at the standby": func(key string) bool { return lists(address(standby)+"/v1/kv?prefix=k", key) },
+		"state":               func(key string) bool { return lists(monitorAddress+"/v1/state", key) },
+		"etcd count": func(key string) bool {
+			return strings.Contains(c.callEtcd("kv/range", key, `{"key":"KEY","range_end":"AA==","count_only":true}`), "count")
+		},
+		"etcd comparison": func(key string) bool {
+			body := `{"compare":[{"key":"KEY","target":"VERSION","result":"GREATER","version":0}]}`
+			return strings.Contains(c.callEtcd("kv/txn", key, body), `"succeeded":true`)
+		},
+		"etcd nested range": func(key string) bool {
+			body := `{"success":[{"request_txn":{"success":[{"request_range":{"key":"KEY"}}]}}]}`
+			return strings.Contains(c.callEtcd("kv/txn", key, body), "kvs")
+		},
+		"etcd previous value": func(key string) bool {
+			return strings.Contains(c.callEtcd("kv/put", key, `{"key":"KEY","prev_kv":true}`), "prev_kv")
+		},
+		"TTL": func(key string) bool {
+			_, _, err := lib.TTL(ctx, key)
+			return found(err)
+		},
+		"touch": func(key string) bool {
+			_, err := lib.Touch(ctx, key, time.Hour)
+			return found(err)
+		},
+		"put that keeps the TTL": func(key string) bool {
+			_, err := lib.Put(ctx, key, nil, understudy.KeepTTL())
+			return found(err)
+		},
+		"conditional put": func(key string) bool {
+			res, err := lib.Txn(ctx, understudy.If(understudy.Absent(key)).Then(understudy.Put(key, nil)))
+			require.NoError(c.t, err)
+			return !res.Succeeded
+		},
+		"increment": func(key string) bool {
+			sum, err := lib.Increment(ctx, key, 1)
+			require.NoError(c.t, err)
+			return sum == 2
+		},
+		"delete": func(key string) bool { return found(lib.Delete(ctx, key)) },
+		"delete by prefix": func(key string) bool {
+			count, err := lib.DeletePrefix(ctx, key)
+			require.NoError(c.t, err)
+			return count == 1
+		},
+	}
+}
+
+// Each kind of request finds a key just before its deadline, and not just after it, when the sweep has yet to run. Every
+// request gets its own key, because an earlier one would have deleted it.
+func TestDeadline_AppliesToEveryRequest(t *testing.T) {
+	t.Parallel()
+	for name, o := range map[string]clusterOptions{"reads at the primary": twoNodes(), "spread reads": withSpreadReads(twoNodes())} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, o, func(t *testing.T, c *cluster) {
+				lib := c.library()
+				defer lib.Close()
+
+				const key, ttl = "key", 20 * time.Millisecond
+				for kind, probe := range c.keyProbes(lib) {
+					// Spread reads choose a replica at random, so one attempt might miss the standby.
+					for _, age := range []time.Duration{ttl - onTime, ttl + onTime, ttl + onTime, ttl + onTime} {
+						_, err := lib.Txn(t.Context(), preciseTxn(key, ttl))
+						require.NoError(t, err)
+
+						time.Sleep(age)
+						require.Equal(t, age < ttl, probe(key), "%s after %s", kind, age)
+					}
+				}
+			})
+		})
+	}
+}
+
+// preciseTxn returns a transaction that gives key the value "1" and a TTL in milliseconds.
+func preciseTxn(key string, ttl time.Duration) kv.Txn {
+	return kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: key, Value: "1", TTL: ttl, Precise: true}}}
+}
+
+// Leases get a margin after a conditional put, because it may have acquired a lock. Deadlines do not.
+func TestDeadline_HasNoLockMargin(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(_ *testing.T, c *cluster) {
+		c.requireExpiry(c.putExpiring("lock", time.Second, "If-None-Match", "*"), onTime)
+	})
+}
+
+func TestDeadline_IsHiddenFromEtcdClients(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		k := c.putExpiring("session", 2*time.Second)
+		require.NotContains(t, c.callEtcd("kv/range", k.name, `{"key":"KEY"}`), "lease")
+		require.NotContains(t, c.callEtcd("lease/leases", "", `{}`), "ID")
+
+		const hasNoLease = `{"compare":[{"key":"KEY","target":"LEASE","result":"EQUAL","lease":0}]}`
+		require.Contains(t, c.callEtcd("kv/txn", k.name, hasNoLease), `"succeeded":true`)
+
+		// ignore_lease keeps the deadline, whereas an ordinary put removes it.
+		c.putExpiring("permanent", time.Second)
+		c.callEtcd("kv/put", "permanent", `{"key":"KEY"}`)
+		time.Sleep(time.Second)
+		previous := c.callEtcd("kv/put", k.name, `{"key":"KEY","value":"Mg==","ignore_lease":true,"prev_kv":true}`)
+		require.NotContains(t, previous, "lease")
+
+		c.requireExpiry(k, onTime)
+		require.True(t, c.exists(monitorAddress, "permanent"))
+	})
+}
+
+// No request covers the key, so only the new primary's sweep can delete it.
+func TestDeadline_NotifiesWatchesAfterFailover(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		lib := c.library()
+		defer lib.Close()
+		written, err := lib.Put(t.Context(), "session", nil, understudy.TTL(2*time.Second))
+		require.NoError(t, err)
+		deadline := time.Now().Add(2 * time.Second)
+
+		c.crashPrimary()
+		for event, err := range lib.Watch(t.Context(), "", understudy.Since(written)) {
+			require.NoError(t, err)
+			require.Equal(t, []understudy.Change{{Key: "session", Revision: event.Revision, Deleted: true}}, event.Changes)
+			require.Greater(t, event.Revision, written)
+			break
+		}
+		require.WithinRange(t, time.Now(), deadline, deadline.Add(maxUsualLateness))
+	})
+}
+
+// A conditional put may have acquired a lock, so its retry must not report success once the key has expired.
+func TestDeadline_ChecksRetriedConditionalPut(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		header := []string{"If-None-Match", "*", "Idempotency-Key", "first"}
+		k := c.putExpiring("lock", 2*time.Second, header...)
+		retry := func() problem.Code { return c.keyRequest(http.MethodPut, "lock?ttl=2", header...).code() }
+
+		// A retry succeeds while the key exists, but does not renew it.
+		time.Sleep(time.Second)
+		require.Empty(t, retry())
+		c.requireExpiry(k, onTime)
+		require.Equal(t, problem.LeaseNotFound, retry())
+
+		// The key exists again, but belongs to another holder.
+		c.putExpiring("lock", time.Hour, "If-None-Match", "*")
+		require.Equal(t, problem.LeaseNotFound, retry())
+	})
+}
+
+// The response to a put is delayed for longer than the TTL.
+func TestDeadline_ChecksLateResponse(t *testing.T) {
+	t.Parallel()
+	absent := []kv.Cond{kv.Absent("lock")}
+	for name, tc := range map[string]struct {
+		conditions  []kv.Cond
+		precise     bool
+		duringDelay func(c *cluster) // starts before the deadline
+		want        problem.Code
+	}{
+		"expired":       {conditions: absent, want: problem.LeaseNotFound},
+		"unconditional": {},
+		"precise":       {conditions: absent, precise: true},
+		"touched":       {conditions: absent, duringDelay: func(c *cluster) { c.touchKey("lock", time.Hour) }},
+		"acquired by another client": {conditions: absent, want: problem.LeaseNotFound, duringDelay: func(c *cluster) {
+			time.Sleep(600 * time.Millisecond)
+			c.putExpiring("lock", time.Hour, "If-None-Match", "*")
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+				lib := c.library()
+				defer lib.Close()
+				_, err := lib.Put(t.Context(), "connected", nil)
+				require.NoError(t, err)
+
+				c.net.SetLink(c.mapStatus().Primary, libraryHost, memnet.Link{Delay: 1200 * time.Millisecond})
+				put := kv.Op{Kind: kv.OpPut, Key: "lock", TTL: time.Second, Precise: tc.precise}
+				done := make(chan error, 1)
+				go func() {
+					_, err := lib.Txn(t.Context(), kv.Txn{If: tc.conditions, Then: []kv.Op{put}})
+					done <- err
+				}()
+
+				time.Sleep(500 * time.Millisecond)
+				if tc.duringDelay != nil {
+					tc.duringDelay(c)
+				}
+				if err := <-done; tc.want == "" {
+					require.NoError(t, err)
+				} else {
+					require.Equal(t, tc.want, problem.CodeOf(err), "%v", err)
+				}
+			})
+		})
+	}
+}
+
+// The primary fails after it has replicated a large transaction, but before its response arrives. With a lease for each
+// key, the client had to renew them all, and timed out.
+func TestDeadline_LargeTransactionSurvivesFailover(t *testing.T) {
+	t.Parallel()
+	const keys, oneWay = 4000, 10 * time.Millisecond
+	for name, conditions := range map[string][]kv.Cond{"unconditional": nil, "conditional": {kv.Absent("session/0")}} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+				primary, standby := c.roles()
+				for _, host := range []string{primary, standby, monitorName} {
+					c.setLink(libraryHost, host, memnet.Link{Delay: oneWay, Buffer: 4e6})
+				}
+				lib := c.library()
+				defer lib.Close()
+				_, err := lib.Put(t.Context(), "connected", nil)
+				require.NoError(t, err)
+
+				txn := kv.Txn{If: conditions}
+				for i := range keys {
+					txn.Then = append(txn.Then, understudy.PutFor(fmt.Sprint("session/", i), nil, 5*time.Second))
+				}
+				c.net.Cut(primary, libraryHost)
+				failure := time.AfterFunc(oneWay*3/2, func() { c.net.PowerOff(primary) })
+				defer failure.Stop()
+
+				deadline := time.Now().Add(oneWay + 5*time.Second)
+				res, err := lib.Txn(t.Context(), txn)
+				require.NoError(t, err)
+				require.True(t, res.Succeeded)
+				require.True(t, res.Duplicate, "the first attempt was not applied")
+				c.powerOff(primary)
+
+				c.requireExpiry(expiringKey{fmt.Sprint("session/", keys-1), deadline, deadline}, onTime)
+				state, err := lib.State(t.Context())
+				require.NoError(t, err)
+				require.Len(t, state, 1)
+			})
+		})
+	}
+}

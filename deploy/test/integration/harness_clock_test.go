@@ -1,0 +1,74 @@
+package integration
+
+import (
+	"sync"
+	"time"
+)
+
+// machineClock is the wall clock and the uptime of a node's machine. Both follow the bubble's clock until a test
+// disturbs them. Timers are never affected. It is safe for concurrent use.
+type machineClock struct {
+	mu        sync.Mutex // guards the fields below
+	wallError time.Duration
+	// The uptime was baseUptime at baseTime, and has since gained drift seconds per second.
+	baseUptime time.Duration
+	baseTime   time.Time
+	drift      float64
+}
+
+// clock returns the clocks of a host, which outlive its processes. Only the goroutine that starts nodes may call it.
+func (c *cluster) clock(host string) *machineClock {
+	if c.clocks[host] == nil {
+		c.clocks[host] = &machineClock{baseTime: time.Now()}
+	}
+	return c.clocks[host]
+}
+
+// stepWallClocks steps the wall clock of every node.
+func (c *cluster) stepWallClocks(d time.Duration) {
+	c.logs.logAction("all wall clocks are stepped by " + d.String())
+	for _, name := range c.nodeNames() {
+		c.clock(name).step(d)
+	}
+}
+
+func (m *machineClock) wall() time.Time {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return time.Now().Add(m.wallError)
+}
+
+func (m *machineClock) uptime() time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.uptimeLocked()
+}
+
+func (m *machineClock) uptimeLocked() time.Duration {
+	elapsed := time.Since(m.baseTime)
+	return m.baseUptime + elapsed + time.Duration(m.drift*float64(elapsed))
+}
+
+// step moves only the wall clock.
+func (m *machineClock) step(d time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.wallError += d
+}
+
+// setDrift makes the uptime run fast by the given fraction, or slow if it is negative.
+func (m *machineClock) setDrift(drift float64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.baseUptime, m.baseTime = m.uptimeLocked(), time.Now()
+	m.drift = drift
+}
+
+// suspend has the effect that a process observes after its machine was suspended for d: both clocks have advanced, but
+// its timers have not.
+func (m *machineClock) suspend(d time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.wallError += d
+	m.baseUptime += d
+}
