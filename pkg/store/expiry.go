@@ -21,6 +21,9 @@ import (
 const (
 	// MaxExpiredKeys is the number of keys that one expiry record may delete.
 	MaxExpiredKeys = 1000
+	// maxExpiryRecordBytes ends a record early if its keys are long. A standby acknowledges only whole records, so on a
+	// slow link it would seem to have stalled.
+	maxExpiryRecordBytes = 128 << 10
 	// ExpiryInterval is the longest time between expiry records while a map has deadlines. It bounds how far the
 	// replicas' clocks drift apart, and how much time a restart without a wall clock loses.
 	ExpiryInterval = 5 * time.Second
@@ -65,8 +68,9 @@ func setsDeadline(r *txnRecord) bool {
 }
 
 // Expire applies an expiry record on the primary, and appends its payload to buf. The record announces next.Clock,
-// which must not be 0, and deletes those of keys that are still due. There must be at most [MaxExpiredKeys] keys. No
-// profile or limit applies. An error means that the position was invalid, and the map is unchanged.
+// which must not be 0, and deletes those of keys that are still due, or as many as fit. There must be at most
+// [MaxExpiredKeys] keys. No profile or limit applies. An error means that the position was invalid, and the map is
+// unchanged.
 func (m *Map) Expire(keys []string, next NextRecord, buf []byte) (Evaluation, []byte, error) {
 	if err := m.checkNext(next.Position); err != nil {
 		return Evaluation{}, buf, err
@@ -76,6 +80,9 @@ func (m *Map) Expire(keys []string, next NextRecord, buf []byte) (Evaluation, []
 	buf = appendNumbers(buf, uint64(next.Clock))
 	var due []*packed
 	for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
+		if len(buf)-start >= maxExpiryRecordBytes {
+			break
+		}
 		if p, _ := m.get(key); p.isDue(next.Clock) {
 			due = append(due, p)
 			buf = kv.AppendText(buf, key)

@@ -156,7 +156,7 @@ func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (eva
 	w.steps += metered.meter.Steps()
 	metered.write = nil // Don't pin the request until the next write.
 	if eval.IsExpiry {
-		w.countExpiryRecord(&eval)
+		w.countExpiryRecord(&eval, len(buf))
 	}
 	if w.holdsSlot() && !eval.Retry {
 		w.evalTimeC <- time.Since(start)

@@ -25,9 +25,13 @@ const (
 	// maxUncommittedExpiryBytes pauses the sweep. The writer produces records far faster than a slow link carries them,
 	// and a backlog would remove the standby from the in-sync set.
 	maxUncommittedExpiryBytes = 128 << 10
+	// maxKeysPerReadUnderBacklog is how many keys a read may delete at a time while the sweep is paused. Reads of many
+	// different ranges would otherwise flood the standby, and pausing them too would make them wait for the whole sweep.
+	maxKeysPerReadUnderBacklog = 100
 	// A request that covers many due keys fails with [problem.Expiring] after this much work, and is retried. A write
 	// would otherwise block its caller's other writes, and a read would time out although it is making progress.
 	maxExpiryRecordsPerWrite = 10
+	maxExpiryBytesPerWrite   = 128 << 10
 	maxExpiryWaitPerRead     = time.Second
 	// The writer checks again after these intervals if a due sweep was blocked, usually by a switchover or a backlog.
 	sweepRetryInterval    = 10 * time.Millisecond
@@ -39,12 +43,13 @@ func expiringError() error {
 	return problem.RetryLater(problem.Expiring, "expired keys in the request's range are still being deleted")
 }
 
-// countExpiryRecord counts an expiry record that had to precede w's transaction, and turns eval into a rejection if
-// there have been too many. Like any rejection, it is delivered once the records have committed, so retries cannot build
-// a backlog.
-func (w *write) countExpiryRecord(eval *store.Evaluation) {
+// countExpiryRecord counts an expiry record of the given size that had to precede w's transaction, and turns eval into a
+// rejection if w has reached a limit. Like any rejection, it is delivered once the records have committed, so retries
+// cannot build a backlog.
+func (w *write) countExpiryRecord(eval *store.Evaluation, size int) {
 	w.expiryRecords++
-	if w.expiryRecords > maxExpiryRecordsPerWrite {
+	w.expiryBytes += size
+	if w.expiryRecords > maxExpiryRecordsPerWrite || w.expiryBytes >= maxExpiryBytesPerWrite {
 		eval.Retry = false
 		eval.Err = expiringError()
 	}

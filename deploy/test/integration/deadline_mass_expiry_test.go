@@ -1,0 +1,213 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+)
+
+// slowLinkRate is 20 Mbit/s, at which a standby keeps up with bursts of ordinary writes.
+const slowLinkRate = 2_500_000
+
+// massExpiry is a cluster in which many keys have just become due. A slow link to the standby stands in for the time
+// that deleting millions of keys would take.
+type massExpiry struct {
+	*cluster
+	lib              *understudy.Client
+	primary, standby string
+	keys, keySize    int
+	deadline         time.Time
+}
+
+// withMassExpiry runs scenario just after the deadline of the given number of keys. The map also has the key
+// "permanent". The standby must stay in sync until all the others are deleted.
+func withMassExpiry(t *testing.T, keys, keySize, rate int, scenario func(t *testing.T, m *massExpiry)) {
+	t.Helper()
+	withCluster(t, withLargeSegments(), func(t *testing.T, c *cluster) {
+		m := &massExpiry{cluster: c, lib: c.library(), keys: keys, keySize: keySize}
+		defer m.lib.Close()
+		m.primary, m.standby = c.roles()
+		c.mustPut("permanent", "v")
+
+		m.deadline = time.Now().Add(2 * time.Second)
+		for first := 0; first < keys; first += 1000 {
+			var txn kv.Txn
+			for i := first; i < min(first+1000, keys); i++ {
+				txn.Then = append(txn.Then, preciseTxn(m.key(i), time.Until(m.deadline).Truncate(time.Millisecond)).Then...)
+			}
+			_, err := m.lib.Txn(t.Context(), txn)
+			require.NoError(t, err)
+		}
+
+		version := c.mapStatus().Version
+		c.limitBandwidth(rate)
+		time.Sleep(time.Until(m.deadline) + maxUsualLateness)
+		scenario(t, m)
+
+		c.eventually("all keys are deleted", func() bool { return !m.isInProgress() })
+		require.Equal(t, version, c.mapStatus().Version, "the standby left the in-sync set")
+	})
+}
+
+// key returns the name of an expiring key. The sweep deletes them in ascending order.
+func (m *massExpiry) key(i int) string {
+	name := fmt.Sprintf("%s%06d-", deadlinePrefix, i)
+	return name + strings.Repeat("x", m.keySize-len(name))
+}
+
+// isInProgress reports whether the primary still has some of the keys.
+func (m *massExpiry) isInProgress() bool {
+	resp := m.staleRead(m.primary, "/v1/kv?limit=1&prefix="+deadlinePrefix+"0")
+	require.Empty(m.t, resp.code())
+	return strings.Contains(string(resp.body), `"key"`)
+}
+
+// untilNotExpiring retries a read as the CLI's -get-state does. It returns the last response and the number of retries.
+func (m *massExpiry) untilNotExpiring(path string) (resp response, retries int) {
+	for ; ; retries++ {
+		// -get-state NAME waits only this long before it assumes that there is no primary.
+		resp = m.http.sendWithin(2*time.Second, http.MethodGet, monitorAddress+path, "", wire.HeaderReportExpiring, "true")
+		if resp.code() != problem.Expiring {
+			return resp, retries
+		}
+	}
+}
+
+// Requests that cover few keys must not wait for the sweep, which has yet to reach the keys that they use.
+func TestMassExpiry_DoesNotDelaySmallRequests(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withMassExpiry(t, 70_000, 100, 600_000, func(t *testing.T, m *massExpiry) {
+		ctx := t.Context()
+		next := m.keys
+		dueKey := func() string {
+			next--
+			return m.key(next)
+		}
+
+		for name, request := range map[string]func(){
+			"get a due key":                func() { require.False(t, m.exists(monitorAddress, dueKey())) },
+			"get a due key at the standby": func() { require.False(t, m.exists(address(m.standby), dueKey())) },
+			"get another key":              func() { require.True(t, m.exists(monitorAddress, "permanent")) },
+			"put another key":              func() { m.putExpiring("other", time.Hour) },
+			"increment a due key": func() {
+				sum, err := m.lib.Increment(ctx, dueKey(), 5, understudy.TTL(time.Second))
+				require.NoError(t, err)
+				require.EqualValues(t, 5, sum)
+			},
+			"list a few due keys": func() {
+				entries, _, err := m.lib.List(ctx, deadlinePrefix+"0698", "", 0)
+				require.NoError(t, err)
+				require.Empty(t, entries)
+			},
+			"acquire a lock": func() {
+				_, err := m.lib.TryLock(ctx, "job")
+				require.NoError(t, err)
+			},
+			"save a backup": func() { m.backupClient().save("") },
+		} {
+			start := time.Now()
+			request()
+			require.Less(t, time.Since(start), 4*time.Second, name)
+		}
+		require.True(t, m.isInProgress(), "the keys were deleted too soon")
+	})
+}
+
+// Requests that cover all the keys outlast the request timeout. They report the code expiring, on which the CLI retries.
+func TestMassExpiry_ReportsProgressToLargeRequests(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withMassExpiry(t, 70_000, 100, 600_000, func(t *testing.T, m *massExpiry) {
+		var wg sync.WaitGroup
+		defer wg.Wait()
+
+		// These are the first requests of -get-state primary, and of -get-state standby or NAME.
+		var responses [2]response
+		var retries [2]int
+		for i, path := range []string{"/v1/state?from=primary", "/v1/kv?limit=1"} {
+			wg.Go(func() { responses[i], retries[i] = m.untilNotExpiring(path) })
+		}
+
+		// -update writes its keys and then reads the map through the library.
+		_, err := m.lib.Update(t.Context(), map[string]*string{m.key(m.keys - 1): nil, "updated": new("v")})
+		require.NoError(t, err)
+		_, err = m.lib.State(t.Context())
+		require.Equal(t, problem.Expiring, problem.CodeOf(err), "%v", err)
+
+		state, err := m.lib.State(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, map[string]string{"permanent": "v", "updated": "v"}, state)
+
+		wg.Wait()
+		for i, resp := range responses {
+			require.Empty(t, resp.code(), "%v", resp.err)
+			require.Greater(t, retries[i], 4)
+			require.NotContains(t, string(resp.body), deadlinePrefix)
+		}
+
+		// The standby has no expired key at the revision of a linearizable read.
+		resp := m.http.send(http.MethodGet, monitorAddress+"/v1/state?from=standby", "",
+			wire.HeaderConsistency, wire.Session, wire.HeaderRevision, responses[1].header.Get(wire.HeaderRevision))
+		require.JSONEq(t, `{"permanent":"v","updated":"v"}`, string(resp.body))
+	})
+}
+
+// A write must first delete the due keys that it covers. It does so in installments, without flooding the standby.
+func TestMassExpiry_LimitsWorkOfLargeWrite(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withMassExpiry(t, 40_000, 250, slowLinkRate, func(t *testing.T, m *massExpiry) {
+		direct := rpc.NewClient(rpc.ClientOptions{Dial: m.clientDial(libraryHost), Address: address(m.primary)})
+		defer direct.Close()
+		_, err := direct.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpDelete, Key: deadlinePrefix, End: kv.NoEnd}}})
+		require.Equal(t, problem.Expiring, problem.CodeOf(err), "%v", err)
+		require.True(t, m.exists(monitorAddress, "permanent"), "the rejected write was applied")
+
+		// The library retries.
+		deleted, err := m.lib.DeletePrefix(t.Context(), deadlinePrefix)
+		require.NoError(t, err)
+		require.Zero(t, deleted, "expired keys were counted")
+	})
+}
+
+// Each reader asks for different deletions, which must not add up to more than the standby can take.
+func TestMassExpiry_LimitsWorkOfConcurrentReads(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withMassExpiry(t, 60_000, 130, slowLinkRate, func(t *testing.T, m *massExpiry) {
+		errs := make([]error, m.keys/1000)
+		var wg sync.WaitGroup
+		for i := range errs {
+			wg.Go(func() { _, _, errs[i] = m.lib.List(t.Context(), fmt.Sprintf("%s%03d", deadlinePrefix, i), "", 1) })
+		}
+		wg.Wait()
+
+		for _, err := range errs {
+			require.NoError(t, err)
+		}
+	})
+}
+
+// A record with the maximum number of such keys would take the link almost a second, during which the standby seems stalled.
+func TestMassExpiry_KeepsStandbyWithLongKeys(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withMassExpiry(t, 3000, kv.MaxKey, slowLinkRate/2, func(t *testing.T, m *massExpiry) {
+		state, err := m.lib.State(t.Context())
+		require.NoError(t, err)
+		require.Len(t, state, 1)
+	})
+}
