@@ -32,8 +32,10 @@ const nodeNameHint = "-get-state NAME shows a node's replica even if it is behin
 // with a linearizable read and requires the replica to have reached it.
 func (r runner) getState(ctx context.Context) error {
 	response, err := r.readReplica(ctx)
+	if problem.CodeOf(err) == problem.Expiring {
+		r.notify("the primary is deleting expired keys; waiting until it has finished")
+	}
 	for problem.CodeOf(err) == problem.Expiring && ctx.Err() == nil {
-		r.monitors = r.monitors.Quiet() // The first attempt has reported the delay.
 		response, err = r.readReplica(ctx)
 	}
 	if err != nil {
@@ -50,8 +52,8 @@ func (r runner) getState(ctx context.Context) error {
 	return show.JSON(r.Stdout, state)
 }
 
-// readReplica reads the replica given by the operand. It fails with the code expiring if the primary is deleting so
-// many expired keys that the timeout does not suffice.
+// readReplica reads the replica given by the operand. It fails with the code expiring while the primary is
+// deleting many expired keys. Each call has the whole timeout, so waiting for that leaves enough time for the read.
 func (r runner) readReplica(ctx context.Context) (*admin.Response, error) {
 	switch r.args.operand {
 	case "primary":

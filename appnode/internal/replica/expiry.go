@@ -32,7 +32,7 @@ const (
 	// would otherwise block its caller's other writes, and a read would time out although it is making progress.
 	maxExpiryRecordsPerWrite = 10
 	maxExpiryBytesPerWrite   = 128 << 10
-	maxExpiryWaitPerRead     = time.Second
+	maxExpiryWaitPerRead     = 250 * time.Millisecond // The CLI tries another monitor after a second without a response.
 	// The writer checks again after these intervals if a due sweep was blocked, usually by a switchover or a backlog.
 	sweepRetryInterval    = 10 * time.Millisecond
 	fullDiskSweepInterval = time.Second

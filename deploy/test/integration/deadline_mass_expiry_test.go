@@ -183,6 +183,17 @@ func TestMassExpiry_LimitsWorkOfLargeWrite(t *testing.T) {
 	})
 }
 
+// The CLI gives the first attempt at each monitor only a second, and -get-state NAME then assumes that there is no
+// primary. It must learn before that why it has to wait.
+func TestMassExpiry_ReportsProgressWithinSecond(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withMassExpiry(t, 20_000, 250, slowLinkRate, func(t *testing.T, m *massExpiry) {
+		resp := m.http.sendWithin(time.Second, http.MethodGet, monitorAddress+"/v1/kv?limit=1", "", wire.HeaderReportExpiring, "true")
+		require.Equal(t, problem.Expiring, resp.code())
+	})
+}
+
 // Each reader asks for different deletions, which must not add up to more than the standby can take.
 func TestMassExpiry_LimitsWorkOfConcurrentReads(t *testing.T) {
 	testsize.FullOnly(t)
