@@ -44,6 +44,7 @@ func TestChaos(t *testing.T) {
 				injector.waitAsyncCaughtUp(asyncName)
 			}
 			injector.run()
+			injector.holdLockDuringBurst()
 		})
 	})
 }
@@ -137,6 +138,7 @@ func (c *chaos) run() {
 		loads = append(loads, c.startLoad(fmt.Sprint(observedPrefix, i), 1))
 	}
 	counter := c.startCounterLoad()
+	deadlines := c.startDeadlineLoad(c.seed, 2, 2*maxLateness) // A key may meet a failover and an outage.
 	c.pollers = c.startPollers()
 	c.observers = c.startObservers()
 	for range chaosRounds {
@@ -163,6 +165,7 @@ func (c *chaos) run() {
 		l.stop()
 	}
 	counter.stop()
+	deadlines.stop()
 	c.pollers.stop()
 	c.background.Wait() // reads on an asynchronous standby are slow
 	c.waitHealthy()
@@ -170,6 +173,7 @@ func (c *chaos) run() {
 		c.waitAsyncCaughtUp(asyncName) // The web UI reports an asynchronous standby that lags far behind.
 	}
 	counter.check()
+	deadlines.check()
 	c.checkWebUIsHealthy()
 	c.checkObservers()
 	c.checkStatuses()
