@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -93,7 +94,8 @@ type upgrade struct {
 	previous      cluster.Binaries
 	upgraded      []string
 	finishedLoads []*multiLoad
-	checkCommands func() // checks the commands that run throughout the upgrade
+	checkCommands func()               // checks the commands that run throughout the upgrade
+	expiringKeys  map[string]time.Time // the earliest time at which each key may expire
 
 	// hasNewLevel is false if the current source has the same feature level as the previous release, in which case
 	// there is nothing to finalize.
@@ -115,6 +117,7 @@ func beginUpgrade(t *testing.T, previous cluster.Binaries, configure func(*fixtu
 	require.NoError(t, err)
 	u.hasNewLevel = maps.Collect(status.Programs)["m1"].FeatureLevel < protocol.MaxSupportedLevel
 	u.checkCommands = u.startLongRunningCommands()
+	u.expiringKeys = map[string]time.Time{}
 	return u
 }
 
@@ -134,6 +137,8 @@ func (u *upgrade) underLoad(name string, end func()) {
 	}
 	load := u.startWritersVia(others, fmt.Sprintf("step%d/", len(u.finishedLoads)), 2)
 	u.finishedLoads = append(u.finishedLoads, load)
+	u.putExpiringKeys()
+
 	end()
 	u.start(name)
 	u.await(name+" is ready", func() bool {
@@ -143,6 +148,7 @@ func (u *upgrade) underLoad(name string, end func()) {
 	load.awaitWrites(20)
 	load.stop()
 	u.awaitConverged()
+	u.checkExpiringKeys()
 }
 
 func (u *upgrade) upgrade(name string) {
@@ -182,7 +188,9 @@ func (u *upgrade) rollBack(names ...string) {
 	u.restoreAsMap(u.previous.Client, file)
 	u.failOver()
 	for _, name := range names {
-		u.requireFinishRejected(name)
+		if len(u.upgraded) > 0 { // Otherwise there is no upgrade to finish.
+			u.requireFinishRejected(name)
+		}
 		u.upgrade(name)
 	}
 }
@@ -275,6 +283,7 @@ func (u *upgrade) finish() {
 		status, err := u.Status(u.t.Context())
 		return err == nil && status.FeatureLevel == protocol.MaxSupportedLevel
 	})
+	u.checkExpiryAfterUpgrade()
 	u.checkCommands()
 	all := u.finishedLoads[0]
 	for _, load := range u.finishedLoads[1:] {
