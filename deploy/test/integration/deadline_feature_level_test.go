@@ -49,8 +49,9 @@ func TestDeadline_StartsWithFeatureLevel(t *testing.T) {
 			require.Equal(t, problem.UnsupportedVersion, problem.CodeOf(err), "%v", err)
 		}
 
+		// The nodes learn of the level at once, not with their next heartbeat.
 		require.Empty(t, c.finishUpgrade().code())
-		time.Sleep(time.Second)
+		time.Sleep(time.Millisecond)
 		_, err := lib.Txn(t.Context(), preciseTxn("precise", time.Hour))
 		require.NoError(t, err)
 

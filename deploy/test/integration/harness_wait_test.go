@@ -93,7 +93,7 @@ func (c *cluster) waitReplicas() wire.MapStatus {
 }
 
 // waitFeatureLevel waits until every reachable node knows the cluster's feature level. A new cluster raises it just
-// after electing its first primary, which may therefore serve at level 0 until its next heartbeat.
+// after electing its first primary, which may therefore serve at level 0 for a moment.
 func (c *cluster) waitFeatureLevel() {
 	c.t.Helper()
 	level := c.http.cluster().FeatureLevel

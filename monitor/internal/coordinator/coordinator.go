@@ -409,7 +409,8 @@ func (c *Coordinator) refresh(now time.Time) {
 	c.rules.SetLeader(c.isLeader, now)
 	push := (c.isLeader && !wasLeader) ||
 		!slices.Equal(c.reg.Dropped, before.Dropped) ||
-		c.reg.Users.Version != before.Users.Version
+		c.reg.Users.Version != before.Users.Version ||
+		c.reg.FeatureLevel != before.FeatureLevel
 	for id, cfg := range c.reg.Maps {
 		push = push || cfg.Version != before.Maps[id].Version
 	}
