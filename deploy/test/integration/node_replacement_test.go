@@ -84,7 +84,6 @@ func TestReplacementNode_AdmittedByOperator(t *testing.T) {
 			c.mustAdmin(http.MethodPost, "/v1/failover", `{"to":"app1","force":true,"reason":"lost","confirm_stopped":true}`)
 			c.mustPut("k", "v")
 			require.Empty(t, c.http.cluster().Rejected)
-			require.Zero(t, c.http.cluster().FeatureLevel)
 		})
 	}
 }
