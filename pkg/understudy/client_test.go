@@ -477,11 +477,18 @@ func TestMap_FailsFastAfterDeletion(t *testing.T) {
 }
 
 func TestClose_BoundsWaitForHungMonitor(t *testing.T) {
-	for failed, want := range []time.Duration{0, closeReportTimeout} {
+	for failed, want := range []time.Duration{0, 250 * time.Millisecond} {
 		withFixture(t, []string{"m1"}, func(t *testing.T, f *fixture) {
 			f.put("k")
+			if failed > 0 {
+				f.crash("a")
+				ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+				defer cancel()
+				_, err := f.Get(ctx, "k")
+				require.Error(t, err)
+			}
+
 			f.net.Freeze("m1")
-			f.unreported.add(uint64(failed), time.Second)
 			start := time.Now()
 			f.Close()
 			require.Equal(t, want, time.Since(start))

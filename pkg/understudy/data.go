@@ -362,5 +362,5 @@ func (c *Client) txn(ctx context.Context, t *kv.Txn, o callOptions) (*kv.TxnResu
 	return res, nil
 }
 
-// retryDelay is the delay before retrying a read, watch or map lookup.
+// retryDelay is the delay before retrying a read or watch.
 const retryDelay = 50 * time.Millisecond

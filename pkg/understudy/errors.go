@@ -3,11 +3,9 @@ package understudy
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/reach"
 )
 
 // Sentinel errors wrapped by [Client] methods. Test for them with [errors.Is]; an error may match more than one.
@@ -72,51 +70,23 @@ func newRequestError(p *problem.Error) *requestError {
 // returns nil if the client is connected, is still connecting, or is waiting for a new primary to start serving. It does
 // not block.
 func (c *Client) ConnectionError() error {
-	m, monitorErr := c.resolved(), c.routes.monitorError()
-	if m == nil {
-		m = c.loginMap.defaultMap // which performs the pending lookup
+	if m := c.resolved(); m != nil {
+		return c.cluster.ConnectionError(m.id)
 	}
-
-	probe := m.rerouter.ProbeFailure()
-	switch {
-	case monitorErr == nil && c.routes.seesNoMap() && c.login.Authorization() != "":
-		return errors.New("no map is visible to this user: check its grants with understudy user list")
-	case m.rerouter.HasRoute(), probe == nil && monitorErr == nil:
-		return nil
-	case probe == nil:
-		return monitorErr
-	}
-
-	cause := &reach.Error{Address: probe.Address, Err: probe.Err}
-	err := fmt.Errorf("primary %s is unreachable: %w", probe.Target.Name, cause)
-	if monitorErr != nil && monitorErr.Address != cause.Address {
-		return fmt.Errorf("%w, and %w", err, monitorErr)
-	}
-	return err
+	return c.cluster.ConnectionError(protocol.DefaultMap) // The login file's map has not been looked up yet.
 }
 
-// annotate converts a request's error into the error returned to the application.
-//
-// The rerouter returns no_primary whenever it fails to reach a primary. annotate adds the cause if it is known: access
-// was denied, no monitor is responding, the client was closed, or ctx is done.
+// annotate converts a request's error into the error returned to the application. It adds the causes that are known:
+// those of [remote.Cluster.Explain], and that no monitor is responding, the client was closed, or ctx is done.
 func (c *Client) annotate(ctx context.Context, err error) error {
 	m := c.resolved()
 	if _, isLookup := errors.AsType[lookupError](err); isLookup || m == nil {
-		return c.annotateLookup(ctx, err)
+		return c.annotateFor(ctx, protocol.NoMapID, err)
 	}
-
-	if problem.CodeOf(err) == problem.NoSuchMap {
-		m.routes.markDeleted(m.id)
-	}
-	return m.annotateFor(ctx, m.id, err)
+	return c.annotateFor(ctx, m.id, err)
 }
 
-// annotateLookup is like annotate, for a request whose map is not known yet.
-func (c *Client) annotateLookup(ctx context.Context, err error) error {
-	return c.client(protocol.DefaultMap).annotateFor(ctx, protocol.NoMapID, err)
-}
-
-// annotateFor is like annotate, for a request to the given map.
+// annotateFor is like annotate, for a request to the given map, or for a lookup if id is [protocol.NoMapID].
 func (c *Client) annotateFor(ctx context.Context, id protocol.MapID, err error) error {
 	original, ok := errors.AsType[*problem.Error](err)
 	if !ok {
@@ -126,17 +96,9 @@ func (c *Client) annotateFor(ctx context.Context, id protocol.MapID, err error) 
 		return err
 	}
 
-	p := *original // Modify a copy, because the rerouter owns the original.
-	if denied, ok := errors.AsType[*problem.Error](c.routes.accessError(id)); ok && p.Code == problem.NoPrimary {
-		p = *denied
-	}
-
-	annotated := newRequestError(&p)
-	if p.Code == problem.NoPrimary && c.ctx.Err() == nil {
-		if cause := c.ConnectionError(); cause != nil && id == c.id && !errors.Is(ctx.Err(), context.Canceled) {
-			p.Detail = cause.Error()
-		}
-		if monitorErr := c.routes.monitorError(); monitorErr != nil {
+	annotated := newRequestError(c.cluster.Explain(ctx, id, original))
+	if annotated.problem.Code == problem.NoPrimary && c.ctx.Err() == nil {
+		if monitorErr := c.cluster.MonitorError(); monitorErr != nil {
 			annotated.causes = append(annotated.causes, ErrNoMonitor, monitorErr)
 		}
 	}

@@ -313,7 +313,7 @@ func (c *contender) release() error {
 		return nil
 	}
 	released := make(chan bool, 1)
-	if !c.client.start(func() { released <- c.leaveWithRetry() }) {
+	if !c.client.cluster.Go(func() { released <- c.leaveWithRetry() }) {
 		released <- false
 	}
 	select {

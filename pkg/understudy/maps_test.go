@@ -14,7 +14,7 @@ func TestMap_CachedNeedsNoMonitor(t *testing.T) {
 		require.NoError(t, err)
 		f.net.PowerOff("m1")
 		f.stop["m1"]()
-		for _, longest := range []time.Duration{responseTimeout, 0} { // before and after the client detects the failure
+		for _, longest := range []time.Duration{time.Second, 0} { // before and after the client detects the failure
 			start := time.Now()
 			second, err := f.Map(t.Context(), "orders")
 			require.NoError(t, err)

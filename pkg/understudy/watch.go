@@ -106,7 +106,7 @@ func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption
 		if problem.CodeOf(err) != problem.Compacted {
 			return err
 		}
-		c.options.Log.Warn().Err(err).Msg("watch missed changes, starting with a new snapshot")
+		c.log.Warn().Err(err).Msg("watch missed changes, starting with a new snapshot")
 		_ = wake.Sleep(ctx, retryDelay) // If ctx is done, the next attempt reports it.
 	}
 }
@@ -154,11 +154,10 @@ func (c *Client) yieldChanges(ctx context.Context, w *kv.WatchRequest, o callOpt
 func (c *Client) retryWatch(ctx context.Context, err error) bool {
 	code := problem.CodeOf(err)
 	outage := code == problem.NoPrimary || code == problem.Overloaded
-	route, _ := c.routes.get(c.id)
-	if !outage || route.RejectReason != "" || c.routes.accessError(c.id) != nil || ctx.Err() != nil || c.ctx.Err() != nil {
+	if !outage || c.cluster.IsRejected(c.id) || ctx.Err() != nil || c.ctx.Err() != nil {
 		return false
 	}
-	c.options.Log.Warn().Err(err).Msg("watch interrupted, waiting for a primary")
+	c.log.Warn().Err(err).Msg("watch interrupted, waiting for a primary")
 	_ = wake.Sleep(ctx, retryDelay) // If ctx is done, the next attempt reports it.
 	return true
 }

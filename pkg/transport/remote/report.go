@@ -1,4 +1,4 @@
-package understudy
+package remote
 
 import (
 	"context"
@@ -22,7 +22,7 @@ const (
 	reportDelay = 100 * time.Millisecond
 	// reportInterval is the minimum interval between reports.
 	reportInterval = time.Second
-	// closeReportTimeout is the timeout for the final report, sent by [Client.Close].
+	// closeReportTimeout is the timeout for the final report, sent by [Cluster.Close].
 	closeReportTimeout = 250 * time.Millisecond
 )
 
@@ -40,7 +40,7 @@ type requestCounts struct {
 // withCounting wraps a map's service to count its requests. Failures caused by an incorrect password, a missing
 // permission or a deleted map are excluded, because those requests fail to reach a primary even though the cluster is
 // healthy.
-func (c *clusterClient) withCounting(id protocol.MapID, s kv.Service) kv.Service {
+func (c *Cluster) withCounting(id protocol.MapID, s kv.Service) kv.Service {
 	return tally.Instrument(s, func(failed uint64, latency time.Duration) {
 		if failed > 0 {
 			if route, _ := c.routes.get(id); route.RejectReason != "" {
@@ -74,7 +74,7 @@ func (r *requestCounts) drain() wire.ClientReport {
 
 // runReports sends the counts to the current monitor until ctx is done. Counts accumulate while no monitor is
 // connected.
-func (c *clusterClient) runReports(ctx context.Context) {
+func (c *Cluster) runReports(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -92,7 +92,7 @@ func (c *clusterClient) runReports(ctx context.Context) {
 }
 
 // sendReport sends counts to a monitor. It does not retry, because that could count requests twice.
-func (c *clusterClient) sendReport(ctx context.Context, timeout time.Duration, monitor string, counts wire.ClientReport) {
+func (c *Cluster) sendReport(ctx context.Context, timeout time.Duration, monitor string, counts wire.ClientReport) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	_ = web.Call(ctx, c.http, http.MethodPost, monitor, wire.PathClientReport, counts, new(wire.ClientReport))

@@ -1,4 +1,4 @@
-package understudy
+package remote
 
 import (
 	"context"
@@ -44,7 +44,7 @@ type routeTable struct {
 	cluster   string     // cluster ID; empty until a monitor announces a primary
 	primaries map[protocol.MapID]wire.PrimaryEvent
 	visible   map[protocol.MapID]bool   // maps announced so far; monitors omit those the user cannot access
-	names     map[string]protocol.MapID // cached results of [Client.Map]
+	names     map[string]protocol.MapID // cached results of [Cluster.FindMap]
 	monitor   string                    // address of the monitor providing events; empty if none
 	keptAlive bool                      // an event stream has delivered a keep-alive
 	failures  reach.Failures            // of the event streams; cleared by a valid event
@@ -107,7 +107,7 @@ func (t *routeTable) evictName(name string) {
 	delete(t.names, name)
 }
 
-// hasUnannouncedMap reports whether [Client.Map] has resolved a map that no event has announced, which means that the
+// hasUnannouncedMap reports whether [Cluster.FindMap] has resolved a map that no event has announced, which means that the
 // event source is lagging.
 func (t *routeTable) hasUnannouncedMap() bool {
 	t.mu.Lock()
@@ -141,7 +141,7 @@ func (t *routeTable) accessError(id protocol.MapID) error {
 // accessErrorLocked is like accessError, but the caller must hold mu.
 //
 // Monitors announce the default map first, so if only other maps have been announced, the user has no permission for
-// it. For other maps, [Client.Map] has already checked the permission.
+// it. For other maps, [Cluster.FindMap] has already checked the permission.
 func (t *routeTable) accessErrorLocked(id protocol.MapID) error {
 	switch {
 	case t.isUnauthenticatedLocked():

@@ -1,0 +1,104 @@
+package remote
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/reach"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// lookupRetryDelay is the delay before a lookup tries the next server.
+const lookupRetryDelay = 50 * time.Millisecond
+
+// FindMap returns the ID of the named map. Unless name is "default", it queries a monitor or node, and falls back to the
+// previous result if none responds. Only a monitor can confirm that a map does not exist, so while none is available,
+// looking up an unknown name fails with code no_primary after the request timeout.
+func (c *Cluster) FindMap(ctx context.Context, name string) (protocol.MapID, error) {
+	if name == protocol.DefaultMapName {
+		return protocol.DefaultMap, nil
+	}
+
+	id, err := c.findMap(ctx, name)
+	if err != nil {
+		return protocol.NoMapID, err
+	}
+	c.routes.setName(name, id)
+	return id, nil
+}
+
+// CachedMapID returns the last result of [Cluster.FindMap] for name, unless that map has since been deleted, or renamed
+// by a restore. It does not block.
+func (c *Cluster) CachedMapID(name string) (id protocol.MapID, ok bool) {
+	if name == protocol.DefaultMapName {
+		return protocol.DefaultMap, true
+	}
+
+	id, ok = c.routes.cachedID(name)
+	if current := c.Primary(id).MapName; !ok || (current != "" && current != name) {
+		return protocol.NoMapID, false
+	}
+	return id, true
+}
+
+// findMap looks up a map's ID, retrying until a server responds or the request timeout expires. It starts with the
+// server that provides the event stream. If the name is cached, it tries no other server, so that the call does not
+// block during an outage.
+func (c *Cluster) findMap(ctx context.Context, name string) (protocol.MapID, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.Map(protocol.DefaultMap).Rerouter.RequestTimeout())
+	defer cancel()
+	defer context.AfterFunc(c.ctx, cancel)()
+
+	var failures reach.Failures
+	address := c.routes.currentMonitor()
+	for i := 0; ; i++ {
+		if address != "" {
+			id, err := c.queryMap(ctx, address, name)
+			if err == nil || isPermanentMapError(err) {
+				return id, err
+			}
+			if len(failures) == 0 || ctx.Err() == nil {
+				failures.Add(address, err)
+			}
+		}
+		if id, ok := c.routes.cachedID(name); ok {
+			return id, nil
+		}
+		if len(failures) > 0 && (failures.ArePermanent(c.options.Addresses) || wake.Sleep(ctx, lookupRetryDelay) != nil) {
+			code := problem.NoPrimary
+			if problem.CodeOf(failures.Cause()) == problem.Unauthenticated {
+				code = problem.Unauthenticated
+			}
+			return 0, problem.Errorf(code, "%v", failures.Cause())
+		}
+		address = c.options.Addresses[i%len(c.options.Addresses)]
+	}
+}
+
+// isPermanentMapError reports whether retrying the lookup on another server would be pointless.
+func isPermanentMapError(err error) bool {
+	code := problem.CodeOf(err)
+	return code != "" && code != problem.Unauthenticated && !code.Meaning().Retryable && !web.IsForeign(err)
+}
+
+// queryMap looks up a map's ID on one server.
+func (c *Cluster) queryMap(ctx context.Context, address, name string) (protocol.MapID, error) {
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
+	defer cancel()
+	var status wire.MapStatus
+	err := web.Call(ctx, c.http, http.MethodGet, address, wire.PathMaps+"/"+url.PathEscape(name), nil, &status)
+	if route, _ := c.routes.get(status.Map); err == nil && route.Primary.Dropped {
+		// The server is lagging, so a new map with this name may exist.
+		err = problem.Errorf(problem.NoLeader, "%s is out of date: it reports a deleted map with this name", address)
+	}
+	if problem.CodeOf(err) == problem.NoSuchMap {
+		c.routes.evictName(name)
+	}
+	return status.Map, err
+}

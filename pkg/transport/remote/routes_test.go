@@ -1,0 +1,34 @@
+package remote
+
+import (
+	"testing"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestRouteTable_IgnoresStaleEvents(t *testing.T) {
+	v := newRouteTable(nil, zerolog.Nop())
+	update := func(epoch protocol.Epoch, version protocol.Version, name string) {
+		_, err := v.update("m", wire.PrimaryEvent{Cluster: "c", Epoch: epoch, Version: version, Name: name, Address: name})
+		require.NoError(t, err)
+	}
+	update(3, 7, "a")
+	first, changed := v.get(0)
+	require.Equal(t, wire.PrimaryEvent{Cluster: "c", Name: "a", Address: "a", Epoch: 3, Version: 7}, first.Primary)
+	update(2, 8, "b")
+	update(3, 6, "b")
+	update(3, 7, "a")
+	select {
+	case <-changed:
+		require.Fail(t, "a stale event changed the route")
+	default:
+	}
+	update(4, 9, "b")
+	<-changed
+	next, _ := v.get(0)
+	require.Equal(t, "b", next.Primary.Name)
+}
