@@ -54,7 +54,7 @@ type example func(*testing.T, *fixture) (after func(*testing.T))
 func TestExamples_SurviveFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)
-	bin, err := build.Programs(t.Context(), "./monitor", "./appnode", "./pkg/understudy/examples/shop",
+	bin, err := build.Programs(t.Context(), "./monitor", "./appnode", "./client", "./pkg/understudy/examples/shop",
 		"./pkg/understudy/examples/queue", "./pkg/understudy/examples/leader")
 	require.NoError(t, err)
 	c, err := cluster.Start(t.Context(), cluster.Options{Binaries: cluster.BinariesIn(bin), Nodes: 2, Monitors: 1, Dir: t.TempDir()})
@@ -208,7 +208,7 @@ func queue(t *testing.T, f *fixture) func(*testing.T) {
 	}
 }
 
-// The script reads from the node that is killed. It must print each complete state exactly once, in order.
+// The script reads through a local proxy. It must print each complete state exactly once, in order.
 func config(t *testing.T, f *fixture) func(*testing.T) {
 	python, err := exec.LookPath("python3")
 	if err != nil {
@@ -222,7 +222,10 @@ func config(t *testing.T, f *fixture) func(*testing.T) {
 	}
 	require.NoError(t, set(t.Context(), 0))
 	file := filepath.Join(t.TempDir(), "config.json")
-	p := start(t, python, "-B", sources+"python/follow.py", "--servers", strings.TrimPrefix(f.URL(f.primary), "http://")+","+f.monitor, file)
+	free, err := cluster.FreeAddresses(t.Context(), 1)
+	require.NoError(t, err)
+	start(t, filepath.Join(f.bin, "client"), "proxy", "--monitor", f.monitor, "--listen", free[0])
+	p := start(t, python, "-B", sources+"python/follow.py", "--proxy", free[0], file)
 	await(t, "the first state is printed", func() bool { return len(p.lines()) > 0 })
 	end := repeat(t, set)
 	return func(t *testing.T) {

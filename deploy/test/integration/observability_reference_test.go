@@ -54,6 +54,10 @@ func TestMetricsReference_IsCurrent(t *testing.T) {
 		require.NoError(t, err)
 		require.NotEmpty(t, files)
 		for _, file := range files {
+			if strings.HasSuffix(file, "client/proxy/metrics.go") {
+				continue // The page covers monitors and nodes. docs/proxy.md lists these metrics.
+			}
+
 			source, err := os.ReadFile(file)
 			require.NoError(t, err)
 			for _, help := range helpLiteral.FindAllStringSubmatch(string(source), -1) {

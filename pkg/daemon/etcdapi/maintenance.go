@@ -3,6 +3,7 @@ package etcdapi
 import (
 	"context"
 	"hash/crc32"
+	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -101,9 +102,13 @@ func (s clusterService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.Ha
 // starting with this process.
 func (s clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.MemberListResponse, error) {
 	scheme := "http://"
-	if access.PeerFromContext(ctx).Encrypted {
+	switch {
+	case access.PeerFromContext(ctx).Encrypted:
 		scheme = "https://"
+	case strings.HasPrefix(s.opts.Address, "/"):
+		scheme = "unix://"
 	}
+
 	c, processes := callFromContext(ctx), s.opts.Route().Processes()
 	cost := c.sizedEntryCost(len(s.opts.Name) + len(s.opts.Address))
 	for _, address := range processes {

@@ -101,7 +101,9 @@ func (c *connection) Ready(conn net.Conn) net.Conn {
 
 // withPeer adds the peer's identity and address to ctx.
 func (c *connection) withPeer(ctx context.Context) context.Context {
-	return access.WithAddress(access.WithPeer(ctx, secure.ConnPeer(c.Conn)), c.RemoteAddr().String())
+	peer := secure.ConnPeer(c.Conn)
+	peer.MustLogIn = c.listener.mustLogIn
+	return access.WithAddress(access.WithPeer(ctx, peer), c.RemoteAddr().String())
 }
 
 // withConnection is the server's ConnContext hook. It returns the base context for a new connection's requests.

@@ -1,5 +1,5 @@
-// Package httpd is the HTTP server of monitors and nodes. It accepts, limits and drains connections, and delegates
-// requests to a handler.
+// Package httpd is the HTTP server of monitors, nodes and local proxies. It accepts, limits and drains connections, and
+// delegates requests to a handler.
 //
 // Start with [Serve], which lists the middleware chain. listener.go charges each connection to its caller's account and
 // evicts connections to admit new ones. requests.go charges requests, and connection.go enforces per-connection limits.
@@ -42,7 +42,9 @@ type Options struct {
 	// HostNames lists the process's host names, with optional ports. Package access rejects requests for any other host,
 	// except IP addresses.
 	HostNames []string
-	Users     *access.Users // users who may authenticate over TLS; may be nil
+	AnyHost   bool          // see [access.Guard]
+	Users     *access.Users // users who may authenticate; may be nil
+	MustLogIn bool          // plaintext connections must authenticate too
 	Ledger    *quota.Ledger // per-caller quotas; nil means unlimited
 	// OnOverload, if not nil, is called for each client request rejected for exceeding its quota.
 	OnOverload func(*http.Request)
@@ -91,6 +93,7 @@ func Serve(ctx context.Context, ln net.Listener, opts Options) error {
 func newServer(opts Options) *http.Server {
 	guard := access.NewGuard(opts.HostNames...)
 	guard.Admit = admitRequest
+	guard.AnyHost = opts.AnyHost
 	if opts.Users != nil {
 		guard.Users = opts.Users
 	}

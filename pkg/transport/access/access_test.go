@@ -18,7 +18,8 @@ func TestGuard_RejectionStatesWhatIsAllowed(t *testing.T) {
 	for _, c := range []struct{ method, path, host, origin, wantText string }{
 		{
 			"GET", "/v1/state", "evil.example:8080", "",
-			"evil.example:8080 is not a host name of this process: use its IP address or localhost or m1.example.org, or add the name with --host",
+			"evil.example:8080 is not a host name of this process: use its IP address or localhost or m1.example.org, " +
+				"or add the name with --host (--expose-as on a proxy)",
 		},
 		{"POST", "/internal/assign", "127.0.0.1:8080", "", "/internal/assign requires Host: understudy.internal, so " + web.ProxyAdvice},
 		{

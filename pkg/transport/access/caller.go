@@ -27,7 +27,9 @@ const (
 // Peer is the remote end of a connection, as identified by its certificate. The zero value denotes a plaintext
 // connection with an unknown peer.
 type Peer struct {
-	Encrypted   bool
+	Encrypted bool
+	// MustLogIn is set for a plaintext connection that is not trusted, such as a TCP connection to a local proxy.
+	MustLogIn   bool
 	Role        Role // empty if the peer presented no cluster certificate
 	Name        string
 	UUID        protocol.UUID        // nodes only
@@ -40,9 +42,12 @@ type Peer struct {
 // isMember reports whether the peer is a monitor or a node.
 func (p Peer) isMember() bool { return p.Role == RoleMonitor || p.Role == RoleNode }
 
-// IsUnauthenticated reports whether the connection uses TLS but the peer presented no cluster certificate. Its requests
-// may still log in as a user.
-func (p Peer) IsUnauthenticated() bool { return p.Encrypted && p.Role == "" }
+// IsOpen reports whether the connection has no authentication, so that the peer has full access.
+func (p Peer) IsOpen() bool { return !p.Encrypted && !p.MustLogIn }
+
+// IsUnauthenticated reports whether the connection requires authentication but the peer presented no cluster
+// certificate. Its requests may still log in as a user.
+func (p Peer) IsUnauthenticated() bool { return !p.IsOpen() && p.Role == "" }
 
 // origin holds everything a context knows about the sender of its request. It is a single value because context lookups
 // are linear in the chain length, and even a small request makes a dozen of them. It is immutable once stored in a
@@ -86,10 +91,10 @@ func WithSenderFrom(ctx, from context.Context) context.Context {
 }
 
 // WithPeer returns the base context for requests on a connection to p. The user is root if p is a client with the
-// secret or the connection is plaintext, and is unset otherwise.
+// secret or the connection is open, and is unset otherwise.
 func WithPeer(ctx context.Context, p Peer) context.Context {
 	var u user
-	if !p.Encrypted || p.Role == RoleClient {
+	if p.IsOpen() || p.Role == RoleClient {
 		u.name = protocol.RootUser
 	}
 	return withOrigin(ctx, func(o *origin) { o.peer, o.user = p, u })
@@ -129,7 +134,7 @@ func WithForwardedUser(ctx context.Context, name string) (context.Context, error
 	return ctx, nil
 }
 
-// IsUnauthenticated reports whether a request arrived over TLS from a sender that has neither presented a cluster
+// IsUnauthenticated reports whether a request requires authentication, and its sender has neither presented a cluster
 // certificate nor logged in.
 func IsUnauthenticated(ctx context.Context) bool {
 	o := contextOrigin(ctx)

@@ -161,6 +161,13 @@ func (c *Cluster) TemporaryMap(id protocol.MapID) (_ *Map, end func()) {
 	return c.startMap(ctx, id), end
 }
 
+// ID returns the cluster's ID, or "" until a monitor has announced a primary.
+func (c *Cluster) ID() string {
+	c.routes.mu.Lock()
+	defer c.routes.mu.Unlock()
+	return c.routes.cluster
+}
+
 // Primary returns the latest announcement of a map's primary, or the zero value if there has been none.
 func (c *Cluster) Primary(id protocol.MapID) wire.PrimaryEvent {
 	route, _ := c.routes.get(id)

@@ -1,18 +1,18 @@
 #!/usr/bin/env python3
 """Mirrors the keys under a prefix into a JSON file for other programs to read.
 
-It uses only the standard library and understudy.py. To use the settings in your own program, call follow.
+It needs a local proxy and only the standard library. To use the settings in your own program, call follow.
 """
 
 import argparse
+import contextlib
 import http.client
 import json
 import os
+import pathlib
 import sys
 import time
 import urllib.parse
-
-from understudy import Client
 
 
 def events(stream):
@@ -27,17 +27,18 @@ def events(stream):
         fields = {}
 
 
-def follow(client, prefix):
+def follow(proxy, password, prefix):
     """Yields all settings, initially and after each write. It never yields a partial write.
 
-    The stream continues through a failover. If its server fails, the watch resumes on the next one from the last ID.
-    A healthy server sends data every 10 s, so the client's 15 s timeout detects a dead one.
+    The stream continues through a failover. After a longer outage or a restart of the proxy, it resumes from the last ID.
     """
     settings, since = {}, None
     while True:
         query = urllib.parse.urlencode({"prefix": prefix, **({"since": since} if since else {})})
         try:
-            with client.open("GET", "/v1/watch?" + query) as stream:
+            with contextlib.closing(http.client.HTTPConnection(proxy, timeout=30)) as connection:
+                connection.request("GET", "/v1/watch?" + query, headers={"Authorization": "Bearer " + password})
+                stream = connection.getresponse()
                 if stream.status in (400, 410):  # The history is gone, so restart from a snapshot.
                     since = None
                 if stream.status != 200:
@@ -58,18 +59,19 @@ def follow(client, prefix):
                         yield dict(settings)
         except (OSError, http.client.HTTPException) as error:
             print(f"watch failed: {error}", file=sys.stderr)
-        client.failures += 1  # Selects the next address.
         time.sleep(0.5)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--servers", default="127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082", help="monitors or nodes")
+    parser.add_argument("--proxy", default="127.0.0.1:7379", help="the address of understudy proxy")
     parser.add_argument("--prefix", default="config/")
-    parser.add_argument("--login", help="a login file, instead of --servers")
+    parser.add_argument("--password-file", type=pathlib.Path, help="the proxy's local password file, if it has one")
     parser.add_argument("file")
     args = parser.parse_args()
-    for settings in follow(Client(args.login, args.servers.split(",")), args.prefix):
+
+    password = args.password_file.read_text().strip() if args.password_file else ""
+    for settings in follow(args.proxy, password, args.prefix):
         text = json.dumps(settings, sort_keys=True)
         with open(args.file + ".new", "w", encoding="utf-8") as new:
             print(text, file=new, flush=True)

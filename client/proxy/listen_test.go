@@ -1,0 +1,153 @@
+package proxy
+
+import (
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+const anyPort = "127.0.0.1:0"
+
+func mustListen(t *testing.T, s Settings, inherited ...net.Listener) *Sockets {
+	t.Helper()
+	sockets, err := Listen(t.Context(), s, inherited)
+	require.NoError(t, err)
+	t.Cleanup(sockets.Close)
+	return sockets
+}
+
+func listenDirectly(t *testing.T, network, address string) net.Listener {
+	t.Helper()
+	ln, err := new(net.ListenConfig).Listen(t.Context(), network, address)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = ln.Close() })
+	return ln
+}
+
+// socketPath returns a path that is short enough for a Unix socket, whatever TMPDIR is.
+func socketPath(t *testing.T) string {
+	t.Helper()
+	dir, err := os.MkdirTemp("/tmp", "proxy") //nolint:usetesting // see above
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return filepath.Join(dir, "proxy.sock")
+}
+
+func requireMode(t *testing.T, want os.FileMode, path string) {
+	t.Helper()
+	info, err := os.Stat(path)
+	require.NoError(t, err)
+	require.Equal(t, want, info.Mode().Perm())
+}
+
+func TestListen_RejectsUnsafeOrUselessSettings(t *testing.T) {
+	busy := listenDirectly(t, "tcp", anyPort).Addr().String()
+	public := []string{anyPort, "0.0.0.0:0"}
+
+	for want, s := range map[string]Settings{
+		`invalid --listen "7379"`:                  {Listen: []string{"7379"}},
+		`invalid --listen "app.example:7379"`:      {Listen: []string{"app.example:7379"}},
+		`invalid --listen "127.0.0.1:65536"`:       {Listen: []string{"127.0.0.1:65536"}},
+		`invalid --listen "http://127.0.0.1:7379"`: {Listen: []string{"http://127.0.0.1:7379"}},
+		"invalid --health-listen":                  {HealthListen: "/run/health.sock"},
+		"other hosts could reach 0.0.0.0:0":        {Listen: public},
+		"other hosts could reach :0":               {Listen: []string{":0"}},
+		"--no-password would admit every host":     {Listen: public, ExposeAs: "app:7379", NoPassword: true},
+		"invalid --expose-as":                      {Listen: public, ExposeAs: "app"},
+		"--expose-as has no effect":                {ExposeAs: "app:7379"},
+		"mutually exclusive":                       {PasswordFile: "password", NoPassword: true},
+		"--local-password-file has no effect":      {Listen: []string{socketPath(t)}, PasswordFile: "password"},
+		"choose another address with --listen":     {Listen: []string{anyPort, busy}},
+		"another address with --health-listen":     {Listen: []string{anyPort}, HealthListen: busy},
+	} {
+		dir := t.TempDir()
+		s.LoginFile = filepath.Join(dir, "shop.login")
+		_, err := Listen(t.Context(), s, nil)
+		require.ErrorContains(t, err, want)
+
+		created, err := os.ReadDir(dir)
+		require.NoError(t, err)
+		require.Empty(t, created)
+	}
+}
+
+func TestListen_CreatesPasswordOnce(t *testing.T) {
+	s := Settings{Listen: []string{anyPort, socketPath(t)}, LoginFile: filepath.Join(t.TempDir(), "shop.login")}
+
+	first := mustListen(t, s)
+	require.Equal(t, s.LoginFile+".local-password", first.PasswordFile)
+	requireMode(t, 0o600, first.PasswordFile)
+	text, err := os.ReadFile(first.PasswordFile)
+	require.NoError(t, err)
+	require.Equal(t, first.Clients[0].Password+"\n", string(text))
+	require.Empty(t, first.Clients[1].Password, "a Unix socket needs none")
+	first.Close()
+
+	require.Equal(t, first.Clients[0].Password, mustListen(t, s).Clients[0].Password)
+}
+
+func TestListen_ChecksOwnPassword(t *testing.T) {
+	for password, valid := range map[string]bool{
+		"":                                      false,
+		strings.Repeat("x", minPasswordBytes-1): false,
+		strings.Repeat("x", minPasswordBytes):   true,
+		strings.Repeat("x", maxPasswordBytes):   true,
+		strings.Repeat("x", maxPasswordBytes+1): false,
+		"long enough, but with spaces":          false,
+	} {
+		file := filepath.Join(t.TempDir(), "password")
+		require.NoError(t, os.WriteFile(file, []byte(password+"\n"), 0o600))
+		s := Settings{Listen: []string{anyPort}, PasswordFile: file}
+
+		if valid {
+			require.Equal(t, password, mustListen(t, s).Clients[0].Password)
+		} else {
+			_, err := Listen(t.Context(), s, nil)
+			require.ErrorContains(t, err, "must contain one password")
+		}
+	}
+}
+
+func TestListen_OmitsPassword(t *testing.T) {
+	for name, s := range map[string]Settings{
+		"unencrypted cluster": {Listen: []string{"localhost:0"}},
+		"on request":          {Listen: []string{anyPort}, LoginFile: "shop.login", NoPassword: true},
+		"Unix socket":         {Listen: []string{"unix://" + socketPath(t)}, LoginFile: "shop.login"},
+	} {
+		sockets := mustListen(t, s)
+		require.Empty(t, sockets.PasswordFile, name)
+		require.Empty(t, sockets.Clients[0].Password, name)
+	}
+}
+
+func TestListen_ReplacesOnlyStaleSocket(t *testing.T) {
+	path := socketPath(t)
+	s := Settings{Listen: []string{path}}
+
+	running := listenDirectly(t, "unix", path)
+	_, err := Listen(t.Context(), s, nil)
+	require.ErrorContains(t, err, "address already in use")
+
+	running.(*net.UnixListener).SetUnlinkOnClose(false)
+	require.NoError(t, running.Close())
+	require.True(t, mustListen(t, s).Clients[0].IsUnix())
+	requireMode(t, 0o660, path)
+}
+
+func TestListen_ChecksInheritedSockets(t *testing.T) {
+	tcp := listenDirectly(t, "tcp", anyPort)
+	sockets := mustListen(t, Settings{LoginFile: filepath.Join(t.TempDir(), "shop.login")}, tcp)
+	require.Len(t, sockets.Clients, 1, "it replaces the default address")
+	require.Equal(t, tcp.Addr().String(), sockets.Clients[0].Address)
+	require.NotEmpty(t, sockets.Clients[0].Password)
+
+	path := socketPath(t)
+	unix := listenDirectly(t, "unix", path)
+	require.NoError(t, os.Chmod(path, 0o666))
+	_, err := Listen(t.Context(), Settings{}, []net.Listener{unix})
+	require.ErrorContains(t, err, "SocketMode=0660")
+}

@@ -1,0 +1,44 @@
+package proxy
+
+import (
+	"net/http"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+)
+
+// metrics describes the requests as the proxy's callers experience them. It is safe for concurrent use.
+type metrics struct {
+	handler  http.Handler // GET /metrics
+	failed   prometheus.Counter
+	duration prometheus.Histogram
+}
+
+func newMetrics() *metrics {
+	m := &metrics{
+		failed: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "understudy_proxy_requests_failed_total",
+			Help: "Requests that failed because the cluster was unavailable or a quota was exceeded.",
+		}),
+		duration: prometheus.NewHistogram(prometheus.HistogramOpts{
+			Name:    "understudy_proxy_request_duration_seconds",
+			Help:    "Time that reads, writes and lease requests waited for the cluster, including failovers.",
+			Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10},
+		}),
+	}
+
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(m.failed, m.duration, collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	m.handler = promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
+	return m
+}
+
+// observe records a completed request. failed is 1 if it failed, and 0 otherwise.
+func (m *metrics) observe(failed uint64, latency time.Duration) {
+	if failed > 0 {
+		m.failed.Inc()
+	}
+	m.duration.Observe(latency.Seconds())
+}

@@ -1,0 +1,64 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/proxy"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// The proxy prints what its guide shows, and the guides' clients work through it, also after the primary is killed.
+func TestLocalProxy_RunsGuideExamples(t *testing.T) {
+	testsize.FullOnly(t)
+	for _, name := range []string{"curl", "etcdctl", "python3"} {
+		requireProgram(t, name)
+	}
+	f, dir := startCluster(t, encrypted), t.TempDir()
+	added := f.client("user", "add", "shop", "--can", "write", "--write-login", filepath.Join(dir, "shop.login"))
+	require.Zero(t, added.code, added.stderr)
+
+	address := freeAddress(t)
+	localize := strings.NewReplacer(proxy.DefaultAddress, address).Replace
+	blocks := anyBlock.FindAllStringSubmatch(localize(document(t, "docs/proxy.md")), 2)
+	commandLine, wantOutput, _ := strings.Cut(blocks[0][2], "\n")
+	shellClients, pythonClient := blocks[1][2], localize(clientGuideBlock(t, "import http.client"))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "example.py"), []byte(pythonClient), 0o600))
+
+	output, err := os.Create(filepath.Join(dir, "output"))
+	require.NoError(t, err)
+	defer output.Close()
+	args := strings.Fields(strings.TrimPrefix(commandLine, "$ understudy "))
+	cmd := exec.CommandContext(t.Context(), binaries.Client, append(args, "--listen", address)...)
+	cmd.Dir = dir
+	cmd.Stdout = output
+	cmd.Stderr = t.Output()
+	require.NoError(t, cmd.Start())
+	t.Cleanup(func() { _ = cmd.Wait() }) // killed by the context
+
+	var printed []byte
+	f.await("the proxy has started", func() bool {
+		printed, err = os.ReadFile(output.Name())
+		return err == nil && len(printed) > 0
+	})
+	require.Equal(t, wantOutput, string(printed))
+
+	const prelude = "export no_proxy='*' ETCDCTL_DIAL_TIMEOUT=30s ETCDCTL_COMMAND_TIMEOUT=30s; exec 2>&1\n"
+	runClients := func(visits int) {
+		require.Contains(t, runScript(t, dir, prelude+shellClients), fmt.Sprintf("visits\n%d\n", visits))
+		require.Equal(t, "(204, b'')\n(200, b'Ada')\n", runScript(t, dir, "python3 example.py"))
+	}
+	runClients(1)
+	primary, _ := f.roles()
+	f.kill(primary)
+	runClients(2)
+
+	require.NoError(t, cmd.Process.Signal(os.Interrupt))
+	require.NoError(t, cmd.Wait())
+}
