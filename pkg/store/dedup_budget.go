@@ -16,8 +16,9 @@ import (
 // does so, before it evaluates a transaction. Other replicas cache the response of every record, and a duplicate ID
 // always receives its response. The budget may therefore differ between nodes without affecting the replicated state.
 //
-// A client may use three fifths of the budget left by other clients, which leaves capacity for another client. Two
+// A client may use three fifths of the budget left by other clients, which leaves capacity for another client. Three
 // further rules protect ordinary writes, which use session IDs and acknowledge earlier responses:
+//   - The primary charges them to a different client than the same user's idempotency keys; see [NextRecord.Sender].
 //   - They have a reserve on top of the budget, because many clients with idempotency keys can nearly exhaust the
 //     budget, and because the budget shrinks when a node with less memory joins. Only users and root get a reserve, not
 //     clients identified by address, so the number of reserves is bounded.

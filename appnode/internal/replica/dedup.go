@@ -6,8 +6,10 @@ import (
 	"time"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
 	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/transport/access"
 )
 
 // This file keeps the combined deduplication caches of all maps within each member's memory budget.
@@ -24,6 +26,15 @@ const expiryInterval = time.Minute
 // expireDedupTxn is a sentinel transaction that only evicts expired cache entries. [primaryEpoch.execute] recognizes it
 // by pointer identity.
 var expireDedupTxn = new(kv.Txn)
+
+// isIdempotencyKey reports whether a client supplied id as an idempotency key. Routers and the Go library set Lowest to
+// at least 1, even in a session's first write, whereas [kv.ParseKey] leaves it at 0.
+func isIdempotencyKey(id kv.ID) bool { return id.Lowest == 0 }
+
+// dedupUser returns the user on whose behalf a write is made. Members that write for themselves count as root.
+func dedupUser(ctx context.Context) string {
+	return cmp.Or(access.UserFromContext(ctx), protocol.RootUser)
+}
 
 // dedupBudget returns the deduplication cache budget of the most constrained member.
 func (a *memoryAccount) dedupBudget() store.DedupBudget {

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
+	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -101,5 +103,76 @@ func TestDedup_BudgetGrowsWithSmallestMember(t *testing.T) {
 		a := newTestAccount(s, protocol.MapConfig{Members: []protocol.UUID{"a", "b"}})
 
 		require.Equal(t, want, a.dedupBudget().Remaining())
+	}
+}
+
+// userContext returns the context of a request that a monitor forwards for user.
+func userContext(t *testing.T, user string) context.Context {
+	monitor := access.WithPeer(t.Context(), access.Peer{Encrypted: true, Role: access.RoleMonitor, Name: "m1"})
+	ctx, err := access.WithForwardedUser(monitor, user)
+	require.NoError(t, err)
+	return ctx
+}
+
+// chosenKeyID returns the ID of a write with an idempotency key.
+func chosenKeyID(ctx context.Context, n int) kv.ID {
+	return kv.ID{Key: fmt.Sprint(access.ClientKey(ctx), n)}.WithClient(access.ClientKey(ctx))
+}
+
+// exhaustQuota sends writes until one is rejected.
+func (m *member) exhaustQuota(ctx context.Context, id func(context.Context, int) kv.ID) {
+	for n := range 1000 {
+		if out := m.send(ctx, withID(id(ctx, n), put("k", "v"))); out.err != nil {
+			require.Equal(m.fixture.t, problem.Overloaded, out.code())
+			return
+		}
+	}
+	require.FailNow(m.fixture.t, "no write was rejected")
+}
+
+// A client exhausts its idempotency keys. A new process must still be able to write for it, also after a failover.
+func TestDedup_KeysDoNotBlockWritesWithoutKey(t *testing.T) {
+	clients := map[string]func(*testing.T) context.Context{
+		"user":           func(t *testing.T) context.Context { return userContext(t, "shop") },
+		"forwarded root": func(t *testing.T) context.Context { return userContext(t, protocol.RootUser) },
+		"plaintext": func(t *testing.T) context.Context {
+			return access.WithAddress(access.WithPeer(t.Context(), access.Peer{}), "192.0.2.1")
+		},
+	}
+	keys := map[string]func(context.Context, int) kv.ID{
+		"chosen keys": chosenKeyID,
+		"keys in session form": func(_ context.Context, n int) kv.ID {
+			return kv.ID{Session: kv.SessionID{9}, StartSeq: 1, Serial: uint64(n + 1)}
+		},
+	}
+
+	for clientName, newContext := range clients {
+		for keyName, id := range keys {
+			t.Run(clientName+"/"+keyName, func(t *testing.T) {
+				withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+					ctx := newContext(t)
+					a.write("first", "v")
+					a.replica.opts.DedupBytes = 100 * store.MinDedupEntryCost // The writers are idle.
+					b.replica.opts.DedupBytes = 100 * store.MinDedupEntryCost
+
+					writeWithoutKey := func(m *member, session byte) {
+						for serial := uint64(1); serial <= 100; serial++ {
+							id := kv.ID{Session: kv.SessionID{session}, StartSeq: 1, Serial: serial, Lowest: serial}
+							require.NoError(t, m.send(ctx, withID(id, put("k", "v"))).err)
+						}
+					}
+
+					a.exhaustQuota(ctx, id)
+					writeWithoutKey(a, 1)
+
+					f.requireSameState(a, b)
+					f.registry.promote("b", "a")
+					f.eventually("the takeover", func() bool { return b.replica.Status().Serving })
+
+					b.exhaustQuota(ctx, id)
+					writeWithoutKey(b, 2)
+				})
+			})
+		}
 	}
 }
