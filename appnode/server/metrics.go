@@ -68,7 +68,13 @@ var statusMetrics = []struct {
 		"Capacity of the deduplication cache. When it is full, the oldest sessions are evicted or new writes are rejected.",
 		[]string{"map", "kind"},
 	},
-	{"dedup_cache_limit_bytes", "Maximum size of the deduplication cache.", []string{"map"}},
+	{"dedup_cache_limit_bytes", "Maximum size of the deduplication cache. One client can use 60% of it.", []string{"map"}},
+	{
+		"dedup_quota_used_ratio",
+		"On a primary: used fraction of the fullest client quota in the deduplication cache; 0 below 0.8, " +
+			"and 1 if writes are rejected.",
+		[]string{"map"},
+	},
 }
 
 // statusCollector derives metrics from the node's status on each scrape. Ordinary gauges would leave stale series
@@ -105,6 +111,7 @@ func (c *statusCollector) Collect(out chan<- prometheus.Metric) {
 		s.gauge("epoch", float64(report.Epoch), report.Name)
 		s.gauge("journal_seq", float64(report.Position.Seq), report.Name)
 		s.gauge("commit_seq", float64(report.Commit.Seq), report.Name)
+		s.gauge("dedup_quota_used_ratio", float64(report.DedupQuota.Percent)/100, report.Name)
 		if local, err := c.n.lookupReplica(report.Map); err == nil {
 			s.gauge("in_sync_replicas", float64(local.InSyncCount()), report.Name)
 			s.addReplica(report.Name, report.Role, local.Stats())

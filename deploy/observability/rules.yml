@@ -176,14 +176,15 @@ groups:
           description: At 100 % writes that add are answered with 507, and nothing else changes. Delete keys, or start the nodes one after the other with more memory and a higher --max-bytes.
           runbook: docs/troubleshooting.md#understudymapnearlimit
       - alert: UnderstudyDedupCacheNearlyFull
-        expr: >
-          understudy_dedup_cache_entries / understudy_dedup_cache_limit_entries > 0.8
-          or label_replace(understudy_dedup_cache_bytes / understudy_dedup_cache_limit_bytes, "kind", "bytes", "", "") > 0.8
-        for: 5m
+        # The cache's size is no measure, because a client is rejected when it has filled 60 % of the cache, or less.
+        expr: >-
+          label_replace(understudy_dedup_quota_used_ratio, "kind", "quota", "", "") >= 0.8
+          or understudy_dedup_cache_entries{kind="session"} / understudy_dedup_cache_limit_entries > 0.8
+        for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: The table of request ids of {{ $labels.instance }} of {{ $labels.cluster }} is {{ $value | humanizePercentage }} full ({{ $labels.kind }}).
-          description: When it is full, new sessions replace the oldest ones, and the writes of a client that has used up its share are refused until answers are ten minutes old. Look for a client that opens a session or makes up an Idempotency-Key more often than it needs to.
+          summary: The deduplication cache of map {{ $labels.map }} on {{ $labels.instance }} of {{ $labels.cluster }} is at {{ $value | humanizePercentage }} of its {{ $labels.kind }} limit.
+          description: At the quota limit, one user's writes are rejected for up to ten minutes, and `understudy status` names the user. At the session limit, new sessions evict the oldest. Look for an application that sends an Idempotency-Key with every write, or opens a client per request.
           runbook: docs/troubleshooting.md#understudydedupcachenearlyfull
       - alert: UnderstudyMaintenanceForgotten
         expr: max by (cluster, node) (understudy_node_maintenance) == 1

@@ -131,6 +131,7 @@ tests:
       - {series: 'understudy_map_limit_bytes{cluster="main",instance="app1",map="default"}', values: '100x310'}
       - {series: 'understudy_dedup_cache_entries{cluster="main",instance="app1",map="default",kind="session"}', values: '10x10 90x300'}
       - {series: 'understudy_dedup_cache_limit_entries{cluster="main",instance="app1",map="default",kind="session"}', values: '100x310'}
+      - {series: 'understudy_dedup_quota_used_ratio{cluster="main",instance="app1",map="default"}', values: '0x10 0.8x300'}
       - {series: 'understudy_build_info{cluster="main",instance="app1",version="0.4.0+dev"}', values: '1x310'}
       # This one has no version label, which differs from "0.4.0+dev".
       - {series: 'understudy_build_info{cluster="main",instance="app2"}', values: '_x11 1x300'}
@@ -151,4 +152,5 @@ tests:
           - {value: 1, labels: 'ALERTS{alertname="UnderstudySnapshotFailing",alertstate="firing",cluster="main",instance="app3",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyMapNearLimit",alertstate="firing",cluster="main",map="default",instance="app1",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyDedupCacheNearlyFull",alertstate="firing",cluster="main",map="default",instance="app1",kind="session",severity="ticket"}'}
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyDedupCacheNearlyFull",alertstate="firing",cluster="main",map="default",instance="app1",kind="quota",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyVersionsMixed",alertstate="firing",cluster="main",severity="ticket"}'}

@@ -141,6 +141,25 @@ func TestCheck_MemoryNearLimit(t *testing.T) {
 	require.Contains(t, problem(90<<20), "No write is rejected")
 }
 
+func TestCheck_DedupQuotaNearLimit(t *testing.T) {
+	c := healthy()
+	problems := func() string { return strings.Join(Check(c, now).WithCode(DedupQuotaNearLimit).Problems(), "") }
+	require.Empty(t, problems())
+
+	c.Nodes[0].Maps = []wire.NodeMapStatus{
+		{Name: "a", DedupQuota: protocol.DedupQuota{User: "cron", Percent: 80}},
+		{Name: "b", DedupQuota: protocol.DedupQuota{User: "shop", Percent: 100, Keys: true}},
+		{Name: "c", DedupQuota: protocol.DedupQuota{User: "shop", Percent: 90, Keys: true}},
+	}
+	require.Contains(t, problems(), "user shop has used 100% of its quota for idempotency keys in maps b, c")
+
+	c.Nodes[0].Maps = c.Nodes[0].Maps[:1]
+	require.Contains(t, problems(), "user cron has used 80% of its quota for cached responses in map a")
+
+	c.Nodes[0].State = protocol.StateUnreachable
+	require.Empty(t, problems(), "the report is stale")
+}
+
 // A last-resort candidate takes over after a crash, but a healthy primary does not hand over to it.
 func TestCheck_PredictsNoVIPHandoverToLastChoice(t *testing.T) {
 	c := healthy()

@@ -456,3 +456,37 @@ func (c *checker) checkMemory() {
 		})
 	}
 }
+
+// checkDedupQuotas reports, for each primary, the user that is closest to its quota in the deduplication cache. It does
+// not report each map, because maps can share a quota.
+func (c *checker) checkDedupQuotas() {
+	for _, n := range c.Nodes {
+		var fullest protocol.DedupQuota
+		for _, m := range n.Maps {
+			if m.DedupQuota.Percent > fullest.Percent {
+				fullest = m.DedupQuota
+			}
+		}
+		if fullest.Percent == 0 || n.State == protocol.StateUnreachable {
+			continue
+		}
+
+		names, _ := findReplicas(n, func(m wire.NodeMapStatus) bool {
+			return m.DedupQuota.User == fullest.User && m.DedupQuota.Keys == fullest.Keys
+		})
+		f := Finding{
+			Code: DedupQuotaNearLimit, Subject: Subject{KindNode, n.Name},
+			Summary: fmt.Sprintf("user %s has used %d%% of its quota for idempotency keys in %s",
+				fullest.User, fullest.Percent, names),
+			Impact:   "At 100%, its writes with an idempotency key are rejected",
+			NextStep: "Send fewer idempotency keys, or add memory to the nodes",
+		}
+		if !fullest.Keys {
+			f.Summary = fmt.Sprintf("user %s has used %d%% of its quota for cached responses in %s",
+				fullest.User, fullest.Percent, names)
+			f.Impact = "At 100%, its writes can be rejected even without an idempotency key"
+			f.NextStep = "Reuse clients, return less data from writes, or add memory to the nodes"
+		}
+		c.add(f)
+	}
+}

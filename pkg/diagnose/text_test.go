@@ -81,6 +81,12 @@ var faults = []func(*wire.Cluster){
 	func(c *wire.Cluster) {
 		c.Nodes[1].Maps = []wire.NodeMapStatus{{Name: "a", Fault: "timeout", WriteDelayMS: 90, ReplicaLagMS: 60_000}}
 	},
+	func(c *wire.Cluster) {
+		c.Nodes[0].Maps = []wire.NodeMapStatus{{Name: "a", DedupQuota: protocol.DedupQuota{User: "shop", Percent: 100, Keys: true}}}
+	},
+	func(c *wire.Cluster) {
+		c.Nodes[0].Maps = []wire.NodeMapStatus{{Name: "a", DedupQuota: protocol.DedupQuota{User: "shop", Percent: 80}}}
+	},
 }
 
 var expiredCertificate = &wire.Encryption{Expires: now.Add(-time.Hour)}

@@ -126,7 +126,8 @@ func (r *MapReport) equal(o *MapReport) bool {
 		r.Epoch == o.Epoch && r.Version == o.Version && r.Serving == o.Serving && r.Unverified == o.Unverified &&
 		r.Position == o.Position && r.Durable == o.Durable && r.Commit == o.Commit &&
 		r.Keys == o.Keys && r.Bytes == o.Bytes && r.BytesWritten == o.BytesWritten && r.BusyMS == o.BusyMS &&
-		r.Upstream == o.Upstream && r.Fault == o.Fault && r.Diverged == o.Diverged && slices.Equal(r.Peers, o.Peers)
+		r.Upstream == o.Upstream && r.Fault == o.Fault && r.Diverged == o.Diverged && slices.Equal(r.Peers, o.Peers) &&
+		r.DedupQuota == o.DedupQuota
 }
 
 func (c *MapConfig) id() MapID { return c.Map }

@@ -225,6 +225,16 @@ type MapReport struct {
 	Diverged bool `json:"diverged,omitempty"`
 	// Peers holds a primary's status for each of its standbys.
 	Peers []PeerReport `json:"peers,omitempty"`
+	// DedupQuota is set by a primary while a client is near its quota in the deduplication cache.
+	DedupQuota DedupQuota `json:"dedup_quota,omitzero"`
+}
+
+// DedupQuota describes the fullest client quota in a map's deduplication cache, as of that client's latest write in the
+// last ten minutes. It is zero if no client is near its quota.
+type DedupQuota struct {
+	User    string `json:"user"`
+	Percent int    `json:"percent"`        // 100 if the write was rejected
+	Keys    bool   `json:"keys,omitempty"` // the quota is for writes with an idempotency key
 }
 
 // IsCorrupt reports whether the journal is unusable.

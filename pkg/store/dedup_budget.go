@@ -40,6 +40,8 @@ const (
 	reserveDivisor = 16
 	// largeResponseBytes is the size of returned entries at which a response counts as large.
 	largeResponseBytes = 4 << 10
+	// DedupWarningPercent is the use of a client's quota from which [DedupUse] reports it.
+	DedupWarningPercent = 80
 )
 
 // Costs charged against the budget, in bytes.
@@ -107,6 +109,14 @@ func (s *state) DedupBytes() int64 { return s.dedup.costs.total }
 // ClientDedupBytes returns one client's portion of [state.DedupBytes].
 func (s *state) ClientDedupBytes(client uint32) int64 { return s.dedup.costs.forClient(client) }
 
+// DedupUse describes how close a client is to its quota, as determined when the primary admits or rejects a new ID.
+type DedupUse struct {
+	Checked bool   // false if the transaction had no new ID, in which case the other fields are zero
+	Client  uint32 // the client that is charged for the response
+	// Percent is the used part of the quota. It is 0 below [DedupWarningPercent], and 100 only if the ID was rejected.
+	Percent int
+}
+
 // checkCapacity rejects a new ID if the client lacks the capacity to cache its response. need is the expected cost of
 // the response, or 0 if it is small or unknown. Only the primary calls it.
 //
@@ -116,11 +126,13 @@ func (s *state) ClientDedupBytes(client uint32) int64 { return s.dedup.costs.for
 //   - If it acknowledges earlier responses, the available capacity is at least the reserve.
 //   - The responses it acknowledges are not counted, because its record will discard them.
 //   - If it is the session's oldest outstanding write and later writes have completed, the limit is seven eighths.
-func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) error {
+func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) (DedupUse, error) {
+	use := DedupUse{Checked: true, Client: client}
 	cache := &m.dedup
 	s := cache.session(id.Session)
 	if s != nil && s.count >= cache.limits.responses && s.countFrom(id.Lowest) >= cache.limits.responses {
-		return problem.RetryLater(problem.Overloaded,
+		use.Percent = 100
+		return use, problem.RetryLater(problem.Overloaded,
 			"deduplication cache is full: session has %d cached responses, starting at request %d",
 			cache.limits.responses, max(s.lowest, id.Lowest))
 	}
@@ -128,14 +140,18 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 	budget := cmp.Or(m.dedupBudget.Bytes, cache.limits.bytes)
 	responses := dedupPool{m.dedupBudget, &cache.costs, (*dedupEntry).cost}
 	responses.Bytes = budget
-	if err := responses.checkShare(id, s, client, need, meter); err != nil || budget <= cache.limits.bytes {
-		return err
+	percent, err := responses.checkShare(id, s, client, need, meter)
+	use.Percent = percent
+	if err != nil || budget <= cache.limits.bytes {
+		return use, err
 	}
 
 	// The space for results does not grow with the budget. It is shared by the same rules, or one client could have the
 	// others' results truncated.
 	results := dedupPool{DedupBudget{Bytes: cache.limits.bytes}, &cache.resultCosts, (*dedupEntry).resultCost}
-	return results.checkShare(id, s, client, need, meter)
+	percent, err = results.checkShare(id, s, client, need, meter)
+	use.Percent = max(use.Percent, percent)
+	return use, err
 }
 
 // dedupPool is a budget that clients share, with this map's charges against it.
@@ -145,12 +161,16 @@ type dedupPool struct {
 	costOf func(*dedupEntry) int64
 }
 
-// checkShare applies the rules of [Map.checkCapacity] to one pool. s is the ID's session, or nil.
-func (p dedupPool) checkShare(id kv.ID, s *session, client uint32, need int64, meter *Meter) error {
+// warningBytes returns the usage from which a client with the given available capacity is near its quota.
+func warningBytes(available int64) int64 { return available * 3 / 5 * DedupWarningPercent / 100 }
+
+// checkShare applies the rules of [Map.checkCapacity] to one pool, and returns the value for [DedupUse.Percent]. s is
+// the ID's session, or nil.
+func (p dedupPool) checkShare(id kv.ID, s *session, client uint32, need int64, meter *Meter) (int, error) {
 	budget := p.Bytes
 	totalUsed := p.costs.total + p.OtherMaps
-	if totalUsed+need < budget*3/5 {
-		return nil // It fits even if all usage is this client's.
+	if totalUsed+need < warningBytes(budget) {
+		return 0, nil // It fits easily even if all usage is this client's.
 	}
 
 	clientUsed := p.costs.forClient(client)
@@ -163,7 +183,7 @@ func (p dedupPool) checkShare(id kv.ID, s *session, client uint32, need int64, m
 		available = max(available, budget/reserveDivisor)
 	}
 
-	if clientUsed+need >= available*3/5 && s != nil {
+	if clientUsed+need >= warningBytes(available) && s != nil {
 		// Only a record can discard the responses that this ID acknowledges, so they must not prevent that record from
 		// being written.
 		for entry := range s.responses {
@@ -177,20 +197,26 @@ func (p dedupPool) checkShare(id kv.ID, s *session, client uint32, need int64, m
 				available += p.costOf(&entry.dedupEntry)
 			}
 		}
-
-		// The sender cannot acknowledge later responses until it receives this one, so allow extra headroom.
-		if id.Serial == id.Lowest && s.count > 0 && id.Serial < s.latest() && clientUsed+need < available*7/8 {
-			return nil
-		}
 	}
 
-	if clientUsed+need < available*3/5 {
-		return nil
+	used := clientUsed + need
+	limit := available * 3 / 5
+	if used < warningBytes(available) {
+		return 0, nil
 	}
-	return problem.RetryLater(problem.Overloaded,
+	if used < limit {
+		return max(DedupWarningPercent, int(100*used/limit)), nil
+	}
+
+	// The sender cannot acknowledge later responses until it receives this one, so allow extra headroom.
+	if s != nil && id.Serial == id.Lowest && s.count > 0 && id.Serial < s.latest() && used < available*7/8 {
+		return 99, nil
+	}
+
+	return 100, problem.RetryLater(problem.Overloaded,
 		"deduplication cache is full: responses to this client's writes in the last %s use %d bytes, "+
 			"limit %d; use fewer idempotency keys, or return less data from writes",
-		DedupRetention, clientUsed+need, max(0, available*3/5))
+		DedupRetention, used, max(0, limit))
 }
 
 // hasExpired reports whether further records at map time now would evict any response.

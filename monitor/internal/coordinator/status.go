@@ -415,13 +415,14 @@ func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
 // catching up. For all others, it is computed from the node's and the primary's heartbeats.
 func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) wire.NodeMapStatus {
 	out := wire.NodeMapStatus{
-		Map:      report.Map,
-		Name:     report.Name,
-		Role:     report.Role,
-		State:    report.State,
-		Position: report.Position,
-		Fault:    report.Fault,
-		Diverged: report.Diverged,
+		Map:        report.Map,
+		Name:       report.Name,
+		Role:       report.Role,
+		State:      report.State,
+		Position:   report.Position,
+		Fault:      report.Fault,
+		Diverged:   report.Diverged,
+		DedupQuota: report.DedupQuota,
 	}
 	switch {
 	case n.Down:

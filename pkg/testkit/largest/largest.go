@@ -203,6 +203,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 			Position: at, Durable: math.MaxUint64, Commit: at, Unverified: true, Diverged: true,
 			Keys: math.MaxInt, Bytes: math.MaxInt64, BytesWritten: math.MaxInt64, BusyMS: math.MaxInt64,
 			Upstream: r.UUID, Fault: strings.Repeat("\x01", protocol.MaxFaultLength), Peers: peers,
+			DedupQuota: protocol.DedupQuota{User: Name(0), Percent: 100, Keys: true},
 		})
 	}
 	return hb
