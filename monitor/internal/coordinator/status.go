@@ -427,6 +427,7 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 	switch {
 	case n.Down:
 		out.Role, out.State, out.Fault = protocol.RoleNone, protocol.StateUnreachable, "" // The report is stale.
+		out.DedupQuota = protocol.DedupQuota{}
 	case report.Upstream != "":
 		out.Upstream = s.reg.NodeName(report.Upstream)
 	}

@@ -4,6 +4,9 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover"
 )
 
 // No failover is possible while the registry cannot commit.
@@ -14,4 +17,12 @@ func TestCheckCanCommit_RequiresLeader(t *testing.T) {
 	require.ErrorContains(t, c.checkCanCommit(""), "m1 has no leader. Check that a quorum of monitors is running")
 	c.isLeader = false
 	require.ErrorContains(t, c.checkCanCommit("m1"), "m1 has no leader", "the monitor has not applied all acknowledged entries")
+}
+
+// A failed primary's last heartbeat is kept until the node returns, which may be long after the quota has recovered.
+func TestNodeMapStatus_OmitsDedupQuotaOfDownNode(t *testing.T) {
+	report := protocol.MapReport{DedupQuota: protocol.DedupQuota{User: "shop", Percent: 100, Keys: true}}
+
+	require.Equal(t, report.DedupQuota, status{}.nodeMapStatus(failover.NodeState{}, report).DedupQuota)
+	require.Zero(t, status{}.nodeMapStatus(failover.NodeState{Down: true}, report).DedupQuota)
 }
