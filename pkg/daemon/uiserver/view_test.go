@@ -321,6 +321,22 @@ func TestStatus_HidesOtherMapsFromMapUser(t *testing.T) {
 	require.Equal(t, "There is no map that you may see.", NewStatus("m1", c, singleMap).Summary)
 }
 
+// A quota warning names a user, which a user with permission for only that map must not learn.
+func TestStatus_HidesDedupQuotaFromMapUser(t *testing.T) {
+	c := healthy(1)
+	c.Nodes[0].Maps = []wire.NodeMapStatus{
+		{Name: "default", DedupQuota: protocol.DedupQuota{User: "billing", Percent: 100, Keys: true}},
+	}
+	render := func(perms Permissions) string {
+		text, err := json.Marshal(NewStatus("m1", c, perms))
+		require.NoError(t, err)
+		return string(text)
+	}
+
+	require.Contains(t, render(AllPermissions()), "billing")
+	require.NotContains(t, render(Permissions{Map: func(protocol.MapID) bool { return true }}), "billing")
+}
+
 func TestStatus_ShowsUnwritablePrimaryToMapUser(t *testing.T) {
 	c := healthy(2)
 	c.Maps[1].Primary, c.Nodes[0].Disk.Full = "app2", true
