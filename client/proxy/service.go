@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -53,10 +54,16 @@ func (s clusterService) explain(ctx context.Context, id protocol.MapID, err erro
 
 	explained := s.cluster.Explain(ctx, id, original)
 	if explained.Code == problem.Unauthenticated {
-		return problem.RetryLater(problem.NoPrimary, "the cluster rejects the proxy's login file: %v", explained)
+		return loginError{problem.RetryLater(problem.NoPrimary, "the cluster rejects the proxy's login file: %v", explained)}
 	}
 	return explained
 }
+
+// loginError reports that the cluster rejects the proxy's login.
+type loginError struct{ error }
+
+// Unwrap returns the error for each front end.
+func (e loginError) Unwrap() []error { return []error{e.error, etcdapi.ErrLoginRejected} }
 
 // clusterWatcher applies [clusterService.explain] to the errors of a watch.
 type clusterWatcher struct {

@@ -159,11 +159,12 @@ func (c *proxyCounter) stop(t *testing.T) int {
 }
 
 // watchCounter opens an etcd watch on the counter. The returned function checks that it has delivered every sum up to
-// last, in order. It uses a plain stream, which unlike etcd's client is never reopened.
+// last, in order. It uses a plain stream, which unlike etcd's client is never reopened. Like etcdctl, it requires a
+// leader, so that it does not sit out every error.
 func (p localProxy) watchCounter() (requireCounts func(last int)) {
 	ctx, cancel := context.WithTimeout(p.t.Context(), 5*time.Minute)
 	p.t.Cleanup(cancel)
-	stream, err := pb.NewWatchClient(p.mustEtcd().ActiveConnection()).Watch(ctx)
+	stream, err := pb.NewWatchClient(p.mustEtcd().ActiveConnection()).Watch(clientv3.WithRequireLeader(ctx))
 	require.NoError(p.t, err)
 
 	create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("count")}}
@@ -382,6 +383,9 @@ func TestProxy_FollowsLoginFile(t *testing.T) {
 			time.Sleep(2 * time.Second)
 			require.Equal(t, problem.NoPrimary, p.request(http.MethodGet, "/v1/kv/count", "").code())
 		}
+		_, err := p.mustEtcd().Put(t.Context(), "k", "")
+		require.ErrorContains(t, err, "code = Unavailable desc = the cluster rejects the proxy's login file")
+
 		save()
 		time.Sleep(2 * time.Second)
 		require.Empty(t, p.request(http.MethodPost, "/v1/kv/count?increment=1", "").code())

@@ -33,12 +33,20 @@ var etcdErrors = map[problem.Code]error{
 	problem.Forbidden:       rpctypes.ErrGRPCPermissionDenied,
 }
 
+// ErrLoginRejected is wrapped by the errors of a local proxy's service while the cluster rejects the proxy's login.
+// Clients must not be told "no leader", because those that require a leader then cancel their watches permanently.
+var ErrLoginRejected = status.Error(codes.Unavailable, "the cluster rejects the proxy's login file: replace that file")
+
 // toEtcdError converts err to the equivalent etcd error or, if there is none, to a gRPC status with err's text. nil and
 // gRPC status errors are returned unchanged.
 func toEtcdError(err error) error {
 	if err == nil {
 		return nil
 	}
+	if errors.Is(err, ErrLoginRejected) {
+		return ErrLoginRejected
+	}
+
 	code := problem.CodeOf(err)
 	if e := etcdErrors[code]; e != nil {
 		return e

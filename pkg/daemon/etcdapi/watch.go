@@ -797,7 +797,8 @@ func requiresLeader(ctx context.Context) bool {
 // primary is unavailable or overloaded, because most clients never restart a failed watch.
 func (s *watchStream) backoff(ctx context.Context, err error) bool {
 	code := status.Code(toEtcdError(err))
-	if s.requireLeader || (code != codes.Unavailable && code != codes.ResourceExhausted) {
+	prefersError := s.requireLeader && !errors.Is(err, ErrLoginRejected)
+	if prefersError || (code != codes.Unavailable && code != codes.ResourceExhausted) {
 		return false
 	}
 	select {
