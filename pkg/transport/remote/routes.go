@@ -195,12 +195,16 @@ func (t *routeTable) follow(ctx context.Context, client *http.Client, searchDone
 	// searchStart is when this monitor's first event arrived or the primary was last known, and is zero before the
 	// first event. Keep-alives also invoke OnEvent, so the timeout needs no timer.
 	var searchStart time.Time
+	// logged holds each monitor's last logged failure, until it responds. An outage would otherwise log every retry.
+	logged := map[string]string{}
+
 	stream := web.EventStream{HTTP: client, Monitors: t.monitors}
 	stream.OnEvent = func(monitor string, e web.Event) error {
 		if e.Name == wire.EventPrimary {
 			if err := t.handleEvent(monitor, e.Data); err != nil {
 				return err
 			}
+			delete(logged, monitor)
 		}
 		if e.Name == "" {
 			t.recordKeepAlive()
@@ -217,7 +221,10 @@ func (t *routeTable) follow(ctx context.Context, client *http.Client, searchDone
 	stream.OnDisconnect = func(monitor string, err error) error {
 		searchStart = time.Time{}
 		t.monitorLost(monitor, err)
-		t.log.Info().Str("monitor", monitor).Err(err).Msg("monitor lost")
+		if text := problem.Text(err); logged[monitor] != text {
+			logged[monitor] = text
+			t.log.Info().Str("monitor", monitor).Err(err).Msg("monitor lost")
+		}
 		return nil
 	}
 	_ = stream.Run(ctx) // OnDisconnect never fails, so Run returns only when ctx is done.

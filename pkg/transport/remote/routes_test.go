@@ -1,7 +1,14 @@
 package remote
 
 import (
+	"context"
+	"errors"
+	"net"
+	"net/http"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
@@ -31,4 +38,17 @@ func TestRouteTable_IgnoresStaleEvents(t *testing.T) {
 	<-changed
 	next, _ := v.get(0)
 	require.Equal(t, "b", next.Primary.Name)
+}
+
+func TestRouteTable_LogsRepeatedFailureOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		table := newRouteTable([]string{"m1:1", "m2:1"}, zerolog.New(&log))
+		dial := func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("connection refused") }
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+
+		table.follow(ctx, &http.Client{Transport: &http.Transport{DialContext: dial}}, func() bool { return false })
+		require.Equal(t, 2, strings.Count(log.String(), "connection refused"))
+	})
 }
