@@ -49,7 +49,7 @@ func TestDeadline_StartsWithFeatureLevel(t *testing.T) {
 			require.Equal(t, problem.UnsupportedVersion, problem.CodeOf(err), "%v", err)
 		}
 
-		// The nodes learn of the level at once, not with their next heartbeat.
+		// The nodes learn of the level immediately, not with their next heartbeat.
 		require.Empty(t, c.finishUpgrade().code())
 		time.Sleep(time.Millisecond)
 		_, err := lib.Txn(t.Context(), preciseTxn("precise", time.Hour))
