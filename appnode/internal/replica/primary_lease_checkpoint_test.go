@@ -214,8 +214,8 @@ func TestLeaseRecords_OnFullDisk(t *testing.T) {
 	})
 }
 
-// A standby without space for the checkpoint leaves the in-sync set immediately. As with any other write, that aborts
-// the quiesce, and the next attempt succeeds.
+// A standby without space for the checkpoint leaves the in-sync set immediately. If the quiesce has begun by then, it
+// is aborted, and the next attempt succeeds.
 func TestQuiesce_DoesNotWaitForFullStandby(t *testing.T) {
 	withTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 		a.lock("k")
@@ -223,7 +223,9 @@ func TestQuiesce_DoesNotWaitForFullStandby(t *testing.T) {
 		c.replica.MarkDataDirLost()
 		start := time.Now()
 		_, err := a.replica.Quiesce(t.Context(), 1, b.dir.UUID())
-		require.ErrorContains(t, err, "has resumed serving")
+		if err != nil { // Which comes first depends on the scheduler.
+			require.ErrorContains(t, err, "has resumed serving")
+		}
 		require.Less(t, time.Since(start), leaseTickInterval)
 		f.registry.waitInSync("a", "b")
 		f.switchOver(a, b)

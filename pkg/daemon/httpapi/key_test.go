@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -249,7 +250,10 @@ func TestIncrement_RespondsWithSum(t *testing.T) {
 	require.JSONEq(t, `{"values":{"n":"7","base64:_w":"0"}}`, w.Body.String())
 }
 
-func TestTouch_RespondsLikeGet(t *testing.T) {
+func TestTouch_RespondsLikeGet(t *testing.T) { synctest.Test(t, testTouchRespondsLikeGet) }
+
+// testTouchRespondsLikeGet needs virtual time, because it compares a remaining TTL.
+func testTouchRespondsLikeGet(t *testing.T) {
 	f := newFixture(t)
 	f.do("PUT", "/v1/kv/s?ttl=60", "Ada")
 	f.set("other", "")
