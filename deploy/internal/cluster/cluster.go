@@ -33,6 +33,7 @@ type Cluster struct {
 	closeOnce func()         // calls close once
 	watchers  sync.WaitGroup // tracks the watchExit goroutines
 	mu        sync.Mutex     // held by start, so that no process starts after Close is called
+	proxies   []*process     // guarded by mu
 }
 
 // Start launches all processes of a new cluster except those in [Options.Deferred]. It does not wait for readiness; see
@@ -90,16 +91,18 @@ func Start(ctx context.Context, opts Options) (_ *Cluster, err error) {
 }
 
 // Close stops all processes and waits for them to exit, killing any that take longer than 5s. Monitors are stopped
-// first to avoid triggering a failover. Close is idempotent.
+// before nodes to avoid triggering a failover. Close is idempotent.
 func (c *Cluster) Close() { c.closeOnce() }
 
 func (c *Cluster) close() {
 	c.mu.Lock()
 	close(c.closing)
+	all := slices.Concat(c.processes, c.proxies)
 	c.mu.Unlock()
-	for _, role := range []Role{RoleMonitor, RoleNode} {
+
+	for _, role := range []Role{RoleProxy, RoleMonitor, RoleNode} {
 		var wg sync.WaitGroup
-		for _, p := range c.processes {
+		for _, p := range all {
 			if p.role == role {
 				wg.Go(func() { p.stop(stopTimeout) })
 			}
@@ -133,7 +136,7 @@ func (c *Cluster) start(p *process) error {
 
 // shouldRespawn reports whether p is restarted after it exits. A sole monitor is never restarted.
 func (c *Cluster) shouldRespawn(p *process) bool {
-	return c.opts.RespawnDelay > 0 && (p.role == RoleNode || c.opts.Monitors > 1)
+	return c.opts.RespawnDelay > 0 && (p.role != RoleMonitor || c.opts.Monitors > 1)
 }
 
 // watchExit waits for p to exit, logs the exit, and restarts p if it respawns. It logs the same subject and detail
@@ -176,11 +179,11 @@ type ProcessInfo struct {
 	PID  int // 0 if not running
 }
 
-// Processes returns all processes, monitors first.
+// Processes returns the monitors, and then the nodes.
 func (c *Cluster) Processes() []ProcessInfo {
 	var all []ProcessInfo
 	for _, p := range c.processes {
-		all = append(all, ProcessInfo{p.name, p.role, "http://" + p.address, p.pid()})
+		all = append(all, p.info())
 	}
 	return all
 }

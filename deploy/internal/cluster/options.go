@@ -137,7 +137,7 @@ var sampleProfile []byte
 type Binaries struct {
 	Monitor string
 	Appnode string
-	Client  string // not started by the cluster; for use by tests and benchmarks
+	Client  string // runs the local proxy
 }
 
 // Build compiles the monitor, the node and the client with [build.Programs].

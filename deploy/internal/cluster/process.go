@@ -18,16 +18,17 @@ import (
 	"understudy.example/pkg/daemon"
 )
 
-// Role distinguishes monitors from nodes.
+// Role is the kind of a process.
 type Role string
 
 // Process roles.
 const (
 	RoleMonitor Role = "monitor"
 	RoleNode    Role = "node"
+	RoleProxy   Role = "proxy"
 )
 
-// process is a monitor or node, which may or may not be running.
+// process is a monitor, node or local proxy, which may or may not be running.
 type process struct {
 	name    string
 	role    Role
@@ -59,8 +60,7 @@ func (p *process) start(s *spawner) (<-chan struct{}, error) {
 	lines := &lineWriter{name: p.name, file: file, onLine: p.onLine}
 	cmd := exec.CommandContext(context.Background(), p.path, p.args...) // outlives the caller's context
 	cmd.Dir = filepath.Dir(p.logFile)
-	// The caller's variables describe another cluster, such as an installed one.
-	cmd.Env = slices.DeleteFunc(cmd.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "UNDERSTUDY_") })
+	cmd.Env = environment()
 	cmd.Stdout, cmd.Stderr = lines, lines
 	cmd.WaitDelay = time.Second // Wait must return even if a grandchild keeps the output open
 	cmd.SysProcAttr = childAttributes()
@@ -78,6 +78,12 @@ func (p *process) start(s *spawner) (<-chan struct{}, error) {
 		p.recordExit(cmd.ProcessState, last)
 	}()
 	return exited, nil
+}
+
+// environment returns the caller's environment without its UNDERSTUDY_ variables, which describe another cluster, such as
+// an installed one.
+func environment() []string {
+	return slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "UNDERSTUDY_") })
 }
 
 // startCommand starts cmd on the process's host.
@@ -129,6 +135,10 @@ func (p *process) lastExit() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.exitStatus
+}
+
+func (p *process) info() ProcessInfo {
+	return ProcessInfo{Name: p.name, Role: p.role, URL: "http://" + p.address, PID: p.pid()}
 }
 
 func (p *process) pid() int {

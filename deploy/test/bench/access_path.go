@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
+	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/test/bench/internal/call"
 	"understudy.example/deploy/test/bench/internal/trials"
 	"understudy.example/pkg/understudy"
@@ -18,18 +20,22 @@ const requestTimeout = 15 * time.Second
 type accessPath struct {
 	name string
 	// open returns a factory for callers and a function that releases them all.
-	open func(s subject) (caller func() call.Caller, cleanup func(), err error)
+	open func(ctx context.Context, s subject) (caller func() call.Caller, cleanup func(), err error)
 }
 
 var accessPaths = []accessPath{
-	{"monitor", func(s subject) (func() call.Caller, func(), error) {
+	{"monitor", func(_ context.Context, s subject) (func() call.Caller, func(), error) {
 		return func() call.Caller { return s.caller(call.FixedTarget(s.monitorAddress())) }, func() {}, nil
 	}},
-	{"standby", func(s subject) (func() call.Caller, func(), error) {
+	{"standby", func(_ context.Context, s subject) (func() call.Caller, func(), error) {
 		return func() call.Caller { return s.caller(s.stickyStandby()) }, func() {}, nil
 	}},
-	{"library", func(s subject) (func() call.Caller, func(), error) {
+	{"library", func(_ context.Context, s subject) (func() call.Caller, func(), error) {
 		return library(s.monitorAddress(), s.SecretFile())
+	}},
+	{"proxy", func(ctx context.Context, s subject) (func() call.Caller, func(), error) {
+		proxy, err := s.startProxy(ctx)
+		return proxyCallers(proxy), func() {}, err
 	}},
 }
 
@@ -40,6 +46,19 @@ func library(monitor, secretFile string) (func() call.Caller, func(), error) {
 		return nil, nil, err
 	}
 	return func() call.Caller { return call.NewLibrary(c, requestTimeout) }, c.Close, nil
+}
+
+// startProxy starts a local proxy, which stops with the cluster.
+func (s subject) startProxy(ctx context.Context) (cluster.ProcessInfo, error) {
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+	defer cancel()
+	return s.StartProxy(ctx, "proxy", 0)
+}
+
+// proxyCallers returns a factory for plain HTTP clients of a local proxy.
+func proxyCallers(proxy cluster.ProcessInfo) func() call.Caller {
+	target := call.FixedTarget(strings.TrimPrefix(proxy.URL, "http://"))
+	return func() call.Caller { return call.NewHTTP(target, requestTimeout) }
 }
 
 // stickyStandby returns a target that sticks to a node that was a standby when the client first connected.
@@ -83,7 +102,7 @@ func (p *plan) openCluster(ctx context.Context, dir string) (trials.Cluster, fun
 		if ap.name != p.path {
 			continue
 		}
-		caller, closeCallers, err := ap.open(s)
+		caller, closeCallers, err := ap.open(ctx, s)
 		if err != nil {
 			cleanup()
 			return nil, nil, err

@@ -44,7 +44,7 @@ func TestRun_RejectsInvalidFlags(t *testing.T) {
 		"-plot cannot be used with -rates":                                        {"load", "-rates", "read=5", "-plot", "a.svg"},
 		"-for must be positive":                                                   {"load", "-for", "0s"},
 		`-kinds: "fire" is not one of: kill, stop, cut, term, switchover`:         {"failover", "-kinds", "kill,fire"},
-		`-ways: "direct" is not one of: monitor, standby, library`:                {"failover", "-ways", "direct"},
+		`-ways: "direct" is not one of: monitor, standby, library, proxy`:         {"failover", "-ways", "direct"},
 		`-against: "paper" is not one of: redis, etcd, etcd-fast`:                 {"failover", "-against", "paper"},
 		"-trials and -writers must be at least 1":                                 {"failover", "-trials", "0"},
 		"no duration may be negative":                                             {"failover", "-down", "-1s"},

@@ -28,7 +28,7 @@ func parseFailover(args []string, help io.Writer) (s failoverSettings, err error
 		"faults to inject into the primary: `kill,stop,cut,term,switchover,both`; "+
 			"both also kills the leader of three monitors while clients use another")
 	paths := fs.String("ways", "monitor",
-		"client access paths (HTTP to a monitor or standby, or the Go library): `monitor,standby,library`, or none")
+		"client access paths (the Go library, or HTTP to the others): `monitor,standby,library,proxy`, or none")
 	against := fs.String("against", "",
 		"other stores to compare with, if installed: `redis,etcd,etcd-fast`")
 	fs.IntVar(&s.Trials, "trials", 10, "`number` of trials per fault kind and access path")

@@ -20,12 +20,12 @@ func TestFailover_EncryptedCluster(t *testing.T) {
 	var out, progress strings.Builder
 	err := run(t.Context(), []string{
 		"failover", "-secure", "-kinds", "kill", "-trials", "1", "-writers", "4", "-readers", "4", "-settle", "100ms", "-o", "json",
-		"-ways", "monitor,library",
+		"-ways", "monitor,library,proxy",
 	}, &out, &progress)
 	require.NoError(t, err, progress.String())
 	var rows []trials.Row
 	require.NoError(t, json.Unmarshal([]byte(out.String()), &rows))
-	require.Len(t, rows, 2)
+	require.Len(t, rows, 3)
 	for _, r := range rows {
 		require.Len(t, r.Trials, 1)
 		require.Zero(t, r.Trials[0].Failed, progress.String())
