@@ -61,7 +61,7 @@ func run(ctx context.Context, args []string, out io.Writer) (int, error) {
 	}
 	fmt.Fprintf(out, `ready at http://%[1]s
 The data is in memory only; Ctrl-C stops. Try, from another terminal:
-  curl -m 15 -X PUT -d Ada -H 'Idempotency-Key: test-1' http://%[1]s/v1/kv/name
+  curl -m 15 -X PUT -d Ada http://%[1]s/v1/kv/name
   curl -m 15 -X POST http://%[1]s/v1/faults/failover   # or hang, lose-answer, hang-after-write, resume
 `, ln.Addr())
 	<-ctx.Done()

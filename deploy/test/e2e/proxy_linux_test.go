@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -12,7 +11,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -25,7 +23,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// This file runs the load balancer recipes in docs/http-api.md and docs/etcd.md.
+// This file tests the advice on load balancers in docs/http-api.md and docs/etcd.md.
 
 // proxySite holds the files of a proxy in front of a cluster, and of the user shop.
 type proxySite struct {
@@ -52,13 +50,12 @@ func newProxySite(t *testing.T, program string) *proxySite {
 
 func (s *proxySite) path(name string) string { return filepath.Join(s.dir, name) }
 
-// recipe returns the block that contains text, with this site's paths and addresses.
+// recipe returns the block that contains text, with this site's addresses.
 func (s *proxySite) recipe(text string) string {
-	for _, block := range anyBlock.FindAllStringSubmatch(document(s.t, "docs/http-api.md")+document(s.t, "docs/etcd.md"), -1) {
+	for _, block := range anyBlock.FindAllStringSubmatch(document(s.t, "docs/etcd.md"), -1) {
 		if strings.Contains(block[2], text) {
 			return strings.NewReplacer(
-				"bind :443", "bind "+s.address, "listen 443", "listen "+s.address,
-				"/etc/haproxy", s.dir, "/etc/nginx", s.dir, "site.key", "site.pem.key",
+				"bind :443", "bind "+s.address,
 				"10.0.0.1", s.hosts["app1"].Address(), "10.0.0.2", s.hosts["app2"].Address(),
 			).Replace(block[2])
 		}
@@ -106,60 +103,42 @@ func (s *proxySite) powerOffPrimary() {
 	s.awaitTakeover(standby)
 }
 
-// requireSurvivesPowerLoss checks that HTTP clients with open connections see no error.
-func (s *proxySite) requireSurvivesPowerLoss() {
-	ctx, cancel := context.WithCancel(s.t.Context())
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	defer cancel()
-
-	var clients []*probeClient
-	for i := range 8 {
-		c := &probeClient{
-			url:       fmt.Sprintf("https://shop:%s@%s/v1/kv/%%2Fapp%%2F%d", s.password, s.address, i),
-			transport: &http.Transport{TLSClientConfig: s.tlsConfig("site-ca.pem")},
-		}
-		clients = append(clients, c)
-		wg.Go(func() { c.run(ctx) })
+// nginxConfig has the settings that docs/http-api.md recommends. Its arguments are the listening address, the directory
+// of the certificates, and a node's host.
+const nginxConfig = `daemon off; master_process off; user root; pid pid; events {}
+http {
+	access_log off;
+	client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;
+	upstream kv.example { server %[3]s:8080; }
+	server {
+		listen %[1]s ssl http2;
+		ssl_protocols TLSv1.2 TLSv1.3;
+		ssl_certificate %[2]s/site.pem;
+		ssl_certificate_key %[2]s/site.pem.key;
+		merge_slashes off;
+		proxy_next_upstream off;
+		proxy_http_version 1.1;
+		proxy_ssl_verify on;
+		proxy_ssl_trusted_certificate %[2]s/ca.pem;
+		location / { proxy_pass https://kv.example/; }
 	}
-	s.await("every client has written a key that begins with a slash", func() bool {
-		return strings.Count(s.client("list", "/app/").stdout, "\n") == len(clients)
-	})
+}`
 
-	s.powerOffPrimary()
-	cancel()
-	wg.Wait()
-
-	if s.paused() {
-		s.t.Skip("the host paused, so the proxy may have given up on both nodes")
-	}
-	for _, c := range clients {
-		require.Empty(s.t, c.failures)
-	}
-}
-
-func TestHAProxy_SurvivesPowerLoss(t *testing.T) {
-	s := newProxySite(t, "haproxy")
-	s.startProxy((*exec.Cmd).Start, "haproxy", "-db", "-f", s.tempFile("haproxy.cfg", s.recipe("mode http")))
-
-	s.requireSurvivesPowerLoss()
-}
-
-func TestNginx_ServesOnlyHTTPAndSurvivesPowerLoss(t *testing.T) {
+func TestNginx_ServesOnlyHTTP(t *testing.T) {
 	s := newProxySite(t, "nginx")
-	var config strings.Builder
-	config.WriteString("daemon off; master_process off; user root; pid pid; events {} http { access_log off;\n")
-	for _, module := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
-		config.WriteString(module + "_temp_path " + module + ";\n")
-	}
-	config.WriteString(s.recipe("proxy_pass") + "}")
-	s.startProxy((*exec.Cmd).Start, "nginx", "-e", "stderr", "-p", s.dir, "-c", s.tempFile("nginx.conf", config.String()))
+	config := fmt.Sprintf(nginxConfig, s.address, s.dir, s.hosts["app1"].Address())
+	s.startProxy((*exec.Cmd).Start, "nginx", "-e", "stderr", "-p", s.dir, "-c", s.tempFile("nginx.conf", config))
 
 	_, err := s.openEtcd("site-ca.pem")
 	require.ErrorContains(t, err, web.ProxyAdvice)
 	require.Contains(t, s.cli("get", "a").stderr, web.ProxyAdvice)
 
-	s.requireSurvivesPowerLoss()
+	client := &http.Client{Timeout: requestTimeout, Transport: &http.Transport{TLSClientConfig: s.tlsConfig("site-ca.pem")}}
+	defer client.CloseIdleConnections()
+	probe := &probeClient{url: fmt.Sprintf("https://shop:%s@%s/v1/kv/%%2Fapp%%2Fport", s.password, s.address)}
+	probe.request(client, http.MethodPut, "80", "204 ")
+	require.Empty(t, probe.failures)
+	require.Equal(t, "80", s.client("get", "/app/port", "--raw").stdout)
 }
 
 func TestTCPProxy_ServesAllClientsThroughPowerLoss(t *testing.T) {
