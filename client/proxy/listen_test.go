@@ -90,6 +90,14 @@ func TestListen_CreatesPasswordOnce(t *testing.T) {
 	require.Equal(t, first.Clients[0].Password, mustListen(t, s).Clients[0].Password)
 }
 
+func TestListen_CreatesPasswordInStateDir(t *testing.T) {
+	s := Settings{Listen: []string{anyPort}, LoginFile: "/read-only/login", StateDir: t.TempDir()}
+	require.Equal(t, filepath.Join(s.StateDir, "local-password"), mustListen(t, s).PasswordFile)
+
+	s.PasswordFile = filepath.Join(t.TempDir(), "password")
+	require.Equal(t, s.PasswordFile, mustListen(t, s).PasswordFile)
+}
+
 func TestListen_ChecksOwnPassword(t *testing.T) {
 	for password, valid := range map[string]bool{
 		"":                                      false,

@@ -14,8 +14,10 @@ import (
 )
 
 const (
+	// passwordName is the name of the default password file in a state directory.
+	passwordName = "local-password"
 	// passwordSuffix turns the name of a login file into that of its default password file.
-	passwordSuffix = ".local-password"
+	passwordSuffix = "." + passwordName
 	// Failed logins are not throttled, so a password must be too long to guess.
 	minPasswordBytes = 16
 	maxPasswordBytes = 256

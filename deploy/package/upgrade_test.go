@@ -21,7 +21,7 @@ func newDpkgRoot(t *testing.T) dpkgRoot {
 	t.Helper()
 	r := dpkgRoot{t, t.TempDir()}
 	require.NoError(t, tree(r.dir).write("var/lib/dpkg/status", "", 0o644))
-	for _, program := range []string{"useradd", "systemctl"} { // The real commands would modify this machine.
+	for _, program := range []string{"useradd", "groupadd", "systemctl"} { // The real commands would modify this machine.
 		require.NoError(t, tree(r.dir).write("stubs/"+program, "#!/bin/sh\n", 0o755))
 	}
 	return r

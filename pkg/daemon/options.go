@@ -131,7 +131,7 @@ func (o *Options) Parse(c Command, args []string, stderr *spool.Writer) (given [
 	o.OpenFiles = quota.OpenFiles()
 	o.Freeze = freeze
 	o.Output = stderr
-	o.Supervisor = supervisorFromEnv(os.Getenv)
+	o.Supervisor = SupervisorFromEnv(os.Getenv)
 
 	fs.Visit(func(f *pflag.Flag) { given = append(given, f.Name) })
 	return given, nil

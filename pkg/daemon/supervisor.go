@@ -21,9 +21,9 @@ type Supervisor struct {
 	Watchdog time.Duration
 }
 
-// supervisorFromEnv returns the supervisor specified by the environment. The protocol is one datagram per message,
+// SupervisorFromEnv returns the supervisor specified by the environment. The protocol is one datagram per message,
 // which does not justify a dependency.
-func supervisorFromEnv(env func(string) string) Supervisor {
+func SupervisorFromEnv(env func(string) string) Supervisor {
 	socket := env("NOTIFY_SOCKET")
 	if socket == "" {
 		return Supervisor{}

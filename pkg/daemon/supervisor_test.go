@@ -145,7 +145,7 @@ func TestSupervisorFromEnv(t *testing.T) {
 	defer ln.Close()
 	env := map[string]string{"NOTIFY_SOCKET": socket, "WATCHDOG_USEC": "30000000"}
 	get := func(name string) string { return env[name] }
-	s := supervisorFromEnv(get)
+	s := SupervisorFromEnv(get)
 	require.Equal(t, watchdog, s.Watchdog)
 	require.NoError(t, s.Notify("READY=1"))
 	text := make([]byte, 100)
@@ -154,8 +154,8 @@ func TestSupervisorFromEnv(t *testing.T) {
 	require.Equal(t, "READY=1", string(text[:n]))
 
 	env["WATCHDOG_PID"] = strconv.Itoa(1 << 30)
-	require.Zero(t, supervisorFromEnv(get).Watchdog, "it is for another process")
+	require.Zero(t, SupervisorFromEnv(get).Watchdog, "it is for another process")
 	delete(env, "NOTIFY_SOCKET")
-	require.Nil(t, supervisorFromEnv(get).Notify)
+	require.Nil(t, SupervisorFromEnv(get).Notify)
 	require.NoError(t, Supervisor{}.Run(t.Context(), Network{}, "", zerolog.Nop()))
 }

@@ -55,6 +55,8 @@ var skippedSteps = []guideStep{
 	{page: "docs/clients.md", contains: "import http.client", skipReason: "TestLocalProxy_RunsGuideExamples"},
 	{page: "docs/proxy.md", contains: "understudy proxy --login", skipReason: "TestLocalProxy_RunsGuideExamples"},
 	{page: "docs/proxy.md", contains: "etcdctl", skipReason: "TestLocalProxy_RunsGuideExamples"},
+	{page: "docs/proxy.md", contains: "understudy-proxy@shop", skipReason: withSystemd},
+	{page: "docs/proxy.md", contains: "understudy-proxy@billing", skipReason: withSystemd},
 	{page: "docs/clients.md", contains: "understudytest.New", skipReason: "a Go fragment; see the tests of understudytest"},
 	{page: "docs/clients.md", contains: "-memory", skipReason: "needs the Go toolchain; see the tests of deploy/local/memory"},
 	{page: "docs/locks.md", contains: "c.Lock(", skipReason: "a Go fragment; deploy/test/examples runs a complete program"},

@@ -1,0 +1,176 @@
+# The packaged proxy on an application's host, as in docs/proxy.md. ./run sources this file inside its namespaces.
+
+proxy_url=http://127.0.0.1:7379/v1/kv
+proxy_password=/var/lib/understudy-proxy/shop/local-password
+
+# proxy_guide TEXT prints the code block of docs/proxy.md that contains TEXT.
+proxy_guide() { awk -v RS='```[a-z]*\n' -v text="$1" 'NR % 2 == 0 && index($0, text)' docs/proxy.md; }
+
+copy_login() { on m1 cat "$1.login" | on web "umask 077; cat >$1.login"; }
+proxy_property() { on web systemctl show --value --property "$2" "understudy-proxy@$1"; }
+
+# as_proxy INSTANCE COMMAND runs a command with the instance's accounts and its view of the file system.
+as_proxy() {
+  local pid uid
+  pid=$(proxy_property "$1" MainPID)
+  uid=$(on web stat --format %u "/proc/$pid")
+  on web nsenter --target "$pid" --mount setpriv --reuid "$uid" --regid "$uid" --groups understudy-proxy "${@:2}"
+}
+
+# increment_while FILE increments a key with a new connection for each request and no retries, and prints the sums.
+increment_while() {
+  local password
+  password=$(on web cat $proxy_password)
+  while [ -e "$1" ]; do
+    # The fragment is not sent. It makes one curl process send 50 requests.
+    nsenter --net=/run/netns/web curl --noproxy '*' -sS --fail-with-body --fail-early -m 15 -u "app:$password" \
+      --header 'Connection: close' --write-out '\n' -X POST "$proxy_url/count?increment=1#[1-50]" || return
+  done
+}
+
+# under_increments COMMAND runs four clients during COMMAND. No request may fail, and each sum must be returned once.
+under_increments() {
+  local running client clients=() before count
+  running=$(mktemp -p "$work")
+  before=$(wc -l <"$work/written")
+  for client in 1 2 3 4; do
+    increment_while "$running" >"$work/sums.$client" &
+    clients+=($!)
+  done
+  for client in 1 2 3 4; do await "client $client has started" test -s "$work/sums.$client"; done
+
+  "$@"
+  rm "$running"
+  for client in "${clients[@]}"; do wait "$client" || fail "a request failed during $1"; done
+
+  cat "$work"/sums.* | grep . >>"$work/written"
+  rm "$work"/sums.*
+  count=$(on m1 understudy get count)
+  sort -n "$work/written" | cmp - <(seq "$count") || fail "the sums are not 1 to $count"
+  step "  $((count - before)) increments"
+}
+
+start_proxy() {
+  expect 'Job for understudy-proxy@shop.service failed' web '! systemctl start understudy-proxy@shop'
+  await "the missing file is logged" proxy_has_logged 'shop/login: no such file'
+  on web install -m 600 shop.login /etc/understudy-proxy/shop/login
+  await "the unreadable file is logged" proxy_has_logged 'shop/login: permission denied'
+  on web 'systemctl stop understudy-proxy@shop.socket; rm -r /etc/understudy-proxy'
+
+  succeeds web "$(proxy_guide 'enable --now understudy-proxy@shop')"
+  expect '^1$' web "curl -sS -m 15 -u app:\$(cat $proxy_password) -X POST '$proxy_url/visits?increment=1'"
+  [ "$(on web 'ps -e -o comm= | grep understudy')" = understudy ] || fail "the proxy is not the only process"
+}
+proxy_has_logged() { on web journalctl --unit understudy-proxy@shop | grep -F "$1"; }
+
+start_second_proxy() {
+  succeeds m1 understudy user add billing --can write --write-login billing.login
+  succeeds m1 'understudy map create orders; understudy put where orders --map orders'
+  copy_login billing
+  on web useradd billing
+  succeeds web "$(proxy_guide understudy-proxy@billing)"
+
+  local get='curl -sS -m 15 --unix-socket /run/billing.sock http://localhost/v1/kv/where'
+  expect '^orders$' web runuser -u billing -- "$get"
+  expect 'curl: \(7\)' web "! runuser -u nobody -- $get"
+}
+
+move_second_proxy() {
+  on web sed -i s,/run/billing.sock,127.0.0.1:7381, /etc/systemd/system/understudy-proxy@billing.socket.d/listen.conf
+  succeeds web 'systemctl daemon-reload; systemctl restart understudy-proxy@billing.socket'
+  await "billing has a password" on web test -s ${proxy_password/shop/billing}
+
+  local get='curl -sS -m 15 http://127.0.0.1:7381/v1/kv/where'
+  expect '^orders$' web "$get -u app:\$(cat ${proxy_password/shop/billing})"
+  expect '401$' web "$get -u app:\$(cat $proxy_password) -w %{http_code}"
+}
+
+check_proxy_isolation() {
+  local file
+  on m1 cat /etc/understudy/secret | on web install -m 600 -o understudy /dev/stdin /etc/understudy/secret
+  [ "$(as_proxy shop id -u)" != "$(as_proxy billing id -u)" ] || fail "the instances share an account"
+  as_proxy shop cat /etc/understudy-proxy/shop/login >/dev/null
+  expect '^CapEff:\s0+$' web cat "/proc/$(proxy_property shop MainPID)/status"
+
+  for file in /etc/understudy/secret /etc/understudy-proxy/shop/login $proxy_password; do
+    on web test -s "$file"
+    ! as_proxy billing cat "$file" &>/dev/null || fail "another instance can read $file"
+    expect 'Permission denied' web "! runuser -u nobody -- cat $file"
+  done
+  expect '^401$' web runuser -u nobody -- curl -sS -m 15 -o /dev/null -w '%{http_code}' $proxy_url/visits
+}
+
+restart_proxy() {
+  for _ in {1..30}; do
+    succeeds web systemctl restart understudy-proxy@shop
+    sleep 0.2
+  done
+}
+
+rotate_proxy_login() {
+  local pid
+  pid=$(proxy_property shop MainPID)
+  succeeds m1 understudy user rotate shop --write-login shop.login
+  copy_login shop
+  succeeds web "$(proxy_guide 'enable --now understudy-proxy@shop' | head -1)"
+  succeeds m1 understudy user rotate shop --finish
+  sleep 3 # The cluster closes the old password's connections within two seconds.
+  [ "$(proxy_property shop MainPID)" = "$pid" ] || fail "the proxy has restarted"
+}
+
+upgrade_proxy() {
+  local pid
+  pid=$(proxy_property shop MainPID)
+  install web $version --reinstall
+  [ "$(proxy_property shop MainPID)" != "$pid" ] || fail "the proxy has not restarted"
+}
+
+# systemd's default start limit is five in ten seconds.
+crash_proxy() {
+  for _ in {1..7}; do
+    on web systemctl kill --signal KILL understudy-proxy@shop
+    await "the proxy serves again" on web curl -sS --fail -m 15 http://127.0.0.1:7379/livez
+  done
+}
+
+reboot_proxy_host() {
+  power_off web
+  power_on web
+  await "the proxy has started" on web systemctl is-active understudy-proxy@shop
+}
+
+remove_proxy() {
+  local left
+  succeeds web apt remove --yes understudy
+  left=$(on web 'pgrep -a understudy || true; ss -Htln; find /etc/systemd/system -type l -name "understudy-*"')
+  [ -z "$left" ] || fail "a proxy is still running, listening or enabled: $left"
+}
+
+local_proxy() {
+  step "install, init, join and join"
+  set_up
+  succeeds m1 understudy user add shop --can write --write-login shop.login
+
+  step "an application's host enables the proxy"
+  new_machine web 4
+  copy_login shop
+  start_proxy
+  step "a second instance, on a Unix socket and then on a port"
+  start_second_proxy
+  move_second_proxy
+  check_proxy_isolation
+
+  step "the proxy restarts 30 times"
+  under_increments restart_proxy
+  step "the login's password is rotated"
+  under_increments rotate_proxy_login
+  step "the package is upgraded"
+  under_increments upgrade_proxy
+
+  step "the proxy crashes, and its host reboots"
+  crash_proxy
+  reboot_proxy_host
+  under_increments true
+  step "the package is removed"
+  remove_proxy
+}
