@@ -40,6 +40,7 @@ func TestKubernetes_LosesNoWrite(t *testing.T) {
 	t.Run("scale", scaleUpAndDown)
 	t.Run("all pods deleted", deleteAllPods)
 	t.Run("power loss", powerOffPrimary)
+	t.Run("password rotation", rotateSidecarPassword)
 	t.Run("restore", restoreFromS3)
 	t.Run("trial", tryOnOneMachine)
 }
@@ -138,7 +139,7 @@ func deleteAllPods(t *testing.T) {
 
 func powerOffPrimary(t *testing.T) {
 	machine := sh(t, "kubectl get pod -o jsonpath='{.spec.nodeName}' "+status(t).Maps[0].Primary)
-	underLoad(t, func() {
+	losePower := func() {
 		sh(t, "deploy/testbed.sh power_off "+machine)
 		sh(t, "kubectl wait --for=condition=Ready=Unknown --timeout=2m node/"+machine)
 		sh(t, "./client put outage yes --login app.login --timeout 30s")
@@ -147,6 +148,23 @@ func powerOffPrimary(t *testing.T) {
 		sh(t, "deploy/testbed.sh power_on "+machine)
 		awaitHealthy(t)
 		t.Logf("healthy %s after the power returned", time.Since(start).Round(time.Second))
+	}
+
+	// The application must outlive the machine.
+	sh(t, "kubectl cordon "+machine)
+	deployApplication(t)
+	sh(t, "kubectl uncordon "+machine)
+
+	behindSidecar(t, func() { underLoad(t, losePower) })
+}
+
+func rotateSidecarPassword(t *testing.T) {
+	deployApplication(t)
+	behindSidecar(t, func() {
+		sh(t, cli+`user rotate app --write-login - > app.login
+			kubectl create secret generic app-login --from-file=app.login --dry-run=client -o yaml | kubectl -n shop replace -f -`)
+		await(t, inApplication+"cat /login/app.login | cmp - app.login")
+		sh(t, cli+"user rotate app --finish")
 	})
 }
 

@@ -53,6 +53,15 @@ func (w *writer) run(ctx context.Context) {
 	}
 }
 
+func (w *writer) logResults(t *testing.T) {
+	t.Helper()
+	t.Logf("%s: %d acknowledged, %d failed, longest pause %s",
+		w.name, len(w.acknowledged), len(w.failures), w.longestPause.Round(time.Millisecond))
+	if len(w.failures) > 0 {
+		t.Log("first failure:", w.failures[0])
+	}
+}
+
 // underLoad calls disrupt while both kinds of clients write, and waits until the cluster is healthy again. It requires
 // that no acknowledged write was lost.
 func underLoad(t *testing.T, disrupt func()) (library, plainHTTP *writer) {
@@ -79,12 +88,7 @@ func underLoad(t *testing.T, disrupt func()) (library, plainHTTP *writer) {
 
 	stored := readAll(t)
 	for _, w := range []*writer{library, plainHTTP} {
-		t.Logf("%s: %d acknowledged, %d failed, longest pause %s",
-			w.name, len(w.acknowledged), len(w.failures), w.longestPause.Round(time.Millisecond))
-		if len(w.failures) > 0 {
-			t.Log("first failure:", w.failures[0])
-		}
-
+		w.logResults(t)
 		require.NotEmpty(t, w.acknowledged)
 		for _, acknowledged := range w.acknowledged {
 			require.Equal(t, acknowledged.key, stored[acknowledged], "lost a write to %s", acknowledged.mapName)

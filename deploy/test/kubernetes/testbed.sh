@@ -79,15 +79,15 @@ protect_host() {
   sysctl -qw net.ipv4.ip_forward=1
 }
 
-# pack_sandbox_image writes the image whose process holds each pod's namespaces.
+# pack_sandbox_image writes the image whose process holds each pod's namespaces. Tests also use its shell.
 pack_sandbox_image() (
   mkdir "$TESTBED/sandbox"
   cd "$TESTBED/sandbox"
-  cp "$(command -v busybox)" sleep
-  tar -cf layer.tar sleep
+  cp "$(command -v busybox)" busybox
+  tar -cf layer.tar busybox
 
   cat >config.json <<END
-{"architecture": "$(dpkg --print-architecture)", "os": "linux", "config": {"Cmd": ["/sleep", "999999"]},
+{"architecture": "$(dpkg --print-architecture)", "os": "linux", "config": {"Cmd": ["/busybox", "sleep", "999999"]},
  "rootfs": {"type": "layers", "diff_ids": ["sha256:$(sha256sum layer.tar | cut -c-64)"]}}
 END
   echo '[{"Config": "config.json", "RepoTags": ["localhost/sandbox:latest"], "Layers": ["layer.tar"]}]' >manifest.json

@@ -136,9 +136,9 @@ func status(t *testing.T) (cluster wire.Cluster) {
 	return cluster
 }
 
-var commandBlock = regexp.MustCompile("(?s)```sh\n(.*?)```")
+var codeBlock = regexp.MustCompile("(?s)```(?:sh|yaml)\n(.*?)```")
 
-// guide returns the command blocks directly below a heading of the guide. The test bed has no Go, so the CLI is prebuilt.
+// guide returns the shell and YAML blocks directly below a heading of the guide. The test bed has no Go, so the CLI is prebuilt.
 func guide(t *testing.T, heading string) (blocks []string) {
 	t.Helper()
 	page, err := os.ReadFile(repository + "/docs/kubernetes.md")
@@ -146,7 +146,7 @@ func guide(t *testing.T, heading string) (blocks []string) {
 
 	_, section, _ := strings.Cut(string(page), "## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n##")
-	for _, match := range commandBlock.FindAllStringSubmatch(section, -1) {
+	for _, match := range codeBlock.FindAllStringSubmatch(section, -1) {
 		blocks = append(blocks, strings.ReplaceAll(match[1], "go run ./client", "./client"))
 	}
 	require.NotEmpty(t, blocks, "the guide has no commands below %q", heading)
