@@ -55,6 +55,9 @@ type connection struct {
 	// used is set once an authenticated request other than a health check has been admitted.
 	used atomic.Bool
 
+	hasRead    bool   // Read has been called
+	redisStart string // a Redis client's first bytes, which net/http has not seen; otherwise ""
+
 	phase           atomic.Int32
 	headerLines     int                       // lines read in the current phaseHeader
 	hasDeadline     atomic.Bool               // a handler has set a write deadline
@@ -161,12 +164,21 @@ func (c *connection) Read(p []byte) (int, error) {
 	if phase == phaseHeader && c.headerLines > 2*maxHeaderFields {
 		return 0, errTooManyFields
 	}
-	c.applyReadDeadline()
-	n, err := c.Conn.Read(p)
+
+	var n int
+	var err error
+	if c.hasRead {
+		c.applyReadDeadline()
+		n, err = c.Conn.Read(p)
+	} else {
+		c.hasRead = true
+		n, err = c.readFirst(p)
+	}
+
 	switch {
 	case phase == phaseHeader:
 		c.headerLines += bytes.Count(p[:n], []byte{'\n'})
-	case phase != phaseHijacked && err != nil && !errors.Is(err, os.ErrDeadlineExceeded):
+	case phase != phaseHijacked && c.redisStart == "" && err != nil && !errors.Is(err, os.ErrDeadlineExceeded):
 		c.startProber()
 	}
 	return n, err

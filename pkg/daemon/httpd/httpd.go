@@ -3,8 +3,8 @@
 //
 // Start with [Serve], which lists the middleware chain. listener.go charges each connection to its caller's account and
 // evicts connections to admit new ones. requests.go charges requests, and connection.go enforces per-connection limits.
-// http2.go hands HTTP/2 connections to an [HTTP2]. [VIPConns] drains the connections to a virtual IP (VIP) before
-// it moves to another machine.
+// protocols.go hands HTTP/2 and Redis connections to a [Protocol]. [VIPConns] drains the connections to a virtual IP (VIP)
+// before it moves to another machine.
 package httpd
 
 import (
@@ -15,6 +15,7 @@ import (
 	"net"
 	"net/http"
 	"runtime/debug"
+	"sync"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -38,7 +39,8 @@ const (
 // Options configures [Serve].
 type Options struct {
 	Handler http.Handler
-	HTTP2   HTTP2 // may be nil
+	HTTP2   Protocol // may be nil
+	Redis   Protocol // if nil, Redis clients get an error that names the local proxy
 	// HostNames lists the process's host names, with optional ports. Package access rejects requests for any other host,
 	// except IP addresses.
 	HostNames []string
@@ -62,7 +64,7 @@ type Options struct {
 //	surviveHalfClose  keeps the request running if the client half-closes
 //	applyDrain        cancels the request or closes its connection if the VIP is being released
 //	crashOnPanic      turns a panic in a later step into a crash
-//	splitProtocols    hands an HTTP/2 connection to opts.HTTP2
+//	splitProtocols    hands a connection to opts.HTTP2 or opts.Redis
 //	access.Guard      authenticates and authorizes the caller
 //	admitRequest      charges the connection and the request to the caller
 //	opts.Handler      responds
@@ -78,11 +80,11 @@ func Serve(ctx context.Context, ln net.Listener, opts Options) error {
 	go func() { done <- srv.Serve(conns) }() // Returns once shutdown is called below.
 	select {
 	case err := <-done:
-		shutdown(srv, opts.HTTP2, 0)
+		shutdown(srv, 0, opts.HTTP2, opts.Redis)
 		return err
 	case <-ctx.Done():
 	}
-	shutdown(srv, opts.HTTP2, opts.GracePeriod)
+	shutdown(srv, opts.GracePeriod, opts.HTTP2, opts.Redis)
 	if err := <-done; !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
@@ -97,7 +99,7 @@ func newServer(opts Options) *http.Server {
 	if opts.Users != nil {
 		guard.Users = opts.Users
 	}
-	h := crashOnPanic(splitProtocols(guard.Handler(opts.Handler), opts.HTTP2))
+	h := crashOnPanic(splitProtocols(guard.Handler(opts.Handler), opts.HTTP2, opts.Redis))
 	return &http.Server{
 		Handler:           beginRequest(surviveHalfClose(applyDrain(h))),
 		ConnState:         trackState,
@@ -111,18 +113,19 @@ func newServer(opts Options) *http.Server {
 	}
 }
 
-// shutdown stops both servers concurrently and closes any connections that remain after grace. h2 may be nil.
-func shutdown(srv *http.Server, h2 HTTP2, grace time.Duration) {
+// shutdown stops all servers concurrently and closes any connections that remain after grace. A protocol may be nil.
+func shutdown(srv *http.Server, grace time.Duration, protocols ...Protocol) {
 	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
-	if h2 != nil {
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			h2.Shutdown(ctx)
-		}()
-		defer func() { <-done }()
+
+	var others sync.WaitGroup
+	defer others.Wait()
+	for _, protocol := range protocols {
+		if protocol != nil {
+			others.Go(func() { protocol.Shutdown(ctx) })
+		}
 	}
+
 	if srv.Shutdown(ctx) != nil {
 		_ = srv.Close() // The grace period has expired.
 	}

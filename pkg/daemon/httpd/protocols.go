@@ -1,18 +1,21 @@
 package httpd
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
+	"time"
 
 	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
 )
 
-// HTTP2 serves connections that start with the HTTP/2 preface. Package net/http serves all others as HTTP/1.1.
-// Implementations must be safe for concurrent use.
-type HTTP2 interface {
+// Protocol serves the connections of a protocol other than HTTP/1.1. Implementations must be safe for concurrent use.
+type Protocol interface {
 	// ServeConn takes ownership of conn and must eventually close it. ctx carries the values of a request context and
 	// may be canceled before the connection closes. ServeConn must call admit with the context of each authenticated
 	// call, and reject the call if admit fails. The first success charges the connection to that caller; until then it
@@ -25,7 +28,8 @@ type HTTP2 interface {
 // preface is the part of the HTTP/2 client preface (RFC 9113, section 3.4) that net/http parses as a request.
 const preface = "PRI * HTTP/2.0\r\n\r\n"
 
-// splitProtocols passes HTTP/2 connections to h2, which may be nil, and all other requests to h1.
+// splitProtocols passes HTTP/2 connections to h2, Redis connections to redis, and all other requests to h1. h2 and redis
+// may be nil.
 //
 // etcd clients use gRPC, and hence HTTP/2, on the same port as everyone else, while the cluster's own protocols are
 // HTTP/1.1 upgrades. ALPN would normally distinguish them, but it requires TLS, which a cluster may not use. The HTTP/2
@@ -39,29 +43,68 @@ const preface = "PRI * HTTP/2.0\r\n\r\n"
 // HTTP/1.1 access control runs after this handler, so h2 must authenticate and charge its calls itself. The [listener]
 // still charges the connection, which counts as idle until h2 admits a call and as busy from then on, because this
 // package cannot see its calls. The handler runs on the connection's goroutine and holds no lock while calling h2.
-func splitProtocols(h1 http.Handler, h2 HTTP2) http.Handler {
-	if h2 == nil {
-		return h1
-	}
+//
+// A Redis connection takes the same path, because [connection.readFirst] presents it to net/http as HTTP/2.
+func splitProtocols(h1 http.Handler, h2, redis Protocol) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method != "PRI" || r.RequestURI != "*" || r.ProtoMajor != 2 {
+		c := requestConnection(r)
+		protocol, start := h2, preface
+		if c.redisStart != "" {
+			protocol, start = redis, c.redisStart
+		}
+		if protocol == nil || r.Method != "PRI" || r.RequestURI != "*" || r.ProtoMajor != 2 {
 			h1.ServeHTTP(w, r)
 			return
 		}
+
 		conn, buf, err := http.NewResponseController(w).Hijack()
 		if err != nil {
 			return // The connection is closed.
 		}
 		buffered, _ := buf.Reader.Peek(buf.Reader.Buffered()) // Peeking at buffered bytes cannot fail.
-		c := requestConnection(r)
 		c.markIdle()
-		replay := io.MultiReader(strings.NewReader(preface+string(buffered)), conn)
-		h2.ServeConn(r.Context(), &replayConn{conn, replay}, c.admitHTTP2)
+		replay := io.MultiReader(strings.NewReader(start+string(buffered)), conn)
+		protocol.ServeConn(r.Context(), &replayConn{conn, replay}, c.admitHijacked)
 	})
 }
 
-// admitHTTP2 is the admit callback of [HTTP2.ServeConn]. It is safe for concurrent use.
-func (c *connection) admitHTTP2(ctx context.Context) error {
+// readFirst reads a connection's first bytes for net/http, and detects a Redis client. p must hold the HTTP/2 preface.
+//
+// Only an array or the line PING counts as Redis. Redis itself takes any line as a command, and so executes the body of a
+// forged HTTP request.
+func (c *connection) readFirst(p []byte) (n int, err error) {
+	// The pools of Redis clients open connections long before they use them. The listener evicts them if it must.
+	if !c.listener.servesRedis {
+		c.applyReadDeadline()
+	}
+	n, err = c.Conn.Read(p)
+	if c.listener.servesRedis {
+		_ = c.SetReadDeadline(time.Now().Add(readHeaderTimeout)) // It cannot fail in this phase.
+	}
+
+	for err == nil && strings.HasPrefix("PING", string(p[:n])) {
+		var more int
+		c.applyReadDeadline()
+		more, err = c.Conn.Read(p[n:])
+		n += more
+	}
+
+	isRedis := slices.ContainsFunc([]string{"*", "PING\r", "PING\n"}, func(prefix string) bool {
+		return bytes.HasPrefix(p[:n], []byte(prefix))
+	})
+	switch {
+	case !isRedis:
+		return n, err
+	case !c.listener.servesRedis:
+		web.RejectRedisClient(c.Conn)
+		return 0, io.EOF
+	}
+	c.redisStart = string(p[:n])
+	return copy(p, preface), nil
+}
+
+// admitHijacked is the admit callback of [Protocol.ServeConn]. It is safe for concurrent use.
+func (c *connection) admitHijacked(ctx context.Context) error {
 	if c.used.Load() {
 		return nil
 	}

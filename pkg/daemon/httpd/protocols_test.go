@@ -6,13 +6,15 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 )
 
-// echo is an [HTTP2] that echoes its input. A connection counts as used after the first byte beyond the preface.
+// echo is a [Protocol] that echoes its input. A connection counts as used after the first byte beyond the preface.
 type echo struct{ done chan struct{} }
 
 func (e echo) ServeConn(ctx context.Context, conn net.Conn, used func(context.Context) error) {
@@ -88,4 +90,49 @@ func TestHTTP2_EvictsUnusedConnections(t *testing.T) {
 		require.False(t, echoes(f.connect("a"), preface+"1"), "used connections are not idle, and the account is full")
 		require.True(t, echoes(f.connect("b"), preface+"1"))
 	})
+}
+
+func TestRedis_DetectedByFirstBytes(t *testing.T) {
+	const rest = "$4\r\nPING\r\n and enough for the echo to start"
+	withFixture(t, fixtureOptions{connections: 100, redis: echo{}}, func(f *fixture) {
+		for _, writes := range [][]string{{"*1\r\n" + rest}, {"*", rest}, {"PING\r\n" + rest}, {"P", "IN", "G", "\n", rest}} {
+			c := f.connect("client")
+			time.Sleep(time.Hour) // A pool's connection may be idle at first.
+			for _, text := range writes {
+				_, _ = io.WriteString(c, text)
+				synctest.Wait()
+			}
+
+			want := strings.Join(writes, "")
+			got := make([]byte, len(want))
+			_, err := io.ReadFull(c.in, got)
+			require.NoError(t, err)
+			require.Equal(t, want, string(got))
+		}
+
+		// A forged request must not reach the Redis server, whatever its method or body.
+		for _, method := range []string{"POST", "PING", "PINGS"} {
+			require.Equal(t, http.StatusOK, f.connect("client").roundTrip(method+" /"), method)
+		}
+
+		// The header timeout starts with the first byte.
+		c := f.connect("client")
+		_, _ = io.WriteString(c, "PI")
+		start := time.Now()
+		_, _ = io.ReadAll(c.in)
+		require.Equal(t, readHeaderTimeout, time.Since(start))
+	})
+}
+
+func TestRedis_IsReferredToProxy(t *testing.T) {
+	for _, encrypted := range []bool{false, true} {
+		withFixture(t, fixtureOptions{connections: 100, encrypted: encrypted}, func(f *fixture) {
+			for _, c := range []*client{f.connect("client"), f.dialWith(f.net.Host("client").Dial)} {
+				_, err := io.WriteString(c, "*1\r\n$4\r\nPING\r\n")
+				require.NoError(t, err)
+				reply, _ := io.ReadAll(c.in)
+				require.Regexp(t, "^-ERR [^\n]*run understudy proxy[^\n]*\r\n$", string(reply))
+			}
+		})
+	}
 }
