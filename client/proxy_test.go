@@ -85,8 +85,10 @@ func TestProxy_PrintsAddresses(t *testing.T) {
 	require.Equal(t, problem.ExitOK, code)
 	require.Regexp(t, `^HTTP:     http://127.0.0.1:\d+/v1/kv
 etcd:     http://127.0.0.1:\d+
+Redis:    redis://127.0.0.1:\d+
 HTTP:     curl --unix-socket SOCKET http://localhost/v1/kv
 etcd:     unix://SOCKET
+Redis:    unix://SOCKET
 Metrics:  http://127.0.0.1:\d+/metrics
 Map:      orders
 Password: in shop.login.local-password, with any user name

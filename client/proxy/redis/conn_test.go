@@ -1,0 +1,281 @@
+package redis
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/iotest"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+)
+
+// The parser never allocates more than it has reserved, and gives the same result however its input is split.
+func FuzzCommandReader(f *testing.F) {
+	for _, seed := range []string{
+		encode("SET", "a", "b\r\n"), "PING\r\n\r\n", `SET "a\x41\n" 'b\''` + "\n", "*0\r\n", "*1\r\n$99999999999\r\n", "*-1\r\n", "\"\\x\n",
+	} {
+		f.Add(seed)
+	}
+
+	readAll := func(t *testing.T, input io.Reader) (commands [][]string) {
+		reserved := 0
+		r := commandReader{bufio.NewReaderSize(input, readBufferBytes), func(bytes int) error {
+			require.GreaterOrEqual(t, bytes, 0)
+			reserved += bytes
+			if reserved > 1<<20 {
+				return protocolError("too large")
+			}
+			return nil
+		}}
+
+		for {
+			reserved = 0
+			args, err := r.read()
+			if err != nil {
+				_, isMalformed := errors.AsType[protocolError](err)
+				require.True(t, isMalformed || errors.Is(err, io.EOF), err)
+				return commands
+			}
+			require.Equal(t, len(args)*elementBytes+len(strings.Join(args, "")), reserved)
+			if len(args) > 0 {
+				commands = append(commands, args)
+			}
+		}
+	}
+
+	f.Fuzz(func(t *testing.T, input string) {
+		commands := readAll(t, strings.NewReader(input))
+		require.Equal(t, commands, readAll(t, iotest.OneByteReader(strings.NewReader(input))))
+
+		var encoded strings.Builder
+		for _, args := range commands {
+			encoded.WriteString(encode(args...))
+		}
+		require.Equal(t, commands, readAll(t, strings.NewReader(encoded.String())))
+	})
+}
+
+// No sequence of commands crashes the server or leaks quota.
+func FuzzServer(f *testing.F) {
+	f.Add(strings.NewReplacer(" => ", "\n", "\t", "").Replace(dataTranscript))
+	f.Add("WATCH a\nMULTI\nEVAL 'return redis.call(\"incr\", KEYS[1])' 1 a\nUNWATCH\nEXEC\nSCAN 0 MATCH [a-\nHELLO 3 AUTH a\nSCRIPT EXISTS a\n")
+	f.Fuzz(func(t *testing.T, input string) {
+		if strings.Contains(input, "while") || strings.Contains(input, "repeat") || strings.Contains(input, "goto") {
+			t.Skip("an endless script would stop virtual time")
+		}
+		withFixture(t, func(f *fixture) {
+			c := f.connect()
+			go func() { _, _ = io.Copy(io.Discard, c.conn) }()
+			_, _ = io.WriteString(c.conn, input)
+			synctest.Wait()
+		})
+	})
+}
+
+func TestMalformedInput_ClosesConnectionAfterEarlierReplies(t *testing.T) {
+	for _, input := range []string{
+		"*x\r\n", "*-1\r\n", "*1\r\n:1\r\n", "*1\r\n$-1\r\n", "*1\r\n$1\r\nab\r\n", "*99999999999\r\n", "*1\r\n$99999999999\r\n",
+		"GET \"a\r\n", "GET 'a'b\r\n", strings.Repeat("a", readBufferBytes),
+	} {
+		withFixture(t, func(f *fixture) {
+			c := f.connect()
+			c.send("INCR a\r\n" + input + "INCR a\r\n")
+			require.Equal(f.t, "1", c.read())
+			require.Contains(f.t, c.read(), "-ERR Protocol error: ", input)
+			require.Equal(f.t, "closed", c.read())
+			require.Equal(f.t, `"1"`, f.connect().do("GET a"))
+		})
+	}
+}
+
+func TestCommandSize_IsLimited(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		padding := func(limit int) string { return strings.Repeat("x", limit-2*elementBytes-len("ECHO")) }
+
+		c := f.connect()
+		require.Len(f.t, c.call("ECHO", padding(maxCommandBytes)), len(padding(maxCommandBytes))+2)
+		require.Equal(f.t, "-ERR Protocol error: command larger than 8 MiB", c.call("ECHO", padding(maxCommandBytes+1)))
+
+		c = f.connectAs(access.Peer{MustLogIn: true}, nil)
+		require.Contains(f.t, c.call("ECHO", padding(maxLoginBytes)), "-NOAUTH")
+		require.Equal(f.t, "-ERR Protocol error: command larger than 4 KiB before AUTH", c.call("ECHO", padding(maxLoginBytes+1)))
+	})
+}
+
+func TestConnection_IsRejectedAtQuota(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		full := errors.New("full")
+		require.Contains(f.t, f.connectAs(access.Peer{}, full).read(), "-ERR max number of clients reached")
+
+		c := f.connectAs(access.Peer{MustLogIn: true}, full)
+		require.Regexp(f.t, "^-ERR max number of clients reached.*; closed$", c.do("AUTH "+testPassword, "GET a"))
+	})
+}
+
+func TestPipeline_SharesCommit(t *testing.T) {
+	for name, test := range map[string]struct {
+		commands []string
+		replies  string
+		reads    int64
+	}{
+		"different keys": {[]string{"SET a 1", "PING", "INCR b", "DEL c"}, "OK; PONG; 1; 0", 0},
+		"repeated key":   {[]string{"INCR a", "NOSUCH", "INCR a", "GET a"}, "1; -ERR unknown command .*; 2; \"2\"", 1},
+		"programs":       {[]string{"MULTI", "INCR a", "EXEC", "EVAL \"return redis.call('incr', KEYS[1])\" 1 a"}, `OK; QUEUED; \[1\]; 2`, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFixture(t, func(f *fixture) {
+				require.Regexp(f.t, "^"+test.replies+"$", f.connect().do(test.commands...))
+				require.Equal(f.t, test.reads, f.reads.Load())
+				require.EqualValues(f.t, 1, f.commits.Load())
+			})
+		})
+	}
+}
+
+func TestPipeline_IsolatesRejectedCommand(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.write(putOp("text", "x", 0))
+		require.Equal(f.t, "1; "+"-"+string(replyNotInteger)+"; 1", f.connect().do("INCR a", "INCR text", "INCR b"))
+	})
+}
+
+// The client writes its whole pipeline before it reads, and the connection buffers nothing.
+func TestPipeline_DoesNotDeadlockWithClient(t *testing.T) {
+	const count = 5000
+	withFixture(t, func(f *fixture) {
+		c := f.connect()
+		c.send(strings.Repeat(encode("INCR", "a"), count))
+		for i := range count {
+			require.Equal(f.t, strconv.Itoa(i+1), c.read())
+		}
+	})
+}
+
+func TestUnreadReplies_AreBoundedAndTimeOut(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.write(putOp("large", strings.Repeat("v", 1<<20), 0))
+		f.connect().send(strings.Repeat("GET large\r\n", 100))
+		synctest.Wait()
+		require.InDelta(f.t, maxBacklogBytes, f.server.Ledger.Used(quota.Bytes), 2<<20)
+		require.Equal(f.t, "OK", f.connect().do("SET a 1"))
+
+		time.Sleep(web.ResponseTimeout + time.Second)
+		require.Zero(f.t, f.server.Ledger.Used(quota.Bytes))
+	})
+}
+
+// Stalled uploads exhaust the quota. An honest one waits for them to time out, and small commands do not wait at all.
+func TestLargeCommand_WaitsForQuota(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		idle := f.connect()
+		for range testQuotaBytes * 7 / 8 / (7 << 20) {
+			f.connect().send("*1\r\n$" + strconv.Itoa(7<<20) + "\r\n")
+		}
+		synctest.Wait()
+
+		start := time.Now()
+		require.Equal(f.t, "OK", idle.do("SET small v"))
+		require.Zero(f.t, time.Since(start))
+		require.Equal(f.t, "OK", idle.call("SET", "large", strings.Repeat("v", 1<<20)))
+		require.Equal(f.t, web.BodyTimeout, time.Since(start))
+
+		time.Sleep(time.Hour)
+		require.Zero(f.t, f.server.Ledger.Used(quota.Bytes))
+		require.Equal(f.t, "PONG", idle.do("PING"))
+	})
+}
+
+func TestTransaction_IsChargedAndLimited(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		value := strings.Repeat("v", 1<<20)
+		c := f.connect()
+		c.do("MULTI")
+		for i := range 7 {
+			require.Equal(f.t, "QUEUED", c.call("SET", strconv.Itoa(i), value))
+		}
+		synctest.Wait()
+		require.InDelta(f.t, 7<<20, f.server.Ledger.Used(quota.Bytes), freeInputBytes)
+		require.Equal(f.t, "[OK OK OK OK OK OK OK]", c.do("EXEC"))
+
+		c.do("MULTI")
+		for range 7 {
+			c.call("SET", "a", value)
+		}
+		require.Equal(f.t, "-"+string(replyTooLarge), c.call("SET", "a", value))
+		require.Contains(f.t, c.do("EXEC"), "-EXECABORT")
+		require.Equal(f.t, "7", c.do("DBSIZE"))
+		require.Zero(f.t, f.server.Ledger.Used(quota.Bytes))
+	})
+}
+
+func TestTransaction_IsDoomedByUnsupportedCommand(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.connect().run(`
+			MULTI => OK
+			SET a 1 => QUEUED
+			SELECT 1 => -ERR SELECT is not supported inside MULTI
+			EXEC => -EXECABORT...
+			GET a => nil`)
+	})
+}
+
+func TestWatch_DetectsEveryChange(t *testing.T) {
+	for name, change := range map[string]func(f *fixture){
+		"write":  func(f *fixture) { f.write(putOp("a", "1", 1000)) },
+		"touch":  func(f *fixture) { f.write(touchOp("a", 2000)) },
+		"expiry": func(*fixture) { time.Sleep(2 * time.Second) },
+		"during the commit": func(f *fixture) {
+			f.beforeNextCommit(func() { f.write(touchOp("a", 2000)) })
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFixture(t, func(f *fixture) {
+				c := f.connect()
+				c.do("SET a 1 PX 1000", "WATCH a")
+				change(f)
+				require.Equal(f.t, "OK; QUEUED; nil", c.do("MULTI", "SET b 1", "EXEC"))
+				require.Equal(f.t, "nil; OK; OK; QUEUED; [OK]", c.do("GET b", "WATCH a", "MULTI", "SET b 1", "EXEC"))
+			})
+		})
+	}
+}
+
+func TestShutdown_CompletesCommandsInProgress(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.latency = time.Second
+		idle, busy := f.connect(), f.connect()
+		replies := busy.doAsync("GETSET a 1", "GET a")
+		synctest.Wait()
+
+		f.server.Shutdown(f.t.Context())
+		require.Equal(f.t, `nil; "1"`, <-replies)
+		require.Equal(f.t, []string{"closed", "closed", "closed"}, []string{busy.read(), idle.read(), f.connect().read()})
+	})
+}
+
+func TestShutdown_AbandonsCommandsAfterDeadline(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.intercept = func(ctx context.Context, _ *kv.Txn) error { return waitForPrimary(ctx) }
+		replies := []<-chan string{f.connect().doAsync("GETSET a 1"), f.connect().doAsync("SET a 1")}
+		synctest.Wait()
+
+		start := time.Now()
+		ctx, cancel := context.WithTimeout(f.t.Context(), time.Second)
+		defer cancel()
+		f.server.Shutdown(ctx)
+		require.Equal(f.t, time.Second, time.Since(start))
+		require.False(f.t, slices.ContainsFunc(replies, func(r <-chan string) bool { return <-r == "OK" }))
+	})
+}

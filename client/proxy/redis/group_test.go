@@ -1,0 +1,211 @@
+package redis
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/wake"
+)
+
+// incrementScript returns a script that increments the keys, and returns the last sum.
+func incrementScript(keys ...string) string {
+	return fmt.Sprintf(`EVAL "local n; for _, k in ipairs(KEYS) do n = redis.call('incr', k) end; return n" %d %s`,
+		len(keys), strings.Join(keys, " "))
+}
+
+// waitForPrimary fails as a request does during an outage.
+func waitForPrimary(ctx context.Context) error {
+	_ = wake.Sleep(ctx, testTimeout)
+	return problem.Errorf(problem.NoPrimary, "no primary")
+}
+
+// inOneGroup sends each command on its own connection while the queue is busy, and returns the replies.
+func (f *fixture) inOneGroup(commands ...string) []string {
+	f.latency = time.Millisecond
+	first := f.connect().doAsync("TTL unrelated")
+	var pending []<-chan string
+	for _, command := range commands {
+		synctest.Wait()
+		pending = append(pending, f.connect().doAsync(command))
+	}
+
+	<-first
+	var replies []string
+	for _, r := range pending {
+		replies = append(replies, <-r)
+	}
+	return replies
+}
+
+func TestGroup_CommitsProgramsTogether(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		replies := f.inOneGroup(incrementScript("a"), incrementScript("b"), incrementScript("b", "a"), "STRLEN a")
+		require.Equal(f.t, []string{"1", "1", "2", "1"}, replies)
+		require.EqualValues(f.t, 1, f.commits.Load())
+	})
+}
+
+// The reader and the second writer depend on the first one, so all three run again. The program on another key does not.
+func TestGroup_RepeatsOnlyDependentPrograms(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.beforeNextCommit(func() { f.write(putOp("a", "100", 0)) })
+		replies := f.inOneGroup(incrementScript("a", "b"), incrementScript("other"), "GETEX a", incrementScript("c", "b"))
+		require.Equal(f.t, []string{"1", "1", `"101"`, "2"}, replies)
+		require.Equal(f.t, `["101" "2" "1" "1"]`, f.connect().do("MGET a b c other"))
+		require.EqualValues(f.t, 2, f.commits.Load())
+	})
+}
+
+func TestGroup_DoesNotLoseConcurrentTouch(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.write(putOp("a", "", 10_000))
+		f.beforeNextCommit(func() { f.write(touchOp("a", 90_000)) })
+		c := f.connect()
+		require.Equal(f.t, "0", c.do("EXPIRE a 50 GT"))
+		require.Equal(f.t, "90", c.do("TTL a"))
+	})
+}
+
+// The two keys are always equal, but the script reads them at different times.
+func TestGroup_ValidatesReadsOfUndeclaredKeys(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.intercept = func(context.Context, *kv.Txn) error {
+			n := strconv.FormatInt(f.reads.Load(), 10)
+			f.write(putOp("a", n, 0), putOp("b", n, 0))
+			return nil
+		}
+		require.Equal(f.t, `["4" "4"]`, f.connect().do(`EVAL "return {redis.call('get', 'a'), redis.call('get', 'b')}" 1 a`))
+	})
+}
+
+func TestGroup_IsolatesRejectedProgram(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.intercept = func(_ context.Context, t *kv.Txn) error {
+			if t.Writes() && strings.Contains(string(kv.AppendTxn(nil, t)), "huge") {
+				return problem.Errorf(problem.OutOfMemory, "map is full")
+			}
+			return nil
+		}
+		replies := f.inOneGroup(incrementScript("a"), incrementScript("huge", "a"), "GETEX huge", incrementScript("a"))
+		require.Equal(f.t, []string{"1", "-OOM map is full", "nil", "2"}, replies)
+		require.Equal(f.t, "3; -OOM map is full; 4", f.connect().do("INCR a", "INCR huge", "INCR a"))
+	})
+}
+
+// Together, the programs exceed what one transaction may read or write.
+func TestGroup_SplitsLargePrograms(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		var commands []string
+		for i := range 8 {
+			f.write(putOp(strconv.Itoa(i), strings.Repeat("v", kv.MaxValue), 0))
+			commands = append(commands, fmt.Sprintf(`EVAL "return redis.call('setnx', KEYS[2], redis.call('get', KEYS[1]))" 2 %d copy%[1]d`, i))
+		}
+		require.Equal(f.t, strings.Fields("1 1 1 1 1 1 1 1"), f.inOneGroup(commands...))
+		require.Contains(f.t, f.connect().do("MGET 0 1 2 3 4 5 6 7"), "-ERR ")
+	})
+}
+
+func TestQueue_CountsWaitTowardTimeout(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.intercept = func(ctx context.Context, _ *kv.Txn) error { return waitForPrimary(ctx) }
+		var wg sync.WaitGroup
+		for range 4 {
+			wg.Go(func() {
+				start := time.Now()
+				require.Equal(f.t, "-ERR no primary", f.connect().do("GETDEL a"))
+				require.WithinRange(f.t, time.Now(), start.Add(testTimeout), start.Add(testTimeout+minLoadTimeout))
+			})
+			time.Sleep(3 * time.Second)
+		}
+		wg.Wait()
+	})
+}
+
+// A client of another protocol ignores reservations, and changes the key before every commit.
+func TestQueue_FailsOnlyStarvedProgram(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.latency = 20 * time.Millisecond
+		f.intercept = func(context.Context, *kv.Txn) error {
+			f.write(putOp("hot", "0", 0))
+			return nil
+		}
+		starved := f.connect().doAsync(incrementScript("hot"))
+
+		time.Sleep(time.Second)
+		start := time.Now()
+		require.Equal(f.t, "1", f.connect().do(incrementScript("other")))
+		require.Less(f.t, time.Since(start), 200*time.Millisecond)
+		require.Equal(f.t, "-ERR "+errContended.Error(), <-starved)
+	})
+}
+
+// Four proxies compete, one of them from farther away. Two of them use the keys in opposite orders.
+func TestReservations_PreventStarvationAndDeadlock(t *testing.T) {
+	const rounds, clients = 20, 3
+	withFixture(t, func(f *fixture) {
+		commands := []string{incrementScript("a", "b"), incrementScript("b", "a"), "INCR a", incrementScript("a", "b")}
+		latencies := []time.Duration{200 * time.Microsecond, 300 * time.Microsecond, 100 * time.Microsecond, 2200 * time.Microsecond}
+
+		var wg sync.WaitGroup
+		for i, command := range commands {
+			p := f.addProxy(latencies[i])
+			for range clients {
+				wg.Go(func() {
+					c := p.connect()
+					for range rounds * int(latencies[3]/latencies[i]) {
+						start := time.Now()
+						require.NotContains(f.t, c.do(command), "ERR")
+						require.Less(f.t, time.Since(start), 100*time.Millisecond)
+					}
+				})
+			}
+		}
+		wg.Wait()
+
+		require.Equal(f.t, fmt.Sprintf(`["%d" "%d"]`, rounds*clients*(11+7+22+1), rounds*clients*(11+7+1)), f.connect().do("MGET a b"))
+		require.Zero(f.t, f.reservations())
+	})
+}
+
+// The reservation's proxy has died. Only Redis writes to that key wait, and only until it expires.
+func TestReservation_DelaysOnlyWritesToItsKey(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.write(putOp(reservationKey("hot", "0"), "", reservationTTL.Milliseconds()), putOp(reservationKey("other", "0"), "", 0))
+		start := time.Now()
+		simple, script := f.connect().doAsync("INCR hot"), f.connect().doAsync(incrementScript("hot"), incrementScript("next"))
+
+		time.Sleep(reservationTTL / 2)
+		require.Equal(f.t, "1; nil; nil", f.connect().do(incrementScript("other"), "GETEX hot", "GET next"))
+		require.InDelta(f.t, reservationTTL/2, time.Since(start), float64(2*retryDelay))
+
+		require.Contains(f.t, []string{"1 2; 1", "2 1; 1"}, <-simple+" "+<-script)
+		require.InDelta(f.t, reservationTTL, time.Since(start), float64(5*retryDelay))
+		require.Zero(f.t, f.reservations()-1, "only the permanent key remains")
+	})
+}
+
+// A script that no longer writes when its turn comes, such as a limiter at its limit, must not leave its reservation behind.
+func TestReservation_IsReleasedWithoutWrite(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.intercept = func(_ context.Context, t *kv.Txn) error {
+			if t.Writes() && f.reservations() == 0 {
+				f.write(kv.Op{Kind: kv.OpPut, Key: "n", Increment: true, Value: "1"})
+			}
+			return nil
+		}
+		reply := f.connect().do(`EVAL "if redis.call('get', KEYS[1]) ~= '2' then return redis.call('incr', KEYS[1]) end" 1 n`)
+		require.Equal(f.t, "nil", reply)
+		require.EqualValues(f.t, 3, f.commits.Load())
+		require.Zero(f.t, f.reservations())
+	})
+}

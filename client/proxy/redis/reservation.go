@@ -1,0 +1,197 @@
+package redis
+
+import (
+	"crypto/rand"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"understudy.example/pkg/kv"
+)
+
+// Retrying after a conflict is unfair, with or without backoff: a proxy that is 2 ms farther from the primary almost never
+// wins a hot key. Jobs therefore take turns, by age, as in the wait-die and wound-wait schemes of databases.
+//
+// Each job has a [ticket]. After its second setback, it reserves the keys that caused it, by storing the ticket under a
+// key with a short TTL. No Redis write to a key commits while an older ticket has reserved it. The oldest job thus never
+// waits, so there is no deadlock, and a job keeps its place if it must reserve again. Its commit releases the reservations.
+// If its proxy dies, they expire.
+//
+// Safety does not depend on any of this. Other protocols ignore reservations.
+const (
+	// reservationPrefix begins the key of a reservation. The hash of the reserved key, a slash and the ticket follow.
+	reservationPrefix = "understudy-reservation/"
+	reservationTTL    = 250 * time.Millisecond
+	// maxJobClaims limits the keys that one job reserves, and maxListedReservations those that a group knows of. Any
+	// others show only as conflicts.
+	maxJobClaims          = 16
+	maxListedReservations = 1024
+)
+
+// A ticket orders the jobs of all proxies. It is the map's revision when the job was first tried, and a random suffix.
+// An older ticket sorts first.
+type ticket string
+
+// lastTicket sorts after all others. Simple commands use it, and so yield to every reservation.
+const lastTicket = ticket("~")
+
+func reservationKey(key string, t ticket) string {
+	return reservationPrefix + strconv.FormatUint(xxhash.Sum64String(key), 16) + "/" + string(t)
+}
+
+// notReserved returns the condition that no ticket older than t has reserved key. It compares the deadline so that a key
+// without one, which would never go away, does not count.
+//
+// Level 0: that also makes the cluster reject every write until its upgrade is finalized, not just those with a TTL.
+func notReserved(key string, t ticket) kv.Cond {
+	end := reservationKey(key, t)
+	return kv.Cond{Key: end[:len(end)-len(t)], End: end, Target: kv.TargetDeadline, Numbers: []uint64{0}}
+}
+
+func listReservationsOp() kv.Op {
+	return kv.Op{Kind: kv.OpRange, Key: reservationPrefix, End: kv.PrefixEnd(reservationPrefix), Limit: maxListedReservations}
+}
+
+// contention is what a job has learned from the groups in which it did not finish.
+type contention struct {
+	ticket       ticket
+	firstSetback time.Time          // of a conflict or a wait; zero if there has been none
+	seen         map[string]version // the keys that its last execution used
+	written      []string           // those that it modified
+	contended    []string           // the keys that have caused setbacks
+	cannotClaim  bool               // the cluster rejected its reservations
+}
+
+// appendSeenKeys appends the keys of the last execution, so that undeclared ones need no round trip next time.
+func (c *contention) appendSeenKeys(keys []string) []string {
+	for key := range c.seen {
+		keys = append(keys, key)
+	}
+	return keys
+}
+
+// noteAccesses records an execution.
+func (c *contention) noteAccesses(accesses []itemAccess) {
+	c.seen = make(map[string]version, len(accesses))
+	c.written = nil
+	for _, a := range accesses {
+		if _, isRepeated := c.seen[a.item.key]; isRepeated {
+			continue
+		}
+		c.seen[a.item.key] = a.item.stored
+		if a.item.writes > a.before.writes {
+			c.written = append(c.written, a.item.key)
+		}
+	}
+}
+
+// noteChanges records which keys have changed since the last execution.
+func (c *contention) noteChanges(items map[string]*item) {
+	for key, seen := range c.seen {
+		if it := items[key]; it != nil && it.stored != seen {
+			c.noteContended(key)
+		}
+	}
+}
+
+func (c *contention) noteContended(key string) {
+	if len(c.contended) < maxJobClaims && !slices.Contains(c.contended, key) {
+		c.contended = append(c.contended, key)
+	}
+}
+
+// reservations is a group's view of its map's reservations.
+type reservations struct {
+	listed    []string // their keys, sorted
+	newTicket ticket   // for the jobs that are tried for the first time
+
+	claimed  map[string]bool // the keys that the group's transaction need not reserve again
+	released map[string]bool // the reservations that it deletes
+}
+
+func newReservations(revision kv.Revision, entries []*kv.Entry) reservations {
+	r := reservations{
+		newTicket: ticket(fmt.Sprintf("%016x%.8s", uint64(revision), rand.Text())),
+		claimed:   map[string]bool{},
+		released:  map[string]bool{},
+	}
+	for _, e := range entries {
+		if e.Lease == kv.DeadlineLease {
+			r.listed = append(r.listed, e.Key)
+		}
+	}
+	return r
+}
+
+func (r *reservations) giveTicket(j *job) {
+	if j.ticket == "" {
+		j.ticket = r.newTicket
+	}
+}
+
+// isReserved reports whether a ticket older than t has reserved key.
+func (r *reservations) isReserved(key string, t ticket) bool {
+	if len(r.listed) == 0 {
+		return false
+	}
+	older := notReserved(key, t)
+	i, _ := slices.BinarySearch(r.listed, older.Key)
+	return i < len(r.listed) && r.listed[i] < older.End
+}
+
+func (r *reservations) isListed(reservation string) bool {
+	_, found := slices.BinarySearch(r.listed, reservation)
+	return found
+}
+
+// mustWait reports whether j has written a key that is reserved for an older job. If an older job of the group has
+// written that key too, j shares its turn.
+func (g *group) mustWait(j *job) (wait bool) {
+	for _, key := range j.written {
+		t := j.ticket
+		if it := g.items[key]; it != nil && it.ticket != "" {
+			t = min(t, it.ticket)
+		}
+		if g.reservations.isReserved(key, t) {
+			j.noteContended(key)
+			wait = true
+		}
+	}
+	return wait
+}
+
+// appendClaims appends the operations that reserve j's contended keys, unless this is its first setback. One reservation
+// serves all jobs of the group, because they share the turn.
+func (r *reservations) appendClaims(ops []kv.Op, j *job) []kv.Op {
+	if j.firstSetback.IsZero() || j.cannotClaim {
+		return ops
+	}
+
+	for _, key := range j.contended {
+		reservation := reservationKey(key, j.ticket)
+		if !r.claimed[key] && !r.isListed(reservation) {
+			ops = append(ops, putOp(reservation, "", reservationTTL.Milliseconds()))
+		}
+		r.claimed[key] = true
+	}
+	return ops
+}
+
+// appendReleases appends the operations that delete j's reservations.
+func (r *reservations) appendReleases(ops []kv.Op, j *job) []kv.Op {
+	for _, key := range j.contended {
+		reservation := reservationKey(key, j.ticket)
+		if r.isListed(reservation) && !r.released[reservation] {
+			ops = append(ops, kv.Op{Kind: kv.OpDelete, Key: reservation})
+			r.released[reservation] = true
+		}
+	}
+	return ops
+}
+
+// isReservation reports whether key belongs to a reservation, which Redis clients do not see in listings.
+func isReservation(key string) bool { return strings.HasPrefix(key, reservationPrefix) }

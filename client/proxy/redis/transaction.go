@@ -1,0 +1,122 @@
+package redis
+
+// transaction is a connection's state between WATCH or MULTI and EXEC.
+type transaction struct {
+	isOpen   bool // MULTI has been received
+	isDoomed bool // a command could not be queued, so EXEC must fail
+	steps    []step
+	watched  map[string]version
+	bytes    int // memory of steps and watched
+}
+
+const (
+	replyQueued   = status("QUEUED")
+	replyTooLarge = errorReply("ERR transaction larger than 8 MiB")
+)
+
+// growTransaction accounts for more memory of the transaction, unless that would exceed the limit.
+func (c *conn) growTransaction(bytes int) (ok bool) {
+	if c.tx.bytes+bytes > maxCommandBytes {
+		return false
+	}
+	c.tx.bytes += bytes
+	return true
+}
+
+// enqueue adds the current command to the open transaction.
+func (c *conn) enqueue(s step) {
+	bytes := c.commandBytes + stepBytes
+	if s.script != nil { // The cache may evict it in the meantime.
+		bytes += len(s.script.text)
+	}
+
+	if !c.growTransaction(bytes) {
+		c.reject(replyTooLarge)
+		return
+	}
+	c.tx.steps = append(c.tx.steps, s)
+	c.respond(replyQueued)
+}
+
+// stepBytes is the memory of a [step], excluding its arguments.
+const stepBytes = 96
+
+func (c *conn) multi([]string) {
+	if c.tx.isOpen {
+		c.respond(errorf("MULTI calls can not be nested"))
+		return
+	}
+	c.tx.isOpen = true
+	c.respond(replyOK)
+}
+
+func (c *conn) exec([]string) {
+	tx := c.tx
+	if !tx.isOpen {
+		c.respond(errorf("EXEC without MULTI"))
+		return
+	}
+
+	c.tx = transaction{}
+	if tx.isDoomed {
+		c.respond(errorReply("EXECABORT Transaction discarded because of previous errors."))
+		return
+	}
+	c.batch = append(c.batch, &program{steps: tx.steps, isTransaction: true, watched: tx.watched})
+}
+
+func (c *conn) discard([]string) {
+	if !c.tx.isOpen {
+		c.respond(errorf("DISCARD without MULTI"))
+		return
+	}
+	c.tx = transaction{}
+	c.respond(replyOK)
+}
+
+func (c *conn) watch(args []string) {
+	if c.tx.isOpen {
+		c.respond(errorf("WATCH inside MULTI is not allowed"))
+		return
+	}
+
+	c.executeBatch()
+	c.respond(c.watchKeys(args[1:]))
+}
+
+// watchKeys records the current versions of the keys, which EXEC compares.
+func (c *conn) watchKeys(keys []string) reply {
+	if rejection := checkSizes(keys, nil); rejection != nil {
+		return rejection
+	}
+	id, err := c.mapID()
+	if err != nil {
+		return replyForError(err)
+	}
+	res, err := c.server.readItems(c.ctx, id, keys)
+	if err != nil {
+		return replyForError(err)
+	}
+	if !c.growTransaction(c.commandBytes) {
+		return replyTooLarge
+	}
+
+	if c.tx.watched == nil {
+		c.tx.watched = map[string]version{}
+	}
+	for i, key := range keys {
+		if _, isWatched := c.tx.watched[key]; !isWatched {
+			c.tx.watched[key] = newItem(key, res.Op(i)).stored
+		}
+	}
+	return replyOK
+}
+
+func (c *conn) unwatch([]string) {
+	if c.tx.isOpen { // As in Redis, it is queued, and so has no effect.
+		c.enqueue(step{reply: replyOK})
+		return
+	}
+	c.tx = transaction{}
+	c.respond(replyOK)
+}
