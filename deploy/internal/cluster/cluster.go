@@ -281,11 +281,15 @@ func (c *Cluster) Install(name string, b Binaries) error {
 }
 
 func (c *Cluster) find(name string) (*process, error) {
-	if i := slices.IndexFunc(c.processes, func(p *process) bool { return p.name == name }); i >= 0 {
-		return c.processes[i], nil
+	c.mu.Lock()
+	all := slices.Concat(c.processes, c.proxies)
+	c.mu.Unlock()
+
+	if i := slices.IndexFunc(all, func(p *process) bool { return p.name == name }); i >= 0 {
+		return all[i], nil
 	}
 	var names []string
-	for _, p := range c.processes {
+	for _, p := range all {
 		names = append(names, p.name)
 	}
 	return nil, fmt.Errorf("unknown process %q: expected one of %s", name, strings.Join(names, ", "))

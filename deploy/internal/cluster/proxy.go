@@ -3,7 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
-	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,40 +11,67 @@ import (
 	"time"
 )
 
-// StartProxy starts a local proxy that listens on the loopback port, or on a free one if port is 0, and waits until it
-// accepts connections. Callers need no password. In a secure cluster, the proxy logs in as a new user called name, so
-// the cluster must be ready. [Cluster.Close] stops the proxy.
-func (c *Cluster) StartProxy(ctx context.Context, name string, port int) (ProcessInfo, error) {
-	address, err := proxyAddress(ctx, port)
+// ProxyOptions configures [Cluster.StartProxy].
+type ProxyOptions struct {
+	Name string // of the process, and of its user in a secure cluster
+	// Port is the loopback port. If it is 0 or in use, the proxy listens on a free one.
+	Port  int
+	Flags []string // appended to the command line
+}
+
+// Proxy describes a local proxy.
+type Proxy struct {
+	Address string // host:port
+	PID     int
+	// PasswordFile contains the local password, if the cluster is secure and the flags do not say otherwise.
+	PasswordFile string
+}
+
+// StartProxy starts a local proxy, and waits until it accepts connections. A secure cluster must be ready, because the
+// proxy gets a user with write access to all maps. The proxy can be killed and started by name, like any other process.
+func (c *Cluster) StartProxy(ctx context.Context, o ProxyOptions) (Proxy, error) {
+	address, err := proxyAddress(ctx, o.Port)
 	if err != nil {
-		return ProcessInfo{}, err
+		return Proxy{}, err
 	}
-	flags, err := c.proxyFlags(ctx, name)
-	if err != nil {
-		return ProcessInfo{}, err
+
+	var proxy Proxy
+	monitors := strings.ReplaceAll(strings.Join(c.MonitorURLs(), ","), "http://", "")
+	args := []string{"proxy", "--listen", address, "--monitor", monitors}
+	if c.SecretFile() == "" {
+		args = append(args, "--secret-file=")
+	} else {
+		login, err := c.ensureLogin(ctx, o.Name, monitors)
+		if err != nil {
+			return Proxy{}, err
+		}
+		args = append(args, "--login", login)
+		proxy.PasswordFile = login + ".local-password"
 	}
 
 	p := &process{
-		name:    name,
+		name:    o.Name,
 		role:    RoleProxy,
 		address: address,
 		path:    c.opts.Binaries.Client,
-		args:    append([]string{"proxy", "--listen", address}, flags...),
-		logFile: c.LogFile(name),
+		args:    append(args, o.Flags...),
+		logFile: c.LogFile(o.Name),
 	}
 	c.mu.Lock()
 	c.proxies = append(c.proxies, p)
 	c.mu.Unlock()
 	if err := c.start(p); err != nil {
-		return ProcessInfo{}, err
+		return Proxy{}, err
 	}
 
-	return p.info(), p.waitListening(ctx)
+	proxy.Address = address
+	proxy.PID = p.pid()
+	return proxy, p.waitListening(ctx)
 }
 
 func proxyAddress(ctx context.Context, port int) (string, error) {
-	if port != 0 {
-		return loopback(port), checkFree(ctx, loopback(port))
+	if port != 0 && checkFree(ctx, loopback(port)) == nil {
+		return loopback(port), nil
 	}
 	free, err := FreeAddresses(ctx, 1)
 	if err != nil {
@@ -53,31 +80,34 @@ func proxyAddress(ctx context.Context, port int) (string, error) {
 	return free[0], nil
 }
 
-// proxyFlags returns the flags that connect the named proxy to the cluster.
-func (c *Cluster) proxyFlags(ctx context.Context, name string) ([]string, error) {
-	monitors := strings.ReplaceAll(strings.Join(c.MonitorURLs(), ","), "http://", "")
-	if c.SecretFile() == "" {
-		return []string{"--monitor", monitors, "--secret-file="}, nil
+// ensureLogin adds a user, unless a reused directory already has it, and returns its login file.
+func (c *Cluster) ensureLogin(ctx context.Context, name, monitors string) (string, error) {
+	login := filepath.Join(c.opts.Dir, name+".login")
+	if _, err := os.Stat(login); err == nil {
+		return login, nil
 	}
 
-	login := filepath.Join(c.opts.Dir, name+".login")
-	if _, err := os.Stat(login); err != nil { // A reused directory already has the user.
-		add := exec.CommandContext(ctx, c.opts.Binaries.Client, "user", "add", name, "--can", "write", "--write-login", login,
-			"--monitor", monitors, "--secret-file", c.SecretFile())
-		add.Env = environment()
-		if output, err := add.CombinedOutput(); err != nil {
-			return nil, fmt.Errorf("add user %s: %w: %s", name, err, output)
-		}
+	add := exec.CommandContext(ctx, c.opts.Binaries.Client, "user", "add", name, "--can", "write", "--write-login", login,
+		"--monitor", monitors, "--secret-file", c.SecretFile())
+	add.Env = environment()
+	if output, err := add.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("add user %s: %w: %s", name, err, output)
 	}
-	return []string{"--login", login, "--no-password"}, nil
+	return login, nil
 }
 
-// waitListening waits until the process accepts connections. It fails if the process exits first.
+// waitListening waits until the proxy responds, and so has created its password. It fails if the process exits first.
 func (p *process) waitListening(ctx context.Context) error {
+	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.address+"/livez", nil)
+	if err != nil {
+		return err
+	}
+
 	for {
-		conn, err := new(net.Dialer).DialContext(ctx, "tcp", p.address)
+		res, err := client.Do(req)
 		if err == nil {
-			return conn.Close()
+			return res.Body.Close()
 		}
 		if status := p.lastExit(); status != "" {
 			return fmt.Errorf("%s failed to start: %s", p.name, status)

@@ -1,5 +1,5 @@
-// Command launcher runs a local cluster. It is compiled and executed by go run ./deploy/local, and expects the monitor
-// and appnode binaries in its own directory.
+// Command launcher runs a local cluster. It is compiled and executed by go run ./deploy/local, and expects the monitor,
+// appnode and client binaries in its own directory.
 //
 // main.go starts and stops the cluster, settings.go defines the flags, clients.go generates background load, and
 // printer.go prints events. machines.go adds the output specific to -bucket.
@@ -96,13 +96,17 @@ func runCluster(ctx context.Context, s settings, opts cluster.Options, stdout io
 	if err == nil {
 		err = createMaps(ctx, c, s.maps)
 	}
+	var proxy cluster.Proxy
+	if err == nil {
+		proxy, err = startProxy(ctx, c, opts.Port)
+	}
 	stopClients := func() {}
 	if err == nil && !s.quiet {
 		stopClients, err = startClients(ctx, c, log)
 	}
 	switch {
 	case err == nil:
-		out.printBanner(c, filepath.Dir(opts.Binaries.Client), time.Since(start))
+		out.printBanner(c, proxy, filepath.Dir(opts.Binaries.Client), time.Since(start))
 		out.follow(ctx, c)
 		stopClients()
 	case !errors.Is(ctx.Err(), context.Canceled): // not interrupted by the user
@@ -114,6 +118,14 @@ func runCluster(ctx context.Context, s settings, opts cluster.Options, stdout io
 		return os.RemoveAll(c.Dir())
 	}
 	return nil
+}
+
+// startProxy starts a local proxy on the port below the first monitor's. That leaves the proxy's default port to one that
+// the user starts.
+func startProxy(ctx context.Context, c *cluster.Cluster, monitorPort int) (cluster.Proxy, error) {
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+	defer cancel()
+	return c.StartProxy(ctx, cluster.ProxyOptions{Name: "proxy", Port: max(0, monitorPort-1)})
 }
 
 // maxConcurrentCreates limits concurrent map creation.

@@ -44,7 +44,7 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 		"persistent `directory` for data and logs (default: a temporary directory, removed on exit)")
 	fs.DurationVar(&s.respawn, "respawn", 3*time.Second,
 		"delay before restarting an exited node, or monitor if there are several; 0 disables restarts")
-	fs.IntVar(&s.port, "port", 8080, "port of the first monitor; the other processes use the following ports")
+	fs.IntVar(&s.port, "port", 8080, "port of the first monitor; the other servers use the following ports, and the proxy the preceding one")
 	fs.BoolVar(&s.secure, "secure", false, "encrypt all connections, using a secret stored in the directory")
 	fs.BoolVar(&s.quiet, "quiet", false, "disable the three background clients, which continuously write leases and read a key")
 	fs.StringVar(&s.profile, "profile", "", "profile `file` for the nodes (default: a sample person record)")

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"understudy.example/deploy/internal/cluster"
@@ -49,15 +48,15 @@ func library(monitor, secretFile string) (func() call.Caller, func(), error) {
 }
 
 // startProxy starts a local proxy, which stops with the cluster.
-func (s subject) startProxy(ctx context.Context) (cluster.ProcessInfo, error) {
+func (s subject) startProxy(ctx context.Context) (cluster.Proxy, error) {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	return s.StartProxy(ctx, "proxy", 0)
+	return s.StartProxy(ctx, cluster.ProxyOptions{Name: "proxy", Flags: []string{"--no-password"}})
 }
 
 // proxyCallers returns a factory for plain HTTP clients of a local proxy.
-func proxyCallers(proxy cluster.ProcessInfo) func() call.Caller {
-	target := call.FixedTarget(strings.TrimPrefix(proxy.URL, "http://"))
+func proxyCallers(proxy cluster.Proxy) func() call.Caller {
+	target := call.FixedTarget(proxy.Address)
 	return func() call.Caller { return call.NewHTTP(target, requestTimeout) }
 }
 

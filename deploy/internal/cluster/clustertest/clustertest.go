@@ -1,4 +1,4 @@
-// Package clustertest lets a test binary act as a fake monitor or node, so that tests of package cluster and the
+// Package clustertest lets a test binary act as a fake monitor, node or proxy, so that tests of package cluster and the
 // launcher need not compile the real binaries.
 package clustertest
 
@@ -28,6 +28,10 @@ import (
 func Main(tests interface{ Run() int }) int {
 	if args := os.Args[1:]; slices.Contains(args, "-data") {
 		return runFakeDaemon(args)
+	}
+	if args := os.Args[1:]; len(args) > 2 && args[0] == "proxy" { // proxy --listen ADDRESS
+		fmt.Fprintln(os.Stderr, http.ListenAndServe(args[2], http.NotFoundHandler()))
+		return 1
 	}
 
 	testenv.Reset()
