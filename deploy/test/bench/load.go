@@ -7,12 +7,15 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
 
+	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/test/bench/internal/call"
 	"understudy.example/deploy/test/bench/internal/load"
+	"understudy.example/deploy/test/bench/internal/rival"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
@@ -40,10 +43,11 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	rates := fs.String("rates", "",
 		"run open-loop through the monitor at these concurrent rates: `write=100,read=1000`; fails if any request fails")
 	clients := fs.String("clients", "1,16,64,256", "`numbers` of clients")
-	through := fs.String("through", "direct,monitor,library", "access path: `direct,monitor,library`")
-	ops := fs.String("ops", "read,write", "operations: `read,stale-read,write,key-write,ttl-write,touch,increment`; "+
+	through := fs.String("through", "direct,monitor,library",
+		"access paths: `direct,monitor,library,proxy,proxy-redis`; the last two are HTTP and Redis clients of a local proxy")
+	ops := fs.String("ops", "read,write", "operations: `read,stale-read,write,key-write,ttl-write,touch,increment,count,limit`; "+
 		"stale-read skips the read-index round, key-write uses a client-supplied idempotency key, "+
-		"and increment uses a single key")
+		"increment uses a single key, count increments many, and limit runs a rate limiter's Redis script")
 	against := fs.String("against", "", "stores to compare with: `redis,etcd,etcd-http,./dir`; "+
 		"a directory must contain another build's monitor and appnode")
 	fs.StringVar(&s.binDir, "programs", "", "`directory` with the monitor and appnode to start, instead of building them")
@@ -77,11 +81,16 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	if s.monitor != "" && s.reads != "" {
 		return s, fmt.Errorf("%w: -reads applies only to a cluster that bench starts; use understudy config set reads=spread for a running one", errUsage)
 	}
-	if s.paths, err = parseChoices("through", *through, "direct", "monitor", "library"); err != nil {
+	if s.paths, err = parseChoices("through", *through, "direct", "monitor", "library", proxyPath, redisPath); err != nil {
 		return s, err
 	}
-	allOps := []string{load.Read, load.StaleRead, load.Write, load.KeyWrite, load.TTLWrite, load.Touch, load.Increment}
+	allOps := []string{
+		load.Read, load.StaleRead, load.Write, load.KeyWrite, load.TTLWrite, load.Touch, load.Increment, load.Count, load.Limit,
+	}
 	if s.Ops, err = parseChoices("ops", *ops, allOps...); err != nil {
+		return s, err
+	}
+	if err := s.checkPaths(); err != nil {
 		return s, err
 	}
 	if s.Clients, err = parseInts("clients", *clients, maxClients); err != nil {
@@ -102,6 +111,29 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 		s.against = strings.Split(*against, ",")
 	}
 	return s, s.checkAgainst()
+}
+
+// The access paths through a local proxy.
+const (
+	proxyPath = "proxy"
+	redisPath = "proxy-redis"
+)
+
+func (s *loadSettings) usesProxy() bool {
+	return slices.Contains(s.paths, proxyPath) || slices.Contains(s.paths, redisPath)
+}
+
+// checkPaths rejects operations that an access path cannot perform.
+func (s *loadSettings) checkPaths() error {
+	switch {
+	case s.usesProxy() && s.monitor != "":
+		return fmt.Errorf("%w: a proxy applies only to a cluster that bench starts", errUsage)
+	case slices.Contains(s.Ops, load.Limit) && !slices.Equal(s.paths, []string{redisPath}):
+		return fmt.Errorf("%w: -ops %s requires -through %s", errUsage, load.Limit, redisPath)
+	case slices.Contains(s.Ops, load.KeyWrite) && slices.Contains(s.paths, redisPath):
+		return fmt.Errorf("%w: -through %s has no idempotency keys: omit -ops %s", errUsage, redisPath, load.KeyWrite)
+	}
+	return nil
 }
 
 func runLoad(ctx context.Context, args []string, stdout, stderr io.Writer) error {
@@ -141,6 +173,7 @@ type endpoint struct {
 	call    func(func(context.Context) (string, error)) call.Caller // creates an HTTP caller
 	secret  string                                                  // secret file; "" for none
 	servers []int                                                   // PIDs; nil if unknown
+	proxy   cluster.Proxy                                           // zero unless an access path needs it
 }
 
 // loadSubject connects to the cluster given by -monitor, or starts a new one.
@@ -177,6 +210,13 @@ func loadSubject(ctx context.Context, o loadSettings) (ep endpoint, cleanup func
 	for _, p := range s.Processes() {
 		ep.servers = append(ep.servers, p.PID)
 	}
+
+	if o.usesProxy() {
+		if ep.proxy, err = s.startProxy(ctx); err != nil {
+			cleanup()
+			return ep, nil, err
+		}
+	}
 	return ep, cleanup, nil
 }
 
@@ -210,9 +250,19 @@ func targets(paths []string, ep endpoint) (all []load.Target, closeCallers func(
 	at := func(address string) func() call.Caller {
 		return func() call.Caller { return ep.call(call.FixedTarget(address)) }
 	}
-	open := map[string]func() call.Caller{"direct": at(address), "monitor": at(ep.monitor), "library": shared}
+	open := map[string]func() call.Caller{
+		"direct":  at(address),
+		"monitor": at(ep.monitor),
+		"library": shared,
+		proxyPath: proxyCallers(ep.proxy),
+		redisPath: func() call.Caller { return rival.NewRedisCaller(ep.proxy.Address) },
+	}
 	for _, path := range paths {
-		all = append(all, load.Target{Path: path, Open: open[path], Servers: ep.servers})
+		target := load.Target{Path: path, Open: open[path], Servers: ep.servers}
+		if path == proxyPath || path == redisPath { // Its CPU time counts as a server's, like the monitor's.
+			target.Servers = append(slices.Clone(ep.servers), ep.proxy.PID)
+		}
+		all = append(all, target)
 	}
 	return all, closeCallers, nil
 }

@@ -25,6 +25,7 @@ type Request struct {
 	Body     []byte
 
 	Increment bool          // a POST adds 1 instead of touching the key
+	Limit     bool          // with Increment: count in a rate limiter's script, which only Redis clients can
 	TTL       time.Duration // for a touch or a PUT; 0 for none
 }
 

@@ -32,6 +32,8 @@ const (
 	TTLWrite  = "ttl-write" // overwrites a key with a TTL
 	Touch     = "touch"     // reads a key and restarts its TTL
 	Increment = "increment" // all clients increment the same key
+	Count     = "count"     // increments one of [Options.Keys] counters
+	Limit     = "limit"     // counts in a rate limiter's script
 )
 
 const (

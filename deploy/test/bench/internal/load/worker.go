@@ -67,6 +67,8 @@ func (w *worker) sendOne(ctx context.Context) (node string, err error) {
 		req.Method, req.TTL = http.MethodPost, keyTTL
 	case Increment:
 		req = call.Request{Method: http.MethodPost, Key: counterKey, Increment: true}
+	case Count, Limit:
+		req = call.Request{Method: http.MethodPost, Key: w.op + "/" + req.Key, Increment: true, Limit: w.op == Limit}
 	case StaleRead:
 		req.Stale = true
 	}

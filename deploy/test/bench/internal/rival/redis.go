@@ -265,6 +265,11 @@ func (r *redis) Remove(ctx context.Context, keys []string) error {
 // Open returns a client that rediscovers the master through the sentinels after any error.
 func (r *redis) Open() call.Caller { return &redisCaller{master: r.master} }
 
+// NewRedisCaller returns the client that is used against Redis, for any server at address.
+func NewRedisCaller(address string) call.Caller {
+	return &redisCaller{master: call.FixedTarget(address)}
+}
+
 type redisCaller struct {
 	master func(context.Context) (address string, err error)
 	conn   *respConn // nil if not connected
@@ -324,10 +329,17 @@ func (c *redisCaller) send(req call.Request) (call.Response, error) {
 	return call.Response{Status: http.StatusNoContent, MaybeApplied: true}, nil
 }
 
+// limiterScript is a fixed-window rate limiter. It returns the count and the time until the window ends.
+const limiterScript = `local count = redis.call('INCR', KEYS[1])
+if count == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
+return {count, redis.call('PTTL', KEYS[1])}`
+
 // writeCommand returns the Redis command for a write.
 func writeCommand(req call.Request) []string {
 	seconds := strconv.Itoa(int(req.TTL.Seconds()))
 	switch {
+	case req.Limit:
+		return []string{"EVAL", limiterScript, "1", req.Key, "60000"}
 	case req.Increment:
 		return []string{"INCR", req.Key}
 	case req.Method == http.MethodPost:

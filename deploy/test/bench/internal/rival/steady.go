@@ -76,7 +76,7 @@ func startSteadyRedis(ctx context.Context, dir string) (Steady, error) {
 	if err := r.startAll(); err != nil {
 		return Steady{}, err
 	}
-	open := func() call.Caller { return &redisCaller{master: call.FixedTarget(addresses[0])} }
+	open := func() call.Caller { return NewRedisCaller(addresses[0]) }
 	c := open()
 	defer c.Close()
 	err = await(ctx, func(ctx context.Context) error {
