@@ -21,6 +21,7 @@
 //   - maps: creating, deleting, placing and limiting maps
 //   - request: forwarding, timeouts, idempotency and quotas
 //   - api, library: the HTTP API and the Go client library
+//   - proxy, redis: the local proxy and its Redis clients
 //   - deadline: keys that expire
 //   - lease, lock: leases and locks
 //   - admin: validation of admin requests, and their races with failures

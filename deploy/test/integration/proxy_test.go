@@ -40,12 +40,20 @@ const (
 // localProxy is a proxy and the applications on its host.
 type localProxy struct {
 	*cluster
-	app *client // sends no password unless a test adds one
+	host    string
+	process *process
+	app     *client // sends no password unless a test adds one
 }
 
 // startProxy starts a proxy with a login file, which is stopped when the test ends.
 func (c *cluster) startProxy(loginFile, home string, change ...func(*proxy.Options)) localProxy {
-	host := c.net.Host(proxyHost)
+	return c.startProxyOn(proxyHost, loginFile, home, change...)
+}
+
+// startProxyOn is like startProxy, for any host.
+func (c *cluster) startProxyOn(hostName, loginFile, home string, change ...func(*proxy.Options)) localProxy {
+	host := c.net.Host(hostName)
+	address := hostName + ":7379"
 	login, err := secure.NewLogin(secure.Credentials{LoginFile: loginFile}, withoutClosingAlerts(host.Dial), zerolog.Nop())
 	require.NoError(c.t, err)
 
@@ -55,8 +63,8 @@ func (c *cluster) startProxy(loginFile, home string, change ...func(*proxy.Optio
 		return ln
 	}
 	sockets := &proxy.Sockets{
-		Clients: []proxy.Socket{{Listener: listen(proxyAddress), Address: proxyAddress, Password: proxyPassword}},
-		Health:  listen(proxyHealthAddress),
+		Clients: []proxy.Socket{{Listener: listen(address), Address: address, Password: proxyPassword}},
+		Health:  listen(hostName + ":7380"),
 	}
 	o := proxy.Options{
 		Addresses: login.File().Addresses(),
@@ -71,7 +79,7 @@ func (c *cluster) startProxy(loginFile, home string, change ...func(*proxy.Optio
 	}
 
 	running := startProcess(func(ctx context.Context) error { return proxy.Run(ctx, sockets, o) })
-	p := localProxy{c, newClient(host.Dial)}
+	p := localProxy{c, hostName, running, newClient(host.Dial)}
 	c.t.Cleanup(func() {
 		p.app.close()
 		require.NoError(c.t, running.stop())
@@ -298,7 +306,7 @@ func TestProxy_IsLimitedByGrants(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.createMap("other")
+		c.createMap("db1")
 		c.mustPut("k", "default")
 		c.mustAdmin(http.MethodPut, "/v1/maps/orders/kv/k", "orders")
 		file := c.loginFile("shop", "orders")
@@ -317,7 +325,14 @@ func TestProxy_IsLimitedByGrants(t *testing.T) {
 		_, err = etcd.Grant(t.Context(), 10)
 		require.ErrorIs(t, err, rpctypes.ErrPermissionDenied)
 
-		for _, name := range []string{protocol.DefaultMapName, "other", "missing"} {
+		redis := p.redis()
+		require.Equal(t, "orders", redis.do("GET", "k"))
+		require.Equal(t, "6", redis.do("EVAL", "return redis.call('strlen', KEYS[1])", "1", "k"))
+		for _, command := range [][]string{{"SET", "k", ""}, {"GETDEL", "k"}, {"FLUSHDB"}, {"SELECT", "1"}, {"SELECT", "2"}} {
+			require.Regexp(t, "^-NOPERM ", redis.do(command...), command)
+		}
+
+		for _, name := range []string{protocol.DefaultMapName, "db1", "missing"} {
 			res := p.request(http.MethodGet, "/v1/maps/"+name+"/kv/k", "", access.HeaderUser, protocol.RootUser)
 			require.Equal(t, problem.Forbidden, res.code(), name)
 		}

@@ -1,0 +1,220 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/anishathalye/porcupine"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// redisState holds the values of the keys "0", "1" and "2". A missing key has the value 0.
+type redisState [3]int
+
+func (s *redisState) get(key int) string {
+	if s[key] == 0 {
+		return "nil"
+	}
+	return strconv.Itoa(s[key])
+}
+
+func (s *redisState) increment(key int) string {
+	s[key]++
+	return s.get(key)
+}
+
+// redisOperation is an atomic operation and its specification.
+type redisOperation struct {
+	commands [][]string               // the last one's reply is the result
+	apply    func(*redisState) string // returns the expected result
+}
+
+// randomRedisOperation returns a simple command, a transaction or a script. value is unique.
+func randomRedisOperation(random *rand.Rand, value int) redisOperation {
+	order := random.Perm(len(redisState{}))
+	a, b := order[0], order[1]
+	keyA, keyB, text := strconv.Itoa(a), strconv.Itoa(b), strconv.Itoa(value)
+
+	// The script finds its second key only when it runs.
+	const copyScript = `local n = (redis.call('GET', ARGV[1]) or 0) + 1; redis.call('SET', KEYS[1], n); return n`
+	const readScript = `return {redis.call('GET', KEYS[1]), redis.call('GET', ARGV[1])}`
+
+	operations := []redisOperation{
+		{[][]string{{"GET", keyA}}, func(s *redisState) string { return s.get(a) }},
+		{[][]string{{"MGET", keyA, keyB}}, func(s *redisState) string { return s.get(a) + " " + s.get(b) }},
+		{[][]string{{"INCR", keyA}}, func(s *redisState) string { return s.increment(a) }},
+		{[][]string{{"SET", keyA, text, "EX", "3600"}}, func(s *redisState) string {
+			s[a] = value
+			return "OK"
+		}},
+		{[][]string{{"GETDEL", keyA}}, func(s *redisState) string {
+			old := s.get(a)
+			s[a] = 0
+			return old
+		}},
+		{[][]string{{"MULTI"}, {"INCR", keyA}, {"INCR", keyB}, {"EXEC"}}, func(s *redisState) string {
+			return s.increment(a) + " " + s.increment(b)
+		}},
+		{[][]string{{"EVAL", copyScript, "1", keyA, keyB}}, func(s *redisState) string {
+			s[a] = s[b] + 1
+			return s.get(a)
+		}},
+		{[][]string{{"EVAL", readScript, "1", keyA, keyB}}, func(s *redisState) string { return s.get(a) + " " + s.get(b) }},
+	}
+	return operations[random.IntN(len(operations))]
+}
+
+// compareAndSwap watches and reads a key, and returns the transaction that replaces the value that it has read.
+func compareAndSwap(c redisClient, key, value int) redisOperation {
+	name := strconv.Itoa(key)
+	read := c.pipeline([]string{"WATCH", name}, []string{"GET", name})
+	if isRedisError(read[0]) || isRedisError(read[1]) {
+		return redisOperation{[][]string{{"UNWATCH"}}, func(*redisState) string { return "OK" }}
+	}
+
+	return redisOperation{[][]string{{"MULTI"}, {"SET", name, strconv.Itoa(value)}, {"EXEC"}}, func(s *redisState) string {
+		if s.get(key) != read[1] {
+			return "aborted"
+		}
+		s[key] = value
+		return "OK"
+	}}
+}
+
+// redisModel accepts any result for an operation with an unknown outcome. Such an operation never returns, so it can also
+// be ordered after all others, where it has no visible effect.
+var redisModel = porcupine.Model{
+	Init: func() any { return redisState{} },
+	Step: func(state, input, output any) (bool, any) {
+		s := state.(redisState)
+		result := input.(redisOperation).apply(&s)
+		return result == output || isRedisError(output.(string)), s
+	},
+}
+
+// redisHistory records the operations of concurrent clients.
+type redisHistory struct {
+	clock atomic.Int64 // orders events that have the same virtual time
+
+	mu         sync.Mutex // guards the fields below
+	operations []porcupine.Operation
+	failures   []string
+}
+
+func (h *redisHistory) execute(c redisClient, op redisOperation) {
+	recorded := porcupine.Operation{Input: op, Call: h.clock.Add(1)}
+	replies := c.pipeline(op.commands...)
+	result := replies[len(replies)-1]
+	recorded.Output = result
+	recorded.Return = h.clock.Add(1)
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch {
+	case op.commands[0][0] == "MULTI" && result == "nil": // An abort is always allowed, and has no effect.
+		return
+	case isRedisError(result):
+		recorded.Return = math.MaxInt64
+		h.failures = append(h.failures, result)
+	}
+	h.operations = append(h.operations, recorded)
+}
+
+// runClient executes random operations in bursts, during which the clients contend.
+func (h *redisHistory) runClient(ctx context.Context, c redisClient, random *rand.Rand) {
+	const burstInterval = 250 * time.Millisecond
+	for ctx.Err() == nil {
+		for range 3 {
+			value := int(h.clock.Add(1)) * 10_000
+			if random.IntN(8) == 0 {
+				h.execute(c, compareAndSwap(c, random.IntN(len(redisState{})), value))
+			} else {
+				h.execute(c, randomRedisOperation(random, value))
+			}
+		}
+		time.Sleep(time.Until(time.Now().Truncate(burstInterval).Add(burstInterval)))
+	}
+}
+
+// injectRedisFault injects one random fault during a burst, and waits until the cluster has recovered.
+func injectRedisFault(c *cluster, proxies []localProxy, random *rand.Rand) {
+	primary, standby := c.roles()
+	victim := []string{primary, primary, standby}[random.IntN(3)]
+	time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second + time.Duration(random.IntN(10_000))*time.Microsecond)))
+
+	faults := []func(){
+		func() { c.crash(victim) },
+		func() { c.powerOff(victim) },
+		func() { c.freeze(victim) },
+		func() { c.net.CutBoth(primary, standby) },
+		func() { c.net.Reset(proxies[random.IntN(len(proxies))].host, primary) },
+		func() { c.net.Cut(primary, proxies[random.IntN(len(proxies))].host) }, // Only the responses are lost.
+	}
+	faults[random.IntN(len(faults))]()
+
+	time.Sleep(1500 * time.Millisecond)
+	c.net.HealAll()
+	c.revive(victim)
+	c.waitMaps("both replicas are in sync", fullyReplicated)
+}
+
+// Clients of two proxies share three keys. No single fault fails a command, and a long outage leaves the outcome of some
+// unknown.
+func TestRedis_IsLinearizableUnderFaults(t *testing.T) {
+	t.Parallel()
+	seeds := testsize.Choose[uint64](1, 4)
+	if testsize.Long() {
+		seeds = 50
+	}
+
+	for seed := range seeds {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			t.Parallel()
+			h := new(redisHistory)
+			withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+				c.setLANLatency()
+				proxies := c.startProxies(nearProxy, farProxy)
+
+				ctx, cancel := context.WithCancel(t.Context())
+				var clients sync.WaitGroup
+				for i := range uint64(6) {
+					client := proxies[i%2].redis()
+					clients.Go(func() { h.runClient(ctx, client, rand.New(rand.NewPCG(seed, i+1))) })
+				}
+				defer clients.Wait()
+				defer cancel()
+
+				random := rand.New(rand.NewPCG(seed, 0))
+				for range testsize.Choose(3, 8) {
+					injectRedisFault(c, proxies, random)
+				}
+				h.mu.Lock()
+				failures := h.failures
+				h.mu.Unlock()
+				require.Empty(t, failures)
+
+				time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second + time.Millisecond)))
+				c.powerOff("app1")
+				c.powerOff("app2")
+				time.Sleep(13 * time.Second)
+				c.start("app1")
+				c.start("app2")
+				c.waitMaps("both replicas are in sync", fullyReplicated)
+				time.Sleep(time.Second)
+			})
+
+			require.NotEmpty(t, h.failures)
+			require.Greater(t, len(h.operations), 300)
+			require.True(t, porcupine.CheckOperations(redisModel, h.operations), "the history is not linearizable")
+		})
+	}
+}

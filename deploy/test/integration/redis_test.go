@@ -1,0 +1,263 @@
+package integration
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// redisClient is a Redis client that never retries.
+type redisClient struct {
+	conn net.Conn
+	in   *bufio.Reader
+}
+
+// redis connects a client on the proxy's host, and logs it in.
+func (p localProxy) redis() redisClient {
+	c := p.anonymousRedis()
+	require.Equal(p.t, "OK", c.do("AUTH", proxyPassword))
+	return c
+}
+
+func (p localProxy) anonymousRedis() redisClient {
+	conn, err := p.net.Host(p.host).Dial(p.t.Context(), "tcp", p.host+":7379")
+	require.NoError(p.t, err)
+	p.t.Cleanup(func() { _ = conn.Close() })
+	return redisClient{conn, bufio.NewReader(conn)}
+}
+
+func (c redisClient) do(args ...string) string { return c.pipeline(args)[0] }
+
+// pipeline sends the commands in one write. A reply is a text or number, "nil", the elements of an array separated by
+// spaces, or an error that begins with "-".
+func (c redisClient) pipeline(commands ...[]string) []string {
+	var request []byte
+	for _, args := range commands {
+		request = fmt.Appendf(request, "*%d\r\n", len(args))
+		for _, arg := range args {
+			request = fmt.Appendf(request, "$%d\r\n%s\r\n", len(arg), arg)
+		}
+	}
+	_, _ = c.conn.Write(request) // A broken connection fails the read too.
+
+	replies := make([]string, len(commands))
+	for i := range replies {
+		replies[i] = c.read()
+	}
+	return replies
+}
+
+func (c redisClient) read() string {
+	line, err := c.in.ReadString('\n')
+	if err != nil {
+		return "-" + err.Error()
+	}
+	kind, text := line[0], strings.TrimSuffix(line[1:], "\r\n")
+	n, _ := strconv.Atoi(text)
+
+	switch {
+	case kind == '-':
+		return "-" + text
+	case kind == '+' || kind == ':':
+		return text
+	case n < 0:
+		return "nil"
+	case kind == '$':
+		value := make([]byte, n+2)
+		_, _ = io.ReadFull(c.in, value) // A partial value fails the comparison.
+		return string(value[:n])
+	}
+
+	elements := make([]string, n)
+	for i := range elements {
+		elements[i] = c.read()
+	}
+	return strings.Join(elements, " ")
+}
+
+func isRedisError(reply string) bool { return strings.HasPrefix(reply, "-") }
+
+// startProxies starts a proxy for the map default at each one-way distance from the cluster.
+func (c *cluster) startProxies(delays ...time.Duration) []localProxy {
+	c.waitFeatureLevel()
+	login := c.loginFile("shop", "")
+
+	var proxies []localProxy
+	for i, delay := range delays {
+		host := fmt.Sprint("web", i+1)
+		for _, server := range c.hosts() {
+			c.setLink(host, server, memnet.Link{Delay: delay, Jitter: 100 * time.Microsecond})
+		}
+		proxies = append(proxies, c.startProxyOn(host, login, protocol.DefaultMapName))
+	}
+	return proxies
+}
+
+const (
+	nearProxy = 150 * time.Microsecond
+	farProxy  = nearProxy + 2*time.Millisecond
+)
+
+func limiterCommand(key string) []string {
+	const script = `local n = redis.call('INCR', KEYS[1]); if n == 1 then redis.call('EXPIRE', KEYS[1], 3600) end; return n`
+	return []string{"EVAL", script, "1", key}
+}
+
+// redisLoad sends commands that each return the next count of a key.
+type redisLoad struct {
+	t      *testing.T
+	ctx    context.Context
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+
+	mu      sync.Mutex // guards the fields below
+	replies map[string]int
+	longest time.Duration
+}
+
+func newRedisLoad(t *testing.T) *redisLoad {
+	l := &redisLoad{t: t, replies: map[string]int{}}
+	l.ctx, l.cancel = context.WithCancel(t.Context())
+	return l
+}
+
+// add starts a client that repeats a command without pausing.
+func (l *redisLoad) add(c redisClient, command []string) {
+	require.Equal(l.t, "0", c.do("EXISTS", "warm-up")) // The proxy has found the primary.
+	l.wg.Go(func() {
+		for l.ctx.Err() == nil {
+			start := time.Now()
+			reply := c.do(command...)
+
+			l.mu.Lock()
+			l.replies[reply]++
+			l.longest = max(l.longest, time.Since(start))
+			l.mu.Unlock()
+			if isRedisError(reply) {
+				return
+			}
+		}
+	})
+}
+
+// stop checks that no command failed and that no count was returned twice.
+func (l *redisLoad) stop() {
+	l.cancel()
+	l.wg.Wait()
+
+	l.t.Logf("%d commands, longest wait %s", len(l.replies), l.longest)
+	require.NotEmpty(l.t, l.replies)
+	for reply, times := range l.replies {
+		require.False(l.t, isRedisError(reply), reply)
+		require.Equal(l.t, 1, times, "count %s", reply)
+	}
+}
+
+// Four proxies run scripts and simple increments on one key. Without reservations, the distant one would starve.
+func TestRedis_SharesHotKeyAmongProxies(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.setLANLatency()
+		proxies := c.startProxies(nearProxy, nearProxy, nearProxy, farProxy)
+		hot, other := newRedisLoad(t), newRedisLoad(t)
+		for _, p := range proxies {
+			hot.add(p.redis(), limiterCommand("hot"))
+			hot.add(p.redis(), limiterCommand("hot"))
+			hot.add(p.redis(), []string{"INCR", "hot"})
+		}
+		other.add(proxies[3].redis(), limiterCommand("other"))
+
+		time.Sleep(testsize.Choose(600*time.Millisecond, 3*time.Second))
+		hot.stop()
+		other.stop()
+
+		require.Less(t, hot.longest, 250*time.Millisecond)
+		require.Less(t, other.longest, 50*time.Millisecond)
+		require.Equal(t, strconv.Itoa(len(hot.replies)), proxies[0].redis().do("GET", "hot"))
+	})
+}
+
+func TestRedis_OutlivesProxyWithReservation(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.setLANLatency()
+		proxies := c.startProxies(nearProxy, farProxy)
+		survivors, doomed := newRedisLoad(t), newRedisLoad(t)
+		survivors.add(proxies[0].redis(), []string{"INCR", "hot"})
+		doomed.add(proxies[1].redis(), limiterCommand("hot"))
+
+		// Only the distant proxy has conflicts, so the first reservation is its own.
+		isReserved := func() bool {
+			return strings.Contains(string(c.http.send(http.MethodGet, monitorAt(monitorName)+"/v1/state", "").body), "understudy-reservation/")
+		}
+		for start := time.Now(); !isReserved(); {
+			require.Less(t, time.Since(start), time.Second)
+		}
+		c.net.PowerOff(proxies[1].host)
+
+		time.Sleep(400 * time.Millisecond)
+		survivors.stop()
+		require.Greater(t, survivors.longest, 200*time.Millisecond, "the proxy held no reservation")
+		require.Less(t, survivors.longest, 300*time.Millisecond)
+	})
+}
+
+func TestRedis_RequiresLocalPassword(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.mustPut("k", "secret")
+		redis := c.startProxies(nearProxy)[0].anonymousRedis()
+		time.Sleep(10 * time.Second) // as in a pool
+
+		require.Regexp(t, "^-NOAUTH ", redis.do("GET", "k"))
+		require.Regexp(t, "^-WRONGPASS ", redis.do("AUTH", proxyPassword[1:]))
+		require.Equal(t, []string{"OK", "secret"}, redis.pipeline([]string{"AUTH", "anyone", proxyPassword}, []string{"GET", "k"}))
+	})
+}
+
+// At level 0, a TTL in milliseconds cannot be stored.
+func TestRedis_WritesOnlyAfterUpgrade(t *testing.T) {
+	t.Parallel()
+	l := levels{}
+	o := l.options()
+	o.secret = true
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		c.mustPut("k", "old")
+		redis := c.startProxies(nearProxy)[0].redis()
+
+		require.Equal(t, "old", redis.do("GET", "k"))
+		for _, command := range [][]string{{"SET", "k", "new", "PX", "1500"}, {"DEL", "k"}, limiterCommand("n")} {
+			require.Contains(t, redis.do(command...), "run understudy cluster finish-upgrade")
+		}
+		require.Equal(t, "old nil", redis.do("MGET", "k", "n"))
+	})
+}
+
+// On a full map, only the commands that need more space fail, even within one pipeline.
+func TestRedis_ReportsFullMap(t *testing.T) {
+	t.Parallel()
+	limited := func(_ string, o *appnode.Options) { o.MaxBytes = 1 << 20 }
+	withCluster(t, clusterOptions{nodes: 2, secret: true, node: limited}, func(t *testing.T, c *cluster) {
+		redis := c.startProxies(nearProxy)[0].redis()
+		large := strings.Repeat("v", 1<<20-8<<10)
+		require.Equal(t, "OK", redis.do("SET", "large", large))
+
+		replies := redis.pipeline([]string{"INCR", "a"}, []string{"SET", "b", large[:10<<10]}, limiterCommand("a"))
+		require.Regexp(t, `^\[1 -OOM .* 2\]$`, fmt.Sprint(replies))
+	})
+}
