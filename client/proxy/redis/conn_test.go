@@ -86,7 +86,7 @@ func FuzzServer(f *testing.F) {
 
 func TestMalformedInput_ClosesConnectionAfterEarlierReplies(t *testing.T) {
 	for _, input := range []string{
-		"*x\r\n", "*-1\r\n", "*1\r\n:1\r\n", "*1\r\n$-1\r\n", "*1\r\n$1\r\nab\r\n", "*99999999999\r\n", "*1\r\n$99999999999\r\n",
+		"*x\r\n", "*-0\r\n", "*1\r\n:1\r\n", "*1\r\n$-1\r\n", "*1\r\n$1\r\nab\r\n", "*99999999999\r\n", "*1\r\n$99999999999\r\n",
 		"GET \"a\r\n", "GET 'a'b\r\n", strings.Repeat("a", readBufferBytes),
 	} {
 		withFixture(t, func(f *fixture) {

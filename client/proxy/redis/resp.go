@@ -18,6 +18,7 @@ type reply = any
 type (
 	status     string   // a simple string
 	errorReply string   // a code such as ERR, a space and a message
+	verbatim   string   // text that redis-cli prints without quotes
 	mapReply   []reply  // alternating keys and values
 	nullArray  struct{} // the reply to an EXEC whose watched keys have changed
 )
@@ -48,6 +49,11 @@ func appendReply(b []byte, r reply, resp3 bool) []byte {
 	case string:
 		b = appendNumber(b, '$', int64(len(r)))
 		return append(append(b, r...), "\r\n"...)
+	case verbatim:
+		if resp3 {
+			return fmt.Appendf(b, "=%d\r\ntxt:%s\r\n", len("txt:")+len(r), r)
+		}
+		return appendReply(b, string(r), resp3)
 	case []reply:
 		return appendElements(appendNumber(b, '*', int64(len(r))), r, resp3)
 	case mapReply:
@@ -102,6 +108,8 @@ func replyBytes(r reply) int {
 	switch r := r.(type) {
 	case string:
 		size += len(r)
+	case verbatim:
+		size += len(r)
 	case status:
 		size += len(r)
 	case errorReply:
@@ -144,6 +152,9 @@ func (r commandReader) read() ([]string, error) {
 
 	count, ok := parseLength(line[1:])
 	if !ok {
+		if n, isInteger := parseInteger(string(line[1:])); isInteger && n < 0 { // a null array
+			return nil, nil
+		}
 		return nil, protocolError("invalid multibulk length")
 	}
 	if err := r.reserve(count * elementBytes); err != nil {
@@ -176,7 +187,7 @@ func (r commandReader) readLine() ([]byte, error) {
 // even a 32-bit int.
 func parseLength(text []byte) (_ int, ok bool) {
 	n, err := strconv.ParseUint(string(text), 10, 64)
-	return int(min(n, 2*maxCommandBytes)), err == nil
+	return int(min(n, 2*maxCommandBytes)), err == nil && (text[0] != '0' || len(text) == 1)
 }
 
 func (r commandReader) readBulk() (string, error) {
@@ -219,18 +230,21 @@ func (r commandReader) readBulk() (string, error) {
 func (r commandReader) splitInline(line string) (args []string, err error) {
 	const spaces = " \t\r"
 	for line = strings.TrimLeft(line, spaces); line != ""; line = strings.TrimLeft(line, spaces) {
-		var arg string
-		if line[0] == '"' || line[0] == '\'' {
-			arg, line, err = cutQuoted(line)
+		end := strings.IndexAny(line, spaces+`"'`)
+		if end < 0 {
+			end = len(line)
+		}
+		arg := line[:end]
+		line = line[end:]
+
+		// As in Redis, a quote may open anywhere, but must close at the end of the argument.
+		if line != "" && (line[0] == '"' || line[0] == '\'') {
+			var quoted string
+			quoted, line, err = cutQuoted(line)
 			if err != nil || (line != "" && !strings.Contains(spaces, line[:1])) {
 				return nil, protocolError("unbalanced quotes in request")
 			}
-		} else {
-			end := strings.IndexAny(line, spaces)
-			if end < 0 {
-				end = len(line)
-			}
-			arg, line = line[:end], line[end:]
+			arg += quoted
 		}
 
 		if err := r.reserve(elementBytes + len(arg)); err != nil {
