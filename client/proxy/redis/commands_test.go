@@ -143,6 +143,24 @@ func TestUnknownCommand_IsUnsupported(t *testing.T) {
 	})
 }
 
+func TestInvalidArguments_AreRejectedAsInRedis(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.connect().run(`
+			HELLO 03 => -ERR Protocol version is not an integer or out of range
+			HELLO 2 SETNAME "a b" bogus => -ERR Client names...
+			CLIENT SETNAME => -ERR wrong number of arguments for 'client|setname' command
+			CLIENT SETINFO bogus a => -ERR Unrecognized option 'bogus'
+			CLIENT SETINFO lib-ver "a b" => -ERR lib-ver cannot contain spaces...
+			SCRIPT FLUSH bogus => -ERR SCRIPT FLUSH only support SYNC|ASYNC option
+			SELECT 2147483648 => -ERR value is out of range...
+			WAIT 0 x => -ERR timeout is not an integer or out of range
+			WAIT 0 -1 => -ERR timeout is negative
+			MULTI => OK
+			EXEC bogus => -EXECABORT...
+			EXEC => -ERR EXEC without MULTI`)
+	})
+}
+
 func TestAuth_GuardsEveryCommand(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		c := f.connectAs(access.Peer{MustLogIn: true}, nil)

@@ -50,7 +50,13 @@ func (c *conn) multi([]string) {
 	c.respond(replyOK)
 }
 
-func (c *conn) exec([]string) {
+func (c *conn) exec(args []string) {
+	if len(args) > 1 { // Unlike other commands, a rejected EXEC ends the transaction.
+		c.tx = transaction{}
+		c.respond(errorReply("EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command"))
+		return
+	}
+
 	tx := c.tx
 	if !tx.isOpen {
 		c.respond(errorf("EXEC without MULTI"))
