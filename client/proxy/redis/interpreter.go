@@ -3,6 +3,7 @@ package redis
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"strconv"
 	"strings"
@@ -158,11 +159,15 @@ func (i *interpreter) runCommand(l *lua.LState) reply {
 
 	e := i.execution
 	cmd, rejection := e.group.server.lookUp(args)
-	if rejection != nil {
+	switch {
+	case cmd == nil && e.group.server.commands[strings.ToLower(args[0])] != nil:
+		return errorf("Wrong number of args calling Redis command from script")
+	case cmd == nil:
+		return errorf("Unknown Redis command called from script: '%.64s' is unsupported by Understudy", args[0])
+	case cmd.run == nil:
+		return errorf("This Redis command is not allowed from script: %s", strings.ToUpper(cmd.name))
+	case rejection != nil:
 		return rejection
-	}
-	if cmd.run == nil {
-		return errorf("%s is not supported in scripts", strings.ToUpper(cmd.name))
 	}
 
 	var keys []string
@@ -186,10 +191,22 @@ func (i *interpreter) runCommand(l *lua.LState) reply {
 
 // formatArgument formats a number as Redis passes it to a command: without loss, and if possible as an integer.
 func formatArgument(n float64) string {
-	if size := math.Abs(n); size == 0 || (size >= 1e-6 && size < 1e19) {
-		return strconv.FormatFloat(n+0, 'f', -1, 64) // Adding 0 removes the sign of -0.
+	switch {
+	case math.IsInf(n, 0) || math.IsNaN(n):
+		return formatNumber(n)
+	case n == math.Trunc(n) && math.Abs(n) <= 1<<62:
+		return strconv.FormatInt(int64(n), 10)
 	}
-	return strconv.FormatFloat(n, 'g', -1, 64)
+
+	// These are the rules of Redis's fpconv_dtoa for when to print an exponent.
+	mantissa, exponentText, _ := strings.Cut(strconv.FormatFloat(n, 'e', -1, 64), "e")
+	exponent, _ := strconv.Atoi(exponentText)
+	_, fraction, _ := strings.Cut(mantissa, ".")
+	decimals := len(fraction) - exponent
+	if (-8 < decimals && decimals < 7) || (decimals > 0 && -4 < exponent && exponent < 4) {
+		return strconv.FormatFloat(n, 'f', -1, 64)
+	}
+	return fmt.Sprintf("%se%+d", mantissa, exponent)
 }
 
 // toLua converts a command's reply. See https://redis.io/docs/latest/develop/programmability/lua-api/#data-type-conversion.

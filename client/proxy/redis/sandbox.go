@@ -2,6 +2,7 @@ package redis
 
 import (
 	"math"
+	"regexp"
 	"strconv"
 	"strings"
 
@@ -21,12 +22,13 @@ func newInterpreter() *interpreter {
 
 	// The omitted functions access files, load code or modify environments.
 	globals := l.SetFuncs(l.NewTable(), map[string]lua.LGFunction{
+		"pcall":        protectedCall(l.GetGlobal("pcall").(*lua.LFunction).GFunction),
 		"setmetatable": setMetatable,
 		"tonumber":     toNumber(l.GetGlobal("tonumber").(*lua.LFunction).GFunction),
 		"tostring":     toString,
 	})
 	for _, name := range []string{
-		"_VERSION", "assert", "error", "getmetatable", "ipairs", "next", "pairs", "pcall", "rawequal", "rawget", "rawset",
+		"_VERSION", "assert", "error", "getmetatable", "ipairs", "next", "pairs", "rawequal", "rawget", "rawset",
 		"select", "type", "unpack", "xpcall",
 	} {
 		globals.RawSetString(name, l.GetGlobal(name))
@@ -39,6 +41,14 @@ func newInterpreter() *interpreter {
 		stringLibrary.RawSetString(name, raising(l, "string."+name+" is unsupported by Understudy"))
 	}
 	l.SetMetatable(lua.LString(""), readOnlyMetatable(l, stringLibrary))
+
+	// gopher-lua's versions of these differ from Lua's.
+	l.SetFuncs(stringLibrary, map[string]lua.LGFunction{
+		"format": formatString(stringLibrary.RawGetString("format").(*lua.LFunction).GFunction),
+		"lower":  changeCase('A', 'a'),
+		"upper":  changeCase('a', 'A'),
+	})
+	l.SetField(l.GetGlobal("math"), "huge", lua.LNumber(math.Inf(1)))
 
 	for name, library := range map[string]lua.LValue{
 		"string": stringLibrary,
@@ -101,6 +111,31 @@ func (i *interpreter) newRedisLibrary() *lua.LTable {
 	})
 }
 
+// protectedCall makes pcall return a command's error as a string, as in Redis, instead of a table.
+func protectedCall(original lua.LGFunction) lua.LGFunction {
+	return func(l *lua.LState) int {
+		results := original(l)
+		if text, ok := stringField(l.Get(-1), "err"); ok && l.Get(-results) == lua.LFalse {
+			l.Replace(-1, lua.LString(text))
+		}
+		return results
+	}
+}
+
+// changeCase returns a function that maps the 26 ASCII letters that begin with from to those that begin with to.
+func changeCase(from, to byte) lua.LGFunction {
+	return func(l *lua.LState) int {
+		text := []byte(l.CheckString(1))
+		for i, c := range text {
+			if from <= c && c < from+26 {
+				text[i] = c - from + to
+			}
+		}
+		l.Push(lua.LString(text))
+		return 1
+	}
+}
+
 // setMetatable accepts only tables, as in Lua. gopher-lua would also change the metatable that all numbers share.
 func setMetatable(l *lua.LState) int {
 	table := l.CheckTable(1)
@@ -123,7 +158,7 @@ func toNumber(original lua.LGFunction) lua.LGFunction {
 		}
 
 		n, err := strconv.ParseFloat(strings.TrimSpace(string(text)), 64)
-		if err != nil {
+		if err != nil || strings.Contains(string(text), "_") { // Only Go allows underscores.
 			return original(l)
 		}
 		l.Push(lua.LNumber(n))
@@ -131,11 +166,41 @@ func toNumber(original lua.LGFunction) lua.LGFunction {
 	}
 }
 
-// toString prints numbers with 14 digits, as Lua does.
+// formatNumber prints a number with 14 digits, as Lua does.
+func formatNumber(n float64) string {
+	text := strconv.FormatFloat(n, 'g', 14, 64)
+	return strings.ToLower(strings.TrimPrefix(text, "+")) // Go prints +Inf and NaN.
+}
+
+// formatVerb matches a conversion of string.format, and captures its letter.
+var formatVerb = regexp.MustCompile(`%[-+ #0-9.]*(.)`)
+
+// formatString converts each argument of string.format to the type that its conversion expects. gopher-lua passes them
+// to [fmt.Sprintf] as they are, so %f with an element of ARGV would give "%!f(string=12)".
+func formatString(original lua.LGFunction) lua.LGFunction {
+	return func(l *lua.LState) int {
+		index := 2
+		for _, match := range formatVerb.FindAllStringSubmatch(l.CheckString(1), -1) {
+			switch match[1] {
+			case "%":
+				continue
+			case "s", "q":
+				if n, isNumber := l.CheckAny(index).(lua.LNumber); isNumber {
+					l.Replace(index, lua.LString(formatNumber(float64(n))))
+				}
+			default:
+				l.Replace(index, l.CheckNumber(index))
+			}
+			index++
+		}
+		return original(l)
+	}
+}
+
 func toString(l *lua.LState) int {
 	value := l.CheckAny(1)
-	if n, isNumber := value.(lua.LNumber); isNumber && !math.IsInf(float64(n), 0) && !math.IsNaN(float64(n)) {
-		value = lua.LString(strconv.FormatFloat(float64(n), 'g', 14, 64))
+	if n, isNumber := value.(lua.LNumber); isNumber {
+		value = lua.LString(formatNumber(float64(n)))
 	}
 	l.Push(l.ToStringMeta(value))
 	return 1

@@ -23,10 +23,33 @@ func TestScript_ConvertsValues(t *testing.T) {
 			EVAL "redis.call('set', 'kept', 1); redis.call('incr', 'k'); return 1" 0 => -ERR value is not an integer or out of range script:...
 			GET kept => "1"
 			EVAL "return redis.error_reply('LIMIT reached')" 0 => -LIMIT reached
-			EVAL "return redis.call('keys', '*')" 0 => -ERR KEYS is not supported in scripts...
+			EVAL "return redis.call('keys', '*')" 0 => -ERR This Redis command is not allowed from script: KEYS...
 			EVAL "return (" 0 => -ERR Error compiling script...
 			EVAL "return 1" 2 k => -ERR Number of keys can't be greater than number of args`)
 	})
+}
+
+// gopher-lua alone would give other results.
+func TestScript_HasRedisLibraries(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.connect().run(`
+			EVAL "return string.format('%.2f%% %s', ARGV[1], 1/3)" 0 12 => "12.00% 0.33333333333333"
+			EVAL "return {string.upper('é\\255az'):byte(1, -1)}" 0 => [195 169 255 65 90]
+			EVAL "return {('@AZ['):lower(), tostring(-math.huge), tonumber('1_0')}" 0 => ["@az[" "-inf"]
+			EVAL "return {pcall(redis.call, 'get')}" 0 => [nil "ERR Wrong number of args calling Redis command from script"]
+			EVAL "return {pcall(redis.pcall, 'hget')}" 0 => [1 -ERR Unknown Redis command called from script: 'hget'...`)
+	})
+}
+
+func TestFormatArgument_MatchesRedis(t *testing.T) {
+	for _, want := range []string{
+		"0", "-3", "0.1", "0.00001", "1e-7", "0.3333333333333333", "1700000000.123456", "3.000000065805273e+8",
+		"271428571428571456", "142857142857142860000", "1e+21", "inf",
+	} {
+		n, err := strconv.ParseFloat(want, 64)
+		require.NoError(t, err)
+		require.Equal(t, want, formatArgument(n))
+	}
 }
 
 func TestScript_CannotLeaveSandbox(t *testing.T) {
