@@ -1,0 +1,100 @@
+package redis
+
+import (
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// This file defines when two replies agree. Each exception must be listed under "Differences from Redis" in docs/redis.md,
+// unless two Redis servers would differ too.
+
+// request is a command, and what is needed to compare its replies.
+type request struct {
+	args     []string
+	isInline bool
+	// clockUnit, if not zero, is the unit of the TTLs and times in the reply.
+	clockUnit time.Duration
+	queued    []request // for EXEC, the commands whose replies it returns
+}
+
+func command(args ...string) request { return request{args: args} }
+
+func (r request) is(words ...string) bool {
+	return len(r.args) >= len(words) && slices.EqualFunc(r.args[:len(words)], words, strings.EqualFold)
+}
+
+// agree reports whether our reply is as good as Redis's. Clocks may differ by slack.
+func (r request) agree(redis, ours reply, slack time.Duration) bool {
+	switch {
+	case redis.kind != ours.kind:
+		return false
+	case redis.kind == '-':
+		return normalizeError(redis.text) == normalizeError(ours.text)
+	case r.is("CLIENT", "ID"):
+		return true
+	case r.is("INFO"):
+		return includesFields(strings.TrimPrefix(redis.data, "txt:"), strings.TrimPrefix(ours.data, "txt:"))
+	case r.is("TIME") && len(ours.elements) == 2:
+		return areClose(redis.elements[0].data, ours.elements[0].data, int64(slack/time.Second))
+	case redis.kind == ':' && r.clockUnit != 0 && len(redis.text) > len("999"): // Smaller numbers are counts or codes.
+		return areClose(redis.text, ours.text, int64(slack/r.clockUnit))
+	case redis.text != ours.text || redis.data != ours.data:
+		return false
+	case r.is("KEYS"):
+		return slices.Equal(sortedSet(redis.elements), sortedSet(ours.elements))
+	}
+
+	for i := range redis.elements {
+		source := r
+		if r.queued != nil {
+			source = r.queued[i]
+		}
+		identifiesServer := r.is("HELLO") && i > 0 && slices.Contains([]string{"version", "id", "modules"}, redis.elements[i-1].data)
+		if !identifiesServer && !source.agree(redis.elements[i], ours.elements[i], slack) {
+			return false
+		}
+	}
+	return true
+}
+
+// comparedPartOfError matches the errors of which only the beginning is the same.
+var comparedPartOfError = regexp.MustCompile(`^ERR (unknown (sub)?command '\w*'|DB index is out of range|Protocol error|` +
+	`Unknown Redis command called from script|This Redis command is not allowed from script|Error compiling script|user_script:\d+:)`)
+
+// scriptPosition ends Redis's errors from scripts.
+var scriptPosition = regexp.MustCompile(`, on @user_script:\d+\.$`)
+
+func normalizeError(text string) string {
+	if part := comparedPartOfError.FindString(text); part != "" {
+		return part
+	}
+	return scriptPosition.ReplaceAllString(text, "")
+}
+
+// includesFields reports whether each line of our INFO, other than the versions, is also in Redis's.
+func includesFields(redis, ours string) bool {
+	for line := range strings.Lines(ours) {
+		if !strings.Contains(redis, line) && !strings.Contains(line, "_version:") {
+			return false
+		}
+	}
+	return (redis == "") == (ours == "")
+}
+
+func areClose(a, b string, tolerance int64) bool {
+	x, errX := strconv.ParseInt(a, 10, 64)
+	y, errY := strconv.ParseInt(b, 10, 64)
+	return errX == nil && errY == nil && y > 0 && max(x-y, y-x) <= tolerance
+}
+
+func sortedSet(elements []reply) []string {
+	var texts []string
+	for _, element := range elements {
+		texts = append(texts, element.String())
+	}
+	slices.Sort(texts)
+	return slices.Compact(texts)
+}

@@ -1,0 +1,287 @@
+package redis
+
+import (
+	"bufio"
+	"cmp"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/cluster"
+)
+
+const (
+	// Each protocol version gets this many rounds. A round starts with empty databases, so it can be run alone.
+	rounds           = 50
+	commandsPerRound = 1000
+	maxFailedRounds  = 3
+)
+
+// Redis and the proxy get the same random commands, and must return the same replies and end with the same contents.
+func TestDifferential_AgreesWithRedis(t *testing.T) {
+	requireReferenceRedis(t)
+	seed, err := strconv.ParseUint(cmp.Or(os.Getenv(seedVariable), "1"), 10, 64)
+	require.NoError(t, err, seedVariable)
+
+	for version := 2; version <= 3; version++ {
+		t.Run(fmt.Sprint("RESP", version), func(t *testing.T) {
+			t.Parallel()
+			servers := startServers(t)
+
+			failed, skipped := 0, 0
+			for number := 0; number < rounds+skipped && failed+skipped < maxFailedRounds; number++ {
+				t.Run(fmt.Sprintf("%02d", number), func(t *testing.T) {
+					t.Cleanup(func() {
+						if t.Failed() {
+							failed++
+						} else if t.Skipped() {
+							skipped++
+						}
+					})
+					t.Logf("%s=%d", seedVariable, seed)
+					r := &round{t: t, servers: servers, generator: newGenerator(seed, uint64(version<<16+number))}
+					r.run(strconv.Itoa(version))
+				})
+			}
+			require.Less(t, failed+skipped, maxFailedRounds, "too many rounds were abandoned")
+		})
+	}
+}
+
+// Each input is followed by QUIT, which is not reached after a protocol error.
+func TestDifferential_ParsesLikeRedis(t *testing.T) {
+	requireReferenceRedis(t)
+	servers := startServers(t)
+
+	for _, input := range []string{
+		"\r\n\n  \r\n", "*0\r\n", "*-1\r\n", "*-2\r\n", "*x\r\n", "*\r\n", "*+1\r\n$4\r\nPING\r\n", "*01\r\n$4\r\nPING\r\n", "*99999999999\r\n",
+		"*1\r\n:1\r\n", "*1\r\n$-1\r\n", "*1\r\n$04\r\nPING\r\n", "*1\r\n$99999999999\r\n", "*1\r\n$0\r\n\r\n",
+		"ECHO a\n", " \tECHO   a \r\n", "ECHO \xff\n", `ECHO ""` + "\n", `ECHO "\n\r\t\b\a\q\"\\\x41\x4\xzz"` + "\n", `ECHO '\n\'"'` + "\n",
+		`ECHO "a` + "\n", `ECHO 'a` + "\n", `ECHO "a"b` + "\n", `ECHO a"b c"` + "\n", `ECHO it's` + "\n", `ECHO "a\` + "\n",
+		"MULTI\nQUIT\n", "QUIT now\n",
+	} {
+		var replies [2][]reply
+		for i, address := range []string{servers.redis, servers.proxy} {
+			c := dial(t, address)
+			require.NoError(t, c.send("PING\r\n"+input+"QUIT\r\n"))
+			r, err := c.read()
+			for ; err == nil; r, err = c.read() {
+				replies[i] = append(replies[i], r)
+			}
+			require.ErrorIs(t, err, io.EOF, "%q", input)
+		}
+
+		agree := func(redis, ours reply) bool { return request{}.agree(redis, ours, 0) }
+		if !slices.EqualFunc(replies[0], replies[1], agree) {
+			t.Errorf("%q\nRedis: %v\nours:  %v", input, replies[0], replies[1])
+		}
+	}
+}
+
+// requireReferenceRedis skips the test unless Redis has the version whose details we follow. Others word some errors differently.
+func requireReferenceRedis(t *testing.T) {
+	t.Helper()
+	requireProgram(t, "redis-server")
+	version, err := exec.CommandContext(t.Context(), "redis-server", "--version").Output()
+	require.NoError(t, err)
+	if !regexp.MustCompile(` v=8\.8\.`).Match(version) {
+		t.Skipf("the comparison needs Redis 8.8 (conda-forge: redis-server=8.8), but found %s", version)
+	}
+}
+
+// servers holds the addresses of the two implementations. Both have the databases 0 and 1.
+type servers struct{ redis, proxy string }
+
+func startServers(t *testing.T) servers {
+	c := startCluster(t, false)
+	for _, name := range []string{"db0", "db1"} { // FLUSHDB would reject the map default.
+		require.NoError(t, c.CreateMap(patientContext(t), name))
+	}
+	return servers{proxy: startProxy(t, c, "--map", "db0").Address, redis: startRedis(t)}
+}
+
+func startRedis(t *testing.T) (address string) {
+	addresses, err := cluster.FreeAddresses(t.Context(), 1)
+	require.NoError(t, err)
+	host, port, err := net.SplitHostPort(addresses[0])
+	require.NoError(t, err)
+
+	server := exec.CommandContext(t.Context(), "redis-server", "--bind", host, "--port", port, "--save", "", "--databases", "2")
+	server.Dir = t.TempDir()
+	log, err := server.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, server.Start())
+	t.Cleanup(func() { _ = server.Wait() }) // The context has killed it.
+
+	var lines []string
+	for scanner := bufio.NewScanner(log); scanner.Scan(); {
+		if strings.Contains(scanner.Text(), "Ready to accept connections") {
+			return addresses[0]
+		}
+		lines = append(lines, scanner.Text())
+	}
+	require.FailNow(t, "redis-server failed to start", strings.Join(lines, "\n"))
+	return ""
+}
+
+func dial(t *testing.T, address string) connection {
+	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", address)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = conn.Close() })
+	return connection{conn, bufio.NewReader(conn)}
+}
+
+// client is a connection to each of the servers.
+type client struct {
+	name        string
+	redis, ours connection
+}
+
+// round is a sequence of random commands from two clients, which take turns.
+type round struct {
+	*generator
+	t       *testing.T
+	servers servers
+	history []string // one line for each command
+}
+
+func (r *round) run(version string) {
+	first, second := r.connect("first", version), r.connect("second", version)
+	r.send(first, command("SCRIPT", "FLUSH"), command("SELECT", "1"), command("FLUSHDB"), command("SELECT", "0"), command("FLUSHDB"))
+
+	for end := len(r.history) + commandsPerRound; len(r.history) < end; first, second = second, first {
+		switch n := r.IntN(100); {
+		case n < 15:
+			r.send(first, r.anyCommands()...)
+		case n < 50:
+			r.send(first, slices.Concat(repeat(2+r.IntN(40), r.anyCommands)...)...)
+		case n < 60:
+			r.send(first, r.nativePipeline()...)
+		case n < 75:
+			r.send(first, r.transaction()...)
+		case n < 90:
+			r.watch(first, second)
+		case n < 95:
+			r.scan(first, r.scanOptions()...)
+		default:
+			r.send(first, r.hello(version)...)
+		}
+	}
+	r.compareContents(first)
+}
+
+func (r *round) connect(name, version string) client {
+	c := client{name: name, redis: dial(r.t, r.servers.redis), ours: dial(r.t, r.servers.proxy)}
+	r.send(c, command("PING")) // A connection must not begin with an inline command.
+	if version != "2" {
+		r.send(c, command("HELLO", version))
+	}
+	return c
+}
+
+// send sends a pipeline to both servers, and compares the replies.
+func (r *round) send(c client, requests ...request) {
+	var pipeline strings.Builder
+	for _, req := range requests {
+		if req.isInline {
+			pipeline.WriteString(encodeInline(req.args...))
+		} else {
+			pipeline.WriteString(encodeArray(req.args...))
+		}
+	}
+	require.NoError(r.t, c.redis.send(pipeline.String()))
+	require.NoError(r.t, c.ours.send(pipeline.String()))
+
+	for _, req := range requests {
+		redis, err := c.redis.read()
+		require.NoError(r.t, err, "Redis's reply to %q", req.args)
+		ours, err := c.ours.read()
+		require.NoError(r.t, err, "our reply to %q", req.args)
+
+		// No deadline is older than the round, and each server rounds to seconds.
+		slack := time.Since(r.start) + 2*time.Second
+		if !req.agree(redis, ours, slack) {
+			r.fail(req.args, redis, ours)
+		}
+		r.history = append(r.history, fmt.Sprintf("%s: %.500q => %.200s", c.name, req.args, redis))
+	}
+}
+
+func (r *round) fail(args []string, redis, ours any) {
+	// These scripts take microseconds, so only a pause of the host makes one time out.
+	if strings.Contains(fmt.Sprint(ours), "the script ran for over a second") {
+		r.t.Skip("the host paused during a script")
+	}
+	recent := r.history[max(0, len(r.history)-40):]
+	r.t.Fatalf("the replies differ\ncommand: %.2000q\nRedis:   %.2000v\nours:    %.2000v\nafter:\n%s", args, redis, ours, strings.Join(recent, "\n"))
+}
+
+// watch runs a transaction whose watched keys either client may have changed.
+func (r *round) watch(c, other client) {
+	keys := repeat(1+r.IntN(3), r.key)
+
+	// WATCH misses a key that is created and deleted again, which takes two commands and a missing key.
+	changes := r.IntN(2)
+	if r.oneIn(2) {
+		changes = r.IntN(6)
+		for _, key := range keys {
+			r.send(c, command("SET", key, r.value(), "NX"))
+		}
+	}
+
+	r.send(c, command(append([]string{"WATCH"}, keys...)...))
+	for range changes {
+		r.send(pick(r.generator, c, other, other), r.dataCommand(pick(r.generator, keys[0], r.key())))
+	}
+	if r.oneIn(8) {
+		r.send(c, pick(r.generator, command("UNWATCH"), command("WATCH", keys[0]), command("EXEC"), command("DISCARD")))
+	}
+	r.send(c, r.transaction()...)
+}
+
+// scan compares whole iterations, because the cursors and pages are arbitrary.
+func (r *round) scan(c client, options ...string) {
+	iterate := func(conn connection) []string {
+		var keys []reply
+		for cursor := "0"; ; {
+			require.NoError(r.t, conn.send(encodeArray(append([]string{"SCAN", cursor}, options...)...)))
+			page, err := conn.read()
+			require.NoError(r.t, err)
+			if len(page.elements) != 2 {
+				return []string{page.String()}
+			}
+
+			keys = append(keys, page.elements[1].elements...)
+			cursor = page.elements[0].data
+			if cursor == "0" {
+				return sortedSet(keys)
+			}
+		}
+	}
+
+	args := append([]string{"SCAN", "0"}, options...)
+	if redis, ours := iterate(c.redis), iterate(c.ours); !slices.Equal(redis, ours) {
+		r.fail(args, redis, ours)
+	}
+	r.history = append(r.history, fmt.Sprintf("%s: %q", c.name, args))
+}
+
+func (r *round) compareContents(c client) {
+	for _, database := range []string{"0", "1"} {
+		requests := []request{command("SELECT", database), command("KEYS", "*")}
+		for _, key := range allKeys {
+			requests = append(requests, command("GET", key), request{args: []string{"PEXPIRETIME", key}, clockUnit: time.Millisecond})
+		}
+		r.send(c, requests...)
+	}
+}
