@@ -8,6 +8,8 @@ const (
 	withSystemd = "deploy/test/machines"
 	// withPodman names the test that runs the container blocks.
 	withPodman = "deploy/test/container"
+	// withRedisLibraries names the test that runs the configurations for Redis clients.
+	withRedisLibraries = "deploy/test/redis/libraries"
 )
 
 // untilHealthy waits until a failover is possible. A human types slowly enough not to need it.
@@ -57,6 +59,12 @@ var skippedSteps = []guideStep{
 	{page: "docs/proxy.md", contains: "etcdctl", skipReason: "TestLocalProxy_RunsGuideExamples"},
 	{page: "docs/proxy.md", contains: "understudy-proxy@shop", skipReason: withSystemd},
 	{page: "docs/proxy.md", contains: "understudy-proxy@billing", skipReason: withSystemd},
+	{page: "docs/redis.md", contains: "export REDIS_URL", skipReason: withRedisLibraries},
+	{page: "docs/redis.md", contains: "connect-redis", skipReason: withRedisLibraries},
+	{page: "docs/redis.md", contains: "django_redis", skipReason: withRedisLibraries},
+	{page: "docs/redis.md", contains: "flask_session", skipReason: withRedisLibraries},
+	{page: "docs/redis.md", contains: "session.save_handler", skipReason: withRedisLibraries},
+	{page: "docs/redis.md", contains: "redsync", skipReason: withRedisLibraries},
 	{page: "docs/clients.md", contains: "understudytest.New", skipReason: "a Go fragment; see the tests of understudytest"},
 	{page: "docs/clients.md", contains: "-memory", skipReason: "needs the Go toolchain; see the tests of deploy/local/memory"},
 	{page: "docs/locks.md", contains: "c.Lock(", skipReason: "a Go fragment; deploy/test/examples runs a complete program"},

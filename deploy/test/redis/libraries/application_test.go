@@ -1,0 +1,151 @@
+package libraries
+
+import (
+	"context"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/cluster"
+)
+
+const root = "../../../.."
+
+var (
+	codeBlock   = regexp.MustCompile("(?ms)^```\\w+\n(.*?)^```$")
+	placeholder = regexp.MustCompile(`(?m)^\t*(//|#|;) GUIDE$`)
+)
+
+// application describes a directory in testdata.
+type application struct {
+	name     string
+	file     string // contains the placeholder
+	block    string // occurs only in the guide's block for this application
+	sessions bool
+	counters []string
+	// prepare returns the command that serves the copy in dir, or nil if a program or library is missing.
+	prepare func(t *testing.T, dir string) []string
+}
+
+var applications = []application{
+	{name: "express", file: "app.mjs", block: "connect-redis", sessions: true, counters: []string{"/api/hits"}, prepare: prepareNode},
+	{
+		name: "django", file: "app.py", block: "django_redis", sessions: true, counters: []string{"/increment", "/locked"},
+		prepare: preparePython("django_redis"),
+	},
+	{name: "flask", file: "app.py", block: "flask_session", sessions: true, prepare: preparePython("flask_session")},
+	{name: "php", file: "php.ini", block: "session.save_handler", sessions: true, counters: []string{"/locked"}, prepare: preparePHP},
+	{name: "go", file: "main.go", block: "redsync", counters: []string{"/increment", "/transaction", "/locked"}, prepare: prepareGo},
+}
+
+func prepareNode(t *testing.T, dir string) []string {
+	modules, err := filepath.Abs(root + "/.ci/node_modules")
+	require.NoError(t, err)
+	if _, err := os.Stat(modules + "/connect-redis"); err != nil || !succeeds(t, "node", "--version") {
+		return nil
+	}
+
+	require.NoError(t, os.Symlink(modules, filepath.Join(dir, "node_modules")))
+	return []string{"node", "app.mjs"}
+}
+
+func preparePython(module string) func(*testing.T, string) []string {
+	return func(t *testing.T, _ string) []string {
+		// The first python3 in the PATH may be a separate build, which does not see Debian's modules.
+		for _, python := range []string{"python3", "/usr/bin/python3"} {
+			if succeeds(t, python, "-c", "import redis, "+module) {
+				return []string{python, "app.py"}
+			}
+		}
+		return nil
+	}
+}
+
+func preparePHP(t *testing.T, _ string) []string {
+	if !succeeds(t, "php", "--ri", "redis") {
+		return nil
+	}
+	return []string{"sh", "-c", "PHP_CLI_SERVER_WORKERS=6 exec php -q -c php.ini -S 127.0.0.1:$PORT app.php"}
+}
+
+func prepareGo(t *testing.T, dir string) []string {
+	cmd := exec.CommandContext(t.Context(), "go", "build", "-buildvcs=false", "-trimpath", "-o", "app")
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), "GOWORK=off")
+	output, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", output)
+	return []string{"./app"}
+}
+
+func succeeds(t *testing.T, program string, args ...string) bool {
+	return exec.CommandContext(t.Context(), program, args...).Run() == nil
+}
+
+// guideBlock returns the guide's code block that contains text, adapted to the proxy's address.
+func (f *fixture) guideBlock(t *testing.T, text string) string {
+	guide, err := os.ReadFile(root + "/docs/redis.md")
+	require.NoError(t, err)
+
+	// The rate limiter's count is checked, so it must not reject requests.
+	adapt := strings.NewReplacer("127.0.0.1:7379", f.proxy.Address, "limit: 100", "limit: 1e9")
+	for _, block := range codeBlock.FindAllStringSubmatch(string(guide), -1) {
+		if strings.Contains(block[1], text) {
+			return adapt.Replace(block[1])
+		}
+	}
+	require.FailNow(t, "the guide has no block with "+text)
+	return ""
+}
+
+// configure copies an application, inserts the guide's configuration, and returns the directory.
+func (f *fixture) configure(t *testing.T, app application) string {
+	dir := t.TempDir()
+	require.NoError(t, os.CopyFS(dir, os.DirFS(filepath.Join("testdata", app.name))))
+
+	file := filepath.Join(dir, app.file)
+	source, err := os.ReadFile(file)
+	require.NoError(t, err)
+	require.Regexp(t, placeholder, string(source))
+	source = placeholder.ReplaceAllLiteral(source, []byte(f.guideBlock(t, app.block)))
+	require.NoError(t, os.WriteFile(file, source, 0o600))
+
+	// The guide's shell commands read the password from the working directory.
+	require.NoError(t, os.Symlink(f.proxy.PasswordFile, filepath.Join(dir, "shop.login.local-password")))
+	return dir
+}
+
+// serve runs command in dir, with the variables that the guide exports, until the test ends. It returns the URL.
+func (f *fixture) serve(t *testing.T, dir string, command []string) string {
+	free, err := cluster.FreeAddresses(t.Context(), 1)
+	require.NoError(t, err)
+	address := free[0]
+	_, port, err := net.SplitHostPort(address)
+	require.NoError(t, err)
+
+	script := f.guideBlock(t, "export REDIS_URL") + `exec "$@"`
+	cmd := exec.CommandContext(t.Context(), "sh", append([]string{"-ec", script, "sh"}, command...)...)
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), "PORT="+port, "SESSION_SECRET=test")
+	cmd.Stderr = t.Output()
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // PHP forks workers
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	require.NoError(t, cmd.Start())
+	t.Cleanup(func() { _ = cmd.Wait() }) // killed by the context
+
+	awaitListening(t, address)
+	return "http://" + address
+}
+
+func awaitListening(t *testing.T, address string) {
+	await(t, address+" accepts connections", func(ctx context.Context) bool {
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		return err == nil && conn.Close() == nil
+	})
+}

@@ -1,0 +1,145 @@
+package libraries
+
+import (
+	"context"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/build"
+	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/testkit/testenv"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// patience bounds every wait. Only a hang should reach it.
+const patience = 2 * time.Minute
+
+func TestMain(m *testing.M) {
+	testenv.Reset()
+	m.Run()
+}
+
+// All applications share one proxy and one encrypted cluster. Sessions and counters last through all faults.
+func TestLibraries_SurviveFailovers(t *testing.T) {
+	testsize.FullOnly(t)
+	f := newFixture(t)
+	urls, workloads := f.startApplications(t)
+
+	t.Log("killing the primary")
+	underLoad(t, workloads, func() {
+		killed := f.failOver(t, f.Kill)
+		require.NoError(t, f.Start(killed))
+	})
+
+	t.Log("freezing the primary")
+	var frozen string
+	underLoad(t, workloads, func() { frozen = f.failOver(t, f.Suspend) })
+	underLoad(t, workloads, func() { require.NoError(t, f.Resume(frozen)) })
+
+	// The libraries must reconnect and reload their scripts. There is no load, because commands in flight would fail.
+	t.Log("restarting the proxy")
+	require.NoError(t, f.Kill(proxyName))
+	require.NoError(t, f.Start(proxyName))
+	awaitListening(t, f.proxy.Address)
+	underLoad(t, workloads, func() {})
+
+	for _, w := range workloads {
+		t.Run(w.name, w.finish)
+	}
+	if url, ok := urls["django"]; ok {
+		t.Run("django/cache", func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			defer cancel()
+			require.NoError(t, f.CreateMap(ctx, "db1"))
+			require.NoError(t, expect(nil, url+"/check_cache", "ok"))
+		})
+	}
+}
+
+const proxyName = "shop"
+
+type fixture struct {
+	*cluster.Cluster
+	proxy cluster.Proxy
+}
+
+func newFixture(t *testing.T) *fixture {
+	build.DependOnSources(t)
+	binaries, err := cluster.Build(t.Context())
+	require.NoError(t, err)
+
+	c, err := cluster.Start(t.Context(), cluster.Options{Binaries: binaries, Nodes: 2, Monitors: 1, Secure: true, Dir: t.TempDir()})
+	require.NoError(t, err)
+	t.Cleanup(c.Close)
+
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	require.NoError(t, c.WaitReady(ctx))
+	proxy, err := c.StartProxy(ctx, cluster.ProxyOptions{Name: proxyName})
+	require.NoError(t, err)
+	return &fixture{Cluster: c, proxy: proxy}
+}
+
+// startApplications starts the installed applications, and returns their URLs by name and their workloads.
+func (f *fixture) startApplications(t *testing.T) (map[string]string, []*workload) {
+	urls := map[string]string{}
+	var workloads []*workload
+	for _, app := range applications {
+		dir := f.configure(t, app)
+		command := app.prepare(t, dir)
+		if command == nil {
+			missing := app.name + " or its Redis library is not installed: see CONTRIBUTING.md"
+			require.Empty(t, os.Getenv("CI"), missing)
+			t.Run(app.name, func(t *testing.T) { t.Skip(missing) })
+			continue
+		}
+
+		url := f.serve(t, dir, command)
+		urls[app.name] = url
+		if app.sessions {
+			workloads = append(workloads, newSession(t, app.name, url, "ada"), newSession(t, app.name, url, "bob"))
+		}
+		for _, path := range app.counters {
+			workloads = append(workloads, newCounter(app.name, url, path))
+		}
+	}
+	return urls, workloads
+}
+
+// failOver applies fault to the primary as soon as a failover is possible, and waits until another node serves. It
+// returns the former primary.
+func (f *fixture) failOver(t *testing.T, fault func(node string) error) (primary string) {
+	await(t, "a failover is possible", func(ctx context.Context) bool {
+		status, err := f.Status(ctx)
+		if err != nil || len(status.Maps) == 0 {
+			return false
+		}
+		primary = status.Maps[0].Primary
+		return status.Maps[0].Serving && status.Maps[0].Failover.Possible
+	})
+
+	require.NoError(t, fault(primary))
+	await(t, "the standby is promoted", func(ctx context.Context) bool {
+		status, err := f.Status(ctx)
+		return err == nil && len(status.Maps) > 0 && status.Maps[0].Serving && status.Maps[0].Primary != primary
+	})
+	return primary
+}
+
+// await polls until done reports true. It stops the test early if a workload has failed.
+func await(t *testing.T, what string, done func(context.Context) bool) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+
+	for !done(ctx) {
+		if t.Failed() {
+			t.FailNow()
+		}
+		require.NoError(t, ctx.Err(), "waiting until %s", what)
+		time.Sleep(20 * time.Millisecond)
+	}
+}

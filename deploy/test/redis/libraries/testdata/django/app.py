@@ -1,0 +1,82 @@
+import os
+
+import redis
+from django.conf import settings
+from django.core.cache import cache, caches
+from django.core.servers.basehttp import run
+from django.core.wsgi import get_wsgi_application
+from django.http import HttpResponse
+from django.urls import path
+
+# GUIDE
+
+settings.configure(
+    CACHES={**CACHES, "db1": {**CACHES["default"], "LOCATION": os.environ["REDIS_URL"] + "/1"}},
+    SESSION_ENGINE=SESSION_ENGINE,
+    MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"],
+    ROOT_URLCONF=__name__,
+    SECRET_KEY=os.environ["SESSION_SECRET"],
+    ALLOWED_HOSTS=["127.0.0.1"],
+    LOGGING_CONFIG=None,  # logs only warnings and errors
+)
+
+
+def login(request):
+    request.session.cycle_key()
+    request.session.update({"user": request.GET["user"], "visits": 0})
+    return HttpResponse("ok")
+
+
+def visit(request):
+    if "user" not in request.session:
+        return HttpResponse("anonymous")
+    request.session["visits"] += 1
+    return HttpResponse(f"{request.session['user']} {request.session['visits']}")
+
+
+def logout(request):
+    request.session.flush()
+    return HttpResponse("ok")
+
+
+def increment(request):
+    cache.add("hits", 0, timeout=None)
+    return HttpResponse(str(cache.incr("hits")))
+
+
+def locked(request):
+    with cache.lock("lock", timeout=60):
+        count = cache.get("locked", 0) + 1
+        cache.set("locked", count, timeout=None)
+    return HttpResponse(str(count))
+
+
+def check_cache(request):
+    db1 = caches["db1"]
+    db1.set_many({"a": 1, "b": [2], "c": 3, "d": 4}, timeout=600)
+    assert db1.get_many(["a", "b", "missing"]) == {"a": 1, "b": [2]}
+    assert db1.incr("a", 5) == 6 and db1.decr("a") == 5
+    assert not db1.add("a", 0)
+
+    assert db1.touch("a", 6000) and db1.ttl("a") > 600
+    assert db1.touch("a", None) and db1.ttl("a") is None
+    assert not db1.touch("missing", 6000)
+
+    assert db1.delete_pattern("c*") == 1
+    db1.delete_many(["d", "missing"])
+    assert sorted(db1.keys("*")) == ["a", "b"]
+
+    # Clearing affects only its own map, and is rejected for the map "default".
+    cache.set("kept", True)
+    db1.clear()
+    assert db1.keys("*") == []
+    try:
+        cache.clear()
+    except redis.ResponseError:
+        pass
+    assert cache.get("kept")
+    return HttpResponse("ok")
+
+
+urlpatterns = [path(view.__name__, view) for view in (login, visit, logout, increment, locked, check_cache)]
+run("127.0.0.1", int(os.environ["PORT"]), get_wsgi_application(), threading=True)
