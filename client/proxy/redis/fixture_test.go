@@ -99,6 +99,9 @@ func (p *testProxy) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 
 	time.Sleep(p.latency)
 	defer time.Sleep(p.latency)
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
 	if p.intercept != nil {
 		if err := p.intercept(ctx, t); err != nil {
 			return nil, err

@@ -66,6 +66,13 @@ func TestGroup_RepeatsOnlyDependentPrograms(t *testing.T) {
 	})
 }
 
+// The group's first program only reads, so it gets its reply before the commit. Its connection then closes.
+func TestGroup_OutlivesFirstConnection(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		require.Equal(f.t, []string{"-2", "1"}, f.inOneGroup("TTL a\r\nQUIT", incrementScript("b")))
+	})
+}
+
 func TestGroup_DoesNotLoseConcurrentTouch(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.write(putOp("a", "", 10_000))

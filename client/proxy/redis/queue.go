@@ -106,8 +106,13 @@ func (q *queue) addArrivals(jobs []*job) []*job {
 
 // executeGroup executes some of the first jobs, and returns the unfinished ones in the order for the next group.
 func (q *queue) executeGroup(jobs []*job) []*job {
+	// The first job's caller is charged for the group, but may get its reply and disconnect before the commit.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(jobs[0].ctx))
+	defer cancel()
+	defer context.AfterFunc(q.server.aborted, cancel)()
+
 	members, keys := chooseMembers(jobs)
-	g := newGroup(jobs[0].ctx, q.server, q.mapID)
+	g := newGroup(ctx, q.server, q.mapID)
 
 	tried := len(members)
 	if err := q.load(g, members, keys); err != nil {
@@ -163,7 +168,7 @@ func (q *queue) load(g *group, members []member, keys []string) error {
 }
 
 func (q *queue) handleLoadError(members []member, err error) {
-	isOutage := problem.CodeOf(err) == problem.NoPrimary && members[0].ctx.Err() == nil
+	isOutage := problem.CodeOf(err) == problem.NoPrimary && q.server.aborted.Err() == nil
 	for _, m := range members {
 		switch {
 		case isRejection(err):
