@@ -95,6 +95,19 @@ func TestGroup_ValidatesReadsOfUndeclaredKeys(t *testing.T) {
 	})
 }
 
+// A key changes all the time. Reading it needs no validation, whatever the group's other programs read later.
+func TestGroup_ServesReaderFromSnapshot(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.intercept = func(context.Context, *kv.Txn) error {
+			f.write(putOp("hot", "abc", 0))
+			return nil
+		}
+		replies := f.inOneGroup("STRLEN hot", `EVAL "return redis.call('incr', 'undeclared')" 0`)
+		require.Equal(f.t, []string{"3", "1"}, replies)
+		require.EqualValues(f.t, 3, f.reads.Load(), "two groups and the undeclared key")
+	})
+}
+
 func TestGroup_IsolatesRejectedProgram(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.intercept = func(_ context.Context, t *kv.Txn) error {

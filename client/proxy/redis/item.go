@@ -11,8 +11,9 @@ type version struct {
 // item is a key as the programs of a group have left it so far. They all take effect at one instant, their commit, so
 // no time passes between them.
 type item struct {
-	key    string
-	stored version
+	key          string
+	stored       version
+	isUndeclared bool // the key was read later than the group's snapshot
 
 	exists bool
 	value  string
