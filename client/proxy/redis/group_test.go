@@ -29,6 +29,14 @@ func waitForPrimary(ctx context.Context) error {
 	return problem.Errorf(problem.NoPrimary, "no primary")
 }
 
+// rejectHugeWrite fails as a full map does if t writes the key "huge".
+func rejectHugeWrite(t *kv.Txn) error {
+	if t.Writes() && strings.Contains(string(kv.AppendTxn(nil, t)), "huge") {
+		return problem.Errorf(problem.OutOfMemory, "map is full")
+	}
+	return nil
+}
+
 // inOneGroup sends each command on its own connection while the queue is busy, and returns the replies.
 func (f *fixture) inOneGroup(commands ...string) []string {
 	f.latency = time.Millisecond
@@ -110,12 +118,7 @@ func TestGroup_ServesReaderFromSnapshot(t *testing.T) {
 
 func TestGroup_IsolatesRejectedProgram(t *testing.T) {
 	withFixture(t, func(f *fixture) {
-		f.intercept = func(_ context.Context, t *kv.Txn) error {
-			if t.Writes() && strings.Contains(string(kv.AppendTxn(nil, t)), "huge") {
-				return problem.Errorf(problem.OutOfMemory, "map is full")
-			}
-			return nil
-		}
+		f.intercept = func(_ context.Context, t *kv.Txn) error { return rejectHugeWrite(t) }
 		replies := f.inOneGroup(incrementScript("a"), incrementScript("huge", "a"), "GETEX huge", incrementScript("a"))
 		require.Equal(f.t, []string{"1", "-OOM map is full", "nil", "2"}, replies)
 		require.Equal(f.t, "3; -OOM map is full; 4", f.connect().do("INCR a", "INCR huge", "INCR a"))
@@ -227,5 +230,33 @@ func TestReservation_IsReleasedWithoutWrite(t *testing.T) {
 		require.Equal(f.t, "nil", reply)
 		require.EqualValues(f.t, 3, f.commits.Load())
 		require.Zero(f.t, f.reservations())
+	})
+}
+
+// A program that runs singly must still reserve a contended key that it has not declared.
+func TestReservation_CoversUndeclaredKeyAfterRejection(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.intercept = func(_ context.Context, t *kv.Txn) error {
+			if f.reservations() == 0 {
+				f.write(putOp("hot", "0", 0))
+			}
+			return rejectHugeWrite(t)
+		}
+		replies := f.inOneGroup(`EVAL "return redis.call('incr', 'hot')" 0`, incrementScript("huge"))
+		require.Equal(f.t, []string{"1", "-OOM map is full"}, replies)
+	})
+}
+
+// The cluster rejects another program's write while a job waits for its turn. The job must still be able to reserve.
+func TestReservation_SurvivesOtherProgramsRejection(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.write(putOp(reservationKey("hot", "0"), "", reservationTTL.Milliseconds()))
+		f.intercept = func(_ context.Context, t *kv.Txn) error {
+			if f.reservations() == 0 {
+				f.write(putOp("hot", "0", 0))
+			}
+			return rejectHugeWrite(t)
+		}
+		require.Equal(f.t, []string{"1", "-OOM map is full"}, f.inOneGroup(incrementScript("hot"), incrementScript("huge")))
 	})
 }

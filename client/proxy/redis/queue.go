@@ -148,9 +148,7 @@ func chooseMembers(jobs []*job) (members []member, keys []string) {
 				break
 			}
 		}
-		if !j.alone { // Otherwise these may belong to its other programs.
-			keys = j.appendSeenKeys(keys)
-		}
+		keys = j.appendSeenKeys(keys)
 		members = append(members, m)
 	}
 	return members, keys
@@ -185,5 +183,14 @@ func (j *job) handleRejection(err error) {
 		fail(j.programs[:1], err)
 		j.finish(1, nil)
 	}
+	j.isolate()
+}
+
+// isolate makes the job's first program run singly from now on.
+func (j *job) isolate() {
+	if j.alone {
+		return
+	}
 	j.alone = true
+	j.noteAccesses(nil) // The last execution included its other programs.
 }
