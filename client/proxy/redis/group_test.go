@@ -172,6 +172,18 @@ func TestQueue_FailsOnlyStarvedProgram(t *testing.T) {
 	})
 }
 
+// The second program shares a key with one that another protocol's client starves, so they form a unit.
+func TestQueue_SeparatesBystanderFromStarvedProgram(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.intercept = func(context.Context, *kv.Txn) error {
+			f.write(putOp("hot", "0", 0))
+			return nil
+		}
+		replies := f.inOneGroup(incrementScript("hot", "shared"), incrementScript("shared"))
+		require.Equal(f.t, []string{"-ERR " + errContended.Error(), "1"}, replies)
+	})
+}
+
 // Four proxies compete, one of them from farther away. Two of them use the keys in opposite orders.
 func TestReservations_PreventStarvationAndDeadlock(t *testing.T) {
 	const rounds, clients = 20, 3

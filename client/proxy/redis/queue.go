@@ -36,8 +36,8 @@ type job struct {
 
 	// The queue's goroutine owns the remaining fields.
 	isDone bool
-	// alone is set once the cluster has rejected a group that included the job. Its first program then runs singly, to
-	// find out whether it was the cause.
+	// alone is set once the cluster has rejected a group that included the job, or its conflicts have gone on for long.
+	// Its first program then runs singly, to find out whether it was the cause.
 	alone bool
 	contention
 }
