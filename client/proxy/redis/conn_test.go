@@ -176,6 +176,16 @@ func TestUnreadReplies_AreBoundedAndTimeOut(t *testing.T) {
 	})
 }
 
+// Replies are not charged before the login, so an unauthenticated client must not be able to accumulate them.
+func TestUnreadReplies_AreSmallBeforeLogin(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		c := f.connectAs(access.Peer{MustLogIn: true}, nil)
+		require.NoError(f.t, c.conn.SetWriteDeadline(time.Now().Add(time.Second)))
+		n, _ := io.WriteString(c.conn, strings.Repeat("PING\n", 100_000))
+		require.LessOrEqual(f.t, n, readBufferBytes)
+	})
+}
+
 // Stalled uploads exhaust the quota. An honest one waits for them to time out, and small commands do not wait at all.
 func TestLargeCommand_WaitsForQuota(t *testing.T) {
 	withFixture(t, func(f *fixture) {

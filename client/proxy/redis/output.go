@@ -14,6 +14,8 @@ const (
 	outputChunkBytes = 16 << 10
 	// maxBacklogBytes is how far a client may fall behind in reading its replies before its commands wait.
 	maxBacklogBytes = 16 << 20
+	// maxLoginBacklogBytes replaces that before the client has logged in, because nobody is charged for its replies.
+	maxLoginBacklogBytes = outputChunkBytes
 )
 
 // output sends a connection's replies in the background.
@@ -23,8 +25,9 @@ const (
 //
 // Only the connection's goroutine may call its methods.
 type output struct {
-	socket  net.Conn
-	pending []byte // replies that have not been sent yet
+	socket     net.Conn
+	pending    []byte // replies that have not been sent yet
+	maxBacklog int
 
 	mu      sync.Mutex // guards the fields below
 	changed sync.Cond  // signaled when backlog shrinks
@@ -35,17 +38,18 @@ type output struct {
 }
 
 func newOutput(socket net.Conn) *output {
-	o := &output{socket: socket}
+	o := &output{socket: socket, maxBacklog: maxLoginBacklogBytes}
 	o.changed.L = &o.mu
 	return o
 }
 
-// chargeTo charges further replies to account.
+// chargeTo charges further replies to account, and allows the full backlog.
 func (o *output) chargeTo(account quota.Account) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.charge.Release()
 	o.charge = account.Charge()
+	o.maxBacklog = maxBacklogBytes
 }
 
 // add appends a reply. It blocks while the backlog is too large.
@@ -74,7 +78,7 @@ func (o *output) send() error {
 		o.charge.Overdraw(quota.Bytes, int64(o.backlog-outputChunkBytes)-o.charge.Amount(quota.Bytes))
 	}
 
-	for o.backlog > maxBacklogBytes {
+	for o.backlog > o.maxBacklog {
 		o.changed.Wait()
 	}
 	return o.err
