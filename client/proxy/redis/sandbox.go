@@ -13,7 +13,13 @@ import (
 // reach files or other scripts' state, and is interrupted between instructions. It can still exhaust the proxy's memory.
 
 func newInterpreter() *interpreter {
-	l := lua.NewState(lua.Options{SkipOpenLibs: true, CallStackSize: 200, RegistrySize: 256, RegistryMaxSize: 1 << 16})
+	l := lua.NewState(lua.Options{
+		SkipOpenLibs:     true,
+		CallStackSize:    200,
+		RegistrySize:     256,
+		RegistryMaxSize:  1 << 16,
+		RegistryGrowStep: 1 << 12, // Each step copies the stack. With the default, one unpack could take seconds.
+	})
 	for _, open := range []lua.LGFunction{lua.OpenBase, lua.OpenString, lua.OpenTable, lua.OpenMath} {
 		l.Push(l.NewFunction(open))
 		l.Call(0, 0)
