@@ -91,6 +91,13 @@ func TestGroup_DoesNotLoseConcurrentTouch(t *testing.T) {
 	})
 }
 
+// The write has not been committed when the transaction runs, so the watched key's revision is still the same.
+func TestGroup_AbortsWatchAfterEarlierProgramsWrite(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		require.Equal(f.t, "OK; 1; OK; QUEUED; nil", f.connect().do("WATCH a", "INCR a", "MULTI", "SET a 5", "EXEC"))
+	})
+}
+
 // The two keys are always equal, but the script reads them at different times.
 func TestGroup_ValidatesReadsOfUndeclaredKeys(t *testing.T) {
 	withFixture(t, func(f *fixture) {
@@ -270,5 +277,35 @@ func TestReservation_SurvivesOtherProgramsRejection(t *testing.T) {
 			return rejectHugeWrite(t)
 		}
 		require.Equal(f.t, []string{"1", "-OOM map is full"}, f.inOneGroup(incrementScript("hot"), incrementScript("huge")))
+	})
+}
+
+func TestReservation_StopsCommitInFlight(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.beforeNextCommit(func() { f.write(putOp(reservationKey("hot", "0"), "", reservationTTL.Milliseconds())) })
+		start := time.Now()
+		require.Equal(f.t, "1", f.connect().do(incrementScript("hot")))
+		require.GreaterOrEqual(f.t, time.Since(start), reservationTTL)
+	})
+}
+
+// A younger job commits with the one that has reserved its key, or a hot key would get one commit for each job.
+func TestReservation_IsSharedWithinGroup(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		var younger <-chan string
+		f.intercept = func(_ context.Context, t *kv.Txn) error {
+			if t.Writes() && f.reservations() == 0 {
+				f.write(putOp("hot", "0", 0))
+				if f.commits.Load() == 2 { // This commit will reserve the key.
+					younger = f.connect().doAsync(incrementScript("hot"))
+					synctest.Wait()
+				}
+			}
+			return nil
+		}
+
+		require.Equal(f.t, "1", f.connect().do(incrementScript("hot")))
+		require.Equal(f.t, "2", <-younger)
+		require.EqualValues(f.t, 3, f.commits.Load())
 	})
 }
