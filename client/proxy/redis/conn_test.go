@@ -241,6 +241,18 @@ func TestTransaction_IsDoomedByUnsupportedCommand(t *testing.T) {
 	})
 }
 
+func TestWatch_DoomsTransactionIfItFails(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.intercept = func(ctx context.Context, _ *kv.Txn) error {
+			f.intercept = nil
+			return waitForPrimary(ctx)
+		}
+		c := f.connect()
+		require.Regexp(f.t, "^-ERR no primary; OK; QUEUED; -EXECABORT", c.do("WATCH a", "MULTI", "SET a 1", "EXEC"))
+		require.Equal(f.t, "OK; QUEUED; [1]", c.do("MULTI", "INCR a", "EXEC"))
+	})
+}
+
 func TestWatch_DetectsEveryChange(t *testing.T) {
 	for name, change := range map[string]func(f *fixture){
 		"write":  func(f *fixture) { f.write(putOp("a", "1", 1000)) },

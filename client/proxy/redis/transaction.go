@@ -3,7 +3,7 @@ package redis
 // transaction is a connection's state between WATCH or MULTI and EXEC.
 type transaction struct {
 	isOpen   bool // MULTI has been received
-	isDoomed bool // a command could not be queued, so EXEC must fail
+	isDoomed bool // a command could not be queued or a key not watched, so EXEC must fail
 	steps    []step
 	watched  map[string]version
 	bytes    int // memory of steps and watched
@@ -87,7 +87,11 @@ func (c *conn) watch(args []string) {
 	}
 
 	c.executeBatch()
-	c.respond(c.watchKeys(args[1:]))
+	r := c.watchKeys(args[1:])
+	if r != replyOK { // A pipelined EXEC must not commit without its condition.
+		c.tx.isDoomed = true
+	}
+	c.respond(r)
 }
 
 // watchKeys records the current versions of the keys, which EXEC compares.
