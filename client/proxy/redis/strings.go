@@ -43,6 +43,28 @@ func nativeMget(args []string) *translation {
 
 func strlen(c *call) reply { return int64(len(c.items[0].value)) }
 
+// getrange returns the bytes from one offset to another, inclusive. A negative offset counts from the end.
+func getrange(c *call) reply {
+	first, isFirst := parseInteger(c.args[2])
+	last, isLast := parseInteger(c.args[3])
+	if !isFirst || !isLast {
+		return replyNotInteger
+	}
+
+	value := c.items[0].value
+	resolve := func(offset int64) int64 {
+		if offset < 0 {
+			return max(0, offset+int64(len(value)))
+		}
+		return offset
+	}
+	start, end := resolve(first), min(resolve(last), int64(len(value))-1)
+	if start > end || (first < 0 && last < first) {
+		return ""
+	}
+	return value[start : end+1]
+}
+
 func getdel(c *call) reply {
 	it := c.items[0]
 	value := it.reply()

@@ -116,6 +116,9 @@ func (g *generator) options(words string) (args []string) {
 func (g *generator) dataArgs(key string) []string {
 	switch g.IntN(16) {
 	case 0, 1:
+		if g.oneIn(4) {
+			return []string{"GETRANGE", key, g.word("0 1 2 -1 -2 -100 100 x"), g.word("0 1 3 -1 -2 -99 -101 100")}
+		}
 		return []string{g.word("GET GET GETDEL STRLEN TYPE PERSIST"), key}
 	case 2, 3, 4:
 		return append([]string{"SET", key, g.value()}, g.options("NX XX GET KEEPTTL EX PX EXAT PXAT EX PX PERSIST")...)
