@@ -70,7 +70,7 @@ func TestScript_CannotLeaveSandbox(t *testing.T) {
 		} {
 			require.Regexp(f.t, "^-ERR .*"+want, c.call("EVAL", script, "0"), script)
 		}
-		for _, name := range strings.Fields("_G io os dofile loadfile load loadstring require module getfenv setfenv print coroutine") {
+		for name := range strings.FieldsSeq("_G io os dofile loadfile load loadstring require module getfenv setfenv print coroutine") {
 			require.Contains(f.t, c.call("EVAL", "return "+name, "0"), "nonexistent global variable '"+name+"'")
 		}
 	})

@@ -45,7 +45,8 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	clients := fs.String("clients", "1,16,64,256", "`numbers` of clients")
 	through := fs.String("through", "direct,monitor,library",
 		"access paths: `direct,monitor,library,proxy,proxy-redis`; the last two are HTTP and Redis clients of a local proxy")
-	ops := fs.String("ops", "read,write", "operations: `read,stale-read,write,key-write,ttl-write,touch,increment,count,limit`; "+
+	ops := fs.String("ops", "read,write", "operations: "+
+		"`read,stale-read,write,key-write,ttl-write,touch,increment,count,limit`; "+
 		"stale-read skips the read-index round, key-write uses a client-supplied idempotency key, "+
 		"increment uses a single key, count increments many, and limit runs a rate limiter's Redis script")
 	against := fs.String("against", "", "stores to compare with: `redis,etcd,etcd-http,./dir`; "+

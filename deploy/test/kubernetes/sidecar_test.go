@@ -92,7 +92,7 @@ func behindSidecar(t *testing.T, disrupt func()) {
 
 	sidecar.logResults(t)
 	require.NotEmpty(t, sidecar.acknowledged)
-	require.Zero(t, len(sidecar.failures), "failed requests")
+	require.Empty(t, sidecar.failures, "failed requests")
 
 	stored := readAll(t)
 	for name, count := range counts {
