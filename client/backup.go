@@ -40,9 +40,9 @@ func checkBackup(args *arguments) error {
 // checkSave validates the operand and flags of backup save.
 func checkSave(args *arguments) error {
 	switch {
-	case args.changedFlags["keep"] && args.keep < 1:
-		return errors.New("--keep must be at least 1: omit it to keep all backups")
-	case args.keep > 0 && !args.namesArchive():
+	case args.keep < 0:
+		return errors.New("--keep must not be negative: use 0 to keep all backups")
+	case args.changedFlags["keep"] && !args.namesArchive():
 		return fmt.Errorf("--keep requires an existing directory or s3://BUCKET/PREFIX, but %q is neither", args.operand)
 	case args.mapName != "" && args.namesArchive():
 		return errors.New("--map requires a file or -, because a directory or S3 prefix holds backups of the whole cluster")
@@ -56,9 +56,9 @@ func (a *arguments) namesArchive() bool { return a.operand != "-" && archive.IsA
 // archiveOptions returns the options for stored backups. The caller must end progress.
 func (r runner) archiveOptions(progress *show.Progress) archive.Options {
 	return archive.Options{
-		Env:      r.Env,
-		Timeout:  r.args.timeout,
-		Progress: progress.ShowVerified,
+		Encryption: r.args.encryption,
+		Timeout:    r.args.timeout,
+		Progress:   progress.ShowVerified,
 		Notify: func(notice string) {
 			progress.End()
 			r.notify(notice)
@@ -103,6 +103,14 @@ func (r runner) runBackupOrRestore(
 
 // backup writes a backup to the file, directory or S3 prefix given by the operand, or to standard output.
 func (r runner) backup(ctx context.Context) error {
+	// The daily service and the chart are configured with variables.
+	encryption := &r.args.encryption
+	encryption.Algorithm = cmp.Or(encryption.Algorithm, r.Env(envSSE))
+	encryption.KMSKeyID = cmp.Or(encryption.KMSKeyID, r.Env(envSSEKeyID))
+	if err := encryption.Check(r.args.operand); err != nil {
+		return usageError(err.Error())
+	}
+
 	summary := r.Stdout
 	if r.args.operand == "-" {
 		// A terminal translates line endings and interleaves standard error, so a captured backup could not be
@@ -168,6 +176,23 @@ func (r runner) saveToArchive(ctx context.Context, c backup.Cluster, progress *s
 	})
 	result.Location = location
 	return result, err
+}
+
+// listBackups prints the backups in the directory or S3 prefix given by the operand.
+func (r runner) listBackups(ctx context.Context) error {
+	dest, err := archive.Open(ctx, r.args.operand, r.archiveOptions(show.NewProgress(r.Stderr)))
+	if err != nil {
+		return err
+	}
+	backups, err := dest.List(ctx)
+	if err != nil {
+		return err
+	}
+
+	if r.args.json {
+		return show.JSON(r.Stdout, map[string][]archive.Backup{"backups": backups})
+	}
+	return show.Backups(r.Stdout, backups)
 }
 
 // checkRestore validates the restore flags. A forced restore requires a reason.
@@ -325,7 +350,7 @@ func (r runner) openForRestore(
 	case r.args.change.Force:
 		// A lost map that is missing from the file must not be failed over. The restore itself reports invalid contents.
 		contents, err = checkFile(ctx, file)
-		if !errors.Is(err, archive.ErrUnavailable) {
+		if !errors.Is(err, archive.ErrUnreadable) {
 			err = nil
 		}
 	}
@@ -366,7 +391,7 @@ func checkFile(ctx context.Context, file archive.File) (backup.Contents, error) 
 	switch {
 	case err == nil:
 		return contents, nil
-	case file.Previous == "" || errors.Is(err, archive.ErrUnavailable) || ctx.Err() != nil:
+	case file.Previous == "" || errors.Is(err, archive.ErrUnreadable) || ctx.Err() != nil:
 		return contents, fmt.Errorf("%s: %w", file.Location, err)
 	}
 	return contents, fmt.Errorf("%s: %w. The previous backup is %s", file.Location, err, file.Previous)

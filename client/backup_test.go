@@ -53,7 +53,8 @@ func TestInterruptibleReader_UnblocksOnCancel(t *testing.T) {
 func TestBackup_ValidatesFlags(t *testing.T) {
 	for want, args := range map[string][]string{
 		"missing file":            {"backup", "save", ""},
-		"must be at least 1":      {"backup", "save", ".", "--keep", "0"},
+		"must not be negative":    {"backup", "save", ".", "--keep", "-1"},
+		`"g" is neither`:          {"backup", "save", "g", "--keep", "0"},
 		"an existing directory":   {"backup", "save", "f", "--keep", "1"},
 		`"-" is neither`:          {"backup", "save", "-", "--keep", "1"},
 		"--map requires a file":   {"backup", "save", "s3://backups", "--map", "a"},
@@ -135,6 +136,38 @@ func TestBackupSave_IsNotRetriedIfOnlyPruningFails(t *testing.T) {
 	code := new(command).exitCode(fmt.Errorf("%w: %w", archive.ErrNotPruned, os.ErrPermission))
 	require.Equal(t, 5, code)
 	require.Contains(t, string(unit), fmt.Sprintf("\nRestartPreventExitStatus=%d\n", code))
+}
+
+func TestBackupSave_RejectsInvalidEncryption(t *testing.T) {
+	f := newFakeMonitor(t)
+	for want, args := range map[string][]string{
+		"apply only to s3://":    {"backup", "save", ".", "--sse", "AES256"},
+		"use AES256 or aws:kms":  {"backup", "save", "s3://backups", "--sse", "aes"},
+		"requires --sse aws:kms": {"backup", "save", "s3://backups", "--sse-kms-key-id", "k"},
+	} {
+		got := f.run(t, args...)
+		require.Contains(t, got.stderr, want)
+		require.Equal(t, 2, got.code)
+	}
+	require.Empty(t, f.requests())
+}
+
+func TestBackupList_ShowsTimeSizeAndState(t *testing.T) {
+	dir := t.TempDir()
+	require.JSONEq(t, `{"backups":[]}`, run(t, "", "backup", "list", dir, "-o", "json").stdout)
+
+	for name, size := range map[string]int{
+		"backup-20260102T030405.678Z-c1.jsonl":            2048,
+		"backup-20260101T000000.000Z-c2.jsonl.incomplete": 1,
+		"backup-20260103T000000.000Z-c1.jsonl.1.tmp":      1,
+		"notes.txt": 1,
+	} {
+		require.NoError(t, os.WriteFile(dir+"/"+name, make([]byte, size), 0o600))
+	}
+	require.Equal(t, `TIME                  SIZE     COMPLETE  BACKUP
+2026-01-01T00:00:00Z  0.0 KiB  no        DIR/backup-20260101T000000.000Z-c2.jsonl.incomplete
+2026-01-02T03:04:05Z  2.0 KiB  yes       DIR/backup-20260102T030405.678Z-c1.jsonl
+`, strings.ReplaceAll(run(t, "", "backup", "list", dir).stdout, dir, "DIR"))
 }
 
 func TestBackupVerify_NeedsNoCluster(t *testing.T) {

@@ -22,7 +22,7 @@ import (
 type storage interface {
 	// list calls fn for each file whose name starts with namePrefix, and possibly for others.
 	list(ctx context.Context, fn func(name string, size int64)) error
-	// open returns a file's contents and size. The error matches [fs.ErrNotExist] if there is no such file.
+	// open returns a file's contents and size, which is -1 if unknown. The error matches [fs.ErrNotExist] if there is no such file.
 	open(ctx context.Context, name string) (io.ReadCloser, int64, error)
 	// create durably stores the output of write. The file never becomes visible with only part of the output.
 	create(ctx context.Context, name string, write func(io.Writer) error) error
@@ -32,10 +32,10 @@ type storage interface {
 	location(name string) string
 }
 
-// Options configures access to backups. All fields are required.
+// Options configures access to backups. Only Encryption is optional. The object store and its credentials come from the
+// process's AWS_* variables.
 type Options struct {
-	// Env returns the AWS_* variables. For profiles and roles, the S3 library also reads the process's environment.
-	Env func(string) string
+	Encryption Encryption
 	// Timeout limits how long a connection to the object store may make no progress.
 	Timeout time.Duration
 	// Notify receives messages for the operator.
@@ -76,7 +76,7 @@ func Open(ctx context.Context, location string, opts Options) (*Archive, error) 
 type SaveRequest struct {
 	Cluster string    // the cluster's ID
 	Time    time.Time // the current time
-	Keep    int       // the number of complete backups to retain; 0 disables verification and pruning
+	Keep    int       // the number of complete backups to retain; 0 only stores this one
 	// Write produces the backup. If it returns [backup.ErrIncomplete], its output is stored as an incomplete backup.
 	Write func(io.Writer) error
 }
@@ -95,6 +95,9 @@ func (a *Archive) Save(ctx context.Context, req SaveRequest) (location string, e
 	// A killed run leaves a temporary file, whose space this run may need.
 	if req.Keep > 0 {
 		history, err := a.history(ctx, added)
+		if errors.Is(err, fs.ErrPermission) {
+			return "", fmt.Errorf("%w; with an upload-only key, pass --keep 0", err)
+		}
 		if err != nil {
 			return "", err
 		}
@@ -133,7 +136,8 @@ func (a *Archive) Save(ctx context.Context, req SaveRequest) (location string, e
 func (a *Archive) markIncomplete(ctx context.Context, added entry, prune bool) (string, error) {
 	name := added.name + incompleteSuffix
 	if err := a.storage.rename(ctx, added.name, name); err != nil {
-		return a.storage.location(added.name), err
+		location := a.storage.location(added.name)
+		return location, fmt.Errorf("%s is not marked as incomplete: %w", location, err)
 	}
 
 	location := a.storage.location(name)
@@ -149,56 +153,54 @@ func (a *Archive) markIncomplete(ctx context.Context, added entry, prune bool) (
 
 // prune verifies the backup that was just added and applies the retention rules.
 func (a *Archive) prune(ctx context.Context, added entry, keep int) error {
-	verifyErr := a.verify(ctx, &added)
-
-	// Without read access every backup would seem invalid, and each retry would delete a good one.
-	var pruneErr error
-	if !errors.Is(verifyErr, fs.ErrPermission) {
-		pruneErr = a.pruneBefore(ctx, added, verifyErr == nil, keep)
+	history, pruneErr := a.history(ctx, added)
+	if i := slices.IndexFunc(history[complete], func(e entry) bool { return e.name == added.name }); i >= 0 {
+		added = history[complete][i]
+		history[complete] = slices.Delete(history[complete], i, i+1)
 	}
 
-	switch {
-	case verifyErr != nil:
-		return errors.Join(fmt.Errorf("verify the new backup %s: %w", a.storage.location(added.name), verifyErr), pruneErr)
-	case pruneErr != nil:
+	if err := a.verify(ctx, &added); err != nil {
+		err = fmt.Errorf("verify the new backup %s: %w", a.storage.location(added.name), err)
+		if errors.Is(err, ErrUnreadable) || len(history[complete]) < max(keep, minInvalid) {
+			return err
+		}
+		// The verifier itself may be at fault, so the earlier backups stay. Hourly retries must not fill the disk either.
+		return errors.Join(err, a.remove(ctx, []entry{added}))
+	}
+
+	if pruneErr == nil {
+		pruneErr = a.pruneBefore(ctx, added, history, keep)
+	}
+	if pruneErr != nil {
 		return fmt.Errorf("%w: %w", ErrNotPruned, pruneErr)
 	}
 	return nil
 }
 
-// pruneBefore verifies the backups that precede added, and deletes those that the rules do not retain.
-func (a *Archive) pruneBefore(ctx context.Context, added entry, addedIsValid bool, keep int) error {
-	history, err := a.history(ctx, added)
-	if err != nil {
-		return err
-	}
-
+// pruneBefore verifies the backups that precede added, which is valid, and deletes those that the rules do not retain.
+func (a *Archive) pruneBefore(ctx context.Context, added entry, history map[kind][]entry, keep int) error {
 	var valid, invalid []entry
 	for _, e := range history[complete] {
-		if e.name == added.name {
-			continue
-		}
 		switch err := a.verify(ctx, &e); {
 		case err == nil:
 			valid = append(valid, e)
-		case errors.Is(err, ErrUnavailable) || ctx.Err() != nil:
-			return err // the backup may be valid, and the only evidence of a data loss
 		case errors.Is(err, fs.ErrNotExist): // pruned by a concurrent run
+		case errors.Is(err, fs.ErrPermission): // This will not pass, so it must not block pruning.
+			a.opts.Notify(fmt.Sprintf("keeping %s: %v", e.name, err))
+		case errors.Is(err, ErrUnreadable):
+			return err // the backup may be valid, and the only evidence of a data loss
 		default:
 			a.opts.Notify(fmt.Sprintf("%s fails verification: %v", e.name, err))
 			invalid = append(invalid, e)
 		}
 	}
 
-	if !addedIsValid {
-		// The verifier itself may be at fault, so delete no more than this run added.
-		surplus := surplusInvalid(append(invalid, added), keep)
-		return a.remove(ctx, surplus[:min(1, len(surplus))])
-	}
-
 	surplus, notes := surplusComplete(append(valid, added), keep)
 	for _, note := range notes {
 		a.opts.Notify(note)
+	}
+	for _, e := range history[future] {
+		a.opts.Notify(fmt.Sprintf("keeping %s: it is dated in the future", e.name))
 	}
 	expired := expiredIncomplete(history[incomplete], added.time)
 	return a.remove(ctx, slices.Concat(surplus, surplusInvalid(invalid, keep), expired))
@@ -206,7 +208,7 @@ func (a *Archive) pruneBefore(ctx context.Context, added entry, addedIsValid boo
 
 // verify reads an entire backup and sets e.keys.
 func (a *Archive) verify(ctx context.Context, e *entry) error {
-	contents, err := a.file(e.name).Check(ctx)
+	contents, err := a.listedFile(*e).Check(ctx)
 	if err != nil {
 		return err
 	}
@@ -219,6 +221,33 @@ func (a *Archive) verify(ctx context.Context, e *entry) error {
 		e.keys[m.Name] = m.Keys - m.Leased - m.Expiring
 	}
 	return nil
+}
+
+// Backup describes a backup in an archive, as far as a listing tells.
+type Backup struct {
+	Location string    `json:"location"` // path or URL
+	Cluster  string    `json:"cluster"`
+	Time     time.Time `json:"time"`
+	Bytes    int64     `json:"bytes"`
+	Complete bool      `json:"complete"`
+}
+
+// List returns the backups, oldest first. It does not read them.
+func (a *Archive) List(ctx context.Context) ([]Backup, error) {
+	entries, err := a.list(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	backups := []Backup{}
+	for _, e := range entries {
+		if e.kind != temporary {
+			backups = append(backups, Backup{
+				Location: a.storage.location(e.name), Cluster: e.cluster, Time: e.time, Bytes: e.size, Complete: e.kind == complete,
+			})
+		}
+	}
+	return backups, nil
 }
 
 // list returns the files that Save has named, oldest first.
@@ -234,8 +263,8 @@ func (a *Archive) list(ctx context.Context) ([]entry, error) {
 	return entries, err
 }
 
-// history returns the files of last's cluster up to its time, oldest first. Later ones come from a concurrent run or
-// a wrong clock, and must not displace the backups that are really the latest.
+// history returns the files of last's cluster, oldest first. Those after its time must not displace the backups that are
+// really the latest. They are omitted if they may come from a concurrent run, and otherwise have the kind [future].
 func (a *Archive) history(ctx context.Context, last entry) (map[kind][]entry, error) {
 	entries, err := a.list(ctx)
 	if err != nil {
@@ -244,8 +273,12 @@ func (a *Archive) history(ctx context.Context, last entry) (map[kind][]entry, er
 
 	byKind := map[kind][]entry{}
 	for _, e := range entries {
-		if e.cluster == last.cluster && !e.time.After(last.time) {
+		switch {
+		case e.cluster != last.cluster:
+		case !e.time.After(last.time):
 			byKind[e.kind] = append(byKind[e.kind], e)
+		case e.isFuture(last.time):
+			byKind[future] = append(byKind[future], e)
 		}
 	}
 	return byKind, nil

@@ -3,14 +3,17 @@ package archive
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/iotest"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -56,7 +59,7 @@ func backupOf(keys, leased int) string {
 }
 
 func testOptions() Options {
-	return Options{Env: os.Getenv, Timeout: time.Minute, Notify: func(string) {}, Progress: func(_, _ int64) {}}
+	return Options{Timeout: time.Minute, Notify: func(string) {}, Progress: func(_, _ int64) {}}
 }
 
 // fixture is an archive in a temporary directory.
@@ -185,11 +188,16 @@ func TestSave_PrunesCorruptBackups(t *testing.T) {
 
 	t.Run("the new one is corrupt too", func(t *testing.T) {
 		f := newFixture(t)
-		names := f.putDaily(append(corrupt, backupOf(0, 0), backupOf(0, 0))...)
+		names := f.putDaily(append(corrupt[:minInvalid-2], backupOf(0, 0))...)
 		added, err := f.save(1, "corrupt", nil)
 		require.ErrorContains(t, err, "verify the new backup")
 		require.NotErrorIs(t, err, ErrNotPruned)
-		f.requireFiles(names[1:], added)
+		f.requireFiles(names, added)
+
+		// The verifier may be at fault, so retries neither displace earlier backups nor accumulate.
+		_, err = f.save(1, "corrupt", nil)
+		require.ErrorContains(t, err, "verify the new backup")
+		f.requireFiles(names, added)
 	})
 }
 
@@ -251,21 +259,48 @@ func TestSave_DeletesNothingIfDownloadBreaks(t *testing.T) {
 	f.requireFiles(names, added)
 }
 
-// writeOnly is a storage whose access key lacks the permission to read.
-type writeOnly struct{ storage }
-
-func (writeOnly) open(context.Context, string) (io.ReadCloser, int64, error) {
-	return nil, 0, os.ErrPermission
+// faultyReads is a storage whose files open differently, unless open returns neither a reader nor an error.
+type faultyReads struct {
+	storage
+	fault func(name string) (io.Reader, int64, error)
 }
 
-func TestSave_DeletesNothingIfReadsAreDenied(t *testing.T) {
-	f := newFixture(t)
-	names := f.putDaily(slices.Repeat([]string{backupOf(1, 0)}, 7)...)
-	f.storage = writeOnly{f.storage}
+func (f faultyReads) open(ctx context.Context, name string) (io.ReadCloser, int64, error) {
+	r, size, err := f.fault(name)
+	if r == nil && err == nil {
+		return f.storage.open(ctx, name)
+	}
+	return io.NopCloser(r), size, err
+}
 
-	added, err := f.save(7, backupOf(1, 0), nil)
-	require.ErrorIs(t, err, os.ErrPermission)
-	f.requireFiles(names, added)
+// However reads fail, and whether for all backups or only for the earlier ones, none of those is deleted as corrupt.
+func TestSave_KeepsBackupsThatCannotBeRead(t *testing.T) {
+	valid := backupOf(1, 0)
+	for name, fault := range map[string]func() (io.Reader, int64, error){
+		"denied":        func() (io.Reader, int64, error) { return nil, 0, os.ErrPermission },
+		"unknown error": func() (io.Reader, int64, error) { return nil, 0, errors.New("401 Unauthorized") },
+		"I/O error": func() (io.Reader, int64, error) {
+			return io.MultiReader(strings.NewReader(valid[:len(valid)/2]), iotest.ErrReader(syscall.EIO)), int64(len(valid)), nil
+		},
+		"login page": func() (io.Reader, int64, error) { return strings.NewReader("<html>"), 6, nil },
+	} {
+		for _, affectsNew := range []bool{true, false} {
+			t.Run(fmt.Sprint(name, " ", affectsNew), func(t *testing.T) {
+				f := newFixture(t)
+				names := f.putDaily(slices.Repeat([]string{valid}, minInvalid+2)...)
+				f.storage = faultyReads{f.storage, func(name string) (io.Reader, int64, error) {
+					if affectsNew || slices.Contains(names, name) {
+						return fault()
+					}
+					return nil, 0, nil
+				}}
+
+				added, err := f.save(1, valid, nil)
+				f.requireFiles(names, added)
+				require.Equal(t, affectsNew || name != "denied", errors.Is(err, ErrUnreadable), err)
+			})
+		}
+	}
 }
 
 // immutableFile is a storage in which one file cannot be deleted.
@@ -309,4 +344,22 @@ func TestFind_SelectsLatestCompleteBackup(t *testing.T) {
 		_, err = Find(t.Context(), f.dir, f.opts)
 		require.ErrorContains(t, err, "\n  "+filepath.Join(f.dir, foreign)+"\n  "+file.Location)
 	}
+}
+
+func TestFind_StopsAtBackupFromFuture(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.putDaily("")
+		plausible := f.put(formatName(ourCluster, time.Now().Add(maxClockSkew)), "")
+		file, err := Find(t.Context(), f.dir, f.opts)
+		require.NoError(t, err)
+		require.Equal(t, plausible, file.name)
+
+		for _, ahead := range []time.Duration{maxClockSkew + time.Second, 1000 * day} {
+			latest := f.put(formatName(ourCluster, time.Now().Add(ahead)), "")
+			_, err = Find(t.Context(), f.dir, f.opts)
+			require.ErrorContains(t, err, "dated in the future")
+			require.ErrorContains(t, err, "\n  "+filepath.Join(f.dir, latest)+"\n  "+file.Location)
+		}
+	})
 }

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/encrypt"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 )
 
@@ -29,8 +30,8 @@ const (
 	abortTimeout = 5 * time.Second
 )
 
-// ErrUnavailable marks a failure of the network or the object store, which implies nothing about the requested object.
-var ErrUnavailable = errors.New("the object store is unavailable")
+// errUnavailable describes a failure of the network or the object store.
+var errUnavailable = errors.New("the object store is unavailable")
 
 var urlPattern = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9]*://`)
 
@@ -71,9 +72,10 @@ func parseURL(location string) (name, prefix string, err error) {
 
 // bucket is the [storage] under an S3 prefix.
 type bucket struct {
-	s3     *minio.Core
-	name   string
-	prefix string // empty, or ends with a slash
+	s3         *minio.Core
+	name       string
+	prefix     string             // empty, or ends with a slash
+	encryption encrypt.ServerSide // of uploads; may be nil
 }
 
 func openBucket(ctx context.Context, location string, opts Options) (*bucket, error) {
@@ -82,11 +84,15 @@ func openBucket(ctx context.Context, location string, opts Options) (*bucket, er
 		return nil, err
 	}
 
-	s3, err := newS3Client(ctx, opts)
+	encryption, err := opts.Encryption.headers()
 	if err != nil {
 		return nil, err
 	}
-	return &bucket{s3: s3, name: name, prefix: prefix}, nil
+	s3, err := newS3Client(ctx, opts.Timeout)
+	if err != nil {
+		return nil, err
+	}
+	return &bucket{s3: s3, name: name, prefix: prefix, encryption: encryption}, nil
 }
 
 // root returns the same bucket without a prefix.
@@ -112,13 +118,13 @@ func (b *bucket) open(ctx context.Context, name string) (io.ReadCloser, int64, e
 	return download{body}, info.Size, nil
 }
 
-// download marks read errors with ErrUnavailable, so that a broken connection is not mistaken for a truncated backup.
+// download explains read errors, because "unexpected EOF" would suggest a truncated backup.
 type download struct{ io.ReadCloser }
 
 func (d download) Read(b []byte) (int, error) {
 	n, err := d.ReadCloser.Read(b)
 	if err != nil && !errors.Is(err, io.EOF) {
-		err = fmt.Errorf("%w: %w", ErrUnavailable, err)
+		err = fmt.Errorf("%w: %w", errUnavailable, err)
 	}
 	return n, err
 }
@@ -126,7 +132,7 @@ func (d download) Read(b []byte) (int, error) {
 // create uses a multipart upload, which is invisible until it is completed. The library's PutObject would need a pipe,
 // and completes the upload if its reader fails with [io.ErrUnexpectedEOF].
 func (b *bucket) create(ctx context.Context, name string, write func(io.Writer) error) error {
-	id, err := b.s3.NewMultipartUpload(ctx, b.name, b.prefix+name, minio.PutObjectOptions{})
+	id, err := b.s3.NewMultipartUpload(ctx, b.name, b.prefix+name, minio.PutObjectOptions{ServerSideEncryption: b.encryption})
 	if err != nil {
 		return b.wrap("upload", name, err)
 	}
@@ -148,7 +154,7 @@ func (b *bucket) create(ctx context.Context, name string, write func(io.Writer) 
 
 func (b *bucket) rename(ctx context.Context, from, to string) error {
 	source := minio.CopySrcOptions{Bucket: b.name, Object: b.prefix + from}
-	target := minio.CopyDestOptions{Bucket: b.name, Object: b.prefix + to}
+	target := minio.CopyDestOptions{Bucket: b.name, Object: b.prefix + to, Encryption: b.encryption}
 	if _, err := b.s3.ComposeObject(ctx, target, source); err != nil { // CopyObject is limited to 5 GiB
 		return b.wrap("rename", from, err)
 	}
@@ -174,13 +180,31 @@ func (b *bucket) wrap(operation, name string, err error) error {
 	case response.Code == minio.NoSuchBucket:
 		err = fmt.Errorf("bucket %s does not exist at %s: create it, or check AWS_ENDPOINT_URL", b.name, b.s3.EndpointURL())
 	case status == http.StatusForbidden:
-		err = fmt.Errorf("%w (%s): check the access key and its permissions", fs.ErrPermission, detail)
+		err = fmt.Errorf("%w (%s): %s", fs.ErrPermission, detail, b.remedyForDenial(operation, response.Code))
 	case status == 0 || status == http.StatusTooManyRequests || status >= http.StatusInternalServerError:
-		err = fmt.Errorf("%w: %w", ErrUnavailable, err)
+		err = fmt.Errorf("%w: %w", errUnavailable, err)
 	default:
 		err = errors.New(detail)
 	}
 	return fmt.Errorf("%s %s: %w", operation, b.location(name), err)
+}
+
+// remedyForDenial returns the advice for status 403 with the given error code.
+func (b *bucket) remedyForDenial(operation, code string) string {
+	const checkKey = "check the access key and its permissions"
+	switch code {
+	case minio.AccessDenied:
+		if operation == "upload" && b.encryption == nil {
+			return checkKey + ", and whether a policy requires --sse"
+		}
+		return checkKey
+	case "InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "InvalidTokenId", "ExpiredToken":
+		return checkKey
+	case "RequestTimeTooSkewed":
+		return "correct this machine's clock"
+	}
+	// Each provider has a code of its own for this.
+	return "if the store requires BUCKET.HOST addresses, set AWS_S3_ADDRESSING_STYLE=virtual"
 }
 
 // upload is a writer that sends its input as the parts of a multipart upload, one at a time.
@@ -200,7 +224,10 @@ type upload struct {
 	done    chan struct{}
 	sending []byte
 	parts   []minio.CompletePart
-	err     error
+	// repeated is the encryption to request with each part and the completion, if the store's policy demands that. AWS
+	// accepts it only when the upload starts, whereas MinIO applies the policy to every request.
+	repeated encrypt.ServerSide
+	err      error
 }
 
 func (u *upload) key() string { return u.bucket.prefix + u.name }
@@ -256,17 +283,31 @@ func (u *upload) sendPart() error {
 		return fmt.Errorf("the backup exceeds the upload limit of %d GiB: save it to a directory", maxParts*partBytes>>30)
 	}
 
-	// More object stores support Content-MD5 than chunked signatures, and buckets with object lock require a checksum.
-	sum := md5.Sum(u.sending)
-	opts := minio.PutObjectPartOptions{Md5Base64: base64.StdEncoding.EncodeToString(sum[:]), DisableContentSha256: true}
-	body := bytes.NewReader(u.sending)
-	part, err := u.bucket.s3.PutObjectPart(u.ctx, u.bucket.name, u.key(), u.id, number, body, body.Size(), opts)
+	part, err := u.putPart(number)
+	if errors.Is(err, fs.ErrPermission) && u.repeated == nil && u.bucket.encryption != nil {
+		u.repeated = u.bucket.encryption
+		part, err = u.putPart(number)
+	}
 	if err != nil {
-		return u.bucket.wrap("upload", u.name, err)
+		return err
 	}
 
 	u.parts = append(u.parts, minio.CompletePart{PartNumber: number, ETag: part.ETag})
 	return nil
+}
+
+func (u *upload) putPart(number int) (minio.ObjectPart, error) {
+	// More object stores support Content-MD5 than chunked signatures, and buckets with object lock require a checksum.
+	sum := md5.Sum(u.sending)
+	opts := minio.PutObjectPartOptions{Md5Base64: base64.StdEncoding.EncodeToString(sum[:]), DisableContentSha256: true}
+	if u.repeated != nil {
+		opts.CustomHeader = http.Header{}
+		u.repeated.Marshal(opts.CustomHeader)
+	}
+
+	body := bytes.NewReader(u.sending)
+	part, err := u.bucket.s3.PutObjectPart(u.ctx, u.bucket.name, u.key(), u.id, number, body, body.Size(), opts)
+	return part, u.bucket.wrap("upload", u.name, err)
 }
 
 // complete sends the last part and makes the object visible.
@@ -278,7 +319,8 @@ func (u *upload) complete() error {
 		return err
 	}
 
-	_, err := u.bucket.s3.CompleteMultipartUpload(u.ctx, u.bucket.name, u.key(), u.id, u.parts, minio.PutObjectOptions{})
+	opts := minio.PutObjectOptions{ServerSideEncryption: u.repeated}
+	_, err := u.bucket.s3.CompleteMultipartUpload(u.ctx, u.bucket.name, u.key(), u.id, u.parts, opts)
 	return u.bucket.wrap("upload", u.name, err)
 }
 

@@ -41,7 +41,9 @@ const accessKey = "AWS_ACCESS_KEY_ID=static AWS_SECRET_ACCESS_KEY=secret "
 
 // setEnv sets the variables in a space-separated list of assignments, and hides the host's profiles.
 func setEnv(t *testing.T, assignments string) {
-	t.Setenv("HOME", "")
+	t.Setenv("AWS_CONFIG_FILE", "/nonexistent")
+	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent")
+	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	t.Setenv("AWS_REGION", "eu-test-1")
 	for assignment := range strings.FieldsSeq(assignments) {
 		name, value, _ := strings.Cut(assignment, "=")
@@ -68,13 +70,15 @@ func serveS3(t *testing.T, handler http.HandlerFunc) {
 
 func TestOpen_RejectsInvalidSettings(t *testing.T) {
 	for settings, want := range map[string]string{
-		"AWS_ACCESS_KEY_ID=id":                     "set both",
-		"AWS_PROFILE=missing":                      "load AWS_PROFILE missing",
-		"AWS_WEB_IDENTITY_TOKEN_FILE=/nonexistent": "open /nonexistent",
-		"AWS_CA_BUNDLE=/dev/null":                  "no PEM certificate",
-		"AWS_ENDPOINT_URL=store:9000":              "invalid AWS_ENDPOINT_URL",
-		"AWS_ENDPOINT_URL=https://store/bucket":    "invalid AWS_ENDPOINT_URL",
-		"AWS_ENDPOINT_URL=https://id:key@store":    "invalid AWS_ENDPOINT_URL",
+		"AWS_ACCESS_KEY_ID=id": "set both",
+		"AWS_PROFILE=missing":  "profile, missing",
+		"AWS_WEB_IDENTITY_TOKEN_FILE=/nonexistent AWS_ROLE_ARN=role": "open /nonexistent",
+		"AWS_CA_BUNDLE=/dev/null":                                    "CA bundle",
+		"AWS_S3_ADDRESSING_STYLE=dns":                                "use auto, virtual or path",
+		"":                                                           "found no S3 credentials",
+		"AWS_ENDPOINT_URL=store:9000":                                "invalid AWS_ENDPOINT_URL",
+		"AWS_ENDPOINT_URL=https://store/bucket":                      "invalid AWS_ENDPOINT_URL",
+		"AWS_ENDPOINT_URL=https://id:key@store":                      "invalid AWS_ENDPOINT_URL",
 	} {
 		t.Run(settings, func(t *testing.T) {
 			setEnv(t, settings)
@@ -90,8 +94,8 @@ func TestOpen_SelectsCredentials(t *testing.T) {
 	}))
 	defer role.Close()
 	t.Setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", role.URL)
-	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", tempFile(t,
-		"[default]\naws_access_key_id=default\naws_secret_access_key=s\n[shop]\naws_access_key_id=named\naws_secret_access_key=s\n"))
+	profiles := "AWS_SHARED_CREDENTIALS_FILE=" + tempFile(t,
+		"[default]\naws_access_key_id=default\naws_secret_access_key=s\n[shop]\naws_access_key_id=named\naws_secret_access_key=s\n")
 
 	headers := make(chan http.Header, maxAttempts)
 	serveS3(t, func(w http.ResponseWriter, r *http.Request) {
@@ -103,10 +107,10 @@ func TestOpen_SelectsCredentials(t *testing.T) {
 		"static":  {accessKey + "AWS_SESSION_TOKEN=session AWS_PROFILE=shop", "session"},
 		"named":   {"AWS_PROFILE=shop", ""},
 		"default": {"", ""},
-		"role":    {"AWS_SHARED_CREDENTIALS_FILE=", "of-role"},
+		"role":    {"AWS_SHARED_CREDENTIALS_FILE=/nonexistent", "of-role"},
 	} {
 		t.Run(id, func(t *testing.T) {
-			setEnv(t, c.settings)
+			setEnv(t, profiles+" "+c.settings)
 			_, err := Find(t.Context(), "s3://backups", testOptions())
 			require.ErrorContains(t, err, "no complete backup")
 
@@ -114,6 +118,82 @@ func TestOpen_SelectsCredentials(t *testing.T) {
 			require.Regexp(t, "Credential="+id+`/\d+/eu-test-1/`, sent.Get("Authorization"))
 			require.Equal(t, c.token, sent.Get("X-Amz-Security-Token"))
 		})
+	}
+}
+
+func TestOpen_FollowsProfile(t *testing.T) {
+	config := "AWS_REGION= AWS_CONFIG_FILE=" + tempFile(t, `
+[default]
+s3 =
+  addressing_style = virtual
+[profile office]
+region = office-1
+endpoint_url = http://general.example
+[profile split]
+region = split-1
+endpoint_url = http://general.example
+services = stores
+s3 =
+  max_concurrent_requests = 2
+  addressing_style = virtual
+[services stores]
+s3 =
+  endpoint_url = http://s3.example
+`)
+
+	for settings, want := range map[string]string{
+		"AWS_PROFILE=office": `^http://general.example/backups/k\?.*office-1`,
+		"AWS_PROFILE=split":  `^http://backups.s3.example/k\?.*split-1`,
+		"AWS_PROFILE=split AWS_ENDPOINT_URL=http://env.example AWS_REGION=env-1": `^http://backups.env.example/k\?.*env-1`,
+		"AWS_PROFILE=split AWS_S3_ADDRESSING_STYLE=path":                         `^http://s3.example/backups/k`,
+		"AWS_PROFILE=office AWS_IGNORE_CONFIGURED_ENDPOINT_URLS=true":            `^https://backups.s3[^/]*amazonaws.com/k`,
+		"AWS_ENDPOINT_URL=http://env.example AWS_DEFAULT_REGION=env-1":           `^http://backups.env.example/k\?.*env-1`,
+	} {
+		t.Run(settings, func(t *testing.T) {
+			setEnv(t, accessKey+config+" "+settings)
+			b, err := openBucket(t.Context(), "s3://backups", testOptions())
+			require.NoError(t, err)
+
+			url, err := b.s3.PresignedGetObject(t.Context(), b.name, "k", time.Minute, nil) // This sends no request.
+			require.NoError(t, err)
+			require.Regexp(t, want, url.String())
+		})
+	}
+}
+
+func TestUpload_RequestsEncryption(t *testing.T) {
+	setEnv(t, accessKey)
+	headers := make(chan http.Header, 1)
+	serveS3(t, func(w http.ResponseWriter, r *http.Request) {
+		headers <- r.Header
+		w.WriteHeader(http.StatusForbidden)
+	})
+
+	for _, e := range []Encryption{{}, {"AES256", ""}, {"aws:kms", ""}, {"aws:kms", "alias/backups"}} {
+		opts := testOptions()
+		opts.Encryption = e
+		b, err := openBucket(t.Context(), "s3://backups", opts)
+		require.NoError(t, err)
+
+		err = b.create(t.Context(), "name", nil)
+		require.Equal(t, e == Encryption{}, strings.Contains(err.Error(), "whether a policy requires --sse"), err)
+		sent := <-headers
+		require.Equal(t, e, Encryption{sent.Get("X-Amz-Server-Side-Encryption"), sent.Get("X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id")})
+	}
+}
+
+func TestDenial_BlamesKeyOnlyForItsErrors(t *testing.T) {
+	setEnv(t, accessKey)
+	for code, want := range map[string]string{
+		"VirtualHostDomainRequired": "AWS_S3_ADDRESSING_STYLE=virtual",
+		"SignatureDoesNotMatch":     "check the access key",
+	} {
+		serveS3(t, func(w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(http.StatusForbidden)
+			_, _ = io.WriteString(w, "<Error><Code>"+code+"</Code></Error>")
+		})
+		_, err := Find(t.Context(), "s3://backups", testOptions())
+		require.ErrorContains(t, err, want)
 	}
 }
 
@@ -132,7 +212,7 @@ func TestDownload_TimesOutIfStoreHangs(t *testing.T) {
 	require.NoError(t, err)
 
 	_, err = a.file("name").Check(t.Context())
-	require.ErrorIs(t, err, ErrUnavailable)
+	require.ErrorIs(t, err, ErrUnreadable)
 }
 
 func TestUpload_IsAbortedAfterInterrupt(t *testing.T) {

@@ -22,6 +22,7 @@ const (
 	complete   kind = iota
 	incomplete      // intact, but with gaps
 	temporary       // being written to a directory, or left there by a killed run
+	future          // any of these, if it is dated in the future; only [Archive.history] distinguishes them
 )
 
 // entry describes a file that [Archive.Save] has named.
@@ -35,6 +36,11 @@ type entry struct {
 	// because locks and sessions are transient.
 	keys map[string]int
 }
+
+// maxClockSkew is how far apart two correct clocks may be. S3 rejects requests beyond the same limit.
+const maxClockSkew = 15 * time.Minute
+
+func (e entry) isFuture(now time.Time) bool { return e.time.Sub(now) > maxClockSkew }
 
 func formatName(cluster string, t time.Time) string {
 	return namePrefix + t.UTC().Format(timeLayout) + "-" + cluster + extension

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"understudy.example/client/backup"
 )
@@ -24,14 +25,22 @@ type File struct {
 
 	archive *Archive
 	name    string
+	size    int64 // according to a listing, or 0 if unknown
 }
 
 func (a *Archive) file(name string) File {
 	return File{Location: a.storage.location(name), archive: a, name: name}
 }
 
+func (a *Archive) listedFile(e entry) File {
+	f := a.file(e.name)
+	f.size = e.size
+	return f
+}
+
 // Find returns the regular file or the object at location. For a directory or an S3 prefix, it returns the latest
-// complete backup there, and fails if there are backups of several clusters. It does not verify the backup.
+// complete backup there, and fails if that is dated in the future or there are backups of several clusters. It does not
+// verify the backup.
 func Find(ctx context.Context, location string, opts Options) (File, error) {
 	if !IsArchive(location) {
 		dir, name := filepath.Split(location)
@@ -69,7 +78,7 @@ func (a *Archive) latest(ctx context.Context, location string) (File, error) {
 	}
 
 	// A cluster that has only incomplete backups is a candidate too, or another cluster's would be chosen in its place.
-	var latest File
+	var completed []entry
 	candidates := map[string]entry{}
 	for _, e := range entries {
 		other, seen := candidates[e.cluster]
@@ -77,10 +86,7 @@ func (a *Archive) latest(ctx context.Context, location string) (File, error) {
 			candidates[e.cluster] = e
 		}
 		if e.kind == complete {
-			previous := latest.Location
-			latest = a.file(e.name)
-			latest.Selected = true
-			latest.Previous = previous
+			completed = append(completed, e)
 		}
 	}
 
@@ -93,13 +99,44 @@ func (a *Archive) latest(ctx context.Context, location string) (File, error) {
 		return File{}, fmt.Errorf("%s contains backups of %d clusters: specify one backup. The latest of each are:\n  %s",
 			location, len(candidates), strings.Join(locations, "\n  "))
 	}
-	if !latest.Selected {
+	if len(completed) == 0 {
 		return File{}, fmt.Errorf("found no complete backup at %s: check the location, or specify a backup's full name",
 			location)
 	}
 
+	if err := a.checkNotFuture(completed, time.Now()); err != nil {
+		return File{}, err
+	}
+
+	last := len(completed) - 1
+	latest := a.listedFile(completed[last])
+	latest.Selected = true
+	if last > 0 {
+		latest.Previous = a.storage.location(completed[last-1].name)
+	}
 	a.opts.Notify("using the latest complete backup, " + latest.name)
 	return latest, nil
+}
+
+// checkNotFuture returns an error if the last of the backups is dated in the future. Only the operator can tell whether
+// this machine's clock is wrong, or the one that named the backup.
+func (a *Archive) checkNotFuture(backups []entry, now time.Time) error {
+	last := len(backups) - 1
+	if !backups[last].isFuture(now) {
+		return nil
+	}
+
+	choices := a.storage.location(backups[last].name)
+	if last > 0 {
+		// Prefer the latest with a plausible date.
+		other := last - 1
+		if firstFuture := slices.IndexFunc(backups, func(e entry) bool { return e.isFuture(now) }); firstFuture > 0 {
+			other = firstFuture - 1
+		}
+		choices += "\n  " + a.storage.location(backups[other].name)
+	}
+	return fmt.Errorf("the latest backup is dated in the future, so its clock or this machine's (%s) is wrong: "+
+		"specify the backup to use:\n  %s", now.UTC().Format(time.RFC3339), choices)
 }
 
 // Open returns the file's contents. The caller must close the reader.
@@ -108,14 +145,28 @@ func (f File) Open(ctx context.Context) (io.ReadCloser, error) {
 	return r, err
 }
 
-// Check applies [backup.Check] to the file.
+// ErrUnreadable marks any failure to read a backup, which implies nothing about its contents.
+var ErrUnreadable = errors.New("the backup could not be read")
+
+// unreadableError adds [ErrUnreadable] to an error without changing its message.
+type unreadableError struct{ error }
+
+// Unwrap returns both errors.
+func (u unreadableError) Unwrap() []error { return []error{u.error, ErrUnreadable} }
+
+// Check applies [backup.Check] to the file. Unless an error matches [ErrUnreadable], the contents are at fault.
 func (f File) Check(ctx context.Context) (backup.Contents, error) {
 	r, err := f.openWithProgress(ctx)
 	if err != nil {
-		return backup.Contents{}, err
+		return backup.Contents{}, unreadableError{err}
 	}
 	defer r.Close()
-	return backup.Check(r)
+
+	contents, err := backup.Check(r)
+	if err != nil && r.err != nil { // The decoder may have reported only the consequence.
+		return backup.Contents{}, unreadableError{fmt.Errorf("read the backup: %w", r.err)}
+	}
+	return contents, err
 }
 
 // IsIntact reports whether the file can be read and satisfies [backup.IsIntact].
@@ -128,10 +179,16 @@ func (f File) IsIntact(ctx context.Context) bool {
 	return backup.IsIntact(r)
 }
 
-func (f File) openWithProgress(ctx context.Context) (io.ReadCloser, error) {
+func (f File) openWithProgress(ctx context.Context) (*progressReader, error) {
 	r, size, err := f.archive.storage.open(ctx, f.name)
 	if err != nil {
 		return nil, err
+	}
+
+	// A gateway may respond with a page of its own, and status 200.
+	if f.size > 0 && size >= 0 && size != f.size {
+		_ = r.Close() // It is unwanted either way.
+		return nil, fmt.Errorf("read %s: received a file of %d bytes, but %d are listed", f.Location, size, f.size)
 	}
 	return &progressReader{ReadCloser: r, ctx: ctx, total: size, report: f.archive.opts.Progress}, nil
 }
@@ -142,14 +199,19 @@ type progressReader struct {
 	ctx         context.Context
 	done, total int64
 	report      func(done, total int64)
+	err         error // the latest failure, other than the end of the file
 }
 
 func (p *progressReader) Read(b []byte) (int, error) {
 	if p.ctx.Err() != nil {
-		return 0, context.Cause(p.ctx)
+		p.err = context.Cause(p.ctx)
+		return 0, p.err
 	}
 
 	n, err := p.ReadCloser.Read(b)
+	if err != nil && !errors.Is(err, io.EOF) {
+		p.err = err
+	}
 	p.done += int64(n)
 	p.report(p.done, p.total)
 	return n, err

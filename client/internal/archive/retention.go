@@ -119,7 +119,7 @@ func isLost(mapName string, before, after entry) bool {
 }
 
 // surplusInvalid returns the backups to delete among those that fail verification. It retains at least as many as if they
-// were valid, because they may come from a newer release, or be readable by another user.
+// were valid, because they may come from a newer release.
 func surplusInvalid(backups []entry, keep int) []entry {
 	return backups[:max(0, len(backups)-max(keep, minInvalid))]
 }

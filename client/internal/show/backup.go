@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"understudy.example/client/backup"
+	"understudy.example/client/internal/archive"
+	"understudy.example/pkg/protocol"
 )
 
 // Backup prints the result of a backup or a restore. verb begins each line, such as "saved" or "restored".
@@ -78,6 +80,19 @@ func writeGaps(text *strings.Builder, r backup.Result) {
 				m.Map, strings.Join(m.Users, ", "))
 		}
 	}
+}
+
+// Backups prints the backups in an archive.
+func Backups(w io.Writer, backups []archive.Backup) error {
+	t := newTable(w, "TIME", "SIZE", "COMPLETE", "BACKUP")
+	for _, b := range backups {
+		complete := "no"
+		if b.Complete {
+			complete = "yes"
+		}
+		t.row(b.Time.Format(time.RFC3339), protocol.FormatSize(b.Bytes), complete, b.Location)
+	}
+	return t.flush()
 }
 
 // BackupContents prints the result of verifying a backup.

@@ -12,11 +12,13 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 
+	"github.com/minio/minio-go/v7/pkg/credentials"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/testkit/testsize"
@@ -38,6 +40,58 @@ func TestMinIOBackup_SavesAndRestores(t *testing.T) {
 	s.checkIncompleteBackup()
 }
 
+// TestMinIOBackup_WorksWithUploadOnlyKey runs the daily service's command under a policy that denies reads, deletions and
+// unencrypted uploads. A new cluster is then restored with a key that can read, from a profile.
+func TestMinIOBackup_WorksWithUploadOnlyKey(t *testing.T) {
+	testsize.FullOnly(t)
+	requireMinIO(t)
+	s := &s3Backups{fixture: startCluster(t, encrypted)}
+	s.endpoint = s.startMinIO("backups")
+	uploader := s.restrictedKey(`
+		{"Effect": "Allow", "Action": ["s3:PutObject", "s3:AbortMultipartUpload"], "Resource": ["arn:aws:s3:::backups/*"]},
+		{"Effect": "Deny", "Action": ["s3:PutObject"], "Resource": ["arn:aws:s3:::backups/*"],
+			"Condition": {"Null": {"s3:x-amz-server-side-encryption": [true]}}}`)
+
+	require.Contains(t, s.dailyBackup(uploader).stderr, "pass --keep 0")
+	require.Contains(t, s.dailyBackup(uploader+" UNDERSTUDY_BACKUP_KEEP=0").stderr, "requires --sse")
+	for i := range 10 {
+		s.succeeds(s.client("put", "day", fmt.Sprint(i)))
+		s.succeeds(s.dailyBackup(uploader + " UNDERSTUDY_BACKUP_KEEP=0 UNDERSTUDY_BACKUP_SSE=AES256"))
+	}
+	require.Equal(t, 10, strings.Count(s.succeeds(s.backup("", "list", s3Prefix)), " yes "))
+
+	profile := s.tempFile("config", fmt.Sprintf("[profile office]\nendpoint_url = %s\naws_access_key_id = %s\naws_secret_access_key = %s\n",
+		s.endpoint, minioKeyID, minioSecret))
+	s.Close()
+	restored := &s3Backups{fixture: newFixture(t, encrypted)}
+	restored.succeeds(restored.backup("AWS_ACCESS_KEY_ID= AWS_SECRET_ACCESS_KEY= AWS_PROFILE=office AWS_CONFIG_FILE="+profile, "restore", s3Prefix))
+	require.Equal(t, "9\n", restored.succeeds(restored.client("get", "day")))
+}
+
+// restrictedKey returns the settings for a temporary access key with the given policy statements.
+func (s *s3Backups) restrictedKey(statements string) string {
+	role, err := credentials.NewSTSAssumeRole(s.endpoint, credentials.STSAssumeRoleOptions{
+		AccessKey: minioKeyID, SecretKey: minioSecret, Policy: `{"Version": "2012-10-17", "Statement": [` + statements + `]}`,
+	})
+	require.NoError(s.t, err)
+
+	var key credentials.Value
+	s.await("MinIO issues keys", func() bool {
+		key, err = role.GetWithContext(&credentials.CredContext{Client: &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}})
+		return err == nil
+	})
+	return fmt.Sprintf("AWS_ACCESS_KEY_ID=%s AWS_SECRET_ACCESS_KEY=%s AWS_SESSION_TOKEN=%s", key.AccessKeyID, key.SecretAccessKey, key.SessionToken)
+}
+
+// dailyBackup runs the command of the package's backup service, with settings as in backup.env.
+func (s *s3Backups) dailyBackup(settings string) runResult {
+	command := regexp.MustCompile(`(?s)\nExecStart=/bin/sh -c '(.*?)'\n`).FindStringSubmatch(document(s.t, "deploy/package/backup.service"))[1]
+	command = strings.NewReplacer("$$", "$", "exec understudy", `exec "$0"`).Replace(command)
+
+	settings += " UNDERSTUDY_BACKUP_DEST=" + s3Prefix + " UNDERSTUDY_LISTEN=" + strings.TrimPrefix(s.MonitorURL(), "http://")
+	return s.runWith(settings, "/bin/sh", "-c", command, binaries.Client)
+}
+
 // s3Backups is a cluster that is backed up to MinIO.
 type s3Backups struct {
 	*fixture
@@ -48,11 +102,17 @@ type s3Backups struct {
 // overrides a variable.
 func (s *s3Backups) backup(setting string, args ...string) runResult {
 	s.t.Helper()
+	return s.runWith(setting, append([]string{binaries.Client, "backup"}, args...)...)
+}
+
+func (s *s3Backups) runWith(setting string, command ...string) runResult {
+	s.t.Helper()
 	env := []string{
-		"-i", "TMPDIR=/nonexistent", "UNDERSTUDY_MONITOR=" + s.MonitorURL(), "UNDERSTUDY_SECRET_FILE=" + s.SecretFile(),
+		"-i", "AWS_CONFIG_FILE=/nonexistent", "AWS_SHARED_CREDENTIALS_FILE=/nonexistent",
+		"TMPDIR=/nonexistent", "UNDERSTUDY_MONITOR=" + s.MonitorURL(), "UNDERSTUDY_SECRET_FILE=" + s.SecretFile(),
 		"AWS_ENDPOINT_URL=" + s.endpoint, "AWS_ACCESS_KEY_ID=" + minioKeyID, "AWS_SECRET_ACCESS_KEY=" + minioSecret,
 	}
-	return s.run("env", slices.Concat(env, strings.Fields(setting), []string{binaries.Client, "backup"}, args)...)
+	return s.run("env", slices.Concat(env, strings.Fields(setting), command)...)
 }
 
 func (s *s3Backups) succeeds(o runResult) (stdout string) {

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"encoding/base64"
 	"encoding/json"
 	"net/http"
 	"os"
@@ -104,6 +105,7 @@ func (f *fixture) startMinIO(bucket string) string {
 	minio.Env = []string{
 		"HOME=" + dataDir, "MINIO_ROOT_USER=" + minioKeyID, "MINIO_ROOT_PASSWORD=" + minioSecret, "MINIO_BROWSER=off",
 		"MINIO_UPDATE=off", "MINIO_CALLHOME_ENABLE=off", // It must not contact the internet.
+		"MINIO_KMS_SECRET_KEY=backups:" + base64.StdEncoding.EncodeToString(make([]byte, 32)),
 	}
 	start(f.t, minio, begin)
 	plain := &http.Client{Timeout: requestTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
