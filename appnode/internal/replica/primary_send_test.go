@@ -239,6 +239,26 @@ func TestCommitDelay_IsNotExtendedByLaterCommits(t *testing.T) {
 	})
 }
 
+func TestCommitDelay_IsSkippedWhileStandbyHasWatchers(t *testing.T) {
+	withPair(t, func(t *testing.T, _ *fixture, a, b *member) {
+		isPrompt := func(value string) bool {
+			a.write("k", value)
+			synctest.Wait()
+			defer time.Sleep(2 * commitDelay)
+			return b.appliedValue("k") == value
+		}
+		require.False(t, isPrompt("before"))
+
+		w := b.watch(b.state().Revision(), "k")
+		for _, value := range []string{"first", "second"} {
+			require.True(t, isPrompt(value))
+		}
+
+		w.Close()
+		require.False(t, isPrompt("after"))
+	})
+}
+
 func TestCommitDelay_StopsWithReplica(t *testing.T) {
 	withPair(t, func(t *testing.T, _ *fixture, a, b *member) {
 		a.write("k", "v")

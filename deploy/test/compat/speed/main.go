@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -25,7 +26,6 @@ const (
 	keys     = 10_000
 	leases   = 10_000
 	watchers = 1_000
-	perConn  = 100 // watchers per connection
 	leaseTTL = 600 // seconds
 )
 
@@ -75,7 +75,9 @@ func main() {
 	}
 	measures = append(measures,
 		measure{"10000 leases renewed by 64 clients", renewals},
-		measure{"1000 watchers get each write", watches},
+		measure{"1000 watchers get each write, 100 per connection", watches(100)},
+		measure{"1000 watchers get each write, 1 per connection", watches(1)},
+		measure{"from a write to its event on a standby or follower", standbyEvents},
 	)
 
 	out := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight|tabwriter.Debug)
@@ -205,9 +207,63 @@ func (s *subject) grant() {
 	group.Wait()
 }
 
-// watches writes a key as soon as all watchers have received the previous write. It returns the delivery latency for
+// standbyEvents writes to the leader and watches on another member, pausing between writes so that none carries the
+// commit of the previous one. It returns the time from the start of each write to its event.
+func standbyEvents(s *subject, start func() context.Context) []time.Duration {
+	leader, follower := s.connectToRoles()
+	defer leader.Close()
+	defer follower.Close()
+	events := follower.Watch(context.Background(), "watched/key", clientv3.WithCreatedNotify())
+	created := <-events
+	s.check(created.Err())
+
+	var all []time.Duration
+	for ctx := start(); ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
+		began := time.Now()
+		written := make(chan error, 1)
+		go func() {
+			_, err := leader.Put(context.Background(), "watched/key", value)
+			written <- err
+		}()
+
+		event := <-events
+		all = append(all, time.Since(began))
+		s.check(cmp.Or(event.Err(), <-written))
+	}
+	return all
+}
+
+// connectToRoles returns a client of the leader or primary, and one of another member.
+func (s *subject) connectToRoles() (leader, follower *clientv3.Client) {
+	for _, endpoint := range s.endpoints {
+		c := (&subject{name: s.name, endpoints: []string{endpoint}}).connect()
+		status, err := c.Status(context.Background(), endpoint)
+		s.check(err)
+
+		switch {
+		case status.Leader == status.Header.MemberId:
+			leader = c
+		case follower == nil:
+			follower = c
+		default:
+			s.check(c.Close())
+		}
+	}
+
+	if leader == nil || follower == nil {
+		log.Fatalf("%s: the endpoints must include the leader and another member", s.name)
+	}
+	return leader, follower
+}
+
+// watches returns a benchmark with the given number of watchers on each connection.
+func watches(perConn int) func(*subject, func() context.Context) []time.Duration {
+	return func(s *subject, start func() context.Context) []time.Duration { return deliverEvents(s, perConn, start) }
+}
+
+// deliverEvents writes a key as soon as all watchers have received the previous write. It returns the delivery latency for
 // each watcher and write.
-func watches(s *subject, start func() context.Context) []time.Duration {
+func deliverEvents(s *subject, perConn int, start func() context.Context) []time.Duration {
 	watching, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	seen := make(chan time.Time, watchers)
