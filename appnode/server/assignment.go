@@ -133,9 +133,7 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 	// unchanged.
 	if previous == nil || previous.LastEventID != a.LastEventID {
 		n.diskProbe.WriteSoon() // The role may have changed. Writing immediately would delay persisting the new epoch.
-		for _, r := range n.replicas.Replicas() {
-			applyClusterState(r, a)
-		}
+		n.replicas.SetClusterState(a)
 	}
 	return true
 }

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -79,5 +80,33 @@ func TestMaps_FullMapDoesNotAffectOthers(t *testing.T) {
 		for name, m := range c.allMaps() {
 			require.True(t, fullyReplicated(m), name)
 		}
+	})
+}
+
+// The primary's disk stalls while it records a map's deletion. In the meantime, min-replicas is raised and the standby
+// crashes. The deletion must not bring the settings back that it started with.
+func TestDeleteMap_DoesNotReapplyOlderSettings(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.createMap("old")
+		c.waitMaps("both replicas are in sync", fullyReplicated)
+		primary, standby := c.roles()
+
+		release := c.nodes[primary].disk.Stall("datadir")
+		deleted := make(chan response, 1)
+		go func() { deleted <- c.admin(http.MethodDelete, wire.PathMaps+"/old?yes=old", "") }()
+		time.Sleep(120 * time.Millisecond)
+		c.mustAdmin(http.MethodPatch, "/v1/config", `{"min_replicas":2}`)
+		time.Sleep(110 * time.Millisecond) // one heartbeat
+		c.crash(standby)
+		time.Sleep(200 * time.Millisecond)
+		c.nodes[primary].disk.Slow("datadir", 50*time.Millisecond)
+		release()
+
+		for start := time.Now(); time.Since(start) < 2*time.Second; time.Sleep(10 * time.Millisecond) {
+			res := c.http.sendWithin(20*time.Millisecond, http.MethodPut, address(primary)+"/v1/kv/k", "v")
+			require.NotEmpty(t, res.code(), "a write was acknowledged with one replica")
+		}
+		<-deleted
 	})
 }
