@@ -76,6 +76,16 @@ func (c *checker) checkRejected(down []wire.NodeStatus) {
 			f.Summary = "a clone of " + w.Name + " runs at " + w.Address
 			f.Impact = "It is rejected, but could take the name if the original and the monitors restart"
 			f.Detail = ""
+
+			// Whichever process started second counts as the clone, so it may be the original, and the only one left.
+			// Admitting it cannot lose writes once no map counts on the other's replica.
+			isOtherDown := slices.ContainsFunc(down, func(n wire.NodeStatus) bool { return n.Name == w.Name })
+			isInSync := slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool { return slices.Contains(m.InSync, w.Name) })
+			if isOtherDown && !isInSync {
+				f.Summary = w.Name + " ran twice, and only the process at " + w.Address + " remains"
+				f.Impact = "It stays rejected, and holds no replica"
+				f.NextStep = "If the other process will not return, run understudy node admit " + w.Name
+			}
 		}
 		c.add(f)
 	}

@@ -2,6 +2,7 @@ package diagnose
 
 import (
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
@@ -91,6 +92,21 @@ var faults = []func(*wire.Cluster){
 
 var expiredCertificate = &wire.Encryption{Expires: now.Add(-time.Hour)}
 
+func TestClone_IsAdmittedOnlyIfOtherIsOutOfSync(t *testing.T) {
+	c := healthy()
+	c.Rejected = []wire.NodeEvidence{{Name: "app2", Rejection: protocol.Reason{Code: protocol.ReasonClone, NextStep: "Stop the clone"}}}
+	nextStep := func() string { return Check(c, now).WithCode(NodeRejected)[0].NextStep }
+	require.Equal(t, "Stop the clone", nextStep())
+
+	c.Nodes[1].State = protocol.StateUnreachable
+	require.Equal(t, "Stop the clone", nextStep())
+
+	for i := range c.Maps {
+		c.Maps[i].InSync = []string{"app1"}
+	}
+	require.Contains(t, nextStep(), "understudy node admit app2")
+}
+
 func TestFindings_AreShortAndNeverAdviseDataLoss(t *testing.T) {
 	findings := Check(wire.Cluster{Cluster: "new"}, now)
 	for _, first := range faults {
@@ -109,7 +125,9 @@ func TestFindings_AreShortAndNeverAdviseDataLoss(t *testing.T) {
 
 	oneSentence := regexp.MustCompile(`^([^.:;]|[.:]\S)+$`)
 	for _, f := range findings {
-		require.NotRegexp(t, unsafeAdvice, f.String())
+		if !strings.Contains(f.Summary, "ran twice") { // See TestClone_IsAdmittedOnlyIfOtherIsOutOfSync.
+			require.NotRegexp(t, unsafeAdvice, f.String())
+		}
 		for _, text := range []string{f.Summary, f.Impact, f.NextStep} {
 			require.Regexp(t, oneSentence, text, f.Code)
 			require.LessOrEqual(t, len(text), 100, text)

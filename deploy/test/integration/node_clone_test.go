@@ -132,3 +132,27 @@ func TestClone_ReplacesLostOriginalAfterMonitorRestart(t *testing.T) {
 		c.checkServed()
 	})
 }
+
+// The clone boots first, so the original counts as the clone. Once the other is deleted, it must not be told to stop.
+func TestClone_OriginalIsAdmittedAsAdvised(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.setLANLatency()
+		primary, standby := c.roles()
+		c.stopNode(standby)
+		c.waitInSync(primary)
+		c.startClone(standby, standby, otherHost)
+		time.Sleep(10 * time.Second)
+		c.start(standby)
+		time.Sleep(5 * time.Second)
+		require.Equal(t, "Stop the clone", c.finding(diagnose.NodeRejected).NextStep)
+
+		c.removeExtraNode(otherHost)
+		time.Sleep(5 * time.Second)
+		require.Contains(t, c.finding(diagnose.NodeRejected).NextStep, "run understudy node admit "+standby)
+
+		c.mustAdmin(http.MethodPost, "/v1/nodes/"+standby+"/moved", "")
+		c.waitInSync(primary, standby)
+		require.Zero(t, c.finding(diagnose.NodeRejected))
+	})
+}
