@@ -38,6 +38,9 @@ func (r runner) getState(ctx context.Context) error {
 	for problem.CodeOf(err) == problem.Expiring && ctx.Err() == nil {
 		response, err = r.readReplica(ctx)
 	}
+	if problem.CodeOf(err) == problem.Forbidden {
+		return fmt.Errorf("map %s: %w", cmp.Or(r.args.mapName, protocol.DefaultMapName), err)
+	}
 	if err != nil {
 		return err
 	}
@@ -70,6 +73,8 @@ func (r runner) awaitStandby(ctx context.Context) (*admin.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 
+	start := time.Now()
+	r.monitors = r.monitors.Announcing(wait)
 	response, err := r.readStandby(ctx)
 	r.monitors = r.monitors.Quiet()
 	for retries := 0; problem.CodeOf(err) == problem.NoPrimary && wait > r.args.timeout; retries++ {
@@ -81,7 +86,7 @@ func (r runner) awaitStandby(ctx context.Context) (*admin.Response, error) {
 			break
 		}
 		if retries == 0 {
-			r.notify(fmt.Sprintf("a standby is expected; retrying for up to %s", wait))
+			r.notify(fmt.Sprintf("a standby is expected; retrying for up to %s", (wait - time.Since(start)).Round(time.Second)))
 		}
 
 		response, err = r.readStandby(ctx)

@@ -230,6 +230,6 @@ func TestGetState_AnnouncesWaitForStandby(t *testing.T) {
 		var notices []string
 		monitors := inMemoryClient(t, http.HandlerFunc(monitor), args.timeout, func(s string) { notices = append(notices, s) })
 		require.NoError(t, runner{Process: p, args: args, monitors: monitors}.getState(t.Context()))
-		require.Equal(t, []string{"no standby is in sync yet; retrying for up to 5s"}, notices)
+		require.Equal(t, []string{"no standby is in sync yet; retrying for up to 30s"}, notices)
 	})
 }

@@ -62,20 +62,29 @@ const storeWholeAdvice = "to store the file under one key, run understudy put KE
 
 // lookalikes match lines that would mean something else in another format.
 var lookalikes = []struct {
-	pattern *regexp.Regexp
-	advice  string
+	pattern     *regexp.Regexp
+	advice      string
+	isSupported bool
 }{
+	{
+		regexp.MustCompile(`^(\[[^=]*\](\s*[;#].*)?$|;[^=]*$)`),
+		"INI or TOML, which no --format reads: " + storeWholeAdvice,
+		false,
+	},
 	{
 		regexp.MustCompile(`^(---|\s*- |\s*[^\s=]+:(\s|$))`),
 		"YAML, which no --format reads: " + storeWholeAdvice,
+		false,
 	},
 	{
 		regexp.MustCompile(`^\s*export\s|^[^=]*=(\s*["']|.*\s#)`),
 		"dotenv: --format env removes quotes, comments and export, and --format lines keeps them",
+		true,
 	},
 	{
 		regexp.MustCompile(`^\s*!|^[^\s=]+\s+:|\\(u[[:xdigit:]]{4}|[:=]|$)`),
 		"Java properties: --format properties decodes it, and --format lines does not",
+		true,
 	},
 }
 
@@ -84,13 +93,14 @@ var lookalikes = []struct {
 const maxLookalikeLine = 1024
 
 // describeLookalike describes the first line that suggests a format other than [Lines], or returns "" if there is none.
-// It never quotes the line, which often contains a password.
-func describeLookalike(data []byte) string {
+// An unsupported format takes precedence, because its earlier lines may resemble a supported one. It never quotes the
+// line, which often contains a password.
+func describeLookalike(data []byte) (description string) {
 	number := 0
 	for line := range bytes.Lines(data) {
 		number++
 		line = bytes.TrimSpace(line)
-		if !bytes.ContainsAny(line, "-:\"'\\! \t") || line[0] == '#' {
+		if !bytes.ContainsAny(line, "-:\"'\\![; \t") || line[0] == '#' {
 			continue
 		}
 
@@ -98,10 +108,14 @@ func describeLookalike(data []byte) string {
 			line = slices.Concat(line[:maxLookalikeLine/2], line[len(line)-maxLookalikeLine/2:])
 		}
 		for _, other := range lookalikes {
-			if other.pattern.Match(line) {
-				return fmt.Sprintf("line %d looks like %s", number, other.advice)
+			if (description != "" && other.isSupported) || !other.pattern.Match(line) {
+				continue
+			}
+			description = fmt.Sprintf("line %d looks like %s", number, other.advice)
+			if !other.isSupported {
+				return description
 			}
 		}
 	}
-	return ""
+	return description
 }

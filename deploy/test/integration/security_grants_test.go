@@ -8,12 +8,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/metadata"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
 )
@@ -142,4 +144,34 @@ func (s *revocableSession) etcdWatch() func() {
 			_, err = stream.Recv()
 		}
 	}
+}
+
+// The monitors announce no map to a user without grants, which must not look like an outage.
+func TestGrants_ErrorsNameMap(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		login, err := secure.NewLogin(secure.Credentials{LoginFile: c.loginFile("shop", "")}, withoutClosingAlerts(c.net.Host(clientHost).Dial), zerolog.Nop())
+		require.NoError(t, err)
+		requireDenied := func(name, want string) {
+			library, err := understudy.Open(understudy.Options{Monitors: c.monitorAddresses(), Login: login, RequestTimeout: 3 * time.Second})
+			require.NoError(t, err)
+			defer library.Close()
+
+			selected, err := library.Map(t.Context(), name)
+			if err == nil {
+				_, err = selected.Put(t.Context(), "k", nil)
+			}
+			require.Equal(t, problem.Forbidden, problem.CodeOf(err), err)
+			require.ErrorContains(t, err, "map "+name+": user shop "+want)
+		}
+
+		c.grant("shop", protocol.PermRead, protocol.AllMaps)
+		requireDenied("default", "lacks write permission")
+		requireDenied("orders", "lacks write permission")
+
+		c.revoke("shop", protocol.AllMaps)
+		requireDenied("default", "has no grant")
+		requireDenied("orders", "has no grant")
+	})
 }

@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,9 @@ func (c *Cluster) Explain(ctx context.Context, id protocol.MapID, original *prob
 	if original.Code == problem.NoSuchMap && !isLookup {
 		c.routes.markDeleted(id)
 	}
+	if original.Code == problem.Forbidden && !isLookup && c.routes.accessError(id) == nil {
+		return withMapName(c.mapName(id), original)
+	}
 	if original.Code != problem.NoPrimary {
 		return &explained
 	}
@@ -32,10 +36,45 @@ func (c *Cluster) Explain(ctx context.Context, id protocol.MapID, original *prob
 	if isLookup || c.ctx.Err() != nil || errors.Is(ctx.Err(), context.Canceled) {
 		return &explained
 	}
+	if denied := c.checkGrants(ctx); denied != nil {
+		return denied
+	}
 	if cause := c.ConnectionError(id); cause != nil {
 		explained.Detail = cause.Error()
 	}
 	return &explained
+}
+
+// checkGrants returns an error if no map was announced because the user has no grants. The monitors' events cannot tell
+// that apart from a cluster without a primary, but a lookup can.
+func (c *Cluster) checkGrants(ctx context.Context) *problem.Error {
+	if !c.routes.seesNoMap() {
+		return nil
+	}
+
+	addresses := c.options.Addresses
+	_, err := c.queryMap(context.WithoutCancel(ctx), cmp.Or(c.routes.currentMonitor(), addresses[0]), protocol.DefaultMapName)
+	if denied, ok := errors.AsType[*problem.Error](err); ok && denied.Code == problem.Forbidden {
+		return withMapName(protocol.DefaultMapName, denied)
+	}
+	return nil
+}
+
+func (c *Cluster) mapName(id protocol.MapID) string {
+	if id == protocol.DefaultMap {
+		return protocol.DefaultMapName
+	}
+	return c.Primary(id).MapName
+}
+
+// withMapName returns a copy of a permission error that names the map, unless name is "". Servers do not, because they
+// receive its ID and must not reveal the name to a user without a grant.
+func withMapName(name string, denied *problem.Error) *problem.Error {
+	named := *denied
+	if name != "" {
+		named.Detail = "map " + name + ": " + denied.Detail
+	}
+	return &named
 }
 
 // ConnectionError returns why c currently cannot reach a map's primary. It returns nil if c is connected, is still

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"net/url"
 	"time"
@@ -26,6 +27,9 @@ func (c *Cluster) FindMap(ctx context.Context, name string) (protocol.MapID, err
 	}
 
 	id, err := c.findMap(ctx, name)
+	if denied, ok := errors.AsType[*problem.Error](err); ok && denied.Code == problem.Forbidden {
+		return protocol.NoMapID, withMapName(name, denied)
+	}
 	if err != nil {
 		return protocol.NoMapID, err
 	}
