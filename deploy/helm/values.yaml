@@ -1,12 +1,32 @@
 # The chart's guide is docs/kubernetes.md.
 
+# A parent chart's global values replace these.
+global:
+  # -- The registry for an image.repository that names none, or "localhost".
+  imageRegistry: ""
+  # -- Used in addition to imagePullSecrets.
+  imagePullSecrets: []
+  # -- The class of volumes whose persistence.storageClass is empty. The first one that is set applies.
+  storageClass: ""
+  defaultStorageClass: ""
+  compatibility:
+    openshift:
+      # -- "force" omits runAsUser, runAsGroup and fsGroup, so that OpenShift assigns them. "auto" detects OpenShift.
+      adaptSecurityContext: disabled
+# -- Selects the default StorageClass despite a global one. See docs/kubernetes.md#use-as-a-subchart.
+ignoreGlobalStorageClass: false
+
+# -- Added to every object and pod, but not to selectors or volumes. More specific values override them.
+commonLabels: {}
+commonAnnotations: {}
+
 image:
   # -- The image that "make image" builds. No public registry has it.
   repository: localhost/understudy
   # -- Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
-# -- Secrets for a private registry, such as [{name: registry}].
+# -- Secrets for a private registry, as [registry] or [{name: registry}].
 imagePullSecrets: []
 
 # -- Replaces the chart's name in labels and resource names. Fixed at installation.
@@ -17,6 +37,7 @@ fullnameOverride: ""
 clusterDomain: cluster.local
 
 # -- A Secret whose key "secret" holds the output of "understudy cluster new-secret". The chart never changes it.
+# Every existingSecret may be a template, such as "{{ .Release.Name }}-store".
 existingSecret: understudy
 # -- Allows -kill-primary, for trials.
 allowKill: false
@@ -37,7 +58,7 @@ service:
 monitor:
   # -- 1, 3 or 5. Fixed at installation. A single monitor does not share a machine with a node.
   replicaCount: 3
-  # -- Fixed at installation. An empty storageClass selects the default one.
+  # -- Fixed at installation. An empty storageClass selects the global or default one, and "-" selects none.
   persistence:
     size: 1Gi
     storageClass: ""
@@ -58,6 +79,12 @@ monitor:
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
+  # -- Applies in addition to podAntiAffinity.
+  affinity: {}
+  # -- A constraint without a labelSelector selects the pods of the same kind.
+  topologySpreadConstraints: []
+  # -- An existing ServiceAccount. Its API token is not mounted.
+  serviceAccountName: ""
 
 # Values without a comment have the same meaning as for monitors.
 node:
@@ -79,6 +106,9 @@ node:
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
+  affinity: {}
+  topologySpreadConstraints: []
+  serviceAccountName: ""
 
 # -- Maps to create in addition to "default". A map that leaves this list is not deleted.
 maps: []
@@ -93,13 +123,13 @@ users: []
 # Setting destination or existingClaim creates a CronJob that runs "understudy backup save".
 backup:
   schedule: "0 3 * * *"
-  # -- The number of complete backups to keep.
+  # -- The number of complete backups to keep. 0 neither verifies nor deletes, so an upload-only key suffices.
   keep: 7
   # -- Where backups go, as s3://BUCKET/PREFIX.
   destination: ""
   # -- A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
   existingSecret: ""
-  # -- An existing ServiceAccount, for access to S3 by workload identity.
+  # -- An existing ServiceAccount, for access to S3 by workload identity. It overrides jobs.serviceAccountName.
   serviceAccountName: ""
   # -- An existing PersistentVolumeClaim that receives the backups instead of S3.
   existingClaim: ""
@@ -112,8 +142,14 @@ jobs:
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
+  podAnnotations: {}
+  podLabels: {}
   nodeSelector: {}
   tolerations: []
+  priorityClassName: ""
+  affinity: {}
+  topologySpreadConstraints: []
+  serviceAccountName: ""
 
 podMonitor:
   # -- Creates a PodMonitor for the Prometheus Operator.

@@ -27,6 +27,31 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 }}
 {{- end }}
 
+{{/*
+The metadata of every object. Arguments: root and name, and optionally component, labels and annotations.
+Labels and annotations are merged as maps, so that no key appears twice. The more specific value wins.
+*/}}
+{{- define "understudy.metadata" -}}
+{{- $labels := include "understudy.labels" .root | fromYaml -}}
+{{- $labels = mergeOverwrite $labels (.root.Values.commonLabels | default dict) (.labels | default dict) -}}
+{{- with .component }}
+  {{- $_ := set $labels "app.kubernetes.io/component" . }}
+{{- end -}}
+name: {{ .name }}
+namespace: {{ quote .root.Release.Namespace }}
+labels:
+  {{- toYaml $labels | nindent 2 }}
+{{- with mergeOverwrite dict (.root.Values.commonAnnotations | default dict) (.annotations | default dict) }}
+annotations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* The name of a Secret. Arguments: the root context, and an existingSecret value, which may be a template. */}}
+{{- define "understudy.secretName" -}}
+{{ tpl (last .) (first .) | trim | required (printf "existingSecret %q renders an empty name" (last .)) }}
+{{- end }}
+
 {{/* The DNS suffix of the release's Services. */}}
 {{- define "understudy.domain" -}}
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
@@ -55,23 +80,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- range .Values.service.extraHosts }},{{ . }}{{ end -}}
 {{- end }}
 
-{{/* The fields of every pod. Arguments: the root context, and the values of monitor, node or jobs. */}}
-{{- define "understudy.pod" -}}
-{{- $root := first . -}}
-{{- $values := last . -}}
-automountServiceAccountToken: false
-enableServiceLinks: false
-imagePullSecrets: {{ toJson $root.Values.imagePullSecrets }}
-securityContext: {{ toJson $root.Values.podSecurityContext }}
-nodeSelector: {{ toJson $values.nodeSelector }}
-tolerations: {{ toJson $values.tolerations }}
-{{- end }}
-
-{{/* The volumes of every pod, with the same arguments. */}}
+{{/* The volumes of every pod. Arguments: the root context, and the values of monitor, node or jobs. */}}
 {{- define "understudy.volumes" -}}
 - name: secret
   secret:
-    secretName: {{ quote (first .).Values.existingSecret }}
+    secretName: {{ include "understudy.secretName" (list (first .) (first .).Values.existingSecret) | quote }}
     defaultMode: 0440
     items: [{key: secret, path: secret}]
 {{- with (last .).extraVolumes }}
@@ -86,9 +99,9 @@ The variables let the CLI run without flags. It falls back to the Service, where
 {{- define "understudy.container" -}}
 {{- $root := first . -}}
 {{- $values := last . -}}
-image: "{{ $root.Values.image.repository }}:{{ $root.Values.image.tag | default $root.Chart.AppVersion }}"
+image: {{ include "understudy.image" $root | quote }}
 imagePullPolicy: {{ $root.Values.image.pullPolicy }}
-securityContext: {{ toJson $root.Values.securityContext }}
+securityContext: {{ include "understudy.securityContext" (list $root $root.Values.securityContext) }}
 resources: {{ toJson $values.resources }}
 terminationMessagePolicy: FallbackToLogsOnError
 env:
@@ -108,11 +121,31 @@ volumeMounts:
   {{- end }}
 {{- end }}
 
-{{/* The spec of a PersistentVolumeClaim, from a persistence value. */}}
+{{/*
+A component's persistence value as JSON, with the global storage class applied. Arguments: the root context, and
+"monitor" or "node". A StatefulSet that was installed without a class stays without one, because its volume template
+is immutable and version 0.4.0 did not read the global class.
+*/}}
+{{- define "understudy.persistence" -}}
+{{- $root := first . -}}
+{{- $persistence := deepCopy (get $root.Values (last .)).persistence -}}
+{{- $class := ($root.Values.global).storageClass | default ($root.Values.global).defaultStorageClass -}}
+{{- if and $class (not $persistence.storageClass) (not $root.Values.ignoreGlobalStorageClass) }}
+  {{- $name := printf "%s-%s" (include "understudy.fullname" $root) (last .) }}
+  {{- $statefulSet := lookup "apps/v1" "StatefulSet" $root.Release.Namespace $name }}
+  {{- $installed := dig "metadata" "annotations" "understudy/persistence" "{}" $statefulSet | fromJson }}
+  {{- if or (not $installed) $installed.storageClass }}
+    {{- $_ := set $persistence "storageClass" $class }}
+  {{- end }}
+{{- end -}}
+{{ toJson $persistence }}
+{{- end }}
+
+{{/* The spec of a PersistentVolumeClaim, from a persistence value. By convention, "-" disables dynamic provisioning. */}}
 {{- define "understudy.claim" -}}
 accessModes: [ReadWriteOnce]
 resources: {requests: {storage: {{ quote .size }}}}
 {{- with .storageClass }}
-storageClassName: {{ quote . }}
+storageClassName: {{ eq . "-" | ternary "" . | quote }}
 {{- end }}
 {{- end }}

@@ -1,16 +1,17 @@
 {{- $backup := .Values.backup }}
 {{- if or $backup.destination $backup.existingClaim }}
+{{- $name := printf "%s-backup" (include "understudy.fullname" .) }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ include "understudy.fullname" . }}-backup
-  namespace: {{ quote .Release.Namespace }}
-  labels:
-    {{- include "understudy.labels" . | nindent 4 }}
+  {{- include "understudy.metadata" (dict "root" . "name" $name) | nindent 2 }}
 spec:
   schedule: {{ quote $backup.schedule }}
   concurrencyPolicy: Forbid
   jobTemplate:
+    {{- $job := include "understudy.metadata" (dict "root" . "name" $name "component" "backup") | fromYaml }}
+    metadata:
+      {{- pick $job "labels" "annotations" | toYaml | nindent 6 }}
     spec:
       backoffLimit: 3
       activeDeadlineSeconds: 21600 # a pod that cannot start must not block later backups
@@ -19,15 +20,7 @@ spec:
           - action: FailJob # after a usage error, or if only pruning failed
             onExitCodes: {operator: In, values: [2, 5]}
       template:
-        metadata:
-          labels:
-            {{- include "understudy.selectorLabels" . | nindent 12 }}
-            app.kubernetes.io/component: backup
-        spec:
-          {{- include "understudy.pod" (list . .Values.jobs) | nindent 10 }}
-          {{- with $backup.serviceAccountName }}
-          serviceAccountName: {{ quote . }}
-          {{- end }}
+        {{- include "understudy.pod" (dict "root" . "component" "backup") | nindent 8 }}
           restartPolicy: Never
           containers:
             - name: backup
@@ -35,7 +28,7 @@ spec:
               args: [save, {{ $backup.destination | default "/backups" | quote }}, --keep={{ int $backup.keep }}]
               {{- with $backup.existingSecret }}
               envFrom:
-                - secretRef: {name: {{ quote . }}}
+                - secretRef: {name: {{ include "understudy.secretName" (list $ .) | quote }}}
               {{- end }}
               {{- include "understudy.container" (list . .Values.jobs) | nindent 14 }}
                 {{- if $backup.existingClaim }}

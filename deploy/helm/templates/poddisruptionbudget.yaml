@@ -2,10 +2,7 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "understudy.fullname" . }}
-  namespace: {{ quote .Release.Namespace }}
-  labels:
-    {{- include "understudy.labels" . | nindent 4 }}
+  {{- include "understudy.metadata" (dict "root" . "name" (include "understudy.fullname" .)) | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:

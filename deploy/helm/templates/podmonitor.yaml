@@ -1,14 +1,9 @@
 {{- if .Values.podMonitor.enabled }}
+{{- $secret := include "understudy.secretName" (list . .Values.podMonitor.existingSecret) }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ include "understudy.fullname" . }}
-  namespace: {{ quote .Release.Namespace }}
-  labels:
-    {{- include "understudy.labels" . | nindent 4 }}
-    {{- with .Values.podMonitor.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "understudy.metadata" (dict "root" . "name" (include "understudy.fullname" .) "labels" .Values.podMonitor.labels) | nindent 2 }}
 spec:
   selector:
     matchLabels:
@@ -18,11 +13,11 @@ spec:
       scheme: https
       interval: {{ .Values.podMonitor.interval }}
       authorization:
-        credentials: {name: {{ quote .Values.podMonitor.existingSecret }}, key: password}
+        credentials: {name: {{ quote $secret }}, key: password}
       tlsConfig:
         serverName: {{ include "understudy.fullname" . }}
         ca:
-          secret: {name: {{ quote .Values.podMonitor.existingSecret }}, key: ca.crt}
+          secret: {name: {{ quote $secret }}, key: ca.crt}
       # The alerts and the dashboard in deploy/observability rely on these labels.
       relabelings:
         - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component]

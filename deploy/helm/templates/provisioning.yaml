@@ -1,16 +1,12 @@
 {{- if or .Values.maps .Values.users }}
 {{- $container := include "understudy.container" (list . .Values.jobs) }}
+{{- $name := printf "%s-provisioning" (include "understudy.fullname" .) }}
+{{- $hook := dict "helm.sh/hook" "post-install,post-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 # Creates the declared maps and users. The image has no shell, so each command is a container. All are idempotent.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "understudy.fullname" . }}-provisioning
-  namespace: {{ quote .Release.Namespace }}
-  labels:
-    {{- include "understudy.labels" . | nindent 4 }}
-  annotations:
-    helm.sh/hook: post-install,post-upgrade
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  {{- include "understudy.metadata" (dict "root" . "name" $name "annotations" $hook) | nindent 2 }}
 spec:
   backoffLimit: 3
   activeDeadlineSeconds: 1800
@@ -19,12 +15,7 @@ spec:
       - action: FailJob # a retry cannot fix a usage error or a rejection
         onExitCodes: {operator: In, values: [2, 4]}
   template:
-    metadata:
-      labels:
-        {{- include "understudy.selectorLabels" . | nindent 8 }}
-        app.kubernetes.io/component: provisioning
-    spec:
-      {{- include "understudy.pod" (list . .Values.jobs) | nindent 6 }}
+    {{- include "understudy.pod" (dict "root" . "component" "provisioning") | nindent 4 }}
       restartPolicy: Never
       initContainers:
         # Any read waits for a primary. This one matches no keys, so it logs no data.
@@ -56,6 +47,6 @@ spec:
         {{- include "understudy.volumes" (list . .Values.jobs) | nindent 8 }}
         {{- range $i, $user := .Values.users }}
         - name: user-{{ $i }}
-          secret: {secretName: {{ quote .existingSecret }}, defaultMode: 0440}
+          secret: {secretName: {{ include "understudy.secretName" (list $ .existingSecret) | quote }}, defaultMode: 0440}
         {{- end }}
 {{- end }}

@@ -3,11 +3,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "understudy.fullname" . }}
-  namespace: {{ quote .Release.Namespace }}
-  labels:
-    {{- include "understudy.labels" . | nindent 4 }}
-  annotations: {{ toJson .Values.service.annotations }}
+  {{- include "understudy.metadata" (dict "root" . "name" (include "understudy.fullname" .) "annotations" .Values.service.annotations) | nindent 2 }}
 spec:
   type: {{ .Values.service.type }}
   selector:
@@ -22,11 +18,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $pod }}
-  namespace: {{ quote $.Release.Namespace }}
-  labels:
-    {{- include "understudy.labels" $ | nindent 4 }}
-    app.kubernetes.io/component: {{ $component }}
+  {{- include "understudy.metadata" (dict "root" $ "name" $pod "component" $component) | nindent 2 }}
 spec:
   publishNotReadyAddresses: true # a pod needs its peers to become ready, and to hand over
   selector:

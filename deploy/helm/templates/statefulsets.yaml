@@ -1,17 +1,13 @@
 {{- $name := include "understudy.fullname" . }}
 {{- range $component := list "monitor" "node" }}
 {{- $values := get $.Values $component }}
+{{- $persistence := include "understudy.persistence" (list $ $component) }}
+{{- $annotations := dict "understudy/persistence" $persistence }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}-{{ $component }}
-  namespace: {{ quote $.Release.Namespace }}
-  labels:
-    {{- include "understudy.labels" $ | nindent 4 }}
-    app.kubernetes.io/component: {{ $component }}
-  annotations:
-    understudy/persistence: {{ toJson $values.persistence | quote }}
+  {{- include "understudy.metadata" (dict "root" $ "name" (print $name "-" $component) "component" $component "annotations" $annotations) | nindent 2 }}
 spec:
   replicas: {{ $values.replicaCount }}
   serviceName: {{ $name }}
@@ -21,33 +17,8 @@ spec:
       {{- include "understudy.selectorLabels" $ | nindent 6 }}
       app.kubernetes.io/component: {{ $component }}
   template:
-    metadata:
-      labels:
-        {{- include "understudy.memberLabels" $ | nindent 8 }}
-        app.kubernetes.io/component: {{ $component }}
-        {{- with $values.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-      annotations: {{ toJson $values.podAnnotations }}
-    spec:
-      {{- include "understudy.pod" (list $ $values) | nindent 6 }}
-      {{- with $values.priorityClassName }}
-      priorityClassName: {{ quote . }}
-      {{- end }}
+    {{- include "understudy.pod" (dict "root" $ "component" $component) | nindent 4 }}
       terminationGracePeriodSeconds: 90 # longer than preStop and --hand-off together
-      {{- if $.Values.podAntiAffinity.enabled }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: {{ $.Values.podAntiAffinity.topologyKey }}
-              labelSelector:
-                matchLabels:
-                  {{- include "understudy.memberLabels" $ | nindent 18 }}
-                  {{- /* A single monitor must outlive either node, so it avoids the nodes too. */}}
-                  {{- if gt (int $.Values.monitor.replicaCount) 1 }}
-                  app.kubernetes.io/component: {{ $component }}
-                  {{- end }}
-      {{- end }}
       containers:
         - name: {{ $component }}
           command: [understudy-{{ $component }}]
@@ -97,5 +68,5 @@ spec:
           # This template is immutable, so Kubernetes rejects other monitors even where validate.yaml cannot.
           understudy/monitors: {{ include "understudy.monitors" $ }}
       spec:
-        {{- include "understudy.claim" $values.persistence | nindent 8 }}
+        {{- include "understudy.claim" (fromJson $persistence) | nindent 8 }}
 {{- end }}

@@ -23,9 +23,28 @@
   {{- fail "metrics require a login: set podMonitor.existingSecret as in docs/kubernetes.md#monitor" }}
 {{- end }}
 
-{{- range keys .Values.monitor.podLabels .Values.node.podLabels }}
-  {{- if regexMatch "^(understudy/member|app.kubernetes.io/(name|instance|component))$" . }}
-    {{- fail (printf "the chart selects its pods by the label %s: remove it from podLabels" .) }}
+{{- /* These labels and annotations would either break the chart or be overwritten. */}}
+{{- $labels := dict "commonLabels" .Values.commonLabels }}
+{{- $annotations := dict "commonAnnotations" .Values.commonAnnotations }}
+{{- range list "monitor" "node" "jobs" }}
+  {{- $_ := set $labels (print . ".podLabels") (get $.Values .).podLabels }}
+  {{- $_ := set $annotations (print . ".podAnnotations") (get $.Values .).podAnnotations }}
+{{- end }}
+{{- range $value, $map := $labels }}
+  {{- range $key, $_ := $map }}
+    {{- if regexMatch "^(understudy/member|app.kubernetes.io/(name|instance|component)|statefulset.kubernetes.io/pod-name)$" $key }}
+      {{- fail (printf "the chart selects its pods by the label %s: remove it from %s" $key $value) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- if ne .Release.Service (dig "app.kubernetes.io/managed-by" .Release.Service (.Values.commonLabels | default dict)) }}
+  {{- fail "Helm overwrites the label app.kubernetes.io/managed-by: remove it from commonLabels" }}
+{{- end }}
+{{- range $value, $map := $annotations }}
+  {{- range $key, $_ := $map }}
+    {{- if has $key (list "helm.sh/hook" "helm.sh/hook-delete-policy" "understudy/persistence") }}
+      {{- fail (printf "the chart sets the annotation %s: remove it from %s" $key $value) }}
+    {{- end }}
   {{- end }}
 {{- end }}
 
@@ -44,12 +63,14 @@
 
 {{- /* A missing Secret would leave pods waiting. A parent chart may be about to create it. */}}
 {{- if and .Chart.IsRoot (lookup "v1" "Secret" .Release.Namespace "") }}
-  {{- if not (lookup "v1" "Secret" .Release.Namespace .Values.existingSecret | dig "data" "secret" "") }}
-    {{- fail (printf "Secret %s with the key \"secret\" is missing: create it as in docs/kubernetes.md#install" .Values.existingSecret) }}
+  {{- $secret := include "understudy.secretName" (list . .Values.existingSecret) }}
+  {{- if not (lookup "v1" "Secret" .Release.Namespace $secret | dig "data" "secret" "") }}
+    {{- fail (printf "Secret %s with the key \"secret\" is missing: create it as in docs/kubernetes.md#install" $secret) }}
   {{- end }}
   {{- range .Values.users }}
-    {{- if not (lookup "v1" "Secret" $.Release.Namespace .existingSecret | dig "data" "password" "") }}
-      {{- fail (printf "Secret %s with the key \"password\" is missing: create it for user %s" .existingSecret .name) }}
+    {{- $secret := include "understudy.secretName" (list $ .existingSecret) }}
+    {{- if not (lookup "v1" "Secret" $.Release.Namespace $secret | dig "data" "password" "") }}
+      {{- fail (printf "Secret %s with the key \"password\" is missing: create it for user %s" $secret .name) }}
     {{- end }}
   {{- end }}
 {{- end }}
@@ -70,7 +91,7 @@
       {{- if $.Chart.IsRoot }}
         {{- fail (printf "renaming %s would start an empty cluster: keep the former nameOverride and fullnameOverride" .metadata.name) }}
       {{- end }}
-    {{- else if ne $installed (toJson (get $.Values $component).persistence) }}
+    {{- else if ne $installed (include "understudy.persistence" (list $ $component)) }}
       {{- fail (printf "%s.persistence is fixed at %s: see docs/kubernetes.md#enlarge-the-volumes" $component $installed) }}
     {{- end }}
   {{- end }}

@@ -81,9 +81,13 @@ func rejectImpossibleValues(t *testing.T) {
 }
 
 func upgradeThreeTimes(t *testing.T) {
+	// None of these may change an immutable field. The storage class does not exist, so later steps fail if it applies.
+	const customized = " --set commonLabels.team=shop,commonAnnotations.owner=shop,global.storageClass=missing" +
+		",node.serviceAccountName=default --set-literal 'existingSecret={{ .Release.Name }}'"
+
 	for _, tag := range []string{"next", "", "next"} {
 		before := status(t).Maps[0].Epoch
-		library, plainHTTP := underLoad(t, func() { sh(t, upgradeWith(t, "--set image.tag="+tag)) })
+		library, plainHTTP := underLoad(t, func() { sh(t, upgradeWith(t, "--set image.tag="+tag+customized)) })
 
 		require.Greater(t, status(t).Maps[0].Epoch, before, "the primary was not restarted")
 		for _, w := range []*writer{library, plainHTTP} {

@@ -1,17 +1,10 @@
+{{- $name := printf "%s-test" (include "understudy.fullname" .) }}
+{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $metadata := include "understudy.metadata" (dict "root" . "name" $name "annotations" $hook) | fromYaml }}
 # Succeeds if the Service for applications responds, every map is served, and a failover is possible.
 apiVersion: v1
 kind: Pod
-metadata:
-  name: {{ include "understudy.fullname" . }}-test
-  namespace: {{ quote .Release.Namespace }}
-  labels:
-    {{- include "understudy.labels" . | nindent 4 }}
-    app.kubernetes.io/component: test
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-spec:
-  {{- include "understudy.pod" (list . .Values.jobs) | nindent 2 }}
+{{ include "understudy.pod" (dict "root" . "component" "test" "metadata" $metadata) }}
   restartPolicy: Never
   containers:
     - name: health
