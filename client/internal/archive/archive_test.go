@@ -283,6 +283,9 @@ func TestSave_KeepsBackupsThatCannotBeRead(t *testing.T) {
 			return io.MultiReader(strings.NewReader(valid[:len(valid)/2]), iotest.ErrReader(syscall.EIO)), int64(len(valid)), nil
 		},
 		"login page": func() (io.Reader, int64, error) { return strings.NewReader("<html>"), 6, nil },
+		// Without Content-Length, only the listing shows that these are not the file.
+		"login page of unknown length": func() (io.Reader, int64, error) { return strings.NewReader("<html>\n"), -1, nil },
+		"cut short without an error":   func() (io.Reader, int64, error) { return strings.NewReader(valid[:len(valid)/2]), -1, nil },
 	} {
 		for _, affectsNew := range []bool{true, false} {
 			t.Run(fmt.Sprint(name, " ", affectsNew), func(t *testing.T) {
@@ -301,6 +304,20 @@ func TestSave_KeepsBackupsThatCannotBeRead(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestSave_PrunesCorruptBackupsOfUnknownLength(t *testing.T) {
+	f := newFixture(t)
+	corrupt := strings.Repeat("corrupt\n", 1000)
+	names := f.putDaily(slices.Repeat([]string{corrupt}, minInvalid+1)...)
+	f.storage = faultyReads{f.storage, func(name string) (io.Reader, int64, error) {
+		if slices.Contains(names, name) {
+			return iotest.OneByteReader(strings.NewReader(corrupt)), -1, nil
+		}
+		return nil, 0, nil
+	}}
+
+	f.requireFiles(names[1:], f.mustSave(1, backupOf(1, 0)))
 }
 
 // immutableFile is a storage in which one file cannot be deleted.

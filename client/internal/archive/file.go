@@ -163,7 +163,17 @@ func (f File) Check(ctx context.Context) (backup.Contents, error) {
 	defer r.Close()
 
 	contents, err := backup.Check(r)
-	if err != nil && r.err != nil { // The decoder may have reported only the consequence.
+	if err == nil {
+		return contents, nil
+	}
+
+	// Without Content-Length, only counting shows that the response was a gateway's page, or was cut short.
+	if r.err == nil && r.total < 0 && f.size > 0 {
+		if _, err := io.Copy(io.Discard, r); err == nil && r.done != f.size {
+			r.err = fmt.Errorf("received %d bytes, but %d are listed", r.done, f.size)
+		}
+	}
+	if r.err != nil { // The decoder may have reported only the consequence.
 		return backup.Contents{}, unreadableError{fmt.Errorf("read the backup: %w", r.err)}
 	}
 	return contents, err
