@@ -94,6 +94,30 @@ func TestBackup_RejectsCorruptLatestBackup(t *testing.T) {
 	require.Empty(t, f.requests())
 }
 
+// An upload-only key cannot add ".incomplete" to the name of a backup that may be stale.
+func TestBackup_DoesNotSelectStaleBackup(t *testing.T) {
+	var text []byte
+	for _, line := range []string{
+		`{"type":"understudy-backup","format":2,"by_node":"app1","maps":["orders"]}` + "\n",
+		`{"type":"map","map":"orders","revision":"9","keys":0,"may_be_old":true}` + "\n",
+		"",
+	} {
+		text = append(text, line...)
+		text = fmt.Appendf(text, `{"type":"sum","sha256":"%x"}`+"\n", sha256.Sum256(text))
+	}
+	dir := t.TempDir()
+	stale := filepath.Join(dir, "backup-19990102T000000.000Z-c1.jsonl")
+	require.NoError(t, os.WriteFile(stale, text, 0o600))
+	require.Zero(t, run(t, "", "backup", "verify", stale).code, "the operator may name it")
+
+	f := newFakeMonitor(t)
+	for _, got := range []result{run(t, "", "backup", "verify", dir), f.run(t, "backup", "restore", dir)} {
+		require.Equal(t, 1, got.code)
+		require.Contains(t, got.stderr, "may be missing the latest writes")
+	}
+	require.Empty(t, f.requests())
+}
+
 func TestBackupRestorePrefix_VerifiesBeforeWriting(t *testing.T) {
 	text, err := os.ReadFile("backup/testdata/format2.jsonl")
 	require.NoError(t, err)
