@@ -155,7 +155,13 @@ func (b *bucket) create(ctx context.Context, name string, write func(io.Writer) 
 func (b *bucket) rename(ctx context.Context, from, to string) error {
 	source := minio.CopySrcOptions{Bucket: b.name, Object: b.prefix + from}
 	target := minio.CopyDestOptions{Bucket: b.name, Object: b.prefix + to, Encryption: b.encryption}
-	if _, err := b.s3.ComposeObject(ctx, target, source); err != nil { // CopyObject is limited to 5 GiB
+
+	// CopyObject is limited to 5 GiB, but only it satisfies a policy that requires encryption with every request.
+	_, err := b.s3.ComposeObject(ctx, target, source)
+	if minio.ToErrorResponse(err).StatusCode == http.StatusForbidden && b.encryption != nil {
+		_, err = b.s3.Client.CopyObject(ctx, target, source)
+	}
+	if err != nil {
 		return b.wrap("rename", from, err)
 	}
 	return b.remove(ctx, from)

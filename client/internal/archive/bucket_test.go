@@ -182,6 +182,30 @@ func TestUpload_RequestsEncryption(t *testing.T) {
 	}
 }
 
+// MinIO applies a policy that requires encryption to each part of a copy, and the library cannot request it there.
+func TestRename_SatisfiesEncryptionPolicy(t *testing.T) {
+	setEnv(t, accessKey)
+	serveS3(t, func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.Method == http.MethodHead:
+			w.Header().Set("Last-Modified", january(1).Format(http.TimeFormat))
+			w.Header().Set("Content-Length", "1")
+		case r.Method == http.MethodDelete:
+			w.WriteHeader(http.StatusNoContent)
+		case r.Header.Get("X-Amz-Server-Side-Encryption") == "":
+			w.WriteHeader(http.StatusForbidden)
+		default:
+			_, _ = io.WriteString(w, "<Result><UploadId>7</UploadId></Result>")
+		}
+	})
+
+	opts := testOptions()
+	opts.Encryption.Algorithm = "AES256"
+	b, err := openBucket(t.Context(), "s3://backups", opts)
+	require.NoError(t, err)
+	require.NoError(t, b.rename(t.Context(), "from", "to"))
+}
+
 func TestDenial_BlamesKeyOnlyForItsErrors(t *testing.T) {
 	setEnv(t, accessKey)
 	for code, want := range map[string]string{
