@@ -70,8 +70,9 @@ func serveS3(t *testing.T, handler http.HandlerFunc) {
 
 func TestOpen_RejectsInvalidSettings(t *testing.T) {
 	for settings, want := range map[string]string{
-		"AWS_ACCESS_KEY_ID=id": "set both",
-		"AWS_PROFILE=missing":  "profile, missing",
+		"AWS_ACCESS_KEY_ID=id":        "set both",
+		"AWS_PROFILE=missing":         "profile, missing",
+		"AWS_DEFAULT_PROFILE=missing": "profile, missing",
 		"AWS_WEB_IDENTITY_TOKEN_FILE=/nonexistent AWS_ROLE_ARN=role": "open /nonexistent",
 		"AWS_CA_BUNDLE=/dev/null":                                    "CA bundle",
 		"AWS_S3_ADDRESSING_STYLE=dns":                                "use auto, virtual or path",
@@ -159,6 +160,37 @@ s3 =
 			require.Regexp(t, want, url.String())
 		})
 	}
+}
+
+func TestOpen_SkipsWhatSDKSkips(t *testing.T) {
+	for name, config := range map[string]string{
+		"home is not a directory": "/dev/null/.aws/config",
+		"another profile's typo":  tempFile(t, "[profile other\n"),
+	} {
+		t.Run(name, func(t *testing.T) {
+			setEnv(t, accessKey+"AWS_CONFIG_FILE="+config)
+			_, err := Open(t.Context(), "s3://backups", testOptions())
+			require.NoError(t, err)
+		})
+	}
+}
+
+func TestOpen_AssumesRoleAtConfiguredEndpoint(t *testing.T) {
+	sts := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = io.WriteString(w, `<AssumeRoleResponse><AssumeRoleResult><Credentials><AccessKeyId>assumed</AccessKeyId>
+			<SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken><Expiration>2200-01-01T00:00:00Z</Expiration>
+			</Credentials></AssumeRoleResult></AssumeRoleResponse>`)
+	}))
+	defer sts.Close()
+	config := tempFile(t, "[default]\nrole_arn=arn:aws:iam::1:role/backup\nsource_profile=base\n"+
+		"[profile base]\naws_access_key_id=base\naws_secret_access_key=s\n")
+	setEnv(t, "AWS_ENDPOINT_URL_STS="+sts.URL+" AWS_CONFIG_FILE="+config)
+
+	b, err := openBucket(t.Context(), "s3://backups", testOptions())
+	require.NoError(t, err)
+	key, err := b.s3.GetCreds()
+	require.NoError(t, err)
+	require.Equal(t, "assumed", key.AccessKeyID)
 }
 
 func TestUpload_RequestsEncryption(t *testing.T) {

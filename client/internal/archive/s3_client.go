@@ -6,7 +6,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"net/http"
 	"net/url"
@@ -108,6 +107,12 @@ func loadAWSSettings(ctx context.Context) (s awsSettings, err error) {
 			s.profile = source
 		}
 	}
+
+	// The SDK checks this only for AWS_PROFILE. Without the profile's endpoint, requests would go to AWS.
+	if name := s.env.SharedConfigProfile; name != "" && s.profile.Profile == "" {
+		return s, fmt.Errorf("load the AWS configuration: AWS_DEFAULT_PROFILE names an unknown profile, %s", name)
+	}
+
 	s.bucketRegion = cmp.Or(s.env.Region, s.profile.Region)
 	return s, nil
 }
@@ -139,15 +144,7 @@ func isOrigin(u *url.URL) bool {
 // addressingStyle returns whether the bucket's name belongs in the host name or in the path. The AWS CLI has only the
 // profile's setting, but the daily service and the chart are configured with variables.
 func (s awsSettings) addressingStyle() (minio.BucketLookupType, error) {
-	style := os.Getenv("AWS_S3_ADDRESSING_STYLE")
-	if style == "" {
-		var err error
-		style, err = s.profileS3Setting("addressing_style")
-		if err != nil {
-			return 0, err
-		}
-	}
-
+	style := cmp.Or(os.Getenv("AWS_S3_ADDRESSING_STYLE"), s.profileS3Setting("addressing_style"))
 	switch style {
 	case "", "auto":
 		return minio.BucketLookupAuto, nil
@@ -160,14 +157,11 @@ func (s awsSettings) addressingStyle() (minio.BucketLookupType, error) {
 }
 
 // profileS3Setting returns a setting that is indented below "s3 =" in the profile, or "". The SDK does not expose those.
-func (s awsSettings) profileS3Setting(name string) (string, error) {
+func (s awsSettings) profileS3Setting(name string) string {
 	options := ini.LoadOptions{AllowNestedValues: true, SkipUnrecognizableLines: true}
 	file, err := ini.LoadSources(options, cmp.Or(s.env.SharedConfigFile, config.DefaultSharedConfigFilename()))
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) { // The SDK skips such a file too.
-		return "", nil
-	}
-	if err != nil {
-		return "", fmt.Errorf("load the AWS configuration: %w", err)
+	if err != nil { // The SDK has accepted or skipped the file, so an optional setting must not prevent a backup.
+		return ""
 	}
 
 	profile := cmp.Or(s.env.SharedConfigProfile, "default")
@@ -177,10 +171,10 @@ func (s awsSettings) profileS3Setting(name string) (string, error) {
 	}
 	for _, line := range lines {
 		if key, value, _ := strings.Cut(line, "="); strings.TrimSpace(key) == name {
-			return strings.TrimSpace(value), nil
+			return strings.TrimSpace(value)
 		}
 	}
-	return "", nil
+	return ""
 }
 
 // sdkCredentials adapts the SDK's provider, which caches and renews the credentials, to [credentials.Provider].
