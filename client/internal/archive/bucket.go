@@ -206,6 +206,8 @@ func (b *bucket) remedyForDenial(operation, code string) string {
 		return checkKey
 	case "InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "InvalidTokenId", "ExpiredToken":
 		return checkKey
+	case "InvalidObjectState":
+		return "retrieve the object from its archive storage class first"
 	case "RequestTimeTooSkewed":
 		return "correct this machine's clock"
 	}

@@ -243,6 +243,7 @@ func TestDenial_BlamesKeyOnlyForItsErrors(t *testing.T) {
 	for code, want := range map[string]string{
 		"VirtualHostDomainRequired": "AWS_S3_ADDRESSING_STYLE=virtual",
 		"SignatureDoesNotMatch":     "check the access key",
+		"InvalidObjectState":        "archive storage class",
 	} {
 		serveS3(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(http.StatusForbidden)
