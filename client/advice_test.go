@@ -108,6 +108,9 @@ func TestDocumentation_CommandsParse(t *testing.T) {
 	walkRepository(t, isCurrent, func(name, text string) {
 		for i, part := range strings.Split(strings.ReplaceAll(text, "\\\n", " "), "```") {
 			inBlock, pattern := i%2 == 1, commandInSentence
+			if inBlock && strings.HasPrefix(part, "go\n") {
+				continue // "client" is a variable here
+			}
 			if inBlock {
 				pattern = commandInBlock
 			}
