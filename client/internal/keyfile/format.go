@@ -60,31 +60,25 @@ func detect(name string, data []byte) Format {
 // storeWholeAdvice is the remedy for a document that has no flat keys.
 const storeWholeAdvice = "to store the file under one key, run understudy put KEY < FILE"
 
+// iniLine matches a section header, a comment, or an include directive of my.cnf.
+var iniLine = regexp.MustCompile(`^(\[[^=]*\](\s*[;#].*)?$|;[^=]*$|!include(dir)? /)`)
+
 // lookalikes match lines that would mean something else in another format.
 var lookalikes = []struct {
-	pattern     *regexp.Regexp
-	advice      string
-	isSupported bool
+	pattern *regexp.Regexp
+	advice  string
 }{
-	{
-		regexp.MustCompile(`^(\[[^=]*\](\s*[;#].*)?$|;[^=]*$)`),
-		"INI or TOML, which no --format reads: " + storeWholeAdvice,
-		false,
-	},
 	{
 		regexp.MustCompile(`^(---|\s*- |\s*[^\s=]+:(\s|$))`),
 		"YAML, which no --format reads: " + storeWholeAdvice,
-		false,
 	},
 	{
 		regexp.MustCompile(`^\s*export\s|^[^=]*=(\s*["']|.*\s#)`),
 		"dotenv: --format env removes quotes, comments and export, and --format lines keeps them",
-		true,
 	},
 	{
 		regexp.MustCompile(`^\s*!|^[^\s=]+\s+:|\\(u[[:xdigit:]]{4}|[:=]|$)`),
 		"Java properties: --format properties decodes it, and --format lines does not",
-		true,
 	},
 }
 
@@ -93,8 +87,8 @@ var lookalikes = []struct {
 const maxLookalikeLine = 1024
 
 // describeLookalike describes the first line that suggests a format other than [Lines], or returns "" if there is none.
-// An unsupported format takes precedence, because its earlier lines may resemble a supported one. It never quotes the
-// line, which often contains a password.
+// INI takes precedence, because the lines before its first section may resemble dotenv. It never quotes the line, which
+// often contains a password.
 func describeLookalike(data []byte) (description string) {
 	number := 0
 	for line := range bytes.Lines(data) {
@@ -107,13 +101,12 @@ func describeLookalike(data []byte) (description string) {
 		if len(line) > maxLookalikeLine {
 			line = slices.Concat(line[:maxLookalikeLine/2], line[len(line)-maxLookalikeLine/2:])
 		}
+		if iniLine.Match(line) {
+			return fmt.Sprintf("line %d looks like INI or TOML, which no --format reads: %s", number, storeWholeAdvice)
+		}
 		for _, other := range lookalikes {
-			if (description != "" && other.isSupported) || !other.pattern.Match(line) {
-				continue
-			}
-			description = fmt.Sprintf("line %d looks like %s", number, other.advice)
-			if !other.isSupported {
-				return description
+			if description == "" && other.pattern.Match(line) {
+				description = fmt.Sprintf("line %d looks like %s", number, other.advice)
 			}
 		}
 	}
