@@ -9,7 +9,6 @@ import (
 	"iter"
 	"os"
 	"strconv"
-	"time"
 	"unicode/utf8"
 
 	"golang.org/x/term"
@@ -345,40 +344,29 @@ func (r runner) listedEntries(ctx context.Context, c *understudy.Client) iter.Se
 	}
 }
 
-// watch prints all keys and then every change until interrupted. The timeout applies only to the first response.
+// watch prints all keys and then every change until interrupted. After the first response, a timeout only warns.
 func (r runner) watch(ctx context.Context) error {
 	o := r.libraryOptions()
+	o.RequestTimeout = r.args.timeout
 	o.Log = r.warningLog() // without warnings, an outage would look like an idle map
 	c, err := understudy.Open(o)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	watchCtx, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-	firstResponseTimer := time.AfterFunc(r.args.timeout, func() {
-		stop(problem.Errorf(problem.NoPrimary, "no response within %s: see understudy status", r.args.timeout))
-	})
-	defer firstResponseTimer.Stop()
 
-	err = r.useMap(watchCtx, c, func(c *understudy.Client) error {
-		return r.printWatch(watchCtx, c, firstResponseTimer)
-	})
-	if errors.Is(err, context.Canceled) {
-		err = context.Cause(watchCtx)
-	}
+	err = r.useMap(ctx, c, func(c *understudy.Client) error { return r.printWatch(ctx, c) })
 	return ignoreInterrupt(ctx, err)
 }
 
-// printWatch prints events until the watch ends, and stops firstResponseTimer at the first one.
-func (r runner) printWatch(ctx context.Context, c *understudy.Client, firstResponseTimer *time.Timer) error {
+// printWatch prints events until the watch ends.
+func (r runner) printWatch(ctx context.Context, c *understudy.Client) error {
 	started := false
 	for event, err := range c.Watch(ctx, r.args.prefix) {
 		if err != nil {
 			return err
 		}
 
-		firstResponseTimer.Stop()
 		if event.Reset && started {
 			r.notify("the watch was interrupted; listing all keys again")
 		}

@@ -11,6 +11,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/web"
 )
 
 func TestKeys_PutGetAndDelete(t *testing.T) {
@@ -86,7 +87,7 @@ func TestWatch_ReportsStartupErrors(t *testing.T) {
 	f.stream("/v1/events")
 	got := f.run(t, "watch", "--timeout", "200ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.stderr, "no response within 200ms")
+	require.Contains(t, got.stderr, "no primary is available")
 
 	got = f.run(t, "watch", strings.Repeat("p", 2000))
 	require.Equal(t, problem.ExitUsage, got.code)
@@ -95,6 +96,20 @@ func TestWatch_ReportsStartupErrors(t *testing.T) {
 	got = f.run(t, "get", "k", "-prefix", "p")
 	require.Equal(t, problem.ExitUsage, got.code)
 	require.Contains(t, got.stderr, "unknown flag")
+}
+
+// A user without grants receives only keep-alives, which must not look like an outage.
+func TestWatch_RejectsUserWithoutGrants(t *testing.T) {
+	t.Parallel()
+	f := newFakeMonitor(t)
+	f.stream("/v1/events", []byte(": keep-alive\n\n"))
+	f.handlers["GET /v1/maps/default"] = func(w http.ResponseWriter, _ *http.Request) {
+		web.WriteError(w, problem.Errorf(problem.Forbidden, "user shop has no grant"))
+	}
+
+	got := f.run(t, "watch", "--timeout", "1s")
+	require.Equal(t, problem.ExitRejected, got.code, got.stderr)
+	require.Contains(t, got.stderr, "map default: user shop has no grant")
 }
 
 func TestMapFlag_SelectsMap(t *testing.T) {
