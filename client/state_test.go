@@ -233,3 +233,22 @@ func TestGetState_AnnouncesWaitForStandby(t *testing.T) {
 		require.Equal(t, []string{"no standby is in sync yet; retrying for up to 30s"}, notices)
 	})
 }
+
+func TestGetState_AnnouncesShortWaitWithoutQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := Process{Args: []string{"-get-state", "standby"}, Env: noEnv, Stdout: io.Discard}
+		args, err := p.parse()
+		require.NoError(t, err)
+
+		var notices []string
+		monitor := func(w http.ResponseWriter, _ *http.Request) {
+			web.WriteError(w, problem.Errorf(problem.NoLeader, "no leader"))
+		}
+		monitors := inMemoryClient(t, http.HandlerFunc(monitor), args.timeout, func(s string) { notices = append(notices, s) })
+		start := time.Now()
+		require.Error(t, runner{Process: p, args: args, monitors: monitors}.getState(t.Context()))
+
+		require.Len(t, notices, 1)
+		require.Contains(t, notices[0], "retrying for up to "+time.Since(start).Round(time.Second).String())
+	})
+}
