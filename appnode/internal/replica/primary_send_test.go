@@ -17,6 +17,7 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/frame"
 	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
 )
 
 // withSmallSockets runs test with primary a and in-sync standbys b and c, with and without encryption. The socket
@@ -240,7 +241,7 @@ func TestCommitDelay_IsNotExtendedByLaterCommits(t *testing.T) {
 }
 
 func TestCommitDelay_IsSkippedWhileStandbyHasWatchers(t *testing.T) {
-	withPair(t, func(t *testing.T, _ *fixture, a, b *member) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		isPrompt := func(value string) bool {
 			a.write("k", value)
 			synctest.Wait()
@@ -254,8 +255,55 @@ func TestCommitDelay_IsSkippedWhileStandbyHasWatchers(t *testing.T) {
 			require.True(t, isPrompt(value))
 		}
 
+		a.streamTo(b).close()
+		time.Sleep(time.Second)
+		f.registry.waitInSync("a", "b")
+		require.True(t, isPrompt("reconnected"))
+
 		w.Close()
 		require.False(t, isPrompt("after"))
+	})
+}
+
+func TestCommitDelay_IsSkippedAtEndOfChain(t *testing.T) {
+	withChain(t, 2, func(t *testing.T, _ *fixture, a *member, chain []*member) {
+		last := chain[1]
+		defer last.watch(last.state().Revision(), "k").Close()
+
+		a.write("k", "v")
+		synctest.Wait()
+		require.Equal(t, "v", last.appliedValue("k"))
+	})
+}
+
+// A primary of version 0.4.0 closes the stream when it receives an unknown frame.
+func TestStandby_ReportsNoWatchersToOlderPrimary(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		a.write("k", "v")
+		f.requireSameState(a, b)
+		defer b.watch(b.state().Revision(), "k").Close()
+		last := b.seq()
+		a.crash()
+
+		var received []frame.Type
+		fakePrimary(t, func(peer *fakePeer) {
+			record := epochStartAt(protocol.Position{Epoch: 1, Seq: last + 1})
+			_, _ = peer.conn.Write(encodeJSON(frameWelcome, 1, welcomeMessage{V: wire.Format, CommonEnd: last}))
+			_, _ = peer.conn.Write(frame.Append(nil, frameRecords, 1, record))
+			for {
+				h, _, err := frame.Read(peer.in, nil)
+				if err != nil {
+					return
+				}
+				received = append(received, h.Type)
+			}
+		})(f, b)
+		time.Sleep(time.Second)
+		synctest.Wait()
+
+		require.Contains(t, received, frameAck)
+		require.NotContains(t, received, frameWatchers)
+		f.net.Crash("a")
 	})
 }
 
