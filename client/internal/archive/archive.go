@@ -22,7 +22,8 @@ import (
 type storage interface {
 	// list calls fn for each file whose name starts with namePrefix, and possibly for others.
 	list(ctx context.Context, fn func(name string, size int64)) error
-	// open returns a file's contents and size, which is -1 if unknown. The error matches [fs.ErrNotExist] if there is no such file.
+	// open returns a file's contents and size, which is -1 if unknown. The error matches [fs.ErrNotExist] if there is
+	// no such file.
 	open(ctx context.Context, name string) (io.ReadCloser, int64, error)
 	// create durably stores the output of write. The file never becomes visible with only part of the output.
 	create(ctx context.Context, name string, write func(io.Writer) error) error

@@ -210,7 +210,8 @@ func TestUpload_RequestsEncryption(t *testing.T) {
 		err = b.create(t.Context(), "name", nil)
 		require.Equal(t, e == Encryption{}, strings.Contains(err.Error(), "whether a policy requires --sse"), err)
 		sent := <-headers
-		require.Equal(t, e, Encryption{sent.Get("X-Amz-Server-Side-Encryption"), sent.Get("X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id")})
+		got := Encryption{sent.Get("X-Amz-Server-Side-Encryption"), sent.Get("X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id")}
+		require.Equal(t, e, got)
 	}
 }
 
