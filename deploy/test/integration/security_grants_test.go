@@ -89,7 +89,7 @@ func TestRevoke_EndsOnlyWatchesOfThatMap(t *testing.T) {
 		require.NoError(t, err)
 		defer lib.Close()
 		_, err = lib.Get(ctx, "k")
-		require.ErrorContains(t, err, "check its grants")
+		require.ErrorContains(t, err, "user ann has no grant for this map")
 	})
 }
 
