@@ -32,7 +32,7 @@ import (
 // order. This is safe because replicas ignore older versions.
 //
 // Even the latest assignment may lag behind the registry, so nothing is deleted merely because an assignment omits it.
-// See "Persistent state" in pkg/protocol/DESIGN.md.
+// See "Persistent state" in docs/protocol.md.
 
 const (
 	// pushInterval is how often a primary pushes the assignment to members that are not following it.

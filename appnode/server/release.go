@@ -36,7 +36,7 @@ import (
 //
 // Confirmation runs on its own goroutine, because a request to a dead primary is slow and must not block Run from
 // opening replicas. The rules are implemented by [replication.StrayReplica]. See "Deleting stray replicas" in
-// pkg/protocol/DESIGN.md.
+// docs/protocol.md.
 
 const (
 	// confirmInterval is the minimum interval between rounds of confirmation requests.

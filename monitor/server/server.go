@@ -220,7 +220,7 @@ func open(ctx context.Context, o Options, bucketClient consensus.BucketClient) (
 	m.requests = newRequestTally(m.membership.PeerReports)
 
 	var logFlagsOnce sync.Once
-	o.Protocol.Generation = rand.Text() // See pkg/protocol/DESIGN.md, "Stale registry detection".
+	o.Protocol.Generation = rand.Text() // See docs/protocol.md, "Stale registry detection".
 	m.coordinator = coordinator.New(coordinator.Options{
 		Name:           o.Name,
 		Store:          m.store,

@@ -92,7 +92,7 @@ type effects struct {
 // new one. The overlap does not endanger data, because replicas validate every request themselves.
 //
 // The state machine uses no clock, network or lock. [Holder] calls step from a single goroutine and applies the
-// effects. See "Reads on the primary" in pkg/protocol/DESIGN.md for read-index rounds.
+// effects. See "Reads on the primary" in docs/protocol.md for read-index rounds.
 type state struct {
 	phase protocol.VIPState
 	epoch protocol.Epoch // epoch in which the VIP is awaited or held

@@ -44,7 +44,7 @@ type guideStep struct {
 // nonGuidePages lists the pages whose blocks need no step. New pages count as guides by default.
 var nonGuidePages = []string{
 	"getting-started.md", "etcd.md", "kubernetes.md", // covered by other tests
-	"http-api.md", "performance.md",
+	"http-api.md", "performance.md", "protocol.md",
 }
 
 var (

@@ -137,7 +137,7 @@ type Options struct {
 //   - Deferred work is never lost. It remains flagged in registryDirty, needsPublish or the rules' TickDue, and the
 //     step arms the timer to pick it up.
 //
-// In a small cluster the pauses are at most a few microseconds. See pkg/protocol/DESIGN.md, section 11 for the rules
+// In a small cluster the pauses are at most a few microseconds. See docs/protocol.md, section 11 for the rules
 // and section 12 for scaling to many maps.
 type Coordinator struct {
 	opts   Options

@@ -30,7 +30,7 @@ type Mutant struct {
 	Edits []Edit
 }
 
-// Edit replaces Old with New in File, which is relative to the test's directory. Old must occur exactly once, so that a
+// Edit replaces Old with New in File, which is relative to the current directory. Old must occur exactly once, so that a
 // mutant cannot silently go out of date.
 type Edit struct{ File, Old, New string }
 
@@ -71,7 +71,7 @@ func (m Mutant) editedFiles() (map[string]string, error) {
 
 // Trial selects the tests that must catch a mutant.
 type Trial struct {
-	Package string        // import path, or "." for the test's directory
+	Package string        // patterns for go test, separated by spaces; "." is the current directory
 	Tests   string        // pattern for go test -run; "" runs all tests
 	Env     []string      // extra environment variables as NAME=value; may select the short suite
 	Timeout time.Duration // test timeout; 0 means 5 minutes
@@ -98,7 +98,8 @@ var (
 // failures are reported in the Result. It returns an error only if the trial could not be completed, such as when the
 // mutant does not compile or its tests do not finish.
 func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
-	if t.Package == "./..." {
+	packages := strings.Fields(t.Package)
+	if len(packages) > 1 {
 		// The edited package's own tests catch most mutants, and building all other test binaries dominates the time.
 		own := t
 		own.Package = "./" + filepath.Dir(m.Edits[0].File)
@@ -119,7 +120,7 @@ func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 		args = append(args, "-run", t.Tests)
 	}
 	start := time.Now()
-	cmd := exec.CommandContext(ctx, "go", append(args, t.Package)...)
+	cmd := exec.CommandContext(ctx, "go", append(args, packages...)...)
 	// Clear Env so that the tests do not recursively run their own mutants.
 	cmd.Env = slices.Concat(os.Environ(), []string{testsize.Variable + "=1"}, t.Env, []string{Env + "="})
 	out, err := cmd.CombinedOutput()

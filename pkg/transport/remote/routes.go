@@ -34,7 +34,7 @@ import (
 //     next monitor.
 //
 // A stale route only delays requests. It cannot cause a stale read or a lost write, because a deposed primary cannot
-// complete them; see pkg/protocol/DESIGN.md.
+// complete them; see docs/protocol.md.
 type routeTable struct {
 	monitors []string
 	log      zerolog.Logger

@@ -1,0 +1,22 @@
+package mutants
+
+import (
+	"log"
+	"os"
+	"testing"
+)
+
+const (
+	simulationPackage = "./deploy/test/simulation"
+	// corePackages are the state machines, and the simulation that runs them together.
+	corePackages = "./pkg/protocol/... " + simulationPackage
+)
+
+// TestMain changes to the repository's root, to which the mutants' paths are relative.
+func TestMain(m *testing.M) {
+	if err := os.Chdir("../../.."); err != nil {
+		log.Print(err)
+		os.Exit(1)
+	}
+	os.Exit(m.Run())
+}
