@@ -107,32 +107,42 @@ linters:
         # The pure core has no I/O, clock or goroutines, and imports no project package except error codes.
         protocol:
           list-mode: lax
-          files: ["${base-path}/pkg/protocol/**", "!$test", "!**/*test/*.go"]
-          allow: [understudy.example/pkg/protocol, understudy.example/pkg/problem]
+          files:
+            - ${base-path}/pkg/protocol/**
+            - ${base-path}/monitor/detector/**
+            - ${base-path}/monitor/failover/**
+            - ${base-path}/appnode/replication/**
+            - "!$test"
+            - "!**/*test/*.go"
+          allow:
+            - understudy.example/pkg/protocol
+            - understudy.example/pkg/problem
+            - understudy.example/monitor/detector
+            - understudy.example/monitor/failover
           deny:
-            - {pkg: understudy.example, desc: "pkg/protocol may import only pkg/problem from this project"}
-            - {pkg: net, desc: "pkg/protocol must not use the network"}
-            - {pkg: os, desc: "pkg/protocol must not use files"}
-            - {pkg: io, desc: "pkg/protocol must not perform I/O"}
-            - {pkg: sync, desc: "pkg/protocol must not use concurrency"}
-            - {pkg: context, desc: "pkg/protocol must not block"}
+            - {pkg: understudy.example, desc: "the pure core may import only itself and pkg/problem"}
+            - {pkg: net, desc: "the pure core must not use the network"}
+            - {pkg: os, desc: "the pure core must not use files"}
+            - {pkg: io, desc: "the pure core must not perform I/O"}
+            - {pkg: sync, desc: "the pure core must not use concurrency"}
+            - {pkg: context, desc: "the pure core must not block"}
             - {pkg: math/rand, desc: "pass randomness as an argument"}
             - {pkg: crypto/rand, desc: "pass randomness as an argument"}
         # Failover may import the registry. Otherwise failover, registry and replication are independent.
         protocol-failover:
           list-mode: lax
-          files: ["${base-path}/pkg/protocol/failover/**", "!$test"]
+          files: ["${base-path}/monitor/failover/**", "!$test"]
           deny:
-            - {pkg: understudy.example/pkg/protocol/replication, desc: "monitors observe replicas only through reports"}
+            - {pkg: understudy.example/appnode/replication, desc: "monitors observe replicas only through reports"}
         failover-detector:
           list-mode: strict
-          files: ["${base-path}/pkg/protocol/failover/internal/detector/**", "!$test"]
+          files: ["${base-path}/monitor/detector/**", "!$test"]
           allow: [$gostd]
         # Failover's internal packages import neither failover nor each other, except that admission uses the
         # detector.
         failover-parts:
           list-mode: strict
-          files: ["${base-path}/pkg/protocol/failover/internal/**", "!**/internal/admission/*.go", "!$test"]
+          files: ["${base-path}/monitor/failover/internal/**", "!**/internal/admission/*.go", "!$test"]
           allow:
             - $gostd
             - understudy.example/pkg/problem
@@ -140,25 +150,25 @@ linters:
             - understudy.example/pkg/protocol/registry
         failover-admission:
           list-mode: strict
-          files: ["${base-path}/pkg/protocol/failover/internal/admission/**", "!$test"]
+          files: ["${base-path}/monitor/failover/internal/admission/**", "!$test"]
           allow:
             - $gostd
             - understudy.example/pkg/problem
             - understudy.example/pkg/protocol$
             - understudy.example/pkg/protocol/registry
-            - understudy.example/pkg/protocol/failover/internal/detector
+            - understudy.example/monitor/detector
         protocol-replication:
           list-mode: lax
-          files: ["${base-path}/pkg/protocol/replication/*.go", "!$test"]
+          files: ["${base-path}/appnode/replication/*.go", "!$test"]
           deny:
-            - {pkg: understudy.example/pkg/protocol/failover, desc: "a replica depends only on its configuration"}
+            - {pkg: understudy.example/monitor/failover, desc: "a replica depends only on its configuration"}
             - {pkg: understudy.example/pkg/protocol/registry, desc: "a replica depends only on its configuration"}
         protocol-registry:
           list-mode: lax
           files: ["${base-path}/pkg/protocol/registry/**", "!$test"]
           deny:
-            - {pkg: understudy.example/pkg/protocol/failover, desc: "the registry depends only on its own state"}
-            - {pkg: understudy.example/pkg/protocol/replication, desc: "the registry depends only on its own state"}
+            - {pkg: understudy.example/monitor/failover, desc: "the registry depends only on its own state"}
+            - {pkg: understudy.example/appnode/replication, desc: "the registry depends only on its own state"}
         # Replicas of a map agree only if its state is a deterministic function of the journal records.
         store:
           list-mode: lax
@@ -190,7 +200,7 @@ linters:
       analyze-types: true
       forbid:
         - pattern: ^time\.(Now|Since|Until|After|AfterFunc|Sleep|Tick|NewTimer|NewTicker)$
-          msg: "clock: pkg/protocol takes the time as an argument"
+          msg: "clock: the pure core takes the time as an argument"
         - pattern: ^os\.Exit$
           msg: "exit: only main exits"
         - pattern: ^log\.(Print|Fatal|Panic)(f|ln)?$
@@ -235,7 +245,7 @@ linters:
       - common-false-positives # mostly from gosec
       - std-error-handling # unchecked Close, Flush and similar cleanup calls
     rules:
-      - path-except: (^|/)pkg/protocol/
+      - path-except: (^|/)(pkg/protocol|monitor/detector|monitor/failover|appnode/replication)/
         linters: [forbidigo]
         text: "clock:"
       - path: _test\.go$

@@ -7,9 +7,9 @@ import (
 	"sync"
 	"time"
 
+	"understudy.example/appnode/replication"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replication"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/rpc"

@@ -1,6 +1,6 @@
 // Package server wires together a monitor's components and serves its HTTP API:
 //   - Package consensus replicates the registry among the monitors.
-//   - Package coordinator drives the failover rules in pkg/protocol/failover.
+//   - Package coordinator drives the failover rules in monitor/failover.
 //   - Package admin executes admin requests, and package hook notifies external systems of failovers.
 //   - Package endpoint serves client requests, as it does on a node.
 //

@@ -15,11 +15,11 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/monitor/failover"
 	"understudy.example/monitor/internal/coordinator"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/access"

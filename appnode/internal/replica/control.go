@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"understudy.example/appnode/replication"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/replication"
 	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/wake"
 )

@@ -19,7 +19,7 @@ var counterexamplePattern = regexp.MustCompile(`Messages: +\t(.*): found in (\d+
 
 // TestExplorationMutants checks that the exploration kills every mutant, and logs the shortest counterexample.
 func TestExplorationMutants(t *testing.T) {
-	trial := mutant.Trial{Package: "./pkg/protocol/replication", Tests: "^TestExploration$", Env: []string{"UNDERSTUDY_EXPLORE=" + mutantStates}}
+	trial := mutant.Trial{Package: "./appnode/replication", Tests: "^TestExploration$", Env: []string{"UNDERSTUDY_EXPLORE=" + mutantStates}}
 	mutanttest.Run(t, slices.Concat(mutants(), scriptedMutants()), trial, func(t *testing.T, r mutant.Result) {
 		shortest, scope, finding := 1<<30, "", ""
 		for _, f := range counterexamplePattern.FindAllStringSubmatch(r.Output, -1) {

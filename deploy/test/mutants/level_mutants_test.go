@@ -22,7 +22,7 @@ func TestLevelMutants(t *testing.T) {
 
 // levelWaitMutants returns the mutants for the delay before the feature level is raised automatically.
 func levelWaitMutants() []mutant.Mutant {
-	const wait, stored = "pkg/protocol/failover/level.go", "pkg/protocol/registry/level.go"
+	const wait, stored = "monitor/failover/level.go", "pkg/protocol/registry/level.go"
 	return []mutant.Mutant{
 		mutant.One("the level rises only after the delay", wait, "case l.elapsed >= m.cfg.LevelDelay:", "case l.elapsed >= 0:"),
 		mutant.One("a clock jump does not count", wait, "min(max(gap, 0), suspensionTimeout)", "gap"),
@@ -32,13 +32,13 @@ func levelWaitMutants() []mutant.Mutant {
 		mutant.One("each level has its own delay", wait, " || l.level != reg.FeatureLevel", ""),
 		mutant.One("a rebuilt cluster is not new", wait, " || l.rebuildEpoch != reg.RebuildEpoch", ""),
 		mutant.One("only a previously used level is restored immediately", wait, "min(next, m.UsedLevel())", "next"),
-		mutant.One("a rebuild rejects older nodes", "pkg/protocol/failover/internal/rebuild/rebuild.go", "used = max(used, n.Level)", "_ = n"),
-		mutant.One("an older node cannot join a rebuilt cluster", "pkg/protocol/failover/node.go",
+		mutant.One("a rebuild rejects older nodes", "monitor/failover/internal/rebuild/rebuild.go", "used = max(used, n.Level)", "_ = n"),
+		mutant.One("an older node cannot join a rebuilt cluster", "monitor/failover/node.go",
 			"FeatureLevel: m.UsedLevel(), Liveness", "FeatureLevel: m.reg.FeatureLevel, Liveness"),
 		mutant.One("a delayed update does not undo a reset", stored, "min(u.Elapsed, reg.LevelWait)", "u.Elapsed"),
 	}
 }
 
 func TestLevelWaitMutants(t *testing.T) {
-	mutanttest.Run(t, levelWaitMutants(), mutant.Trial{Package: "./pkg/protocol/failover", Tests: "Level"}, nil)
+	mutanttest.Run(t, levelWaitMutants(), mutant.Trial{Package: "./monitor/failover", Tests: "Level"}, nil)
 }

@@ -9,7 +9,7 @@ import (
 
 // removalMutants returns the mutants for deferring the removal of a standby.
 func removalMutants() []mutant.Mutant {
-	const file = "pkg/protocol/failover/removal.go"
+	const file = "monitor/failover/removal.go"
 	return []mutant.Mutant{
 		mutant.One("only a later response ends a deferral", file, "responses > deferral.responses", "responses > 0"),
 		mutant.One("a deferral times out", file, " || now.Sub(deferral.since) >= timeout", ""),
@@ -21,5 +21,5 @@ func removalMutants() []mutant.Mutant {
 }
 
 func TestRemovalMutants(t *testing.T) {
-	mutanttest.Run(t, removalMutants(), mutant.Trial{Package: "./pkg/protocol/failover", Tests: "^TestDeferral_|^TestVIP_Failover"}, nil)
+	mutanttest.Run(t, removalMutants(), mutant.Trial{Package: "./monitor/failover", Tests: "^TestDeferral_|^TestVIP_Failover"}, nil)
 }

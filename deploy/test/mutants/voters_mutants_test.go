@@ -9,7 +9,7 @@ import (
 
 // votersMutants returns the mutants for monitors with stalled disks, and for adding a monitor.
 func votersMutants() []mutant.Mutant {
-	const file = "pkg/protocol/failover/voters.go"
+	const file = "monitor/failover/voters.go"
 	return []mutant.Mutant{
 		mutant.One("only a stalled leader isolates itself", file, "if !v.byName(leader).isStalled() {", "if false {"),
 		mutant.One("only fast disks can elect", file, " || !voter.FastDisk", ""),
@@ -26,5 +26,5 @@ func votersMutants() []mutant.Mutant {
 }
 
 func TestVotersMutants(t *testing.T) {
-	mutanttest.Run(t, votersMutants(), mutant.Trial{Package: "./pkg/protocol/failover", Tests: "Voters"}, nil)
+	mutanttest.Run(t, votersMutants(), mutant.Trial{Package: "./monitor/failover", Tests: "Voters"}, nil)
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/protocol/failover"
+	"understudy.example/monitor/failover"
 )
 
 // The rule table in docs/protocol.md is generated. Set UPDATE_RULES=1 to regenerate it.

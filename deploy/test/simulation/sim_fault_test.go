@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/appnode/replication"
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/protocol/replication"
 )
 
 // faultMix selects the kinds and the frequency of faults. Each seed enables a different subset (swarm testing), because

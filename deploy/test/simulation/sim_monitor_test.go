@@ -7,10 +7,10 @@ import (
 	"strconv"
 	"time"
 
+	"understudy.example/appnode/replication"
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/protocol/replication"
 )
 
 // monitorProcess is one incarnation of a monitor. The registry is replicated on all monitors' disks and survives

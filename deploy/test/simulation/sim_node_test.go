@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/appnode/replication"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/protocol/replication"
 )
 
 // process is one incarnation of a node. It is a simplified model of the code that drives the replication core.

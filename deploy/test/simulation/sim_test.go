@@ -15,9 +15,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/appnode/replication"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/protocol/replication"
 	"understudy.example/pkg/testkit/testsize"
 )
 

@@ -3,7 +3,7 @@ package simulation
 import (
 	"time"
 
-	"understudy.example/pkg/protocol/failover"
+	"understudy.example/monitor/failover"
 )
 
 // monitorDisk is the disk state of one monitor incarnation.

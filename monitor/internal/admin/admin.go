@@ -21,10 +21,10 @@ import (
 
 	"github.com/go-chi/chi/v5"
 
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
 )

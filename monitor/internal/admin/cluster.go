@@ -11,9 +11,9 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"

@@ -14,11 +14,11 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"

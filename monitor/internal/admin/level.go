@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/transport/wire"
 )
 

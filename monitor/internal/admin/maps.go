@@ -6,9 +6,9 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
 )

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
 )

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"understudy.example/pkg/protocol/failover"
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )

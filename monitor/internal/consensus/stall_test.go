@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/protocol/failover"
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )

@@ -22,8 +22,8 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"

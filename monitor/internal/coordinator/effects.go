@@ -12,9 +12,9 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/transport/wire"

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/reroute"
 	"understudy.example/pkg/transport/wire"

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
 )

@@ -5,8 +5,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/monitor/failover"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover"
 )
 
 // No failover is possible while the registry cannot commit.

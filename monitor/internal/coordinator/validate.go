@@ -12,7 +12,7 @@ import (
 //
 // The rules defer a standby's removal until the primary passes a reachability check, which is a request on a new
 // connection. Otherwise an unreachable primary could remove every standby able to replace it. See removal.go in
-// pkg/protocol/failover.
+// monitor/failover.
 //
 // The check usually completes within milliseconds, so a deferred change waits here until the deadline set by the rules,
 // and is validated again after each successful check. Other changes complete immediately. All changes come from one

@@ -1,6 +1,6 @@
 // Package reroute routes requests to a map's primary and retries them when the primary fails. Monitors, nodes and the
 // Go library all use it, so clients see a failover as a pause rather than an error. It does not choose the primary:
-// pkg/protocol/failover does, and a [Route] carries the result.
+// monitor/failover does, and a [Route] carries the result.
 //
 // A [Client] is a [kv.Service] for one map, and [Maps] manages one client per map. While no primary is known to be
 // serving, a client buffers its requests. The request timeout covers all attempts of a request. Every write carries an

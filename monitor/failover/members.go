@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/monitor/failover/internal/admission"
+	"understudy.example/monitor/failover/internal/placement"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover/internal/admission"
-	"understudy.example/pkg/protocol/failover/internal/placement"
 	"understudy.example/pkg/protocol/registry"
 )
 

@@ -7,10 +7,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/monitor/failover/internal/rebuild"
 	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover/internal/rebuild"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
 	"understudy.example/pkg/testkit/testsize"

@@ -3,8 +3,8 @@ package failover
 import (
 	"slices"
 
+	"understudy.example/monitor/failover/internal/rebuild"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover/internal/rebuild"
 	"understudy.example/pkg/protocol/registry"
 )
 

@@ -1,8 +1,8 @@
 package failover
 
 import (
+	"understudy.example/monitor/failover/internal/placement"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover/internal/placement"
 	"understudy.example/pkg/protocol/registry"
 )
 

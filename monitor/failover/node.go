@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/monitor/detector"
+	"understudy.example/monitor/failover/internal/admission"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover/internal/admission"
-	"understudy.example/pkg/protocol/failover/internal/detector"
 	"understudy.example/pkg/protocol/registry"
 )
 

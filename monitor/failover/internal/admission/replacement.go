@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/monitor/detector"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover/internal/detector"
 )
 
 // A replacement node is a process that uses a registered name with a different data directory, usually an empty one. It

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/protocol/failover/internal/admission"
-	"understudy.example/pkg/protocol/failover/internal/rebuild"
+	"understudy.example/monitor/failover/internal/admission"
+	"understudy.example/monitor/failover/internal/rebuild"
 	"understudy.example/pkg/protocol/registry"
 )
 

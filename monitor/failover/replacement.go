@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/monitor/failover/internal/rebuild"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover/internal/rebuild"
 	"understudy.example/pkg/protocol/registry"
 )
 

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
+	"understudy.example/monitor/detector"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover/internal/detector"
 	"understudy.example/pkg/protocol/registry"
 )
 

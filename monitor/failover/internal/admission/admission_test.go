@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/monitor/detector"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover/internal/detector"
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 

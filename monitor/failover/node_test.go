@@ -7,9 +7,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/monitor/failover/internal/rebuild"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover/internal/rebuild"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
 )

@@ -13,9 +13,9 @@ import (
 	"cmp"
 	"time"
 
+	"understudy.example/monitor/detector"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/failover/internal/detector"
 	"understudy.example/pkg/protocol/registry"
 )
 
