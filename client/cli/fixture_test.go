@@ -1,0 +1,215 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/fakemap"
+	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// fakeMonitor is a monitor with scripted responses, keyed by "METHOD /path". It also acts as the primary of the maps
+// default and orders for the client library.
+type fakeMonitor struct {
+	address   string
+	clock     *web.Clock
+	data      *fakemap.Map
+	ordersMap *fakemap.Map
+	rpcServer *rpc.Server
+	onLine    func(lines int) // called after each line that runUntilLines reads
+	mu        sync.Mutex      // guards the fields below
+	handlers  map[string]http.HandlerFunc
+	received  []string // method, URI and body of each request
+}
+
+func newFakeMonitor(t *testing.T) *fakeMonitor {
+	t.Helper()
+	srv := httptest.NewUnstartedServer(nil)
+	t.Cleanup(srv.Close)
+
+	f := newUnstartedFakeMonitor(t, srv.Listener.Addr().String())
+	srv.Config.Handler = f
+	srv.Start()
+	return f
+}
+
+// newUnstartedFakeMonitor returns a fakeMonitor that the caller must serve at address.
+func newUnstartedFakeMonitor(t *testing.T, address string) *fakeMonitor {
+	t.Helper()
+	f := &fakeMonitor{clock: web.NewClock(zerolog.Nop()), handlers: map[string]http.HandlerFunc{}, data: fakemap.New("app1"), ordersMap: fakemap.New("app2")}
+	maps := kv.ByMap(func(id protocol.MapID) (kv.Service, error) {
+		if id == ordersID {
+			return f.ordersMap, nil
+		}
+		return f.data, nil
+	})
+	f.rpcServer = rpc.NewServer(rpc.Services{
+		Local: maps, Any: maps, CheckServing: func(context.Context, protocol.MapID, bool) error { return nil },
+	}, nil, zerolog.Nop())
+	t.Cleanup(f.rpcServer.Close)
+	f.address = address
+	f.stream("/v1/events", f.primaryEvent(t), event(t, "7", wire.EventPrimary, f.ordersPrimary()))
+	f.on("GET /v1/maps/orders", wire.MapStatus{Map: ordersID, Name: "orders"})
+	f.on("GET /v1/maps/users", protocol.NoSuchMapError("users"))
+	return f
+}
+
+func (f *fakeMonitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	switch r.URL.Path {
+	case wire.PathClock:
+		f.clock.ServeHTTP(w, r)
+		return
+	case rpc.Path:
+		f.rpcServer.ServeHTTP(w, r)
+		return
+	}
+	body, _ := io.ReadAll(r.Body)
+	f.mu.Lock()
+	f.received = append(f.received, strings.TrimSpace(r.Method+" "+r.RequestURI+" "+string(body)))
+	h := f.handlers[r.Method+" "+r.URL.Path]
+	f.mu.Unlock()
+	if h == nil {
+		web.WriteError(w, problem.Errorf(problem.NotFound, "the fake has no %s %s", r.Method, r.URL.Path))
+		return
+	}
+	h(w, r)
+}
+
+func (f *fakeMonitor) requests() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.received
+}
+
+// on sets the response to a call. Strings are sent verbatim, problems as errors, and anything else as JSON.
+func (f *fakeMonitor) on(call string, response any) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.handlers[call] = func(w http.ResponseWriter, _ *http.Request) {
+		switch a := response.(type) {
+		case string:
+			_, _ = io.WriteString(w, a)
+		case *problem.Error:
+			web.WriteError(w, a)
+		default:
+			_ = json.NewEncoder(w).Encode(a)
+		}
+	}
+}
+
+type result struct {
+	code           int
+	stdout, stderr string
+}
+
+func run(t *testing.T, stdin string, args ...string) result {
+	t.Helper()
+	var out, errs strings.Builder
+	code := Process{
+		Args: args, Env: func(string) string { return "" },
+		Stdin: strings.NewReader(stdin), Stdout: &out, Stderr: &errs,
+	}.Run(t.Context())
+	return result{code, out.String(), errs.String()}
+}
+
+func (f *fakeMonitor) run(t *testing.T, args ...string) result {
+	t.Helper()
+	return run(t, "", append([]string{"--monitor", f.address}, args...)...)
+}
+
+func (f *fakeMonitor) put(t *testing.T, pairs ...string) {
+	t.Helper()
+	for i := 0; i < len(pairs); i += 2 {
+		f.write(t, kv.Op{Kind: kv.OpPut, Key: pairs[i], Value: pairs[i+1]})
+	}
+}
+
+// write applies ops to the default map.
+func (f *fakeMonitor) write(t *testing.T, ops ...kv.Op) {
+	t.Helper()
+	_, err := f.data.Txn(t.Context(), &kv.Txn{Then: ops})
+	require.NoError(t, err)
+}
+
+// revision returns the current revision of the default map.
+func (f *fakeMonitor) revision(t *testing.T) kv.Revision {
+	t.Helper()
+	res, err := f.data.Range(t.Context(), &kv.RangeRequest{End: kv.NoEnd})
+	require.NoError(t, err)
+	return res.Revision
+}
+
+const ordersID protocol.MapID = 7
+
+func (f *fakeMonitor) ordersPrimary() wire.PrimaryEvent {
+	return wire.PrimaryEvent{Cluster: "c1", Map: ordersID, MapName: "orders", Name: "app2", Address: f.address, Epoch: 1, Version: 1, Serving: true}
+}
+
+// stream makes path send events and then keep the response open.
+func (f *fakeMonitor) stream(path string, events ...[]byte) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.handlers["GET "+path] = func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", web.EventsType)
+		for _, e := range events {
+			_, _ = w.Write(e)
+		}
+		_ = http.NewResponseController(w).Flush()
+		<-r.Context().Done()
+	}
+}
+
+func event(t *testing.T, id, name string, v any) []byte {
+	t.Helper()
+	text, err := json.Marshal(v)
+	require.NoError(t, err)
+	return web.AppendEvent(nil, id, name, text)
+}
+
+func (f *fakeMonitor) primaryEvent(t *testing.T) []byte {
+	t.Helper()
+	return event(t, "7", wire.EventPrimary, wire.PrimaryEvent{
+		Cluster: "c1", MapName: "default", Name: "app1", Address: f.address, Epoch: 3, Version: 9, Serving: true,
+	})
+}
+
+// runUntilLines runs a command until it has printed n lines, then interrupts it like Ctrl-C.
+func (f *fakeMonitor) runUntilLines(t *testing.T, n int, args ...string) (lines []string, code int) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	out, in := io.Pipe()
+	done := make(chan int, 1)
+	go func() {
+		done <- Process{
+			Args: append([]string{"--monitor", f.address}, args...), Env: func(string) string { return "" },
+			Stdin: strings.NewReader(""), Stdout: in, Stderr: io.Discard,
+		}.Run(ctx)
+		_ = in.Close()
+	}()
+	scanner := bufio.NewScanner(out)
+	for len(lines) < n && scanner.Scan() {
+		lines = append(lines, scanner.Text())
+		if f.onLine != nil {
+			f.onLine(len(lines))
+		}
+	}
+	cancel()
+	_, _ = io.Copy(io.Discard, out) // drain
+	return lines, <-done
+}

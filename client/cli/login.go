@@ -1,0 +1,375 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/dialer"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file selects the login file for --login, and writes those of --write-login and user refresh-login.
+
+// chooseLoginFile selects the login file and rejects conflicting options. The flag overrides all environment variables,
+// so --login also works in a shell configured for the operator.
+func (a *arguments) chooseLoginFile(env func(string) string) error {
+	changedFlags := a.changedFlags
+	switch {
+	case changedFlags["login"] && (a.loginFile == "" || a.loginFile == "-"),
+		changedFlags["write-login"] && a.newLoginFile == "":
+		return errors.New("missing login file name, such as shop.login")
+	case changedFlags["login"] && a.command.route == noLogin:
+		return errors.New("this command does not log in: omit --login")
+	case changedFlags["write-login"] && a.certDir != "":
+		return errors.New("--write-login and --cert are mutually exclusive: a login file uses a password")
+	case a.newLoginFile == "-" && a.json:
+		return errors.New("--write-login - and -o json are mutually exclusive: both use standard output")
+	case a.command.route == noLogin:
+		return nil
+	}
+	origin := "--login"
+	if a.loginFile == "" {
+		origin, a.loginFile = envLogin, env(envLogin)
+	}
+	if a.loginFile == "" {
+		return nil
+	}
+	for _, other := range []struct{ flag, variable string }{
+		{"monitor", envMonitor},
+		{"secret-file", envSecretFile},
+		{"user", envUser},
+		{"password-file", envPasswordFile},
+		{"ca-file", envCAFile},
+	} {
+		if other.flag == "monitor" && a.monitorFlag != "" {
+			continue // The flag overrides the file's addresses, for a tunnel such as kubectl port-forward.
+		}
+
+		const conflict = "%s conflicts with %s: the login file contains the addresses and credentials, so unset one of the two"
+		if changedFlags[other.flag] {
+			return fmt.Errorf(conflict, origin, "--"+other.flag)
+		}
+		if origin == envLogin && env(other.variable) != "" {
+			return fmt.Errorf(conflict, origin, other.variable)
+		}
+	}
+	a.secretFile, a.user, a.passwordFile, a.caFile = "", "", "", ""
+	a.advice = "is the cluster running? If its addresses have changed, update the login file on a cluster machine " +
+		"with understudy user refresh-login " + a.loginFile
+	if a.monitorFlag != "" {
+		a.advice = "check --monitor, or omit it to use the addresses in " + a.loginFile
+	}
+	return nil
+}
+
+// loginWriter writes a login file. The cluster reveals a password only once, so everything that can fail is attempted
+// before the user is changed: the entire file is first written under a temporary name with a dummy password.
+type loginWriter struct {
+	login    secure.LoginFile
+	name     string      // file name, with symlinks resolved
+	existing fs.FileInfo // the user's existing login file at that name, or nil
+	temp     *os.File    // nil once it must be preserved
+	stdout   io.Writer   // if not nil, it receives the login and no file is written
+}
+
+// refreshLogin rewrites the addresses and certificates in a login file. It sends no request that changes the cluster.
+func (r runner) refreshLogin(ctx context.Context) error {
+	old, err := secure.ReadLoginFile(r.args.operand)
+	if err != nil {
+		return err
+	}
+
+	w, err := r.prepareLoginFile(ctx, r.args.operand, old.User)
+	if err != nil {
+		return err
+	}
+	defer w.close()
+
+	if w.existing == nil {
+		return fmt.Errorf("%s was deleted during the refresh", w.name)
+	}
+	if err := w.overwrite(w.login.Text()); err != nil {
+		return err
+	}
+	if err := w.publish(w.temp.Name()); err != nil {
+		return err
+	}
+	r.describeLoginFile(w)
+	return w.syncDir()
+}
+
+// prepareLoginFile returns a writer for the user's login file, or nil if name is empty. The caller must close it. The
+// cluster is not modified.
+func (r runner) prepareLoginFile(ctx context.Context, name, user string) (*loginWriter, error) {
+	if name == "" {
+		return nil, nil
+	}
+	status, err := r.monitors.Cluster(ctx)
+	if err != nil {
+		return nil, err
+	}
+	w := &loginWriter{login: loginAddresses(status), name: name}
+	w.login.User = user
+	w.login.Map = r.args.mapName
+	w.login.Authority = r.login.Authority()
+	if err := checkCA(&w.login, status); err != nil {
+		return nil, err
+	}
+
+	if r.args.newLoginFile == "-" {
+		w.stdout = r.Stdout
+	} else if err := r.checkExistingLogin(ctx, w); err != nil {
+		return nil, err
+	}
+
+	draft := w.login
+	draft.Password, _ = access.NewPassword(draft.User)
+	if _, err := secure.ParseLoginFile(draft.Text()); err != nil {
+		return nil, fmt.Errorf("the login file would be invalid, so no user was changed: %w", err)
+	}
+	if w.stdout != nil {
+		return w, nil
+	}
+
+	if err := w.createTemp(draft.Text()); err != nil {
+		w.close()
+		return nil, fmt.Errorf("%s cannot be written, so no user was changed: %w", w.name, err)
+	}
+	return w, nil
+}
+
+// loginAddresses returns a login file with the cluster's addresses. Asynchronous standbys are omitted unless they are a
+// primary, because a client could stick to one and route its requests over the slow link and back.
+func loginAddresses(status wire.Cluster) (f secure.LoginFile) {
+	for _, m := range status.MonitorProcesses() {
+		f.Monitors = append(f.Monitors, m.Address)
+	}
+	for _, n := range status.Nodes {
+		isPrimary := slices.ContainsFunc(status.Maps, func(m wire.MapStatus) bool { return m.Primary == n.Name })
+		if (n.Removed || n.Async) && !isPrimary {
+			continue
+		}
+		f.Nodes = append(f.Nodes, n.Address)
+		if _, port, err := net.SplitHostPort(n.Address); err == nil && n.VIP.Address != "" {
+			f.VIP = cmp.Or(f.VIP, net.JoinHostPort(n.VIP.Address, port))
+		}
+	}
+	return f
+}
+
+// checkCA rejects a file that could not verify every process, now or after a secret rotation.
+func checkCA(f *secure.LoginFile, status wire.Cluster) error {
+	if status.Cluster == "" || len(status.Monitors) == 0 {
+		return problem.Errorf(problem.NoLeader, "%s", cmp.Or(status.NotJoinedReason, wire.NoClusterState))
+	}
+	encrypted := false
+	for name, e := range status.EncryptionStatuses {
+		if e == nil {
+			continue
+		}
+		encrypted = true
+		if slices.ContainsFunc(e.SecretIDs, func(id string) bool { return !f.HasSecret(id) }) {
+			return fmt.Errorf("the login file requires the CA of every secret that %s uses: "+
+				"run this command on that machine with its --secret-file", name)
+		}
+	}
+	if !encrypted {
+		return fmt.Errorf("this cluster is unencrypted and requires no login (docs/security.md#encryption): "+
+			"configure applications with the addresses %s", strings.Join(f.Addresses(), ","))
+	}
+	return nil
+}
+
+// checkExistingLogin inspects any existing file at the target path, which is replaced only if it is a valid login for
+// the same user and cluster. Its password and map are copied into w, because the cluster stores neither.
+func (r runner) checkExistingLogin(ctx context.Context, w *loginWriter) error {
+	if _, err := os.Lstat(w.name); errors.Is(err, fs.ErrNotExist) {
+		return r.checkUserIsNew(ctx)
+	}
+	reject := func(cause error) error {
+		return fmt.Errorf("%s was not replaced, and no user was changed: %w; specify another file or delete this one",
+			w.name, cause)
+	}
+	name, err := filepath.EvalSymlinks(w.name)
+	if err != nil {
+		return reject(err)
+	}
+	info, err := os.Stat(name)
+	if err != nil || !info.Mode().IsRegular() {
+		return reject(cmp.Or(err, errors.New("it is not a regular file")))
+	}
+	existing, err := secure.ReadLoginFile(name)
+	if err != nil {
+		return reject(err)
+	}
+	if existing.User != w.login.User {
+		return reject(fmt.Errorf("it belongs to user %s", existing.User))
+	}
+
+	w.name = name
+	w.existing = info
+	w.login.Password = existing.Password
+	w.login.Map = cmp.Or(w.login.Map, existing.Map)
+
+	err = r.tryLogin(ctx, &w.login)
+	// A cluster with no users responds that it knows none yet.
+	if code := problem.CodeOf(err); code == problem.Unauthenticated || code == problem.NoPrimary {
+		return reject(errors.New("its password is not valid in this cluster, and may belong to another one"))
+	}
+	return err
+}
+
+// checkUserIsNew rejects user add for an existing user whose password is unknown.
+func (r runner) checkUserIsNew(ctx context.Context) error {
+	if r.args.permission == "" || r.args.newPasswordFile != "" { // only user add has --can
+		return nil
+	}
+	users, err := r.monitors.Users(ctx)
+	if slices.ContainsFunc(users.Users, func(u wire.UserStatus) bool { return u.Name == r.args.operand }) {
+		return userExistsError(r.args.operand, r.args.newLoginFile)
+	}
+	return err
+}
+
+func userExistsError(user, file string) error {
+	return problem.Errorf(problem.StaleVersion, "user %[1]s already exists, and its password cannot be shown again: "+
+		"update its login file with understudy user refresh-login FILE, "+
+		"or use understudy user rotate %[1]s --write-login %[2]s", user, file)
+}
+
+// tryLogin verifies the credentials in f with a request that any user may send.
+func (r runner) tryLogin(ctx context.Context, f *secure.LoginFile) error {
+	login, err := secure.NewLogin(secure.Credentials{Login: f}, dialer.TCP().Dial, zerolog.Nop())
+	if err != nil {
+		return err
+	}
+	monitors := admin.New(admin.Options{
+		Monitors: r.args.monitors, Timeout: r.args.timeout,
+		Dial: login.Dial, Authorization: login.Authorization, Notify: r.notify,
+	})
+	defer monitors.Close()
+	_, err = monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: wire.PathClock})
+	return err
+}
+
+// createTemp writes text to a new private file in the target directory. A replacement inherits the old file's owner and
+// group so that the application can still read it, and also its mode unless that grants access to all users.
+func (w *loginWriter) createTemp(text []byte) (err error) {
+	w.temp, err = os.CreateTemp(filepath.Dir(w.name), filepath.Base(w.name)+".*"+disk.TempSuffix)
+	if err != nil {
+		return err
+	}
+	if w.existing != nil {
+		if owner, ok := w.existing.Sys().(*syscall.Stat_t); ok {
+			err = w.temp.Chown(int(owner.Uid), int(owner.Gid))
+		}
+		if mode := w.existing.Mode().Perm(); err == nil && mode&0o007 == 0 {
+			err = w.temp.Chmod(mode)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return w.overwrite(text)
+}
+
+// overwrite overwrites the file's contents with text, which must be the same length as in any earlier call.
+func (w *loginWriter) overwrite(text []byte) error {
+	if _, err := w.temp.WriteAt(text, 0); err != nil {
+		return err
+	}
+	return w.temp.Sync()
+}
+
+// finish writes the password and moves the file into place. An empty password keeps the existing one.
+func (w *loginWriter) finish(password string) error {
+	w.login.Password = cmp.Or(password, w.login.Password)
+	if w.login.Password == "" {
+		return userExistsError(w.login.User, w.name)
+	}
+	if w.stdout != nil {
+		_, err := w.stdout.Write(w.login.Text())
+		return err
+	}
+
+	if err := w.overwrite(w.login.Text()); err != nil {
+		return fmt.Errorf("%s was changed, but its password could not be stored: use understudy user rotate: %w",
+			w.login.User, err)
+	}
+	temp := w.temp.Name()
+	closeErr := w.temp.Close()
+	w.temp = nil
+	if err := errors.Join(closeErr, w.publish(temp)); err != nil {
+		return fmt.Errorf("%s was changed, and its login is in %s: %w", w.login.User, temp, err)
+	}
+	return w.syncDir()
+}
+
+func (w *loginWriter) syncDir() error {
+	return disk.OS().SyncDir("write a login file", filepath.Dir(w.name))
+}
+
+// publish moves the temporary file into place. It prefers link to rename because link fails if the name was taken
+// concurrently, but not all file systems support links.
+func (w *loginWriter) publish(temp string) error {
+	if w.existing == nil {
+		err := os.Link(temp, w.name)
+		if err == nil {
+			return os.Remove(temp)
+		}
+		if errors.Is(err, fs.ErrExist) {
+			return err
+		}
+	}
+	return os.Rename(temp, w.name)
+}
+
+// close removes the temporary file unless it contains the new password. w may be nil.
+func (w *loginWriter) close() {
+	if w != nil && w.temp != nil {
+		// The caller reports the original error, which matters more.
+		_ = w.temp.Close()
+		_ = os.Remove(w.temp.Name())
+	}
+}
+
+// describeLoginFile reports what was written and the file's limitations.
+func (r runner) describeLoginFile(w *loginWriter) {
+	f := &w.login
+	name := w.name
+	if w.stdout != nil {
+		name = "the login file"
+	}
+	r.notify(fmt.Sprintf("wrote %s, with the addresses %s", name, strings.Join(f.Addresses(), ", ")))
+
+	switch isRotation := !r.args.changedFlags["can"]; {
+	case f.Map != "":
+		r.notify("with this file, the CLI and the Go library use map " + f.Map)
+	case isRotation && w.existing == nil:
+		r.notify(`this file selects no map: if the previous one has a line map="NAME", copy it`)
+	}
+
+	if len(f.Nodes) < 2 {
+		r.notify("the cluster has fewer than two nodes: after they join, run understudy user refresh-login FILE")
+	} else if curl := f.CurlAddresses(); len(curl) == 1 {
+		r.notify("curl will use only " + curl[0] + ": fallback requires IP addresses that share a port")
+	}
+}

@@ -1,0 +1,49 @@
+package cli
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+)
+
+func TestRun_MapsRejectionsToExitCodes(t *testing.T) {
+	t.Parallel()
+	for code, want := range map[problem.Code]int{
+		problem.NotUpdatable:   problem.ExitRejected,
+		problem.OutcomeUnknown: problem.ExitUnavailable,
+		problem.NoPrimary:      problem.ExitUnavailable,
+		problem.TooLarge:       problem.ExitFailed,
+	} {
+		f := newFakeMonitor(t)
+		f.data.Fail = func(*kv.Txn) error { return problem.Errorf(code, "the reason why") }
+		got := f.run(t, "--timeout", "500ms", "put", "name", "Ada")
+		require.Equal(t, want, got.code, code)
+		require.Empty(t, got.stdout)
+		require.Contains(t, got.stderr, "the reason why")
+	}
+}
+
+func TestRun_ReportsUnreachableMonitor(t *testing.T) {
+	t.Parallel()
+	got := run(t, "", "--monitor", closedAddress, "--timeout", "400ms", "status")
+	require.Equal(t, problem.ExitUnavailable, got.code)
+	require.Equal(t,
+		"client: nothing listens at "+closedAddress+
+			": start a cluster with go run ./deploy/local or understudy init, or pass --monitor\n",
+		got.stderr)
+}
+
+func TestRun_ReportsInterruption(t *testing.T) {
+	f := newFakeMonitor(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	var out, errs strings.Builder
+	code := Process{Args: []string{"--monitor", f.address, "status"}, Env: func(string) string { return "" }, Stdout: &out, Stderr: &errs}.Run(ctx)
+	require.NotZero(t, code)
+	require.Equal(t, "client: interrupted: context canceled\n", errs.String())
+}

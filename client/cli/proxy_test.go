@@ -1,0 +1,97 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+)
+
+// writeProxyFiles changes to a directory that contains the files secret and shop.login, of a cluster that is down.
+func writeProxyFiles(t *testing.T) {
+	t.Chdir(t.TempDir())
+	require.NoError(t, os.WriteFile("secret", []byte(secure.GenerateSecret()), 0o600))
+
+	login := secure.LoginFile{User: "shop", Monitors: []string{"127.0.0.1:1"}, Map: "orders"}
+	login.Password, _ = access.NewPassword(login.User)
+	login.Authority = []byte(run(t, "", "cluster", "ca", "--secret-file", "secret").stdout)
+	require.NoError(t, os.WriteFile("shop.login", login.Text(), 0o600))
+}
+
+func TestProxy_RejectsBadInput(t *testing.T) {
+	writeProxyFiles(t)
+	used, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer used.Close()
+
+	for _, c := range []struct {
+		flags string
+		code  int
+		text  string
+	}{
+		{"--login missing", problem.ExitFailed, "no such file"},
+		{"--login .", problem.ExitFailed, "is a directory"},
+		{"--login secret", problem.ExitFailed, "not a valid login file"},
+		{"--secret-file secret", problem.ExitUsage, "never uses the cluster secret"},
+		{"--login shop.login --listen " + used.Addr().String(), problem.ExitFailed, "address already in use"},
+		{"--login shop.login --listen 0.0.0.0:0", problem.ExitUsage, "confirm with --expose-as"},
+		{"--login shop.login --expose-as=", problem.ExitUsage, "--expose-as is empty"},
+		{"--login shop.login --memory 64MiB", problem.ExitUsage, "--memory is too low"},
+		{"--login shop.login --map a/b", problem.ExitUsage, "not a valid map name"},
+	} {
+		res := run(t, "", strings.Fields("proxy "+c.flags)...)
+		require.Equal(t, c.code, res.code, c.flags)
+		require.Contains(t, res.stderr, c.text, c.flags)
+		require.Empty(t, res.stdout, c.flags)
+	}
+	require.NoFileExists(t, "shop.login.local-password")
+}
+
+// interruptingWriter interrupts a command when it first prints.
+type interruptingWriter struct {
+	io.Writer
+	interrupt context.CancelFunc
+}
+
+func (w interruptingWriter) Write(b []byte) (int, error) {
+	w.interrupt()
+	return w.Writer.Write(b)
+}
+
+func TestProxy_PrintsAddresses(t *testing.T) {
+	writeProxyFiles(t)
+	socket, err := filepath.Abs("s")
+	require.NoError(t, err)
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+
+	var out strings.Builder
+	code := Process{
+		Args:   strings.Fields("proxy --login shop.login --listen localhost:0 --listen ./s --health-listen 0.0.0.0:0"),
+		Env:    func(string) string { return "" },
+		Stdout: interruptingWriter{&out, interrupt},
+		Stderr: io.Discard,
+	}.Run(ctx)
+
+	require.Equal(t, problem.ExitOK, code)
+	require.Regexp(t, `^HTTP:     http://127.0.0.1:\d+/v1/kv
+etcd:     http://127.0.0.1:\d+
+Redis:    redis://127.0.0.1:\d+
+HTTP:     curl --unix-socket SOCKET http://localhost/v1/kv
+etcd:     unix://SOCKET
+Redis:    unix://SOCKET
+Metrics:  http://127.0.0.1:\d+/metrics
+Map:      orders
+Password: in shop.login.local-password, with any user name
+$`, strings.ReplaceAll(out.String(), socket, "SOCKET"))
+	require.NoFileExists(t, socket)
+}
