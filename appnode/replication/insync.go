@@ -50,6 +50,8 @@ func (p *Primary) reconcileInSync(now time.Time) {
 		p.resumedAt = now
 	}
 
+	// A member stays unless there is a reason to remove it. Any other standby first enters the maximal set, so that
+	// commits wait for it, and is requested once it has caught up.
 	want := []protocol.UUID{p.self.UUID}
 	for _, u := range p.peerIDs(make([]protocol.UUID, 0, typicalPeerCount)) {
 		standby := p.peers[u]
@@ -192,10 +194,12 @@ func (p *Primary) requestSet(want []protocol.UUID, now time.Time) {
 		return
 	}
 
+	// All requests on one version of the configuration accumulate, because the registry may accept any of them.
 	if !outstanding {
 		p.request = changeRequest{version: p.config.Version, added: map[protocol.UUID]string{}}
 	}
 
+	// Name the exact process of each new member, so that the registry rejects it if it has restarted since.
 	var added []protocol.ReplicaIncarnation
 	for _, u := range want {
 		standby := p.peers[u]
@@ -255,6 +259,7 @@ func (p *Primary) onConfigChange(before protocol.MapConfig, now time.Time) {
 		p.request = changeRequest{}
 	}
 
+	// The members of the new set no longer count as entering.
 	for _, u := range p.config.InSync {
 		if u == p.self.UUID {
 			continue
@@ -286,6 +291,7 @@ func (p *Primary) onConfigChange(before protocol.MapConfig, now time.Time) {
 		standby.lostRecords = standby.lostRecords && p.config.IsInSync(u)
 	}
 
+	// A smaller set can commit waiting writes, and a rejected request must be sent again.
 	p.resume("the map configuration has changed")
 	p.advanceCommit(now)
 	p.reconcileInSync(now)

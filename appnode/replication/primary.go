@@ -209,6 +209,7 @@ func (p *Primary) advanceCommit(now time.Time) {
 // HandleHello responds to a standby's handshake. If the handshake is accepted, conn supersedes the replica's previous
 // connection, and the standby is assumed to have no records until it acknowledges on conn.
 func (p *Primary) HandleHello(conn ConnID, h Hello, now time.Time) HelloResponse {
+	// Accept only another replica of this map, and only in this primary's epoch.
 	switch {
 	case p == nil || h.Epoch > p.accepted:
 		return HelloResponse{Rejected: problem.NotPrimary}
@@ -225,6 +226,7 @@ func (p *Primary) HandleHello(conn ConnID, h Hello, now time.Time) HelloResponse
 		return *rejection
 	}
 
+	// Handshakes can be handled out of order, and a late one must not displace the standby's current connection.
 	standby := p.peer(h.UUID)
 	if conn <= standby.latestConn {
 		return HelloResponse{Rejected: problem.StaleVersion, Why: "superseded by a newer connection from this standby"}
@@ -234,6 +236,8 @@ func (p *Primary) HandleHello(conn ConnID, h Hello, now time.Time) HelloResponse
 		p.disconnect(standby, now)
 	}
 
+	// Forget what earlier connections acknowledged, because the standby may have lost its disk in between. If it is
+	// still promotable but lacks committed records, it must leave the in-sync set.
 	commonEnd := CommonEnd(p.boundaries, p.last.Seq, h.Boundaries, h.Last)
 	_, promotable := p.inSyncAddress(h.UUID)
 	standby.conn = conn
@@ -245,6 +249,7 @@ func (p *Primary) HandleHello(conn ConnID, h Hello, now time.Time) HelloResponse
 	standby.lagBytes = p.limits.MaxEnterLagBytes + 1 // Keep it out of the maximal set until it acknowledges.
 	standby.lostRecords = promotable && commonEnd < p.commit
 
+	// A read-index round must be confirmed on this connection too.
 	standby.ackedRound, standby.pendingRound, standby.pendingSince = 0, 0, time.Time{}
 	if p.latestRound > 0 { // The caller resends the latest read-index round on this connection.
 		standby.pendingRound, standby.pendingSince = p.latestRound, now

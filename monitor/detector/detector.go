@@ -161,10 +161,13 @@ func (d *Detector) Status(name string) Status {
 // ProbeFailed returns true. timeout is the caller's timeout for probes of a suspect.
 func (d *Detector) Check(name string, timeout time.Duration, now time.Time) (a Action) {
 	n := d.nodes[name]
+
+	// An expired heartbeat only raises suspicion, because a lost packet looks the same as a crash.
 	if n.State == Alive && now.Sub(d.expiryStart(n)) > d.Expiry(n.remote) {
 		n.markSuspect(d.cfg.RetryInterval, now)
 	}
 
+	// Without heartbeats, probes stand in for them: see nextPoll.
 	if n.State != Suspect {
 		if !now.Before(d.nextPoll(n)) {
 			n.polledAt = now

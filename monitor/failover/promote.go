@@ -47,6 +47,7 @@ const reportSkew = 20 * time.Millisecond
 //
 // The current primary is a candidate only with includePrimary, so that it can start the next epoch after a restart.
 func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, err error) {
+	// Keep the reason for each replica that is passed over, so that a blocked failover can say what it waits for.
 	var reasons []protocol.Reason
 	for _, u := range f.config.InSync {
 		w := f.m.byUUID[u]

@@ -134,6 +134,8 @@ func (c *checker) checkMaps() {
 			continue
 		}
 
+		// Attribute the finding to the fault behind it. The monitor's reason adds detail only if no other finding gives
+		// it.
 		reason := m.Failover.Reason
 		f.Subject = Subject{KindMap, m.Name}
 		f.Cause = c.mapCause(m, monitorFault)
@@ -193,6 +195,7 @@ func (c *checker) mapAvailability(m wire.MapStatus) Finding {
 
 // mapCause returns the most likely cause of a map's finding, or nil.
 func (c *checker) mapCause(m wire.MapStatus, monitorFault *Ref) *Ref {
+	// Blame a member first: one that has failed before one that is merely unfit.
 	members := slices.Concat([]string{m.Primary}, m.InSync, m.Members)
 	cause := cmp.Or(c.cause(KindNode, members, nodeFaults...), c.cause(KindNode, members, DiskSlow, NodeNotReady, PriorityZero))
 	if cause == nil && len(m.InSync) < c.Settings.ReplicationFactor { // The faulty node may no longer be a member.
@@ -205,6 +208,7 @@ func (c *checker) mapCause(m wire.MapStatus, monitorFault *Ref) *Ref {
 		cause = c.cause(KindNode, eligible, nodeFaults...)
 	}
 
+	// The monitors are the cause if they could not carry out a failover.
 	switch {
 	case !m.Failover.Possible && m.Failover.Candidate != "": // The failover is limited.
 		cause = monitorFault
@@ -221,6 +225,7 @@ func (c *checker) mapCause(m wire.MapStatus, monitorFault *Ref) *Ref {
 }
 
 func (c *checker) checkCertificates() {
+	// If every certificate has expired, that is an outage, and the findings below are its details.
 	expired, running := 0, 0
 	for _, e := range c.EncryptionStatuses {
 		running++
@@ -272,6 +277,7 @@ func (c *checker) checkUpgrade() {
 		return
 	}
 
+	// A monitor that is down may run any version.
 	var unknown []string
 	for _, m := range c.MonitorProcesses() {
 		if !m.Reachable {
@@ -328,6 +334,7 @@ func (c *checker) checkVIP() {
 	}
 
 	const impact = "Clients of the virtual IP fail while that node is the primary"
+
 	var probeFailure *Ref
 	for _, n := range c.Nodes {
 		switch v, s := n.VIP, (Subject{KindNode, n.Name}); {

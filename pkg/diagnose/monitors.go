@@ -28,6 +28,7 @@ func (c *checker) checkMonitors() {
 		})
 	}
 
+	// Check the layout: a witness needs exactly two monitors, and the monitors need separate machines.
 	if hasWitness && len(processes) == 1 {
 		c.add(Finding{
 			Code: WitnessRedundant, Subject: clusterSubject,

@@ -47,6 +47,8 @@ func (c *checker) checkNodes() {
 			c.checkSettings(n)
 		}
 	}
+
+	// These findings refer to the faults above as their causes.
 	for _, n := range c.Nodes {
 		c.checkReplicas(n)
 	}
@@ -130,6 +132,8 @@ func (c *checker) checkMonitorLink() {
 // can still connect to it.
 func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 	s := Subject{KindNode, n.Name}
+
+	// A process with this name but an empty data directory suggests a disk that is not mounted.
 	for _, w := range c.Rejected {
 		hasData := slices.ContainsFunc(w.Maps, func(m protocol.MapReport) bool { return m.Epoch > 0 })
 		if w.Name == n.Name && w.UUID != n.UUID && !hasData {
@@ -153,6 +157,8 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 		Cause:    c.checkDiskFailed(n), // A failed disk in its last report is probably why it exited.
 	}
 	const orRejoin = ", or run understudy join on its machine if its address has changed"
+
+	// Refine the advice by what is known about the silence.
 	switch {
 	case hasSlowLink(n):
 		f.Cause = c.clusterCause(MonitorLinkSlow)
@@ -211,6 +217,7 @@ func (c *checker) checkDisk(n wire.NodeStatus) {
 		})
 	}
 
+	// The same fault is an outage if the node is still a primary.
 	isPrimaryOf := func(m wire.MapStatus) bool { return m.Primary == n.Name && !m.Hidden }
 	if diskFault != nil && slices.ContainsFunc(c.Maps, isPrimaryOf) {
 		c.add(Finding{
@@ -320,6 +327,7 @@ func (c *checker) checkReplicas(n wire.NodeStatus) {
 		})
 	}
 
+	// Each of the following findings is a consequence of whatever keeps the node from replicating.
 	cause := c.replicationCause(n)
 	if names, failing := findReplicas(n, func(m wire.NodeMapStatus) bool { return m.Fault != "" && !m.Diverged }); names != "" {
 		cause = c.add(Finding{
@@ -443,6 +451,7 @@ func (c *checker) checkMemory() {
 			continue
 		}
 
+		// An asynchronous standby's limit does not restrict writes.
 		impact := "No write is rejected for that, but it may run out of memory"
 		if !n.Async {
 			impact = "Writes that would exceed the limit are rejected"

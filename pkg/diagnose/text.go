@@ -77,6 +77,8 @@ func (f Findings) Verdict(maps []wire.MapStatus) string {
 // Summary describes the impact on clients: whether maps are served, and what a failure of a primary would do.
 func (f Findings) Summary(maps []wire.MapStatus) string {
 	count := func(code Code) int { return len(f.WithCode(code)) }
+
+	// Report the worst condition first: no cluster, then no service, then only a risk.
 	if blocking := f.WithCode(ClusterUnknown, RegistryLost, NoNodes, RestoreIncomplete); len(blocking) > 0 {
 		return Sentence(blocking[0].Summary)
 	}

@@ -141,6 +141,7 @@ func (d *dedupCache) lookup(id kv.ID, last protocol.Seq) (entry dedupEntry, foun
 		return dedupEntry{}, false, nil
 	}
 
+	// An unknown session is new only if it started after the latest eviction. Otherwise its responses may be gone.
 	s := d.session(id.Session)
 	switch {
 	case s == nil && (id.StartSeq <= d.horizon || id.StartSeq > last):
@@ -201,6 +202,7 @@ func (d *dedupCache) add(id kv.ID, client uint32, entry dedupEntry, now int64) {
 		return
 	}
 
+	// Read views share sessions, so copy one before modifying it.
 	old := d.session(id.Session)
 	var s *session
 	if old != nil {
@@ -478,6 +480,8 @@ func (s *session) add(entry sessionEntry) {
 		c.responses = slices.Insert(c.responses, at, entry)
 		return
 	}
+
+	// In the usual case of ascending serials, start a new chunk and leave this one full.
 	if at == chunkLen && i == len(s.chunks)-1 {
 		s.chunks = slices.Insert(s.chunks, i+1, newChunk(s.owner, entry))
 		return

@@ -129,6 +129,8 @@ type DedupUse struct {
 func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) (DedupUse, error) {
 	use := DedupUse{Checked: true, Client: client}
 	cache := &m.dedup
+
+	// Bound the unacknowledged responses of one session.
 	s := cache.session(id.Session)
 	if s != nil && s.count >= cache.limits.responses && s.countFrom(id.Lowest) >= cache.limits.responses {
 		use.Percent = 100
@@ -137,6 +139,7 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) (
 			cache.limits.responses, max(s.lowest, id.Lowest))
 	}
 
+	// Bound the client's share of all cached responses.
 	budget := cmp.Or(m.dedupBudget.Bytes, cache.limits.bytes)
 	responses := dedupPool{m.dedupBudget, &cache.costs, (*dedupEntry).cost}
 	responses.Bytes = budget
@@ -173,6 +176,7 @@ func (p dedupPool) checkShare(id kv.ID, s *session, client uint32, need int64, m
 		return 0, nil // It fits easily even if all usage is this client's.
 	}
 
+	// Work out the client's usage, and what the other clients leave for it.
 	clientUsed := p.costs.forClient(client)
 	if p.OtherMaps > 0 {
 		clientUsed += min(p.OtherMaps, p.OtherMapsByClient(client))
@@ -199,6 +203,7 @@ func (p dedupPool) checkShare(id kv.ID, s *session, client uint32, need int64, m
 		}
 	}
 
+	// Between the warning level and the limit, accept the ID but report the usage.
 	used := clientUsed + need
 	limit := available * 3 / 5
 	if used < warningBytes(available) {

@@ -76,6 +76,7 @@ func (m *Map) Expire(keys []string, next NextRecord, buf []byte) (Evaluation, []
 		return Evaluation{}, buf, err
 	}
 
+	// A key may have been rewritten since it was selected, so check it again. Replicas require sorted keys.
 	start := len(buf)
 	buf = appendNumbers(buf, uint64(next.Clock))
 	var due []*packed
@@ -121,6 +122,7 @@ func (m *Map) ApplyExpiry(pos protocol.Position, payload []byte) error {
 		d.Fail("missing expiry clock")
 	}
 
+	// Validate the whole record before deleting anything.
 	var due []*packed
 	for previous := ""; d.More(); {
 		key := d.Text()

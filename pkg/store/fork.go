@@ -58,6 +58,7 @@ func (m *Map) ApplyEpochStart(pos protocol.Position, payload []byte) error {
 	lastSafe = min(max(lastSafe, m.restoredRev), m.revision)
 	f := fork{lastSafe, max(m.revision+RevisionBump, epochRevision(pos.Epoch))}
 
+	// Skip far ahead, so that no revision that a client saw on the lost branch is used again.
 	m.position = pos
 	m.revision += f.resume - lastSafe
 	m.history.reset(m.revision) // earlier revisions may have identified other states

@@ -233,6 +233,7 @@ func (h *history) compact(op *kv.Op) {
 		h.runs.Set(kept[0].revision(), &Run{changes: slices.Clone(kept), size: r.size.minus(size)})
 	}
 
+	// The tail holds the latest changes, so it is affected only if no run remains.
 	if allDropped {
 		kept := changesAfter(h.tail, at-1)
 		trimmed := h.tail[:len(h.tail)-len(kept)]
@@ -242,6 +243,7 @@ func (h *history) compact(op *kv.Op) {
 		h.tailSize = h.tailSize.minus(size)
 	}
 
+	// Remember the deleted keys, so that a watch whose range was not affected can still resume from before at.
 	h.bytes -= freed.total
 	h.tombstones.addCompacted(dropped, freed.deletedKeys, at, int64(op.Limit))
 }
@@ -422,6 +424,7 @@ func (v MeteredReadView) readAt(at kv.Revision, key, end string, limit int) (rea
 // collect moves the window to start at key and collects its changes. It returns the whole range's key count at u.at
 // minus its current key count, which may be negative.
 func (u *undoReader) collect(key, end string) (delta int) {
+	// Bound the window, and grow it for the next call, so that a short page is cheap and a long one needs few passes.
 	u.end = end
 	if u.window < u.view.Len() && end != "" {
 		if last, ok := u.view.tree.GetAt(rank(u.view.tree, key) + u.window); ok && kv.Covers(key, end, last.key()) {
@@ -430,6 +433,7 @@ func (u *undoReader) collect(key, end string) (delta int) {
 		u.window *= 4
 	}
 
+	// Walk the history back to u.at.
 	u.start = key
 	u.undo = nil
 	u.view.history.descend(u.at, func(c change) bool {
@@ -484,6 +488,7 @@ func (u *undoReader) merge(key string, fn func(*packed) bool) (more bool) {
 		return more
 	}
 
+	// Interleave the current entries with the undone ones, which take precedence for the same key.
 	u.view.ascend(key, u.end, func(p *packed) bool {
 		for len(undo) > 0 && undo[0].after.key() <= p.key() {
 			c := undo[0]

@@ -125,6 +125,7 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 	m.position = pos
 	c.running, c.elapsed = true, r.Elapsed
 
+	// Record the start of the leases that were granted or renewed up to AckedSeq.
 	if m.NextCheckpointScansLeases() {
 		m.dropUnusedStarts()
 	}

@@ -193,6 +193,7 @@ func (p *Profile) check(s *state, t *kv.Txn, meter *Meter) error {
 		return nil
 	}
 
+	// A range deletion is judged by the keys that it would actually delete.
 	var rejected []string
 	eachWrite(t, func(op *kv.Op) bool {
 		if op.Kind == kv.OpPut || op.End == "" {

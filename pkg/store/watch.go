@@ -36,6 +36,7 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 	*buf, out.ScannedRev, err = v.Changes(at, limit, *buf)
 	defer clear(*buf)
 
+	// Return the events of the first part that has any for this watch.
 	for i, r := range *buf {
 		parts := r.split()
 		offset := 0 // matching changes in the earlier pieces of a large revision
@@ -62,6 +63,7 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 				continue
 			}
 
+			// Tell the watcher where to continue, which may be within a revision.
 			out.Pinned = unpacked
 			if !isLast {
 				out.ScannedRev = p.last()
@@ -307,6 +309,7 @@ func (p *part) unpack() *Changes {
 	unpacked := &Changes{keys: make([]string, len(p.changes))}
 	p.unpacked = weak.Make(unpacked)
 
+	// Group the changes into one event per revision. One allocation holds the entries of all of them.
 	entries := make([]*kv.Entry, 2*len(p.changes))
 	after, before := entries[:len(p.changes):len(p.changes)], entries[len(p.changes):]
 	start := 0

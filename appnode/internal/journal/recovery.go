@@ -53,15 +53,19 @@ func (d directory) recoverJournal() (*Journal, RecoveryResult, error) {
 	if err := d.FS.SyncDir("journal open", d.Dir); err != nil {
 		return nil, RecoveryResult{}, err
 	}
+
+	// Complete a truncation that a crash interrupted, or its remains would look like corruption.
 	if err := d.finishTruncation(); err != nil {
 		return nil, RecoveryResult{}, err
 	}
 
+	// Read everything before changing anything, so that a corrupt journal is left as it was found.
 	s, err := scanDir(d)
 	if err != nil {
 		return nil, RecoveryResult{}, err
 	}
 
+	// A crash during a write leaves a torn batch at the end, which was never acknowledged.
 	result := RecoveryResult{Commit: s.history.commit}
 	if s.torn {
 		result.Torn, s, err = s.repair()
@@ -97,6 +101,7 @@ type scannedSegment struct {
 // scanDir reads and verifies the snapshot and segments without modifying them. If the files are corrupt, the error is a
 // *corruptionError.
 func scanDir(d directory) (*scan, error) {
+	// The snapshot's generation selects the segments that belong to it.
 	s := &scan{dir: d, generation: 1}
 	meta, generation, err := d.verifySnapshot()
 	switch {
@@ -111,6 +116,7 @@ func scanDir(d directory) (*scan, error) {
 		return nil, err
 	}
 
+	// Replay the segments on top of the snapshot's history.
 	s.history = history{mapID: d.Map}
 	if s.snapshot != nil {
 		s.history.snapshot = meta.Position
@@ -159,6 +165,7 @@ func (s *scan) listSegments() (indexes []uint64, err error) {
 		}
 	}
 
+	// Without these checks, lost files would look like a new, empty journal.
 	if len(indexes) == 0 && s.dir.Existing && s.snapshot == nil {
 		return nil, corrupt("all segments of an existing journal are missing")
 	}
@@ -191,6 +198,7 @@ func (s *scan) readSegments(indexes []uint64) error {
 			return err
 		}
 
+		// Detect a file that was renamed, or copied from another map.
 		if seg.header, err = parseSegmentHeader(seg.name, b); err != nil {
 			return err
 		}
@@ -201,6 +209,7 @@ func (s *scan) readSegments(indexes []uint64) error {
 			return fmt.Errorf("%s belongs to map %d, not to map %d", seg.name, seg.header.mapID, s.dir.Map)
 		}
 
+		// A torn write can only be the last one. Anything valid after invalid bytes therefore proves corruption.
 		seg.size = int64(len(b))
 		prev := s.history.last
 		seg.content = parseSegment(b, seg.header.seed(), &s.history)
@@ -237,6 +246,7 @@ func (s *scan) verify() error {
 		}
 	}
 
+	// The segments must continue the snapshot without a gap, and reach every record that is known to be committed.
 	snapshot, last := s.history.snapshot.Seq, s.history.last.Seq
 	if first == 0 {
 		last = snapshot
@@ -458,6 +468,7 @@ func (s *scan) repair() (QuarantineFile, *scan, error) {
 		return quarantined, nil, err
 	}
 
+	// Keep the batch's leading valid records. The intent is persisted first, so a crash during the repair is safe.
 	seg := s.segments[s.lastUsed]
 	intent := truncateIntent{generation: s.generation, index: seg.header.index, offset: seg.content.end}
 	if prefix := seg.content.validPrefix; prefix.count > 0 {
@@ -534,6 +545,7 @@ func (s *scan) newJournal() (*Journal, error) {
 		return nil, errors.Join(err, j.preparer.close())
 	}
 
+	// Prepare the next segment in the background, so that no write waits for its creation.
 	if j.preparer.next == nil {
 		j.preparer.start(j.active(), 0)
 	}

@@ -151,6 +151,7 @@ func (r *Replica) withoutDueKeys(
 			return nil, expiringError()
 		}
 
+		// Only the primary deletes keys, so a standby waits for its expiry record. Then check the new state.
 		if r.standby.connected.Load() {
 			err = r.awaitExpiry(ctx, keys[0], now)
 		} else {

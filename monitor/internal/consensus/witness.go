@@ -43,6 +43,7 @@ func (s *Store) witness() *witnessState {
 	s.witnessMu.Lock()
 	defer s.witnessMu.Unlock()
 
+	// Raft does not announce configuration changes, so compare on every call.
 	var member Member
 	for _, server := range s.raft.GetConfiguration().Configuration().Servers {
 		if wire.IsWitnessAddress(string(server.Address)) {
@@ -241,6 +242,7 @@ func (t *witnessTransport) AppendEntries(
 		return errWitnessNotHeld
 	}
 
+	// Respond in the witness's place, once the voter has decided.
 	resp.Term = args.Term
 	resp.Success = w.await(t.ctx, func(v *witness.Voter, now time.Time, r witness.Raft) (granted, decided bool) {
 		switch {

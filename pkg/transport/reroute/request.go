@@ -93,10 +93,13 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	r := request{client: c, txn: t, isWrite: t.Writes(), start: time.Now()}
 	// A caller can only obtain a session ID from an outcome_unknown error, so an earlier request may have been applied.
 	r.maybeApplied = r.isWrite && t.ID.HasSession()
+
+	// A write needs an ID, so that its retries are applied only once.
 	if r.isWrite && t.ID.IsZero() {
 		r.ticket = c.ids.newTicket(access.UserFromContext(ctx))
 	}
 
+	// A response that was delayed on its way may describe leases or TTLs that have run out since.
 	err := r.run(ctx)
 	if err == nil {
 		err = r.renewStaleGrants(ctx)
@@ -140,6 +143,7 @@ func (r *request) run(ctx context.Context) error {
 	defer cancel()
 	defer r.leaveBacklog(ctx)
 
+	// Wait for a primary before each attempt. This is where requests are buffered during a failover.
 	for attempt := 0; ; attempt++ {
 		delay := r.retryDelay(attempt)
 		if r.overQuota {
@@ -225,11 +229,13 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 		return false, nil
 	}
 
+	// Without a response, the transport error decides whether the write may have been applied.
 	failure, responded := errors.AsType[*problem.Error](err)
 	if !responded {
 		failure = r.client.classifyTransportError(ctx, rt, err)
 	}
 
+	// Remember the failure for the next delay and for the final error. Failures of a former primary explain nothing.
 	r.connReplaced = errors.Is(err, rpc.ErrConnReplaced)
 	r.overQuota = errors.Is(err, rpc.ErrNoMemory)
 	if r.lastTarget != rt.target {
@@ -313,6 +319,7 @@ func (r *request) changeSession(rejection *problem.Error) (retry bool, final err
 // abortError returns the error for a request that cause stopped before a final response. The code is outcome_unknown if a
 // write may have been applied, and otherwise no_primary, overloaded, expiring or no_such_map.
 func (r *request) abortError(cause error) error {
+	// Find the most helpful explanation: a bare timeout tells the caller nothing.
 	timedOut := errors.Is(cause, context.DeadlineExceeded)
 	reason := cause
 	switch rt := r.client.route.Load(); {
@@ -331,6 +338,7 @@ func (r *request) abortError(cause error) error {
 		return r.outcomeUnknownError("the write may or may not have been applied", reason)
 	}
 
+	// The request was certainly not applied. The code says what the caller is waiting for.
 	code := problem.NoPrimary
 	if isBusy(problem.CodeOf(reason)) {
 		code = problem.CodeOf(reason)
