@@ -13,14 +13,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/witness"
 )
 
 // requireAdvice asserts that err contains want, fits in a status line and leaks no credentials.
 func requireAdvice(t *testing.T, err error, want string) {
 	t.Helper()
 	require.ErrorContains(t, err, want)
-	require.Equal(t, protocol.SanitizeLine(err.Error(), witness.MaxFaultLength), err.Error())
+	require.Equal(t, protocol.SanitizeLine(err.Error(), protocol.MaxWitnessFaultLength), err.Error())
 	require.NotRegexp(t, "FAKEKEY|fakesecret", err.Error())
 }
 

@@ -170,7 +170,7 @@ func decodeObject(data []byte) witness.Object {
 
 // witnessUpdated wakes the goroutines waiting on the witness. If the witness status differs from before, it logs the
 // change and triggers an announcement.
-func (m *Membership) witnessUpdated(w *witnessState, before witness.Status) {
+func (m *Membership) witnessUpdated(w *witnessState, before protocol.WitnessStatus) {
 	w.changed.Broadcast()
 	now := w.status()
 	if reflect.DeepEqual(before, now) {
@@ -412,7 +412,7 @@ func (m *Membership) checkRemovalWithWitness(w *witnessState, name string) error
 }
 
 // localWitnessStatus returns what this monitor knows about the witness, or nil if there is no witness.
-func (m *Membership) localWitnessStatus() *witness.Status {
+func (m *Membership) localWitnessStatus() *protocol.WitnessStatus {
 	if w := m.Store.witness(); w != nil {
 		return new(w.status())
 	}
@@ -438,7 +438,7 @@ func (m *Membership) recordPeerWitness(report wire.MonitorReport) {
 type peerWitnessReport struct {
 	witness *witnessState
 	id      string
-	status  witness.Status
+	status  protocol.WitnessStatus
 }
 
 // checkCanRunWithoutPeer returns an error if the given monitor could not continue without its peer. It returns nil if
@@ -452,7 +452,7 @@ func (m *Membership) checkCanRunWithoutPeer(name, id string) error {
 	if name == m.Name {
 		return local.CheckCanRunWithoutPeer(name, id)
 	}
-	var status witness.Status
+	var status protocol.WitnessStatus
 	if r := m.peerWitness.Load(); r != nil && r.witness == w && r.id == id {
 		status = r.status
 	}

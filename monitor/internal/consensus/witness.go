@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/witness"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
@@ -97,7 +98,7 @@ func (s *Store) raftState() witness.Raft {
 }
 
 // status returns what this monitor knows about the witness.
-func (w *witnessState) status() (s witness.Status) {
+func (w *witnessState) status() (s protocol.WitnessStatus) {
 	w.withVoter(func(v *witness.Voter, _ time.Time, r witness.Raft) { s = v.Status(r) })
 	return s
 }

@@ -33,45 +33,6 @@ const (
 	acquireGracePeriod = 2 * Timeout
 )
 
-// Status is what one monitor knows about the witness. Monitors exchange it for status reporting.
-type Status struct {
-	ReadDone         bool     `json:"read_done,omitzero"`          // a read has finished since startup, successfully or not
-	ReadError        string   `json:"read_error,omitempty"`        // why the last read failed
-	InSync           []string `json:"in_sync,omitempty"`           // from the last object read or written
-	ConformanceError string   `json:"conformance_error,omitempty"` // why the last conformance test did not pass
-	Acquired         bool     `json:"acquired,omitzero"`           // the monitor holds the witness
-	// LogStale is set if the monitor's log ends before [Object.Index], which prevents it from writing the object.
-	LogStale bool `json:"log_stale,omitzero"`
-}
-
-// MaxFaultLength limits Status.ReadError and Status.ConformanceError, in bytes.
-const MaxFaultLength = 400
-
-// IsReachable reports whether the last read succeeded.
-func (s Status) IsReachable() bool { return s.ReadDone && s.ReadError == "" }
-
-// CheckCanRunWithoutPeer returns an error if the monitor that reported s could not continue without its peer.
-func (s Status) CheckCanRunWithoutPeer(name, id string) error {
-	switch {
-	case s.Acquired:
-		return nil
-	case !s.ReadDone:
-		return fmt.Errorf("monitor %s has not read the bucket yet", name)
-	case s.ReadError != "":
-		return fmt.Errorf("monitor %s cannot reach the bucket (%s)", name, protocol.SanitizeLine(s.ReadError, MaxFaultLength))
-	case s.ConformanceError != "":
-		return fmt.Errorf("bucket test did not pass on monitor %s (%s)",
-			name, protocol.SanitizeLine(s.ConformanceError, MaxFaultLength))
-	case !slices.Contains(s.InSync, id):
-		return fmt.Errorf("the witness does not list monitor %s as in sync, so it may be missing changes", name)
-	case s.LogStale:
-		return fmt.Errorf("the log of monitor %s is behind the witness "+
-			"(either a clone of this cluster uses the bucket, or the monitors were restored from a backup: stop any clone, "+
-			"then remove the bucket with understudy monitor remove and add it again with understudy monitor add)", name)
-	}
-	return nil
-}
-
 // task is the activity that a [Voter] is performing.
 type task uint8
 
@@ -99,7 +60,7 @@ const (
 // guard all calls.
 type Voter struct {
 	rules       Rules
-	status      Status
+	status      protocol.WitnessStatus
 	object      Object // last object read or written
 	conformance conformance
 	task        task
@@ -133,7 +94,7 @@ type deadline struct {
 func NewVoter(self string) *Voter { return &Voter{rules: NewRules(self)} }
 
 // Status returns what this monitor knows about the witness. The InSync slice must not be modified.
-func (v *Voter) Status(raft Raft) Status {
+func (v *Voter) Status(raft Raft) protocol.WitnessStatus {
 	s := v.status
 	s.InSync, s.Acquired = v.object.InSync, raft.Role == Leader && v.rules.IsHeld(raft.Term)
 	s.LogStale = raft.LastIndex < v.object.Index
@@ -216,7 +177,7 @@ func (v *Voter) Heartbeat(now time.Time, raft Raft) bool {
 
 // ComparePeerStatus compares the peer's status with this monitor's, and schedules an early read if they saw different
 // objects.
-func (v *Voter) ComparePeerStatus(other Status) {
+func (v *Voter) ComparePeerStatus(other protocol.WitnessStatus) {
 	if other.IsReachable() && v.status.IsReachable() && !slices.Equal(other.InSync, v.object.InSync) {
 		v.scheduleRead(v.readStarted.Add(retryDelay))
 	}
@@ -228,9 +189,9 @@ func (v *Voter) SetConformance(violation string, err error) {
 	switch {
 	case err != nil && v.conformance == failed: // Keep the violation, which is more informative.
 	case err != nil:
-		v.status.ConformanceError = protocol.SanitizeLine(err.Error(), MaxFaultLength)
+		v.status.ConformanceError = protocol.SanitizeLine(err.Error(), protocol.MaxWitnessFaultLength)
 	case violation != "":
-		v.conformance, v.status.ConformanceError = failed, protocol.SanitizeLine(violation, MaxFaultLength)
+		v.conformance, v.status.ConformanceError = failed, protocol.SanitizeLine(violation, protocol.MaxWitnessFaultLength)
 	default:
 		v.conformance, v.status.ConformanceError = passed, ""
 	}
@@ -367,7 +328,7 @@ func (v *Voter) HandleError(now time.Time, err error) Step {
 
 // recordFailure records that a read failed, or was too slow to allow an acquire.
 func (v *Voter) recordFailure(now time.Time, reason string) {
-	v.status.ReadDone, v.status.ReadError = true, protocol.SanitizeLine(reason, MaxFaultLength)
+	v.status.ReadDone, v.status.ReadError = true, protocol.SanitizeLine(reason, protocol.MaxWitnessFaultLength)
 	v.scheduleRead(now.Add(recoveryDelay))
 }
 

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
 )
 
 // fixture is monitor a's voter, with an object store and a peer b that respond immediately.
@@ -281,10 +283,10 @@ func TestIdleLeader_ReadsAndRaisesEntry(t *testing.T) {
 	require.Equal(t, f.now.Add(ReadInterval), f.NextRead())
 	require.Equal(t, "read", f.after(ReadInterval))
 
-	f.ComparePeerStatus(Status{ReadDone: true, InSync: ids})
-	f.ComparePeerStatus(Status{ReadDone: true, ReadError: "no response"})
+	f.ComparePeerStatus(protocol.WitnessStatus{ReadDone: true, InSync: ids})
+	f.ComparePeerStatus(protocol.WitnessStatus{ReadDone: true, ReadError: "no response"})
 	require.Empty(t, f.after(retryDelay))
-	f.ComparePeerStatus(Status{ReadDone: true, InSync: []string{"b"}})
+	f.ComparePeerStatus(protocol.WitnessStatus{ReadDone: true, InSync: []string{"b"}})
 	require.Equal(t, "read", f.run())
 }
 
@@ -315,7 +317,7 @@ func TestVoter_DeniesVoteOnNonconformingStore(t *testing.T) {
 }
 
 func TestCheckCanRunWithoutPeer_ReportsReason(t *testing.T) {
-	require.EqualError(t, Status{}.CheckCanRunWithoutPeer("a", "a"), "monitor a has not read the bucket yet")
+	require.EqualError(t, protocol.WitnessStatus{}.CheckCanRunWithoutPeer("a", "a"), "monitor a has not read the bucket yet")
 	f := newFixture(t)
 	require.NoError(t, f.checkCanRunWithoutPeer())
 	f.raft.Role = Follower

@@ -15,7 +15,6 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/protocol/witness"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")
@@ -235,7 +234,7 @@ func examples() map[string]any {
 		"freeze": Freeze{Node: "app2", Duration: protocol.Duration(5 * time.Second)},
 		"monitor_self": MonitorReport{
 			DiskFault: "monitor m1 has a failed disk", UnreachableNodes: map[string]protocol.Incarnation{"app2": {Count: 3, Nonce: "9a07f334"}},
-			Witness: &witness.Status{
+			Witness: &protocol.WitnessStatus{
 				ReadDone: true, ReadError: "no answer", InSync: []string{"m2-3d4e"}, ConformanceError: "no answer", Acquired: true, LogStale: true,
 			},
 			Encryption: encryption,

@@ -5,7 +5,6 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/witness"
 	"understudy.example/pkg/sys/disk"
 )
 
@@ -66,7 +65,7 @@ type MonitorReport struct {
 	// DiskFault is the result of [DiskFault] for this monitor.
 	DiskFault string `json:"disk_fault,omitempty"`
 	// Witness is this monitor's status for the witness, if there is one.
-	Witness *witness.Status `json:"witness,omitempty"`
+	Witness *protocol.WitnessStatus `json:"witness,omitempty"`
 }
 
 // DiskFault returns the status line for a monitor whose disk writes fail with err, or "" if err is nil.
