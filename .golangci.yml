@@ -111,6 +111,7 @@ linters:
             - ${base-path}/pkg/protocol/**
             - ${base-path}/monitor/detector/**
             - ${base-path}/monitor/failover/**
+            - ${base-path}/monitor/witness/**
             - ${base-path}/appnode/replication/**
             - "!$test"
             - "!**/*test/*.go"
@@ -245,7 +246,7 @@ linters:
       - common-false-positives # mostly from gosec
       - std-error-handling # unchecked Close, Flush and similar cleanup calls
     rules:
-      - path-except: (^|/)(pkg/protocol|monitor/detector|monitor/failover|appnode/replication)/
+      - path-except: (^|/)(pkg/protocol|monitor/detector|monitor/failover|monitor/witness|appnode/replication)/
         linters: [forbidigo]
         text: "clock:"
       - path: _test\.go$

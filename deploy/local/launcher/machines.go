@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"understudy.example/deploy/internal/cluster"
-	"understudy.example/pkg/protocol/witness"
+	"understudy.example/monitor/witness"
 	"understudy.example/pkg/transport/wire"
 )
 

@@ -18,10 +18,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	monitor "understudy.example/monitor/server"
+	"understudy.example/monitor/witness"
 	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/protocol/witness"
 	"understudy.example/pkg/testkit/fakebucket"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"

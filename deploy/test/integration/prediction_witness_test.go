@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/health"
+	"understudy.example/monitor/witness"
 	"understudy.example/pkg/diagnose"
-	"understudy.example/pkg/protocol/witness"
 	"understudy.example/pkg/testkit/fakebucket"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"

@@ -12,8 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/monitor/witness"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol/witness"
 	"understudy.example/pkg/testkit/fakebucket"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"

@@ -24,7 +24,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/protocol/witness"
+	"understudy.example/monitor/witness"
 	"understudy.example/pkg/testkit/fakebucket"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/secure"

@@ -14,9 +14,9 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	monitor "understudy.example/monitor/server"
+	"understudy.example/monitor/witness"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol/witness"
 	"understudy.example/pkg/testkit/fakebucket"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"

@@ -9,7 +9,7 @@ import (
 const (
 	simulationPackage = "./deploy/test/simulation"
 	// corePackages are the state machines, and the simulation that runs them together.
-	corePackages = "./pkg/protocol/... ./monitor/detector ./monitor/failover/... ./appnode/replication " + simulationPackage
+	corePackages = "./pkg/protocol/... ./monitor/detector ./monitor/failover/... ./monitor/witness ./appnode/replication " + simulationPackage
 )
 
 // TestMain changes to the repository's root, to which the mutants' paths are relative.

@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-const witnessRules, witnessVoter = "pkg/protocol/witness/rules.go", "pkg/protocol/witness/voter.go"
+const witnessRules, witnessVoter = "monitor/witness/rules.go", "monitor/witness/voter.go"
 
 // TestWitnessRulesMutants checks that the exploration finds a safety violation when any one of these rules is removed.
 func TestWitnessRulesMutants(t *testing.T) {
@@ -31,7 +31,7 @@ func TestWitnessRulesMutants(t *testing.T) {
 		mutant.One("release requires the peer in this term", witnessRules, "a.Term != raft.Term || ", ""),
 		mutant.One("release requires the peer at the latest entry", witnessRules, " || a.Index < r.acknowledged.Index", ""),
 		mutant.One("release stops holding before it writes", witnessRules, "if len(raft.Monitors) > 1 {", "if false {"),
-	}, mutant.Trial{Package: "./pkg/protocol/witness", Tests: "^TestExploration_", Env: []string{"UNDERSTUDY_VOTE_BOUNDS=3 3 1 1"}, Timeout: time.Hour},
+	}, mutant.Trial{Package: "./monitor/witness", Tests: "^TestExploration_", Env: []string{"UNDERSTUDY_VOTE_BOUNDS=3 3 1 1"}, Timeout: time.Hour},
 		func(t *testing.T, r mutant.Result) {
 			require.Regexp(t, "committed (entry|index)|two leaders", r.Output)
 		})
@@ -41,7 +41,7 @@ func TestWitnessRulesMutants(t *testing.T) {
 func TestWitnessCloneMutants(t *testing.T) {
 	mutanttest.Run(t, []mutant.Mutant{
 		mutant.One("release never lowers the entry", witnessRules, "raft.LastIndex < o.Index", "false"),
-	}, mutant.Trial{Package: "./pkg/protocol/witness", Tests: "^TestClone_"}, func(t *testing.T, r mutant.Result) {
+	}, mutant.Trial{Package: "./monitor/witness", Tests: "^TestClone_"}, func(t *testing.T, r mutant.Result) {
 		require.Contains(t, r.Output, "the original's object is overwritten")
 	})
 }
@@ -65,5 +65,5 @@ func TestWitnessVoterMutants(t *testing.T) {
 		mutant.One("a store that failed the test grants no vote", witnessVoter, "\t\tif v.conformance == failed {", "		if false {"),
 		mutant.One("an unneeded acquire is abandoned", witnessVoter, " && !v.needsAcquire(now, raft) {", " && false {"),
 		mutant.One("a leader without a vote steps down", witnessVoter, "return now.Before(v.lastQuorumAt.Add(acquireGracePeriod))", "return true"),
-	}, mutant.Trial{Package: "./pkg/protocol/witness", Env: []string{"UNDERSTUDY_ALL="}}, nil)
+	}, mutant.Trial{Package: "./monitor/witness", Env: []string{"UNDERSTUDY_ALL="}}, nil)
 }

@@ -12,9 +12,9 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/monitor/witness"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/witness"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )

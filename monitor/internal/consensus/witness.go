@@ -13,8 +13,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"understudy.example/monitor/witness"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/witness"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )

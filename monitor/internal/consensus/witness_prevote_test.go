@@ -7,7 +7,7 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/protocol/witness"
+	"understudy.example/monitor/witness"
 )
 
 func TestPreVote_BoundsWaitForWitness(t *testing.T) {

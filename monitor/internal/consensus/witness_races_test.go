@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/protocol/witness"
+	"understudy.example/monitor/witness"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"

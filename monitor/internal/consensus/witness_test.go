@@ -11,8 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/monitor/witness"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/witness"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )
