@@ -3,6 +3,8 @@
 // Start with commands.go, which declares every command with its flags and help. root.go arranges them in a cobra tree,
 // and parse.go validates a command line. The commands are implemented as methods of [runner]. They reach the monitors
 // through package admin, reach keys through the Go library, and print with package show.
+//
+// The package may import pkg and the CLI's other packages, but nothing from the monitor or the node.
 package cli
 
 import (

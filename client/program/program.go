@@ -5,6 +5,8 @@
 // caller's executable, so the caller's main function must check [IsShim] first.
 //
 // Start with shim_linux.go, which explains why the shim is needed. start_linux.go is the caller's side.
+//
+// The package may import pkg, but none of the CLI's other packages.
 package program
 
 import (

@@ -37,6 +37,8 @@
 // The detector knows nodes only by name. The caller verifies that a message comes from the process being watched,
 // supplies the time, and sends the probes. [Detector.Check] makes both transitions. A Detector is not safe for
 // concurrent use.
+//
+// The package is part of the pure core, and may import only the standard library.
 package detector
 
 import (

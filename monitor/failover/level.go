@@ -18,7 +18,7 @@ import (
 // one GenerationInterval but never gains time.
 //
 // The total is reset when an older version is seen, and is paused while any monitor is unresponsive, because its
-// version is then unknown. See "Feature levels" in ../DESIGN.md.
+// version is then unknown. See "Feature levels" in docs/protocol.md.
 type levelWait struct {
 	// See SetMonitorLevel.
 	monitorLevel  protocol.FeatureLevel

@@ -5,13 +5,13 @@
 // A failover takes three steps, best read in this order:
 //
 //  1. The primary is declared dead when its heartbeats have expired, or its connection has closed, and all retries have
-//     failed. See internal/detector/detector.go, which depends on nothing else.
+//     failed. See monitor/detector, which depends on nothing else.
 //  2. The first matching rule of the table in rules.go fires. For a dead primary that is "primary-down", unless an
 //     earlier rule applies, for example because failover is paused.
 //  3. The best healthy standby of the in-sync set is promoted. See candidates in promote.go for the conditions and the
 //     ranking.
 //
-// The other packages in internal have one job each, and none imports this one:
+// The packages in internal have one job each, and none imports this one:
 //
 //   - admission: which process may be registered under a node's name.
 //   - placement: which nodes hold a replica of a map.
@@ -19,7 +19,7 @@
 //
 // [Monitor] owns all state, with one watchedNode per node and one watchedMap per map. For each decision it computes the
 // read-only facts about one map, on which the rules' conditions are evaluated; a decision then applies the action. The
-// terms are defined in section 2 of ../DESIGN.md. The remaining files are:
+// terms are defined in section 2 of docs/protocol.md. The remaining files are:
 //
 //   - monitor.go: how an event becomes effects.
 //   - node.go: node reports and health checks.
@@ -41,6 +41,9 @@
 //   - voters.go: when a leader with a stalled disk yields to an election, and when a monitor may be added.
 //   - level.go: when the feature level is raised automatically.
 //   - explain.go: operator-facing status.
+//
+// The package is part of the pure core, and may import only its own internal packages, monitor/detector, pkg/protocol,
+// its registry and pkg/problem.
 package failover
 
 import (
@@ -141,7 +144,7 @@ func DefaultConfig() Config {
 //
 // The monitor's state is always slightly stale: it may have lost leadership, or the primary may have removed the chosen
 // standby from the in-sync set. This is safe because a promotion is a compare-and-swap on the configuration version,
-// which the registry rejects if the version has changed. See ../DESIGN.md, sections 3 and 6.
+// which the registry rejects if the version has changed. See docs/protocol.md, sections 3 and 6.
 //
 // Every monitor watches the nodes, so that a new leader can act immediately, but only the leader proposes changes.
 type Monitor struct {

@@ -24,7 +24,7 @@ const causeOperator = "operator"
 //
 // A plan exists only in the leader's memory and is discarded on loss of leadership. It need not be persisted because
 // there is nothing to roll back: a quiesced primary resumes automatically, and the promotion is a single command. As in
-// any failover, that command is safe even if the primary has resumed. See ../DESIGN.md, section 6.
+// any failover, that command is safe even if the primary has resumed. See docs/protocol.md, section 6.
 type plan struct {
 	requestID uint64             // reported in EffectRequestDone
 	kind      registry.EventKind // registry.KindSwitchover, KindFailover or KindForcedFailover
@@ -305,7 +305,7 @@ func (d *decision) switchOver() {
 }
 
 // rebalanceTarget returns the standby to promote in order to spread load, or nil. Its node must be the primary of at
-// least two fewer maps, because a difference of one would merely be reversed. See ../DESIGN.md, section 12.
+// least two fewer maps, because a difference of one would merely be reversed. See docs/protocol.md, section 12.
 func (f *facts) rebalanceTarget() *watchedNode {
 	// The virtual IP and services follow the default map's primary, so moving it is more expensive. A node with two
 	// excess primaries always has another map to move.

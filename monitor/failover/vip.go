@@ -21,7 +21,7 @@ import (
 //
 // Only a node's report about its own machine counts. A standby that gets no response at the virtual IP may itself be at
 // fault, and a handover would then cut off all clients. A node that reports nothing about the virtual IP is neither the
-// source nor the target of such a handover. See "Virtual IP" in ../DESIGN.md.
+// source nor the target of such a handover. See "Virtual IP" in docs/protocol.md.
 
 // vipDelay is how long the primary must have been unable to use the virtual IP, and a standby able to. When a network
 // switch restarts, both nodes lose carrier, but they notice the loss and the recovery at different times.

@@ -6,6 +6,8 @@
 //
 // Start with [Run] in server.go, which starts every component as configured by [Options]. The monitor-specific routes
 // are in routes.go.
+//
+// The package may import pkg and the monitor's other packages.
 package server
 
 import (

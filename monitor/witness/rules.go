@@ -4,7 +4,9 @@
 // performs no I/O and never reads the clock.
 //
 // Start with [Rules] in rules.go, which enforces safety. [Voter] in voter.go decides when to apply the rules. See
-// ../DESIGN.md, "Witness".
+// docs/protocol.md, "Witness".
+//
+// The package is part of the pure core, and may import only pkg/protocol and pkg/problem.
 package witness
 
 import (

@@ -6,6 +6,8 @@
 // [Supervisor] notifies systemd.
 //
 // The HTTP server is in package httpd, and the routes common to both binaries are in package endpoint.
+//
+// The package may import the rest of pkg, except the library and the test helpers.
 package daemon
 
 import (

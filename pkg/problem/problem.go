@@ -13,6 +13,8 @@
 // [Code.Meaning] reports whether a request is safe to retry. Always compare codes, because messages may change.
 //
 // [Errorf], [RetryLater], [Truncate], [MaxDetail] and the exit codes are for Understudy's internal use.
+//
+// The package may import only the standard library.
 package problem
 
 import (

@@ -1,5 +1,7 @@
 // Package webui contains the web UI's static files and the JSON types that its scripts read. The daemons populate these
 // types in package uiserver. The CLI only reads them, and serves the files for "understudy cluster ui".
+//
+// The package may import pkg/transport and the layers below it.
 package webui
 
 import (

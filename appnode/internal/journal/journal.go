@@ -24,6 +24,8 @@
 // Tests inject faults by package disk operation name. This package uses "journal segment" (record writes appear as
 // "journal segment write"), "journal sync", "journal prepare", "journal cut", "journal aside", "journal snapshot",
 // "journal install", "journal trim", "journal place", "journal scrub" and "journal open".
+//
+// The package may import pkg, but none of the node's other packages.
 package journal
 
 import (

@@ -8,6 +8,8 @@
 // Start with decide.go, a pure state machine that decides when to acquire and release the VIP. A [Holder] gathers its
 // inputs from a [Node] and applies its effects to a [Machine], which is implemented in kernel_linux.go.
 // docs/deployment.md#virtual-ip describes the behavior seen by clients.
+//
+// The package may import pkg, but none of the node's other packages.
 package vip
 
 import (

@@ -2,6 +2,8 @@
 //
 // An archive has no index that could disagree with its files. A name contains the time and the cluster's ID, and
 // everything else is read from the backups themselves. retention.go decides what to delete, without any I/O.
+//
+// The package may import pkg and the CLI's other packages, except cli.
 package archive
 
 import (

@@ -2,6 +2,8 @@
 //
 // Most functions are named after the subcommand whose result they print; [Status] is the largest. Keys, values and many
 // other strings are untrusted input, so control characters are escaped on terminals; see [Terminal].
+//
+// The package may import pkg and the CLI's other packages, except cli.
 package show
 
 import (

@@ -3,6 +3,8 @@
 //
 // Start with proxy.go, which authorizes requests. forward.go sends them to the cluster, finder.go selects the monitor
 // or node, and connections.go limits the number of connections.
+//
+// The package may import pkg and the CLI's other packages, except cli.
 package uiproxy
 
 import (

@@ -11,6 +11,8 @@
 //
 // Start with the table in commands.go, and then conn.go. strings.go and keys.go implement the data commands, script.go
 // runs Lua, and resp.go is the wire format.
+//
+// The package may import pkg, but none of the CLI's other packages.
 package redis
 
 import (

@@ -32,5 +32,5 @@ func TestRules_AreListedInDesignDoc(t *testing.T) {
 		require.NoError(t, os.WriteFile(path, []byte(want), 0o644))
 		return
 	}
-	require.Equal(t, want, string(text), "run UPDATE_RULES=1 go test ./pkg/protocol")
+	require.Equal(t, want, string(text), "run make generate")
 }

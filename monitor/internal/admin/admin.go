@@ -8,6 +8,8 @@
 // A request is executed at most once, and never after its deadline. [Membership.AtLeader] and
 // [endpoint.Router.AddAdminRoutes] enforce this, and this package never retries a request. The one exception is a disk
 // that stalls during a request, which can cause its command to be applied late. See [definition.checkCommits].
+//
+// The package may import pkg and the monitor's state machines, but no other package in monitor/internal.
 package admin
 
 import (

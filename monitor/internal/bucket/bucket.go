@@ -1,6 +1,8 @@
 // Package bucket reads and conditionally writes small objects in an S3-compatible object store. Start with bucket.go.
 // response.go turns failures into actionable errors, and conformance.go tests whether a store implements conditional
 // writes correctly.
+//
+// The package may import pkg and the monitor's state machines, but no other package in monitor/internal.
 package bucket
 
 import (

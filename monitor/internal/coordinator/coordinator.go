@@ -9,6 +9,8 @@
 //   - level.go: raising the feature level.
 //   - snapshot.go: the state that client requests read without locking.
 //   - status.go and metrics.go: status reporting.
+//
+// The package may import pkg and the monitor's state machines, but no other package in monitor/internal.
 package coordinator
 
 import (

@@ -1,6 +1,8 @@
 // Package hook notifies external systems of cluster events. It runs a command or calls a signed webhook on every
 // primary change, and when no spare can replace a missing member. [Hook] reads the cluster history in its own
 // goroutine, so it never delays a failover.
+//
+// The package may import pkg and the monitor's state machines, but no other package in monitor/internal.
 package hook
 
 import (

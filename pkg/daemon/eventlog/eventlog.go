@@ -1,6 +1,8 @@
 // Package eventlog turns cluster history events into text for the CLI, the web UI and hooks.
 //
 // The registry stores only facts, so the wording here may change between releases.
+//
+// The package may import the rest of pkg, except the library and the test helpers.
 package eventlog
 
 import (

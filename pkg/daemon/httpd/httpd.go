@@ -5,6 +5,8 @@
 // evicts connections to admit new ones. requests.go charges requests, and connection.go enforces per-connection limits.
 // protocols.go hands HTTP/2 and Redis connections to a [Protocol]. [VIPConns] drains the connections to a virtual IP (VIP)
 // before it moves to another machine.
+//
+// The package may import the rest of pkg, except the library and the test helpers.
 package httpd
 
 import (

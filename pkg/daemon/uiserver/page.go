@@ -6,6 +6,8 @@
 //
 // The browser polls for a View every second, and immediately after an event on wire.PathEvents. The scripts insert
 // strings only as text, never as HTML, which the content security policy enforces.
+//
+// The package may import the rest of pkg, except the library and the test helpers.
 package uiserver
 
 import (

@@ -6,6 +6,8 @@
 //
 // Start with disk.go, which also provides the crash-safe [WriteFile] and [MakeDir]. [Reserve] sets aside space for
 // essential writes on a full disk, and [Probe] detects a stalled or failed disk.
+//
+// The package may import only pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package disk
 
 import (

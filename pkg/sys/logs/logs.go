@@ -1,5 +1,7 @@
 // Package logs rate-limits log lines that callers can trigger. A process installs the limiter with [Limit] and marks
 // such lines with [Sampled].
+//
+// The package may import only pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package logs
 
 import (

@@ -1,5 +1,7 @@
 // Package spool keeps a process from blocking on its log output. [Writer] buffers lines and drops them when the buffer
 // is full.
+//
+// The package may import only pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package spool
 
 import (

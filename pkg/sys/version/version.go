@@ -1,4 +1,6 @@
 // Package version reports the binary's version and source revision, for --version and understudy_build_info.
+//
+// The package may import only pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package version
 
 import (

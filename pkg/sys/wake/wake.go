@@ -1,6 +1,8 @@
 // Package wake provides goroutine notification and timer helpers. A [Notifier] wakes one worker, and a [Signal] wakes
 // all waiters. [Sleep] is a cancelable sleep. [Until] and [Align] align timers so that an idle process wakes less
 // often.
+//
+// The package may import only pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package wake
 
 import (

@@ -1,5 +1,7 @@
 // Package fakebucket is an in-memory object store that implements the subset of the S3 API used by the monitors. It can
 // inject latency, outages and incorrect behavior. It checks the access key ID but not the signature.
+//
+// The package is for tests. It may import the rest of pkg, except the library.
 package fakebucket
 
 import (

@@ -1,5 +1,7 @@
 // Package fakemap provides an in-memory map for tests. [Map] implements [kv.Service] on top of package store, a node's
 // real data model, but has no replication or journal. Package understudytest builds a cluster from these maps.
+//
+// The package is for tests. It may import the rest of pkg, except the library.
 package fakemap
 
 import (

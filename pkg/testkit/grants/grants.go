@@ -1,4 +1,6 @@
 // Package grants builds the grants of test users.
+//
+// The package is for tests. It may import the rest of pkg, except the library.
 package grants
 
 import (

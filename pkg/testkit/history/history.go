@@ -7,6 +7,8 @@
 // Every operation involves a single key, so keys are checked independently. Invocations and returns are ordered by a
 // logical clock rather than by wall time, so an operation invoked after another has returned is never considered
 // concurrent with it. The algorithm is from Lowe, "Testing for linearizability" (2017).
+//
+// The package is for tests. It may import the rest of pkg, except the library.
 package history
 
 import (

@@ -1,6 +1,8 @@
 // Package largest builds the largest cluster permitted by the limits in package protocol: the maximum number of nodes,
 // maps, users and events, with names, addresses and strings of maximum length. Tests use [Registry] and [Heartbeat] to
 // verify that every message and file size limit is sufficient.
+//
+// The package is for tests. It may import the rest of pkg, except the library.
 package largest
 
 import (

@@ -3,6 +3,8 @@
 //
 // [Disk] is the file system, and [Disk.PowerLoss] returns a state that it could be in after a power loss. [Faulty]
 // wraps any file system and makes selected operations fail or block. Start with disk.go.
+//
+// The package is for tests. It may import the rest of pkg, except the library.
 package memdisk
 
 import (

@@ -3,6 +3,8 @@
 //
 // A [Mutant] describes the edits, and [Mutant.Try] runs a [Trial] against it. Tests use both through package
 // mutanttest. Mutants are built with the go command's -overlay flag, so no source file is modified.
+//
+// The package is for tests. It may import the rest of pkg, except the library.
 package mutant
 
 import (

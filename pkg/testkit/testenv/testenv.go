@@ -1,4 +1,6 @@
 // Package testenv shields tests, and the programs that they start, from the settings of the host.
+//
+// The package is for tests. It may import the rest of pkg, except the library.
 package testenv
 
 import (

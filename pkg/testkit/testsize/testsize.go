@@ -2,6 +2,8 @@
 //
 // The short suite is the default and takes two minutes. The full suite, which .ci/run uses, runs at full load. It
 // leaves a few expensive tests of rare scenarios to .ci/long.
+//
+// The package is for tests. It may import the rest of pkg, except the library.
 package testsize
 
 import (

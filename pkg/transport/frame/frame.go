@@ -4,6 +4,8 @@
 //
 // frame.go defines the format, and upgrade.go establishes connections. Each connection starts as an HTTP upgrade
 // ([Dial], [Accept]), so all protocols share a single port.
+//
+// The package may import other transport packages, pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package frame
 
 import (

@@ -1,5 +1,7 @@
 // Package reach explains why a client cannot use a cluster's addresses, and decides whether retrying can help. The CLI
 // and the Go library share it, so that both name the same cause.
+//
+// The package may import other transport packages, pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package reach
 
 import (

@@ -4,6 +4,8 @@
 //
 // Start with [Cluster] in cluster.go. routes.go tracks the primaries, lookup.go resolves map names, errors.go explains
 // failures, and report.go sends the reports.
+//
+// The package may import other transport packages, pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package remote
 
 import (

@@ -14,6 +14,8 @@
 //   - lease.go and deadline.go keep late responses from reporting an expired lock.
 //   - spread.go balances reads across standbys, and replicas.go reads from a replica the caller chooses.
 //   - watch.go resumes watches on another replica.
+//
+// The package may import other transport packages, pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package reroute
 
 import (

@@ -11,7 +11,7 @@ import (
 
 // Route is a process's view of a map's topology: the primary, the standbys and the processes that can forward requests.
 // Monitors, nodes and the Go library each build it from their own sources. It is immutable and may be stale. It is
-// unrelated to the primary's maximal in-sync set in pkg/protocol.
+// unrelated to the primary's maximal in-sync set in appnode/replication.
 type Route struct {
 	// Primary has an empty name if the map has no primary.
 	Primary wire.PrimaryEvent

@@ -23,6 +23,8 @@
 // Start with conn.go, which explains a connection's goroutines, flow control and liveness checks. Then follow a call
 // through client.go, connset.go, clientconn.go, outbox.go, serverconn.go and servercall.go. The frames are defined in
 // wire.go.
+//
+// The package may import other transport packages, pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package rpc
 
 import (

@@ -20,4 +20,6 @@
 //	loginfile.go  the login file, which holds everything an application needs
 //	source.go     reloading files when they change
 //	failures.go   errors and failure counters
+//
+// The package may import other transport packages, pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package secure

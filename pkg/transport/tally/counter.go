@@ -8,6 +8,8 @@
 // Each process reports its [Counter] to the monitors. Each monitor aggregates the reports in an [Hour], so the numbers
 // survive the loss of a node, and presents them as a [Summary]. Read instrument.go, counter.go and hour.go, in that
 // order.
+//
+// The package may import other transport packages, pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package tally
 
 import (

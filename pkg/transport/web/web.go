@@ -8,6 +8,8 @@
 //	timeouts.go  time and memory limits for slow clients
 //	charge.go    per-request quota accounting: [RequestCharge]
 //	conn.go      connection information in a request's context
+//
+// The package may import other transport packages, pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package web
 
 import (

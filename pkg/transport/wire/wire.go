@@ -13,6 +13,8 @@
 //
 // Binary messages are defined alongside their transports: requests in package rpc, heartbeat frames in package
 // heartbeat, and the replication stream in appnode/internal/replica/wire.go.
+//
+// The package may import pkg/kv, pkg/sys, pkg/problem and pkg/protocol, but not the registry.
 package wire
 
 import "understudy.example/pkg/problem"

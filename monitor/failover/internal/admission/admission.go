@@ -7,6 +7,9 @@
 //
 // A [Controller] reads the registry and the failure detector's verdicts through [Cluster], changes neither, and returns
 // what the caller must do as a [Step]. It is not safe for concurrent use.
+//
+// The package is part of the pure core, and may import only monitor/detector, pkg/protocol, its registry and
+// pkg/problem.
 package admission
 
 import (

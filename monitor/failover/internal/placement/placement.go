@@ -7,6 +7,8 @@
 // Each step is derived from the configuration alone, so a new leader can resume the replacement.
 //
 // Members leave one at a time, and only while the primary is serving, because otherwise no new replica could catch up.
+//
+// The package is part of the pure core, and may import only pkg/protocol, its registry and pkg/problem.
 package placement
 
 import (

@@ -1,5 +1,7 @@
 // Package registrytest builds registries for tests. [Cluster] applies commands and checks their outcome, and the
 // package-level functions construct common commands for the default map.
+//
+// The package is for tests. It may import only pkg/protocol, its registry and pkg/problem.
 package registrytest
 
 import (

@@ -1,4 +1,6 @@
 // Package mutanttest runs the mutants of a package as a test.
+//
+// The package is for tests. It may import the rest of pkg, except the library.
 package mutanttest
 
 import (

@@ -1,5 +1,7 @@
 // Package accesstest verifies which callers can reach each path of a process. The monitor and node tests pass all their
 // routes to [Check], so a new path fails until its audience is declared.
+//
+// The package may import other transport packages, pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package accesstest
 
 import (
