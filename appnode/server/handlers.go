@@ -33,11 +33,6 @@ const (
 	// because a monitor that rejects heartbeats can still serve its status. Added to peerTimeout, it stays below the
 	// one second that a client allows for each of several addresses.
 	noMonitorStatusTimeout = 400 * time.Millisecond
-	// keepAliveInterval is the maximum idle time on a [nodeAPI.serveLocalEvents] stream. Clients switch to another
-	// process after one idle second.
-	keepAliveInterval = 300 * time.Millisecond
-	// sentEntryBytes is the memory in bytes that such a stream uses to track one map's primary.
-	sentEntryBytes = 200
 )
 
 // headerViaNode lists the UUID of each node that has forwarded a request, for loop detection. If --monitors
@@ -269,46 +264,34 @@ func (a nodeAPI) serveEvents(w http.ResponseWriter, r *http.Request) {
 // serveLocalEvents streams the primaries known to this node, so that clients can find a primary through any node while
 // all monitors are down. The stream ends when a monitor responds again.
 func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
-	w.Header().Set("Content-Type", web.EventsType)
-	w.Header().Set("Cache-Control", "no-store")
-	w.Header().Set("Connection", "close") // the write deadline would affect later requests
-	out := web.ResponseBodyWriter(w, -1)
-	sent := map[protocol.MapID]wire.PrimaryEvent{}
-	for first := true; first || a.responsiveMonitors.Load() == 0; first = false {
+	ctx := r.Context()
+	out := web.NewEventWriter(w)
+	out.CanRead = func(id protocol.MapID) bool { return a.users.CheckRead(ctx, id) == nil }
+
+	// After an error, the client has disconnected or will reconnect.
+	started := false
+	_ = out.Run(ctx, a.endpoint.Stopping.Done(), func(bool) (<-chan struct{}, error) {
+		if started && a.responsiveMonitors.Load() > 0 {
+			return nil, nil
+		}
+		started = true
+
 		changed := a.routeChanged.Next() // subscribe before reading the state, so that no change is missed
-		events := a.appendPrimaries(r.Context(), web.AppendComment(nil, "no monitor is reachable from "+a.opts.Name), sent)
-		if web.ChargeFromContext(r.Context()).Resize(r.Context(), int64(cap(events)+sentEntryBytes*len(sent))) != nil {
-			return // The client will reconnect.
-		}
-		if _, err := out.Write(events); err != nil || http.NewResponseController(w).Flush() != nil {
-			return // the client disconnected
-		}
-		select {
-		case <-r.Context().Done():
-			return
-		case <-a.endpoint.Stopping.Done():
-			return
-		case <-changed:
-		case <-time.After(keepAliveInterval):
-		}
-	}
+		out.AddComment("no monitor is reachable from " + a.opts.Name)
+		out.AddPrimaries(a.knownPrimaries())
+		return changed, web.ChargeFromContext(ctx).Resize(ctx, out.Size())
+	})
 }
 
-// appendPrimaries appends an event for each map whose primary differs from the one in sent, and updates sent. It omits
-// maps that the user in ctx is not authorized to read.
-func (a nodeAPI) appendPrimaries(ctx context.Context, dst []byte, sent map[protocol.MapID]wire.PrimaryEvent) []byte {
+// knownPrimaries returns the primary of each map according to this node, starting with the default map.
+func (a nodeAPI) knownPrimaries() []wire.PrimaryEvent {
 	configs := slices.Clone(a.registry.Load().Maps)
 	protocol.SortMaps(configs, func(m protocol.MapConfig) string { return m.Name })
-	for _, m := range configs {
+
+	primaries := make([]wire.PrimaryEvent, len(configs))
+	for i, m := range configs {
 		route, _ := a.route(m.Map)
-		e := route.Primary
-		if e == sent[m.Map] || a.users.CheckRead(ctx, m.Map) != nil {
-			continue
-		}
-		sent[m.Map] = e
-		if text, err := json.Marshal(e); err == nil {
-			dst = web.AppendEvent(dst, "", wire.EventPrimary, text)
-		}
+		primaries[i] = route.Primary
 	}
-	return dst
+	return primaries
 }

@@ -171,7 +171,7 @@ func ResponseBodyWriter(w http.ResponseWriter, size int) io.Writer {
 	if size >= 0 && size <= ResponseChunk {
 		return w
 	}
-	p := chunkWriter{w, http.NewResponseController(w)}
+	p := chunkWriter{w, http.NewResponseController(w), ResponseTimeout}
 	if p.control.SetWriteDeadline(time.Now().Add(ResponseTimeout)) != nil {
 		return w
 	}
@@ -182,6 +182,7 @@ func ResponseBodyWriter(w http.ResponseWriter, size int) io.Writer {
 type chunkWriter struct {
 	w       io.Writer
 	control *http.ResponseController
+	timeout time.Duration // for each chunk
 }
 
 // Write implements [io.Writer].
@@ -192,7 +193,7 @@ func (w chunkWriter) WriteString(s string) (int, error) { return writeChunks(w, 
 
 func writeChunks[T string | []byte](p chunkWriter, data T) (sent int, err error) {
 	for sent < len(data) && err == nil {
-		_ = p.control.SetWriteDeadline(time.Now().Add(ResponseTimeout)) // A broken connection fails the write too.
+		_ = p.control.SetWriteDeadline(time.Now().Add(p.timeout)) // A broken connection fails the write too.
 		var n int
 		n, err = p.w.Write([]byte(data[sent:min(len(data), sent+ResponseChunk)]))
 		sent += n

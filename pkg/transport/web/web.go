@@ -1,13 +1,14 @@
 // Package web provides the HTTP client and server helpers common to all processes. Its files are largely independent
 // and can be read in any order:
 //
-//	web.go       JSON requests and responses: [Call]
-//	error.go     errors as application/problem+json (RFC 9457), and the status for each code
-//	admin.go     deadlines for admin requests ([Clock]), and request forwarding
-//	events.go    server-sent events; [EventStream] consumes the monitors' events
-//	timeouts.go  time and memory limits for slow clients
-//	charge.go    per-request quota accounting: [RequestCharge]
-//	conn.go      connection information in a request's context
+//	web.go           JSON requests and responses: [Call]
+//	error.go         errors as application/problem+json (RFC 9457), and the status for each code
+//	admin.go         deadlines for admin requests ([Clock]), and request forwarding
+//	events.go        server-sent events; [EventStream] consumes the monitors' events
+//	event_writer.go  [EventWriter] serves those events
+//	timeouts.go      time and memory limits for slow clients
+//	charge.go        per-request quota accounting: [RequestCharge]
+//	conn.go          connection information in a request's context
 //
 // The package may import other transport packages, pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package web
