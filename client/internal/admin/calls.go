@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -24,38 +25,40 @@ func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
 	if err != nil || status.Leader != "" {
 		return status, err
 	}
-	for i := range c.monitors {
-		response, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: wire.PathClusterStatus})
+
+	reach.First(ctx, c.monitors, func(attempt int, address string) error {
+		response, err := c.attempt(ctx, attempt, address, Request{Method: http.MethodGet, Path: wire.PathClusterStatus})
 		if err != nil {
-			continue
+			return err
 		}
-		if other, err := Decode[wire.Cluster](response); err == nil && other.Leader != "" {
-			return other, nil
+		other, err := Decode[wire.Cluster](response)
+		if err != nil || other.Leader == "" {
+			return cmp.Or(err, errors.New("no leader"))
 		}
-	}
+		status = other
+		return nil
+	}, nil)
 	return status, nil
 }
 
 // CheckRead tries a read of the default map once through each address. It returns nil on the first success, and
 // otherwise the last error.
-func (c *Client) CheckRead(ctx context.Context) (err error) {
-	for i, address := range c.monitors {
-		var response *Response
+func (c *Client) CheckRead(ctx context.Context) error {
+	failures := reach.First(ctx, c.monitors, func(attempt int, address string) error {
+		response, err := c.attempt(ctx, attempt, address, Request{Method: http.MethodGet, Path: "/health", IsHealthCheck: true})
+		if err != nil {
+			return err
+		}
 		var check struct{ Health, Reason string }
-		response, err = c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/health", IsHealthCheck: true})
-		if err == nil {
-			err = json.Unmarshal(response.Body, &check)
+		if err := json.Unmarshal(response.Body, &check); err != nil || check.Health == "true" {
+			return err
 		}
-		switch {
-		case err != nil:
-			err = fmt.Errorf("read through %s failed: %w", address, err)
-		case check.Health != "true":
-			err = fmt.Errorf("read through %s failed: %s", address, check.Reason)
-		default:
-			return nil
-		}
+		return errors.New(check.Reason)
+	}, nil)
+	if last := failures.Last(); last != nil {
+		return fmt.Errorf("read through %s failed: %w", last.Address, last.Err)
 	}
-	return err
+	return nil
 }
 
 // Readiness is the self-reported state of a node or monitor.
@@ -69,19 +72,19 @@ type Readiness struct {
 // Readiness returns the readiness of the first process that responds. It tries each address once and returns an
 // [UnreachableError] if all fail.
 func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
-	var failures reach.Failures
-	for i, address := range c.monitors {
-		response, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/readyz", IsHealthCheck: true})
-		switch {
-		case err != nil:
-			failures.Add(address, err)
-		case len(response.Body) == 0: // Only users who may read all maps get the details.
-			return Readiness{}, nil
-		default:
-			return Decode[Readiness](response)
-		}
+	var response *Response
+	failures := reach.First(ctx, c.monitors, func(attempt int, address string) (err error) {
+		response, err = c.attempt(ctx, attempt, address, Request{Method: http.MethodGet, Path: "/readyz", IsHealthCheck: true})
+		return err
+	}, nil)
+
+	switch {
+	case failures != nil:
+		return Readiness{}, &UnreachableError{Cause: failures.Cause(), advice: c.advice}
+	case len(response.Body) == 0: // Only users who may read all maps get the details.
+		return Readiness{}, nil
 	}
-	return Readiness{}, &UnreachableError{Cause: failures.Cause(), advice: c.advice}
+	return Decode[Readiness](response)
 }
 
 // Maps fetches the status of all maps that the user may read.

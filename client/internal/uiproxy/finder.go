@@ -45,9 +45,9 @@ type source struct {
 
 // finder selects the backend for the web UI.
 //
-// Trying each address in turn per request would not suffice. A hung process never closes an event stream, and a
-// partitioned monitor responds with stale data. The command line also often lists only one monitor, so the other
-// addresses must be discovered before it fails, even if no browser is connected yet.
+// Trying each address in turn per request, as reach.First does, would not suffice. A hung process never closes an event
+// stream, and a partitioned monitor responds with stale data. The command line also often lists only one monitor, so the
+// other addresses must be discovered before it fails, even if no browser is connected yet.
 //
 // A single goroutine therefore polls the current source's status every second. If the response is late or not of the
 // highest rank, it also queries all other addresses and picks the best; ties favor the current source. Requests never

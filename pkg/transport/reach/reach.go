@@ -1,5 +1,5 @@
-// Package reach explains why a client cannot use a cluster's addresses, and decides whether retrying can help. The CLI
-// and the Go library share it, so that both name the same cause.
+// Package reach chooses a usable address from a list ([First]), explains why addresses are unusable, and decides whether
+// retrying can help. The CLI and the Go library share it, so that both name the same cause.
 //
 // The package may import other transport packages, pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
 package reach
@@ -19,6 +19,35 @@ import (
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/web"
 )
+
+// Probe tries one address, and must bound its own duration. attempt counts from 0. It returns an error to move on to the
+// next address, and nil for a definitive response, which may be a rejection.
+type Probe func(attempt int, address string) error
+
+// First probes addresses in order, never two at once, until one gives a definitive response. It returns nil in that
+// case, and otherwise the failures.
+//
+// If retry is nil, each address is probed once. Otherwise First calls retry after each failure, and continues in
+// round-robin order for as long as it returns true.
+func First(ctx context.Context, addresses []string, probe Probe, retry func(Failures) bool) Failures {
+	var failures Failures
+	for attempt := 0; attempt < len(addresses) || retry != nil; attempt++ {
+		address := addresses[attempt%len(addresses)]
+		err := probe(attempt, address)
+		if err == nil {
+			return nil
+		}
+
+		// A retry cut short by the overall timeout is less informative than the previous failure.
+		if isRetry := retry != nil && attempt > 0; !isRetry || ctx.Err() == nil {
+			failures.Add(address, err)
+		}
+		if retry != nil && !retry(failures) {
+			break
+		}
+	}
+	return failures
+}
 
 // Error is a failure to use one address.
 type Error struct {
@@ -86,6 +115,14 @@ func (f Failures) ArePermanent(addresses []string) bool {
 		}
 	}
 	return len(f) > 0
+}
+
+// Last returns the latest failure, or nil if there is none.
+func (f Failures) Last() *Error {
+	if len(f) == 0 {
+		return nil
+	}
+	return f[len(f)-1]
 }
 
 // Cause returns the most informative failure: a rejection by Understudy, then any permanent failure, and otherwise the
