@@ -58,7 +58,7 @@ func walkRepository(t *testing.T, wanted func(name string) bool, fn func(name, t
 }
 
 func newTestRoot() *cobra.Command {
-	root := new(arguments).newRoot("understudy", noEnv)
+	root := new(invocation).newRoot("understudy", noEnv)
 	root.InitDefaultCompletionCmd()
 	walk(root, (*cobra.Command).InitDefaultHelpFlag)
 	return root

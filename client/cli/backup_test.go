@@ -157,7 +157,7 @@ func TestBackupSave_IsNotRetriedIfOnlyPruningFails(t *testing.T) {
 	unit, err := os.ReadFile("../../deploy/package/backup.service")
 	require.NoError(t, err)
 
-	code := new(command).exitCode(fmt.Errorf("%w: %w", archive.ErrNotPruned, os.ErrPermission))
+	code := new(spec).exitCode(fmt.Errorf("%w: %w", archive.ErrNotPruned, os.ErrPermission))
 	require.Equal(t, 5, code)
 	require.Contains(t, string(unit), fmt.Sprintf("\nRestartPreventExitStatus=%d\n", code))
 }

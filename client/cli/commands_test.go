@@ -25,18 +25,18 @@ func splitWords(line string) (words []string) {
 	return words
 }
 
-func parseWords(words []string, env func(string) string) (*arguments, error) {
+func parseWords(words []string, env func(string) string) (*invocation, error) {
 	return Process{Args: words, Env: env, Stdout: io.Discard, Stderr: io.Discard}.parse()
 }
 
-func parseLine(line string) (*arguments, error) { return parseWords(splitWords(line), noEnv) }
+func parseLine(line string) (*invocation, error) { return parseWords(splitWords(line), noEnv) }
 
-func parseCommand(t *testing.T, line string) *command {
+func parseCommand(t *testing.T, line string) spec {
 	t.Helper()
 	args, err := parseLine(line)
 	require.NoError(t, err, line)
 	require.NotNil(t, args.command, line)
-	return args.command
+	return args.spec
 }
 
 // commandOutput returns the output of a command line that must succeed without a cluster.
@@ -63,14 +63,16 @@ func TestOriginalForms_SpellingsAreEquivalent(t *testing.T) {
 		for _, line := range lines {
 			args, err := parseLine(line)
 			require.NoError(t, err, line)
-			require.Equal(t, want, strings.Fields(args.command.use)[0], line)
-			require.Equal(t, want == "get-state", args.operand == "standby", line)
+			require.Equal(t, want, strings.Fields(args.spec.use)[0], line)
+			getState, ok := args.command.(*getStateCommand)
+			require.Equal(t, want == "get-state", ok && getState.replica == "standby", line)
+			require.Equal(t, strings.Contains(line, "-map m"), *args.spec.mapName == "m", line)
 		}
 	}
 	for _, name := range []string{"status", "-status", "-x", "--", "-h", "-"} {
 		args, err := parseLine("-file " + name + " -update")
 		require.NoError(t, err, name)
-		require.Equal(t, name, args.file)
+		require.Equal(t, name, args.command.(*updateCommand).file)
 	}
 }
 
@@ -82,12 +84,12 @@ func TestOperands_AreLiteral(t *testing.T) {
 	} {
 		args, err := parseLine(line)
 		require.NoError(t, err, line)
-		require.Equal(t, want, args.operands, line)
+		require.Equal(t, want, args.line.operands, line)
 	}
 	args, err := parseLine("lock n -wait 0 -- ls -ttl -h -- x")
 	require.NoError(t, err)
-	require.Equal(t, []string{"ls", "-ttl", "-h", "--", "x"}, args.program)
-	require.True(t, args.lockOptions().NoWait)
+	require.Equal(t, []string{"ls", "-ttl", "-h", "--", "x"}, args.command.(*lockCommand).program)
+	require.True(t, args.command.(*lockCommand).options.NoWait)
 }
 
 func TestTopLevelCommand_ToleratesDash(t *testing.T) {
@@ -165,7 +167,7 @@ func TestMonitors_FlagOverridesEnvironment(t *testing.T) {
 			continue
 		}
 		require.NoError(t, err)
-		require.Equal(t, tt.want, args.monitors)
+		require.Equal(t, tt.want, args.globals.addresses)
 	}
 }
 
@@ -180,7 +182,7 @@ func TestRootHelp_BeginsWithOriginalForms(t *testing.T) {
 
 func TestCommands_HaveHelpAndValidExamples(t *testing.T) {
 	boolean := map[string]bool{}
-	walk(new(arguments).newRoot("client", noEnv), func(c *cobra.Command) {
+	walk(new(invocation).newRoot("client", noEnv), func(c *cobra.Command) {
 		for _, m := range regexp.MustCompile(`understudy ([^|\n]+)`).FindAllStringSubmatch(c.Example, -1) {
 			parseCommand(t, m[1])
 		}
@@ -203,7 +205,7 @@ func TestNormalizeDashes_PrefersFlagsOfCommand(t *testing.T) {
 		"-delete key -prefix -yes key":         "delete key --prefix --yes key",
 		"del -yes -key -prefix -- -key":        "del --yes -key --prefix -- -key",
 	} {
-		root := new(arguments).newRoot("client", noEnv)
+		root := new(invocation).newRoot("client", noEnv)
 		require.Equal(t, strings.Fields(want), normalizeDashes(root, strings.Fields(line)))
 	}
 }

@@ -169,12 +169,12 @@ func TestHealth_ToleratesUnresponsiveAddresses(t *testing.T) {
 		f.on("GET /health", `{"health":"true"}`)
 		f.on("GET /readyz", `{"ready":true}`)
 		var stdout strings.Builder
-		r := runner{
-			Process:  Process{Stdout: &stdout},
-			args:     &arguments{timeout: defaultTimeout},
-			monitors: inMemoryClient(t, f, defaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
+		s := session{
+			Process:     Process{Stdout: &stdout},
+			globalFlags: globalFlags{timeout: defaultTimeout},
+			monitors:    inMemoryClient(t, f, defaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
 		}
-		err := r.health(t.Context())
+		err := new(healthCommand).run(t.Context(), s)
 		require.Equal(t, health.AtRisk, parseCommand(t, "health").exitCode(err), err)
 		require.Contains(t, stdout.String(), "at risk: All 2 maps are served")
 	})

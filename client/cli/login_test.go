@@ -48,7 +48,15 @@ func TestLoginFlags_ResolveAndConflict(t *testing.T) {
 			continue
 		}
 		require.NoError(t, err, c.line)
-		require.Equal(t, []string{c.reads, c.writes, ""}, []string{args.loginFile, args.newLoginFile, args.user}, c.line)
+
+		writes := ""
+		switch cmd := args.command.(type) {
+		case *userAddCommand:
+			writes = cmd.credentials.loginFile
+		case *userRotateCommand:
+			writes = cmd.credentials.loginFile
+		}
+		require.Equal(t, []string{c.reads, c.writes, ""}, []string{args.globals.loginFile, writes, args.globals.user}, c.line)
 	}
 }
 
@@ -59,7 +67,7 @@ func TestLoginFile_MapDoesNotApplyToBackupsOrUsers(t *testing.T) {
 	} {
 		args, err := parseWords(strings.Fields(line), func(string) string { return "" })
 		require.NoError(t, err, line)
-		require.Equal(t, want, args.usesLoginMap, line)
+		require.Equal(t, want, args.spec.mapName != nil, line)
 	}
 }
 

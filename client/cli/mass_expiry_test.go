@@ -127,9 +127,9 @@ func (f *fakeMonitor) runInMemory(t *testing.T, stdin string, commandLine ...str
 	require.NoError(t, err)
 	login, err := secure.NewLogin(secure.Credentials{}, network.Host("client").Dial, zerolog.Nop())
 	require.NoError(t, err)
-	monitors := admin.New(admin.Options{Monitors: args.monitors, Timeout: args.timeout, Dial: login.Dial, Notify: p.notify})
+	monitors := admin.New(admin.Options{Monitors: args.globals.addresses, Timeout: args.globals.timeout, Dial: login.Dial, Notify: p.notify})
 	defer monitors.Close()
 
-	err = args.command.run(runner{Process: p, args: args, login: login, monitors: monitors}, t.Context())
+	err = args.command.run(t.Context(), session{Process: p, globalFlags: args.globals, login: login, monitors: monitors})
 	return out.String(), err
 }

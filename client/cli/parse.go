@@ -1,50 +1,121 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-
-	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/reach"
 )
 
+// invocation is a parsed command line.
+type invocation struct {
+	command command // nil for help, version and shell completion requests
+	spec    spec
+	line    commandLine
+	globals globalFlags
+}
+
 // parse parses and validates the command line. For help, version and shell completion requests, it prints the output
-// and returns arguments with no command.
-func (p Process) parse() (*arguments, error) {
-	args := new(arguments)
-	root := args.newRoot(p.name(), p.Env)
+// and returns an invocation with no command.
+func (p Process) parse() (*invocation, error) {
+	inv := new(invocation)
+	root := inv.newRoot(p.name(), p.Env)
 	root.SetOut(p.Stdout)
 	root.SetErr(p.Stderr)
+
 	root.InitDefaultCompletionCmd() // must follow SetOut
 	// Without RunE, cobra prints the help for an unknown shell, and reports success.
 	completion, _, _ := root.Find([]string{"completion"})
-	completion.Args, completion.RunE = rejectUnknown, helpOrMissingCommand
+	completion.Args = rejectUnknown
+	completion.RunE = helpOrMissingCommand
 
 	words := normalizeDashes(root, p.Args)
 	root.SetArgs(words)
-	cmd, err := root.ExecuteC()
-	if err != nil || args.command == nil {
-		return args, err
-	}
-	if err := checkRepeatedFlags(cmd, words); err != nil {
-		return args, err
+	c, err := root.ExecuteC()
+	if err != nil || inv.command == nil {
+		return inv, err
 	}
 
-	if err := args.chooseLoginFile(p.Env); err != nil || (args.loginFile != "" && args.monitorFlag == "") {
-		return args, err
+	if err := checkRepeatedFlags(c, words); err != nil {
+		return inv, err
 	}
-	if err := args.parseMonitors(p.Env(envMonitor)); err != nil {
-		return args, err
+	if err := inv.globals.checkLoginFlag(inv.spec.route); err != nil {
+		return inv, err
 	}
-	return args, args.checkLogin()
+	if inv.spec.checkLast != nil {
+		if err := inv.spec.checkLast(inv.line); err != nil {
+			return inv, err
+		}
+	}
+	return inv, inv.globals.resolveConnection(inv.spec.route, p.Env)
+}
+
+// selectCommand selects cmd, and validates its operands and flags. c is the cobra command that parsed them.
+func (i *invocation) selectCommand(cmd command, c *cobra.Command, operands []string) error {
+	spec := cmd.spec()
+	line, err := newCommandLine(spec, c, operands)
+	if err != nil {
+		return err
+	}
+
+	if spec.name != nil {
+		if line.operand() == "" {
+			return errEmptyName
+		}
+		*spec.name = line.operand()
+	}
+	for name := range strings.FieldsSeq(spec.unusedFlags) {
+		if line.changed[name] {
+			return fmt.Errorf("--%s has no effect on %s: remove it", name, c.CommandPath())
+		}
+	}
+
+	if err := i.globals.complete(spec, line); err != nil {
+		return err
+	}
+	line.json = i.globals.json
+
+	if spec.check != nil {
+		if err := spec.check(line); err != nil {
+			return err
+		}
+	}
+
+	i.command = cmd
+	i.spec = cmd.spec()
+	i.line = line
+	return nil
+}
+
+var (
+	errEmptyName = errors.New("the name is empty")
+	errNoCommand = errors.New("missing command: specify it last, after --")
+)
+
+// newCommandLine separates the operands from the program to run, and checks their number.
+func newCommandLine(spec spec, c *cobra.Command, operands []string) (commandLine, error) {
+	line := commandLine{operands: operands, changed: map[string]bool{}}
+	c.Flags().Visit(func(f *pflag.Flag) { line.changed[f.Name] = true })
+
+	if spec.runsProgram {
+		dash := c.ArgsLenAtDash()
+		if dash < 0 || dash == len(operands) {
+			return line, errNoCommand
+		}
+		line.operands, line.program = operands[:dash], operands[dash:]
+	}
+
+	switch n := len(line.operands); {
+	case n == 1 && c.Flags().Lookup("to") != nil:
+		return line, fmt.Errorf("the node is given with --to: use %s --to %s", c.CommandPath(), line.operand())
+	case n < spec.minArgs || n > max(spec.minArgs, spec.maxArgs):
+		return line, fmt.Errorf("wrong number of operands; usage: %s", c.UseLine())
+	}
+	return line, nil
 }
 
 // repeatable is the annotation of a flag that accumulates its values.
@@ -132,152 +203,4 @@ func explainFlagError(c *cobra.Command, err error) error {
 		return fmt.Errorf("%w: write -- before an operand that begins with a dash, or see %s -h", err, c.CommandPath())
 	}
 	return fmt.Errorf("%w (see %s -h)", err, c.CommandPath())
-}
-
-// walk calls fn for c and all its descendants.
-func walk(c *cobra.Command, fn func(*cobra.Command)) {
-	fn(c)
-	for _, sub := range c.Commands() {
-		walk(sub, fn)
-	}
-}
-
-// rejectUnknown is the operand validator of commands that only have subcommands. It suggests from the whole tree, so
-// that "restore" leads to "backup restore".
-func rejectUnknown(parent *cobra.Command, words []string) error {
-	if len(words) == 0 {
-		return nil
-	}
-
-	isSynonym := func(c *cobra.Command) bool { return slices.Contains(c.SuggestFor, words[0]) }
-	var similar []string
-	walk(parent, func(c *cobra.Command) {
-		c.SuggestionsMinimumDistance = min(2, len(words[0])/3)
-		if slices.ContainsFunc(c.Commands(), isSynonym) {
-			c.SuggestionsMinimumDistance = 0 // "set" means put, although it resembles "get".
-		}
-		for _, name := range c.SuggestionsFor(words[0]) {
-			similar = append(similar, strconv.Quote(strings.TrimPrefix(c.CommandPath()+" "+name, c.Root().Name()+" ")))
-		}
-	})
-	if len(similar) == 0 {
-		return fmt.Errorf("unknown command %q (see %s -h)", words[0], parent.CommandPath())
-	}
-	return fmt.Errorf("unknown command %q; did you mean %s?", words[0], strings.Join(slices.Compact(similar), " or "))
-}
-
-// helpOrMissingCommand runs a command that only has subcommands.
-func helpOrMissingCommand(c *cobra.Command, _ []string) error {
-	if c.Flags().NFlag() > 0 {
-		return fmt.Errorf("missing command (see %s -h)", c.CommandPath())
-	}
-	return c.Help()
-}
-
-// build returns the cobra command for c. Executing it only fills in a; [Process.Run] runs the command.
-func (a *arguments) build(c command) *cobra.Command {
-	cmd := &cobra.Command{
-		Use: c.use, Short: c.short, Long: c.short + "." + c.long, Example: strings.TrimPrefix(c.example, "\n"),
-		Aliases: strings.Fields(c.aliases), SuggestFor: strings.Fields(c.suggestFor),
-		RunE: func(cmd *cobra.Command, operands []string) error { return a.selectCommand(c, cmd, operands) },
-	}
-	if !strings.Contains(c.use, "FILE") && !c.runsProgram {
-		cmd.ValidArgsFunction = cobra.NoFileCompletions
-	}
-	cmd.DisableFlagsInUseLine = c.runsProgram
-	if c.flags != nil {
-		c.flags(cmd.Flags())
-	}
-	return cmd
-}
-
-// selectCommand selects c, and validates its operands and flags.
-func (a *arguments) selectCommand(c command, cmd *cobra.Command, operands []string) error {
-	if c.runsProgram {
-		dash := cmd.ArgsLenAtDash()
-		if dash < 0 || dash == len(operands) {
-			return errNoCommand
-		}
-		operands, a.program = operands[:dash], operands[dash:]
-	}
-
-	if len(operands) == 1 && cmd.Flags().Lookup("to") != nil {
-		return fmt.Errorf("the node is given with --to: use %s --to %s", cmd.CommandPath(), operands[0])
-	}
-	if len(operands) < c.minArgs || len(operands) > max(c.minArgs, c.maxArgs) {
-		return fmt.Errorf("wrong number of operands; usage: %s", cmd.UseLine())
-	}
-
-	a.command = &c
-	a.operands = operands
-	a.changedFlags = map[string]bool{}
-	if len(operands) > 0 {
-		a.operand = operands[0]
-	}
-	if c.minArgs > 0 && a.operand == "" && c.check == nil {
-		return errors.New("the name is empty")
-	}
-
-	cmd.Flags().Visit(func(f *pflag.Flag) { a.changedFlags[f.Name] = true })
-	for name := range strings.FieldsSeq(c.unusedFlags) {
-		if a.changedFlags[name] {
-			return fmt.Errorf("--%s has no effect on %s: remove it", name, cmd.CommandPath())
-		}
-	}
-
-	if !a.changedFlags["timeout"] {
-		a.timeout = cmp.Or(c.timeout, defaultTimeout)
-	}
-	if f := cmd.Flags().Lookup("map"); f != nil {
-		_, a.usesLoginMap = f.Annotations[defaultsToLoginMap]
-	}
-	a.change.Map = a.mapName
-	a.json = a.format == "json"
-
-	switch {
-	case a.timeout <= 0:
-		return fmt.Errorf("--timeout %s is not positive: use a duration such as 5s", a.timeout)
-	case a.format == "wide" && c.use != "status":
-		return errors.New("only status has the output format wide: use json or table")
-	case !slices.Contains([]string{"", "json", "table", "wide"}, a.format):
-		return fmt.Errorf("unknown output format %q: use json or table", a.format)
-	}
-	if err := protocol.CheckReason(a.change.Reason); err != nil {
-		return fmt.Errorf("--reason: %w", err)
-	}
-
-	if c.check == nil {
-		return nil
-	}
-	return c.check(a)
-}
-
-// parseMonitors parses a list of addresses or URLs. The flag takes precedence over the environment.
-func (a *arguments) parseMonitors(fromEnv string) (err error) {
-	list, origin := defaultMonitor, "--monitor"
-	switch {
-	case a.monitorFlag != "":
-		list = a.monitorFlag
-	case fromEnv != "":
-		list, origin = fromEnv, envMonitor
-	}
-
-	a.monitors, a.needsTLS, err = reach.ParseAddresses(strings.Split(list, ","))
-	if err != nil {
-		return fmt.Errorf("%s: %w", origin, err)
-	}
-	return nil
-}
-
-// checkLogin rejects incomplete or conflicting credentials.
-func (a *arguments) checkLogin() error {
-	switch {
-	case a.user == "" && (a.passwordFile != "" || a.caFile != ""):
-		return errors.New("--password-file and --ca-file require --user")
-	case a.user != "" && a.passwordFile == "":
-		return errors.New("--user requires --password-file with the password from understudy user add")
-	case a.user != "" && a.secretFile != "":
-		return errors.New("--user and --secret-file are mutually exclusive")
-	}
-	return nil
 }

@@ -1,8 +1,11 @@
 // Package cli implements the commands of the client.
 //
-// Start with commands.go, which declares every command with its flags and help. root.go arranges them in a cobra tree,
-// and parse.go validates a command line. The commands are implemented as methods of [runner]. They reach the monitors
-// through package admin, reach keys through the Go library, and print with package show.
+// Each command is a type in a file named after it, such as put.go or backup_save.go, with its help, flags, validation
+// and run method. To add one, write such a file and list the type in commands.go. command.go defines what it implements.
+//
+// [Process.Run] builds a cobra tree (root.go), validates the command line (parse.go), connects (session.go) and runs
+// the command. Commands reach the monitors through package admin, reach keys through the Go library, and print with
+// package show. The remaining files hold what several commands share.
 //
 // The package may import pkg and the CLI's other packages, but nothing from the monitor or the node.
 package cli
@@ -15,7 +18,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"sync"
 	"syscall"
 
 	"github.com/rs/zerolog"
@@ -27,8 +29,6 @@ import (
 	"understudy.example/client/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/spool"
-	"understudy.example/pkg/transport/dialer"
-	"understudy.example/pkg/transport/secure"
 )
 
 // Process holds the client's arguments, environment and standard streams. Tests supply their own.
@@ -46,22 +46,21 @@ type Process struct {
 func (p Process) name() string { return cmp.Or(p.Name, "client") }
 
 // Run executes the command line and returns the exit code: 0 success, 1 failure, 2 usage, 3 unavailable, 4 rejected.
-// For lock it returns the exit code of the program, and for health see [runner.health].
+// For lock it returns the exit code of the program, and for health see [healthCommand.run].
 func (p Process) Run(ctx context.Context) int {
 	rawStdout := p.Stdout
 	p.Stdout, p.Stderr = show.Terminal(p.Stdout), show.Terminal(p.Stderr)
 
-	args, err := p.parse()
+	inv, err := p.parse()
 	switch {
 	case err != nil:
 		p.printError(err)
 		return problem.ExitUsage
-	case args.command == nil:
+	case inv.command == nil:
 		return problem.ExitOK
 	}
 
-	c := args.command
-	if c.runsProgram {
+	if inv.spec.runsProgram {
 		// The program must be started and stopped on time even if the reader of stderr has stalled or exited. SIGPIPE
 		// goes to a channel that is never read, because the program would inherit signal.Ignore.
 		sigpipe := make(chan os.Signal, 1)
@@ -73,73 +72,24 @@ func (p Process) Run(ctx context.Context) int {
 		p.Stderr = messages
 	}
 
-	if c.printsSecret != nil && c.printsSecret(args) {
+	if inv.spec.printsSecret {
 		if err := makePrivate(rawStdout); err != nil {
 			p.printError(err)
 			return problem.ExitFailed
 		}
 	}
 
-	if c.route == noLogin {
-		err = c.run(runner{Process: p, args: args}, ctx)
+	if inv.spec.route == noLogin {
+		err = inv.command.run(ctx, session{Process: p, globalFlags: inv.globals})
 	} else {
-		err = p.runWithCluster(ctx, args)
+		err = p.runWithCluster(ctx, inv)
 	}
 
 	// An error with an empty message only carries an exit code, from health or from lock's program.
 	if err != nil && err.Error() != "" {
 		p.printError(err)
 	}
-	return c.exitCode(err)
-}
-
-// runWithCluster authenticates and runs a command that needs the cluster.
-func (p Process) runWithCluster(ctx context.Context, args *arguments) error {
-	if err := args.loadMachineSettings(p.Machine, p.Env); err != nil {
-		return err
-	}
-
-	login, err := args.newLogin(p.warningLog())
-	if err != nil {
-		return err
-	}
-	if args.needsTLS && !login.UsesTLS() {
-		return usageError("an https address requires a login: pass --login, --user or --secret-file")
-	}
-
-	// A login file also supplies the addresses, and may select a map.
-	if file := login.File(); file != nil {
-		switch {
-		case args.monitorFlag != "":
-		case args.command.route == toMonitors:
-			args.monitors = file.Monitors
-		default:
-			args.monitors = file.Addresses()
-		}
-		if args.usesLoginMap && args.mapName == "" {
-			args.mapName = file.Map
-			args.change.Map = file.Map
-		}
-	}
-
-	// A command such as watch can outlive a secret or password, so keep reloading the credential files.
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	reloadCtx, stopReloading := context.WithCancel(ctx)
-	defer stopReloading()
-	wg.Go(func() { login.Run(reloadCtx) })
-
-	monitors := admin.New(admin.Options{
-		Monitors:      args.monitors,
-		Timeout:       args.timeout,
-		Dial:          login.Dial,
-		Authorization: login.Authorization,
-		Notify:        p.notify,
-		Advice:        args.advice,
-	})
-	defer monitors.Close()
-
-	return args.command.run(runner{Process: p, args: args, login: login, monitors: monitors}, ctx)
+	return inv.spec.exitCode(err)
 }
 
 // notify prints a message to standard error, separate from the result.
@@ -168,7 +118,7 @@ func (e usageError) Error() string { return string(e) }
 const exitNotPruned = 5
 
 // exitCode maps the command's result to an exit code.
-func (c *command) exitCode(err error) int {
+func (s spec) exitCode(err error) int {
 	if err == nil {
 		return problem.ExitOK
 	}
@@ -189,17 +139,5 @@ func (c *command) exitCode(err error) int {
 	if code := problem.CodeOf(err).Meaning().Exit; code != problem.ExitFailed {
 		return code
 	}
-	return cmp.Or(c.failureCode, problem.ExitFailed)
-}
-
-// newLogin loads the cluster credentials. Call it only once, because the files may be pipes.
-func (a *arguments) newLogin(log zerolog.Logger) (*secure.Login, error) {
-	credentials := secure.Credentials{
-		SecretFile:   a.secretFile,
-		User:         a.user,
-		PasswordFile: a.passwordFile,
-		CAFile:       a.caFile,
-		LoginFile:    a.loginFile,
-	}
-	return secure.NewLogin(credentials, dialer.TCP().Dial, log)
+	return cmp.Or(s.failureCode, problem.ExitFailed)
 }

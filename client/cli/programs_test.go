@@ -39,14 +39,22 @@ func TestParse_PassesCommandVerbatim(t *testing.T) {
 	for _, line := range []string{"lock x", "lock x", "lock x --wait=0", "node on-role x --map lock", "node on-role x=a:1 --timeout 1m"} {
 		args, err := parseLine(line + " -- status -help -- -lock")
 		require.NoError(t, err, line)
-		require.Equal(t, []string{"status", "-help", "--", "-lock"}, args.program, line)
+
+		var program []string
+		switch cmd := args.command.(type) {
+		case *lockCommand:
+			program = cmd.program
+		case *nodeOnRoleCommand:
+			program = cmd.program
+		}
+		require.Equal(t, []string{"status", "-help", "--", "-lock"}, program, line)
 	}
 	args, err := parseLine("node on-role x -- true")
 	require.NoError(t, err)
-	require.Equal(t, time.Minute, args.timeout)
+	require.Equal(t, time.Minute, args.globals.timeout)
 	args, err = parseLine("get lock --")
 	require.NoError(t, err)
-	require.Equal(t, "lock", args.operand)
+	require.Equal(t, "lock", args.command.(*getCommand).key)
 }
 
 func TestLockAndOnRole_ValidateArguments(t *testing.T) {
@@ -99,7 +107,7 @@ func TestLockAndOnRole_CheckCommandBeforeConnecting(t *testing.T) {
 		for command, want := range map[string]result{
 			"echo hello": {code: 127, stderr: "use -- sh -c 'LINE'"},
 			"./missing":  {code: 127, stderr: `file "./missing" not found`},
-			"./main.go":  {code: 126, stderr: "a file executable by this user"},
+			"./lock.go":  {code: 126, stderr: "a file executable by this user"},
 			"/":          {code: 126, stderr: "is a directory"},
 		} {
 			got := f.run(t, append(strings.Fields(subcommand), "x", "--", command)...)

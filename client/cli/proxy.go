@@ -17,58 +17,86 @@ import (
 	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/sys/spool"
+	"understudy.example/pkg/transport/reroute"
 )
 
-func (a *arguments) proxyFlags(f *pflag.FlagSet) {
-	f.StringArrayVar(&a.proxy.Listen, "listen", nil, "`IP:PORT` or socket path; repeatable ("+proxy.DefaultAddress+")")
-	f.Lookup("listen").Annotations = map[string][]string{repeatable: nil}
-	f.StringVar(&a.proxy.PasswordFile, "local-password-file", "", "`FILE` with the callers' password")
-	f.BoolVar(&a.proxy.NoPassword, "no-password", false, "admit every local caller, as a sidecar does")
-	f.StringVar(&a.proxy.ExposeAs, "expose-as", "", "admit other hosts, which use `HOST:PORT`")
-	f.StringVar(&a.proxy.HealthListen, "health-listen", "", "`IP:PORT` for /livez, /readyz and /metrics")
-
-	a.memory = proxy.DefaultMemory
-	flags.SizeVar(f, &a.memory, "memory", "derive the quotas from this `SIZE` (512MiB)")
-	a.mapFlag(f)
+// proxyCommand implements proxy.
+type proxyCommand struct {
+	settings proxy.Settings
+	memory   int64 // bytes
+	mapName  string
 }
 
-func checkProxy(a *arguments) error {
+func (c *proxyCommand) spec() spec {
+	return spec{
+		use:        "proxy",
+		suggestFor: "agent sidecar",
+		short:      "Serve this host's HTTP, etcd and Redis clients",
+		long: `
+
+For them, a failover is a short pause. They need no TLS, address list or
+retries. Whoever has the local password has the login's access to keys.`,
+		example: `
+  understudy proxy --login shop.login`,
+
+		mapName:     &c.mapName,
+		flags:       c.flags,
+		unusedFlags: "output",
+		check:       c.check,
+		route:       toAny,
+		timeout:     reroute.DefaultRequestTimeout,
+	}
+}
+
+func (c *proxyCommand) flags(f *pflag.FlagSet) {
+	f.StringArrayVar(&c.settings.Listen, "listen", nil, "`IP:PORT` or socket path; repeatable ("+proxy.DefaultAddress+")")
+	f.Lookup("listen").Annotations = map[string][]string{repeatable: nil}
+	f.StringVar(&c.settings.PasswordFile, "local-password-file", "", "`FILE` with the callers' password")
+	f.BoolVar(&c.settings.NoPassword, "no-password", false, "admit every local caller, as a sidecar does")
+	f.StringVar(&c.settings.ExposeAs, "expose-as", "", "admit other hosts, which use `HOST:PORT`")
+	f.StringVar(&c.settings.HealthListen, "health-listen", "", "`IP:PORT` for /livez, /readyz and /metrics")
+
+	c.memory = proxy.DefaultMemory
+	flags.SizeVar(f, &c.memory, "memory", "derive the quotas from this `SIZE` (512MiB)")
+}
+
+func (c *proxyCommand) check(line commandLine) error {
 	for name, value := range map[string]string{
-		"local-password-file": a.proxy.PasswordFile,
-		"expose-as":           a.proxy.ExposeAs,
-		"health-listen":       a.proxy.HealthListen,
+		"local-password-file": c.settings.PasswordFile,
+		"expose-as":           c.settings.ExposeAs,
+		"health-listen":       c.settings.HealthListen,
 	} {
-		if a.changedFlags[name] && value == "" {
+		if line.changed[name] && value == "" {
 			return fmt.Errorf("--%s is empty: give it a value, or omit it", name)
 		}
 	}
 
-	if a.memory < proxy.MinMemory {
+	if c.memory < proxy.MinMemory {
 		return fmt.Errorf("--memory is too low: use at least %s", protocol.FormatSize(proxy.MinMemory))
 	}
-	if a.changedFlags["map"] {
-		return protocol.CheckName("map", a.mapName)
+	if line.changed["map"] {
+		return protocol.CheckName("map", c.mapName)
 	}
 	return nil
 }
 
-// proxy serves the client APIs to local programs until interrupted.
-func (r runner) proxy(ctx context.Context) error {
+// run serves the client APIs to local programs until interrupted.
+func (c *proxyCommand) run(ctx context.Context, s session) error {
 	// On a cluster's machine, the secret is loaded without any flag.
-	if r.login.UsesTLS() && r.args.loginFile == "" {
+	if s.login.UsesTLS() && s.loginFile == "" {
 		return usageError("the proxy needs a login file, and never uses the cluster secret: pass --login FILE, " +
 			"as written by understudy user add NAME --can write --write-login FILE")
 	}
 
-	inherited, err := proxy.InheritedSockets(r.Env, os.Getpid())
+	inherited, err := proxy.InheritedSockets(s.Env, os.Getpid())
 	if err != nil {
 		return err
 	}
-	settings := r.args.proxy
-	settings.LoginFile = r.args.loginFile
+	settings := c.settings
+	settings.LoginFile = s.loginFile
 	if len(inherited) > 0 { // Otherwise the variable may belong to another service that started this process.
 		// A unit cannot pass --local-password-file instead, which would rule out a Unix socket and --no-password.
-		settings.StateDir, _, _ = strings.Cut(r.Env("STATE_DIRECTORY"), ":")
+		settings.StateDir, _, _ = strings.Cut(s.Env("STATE_DIRECTORY"), ":")
 	}
 	sockets, err := proxy.Listen(ctx, settings, inherited)
 	if _, ok := errors.AsType[proxy.SettingsError](err); ok {
@@ -79,30 +107,30 @@ func (r runner) proxy(ctx context.Context) error {
 	}
 	defer sockets.Close()
 
-	home := cmp.Or(r.args.mapName, protocol.DefaultMapName)
-	if _, err := fmt.Fprint(r.Stdout, describeProxy(sockets, home)); err != nil {
+	home := cmp.Or(c.mapName, protocol.DefaultMapName)
+	if _, err := fmt.Fprint(s.Stdout, describeProxy(sockets, home)); err != nil {
 		return err
 	}
 
-	logs := spool.New(r.Stderr) // A stalled reader must not block requests.
+	logs := spool.New(s.Stderr) // A stalled reader must not block requests.
 	defer logs.Close()
 	log, err := daemon.NewLogger(logs, "console", "info")
 	if err != nil {
 		return err
 	}
 
-	if notify := daemon.SupervisorFromEnv(r.Env).Notify; notify != nil {
+	if notify := daemon.SupervisorFromEnv(s.Env).Notify; notify != nil {
 		if err := notify("READY=1"); err != nil {
 			log.Warn().Err(err).Msg("failed to notify supervisor")
 		}
 	}
 
 	return proxy.Run(ctx, sockets, proxy.Options{
-		Addresses:      r.args.monitors,
-		Login:          r.login,
+		Addresses:      s.addresses,
+		Login:          s.login,
 		Map:            home,
-		RequestTimeout: r.args.timeout,
-		Memory:         r.args.memory,
+		RequestTimeout: s.timeout,
+		Memory:         c.memory,
 		OpenFiles:      quota.OpenFiles(),
 		Log:            log,
 	})

@@ -1,13 +1,12 @@
 package cli
 
 import (
-	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"understudy.example/pkg/sys/version"
 )
@@ -28,129 +27,88 @@ Run "%[1]s help COMMAND" for its flags and the global ones, such as
 Exit codes: 0 success, 1 failure, 2 usage, 3 unavailable, 4 rejected.
 `
 
-// newRoot returns the command tree of the program name. Executing it stores the chosen command and its flags in a.
-func (a *arguments) newRoot(name string, env func(string) string) *cobra.Command {
+// newRoot returns the command tree of the program name. Executing it stores the chosen command and its flags in i.
+func (i *invocation) newRoot(name string, env func(string) string) *cobra.Command {
 	root := &cobra.Command{
 		Use: name, Short: "Operate an Understudy cluster", Long: fmt.Sprintf(rootHelp, name),
 		SilenceErrors: true, SilenceUsage: true, DisableAutoGenTag: true,
 	}
 	root.SetFlagErrorFunc(explainFlagError)
-	a.globalFlags(root.PersistentFlags(), env)
+	i.globals.register(root.PersistentFlags(), env)
 	_ = root.RegisterFlagCompletionFunc("output", // The flag exists.
 		cobra.FixedCompletions([]string{"json", "table", "wide"}, cobra.ShellCompDirectiveNoFileComp))
 
 	// Cobra sorts commands by name, so the root's list is rendered here, in the order of declaration.
 	var list strings.Builder
-	section := func(title string, commands ...*cobra.Command) {
-		root.AddGroup(&cobra.Group{ID: title, Title: title})
-		fmt.Fprintf(&list, "\n%s:\n", title)
-		for _, c := range commands {
-			c.GroupID = title
+	for _, section := range allCommands() {
+		root.AddGroup(&cobra.Group{ID: section.title, Title: section.title})
+		fmt.Fprintf(&list, "\n%s:\n", section.title)
+
+		entries := i.buildAll(section.commands)
+		for _, g := range section.groups {
+			entries = append(entries, i.buildGroup(g))
+		}
+		for _, c := range entries {
+			c.GroupID = section.title
 			root.AddCommand(c)
 			fmt.Fprintf(&list, "  %-11s %s\n", c.Name(), c.Short)
 		}
 	}
 
-	group := func(name, short, suggestFor string, commands []command) *cobra.Command {
-		c := &cobra.Command{
-			Use: name, Short: short, SuggestFor: strings.Fields(suggestFor), Args: rejectUnknown,
-			RunE: helpOrMissingCommand, DisableFlagsInUseLine: true,
-		}
-		c.AddCommand(a.buildAll(commands)...)
-		return c
-	}
-
-	section("Keys", a.buildAll(a.keyCommands())...)
-	section("Availability", a.buildAll(a.availabilityCommands())...)
-	section("This machine (as root)", a.buildAll(a.machineCommands())...)
-	section("Administration",
-		group("backup", "Save, verify and restore backups", "snapshot", a.backupCommands()),
-		group("cluster", "Show the token, ui, events or ca; finish-upgrade; recover", "", a.clusterCommands()),
-		group("config", "List and set cluster settings, such as paused=true (no failover)",
-			"settings pause resume", a.configCommands()),
-		group("map", "List, create and delete maps", "", a.mapCommands()),
-		group("monitor", "Add and remove monitors", "", a.monitorCommands()),
-		group("node", "List, admit, remove, kill or freeze nodes; start or end maintenance", "member", a.nodeCommands()),
-		group("user", "List, add and remove users; rotate their passwords", "auth", a.userCommands()),
-	)
-
 	root.AddCommand(&cobra.Command{
 		Use: "version", Short: "Print the version and the source revision", Hidden: true,
 		Args: cobra.NoArgs, RunE: printVersion,
 	})
-	a.addOriginalForms(root)
+	i.addOriginalForms(root)
 	setHelp(root, root.Long+list.String()+fmt.Sprintf(rootHelpFooter, name))
 	return root
+}
+
+func (i *invocation) buildGroup(g group) *cobra.Command {
+	c := &cobra.Command{
+		Use: g.name, Short: g.short, SuggestFor: strings.Fields(g.suggestFor),
+		Args: rejectUnknown, RunE: helpOrMissingCommand, DisableFlagsInUseLine: true,
+	}
+	c.AddCommand(i.buildAll(g.commands)...)
+	return c
+}
+
+func (i *invocation) buildAll(commands []command) (built []*cobra.Command) {
+	for _, cmd := range commands {
+		built = append(built, i.build(cmd))
+	}
+	return built
+}
+
+// build returns the cobra command for cmd. Executing it only fills in i; [Process.Run] runs the command.
+func (i *invocation) build(cmd command) *cobra.Command {
+	spec := cmd.spec()
+	c := &cobra.Command{
+		Use:                   spec.use,
+		Short:                 spec.short,
+		Long:                  spec.short + "." + spec.long,
+		Example:               strings.TrimPrefix(spec.example, "\n"),
+		Aliases:               strings.Fields(spec.aliases),
+		SuggestFor:            strings.Fields(spec.suggestFor),
+		DisableFlagsInUseLine: spec.runsProgram,
+		RunE:                  func(c *cobra.Command, operands []string) error { return i.selectCommand(cmd, c, operands) },
+	}
+	if !strings.Contains(spec.use, "FILE") && !spec.runsProgram {
+		c.ValidArgsFunction = cobra.NoFileCompletions
+	}
+
+	if spec.mapName != nil {
+		c.Flags().StringVar(spec.mapName, "map", "", "use map `NAME`, not the login's or \"default\"")
+	}
+	if spec.flags != nil {
+		spec.flags(c.Flags())
+	}
+	return c
 }
 
 func printVersion(cmd *cobra.Command, _ []string) error {
 	_, err := fmt.Fprintln(cmd.OutOrStdout(), version.Text())
 	return err
-}
-
-func (a *arguments) buildAll(commands []command) (built []*cobra.Command) {
-	for _, c := range commands {
-		built = append(built, a.build(c))
-	}
-	return built
-}
-
-func (a *arguments) globalFlags(f *pflag.FlagSet, env func(string) string) {
-	f.StringVar(&a.monitorFlag, "monitor", "", "monitor `HOST:PORT`[,...] [$"+envMonitor+"]")
-	f.StringVar(&a.loginFile, "login", "", "login `FILE` from user add [$"+envLogin+"]")
-	f.StringVarP(&a.format, "output", "o", "", "output `FORMAT`: json, table or, for status, wide")
-	f.DurationVar(&a.timeout, "timeout", 0, "give up after this `TIME` (5s for most commands)")
-	fromEnv := func(p *string, name, variable, usage string) {
-		f.StringVar(p, name, "", usage+" [$"+variable+"]")
-		*p = env(variable)
-	}
-	fromEnv(&a.secretFile, "secret-file", envSecretFile, "`FILE` with the cluster secret")
-	fromEnv(&a.user, "user", envUser, "log in as user `NAME`")
-	fromEnv(&a.passwordFile, "password-file", envPasswordFile, "`FILE` with the password")
-	fromEnv(&a.caFile, "ca-file", envCAFile, "`FILE` with the CA certificate")
-}
-
-// addOriginalForms adds -update, -kill-primary and -get-state, whose spelling is fixed by the specification. Each is
-// a flag of the root and also a hidden command, so that it has a help page.
-func (a *arguments) addOriginalForms(root *cobra.Command) {
-	commands, f := a.originalCommands(), root.Flags()
-	for _, cmd := range a.buildAll(commands) {
-		cmd.Hidden = true
-		root.AddCommand(cmd)
-		f.AddFlagSet(cmd.Flags())
-	}
-	update := f.Bool("update", false, commands[0].short)
-	kill := f.Bool("kill-primary", false, commands[1].short)
-	stateTarget := f.String("get-state", "", commands[2].short)
-	f.AddFlag(&pflag.Flag{Name: "get_state", Value: f.Lookup("get-state").Value, Hidden: true})
-	_ = root.RegisterFlagCompletionFunc("get-state", // The flag exists.
-		cobra.FixedCompletions([]string{"primary", "standby"}, cobra.ShellCompDirectiveNoFileComp))
-	showVersion := f.Bool("version", false, "print the version and the source revision")
-
-	root.Args = func(cmd *cobra.Command, operands []string) error {
-		if *update {
-			return nil // checkUpdate has a better error.
-		}
-		return rejectUnknown(cmd, operands)
-	}
-	root.RunE = func(cmd *cobra.Command, operands []string) error {
-		getState := f.Changed("get-state") || f.Changed("get_state")
-		switch {
-		case *showVersion:
-			return printVersion(cmd, nil)
-		case *update && *kill, (*update || *kill) && getState, f.Changed("get-state") && f.Changed("get_state"):
-			return errors.New("use only one of -update, -kill-primary and -get-state")
-		case *update:
-			return a.selectCommand(commands[0], cmd, operands)
-		case slices.ContainsFunc([]string{"file", "format", "quiet", "idempotency-key"}, f.Changed):
-			return errors.New("--file, --format, --quiet and --idempotency-key require -update: use -update -file FILE")
-		case *kill:
-			return a.selectCommand(commands[1], cmd, nil)
-		case getState:
-			return a.selectCommand(commands[2], cmd, []string{*stateTarget})
-		}
-		return helpOrMissingCommand(cmd, nil)
-	}
 }
 
 // setHelp replaces the root's help with text, and makes an unknown help topic a usage error. All other help is cobra's.
@@ -168,10 +126,51 @@ func setHelp(root *cobra.Command, text string) {
 			commandHelp(c, words)
 		}
 	})
+
 	root.InitDefaultHelpCmd()
 	help, _, _ := root.Find([]string{"help"}) // It was just added.
 	help.Args = func(_ *cobra.Command, topic []string) error {
 		c, rest, _ := root.Find(topic) // Find fails only for a root without Args.
 		return rejectUnknown(c, rest)
 	}
+}
+
+// walk calls fn for c and all its descendants.
+func walk(c *cobra.Command, fn func(*cobra.Command)) {
+	fn(c)
+	for _, sub := range c.Commands() {
+		walk(sub, fn)
+	}
+}
+
+// rejectUnknown is the operand validator of commands that only have subcommands. It suggests from the whole tree, so
+// that "restore" leads to "backup restore".
+func rejectUnknown(parent *cobra.Command, words []string) error {
+	if len(words) == 0 {
+		return nil
+	}
+
+	isSynonym := func(c *cobra.Command) bool { return slices.Contains(c.SuggestFor, words[0]) }
+	var similar []string
+	walk(parent, func(c *cobra.Command) {
+		c.SuggestionsMinimumDistance = min(2, len(words[0])/3)
+		if slices.ContainsFunc(c.Commands(), isSynonym) {
+			c.SuggestionsMinimumDistance = 0 // "set" means put, although it resembles "get".
+		}
+		for _, name := range c.SuggestionsFor(words[0]) {
+			similar = append(similar, strconv.Quote(strings.TrimPrefix(c.CommandPath()+" "+name, c.Root().Name()+" ")))
+		}
+	})
+	if len(similar) == 0 {
+		return fmt.Errorf("unknown command %q (see %s -h)", words[0], parent.CommandPath())
+	}
+	return fmt.Errorf("unknown command %q; did you mean %s?", words[0], strings.Join(slices.Compact(similar), " or "))
+}
+
+// helpOrMissingCommand runs a command that only has subcommands.
+func helpOrMissingCommand(c *cobra.Command, _ []string) error {
+	if c.Flags().NFlag() > 0 {
+		return fmt.Errorf("missing command (see %s -h)", c.CommandPath())
+	}
+	return c.Help()
 }

@@ -108,6 +108,6 @@ func TestSecretOutput_MakesFilePrivate(t *testing.T) {
 	for _, args := range [][]string{{"user", "add", "shop", "--can=read"}, {"user", "rotate", "shop"}} {
 		in, err := parseWords(args, noEnv)
 		require.NoError(t, err)
-		require.True(t, in.command.printsSecret(in))
+		require.True(t, in.spec.printsSecret)
 	}
 }

@@ -51,7 +51,8 @@ func TestReadToken_PromptsWithoutEcho(t *testing.T) {
 				rest, _ := screen.ReadString('\n')
 				shown <- prompt + rest
 			}()
-			got, err := Process{Machine: newFakeMachine(t, nil), Stdin: tty, Stderr: tty}.readToken(t.Context(), args)
+			p := Process{Machine: newFakeMachine(t, nil), Stdin: tty, Stderr: tty}
+			got, err := args.command.(*joinCommand).readToken(t.Context(), p)
 			require.ErrorIs(t, err, tt.wantErr)
 			require.Equal(t, tt.want, got)
 			require.Regexp(t, `^Token [a-z ()]+: (\^C)?\s+$`, <-shown)

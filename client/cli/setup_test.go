@@ -36,7 +36,7 @@ func newFakeMachine(t *testing.T, files map[string]string) fakeMachine {
 func TestSetup_ChecksOptions(t *testing.T) {
 	args, err := parseLine("join --replace --name n")
 	require.NoError(t, err)
-	require.Equal(t, setup.Options{Name: "n", Replace: true}, args.setup)
+	require.Equal(t, setup.Options{Name: "n", Replace: true}, args.command.(*joinCommand).options)
 	for line, want := range map[string]string{
 		"join --monitor a:1":         "does not accept --monitor",
 		"join --vip 10.0.0.100":      "unknown flag: --vip",
@@ -97,8 +97,8 @@ func TestLoadMachineSettings_SuppliesDefaults(t *testing.T) {
 	} {
 		args, err := parseLine(line)
 		require.NoError(t, err)
-		require.NoError(t, args.loadMachineSettings(m, func(string) string { return "" }))
-		require.Equal(t, want, strings.Join(args.monitors, ",")+" "+strings.TrimPrefix(args.secretFile, m.root), line)
+		require.NoError(t, args.globals.loadMachineSettings(m, noEnv, args.spec.route))
+		require.Equal(t, want, strings.Join(args.globals.addresses, ",")+" "+strings.TrimPrefix(args.globals.secretFile, m.root), line)
 	}
 }
 
@@ -110,8 +110,8 @@ func TestLoadMachineSettings_HandlesStoppedMonitor(t *testing.T) {
 	noEnv := func(string) string { return "" }
 	args, err := parseLine("status")
 	require.NoError(t, err)
-	require.NoError(t, args.loadMachineSettings(m, noEnv))
-	require.Equal(t, []string{"127.0.0.1:1", "10.0.0.100:8080"}, args.monitors)
+	require.NoError(t, args.globals.loadMachineSettings(m, noEnv, args.spec.route))
+	require.Equal(t, []string{"127.0.0.1:1", "10.0.0.100:8080"}, args.globals.addresses)
 
 	var errs strings.Builder
 	Process{Args: []string{"failover", "--dry-run", "--timeout", "20ms"}, Env: noEnv, Machine: m, Stdout: io.Discard, Stderr: &errs}.Run(t.Context())
@@ -122,7 +122,7 @@ func TestLoadMachineSettings_HandlesStoppedMonitor(t *testing.T) {
 func TestInit_ValidatesBucketFlags(t *testing.T) {
 	args, err := parseLine("init --bucket https://s/b/p --bucket-key-file key")
 	require.NoError(t, err)
-	require.Equal(t, setup.Options{BucketURL: "https://s/b/p", BucketKeyFile: "key"}, args.setup)
+	require.Equal(t, setup.Options{BucketURL: "https://s/b/p", BucketKeyFile: "key"}, args.command.(*initCommand).options)
 	for line, want := range map[string]string{
 		"init --bucket https://s/b":                          "-bucket requires",
 		"init --bucket-key-file key":                         "-bucket-key-file requires",

@@ -17,6 +17,11 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
+// tokenReader is implemented by init and join.
+type tokenReader interface {
+	readToken(context.Context, Process) (setup.Token, error)
+}
+
 func TestToken_NeverEchoedInErrors(t *testing.T) {
 	token := setup.Token{Secret: []string{secure.GenerateSecret()}, Monitors: []string{"10.0.0.3:8080"}}.Text()
 	for _, line := range []string{
@@ -99,9 +104,9 @@ func TestReadToken_Sources(t *testing.T) {
 					defer func() { require.NoError(t, w.Close()) }()
 					p.Stdin = io.MultiReader(p.Stdin, r)
 				}
-				ctx, cancel := context.WithTimeout(t.Context(), args.timeout)
+				ctx, cancel := context.WithTimeout(t.Context(), args.globals.timeout)
 				defer cancel()
-				got, err := p.readToken(ctx, args)
+				got, err := args.command.(tokenReader).readToken(ctx, p)
 				if tt.wantErr != "" {
 					require.ErrorContains(t, err, tt.wantErr)
 					return
@@ -118,7 +123,8 @@ func TestJoin_TimesOutOnOpenPipe(t *testing.T) {
 		r, w := io.Pipe()
 		args, err := parseLine("join")
 		require.NoError(t, err)
-		err = runner{Process: Process{Machine: newFakeMachine(t, nil), Stdin: r}, args: args}.join(t.Context())
+		p := Process{Machine: newFakeMachine(t, nil), Stdin: r}
+		err = args.command.run(t.Context(), session{Process: p, globalFlags: args.globals})
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.NoError(t, w.Close())
 	})

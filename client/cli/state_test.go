@@ -131,12 +131,13 @@ func TestGetState_NeverPrintsStaleDataSilently(t *testing.T) {
 						return c.replica
 					}}
 					var stdout, stderr strings.Builder
-					r := runner{
-						Process:  Process{Stdout: &stdout, Stderr: &stderr},
-						args:     &arguments{operand: c.from, mapName: mapName, timeout: timeout, changedFlags: map[string]bool{"timeout": true}},
-						monitors: inMemoryClient(t, monitor, timeout, func(text string) { stderr.WriteString(text) }),
+					s := session{
+						Process:     Process{Stdout: &stdout, Stderr: &stderr},
+						globalFlags: globalFlags{timeout: timeout, changed: map[string]bool{"timeout": true}},
+						monitors:    inMemoryClient(t, monitor, timeout, func(text string) { stderr.WriteString(text) }),
 					}
-					err := r.getState(t.Context())
+					cmd := &getStateCommand{replica: c.from, mapName: mapName}
+					err := cmd.run(t.Context(), s)
 					require.LessOrEqual(t, time.Since(start), timeout)
 					if c.wantRevision == "" {
 						require.ErrorContains(t, err, c.wantText)
@@ -157,14 +158,14 @@ func TestGetState_NeverPrintsStaleDataSilently(t *testing.T) {
 
 func TestStandbyWait_LastsWhileStandbyIsExpected(t *testing.T) {
 	const never = time.Hour
-	getState := runner.getState
-	awaitStandbys := func(r runner, ctx context.Context) error { //nolint:revive // the shape of a method expression
-		_, err := r.awaitStandbys(ctx)
+	getState := func(ctx context.Context, cmd command, s session) error { return cmd.run(ctx, s) }
+	awaitStandbys := func(ctx context.Context, cmd command, s session) error {
+		_, err := cmd.(*killPrimaryCommand).awaitStandbys(ctx, s)
 		return err
 	}
 
 	for name, c := range map[string]struct {
-		run                  func(runner, context.Context) error
+		run                  func(context.Context, command, session) error
 		line, members        string
 		returns, monitorDies time.Duration
 		want                 time.Duration // the command succeeds if this equals returns
@@ -203,9 +204,9 @@ func TestStandbyWait_LastsWhileStandbyIsExpected(t *testing.T) {
 				p := Process{Args: strings.Fields(c.line), Env: noEnv, Stdout: io.Discard, Stderr: io.Discard}
 				args, err := p.parse()
 				require.NoError(t, err)
-				monitors := inMemoryClient(t, http.HandlerFunc(monitor), args.timeout, p.notify)
+				monitors := inMemoryClient(t, http.HandlerFunc(monitor), args.globals.timeout, p.notify)
 
-				err = c.run(runner{Process: p, args: args, monitors: monitors}, t.Context())
+				err = c.run(t.Context(), args.command, session{Process: p, globalFlags: args.globals, monitors: monitors})
 
 				require.Equal(t, c.want == c.returns, err == nil, "%v", err)
 				require.InDelta(t, c.want.Seconds(), time.Since(start).Seconds(), 0.3)
@@ -228,8 +229,8 @@ func TestGetState_AnnouncesWaitForStandby(t *testing.T) {
 		require.NoError(t, err)
 
 		var notices []string
-		monitors := inMemoryClient(t, http.HandlerFunc(monitor), args.timeout, func(s string) { notices = append(notices, s) })
-		require.NoError(t, runner{Process: p, args: args, monitors: monitors}.getState(t.Context()))
+		monitors := inMemoryClient(t, http.HandlerFunc(monitor), args.globals.timeout, func(s string) { notices = append(notices, s) })
+		require.NoError(t, args.command.run(t.Context(), session{Process: p, globalFlags: args.globals, monitors: monitors}))
 		require.Equal(t, []string{"no standby is in sync yet; retrying for up to 30s"}, notices)
 	})
 }
@@ -244,9 +245,9 @@ func TestGetState_AnnouncesShortWaitWithoutQuorum(t *testing.T) {
 		monitor := func(w http.ResponseWriter, _ *http.Request) {
 			web.WriteError(w, problem.Errorf(problem.NoLeader, "no leader"))
 		}
-		monitors := inMemoryClient(t, http.HandlerFunc(monitor), args.timeout, func(s string) { notices = append(notices, s) })
+		monitors := inMemoryClient(t, http.HandlerFunc(monitor), args.globals.timeout, func(s string) { notices = append(notices, s) })
 		start := time.Now()
-		require.Error(t, runner{Process: p, args: args, monitors: monitors}.getState(t.Context()))
+		require.Error(t, args.command.run(t.Context(), session{Process: p, globalFlags: args.globals, monitors: monitors}))
 
 		require.Len(t, notices, 1)
 		require.Contains(t, notices[0], "retrying for up to "+time.Since(start).Round(time.Second).String())

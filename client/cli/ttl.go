@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -11,53 +10,32 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// This file implements the --ttl flag, and the commands touch and ttl.
+// ttlCommand implements ttl.
+type ttlCommand struct {
+	key     string
+	mapName string
+}
 
-// ttlValue is a flag in the syntax of [kv.ParseTTL].
-type ttlValue time.Duration
-
-// Set implements pflag.Value.
-func (v *ttlValue) Set(text string) error {
-	d, err := kv.ParseTTL(text)
-	if err != nil {
-		return fmt.Errorf("use a positive duration such as 30s, 10m or 7d, at most %ds", kv.MaxTTL/time.Second)
+func (c *ttlCommand) spec() spec {
+	return spec{
+		use:     "ttl KEY",
+		short:   "Print the remaining TTL of a key, or none",
+		minArgs: 1,
+		mapName: &c.mapName,
+		check:   c.check,
+		route:   toAny,
 	}
-	*v = ttlValue(d)
-	return nil
 }
 
-// String implements pflag.Value.
-func (v *ttlValue) String() string {
-	if *v == 0 {
-		return ""
-	}
-	return time.Duration(*v).String()
+func (c *ttlCommand) check(line commandLine) (err error) {
+	c.key, err = kv.ParseKeyText(line.operand())
+	return err
 }
 
-// Type implements pflag.Value.
-func (*ttlValue) Type() string { return "ttl" }
-
-func checkTouch(args *arguments) error {
-	if args.ttl == 0 {
-		return errors.New("the new TTL is missing: add, for example, --ttl 30m")
-	}
-	return checkKey(args)
-}
-
-func (r runner) touch(ctx context.Context) error {
-	return r.withMap(ctx, func(c *understudy.Client) error {
-		e, err := c.Touch(ctx, r.args.operand, r.args.ttl, r.idempotencyKey())
-		if err != nil {
-			return r.withRetryHint(err)
-		}
-		return r.printEntry(e)
-	})
-}
-
-// remainingTTL prints a key's remaining TTL, rounded down to seconds. The JSON form is that of the HTTP API.
-func (r runner) remainingTTL(ctx context.Context) error {
-	return r.withMap(ctx, func(c *understudy.Client) error {
-		remaining, expires, err := c.TTL(ctx, r.args.operand)
+// run prints a key's remaining TTL, rounded down to seconds. The JSON form is that of the HTTP API.
+func (c *ttlCommand) run(ctx context.Context, s session) error {
+	return s.withMap(ctx, c.mapName, func(client *understudy.Client) error {
+		remaining, expires, err := client.TTL(ctx, c.key)
 		if err != nil {
 			return err
 		}
@@ -69,10 +47,10 @@ func (r runner) remainingTTL(ctx context.Context) error {
 			object["ttl"] = fmt.Sprintf("%ds", remaining/time.Second)
 		}
 
-		if r.args.json {
-			return show.JSON(r.Stdout, object)
+		if s.json {
+			return show.JSON(s.Stdout, object)
 		}
-		_, err = fmt.Fprintln(r.Stdout, text)
+		_, err = fmt.Fprintln(s.Stdout, text)
 		return err
 	})
 }

@@ -7,6 +7,8 @@ import (
 	"io"
 	"os"
 
+	"github.com/spf13/pflag"
+
 	"understudy.example/client/backup"
 	"understudy.example/client/internal/keyfile"
 	"understudy.example/client/internal/show"
@@ -15,45 +17,85 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// This file implements -update. Package keyfile parses its input.
+// updateCommand implements -update.
+type updateCommand struct {
+	mapName        string
+	file           string
+	format         keyfile.Format
+	quiet          bool
+	idempotencyKey idempotencyFlag
+}
 
-func checkUpdate(args *arguments) error {
-	if args.quiet && args.changedFlags["output"] {
+func (c *updateCommand) spec() spec {
+	return spec{
+		use:   "update -file FILE",
+		short: "Set the keys in a file atomically, and print the map",
+		long: `
+
+JSON is detected by content: a flat object (null deletes a key), or the output
+of etcdctl get -w json or consul kv export. Files named *.env, .env.* and
+*.properties are parsed as such, without expanding variables. Any other file
+has literal key=value lines, unless --format is given. The limit is 8 MiB, or
+4 MiB for a JSON object.`,
+		example: `
+  understudy -update -file shop.env
+  etcdctl get --prefix '' -w json | understudy -update -file -`,
+
+		maxArgs: unlimitedArgs,
+		mapName: &c.mapName,
+		flags:   c.flags,
+		check:   c.check,
+		route:   toAny,
+	}
+}
+
+func (c *updateCommand) flags(f *pflag.FlagSet) {
+	f.StringVar(&c.file, "file", "", "the `FILE`, or - for standard input")
+	f.Func("format", "the file's `FORMAT`: env, properties, json or lines", c.format.Set)
+	f.BoolVar(&c.quiet, "quiet", false, "do not print the map")
+	c.idempotencyKey.register(f)
+}
+
+func (c *updateCommand) check(line commandLine) error {
+	if c.quiet && line.changed["output"] {
 		return errors.New("--quiet prints nothing: remove -o")
 	}
-	if len(args.operands) > 0 {
-		return fmt.Errorf("-update takes its file as a flag: use -update -file %s", args.operand)
+	if len(line.operands) > 0 {
+		return fmt.Errorf("-update takes its file as a flag: use -update -file %s", line.operand())
 	}
-	if args.file == "" {
+	if c.file == "" {
 		return errors.New("-update requires a file of key=value lines: use -update -file FILE")
 	}
 	return nil
 }
 
-// update sets a file's keys in one transaction and prints the map. The entire file is read before anything is sent.
-func (r runner) update(ctx context.Context) error {
-	u, err := readUpdate(ctx, r.args.file, r.args.fileFormat, r.Stdin)
+// run sets a file's keys in one transaction and prints the map. The entire file is read before anything is sent.
+func (c *updateCommand) run(ctx context.Context, s session) error {
+	u, err := readUpdate(ctx, c.file, c.format, s.Stdin)
 	if err != nil {
 		return fmt.Errorf("%w (nothing was sent)", err)
 	}
 	for _, note := range u.Notes {
-		r.notify(note)
+		s.notify(note)
 	}
-	return r.withMap(ctx, func(c *understudy.Client) error {
-		_, err := whileExpiring(ctx, func() (*kv.TxnResult, error) { return c.Txn(ctx, u.Txn, r.idempotencyKey()) })
+
+	return s.withMap(ctx, c.mapName, func(client *understudy.Client) error {
+		_, err := whileExpiring(ctx, func() (*kv.TxnResult, error) {
+			return client.Txn(ctx, u.Txn, c.idempotencyKey.option())
+		})
 		if err != nil {
-			return r.withRetryHint(err)
+			return withRetryHint(err)
 		}
-		if r.args.quiet {
+		if c.quiet {
 			return nil
 		}
 
 		// A session read would be cheaper, but could show expired keys.
-		state, err := whileExpiring(ctx, func() (map[string]string, error) { return c.State(ctx) })
+		state, err := whileExpiring(ctx, func() (map[string]string, error) { return client.State(ctx) })
 		if err != nil {
 			return fmt.Errorf("the keys were set, but the map could not be read afterwards: %w", err)
 		}
-		return show.JSON(r.Stdout, stateForJSON(state))
+		return show.JSON(s.Stdout, stateForJSON(state))
 	})
 }
 

@@ -26,60 +26,6 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// This file selects the login file for --login, and writes those of --write-login and user refresh-login.
-
-// chooseLoginFile selects the login file and rejects conflicting options. The flag overrides all environment variables,
-// so --login also works in a shell configured for the operator.
-func (a *arguments) chooseLoginFile(env func(string) string) error {
-	changedFlags := a.changedFlags
-	switch {
-	case changedFlags["login"] && (a.loginFile == "" || a.loginFile == "-"),
-		changedFlags["write-login"] && a.newLoginFile == "":
-		return errors.New("missing login file name, such as shop.login")
-	case changedFlags["login"] && a.command.route == noLogin:
-		return errors.New("this command does not log in: omit --login")
-	case changedFlags["write-login"] && a.certDir != "":
-		return errors.New("--write-login and --cert are mutually exclusive: a login file uses a password")
-	case a.newLoginFile == "-" && a.json:
-		return errors.New("--write-login - and -o json are mutually exclusive: both use standard output")
-	case a.command.route == noLogin:
-		return nil
-	}
-	origin := "--login"
-	if a.loginFile == "" {
-		origin, a.loginFile = envLogin, env(envLogin)
-	}
-	if a.loginFile == "" {
-		return nil
-	}
-	for _, other := range []struct{ flag, variable string }{
-		{"monitor", envMonitor},
-		{"secret-file", envSecretFile},
-		{"user", envUser},
-		{"password-file", envPasswordFile},
-		{"ca-file", envCAFile},
-	} {
-		if other.flag == "monitor" && a.monitorFlag != "" {
-			continue // The flag overrides the file's addresses, for a tunnel such as kubectl port-forward.
-		}
-
-		const conflict = "%s conflicts with %s: the login file contains the addresses and credentials, so unset one of the two"
-		if changedFlags[other.flag] {
-			return fmt.Errorf(conflict, origin, "--"+other.flag)
-		}
-		if origin == envLogin && env(other.variable) != "" {
-			return fmt.Errorf(conflict, origin, other.variable)
-		}
-	}
-	a.secretFile, a.user, a.passwordFile, a.caFile = "", "", "", ""
-	a.advice = "is the cluster running? If its addresses have changed, update the login file on a cluster machine " +
-		"with understudy user refresh-login " + a.loginFile
-	if a.monitorFlag != "" {
-		a.advice = "check --monitor, or omit it to use the addresses in " + a.loginFile
-	}
-	return nil
-}
-
 // loginWriter writes a login file. The cluster reveals a password only once, so everything that can fail is attempted
 // before the user is changed: the entire file is first written under a temporary name with a dummy password.
 type loginWriter struct {
@@ -90,53 +36,37 @@ type loginWriter struct {
 	stdout   io.Writer   // if not nil, it receives the login and no file is written
 }
 
-// refreshLogin rewrites the addresses and certificates in a login file. It sends no request that changes the cluster.
-func (r runner) refreshLogin(ctx context.Context) error {
-	old, err := secure.ReadLoginFile(r.args.operand)
-	if err != nil {
-		return err
-	}
-
-	w, err := r.prepareLoginFile(ctx, r.args.operand, old.User)
-	if err != nil {
-		return err
-	}
-	defer w.close()
-
-	if w.existing == nil {
-		return fmt.Errorf("%s was deleted during the refresh", w.name)
-	}
-	if err := w.overwrite(w.login.Text()); err != nil {
-		return err
-	}
-	if err := w.publish(w.temp.Name()); err != nil {
-		return err
-	}
-	r.describeLoginFile(w)
-	return w.syncDir()
+// loginRequest describes the login file to write.
+type loginRequest struct {
+	name            string // empty if no file is wanted
+	toStdout        bool   // write to standard output instead of name
+	user            string
+	mapName         string // empty keeps the map of an existing file
+	requiresNewUser bool   // without an existing file, the password is known only if the user is created
 }
 
-// prepareLoginFile returns a writer for the user's login file, or nil if name is empty. The caller must close it. The
+// prepareLoginFile returns a writer for the user's login file, or nil if none is wanted. The caller must close it. The
 // cluster is not modified.
-func (r runner) prepareLoginFile(ctx context.Context, name, user string) (*loginWriter, error) {
-	if name == "" {
+func prepareLoginFile(ctx context.Context, s session, req loginRequest) (*loginWriter, error) {
+	if req.name == "" {
 		return nil, nil
 	}
-	status, err := r.monitors.Cluster(ctx)
+
+	status, err := s.monitors.Cluster(ctx)
 	if err != nil {
 		return nil, err
 	}
-	w := &loginWriter{login: loginAddresses(status), name: name}
-	w.login.User = user
-	w.login.Map = r.args.mapName
-	w.login.Authority = r.login.Authority()
+	w := &loginWriter{login: loginAddresses(status), name: req.name}
+	w.login.User = req.user
+	w.login.Map = req.mapName
+	w.login.Authority = s.login.Authority()
 	if err := checkCA(&w.login, status); err != nil {
 		return nil, err
 	}
 
-	if r.args.newLoginFile == "-" {
-		w.stdout = r.Stdout
-	} else if err := r.checkExistingLogin(ctx, w); err != nil {
+	if req.toStdout {
+		w.stdout = s.Stdout
+	} else if err := checkExistingLogin(ctx, s, w, req); err != nil {
 		return nil, err
 	}
 
@@ -162,6 +92,7 @@ func loginAddresses(status wire.Cluster) (f secure.LoginFile) {
 	for _, m := range status.MonitorProcesses() {
 		f.Monitors = append(f.Monitors, m.Address)
 	}
+
 	for _, n := range status.Nodes {
 		isPrimary := slices.ContainsFunc(status.Maps, func(m wire.MapStatus) bool { return m.Primary == n.Name })
 		if (n.Removed || n.Async) && !isPrimary {
@@ -180,6 +111,7 @@ func checkCA(f *secure.LoginFile, status wire.Cluster) error {
 	if status.Cluster == "" || len(status.Monitors) == 0 {
 		return problem.Errorf(problem.NoLeader, "%s", cmp.Or(status.NotJoinedReason, wire.NoClusterState))
 	}
+
 	encrypted := false
 	for name, e := range status.EncryptionStatuses {
 		if e == nil {
@@ -200,10 +132,11 @@ func checkCA(f *secure.LoginFile, status wire.Cluster) error {
 
 // checkExistingLogin inspects any existing file at the target path, which is replaced only if it is a valid login for
 // the same user and cluster. Its password and map are copied into w, because the cluster stores neither.
-func (r runner) checkExistingLogin(ctx context.Context, w *loginWriter) error {
+func checkExistingLogin(ctx context.Context, s session, w *loginWriter, req loginRequest) error {
 	if _, err := os.Lstat(w.name); errors.Is(err, fs.ErrNotExist) {
-		return r.checkUserIsNew(ctx)
+		return checkUserIsNew(ctx, s, req)
 	}
+
 	reject := func(cause error) error {
 		return fmt.Errorf("%s was not replaced, and no user was changed: %w; specify another file or delete this one",
 			w.name, cause)
@@ -229,7 +162,7 @@ func (r runner) checkExistingLogin(ctx context.Context, w *loginWriter) error {
 	w.login.Password = existing.Password
 	w.login.Map = cmp.Or(w.login.Map, existing.Map)
 
-	err = r.tryLogin(ctx, &w.login)
+	err = tryLogin(ctx, s, &w.login)
 	// A cluster with no users responds that it knows none yet.
 	if code := problem.CodeOf(err); code == problem.Unauthenticated || code == problem.NoPrimary {
 		return reject(errors.New("its password is not valid in this cluster, and may belong to another one"))
@@ -238,13 +171,14 @@ func (r runner) checkExistingLogin(ctx context.Context, w *loginWriter) error {
 }
 
 // checkUserIsNew rejects user add for an existing user whose password is unknown.
-func (r runner) checkUserIsNew(ctx context.Context) error {
-	if r.args.permission == "" || r.args.newPasswordFile != "" { // only user add has --can
+func checkUserIsNew(ctx context.Context, s session, req loginRequest) error {
+	if !req.requiresNewUser {
 		return nil
 	}
-	users, err := r.monitors.Users(ctx)
-	if slices.ContainsFunc(users.Users, func(u wire.UserStatus) bool { return u.Name == r.args.operand }) {
-		return userExistsError(r.args.operand, r.args.newLoginFile)
+
+	users, err := s.monitors.Users(ctx)
+	if slices.ContainsFunc(users.Users, func(u wire.UserStatus) bool { return u.Name == req.user }) {
+		return userExistsError(req.user, req.name)
 	}
 	return err
 }
@@ -256,16 +190,18 @@ func userExistsError(user, file string) error {
 }
 
 // tryLogin verifies the credentials in f with a request that any user may send.
-func (r runner) tryLogin(ctx context.Context, f *secure.LoginFile) error {
+func tryLogin(ctx context.Context, s session, f *secure.LoginFile) error {
 	login, err := secure.NewLogin(secure.Credentials{Login: f}, dialer.TCP().Dial, zerolog.Nop())
 	if err != nil {
 		return err
 	}
+
 	monitors := admin.New(admin.Options{
-		Monitors: r.args.monitors, Timeout: r.args.timeout,
-		Dial: login.Dial, Authorization: login.Authorization, Notify: r.notify,
+		Monitors: s.addresses, Timeout: s.timeout,
+		Dial: login.Dial, Authorization: login.Authorization, Notify: s.notify,
 	})
 	defer monitors.Close()
+
 	_, err = monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: wire.PathClock})
 	return err
 }
@@ -352,24 +288,24 @@ func (w *loginWriter) close() {
 }
 
 // describeLoginFile reports what was written and the file's limitations.
-func (r runner) describeLoginFile(w *loginWriter) {
+func describeLoginFile(s session, w *loginWriter, isRotation bool) {
 	f := &w.login
 	name := w.name
 	if w.stdout != nil {
 		name = "the login file"
 	}
-	r.notify(fmt.Sprintf("wrote %s, with the addresses %s", name, strings.Join(f.Addresses(), ", ")))
+	s.notify(fmt.Sprintf("wrote %s, with the addresses %s", name, strings.Join(f.Addresses(), ", ")))
 
-	switch isRotation := !r.args.changedFlags["can"]; {
+	switch {
 	case f.Map != "":
-		r.notify("with this file, the CLI and the Go library use map " + f.Map)
+		s.notify("with this file, the CLI and the Go library use map " + f.Map)
 	case isRotation && w.existing == nil:
-		r.notify(`this file selects no map: if the previous one has a line map="NAME", copy it`)
+		s.notify(`this file selects no map: if the previous one has a line map="NAME", copy it`)
 	}
 
 	if len(f.Nodes) < 2 {
-		r.notify("the cluster has fewer than two nodes: after they join, run understudy user refresh-login FILE")
+		s.notify("the cluster has fewer than two nodes: after they join, run understudy user refresh-login FILE")
 	} else if curl := f.CurlAddresses(); len(curl) == 1 {
-		r.notify("curl will use only " + curl[0] + ": fallback requires IP addresses that share a port")
+		s.notify("curl will use only " + curl[0] + ": fallback requires IP addresses that share a port")
 	}
 }

@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
-	"net/url"
 	"slices"
 	"time"
 
@@ -18,56 +16,65 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// This file implements the failover testing commands: -kill-primary, node kill and node freeze.
-
 const failoverPollInterval = 20 * time.Millisecond
 
 var errNoMap = errors.New("no maps exist yet: no node has joined")
 
-// kill kills the node given by the operand.
-func (r runner) kill(ctx context.Context) error { return r.killNode(ctx, r.args.operand) }
-
-func (r runner) killNode(ctx context.Context, name string) error {
-	path := pathNodes + "/" + url.PathEscape(name) + "/kill"
-	killed, err := admin.Send[wire.KillResponse](ctx, r.monitors, http.MethodPost, path, nil)
-	if err == nil {
-		_, err = fmt.Fprintln(r.Stdout, "killed "+killed.Node)
-	}
-	return err
+// killPrimaryCommand implements -kill-primary.
+type killPrimaryCommand struct {
+	mapName string
 }
 
-// killPrimary kills a map's primary and waits for its successor.
-func (r runner) killPrimary(ctx context.Context) error {
-	before, err := r.awaitStandbys(ctx)
+func (c *killPrimaryCommand) spec() spec {
+	return spec{
+		use:   "kill-primary",
+		short: "Kill the primary's process, and show the failover",
+		long: `
+
+Outside the local cluster, the nodes must run with --allow-kill.
+
+It first waits for the standbys to be in sync, and kills nothing if that takes
+longer than 30s. The failover then gets 5s. --timeout replaces both.`,
+
+		mapName: &c.mapName,
+	}
+}
+
+// run kills a map's primary and waits for its successor.
+func (c *killPrimaryCommand) run(ctx context.Context, s session) error {
+	before, err := c.awaitStandbys(ctx, s)
 	if err != nil {
 		return err
 	}
-	if err := r.killNode(ctx, before.Primary); err != nil {
+	if err := killNode(ctx, s, before.Primary); err != nil {
 		return err
 	}
-	after, err := r.awaitFailover(ctx, before)
+
+	after, err := awaitFailover(ctx, s, before)
 	if err != nil {
 		return err
 	}
-	report, change := r.awaitChange(ctx, before.Name, after.Epoch)
-	return show.Takeover(r.Stdout, before.Primary, after, report, change)
+
+	report, change := awaitChange(ctx, s, before.Name, after.Epoch)
+	return show.Takeover(s.Stdout, before.Primary, after, report, change)
 }
 
 // awaitStandbys polls until the selected map's standbys are in sync, and returns its status. Otherwise a second
 // -kill-primary could kill the only in-sync replica while the first victim is still restarting.
-func (r runner) awaitStandbys(ctx context.Context) (wire.MapStatus, error) {
-	wait := r.args.standbyWait()
+func (c *killPrimaryCommand) awaitStandbys(ctx context.Context, s session) (wire.MapStatus, error) {
+	wait := s.standbyWait()
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 
-	m, needsStandby, err := r.mapToKill(ctx)
+	m, needsStandby, err := c.mapToKill(ctx, s)
 	if err != nil || !needsStandby {
 		return m, err
 	}
+
 	name := m.Name
-	r.notify(fmt.Sprintf("waiting up to %s for a standby of map %s to be in sync", wait, name))
+	s.notify(fmt.Sprintf("waiting up to %s for a standby of map %s to be in sync", wait, name))
 	for wake.Sleep(ctx, failoverPollInterval) == nil {
-		m, needsStandby, err = r.mapToKill(ctx)
+		m, needsStandby, err = c.mapToKill(ctx, s)
 		if _, ok := errors.AsType[*admin.UnreachableError](err); ok && ctx.Err() == nil {
 			return m, err
 		}
@@ -77,6 +84,7 @@ func (r runner) awaitStandbys(ctx context.Context) (wire.MapStatus, error) {
 			return m, nil
 		}
 	}
+
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return wire.MapStatus{}, ctx.Err()
 	}
@@ -85,8 +93,8 @@ func (r runner) awaitStandbys(ctx context.Context) (wire.MapStatus, error) {
 }
 
 // mapToKill returns the selected map's status and the result of [lacksStandby]. It fails if the primary is unknown.
-func (r runner) mapToKill(ctx context.Context) (m wire.MapStatus, needsStandby bool, err error) {
-	cluster, err := r.monitors.Cluster(ctx)
+func (c *killPrimaryCommand) mapToKill(ctx context.Context, s session) (m wire.MapStatus, needsStandby bool, err error) {
+	cluster, err := s.monitors.Cluster(ctx)
 	if err != nil {
 		return m, false, err
 	}
@@ -97,21 +105,18 @@ func (r runner) mapToKill(ctx context.Context) (m wire.MapStatus, needsStandby b
 	if len(cluster.Maps) == 0 {
 		return m, false, errNoMap
 	}
-	name := cmp.Or(r.args.mapName, protocol.DefaultMapName)
+
+	name := cmp.Or(c.mapName, protocol.DefaultMapName)
 	i := slices.IndexFunc(cluster.Maps, func(m wire.MapStatus) bool { return m.Name == name })
 	if i < 0 {
 		return m, false, protocol.NoSuchMapError(name)
 	}
+
 	m = cluster.Maps[i]
 	if m.Primary == "" {
 		return m, false, problem.Errorf(problem.NoPrimary, "map %s has no primary to kill: %s", name, m.Failover.Reason.Error())
 	}
 	return m, lacksStandby(cluster, m), nil
-}
-
-// expectedReplicas returns how many replicas of a map are in sync once all nodes are healthy.
-func expectedReplicas(cluster wire.Cluster, m wire.MapStatus) int {
-	return min(cluster.Settings.ReplicationFactor, len(m.Members)+len(m.Spares))
 }
 
 // lacksStandby reports whether an expected standby is out of sync. It returns false if the map can have only one
@@ -122,6 +127,7 @@ func lacksStandby(cluster wire.Cluster, m wire.MapStatus) bool {
 	if wantInSync <= 1 || (hasCandidate && !m.Failover.Possible) {
 		return false
 	}
+
 	// A standby that just died or restarted is still in the in-sync set but is not a candidate. While failover is
 	// paused there is never a candidate, so only the node's state reveals this.
 	inSync := slices.DeleteFunc(slices.Clone(m.InSync), func(name string) bool {
@@ -134,32 +140,34 @@ func lacksStandby(cluster wire.Cluster, m wire.MapStatus) bool {
 // awaitFailover polls until the map has a serving primary in a later epoch, or times out. If the monitor reports that
 // failover is impossible, it prints the reason and keeps waiting, because the killed node may restart. A reason that
 // persists until the timeout becomes the error.
-func (r runner) awaitFailover(ctx context.Context, before wire.MapStatus) (wire.MapStatus, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
+func awaitFailover(ctx context.Context, s session, before wire.MapStatus) (wire.MapStatus, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
+
 	reason := ""
 	for {
-		current, err := r.currentStatus(ctx, before)
+		current, err := currentStatus(ctx, s, before)
 		switch {
 		case err == nil && current.Epoch > before.Epoch && current.Serving:
 			return current, nil
 		case err == nil && failoverImpossible(current, before) && current.Failover.Reason.Error() != reason:
 			reason = current.Failover.Reason.Error()
-			r.notify("no failover is possible now: " + reason)
+			s.notify("no failover is possible now: " + reason)
 		case err == nil && !failoverImpossible(current, before):
 			reason = ""
 		}
+
 		select {
 		case <-ctx.Done():
-			return wire.MapStatus{}, r.noFailoverError(ctx, reason)
+			return wire.MapStatus{}, noFailoverError(ctx, s, reason)
 		case <-time.After(failoverPollInterval):
 		}
 	}
 }
 
 // currentStatus fetches the current status of the map described by before.
-func (r runner) currentStatus(ctx context.Context, before wire.MapStatus) (wire.MapStatus, error) {
-	cluster, err := r.monitors.Cluster(ctx)
+func currentStatus(ctx context.Context, s session, before wire.MapStatus) (wire.MapStatus, error) {
+	cluster, err := s.monitors.Cluster(ctx)
 	if err != nil {
 		return wire.MapStatus{}, err
 	}
@@ -179,27 +187,12 @@ func failoverImpossible(current, before wire.MapStatus) bool {
 
 // noFailoverError returns the error for a wait that ended without a failover. reason comes from the monitor and may be
 // empty.
-func (r runner) noFailoverError(ctx context.Context, reason string) error {
+func noFailoverError(ctx context.Context, s session, reason string) error {
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled):
 		return ctx.Err()
 	case reason != "":
-		return problem.Errorf(problem.WouldLoseData, "no failover within %s: %s", r.args.timeout, reason)
+		return problem.Errorf(problem.WouldLoseData, "no failover within %s: %s", s.timeout, reason)
 	}
-	return problem.Errorf(problem.NoPrimary, "no failover within %s: see understudy status", r.args.timeout)
-}
-
-func checkFreeze(args *arguments) error {
-	if args.operand == "" || args.freezeDuration <= 0 {
-		return errors.New("a name and a positive --for are required")
-	}
-	return nil
-}
-
-// freeze suspends a node or monitor process for the duration given by --for.
-func (r runner) freeze(ctx context.Context) error {
-	req := wire.Freeze{Duration: protocol.Duration(r.args.freezeDuration)}
-	return sendRequest(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/freeze", req, func(f wire.Freeze) string {
-		return fmt.Sprintf("%s is frozen for %s", f.Node, time.Duration(f.Duration))
-	})
+	return problem.Errorf(problem.NoPrimary, "no failover within %s: see understudy status", s.timeout)
 }

@@ -1,0 +1,112 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/pflag"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/show"
+	"understudy.example/pkg/transport/wire"
+)
+
+// credentialFlags selects the form of a user's new credential. The default is a password on standard output.
+type credentialFlags struct {
+	loginFile string // "-" means standard output
+	certDir   string
+}
+
+func (c *credentialFlags) register(f *pflag.FlagSet) {
+	f.StringVar(&c.loginFile, "write-login", "", "write addresses and credentials to `FILE` or -")
+	f.StringVar(&c.certDir, "cert", "", "issue an etcd client certificate in `DIR`")
+}
+
+func (c *credentialFlags) check(line commandLine) error {
+	switch {
+	case line.changed["write-login"] && c.loginFile == "":
+		return errNoLoginFileName
+	case line.changed["write-login"] && c.certDir != "":
+		return errors.New("--write-login and --cert are mutually exclusive: a login file uses a password")
+	case c.loginFile == "-" && line.json:
+		return errors.New("--write-login - and -o json are mutually exclusive: both use standard output")
+	}
+	return nil
+}
+
+// printsSecret reports whether standard output receives a login file or a password. isGenerated tells whether the
+// monitors generate a password.
+func (c *credentialFlags) printsSecret(isGenerated bool) bool {
+	return c.loginFile == "-" || (isGenerated && c.loginFile == "" && c.certDir == "")
+}
+
+// userChange is an admin request that adds a user, removes one, or changes its credentials.
+type userChange struct {
+	user         string
+	method, path string
+	outcome      string               // reported after the user's name
+	body         func(wire.Login) any // builds the request from the new credential; may be nil
+	credentials  credentialFlags
+
+	// Only user add sets these.
+	isAdd    bool
+	mapName  string // the map that the login file selects
+	password string // the user's password, if the caller chose it
+}
+
+// changeUser sends the request and reports its outcome. Standard output gets only a new password or login, so that it
+// can be redirected to a file.
+func changeUser(ctx context.Context, s session, change userChange) error {
+	file, err := prepareLoginFile(ctx, s, loginRequest{
+		name:            change.credentials.loginFile,
+		toStdout:        change.credentials.loginFile == "-",
+		user:            change.user,
+		mapName:         change.mapName,
+		requiresNewUser: change.isAdd && change.password == "",
+	})
+	if err != nil {
+		return err
+	}
+	defer file.close()
+
+	login, undo, err := createCertificate(change.credentials.certDir, change.user)
+	if err != nil {
+		return err
+	}
+
+	var req any
+	if change.body != nil {
+		req = change.body(login)
+	}
+	changed, err := admin.Send[wire.UserResponse](ctx, s.monitors, change.method, change.path, req)
+	if err != nil {
+		undo()
+		return err
+	}
+
+	if file != nil {
+		if err := file.finish(cmp.Or(changed.Password, change.password)); err != nil {
+			return err
+		}
+		changed.Password = "" // only the file receives it
+		defer describeLoginFile(s, file, !change.isAdd)
+	}
+
+	if s.json {
+		return show.JSON(s.Stdout, changed)
+	}
+
+	text := changed.Name + " " + change.outcome
+	if changed.Password != "" {
+		text += "; its password is shown only once"
+	}
+	s.notify(text)
+	warnUnconfirmed(s, changed.Unconfirmed)
+
+	if changed.Password != "" {
+		_, err = fmt.Fprintln(s.Stdout, changed.Password)
+	}
+	return err
+}

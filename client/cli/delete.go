@@ -1,0 +1,109 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/pflag"
+
+	"understudy.example/client/internal/show"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/understudy"
+)
+
+// deleteCommand implements delete.
+type deleteCommand struct {
+	key            string // with --prefix, the prefix
+	mapName        string
+	isPrefix       bool
+	confirmation   string
+	idempotencyKey idempotencyFlag
+}
+
+func (c *deleteCommand) spec() spec {
+	return spec{
+		use:     "delete KEY",
+		aliases: "del",
+		short:   "Delete a key, or all keys with a prefix",
+		example: `
+  understudy delete jobs/ --prefix --yes jobs/`,
+
+		minArgs: 1,
+		mapName: &c.mapName,
+		flags:   c.flags,
+		check:   c.check,
+		route:   toAny,
+	}
+}
+
+func (c *deleteCommand) flags(f *pflag.FlagSet) {
+	f.BoolVar(&c.isPrefix, "prefix", false, "atomically delete all keys that begin with KEY")
+	f.StringVar(&c.confirmation, "yes", "", "repeat the `PREFIX`; if it is empty, the map name")
+	c.idempotencyKey.register(f)
+}
+
+// check validates the delete flags. A prefix deletion must be confirmed by repeating the prefix with --yes.
+func (c *deleteCommand) check(line commandLine) (err error) {
+	text := line.operand()
+	switch {
+	case !c.isPrefix && c.confirmation != "":
+		return errors.New("--yes requires --prefix: deleting a single key needs no confirmation")
+	case !c.isPrefix:
+		c.key, err = kv.ParseKeyText(text)
+		return err
+	case text != "" && c.confirmation != text:
+		return fmt.Errorf("--prefix deletes all keys that begin with %[1]q: "+
+			"confirm with --yes %[1]q", text)
+	}
+
+	c.key, err = parsePrefix(text)
+	return err
+}
+
+func (c *deleteCommand) run(ctx context.Context, s session) error {
+	// An empty prefix is confirmed with the map name. Otherwise "$P --prefix --yes $P" would delete all keys if P were
+	// unset. check runs too early for this, because the name may come from the login file.
+	name := cmp.Or(c.mapName, protocol.DefaultMapName)
+	if c.isPrefix && c.key == "" && c.confirmation != name {
+		return usageError(fmt.Sprintf("an empty prefix deletes all keys of map %[1]s: confirm with --yes %[1]s", name))
+	}
+
+	if c.isPrefix {
+		return c.deletePrefix(ctx, s)
+	}
+	return writeKey(ctx, s, keyWrite{
+		mapName:        c.mapName,
+		op:             kv.Op{Kind: kv.OpDelete, Key: c.key},
+		verb:           "deleted",
+		idempotencyKey: c.idempotencyKey,
+	})
+}
+
+// deletePrefix deletes all keys with the prefix in a single transaction, so that a read-only key or a failure cannot
+// cause a partial deletion.
+func (c *deleteCommand) deletePrefix(ctx context.Context, s session) error {
+	return s.withMap(ctx, c.mapName, func(client *understudy.Client) error {
+		op := kv.Op{Kind: kv.OpDelete, Key: c.key, End: kv.PrefixEnd(c.key)}
+		res, err := client.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, c.idempotencyKey.option())
+		if err != nil {
+			return withRetryHint(err)
+		}
+
+		prefix := kv.KeyText(op.Key)
+		count := res.Op(0).Count
+		if s.json {
+			return show.JSON(s.Stdout, struct {
+				Prefix   string      `json:"prefix"`
+				Deleted  int         `json:"deleted"`
+				Revision kv.Revision `json:"revision"`
+				Replicas int         `json:"replicas"`
+			}{prefix, count, res.Revision, res.Replicas})
+		}
+		_, err = fmt.Fprintf(s.Stdout, "deleted the prefix %q at revision %s, keys: %d, replicas: %d\n",
+			prefix, res.Revision, count, res.Replicas)
+		return err
+	})
+}

@@ -1,0 +1,83 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/reach"
+	"understudy.example/pkg/understudy"
+)
+
+// libraryOptions returns the Go library's connection options.
+func (s session) libraryOptions() understudy.Options {
+	o := understudy.Options{Monitors: s.addresses}
+	if s.login != nil { // a nil pointer would make the interface non-nil
+		o.Login = s.login
+	}
+	return o
+}
+
+// openLibrary returns a Go library client whose requests wait up to --timeout for a primary. The caller must close it.
+func (s session) openLibrary() (*understudy.Client, error) {
+	o := s.libraryOptions()
+	o.RequestTimeout = s.timeout
+	return understudy.Open(o)
+}
+
+// withMap calls fn with a client for the map name, or for the default map if name is empty.
+func (s session) withMap(ctx context.Context, name string, fn func(*understudy.Client) error) error {
+	c, err := s.openLibrary()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return s.useMap(ctx, c, name, fn)
+}
+
+// useMap is like withMap for an open client. It reports the cause of a delay, and adds a remedy to connection errors.
+func (s session) useMap(
+	ctx context.Context, c *understudy.Client, name string, fn func(*understudy.Client) error,
+) (err error) {
+	if name != "" {
+		stop := s.explainDelay(ctx, c)
+		c, err = c.Map(ctx, name)
+		stop()
+	}
+	if err == nil {
+		defer s.explainDelay(ctx, c)()
+		err = fn(c)
+	}
+
+	if cause, ok := errors.AsType[*reach.Error](err); ok && !cause.IsPermanent() {
+		return fmt.Errorf("%w: %s", err, cmp.Or(s.advice, admin.DefaultAdvice))
+	}
+	return err
+}
+
+// noticeInterval is how often the cause of a delay is looked for. Most failovers are over before the first check.
+const noticeInterval = 600 * time.Millisecond
+
+// explainDelay prints why c has not had its first response, as soon as that is known. The caller must call stop.
+func (s session) explainDelay(ctx context.Context, c *understudy.Client) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for wake.Sleep(ctx, noticeInterval) == nil && c.Revision() == 0 {
+			if err := c.ConnectionError(); err != nil {
+				s.notify(fmt.Sprintf("%v; retrying for up to %s", err, s.timeout))
+				return
+			}
+		}
+	})
+
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}

@@ -1,0 +1,59 @@
+package cli
+
+import (
+	"encoding/base64"
+	"fmt"
+	"io"
+	"os"
+	"unicode/utf8"
+
+	"understudy.example/client/internal/show"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+)
+
+// printResult prints v with format, or as JSON.
+func printResult[T any](s session, v T, format func(io.Writer, T) error) error {
+	if s.json {
+		return show.JSON(s.Stdout, v)
+	}
+	return format(s.Stdout, v)
+}
+
+// printEntry prints the result of get, increment or touch.
+func printEntry(s session, e understudy.Entry) (err error) {
+	if !s.json {
+		_, err = s.Stdout.Write(append(e.Value, '\n'))
+		return err
+	}
+
+	item := struct {
+		wire.KeyChange
+		Revision kv.Revision `json:"revision"`
+	}{wire.KeyChange{Key: kv.KeyText(e.Key)}, e.Revision}
+	if utf8.Valid(e.Value) {
+		item.Value = new(string(e.Value))
+	} else {
+		item.Base64 = new(base64.StdEncoding.EncodeToString(e.Value))
+	}
+	return show.JSON(s.Stdout, item)
+}
+
+// makePrivate removes group and other permissions from the file that standard output is redirected to, if any. Shells
+// usually create it world-readable.
+func makePrivate(stdout io.Writer) error {
+	f, ok := stdout.(*os.File)
+	if !ok {
+		return nil
+	}
+
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() || info.Mode()&0o077 == 0 {
+		return err
+	}
+	if err := f.Chmod(info.Mode().Perm() &^ 0o077); err != nil {
+		return fmt.Errorf("cannot make the output file private, so no secret was written: %w", err)
+	}
+	return nil
+}

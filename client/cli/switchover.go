@@ -1,0 +1,54 @@
+package cli
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/spf13/pflag"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/wire"
+)
+
+// switchoverCommand implements switchover.
+type switchoverCommand struct {
+	to      string
+	mapName string
+	reason  string
+}
+
+func (c *switchoverCommand) spec() spec {
+	return spec{
+		use:        "switchover",
+		suggestFor: "move-leader",
+		short:      "Change the primary without failing requests",
+		mapName:    &c.mapName,
+		flags:      c.flags,
+		check:      c.check,
+	}
+}
+
+func (c *switchoverCommand) flags(f *pflag.FlagSet) {
+	toFlag(f, &c.to)
+	reasonFlag(f, &c.reason)
+}
+
+func (c *switchoverCommand) check(commandLine) error { return checkReason(c.reason) }
+
+func (c *switchoverCommand) run(ctx context.Context, s session) error {
+	req := wire.PrimaryChangeRequest{Map: c.mapName, To: c.to, Reason: c.reason}
+	changed, err := admin.Send[wire.PrimaryChangeResponse](ctx, s.monitors, http.MethodPost, "/v1/switchover", req)
+
+	// The monitors reject a switchover to the current primary. Report success instead, so that a timer can run
+	// "switchover --to NAME" periodically to pin the primary to a preferred node.
+	if c.to != "" && problem.CodeOf(err) == problem.StaleVersion {
+		if m, readErr := s.monitors.Map(ctx, c.mapName); readErr == nil && m.Primary == c.to && m.Serving {
+			return printPrimaryChange(ctx, s, wire.PrimaryChangeResponse{Map: m.Name, From: c.to, To: c.to, Epoch: m.Epoch})
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return printPrimaryChange(ctx, s, changed)
+}

@@ -1,0 +1,129 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/wire"
+)
+
+// maxPasswordFileBytes exceeds the length of any valid password.
+const maxPasswordFileBytes = 1024
+
+// userAddCommand implements user add.
+type userAddCommand struct {
+	grantFlags
+	credentials     credentialFlags
+	newPasswordFile string
+}
+
+func (c *userAddCommand) spec() spec {
+	return spec{
+		use:   "add NAME",
+		short: "Add a user and print the password",
+		long: `
+
+With --write-login or --cert, no password is printed. Applications pass the
+login file to --login, or to the Go library. With --map, the file selects that
+map for them. Without --map, the user has access to all maps.
+
+An existing user is never changed. The command fails if its access differs, or
+if --new-password-file has another password. Generate that file with:
+
+  ` + passwordCommand("NAME"),
+		example: `
+  understudy user add shop --can write --write-login shop.login`,
+
+		minArgs:      1,
+		flags:        c.flags,
+		check:        c.check,
+		checkLast:    c.credentials.check,
+		printsSecret: c.credentials.printsSecret(c.newPasswordFile == ""),
+	}
+}
+
+func (c *userAddCommand) flags(f *pflag.FlagSet) {
+	f.StringVar(&c.mapName, "map", "", "grant it for the map `NAME` only")
+	f.StringVar(&c.newPasswordFile, "new-password-file", "", "use the generated password in `FILE`")
+	c.registerPermission(f)
+	c.credentials.register(f)
+}
+
+func (c *userAddCommand) check(line commandLine) error {
+	switch {
+	case line.changed["new-password-file"] && c.newPasswordFile == "":
+		return errors.New("--new-password-file requires a file name")
+	case c.newPasswordFile != "" && c.credentials.certDir != "":
+		return errors.New("--new-password-file and --cert are mutually exclusive")
+	}
+	return cmp.Or(c.checkUserAndMap(line), c.checkPermission())
+}
+
+func (c *userAddCommand) run(ctx context.Context, s session) error {
+	user := wire.UserRequest{Name: c.user, Permission: c.permission, Map: c.mapName}
+	password, err := c.readNewPassword(ctx, s)
+	if err != nil {
+		return err
+	}
+
+	body := func(login wire.Login) any {
+		req := wire.NewUser{UserRequest: user, Login: login}
+		if password != "" {
+			req.PasswordHash = access.HashPassword(password)
+		}
+		return req
+	}
+	return changeUser(ctx, s, userChange{
+		user:        c.user,
+		method:      http.MethodPost,
+		path:        wire.PathUsers,
+		outcome:     "now has " + user.Grant().String(),
+		body:        body,
+		credentials: c.credentials,
+		isAdd:       true,
+		mapName:     c.mapName,
+		password:    password,
+	})
+}
+
+// readNewPassword returns the password in --new-password-file, or "" without that flag. Only the generated form is
+// valid, because a bearer token must name its user, and the fast hash would not protect a guessable password.
+func (c *userAddCommand) readNewPassword(ctx context.Context, s session) (string, error) {
+	if c.newPasswordFile == "" {
+		return "", nil
+	}
+
+	in := s.Stdin
+	if c.newPasswordFile != "-" {
+		f, err := os.Open(c.newPasswordFile)
+		if err != nil {
+			return "", err
+		}
+		defer f.Close()
+		in = f
+	}
+	text, err := readInput(ctx, in, maxPasswordFileBytes)
+	if err != nil {
+		return "", err
+	}
+
+	password := strings.TrimSpace(string(text))
+	if !access.IsValidPassword(c.user, password) {
+		return "", usageError(fmt.Sprintf("the new password must be %q followed by 32 random bytes in base64url: "+
+			"generate one with %s", c.user+".", passwordCommand(c.user)))
+	}
+	return password, nil
+}
+
+// passwordCommand returns a shell command that prints a valid password for user.
+func passwordCommand(user string) string {
+	return `echo "` + user + `.$(openssl rand -base64 32 | tr +/ -_ | tr -d =)"`
+}
