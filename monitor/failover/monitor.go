@@ -23,7 +23,7 @@
 //
 //   - monitor.go: how an event becomes effects.
 //   - node.go: node reports and health checks.
-//   - liveness.go: probes, and the handling of the detector's verdicts.
+//   - probes.go: probes, and the handling of the detector's verdicts.
 //   - facts.go: whether a map's primary must be replaced.
 //   - unverified.go: how a restarted or empty replica is compared with another before it is promoted.
 //   - report.go: the failover timeline, for the log and the history.
@@ -32,7 +32,7 @@
 //   - vip.go: how the virtual IP affects the default map.
 //   - members.go: map bootstrap, and the input of package placement.
 //   - admin.go: validation of admin requests.
-//   - replacement.go: admin requests that admit a replacement node.
+//   - node_replacement.go: admin requests that admit a replacement node.
 //   - discard.go: which running nodes a forced failover must list, because it discards their writes.
 //   - lost.go: maps that no in-sync replica can take over, and their forced failovers for a restore.
 //   - stale_registry.go: how a stale registry is flagged.

@@ -16,7 +16,7 @@ import (
 // watchedNode is the monitor's state for one node name. The registry binds the name to one incarnation of one data
 // directory; package admission keeps the reports of any other process. All times are by the monitor's clock.
 //
-// Package detector tracks liveness (see liveness.go). The methods that detect a degraded node are in facts.go.
+// Package detector tracks liveness (see probes.go). The methods that detect a degraded node are in facts.go.
 type watchedNode struct {
 	m     *Monitor
 	name  string

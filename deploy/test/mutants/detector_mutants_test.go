@@ -21,7 +21,7 @@ func detectorMutants() []mutant.Mutant {
 		mutant.One("a failover waits after a total loss of contact", "monitor/failover/rules.go", " || !f.m.detector.IsWarmedUp(f.now)", ""),
 		mutant.One("probes in flight are resent after a pause", monitor, "m.detector.Resend(w.name, gap, now, w.sendRetry)", "_ = w"),
 		mutant.One("a resent probe gets only its remaining time", detector, "p.deadline.Add(pause),", "maxTime(p.deadline, now.Add(100*time.Millisecond)),"),
-		mutant.One("a probe's timeout follows the expiry", "monitor/failover/liveness.go", "w.m.reg.Settings.ProbeTimeout(w.probeTimeout())", "w.probeTimeout()"),
+		mutant.One("a probe's timeout follows the expiry", "monitor/failover/probes.go", "w.m.reg.Settings.ProbeTimeout(w.probeTimeout())", "w.probeTimeout()"),
 	}
 }
 

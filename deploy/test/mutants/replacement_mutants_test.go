@@ -9,7 +9,7 @@ import (
 
 // replacementMutants returns the mutants for admitting a new data directory under a registered node name.
 func replacementMutants() []mutant.Mutant {
-	const file = "monitor/failover/replacement.go"
+	const file = "monitor/failover/node_replacement.go"
 	return []mutant.Mutant{
 		mutant.One("an in-sync directory keeps its name", "monitor/failover/internal/admission/replacement.go",
 			"s.checkNotInSync(); err != nil", "s.checkNotInSync(); false"),
