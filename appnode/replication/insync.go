@@ -259,7 +259,6 @@ func (p *Primary) onConfigChange(before protocol.MapConfig, now time.Time) {
 		p.request = changeRequest{}
 	}
 
-	// The members of the new set no longer count as entering.
 	for _, u := range p.config.InSync {
 		if u == p.self.UUID {
 			continue

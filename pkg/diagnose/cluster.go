@@ -195,7 +195,7 @@ func (c *checker) mapAvailability(m wire.MapStatus) Finding {
 
 // mapCause returns the most likely cause of a map's finding, or nil.
 func (c *checker) mapCause(m wire.MapStatus, monitorFault *Ref) *Ref {
-	// Blame a member first: one that has failed before one that is merely unfit.
+	// A failed member is a likelier cause than one that is only slow, not ready or at priority 0.
 	members := slices.Concat([]string{m.Primary}, m.InSync, m.Members)
 	cause := cmp.Or(c.cause(KindNode, members, nodeFaults...), c.cause(KindNode, members, DiskSlow, NodeNotReady, PriorityZero))
 	if cause == nil && len(m.InSync) < c.Settings.ReplicationFactor { // The faulty node may no longer be a member.

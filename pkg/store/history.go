@@ -433,7 +433,6 @@ func (u *undoReader) collect(key, end string) (delta int) {
 		u.window *= 4
 	}
 
-	// Walk the history back to u.at.
 	u.start = key
 	u.undo = nil
 	u.view.history.descend(u.at, func(c change) bool {

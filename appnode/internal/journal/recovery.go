@@ -59,13 +59,13 @@ func (d directory) recoverJournal() (*Journal, RecoveryResult, error) {
 		return nil, RecoveryResult{}, err
 	}
 
-	// Read everything before changing anything, so that a corrupt journal is left as it was found.
+	// Verify everything before any repair, so that a corrupt journal is preserved for inspection.
 	s, err := scanDir(d)
 	if err != nil {
 		return nil, RecoveryResult{}, err
 	}
 
-	// A crash during a write leaves a torn batch at the end, which was never acknowledged.
+	// A crash during a write leaves a torn batch at the end. A bit flip in the last batch looks the same.
 	result := RecoveryResult{Commit: s.history.commit}
 	if s.torn {
 		result.Torn, s, err = s.repair()
