@@ -25,10 +25,10 @@ import (
 type Probe func(attempt int, address string) error
 
 // First probes addresses in order, never two at once, until one gives a definitive response. It returns nil in that
-// case, and otherwise the failures.
+// case, and otherwise the failures. addresses must not be empty, because no failures would look like success.
 //
 // If retry is nil, each address is probed once. Otherwise First calls retry after each failure, and continues in
-// round-robin order for as long as it returns true.
+// round-robin order for as long as it returns true. Cancelling ctx does not stop First: probe and retry must observe it.
 func First(ctx context.Context, addresses []string, probe Probe, retry func(Failures) bool) Failures {
 	var failures Failures
 	for attempt := 0; attempt < len(addresses) || retry != nil; attempt++ {
