@@ -28,6 +28,8 @@ var referencePatterns = []*regexp.Regexp{
 	regexp.MustCompile(`(?P<page>docs/[\w/-]+\.md), "?(?P<heading>[A-Z][\w ,'-]*)[")]`),
 }
 
+var sectionNumber = regexp.MustCompile(`(?m)^(#+ )\d+\. `)
+
 // TestDocs_LinksResolve checks every relative link and image in the Markdown files.
 func TestDocs_LinksResolve(t *testing.T) {
 	pages := repositoryFiles(t, ".md")
@@ -59,6 +61,9 @@ func TestDocs_SourceReferencesResolve(t *testing.T) {
 				for _, found := range form.FindAllStringSubmatch(line, -1) {
 					page, exists := pages[filepath.Join(root, found[form.SubexpIndex("page")])]
 					require.True(t, exists, "%s names %s, which is no page", file, found[0])
+					if !strings.Contains(found[0], "#") { // Prose cites a heading without its number.
+						page = sectionNumber.ReplaceAllString(page, "$1")
+					}
 					require.True(t, hasHeading(page, headingAnchor(found[form.SubexpIndex("heading")])),
 						"%s names %s, which has no such heading", file, found[0])
 				}
