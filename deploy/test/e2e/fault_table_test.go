@@ -38,7 +38,7 @@ func TestFaultTable_ListsExistingTests(t *testing.T) {
 		for column, tier := range map[string]func(dir string) bool{
 			row[3]: func(dir string) bool { return dir == "deploy/test/e2e" },
 			row[4]: func(dir string) bool { return dir == "deploy/test/integration" },
-			row[5]: func(dir string) bool { return !strings.HasPrefix(dir, "deploy") },
+			row[5]: func(dir string) bool { return !strings.HasPrefix(dir, "deploy") || dir == "deploy/test/simulation" },
 		} {
 			for _, name := range testReferencePattern.FindAllStringSubmatch(column, -1) {
 				require.True(t, slices.ContainsFunc(declared[name[1]], tier), "case %s: %s is in %q", row[1], name[1], declared[name[1]])
