@@ -37,7 +37,8 @@ func degradedPrimaryMutants() []mutant.Mutant {
 		mutant.One("with both disks slow, nothing changes", "monitor/failover/facts.go", "longest() < stall/minSpeedup", "longest() < stall*minSpeedup"),
 		mutant.One("a slow write is remembered", "monitor/failover/facts.go", "return max(b.current, b.previous)", "return 0 * b.previous"),
 		mutant.One("rebalancing does not move a map back", "monitor/failover/switchover.go", "f.config.Pinned || f.inDegradedCooldown() ||", "f.config.Pinned ||"),
-		mutant.One("rebalancing avoids a slow disk", "monitor/failover/switchover.go", "!to.stalledAt.IsZero() && f.now.Sub(to.stalledAt) < degradedCooldown", "false"),
+		mutant.One("rebalancing avoids a slow disk", "monitor/failover/switchover.go",
+			"!to.stalledAt.IsZero() && f.now.Sub(to.stalledAt) < degradedCooldown", "false"),
 	}
 }
 

@@ -1,7 +1,7 @@
 package mutants
 
 import (
-	"log"
+	"fmt"
 	"os"
 	"testing"
 )
@@ -15,7 +15,7 @@ const (
 // TestMain changes to the repository's root, to which the mutants' paths are relative.
 func TestMain(m *testing.M) {
 	if err := os.Chdir("../../.."); err != nil {
-		log.Print(err)
+		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 	os.Exit(m.Run())
