@@ -21,6 +21,8 @@ var guideSteps = slices.Concat(skippedSteps, setUpSteps, dataSteps, programSteps
 var skippedSteps = []guideStep{
 	{page: "README.md", contains: "go test work", skipReason: "TestTour_MatchesOutput, and .ci/run"},
 	{page: "README.md", contains: "func visit", skipReason: "TestTour_MatchesOutput"},
+	{page: "README.md", contains: "understudy proxy", skipReason: "TestLocalProxy_RunsGuideExamples"},
+	{page: "README.md", contains: "redis-cli", skipReason: "TestLocalProxy_RunsGuideExamples"},
 	{page: "docs/installation.md", contains: "apt install", skipReason: withSystemd},
 	{page: "docs/upgrading.md", contains: "backup save", skipReason: withSystemd},
 	{page: "docs/upgrading.md", contains: "systemctl disable", skipReason: withSystemd},
@@ -79,7 +81,8 @@ var setUpSteps = []guideStep{
 	{page: "README.md", contains: "user add"},
 	{do: `cp shop.login "$shared"`},
 	{do: `cp "$shared/shop.login" .`, on: "fourth"},
-	{page: "README.md", contains: "curl", on: "fourth"},
+	{do: "understudy put name Ada --login shop.login", on: "fourth"},
+	{do: ". ./shop.login", on: "fourth"},
 	{do: `[ "$(curl -s -m 15 --cacert shop.login -u "shop:$password" https://10.0.0.1:8080/v1/kv/name)" = Ada ]`, on: "fourth"},
 	{do: `sed -n 's/^#curl //p' shop.login | curl -K - -m 15 --retry 2 --cacert shop.login https://understudy.internal/v1/kv/name`, on: "fourth"},
 	{do: `[ "$(understudy get name)" = Ada ]`, on: "m1 app1 app2"},

@@ -2,9 +2,11 @@ package e2e
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -58,6 +60,20 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 	primary, _ := f.roles()
 	f.kill(primary)
 	runClients(2)
+
+	t.Run("README", func(t *testing.T) {
+		requireProgram(t, "redis-cli")
+		readme := document(t, "README.md")
+		require.Contains(t, readme, strings.TrimPrefix(commandLine, "$ ")+"\n")
+
+		all := anyBlock.FindAllStringSubmatch(readme, -1)
+		i := slices.IndexFunc(all, func(block []string) bool { return strings.Contains(block[2], "redis-cli") })
+		require.GreaterOrEqual(t, i, 0, "the README has no block with redis-cli")
+
+		_, port, err := net.SplitHostPort(address)
+		require.NoError(t, err)
+		require.Equal(t, "OK\n", runScript(t, dir, strings.Replace(all[i][2], "-p 7379", "-p "+port, 1)))
+	})
 
 	require.NoError(t, cmd.Process.Signal(os.Interrupt))
 	require.NoError(t, cmd.Wait())
