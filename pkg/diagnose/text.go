@@ -37,6 +37,28 @@ func (f Findings) Merged() (merged Findings) {
 	return merged
 }
 
+// RootCauses returns one merged finding per root cause, which also carries the severity and the impact of its worst
+// consequence. A finding whose cause was filtered out of f stands for itself.
+func (f Findings) RootCauses() (roots Findings) {
+	present := map[Ref]bool{}
+	for _, x := range f {
+		present[Ref{x.Code, x.Subject}] = true
+	}
+
+	for _, x := range f.Merged() {
+		if x.Cause != nil && present[*x.Cause] {
+			continue
+		}
+
+		worst, _ := f.WorstConsequence(x)
+		x.Severity = worst.Severity
+		x.Impact = strings.Join(slices.Compact([]string{x.Impact, worst.Impact}), ". ")
+		x.Detail = cmp.Or(x.Detail, worst.Detail)
+		roots = append(roots, x)
+	}
+	return roots
+}
+
 // Problems returns the merged messages of the findings above [Info]. The result is never nil.
 func (f Findings) Problems() []string {
 	problems := []string{}

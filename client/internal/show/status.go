@@ -90,20 +90,13 @@ func headline(c wire.Cluster, findings diagnose.Findings, color bool) string {
 
 // findingBlocks returns one block per root cause. Of its consequences, only the worst one's impact is shown.
 func findingBlocks(findings diagnose.Findings, color bool) (blocks []string) {
-	for _, f := range findings.Merged() {
-		if f.Cause != nil {
-			continue
-		}
-
-		worst, _ := findings.WorstConsequence(f)
-		impact := strings.Join(slices.Compact([]string{f.Impact, worst.Impact}), ". ")
-
+	for _, f := range findings.RootCauses() {
 		const indent = len("  Impact:  ")
-		block := heading(string(f.Code), f.Summary, worst.Severity, color)
-		if detail := cmp.Or(f.Detail, worst.Detail); detail != "" {
-			block += "  Detail:  " + wrap(detail, indent)
+		block := heading(string(f.Code), f.Summary, f.Severity, color)
+		if f.Detail != "" {
+			block += "  Detail:  " + wrap(f.Detail, indent)
 		}
-		block += "  Impact:  " + wrap(impact+".", indent)
+		block += "  Impact:  " + wrap(f.Impact+".", indent)
 		block += "  Next:    " + wrap(f.NextStep+".", indent)
 		if f.Command != "" {
 			block += "           " + oneLine(f.Command) + "\n" // Never wrap it, so that it can be copied.

@@ -17,6 +17,9 @@ import (
 
 var screenshotDir = flag.String("screenshots", "", "`directory` in which TestWebUI_IsAccessible saves every view")
 
+// phoneHeight is the height in pixels that a browser leaves for the page on a small phone.
+const phoneHeight = 550
+
 // findViolations is a script that resolves to the serious and critical violations that axe-core finds.
 const findViolations = `axe.run({ preload: false, resultTypes: ["violations"] }).then(({ violations }) => violations
 	.filter((v) => ["serious", "critical"].includes(v.impact))
@@ -29,7 +32,7 @@ const findClipped = `[...document.querySelectorAll("body, body :not(.sr-only, .v
 	.filter((e) => e.scrollHeight > e.clientHeight + 1 || e.scrollWidth > e.clientWidth + 1)
 	.map((e) => e.outerHTML.slice(0, 100))`
 
-// No view has a serious violation or clipped text, whether the cluster is healthy or both nodes are down.
+// No view has a serious violation or clipped text, whether the cluster is healthy or nodes are down.
 func TestWebUI_IsAccessible(t *testing.T) {
 	testsize.FullOnly(t)
 	axe, err := os.ReadFile(filepath.Join(root, ".ci/node_modules/axe-core/axe.min.js"))
@@ -52,8 +55,15 @@ func TestWebUI_IsAccessible(t *testing.T) {
 	f.awaitConverged()
 	f.kill("app1")
 	b.await("#history .change", "failover from app1")
-	f.kill("app2")
 	b.openView("Overview")
+	b.await("#problems-title", "1 problem")
+	b.await("#next-step", "Next step: Start app1")
+	bottom := run[float64](b, "document.querySelector('#next-step').getBoundingClientRect().bottom + scrollY")
+	require.Less(t, bottom, float64(phoneHeight), "the next step must be on the first screen")
+	b.audit("failover-overview", "light", 1366)
+	b.audit("failover-overview", "dark", 390)
+
+	f.kill("app2")
 	for _, text := range []string{"app1 is down", "app2 is down", "Impact", "Next step"} {
 		b.await("#problems", text)
 	}

@@ -109,10 +109,10 @@ func worstHealth(findings diagnose.Findings) webui.Health {
 	return webui.Healthy
 }
 
-// newFindings returns the merged findings above [diagnose.Info].
+// newFindings returns the root causes above [diagnose.Info].
 func newFindings(findings diagnose.Findings) []webui.Finding {
 	out := []webui.Finding{}
-	for _, f := range findings.Merged() {
+	for _, f := range findings.RootCauses() {
 		if f.Severity > diagnose.Info {
 			out = append(out, webui.Finding{
 				Health:   worstHealth(diagnose.Findings{f}),

@@ -3,6 +3,7 @@ package uiserver
 import (
 	"encoding/json"
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -270,16 +271,42 @@ func TestStatus_Summary(t *testing.T) {
 			require.Equal(t, test.health, v.Health)
 			require.Equal(t, test.health == webui.Healthy, len(v.Problems) == 0)
 
-			require.Len(t, v.Findings, len(v.Problems))
-			for i, f := range v.Findings {
-				require.Contains(t, v.Problems[i], f.Summary)
-				require.Contains(t, v.Problems[i], f.Impact+". "+f.NextStep)
+			require.Equal(t, test.health == webui.Healthy, len(v.Findings) == 0)
+			for _, f := range v.Findings {
+				require.Contains(t, strings.Join(v.Problems, "\n"), f.Summary)
 			}
 			text, err := json.Marshal(v)
 			require.NoError(t, err)
 			require.NotContains(t, string(text), "null", "scripts expect lists")
 		})
 	}
+}
+
+func TestStatus_ListsDeadNodeOnce(t *testing.T) {
+	c := healthy(2)
+	c.Nodes[1].State = protocol.StateUnreachable
+	for i := range c.Maps {
+		c.Maps[i].Members = c.Maps[i].InSync
+		c.Maps[i].InSync = []string{"app1"}
+		c.Maps[i].Failover = wire.FailoverStatus{}
+	}
+	require.Equal(t, []webui.Finding{{
+		Health: webui.Warning, Summary: "app2 is down",
+		Impact: "Writes have one replica, and failover is unavailable", NextStep: "Start app2",
+	}}, NewStatus("m1", c, AllPermissions()).Findings)
+
+	// A user who may not see the nodes gets the consequence instead.
+	findings := NewStatus("m1", c, Permissions{Map: func(id protocol.MapID) bool { return id == 1 }}).Findings
+	require.Len(t, findings, 1)
+	require.Equal(t, "no failover is possible for map map1", findings[0].Summary)
+
+	// A node's problem is as severe as its worst consequence.
+	c.Nodes[0].State = protocol.StateUnreachable
+	c.Maps[0].Serving = false
+	require.Equal(t, []webui.Finding{
+		{Health: webui.Failure, Summary: "app1 is down", Impact: "Reads and writes wait, and then fail", NextStep: "Start app1"},
+		{Health: webui.Warning, Summary: "app2 is down", Impact: "Its replicas are unavailable", NextStep: "Start app2"},
+	}, NewStatus("m1", c, AllPermissions()).Findings)
 }
 
 func TestStatus_PredictsNodeFailure(t *testing.T) {
