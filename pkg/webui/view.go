@@ -135,10 +135,12 @@ type Change struct {
 	LastReport  uint64 `json:"last_report"`
 	// Measuring is true while processes may still report how long their clients waited.
 	Measuring bool `json:"measuring"`
-	// Wait is a clause such as "clients waited at most 26 ms", shared by all outputs, and WaitMS is its number. Wait
-	// is empty if unknown. WaitMS is 0 in that case, and if no client was waiting.
+	// Wait is a clause such as "clients waited at most 26 ms", for the CLI and the launcher, and WaitMS is its number.
+	// Wait is empty if unknown. WaitMS is 0 in that case, and if no client was waiting.
 	Wait   string `json:"wait"`
 	WaitMS int64  `json:"wait_ms"`
+	// Failed is the number of failed requests that Wait mentions. Version 0.4.0 omits it.
+	Failed uint64 `json:"failed,omitempty"`
 }
 
 // ChangeByReport returns the change whose timeline is in the history event with ID report, or the zero value if there is

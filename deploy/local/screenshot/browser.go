@@ -23,7 +23,7 @@ const (
 
 // failedOver is a JavaScript expression that is true while the web UI shows the killed node and the client wait time.
 const failedOver = `document.getElementById("health").textContent.endsWith(" is down") &&
-	document.getElementById("recent-wait").textContent.startsWith("Clients waited")`
+	document.getElementById("recent-wait").textContent.includes("waited at most")`
 
 // matchesReadme is a JavaScript expression that is true if the web UI matches the description in README.md.
 const matchesReadme = failedOver + ` && document.getElementById("line").textContent.includes(" 0 failed")`

@@ -73,8 +73,9 @@ func (b *browserTab) awaitFailover(dead, serving string) {
 	b.await("#health-badge", "Cluster needs attention")
 	b.await("#history .change", "failover from "+dead)
 	b.await("#history .change", "until declared down")
-	b.await("#history .change .took", "wait") // whether or not clients waited
+	b.await("#history .change .took", "the cluster or a local proxy") // whether or not requests waited
 	b.openView("Overview")
+	b.await("#recent-wait", "the cluster or a local proxy")
 }
 
 // After killing the primary, the web UI must show its successor within a second. That cannot be timed on a busy host,
@@ -114,6 +115,7 @@ func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
 	b.await("#summary", "app2 serves map default, but no failover is possible for it now.")
 	b.awaitFailover("app1", "app2")
 	b.await("#line", " 0 failed, longest ")
+	b.await("#period", "Requests that reached the cluster or a local proxy")
 	f.start("app1")
 	b.await("#health", "Cluster is healthy")
 	require.Empty(t, run[[]string](b, "[...window.moved]"))
@@ -127,6 +129,7 @@ func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
 	require.Empty(t, run[[]string](b, "[...window.moved]"))
 	f.checkConsistency()
 	b.requireLossShownAfterSwitchover()
+	b.requireWaitTexts()
 	b.requireNoOverlap()
 	require.Empty(t, b.consoleErrors())
 }
@@ -195,6 +198,20 @@ func (b *browserTab) requireLossShownAfterSwitchover() {
 	b.await("body[data-losses]", "Understudy")
 	want := []string{"An earlier change may have lost writes.", "No acknowledged write was lost."}
 	require.Equal(b.t, want, run[[]string](b, "window.losses"))
+}
+
+// requireWaitTexts checks that every form of a change's wait says what was measured.
+func (b *browserTab) requireWaitTexts() {
+	b.t.Helper()
+	const measured = "requests that reached the cluster or a local proxy waited at most "
+	for change, want := range map[string]string{
+		`{ wait: "", wait_ms: 0 }`:                    "",
+		`{ wait: "known", wait_ms: 0 }`:               "no request was waiting in the cluster or a local proxy",
+		`{ wait: "known", wait_ms: 509 }`:             measured + "509\u00a0ms",
+		`{ wait: "known", wait_ms: 5000, failed: 2 }`: measured + "5,000\u00a0ms, and 2 failed",
+	} {
+		require.Equal(b.t, want, resolve[string](b, `import("./page/failover.js").then((m) => m.describeWait(`+change+`))`))
+	}
 }
 
 // The web UI reports when its server is down, and a node's web UI works without a monitor.

@@ -170,6 +170,7 @@ func (t *trackedChange) measure(requests Requests) {
 	default:
 		count.LongestUS = max(count.LongestUS, tally.Microseconds(minWait))
 		t.Wait, t.WaitMS = count.WaitText(), count.LongestMS()
+		t.Failed = count.Failed
 	}
 }
 

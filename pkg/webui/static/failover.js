@@ -16,6 +16,16 @@ export function changeTitle({ kind, from, to }) {
   return kind === "failover" && to.every((name) => name === from) ? "Recovery" : (kinds[kind] ?? "New primary");
 }
 
+// describeWait returns a clause about the requests around a change, or "" if their wait is unknown. It says which
+// requests were measured, because a client that is still connecting to a dead machine is counted nowhere.
+export function describeWait({ wait, wait_ms: ms, failed }) {
+  if (!wait) return "";
+  if (!ms) return "no request was waiting in the cluster or a local proxy";
+
+  const clause = `requests that reached the cluster or a local proxy waited at most ${ms.toLocaleString("en")}\u00a0ms`;
+  return failed ? `${clause}, and ${failed.toLocaleString("en")} failed` : clause;
+}
+
 // renderLastFailover shows the last change of primary and its cost to clients.
 export function renderLastFailover(status) {
   const { title, summary = "", wait = "", loss = "", health = "", highlighted = false } = describe(status);
@@ -51,7 +61,7 @@ function describe({ maps, last_hour: hour, changes = [] }) {
   if (!change) {
     return {
       title: "No recent failover",
-      summary: "After a failover, this shows how long clients waited and whether writes were lost.",
+      summary: "After a failover, this shows how long requests waited and whether writes were lost.",
     };
   }
 
@@ -64,6 +74,7 @@ function describe({ maps, last_hour: hour, changes = [] }) {
   const subject = subjectOf(change, maps);
   const to = change.to.length > 2 ? `${change.to.length} nodes` : change.to.map(abbreviate).join(" and ");
   const from = abbreviate(change.from);
+  const wait = describeWait(change);
 
   return {
     title: `${changeTitle(change)}, ${age < 2000 ? "just now" : `${formatAge(age)} ago`}`,
@@ -71,7 +82,7 @@ function describe({ maps, last_hour: hour, changes = [] }) {
       to === from
         ? `${to} resumed as primary${subject && ` of${subject}`}.`
         : `${to} took over${subject}${from && ` from ${from}`}.`,
-    wait: change.measuring ? "Measuring how long clients waited…" : change.wait && `${capitalize(change.wait)}.`,
+    wait: change.measuring ? "Measuring how long requests waited…" : wait && `${capitalize(wait)}.`,
     loss: change.loss ?? (lossy ? "An earlier change may have lost writes." : "No acknowledged write was lost."),
     health: change.loss ? "failure" : earlierHealth,
     highlighted: age < highlightPeriod,

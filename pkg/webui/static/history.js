@@ -1,4 +1,5 @@
 import { el, renderList } from "./dom.js";
+import { describeWait } from "./failover.js";
 import { formatTime } from "./time.js";
 
 const maxEvents = 200;
@@ -39,7 +40,8 @@ export class EventLog {
     const lines = groupEvents(this.#events, (e) => e.kind + e.message);
     for (const group of lines) {
       const [{ id, timeline_ms }] = group.events;
-      if (timeline_ms) group.wait = this.#changes.find((c) => c.first_report <= id && id <= c.last_report)?.wait;
+      const change = this.#changes.find((c) => c.first_report <= id && id <= c.last_report);
+      if (timeline_ms && change) group.wait = describeWait(change);
     }
 
     document.getElementById("history-empty").hidden = lines.length > 0;
@@ -77,7 +79,7 @@ const groupKey = (group) => `${group.events[0].id} ${group.events.length} ${grou
 const timeToServe = (event) => event.timeline_ms.serving;
 const slowest = (group) => group.events.reduce((a, b) => (timeToServe(b) > timeToServe(a) ? b : a));
 
-// changeItem shows a change of the primary: first how long clients waited, then its phases.
+// changeItem shows a change of the primary: first how long requests waited, then its phases.
 function changeItem(group) {
   const event = slowest(group);
   const { maps, wait } = group;

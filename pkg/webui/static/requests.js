@@ -48,7 +48,10 @@ export function renderRequests(status, total) {
     },
   );
 
-  setText(byId("period"), `in the last ${formatPeriod(hour.seconds)}`);
+  setText(
+    byId("period"),
+    `Requests that reached the cluster or a local proxy in the last ${formatPeriod(hour.seconds)}`,
+  );
   renderList(
     byId("reports"),
     hour.reports ?? [],
