@@ -21,8 +21,8 @@ const (
 	PathView = "/page/view" // GET → [View]
 )
 
-// PathData serves uiserver.Data. The "map", "prefix" and "after" parameters select the key list. "key" is the open key,
-// and "known" is the revision of it that the browser already has. Keys are encoded with kv.KeyText.
+// PathData serves uiserver.Data. The "map", "prefix", "delimiter" and "after" parameters select the key list. "key" is
+// the open key, and "known" is the revision of it that the browser already has. Keys are encoded with kv.KeyText.
 //
 // The browser polls this path. The client API is unsuitable because it sends whole values, and a watch would send every
 // write and occupy one of the browser's six connections per host.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/chromedp/cdproto/emulation"
@@ -49,6 +50,7 @@ func TestWebUI_IsAccessible(t *testing.T) {
 	p.set("config/database", "", "none")
 	p.set("config/database", "?ttl=2h", `{"host":"db.example.com","ports":[5432,5433]}`)
 	b.await("#health", "Cluster is healthy")
+	b.auditSessions(p)
 	b.auditViews("healthy", "Replica on")
 
 	// The failover adds a timeline to the events.
@@ -56,6 +58,7 @@ func TestWebUI_IsAccessible(t *testing.T) {
 	f.kill("app1")
 	b.await("#history .change", "failover from app1")
 	b.openView("Overview")
+	b.resize(390)
 	b.await("#problems-title", "1 problem")
 	b.await("#next-step", "Next step: Start app1")
 	bottom := run[float64](b, "document.querySelector('#next-step').getBoundingClientRect().bottom + scrollY")
@@ -67,7 +70,31 @@ func TestWebUI_IsAccessible(t *testing.T) {
 	for _, text := range []string{"app1 is down", "app2 is down", "Impact", "Next step"} {
 		b.await("#problems", text)
 	}
-	b.auditViews("outage", "Showing revision")
+	b.auditViews("outage", "all nodes are down. Showing revision")
+
+	// A folder that was never loaded shows the reason instead of an empty table.
+	b.openView("Keys")
+	f.await("the keys view explains the outage", func() bool {
+		return b.text("#data-source") == "The keys are unavailable, because all nodes are down."
+	})
+	require.Empty(t, b.text("#data-head")+b.text("#data-others"))
+	b.audit("outage-no-keys", "light", 1366)
+	b.audit("outage-no-keys", "dark", 390)
+}
+
+// auditSessions audits a list of long keys with a TTL.
+func (b *browserTab) auditSessions(p dataPage) {
+	b.t.Helper()
+	const django = ":1:django.contrib.sessions.cache"
+	p.set(django+"k3v9x0q7m2c8h5t1z6w4b0n8r2d7y5fa", "?ttl=336h", "\x80\x05"+strings.Repeat("x", 230))
+	p.set(django+"p8e1u6j4s0g9a3l7o2i5v1x8c4m6q0zt", "?ttl=24h", strings.Repeat(`{"cart":[17,42]}`, 200))
+	p.set(":1:views:home", "", "1042")
+
+	run[string](b, `location.hash = "#/keys?delimiter=:&prefix=:1:"`)
+	b.await("#data-keys", "13 d 23 h")
+	b.await("#data-keys", "views:")
+	b.audit("healthy-sessions", "light", 1366)
+	b.audit("healthy-sessions", "dark", 390)
 }
 
 // auditViews audits every view, ending with the events. state labels failures and screenshots, and keySource is the

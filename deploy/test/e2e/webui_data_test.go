@@ -17,6 +17,12 @@ func (b *browserTab) fill(selector, text string) {
 	run[bool](b, fmt.Sprintf("(e => { e.value = %q; return e.dispatchEvent(new Event('input')); })(document.querySelector(%q))", text, selector))
 }
 
+// choose selects an option in a drop-down list.
+func (b *browserTab) choose(selector, value string) {
+	b.t.Helper()
+	run[bool](b, fmt.Sprintf("(e => { e.value = %q; return e.dispatchEvent(new Event('change')); })(document.querySelector(%q))", value, selector))
+}
+
 // openKey clicks a key in the list.
 func (b *browserTab) openKey(key string) {
 	b.t.Helper()
@@ -46,6 +52,7 @@ func TestWebUI_BrowsesAndEditsData(t *testing.T) {
 	p.checkNewKeyPrefix()
 	p.checkPagination()
 	p.checkFolders()
+	p.checkSessions()
 	p.checkJSONIndentation()
 	p.checkFailover()
 	for _, message := range b.consoleErrors() {
@@ -95,7 +102,7 @@ func (p dataPage) checkConflictDetection() {
 	require.Equal(p.t, "Linus", p.stored("name"))
 	p.click("Overwrite")
 	p.await("#key-value", "Grace")
-	p.await("#key-time", "TTL: 2 h 5")
+	p.await("#key-time", "TTL: 2 h 5") // the edit kept the deadline, and did not restart the TTL that it was opened with
 
 	p.click("Delete")
 	p.set("name", "", "Paola")
@@ -261,6 +268,49 @@ func (p dataPage) checkFolders() {
 	require.Equal(p.t, "#/keys?map=default&prefix=cache/r19/h49/&key=cache/r19/h49/k99", run[string](p.browserTab, "location.hash"))
 	p.reload()
 	p.await("#key-value", "new")
+	p.click("All keys")
+}
+
+// checkSessions groups thousands of sessions by colon, and checks that every link keeps that choice.
+func (p dataPage) checkSessions() {
+	var pairs []string
+	for _, prefix := range []string{"sess:", "PHPREDIS_SESSION:", ":1:django.contrib.sessions.cache"} {
+		for i := range 1000 {
+			pairs = append(pairs, fmt.Sprintf(`"%sf%031x": "{}"`, prefix, i))
+		}
+	}
+	p.setAll("{" + strings.Join(pairs, ",") + "}")
+	p.set("sess:abc", "?ttl=2h", "12345")
+	p.await("#data-keys", ":1:django.contrib.sessions.cache")
+
+	p.choose("#data-delimiter", ":")
+	p.click(":")
+	p.await("#data-breadcrumbs [aria-current=true]", ":")
+	p.click("All keys")
+	p.click(":")
+	p.click("1:")
+	p.await("#data-keys", "django.contrib.sessions.cachef")
+	require.Equal(p.t, "#/keys?map=default&delimiter=:&prefix=:1:", run[string](p.browserTab, "location.hash"))
+	p.reload()
+	p.await("#data-breadcrumbs [aria-current=true]", "1:")
+	require.Equal(p.t, ":", run[string](p.browserTab, "document.querySelector('#data-delimiter').value"))
+
+	p.openView("Nodes")
+	p.openView("Keys")
+	require.Equal(p.t, "#/keys?map=default&delimiter=:", run[string](p.browserTab, "location.hash"))
+	p.fill("#data-prefix", "s") // other checks fill the first page with keys that have no colon
+	p.click("sess:")
+	p.await("#data-keys li:first-child .ttl", "1 h 5")
+	p.await("#data-keys li:first-child .size", "5 B")
+	require.Empty(p.t, p.text("#data-keys li:nth-child(2) .ttl"))
+
+	// The sessions would hide the keys of the remaining checks.
+	for _, prefix := range []string{":", "PHPREDIS_SESSION:"} {
+		status, body := p.cluster.call(requestTimeout, http.MethodDelete, p.cluster.MonitorURL()+"/v1/kv?prefix="+prefix+"&yes="+prefix, "")
+		require.Equal(p.t, http.StatusOK, status, body)
+	}
+	p.choose("#data-delimiter", "")
+	p.await("#data-keys", "sess:abc")
 	p.click("All keys")
 }
 

@@ -283,7 +283,7 @@ func TestWebUI_RespectsPermissions(t *testing.T) {
 	b.openKey("name")
 	b.await("#key-value", "Robin Sample")
 	require.Empty(t, b.text("#data-new")+b.text("#key-writes"))
-	run[bool](b, `(e => { e.value = "orders"; return e.dispatchEvent(new Event("change")); })(document.querySelector("#data-map"))`)
+	b.choose("#data-map", "orders")
 	b.await("#data-keys", "a\n1")
 	require.Equal(t, "#/keys?map=orders", run[string](b, "location.hash"))
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -18,8 +19,8 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// delimiter separates the folders in a key.
-const delimiter = "/"
+// delimiters lists the folder separators that the user can choose from. The first is the default.
+var delimiters = []string{"/", ":"}
 
 // Limits for [webui.PathData].
 const (
@@ -62,6 +63,17 @@ type Row struct {
 	Name   string `json:"name"`             // Key relative to the listed folder, unless it equals that folder
 	Folder bool   `json:"folder,omitempty"` // Key is a prefix, and Value is zero
 	Value
+	Expiry
+}
+
+// Expiry describes when a key expires. It is zero for a permanent key.
+type Expiry struct {
+	HasDeadline bool  `json:"has_deadline,omitempty"`
+	HasLease    bool  `json:"has_lease,omitempty"`
+	TTL         int64 `json:"ttl"` // the lease's granted TTL in seconds; 0 if unknown
+	// RemainingMS is a lower bound on the time until expiry. Only the primary times leases, and asking it takes a request
+	// per lease, so a [Row] has this field only for a deadline.
+	RemainingMS int64 `json:"remaining_ms"`
 }
 
 // Value is a possibly truncated value.
@@ -76,17 +88,13 @@ type Value struct {
 // Key holds the details of the key that the user has opened.
 type Key struct {
 	Value
+	Expiry
 	// Unchanged indicates that the browser already has this revision, so Text and History are omitted.
 	Unchanged bool    `json:"unchanged,omitempty"`
 	Writes    uint64  `json:"writes"`            // number of writes since the key was created
 	History   []Value `json:"history,omitempty"` // newest first
 	// Compacted indicates that the values preceding History have been compacted.
 	Compacted bool `json:"compacted,omitempty"`
-
-	HasDeadline bool  `json:"has_deadline,omitempty"`
-	HasLease    bool  `json:"has_lease,omitempty"`
-	TTL         int64 `json:"ttl"`          // lease TTL in seconds; 0 if the primary did not respond
-	RemainingMS int64 `json:"remaining_ms"` // lower bound on the time until the deadline or the lease's expiry
 }
 
 // DataReader is the handler for [webui.PathData]. It is safe for concurrent use.
@@ -134,6 +142,11 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 	if mapErr != nil {
 		return nil, mapErr
 	}
+
+	delimiter := cmp.Or(q.Get("delimiter"), delimiters[0])
+	if !slices.Contains(delimiters, delimiter) {
+		return nil, problem.Errorf(problem.BadRequest, "unsupported delimiter: use one of %q", delimiters)
+	}
 	keys := map[string]string{}
 	for _, name := range []string{"prefix", "after", "key"} {
 		var err error
@@ -143,8 +156,9 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 			}
 		}
 	}
+
 	reader := staleReader{d.maps, id}
-	data, err := reader.list(ctx, keys["prefix"], keys["after"])
+	data, err := reader.list(ctx, keys["prefix"], delimiter, keys["after"])
 	if err != nil {
 		return nil, err
 	}
@@ -163,20 +177,20 @@ type staleReader struct {
 }
 
 // list returns the first page of the keys and subfolders that have prefix and sort after the row after.
-func (r staleReader) list(ctx context.Context, prefix, after string) (*Data, error) {
+func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) (*Data, error) {
 	folder := prefix[:strings.LastIndex(prefix, delimiter)+1]
-	data := &Data{Breadcrumbs: breadcrumbs(folder), Rows: []Row{}, More: true}
+	data := &Data{Breadcrumbs: breadcrumbs(folder, delimiter), Rows: []Row{}, More: true}
 
 	// A read with a delimiter returns at most kv.PageBytes, so large values need several reads.
 	for size := 0; data.More && len(data.Rows) < maxRows && size < maxRowBytes; {
-		query := &kv.RangeRequest{
+		query := kv.RangeRequest{
 			Map: r.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows - len(data.Rows),
 			Prefix: prefix, Delimiter: delimiter, Consistency: kv.Stale, Uncounted: true,
 		}
 		if after != "" {
 			query.StartAfter(after)
 		}
-		res, err := r.Range(ctx, query)
+		res, err := kv.RangeWithTTLs(ctx, r.Range, query)
 		if err != nil {
 			return nil, err
 		}
@@ -184,13 +198,14 @@ func (r staleReader) list(ctx context.Context, prefix, after string) (*Data, err
 		data.Node = res.Node
 		data.Revision = res.Revision
 		data.More = res.More
-		for _, e := range res.Entries {
+		for i, e := range res.Entries {
 			_, isFolder := query.Folder(e.Key)
 			data.Rows = append(data.Rows, Row{
 				Key:    kv.KeyText(e.Key),
 				Name:   kv.KeyText(cmp.Or(strings.TrimPrefix(e.Key, folder), e.Key)),
 				Folder: isFolder,
 				Value:  newValue(e, maxPreviewBytes),
+				Expiry: newExpiry(res, i),
 			})
 			size += len(e.Value)
 			after = e.Key
@@ -200,11 +215,24 @@ func (r staleReader) list(ctx context.Context, prefix, after string) (*Data, err
 	return data, nil
 }
 
+// newExpiry returns the expiry of entry i of a page from [kv.RangeWithTTLs].
+func newExpiry(page *kv.RangeResult, i int) Expiry {
+	switch lease := page.Entries[i].Lease; {
+	case lease == 0:
+		return Expiry{}
+	case page.Details == nil: // Level 0: the replica runs 0.4.0.
+		return Expiry{HasLease: true}
+	case lease == kv.DeadlineLease:
+		return Expiry{HasDeadline: true, RemainingMS: page.Details.TTLs[i].Milliseconds()}
+	}
+	return Expiry{HasLease: true, TTL: int64(page.Details.TTLs[i] / time.Second)}
+}
+
 // maxBreadcrumbs bounds the size of the breadcrumbs, which is otherwise quadratic in the depth of the folder.
 const maxBreadcrumbs = 32
 
 // breadcrumbs splits folder into its levels. The last one stands for all levels beyond [maxBreadcrumbs].
-func breadcrumbs(folder string) (crumbs []Breadcrumb) {
+func breadcrumbs(folder, delimiter string) (crumbs []Breadcrumb) {
 	end := 0
 	for _, name := range strings.SplitAfterN(folder, delimiter, maxBreadcrumbs) {
 		if name != "" {
@@ -228,15 +256,12 @@ func (r staleReader) open(ctx context.Context, key, cachedRev string) (*Key, err
 		return &Key{}, nil
 	}
 	e := res.Entries[0]
+	expiry := newExpiry(res, 0)
 	res.Close()
 
-	k := &Key{Value: newValue(e, maxValueBytes), Unchanged: cachedRev == e.Mod.String(), Writes: e.Version}
-	switch {
-	case e.Lease == kv.DeadlineLease && res.Details != nil: // Level 0: Details is nil after a fallback.
-		k.HasDeadline = true
-		k.RemainingMS = res.Details.TTLs[0].Milliseconds()
-	case e.Lease != 0:
-		k.HasLease = true
+	k := &Key{Value: newValue(e, maxValueBytes), Expiry: expiry, Unchanged: cachedRev == e.Mod.String(), Writes: e.Version}
+	if k.HasLease {
+		k.TTL = 0 // Otherwise a RemainingMS that the primary did not report would be shown as 0.
 		r.addLeaseTime(ctx, k, e.Lease)
 	}
 

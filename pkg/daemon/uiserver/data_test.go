@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/testkit/grants"
@@ -68,7 +69,7 @@ func TestData_PaginatesList(t *testing.T) {
 	require.Equal(t, []Row{{Key: "base64:_wA", Name: "base64:_wA", Value: Value{Revision: 2, Size: 2, Text: "fe 01", Binary: true}}},
 		readData(t, m, "prefix=base64:_w").Rows)
 	for query, status := range map[string]int{
-		"map=none": 404, "map=default&key=base64:!": 400,
+		"map=none": 404, "map=default&key=base64:!": 400, "map=default&delimiter=ab": 400,
 		"map=default&prefix=" + strings.Repeat("k", kv.MaxKey): 200, "map=default&prefix=" + strings.Repeat("k", kv.MaxKey+1): 413,
 	} {
 		require.Equal(t, status, requestData(t.Context(), NewDataReader(m, resolveTestMap, nil), query).Code, query)
@@ -101,6 +102,77 @@ func TestData_ListsByFolder(t *testing.T) {
 	require.Equal(t, []Breadcrumb{{"a/", "a/"}, {"a//", "/"}}, readData(t, m, "prefix=a//x").Breadcrumbs)
 	require.Equal(t, []Breadcrumb{{"a/", "a/"}, {"base64:YS__Lw", "base64:_y8"}}, readData(t, m, "prefix=base64:YS__Lw").Breadcrumbs)
 	require.Len(t, readData(t, m, "prefix="+strings.Repeat("/", kv.MaxKey)).Breadcrumbs, maxBreadcrumbs)
+}
+
+func TestData_GroupsSessionsByColon(t *testing.T) {
+	const django = ":1:django.contrib.sessions.cache"
+	m := fakemap.New("app1")
+	do(t, m, put("config/flags:beta", "v"))
+	for i := range maxRows + 1 {
+		for _, prefix := range []string{"sess:", "PHPREDIS_SESSION:", django} {
+			do(t, m, put(fmt.Sprintf("%s%03d", prefix, i), "v"))
+		}
+	}
+
+	for query, want := range map[string][]string{
+		"":                             {":", "PHPREDIS_SESSION:", "config/flags:", "sess:"},
+		"&after=PHPREDIS_SESSION:":     {"config/flags:", "sess:"},
+		"&prefix=:":                    {"1:"},
+		"&prefix=" + django + "100":    {"django.contrib.sessions.cache100"},
+		"&prefix=sess:&after=sess:099": {"100"},
+	} {
+		var names []string
+		for _, row := range readData(t, m, "delimiter=:"+query).Rows {
+			names = append(names, row.Name)
+			require.Equal(t, strings.HasSuffix(row.Name, ":"), row.Folder, row.Name)
+		}
+		require.Equal(t, want, names, query)
+	}
+	require.Equal(t, []Breadcrumb{{":", ":"}, {":1:", "1:"}}, readData(t, m, "delimiter=:&prefix="+django).Breadcrumbs)
+}
+
+// countingReplica counts reads. If old is set, it rejects [kv.RangeRequest.WithTTLs] as version 0.4.0 does.
+type countingReplica struct {
+	noPrimary
+	old   bool
+	reads int
+}
+
+func (c *countingReplica) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	c.reads++
+	if c.old && r.WithTTLs {
+		return nil, problem.Errorf(problem.BadRequest, "unknown read source")
+	}
+	return c.Service.Range(ctx, r)
+}
+
+func TestData_ListsTTLsInOneRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := fakemap.New("app1")
+		do(t, m, kv.Op{Kind: kv.OpGrant, Lease: 7, TTL: time.Hour})
+		do(t, m, kv.Op{Kind: kv.OpPut, Key: "a/folder", TTL: time.Hour})
+		do(t, m, kv.Op{Kind: kv.OpPut, Key: "deadline", TTL: time.Minute})
+		do(t, m, kv.Op{Kind: kv.OpPut, Key: "leased", Lease: 7})
+		do(t, m, put("permanent", "v"))
+		time.Sleep(20 * time.Second)
+		list := func(replica kv.Service) (all []Expiry) {
+			for _, row := range readData(t, replica, "").Rows {
+				all = append(all, row.Expiry)
+			}
+			return all
+		}
+
+		start := time.Now()
+		replica := &countingReplica{noPrimary: noPrimary{m}}
+		require.Equal(t, []Expiry{{}, {HasDeadline: true, RemainingMS: 40_000}, {HasLease: true, TTL: 3600}, {}}, list(replica))
+		require.Equal(t, 1, replica.reads)
+		require.Zero(t, time.Since(start), "the list must not wait for the primary")
+
+		// A cluster with an old replica has no deadlines.
+		do(t, m, put("deadline", "v"))
+		replica.old = true
+		require.Equal(t, []Expiry{{}, {}, {HasLease: true}, {}}, list(replica))
+	})
 }
 
 func TestData_LimitsListBytes(t *testing.T) {

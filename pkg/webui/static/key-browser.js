@@ -3,7 +3,7 @@ import { editKey } from "./edit.js";
 import { fetchJSON, isDirect } from "./feed.js";
 import { KeyPanel } from "./key-panel.js";
 import { currentRoute, routeHash } from "./router.js";
-import { escapeControls, preview } from "./values.js";
+import { escapeControls, formatBytes, formatDuration, preview } from "./values.js";
 
 const minPollInterval = 500; // ms
 const maxPollInterval = 2000; // ms
@@ -13,10 +13,20 @@ const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 const section = document.getElementById("data");
 const part = (name) => document.getElementById(`data-${name}`);
 
+// formatTTL returns a row's remaining TTL. For a key with a lease, the list has at most the granted TTL.
+function formatTTL(row) {
+  // Level 0: understudy cluster ui may be reading from a process that runs 0.4.0.
+  if (row.remaining_ms === undefined) return "unknown";
+
+  if (row.has_deadline) return formatDuration(row.remaining_ms / 1000);
+  if (!row.has_lease) return "";
+  return row.ttl ? `≤ ${formatDuration(row.ttl)}` : "expires";
+}
+
 // KeyBrowser lists a map's keys by folder. Its controls only change the URL, and applyRoute then loads what the URL
 // selects. It polls only while it is visible, with at most one request in flight.
 export class KeyBrowser {
-  #query = {}; // map, prefix, after and key
+  #query = {}; // map, delimiter, prefix, after and key
   #previousPages = new Map(); // the cursor of the previous page, by cursor
   #status;
   #data;
@@ -29,7 +39,8 @@ export class KeyBrowser {
 
   constructor() {
     const on = (name, event, listener) => part(name).addEventListener(event, listener);
-    on("map", "change", () => location.assign(routeHash("keys", { map: part("map").value })));
+    on("map", "change", () => this.#navigate({ map: part("map").value, prefix: "", after: "", key: "" }));
+    on("delimiter", "change", () => this.#navigate({ delimiter: part("delimiter").value, after: "" }));
     on("back", "click", () => this.#navigate({ after: this.#previousPages.get(this.#query.after) }));
     on("next", "click", () => this.#nextPage());
     on("new", "click", () => this.#createKey());
@@ -66,20 +77,27 @@ export class KeyBrowser {
     if (name !== "keys" || !this.#status) return;
 
     const { maps } = this.#status;
-    const query = Object.fromEntries(["map", "prefix", "after", "key"].map((p) => [p, params.get(p) ?? ""]));
+    const query = Object.fromEntries(
+      ["map", "delimiter", "prefix", "after", "key"].map((p) => [p, params.get(p) ?? ""]),
+    );
     query.map ||= (maps.find((m) => m.name === "default") ?? maps[0]).name;
+    if (query.delimiter !== ":") query.delimiter = ""; // the server's default, a slash
 
-    const samePrefix = query.map === this.#query.map && query.prefix === this.#query.prefix;
-    if (!samePrefix) this.#previousPages.clear();
-    if (!samePrefix || query.after !== this.#query.after) this.#clearList();
-    if (query.map !== this.#query.map) {
+    const sameFolder = ["map", "delimiter", "prefix"].every((p) => query[p] === this.#query[p]);
+    if (!sameFolder) this.#previousPages.clear();
+    if (!sameFolder || query.after !== this.#query.after) this.#clearList();
+    if (query.map !== this.#query.map || query.delimiter !== this.#query.delimiter) {
       part("new").hidden = true;
       renderList(part("breadcrumbs"), []);
     }
 
     this.#query = query;
-    document.getElementById("nav-keys").href = routeHash("keys", { map: params.get("map") });
+    document.getElementById("nav-keys").href = routeHash("keys", {
+      map: params.get("map"),
+      delimiter: query.delimiter,
+    });
     part("map").value = query.map;
+    part("delimiter").value = query.delimiter;
     if (part("prefix").value !== query.prefix) part("prefix").value = query.prefix;
     this.#panel.open(query.map, query.key);
     this.#poll();
@@ -90,7 +108,7 @@ export class KeyBrowser {
   }
 
   #folderHash(prefix) {
-    return routeHash("keys", { map: this.#query.map, prefix });
+    return this.#hash({ prefix, after: "", key: "" });
   }
 
   #navigate(changes) {
@@ -123,6 +141,8 @@ export class KeyBrowser {
     this.#data = undefined;
     renderList(part("keys"), []);
     setText(part("empty"), "");
+    part("head").hidden = true;
+    if (section.classList.contains("old")) setText(part("source"), ""); // the error was about the removed rows
     part("pages").hidden = true;
   }
 
@@ -137,7 +157,7 @@ export class KeyBrowser {
     const params = new URLSearchParams({ ...this.#query, known: this.#panel.revision });
 
     const startedAt = performance.now();
-    const slowTimer = setTimeout(() => this.#showError("No response yet."), maxPollInterval);
+    const slowTimer = setTimeout(() => this.#showError(this.#outage() ?? "No response yet."), maxPollInterval);
     const response = await fetchJSON(`/page/data?${params}`, timeout, { signal }).catch((e) => e);
     clearTimeout(slowTimer);
     if (controller.signal.aborted) return;
@@ -147,13 +167,32 @@ export class KeyBrowser {
     this.#timer = setTimeout(() => this.#poll(), delay);
 
     if (response.rows) this.#renderData(response);
-    else if (response.rejected) this.#showError(`Failed to read the keys: ${response.message}.`);
-    else this.#showError(`${location.host} is not responding.`);
+    else this.#showError(this.#describeFailure(response));
+  }
+
+  #describeFailure(error) {
+    if (error.rejected) return this.#outage() ?? `Failed to read the keys: ${error.message}.`;
+
+    // A read that waits for a replica times out, although this process responds.
+    const outage = error.name === "TimeoutError" ? this.#outage() : undefined;
+    return outage ?? `${location.host} is not responding.`;
+  }
+
+  // outage returns the status's explanation for a failed read, or undefined if it has none.
+  #outage() {
+    const { maps, nodes } = this.#status;
+    const map = maps.find((m) => m.name === this.#query.map);
+    if (!map || map.serving) return undefined;
+
+    const allDown = nodes.length > 0 && nodes.every((n) => n.health === "failure");
+    return `The keys are unavailable, because ${allDown ? "all nodes are down" : `map ${map.name} has no serving primary`}.`;
   }
 
   #showError(message) {
     section.classList.add("old");
     setText(part("source"), this.#data ? `${message} Showing revision ${this.#data.revision}.` : message);
+    this.#renderOtherReplicas(this.#data?.node);
+    if (!this.#data) this.#renderBreadcrumbs({});
   }
 
   #renderData(data) {
@@ -162,6 +201,7 @@ export class KeyBrowser {
     section.classList.remove("old");
 
     this.#renderSource(data);
+    this.#renderOtherReplicas(data.node);
     this.#renderBreadcrumbs(data);
     renderList(
       part("keys"),
@@ -169,21 +209,28 @@ export class KeyBrowser {
       (row) => row.key,
       (row) => (row.folder ? this.#newFolderRow(row) : this.#newKeyRow(row, revision)),
     );
+    part("head").hidden = data.rows.length === 0;
     this.#renderPagination(data);
 
     part("new").hidden = !data.can_write;
     this.#panel.render(data.open, data.can_write);
   }
 
-  // renderSource names the replica that is shown, and links to the same keys on the other replicas.
+  // renderSource names the replica that is shown.
   #renderSource({ node, revision }) {
     const { primary, in_sync: inSync = [] } = this.#status.maps.find((m) => m.name === this.#query.map) ?? {};
     let role = "which is not in sync and may lack writes";
     if (node === primary) role = "the primary";
     else if (inSync.includes(node)) role = "a standby";
     setText(part("source"), `Replica on ${node}, ${role}, at revision ${revision}.`);
+  }
 
-    const others = this.#status.nodes.filter((n) => isDirect && n.name !== node && inSync.includes(n.name));
+  // renderOtherReplicas links to the same keys on the running in-sync replicas other than node.
+  #renderOtherReplicas(node) {
+    const inSync = this.#status.maps.find((m) => m.name === this.#query.map)?.in_sync ?? [];
+    const others = this.#status.nodes.filter(
+      (n) => isDirect && n.name !== node && n.health !== "failure" && inSync.includes(n.name),
+    );
     renderList(
       part("others"),
       others,
@@ -242,13 +289,15 @@ export class KeyBrowser {
   // newKeyRow returns a row that flashes whenever the key is written after sinceRevision.
   #newKeyRow({ key, name }, sinceRevision) {
     const value = el("span", { class: "value" });
-    const revision = el("span", { class: "revision" });
+    const ttl = el("span", { class: "ttl" });
+    const size = el("span", { class: "size" });
     const link = el(
       "a",
       { href: this.#hash({ key }) },
       el("span", { class: "key" }, escapeControls(name)),
       value,
-      revision,
+      ttl,
+      size,
     );
     let seen = BigInt(sinceRevision);
 
@@ -256,7 +305,8 @@ export class KeyBrowser {
       node: el("li", {}, link),
       update: (row) => {
         setText(value, preview(row));
-        setText(revision, row.revision);
+        setText(ttl, formatTTL(row));
+        setText(size, formatBytes(row.size));
         setAttribute(link, "aria-current", String(key === this.#query.key));
 
         if (BigInt(row.revision) <= seen || reducedMotion.matches) return;

@@ -1,5 +1,6 @@
 import { switchover } from "./admin.js";
 import { el, renderList, setAttribute, setText, tableRow, textBlock } from "./dom.js";
+import { formatBytes } from "./values.js";
 
 const collapsedRows = 10; // rows shown initially
 
@@ -87,14 +88,4 @@ export class MapTable {
       },
     };
   }
-}
-
-function formatBytes(n) {
-  for (const [unit, size] of [
-    ["GiB", 2 ** 30],
-    ["MiB", 2 ** 20],
-  ]) {
-    if (n >= size) return `${(n / size).toFixed(1)} ${unit}`;
-  }
-  return `${(n / 1024).toFixed(1)} KiB`;
 }

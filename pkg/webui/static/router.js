@@ -13,7 +13,7 @@ export function currentRoute() {
 export function routeHash(name, params) {
   const query = new URLSearchParams(Object.entries(params).filter(([, value]) => value));
   if (query.size === 0) return `#/${name}`;
-  return `#/${name}?${query.toString().replaceAll("%2F", "/")}`;
+  return `#/${name}?${query.toString().replaceAll("%2F", "/").replaceAll("%3A", ":")}`;
 }
 
 // startRouter displays the current view and calls onChange, immediately and after every navigation.

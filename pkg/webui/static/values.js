@@ -15,6 +15,17 @@ export function preview(value) {
   return `${value.binary ? `(${pluralize(value.size, "byte")}) ` : ""}${escapeControls(value.text)}${value.truncated ? "…" : ""}`;
 }
 
+export function formatBytes(n) {
+  for (const [unit, size] of [
+    ["GiB", 2 ** 30],
+    ["MiB", 2 ** 20],
+    ["KiB", 2 ** 10],
+  ]) {
+    if (n >= size) return `${(n / size).toFixed(1)} ${unit}`;
+  }
+  return `${n} B`;
+}
+
 // formatDuration returns seconds in the two largest units, rounded down.
 export function formatDuration(seconds) {
   const parts = [
