@@ -258,7 +258,9 @@ func (s *subject) connectToRoles() (leader, follower *clientv3.Client) {
 
 // watches returns a benchmark with the given number of watchers on each connection.
 func watches(perConn int) func(*subject, func() context.Context) []time.Duration {
-	return func(s *subject, start func() context.Context) []time.Duration { return deliverEvents(s, perConn, start) }
+	return func(s *subject, start func() context.Context) []time.Duration {
+		return deliverEvents(s, perConn, start)
+	}
 }
 
 // deliverEvents writes a key as soon as all watchers have received the previous write. It returns the delivery latency for
