@@ -309,6 +309,25 @@ func TestStatus_ListsDeadNodeOnce(t *testing.T) {
 	}, NewStatus("m1", c, AllPermissions()).Findings)
 }
 
+// Both maps lost their primary, but a second fault blocks the failover of one of them.
+func TestStatus_ListsIndependentFault(t *testing.T) {
+	c := healthy(2)
+	c.Nodes[0].State = protocol.StateUnreachable
+	for i := range c.Maps {
+		c.Maps[i].Serving = false
+		c.Maps[i].Failover = wire.FailoverStatus{}
+	}
+	const fault = "app2 has a stale data directory"
+
+	for i := range c.Maps {
+		c.Maps[i].Failover.Reason = protocol.Reason{Code: protocol.ReasonStaleDirectory, Summary: fault}
+		text, err := json.Marshal(NewStatus("m1", c, AllPermissions()).Findings)
+		require.NoError(t, err)
+		require.Equal(t, 1, strings.Count(string(text), fault), "map %d: %s", i, text)
+		c.Maps[i].Failover.Reason = protocol.Reason{}
+	}
+}
+
 func TestStatus_PredictsNodeFailure(t *testing.T) {
 	predictions := func(maps int, change func(c *wire.Cluster)) (all []string) {
 		c := healthy(maps)
