@@ -140,7 +140,7 @@ type Change struct {
 	Wait   string `json:"wait"`
 	WaitMS int64  `json:"wait_ms"`
 	// Failed is the number of failed requests that Wait mentions. Version 0.4.0 omits it.
-	Failed uint64 `json:"failed,omitempty"`
+	Failed uint64 `json:"failed"`
 }
 
 // ChangeByReport returns the change whose timeline is in the history event with ID report, or the zero value if there is
