@@ -54,6 +54,7 @@ func TestWebUI_BrowsesAndEditsData(t *testing.T) {
 	p.checkFolders()
 	p.checkSessions()
 	p.checkJSONIndentation()
+	p.checkOutageText()
 	p.checkFailover()
 	for _, message := range b.consoleErrors() {
 		require.Contains(t, message, "Failed to load resource", "only rejected requests may be logged")
@@ -304,6 +305,18 @@ func (p dataPage) checkSessions() {
 	p.await("#data-keys li:first-child .size", "5 B")
 	require.Empty(p.t, p.text("#data-keys li:nth-child(2) .ttl"))
 
+	// An empty level, markup and the URL's own syntax survive the links.
+	const folder = "<b>%3A#&key=+?:"
+	p.set("sess::"+folder+"x", "", "unusual")
+	p.click(":")
+	p.click(folder)
+	p.openKey("x")
+	p.reload()
+	p.await("#key-value", "unusual")
+	p.await("#data-breadcrumbs [aria-current=true]", folder)
+	p.click("sess:")
+	p.await("#data-breadcrumbs [aria-current=true]", "sess:")
+
 	// The sessions would hide the keys of the remaining checks.
 	for _, prefix := range []string{":", "PHPREDIS_SESSION:"} {
 		status, body := p.cluster.call(requestTimeout, http.MethodDelete, p.cluster.MonitorURL()+"/v1/kv?prefix="+prefix+"&yes="+prefix, "")
@@ -335,6 +348,14 @@ func (p dataPage) checkJSONIndentation() {
 
 	for _, text := range []string{"", " 1 ", "null", `{"a":1,}`, strings.Repeat("[", 100) + strings.Repeat("]", 100)} {
 		require.Equal(p.t, text, resolve[string](p.browserTab, fmt.Sprintf(`import("./page/json.js").then((m) => m.indentJSON(%q))`, text)))
+	}
+}
+
+// checkOutageText checks that a node that has failed but is still running is not said to be down.
+func (p dataPage) checkOutageText() {
+	for activity, want := range map[string]string{"": "all nodes are down", "disk failed": "map m has no serving primary"} {
+		status := fmt.Sprintf(`{ maps: [{ name: "m" }], nodes: [{ health: "failure", activity: %q }] }`, activity)
+		require.Contains(p.t, resolve[string](p.browserTab, `import("./page/key-browser.js").then((m) => m.describeOutage(`+status+`, "m"))`), want)
 	}
 }
 

@@ -23,6 +23,16 @@ function formatTTL(row) {
   return row.ttl ? `≤ ${formatDuration(row.ttl)}` : "expires";
 }
 
+// describeOutage returns the status's explanation for a failed read of the named map, or undefined if it has none.
+export function describeOutage({ maps, nodes }, name) {
+  const map = maps.find((m) => m.name === name);
+  if (!map || map.serving) return undefined;
+
+  // A failed node that reports an activity is still running, for example with a failed disk.
+  const allDown = nodes.length > 0 && nodes.every((n) => n.health === "failure" && !n.activity);
+  return `The keys are unavailable, because ${allDown ? "all nodes are down" : `map ${name} has no serving primary`}.`;
+}
+
 // KeyBrowser lists a map's keys by folder. Its controls only change the URL, and applyRoute then loads what the URL
 // selects. It polls only while it is visible, with at most one request in flight.
 export class KeyBrowser {
@@ -178,14 +188,8 @@ export class KeyBrowser {
     return outage ?? `${location.host} is not responding.`;
   }
 
-  // outage returns the status's explanation for a failed read, or undefined if it has none.
   #outage() {
-    const { maps, nodes } = this.#status;
-    const map = maps.find((m) => m.name === this.#query.map);
-    if (!map || map.serving) return undefined;
-
-    const allDown = nodes.length > 0 && nodes.every((n) => n.health === "failure");
-    return `The keys are unavailable, because ${allDown ? "all nodes are down" : `map ${map.name} has no serving primary`}.`;
+    return describeOutage(this.#status, this.#query.map);
   }
 
   #showError(message) {
