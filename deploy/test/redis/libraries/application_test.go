@@ -30,6 +30,7 @@ type application struct {
 	block    string // occurs only in the guide's block for this application
 	sessions bool
 	counters []string
+	throttle string // a counter that is exact only for one client at a time
 	// prepare returns the command that serves the copy in dir, or nil if a program or library is missing.
 	prepare func(t *testing.T, dir string) []string
 }
@@ -38,7 +39,7 @@ var applications = []application{
 	{name: "express", file: "app.mjs", block: "connect-redis", sessions: true, counters: []string{"/api/hits"}, prepare: prepareNode},
 	{
 		name: "django", file: "app.py", block: "django_redis", sessions: true, counters: []string{"/increment", "/locked"},
-		prepare: preparePython("django_redis"),
+		throttle: "/throttled", prepare: preparePython("django_redis, rest_framework"),
 	},
 	{name: "flask", file: "app.py", block: "flask_session", sessions: true, prepare: preparePython("flask_session")},
 	{name: "php", file: "php.ini", block: "session.save_handler", sessions: true, counters: []string{"/locked"}, prepare: preparePHP},
@@ -56,11 +57,11 @@ func prepareNode(t *testing.T, dir string) []string {
 	return []string{"node", "app.mjs"}
 }
 
-func preparePython(module string) func(*testing.T, string) []string {
+func preparePython(modules string) func(*testing.T, string) []string {
 	return func(t *testing.T, _ string) []string {
 		// The first python3 in the PATH may be a separate build, which does not see Debian's modules.
 		for _, python := range []string{"python3", "/usr/bin/python3"} {
-			if succeeds(t, python, "-c", "import redis, "+module) {
+			if succeeds(t, python, "-c", "import redis, "+modules) {
 				return []string{python, "app.py"}
 			}
 		}
@@ -93,8 +94,8 @@ func (f *fixture) guideBlock(t *testing.T, text string) string {
 	guide, err := os.ReadFile(root + "/docs/redis.md")
 	require.NoError(t, err)
 
-	// The rate limiter's count is checked, so it must not reject requests.
-	adapt := strings.NewReplacer("127.0.0.1:7379", f.proxy.Address, "limit: 100", "limit: 1e9")
+	// The rate limiters' counts are checked, so they must not reject requests.
+	adapt := strings.NewReplacer("127.0.0.1:7379", f.proxy.Address, "limit: 100", "limit: 1e9", "100/hour", "1000000000/hour")
 	for _, block := range codeBlock.FindAllStringSubmatch(string(guide), -1) {
 		if strings.Contains(block[1], text) {
 			return adapt.Replace(block[1])

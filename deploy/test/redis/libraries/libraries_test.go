@@ -103,7 +103,10 @@ func (f *fixture) startApplications(t *testing.T) (map[string]string, []*workloa
 			workloads = append(workloads, newSession(t, app.name, url, "ada"), newSession(t, app.name, url, "bob"))
 		}
 		for _, path := range app.counters {
-			workloads = append(workloads, newCounter(app.name, url, path))
+			workloads = append(workloads, newCounter(app.name, url, path, 3))
+		}
+		if app.throttle != "" {
+			workloads = append(workloads, newCounter(app.name, url, app.throttle, 1))
 		}
 	}
 	return urls, workloads

@@ -76,11 +76,11 @@ type keepCookies struct{ http.CookieJar }
 func (keepCookies) SetCookies(*neturl.URL, []*http.Cookie) {}
 
 // newCounter increments a counter concurrently. A lost write repeats a number, and a duplicated one skips a number.
-func newCounter(app, url, path string) *workload {
+func newCounter(app, url, path string, clients int) *workload {
 	var mu sync.Mutex
 	var counts []int
 
-	w := &workload{name: app + path, clients: 3}
+	w := &workload{name: app + path, clients: clients}
 	w.step = func() error {
 		body, err := post(nil, url+path)
 		if err != nil {

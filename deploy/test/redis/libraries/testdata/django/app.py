@@ -1,5 +1,6 @@
 import os
 
+import django
 import redis
 from django.conf import settings
 from django.core.cache import cache, caches
@@ -13,12 +14,19 @@ from django.urls import path
 settings.configure(
     CACHES={**CACHES, "db1": {**CACHES["default"], "LOCATION": os.environ["REDIS_URL"] + "/1"}},
     SESSION_ENGINE=SESSION_ENGINE,
+    REST_FRAMEWORK=REST_FRAMEWORK,
+    INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"],
     MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"],
     ROOT_URLCONF=__name__,
     SECRET_KEY=os.environ["SESSION_SECRET"],
     ALLOWED_HOSTS=["127.0.0.1"],
     LOGGING_CONFIG=None,  # logs only warnings and errors
 )
+django.setup()
+
+# These modules read the settings when they are imported.
+from rest_framework.decorators import api_view
+from rest_framework.throttling import UserRateThrottle
 
 
 def login(request):
@@ -42,6 +50,12 @@ def logout(request):
 def increment(request):
     cache.add("hits", 0, timeout=None)
     return HttpResponse(str(cache.incr("hits")))
+
+
+@api_view(["POST"])
+def throttled(request):
+    # The throttle stores the time of each request in its window.
+    return HttpResponse(str(len(cache.get(UserRateThrottle().get_cache_key(request, None)))))
 
 
 def locked(request):
@@ -79,4 +93,5 @@ def check_cache(request):
 
 
 urlpatterns = [path(view.__name__, view) for view in (login, visit, logout, increment, locked, check_cache)]
+urlpatterns.append(path("throttled", throttled))
 run("127.0.0.1", int(os.environ["PORT"]), get_wsgi_application(), threading=True)
