@@ -38,14 +38,16 @@ func (f Findings) Merged() (merged Findings) {
 }
 
 // RootCauses returns one merged finding per root cause, which also carries the severity and the impact of its worst
-// consequence. A finding whose cause was filtered out of f stands for itself.
+// consequence. A finding whose cause was filtered out of f stands for itself, and so does a consequence that reports a
+// second fault.
 func (f Findings) RootCauses() (roots Findings) {
 	present := map[Ref]bool{}
 	for _, x := range f {
 		present[Ref{x.Code, x.Subject}] = true
 	}
 
-	for _, x := range f.Merged() {
+	merged := f.Merged()
+	for _, x := range merged {
 		if x.Cause != nil && present[*x.Cause] {
 			continue
 		}
@@ -53,8 +55,19 @@ func (f Findings) RootCauses() (roots Findings) {
 		worst, _ := f.WorstConsequence(x)
 		x.Severity = worst.Severity
 		x.Impact = strings.Join(slices.Compact([]string{x.Impact, worst.Impact}), ". ")
-		x.Detail = cmp.Or(x.Detail, worst.Detail)
+		if worst.Subject.Kind != KindMap {
+			x.Detail = cmp.Or(x.Detail, worst.Detail)
+		}
 		roots = append(roots, x)
+	}
+
+	// A map's finding has a detail only for a second fault, which must not disappear behind the first. List it
+	// once, although its detail may differ between maps.
+	for _, x := range merged {
+		shown := slices.ContainsFunc(roots, func(root Finding) bool { return root.Code == x.Code && root.NextStep == x.NextStep })
+		if x.Subject.Kind == KindMap && x.Detail != "" && !shown {
+			roots = append(roots, x)
+		}
 	}
 	return roots
 }

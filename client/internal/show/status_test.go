@@ -85,6 +85,28 @@ NODE_DOWN  app2 is down.
 `, status(t, c))
 }
 
+// All maps lost their primary, but a second fault blocks the failover of some of them.
+func TestStatus_ListsIndependentFaultOnce(t *testing.T) {
+	for _, blocked := range [][]int{{0}, {2}, {0, 1, 2}} {
+		c := healthyCluster("app", 1)
+		c.Nodes[0].State = protocol.StateUnreachable
+		c.Maps = nil
+		for i := range 3 {
+			c.Maps = append(c.Maps, wire.MapStatus{Name: fmt.Sprint("map", i), Primary: "app1", InSync: []string{"app1", "app2"}})
+		}
+		for _, i := range blocked {
+			c.Maps[i].Failover.Reason = protocol.Reason{
+				Code: protocol.ReasonStaleDirectory, Summary: fmt.Sprint("app2 is stale at record ", i), NextStep: "Mount its disk",
+			}
+		}
+
+		text := status(t, c)
+		for _, line := range []string{"Next:    Start app1", "Detail:  app2 is stale", "Next:    Mount its disk"} {
+			require.Equal(t, 1, strings.Count(text, line), "%s in:\n%s", line, text)
+		}
+	}
+}
+
 // The registry adds a standby to the in-sync set before the standby learns that and reports it in a heartbeat.
 func TestStatus_LagFollowsInSyncSet(t *testing.T) {
 	c := healthyCluster("app", 1)

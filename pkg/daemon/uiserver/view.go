@@ -111,17 +111,8 @@ func worstHealth(findings diagnose.Findings) webui.Health {
 
 // newFindings returns the root causes above [diagnose.Info].
 func newFindings(findings diagnose.Findings) []webui.Finding {
-	// A map's finding has a detail only for a second fault, which must not disappear behind the first.
-	listed := findings.RootCauses()
-	for _, f := range findings.Merged() {
-		shown := slices.ContainsFunc(listed, func(x diagnose.Finding) bool { return x.Detail == f.Detail })
-		if f.Subject.Kind == diagnose.KindMap && f.Detail != "" && !shown {
-			listed = append(listed, f)
-		}
-	}
-
 	out := []webui.Finding{}
-	for _, f := range listed {
+	for _, f := range findings.RootCauses() {
 		if f.Severity > diagnose.Info {
 			out = append(out, webui.Finding{
 				Health:   worstHealth(diagnose.Findings{f}),
