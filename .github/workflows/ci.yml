@@ -44,9 +44,6 @@ jobs:
             deploy/go.sum
       # With CI set, a test fails if its third-party program is missing, and these targets install none.
       - run: env -u CI make ${{ matrix.target }}
-      - name: Check that the product compiles for 32-bit ARM
-        if: matrix.target == 'build'
-        run: .ci/long arm
       - name: Check that generated files are current
         if: matrix.target == 'generate'
         run: git add --intent-to-add . && git diff --exit-code

@@ -39,7 +39,7 @@ const (
 // TestAnonymousAttack_HasNoEffect runs an encrypted cluster on three hosts. A fourth host without the secret attacks
 // all of them while legitimate clients read and write.
 func TestAnonymousAttack_HasNoEffect(t *testing.T) {
-	testsize.LongOnly(t) // no other test can run alongside it
+	testsize.FullOnly(t)
 	var length time.Duration
 	if text := os.Getenv(attackVariable); text != "" {
 		var err error

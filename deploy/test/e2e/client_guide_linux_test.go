@@ -40,7 +40,7 @@ func runScript(t *testing.T, dir, script string) string {
 // After the documented command, no file mentions the old module path and every import resolves. The test compiles only
 // a small package, because a new path invalidates the build cache for the whole repository.
 func TestClientGuide_ChangesModulePath(t *testing.T) {
-	testsize.LongOnly(t) // it compiles everything again
+	testsize.FullOnly(t)
 	t.Parallel()
 	requireProgram(t, "git")
 	command, clone := clientGuideBlock(t, "git grep"), t.TempDir()

@@ -16,7 +16,7 @@ import (
 
 // The primary dies while nodes are in maintenance or being removed.
 func TestFiveNodes_MaintenanceAndRemoval(t *testing.T) {
-	testsize.LongOnly(t)
+	testsize.FullOnly(t)
 	t.Parallel()
 	runFaultCases(t, fiveNodes(), faultCase{
 		name: "a standby in maintenance", maxPause: crashedPrimaryPause, epoch: 2,

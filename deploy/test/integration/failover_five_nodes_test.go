@@ -72,7 +72,7 @@ func (f *faultCluster) watchSpares(d time.Duration) {
 
 // The primary dies while spares are receiving a snapshot.
 func TestFiveNodes_PrimaryDiesDuringSnapshotTransfer(t *testing.T) {
-	testsize.LongOnly(t)
+	testsize.FullOnly(t)
 	t.Parallel()
 	runFaultCases(t, fiveNodes(), faultCase{
 		name: "a standby is left", maxPause: crashedPrimaryPause, epoch: 2,
@@ -135,7 +135,7 @@ func TestFiveNodes_StandbysPartitionedFromMonitor(t *testing.T) {
 
 // Each direction between two roles is partitioned on its own, or one node's links are slow or lossy.
 func TestFiveNodes_BadLinks(t *testing.T) {
-	testsize.LongOnly(t)
+	testsize.FullOnly(t)
 	t.Parallel()
 	var cases []faultCase
 	for _, pair := range [][2]string{
@@ -191,7 +191,7 @@ func (f *faultCluster) resolveRole(role string) string {
 // A machine disappears permanently without closing its connections. Its peers must detect the half-open connections by
 // timeout.
 func TestFiveNodes_HalfOpenConnections(t *testing.T) {
-	testsize.LongOnly(t)
+	testsize.FullOnly(t)
 	t.Parallel()
 	var cases []faultCase
 	for _, dead := range []string{"primary", "standby", "spare"} {

@@ -34,7 +34,7 @@ const (
 	takeoverTimeout = 3 * time.Second
 	// servedTimeout is the maximum latency of a request that counts as served.
 	servedTimeout = 3 * time.Second
-	// In the short suite, one in predictionSample cases runs. It is even, so that the full suite has those cases too.
+	// In the short suite, one in predictionSample cases runs.
 	predictionSample = 34
 )
 
@@ -48,8 +48,7 @@ const (
 //
 // A write can reveal a fault and thereby correct the status, so a cluster is either quiet, with no writes until the
 // failover, or busy. Each fault has one case per kind of process, rotating through the variants: quiet or busy, and one
-// or three monitors. The full suite runs every other case, and at least one per fault. If runsVariable is set, all
-// cases run in all variants.
+// or three monitors. If runsVariable is set, all cases run in all variants.
 //
 // Some disk faults surface only at the next generation increment. A virtual minute costs one CPU second, so these cases
 // use a shorter interval unless runsVariable is set.
@@ -63,7 +62,6 @@ func TestPredictions(t *testing.T) {
 			}
 			count++
 			inShortSuite := count%predictionSample == 0
-			inFullSuite := count%2 == 0 || fault.targets == kind[0].kind || os.Getenv(runsVariable) != ""
 			for variant := range 2 * len(kind) {
 				if variant != (row+column)%(2*len(kind)) && os.Getenv(runsVariable) == "" {
 					continue
@@ -74,9 +72,6 @@ func TestPredictions(t *testing.T) {
 					p.cluster.monitor = frequentGenerations
 				}
 				t.Run(fault.name+"/"+p.name+map[bool]string{false: "/quiet", true: "/busy"}[busy], func(t *testing.T) {
-					if !inFullSuite {
-						testsize.LongOnly(t)
-					}
 					if !inShortSuite {
 						testsize.FullOnly(t)
 					}

@@ -63,9 +63,6 @@ func TestStaleRegistry_StaysFlaggedAcrossRestarts(t *testing.T) {
 	t.Parallel()
 	for _, monitors := range []int{1, 3} {
 		t.Run(fmt.Sprint(monitors, " monitors"), func(t *testing.T) {
-			if monitors > 1 {
-				testsize.LongOnly(t)
-			}
 			withCluster(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
 				c.setLANLatency()
 				c.copyRegistry()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"os"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -168,11 +169,11 @@ func injectRedisFault(c *cluster, proxies []localProxy, random *rand.Rand) {
 }
 
 // Clients of two proxies share three keys. No single fault fails a command, and a long outage leaves the outcome of some
-// unknown.
+// unknown. If runsVariable is set, the test tries more seeds.
 func TestRedis_IsLinearizableUnderFaults(t *testing.T) {
 	t.Parallel()
 	seeds := testsize.Choose[uint64](1, 4)
-	if testsize.Long() {
+	if os.Getenv(runsVariable) != "" {
 		seeds = 50
 	}
 

@@ -46,16 +46,12 @@ func TestLimits_ContainOneCaller(t *testing.T) {
 	o := clusterOptions{nodes: 2, secret: true}
 	o.monitor = func(o *monitor.Options) { o.Memory, o.OpenFiles = attackedMemory, attackedFiles }
 	o.node = func(_ string, o *appnode.Options) { o.Memory, o.OpenFiles = attackedMemory, attackedFiles }
-	for group, cells := range slices.Collect(groups) {
+	for cells := range groups {
 		t.Run(fmt.Sprint(cells[0].Protocol, "/", cells[0].Caller), func(t *testing.T) {
 			withCluster(t, o, func(t *testing.T, c *cluster) {
 				s := c.attackSetup()
 				var failures []error
-				for i, cell := range cells {
-					// The full suite runs every fourth diagonal of the table, which still covers each row and column.
-					if testsize.Full() && !testsize.Long() && (group+i)%4 != 0 {
-						continue
-					}
+				for _, cell := range cells {
 					if err := c.runAttack(cell, s, heap); err != nil {
 						failures = append(failures, fmt.Errorf("%s: %w", cell, err))
 					}

@@ -69,7 +69,7 @@ func (c *cluster) clientDial(host string) secure.Dial {
 
 // The secret is rotated one process at a time, under load.
 func TestSecret_RotationFailsNoRequest(t *testing.T) {
-	testsize.LongOnly(t) // the full suite rotates the secret with real processes
+	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(_ *testing.T, c *cluster) {
 		c.requireNoFailedRequest(func(c *cluster, _, _ string) {
@@ -110,7 +110,7 @@ func TestSecret_RemovingOldCausesNoFailover(t *testing.T) {
 
 // TestChaos_Encrypted runs a small sample of TestChaos with TLS.
 func TestChaos_Encrypted(t *testing.T) {
-	testsize.LongOnly(t)
+	testsize.FullOnly(t)
 	t.Parallel()
 	for seed, o := range []clusterOptions{{nodes: 3}, {nodes: 3, replicas: 2, monitors: 3}} {
 		o.secret = true

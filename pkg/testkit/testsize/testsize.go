@@ -1,7 +1,7 @@
 // Package testsize selects between the short and the full test suite.
 //
-// The short suite is the default and takes two minutes. The full suite, which .ci/run uses, runs at full load. It
-// leaves a few expensive tests of rare scenarios to .ci/long.
+// The short suite is the default and takes two minutes. The full suite, which .ci/run uses, runs every test at full
+// load.
 //
 // The package is for tests. It may import the rest of pkg, except the library.
 package testsize
@@ -18,9 +18,6 @@ const Variable = "UNDERSTUDY_ALL"
 // the dependency on the variable and may reuse a cached result from the other suite.
 func Full() bool { return os.Getenv(Variable) != "" }
 
-// Long reports whether the full suite includes the exhaustive cases that only .ci/long has time for.
-func Long() bool { return os.Getenv(Variable) == "long" }
-
 // Choose returns the value for the selected suite.
 func Choose[T any](short, full T) T {
 	if Full() {
@@ -34,13 +31,5 @@ func FullOnly(t testing.TB) {
 	t.Helper()
 	if !Full() {
 		t.Skipf("set %s=1 to run this test", Variable)
-	}
-}
-
-// LongOnly skips the test unless [Long] is true.
-func LongOnly(t testing.TB) {
-	t.Helper()
-	if !Long() {
-		t.Skipf("set %s=long to run this test", Variable)
 	}
 }
