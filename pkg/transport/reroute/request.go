@@ -338,7 +338,7 @@ func (r *request) abortError(cause error) error {
 		return r.outcomeUnknownError("the write may or may not have been applied", reason)
 	}
 
-	// The request was certainly not applied. The code says what the caller is waiting for.
+	// The request was certainly not applied. The code identifies what the caller is waiting for.
 	code := problem.NoPrimary
 	if isBusy(problem.CodeOf(reason)) {
 		code = problem.CodeOf(reason)
