@@ -34,7 +34,7 @@ func TestRun_ReportsUnreachableMonitor(t *testing.T) {
 	require.Equal(t, problem.ExitUnavailable, got.code)
 	require.Equal(t,
 		"client: nothing listens at "+closedAddress+
-			": start a cluster with go run ./deploy/local or understudy init, or pass --monitor\n",
+			": start a cluster with go run ./deploy/local or understudy init, or pass --monitor or --login\n",
 		got.stderr)
 }
 
