@@ -67,6 +67,7 @@ var skippedSteps = []guideStep{
 	{page: "docs/redis.md", contains: "export REDIS_URL", skipReason: withRedisLibraries},
 	{page: "docs/redis.md", contains: "connect-redis", skipReason: withRedisLibraries},
 	{page: "docs/redis.md", contains: "django_redis", skipReason: withRedisLibraries},
+	{page: "docs/redis.md", contains: "requests_this_hour", skipReason: withRedisLibraries},
 	{page: "docs/redis.md", contains: "flask_session", skipReason: withRedisLibraries},
 	{page: "docs/redis.md", contains: "session.save_handler", skipReason: withRedisLibraries},
 	{page: "docs/redis.md", contains: "redsync", skipReason: withRedisLibraries},

@@ -27,7 +27,7 @@ var (
 type application struct {
 	name     string
 	file     string // contains the placeholder
-	block    string // occurs only in the guide's block for this application
+	block    string // occurs only in the guide's blocks for this application
 	sessions bool
 	counters []string
 	throttle string // a counter that is exact only for one client at a time
@@ -38,7 +38,7 @@ type application struct {
 var applications = []application{
 	{name: "express", file: "app.mjs", block: "connect-redis", sessions: true, counters: []string{"/api/hits"}, prepare: prepareNode},
 	{
-		name: "django", file: "app.py", block: "django_redis", sessions: true, counters: []string{"/increment", "/locked"},
+		name: "django", file: "app.py", block: "django", sessions: true, counters: []string{"/increment", "/locked"},
 		throttle: "/throttled", prepare: preparePython("django_redis, rest_framework"),
 	},
 	{name: "flask", file: "app.py", block: "flask_session", sessions: true, prepare: preparePython("flask_session")},
@@ -89,20 +89,22 @@ func succeeds(t *testing.T, program string, args ...string) bool {
 	return exec.CommandContext(t.Context(), program, args...).Run() == nil
 }
 
-// guideBlock returns the guide's code block that contains text, adapted to the proxy's address.
-func (f *fixture) guideBlock(t *testing.T, text string) string {
+// guideBlocks returns the guide's code blocks that contain text, adapted to the proxy's address.
+func (f *fixture) guideBlocks(t *testing.T, text string) string {
 	guide, err := os.ReadFile(root + "/docs/redis.md")
 	require.NoError(t, err)
 
 	// The rate limiters' counts are checked, so they must not reject requests.
 	adapt := strings.NewReplacer("127.0.0.1:7379", f.proxy.Address, "limit: 100", "limit: 1e9", "100/hour", "1000000000/hour")
+	var blocks []string
 	for _, block := range codeBlock.FindAllStringSubmatch(string(guide), -1) {
 		if strings.Contains(block[1], text) {
-			return adapt.Replace(block[1])
+			blocks = append(blocks, adapt.Replace(block[1]))
 		}
 	}
-	require.FailNow(t, "the guide has no block with "+text)
-	return ""
+
+	require.NotEmpty(t, blocks, "the guide has no block with %s", text)
+	return strings.Join(blocks, "")
 }
 
 // configure copies an application, inserts the guide's configuration, and returns the directory.
@@ -114,7 +116,7 @@ func (f *fixture) configure(t *testing.T, app application) string {
 	source, err := os.ReadFile(file)
 	require.NoError(t, err)
 	require.Regexp(t, placeholder, string(source))
-	source = placeholder.ReplaceAllLiteral(source, []byte(f.guideBlock(t, app.block)))
+	source = placeholder.ReplaceAllLiteral(source, []byte(f.guideBlocks(t, app.block)))
 	require.NoError(t, os.WriteFile(file, source, 0o600))
 
 	// The guide's shell commands read the password from the working directory.
@@ -130,7 +132,7 @@ func (f *fixture) serve(t *testing.T, dir string, command []string) string {
 	_, port, err := net.SplitHostPort(address)
 	require.NoError(t, err)
 
-	script := f.guideBlock(t, "export REDIS_URL") + `exec "$@"`
+	script := f.guideBlocks(t, "export REDIS_URL") + `exec "$@"`
 	cmd := exec.CommandContext(t.Context(), "sh", append([]string{"-ec", script, "sh"}, command...)...)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "PORT="+port, "SESSION_SECRET=test")

@@ -1,6 +1,4 @@
 import express from "express";
-import { rateLimit } from "express-rate-limit";
-import session from "express-session";
 
 const app = express();
 
