@@ -274,6 +274,42 @@ func TestWatch_DetectsEveryChange(t *testing.T) {
 	}
 }
 
+// A key is missing both at WATCH and at EXEC. If the client saw it in between, the transaction may depend on that value:
+// two clients could consume the same one-time token.
+func TestWatch_DetectsKeyThatConnectionSawBriefly(t *testing.T) {
+	for _, read := range []string{"GET a", "EXISTS a", `EVAL 'return redis.call("GET", "a")' 0`} {
+		withFixture(t, func(f *fixture) {
+			c, other := f.connect(), f.connect()
+			c.do("WATCH a", read)
+			require.Equal(f.t, "OK; QUEUED; [OK]", c.do("MULTI", "SET b 1", "EXEC"), "the key stayed missing")
+
+			c.do("WATCH a")
+			other.do("SET a 1")
+			require.Contains(f.t, c.do(read), "1")
+			other.do("DEL a")
+			require.Equal(f.t, "OK; QUEUED; nil", c.do("MULTI", "SET b 2", "EXEC"), read)
+		})
+	}
+
+	withFixture(t, func(f *fixture) {
+		c := f.connect()
+		c.do("WATCH a", "INCR a")
+		f.connect().do("DEL a")
+		require.Equal(f.t, "OK; QUEUED; nil", c.do("MULTI", "SET b 2", "EXEC"), "the connection created the key itself")
+	})
+}
+
+// As programs, these commands would have to read the values, and so exceed the limit.
+func TestWatch_KeepsOtherCommandsNative(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		keys := strings.Fields("a b c d e f g h i")
+		for _, key := range keys {
+			f.write(putOp(key, strings.Repeat("x", 1<<20), 0))
+		}
+		require.Equal(f.t, "OK; 9", f.connect().do("WATCH a z", "DEL "+strings.Join(keys, " ")))
+	})
+}
+
 func TestShutdown_CompletesCommandsInProgress(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.latency = time.Second

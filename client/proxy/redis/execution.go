@@ -3,6 +3,8 @@ package redis
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -27,7 +29,9 @@ var (
 type program struct {
 	steps         []step
 	isTransaction bool
-	watched       map[string]version // the transaction is aborted if one of these keys has changed
+	// watched is shared with the connection. A transaction is aborted if one of these keys has changed, and any other
+	// program marks those that were created.
+	watched map[string]version
 
 	reply    reply // of the latest execution
 	finished bool  // the reply is final, although the program has no effect
@@ -57,13 +61,30 @@ func (s *Server) prepare(cmd *command, args []string) step {
 
 // appendKeys appends the keys that the program has declared.
 func (p *program) appendKeys(keys []string) []string {
-	for key := range p.watched {
-		keys = append(keys, key)
+	if p.isTransaction {
+		keys = slices.AppendSeq(keys, maps.Keys(p.watched))
 	}
 	for _, s := range p.steps {
 		keys = append(keys, s.keys...)
 	}
 	return keys
+}
+
+// watchesMissing reports whether key is watched, and has been missing as far as the connection knows.
+func (p *program) watchesMissing(key string) bool {
+	watched, ok := p.watched[key]
+	return ok && watched == version{}
+}
+
+// noteCreatedKeys marks the watched, missing keys that the program found or created. EXEC cannot detect that such a key
+// was deleted again, but must not commit if the client has seen it. If the creation then fails to commit, EXEC aborts
+// needlessly, which is safe.
+func (p *program) noteCreatedKeys(accesses []itemAccess) {
+	for _, a := range accesses {
+		if p.watchesMissing(a.item.key) && a.item.differsFrom(version{}) {
+			p.watched[a.item.key] = versionChanged
+		}
+	}
 }
 
 // fail makes err the reply of the unfinished programs.
@@ -94,10 +115,11 @@ type execution struct {
 
 // run executes p and returns its reply, which is meaningless if e.err is set.
 func (e *execution) run(p *program) reply {
-	for key, watched := range p.watched {
-		it := e.item(key)
-		if it.stored != watched || it.writes > 0 {
-			return nullArray{}
+	if p.isTransaction {
+		for key, watched := range p.watched {
+			if e.item(key).differsFrom(watched) {
+				return nullArray{}
+			}
 		}
 	}
 

@@ -1,12 +1,19 @@
 package redis
 
-import "understudy.example/pkg/kv"
+import (
+	"math"
+
+	"understudy.example/pkg/kv"
+)
 
 // version identifies the stored state of a key. The revision is not enough, because a touch changes only the deadline.
 type version struct {
 	revision kv.Revision // 0 if the key is missing
 	deadline kv.Instant
 }
+
+// versionChanged replaces the version of a watched key that is known to have changed. No stored key has it.
+var versionChanged = version{revision: math.MaxUint64}
 
 // item is a key as the programs of a group have left it so far. They all take effect at one instant, their commit, so
 // no time passes between them.
@@ -43,6 +50,9 @@ func newItem(key string, result kv.OpResult) *item {
 	}
 	return it
 }
+
+// differsFrom reports whether the key has changed since it had version v, including by programs of this group.
+func (i *item) differsFrom(v version) bool { return i.stored != v || i.writes > 0 }
 
 // reply returns the value, or nil if the key is missing.
 func (i *item) reply() reply {

@@ -3,6 +3,7 @@ package redis
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -51,7 +52,8 @@ func (c *conn) executeNatively(id kv.MapID, batch []*program) (applied bool, err
 }
 
 // translate returns the transaction for a batch, and the translation of each unfinished program. It returns nil unless
-// these are simple commands that either all read, or all write different keys.
+// these are simple commands that either all read, or all write different keys. It also returns nil if they use a watched,
+// missing key, for the sake of [program.noteCreatedKeys].
 //
 // A transaction cannot write a key twice. It could mix reads and writes, but the deduplication cache does not retain
 // large values, so a failover would lose the replies.
@@ -65,7 +67,7 @@ func translate(batch []*program) (*kv.Txn, []*translation) {
 		if p.finished {
 			continue
 		}
-		if p.isTransaction || p.steps[0].cmd.native == nil {
+		if p.isTransaction || p.steps[0].cmd.native == nil || slices.ContainsFunc(p.steps[0].keys, p.watchesMissing) {
 			return nil, nil
 		}
 		s := p.steps[0]

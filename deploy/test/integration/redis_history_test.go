@@ -6,7 +6,9 @@ import (
 	"math"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -215,7 +217,35 @@ func TestRedis_IsLinearizableUnderFaults(t *testing.T) {
 
 			require.NotEmpty(t, h.failures)
 			require.Greater(t, len(h.operations), 300)
-			require.True(t, porcupine.CheckOperations(redisModel, h.operations), "the history is not linearizable")
+			h.requireLinearizable(t)
 		})
 	}
+}
+
+// requireLinearizable reports the end of the longest valid order, and the earliest operations that do not fit after it.
+func (h *redisHistory) requireLinearizable(t *testing.T) {
+	result, info := porcupine.CheckOperationsVerbose(redisModel, h.operations, 0)
+	if result == porcupine.Ok {
+		return
+	}
+
+	longest := slices.MaxFunc(info.PartialLinearizations()[0], func(a, b []int) int { return len(a) - len(b) })
+	var state redisState
+	var ordered, remaining []string
+	describe := func(op porcupine.Operation) string {
+		return fmt.Sprintf("%d to %d: %v = %v", op.Call, op.Return, op.Input.(redisOperation).commands, op.Output)
+	}
+	for _, i := range longest {
+		h.operations[i].Input.(redisOperation).apply(&state)
+		ordered = append(ordered, fmt.Sprint(describe(h.operations[i]), ", leaving ", state))
+	}
+	for i, op := range h.operations {
+		if !slices.Contains(longest, i) {
+			remaining = append(remaining, describe(op))
+		}
+	}
+
+	const shown = 30
+	t.Fatalf("the history is not linearizable:\n%s\ncannot be followed by:\n%s",
+		strings.Join(ordered[max(0, len(ordered)-shown):], "\n"), strings.Join(remaining[:min(shown, len(remaining))], "\n"))
 }
