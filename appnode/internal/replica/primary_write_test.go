@@ -11,6 +11,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -249,6 +250,10 @@ func TestSyncError_StopsPrimary(t *testing.T) {
 
 func TestSyncError_RemovesStandby(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		// The standby may redial before it stops. Without any latency, that connection could overtake its fault report.
+		f.net.SetLink("a", "b", memnet.Link{Delay: time.Millisecond})
+		f.net.SetLink("b", "a", memnet.Link{Delay: time.Millisecond})
+
 		b.disk.Fail("journal sync", 1, syscall.EIO)
 		out := <-a.sendAsync(put("k", "v"))
 		require.NoError(t, out.err)
