@@ -126,6 +126,7 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 	if uint32(a.FeatureLevel) > n.featureLevel.Load() {
 		n.featureLevel.Store(uint32(a.FeatureLevel))
 		n.monitors.changed.Notify() // sendHeartbeats persists the level
+		n.heartbeatNow()            // the admin request that raised the level waits for this heartbeat
 	}
 	n.endpoint.Maps.SetRequestTimeout(time.Duration(a.Settings.RequestTimeout))
 	n.endpoint.Maps.Retain(func(id protocol.MapID) bool { return !slices.Contains(a.Dropped, id) })

@@ -14,6 +14,8 @@ import (
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
@@ -189,4 +191,28 @@ func TestFeatureLevel_SurvivesRebuild(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The monitor ignores the response to a push that crosses a heartbeat, so nodes must report a new level on their own.
+func TestFeatureLevel_IsReportedImmediately(t *testing.T) {
+	t.Parallel()
+	const latency, interval = 10 * time.Millisecond, 2 * time.Second
+	l := levels{"m1": 1, "app1": 1, "app2": 0}
+	o := l.options()
+	o.monitors = 1
+	o.settings = func(s *protocol.Settings) {
+		s.HeartbeatInterval, s.HeartbeatExpiry = protocol.Duration(interval), protocol.Duration(3*interval)
+	}
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		l.install(c, "app2", 1)
+		for _, node := range c.nodeNames() {
+			c.setLink(monitorName, node, memnet.Link{Delay: latency})
+		}
+		time.Sleep(2 * interval)
+		time.Sleep(wake.Until(interval) + latency/2) // The nodes' heartbeats are now in flight.
+
+		start := time.Now()
+		require.Empty(t, c.finishUpgrade().code())
+		require.Less(t, time.Since(start), interval/2)
+	})
 }

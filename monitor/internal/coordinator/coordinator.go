@@ -176,7 +176,7 @@ type Coordinator struct {
 
 	latestConn      map[string]any                // by node: connection that carried its latest heartbeat
 	connOwners      map[any]connOwner             // by connection: the node that sends heartbeats on it
-	heartbeats      map[string]*receivedHeartbeat // by node: latest heartbeat, for status reporting
+	heartbeats      map[string]*receivedHeartbeat // by node: latest heartbeat or probe response
 	pushes          map[string]*pushState         // by node: pushes in flight
 	adminRequests   map[uint64]chan adminResult   // by request number: channel on which ChangePrimary waits
 	nextNodeToCheck string                        // node at which the next checkNodes resumes

@@ -182,3 +182,51 @@ func TestPush_FollowsProbeWithoutAssignment(t *testing.T) {
 		require.Equal(t, []string{wire.PathProbe, wire.PathAssign}, paths)
 	})
 }
+
+// A node responds to a push before it has taken over, and sends a heartbeat once it serves. They use different
+// connections, so the heartbeat can arrive first.
+func TestPush_ResponseDoesNotReplaceLaterHeartbeat(t *testing.T) {
+	for name, overtaken := range map[string]bool{"a heartbeat overtakes the response": true, "no heartbeat arrives": false} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "b"}, Address: "app1:1"}
+				reportWith := func(replica protocol.MapReport) *wire.Heartbeat {
+					return &wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{
+						Cluster: "c", Name: node.Name, UUID: node.UUID, Incarnation: node.Incarnation, Address: node.Address,
+						Maps: []protocol.MapReport{replica},
+					}}
+				}
+				promoted, serving := protocol.MapReport{Epoch: 1}, protocol.MapReport{Epoch: 1, Serving: true}
+
+				store := &fakeStore{state: registryAt(1), isLeader: true}
+				store.state.Nodes = map[string]registry.NodeEntry{"app1": node}
+				metrics, err := NewMetrics(prometheus.NewRegistry())
+				require.NoError(t, err)
+				c := New(Options{
+					Name: "m1", Membership: fakeMembership{}, Store: store, Config: failover.DefaultConfig(),
+					OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
+				})
+				respond := make(chan struct{})
+				c.caller.client.Transport = roundTrip(func(*http.Request) (*http.Response, error) {
+					<-respond
+					w := httptest.NewRecorder()
+					err := json.NewEncoder(w).Encode(reportWith(promoted))
+					return w.Result(), err
+				})
+				c.start(t.Context()) // pushes the initial state
+				defer c.timer.Stop()
+
+				want := promoted
+				if overtaken {
+					want = serving
+					_, err := c.Heartbeat(nil, reportWith(serving))
+					require.NoError(t, err)
+				}
+				close(respond)
+				c.workers.Wait()
+
+				c.step(func(time.Time) { require.Equal(t, []protocol.MapReport{want}, c.rules.Nodes()[0].Report.Maps) })
+			})
+		})
+	}
+}
