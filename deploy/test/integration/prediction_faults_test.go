@@ -19,6 +19,7 @@ import (
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/wire"
 )
@@ -168,8 +169,8 @@ func predictedFaults() []predictedFault {
 		row("port drops everything", targetAll|targetSpare, func(c *cluster, name string) { c.closePort(name) }).
 			withHeadline(targetPrimary|targetStandby|targetSpare, diagnose.NodePortBlocked).
 			withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
-		predictedFault{name: "slow link", targets: targetAll, inject: linkFault(memnet.Link{Delay: 100 * time.Millisecond}), lateHeartbeats: true}.
-			withHeadline(targetOnlyMonitor, diagnose.FailoverUnavailable),
+		predictedFault{name: "slow link", targets: targetAll, inject: slowLinks, lateHeartbeats: true}.
+			withHeadline(targetOnlyMonitor, diagnose.FailoverUnavailable).withHeadline(targetLeader, diagnose.MonitorDown),
 		predictedFault{
 			name: "large packets lost", targets: targetAll, inject: linkFault(memnet.Link{MTU: 1300}), plaintext: true,
 		}.withOptionalHeadline(targetNodes, diagnose.NodeNotReady),
@@ -245,6 +246,21 @@ func linkFault(l memnet.Link) func(*cluster, string) {
 		n.SetLink(a, b, l)
 		n.SetLink(b, a, l)
 	})
+}
+
+// slowLinks gives a process's links a round trip of 200 ms, or 400 ms for the leader of several monitors. At 200 ms, the
+// leader would lose Raft's lease of 250 ms by chance and often be elected again, so the status would depend on when it is
+// read. At 400 ms, another monitor replaces it.
+func slowLinks(c *cluster, name string) {
+	delay := 100 * time.Millisecond
+	if len(c.monitorNames()) > 1 && name == c.leader() {
+		delay *= 2
+	}
+
+	// Start between two heartbeats. If the delay hit one node's heartbeat and missed the other's, they would arrive in
+	// turn from then on, and the monitor would never lose contact with both.
+	time.Sleep(wake.Until(100*time.Millisecond) + 50*time.Millisecond)
+	linkFault(memnet.Link{Delay: delay})(c, name)
 }
 
 // failingOperation returns a fault that makes a node's disk operation always fail with err.
