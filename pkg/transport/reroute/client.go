@@ -10,6 +10,7 @@
 //
 //   - resolver.go finds the route to the primary, and forwarder.go offers it to other processes.
 //   - backlog.go queues requests that are over quota.
+//   - gate.go withdraws a request whose client has left.
 //   - ids.go allocates write IDs.
 //   - lease.go and deadline.go keep late responses from reporting an expired lock.
 //   - spread.go balances reads across standbys, and replicas.go reads from a replica the caller chooses.
@@ -126,10 +127,12 @@ type Client struct {
 	routeLost wake.Notifier // wakes the resolver when a request fails on a route
 	// probeFailure is why the last probe did not reach the primary, or nil if it did.
 	probeFailure atomic.Pointer[ProbeFailure]
+	lastOutage   atomic.Pointer[time.Time] // see [Gate]; never nil
 
 	mu       sync.Mutex // guards the fields below
 	buffered list.List  // of chan struct{}, one per request waiting for a route, in FIFO order
 	closed   bool       // there is no route
+	hadRoute bool       // a route has been open
 	drainErr error      // if set, requests fail with it instead of waiting for a route
 }
 
@@ -164,6 +167,7 @@ func New(o Options) *Client {
 		c.options.StoppedErr = errors.New("this process is stopping")
 	}
 	c.SetRequestTimeout(o.RequestTimeout)
+	c.lastOutage.Store(new(time.Time))
 	c.closed = true
 	c.refreshTopology()
 	return c
@@ -318,6 +322,11 @@ func (c *Client) openRoute(rt *route) {
 		// Store this before publishing the route, because the first response reports it.
 		rt.recovery.Store(&Recovery{Target: rt.target, Buffered: c.buffered.Len()})
 	}
+	if c.closed && c.hadRoute {
+		c.lastOutage.Store(new(time.Now()))
+	}
+
+	c.hadRoute = true
 	c.route.Store(rt)
 	c.wakeBufferedLocked()
 	c.closed = false

@@ -459,6 +459,7 @@ type fakeSession struct {
 	lowest   uint64
 	lastUsed time.Time
 	results  map[uint64]kv.TxnResult
+	hashes   map[uint64]uint64
 }
 
 func newFakeStore() *fakeStore {
@@ -496,7 +497,7 @@ func (s *fakeStore) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
 	case m == nil && (t.ID.StartSeq <= s.horizon || t.ID.StartSeq > s.latest), m != nil && t.ID.Serial < m.lowest:
 		return nil, &problem.Error{Code: problem.SessionExpired, Seq: uint64(s.latest)}
 	case m == nil:
-		m = &fakeSession{startSeq: t.ID.StartSeq, results: map[uint64]kv.TxnResult{}}
+		m = &fakeSession{startSeq: t.ID.StartSeq, results: map[uint64]kv.TxnResult{}, hashes: map[uint64]uint64{}}
 		s.sessions[t.ID.Session] = m
 	}
 	m.lastUsed, m.lowest = time.Now(), max(m.lowest, t.ID.Lowest)
@@ -510,6 +511,10 @@ func (s *fakeStore) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
 	if !ok {
 		res = s.apply(node, t)
 		m.results[t.ID.Serial] = res
+		m.hashes[t.ID.Serial] = t.Hash()
+	}
+	if m.hashes[t.ID.Serial] != t.Hash() {
+		return nil, &problem.Error{Code: problem.IDReused}
 	}
 	return &res, nil
 }

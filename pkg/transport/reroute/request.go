@@ -99,8 +99,12 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 		r.ticket = c.ids.newTicket(access.UserFromContext(ctx))
 	}
 
-	// A response that was delayed on its way may describe leases or TTLs that have run out since.
 	err := r.run(ctx)
+	if r.maybeApplied && errors.Is(err, ErrWithdrawn) {
+		err = r.withdraw(ctx)
+	}
+
+	// A response that was delayed on its way may describe leases or TTLs that have run out since.
 	if err == nil {
 		err = r.renewStaleGrants(ctx)
 	}
@@ -139,6 +143,7 @@ func (r *request) run(ctx context.Context) error {
 		}
 	}
 
+	gate := GateFromContext(ctx)
 	ctx, cancel := context.WithDeadline(ctx, r.start.Add(r.client.RequestTimeout()))
 	defer cancel()
 	defer r.leaveBacklog(ctx)
@@ -155,7 +160,7 @@ func (r *request) run(ctx context.Context) error {
 		if err != nil {
 			return r.abortError(err)
 		}
-		if retry, err := r.attempt(ctx, rt); !retry {
+		if retry, err := r.gatedAttempt(ctx, rt, gate); !retry {
 			return err
 		}
 	}

@@ -1,0 +1,87 @@
+package reroute
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+)
+
+// StallTime is how long a request must wait for that to count as an outage, although the route has not been replaced.
+const StallTime = time.Second
+
+// ErrWithdrawn reports that a [Gate] has stopped a request, which was not applied and never will be.
+var ErrWithdrawn = errors.New("the request was withdrawn: nothing was applied")
+
+// A Gate reports whether a request may still be sent. It is called before each attempt on a remote node, on the request's
+// goroutine. lastOutage is when the latest wait for a primary ended, or zero if there has been none.
+//
+// Canceling a context also stops a request, but leaves the outcome of a write unknown. That is not enough for a write
+// that combines the commands of several clients, of which only one has left.
+type Gate func(lastOutage time.Time) bool
+
+type gateKey struct{}
+
+// WithGate returns a context whose requests consult gate. If that returns false, the request fails with [ErrWithdrawn],
+// or returns the result of an earlier attempt that was applied.
+func WithGate(ctx context.Context, gate Gate) context.Context {
+	return context.WithValue(ctx, gateKey{}, gate)
+}
+
+// GateFromContext returns the gate added by [WithGate], or nil.
+func GateFromContext(ctx context.Context) Gate {
+	gate, _ := ctx.Value(gateKey{}).(Gate)
+	return gate
+}
+
+// gatedAttempt is like [request.attempt], but consults gate unless that is nil.
+func (r *request) gatedAttempt(ctx context.Context, rt *route, gate Gate) (retry bool, err error) {
+	if gate == nil {
+		return r.attempt(ctx, rt)
+	}
+
+	r.noteStall()
+	if !gate(*r.client.lastOutage.Load()) {
+		return false, ErrWithdrawn
+	}
+
+	defer r.noteStall() // The caller's next request has waited too.
+	return r.attempt(ctx, rt)
+}
+
+func (r *request) noteStall() {
+	if time.Since(r.start) >= StallTime {
+		r.client.lastOutage.Store(new(time.Now()))
+	}
+}
+
+// withdraw finds out whether an earlier attempt of a write was applied, without applying it now. It returns
+// [ErrWithdrawn] if not, and otherwise as [request.run] does.
+//
+// It sends a transaction without effect under the write's ID. The map accepts only one transaction for each ID, so a
+// success fences any attempt that is still in the network. If the ID is taken, the write has committed, and a retry only
+// fetches its cached response.
+func (r *request) withdraw(ctx context.Context) error {
+	const anyKey = "-"
+	ctx = WithGate(ctx, nil)
+
+	write := r.txn
+	r.txn = &kv.Txn{
+		Map:  write.Map,
+		ID:   write.ID,
+		If:   []kv.Cond{kv.Exists(anyKey), kv.Absent(anyKey)},
+		Then: []kv.Op{{Kind: kv.OpDelete, Key: anyKey}}, // Only a write's ID is recorded.
+	}
+	err := r.run(ctx)
+	r.txn = write
+
+	switch {
+	case err == nil:
+		return ErrWithdrawn
+	case problem.CodeOf(err) == problem.IDReused:
+		return r.run(ctx)
+	}
+	return r.abortError(err)
+}
