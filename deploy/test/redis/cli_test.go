@@ -85,13 +85,8 @@ func (c cli) checkPipeAndScan() {
 		lines.WriteString("INCR " + keys[i] + "\n")
 	}
 
-	// A connection must not begin with an inline command other than PING. With a password, it begins with AUTH.
-	inline, replies := lines.String(), count
-	if c.password == "" {
-		inline, replies = "PING\n"+inline, count+1
-	}
 	require.Contains(c.t, c.run(arrays.String(), "--pipe"), fmt.Sprint("errors: 0, replies: ", count))
-	require.Contains(c.t, c.run(inline, "--pipe"), fmt.Sprint("errors: 0, replies: ", replies))
+	require.Contains(c.t, c.run(lines.String(), "--pipe"), fmt.Sprint("errors: 0, replies: ", count))
 
 	require.Equal(c.t, "2", c.run("", "GET", keys[count-1]))
 	require.ElementsMatch(c.t, keys, strings.Fields(c.run("", "--scan", "--pattern", "key:*")))

@@ -182,7 +182,7 @@ func (r *round) run(version string) {
 
 func (r *round) connect(name, version string) client {
 	c := client{name: name, redis: dial(r.t, r.servers.redis), ours: dial(r.t, r.servers.proxy)}
-	r.send(c, command("PING")) // A connection must not begin with an inline command.
+	r.send(c, command("PING")) // Not every inline command can begin a connection.
 	if version != "2" {
 		r.send(c, command("HELLO", version))
 	}

@@ -41,8 +41,8 @@ const (
 // Options configures [Serve].
 type Options struct {
 	Handler http.Handler
-	HTTP2   Protocol // may be nil
-	Redis   Protocol // if nil, Redis clients get an error that names the local proxy
+	HTTP2   Protocol      // may be nil
+	Redis   RedisProtocol // if nil, Redis clients get an error that names the local proxy
 	// HostNames lists the process's host names, with optional ports. Package access rejects requests for any other host,
 	// except IP addresses.
 	HostNames []string

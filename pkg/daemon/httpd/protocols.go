@@ -6,7 +6,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"slices"
 	"strings"
 	"time"
 
@@ -23,6 +22,13 @@ type Protocol interface {
 	ServeConn(ctx context.Context, conn net.Conn, admit func(ctx context.Context) error)
 	// Shutdown waits for in-flight requests until ctx is done, then closes all connections.
 	Shutdown(ctx context.Context)
+}
+
+// RedisProtocol is the [Protocol] of Redis clients.
+type RedisProtocol interface {
+	Protocol
+	// HasCommand reports whether name, in any case, is a command.
+	HasCommand(name string) bool
 }
 
 // preface is the part of the HTTP/2 client preface (RFC 9113, section 3.4) that net/http parses as a request.
@@ -69,38 +75,65 @@ func splitProtocols(h1 http.Handler, h2, redis Protocol) http.Handler {
 }
 
 // readFirst reads a connection's first bytes for net/http, and detects a Redis client. p must hold the HTTP/2 preface.
-//
-// Only an array or the line PING counts as Redis. Redis itself takes any line as a command, and so executes the body of a
-// forged HTTP request.
 func (c *connection) readFirst(p []byte) (n int, err error) {
+	servesRedis := c.listener.redis != nil
+
 	// The pools of Redis clients open connections long before they use them. The listener evicts them if it must.
-	if !c.listener.servesRedis {
+	if !servesRedis {
 		c.applyReadDeadline()
 	}
 	n, err = c.Conn.Read(p)
-	if c.listener.servesRedis {
+	if servesRedis {
 		_ = c.SetReadDeadline(time.Now().Add(readHeaderTimeout)) // It cannot fail in this phase.
 	}
 
-	for err == nil && strings.HasPrefix("PING", string(p[:n])) {
+	// Waiting for the end of the line delays no HTTP request, because net/http would wait for it too.
+	isArray := n > 0 && p[0] == '*'
+	for err == nil && !isArray && n < len(p) && bytes.IndexByte(p[:n], '\n') < 0 {
 		var more int
 		c.applyReadDeadline()
 		more, err = c.Conn.Read(p[n:])
 		n += more
 	}
 
-	isRedis := slices.ContainsFunc([]string{"*", "PING\r", "PING\n"}, func(prefix string) bool {
-		return bytes.HasPrefix(p[:n], []byte(prefix))
-	})
 	switch {
-	case !isRedis:
+	case !isArray && !isInlineCommand(p[:n], c.listener.redis):
 		return n, err
-	case !c.listener.servesRedis:
+	case !servesRedis:
 		web.RejectRedisClient(c.Conn)
 		return 0, io.EOF
 	}
 	c.redisStart = string(p[:n])
 	return copy(p, preface), nil
+}
+
+// isInlineCommand reports whether start begins with a complete line that is a Redis command. If redis is nil, only the
+// commands with which health checks begin are recognized.
+//
+// Redis itself takes any line as a command, and so executes the body of a forged HTTP request. Here, a line that has
+// either a request target or a version is HTTP. Requiring both would be unsafe, because a line break in a forged URL moves
+// the version to a later line.
+func isInlineCommand(start []byte, redis RedisProtocol) bool {
+	line, _, isComplete := bytes.Cut(start, []byte("\n"))
+	if !isComplete || bytes.Contains(line, []byte(" HTTP/")) {
+		return false
+	}
+
+	words := strings.Fields(string(line))
+	switch {
+	case len(words) == 0:
+		return false
+	case len(words) > 1 && isRequestTarget(words[1]):
+		return false
+	case redis == nil:
+		return strings.EqualFold(words[0], "PING") || strings.EqualFold(words[0], "AUTH")
+	}
+	return redis.HasCommand(words[0])
+}
+
+// isRequestTarget reports whether word resembles a path or an absolute URL.
+func isRequestTarget(word string) bool {
+	return strings.HasPrefix(word, "/") || strings.HasPrefix(word, "http://") || strings.HasPrefix(word, "https://")
 }
 
 // admitHijacked is the admit callback of [Protocol.ServeConn]. It is safe for concurrent use.

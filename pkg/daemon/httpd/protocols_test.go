@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -32,6 +33,10 @@ func (e echo) ServeConn(ctx context.Context, conn net.Conn, used func(context.Co
 }
 
 func (e echo) Shutdown(context.Context) { close(e.done) }
+
+func (echo) HasCommand(name string) bool {
+	return slices.Contains([]string{"AUTH", "GET", "KEYS", "PING"}, strings.ToUpper(name))
+}
 
 func TestHTTP2_DetectedByPreface(t *testing.T) {
 	two := echo{make(chan struct{})}
@@ -95,7 +100,16 @@ func TestHTTP2_EvictsUnusedConnections(t *testing.T) {
 func TestRedis_DetectedByFirstBytes(t *testing.T) {
 	const rest = "$4\r\nPING\r\n and enough for the echo to start"
 	withFixture(t, fixtureOptions{connections: 100, redis: echo{}}, func(f *fixture) {
-		for _, writes := range [][]string{{"*1\r\n" + rest}, {"*", rest}, {"PING\r\n" + rest}, {"P", "IN", "G", "\n", rest}} {
+		for _, writes := range [][]string{
+			{"*1\r\n" + rest},
+			{"*", rest},
+			{"PING\r\n" + rest},
+			{"P", "IN", "G", "\n", rest},
+			{"auth password\r\n" + rest},
+			{"GET", " key", "\r", "\n" + rest},
+			{"GET \"/key\"\r\n" + rest},
+			{"KEYS *\n" + rest},
+		} {
 			c := f.connect("client")
 			time.Sleep(time.Hour) // A pool's connection may be idle at first.
 			for _, text := range writes {
@@ -121,6 +135,53 @@ func TestRedis_DetectedByFirstBytes(t *testing.T) {
 		start := time.Now()
 		_, _ = io.ReadAll(c.in)
 		require.Equal(t, readHeaderTimeout, time.Since(start))
+	})
+}
+
+func TestRedis_NeverReceivesHTTPRequest(t *testing.T) {
+	const rest = "\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nGET key\r\n"
+	long := strings.Repeat("x", 8<<10)
+
+	for name, test := range map[string]struct {
+		writes []string
+		status string
+	}{
+		"split line":         {[]string{"GET", " /", " HT", "TP/1.1"}, "200"},
+		"long URL":           {[]string{"GET /?" + long + " HTTP/1.1"}, "200"},
+		"oversized URL":      {[]string{"GET /?", long, long, long + " HTTP/1.1"}, "431"},
+		"space in URL":       {[]string{"GET /a b HTTP/1.1"}, "400"},
+		"line break in path": {[]string{"GET /a\r\nPING\r\n HTTP/1.1"}, "400"},
+		"line break in URL":  {[]string{"GET http://localhost/a b\nPING\n HTTP/1.1"}, "400"},
+		"relative path":      {[]string{"GET key", " HTTP/1.1"}, "400"},
+		"long relative path": {[]string{"GET " + long + " HTTP/1.1"}, "400"},
+		"unknown command":    {[]string{"EHLO localhost"}, "400"},
+		"empty line":         {[]string{"\r\nPING"}, "400"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFixture(t, fixtureOptions{connections: 100, redis: echo{}}, func(f *fixture) {
+				c := f.connect("client")
+				for _, text := range append(test.writes, rest) {
+					_, _ = io.WriteString(c, text) // The server may have rejected the request already.
+					synctest.Wait()
+				}
+
+				response, _ := io.ReadAll(c.in)
+				require.Regexp(t, "^HTTP/1.1 "+test.status, string(response))
+			})
+		})
+	}
+}
+
+func TestRedis_InlineCheckIsReferredToProxy(t *testing.T) {
+	withFixture(t, fixtureOptions{connections: 100}, func(f *fixture) {
+		for _, line := range []string{"PING\r\n", "auth password\r\n"} {
+			c := f.connect("client")
+			_, err := io.WriteString(c, line)
+			require.NoError(t, err)
+
+			reply, _ := io.ReadAll(c.in)
+			require.Contains(t, string(reply), "run understudy proxy")
+		}
 	})
 }
 
