@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/spf13/pflag"
 
@@ -16,7 +17,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/sys/quota"
-	"understudy.example/pkg/sys/spool"
+	"understudy.example/pkg/sys/version"
 	"understudy.example/pkg/transport/reroute"
 )
 
@@ -88,6 +89,19 @@ func (c *proxyCommand) run(ctx context.Context, s session) error {
 			"as written by understudy user add NAME --can write --write-login FILE")
 	}
 
+	stderr, restoreProcess := daemon.PrepareProcess(s.Stderr)
+	defer restoreProcess()
+	heap, restoreHeap := daemon.SetHeapLimit(c.memory)
+	defer restoreHeap()
+	daemon.SetTimerSlack(time.Millisecond) // The proxy never waits for a disk.
+
+	log, err := daemon.NewLogger(stderr, "console", "info")
+	if err != nil {
+		return err
+	}
+	restoreLogs := daemon.RedirectLogs(log)
+	defer restoreLogs()
+
 	inherited, err := proxy.InheritedSockets(s.Env, os.Getpid())
 	if err != nil {
 		return err
@@ -112,12 +126,8 @@ func (c *proxyCommand) run(ctx context.Context, s session) error {
 		return err
 	}
 
-	logs := spool.New(s.Stderr) // A stalled reader must not block requests.
-	defer logs.Close()
-	log, err := daemon.NewLogger(logs, "console", "info")
-	if err != nil {
-		return err
-	}
+	release, _ := version.Info()
+	log.Info().Str("version", release).Str("memory", protocol.FormatSize(c.memory)).Str("heap", heap).Msg("proxy starting")
 
 	if notify := daemon.SupervisorFromEnv(s.Env).Notify; notify != nil {
 		if err := notify("READY=1"); err != nil {

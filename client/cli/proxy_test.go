@@ -6,12 +6,15 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 )
@@ -94,4 +97,29 @@ Map:      orders
 Password: in shop.login.local-password, with any user name
 $`, strings.ReplaceAll(out.String(), socket, "SOCKET"))
 	require.NoFileExists(t, socket)
+}
+
+func TestProxy_PreparesProcess(t *testing.T) {
+	writeProxyFiles(t)
+	t.Setenv("GOMEMLIMIT", "")
+	previousLimit := debug.SetMemoryLimit(-1)
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+
+	onStart := func() {
+		require.Equal(t, quota.BudgetsFor(256<<20).Heap, debug.SetMemoryLimit(-1))
+		require.NoError(t, syscall.Kill(os.Getpid(), syscall.SIGHUP)) // Uncaught, it would terminate the test.
+		interrupt()
+	}
+	var log strings.Builder
+	code := Process{
+		Args:   strings.Fields("proxy --login shop.login --listen 127.0.0.1:0 --memory 256MiB"),
+		Env:    func(string) string { return "" },
+		Stdout: interruptingWriter{io.Discard, onStart},
+		Stderr: &log,
+	}.Run(ctx)
+
+	require.Equal(t, problem.ExitOK, code)
+	require.Regexp(t, "(?s)proxy starting.*proxy stopped", log.String())
+	require.Equal(t, previousLimit, debug.SetMemoryLimit(-1))
 }

@@ -3,7 +3,7 @@
 //
 // Start with [Main] in daemon.go, which implements the main function of both binaries. [Options] holds their common
 // flags. [Network] listens and dials, with or without [Encryption]. [Group] runs the long-lived goroutines, and
-// [Supervisor] notifies systemd.
+// [Supervisor] notifies systemd. The local proxy has a command line of its own, so it calls [PrepareProcess] directly.
 //
 // The HTTP server is in package httpd, and the routes common to both binaries are in package endpoint.
 //
@@ -45,12 +45,8 @@ func Main[O Settings](args []string, stderr io.Writer, name string,
 ) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	stopPacing := paceHeap()
-	defer stopPacing()
-	restoreSignals := catchSignals()
-	defer restoreSignals()
-	out := spool.New(stderr)
-	defer out.Close()
+	out, restore := PrepareProcess(stderr)
+	defer restore()
 
 	o, err := options(args, out)
 	if errors.Is(err, pflag.ErrHelp) {
@@ -63,13 +59,27 @@ func Main[O Settings](args []string, stderr io.Writer, name string,
 		_, _ = fmt.Fprintf(out, "%s: %v\n", name, err)
 		return problem.ExitUsage
 	}
-	restoreLogs := redirectLogs(o.logger())
+	restoreLogs := RedirectLogs(o.logger())
 	defer restoreLogs()
 	if err := run(ctx, o); err != nil {
 		_, _ = fmt.Fprintf(out, "%s: %v\n", name, err)
 		return problem.ExitFailed
 	}
 	return problem.ExitOK
+}
+
+// PrepareProcess sets up a long-running process: it paces the garbage collector, survives SIGHUP and SIGPIPE, and returns
+// a writer for stderr that never blocks. restore flushes the writer and undoes the rest.
+func PrepareProcess(stderr io.Writer) (out *spool.Writer, restore func()) {
+	stopPacing := paceHeap()
+	restoreSignals := catchSignals()
+	out = spool.New(stderr)
+
+	return out, func() {
+		out.Close()
+		restoreSignals()
+		stopPacing()
+	}
 }
 
 // catchSignals prevents SIGPIPE and SIGHUP from terminating the process until stop is called. SIGPIPE is raised by a
@@ -83,9 +93,9 @@ func catchSignals() (stop func()) {
 	return func() { signal.Stop(caught) }
 }
 
-// redirectLogs routes the standard logger, which net/http and gRPC use, to log. Otherwise it would write directly to
+// RedirectLogs routes the standard logger, which net/http and gRPC use, to log. Otherwise it would write directly to
 // stderr, with no rate limit, and could block. stop restores the standard logger.
-func redirectLogs(log zerolog.Logger) (stop func()) {
+func RedirectLogs(log zerolog.Logger) (stop func()) {
 	previous := stdlog.Writer()
 	log, flush := logs.Limit(log)
 	stdlog.SetOutput(logs.Writer{Log: log, Message: "library error"})

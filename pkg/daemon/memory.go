@@ -82,6 +82,18 @@ func chooseMemory(machine, cgroup int64, bits int) (memory int64, source string)
 	return memory, source
 }
 
+// SetHeapLimit sets the runtime's soft memory limit for a process that may use memory bytes, unless GOMEMLIMIT is set. It
+// returns the limit as text for the log, and a function that restores the previous one.
+func SetHeapLimit(memory int64) (limit string, restore func()) {
+	if os.Getenv("GOMEMLIMIT") != "" {
+		return "GOMEMLIMIT", func() {}
+	}
+
+	heap := quota.BudgetsFor(memory).Heap
+	previous := debug.SetMemoryLimit(heap)
+	return protocol.FormatSize(heap), func() { debug.SetMemoryLimit(previous) }
+}
+
 // LimitHeap sets the runtime's soft memory limit, unless GOMEMLIMIT is set, and logs the chosen limits. It is a no-op
 // unless the options came from [Options.Parse], because only then does the daemon own the process.
 func (o Options) LimitHeap() {
@@ -89,11 +101,7 @@ func (o Options) LimitHeap() {
 		return
 	}
 	budgets := quota.BudgetsFor(o.Memory)
-	heap := "GOMEMLIMIT"
-	if os.Getenv(heap) == "" {
-		debug.SetMemoryLimit(budgets.Heap)
-		heap = protocol.FormatSize(budgets.Heap)
-	}
+	heap, _ := SetHeapLimit(o.Memory)
 	o.Log.Info().Str("memory", protocol.FormatSize(o.Memory)).Str("from", o.memorySource).Str("heap", heap).
 		Str("requests", protocol.FormatSize(budgets.Requests)).Msg("memory limits set")
 	if o.Memory < minMemory {
