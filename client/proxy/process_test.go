@@ -1,0 +1,81 @@
+package proxy
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/logs"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/understudy/understudytest"
+)
+
+// testProcess is a running proxy whose local password is "password".
+type testProcess struct {
+	t    *testing.T
+	dial openLogin
+	stop context.CancelFunc
+	done chan error // receives the result of Run
+}
+
+// startProcess starts a cluster and a proxy, and supplies the required fields of o.
+func startProcess(t *testing.T, o Options) *testProcess {
+	network := memnet.New(1)
+	t.Cleanup(network.Close)
+	host := network.Host("app")
+	ln, err := host.Listen(t.Context(), "app:7379")
+	require.NoError(t, err)
+	sockets := &Sockets{Clients: []Socket{{Listener: ln, Address: "app:7379", Password: "password"}}}
+
+	cluster := understudytest.NewCluster(t)
+	o.Addresses = cluster.Options().Monitors
+	o.Login = openLogin(cluster.Options().Dial)
+	o.Map = protocol.DefaultMapName
+	o.Memory = MinMemory
+	o.OpenFiles = 1024
+
+	ctx, stop := context.WithCancel(t.Context())
+	p := &testProcess{t: t, dial: host.Dial, stop: stop, done: make(chan error, 1)}
+	go func() { p.done <- Run(ctx, sockets, o) }()
+	return p
+}
+
+// connect opens a connection, and returns a function that sends an inline command and reads a reply of one line.
+func (p *testProcess) connect() func(command string) string {
+	conn, err := p.dial(p.t.Context(), "tcp", "app:7379")
+	require.NoError(p.t, err)
+	p.t.Cleanup(func() { _ = conn.Close() })
+	in := bufio.NewReader(conn)
+
+	return func(command string) string {
+		_, err := io.WriteString(conn, command+"\r\n")
+		require.NoError(p.t, err)
+		reply, err := in.ReadString('\n')
+		require.NoError(p.t, err)
+		return strings.TrimSpace(reply)
+	}
+}
+
+func TestRun_LogsSampleOfFailedRedisLogins(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		p := startProcess(t, Options{Log: zerolog.New(zerolog.SyncWriter(&log))})
+
+		for range logs.Burst + 3 {
+			require.Contains(t, p.connect()("Auth my-guess"), "-WRONGPASS")
+		}
+		p.stop()
+		require.NoError(t, <-p.done)
+
+		require.Equal(t, logs.Burst, strings.Count(log.String(), `"message":"login failed"`))
+		require.Contains(t, log.String(), `"dropped":3`)
+		require.NotContains(t, log.String(), "my-guess")
+	})
+}
