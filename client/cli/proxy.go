@@ -108,6 +108,7 @@ func (c *proxyCommand) run(ctx context.Context, s session) error {
 	}
 	settings := c.settings
 	settings.LoginFile = s.loginFile
+	settings.Log = log
 	if len(inherited) > 0 { // Otherwise the variable may belong to another service that started this process.
 		// A unit cannot pass --local-password-file instead, which would rule out a Unix socket and --no-password.
 		settings.StateDir, _, _ = strings.Cut(s.Env("STATE_DIRECTORY"), ":")

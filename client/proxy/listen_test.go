@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 )
 
@@ -117,6 +118,49 @@ func TestListen_ChecksOwnPassword(t *testing.T) {
 			_, err := Listen(t.Context(), s, nil)
 			require.ErrorContains(t, err, "must contain one password")
 		}
+	}
+}
+
+func TestListen_ChecksWhoControlsPassword(t *testing.T) {
+	const otherUser = 12345
+
+	for name, test := range map[string]struct {
+		mode       os.FileMode
+		foreign    []string // the files that belong to otherUser
+		isRejected bool     // unless the operator names the file
+		warning    string
+	}{
+		"shared with a group": {mode: 0o660},
+		"Kubernetes Secret":   {mode: 0o644, warning: "world-readable"},
+		"world-writable":      {mode: 0o666, isRejected: true, warning: "another user"},
+		"planted file":        {mode: 0o600, foreign: []string{"target"}, isRejected: true, warning: "another user"},
+		"planted link":        {mode: 0o600, foreign: []string{"login.local-password"}, isRejected: true, warning: "another user"},
+		"owner of the login":  {mode: 0o600, foreign: []string{"login", "target"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Chdir(t.TempDir())
+			require.NoError(t, os.WriteFile("login", nil, 0o600))
+			require.NoError(t, os.WriteFile("target", []byte("the-local-password"), 0o600))
+			require.NoError(t, os.Chmod("target", test.mode))
+			require.NoError(t, os.Symlink("target", "login.local-password"))
+			for _, file := range test.foreign {
+				if err := os.Lchown(file, otherUser, otherUser); err != nil {
+					t.Skip("changing a file's owner needs root")
+				}
+			}
+
+			var log strings.Builder
+			s := Settings{Listen: []string{anyPort}, LoginFile: "login", Log: zerolog.New(&log)}
+			if test.isRejected {
+				_, err := Listen(t.Context(), s, nil)
+				require.ErrorContains(t, err, "may have chosen the password")
+				s.PasswordFile = "login.local-password"
+			}
+
+			require.Equal(t, "the-local-password", mustListen(t, s).Clients[0].Password)
+			require.Contains(t, log.String(), test.warning)
+			require.Equal(t, test.warning == "", log.Len() == 0)
+		})
 	}
 }
 
