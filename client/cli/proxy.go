@@ -153,6 +153,9 @@ func describeProxy(sockets *proxy.Sockets, home string) string {
 	line := func(label, value string) { fmt.Fprintf(&text, "%-9s %s\n", label+":", value) }
 
 	for _, s := range sockets.Clients {
+		if s.IsAlias {
+			continue
+		}
 		if s.IsUnix() {
 			line("HTTP", "curl --unix-socket "+s.Address+" http://localhost/v1/kv")
 			line("etcd", "unix://"+s.Address)

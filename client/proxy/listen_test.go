@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -73,6 +74,43 @@ func TestListen_RejectsUnsafeOrUselessSettings(t *testing.T) {
 		created, err := os.ReadDir(dir)
 		require.NoError(t, err)
 		require.Empty(t, created)
+	}
+}
+
+func TestListen_ServesLocalhostOverIPv6(t *testing.T) {
+	other, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "[::1]:0")
+	if isIPv6Unavailable(err) {
+		t.Skip("this host has no IPv6")
+	}
+	require.NoError(t, err)
+	defer other.Close()
+
+	aliases := []net.Addr{other.Addr()}
+	var sockets Sockets
+	defer sockets.Close()
+	require.ErrorContains(t, sockets.open(t.Context(), nil, aliases, nil), "address already in use")
+
+	require.NoError(t, sockets.open(t.Context(), nil, []net.Addr{&net.TCPAddr{IP: net.IPv6loopback}}, nil))
+	require.True(t, sockets.Clients[0].IsAlias)
+}
+
+// Listening on an unassigned address fails in the same way as on ::1 while IPv6 is disabled.
+func TestListen_ToleratesMissingIPv6(t *testing.T) {
+	var sockets Sockets
+	defer sockets.Close()
+	require.NoError(t, sockets.open(t.Context(), nil, []net.Addr{&net.TCPAddr{IP: net.ParseIP("2001:db8::7379")}}, nil))
+}
+
+func TestIPv6Aliases_CoverOnlyLocalhost(t *testing.T) {
+	for flags, want := range map[string]string{
+		"":                      "[[::1]:7379]",
+		"localhost:80 ./socket": "[[::1]:80]",
+		"localhost:80 [::1]:80": "[]",
+		"localhost:0":           "[]",
+		"127.0.0.1:7379":        "[]",
+	} {
+		s := Settings{Listen: strings.Fields(flags)}
+		require.Equal(t, want, fmt.Sprint(ipv6Aliases(s.listenFlags(false))), flags)
 	}
 }
 
