@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"os/signal"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -26,6 +28,8 @@ type proxyCommand struct {
 	settings proxy.Settings
 	memory   int64 // bytes
 	mapName  string
+
+	shutdownDelay time.Duration
 }
 
 func (c *proxyCommand) spec() spec {
@@ -56,6 +60,7 @@ func (c *proxyCommand) flags(f *pflag.FlagSet) {
 	f.BoolVar(&c.settings.NoPassword, "no-password", false, "admit every local caller, as a sidecar does")
 	f.StringVar(&c.settings.ExposeAs, "expose-as", "", "admit other hosts, which use `HOST:PORT`")
 	f.StringVar(&c.settings.HealthListen, "health-listen", "", "`IP:PORT` for /livez, /readyz and /metrics")
+	f.DurationVar(&c.shutdownDelay, "shutdown-delay", 0, "keep serving for this `TIME` after SIGTERM")
 
 	c.memory = proxy.DefaultMemory
 	flags.SizeVar(f, &c.memory, "memory", "derive the quotas from this `SIZE` (512MiB)")
@@ -72,6 +77,9 @@ func (c *proxyCommand) check(line commandLine) error {
 		}
 	}
 
+	if c.shutdownDelay < 0 {
+		return errors.New("--shutdown-delay must not be negative")
+	}
 	if c.memory < proxy.MinMemory {
 		return fmt.Errorf("--memory is too low: use at least %s", protocol.FormatSize(proxy.MinMemory))
 	}
@@ -136,6 +144,9 @@ func (c *proxyCommand) run(ctx context.Context, s session) error {
 		}
 	}
 
+	secondSignal, stopSignals := signalsAfter(ctx)
+	defer stopSignals()
+
 	return proxy.Run(ctx, sockets, proxy.Options{
 		Addresses:      s.addresses,
 		Login:          s.login,
@@ -144,7 +155,27 @@ func (c *proxyCommand) run(ctx context.Context, s session) error {
 		Memory:         c.memory,
 		OpenFiles:      quota.OpenFiles(),
 		Log:            log,
+		ShutdownDelay:  c.shutdownDelay,
+		SkipDelay:      secondSignal,
 	})
+}
+
+// signalsAfter relays SIGINT and SIGTERM from when ctx is done until stop is called. It thus omits the signal that
+// canceled ctx.
+func signalsAfter(ctx context.Context) (_ <-chan os.Signal, stop func()) {
+	signals := make(chan os.Signal, 1)
+	subscribed := make(chan struct{})
+	cancel := context.AfterFunc(ctx, func() {
+		signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
+		close(subscribed)
+	})
+
+	return signals, func() {
+		if !cancel() {
+			<-subscribed
+			signal.Stop(signals)
+		}
+	}
 }
 
 // describeProxy returns the addresses to paste into an application's configuration.

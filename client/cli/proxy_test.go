@@ -49,6 +49,7 @@ func TestProxy_RejectsBadInput(t *testing.T) {
 		{"--login shop.login --listen 0.0.0.0:0", problem.ExitUsage, "confirm with --expose-as"},
 		{"--login shop.login --expose-as=", problem.ExitUsage, "--expose-as is empty"},
 		{"--login shop.login --memory 64MiB", problem.ExitUsage, "--memory is too low"},
+		{"--login shop.login --shutdown-delay=-1s", problem.ExitUsage, "negative"},
 		{"--login shop.login --map a/b", problem.ExitUsage, "not a valid map name"},
 	} {
 		res := run(t, "", strings.Fields("proxy "+c.flags)...)

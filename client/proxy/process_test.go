@@ -4,9 +4,11 @@ import (
 	"bufio"
 	"context"
 	"io"
+	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
@@ -77,5 +79,39 @@ func TestRun_LogsSampleOfFailedRedisLogins(t *testing.T) {
 		require.Equal(t, logs.Burst, strings.Count(log.String(), `"message":"login failed"`))
 		require.Contains(t, log.String(), `"dropped":3`)
 		require.NotContains(t, log.String(), "my-guess")
+	})
+}
+
+func TestRun_ServesDuringShutdownDelay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := startProcess(t, Options{ShutdownDelay: time.Minute})
+		early := p.connect()
+		require.Equal(t, "+OK", early("AUTH password"))
+
+		p.stop()
+		start := time.Now()
+		time.Sleep(59 * time.Second)
+
+		late := p.connect()
+		require.Equal(t, "+OK", late("AUTH password"))
+		require.Equal(t, "+OK", late("SET lock me"))
+		require.Equal(t, ":1", early("DEL lock"))
+
+		require.NoError(t, <-p.done)
+		require.Less(t, time.Since(start), time.Minute+time.Second)
+	})
+}
+
+func TestRun_SkipsShutdownDelayOnSignal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		signals := make(chan os.Signal)
+		p := startProcess(t, Options{ShutdownDelay: time.Minute, SkipDelay: signals})
+
+		p.stop()
+		start := time.Now()
+		signals <- os.Interrupt
+
+		require.NoError(t, <-p.done)
+		require.Less(t, time.Since(start), time.Second)
 	})
 }
