@@ -138,12 +138,6 @@ func (c *proxyCommand) run(ctx context.Context, s session) error {
 	release, _ := version.Info()
 	log.Info().Str("version", release).Str("memory", protocol.FormatSize(c.memory)).Str("heap", heap).Msg("proxy starting")
 
-	if notify := daemon.SupervisorFromEnv(s.Env).Notify; notify != nil {
-		if err := notify("READY=1"); err != nil {
-			log.Warn().Err(err).Msg("failed to notify supervisor")
-		}
-	}
-
 	secondSignal, stopSignals := signalsAfter(ctx)
 	defer stopSignals()
 
@@ -157,6 +151,7 @@ func (c *proxyCommand) run(ctx context.Context, s session) error {
 		Log:            log,
 		ShutdownDelay:  c.shutdownDelay,
 		SkipDelay:      secondSignal,
+		Supervisor:     daemon.SupervisorFromEnv(s.Env),
 	})
 }
 

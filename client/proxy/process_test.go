@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"io"
+	"net"
 	"os"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/testkit/memnet"
@@ -114,4 +116,33 @@ func TestRun_SkipsShutdownDelayOnSignal(t *testing.T) {
 		require.NoError(t, <-p.done)
 		require.Less(t, time.Since(start), time.Second)
 	})
+}
+
+func TestRun_FeedsWatchdogWithoutCluster(t *testing.T) {
+	for _, address := range []string{anyPort, socketPath(t)} {
+		ctx, stop := context.WithCancel(t.Context())
+		var messages []string
+		notify := func(message string) error {
+			messages = append(messages, message)
+			if len(messages) == 2 {
+				stop()
+			}
+			return nil
+		}
+
+		var log strings.Builder
+		err := Run(ctx, mustListen(t, Settings{Listen: []string{address}}), Options{
+			Addresses:  []string{"127.0.0.1:1"},
+			Login:      openLogin(new(net.Dialer).DialContext),
+			Map:        protocol.DefaultMapName,
+			Memory:     MinMemory,
+			OpenFiles:  1024,
+			Log:        zerolog.New(zerolog.SyncWriter(&log)),
+			Supervisor: daemon.Supervisor{Notify: notify, Watchdog: time.Hour},
+		})
+
+		require.NoError(t, err)
+		require.Equal(t, []string{"READY=1", "WATCHDOG=1"}, messages)
+		require.NotContains(t, log.String(), "self-probe failed")
+	}
 }

@@ -47,14 +47,14 @@ func SupervisorFromEnv(env func(string) string) Supervisor {
 // Run notifies the supervisor that the process is ready, then feeds the watchdog until ctx is done. address is the
 // process's listen address.
 //
-// A plain timer would feed the watchdog even in a deadlocked process. Run therefore requests its own /readyz on a new
-// connection and feeds the watchdog only after a response. That handler acquires the protocol state's lock, which is
+// A plain timer would feed the watchdog even in a deadlocked process. Run therefore requests path from itself on a new
+// connection and feeds the watchdog only after a response. A server's /readyz acquires the protocol state's lock, which is
 // never held during disk I/O. The response status is irrelevant, because a restart would not bring back an unavailable
 // monitor.
 //
 // Until the first response, the watchdog is fed regardless: a firewall may block the process from its own port, and a
 // restart would not help.
-func (s Supervisor) Run(ctx context.Context, n Network, address string, log zerolog.Logger) error {
+func (s Supervisor) Run(ctx context.Context, n Network, address, path string, log zerolog.Logger) error {
 	if s.Notify == nil {
 		return nil
 	}
@@ -64,7 +64,7 @@ func (s Supervisor) Run(ctx context.Context, n Network, address string, log zero
 	}
 	everResponded, warned := false, false
 	for {
-		responded := n.probe(ctx, address, "/readyz", s.Watchdog/2)
+		responded := n.probe(ctx, address, path, s.Watchdog/2)
 		if ctx.Err() != nil {
 			return nil
 		}

@@ -57,7 +57,7 @@ func withSupervisor(t *testing.T, test func(responsive *atomic.Bool, sent map[st
 			return host.Dial(ctx, network, address)
 		}}
 		responsive.Store(true)
-		go func() { done <- s.Run(ctx, n, ln.Addr().String(), zerolog.Nop()) }()
+		go func() { done <- s.Run(ctx, n, ln.Addr().String(), "/readyz", zerolog.Nop()) }()
 		test(&responsive, sent)
 		require.Equal(t, []int{0}, sent["READY=1"])
 		stop()
@@ -116,7 +116,7 @@ func TestSupervisor_ToleratesSlowResponses(t *testing.T) {
 			}()
 			return client, nil
 		}}
-		require.NoError(t, s.Run(ctx, n, "a:80", zerolog.Nop()))
+		require.NoError(t, s.Run(ctx, n, "a:80", "/readyz", zerolog.Nop()))
 		require.Less(t, maxGap, watchdog*2/3+time.Second)
 		time.Sleep(time.Minute)
 	})
@@ -133,7 +133,7 @@ func TestSupervisor_NotifiesIfNeverReachable(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}}
-		require.NoError(t, s.Run(ctx, n, "a:80", zerolog.Nop()))
+		require.NoError(t, s.Run(ctx, n, "a:80", "/readyz", zerolog.Nop()))
 		require.Greater(t, sent, 3600/int((watchdog*2/3).Seconds()))
 	})
 }
@@ -157,5 +157,5 @@ func TestSupervisorFromEnv(t *testing.T) {
 	require.Zero(t, SupervisorFromEnv(get).Watchdog, "it is for another process")
 	delete(env, "NOTIFY_SOCKET")
 	require.Nil(t, SupervisorFromEnv(get).Notify)
-	require.NoError(t, Supervisor{}.Run(t.Context(), Network{}, "", zerolog.Nop()))
+	require.NoError(t, Supervisor{}.Run(t.Context(), Network{}, "", "/readyz", zerolog.Nop()))
 }
