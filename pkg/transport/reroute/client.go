@@ -128,6 +128,7 @@ type Client struct {
 	// probeFailure is why the last probe did not reach the primary, or nil if it did.
 	probeFailure atomic.Pointer[ProbeFailure]
 	lastOutage   atomic.Pointer[time.Time] // see [Gate]; never nil
+	lastServed   atomic.Pointer[time.Time] // when a request with a gate last succeeded; never nil
 
 	mu       sync.Mutex // guards the fields below
 	buffered list.List  // of chan struct{}, one per request waiting for a route, in FIFO order
@@ -168,6 +169,7 @@ func New(o Options) *Client {
 	}
 	c.SetRequestTimeout(o.RequestTimeout)
 	c.lastOutage.Store(new(time.Time))
+	c.lastServed.Store(new(time.Time))
 	c.closed = true
 	c.refreshTopology()
 	return c

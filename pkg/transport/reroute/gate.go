@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// StallTime is how long a request must wait for that to count as an outage, although the route has not been replaced.
+// StallTime is how long a primary must serve no gated request for that to count as an outage, although it is not replaced.
 const StallTime = time.Second
 
 // ErrWithdrawn reports that a [Gate] has stopped a request, which was not applied and never will be.
@@ -47,12 +47,17 @@ func (r *request) gatedAttempt(ctx context.Context, rt *route, gate Gate) (retry
 		return false, ErrWithdrawn
 	}
 
-	defer r.noteStall() // The caller's next request has waited too.
-	return r.attempt(ctx, rt)
+	retry, err = r.attempt(ctx, rt)
+	r.noteStall() // The caller's next request has waited too.
+	if !retry && err == nil {
+		r.client.lastServed.Store(new(time.Now()))
+	}
+	return retry, err
 }
 
+// noteStall records an outage if no request has been served while r waited. One slow request is no outage.
 func (r *request) noteStall() {
-	if time.Since(r.start) >= StallTime {
+	if time.Since(r.start) >= StallTime && time.Since(*r.client.lastServed.Load()) >= StallTime {
 		r.client.lastOutage.Store(new(time.Now()))
 	}
 }

@@ -75,6 +75,20 @@ func TestGate_CountsStallAsOutage(t *testing.T) {
 	}
 }
 
+func TestGate_IgnoresSlowRequestAmongOthers(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		ctx := f.gateUntilOutage()
+		f.setBehavior("a", sequence(respondsAfter(2*StallTime), responds))
+		go func() { _, _ = get(ctx, f) }()
+
+		for range 10 {
+			time.Sleep(StallTime / 3)
+			_, err := get(ctx, f)
+			require.NoError(t, err)
+		}
+	})
+}
+
 // gateUntilOutage opens a route and a session, and returns a context whose gate closes at the first outage.
 func (f *fixture) gateUntilOutage() context.Context {
 	ctx := WithGate(f.t.Context(), time.Time.IsZero)
