@@ -37,18 +37,22 @@ type requestCounts struct {
 	counts wire.ClientReport
 }
 
-// withCounting wraps a map's service to count its requests. Failures caused by an incorrect password, a missing
-// permission or a deleted map are excluded, because those requests fail to reach a primary even though the cluster is
-// healthy.
+// withCounting wraps a map's service to count its requests.
 func (c *Cluster) withCounting(id protocol.MapID, s kv.Service) kv.Service {
-	return tally.Instrument(s, func(failed uint64, latency time.Duration) {
-		if failed > 0 {
-			if route, _ := c.routes.get(id); route.RejectReason != "" {
-				return
-			}
+	return tally.Instrument(s, func(failed uint64, latency time.Duration) { c.CountRequest(id, failed, latency) })
+}
+
+// CountRequest records a completed request to a map, as [Map.Service] does. failed is 1 if it failed, and 0 otherwise.
+//
+// Failures caused by an incorrect password, a missing permission or a deleted map are excluded, because those requests
+// fail to reach a primary even though the cluster is healthy.
+func (c *Cluster) CountRequest(id protocol.MapID, failed uint64, latency time.Duration) {
+	if failed > 0 {
+		if route, _ := c.routes.get(id); route.RejectReason != "" {
+			return
 		}
-		c.unreported.add(failed, latency)
-	})
+	}
+	c.unreported.add(failed, latency)
 }
 
 // add records a completed request. failed is 1 if the request failed and 0 otherwise.
