@@ -25,9 +25,10 @@ import (
 
 // proxyCommand implements proxy.
 type proxyCommand struct {
-	settings proxy.Settings
-	memory   int64 // bytes
-	mapName  string
+	settings     proxy.Settings
+	memory       int64 // bytes
+	ignoreDBMaps bool
+	mapName      string
 
 	shutdownDelay time.Duration
 }
@@ -61,6 +62,7 @@ func (c *proxyCommand) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.settings.ExposeAs, "expose-as", "", "admit other hosts, which use `HOST:PORT`")
 	f.StringVar(&c.settings.HealthListen, "health-listen", "", "`IP:PORT` for /livez, /readyz and /metrics")
 	f.DurationVar(&c.shutdownDelay, "shutdown-delay", 0, "keep serving for this `TIME` after SIGTERM")
+	f.BoolVar(&c.ignoreDBMaps, "ignore-db-maps", false, "ignore keys left in the dbN maps of 0.5.0")
 
 	c.memory = proxy.DefaultMemory
 	flags.SizeVar(f, &c.memory, "memory", "derive the quotas from this `SIZE` (512MiB)")
@@ -146,6 +148,7 @@ func (c *proxyCommand) run(ctx context.Context, s session) error {
 		Login:          s.login,
 		Map:            home,
 		RequestTimeout: s.timeout,
+		IgnoreDBMaps:   c.ignoreDBMaps,
 		Memory:         c.memory,
 		OpenFiles:      quota.OpenFiles(),
 		Log:            log,

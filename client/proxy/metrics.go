@@ -11,9 +11,10 @@ import (
 
 // metrics describes the requests as the proxy's callers experience them. It is safe for concurrent use.
 type metrics struct {
-	handler  http.Handler // GET /metrics
-	failed   prometheus.Counter
-	duration prometheus.Histogram
+	handler    http.Handler // GET /metrics
+	failed     prometheus.Counter
+	duration   prometheus.Histogram
+	rejections *prometheus.CounterVec
 }
 
 func newMetrics() *metrics {
@@ -27,10 +28,14 @@ func newMetrics() *metrics {
 			Help:    "Time that reads, writes and lease requests waited for the cluster, including failovers.",
 			Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10},
 		}),
+		rejections: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "understudy_proxy_redis_rejections_total",
+			Help: "Error replies to Redis clients, by command and error code.",
+		}, []string{"command", "code"}),
 	}
 
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(m.failed, m.duration, collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	registry.MustRegister(m.failed, m.duration, m.rejections, collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	m.handler = promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
 	return m
 }
@@ -41,4 +46,8 @@ func (m *metrics) observe(failed uint64, latency time.Duration) {
 		m.failed.Inc()
 	}
 	m.duration.Observe(latency.Seconds())
+}
+
+func (m *metrics) countRejection(command, code string) {
+	m.rejections.WithLabelValues(command, code).Inc()
 }

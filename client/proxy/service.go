@@ -13,29 +13,39 @@ import (
 )
 
 // clusterService is a [kv.Service] for all maps of a cluster, with errors that suit the proxy's callers.
-type clusterService struct{ cluster *remote.Cluster }
+type clusterService struct {
+	cluster   *remote.Cluster
+	uncounted bool // the caller reports failed and slow requests to the monitors
+}
+
+func (s clusterService) serviceOf(id kv.MapID) kv.Service {
+	if s.uncounted {
+		return s.cluster.Map(id).Rerouter
+	}
+	return s.cluster.Map(id).Service
+}
 
 // Range implements [kv.Service].
 func (s clusterService) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	res, err := s.cluster.Map(r.Map).Service.Range(ctx, r)
+	res, err := s.serviceOf(r.Map).Range(ctx, r)
 	return res, s.explain(ctx, r.Map, err)
 }
 
 // Txn implements [kv.Service].
 func (s clusterService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	res, err := s.cluster.Map(t.Map).Service.Txn(ctx, t)
+	res, err := s.serviceOf(t.Map).Txn(ctx, t)
 	return res, s.explain(ctx, t.Map, err)
 }
 
 // Lease implements [kv.Service].
 func (s clusterService) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
-	res, err := s.cluster.Map(r.Map).Service.Lease(ctx, r)
+	res, err := s.serviceOf(r.Map).Lease(ctx, r)
 	return res, s.explain(ctx, r.Map, err)
 }
 
 // Watch implements [kv.Service].
 func (s clusterService) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
-	events, err := s.cluster.Map(w.Map).Service.Watch(ctx, w)
+	events, err := s.serviceOf(w.Map).Watch(ctx, w)
 	if err != nil {
 		return nil, s.explain(ctx, w.Map, err)
 	}
@@ -106,7 +116,7 @@ func (m *mapNames) resolve(name string) (protocol.MapID, error) {
 func (m *mapNames) refresh(ctx context.Context, name string) error {
 	start := time.Now()
 	_, err := m.find(ctx, name)
-	err = clusterService{m.cluster}.explain(ctx, protocol.NoMapID, err)
+	err = clusterService{cluster: m.cluster}.explain(ctx, protocol.NoMapID, err)
 	if problem.CodeOf(err) == problem.NoPrimary {
 		m.observe(1, time.Since(start))
 	}

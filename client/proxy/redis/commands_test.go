@@ -87,6 +87,21 @@ const dataTranscript = `
 	PEXPIREAT d 1 => 1
 	DEL a a b d => 2
 	TTL a => -2
+	APPEND s ab => 2
+	EXPIRE s 7 => 1
+	SETRANGE s 1 cd => 3
+	SETRANGE missing 5 "" => 0
+	RENAMENX s c => 0
+	RENAME s c => OK
+	RENAME s c => -ERR no such key
+	RENAME c c => OK
+	TOUCH c s => 1
+	TTL c => 7
+	GET c => "acd"
+	INCRBYFLOAT c 1 => -ERR value is not a valid float
+	INCRBYFLOAT f 0.1 => "0.1"
+	INCRBYFLOAT f 2e-1 => "0.3"
+	INCRBYFLOAT f inf => -ERR increment would produce NaN or Infinity
 	SET c 1 EX 99999999999 => OK
 	TTL c => 9000000000`
 
@@ -124,10 +139,12 @@ func TestCommands_RejectKeysAndValuesBeyondLimits(t *testing.T) {
 		key, value := strings.Repeat("k", kv.MaxKey), strings.Repeat("v", kv.MaxValue)
 		require.Equal(f.t, "OK", c.call("SET", key, value))
 		require.Contains(f.t, c.call("SET", key+"k", "v"), "is too long")
-		require.Contains(f.t, c.call("MSET", "a", "1", key, value+"v"), "-ERR value is too large")
-		require.Contains(f.t, c.call("GET", ""), "-ERR key is empty")
-		require.Contains(f.t, c.call("EVAL", "return 1", "1", ""), "-ERR key is empty")
-		require.Contains(f.t, c.call("WATCH", ""), "-ERR key is empty")
+		require.Contains(f.t, c.call("MSET", "a", "1", key, value+"v"), "-LIMIT value is too large")
+		require.Contains(f.t, c.call("GET", ""), "-LIMIT key is empty")
+		require.Contains(f.t, c.call("EVAL", "return 1", "1", ""), "-LIMIT key is empty")
+		require.Contains(f.t, c.call("WATCH", ""), "-LIMIT key is empty")
+		require.Equal(f.t, strconv.Itoa(kv.MaxValue), c.call("SETRANGE", key, strconv.Itoa(kv.MaxValue-1), "w"))
+		require.Contains(f.t, f.connect().do("MULTI", "SET a 1", "APPEND "+key+" v", "EXEC"), "QUEUED; -LIMIT value is too large")
 		require.Equal(f.t, "1", c.do("DBSIZE"))
 
 		// The reply would be far larger than what was read.
@@ -138,9 +155,12 @@ func TestCommands_RejectKeysAndValuesBeyondLimits(t *testing.T) {
 func TestUnknownCommand_IsUnsupported(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.connect().run(`
-			HSET a b c => -ERR unknown command 'HSET': unsupported by Understudy, which stores only strings
+			HSET a b c => -UNSUPPORTED unknown command 'HSET': Understudy does not support it
+			JSON.GET a => -UNSUPPORTED unknown command...
+			CONFIG GET a => -ERR unknown command...
+			CLIENT MAINT_NOTIFICATIONS on => -ERR unknown subcommand...
 			gEt => -ERR wrong number of arguments for 'get' command
-			CLIENT KILL x => -ERR unknown subcommand 'KILL'...
+			CLIENT KILL x => -UNSUPPORTED unknown subcommand 'KILL'...
 			"a\r\nb" => -ERR unknown command 'a  b'...`)
 	})
 }
@@ -189,24 +209,6 @@ func TestAuth_GuardsEveryCommand(t *testing.T) {
 	})
 }
 
-func TestSelect_UsesMapOfDatabase(t *testing.T) {
-	withFixture(t, func(f *fixture) {
-		c := f.connect()
-		require.Equal(f.t, `OK; OK; nil; OK; OK; "0"`, c.do("SET a 0", "SELECT 1", "GET a", "SET a 1", "SELECT 0", "GET a"))
-		c.run(`
-			SELECT 2 => -ERR DB index is out of range: database 2 is the map db2; run understudy map create db2
-			FLUSHDB => -ERR FLUSHDB would delete every application's keys in the map default: run understudy map create db1...
-			WATCH a => OK
-			SELECT 1 => -ERR a transaction cannot span databases...
-			UNWATCH => OK
-			SELECT 1 => OK
-			FLUSHDB ASYNC => OK
-			DBSIZE => 0
-			SELECT 0 => OK
-			DBSIZE => 1`)
-	})
-}
-
 func TestWait_ReportsStandbysOfLastWrite(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		require.Equal(f.t, "0; OK; 1", f.connect().do("WAIT 1 0", "SET a 1", "WAIT 1 0"))
@@ -242,7 +244,7 @@ func TestScan_ReturnsEachKeyOnce(t *testing.T) {
 			KEYS [^k]* => ["l"]
 			DBSIZE => 30
 			SCAN 0 TYPE hash => ["0" []]
-			SCAN 17 => -ERR invalid cursor...`)
+			SCAN 17 => -LIMIT invalid cursor...`)
 	})
 }
 
@@ -287,10 +289,10 @@ func TestErrors_UseRedisCodes(t *testing.T) {
 	for code, want := range map[problem.Code]string{
 		problem.Forbidden:          "-NOPERM ",
 		problem.OutOfMemory:        "-OOM ",
-		problem.NoPrimary:          "-ERR ",
-		problem.OutcomeUnknown:     "-ERR ",
-		problem.UnsupportedVersion: "-ERR the cluster does not support Redis clients yet",
-		problem.BadRequest:         "-ERR the cluster does not support Redis clients yet", // as version 0.4.0 responds
+		problem.NoPrimary:          "-UNAVAILABLE ",
+		problem.OutcomeUnknown:     "-UNAVAILABLE ",
+		problem.UnsupportedVersion: "-UNAVAILABLE the cluster does not support Redis clients yet",
+		problem.BadRequest:         "-UNAVAILABLE the cluster does not support Redis clients yet", // as version 0.4.0 responds
 	} {
 		withFixture(t, func(f *fixture) {
 			f.intercept = func(context.Context, *kv.Txn) error { return problem.Errorf(code, "cause") }
@@ -301,4 +303,21 @@ func TestErrors_UseRedisCodes(t *testing.T) {
 			require.Equal(f.t, "PONG", c.do("PING"))
 		})
 	}
+}
+
+func TestRejections_AreCountedAndLoggedWithoutData(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		c := f.connect()
+		c.do("SET secret secret", "HGET secret a", "secret", "MULTI", "INCR secret", "EXEC", `EVAL "return {err='secret x'}" 0`)
+		f.intercept = func(context.Context, *kv.Txn) error { return problem.Errorf(problem.DiskFull, "secret") }
+		c.do("SET a 1", "SET b 1", "DBSIZE")
+
+		require.ElementsMatch(f.t, []string{
+			"hget UNSUPPORTED", "unknown ERR", "incr ERR", "eval ERR", "set UNAVAILABLE", "set UNAVAILABLE", "dbsize UNAVAILABLE",
+		}, f.rejections)
+		require.EqualValues(f.t, 6, f.commands.Load())
+		require.EqualValues(f.t, 3, f.failedCommands.Load())
+		require.Contains(f.t, f.log.String(), `"command":"set","code":"UNAVAILABLE","cause":"disk_full"`)
+		require.NotContains(f.t, f.log.String(), "secret")
+	})
 }

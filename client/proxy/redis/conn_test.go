@@ -16,7 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 )
@@ -45,7 +44,7 @@ func FuzzCommandReader(f *testing.F) {
 			args, err := r.read()
 			if err != nil {
 				_, isMalformed := errors.AsType[protocolError](err)
-				require.True(t, isMalformed || errors.Is(err, io.EOF), err)
+				require.True(t, isMalformed || errors.As(err, new(failure)) || errors.Is(err, io.EOF), err)
 				return commands
 			}
 			require.Equal(t, len(args)*elementBytes+len(strings.Join(args, "")), reserved)
@@ -87,7 +86,7 @@ func FuzzServer(f *testing.F) {
 func TestMalformedInput_ClosesConnectionAfterEarlierReplies(t *testing.T) {
 	for _, input := range []string{
 		"*x\r\n", "*-0\r\n", "*1\r\n:1\r\n", "*1\r\n$-1\r\n", "*1\r\n$1\r\nab\r\n", "*99999999999\r\n", "*1\r\n$99999999999\r\n",
-		"GET \"a\r\n", "GET 'a'b\r\n", strings.Repeat("a", readBufferBytes),
+		"GET \"a\r\n", "GET 'a'b\r\n",
 	} {
 		withFixture(t, func(f *fixture) {
 			c := f.connect()
@@ -106,21 +105,23 @@ func TestCommandSize_IsLimited(t *testing.T) {
 
 		c := f.connect()
 		require.Len(f.t, c.call("ECHO", padding(maxCommandBytes)), len(padding(maxCommandBytes))+2)
-		require.Equal(f.t, "-ERR Protocol error: command larger than 8 MiB", c.call("ECHO", padding(maxCommandBytes+1)))
+		require.Equal(f.t, "-LIMIT command larger than 8 MiB", c.call("ECHO", padding(maxCommandBytes+1)))
+
+		require.Equal(f.t, "-LIMIT line longer than 16 KiB; closed", f.connect().do(strings.Repeat("a", readBufferBytes), "PING"))
 
 		c = f.connectAs(access.Peer{MustLogIn: true}, nil)
 		require.Contains(f.t, c.call("ECHO", padding(maxLoginBytes)), "-NOAUTH")
-		require.Equal(f.t, "-ERR Protocol error: command larger than 4 KiB before AUTH", c.call("ECHO", padding(maxLoginBytes+1)))
+		require.Equal(f.t, "-LIMIT command larger than 4 KiB before AUTH", c.call("ECHO", padding(maxLoginBytes+1)))
 	})
 }
 
 func TestConnection_IsRejectedAtQuota(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		full := errors.New("full")
-		require.Contains(f.t, f.connectAs(access.Peer{}, full).read(), "-ERR max number of clients reached")
+		require.Contains(f.t, f.connectAs(access.Peer{}, full).read(), "-LIMIT max number of clients reached")
 
 		c := f.connectAs(access.Peer{MustLogIn: true}, full)
-		require.Regexp(f.t, "^-ERR max number of clients reached.*; closed$", c.do("AUTH "+testPassword, "GET a"))
+		require.Regexp(f.t, "^-LIMIT max number of clients reached.*; closed$", c.do("AUTH "+testPassword, "GET a"))
 	})
 }
 
@@ -168,11 +169,13 @@ func TestUnreadReplies_AreBoundedAndTimeOut(t *testing.T) {
 		f.write(putOp("large", strings.Repeat("v", 1<<20), 0))
 		f.connect().send(strings.Repeat("GET large\r\n", 100))
 		synctest.Wait()
-		require.InDelta(f.t, maxBacklogBytes, f.server.Ledger.Used(quota.Bytes), 2<<20)
+		share := f.server.buffers.limit / 3
+		require.Greater(f.t, f.memoryUsed(), share)
+		require.Less(f.t, f.memoryUsed(), share+kv.MaxRead)
 		require.Equal(f.t, "OK", f.connect().do("SET a 1"))
 
 		time.Sleep(web.ResponseTimeout + time.Second)
-		require.Zero(f.t, f.server.Ledger.Used(quota.Bytes))
+		require.Zero(f.t, f.memoryUsed())
 	})
 }
 
@@ -186,27 +189,6 @@ func TestUnreadReplies_AreSmallBeforeLogin(t *testing.T) {
 	})
 }
 
-// Stalled uploads exhaust the quota. An honest one waits for them to time out, and small commands do not wait at all.
-func TestLargeCommand_WaitsForQuota(t *testing.T) {
-	withFixture(t, func(f *fixture) {
-		idle := f.connect()
-		for range testQuotaBytes * 7 / 8 / (7 << 20) {
-			f.connect().send("*1\r\n$" + strconv.Itoa(7<<20) + "\r\n")
-		}
-		synctest.Wait()
-
-		start := time.Now()
-		require.Equal(f.t, "OK", idle.do("SET small v"))
-		require.Zero(f.t, time.Since(start))
-		require.Equal(f.t, "OK", idle.call("SET", "large", strings.Repeat("v", 1<<20)))
-		require.Equal(f.t, web.BodyTimeout, time.Since(start))
-
-		time.Sleep(time.Hour)
-		require.Zero(f.t, f.server.Ledger.Used(quota.Bytes))
-		require.Equal(f.t, "PONG", idle.do("PING"))
-	})
-}
-
 func TestTransaction_IsChargedAndLimited(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		value := strings.Repeat("v", 1<<20)
@@ -216,17 +198,18 @@ func TestTransaction_IsChargedAndLimited(t *testing.T) {
 			require.Equal(f.t, "QUEUED", c.call("SET", strconv.Itoa(i), value))
 		}
 		synctest.Wait()
-		require.InDelta(f.t, 7<<20, f.server.Ledger.Used(quota.Bytes), freeInputBytes)
+		require.InDelta(f.t, 7<<20, f.memoryUsed(), freeInputBytes)
 		require.Equal(f.t, "[OK OK OK OK OK OK OK]", c.do("EXEC"))
 
 		c.do("MULTI")
 		for range 7 {
 			c.call("SET", "a", value)
 		}
-		require.Equal(f.t, "-"+string(replyTooLarge), c.call("SET", "a", value))
+		require.Equal(f.t, "-"+errTransactionTooLarge.Error(), c.call("SET", "a", value))
 		require.Contains(f.t, c.do("EXEC"), "-EXECABORT")
 		require.Equal(f.t, "7", c.do("DBSIZE"))
-		require.Zero(f.t, f.server.Ledger.Used(quota.Bytes))
+		synctest.Wait()
+		require.Zero(f.t, f.memoryUsed())
 	})
 }
 
@@ -235,7 +218,7 @@ func TestTransaction_IsDoomedByUnsupportedCommand(t *testing.T) {
 		f.connect().run(`
 			MULTI => OK
 			SET a 1 => QUEUED
-			SELECT 1 => -ERR SELECT is not supported inside MULTI
+			DBSIZE => -UNSUPPORTED DBSIZE is not supported inside MULTI
 			EXEC => -EXECABORT...
 			GET a => nil`)
 	})
@@ -248,7 +231,7 @@ func TestWatch_DoomsTransactionIfItFails(t *testing.T) {
 			return waitForPrimary(ctx)
 		}
 		c := f.connect()
-		require.Regexp(f.t, "^-ERR no primary; OK; QUEUED; -EXECABORT", c.do("WATCH a", "MULTI", "SET a 1", "EXEC"))
+		require.Regexp(f.t, "^-UNAVAILABLE no primary; OK; QUEUED; -EXECABORT", c.do("WATCH a", "MULTI", "SET a 1", "EXEC"))
 		require.Equal(f.t, "OK; QUEUED; [1]", c.do("MULTI", "INCR a", "EXEC"))
 	})
 }

@@ -14,19 +14,22 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/reroute"
 )
 
 const (
-	testPassword   = "the-local-password"
-	testTimeout    = 10 * time.Second
-	testQuotaBytes = 32 << 20 // of one caller
+	testPassword = "the-local-password"
+	testTimeout  = 10 * time.Second
+	testMemory   = 128 << 20
 )
 
 // fixture is a cluster with the maps default and db1, and one proxy.
@@ -44,9 +47,16 @@ type testProxy struct {
 	// latency is the one-way delay of a transaction.
 	latency time.Duration
 	// intercept, if set, is called before each transaction, which fails with its error.
-	intercept func(context.Context, *kv.Txn) error
-	reads     atomic.Int64
-	commits   atomic.Int64
+	intercept  func(context.Context, *kv.Txn) error
+	reads      atomic.Int64
+	commits    atomic.Int64
+	bytesRead  atomic.Int64
+	lastOutage atomic.Pointer[time.Time] // when it ends or has ended
+
+	commands, failedCommands atomic.Int64
+	mu                       sync.Mutex // guards rejections
+	rejections               []string
+	log                      strings.Builder
 }
 
 // withFixture runs test in virtual time.
@@ -64,7 +74,7 @@ func newFixture(t *testing.T) *fixture {
 func (f *fixture) addProxy(latency time.Duration) *testProxy {
 	p := &testProxy{t: f.t, latency: latency}
 	p.Service = kv.ByMap(func(id kv.MapID) (kv.Service, error) { return f.maps[id], nil })
-	pool := quota.Amounts{quota.Bytes: 2 * testQuotaBytes}
+	p.lastOutage.Store(new(time.Time))
 	p.server = NewServer(Options{
 		Service: p,
 		FindMap: func(_ context.Context, name string) (kv.MapID, error) {
@@ -76,14 +86,31 @@ func (f *fixture) addProxy(latency time.Duration) *testProxy {
 		},
 		HomeMap:        protocol.DefaultMapName,
 		Users:          access.SharedPassword(testPassword),
-		Ledger:         quota.NewLedger(quota.Limits{Clients: pool}, func(context.Context) quota.Caller { return quota.Caller{Kind: quota.Address} }),
-		ScriptMemory:   1 << 20,
+		Memory:         testMemory,
 		RequestTimeout: testTimeout,
+		FindLegacyMap: func(_ context.Context, name string) (kv.MapID, error) {
+			if name == "db1" {
+				return 1, nil
+			}
+			return protocol.NoMapID, nil
+		},
+		OnCommand: func(failed bool, _ time.Duration) {
+			p.commands.Add(1)
+			p.failedCommands.Add(boolReply(failed))
+		},
+		OnRejection: func(command, code string) {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.rejections = append(p.rejections, command+" "+code)
+		},
+		Log: zerolog.New(zerolog.SyncWriter(&p.log)),
 	})
 
 	f.t.Cleanup(func() {
 		p.server.Shutdown(f.t.Context()) // The context is done, so this does not wait for clients.
-		require.Zero(f.t, p.server.Ledger.Used(quota.Bytes))
+		require.Zero(f.t, p.memoryUsed())
+		require.False(f.t, p.server.commandMemory.isOverdrawn)
+		require.Zero(f.t, p.server.merger.active)
 		require.Empty(f.t, p.server.queues)
 	})
 	return p
@@ -91,6 +118,9 @@ func (f *fixture) addProxy(latency time.Duration) *testProxy {
 
 // Txn implements [kv.Service].
 func (p *testProxy) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	if err := p.awaitPrimary(ctx); err != nil {
+		return nil, err
+	}
 	if t.Writes() {
 		p.commits.Add(1)
 	} else {
@@ -107,7 +137,35 @@ func (p *testProxy) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 			return nil, err
 		}
 	}
-	return p.Service.Txn(ctx, t)
+
+	res, err := p.Service.Txn(ctx, t)
+	if err == nil {
+		p.bytesRead.Add(int64(res.Size()))
+	}
+	return res, err
+}
+
+// startOutage makes transactions wait until d has passed.
+func (p *testProxy) startOutage(d time.Duration) { p.lastOutage.Store(new(time.Now().Add(d))) }
+
+// awaitPrimary waits for the end of an outage and consults the gate, as package reroute does.
+func (p *testProxy) awaitPrimary(ctx context.Context) error {
+	end := *p.lastOutage.Load()
+	if wait := time.Until(end); wait > 0 && (wake.Sleep(ctx, min(wait, testTimeout)) != nil || wait > testTimeout) {
+		return problem.Errorf(problem.NoPrimary, "no primary")
+	}
+	if !reroute.GateFromContext(ctx)(end) {
+		return reroute.ErrWithdrawn
+	}
+	return nil
+}
+
+// memoryUsed returns the bytes of commands and buffers, excluding any overdraft.
+func (p *testProxy) memoryUsed() int64 {
+	m := &p.server.commandMemory
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.used + p.server.buffers.used.Load()
 }
 
 // write modifies the map default as a client of another protocol would.

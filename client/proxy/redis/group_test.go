@@ -141,7 +141,7 @@ func TestGroup_SplitsLargePrograms(t *testing.T) {
 			commands = append(commands, fmt.Sprintf(`EVAL "return redis.call('setnx', KEYS[2], redis.call('get', KEYS[1]))" 2 %d copy%[1]d`, i))
 		}
 		require.Equal(f.t, strings.Fields("1 1 1 1 1 1 1 1"), f.inOneGroup(commands...))
-		require.Contains(f.t, f.connect().do("MGET 0 1 2 3 4 5 6 7"), "-ERR ")
+		require.Contains(f.t, f.connect().do("MGET 0 1 2 3 4 5 6 7"), "-LIMIT ")
 	})
 }
 
@@ -152,8 +152,8 @@ func TestQueue_CountsWaitTowardTimeout(t *testing.T) {
 		for range 4 {
 			wg.Go(func() {
 				start := time.Now()
-				require.Equal(f.t, "-ERR no primary", f.connect().do("GETDEL a"))
-				require.WithinRange(f.t, time.Now(), start.Add(testTimeout), start.Add(testTimeout+minLoadTimeout))
+				require.Equal(f.t, "-UNAVAILABLE no primary", f.connect().do("GETDEL a"))
+				require.WithinRange(f.t, time.Now(), start.Add(testTimeout), start.Add(testTimeout+2*retryDelay))
 			})
 			time.Sleep(3 * time.Second)
 		}
@@ -175,7 +175,7 @@ func TestQueue_FailsOnlyStarvedProgram(t *testing.T) {
 		start := time.Now()
 		require.Equal(f.t, "1", f.connect().do(incrementScript("other")))
 		require.Less(f.t, time.Since(start), 200*time.Millisecond)
-		require.Equal(f.t, "-ERR "+errContended.Error(), <-starved)
+		require.Equal(f.t, "-"+errContended.Error(), <-starved)
 	})
 }
 
@@ -187,7 +187,7 @@ func TestQueue_SeparatesBystanderFromStarvedProgram(t *testing.T) {
 			return nil
 		}
 		replies := f.inOneGroup(incrementScript("hot", "shared"), incrementScript("shared"))
-		require.Equal(f.t, []string{"-ERR " + errContended.Error(), "1"}, replies)
+		require.Equal(f.t, []string{"-" + errContended.Error(), "1"}, replies)
 	})
 }
 
@@ -206,7 +206,7 @@ func TestReservations_PreventStarvationAndDeadlock(t *testing.T) {
 					c := p.connect()
 					for range rounds * int(latencies[3]/latencies[i]) {
 						start := time.Now()
-						require.NotContains(f.t, c.do(command), "ERR")
+						require.NotContains(f.t, c.do(command), "-")
 						require.Less(f.t, time.Since(start), 100*time.Millisecond)
 					}
 				})
@@ -307,5 +307,124 @@ func TestReservation_IsSharedWithinGroup(t *testing.T) {
 		require.Equal(f.t, "1", f.connect().do(incrementScript("hot")))
 		require.Equal(f.t, "2", <-younger)
 		require.EqualValues(f.t, 3, f.commits.Load())
+	})
+}
+
+// Simple commands keep changing some of the transaction's keys, and never the same ones.
+func TestReservation_LetsWideTransactionCommit(t *testing.T) {
+	const keys = 500
+	withFixture(t, func(f *fixture) {
+		f.latency = time.Millisecond
+		commands := []string{"MULTI"}
+		for i := range keys {
+			commands = append(commands, fmt.Sprint("INCR ", i))
+		}
+		wide := f.connect().doAsync(append(commands, "EXEC")...)
+
+		start := time.Now()
+		other := f.addProxy(100 * time.Microsecond).connect()
+		for i := 0; len(wide) == 0; i++ {
+			require.NotContains(f.t, other.do(fmt.Sprint("INCR ", i%keys)), "-")
+			require.Less(f.t, time.Since(start), 100*time.Millisecond)
+		}
+		require.NotContains(f.t, <-wide, "-")
+		require.Zero(f.t, f.reservations())
+	})
+}
+
+// The map is too full for a reservation, but the script does not grow it.
+func TestReservation_DoesNotFailProgramOnFullMap(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.intercept = func(_ context.Context, t *kv.Txn) error {
+			if t.Writes() && len(t.Then[0].Txn.Else) > 0 {
+				return problem.Errorf(problem.OutOfMemory, "map is full")
+			}
+			if f.commits.Load() < 5 {
+				f.write(putOp("hot", "0", 0))
+			}
+			return nil
+		}
+		require.Equal(f.t, "1", f.connect().do(incrementScript("hot")))
+	})
+}
+
+func TestProgram_KeepsDeadlineThatItStoresAgain(t *testing.T) {
+	for _, script := range []string{
+		"redis.call('set', 'a', 1, 'px', redis.call('pttl', 'a'))",
+		"redis.call('set', 'a', 1, 'pxat', redis.call('pexpiretime', 'a'))",
+		"redis.call('pexpire', 'a', redis.call('pttl', 'a'))",
+	} {
+		withFixture(t, func(f *fixture) {
+			f.write(putOp("a", "1", 5000))
+			f.latency = 250 * time.Millisecond
+			c := f.connect()
+			require.Equal(f.t, "nil", c.call("EVAL", script, "1", "a"))
+
+			f.latency = 0
+			require.Equal(f.t, `4000; "1"`, c.do("PTTL a", "GET a"), script)
+		})
+	}
+}
+
+// Together, the values exceed what one transaction may read.
+func TestProgram_ReadsOnlyValuesThatItNeeds(t *testing.T) {
+	const keys = "a b c d e f g h i"
+	for command, want := range map[string]string{
+		"DEL " + keys:        "9",
+		"TOUCH " + keys:      "9",
+		"SET a 1 XX KEEPTTL": "OK",
+		"EXPIRE a 5":         "1",
+		`EVAL "return redis.call('del', unpack(KEYS))" 9 ` + keys: "9",
+		`EVAL "return redis.call('del', unpack(ARGV))" 0 ` + keys: "9",
+	} {
+		withFixture(t, func(f *fixture) {
+			for key := range strings.FieldsSeq(keys) {
+				f.write(putOp(key, strings.Repeat("v", 1<<20), 0))
+			}
+			require.Equal(f.t, "OK; QUEUED; ["+want+"]", f.connect().do("MULTI", command, "EXEC"))
+			require.Less(f.t, f.bytesRead.Load(), int64(10<<10), command)
+		})
+	}
+}
+
+// The key is deleted between the read of its existence and that of its value.
+func TestProgram_ValidatesValueThatItReadLater(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.write(putOp("a", "1", 0))
+		f.intercept = func(context.Context, *kv.Txn) error {
+			if f.reads.Load() == 3 {
+				f.write(kv.Op{Kind: kv.OpDelete, Key: "a"})
+			}
+			return nil
+		}
+		require.Equal(f.t, "[0 nil]", f.connect().do(`EVAL "return {redis.call('exists', 'a'), redis.call('get', 'a')}" 0`))
+	})
+}
+
+func TestPipeline_ReadsValuesOnce(t *testing.T) {
+	const count, size = 600, 20 << 10
+	withFixture(t, func(f *fixture) {
+		var commands []string
+		for i := range count {
+			f.write(putOp(strconv.Itoa(i), strings.Repeat("v", size), 0))
+			commands = append(commands, fmt.Sprint("GETEX ", i))
+		}
+		require.NotContains(f.t, f.connect().do(commands...), "-")
+		require.InEpsilon(f.t, count*size, f.bytesRead.Load(), 0.1)
+	})
+}
+
+func TestQueue_LetsJobsPassBulkTransactions(t *testing.T) {
+	const groupTime = 4 * time.Millisecond
+	withFixture(t, func(f *fixture) {
+		f.latency = groupTime / 4
+		for i := range 8 {
+			f.connect().send("MULTI\n" + encode("SET", strconv.Itoa(i), strings.Repeat("v", maxGroupWrites)) + "EXEC\n")
+		}
+		synctest.Wait()
+
+		start := time.Now()
+		require.Equal(f.t, "1", f.connect().do(incrementScript("a")))
+		require.Less(f.t, time.Since(start), 4*groupTime)
 	})
 }

@@ -1,92 +1,97 @@
 package redis
 
 import (
-	"net"
+	"errors"
+	"os"
+	"slices"
 	"sync"
 	"time"
 
-	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/web"
 )
 
 const (
-	// outputChunkBytes is how many bytes of replies are collected before they are sent.
+	// outputChunkBytes is how many bytes of replies are collected before they are sent. A client may always be that far
+	// behind in reading them.
 	outputChunkBytes = 16 << 10
-	// maxBacklogBytes is how far a client may fall behind in reading its replies before its commands wait.
-	maxBacklogBytes = 16 << 20
-	// maxLoginBacklogBytes replaces that before the client has logged in, because nobody is charged for its replies.
-	maxLoginBacklogBytes = outputChunkBytes
+	// stalledReaderTime is how long a client may stay further behind while the [bufferMemory] is full.
+	stalledReaderTime = time.Second
 )
 
-// output sends a connection's replies in the background.
+// output sends a connection's replies. What the socket does not accept immediately is sent in the background.
 //
-// Most clients write a whole pipeline before they read any reply. If the goroutine that reads their commands also wrote
-// the replies, both sides would block once the socket's buffers were full.
+// Most clients write a whole pipeline before they read any reply. If the goroutine that reads their commands also waited
+// for the replies to be written, both sides would block once the socket's buffers were full.
 //
 // Only the connection's goroutine may call its methods.
 type output struct {
-	socket     net.Conn
-	pending    []byte // replies that have not been sent yet
-	maxBacklog int
+	socket  socket
+	memory  *bufferMemory
+	pending []byte // replies that have not been sent yet
 
 	mu      sync.Mutex // guards the fields below
-	changed sync.Cond  // signaled when backlog shrinks
+	changed sync.Cond  // signaled after each write
 	chunks  [][]byte
-	backlog int // bytes in chunks and in the current write; a goroutine is writing unless it is 0
-	charge  quota.Charge
-	err     error // the first write error
+	backlog int   // bytes in chunks; a goroutine is writing unless it is 0
+	err     error // the first write error, after which replies are discarded
 }
 
-func newOutput(socket net.Conn) *output {
-	o := &output{socket: socket, maxBacklog: maxLoginBacklogBytes}
+func newOutput(s socket, memory *bufferMemory) *output {
+	o := &output{socket: s, memory: memory}
 	o.changed.L = &o.mu
 	return o
 }
 
-// chargeTo charges further replies to account, and allows the full backlog.
-func (o *output) chargeTo(account quota.Account) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.charge.Release()
-	o.charge = account.Charge()
-	o.maxBacklog = maxBacklogBytes
-}
-
-// add appends a reply. It blocks while the backlog is too large.
+// add appends a reply. It does not block.
 func (o *output) add(r reply, resp3 bool) {
-	o.pending = appendReply(o.pending, r, resp3)
+	o.pending = appendReply(slices.Grow(o.pending, replyBytes(r)), r, resp3)
 	if len(o.pending) >= outputChunkBytes {
-		_ = o.send() // The next call reports the error too.
+		o.send()
 	}
 }
 
-// send starts to write the pending replies. It blocks while the backlog is too large, and returns the error of any
-// earlier write.
-func (o *output) send() error {
+// send starts to write the pending replies. It does not block.
+func (o *output) send() {
+	chunk := o.pending
+	if len(chunk) == 0 {
+		return
+	}
+	o.pending = nil
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
-
-	if len(o.pending) > 0 {
-		if o.backlog == 0 {
-			go o.write() // [output.wait] waits for it.
-		}
-		o.chunks = append(o.chunks, o.pending)
-		o.backlog += len(o.pending)
-		o.pending = nil
-
-		// The commands have been executed, so their replies cannot be rejected. Further commands wait instead.
-		o.charge.Overdraw(quota.Bytes, int64(o.backlog-outputChunkBytes)-o.charge.Amount(quota.Bytes))
+	if o.err != nil {
+		return
 	}
 
-	for o.backlog > o.maxBacklog {
+	if o.backlog == 0 {
+		// Starting a goroutine and waking a thread for it would cost more than the write.
+		written := o.socket.tryWrite(chunk)
+		if written == len(chunk) {
+			return
+		}
+		go o.write(written) // [output.wait] waits for it.
+	}
+
+	o.chunks = append(o.chunks, chunk)
+	o.backlog += len(chunk)
+	o.memory.used.Add(int64(len(chunk)))
+}
+
+// throttle blocks while the client is too far behind to get more replies. Only a client that has logged in has a share of
+// the memory. It returns false if the client was disconnected for not reading.
+func (o *output) throttle(hasShare bool) (ok bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for o.backlog > outputChunkBytes && (!hasShare || o.backlog > o.memory.share()) {
 		o.changed.Wait()
 	}
-	return o.err
+	return !errors.Is(o.err, os.ErrDeadlineExceeded)
 }
 
 // wait sends the pending replies, and waits until they are written or the connection has failed.
 func (o *output) wait() {
-	_ = o.send() // Nobody is left to report it to.
+	o.send()
 
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -95,29 +100,46 @@ func (o *output) wait() {
 	}
 }
 
-// write writes chunks until there are none. After an error, it discards them.
-func (o *output) write() {
+// write writes chunks until there are none, starting at an offset in the first.
+func (o *output) write(offset int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
-	for len(o.chunks) > 0 {
-		chunk := o.chunks[0]
-		o.chunks[0] = nil
-		o.chunks = o.chunks[1:]
-
+	lastProgress := time.Now()
+	nextCheck := lastProgress.Add(stalledReaderTime)
+	for len(o.chunks) > 0 && o.err == nil {
+		rest := o.chunks[0][offset:]
 		o.mu.Unlock()
-		_ = o.socket.SetWriteDeadline(time.Now().Add(web.ResponseTimeout)) // A broken connection fails the write too.
-		_, err := o.socket.Write(chunk)
-		if err != nil {
-			_ = o.socket.Close() // This fails later writes, and interrupts the connection's read.
-		}
+		_ = o.socket.SetWriteDeadline(nextCheck) // A broken connection fails the write too.
+		n, err := o.socket.Write(rest)
 		o.mu.Lock()
 
-		if o.err == nil {
+		switch {
+		case err == nil:
+			o.dropChunk()
+			offset = 0
+			lastProgress = time.Now()
+		case !errors.Is(err, os.ErrDeadlineExceeded):
+			o.err = err // The client has left, but the commands that it has sent are still read.
+		case time.Since(lastProgress) >= web.ResponseTimeout || !o.memory.admits(o.backlog):
 			o.err = err
+			_ = o.socket.Close()
+		default:
+			offset += n
+			nextCheck = time.Now().Add(stalledReaderTime)
 		}
-		o.backlog -= len(chunk)
-		o.charge.ShrinkTo(quota.Bytes, int64(o.backlog))
 		o.changed.Signal()
 	}
+
+	for len(o.chunks) > 0 {
+		o.dropChunk()
+	}
+}
+
+func (o *output) dropChunk() {
+	size := len(o.chunks[0])
+	o.chunks[0] = nil
+	o.chunks = o.chunks[1:]
+	o.backlog -= size
+	o.memory.used.Add(int64(-size))
 }

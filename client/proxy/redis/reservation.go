@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
@@ -21,15 +20,24 @@ import (
 // waits, so there is no deadlock, and a job keeps its place if it must reserve again. Its commit releases the reservations.
 // If its proxy dies, they expire.
 //
+// A job with very many contended keys would never have reserved them all, so it reserves the whole map instead. Groups
+// respect that from their next read on, which saves a condition for every unit.
+//
 // Safety does not depend on any of this. Other protocols ignore reservations.
 const (
 	// reservationPrefix begins the key of a reservation. The hash of the reserved key, a slash and the ticket follow.
-	reservationPrefix = "understudy-reservation/"
+	reservationPrefix = reservedPrefix + "reservation/"
 	reservationTTL    = 250 * time.Millisecond
 	// maxJobClaims limits the keys that one job reserves, and maxListedReservations those that a group knows of. Any
 	// others show only as conflicts.
 	maxJobClaims          = 16
 	maxListedReservations = 1024
+
+	// wholeMap takes the place of the key in a reservation of all keys. No real key is empty.
+	wholeMap = ""
+	// maxMapClaims limits how often a job reserves the whole map, which stops all other writes. More would not help if its
+	// conflicts come from another protocol.
+	maxMapClaims = 3
 )
 
 // A ticket orders the jobs of all proxies. It is the map's revision when the job was first tried, and a random suffix.
@@ -59,30 +67,32 @@ func listReservationsOp() kv.Op {
 // contention is what a job has learned from the groups in which it did not finish.
 type contention struct {
 	ticket       ticket
-	firstSetback time.Time          // of a conflict or a wait; zero if there has been none
-	seen         map[string]version // the keys that its last execution used
-	written      []string           // those that it modified
-	contended    []string           // the keys that have caused setbacks
-	cannotClaim  bool               // the cluster rejected its reservations
+	firstSetback time.Time              // of a conflict or a wait; zero if there has been none
+	seen         map[string]observation // the keys that its last execution used
+	written      []string               // those that it modified
+	contended    []string               // the keys that have caused setbacks
+	isWide       bool                   // there were more than maxJobClaims of them
+	mapClaims    int                    // how often it has tried to reserve the whole map
+	cannotClaim  bool                   // the cluster rejected its reservations
 }
 
 // appendSeenKeys appends the keys of the last execution, so that undeclared ones need no round trip next time.
-func (c *contention) appendSeenKeys(keys []string) []string {
-	for key := range c.seen {
-		keys = append(keys, key)
+func (c *contention) appendSeenKeys(reads []keyRead) []keyRead {
+	for key, seen := range c.seen {
+		reads = append(reads, keyRead{key, seen.isPartial})
 	}
-	return keys
+	return reads
 }
 
 // noteAccesses records an execution.
 func (c *contention) noteAccesses(accesses []itemAccess) {
-	c.seen = make(map[string]version, len(accesses))
+	c.seen = make(map[string]observation, len(accesses))
 	c.written = nil
 	for _, a := range accesses {
 		if _, isRepeated := c.seen[a.item.key]; isRepeated {
 			continue
 		}
-		c.seen[a.item.key] = a.item.stored
+		c.seen[a.item.key] = a.item.stored.observation
 		if a.item.writes > a.before.writes {
 			c.written = append(c.written, a.item.key)
 		}
@@ -92,16 +102,22 @@ func (c *contention) noteAccesses(accesses []itemAccess) {
 // noteChanges records which keys have changed since the last execution.
 func (c *contention) noteChanges(items map[string]*item) {
 	for key, seen := range c.seen {
-		if it := items[key]; it != nil && it.stored != seen {
-			c.noteContended(key)
+		if it := items[key]; it != nil && it.stored.contradicts(seen) && !c.noteContended(key) {
+			c.isWide = true
 		}
 	}
 }
 
-func (c *contention) noteContended(key string) {
-	if len(c.contended) < maxJobClaims && !slices.Contains(c.contended, key) {
-		c.contended = append(c.contended, key)
+// noteContended adds key to those that the job reserves. It returns false if there are too many.
+func (c *contention) noteContended(key string) (ok bool) {
+	if slices.Contains(c.contended, key) {
+		return true
 	}
+	if len(c.contended) == maxJobClaims {
+		return false
+	}
+	c.contended = append(c.contended, key)
+	return true
 }
 
 // reservations is a group's view of its map's reservations.
@@ -161,7 +177,7 @@ func (g *group) mustWait(j *job) (wait bool) {
 			wait = true
 		}
 	}
-	return wait
+	return wait || (len(j.written) > 0 && g.reservations.isReserved(wholeMap, j.ticket))
 }
 
 // appendClaims appends the operations that reserve j's contended keys, unless this is its first setback. One reservation
@@ -181,9 +197,26 @@ func (r *reservations) appendClaims(ops []kv.Op, j *job) []kv.Op {
 	return ops
 }
 
+// appendMapClaim appends the operation that reserves the whole map, if j needs that.
+func (r *reservations) appendMapClaim(ops []kv.Op, j *job) []kv.Op {
+	reservation := reservationKey(wholeMap, j.ticket)
+	if !j.isWide || j.cannotClaim || j.mapClaims == maxMapClaims || r.claimed[wholeMap] || r.isListed(reservation) {
+		return ops
+	}
+
+	j.mapClaims++
+	r.claimed[wholeMap] = true
+	return append(ops, putOp(reservation, "", reservationTTL.Milliseconds()))
+}
+
 // appendReleases appends the operations that delete j's reservations.
 func (r *reservations) appendReleases(ops []kv.Op, j *job) []kv.Op {
-	for _, key := range j.contended {
+	keys := j.contended
+	if j.isWide {
+		keys = append(slices.Clip(keys), wholeMap)
+	}
+
+	for _, key := range keys {
 		reservation := reservationKey(key, j.ticket)
 		if r.isListed(reservation) && !r.released[reservation] {
 			ops = append(ops, kv.Op{Kind: kv.OpDelete, Key: reservation})
@@ -192,6 +225,3 @@ func (r *reservations) appendReleases(ops []kv.Op, j *job) []kv.Op {
 	}
 	return ops
 }
-
-// isReservation reports whether key belongs to a reservation, which Redis clients do not see in listings.
-func isReservation(key string) bool { return strings.HasPrefix(key, reservationPrefix) }

@@ -1,18 +1,20 @@
 package redis
 
+import "understudy.example/pkg/kv"
+
 // transaction is a connection's state between WATCH or MULTI and EXEC.
 type transaction struct {
-	isOpen   bool // MULTI has been received
-	isDoomed bool // a command could not be queued or a key not watched, so EXEC must fail
+	isOpen   bool     // MULTI has been received
+	isDoomed bool     // a command could not be queued or a key not watched, so EXEC must fail
+	database database // of the next queued command, and of the connection if the transaction is executed
 	steps    []step
 	watched  map[string]version
 	bytes    int // memory of steps and watched
 }
 
-const (
-	replyQueued   = status("QUEUED")
-	replyTooLarge = errorReply("ERR transaction larger than 8 MiB")
-)
+const replyQueued = status("QUEUED")
+
+var errTransactionTooLarge = failuref(codeLimit, "transaction larger than 8 MiB")
 
 // growTransaction accounts for more memory of the transaction, unless that would exceed the limit.
 func (c *conn) growTransaction(bytes int) (ok bool) {
@@ -31,7 +33,7 @@ func (c *conn) enqueue(s step) {
 	}
 
 	if !c.growTransaction(bytes) {
-		c.reject(replyTooLarge)
+		c.reject(errTransactionTooLarge)
 		return
 	}
 	c.tx.steps = append(c.tx.steps, s)
@@ -47,6 +49,7 @@ func (c *conn) multi([]string) {
 		return
 	}
 	c.tx.isOpen = true
+	c.tx.database = c.database
 	c.respond(replyOK)
 }
 
@@ -68,7 +71,18 @@ func (c *conn) exec(args []string) {
 		c.respond(errorReply("EXECABORT Transaction discarded because of previous errors."))
 		return
 	}
-	c.batch = append(c.batch, &program{steps: tx.steps, isTransaction: true, watched: tx.watched})
+
+	p := &program{cmd: c.cmd, steps: tx.steps, isTransaction: true, watched: tx.watched}
+	c.batch = append(c.batch, p)
+
+	// A queued SELECT takes effect unless a watched key has changed. An outage must not leave the client in another
+	// database than it would be in on Redis.
+	if tx.database != c.database {
+		c.executeBatch()
+		if _, isAborted := p.reply.(nullArray); !isAborted {
+			c.database = tx.database
+		}
+	}
 }
 
 func (c *conn) discard([]string) {
@@ -87,44 +101,43 @@ func (c *conn) watch(args []string) {
 	}
 
 	c.executeBatch()
-	r := c.watchKeys(args[1:])
+	r := c.query(func(id kv.MapID) (reply, error) { return c.watchKeys(id, args[1:]) })
 	if r != replyOK { // A pipelined EXEC must not commit without its condition.
 		c.tx.isDoomed = true
 	}
 	c.respond(r)
 }
 
-// watchKeys records the current versions of the keys, which EXEC compares.
-func (c *conn) watchKeys(keys []string) reply {
-	if rejection := checkSizes(keys, nil); rejection != nil {
-		return rejection
+// watchKeys records the current versions of the named keys, which EXEC compares.
+func (c *conn) watchKeys(id kv.MapID, names []string) (reply, error) {
+	keys, rejection := c.database.keysOf(names)
+	if rejection != nil {
+		return rejection, nil
 	}
-	id, err := c.mapID()
+
+	reads := appendReads(nil, keys, false)
+	res, err := c.server.read(c.ctx, id, reads)
 	if err != nil {
-		return replyForError(err)
-	}
-	res, err := c.server.readItems(c.ctx, id, keys)
-	if err != nil {
-		return replyForError(err)
+		return nil, err
 	}
 	if !c.growTransaction(c.commandBytes) {
-		return replyTooLarge
+		return nil, errTransactionTooLarge
 	}
 
 	if c.tx.watched == nil {
 		c.tx.watched = map[string]version{}
 	}
-	for i, key := range keys {
-		if _, isWatched := c.tx.watched[key]; !isWatched {
-			c.tx.watched[key] = newItem(key, res.Op(i)).stored
+	for i, r := range reads {
+		if _, isWatched := c.tx.watched[r.key]; !isWatched {
+			c.tx.watched[r.key] = r.parse(res.Op(i)).version
 		}
 	}
-	return replyOK
+	return replyOK, nil
 }
 
 func (c *conn) unwatch([]string) {
 	if c.tx.isOpen { // As in Redis, it is queued, and so has no effect.
-		c.enqueue(step{reply: replyOK})
+		c.enqueue(step{cmd: c.cmd, reply: replyOK})
 		return
 	}
 	c.tx = transaction{}

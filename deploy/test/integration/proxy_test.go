@@ -328,9 +328,12 @@ func TestProxy_IsLimitedByGrants(t *testing.T) {
 		redis := p.redis()
 		require.Equal(t, "orders", redis.do("GET", "k"))
 		require.Equal(t, "6", redis.do("EVAL", "return redis.call('strlen', KEYS[1])", "1", "k"))
-		for _, command := range [][]string{{"SET", "k", ""}, {"GETDEL", "k"}, {"FLUSHDB"}, {"SELECT", "1"}, {"SELECT", "2"}} {
+		for _, command := range [][]string{{"SET", "k", ""}, {"GETDEL", "k"}, {"FLUSHDB"}} {
 			require.Regexp(t, "^-NOPERM ", redis.do(command...), command)
 		}
+
+		c.mustAdmin(http.MethodPut, "/v1/maps/db1/kv/k", "of another application")
+		require.Equal(t, []string{"OK", "nil"}, redis.pipeline([]string{"SELECT", "1"}, []string{"GET", "k"}))
 
 		for _, name := range []string{protocol.DefaultMapName, "db1", "missing"} {
 			res := p.request(http.MethodGet, "/v1/maps/"+name+"/kv/k", "", access.HeaderUser, protocol.RootUser)

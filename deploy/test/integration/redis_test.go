@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -16,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
+	"understudy.example/client/proxy"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
@@ -43,9 +45,8 @@ func (p localProxy) anonymousRedis() redisClient {
 
 func (c redisClient) do(args ...string) string { return c.pipeline(args)[0] }
 
-// pipeline sends the commands in one write. A reply is a text or number, "nil", the elements of an array separated by
-// spaces, or an error that begins with "-".
-func (c redisClient) pipeline(commands ...[]string) []string {
+// send sends the commands in one write.
+func (c redisClient) send(commands ...[]string) {
 	var request []byte
 	for _, args := range commands {
 		request = fmt.Appendf(request, "*%d\r\n", len(args))
@@ -54,7 +55,12 @@ func (c redisClient) pipeline(commands ...[]string) []string {
 		}
 	}
 	_, _ = c.conn.Write(request) // A broken connection fails the read too.
+}
 
+// pipeline sends the commands and returns their replies. A reply is a text or number, "nil", the elements of an array
+// separated by spaces, or an error that begins with "-".
+func (c redisClient) pipeline(commands ...[]string) []string {
+	c.send(commands...)
 	replies := make([]string, len(commands))
 	for i := range replies {
 		replies[i] = c.read()
@@ -203,7 +209,7 @@ func TestRedis_OutlivesProxyWithReservation(t *testing.T) {
 
 		// Only the distant proxy has conflicts, so the first reservation is its own.
 		isReserved := func() bool {
-			return strings.Contains(string(c.http.send(http.MethodGet, monitorAt(monitorName)+"/v1/state", "").body), "understudy-reservation/")
+			return strings.Contains(string(c.http.send(http.MethodGet, monitorAt(monitorName)+"/v1/state", "").body), "understudy-redis/reservation/")
 		}
 		for start := time.Now(); !isReserved(); {
 			require.Less(t, time.Since(start), time.Second)
@@ -259,5 +265,47 @@ func TestRedis_ReportsFullMap(t *testing.T) {
 
 		replies := redis.pipeline([]string{"INCR", "a"}, []string{"SET", "b", large[:10<<10]}, limiterCommand("a"))
 		require.Regexp(t, `^\[1 -OOM .* 2\]$`, fmt.Sprint(replies))
+	})
+}
+
+// Version 0.5.0 stored database 1 in the map db1. Checking for such maps must not depend on a monitor.
+func TestRedis_NoticesKeysInFormerMapOfDatabase(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.waitFeatureLevel()
+		c.createMap("db1")
+		c.mustAdmin(http.MethodPut, "/v1/maps/db1/kv/k", "old")
+		login := c.loginFile("shop", "")
+		time.Sleep(time.Second)
+		c.crashFirstMonitor()
+
+		increment := func(p localProxy, database string) string {
+			return fmt.Sprint(p.redis().pipeline([]string{"SELECT", database}, []string{"INCR", "k"}))
+		}
+		strict := c.startProxyOn("web1", login, protocol.DefaultMapName)
+		require.Contains(t, increment(strict, "1"), "OK -UNAVAILABLE the map db1 has keys")
+		require.Equal(t, "[OK 1]", increment(strict, "2"))
+
+		lenient := c.startProxyOn("web2", login, protocol.DefaultMapName, func(o *proxy.Options) { o.IgnoreDBMaps = true })
+		require.Equal(t, "[OK 1]", increment(lenient, "1"))
+	})
+}
+
+func TestRedis_MetricsCountCommands(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.waitFeatureLevel()
+		p := c.startProxy(c.loginFile("shop", ""), protocol.DefaultMapName)
+		reads := slices.Repeat([][]string{{"GET", "k"}}, 5)
+		p.redis().pipeline(reads...)
+
+		c.crash("app1")
+		c.crash("app2")
+		p.redis().pipeline(reads...)
+
+		metrics := string(p.request(http.MethodGet, "/metrics", "").body)
+		require.Contains(t, metrics, "understudy_proxy_request_duration_seconds_count 10\n")
+		require.Contains(t, metrics, "understudy_proxy_requests_failed_total 5\n")
+		require.Contains(t, metrics, `understudy_proxy_redis_rejections_total{code="UNAVAILABLE",command="get"} 5`)
 	})
 }

@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -33,9 +34,22 @@ func repeat[T any](count int, next func() T) []T {
 	return values
 }
 
+const (
+	numDatabases = 16
+	maxKeyBytes  = 998 // in databases 1 to 15
+)
+
+// database returns an argument for SELECT. It prefers a few databases, so that commands interact.
+func (g *generator) database() string {
+	if g.oneIn(5) {
+		return pick(g, "16", "-1", "4294967296", g.notInteger())
+	}
+	return strconv.Itoa(pick(g, 0, 0, 0, 0, 1, 1, 15, g.IntN(numDatabases)))
+}
+
 var allKeys = []string{
 	"a", "b", "c", "ab", "abc", "A", "user:1", "user:2", "user:10", "a/b", "a b", "a*", "[a]", "a-c", "^", `\`, "'\"", "é",
-	"\x00", "a\x00b", "\r\n", "\xff", "\xff\xff", "a\xff", strings.Repeat("k", 1024),
+	"\x00", "a\x00b", "\r\n", "\xff", "\xff\xff", "a\xff", strings.Repeat("k", maxKeyBytes),
 }
 
 // key prefers a few keys, so that commands interact.
@@ -62,6 +76,32 @@ func (g *generator) integer() string {
 
 func (g *generator) notInteger() string {
 	return pick(g, "", "x", "007", "+1", "-0", "-", "1.0", "1e3", " 1", "1 ", "1\x00", "0x1", "1_0", "9223372036854775808", "-9223372036854775809")
+}
+
+// fragment returns an argument for APPEND or SETRANGE. It cannot form an integer such as 007, which only our INCR accepts.
+func (g *generator) fragment() string {
+	return pick(g, "", "x", ".5", "e2", "text", "\x00\xff", "\r\n")
+}
+
+// unusualFloats covers the syntax of C's strtold and the range of an x86 long double, and includes invalid numbers.
+var unusualFloats = append(strings.Fields(`
+	0.1 0.2 -0.3 .5 5. +1.5 -0 -0.0 007 010 1E3 1e+3 5.e-3 1e0000000002 1e-17 5e-18 -1e-18 18446744073709551617
+	. - + e3 .e3 1e 1e+ 1.2.3 1,5 1_0 --1 1f 1p3 0b1 0o7 0x 0x. 0xp1 0x1p 0x_1 0x10 0X1F -0x.8 0x1. 0x1e3 0x1.8p1 0x1P-18 0x3p-18
+	inf -inf +INF Infinity infin nan -NaN nan(1) 1e308 1e309 1e4932 -1e4932 1.2e4932 0x1p16383 0x1p16384
+	1e-4940 4e-4951 2e-4951 1e-4951 1e-5000 0x1p-16445 0x1.8p-16446 0x1p-16446 0x1p-16447
+	1e999999 1e99999999999 1e-99999999999 0e999999 0e99999999999 0x0p99999999999999999999`),
+	"", " 1", "1 ", "\t1", "1\n", "1\x00", "\x001", "1."+strings.Repeat("0", 5117), "1."+strings.Repeat("0", 5118))
+
+func (g *generator) float() string {
+	switch g.IntN(4) {
+	case 0:
+		return pick(g, unusualFloats...)
+	case 1:
+		return g.integer()
+	}
+
+	number := g.NormFloat64() * math.Pow10(g.IntN(50)-20)
+	return strconv.FormatFloat(number, pick[byte](g, 'f', 'e', 'G', 'x'), g.IntN(25)-1, 64)
 }
 
 // ttl returns a number of hours that the round has not used yet. Thus no key expires, and which of two deadlines is later
@@ -114,7 +154,7 @@ func (g *generator) options(words string) (args []string) {
 
 // dataArgs returns a command for strings or keys, whose reply contains no time.
 func (g *generator) dataArgs(key string) []string {
-	switch g.IntN(16) {
+	switch g.IntN(21) {
 	case 0, 1:
 		if g.oneIn(4) {
 			return []string{"GETRANGE", key, g.word("0 1 2 -1 -2 -100 100 x"), g.word("0 1 3 -1 -2 -99 -101 100")}
@@ -136,10 +176,18 @@ func (g *generator) dataArgs(key string) []string {
 	case 10:
 		return []string{g.word("INCRBY DECRBY"), key, pick(g, g.integer(), g.integer(), g.integer(), g.notInteger())}
 	case 11, 12:
-		return append([]string{g.word("MGET MGET EXISTS DEL UNLINK"), key}, repeat(g.IntN(4), g.key)...)
+		return append([]string{g.word("MGET MGET EXISTS TOUCH DEL UNLINK"), key}, repeat(g.IntN(4), g.key)...)
 	case 13, 14:
 		form := pick(g, [2]string{"EXPIRE", "EX"}, [2]string{"PEXPIRE", "PX"}, [2]string{"EXPIREAT", "EXAT"}, [2]string{"PEXPIREAT", "PXAT"})
 		return append([]string{form[0], key, g.expiry(form[1])}, g.options("NX XX GT LT")...)
+	case 15, 16:
+		return []string{g.word("RENAME RENAMENX"), key, g.key()}
+	case 17:
+		return []string{"APPEND", key, g.fragment()}
+	case 18:
+		return []string{"SETRANGE", key, pick(g, "0", "0", "1", "3", "40", "-1", g.notInteger()), g.fragment()}
+	case 19:
+		return []string{"INCRBYFLOAT", key, g.float()}
 	}
 	return pick(g, []string{"PING"}, []string{"PING", g.value()}, []string{"ECHO", g.value()})
 }
@@ -215,7 +263,9 @@ func (g *generator) transaction() []request {
 			continue
 		case n == 1:
 			next = pick(g, command("UNWATCH"), command("TIME"))
-		case n < 10:
+		case n < 5:
+			next = g.vary(command("SELECT", g.database()))
+		case n < 13:
 			next = g.script()
 		default:
 			next = g.dataCommand(g.key())
@@ -236,13 +286,13 @@ func (g *generator) transaction() []request {
 func (g *generator) sessionArgs() []string {
 	switch g.IntN(12) {
 	case 0, 1:
-		return []string{"SELECT", pick(g, "0", "0", "0", "1", "1", "2", "-1", "4294967296", g.notInteger())}
+		return []string{"SELECT", g.database()}
 	case 2, 3, 4:
 		return []string{"KEYS", g.pattern()}
 	case 5:
 		return []string{g.word("DBSIZE DBSIZE TIME EXEC DISCARD UNWATCH NOSUCH")}
 	case 6:
-		return pick(g, []string{"DBSIZE"}, []string{"FLUSHDB", g.word("SYNC async bogus")}, []string{"SCAN", g.word("x 1.5 18446744073709551616")})
+		return pick(g, []string{"DBSIZE"}, []string{g.word("FLUSHDB FLUSHALL"), g.word("SYNC async bogus")}, []string{"SCAN", g.word("x 1.5 18446744073709551616")})
 	case 7:
 		return []string{"CLIENT", g.word("ID GETNAME getname NOSUCH")}
 	case 8:

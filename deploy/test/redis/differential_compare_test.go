@@ -61,7 +61,7 @@ func (r request) agree(redis, ours reply, slack time.Duration) bool {
 }
 
 // comparedPartOfError matches the errors of which only the beginning is the same.
-var comparedPartOfError = regexp.MustCompile(`^ERR (unknown (sub)?command '\w*'|DB index is out of range|Protocol error|` +
+var comparedPartOfError = regexp.MustCompile(`^ERR (unknown (sub)?command '\w*'|Protocol error|` +
 	`Unknown Redis command called from script|This Redis command is not allowed from script|Error compiling script|user_script:\d+:)`)
 
 // scriptPosition ends Redis's errors from scripts.

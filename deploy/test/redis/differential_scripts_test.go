@@ -61,6 +61,10 @@ func (g *generator) statement() string {
 
 func (g *generator) call() string {
 	args := g.vary(command(g.dataArgs(g.key())...)).args
+	if g.oneIn(10) {
+		args = g.vary(command("SELECT", g.database())).args
+	}
+
 	for i, arg := range args {
 		n, err := strconv.ParseInt(arg, 10, 48)
 		switch {
@@ -146,6 +150,8 @@ func (g *generator) libraryScript() request {
 	case 5:
 		return eval(incrementExisting, g.integer())
 	}
+
+	key = "rate" // Other keys may contain a number followed by a zero byte, which only Redis's tonumber accepts.
 	return eval(cellRate, g.word("1 10"), g.word("4 16"), g.word("1 60"), fmt.Sprint(3e8+float64(g.IntN(1280))/128))
 }
 

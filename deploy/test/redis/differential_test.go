@@ -30,8 +30,7 @@ const (
 // Redis and the proxy get the same random commands, and must return the same replies and end with the same contents.
 func TestDifferential_AgreesWithRedis(t *testing.T) {
 	requireReferenceRedis(t)
-	seed, err := strconv.ParseUint(cmp.Or(os.Getenv(seedVariable), "1"), 10, 64)
-	require.NoError(t, err, seedVariable)
+	seed := chosenSeed(t)
 
 	for version := 2; version <= 3; version++ {
 		t.Run(fmt.Sprint("RESP", version), func(t *testing.T) {
@@ -56,6 +55,25 @@ func TestDifferential_AgreesWithRedis(t *testing.T) {
 			require.Less(t, failed+skipped, maxFailedRounds, "too many rounds were abandoned")
 		})
 	}
+}
+
+// The random rounds rarely add two unusual numbers, because most of their values are integers or text.
+func TestDifferential_AddsFloatsLikeRedis(t *testing.T) {
+	requireReferenceRedis(t)
+	r := &round{t: t, servers: startServers(t), generator: newGenerator(chosenSeed(t), 0)}
+	c := r.connect("first", "2")
+
+	for _, number := range slices.Concat(unusualFloats, repeat(500, r.float)) {
+		r.send(c,
+			command("DEL", "a"), command("INCRBYFLOAT", "a", number), command("INCRBYFLOAT", "a", number),
+			command("SET", "a", number), command("INCRBYFLOAT", "a", r.float()), command("GET", "a"))
+	}
+}
+
+func chosenSeed(t *testing.T) uint64 {
+	seed, err := strconv.ParseUint(cmp.Or(os.Getenv(seedVariable), "1"), 10, 64)
+	require.NoError(t, err, seedVariable)
+	return seed
 }
 
 // Each input is followed by QUIT, which is not reached after a protocol error.
@@ -99,15 +117,13 @@ func requireReferenceRedis(t *testing.T) {
 	}
 }
 
-// servers holds the addresses of the two implementations. Both have the databases 0 and 1.
+// servers holds the addresses of the two implementations.
 type servers struct{ redis, proxy string }
 
 func startServers(t *testing.T) servers {
 	c := startCluster(t, false)
-	for _, name := range []string{"db0", "db1"} { // FLUSHDB would reject the map default.
-		require.NoError(t, c.CreateMap(patientContext(t), name))
-	}
-	return servers{proxy: startProxy(t, c, "--map", "db0").Address, redis: startRedis(t)}
+	require.NoError(t, c.CreateMap(patientContext(t), "shop")) // FLUSHALL would reject the map default.
+	return servers{proxy: startProxy(t, c, "--map", "shop").Address, redis: startRedis(t)}
 }
 
 func startRedis(t *testing.T) (address string) {
@@ -116,7 +132,7 @@ func startRedis(t *testing.T) (address string) {
 	host, port, err := net.SplitHostPort(addresses[0])
 	require.NoError(t, err)
 
-	server := exec.CommandContext(t.Context(), "redis-server", "--bind", host, "--port", port, "--save", "", "--databases", "2")
+	server := exec.CommandContext(t.Context(), "redis-server", "--bind", host, "--port", port, "--save", "")
 	server.Dir = t.TempDir()
 	log, err := server.StdoutPipe()
 	require.NoError(t, err)
@@ -157,7 +173,7 @@ type round struct {
 
 func (r *round) run(version string) {
 	first, second := r.connect("first", version), r.connect("second", version)
-	r.send(first, command("SCRIPT", "FLUSH"), command("SELECT", "1"), command("FLUSHDB"), command("SELECT", "0"), command("FLUSHDB"))
+	r.send(first, command("SCRIPT", "FLUSH"), command("FLUSHALL"))
 
 	for end := len(r.history) + commandsPerRound; len(r.history) < end; first, second = second, first {
 		switch n := r.IntN(100); {
@@ -240,6 +256,12 @@ func (r *round) watch(c, other client) {
 	}
 
 	r.send(c, command(append([]string{"WATCH"}, keys...)...))
+	if r.oneIn(4) { // The keys remain watched in their own database.
+		r.send(pick(r.generator, c, other), command("SELECT", r.database()))
+	}
+	if r.oneIn(20) {
+		r.send(pick(r.generator, c, other), command(r.word("FLUSHDB FLUSHALL")))
+	}
 	for range changes {
 		r.send(pick(r.generator, c, other, other), r.dataCommand(pick(r.generator, keys[0], r.key())))
 	}
@@ -277,8 +299,8 @@ func (r *round) scan(c client, options ...string) {
 }
 
 func (r *round) compareContents(c client) {
-	for _, database := range []string{"0", "1"} {
-		requests := []request{command("SELECT", database), command("KEYS", "*")}
+	for database := range numDatabases {
+		requests := []request{command("SELECT", strconv.Itoa(database)), command("DBSIZE"), command("KEYS", "*")}
 		for _, key := range allKeys {
 			requests = append(requests, command("GET", key), request{args: []string{"PEXPIRETIME", key}, clockUnit: time.Millisecond})
 		}

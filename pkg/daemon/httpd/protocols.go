@@ -3,10 +3,12 @@ package httpd
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"net"
 	"net/http"
 	"strings"
+	"syscall"
 	"time"
 
 	"understudy.example/pkg/transport/access"
@@ -70,7 +72,7 @@ func splitProtocols(h1 http.Handler, h2, redis Protocol) http.Handler {
 		buffered, _ := buf.Reader.Peek(buf.Reader.Buffered()) // Peeking at buffered bytes cannot fail.
 		c.markIdle()
 		replay := io.MultiReader(strings.NewReader(start+string(buffered)), conn)
-		protocol.ServeConn(r.Context(), &replayConn{conn, replay}, c.admitHijacked)
+		protocol.ServeConn(r.Context(), &replayConn{conn, replay, c.Conn}, c.admitHijacked)
 	})
 }
 
@@ -123,10 +125,12 @@ func isInlineCommand(start []byte, redis RedisProtocol) bool {
 	switch {
 	case len(words) == 0:
 		return false
+	case strings.EqualFold(words[0], "AUTH"): // It is no HTTP method, and a password may begin with a slash.
+		return true
 	case len(words) > 1 && isRequestTarget(words[1]):
 		return false
 	case redis == nil:
-		return strings.EqualFold(words[0], "PING") || strings.EqualFold(words[0], "AUTH")
+		return strings.EqualFold(words[0], "PING")
 	}
 	return redis.HasCommand(words[0])
 }
@@ -153,8 +157,18 @@ func (c *connection) admitHijacked(ctx context.Context) error {
 // replayConn is a connection that replays bytes already read from it.
 type replayConn struct {
 	net.Conn
-	in io.Reader
+	in     io.Reader
+	stream net.Conn // the socket or its TLS wrapper
 }
 
 // Read implements [net.Conn].
 func (c *replayConn) Read(p []byte) (int, error) { return c.in.Read(p) }
+
+// SyscallConn implements [syscall.Conn]. Reading from the result would skip the replayed bytes. It fails if the connection
+// is encrypted.
+func (c *replayConn) SyscallConn() (syscall.RawConn, error) {
+	if socket, ok := c.stream.(syscall.Conn); ok {
+		return socket.SyscallConn()
+	}
+	return nil, errors.ErrUnsupported
+}

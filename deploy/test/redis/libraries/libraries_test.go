@@ -51,9 +51,6 @@ func TestLibraries_SurviveFailovers(t *testing.T) {
 	}
 	if url, ok := urls["django"]; ok {
 		t.Run("django/cache", func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
-			defer cancel()
-			require.NoError(t, f.CreateMap(ctx, "db1"))
 			require.NoError(t, expect(nil, url+"/check_cache", "ok"))
 		})
 	}
@@ -66,7 +63,7 @@ type fixture struct {
 	proxy cluster.Proxy
 }
 
-func newFixture(t *testing.T) *fixture {
+func newFixture(t *testing.T, proxyFlags ...string) *fixture {
 	build.DependOnSources(t)
 	binaries, err := cluster.Build(t.Context())
 	require.NoError(t, err)
@@ -78,7 +75,7 @@ func newFixture(t *testing.T) *fixture {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	require.NoError(t, c.WaitReady(ctx))
-	proxy, err := c.StartProxy(ctx, cluster.ProxyOptions{Name: proxyName})
+	proxy, err := c.StartProxy(ctx, cluster.ProxyOptions{Name: proxyName, Flags: proxyFlags})
 	require.NoError(t, err)
 	return &fixture{Cluster: c, proxy: proxy}
 }

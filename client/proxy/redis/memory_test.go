@@ -1,0 +1,90 @@
+package redis
+
+import (
+	"io"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/transport/web"
+)
+
+// The transactions pause halfway, and together need several times the memory.
+func TestLargeTransactions_NeitherDeadlockNorDelayOthers(t *testing.T) {
+	const clients, commands = 12, 100
+	half := strings.Repeat(encode("SET", "page", strings.Repeat("v", 20<<10)), commands)
+
+	withFixture(t, func(f *fixture) {
+		var wg sync.WaitGroup
+		for range clients {
+			wg.Go(func() {
+				c := f.connect()
+				c.send("MULTI\n" + half)
+				time.Sleep(time.Second)
+				c.send(half + "EXEC\n")
+				for range 2*commands + 2 {
+					require.NotContains(f.t, c.read(), "-")
+				}
+			})
+		}
+		time.Sleep(time.Millisecond)
+		require.LessOrEqual(f.t, f.memoryUsed(), f.server.commandMemory.limit)
+
+		start := time.Now()
+		require.Equal(f.t, "OK", f.connect().call("SET", "a", strings.Repeat("v", kv.MaxValue), "EX", "5"))
+		c := f.connect()
+		c.do("MULTI")
+		c.call("SET", "a", strings.Repeat("v", 2*bulkInputBytes))
+		require.Equal(f.t, "[OK]", c.do("EXEC"))
+		require.Less(f.t, time.Since(start), time.Millisecond)
+		wg.Wait()
+	})
+}
+
+func TestStalledUpload_IsClosedOnlyIfOthersWait(t *testing.T) {
+	const size = 7 << 20
+	withFixture(t, func(f *fixture) {
+		replies := make(chan string, 2)
+		for range cap(replies) { // One fits, and one overdraws.
+			c := f.connect()
+			c.send("*1\r\n$" + strconv.Itoa(size) + "\r\n")
+			go func() { replies <- c.read() }()
+		}
+		time.Sleep(time.Hour + time.Second)
+		require.Empty(f.t, replies)
+
+		start := time.Now()
+		require.Len(f.t, f.connect().call("ECHO", strings.Repeat("v", size)), size+2)
+		require.InDelta(f.t, web.BodyTimeout-time.Second, time.Since(start), float64(time.Millisecond))
+		require.Equal(f.t, "-"+errStalledInput.Error(), <-replies)
+	})
+}
+
+func TestStalledReaders_StayWithinMemory(t *testing.T) {
+	const size = 100 << 10
+	for _, command := range []string{"GET page\n", "GETEX page\n"} {
+		withFixture(t, func(f *fixture) {
+			f.write(putOp("page", strings.Repeat("v", size), 0))
+			for range 8 {
+				_, _ = io.WriteString(f.connect().conn, strings.Repeat(command, 75))
+				synctest.Wait()
+				require.Less(f.t, f.memoryUsed(), f.server.buffers.limit+kv.MaxRead+size)
+			}
+			require.True(f.t, f.server.buffers.isFull())
+
+			start := time.Now()
+			c := f.connect()
+			require.Equal(f.t, "1; -1", c.do("INCR a", "TTL a"))
+			require.Less(f.t, time.Since(start), time.Millisecond)
+
+			require.Len(f.t, c.do("GET page"), size+2)
+			require.Less(f.t, time.Since(start), 2*stalledReaderTime)
+		})
+	}
+}

@@ -1,0 +1,77 @@
+package redis
+
+import (
+	"slices"
+	"strings"
+)
+
+// unsupportedCommands lists the other commands of Redis 8.8, which get a [failure]. A test compares it with a real Redis.
+const unsupportedCommands = `
+	copy delex digest dump increx lcs migrate move msetex object randomkey restore restore-asking sort sort_ro substr swapdb
+	bitcount bitfield bitfield_ro bitop bitpos getbit setbit pfadd pfcount pfdebug pfmerge pfselftest
+	eval_ro evalsha_ro fcall fcall_ro function
+
+	hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hstrlen hvals
+	hexpire hexpireat hexpiretime hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl
+
+	blmove blmpop blpop brpop brpoplpush lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset ltrim
+	rpop rpoplpush rpush rpushx
+
+	sadd scard sdiff sdiffstore sinter sintercard sinterstore sismember smembers smismember smove spop srandmember srem
+	sscan sunion sunionstore
+
+	bzmpop bzpopmax bzpopmin zadd zcard zcount zdiff zdiffstore zincrby zinter zintercard zinterstore zlexcount zmpop
+	zmscore zpopmax zpopmin zrandmember zrange zrangebylex zrangebyscore zrangestore zrank zrem zremrangebylex
+	zremrangebyrank zremrangebyscore zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore zunion zunionstore
+
+	xack xackdel xadd xautoclaim xcfgset xclaim xdel xdelex xgroup xidmprecord xinfo xlen xnack xpending xrange xread
+	xreadgroup xrevrange xsetid xtrim
+
+	psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe
+
+	geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore
+	arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring
+	arscan arseek arset
+	vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim
+
+	acl bgrewriteaof bgsave debug failover hotkeys lastsave latency lolwut memory module monitor psync replconf replicaof
+	reset role save shutdown slaveof slowlog sync trimslots waitaof`
+
+// probeCommands lists the unsupported commands that clients try while they connect. They expect ERR, which a hosted or
+// standalone Redis also returns.
+const probeCommands = "asking cluster command config readonly readwrite"
+
+// unsupportedSubcommands lists the other subcommands of the supported commands.
+const unsupportedSubcommands = `
+	client|caching client|getredir client|help client|info client|kill client|list client|no-evict client|no-touch
+	client|pause client|reply client|tracking client|trackinginfo client|unblock client|unpause
+	script|debug script|help script|kill`
+
+// unknownName stands for the commands that Redis does not have either, in metrics and logs.
+const unknownName = "unknown"
+
+// rejectCommand returns the reply to a command that is not supported. It keeps Redis's wording, which clients look for to
+// fall back to older commands.
+func rejectCommand(cmd *command, name string) reply {
+	const format = "unknown command '%.64s': Understudy does not support it"
+
+	isModule := strings.Contains(name, ".") // such as JSON.GET
+	if cmd.support == unsupported || isModule {
+		return failuref(codeUnsupported, format, name)
+	}
+	return errorf(format, name)
+}
+
+// rejectSubcommand returns the reply to a subcommand that is not supported, or has the wrong number of arguments.
+func rejectSubcommand(args []string, supported ...string) reply {
+	const format = "unknown subcommand '%.64s': Understudy supports %s"
+
+	name := strings.ToLower(args[0] + "|" + args[1])
+	switch {
+	case slices.Contains(supported, strings.ToUpper(args[1])):
+		return wrongArity(name)
+	case slices.Contains(strings.Fields(unsupportedSubcommands), name):
+		return failuref(codeUnsupported, format, args[1], strings.Join(supported, ", "))
+	}
+	return errorf(format, args[1], strings.Join(supported, ", "))
+}

@@ -1,0 +1,42 @@
+package redis
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// phpredis mistakes ERR for a missing key, so a command of Redis that is missing here must get another code. The exceptions
+// are the commands that clients probe while they connect.
+func TestUnsupported_CoversRedisCommands(t *testing.T) {
+	requireReferenceRedis(t)
+	servers := startServers(t)
+	probes := []string{"asking", "cluster", "command", "config", "readonly", "readwrite"}
+
+	names := sendAlone(t, servers.redis, "COMMAND", "LIST").elements
+	require.NotEmpty(t, names)
+	for _, name := range names {
+		args := strings.Split(name.data, "|") // a command and its subcommand
+		r := sendAlone(t, servers.proxy, args...)
+
+		switch {
+		case slices.Contains(probes, args[0]):
+			require.Regexp(t, "^-ERR unknown command", r.String(), name.data)
+		case r.kind == '-' && !strings.HasPrefix(r.text, "UNSUPPORTED "): // It is supported, but probably lacks arguments.
+			require.Equal(t, sendAlone(t, servers.redis, args...).String(), r.String(), name.data)
+		}
+	}
+}
+
+// sendAlone sends a command on a new connection, and returns the reply.
+func sendAlone(t *testing.T, address string, args ...string) reply {
+	c := dial(t, address)
+	defer c.Close()
+
+	require.NoError(t, c.send(encodeArray(args...)))
+	r, err := c.read()
+	require.NoError(t, err, "%q", args)
+	return r
+}
