@@ -32,6 +32,7 @@ func newTestNode(t *testing.T) *node {
 	dir, err := datadir.Open(fs, "/node", rand.Reader)
 	require.NoError(t, err)
 	n := newNode(Options{Options: daemon.Options{Name: "app1", Listen: "app1:8081", Log: zerolog.Nop()}, Files: fs, WallClock: time.Now}, dir)
+	n.opts.Build.FeatureLevel = protocol.MaxSupportedLevel
 	n.replicas, err = openReplicas(replicaManagerOptions{Dir: dir, Files: fs, OnChange: func() {}, Log: zerolog.Nop()})
 	require.NoError(t, err)
 	n.createEndpoint(prometheus.NewRegistry())

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -125,6 +126,37 @@ func (u unpacked) upgrades(t *testing.T) {
 
 			require.NoError(t, tree(r.dir).write(file, fmt.Sprintf(content, 2), 0o600))
 			r.dpkg("--install", next)
+		}
+	})
+	t.Run("feature level", func(t *testing.T) {
+		const node, monitor = "var/lib/understudy/node/", "var/lib/understudy/monitor/"
+		const identity, snapshot = `  "maps": {`, `{"build":{"release":"0.5.0","feature_level":1},"epoch":1,"generations":{}`
+		for name, test := range map[string]struct {
+			files       map[string]string
+			statusLevel int
+			isAccepted  bool
+		}{
+			"only a proxy":         {nil, 0, true},
+			"unused monitor":       {map[string]string{monitor + "registry.db": `{"init":`}, 0, true},
+			"unfinalized node":     {map[string]string{node + "identity.json": identity}, 0, false},
+			"unfinalized spare":    {map[string]string{node + "identity.json": `"cluster":`}, 0, false},
+			"node that missed it":  {map[string]string{node + "identity.json": identity}, 1, true},
+			"finalized node":       {map[string]string{node + "identity.json": identity, node + "level.json": ""}, 0, true},
+			"unfinalized log":      {map[string]string{monitor + "registry.db": `{"promote":`}, 0, false},
+			"finalized log":        {map[string]string{monitor + "registry.db": `{"promote": {"raise_level":1}`}, 0, true},
+			"unfinalized snapshot": {map[string]string{monitor + "snapshots/1/state.bin": snapshot}, 0, false},
+			"finalized snapshot":   {map[string]string{monitor + "snapshots/1/state.bin": snapshot + `,"feature_level":1`}, 0, true},
+		} {
+			r := newDpkgRoot(t)
+			status := fmt.Sprintf("#!/bin/sh\necho '\"serving\": true, \"feature_level\": 1\n  \"feature_level\": %d'\n", test.statusLevel)
+			require.NoError(t, tree(r.dir).write("stubs/understudy", status, 0o755))
+			for file, content := range test.files {
+				require.NoError(t, tree(r.dir).write(file, content, 0o600))
+			}
+
+			text, err := r.tryDpkg("--install", next)
+			require.Equal(t, test.isAccepted, err == nil, "%s: %s", name, text)
+			require.Equal(t, !test.isAccepted, strings.Contains(text, "understudy cluster finish-upgrade"), name)
 		}
 	})
 	t.Run("missing files", func(t *testing.T) {

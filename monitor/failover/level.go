@@ -80,8 +80,10 @@ func (m *Monitor) runLevelWait(now time.Time) {
 	switch next := reg.CommonLevel(l.monitorLevel); {
 	case next == reg.FeatureLevel:
 		l.elapsed = 0
-	case !l.allResponding:
 	case reg.Generations.IsStale(): // It may lack nodes that run an older version.
+	case m.needsMinLevel() && (!l.allResponding || l.elapsed < m.cfg.LevelDelay):
+		m.raiseLevel(m.cfg.MinLevel, now)
+	case !l.allResponding:
 	case !reg.InUse():
 		l.elapsed = m.cfg.LevelDelay // Raise the level as soon as there is a primary.
 	case l.elapsed >= m.cfg.LevelDelay:
@@ -91,6 +93,13 @@ func (m *Monitor) runLevelWait(now time.Time) {
 	default:
 		l.counting = true
 	}
+}
+
+// needsMinLevel reports whether a new or rebuilt registry is still below the level without which nodes do not serve. It
+// cannot wait for an unresponsive monitor.
+func (m *Monitor) needsMinLevel() bool {
+	level := m.cfg.MinLevel
+	return m.reg.AwaitsLevel(level) || (m.reg.FeatureLevel < level && m.reg.InUse() && m.UsedLevel() >= level)
 }
 
 // raiseLevel emits [EffectRaiseLevel], at most once per ProposalTimeout.

@@ -240,3 +240,39 @@ func TestLevelWait_RollbackResetsItWithoutLeader(t *testing.T) {
 
 	f.requireLevelRisesAfter(testLevelDelay)
 }
+
+func TestMinLevel_IsReachedDespiteUnresponsiveMonitor(t *testing.T) {
+	f := newUpgradedFixture(t, registrytest.Initialized(t).Reg)
+	f.m.cfg.MinLevel = 1
+	f.m.SetMonitorLevel(1, false)
+	f.advance(2 * time.Second)
+	require.EqualValues(t, 1, f.reg.FeatureLevel, "new registry")
+
+	f = lostAtLevel1(t)
+	f.m.cfg.MinLevel = 1
+	f.m.SetMonitorLevel(1, false)
+	f.mustRebuild(rebuildA())
+	require.EqualValues(t, 1, f.reg.FeatureLevel, "rebuilt registry")
+}
+
+func TestMinLevel_DoesNotFinalizeUpgrade(t *testing.T) {
+	f := newUpgradedFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f.m.cfg.MinLevel = 1
+	f.requireLevelRisesAfter(testLevelDelay)
+
+	f = lostRegistry(t, "A", "B")
+	f.m.cfg.MinLevel = 1
+	request := rebuildA()
+	request.Force = true
+	f.requireRebuildRejected(request, problem.UnsupportedVersion, "has not reached feature level 1")
+}
+
+// A single node whose registry was just rebuilt looks new, but may hold data of level 0.
+func TestMinLevel_IsNotAwaitedByRebuiltRegistry(t *testing.T) {
+	f := lostAtLevel1(t)
+	f.m.SetMonitorLevel(1, false)
+	f.mustRebuild(rebuildA())
+
+	require.Zero(t, f.reg.FeatureLevel)
+	require.False(t, f.reg.AwaitsLevel(1))
+}

@@ -18,6 +18,8 @@ func (m *Monitor) Rebuild(req RebuildRequest, now time.Time) (*registry.Rebuild,
 	if err := m.checkReady(now); err != nil {
 		return nil, err
 	}
+
+	req.MinLevel = m.cfg.MinLevel
 	return rebuild.Plan(m.reg, m.Evidence(now), req)
 }
 

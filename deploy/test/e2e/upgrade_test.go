@@ -50,6 +50,9 @@ func preparePrevious() {
 			_, _ = buildPrevious(context.Background()) // the test reports an error
 		}
 	}
+	if needed, _ := regexp.MatchString(selected, "TestUpgrade_FromPreviousRelease"); needed {
+		_, _ = buildLevel0(context.Background()) // the test reports an error
+	}
 	if needed, _ := regexp.MatchString(selected, "TestMigration_FromFormat1"); needed {
 		_, _ = buildFormat1(context.Background()) // the test reports an error
 	}
@@ -85,6 +88,34 @@ func TestUpgrade_FromPreviousRelease(t *testing.T) {
 		u.finish()
 		u.becomeAsyncStandby("app2")
 		u.useClients("followed", u.previous.Client, binaries.Client)
+	})
+
+	// Each step writes keys with a TTL, which hold leases if that was before the finalization.
+	t.Run("with data of level 0", func(t *testing.T) {
+		level0, err := buildLevel0(t.Context())
+		require.NoError(t, err)
+		u := beginUpgrade(t, level0, func(_ *fixture, o *cluster.Options) { o.Secure = true })
+		oldestBackup := u.saveBackup()
+
+		u.previous = previous
+		for _, name := range []string{"m1", "app1", "app2", "m1", "app1"} { // The last two already run the previous release.
+			u.requireUnfinalizedRejected(name)
+		}
+		u.finalizeWithout("app2")
+		previousBackup := u.saveBackup()
+
+		u.upgrade("app1")
+		u.upgrade("m1")
+		u.restoreAsMap(binaries.Client, oldestBackup)
+		u.restoreAsMap(binaries.Client, previousBackup)
+		u.rollBack("app1", "m1", "app2")
+		u.finish()
+	})
+	t.Run("rollback of a new cluster", func(t *testing.T) {
+		u := beginUpgrade(t, binaries, func(*fixture, *cluster.Options) {})
+		u.previous = previous
+		u.rollBack("m1", "app1", "app2")
+		u.finish()
 	})
 }
 

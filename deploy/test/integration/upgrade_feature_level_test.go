@@ -77,38 +77,38 @@ func TestFeatureLevel_WaitsForAllProcesses(t *testing.T) {
 	run := sampledRunner(t)
 	for _, last := range []string{"m1", "m3", "app2"} {
 		run(last, func(t *testing.T) {
-			l := levels{"m1": 1, "m2": 2, "m3": 1, "app1": 1, "app2": 1}
-			l[last] = 0
+			l := levels{"m1": 2, "m2": 3, "m3": 2, "app1": 2, "app2": 2}
+			l[last] = 1
 			withCluster(t, l.options(), func(t *testing.T, c *cluster) {
 				time.Sleep(levelPropagationTime)
 				for name, p := range c.http.cluster().Programs {
 					require.Equal(t, l.program(name), p)
 				}
-				l.install(c, "m2", 1) // a downgrade is still possible
+				l.install(c, "m2", 2) // a downgrade is still possible
 				c.stopProcess(last)   // stopped processes also count
 				time.Sleep(levelPropagationTime)
-				require.Zero(t, c.http.cluster().FeatureLevel)
-				const older = "feature level 1 is inactive until all monitors and nodes support it: run the newer version on "
+				require.EqualValues(t, 1, c.http.cluster().FeatureLevel)
+				const older = "feature level 2 is inactive until all monitors and nodes support it: run the newer version on "
 				if c.nodes[last] != nil {
 					require.Equal(t, older+last, c.finding(diagnose.VersionSkew).Detail)
 					c.requireFinishUpgradeRejected(older + last)
 				} else {
 					require.Contains(t, c.findings(diagnose.UpgradePending)[0].NextStep, last+", whose version is unknown")
 					c.requireFinishUpgradeRejected("cannot determine the version of " + last)
-					l.install(c, last, 0)
+					l.install(c, last, 1)
 					require.Equal(t, older+last, c.finding(diagnose.VersionSkew).Detail)
 					c.requireFinishUpgradeRejected(older + last)
 				}
 
-				l.install(c, last, 1)
-				require.Zero(t, c.http.cluster().FeatureLevel)
+				l.install(c, last, 2)
+				require.EqualValues(t, 1, c.http.cluster().FeatureLevel)
 				view := uiserver.NewStatus("m1", c.http.cluster(), uiserver.AllPermissions())
 				require.Equal(t, webui.Healthy, view.Health, view.Problems)
 				require.Contains(t, view.Upgrade, "finalize it now: understudy cluster finish-upgrade")
 
-				require.JSONEq(t, `{"feature_level":1,"raised":true}`, string(c.finishUpgrade().body))
-				require.JSONEq(t, `{"feature_level":1,"raised":false}`, string(c.finishUpgrade().body))
-				require.EqualValues(t, 1, c.http.cluster().FeatureLevel)
+				require.JSONEq(t, `{"feature_level":2,"raised":true}`, string(c.finishUpgrade().body))
+				require.JSONEq(t, `{"feature_level":2,"raised":false}`, string(c.finishUpgrade().body))
+				require.EqualValues(t, 2, c.http.cluster().FeatureLevel)
 				require.Empty(t, c.findings(diagnose.VersionSkew, diagnose.UpgradePending))
 				c.verify()
 			})
@@ -147,17 +147,17 @@ func TestFeatureLevel_AdvancesAcrossLeaderChanges(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	const delay = 30 * time.Second
-	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0}
+	l := levels{"m1": 2, "m2": 2, "m3": 2, "app1": 2, "app2": 1}
 	o := l.options()
 	o.monitor = func(o *monitor.Options) {
 		o.Build, o.Protocol.LevelDelay, o.Protocol.GenerationInterval = l.program(o.Name), delay, time.Second
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		start := time.Now()
-		l.install(c, "app2", 1)
-		for c.http.cluster().FeatureLevel == 0 { // Replace each leader before the delay elapses.
+		l.install(c, "app2", 2)
+		for c.http.cluster().FeatureLevel == 1 { // Replace each leader before the delay elapses.
 			require.Less(t, time.Since(start), 3*delay)
-			l.install(c, c.leader(), 1)
+			l.install(c, c.leader(), 2)
 		}
 		require.Greater(t, time.Since(start), delay)
 	})
@@ -168,14 +168,14 @@ func TestFeatureLevel_SurvivesRebuild(t *testing.T) {
 	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
-	for _, level := range []protocol.FeatureLevel{1, 0} {
+	for _, level := range []protocol.FeatureLevel{2, 1} {
 		run(fmt.Sprint("level ", level), func(t *testing.T) {
-			l := levels{"m1": 1, "app1": 1, "app2": level}
+			l := levels{"m1": 2, "app1": 2, "app2": level}
 			o := l.options()
 			o.monitors = 1
 			withCluster(t, o, func(t *testing.T, c *cluster) {
 				require.Equal(t, level, c.http.cluster().FeatureLevel, "a new cluster should activate its level immediately")
-				l.install(c, "app2", 1)
+				l.install(c, "app2", 2)
 				c.crashFirstMonitor()
 				for _, name := range c.nodeNames() {
 					c.crash(name)
@@ -197,14 +197,14 @@ func TestFeatureLevel_SurvivesRebuild(t *testing.T) {
 func TestFeatureLevel_IsReportedImmediately(t *testing.T) {
 	t.Parallel()
 	const latency, interval = 10 * time.Millisecond, 2 * time.Second
-	l := levels{"m1": 1, "app1": 1, "app2": 0}
+	l := levels{"m1": 2, "app1": 2, "app2": 1}
 	o := l.options()
 	o.monitors = 1
 	o.settings = func(s *protocol.Settings) {
 		s.HeartbeatInterval, s.HeartbeatExpiry = protocol.Duration(interval), protocol.Duration(3*interval)
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		l.install(c, "app2", 1)
+		l.install(c, "app2", 2)
 		for _, node := range c.nodeNames() {
 			c.setLink(monitorName, node, memnet.Link{Delay: latency})
 		}

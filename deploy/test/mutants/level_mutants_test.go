@@ -34,7 +34,9 @@ func levelWaitMutants() []mutant.Mutant {
 		mutant.One("only a previously used level is restored immediately", wait, "min(next, m.UsedLevel())", "next"),
 		mutant.One("a rebuild rejects older nodes", "monitor/failover/internal/rebuild/rebuild.go", "used = max(used, n.Level)", "_ = n"),
 		mutant.One("an older node cannot join a rebuilt cluster", "monitor/failover/node.go",
-			"FeatureLevel: m.UsedLevel(), Liveness", "FeatureLevel: m.reg.FeatureLevel, Liveness"),
+			"max(m.UsedLevel(), m.cfg.MinLevel)", "max(m.reg.FeatureLevel, m.cfg.MinLevel)"),
+		mutant.One("a rebuild does not finalize an upgrade", "monitor/failover/internal/rebuild/rebuild.go", "used < minLevel", "false"),
+		mutant.One("a cluster that has served is not new", stored, "r.Committed[id].Seq > 0 || len(config.InSync) > 1", "id == 1"),
 		mutant.One("a delayed update does not undo a reset", stored, "min(u.Elapsed, reg.LevelWait)", "u.Elapsed"),
 	}
 }
