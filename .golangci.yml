@@ -228,7 +228,7 @@ linters:
         - name: indent-error-flow
         - name: package-comments
         - name: range
-        - name: receiver-naming # checks consistency; deploy/test/style checks the letter
+        - name: receiver-naming
         - name: redefines-builtin-id
         - name: superfluous-else
         - name: time-naming

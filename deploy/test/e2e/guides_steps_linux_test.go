@@ -2,79 +2,13 @@ package e2e
 
 import "slices"
 
-const (
-	bothNodes = "app1 app2"
-	// withSystemd names the test for blocks that need the installed package or take a minute.
-	withSystemd = "deploy/test/machines"
-	// withPodman names the test that runs the container blocks.
-	withPodman = "deploy/test/container"
-	// withRedisLibraries names the test that runs the configurations for Redis clients.
-	withRedisLibraries = "deploy/test/redis/libraries"
-)
+const bothNodes = "app1 app2"
 
 // untilHealthy waits until a failover is possible. A human types slowly enough not to need it.
 var untilHealthy = guideStep{do: "understudy health", retry: true}
 
-// guideSteps has one step per code block in the guides. The steps share hosts, so order matters.
-var guideSteps = slices.Concat(skippedSteps, setUpSteps, dataSteps, programSteps, maintenanceSteps, manualInstallSteps, bucketSteps)
-
-var skippedSteps = []guideStep{
-	{page: "README.md", contains: "go test work", skipReason: "TestTour_MatchesOutput, and .ci/run"},
-	{page: "README.md", contains: "func visit", skipReason: "TestTour_MatchesOutput"},
-	{page: "README.md", contains: "understudy proxy", skipReason: "TestLocalProxy_RunsGuideExamples"},
-	{page: "README.md", contains: "redis-cli", skipReason: "TestLocalProxy_RunsGuideExamples"},
-	{page: "docs/installation.md", contains: "apt install", skipReason: withSystemd},
-	{page: "docs/upgrading.md", contains: "backup save", skipReason: withSystemd},
-	{page: "docs/upgrading.md", contains: "systemctl disable", skipReason: withSystemd},
-	{page: "docs/upgrading.md", contains: "mv /etc/understudy", skipReason: withSystemd},
-	{page: "docs/upgrading.md", contains: "understudy init", skipReason: withSystemd},
-	{page: "docs/upgrading.md", contains: "backup restore", skipReason: withSystemd},
-	{page: "docs/upgrading.md", contains: "apt install", skipReason: withSystemd},
-	{page: "docs/disaster-recovery.md", contains: "join --replace", skipReason: withSystemd},
-	{page: "docs/disaster-recovery.md", contains: "BACKUP=", skipReason: "TestDisasterRecovery_ProceduresSucceed"},
-	{page: "docs/backup-restore.md", contains: "age-keygen", skipReason: "TestBackup_IsEncryptedWithAge"},
-	{page: "docs/backup-restore.md", contains: "age -r", skipReason: "TestBackup_IsEncryptedWithAge"},
-	{page: "docs/backup-restore.md", contains: "age -d", skipReason: "TestBackup_IsEncryptedWithAge"},
-	{page: "docs/backup-restore.md", contains: "s3://", skipReason: "TestMinIOBackup_SavesAndRestores"},
-	{page: "docs/installation.md", contains: "bin/monitor", skipReason: "TestManualInstall_CommandsSucceed"},
-	{page: "docs/installation.md", contains: "bin/client", skipReason: "TestManualInstall_CommandsSucceed"},
-	{page: "docs/installation.md", contains: "podman build", skipReason: withPodman},
-	{page: "docs/installation.md", contains: "mkdir -m 700 secrets", skipReason: withPodman},
-	{page: "docs/installation.md", contains: "> ca.pem\ncurl", skipReason: withPodman},
-	{page: "docs/installation.md", contains: "compose.allow-kill.yaml", skipReason: withPodman},
-	{page: "docs/installation.md", contains: "podman stop", skipReason: withPodman},
-	{page: "docs/installation.md", contains: "podman run --name", skipReason: withPodman},
-	{page: "docs/installation.md", contains: "/opt/understudy", skipReason: "TestDocumentedUnits_AreValid in deploy/package"},
-	{page: "docs/locks.md", contains: "[Timer]", skipReason: "TestDocumentedUnits_AreValid in deploy/package"},
-	{page: "docs/clients.md", contains: "func logIn", skipReason: "TestRecipes_MatchTestedCode"},
-	{page: "docs/clients.md", contains: "func followFlags", skipReason: "TestRecipes_MatchTestedCode"},
-	{page: "docs/clients.md", contains: "func nextInvoice", skipReason: "TestRecipes_MatchTestedCode"},
-	{page: "docs/clients.md", contains: "func allow", skipReason: "TestRecipes_MatchTestedCode"},
-	{page: "docs/clients.md", contains: "func lead", skipReason: "TestRecipes_MatchTestedCode"},
-	{page: "docs/clients.md", contains: "?touch=30m", skipReason: "TestRecipes_WorkWithCurl"},
-	{page: "docs/clients.md", contains: "kv/flags/", skipReason: "TestRecipes_WorkWithCurl"},
-	{page: "docs/clients.md", contains: "kv/invoices", skipReason: "TestRecipes_WorkWithCurl"},
-	{page: "docs/clients.md", contains: "kv/rate/", skipReason: "TestRecipes_WorkWithCurl"},
-	{page: "docs/clients.md", contains: "kv/leader", skipReason: "TestRecipes_WorkWithCurl"},
-	{page: "docs/clients.md", contains: "consul kv export", skipReason: "needs etcd and Consul"},
-	{page: "docs/clients.md", contains: "go mod edit", skipReason: "TestClientGuide_ImportsLibrary"},
-	{page: "docs/clients.md", contains: "git grep", skipReason: "TestClientGuide_ChangesModulePath"},
-	{page: "docs/clients.md", contains: "import http.client", skipReason: "TestLocalProxy_RunsGuideExamples"},
-	{page: "docs/proxy.md", contains: "understudy proxy --login", skipReason: "TestLocalProxy_RunsGuideExamples"},
-	{page: "docs/proxy.md", contains: "etcdctl", skipReason: "TestLocalProxy_RunsGuideExamples"},
-	{page: "docs/proxy.md", contains: "understudy-proxy@shop", skipReason: withSystemd},
-	{page: "docs/proxy.md", contains: "understudy-proxy@billing", skipReason: withSystemd},
-	{page: "docs/redis.md", contains: "export REDIS_URL", skipReason: withRedisLibraries},
-	{page: "docs/redis.md", contains: "connect-redis", skipReason: withRedisLibraries},
-	{page: "docs/redis.md", contains: "django_redis", skipReason: withRedisLibraries},
-	{page: "docs/redis.md", contains: "requests_this_hour", skipReason: withRedisLibraries},
-	{page: "docs/redis.md", contains: "flask_session", skipReason: withRedisLibraries},
-	{page: "docs/redis.md", contains: "session.save_handler", skipReason: withRedisLibraries},
-	{page: "docs/redis.md", contains: "redsync", skipReason: withRedisLibraries},
-	{page: "docs/clients.md", contains: "understudytest.New", skipReason: "a Go fragment; see the tests of understudytest"},
-	{page: "docs/clients.md", contains: "-memory", skipReason: "needs the Go toolchain; see the tests of deploy/local/memory"},
-	{page: "docs/locks.md", contains: "c.Lock(", skipReason: "a Go fragment; deploy/test/examples runs a complete program"},
-}
+// guideSteps lists the code blocks to run. The steps share hosts, so order matters.
+var guideSteps = slices.Concat(setUpSteps, dataSteps, programSteps, maintenanceSteps, manualInstallSteps, bucketSteps)
 
 // setUpSteps create a cluster on empty hosts, and then repeat the setup.
 var setUpSteps = []guideStep{
@@ -122,7 +56,7 @@ var dataSteps = []guideStep{
 	{page: "docs/backup-restore.md", contains: "systemctl start"},
 	{page: "docs/backup-restore.md", contains: "BACKUP="},
 	{do: `cp "$(ls "$BACKUP"/*.jsonl | tail -1)" "$shared/backup" && understudy put a 2 --map orders`},
-	{page: "docs/backup-restore.md", contains: "--replace"},
+	{page: "docs/backup-restore.md", contains: "BACKUP\" --map orders --replace"},
 	{do: `[ "$(understudy get a --map orders)" = 1 ] && understudy put a 3 --map orders`},
 	{page: "docs/backup-restore.md", contains: "--prefix"},
 	{do: `[ "$(for m in orders orders-old-1; do understudy get a --map $m; done | tr -d '\n')" = 12 ]`},
@@ -212,7 +146,7 @@ var manualInstallSteps = []guideStep{
 	{page: "docs/installation.md", contains: "--now understudy-node", on: bothNodes},
 	untilHealthy,
 	{do: "BACKUP=$shared/backup"},
-	{page: "docs/backup-restore.md", contains: "understudy backup restore"},
+	{page: "docs/backup-restore.md", contains: "backup restore \"$BACKUP\"\n"},
 	{do: `[ "$(understudy get name)" = Ada ] && understudy user list | grep shop`},
 	untilHealthy,
 

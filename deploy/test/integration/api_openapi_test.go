@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"net/http/httptest"
 	"regexp"
 	"slices"
 	"strconv"
@@ -366,4 +367,10 @@ func (f *openAPIFixture) loseNodes() {
 	f.eventually("the node runs", func() bool { return f.http.send("GET", address("app1")+"/livez", "").code() == "" })
 	f.expect(503, "GET", address("app1")+"/readyz", "")
 	f.expect(503, "GET", address("app1")+"/v1/maps/default", "")
+}
+
+func openAPIFile() []byte {
+	w := httptest.NewRecorder()
+	httpapi.ServeOpenAPI(w, nil)
+	return w.Body.Bytes()
 }

@@ -16,6 +16,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
+const root = "../../.."
+
 // docLink matches a doc link, capturing its target.
 var docLink = regexp.MustCompile(`[ (]\[\*?([A-Za-z]\w*(?:\.\w+){0,2})\]\B`)
 
@@ -102,4 +104,15 @@ func (s symbols) isDead(pkg, target string) bool {
 	// An unknown word in lower case may be a package of another module.
 	first, _, _ := strings.Cut(target, ".")
 	return s[first] || s[pkg+"."+first] || first != strings.ToLower(first)
+}
+
+// receiverType returns the name of the type to which a method belongs.
+func receiverType(f *ast.FuncDecl) (typeName string) {
+	ast.Inspect(f.Recv.List[0].Type, func(node ast.Node) bool {
+		if id, ok := node.(*ast.Ident); ok && typeName == "" {
+			typeName = id.Name
+		}
+		return true
+	})
+	return typeName
 }

@@ -1,5 +1,4 @@
 # This file is maintained by hand. After changing it, run:
-#   go generate ./deploy/test/internal/apiclient
 #   go test ./deploy/test/integration -run HTTPReference -update
 openapi: 3.0.3
 info:
