@@ -214,6 +214,7 @@ func (c Cluster) saveMap(
 // changes between pages. To get deadlines, the caller must wrap read with [withTTLs].
 func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.RangeResult, entries keySource, err error) {
 	r.End = kv.NoEnd
+	r.WithTTLs = true
 	var arrived time.Time // when the latest page was received
 	next := func() (*kv.RangeResult, error) {
 		// Pass a copy, because an abandoned attempt may still use the request after read has returned.

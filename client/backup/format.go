@@ -167,8 +167,9 @@ func newKeyLine(mapName string, n int, e *entry) keyLine {
 	if e.hasDeadline() {
 		l.Expires = e.expires.Add(time.Millisecond - 1).UTC().Format(expiresLayout) // Format rounds down.
 
-		// Level 0: the CLI of 0.4.0 ignores Expires.
-		l.Lease = inventedLease(n)
+		// The CLI of 0.4.0 ignores Expires, and needs a lease. Its ID is unique because a restore gives all keys of a
+		// lease the same TTL, and a granted lease is very unlikely to have it.
+		l.Lease = kv.MaxLeaseID - kv.LeaseID(kv.MaxInstant) - kv.LeaseID(n)
 	}
 	return l
 }

@@ -92,24 +92,22 @@ func (p PrefixRestore) selectKeys(m mapLine, entries keySource, restored *Map) k
 
 // put writes the entries of batch that have not expired in one transaction, and adds the outcome to restored.
 func (p PrefixRestore) put(ctx context.Context, batch []entry, restored *Map) error {
-	return withLeaseFallback(func(useLeases bool) error {
-		puts := p.newPuts(batch, useLeases)
-		if len(puts) > 0 {
-			res, err := p.Txn(ctx, kv.Txn{Then: puts})
-			if err != nil {
-				return err
-			}
-			restored.Revision = res.Revision
+	puts := p.newPuts(batch)
+	if len(puts) > 0 {
+		res, err := p.Txn(ctx, kv.Txn{Then: puts})
+		if err != nil {
+			return err
 		}
+		restored.Revision = res.Revision
+	}
 
-		restored.Keys += len(puts)
-		restored.SkippedExpired += len(batch) - len(puts)
-		return nil
-	})
+	restored.Keys += len(puts)
+	restored.SkippedExpired += len(batch) - len(puts)
+	return nil
 }
 
 // newPuts returns a put for each entry that has not expired.
-func (p PrefixRestore) newPuts(batch []entry, useLeases bool) []kv.Op {
+func (p PrefixRestore) newPuts(batch []entry) []kv.Op {
 	puts := make([]kv.Op, 0, len(batch))
 	for _, e := range batch {
 		put := kv.Op{Kind: kv.OpPut, Key: e.Key, Value: e.Value}
@@ -117,9 +115,6 @@ func (p PrefixRestore) newPuts(batch []entry, useLeases bool) []kv.Op {
 			put.TTL, put.Precise = e.remainingTTL(p.IgnoreAge), true
 			if put.TTL == 0 {
 				continue
-			}
-			if useLeases { // Level 0
-				put.TTL, put.Precise = kv.RoundTTL(put.TTL), false
 			}
 		}
 		puts = append(puts, put)

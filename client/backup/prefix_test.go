@@ -51,30 +51,20 @@ func TestPrefixRestore_PutsSelectedKeys(t *testing.T) {
 	expiring := func(key string, ttl time.Duration, precise bool) kv.Op {
 		return kv.Op{Kind: kv.OpPut, Key: key, Value: "v", TTL: ttl, Precise: precise}
 	}
-	withLease := []kv.Op{permanent, expiring("a/session", 21*time.Second, false)}
 
 	for name, c := range map[string]struct {
 		ignoreAge bool
-		rejection problem.Code // of a transaction with deadlines
 		want      []kv.Op
 	}{
 		"remaining TTL": {want: []kv.Op{permanent, expiring("a/session", 20001*time.Millisecond, true)}},
 		"ignore age": {ignoreAge: true, want: []kv.Op{
 			expiring("a/expired", 6*time.Second, true), permanent, expiring("a/session", 31*time.Second, true),
 		}},
-		"level 0":       {rejection: problem.UnsupportedVersion, want: withLease},
-		"version 0.4.0": {rejection: problem.BadRequest, want: withLease},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f := newPrefixFixture()
 				f.IgnoreAge = c.ignoreAge
-				f.reject = func(txn *kv.Txn) error {
-					if c.rejection != "" && txn.NeedsDeadlines() {
-						return problem.Errorf(c.rejection, "rejected")
-					}
-					return nil
-				}
 
 				saved := time.Now().Add(-10 * time.Second)
 				lock := backupEntry("a/lock", "")

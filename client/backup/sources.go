@@ -91,7 +91,7 @@ func (s *sources) primaryReader(m wire.MapSource) (_ kv.Read, release func()) {
 			ctx, cancel = context.WithTimeout(ctx, timeout)
 			defer cancel()
 		}
-		page, err := withTTLs(primary.Range)(ctx, r)
+		page, err := primary.Range(ctx, r)
 		if err != nil {
 			s.failedPrimaries[m.Primary] = true
 		}
@@ -144,6 +144,6 @@ func (s *sources) connect(address string, id protocol.MapID, timeout time.Durati
 	return func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
-		return withTTLs(client.Range)(ctx, r)
+		return client.Range(ctx, r)
 	}, client.Close
 }

@@ -58,7 +58,7 @@ func (s *stage) fill(ctx context.Context, m mapLine, entries keySource) error {
 	}
 	m.Keys -= s.SkippedExpired
 
-	first, staged, err := readPages(ctx, withTTLs(primary.Range), kv.RangeRequest{Map: s.mapID, Source: kv.FromStage})
+	first, staged, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: s.mapID, Source: kv.FromStage})
 	if err != nil {
 		return err
 	}
@@ -79,11 +79,8 @@ func (s *stage) addKeys(ctx context.Context, primary kv.Service, entries keySour
 	var staged []kv.BackupEntry
 
 	return entries.forEachBatch(func(batch []entry) error {
-		err := withLeaseFallback(func(useLeases bool) error {
-			staged = s.appendStaged(staged[:0], batch, leases, useLeases)
-			return s.send(ctx, primary, kv.Restore{Step: kv.StepAdd, Entries: staged})
-		})
-		if err != nil {
+		staged = s.appendStaged(staged[:0], batch, leases)
+		if err := s.send(ctx, primary, kv.Restore{Step: kv.StepAdd, Entries: staged}); err != nil {
 			return err
 		}
 
@@ -97,16 +94,13 @@ func (s *stage) addKeys(ctx context.Context, primary kv.Service, entries keySour
 
 // appendStaged appends the entries of batch that have not expired, in the form in which to stage them. The caller must
 // send them immediately, because the primary counts their TTLs from the step.
-func (s *stage) appendStaged(staged []kv.BackupEntry, batch []entry, leases *leaseIDs, useLeases bool) []kv.BackupEntry {
+func (s *stage) appendStaged(staged []kv.BackupEntry, batch []entry, leases *leaseIDs) []kv.BackupEntry {
 	for _, e := range batch {
 		switch {
 		case e.hasDeadline():
 			e.TTL = e.remainingTTL(s.ignoreAge)
 			if e.TTL == 0 {
 				continue
-			}
-			if useLeases { // Level 0
-				e.Lease, e.TTL = leases.next(), kv.RoundTTL(e.TTL)
 			}
 		case e.Lease != 0:
 			l := leases.replace(kv.Lease{ID: e.Lease, TTL: e.TTL})
@@ -127,17 +121,12 @@ func newLeaseIDs() *leaseIDs {
 	return &leaseIDs{last: rand.N(kv.MaxLeaseID / 2), replaced: map[kv.LeaseID]kv.Lease{}}
 }
 
-// next returns an unused ID.
-func (l *leaseIDs) next() kv.LeaseID {
-	l.last++
-	return l.last
-}
-
 // replace returns the lease that stands for saved. All calls with the same ID return the same lease.
 func (l *leaseIDs) replace(saved kv.Lease) kv.Lease {
 	restored, ok := l.replaced[saved.ID]
 	if !ok {
-		restored = kv.Lease{ID: l.next(), TTL: saved.TTL}
+		l.last++
+		restored = kv.Lease{ID: l.last, TTL: saved.TTL}
 		l.replaced[saved.ID] = restored
 	}
 	return restored
@@ -208,11 +197,6 @@ type digest struct {
 }
 
 func (d *digest) add(e kv.BackupEntry) {
-	// Level 0: a page that was read without TTLs has invented leases, whose IDs are far above those of [leaseIDs].
-	if e.Lease >= lowestServerInventedLease {
-		e.Lease = kv.DeadlineLease
-	}
-
 	// The map assigns a new modification revision, and deadlines run in the stage, so neither can be compared.
 	e.Mod = 0
 	if e.Lease == kv.DeadlineLease {

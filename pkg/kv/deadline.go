@@ -1,7 +1,6 @@
 package kv
 
 import (
-	"slices"
 	"time"
 )
 
@@ -35,16 +34,6 @@ type Expiry struct {
 func (e Expiry) Remaining() time.Duration {
 	// The clock is rounded down, so up to a millisecond has passed since Now.
 	return max(0, e.Deadline.Sub(e.Now+1))
-}
-
-// NeedsDeadlines reports whether any branch of t uses [Op.Precise] or [TargetDeadline], which a map rejects until its
-// cluster has reached the feature level of deadlines.
-func (t *Txn) NeedsDeadlines() bool {
-	comparesDeadline := func(c Cond) bool { return c.Target == TargetDeadline }
-	needsDeadlines := func(op Op) bool { return op.Precise || (op.Kind == OpTxn && op.Txn.NeedsDeadlines()) }
-
-	return slices.ContainsFunc(t.If, comparesDeadline) ||
-		slices.ContainsFunc(t.Then, needsDeadlines) || slices.ContainsFunc(t.Else, needsDeadlines)
 }
 
 // ttlUnit returns the unit of a TTL: milliseconds if it is precise, and otherwise seconds.

@@ -1,13 +1,10 @@
 package kv
 
 import (
-	"context"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"understudy.example/pkg/problem"
 )
 
 func TestPrecise_IsValidated(t *testing.T) {
@@ -52,23 +49,6 @@ func TestHash_DistinguishesMillisecondsFromSeconds(t *testing.T) {
 	seconds := &Txn{Then: []Op{{Kind: OpPut, Key: "k", TTL: 5 * time.Second}}}
 	milliseconds := &Txn{Then: []Op{{Kind: OpPut, Key: "k", TTL: 5 * time.Millisecond, Precise: true}}}
 	require.NotEqual(t, seconds.Hash(), milliseconds.Hash())
-}
-
-func TestRangeWithTTLs_FallsBackOnlyIfRejected(t *testing.T) {
-	for code, wantRequests := range map[problem.Code][]bool{problem.BadRequest: {true, false}, problem.NoPrimary: {true}} {
-		var requests []bool
-		read := func(_ context.Context, r *RangeRequest) (*RangeResult, error) {
-			requests = append(requests, r.WithTTLs)
-			if r.WithTTLs {
-				return nil, problem.Errorf(code, "failed")
-			}
-			return new(RangeResult), nil
-		}
-
-		_, err := RangeWithTTLs(t.Context(), read, RangeRequest{Key: "k"})
-		require.Equal(t, code == problem.BadRequest, err == nil)
-		require.Equal(t, wantRequests, requests)
-	}
 }
 
 func TestInstant_SubDoesNotOverflow(t *testing.T) {

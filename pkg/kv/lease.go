@@ -11,9 +11,6 @@ import (
 // A lease expires if it is not renewed within its TTL, and the map then deletes all keys attached to it. Leases are
 // meant for locks: they may expire late, because they do not run while their holder cannot renew them. A put with a
 // TTL needs no lease, and gives its key a deadline.
-//
-// Level 0: until an upgrade from 0.4.0 is finalized, such a put grants a per-key lease instead, which is also revoked
-// when its last key is detached.
 type LeaseID uint64
 
 // MaxLeaseID is the largest lease ID. The etcd API represents lease IDs as signed integers.

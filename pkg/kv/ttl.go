@@ -61,22 +61,6 @@ type TTLResult struct {
 	Remaining time.Duration // lower bound on the time until expiry
 }
 
-// RangeWithTTLs reads the first page of r with [RangeRequest.WithTTLs].
-//
-// Level 0: if the server rejects that, it reads the page without the option, and Details may then be nil. Such a
-// server runs 0.4.0, and has no deadlines.
-func RangeWithTTLs(ctx context.Context, read Read, r RangeRequest) (*RangeResult, error) {
-	withTTLs := r
-	withTTLs.WithTTLs = true
-	page, err := read(ctx, &withTTLs)
-	if problem.CodeOf(err) != problem.BadRequest {
-		return page, err
-	}
-
-	r.WithTTLs = false
-	return read(ctx, &r)
-}
-
 // maxTTLAttempts bounds how often [ReadTTL] starts over because the key's lease has ended.
 const maxTTLAttempts = 100
 
@@ -84,7 +68,7 @@ const maxTTLAttempts = 100
 // so for a key with a lease it makes a second request, and starts over if the lease has ended in between.
 func ReadTTL(ctx context.Context, s Service, id MapID, key string) (TTLResult, error) {
 	for range maxTTLAttempts {
-		page, err := RangeWithTTLs(ctx, s.Range, RangeRequest{Map: id, Key: key})
+		page, err := s.Range(ctx, &RangeRequest{Map: id, Key: key, WithTTLs: true})
 		if err != nil {
 			return TTLResult{}, err
 		}
@@ -97,9 +81,6 @@ func ReadTTL(ctx context.Context, s Service, id MapID, key string) (TTLResult, e
 		page.Close()
 		if lease == 0 {
 			return TTLResult{Header: page.Header}, nil
-		}
-		if lease == DeadlineLease && page.Details == nil {
-			continue // The upgrade was finalized between the two attempts of RangeWithTTLs.
 		}
 		if lease == DeadlineLease {
 			return TTLResult{Header: page.Header, Expires: true, Remaining: page.Details.TTLs[0]}, nil

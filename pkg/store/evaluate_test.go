@@ -272,14 +272,11 @@ type mapModel struct {
 	entries  map[string]kv.Entry
 	revision kv.Revision
 
-	now       kv.Instant // the expiry clock, or 0 at feature level 0
+	now       kv.Instant // the expiry clock
 	deadlines map[string]kv.Instant
 
 	writes          []*kv.Op              // the puts and deletes of the current transaction
 	deadlinesBefore map[string]kv.Instant // as of the start of the current transaction
-	// newLease returns the ID of the lease that the current transaction granted for key. It is random, so the model has
-	// to ask the map.
-	newLease func(key string) kv.LeaseID
 }
 
 func entriesInRange(entries map[string]kv.Entry, key, end string) (found []*kv.Entry) {
@@ -347,7 +344,7 @@ func (m *mapModel) rejection(before map[string]kv.Entry) (code problem.Code) {
 	return code
 }
 
-// put executes a put, an increment or a touch. All generated values are numbers, and all leases are private.
+// put executes a put, an increment or a touch. All generated values are numbers.
 func (m *mapModel) put(op *kv.Op, changed *[]*kv.Entry) (r kv.OpResult) {
 	old, exists := m.entries[op.Key]
 	e := kv.Entry{Key: op.Key, Value: op.Value, Create: m.revision + 1, Mod: m.revision + 1, Version: old.Version + 1}
@@ -360,7 +357,7 @@ func (m *mapModel) put(op *kv.Op, changed *[]*kv.Entry) (r kv.OpResult) {
 
 	switch {
 	case op.Increment && exists:
-	case op.TTL != 0 && m.now != 0:
+	case op.TTL != 0:
 		m.deadlines[op.Key] = m.now + 1 + kv.Instant(op.TTL/time.Millisecond)
 		e.Lease = kv.DeadlineLease
 	default:
@@ -371,7 +368,7 @@ func (m *mapModel) put(op *kv.Op, changed *[]*kv.Entry) (r kv.OpResult) {
 	case op.KeepValue && old.Lease != 0:
 		return r
 	case op.KeepValue:
-		e.Value, e.Lease = old.Value, cmp.Or(e.Lease, m.newLease(op.Key))
+		e.Value = old.Value
 		r.Entries = []*kv.Entry{&e}
 	case op.Increment:
 		current, _ := strconv.ParseInt(old.Value, 10, 64)
@@ -478,7 +475,7 @@ func (g txnGenerator) txn(depth int) *kv.Txn {
 		if c.Target != kv.TargetValue {
 			c.Value, c.Numbers = "", []uint64{uint64(g.IntN(2)) * g.Uint64N(uint64(g.revision)+2)}
 		}
-		if g.now != 0 && c.Target != kv.TargetValue && g.IntN(4) == 0 {
+		if c.Target != kv.TargetValue && g.IntN(4) == 0 {
 			c.Target, c.Numbers = kv.TargetDeadline, []uint64{uint64(g.IntN(2)) * uint64(g.now.Add(g.ttl()))}
 		}
 		t.If = append(t.If, c)
@@ -501,7 +498,7 @@ func (g txnGenerator) ops(depth int) (ops []kv.Op) {
 			if g.IntN(4) == 0 {
 				op = touch(op.Key)
 			}
-			if g.now != 0 && g.IntN(2) == 0 {
+			if g.IntN(2) == 0 {
 				op.TTL, op.Precise = g.ttl(), true
 			}
 		case kv.OpDelete:
@@ -510,7 +507,7 @@ func (g txnGenerator) ops(depth int) (ops []kv.Op) {
 			}
 		case kv.OpRange:
 			op.Prev, op.Limit = false, g.IntN(5)
-			op.Precise = g.now != 0 && op.End == "" && g.IntN(2) == 0
+			op.Precise = op.End == "" && g.IntN(2) == 0
 		case kv.OpTxn:
 			if depth == 3 {
 				continue
@@ -525,7 +522,6 @@ func (g txnGenerator) ops(depth int) (ops []kv.Op) {
 
 // TestTxn_MatchesReferenceModel executes random transactions and compares every response and state with the model. A
 // second map applies the records and is periodically reloaded from its snapshot. Its state must remain identical.
-// Even seeds run with deadlines, and odd seeds at feature level 0.
 func TestTxn_MatchesReferenceModel(t *testing.T) {
 	type exchange struct {
 		txn *kv.Txn
@@ -534,7 +530,6 @@ func TestTxn_MatchesReferenceModel(t *testing.T) {
 	for seed := range testsize.Choose[uint64](2, 5) {
 		gen, m, standby := txnGenerator{Rand: rand.New(rand.NewPCG(seed, 3)), revision: kv.Empty}, NewMap(), NewMap()
 		model := &mapModel{entries: map[string]kv.Entry{}, revision: kv.Empty, deadlines: map[string]kv.Instant{}}
-		model.newLease = func(key string) kv.LeaseID { return byKey(&m.state)[key].Lease }
 		write(t, m, del("absent")) // produces no record
 		for _, m := range []*Map{m, standby} {
 			err := m.ApplyEpochStart(at(1, 1), nil)
@@ -542,10 +537,8 @@ func TestTxn_MatchesReferenceModel(t *testing.T) {
 		}
 		var responses []exchange
 		for n := range uint64(1500) {
-			if seed%2 == 0 {
-				gen.now += kv.Instant(1 + gen.IntN(2))
-				model.now = gen.now
-			}
+			gen.now += kv.Instant(1 + gen.IntN(2))
+			model.now = gen.now
 			txn := gen.txn(1)
 			txn.ID = serial(n+1, 1)
 			if txn.Check() != nil {

@@ -50,7 +50,7 @@ func (m *Map) NextExpiry() kv.Instant {
 // it is measured. The previous primary's records do not count: a standby may be ahead of this primary by their
 // difference in replication delay, and would expire the key that much too early.
 func (m *Map) mustAnnounceClock(t *kv.Txn, now kv.Instant) bool {
-	if now == 0 || (m.announced != 0 && now.Sub(m.announced) < ExpiryInterval) {
+	if m.announced != 0 && now.Sub(m.announced) < ExpiryInterval {
 		return false
 	}
 	return anyOp(t, func(op *kv.Op) bool { return (op.Kind == kv.OpPut && op.TTL != 0) || op.Kind == kv.OpRestore })

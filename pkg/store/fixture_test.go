@@ -27,13 +27,16 @@ func allKeys(kind kv.OpKind) kv.Op { return kv.Op{Kind: kind, End: kv.NoEnd} }
 
 func newTxn(ops ...kv.Op) *kv.Txn { return &kv.Txn{Then: ops} }
 
-// execute runs txn as the next record, using its seq as the time.
+// execute runs txn as the next record, using its seq as the time. An expiry record precedes it if necessary.
 func execute(t testing.TB, m *Map, txn *kv.Txn) Evaluation {
 	t.Helper()
 	require.NoError(t, txn.Check())
 	pos := at(max(1, m.position.Epoch), m.position.Seq+1)
 	eval, _, err := m.Execute(txn, pos, int64(pos.Seq), nil)
 	require.NoError(t, err)
+	if eval.IsExpiry {
+		return execute(t, m, txn)
+	}
 	return eval
 }
 

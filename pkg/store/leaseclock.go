@@ -187,7 +187,7 @@ func (e *executor) grantSeq() protocol.Seq {
 
 // CoversRenewal reports whether every later epoch would honor a renewal that arrived when the records up to ackedSeq had
 // been responded to. That holds if the lease is marked as renewed, or if a later record granted it, because it then starts
-// after the renewal. Without the second case, the lease of a key that is constantly overwritten could never be renewed.
+// after the renewal.
 func (s *state) CoversRenewal(id kv.LeaseID, ackedSeq protocol.Seq) bool {
 	l, _ := s.leases.get(id)
 	return !l.isUnrenewed() || l.grantSeq > ackedSeq
@@ -206,14 +206,12 @@ func (s *state) IsCheckpointDue(elapsed time.Duration) bool {
 }
 
 // NeedsFirstCheckpoint reports whether t may add leases to a map that has never been checkpointed. Unless a checkpoint
-// precedes t, those leases restart in every epoch. clock is as in [NextRecord].
-func (s *state) NeedsFirstCheckpoint(t *kv.Txn, clock kv.Instant) bool {
+// precedes t, those leases restart in every epoch.
+func (s *state) NeedsFirstCheckpoint(t *kv.Txn) bool {
 	if s.clock.running {
 		return false
 	}
 
-	grants := func(op *kv.Op) bool {
-		return op.Kind == kv.OpGrant || (op.TTL != 0 && clock == 0) // Level 0: a put with a TTL grants a lease.
-	}
+	grants := func(op *kv.Op) bool { return op.Kind == kv.OpGrant }
 	return anyOp(t, grants) || (s.stage != nil && s.stage.leases.len() > 0 && t.HasRestore())
 }

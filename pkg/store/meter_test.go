@@ -125,7 +125,7 @@ func TestMeter_InterruptedWriteChangesNothing(t *testing.T) {
 		txn = withID(kv.ID{Key: "mine"}, txn)
 		uninterrupted := before.Map(0)
 		want := execute(t, uninterrupted, txn)
-		next := NextRecord{Position: uninterrupted.position, Time: uninterrupted.time}
+		next := NextRecord{Position: uninterrupted.position, Time: uninterrupted.time, Clock: 1}
 		for calls, stopped := 0, true; stopped; calls++ {
 			m, meter := before.Map(0), NewMeter(5000, &failingPacer{calls})
 			got, record, err := m.ExecuteMetered(&meter, txn, next, nil)
@@ -213,14 +213,13 @@ func TestMeter_PacesRevocationsOfDeletedKeys(t *testing.T) {
 	for i := range keys {
 		puts = append(puts, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("s/", i), TTL: time.Hour})
 	}
-	_, _, err := m.Execute(newTxn(puts...), at(1, 1), 1, nil)
-	require.NoError(t, err)
+	applyLevel0(t, m, puts...)
 	require.Equal(t, keys, m.LeaseCount())
 
 	leasesAtLastPace := keys
 	meter := NewMeter(0, pacerFunc(func() { leasesAtLastPace = m.LeaseCount() }))
 	deleteAll := newTxn(kv.Op{Kind: kv.OpDelete, Key: "s/", End: "s0"})
-	_, _, err = m.ExecuteMetered(&meter, deleteAll, NextRecord{Position: at(1, 2), Time: 1}, nil)
+	_, _, err := m.ExecuteMetered(&meter, deleteAll, NextRecord{Position: at(1, 2), Time: 1, Clock: 1}, nil)
 
 	require.NoError(t, err)
 	require.Less(t, leasesAtLastPace, keys/2)

@@ -55,11 +55,10 @@ func TestIncrement_SetsTTLOnlyOnCreation(t *testing.T) {
 	first := execute(t, m, newTxn(op))
 	require.Equal(t, kv.OpResult{Number: 1}, first.Outcome.Op(0))
 
+	op.TTL = time.Hour
 	second := execute(t, m, &kv.Txn{If: []kv.Cond{kv.Exists("n")}, Then: []kv.Op{op}})
 	require.Equal(t, kv.OpResult{Number: 2}, second.Outcome.Op(0))
-	require.Empty(t, second.Granted)
-	require.Empty(t, second.Locks)
-	require.Equal(t, first.Granted[0].ID, byKey(&m.state)["n"].Lease)
+	require.Equal(t, deadlineAfter(m.ExpiryClock(), time.Minute), m.NextDeadline())
 }
 
 func TestIncrement_RetryReturnsOriginalSum(t *testing.T) {
@@ -79,19 +78,19 @@ func TestIncrement_RetryReturnsOriginalSum(t *testing.T) {
 	}
 }
 
-// The first touch attaches a lease, and the second only grants it again.
+// The first touch adds a deadline, and the second only moves it.
 func TestTouch_RewritesKeyAtMostOnce(t *testing.T) {
 	m := NewMap()
-	write(t, m, put("k", "the value"))
+	write(t, m, put("k", "the value"), putWithTTL("announces the clock"))
 
-	for _, reused := range []bool{false, true} {
+	for range 2 {
 		eval, record, err := m.Execute(newTxn(touch("k")), at(1, m.position.Seq+1), 0, nil)
 		require.NoError(t, err)
 		require.True(t, eval.Recorded && eval.Wrote())
 		require.NotContains(t, string(record), "the value")
 
 		entry := byKey(&m.state)["k"]
-		require.Equal(t, []Grant{{entry.Lease, time.Hour, reused}}, eval.Granted)
+		require.Equal(t, kv.DeadlineLease, entry.Lease)
 		require.Equal(t, kv.OpResult{Entries: []*kv.Entry{&entry}}, eval.Outcome.Op(0))
 		require.Equal(t, kv.Revision(3), m.Revision())
 		require.Equal(t, []*kv.Entry{&entry}, changedAfter(m, 2))
@@ -108,35 +107,4 @@ func TestTouch_BoundsRewrittenValues(t *testing.T) {
 
 	require.Equal(t, problem.TooLarge, problem.CodeOf(execute(t, m, newTxn(touches...)).Err))
 	write(t, m, touches[:8]...)
-	write(t, m, touches...) // Only the last key is still rewritten.
-}
-
-// A new TTL must not affect other keys, the holder of an explicit lease, or a lease that predates a forced failover.
-func TestLease_IsReusedOnlyIfPrivate(t *testing.T) {
-	for _, op := range []kv.Op{touch("k"), {Kind: kv.OpPut, Key: "k", TTL: time.Hour}} {
-		for _, kind := range []string{"private", "shared", "shared by the transaction", "explicit", "non-renewable"} {
-			m := NewMap()
-			write(t, m, putWithTTL("k"))
-			attach := kv.Op{Kind: kv.OpPut, Key: "other", Lease: byKey(&m.state)["k"].Lease}
-
-			ops := []kv.Op{op}
-			switch kind {
-			case "shared":
-				write(t, m, attach)
-			case "shared by the transaction":
-				ops = append(ops, kv.Op{Kind: kv.OpTxn, Txn: newTxn(attach)})
-			case "explicit":
-				write(t, m, grant(7))
-				write(t, m, kv.Op{Kind: kv.OpPut, Key: "k", Lease: 7})
-			case "non-renewable":
-				require.NoError(t, m.ApplyEpochStart(at(2, m.position.Seq+1), AppendFork(nil, kv.Empty)))
-			}
-
-			before := byKey(&m.state)["k"].Lease
-			write(t, m, ops...)
-			after := byKey(&m.state)["k"].Lease
-			require.Equal(t, kind == "private", before == after, kind)
-			require.Equal(t, LeaseTime{TTL: time.Hour}, m.LeaseTime(after), kind)
-		}
-	}
 }

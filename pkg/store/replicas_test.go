@@ -50,9 +50,9 @@ func TestReplicas_AgreeOnRandomHistories(t *testing.T) {
 				f.profile = []byte(profiles[f.IntN(len(profiles))])
 			}
 			f.restores = seed%3 == 0
-			upgradeAt := []int{steps, 0, steps / 3}[(seed+seed/3)%3]
+			level0Steps := []int{steps / 2, 0, steps / 3}[(seed+seed/3)%3]
 			for i := range steps {
-				f.hasDeadlines = i >= upgradeAt
+				f.hasLevel0Puts = i < level0Steps && f.profile == nil
 				f.step()
 			}
 			f.replicate()
@@ -75,18 +75,18 @@ const manyKeys = 400
 type historyFixture struct {
 	*testing.T
 	*rand.Rand
-	m, standby   *Map
-	epoch        protocol.Epoch
-	now          int64
-	startSeq     protocol.Seq // start seq of the latest session
-	serial       uint64       // latest serial in that session
-	keys         int          // size of the key space
-	size         int          // typical value size
-	leases       []kv.LeaseID
-	profile      []byte // nil if there is no profile
-	restores     bool
-	hasDeadlines bool // the cluster has reached the feature level
-	leaseModel   leaseTimeModel
+	m, standby    *Map
+	epoch         protocol.Epoch
+	now           int64
+	startSeq      protocol.Seq // start seq of the latest session
+	serial        uint64       // latest serial in that session
+	keys          int          // size of the key space
+	size          int          // typical value size
+	leases        []kv.LeaseID
+	profile       []byte // nil if there is no profile
+	restores      bool
+	hasLevel0Puts bool // some records give a key a lease of its own
+	leaseModel    leaseTimeModel
 
 	states      []pastState // the state after each change
 	log         []change    // every change
@@ -291,7 +291,11 @@ func (f *historyFixture) step() {
 		f.leaseRecord(pos)
 		return
 	}
-	if f.hasDeadlines && f.IntN(12) == 0 {
+	if f.hasLevel0Puts && f.IntN(4) == 0 {
+		f.putAtLevel0()
+		return
+	}
+	if f.IntN(12) == 0 {
 		next := f.nextRecord()
 		eval, payload, err := f.m.Expire(f.m.EarliestDueKeys(next.Clock), next, nil)
 		require.NoError(f, err)
@@ -353,11 +357,19 @@ func (f *historyFixture) step() {
 }
 
 func (f *historyFixture) nextRecord() NextRecord {
-	next := NextRecord{Position: at(f.epoch, f.m.position.Seq+1), Time: f.now}
-	if f.hasDeadlines {
-		next.Clock = kv.Instant(1).Add(time.Duration(f.now))
-	}
-	return next
+	return NextRecord{Position: at(f.epoch, f.m.position.Seq+1), Time: f.now, Clock: kv.Instant(1).Add(time.Duration(f.now))}
+}
+
+// putAtLevel0 gives a random key a lease of its own on both replicas.
+func (f *historyFixture) putAtLevel0() {
+	op := putWithTTL(f.key())
+	applyLevel0(f.T, f.m, op)
+	applyLevel0(f.T, f.standby, op)
+
+	id := byKey(&f.m.state)[op.Key].Lease
+	f.leases = append(f.leases, id)
+	f.leaseModel.recordGrants(f.m, &Applied{Granted: []Grant{{ID: id}}})
+	f.recordChanges()
 }
 
 // applyExpiry replicates an expiry record, and records its deletions in the model.
@@ -587,7 +599,7 @@ func (f *historyFixture) backupEntries(staged *stage) (all []kv.BackupEntry) {
 		if f.IntN(3) == 0 {
 			e.Lease, e.TTL = f.lease(), []time.Duration{kv.MinTTL, kv.MaxTTL}[f.IntN(2)]
 		}
-		if f.IntN(4) == 0 && (f.hasDeadlines || f.IntN(50) == 0) {
+		if f.IntN(4) == 0 {
 			e.Lease, e.TTL = kv.DeadlineLease, []time.Duration{time.Millisecond, time.Minute, kv.MaxTTL}[f.IntN(3)]
 		}
 		if e.Key > staged.lastKey() {

@@ -315,8 +315,9 @@ func TestBackup_BoundsHistoricalReaderMemory(t *testing.T) {
 		for i := range ops {
 			ops[i] = putWithTTL(fmt.Sprintf("k%05d", i))
 		}
-		write(t, m, putWithTTL("a"), put("b", strings.Repeat("v", kv.PageBytes)))
-		write(t, m, ops...)
+		applyLevel0(t, m, putWithTTL("a"))
+		write(t, m, put("b", strings.Repeat("v", kv.PageBytes)))
+		applyLevel0(t, m, ops...)
 		at := m.Revision()
 		write(t, m, ops...)
 		v := m.ReadView()
@@ -348,11 +349,12 @@ func TestBackup_IncludesTTLsOfRevokedLeases(t *testing.T) {
 	write(t, m, grant(7))
 	write(t, m, grant(8))
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "detached", Lease: 7}, put("plain", ""))
-	write(t, m, kv.Op{Kind: kv.OpPut, Key: "revoked", Lease: 8}, token(24*time.Hour), putWithTTL("unchanged"))
+	write(t, m, kv.Op{Kind: kv.OpPut, Key: "revoked", Lease: 8})
+	applyLevel0(t, m, token(24*time.Hour), putWithTTL("unchanged"))
 	request := &kv.RangeRequest{End: kv.NoEnd, Source: kv.ForBackup, At: m.Revision()}
 	loadedBefore := reload(t, m)
 	for _, m := range []*Map{m, loadedBefore} {
-		write(t, m, token(time.Hour))
+		applyLevel0(t, m, token(time.Hour))
 		write(t, m, token(time.Second))
 		write(t, m, put("detached", ""))
 		write(t, m, kv.Op{Kind: kv.OpRevoke, Lease: 7})

@@ -139,7 +139,7 @@ type Change struct {
 	// Wait is empty if unknown. WaitMS is 0 in that case, and if no client was waiting.
 	Wait   string `json:"wait"`
 	WaitMS int64  `json:"wait_ms"`
-	// Failed is the number of failed requests that Wait mentions. Version 0.4.0 omits it.
+	// Failed is the number of failed requests that Wait mentions.
 	Failed uint64 `json:"failed"`
 }
 

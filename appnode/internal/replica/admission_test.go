@@ -41,11 +41,11 @@ func (m *member) sendAsyncAs(ctx context.Context, address string, t *kv.Txn) <-c
 	return done
 }
 
-// seedKeys writes 500 keys, each with a lease.
+// seedKeys writes 500 keys.
 func (m *member) seedKeys() {
 	fill := new(kv.Txn)
 	for i := range 500 {
-		fill.Then = append(fill.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k", i), TTL: time.Hour})
+		fill.Then = append(fill.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k", i)})
 	}
 	require.NoError(m.fixture.t, (<-m.sendAsync(fill)).err)
 }
@@ -59,6 +59,10 @@ func withCost(steps int, t *kv.Txn) *kv.Txn {
 func TestAdmission_ExpensiveReadsWaitForCPUSlot(t *testing.T) {
 	withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 		a.seedKeys()
+		for range 500 {
+			a.grantLease(time.Hour)
+		}
+
 		r := a.replica
 		for name, read := range map[string]func(context.Context) error{
 			"transaction": func(ctx context.Context) error { return a.send(ctx, withCost(1000, new(kv.Txn))).err },

@@ -3,7 +3,6 @@ package replica
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"io"
 	"sync"
 	"syscall"
@@ -14,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/appnode/internal/journal"
-	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -27,7 +25,7 @@ import (
 func TestControl_NewLeasesDoNotDelayTicks(t *testing.T) {
 	for name, check := range map[string]func(t *testing.T, f *fixture, a *member){
 		"key expires on time": func(t *testing.T, _ *fixture, a *member) {
-			a.putWithTTL("k", time.Second)
+			a.putWithLease("k", time.Second)
 			require.LessOrEqual(t, a.waitExpired("k"), time.Second+expiryTolerance)
 		},
 		"unresponsive standby is removed": func(t *testing.T, f *fixture, a *member) {
@@ -44,9 +42,9 @@ func TestControl_NewLeasesDoNotDelayTicks(t *testing.T) {
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
 				writers.Go(func() {
-					for i := 0; wake.Sleep(ctx, 20*time.Millisecond) == nil; i++ {
+					for wake.Sleep(ctx, 20*time.Millisecond) == nil {
 						writers.Go(func() {
-							a.send(ctx, &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: fmt.Sprint("load-", i), TTL: time.Hour}}})
+							a.send(ctx, grant(time.Hour))
 						})
 					}
 				})

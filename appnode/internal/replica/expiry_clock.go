@@ -69,17 +69,6 @@ func (c *expiryClock) now() kv.Instant {
 	return min(base.at.Add(c.opts.Uptime()-base.uptime), kv.MaxInstant)
 }
 
-// forMap returns the clock for requests to a map whose last expiry record has the given clock.
-//
-// Level 0: it returns 0 if the map must not have deadlines yet. A map that has had them keeps them, even though a
-// rebuilt registry starts at level 0.
-func (c *expiryClock) forMap(recorded kv.Instant) kv.Instant {
-	if recorded == 0 && c.opts.FeatureLevel() < protocol.LevelDeadlines {
-		return 0
-	}
-	return c.now()
-}
-
 // set sets the clock, even backward. It ignores 0.
 func (c *expiryClock) set(at kv.Instant) {
 	if at != 0 {

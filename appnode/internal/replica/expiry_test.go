@@ -10,15 +10,13 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// withDeadlines is like withPair, at the feature level of deadlines and with large segments.
-func withDeadlines(t *testing.T, test func(t *testing.T, f *fixture, a, b *member)) {
+// withLargePair is like withPair, but with large segments.
+func withLargePair(t *testing.T, test func(t *testing.T, f *fixture, a, b *member)) {
 	t.Helper()
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
-		f.level = protocol.LevelDeadlines
 		f.sizeShift = 10
 		f.addMember("a")
 		f.addMember("b")
@@ -44,7 +42,6 @@ func expiringKey(prefix string, i int) string { return fmt.Sprintf("%s%0100d", p
 // gets the map's deadlines from a snapshot, because a primary with a full disk sends no record to correct it.
 func TestExpiryClock_IsSetFromSnapshot(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
-		f.level = protocol.LevelDeadlines
 		f.addMember("b")
 		time.Sleep(10 * time.Minute)
 		f.addMember("a")
@@ -73,7 +70,7 @@ func TestExpiryClock_IsSetFromSnapshot(t *testing.T) {
 
 // Each attempt of a write that covers a mass expiry deletes thousands of keys. Its retries must not outrun the link.
 func TestExpiry_RetriedWriteKeepsStandbyInSync(t *testing.T) {
-	withDeadlines(t, func(t *testing.T, f *fixture, a, _ *member) {
+	withLargePair(t, func(t *testing.T, f *fixture, a, _ *member) {
 		for i := range 6 {
 			a.writeExpiring(fmt.Sprint(i), 10_000, time.Minute)
 		}
@@ -96,7 +93,7 @@ func TestExpiry_RetriedWriteKeepsStandbyInSync(t *testing.T) {
 
 // A touch has a tiny record but copies the value, and each uncommitted batch retains its own copy.
 func TestTouch_CopiesCountTowardBackpressure(t *testing.T) {
-	withDeadlines(t, func(t *testing.T, f *fixture, a, _ *member) {
+	withLargePair(t, func(t *testing.T, f *fixture, a, _ *member) {
 		op := kv.Op{Kind: kv.OpPut, Key: "session", Value: strings.Repeat("v", kv.MaxValue), TTL: time.Hour}
 		require.NoError(t, (<-a.sendAsync(&kv.Txn{Then: []kv.Op{op}})).err)
 		touch := &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "session", KeepValue: true, TTL: time.Hour}}}

@@ -90,7 +90,7 @@ func TestLeaseCheckpoint_SurvivesCrash(t *testing.T) {
 		a := f.member("a")
 		f.registry.promote("a")
 		f.registry.waitInSync("a")
-		id := a.putWithTTL("k", time.Hour)
+		id := a.putWithLease("k", time.Hour)
 		before := a.seq()
 		time.Sleep(store.LeaseCheckpointInterval * 7 / 2)
 		require.Equal(t, before+3, a.seq())
@@ -168,7 +168,7 @@ func TestLeaseCheckpoint_ForcedFailoverRestartsLease(t *testing.T) {
 func TestLeaseRecords_IgnoreMinReplicas(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		lockID := f.checkpointedLock(a, b)
-		a.putWithTTL("short", time.Second)
+		a.putWithLease("short", time.Second)
 		f.switchOver(a, b)
 		strict := protocol.DefaultSettings()
 		strict.MinReplicas = 3

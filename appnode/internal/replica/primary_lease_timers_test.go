@@ -16,7 +16,7 @@ func mapWithLeases(t *testing.T, n int) *store.Map {
 	m := store.NewMap()
 	for id := 1; id <= n; id++ {
 		txn := &kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, Lease: kv.LeaseID(id), TTL: time.Minute}}}
-		next := store.NextRecord{Position: protocol.Position{Epoch: 1, Seq: m.Position().Seq + 1}, Time: 1}
+		next := store.NextRecord{Position: protocol.Position{Epoch: 1, Seq: m.Position().Seq + 1}, Time: 1, Clock: 1}
 		_, _, err := m.ExecuteMetered(new(store.Meter), txn, next, nil)
 		require.NoError(t, err)
 	}

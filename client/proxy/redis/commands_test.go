@@ -287,12 +287,10 @@ func TestMatchGlob(t *testing.T) {
 
 func TestErrors_UseRedisCodes(t *testing.T) {
 	for code, want := range map[problem.Code]string{
-		problem.Forbidden:          "-NOPERM ",
-		problem.OutOfMemory:        "-OOM ",
-		problem.NoPrimary:          "-UNAVAILABLE ",
-		problem.OutcomeUnknown:     "-UNAVAILABLE ",
-		problem.UnsupportedVersion: "-UNAVAILABLE the cluster does not support Redis clients yet",
-		problem.BadRequest:         "-UNAVAILABLE the cluster does not support Redis clients yet", // as version 0.4.0 responds
+		problem.Forbidden:      "-NOPERM ",
+		problem.OutOfMemory:    "-OOM ",
+		problem.NoPrimary:      "-UNAVAILABLE ",
+		problem.OutcomeUnknown: "-UNAVAILABLE ",
 	} {
 		withFixture(t, func(f *fixture) {
 			f.intercept = func(context.Context, *kv.Txn) error { return problem.Errorf(code, "cause") }

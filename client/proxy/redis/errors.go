@@ -40,10 +40,6 @@ func failuref(code failureCode, format string, args ...any) failure {
 // Error implements error.
 func (f failure) Error() string { return string(f.code) + " " + f.message }
 
-// errNeedsUpgrade reports a cluster that is below the feature level of deadlines, which all writes rely on.
-var errNeedsUpgrade = failuref(codeUnavailable,
-	"the cluster does not support Redis clients yet: upgrade all servers, then run understudy cluster finish-upgrade")
-
 // rejectionCodes has the codes for the transactions that the cluster rejects because of their contents.
 var rejectionCodes = map[problem.Code]failureCode{
 	problem.BadRequest:   codeLimit,
@@ -60,10 +56,6 @@ func replyForError(err error) failure {
 	}
 
 	cause := problem.CodeOf(err)
-	if cause == problem.UnsupportedVersion {
-		return errNeedsUpgrade
-	}
-
 	f := failure{code: cmp.Or(rejectionCodes[cause], codeUnavailable), message: err.Error(), cause: cause}
 	if cause == problem.OutcomeUnknown { // The original advises an idempotency key, which a Redis client cannot send.
 		f.message = "the cluster did not confirm the command, which may or may not have been applied"

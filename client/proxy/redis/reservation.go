@@ -53,8 +53,6 @@ func reservationKey(key string, t ticket) string {
 
 // notReserved returns the condition that no ticket older than t has reserved key. It compares the deadline so that a key
 // without one, which would never go away, does not count.
-//
-// Level 0: that also makes the cluster reject every write until its upgrade is finalized, not just those with a TTL.
 func notReserved(key string, t ticket) kv.Cond {
 	end := reservationKey(key, t)
 	return kv.Cond{Key: end[:len(end)-len(t)], End: end, Target: kv.TargetDeadline, Numbers: []uint64{0}}

@@ -206,7 +206,6 @@ func (b *browserTab) requireWaitTexts() {
 	const measured = "requests that reached the cluster or a local proxy waited at most "
 	for change, want := range map[string]string{
 		`{ wait: "", wait_ms: 0, failed: 0 }`:         "",
-		`{ wait: "from 0.4.0", wait_ms: 509 }`:        "from 0.4.0",
 		`{ wait: "known", wait_ms: 0, failed: 0 }`:    "no request was waiting in the cluster or a local proxy",
 		`{ wait: "known", wait_ms: 509, failed: 0 }`:  measured + "509\u00a0ms",
 		`{ wait: "known", wait_ms: 5000, failed: 2 }`: measured + "5,000\u00a0ms, and 2 failed",

@@ -11,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
@@ -26,15 +25,9 @@ func TestBacklog_KeepsLeasesWorking(t *testing.T) {
 
 	// The writers pause for 50 ms after each write, so the actual backlog is that much shorter.
 	for _, backlog := range []time.Duration{1400 * time.Millisecond, protocol.BacklogTimeout - 50*time.Millisecond} {
-		// Level 0: a put with a TTL grants a lease.
-		for _, level := range []protocol.FeatureLevel{0, protocol.MaxSupportedLevel} {
-			o := withLargeSegments()
-			o.monitor = func(o *monitor.Options) { o.Build = levels{o.Name: level}.program(o.Name) }
-
-			t.Run(fmt.Sprint(backlog, " at level ", level), func(t *testing.T) {
-				withCluster(t, o, func(t *testing.T, c *cluster) { checkLeasesUnderBacklog(t, c, backlog) })
-			})
-		}
+		t.Run(backlog.String(), func(t *testing.T) {
+			withCluster(t, withLargeSegments(), func(t *testing.T, c *cluster) { checkLeasesUnderBacklog(t, c, backlog) })
+		})
 	}
 }
 

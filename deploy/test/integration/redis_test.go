@@ -236,24 +236,6 @@ func TestRedis_RequiresLocalPassword(t *testing.T) {
 	})
 }
 
-// At level 0, a TTL in milliseconds cannot be stored.
-func TestRedis_WritesOnlyAfterUpgrade(t *testing.T) {
-	t.Parallel()
-	l := levels{}
-	o := l.options()
-	o.secret = true
-	withCluster(t, o, func(t *testing.T, c *cluster) {
-		c.mustPut("k", "old")
-		redis := c.startProxies(nearProxy)[0].redis()
-
-		require.Equal(t, "old", redis.do("GET", "k"))
-		for _, command := range [][]string{{"SET", "k", "new", "PX", "1500"}, {"DEL", "k"}, limiterCommand("n")} {
-			require.Contains(t, redis.do(command...), "run understudy cluster finish-upgrade")
-		}
-		require.Equal(t, "old nil", redis.do("MGET", "k", "n"))
-	})
-}
-
 // On a full map, only the commands that need more space fail, even within one pipeline.
 func TestRedis_ReportsFullMap(t *testing.T) {
 	t.Parallel()

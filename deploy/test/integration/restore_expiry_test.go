@@ -13,7 +13,6 @@ import (
 
 	"understudy.example/client/backup"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 )
 
@@ -216,7 +215,7 @@ func TestRestore_GivesFullLeasesToKeysOfOldBackup(t *testing.T) {
 	})
 }
 
-// saveExpiringKeys returns a backup of a cluster at the current level, in which "short" has 1 s left and "long" 20 s.
+// saveExpiringKeys returns a backup in which "short" has 1 s left and "long" 20 s.
 // Every test starts at the same virtual time, so the backup is about as old as the cluster that restores it.
 func saveExpiringKeys(t *testing.T) (file []byte, deadline time.Time) {
 	t.Helper()
@@ -229,25 +228,6 @@ func saveExpiringKeys(t *testing.T) (file []byte, deadline time.Time) {
 	return file, deadline
 }
 
-// leaseSlack is how much later than its TTL a lease that stands for a deadline may expire.
-const leaseSlack = 4 * time.Second
-
-func TestRestore_UsesLeasesAtLevel0(t *testing.T) {
-	skipInShortSuite(t)
-	t.Parallel()
-	file, deadline := saveExpiringKeys(t)
-
-	withCluster(t, levels{}.options(), func(t *testing.T, c *cluster) {
-		time.Sleep(levelPropagationTime)
-		bc := c.backupClient()
-		require.Equal(t, 1, bc.restore(file, replaceDefault).SkippedExpired)
-
-		long := bc.do("default", kv.Op{Kind: kv.OpRange, Key: "long"}).Op(0).Entries[0]
-		require.NotEqual(t, kv.DeadlineLease, long.Lease)
-		bc.requireExpiresAt("default", "long", deadline, leaseSlack)
-	})
-}
-
 func TestPrefixRestore_KeepsRemainingTTL(t *testing.T) {
 	skipInShortSuite(t)
 	t.Parallel()
@@ -255,67 +235,19 @@ func TestPrefixRestore_KeepsRemainingTTL(t *testing.T) {
 	checked, err := backup.Check(bytes.NewReader(file))
 	require.NoError(t, err)
 
-	for name, level := range map[string]struct {
-		options clusterOptions
-		slack   time.Duration
-	}{
-		"deadlines": {twoNodes(), restoreSlack},
-		"level 0":   {levels{}.options(), leaseSlack},
-	} {
-		t.Run(name, func(t *testing.T) {
-			withCluster(t, level.options, func(t *testing.T, c *cluster) {
-				time.Sleep(levelPropagationTime)
-				bc := c.backupClient()
-				bc.putAll("newer", "default")
-
-				res, err := backup.PrefixRestore{
-					Map: "default", From: "default", Prefix: "lo", Progress: bc.Progress,
-					Txn: func(ctx context.Context, txn kv.Txn) (*kv.TxnResult, error) { return bc.lib.Txn(ctx, txn) },
-				}.Run(t.Context(), bytes.NewReader(file), checked)
-				require.NoError(t, err)
-				require.Equal(t, []backup.Map{{Name: "default", Keys: 1, Revision: bc.lib.Revision()}}, res.Maps)
-
-				bc.requireState("default", map[string]string{"k": "newer", "long": "saved"})
-				bc.requireExpiresAt("default", "long", deadline, level.slack)
-			})
-		})
-	}
-}
-
-// mixedService rejects every other request for TTLs, as if it had reached a server of version 0.4.0.
-type mixedService struct {
-	kv.Service
-	requests int
-}
-
-func (s *mixedService) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	if r.WithTTLs {
-		s.requests++
-		if s.requests%2 == 1 {
-			return nil, problem.Errorf(problem.BadRequest, "unknown read source")
-		}
-	}
-	return s.Service.Range(ctx, r)
-}
-
-func TestRestore_VerifiesPagesWithInventedLeases(t *testing.T) {
-	skipInShortSuite(t)
-	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		time.Sleep(3 * time.Second) // Let the backup age.
 		bc := c.backupClient()
-		bc.fill("default", "a")
-		for i := range 20 {
-			bc.putExpiring("default", fmt.Sprint("k\xff", i, "/token"), time.Hour)
-		}
-		want := bc.state("default")
-		file, _ := bc.save("default")
+		bc.putAll("newer", "default")
 
-		bc.Primary = func(id protocol.MapID) (kv.Service, func()) {
-			s, release := bc.lib.Service(id)
-			return &mixedService{Service: s}, release
-		}
-		bc.restore(file, replaceDefault)
-		bc.requireState("default", want)
-		bc.requireState("default-old-1", want)
+		res, err := backup.PrefixRestore{
+			Map: "default", From: "default", Prefix: "lo", Progress: bc.Progress,
+			Txn: func(ctx context.Context, txn kv.Txn) (*kv.TxnResult, error) { return bc.lib.Txn(ctx, txn) },
+		}.Run(t.Context(), bytes.NewReader(file), checked)
+		require.NoError(t, err)
+		require.Equal(t, []backup.Map{{Name: "default", Keys: 1, Revision: bc.lib.Revision()}}, res.Maps)
+
+		bc.requireState("default", map[string]string{"k": "newer", "long": "saved"})
+		bc.requireExpiresAt("default", "long", deadline, restoreSlack)
 	})
 }

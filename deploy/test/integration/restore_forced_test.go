@@ -87,11 +87,10 @@ func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 	})
 }
 
-// The cluster stays at level 0, because a forced restore must also work before an upgrade is finalized.
 func TestForcedRestore_LostNodesReturn(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	o := levels{}.options()
+	o := twoNodes()
 	o.monitors = 1
 	o.replicas = 2
 	withCluster(t, o, func(t *testing.T, c *cluster) {
@@ -101,7 +100,6 @@ func TestForcedRestore_LostNodesReturn(t *testing.T) {
 		c.replaceMachines("app3", "app4")
 		bc.restore(file, forcedTarget())
 		c.waitMaps("all replicas", fullyReplicated)
-		require.Zero(t, c.http.cluster().FeatureLevel)
 
 		c.start("app1")
 		c.start("app2")

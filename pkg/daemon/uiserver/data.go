@@ -185,12 +185,12 @@ func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) 
 	for size := 0; data.More && len(data.Rows) < maxRows && size < maxRowBytes; {
 		query := kv.RangeRequest{
 			Map: r.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows - len(data.Rows),
-			Prefix: prefix, Delimiter: delimiter, Consistency: kv.Stale, Uncounted: true,
+			Prefix: prefix, Delimiter: delimiter, Consistency: kv.Stale, Uncounted: true, WithTTLs: true,
 		}
 		if after != "" {
 			query.StartAfter(after)
 		}
-		res, err := kv.RangeWithTTLs(ctx, r.Range, query)
+		res, err := r.Range(ctx, &query)
 		if err != nil {
 			return nil, err
 		}
@@ -215,13 +215,11 @@ func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) 
 	return data, nil
 }
 
-// newExpiry returns the expiry of entry i of a page from [kv.RangeWithTTLs].
+// newExpiry returns the expiry of entry i of a page that was read with [kv.RangeRequest.WithTTLs].
 func newExpiry(page *kv.RangeResult, i int) Expiry {
 	switch lease := page.Entries[i].Lease; {
 	case lease == 0:
 		return Expiry{}
-	case page.Details == nil: // Level 0: the replica runs 0.4.0.
-		return Expiry{HasLease: true}
 	case lease == kv.DeadlineLease:
 		return Expiry{HasDeadline: true, RemainingMS: page.Details.TTLs[i].Milliseconds()}
 	}
@@ -246,8 +244,8 @@ func breadcrumbs(folder, delimiter string) (crumbs []Breadcrumb) {
 // open returns a key's details, or the zero Key if it does not exist. cachedRev is the revision that the browser already
 // has.
 func (r staleReader) open(ctx context.Context, key, cachedRev string) (*Key, error) {
-	query := kv.RangeRequest{Map: r.id, Key: key, Consistency: kv.Stale, Uncounted: true}
-	res, err := kv.RangeWithTTLs(ctx, r.Range, query)
+	query := kv.RangeRequest{Map: r.id, Key: key, Consistency: kv.Stale, Uncounted: true, WithTTLs: true}
+	res, err := r.Range(ctx, &query)
 	if err != nil {
 		return nil, err
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/testkit/grants"
@@ -131,18 +130,14 @@ func TestData_GroupsSessionsByColon(t *testing.T) {
 	require.Equal(t, []Breadcrumb{{":", ":"}, {":1:", "1:"}}, readData(t, m, "delimiter=:&prefix="+django).Breadcrumbs)
 }
 
-// countingReplica counts reads. If old is set, it rejects [kv.RangeRequest.WithTTLs] as version 0.4.0 does.
+// countingReplica counts reads.
 type countingReplica struct {
 	noPrimary
-	old   bool
 	reads int
 }
 
 func (c *countingReplica) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 	c.reads++
-	if c.old && r.WithTTLs {
-		return nil, problem.Errorf(problem.BadRequest, "unknown read source")
-	}
 	return c.Service.Range(ctx, r)
 }
 
@@ -167,11 +162,6 @@ func TestData_ListsTTLsInOneRead(t *testing.T) {
 		require.Equal(t, []Expiry{{}, {HasDeadline: true, RemainingMS: 40_000}, {HasLease: true, TTL: 3600}, {}}, list(replica))
 		require.Equal(t, 1, replica.reads)
 		require.Zero(t, time.Since(start), "the list must not wait for the primary")
-
-		// A cluster with an old replica has no deadlines.
-		do(t, m, put("deadline", "v"))
-		replica.old = true
-		require.Equal(t, []Expiry{{}, {}, {HasLease: true}, {}}, list(replica))
 	})
 }
 

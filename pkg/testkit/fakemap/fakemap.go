@@ -166,7 +166,7 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 // write executes a transaction that may modify the map. The caller must hold mu.
 func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	next := store.NextRecord{Time: m.created.UnixNano() + int64(time.Since(m.created)), Clock: m.expiryClock()}
-	if m.data.NeedsFirstCheckpoint(t, next.Clock) {
+	if m.data.NeedsFirstCheckpoint(t) {
 		m.checkpointLeases()
 	}
 
@@ -295,7 +295,7 @@ func (m *Map) updateLeases(a *store.Applied) {
 		m.restartLeases()
 	}
 	for _, l := range a.Granted {
-		m.startLease(l.ID, l.TTL, m.leases[l.ID].lock) // A reused lease keeps its margin.
+		m.startLease(l.ID, l.TTL, false)
 	}
 	for _, id := range a.Locks {
 		if l, ok := m.leases[id]; ok {

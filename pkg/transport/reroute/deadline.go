@@ -11,6 +11,8 @@ import (
 // A conditional put with a TTL may have acquired a lock. Its key expires on time and is never renewed on the caller's
 // behalf, so a response that took longer than the TTL could report a lock that another client now holds. Such a response
 // is returned only if the key has existed since the write. See section 4 of pkg/kv/DESIGN.md.
+//
+// The same check covers a response from feature level 0, where the key got a lease that lasts at least as long.
 
 // maxKeysPerCheck keeps the transaction that checks a response's keys within [kv.MaxTxn].
 const maxKeysPerCheck = 1000
@@ -52,7 +54,7 @@ func (r *request) appendOverdueKeys(keys []string, t *kv.Txn, outcome *kv.Outcom
 		case op.Kind == kv.OpTxn: // The response was cached without results, so either branch may have run.
 			keys = r.appendOverdueKeys(keys, op.Txn, &kv.Outcome{Succeeded: true})
 			keys = r.appendOverdueKeys(keys, op.Txn, &kv.Outcome{})
-		case op.Kind == kv.OpPut && op.ReturnsLease() && result.Lease.ID == 0 && r.mayBeOlderThan(op.TTL):
+		case op.Kind == kv.OpPut && op.ReturnsLease() && r.mayBeOlderThan(op.TTL):
 			keys = append(keys, op.Key)
 		}
 	}

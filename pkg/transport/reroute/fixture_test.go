@@ -28,8 +28,6 @@ type fixture struct {
 	*Client
 	t     *testing.T
 	store *fakeStore
-	// leaseAge must be set before the first request.
-	leaseAge time.Duration
 
 	mu             sync.Mutex // guards the fields below and those of the nodes
 	target         Target
@@ -309,14 +307,14 @@ func (n *node) do(ctx context.Context, label string, apply func() error) error {
 	return b(ctx, apply)
 }
 
-// Lease implements [kv.Service]. Every lease has a TTL of one minute, of which fixture.leaseAge has elapsed.
+// Lease implements [kv.Service]. Every lease has a TTL of one minute.
 func (n *node) Lease(ctx context.Context, r *kv.LeaseRequest) (res *kv.LeaseResult, err error) {
-	label, remaining := "lease ", time.Minute
+	label := "lease "
 	if !r.Renew {
-		label, remaining = "time of lease ", time.Minute-n.fixture.leaseAge
+		label = "time of lease "
 	}
 	err = n.do(ctx, fmt.Sprint(label, r.ID), func() error {
-		res = &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute, Remaining: remaining}}}
+		res = &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute, Remaining: time.Minute}}}
 		return nil
 	})
 	return res, err

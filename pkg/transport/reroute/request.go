@@ -106,7 +106,7 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 
 	// A response that was delayed on its way may describe leases or TTLs that have run out since.
 	if err == nil {
-		err = r.renewStaleGrants(ctx)
+		err = r.renewStaleGrant(ctx)
 	}
 	if err == nil {
 		err = r.checkDeadlines(ctx)

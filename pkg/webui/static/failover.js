@@ -19,8 +19,7 @@ export function changeTitle({ kind, from, to }) {
 // describeWait returns a clause about the requests around a change, or "" if their wait is unknown. It says which
 // requests were measured, because a client that is still connecting to a dead machine is counted nowhere.
 export function describeWait({ wait, wait_ms: ms, failed }) {
-  // Level 0: a process that runs 0.4.0 reports failed requests only in its own clause.
-  if (!wait || failed === undefined) return wait;
+  if (!wait) return wait;
   if (!ms) return "no request was waiting in the cluster or a local proxy";
 
   const clause = `requests that reached the cluster or a local proxy waited at most ${ms.toLocaleString("en")}\u00a0ms`;

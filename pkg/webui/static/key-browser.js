@@ -15,12 +15,9 @@ const part = (name) => document.getElementById(`data-${name}`);
 
 // formatTTL returns a row's remaining TTL. For a key with a lease, the list has at most the granted TTL.
 function formatTTL(row) {
-  // Level 0: understudy cluster ui may be reading from a process that runs 0.4.0.
-  if (row.remaining_ms === undefined) return "unknown";
-
   if (row.has_deadline) return formatDuration(row.remaining_ms / 1000);
   if (!row.has_lease) return "";
-  return row.ttl ? `≤ ${formatDuration(row.ttl)}` : "expires";
+  return `≤ ${formatDuration(row.ttl)}`;
 }
 
 // describeOutage returns the status's explanation for a failed read of the named map, or undefined if it has none.
