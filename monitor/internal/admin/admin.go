@@ -18,7 +18,6 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/go-chi/chi/v5"
@@ -221,11 +220,11 @@ func Route(r *endpoint.Router, opts Options) {
 
 // handler returns the HTTP handler for def. It records each request and its outcome in the audit log.
 func handler(router *endpoint.Router, opts Options, def definition) http.HandlerFunc {
-	var serial sync.Mutex
+	serial := make(chan struct{}, 1)
 	return func(w http.ResponseWriter, r *http.Request) {
 		var response any
 		name, err := endpoint.PathName(r)
-		req := &request{Options: opts, w: w, r: r, name: name, operator: access.Sender(r), mu: &serial}
+		req := &request{Options: opts, w: w, r: r, name: name, operator: access.Sender(r), serial: serial}
 		if err == nil {
 			err = def.checkCommits(r.Context(), opts.Store)
 		}

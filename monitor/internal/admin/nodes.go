@@ -124,8 +124,9 @@ func (r *request) admitReplacements(
 // delete its entry once it has stopped. Removing a map's last in-sync standby requires ?force=true.
 func removeNode(ctx context.Context, req *request) (any, error) {
 	// Otherwise two concurrent removals could each pass the check by relying on the other's node.
-	req.mu.Lock()
-	defer req.mu.Unlock()
+	req.serial <- struct{}{}
+	defer func() { <-req.serial }()
+
 	var withoutSpare []string // maps in which no spare can replace the node
 	isMember := false
 	_, err := req.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"net/http"
-	"sync"
 	"time"
 
 	"understudy.example/monitor/failover"
@@ -30,7 +29,10 @@ type request struct {
 	name     string // node, map, monitor or user named in the path
 	operator string // the sender, for the log and the history
 	params   auditParams
-	mu       *sync.Mutex // shared by all requests to this path, for actions that must be serialized
+
+	// serial is a lock that all requests to this path share, for actions that must be serialized. It is held across a
+	// Raft commit, so it is a channel: waiting for a mutex would stop the clock of testing/synctest.
+	serial chan struct{}
 }
 
 // auditParams is the allowlist of request body fields for the audit log. Other fields may contain credentials.
