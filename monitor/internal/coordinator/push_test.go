@@ -1,10 +1,7 @@
 package coordinator
 
 import (
-	"bufio"
-	"context"
 	"encoding/json"
-	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -22,65 +19,84 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
+// pushFixture is a leader's coordinator whose registry contains one node.
+type pushFixture struct {
+	t     *testing.T
+	c     *Coordinator // set by start
+	store *fakeStore
+	node  registry.NodeEntry
+}
+
+func newPushFixture(t *testing.T) *pushFixture {
+	node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "b"}, Address: "app1:1"}
+	store := &fakeStore{state: registryAt(1), isLeader: true}
+	store.state.Nodes = map[string]registry.NodeEntry{node.Name: node}
+	return &pushFixture{t: t, store: store, node: node}
+}
+
+// start starts the coordinator, which pushes the initial state. serve handles all requests to the node.
+func (f *pushFixture) start(serve roundTrip) {
+	metrics, err := NewMetrics(prometheus.NewRegistry())
+	require.NoError(f.t, err)
+	f.c = New(Options{
+		Name: "m1", Membership: fakeMembership{}, Store: f.store, Config: failover.DefaultConfig(),
+		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
+	})
+	f.c.caller.client.Transport = serve
+	f.c.caller.probeClient.Transport = serve
+
+	f.c.start(f.t.Context())
+	f.t.Cleanup(func() { f.c.timer.Stop() })
+}
+
+// heartbeat returns a heartbeat in which the node reports replicas.
+func (f *pushFixture) heartbeat(replicas ...protocol.MapReport) *wire.Heartbeat {
+	return &wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{
+		Cluster: "c", Name: f.node.Name, UUID: f.node.UUID, Incarnation: f.node.Incarnation, Address: f.node.Address,
+		Maps: replicas,
+	}}
+}
+
+// response returns the node's response to a push or probe.
+func (f *pushFixture) response(replicas ...protocol.MapReport) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	err := json.NewEncoder(w).Encode(f.heartbeat(replicas...))
+	return w.Result(), err
+}
+
+type roundTrip func(*http.Request) (*http.Response, error)
+
+func (r roundTrip) RoundTrip(req *http.Request) (*http.Response, error) { return r(req) }
+
 // A failover of many maps changes the registry repeatedly while a node is still processing an earlier state. The node
 // then receives only the latest state.
 func TestPush_SendsOnlyLatestStateToBusyNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		incarnation := protocol.Incarnation{Count: 1, Nonce: "b"}
-		node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: incarnation, Address: "app1:1"}
+		f := newPushFixture(t)
 		got := make(chan protocol.Version, 100)
-		serve := func(conn net.Conn) {
-			defer conn.Close()
-			in := bufio.NewReader(conn)
-			for {
-				req, err := http.ReadRequest(in)
-				if err != nil {
-					return
-				}
-				var a wire.Assignment
-				if json.NewDecoder(req.Body).Decode(&a) != nil {
-					return
-				}
-				got <- a.Maps[0].Version
-				time.Sleep(100 * time.Millisecond)
-				hb, _ := json.Marshal(wire.Heartbeat{
-					V: wire.Format,
-					NodeReport: protocol.NodeReport{
-						Cluster: "c", Name: node.Name, UUID: node.UUID, Incarnation: incarnation, Address: node.Address,
-					},
-				})
-				fmt.Fprintf(conn, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(hb), hb)
+		f.start(func(r *http.Request) (*http.Response, error) {
+			var a wire.Assignment
+			if err := json.NewDecoder(r.Body).Decode(&a); err != nil {
+				return nil, err
 			}
-		}
-		store := &fakeStore{state: registryAt(1), isLeader: true}
-		store.state.Nodes = map[string]registry.NodeEntry{"app1": node}
-		metrics, err := NewMetrics(prometheus.NewRegistry())
-		require.NoError(t, err)
-		c := New(Options{
-			Name: "m1", Membership: fakeMembership{}, Store: store, Config: failover.DefaultConfig(),
-			Dial: func(context.Context, string, string) (net.Conn, error) {
-				client, server := net.Pipe()
-				go serve(server)
-				return client, nil
-			},
-			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
+			got <- a.Maps[0].Version
+			time.Sleep(100 * time.Millisecond)
+			return f.response()
 		})
-		c.start(t.Context())
+
 		for epoch := protocol.Epoch(2); epoch <= 50; epoch++ {
 			time.Sleep(time.Millisecond)
-			store.catchUp(epoch)
-			store.mu.Lock()
-			store.state.Nodes = map[string]registry.NodeEntry{"app1": node}
-			store.mu.Unlock()
-			c.RegistryChanged()
-			c.step(func(time.Time) {})
+			f.store.catchUp(epoch)
+			f.store.mu.Lock()
+			f.store.state.Nodes = map[string]registry.NodeEntry{"app1": f.node}
+			f.store.mu.Unlock()
+			f.c.RegistryChanged()
+			f.c.step(func(time.Time) {})
 		}
 		time.Sleep(200 * time.Millisecond)
-		c.stop()
-		c.workers.Wait()
-		c.timer.Stop()
-		c.caller.client.CloseIdleConnections()
-		synctest.Wait()
+		f.c.stop()
+		f.c.workers.Wait()
+
 		close(got)
 		var versions []protocol.Version
 		for v := range got {
@@ -107,20 +123,12 @@ func TestPush_PrefersNotifyWithManyMaps(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "b"}, Address: "app1:1"}
-				store := &fakeStore{state: registryAt(1), isLeader: true}
-				store.state.Nodes = map[string]registry.NodeEntry{"app1": node}
+				f := newPushFixture(t)
 				for id := range tc.maps {
-					store.state.Maps[id] = protocol.MapConfig{Map: id}
+					f.store.state.Maps[id] = protocol.MapConfig{Map: id}
 				}
-				metrics, err := NewMetrics(prometheus.NewRegistry())
-				require.NoError(t, err)
-				c := New(Options{
-					Name: "m1", Membership: fakeMembership{}, Store: store, Config: failover.DefaultConfig(),
-					OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
-				})
 				var paths []string
-				c.caller.client.Transport = roundTrip(func(r *http.Request) (*http.Response, error) {
+				f.start(func(r *http.Request) (*http.Response, error) {
 					paths = append(paths, r.URL.Path)
 					if r.URL.Path != notify || tc.status == 0 {
 						return nil, net.ErrClosed
@@ -129,56 +137,37 @@ func TestPush_PrefersNotifyWithManyMaps(t *testing.T) {
 					w.WriteHeader(tc.status)
 					return w.Result(), nil
 				})
-				c.start(t.Context())
-				defer c.timer.Stop()
-				c.workers.Wait()
+				f.c.workers.Wait()
 				paths = nil
-				c.mu.Lock()
+
+				f.c.mu.Lock()
 				if tc.beats {
-					report := protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Incarnation: node.Incarnation, Address: node.Address}
-					require.NoError(t, c.rules.HandleHeartbeat(report, time.Now()))
+					require.NoError(t, f.c.rules.HandleHeartbeat(f.heartbeat().NodeReport, time.Now()))
 				}
-				c.pushTo(node.Name)
-				c.mu.Unlock()
-				c.workers.Wait()
+				f.c.pushTo(f.node.Name)
+				f.c.mu.Unlock()
+				f.c.workers.Wait()
 				require.Equal(t, tc.want, paths)
 			})
 		})
 	}
 }
 
-type roundTrip func(*http.Request) (*http.Response, error)
-
-func (r roundTrip) RoundTrip(req *http.Request) (*http.Response, error) { return r(req) }
-
 // A probe without the assignment does not carry this monitor's address, so a push must follow in case the node does not
 // know it.
 func TestPush_FollowsProbeWithoutAssignment(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "b"}, Address: "app1:1"}
-		store := &fakeStore{state: registryAt(1), isLeader: true}
-		store.state.Nodes = map[string]registry.NodeEntry{"app1": node}
-		metrics, err := NewMetrics(prometheus.NewRegistry())
-		require.NoError(t, err)
-		c := New(Options{
-			Name: "m1", Membership: fakeMembership{}, Store: store, Config: failover.DefaultConfig(),
-			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
-		})
+		f := newPushFixture(t)
 		var paths []string
-		c.caller.client.Transport = roundTrip(func(r *http.Request) (*http.Response, error) {
+		f.start(func(r *http.Request) (*http.Response, error) {
 			paths = append(paths, r.URL.Path)
-			report := protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Incarnation: node.Incarnation, Address: node.Address}
-			w := httptest.NewRecorder()
-			err := json.NewEncoder(w).Encode(wire.Heartbeat{V: wire.Format, NodeReport: report})
-			return w.Result(), err
+			return f.response()
 		})
-		c.caller.probeClient.Transport = c.caller.client.Transport
-		c.start(t.Context())
-		defer c.timer.Stop()
-		c.workers.Wait()
+		f.c.workers.Wait()
 		paths = nil
-		c.probe(t.Context(), failover.Effect{Node: node.Name, Address: node.Address, Timeout: time.Second}, true)
-		c.workers.Wait()
+
+		f.c.probe(t.Context(), failover.Effect{Node: f.node.Name, Address: f.node.Address, Timeout: time.Second}, true)
+		f.c.workers.Wait()
 		require.Equal(t, []string{wire.PathProbe, wire.PathAssign}, paths)
 	})
 }
@@ -189,43 +178,25 @@ func TestPush_ResponseDoesNotReplaceLaterHeartbeat(t *testing.T) {
 	for name, overtaken := range map[string]bool{"a heartbeat overtakes the response": true, "no heartbeat arrives": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "b"}, Address: "app1:1"}
-				reportWith := func(replica protocol.MapReport) *wire.Heartbeat {
-					return &wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{
-						Cluster: "c", Name: node.Name, UUID: node.UUID, Incarnation: node.Incarnation, Address: node.Address,
-						Maps: []protocol.MapReport{replica},
-					}}
-				}
 				promoted, serving := protocol.MapReport{Epoch: 1}, protocol.MapReport{Epoch: 1, Serving: true}
 
-				store := &fakeStore{state: registryAt(1), isLeader: true}
-				store.state.Nodes = map[string]registry.NodeEntry{"app1": node}
-				metrics, err := NewMetrics(prometheus.NewRegistry())
-				require.NoError(t, err)
-				c := New(Options{
-					Name: "m1", Membership: fakeMembership{}, Store: store, Config: failover.DefaultConfig(),
-					OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
-				})
+				f := newPushFixture(t)
 				respond := make(chan struct{})
-				c.caller.client.Transport = roundTrip(func(*http.Request) (*http.Response, error) {
+				f.start(func(*http.Request) (*http.Response, error) {
 					<-respond
-					w := httptest.NewRecorder()
-					err := json.NewEncoder(w).Encode(reportWith(promoted))
-					return w.Result(), err
+					return f.response(promoted)
 				})
-				c.start(t.Context()) // pushes the initial state
-				defer c.timer.Stop()
 
 				want := promoted
 				if overtaken {
 					want = serving
-					_, err := c.Heartbeat(nil, reportWith(serving))
+					_, err := f.c.Heartbeat(nil, f.heartbeat(serving))
 					require.NoError(t, err)
 				}
 				close(respond)
-				c.workers.Wait()
+				f.c.workers.Wait()
 
-				c.step(func(time.Time) { require.Equal(t, []protocol.MapReport{want}, c.rules.Nodes()[0].Report.Maps) })
+				f.c.step(func(time.Time) { require.Equal(t, []protocol.MapReport{want}, f.c.rules.Nodes()[0].Report.Maps) })
 			})
 		})
 	}
