@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"runtime"
+	"slices"
 	"strconv"
 	"sync"
 	"testing"
@@ -43,42 +43,49 @@ func TestRequest_IsBufferedUntilPrimaryServes(t *testing.T) {
 	})
 }
 
+// The scheduler decides in which order woken requests run, so the test observes the wakeups themselves.
 func TestBuffer_ReleasesInOrderAndSharesProbes(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // parallel scheduling would reorder the requests
-	// The scheduler still reorders them occasionally, but it never sorts them: a random order loses about 16n places.
-	const n = 100
-	displacement := measureReordering(t, n)
-	for round := 1; round < 20 && displacement >= 5*n; round++ {
-		displacement = measureReordering(t, n)
-	}
-	require.Less(t, displacement, 5*n)
-}
-
-// measureReordering buffers n writes and returns the total number of places by which they complete later than they arrived.
-func measureReordering(t *testing.T, n int) (displacement int) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.setProbeResult("a", probeRefused)
 		f.setPrimary("a")
-		order := make(chan int, n)
+		synctest.Wait()
+
+		const n = 100
 		var all sync.WaitGroup
+		var wakeups []chan struct{}
 		for i := range n {
 			all.Go(func() {
 				_, err := f.put(strconv.Itoa(i))
 				require.NoError(t, err)
-				order <- i
 			})
 			synctest.Wait() // fix the arrival order
+
+			f.Client.mu.Lock()
+			last := f.buffered.Back().Value.(chan struct{})
+			f.Client.mu.Unlock()
+			require.False(t, slices.Contains(wakeups, last), "request %d must join the end of the queue", i)
+			wakeups = append(wakeups, last)
 		}
 		require.Equal(t, n, f.Buffered())
+
+		// A select that is already blocked takes the channel that is closed first.
+		for i := range n - 1 {
+			all.Go(func() {
+				select {
+				case <-wakeups[i]:
+				case <-wakeups[i+1]:
+					t.Errorf("request %d was released before request %d", i+1, i)
+				}
+			})
+		}
+
 		time.Sleep(time.Second)
 		require.Less(t, f.probes("a"), 60)
+		require.Equal(t, n, f.Buffered())
+
 		f.setProbeResult("a", probeServing)
 		all.Wait()
-		for place := range n {
-			displacement += max(place-<-order, 0)
-		}
 	})
-	return displacement
 }
 
 func TestBuffer_RejectsWhenFull(t *testing.T) {
