@@ -55,7 +55,7 @@ func TestForget_BlackholesExistingConnections(t *testing.T) {
 func TestMTU_BlocksStreamAfterOversizedSegment(t *testing.T) {
 	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
-		n.SetLink("a", "b", Link{MTU: 3})
+		n.SetLink("a", "b", Link{MTU: 3, Delay: time.Millisecond}) // Earlier segments are still in flight.
 		mustWrite(t, a, "123")
 		mustWrite(t, a, "1234")
 		mustWrite(t, a, "1")

@@ -28,6 +28,8 @@ type stream struct {
 	bytes      int        // bytes in the queue
 	ended      closeState // as seen by the receiver
 	nextSendAt time.Time  // when a rate-limited link can send the next segment
+
+	exceededMTU bool // an oversized segment has been sent
 }
 
 // segment carries either data or an end-of-stream marker.
@@ -35,12 +37,13 @@ type segment struct {
 	data    []byte
 	end     closeState
 	arrival time.Time
+	lost    bool // never arrives, because it is oversized or follows such a segment
 }
 
 // send adds a segment to the stream.
 func (s *stream) send(data []byte, end closeState, now time.Time) {
 	if s.link.MTU > 0 && len(data) > s.link.MTU {
-		s.block(now)
+		s.exceededMTU = true
 	}
 	start := now
 	if s.nextSendAt.After(start) {
@@ -51,15 +54,20 @@ func (s *stream) send(data []byte, end closeState, now time.Time) {
 	if k := len(s.queue); k > 0 && s.queue[k-1].arrival.After(arrival) {
 		arrival = s.queue[k-1].arrival // segments are never reordered
 	}
-	s.queue = append(s.queue, segment{data, end, arrival})
+	s.queue = append(s.queue, segment{data, end, arrival, s.exceededMTU})
 	s.bytes += len(data)
 	s.link.sent.Bytes += int64(len(data))
 	s.link.sent.Segments++
 }
 
+// canDeliver reports whether a segment is in flight and will arrive when it is due.
+func (s *stream) canDeliver() bool {
+	return s.arrived < len(s.queue) && !s.link.cut && !s.queue[s.arrived].lost
+}
+
 // deliver marks all due segments as arrived, unless the link is cut.
 func (s *stream) deliver(now time.Time) {
-	for s.arrived < len(s.queue) && !s.link.cut && !s.queue[s.arrived].arrival.After(now) {
+	for s.canDeliver() && !s.queue[s.arrived].arrival.After(now) {
 		s.ended = max(s.ended, s.queue[s.arrived].end)
 		s.arrived++
 	}
@@ -85,7 +93,7 @@ func (s *stream) dropInFlight(now time.Time) {
 
 // nextArrival returns when the next segment arrives. The zero time means never.
 func (s *stream) nextArrival() time.Time {
-	if s.link.cut || s.arrived == len(s.queue) {
+	if !s.canDeliver() {
 		return time.Time{}
 	}
 	return s.queue[s.arrived].arrival
