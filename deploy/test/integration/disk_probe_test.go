@@ -74,9 +74,6 @@ func TestSwitchover_RejectsStandbyWithBadDisk(t *testing.T) {
 	} {
 		withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 			time.Sleep(lastWriteDelay)
-			// Start between two heartbeats. Otherwise one reports the stall just as the disk test times out, and either
-			// may abort the switchover.
-			time.Sleep(wake.Until(100*time.Millisecond) + 50*time.Millisecond)
 			_, standby := c.roles()
 			fault(c, standby)
 			require.Contains(t, string(c.admin(http.MethodPost, "/v1/switchover", "").body), want)

@@ -4,7 +4,6 @@ import (
 	"os"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -98,7 +97,7 @@ func (c *cluster) waitHealthy() {
 	for start := time.Now(); ; c.awaitNextPoll() {
 		diagnosis = health.Diagnose(c.http.cluster(), c.replicationFactor())
 		if diagnosis == "" {
-			synctest.Wait() // see waitSettled
+			settle() // see waitSettled
 			return
 		}
 		require.Less(c.t, time.Since(start), waitTimeout, diagnosis)

@@ -6,7 +6,7 @@ import (
 )
 
 // machineClock is the wall clock and the uptime of a node's machine. Both follow the bubble's clock until a test
-// disturbs them. Timers are never affected. It is safe for concurrent use.
+// disturbs them. Running timers are never affected. It is safe for concurrent use.
 type machineClock struct {
 	mu        sync.Mutex // guards the fields below
 	wallError time.Duration
@@ -19,7 +19,8 @@ type machineClock struct {
 // clock returns the clocks of a host, which outlive its processes. Only the goroutine that starts nodes may call it.
 func (c *cluster) clock(host string) *machineClock {
 	if c.clocks[host] == nil {
-		c.clocks[host] = &machineClock{baseTime: time.Now()}
+		// Heartbeats are aligned to the wall clock, so they would coincide however the processes were started.
+		c.clocks[host] = &machineClock{baseTime: time.Now(), wallError: c.skew.Offset("clock of " + host)}
 	}
 	return c.clocks[host]
 }

@@ -17,6 +17,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/skew"
 	"understudy.example/pkg/transport/dialer"
 	"understudy.example/pkg/transport/secure"
 )
@@ -33,7 +34,8 @@ const (
 type cluster struct {
 	t      *testing.T
 	net    *memnet.Net
-	seed   uint64
+	seed   uint64    // for faults and loads
+	skew   skew.Seed // for link delays and the phases of processes
 	logs   *logBuffer
 	dir    string // parent of the monitors' data directories
 	secret string // contents of the secret file, if the cluster uses one
@@ -113,7 +115,8 @@ func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 		nodes: map[string]*node{}, extraNodes: map[string]*extraNode{}, ledger: newLedger(t),
 		monitors: map[string]*process{}, loadTarget: monitorAddress, loadInterval: 10 * time.Millisecond,
 	}
-	c.net = newNetwork(t, c.seed)
+	c.skew = skew.New(t)
+	c.net = c.skew.Network()
 	c.logDisks = map[string]*logDisk{}
 	c.clocks = map[string]*machineClock{}
 	c.http = newClient(c.clientDial(clientHost))
@@ -225,7 +228,10 @@ func (c *cluster) startOn(n *node, name, host string) {
 		c.opts.node(name, &o)
 	}
 	c.logs.logAction(name + " starts on " + host)
-	n.process = startProcess(func(ctx context.Context) error { return appnode.Run(ctx, o) })
+	n.process = startProcess(func(ctx context.Context) error {
+		time.Sleep(c.skew.Offset("start of " + name))
+		return appnode.Run(ctx, o)
+	})
 }
 
 // stopNode shuts a node down gracefully, like SIGTERM.

@@ -2,32 +2,11 @@ package integration
 
 import (
 	"maps"
-	"os"
 	"slices"
-	"strconv"
-	"testing"
 	"time"
-
-	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/testkit/memnet"
 )
-
-// skewVariable holds a seed for small, unequal link delays, which reveal rare orders of messages.
-const skewVariable = "UNDERSTUDY_SKEW"
-
-// maxSkew reorders messages, but is too short to affect the durations that tests assert.
-const maxSkew = 500 * time.Microsecond
-
-func newNetwork(t *testing.T, seed uint64) *memnet.Net {
-	n := memnet.New(seed)
-	if text := os.Getenv(skewVariable); text != "" {
-		skewSeed, err := strconv.ParseUint(text, 10, 64)
-		require.NoError(t, err, skewVariable)
-		n.Skew(skewSeed, maxSkew)
-	}
-	return n
-}
 
 // hosts returns the current hosts of all processes, followed by the client host.
 func (c *cluster) hosts() []string {

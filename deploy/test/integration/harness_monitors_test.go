@@ -71,6 +71,7 @@ func (c *cluster) startMonitor(name string) {
 	}
 	c.logDisks[name], o.ProbedFiles = disk, disk.probedFiles()
 	c.monitors[name] = startProcess(func(ctx context.Context) error {
+		time.Sleep(c.skew.Offset("start of " + name))
 		o.BeforeLogWrite = func() error { return disk.write(ctx) }
 		err := monitor.Run(ctx, o)
 		if moved, ok := errors.AsType[monitor.MovedError](err); ok && c.http.hasMoved(name) {

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/skew"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -42,10 +43,16 @@ func (c *cluster) awaitNextPoll() {
 }
 
 // waitSettled waits for a condition on the monitor's status. The monitor learns of a change before the nodes do, so it
-// then waits for all goroutines to block.
+// then waits for the messages in flight.
 func (c *cluster) waitSettled(what string, ok func() bool) {
 	c.t.Helper()
 	c.eventually(what, ok)
+	settle()
+}
+
+// settle waits for the process starts and exchanges of messages that are in progress, unless a test has slowed them.
+func settle() {
+	time.Sleep(10 * skew.Max)
 	synctest.Wait()
 }
 

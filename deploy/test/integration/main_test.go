@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"testing"
 
+	"understudy.example/pkg/testkit/skew"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -34,10 +35,10 @@ func TestMain(m *testing.M) {
 }
 
 // skipInShortSuite is like [testsize.FullOnly], except that the test also runs in the search for rare orders of
-// messages, which repeats the short suite with skewed links.
+// messages, which repeats the short suite with other seeds.
 func skipInShortSuite(t *testing.T) {
 	t.Helper()
-	if os.Getenv(skewVariable) == "" {
+	if os.Getenv(skew.Variable) == "" {
 		testsize.FullOnly(t)
 	}
 }

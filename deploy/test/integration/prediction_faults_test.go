@@ -19,7 +19,6 @@ import (
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/wire"
 )
@@ -170,7 +169,7 @@ func predictedFaults() []predictedFault {
 			withHeadline(targetPrimary|targetStandby|targetSpare, diagnose.NodePortBlocked).
 			withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
 		predictedFault{name: "slow link", targets: targetAll, inject: slowLinks, lateHeartbeats: true}.
-			withHeadline(targetOnlyMonitor, diagnose.FailoverUnavailable).withHeadline(targetLeader, diagnose.MonitorDown),
+			withHeadline(targetLeader, diagnose.MonitorDown),
 		predictedFault{
 			name: "large packets lost", targets: targetAll, inject: linkFault(memnet.Link{MTU: 1300}), plaintext: true,
 		}.withOptionalHeadline(targetNodes, diagnose.NodeNotReady),
@@ -256,10 +255,6 @@ func slowLinks(c *cluster, name string) {
 	if len(c.monitorNames()) > 1 && name == c.leader() {
 		delay *= 2
 	}
-
-	// Start between two heartbeats. If the delay hit one node's heartbeat and missed the other's, they would arrive in
-	// turn from then on, and the monitor would never lose contact with both.
-	time.Sleep(wake.Until(100*time.Millisecond) + 50*time.Millisecond)
 	linkFault(memnet.Link{Delay: delay})(c, name)
 }
 

@@ -22,6 +22,7 @@ import (
 	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/skew"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/web"
@@ -43,7 +44,7 @@ func withSetupEnv(t *testing.T, scenario func(t *testing.T, s *setupEnv)) {
 	t.Helper()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		s := &setupEnv{t: t, dir: dir, net: newNetwork(t, 1), logs: &logBuffer{}}
+		s := &setupEnv{t: t, dir: dir, net: skew.New(t).Network(), logs: &logBuffer{}}
 		s.lan = &lan{net: s.net, kernels: map[string]*kernel{}}
 		s.net.Host(virtualIP)
 		s.net.PowerOff(virtualIP) // Otherwise it would refuse connections, as if the address were in use.

@@ -19,7 +19,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -160,7 +159,7 @@ func (c *cluster) startMachine(m sharedMachine) {
 	if !c.nodes[m.node].running() {
 		c.start(m.node)
 	}
-	synctest.Wait() // Run returns an error if it is stopped before it listens.
+	settle() // Run returns an error if it is stopped before it listens.
 }
 
 // shutDownMachine stops the node and then the monitor, as systemd does, and powers m off.

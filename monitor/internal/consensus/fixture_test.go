@@ -20,6 +20,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/skew"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
@@ -102,7 +103,7 @@ type process struct {
 
 func withFixture(t *testing.T, fn func(t *testing.T, f *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fixture{t: t, net: memnet.New(1), dirs: map[string]string{}, running: map[string]*process{}}
+		f := &fixture{t: t, net: skew.New(t).Network(), dirs: map[string]string{}, running: map[string]*process{}}
 		f.bucket = &memoryBucket{objects: map[string]string{}}
 		defer f.net.Close()
 		defer func() {

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/monitor/failover"
+	"understudy.example/pkg/testkit/skew"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
@@ -22,7 +23,7 @@ func TestStall_LeaderStepsDownAfterTimeout(t *testing.T) {
 		m1.stall(5 * time.Second)
 		time.Sleep(failover.LogStallTimeout - time.Millisecond)
 		require.True(t, m1.Store.IsLeader())
-		time.Sleep(2 * time.Millisecond)
+		time.Sleep(2*time.Millisecond + 4*skew.Max) // The leader first dials and queries its peers.
 		require.False(t, m1.Store.IsLeader())
 		require.Empty(t, m1.Store.LeaderName())
 		m1.Store.link.mu.Lock()

@@ -75,9 +75,10 @@ func Sleep(ctx context.Context, d time.Duration) error {
 // Wakeups are the main cost of an idle process. Timers set with Until fire together, across all processes, so one
 // wakeup serves several tasks. Correctness does not depend on the clock: if it jumps or is skewed between machines,
 // only the phase changes, and no wait exceeds interval.
-func Until(interval time.Duration) time.Duration { return until(time.Now(), interval) }
+func Until(interval time.Duration) time.Duration { return UntilFrom(time.Now(), interval) }
 
-func until(now time.Time, interval time.Duration) time.Duration {
+// UntilFrom is like [Until], for a wall clock that reads now.
+func UntilFrom(now time.Time, interval time.Duration) time.Duration {
 	return interval - time.Duration(now.UnixNano()%int64(interval))
 }
 
@@ -89,7 +90,7 @@ func Align(wait, interval, slack time.Duration) time.Duration {
 }
 
 func align(now time.Time, wait, interval, slack time.Duration) time.Duration {
-	first := until(now, interval)
+	first := UntilFrom(now, interval)
 	if last := wait + slack; first <= last {
 		return first + (last-first)/interval*interval
 	}

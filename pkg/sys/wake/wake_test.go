@@ -61,7 +61,7 @@ const ms = time.Millisecond
 
 func TestUntil(t *testing.T) {
 	for at, want := range map[time.Duration]time.Duration{0: 100 * ms, 1: 100*ms - 1, 30 * ms: 70 * ms, 100*ms - 1: 1, 250 * ms: 50 * ms} {
-		require.Equal(t, want, until(time.Unix(0, int64(at)), 100*ms), at)
+		require.Equal(t, want, UntilFrom(time.Unix(0, int64(at)), 100*ms), at)
 	}
 	got := Until(time.Second)
 	require.Positive(t, got)
