@@ -98,7 +98,6 @@ func withCluster(t *testing.T, o clusterOptions, scenario func(t *testing.T, c *
 		}
 		c.waitReplicas()
 		c.eventually("all nodes are registered", func() bool { return len(c.mapStatus().Spares) == o.nodes-c.replicationFactor() })
-		c.waitFeatureLevel()
 		if o.witness {
 			c.waitWitnessHealthy()
 		}

@@ -99,19 +99,6 @@ func (c *cluster) waitReplicas() wire.MapStatus {
 	return m
 }
 
-// waitFeatureLevel waits until every reachable node knows the cluster's feature level. A new cluster raises it just
-// after electing its first primary, which may therefore serve at level 0 for a moment.
-func (c *cluster) waitFeatureLevel() {
-	c.t.Helper()
-	level := c.http.cluster().FeatureLevel
-	for _, name := range c.nodeNames() {
-		c.eventually(name+" knows the feature level", func() bool {
-			hb, err := c.http.heartbeat(name)
-			return err != nil || hb.Level >= level
-		})
-	}
-}
-
 // checkServed checks the state currently served to clients against the ledger.
 func (c *cluster) checkServed() {
 	c.t.Helper()

@@ -136,7 +136,6 @@ func TestRedis_AppliesCommandsOfClientThatClosesImmediately(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()
-		c.waitFeatureLevel()
 		c.createMap("shop")
 		login := c.loginFile("shop", "shop")
 

@@ -100,7 +100,6 @@ func isRedisError(reply string) bool { return strings.HasPrefix(reply, "-") }
 
 // startProxies starts a proxy for the map default at each one-way distance from the cluster.
 func (c *cluster) startProxies(delays ...time.Duration) []localProxy {
-	c.waitFeatureLevel()
 	login := c.loginFile("shop", "")
 
 	var proxies []localProxy
@@ -254,7 +253,6 @@ func TestRedis_ReportsFullMap(t *testing.T) {
 func TestRedis_NoticesKeysInFormerMapOfDatabase(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.waitFeatureLevel()
 		c.createMap("db1")
 		c.mustAdmin(http.MethodPut, "/v1/maps/db1/kv/k", "old")
 		login := c.loginFile("shop", "")
@@ -276,7 +274,6 @@ func TestRedis_NoticesKeysInFormerMapOfDatabase(t *testing.T) {
 func TestRedis_MetricsCountCommands(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.waitFeatureLevel()
 		p := c.startProxy(c.loginFile("shop", ""), protocol.DefaultMapName)
 		reads := slices.Repeat([][]string{{"GET", "k"}}, 5)
 		p.redis().pipeline(reads...)
