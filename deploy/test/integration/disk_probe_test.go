@@ -115,7 +115,8 @@ func TestManualFailover_ToBadDiskFailsNoRequest(t *testing.T) {
 		done := c.adminAsync("/v1/failover", "{}")
 		c.eventually("the standby is promoted", func() bool { return c.mapStatus().Primary == standby })
 		c.mustPut("meanwhile", "v")
-		require.Contains(t, string((<-done).body), "cannot serve")
+		// The request times out just when the stall is detected, so the next heartbeat decides which is reported.
+		require.Regexp(t, "took over in epoch 2 (and cannot serve|but is not serving)", string((<-done).body))
 		require.Equal(t, primary, c.mapStatus().Primary)
 		c.checkServed()
 	})

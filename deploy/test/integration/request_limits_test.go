@@ -91,6 +91,7 @@ func (c *cluster) runAttack(cell attack.Cell, s attack.Setup, heap *heapWatch) e
 		c.t.Logf("%s: %+v", cell.Resource, r)
 		bound = cell.Bound(s.Limits) + attackerMemory + int64(r.Dialed-r.Closed)*attackerConnectionMemory
 		if r.Overwrites {
+			time.Sleep(500 * time.Millisecond) // A snapshot in progress would release the journal in between.
 			atPeak = memoryInUse()
 			return nil
 		}

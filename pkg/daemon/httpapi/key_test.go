@@ -235,7 +235,10 @@ func TestKey_RejectsInvalidConditions(t *testing.T) {
 	require.Empty(t, f.reads)
 }
 
-func TestIncrement_RespondsWithSum(t *testing.T) {
+func TestIncrement_RespondsWithSum(t *testing.T) { synctest.Test(t, testIncrementRespondsWithSum) }
+
+// testIncrementRespondsWithSum needs virtual time, because it compares a remaining TTL.
+func testIncrementRespondsWithSum(t *testing.T) {
 	f := newFixture(t)
 	for range 2 {
 		w := f.do("POST", "/v1/kv/n?increment=5&ttl=60", "", "Idempotency-Key: once")
