@@ -211,7 +211,7 @@ func (c Cluster) saveMap(
 // the revision and key count up front. entries yields that page's entries and fetches the remaining pages.
 //
 // Later pages of a map are read at the first page's revision. A stage has no history, so entries fails if the stage
-// changes between pages. To get deadlines, the caller must wrap read with [withTTLs].
+// changes between pages.
 func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.RangeResult, entries keySource, err error) {
 	r.End = kv.NoEnd
 	r.WithTTLs = true

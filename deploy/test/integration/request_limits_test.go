@@ -91,7 +91,8 @@ func (c *cluster) runAttack(cell attack.Cell, s attack.Setup, heap *heapWatch) e
 		c.t.Logf("%s: %+v", cell.Resource, r)
 		bound = cell.Bound(s.Limits) + attackerMemory + int64(r.Dialed-r.Closed)*attackerConnectionMemory
 		if r.Overwrites {
-			time.Sleep(500 * time.Millisecond) // A snapshot in progress would release the journal in between.
+			// Nodes check once a second whether a snapshot is due. It frees journal segments, which are on the heap here.
+			time.Sleep(1500 * time.Millisecond)
 			atPeak = memoryInUse()
 			return nil
 		}
