@@ -1,8 +1,11 @@
 package redis
 
 import (
+	"fmt"
+	"math"
 	"math/big"
 	"regexp"
+	"strconv"
 	"strings"
 )
 
@@ -74,4 +77,24 @@ func parseLongDouble(text string) *big.Float {
 		return nil
 	}
 	return n
+}
+
+// formatDouble formats a number as Redis does: without loss, and if possible as an integer.
+func formatDouble(n float64) string {
+	switch {
+	case n == 0 || math.IsInf(n, 0) || math.IsNaN(n):
+		return strings.ToLower(strings.TrimPrefix(fmt.Sprint(n), "+"))
+	case n == math.Trunc(n) && math.Abs(n) <= 1<<62:
+		return strconv.FormatInt(int64(n), 10)
+	}
+
+	// These are the rules of Redis's fpconv_dtoa for when to print an exponent.
+	mantissa, exponentText, _ := strings.Cut(strconv.FormatFloat(n, 'e', -1, 64), "e")
+	exponent, _ := strconv.Atoi(exponentText)
+	_, fraction, _ := strings.Cut(mantissa, ".")
+	decimals := len(fraction) - exponent
+	if (-8 < decimals && decimals < 7) || (decimals > 0 && -4 < exponent && exponent < 4) {
+		return strconv.FormatFloat(n, 'f', -1, 64)
+	}
+	return fmt.Sprintf("%se%+d", mantissa, exponent)
 }

@@ -18,9 +18,10 @@ import (
 
 // The ratios of [Options.Memory] to its parts.
 const (
-	commandMemoryRatio = 8
-	bufferMemoryRatio  = 4
-	scriptMemoryRatio  = 32
+	commandMemoryRatio     = 8
+	bufferMemoryRatio      = 4
+	scriptMemoryRatio      = 16 // compiled scripts
+	interpreterMemoryRatio = 8  // the values of the running script
 )
 
 var errNoMemory = failuref(codeUnavailable,

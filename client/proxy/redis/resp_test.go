@@ -25,6 +25,6 @@ func TestCommandReader_FollowsRedisInEdgeCases(t *testing.T) {
 }
 
 func TestVerbatim_IsBulkStringInRESP2(t *testing.T) {
-	require.Equal(t, "$2\r\nab\r\n", string(appendReply(nil, verbatim("ab"), false)))
-	require.Equal(t, "=6\r\ntxt:ab\r\n", string(appendReply(nil, verbatim("ab"), true)))
+	require.Equal(t, "$2\r\nab\r\n", string(appendReply(nil, verbatim{"txt", "ab"}, false)))
+	require.Equal(t, "=6\r\ntxt:ab\r\n", string(appendReply(nil, verbatim{"txt", "ab"}, true)))
 }

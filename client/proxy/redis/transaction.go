@@ -29,7 +29,7 @@ func (c *conn) growTransaction(bytes int) (ok bool) {
 func (c *conn) enqueue(s step) {
 	bytes := c.commandBytes + stepBytes
 	if s.script != nil { // The cache may evict it in the meantime.
-		bytes += len(s.script.text)
+		bytes += s.script.size
 	}
 
 	if !c.growTransaction(bytes) {

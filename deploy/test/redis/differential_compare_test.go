@@ -64,14 +64,11 @@ func (r request) agree(redis, ours reply, slack time.Duration) bool {
 var comparedPartOfError = regexp.MustCompile(`^ERR (unknown (sub)?command '\w*'|Protocol error|` +
 	`Unknown Redis command called from script|This Redis command is not allowed from script|Error compiling script|user_script:\d+:)`)
 
-// scriptPosition ends Redis's errors from scripts.
-var scriptPosition = regexp.MustCompile(`, on @user_script:\d+\.$`)
-
 func normalizeError(text string) string {
 	if part := comparedPartOfError.FindString(text); part != "" {
 		return part
 	}
-	return scriptPosition.ReplaceAllString(text, "")
+	return text
 }
 
 // includesFields reports whether each line of our INFO, other than the versions, is also in Redis's.

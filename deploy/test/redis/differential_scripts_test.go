@@ -21,7 +21,22 @@ func (g *generator) script() request {
 		statements = append(statements, g.statement())
 	}
 	text := "local r = {}\n" + strings.Join(statements, "\n") + "\nreturn " + pick(g, "r", "r[1]", g.expression(2), g.expression(2))
-	return command("EVAL", text, "2", g.key(), g.key(), g.value(), g.integer())
+	if g.oneIn(5) {
+		text = g.shebang() + "\n" + text
+	}
+	return command(g.word("EVAL EVAL EVAL EVAL EVAL_RO"), text, "2", g.key(), g.key(), g.value(), g.integer())
+}
+
+// shebang returns the line that declares a script's flags, which may be invalid.
+func (g *generator) shebang() string {
+	if g.oneIn(4) {
+		return pick(g, "#!lua", "#!lua", "#!lua flags=bogus", "#!lua name=a", "#!python")
+	}
+
+	flag := func() string {
+		return g.word("no-writes no-writes allow-oom allow-stale no-cluster allow-cross-slot-keys")
+	}
+	return "#!lua flags=" + strings.Join(repeat(g.IntN(3), flag), ",")
 }
 
 // storedScript runs a script by its hash, which may be unknown.
@@ -32,7 +47,7 @@ func (g *generator) storedScript() []request {
 	}
 	text := fmt.Sprint(run.args[1], " -- ", g.Uint64()) // We may have cached the original for a discarded transaction.
 	hash := fmt.Sprintf(g.word("%x %x %X"), sha1.Sum([]byte(text)))
-	run.args[0], run.args[1] = "EVALSHA", hash
+	run.args[0], run.args[1] = g.word("EVALSHA EVALSHA EVALSHA_RO"), hash
 
 	load := command("SCRIPT", "LOAD", text)
 	before := pick(g, load, load, load, command("SCRIPT", "FLUSH", g.word("SYNC async bogus")), command("SCRIPT", "NOSUCH"))
@@ -151,7 +166,7 @@ func (g *generator) libraryScript() request {
 		return eval(incrementExisting, g.integer())
 	}
 
-	key = "rate" // Other keys may contain a number followed by a zero byte, which only Redis's tonumber accepts.
+	key = "rate" // Other keys may contain a number for which Redis does not find the shortest digits.
 	return eval(cellRate, g.word("1 10"), g.word("4 16"), g.word("1 60"), fmt.Sprint(3e8+float64(g.IntN(1280))/128))
 }
 

@@ -132,7 +132,7 @@ func startRedis(t *testing.T) (address string) {
 	host, port, err := net.SplitHostPort(addresses[0])
 	require.NoError(t, err)
 
-	server := exec.CommandContext(t.Context(), "redis-server", "--bind", host, "--port", port, "--save", "")
+	server := exec.CommandContext(t.Context(), "redis-server", "--bind", host, "--port", port, "--save", "", "--locale-collate", "C")
 	server.Dir = t.TempDir()
 	log, err := server.StdoutPipe()
 	require.NoError(t, err)

@@ -16,13 +16,14 @@ import (
 )
 
 const (
-	seedVariable = "UNDERSTUDY_SEED"
+	seedVariable     = "UNDERSTUDY_SEED"
+	programsVariable = "UNDERSTUDY_PROGRAMS"
 	// patience bounds each wait, only so that a hang fails with a useful message.
 	patience = 3 * time.Minute
 )
 
 func TestMain(m *testing.M) {
-	testenv.Reset(seedVariable)
+	testenv.Reset(seedVariable, programsVariable)
 	_ = os.Unsetenv("REDISCLI_AUTH")
 	m.Run()
 }
