@@ -47,7 +47,8 @@ func (o Options) CheckFinalized(ctx context.Context, stored protocol.StoredLevel
 	if err := o.Secure(access.Peer{Role: access.RoleClient, Name: o.Name}); err != nil {
 		return err
 	}
-	client := &http.Client{Transport: access.Transport(&http.Transport{DialContext: o.Network.DialNew, DisableKeepAlives: true})}
+	transport := &http.Transport{DialContext: o.Network.DialNew, DisableKeepAlives: true}
+	client := &http.Client{Transport: access.Transport(transport)}
 	defer client.CloseIdleConnections()
 
 	isFinalized := func(c wire.Cluster) bool {
@@ -67,12 +68,14 @@ func (o Options) CheckFinalized(ctx context.Context, stored protocol.StoredLevel
 			return err
 		}
 	}
-	return fmt.Errorf("no monitor has confirmed the feature level: start the monitors. If they run, %w", protocol.ErrNotFinalized)
+	return fmt.Errorf("no monitor has confirmed the feature level: start the monitors. If they run, %w",
+		protocol.ErrNotFinalized)
 }
 
 // servesBelowMinLevel tells an old cluster from a new one, which is also at level 0 until just before it serves.
 func servesBelowMinLevel(c wire.Cluster) bool {
-	return c.FeatureLevel < protocol.MinSupportedLevel && slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool { return m.Serving })
+	return c.FeatureLevel < protocol.MinSupportedLevel &&
+		slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool { return m.Serving })
 }
 
 // queryStatuses returns the status of each monitor, which is empty if it does not respond. It stops waiting once one

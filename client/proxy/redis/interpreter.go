@@ -37,7 +37,8 @@ func (e *execution) runScript(s step) reply {
 	i := &interpreter{execution: e, database: s.database, readOnly: s.cmd.readOnly || s.script.noWrites}
 
 	// The map's queue runs one script at a time, so each may use all of this memory.
-	i.machine = server.environment.NewMachine(lua.Options{Memory: server.Memory / interpreterMemoryRatio, Seed: s.seed, Host: i})
+	memory := server.Memory / interpreterMemoryRatio
+	i.machine = server.environment.NewMachine(lua.Options{Memory: memory, Seed: s.seed, Host: i})
 	i.machine.SetStrings("KEYS", scriptKeys(s.args))
 	i.machine.SetStrings("ARGV", s.args[3+len(s.keys):])
 

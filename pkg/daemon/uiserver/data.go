@@ -217,10 +217,10 @@ func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) 
 
 // newExpiry returns the expiry of entry i of a page that was read with [kv.RangeRequest.WithTTLs].
 func newExpiry(page *kv.RangeResult, i int) Expiry {
-	switch lease := page.Entries[i].Lease; {
-	case lease == 0:
+	switch lease := page.Entries[i].Lease; lease {
+	case 0:
 		return Expiry{}
-	case lease == kv.DeadlineLease:
+	case kv.DeadlineLease:
 		return Expiry{HasDeadline: true, RemainingMS: page.Details.TTLs[i].Milliseconds()}
 	}
 	return Expiry{HasLease: true, TTL: int64(page.Details.TTLs[i] / time.Second)}

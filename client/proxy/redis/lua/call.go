@@ -274,9 +274,10 @@ func (c Call) value(i int) Value {
 	return c.Arg(i)
 }
 
-func (c Call) table(i int) *Table {
-	t, ok := c.Arg(i).(*Table)
-	c.checkType(ok, i, "table")
+// table returns the first argument.
+func (c Call) table() *Table {
+	t, ok := c.Arg(1).(*Table)
+	c.checkType(ok, 1, "table")
 	return t
 }
 

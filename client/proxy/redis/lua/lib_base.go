@@ -24,7 +24,7 @@ func baseLibrary() Fields {
 		"pairs":          iterating(next, nil),
 		"pcall":          ProtectedCall(func(raised Value) Value { return raised }),
 		"rawequal":       func(c Call) { c.Return(c.value(1) == c.value(2)) },
-		"rawget":         func(c Call) { c.Return(c.table(1).Get(c.value(2))) },
+		"rawget":         func(c Call) { c.Return(c.table().Get(c.value(2))) },
 		"rawset":         rawSet,
 		"select":         selectArguments,
 		"setmetatable":   setMetatable,
@@ -139,7 +139,7 @@ func getMetatable(c Call) {
 }
 
 func setMetatable(c Call) {
-	t := c.table(1)
+	t := c.table()
 	meta, isTable := c.value(2).(*Table)
 	c.check(isTable || c.Arg(2) == nil, 2, "nil or table expected")
 	if c.machine.metamethod(t, "__metatable") != nil {
@@ -152,18 +152,18 @@ func setMetatable(c Call) {
 }
 
 func rawSet(c Call) {
-	c.machine.rawSet(c.table(1), c.value(2), c.value(3))
+	c.machine.rawSet(c.table(), c.value(2), c.value(3))
 	c.Return(c.Arg(1))
 }
 
 // iterating returns a function that begins a generic for loop over a table.
 func iterating(step func(Call), start Value) func(Call) {
 	iterator := &Function{name: "(for generator)", native: step}
-	return func(c Call) { c.Return(iterator, c.table(1), start) }
+	return func(c Call) { c.Return(iterator, c.table(), start) }
 }
 
 func next(c Call) {
-	t := c.table(1)
+	t := c.table()
 	cursor, ok := t.cursorAfter(c.Arg(2))
 	if !ok {
 		c.errorf("invalid key to 'next'")
@@ -178,7 +178,7 @@ func next(c Call) {
 
 func nextElement(c Call) {
 	i := c.integer(2) + 1
-	if v := c.table(1).At(i); v != nil {
+	if v := c.table().At(i); v != nil {
 		c.Return(float64(i), v)
 	}
 }
@@ -198,7 +198,7 @@ func selectArguments(c Call) {
 }
 
 func unpack(c Call) {
-	t := c.table(1)
+	t := c.table()
 	first, last := c.optionalInteger(2, 1), c.optionalInteger(3, t.length())
 	for i := range int64(last) - int64(first) + 1 {
 		c.returnOneOfMany(t.At(first + int(i)))

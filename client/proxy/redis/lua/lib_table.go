@@ -7,7 +7,7 @@ func tableLibrary() Fields {
 		"concat":   tableConcat,
 		"foreach":  tableForEach,
 		"foreachi": tableForEachElement,
-		"getn":     func(c Call) { c.Return(float64(c.table(1).length())) },
+		"getn":     func(c Call) { c.Return(float64(c.table().length())) },
 		"insert":   tableInsert,
 		"maxn":     tableMaxIndex,
 		"remove":   tableRemove,
@@ -17,7 +17,7 @@ func tableLibrary() Fields {
 }
 
 func tableConcat(c Call) {
-	t := c.table(1)
+	t := c.table()
 	separator := ""
 	if c.Arg(2) != nil {
 		separator = c.Text(2)
@@ -41,7 +41,7 @@ func tableConcat(c Call) {
 }
 
 func tableForEach(c Call) {
-	t, visit := c.table(1), c.function(2)
+	t, visit := c.table(), c.function(2)
 	for key, value := range t.All() {
 		if result := c.machine.callValue(visit, key, value); result != nil {
 			c.Return(result)
@@ -51,7 +51,7 @@ func tableForEach(c Call) {
 }
 
 func tableForEachElement(c Call) {
-	t, visit := c.table(1), c.function(2)
+	t, visit := c.table(), c.function(2)
 	for i := range t.length() {
 		if result := c.machine.callValue(visit, float64(i+1), t.At(i+1)); result != nil {
 			c.Return(result)
@@ -61,7 +61,7 @@ func tableForEachElement(c Call) {
 }
 
 func tableInsert(c Call) {
-	t := c.table(1)
+	t := c.table()
 	end := t.length() + 1
 	at := end
 	if c.count == 3 {
@@ -77,7 +77,7 @@ func tableInsert(c Call) {
 }
 
 func tableRemove(c Call) {
-	t := c.table(1)
+	t := c.table()
 	last := t.length()
 	at := c.optionalInteger(2, last)
 	if at < 1 || at > last {
@@ -93,7 +93,7 @@ func tableRemove(c Call) {
 
 func tableMaxIndex(c Call) {
 	largest := 0.0
-	for key := range c.table(1).All() {
+	for key := range c.table().All() {
 		if n, ok := key.(float64); ok {
 			largest = max(largest, n)
 		}
@@ -102,7 +102,7 @@ func tableMaxIndex(c Call) {
 }
 
 func tableSort(c Call) {
-	s := sorter{Call: c, list: c.table(1)}
+	s := sorter{Call: c, list: c.table()}
 	if c.Arg(2) != nil {
 		s.order = c.function(2)
 	}

@@ -171,8 +171,8 @@ func (c *compiler) assignment(targets, sources []ast.Expr) statement {
 
 		values := at + len(locals)
 		m.setTop(values + len(assigners))
-		for i := len(assigners) - 1; i >= 0; i-- {
-			assigners[i](m, at, m.stack[values+i])
+		for i, assign := range slices.Backward(assigners) {
+			assign(m, at, m.stack[values+i])
 		}
 		m.setTop(at)
 		return flowNext
