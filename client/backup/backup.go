@@ -1,5 +1,5 @@
 // Package backup saves a cluster's data to a stream and restores it. It runs in the client and holds only a few pages
-// of keys in memory.
+// of keys in memory, except that [Check] indexes large Redis collections.
 //
 // The entry points are [Cluster.Save], [Cluster.Restore] and [PrefixRestore]. [Check] and [IsIntact] verify a backup
 // offline. Start with format.go, which describes the file format; sources.go selects the replica that each map is read

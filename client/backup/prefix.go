@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"understudy.example/client/proxy/redis/collection"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 )
@@ -29,8 +30,11 @@ type PrefixRestore struct {
 // errMapDone stops reading a backup after the selected map.
 var errMapDone = errors.New("the selected map has been read")
 
+var errBackupChanged = errors.New("the backup has changed since it was verified")
+
 // Run writes the keys of src that have the prefix, and overwrites any that exist. It skips those that have expired, and
-// those with a lease: their holder is gone, and their age is unknown.
+// those with a lease: their holder is gone, and their age is unknown. A Redis collection counts as one key, and appears
+// atomically. The internal keys of the Redis layer are never selected themselves.
 //
 // checked must be the result of [Check] for the same backup, because puts cannot be rolled back once the end of the file
 // reveals that it is corrupt, or that the map was cut short. Errors state what was changed.
@@ -45,12 +49,15 @@ func (p PrefixRestore) Run(ctx context.Context, src io.Reader, checked Contents)
 	}
 
 	restored := Map{Name: p.Map}
+	collections := p.selectCollections(checked, &restored)
 	err = file.forEachMap(func(m mapLine, entries keySource) error {
 		if m.Map != p.From {
 			return skipKeys(m, entries)
 		}
 
-		err := p.selectKeys(m, entries, &restored).forEachBatch(func(batch []entry) error {
+		m.Map = p.Map
+		entries = Cluster{Progress: p.Progress}.withProgress("restoring", m, entries)
+		err := p.selectKeys(collections.filter(ctx, entries), &restored).forEachBatch(func(batch []entry) error {
 			return p.put(ctx, batch, &restored)
 		})
 		if err != nil {
@@ -59,11 +66,14 @@ func (p PrefixRestore) Run(ctx context.Context, src io.Reader, checked Contents)
 		return errMapDone
 	})
 	if err == nil {
-		err = errors.New("the backup has changed since it was verified")
+		err = errBackupChanged
 	}
 	if !errors.Is(err, errMapDone) {
 		return Result{}, fmt.Errorf("%w. The restore is unfinished, with at least %d keys written: "+
 			"fix the cause and rerun the command", err, restored.Keys)
+	}
+	if err := collections.checkComplete(); err != nil {
+		return Result{}, err
 	}
 
 	out := Result{Maps: []Map{restored}, Gaps: checked.Gaps}
@@ -72,10 +82,7 @@ func (p PrefixRestore) Run(ctx context.Context, src io.Reader, checked Contents)
 }
 
 // selectKeys returns the entries that have the prefix and no lease. It counts those with a lease in restored.
-func (p PrefixRestore) selectKeys(m mapLine, entries keySource, restored *Map) keySource {
-	m.Map = p.Map
-	entries = Cluster{Progress: p.Progress}.withProgress("restoring", m, entries)
-
+func (p PrefixRestore) selectKeys(entries keySource, restored *Map) keySource {
 	return func(yield func(entry) error) error {
 		return entries(func(e entry) error {
 			switch {
@@ -110,14 +117,24 @@ func (p PrefixRestore) put(ctx context.Context, batch []entry, restored *Map) er
 func (p PrefixRestore) newPuts(batch []entry) []kv.Op {
 	puts := make([]kv.Op, 0, len(batch))
 	for _, e := range batch {
-		put := kv.Op{Kind: kv.OpPut, Key: e.Key, Value: e.Value}
-		if e.hasDeadline() {
-			put.TTL, put.Precise = e.remainingTTL(p.IgnoreAge), true
-			if put.TTL == 0 {
-				continue
-			}
+		if put, ok := p.newPut(e, collection.NewID()); ok {
+			puts = append(puts, put)
 		}
-		puts = append(puts, put)
 	}
 	return puts
+}
+
+// newPut returns the put for e, unless it has expired. If e is a collection, it gets the given ID. Even one without pages
+// needs a new ID, because it would otherwise share its future pages with a renamed original.
+func (p PrefixRestore) newPut(e entry, id collection.ID) (_ kv.Op, ok bool) {
+	put := kv.Op{Kind: kv.OpPut, Key: e.Key, Value: e.Value}
+	if collection.TypeOf(e.Key, e.Value) != collection.TypeString {
+		put.Value = collection.WithID(e.Key, e.Value, id)
+	}
+
+	if e.hasDeadline() {
+		put.TTL, put.Precise = e.remainingTTL(p.IgnoreAge), true
+		return put, put.TTL > 0
+	}
+	return put, true
 }

@@ -47,9 +47,9 @@ func (c *backupVerifyCommand) run(ctx context.Context, s session) error {
 	case err != nil && !errors.Is(err, backup.ErrIncomplete):
 		return err
 	case s.json:
-		return errors.Join(err, show.JSON(s.Stdout, contents))
+		return errors.Join(err, contents.CheckCollections(), show.JSON(s.Stdout, contents))
 	}
-	return errors.Join(err, show.BackupContents(s.Stdout, contents))
+	return errors.Join(err, contents.CheckCollections(), show.BackupContents(s.Stdout, contents))
 }
 
 // readContents verifies the backup given by the operand.

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"understudy.example/client/internal/show"
+	"understudy.example/client/proxy/redis/collection"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/understudy"
@@ -85,9 +86,14 @@ func (c *deleteCommand) run(ctx context.Context, s session) error {
 // deletePrefix deletes all keys with the prefix in a single transaction, so that a read-only key or a failure cannot
 // cause a partial deletion.
 func (c *deleteCommand) deletePrefix(ctx context.Context, s session) error {
+	op := kv.Op{Kind: kv.OpDelete, Key: c.key, End: kv.PrefixEnd(c.key)}
+	txn := kv.Txn{Then: []kv.Op{op}}
+	if err := collection.CheckWrites(&txn); err != nil {
+		return err
+	}
+
 	return s.withMap(ctx, c.mapName, func(client *understudy.Client) error {
-		op := kv.Op{Kind: kv.OpDelete, Key: c.key, End: kv.PrefixEnd(c.key)}
-		res, err := client.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, c.idempotencyKey.option())
+		res, err := client.Txn(ctx, txn, c.idempotencyKey.option())
 		if err != nil {
 			return withRetryHint(err)
 		}

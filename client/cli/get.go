@@ -44,7 +44,7 @@ func (c *getCommand) check(line commandLine) (err error) {
 	return err
 }
 
-// run prints the value's exact bytes and, without --raw, a newline.
+// run prints the value and a newline or, with --raw, exactly the stored bytes.
 func (c *getCommand) run(ctx context.Context, s session) error {
 	return s.withMap(ctx, c.mapName, func(client *understudy.Client) error {
 		e, err := client.Get(ctx, c.key, c.revision.option())

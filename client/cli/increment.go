@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"understudy.example/client/proxy/redis/collection"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/understudy"
 )
@@ -63,6 +64,10 @@ func (c *incrementCommand) check(line commandLine) (err error) {
 }
 
 func (c *incrementCommand) run(ctx context.Context, s session) error {
+	if err := collection.CheckWritable(c.key); err != nil {
+		return err
+	}
+
 	op := understudy.Increment(c.key, c.delta)
 	op.TTL = c.ttl
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"understudy.example/client/internal/show"
+	"understudy.example/client/proxy/redis/collection"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/understudy"
 )
@@ -22,6 +23,10 @@ type keyWrite struct {
 
 // writeKey executes w, and prints its revision and replica count.
 func writeKey(ctx context.Context, s session, w keyWrite) error {
+	if err := collection.CheckWritable(w.op.Key); err != nil {
+		return err
+	}
+
 	return s.withMap(ctx, w.mapName, func(c *understudy.Client) error {
 		res, err := c.Txn(ctx, kv.Txn{If: w.conditions, Then: []kv.Op{w.op}}, w.idempotencyKey.option())
 		switch {

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"understudy.example/client/internal/show"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/understudy"
 )
 
@@ -85,19 +86,25 @@ func (c *listCommand) run(ctx context.Context, s session) error {
 // entries returns the entries that list prints. With --delimiter, each page is read at its own revision.
 func (c *listCommand) entries(ctx context.Context, client *understudy.Client) iter.Seq2[understudy.Entry, error] {
 	if c.delimiter == "" {
-		return client.Scan(ctx, c.prefix, c.revision.option())
+		return scanVisible(ctx, client, c.prefix, c.revision)
 	}
 
 	return func(yield func(understudy.Entry, error) bool) {
 		for after := ""; ; {
-			entries, next, err := client.List(ctx, c.prefix, after, 0, understudy.Delimiter(c.delimiter))
+			start := understudy.From(redisformat.SkipInternal(max(c.prefix, after)))
+			entries, next, err := client.List(ctx, c.prefix, after, 0, understudy.Delimiter(c.delimiter), start)
 			if err != nil {
 				yield(understudy.Entry{}, err)
 				return
 			}
 
 			for _, e := range entries {
-				if !yield(e, nil) {
+				visible, err := isVisible(ctx, client, e)
+				if err != nil {
+					yield(understudy.Entry{}, err)
+					return
+				}
+				if visible && !yield(e, nil) {
 					return
 				}
 			}
@@ -105,6 +112,46 @@ func (c *listCommand) entries(ctx context.Context, client *understudy.Client) it
 				return
 			}
 			after = next
+		}
+	}
+}
+
+// isVisible reports whether e is, or contains, a key that is not internal to the Redis layer.
+func isVisible(ctx context.Context, client *understudy.Client, e understudy.Entry) (bool, error) {
+	if !redisformat.IsInternal(e.Key) {
+		return true, nil
+	}
+
+	if e.IsPrefix {
+		for _, err := range scanVisible(ctx, client, e.Key, 0) {
+			return err == nil, err
+		}
+	}
+	return false, nil
+}
+
+// scanVisible is like [understudy.Client.Scan], but omits the internal keys of the Redis layer. They may be most of the
+// map, so it restarts behind each range of them, at the same revision.
+func scanVisible(
+	ctx context.Context, client *understudy.Client, prefix string, revision revisionFlag,
+) iter.Seq2[understudy.Entry, error] {
+	return func(yield func(understudy.Entry, error) bool) {
+		for position, more := prefix, true; more; {
+			more = false
+			start := understudy.From(redisformat.SkipInternal(position))
+
+			for e, err := range client.Scan(ctx, prefix, revision.option(), start) {
+				if revision == 0 {
+					revision = revisionFlag(client.Revision())
+				}
+				if redisformat.IsInternal(e.Key) {
+					position, more = e.Key, true
+					break
+				}
+				if !yield(e, err) {
+					return
+				}
+			}
 		}
 	}
 }

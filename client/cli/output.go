@@ -9,6 +9,7 @@ import (
 
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
 )
@@ -21,20 +22,27 @@ func printResult[T any](s session, v T, format func(io.Writer, T) error) error {
 	return format(s.Stdout, v)
 }
 
-// printEntry prints the result of get, increment or touch.
+// printEntry prints the result of get, increment or touch. Of a Redis collection, it prints only the summary.
 func printEntry(s session, e understudy.Entry) (err error) {
+	summary := redisformat.Summarize(e.Key, string(e.Value))
 	if !s.json {
+		if summary != nil {
+			e.Value = []byte(summary.String())
+		}
 		_, err = s.Stdout.Write(append(e.Value, '\n'))
 		return err
 	}
 
 	item := struct {
 		wire.KeyChange
+		*redisformat.Summary
 		Revision kv.Revision `json:"revision"`
-	}{wire.KeyChange{Key: kv.KeyText(e.Key)}, e.Revision}
-	if utf8.Valid(e.Value) {
+	}{wire.KeyChange{Key: kv.KeyText(e.Key)}, summary, e.Revision}
+	switch {
+	case summary != nil:
+	case utf8.Valid(e.Value):
 		item.Value = new(string(e.Value))
-	} else {
+	default:
 		item.Base64 = new(base64.StdEncoding.EncodeToString(e.Value))
 	}
 	return show.JSON(s.Stdout, item)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"understudy.example/client/proxy/redis/collection"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/understudy"
 )
@@ -47,6 +48,10 @@ func (c *touchCommand) check(line commandLine) (err error) {
 }
 
 func (c *touchCommand) run(ctx context.Context, s session) error {
+	if err := collection.CheckWritable(c.key); err != nil {
+		return err
+	}
+
 	return s.withMap(ctx, c.mapName, func(client *understudy.Client) error {
 		e, err := client.Touch(ctx, c.key, c.ttl, c.idempotencyKey.option())
 		if err != nil {

@@ -161,6 +161,13 @@ func (c *Client) readWith(ctx context.Context, r *kv.RangeRequest, o callOptions
 	r.Consistency = o.consistency
 	r.MinRevision = o.revision
 	r.At = o.at
+
+	if r.End == kv.NoEnd {
+		r.Key = max(r.Key, o.start)
+	} else {
+		r.Key = max(r.Key, min(o.start, r.End)) // A single key has an empty End.
+	}
+
 	res, err := c.service.Range(ctx, r)
 	if err != nil {
 		return nil, c.annotate(ctx, err)

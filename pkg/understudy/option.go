@@ -90,6 +90,7 @@ type callOptions struct {
 	id          kv.ID
 	ttl         time.Duration
 	keepTTL     bool
+	start       string
 	delimiter   string
 }
 
@@ -169,6 +170,15 @@ func IdempotencyKey(key string) WriteOption {
 	return setter{"IdempotencyKey", func(o *callOptions) (err error) {
 		o.id, err = kv.ParseKey(key)
 		return err
+	}}
+}
+
+// From makes [Client.Scan], [Client.List] and [Client.State] skip the keys that sort before start. It has no effect on a
+// read of one key.
+func From(start string) ReadOption {
+	return setter{"From", func(o *callOptions) error {
+		o.start = start
+		return nil
 	}}
 }
 

@@ -97,8 +97,13 @@ func Backups(w io.Writer, backups []archive.Backup) error {
 
 // BackupContents prints the result of verifying a backup.
 func BackupContents(w io.Writer, c backup.Contents) error {
+	state := "is intact"
+	if len(c.CorruptCollections) > 0 {
+		state = "contains unreadable collections"
+	}
+
 	createdAt := c.CreatedAt.UTC().Format(time.RFC3339)
-	_, err := fmt.Fprintf(w, "the backup is intact, taken at %s by release %s\n", createdAt, oneLine(c.Release))
+	_, err := fmt.Fprintf(w, "the backup %s, taken at %s by release %s\n", state, createdAt, oneLine(c.Release))
 	if err != nil {
 		return err
 	}

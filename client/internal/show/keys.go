@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 )
 
@@ -68,7 +69,12 @@ func (l *List) addRow(key, cell string) error {
 // Add appends an entry. Output is buffered, so an error may relate to an earlier entry.
 func (l *List) Add(key, value string) error {
 	if l.rows != nil {
-		return l.addRow(key, valueText(value))
+		return l.addRow(key, valueText(key, value))
+	}
+
+	// -update rejects a summary, whereas it would import a root without its pages.
+	if summary := redisformat.Summarize(key, value); summary != nil {
+		return l.add(key, summary)
 	}
 	return l.add(key, Value(value))
 }
@@ -149,9 +155,11 @@ func (l *List) flush() error {
 }
 
 // valueText formats a value for one line. It quotes text that would otherwise be ambiguous, such as text with a newline,
-// and returns only the length of a non-UTF-8 value.
-func valueText(value string) string {
-	switch {
+// and returns only the length of a non-UTF-8 value, and the summary of a Redis collection.
+func valueText(key, value string) string {
+	switch summary := redisformat.Summarize(key, value); {
+	case summary != nil:
+		return summary.String()
 	case !utf8.ValidString(value):
 		return fmt.Sprintf("(%d bytes)", len(value))
 	case value == "" || value[0] == '"' || oneLine(value) != value:
@@ -164,7 +172,7 @@ func valueText(value string) string {
 func ChangeLine(w io.Writer, revision, verb, key string, value []byte) error {
 	text := ""
 	if value != nil {
-		text = " = " + valueText(string(value))
+		text = " = " + valueText(key, string(value))
 	}
 	_, err := fmt.Fprintf(w, "%-10s %-7s %s%s\n", revision, verb, oneLine(kv.KeyText(key)), text)
 	return err

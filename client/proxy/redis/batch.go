@@ -26,10 +26,16 @@ func (c *conn) executeBatch() {
 		finished := c.executeSome(batch[:window])
 
 		latency := time.Since(start)
+		c.putBackIfLeft(batch[:finished])
 		for _, p := range batch[:finished] {
 			c.record(p, latency)
-			c.out.add(p.reply, c.resp3)
+			c.out.add(p.reply, c.resp3.Load())
 		}
+		if anyPops(batch[:finished]) { // The client may leave while a later command waits.
+			c.in.collectPending()
+			c.out.send()
+		}
+
 		clear(batch[:finished]) // The replies may be large.
 		batch = batch[finished:]
 		window = max(1, 2*finished)

@@ -141,7 +141,7 @@ func TestCommands_RejectKeysAndValuesBeyondLimits(t *testing.T) {
 		require.Contains(f.t, c.call("SET", key+"k", "v"), "is too long")
 		require.Contains(f.t, c.call("MSET", "a", "1", key, value+"v"), "-LIMIT value is too large")
 		require.Contains(f.t, c.call("GET", ""), "-LIMIT key is empty")
-		require.Contains(f.t, c.call("EVAL", "return 1", "1", ""), "-LIMIT key is empty")
+		require.Contains(f.t, c.call("EVAL", "return redis.call('get', KEYS[1])", "1", ""), "-LIMIT key is empty")
 		require.Contains(f.t, c.call("WATCH", ""), "-LIMIT key is empty")
 		require.Equal(f.t, strconv.Itoa(kv.MaxValue), c.call("SETRANGE", key, strconv.Itoa(kv.MaxValue-1), "w"))
 		require.Contains(f.t, f.connect().do("MULTI", "SET a 1", "APPEND "+key+" v", "EXEC"), "QUEUED; -LIMIT value is too large")
@@ -155,7 +155,7 @@ func TestCommands_RejectKeysAndValuesBeyondLimits(t *testing.T) {
 func TestUnknownCommand_IsUnsupported(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.connect().run(`
-			HSET a b c => -UNSUPPORTED unknown command 'HSET': Understudy does not support it
+			PFADD a b c => -UNSUPPORTED unknown command 'PFADD': Understudy does not support it
 			JSON.GET a => -UNSUPPORTED unknown command...
 			CONFIG GET a => -ERR unknown command...
 			CLIENT MAINT_NOTIFICATIONS on => -ERR unknown subcommand...
@@ -243,7 +243,7 @@ func TestScan_ReturnsEachKeyOnce(t *testing.T) {
 		f.connect().run(`
 			KEYS [^k]* => ["l"]
 			DBSIZE => 30
-			SCAN 0 TYPE hash => ["0" []]
+			SCAN 0 TYPE hash COUNT 5000 => ["0" []]
 			SCAN 17 => -LIMIT invalid cursor...`)
 	})
 }
@@ -306,16 +306,25 @@ func TestErrors_UseRedisCodes(t *testing.T) {
 func TestRejections_AreCountedAndLoggedWithoutData(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		c := f.connect()
-		c.do("SET secret secret", "HGET secret a", "secret", "MULTI", "INCR secret", "EXEC", `EVAL "return {err='secret x'}" 0`)
+		c.do("SET secret secret", "PFADD secret a", "secret", "MULTI", "INCR secret", "EXEC", `EVAL "return {err='secret x'}" 0`)
 		f.intercept = func(context.Context, *kv.Txn) error { return problem.Errorf(problem.DiskFull, "secret") }
 		c.do("SET a 1", "SET b 1", "DBSIZE")
 
 		require.ElementsMatch(f.t, []string{
-			"hget UNSUPPORTED", "unknown ERR", "incr ERR", "eval ERR", "set UNAVAILABLE", "set UNAVAILABLE", "dbsize UNAVAILABLE",
+			"pfadd UNSUPPORTED", "unknown ERR", "incr ERR", "eval ERR", "set UNAVAILABLE", "set UNAVAILABLE", "dbsize UNAVAILABLE",
 		}, f.rejections)
 		require.EqualValues(f.t, 6, f.commands.Load())
 		require.EqualValues(f.t, 3, f.failedCommands.Load())
 		require.Contains(f.t, f.log.String(), `"command":"set","code":"UNAVAILABLE","cause":"disk_full"`)
 		require.NotContains(f.t, f.log.String(), "secret")
+	})
+}
+
+// An RQ worker exits unless it can look itself up.
+func TestClientList_DescribesCaller(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		c := f.connect()
+		c.call("CLIENT", "SETNAME", "worker")
+		require.Regexp(t, `id=1 addr=\S+ name=worker db=0`, c.call("CLIENT", "LIST"))
 	})
 }

@@ -7,26 +7,15 @@ import (
 	"strings"
 	"time"
 
+	"understudy.example/client/proxy/redis/collection"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 )
 
-// All databases are in one map. This layout is permanent:
-//
-//	NAME                            a key of database 0, which the other protocols share
-//	understudy-redis/dbN/key/NAME   a key of database N, from 1 to 15
-//	understudy-redis/reservation/…  see reservation.go
-//
-// A name is what a client calls a key, and a key is what the map stores.
-const (
-	reservedPrefix  = "understudy-redis/"
-	databasesPrefix = reservedPrefix + "db"
-
-	numDatabases = 16
-	// maxPrefixedName limits the names in databases 1 to 15, in bytes.
-	maxPrefixedName = kv.MaxKey - len(databasesPrefix+"15/key/")
-)
+// maxPrefixedName limits the names in databases 1 to 15, in bytes. A name is what a client calls a key, and a key is what
+// the map stores. See [collection.Folder].
+const maxPrefixedName = kv.MaxKey - len(collection.DatabasesPrefix+"15/key/")
 
 // database is the number of a database.
 type database int
@@ -39,40 +28,47 @@ func parseDatabase(text string) (database, reply) {
 		return 0, replyNotInteger
 	case number != int64(int32(number)):
 		return 0, errorf("value is out of range, value must between %d and %d", math.MinInt32, math.MaxInt32)
-	case number < 0 || number >= numDatabases:
+	case number < 0 || number >= collection.NumDatabases:
 		return 0, errorf("DB index is out of range")
 	}
 	return database(number), nil
 }
 
-// folder returns the prefix of all of d's keys that are under [reservedPrefix].
-func (d database) folder() string { return databasesPrefix + strconv.Itoa(int(d)) + "/" }
+func (d database) folder() collection.Folder { return collection.DatabaseFolder(int(d)) }
 
 // keyPrefix returns what precedes the names in d's keys.
-func (d database) keyPrefix() string {
-	if d == 0 {
-		return ""
-	}
-	return d.folder() + "key/"
-}
+func (d database) keyPrefix() string { return d.folder().KeyPrefix() }
+
+func (d database) nameOf(key string) string { return key[len(d.keyPrefix()):] }
 
 // hides reports whether a key that begins with d's prefix nevertheless does not belong to d.
-func (d database) hides(key string) bool { return d == 0 && strings.HasPrefix(key, reservedPrefix) }
+func (d database) hides(key string) bool {
+	return d == 0 && strings.HasPrefix(key, collection.ReservedPrefix)
+}
 
-// keysOf returns the keys that store the names, or a [failure] if one is invalid. It may return names itself.
-func (d database) keysOf(names []string) ([]string, reply) {
+// checkName returns a [failure] if d cannot have a key with that name, and nil otherwise.
+func (d database) checkName(name string) reply {
 	limit := maxPrefixedName
 	if d == 0 {
 		limit = kv.MaxKey
 	}
+
+	switch {
+	case name == "":
+		return failuref(codeLimit, "key is empty: must be 1 to %d bytes", limit)
+	case len(name) > limit:
+		return failuref(codeLimit, "key %s is too long: %d bytes, limit %d", kv.Quote(name), len(name), limit)
+	case d.hides(name):
+		return failuref(codeNoPermission, "key %s begins with the reserved prefix %s", kv.Quote(name), collection.ReservedPrefix)
+	}
+	return nil
+}
+
+// keysOf returns the keys that store the names, or a [failure] if one is invalid. It may return names itself.
+func (d database) keysOf(names []string) ([]string, reply) {
 	for _, name := range names {
-		switch {
-		case name == "":
-			return nil, failuref(codeLimit, "key is empty: must be 1 to %d bytes", limit)
-		case len(name) > limit:
-			return nil, failuref(codeLimit, "key %s is too long: %d bytes, limit %d", kv.Quote(name), len(name), limit)
-		case d.hides(name):
-			return nil, failuref(codeNoPermission, "key %s begins with the reserved prefix %s", kv.Quote(name), reservedPrefix)
+		if rejection := d.checkName(name); rejection != nil {
+			return nil, rejection
 		}
 	}
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/proxy/redis/collection"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 )
@@ -16,7 +17,7 @@ func TestDatabases_AreSeparate(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.server.HomeMap = "db1" // Any map but default can be flushed.
 		c := f.connect()
-		for db := range numDatabases {
+		for db := range collection.NumDatabases {
 			require.Equal(f.t, "OK; 1; 1", c.do(fmt.Sprint("SELECT ", db), "INCR a", "INCR z"))
 		}
 

@@ -154,7 +154,7 @@ func (p *testProxy) awaitPrimary(ctx context.Context) error {
 	if wait := time.Until(end); wait > 0 && (wake.Sleep(ctx, min(wait, testTimeout)) != nil || wait > testTimeout) {
 		return problem.Errorf(problem.NoPrimary, "no primary")
 	}
-	if !reroute.GateFromContext(ctx)(end) {
+	if gate := reroute.GateFromContext(ctx); gate != nil && !gate(end) {
 		return reroute.ErrWithdrawn
 	}
 	return nil

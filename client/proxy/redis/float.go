@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"math/big"
@@ -97,4 +98,19 @@ func formatDouble(n float64) string {
 		return strconv.FormatFloat(n, 'f', -1, 64)
 	}
 	return fmt.Sprintf("%se%+d", mantissa, exponent)
+}
+
+// parseDouble accepts what C's strtod does, except NaN. isInRange is false if n has been rounded to zero or an infinity.
+func parseDouble(text string) (n float64, isInRange, ok bool) {
+	if strings.ContainsAny(text, "xX") && !strings.ContainsAny(text, "pP") {
+		text += "p0"
+	}
+
+	n, err := strconv.ParseFloat(text, 64)
+	if errors.Is(err, strconv.ErrSyntax) || math.IsNaN(n) || strings.Contains(text, "_") {
+		return 0, false, false
+	}
+
+	hasUnderflowed := n == 0 && strings.Trim(text, "+-.0") != "" && !zeroSyntax.MatchString(text)
+	return n, err == nil && !hasUnderflowed, true
 }

@@ -48,6 +48,7 @@ type input struct {
 	metOutage    bool // it has waited through an outage
 	streamed     int  // bytes that were read without waiting
 
+	isDetached  bool      // there is no client, and the commands must run regardless
 	isAbandoned bool      // the client has left during an outage
 	timedOutAt  time.Time // when an outage outlasted the pending input's timeout, or zero
 }
@@ -139,24 +140,28 @@ func (i *input) readAhead() bool {
 
 // isWanted reports whether the pending input may be sent to the cluster. It is a [reroute.Gate].
 func (i *input) isWanted(lastOutage time.Time) bool {
-	if lastOutage.After(i.pendingSince) {
+	if !i.isDetached && lastOutage.After(i.pendingSince) {
 		i.noteOutage()
 	}
 	return !i.isAbandoned
 }
 
-// noteOutage records that the pending input has waited through an outage, and checks whether the client has left. One that
-// has sent more than its share of the memory is presumed to be connected, so that a failover does not fail a bulk load.
+// noteOutage records that the pending input has waited through an outage, and checks whether the client has left.
 func (i *input) noteOutage() {
-	// The end of the stream arrives only after all input, which may be more than the kernel buffers on this side.
 	i.metOutage = true
+	i.isAbandoned = i.hasLeft()
+}
+
+// hasLeft reports whether the client has closed or half-closed the connection. One that has sent more than its share of the
+// memory is presumed to be connected, so that a failover does not fail a bulk load.
+func (i *input) hasLeft() bool {
+	// The end of the stream arrives only after all input, which may be more than the kernel buffers on this side.
 	for i.aheadBytes <= max(i.memory.share(), streamBytes) {
 		if !i.readAhead() {
 			break
 		}
 	}
-
-	i.isAbandoned = i.err != nil
+	return i.err != nil
 }
 
 // timeOut makes the rest of the pending input fail, instead of waiting for as long again.

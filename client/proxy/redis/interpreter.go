@@ -39,8 +39,9 @@ func (e *execution) runScript(s step) reply {
 	// The map's queue runs one script at a time, so each may use all of this memory.
 	memory := server.Memory / interpreterMemoryRatio
 	i.machine = server.environment.NewMachine(lua.Options{Memory: memory, Seed: s.seed, Host: i})
-	i.machine.SetStrings("KEYS", scriptKeys(s.args))
-	i.machine.SetStrings("ARGV", s.args[3+len(s.keys):])
+	names := scriptKeys(s.args)
+	i.machine.SetStrings("KEYS", names)
+	i.machine.SetStrings("ARGV", s.args[3+len(names):])
 
 	e.interpreter = i
 	i.startTimer()

@@ -20,6 +20,8 @@ import (
 const (
 	commandMemoryRatio     = 8
 	bufferMemoryRatio      = 4
+	pageMemoryRatio        = 8
+	programMemoryRatio     = 16
 	scriptMemoryRatio      = 16 // compiled scripts
 	interpreterMemoryRatio = 8  // the values of the running script
 )

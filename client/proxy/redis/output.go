@@ -1,7 +1,9 @@
 package redis
 
 import (
+	"cmp"
 	"errors"
+	"net"
 	"os"
 	"slices"
 	"sync"
@@ -23,7 +25,7 @@ const (
 // Most clients write a whole pipeline before they read any reply. If the goroutine that reads their commands also waited
 // for the replies to be written, both sides would block once the socket's buffers were full.
 //
-// Only the connection's goroutine may call its methods.
+// Only the connection's goroutine may call its methods, except [output.push] and [output.disconnect].
 type output struct {
 	socket  socket
 	memory  *bufferMemory
@@ -60,6 +62,31 @@ func (o *output) send() {
 
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	o.sendLocked(chunk)
+}
+
+// push sends an encoded message between two replies. It returns false instead if the client is too far behind. That
+// does not depend on its share, because one broadcast can briefly fill the memory.
+func (o *output) push(message []byte) (ok bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.err == nil && o.backlog > maxBufferShare {
+		return false
+	}
+
+	o.sendLocked(message)
+	return true
+}
+
+// disconnect closes the connection. Nothing that is sent afterwards reaches the client.
+func (o *output) disconnect() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.err = cmp.Or(o.err, net.ErrClosed)
+	_ = o.socket.Close()
+}
+
+func (o *output) sendLocked(chunk []byte) {
 	if o.err != nil {
 		return
 	}

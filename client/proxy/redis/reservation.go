@@ -9,6 +9,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"understudy.example/client/proxy/redis/collection"
 	"understudy.example/pkg/kv"
 )
 
@@ -26,8 +27,10 @@ import (
 // Safety does not depend on any of this. Other protocols ignore reservations.
 const (
 	// reservationPrefix begins the key of a reservation. The hash of the reserved key, a slash and the ticket follow.
-	reservationPrefix = reservedPrefix + "reservation/"
+	reservationPrefix = collection.ReservedPrefix + "reservation/"
 	reservationTTL    = 250 * time.Millisecond
+	// maxReservationTTL is for the slowest jobs, such as moving thousands of elements.
+	maxReservationTTL = 3 * time.Second
 	// maxJobClaims limits the keys that one job reserves, and maxListedReservations those that a group knows of. Any
 	// others show only as conflicts.
 	maxJobClaims          = 16
@@ -71,6 +74,7 @@ type contention struct {
 	contended    []string               // the keys that have caused setbacks
 	isWide       bool                   // there were more than maxJobClaims of them
 	mapClaims    int                    // how often it has tried to reserve the whole map
+	claimTTL     time.Duration          // of its reservations, if that exceeds reservationTTL
 	cannotClaim  bool                   // the cluster rejected its reservations
 }
 
@@ -96,6 +100,9 @@ func (c *contention) noteAccesses(accesses []itemAccess) {
 		}
 	}
 }
+
+// noteDuration makes the job's reservations outlast this commit and the next attempt, if one takes that long to prepare.
+func (c *contention) noteDuration(d time.Duration) { c.claimTTL = min(4*d, maxReservationTTL) }
 
 // noteChanges records which keys have changed since the last execution.
 func (c *contention) noteChanges(items map[string]*item) {
@@ -188,7 +195,7 @@ func (r *reservations) appendClaims(ops []kv.Op, j *job) []kv.Op {
 	for _, key := range j.contended {
 		reservation := reservationKey(key, j.ticket)
 		if !r.claimed[key] && !r.isListed(reservation) {
-			ops = append(ops, putOp(reservation, "", reservationTTL.Milliseconds()))
+			ops = append(ops, putOp(reservation, "", max(reservationTTL, j.claimTTL).Milliseconds()))
 		}
 		r.claimed[key] = true
 	}
@@ -204,7 +211,7 @@ func (r *reservations) appendMapClaim(ops []kv.Op, j *job) []kv.Op {
 
 	j.mapClaims++
 	r.claimed[wholeMap] = true
-	return append(ops, putOp(reservation, "", reservationTTL.Milliseconds()))
+	return append(ops, putOp(reservation, "", max(reservationTTL, j.claimTTL).Milliseconds()))
 }
 
 // appendReleases appends the operations that delete j's reservations.

@@ -8,26 +8,12 @@ import (
 // unsupportedCommands lists the other commands of Redis 8.8, which get a [failure]. A test compares it with a real Redis.
 const unsupportedCommands = `
 	copy delex digest dump increx lcs migrate move msetex object randomkey restore restore-asking sort sort_ro substr swapdb
-	bitcount bitfield bitfield_ro bitop bitpos getbit setbit pfadd pfcount pfdebug pfmerge pfselftest
+	bitcount bitop bitpos getbit setbit pfadd pfcount pfdebug pfmerge pfselftest
 	fcall fcall_ro function
 
-	hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hstrlen hvals
 	hexpire hexpireat hexpiretime hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl
-
-	blmove blmpop blpop brpop brpoplpush lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset ltrim
-	rpop rpoplpush rpush rpushx
-
-	sadd scard sdiff sdiffstore sinter sintercard sinterstore sismember smembers smismember smove spop srandmember srem
-	sscan sunion sunionstore
-
-	bzmpop bzpopmax bzpopmin zadd zcard zcount zdiff zdiffstore zincrby zinter zintercard zinterstore zlexcount zmpop
-	zmscore zpopmax zpopmin zrandmember zrange zrangebylex zrangebyscore zrangestore zrank zrem zremrangebylex
-	zremrangebyrank zremrangebyscore zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore zunion zunionstore
-
-	xack xackdel xadd xautoclaim xcfgset xclaim xdel xdelex xgroup xidmprecord xinfo xlen xnack xpending xrange xread
-	xreadgroup xrevrange xsetid xtrim
-
-	psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe
+	xack xackdel xautoclaim xcfgset xclaim xdelex xgroup xidmprecord xinfo xnack xpending xreadgroup xsetid
+	spublish ssubscribe sunsubscribe
 
 	geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore
 	arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring
@@ -43,9 +29,9 @@ const probeCommands = "asking cluster command config readonly readwrite"
 
 // unsupportedSubcommands lists the other subcommands of the supported commands.
 const unsupportedSubcommands = `
-	client|caching client|getredir client|help client|info client|kill client|list client|no-evict client|no-touch
+	client|caching client|getredir client|help client|info client|kill client|no-evict client|no-touch
 	client|pause client|reply client|tracking client|trackinginfo client|unblock client|unpause
-	script|debug script|help script|kill`
+	pubsub|help pubsub|shardchannels pubsub|shardnumsub script|debug script|help script|kill`
 
 // unknownName stands for the commands that Redis does not have either, in metrics and logs.
 const unknownName = "unknown"

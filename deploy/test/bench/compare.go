@@ -37,7 +37,9 @@ func (s *loadSettings) checkAgainst() error {
 // rivalOps lists the operations that each other store is measured with. Redis has only stale reads, which
 // it performs for both kinds.
 var rivalOps = map[string][]string{
-	"redis":     {load.Read, load.StaleRead, load.Write, load.TTLWrite, load.Touch, load.Increment, load.Count, load.Limit},
+	"redis": append([]string{
+		load.Read, load.StaleRead, load.Write, load.TTLWrite, load.Touch, load.Increment, load.Count,
+	}, load.RedisOps...),
 	"etcd":      {load.Read, load.StaleRead, load.Write, load.Increment},
 	"etcd-http": {load.Read, load.Write},
 }

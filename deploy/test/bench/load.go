@@ -46,9 +46,10 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	through := fs.String("through", "direct,monitor,library",
 		"access paths: `direct,monitor,library,proxy,proxy-redis`; the last two are HTTP and Redis clients of a local proxy")
 	ops := fs.String("ops", "read,write", "operations: "+
-		"`read,stale-read,write,key-write,ttl-write,touch,increment,count,limit`; "+
+		"`read,stale-read,write,key-write,ttl-write,touch,increment,count,limit,queue,long-queue,hash,sorted-set`; "+
 		"stale-read skips the read-index round, key-write uses a client-supplied idempotency key, "+
-		"increment uses a single key, count increments many, and limit runs a rate limiter's Redis script")
+		"increment uses a single key, count increments many, limit runs a rate limiter's Redis script, "+
+		"and the rest use Redis collections")
 	against := fs.String("against", "", "stores to compare with: `redis,etcd,etcd-http,./dir`; "+
 		"a directory must contain another build's monitor and appnode")
 	fs.StringVar(&s.binDir, "programs", "", "`directory` with the monitor and appnode to start, instead of building them")
@@ -85,9 +86,9 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	if s.paths, err = parseChoices("through", *through, "direct", "monitor", "library", proxyPath, redisPath); err != nil {
 		return s, err
 	}
-	allOps := []string{
-		load.Read, load.StaleRead, load.Write, load.KeyWrite, load.TTLWrite, load.Touch, load.Increment, load.Count, load.Limit,
-	}
+	allOps := append([]string{
+		load.Read, load.StaleRead, load.Write, load.KeyWrite, load.TTLWrite, load.Touch, load.Increment, load.Count,
+	}, load.RedisOps...)
 	if s.Ops, err = parseChoices("ops", *ops, allOps...); err != nil {
 		return s, err
 	}
@@ -126,11 +127,12 @@ func (s *loadSettings) usesProxy() bool {
 
 // checkPaths rejects operations that an access path cannot perform.
 func (s *loadSettings) checkPaths() error {
+	redisOp := slices.IndexFunc(s.Ops, func(op string) bool { return slices.Contains(load.RedisOps, op) })
 	switch {
 	case s.usesProxy() && s.monitor != "":
 		return fmt.Errorf("%w: a proxy applies only to a cluster that bench starts", errUsage)
-	case slices.Contains(s.Ops, load.Limit) && !slices.Equal(s.paths, []string{redisPath}):
-		return fmt.Errorf("%w: -ops %s requires -through %s", errUsage, load.Limit, redisPath)
+	case redisOp >= 0 && !slices.Equal(s.paths, []string{redisPath}):
+		return fmt.Errorf("%w: -ops %s requires -through %s", errUsage, s.Ops[redisOp], redisPath)
 	case slices.Contains(s.Ops, load.KeyWrite) && slices.Contains(s.paths, redisPath):
 		return fmt.Errorf("%w: -through %s has no idempotency keys: omit -ops %s", errUsage, redisPath, load.KeyWrite)
 	}

@@ -9,6 +9,9 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/proxy/redis/collection"
+	"understudy.example/pkg/kv"
 )
 
 // fill types text into an input field.
@@ -54,6 +57,7 @@ func TestWebUI_BrowsesAndEditsData(t *testing.T) {
 	p.checkFolders()
 	p.checkSessions()
 	p.checkJSONIndentation()
+	p.checkCollections()
 	p.checkOutageText()
 	p.checkFailover()
 	for _, message := range b.consoleErrors() {
@@ -122,6 +126,27 @@ func (p dataPage) checkConflictDetection() {
 		p.await("#edit-problem", problem)
 	}
 	p.click("Cancel editing")
+}
+
+func (p dataPage) checkCollections() {
+	root := collection.New(collection.TypeStream).Encode("events", collection.DefaultGeometry).Root
+	p.set("events", "", root)
+	p.show(p.cluster.URL("app2") + "/#/keys?key=events")
+	p.await("#key-value", "(Redis stream, length 0)")
+	require.True(p.t, run[bool](p.browserTab, "document.querySelector('#key-change').hidden"))
+
+	for key, problem := range map[string]string{
+		"events":                            "is a Redis collection",
+		"understudy-redis/db1/owner/x":      "is internal",
+		kv.KeyText("understudy-redis/\xff"): "is internal",
+	} {
+		p.click("New key")
+		p.fill("#edit-key", key)
+		p.click("Save")
+		p.await("#edit-problem", problem)
+		p.click("Cancel editing")
+	}
+	require.Equal(p.t, root, p.stored("events"))
 }
 
 // checkTTLEditing checks that a key becomes permanent only if the user clears its TTL.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -64,12 +63,7 @@ func saveImpatiently(ctx context.Context, proxies []localProxy, random *rand.Ran
 // Impatient clients time out, disconnect and reconnect through failovers. Patient ones share their requests.
 func TestRedis_DropsCommandsOfClientsThatLeft(t *testing.T) {
 	t.Parallel()
-	seeds := testsize.Choose[uint64](1, 4)
-	if os.Getenv(runsVariable) != "" {
-		seeds = 50
-	}
-
-	for seed := range seeds {
+	for seed := range redisSeeds() {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {

@@ -20,18 +20,24 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// redisState holds the values of the keys "0", "1" and "2". A missing key has the value 0.
-type redisState [3]int
+// redisState is the model of a database.
+type redisState struct {
+	numbers [3]int // of the keys "0", "1" and "2"; 0 if the key is missing
+
+	queue, active, hash, set, zset modelCollection
+
+	latestCall int64 // in Unix nanoseconds; see [redisHistory.executeBounded]
+}
 
 func (s *redisState) get(key int) string {
-	if s[key] == 0 {
+	if s.numbers[key] == 0 {
 		return "nil"
 	}
-	return strconv.Itoa(s[key])
+	return strconv.Itoa(s.numbers[key])
 }
 
 func (s *redisState) increment(key int) string {
-	s[key]++
+	s.numbers[key]++
 	return s.get(key)
 }
 
@@ -43,7 +49,7 @@ type redisOperation struct {
 
 // randomRedisOperation returns a simple command, a transaction or a script. value is unique.
 func randomRedisOperation(random *rand.Rand, value int) redisOperation {
-	order := random.Perm(len(redisState{}))
+	order := random.Perm(len(redisState{}.numbers))
 	a, b := order[0], order[1]
 	keyA, keyB, text := strconv.Itoa(a), strconv.Itoa(b), strconv.Itoa(value)
 
@@ -56,19 +62,19 @@ func randomRedisOperation(random *rand.Rand, value int) redisOperation {
 		{[][]string{{"MGET", keyA, keyB}}, func(s *redisState) string { return s.get(a) + " " + s.get(b) }},
 		{[][]string{{"INCR", keyA}}, func(s *redisState) string { return s.increment(a) }},
 		{[][]string{{"SET", keyA, text, "EX", "3600"}}, func(s *redisState) string {
-			s[a] = value
+			s.numbers[a] = value
 			return "OK"
 		}},
 		{[][]string{{"GETDEL", keyA}}, func(s *redisState) string {
 			old := s.get(a)
-			s[a] = 0
+			s.numbers[a] = 0
 			return old
 		}},
 		{[][]string{{"MULTI"}, {"INCR", keyA}, {"INCR", keyB}, {"EXEC"}}, func(s *redisState) string {
 			return s.increment(a) + " " + s.increment(b)
 		}},
 		{[][]string{{"EVAL", copyScript, "1", keyA, keyB}}, func(s *redisState) string {
-			s[a] = s[b] + 1
+			s.numbers[a] = s.numbers[b] + 1
 			return s.get(a)
 		}},
 		{[][]string{{"EVAL", readScript, "1", keyA, keyB}}, func(s *redisState) string { return s.get(a) + " " + s.get(b) }},
@@ -88,7 +94,7 @@ func compareAndSwap(c redisClient, key, value int) redisOperation {
 		if s.get(key) != read[1] {
 			return "aborted"
 		}
-		s[key] = value
+		s.numbers[key] = value
 		return "OK"
 	}}
 }
@@ -139,7 +145,7 @@ func (h *redisHistory) runClient(ctx context.Context, c redisClient, random *ran
 		for range 3 {
 			value := int(h.clock.Add(1)) * 10_000
 			if random.IntN(8) == 0 {
-				h.execute(c, compareAndSwap(c, random.IntN(len(redisState{})), value))
+				h.execute(c, compareAndSwap(c, random.IntN(len(redisState{}.numbers)), value))
 			} else {
 				h.execute(c, randomRedisOperation(random, value))
 			}
@@ -170,16 +176,19 @@ func injectRedisFault(c *cluster, proxies []localProxy, random *rand.Rand) {
 	c.waitMaps("both replicas are in sync", fullyReplicated)
 }
 
+// redisSeeds returns the number of seeds for a test with random faults. runsVariable raises it.
+func redisSeeds() uint64 {
+	if os.Getenv(runsVariable) != "" {
+		return 50
+	}
+	return testsize.Choose[uint64](1, 4)
+}
+
 // Clients of two proxies share three keys. No single fault fails a command, and a long outage leaves the outcome of some
-// unknown. If runsVariable is set, the test tries more seeds.
+// unknown.
 func TestRedis_IsLinearizableUnderFaults(t *testing.T) {
 	t.Parallel()
-	seeds := testsize.Choose[uint64](1, 4)
-	if os.Getenv(runsVariable) != "" {
-		seeds = 50
-	}
-
-	for seed := range seeds {
+	for seed := range redisSeeds() {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			h := new(redisHistory)

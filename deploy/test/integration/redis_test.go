@@ -19,7 +19,6 @@ import (
 	appnode "understudy.example/appnode/server"
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -105,9 +104,7 @@ func (c *cluster) startProxies(delays ...time.Duration) []localProxy {
 	var proxies []localProxy
 	for i, delay := range delays {
 		host := fmt.Sprint("web", i+1)
-		for _, server := range c.hosts() {
-			c.setLink(host, server, memnet.Link{Delay: delay, Jitter: 100 * time.Microsecond})
-		}
+		c.setProxyDistance(host, delay)
 		proxies = append(proxies, c.startProxyOn(host, login, protocol.DefaultMapName))
 	}
 	return proxies

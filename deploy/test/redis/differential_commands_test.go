@@ -12,8 +12,9 @@ import (
 // generator makes random commands. It avoids the differences that docs/redis.md lists, and replies that depend on timing.
 type generator struct {
 	*rand.Rand
-	start    time.Time
-	usedTTLs map[time.Duration]bool
+	start      time.Time
+	usedTTLs   map[time.Duration]bool
+	streamTime int // of the latest ID for XADD
 }
 
 func newGenerator(seed, stream uint64) *generator {

@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
@@ -17,13 +18,17 @@ type request struct {
 	isInline bool
 	// clockUnit, if not zero, is the unit of the TTLs and times in the reply.
 	clockUnit time.Duration
-	queued    []request // for EXEC, the commands whose replies it returns
+	queued    []request // for EXEC or a script, the commands whose replies it returns
 }
 
 func command(args ...string) request { return request{args: args} }
 
 func (r request) is(words ...string) bool {
 	return len(r.args) >= len(words) && slices.EqualFunc(r.args[:len(words)], words, strings.EqualFold)
+}
+
+func (r request) isAny(names string) bool {
+	return slices.ContainsFunc(strings.Fields(names), func(name string) bool { return r.is(name) })
 }
 
 // agree reports whether our reply is as good as Redis's. Clocks may differ by slack.
@@ -41,10 +46,14 @@ func (r request) agree(redis, ours reply, slack time.Duration) bool {
 		return areClose(redis.elements[0].data, ours.elements[0].data, int64(slack/time.Second))
 	case redis.kind == ':' && r.clockUnit != 0 && len(redis.text) > len("999"): // Smaller numbers are counts or codes.
 		return areClose(redis.text, ours.text, int64(slack/r.clockUnit))
+	case r.isAny("SRANDMEMBER HRANDFIELD ZRANDMEMBER"): // [round.draw] checks the elements.
+		return haveSameShape(redis, ours)
 	case redis.text != ours.text || redis.data != ours.data:
 		return false
-	case r.is("KEYS"):
+	case r.isAny("KEYS SMEMBERS SPOP SUNION SINTER SDIFF") || r.is("PUBSUB", "CHANNELS"):
 		return slices.Equal(sortedSet(redis.elements), sortedSet(ours.elements))
+	case r.is("SSCAN"):
+		return haveSameShape(redis, ours) && slices.Equal(sortedGroups(redis, 1), sortedGroups(ours, 1))
 	}
 
 	for i := range redis.elements {
@@ -58,6 +67,39 @@ func (r request) agree(redis, ours reply, slack time.Duration) bool {
 		}
 	}
 	return true
+}
+
+// firstDifference narrows replies that disagree to one command of a transaction or a script, if possible.
+func (r request) firstDifference(redis, ours reply, slack time.Duration) (args []string, _, _ reply) {
+	for i := range min(len(r.queued), len(redis.elements), len(ours.elements)) {
+		if !r.queued[i].agree(redis.elements[i], ours.elements[i], slack) {
+			args, redis, ours = r.queued[i].firstDifference(redis.elements[i], ours.elements[i], slack)
+			return append([]string{r.args[0], "..."}, args...), redis, ours
+		}
+	}
+	return r.args, redis, ours
+}
+
+func haveSameShape(a, b reply) bool {
+	isNull := func(r reply) bool { return r.kind != ',' && r.text == "-1" }
+	return a.kind == b.kind && isNull(a) == isNull(b) && slices.EqualFunc(a.elements, b.elements, haveSameShape)
+}
+
+// sortedGroups flattens an array, and joins each width consecutive elements.
+func sortedGroups(r reply, width int) (groups []string) {
+	var flat []reply
+	for _, element := range r.elements {
+		if element.elements == nil {
+			flat = append(flat, element)
+		}
+		flat = append(flat, element.elements...)
+	}
+
+	for group := range slices.Chunk(flat, width) {
+		groups = append(groups, fmt.Sprint(group))
+	}
+	slices.Sort(groups)
+	return groups
 }
 
 // comparedPartOfError matches the errors of which only the beginning is the same.

@@ -59,7 +59,7 @@ func (c connection) read() (reply, error) {
 		data := make([]byte, length+len("\r\n"))
 		_, err = io.ReadFull(c.in, data)
 		r.data = strings.TrimSuffix(string(data), "\r\n")
-	case '*', '~':
+	case '*', '~', '>':
 		r.elements, err = c.readAll(length)
 	case '%':
 		r.elements, err = c.readAll(2 * length)

@@ -30,31 +30,34 @@ const (
 // Redis and the proxy get the same random commands, and must return the same replies and end with the same contents.
 func TestDifferential_AgreesWithRedis(t *testing.T) {
 	requireReferenceRedis(t)
-	seed := chosenSeed(t)
 
 	for version := 2; version <= 3; version++ {
 		t.Run(fmt.Sprint("RESP", version), func(t *testing.T) {
 			t.Parallel()
-			servers := startServers(t)
-
-			failed, skipped := 0, 0
-			for number := 0; number < rounds+skipped && failed+skipped < maxFailedRounds; number++ {
-				t.Run(fmt.Sprintf("%02d", number), func(t *testing.T) {
-					t.Cleanup(func() {
-						if t.Failed() {
-							failed++
-						} else if t.Skipped() {
-							skipped++
-						}
-					})
-					t.Logf("%s=%d", seedVariable, seed)
-					r := &round{t: t, servers: servers, generator: newGenerator(seed, uint64(version<<16+number))}
-					r.run(strconv.Itoa(version))
-				})
-			}
-			require.Less(t, failed+skipped, maxFailedRounds, "too many rounds were abandoned")
+			runRounds(t, startServers(t), rounds, version<<16, func(r *round) { r.run(strconv.Itoa(version)) })
 		})
 	}
+}
+
+// runRounds runs each round as a subtest, with its own stream of random numbers.
+func runRounds(t *testing.T, servers servers, count, firstStream int, run func(*round)) {
+	seed := chosenSeed(t)
+
+	failed, skipped := 0, 0
+	for number := 0; number < count+skipped && failed+skipped < maxFailedRounds; number++ {
+		t.Run(fmt.Sprintf("%02d", number), func(t *testing.T) {
+			t.Cleanup(func() {
+				if t.Failed() {
+					failed++
+				} else if t.Skipped() {
+					skipped++
+				}
+			})
+			t.Logf("%s=%d", seedVariable, seed)
+			run(&round{t: t, servers: servers, generator: newGenerator(seed, uint64(firstStream+number))})
+		})
+	}
+	require.Less(t, failed+skipped, maxFailedRounds, "too many rounds were abandoned")
 }
 
 // The random rounds rarely add two unusual numbers, because most of their values are integers or text.
@@ -133,6 +136,10 @@ func startRedis(t *testing.T) (address string) {
 	require.NoError(t, err)
 
 	server := exec.CommandContext(t.Context(), "redis-server", "--bind", host, "--port", port, "--save", "", "--locale-collate", "C")
+
+	// Timeouts must expire promptly, and long elements must not change the order of a collection or the steps of a scan.
+	server.Args = append(server.Args, "--hz", "500", "--stream-node-max-bytes", "0",
+		"--hash-max-listpack-value", "8192", "--set-max-listpack-value", "8192", "--zset-max-listpack-value", "8192")
 	server.Dir = t.TempDir()
 	log, err := server.StdoutPipe()
 	require.NoError(t, err)
@@ -166,9 +173,10 @@ type client struct {
 // round is a sequence of random commands from two clients, which take turns.
 type round struct {
 	*generator
-	t       *testing.T
-	servers servers
-	history []string // one line for each command
+	t        *testing.T
+	servers  servers
+	history  []string  // one line for each command
+	coverage *coverage // may be nil
 }
 
 func (r *round) run(version string) {
@@ -188,7 +196,7 @@ func (r *round) run(version string) {
 		case n < 90:
 			r.watch(first, second)
 		case n < 95:
-			r.scan(first, r.scanOptions()...)
+			r.scan(first, []string{"SCAN"}, r.scanOptions()...)
 		default:
 			r.send(first, r.hello(version)...)
 		}
@@ -227,8 +235,9 @@ func (r *round) send(c client, requests ...request) {
 		// No deadline is older than the round, and each server rounds to seconds.
 		slack := time.Since(r.start) + 2*time.Second
 		if !req.agree(redis, ours, slack) {
-			r.fail(req.args, redis, ours)
+			r.fail(req.firstDifference(redis, ours, slack))
 		}
+		r.coverage.add(req, redis, " alone")
 		r.history = append(r.history, fmt.Sprintf("%s: %.500q => %.200s", c.name, req.args, redis))
 	}
 }
@@ -271,12 +280,12 @@ func (r *round) watch(c, other client) {
 	r.send(c, r.transaction()...)
 }
 
-// scan compares whole iterations, because the cursors and pages are arbitrary.
-func (r *round) scan(c client, options ...string) {
+// scan compares whole iterations, because the cursors and pages are arbitrary. prefix precedes the cursor.
+func (r *round) scan(c client, prefix []string, options ...string) {
 	iterate := func(conn connection) []string {
 		var keys []reply
 		for cursor := "0"; ; {
-			require.NoError(r.t, conn.send(encodeArray(append([]string{"SCAN", cursor}, options...)...)))
+			require.NoError(r.t, conn.send(encodeArray(slices.Concat(prefix, []string{cursor}, options)...)))
 			page, err := conn.read()
 			require.NoError(r.t, err)
 			if len(page.elements) != 2 {
@@ -291,7 +300,7 @@ func (r *round) scan(c client, options ...string) {
 		}
 	}
 
-	args := append([]string{"SCAN", "0"}, options...)
+	args := slices.Concat(prefix, []string{"0"}, options)
 	if redis, ours := iterate(c.redis), iterate(c.ours); !slices.Equal(redis, ours) {
 		r.fail(args, redis, ours)
 	}

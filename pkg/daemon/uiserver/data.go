@@ -13,6 +13,7 @@ import (
 	"unicode/utf8"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
@@ -83,6 +84,8 @@ type Value struct {
 	Text      string      `json:"text"`
 	Binary    bool        `json:"binary,omitempty"`    // the value is not UTF-8, so Text is hex
 	Truncated bool        `json:"truncated,omitempty"` // Text is truncated
+	// Collection indicates a Redis collection, so Text is its type and length.
+	Collection bool `json:"collection,omitempty"`
 }
 
 // Key holds the details of the key that the user has opened.
@@ -176,7 +179,8 @@ type staleReader struct {
 	id protocol.MapID
 }
 
-// list returns the first page of the keys and subfolders that have prefix and sort after the row after.
+// list returns the first page of the keys and subfolders that have prefix and sort after the row after. It omits the
+// internal keys of the Redis layer.
 func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) (*Data, error) {
 	folder := prefix[:strings.LastIndex(prefix, delimiter)+1]
 	data := &Data{Breadcrumbs: breadcrumbs(folder, delimiter), Rows: []Row{}, More: true}
@@ -190,6 +194,7 @@ func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) 
 		if after != "" {
 			query.StartAfter(after)
 		}
+		skipInternal(&query)
 		res, err := r.Range(ctx, &query)
 		if err != nil {
 			return nil, err
@@ -199,7 +204,12 @@ func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) 
 		data.Revision = res.Revision
 		data.More = res.More
 		for i, e := range res.Entries {
+			after = e.Key
 			_, isFolder := query.Folder(e.Key)
+			if redisformat.IsInternal(e.Key) && (!isFolder || r.hasOnlyInternalKeys(ctx, e.Key)) {
+				continue
+			}
+
 			data.Rows = append(data.Rows, Row{
 				Key:    kv.KeyText(e.Key),
 				Name:   kv.KeyText(cmp.Or(strings.TrimPrefix(e.Key, folder), e.Key)),
@@ -208,19 +218,49 @@ func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) 
 				Expiry: newExpiry(res, i),
 			})
 			size += len(e.Value)
-			after = e.Key
 		}
 		res.Close()
 	}
 	return data, nil
 }
 
+// skipInternal moves the start of a range behind any internal keys there.
+func skipInternal(query *kv.RangeRequest) {
+	query.Key = redisformat.SkipInternal(query.Key)
+	if query.End != kv.NoEnd {
+		query.Key = min(query.Key, query.End)
+	}
+}
+
+// hasOnlyInternalKeys reports whether a folder is known to contain nothing to show.
+func (r staleReader) hasOnlyInternalKeys(ctx context.Context, folder string) bool {
+	for key := folder; redisformat.IsInternal(key); {
+		query := kv.RangeRequest{
+			Map: r.id, Key: key, End: kv.PrefixEnd(folder), Limit: 1, Consistency: kv.Stale, Uncounted: true,
+		}
+		skipInternal(&query)
+		res, err := r.Range(ctx, &query)
+		if err != nil {
+			return false
+		}
+
+		entries := res.Entries
+		res.Close()
+		if len(entries) == 0 {
+			return true
+		}
+		key = entries[0].Key
+	}
+	return false
+}
+
 // newExpiry returns the expiry of entry i of a page that was read with [kv.RangeRequest.WithTTLs].
 func newExpiry(page *kv.RangeResult, i int) Expiry {
-	switch lease := page.Entries[i].Lease; lease {
-	case 0:
+	lease := page.Entries[i].Lease
+	if lease == 0 {
 		return Expiry{}
-	case kv.DeadlineLease:
+	}
+	if lease == kv.DeadlineLease {
 		return Expiry{HasDeadline: true, RemainingMS: page.Details.TTLs[i].Milliseconds()}
 	}
 	return Expiry{HasLease: true, TTL: int64(page.Details.TTLs[i] / time.Second)}
@@ -312,6 +352,10 @@ func (r staleReader) addHistory(ctx context.Context, k *Key, e *kv.Entry) {
 // newValue returns e's value as text, truncated to limit bytes. The text is copied so that it does not pin a large value
 // in memory.
 func newValue(e *kv.Entry, limit int) Value {
+	if summary := redisformat.Summarize(e.Key, e.Value); summary != nil {
+		return Value{Revision: e.Mod, Size: len(e.Value), Text: summary.String(), Collection: true}
+	}
+
 	v := Value{Revision: e.Mod, Size: len(e.Value), Binary: !utf8.ValidString(e.Value)}
 	if v.Binary {
 		limit = min(limit/3, maxHexBytes, v.Size) // Each byte takes two digits and a space.

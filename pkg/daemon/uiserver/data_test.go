@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/testkit/grants"
@@ -73,6 +74,30 @@ func TestData_PaginatesList(t *testing.T) {
 	} {
 		require.Equal(t, status, requestData(t.Context(), NewDataReader(m, resolveTestMap, nil), query).Code, query)
 	}
+}
+
+func TestData_OmitsInternalKeys(t *testing.T) {
+	const reserved = redisformat.ReservedPrefix
+	m := fakemap.New("app1")
+	list := func(query string) (keys []string) {
+		for _, row := range readData(t, m, query).Rows {
+			keys = append(keys, row.Key)
+		}
+		return keys
+	}
+
+	do(t, m, put("z", "v"))
+	for n := range 3 * maxRows {
+		do(t, m, put(fmt.Sprintf("%sdb%d/page/%d", reserved, n%3, n), "v"))
+	}
+	require.Equal(t, []string{"z"}, list("prefix="))
+	require.Empty(t, list("prefix="+reserved+"db0/page/"))
+
+	do(t, m, put(reserved+"db2/key/k", "v"))
+	require.Equal(t, []string{reserved, "z"}, list("prefix="))
+	require.Equal(t, []string{reserved + "db2/"}, list("prefix="+reserved))
+	require.Equal(t, []string{reserved + "db2/key/"}, list("prefix="+reserved+"db2/"))
+	require.Equal(t, []string{reserved + "db2/key/k", "z"}, list("delimiter=:"))
 }
 
 func TestData_ListsByFolder(t *testing.T) {

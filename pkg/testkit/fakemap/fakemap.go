@@ -90,6 +90,13 @@ func (m *Map) TakeOver(name string) {
 	m.restartLeases()
 }
 
+// LimitBytes rejects writes that grow the map beyond n bytes, like a node's --max-bytes.
+func (m *Map) LimitBytes(n int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.data.LimitBytes(n)
+}
+
 // FailWatches makes all watches fail with err. A nil err clears the error.
 func (m *Map) FailWatches(err error) {
 	m.mu.Lock()

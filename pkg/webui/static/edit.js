@@ -20,7 +20,16 @@ part("file").addEventListener("change", () => {
   part("value").disabled = part("file").files.length > 0;
 });
 
-const write = (method, path, headers, body) => fetchJSON(path, timeout, { method, headers, body });
+// internalPath matches the unescaped path of a key for which redisformat.IsInternal is true.
+const internalPath = /^\/v1\/maps\/[^/]+\/kv\/understudy-redis\/(?!db([1-9]|1[0-5])\/key\/)/;
+
+async function write(method, path, headers, body) {
+  // decodeURIComponent would reject a binary key.
+  const unescaped = path.replace(/%(..)/g, (_, hex) => String.fromCharCode(Number.parseInt(hex, 16)));
+  if (internalPath.test(unescaped)) throw rejection("this key is internal to the Redis layer");
+
+  return await fetchJSON(path, timeout, { method, headers, body });
+}
 
 // preconditionHeaders is the condition that a key is unchanged since it was shown. A missing key has revision 0.
 const preconditionHeaders = (revision) =>
@@ -82,6 +91,8 @@ export function editKey(map, name, shown, onDone) {
       if (stillOpen) dialog.close();
       toast(`saved "${escapeControls(key)}"`);
       onDone(key);
+    } else if (latest?.collection && stillOpen) {
+      setStatus("Not saved: the key is a Redis collection. Edit it with a Redis client.", "Save");
     } else if (latest && stillOpen) {
       expected = { name: key, revision: latest.revision };
       if (latest.revision === "0") {

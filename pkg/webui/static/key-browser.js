@@ -307,7 +307,7 @@ export class KeyBrowser {
       update: (row) => {
         setText(value, preview(row));
         setText(ttl, formatTTL(row));
-        setText(size, formatBytes(row.size));
+        setText(size, row.collection ? "" : formatBytes(row.size)); // the size would exclude its pages
         setAttribute(link, "aria-current", String(key === this.#query.key));
 
         if (BigInt(row.revision) <= seen || reducedMotion.matches) return;

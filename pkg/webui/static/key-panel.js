@@ -54,6 +54,7 @@ export class KeyPanel {
     this.#exists = key.revision !== "0";
     panel.classList.toggle("gone", !this.#exists);
     part("writes").hidden = !canWrite || !this.#exists;
+    part("change").hidden = Boolean(key.collection);
     setText(part("time"), describeTTL(key));
 
     if (!this.#exists) {
@@ -71,11 +72,9 @@ export class KeyPanel {
 
   #renderValue(key) {
     this.#shown = key;
-    const kind = key.binary ? ", binary" : "";
-    setText(
-      part("facts"),
-      `Revision ${key.revision} · ${pluralize(key.size, "byte")}${kind} · ${pluralize(key.writes, "write")}`,
-    );
+    const size = pluralize(key.size, "byte") + (key.binary ? ", binary" : "");
+    const kind = key.collection ? "edit it with a Redis client" : size;
+    setText(part("facts"), `Revision ${key.revision} · ${kind} · ${pluralize(key.writes, "write")}`);
 
     const displayed = key.truncated ? `${key.text}…` : indentJSON(key.text);
     setText(part("value"), displayed);

@@ -36,7 +36,10 @@ type application struct {
 }
 
 var applications = []application{
-	{name: "express", file: "app.mjs", block: "connect-redis", sessions: true, counters: []string{"/api/hits"}, prepare: prepareNode},
+	{
+		name: "express", file: "app.mjs", block: "connect-redis", sessions: true, counters: []string{"/api/hits"},
+		prepare: prepareNode("connect-redis"),
+	},
 	{
 		name: "django", file: "app.py", block: "django", sessions: true, counters: []string{"/increment", "/locked"},
 		throttle: "/throttled", prepare: preparePython("django_redis, rest_framework"),
@@ -46,15 +49,17 @@ var applications = []application{
 	{name: "go", file: "main.go", block: "redsync", counters: []string{"/increment", "/transaction", "/locked"}, prepare: prepareGo},
 }
 
-func prepareNode(t *testing.T, dir string) []string {
-	modules, err := filepath.Abs(root + "/.ci/node_modules")
-	require.NoError(t, err)
-	if _, err := os.Stat(modules + "/connect-redis"); err != nil || !succeeds(t, "node", "--version") {
-		return nil
-	}
+func prepareNode(module string) func(*testing.T, string) []string {
+	return func(t *testing.T, dir string) []string {
+		modules, err := filepath.Abs(root + "/.ci/node_modules")
+		require.NoError(t, err)
+		if _, err := os.Stat(filepath.Join(modules, module)); err != nil || !succeeds(t, "node", "--version") {
+			return nil
+		}
 
-	require.NoError(t, os.Symlink(modules, filepath.Join(dir, "node_modules")))
-	return []string{"node", "app.mjs"}
+		require.NoError(t, os.Symlink(modules, filepath.Join(dir, "node_modules")))
+		return []string{"node", "app.mjs"}
+	}
 }
 
 func preparePython(modules string) func(*testing.T, string) []string {
@@ -133,17 +138,27 @@ func (f *fixture) serve(t *testing.T, dir string, command []string) string {
 	require.NoError(t, err)
 
 	script := f.guideBlocks(t, "export REDIS_URL") + `exec "$@"`
-	cmd := exec.CommandContext(t.Context(), "sh", append([]string{"-ec", script, "sh"}, command...)...)
-	cmd.Dir = dir
+	cmd := groupCommand(t, dir, append([]string{"sh", "-ec", script, "sh"}, command...))
 	cmd.Env = append(os.Environ(), "PORT="+port, "SESSION_SECRET=test")
-	cmd.Stderr = t.Output()
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // PHP forks workers
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	require.NoError(t, cmd.Start())
-	t.Cleanup(func() { _ = cmd.Wait() }) // killed by the context
+	startGroup(t, cmd)
 
 	awaitListening(t, address)
 	return "http://" + address
+}
+
+// groupCommand returns a command whose process group is killed when the test ends, because PHP and Celery fork workers.
+func groupCommand(t *testing.T, dir string, command []string) *exec.Cmd {
+	cmd := exec.CommandContext(t.Context(), command[0], command[1:]...)
+	cmd.Dir = dir
+	cmd.Stderr = t.Output()
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	return cmd
+}
+
+func startGroup(t *testing.T, cmd *exec.Cmd) {
+	require.NoError(t, cmd.Start())
+	t.Cleanup(func() { _ = cmd.Wait() }) // killed by the context
 }
 
 func awaitListening(t *testing.T, address string) {

@@ -18,7 +18,7 @@ import (
 const patience = 2 * time.Minute
 
 func TestMain(m *testing.M) {
-	testenv.Reset()
+	testenv.Reset(jobsVariable)
 	m.Run()
 }
 
@@ -30,13 +30,13 @@ func TestLibraries_SurviveFailovers(t *testing.T) {
 
 	t.Log("killing the primary")
 	underLoad(t, workloads, func() {
-		killed := f.failOver(t, f.Kill)
+		killed := f.failOver(t, "default", f.Kill)
 		require.NoError(t, f.Start(killed))
 	})
 
 	t.Log("freezing the primary")
 	var frozen string
-	underLoad(t, workloads, func() { frozen = f.failOver(t, f.Suspend) })
+	underLoad(t, workloads, func() { frozen = f.failOver(t, "default", f.Suspend) })
 	underLoad(t, workloads, func() { require.NoError(t, f.Resume(frozen)) })
 
 	// The libraries must reconnect and reload their scripts. There is no load, because commands in flight would fail.
@@ -64,6 +64,13 @@ type fixture struct {
 }
 
 func newFixture(t *testing.T, proxyFlags ...string) *fixture {
+	f := startCluster(t)
+	f.proxy = f.startProxy(t, proxyName, proxyFlags)
+	return f
+}
+
+// startCluster returns a fixture without a proxy.
+func startCluster(t *testing.T) *fixture {
 	build.DependOnSources(t)
 	binaries, err := cluster.Build(t.Context())
 	require.NoError(t, err)
@@ -75,9 +82,16 @@ func newFixture(t *testing.T, proxyFlags ...string) *fixture {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	require.NoError(t, c.WaitReady(ctx))
-	proxy, err := c.StartProxy(ctx, cluster.ProxyOptions{Name: proxyName, Flags: proxyFlags})
+	return &fixture{Cluster: c}
+}
+
+func (f *fixture) startProxy(t *testing.T, name string, flags []string) cluster.Proxy {
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+
+	proxy, err := f.StartProxy(ctx, cluster.ProxyOptions{Name: name, Flags: flags})
 	require.NoError(t, err)
-	return &fixture{Cluster: c, proxy: proxy}
+	return proxy
 }
 
 // startApplications starts the installed applications, and returns their URLs by name and their workloads.
@@ -109,24 +123,35 @@ func (f *fixture) startApplications(t *testing.T) (map[string]string, []*workloa
 	return urls, workloads
 }
 
-// failOver applies fault to the primary as soon as a failover is possible, and waits until another node serves. It
+// failOver applies fault to a map's primary as soon as a failover is possible, and waits until another node serves. It
 // returns the former primary.
-func (f *fixture) failOver(t *testing.T, fault func(node string) error) (primary string) {
-	await(t, "a failover is possible", func(ctx context.Context) bool {
-		status, err := f.Status(ctx)
-		if err != nil || len(status.Maps) == 0 {
-			return false
-		}
-		primary = status.Maps[0].Primary
-		return status.Maps[0].Serving && status.Maps[0].Failover.Possible
+func (f *fixture) failOver(t *testing.T, mapName string, fault func(node string) error) (primary string) {
+	await(t, "a failover is possible", func(ctx context.Context) (possible bool) {
+		primary, possible = f.servingPrimary(ctx, mapName)
+		return possible
 	})
 
 	require.NoError(t, fault(primary))
 	await(t, "the standby is promoted", func(ctx context.Context) bool {
-		status, err := f.Status(ctx)
-		return err == nil && len(status.Maps) > 0 && status.Maps[0].Serving && status.Maps[0].Primary != primary
+		current, _ := f.servingPrimary(ctx, mapName)
+		return current != "" && current != primary
 	})
 	return primary
+}
+
+// servingPrimary returns a map's primary, or "" unless it is known to serve.
+func (f *fixture) servingPrimary(ctx context.Context, mapName string) (primary string, canFailOver bool) {
+	status, err := f.Status(ctx)
+	if err != nil {
+		return "", false
+	}
+
+	for _, m := range status.Maps {
+		if m.Name == mapName && m.Serving {
+			return m.Primary, m.Failover.Possible
+		}
+	}
+	return "", false
 }
 
 // await polls until done reports true. It stops the test early if a workload has failed.

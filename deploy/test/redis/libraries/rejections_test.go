@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -81,7 +82,7 @@ func (f *fixture) checkLibraries(t *testing.T, rejections []rejection) {
 
 	for name, program := range map[string][]string{
 		"go-redis":   prepareGo(t, dir),
-		"node-redis": prepareNode(t, dir),
+		"node-redis": prepareNode("redis")(t, dir),
 		"redis-py":   preparePython("redis.retry")(t, dir),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -113,7 +114,7 @@ func (f *fixture) provoke(t *testing.T, r rejection, dir string, command []strin
 
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "REDIS_URL="+f.proxyURL(t, "redis"))
+	cmd.Env = append(os.Environ(), "REDIS_URL="+proxyURL(t, f.proxy, "redis"))
 	output, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%q: %s", command, output)
 
@@ -122,7 +123,7 @@ func (f *fixture) provoke(t *testing.T, r rejection, dir string, command []strin
 }
 
 func (f *fixture) countRejections(t *testing.T, r rejection) int {
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, f.proxyURL(t, "http")+"/metrics", nil)
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, proxyURL(t, f.proxy, "http")+"/metrics", nil)
 	require.NoError(t, err)
 	res, err := (&http.Client{Timeout: patience}).Do(req)
 	require.NoError(t, err)
@@ -144,8 +145,8 @@ func (f *fixture) countRejections(t *testing.T, r rejection) int {
 }
 
 // proxyURL returns the proxy's URL, including its password.
-func (f *fixture) proxyURL(t *testing.T, scheme string) string {
-	password, err := os.ReadFile(f.proxy.PasswordFile)
+func proxyURL(t *testing.T, proxy cluster.Proxy, scheme string) string {
+	password, err := os.ReadFile(proxy.PasswordFile)
 	require.NoError(t, err)
-	return scheme + "://default:" + strings.TrimSpace(string(password)) + "@" + f.proxy.Address
+	return scheme + "://default:" + strings.TrimSpace(string(password)) + "@" + proxy.Address
 }

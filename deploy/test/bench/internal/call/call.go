@@ -26,6 +26,7 @@ type Request struct {
 
 	Increment bool          // a POST adds 1 instead of touching the key
 	Limit     bool          // with Increment: count in a rate limiter's script, which only Redis clients can
+	Command   []string      // for a Redis client, instead of Key and Body
 	TTL       time.Duration // for a touch or a PUT; 0 for none
 }
 

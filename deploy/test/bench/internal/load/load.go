@@ -175,6 +175,12 @@ func fill(ctx context.Context, opts Options, target Target) error {
 			return fmt.Errorf("prepare key %d: %s", i, res.Detail)
 		}
 	}
+
+	for _, op := range opts.Ops {
+		if err := fillCollection(ctx, c, op, opts.ValueSize); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 

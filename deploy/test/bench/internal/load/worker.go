@@ -14,6 +14,8 @@ import (
 
 // worker is a single client, running in its own goroutine.
 type worker struct {
+	hasWritten bool // its last request added to a collection
+
 	caller      call.Caller
 	op          string
 	keys        int
@@ -67,6 +69,8 @@ func (w *worker) sendOne(ctx context.Context) (node string, err error) {
 		req.Method, req.TTL = http.MethodPost, keyTTL
 	case Increment:
 		req = call.Request{Method: http.MethodPost, Key: counterKey, Increment: true}
+	case Queue, LongQueue, Hash, SortedSet:
+		req = w.collectionRequest(req.Key)
 	case Count, Limit:
 		req = call.Request{Method: http.MethodPost, Key: w.op + "/" + req.Key, Increment: true, Limit: w.op == Limit}
 	case StaleRead:

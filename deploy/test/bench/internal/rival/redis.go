@@ -310,7 +310,7 @@ func (c *redisCaller) Call(ctx context.Context, req call.Request) call.Response 
 
 func (c *redisCaller) send(req call.Request) (call.Response, error) {
 	if req.Method == http.MethodGet {
-		res, err := c.conn.do("GET", req.Key)
+		res, err := c.conn.do(commandFor(req)...)
 		if err != nil {
 			return call.Response{}, err
 		}
@@ -319,7 +319,7 @@ func (c *redisCaller) send(req call.Request) (call.Response, error) {
 		}
 		return call.Response{Status: http.StatusOK, Body: []byte(res.text)}, nil
 	}
-	acks, err := c.conn.pipeline(writeCommand(req), []string{"WAIT", "1", "500"})
+	acks, err := c.conn.pipeline(commandFor(req), []string{"WAIT", "1", "500"})
 	if err != nil {
 		return call.Response{}, err
 	}
@@ -334,10 +334,14 @@ const limiterScript = `local count = redis.call('INCR', KEYS[1])
 if count == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
 return {count, redis.call('PTTL', KEYS[1])}`
 
-// writeCommand returns the Redis command for a write.
-func writeCommand(req call.Request) []string {
+// commandFor returns the Redis command for a request.
+func commandFor(req call.Request) []string {
 	seconds := strconv.Itoa(int(req.TTL.Seconds()))
 	switch {
+	case req.Command != nil:
+		return req.Command
+	case req.Method == http.MethodGet:
+		return []string{"GET", req.Key}
 	case req.Limit:
 		return []string{"EVAL", limiterScript, "1", req.Key, "60000"}
 	case req.Increment:

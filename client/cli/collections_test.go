@@ -1,0 +1,108 @@
+package cli
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/proxy/redis/collection"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+)
+
+// noPages is the source of a new collection.
+type noPages struct{ collection.Source }
+
+func (noPages) Charge(int) {}
+
+// putList stores a Redis list of 20 elements with pages, and returns its root.
+func (f *fakeMonitor) putList(t *testing.T, key string) string {
+	t.Helper()
+	list := collection.List{Collection: collection.New(collection.TypeList).Open(noPages{}, collection.TinyGeometry)}
+	for i := range 20 {
+		list.Insert(i, "job")
+	}
+
+	change := list.Encode(key, collection.TinyGeometry)
+	for i, page := range change.Pages {
+		f.put(t, change.Scope.PageKey(change.Name(i)), page)
+	}
+	f.write(t, change.Ops...)
+	f.put(t, key, change.Root)
+	return change.Root
+}
+
+func TestCollection_IsSummarized(t *testing.T) {
+	f := newFakeMonitor(t)
+	root := f.putList(t, "jobs")
+
+	require.Equal(t, "(Redis list, length 20)\n", f.run(t, "get", "jobs").stdout)
+	require.JSONEq(t, `{"key":"jobs","type":"list","length":20,"revision":"`+f.revision(t).String()+`"}`,
+		f.run(t, "get", "jobs", "-o", "json").stdout)
+	require.Contains(t, f.run(t, "list", "-o", "table").stdout, "(Redis list, length 20)")
+	require.JSONEq(t, `{"jobs":{"type":"list","length":20}}`, f.run(t, "list", "-o", "json").stdout)
+	require.Equal(t, root, f.run(t, "get", "jobs", "--raw").stdout)
+
+	f.put(t, "copy", root)
+	require.Equal(t, root+"\n", f.run(t, "get", "copy").stdout)
+}
+
+func TestList_OmitsInternalKeys(t *testing.T) {
+	f := newFakeMonitor(t)
+	f.putList(t, "a")
+	f.putList(t, "z")
+	f.put(t, "understudy-redis/db0/page/large", strings.Repeat("v", kv.PageBytes))
+	require.Equal(t, "a\nz\n", f.run(t, "list", "--delimiter", "/").stdout)
+	require.Equal(t, result{problem.ExitOK, "", ""}, f.run(t, "list", "understudy-redis/db0/"))
+
+	f.putList(t, "understudy-redis/db2/key/k")
+	f.putList(t, "understudy-redis/db15/key/k")
+	const all = "a\nunderstudy-redis/db15/key/k\nunderstudy-redis/db2/key/k\nz\n"
+	require.Equal(t, all, f.run(t, "list").stdout)
+	require.Equal(t, all, f.run(t, "list", "--delimiter", ":").stdout)
+	require.Equal(t, "a\nunderstudy-redis/\nz\n", f.run(t, "list", "--delimiter", "/").stdout)
+}
+
+func TestKeys_RejectInternalWrites(t *testing.T) {
+	const key = "understudy-redis/db0/owner/x"
+	f := newFakeMonitor(t)
+	f.put(t, key, "1")
+
+	for _, args := range [][]string{
+		{"put", key, "v"},
+		{"increment", key},
+		{"touch", key, "--ttl", "1"},
+		{"delete", key},
+		{"delete", "under", "--prefix", "--yes", "under"},
+	} {
+		require.Contains(t, f.run(t, args...).stderr, "internal", args)
+	}
+	require.Contains(t, f.run(t, "delete", "", "--prefix", "--yes", "default").stdout, "keys: 1")
+}
+
+// runUpdate applies a file, and returns the map in the format of -get-state.
+func (f *fakeMonitor) runUpdate(t *testing.T, text string) string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "update")
+	require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
+	return f.run(t, "-update", "-file", file).stdout
+}
+
+// A sweeper must never see an owner record without its root.
+func TestUpdate_ImportsCollectionsAtomically(t *testing.T) {
+	source := newFakeMonitor(t)
+	export := func() string { return source.runUpdate(t, "a=1") }
+	source.putList(t, "jobs")
+	want := export()
+	require.Contains(t, want, "/page/")
+
+	source.put(t, "understudy-redis/message/1", "transient")
+
+	target := newFakeMonitor(t)
+	before := target.revision(t)
+	require.JSONEq(t, want, target.runUpdate(t, export()))
+	require.Equal(t, before+1, target.revision(t))
+}

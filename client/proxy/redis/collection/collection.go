@@ -1,0 +1,139 @@
+// Package collection implements Redis's lists, hashes, sets, sorted sets and streams on ordinary keys. It performs no I/O.
+//
+// A collection's root is the value of its key. A small collection is entirely in its root, and a large one spills into the
+// pages of a counted B+ tree. Pages never change: a commit adds new ones, deletes those that they replace, and rewrites
+// the root, as in LMDB. The root is therefore a commit's only condition, and a cached page is never stale.
+//
+// Get a collection from [Decode] or [New], use it through [Collection.Open] and a view such as [List], and store it with
+// [Collection.Encode]. The stored format is permanent, and is described in docs/reference/redis-format.md.
+//
+// The package may import only pkg/kv, pkg/kv/redisformat and pkg/problem from this project.
+package collection
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
+)
+
+const (
+	// MaxElement limits the bytes of an element, a member, a field with its value, or a stream's entry. It fits in a page.
+	MaxElement = kv.MaxValue - 1<<10
+	// maxLength limits the elements of a collection.
+	maxLength = math.MaxInt32
+)
+
+// Type is the type of a key. Its values are stored.
+type Type uint8
+
+// The types.
+const (
+	TypeString Type = iota
+	TypeList
+	TypeHash
+	TypeSet
+	TypeSortedSet
+	TypeStream
+)
+
+// String returns the name that Redis's TYPE reports.
+func (t Type) String() string { return redisformat.TypeName(byte(t)) }
+
+// ID identifies a collection from its creation to its deletion, also through a rename.
+type ID uint64
+
+// NewID returns a random ID, which is not 0.
+func NewID() ID { return ID(1 + rand.Uint64N(math.MaxUint64)) }
+
+// String returns the ID as it appears in keys.
+func (id ID) String() string { return fmt.Sprintf("%016x", uint64(id)) }
+
+// Geometry determines when a tree's nodes are split and spilled. It is not part of the format.
+type Geometry struct {
+	PageEntries int // at least 4
+	PageBytes   int // a single entry may exceed it
+	InlineBytes int // up to this size, a collection stays in its root
+}
+
+var (
+	// DefaultGeometry balances the bytes that a write stores against the overhead of each page.
+	DefaultGeometry = Geometry{PageEntries: 64, PageBytes: 4 << 10, InlineBytes: 16 << 10}
+	// TinyGeometry gives a few elements a deep tree, for tests.
+	TinyGeometry = Geometry{PageEntries: 4, PageBytes: 48, InlineBytes: 24}
+)
+
+// Source provides the pages and the memory of an open collection. Its methods report errors by panicking, after which the
+// open copy must be discarded.
+type Source interface {
+	// Cached returns a page that [Ref.Matches] ref, if that needs no read, and otherwise nil.
+	Cached(ref Ref) *Page
+	// Fetch reads and caches the pages, and returns the first. The others are only likely to be needed.
+	Fetch(refs []Ref) *Page
+	// Charge accounts for memory that stays in use until the collection is encoded.
+	Charge(bytes int)
+}
+
+// Collection is a version of a collection. Only a copy from [Collection.Open] may be read or modified through a view.
+type Collection struct {
+	id   ID
+	kind Type
+
+	main      tree
+	index     tree     // of a sorted set
+	additions uint64   // to a hash or a set
+	lastID    StreamID // of a stream
+
+	ownerKey   string // the key in its stored owner record, or "" if it was stored without pages
+	isModified bool
+}
+
+// New returns an empty collection with a new ID.
+func New(t Type) *Collection { return &Collection{id: NewID(), kind: t} }
+
+// ID returns the collection's ID.
+func (c *Collection) ID() ID { return c.id }
+
+// Type returns the collection's type.
+func (c *Collection) Type() Type { return c.kind }
+
+// Len returns the number of elements.
+func (c *Collection) Len() int { return c.main.root.count }
+
+// Bytes estimates the stored size of the elements.
+func (c *Collection) Bytes() int64 { return c.main.root.bytes + c.index.root.bytes }
+
+// HasPages reports whether the collection had pages when it was decoded.
+func (c *Collection) HasPages() bool { return c.ownerKey != "" }
+
+// IsModified reports whether an open copy has been modified.
+func (c *Collection) IsModified() bool { return c.isModified }
+
+// Open returns a copy of c in constant time. Afterwards c must not be modified, and its earlier copies must not be used.
+func (c *Collection) Open(source Source, g Geometry) *Collection {
+	opened := *c
+	opened.isModified = false
+
+	s := &session{id: c.id, source: source, geometry: g, token: new(token), isModified: &opened.isModified}
+	opened.main.session = s
+	opened.index.session = s
+	return &opened
+}
+
+// trees returns the trees that are stored.
+func (c *Collection) trees() []*tree {
+	if c.kind == TypeSortedSet {
+		return []*tree{&c.main, &c.index}
+	}
+	return []*tree{&c.main}
+}
+
+// Refs returns the pages to which the root refers. [Page.Refs] leads to the rest.
+func (c *Collection) Refs() (refs []Ref) {
+	for _, t := range c.trees() {
+		refs = t.root.appendRefs(refs, c.id)
+	}
+	return refs
+}

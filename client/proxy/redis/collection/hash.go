@@ -1,0 +1,128 @@
+package collection
+
+import (
+	"encoding/binary"
+	"iter"
+	"math"
+
+	"github.com/cespare/xxhash/v2"
+
+	"understudy.example/pkg/kv"
+)
+
+// Hash is the view of an open hash, or of a set, whose values are empty.
+//
+// Fields are ordered by a hash of their name. A scan's cursor is such a hash, so it fits an integer and needs no state.
+type Hash struct{ *Collection }
+
+// Field is a field of a hash, or a member of a set.
+type Field struct {
+	Name, Value string
+	Sequence    uint64 // orders the fields by their creation
+}
+
+const (
+	// cursorBytes is the length of the prefix of a key that a cursor contains.
+	cursorBytes = 4
+	// maxScanBytes limits the entries that one step of a scan returns, unless it is a single one.
+	maxScanBytes = 1 << 20
+)
+
+func fieldKey(name string) string { return bigEndian(xxhash.Sum64String(name))[:cursorBytes] + name }
+
+func decodeField(e entry) Field {
+	d := kv.NewDecoder(e.value)
+	return Field{Name: after(e.key, cursorBytes), Sequence: d.Uvarint(), Value: d.Rest()}
+}
+
+// Get returns a field's value.
+func (h Hash) Get(name string) (value string, found bool) {
+	stored, _, found := h.main.find(fieldKey(name))
+	if !found {
+		return "", false
+	}
+	return decodeField(entry{value: stored}).Value, true
+}
+
+// Set sets a field, and reports whether it is new.
+func (h Hash) Set(name, value string) bool {
+	encode := func(sequence uint64) string { return string(binary.AppendUvarint(nil, sequence)) + value }
+
+	key := fieldKey(name)
+	stored, rank, found := h.main.find(key)
+	switch {
+	case !found:
+		h.main.insert(target{key: key}, entry{key, encode(h.additions)})
+		h.additions++
+	case h.kind == TypeHash:
+		h.main.replace(rank, encode(decodeField(entry{value: stored}).Sequence))
+	}
+	return !found
+}
+
+// Delete deletes a field, and reports whether it existed.
+func (h Hash) Delete(name string) bool { return h.main.delete(fieldKey(name)) }
+
+// At returns the field with a rank, in an arbitrary order.
+func (h Hash) At(rank int) Field { return decodeField(h.main.at(rank)) }
+
+// Range iterates over the fields in s.
+func (h Hash) Range(s Span) iter.Seq[Field] { return decodeAll(h.main.scan(s, 0), decodeField) }
+
+// Each iterates over names, and reads the pages of many of them together.
+func (h Hash) Each(names []string) iter.Seq2[int, string] {
+	return batched(h.Collection, names, func(batch []string) { prefetchKeys(&h.main, batch, fieldKey) })
+}
+
+// Scan returns about count fields, and the next cursor. A scan begins and ends with the cursor 0, and returns each field
+// that exists throughout exactly once.
+func (h Hash) Scan(cursor uint64, count int) (fields []Field, next uint64) {
+	entries, next := h.main.scanFrom(cursor, count)
+	for _, e := range entries {
+		fields = append(fields, decodeField(e))
+	}
+	return fields, next
+}
+
+// delete removes key, and reports whether it existed.
+func (t *tree) delete(key string) bool {
+	_, rank, found := t.find(key)
+	if found {
+		t.remove(rank, rank+1)
+	}
+	return found
+}
+
+// scanFrom performs a step of a scan. It never stops between keys that have the same cursor.
+func (t *tree) scanFrom(cursor uint64, count int) (entries []entry, next uint64) {
+	if cursor > math.MaxUint32 {
+		return nil, 0
+	}
+	_, first, _ := t.find(bigEndian(cursor << 32)[:cursorBytes])
+
+	bytes := 0
+	for from := first; from < t.root.count; from += count + 1 {
+		for e := range t.scan(Span{From: from, To: from + count + 1}, 0) {
+			previous := next
+			next = readUint64(e.key) >> 32
+			if (len(entries) >= count || bytes >= maxScanBytes) && next > previous {
+				return entries, next
+			}
+
+			entries = append(entries, e)
+			bytes += e.size()
+		}
+	}
+	return entries, 0
+}
+
+func bigEndian(n uint64) string { return string(binary.BigEndian.AppendUint64(nil, n)) }
+
+// readUint64 and after accept any text, so that a forged entry cannot cause a panic.
+func readUint64(text string) uint64 {
+	var padded [8]byte
+	copy(padded[:], text)
+	return binary.BigEndian.Uint64(padded[:])
+}
+
+func after(text string, skip int) string { return text[min(skip, len(text)):] }

@@ -1,0 +1,204 @@
+package collection
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/problem"
+)
+
+// This file defines where the Redis layer keeps its keys. See docs/reference/redis-format.md.
+
+const (
+	// ReservedPrefix begins all keys of the Redis layer, except the clients' own in database 0.
+	ReservedPrefix = redisformat.ReservedPrefix
+	// DatabasesPrefix begins every [Folder].
+	DatabasesPrefix = ReservedPrefix + "db"
+	// NumDatabases is the number of databases.
+	NumDatabases = redisformat.NumDatabases
+)
+
+// Folder is the prefix of a database's keys under [ReservedPrefix].
+type Folder string
+
+var folders = func() (all [NumDatabases]Folder) {
+	for number := range all {
+		all[number] = Folder(DatabasesPrefix + strconv.Itoa(number) + "/")
+	}
+	return all
+}()
+
+// DatabaseFolder returns the folder of a database, whose number must be valid.
+func DatabaseFolder(number int) Folder { return folders[number] }
+
+// FolderOf returns the folder of the database that has key, or "" if key is internal.
+func FolderOf(key string) Folder {
+	if !strings.HasPrefix(key, ReservedPrefix) {
+		return folders[0]
+	}
+
+	for _, folder := range folders[1:] {
+		if strings.HasPrefix(key, string(folder)) && strings.HasPrefix(key, folder.KeyPrefix()) {
+			return folder
+		}
+	}
+	return ""
+}
+
+// IsInternal reports whether key is under [ReservedPrefix], and is not a client's key in one of the databases.
+func IsInternal(key string) bool { return FolderOf(key) == "" }
+
+// CheckWritable returns a forbidden error if key is internal. One stray write there could destroy a collection.
+func CheckWritable(key string) error {
+	if IsInternal(key) {
+		return problem.Errorf(problem.Forbidden, "key %s is internal to the Redis layer: use a Redis client", kv.Quote(key))
+	}
+	return nil
+}
+
+// CheckWrites applies [CheckWritable] to all operations of t. It allows a deletion of the whole map, which leaves no root
+// without its pages.
+func CheckWrites(t *kv.Txn) (err error) {
+	for _, ops := range [][]kv.Op{t.Then, t.Else} {
+		for i := 0; i < len(ops) && err == nil; i++ {
+			switch op := &ops[i]; {
+			case op.Kind == kv.OpTxn && op.Txn != nil:
+				err = CheckWrites(op.Txn)
+			case op.Kind == kv.OpDelete && op.End != "":
+				err = checkDeletion(op.Key, op.End)
+			case op.Kind == kv.OpPut || op.Kind == kv.OpDelete:
+				err = CheckWritable(op.Key)
+			}
+		}
+	}
+	return err
+}
+
+func checkDeletion(start, end string) error {
+	first := max(start, ReservedPrefix)
+	isOutside := !strings.HasPrefix(first, ReservedPrefix) || !kv.Covers(start, end, first)
+	isWholeMap := start <= kv.NoEnd && end == kv.NoEnd
+	if isOutside || isWholeMap {
+		return nil
+	}
+
+	if folder := FolderOf(first); folder != "" && end != kv.NoEnd && end <= kv.PrefixEnd(folder.KeyPrefix()) {
+		return nil
+	}
+	return problem.Errorf(problem.Forbidden, "the range includes internal keys under %s: narrow it", ReservedPrefix)
+}
+
+// KeyPrefix returns what precedes the names that the database's clients use.
+func (f Folder) KeyPrefix() string {
+	if f == folders[0] {
+		return ""
+	}
+	return string(f) + "key/"
+}
+
+// OwnerPrefix returns the prefix of the database's owner records.
+func (f Folder) OwnerPrefix() string { return string(f) + "owner/" }
+
+// PageName identifies a page within its collection.
+type PageName struct {
+	Batch ID // random, and the same for the pages of one commit
+	Index uint32
+}
+
+// Scope is a set of pages with one owner record, whose value is the name of a key. Once that key no longer has a root with
+// the scope's ID, the pages are orphans, and the sweeper deletes them.
+type Scope struct {
+	Folder Folder
+	ID     ID
+	Batch  ID // 0 for all pages of the collection
+}
+
+func (s Scope) name() string {
+	if s.Batch == 0 {
+		return s.ID.String()
+	}
+	return s.ID.String() + "/" + s.Batch.String()
+}
+
+// OwnerKey returns the key of the owner record.
+func (s Scope) OwnerKey() string { return s.Folder.OwnerPrefix() + s.name() }
+
+// PagePrefix returns the prefix of the pages' keys.
+func (s Scope) PagePrefix() string { return string(s.Folder) + "page/" + s.name() }
+
+// PageKey returns the key of a page of the collection.
+func (s Scope) PageKey(name PageName) string {
+	return fmt.Sprintf("%spage/%s/%s%x", s.Folder, s.ID, name.Batch, name.Index)
+}
+
+var pageSyntax = regexp.MustCompile(`^(` + DatabasesPrefix + `\d+/)page/([0-9a-f]{16})/([0-9a-f]{16})([0-9a-f]{1,8})$`)
+
+// ParsePageKey is the inverse of [Scope.PageKey]. The scope is that of the whole collection.
+func ParsePageKey(key string) (_ Scope, _ PageName, ok bool) {
+	parts := pageSyntax.FindStringSubmatch(key)
+	if parts == nil {
+		return Scope{}, PageName{}, false
+	}
+
+	id, _ := strconv.ParseUint(parts[2], 16, 64)
+	batch, _ := strconv.ParseUint(parts[3], 16, 64)
+	index, _ := strconv.ParseUint(parts[4], 16, 32)
+	s := Scope{Folder: Folder(parts[1]), ID: ID(id)}
+	name := PageName{Batch: ID(batch), Index: uint32(index)}
+	return s, name, s.PageKey(name) == key
+}
+
+var scopeSyntax = regexp.MustCompile(`^([0-9a-f]{16})(?:/([0-9a-f]{16}))?$`)
+
+// ParseOwnerKey is the inverse of [Scope.OwnerKey].
+func (f Folder) ParseOwnerKey(key string) (_ Scope, ok bool) {
+	parts := scopeSyntax.FindStringSubmatch(strings.TrimPrefix(key, f.OwnerPrefix()))
+	if parts == nil {
+		return Scope{}, false
+	}
+
+	id, _ := strconv.ParseUint(parts[1], 16, 64)
+	batch, _ := strconv.ParseUint(parts[2], 16, 64)
+	s := Scope{Folder: f, ID: ID(id), Batch: ID(batch)}
+	return s, s.OwnerKey() == key
+}
+
+// IsOwnedBy returns the conditions that key has a root with the scope's ID, in any version of the format.
+func (s Scope) IsOwnedBy(key string) []kv.Cond {
+	prefix := rootPrefix(s.ID)
+	return []kv.Cond{
+		{Key: key, Target: kv.TargetValue, Operator: kv.Greater, Value: prefix},
+		{Key: key, Target: kv.TargetValue, Operator: kv.Less, Value: kv.PrefixEnd(prefix)},
+	}
+}
+
+// DeleteOps returns the operations that delete the pages and the owner record.
+func (s Scope) DeleteOps() []kv.Op {
+	return []kv.Op{
+		{Kind: kv.OpDelete, Key: s.PagePrefix(), End: kv.PrefixEnd(s.PagePrefix())},
+		{Kind: kv.OpDelete, Key: s.OwnerKey()},
+	}
+}
+
+// guardTTL is how long staged pages outlive the last sign of their writer.
+const guardTTL = 30 * time.Second
+
+// GuardKey returns the key that owns the scope's pages while they are staged, which means written ahead of their root
+// because they exceed one transaction. It expires, so that the sweeper finds what a dead writer leaves behind.
+//
+// Each transaction that stages pages must include [Scope.GuardOps]. All but the first, and the one that writes the root,
+// must be conditional on this key's existence. The latter must delete it, and delete or replace the owner record.
+func (s Scope) GuardKey() string { return string(s.Folder) + "guard/" + s.name() }
+
+// GuardOps returns the operations that create or renew the key of [Scope.GuardKey].
+func (s Scope) GuardOps() []kv.Op {
+	return []kv.Op{
+		{Kind: kv.OpPut, Key: s.GuardKey(), Value: rootPrefix(s.ID) + "guard", TTL: guardTTL, Precise: true},
+		{Kind: kv.OpPut, Key: s.OwnerKey(), Value: s.GuardKey()},
+	}
+}

@@ -1,0 +1,25 @@
+package collection
+
+import "iter"
+
+// List is the view of an open list. Indexes count from 0, and must be in range.
+type List struct{ *Collection }
+
+// Range iterates over the elements in s.
+func (l List) Range(s Span) iter.Seq[string] {
+	return decodeAll(l.main.scan(s, listReadAhead), func(e entry) string { return e.value })
+}
+
+// At returns an element.
+func (l List) At(index int) string { return l.main.at(index).value }
+
+// Insert adds an element, which then has the given index.
+func (l List) Insert(index int, element string) {
+	l.main.insert(target{rank: index}, entry{value: element})
+}
+
+// Set replaces an element.
+func (l List) Set(index int, element string) { l.main.replace(index, element) }
+
+// Remove deletes the elements in s.
+func (l List) Remove(s Span) { l.main.remove(s.From, s.To) }

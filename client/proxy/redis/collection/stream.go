@@ -1,0 +1,75 @@
+package collection
+
+import (
+	"cmp"
+	"iter"
+	"strconv"
+
+	"understudy.example/pkg/kv"
+)
+
+// Stream is the view of an open stream.
+type Stream struct{ *Collection }
+
+// StreamID identifies an entry of a stream.
+type StreamID struct{ Milliseconds, Sequence uint64 }
+
+// Compare is like [cmp.Compare].
+func (id StreamID) Compare(other StreamID) int {
+	return cmp.Or(cmp.Compare(id.Milliseconds, other.Milliseconds), cmp.Compare(id.Sequence, other.Sequence))
+}
+
+// String returns the ID as Redis prints it.
+func (id StreamID) String() string {
+	return strconv.FormatUint(id.Milliseconds, 10) + "-" + strconv.FormatUint(id.Sequence, 10)
+}
+
+func (id StreamID) key() string { return bigEndian(id.Milliseconds) + bigEndian(id.Sequence) }
+
+// StreamEntry is an entry of a stream.
+type StreamEntry struct {
+	ID     StreamID
+	Fields []string // alternating names and values
+}
+
+func decodeStreamEntry(e entry) StreamEntry {
+	decoded := StreamEntry{ID: StreamID{readUint64(e.key), readUint64(after(e.key, 8))}}
+	for d := kv.NewDecoder(e.value); d.More(); {
+		decoded.Fields = append(decoded.Fields, d.Text())
+	}
+	return decoded
+}
+
+// LastID returns the greatest ID that was ever added.
+func (s Stream) LastID() StreamID { return s.lastID }
+
+// Add appends an entry, whose ID must be greater than [Stream.LastID].
+func (s Stream) Add(e StreamEntry) {
+	var value []byte
+	for _, text := range e.Fields {
+		value = kv.AppendText(value, text)
+	}
+
+	s.main.insert(target{rank: s.Len()}, entry{e.ID.key(), string(value)})
+	s.lastID = e.ID
+}
+
+// CountBelow returns the number of entries with a lower ID or, if orEqual is true, the same one.
+func (s Stream) CountBelow(id StreamID, orEqual bool) int {
+	_, rank, found := s.main.find(id.key())
+	if found && orEqual {
+		return rank + 1
+	}
+	return rank
+}
+
+// Range iterates over the entries in span.
+func (s Stream) Range(span Span) iter.Seq[StreamEntry] {
+	return decodeAll(s.main.scan(span, 0), decodeStreamEntry)
+}
+
+// Delete deletes an entry, and reports whether it existed.
+func (s Stream) Delete(id StreamID) bool { return s.main.delete(id.key()) }
+
+// Trim deletes the first count entries.
+func (s Stream) Trim(count int) { s.main.remove(0, count) }

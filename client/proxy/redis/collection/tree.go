@@ -1,0 +1,514 @@
+package collection
+
+import (
+	"iter"
+	"slices"
+	"sort"
+)
+
+const (
+	// entryOverhead and linkOverhead are added to the size of each entry and link. They are part of the format.
+	entryOverhead = 8
+	linkOverhead  = 24
+
+	// maxFetchBytes limits the leaves that are read together.
+	maxFetchBytes = 2 << 20
+	// listReadAhead is how many further leaves are read with one that a list needs, because pops continue there.
+	listReadAhead = 16
+)
+
+// tree is a copy-on-write B+ tree in which each link has the number of entries below it, so entries can be found by key
+// or by rank. See Tatham, "Counted B-trees". A list uses only ranks, and has empty keys.
+//
+// Nodes are removed when they are empty, but never merged, which would have to read their neighbors. See Sen and Tarjan,
+// "Deletion without rebalancing in multiway search trees".
+type tree struct {
+	*session
+	root    link
+	dropped []PageName // stored pages that the tree no longer uses
+}
+
+// session is the state of an open collection.
+type session struct {
+	id         ID
+	source     Source
+	geometry   Geometry
+	token      *token
+	isModified *bool
+}
+
+// token marks the nodes that a session may modify in place. Unlike the session, it keeps no old version alive.
+type token struct{ _ byte }
+
+type entry struct{ key, value string }
+
+func (e entry) size() int { return entryOverhead + len(e.key) + len(e.value) }
+
+// summary describes a subtree.
+type summary struct {
+	height int // 0 for a leaf
+	count  int
+	bytes  int64 // of its entries
+}
+
+// link refers to a subtree, whose top node is either in memory or in a page.
+type link struct {
+	summary
+	// separator is greater than all keys of earlier siblings, and at most all keys here. A first child's is meaningless.
+	separator string
+	node      *node
+	page      PageName // if node is nil
+}
+
+// node has entries if it is a leaf, and otherwise children.
+type node struct {
+	entries  []entry
+	children []link
+	owner    *token
+}
+
+func (n *node) length() int { return len(n.entries) + len(n.children) }
+
+// size returns the bytes of n itself.
+func (n *node) size() (bytes int) {
+	for _, e := range n.entries {
+		bytes += e.size()
+	}
+	for i := range n.children {
+		bytes += linkOverhead + len(n.children[i].separator)
+	}
+	return bytes
+}
+
+func (n *node) summarize() summary {
+	if len(n.children) == 0 {
+		return summary{count: len(n.entries), bytes: int64(n.size())}
+	}
+
+	s := summary{height: n.children[0].height + 1}
+	for i := range n.children {
+		s.count += n.children[i].count
+		s.bytes += n.children[i].bytes
+	}
+	return s
+}
+
+func (l *link) ref(id ID) Ref { return Ref{ID: id, Name: l.page, summary: l.summary} }
+
+func (l *link) appendRefs(refs []Ref, id ID) []Ref {
+	switch {
+	case l.node != nil:
+		for i := range l.node.children {
+			refs = l.node.children[i].appendRefs(refs, id)
+		}
+	case l.count > 0:
+		refs = append(refs, l.ref(id))
+	}
+	return refs
+}
+
+// target is the place of an entry: that of key, or a rank if key is empty.
+type target struct {
+	key  string
+	rank int
+}
+
+// locate returns the index of the entry or child for at, and how many entries precede it in n. It makes at relative to
+// that child.
+func (n *node) locate(at *target) (i, skipped int) {
+	if len(n.children) == 0 {
+		i = at.rank
+		if at.key != "" {
+			i = sort.Search(len(n.entries), func(i int) bool { return n.entries[i].key >= at.key })
+		}
+		return i, i
+	}
+
+	for ; i < len(n.children)-1; i++ {
+		count := n.children[i].count
+		if (at.key == "" && at.rank < skipped+count) || (at.key != "" && at.key < n.children[i+1].separator) {
+			break
+		}
+		skipped += count
+	}
+	at.rank -= skipped
+	return i, skipped
+}
+
+// cached returns l's node if that needs no read, and otherwise nil.
+func (t *tree) cached(l *link) *node {
+	switch {
+	case l.node != nil:
+		return l.node
+	case l.count == 0:
+		return new(node)
+	}
+
+	if page := t.source.Cached(l.ref(t.id)); page != nil {
+		return page.node
+	}
+	return nil
+}
+
+// load returns l's node. If that needs a read, it includes the nodes of the likely links.
+func (t *tree) load(l *link, likely ...link) *node {
+	if n := t.cached(l); n != nil {
+		return n
+	}
+
+	refs := []Ref{l.ref(t.id)}
+	var bytes int64
+	for _, other := range likely {
+		if other.height == 0 {
+			bytes += other.bytes
+		}
+		if bytes <= maxFetchBytes && t.cached(&other) == nil {
+			refs = append(refs, other.ref(t.id))
+		}
+	}
+	return t.source.Fetch(refs).node
+}
+
+// prefetch loads the paths to the targets, with one read for each level.
+func (t *tree) prefetch(targets []target) {
+	for range t.root.height + 1 {
+		var missing []link
+		for _, at := range targets {
+			l := t.firstMissing(at)
+			if l != nil && !slices.ContainsFunc(missing, func(other link) bool { return other.page == l.page }) {
+				missing = append(missing, *l)
+			}
+		}
+
+		if len(missing) == 0 {
+			return
+		}
+		t.load(&missing[0], missing[1:]...)
+	}
+}
+
+// firstMissing returns the first link on the path to at that needs a read, or nil.
+func (t *tree) firstMissing(at target) *link {
+	for l := &t.root; ; {
+		n := t.cached(l)
+		if n == nil {
+			return l
+		}
+		if l.height == 0 {
+			return nil
+		}
+
+		i, _ := n.locate(&at)
+		l = &n.children[i]
+	}
+}
+
+// position is the result of a search.
+type position struct {
+	leaf  []entry
+	index int // may be len(leaf)
+	rank  int
+}
+
+// seek returns the position of at, or of the first entry after it.
+func (t *tree) seek(at target) position {
+	rank := 0
+	for l := &t.root; ; {
+		n := t.load(l)
+		i, skipped := n.locate(&at)
+		rank += skipped
+		if l.height == 0 {
+			return position{leaf: n.entries, index: i, rank: rank}
+		}
+		l = &n.children[i]
+	}
+}
+
+// at returns the entry with a rank, which must exist.
+func (t *tree) at(rank int) entry {
+	p := t.seek(target{rank: rank})
+	return p.leaf[p.index]
+}
+
+// find returns the value of key, and the number of smaller keys.
+func (t *tree) find(key string) (value string, rank int, found bool) {
+	p := t.seek(target{key: key})
+	if p.index < len(p.leaf) && p.leaf[p.index].key == key {
+		return p.leaf[p.index].value, p.rank, true
+	}
+	return "", p.rank, false
+}
+
+// Span selects the elements whose ranks are in [From, To), counted from the start.
+type Span struct {
+	From, To int
+	Reverse  bool // visit them from the last
+}
+
+// Len returns the number of ranks.
+func (s Span) Len() int { return max(0, s.To-s.From) }
+
+// scan iterates over a span. The tree must not be modified meanwhile. Reads include up to readAhead pages beyond the span.
+func (t *tree) scan(s Span, readAhead int) iter.Seq[entry] {
+	s.To = min(s.To, t.root.count)
+	return func(yield func(entry) bool) {
+		if s.Len() > 0 {
+			t.scanNode(t.load(&t.root), s, readAhead, yield)
+		}
+	}
+}
+
+// scanNode visits a span that is within n and not empty, and reports whether to continue.
+func (t *tree) scanNode(n *node, s Span, readAhead int, yield func(entry) bool) bool {
+	from, to := target{rank: s.From}, target{rank: s.To - 1}
+	first, _ := n.locate(&from)
+	last, _ := n.locate(&to)
+
+	for step := range last - first + 1 {
+		i := first + step
+		if s.Reverse {
+			i = last - step
+		}
+		if len(n.children) == 0 {
+			if !yield(n.entries[i]) {
+				return false
+			}
+			continue
+		}
+
+		part := Span{To: n.children[i].count, Reverse: s.Reverse}
+		if i == first {
+			part.From = from.rank
+		}
+		if i == last {
+			part.To = to.rank + 1
+		}
+
+		upcoming := n.children[i+1 : min(last+1+readAhead, len(n.children))]
+		if s.Reverse {
+			upcoming = n.children[max(0, first-readAhead):i]
+		}
+		if !t.scanNode(t.load(&n.children[i], upcoming...), part, readAhead, yield) {
+			return false
+		}
+	}
+	return true
+}
+
+// own returns l's node, after replacing it with a copy unless the session may modify it.
+func (t *tree) own(l *link) *node {
+	n := t.load(l)
+	if n.owner == t.token {
+		return n
+	}
+	if l.node == nil && l.count > 0 {
+		t.source.Charge(n.size())
+		t.dropped = append(t.dropped, l.page)
+	}
+
+	*t.isModified = true
+	l.node = &node{entries: cloneWithSpace(n.entries), children: slices.Clone(n.children), owner: t.token}
+	return l.node
+}
+
+// cloneWithSpace saves the second allocation of the usual insertion.
+func cloneWithSpace(entries []entry) []entry {
+	return append(make([]entry, 0, len(entries)+1), entries...)
+}
+
+// insert adds e before at.
+func (t *tree) insert(at target, e entry) {
+	t.source.Charge(e.size())
+	t.edit(at, func(leaf *node, i int) { leaf.entries = slices.Insert(leaf.entries, i, e) })
+}
+
+// replace sets the value of the entry with a rank.
+func (t *tree) replace(rank int, value string) {
+	t.source.Charge(len(value))
+	t.edit(target{rank: rank}, func(leaf *node, i int) { leaf.entries[i].value = value })
+}
+
+// edges is a set of the tree's ends.
+type edges struct{ first, last bool }
+
+var bothEdges = edges{first: true, last: true}
+
+// of returns those of e to which element i of n belongs.
+func (e edges) of(n *node, i int) edges {
+	return edges{first: e.first && i == 0, last: e.last && i == n.length()-1}
+}
+
+// edit changes a leaf, and splits the nodes that become too large.
+func (t *tree) edit(at target, change func(leaf *node, i int)) {
+	where := t.editBelow(&t.root, at, bothEdges, change)
+	for t.isOversized(t.root.node) {
+		top := &node{children: t.split(t.root, where), owner: t.token}
+		t.root = link{summary: top.summarize(), node: top}
+	}
+}
+
+// editBelow returns the edges at which the changed entry is.
+func (t *tree) editBelow(l *link, at target, where edges, change func(*node, int)) edges {
+	n := t.own(l)
+	i, _ := n.locate(&at)
+
+	if l.height == 0 {
+		change(n, i)
+		where = where.of(n, i)
+	} else {
+		where = t.editBelow(&n.children[i], at, where.of(n, i), change)
+		if t.isOversized(n.children[i].node) {
+			n.children = slices.Replace(n.children, i, i+1, t.split(n.children[i], where)...)
+		}
+	}
+
+	l.summary = n.summarize()
+	return where
+}
+
+// fewest returns how many elements each part of a split must get, so that the height stays logarithmic.
+func (n *node) fewest() int {
+	if len(n.children) > 0 {
+		return 2
+	}
+	return 1
+}
+
+func (t *tree) isOversized(n *node) bool {
+	return n.length() > t.geometry.PageEntries || (n.length() >= 2*n.fewest() && n.size() > t.geometry.PageBytes)
+}
+
+// split divides a node of this session until no part is too large. A tree that grows at an edge keeps its nodes full.
+func (t *tree) split(l link, where edges) []link {
+	left := l.node
+	if !t.isOversized(left) {
+		l.summary = left.summarize()
+		return []link{l}
+	}
+
+	cut := left.length() / 2
+	if where.last {
+		cut = left.length() - left.fewest()
+	} else if where.first {
+		cut = left.fewest()
+	}
+
+	right := link{node: &node{owner: t.token}}
+	if len(left.children) == 0 {
+		key := left.entries[cut].key
+		right.separator = key[:distinguishingLength(key, left.entries[cut-1].key)]
+		right.node.entries = slices.Clone(left.entries[cut:])
+		left.entries = left.entries[:cut]
+	} else {
+		right.separator = left.children[cut].separator
+		right.node.children = slices.Clone(left.children[cut:])
+		right.node.children[0].separator = ""
+		left.children = left.children[:cut]
+	}
+	return append(t.split(l, edges{}), t.split(right, edges{})...)
+}
+
+// distinguishingLength returns the length of the shortest prefix of key that other lacks, or of all of key.
+func distinguishingLength(key, other string) int {
+	n := 0
+	for n < len(key) && n < len(other) && key[n] == other[n] {
+		n++
+	}
+	return min(n+1, len(key))
+}
+
+// remove deletes the entries with ranks in [from, to). It reads no leaf that it deletes entirely.
+func (t *tree) remove(from, to int) {
+	t.removeBelow(&t.root, from, to)
+	for t.root.node != nil && len(t.root.node.children) == 1 {
+		t.root = t.root.node.children[0]
+	}
+}
+
+func (t *tree) removeBelow(l *link, from, to int) {
+	from, to = max(from, 0), min(to, l.count)
+	switch {
+	case from >= to:
+		return
+	case to-from == l.count:
+		t.drop(l, nil)
+		*l = link{}
+		return
+	}
+
+	n := t.own(l)
+	if l.height == 0 {
+		n.entries = slices.Delete(n.entries, from, to)
+	}
+	for i := range n.children {
+		count := n.children[i].count
+		t.removeBelow(&n.children[i], from, to)
+		from, to = from-count, to-count
+	}
+
+	n.children = slices.DeleteFunc(n.children, func(child link) bool { return child.count == 0 })
+	l.summary = n.summarize()
+}
+
+// drop records the pages of a subtree as unused. The upcoming links will be dropped next.
+func (t *tree) drop(l *link, upcoming []link) {
+	*t.isModified = true
+	if l.node == nil {
+		t.source.Charge(deletionBytes)
+		t.dropped = append(t.dropped, l.page)
+	}
+
+	if l.height > 0 {
+		children := t.load(l, upcoming...).children
+		for i := range children {
+			t.drop(&children[i], children[i+1:])
+		}
+	}
+}
+
+// deletionBytes is the memory of the operation that deletes a page.
+const deletionBytes = 200
+
+// batched iterates over items. It calls prefetch before each batch of them, unless no page can be missing.
+func batched[T any](c *Collection, items []T, prefetch func(batch []T)) iter.Seq2[int, T] {
+	const batchSize = 256
+
+	return func(yield func(int, T) bool) {
+		for i, item := range items {
+			if i%batchSize == 0 && len(items) > 1 && c.HasPages() {
+				prefetch(items[i:min(i+batchSize, len(items))])
+			}
+			if !yield(i, item) {
+				return
+			}
+		}
+	}
+}
+
+// prefetchKeys loads the paths to the keys of items.
+func prefetchKeys[T any](t *tree, items []T, keyOf func(T) string) {
+	targets := make([]target, len(items))
+	for i, item := range items {
+		targets[i].key = keyOf(item)
+	}
+	t.prefetch(targets)
+}
+
+// EachRank iterates over ranks, and reads the pages of many of their elements together.
+func (c *Collection) EachRank(ranks []int) iter.Seq2[int, int] {
+	return batched(c, ranks, func(batch []int) {
+		targets := make([]target, len(batch))
+		for i, rank := range batch {
+			targets[i].rank = rank
+		}
+		c.main.prefetch(targets)
+	})
+}
+
+// Whole returns the span of all elements.
+func (c *Collection) Whole() Span { return Span{To: c.Len()} }
+
+// decodeAll converts the entries of a scan.
+func decodeAll[T any](entries iter.Seq[entry], decode func(entry) T) iter.Seq[T] {
+	return func(yield func(T) bool) { entries(func(e entry) bool { return yield(decode(e)) }) }
+}

@@ -1,0 +1,168 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// popOutage is an outage that begins when a pop has been applied, and its response is on the way to the workers' proxy.
+type popOutage struct {
+	pop    []string
+	leaves bool // the workers disconnect during the outage
+	// failsOver makes the outage a partition of the proxy, during which the standby takes over. Otherwise both nodes stop.
+	failsOver bool
+}
+
+func TestRedisPop_DeliversOnceThroughLongOutage(t *testing.T) {
+	t.Parallel()
+	run := sampledRunner(t)
+
+	for _, pop := range [][]string{
+		{"BLPOP", "queue", "0"},
+		{"LPOP", "queue", "2"},
+		{"BRPOP", "empty", "queue", "2"},
+		{"EVAL", "return redis.call('LPOP', KEYS[1])", "1", "queue"},
+	} {
+		for _, o := range []popOutage{{pop, false, false}, {pop, true, false}, {pop, true, true}, {pop, false, true}} {
+			if o.leaves && pop[0] == "EVAL" { // Only a lone pop is put back.
+				continue
+			}
+			run(fmt.Sprintf("%s leaves=%t failsOver=%t", pop[0], o.leaves, o.failsOver), func(t *testing.T) {
+				t.Parallel()
+				withCluster(t, clusterOptions{nodes: 2, secret: true}, o.run)
+			})
+		}
+	}
+}
+
+func (o popOutage) run(t *testing.T, c *cluster) {
+	c.setLANLatency()
+	login := c.loginFile("shop", "")
+	producer := c.startPagingProxy("web", login, nearProxy).redis()
+	distant := c.startPagingProxy("worker", login, 10*time.Millisecond)
+	primary, standby := c.roles()
+
+	var jobs []string
+	for i := range 30 {
+		jobs = append(jobs, fmt.Sprint("job", i))
+	}
+	workers := []redisClient{distant.redis(), distant.redis(), distant.redis()}
+	o.startPops(t, producer, workers, jobs)
+
+	end := time.Now().Add(15 * time.Second)
+	c.powerOff(primary)
+	if o.failsOver {
+		for _, host := range c.hosts() {
+			c.net.CutBoth(distant.host, host)
+		}
+	} else {
+		c.powerOff(standby)
+	}
+
+	// Other commands do not wait for the pop's outcome.
+	var others sync.WaitGroup
+	for _, command := range [][]string{{"GET", "k"}, {"HSET", "hash", "f", "v"}, {"RPUSH", "queue", "late"}} {
+		others.Go(func() { require.Regexp(t, "^-UNAVAILABLE ", distant.redis().do(command...)) })
+	}
+	others.Wait()
+	require.Greater(t, time.Until(end), 3*time.Second)
+
+	if o.leaves {
+		for _, worker := range workers {
+			require.NoError(t, worker.conn.Close())
+		}
+	}
+	time.Sleep(time.Until(end))
+	c.net.HealAll()
+	c.revive(primary)
+	c.revive(standby)
+	c.waitMaps("both replicas are in sync", fullyReplicated)
+	time.Sleep(5 * time.Second)
+
+	var delivered []string
+	for _, worker := range workers {
+		if reply := worker.read(); !isRedisError(reply) && reply != "nil" {
+			delivered = append(delivered, strings.Fields(strings.TrimPrefix(reply, "queue "))...)
+		}
+	}
+	require.Equal(t, o.leaves, len(delivered) == 0)
+	require.ElementsMatch(t, jobs, append(delivered, strings.Fields(producer.do("LRANGE", "queue", "0", "-1"))...))
+}
+
+// startPops enqueues the jobs, and returns as soon as the primary has applied a pop. Blocking workers wait for the jobs.
+func (o popOutage) startPops(t *testing.T, producer redisClient, workers []redisClient, jobs []string) {
+	count := strconv.Itoa(len(jobs))
+	enqueue := func() { require.Equal(t, count, producer.do(append([]string{"RPUSH", "queue"}, jobs...)...)) }
+	require.Equal(t, "0", workers[0].do("EXISTS", "warm-up"))
+
+	blocks := strings.HasPrefix(o.pop[0], "B")
+	if !blocks {
+		enqueue()
+	}
+	for _, worker := range workers {
+		worker.send(o.pop)
+	}
+	if blocks {
+		time.Sleep(time.Second)
+		enqueue()
+	}
+
+	for start := time.Now(); producer.do("LLEN", "queue") == count; time.Sleep(2 * time.Millisecond) {
+		require.Less(t, time.Since(start), time.Second)
+	}
+}
+
+func TestRedisSubscriber_MissesNothingThroughFailovers(t *testing.T) {
+	t.Parallel()
+	for seed := range redisSeeds() {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+				c.setLANLatency()
+				proxies := c.startProxies(nearProxy, farProxy)
+				publisher, local, remote := proxies[0].redis(), proxies[0].redis(), proxies[1].redis()
+				require.Equal(t, "subscribe news 1", local.do("SUBSCRIBE", "news"))
+				require.Equal(t, "psubscribe n* 1", remote.do("PSUBSCRIBE", "n*"))
+
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				var publishing sync.WaitGroup
+				published := 0
+				publishing.Go(func() {
+					for ; ctx.Err() == nil; published++ {
+						if published%8 == 0 {
+							sleepUntilBurst()
+						}
+						require.Equal(t, "1", publisher.do("PUBLISH", "news", strconv.Itoa(published)))
+					}
+				})
+
+				random := rand.New(rand.NewPCG(seed, 0))
+				for range testsize.Choose(2, 6) {
+					losePrimaryDuringBurst(c, random)
+				}
+				injectRedisFault(c, proxies, random)
+				cancel()
+				publishing.Wait()
+
+				for prefix, subscriber := range map[string]redisClient{"message news ": local, "pmessage n* news ": remote} {
+					require.NoError(t, subscriber.conn.SetDeadline(time.Now().Add(5*time.Second)))
+					for i := range published {
+						require.Equal(t, fmt.Sprint(prefix, i), subscriber.read())
+					}
+					require.Equal(t, "pong end", subscriber.do("PING", "end"))
+				}
+			})
+		})
+	}
+}

@@ -1,0 +1,261 @@
+package redis
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/proxy"
+	"understudy.example/client/proxy/redis/collection"
+	"understudy.example/pkg/transport/secure"
+)
+
+const collectionRounds = 7
+
+// This is like TestDifferential_AgreesWithRedis, for the other data types.
+func TestDifferential_AgreesOnCollections(t *testing.T) {
+	requireReferenceRedis(t)
+
+	seen := new(coverage)
+	var completed atomic.Int64
+	t.Cleanup(func() {
+		if completed.Load() == 4*collectionRounds { // The flag -run may have selected fewer.
+			seen.requireComplete(t)
+		}
+	})
+
+	for i, pages := range []struct {
+		name  string
+		start func(*testing.T) servers
+	}{{"default pages", startServers}, {"tiny pages", startServersWithTinyPages}} {
+		for version := 2; version <= 3; version++ {
+			t.Run(fmt.Sprint(pages.name, " RESP", version), func(t *testing.T) {
+				t.Parallel()
+				runRounds(t, pages.start(t), collectionRounds, (i+1)<<24+version<<16, func(r *round) {
+					r.coverage = seen
+					r.runCollections(strconv.Itoa(version))
+					completed.Add(1)
+				})
+			})
+		}
+	}
+}
+
+// startServersWithTinyPages runs the proxy in this process, because no flag sets the size of pages.
+func startServersWithTinyPages(t *testing.T) servers {
+	c := startCluster(t, false)
+	require.NoError(t, c.CreateMap(patientContext(t), "shop"))
+	login, err := secure.NewLogin(secure.Credentials{}, c.Dial, zerolog.Nop())
+	require.NoError(t, err)
+	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+
+	socket := proxy.Socket{Listener: listener, Address: listener.Addr().String()}
+	stopped := make(chan error)
+	go func() {
+		stopped <- proxy.Run(t.Context(), &proxy.Sockets{Clients: []proxy.Socket{socket}}, proxy.Options{
+			Addresses: []string{strings.TrimPrefix(c.MonitorURL(), "http://")},
+			Login:     login,
+			Map:       "shop",
+			Memory:    proxy.DefaultMemory,
+			OpenFiles: 1024,
+			Geometry:  collection.TinyGeometry,
+		})
+	}()
+	t.Cleanup(func() { require.NoError(t, <-stopped) })
+	return servers{proxy: socket.Address, redis: startRedis(t)}
+}
+
+func (r *round) runCollections(version string) {
+	first, second := r.connect("first", version), r.connect("second", version)
+	selection := command("SELECT", r.word("0 0 7"))
+	r.send(first, selection, command("FLUSHALL"))
+	r.send(second, selection)
+
+	for len(r.history) < commandsPerRound {
+		switch n := r.IntN(100); {
+		case n < 20:
+			r.send(first, r.collectionCommand())
+		case n < 45:
+			r.send(first, repeat(2+r.IntN(20), r.collectionCommand)...)
+		case n < 60:
+			r.send(first, repeat(1+r.IntN(8), r.collectionScript)...)
+		case n < 85:
+			r.send(first, r.collectionTransaction()...)
+		case n < 95:
+			r.send(first, command(append([]string{"WATCH"}, collectionKeys...)...))
+			r.send(second, r.collectionCommand())
+			r.send(first, r.collectionTransaction()...)
+		case n < 97:
+			r.scan(first, []string{"SCAN"}, "TYPE", r.word("string list hash set zset stream ZSET"), "COUNT", r.word("3 100"))
+		default:
+			r.draw(first)
+		}
+	}
+
+	for _, key := range slices.Concat(collectionKeys, allKeys, []string{"NAMES"}) {
+		r.send(first, command("GET", key), command("LRANGE", key, "0", "-1"), command("HGETALL", key), command("SMEMBERS", key),
+			command("ZRANGE", key, "0", "-1", "WITHSCORES"), command("XRANGE", key, "-", "+"),
+			request{args: []string{"PEXPIRETIME", key}, clockUnit: time.Millisecond})
+	}
+}
+
+// ask sends a command to one server.
+func (r *round) ask(c connection, args ...string) reply {
+	require.NoError(r.t, c.send(encodeArray(args...)))
+	result, err := c.read()
+	require.NoError(r.t, err)
+	return result
+}
+
+// draw checks that our random elements exist in Redis, and repeat only if they may.
+func (r *round) draw(c client) {
+	form := pick(r.generator,
+		[2]string{"SPOP set0 1|3", "SMEMBERS set0"},
+		[2]string{"SRANDMEMBER set0 2|9|-9", "SMEMBERS set0"},
+		[2]string{"HRANDFIELD hash0 2|9|-9 WITHVALUES", "HGETALL hash0"},
+		[2]string{"ZRANDMEMBER zset0 2|9|-9 WITHSCORES", "ZRANGE zset0 0 -1 WITHSCORES"})
+	args := r.expand(form[0])
+	width := len(args) - 2
+
+	ours := r.ask(c.ours, args...)
+	drawn, all := sortedGroups(ours, width), sortedGroups(r.ask(c.redis, r.expand(form[1])...), width)
+	require.Subset(r.t, all, drawn, args)
+	if count, _ := strconv.Atoi(args[2]); count > 0 {
+		require.Len(r.t, slices.Compact(drawn), min(count, len(all)), args)
+	}
+
+	if args[0] == "SPOP" {
+		for _, member := range ours.elements {
+			r.ask(c.redis, "SREM", args[1], member.data)
+		}
+	}
+}
+
+// coverage contains "LPOP alone", "LPOP in EXEC" and "LPOP in EVAL" once that command has been compared there.
+type coverage struct{ compared sync.Map }
+
+func (c *coverage) add(r request, result reply, where string) {
+	if c == nil || result.text == "QUEUED" {
+		return
+	}
+
+	name := strings.ToUpper(r.args[0])
+	c.compared.Store(name+where, true)
+	for i := range min(len(r.queued), len(result.elements)) {
+		c.add(r.queued[i], result.elements[i], " in "+name)
+	}
+}
+
+// supportedCommands returns rows of the guide's table, which is generated from the proxy's command table.
+func supportedCommands(t *testing.T, groups ...string) (names []string) {
+	guide, err := os.ReadFile("../../../docs/redis.md")
+	require.NoError(t, err)
+
+	for _, group := range groups {
+		row := regexp.MustCompile(`\| ` + group + ` \| ([A-Z_, ]+) \|`).FindSubmatch(guide)
+		require.NotNil(t, row, group)
+		names = append(names, strings.Split(string(row[1]), ", ")...)
+	}
+	return names
+}
+
+func (c *coverage) requireComplete(t *testing.T) {
+	names := supportedCommands(t, "Lists", "Hashes", "Sets", "Sorted sets", "Streams")
+	for _, name := range append(names, "BITFIELD", "BITFIELD_RO", "PUBLISH", "PUBSUB") {
+		for _, where := range []string{" alone", " in EXEC", " in EVAL"} {
+			_, found := c.compared.Load(name + where)
+			require.True(t, found, "the test never compared %s%s", name, where)
+		}
+	}
+}
+
+func TestDifferential_GeneratesAllStringAndKeyCommands(t *testing.T) {
+	g := newGenerator(1, 0)
+	generated := repeat(5000, func() string { return g.dataCommand("a").args[0] })
+	require.Subset(t, append(generated, "BITFIELD", "BITFIELD_RO"), supportedCommands(t, "Strings", "Keys"))
+}
+
+func TestDifferential_ParsesScoresLikeRedis(t *testing.T) {
+	requireReferenceRedis(t)
+	r := &round{t: t, servers: startServers(t), generator: newGenerator(1, 0)}
+	c := r.connect("first", "3")
+
+	for _, number := range append(strings.Fields("1e-320 1e-400 1e17 1e22 0."+strings.Repeat("0", 400)+"1"), unusualFloats...) {
+		r.send(c, command("ZADD", "a", "0", "zero", "1", "one"), command("ZADD", "a", number, "member"),
+			command("ZSCORE", "a", "member"), command("ZCOUNT", "a", number, "inf"), command("ZCOUNT", "a", "0", "("+number))
+	}
+}
+
+// The random rounds have too few elements for a scan with several steps, or for an approximate trim.
+func TestDifferential_AgreesOnLongCollections(t *testing.T) {
+	requireReferenceRedis(t)
+	r := &round{t: t, servers: startServersWithTinyPages(t), generator: newGenerator(chosenSeed(t), 0)}
+	c := r.connect("first", "2")
+
+	r.send(c, command("XADD", "stream", "99999999999999-18446744073709551610", "in the", "future"))
+	for i := range 450 {
+		number := strconv.Itoa(i)
+		name := pick(r.generator, "", strings.Repeat("a", 40)) + number
+		r.send(c, command("HSET", "hash", name, number), command("SADD", "set", name),
+			command("ZADD", "zset", r.word("1 2.5"), name), command("XADD", "stream", "MAXLEN", "~", "230", "*", name, number),
+			command("XLEN", "stream"))
+	}
+
+	for _, prefix := range [][]string{{"HSCAN", "hash"}, {"SSCAN", "set"}, {"ZSCAN", "zset"}} {
+		r.scan(c, prefix)
+		r.scan(c, prefix, "MATCH", "a*1", "COUNT", "70")
+	}
+	r.send(c, command("XTRIM", "stream", "MAXLEN", "~", "0", "LIMIT", "150"), command("XRANGE", "stream", "-", "+"))
+}
+
+func TestDifferential_PublishesLikeRedis(t *testing.T) {
+	requireReferenceRedis(t)
+
+	for _, version := range []string{"2", "3"} {
+		r := &round{t: t, servers: startServers(t), generator: newGenerator(chosenSeed(t), 0)}
+		publisher, subscriber := r.connect("publisher", version), r.connect("subscriber", version)
+		for range 300 {
+			change := r.expand(pick(r.generator, "SUBSCRIBE|UNSUBSCRIBE channel [channel]", "PSUBSCRIBE|PUNSUBSCRIBE pattern"))
+			r.send(subscriber, command(change...))
+			r.receive(subscriber, change, len(change)-2)
+
+			other := r.expand(pick(r.generator, "PING [element]", "GET a", "SUBSCRIBE|PSUBSCRIBE|GET|NOSUCH"))
+			r.send(subscriber, command(other...))
+			r.send(publisher, command("PUBSUB", "NUMPAT"), command(r.expand("PUBSUB CHANNELS|NUMSUB [pattern|channel]")...))
+
+			message := r.expand("PUBLISH channel element")
+			if r.oneIn(3) {
+				message = append([]string{"EVAL", "return redis.call(unpack(ARGV))", "0"}, message...)
+			}
+			receivers := r.ask(publisher.redis, message...)
+			require.Equal(t, receivers, r.ask(publisher.ours, message...), "%q", message)
+			count, _ := strconv.Atoi(receivers.text)
+			r.receive(subscriber, message, count)
+		}
+
+		// With more than one subscription of a kind, these would confirm in any order.
+		r.send(publisher, command("SUBSCRIBE", "a"), command("PUNSUBSCRIBE"), command("PSUBSCRIBE", "*"),
+			command("UNSUBSCRIBE"), command("PUNSUBSCRIBE"), command("UNSUBSCRIBE"), command("GET", "a"))
+	}
+}
+
+// receive compares the next replies that a command has caused, in any order.
+func (r *round) receive(c client, cause []string, count int) {
+	redis, err := c.redis.readAll(count)
+	require.NoError(r.t, err)
+	ours, err := c.ours.readAll(count)
+	require.NoError(r.t, err)
+	require.ElementsMatch(r.t, redis, ours, "%q", cause)
+}

@@ -1,0 +1,37 @@
+"""A Celery worker or producer."""
+
+import os
+import sys
+
+import celery
+
+app = celery.Celery("app", broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
+app.conf.worker_proc_alive_timeout = 120  # A slow host needs over 4 s to fork.
+
+
+@app.task(name="job", bind=True)
+def job(task, job_id, kind):
+    if kind == "retried" and task.request.retries == 0:
+        raise task.retry(countdown=1)
+
+    with open("completed", "a") as completed:
+        completed.write(job_id + "\n")
+    return job_id
+
+
+def produce():
+    for line in sys.stdin:
+        job_id, kind = line.split()
+        try:
+            result = job.apply_async((job_id, kind), countdown=1 if kind == "delayed" else None)
+            if int(job_id) % 50 == 0:  # Results arrive by pub/sub.
+                assert result.get() == job_id
+            print("ok", flush=True)
+        except Exception as error:
+            print(repr(error), flush=True)
+
+
+if sys.argv[1] == "work":
+    app.worker_main(["--quiet", "worker", "--concurrency=2", f"--hostname=worker{os.getpid()}"])
+else:
+    produce()

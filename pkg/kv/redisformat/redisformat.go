@@ -1,0 +1,115 @@
+// Package redisformat recognizes what the proxy's Redis layer stores, so that the web UI and the CLI can display it.
+// client/proxy/redis/collection implements the rest of docs/reference/redis-format.md.
+//
+// The package may import only pkg/kv from this project. It is not part of the public API.
+package redisformat
+
+import (
+	"encoding/binary"
+	"fmt"
+	"hash/crc32"
+	"strings"
+
+	"understudy.example/pkg/kv"
+)
+
+const (
+	// ReservedPrefix begins all keys of the Redis layer, except the clients' own in database 0.
+	ReservedPrefix = "understudy-redis/"
+	// NumDatabases is the number of databases.
+	NumDatabases = 16
+	// Marker begins the root of a collection.
+	Marker = "\xffUSR"
+	// Version is the version of the format that this release reads and writes.
+	Version = 1
+)
+
+// The offsets in a root's header, which no later version may change.
+const (
+	IDOffset       = len(Marker)
+	VersionOffset  = IDOffset + 8
+	TypeOffset     = VersionOffset + 1
+	ChecksumOffset = TypeOffset + 1
+	HeaderBytes    = ChecksumOffset + 4
+)
+
+// SkipInternal returns the first possible key at or after key that is not internal.
+func SkipInternal(key string) string {
+	if !strings.HasPrefix(key, ReservedPrefix) {
+		return key
+	}
+
+	next := kv.PrefixEnd(ReservedPrefix)
+	for _, prefix := range keyPrefixes {
+		if strings.HasPrefix(key, prefix) {
+			return key
+		}
+		if prefix > key {
+			next = min(next, prefix)
+		}
+	}
+	return next
+}
+
+// keyPrefixes begin the clients' keys in all databases but the first.
+var keyPrefixes = func() (prefixes []string) {
+	for number := 1; number < NumDatabases; number++ {
+		prefixes = append(prefixes, fmt.Sprintf("%sdb%d/key/", ReservedPrefix, number))
+	}
+	return prefixes
+}()
+
+// IsInternal reports whether key is under [ReservedPrefix], and is not a client's key in one of the databases.
+func IsInternal(key string) bool { return SkipInternal(key) != key }
+
+// Checksum returns a root's checksum. It covers the key, so that a copy of a root under another key is only a string, and
+// cannot delete its pages.
+func Checksum(key string, root []byte) uint32 {
+	sum := crc32.ChecksumIEEE([]byte(key))
+	sum = crc32.Update(sum, crc32.IEEETable, root[:ChecksumOffset])
+	return crc32.Update(sum, crc32.IEEETable, root[HeaderBytes:])
+}
+
+// IsRoot reports whether the value of key has a root's marker and checksum.
+func IsRoot(key, value string) bool {
+	if len(value) < HeaderBytes || !strings.HasPrefix(value, Marker) {
+		return false
+	}
+	root := []byte(value)
+	return binary.BigEndian.Uint32(root[ChecksumOffset:]) == Checksum(key, root)
+}
+
+const unknownType = "unknown"
+
+// TypeName returns the name that Redis's TYPE reports for a stored type.
+func TypeName(stored byte) string {
+	names := [...]string{"string", "list", "hash", "set", "zset", "stream", unknownType}
+	return names[min(int(stored), len(names)-1)]
+}
+
+// Summary is what is displayed instead of a collection's bytes.
+type Summary struct {
+	Type   string `json:"type"` // "unknown" if a later release has written the collection
+	Length uint64 `json:"length"`
+}
+
+// Summarize returns the summary of a key's value, or nil if that is not a collection.
+func Summarize(key, value string) *Summary {
+	switch {
+	case !IsRoot(key, value):
+		return nil
+	case value[VersionOffset] != Version:
+		return &Summary{Type: unknownType}
+	case value[TypeOffset] == 0: // an escaped string
+		return nil
+	}
+	return &Summary{Type: TypeName(value[TypeOffset]), Length: kv.NewDecoder(value[HeaderBytes:]).Uvarint()}
+}
+
+// String returns a text such as "(Redis list, length 3)".
+func (s *Summary) String() string {
+	if s.Type == unknownType {
+		return "(Redis collection of a later release)"
+	}
+	return fmt.Sprintf("(Redis %s, length %d)", s.Type, s.Length)
+}
