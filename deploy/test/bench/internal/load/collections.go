@@ -3,6 +3,7 @@ package load
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"strconv"
 
@@ -58,8 +59,8 @@ func redisWrite(args ...string) call.Request {
 func (w *worker) collectionRequest(name string) call.Request {
 	w.hasWritten = !w.hasWritten
 	switch members := initialLengths[SortedSet]; {
-	case w.op == SortedSet:
-		return redisWrite("ZADD", w.op, strconv.Itoa(w.random.IntN(members)), key(w.random.IntN(members)))
+	case w.op == SortedSet: // w.random repeats in each round, and an unchanged score would be no write.
+		return redisWrite("ZADD", w.op, strconv.Itoa(rand.IntN(members)), key(w.random.IntN(members)))
 	case w.op == Hash && w.hasWritten:
 		return redisWrite("HSET", w.op+"/"+name, strconv.Itoa(w.random.IntN(hashFields)), string(w.value))
 	case w.op == Hash:
