@@ -93,7 +93,7 @@ func TestBlocking_LimitsWatchedKeys(t *testing.T) {
 }
 
 func TestPop_IsPutBackIfClientHasLeft(t *testing.T) {
-	for _, test := range []struct{ prepare, pop, meanwhile, read, want string }{
+	for _, test := range []struct{ prepare, pop, concurrent, read, want string }{
 		{"RPUSH k a b c", "LPOP k;LPOP k 2", "PING", "LRANGE k 0 -1;TTL k", `["a" "b" "c"]; 99`},
 		{"RPUSH k a b", "BRPOP k 0", "LPUSH k c", "LRANGE k 0 -1", `["c" "a" "b"]`},
 		{"SADD k a", "SPOP k", "PING", "SMEMBERS k", `["a"]`},
@@ -109,7 +109,7 @@ func TestPop_IsPutBackIfClientHasLeft(t *testing.T) {
 			worker := f.addProxy(3 * time.Millisecond).startBlocked(strings.ReplaceAll(test.pop, ";", "\r\n"))
 			require.NoError(f.t, worker.conn.Close())
 			require.Contains(f.t, []string{"0; 0", "1; 1"}, c.do("EXISTS k", "LLEN k"))
-			c.do(test.meanwhile)
+			c.do(test.concurrent)
 
 			time.Sleep(time.Second)
 			require.Equal(f.t, test.want, c.do(strings.Split(test.read, ";")...), test.pop)

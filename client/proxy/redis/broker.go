@@ -22,7 +22,7 @@ type broker struct {
 // subscribers has the revision after which each connection gets messages.
 type subscribers map[*conn]kv.Revision
 
-// topic is what a connection subscribes to.
+// topic is the channel or pattern of a subscription.
 type topic struct {
 	name      string
 	isPattern bool

@@ -13,8 +13,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// maxPrefixedName limits the names in databases 1 to 15, in bytes. A name is what a client calls a key, and a key is what
-// the map stores. See [collection.Folder].
+// maxPrefixedName limits the names in databases 1 to 15, in bytes. Clients use names, and the map stores keys.
+// See [collection.Folder].
 const maxPrefixedName = kv.MaxKey - len(collection.DatabasesPrefix+"15/key/")
 
 // database is the number of a database.

@@ -234,7 +234,7 @@ func (d *decoder) node(height int) *node {
 	return &node{children: children}
 }
 
-// Change is what a commit must write for a collection. It must be conditional on the root that was decoded.
+// Change holds the writes that store a collection. Their commit must be conditional on the root that was decoded.
 type Change struct {
 	Root    string
 	Scope   Scope    // of the new pages

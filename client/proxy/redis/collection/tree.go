@@ -248,7 +248,7 @@ type Span struct {
 // Len returns the number of ranks.
 func (s Span) Len() int { return max(0, s.To-s.From) }
 
-// scan iterates over a span. The tree must not be modified meanwhile. Reads include up to readAhead pages beyond the span.
+// scan iterates over a span, during which t must not be modified. Reads include up to readAhead pages beyond the span.
 func (t *tree) scan(s Span, readAhead int) iter.Seq[entry] {
 	s.To = min(s.To, t.root.count)
 	return func(yield func(entry) bool) {
