@@ -343,3 +343,16 @@ func TestMissingPage_AfterRenameIsConflict(t *testing.T) {
 		require.NotContains(f.t, got, "corrupt")
 	})
 }
+
+func TestPop_BeyondReplyLimitChangesNothing(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		c := f.connect()
+		for range 16 {
+			c.call("RPUSH", "q", strings.Repeat("x", 1<<20))
+		}
+
+		require.Equal(f.t, "-"+errProgramTooLarge.Error(), c.do("LPOP q 16"))
+		require.Greater(f.t, len(c.do("LPOP q 15")), 15<<20)
+		f.requireWhole("q", 1)
+	})
+}

@@ -85,3 +85,14 @@ func TestSubscriber_SurvivesLargeBroadcast(t *testing.T) {
 		}
 	})
 }
+
+func TestChannelsAndPatterns_AreLimited(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.connect().do("SADD s a")
+		for _, format := range []string{"PUBLISH %s m", "SUBSCRIBE %s", "PSUBSCRIBE %s", "KEYS %s", "SSCAN s 0 MATCH %s"} {
+			for size, want := range map[int]string{maxPatternBytes - 1: "^[^-]", maxPatternBytes: "^[^-]", maxPatternBytes + 1: "^-LIMIT"} {
+				require.Regexp(f.t, want, f.connect().do(fmt.Sprintf(format, strings.Repeat("x", size))), format)
+			}
+		}
+	})
+}
