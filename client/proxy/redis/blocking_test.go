@@ -177,3 +177,25 @@ func TestPop_DoesNotShareHugeCommit(t *testing.T) {
 		require.True(f.t, got == `"job"` || c.do("LLEN q") == "1", got)
 	})
 }
+
+func TestPop_IsPutBackBehindOneThatNeverFits(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		c := f.connect()
+		c.do("RPUSH small job", "SADD large job")
+
+		// The map has no space for the set, which is put back first. Slow rejections keep the attempts few.
+		p := f.addProxy(3 * time.Millisecond)
+		p.intercept = func(_ context.Context, t *kv.Txn) error {
+			if t.Writes() && p.commits.Load() > 1 && strings.Contains(string(kv.AppendTxn(nil, t)), "large") {
+				time.Sleep(5 * time.Second)
+				return problem.Errorf(problem.OutOfMemory, "full")
+			}
+			return nil
+		}
+		require.NoError(f.t, p.startBlocked("LPOP small\r\nSPOP large").conn.Close())
+		require.Equal(f.t, "0", c.do("LLEN small"))
+
+		time.Sleep(2 * maxDeliveryTime)
+		require.Equal(f.t, "1; 0", c.do("LLEN small", "SCARD large"))
+	})
+}

@@ -78,13 +78,16 @@ func (c *conn) putBackIfLeft(programs []*program) {
 // executeDetached executes programs although the client has left, and waits out an outage or a full map.
 func (c *conn) executeDetached(programs []*program) {
 	for start := time.Now(); len(programs) > 0; {
+		// From then on, each remaining program gets one attempt, because it may fit where an earlier one did not.
+		isOverdue := time.Since(start) >= maxDeliveryTime
+
 		id, err := c.server.FindMap(c.ctx, c.server.HomeMap)
 		if err == nil {
 			j := &job{ctx: c.ctx, input: &input{isDetached: true}, programs: programs}
 			c.server.submit(id, j)
 			<-j.done
 			err = j.err
-			if f, ok := programs[0].reply.(failure); ok && err == nil && f.code == codeOutOfMemory {
+			if f, ok := programs[0].reply.(failure); ok && err == nil && f.code == codeOutOfMemory && !isOverdue {
 				*programs[0] = program{steps: programs[0].steps}
 				err = f
 			} else {
@@ -96,7 +99,7 @@ func (c *conn) executeDetached(programs []*program) {
 		}
 
 		mayBeApplied := problem.CodeOf(err) == problem.OutcomeUnknown || errors.Is(err, errRepliesLost)
-		if mayBeApplied || time.Since(start) >= maxDeliveryTime || wake.Sleep(c.ctx, deliveryPause) != nil {
+		if mayBeApplied || isOverdue || wake.Sleep(c.ctx, deliveryPause) != nil {
 			fail(programs, err)
 			return
 		}
