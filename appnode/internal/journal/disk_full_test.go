@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -31,7 +32,7 @@ func forEachDiskKind(t *testing.T, test func(t *testing.T, newDisk func() *memdi
 }
 
 // openWithReserve opens a journal with a space reserve. The disk may be full.
-func openWithReserve(t testing.TB, fs *memdisk.Disk) (*Journal, error) {
+func openWithReserve(t testing.TB, fs disk.FS) (*Journal, error) {
 	t.Helper()
 	reserve, err := disk.OpenReserve(fs, filepath.Join(filepath.Dir(testDir), "reserve"), 16<<10)
 	if err == nil {
@@ -189,6 +190,38 @@ func TestFullDisk_RefillsReserveFirst(t *testing.T) {
 		fs.SetCapacity(fs.Used() + 12*testSegment)
 		time.Sleep(fullRetryDelay)
 		require.NoError(t, j.EnsureSpace(testSegment))
+		require.NoError(t, j.Close())
+	})
+}
+
+// A segment is being preallocated while an essential write frees part of the reserve. If it kept that space, client
+// records would use up the reserve.
+func TestFullDisk_PreallocationReturnsSpaceOfReserve(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fs := memdisk.New()
+		faulty := memdisk.NewFaulty(fs)
+		j, err := openWithReserve(t, faulty)
+		require.NoError(t, err)
+		synctest.Wait()
+		fs.SetCapacity(fs.Used())
+		reserved := j.opts.Reserve.Size()
+
+		resume := faulty.Stall("journal prepare")
+		j.rollOver()
+		synctest.Wait()
+
+		require.NoError(t, j.opts.Reserve.Do(func() error {
+			if j.opts.Reserve.Size() == reserved {
+				return syscall.ENOSPC
+			}
+			resume()
+			synctest.Wait()
+			return nil
+		}))
+		synctest.Wait()
+
+		require.Equal(t, reserved, j.opts.Reserve.Size())
+		require.Nil(t, j.preparer.ready())
 		require.NoError(t, j.Close())
 	})
 }

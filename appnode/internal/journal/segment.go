@@ -259,13 +259,37 @@ func (p *preparer) start(last *segment, n int64) {
 	generation, index := last.header.generation, last.header.index+1
 	p.wg.Go(func() {
 		defer close(next.done)
-		// Refill the reserve first, because essential writes take priority over client records.
-		next.err = p.dir.Reserve.Fill()
-		if next.err == nil {
-			next.segment, next.err = p.dir.createSegment("journal prepare", generation, index, size, p.stop)
-		}
+		next.segment, next.err = p.create(generation, index, size)
 		next.finishedAt = time.Now()
 	})
+}
+
+// create creates a segment unless the reserve needs the space, because essential writes take priority over client
+// records.
+func (p *preparer) create(generation, index uint64, size int64) (*segment, error) {
+	if err := p.dir.Reserve.Fill(); err != nil {
+		return nil, err
+	}
+	s, err := p.dir.createSegment("journal prepare", generation, index, size, p.stop)
+	if err != nil {
+		return nil, err
+	}
+
+	// The segment may have taken space that a concurrent essential write freed from the reserve.
+	fillErr := p.dir.Reserve.Fill()
+	if !disk.IsFull(fillErr) {
+		return s, nil
+	}
+	if err := p.remove(s); err != nil {
+		return nil, err
+	}
+	_ = p.dir.Reserve.Fill() // If this fails, the next preparation reports it.
+	return nil, fillErr
+}
+
+// remove closes and deletes an unused segment.
+func (p *preparer) remove(s *segment) error {
+	return errors.Join(s.file.Close(), p.dir.FS.Remove("journal prepare", p.dir.path(s.header.fileName())))
 }
 
 // awaitNext waits until the segment after last exists and has space for n bytes of records, replacing a preallocated
@@ -328,8 +352,7 @@ func (p *preparer) dropNext() error {
 	if next.segment == nil {
 		return nil
 	}
-	name := p.dir.path(next.segment.header.fileName())
-	return errors.Join(next.close(), p.dir.FS.Remove("journal prepare", name))
+	return p.remove(next.segment)
 }
 
 // close waits for the preparation and closes its file, leaving it on disk for the next Open.

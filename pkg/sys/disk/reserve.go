@@ -140,11 +140,16 @@ func (r *Reserve) resize(size int64) error {
 // Fill restores the reserve to its full size. It is cheap if the reserve is already full. If the error satisfies
 // IsFull, the disk has no space for the reserve and the caller should not add other data either.
 func (r *Reserve) Fill() error {
-	if r == nil || r.size.Load() == r.fullSize {
+	if r == nil {
 		return nil
 	}
+
+	// Without the lock, the size could still include a piece that has just been freed.
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
+	if r.size.Load() == r.fullSize {
+		return nil
+	}
 	if err := r.fill(); err != nil {
 		return fmt.Errorf("fill the reserve: %w", err)
 	}
