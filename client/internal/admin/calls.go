@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
+	"sync"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -42,23 +44,44 @@ func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
 }
 
 // CheckRead tries a read of the default map once through each address. It returns nil on the first success, and
-// otherwise the last error.
+// otherwise the error of the last address.
+//
+// The reads are concurrent. Each can take [protocol.MaxCommitDelay] in a healthy cluster, so waiting for one hung
+// address would leave too little time for the next.
 func (c *Client) CheckRead(ctx context.Context) error {
-	failures := reach.First(ctx, c.monitors, func(attempt int, address string) error {
-		response, err := c.attempt(ctx, attempt, address, Request{Method: http.MethodGet, Path: "/health", IsHealthCheck: true})
-		if err != nil {
-			return err
-		}
-		var check struct{ Health, Reason string }
-		if err := json.Unmarshal(response.Body, &check); err != nil || check.Health == "true" {
-			return err
-		}
-		return errors.New(check.Reason)
-	}, nil)
-	if last := failures.Last(); last != nil {
-		return fmt.Errorf("read through %s failed: %w", last.Address, last.Err)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	errs := make([]error, len(c.monitors))
+	var reads sync.WaitGroup
+	for i, address := range c.monitors {
+		reads.Go(func() {
+			if errs[i] = c.checkReadAt(ctx, address); errs[i] == nil {
+				cancel()
+			}
+		})
 	}
-	return nil
+	reads.Wait()
+
+	if slices.Contains(errs, nil) {
+		return nil
+	}
+	last := len(errs) - 1
+	return fmt.Errorf("read through %s failed: %w", c.monitors[last], errs[last])
+}
+
+func (c *Client) checkReadAt(ctx context.Context, address string) error {
+	request := Request{Method: http.MethodGet, Path: "/health", IsHealthCheck: true, isConcurrent: true}
+	response, err := c.attempt(ctx, 0, address, request)
+	if err != nil {
+		return err
+	}
+
+	var check struct{ Health, Reason string }
+	if err := json.Unmarshal(response.Body, &check); err != nil || check.Health == "true" {
+		return err
+	}
+	return errors.New(check.Reason)
 }
 
 // Readiness is the self-reported state of a node or monitor.

@@ -3,11 +3,14 @@ package admin
 import (
 	"context"
 	"net"
+	"net/http"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
 )
 
 func TestReadinessAndEvents_IncludeConfiguredAdvice(t *testing.T) {
@@ -20,4 +23,20 @@ func TestReadinessAndEvents_IncludeConfiguredAdvice(t *testing.T) {
 	require.ErrorContains(t, err, "see the monitor's unit")
 	err = c.Events(t.Context(), func(Event) error { return nil })
 	require.ErrorContains(t, err, "see the monitor's unit")
+}
+
+func TestCheckRead_ToleratesBacklogAndHungAddress(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		hung := f.monitor("m1", func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+		slow := f.monitor("m2", func(w http.ResponseWriter, _ *http.Request) {
+			time.Sleep(protocol.MaxCommitDelay)
+			_, _ = w.Write([]byte(`{"health":"true"}`))
+		})
+
+		start := time.Now()
+		require.NoError(t, f.client(5*time.Second, hung, slow).CheckRead(t.Context()))
+		require.Equal(t, protocol.MaxCommitDelay, time.Since(start))
+
+		require.ErrorContains(t, f.client(5*time.Second, hung).CheckRead(t.Context()), "read through "+hung)
+	})
 }

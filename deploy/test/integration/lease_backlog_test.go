@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/role"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
@@ -18,7 +19,7 @@ import (
 )
 
 // A burst of writes keeps a healthy standby behind, but in sync. Every request is then slow, but locks and leases must
-// still be granted, be renewed and expire.
+// still be granted, be renewed and expire, and node on-role must report no change.
 func TestBacklog_KeepsLeasesWorking(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -63,6 +64,10 @@ func checkLeasesUnderBacklog(t *testing.T, c *cluster, backlog time.Duration) {
 	short, err := lib.Lock(ctx, "short", understudy.LockTTL(6*time.Second))
 	require.NoError(t, err)
 	mustEtcd("lease/grant", `{"ID":7,"TTL":10}`)
+
+	onPrimary, onStandby := fixedCommands(0, 0), fixedCommands(0, 0)
+	c.startOnRole(onPrimary, role.Options{Node: primary}, nil)
+	c.startOnRole(onStandby, role.Options{Node: standby}, nil)
 
 	// Each writer has one value in flight, so their number determines the backlog.
 	var wg sync.WaitGroup
@@ -130,4 +135,6 @@ func checkLeasesUnderBacklog(t *testing.T, c *cluster, backlog time.Duration) {
 	require.NoError(t, context.Cause(short.Context()))
 	require.NoError(t, context.Cause(acquired.Context()))
 	require.Equal(t, version, c.mapStatus().Version, "the standby left the in-sync set")
+	require.Equal(t, "primary", onPrimary.roles())
+	require.Equal(t, "standby", onStandby.roles())
 }

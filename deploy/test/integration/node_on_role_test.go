@@ -91,19 +91,21 @@ func TestOnRole_FollowsRoleChanges(t *testing.T) {
 		require.Equal(t, "none primary", lateCommands.roles())
 
 		c.partitionFromCluster(first) // still reachable from its local client
-		expectAfter(2500*time.Millisecond, "none", "primary")
+		expectAfter(2500*time.Millisecond, "", "primary")
+		expectAfter(2*time.Second, "none", "")
 		c.net.HealAll()
 		c.waitReplicas()
 		expectAfter(1500*time.Millisecond, "standby", "")
 
 		c.freeze(first)
-		expectAfter(2500*time.Millisecond, "none", "")
+		expectAfter(4500*time.Millisecond, "none", "")
 		c.unfreeze(first)
 		c.waitReplicas()
 		expectAfter(1500*time.Millisecond, "standby", "")
 
 		c.freeze(second)
-		expectAfter(2500*time.Millisecond, "primary", "none")
+		expectAfter(2500*time.Millisecond, "primary", "")
+		expectAfter(2*time.Second, "", "none")
 		c.unfreeze(second)
 		c.waitReplicas()
 		expectAfter(1500*time.Millisecond, "", "standby")
