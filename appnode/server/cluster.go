@@ -75,19 +75,21 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 // nodeStatus converts a fresh heartbeat to a node status. lastSeqs holds the last seq on each map's primary.
 func nodeStatus(hb wire.Heartbeat, lastSeqs map[protocol.MapID]protocol.Seq) wire.NodeStatus {
 	ns := wire.NodeStatus{
-		Build:      hb.Build,
-		State:      hb.State,
-		Async:      hb.Async,
-		Requests:   hb.Requests,
-		Disk:       hb.Disk,
-		Memory:     hb.Memory,
-		Encryption: hb.Encryption,
-		VIP:        hb.VIP,
+		Build:        hb.Build,
+		State:        hb.State,
+		Async:        hb.Async,
+		Requests:     hb.Requests,
+		RequestPaths: hb.RequestPaths,
+		Disk:         hb.Disk,
+		Memory:       hb.Memory,
+		Encryption:   hb.Encryption,
+		VIP:          hb.VIP,
 	}
 	for _, m := range hb.Maps {
 		ns.Maps = append(ns.Maps, wire.NodeMapStatus{
 			Map: m.Map, Name: m.Name, Role: m.Role, State: m.State, Position: m.Position, Fault: m.Fault, Diverged: m.Diverged,
 			LagRecords: max(0, int64(lastSeqs[m.Map])-int64(m.Position.Seq)), DedupQuota: m.DedupQuota,
+			MemoryFull: m.MemoryFull,
 		})
 	}
 	protocol.SortMaps(ns.Maps, func(m wire.NodeMapStatus) string { return m.Name })

@@ -248,7 +248,12 @@ func (a nodeAPI) serveMap(w http.ResponseWriter, r *http.Request) {
 		a.endpoint.Fail(w, r, protocol.MapDroppedError())
 		return
 	}
-	a.endpoint.Respond(w, r, http.StatusOK, a.mapStatus(config, a.primaryHeartbeat(config)))
+
+	status := a.mapStatus(config, a.primaryHeartbeat(config))
+	if local, err := a.lookupReplica(id); err == nil && config.Primary.UUID == a.dir.UUID() {
+		status.Size.Limit = new(local.SizeLimit())
+	}
+	a.endpoint.Respond(w, r, http.StatusOK, status)
 }
 
 // serveEvents serves GET /v1/events. It proxies a monitor's stream, unless no monitor is responsive and this node can

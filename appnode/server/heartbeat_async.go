@@ -58,6 +58,7 @@ func heartbeatChanged(sent, next heartbeat.Message) bool {
 // withoutCounters clears the heartbeat fields that change even when there is nothing urgent to report.
 func withoutCounters(hb wire.Heartbeat) wire.Heartbeat {
 	hb.Sent, hb.LastContactMS, hb.Requests, hb.RequestStats = time.Time{}, nil, wire.Latencies{}, wire.RequestStats{}
+	hb.RequestPaths = wire.RequestPaths{}
 	hb.Disk.OldestUnsyncedMS = hb.Disk.UnsyncedAge().Truncate(time.Second).Milliseconds() // A stalled disk counts as a change.
 	return hb
 }

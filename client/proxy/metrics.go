@@ -7,6 +7,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/tally"
 )
 
 // metrics describes the requests as the proxy's callers experience them. It is safe for concurrent use.
@@ -21,7 +24,7 @@ func newMetrics() *metrics {
 	m := &metrics{
 		failed: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "understudy_proxy_requests_failed_total",
-			Help: "Requests that failed because the cluster was unavailable or a quota was exceeded.",
+			Help: "Requests that failed because the cluster was unavailable or full, or denied access.",
 		}),
 		duration: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "understudy_proxy_request_duration_seconds",
@@ -38,6 +41,13 @@ func newMetrics() *metrics {
 	registry.MustRegister(m.failed, m.duration, m.rejections, collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	m.handler = promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
 	return m
+}
+
+// isFailure reports whether err counts as a failed request. That includes a missing grant or map, because the cluster
+// is healthy then, and only the proxy can reveal that its applications are not served.
+func isFailure(err error) bool {
+	code := problem.CodeOf(err)
+	return tally.IsClusterFailure(err) || code == problem.Forbidden || code == problem.NoSuchMap
 }
 
 // observe records a completed request. failed is 1 if it failed, and 0 otherwise.

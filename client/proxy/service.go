@@ -129,7 +129,7 @@ func (m *mapNames) refresh(ctx context.Context, name string) error {
 	start := time.Now()
 	_, err := m.find(ctx, name)
 	err = clusterService{cluster: m.cluster}.explain(ctx, protocol.NoMapID, err)
-	if problem.CodeOf(err) == problem.NoPrimary {
+	if problem.CodeOf(err) != "" && isFailure(err) {
 		m.observe(1, time.Since(start))
 	}
 	return err

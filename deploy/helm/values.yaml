@@ -152,7 +152,7 @@ jobs:
   serviceAccountName: ""
 
 podMonitor:
-  # -- Creates a PodMonitor for the Prometheus Operator.
+  # -- Creates the Prometheus Operator's PodMonitors, for the cluster and for sidecars.
   enabled: false
   # -- A Secret with the keys "password", of a user who can read all maps, and "ca.crt".
   existingSecret: ""

@@ -18,10 +18,14 @@ groups:
         expr: max by (cluster) (understudy_replication_factor and on (cluster, instance) understudy_is_leader == 1)
       - record: cluster:understudy_node_state:leader
         expr: max by (cluster, node, state) (understudy_node_state{node!=""} and on (cluster, instance) understudy_is_leader == 1)
-      - record: cluster:understudy_proxy_errors:ratio_rate5m
+      - record: cluster:understudy_requests_failed:ratio_rate5m
+        # Monitors and nodes do not count the requests of local proxies, so each request appears once.
         expr: >-
-          sum by (cluster) (rate(understudy_proxy_requests_total{code=~"5.."}[5m]))
-          / sum by (cluster) (rate(understudy_proxy_requests_total[5m]))
+          sum by (cluster) (rate(understudy_requests_failed_total[5m]) or rate(understudy_proxy_requests_failed_total[5m]))
+          / sum by (cluster) (
+            rate(understudy_requests_total[5m])
+            or rate(understudy_proxy_request_duration_seconds_count{job="understudy-proxies"}[5m])
+          )
       - record: instance:understudy_journal_sync_duration_seconds:p99_rate5m
         expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(understudy_journal_sync_duration_seconds_bucket[5m])))
 
@@ -66,13 +70,31 @@ groups:
           description: Clients that reach a node directly are still served, but no failover is possible, and the monitors' proxies know only what they knew. Start the monitors that are down; a majority of them must reach each other.
           runbook: docs/troubleshooting.md#understudynoleader
       - alert: UnderstudyRequestsFailing
-        expr: cluster:understudy_proxy_errors:ratio_rate5m > 0.01
+        expr: cluster:understudy_requests_failed:ratio_rate5m > 0.01
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: The monitors of {{ $labels.cluster }} answer {{ $value | humanizePercentage }} of the requests with 5xx.
-          description: A failover alone fails no request, it makes them wait. The field `code` of the answers tells why, `understudy_proxy_requests_total` for which operations.
+          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.cluster }} are failing."
+          description: A failover only delays requests. Run `understudy status`, and see the dashboard's failed requests for the affected clients.
           runbook: docs/troubleshooting.md#understudyrequestsfailing
+      - alert: UnderstudyProxyFailing
+        # A ratio would hide one application among many, or its writes among its reads. A single burst of failures
+        # leaves the window before the alert fires. The window needs a scrape interval of at most 30s.
+        expr: increase(understudy_proxy_requests_failed_total[1m]) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: Local proxy {{ $labels.instance }} of {{ $labels.cluster }} keeps failing requests.
+          description: If `understudy status` is healthy, check the proxy's log, login, grants and network.
+          runbook: docs/troubleshooting.md#understudyproxyfailing
+      - alert: UnderstudyProxyDown
+        expr: up{job="understudy-proxies"} == 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: Prometheus cannot reach local proxy {{ $labels.instance }} of {{ $labels.cluster }}.
+          description: The applications on its host are not served while it is down. Start it, or check its --health-listen.
+          runbook: docs/troubleshooting.md#understudyproxydown
       - alert: UnderstudyProxyBuffering
         expr: max_over_time(understudy_proxy_buffered_requests[45s]) > 0
         for: 90s
@@ -121,7 +143,7 @@ groups:
   - name: understudy-nodes
     rules:
       - alert: UnderstudyTargetDown
-        expr: up{job=~"understudy-.*"} == 0
+        expr: up{job=~"understudy-.*", job!="understudy-proxies"} == 0
         for: 1m
         labels: {severity: ticket}
         annotations:

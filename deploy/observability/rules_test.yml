@@ -36,8 +36,8 @@ tests:
       - {series: 'understudy_epoch{cluster="main",instance="m1",map="default"}', values: '1x10 2+1x300'}
       - {series: 'understudy_failovers_total{cluster="main",instance="m1",reason="planned",result="aborted"}', values: '0x10 1+1x300'}
       - {series: 'understudy_hook_events_total{cluster="main",instance="m1",hook="webhook",result="failed"}', values: '0x10 1+1x300'}
-      - {series: 'understudy_proxy_requests_total{cluster="main",instance="m1",op="put",code="204"}', values: '0+95x310'}
-      - {series: 'understudy_proxy_requests_total{cluster="main",instance="m1",op="put",code="503"}', values: '0x10 5+5x300'}
+      - {series: 'understudy_requests_total{cluster="main",instance="m1",api="library"}', values: '0+95x310'}
+      - {series: 'understudy_requests_failed_total{cluster="main",instance="m1",api="library"}', values: '0x10 5+5x300'}
       - {series: 'understudy_proxy_buffered_requests{cluster="main",instance="m1"}', values: '0x10 7x300'}
     promql_expr_test:
       - {eval_time: 10m, expr: ALERTS}
@@ -51,6 +51,39 @@ tests:
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyFailoverChurn",alertstate="firing",cluster="main",map="default",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudySwitchoverAborted",alertstate="firing",cluster="main",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyHookFailing",alertstate="firing",cluster="main",hook="webhook",instance="m1",severity="ticket"}'}
+  - name: a local proxy fails all requests
+    interval: 15s
+    input_series:
+      - {series: 'understudy_proxy_request_duration_seconds_count{cluster="main",job="understudy-proxies",instance="shop-host"}', values: '0+5x100'}
+      - {series: 'understudy_proxy_requests_failed_total{cluster="main",job="understudy-proxies",instance="shop-host"}', values: '0x40 5+5x59'}
+    promql_expr_test:
+      - {eval_time: 10m, expr: ALERTS}
+      - eval_time: 25m
+        expr: ALERTS
+        exp_samples:
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyProxyFailing",alertstate="firing",cluster="main",job="understudy-proxies",instance="shop-host",severity="page"}'}
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyRequestsFailing",alertstate="firing",cluster="main",severity="page"}'}
+  - name: a local proxy fails only its few writes
+    interval: 15s
+    input_series:
+      - {series: 'understudy_proxy_request_duration_seconds_count{cluster="main",job="understudy-proxies",instance="shop-host"}', values: '0+5000x100'}
+      - {series: 'understudy_proxy_requests_failed_total{cluster="main",job="understudy-proxies",instance="shop-host"}', values: '0x40 1+1x59'}
+    promql_expr_test:
+      - {eval_time: 10m, expr: ALERTS}
+      - eval_time: 25m
+        expr: ALERTS
+        exp_samples:
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyProxyFailing",alertstate="firing",cluster="main",job="understudy-proxies",instance="shop-host",severity="page"}'}
+  - name: a local proxy is down
+    interval: 15s
+    input_series:
+      - {series: 'up{cluster="main",job="understudy-proxies",instance="shop-host"}', values: '1x40 0x59'}
+    promql_expr_test:
+      - {eval_time: 10m, expr: ALERTS}
+      - eval_time: 25m
+        expr: ALERTS
+        exp_samples:
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyProxyDown",alertstate="firing",cluster="main",job="understudy-proxies",instance="shop-host",severity="page"}'}
   - name: a node with two maps fails twice
     interval: 1m
     input_series:

@@ -70,6 +70,8 @@ type apiOptions struct {
 	Users       *access.Users // authorizes access to maps; nil allows everything
 	Requests    *requestTally
 	Admin       string // index lines for the admin requests
+
+	OnLibraryFailures func(n uint64) // called for each report of the Go library
 }
 
 // api implements the monitor-specific HTTP handlers. Handlers for nodes and peers are in routes_internal.go, and the
@@ -81,12 +83,15 @@ type api struct {
 	membership  apiMembership
 	requests    *requestTally
 	receiver    heartbeat.Receiver
+
+	onLibraryFailures func(n uint64)
 }
 
 // addRoutes registers all monitor routes except admin requests. A new route also needs an entry in indexEntries and a
 // permission in pkg/transport/access/permissions.go.
 func addRoutes(r *endpoint.Router, o apiOptions) {
 	a := &api{Router: r, coordinator: o.Coordinator, membership: o.Membership, users: o.Users, requests: o.Requests}
+	a.onLibraryFailures = o.OnLibraryFailures
 	r.NotFoundHint = ": GET / lists all paths"
 	r.Get(wire.PathHeartbeat, a.heartbeats)
 	r.Get(wire.PathClusterStatus, serveValue(a, a.coordinator.Cluster))
@@ -230,8 +235,26 @@ func (a *api) clientReport(w http.ResponseWriter, r *http.Request) (any, error) 
 	if err != nil {
 		return nil, err
 	}
-	a.requests.addLibraryReport(access.UserFromContext(r.Context()), report)
+
+	user := access.UserFromContext(r.Context())
+	a.requests.addLibraryReport(user, report.Failed > 0 && a.canWrite(user), report)
+	if r.URL.RawQuery == wire.QueryLibrary {
+		a.onLibraryFailures(report.Failed)
+	}
 	return report, nil
+}
+
+// canWrite reports whether the named user has a grant to write to some map.
+func (a *api) canWrite(name string) bool {
+	if a.users == nil {
+		return false
+	}
+
+	users := a.users.List()
+	i, found := users.Find(name)
+	return found && slices.ContainsFunc(users.List[i].Grants, func(g protocol.Grant) bool {
+		return g.Permission != protocol.PermRead
+	})
 }
 
 // indexEntry is one line of the route index served at GET /.

@@ -263,6 +263,8 @@ func open(ctx context.Context, o Options, bucketClient consensus.BucketClient) (
 		Users:       m.users,
 		Requests:    m.requests,
 		Admin:       admin.Index(),
+
+		OnLibraryFailures: m.endpoint.CountLibraryFailures,
 	})
 	admin.Route(m.endpoint.Router, admin.Options{
 		Store: m.store, Coordinator: m.coordinator, Membership: m.membership, Users: m.users,

@@ -161,6 +161,12 @@ func (c *checker) mapAvailability(m wire.MapStatus) Finding {
 	const addReplica = "Start another node, or wait until one has caught up"
 
 	switch replicas := len(m.InSync); {
+	case !m.Serving && !m.Hidden && c.lacksQuorum:
+		return Finding{
+			Code: MapUnavailable, mapFormat: "no serving primary of %s is reachable from here", isLocal: true,
+			Impact: "Reads and writes wait here, and then fail", NextStep: checkOtherSide,
+		}
+
 	case !m.Serving && !m.Hidden:
 		return Finding{Code: MapUnavailable, mapFormat: "no primary is serving %s", Impact: requestsFail}
 
@@ -221,7 +227,7 @@ func (c *checker) mapCause(m wire.MapStatus, monitorFault *Ref) *Ref {
 	if len(m.InSync) >= c.Settings.MinReplicas { // Resuming failover would not bring back a replica.
 		cause = cmp.Or(cause, c.clusterCause(FailoverPaused, MonitorLinkSlow))
 	}
-	return cmp.Or(c.clusterCause(RegistryLost, NoNodes, RegistryStale), cause)
+	return cmp.Or(c.clusterCause(RegistryLost, NoNodes, MonitorPartitioned, RegistryStale), cause)
 }
 
 func (c *checker) checkCertificates() {

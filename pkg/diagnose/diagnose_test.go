@@ -49,6 +49,15 @@ func addWitness(c *wire.Cluster) {
 	}
 }
 
+// loseWitness turns c into the status of m1 after m2 has acquired the witness.
+func loseWitness(c *wire.Cluster) {
+	addWitness(c)
+	c.Leader = ""
+	c.Monitors[0].WitnessFault = "not listed"
+	c.Monitors[1].Reachable = false
+	c.Monitors[2].InSync = []string{"m2"}
+}
+
 // outline returns the merged codes, with ">" before each consequence.
 func outline(findings Findings) string {
 	var codes []string
@@ -103,6 +112,21 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 		{"MONITOR_DOWN > MACHINE_CRITICAL", "monitor m2 is down or unreachable", func(c *wire.Cluster) {
 			addWitness(c)
 			c.Monitors[1].Reachable = false
+		}},
+		{
+			"MONITOR_PARTITIONED > MAP_UNAVAILABLE > NODE_DOWN > MONITOR_DOWN",
+			"this machine is cut off from m2, which holds the witness",
+			func(c *wire.Cluster) {
+				loseWitness(c)
+				c.Nodes[1].State = protocol.StateUnreachable
+				c.Maps[0].Serving = false
+			},
+		},
+		{"MONITOR_PARTITIONED > MONITOR_DOWN", "monitor m1 is cut off from m2, which holds the witness", loseWitness},
+		{"NODE_DOWN > FAILOVER_UNAVAILABLE MONITOR_DOWN MONITOR_DOWN", "app2 is unreachable from here", func(c *wire.Cluster) {
+			loseStandby(c)
+			c.Leader = ""
+			c.Monitors = append(c.Monitors, wire.MonitorStatus{Name: "m2"}, wire.MonitorStatus{Name: "m3"})
 		}},
 		{"MONITOR_COLOCATED", "app1 and m1 are on the same machine", func(c *wire.Cluster) { c.Monitors[0].Address = "10.0.0.1:1" }},
 		{"NODE_REJECTED", "the monitors reject app9 at h:1", func(c *wire.Cluster) { c.Rejected = []wire.NodeEvidence{{Name: "app9", Address: "h:1"}} }},

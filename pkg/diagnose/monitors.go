@@ -68,13 +68,30 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 		})
 	}
 
-	switch {
+	witness, _ := c.Witness()
+	switch partition := c.clusterCause(MonitorPartitioned); {
+	case !m.Reachable && c.lacksQuorum:
+		c.add(Finding{
+			Code: MonitorDown, Subject: s, Cause: cmp.Or(partition, diskFault),
+			Summary:  "monitor " + m.Name + " is " + Unreachable,
+			Impact:   "This monitor has no quorum, so its status may be stale",
+			NextStep: "Check the network, and start " + m.Name + " if it is not running",
+		})
 	case !m.Reachable:
 		c.add(Finding{
 			Code: MonitorDown, Subject: s, Cause: cmp.Or(diskFault, c.clusterCause(MonitorsUnreachable)),
 			Summary:  "monitor " + m.Name + " is down or unreachable",
 			Impact:   impact,
 			NextStep: "Start " + m.Name + ", or check its network",
+		})
+	case partition != nil: // The bucket works, and is right to exclude this monitor.
+	case m.WitnessFault != "" && c.lacksQuorum && !witness.Reachable:
+		c.add(Finding{
+			Code: WitnessUnusable, Subject: s,
+			Summary:  "the bucket is " + Unreachable,
+			Impact:   "This machine may be cut off, while the other holds the witness",
+			NextStep: "Check this machine's network first, then the object store and the access key",
+			Detail:   m.WitnessFault,
 		})
 	case m.WitnessFault != "":
 		c.add(Finding{
@@ -136,7 +153,7 @@ func (c *checker) checkMachines() {
 		}
 	}
 
-	if len(critical) > 0 {
+	if len(critical) > 0 && c.clusterCause(MonitorPartitioned) == nil {
 		c.add(Finding{
 			Code: MachineCritical, Subject: clusterSubject, Cause: c.monitorFault(),
 			Summary:  "requests would wait if the machine of " + strings.Join(critical, " or ") + " failed",

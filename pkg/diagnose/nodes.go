@@ -160,6 +160,10 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 
 	// Refine the advice by what is known about the silence.
 	switch {
+	case c.lacksQuorum:
+		f.Summary = n.Name + " is " + Unreachable
+		f.NextStep = checkOtherSide
+		f.Cause = cmp.Or(c.clusterCause(MonitorPartitioned), f.Cause)
 	case hasSlowLink(n):
 		f.Cause = c.clusterCause(MonitorLinkSlow)
 	case reachableByPeer:

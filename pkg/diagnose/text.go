@@ -112,6 +112,7 @@ func (f Findings) Verdict(maps []wire.MapStatus) string {
 // Summary describes the impact on clients: whether maps are served, and what a failure of a primary would do.
 func (f Findings) Summary(maps []wire.MapStatus) string {
 	count := func(code Code) int { return len(f.WithCode(code)) }
+	fullMaps := f.Filter(func(x Finding) bool { return x.Code == MemoryFull && x.Subject.Kind == KindMap })
 
 	// Report the worst condition first: no cluster, then no service, then only a risk.
 	if blocking := f.WithCode(ClusterUnknown, RegistryLost, NoNodes, RestoreIncomplete); len(blocking) > 0 {
@@ -120,12 +121,16 @@ func (f Findings) Summary(maps []wire.MapStatus) string {
 	switch failing := f.WithCode(CertsAllExpired, PrimaryDiskUnwritable); {
 	case len(maps) == 0:
 		return "There is no map that you may see."
+	case slices.ContainsFunc(f, func(x Finding) bool { return x.isLocal }):
+		return subjectPhrase(maps, count(MapUnavailable), "has", "have") + " no serving primary that is reachable from here."
 	case f.Has(MapUnavailable):
 		return subjectPhrase(maps, count(MapUnavailable), "has", "have") + " no serving primary."
 	case f.Has(MapBelowMinReplicas):
 		return subjectPhrase(maps, count(MapBelowMinReplicas), "rejects", "reject") + " writes."
 	case len(failing) > 0:
 		return Sentence(failing[0].Summary)
+	case len(fullMaps) > 0:
+		return subjectPhrase(maps, len(fullMaps), "rejects", "reject") + " writes that add data."
 	}
 
 	served, successor := fmt.Sprintf("All %d maps are served", len(maps)), "the primary of any map failed now, another node"

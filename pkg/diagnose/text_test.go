@@ -25,6 +25,7 @@ func blockFailover(code protocol.ReasonCode) func(*wire.Cluster) {
 var faults = []func(*wire.Cluster){
 	loseStandby,
 	addWitness,
+	loseWitness,
 	blockFailover(protocol.ReasonStaleRegistry),
 	blockFailover(protocol.ReasonPriorityZero),
 	func(c *wire.Cluster) { c.Cluster = "" },
@@ -87,6 +88,12 @@ var faults = []func(*wire.Cluster){
 	},
 	func(c *wire.Cluster) {
 		c.Nodes[0].Maps = []wire.NodeMapStatus{{Name: "a", DedupQuota: protocol.DedupQuota{User: "shop", Percent: 80}}}
+	},
+	func(c *wire.Cluster) {
+		c.Nodes[0].Maps = []wire.NodeMapStatus{{Map: c.Maps[0].Map, MemoryFull: protocol.MemoryFull{Limit: 1 << 20}}}
+	},
+	func(c *wire.Cluster) {
+		c.Nodes[0].Maps = []wire.NodeMapStatus{{Map: c.Maps[0].Map, MemoryFull: protocol.MemoryFull{Limit: 1, Node: "app2"}}}
 	},
 }
 

@@ -227,6 +227,14 @@ type MapReport struct {
 	Peers []PeerReport `json:"peers,omitempty"`
 	// DedupQuota is set by a primary while a client is near its quota in the deduplication cache.
 	DedupQuota DedupQuota `json:"dedup_quota,omitzero"`
+	// MemoryFull is set by a primary while it is rejecting writes for lack of memory.
+	MemoryFull MemoryFull `json:"memory_full,omitzero"`
+}
+
+// MemoryFull describes the memory limit at which a map's writes are being rejected. It is zero if none are.
+type MemoryFull struct {
+	Limit int64  `json:"limit"`          // in bytes
+	Node  string `json:"node,omitempty"` // the member whose budget for all maps is the limit; empty for --max-bytes
 }
 
 // DedupQuota describes the fullest client quota in a map's deduplication cache, as of that client's latest write in the

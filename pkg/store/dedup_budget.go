@@ -218,10 +218,13 @@ func (p dedupPool) checkShare(id kv.ID, s *session, client uint32, need int64, m
 		return 99, nil
 	}
 
+	advice := "use fewer idempotency keys, or return less data from writes"
+	if id.HasSession() { // The sender chose no key, and a Redis client cannot.
+		advice = "reuse clients, return less data from writes, or add memory to the nodes"
+	}
 	return 100, problem.RetryLater(problem.Overloaded,
-		"deduplication cache is full: responses to this client's writes in the last %s use %d bytes, "+
-			"limit %d; use fewer idempotency keys, or return less data from writes",
-		DedupRetention, used, max(0, limit))
+		"deduplication cache is full: responses to this client's writes in the last %s use %d bytes, limit %d; %s",
+		DedupRetention, used, max(0, limit), advice)
 }
 
 // hasExpired reports whether further records at map time now would evict any response.

@@ -14,7 +14,7 @@ type Health string
 const (
 	Healthy Health = "healthy"
 	Warning Health = "warning" // everything is served, but the cluster is degraded
-	Failure Health = "failure" // requests may block or be rejected
+	Failure Health = "failure" // requests are failing
 )
 
 // View is the cluster state shown by the web UI. It reflects one process's knowledge, which may be stale.
@@ -29,6 +29,8 @@ type View struct {
 	// Cause identifies the faulty machine, such as "app1 is down". It is empty if the cluster is healthy or no machine
 	// is at fault.
 	Cause string `json:"cause,omitempty"`
+	// LacksQuorum is set if Reporter cannot reach a quorum of monitors, so the cluster may have continued without it.
+	LacksQuorum bool `json:"lacks_quorum,omitempty"`
 	// Upgrade describes an upgrade that is not yet finalized, which is not a problem. It is empty otherwise.
 	Upgrade string `json:"upgrade,omitempty"`
 	// FailoverTime describes the expected failover time. It is empty if no map has a candidate.
@@ -88,6 +90,8 @@ type Node struct {
 	LagRecords     int64          `json:"lag_records"` // the largest lag among its replicas
 	LagMS          int64          `json:"lag_ms"`
 	AllowKill      bool           `json:"allow_kill"`
+	// RequestPaths determines which routes the diagram shows as in use.
+	RequestPaths wire.RequestPaths `json:"request_paths"`
 	// Role and Activity are display labels, such as "standby" and "catching up". Activity is empty for an unresponsive node.
 	Role     string `json:"role"`
 	Activity string `json:"activity"`

@@ -171,6 +171,10 @@ func nodeState(c wire.Cluster, n wire.NodeStatus, findings diagnose.Findings) st
 		return label
 	}
 	if n.State == protocol.StateUnreachable {
+		if diagnose.LacksQuorum(c) {
+			return diagnose.Unreachable
+		}
+
 		partitioned := findings.ForSubject(diagnose.Subject{Kind: diagnose.KindNode, Name: n.Name}).Has(diagnose.PartialPartition)
 		if partitioned || n.HeartbeatAgeMS < 0 {
 			return "unresponsive"
@@ -193,16 +197,18 @@ func nodeState(c wire.Cluster, n wire.NodeStatus, findings diagnose.Findings) st
 		return "idle"
 	case slices.ContainsFunc(c.Maps, isBehind):
 		return "not in sync"
+	case diagnose.IsSyncUnknown(c, n.Name):
+		return "sync unknown"
 	}
 	return "in sync"
 }
 
-// nodeLag returns the largest lag among a node's standby replicas, or "" if it has none or is down.
+// nodeLag returns the largest lag among a node's standby replicas, or "" if it has none or the lag is unknown.
 func nodeLag(c wire.Cluster, n wire.NodeStatus) string {
 	standbys := slices.DeleteFunc(slices.Clone(n.Maps), func(m wire.NodeMapStatus) bool {
 		return m.Role != protocol.RoleStandby
 	})
-	if len(standbys) == 0 || n.State == protocol.StateUnreachable {
+	if len(standbys) == 0 || n.State == protocol.StateUnreachable || diagnose.IsSyncUnknown(c, n.Name) {
 		return ""
 	}
 
@@ -230,6 +236,8 @@ func isInSync(c wire.Cluster, n wire.NodeStatus, replica wire.NodeMapStatus) boo
 
 func monitorState(c wire.Cluster, m wire.MonitorStatus) string {
 	switch {
+	case !m.Reachable && diagnose.LacksQuorum(c):
+		return diagnose.Unreachable
 	case !m.Reachable:
 		return "unreachable"
 	case m.Leader:
@@ -246,7 +254,11 @@ func mapTable(c wire.Cluster, findings diagnose.Findings) string {
 	for _, m := range c.Maps {
 		severity := findings.ForSubject(diagnose.Subject{Kind: diagnose.KindMap, Name: m.Name}).MaxSeverity()
 		health := strings.ToLower(severityStyles[severity].word)
-		t.row(m.Name, health, m.Primary, strings.Join(m.InSync, ", "), m.Failover.Candidate)
+		inSync := strings.Join(m.InSync, ", ")
+		if !m.Serving && diagnose.LacksQuorum(c) {
+			inSync = "unknown"
+		}
+		t.row(m.Name, health, m.Primary, inSync, m.Failover.Candidate)
 	}
 
 	_ = t.flush() // In-memory writes cannot fail.

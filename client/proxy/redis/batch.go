@@ -182,6 +182,7 @@ func (c *conn) useCluster(send func() error) error {
 		return errClientLeft
 	case isOutage(err) && time.Since(start) >= c.server.RequestTimeout/2: // Some requests fail without waiting.
 		c.in.timeOut()
+		c.server.health.record(start, errUnresponsive) // The probe may have begun to wait later.
 	}
 	return err
 }

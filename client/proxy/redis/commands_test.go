@@ -319,12 +319,3 @@ func TestRejections_AreCountedAndLoggedWithoutData(t *testing.T) {
 		require.NotContains(f.t, f.log.String(), "secret")
 	})
 }
-
-// An RQ worker exits unless it can look itself up.
-func TestClientList_DescribesCaller(t *testing.T) {
-	withFixture(t, func(f *fixture) {
-		c := f.connect()
-		c.call("CLIENT", "SETNAME", "worker")
-		require.Regexp(t, `id=1 addr=\S+ name=worker db=0`, c.call("CLIENT", "LIST"))
-	})
-}

@@ -122,6 +122,7 @@ func TestConnection_IsRejectedAtQuota(t *testing.T) {
 
 		c := f.connectAs(access.Peer{MustLogIn: true}, full)
 		require.Regexp(f.t, "^-LIMIT max number of clients reached.*; closed$", c.do("AUTH "+testPassword, "GET a"))
+		require.EqualValues(f.t, 2, f.failedCommands.Load())
 	})
 }
 
@@ -318,5 +319,18 @@ func TestShutdown_AbandonsCommandsAfterDeadline(t *testing.T) {
 		f.server.Shutdown(ctx)
 		require.Equal(f.t, time.Second, time.Since(start))
 		require.False(f.t, slices.ContainsFunc(replies, func(r <-chan string) bool { return <-r == "OK" }))
+	})
+}
+
+func TestCommandMemory_TimeoutCountsAsFailure(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		memory := &f.server.commandMemory
+		var other commandCharge
+		require.True(f.t, memory.tryGrow(&commandClaim{charge: &other, total: memory.limit}))
+		require.True(f.t, memory.tryGrow(&commandClaim{charge: &other, total: memory.limit + 1}))
+		defer memory.shrink(&other, 0)
+
+		require.Contains(f.t, f.connect().call("SET", "a", strings.Repeat("x", 2*freeInputBytes)), "-UNAVAILABLE")
+		require.EqualValues(f.t, 1, f.failedCommands.Load())
 	})
 }

@@ -75,7 +75,7 @@ func isOutage(err error) bool {
 // isServiceFailure reports whether r counts as a failed request, which only an operator can remedy.
 func isServiceFailure(r reply) bool {
 	f, ok := r.(failure)
-	return ok && (f.code == codeUnavailable || f.code == codeOutOfMemory)
+	return ok && (f.code == codeUnavailable || f.code == codeOutOfMemory || f.cause == problem.Forbidden)
 }
 
 // code returns the first word of e if that is one of Redis's codes, and otherwise ERR. A script can begin its errors with
@@ -102,6 +102,7 @@ func (s *Server) recordRejection(name string, r reply) {
 		return
 	}
 
+	s.stats.countError(code)
 	s.OnRejection(name, code)
 	if code == "NOSCRIPT" { // Clients routinely provoke it.
 		return

@@ -20,7 +20,7 @@ const unsupportedCommands = `
 	arscan arseek arset
 	vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim
 
-	acl bgrewriteaof bgsave debug failover hotkeys lastsave latency lolwut memory module monitor psync replconf replicaof
+	acl bgrewriteaof bgsave debug failover hotkeys lastsave latency lolwut module monitor psync replconf replicaof
 	reset role save shutdown slaveof slowlog sync trimslots waitaof`
 
 // probeCommands lists the unsupported commands that clients try while they connect. They expect ERR, which a hosted or
@@ -31,6 +31,7 @@ const probeCommands = "asking cluster command config readonly readwrite"
 const unsupportedSubcommands = `
 	client|caching client|getredir client|help client|info client|kill client|no-evict client|no-touch
 	client|pause client|reply client|tracking client|trackinginfo client|unblock client|unpause
+	memory|doctor memory|help memory|malloc-stats memory|purge memory|stats
 	pubsub|help pubsub|shardchannels pubsub|shardnumsub script|debug script|help script|kill`
 
 // unknownName stands for the commands that Redis does not have either, in metrics and logs.

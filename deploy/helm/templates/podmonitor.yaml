@@ -27,4 +27,32 @@ spec:
           targetLabel: instance
         - targetLabel: cluster
           replacement: {{ .Release.Namespace }}/{{ .Release.Name }}
+---
+{{- $name := printf "%s-proxies" (include "understudy.fullname" .) }}
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  {{- include "understudy.metadata" (dict "root" . "name" $name "labels" .Values.podMonitor.labels) | nindent 2 }}
+spec:
+  # Sidecars run in the applications' namespaces. docs/kubernetes.md shows their labels and port.
+  namespaceSelector: {any: true}
+  selector:
+    matchLabels:
+      understudy/release: {{ quote .Release.Name }}
+      understudy/namespace: {{ quote .Release.Namespace }}
+  podMetricsEndpoints:
+    - port: understudy
+      interval: {{ .Values.podMonitor.interval }}
+      relabelings:
+        # A pod that is still starting must not page.
+        - sourceLabels: [__meta_kubernetes_pod_phase]
+          regex: Running
+          action: keep
+        - targetLabel: job
+          replacement: understudy-proxies
+        - sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_pod_name]
+          separator: /
+          targetLabel: instance
+        - targetLabel: cluster
+          replacement: {{ .Release.Namespace }}/{{ .Release.Name }}
 {{- end }}

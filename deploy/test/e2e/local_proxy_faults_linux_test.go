@@ -183,7 +183,7 @@ type localProxy struct {
 }
 
 // startLocalProxy starts a proxy with a new user's login file, and waits until it is ready.
-func (f *fixture) startLocalProxy() localProxy {
+func (f *fixture) startLocalProxy(flags ...string) localProxy {
 	f.t.Helper()
 	login := filepath.Join(f.t.TempDir(), "shop.login")
 	added := f.client("user", "add", "shop", "--can", "write", "--write-login", login)
@@ -191,6 +191,7 @@ func (f *fixture) startLocalProxy() localProxy {
 
 	address := freeAddress(f.t)
 	cmd := exec.CommandContext(f.t.Context(), binaries.Client, "proxy", "--login", login, "--listen", address, "--timeout", requestTimeout.String())
+	cmd.Args = append(cmd.Args, flags...)
 	cmd.Stderr = f.t.Output()
 	start(f.t, cmd, (*exec.Cmd).Start)
 	f.awaitSlowly("the proxy is ready", func() bool {

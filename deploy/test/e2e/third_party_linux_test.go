@@ -42,6 +42,9 @@ func TestPrometheus_ScrapesAndEvaluatesRules(t *testing.T) {
 	testsize.FullOnly(t)
 	requireProgram(t, "prometheus")
 	f := startCluster(t, encrypted)
+	proxyHealth := freeAddress(t)
+	f.startLocalProxy("--health-listen", proxyHealth)
+
 	dir, address := t.TempDir(), freeAddress(t)
 	example, err := os.ReadFile(root + "/deploy/observability/prometheus.yml")
 	require.NoError(t, err)
@@ -49,7 +52,7 @@ func TestPrometheus_ScrapesAndEvaluatesRules(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "rules.yml"), rules, 0o600))
 
-	replacer := strings.NewReplacer("/etc/prometheus", dir, "15s", "1s",
+	replacer := strings.NewReplacer("/etc/prometheus", dir, "15s", "1s", "127.0.0.1:7380", proxyHealth,
 		"127.0.0.1:8080", f.MonitorURL()[len("http://"):], "127.0.0.1:8081", f.URL("app1")[len("http://"):], "127.0.0.1:8082", f.URL("app2")[len("http://"):])
 	text := replacer.Replace(string(example))
 	for _, command := range regexp.MustCompile(`(?m)^#   understudy (.* > .*)$`).FindAllStringSubmatch(text, -1) {
@@ -60,7 +63,8 @@ func TestPrometheus_ScrapesAndEvaluatesRules(t *testing.T) {
 	for _, line := range regexp.MustCompile(`(?m)^#(    \w.*\n)`).FindAllStringSubmatch(text, -1) {
 		lines += line[1]
 	}
-	text = regexp.MustCompile(`(?m)^  - job_name: .*\n`).ReplaceAllString(text, "${0}"+strings.ReplaceAll(lines, "$", "$$"))
+	encryptedJobs := regexp.MustCompile(`(?m)^  - job_name: understudy-(monitors|nodes)\n`)
+	text = encryptedJobs.ReplaceAllString(text, "${0}"+strings.ReplaceAll(lines, "$", "$$"))
 	config := filepath.Join(dir, "prometheus.yml")
 	require.NoError(t, os.WriteFile(config, []byte(text), 0o600))
 	start(t,
@@ -73,7 +77,7 @@ func TestPrometheus_ScrapesAndEvaluatesRules(t *testing.T) {
 		all := strings.Count(text, `"health":"`)
 		return all >= minCount && strings.Count(text, `"health":"`+job+`"`) == all
 	}
-	f.await("all processes are scraped", func() bool { return healthy("targets", "up", len(f.Processes())) })
+	f.await("all processes are scraped", func() bool { return healthy("targets", "up", len(f.Processes())+1) })
 	f.await("all rules were evaluated", func() bool { return healthy("rules", "ok", 1) })
 }
 

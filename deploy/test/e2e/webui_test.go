@@ -140,7 +140,7 @@ func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
 const checkLayout = `Promise.all([
 	fetch("/page/view").then((r) => r.json()), import("./page/topology.js"), import("./page/requests.js"), import("./page/failover.js"),
 ]).then(([view, { renderTopology }, { renderRequests }, { renderLastFailover }]) => {
-	const faults = window.faults = [], meter = { writes: () => 1, total: {} };
+	const faults = window.faults = [], meter = { writes: () => 1, isInUse: (node, path) => node === "app1" && path === "monitor" };
 	const check = (where, selector) => {
 		const all = [...document.querySelectorAll(selector)].map((e) => [e, e.getBoundingClientRect()]);
 		if (all.length < 2) faults.push(where + ": nothing matches " + selector);
@@ -163,6 +163,8 @@ const checkLayout = `Promise.all([
 			check(where, "#boxes li > span");
 			if (document.querySelectorAll("#wires .head.request").length !== 2 * monitors) faults.push(where + ": a proxy has no route");
 		}
+		renderTopology(view, { ...meter, isInUse: (node, path) => node === "app1" && path === "direct" });
+		if (document.querySelectorAll("#wires .dots.request").length !== 1) faults.push(width + ": an idle route is animated");
 		renderRequests({ last_hour: { ...view.last_hour, step_seconds: 1, steps: view.last_hour.steps.slice(-10) }, changes }, {});
 		if (width > 40) check(width, "#waits .changes > *, #waits .most");
 	}

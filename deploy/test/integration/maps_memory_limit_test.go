@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
+	"understudy.example/client/health"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
@@ -67,6 +68,59 @@ func TestMemoryLimit_FollowsSmallestMember(t *testing.T) {
 		require.Empty(t, c.putBytes(c.loadTarget, "default", "b", 45_000).code(), "freed memory should be available to other maps immediately")
 		c.mustAdmin(http.MethodDelete, "/v1/nodes/app2", "")
 		c.eventually("app2's limit no longer applies", func() bool { return c.putBytes(c.loadTarget, "orders", "a", 45_000).code() == "" })
+	})
+}
+
+func TestMemoryFull_IsCriticalUntilRollingRestart(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	limit := int64(100_000)
+	o := twoNodes()
+	o.node = func(_ string, n *appnode.Options) { n.AllMapsBytes = limit }
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		c.createMap("reports")
+		c.waitMaps("all replicas", fullyReplicated)
+		require.Empty(t, c.putBytes(c.loadTarget, "reports", "a", 95_000).code())
+		writeAndAssess := func() health.Report {
+			time.Sleep(2 * time.Second)
+			c.putBytes(c.loadTarget, "default", "session", 10_000)
+			time.Sleep(2 * time.Second)
+			return health.Assess(c.http.cluster(), health.Process{}, nil)
+		}
+
+		limit *= 2
+		for _, node := range []string{"app1", "app2"} {
+			report := writeAndAssess()
+			require.Equal(t, health.Unavailable, report.ExitCode)
+			require.Contains(t, report.Summary, "the largest map is reports")
+			require.Contains(t, report.Summary, "otherwise healthy")
+			for _, path := range []string{"/health", "/readyz", "/livez"} {
+				require.Equal(t, http.StatusOK, c.http.send(http.MethodGet, address(node)+path, "").status, path)
+				require.Equal(t, http.StatusOK, c.http.send(http.MethodGet, monitorAddress+path, "").status, path)
+			}
+
+			c.crash(node)
+			require.NotContains(t, writeAndAssess().Summary, "otherwise healthy")
+			c.start(node)
+			c.waitMaps("all replicas", fullyReplicated)
+		}
+		require.Equal(t, health.Healthy, writeAndAssess().ExitCode)
+	})
+}
+
+func TestMemoryFull_NamesOnlyMapAtMaxBytes(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	o := twoNodes()
+	o.node = func(_ string, n *appnode.Options) { n.MaxBytes = 64 << 10 }
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		c.createMap("reports")
+		c.waitMaps("all replicas", fullyReplicated)
+		require.Empty(t, c.putBytes(c.loadTarget, "reports", "a", 60_000).code())
+
+		require.Equal(t, problem.OutOfMemory, c.putBytes(c.loadTarget, "reports", "b", 10_000).code())
+		require.Empty(t, c.putBytes(c.loadTarget, "default", "b", 10_000).code())
+		c.awaitProblem("is reached in map reports")
 	})
 }
 

@@ -23,6 +23,7 @@ const (
 	scrapeInterval = 15 * time.Second
 	monitorsJob    = "understudy-monitors"
 	nodesJob       = "understudy-nodes"
+	proxiesJob     = "understudy-proxies"
 )
 
 // alertDelay is long enough for a fault to appear in several scrapes.
@@ -31,28 +32,30 @@ const alertDelay = 2 * scrapeInterval
 // scraper records the metrics of all processes, as Prometheus would with the example configuration.
 type scraper struct {
 	c      *cluster
+	proxy  localProxy
 	count  int                 // scrapes so far
 	series map[string][]string // values of each series, one per scrape
-	texts  map[string][]byte   // latest response from each process
+	texts  map[string][]byte   // latest response from each monitor and node
 	checks []ruleCheck
 }
 
 // staleSample marks a series that is absent from a scrape.
 const staleSample = "stale"
 
-func newScraper(c *cluster) *scraper {
-	return &scraper{c: c, series: map[string][]string{}, texts: map[string][]byte{}}
+func newScraper(p localProxy) *scraper {
+	return &scraper{c: p.cluster, proxy: p, series: map[string][]string{}, texts: map[string][]byte{}}
 }
 
 // scrape records the current metrics of every process.
 func (s *scraper) scrape() {
 	s.count++
 	for _, name := range s.c.monitorNames() {
-		s.scrapeTarget(monitorsJob, name, monitorAt(name))
+		s.scrapeTarget(s.c.http, monitorsJob, name, monitorAt(name))
 	}
 	for _, name := range s.c.nodeNames() {
-		s.scrapeTarget(nodesJob, name, address(name))
+		s.scrapeTarget(s.c.http, nodesJob, name, address(name))
 	}
+	s.scrapeTarget(s.proxy.app, proxiesJob, proxyHost, proxyHealthAddress)
 	for series, values := range s.series {
 		if len(values) < s.count {
 			s.series[series] = append(values, staleSample)
@@ -60,7 +63,7 @@ func (s *scraper) scrape() {
 	}
 }
 
-func (s *scraper) scrapeTarget(job, instance, addr string) {
+func (s *scraper) scrapeTarget(from *client, job, instance, addr string) {
 	add := func(sample string) {
 		i := strings.LastIndexByte(sample, ' ')
 		name, labels, _ := strings.Cut(strings.TrimSuffix(sample[:i], "}"), "{")
@@ -70,13 +73,15 @@ func (s *scraper) scrapeTarget(job, instance, addr string) {
 		}
 		s.series[series] = append(s.series[series], sample[i+1:])
 	}
-	resp := s.c.http.sendWithin(time.Second, http.MethodGet, addr+"/metrics", "")
+	resp := from.sendWithin(time.Second, http.MethodGet, addr+"/metrics", "")
 	if resp.err != nil {
 		add("up 0")
 		return
 	}
 	require.Equal(s.c.t, http.StatusOK, resp.status, "%s: %s", instance, resp.body)
-	s.texts[instance] = resp.body
+	if job != proxiesJob {
+		s.texts[instance] = resp.body
+	}
 	add("up 1")
 	for line := range strings.Lines(string(resp.body)) {
 		if strings.HasPrefix(line, "understudy_") {
@@ -137,7 +142,9 @@ func recordCluster(t *testing.T) (s *scraper) {
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		s = newScraper(c)
+		app := c.startApplication()
+		defer app.keepWriting()()
+		s = newScraper(app.localProxy)
 		defer c.startWorkload()()
 		s.scrapeFor(time.Minute)
 		s.watchAndRetry()
@@ -180,7 +187,7 @@ func (s *scraper) injectFaults() {
 	c.crash(primary)
 	s.scrapeFor(2 * alertDelay)
 	s.expectFindings("UnderstudyCritical", diagnose.MapUnavailable)
-	s.expect("UnderstudyRequestsFailing", "UnderstudyProxyBuffering")
+	s.expect("UnderstudyRequestsFailing", "UnderstudyProxyBuffering", "UnderstudyProxyFailing")
 	for _, name := range c.nodeNames() {
 		c.start(name)
 	}

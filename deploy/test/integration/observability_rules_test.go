@@ -52,7 +52,7 @@ func TestAlertRules_PassUnitTests(t *testing.T) {
 			require.Contains(t, firing, m[1]+"=", "the text of %s uses a label that the alert does not have", alert)
 		}
 	}
-	for _, job := range []string{monitorsJob, nodesJob} {
+	for _, job := range []string{monitorsJob, nodesJob, proxiesJob} {
 		require.Contains(t, readObservabilityFile(t, "prometheus.yml"), "job_name: "+job+"\n")
 	}
 	promtool(t, "check", "config", filepath.Join(observabilityDir, "prometheus.yml"))

@@ -42,6 +42,32 @@ func TestWebUI_ShowsNewPrimaryImmediately(t *testing.T) {
 	})
 }
 
+func TestWebUI_CountsRequestsByPath(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		primary, standby := c.roles()
+		paths := func() wire.RequestPaths {
+			time.Sleep(time.Second) // Wait for a heartbeat.
+			v, ok := c.http.webUIStatus(monitorAddress)
+			require.True(t, ok)
+			return v.Nodes[slices.IndexFunc(v.Nodes, func(n webui.Node) bool { return n.Name == primary })].RequestPaths
+		}
+		want := paths()
+
+		require.Empty(t, c.http.put(monitorAddress, "a", "v").code())
+		want.Monitor++
+		require.Equal(t, want, paths())
+
+		require.Empty(t, c.http.put(address(standby), "a", "v").code())
+		library := c.library()
+		defer library.Close()
+		_, err := library.Get(t.Context(), "a")
+		require.NoError(t, err)
+		want.Direct += 2
+		require.Equal(t, want, paths())
+	})
+}
+
 // A follower queries the leader on behalf of the user.
 func TestWebUI_FollowerEnforcesPermissions(t *testing.T) {
 	skipInShortSuite(t)

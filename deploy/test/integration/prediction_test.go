@@ -44,7 +44,8 @@ const (
 //   - any node that a status named as the failover candidate takes over;
 //   - any process whose status listed no problems served its clients;
 //   - the health check's exit code was correct about both;
-//   - status, health, the web UI and the metric agreed, and the headline identified the fault.
+//   - status, health, the web UI and the metric agreed, and the headline identified the fault;
+//   - if the writes of an application behind a local proxy kept failing, no status was healthy and an alert paged.
 //
 // A write can reveal a fault and thereby correct the status, so a cluster is either quiet, with no writes until the
 // failover, or busy. Each fault has one case per kind of process, rotating through the variants: quiet or busy, and one
@@ -157,6 +158,7 @@ func (c *cluster) checkPrediction(fault predictedFault, p faultTarget, busy bool
 	}
 	c.waitHealthy()
 	target := p.find(c)
+	app := c.startApplication()
 	c.mustPut("before", "v")
 	time.Sleep(200 * time.Millisecond) // Let the write reach an asynchronous standby.
 	settle := cmp.Or(fault.settleTime, settleDelay)
@@ -189,10 +191,14 @@ func (c *cluster) checkPrediction(fault predictedFault, p faultTarget, busy bool
 	}
 	c.checkVIP(all)
 	if busy {
+		app.checkServedOrReported()
 		time.Sleep(time.Second) // These writes may change the in-sync set.
 	}
 	// The checks above took time, so the earlier predictions may be outdated.
 	c.checkTakeover(c.predictions(), fault.lateHeartbeats)
+	if !busy {
+		app.checkServedOrReported()
+	}
 }
 
 // prediction is what a client learns from one process.

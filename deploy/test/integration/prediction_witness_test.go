@@ -289,6 +289,7 @@ func (c *cluster) loseMonitor(m sharedMachine) {
 func (c *cluster) checkWitnessPrediction(fault witnessFault, withLeader bool, loss nextLoss) {
 	c.t.Cleanup(c.crashAll)
 	first := c.placePrimary(withLeader)
+	app := c.startApplication()
 	c.mustPut("before", "v")
 	fault.inject(c, first, first.other())
 	time.Sleep(cmp.Or(fault.settleTime, quickSettleDelay))
@@ -309,6 +310,7 @@ func (c *cluster) checkWitnessPrediction(fault witnessFault, withLeader bool, lo
 		c.checkServedAsPredicted(p, true)
 	}
 	c.checkWitnessMetrics(fault.wantAlert)
+	app.checkServedOrReported()
 
 	all = slices.DeleteFunc(c.predictions(), func(p prediction) bool { return p.candidate == "" })
 	require.Equal(c.t, fault.claim == noFailover, len(all) == 0, "%v", all)

@@ -52,9 +52,16 @@ func (c *cluster) startProxy(loginFile, home string, change ...func(*proxy.Optio
 
 // startProxyOn is like startProxy, for any host.
 func (c *cluster) startProxyOn(hostName, loginFile, home string, change ...func(*proxy.Options)) localProxy {
+	return c.startProxyAs(hostName, secure.Credentials{LoginFile: loginFile}, home, change...)
+}
+
+// startProxyAs is like startProxyOn, for any credentials.
+func (c *cluster) startProxyAs(
+	hostName string, as secure.Credentials, home string, change ...func(*proxy.Options),
+) localProxy {
 	host := c.net.Host(hostName)
 	address := hostName + ":7379"
-	login, err := secure.NewLogin(secure.Credentials{LoginFile: loginFile}, withoutClosingAlerts(host.Dial), zerolog.Nop())
+	login, err := secure.NewLogin(as, withoutClosingAlerts(host.Dial), zerolog.Nop())
 	require.NoError(c.t, err)
 
 	listen := func(address string) net.Listener {
@@ -67,12 +74,15 @@ func (c *cluster) startProxyOn(hostName, loginFile, home string, change ...func(
 		Health:  listen(hostName + ":7380"),
 	}
 	o := proxy.Options{
-		Addresses: login.File().Addresses(),
+		Addresses: c.addresses(),
 		Login:     login,
 		Map:       home,
 		Memory:    proxy.DefaultMemory,
 		OpenFiles: 1 << 20,
 		Log:       c.logs.logger(),
+	}
+	if file := login.File(); file != nil {
+		o.Addresses = file.Addresses()
 	}
 	for _, fn := range change {
 		fn(&o)

@@ -128,7 +128,7 @@ func (h *redisHistory) runCollectionClient(ctx context.Context, c redisClient, r
 		if count%2 == 0 {
 			sleepUntilBurst()
 		}
-		if c.do("PING") != "PONG" {
+		if isRedisError(c.do("ECHO", "alive")) {
 			return
 		}
 		h.executeBounded(c, randomCollectionOperation(random, h.clock.Add(1)))

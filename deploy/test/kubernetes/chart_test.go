@@ -149,6 +149,17 @@ func TestChart_PassesLint(t *testing.T) {
 	}
 }
 
+func TestChart_ScrapesSidecarOfGuide(t *testing.T) {
+	requireHelm(t)
+	selector := render(t, allFeatures)["PodMonitor/understudy-proxies"].Spec.Selector["matchLabels"]
+	require.NotEmpty(t, selector)
+
+	sidecar := guide(t, "Add the sidecar")[0]
+	for label := range strings.Lines(toYAML(t, selector)) {
+		require.Contains(t, sidecar, strings.TrimSpace(label))
+	}
+}
+
 // A job's pod behind the Service would refuse connections, and one under the budget would block every eviction.
 func TestChart_SelectsOnlyMonitorsAndNodes(t *testing.T) {
 	requireHelm(t)

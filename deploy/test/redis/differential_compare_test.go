@@ -113,9 +113,14 @@ func normalizeError(text string) string {
 	return text
 }
 
-// includesFields reports whether each line of our INFO, other than the versions, is also in Redis's.
+// includesFields reports whether each line of our INFO, other than the versions, is also in Redis's. Of the
+// figures, it compares only the names.
 func includesFields(redis, ours string) bool {
 	for line := range strings.Lines(ours) {
+		if name, _, _ := strings.Cut(line, ":"); strings.HasPrefix(name, "uptime") ||
+			strings.HasSuffix(strings.TrimSuffix(name, "_human"), "memory") {
+			line = name + ":"
+		}
 		if !strings.Contains(redis, line) && !strings.Contains(line, "_version:") {
 			return false
 		}

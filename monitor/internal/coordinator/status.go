@@ -45,7 +45,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 		out.Cluster, out.Settings, out.FeatureLevel = c.reg.Cluster, c.reg.Settings, c.reg.FeatureLevel
 		out.LastBackup = c.reg.LastBackup
 		out.LevelDelayMS = c.rules.LevelDelay().Milliseconds()
-		s := c.status(now)
+		s := c.status(now, leader)
 		for id := range c.reg.Maps {
 			out.Maps = append(out.Maps, s.mapStatus(id))
 		}
@@ -59,6 +59,9 @@ func (c *Coordinator) Cluster() wire.Cluster {
 	out.Monitors = c.monitorStatuses(leader)
 	for i := range out.Maps {
 		c.applyMachineLossCheck(&out.Maps[i], out.Monitors)
+		if !out.Maps[i].Serving && diagnose.LacksQuorum(out) {
+			out.Maps[i].Failover.Loss = "" // Unknown, because the other side of a partition may have accepted writes.
+		}
 	}
 	return out
 }
@@ -89,11 +92,12 @@ func (c *Coordinator) applyMachineLossCheck(m *wire.MapStatus, monitors []wire.M
 // MapStatus returns the status of the named map. If the map is unknown and this monitor may be stale, the error has
 // code [problem.NoLeader].
 func (c *Coordinator) MapStatus(name string) (status wire.MapStatus, err error) {
+	leader := c.opts.Store.LeaderName()
 	var rejection error
 	err = c.submitFresh(func(now time.Time) {
 		switch cfg, lookupErr := c.reg.MapByName(name); {
 		case lookupErr == nil:
-			status = c.status(now).mapStatus(cfg.Map)
+			status = c.status(now, leader).mapStatus(cfg.Map)
 		case c.catchingUp || c.reg.Cluster == "":
 			rejection = problem.Errorf(problem.NoLeader, "%s", stateNotLoaded)
 		default:
@@ -295,11 +299,12 @@ type status struct {
 	nodes      []failover.NodeState
 	heartbeats map[string]*receivedHeartbeat
 	now        time.Time
+	hasLeader  bool
 }
 
 // status returns the status as of now. c.mu must be held.
-func (c *Coordinator) status(now time.Time) status {
-	return status{c.reg, c.rules, c.rules.Nodes(), c.heartbeats, now}
+func (c *Coordinator) status(now time.Time, leader string) status {
+	return status{c.reg, c.rules, c.rules.Nodes(), c.heartbeats, now, leader != ""}
 }
 
 func (s status) mapStatus(id protocol.MapID) wire.MapStatus {
@@ -328,7 +333,7 @@ func (s status) mapStatus(id protocol.MapID) wire.MapStatus {
 		return out
 	}
 	out.Primary = s.reg.NodeName(cfg.Primary.UUID)
-	out.Serving = s.isPrimaryServing(cfg)
+	out.Serving = s.isPrimaryServing(cfg) && !s.isPrimaryBlocked(cfg)
 	if hb := s.heartbeats[out.Primary]; hb != nil {
 		report := hb.message.Map(id)
 		out.Size = wire.MapSize{Keys: report.Keys, Bytes: report.Bytes, Writes: report.Position.Seq}
@@ -340,6 +345,18 @@ func (s status) mapStatus(id protocol.MapID) wire.MapStatus {
 func (s status) isPrimaryServing(cfg protocol.MapConfig) bool {
 	i := slices.IndexFunc(s.nodes, func(n failover.NodeState) bool { return n.Entry.UUID == cfg.Primary.UUID })
 	return i >= 0 && isServing(cfg, &s.nodes[i])
+}
+
+// isPrimaryBlocked reports whether the primary of cfg is waiting for an unreachable standby that no leader can remove
+// from the in-sync set. Such a primary still reports that it is serving, but completes no request.
+func (s status) isPrimaryBlocked(cfg protocol.MapConfig) bool {
+	primary := s.heartbeats[s.reg.NodeName(cfg.Primary.UUID)]
+	if s.hasLeader || primary == nil || primary.message.Map(cfg.Map).Version > cfg.Version { // It may reach a leader.
+		return false
+	}
+	return slices.ContainsFunc(s.nodes, func(n failover.NodeState) bool {
+		return n.Down && cfg.IsInSync(n.Entry.UUID) && primary.message.PeerStatus[n.Entry.Name] != wire.PeerUp
+	})
 }
 
 // spares returns a map's spares. The slice is never nil, so that it does not encode as JSON null.
@@ -395,6 +412,7 @@ func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
 	out.AllowKill = hb.message.AllowKill
 	out.Heartbeats = hb.count
 	out.Requests = hb.message.Requests
+	out.RequestPaths = hb.message.RequestPaths
 	out.VIP = hb.message.VIP
 	out.Memory = hb.message.Memory
 	if out.State == protocol.StateUnreachable {
@@ -423,11 +441,13 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 		Fault:      report.Fault,
 		Diverged:   report.Diverged,
 		DedupQuota: report.DedupQuota,
+		MemoryFull: report.MemoryFull,
 	}
 	switch {
 	case n.Down:
 		out.Role, out.State, out.Fault = protocol.RoleNone, protocol.StateUnreachable, "" // The report is stale.
 		out.DedupQuota = protocol.DedupQuota{}
+		out.MemoryFull = protocol.MemoryFull{}
 	case report.Upstream != "":
 		out.Upstream = s.reg.NodeName(report.Upstream)
 	}

@@ -880,6 +880,7 @@ components:
         keys: {type: integer, format: int64}
         bytes: {type: integer, format: int64, description: Memory usage.}
         writes: {type: integer, format: int64, description: Writes since the map was created.}
+        limit: {type: integer, format: int64, description: "Bytes that the map may use, or 0 for no limit. Only its primary reports it."}
     Failover:
       type: object
       description: What would happen if the primary failed now.

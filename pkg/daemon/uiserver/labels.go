@@ -38,6 +38,16 @@ func setLabels(n *webui.Node, status wire.NodeStatus, findings diagnose.Findings
 	}
 }
 
+// qualifyLabels replaces the labels of n that a monitor without a quorum cannot know to be true.
+func qualifyLabels(n *webui.Node, status wire.NodeStatus, c wire.Cluster) {
+	switch {
+	case status.State == protocol.StateUnreachable && diagnose.LacksQuorum(c):
+		n.Role = "unreachable"
+	case status.State != protocol.StateUnreachable && n.Primaries == 0 && diagnose.IsSyncUnknown(c, n.Name):
+		n.Activity = "sync unknown"
+	}
+}
+
 // servingLabel describes how many maps a primary is serving.
 func servingLabel(node string, maps []wire.MapStatus) string {
 	served := 0

@@ -38,7 +38,7 @@ func UserPermissions(ctx context.Context, users *access.Users) Permissions {
 func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 	v := webui.View{
 		Reporter: reporter, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, CanAdminister: perms.Admin,
-		Maps: []webui.Map{}, Nodes: []webui.Node{}, Monitors: []webui.Monitor{},
+		Maps: []webui.Map{}, Nodes: []webui.Node{}, Monitors: []webui.Monitor{}, LacksQuorum: diagnose.LacksQuorum(c),
 	}
 	findings := diagnose.Check(c, time.Now())
 
@@ -56,6 +56,7 @@ func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 	if perms.All {
 		for _, n := range c.Nodes {
 			node := newNode(n, findings.ForSubject(diagnose.Subject{Kind: diagnose.KindNode, Name: n.Name}), maps)
+			qualifyLabels(&node, n, c)
 			node.Sources = upstreamNodes(n, byName)
 			v.Nodes = append(v.Nodes, node)
 		}
@@ -151,6 +152,7 @@ func newNode(n wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatu
 		HeartbeatAgeMS: n.HeartbeatAgeMS,
 		Heartbeats:     n.Heartbeats,
 		Requests:       n.Requests,
+		RequestPaths:   n.RequestPaths,
 		AllowKill:      n.AllowKill,
 		FailureImpact:  describeFailureImpact(n.Name, maps),
 	}

@@ -162,6 +162,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 	r, at := replicaIncarnation(0), protocol.Position{Epoch: math.MaxUint64, Seq: math.MaxUint64}
 	hb := &wire.Heartbeat{
 		V: wire.Format, PeerStatus: map[string]string{},
+		RequestPaths: wire.RequestPaths{Monitor: math.MaxUint64, Direct: math.MaxUint64},
 		RequestStats: wire.RequestStats{
 			RunID: math.MaxInt64, Failed: math.MaxUint64, Second: math.MaxInt64,
 			LongestUS: [6]uint32(slices.Repeat([]uint32{math.MaxUint32}, 6)),
@@ -206,6 +207,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 			Keys: math.MaxInt, Bytes: math.MaxInt64, BytesWritten: math.MaxInt64, BusyMS: math.MaxInt64,
 			Upstream: r.UUID, Fault: strings.Repeat("\x01", protocol.MaxFaultLength), Peers: peers,
 			DedupQuota: protocol.DedupQuota{User: Name(0), Percent: 100, Keys: true},
+			MemoryFull: protocol.MemoryFull{Limit: math.MaxInt64, Node: Name(0)},
 		})
 	}
 	return hb

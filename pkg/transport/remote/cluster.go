@@ -53,6 +53,8 @@ type Options struct {
 	Ledger *quota.Ledger
 	// ClosedErr is the cause of the requests that fail after [Cluster.Close]. It may be nil.
 	ClosedErr error
+	// IsLibrary makes the servers count the requests in their metrics, for a program that exports none.
+	IsLibrary bool
 	Log       zerolog.Logger
 }
 
@@ -193,6 +195,7 @@ func (c *Cluster) startMap(ctx context.Context, id protocol.MapID) *Map {
 				Map:           id,
 				Forward:       forward,
 				Pool:          &c.pool,
+				IsLibrary:     c.options.IsLibrary,
 				Ledger:        c.options.Ledger,
 			})
 		},

@@ -107,10 +107,7 @@ func isPermanentMapError(err error) bool {
 
 // queryMap looks up a map's ID on one server.
 func (c *Cluster) queryMap(ctx context.Context, address, name string) (protocol.MapID, error) {
-	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
-	defer cancel()
-	var status wire.MapStatus
-	err := web.Call(ctx, c.http, http.MethodGet, address, wire.PathMaps+"/"+url.PathEscape(name), nil, &status)
+	status, err := c.mapStatus(ctx, address, name)
 	if route, _ := c.routes.get(status.Map); err == nil && route.Primary.Dropped {
 		// The server is lagging, so a new map with this name may exist.
 		err = problem.Errorf(problem.NoLeader, "%s is out of date: it reports a deleted map with this name", address)
@@ -119,4 +116,26 @@ func (c *Cluster) queryMap(ctx context.Context, address, name string) (protocol.
 		c.routes.evictName(name)
 	}
 	return status.Map, err
+}
+
+// MapSize returns the size of a map that [Cluster.FindMap] has found. It asks the primary, or if that fails a monitor,
+// which does not know the limit. It does not wait for a failover.
+func (c *Cluster) MapSize(ctx context.Context, name string) (wire.MapSize, error) {
+	id, _ := c.CachedMapID(name)
+	for _, address := range []string{c.Primary(id).Address, c.routes.currentMonitor()} {
+		if address == "" {
+			continue
+		}
+		if status, err := c.mapStatus(ctx, address, name); err == nil && status.Serving {
+			return status.Size, nil
+		}
+	}
+	return wire.MapSize{}, problem.RetryLater(problem.NoPrimary, "no primary has reported the size of map %s", name)
+}
+
+func (c *Cluster) mapStatus(ctx context.Context, address, name string) (status wire.MapStatus, err error) {
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
+	defer cancel()
+	err = web.Call(ctx, c.http, http.MethodGet, address, wire.PathMaps+"/"+url.PathEscape(name), nil, &status)
+	return status, err
 }

@@ -99,5 +99,10 @@ func (c *Cluster) runReports(ctx context.Context) {
 func (c *Cluster) sendReport(ctx context.Context, timeout time.Duration, monitor string, counts wire.ClientReport) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	_ = web.Call(ctx, c.http, http.MethodPost, monitor, wire.PathClientReport, counts, new(wire.ClientReport))
+
+	path := wire.PathClientReport
+	if c.options.IsLibrary {
+		path += "?" + wire.QueryLibrary
+	}
+	_ = web.Call(ctx, c.http, http.MethodPost, monitor, path, counts, new(wire.ClientReport))
 }

@@ -242,7 +242,7 @@ func (c *connSet) connect(delay time.Duration) (*clientConn, error) {
 	if c.options.Authorization != nil {
 		authorization = c.options.Authorization()
 	}
-	socket, in, err := frame.DialAs(ctx, c.options.Dial, authorization, c.options.Address, Path, Protocol)
+	socket, in, err := frame.DialAs(ctx, c.options.Dial, authorization, c.options.Address, c.options.upgradePath(), Protocol)
 	if err != nil {
 		if c.ctx.Err() != nil {
 			err = ErrClosed

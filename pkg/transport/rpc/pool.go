@@ -33,6 +33,9 @@ var errPoolFull = errors.New("shared connections are at capacity")
 // to an address use the first client's options. The zero value is ready to use and safe for concurrent use. Calls do
 // not acquire the pool's mutex.
 type Pool struct {
+	// IsMonitor marks all calls of the pool's clients for [IsFromMonitor]. It must not change after the first use.
+	IsMonitor bool
+
 	mu   sync.Mutex            // guards sets and their member counts
 	sets map[string]*sharedSet // by address
 }

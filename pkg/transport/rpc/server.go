@@ -16,6 +16,7 @@ import (
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/frame"
 	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // maxPooledResponse is the largest capacity, in bytes, at which a response buffer is reused.
@@ -37,6 +38,8 @@ type Services struct {
 	CheckServing func(ctx context.Context, id protocol.MapID, forward bool) error
 	// Users authorizes each call. If nil, all calls are allowed.
 	Users *access.Users
+	// WrapLibrary, if not nil, wraps Local and Any for each connection of the Go library.
+	WrapLibrary func(kv.Service) kv.Service
 }
 
 // Server accepts connections and serves their calls. It is the [http.Handler] for [Path], and is safe for concurrent
@@ -75,9 +78,14 @@ func NewServer(s Services, ledger *quota.Ledger, log zerolog.Logger) *Server {
 
 // ServeHTTP upgrades the connection and serves it until it closes.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
+	ctx, cancel := context.WithCancel(context.WithoutCancel(withOrigin(r)))
 	defer cancel()
 	c := newServerConn(ctx, s)
+	if wrap := s.services.WrapLibrary; wrap != nil && r.URL.RawQuery == wire.QueryLibrary {
+		c.local = wrap(c.local)
+		c.forwarder = wrap(c.forwarder)
+	}
+
 	if !s.addConn(c) {
 		web.WriteError(w, problem.Errorf(problem.NoPrimary, "this process is stopping"))
 		return

@@ -17,12 +17,18 @@ const minCanceledWait = 100 * time.Millisecond
 // the cluster failed to serve the request, and 0 otherwise. Watches are not counted. add must be safe for concurrent
 // use.
 func Instrument(s kv.Service, add func(failed uint64, latency time.Duration)) kv.Service {
-	return instrumented{s, add}
+	return InstrumentFunc(s, IsClusterFailure, add)
+}
+
+// InstrumentFunc is like [Instrument], but isFailure decides which errors count as failures.
+func InstrumentFunc(s kv.Service, isFailure func(error) bool, add func(failed uint64, latency time.Duration)) kv.Service {
+	return instrumented{s, isFailure, add}
 }
 
 type instrumented struct {
 	kv.Service
-	add func(failed uint64, latency time.Duration)
+	isFailure func(error) bool
+	add       func(failed uint64, latency time.Duration)
 }
 
 func (i instrumented) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
@@ -48,7 +54,7 @@ func (i instrumented) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseR
 
 func (i instrumented) count(ctx context.Context, start time.Time, err error) {
 	latency, failed := time.Since(start), uint64(0)
-	if err != nil && isClusterFailure(err) && !canceledEarly(ctx, start, latency) {
+	if err != nil && i.isFailure(err) && !canceledEarly(ctx, start, latency) {
 		failed = 1
 	}
 	i.add(failed, latency)
@@ -62,8 +68,8 @@ func canceledEarly(ctx context.Context, start time.Time, latency time.Duration) 
 	return latency < minCanceledWait && errors.Is(ctx.Err(), context.Canceled)
 }
 
-// isClusterFailure reports whether err is a failure of the cluster rather than the rejection of an invalid request.
-func isClusterFailure(err error) bool {
+// IsClusterFailure reports whether err is a failure of the cluster rather than the rejection of an invalid request.
+func IsClusterFailure(err error) bool {
 	code := problem.CodeOf(err)
 	return code == "" || code == problem.OutOfMemory || code.Meaning().Exit == problem.ExitUnavailable
 }

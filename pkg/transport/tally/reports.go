@@ -19,8 +19,7 @@ const (
 )
 
 // Reports stores, per user, what the Go library has reported to one monitor in the last hour. These reports cannot be
-// verified, so they must not be added to an [Hour], where any user could falsify the whole cluster's statistics. The
-// zero value is ready to use and safe for concurrent use.
+// verified, so each is attributed to its user. The zero value is ready to use and safe for concurrent use.
 type Reports struct {
 	mu    sync.Mutex // guards steps
 	steps [reportSteps]reportStep

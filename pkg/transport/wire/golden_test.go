@@ -65,6 +65,7 @@ var (
 		Serving: true, Upstream: uuid2, Fault: "connection refused",
 		Keys: 210, Bytes: 65_536, BytesWritten: 1 << 20, BusyMS: 7, Unverified: true, Diverged: true,
 		DedupQuota: protocol.DedupQuota{User: "shop", Percent: 85, Keys: true},
+		MemoryFull: protocol.MemoryFull{Limit: 1 << 20, Node: "app2"},
 		Peers:      []protocol.PeerReport{{UUID: uuid2, Connected: true, InMaximalSet: true, Durable: 1040, LagMS: 3, WriteDelayMS: 60}},
 	}
 	evidence = NodeEvidence{
@@ -119,7 +120,7 @@ func examples() map[string]any {
 		"begin-restore": BeginRestore{Name: "orders", Epoch: 4, Create: true},
 		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Metadata: &saved, Abort: true, Regrant: []protocol.MapID{1}},
 		"heartbeat": Heartbeat{
-			V: Format, Sent: sent, Requests: latencies, RequestStats: waits,
+			V: Format, Sent: sent, Requests: latencies, RequestStats: waits, RequestPaths: RequestPaths{Monitor: 30, Direct: 12},
 			PeerStatus: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
 			Memory: Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
 			NodeReport: protocol.NodeReport{
@@ -162,7 +163,7 @@ func examples() map[string]any {
 			}},
 			Maps: []MapStatus{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
-				Hidden: true, Size: MapSize{Keys: 210, Bytes: 65_536, Writes: 1042},
+				Hidden: true, Size: MapSize{Limit: new(int64(1 << 30)), Keys: 210, Bytes: 65_536, Writes: 1042},
 				InSync: []string{"app1", "app2"}, Leaving: []string{"app2"}, Members: []string{"app1", "app2", "app3"}, Spares: []string{"app4"},
 				Failover: FailoverStatus{
 					Possible: true, Candidate: "app2",
@@ -184,10 +185,12 @@ func examples() map[string]any {
 					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, ReplicaLagMS: 7, WriteDelayMS: 60,
 					LagBytes: 4200, Upstream: "app1", Fault: "connection refused", Diverged: true,
 					DedupQuota: protocol.DedupQuota{User: "shop", Percent: 85, Keys: true},
+					MemoryFull: protocol.MemoryFull{Limit: 1 << 20, Node: "app2"},
 				}},
 				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
 				HeartbeatAgeMS: 41, JustReturned: true, ConnectFailed: true, NeverPromoted: true, Heartbeats: 310,
-				Requests: latencies, AllowKill: true, VIP: virtual, ClockSkewMS: -3, Disk: nodeDisk,
+				RequestPaths: RequestPaths{Monitor: 30, Direct: 12},
+				Requests:     latencies, AllowKill: true, VIP: virtual, ClockSkewMS: -3, Disk: nodeDisk,
 				PeerStatus: map[string]string{"app1": "up"}, Monitors: 3,
 			}},
 			Rejected: []NodeEvidence{evidence},

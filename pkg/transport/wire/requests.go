@@ -25,6 +25,12 @@ func LatencyBucket(latency time.Duration) int {
 	return min(bits.Len64(uint64(max(0, latency)/shortest)), len(Latencies{})-1)
 }
 
+// RequestPaths counts the requests that a node has served since it started, by the path on which they arrived.
+type RequestPaths struct {
+	Monitor uint64 `json:"monitor"` // forwarded by a monitor
+	Direct  uint64 `json:"direct"`  // from a local proxy, the Go library, or a client of a node
+}
+
 // RequestStats summarizes a process's failed and slow requests. It repeats the data of earlier messages, so lost or
 // duplicated messages are harmless.
 type RequestStats struct {
@@ -38,6 +44,11 @@ type RequestStats struct {
 
 // PathClientReport is where the Go library posts [ClientReport] to a monitor.
 const PathClientReport = "/v1/waited"
+
+// QueryLibrary is the URL query with which the Go library marks its RPC connections and its reports, so that servers
+// count its requests in their metrics. Members and local proxies omit it, because they count their own. Version 0.5.0
+// ignores it.
+const QueryLibrary = "client=library"
 
 // ClientReport holds the Go library's observations since its previous report. Monitors and nodes cannot measure this,
 // because the library waits for a new primary on the client side.

@@ -37,7 +37,7 @@ export function renderLastFailover(status) {
   byId("recent").classList.toggle("news", highlighted);
 }
 
-function describe({ maps, last_hour: hour, changes = [] }) {
+function describe({ maps, last_hour: hour, changes = [], lacks_quorum: lacksQuorum }) {
   const [change] = changes;
 
   // While a map waits for a primary, an earlier failover would be mistaken for the current one.
@@ -47,7 +47,7 @@ function describe({ maps, last_hour: hour, changes = [] }) {
     const summary = `Requests to ${waiting.length > 1 ? `${waiting.length} maps` : `map ${name}`} are blocked or failing.`;
 
     return {
-      title: "No node has taken over",
+      title: lacksQuorum ? "A node may be serving elsewhere" : "No node has taken over",
       summary,
       loss: loss && `${capitalize(loss)}.`,
       health: "warning",

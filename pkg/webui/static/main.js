@@ -12,7 +12,11 @@ import { startRouter } from "./router.js";
 import { renderTopology } from "./topology.js";
 
 const byId = (id) => document.getElementById(id);
-const headlines = { healthy: "Cluster is healthy", warning: "Cluster needs attention", failure: "Requests may fail" };
+const headlines = {
+  healthy: "Cluster is healthy",
+  warning: "Cluster needs attention",
+  failure: "Requests are failing",
+};
 const meter = new Meter();
 const maps = new MapTable();
 const eventLog = new EventLog();

@@ -4,6 +4,7 @@ const minSampleInterval = 950; // ms: polls triggered by an event arrive sooner 
 const rateSamples = 5; // samples for latencies and for writes, which nodes report once a second
 
 const heartbeatSamples = 60;
+const pathIdleTime = 5000; // ms without a request, after which a path is no longer in use
 
 const sum = (values) => values.reduce((a, b) => a + b, 0);
 const pushBounded = (values, value, limit) => {
@@ -45,8 +46,12 @@ export class Meter {
         continue;
       }
 
-      node.before = { at, heartbeats: n.heartbeats, requests: n.requests };
+      node.before = { at, heartbeats: n.heartbeats, requests: n.requests, paths: n.request_paths };
       if (!before) continue;
+
+      for (const [path, count] of Object.entries(n.request_paths ?? {})) {
+        if (counterDelta(before.paths?.[path] ?? count, count) > 0) node.usedAt[path] = now;
+      }
 
       const fraction = running ? 1 : Math.min(1, counterDelta(before.heartbeats, n.heartbeats) / expected);
       if (n.heartbeats) pushBounded(node.heartbeats, fraction, heartbeatSamples);
@@ -71,8 +76,13 @@ export class Meter {
   }
 
   node(name) {
-    if (!this.#nodes.has(name)) this.#nodes.set(name, { rate: 0, heartbeats: [], latencies: [] });
+    if (!this.#nodes.has(name)) this.#nodes.set(name, { rate: 0, heartbeats: [], latencies: [], usedAt: {} });
     return this.#nodes.get(name);
+  }
+
+  // isInUse reports whether a node has recently served requests that arrived on path, "monitor" or "direct".
+  isInUse(name, path) {
+    return this.#sampledAt - (this.node(name).usedAt[path] ?? -Infinity) < pathIdleTime;
   }
 
   // writes returns a map's writes per second.

@@ -55,7 +55,7 @@ export function renderTopology(status, meter) {
   const edges = [
     ...heartbeats(geometry, monitors, nodes),
     ...witnessLinks(geometry, status),
-    ...requests(geometry, monitors, nodes, status.maps, writing || meter.total.rate > 0),
+    ...requests(geometry, monitors, nodes, status.maps, meter, writing),
     ...writes(geometry, nodes, writing),
   ];
   renderList(byId("wires"), edges, (w) => w.key, newEdge);
@@ -76,7 +76,8 @@ function renderKillPrompt({ nodes, maps, can_administer }) {
 function nodeBox(n) {
   const down = !n.activity;
   let activity = n.activity;
-  if (down && n.primaries > 0) activity = "was primary";
+  if (n.role === "unreachable") activity = "from here";
+  else if (down && n.primaries > 0) activity = "was primary";
   else if (down && n.heartbeat_age_ms >= 1000) activity = `for ${formatAge(n.heartbeat_age_ms)}`;
 
   return {
@@ -177,8 +178,7 @@ function newBox({ kind, name }) {
       node.classList.toggle("gone", Boolean(box.down));
       node.classList.toggle("vip", Boolean(box.vip));
 
-      const proxy = kind === "monitor" && !box.down && !box.rest && box.w >= 100;
-      setText(role, roleName(box.role ?? "") + (proxy ? " (proxy)" : ""));
+      setText(role, roleName(box.role ?? ""));
       setText(activity, box.activity ?? "");
     },
   };
@@ -209,50 +209,57 @@ function heartbeats(geometry, monitors, nodes) {
 }
 
 // witnessLinks returns a line from each monitor to the witness, with a cross if the monitor cannot acquire it.
-function witnessLinks(geometry, { witness, monitors }) {
+function witnessLinks(geometry, { witness, monitors, lacks_quorum: lacksQuorum }) {
   if (!witness) return [];
   return monitors.flatMap((m, i) => {
     const { path, x, y } = geometry.toWitness(i);
-    const usable = m.reachable && !m.witness_unavailable;
+    const holdsWitness = lacksQuorum && witness.reachable && witness.in_sync?.join() === m.name;
+    const usable = m.reachable ? !m.witness_unavailable : holdsWitness;
     const edge = line(`witness ${m.name}`, path, usable ? "vote" : "broken");
     return usable ? [edge] : [edge, { key: `no witness ${m.name}`, d: cross, x, y, class: "cross" }];
   });
 }
 
-// requests returns the routes from the clients to the serving primaries. Every running monitor is a proxy, whether or
-// not it leads. The Go library and the VIP bypass the monitors, so that route remains when no monitor runs. The status
-// does not report which route clients use, so all are drawn.
-function requests(geometry, monitors, nodes, maps, busy) {
-  const primaries = running(nodes).filter((i) => maps.some((m) => m.serving && m.primary === nodes[i].name));
-  const proxies = running(monitors);
-  const edges = [];
+// requests returns the routes from the clients to the serving primaries, and to other nodes that serve reads. Routes
+// in use are solid and animated, and idle ones are dashed. Nodes do not report which monitor forwarded a request, so
+// all running monitors are drawn alike.
+function requests(geometry, monitors, nodes, maps, meter, writing) {
+  const isPrimary = (i) => maps.some((m) => m.serving && m.primary === nodes[i].name);
+  const routesOn = (path) =>
+    running(nodes)
+      .map((to) => ({ to, used: maps.some((m) => m.serving) && meter.isInUse(nodes[to].name, path) }))
+      .filter(({ to, used }) => used || isPrimary(to));
+
+  const arrows = [];
   const labels = new Map(); // at most one label per side
+  const isRestricted = monitors.length === 0; // the user may see neither monitors nor request counts
 
-  for (const to of primaries) {
+  for (const { to, used } of routesOn("direct")) {
     const { path, label, side } = geometry.direct(to);
-    const vip = nodes[to].vip;
-    edges.push(...arrow(`direct ${to}`, path, proxies.length > 0 ? "direct" : "request", busy && proxies.length === 0));
+    arrows.push({ key: `direct ${to}`, path, used: isRestricted ? writing : used });
 
-    const names = [
-      ...(monitors.length > 0
-        ? [`direct: ${vip ? "VIP, " : ""}Go library`, vip ? "VIP, Go library" : "Go library"]
-        : []),
-      vip ? "VIP" : "direct",
-    ];
-    const name = monitors.length === 0 ? "requests" : names.find((n) => n.length * 6.5 < label.width);
+    const vip = nodes[to].vip;
+    const names = vip
+      ? ["VIP, local proxies, Go library", "VIP, local proxies", "VIP"]
+      : ["direct: local proxies, Go library", "local proxies, library", "direct"];
+    const name = isRestricted ? "requests" : names.find((n) => n.length * 6.5 < label.width);
     if (name && (vip || !labels.has(side))) {
       labels.set(side, { key: `direct label ${side}`, label: name, x: label.x, y: label.y });
     }
   }
 
-  for (const from of proxies) {
-    edges.push(...arrow(`clients ${from}`, geometry.toProxy(from), "request", busy));
-    const animated = busy && proxies.length * primaries.length <= maxAnimated;
-
-    for (const to of primaries) {
-      edges.push(...arrow(`proxy ${from} ${to}`, geometry.proxied(from, to), "request", animated));
+  const forwarded = routesOn("monitor");
+  const crowded = running(monitors).length * forwarded.length > maxAnimated;
+  for (const from of running(monitors)) {
+    arrows.push({ key: `clients ${from}`, path: geometry.toProxy(from), used: forwarded.some((r) => r.used) });
+    for (const { to, used } of forwarded) {
+      arrows.push({ key: `proxy ${from} ${to}`, path: geometry.proxied(from, to), used, still: crowded });
     }
   }
+
+  // Routes share segments, so those in use are drawn last.
+  arrows.sort((a, b) => Number(a.used) - Number(b.used));
+  const edges = arrows.flatMap((a) => arrow(a.key, a.path, a.used ? "request" : "idle", a.used && !a.still));
   return [...edges, ...labels.values()];
 }
 

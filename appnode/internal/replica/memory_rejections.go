@@ -1,0 +1,93 @@
+package replica
+
+import (
+	"math"
+	"time"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
+)
+
+// This file decides when a primary reports that its map is full. The map's size alone cannot tell, because a large write
+// is rejected well below the limit. Nor does a successful write prove a recovery: while keys expire from a full map, a
+// few writes succeed and most fail.
+
+const (
+	// A series of rejections is reported afterward for as long as it has lasted, within these bounds. One oversized
+	// write thus does not outlast the delay of an alert, whereas an application that keeps failing does.
+	minRejectionReport = 15 * time.Second
+	maxRejectionReport = time.Minute
+	// recoveryPercent is how much of the limit must be freed to stop the report early.
+	recoveryPercent = 5
+)
+
+// memoryLimit is a limit on a map's growth.
+type memoryLimit struct {
+	node  protocol.UUID // the member whose budget it is; empty for --max-bytes
+	bytes int64
+	free  int64 // may be negative
+}
+
+// tightestLimit returns the limit that leaves the map the fewest free bytes.
+func (a *memoryAccount) tightestLimit() memoryLimit {
+	a.table.mu.Lock()
+	defer a.table.mu.Unlock()
+
+	tightest := memoryLimit{free: math.MaxInt64}
+	if view := a.latestView(); view != nil && a.opts.MaxBytes > 0 {
+		tightest = memoryLimit{bytes: a.opts.MaxBytes, free: a.opts.MaxBytes - view.Bytes()}
+	}
+
+	for _, h := range a.hosts {
+		free := h.limits.Maps - h.total().Maps - h.total().sub(a.used).deletedBytes(h.limits)
+		if h.constrainsWrites && h.limits.Maps > 0 && free < tightest.free {
+			tightest = memoryLimit{node: h.uuid, bytes: h.limits.Maps, free: free}
+		}
+	}
+	return tightest
+}
+
+// memoryRejections is an immutable summary of a series of writes that were rejected for lack of memory.
+type memoryRejections struct {
+	first, last time.Time
+	limit       memoryLimit // as of last
+	report      protocol.MemoryFull
+}
+
+// isMemoryRejection reports whether w was rejected for lack of memory. A restore does not count, because it can be too
+// large for a map that has ample capacity for its applications.
+func isMemoryRejection(w *write, eval *store.Evaluation) bool {
+	if eval.Err == nil || eval.Duplicate || problem.CodeOf(eval.Err) != problem.OutOfMemory {
+		return false
+	}
+	return len(w.txn.Then) == 0 || w.txn.Then[0].Kind != kv.OpRestore
+}
+
+// recordMemoryRejection starts or extends a series of rejections. Only the writer may call it.
+func (e *primaryEpoch) recordMemoryRejection(now time.Time) {
+	r := &memoryRejections{first: now, last: now, limit: e.published.memory.tightestLimit()}
+	if previous := e.memoryRejections.Load(); previous != nil && now.Sub(previous.last) <= maxRejectionReport {
+		r.first = previous.first
+	}
+
+	r.report.Limit = r.limit.bytes
+	if r.limit.node != "" {
+		r.report.Node = e.opts.NodeName(r.limit.node)
+	}
+	e.memoryRejections.Store(r)
+}
+
+// memoryFull returns the limit that is rejecting writes, or the zero value. It is safe for concurrent use.
+func (e *primaryEpoch) memoryFull(now time.Time) protocol.MemoryFull {
+	r := e.memoryRejections.Load()
+	if r == nil || now.Sub(r.last) > min(max(r.last.Sub(r.first), minRejectionReport), maxRejectionReport) {
+		return protocol.MemoryFull{}
+	}
+
+	if e.published.memory.tightestLimit().free > max(r.limit.free, 0)+r.limit.bytes/100*recoveryPercent {
+		return protocol.MemoryFull{}
+	}
+	return r.report
+}

@@ -1,0 +1,105 @@
+package integration
+
+import (
+	"net/http"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+// requestTotals returns the cluster's requests and failures, summed as in the dashboard and the rules.
+func (p localProxy) requestTotals() (requests, failed int) {
+	s := newScraper(p)
+	s.scrape()
+
+	for series, values := range s.series {
+		name, labels, _ := strings.Cut(series, "{")
+		n, _ := strconv.Atoi(values[0]) // The counters below are small integers.
+		switch name {
+		case "understudy_requests_total":
+			requests += n
+		case "understudy_proxy_request_duration_seconds_count":
+			if strings.Contains(labels, proxiesJob) {
+				requests += n
+			}
+		case "understudy_requests_failed_total", "understudy_proxy_requests_failed_total":
+			failed += n
+		}
+	}
+	return requests, failed
+}
+
+// On each path, one write succeeds and one exceeds the memory limit.
+func TestRequestMetrics_CountEveryPathOnce(t *testing.T) {
+	t.Parallel()
+	withCluster(t, smallCluster(), func(t *testing.T, c *cluster) {
+		primary, standby := c.roles()
+		app := c.startApplication()
+		lib := c.library()
+		defer lib.Close()
+
+		wantRequests, wantFailed := app.requestTotals()
+		for path, write := range map[string]func(value string){
+			"monitor": func(v string) { c.http.put(monitorAddress, "k", v) },
+			"primary": func(v string) { c.http.put(address(primary), "k", v) },
+			"standby": func(v string) { c.http.put(address(standby), "k", v) },
+			"etcd": func(v string) {
+				c.http.send(http.MethodPost, monitorAddress+"/v3/kv/put", `{"key":"aw==","value":"`+v+`"}`)
+			},
+			"library":       func(v string) { _, _ = lib.Put(t.Context(), "k", []byte(v)) },
+			"proxy, HTTP":   func(v string) { app.request(http.MethodPut, "/v1/kv/k", v) },
+			"proxy, Redis":  func(v string) { app.conn.do("SET", "k", v) },
+			"proxy, script": func(v string) { app.conn.do("EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "1", "k", v) },
+			"proxy, MULTI":  func(v string) { app.conn.pipeline([]string{"MULTI"}, []string{"SET", "k", v}, []string{"EXEC"}) },
+		} {
+			write("vvvv")
+			write(strings.Repeat("v", 200_000))
+			time.Sleep(1500 * time.Millisecond) // Let the client report its failure.
+			wantRequests += 2
+			wantFailed++
+
+			requests, failed := app.requestTotals()
+			require.Equal(t, wantRequests, requests, path)
+			require.Equal(t, wantFailed, failed, path)
+		}
+	})
+}
+
+// The cluster is healthy, so only the proxy can reveal that its login may not write.
+func TestRequestMetrics_ProxyCountsDeniedWrites(t *testing.T) {
+	t.Parallel()
+	withCluster(t, smallCluster(), func(t *testing.T, c *cluster) {
+		guest := c.addUser(wire.UserRequest{Name: "guest", Permission: protocol.PermRead})
+		as := secure.Credentials{User: "guest", Password: guest.password, CAFile: c.caFile()}
+		app := newSessionApp(c.startProxyAs(proxyHost, as, protocol.DefaultMapName))
+
+		require.False(t, app.write())
+		require.Equal(t, problem.Forbidden, app.request(http.MethodPut, "/v1/kv/k", "v").code())
+		_, failed := app.requestTotals()
+		require.Equal(t, 2, failed)
+	})
+}
+
+func TestRequestMetrics_IdleProxyCountsNothing(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		app := c.startApplication()
+		require.True(t, app.write())
+
+		everyNode((*cluster).crash)(c, "")
+		time.Sleep(alertDelay)
+		requests, failed := app.requestTotals()
+		require.Equal(t, 1, requests)
+		require.Zero(t, failed)
+	})
+}

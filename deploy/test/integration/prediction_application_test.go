@@ -1,0 +1,216 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/client/health"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+// pageDelay is the time from the first failed write to a page: a minute, plus the wait for the first scrape.
+const pageDelay = time.Minute + scrapeInterval
+
+// sessionApp is an application that stores sessions through a local proxy, with a Redis client that never retries.
+type sessionApp struct {
+	localProxy
+	conn     redisClient
+	attempts int
+	stored   int
+}
+
+// startApplication starts an application whose proxy logs in as root.
+func (c *cluster) startApplication() *sessionApp {
+	root := secure.Credentials{SecretFile: c.encryption(proxyHost).SecretFile}
+	return newSessionApp(c.startProxyAs(proxyHost, root, protocol.DefaultMapName))
+}
+
+func newSessionApp(p localProxy) *sessionApp { return &sessionApp{localProxy: p, conn: p.redis()} }
+
+// write stores a new session, and reports whether it succeeded.
+func (a *sessionApp) write() bool {
+	a.attempts++
+	if a.conn.do("SET", fmt.Sprint("session:", a.attempts), strings.Repeat("s", 100)) != "OK" {
+		return false
+	}
+
+	a.stored++
+	return true
+}
+
+// keepWriting writes once per second. The caller must not write or read the counts until it has called stop.
+func (a *sessionApp) keepWriting() (stop func()) {
+	ctx, cancel := context.WithCancel(a.t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(time.Second) {
+			a.write()
+		}
+	})
+
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
+// recordWrites keeps writing for pageDelay. It returns the metrics, and whether every write failed.
+func (a *sessionApp) recordWrites() (s *scraper, allFailed bool) {
+	s = newScraper(a.localProxy)
+	s.scrape()
+
+	before := a.stored
+	stop := a.keepWriting()
+	s.scrapeFor(pageDelay)
+	stop()
+	return s, a.stored == before
+}
+
+// checkServedOrReported asserts that if the application's writes keep failing, no status is healthy and an alert pages.
+// The short suite does not wait that long.
+func (a *sessionApp) checkServedOrReported() {
+	if a.write() || !testsize.Full() {
+		return
+	}
+
+	s, allFailed := a.recordWrites()
+	if allFailed {
+		a.requireUnhealthy()
+		s.requirePages("UnderstudyProxyFailing")
+	}
+}
+
+func (c *cluster) requireUnhealthy() {
+	for _, p := range c.predictions() {
+		require.False(c.t, p.noProblems || p.health.ExitCode == health.Healthy, "writes keep failing, but %v", p)
+	}
+}
+
+// requirePages asserts that the alerts are paging at the latest scrape.
+func (s *scraper) requirePages(alerts ...string) {
+	for _, alert := range alerts {
+		s.check(fmt.Sprintf(`absent(ALERTS{alertname=%q,alertstate="firing",severity="page"})`, alert))
+	}
+	s.evaluateRules()
+}
+
+// evaluateRules runs the queued checks. To save time, it discards the series that no rule reads.
+func (s *scraper) evaluateRules() {
+	t := s.c.t
+	rules := readObservabilityFile(t, "rules.yml")
+	maps.DeleteFunc(s.series, func(series string, _ []string) bool {
+		name, _, _ := strings.Cut(series, "{")
+		return !strings.Contains(rules, name)
+	})
+	promtool(t, "test", "rules", s.unitTest(t))
+}
+
+// smallCluster returns the options of an encrypted cluster whose memory is quickly filled.
+func smallCluster() clusterOptions {
+	return clusterOptions{nodes: 2, secret: true, node: func(_ string, o *appnode.Options) { o.AllMapsBytes = 100_000 }}
+}
+
+// fillMemoryWithOtherMap fills the memory of a [smallCluster], as another application would.
+func (c *cluster) fillMemoryWithOtherMap() {
+	c.createMap("reports")
+	for i, size := 0, 50_000; size > 0; i++ {
+		require.Less(c.t, i, 100, "the memory does not fill up")
+		if c.putBytes(monitorAddress, "reports", strconv.Itoa(i), size).code() != "" {
+			size /= 2
+		}
+	}
+	time.Sleep(2 * time.Second) // Let every node learn the map's size.
+}
+
+// These faults fail an application's writes although every process of the cluster is running.
+func TestPredictions_FailingApplicationPages(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for name, fault := range map[string]struct {
+		inject    func(*sessionApp)
+		alert     string
+		inCluster bool // the cluster can see the fault
+	}{
+		"memory full": {
+			inject: func(a *sessionApp) { a.fillMemoryWithOtherMap() },
+			alert:  "UnderstudyProxyFailing", inCluster: true,
+		},
+		"disks full": {
+			inject: func(a *sessionApp) { everyNode((*cluster).fillCopyOnWriteDisk)(a.cluster, "") },
+			alert:  "UnderstudyProxyFailing", inCluster: true,
+		},
+		"login rejected": {
+			inject: func(a *sessionApp) { a.mustAdmin(http.MethodDelete, wire.PathUsers+"/shop", "") },
+			alert:  "UnderstudyProxyFailing",
+		},
+		"proxy down": {
+			inject: func(a *sessionApp) { a.net.Crash(proxyHost) },
+			alert:  "UnderstudyProxyDown",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, smallCluster(), func(t *testing.T, c *cluster) {
+				t.Cleanup(c.crashAll)
+				app := newSessionApp(c.startProxy(c.loginFile("shop", ""), protocol.DefaultMapName))
+				require.True(t, app.write())
+
+				fault.inject(app)
+				time.Sleep(userPropagationDelay)
+				before := c.requestStats(monitorAddress).Failed
+				s, allFailed := app.recordWrites()
+				require.True(t, allFailed)
+
+				alerts := []string{fault.alert}
+				if fault.inCluster {
+					alerts = append(alerts, "UnderstudyCritical")
+					c.requireUnhealthy()
+					require.EqualValues(t, app.attempts-app.stored, c.requestStats(monitorAddress).Failed-before, "web UI")
+				}
+				s.requirePages(alerts...)
+			})
+		})
+	}
+}
+
+func TestPredictions_FailoverAndRestartDoNotPage(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		app := c.startApplication()
+		s := newScraper(app.localProxy)
+		s.scrape()
+		stop := app.keepWriting()
+
+		primary, standby := c.roles()
+		c.powerOff(primary)
+		s.scrapeFor(scrapeInterval)
+		c.start(primary)
+		c.waitInSync(c.nodeNames()...)
+
+		c.stopMonitor(monitorName)
+		c.startMonitor(monitorName)
+		c.waitReady(monitorName)
+		rollingRestart(c, standby, primary)
+		s.scrapeFor(alertDelay)
+		stop()
+
+		require.Equal(t, app.attempts, app.stored)
+		s.check(`count_over_time(ALERTS{alertname=~"Understudy(Requests|Proxy).*"}[1h])`) // not even pending
+		s.check(`count_over_time(ALERTS{alertstate="firing",severity="page"}[1h])`)
+		s.evaluateRules()
+	})
+}

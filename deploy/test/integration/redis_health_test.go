@@ -1,0 +1,104 @@
+package integration
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/transport/reroute"
+)
+
+// doImmediately is like do, but requires that the command does not wait for the cluster.
+func (c redisClient) doImmediately(t *testing.T, args ...string) string {
+	t.Helper()
+	start := time.Now()
+	reply := c.do(args...)
+	require.Less(t, time.Since(start), 10*time.Millisecond)
+	return reply
+}
+
+func TestRedisPing_FailsWhenReadsDo(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		proxies := c.startProxies(nearProxy, nearProxy)
+		idle, busy := proxies[0].redis(), proxies[1].redis()
+		require.Equal(t, "OK", busy.do("SET", "a", "1"))
+		requirePongsFor := func(d time.Duration) {
+			for start := time.Now(); time.Since(start) < d; time.Sleep(50 * time.Millisecond) {
+				require.Equal(t, "PONG", idle.doImmediately(t, "PING"))
+			}
+		}
+
+		primary, standby := c.roles()
+		c.powerOff(primary)
+		requirePongsFor(2200 * time.Millisecond)
+
+		c.crash(standby)
+		busy.send([]string{"GET", "a"})
+		requirePongsFor(reroute.DefaultRequestTimeout - 100*time.Millisecond)
+		require.Contains(t, busy.read(), "-UNAVAILABLE")
+		require.Contains(t, busy.doImmediately(t, "PING"), "-UNAVAILABLE")
+
+		time.Sleep(time.Second)
+		require.Contains(t, idle.doImmediately(t, "PING"), "-UNAVAILABLE")
+
+		// INFO still works, without the figures that it no longer knows.
+		time.Sleep(5 * time.Second)
+		info := idle.doImmediately(t, "INFO")
+		require.Contains(t, info, "role:master")
+		require.NotRegexp(t, "db0|used_memory", info)
+
+		c.revive(primary)
+		c.start(standby)
+		c.waitInSync(primary, standby)
+		require.Equal(t, "1", idle.do("GET", "a"))
+		time.Sleep(10 * time.Millisecond)
+		require.Equal(t, "PONG", idle.do("PING"))
+
+		c.mustAdmin(http.MethodDelete, "/v1/users/shop", "")
+		time.Sleep(reroute.DefaultRequestTimeout + time.Second)
+		require.Contains(t, idle.doImmediately(t, "PING"), "login")
+	})
+}
+
+// The login covers only its own map, which shares the nodes' memory with another.
+func TestRedisInfo_ReportsKeysAndMemory(t *testing.T) {
+	t.Parallel()
+	for name, limits := range map[string]struct{ each, all int64 }{"shared": {0, 8 << 20}, "own": {1 << 20, 8 << 20}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			limited := func(_ string, o *appnode.Options) { o.MaxBytes, o.AllMapsBytes = limits.each, limits.all }
+			withCluster(t, clusterOptions{nodes: 2, secret: true, node: limited}, func(t *testing.T, c *cluster) {
+				c.createMap("shop")
+				c.mustPut("other", strings.Repeat("v", 100<<10))
+
+				redis := c.startProxy(c.loginFile("shop", "shop"), "shop").redis()
+				redis.do("MSET", "a", "1", "z", "2")
+				redis.do("RPUSH", "paged", strings.Repeat("v", 50<<10), strings.Repeat("v", 50<<10))
+				for _, database := range []string{"1", "15"} {
+					redis.do("SELECT", database)
+					redis.do("SET", "a", "1", "EX", "600")
+				}
+				time.Sleep(6 * time.Second)
+
+				require.Equal(t, "# Keyspace\r\ndb0:keys=3,expires=nan\r\ndb1:keys=1,expires=nan\r\ndb15:keys=1,expires=nan\r\n",
+					redis.doImmediately(t, "INFO", "keyspace"))
+
+				sizes := map[string]int64{}
+				for _, m := range c.http.cluster().Maps {
+					sizes[m.Name] = m.Size.Bytes
+				}
+				require.Subset(t, strings.Fields(redis.do("INFO", "memory")), []string{
+					fmt.Sprint("used_memory:", sizes["shop"]),
+					fmt.Sprint("maxmemory:", cmp.Or(limits.each, limits.all-sizes["default"])),
+				})
+			})
+		})
+	}
+}
