@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"runtime/debug"
 	"strings"
@@ -102,6 +103,7 @@ $`, strings.ReplaceAll(out.String(), socket, "SOCKET"))
 
 func TestProxy_PreparesProcess(t *testing.T) {
 	writeProxyFiles(t)
+	signal.Reset(syscall.SIGHUP) // Earlier tests have caught it.
 	t.Setenv("GOMEMLIMIT", "")
 	previousLimit := debug.SetMemoryLimit(-1)
 	ctx, interrupt := context.WithCancel(t.Context())

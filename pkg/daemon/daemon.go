@@ -69,28 +69,26 @@ func Main[O Settings](args []string, stderr io.Writer, name string,
 }
 
 // PrepareProcess sets up a long-running process: it paces the garbage collector, survives SIGHUP and SIGPIPE, and returns
-// a writer for stderr that never blocks. restore flushes the writer and undoes the rest.
+// a writer for stderr that never blocks. restore flushes the writer and stops the pacing.
 func PrepareProcess(stderr io.Writer) (out *spool.Writer, restore func()) {
 	stopPacing := paceHeap()
-	restoreSignals := catchSignals()
+	catchSignals()
 	out = spool.New(stderr)
 
 	return out, func() {
 		out.Close()
-		restoreSignals()
 		stopPacing()
 	}
 }
 
-// catchSignals prevents SIGPIPE and SIGHUP from terminating the process until stop is called. SIGPIPE is raised by a
+// catchSignals prevents SIGPIPE and SIGHUP from terminating the process, even during its exit. SIGPIPE is raised by a
 // broken stdout or stderr. SIGHUP is sent by certificate renewal scripts, often on all machines simultaneously, and
 // needs no handling because the files are already watched.
 //
 // The signals are caught rather than ignored because hook commands would inherit an ignored disposition.
-func catchSignals() (stop func()) {
+func catchSignals() {
 	caught := make(chan os.Signal, 1) // never read
 	signal.Notify(caught, syscall.SIGPIPE, syscall.SIGHUP)
-	return func() { signal.Stop(caught) }
 }
 
 // RedirectLogs routes the standard logger, which net/http and gRPC use, to log. Otherwise it would write directly to
