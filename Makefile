@@ -12,7 +12,7 @@ build: ## Build monitor, appnode and client into bin/
 test: ## Run the short test suite (about two minutes)
 	go test work
 
-lint: ## Run gofmt, go mod tidy -diff, golangci-lint and, if npm is installed, Biome
+lint: ## Run gofmt, go mod tidy -diff, golangci-lint and, if available, Biome and actionlint
 	.ci/run lint
 
 check: ## Run the linters and the short, 32-bit, full and race suites, skipping tests whose programs are missing

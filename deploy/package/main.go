@@ -2,10 +2,11 @@
 // build is reproducible.
 //
 // For each architecture, it stages the installed files in a temporary directory (tree.go) and then packs that directory
-// in both formats.
+// in both formats. With -tag, it adds the CLI for macOS and the chart, and can publish everything (release.go).
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -21,21 +22,51 @@ import (
 )
 
 func main() {
-	o := options{root: ".", debian: true}
-	flag.StringVar(&o.version, "version", "",
-		"build a release with this version (default: the commit's tag, or else the last release with +dev)")
-	flag.StringVar(&o.out, "out", "dist", "`directory` for the packages")
-	arch := flag.String("arch", hostArch(), "comma-separated architectures; releases use amd64,arm64,armhf")
-	flag.Parse()
-	o.arch = strings.Split(*arch, ",")
+	o, err := parseOptions(os.Args[1:])
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "package: "+err.Error())
+		os.Exit(2)
+	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	files, err := o.build(ctx)
+	files, err := o.run(ctx)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "package: "+err.Error())
 		os.Exit(1)
 	}
 	fmt.Println(strings.Join(files, "\n"))
+}
+
+// parseOptions parses the command line.
+func parseOptions(args []string) (options, error) {
+	o := options{root: ".", debian: true}
+	flags := flag.NewFlagSet("package", flag.ExitOnError)
+	flags.StringVar(&o.version, "version", "",
+		"build with this version (default: the commit's tag, or else the last release with +dev)")
+	flags.StringVar(&o.out, "out", "dist", "`directory` for the packages")
+	arch := flags.String("arch", "", "comma-separated architectures: amd64, arm64 or armhf (default: this machine's)")
+	flags.StringVar(&o.release.tag, "tag", "", "build all files of the release with this tag, such as v1.2.3")
+	flags.StringVar(&o.release.repository, "repository", "", "the release's GitHub repository, as `OWNER/NAME`")
+	flags.BoolVar(&o.publish, "publish", false, "publish the release with docker, helm and gh, which must be logged in")
+	if err := flags.Parse(args); err != nil {
+		return o, err
+	}
+
+	if o.release.tag == "" {
+		if o.publish || o.release.repository != "" {
+			return o, errors.New("-publish and -repository need -tag")
+		}
+		o.arch = strings.Split(cmp.Or(*arch, hostArch()), ",")
+		return o, nil
+	}
+
+	if o.version != "" || *arch != "" {
+		return o, errors.New("-tag builds its own version for all architectures, so omit -version and -arch")
+	}
+	o.version = o.release.version()
+	o.arch = []string{"amd64", "arm64", "armhf"}
+	return o, nil
 }
 
 // hostArch returns Debian's name for the architecture of this machine.
@@ -52,7 +83,24 @@ type options struct {
 	version string // derived from the source if empty
 	out     string // output directory
 	arch    []string
-	debian  bool // also build Debian packages
+	debian  bool    // also build Debian packages
+	release release // zero unless a whole release is built
+	publish bool
+}
+
+// run builds the files, publishes them if requested, and returns their paths.
+func (o options) run(ctx context.Context) ([]string, error) {
+	if o.release.tag != "" {
+		if err := o.release.check(o.root); err != nil {
+			return nil, err
+		}
+	}
+
+	files, err := o.build(ctx)
+	if err != nil || !o.publish {
+		return files, err
+	}
+	return files, o.publishRelease(ctx, files)
 }
 
 // build writes all archives, packages and checksums, and returns their paths.
@@ -91,6 +139,15 @@ func (o options) build(ctx context.Context) (files []string, err error) {
 			}
 		}
 	}
+
+	if o.release.tag != "" {
+		more, err := o.writeReleaseFiles(ctx, tempDir, modTime)
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, more...)
+	}
+
 	sums, err := writeSums(o.out, files)
 	return append(files, sums), err
 }
