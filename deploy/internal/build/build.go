@@ -34,8 +34,9 @@ func Programs(ctx context.Context, packages ...string) (dir string, err error) {
 		return "", fmt.Errorf("lock binary directory: %w", err)
 	}
 	defer unlock()
-	// Without -buildvcs=false, every commit would relink all binaries.
-	args := append([]string{"build", "-buildvcs=false", "-o", dir + string(filepath.Separator)}, packages...)
+
+	// Without -buildvcs=false, every commit would relink all binaries. Like go run, -w saves time by omitting DWARF.
+	args := append([]string{"build", "-buildvcs=false", "-ldflags=-w", "-o", dir + string(filepath.Separator)}, packages...)
 	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Dir = root
 	cmd.Stderr = os.Stderr
