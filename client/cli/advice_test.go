@@ -30,7 +30,7 @@ var (
 
 	// oldSpelling matches the program's former name in advice, and subcommands and flags that no longer exist.
 	oldSpelling = regexp.MustCompile(`\bclient (?:--?[a-z][\w-]*|help\b)|(?:^|[\s("'])--?(?:status|health|switchover|failover|` +
-		`explain|adopt|adopt-all|moved|maintenance|create-map|drop-map|check-backup|add-monitor|remove-monitor|add-user|` +
+		`explain|adopt|adopt-all|moved|maintenance|drop-map|check-backup|add-monitor|remove-monitor|add-user|` +
 		`remove-user|new-password|drop-old-password|new-secret|finish-upgrade|on-role|no-wait|primary-is-stopped)(?:$|[^\w-])`)
 	originalForm = regexp.MustCompile(`^client -(?:update|kill-primary|get-state|h)$`)
 
@@ -118,7 +118,7 @@ func TestDocumentation_CommandsParse(t *testing.T) {
 				checked++
 				err := checkSpelling(root, splitWords(command[1]))
 				if err == nil && inBlock {
-					_, err = parseLine(command[1])
+					_, err = parseLine(strings.ReplaceAll(command[1], "$REDIS_URL", "redis://127.0.0.1:7379"))
 				}
 				if err != nil {
 					t.Errorf("%s: %s: %v", name, strings.TrimSpace(command[0]), err)

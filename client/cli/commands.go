@@ -29,6 +29,7 @@ func allCommands() []section {
 			new(watchCommand),
 			new(lockCommand),
 			new(proxyCommand),
+			new(devCommand),
 		},
 	}, {
 		title: "Availability",
@@ -104,6 +105,13 @@ func allCommands() []section {
 				new(nodeOnRoleCommand),
 				new(nodeKillCommand),
 				new(nodeFreezeCommand),
+			},
+		}, {
+			name:  "redis",
+			short: "Check whether a Redis workload fits; copy its data in or out",
+			commands: []command{
+				new(redisCheckCommand),
+				new(redisCopyCommand),
 			},
 		}, {
 			name:       "user",

@@ -51,9 +51,22 @@ type userChange struct {
 	credentials  credentialFlags
 
 	// Only user add sets these.
-	isAdd    bool
-	mapName  string // the map that the login file selects
-	password string // the user's password, if the caller chose it
+	isAdd     bool
+	createMap bool   // create mapName unless it exists
+	mapName   string // the map that the login file selects
+	password  string // the user's password, if the caller chose it
+}
+
+// storePassword completes the login file. generated is the password that the cluster returned, if any.
+func (c userChange) storePassword(ctx context.Context, s session, file *loginWriter, generated string) error {
+	err := file.finish(cmp.Or(generated, c.password))
+	switch {
+	case generated == "" || !errors.Is(err, errPasswordLost):
+		return err
+	case c.isAdd:
+		return rollBackUser(ctx, s, c.user, err)
+	}
+	return fmt.Errorf("%s was changed, but %w: use understudy user rotate", c.user, err)
 }
 
 // changeUser sends the request and reports its outcome. Standard output gets only a new password or login, so that it
@@ -76,6 +89,20 @@ func changeUser(ctx context.Context, s session, change userChange) error {
 		return err
 	}
 
+	// The map comes first, because a grant is bound to an existing map.
+	isMapUnused := false
+	if change.createMap {
+		if isMapUnused, err = ensureMap(ctx, s, change.mapName); err != nil {
+			undo()
+			return err
+		}
+	}
+	defer func() {
+		if isMapUnused {
+			rollBackMap(ctx, s, change.mapName)
+		}
+	}()
+
 	var req any
 	if change.body != nil {
 		req = change.body(login)
@@ -87,12 +114,13 @@ func changeUser(ctx context.Context, s session, change userChange) error {
 	}
 
 	if file != nil {
-		if err := file.finish(cmp.Or(changed.Password, change.password)); err != nil {
+		if err := change.storePassword(ctx, s, file, changed.Password); err != nil {
 			return err
 		}
 		changed.Password = "" // only the file receives it
 		defer describeLoginFile(s, file, !change.isAdd)
 	}
+	isMapUnused = false
 
 	if s.json {
 		return show.JSON(s.Stdout, changed)

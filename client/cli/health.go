@@ -3,19 +3,28 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
+	"net"
 	"sync"
+	"syscall"
+
+	"github.com/spf13/pflag"
 
 	"understudy.example/client/health"
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/client/program"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 )
 
 // healthCommand implements health.
-type healthCommand struct{}
+type healthCommand struct {
+	proxy string // address
+}
 
-func (*healthCommand) spec() spec {
+func (c *healthCommand) spec() spec {
 	return spec{
 		use:   "health",
 		short: "Report the cluster's health as an exit code",
@@ -23,19 +32,49 @@ func (*healthCommand) spec() spec {
 
 It exits with 0 if all maps are served and a failover is possible, with 1 if
 they are only served, and with 3 otherwise. If --monitor names a node, 0 also
-requires that node to be healthy.`,
+requires that node to be healthy.
 
+The container image passes --prefer-proxy. If a proxy listens there and no
+cluster secret is set, it exits with 0 if that proxy serves, and otherwise 3.`,
+
+		flags:       c.flags,
+		check:       c.check,
 		route:       toLocalNode,
 		failureCode: problem.ExitUnavailable,
 	}
 }
 
+func (c *healthCommand) flags(f *pflag.FlagSet) {
+	f.StringVar(&c.proxy, "prefer-proxy", "", "ask the proxy at `HOST:PORT`, if there is one")
+}
+
+func (c *healthCommand) check(line commandLine) error {
+	switch {
+	case !line.changed["prefer-proxy"]:
+		return nil
+	case line.json:
+		return errors.New("--prefer-proxy has no JSON output: omit -o json")
+	}
+	return protocol.CheckAddress(c.proxy)
+}
+
 // run exits with 0 if all maps are served and failover is possible, 1 if they are only served, and 3 otherwise.
 // Scripts interpret 1 as "served", so no client error may use that code.
-func (*healthCommand) run(ctx context.Context, s session) error {
+func (c *healthCommand) run(ctx context.Context, s session) error {
 	// All requests share one timeout, so that a supervisor can bound the duration of the check.
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
+
+	// A container with the secret runs a server, even if it shares its network with a proxy.
+	if c.proxy != "" && s.secretFile == "" {
+		err := admin.CheckProxy(ctx, new(net.Dialer).DialContext, c.proxy)
+		if err == nil {
+			_, err = fmt.Fprintln(s.Stdout, "the proxy is serving")
+		}
+		if !errors.Is(err, syscall.ECONNREFUSED) {
+			return err
+		}
+	}
 
 	// Run them concurrently. Each spends a second on every unresponsive address, so sequential requests could time out
 	// although the cluster is serving.

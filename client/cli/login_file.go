@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -34,6 +35,8 @@ type loginWriter struct {
 	existing fs.FileInfo // the user's existing login file at that name, or nil
 	temp     *os.File    // nil once it must be preserved
 	stdout   io.Writer   // if not nil, it receives the login and no file is written
+
+	proxyChanged bool // the user exists, but its local password and port are new
 }
 
 // loginRequest describes the login file to write.
@@ -67,6 +70,10 @@ func prepareLoginFile(ctx context.Context, s session, req loginRequest) (*loginW
 	if req.toStdout {
 		w.stdout = s.Stdout
 	} else if err := checkExistingLogin(ctx, s, w, req); err != nil {
+		return nil, err
+	}
+
+	if err := w.chooseLocalProxy(ctx, s); err != nil {
 		return nil, err
 	}
 
@@ -131,7 +138,7 @@ func checkCA(f *secure.LoginFile, status wire.Cluster) error {
 }
 
 // checkExistingLogin inspects any existing file at the target path, which is replaced only if it is a valid login for
-// the same user and cluster. Its password and map are copied into w, because the cluster stores neither.
+// the same user and cluster. Its password, map and proxy settings are copied into w, because the cluster stores none.
 func checkExistingLogin(ctx context.Context, s session, w *loginWriter, req loginRequest) error {
 	if _, err := os.Lstat(w.name); errors.Is(err, fs.ErrNotExist) {
 		return checkUserIsNew(ctx, s, req)
@@ -160,6 +167,7 @@ func checkExistingLogin(ctx context.Context, s session, w *loginWriter, req logi
 	w.name = name
 	w.existing = info
 	w.login.Password = existing.Password
+	w.login.Proxy = existing.Proxy
 	w.login.Map = cmp.Or(w.login.Map, existing.Map)
 
 	err = tryLogin(ctx, s, &w.login)
@@ -235,6 +243,8 @@ func (w *loginWriter) overwrite(text []byte) error {
 	return w.temp.Sync()
 }
 
+var errPasswordLost = errors.New("the password could not be stored")
+
 // finish writes the password and moves the file into place. An empty password keeps the existing one.
 func (w *loginWriter) finish(password string) error {
 	w.login.Password = cmp.Or(password, w.login.Password)
@@ -242,13 +252,19 @@ func (w *loginWriter) finish(password string) error {
 		return userExistsError(w.login.User, w.name)
 	}
 	if w.stdout != nil {
-		_, err := w.stdout.Write(w.login.Text())
-		return err
+		// A broken pipe must not kill the process before it can roll back.
+		sigpipe := make(chan os.Signal, 1)
+		signal.Notify(sigpipe, syscall.SIGPIPE)
+		defer signal.Stop(sigpipe)
+
+		if _, err := w.stdout.Write(w.login.Text()); err != nil {
+			return fmt.Errorf("%w: %w", errPasswordLost, err)
+		}
+		return nil
 	}
 
 	if err := w.overwrite(w.login.Text()); err != nil {
-		return fmt.Errorf("%s was changed, but its password could not be stored: use understudy user rotate: %w",
-			w.login.User, err)
+		return fmt.Errorf("%w: %w", errPasswordLost, err)
 	}
 	temp := w.temp.Name()
 	closeErr := w.temp.Close()
@@ -301,6 +317,11 @@ func describeLoginFile(s session, w *loginWriter, isRotation bool) {
 		s.notify("with this file, the CLI and the Go library use map " + f.Map)
 	case isRotation && w.existing == nil:
 		s.notify(`this file selects no map: if the previous one has a line map="NAME", copy it`)
+	}
+
+	if w.proxyChanged {
+		s.notify("found no local password and port to keep, so new proxies will get another REDIS_URL than existing ones: " +
+			"to avoid that, put the previous values in this file's #local-proxy line")
 	}
 
 	if len(f.Nodes) < 2 {

@@ -178,6 +178,12 @@ func TestLoginFile_IsWrittenAndRotated(t *testing.T) {
 	login := written(second, "user", "rotate", "shop", "-o", "json")
 	require.Equal(t, os.FileMode(0o640), mode(), "the application's group can still read it")
 	require.Equal(t, "orders", login.Map)
+	require.NotZero(t, login.Proxy)
+	require.Equal(t, want.Proxy, login.Proxy)
+	for target, isLost := range map[string]bool{file: false, "-": true, filepath.Join(t.TempDir(), "new"): true} {
+		got := f.run(t, "user", "rotate", "shop", "--secret-file", secret, "--write-login", target)
+		require.Equal(t, isLost, strings.Contains(got.stderr, "another REDIS_URL"), target)
+	}
 
 	login.Password = foreign
 	require.NoError(t, os.WriteFile(file, login.Text(), 0o600))

@@ -25,6 +25,7 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/archive"
 	"understudy.example/client/internal/show"
+	"understudy.example/client/migrate"
 	"understudy.example/client/program"
 	"understudy.example/client/setup"
 	"understudy.example/pkg/problem"
@@ -95,8 +96,8 @@ func (p Process) Run(ctx context.Context) int {
 // notify prints a message to standard error, separate from the result.
 func (p Process) notify(notice string) { fmt.Fprintln(p.Stderr, p.name()+": "+notice) }
 
-// printError prints err with tokens redacted, since some errors quote the command line.
-func (p Process) printError(err error) { p.notify(setup.RedactTokens(err.Error())) }
+// printError prints err with tokens and passwords redacted, since some errors quote the command line.
+func (p Process) printError(err error) { p.notify(redactRedisURLs(setup.RedactTokens(err.Error()))) }
 
 // warningLog returns a logger that prints only warnings and errors, formatted like the client's messages.
 func (p Process) warningLog() zerolog.Logger {
@@ -129,7 +130,7 @@ func (s spec) exitCode(err error) int {
 	if _, ok := errors.AsType[usageError](err); ok {
 		return problem.ExitUsage
 	}
-	if _, ok := errors.AsType[*admin.UnreachableError](err); ok {
+	if _, ok := errors.AsType[*admin.UnreachableError](err); ok || errors.Is(err, migrate.ErrUnavailable) {
 		return problem.ExitUnavailable
 	}
 	if errors.Is(err, archive.ErrNotPruned) {

@@ -29,6 +29,7 @@ type proxyCommand struct {
 	memory       int64 // bytes
 	ignoreDBMaps bool
 	mapName      string
+	install      bool
 
 	shutdownDelay time.Duration
 }
@@ -41,20 +42,26 @@ func (c *proxyCommand) spec() spec {
 		long: `
 
 For them, a failover is a short pause. They need no TLS, address list or
-retries. Whoever has the local password has the login's access to keys.`,
-		example: `
-  understudy proxy --login shop.login`,
+retries. Whoever has the local password has the login's access to keys.
 
-		mapName:     &c.mapName,
-		flags:       c.flags,
-		unusedFlags: "output",
-		check:       c.check,
-		route:       toAny,
-		timeout:     reroute.DefaultRequestTimeout,
+With --install, it starts a systemd service with the given flags and prints
+REDIS_URL, which is the same on all hosts with that login file. A rerun keeps
+the service's password, port and other flags.`,
+		example: `
+  understudy proxy --install --login shop.login`,
+
+		mapName:      &c.mapName,
+		flags:        c.flags,
+		unusedFlags:  "output",
+		check:        c.check,
+		route:        toAny,
+		timeout:      reroute.DefaultRequestTimeout,
+		printsSecret: c.install,
 	}
 }
 
 func (c *proxyCommand) flags(f *pflag.FlagSet) {
+	f.BoolVar(&c.install, "install", false, "run it as a service, and print REDIS_URL")
 	f.StringArrayVar(&c.settings.Listen, "listen", nil, "`IP:PORT` or socket path; repeatable ("+proxy.DefaultAddress+")")
 	f.Lookup("listen").Annotations = map[string][]string{repeatable: nil}
 	f.StringVar(&c.settings.PasswordFile, "local-password-file", "", "`FILE` with the callers' password")
@@ -79,6 +86,11 @@ func (c *proxyCommand) check(line commandLine) error {
 		}
 	}
 
+	if c.install {
+		if err := c.checkInstall(line); err != nil {
+			return err
+		}
+	}
 	if c.shutdownDelay < 0 {
 		return errors.New("--shutdown-delay must not be negative")
 	}
@@ -93,6 +105,10 @@ func (c *proxyCommand) check(line commandLine) error {
 
 // run serves the client APIs to local programs until interrupted.
 func (c *proxyCommand) run(ctx context.Context, s session) error {
+	if c.install {
+		return c.runInstall(ctx, s)
+	}
+
 	// On a cluster's machine, the secret is loaded without any flag.
 	if s.login.UsesTLS() && s.loginFile == "" {
 		return usageError("the proxy needs a login file, and never uses the cluster secret: pass --login FILE, " +
@@ -118,6 +134,9 @@ func (c *proxyCommand) run(ctx context.Context, s session) error {
 	}
 	settings := c.settings
 	settings.LoginFile = s.loginFile
+	if file := s.login.File(); file != nil {
+		settings.InitialPassword = file.Proxy.Password
+	}
 	settings.Log = log
 	if len(inherited) > 0 { // Otherwise the variable may belong to another service that started this process.
 		// A unit cannot pass --local-password-file instead, which would rule out a Unix socket and --no-password.

@@ -7,10 +7,14 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/pflag"
 
+	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"
 )
@@ -23,6 +27,7 @@ type userAddCommand struct {
 	grantFlags
 	credentials     credentialFlags
 	newPasswordFile string
+	createMap       bool
 }
 
 func (c *userAddCommand) spec() spec {
@@ -40,7 +45,7 @@ if --new-password-file has another password. Generate that file with:
 
   ` + passwordCommand("NAME"),
 		example: `
-  understudy user add shop --can write --write-login shop.login`,
+  understudy user add shop --can write --map shop --create-map --write-login shop.login`,
 
 		minArgs:      1,
 		flags:        c.flags,
@@ -53,12 +58,15 @@ if --new-password-file has another password. Generate that file with:
 func (c *userAddCommand) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.mapName, "map", "", "grant it for the map `NAME` only")
 	f.StringVar(&c.newPasswordFile, "new-password-file", "", "use the generated password in `FILE`")
+	f.BoolVar(&c.createMap, "create-map", false, "create the map of --map unless it exists")
 	c.registerPermission(f)
 	c.credentials.register(f)
 }
 
 func (c *userAddCommand) check(line commandLine) error {
 	switch {
+	case c.createMap && !line.changed["map"]:
+		return errors.New("--create-map requires --map NAME")
 	case line.changed["new-password-file"] && c.newPasswordFile == "":
 		return errors.New("--new-password-file requires a file name")
 	case c.newPasswordFile != "" && c.credentials.certDir != "":
@@ -88,6 +96,7 @@ func (c *userAddCommand) run(ctx context.Context, s session) error {
 		outcome:     "now has " + user.Grant().String(),
 		body:        body,
 		credentials: c.credentials,
+		createMap:   c.createMap,
 		isAdd:       true,
 		mapName:     c.mapName,
 		password:    password,
@@ -126,4 +135,52 @@ func (c *userAddCommand) readNewPassword(ctx context.Context, s session) (string
 // passwordCommand returns a shell command that prints a valid password for user.
 func passwordCommand(user string) string {
 	return `echo "` + user + `.$(openssl rand -base64 32 | tr +/ -_ | tr -d =)"`
+}
+
+// ensureMap creates a map unless it exists, and reports whether it did.
+func ensureMap(ctx context.Context, s session, name string) (created bool, err error) {
+	if _, err := s.monitors.Map(ctx, name); problem.CodeOf(err) != problem.NoSuchMap {
+		return false, err
+	}
+
+	_, err = admin.Send[wire.MapResponse](ctx, s.monitors, http.MethodPost, wire.PathMaps, wire.MapRequest{Name: name})
+	if err != nil {
+		return false, err
+	}
+	s.notify("created map " + name)
+	return true, nil
+}
+
+// rollBackMap deletes a map that this command created, even after Ctrl-C. It keeps a map that has a user, because a request
+// that failed may still have been applied, and a concurrent command may have succeeded.
+func rollBackMap(ctx context.Context, s session, name string) {
+	ctx = context.WithoutCancel(ctx) // Each request has a timeout.
+
+	users, err := s.monitors.Users(ctx)
+	for _, user := range users.Users {
+		if slices.ContainsFunc(user.Grants, func(g protocol.GrantStatus) bool { return g.Map == name && !g.Deleted }) {
+			err = fmt.Errorf("user %s has a grant for it", user.Name)
+		}
+	}
+	if err == nil {
+		path := itemPath(wire.PathMaps, name) + "?yes=" + name
+		_, err = admin.Send[wire.MapResponse](ctx, s.monitors, http.MethodDelete, path, nil)
+	}
+
+	if err != nil {
+		s.notify(fmt.Sprintf("map %s was not rolled back, and a rerun will use it: %v", name, err))
+		return
+	}
+	s.notify("rolled back map " + name)
+}
+
+// rollBackUser removes a user that this command created, but whose login it could not write. It returns the error to report.
+func rollBackUser(ctx context.Context, s session, name string, cause error) error {
+	ctx = context.WithoutCancel(ctx) // The request has a timeout.
+
+	_, err := admin.Send[wire.UserResponse](ctx, s.monitors, http.MethodDelete, itemPath(wire.PathUsers, name), nil)
+	if err != nil {
+		return fmt.Errorf("%w; the rollback failed (%w): run understudy user remove %s", cause, err, name)
+	}
+	return fmt.Errorf("%w; rolled back user %s", cause, name)
 }

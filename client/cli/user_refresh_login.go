@@ -18,8 +18,8 @@ func (c *userRefreshLoginCommand) spec() spec {
 		short: "Update the addresses and certificates in a login file",
 		long: `
 
-The file keeps its user, password and map, and the user is not changed. Run it
-on a cluster machine, or with credentials that can read all maps.`,
+The file keeps its user, passwords, port and map. The user is not changed. Run
+it on a cluster machine, or with credentials that can read all maps.`,
 
 		minArgs:     1,
 		name:        &c.file,

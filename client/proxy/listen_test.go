@@ -241,3 +241,11 @@ func TestListen_ChecksInheritedSockets(t *testing.T) {
 	_, err := Listen(t.Context(), Settings{}, []net.Listener{unix})
 	require.ErrorContains(t, err, "SocketMode=0660")
 }
+
+func TestListen_UsesInitialPasswordOnlyOnce(t *testing.T) {
+	s := Settings{Listen: []string{"127.0.0.1:0"}, LoginFile: filepath.Join(t.TempDir(), "login")}
+	for _, password := range []string{"the-first-password", "the-second-password"} {
+		s.InitialPassword = password
+		require.Equal(t, "the-first-password", mustListen(t, s).Clients[0].Password)
+	}
+}

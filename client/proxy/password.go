@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -100,10 +101,11 @@ func (s Settings) trustsOwner(info fs.FileInfo) bool {
 
 func fileOwner(info fs.FileInfo) int { return int(info.Sys().(*syscall.Stat_t).Uid) }
 
-// createPassword stores a random password in a new file with mode 0600, and returns the file's password. That is another
+// createPassword stores the initial password in a new file with mode 0600, and returns the file's password. That is another
 // one if a second proxy created the file first.
 func (s Settings) createPassword(name string) (string, error) {
-	if err := writeNewFile(name, rand.Text()+"\n"); err != nil && !errors.Is(err, fs.ErrExist) {
+	initial := cmp.Or(s.InitialPassword, rand.Text())
+	if err := writeNewFile(name, initial+"\n"); err != nil && !errors.Is(err, fs.ErrExist) {
 		return "", fmt.Errorf("create %s: %w; choose another file with --local-password-file", name, err)
 	}
 

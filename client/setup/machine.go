@@ -19,7 +19,7 @@ type Machine interface {
 	Root() string
 	IsRoot() bool
 	Hostname() (string, error)
-	// Run runs systemctl, journalctl or understudy-monitor and returns its output.
+	// Run runs systemctl, journalctl, chgrp or understudy-monitor and returns its output.
 	Run(ctx context.Context, program string, args ...string) (string, error)
 
 	// Networks returns the machine's addresses that other machines may be able to reach, with their prefix lengths.

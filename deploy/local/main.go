@@ -11,8 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -35,9 +33,6 @@ func main() {
 // launch builds the binaries and execs the launcher. It returns only on error.
 func launch() error {
 	programs := []string{"./deploy/local/launcher", "./monitor", "./appnode", "./client"}
-	if wantsMemory(os.Args[1:]) {
-		programs = []string{"./deploy/local/memory"}
-	}
 
 	notice := time.AfterFunc(noticeDelay, func() {
 		fmt.Fprintln(os.Stderr, "compiling: the first start takes a minute or two")
@@ -56,14 +51,4 @@ func launch() error {
 		return fmt.Errorf("start the launcher: %w", err)
 	}
 	return nil
-}
-
-// wantsMemory reports whether args contains the -memory flag, in which case only deploy/local/memory is compiled and
-// run. That is a separate binary because linking it into this one would delay the first output by a minute with a cold
-// build cache.
-func wantsMemory(args []string) bool {
-	return slices.ContainsFunc(args, func(arg string) bool {
-		name, _, _ := strings.Cut(arg, "=")
-		return name == "-memory" || name == "--memory"
-	})
 }

@@ -142,6 +142,13 @@ func (p *Progress) ShowVerified(done, total int64) {
 	}
 }
 
+// ShowText is like Show, for any line of text.
+func (p *Progress) ShowText(text string) {
+	if p.beginUpdate() {
+		fmt.Fprint(p.tty, clearLine, oneLine(text))
+	}
+}
+
 // beginUpdate reports whether the line is due for an update, and if so starts the next interval.
 func (p *Progress) beginUpdate() bool {
 	if p.tty == nil || time.Since(p.lastShown) < progressInterval {

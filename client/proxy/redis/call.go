@@ -113,15 +113,23 @@ func (c *call) holdAll(texts iter.Seq[string]) (held []string) {
 
 // checkElement raises a [failure] if the parts of an element together do not fit a page.
 func checkElement(parts ...string) {
-	const lengthBytes = 3 // separates each part from the next
-
-	size := lengthBytes * (len(parts) - 1)
+	size := 0
 	for _, part := range parts {
 		size += len(part)
 	}
-	if size > collection.MaxElement {
-		raise(failuref(codeLimit, "element is too large: %d bytes, limit %d", size, collection.MaxElement))
+	if err := CheckElementSize(len(parts), size); err != nil {
+		raise(replyForError(err))
 	}
+}
+
+// CheckElementSize returns an error if a collection cannot store an element of that many parts and bytes in total.
+func CheckElementSize(parts, bytes int) error {
+	const lengthBytes = 3 // separates each part from the next
+
+	if size := bytes + lengthBytes*(parts-1); size > collection.MaxElement {
+		return failuref(codeLimit, "element is too large: %d bytes, limit %d", size, collection.MaxElement)
+	}
+	return nil
 }
 
 // The remaining functions parse arguments, and raise Redis's errors.

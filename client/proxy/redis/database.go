@@ -64,6 +64,12 @@ func (d database) checkName(name string) reply {
 	return nil
 }
 
+// CheckName returns an error if the database with that number cannot have a key with that name.
+func CheckName(number int, name string) error {
+	err, _ := database(number).checkName(name).(error)
+	return err
+}
+
 // keysOf returns the keys that store the names, or a [failure] if one is invalid. It may return names itself.
 func (d database) keysOf(names []string) ([]string, reply) {
 	for _, name := range names {
@@ -130,7 +136,8 @@ func (s *Server) checkLegacyMap(ctx context.Context, d database) error {
 	}
 	if hasKeys {
 		return failuref(codeUnavailable, "the map %s has keys, but no longer stores database %d: "+
-			"move them and run understudy map delete %[1]s, or start the proxy with --ignore-db-maps", name, d)
+			"start the proxy with --ignore-db-maps, move them with understudy redis copy (see docs/redis.md), "+
+			"and run understudy map delete %[1]s", name, d)
 	}
 
 	s.legacyChecks[d].Store(new(time.Now()))

@@ -37,6 +37,13 @@ const unsupportedSubcommands = `
 // unknownName stands for the commands that Redis does not have either, in metrics and logs.
 const unknownName = "unknown"
 
+// Supports reports whether the proxy executes a command, named as in Redis's statistics: "get" or "client|list".
+func Supports(name string) bool {
+	parent, _, _ := strings.Cut(name, "|")
+	cmd := indexCommands()[parent]
+	return cmd != nil && cmd.support == supported && !slices.Contains(strings.Fields(unsupportedSubcommands), name)
+}
+
 // rejectCommand returns the reply to a command that is not supported. It keeps Redis's wording, which clients look for to
 // fall back to older commands.
 func rejectCommand(cmd *command, name string) reply {

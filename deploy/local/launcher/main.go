@@ -120,12 +120,20 @@ func runCluster(ctx context.Context, s settings, opts cluster.Options, stdout io
 	return nil
 }
 
+// proxyMap is the proxy's map, because the map default has the sample's read-only keys and cannot be flushed. The
+// suggested command creates it: a second map has its own primary, which would obscure a first failover.
+const proxyMap = "redis"
+
 // startProxy starts a local proxy on the port below the first monitor's. That leaves the proxy's default port to one that
 // the user starts.
 func startProxy(ctx context.Context, c *cluster.Cluster, monitorPort int) (cluster.Proxy, error) {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	return c.StartProxy(ctx, cluster.ProxyOptions{Name: "proxy", Port: max(0, monitorPort-1)})
+	return c.StartProxy(ctx, cluster.ProxyOptions{
+		Name:  "proxy",
+		Port:  max(0, monitorPort-1),
+		Flags: []string{"--map", proxyMap},
+	})
 }
 
 // maxConcurrentCreates limits concurrent map creation.

@@ -36,6 +36,7 @@ func TestContainers_SurviveFaultsAndUpgrade(t *testing.T) {
 	c.awaitHealthy()
 	c.use()
 	c.checkSecurity()
+	c.useProxy()
 	c.recreate(c.primary())
 	c.loseMonitor()
 	c.losePrimary() // the new monitor must discover the new node
@@ -69,6 +70,26 @@ func (c *composeCluster) use() {
 	entry, err := client.Get(c.t.Context(), "name")
 	require.NoError(c.t, err)
 	require.Equal(c.t, "Ada", string(entry.Value))
+}
+
+// useProxy adds the proxy, which must be healthy exactly while it can read its map, and then removes it.
+func (c *composeCluster) useProxy() {
+	const awaitProxy = "timeout 60 sh -c 'until podman healthcheck run understudy-proxy; do sleep 1; done'"
+
+	c.runDocBlock("Add a proxy")
+	c.sh(awaitProxy)
+	password := c.sh("sed -n 's/^#local-proxy.*password=//p' logins/app.login")
+	require.Equal(c.t, "1", c.sh("curl -fsS -m 15 -u app:"+password+" -X POST 'http://127.0.0.1:7379/v1/kv/n?increment=1'"))
+
+	standby := container(other(c.primary()))
+	c.sh("podman stop " + standby)
+	c.sh(awaitProxy)
+	c.sh("podman start " + standby)
+	c.awaitHealthy()
+
+	c.sh("podman exec understudy-m1 understudy map delete app --yes app")
+	c.sh("timeout 60 sh -c 'while podman healthcheck run understudy-proxy; do sleep 1; done'")
+	c.sh("podman rm -f understudy-proxy; podman exec understudy-m1 understudy user remove app")
 }
 
 // awaitHealthy runs each container's health check until it passes. Podman does not run health checks without systemd.

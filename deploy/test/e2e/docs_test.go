@@ -141,7 +141,7 @@ func TestCurlRecipes_AreBoundedAndSafeToRetry(t *testing.T) {
 	timeout, write := regexp.MustCompile(` (-m|--max-time) [1-9]`), regexp.MustCompile(` -[XdT] `)
 	guides, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
 	require.NoError(t, err)
-	files := []string{"README.md", "pkg/understudy/examples/README.md", "deploy/local/memory/main.go"}
+	files := []string{"README.md", "pkg/understudy/examples/README.md"}
 	for _, guide := range guides {
 		files = append(files, "docs/"+filepath.Base(guide))
 	}

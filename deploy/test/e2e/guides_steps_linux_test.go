@@ -14,6 +14,9 @@ var guideSteps = slices.Concat(setUpSteps, dataSteps, programSteps, maintenanceS
 var setUpSteps = []guideStep{
 	{page: "README.md", contains: "understudy init", on: "m1, app1 app2, app1"},
 	{page: "README.md", contains: "user add"},
+	{page: "docs/proxy.md", contains: "user add"},
+	{do: "understudy user remove shop && understudy map delete shop --yes shop && rm shop.login"},
+	{page: "docs/security.md", contains: "user add shop"},
 	{do: `cp shop.login "$shared"`},
 	{do: `cp "$shared/shop.login" .`, on: "fourth"},
 	{do: "understudy put name Ada --login shop.login", on: "fourth"},
@@ -40,7 +43,6 @@ var dataSteps = []guideStep{
 	{page: "docs/concepts.md", contains: "min-replicas"},
 	{do: "understudy config set min-replicas=1"},
 
-	{page: "docs/security.md", contains: "user add shop"},
 	{page: "docs/security.md", contains: "user refresh-login"},
 	{page: "docs/security.md", contains: "user grant"},
 	{do: "understudy user grant shop --can write --all-maps && understudy user revoke shop --map default"},

@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +13,7 @@ import (
 
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/secure"
 )
 
 // The proxy prints what its guide shows, and the guides' clients work through it, also after the primary is killed.
@@ -28,7 +28,8 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 
 	address := freeAddress(t)
 	localize := strings.NewReplacer(proxy.DefaultAddress, address).Replace
-	blocks := anyBlock.FindAllStringSubmatch(localize(document(t, "docs/proxy.md")), 2)
+	_, section, _ := strings.Cut(document(t, "docs/proxy.md"), "## Run it by hand")
+	blocks := anyBlock.FindAllStringSubmatch(localize(section), 2)
 	commandLine, wantOutput, _ := strings.Cut(blocks[0][2], "\n")
 	shellClients, pythonClient := blocks[1][2], localize(clientGuideBlock(t, "import http.client"))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "example.py"), []byte(pythonClient), 0o600))
@@ -64,15 +65,14 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 	t.Run("README", func(t *testing.T) {
 		requireProgram(t, "redis-cli")
 		readme := document(t, "README.md")
-		require.Contains(t, readme, strings.TrimPrefix(commandLine, "$ ")+"\n")
-
 		all := anyBlock.FindAllStringSubmatch(readme, -1)
 		i := slices.IndexFunc(all, func(block []string) bool { return strings.Contains(block[2], "redis-cli") })
 		require.GreaterOrEqual(t, i, 0, "the README has no block with redis-cli")
 
-		_, port, err := net.SplitHostPort(address)
+		login, err := secure.ReadLoginFile(filepath.Join(dir, "shop.login"))
 		require.NoError(t, err)
-		require.Equal(t, "OK\n", runScript(t, dir, strings.Replace(all[i][2], "-p 7379", "-p "+port, 1)))
+		variable := "REDIS_URL=redis://:" + login.Proxy.Password + "@" + address + "\n"
+		require.Regexp(t, "(?m)^OK$", runScript(t, dir, variable+all[i][2]))
 	})
 
 	require.NoError(t, cmd.Process.Signal(os.Interrupt))

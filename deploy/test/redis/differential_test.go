@@ -129,7 +129,7 @@ func startServers(t *testing.T) servers {
 	return servers{proxy: startProxy(t, c, "--map", "shop").Address, redis: startRedis(t)}
 }
 
-func startRedis(t *testing.T) (address string) {
+func startRedis(t *testing.T, flags ...string) (address string) {
 	addresses, err := cluster.FreeAddresses(t.Context(), 1)
 	require.NoError(t, err)
 	host, port, err := net.SplitHostPort(addresses[0])
@@ -140,6 +140,7 @@ func startRedis(t *testing.T) (address string) {
 	// Timeouts must expire promptly, and long elements must not change the order of a collection or the steps of a scan.
 	server.Args = append(server.Args, "--hz", "500", "--stream-node-max-bytes", "0",
 		"--hash-max-listpack-value", "8192", "--set-max-listpack-value", "8192", "--zset-max-listpack-value", "8192")
+	server.Args = append(server.Args, flags...)
 	server.Dir = t.TempDir()
 	log, err := server.StdoutPipe()
 	require.NoError(t, err)

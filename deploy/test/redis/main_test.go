@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"os/exec"
+	"sync"
 	"testing"
 	"time"
 
@@ -41,10 +42,12 @@ func requireProgram(t *testing.T, name string) {
 	}
 }
 
+var buildOnce = sync.OnceValues(func() (cluster.Binaries, error) { return cluster.Build(context.Background()) })
+
 // startCluster starts a monitor and a node, and waits until they serve.
 func startCluster(t *testing.T, secure bool) *cluster.Cluster {
 	t.Helper()
-	binaries, err := cluster.Build(t.Context())
+	binaries, err := buildOnce()
 	require.NoError(t, err)
 
 	c, err := cluster.Start(t.Context(), cluster.Options{Binaries: binaries, Nodes: 1, Monitors: 1, Dir: t.TempDir(), Secure: secure})

@@ -29,7 +29,7 @@ func ForEndpoint(e *endpoint.Endpoint, o endpoint.Options, service kv.Service) e
 
 // Listener wraps ln, which may be nil, so that an in-memory cluster started on it also serves the etcd API.
 func Listener(ln net.Listener) endpoint.EtcdListener {
-	return endpoint.EtcdListener{Listener: ln, New: ForEndpoint, Conn: ConnFromContext}
+	return endpoint.EtcdListener{Listener: ln, New: ForEndpoint}
 }
 
 // RedirectLog routes package grpc's errors from stderr to the standard logger, which package daemon makes non-blocking.

@@ -29,6 +29,7 @@ func TestParseLoginFile_RequiresCompleteValidFile(t *testing.T) {
 	f.Nodes, f.VIP = []string{"10.0.0.1:80"}, "10.0.0.100:80"
 	require.NotContains(t, string(f.Text()), "\nmap=")
 	f.Map = "orders"
+	f.Proxy = LocalProxy{Port: 7379, Password: "the-local-password"}
 	text := f.Text()
 	got, err := ParseLoginFile(text)
 	require.NoError(t, err)
@@ -47,6 +48,8 @@ func TestParseLoginFile_RequiresCompleteValidFile(t *testing.T) {
 	for _, c := range []struct{ old, new, wantText string }{
 		{"\nnodes=", "\nnode=", "line 8 has an unknown or repeated name"},
 		{"\nnodes=", "\nmonitors=", "line 8 has an unknown or repeated name"},
+		{"port=7379", "port=73790", "#local-proxy"},
+		{"the-local-password", "short", "#local-proxy"},
 		{`password="`, `password=`, "line 6 is not of the form"},
 		{`user="shop"`, `user="ann"`, "missing or invalid password"},
 		{`map="orders"`, `map="$(id)"`, "invalid map name"},

@@ -79,8 +79,6 @@ type Cluster struct {
 	endpoint    *endpoint.Endpoint // serves the same client APIs as a real monitor or node
 	group       *daemon.Group
 	changed     wake.Signal // signaled on map creation, map deletion and failover
-	// grpcConn returns the connection that carries a gRPC call. It is nil if the etcd API is disabled.
-	grpcConn func(context.Context) net.Conn
 
 	mu      sync.Mutex // guards the fields below
 	maps    map[protocol.MapID]*namedMap
@@ -93,13 +91,13 @@ type Cluster struct {
 // Start starts an empty cluster, for callers without a [testing.TB]. It serves the Go client and the HTTP API on ln, or
 // on an in-memory network if ln is nil. The caller must call [Cluster.Close].
 func Start(ln net.Listener) *Cluster {
-	// Our own binaries inject the etcd API, so that importing this package adds no dependency on gRPC.
+	// Our own tests inject the etcd API, so that importing this package adds no dependency on gRPC.
 	etcd, servesEtcd := ln.(endpoint.EtcdListener)
 	if servesEtcd {
 		ln = etcd.Listener
 	}
 
-	c := &Cluster{id: rand.Text(), epoch: 1, maps: map[protocol.MapID]*namedMap{}, grpcConn: etcd.Conn}
+	c := &Cluster{id: rand.Text(), epoch: 1, maps: map[protocol.MapID]*namedMap{}}
 	c.addMap(protocol.DefaultMapName)
 	if ln == nil {
 		c.network = memnet.New(1)

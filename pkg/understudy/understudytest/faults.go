@@ -43,7 +43,7 @@ func (c *Cluster) Failover() {
 func (c *Cluster) Hang() { c.setFaults(func(f *faults) { f.hung = true }) }
 
 // LoseResponse makes the cluster apply the next write and then close the connection without responding. The Go client
-// retries the write and receives the deduplicated response. HTTP and etcd clients see a broken connection.
+// retries the write and receives the deduplicated response. HTTP clients see a broken connection.
 func (c *Cluster) LoseResponse() { c.setFaults(func(f *faults) { f.loseResponse = true }) }
 
 // HangAfterWrite makes the cluster apply the next write and then hang, as with [Cluster.Hang], without responding. The
@@ -79,21 +79,10 @@ func (c *Cluster) afterWrite(ctx context.Context) error {
 	if !f.loseResponse && !f.hangAfterWrite {
 		return nil
 	}
-	if f.loseResponse {
-		c.breakConnection(ctx)
+	if conn := web.ConnFromContext(ctx); f.loseResponse && conn != nil {
+		_ = conn.Close() // The client may have closed it already.
 	}
 	f.hung = f.hangAfterWrite
 	f.loseResponse, f.hangAfterWrite = false, false
 	return problem.Errorf(problem.OutcomeUnknown, "in-memory cluster is simulating a lost response")
-}
-
-// breakConnection closes the connection that carries the request associated with ctx.
-func (c *Cluster) breakConnection(ctx context.Context) {
-	conn := web.ConnFromContext(ctx)
-	if conn == nil && c.grpcConn != nil {
-		conn = c.grpcConn(ctx)
-	}
-	if conn != nil {
-		_ = conn.Close() // The client may have closed it already.
-	}
 }

@@ -137,7 +137,8 @@ func (f *fixture) serve(t *testing.T, dir string, command []string) string {
 	_, port, err := net.SplitHostPort(address)
 	require.NoError(t, err)
 
-	script := f.guideBlocks(t, "export REDIS_URL") + `exec "$@"`
+	exports := f.guideBlocks(t, "export REDIS_URL")
+	script := strings.Replace(exports, "=PASSWORD", "=$(cat shop.login.local-password)", 1) + `exec "$@"`
 	cmd := groupCommand(t, dir, append([]string{"sh", "-ec", script, "sh"}, command...))
 	cmd.Env = append(os.Environ(), "PORT="+port, "SESSION_SECRET=test")
 	startGroup(t, cmd)

@@ -51,7 +51,7 @@ func TestLibraries_SurviveFailovers(t *testing.T) {
 	}
 	if url, ok := urls["django"]; ok {
 		t.Run("django/cache", func(t *testing.T) {
-			require.NoError(t, expect(nil, url+"/check_cache", "ok"))
+			require.NoError(t, expect(nil, url+"/check_cache", "kept"))
 		})
 	}
 }

@@ -85,16 +85,16 @@ def check_cache(request):
     db1.delete_many(["d", "missing"])
     assert sorted(db1.keys("*")) == ["a", "b"]
 
-    # Clearing affects only its own map, and is rejected for the map "default".
+    # Clearing affects only its own database. A cluster rejects it for database 0 of the map "default".
     cache.set("kept", True)
     db1.clear()
     assert db1.keys("*") == []
+    assert cache.get("kept")
     try:
         cache.clear()
     except redis.ResponseError:
         pass
-    assert cache.get("kept")
-    return HttpResponse("ok")
+    return HttpResponse("kept" if cache.get("kept") else "cleared")
 
 
 urlpatterns = [path(view.__name__, view) for view in (login, visit, logout, increment, locked, check_cache)]

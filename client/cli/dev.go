@@ -1,0 +1,100 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/rs/zerolog"
+	"github.com/spf13/pflag"
+
+	"understudy.example/client/dev"
+	"understudy.example/client/proxy"
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/understudy/understudytest"
+)
+
+// devCommand implements dev.
+type devCommand struct {
+	listen []string
+	maps   []string
+}
+
+func (c *devCommand) spec() spec {
+	return spec{
+		use:   "dev",
+		short: "Serve an empty in-memory store, for development and tests",
+		long: `
+
+It serves Redis, HTTP and etcd clients as the proxy does, but has no password
+and keeps nothing when it stops.`,
+		example: `
+  understudy dev --listen 0.0.0.0:6379 --listen 127.0.0.1:7379`,
+
+		flags:       c.flags,
+		unusedFlags: connectionFlags + " output",
+		route:       noLogin,
+		timeout:     reroute.DefaultRequestTimeout,
+	}
+}
+
+func (c *devCommand) flags(f *pflag.FlagSet) {
+	f.StringArrayVar(&c.listen, "listen", nil, "`IP:PORT` or socket path; repeatable ("+proxy.DefaultAddress+")")
+	f.Lookup("listen").Annotations = map[string][]string{repeatable: nil}
+	f.StringSliceVar(&c.maps, "maps", nil, "`NAMES` of further maps, such as orders,users")
+}
+
+// run serves the store until interrupted.
+func (c *devCommand) run(ctx context.Context, s session) error {
+	stderr, restoreProcess := daemon.PrepareProcess(s.Stderr)
+	defer restoreProcess()
+	log, err := daemon.NewLogger(stderr, "console", zerolog.LevelWarnValue)
+	if err != nil {
+		return err
+	}
+	restoreLogs := daemon.RedirectLogs(log)
+	defer restoreLogs()
+
+	cluster := understudytest.Start(nil)
+	defer cluster.Close()
+	for _, name := range c.maps {
+		if err := cluster.CreateMap(name); err != nil {
+			return usageError("--maps: " + err.Error())
+		}
+	}
+
+	sockets, err := proxy.Listen(ctx, proxy.Settings{Listen: c.listen, Unprotected: true}, nil)
+	if _, ok := errors.AsType[proxy.SettingsError](err); ok {
+		return usageError(err.Error())
+	}
+	if err != nil {
+		return err
+	}
+	defer sockets.Close()
+
+	if len(c.listen) > 0 {
+		s.notify("warning: there is no password, so anyone who can connect can read and delete all keys")
+	}
+	if _, err := fmt.Fprint(s.Stdout, describeDev(sockets)); err != nil {
+		return err
+	}
+
+	return dev.Run(ctx, cluster, sockets, proxy.Options{
+		RequestTimeout: s.timeout,
+		Memory:         proxy.DefaultMemory,
+		OpenFiles:      quota.OpenFiles(),
+		Log:            log,
+	})
+}
+
+func describeDev(sockets *proxy.Sockets) string {
+	text := describeProxy(sockets, protocol.DefaultMapName)
+	if i := slices.IndexFunc(sockets.Clients, func(s proxy.Socket) bool { return !s.IsUnix() }); i >= 0 {
+		text += "CLI:      export UNDERSTUDY_MONITOR=" + sockets.Clients[i].Address + "\n"
+	}
+	return text + "The store is in memory only, and keeps nothing when it stops.\n"
+}

@@ -1,0 +1,66 @@
+package cli
+
+import (
+	"context"
+	"crypto/rand"
+	"hash/crc32"
+	"net/netip"
+	"slices"
+
+	"understudy.example/client/proxy"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+// The range of derived ports lies below those of Redis Sentinel, Kubernetes' node ports and outgoing connections.
+const (
+	firstDerivedPort = 20000
+	derivedPorts     = 6000
+)
+
+// chooseLocalProxy gives the login a local password and port, unless it has kept those of an existing file.
+func (w *loginWriter) chooseLocalProxy(ctx context.Context, s session) error {
+	if w.login.Proxy != (secure.LocalProxy{}) {
+		return nil
+	}
+
+	user := w.login.User
+	w.login.Proxy = secure.LocalProxy{Port: derivedPort(user), Password: rand.Text()}
+	w.proxyChanged = true
+
+	users, err := s.monitors.Users(ctx)
+	if problem.CodeOf(err) == problem.Forbidden { // refresh-login needs only read access.
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	w.login.Proxy.Port = chooseProxyPort(user, users.Users)
+	w.proxyChanged = slices.ContainsFunc(users.Users, func(u wire.UserStatus) bool { return u.Name == user })
+	return nil
+}
+
+// chooseProxyPort returns the default port for a cluster's only user, and otherwise one derived from the name. The cluster
+// does not record ports, and numbering the users would repeat a port after a removal.
+func chooseProxyPort(user string, users []wire.UserStatus) uint16 {
+	taken := map[uint16]bool{}
+	for _, other := range users {
+		if other.Name != user {
+			taken[derivedPort(other.Name)] = true
+		}
+	}
+	if len(taken) == 0 {
+		return netip.MustParseAddrPort(proxy.DefaultAddress).Port()
+	}
+
+	port := derivedPort(user)
+	for taken[port] {
+		port++
+	}
+	return port
+}
+
+func derivedPort(user string) uint16 {
+	return uint16(firstDerivedPort + crc32.ChecksumIEEE([]byte(user))%derivedPorts)
+}

@@ -1,0 +1,80 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestProxyInstall_ForwardsOrRejectsEveryFlag(t *testing.T) {
+	var c proxyCommand
+	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
+	c.flags(flags)
+
+	flags.VisitAll(func(f *pflag.Flag) {
+		changed := map[string]bool{f.Name: true}
+		if f.Name == "install" || f.Name == "listen" || c.checkInstall(commandLine{changed: changed}) != nil {
+			return
+		}
+		value, ok := c.serviceFlags(globalFlags{changed: changed})[f.Name]
+		require.True(t, ok, f.Name)
+		require.NoError(t, f.Value.Set(value), f.Name)
+	})
+}
+
+func TestChooseProxyPort_AvoidsOtherUsers(t *testing.T) {
+	require.EqualValues(t, 7379, chooseProxyPort("shop", nil))
+	require.EqualValues(t, 7379, chooseProxyPort("shop", []wire.UserStatus{{Name: "shop"}}))
+
+	// The first user is then removed. The other two names have the same checksum.
+	second := chooseProxyPort("plumless", []wire.UserStatus{{Name: "shop"}})
+	third := chooseProxyPort("buckeroo", []wire.UserStatus{{Name: "plumless"}})
+	require.Equal(t, derivedPort("buckeroo"), second)
+	require.NotEqual(t, second, third)
+}
+
+func TestUserAdd_RollsBackOnlyItsOwnUnusedMap(t *testing.T) {
+	missing := problem.Errorf(problem.NoSuchMap, "no such map")
+	var grant protocol.GrantStatus
+	grant.Map = "shop"
+	stale := grant // for a deleted map of that name
+	stale.Deleted = true
+
+	for name, c := range map[string]struct {
+		status    any
+		grants    []protocol.GrantStatus
+		isDeleted bool
+	}{
+		"new":      {status: missing, isDeleted: true},
+		"existing": {status: wire.MapStatus{}},
+		"granted":  {status: missing, grants: []protocol.GrantStatus{grant}},
+		"stale":    {status: missing, grants: []protocol.GrantStatus{stale}, isDeleted: true},
+	} {
+		f := newFakeMonitor(t)
+		f.on("GET /v1/maps/shop", c.status)
+		f.on("POST /v1/maps", wire.MapResponse{})
+		f.on("GET /v1/users", wire.Users{Users: []wire.UserStatus{{Name: "shop", Grants: c.grants}}})
+		f.on("POST /v1/users", problem.Errorf(problem.Forbidden, "too many users"))
+
+		got := f.run(t, strings.Fields("user add shop --can write --map shop --create-map")...)
+		require.Contains(t, got.stderr, "too many users", name)
+		require.Equal(t, c.isDeleted, strings.Contains(strings.Join(f.requests(), "\n"), "DELETE /v1/maps/shop"), name)
+	}
+}
+
+func TestHealth_PrefersProxy(t *testing.T) {
+	f := newFakeMonitor(t)
+	f.on("GET /readyz", "")
+	require.Equal(t, result{stdout: "the proxy is serving\n"}, run(t, "", "health", "--prefer-proxy", f.address))
+
+	f.on("GET /readyz", problem.Errorf(problem.NoPrimary, "down"))
+	require.Equal(t, problem.ExitUnavailable, run(t, "", "health", "--prefer-proxy", f.address).code)
+
+	require.Equal(t, f.run(t, "health"), f.run(t, "health", "--prefer-proxy", "127.0.0.1:1"))
+}

@@ -1,0 +1,70 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"understudy.example/client/migrate"
+)
+
+// redisTimeout is the default limit of each round trip to a Redis server. It outlasts a failover.
+const redisTimeout = time.Minute
+
+const redisURLHelp = `
+A URL is redis://[USER:PASSWORD@]HOST[:PORT][/N], rediss:// for TLS (set
+SSL_CERT_FILE for a private CA), or unix:///PATH[?db=N].`
+
+// redisCredentials does not match the syntax summary, which continues with a bracket.
+var redisCredentials = regexp.MustCompile(`\b(rediss?|unix)://[^\s\[]\S*@`)
+
+func redactRedisURLs(text string) string { return redisCredentials.ReplaceAllString(text, "$1://***@") }
+
+// redisOperand is a Redis URL, and the other sources of its password.
+type redisOperand struct {
+	endpoint       migrate.Endpoint
+	passwordFile   string
+	flag, variable string
+}
+
+func (o *redisOperand) register(f *pflag.FlagSet, flag, variable string) {
+	o.flag, o.variable = flag, variable
+	f.StringVar(&o.passwordFile, flag, "", "password `FILE`; or set $"+variable)
+}
+
+func (o *redisOperand) parse(url string) (err error) {
+	o.endpoint, err = migrate.ParseURL(url)
+	if o.endpoint.HasPassword() && o.passwordFile != "" {
+		return fmt.Errorf("--%s conflicts with the password in the URL: remove one", o.flag)
+	}
+	return err
+}
+
+// resolve returns the endpoint with the password from its URL, the file or else the variable.
+func (o *redisOperand) resolve(ctx context.Context, env func(string) string) (migrate.Endpoint, error) {
+	switch {
+	case o.endpoint.HasPassword():
+		return o.endpoint, nil
+	case o.passwordFile == "":
+		return o.endpoint.WithPassword(env(o.variable)), nil
+	}
+
+	f, err := os.Open(o.passwordFile)
+	if err != nil {
+		return o.endpoint, fmt.Errorf("--%s: %w", o.flag, err)
+	}
+	defer f.Close()
+
+	const maxPasswordBytes = 16 << 10
+	data, err := readInput(ctx, f, maxPasswordBytes)
+	password := strings.TrimRight(string(data), "\r\n")
+	if err == nil && password == "" {
+		err = fmt.Errorf("%s is empty: write the password to it, or remove --%s", o.passwordFile, o.flag)
+	}
+	return o.endpoint.WithPassword(password), err
+}

@@ -1,0 +1,347 @@
+package migrate
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	redigo "github.com/gomodule/redigo/redis"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+)
+
+// CopyResult describes a finished copy, which is incomplete unless Skipped is empty.
+type CopyResult struct {
+	Keys     int64    `json:"keys"` // copied and verified
+	Skipped  Findings `json:"skipped"`
+	Warnings Findings `json:"warnings"`
+}
+
+// ttlTolerance is how many milliseconds a copy's expiry may differ by, because TTLs shift by a request's latency.
+const ttlTolerance = 5000
+
+// copier copies in three passes, and remembers no keys in between, so that its memory is constant:
+//
+//  1. It writes every key.
+//  2. It compares every key, and copies those that differ again. If the target then has what was read, the key had
+//     changed in the meantime. Otherwise it is reported as skipped.
+//  3. It looks for keys that only the target has.
+type copier struct {
+	source, target *server
+	targetWasEmpty bool
+	progress       progress
+	result         CopyResult
+}
+
+// Copy copies and verifies all databases, or one if the endpoints select one, which both or neither must. Unless replace
+// is true, the target must be empty. It sends only reads to the source.
+func Copy(ctx context.Context, from, to Endpoint, replace bool, o Options) (_ CopyResult, err error) {
+	c := copier{progress: progress{report: o.Progress}, result: CopyResult{Skipped: Findings{}, Warnings: Findings{}}}
+	if c.source, err = open(ctx, from, o.Timeout); err != nil {
+		return c.result, fmt.Errorf("source: %w", err)
+	}
+	defer c.source.close()
+	if c.target, err = open(ctx, to, o.Timeout); err != nil {
+		return c.result, fmt.Errorf("target: %w", err)
+	}
+	defer c.target.close()
+
+	if err := c.checkServers(ctx, replace); err != nil {
+		return c.result, err
+	}
+	if err := c.run(ctx); err != nil {
+		return c.result, fmt.Errorf("%w; the copy is incomplete, so rerun it with --replace", err)
+	}
+	return c.result, nil
+}
+
+func (c *copier) checkServers(ctx context.Context, replace bool) error {
+	for _, s := range []*server{c.source, c.target} {
+		if s.isCluster() {
+			return fmt.Errorf("%s is a node of a Redis Cluster: only standalone servers are supported", s)
+		}
+	}
+
+	sizes, err := c.target.databases(ctx)
+	if err != nil {
+		return err
+	}
+	c.targetWasEmpty = len(sizes) == 0
+
+	if err := c.selectDatabases(ctx, 0); err != nil {
+		return err
+	}
+	isSame, err := c.isSameDatabase(ctx, replace && !c.targetWasEmpty)
+	switch {
+	case err != nil:
+		return err
+	case isSame:
+		return errors.New("the source and the target are the same database, or replicas of it: choose another target")
+	case !c.targetWasEmpty && !replace:
+		return problem.Errorf(problem.Forbidden, "the target %s is not empty, because database %d has keys: "+
+			"pass --replace to overwrite keys of the same name", c.target, slices.Min(slices.Collect(maps.Keys(sizes))))
+	}
+	return nil
+}
+
+// isSameDatabase reports whether writing to the target would destroy the source. If the servers do not identify their
+// data, like two proxies, it can only tell if it may write a temporary key to the target.
+func (c *copier) isSameDatabase(ctx context.Context, mayWrite bool) (bool, error) {
+	sourceID, targetID := c.source.info["master_replid"], c.target.info["master_replid"]
+	switch {
+	case c.source.database != c.target.database:
+		return false, nil
+	case c.source.address == c.target.address:
+		return true, nil
+	case sourceID != "" && targetID != "":
+		return sourceID == targetID, nil
+	case !mayWrite || c.source.isUnderstudy() != c.target.isUnderstudy():
+		return false, nil
+	}
+
+	probe := "understudy-copy-probe:" + rand.Text()
+	if _, err := c.target.do(ctx, "SET", probe, "", "PX", 3*c.target.timeout.Milliseconds()); err != nil {
+		return false, err
+	}
+	isSame, err := redigo.Bool(c.source.do(ctx, "EXISTS", probe))
+	_, deleteErr := c.target.do(ctx, "DEL", probe)
+	return isSame, errors.Join(err, deleteErr)
+}
+
+// selectDatabases selects those of the URLs, or else the same number on both servers.
+func (c *copier) selectDatabases(ctx context.Context, number int) error {
+	for _, s := range []*server{c.source, c.target} {
+		if s.hasDatabase {
+			number = s.database
+		}
+		if err := s.selectDatabase(ctx, number); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *copier) run(ctx context.Context) error {
+	_, err := c.pass(ctx, c.source, "copying", func(ctx context.Context, names []string) error {
+		_, err := c.copyKeys(ctx, names)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	missing, err := c.pass(ctx, c.source, "verifying", c.verify)
+	if err != nil {
+		return err
+	}
+	for _, database := range missing {
+		c.result.Skipped.add(InvalidDatabase, database)
+	}
+
+	missing, err = c.pass(ctx, c.target, "listing", c.findExtraKeys)
+	if err != nil {
+		return err
+	}
+	for _, database := range missing {
+		c.result.Warnings.add(OnlyInTarget, database)
+	}
+	return c.compareCounters(ctx)
+}
+
+// pass visits all keys of s, except in the databases that the other server lacks, which it describes.
+func (c *copier) pass(ctx context.Context, s *server, verb string, visit batchFunc) (missing []string, _ error) {
+	sizes, err := s.databases(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, number := range slices.Sorted(maps.Keys(sizes)) {
+		if err := c.selectDatabases(ctx, number); codeOf(err) == "ERR" {
+			missing = append(missing, fmt.Sprintf("database %d (keys: %d)", number, sizes[number]))
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+
+		if err := c.progress.scan(ctx, s, verb, sizes[number], visit); err != nil {
+			return nil, err
+		}
+	}
+	return missing, nil
+}
+
+// copyKeys returns the keys as they were read. It leaves no partial copy of one that fails.
+func (c *copier) copyKeys(ctx context.Context, names []string) ([]*key, error) {
+	isWritten := map[*key]bool{}
+	write := func(k *key) []command {
+		if c.target.isUnderstudy() {
+			k.checkLimits(c.target.selected)
+		}
+		if k.failure != nil {
+			return nil
+		}
+		isWritten[k] = true
+		return k.writeCommands()
+	}
+	checkReplies := func(k *key, replies []any) { k.fail(Rejected, firstError(replies)) }
+
+	keys, err := c.source.read(ctx, names, func(batch []*key) error {
+		c.progress.addPages(batch)
+		return forEach(ctx, c.target.transact, batch, write, checkReplies)
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	return keys, forEach(ctx, c.target.pipeline, keys, func(k *key) []command {
+		if k.typeName == typeNone || (k.failure != nil && isWritten[k]) {
+			return []command{{"DEL", k.name}}
+		}
+		return nil
+	}, checkReplies)
+}
+
+func (c *copier) verify(ctx context.Context, names []string) error {
+	keys, err := c.source.read(ctx, names, func(batch []*key) error {
+		c.progress.addPages(batch)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	equal, different, err := c.compare(ctx, keys)
+	if err != nil {
+		return err
+	}
+
+	keys, err = c.copyKeys(ctx, namesOf(different))
+	if err != nil {
+		return err
+	}
+	changed, failed, err := c.compare(ctx, keys)
+	if err != nil {
+		return err
+	}
+
+	for _, k := range changed {
+		c.result.Warnings.addKey(SourceWritten, c.source.selected, k)
+	}
+	for _, k := range failed {
+		k.fail(Mismatch, errors.New("the target's value or TTL differs"))
+	}
+	for _, k := range slices.Concat(equal, changed, failed) {
+		c.record(k)
+	}
+	return nil
+}
+
+func (c *copier) record(k *key) {
+	c.result.Skipped.addLosses(c.source.selected, k)
+	if k.failure != nil || !k.exists() {
+		return
+	}
+
+	c.result.Keys++
+	if k.isHyperLogLog && c.target.isUnderstudy() {
+		c.result.Warnings.addKey(HyperLogLog, c.source.selected, k)
+	}
+	if k.typeName == typeStream && k.length == 0 && c.source.isUnderstudy() {
+		c.result.Warnings.addKey(LastIDUnknown, c.source.selected, k)
+	}
+}
+
+// compare divides keys that were read from the source by whether the target has the same.
+func (c *copier) compare(ctx context.Context, keys []*key) (equal, different []*key, _ error) {
+	copies, err := c.target.read(ctx, namesOf(keys), func([]*key) error { return nil })
+	if err != nil {
+		return nil, nil, err
+	}
+
+	for i, k := range keys {
+		if matches(k, copies[i]) {
+			equal = append(equal, k)
+		} else {
+			different = append(different, k)
+		}
+	}
+	return equal, different, nil
+}
+
+func matches(source, target *key) bool {
+	switch {
+	case source.failure != nil || target.failure != nil:
+		return false
+	case isGoneSoon(source) && isGoneSoon(target): // Either may have expired while it was read.
+		return true
+	case source.typeName != target.typeName || source.digest != target.digest:
+		return false
+	case source.ttl < 0 || target.ttl < 0:
+		return source.ttl == target.ttl
+	case min(source.ttl, target.ttl) > kv.MaxTTL.Milliseconds()/2: // Understudy caps TTLs of centuries.
+		return true
+	}
+
+	shift := source.remainingTTL() - target.remainingTTL()
+	return max(shift, -shift) <= ttlTolerance
+}
+
+func isGoneSoon(k *key) bool {
+	return k.typeName == typeNone || (k.isComplete && !k.exists()) || (k.ttl >= 0 && k.remainingTTL() <= ttlTolerance)
+}
+
+func namesOf(keys []*key) (names []string) {
+	for _, k := range keys {
+		names = append(names, k.name)
+	}
+	return names
+}
+
+// findExtraKeys reports the target's keys that the source lacks.
+func (c *copier) findExtraKeys(ctx context.Context, names []string) error {
+	keys, err := c.source.describe(ctx, names)
+	if err != nil {
+		return err
+	}
+	missing := slices.DeleteFunc(keys, func(k *key) bool { return k.typeName != typeNone })
+
+	extra, err := c.target.describe(ctx, namesOf(missing))
+	if err != nil {
+		return err
+	}
+	for _, k := range slices.DeleteFunc(extra, isGoneSoon) {
+		c.result.Warnings.addKey(OnlyInTarget, c.target.selected, k)
+		if c.targetWasEmpty { // The key was deleted after it had been copied.
+			c.result.Warnings.addKey(SourceWritten, c.source.selected, k)
+		}
+	}
+	return nil
+}
+
+// compareCounters uses Redis's statistics to detect changes to keys that had already been verified.
+func (c *copier) compareCounters(ctx context.Context) error {
+	source, err := c.source.readInfo(ctx)
+	if err != nil {
+		return err
+	}
+	target, err := c.target.readInfo(ctx)
+	if err != nil {
+		return err
+	}
+
+	// A snapshot resets this counter. Within one server, it also counts the copy's own writes.
+	const changes = "rdb_changes_since_last_save"
+	isOneServer := source["master_replid"] == target["master_replid"]
+	if before, after := c.source.info[changes], source[changes]; !isOneServer && before != after && after != "0" {
+		c.result.Warnings.add(SourceWritten, fmt.Sprintf("%s of all databases went from %s to %s", changes, before, after))
+	}
+
+	const evictions = "evicted_keys"
+	if before, after := c.target.info[evictions], target[evictions]; before != after {
+		c.result.Skipped.add(TargetEvicted, fmt.Sprintf("%s went from %s to %s", evictions, before, after))
+	}
+	return nil
+}

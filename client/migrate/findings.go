@@ -1,0 +1,122 @@
+package migrate
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"understudy.example/pkg/kv"
+)
+
+// Code identifies a kind of [Finding].
+type Code string
+
+// The codes.
+const (
+	AdminCommand       Code = "admin_command"
+	ClusterMode        Code = "cluster_mode"
+	ConsumerGroups     Code = "consumer_groups"
+	Eviction           Code = "eviction"
+	FieldTTLs          Code = "field_ttls"
+	HyperLogLog        Code = "hyperloglog"
+	InvalidDatabase    Code = "invalid_database"
+	InvalidName        Code = "invalid_name"
+	LastIDUnknown      Code = "last_id_unknown"
+	Mismatch           Code = "mismatch"
+	Module             Code = "module"
+	Notifications      Code = "notifications"
+	OnlyInTarget       Code = "only_in_target"
+	Rejected           Code = "rejected"
+	SourceWritten      Code = "source_written"
+	TargetEvicted      Code = "target_evicted"
+	TooLarge           Code = "too_large"
+	UnsupportedCommand Code = "unsupported_command"
+	UnsupportedType    Code = "unsupported_type"
+)
+
+var messages = map[Code]string{
+	AdminCommand:       "unsupported commands that usually only operators and their tools need",
+	ClusterMode:        "Redis Cluster is not supported: clients need a standalone connection",
+	ConsumerGroups:     "consumer groups are not supported, so only these streams' entries can be copied",
+	Eviction:           "Redis has an eviction policy, but Understudy rejects writes when it is full",
+	FieldTTLs:          "TTLs of hash fields are not supported, so copies of these fields never expire",
+	HyperLogLog:        "Understudy stores HyperLogLogs as strings, but cannot count or update them",
+	InvalidDatabase:    "databases that the target lacks: copy each into another, with /N in both URLs",
+	InvalidName:        "keys whose names Understudy cannot store",
+	LastIDUnknown:      "the last IDs of empty streams were reset, because the proxy does not report them",
+	Mismatch:           "keys that failed verification: stop all clients of both servers",
+	Module:             "modules are loaded, and Understudy has none of their commands or types",
+	Notifications:      "keyspace notifications are enabled, but Understudy sends none",
+	OnlyInTarget:       "keys that only the target has were kept: delete them if they are obsolete",
+	Rejected:           "keys for which a server rejected a command",
+	SourceWritten:      "the source was written during the copy: stop all clients, and rerun with --replace",
+	TargetEvicted:      "the target evicted keys during the copy: raise its maxmemory",
+	TooLarge:           "keys with a value or element over the limit",
+	UnsupportedCommand: "unsupported commands were used",
+	UnsupportedType:    "keys of unsupported types",
+}
+
+// Finding counts the occurrences of one condition.
+type Finding struct {
+	Code     Code     `json:"code"`
+	Message  string   `json:"message"`
+	Count    int      `json:"count"`
+	Examples []string `json:"examples"`
+}
+
+// Findings has at most one finding per code.
+type Findings []Finding
+
+// maxKeyExamples limits the keys that a finding lists. The rest are only counted.
+const maxKeyExamples = 10
+
+func (f *Findings) add(code Code, example string) *Finding {
+	i := slices.IndexFunc(*f, func(other Finding) bool { return other.Code == code })
+	if i < 0 {
+		i = len(*f)
+		*f = append(*f, Finding{Code: code, Message: messages[code]})
+	}
+
+	finding := &(*f)[i]
+	finding.Count++
+	finding.Examples = append(finding.Examples, example)
+	return finding
+}
+
+func (f *Findings) addKey(code Code, database int, k *key) {
+	example := fmt.Sprintf("%s in database %d", kv.Quote(k.name), database)
+	if k.failure != nil && k.failure.code == code {
+		example += ": " + k.failure.err.Error()
+	}
+
+	finding := f.add(code, example)
+	finding.Examples = finding.Examples[:min(len(finding.Examples), maxKeyExamples)]
+}
+
+// addLosses records whatever a copy of k lacks.
+func (f *Findings) addLosses(database int, k *key) {
+	if k.failure != nil {
+		f.addKey(k.failure.code, database, k)
+	}
+	if k.hasGroups {
+		f.addKey(ConsumerGroups, database, k)
+	}
+	if k.hasFieldTTLs {
+		f.addKey(FieldTTLs, database, k)
+	}
+}
+
+// Text returns one paragraph per finding, which begins with label.
+func (f *Findings) Text(label string) string {
+	var b strings.Builder
+	for _, finding := range *f {
+		fmt.Fprintf(&b, "%s: %s\n", label, finding.Message)
+		for _, example := range finding.Examples {
+			fmt.Fprintf(&b, "  %s\n", example)
+		}
+		if more := finding.Count - len(finding.Examples); more > 0 {
+			fmt.Fprintf(&b, "  and %d more\n", more)
+		}
+	}
+	return b.String()
+}

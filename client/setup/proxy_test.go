@@ -1,0 +1,185 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+)
+
+const sharedPassword = "the-shared-password"
+
+// proxyHost simulates systemd and one proxy service.
+type proxyHost struct {
+	Local
+	t       *testing.T
+	root    string
+	server  *httptest.Server
+	options ProxyOptions
+	out     strings.Builder
+
+	active    map[string]bool
+	restarts  int
+	startErr  error // fails the service's next start
+	listenErr error
+}
+
+func newProxyHost(t *testing.T) *proxyHost {
+	h := &proxyHost{t: t, root: t.TempDir(), active: map[string]bool{}, listenErr: errors.ErrUnsupported}
+	h.write("/run/systemd/system/unit", "")
+	h.write("/lib/systemd/system/"+unitName(kindProxy), "")
+	h.server = httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	t.Cleanup(h.server.Close)
+
+	h.options.Login = newLogin(t, "m1:8080")
+	h.options.CheckLogin = func(context.Context, string) error { return nil }
+	return h
+}
+
+func newLogin(t *testing.T, monitor string) *secure.LoginFile {
+	authorities, err := secure.ParseSecret("secret", []byte(secure.GenerateSecret()))
+	require.NoError(t, err)
+	password, _ := access.NewPassword("shop")
+	return &secure.LoginFile{
+		User: "shop", Password: password, Monitors: []string{monitor}, Authority: authorities[0].PEM(),
+		Proxy: secure.LocalProxy{Port: 20001, Password: sharedPassword},
+	}
+}
+
+func (h *proxyHost) Root() string { return h.root }
+
+func (*proxyHost) IsRoot() bool { return true }
+
+func (h *proxyHost) Listen(context.Context, string) (net.Listener, error) { return nil, h.listenErr }
+
+func (h *proxyHost) Dial(ctx context.Context, _, _ string) (net.Conn, error) {
+	return h.Local.Dial(ctx, "tcp", h.server.Listener.Addr().String())
+}
+
+func (h *proxyHost) Run(_ context.Context, _ string, args ...string) (out string, err error) {
+	unit := args[len(args)-1]
+	switch args[0] {
+	case "show":
+		address := regexp.MustCompile(`127\S+`).FindString(h.read(dropIn(unit, "listen")))
+		return cmp.Or(address, "127.0.0.1:7379") + " (Stream)", nil
+	case "is-active", "is-enabled":
+		if !h.active[unit] {
+			return "", errors.New("inactive")
+		}
+	case "stop":
+		delete(h.active, unit)
+	case "start", "restart":
+		if h.active[unit] {
+			h.restarts++
+			delete(h.active, strings.Replace(unit, ".socket", ".service", 1))
+		}
+		h.active[unit] = true
+		if unit == "understudy-proxy@shop.service" {
+			h.write(proxyStateDir+"shop/local-password", sharedPassword)
+			err, h.startErr = h.startErr, nil
+		}
+	}
+	return "", err
+}
+
+func (h *proxyHost) read(name string) string {
+	text, _ := os.ReadFile(h.root + name)
+	return string(text)
+}
+
+func (h *proxyHost) write(name, text string) {
+	require.NoError(h.t, os.MkdirAll(filepath.Dir(h.root+name), 0o700))
+	require.NoError(h.t, os.WriteFile(h.root+name, []byte(text), 0o600))
+}
+
+func (h *proxyHost) installs(wantURL string) {
+	h.t.Helper()
+	url, err := InstallProxy(h.t.Context(), h, h.options, &h.out)
+	require.NoError(h.t, err)
+	require.Equal(h.t, wantURL, url)
+}
+
+func (h *proxyHost) fails(wantText string) {
+	h.t.Helper()
+	_, err := InstallProxy(h.t.Context(), h, h.options, &h.out)
+	require.ErrorContains(h.t, err, wantText)
+}
+
+func TestInstallProxy_RestartsOnlyForNewSettings(t *testing.T) {
+	const url = "redis://:" + sharedPassword + "@127.0.0.1:20001"
+	h := newProxyHost(t)
+	h.options.Flags = map[string]string{"timeout": "2m0s"}
+	h.installs(url)
+
+	h.listenErr = syscall.EADDRINUSE // by the service itself
+	h.options.Login.Password, _ = access.NewPassword("shop")
+	h.installs(url)
+	require.Contains(t, h.read(proxyConfigDir+"shop/login"), h.options.Login.Password)
+	require.Zero(t, h.restarts)
+
+	h.options.Flags = map[string]string{"map": "orders"}
+	h.installs(url)
+	require.Equal(t, 1, h.restarts)
+
+	h.options.Flags = map[string]string{"map": "other"}
+	h.options.Listen = []string{"0.0.0.0:20001"}
+	h.startErr = errors.New("failed")
+	h.fails("failed to start")
+	require.Equal(t, "PROXY_FLAGS=--timeout=2m0s --map=orders\n", h.read(proxyConfigDir+"shop/proxy.env"))
+	require.Len(t, h.active, 2)
+
+	h.options.Login = newLogin(t, "staging:8080")
+	h.fails("another user or cluster")
+}
+
+func TestInstallProxy_LeavesNothingOnFailure(t *testing.T) {
+	for wantText, fault := range map[string]func(*proxyHost){
+		"127.0.0.1:20001 is in use": func(h *proxyHost) { h.listenErr = syscall.EADDRINUSE },
+		"failed to start":           func(h *proxyHost) { h.startErr = errors.New("failed") },
+		"revoked": func(h *proxyHost) {
+			h.options.CheckLogin = func(context.Context, string) error { return errors.New("revoked") }
+		},
+	} {
+		h := newProxyHost(t)
+		fault(h)
+		h.fails(wantText)
+
+		require.NoDirExists(t, h.root+"/etc")
+		require.NoFileExists(t, h.root+proxyStateDir+"shop/local-password")
+		require.Empty(t, h.active)
+	}
+}
+
+func TestInstallProxy_KeepsManualService(t *testing.T) {
+	h := newProxyHost(t)
+	h.write(proxyConfigDir+"web/login", string(h.options.Login.Text()))
+	h.write(proxyConfigDir+"web/proxy.env", `PROXY_FLAGS="--timeout 1m --map orders"`+"\n")
+	h.write(proxyStateDir+"web/local-password", "my/own@$password\n")
+	h.options.Flags = map[string]string{"timeout": "2m0s"}
+
+	h.installs("redis://:my%2Fown%40%24password@127.0.0.1:7379")
+	require.Regexp(t, "keeps its port 7379.*\n.*keeps its local password", h.out.String())
+	require.Equal(t, "PROXY_FLAGS=--map orders --timeout=2m0s\n", h.read(proxyConfigDir+"web/proxy.env"))
+}
+
+func TestInstanceName_IsValidInAccount(t *testing.T) {
+	names := map[string]bool{}
+	for _, user := range []string{"a-b", "a.b", strings.Repeat("a", 21), strings.Repeat("a", 22)} {
+		require.Regexp(t, `^[\w-]{1,20}$`, instanceName(user))
+		names[instanceName(user)] = true
+	}
+	require.Len(t, names, 4)
+}

@@ -1,0 +1,252 @@
+package redis
+
+import (
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/migrate"
+	"understudy.example/deploy/internal/cluster"
+)
+
+func (c cli) url() string { return "redis://" + c.address }
+
+func (c cli) eval(script string) {
+	c.t.Helper()
+	require.Empty(c.t, c.run("", "EVAL", script, "0"))
+}
+
+func (c cli) digest() string {
+	digest := c.run("", "DEBUG", "DIGEST")
+	require.Len(c.t, digest, 40)
+	return digest
+}
+
+func newRedis(t *testing.T) cli {
+	requireProgram(t, "redis-server")
+	return cli{t: t, address: startRedis(t, "--enable-debug-command", "yes", "--databases", "20")}
+}
+
+func newProxy(t *testing.T, c *cluster.Cluster, name string, flags ...string) cli {
+	proxy, err := c.StartProxy(patientContext(t), cluster.ProxyOptions{Name: name, Flags: flags})
+	require.NoError(t, err)
+	return cli{t: t, address: proxy.Address}
+}
+
+// newEmptyProxy starts a cluster, and a proxy for its empty map shop.
+func newEmptyProxy(t *testing.T, flags ...string) (cli, *cluster.Cluster) {
+	c := startCluster(t, false)
+	require.NoError(t, c.CreateMap(patientContext(t), "shop"))
+	return newProxy(t, c, "proxy", append(flags, "--map", "shop")...), c
+}
+
+// runRedis runs a subcommand of understudy redis, and returns all its output.
+func runRedis(t *testing.T, exitCode int, args ...string) string {
+	t.Helper()
+	binaries, err := buildOnce()
+	require.NoError(t, err)
+
+	cmd := exec.CommandContext(patientContext(t), binaries.Client, append([]string{"redis"}, args...)...)
+	output, _ := cmd.CombinedOutput()
+	require.Equal(t, exitCode, cmd.ProcessState.ExitCode(), "%s", output)
+	return string(output)
+}
+
+func counts(findings migrate.Findings) map[migrate.Code]int {
+	byCode := map[migrate.Code]int{}
+	for _, f := range findings {
+		byCode[f.Code] = f.Count
+	}
+	return byCode
+}
+
+func copyInProcess(t *testing.T, from, to string, progress func(string)) migrate.CopyResult {
+	source, err := migrate.ParseURL(from)
+	require.NoError(t, err)
+	target, err := migrate.ParseURL(to)
+	require.NoError(t, err)
+
+	result, err := migrate.Copy(t.Context(), source, target, false, migrate.Options{Timeout: patience, Progress: progress})
+	require.NoError(t, err)
+	return result
+}
+
+const supportedData = `
+	for i = 1, 3000 do
+		redis.call('RPUSH', 'list', i % 7)
+		redis.call('HSET', 'hash', '\255' .. i, i)
+		redis.call('SADD', 'set', i)
+		redis.call('ZADD', 'zset', i / 7, i)
+		redis.call('XADD', 'stream', i .. '-18446744073709551615', 'a', i, 'a', '')
+	end
+	for i = 1, 700 do redis.call('SET', 'session' .. i, i, 'EX', 100000) end
+	redis.call('ZADD', 'scores', 'inf', 'a', '-inf', 'b', '5e-324', 'c', '1.7976931348623157e308', 'd', '0.1', '')
+	redis.call('XADD', 'drained', 'MAXLEN', 0, '7-7', 'a', 'b')
+	redis.call('EXPIRE', 'list', 100000)
+	redis.call('SELECT', 15)
+	redis.call('MSET', '\0\255\r\n', '\255USR\0', 'empty', '', 'largest', string.rep('x', 1536 * 1024))`
+
+func TestCopy_ThereAndBackKeepsData(t *testing.T) {
+	t.Parallel()
+	source, back := newRedis(t), newRedis(t)
+	proxy, _ := newEmptyProxy(t)
+	source.eval(supportedData)
+	runRedis(t, 0, "check", source.url())
+
+	require.NotContains(t, runRedis(t, 0, "copy", source.url(), proxy.url()), "warning")
+	require.NotContains(t, runRedis(t, 0, "check", source.url()), "warning", "our own commands must not count")
+	require.Equal(t, "7-8", proxy.run("", "XADD", "drained", "7-*", "a", "b"))
+	digest := source.digest()
+
+	// This is what an interrupted copy leaves.
+	proxy.run("LTRIM list 0 10\nDEL hash")
+	require.Contains(t, runRedis(t, 4, "copy", source.url(), proxy.url()), "--replace")
+	require.Contains(t, runRedis(t, 0, "copy", "--replace", source.url(), proxy.url()), "verified: 710")
+
+	runRedis(t, 0, "copy", proxy.url(), back.url())
+	require.Equal(t, digest, source.digest())
+	require.Equal(t, digest, back.digest())
+	for _, key := range []string{"list", "session1"} {
+		ttl, err := strconv.Atoi(back.run("", "TTL", key))
+		require.NoError(t, err)
+		require.InDelta(t, 100000, ttl, 3600)
+	}
+}
+
+func TestMigrate_ReportsWhatDoesNotFit(t *testing.T) {
+	t.Parallel()
+	source := newRedis(t)
+	proxy, _ := newEmptyProxy(t)
+	source.run("CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru notify-keyspace-events Ex")
+	source.eval(`
+		redis.call('MSET', 'fine', 1, '', 1, string.rep('k', 1025), 1, 'understudy-redis/a', 1)
+		redis.call('SETRANGE', 'string', 1536 * 1024, 'x')
+		for i = 1, 3000 do redis.call('RPUSH', 'list', i) end
+		redis.call('RPUSH', 'list', string.rep('x', 2^21))
+		redis.call('SADD', 'set', string.rep('x', 2^24))
+		redis.call('XGROUP', 'CREATE', 'stream', 'workers', '$', 'MKSTREAM')
+		redis.call('PFADD', 'visitors', 'a')
+		redis.call('SELECT', 16)
+		redis.call('SET', 'a', 1)`)
+	want := map[migrate.Code]int{
+		migrate.InvalidName: 3, migrate.TooLarge: 3, migrate.ConsumerGroups: 1, migrate.InvalidDatabase: 1,
+	}
+	unsupportedCommands := 2
+	if source.run("HSET hash a 1\nHEXPIRE hash 100000 FIELDS 1 a") == "1\n1" { // since Redis 7.4
+		want[migrate.FieldTTLs] = 1
+		unsupportedCommands++
+	}
+
+	require.Equal(t, want, counts(copyInProcess(t, source.url(), proxy.url(), func(string) {}).Skipped))
+	require.Equal(t, "fine\nhash\nstream\nvisitors", proxy.run("KEYS *"))
+	runRedis(t, 1, "copy", "--replace", source.url(), proxy.url())
+
+	var report migrate.Report
+	require.NoError(t, json.Unmarshal([]byte(runRedis(t, 1, "check", "-o", "json", source.url())), &report))
+	want[migrate.UnsupportedCommand] = unsupportedCommands
+	want[migrate.HyperLogLog] = 1
+	want[migrate.Eviction] = 1
+	want[migrate.Notifications] = 1
+	require.Equal(t, want, counts(report.Problems))
+}
+
+// The proxy has no counter of writes, so only the comparison can find them.
+func TestCopy_WarnsOfWritesToSource(t *testing.T) {
+	t.Parallel()
+	target := newRedis(t)
+	proxy, _ := newEmptyProxy(t)
+	proxy.run("MSET changed 1 deleted 1 same 1")
+
+	result := copyInProcess(t, proxy.url(), target.url(), func(string) { proxy.run("MSET changed 2 added 1\nDEL deleted") })
+	require.Empty(t, result.Skipped)
+	require.Equal(t, map[migrate.Code]int{migrate.SourceWritten: 3, migrate.OnlyInTarget: 1}, counts(result.Warnings))
+	require.Equal(t, "2\n1", target.run("MGET changed added"))
+}
+
+// The job comes and goes between two reads, so only Redis's counter can find it.
+func TestCopy_WarnsOfWritesToSelectedDatabase(t *testing.T) {
+	t.Parallel()
+	source, target := newRedis(t), newRedis(t)
+	source.run("SET same 1")
+
+	result := copyInProcess(t, source.url()+"/0", target.url()+"/1", func(string) { source.run("RPUSH jobs a\nLPOP jobs") })
+	require.Equal(t, map[migrate.Code]int{migrate.SourceWritten: 1}, counts(result.Warnings))
+}
+
+// This follows "Databases of 0.5.0" in docs/redis.md.
+func TestCopy_MovesLegacyDatabase(t *testing.T) {
+	t.Parallel()
+	requireProgram(t, "redis-cli")
+	proxy, c := newEmptyProxy(t, "--ignore-db-maps")
+	require.NoError(t, c.CreateMap(patientContext(t), "db1"))
+	old := newProxy(t, c, "old", "--map", "db1")
+	old.run("SET cart 3")
+	proxy.run("SET other 1")
+
+	runRedis(t, 2, "copy", old.url(), proxy.url()+"/1")
+	require.NotContains(t, runRedis(t, 1, "copy", old.url()+"/99", proxy.url()+"/1"), "--replace")
+	runRedis(t, 0, "copy", old.url()+"/0", proxy.url()+"/1")
+	require.Equal(t, "3", proxy.run("GET cart", "-n", "1"))
+}
+
+func TestCopy_RejectsSameDatabase(t *testing.T) {
+	t.Parallel()
+	server := newRedis(t)
+	proxy, c := newEmptyProxy(t)
+
+	for source, alias := range map[cli]string{
+		server: "redis://" + strings.Replace(server.address, ":", ":0", 1),
+		proxy:  newProxy(t, c, "second", "--map", "shop").url(),
+	} {
+		source.run("RPUSH jobs a")
+		require.Contains(t, runRedis(t, 1, "copy", "--replace", source.url(), alias), "same database")
+		require.Equal(t, "jobs", source.run("KEYS *"))
+		require.NotContains(t, runRedis(t, 0, "copy", source.url()+"/0", alias+"/1"), "warning")
+	}
+}
+
+func TestMigrate_NeedsOnlyReadPermission(t *testing.T) {
+	source, target := newRedis(t), newRedis(t)
+	source.eval(supportedData)
+	source.run("ACL SETUSER reader on >hunter2 ~* +@read +select -memory")
+	url := "redis://reader@" + source.address
+
+	require.NotContains(t, runRedis(t, 4, "check", "redis://reader:hunter3@"+source.address), "hunter")
+	t.Setenv("REDISCLI_AUTH", "hunter2")
+	require.Contains(t, runRedis(t, 0, "check", url), "not checked: the commands in use")
+	require.NoError(t, os.Unsetenv("REDISCLI_AUTH"))
+
+	file := filepath.Join(t.TempDir(), "password")
+	require.NoError(t, os.WriteFile(file, []byte("hunter2\n"), 0o600))
+	runRedis(t, 0, "copy", "--from-password-file", file, url, target.url())
+	require.Equal(t, source.digest(), target.digest())
+}
+
+// The list's first elements are small, so Redis underestimates its size.
+func TestCopy_BoundsMemory(t *testing.T) {
+	source, target := newRedis(t), newRedis(t)
+	source.eval(`
+		for i = 1, 50000 do redis.call('RPUSH', 'list', i) end
+		local large = string.rep('x', 2^20)
+		for i = 1, 48 do redis.call('RPUSH', 'list', large) end
+		redis.call('SETRANGE', 'string', 48 * 2^20, 'x')`)
+
+	liveHeap := func() int64 {
+		runtime.GC()
+		var stats runtime.MemStats
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	limit := liveHeap() + 32<<20
+
+	result := copyInProcess(t, source.url(), target.url(), func(string) { require.Less(t, liveHeap(), limit) })
+	require.Empty(t, result.Skipped)
+	require.Equal(t, "50048\n50331649", target.run("LLEN list\nSTRLEN string"))
+}
