@@ -4,8 +4,9 @@ store=https://10.0.0.9:9000 key_id=understudy key_secret=a-secret-of-the-test
 
 at_store() { curl --noproxy '*' -sS --fail-with-body --max-time 20 --cacert "$work/certs/public.crt" "$@"; }
 
-# start_store starts MinIO and creates the bucket "votes". MinIO exits with the namespaces.
+# start_store starts MinIO and creates the bucket "votes", unless it is running. MinIO exits with the namespaces.
 start_store() {
+  if [ -d /run/store ]; then return; fi
   mkdir "$work/certs" /run/store
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=store -addext subjectAltName=IP:10.0.0.9 \
     -keyout "$work/certs/private.key" -out "$work/certs/public.crt" 2>/dev/null

@@ -3,9 +3,7 @@
 proxy_url=http://127.0.0.1:7379/v1/kv
 proxy_password=/var/lib/understudy-proxy/shop/local-password
 
-# proxy_guide TEXT prints the code block of docs/proxy.md that contains TEXT.
-proxy_guide() { awk -v RS='```[a-z]*\n' -v text="$1" 'NR % 2 == 0 && index($0, text)' docs/proxy.md; }
-
+install_proxy() { succeeds web "$(code_block docs/proxy.md 'install --login shop.login' | sed -n 's/^\$ //p')"; }
 copy_login() { on m1 cat "$1.login" | on web "umask 077; cat >$1.login"; }
 proxy_property() { on web systemctl show --value --property "$2" "understudy-proxy@$1"; }
 
@@ -57,7 +55,7 @@ start_proxy() {
   await "the unreadable file is logged" proxy_has_logged 'shop/login: permission denied'
   on web 'systemctl stop understudy-proxy@shop.socket; rm -r /etc/understudy-proxy'
 
-  succeeds web "$(proxy_guide 'enable --now understudy-proxy@shop')"
+  install_proxy
   expect '^1$' web "curl -sS -m 15 -u app:\$(cat $proxy_password) -X POST '$proxy_url/visits?increment=1'"
   [ "$(on web 'ps -e -o comm= | grep understudy')" = understudy ] || fail "the proxy is not the only process"
 }
@@ -68,7 +66,7 @@ start_second_proxy() {
   succeeds m1 'understudy map create orders; understudy put where orders --map orders'
   copy_login billing
   on web useradd billing
-  succeeds web "$(proxy_guide understudy-proxy@billing)"
+  succeeds web "$(code_block docs/proxy.md understudy-proxy@billing)"
 
   local get='curl -sS -m 15 --unix-socket /run/billing.sock http://localhost/v1/kv/where'
   expect '^orders$' web runuser -u billing -- "$get"
@@ -76,9 +74,7 @@ start_second_proxy() {
 }
 
 move_second_proxy() {
-  on web sed -i s,/run/billing.sock,127.0.0.1:7381, /etc/systemd/system/understudy-proxy@billing.socket.d/listen.conf
-  succeeds web 'systemctl daemon-reload; systemctl restart understudy-proxy@billing.socket'
-  await "billing has a password" on web test -s ${proxy_password/shop/billing}
+  expect '@127.0.0.1:7381$' web understudy proxy --install --login billing.login --listen 127.0.0.1:7381
 
   local get='curl -sS -m 15 http://127.0.0.1:7381/v1/kv/where'
   expect '^orders$' web "$get -u app:\$(cat ${proxy_password/shop/billing})"
@@ -112,7 +108,7 @@ rotate_proxy_login() {
   pid=$(proxy_property shop MainPID)
   succeeds m1 understudy user rotate shop --write-login shop.login
   copy_login shop
-  succeeds web "$(proxy_guide 'enable --now understudy-proxy@shop' | head -1)"
+  install_proxy
   succeeds m1 understudy user rotate shop --finish
   sleep 3 # The cluster closes the old password's connections within two seconds.
   [ "$(proxy_property shop MainPID)" = "$pid" ] || fail "the proxy has restarted"
