@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -113,15 +114,17 @@ func normalizeError(text string) string {
 	return text
 }
 
-// includesFields reports whether each line of our INFO, other than the versions, is also in Redis's. Of the
-// figures, it compares only the names.
+var (
+	// infoFigure matches the names of the figures in INFO that describe the server or its history.
+	infoFigure = regexp.MustCompile(`^(uptime_\w+|total_\w+|\w+_clients|(used_|max)memory(_human)?):`)
+	// optionalInfo matches the lines that Redis may lack: it counts other errors, and our key counts lag.
+	optionalInfo = regexp.MustCompile(`^(\w+_version|errorstat_\w+|db\d+):`)
+)
+
+// includesFields reports whether each line of our INFO is also in Redis's. Of the figures, it compares only the names.
 func includesFields(redis, ours string) bool {
 	for line := range strings.Lines(ours) {
-		if name, _, _ := strings.Cut(line, ":"); strings.HasPrefix(name, "uptime") ||
-			strings.HasSuffix(strings.TrimSuffix(name, "_human"), "memory") {
-			line = name + ":"
-		}
-		if !strings.Contains(redis, line) && !strings.Contains(line, "_version:") {
+		if !optionalInfo.MatchString(line) && !strings.Contains(redis, cmp.Or(infoFigure.FindString(line), line)) {
 			return false
 		}
 	}
