@@ -93,6 +93,7 @@ func accessPathNames() []string {
 func (p *plan) openCluster(ctx context.Context, dir string) (trials.Cluster, func(), error) {
 	s, cleanup, err := newSubject(ctx, dir, clusterSpec{
 		nodes: p.nodes, monitors: p.Kind.Monitors, partitionable: p.Kind.NeedsPartition, secure: p.secure,
+		bucket: p.Kind.Bucket,
 	})
 	if err != nil {
 		return nil, nil, err

@@ -25,8 +25,9 @@ type failoverSettings struct {
 func parseFailover(args []string, help io.Writer) (s failoverSettings, err error) {
 	fs := newFlags("failover", help, &s.common)
 	kinds := fs.String("kinds", "kill,stop,cut,term,switchover",
-		"faults to inject into the primary: `kill,stop,cut,term,switchover,both`; "+
-			"both also kills the leader of three monitors while clients use another")
+		"faults to inject into the primary: `kill,stop,cut,term,switchover,both,witness`; "+
+			"both also kills the leader of three monitors while clients use another, "+
+			"and witness stops the primary and the leader of two monitors with a bucket")
 	paths := fs.String("ways", "monitor",
 		"client access paths (the Go library, or HTTP to the others): `monitor,standby,library,proxy`, or none")
 	against := fs.String("against", "",

@@ -52,6 +52,7 @@ type clusterSpec struct {
 	nodes         int
 	replicas      int  // per map; 0 for one on every node
 	monitors      int  // 0 means 1
+	bucket        bool // add a witness
 	partitionable bool // support partitions
 	secure        bool
 	binDir        string // directory of binaries; "" to build them
@@ -74,6 +75,7 @@ func newSubject(ctx context.Context, dir string, spec clusterSpec, flags ...stri
 	opts := cluster.Options{
 		Binaries: binaries, Nodes: spec.nodes, ReplicationFactor: spec.replicas, Monitors: max(1, spec.monitors),
 		Secure: spec.secure,
+		Bucket: spec.bucket,
 		Dir:    dir, MonitorFlags: flags, Log: zerolog.Nop(),
 	}
 	if spec.partitionable {

@@ -2,6 +2,7 @@ package trials
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 )
@@ -17,6 +18,8 @@ type Kind struct {
 	Sustained bool
 	// Monitors is the required number of monitors. Zero means one.
 	Monitors int
+	// Bucket is set if the monitors use a witness.
+	Bucket bool
 	// prepare, if set, runs before each trial's load starts.
 	prepare func(ctx context.Context, c Cluster) error
 	// inject injects the fault into the named primary, and revert undoes it. revert is nil if there is nothing to revert.
@@ -79,9 +82,7 @@ var kinds = []Kind{
 	},
 	{
 		Name: "both", Monitors: 3,
-		prepare: func(ctx context.Context, c Cluster) error {
-			return withMultiMonitor(c, func(l MultiMonitor) error { return l.EnsureFollower(ctx) })
-		},
+		prepare: ensureFollower,
 		inject: func(ctx context.Context, c Cluster, name string) error {
 			return withMultiMonitor(c, func(l MultiMonitor) error { return l.KillWithLeader(ctx, name) })
 		},
@@ -89,6 +90,23 @@ var kinds = []Kind{
 			return withMultiMonitor(c, MultiMonitor.RestartExited)
 		},
 	},
+	{
+		Name: "witness", Monitors: 2, Bucket: true, Sustained: true,
+		prepare: ensureFollower,
+		inject: func(_ context.Context, c Cluster, name string) error {
+			return errors.Join(c.Suspend(secondMonitor), c.Suspend(name))
+		},
+		revert: func(_ context.Context, c Cluster, name string) error {
+			return errors.Join(c.Resume(secondMonitor), c.Resume(name))
+		},
+	},
+}
+
+// secondMonitor is the leader of two monitors after [ensureFollower].
+const secondMonitor = "m2"
+
+func ensureFollower(ctx context.Context, c Cluster) error {
+	return withMultiMonitor(c, func(l MultiMonitor) error { return l.EnsureFollower(ctx) })
 }
 
 func withMultiMonitor(c Cluster, do func(MultiMonitor) error) error {

@@ -35,7 +35,7 @@ func TestKinds_InjectAndRevert(t *testing.T) {
 			require.Equal(t, opts.Kind.Sustained, trials[0].Writes/opts.Writers > steps, "%d writes", trials[0].Writes)
 		})
 	}
-	require.Equal(t, []string{"kill", "stop", "cut", "term", "switchover", "both"}, KindNames())
+	require.Equal(t, []string{"kill", "stop", "cut", "term", "switchover", "both", "witness"}, KindNames())
 }
 
 func TestRun_CleanFailover(t *testing.T) {
