@@ -24,7 +24,7 @@ var setUpSteps = []guideStep{
 	{do: `[ "$(curl -s -m 15 --cacert shop.login -u "shop:$password" https://10.0.0.1:8080/v1/kv/name)" = Ada ]`, on: "fourth"},
 	{do: `sed -n 's/^#curl //p' shop.login | curl -K - -m 15 --retry 2 --cacert shop.login https://understudy.internal/v1/kv/name`, on: "fourth"},
 	{do: `[ "$(understudy get name)" = Ada ]`, on: "m1 app1 app2"},
-	{page: "docs/installation.md", contains: "understudy init"},
+	{page: "docs/installation.md", contains: "understudy init\n"},
 	{page: "docs/installation.md", contains: "understudy join", on: bothNodes},
 	{page: "docs/installation.md", contains: "understudy status\n", on: "app2"},
 	{page: "docs/monitoring.md", contains: "understudy status", on: "app1", retry: true},

@@ -6,6 +6,7 @@ import sys
 import celery
 
 app = celery.Celery("app", broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
+app.conf.redis_socket_timeout = 150
 app.conf.worker_proc_alive_timeout = 120  # A slow host needs over 4 s to fork.
 
 
