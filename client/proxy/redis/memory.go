@@ -158,7 +158,8 @@ func (m *bufferMemory) isFull() bool { return m.used.Load() >= m.limit }
 // admits reports whether replies of that size may be produced now.
 func (m *bufferMemory) admits(bytes int) bool { return bytes <= outputChunkBytes || !m.isFull() }
 
-// awaitCapacity waits until m is not full, which takes about [stalledReaderTime] at most.
+// awaitCapacity waits until m is not full, which takes about [stalledReaderTime]. Waiters are not ordered, so each
+// other one that stalls can add as much.
 func (m *bufferMemory) awaitCapacity(ctx context.Context) error {
 	const pollInterval = 10 * time.Millisecond
 
