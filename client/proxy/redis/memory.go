@@ -138,8 +138,9 @@ func (m *commandMemory) hasWaiters() bool {
 // commands at its share. While the memory is nevertheless full, commands with large replies are undone and wait. And in
 // that time, clients that do not read are disconnected, as by Redis's maxmemory-clients.
 type bufferMemory struct {
-	limit int64
-	used  atomic.Int64
+	limit   int64
+	used    atomic.Int64
+	waiters atomic.Int64 // calls of awaitCapacity
 }
 
 // maxBufferShare is the largest result of [bufferMemory.share].
@@ -155,13 +156,20 @@ func (m *bufferMemory) share() int {
 
 func (m *bufferMemory) isFull() bool { return m.used.Load() >= m.limit }
 
+// isContended reports whether stalled readers must be disconnected. Being full is not the only reason: the first
+// disconnection would then spare all other readers, and waiters would be served at a rate of one per second.
+func (m *bufferMemory) isContended() bool { return m.isFull() || m.waiters.Load() > 0 }
+
 // admits reports whether replies of that size may be produced now.
 func (m *bufferMemory) admits(bytes int) bool { return bytes <= outputChunkBytes || !m.isFull() }
 
-// awaitCapacity waits until m is not full, which takes about [stalledReaderTime]. Waiters are not ordered, so each
-// other one that stalls can add as much.
+// awaitCapacity waits until m is not full, which takes about [stalledReaderTime]. Waiters are not ordered, so the
+// wait repeats if other waiters fill m again and stall.
 func (m *bufferMemory) awaitCapacity(ctx context.Context) error {
 	const pollInterval = 10 * time.Millisecond
+
+	m.waiters.Add(1)
+	defer m.waiters.Add(-1)
 
 	ctx, cancel := context.WithTimeout(ctx, quota.WaitTimeout)
 	defer cancel()

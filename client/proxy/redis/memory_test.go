@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -66,28 +65,40 @@ func TestStalledUpload_IsClosedOnlyIfOthersWait(t *testing.T) {
 	})
 }
 
-// Five stalled readers fill the memory. Each further one waits for it, and may fill it again before a later client's turn.
+// Five stalled readers fill the memory, so thirty must be gone after six rounds of disconnections.
+func TestStalledReaders_AreDisconnectedTogether(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.write(putOp("page", strings.Repeat("v", 100<<10), 0))
+		for range 30 {
+			_, _ = io.WriteString(f.connect().conn, strings.Repeat("GET page\n", 75))
+			time.Sleep(time.Microsecond)
+		}
+		require.True(f.t, f.server.buffers.isFull())
+
+		time.Sleep(7 * stalledReaderTime)
+		require.False(f.t, f.server.buffers.isContended())
+	})
+}
+
 func TestStalledReaders_StayWithinMemory(t *testing.T) {
 	const size = 100 << 10
 	for _, command := range []string{"GET page\n", "GETEX page\n"} {
-		for _, waiting := range []int{0, 3} {
-			withFixture(t, func(f *fixture) {
-				f.write(putOp("page", strings.Repeat("v", size), 0))
-				for range 5 + waiting {
-					_, _ = io.WriteString(f.connect().conn, strings.Repeat(command, 75))
-					synctest.Wait()
-					require.Less(f.t, f.memoryUsed(), f.server.buffers.limit+kv.MaxRead+size)
-				}
-				require.True(f.t, f.server.buffers.isFull())
+		withFixture(t, func(f *fixture) {
+			f.write(putOp("page", strings.Repeat("v", size), 0))
+			for range 8 {
+				_, _ = io.WriteString(f.connect().conn, strings.Repeat(command, 75))
+				time.Sleep(time.Microsecond) // separates the readers' timers
+				require.Less(f.t, f.memoryUsed(), f.server.buffers.limit+kv.MaxRead+size)
+			}
+			require.True(f.t, f.server.buffers.isFull())
 
-				start := time.Now()
-				c := f.connect()
-				require.Equal(f.t, "1; -1", c.do("INCR a", "TTL a"))
-				require.Less(f.t, time.Since(start), time.Millisecond)
+			start := time.Now()
+			c := f.connect()
+			require.Equal(f.t, "1; -1", c.do("INCR a", "TTL a"))
+			require.Less(f.t, time.Since(start), time.Millisecond)
 
-				require.Len(f.t, c.do("GET page"), size+2)
-				require.Less(f.t, time.Since(start), time.Duration(2+waiting)*stalledReaderTime)
-			})
-		}
+			require.Len(f.t, c.do("GET page"), size+2)
+			require.Less(f.t, time.Since(start), 2*stalledReaderTime)
+		})
 	}
 }
