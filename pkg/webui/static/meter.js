@@ -39,14 +39,16 @@ export class Meter {
       const before = node.before;
       const at = now - n.heartbeat_age_ms;
       const running = isRunningAsyncStandby(n);
-      if (running && before?.heartbeats === n.heartbeats) {
-        // It is between two heartbeats, and its rate still holds.
+      if (running && n.heartbeats > 0 && before?.heartbeats === n.heartbeats) {
+        // It is between two heartbeats, and its rate still holds. A status from a node counts no heartbeats.
         pushBounded(node.heartbeats, 1, heartbeatSamples);
         all += node.rate;
         continue;
       }
 
-      node.before = { at, heartbeats: n.heartbeats, requests: n.requests, paths: n.request_paths };
+      // Without a heartbeat the counters are zero, so the next sample would count all earlier requests again.
+      const sample = { at, heartbeats: n.heartbeats, requests: n.requests, paths: n.request_paths };
+      node.before = n.heartbeat_age_ms < 0 ? undefined : sample;
       if (!before) continue;
 
       for (const [path, count] of Object.entries(n.request_paths ?? {})) {
