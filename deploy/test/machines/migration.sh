@@ -1,12 +1,12 @@
-# The migration from 0.3.0. ./run sources this file inside its namespaces.
+# The migration from 0.3.0, and the rollback that shares its steps. ./run sources this file inside its namespaces.
 
 # guide_block TEXT prints the command block of docs/upgrading.md that contains TEXT.
 guide_block() { awk -v RS='```(sh)?' -v text="$1" 'NR % 2 == 0 && index($0, text)' docs/upgrading.md | grep .; }
 
-# follow_guide MACHINE TEXT runs that block.
+# follow_guide MACHINE TEXT [SCRIPT] runs that block, after editing it with a sed script.
 follow_guide() {
   local block
-  block=$(guide_block "$2") || fail "docs/upgrading.md has no block with '$2'"
+  block=$(guide_block "$2" | sed "${3:-}") || fail "docs/upgrading.md has no block with '$2'"
   succeeds "$1" "$block" </dev/null
 }
 
@@ -47,4 +47,48 @@ migration() {
 
   step "the old login file and password work"
   under_load library under_load at_10.0.0.100 check_backup_service
+}
+
+# count_visit MACHINE SUM increments a key through the machine's proxy, using the password in $redis_url.
+count_visit() { expect "^$2\$" "$1" "curl -sS -m 15 -X POST '${redis_url/redis:\/\//http://app}/v1/kv/visits?increment=1'"; }
+
+# bucket_way_back follows "The only way back". The proxy on app2 is downgraded with its machine, unlike the one on web.
+bucket_way_back() {
+  local m redis_url suffix=s/-$format1_version/-$version/
+  step "a store, init --bucket, join and two proxies"
+  start_store
+  set_up_pair
+  log_in app1
+  under_load library succeeds app1 understudy config set replace-after=1m
+  new_machine web 4
+  for m in app2 web; do
+    on $m 'umask 077; cat >shop.login' <"$work/shop.login"
+    succeeds $m understudy proxy --install --login shop.login
+  done
+  redis_url=$(sed -n 's/^REDIS_URL=//p' "$work/last")
+  count_visit app2 1
+  count_visit web 2
+
+  step "back up, stop, move the files aside and install $old_version"
+  follow_guide app1 'backup save'
+  for m in app1 app2; do follow_guide $m 'systemctl disable'; done
+  for m in app1 app2; do
+    on $m "find . -name '*.deb' ! -name 'understudy_${old_version}_*' -delete"
+    follow_guide $m 'mv /etc/understudy' "$suffix; s/apt install/& --yes --allow-downgrades/"
+    expect "^ii +understudy +$old_version" $m dpkg --list understudy
+  done
+
+  step "create the new cluster with the same bucket, and restore"
+  follow_guide app1 'understudy init' \
+    "$suffix; s|init|& --bucket $store/votes/shop --bucket-key-file /etc/understudy-$version/bucket-key|"
+  expect "$fault_tolerant" app2 understudy join <<<"$(tail -1 "$work/last")"
+  follow_guide app1 'backup restore'
+  succeeds app1 'understudy health; understudy map list; understudy user list; systemctl start understudy-backup'
+  expect '^replace-after +1m' app1 understudy config list
+
+  step "the old login file, the proxies and the witness work"
+  count_visit app2 3
+  count_visit web 4
+  make_primary app1
+  under_load library cut_power app1
 }
