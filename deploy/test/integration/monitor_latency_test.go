@@ -127,3 +127,32 @@ func TestDistantMonitor_TimeoutsFollowExpiry(t *testing.T) {
 		})
 	}
 }
+
+// docs/deployment.md allows round trips of 50 ms between monitors, with an expiry of 15 round trips.
+func TestDistantMonitors_ElectStableLeader(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	const roundTrip = 50 * time.Millisecond
+	options := withExpiry(15 * roundTrip)
+	options.monitors, options.secret = 3, true
+
+	withCluster(t, options, func(t *testing.T, c *cluster) {
+		former := c.leader()
+		c.loadTarget = monitorAt(c.followers()[0])
+		primary, standby := c.roles()
+		c.setAllLinks(memnet.Link{Delay: roundTrip / 2})
+
+		c.crashMonitor(former)
+		c.crash(primary)
+		c.mustPut("during", "the election")
+		c.waitInSync(standby)
+
+		leader := c.leader()
+		c.startMonitor(former)
+		c.waitReady(former)
+		for range 50 {
+			time.Sleep(100 * time.Millisecond)
+			require.Equal(t, leader, c.leader())
+		}
+	})
+}
