@@ -91,9 +91,9 @@ func (c *redisCopyCommand) run(ctx context.Context, s session) error {
 	return err
 }
 
-// logProgress returns a function that prints its text at most every five seconds.
+// logProgress returns a function that prints its text every five seconds, so a short copy prints nothing.
 func logProgress(s session) func(string) {
-	var last time.Time
+	last := time.Now()
 	return func(text string) {
 		if time.Since(last) >= 5*time.Second {
 			last = time.Now()

@@ -39,6 +39,7 @@ func (o *redisOperand) register(f *pflag.FlagSet, flag, variable string) {
 
 func (o *redisOperand) parse(url string) (err error) {
 	o.endpoint, err = migrate.ParseURL(url)
+	o.endpoint.PasswordVariable = o.variable
 	if o.endpoint.HasPassword() && o.passwordFile != "" {
 		return fmt.Errorf("--%s conflicts with the password in the URL: remove one", o.flag)
 	}

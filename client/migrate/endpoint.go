@@ -18,6 +18,9 @@ import (
 
 // Endpoint is a parsed Redis URL.
 type Endpoint struct {
+	// PasswordVariable is the environment variable to suggest if the server requires a password.
+	PasswordVariable string
+
 	network, address string
 	usesTLS          bool
 	user, password   string

@@ -123,7 +123,7 @@ func (s *server) pipeline(ctx context.Context, commands []command) ([]any, error
 	for _, reply := range replies {
 		switch err, _ := reply.(error); codeOf(err) {
 		case "NOAUTH":
-			return nil, problem.Errorf(problem.Forbidden, "%s requires a password: use the URL, a file or a variable", s)
+			return nil, problem.Errorf(problem.Forbidden, "%s requires a password: set %s", s, s.PasswordVariable)
 		case "UNAVAILABLE", "LOADING", "BUSY", "MASTERDOWN", "CLUSTERDOWN":
 			return nil, fmt.Errorf("%s is %w: %s", s, ErrUnavailable, reply)
 		case "OOM", "READONLY", "MISCONF", "NOREPLICAS", "DENIED":

@@ -105,7 +105,7 @@ func TestCopy_ThereAndBackKeepsData(t *testing.T) {
 	require.Equal(t, "7-8", proxy.run("", "XADD", "drained", "7-*", "a", "b"))
 	digest := source.digest()
 
-	// This is what an interrupted copy leaves.
+	// Simulate an interrupted copy.
 	proxy.run("LTRIM list 0 10\nDEL hash")
 	require.Contains(t, runRedis(t, 4, "copy", source.url(), proxy.url()), "--replace")
 	require.Contains(t, runRedis(t, 0, "copy", "--replace", source.url(), proxy.url()), "verified: 710")
@@ -227,6 +227,15 @@ func TestMigrate_NeedsOnlyReadPermission(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, []byte("hunter2\n"), 0o600))
 	runRedis(t, 0, "copy", "--from-password-file", file, url, target.url())
 	require.Equal(t, source.digest(), target.digest())
+}
+
+func TestMigrate_NamesVariableOfMissingPassword(t *testing.T) {
+	locked, open := newRedis(t), newRedis(t)
+	locked.run("CONFIG SET requirepass hunter2")
+
+	require.Contains(t, runRedis(t, 4, "check", locked.url()), "set REDISCLI_AUTH")
+	require.Contains(t, runRedis(t, 4, "copy", locked.url(), open.url()), "set REDIS_FROM_PASSWORD")
+	require.Contains(t, runRedis(t, 4, "copy", open.url(), locked.url()), "set REDIS_TO_PASSWORD")
 }
 
 // The list's first elements are small, so Redis underestimates its size.
