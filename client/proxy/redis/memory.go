@@ -156,9 +156,14 @@ func (m *bufferMemory) share() int {
 
 func (m *bufferMemory) isFull() bool { return m.used.Load() >= m.limit }
 
-// isContended reports whether stalled readers must be disconnected. Being full is not the only reason: the first
-// disconnection would then spare all other readers, and waiters would be served at a rate of one per second.
-func (m *bufferMemory) isContended() bool { return m.isFull() || m.waiters.Load() > 0 }
+// evicts reports whether to disconnect a client that has been behind for [stalledReaderTime]. isStalled means that it
+// read nothing in that time.
+//
+// One disconnection usually ends the shortage, which spares the clients that are merely slow. It must not spare stalled
+// ones while others wait, or only one waiter per second would be served.
+func (m *bufferMemory) evicts(backlog int, isStalled bool) bool {
+	return backlog > outputChunkBytes && (m.isFull() || (isStalled && m.waiters.Load() > 0))
+}
 
 // admits reports whether replies of that size may be produced now.
 func (m *bufferMemory) admits(bytes int) bool { return bytes <= outputChunkBytes || !m.isFull() }

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -76,7 +77,36 @@ func TestStalledReaders_AreDisconnectedTogether(t *testing.T) {
 		require.True(f.t, f.server.buffers.isFull())
 
 		time.Sleep(7 * stalledReaderTime)
-		require.False(f.t, f.server.buffers.isContended())
+		require.False(f.t, f.server.buffers.isFull())
+	})
+}
+
+// The replies need twice the memory, and each takes 1.2 s to read.
+func TestSlowReaders_AreSparedUnlessMemoryIsFull(t *testing.T) {
+	const clients, pieces, pieceBytes = 20, 5, 32 << 10
+	withFixture(t, func(f *fixture) {
+		f.server.buffers.limit = clients / 2 * pieces * pieceBytes
+		f.write(putOp("page", strings.Repeat("v", pieces*pieceBytes), 0))
+
+		var readers sync.WaitGroup
+		var disconnected atomic.Int64
+		for range clients {
+			conn := f.connect().conn
+			_, _ = io.WriteString(conn, "GET page\n")
+			readers.Go(func() {
+				for range pieces - 1 {
+					_, _ = io.CopyN(io.Discard, conn, pieceBytes)
+					time.Sleep(300 * time.Millisecond)
+				}
+				if _, err := io.ReadAtLeast(conn, make([]byte, 2*pieceBytes), pieceBytes); err != nil {
+					disconnected.Add(1)
+				}
+			})
+			time.Sleep(time.Microsecond)
+		}
+
+		readers.Wait()
+		require.LessOrEqual(f.t, disconnected.Load(), int64(2))
 	})
 }
 

@@ -16,7 +16,7 @@ const (
 	// outputChunkBytes is how many bytes of replies are collected before they are sent. A client may always be that far
 	// behind in reading them.
 	outputChunkBytes = 16 << 10
-	// stalledReaderTime is how long a client may stay further behind while the [bufferMemory] is contended.
+	// stalledReaderTime is how long a client may stay further behind while the [bufferMemory] is short.
 	stalledReaderTime = time.Second
 )
 
@@ -141,6 +141,7 @@ func (o *output) write(offset int) {
 		n, err := o.socket.Write(rest)
 		o.mu.Lock()
 
+		isStalled := n == 0 && time.Since(lastProgress) >= stalledReaderTime
 		switch {
 		case err == nil:
 			o.dropChunk()
@@ -148,7 +149,7 @@ func (o *output) write(offset int) {
 			lastProgress = time.Now()
 		case !errors.Is(err, os.ErrDeadlineExceeded):
 			o.err = err // The client has left, but the commands that it has sent are still read.
-		case time.Since(lastProgress) >= web.ResponseTimeout || (o.backlog > outputChunkBytes && o.memory.isContended()):
+		case time.Since(lastProgress) >= web.ResponseTimeout || o.memory.evicts(o.backlog, isStalled):
 			o.err = err
 			_ = o.socket.Close()
 		default:
