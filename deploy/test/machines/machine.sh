@@ -3,11 +3,12 @@
 
 declare -A init # PID of each machine's systemd
 
-# make_network connects this script, as 10.0.0.9, to an isolated bridge.
+# make_network connects this script, as 10.0.0.9, to an isolated bridge. By default a bridge takes the lowest MAC address
+# of its ports, so replacing one machine could cut the others off from the bucket until their ARP entries expired.
 make_network() {
   mount -t tmpfs tmpfs /run # ip netns stores its names there
   ip link set lo up
-  ip link add switch up type bridge
+  ip link add switch address 02:00:00:00:00:09 up type bridge
   ip address add 10.0.0.9/24 dev switch
 }
 
