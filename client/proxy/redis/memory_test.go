@@ -77,6 +77,7 @@ func TestStalledReaders_AreDisconnectedTogether(t *testing.T) {
 		require.True(f.t, f.server.buffers.isFull())
 
 		time.Sleep(7 * stalledReaderTime)
+		require.Zero(f.t, f.server.buffers.waiters.Load())
 		require.False(f.t, f.server.buffers.isFull())
 	})
 }
