@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"fmt"
 	"io"
 	"strconv"
 	"strings"
@@ -66,20 +67,87 @@ func TestStalledUpload_IsClosedOnlyIfOthersWait(t *testing.T) {
 	})
 }
 
+func TestBufferMemory_EvictsAtLimits(t *testing.T) {
+	const limit, rate = 1 << 20, 10_000
+	for name, test := range map[string]struct {
+		used, waiters, written int64
+		backlog                int
+		want                   bool
+	}{
+		"below one chunk":      {used: limit, waiters: 1, backlog: outputChunkBytes - 1},
+		"one chunk":            {used: limit, waiters: 1, backlog: outputChunkBytes},
+		"above one chunk":      {used: limit, waiters: 1, backlog: outputChunkBytes + 1, want: true},
+		"no shortage":          {used: limit - 1, backlog: limit - 1},
+		"reading, but full":    {used: limit, written: limit, backlog: limit, want: true},
+		"below the drain time": {waiters: 1, written: rate, backlog: maxDrainPeriods*rate - 1},
+		"at the drain time":    {waiters: 1, written: rate, backlog: maxDrainPeriods * rate},
+		"above the drain time": {waiters: 1, written: rate, backlog: maxDrainPeriods*rate + 1, want: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			memory := bufferMemory{limit: limit}
+			memory.used.Store(test.used)
+			memory.waiters.Store(test.waiters)
+			require.Equal(t, test.want, memory.evicts(test.backlog, test.written))
+		})
+	}
+}
+
+// Others wait, but the memory is not full. The client reads a quarter of its backlog per second, and then stops.
+func TestReader_IsJudgedByLatestSecond(t *testing.T) {
+	const replies, size = 40, 100 << 10
+	withFixture(t, func(f *fixture) {
+		f.write(putOp("page", strings.Repeat("v", size), 0))
+		f.server.buffers.waiters.Add(1)
+
+		c := f.connect()
+		c.send(strings.Repeat("GET page\n", replies))
+		for range replies / 2 {
+			require.Len(f.t, c.read(), size+2)
+			time.Sleep(99 * time.Millisecond)
+		}
+		require.Positive(f.t, f.server.buffers.used.Load())
+
+		time.Sleep(2 * stalledReaderTime)
+		require.Zero(f.t, f.server.buffers.used.Load())
+	})
+}
+
 // Five stalled readers fill the memory, so thirty must be gone after six rounds of disconnections.
 func TestStalledReaders_AreDisconnectedTogether(t *testing.T) {
-	withFixture(t, func(f *fixture) {
-		f.write(putOp("page", strings.Repeat("v", 100<<10), 0))
-		for range 30 {
-			_, _ = io.WriteString(f.connect().conn, strings.Repeat("GET page\n", 75))
-			time.Sleep(time.Microsecond)
-		}
-		require.True(f.t, f.server.buffers.isFull())
+	for _, readBytes := range []int64{0, 1, 64 << 10} {
+		t.Run(fmt.Sprintf("%d bytes per read", readBytes), func(t *testing.T) {
+			withFixture(t, func(f *fixture) {
+				f.write(putOp("page", strings.Repeat("v", 100<<10), 0))
 
-		time.Sleep(7 * stalledReaderTime)
-		require.Zero(f.t, f.server.buffers.waiters.Load())
-		require.False(f.t, f.server.buffers.isFull())
-	})
+				var readers sync.WaitGroup
+				defer readers.Wait()
+				for range 30 {
+					conn := f.connect().conn
+					defer conn.Close()
+					_, _ = io.WriteString(conn, strings.Repeat("GET page\n", 75))
+					if readBytes > 0 {
+						readers.Go(func() { trickle(conn, readBytes) })
+					}
+					time.Sleep(time.Microsecond)
+				}
+				require.True(f.t, f.server.buffers.isFull())
+
+				time.Sleep(7 * stalledReaderTime)
+				require.Zero(f.t, f.server.buffers.waiters.Load())
+				require.False(f.t, f.server.buffers.isFull())
+			})
+		})
+	}
+}
+
+// trickle reads that many bytes every 300 ms, until r fails.
+func trickle(r io.Reader, bytes int64) {
+	for {
+		if _, err := io.CopyN(io.Discard, r, bytes); err != nil {
+			return
+		}
+		time.Sleep(300 * time.Millisecond)
+	}
 }
 
 // The replies need twice the memory, and each takes 1.2 s to read.

@@ -18,6 +18,8 @@ const (
 	outputChunkBytes = 16 << 10
 	// stalledReaderTime is how long a client may stay further behind while the [bufferMemory] is short.
 	stalledReaderTime = time.Second
+	// maxDrainPeriods is how many times [stalledReaderTime] a client may need for its backlog before it counts as stalled.
+	maxDrainPeriods = 5
 )
 
 // output sends a connection's replies. What the socket does not accept immediately is sent in the background.
@@ -134,6 +136,7 @@ func (o *output) write(offset int) {
 
 	lastProgress := time.Now()
 	nextCheck := lastProgress.Add(stalledReaderTime)
+	var written int64 // bytes since the previous check
 	for len(o.chunks) > 0 && o.err == nil {
 		rest := o.chunks[0][offset:]
 		o.mu.Unlock()
@@ -141,7 +144,7 @@ func (o *output) write(offset int) {
 		n, err := o.socket.Write(rest)
 		o.mu.Lock()
 
-		isStalled := n == 0 && time.Since(lastProgress) >= stalledReaderTime
+		written += int64(n)
 		switch {
 		case err == nil:
 			o.dropChunk()
@@ -149,11 +152,12 @@ func (o *output) write(offset int) {
 			lastProgress = time.Now()
 		case !errors.Is(err, os.ErrDeadlineExceeded):
 			o.err = err // The client has left, but the commands that it has sent are still read.
-		case time.Since(lastProgress) >= web.ResponseTimeout || o.memory.evicts(o.backlog, isStalled):
+		case time.Since(lastProgress) >= web.ResponseTimeout || o.memory.evicts(o.backlog, written):
 			o.err = err
 			_ = o.socket.Close()
 		default:
 			offset += n
+			written = 0
 			nextCheck = time.Now().Add(stalledReaderTime)
 		}
 		o.changed.Signal()
