@@ -1,8 +1,12 @@
 package cli
 
 import (
+	"regexp"
+	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -21,4 +25,17 @@ func TestRedis_UsageErrorsHidePasswords(t *testing.T) {
 		require.Equal(t, problem.ExitUsage, r.code, line)
 		require.NotContains(t, r.stderr, "hunter2")
 	}
+}
+
+func TestLogProgress_PrintsEveryFiveSeconds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var stderr strings.Builder
+		report := logProgress(session{Process: Process{Stderr: &stderr}})
+		for second := range 12 {
+			report(strconv.Itoa(second))
+			time.Sleep(time.Second)
+		}
+
+		require.Equal(t, []string{"5", "10"}, regexp.MustCompile(`\d+`).FindAllString(stderr.String(), -1))
+	})
 }
