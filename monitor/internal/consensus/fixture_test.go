@@ -19,6 +19,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/skew"
 	"understudy.example/pkg/transport/access"
@@ -236,6 +237,15 @@ func (f *fixture) startCluster(names ...string) map[string]*process {
 	time.Sleep(2*roundInterval + roundInterval/2)
 	require.True(f.t, f.running["m1"].Store.IsLeader())
 	return f.running
+}
+
+// transferLeadership transfers leadership halfway between two heartbeats. hashicorp/raft handles a heartbeat concurrently
+// with TimeoutNow, so one that arrives in the same instant can make the candidate a follower again. The transfer then
+// times out, and the leader stays.
+func (f *fixture) transferLeadership(from *process, to string) {
+	f.t.Helper()
+	time.Sleep(wake.Until(heartbeatInterval) + heartbeatInterval/2)
+	require.NoError(f.t, from.Store.TransferLeadership(f.t.Context(), to))
 }
 
 // disableRaft stops all Raft traffic, so that every monitor responds but none is the leader.

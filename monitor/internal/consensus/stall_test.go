@@ -91,7 +91,7 @@ func TestStall_BoundsConnections(t *testing.T) {
 		m1, m2, m3 := startThree(f)
 		repair := f.stallLog("m3")
 		defer repair()
-		require.NoError(t, m1.Store.TransferLeadership(t.Context(), "m2")) // Heartbeats now block on persisting the new term.
+		f.transferLeadership(m1, "m2") // Heartbeats now block on persisting the new term.
 		time.Sleep(time.Minute)
 		m3.Store.link.mu.Lock()
 		open := len(m3.Store.link.conns)

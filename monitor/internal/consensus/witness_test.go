@@ -189,7 +189,7 @@ func TestWitness_NotAcquiredByStoppingMonitor(t *testing.T) {
 func TestWitness_NotAcquiredDuringTransfer(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		m1, m2 := startPairWithWitness(f)
-		require.NoError(t, m1.Store.TransferLeadership(t.Context(), ""))
+		f.transferLeadership(m1, "")
 		for range 20 {
 			time.Sleep(50 * time.Millisecond)
 			require.Equal(t, []string{"m1", "m2"}, f.inSyncNames(m1))
