@@ -87,6 +87,8 @@ bucket_way_back() {
   expect '^replace-after +1m' app1 understudy config list
 
   step "the old login file, the proxies and the witness work"
+  # A running proxy rejects any cluster but the first that it saw.
+  for m in app2 web; do succeeds $m systemctl restart understudy-proxy@shop; done
   count_visit app2 3
   count_visit web 4
   make_primary app1
