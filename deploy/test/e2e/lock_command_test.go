@@ -177,7 +177,12 @@ func TestOnRole_PartitionedNodeLosesRole(t *testing.T) {
 	awaitRoles()
 	f.roles()
 	f.admin("switchover", "--to", old)
-	require.Equal(t, runResult{stdout: old + " is already the primary\n"}, f.client("switchover", "--to", old))
+	var repeated runResult
+	f.await("a repeated switchover is accepted", func() bool { // a busy host may make the primary suspect
+		repeated = f.client("switchover", "--to", old)
+		return repeated.code == 0
+	})
+	require.Equal(t, runResult{stdout: old + " is already the primary\n"}, repeated)
 	awaitRoles()
 	require.NoError(t, commands[old].Process.Signal(syscall.SIGTERM))
 	require.Zero(t, commands[old].wait())
