@@ -177,12 +177,7 @@ func TestOnRole_PartitionedNodeLosesRole(t *testing.T) {
 	awaitRoles()
 	f.roles()
 	f.admin("switchover", "--to", old)
-	var repeated runResult
-	f.await("a repeated switchover is accepted", func() bool { // a busy host may make the primary suspect
-		repeated = f.client("switchover", "--to", old)
-		return repeated.code == 0
-	})
-	require.Equal(t, runResult{stdout: old + " is already the primary\n"}, repeated)
+	require.Equal(t, runResult{stdout: old + " is already the primary\n"}, f.client("switchover", "--to", old))
 	awaitRoles()
 	require.NoError(t, commands[old].Process.Signal(syscall.SIGTERM))
 	require.Zero(t, commands[old].wait())

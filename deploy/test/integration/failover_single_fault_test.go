@@ -18,7 +18,7 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 		inject   func(c *cluster, primary, standby string)
 		maxPause time.Duration // maximum request latency
 	}{
-		{"no fault", 2, func(*cluster, string, string) {}, 20 * time.Millisecond}, // includes TLS handshakes
+		{"no fault", 2, func(*cluster, string, string) {}, 10 * time.Millisecond},
 		{"primary crashes", 2, func(c *cluster, p, _ string) { c.crash(p) }, 250 * time.Millisecond},
 		{"primary crashes with three nodes", 3, func(c *cluster, p, _ string) { c.crash(p) }, 250 * time.Millisecond},
 		{"primary loses power", 2, func(c *cluster, p, _ string) { c.powerOff(p) }, time.Second},

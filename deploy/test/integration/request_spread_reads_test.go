@@ -83,7 +83,7 @@ func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 		inject   func(c *cluster, primary, standby string)
 		maxPause time.Duration // maximum request latency
 	}{
-		{"no fault", func(*cluster, string, string) {}, 20 * time.Millisecond}, // includes TLS handshakes
+		{"no fault", func(*cluster, string, string) {}, 10 * time.Millisecond},
 		{"primary crashes", func(c *cluster, p, _ string) { c.crash(p) }, 250 * time.Millisecond},
 		{"primary freezes", func(c *cluster, p, _ string) { c.freeze(p) }, time.Second},
 		{"primary freezes and resumes", func(c *cluster, p, _ string) { c.freezeFor(p, 900*time.Millisecond) }, time.Second},
