@@ -157,13 +157,13 @@ func (m *bufferMemory) share() int {
 func (m *bufferMemory) isFull() bool { return m.used.Load() >= m.limit }
 
 // evicts reports whether to disconnect a client that has been behind for [stalledReaderTime], in which it accepted
-// written bytes.
+// written bytes. unsent is the backlog without the part of its first chunk that was already sent.
 //
 // One disconnection usually ends the shortage, which spares the clients that are merely slow. It must not spare stalled
 // ones while others wait, or only one waiter per second would be served. The rate is compared with the backlog, because
 // a client could stay just above any fixed rate and hold its memory for minutes.
-func (m *bufferMemory) evicts(backlog int, written int64) bool {
-	isStalled := written*maxDrainPeriods < int64(backlog)
+func (m *bufferMemory) evicts(backlog, unsent int, written int64) bool {
+	isStalled := written*maxDrainPeriods < int64(unsent)
 	return backlog > outputChunkBytes && (m.isFull() || (isStalled && m.waiters.Load() > 0))
 }
 

@@ -87,7 +87,7 @@ func TestBufferMemory_EvictsAtLimits(t *testing.T) {
 			memory := bufferMemory{limit: limit}
 			memory.used.Store(test.used)
 			memory.waiters.Store(test.waiters)
-			require.Equal(t, test.want, memory.evicts(test.backlog, test.written))
+			require.Equal(t, test.want, memory.evicts(test.backlog, test.backlog, test.written))
 		})
 	}
 }
@@ -109,6 +109,22 @@ func TestReader_IsJudgedByLatestSecond(t *testing.T) {
 
 		time.Sleep(2 * stalledReaderTime)
 		require.Zero(f.t, f.server.buffers.used.Load())
+	})
+}
+
+func TestReader_IsSparedNearEndOfLargeReply(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.write(putOp("page", strings.Repeat("v", 900_000), 0))
+		f.server.buffers.waiters.Add(1)
+
+		conn := f.connect().conn
+		_, _ = io.WriteString(conn, "GET page\n")
+		_, _ = io.CopyN(io.Discard, conn, 700_000)
+		for range 20 {
+			time.Sleep(130 * time.Millisecond)
+			_, err := io.CopyN(io.Discard, conn, 10_000)
+			require.NoError(f.t, err)
+		}
 	})
 }
 

@@ -152,7 +152,7 @@ func (o *output) write(offset int) {
 			lastProgress = time.Now()
 		case !errors.Is(err, os.ErrDeadlineExceeded):
 			o.err = err // The client has left, but the commands that it has sent are still read.
-		case time.Since(lastProgress) >= web.ResponseTimeout || o.memory.evicts(o.backlog, written):
+		case time.Since(lastProgress) >= web.ResponseTimeout || o.memory.evicts(o.backlog, o.backlog-offset-n, written):
 			o.err = err
 			_ = o.socket.Close()
 		default:
