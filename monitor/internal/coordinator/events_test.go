@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/http"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -106,4 +107,51 @@ func TestChangePrimary_ReturnsWhenStopped(t *testing.T) {
 		_, err = c.ChangePrimary(t.Context(), accepted)
 		require.ErrorIs(t, err, ErrStopped)
 	})
+}
+
+// A node abandons a connection during a partition, but its kernel keeps retransmitting. The last heartbeat and the
+// close can arrive seconds after the node has reconnected.
+func TestHeartbeat_IgnoresOvertakenHeartbeat(t *testing.T) {
+	type beat struct {
+		conn string
+		sent int64 // the node's clock, in seconds; also reported as the epoch, to identify the report
+	}
+	for name, tc := range map[string]struct {
+		arrivals      []beat
+		closed        string
+		wantEpoch     protocol.Epoch
+		wantSuspected bool
+	}{
+		"late close":                    {[]beat{{"a", 1}, {"b", 2}}, "a", 2, false},
+		"late heartbeat and close":      {[]beat{{"a", 1}, {"b", 3}, {"a", 2}}, "a", 3, false},
+		"late first heartbeat":          {[]beat{{"b", 2}, {"a", 1}}, "a", 2, false},
+		"crash after a late heartbeat":  {[]beat{{"a", 1}, {"b", 3}, {"a", 2}}, "b", 3, true},
+		"two addresses of one monitor":  {[]beat{{"a", 1}, {"b", 2}, {"a", 3}}, "b", 3, false},
+		"clock steps back":              {[]beat{{"a", 9}, {"a", 1}}, "a", 1, true},
+		"clock steps back in partition": {[]beat{{"a", 9}, {"b", 1}, {"b", 2}}, "a", 2, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newPushFixture(t)
+				f.start(func(r *http.Request) (*http.Response, error) {
+					<-r.Context().Done()
+					return nil, r.Context().Err()
+				})
+
+				for _, b := range tc.arrivals {
+					hb := f.heartbeat(protocol.MapReport{Epoch: protocol.Epoch(b.sent)})
+					hb.Sent = time.Unix(b.sent, 0)
+					assignment, err := f.c.Heartbeat(b.conn, hb)
+					require.NoError(t, err)
+					require.NotNil(t, assignment)
+				}
+				f.c.ConnClosed(tc.closed)
+
+				var node failover.NodeState
+				f.c.step(func(time.Time) { node = f.c.rules.Nodes()[0] })
+				require.Equal(t, tc.wantSuspected, node.Suspected)
+				require.Equal(t, tc.wantEpoch, node.Report.Maps[0].Epoch)
+			})
+		})
+	}
 }
