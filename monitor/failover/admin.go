@@ -37,7 +37,7 @@ func (m *Monitor) Switchover(req AdminRequest, now time.Time) (uint64, error) {
 	}
 	if !f.isStable() {
 		return 0, problem.Errorf(problem.StaleVersion,
-			"%s is not serving, and a switchover requires the old primary: use understudy failover instead",
+			"%s is not serving, and a switchover requires the old primary: if this persists, use understudy failover",
 			f.primaryName())
 	}
 	to, err := f.requestedNode(req.To)
