@@ -68,6 +68,7 @@ type clusterOptions struct {
 	network     func(name string, n daemon.Network) daemon.Network
 	secret      bool // enable TLS
 	witness     bool // see twoMachines
+	unskewed    bool // links have only their configured delay
 }
 
 // process is one incarnation of a daemon.
@@ -116,6 +117,9 @@ func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 	}
 	c.skew = skew.New(t)
 	c.net = c.skew.Network()
+	if o.unskewed {
+		c.net.Skew(nil)
+	}
 	c.logDisks = map[string]*logDisk{}
 	c.clocks = map[string]*machineClock{}
 	c.http = newClient(c.clientDial(clientHost))

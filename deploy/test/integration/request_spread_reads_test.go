@@ -83,7 +83,7 @@ func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 		inject   func(c *cluster, primary, standby string)
 		maxPause time.Duration // maximum request latency
 	}{
-		{"no fault", func(*cluster, string, string) {}, 10 * time.Millisecond},
+		{"no fault", func(*cluster, string, string) {}, baselineLatency},
 		{"primary crashes", func(c *cluster, p, _ string) { c.crash(p) }, 250 * time.Millisecond},
 		{"primary freezes", func(c *cluster, p, _ string) { c.freeze(p) }, time.Second},
 		{"primary freezes and resumes", func(c *cluster, p, _ string) { c.freezeFor(p, 900*time.Millisecond) }, time.Second},
@@ -109,7 +109,8 @@ func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 	} {
 		run(test.name, func(t *testing.T) {
 			t.Parallel()
-			withCluster(t, withSpreadReads(threeNodes()), func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.inject, test.maxPause) })
+			o := withLinksFor(test.maxPause, withSpreadReads(threeNodes()))
+			withCluster(t, o, func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.inject, test.maxPause) })
 		})
 	}
 }
