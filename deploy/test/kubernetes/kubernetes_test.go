@@ -138,7 +138,17 @@ func scaleUpAndDown(t *testing.T) {
 }
 
 func deleteAllPods(t *testing.T) {
-	underLoad(t, func() { sh(t, "kubectl delete pods --all") })
+	const listUIDs = "kubectl get pods -o jsonpath='{.items[*].metadata.uid}'"
+	underLoad(t, func() {
+		old := strings.Fields(sh(t, listUIDs))
+		require.NotEmpty(t, old)
+
+		// kubectl 1.34 can wait forever for a pod that its StatefulSet has already re-created under the same name.
+		sh(t, "kubectl delete pods --all --wait=false")
+		for _, uid := range old {
+			await(t, "uids=$("+listUIDs+") && [[ $uids != *"+uid+"* ]]")
+		}
+	})
 }
 
 func powerOffPrimary(t *testing.T) {
