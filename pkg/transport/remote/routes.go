@@ -278,7 +278,7 @@ func (t *routeTable) update(monitor string, e wire.PrimaryEvent) (changed bool, 
 		return false, nil
 	}
 	if t.cluster != "" && e.Cluster != t.cluster {
-		return false, fmt.Errorf("cluster mismatch: monitor at %s belongs to cluster %q, expected %q: "+
+		return false, fmt.Errorf("cluster mismatch (monitor at %s belongs to cluster %q, expected %q): "+
 			"if the cluster was re-created, restart this client or proxy", monitor, e.Cluster, t.cluster)
 	}
 	t.cluster = e.Cluster
