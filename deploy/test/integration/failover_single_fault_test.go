@@ -11,7 +11,7 @@ import (
 const baselineLatency = 10 * time.Millisecond
 
 // withLinksFor returns o with links on which maxPause is attainable. Skew can triple a LAN's delay, and the round trips of
-// a first request then exceed baselineLatency by themselves, for example with UNDERSTUDY_SKEW=15617 or with TLS.
+// a first request alone then exceed baselineLatency, for example with UNDERSTUDY_SKEW=15617 or with TLS.
 func withLinksFor(maxPause time.Duration, o clusterOptions) clusterOptions {
 	o.unskewed = maxPause == baselineLatency
 	return o
