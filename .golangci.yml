@@ -60,6 +60,76 @@ linters:
           files: ["${base-path}/client/**"]
           deny:
             - {pkg: understudy.example/pkg/daemon/uiserver, desc: "the client uses pkg/diagnose and pkg/webui"}
+        # Under client/redis, imports run one way:
+        # migrate -> server -> scripting -> commands -> engine -> resp -> (collection, lua).
+        redis-migrate:
+          list-mode: lax
+          files: ["${base-path}/client/redis/migrate/**", "!$test"]
+          allow:
+            - understudy.example/client/redis/server
+            - understudy.example/client/redis/scripting
+            - understudy.example/client/redis/commands
+            - understudy.example/client/redis/engine
+            - understudy.example/client/redis/resp
+            - understudy.example/client/redis/collection
+            - understudy.example/client/redis/lua
+          deny:
+            - {pkg: understudy.example/client, desc: "must not import a higher layer"}
+        redis-server:
+          list-mode: lax
+          files: ["${base-path}/client/redis/server/**", "!$test"]
+          allow:
+            - understudy.example/client/redis/scripting
+            - understudy.example/client/redis/commands
+            - understudy.example/client/redis/engine
+            - understudy.example/client/redis/resp
+            - understudy.example/client/redis/collection
+            - understudy.example/client/redis/lua
+          deny:
+            - {pkg: understudy.example/client, desc: "must not import a higher layer"}
+        redis-scripting:
+          list-mode: lax
+          files: ["${base-path}/client/redis/scripting/**", "!$test"]
+          allow:
+            - understudy.example/client/redis/commands
+            - understudy.example/client/redis/engine
+            - understudy.example/client/redis/resp
+            - understudy.example/client/redis/collection
+            - understudy.example/client/redis/lua
+          deny:
+            - {pkg: understudy.example/client, desc: "must not import a higher layer"}
+        redis-commands:
+          list-mode: lax
+          files: ["${base-path}/client/redis/commands/**", "!$test"]
+          allow:
+            - understudy.example/client/redis/engine
+            - understudy.example/client/redis/resp
+            - understudy.example/client/redis/collection
+            - understudy.example/client/redis/lua
+          deny:
+            - {pkg: understudy.example/client, desc: "must not import a higher layer"}
+        redis-engine:
+          list-mode: lax
+          files: ["${base-path}/client/redis/engine/**", "!$test"]
+          allow:
+            - understudy.example/client/redis/resp
+            - understudy.example/client/redis/collection
+            - understudy.example/client/redis/lua
+          deny:
+            - {pkg: understudy.example/client, desc: "must not import a higher layer"}
+        redis-resp:
+          list-mode: lax
+          files: ["${base-path}/client/redis/resp/**", "!$test"]
+          allow:
+            - understudy.example/client/redis/collection
+            - understudy.example/client/redis/lua
+          deny:
+            - {pkg: understudy.example/client, desc: "must not import a higher layer"}
+        redis-base:
+          list-mode: lax
+          files: ["${base-path}/client/redis/collection/**", "${base-path}/client/redis/lua/**", "!$test"]
+          deny:
+            - {pkg: understudy.example/client, desc: "must not import a higher layer"}
         # Findings depend only on the status, and no protocol decision depends on findings.
         diagnose:
           list-mode: strict
@@ -183,6 +253,7 @@ linters:
           deny:
             - {pkg: github.com/stretchr/testify, desc: "testify is for tests"}
             - {pkg: understudy.example/pkg/testkit, desc: "testkit is for tests"}
+            - {pkg: understudy.example/client/redis/redistest, desc: "redistest is for tests"}
             - {pkg: testing$, desc: "testing is for tests"}
         assertions:
           list-mode: lax

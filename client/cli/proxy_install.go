@@ -24,6 +24,10 @@ var plainAddress = regexp.MustCompile(`^[\w.:\[\]-]*$`)
 
 // checkInstall rejects the flags that the service cannot use.
 func (c *proxyCommand) checkInstall(line commandLine) error {
+	if line.changed[obsoleteProxyFlag] {
+		return fmt.Errorf("--%s no longer has any effect: omit it", obsoleteProxyFlag)
+	}
+
 	switch {
 	case line.changed["local-password-file"]:
 		return errors.New("--install takes the password from the login file's #local-proxy line: omit --local-password-file")
@@ -49,13 +53,12 @@ func (c *proxyCommand) checkInstall(line commandLine) error {
 // serviceFlags returns the flags on the command line that the service's own command line needs.
 func (c *proxyCommand) serviceFlags(g globalFlags) map[string]string {
 	flags := map[string]string{
-		"expose-as":      c.settings.ExposeAs,
-		"health-listen":  c.settings.HealthListen,
-		"ignore-db-maps": strconv.FormatBool(c.ignoreDBMaps),
-		"map":            c.mapName,
-		"memory":         strconv.FormatInt(c.memory, 10),
-		"no-password":    strconv.FormatBool(c.settings.NoPassword),
-		"timeout":        g.timeout.String(),
+		"expose-as":     c.settings.ExposeAs,
+		"health-listen": c.settings.HealthListen,
+		"map":           c.mapName,
+		"memory":        strconv.FormatInt(c.memory, 10),
+		"no-password":   strconv.FormatBool(c.settings.NoPassword),
+		"timeout":       g.timeout.String(),
 	}
 	maps.DeleteFunc(flags, func(name, _ string) bool { return !g.changed[name] })
 	if g.changed["listen"] { // The previous value described the previous addresses.

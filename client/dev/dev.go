@@ -26,7 +26,6 @@ func Run(ctx context.Context, cluster *understudytest.Cluster, sockets *proxy.So
 	o.Addresses = connection.Monitors
 	o.Login = anonymousLogin(connection.Dial)
 	o.Map = protocol.DefaultMapName
-	o.IgnoreDBMaps = true
 	o.DevCluster = forwarder(ctx, transport, connection.Monitors[0])
 	return proxy.Run(ctx, sockets, o)
 }

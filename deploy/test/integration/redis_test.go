@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
-	"understudy.example/client/proxy"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -243,28 +242,6 @@ func TestRedis_ReportsFullMap(t *testing.T) {
 
 		replies := redis.pipeline([]string{"INCR", "a"}, []string{"SET", "b", large[:10<<10]}, limiterCommand("a"))
 		require.Regexp(t, `^\[1 -OOM .* 2\]$`, fmt.Sprint(replies))
-	})
-}
-
-// Version 0.5.0 stored database 1 in the map db1. Checking for such maps must not depend on a monitor.
-func TestRedis_NoticesKeysInFormerMapOfDatabase(t *testing.T) {
-	t.Parallel()
-	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.createMap("db1")
-		c.mustAdmin(http.MethodPut, "/v1/maps/db1/kv/k", "old")
-		login := c.loginFile("shop", "")
-		time.Sleep(time.Second)
-		c.crashFirstMonitor()
-
-		increment := func(p localProxy, database string) string {
-			return fmt.Sprint(p.redis().pipeline([]string{"SELECT", database}, []string{"INCR", "k"}))
-		}
-		strict := c.startProxyOn("web1", login, protocol.DefaultMapName)
-		require.Contains(t, increment(strict, "1"), "OK -UNAVAILABLE the map db1 has keys")
-		require.Equal(t, "[OK 1]", increment(strict, "2"))
-
-		lenient := c.startProxyOn("web2", login, protocol.DefaultMapName, func(o *proxy.Options) { o.IgnoreDBMaps = true })
-		require.Equal(t, "[OK 1]", increment(lenient, "1"))
 	})
 }
 

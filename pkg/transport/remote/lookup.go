@@ -51,20 +51,6 @@ func (c *Cluster) CachedMapID(name string) (id protocol.MapID, ok bool) {
 	return id, true
 }
 
-// AnnouncedMap returns the ID of the named map, or [protocol.NoMapID] if the user can read no such map. Unlike
-// [Cluster.FindMap], it needs no monitor to rule a map out, but it may miss one that was just created. It blocks only
-// until c has first reached the cluster, and fails with code no_primary if ctx is done before that.
-func (c *Cluster) AnnouncedMap(ctx context.Context, name string) (protocol.MapID, error) {
-	for {
-		if id, isKnown := c.routes.announcedID(name); isKnown {
-			return id, nil
-		}
-		if wake.Sleep(ctx, lookupRetryDelay) != nil {
-			return protocol.NoMapID, problem.RetryLater(problem.NoPrimary, "no monitor or node has announced a map")
-		}
-	}
-}
-
 // findMap looks up a map's ID, retrying until a server responds or the request timeout expires. It starts with the
 // server that provides the event stream. If the name is cached, it tries no other server, so that the call does not
 // block during an outage.

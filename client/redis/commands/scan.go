@@ -1,0 +1,118 @@
+package commands
+
+import (
+	"math/rand/v2"
+	"strconv"
+	"sync"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/resp"
+)
+
+// This file implements the commands that list the keys of a database.
+
+const (
+	defaultScanCount = 10
+	// maxScanCount limits the keys that one SCAN examines, so that its reply stays below [kv.MaxRead].
+	maxScanCount = 5000
+	// maxCursors is how many scans may be in progress.
+	maxCursors = 1024
+)
+
+func listKeys(c *engine.Call) resp.Reply {
+	return resp.StringReplies(c.List(engine.Listing{Pattern: c.Args[1]}).Names)
+}
+
+var errUnknownCursor = resp.Failuref(resp.CodeLimit,
+	"invalid cursor: it is from another proxy or has been evicted; scan again from 0")
+
+func (t *cursorTable) scan(c *engine.Call) resp.Reply {
+	cursor := cursorArg(c.Args[1])
+	o := parseScanOptions(c.Args[2:])
+	start, ok := t.resume(cursor)
+	if !ok {
+		engine.Raise(errUnknownCursor)
+	}
+
+	page := c.List(engine.Listing{Pattern: o.pattern, TypeName: o.typeName, Start: start, Limit: o.count})
+	return scanReply(t.add(page.Next), resp.StringReplies(page.Names))
+}
+
+func cursorArg(text string) uint64 {
+	cursor, err := strconv.ParseUint(text, 10, 64)
+	engine.Check(err == nil, "ERR invalid cursor")
+	return cursor
+}
+
+type scanOptions struct {
+	pattern  string
+	count    int
+	typeName *string // nil means any type
+}
+
+func parseScanOptions(args words) scanOptions {
+	o := scanOptions{pattern: "*", count: defaultScanCount}
+	for len(args) > 0 {
+		switch {
+		case args.accept("MATCH"):
+			o.pattern = args.next()
+		case args.accept("TYPE"):
+			o.typeName = new(args.next())
+		default:
+			args.expect("COUNT")
+			count := integerArg(args.next())
+			engine.Check(count >= 1, resp.ReplySyntaxError)
+			o.count = atMost(count, maxScanCount)
+		}
+	}
+	return o
+}
+
+// cursorTable maps SCAN's cursors to the keys at which they continue. Clients parse a cursor as an integer, so it cannot
+// contain the key. Their pools may send it on any connection. It is safe for concurrent use.
+type cursorTable struct {
+	mu   sync.Mutex
+	last uint64
+	// A cursor stays valid after its use, for retries. It then moves to used, so that a long scan does not evict others.
+	unused, used *simplelru.LRU[uint64, string]
+}
+
+func newCursorTable() *cursorTable {
+	// The origin is random, so that another process's cursor is detected. JavaScript's integers end at 2^53.
+	t := &cursorTable{last: rand.Uint64N(1 << 52)}
+	t.unused, _ = simplelru.NewLRU[uint64, string](maxCursors, nil) // It fails only for an invalid size.
+	t.used, _ = simplelru.NewLRU[uint64, string](maxCursors, nil)
+	return t
+}
+
+// add returns a cursor that continues at key, or 0 if key is "".
+func (t *cursorTable) add(key string) uint64 {
+	if key == "" {
+		return 0
+	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.last++
+	t.unused.Add(t.last, key)
+	return t.last
+}
+
+// resume returns the key at which a cursor continues. The cursor 0 starts at "".
+func (t *cursorTable) resume(cursor uint64) (key string, ok bool) {
+	if cursor == 0 {
+		return "", true
+	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	key, ok = t.unused.Peek(cursor)
+	if !ok {
+		return t.used.Get(cursor)
+	}
+	t.unused.Remove(cursor)
+	t.used.Add(cursor, key)
+	return key, true
+}

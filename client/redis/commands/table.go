@@ -1,0 +1,139 @@
+// Package commands defines the Redis commands on keys. Each data type has a file, such as lists.go, which begins with a
+// table of its commands. See https://redis.io/docs/latest/commands/.
+//
+// A command is a plain function, written as if it had the keys to itself. Package engine reads them beforehand, and
+// commits the changes atomically afterwards, whether the command was sent alone, in a transaction or by a script. To add
+// one, write the function and add a row with its name, its arity and the position of its keys:
+//
+//	reader("hstrlen", 3, firstKey, hstrlen), // or writer, if it can modify a key
+//
+//	func hstrlen(c *engine.Call) resp.Reply {
+//		value, _ := c.OpenHash().Get(c.Args[2])
+//		return int64(len(value))
+//	}
+//
+// Then remove its name from unsupported.go. Three rules apply:
+//
+//   - Never return an error. Raise it with [engine.Check] or [engine.Raise], as the parsers in arguments.go do, and do so
+//     before modifying an item.
+//   - Change nothing but the call's items and collections, because a command runs again after a conflict.
+//   - Pass an element of a collection through [engine.Call.Hold] before returning it, which bounds the reply's memory.
+//
+// The package may import engine and the packages below it.
+package commands
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/resp"
+)
+
+// UnknownName stands for the commands that Redis does not have either, in metrics and logs.
+const UnknownName = "unknown"
+
+// Table finds commands by name. It is safe for concurrent use once all commands have been added.
+type Table struct {
+	entries map[string]*Entry // by name, in lower and upper case
+	ordered []*Entry          // the supported ones
+	unknown *Entry
+}
+
+// Entry is a command, and the rules for where it may be used.
+type Entry struct {
+	engine.Command
+	Group     string // its row in the list in docs/redis.md; empty if the command is not supported
+	NoScript  bool   // Redis does not allow it in scripts either
+	ListsKeys bool   // it needs the cluster, although it has no keys
+
+	isMissing bool // it is in [unsupportedCommands]
+}
+
+// IsSupported reports whether the proxy executes the command.
+func (e *Entry) IsSupported() bool { return e.Group != "" }
+
+// NewTable returns a table with the commands of this package.
+func NewTable(host Host) *Table {
+	t := &Table{entries: map[string]*Entry{}, unknown: Declare(UnknownName, 0)}
+	for name := range strings.FieldsSeq(unsupportedCommands) {
+		t.entries[name] = &Entry{Command: engine.Command{Name: name}, isMissing: true}
+	}
+	for name := range strings.FieldsSeq(probeCommands) {
+		t.entries[name] = Declare(name, 0)
+	}
+
+	t.addAll("Strings", stringCommands())
+	t.addAll("Lists", listCommands())
+	t.addAll("Hashes", hashCommands())
+	t.addAll("Sets", setCommands())
+	t.addAll("Sorted sets", sortedSetCommands())
+	t.addAll("Streams", streamCommands())
+	t.addAll("Keys", keyCommands())
+	t.Add("Databases", &Entry{Command: reader("scan", -2, nil, newCursorTable().scan), ListsKeys: true})
+	t.Add("Databases", &Entry{Command: reader("keys", 2, nil, listKeys), ListsKeys: true})
+	addHostCommands(t, host)
+	return t
+}
+
+// Declare returns an entry without a function, for a command that the caller executes itself.
+func Declare(name string, arity int) *Entry {
+	return &Entry{Command: engine.Command{Name: name, Arity: arity}}
+}
+
+// Add adds a supported command to a group.
+func (t *Table) Add(group string, e *Entry) {
+	e.Group = group
+	t.entries[e.Name] = e
+	t.entries[strings.ToUpper(e.Name)] = e
+	t.ordered = append(t.ordered, e)
+}
+
+func (t *Table) addAll(group string, commands []engine.Command) {
+	for _, cmd := range commands {
+		t.Add(group, &Entry{Command: cmd})
+	}
+}
+
+// Lookup returns the command that args invoke, which is never nil. It also returns an error reply if the command is not
+// supported, or has the wrong number of arguments.
+func (t *Table) Lookup(args []string) (*Entry, resp.Reply) {
+	e := t.entries[args[0]]
+	if e == nil {
+		e = cmp.Or(t.entries[strings.ToLower(args[0])], t.unknown)
+	}
+
+	switch {
+	case !e.IsSupported():
+		return e, rejectCommand(args[0], e.isMissing)
+	case len(args) != e.Arity && (e.Arity > 0 || len(args) < -e.Arity):
+		return e, resp.WrongArity(e.Name)
+	}
+	return e, nil
+}
+
+// Supported returns the supported commands, in the order in which they were added. The caller must not modify them.
+func (t *Table) Supported() []*Entry { return t.ordered }
+
+// Knows reports whether name, in any case, is a command of Redis.
+func (t *Table) Knows(name string) bool { return t.entries[strings.ToLower(name)] != nil }
+
+// Implements reports whether e is the named command, and supports the named subcommand. Names are as in Redis's
+// statistics: "get" or "client|list".
+func (e *Entry) Implements(name string) bool {
+	parent, _, _ := strings.Cut(name, "|")
+	return e.Name == parent && !slices.Contains(strings.Fields(unsupportedSubcommands), name)
+}
+
+func writer(name string, arity int, keys func([]string) []string, run func(*engine.Call) resp.Reply) engine.Command {
+	return engine.Command{Name: name, Arity: arity, Keys: keys, Run: run}
+}
+
+func reader(name string, arity int, keys func([]string) []string, run func(*engine.Call) resp.Reply) engine.Command {
+	return engine.Command{Name: name, Arity: arity, Keys: keys, Run: run, ReadOnly: true}
+}
+
+func blocker(name string, arity int, keys func([]string) []string, run func(*engine.Call) resp.Reply) engine.Command {
+	return engine.Command{Name: name, Arity: arity, Keys: keys, Run: run, Blocks: true}
+}

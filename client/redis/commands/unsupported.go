@@ -1,0 +1,68 @@
+package commands
+
+import (
+	"slices"
+	"strings"
+
+	"understudy.example/client/redis/resp"
+)
+
+// unsupportedCommands lists the other commands of Redis 8.8, which get a [resp.Failure]. A test compares it with a real Redis.
+const unsupportedCommands = `
+	copy delex digest dump increx lcs migrate move msetex object randomkey restore restore-asking sort sort_ro substr swapdb
+	bitcount bitop bitpos getbit setbit pfadd pfcount pfdebug pfmerge pfselftest
+	fcall fcall_ro function
+
+	hexpire hexpireat hexpiretime hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl
+	xack xackdel xautoclaim xcfgset xclaim xdelex xgroup xidmprecord xinfo xnack xpending xreadgroup xsetid
+	spublish ssubscribe sunsubscribe
+
+	geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore
+	arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring
+	arscan arseek arset
+	vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim
+
+	acl bgrewriteaof bgsave debug failover hotkeys lastsave latency lolwut module monitor psync replconf replicaof
+	reset role save shutdown slaveof slowlog sync trimslots waitaof`
+
+// probeCommands lists the unsupported commands that clients try while they connect. They expect ERR, which a hosted or
+// standalone Redis also returns.
+const probeCommands = "asking cluster command config readonly readwrite"
+
+// unsupportedSubcommands lists the other subcommands of the supported commands.
+const unsupportedSubcommands = `
+	client|caching client|getredir client|help client|info client|kill client|no-evict client|no-touch
+	client|pause client|reply client|tracking client|trackinginfo client|unblock client|unpause
+	memory|doctor memory|help memory|malloc-stats memory|purge memory|stats
+	pubsub|help pubsub|shardchannels pubsub|shardnumsub script|debug script|help script|kill`
+
+// rejectCommand returns the reply to a command that is not supported. It keeps Redis's wording, which clients look for to
+// fall back to older commands. isKnown reports that the command is in [unsupportedCommands].
+func rejectCommand(name string, isKnown bool) resp.Reply {
+	const format = "unknown command '%.64s': Understudy does not support it"
+
+	isModule := strings.Contains(name, ".") // such as JSON.GET
+	if isKnown || isModule {
+		return resp.Failuref(resp.CodeUnsupported, format, name)
+	}
+	return resp.Errorf(format, name)
+}
+
+// RejectSubcommand returns the reply to a subcommand that is not supported, or has the wrong number of arguments.
+func RejectSubcommand(args []string, supported ...string) resp.Reply {
+	const format = "unknown subcommand '%.64s': Understudy supports %s"
+
+	name := strings.ToLower(args[0] + "|" + args[1])
+	switch {
+	case slices.Contains(supported, strings.ToUpper(args[1])):
+		return resp.WrongArity(name)
+	case slices.Contains(strings.Fields(unsupportedSubcommands), name):
+		return resp.Failuref(resp.CodeUnsupported, format, args[1], strings.Join(supported, ", "))
+	}
+	return resp.Errorf(format, args[1], strings.Join(supported, ", "))
+}
+
+// IsSubcommand reports whether args invoke the named subcommand with that many arguments of its own.
+func IsSubcommand(args []string, name string, count int) bool {
+	return len(args) == 2+count && strings.EqualFold(args[1], name)
+}

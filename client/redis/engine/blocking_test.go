@@ -1,0 +1,201 @@
+package engine_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/redis/collection"
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/redistest"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// startBlocked sends a command on a new connection, and gives it time to block.
+func startBlocked(p *redistest.Proxy, command string) *redistest.Client {
+	c := p.Connect()
+	c.Send(command + "\r\n")
+	time.Sleep(10 * time.Millisecond)
+	return c
+}
+
+func TestBlocking_ServesWaitersInOrder(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		otherType := startBlocked(f.Proxy, "BZPOPMIN q 100")
+		require.NoError(f.T, startBlocked(f.Proxy, "BLPOP q 0").Conn.Close())
+		var waiters []*redistest.Client
+		for range 50 {
+			waiters = append(waiters, startBlocked(f.Proxy, "BLPOP other q 0"))
+		}
+
+		before := f.Reads.Load()
+		time.Sleep(time.Minute)
+		f.AddProxy(0).Connect().Do("RPUSH q 0 1 2")
+		for i, c := range waiters[:3] {
+			require.Equal(f.T, fmt.Sprintf(`["q" "%d"]`, i), c.Read())
+		}
+
+		require.Equal(f.T, "nil", otherType.Read())
+		require.Less(f.T, f.Reads.Load()-before, int64(8), "the other waiters must stay idle")
+	})
+}
+
+func TestBlocking_EndsAtTimeoutOrInProgram(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c, start := f.Connect(), time.Now()
+		require.Equal(f.T, "OK; QUEUED; [nil]; nil", c.Do("MULTI", "BLPOP q 0", "EXEC", `EVAL "return redis.call('blpop', 'q', 0)" 0`))
+		require.Equal(f.T, "nil; PONG", c.Do("BRPOP q 1.5", "PING"))
+		require.InDelta(f.T, 1.5, time.Since(start).Seconds(), 0.01)
+
+		time.Sleep(2 * engine.WatchLingerTime)
+		require.Empty(f.T, f.Engine.WatchedKeys())
+	})
+}
+
+func TestBlocking_WakesAllReadersOfStream(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		c.Do("XADD s 1 a b")
+		startBlocked(f.Proxy, "XREAD BLOCK 0 STREAMS s 9")
+		reader := startBlocked(f.Proxy, "XREAD BLOCK 0 STREAMS s $")
+
+		c.Do("XADD s 2 c d")
+		require.Equal(f.T, `[["s" [["2-0" ["c" "d"]]]]]`, reader.Read())
+	})
+}
+
+func TestBlocking_SurvivesFailedWatch(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		waiter := startBlocked(f.Proxy, "BLMOVE q active LEFT LEFT 5")
+		f.Map.FailWatches(problem.Errorf(problem.Compacted, "compacted"))
+		f.Connect().Do("RPUSH q job")
+		require.Equal(f.T, `"job"`, waiter.Read())
+	})
+}
+
+func TestBlocking_LimitsWatchedKeys(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		args := []string{"BLPOP"}
+		for i := range engine.MaxWatchedKeys {
+			args = append(args, fmt.Sprint(i))
+		}
+
+		c := f.Connect()
+		require.Equal(f.T, "nil", c.Call(append(args, "1")...))
+		require.Equal(f.T, "-"+engine.ErrTooManyWatches.Error(), c.Call(append(args, "one more", "1")...))
+	})
+}
+
+func TestPop_IsPutBackIfClientHasLeft(t *testing.T) {
+	for _, test := range []struct{ prepare, pop, concurrent, read, want string }{
+		{"RPUSH k a b c", "LPOP k;LPOP k 2", "PING", "LRANGE k 0 -1;TTL k", `["a" "b" "c"]; 99`},
+		{"RPUSH k a b", "BRPOP k 0", "LPUSH k c", "LRANGE k 0 -1", `["c" "a" "b"]`},
+		{"SADD k a", "SPOP k", "PING", "SMEMBERS k", `["a"]`},
+		{"ZADD k 1 a 2 b", "ZPOPMIN k 2", "ZADD k 5 a", "ZRANGE k 0 -1 WITHSCORES", `["b" "2" "a" "5"]`},
+		{"RPUSH k a", "MULTI;LPOP k;EXEC", "PING", "LLEN k", "0"},
+		{"RPUSH k a", "RPOPLPUSH k active", "PING", "LLEN k;LLEN active", "0; 1"},
+	} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			c := f.Connect()
+			c.Do(test.prepare, "EXPIRE k 100")
+
+			// The pop commits after 9 ms, and its proxy learns that after 12.
+			worker := startBlocked(f.AddProxy(3*time.Millisecond), strings.ReplaceAll(test.pop, ";", "\r\n"))
+			require.NoError(f.T, worker.Conn.Close())
+			require.Contains(f.T, []string{"0; 0", "1; 1"}, c.Do("EXISTS k", "LLEN k"))
+			c.Do(test.concurrent)
+
+			time.Sleep(time.Second)
+			require.Equal(f.T, test.want, c.Do(strings.Split(test.read, ";")...), test.pop)
+		})
+	}
+}
+
+func TestPop_RepliesBeforeNextCommandWaits(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		c.Do("RPUSH q job")
+		p := f.AddProxy(0)
+		p.BeforeNextCommit(func() { p.StartOutage(5 * time.Second) }) // The pop itself commits.
+
+		worker := p.Connect()
+		worker.Send("BLPOP q 0\r\nLLEN q\r\n")
+		require.NoError(f.T, worker.Conn.SetReadDeadline(time.Now().Add(2*time.Second)))
+		got := worker.Read()
+		require.NoError(f.T, worker.Conn.Close())
+
+		time.Sleep(time.Minute)
+		require.Contains(f.T, []string{`["q" "job"] 0`, "closed 1"}, got+" "+c.Do("LLEN q"))
+	})
+}
+
+func TestPop_IsPutBackOnceThereIsSpace(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Map.LimitBytes(300 << 10)
+		c, large := f.Connect(), strings.Repeat("x", 200<<10)
+		require.Equal(f.T, "1", c.Call("RPUSH", "q", large))
+
+		worker := startBlocked(f.AddProxy(3*time.Millisecond), "LPOP q")
+		time.Sleep(6 * time.Millisecond) // It also reads a page.
+		require.NoError(f.T, worker.Conn.Close())
+		require.Equal(f.T, "1", c.Call("RPUSH", "q", large))
+		time.Sleep(time.Second)
+		c.Do("RPOP q")
+
+		time.Sleep(5 * time.Second)
+		require.Equal(f.T, "1", c.Do("LLEN q"), "two were pushed, and one was delivered")
+	})
+}
+
+// truncatingService responds to writes as the deduplication cache does after a failover.
+type truncatingService struct{ kv.Service }
+
+func (s truncatingService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	res, err := s.Service.Txn(ctx, t)
+	if err == nil && t.Writes() && res.Outcome.Size() > 1<<20 {
+		res.Outcome = kv.Outcome{Succeeded: res.Succeeded, Truncated: true}
+	}
+	return res, err
+}
+
+func TestPop_DoesNotShareHugeCommit(t *testing.T) {
+	testsize.FullOnly(t)
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Configure(func(o *redistest.Options) { o.Engine.Geometry = collection.TinyGeometry })
+		c := f.Connect()
+		fill(c, "RPUSH", "log", 18_000)
+		c.Do("RPUSH q job")
+
+		f.Proxy.Service = truncatingService{f.Proxy.Service}
+		got, _, _ := strings.Cut(c.Do("LPOP q", "LTRIM log 0 99"), "; ")
+		require.True(f.T, got == `"job"` || c.Do("LLEN q") == "1", got)
+	})
+}
+
+func TestPop_IsPutBackBehindOneThatNeverFits(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		c.Do("RPUSH small job", "SADD large job")
+
+		// The map has no space for the set, which is put back first. Slow rejections keep the attempts few.
+		p := f.AddProxy(3 * time.Millisecond)
+		p.Intercept = func(_ context.Context, t *kv.Txn) error {
+			if t.Writes() && p.Commits.Load() > 1 && strings.Contains(string(kv.AppendTxn(nil, t)), "large") {
+				time.Sleep(5 * time.Second)
+				return problem.Errorf(problem.OutOfMemory, "full")
+			}
+			return nil
+		}
+		require.NoError(f.T, startBlocked(p, "LPOP small\r\nSPOP large").Conn.Close())
+		require.Equal(f.T, "0", c.Do("LLEN small"))
+
+		time.Sleep(2 * engine.MaxDeliveryTime)
+		require.Equal(f.T, "1; 0", c.Do("LLEN small", "SCARD large"))
+	})
+}

@@ -1,0 +1,95 @@
+package engine
+
+import (
+	"understudy.example/client/redis/collection"
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv"
+)
+
+// Command describes a Redis command. Its functions get all arguments, beginning with the name, and report a bad one with
+// [Raise] or [Check].
+type Command struct {
+	Name string // in lower case
+	// Arity is the number of arguments, including the name. As in Redis, -n means at least n.
+	Arity int
+	// Keys returns the names of the keys among the arguments. It must not raise an error. It is nil if the command needs no
+	// program of its own; see [Conn.RunAlone].
+	Keys func(args []string) []string
+	// Run executes the command on [Call.Items], and returns the reply. It may be called repeatedly, so it must have no
+	// other effect. It is nil if only a connection can execute the command.
+	Run func(*Call) resp.Reply
+
+	// ExistenceOnly, if set, reports whether Run reads nothing of its items but whether they exist.
+	ExistenceOnly func(args []string) bool
+	// Native, if set, translates the command to native operations. It returns nil if these arguments need Run.
+	Native func(args, keys []string) *Translation
+
+	ReadOnly bool // the command never writes
+	Blocks   bool // it may call [Call.Block]
+	IsScript bool // it gets no items, but runs other commands with [Call.Invoke], and returns its errors
+}
+
+// raised is the panic of [Raise].
+type raised struct{ reply resp.Reply }
+
+// Raise ends the running command with an error reply. That discards its changes to open collections, but not those made
+// through an [Item], so a command must validate its arguments first. A [resp.Failure] undoes the whole program.
+//
+// Raise panics, as the parsers of the standard library do. Any step in a tree can fail for a missing page, so returning
+// errors would bury the commands' logic.
+func Raise(r resp.Reply) { panic(raised{r}) }
+
+// Check raises r unless ok is true.
+func Check(ok bool, r resp.ErrorReply) {
+	if !ok {
+		Raise(r)
+	}
+}
+
+// catch calls f, and returns the reply that it raises, if any.
+func catch(f func()) (r resp.Reply) {
+	defer func() {
+		switch v := recover().(type) {
+		case nil:
+		case raised:
+			r = v.reply
+		default:
+			panic(v)
+		}
+	}()
+
+	f()
+	return nil
+}
+
+// CheckValue raises a [resp.Failure] if the cluster cannot store a string of that many bytes.
+func CheckValue(size int) {
+	if size > kv.MaxValue {
+		Raise(valueTooLarge(size))
+	}
+}
+
+func valueTooLarge(size int) resp.Failure {
+	return resp.Failuref(resp.CodeLimit, "value is too large: %d bytes, limit %d", size, kv.MaxValue)
+}
+
+// CheckElement raises a [resp.Failure] if the parts of an element together do not fit a page.
+func CheckElement(parts ...string) {
+	size := 0
+	for _, part := range parts {
+		size += len(part)
+	}
+	if err := CheckElementSize(len(parts), size); err != nil {
+		Raise(resp.ReplyForError(err))
+	}
+}
+
+// CheckElementSize returns an error if a collection cannot store an element of that many parts and bytes in total.
+func CheckElementSize(parts, bytes int) error {
+	const lengthBytes = 3 // separates each part from the next
+
+	if size := bytes + lengthBytes*(parts-1); size > collection.MaxElement {
+		return resp.Failuref(resp.CodeLimit, "element is too large: %d bytes, limit %d", size, collection.MaxElement)
+	}
+	return nil
+}

@@ -1,0 +1,131 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/reroute"
+)
+
+var (
+	// ErrClientLeft reports that commands were dropped because [Client.IsWanted] returned false.
+	ErrClientLeft = resp.Failuref(resp.CodeUnavailable, "the connection was closed during an outage: nothing was applied")
+	// ErrBuffersFull reports that commands had no effect because [Client.AdmitsReply] returned false. They can run again.
+	ErrBuffersFull = errors.New("no memory for the reply")
+)
+
+// Client is what the engine needs to know of a connection. The engine calls it from one goroutine at a time, and only
+// during a call of the connection's [Conn].
+type Client interface {
+	// IsWanted reports whether the commands may still be sent. It is a [reroute.Gate]. Once false, it stays false.
+	IsWanted(lastOutage time.Time) bool
+	// HasLeft reports whether the client has closed the connection.
+	HasLeft() bool
+	// AdmitsReply reports whether there is memory for replies of that size.
+	AdmitsReply(bytes int) bool
+}
+
+// Conn executes the commands of one client. It is not safe for concurrent use.
+//
+// The context of each method identifies the caller for quotas, and must carry [Client.IsWanted] as its [reroute.Gate].
+// [resp.ReplyForError] turns their errors into replies.
+type Conn struct {
+	engine   *Engine
+	client   Client
+	standbys int
+}
+
+// Connect returns a connection for client. It holds no resources, and need not be closed.
+func (e *Engine) Connect(client Client) *Conn { return &Conn{engine: e, client: client} }
+
+// Execute executes the first few programs in order, and returns how many have their reply. If that is 0, the caller must
+// try again, with fewer programs if possible. An error applies to all of them.
+//
+// isBulk reports that the programs are large, so that those of other connections may overtake them.
+func (c *Conn) Execute(ctx context.Context, programs []*Program, isBulk bool) (finished int, err error) {
+	if programs[0].hasFailed { // It exceeded a limit in a group that did not commit.
+		return 1, nil
+	}
+
+	id, err := c.findMap(ctx)
+	if err != nil {
+		return 0, err
+	}
+
+	applied, err := c.executeNatively(ctx, id, programs)
+	switch {
+	case applied:
+		return len(programs), nil
+	case problem.CodeOf(err) == problem.TooLarge && len(programs) > 1:
+		return 0, nil
+	case err != nil && !resp.IsRejection(err):
+		return 0, err
+	}
+
+	// The native path applied nothing, so run the commands in the proxy. This path can wait for a key that another proxy
+	// has reserved. It can also find which command the cluster rejected, and fail only that one.
+	b := &batch{ctx: ctx, client: c.client, programs: programs, isBulk: isBulk}
+	c.engine.submit(id, b)
+	<-b.done
+
+	c.noteWrite(b.replicas)
+	return b.finished, b.err
+}
+
+// WatchSet holds the keys of WATCH, and their versions at that time.
+type WatchSet map[string]version
+
+// Watch adds the named keys to watched, except those that it has already. See [NewTransaction].
+func (c *Conn) Watch(ctx context.Context, watched WatchSet, db Database, names []string) error {
+	keys, err := db.keysOf(names)
+	if err != nil {
+		return err
+	}
+
+	reads := appendReads(nil, keys, false)
+	res, err := c.read(ctx, reads)
+	if err != nil {
+		return err
+	}
+
+	for i, r := range reads {
+		if _, isWatched := watched[r.key]; !isWatched {
+			watched[r.key] = r.parse(res.Op(i)).version
+		}
+	}
+	return nil
+}
+
+// Standbys returns how many standbys stored the connection's last write.
+func (c *Conn) Standbys() int { return c.standbys }
+
+// noteWrite records how many replicas stored a write. 0 means that there was no write.
+func (c *Conn) noteWrite(replicas int) {
+	if replicas > 0 {
+		c.standbys = replicas - 1
+	}
+}
+
+// read is [Engine.read] in the proxy's map.
+func (c *Conn) read(ctx context.Context, reads []keyRead, more ...kv.Op) (*kv.TxnResult, error) {
+	id, err := c.findMap(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return c.engine.read(ctx, id, reads, more...)
+}
+
+// findMap returns the ID of the proxy's map. A slow lookup counts as an outage. The gate would not hear of that one,
+// because the lookup precedes the map's first route.
+func (c *Conn) findMap(ctx context.Context) (kv.MapID, error) {
+	start := time.Now()
+	id, err := c.engine.options.FindMap(ctx)
+	if err == nil && time.Since(start) >= reroute.StallTime && !c.client.IsWanted(time.Now()) {
+		err = ErrClientLeft
+	}
+	return id, err
+}

@@ -1,0 +1,127 @@
+package engine_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/redis/collection"
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/redistest"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+)
+
+func TestDatabases_AreSeparate(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Configure(func(o *redistest.Options) { o.Server.HomeMap = "shop" }) // Any map but default can be flushed.
+		c := f.Connect()
+		for db := range collection.NumDatabases {
+			require.Equal(f.T, "OK; 1; 1", c.Do(fmt.Sprint("SELECT ", db), "INCR a", "INCR z"))
+		}
+
+		view, _ := f.Map.State()
+		_, isStored := view.Get("understudy-redis/db15/key/a")
+		require.True(f.T, isStored, "the layout is permanent")
+
+		c.Run(`
+			SELECT 16 => -ERR DB index is out of range
+			SELECT 1 => OK
+			KEYS * => ["a" "z"]
+			FLUSHDB => OK
+			DBSIZE => 0
+			SELECT 0 => OK
+			KEYS * => ["a" "z"]
+			SCAN 0 MATCH understudy-redis/db* COUNT 99 => ["0" []]
+			GET understudy-redis/db2/key/a => -NOPERM...
+			DBSIZE => 2
+			FLUSHDB => OK
+			DBSIZE => 0
+			SET a 1 => OK
+			SELECT 10 => OK
+			DBSIZE => 2
+			FLUSHALL => OK
+			DBSIZE => 0
+			SELECT 0 => OK
+			DBSIZE => 0`)
+	})
+}
+
+func TestFlush_SparesOrdinaryKeysOfDefaultMap(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Connect().Run(`
+			FLUSHDB => -NOPERM FLUSHDB would delete every application's keys in the map default...
+			SELECT 1 => OK
+			FLUSHALL => -NOPERM FLUSHALL would delete...
+			FLUSHDB => OK`)
+	})
+}
+
+func TestSelect_WorksInTransactionsAndScripts(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		require.Contains(f.T, c.Do("MULTI", "SET a 0", "SELECT 2", "SET a 2", "EXEC", "GET a"), `[OK OK OK]; "2"`)
+		require.Equal(f.T, `["a" "0"]; "2"`, c.Do(`EVAL "redis.call('select', 0) return {KEYS[1], redis.call('get', KEYS[1])}" 1 a`, "GET a"))
+		require.Contains(f.T, c.Do("MULTI", "SELECT 0", "DISCARD", "GET a"), `"2"`)
+		require.Contains(f.T, c.Do("WATCH a", "INCR a", "SELECT 0", "MULTI", "SELECT 2", "EXEC", "GET a"), `QUEUED; nil; "0"`)
+	})
+}
+
+func TestDatabases_LimitNames(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		name := strings.Repeat("k", 998)
+		require.Regexp(f.T, "^OK; 1; -LIMIT .* limit 998$", f.Connect().Do("SELECT 15", "INCR "+name, "INCR k"+name))
+	})
+}
+
+// rangeRecorder counts the bytes of the pages that it reads.
+type rangeRecorder struct {
+	kv.Service
+	isOld bool // reject KeysOnly, as version 0.5.0 does
+	bytes int
+}
+
+func (r *rangeRecorder) Range(ctx context.Context, request *kv.RangeRequest) (*kv.RangeResult, error) {
+	if r.isOld && request.KeysOnly {
+		return nil, problem.Errorf(problem.BadRequest, "unknown read source")
+	}
+
+	page, err := r.Service.Range(ctx, request)
+	if err == nil {
+		for _, e := range page.Entries {
+			r.bytes += e.Size()
+		}
+	}
+	return page, err
+}
+
+func TestKeys_ReadsNeitherValuesNorOtherDatabases(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		recorder := &rangeRecorder{Service: f.Service}
+		f.Service = recorder
+		f.Write(engine.PutOp("a", strings.Repeat("v", 1<<20), 0), engine.PutOp("z", "", 0))
+		for i := range 5000 {
+			f.Write(engine.PutOp(fmt.Sprint(collection.DatabaseFolder(1).KeyPrefix(), i), "", 0))
+		}
+
+		require.Equal(f.T, `["a" "z"]`, f.Connect().Do("KEYS *"))
+		require.Less(f.T, recorder.bytes, 2*kv.PageBytes)
+
+		recorder.isOld = true
+		require.Equal(f.T, `["a" "z"]`, f.Connect().Do("KEYS *"))
+	})
+}
+
+func TestInfo_CountsKeysOnOldPrimary(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Service = &rangeRecorder{Service: f.Service, isOld: true}
+		f.Connect().Do("MSET a 1 b 2", "SELECT 2", "SET c 3")
+
+		counts, err := f.Engine.EstimateCounts(f.T.Context())
+		require.NoError(f.T, err)
+		require.Equal(f.T, [collection.NumDatabases]int{0: 2, 2: 1}, counts)
+	})
+}

@@ -1,0 +1,67 @@
+// Package engine runs Redis commands atomically on the cluster. It is a stateless layer over the transactions of
+// package kv, as Tidis is over TiKV, so monitors and nodes know nothing of lists or Lua. It defines no commands itself.
+//
+// The cluster can only compare and swap keys. The engine therefore uses optimistic concurrency control (Kung and
+// Robinson, 1981): it reads the keys, runs the command in the proxy, and commits the result on the condition that the
+// keys are unchanged. Four terms describe the work, each containing the previous one:
+//
+//   - A [Call] is a command with its arguments.
+//   - A [Program] is what must be atomic: one call, a script, or the calls between MULTI and EXEC.
+//   - A batch is the programs that one connection has pipelined.
+//   - A group is the batches of several connections that share one read and one commit.
+//
+// # One LPUSH
+//
+//  1. The server makes "LPUSH jobs a" a program, and passes it to [Conn.Execute]. That hands it to the committer, the
+//     single goroutine that runs this proxy's programs, and waits (committer.go).
+//  2. The committer takes all waiting batches as a group, and reads their keys from the primary at one revision. The key
+//     "jobs" holds the root of the list, which was last modified at, say, revision 7 (snapshot.go).
+//  3. It runs the programs in turn on private copies of the keys, called items. LPUSH inserts its element and returns
+//     the new length, but that reply is provisional. The keys that a program uses are its read set, and those that it
+//     modifies its write set (group.go, execution.go).
+//  4. It sends one transaction: if "jobs" still has revision 7, store the new root. The conditions validate the read set,
+//     and the operations apply the write set. A hundred pushes in one group thus cost one write (commit.go).
+//  5. If validation succeeds, Execute returns, and the server sends the reply. Otherwise the items and the reply are
+//     discarded, and the program starts again at step 2.
+//
+// Proxies never talk to each other, so only the primary orders their pushes. If two have both read revision 7, the
+// transaction that the primary evaluates first wins. The other fails validation, reads the list with the winner's
+// element, and pushes onto that. A distant proxy could lose that race forever, so after a second conflict it reserves
+// the key, and younger programs wait for their turn (reservation.go).
+//
+// # One BRPOP
+//
+//  1. "BRPOP jobs 0" runs like any other program. It finds no list, calls [Call.Block] and finishes without a write. The
+//     committer therefore never waits for a blocked client.
+//  2. The server sees that the program is blocked, and creates a [Waiter]. All waiters on a key share one watch on the
+//     cluster, which sees the pushes of every proxy (blocking.go).
+//  3. Once the key holds a list at a later revision than the program has read, the oldest waiter wakes, and the server
+//     executes its program again. Comparing revisions ensures that a push between steps 1 and 2 is not missed.
+//  4. The pop commits as the push did. Waking promises nothing: if a worker of another proxy was faster, the program
+//     finds no list and waits again.
+//  5. The element now exists only in the reply. If the client has left in the meantime, [Conn.PutBackIfLeft] returns it
+//     to the list (delivery.go).
+//
+// # Invariants
+//
+//   - A program takes effect at one instant between its arrival and its reply. That is its commit, or its snapshot if it
+//     neither writes nor depends on anything else. No reply leaves the engine before then.
+//   - A program may run any number of times, but commits at most once. A command must therefore have no effect except on
+//     its items. Retries of a commit share an ID, by which the cluster deduplicates them through a failover.
+//   - A connection's programs take effect in the order in which it sent them.
+//   - One program's error or size never fails another. A program that exceeds a limit is rolled back within its group,
+//     and if the cluster rejects a whole group, its programs run singly.
+//   - The pages of a large collection never change, and its root refers to them. Validating the root thus validates the
+//     whole collection, and cached pages are never stale (pages.go).
+//   - A popped element is either delivered or put back, never both.
+//   - Safety depends only on validation. Reservations and watches merely decide when a program runs.
+//
+// # Other paths
+//
+// A command such as GET, SET or INCR has a native form, which is a transaction that needs no prior read and cannot
+// conflict. Such commands bypass the committer (native.go, merge.go), as do those on a whole database (keyspace.go).
+// messages.go stores the messages of pub/sub, sweeper.go deletes unused pages, and headroom.go lets workers drain a
+// full map.
+//
+// The package may import resp, collection and pkg.
+package engine

@@ -1,0 +1,49 @@
+package engine
+
+import (
+	"context"
+	"time"
+)
+
+// The tests that use package redistest are external, because it imports this package.
+
+const (
+	WatchLingerTime    = watchLingerTime
+	MaxWatchedKeys     = maxWatchedKeys
+	MaxDeliveryTime    = maxDeliveryTime
+	MaxGroupWrites     = maxGroupWrites
+	MaxBundleOps       = maxBundleOps
+	MaxMergedReadTime  = maxMergedReadTime
+	MaxMergedReadBytes = maxMergedReadBytes
+	MergePause         = mergePause
+	RetryDelay         = retryDelay
+	ReservationTTL     = reservationTTL
+	SweepInterval      = sweepInterval
+	MinSweepPause      = minSweepPause
+	MessageTTL         = messageTTL
+	MaxPatternBytes    = maxPatternBytes
+	ScriptTimeout      = scriptTimeout
+)
+
+var (
+	ErrTooManyWatches  = errTooManyWatches
+	ErrProgramTooLarge = errProgramTooLarge
+	ErrTooManyReads    = errTooManyReads
+	ErrContended       = errContended
+	ErrScriptTimeout   = errScriptTimeout
+	ReservationKey     = reservationKey
+	ListReservationsOp = listReservationsOp
+	CheckPattern       = checkPattern
+)
+
+func (e *Engine) SweepMap(ctx context.Context) error { return e.sweepMap(ctx) }
+
+func (e *Engine) SetScriptTimeout(d time.Duration) { e.scriptTimeout = d }
+
+func (e *Engine) SetYield(yield func()) { e.merger.yield = yield }
+
+func (e *Engine) WatchedKeys() int {
+	e.waiters.mu.Lock()
+	defer e.waiters.mu.Unlock()
+	return len(e.waiters.watches)
+}

@@ -1,0 +1,114 @@
+package engine
+
+import (
+	"strings"
+	"time"
+
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv"
+)
+
+// maxPatternBytes lets a pattern escape every byte of a key.
+const maxPatternBytes = 2 * kv.MaxKey
+
+// checkPattern returns a [resp.Failure] if a glob pattern is too long to match quickly.
+func checkPattern(pattern string) error {
+	if len(pattern) > maxPatternBytes {
+		return resp.Failuref(resp.CodeLimit, "pattern is too long: %d bytes, limit %d", len(pattern), maxPatternBytes)
+	}
+	return nil
+}
+
+// Matcher returns a function that reports whether a name matches a glob pattern. It raises an error for a long pattern.
+func (c *Call) Matcher(pattern string) func(name string) bool {
+	if err := checkPattern(pattern); err != nil {
+		Raise(resp.ReplyForError(err))
+	}
+	return func(name string) bool { return pattern == "*" || c.execution.matchGlob(pattern, name) }
+}
+
+// matchGlob is like [MatchGlob], but counts toward the program's time limit, because a pattern can be slow.
+func (x *execution) matchGlob(pattern, name string) bool {
+	if x.err != nil {
+		return false
+	}
+
+	start := time.Now()
+	matches := MatchGlob(pattern, name)
+	x.scriptTime += time.Since(start)
+	if x.scriptTime > x.group.engine.scriptTimeout {
+		x.abort(errScriptTimeout)
+	}
+	return matches
+}
+
+// literalPrefix returns a prefix of all keys that match pattern.
+func literalPrefix(pattern string) string {
+	if i := strings.IndexAny(pattern, `*?[\`); i >= 0 {
+		return pattern[:i]
+	}
+	return pattern
+}
+
+// MatchGlob reports whether key matches a pattern of KEYS. Unlike [path.Match], it works on bytes, gives the slash no
+// meaning and accepts every pattern. It backtracks only to the latest star, so its time is not exponential; see
+// https://research.swtch.com/glob.
+func MatchGlob(pattern, key string) bool {
+	var afterStar, keyAtStar string
+	hasStar := false
+
+	for key != "" {
+		if strings.HasPrefix(pattern, "*") {
+			pattern = pattern[1:]
+			afterStar, keyAtStar, hasStar = pattern, key, true
+			continue
+		}
+
+		rest, ok := matchByte(pattern, key[0])
+		switch {
+		case ok:
+			pattern, key = rest, key[1:]
+		case hasStar: // Let the star absorb one more byte.
+			keyAtStar = keyAtStar[1:]
+			pattern, key = afterStar, keyAtStar
+		default:
+			return false
+		}
+	}
+	return strings.TrimLeft(pattern, "*") == ""
+}
+
+// matchByte matches c against the first element of pattern, which is not a star, and returns the rest.
+func matchByte(pattern string, c byte) (rest string, ok bool) {
+	switch {
+	case pattern == "":
+		return "", false
+	case pattern[0] == '?':
+		return pattern[1:], true
+	case pattern[0] == '[':
+		return matchClass(pattern[1:], c)
+	case pattern[0] == '\\' && len(pattern) > 1:
+		return pattern[2:], pattern[1] == c
+	}
+	return pattern[1:], pattern[0] == c
+}
+
+// matchClass is like [matchByte] for what follows an opening bracket. The closing one may be missing.
+func matchClass(class string, c byte) (rest string, ok bool) {
+	class, isNegated := strings.CutPrefix(class, "^")
+	found := false
+	for class != "" && class[0] != ']' {
+		switch {
+		case class[0] == '\\' && len(class) > 1:
+			found = found || class[1] == c
+			class = class[2:]
+		case len(class) > 2 && class[1] == '-':
+			found = found || (min(class[0], class[2]) <= c && c <= max(class[0], class[2]))
+			class = class[3:]
+		default:
+			found = found || class[0] == c
+			class = class[1:]
+		}
+	}
+	return strings.TrimPrefix(class, "]"), found != isNegated
+}

@@ -1,0 +1,171 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"understudy.example/client/redis/collection"
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+)
+
+// minProgramScanCount saves the round trips of a script that scans a few keys at a time. COUNT is only a hint.
+const minProgramScanCount = 1000
+
+var errTooManyMatches = resp.Failuref(resp.CodeLimit, "the matching keys exceed 8 MiB: use SCAN")
+
+// Listing is a request for the names in a database that match a pattern.
+type Listing struct {
+	Pattern  string
+	TypeName *string // nil means any type
+	Start    string  // the first key to examine
+	Limit    int     // how many to examine; 0 means all
+
+	database Database
+	match    func(pattern, name string) bool
+}
+
+func (l Listing) matches(key string) bool {
+	name, ok := strings.CutPrefix(key, l.database.keyPrefix())
+	return ok && !l.database.hides(key) && l.match(l.Pattern, name)
+}
+
+func (l Listing) includes(t collection.Type) bool {
+	return l.TypeName == nil || strings.EqualFold(*l.TypeName, t.String())
+}
+
+// KeyPage is the result of a listing.
+type KeyPage struct {
+	Names    []string
+	Next     string // the key at which to continue, or "" at the end
+	examined int
+}
+
+// List lists keys of the call's database. It sees the program's own writes, but the listed range is not validated.
+func (c *Call) List(l Listing) KeyPage {
+	l.database = c.database
+	if c.execution == nil {
+		return c.listAlone(l)
+	}
+
+	x, g := c.execution, c.execution.group
+	l.match = x.matchGlob
+	if l.Limit > 0 {
+		l.Limit = max(l.Limit, minProgramScanCount)
+	}
+
+	var page KeyPage
+	x.readLate(func() error {
+		return g.useCluster(func(ctx context.Context) (err error) {
+			page, err = g.engine.list(ctx, g.mapID, l)
+			return err
+		})
+	})
+	x.lateReads += page.examined / keysPerLateRead
+
+	page.Names = x.reconcile(l, page)
+	return page
+}
+
+// reconcile returns the names of a page as the program must see them, which includes the writes of its group.
+func (x *execution) reconcile(l Listing, page KeyPage) (names []string) {
+	items := x.group.items
+	prefix := l.database.keyPrefix()
+
+	// Scripts mostly list keys in order to delete them, which then needs no further read.
+	listed := map[string]bool{}
+	for _, name := range page.Names {
+		key := prefix + name
+		listed[key] = true
+		if items[key] == nil {
+			items[key] = newItem(key, storedKey{observation: observation{exists: true, isPartial: true}, isLate: true})
+			x.charge(kv.EntryCost + len(key))
+		}
+	}
+
+	for key, it := range items {
+		isInPage := key >= l.Start && (page.Next == "" || key < page.Next)
+		if !isInPage || !l.matches(key) {
+			continue
+		}
+
+		isIncluded := listed[key]
+		if it.valueChanged || !it.stored.isPartial {
+			isIncluded = it.Exists && l.includes(collection.Value{Collection: it.Collection()}.Type())
+		}
+
+		if isIncluded != listed[key] { // The program now depends on the one that wrote the key.
+			x.item(key)
+		}
+		if isIncluded {
+			names = append(names, key[len(prefix):])
+		}
+	}
+
+	slices.Sort(names)
+	return names
+}
+
+// list returns the matching names at one revision.
+func (e *Engine) list(ctx context.Context, id kv.MapID, l Listing) (result KeyPage, err error) {
+	if err := checkPattern(l.Pattern); err != nil {
+		return KeyPage{}, err
+	}
+
+	// Keys are ordered, so only those with the pattern's prefix need to be read.
+	keyPrefix := l.database.keyPrefix()
+	prefix := keyPrefix + literalPrefix(l.Pattern)
+	prefix = prefix[:min(len(prefix), kv.MaxKey)]
+	request := kv.RangeRequest{Map: id, Key: max(prefix, l.Start), End: kv.PrefixEnd(prefix), Limit: l.Limit}
+
+	bytes := 0
+	for kv.Covers(prefix, request.End, request.Key) {
+		page, err := e.readKeys(ctx, request, l.TypeName != nil)
+		if err != nil {
+			return KeyPage{}, err
+		}
+
+		for _, entry := range page.Entries {
+			if l.database.hides(entry.Key) { // Skip the other databases, however large they are.
+				request.Key = kv.PrefixEnd(collection.ReservedPrefix)
+				continue
+			}
+			if name := entry.Key[len(keyPrefix):]; l.match(l.Pattern, name) && l.includes(collection.TypeOf(entry.Key, entry.Value)) {
+				result.Names = append(result.Names, strings.Clone(name)) // The original would pin the page.
+				bytes += resp.ElementBytes + len(name)
+			}
+			request.Key = kv.After(entry.Key)
+		}
+		page.Close()
+		result.examined += len(page.Entries)
+
+		switch {
+		case bytes > kv.MaxRead:
+			return KeyPage{}, errTooManyMatches
+		case !page.More:
+			return result, nil
+		case request.Limit == len(page.Entries):
+			result.Next = request.Key
+			return result, nil
+		}
+
+		request.Limit = max(0, request.Limit-len(page.Entries))
+		request.At = cmp.Or(request.At, page.Revision)
+		request.Node = page.Node
+	}
+	return result, nil
+}
+
+// readKeys reads one page, which includes the values if they are needed or the primary runs version 0.5.0.
+func (e *Engine) readKeys(ctx context.Context, request kv.RangeRequest, needsValues bool) (*kv.RangeResult, error) {
+	keysOnly := request
+	keysOnly.KeysOnly = !needsValues
+	page, err := e.options.Service.Range(ctx, &keysOnly)
+	if problem.CodeOf(err) == problem.BadRequest {
+		return e.options.Service.Range(ctx, &request)
+	}
+	return page, err
+}

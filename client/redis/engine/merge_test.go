@@ -1,0 +1,122 @@
+package engine_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/redistest"
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv"
+)
+
+// mergeEagerly makes merging independent of the scheduler.
+func mergeEagerly(f *redistest.Fixture) {
+	f.Latency = time.Millisecond
+	f.Engine.SetYield(func() { time.Sleep(time.Microsecond) })
+}
+
+// sendTogether sends each command on its own connection while another request is in flight.
+func sendTogether(f *redistest.Fixture, commands ...string) (replies []<-chan string) {
+	f.Connect().DoAsync("GET unrelated")
+	for _, command := range commands {
+		synctest.Wait()
+		replies = append(replies, f.Connect().DoAsync(command))
+	}
+	return replies
+}
+
+func joinReplies(replies []<-chan string) string {
+	var texts []string
+	for _, r := range replies {
+		texts = append(texts, <-r)
+	}
+	return strings.Join(texts, "; ")
+}
+
+func TestMerger_GivesEachConnectionItsReply(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		mergeEagerly(f)
+		require.Equal(f.T, "OK; 5; nil", joinReplies(sendTogether(f, "MSET a x b 2", "INCRBY c 5", "SET d 1 XX")))
+		require.Equal(f.T, `["x" "2"]; 0; "5"`, joinReplies(sendTogether(f, "MGET a b", "EXISTS d", "GET c")))
+		require.EqualValues(f.T, 1, f.Commits.Load())
+		require.EqualValues(f.T, 1+2, f.Reads.Load())
+		require.EqualValues(f.T, 6+2, f.Commands.Load())
+
+		require.Equal(f.T, "3; -"+string(resp.ReplyNotInteger), joinReplies(sendTogether(f, "INCR b", "INCR a")))
+		require.Contains(f.T, []string{"1; 0", "0; 1"}, joinReplies(sendTogether(f, "SETNX lock 1", "SETNX lock 2")))
+	})
+}
+
+func TestMerger_LimitsBundle(t *testing.T) {
+	for count, commits := range map[int]int64{engine.MaxBundleOps: 1, engine.MaxBundleOps + 1: 2} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			mergeEagerly(f)
+			var commands []string
+			for i := range count {
+				commands = append(commands, fmt.Sprint("INCR ", i))
+			}
+			joinReplies(sendTogether(f, commands...))
+			require.Equal(f.T, commits, f.Commits.Load())
+		})
+	}
+}
+
+func TestMerger_IsolatesStuckRead(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		mergeEagerly(f)
+		f.Intercept = func(ctx context.Context, t *kv.Txn) error {
+			if slices.ContainsFunc(t.Then, func(op kv.Op) bool { return op.Key == "stuck" }) {
+				return redistest.WaitForPrimary(ctx)
+			}
+			return nil
+		}
+
+		for _, delay := range []time.Duration{engine.MaxMergedReadTime, 0} {
+			start := time.Now()
+			require.Equal(f.T, "nil", <-sendTogether(f, "GET stuck", "GET other")[1])
+			require.InDelta(f.T, delay, time.Since(start), float64(4*f.Latency))
+		}
+	})
+}
+
+func TestMerger_PausesAfterLargeRead(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		mergeEagerly(f)
+		f.Write(engine.PutOp("large", strings.Repeat("v", engine.MaxMergedReadBytes), 0))
+		for _, requests := range []int64{1, 2, 1} {
+			joinReplies(sendTogether(f, "GET large", "GET other"))
+			require.Equal(f.T, 1+requests, f.Reads.Swap(0))
+			time.Sleep(engine.MergePause / 2)
+		}
+	})
+}
+
+// The first command keeps the merger or the committer busy, so the others share a request.
+func TestClosedConnection_DoesNotAffectSharedRequest(t *testing.T) {
+	for _, format := range []string{"INCR %s", incrementScript("%s")} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			mergeEagerly(f)
+			f.StartOutage(time.Second)
+			var replies []<-chan string
+			for _, key := range []string{"a", "b", "c"} {
+				replies = append(replies, f.Connect().DoAsync(fmt.Sprintf(format, key)))
+				synctest.Wait()
+				f.Connect().SendAndClose(fmt.Sprintf(format, "abandoned-"+key) + "\n")
+			}
+
+			for _, r := range replies {
+				require.Equal(f.T, "1", <-r)
+			}
+			time.Sleep(time.Second)
+			require.Equal(f.T, `["a" "b" "c"]`, f.Connect().Do("KEYS *"))
+		})
+	}
+}

@@ -1,0 +1,119 @@
+package engine
+
+import (
+	"context"
+	"time"
+
+	"understudy.example/client/redis/collection"
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/reroute"
+)
+
+// A message is a key with a random name, which the subscribers' proxies watch. It therefore crosses proxies, keeps its
+// order, commits with its transaction and survives a failover. Watches read the map's history, so the key itself can
+// expire quickly.
+const (
+	messagePrefix = collection.ReservedPrefix + "message/"
+	messageTTL    = 100 * time.Millisecond
+)
+
+// checkChannel returns a [resp.Failure] if a channel's name or pattern is too long to match quickly.
+func checkChannel(name string) error {
+	if len(name) > maxPatternBytes {
+		return resp.Failuref(resp.CodeLimit, "channel is too long: %d bytes, limit %d", len(name), maxPatternBytes)
+	}
+	return nil
+}
+
+// Publish sends a message when the program commits. It raises an error if the message is too large.
+func (c *Call) Publish(channel, payload string) {
+	CheckElement(channel, payload)
+	if err := checkChannel(channel); err != nil {
+		Raise(resp.ReplyForError(err))
+	}
+
+	x := c.execution
+	key := messagePrefix + collection.NewID().String()
+	value := string(kv.AppendText(nil, channel)) + payload
+	x.group.items[key] = newItem(key, storedKey{})
+	x.written += int64(len(value))
+
+	message := x.item(key)
+	message.Store(value)
+	message.SetTTL(messageTTL.Milliseconds())
+}
+
+// A Feed calls deliver for the messages on all channels, in order and through outages. It returns when ctx is done, or
+// if it cannot continue without a gap.
+type Feed func(ctx context.Context, deliver func(revision kv.Revision, channel, payload string)) error
+
+// Subscribe checks the channels or patterns of a subscription. It returns the revision after which the client must get
+// messages, and a feed that starts there. A caller that already runs an earlier feed needs no other.
+func (c *Conn) Subscribe(ctx context.Context, names []string) (after kv.Revision, _ Feed, _ error) {
+	for _, name := range names {
+		if err := checkChannel(name); err != nil {
+			return 0, nil, err
+		}
+	}
+
+	id, err := c.findMap(ctx)
+	if err != nil {
+		return 0, nil, err
+	}
+	res, err := c.engine.read(ctx, id, nil, ConditionalOp(kv.Exists(messagePrefix)))
+	if err != nil {
+		return 0, nil, err
+	}
+
+	w := &messageWatch{
+		service: c.engine.options.Service,
+		request: kv.WatchRequest{Map: id, Key: messagePrefix, End: kv.PrefixEnd(messagePrefix), After: res.Revision},
+	}
+	return res.Revision, w.run, nil
+}
+
+// messageWatch is the state of a [Feed].
+type messageWatch struct {
+	service kv.Service
+	request kv.WatchRequest // advances with each event
+}
+
+func (w *messageWatch) run(ctx context.Context, deliver func(kv.Revision, string, string)) error {
+	ctx = reroute.WithGate(ctx, nil) // The feed outlives the client that started it.
+
+	err := w.follow(ctx, deliver)
+	for resp.IsOutage(err) && wake.Sleep(ctx, watchRetryDelay) == nil {
+		w.request.Resumed = true
+		err = w.follow(ctx, deliver)
+	}
+	return err
+}
+
+// follow delivers messages until the watch fails.
+func (w *messageWatch) follow(ctx context.Context, deliver func(kv.Revision, string, string)) error {
+	events, err := w.service.Watch(ctx, new(w.request))
+	if err != nil {
+		return err
+	}
+	defer events.Close()
+
+	for {
+		event, err := events.Next(ctx, watchProgressInterval)
+		if err != nil {
+			return err
+		}
+		if !w.request.Advance(&event) {
+			continue
+		}
+
+		for _, entry := range event.Entries {
+			d := kv.NewDecoder(entry.Value)
+			channel, payload := d.Text(), d.Rest()
+			if d.Err() == nil && checkChannel(channel) == nil { // Otherwise it has expired, or is no message.
+				deliver(event.Revision, channel, payload)
+			}
+		}
+	}
+}

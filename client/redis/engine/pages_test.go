@@ -1,0 +1,360 @@
+package engine_test
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/redis/collection"
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/redistest"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// numbered returns a distinct element of 100 bytes.
+func numbered(i int) string { return fmt.Sprintf("%06d%094d", i, 0) }
+
+// fill adds count elements with RPUSH, SADD, HSET or ZADD.
+func fill(c *redistest.Client, command, key string, count int) {
+	for first := 0; first < count; first += 5000 {
+		args := []string{command, key}
+		for i := first; i < min(first+5000, count); i++ {
+			if command == "HSET" || command == "ZADD" {
+				args = append(args, fmt.Sprint(i))
+			}
+			args = append(args, numbered(i))
+		}
+		require.Regexp(c.T, `^\d+$`, c.Call(args...))
+	}
+}
+
+// internalKeys returns the first keys with a prefix in the folder of database 0.
+func internalKeys(f *redistest.Fixture, prefix string) (keys []string) {
+	prefix = string(collection.DatabaseFolder(0)) + prefix
+	res, err := f.Map.Range(f.T.Context(), &kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix), KeysOnly: true})
+	require.NoError(f.T, err)
+	for _, e := range res.Entries {
+		keys = append(keys, e.Key)
+	}
+	return keys
+}
+
+func sweep(f *redistest.Fixture) { require.NoError(f.T, f.Engine.SweepMap(f.T.Context())) }
+
+// requireWhole reads a list through a proxy with an empty cache.
+func requireWhole(f *redistest.Fixture, key string, length int) {
+	f.T.Helper()
+	require.Equal(f.T, fmt.Sprint(length), f.AddProxy(0).Connect().Call("EVAL", "return #redis.call('lrange', KEYS[1], 0, -1)", "1", key))
+}
+
+// beforePageRead calls fn once, between a program's reads of a root and of its pages.
+func beforePageRead(p *redistest.Proxy, fn func()) {
+	once := sync.OnceFunc(fn)
+	p.Intercept = func(_ context.Context, t *kv.Txn) error {
+		if strings.Contains(t.Then[0].Key, "/page/") {
+			once()
+		}
+		return nil
+	}
+}
+
+func TestLargeCollections_AreScannedAndSwept(t *testing.T) {
+	length := testsize.Choose(2000, 200_000)
+	const scanStep = `local page = redis.call(ARGV[1], KEYS[1], ARGV[2], 'COUNT', 1000); return {page[1], #page[2]}`
+
+	redistest.Run(t, func(f *redistest.Fixture) {
+		writer, c := f.Connect(), f.AddProxy(0).Connect()
+		for add, width := range map[string]int{"SADD": 1, "HSET": 2, "ZADD": 2} {
+			key := add[:1]
+			fill(writer, add, key, length)
+
+			total, count := 0, 0
+			for cursor := "0"; total == 0 || cursor != "0"; total += count {
+				_, err := fmt.Sscanf(c.Call("EVAL", scanStep, "1", key, key+"SCAN", cursor), "[%q %d]", &cursor, &count)
+				require.NoError(f.T, err)
+			}
+			require.Equal(f.T, width*length, total, add)
+		}
+
+		fill(writer, "RPUSH", "L", length)
+		require.Equal(f.T, fmt.Sprint(length-1), c.Call("LPOS", "L", numbered(length-1)))
+		require.Equal(f.T, "OK; 1000", c.Do("LTRIM L 500 1499", "ZREMRANGEBYRANK Z 0 999"))
+		sweep(f)
+		requireWhole(f, "L", 1000)
+
+		require.Equal(f.T, "4; 2; OK; 1", c.Do("DBSIZE", "DEL L H", "SET S string", "EXPIRE Z 1"))
+		time.Sleep(2 * time.Second)
+		sweep(f)
+		require.Empty(f.T, internalKeys(f, ""))
+	})
+}
+
+func TestSweeper_RunsAfterDeletionAndExpiry(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		go f.Engine.Sweep(f.T.Context())
+		c := f.Connect()
+		for command, delay := range map[string]time.Duration{"DEL q": 2 * engine.MinSweepPause, "EXPIRE q 5": 2 * engine.SweepInterval} {
+			fill(c, "RPUSH", "q", 500)
+			c.Do(command)
+			time.Sleep(delay)
+			require.Empty(f.T, internalKeys(f, ""), command)
+		}
+	})
+}
+
+// The sweeper reads the owner record before one rename, and deletes before or after another.
+func TestSweeper_SparesRenamedCollection(t *testing.T) {
+	for _, finalName := range []string{"a", "b"} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			c := f.AddProxy(0).Connect()
+			fill(c, "RPUSH", "a", 500)
+			f.Write(engine.PutOp(collection.DatabaseFolder(0).OwnerPrefix(), "stray", 0))
+
+			commands := []string{"PING", "RENAME a b", "RENAME b " + finalName}
+			f.Intercept = func(context.Context, *kv.Txn) error {
+				c.Do(commands[0])
+				commands = commands[1:]
+				return nil
+			}
+			sweep(f)
+
+			require.Empty(f.T, commands)
+			requireWhole(f, finalName, 500)
+		})
+	}
+}
+
+func TestMissingPage_IsReadAtRootsRevision(t *testing.T) {
+	for isCompacted, want := range map[bool]string{false: numbered(250), true: "new"} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			other := f.AddProxy(0).Connect()
+			fill(other, "RPUSH", "q", 500)
+			beforePageRead(f.Proxy, func() {
+				other.Do("LSET q 250 new")
+				if view, _ := f.Map.State(); isCompacted {
+					f.Write(kv.Op{Kind: kv.OpCompact, At: view.Header().Revision})
+				}
+			})
+			require.Equal(f.T, `"`+want+`"`, f.Connect().Do("LINDEX q 250"))
+		})
+	}
+}
+
+func TestMissingPage_FailsOnlyItsKey(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		fill(f.AddProxy(0).Connect(), "RPUSH", "q", 500)
+		f.Write(kv.Op{Kind: kv.OpDelete, Key: internalKeys(f, "page/")[0]})
+
+		replies := f.Connect().Do("SADD s a", "LRANGE q 0 -1", "DEL q")
+		require.Regexp(f.T, `^1; -UNAVAILABLE key "q" has a missing or corrupt page.*; 1$`, replies)
+		require.Contains(f.T, f.Log.String(), `"key":"q"`)
+	})
+}
+
+func TestMissingPages_ShareOneRead(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		fill(f.Connect(), "RPUSH", "q", 2000)
+		cold := f.AddProxy(time.Millisecond)
+
+		var replies []<-chan string
+		for i := range 30 {
+			replies = append(replies, cold.Connect().DoAsync(fmt.Sprint("LINDEX q ", 60*i)))
+		}
+		for i, r := range replies {
+			require.Equal(f.T, `"`+numbered(60*i)+`"`, <-r)
+		}
+		require.LessOrEqual(f.T, cold.Reads.Load(), int64(4))
+	})
+}
+
+func TestStaging_StoresMoreThanOneTransaction(t *testing.T) {
+	const push = `EVAL "for i = 1, 100 do redis.call('rpush', KEYS[1], ('x'):rep(1e5)) end" 1 q`
+
+	for name, test := range map[string]struct {
+		disturb func(*redistest.Fixture) error // runs between two of the transactions
+		want    int
+	}{
+		"sweep": {func(*redistest.Fixture) error { return nil }, 600},
+		"conflict": {func(f *redistest.Fixture) error {
+			f.Connect().Do("RPUSH q other")
+			return nil
+		}, 601},
+		"pause": {func(*redistest.Fixture) error {
+			time.Sleep(time.Minute)
+			return nil
+		}, 600},
+		"outage": {func(*redistest.Fixture) error { return problem.Errorf(problem.NoPrimary, "no primary") }, 500},
+	} {
+		t.Run(name, func(t *testing.T) {
+			redistest.Run(t, func(f *redistest.Fixture) {
+				fill(f.Connect(), "RPUSH", "q", 500)
+				before := len(internalKeys(f, ""))
+
+				writer := f.AddProxy(0)
+				writer.Intercept = func(_ context.Context, t *kv.Txn) (err error) {
+					if t.Writes() && writer.Commits.Load() == 3 {
+						err = test.disturb(f)
+						sweep(f)
+					}
+					return err
+				}
+				writer.Connect().Do(push)
+
+				time.Sleep(time.Minute)
+				sweep(f)
+				requireWhole(f, "q", test.want)
+				require.InDelta(f.T, before+test.want-500, len(internalKeys(f, "")), 3, "one page for each large element")
+			})
+		})
+	}
+}
+
+func TestElementSize_IsLimited(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		largest := strings.Repeat("x", collection.MaxElement)
+		for _, args := range [][]string{{"RPUSH", "l"}, {"SADD", "s"}, {"ZADD", "z", "1"}} {
+			require.Regexp(f.T, "^-LIMIT element is too large", c.Call(append(slices.Clip(args), largest+"x")...))
+			require.Equal(f.T, "1", c.Call(append(args, largest)...))
+		}
+	})
+}
+
+func TestString_CannotPassForRoot(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		c.Do("RPUSH q a")
+		res, err := f.Map.Range(f.T.Context(), &kv.RangeRequest{Key: "q"})
+		require.NoError(f.T, err)
+		root := res.Entries[0].Value
+
+		for _, command := range []string{"SET", "MSET", "APPEND"} {
+			c.Do("DEL q")
+			c.Call(command, "q", root)
+			require.Equal(f.T, `"`+root+`"`, c.Do("GET q"))
+			require.Equal(f.T, "string", c.Do("TYPE q"))
+		}
+	})
+}
+
+func TestHeadroom_LetsWorkersDrainFullMap(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Map.LimitBytes(120 << 10)
+		c := f.Connect()
+		fill(c, "RPUSH", "q", 200)
+
+		// Another application takes whatever becomes free.
+		keys := 0
+		exhaust := func() {
+			for c.Call("SET", fmt.Sprint(keys), "") == "OK" {
+				keys++
+			}
+		}
+
+		for i := range 200 {
+			exhaust()
+			require.Regexp(f.T, "^-OOM", c.Do("RPUSH q more"))
+			require.Equal(f.T, `"`+numbered(i)+`"`, c.Do("BLMOVE q active LEFT RIGHT 1"))
+			exhaust()
+			require.Equal(f.T, "0; 1", c.Do("PUBLISH done "+numbered(i), "LREM active 1 "+numbered(i)))
+			time.Sleep(2 * engine.MessageTTL)
+		}
+
+		f.Map.LimitBytes(1 << 20)
+		require.Equal(f.T, "1; OK", c.Do("RPUSH q more", "SET a b"))
+	})
+}
+
+func TestHeadroom_AcceptsWriteThatAddsNothing(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Map.LimitBytes(120 << 10)
+		c := f.Connect()
+		fill(c, "RPUSH", "q", 100)
+		c.Do("SET lock token PX 30000")
+		for keys := 0; c.Call("SET", fmt.Sprint(keys), "") == "OK"; {
+			keys++
+		}
+
+		require.Equal(f.T, `"`+numbered(0)+`"`, c.Do("BLMOVE q active LEFT RIGHT 1"))
+		require.Equal(f.T, "OK", c.Do("SET lock token PX 30000"))
+	})
+}
+
+func TestStaging_IsDiscardedAfterRejection(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Map.LimitBytes(4500 << 10)
+		c := f.Connect()
+		require.Regexp(f.T, "^-OOM", c.Do(`EVAL "for i = 1, 60 do redis.call('rpush', KEYS[1], ('x'):rep(1e5)) end" 1 q`))
+		sweep(f)
+		require.Equal(f.T, "OK", c.Call("SET", "other", strings.Repeat("x", 1<<20)), "the map has no key")
+	})
+}
+
+func TestStore_DeletesReplacedPages(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Map.LimitBytes(1 << 20)
+		c := f.Connect()
+		fill(c, "SADD", "s", 2000)
+		for i := range 4 {
+			require.Equal(f.T, "2000", c.Do("SUNIONSTORE result s"), "round %d", i)
+		}
+	})
+}
+
+func TestZscan_NeedsFewReads(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		const prefix = "https://www.example.com/articles/"
+		c := f.Connect()
+		c.Call("ZADD", "z", "0", prefix+"z")
+		args := []string{"ZADD", "z"}
+		for i := range 10_000 {
+			args = append(args, "0", prefix+numbered(i))
+		}
+		require.Equal(f.T, "10000", c.Call(args...))
+
+		sum := sha256.Sum256([]byte(prefix + "z"))
+		cursor := fmt.Sprint(binary.BigEndian.Uint32(sum[:]))
+		cold := f.AddProxy(0)
+		require.Contains(f.T, cold.Connect().Call("ZSCAN", "z", cursor, "COUNT", "1"), prefix+"z")
+		require.Less(f.T, cold.Reads.Load(), int64(50))
+	})
+}
+
+func TestMissingPage_AfterRenameIsConflict(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		other := f.AddProxy(0).Connect()
+		fill(other, "RPUSH", "a", 500)
+		requests := 0
+		f.Intercept = func(context.Context, *kv.Txn) error {
+			if requests++; requests == 2 {
+				other.Do("RENAME a b", "LSET b 250 new")
+			}
+			return nil
+		}
+		got := f.Connect().Call("EVAL", "redis.call('llen', 'b'); return redis.call('lindex', KEYS[1], 250)", "1", "a")
+		require.NotContains(f.T, got, "corrupt")
+	})
+}
+
+func TestPop_BeyondReplyLimitChangesNothing(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		for range 16 {
+			c.Call("RPUSH", "q", strings.Repeat("x", 1<<20))
+		}
+
+		require.Equal(f.T, "-"+engine.ErrProgramTooLarge.Error(), c.Do("LPOP q 16"))
+		require.Greater(f.T, len(c.Do("LPOP q 15")), 15<<20)
+		requireWhole(f, "q", 1)
+	})
+}

@@ -1,0 +1,81 @@
+package engine
+
+import (
+	"maps"
+	"slices"
+
+	"understudy.example/client/redis/resp"
+)
+
+// Program is what must be atomic: a command, a script or a transaction. It may be executed any number of times before
+// one execution commits.
+type Program struct {
+	Calls []Call
+	Reply resp.Reply // provisional until [Conn.Execute] reports the program as finished
+
+	isTransaction bool
+	// watched is shared with the connection. A transaction is aborted if one of these keys has changed, and any other
+	// program marks those that were created.
+	watched   WatchSet
+	hasFailed bool // the reply is final, and the program has no effect
+	delivery
+}
+
+// delivery holds the requests of a program's latest execution to its connection, besides the reply.
+type delivery struct {
+	pops    bool         // the reply may be the only copy of an element; see delivery.go
+	putBack *Call        // undoes a lone pop
+	wait    *waitRequest // if a blocking command has found nothing
+}
+
+// NewProgram returns the program for a single command or script. watched is the connection's, and may be nil.
+func NewProgram(call Call, watched WatchSet) *Program {
+	return &Program{Calls: []Call{call}, watched: watched}
+}
+
+// NewTransaction returns the program for EXEC. Its reply is an array with that of each call, or [resp.NullArray] if a
+// key in watched has changed.
+func NewTransaction(calls []Call, watched WatchSet) *Program {
+	return &Program{Calls: calls, isTransaction: true, watched: watched}
+}
+
+// Fail makes err the final reply of p, unless it has failed before.
+func (p *Program) Fail(err error) {
+	if !p.hasFailed {
+		p.Reply = resp.ReplyForError(err)
+		p.hasFailed = true
+	}
+}
+
+// appendReads appends the reads of the keys that the program has declared. If lazily is true, scripts get the values only
+// when they use them.
+func (p *Program) appendReads(reads []keyRead, lazily bool) []keyRead {
+	if p.hasFailed {
+		return reads
+	}
+
+	if p.isTransaction {
+		reads = appendReads(reads, slices.Collect(maps.Keys(p.watched)), false)
+	}
+	for _, c := range p.Calls {
+		reads = appendReads(reads, c.keys, c.existenceOnly() || (lazily && c.Command.IsScript))
+	}
+	return reads
+}
+
+// watchesMissing reports whether key is watched, and has been missing as far as the connection knows.
+func (p *Program) watchesMissing(key string) bool {
+	watched, ok := p.watched[key]
+	return ok && watched == version{}
+}
+
+// noteCreatedKeys marks the watched, missing keys that the program found or created. EXEC cannot detect that such a key
+// was deleted again, but must not commit if the client has seen it. If the creation then fails to commit, EXEC aborts
+// needlessly, which is safe.
+func (p *Program) noteCreatedKeys(accesses []itemAccess) {
+	for _, a := range accesses {
+		if p.watchesMissing(a.item.Key) && a.item.differsFrom(version{}) {
+			p.watched[a.item.Key] = versionChanged
+		}
+	}
+}

@@ -1,0 +1,92 @@
+package engine_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/redistest"
+	"understudy.example/pkg/kv"
+)
+
+// A script that exceeds a limit is undone, even if it catches errors. The programs around it are not.
+func TestScript_FailsAloneAtLimit(t *testing.T) {
+	for name, test := range map[string]struct {
+		script string
+		want   error
+	}{
+		"time":       {"while true do pcall(function() while true do end end) end", engine.ErrScriptTimeout},
+		"reply":      {"local t = {} for i = 1, 20 do t = {t, t} end return t", engine.ErrProgramTooLarge},
+		"reads":      {"for i = 0, 10000 do pcall(redis.call, 'get', 'k' .. i) end", engine.ErrTooManyReads},
+		"slow reply": {"local e, t = {err = string.char(10):rep(1e6)}, {}; for i = 1, 1e4 do t[i] = e end; return t", engine.ErrScriptTimeout},
+		"pattern":    {"redis.call('keys', ('a'):rep(2049))", engine.CheckPattern(strings.Repeat("a", 2049))},
+		"memory":     {"pcall(string.rep, 'a', 1e9)", errors.New("LIMIT the script needs over an eighth of the proxy's --memory: nothing was applied")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := redistest.New(t) // Virtual time would stand still while a script runs.
+			f.Engine.SetScriptTimeout(time.Hour)
+			if errors.Is(test.want, engine.ErrScriptTimeout) {
+				f.Engine.SetScriptTimeout(10 * time.Millisecond)
+			}
+
+			replies := f.Connect().Do("INCR a", `EVAL "redis.call('incr', KEYS[1]); `+test.script+`" 1 a`, "INCR a")
+			require.Equal(t, "1; -"+test.want.Error()+"; 2", replies)
+		})
+	}
+}
+
+func TestScript_TimeoutExcludesFailover(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Intercept = func(context.Context, *kv.Txn) error {
+			time.Sleep(2 * engine.ScriptTimeout)
+			return nil
+		}
+		require.Equal(f.T, "1", f.Connect().Do(`EVAL "return redis.call('incr', 'undeclared')" 0`))
+	})
+}
+
+func TestScript_MayUseMaximumOfUndeclaredKeys(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		require.Equal(f.T, "nil; 10000", f.Connect().Do(`EVAL "for i = 1, 10000 do redis.call('set', 'k' .. i, i) end" 0`, "DBSIZE"))
+	})
+}
+
+func TestListing_SeesProgramsWrites(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		c.Do("MSET a 1 b 2", "MULTI", "DEL a", "SET c 3", "SELECT 2", "SET d 4", "SCAN 0", "SELECT 0", "KEYS *")
+		require.Equal(f.T, `[1 OK OK OK ["0" ["d"]] OK ["b" "c"]]`, c.Do("EXEC"))
+		require.Equal(f.T, `"2"`, c.Do(`EVAL "return redis.call('get', redis.call('keys', 'b*')[1])" 0`))
+	})
+}
+
+// WordPress flushes a group of its cache like this.
+func TestListing_LetsScriptDeleteMatches(t *testing.T) {
+	const script = `
+		local cursor, deleted = 0, 0
+		repeat
+			local page = redis.call('SCAN', cursor, 'MATCH', '*:0')
+			cursor = tonumber(page[1])
+			for _, key in pairs(page[2]) do deleted = deleted + redis.call('del', key) end
+		until cursor == 0
+		return deleted`
+
+	redistest.Run(t, func(f *redistest.Fixture) {
+		var puts []kv.Op
+		for i := range 50_000 {
+			puts = append(puts, engine.PutOp(fmt.Sprintf("wp:%d:%d", i, i%10), "", 0))
+		}
+		f.Write(puts...)
+
+		c := f.Connect()
+		require.Equal(f.T, "5000", c.Call("EVAL", script, "0"))
+		require.EqualValues(f.T, 1, f.Reads.Load())
+		require.Equal(f.T, "45000", c.Do("DBSIZE"))
+	})
+}

@@ -1,0 +1,32 @@
+package scripting
+
+import (
+	"strconv"
+	"testing"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+)
+
+func TestFormatArgument_MatchesRedis(t *testing.T) {
+	for _, want := range []string{
+		"0", "-3", "0.1", "0.00001", "1e-7", "0.3333333333333333", "1700000000.123456", "3.000000065805273e+8",
+		"271428571428571456", "142857142857142860000", "1e+21", "inf",
+	} {
+		n, err := strconv.ParseFloat(want, 64)
+		require.NoError(t, err)
+		require.Equal(t, want, formatArgument(n))
+	}
+}
+
+func TestScriptCache_StaysWithinLimit(t *testing.T) {
+	const limit = 32 << 10
+	r := NewRunner(nil, limit*scriptMemoryRatio, zerolog.Nop())
+	for i := range 100 {
+		require.IsType(t, "", r.Manage([]string{"SCRIPT", "LOAD", "return 10" + strconv.Itoa(i)}))
+	}
+	require.LessOrEqual(t, r.cache.memory, int64(limit))
+
+	r.Manage([]string{"SCRIPT", "FLUSH"})
+	require.Zero(t, r.cache.memory)
+}

@@ -1,0 +1,47 @@
+package server
+
+import (
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// The tests that use package redistest are external, because it imports this package.
+
+const (
+	MaxLoginBytes     = maxLoginBytes
+	FreeInputBytes    = freeInputBytes
+	BulkInputBytes    = bulkInputBytes
+	MaxClientName     = maxClientName
+	StreamDelay       = streamDelay
+	StalledReaderTime = stalledReaderTime
+)
+
+var (
+	ErrTransactionTooLarge = errTransactionTooLarge
+	ErrStalledInput        = errStalledInput
+)
+
+// MemoryUsed returns the bytes of commands and buffers, excluding any overdraft.
+func (s *Server) MemoryUsed() int64 {
+	s.commandMemory.mu.Lock()
+	defer s.commandMemory.mu.Unlock()
+	return s.commandMemory.used + s.buffers.used.Load()
+}
+
+// ExhaustCommandMemory takes all memory for commands, and the overdraft, until the test ends.
+func (s *Server) ExhaustCommandMemory(t *testing.T) {
+	memory := &s.commandMemory
+	var charge commandCharge
+	require.True(t, memory.tryGrow(&commandClaim{charge: &charge, total: memory.limit}))
+	require.True(t, memory.tryGrow(&commandClaim{charge: &charge, total: memory.limit + 1}))
+	t.Cleanup(func() { memory.shrink(&charge, 0) })
+}
+
+func (s *Server) CommandLimit() int64          { return s.commandMemory.limit }
+func (s *Server) BufferLimit() int64           { return s.buffers.limit }
+func (s *Server) SetBufferLimit(bytes int64)   { s.buffers.limit = bytes }
+func (s *Server) BuffersUsed() int64           { return s.buffers.used.Load() }
+func (s *Server) BuffersAreFull() bool         { return s.buffers.isFull() }
+func (s *Server) BufferWaiters() *atomic.Int64 { return &s.buffers.waiters }

@@ -1,0 +1,204 @@
+package server
+
+import (
+	"context"
+	"strings"
+
+	"understudy.example/client/redis/commands"
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/protocol"
+)
+
+// handler executes a command that needs the state of its connection.
+type handler struct {
+	// run returns the reply, or [responded].
+	run   func(c *conn, args []string) resp.Reply
+	flags handlerFlags
+}
+
+// responded is what a handler returns if it has arranged for its replies itself.
+type responded struct{}
+
+type handlerFlags int
+
+const (
+	// immediate commands run as they arrive, even inside MULTI. The others are rejected there. They run after all earlier
+	// commands, because they may observe those, or change how they are executed.
+	immediate       handlerFlags = 1 << iota
+	beforeLogin                  // the command needs no password
+	whileSubscribed              // a subscriber may send it in RESP2
+	noScript                     // see [commands.Entry.NoScript]
+)
+
+func (h handler) has(flag handlerFlags) bool { return h.flags&flag != 0 }
+
+// Commands returns the commands that a server supports. They cannot be run.
+func Commands() []*commands.Entry {
+	table, _ := newCommandTable(nil)
+	return table.Supported()
+}
+
+// newCommandTable returns all commands, and the handlers of those that this package executes.
+func newCommandTable(h commands.Host) (*commands.Table, map[*commands.Entry]handler) {
+	table := commands.NewTable(h)
+	handlers := map[*commands.Entry]handler{}
+	add := func(group, name string, arity int, run func(*conn, []string) resp.Reply, flags handlerFlags) {
+		entry := commands.Declare(name, arity)
+		entry.NoScript = flags&noScript != 0
+		table.Add(group, entry)
+		handlers[entry] = handler{run, flags}
+	}
+
+	add("Databases", "select", 2, onTransaction((*transaction).selectDatabase), immediate)
+	add("Databases", "dbsize", 1, (*conn).dbsize, 0)
+	add("Databases", "flushdb", -1, (*conn).flush, 0)
+	add("Databases", "flushall", -1, (*conn).flush, 0)
+
+	add("Pub/sub", "subscribe", -2, onSubscriber((*subscriber).subscribe, false), whileSubscribed|noScript)
+	add("Pub/sub", "psubscribe", -2, onSubscriber((*subscriber).subscribe, true), whileSubscribed|noScript)
+	add("Pub/sub", "unsubscribe", -1, onSubscriber((*subscriber).unsubscribe, false), whileSubscribed|noScript)
+	add("Pub/sub", "punsubscribe", -1, onSubscriber((*subscriber).unsubscribe, true), whileSubscribed|noScript)
+
+	add("Transactions", "multi", 1, onTransaction((*transaction).multi), immediate|noScript)
+	add("Transactions", "exec", -1, onTransaction((*transaction).exec), immediate|noScript)
+	add("Transactions", "discard", 1, onTransaction((*transaction).discard), immediate|noScript)
+	add("Transactions", "watch", -2, onTransaction((*transaction).watch), immediate|noScript)
+	add("Transactions", "unwatch", 1, onTransaction((*transaction).unwatch), immediate|noScript)
+
+	for _, name := range []string{"eval", "evalsha", "eval_ro", "evalsha_ro"} {
+		add("Scripts", name, -3, (*conn).eval, immediate|noScript)
+	}
+	add("Scripts", "script", -2, (*conn).script, noScript)
+
+	add("Connections", "auth", -2, onSession((*session).auth), beforeLogin|noScript)
+	add("Connections", "hello", -1, onSession((*session).hello), beforeLogin|noScript)
+	add("Connections", "quit", -1, onSession((*session).quit), immediate|beforeLogin|whileSubscribed|noScript)
+	add("Connections", "client", -2, (*conn).client, noScript)
+	add("Connections", "wait", 3, (*conn).wait, 0)
+	return table, handlers
+}
+
+func onSession(run func(*session, []string) resp.Reply) func(*conn, []string) resp.Reply {
+	return func(c *conn, args []string) resp.Reply { return run(c.session, args) }
+}
+
+func onTransaction(run func(*transaction, []string) resp.Reply) func(*conn, []string) resp.Reply {
+	return func(c *conn, args []string) resp.Reply { return run(c.tx, args) }
+}
+
+func onSubscriber(run func(*subscriber, []string, bool) resp.Reply, isPattern bool) func(*conn, []string) resp.Reply {
+	return func(c *conn, args []string) resp.Reply { return run(c.subscriber, args[1:], isPattern) }
+}
+
+func (c *conn) dbsize([]string) resp.Reply {
+	return c.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
+		return cluster.Count(ctx, c.session.database)
+	})
+}
+
+// flush implements FLUSHDB and FLUSHALL.
+func (c *conn) flush(args []string) resp.Reply {
+	if len(args) > 1 && !commands.IsSubcommand(args, "SYNC", 0) && !commands.IsSubcommand(args, "ASYNC", 0) {
+		return resp.ReplySyntaxError
+	}
+
+	all := strings.EqualFold(args[0], "FLUSHALL")
+	isShared := c.server.options.HomeMap == protocol.DefaultMapName && !c.server.options.MayFlushDefault
+	if isShared && (all || c.session.database == 0) { // Frameworks flush to clear their own cache.
+		return resp.Failuref(resp.CodeNoPermission, "%s would delete every application's keys in the map default: "+
+			"run understudy map create NAME, and start the proxy with --map NAME", strings.ToUpper(args[0]))
+	}
+
+	return c.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
+		return resp.ReplyOK, cluster.Flush(ctx, c.session.database, all)
+	})
+}
+
+// eval implements EVAL and its variants.
+func (c *conn) eval(args []string) resp.Reply {
+	cmd, size, rejection := c.server.scripts.Bind(c.session.command.Name, args)
+	if rejection != nil {
+		return c.tx.deferReply(rejection)
+	}
+	return c.submit(cmd, args, size) // The cache may evict the script while a transaction holds it.
+}
+
+func (c *conn) script(args []string) resp.Reply { return c.server.scripts.Manage(args) }
+
+// ping implements PING outside a transaction, where it reports whether the cluster serves reads.
+func (c *conn) ping(args []string) resp.Reply {
+	err := c.server.health.check()
+	switch {
+	case len(args) > 2:
+		return resp.WrongArity("ping")
+
+	case err != nil:
+		// A pool that tests its connections first sends no other command that could be counted.
+		r := resp.ReplyForError(err)
+		c.server.options.OnCommand(resp.IsServiceFailure(r), 0)
+		return r
+
+	case c.subscriber.isRestricted():
+		return []resp.Reply{"pong", strings.Join(args[1:], "")}
+	}
+	return c.runAlone(args)
+}
+
+// client implements CLIENT.
+func (c *conn) client(args []string) resp.Reply {
+	switch {
+	case commands.IsSubcommand(args, "ID", 0):
+		return c.session.id
+	case commands.IsSubcommand(args, "SETINFO", 2):
+		return c.session.library.set(args[2], args[3])
+	case commands.IsSubcommand(args, "SETNAME", 1):
+		if rejection := checkClientName(args[2]); rejection != nil {
+			return rejection
+		}
+		c.session.name = args[2]
+		return resp.ReplyOK
+	case commands.IsSubcommand(args, "GETNAME", 0):
+		if c.session.name == "" {
+			return nil
+		}
+		return c.session.name
+	case strings.EqualFold(args[1], "LIST"):
+		return c.listClients(args[2:])
+	}
+	return commands.RejectSubcommand(args, "ID", "LIST", "GETNAME", "SETNAME", "SETINFO")
+}
+
+// wait never blocks, because a write is acknowledged only after all in-sync standbys have stored it.
+func (c *conn) wait(args []string) resp.Reply {
+	_, isCount := resp.ParseInteger(args[1])
+	timeout, isTimeout := resp.ParseInteger(args[2])
+	switch {
+	case !isCount:
+		return resp.ReplyNotInteger
+	case !isTimeout:
+		return resp.Errorf("timeout is not an integer or out of range")
+	case timeout < 0:
+		return resp.Errorf("timeout is negative")
+	}
+	return int64(c.pipeline.cluster.Standbys())
+}
+
+// listClients implements CLIENT LIST.
+func (c *conn) listClients(options []string) resp.Reply {
+	selects, rejection := parseClientFilter(options)
+	if rejection != nil {
+		return rejection
+	}
+
+	c.publishStatus()
+	for {
+		text := c.server.clients.list(selects)
+		if c.server.buffers.admits(len(text)) {
+			return resp.Verbatim{Format: "txt", Text: text}
+		}
+		if err := c.server.buffers.awaitCapacity(c.session.ctx); err != nil {
+			return resp.ReplyForError(err)
+		}
+	}
+}

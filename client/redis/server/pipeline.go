@@ -1,0 +1,232 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/transport/reroute"
+)
+
+// disconnectCheckInterval is how often a blocked connection checks for its client. It also does before each attempt.
+const disconnectCheckInterval = time.Second
+
+// pipeline executes a connection's commands on the cluster, and keeps their replies in order.
+//
+// Commands are not executed as they are parsed, but collected until the read buffer is empty. A client's pipeline thus
+// needs one commit instead of one for each command.
+type pipeline struct {
+	server  *Server
+	cluster *engine.Conn
+	session *session
+	in      *input
+	out     *output
+	budget  *commandBudget
+
+	programs []*engine.Program
+	slots    []replySlot // one for each program
+}
+
+// replySlot is the place of a program's reply in the output.
+type replySlot struct {
+	command   string       // the name of the command that gets the reply
+	following []resp.Reply // the replies to later commands that needed no program
+}
+
+// add appends the program of the current command.
+func (p *pipeline) add(program *engine.Program) {
+	p.programs = append(p.programs, program)
+	p.slots = append(p.slots, replySlot{command: p.session.command.Name})
+}
+
+// respond sends the reply to the current command, after those to all earlier ones.
+func (p *pipeline) respond(r resp.Reply) {
+	p.server.recordRejection(p.session.command.Name, r)
+	if len(p.slots) == 0 {
+		p.out.add(r)
+		return
+	}
+
+	last := &p.slots[len(p.slots)-1]
+	last.following = append(last.following, r)
+}
+
+// flush executes the programs in order, and adds the replies to the output.
+func (p *pipeline) flush() {
+	defer p.budget.releasePipeline()
+	programs, slots := p.programs, p.slots
+	p.programs, p.slots = nil, nil
+
+	// If only some of the programs fit into a request, trying all the rest each time would read their values repeatedly.
+	// The window therefore adapts, as in TCP's slow start.
+	window := len(programs)
+	for len(programs) > 0 && p.out.throttle(p.session.loggedIn) {
+		start := time.Now()
+		finished := p.executeSome(programs[:min(window, len(programs))])
+		p.deliver(programs[:finished], slots, time.Since(start))
+
+		clear(programs[:finished]) // The replies may be large.
+		programs, slots = programs[finished:], slots[finished:]
+		window = max(1, 2*finished)
+	}
+}
+
+// executeSome is like [engine.Conn.Execute], but turns an error into the programs' replies.
+func (p *pipeline) executeSome(programs []*engine.Program) (finished int) {
+	err := p.useCluster(func() (err error) {
+		finished, err = p.cluster.Execute(p.session.ctx, programs, p.budget.isBulk())
+		return err
+	})
+	if errors.Is(err, engine.ErrBuffersFull) {
+		err = p.server.buffers.awaitCapacity(p.session.ctx)
+	}
+	if err == nil {
+		return finished
+	}
+
+	for _, program := range programs {
+		program.Fail(err)
+	}
+	return len(programs)
+}
+
+// deliver adds the replies of finished programs to the output.
+func (p *pipeline) deliver(programs []*engine.Program, slots []replySlot, latency time.Duration) {
+	hasPops := p.cluster.PutBackIfLeft(p.session.ctx, programs)
+	for i, program := range programs {
+		p.record(slots[i].command, program, latency)
+		p.out.add(program.Reply)
+		for _, r := range slots[i].following {
+			p.out.add(r)
+		}
+	}
+
+	if hasPops { // The client may leave while a later command waits.
+		p.sendReplies()
+	}
+}
+
+// sendReplies starts to write the replies that are ready.
+func (p *pipeline) sendReplies() {
+	p.in.collectPending()
+	p.out.send()
+}
+
+// record counts the commands of a program that has its reply.
+func (p *pipeline) record(command string, program *engine.Program, latency time.Duration) {
+	for range program.Calls {
+		p.server.options.OnCommand(resp.IsServiceFailure(program.Reply), latency)
+	}
+
+	p.server.recordRejection(command, program.Reply)
+	if replies, ok := program.Reply.([]resp.Reply); ok && command == "exec" {
+		for i, r := range replies {
+			p.server.recordRejection(program.Calls[i].Command.Name, r)
+		}
+	}
+}
+
+// query executes a command that uses the cluster but is no program, after all earlier commands. It returns the reply.
+func (p *pipeline) query(run func(context.Context, *engine.Conn) (resp.Reply, error)) (r resp.Reply) {
+	p.flush()
+
+	start := time.Now()
+	err := p.useCluster(func() (err error) {
+		for err == nil {
+			r, err = run(p.session.ctx, p.cluster)
+			if err != nil || p.server.buffers.admits(resp.ReplyBytes(r)) {
+				break
+			}
+
+			r = nil // Only reads have large replies, so the command can run again.
+			err = p.server.buffers.awaitCapacity(p.session.ctx)
+		}
+		return err
+	})
+	if err != nil {
+		r = resp.ReplyForError(err)
+	}
+
+	p.server.options.OnCommand(resp.IsServiceFailure(r), time.Since(start))
+	return r
+}
+
+// useCluster calls send, which makes requests on behalf of the pending input, unless that has timed out or is abandoned.
+func (p *pipeline) useCluster(send func() error) error {
+	if err := p.in.check(); err != nil {
+		return err
+	}
+
+	start := time.Now()
+	err := send()
+	switch {
+	case err == nil:
+	case errors.Is(err, reroute.ErrWithdrawn):
+		return engine.ErrClientLeft
+	case resp.IsOutage(err) && time.Since(start) >= p.server.options.RequestTimeout/2: // Some requests fail without waiting.
+		p.in.timeOut()
+		p.server.health.record(start, errUnresponsive) // The probe may have begun to wait later.
+	}
+	return err
+}
+
+// executeBlocking executes a blocking command outside a transaction. It calls markBlocked if the command has to wait.
+func (p *pipeline) executeBlocking(program *engine.Program, markBlocked func() (unmark func())) {
+	p.flush()
+	p.sendReplies()
+	if !p.out.throttle(p.session.loggedIn) {
+		return
+	}
+
+	start := time.Now()
+	p.executeOne(program)
+	latency := time.Since(start)
+	if program.IsBlocked() {
+		p.repeatUntilServed(program, start, markBlocked)
+	}
+
+	if !p.session.closing {
+		p.deliver([]*engine.Program{program}, []replySlot{{command: p.session.command.Name}}, latency)
+		p.sendReplies()
+	}
+}
+
+func (p *pipeline) executeOne(program *engine.Program) {
+	for finished := 0; finished == 0; {
+		finished = p.executeSome([]*engine.Program{program})
+	}
+}
+
+// repeatUntilServed gives a blocked program its final reply, or marks the connection as closing.
+func (p *pipeline) repeatUntilServed(program *engine.Program, start time.Time, markBlocked func() (unmark func())) {
+	waiter, timeout := p.cluster.NewWaiter(p.session.ctx, program)
+	defer waiter.Close()
+	defer markBlocked()()
+
+	waiting := p.server.draining
+	if timeout > 0 {
+		var cancel context.CancelFunc
+		waiting, cancel = context.WithDeadline(waiting, start.Add(timeout))
+		defer cancel()
+	}
+
+	for program.IsBlocked() && !p.session.closing {
+		ctx, cancel := context.WithTimeout(waiting, disconnectCheckInterval)
+		isReady := waiter.Wait(ctx)
+		cancel()
+
+		switch {
+		case !program.IsBlocked():
+		case !isReady && waiting.Err() != nil:
+			program.Reply = resp.NullArray{}
+			p.session.closing = timeout == 0 // Such a client expects no empty reply, even in a shutdown.
+			return
+		case p.in.HasLeft():
+			p.session.closing = true
+		case isReady:
+			p.executeOne(program)
+		}
+	}
+}

@@ -1,0 +1,89 @@
+package server_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/redistest"
+	"understudy.example/pkg/problem"
+)
+
+func TestPublish_ReachesOtherProxyOnceInOrder(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		publisher, subscriber := f.Connect(), f.AddProxy(0).Connect()
+		publisher.Do("PUBLISH news early")
+		subscriber.Run(`
+			SELECT 2 => OK
+			PSUBSCRIBE n* => ["psubscribe" "n*" 1]
+			PING => ["pong" ""]
+			GET k => -ERR Can't execute 'get'...`)
+
+		// The transaction runs twice, during an outage of the watch.
+		f.Map.FailWatches(problem.Errorf(problem.NoPrimary, "no primary"))
+		f.BeforeNextCommit(func() { f.Write(engine.PutOp("k", "1", 0)) })
+		publisher.Do("MULTI", "INCR k", "PUBLISH news 0", "PUBLISH other x", "PUBLISH news 1", "EXEC", "PUBLISH news 2")
+		time.Sleep(time.Minute)
+		f.Map.Advance(time.Minute)
+		f.Map.FailWatches(nil)
+
+		for i := range 3 {
+			require.Equal(f.T, fmt.Sprintf(`["pmessage" "n*" "news" "%d"]`, i), subscriber.Read())
+		}
+		require.Equal(f.T, `["punsubscribe" "n*" 0]; nil`, subscriber.Do("PUNSUBSCRIBE", "GET k"))
+	})
+}
+
+func TestSubscriber_IsDisconnectedAtGap(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		subscriber := f.Connect()
+		subscriber.Do("SUBSCRIBE news")
+		f.Map.FailWatches(problem.Errorf(problem.Compacted, "compacted"))
+		require.Equal(f.T, "closed", subscriber.Read())
+	})
+}
+
+func TestSubscriber_IsDisconnectedIfSlow(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		publisher, slow, fast := f.Connect(), f.Connect(), f.Connect()
+		slow.Do("SUBSCRIBE news")
+		fast.Do("SUBSCRIBE news")
+
+		for range 20 {
+			publisher.Call("PUBLISH", "news", strings.Repeat("x", 1<<20))
+			require.Greater(f.T, len(fast.Read()), 1<<20)
+		}
+		require.Equal(f.T, "closed", slow.Read())
+
+		time.Sleep(time.Millisecond)
+		require.Equal(f.T, `["news" 1]`, publisher.Do("PUBSUB NUMSUB news"))
+	})
+}
+
+func TestSubscriber_SurvivesLargeBroadcast(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		const count = 150
+		last := make(chan string, count)
+		for range count {
+			c := f.Connect()
+			c.Do("SUBSCRIBE news")
+			go func() {
+				time.Sleep(5 * time.Millisecond)
+				c.Read()
+				last <- c.Read()
+			}()
+		}
+
+		publisher := f.Connect()
+		publisher.Call("PUBLISH", "news", strings.Repeat("x", 300<<10))
+		publisher.Do("PUBLISH news small")
+		time.Sleep(time.Second)
+		for range count {
+			require.Equal(f.T, `["message" "news" "small"]`, <-last)
+		}
+	})
+}
