@@ -12,11 +12,12 @@
 //		return int64(len(value))
 //	}
 //
-// Then remove its name from unsupported.go. Three rules apply:
+// A collection that the command has opened and modified is saved automatically, or deleted if it is empty. Finally, remove
+// the name from unsupported.go, and run "make generate". Three rules apply:
 //
 //   - Never return an error. Raise it with [engine.Check] or [engine.Raise], as the parsers in arguments.go do, and do so
 //     before modifying an item.
-//   - Change nothing but the call's items and collections, because a command runs again after a conflict.
+//   - Change no data but the call's items and collections, because a command runs again after a conflict.
 //   - Pass an element of a collection through [engine.Call.Hold] before returning it, which bounds the reply's memory.
 //
 // The package may import engine and the packages below it.

@@ -7,7 +7,8 @@ import (
 	"understudy.example/client/redis/resp"
 )
 
-// unsupportedCommands lists the other commands of Redis 8.8, which get a [resp.Failure]. A test compares it with a real Redis.
+// unsupportedCommands lists the other commands of Redis 8.8, which get a [resp.Failure]. A test compares it with a real
+// Redis.
 const unsupportedCommands = `
 	copy delex digest dump increx lcs migrate move msetex object randomkey restore restore-asking sort sort_ro substr swapdb
 	bitcount bitop bitpos getbit setbit pfadd pfcount pfdebug pfmerge pfselftest

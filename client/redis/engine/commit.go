@@ -23,8 +23,8 @@ type subgroup struct {
 	hasClaims bool // its transaction reserves keys if it has a conflict
 }
 
-// commit sends the subgroups, and the claims of the blocked batches, in one transaction. It finishes the batches that succeed or
-// fail permanently, and returns the transaction's error.
+// commit sends the subgroups, and the claims of the blocked batches, in one transaction. It finishes the batches that
+// succeed or fail permanently, and returns the transaction's error.
 func (g *group) commit() error {
 	t := &kv.Txn{Map: g.mapID}
 	var pending []*subgroup

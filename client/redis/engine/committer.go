@@ -122,6 +122,7 @@ func (c *committer) executeGroup(batches []*batch) []*batch {
 	}
 
 	for _, b := range batches {
+		b.accesses, b.subgroup = nil, nil // They would keep the whole group in memory.
 		switch {
 		case b.isDone:
 		case !b.client.IsWanted(time.Time{}):

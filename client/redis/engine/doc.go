@@ -27,7 +27,7 @@
 // Proxies never talk to each other, so only the primary orders their pushes. If two have both read revision 7, the
 // transaction that the primary evaluates first wins. The other fails validation, reads the list with the winner's
 // element, and pushes onto that. A distant proxy could lose that race forever, so after a second conflict it reserves
-// the key, and younger programs wait for their turn (reservation.go).
+// the key, and writes that arrived later wait for their turn (reservation.go).
 //
 // # One BRPOP
 //
@@ -46,7 +46,7 @@
 //
 //   - A program takes effect at one instant between its arrival and its reply. That is its commit, or its snapshot if it
 //     neither writes nor depends on anything else. No reply leaves the engine before then.
-//   - A program may run any number of times, but commits at most once. A command must therefore have no effect except on
+//   - A program may run any number of times, but commits at most once. A command must therefore change no data except
 //     its items. Retries of a commit share an ID, by which the cluster deduplicates them through a failover.
 //   - A connection's programs take effect in the order in which it sent them.
 //   - One program's error or size never fails another. A program that exceeds a limit is rolled back within its group,
@@ -59,7 +59,7 @@
 // # Other paths
 //
 // A command such as GET, SET or INCR has a native form, which is a transaction that needs no prior read and cannot
-// conflict. Such commands bypass the committer (native.go, merge.go), as do those on a whole database (keyspace.go).
+// conflict. Such commands bypass the committer (native.go, merge.go), as do FLUSHDB and a lone SCAN (keyspace.go).
 // messages.go stores the messages of pub/sub, sweeper.go deletes unused pages, and headroom.go lets workers drain a
 // full map.
 //

@@ -174,7 +174,7 @@ func TestCommitter_FailsOnlyStarvedProgram(t *testing.T) {
 	})
 }
 
-// The second program shares a key with one that another protocol's client starves, so they form a unit.
+// The second program shares a key with one that another protocol's client starves, so they form a subgroup.
 func TestCommitter_SeparatesBystanderFromStarvedProgram(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept = func(context.Context, *kv.Txn) error {

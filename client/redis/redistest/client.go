@@ -79,7 +79,7 @@ func (c *Client) Do(commands ...string) string {
 	return strings.Join(replies, "; ")
 }
 
-// DoAsync is like do, but returns immediately.
+// DoAsync is like Do, but returns immediately.
 func (c *Client) DoAsync(commands ...string) <-chan string {
 	replies := make(chan string, 1)
 	go func() { replies <- c.Do(commands...) }()

@@ -50,7 +50,7 @@ type Proxy struct {
 	Server *server.Server
 	// Latency is the one-way delay of a transaction.
 	Latency time.Duration
-	// intercept, if set, is called before each transaction, which fails with its error.
+	// Intercept, if set, is called before each transaction, which fails with its error.
 	Intercept  func(context.Context, *kv.Txn) error
 	Reads      atomic.Int64
 	Commits    atomic.Int64
@@ -58,7 +58,7 @@ type Proxy struct {
 	lastOutage atomic.Pointer[time.Time] // when it ends or has ended
 
 	Commands, FailedCommands atomic.Int64
-	mu                       sync.Mutex // guards rejections
+	mu                       sync.Mutex // guards Rejections
 	Rejections               []string
 	Log                      strings.Builder
 }
@@ -102,7 +102,7 @@ func (f *Fixture) newProxy(latency time.Duration, change func(*Options)) *Proxy 
 
 	f.T.Cleanup(func() {
 		p.Server.Shutdown(f.T.Context()) // The context is done, so this does not wait for clients.
-		require.NotContains(f.T, p.Log.String(), "leaked resources")
+		require.NotContains(f.T, p.Log.String(), `"leak":`)
 	})
 	return p
 }

@@ -128,7 +128,7 @@ func (p *pipeline) record(command string, program *engine.Program, latency time.
 	}
 }
 
-// query executes a command that uses the cluster but is no program, after all earlier commands. It returns the reply.
+// query executes a command that uses the cluster but is not a program, after all earlier commands. It returns the reply.
 func (p *pipeline) query(run func(context.Context, *engine.Conn) (resp.Reply, error)) (r resp.Reply) {
 	p.flush()
 
