@@ -17,7 +17,14 @@ func buildLevel0(ctx context.Context) (cluster.Binaries, error) {
 	return cluster.BinariesIn(dir), err
 }
 
-// saveBackup returns a backup by the previous release, for [upgrade.restoreAsMap].
+// buildLevel1 returns the binaries of 0.5.0, the only release that can raise a cluster with data to feature level 1.
+// Only the first call compiles them.
+func buildLevel1(ctx context.Context) (cluster.Binaries, error) {
+	dir, err := build.Commit(ctx, "685c608911b17432cbd285ff9f8921e6404d8977", "./monitor", "./appnode", "./client")
+	return cluster.BinariesIn(dir), err
+}
+
+// saveBackup returns a backup by u.previous, for [upgrade.restoreAsMap].
 func (u *upgrade) saveBackup() (file string) {
 	u.t.Helper()
 	file = filepath.Join(u.t.TempDir(), "backup")
@@ -27,7 +34,7 @@ func (u *upgrade) saveBackup() (file string) {
 }
 
 // requireUnfinalizedRejected checks that the current version does not start in place of a process or on an empty node's
-// directory, and modifies nothing. It then restarts the process with the previous release.
+// directory, and modifies nothing. It then restarts the process with u.previous.
 func (u *upgrade) requireUnfinalizedRejected(name string) {
 	u.t.Helper()
 	requireRejected := func(program, dir string, flags ...string) {
@@ -54,7 +61,7 @@ func (u *upgrade) requireUnfinalizedRejected(name string) {
 	})
 }
 
-// finalizeWithout finalizes the previous release while a node is down, and then upgrades that node.
+// finalizeWithout finalizes u.previous while a node is down, and then upgrades that node.
 func (u *upgrade) finalizeWithout(node string) {
 	u.t.Helper()
 	require.NoError(u.t, u.Install(node, binaries))

@@ -52,6 +52,7 @@ func preparePrevious() {
 	}
 	if needed, _ := regexp.MatchString(selected, "TestUpgrade_FromPreviousRelease"); needed {
 		_, _ = buildLevel0(context.Background()) // the test reports an error
+		_, _ = buildLevel1(context.Background())
 	}
 	if needed, _ := regexp.MatchString(selected, "TestMigration_FromFormat1"); needed {
 		_, _ = buildFormat1(context.Background()) // the test reports an error
@@ -94,19 +95,28 @@ func TestUpgrade_FromPreviousRelease(t *testing.T) {
 	t.Run("with data of level 0", func(t *testing.T) {
 		level0, err := buildLevel0(t.Context())
 		require.NoError(t, err)
+		level1, err := buildLevel1(t.Context())
+		require.NoError(t, err)
+
 		u := beginUpgrade(t, level0, func(_ *fixture, o *cluster.Options) { o.Secure = true })
 		oldestBackup := u.saveBackup()
 
-		u.previous = previous
-		for _, name := range []string{"m1", "app1", "app2", "m1", "app1"} { // The last two already run the previous release.
+		u.previous = level1
+		for _, name := range []string{"m1", "app1", "app2", "m1", "app1"} { // The last two already run 0.5.0.
 			u.requireUnfinalizedRejected(name)
 		}
 		u.finalizeWithout("app2")
+		level1Backup := u.saveBackup()
+
+		u.previous = previous
+		u.install("m1", previous)
+		u.install("app1", previous)
 		previousBackup := u.saveBackup()
 
 		u.upgrade("app1")
 		u.upgrade("m1")
 		u.restoreAsMap(binaries.Client, oldestBackup)
+		u.restoreAsMap(binaries.Client, level1Backup)
 		u.restoreAsMap(binaries.Client, previousBackup)
 		u.rollBack("app1", "m1", "app2")
 		u.finish()
