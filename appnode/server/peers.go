@@ -39,7 +39,7 @@ const (
 // peerWatcher tracks which peers are reachable from this node.
 //
 // A monitor alone cannot distinguish a dead node from a broken link to it, so each node reports its peers' reachability
-// in its heartbeats. The node also uses the results for its status, the shutdown handoff and the VIP, but never changes
+// in its heartbeats. The node also uses the results for its status and the shutdown handoff, but never changes
 // a role because of them. There are three sources:
 //
 //   - Once a second, it polls every peer's heartbeat over persistent connections.

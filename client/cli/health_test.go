@@ -57,17 +57,6 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 		c.Maps, c.Nodes = []wire.MapStatus{{Name: "default"}}, nil
 		c.Rejected = []wire.NodeEvidence{{Name: "app1", Cluster: "lost", Maps: []protocol.MapReport{{Epoch: 3}}}}
 	}
-	heldVIP := protocol.VIP{Address: "10.0.0.100", State: protocol.VIPHeld, Usable: true}
-	usableVIP := protocol.VIP{Address: "10.0.0.100", Usable: true}
-	noCarrierVIP := protocol.VIP{Address: "10.0.0.100", Fault: "eth1 has no carrier"}
-	filtered := protocol.VIP{Address: "10.0.0.100", Usable: true, ProbeFailed: true}
-	addresses := func(all ...protocol.VIP) func(*wire.Cluster) {
-		return func(c *wire.Cluster) {
-			for i, v := range all {
-				c.Nodes[i].VIP = v
-			}
-		}
-	}
 	for name, test := range map[string]struct {
 		status   func(*wire.Cluster)
 		checks   func(*fakeMonitor)
@@ -106,14 +95,6 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 		"one map is not served":       {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no serving primary"},
 		"writes are rejected":         {func(c *wire.Cluster) { c.Settings.MinReplicas = 3 }, nil, 3, "reject writes"},
 		"reads fail":                  {nil, failRead, 3, "failed: no route"},
-
-		"the primary cannot use the VIP": {addresses(noCarrierVIP, filtered), nil, 3, "unavailable: app1 cannot use the virtual IP"},
-		"the standby cannot use the VIP": {addresses(heldVIP, noCarrierVIP), nil, 1, "app2 would take over without the virtual IP"},
-		"the standby reports no VIP":     {addresses(heldVIP), nil, 1, "app2 would take over without the virtual IP"},
-		"the primary reports no VIP":     {addresses(protocol.VIP{}, usableVIP), nil, 1, "app1 does not have the virtual"},
-		"the VIP is filtered":            {addresses(heldVIP, filtered), nil, 1, "it is unknown whether clients can reach the virtual"},
-		"a spare cannot use the VIP":     {addresses(heldVIP, usableVIP, noCarrierVIP), nil, 0, "\n- app3 cannot use the virtual IP"},
-		"this node cannot use the VIP":   {addresses(heldVIP, usableVIP, noCarrierVIP), atApp3, 1, "is not ready: app3 cannot use the virtual"},
 
 		"the primary's disk is full": {
 			func(c *wire.Cluster) { c.Nodes[0].Disk.Full = true }, nil, 3, "app1 cannot store writes",

@@ -148,9 +148,9 @@ func TestLoginFile_IsWrittenAndRotated(t *testing.T) {
 	f.on("POST /v1/users", wire.UserResponse{Name: "shop"})
 	rejected("use understudy user rotate shop --write-login", append(add, "--write-login", file+"2")...)
 	rejected("it belongs to user shop", "user", "rotate", "ann", "--write-login", file)
-	status.Nodes[0].VIP.Address = "fd00::100"
+	status.Nodes = append(status.Nodes, wire.NodeStatus{Name: "new", Address: "127.0.0.1:2"})
 	f.on("GET /v1/status", status)
-	require.Equal(t, strings.Replace(f.address, "127.0.0.1", "[fd00::100]", 1), written(first, add...).VIP)
+	require.Equal(t, []string{f.address, "127.0.0.1:2"}, written(first, add...).Nodes)
 
 	// The file's map applies unless another is given, including to the confirmation for deleting all keys.
 	require.Equal(t, "orders", written(first, append(add, "--map", "orders")...).Map)
@@ -161,8 +161,8 @@ func TestLoginFile_IsWrittenAndRotated(t *testing.T) {
 	// A refresh changes only the addresses, and sends only reads.
 	want, err := secure.ReadLoginFile(file)
 	require.NoError(t, err)
-	want.VIP = ""
-	status.Nodes[0].VIP.Address = ""
+	want.Nodes = []string{f.address}
+	status.Nodes = status.Nodes[:len(status.Nodes)-1]
 	f.on("GET /v1/status", status)
 	before := len(f.requests())
 	require.Zero(t, f.run(t, "user", "refresh-login", file, "--secret-file", secret).code)

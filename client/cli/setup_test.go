@@ -46,7 +46,6 @@ func TestSetup_ChecksOptions(t *testing.T) {
 		"init --listen 0.0.0.0:8080": "not reachable from other machines",
 		"init --listen :1023":        "a port from 1024",
 		"init --listen small:8080":   "not of the form IP",
-		"init --vip 10.0.0.9/24":     "invalid virtual IP",
 	} {
 		_, err := parseLine(line)
 		require.ErrorContains(t, err, want, line)
@@ -105,13 +104,12 @@ func TestLoadMachineSettings_SuppliesDefaults(t *testing.T) {
 func TestLoadMachineSettings_HandlesStoppedMonitor(t *testing.T) {
 	m := newFakeMachine(t, map[string]string{
 		"etc/understudy/monitor.env": "UNDERSTUDY_LISTEN=127.0.0.1:1\n",
-		"etc/understudy/node.env":    "UNDERSTUDY_VIP=10.0.0.100@eth0\n",
 	})
 	noEnv := func(string) string { return "" }
 	args, err := parseLine("status")
 	require.NoError(t, err)
 	require.NoError(t, args.globals.loadMachineSettings(m, noEnv, args.spec.route))
-	require.Equal(t, []string{"127.0.0.1:1", "10.0.0.100:8080"}, args.globals.addresses)
+	require.Equal(t, []string{"127.0.0.1:1"}, args.globals.addresses)
 
 	var errs strings.Builder
 	Process{Args: []string{"failover", "--dry-run", "--timeout", "20ms"}, Env: noEnv, Machine: m, Stdout: io.Discard, Stderr: &errs}.Run(t.Context())

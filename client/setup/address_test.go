@@ -11,12 +11,13 @@ import (
 )
 
 func TestPreferStable_StaysInSubnet(t *testing.T) {
-	networks := parseNetworks("172.17.0.1/16 10.0.0.100/24 10.0.0.50/24 10.0.0.4/24 10.1.0.50/24 fd00::a/64 fd00::b/64")
+	networks := parseNetworks("172.17.0.1/16 10.0.0.100/32 10.0.0.50/24 10.0.0.4/24 10.1.0.50/24 fd00::a/64 fd00::b/64")
+	ip := netip.MustParseAddr
 	lifetimes := map[netip.Addr]Lifetime{
-		virtualIP("10.0.0.50"): Leased, virtualIP("10.1.0.50"): Leased, virtualIP("fd00::a"): Temporary, virtualIP("fd00::b"): Leased,
+		ip("10.0.0.50"): Leased, ip("10.1.0.50"): Leased, ip("fd00::a"): Temporary, ip("fd00::b"): Leased,
 	}
 	for source, want := range map[string]string{"10.0.0.50": "10.0.0.4", "10.1.0.50": "10.1.0.50", "fd00::a": "fd00::b"} {
-		require.Equal(t, want, preferStable(virtualIP(source), networks, lifetimes, "10.0.0.100").String())
+		require.Equal(t, want, preferStable(ip(source), networks, lifetimes).String())
 	}
 }
 
@@ -36,7 +37,7 @@ func TestChooseAdvertise_DefaultsToListenPort(t *testing.T) {
 
 // movedNode returns the facts of node two, whose machine now has 10.0.0.4 instead of 10.0.0.2.
 func movedNode() joinFacts {
-	j := joinFacts{status: clusterWithLostNode(), hostname: "two", networks: parseNetworks("10.0.0.4/24"), source: virtualIP("10.0.0.4")}
+	j := joinFacts{status: clusterWithLostNode(), hostname: "two", networks: parseNetworks("10.0.0.4/24"), source: netip.MustParseAddr("10.0.0.4")}
 	j.state.identity, j.state.node = identity{Cluster: "c1", UUID: "u2"}, settings{kindNode, keyListen + "=10.0.0.2:9000\n"}
 	return j
 }

@@ -47,7 +47,7 @@ func (i *initSession) replacesBothMonitors() bool { return i.isReplacement() && 
 
 // nodes returns the addresses at which the lost monitor's nodes may be reachable.
 func (i *initSession) nodes() []string {
-	return append(slices.Clone(i.token.nodeAddresses()), i.state.access().Node)
+	return append(slices.Clone(i.token.Nodes), i.state.access().Node)
 }
 
 // checkReplacement runs the preflight checks for replacing a monitor.
@@ -64,7 +64,7 @@ func (i *initSession) checkReplacement(ctx context.Context) error {
 	if err := i.checkLost(ctx); err != nil {
 		return err
 	}
-	return i.checkAddresses(ctx)
+	return i.checkMonitorPort(ctx)
 }
 
 // checkLost rejects replacing a monitor that still responds, or whose nodes do not.

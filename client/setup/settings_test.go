@@ -28,7 +28,8 @@ func TestSettings_ChangeOnlyOneLine(t *testing.T) {
 func TestReadState_RejectsFormerVariables(t *testing.T) {
 	for _, c := range []struct{ kind, text, want string }{
 		{kindNode, "UNDERSTUDY_FOLLOWER=true\n", "rename it to UNDERSTUDY_ASYNC in /etc/understudy/node.env"},
-		{kindNode, "UNDERSTUDY_VIRTUAL_ADDRESS=10.0.0.100\n", "rename it to UNDERSTUDY_VIP in /etc/understudy/node.env"},
+		{kindNode, "UNDERSTUDY_VIRTUAL_ADDRESS=10.0.0.100\n", "delete the setting in /etc/understudy/node.env"},
+		{kindNode, "UNDERSTUDY_VIP=10.0.0.100\n", "docs/upgrading.md#replace-the-virtual-ip"},
 		{kindMonitor, "UNDERSTUDY_HOLD='1s'\n", "rename it to UNDERSTUDY_REQUEST_TIMEOUT in /etc/understudy/monitor.env"},
 		{kindNode, "#UNDERSTUDY_FOLLOWER=true\nUNDERSTUDY_VIRTUAL_ADDRESS=\n", ""},
 	} {

@@ -15,7 +15,6 @@ func TestToken_RoundTripsAtMaximumSize(t *testing.T) {
 	longest := []string{strings.Repeat("h", 253) + ":65535"}
 	token := Token{
 		Monitors: slices.Repeat(longest, wire.MaxMonitors), Nodes: slices.Repeat(longest, maxTokenNodes),
-		VIP:    "fd00::100@eth0",
 		Bucket: Bucket{URL: "https://s/" + strings.Repeat("b", 245), Key: "id\n" + strings.Repeat("k", maxBucketKeyBytes-3)},
 	}
 	for range 8 {
@@ -44,7 +43,6 @@ func TestParseToken_RejectsInvalidTokens(t *testing.T) {
 		Token{Secret: secret, Monitors: monitors, Bucket: Bucket{URL: "https://s/b\nX=y"}}.Text(): "is not a valid bucket URL",
 		Token{Secret: secret, Monitors: monitors, Bucket: Bucket{URL: "https://s/b"}}.Text():      "must contain the access key ID",
 		Token{Secret: secret, Monitors: []string{"a:1\nX=y"}}.Text():                              "is not a valid address",
-		Token{Secret: secret, Monitors: monitors, VIP: "::2@$(id)"}.Text():                        "invalid virtual IP",
 	} {
 		_, err := ParseToken(text)
 		require.ErrorContains(t, err, want)
@@ -56,4 +54,14 @@ func TestParseToken_RejectsInvalidTokens(t *testing.T) {
 		_, err = ParseToken(good[:i] + string(good[i]^1) + good[i+1:])
 		require.Error(t, err)
 	}
+}
+
+// A token of 0.6.0 contains the cluster's virtual IP.
+func TestParseToken_IgnoresVirtualAddress(t *testing.T) {
+	secret := secure.GenerateSecret()
+	payload := `{"secret":["` + secret + `"],"monitors":["10.0.0.3:8080"],"virtual_address":"10.0.0.100@eth0"}`
+
+	token, err := ParseToken(encodeToken([]byte(payload)))
+	require.NoError(t, err)
+	require.Equal(t, Token{Secret: []string{secret}, Monitors: []string{"10.0.0.3:8080"}}, token)
 }

@@ -159,6 +159,34 @@ func (u unpacked) upgrades(t *testing.T) {
 			require.Equal(t, !test.isAccepted, strings.Contains(text, "understudy cluster finish-upgrade"), name)
 		}
 	})
+	t.Run("virtual IP", func(t *testing.T) {
+		const settings, dropIn = "etc/understudy/node.env", "etc/systemd/system/understudy-node.service.d/local.conf"
+		for _, test := range []struct {
+			file, content string
+			isAccepted    bool
+		}{
+			{settings, "UNDERSTUDY_VIP=10.0.0.100\n", false},
+			{settings, " UNDERSTUDY_VIP = 'fd00::100@eth0'\n", false},
+			{settings, "#UNDERSTUDY_VIP=10.0.0.100\nUNDERSTUDY_VIP=\"\"\nUNDERSTUDY_NAME=db-vip\n", true},
+			{dropIn, "Environment=\"UNDERSTUDY_VIP=10.0.0.100\"\n", false},
+			{dropIn, "ExecStart=/usr/bin/understudy-node --vip=10.0.0.100\n", false},
+			{dropIn, "# Lets understudy-node use --vip.\n", true},
+			{"proc/42/environ", "LANG=C\x00UNDERSTUDY_VIP=10.0.0.100\x00", false},
+			{"proc/42/cmdline", "understudy-node\x00-vip\x0010.0.0.100\x00", false},
+		} {
+			r := newDpkgRoot(t)
+			r.dpkg("--install", current)
+			require.NoError(t, tree(r.dir).write("stubs/systemctl", "#!/bin/sh\necho 42\n", 0o755)) // the node's PID
+			require.NoError(t, tree(r.dir).write(test.file, test.content, 0o640))
+
+			text, err := r.tryDpkg("--install", next)
+			require.Equal(t, test.isAccepted, err == nil, "%q: %s", test.content, text)
+			if !test.isAccepted {
+				require.Contains(t, text, "keepalived, as described in docs/upgrading.md#replace-the-virtual-ip")
+				require.Regexp(t, `(?s)ok installed.*Version: 1\.2\.3`, r.dpkg("--status", "understudy"))
+			}
+		}
+	})
 	t.Run("missing files", func(t *testing.T) {
 		r := newDpkgRoot(t)
 		require.Regexp(t, "understudy init.*understudy join'", r.dpkg("--install", current))

@@ -294,7 +294,6 @@ func TestRules_AreAllReachable(t *testing.T) {
 		n, _, err := f.m.ForcedFailover(AdminRequest{To: "B", Reason: "it burnt"}, true, f.now)
 		f.requireAccepted(n, err)
 	})
-	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.plug("B"); f.unplug("A"); f.advance(vipDelay) })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.nodes["B"].Stopping = true })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.nodes["A"].Stopping = true })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { require.NoError(t, f.apply(registrytest.Maintenance("A", true))) })

@@ -59,11 +59,10 @@ func TestIsSetInEnv(t *testing.T) {
 
 func TestParse_RejectsFormerVariables(t *testing.T) {
 	for former, current := range map[string]string{
-		"UNDERSTUDY_FOLLOWER":        "UNDERSTUDY_ASYNC",
-		"UNDERSTUDY_HOLD":            "UNDERSTUDY_REQUEST_TIMEOUT",
-		"UNDERSTUDY_MIN_COPIES":      "UNDERSTUDY_MIN_REPLICAS",
-		"UNDERSTUDY_VIRTUAL_ADDRESS": "UNDERSTUDY_VIP",
-		"UNDERSTUDY_WANT_COPIES":     "UNDERSTUDY_REPLICATION_FACTOR",
+		"UNDERSTUDY_FOLLOWER":    "UNDERSTUDY_ASYNC",
+		"UNDERSTUDY_HOLD":        "UNDERSTUDY_REQUEST_TIMEOUT",
+		"UNDERSTUDY_MIN_COPIES":  "UNDERSTUDY_MIN_REPLICAS",
+		"UNDERSTUDY_WANT_COPIES": "UNDERSTUDY_REPLICATION_FACTOR",
 	} {
 		t.Run(former, func(t *testing.T) {
 			t.Setenv(former, "1")
@@ -72,6 +71,27 @@ func TestParse_RejectsFormerVariables(t *testing.T) {
 
 			_, err := new(Options).Parse(Command{}, nil, stderr)
 			require.EqualError(t, err, former+" is no longer supported: rename it to "+current)
+		})
+	}
+}
+
+func TestParse_RejectsVirtualIP(t *testing.T) {
+	requireRejected := func(t *testing.T, setting string, args ...string) {
+		stderr := spool.New(io.Discard)
+		defer stderr.Close()
+
+		_, err := new(Options).Parse(Command{}, args, stderr)
+		require.ErrorContains(t, err, setting+" is no longer supported")
+		require.ErrorContains(t, err, "keepalived, as described in docs/upgrading.md#replace-the-virtual-ip")
+	}
+
+	requireRejected(t, "--vip", "--vip=10.0.0.100")
+	requireRejected(t, "--vip", "-vip", "10.0.0.100")
+
+	for _, variable := range []string{"UNDERSTUDY_VIP", "UNDERSTUDY_VIRTUAL_ADDRESS"} {
+		t.Run(variable, func(t *testing.T) {
+			t.Setenv(variable, "10.0.0.100")
+			requireRejected(t, variable)
 		})
 	}
 }

@@ -184,16 +184,6 @@ func TestCheck_DedupQuotaNearLimit(t *testing.T) {
 	require.Empty(t, problems(), "the report is stale")
 }
 
-// A last-resort candidate takes over after a crash, but a healthy primary does not hand over to it.
-func TestCheck_PredictsNoVIPHandoverToLastChoice(t *testing.T) {
-	c := healthy()
-	c.Nodes[0].VIP = protocol.VIP{Address: "10.0.0.100", Fault: "no carrier"}
-	c.Nodes[1].VIP = protocol.VIP{Address: "10.0.0.100", Usable: true}
-	require.Equal(t, "understudy switchover", Check(c, now).WithCode(VIPDown)[0].Command)
-	c.Nodes[1].Disk.Full = true
-	require.Empty(t, Check(c, now).WithCode(VIPDown)[0].Command)
-}
-
 func TestCheck_PauseDoesNotHideStaleRegistry(t *testing.T) {
 	c := healthy()
 	c.Settings.Paused = true

@@ -63,8 +63,6 @@ var faults = []func(*wire.Cluster){
 		c.Nodes[0].Disk = protocol.Disk{Full: true, Failure: "EIO", Repairing: "segment"}
 	},
 	func(c *wire.Cluster) { c.Nodes[0].Disk.DirMissing = true },
-	func(c *wire.Cluster) { c.Nodes[0].VIP = protocol.VIP{Address: "10.0.0.100", Fault: "no carrier"} },
-	func(c *wire.Cluster) { c.Nodes[1].VIP = protocol.VIP{Address: "10.0.0.100", Usable: true} },
 	func(c *wire.Cluster) { c.Nodes[0].PeerStatus = map[string]string{"app2": wire.PeerDown} },
 	func(c *wire.Cluster) { c.Nodes[1].State = protocol.StateCorrupt },
 	func(c *wire.Cluster) { c.Nodes[1].State = protocol.StateCatchingUp },

@@ -527,7 +527,7 @@ func TestOpen_IgnoresUnknownField(t *testing.T) {
 func TestOpen_RejectsNewerFormatBeforeWriting(t *testing.T) {
 	for _, name := range []string{
 		"identity.json", "accepted.json", "monitors.json", "users.json", "generation.json", "generation-2.json", "level.json",
-		"virtual-address.json", "memory.json",
+		"memory.json",
 	} {
 		fs := memdisk.New()
 		require.NoError(t, open(t, fs).Close())

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// healthyCluster returns a cluster with encryption, a VIP and a backup. Node names start with prefix. With three
+// healthyCluster returns a cluster with encryption and a backup. Node names start with prefix. With three
 // monitors, the nodes share machines with them.
 func healthyCluster(prefix string, monitorCount int) wire.Cluster {
 	program, secret := protocol.BuildInfo{Release: "0.2.0", FeatureLevel: 1}, &wire.Encryption{SecretIDs: []string{"a1"}}
@@ -35,10 +35,8 @@ func healthyCluster(prefix string, monitorCount int) wire.Cluster {
 		c.Nodes = append(c.Nodes, wire.NodeStatus{
 			Name: fmt.Sprint(prefix, i+1), Address: fmt.Sprintf("10.0.0.%d:8080", i+1), State: state,
 			Build: program, Encryption: secret, Maps: []wire.NodeMapStatus{{Name: "default", State: state, Role: protocol.Role(state)}},
-			VIP: protocol.VIP{Address: "10.0.0.100", Usable: true},
 		})
 	}
-	c.Nodes[0].VIP.State = protocol.VIPHeld
 	return c
 }
 
@@ -67,7 +65,6 @@ app1  primary  serving  -    10.0.0.1:8080
 app2  standby  in sync  0    10.0.0.2:8080
 m1    monitor  leader   -    10.0.0.3:8079
 
-app1 holds the virtual IP 10.0.0.100
 no complete backup is recorded: create one with understudy backup save FILE
 `, status(t, c))
 

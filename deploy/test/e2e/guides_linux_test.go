@@ -109,7 +109,7 @@ func newGuideSession(t *testing.T) *guideSession {
 	if errNoNetwork != nil {
 		t.Skipf("virtual network unavailable: %v", errNoNetwork)
 	}
-	network, err := netns.NewEthernet(false)
+	network, err := netns.NewEthernet()
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, network.Close()) })
 	repository, err := filepath.Abs(root)
@@ -119,8 +119,7 @@ func newGuideSession(t *testing.T) *guideSession {
 	installCommandLine(t, filepath.Join(shared, "bin"))
 
 	s := &guideSession{t: t, machines: map[string]shell{}}
-	addresses := []string{"10.0.0.100", network.Address(100).String()}
-	addresses = append(addresses, "https://HOST/BUCKET/PREFIX", serveGuideBucket(t, network.Address(1), shared))
+	addresses := []string{"https://HOST/BUCKET/PREFIX", serveGuideBucket(t, network.Address(1), shared)}
 	for i, name := range []string{"app1", "app2", "m1", "fourth"} {
 		host, err := network.Add(name)
 		require.NoError(t, err)

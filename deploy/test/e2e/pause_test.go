@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// stallThreshold is shorter than a failover, and than the 0.4 s after which a VIP move closes idle connections.
+// stallThreshold is shorter than a failover.
 const stallThreshold = 300 * time.Millisecond
 
 // watchForPauses returns a function that reports whether the test process has been paused since the call. A cluster bug

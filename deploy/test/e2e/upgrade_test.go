@@ -45,13 +45,9 @@ func preparePrevious() {
 		return
 	}
 	selected, _, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
-	for _, test := range []string{"TestUpgrade_FromPreviousRelease", "TestVIP_WorksWithPreviousRelease"} {
-		if needed, _ := regexp.MatchString(selected, test); needed {
-			_, _ = buildPrevious(context.Background()) // the test reports an error
-		}
-	}
 	if needed, _ := regexp.MatchString(selected, "TestUpgrade_FromPreviousRelease"); needed {
-		_, _ = buildLevel0(context.Background()) // the test reports an error
+		_, _ = buildPrevious(context.Background()) // the test reports an error
+		_, _ = buildLevel0(context.Background())
 		_, _ = buildLevel1(context.Background())
 	}
 	if needed, _ := regexp.MatchString(selected, "TestMigration_FromFormat1"); needed {

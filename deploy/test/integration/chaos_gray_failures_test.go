@@ -17,8 +17,7 @@ import (
 )
 
 // TestChaos_GrayFailures injects a sequence of faults that leave every process running, under load. The primary may
-// change at most once per fault, and only if it could not serve its clients and another node could. Every second run
-// uses a VIP.
+// change at most once per fault, and only if it could not serve its clients and another node could.
 func TestChaos_GrayFailures(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -29,10 +28,6 @@ func TestChaos_GrayFailures(t *testing.T) {
 		withCluster(t, o, func(_ *testing.T, c *cluster) {
 			injector.cluster, c.loadInterval = c, 100*time.Millisecond
 			c.setLANLatency()
-			if seed%2 == 1 {
-				addVIP(c, new(lan)).holder()
-				time.Sleep(conflictProbeDelay)
-			}
 			l := c.startLoad("load", 2)
 			for range 4 {
 				injector.impair()
@@ -57,7 +52,7 @@ type impairment func(injector *grayChaos, nodes []string, duration time.Duration
 var impairments = []impairment{
 	(*grayChaos).blockNewConnections, (*grayChaos).fillDisk, (*grayChaos).slowDisk, (*grayChaos).dropConnectionState,
 	(*grayChaos).loseLargePackets, (*grayChaos).deleteDirectory,
-	(*grayChaos).blockPort, (*grayChaos).hangMonitorDisk, (*grayChaos).failMonitorDisk, (*grayChaos).dropCarrier,
+	(*grayChaos).blockPort, (*grayChaos).hangMonitorDisk, (*grayChaos).failMonitorDisk,
 	(*grayChaos).stallMonitors,
 }
 
@@ -185,15 +180,4 @@ func (c *grayChaos) failMonitorDisk(_ []string, duration time.Duration) bool {
 		c.logDisks[name].readOnly.Store(on)
 	})
 	return false
-}
-
-// dropCarrier drops the carrier on the VIP's interface, if the cluster has a VIP.
-func (c *grayChaos) dropCarrier(nodes []string, duration time.Duration) bool {
-	if c.lan == nil {
-		return false
-	}
-	c.injectFor("no carrier", nodes, duration, func(name string, on bool) {
-		vipCluster{c.cluster, c.lan}.setFault(name, map[bool]vipFault{true: noCarrier}[on])
-	})
-	return duration >= 2750*time.Millisecond // three seconds, minus the delay in reporting the recovery
 }

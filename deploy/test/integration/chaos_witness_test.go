@@ -2,6 +2,7 @@ package integration
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
@@ -298,4 +299,16 @@ func (c *witnessChaos) report(elapsed time.Duration) {
 		elapsed.Seconds(), c.faults, applied[acquireWrite], c.sent[acquireWrite], applied[releaseWrite], c.sent[releaseWrite],
 		kinds[registry.KindFailover], kinds[registry.KindSwitchover], len(c.events),
 		c.ledger.total()+c.ledger.shared.Len(), c.ledger.acknowledged(), c.maxRecoveryTime.Seconds())
+}
+
+// repeat calls fn in a loop, sleeping for pause in between, until stop is called.
+func repeat(pause time.Duration, fn func()) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(pause) {
+			fn()
+		}
+	})
+	return func() { cancel(); wg.Wait() }
 }

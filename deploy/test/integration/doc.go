@@ -17,7 +17,6 @@
 //   - async_standby: asynchronous standbys
 //   - monitor: elections, Raft membership and monitor failures
 //   - witness: two machines and a witness bucket
-//   - vip: the virtual IP
 //   - maps: creating, deleting, placing and limiting maps
 //   - request: forwarding, timeouts, idempotency and quotas
 //   - api, library: the HTTP API and the Go client library

@@ -53,7 +53,6 @@ type cluster struct {
 
 	logDisks map[string]*logDisk // for each monitor's current process
 	stalls   monitorStalls
-	lan      *lan         // nil without a VIP
 	bucket   *bucketStore // nil without a bucket
 }
 

@@ -234,7 +234,7 @@ var constantMetrics = []string{
 
 	"understudy_disk_full", "understudy_node_maintenance", "understudy_node_unreachable",
 	"understudy_stream_relayed_bytes_total", "understudy_liveness_disagreements", "understudy_spares", "understudy_failover_paused",
-	"understudy_connections_rejected_total", "understudy_vip_at_risk",
+	"understudy_connections_rejected_total",
 	"understudy_last_backup_timestamp_seconds", "understudy_witness_unavailable",
 	"understudy_proxy_read_retries_total", "understudy_member_replacements_total", "understudy_dedup_quota_used_ratio",
 

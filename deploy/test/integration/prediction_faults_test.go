@@ -32,8 +32,8 @@ type predictedFault struct {
 	wantProblem string                        // if set, text that some status must list as a problem
 	// unhealthy is set if the health check must exit nonzero for every process.
 	unhealthy bool
-	// secret enables the cluster secret, and vip enables a VIP.
-	secret, vip bool
+	// secret enables the cluster secret.
+	secret bool
 	// plaintext is set if encryption changes the symptoms, so that the case cannot run with secretVariable.
 	plaintext bool
 	// lateHeartbeats is set if the process's heartbeats are so delayed that the monitor prefers any other standby.
@@ -48,9 +48,6 @@ const monitorProbeDelay = 4 * time.Second
 // minute until the next generation increment, plus time to react.
 const idleDiskDetectionDelay = time.Minute + quickSettleDelay
 
-// vipDetectionDelay is long enough for the nodes to detect that the VIP is unreachable.
-const vipDetectionDelay = 8 * time.Second
-
 // predictedFaults returns the cases of [TestPredictions]. Add one for each new kind of fault.
 func predictedFaults() []predictedFault {
 	type inject = func(c *cluster, name string)
@@ -62,9 +59,6 @@ func predictedFaults() []predictedFault {
 	}
 	withProblem := func(name string, targets processKinds, do inject, settle time.Duration, text string) predictedFault {
 		return predictedFault{name: name, targets: targets, inject: do, settleTime: settle, wantProblem: text}
-	}
-	withVIPFault := func(name string, do inject) predictedFault {
-		return predictedFault{name: name, targets: targetPrimary | targetStandby | targetSpare, inject: do, settleTime: vipDetectionDelay, vip: true}
 	}
 	return []predictedFault{
 		quickFault("no fault", targetCurrentLeader, func(*cluster, string) {}),
@@ -185,13 +179,6 @@ func predictedFaults() []predictedFault {
 			name: "certificate expired", targets: targetAll, inject: whileDown((*cluster).useExpiringCertificate),
 			wantProblem: "expired on", unhealthy: true, secret: true,
 		}.withHeadline(targetAll, diagnose.CertExpired),
-
-		// The VIP. A process acquires its capabilities at startup.
-		withVIPFault("VIP without carrier", injectVIPFault(noCarrier)).
-			withHeadline(targetPrimary|targetStandby|targetSpare, diagnose.VIPUnusable),
-		withVIPFault("VIP without permission", whileDown(injectVIPFault(noPermission))).
-			withHeadline(targetPrimary|targetStandby|targetSpare, diagnose.VIPUnusable),
-		withVIPFault("VIP filtered", injectVIPFault(filtered)).withSharedHeadline(targetPrimary|targetStandby, diagnose.VIPUnusable),
 
 		// Operators.
 		row("down while another is replaced", targetReplicatedMonitors, (*cluster).missReplacement).
@@ -446,10 +433,6 @@ func (c *cluster) fillCopyOnWriteDisk(name string) {
 }
 
 func (c *cluster) hangLog(name string) { c.slowLogs(hungLatency, name) }
-
-func injectVIPFault(fault vipFault) func(*cluster, string) {
-	return func(c *cluster, name string) { vipCluster{c, c.lan}.setFault(name, fault) }
-}
 
 // useExpiringCertificate makes a process's next start use a -tls-cert that expires in one second.
 func (c *cluster) useExpiringCertificate(name string) {

@@ -152,10 +152,6 @@ func targetsByKind() [][]faultTarget {
 func (c *cluster) checkPrediction(fault predictedFault, p faultTarget, busy bool) {
 	c.t.Cleanup(c.crashAll)
 	c.waitReady(c.monitorNames()...)
-	if fault.vip {
-		addVIP(c, new(lan)).holder()
-		time.Sleep(conflictProbeDelay)
-	}
 	c.waitHealthy()
 	target := p.find(c)
 	app := c.startApplication()
@@ -189,7 +185,6 @@ func (c *cluster) checkPrediction(fault predictedFault, p faultTarget, busy bool
 		require.False(c.t, fault.unhealthy && p.health.ExitCode == health.Healthy, "%v", p)
 		c.checkServedAsPredicted(p, busy)
 	}
-	c.checkVIP(all)
 	if busy {
 		app.checkServedOrReported()
 		time.Sleep(time.Second) // These writes may change the in-sync set.
@@ -371,16 +366,6 @@ func (c *cluster) checkTakeover(all []prediction, lateHeartbeats bool) {
 	require.Equal(c.t, "v", string(c.http.get(addr, "before").body), "%v", all)
 	if slices.ContainsFunc(all, func(p prediction) bool { return p.noProblems }) {
 		require.Empty(c.t, c.http.put(addr, "after", "v").code(), "the new primary rejected a write, but %v", all)
-	}
-	c.checkVIP(all)
-}
-
-// checkVIP asserts that a new client is served at the VIP, provided that there is one and some process reported a
-// healthy cluster.
-func (c *cluster) checkVIP(all []prediction) {
-	if c.lan != nil && slices.ContainsFunc(all, func(p prediction) bool { return p.noProblems || p.health.ExitCode == health.Healthy }) {
-		resp := vipCluster{c, c.lan}.client("").sendWithin(servedTimeout, http.MethodGet, vipAddress+"/v1/kv/before", "")
-		require.Empty(c.t, resp.code(), "request to the VIP failed, but %v", all)
 	}
 }
 

@@ -25,7 +25,7 @@ func (s *setupMachine) withDiskAt(ip string) *setupMachine {
 func TestJoin_MovesStandby(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, _, two, token := s.threeMachines(setup.Options{})
+		small, _, two, token := s.threeMachines()
 		clone := two.withDiskAt("10.0.0.62")
 		clone.requireRejected(clone.join, setup.Options{}, token, "this machine is a clone")
 
@@ -53,7 +53,7 @@ func TestJoin_RenumbersOnlyWithConfirmation(t *testing.T) {
 	for name, isReused := range map[string]bool{"unresponsive": false, "reused": true} {
 		t.Run(name, func(t *testing.T) {
 			withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-				small, one, two, _ := s.threeMachines(setup.Options{})
+				small, one, two, _ := s.threeMachines()
 				for _, m := range []*setupMachine{small, one, two} {
 					m.powerOff()
 					if isReused {
@@ -95,7 +95,7 @@ func TestJoin_MovesMachineWithWitness(t *testing.T) {
 func TestJoin_FailsImmediatelyIfRemoved(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, _, _, token := s.threeMachines(setup.Options{})
+		small, _, _, token := s.threeMachines()
 		spare := s.add("spare", "10.0.0.4")
 		spare.mustJoin(setup.Options{}, token)
 		require.NoError(t, small.callMonitor(http.MethodDelete, "/v1/nodes/spare", nil))
@@ -145,7 +145,7 @@ func TestInit_AdvertiseMovesMonitor(t *testing.T) {
 func TestJoin_ChecksNewAdvertise(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, _, two, token := s.threeMachines(setup.Options{})
+		small, _, two, token := s.threeMachines()
 		two.requireRejected(two.join, setup.Options{Advertise: "10.0.0.99"}, token, "does not respond at 10.0.0.99:8080")
 		s.net.Alias("two.example:8080", "10.0.0.2:8080")
 		two.mustJoin(setup.Options{Advertise: "two.example"}, token)
@@ -157,7 +157,7 @@ func TestJoin_ChecksNewAdvertise(t *testing.T) {
 func TestJoin_RejectsCloneOfPartitionedNode(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, one, two, token := s.threeMachines(setup.Options{})
+		small, one, two, token := s.threeMachines()
 		s.net.CutBoth(two.ip, small.ip)
 		s.net.CutBoth(two.ip, one.ip)
 		time.Sleep(5 * time.Second)

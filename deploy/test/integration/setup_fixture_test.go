@@ -34,7 +34,6 @@ type setupEnv struct {
 	t       *testing.T
 	dir     string
 	net     *memnet.Net
-	lan     *lan
 	logs    *logBuffer
 	servers []*setupMachine
 	store   *setupStore // nil without a bucket
@@ -45,9 +44,6 @@ func withSetupEnv(t *testing.T, scenario func(t *testing.T, s *setupEnv)) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		s := &setupEnv{t: t, dir: dir, net: skew.New(t).Network(), logs: &logBuffer{}}
-		s.lan = &lan{net: s.net, kernels: map[string]*kernel{}}
-		s.net.Host(virtualIP)
-		s.net.PowerOff(virtualIP) // Otherwise it would refuse connections, as if the address were in use.
 		t.Cleanup(func() { s.logs.printIfFailed(t) })
 		t.Cleanup(func() {
 			for _, m := range s.servers {
@@ -85,16 +81,15 @@ func (s *setupEnv) add(name, ip string) *setupMachine {
 		m.write(file, "")
 	}
 	m.write("etc/understudy/node.env", "# the name\n#UNDERSTUDY_NAME=\nUNDERSTUDY_PRIORITY=50\n")
-	s.lan.withLock(func() { s.lan.kernels[ip] = &kernel{} })
 	s.servers = append(s.servers, m)
 	return m
 }
 
 // threeMachines sets up a three-machine cluster and writes one key. It returns the machines and the token printed by
 // init.
-func (s *setupEnv) threeMachines(o setup.Options) (small, one, two *setupMachine, token setup.Token) {
+func (s *setupEnv) threeMachines() (small, one, two *setupMachine, token setup.Token) {
 	small, one, two = s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), s.add("two", "10.0.0.2")
-	token = s.parseToken(small.mustInit(o, setup.Token{}))
+	token = s.parseToken(small.mustInit(setup.Options{}, setup.Token{}))
 	require.Contains(s.t, one.mustJoin(setup.Options{}, token), "one is in sync with map default. Failover requires a second")
 	require.Contains(s.t, two.mustJoin(setup.Options{}, token), "two is in sync with map default\n")
 	require.NoError(s.t, one.call(http.MethodPut, "/v1/kv/k", []byte("1"), nil))
@@ -194,7 +189,7 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 		o := appnode.DefaultOptions()
 		common(&o.Options)
 		o.Monitors, o.Async, o.Fsync = strings.Split(env["MONITORS"], ","), env["ASYNC"] == "true", false
-		o.SegmentBytes, o.VIP, o.Machine = segmentBytes, env["VIP"], &machine{lan: s.env.lan, host: s.host}
+		o.SegmentBytes = segmentBytes
 		return func(ctx context.Context) error { return appnode.Run(ctx, o) }
 	}
 	return func(ctx context.Context) error {

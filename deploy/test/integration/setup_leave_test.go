@@ -48,7 +48,7 @@ func (s *setupMachine) mustLeave(o setup.Options) string {
 func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, one, two, token := s.threeMachines(setup.Options{VIP: virtualIP})
+		small, one, two, token := s.threeMachines()
 		none, force := setup.Options{}, setup.Options{Force: true}
 		small.requireRejected(small.leave, force, token, "the cluster's only monitor")
 		one.requireRejected(one.leave, none, token, "add --force")
@@ -80,7 +80,7 @@ func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 func TestLeave_NeedsNoForceIfStandbyRemains(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, _, two, token := s.threeMachines(setup.Options{})
+		small, _, two, token := s.threeMachines()
 		require.NoError(t, small.callMonitor(http.MethodPatch, "/v1/config", map[string]int{"replication_factor": 2}))
 		none, third := setup.Options{}, s.add("third", "10.0.0.4")
 		for _, o := range []setup.Options{{Async: true}, {Async: true}, none} {
@@ -96,7 +96,7 @@ func TestLeave_NeedsNoForceIfStandbyRemains(t *testing.T) {
 func TestLeave_CloneKeepsOriginal(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, one, two, token := s.threeMachines(setup.Options{})
+		small, one, two, token := s.threeMachines()
 		force := setup.Options{Force: true}
 		one.withDiskAt("10.0.0.61").mustLeave(force)
 		edited := two.withDiskAt("10.0.0.62")
@@ -146,7 +146,7 @@ func TestLeave_WithoutSecret(t *testing.T) {
 func TestLeave_ResumesAfterInterruption(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, _, two, token := s.threeMachines(setup.Options{})
+		small, _, two, token := s.threeMachines()
 		// A directory at the destination makes renaming node.env fail, after the data and the secret have been moved.
 		var obstacle string
 		two.commandHook = func(string) error {
@@ -169,7 +169,7 @@ func TestLeave_ResumesAfterInterruption(t *testing.T) {
 func TestLeave_RemovesLeader(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, one, _, token := s.threeMachines(setup.Options{})
+		small, one, _, token := s.threeMachines()
 		var added []*setupMachine
 		for _, i := range []int{4, 5} {
 			name, ip := fmt.Sprint("m", i), fmt.Sprint("10.0.0.", i)
@@ -246,7 +246,7 @@ func TestRemoveNode_ConcurrentRemovalsKeepOneStandby(t *testing.T) {
 func TestLeave_RejectsUnknownDataDirectory(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		_, one, _, token := s.threeMachines(setup.Options{})
+		_, one, _, token := s.threeMachines()
 		dir := filepath.Join(one.Root(), "var/lib/understudy/node")
 		require.NoError(t, os.Rename(dir, dir+"-elsewhere"))
 		one.requireRejected(one.leave, setup.Options{Force: true}, token, "its data is not in")

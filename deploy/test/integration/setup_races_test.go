@@ -36,7 +36,7 @@ func TestInit_AbortsRebuildIfMonitorReturns(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, one, two, _ := s.threeMachines(setup.Options{})
+		small, one, two, _ := s.threeMachines()
 		token, next := two.token(), s.add("next", "10.0.0.4")
 		s.net.Freeze(small.ip)
 		one.controlNode("stop")
@@ -55,7 +55,7 @@ func TestJoin_ReplacingInSyncNodeRequiresConfirmation(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, one, _, token := s.threeMachines(setup.Options{})
+		small, one, _, token := s.threeMachines()
 		require.NoError(t, small.call(http.MethodPatch, wire.PathConfig, map[string]bool{"paused": true}, nil))
 		one.powerOff()
 		time.Sleep(2 * time.Second)
@@ -89,7 +89,7 @@ func TestInit_MovesMonitorOnlyIfOriginalIsOff(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, _, _, _ := s.threeMachines(setup.Options{})
+		small, _, _, _ := s.threeMachines()
 		clone := s.add("clone", "10.0.0.4")
 		require.NoError(t, os.RemoveAll(clone.root))
 		require.NoError(t, os.CopyFS(clone.root, os.DirFS(small.root)))

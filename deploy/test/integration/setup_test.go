@@ -19,18 +19,15 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-const permissionsLink = "etc/systemd/system/understudy-node.service.d/virtual-address.conf"
-
 func TestSetup_IsIdempotent(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, one, two, token := s.threeMachines(setup.Options{VIP: virtualIP})
+		small, one, two, token := s.threeMachines()
 		small.requireHealthy()
 		require.Equal(t, "# the name\nUNDERSTUDY_NAME=two\nUNDERSTUDY_PRIORITY=50\nUNDERSTUDY_LISTEN=10.0.0.2:8080\n"+
-			"UNDERSTUDY_VIP=10.0.0.100\nUNDERSTUDY_MONITORS=10.0.0.3:8080\nUNDERSTUDY_SECRET_FILE=/etc/understudy/secret\n",
+			"UNDERSTUDY_MONITORS=10.0.0.3:8080\nUNDERSTUDY_SECRET_FILE=/etc/understudy/secret\n",
 			two.read("etc/understudy/node.env"))
-		require.Contains(t, two.snapshot(), permissionsLink)
 		require.Contains(t, small.snapshot(), "understudy-backup.timer")
 
 		token.Nodes = []string{"10.0.0.1:8080", "10.0.0.2:8080"}
@@ -48,7 +45,6 @@ func TestSetup_RollsBackOnFailure(t *testing.T) {
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, m, none := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), setup.Options{}
-		small.requireRejected(small.init, setup.Options{VIP: m.ip}, setup.Token{}, "10.0.0.1 is already in use")
 		small.requireRejected(small.init, setup.Options{Listen: "10.0.0.9"}, setup.Token{}, "not an address of this machine: specify one of [10.0.0.3]")
 		small.commandHook = failOnce("start understudy-backup.timer")
 		small.requireRejected(small.init, none, setup.Token{}, "failed to start. Last log lines:\nthe end of the log")
@@ -137,9 +133,8 @@ func TestSetup_ResumesAfterKill(t *testing.T) {
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
-		token := s.parseToken(small.retryWithKills(func() string { return small.mustInit(setup.Options{VIP: virtualIP}, setup.Token{}) }))
+		token := s.parseToken(small.retryWithKills(func() string { return small.mustInit(setup.Options{}, setup.Token{}) }))
 		require.Contains(t, one.retryWithKills(func() string { return one.mustJoin(setup.Options{}, token) }), "one is in sync")
-		require.Contains(t, one.snapshot(), permissionsLink)
 	})
 }
 
@@ -147,8 +142,7 @@ func TestJoin_ReplacesNode(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, one, two, token := s.threeMachines(setup.Options{VIP: virtualIP})
-		token.VIP = "" // join learns it from the cluster.
+		small, one, two, token := s.threeMachines()
 		one.powerOff()
 		lost := time.Now()
 		time.Sleep(2 * time.Second)
@@ -156,7 +150,6 @@ func TestJoin_ReplacesNode(t *testing.T) {
 		next.requireRejected(next.join, setup.Options{}, token, "add --replace")
 		require.Contains(t, next.mustJoin(setup.Options{Replace: true}, token), "one is in sync")
 		require.GreaterOrEqual(t, time.Since(lost), time.Minute)
-		require.Contains(t, next.snapshot(), permissionsLink)
 		next.mustJoin(setup.Options{Replace: true}, token)
 		small.requireHealthy()
 
@@ -187,7 +180,7 @@ func TestInit_ReplacesMonitor(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-				small, one, two, token := s.threeMachines(setup.Options{})
+				small, one, two, token := s.threeMachines()
 				require.NoError(t, small.call(http.MethodPatch, wire.PathConfig, map[string]int{"min_replicas": 2}, nil))
 				time.Sleep(time.Second)
 				small.powerOff()
@@ -215,7 +208,7 @@ func TestInit_RebuildRequiresAllNodes(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, one, two, _ := s.threeMachines(setup.Options{})
+		small, one, two, _ := s.threeMachines()
 		token, next := two.token(), s.add("next", "10.0.0.4")
 		s.net.CutBoth(small.ip, next.ip)
 		next.requireRejected(next.init, setup.Options{}, token, "the cluster's monitor is not lost: it responded through 10.0.0.1:8080")

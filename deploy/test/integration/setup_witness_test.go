@@ -104,7 +104,6 @@ func (s *setupMachine) emptyMonitor() {
 
 func TestSetupWitness_IsIdempotent(t *testing.T) {
 	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
-		o.VIP = virtualIP
 		token, none := one.pairWith(two, o), setup.Options{}
 		require.Equal(t, setup.Bucket{URL: setupBucketURL, Key: fakebucket.Key}, token.Bucket)
 		require.Equal(t, []string{"10.0.0.1:8081", "10.0.0.2:8081"}, two.token().Monitors)

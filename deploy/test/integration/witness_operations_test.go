@@ -117,32 +117,6 @@ func TestWitness_RollingReboot(t *testing.T) {
 	}
 }
 
-func TestWitness_VIPFollowsPrimary(t *testing.T) {
-	testsize.FullOnly(t)
-	t.Parallel()
-	withVIP(t, twoMachines(), func(t *testing.T, v vipCluster) {
-		for _, withLeader := range []bool{true, false} {
-			lost := v.placePrimary(withLeader)
-			require.Equal(t, lost.node, v.holder())
-			start := time.Now()
-			v.requireSurvives(lost)
-			v.timeUntil("the VIP moves", func() bool { return slices.Contains(v.lan.holders(), lost.other().node) })
-			require.Less(t, time.Since(start), maxPowerLossPause+500*time.Millisecond)
-			require.Empty(t, v.client("").put(vipAddress, sharedPrefix+"virtual", "v").code())
-			v.startAllAndVerify()
-			time.Sleep(conflictProbeDelay)
-		}
-		first := v.placePrimary(false).other()
-		require.Equal(t, first.other().node, v.holder())
-		v.partitionFromBucket(first.other())
-		v.partitionMachines()
-		v.timeUntil("only the surviving machine holds the VIP", func() bool {
-			return slices.Equal(v.lan.holders(), []string{first.node})
-		})
-		v.requireHolder(first.node, time.Second)
-	})
-}
-
 // The test uses 1,000 maps if runsVariable is set. Computation takes no virtual time; see
 // TestManyMaps_FailOverTogether.
 func TestWitness_ManyMapsSurvivePowerLoss(t *testing.T) {

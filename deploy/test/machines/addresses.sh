@@ -27,21 +27,21 @@ lose_address() {
   await_healthy
 }
 
-# renumber NETWORK moves all machines and the virtual IP to NETWORK.0/24.
+# renumber NETWORK moves all machines to NETWORK.0/24.
 renumber() {
   local line
   power_off_all
   reboot_at m1 "$1.3/24"
   reboot_at app1 "$1.1/24"
   reboot_at app2 "$1.2/24"
-  succeeds m1 understudy init --listen "$1.3" --vip "$1.100"
+  succeeds m1 understudy init --listen "$1.3"
   line=$(tail -1 "$work/last")
   expect 'understudy join --confirm-stopped' app1 '! understudy join' <<<"$line"
   expect 'understudy join --confirm-stopped' m1 'understudy failover --dry-run || true'
   succeeds app1 understudy join --confirm-stopped <<<"$line"
   expect 'app2 is in sync' app2 understudy join --confirm-stopped <<<"$line"
   await_healthy
-  await "the new virtual IP is served" on m1 understudy --monitor "$1.100:8080" get name
+  await "app1 serves at its new address" on m1 understudy --monitor "$1.1:8080" get name
 }
 
 changed_addresses() {

@@ -17,7 +17,7 @@ request() { curl --noproxy '*' -sS --fail-with-body --max-time 20 --cacert "$wor
 # write METHOD writes a new key using one of these methods:
 #   library     the CLI, which uses the Go library, given only the login file
 #   at_ADDRESS  curl, without retries
-#   retrying    curl to the VIP, printing errors and retrying
+#   retrying    curl to keepalived's virtual IP, printing errors and retrying
 write() {
   local key=$1-$EPOCHREALTIME
   case $1 in

@@ -35,7 +35,7 @@ await_pair() {
 }
 
 set_up_pair() {
-  local m first="understudy init --bucket $store/votes/shop --bucket-key-file key --vip 10.0.0.100"
+  local m first="understudy init --bucket $store/votes/shop --bucket-key-file key"
   new_bucket_machine app1 1
   new_bucket_machine app2 2
   on app1 "printf '%s\n' $key_id wrong >key"
@@ -58,8 +58,7 @@ make_primary() {
 # cut_power MACHINE
 cut_power() {
   power_off "$1"
-  ip -n "$1" address delete 10.0.0.100/32 dev eth0 2>/dev/null || true
-  await "the other machine has the virtual IP" has_vip "$(other_than "$1")"
+  await "the other machine is the primary" is_primary "$(other_than "$1")"
   power_on "$1"
   await_pair
 }
@@ -97,7 +96,7 @@ bucket_cluster() {
   done
   step "the machine with the primary leaves, and joins again"
   make_primary app1
-  under_load library under_load at_10.0.0.100 leave_and_join app1 --force
+  under_load library under_load at_10.0.0.2 leave_and_join app1 --force
   await_pair
   step "a new machine, at a new address: join --replace"
   under_load at_10.0.0.2 replace_machine

@@ -10,26 +10,27 @@ follow_guide() {
   succeeds "$1" "$block" </dev/null
 }
 
-# reject_package MACHINE checks that the package neither replaces nor restarts 0.3.0.
+# reject_package MACHINE VERSION SECTION checks that the package neither replaces nor restarts VERSION, and refers to
+# that section of the guide.
 reject_package() {
   local before state='sha256sum /usr/bin/understudy*; systemctl show --property MainPID understudy-node understudy-monitor'
   before=$(on "$1" "$state")
-  expect 'upgrading.md#migrate-from-030' "$1" "! apt install ./understudy_${version}_*.deb" </dev/null
+  expect "upgrading.md#$3" "$1" "! apt install ./understudy_${version}_*.deb" </dev/null
   [ "$(on "$1" "$state")" = "$before" ] || fail "the rejected package has changed $1"
-  expect "^ii +understudy +$format1_version" "$1" dpkg --list understudy
+  expect "^ii +understudy +$2" "$1" dpkg --list understudy
 }
 
 migration() {
   local m
   step "set up $format1_version"
   for m in m1:3 app1:1 app2:2; do new_machine ${m%:*} ${m#*:} $format1_version; done
-  succeeds m1 understudy init --vip 10.0.0.100
+  succeeds m1 understudy init
   for m in app1 app2; do token m1 | expect "$m is in sync" $m understudy join; done
   log_in
   succeeds m1 understudy config set replace-after=1m
 
   step "the package does not replace it"
-  for m in m1 app1 app2; do under_load at_10.0.0.100 reject_package $m; done
+  for m in m1 app1 app2; do under_load at_10.0.0.1 reject_package $m $format1_version migrate-from-030; done
 
   step "back up, stop, move the files aside and install"
   follow_guide m1 'backup save'
@@ -46,7 +47,7 @@ migration() {
   expect '^replace-after +1m' m1 understudy config list
 
   step "the old login file and password work"
-  under_load library under_load at_10.0.0.100 check_backup_service
+  under_load library under_load at_10.0.0.1 check_backup_service
 }
 
 # count_visit MACHINE SUM increments a key through the machine's proxy, using the password in $redis_url.

@@ -21,5 +21,5 @@ func removalMutants() []mutant.Mutant {
 }
 
 func TestRemovalMutants(t *testing.T) {
-	mutanttest.Run(t, removalMutants(), mutant.Trial{Package: "./monitor/failover", Tests: "^TestDeferral_|^TestVIP_Failover"}, nil)
+	mutanttest.Run(t, removalMutants(), mutant.Trial{Package: "./monitor/failover", Tests: "^TestDeferral_"}, nil)
 }

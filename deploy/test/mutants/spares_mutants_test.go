@@ -16,7 +16,7 @@ func spareMutants() []mutant.Mutant {
 		mutant.One("a node in maintenance is expected to return", "monitor/failover/node.go", "w.isDead() && !w.entry.Maintenance && now", "w.isDead() && now"),
 		mutant.One("a spare must be healthy", "monitor/failover/internal/placement/placement.go", "n.Available && n.Healthy", "n.Available"),
 		mutant.One("a spare with priority 0 ranks last", "monitor/failover/internal/placement/placement.go",
-			"cmp.Or(zeroPriorityLast(a, b), compareFitness", "cmp.Or(0, compareFitness"),
+			"cmp.Or(zeroPriorityLast(a, b), cmp.Compare(a.Replicas", "cmp.Or(0, cmp.Compare(a.Replicas"),
 		mutant.One("members change only while the primary serves", "monitor/failover/members.go",
 			"Next(f.isStable())", `Next(f.config.Epoch > 0 && f.cause == "" && !f.primary.isSuspect())`),
 		mutant.One("a needed replica stays until the spare is in sync", "monitor/failover/internal/placement/placement.go",

@@ -302,7 +302,6 @@ func (p *process) report() protocol.NodeReport {
 		}},
 		KnownPeers: maps.Clone(p.knownPeers), Generation: p.dir.generation,
 
-		VIP:   p.sim.vips[p.n.name],
 		Build: protocol.BuildInfo{FeatureLevel: p.level}, Level: p.dir.level,
 	}
 	if r.KnownPeers != nil {

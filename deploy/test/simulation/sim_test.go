@@ -384,8 +384,6 @@ type simulation struct {
 	degradeRNG *rand.Rand // drives degradations
 	// upgrade is nil unless the run models a rolling upgrade.
 	upgrade *upgrade
-	// vips holds the virtual IP status that each node reports, by name. It is nil if the cluster has no virtual IP.
-	vips map[string]protocol.VIP
 	// These flags inject bugs outside the core, to prove that the client history reveals them. skipReadIndex serves
 	// reads without a read-index round. ackLocally acknowledges writes once the primary alone has synced them.
 	skipReadIndex, ackLocally bool

@@ -40,7 +40,7 @@ func TestJSONNames_MatchFieldNames(t *testing.T) {
 func TestJSONNames_DetectsViolations(t *testing.T) {
 	for field, want := range map[string]int{
 		"SecretIDs []string `json:\"secret_ids,omitempty\"`": 0,
-		"VIPAgeMS int `json:\"vip_age_ms\"`":                 0,
+		"TLSAgeMS int `json:\"tls_age_ms\"`":                 0,
 		"Running bool `json:\"there\"`":                      1,
 		"Age time.Duration `json:\"age\"`":                   1,
 	} {

@@ -54,7 +54,7 @@ func (r *renewal) ttl() int64 {
 // client retries that lease or stops sending.
 func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 	ctx := stream.Context()
-	defer context.AfterFunc(s.stopContext(ctx), func() { abort(ctx) })()
+	defer context.AfterFunc(s.stopCtx, func() { abort(ctx) })()
 	ids := make(chan int64, maxRenewalBatch)
 	var receiveErr error // set before ids is closed
 	go func() {          // Recv may block until this handler returns, so the handler cannot wait for this goroutine.
@@ -67,7 +67,7 @@ func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 	for {
 		id, ok := <-ids
 		switch {
-		case s.stopContext(ctx).Err() != nil:
+		case s.stopCtx.Err() != nil:
 			return rpctypes.ErrGRPCStopped
 		case !ok && errors.Is(receiveErr, io.EOF):
 			return rejected.err

@@ -197,7 +197,7 @@ func (s queueService) Observe(
 		switch {
 		case problem.CodeOf(err) == problem.Compacted:
 			rev = 0
-		case s.stopContext(ctx).Err() != nil:
+		case s.stopCtx.Err() != nil:
 			return rpctypes.ErrGRPCStopped
 		case err != nil:
 			return toEtcdError(err)
@@ -288,7 +288,7 @@ func (s queueService) acquire(
 			Then: []kv.Op{{Kind: kv.OpDelete, Key: c.key}},
 		})
 	}
-	if s.stopContext(ctx).Err() != nil {
+	if s.stopCtx.Err() != nil {
 		err = rpctypes.ErrGRPCStopped
 	}
 	return nil, nil, toEtcdError(err)

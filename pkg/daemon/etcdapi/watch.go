@@ -75,7 +75,7 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 	defer leave()
 
 	ctx, cancel := context.WithCancel(ctx)
-	defer context.AfterFunc(s.stopContext(ctx), cancel)()
+	defer context.AfterFunc(s.stopCtx, cancel)()
 
 	ws := &watchStream{
 		api:           s.API,
@@ -119,7 +119,7 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 		case err := <-ws.errC:
 			return err
 		case <-ctx.Done():
-			if s.stopContext(ctx).Err() != nil {
+			if s.stopCtx.Err() != nil {
 				return rpctypes.ErrGRPCStopped
 			}
 			return rpctypes.ErrGRPCWatchCanceled

@@ -24,8 +24,8 @@ type Promote struct {
 	// others are down, leaving or ineligible.
 	Ineligible []protocol.UUID `json:"ineligible,omitempty"`
 	Pinned     bool            `json:"pinned,omitempty"` // an operator chose the new primary
-	// PrimaryDegraded is set if the old primary is running but degraded: it is unreachable, its disk is full or failed,
-	// or it cannot use the virtual IP.
+	// PrimaryDegraded is set if the old primary is running but degraded: it is unreachable, or its disk is full or
+	// failed.
 	PrimaryDegraded bool `json:"primary_degraded,omitempty"`
 
 	// The remaining fields are copied to the [HistoryEvent].

@@ -48,7 +48,6 @@ var (
 		s.Paused = true
 		return s
 	}()
-	virtual    = protocol.VIP{Address: "10.0.0.100", State: protocol.VIPHeld, Usable: true, Fault: "send on eth0: network is down", ProbeFailed: true}
 	encryption = &Encryption{
 		SecretIDs: []string{"f08afd824416e23a"}, PlaintextHosts: []string{"10.0.0.9"},
 		Expires: time.Date(2027, 3, 1, 12, 0, 0, 0, time.UTC),
@@ -124,7 +123,6 @@ func examples() map[string]any {
 			PeerStatus: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
 			Memory: Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
 			NodeReport: protocol.NodeReport{
-				VIP:     virtual,
 				Cluster: "c-7f3a", Name: "app1", UUID: uuid1, Incarnation: incarnation1, Address: "127.0.0.1:8081",
 				Priority: 50, State: protocol.StatePrimary, Stopping: true, Async: true, Disk: nodeDisk, Maps: []protocol.MapReport{replica},
 				Dropped: []protocol.MapID{7}, UnreachablePeers: []string{"app3"},
@@ -190,7 +188,7 @@ func examples() map[string]any {
 				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
 				HeartbeatAgeMS: 41, JustReturned: true, ConnectFailed: true, NeverPromoted: true, Heartbeats: 310,
 				RequestPaths: RequestPaths{Monitor: 30, Direct: 12},
-				Requests:     latencies, AllowKill: true, VIP: virtual, ClockSkewMS: -3, Disk: nodeDisk,
+				Requests:     latencies, AllowKill: true, ClockSkewMS: -3, Disk: nodeDisk,
 				PeerStatus: map[string]string{"app1": "up"}, Monitors: 3,
 			}},
 			Rejected: []NodeEvidence{evidence},

@@ -75,7 +75,7 @@ function newRow(isAdmin, meter) {
       setAttribute(canvas, "data-node", n.name);
 
       setText(name, n.name);
-      setText(state, [roleName(n.role), n.activity, n.vip && `VIP ${n.vip}`].filter(Boolean).join(", "));
+      setText(state, [roleName(n.role), n.activity].filter(Boolean).join(", "));
       setText(primaries, String(n.primaries));
       setText(replicas, String(n.replicas));
       setText(lastSeen, heartbeatAge(n));

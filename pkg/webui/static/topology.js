@@ -89,7 +89,6 @@ function nodeBox(n) {
     down,
     sources: n.sources ?? [],
     async: n.replicas === 0,
-    vip: !down && Boolean(n.vip),
   };
 }
 
@@ -176,7 +175,6 @@ function newBox({ kind, name }) {
       setAttribute(node, "data-health", box.health ?? "healthy");
       setAttribute(node, "data-role", box.role ?? "");
       node.classList.toggle("gone", Boolean(box.down));
-      node.classList.toggle("vip", Boolean(box.vip));
 
       setText(role, roleName(box.role ?? ""));
       setText(activity, box.activity ?? "");
@@ -238,12 +236,9 @@ function requests(geometry, monitors, nodes, maps, meter, writing) {
     const { path, label, side } = geometry.direct(to);
     arrows.push({ key: `direct ${to}`, path, used: isRestricted ? writing : used });
 
-    const vip = nodes[to].vip;
-    const names = vip
-      ? ["VIP, local proxies, Go library", "VIP, local proxies", "VIP"]
-      : ["direct: local proxies, Go library", "local proxies, library", "direct"];
+    const names = ["direct: local proxies, Go library", "local proxies, library", "direct"];
     const name = isRestricted ? "requests" : names.find((n) => n.length * 6.5 < label.width);
-    if (name && (vip || !labels.has(side))) {
+    if (name && !labels.has(side)) {
       labels.set(side, { key: `direct label ${side}`, label: name, x: label.x, y: label.y });
     }
   }

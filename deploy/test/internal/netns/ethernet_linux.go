@@ -13,19 +13,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Ethernet is a network with MAC addresses, ARP and neighbor discovery, which [Network] lacks. Its switch is a kernel
-// bridge, so the only fault it supports is disconnecting a host. The current process is one of its hosts and must be
-// isolated (see package isolate).
+// Ethernet is a network whose switch is a kernel bridge, so unlike [Network] it injects no faults. The current process
+// is one of its hosts and must be isolated (see package isolate).
 type Ethernet struct {
 	bridge netlink.Link
-	ipv6   bool
 	hosts  map[string]*Host
 	ports  map[string]netlink.Link // bridge ports, by host
 }
 
-// NewEthernet creates an IPv4 network, or an IPv6 network if ipv6 is set.
-func NewEthernet(ipv6 bool) (*Ethernet, error) {
-	e := &Ethernet{ipv6: ipv6, hosts: map[string]*Host{}, ports: map[string]netlink.Link{}}
+// NewEthernet creates an IPv4 network.
+func NewEthernet() (*Ethernet, error) {
+	e := &Ethernet{hosts: map[string]*Host{}, ports: map[string]netlink.Link{}}
 	for number := 0; e.bridge == nil; number++ {
 		// Without a fixed MAC address, a bridge changes its address as ports are added and removed.
 		bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{
@@ -44,9 +42,6 @@ func NewEthernet(ipv6 bool) (*Ethernet, error) {
 // Address returns the network's nth address. The current process has the first, followed by the hosts.
 func (e *Ethernet) Address(n byte) netip.Addr {
 	high, low := byte(e.bridge.Attrs().Index>>8), byte(e.bridge.Attrs().Index) // unique to this network
-	if e.ipv6 {
-		return netip.AddrFrom16([16]byte{0: 0xfd, 6: high, 7: low, 15: n})
-	}
 	return netip.AddrFrom4([4]byte{10, 128 + high, low, n})
 }
 
@@ -54,7 +49,6 @@ func (e *Ethernet) Address(n byte) netip.Addr {
 func configure(device netlink.Link, address netip.Addr) error {
 	a := &netlink.Addr{
 		IPNet: &net.IPNet{IP: address.AsSlice(), Mask: net.CIDRMask(address.BitLen()-8, address.BitLen())},
-		Flags: unix.IFA_F_NODAD,
 	}
 	return errors.Join(netlink.LinkSetUp(device), netlink.AddrAdd(device, a))
 }
@@ -75,7 +69,7 @@ func (e *Ethernet) Add(name string) (*Host, error) {
 		e.ports[name], err = netlink.LinkByName(port)
 	}
 	if err == nil {
-		err = errors.Join(e.SetConnected(name, true), netlink.LinkSetUp(e.ports[name]))
+		err = errors.Join(netlink.LinkSetMaster(e.ports[name], e.bridge), netlink.LinkSetUp(e.ports[name]))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("create host %s: %w", name, err)
@@ -102,35 +96,6 @@ func (h *Host) buildEthernet(port string) error {
 		return err
 	}
 	return errors.Join(configure(veth, h.address), netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
-}
-
-// SetConnected connects a host to the switch or disconnects it. The host's link stays up either way.
-func (e *Ethernet) SetConnected(name string, connected bool) error {
-	if connected {
-		return netlink.LinkSetMaster(e.ports[name], e.bridge)
-	}
-	return netlink.LinkSetNoMaster(e.ports[name])
-}
-
-// HasAddress reports whether address is assigned to the named host.
-func (e *Ethernet) HasAddress(name string, address netip.Addr) (found bool, err error) {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		runtime.LockOSThread() // never unlocked, as above
-		if err = unix.Setns(int(e.hosts[name].machine.namespace.Fd()), unix.CLONE_NEWNET); err != nil {
-			return
-		}
-		var all []netlink.Addr
-		for err = netlink.ErrDumpInterrupted; errors.Is(err, netlink.ErrDumpInterrupted); { // addresses changed mid-dump
-			all, err = netlink.AddrList(nil, netlink.FAMILY_ALL)
-		}
-		for _, a := range all {
-			found = found || a.IP.Equal(address.AsSlice())
-		}
-	}()
-	<-done
-	return found, err
 }
 
 // Close removes the network. All processes on its hosts must have exited.
