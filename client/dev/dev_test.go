@@ -124,11 +124,13 @@ func TestRun_InjectsFaults(t *testing.T) {
 		require.Equal(t, ":2", f.redis("INCR count"))
 
 		inject("hang-after-write")
-		require.Contains(t, f.redis("INCR count"), "may or may not have been applied")
-		require.Contains(t, f.redis("GET count"), "-UNAVAILABLE")
-		require.Contains(t, f.redis("PING"), "-UNAVAILABLE")
+		reply := make(chan string, 1)
+		go func() { reply <- f.redis("INCR count") }()
+		time.Sleep(time.Minute)
+		require.Empty(t, reply)
 
 		inject("resume")
+		require.Equal(t, ":3", <-reply)
 		require.Equal(t, ":4", f.redis("INCR count"))
 	})
 }

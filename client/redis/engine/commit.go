@@ -56,7 +56,9 @@ func (g *group) commit() error {
 		return err
 	}
 
-	g.resolvePops(t, pending, err)
+	if problem.CodeOf(err) == problem.OutcomeUnknown {
+		g.engine.options.Log.Error().Err(err).Msg("failed to learn the outcome of Redis writes")
+	}
 	for i, s := range pending {
 		if err == nil && res.Op(i).Txn.Succeeded {
 			g.succeed(s, res.Replicas)
@@ -206,9 +208,9 @@ func (g *group) setBack(b *batch) {
 	}
 
 	switch elapsed := time.Since(b.firstSetback); {
-	case elapsed >= g.engine.options.RequestTimeout:
+	case elapsed >= maxContentionTime:
 		b.finish(0, errContended)
-	case elapsed >= g.engine.options.RequestTimeout/10: // The conflicts may be those of another program in its subgroup.
+	case elapsed >= maxContentionTime/10: // The conflicts may be those of another program in its subgroup.
 		b.isolate()
 	}
 }

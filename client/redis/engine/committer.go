@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"time"
@@ -17,9 +16,8 @@ const (
 	maxGroupKeys = 1024
 	// retryDelay is the pause after a group in which no batch finished.
 	retryDelay = time.Millisecond
-	// minLoadTimeout is how long a group's read may take at least. Batches that have spent their time behind slow scripts
-	// must not fail for that reason.
-	minLoadTimeout = 2 * time.Second
+	// maxContentionTime is how long a program retries conflicts.
+	maxContentionTime = 10 * time.Second
 )
 
 var errContended = resp.Failuref(resp.CodeLimit, "other clients kept changing the keys: nothing was applied")
@@ -32,12 +30,31 @@ type committer struct {
 	engine   *Engine
 	mapID    kv.MapID
 	arrivals []*batch // guarded by engine.mu
-	inOutage bool     // the last group failed for lack of a primary
 }
 
-// submit hands b to the committer of a map. The caller must not access its programs or its client until it is done.
-func (e *Engine) submit(id kv.MapID, b *batch) {
-	b.submitted = time.Now()
+// execute hands b to the committer of a map, and waits until it is done.
+func (e *Engine) execute(id kv.MapID, b *batch) {
+	c := e.submit(id, b)
+	select {
+	case <-b.done:
+	case <-b.ctx.Done():
+		c.withdraw(b)
+		<-b.done
+	}
+}
+
+// withdraw drops b unless the committer has taken it. The committer can wait for a whole outage, in which the batches of
+// departed clients must not accumulate.
+func (c *committer) withdraw(b *batch) {
+	c.engine.mu.Lock()
+	defer c.engine.mu.Unlock()
+	if i := slices.Index(c.arrivals, b); i >= 0 {
+		c.arrivals = slices.Delete(c.arrivals, i, i+1)
+		b.finish(0, ErrClientLeft)
+	}
+}
+
+func (e *Engine) submit(id kv.MapID, b *batch) *committer {
 	b.done = make(chan struct{})
 
 	e.mu.Lock()
@@ -49,6 +66,7 @@ func (e *Engine) submit(id kv.MapID, b *batch) {
 		e.running.Go(c.run)
 	}
 	c.arrivals = append(c.arrivals, b)
+	return c
 }
 
 func (c *committer) run() {
@@ -97,12 +115,11 @@ func deferBulk(batches []*batch) []*batch {
 // executeGroup executes some of the first batches, and returns the unfinished ones in the order for the next group.
 func (c *committer) executeGroup(batches []*batch) []*batch {
 	// The first batch's caller is charged for the group, but may get its reply and disconnect before the commit.
-	ctx, cancel := context.WithCancel(context.WithoutCancel(batches[0].ctx))
+	ctx, cancel := c.engine.detach(batches[0].ctx)
 	defer cancel()
-	defer context.AfterFunc(c.engine.aborted, cancel)()
 
 	chosen, reads := chooseBatches(batches)
-	g := newGroup(ctx, c.engine, c.mapID, chosen, c.readTimeout(batches))
+	g := newGroup(ctx, c.engine, c.mapID, chosen)
 
 	tried := len(chosen)
 	err := g.loadSnapshot(reads)
@@ -112,23 +129,18 @@ func (c *committer) executeGroup(batches []*batch) []*batch {
 	}
 	if err == nil {
 		err = g.commit()
-	} else if !g.timedOut {
+	} else {
 		handleReadError(chosen, err)
 	}
 
-	c.inOutage = resp.IsOutage(err)
-	if !c.inOutage {
+	if !resp.IsOutage(err) {
 		g.discardStaged()
 	}
 
 	for _, b := range batches {
 		b.accesses, b.subgroup = nil, nil // They would keep the whole group in memory.
-		switch {
-		case b.isDone:
-		case !b.client.IsWanted(time.Time{}):
+		if !b.isDone && !b.client.IsWanted(time.Time{}) {
 			b.finish(0, ErrClientLeft)
-		case g.timedOut && time.Since(b.submitted) >= c.engine.options.RequestTimeout:
-			b.finish(0, err)
 		}
 	}
 
@@ -161,18 +173,7 @@ func chooseBatches(batches []*batch) (chosen []*batch, reads []keyRead) {
 	return chosen, reads
 }
 
-// readTimeout returns how long the next group's reads may wait for a primary. They give up when the oldest batch's time is
-// up, so that its wait for earlier groups counts toward its timeout.
-func (c *committer) readTimeout(batches []*batch) time.Duration {
-	oldest := slices.MinFunc(batches, func(a, b *batch) int { return a.submitted.Compare(b.submitted) })
-	remaining := c.engine.options.RequestTimeout - time.Since(oldest.submitted)
-	if c.inOutage {
-		return remaining
-	}
-	return min(max(remaining, minLoadTimeout), c.engine.options.RequestTimeout)
-}
-
-// handleReadError handles the failure of a group's read, other than its timeout.
+// handleReadError handles the failure of a group's read.
 func handleReadError(batches []*batch, err error) {
 	for _, b := range batches {
 		switch {

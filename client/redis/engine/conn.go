@@ -32,7 +32,8 @@ type Client interface {
 // Conn executes the commands of one client. It is not safe for concurrent use.
 //
 // The context of each method identifies the caller for quotas, and must carry [Client.IsWanted] as its [reroute.Gate].
-// [resp.ReplyForError] turns their errors into replies.
+// After [reroute.ErrWithdrawn] or an error for which [resp.IsOutage] holds, nothing was applied, and the caller should
+// retry. [resp.ReplyForError] turns other errors into replies.
 type Conn struct {
 	engine   *Engine
 	client   Client
@@ -69,8 +70,7 @@ func (c *Conn) Execute(ctx context.Context, programs []*Program, isBulk bool) (f
 	// The native path applied nothing, so run the commands in the proxy. This path can wait for a key that another proxy
 	// has reserved. It can also find which command the cluster rejected, and fail only that one.
 	b := &batch{ctx: ctx, client: c.client, programs: programs, isBulk: isBulk}
-	c.engine.submit(id, b)
-	<-b.done
+	c.engine.execute(id, b)
 
 	c.noteWrite(b.replicas)
 	return b.finished, b.err

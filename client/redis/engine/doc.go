@@ -53,6 +53,8 @@
 //     and if the cluster rejects a whole group, its programs run singly.
 //   - The pages of a large collection never change, and its root refers to them. Validating the root thus validates the
 //     whole collection, and cached pages are never stale (pages.go).
+//   - An outage delays a program, but does not fail it. A commit that was sent waits until its outcome is known, and
+//     its programs run again if it was not applied.
 //   - A popped element is either delivered or put back, never both.
 //   - Safety depends only on validation. Reservations and watches merely decide when a program runs.
 //

@@ -140,22 +140,6 @@ func TestGroup_SplitsLargePrograms(t *testing.T) {
 	})
 }
 
-func TestCommitter_CountsWaitTowardTimeout(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Intercept = func(ctx context.Context, _ *kv.Txn) error { return redistest.WaitForPrimary(ctx) }
-		var wg sync.WaitGroup
-		for range 4 {
-			wg.Go(func() {
-				start := time.Now()
-				require.Equal(f.T, "-UNAVAILABLE no primary", f.Connect().Do("GETDEL a"))
-				require.WithinRange(f.T, time.Now(), start.Add(redistest.Timeout), start.Add(redistest.Timeout+2*engine.RetryDelay))
-			})
-			time.Sleep(3 * time.Second)
-		}
-		wg.Wait()
-	})
-}
-
 // A client of another protocol ignores reservations, and changes the key before every commit.
 func TestCommitter_FailsOnlyStarvedProgram(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {

@@ -7,6 +7,7 @@ import (
 	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/reroute"
 )
@@ -84,7 +85,7 @@ func (w *messageWatch) run(ctx context.Context, deliver func(kv.Revision, string
 	ctx = reroute.WithGate(ctx, nil) // The feed outlives the client that started it.
 
 	err := w.follow(ctx, deliver)
-	for resp.IsOutage(err) && wake.Sleep(ctx, watchRetryDelay) == nil {
+	for (resp.IsOutage(err) || problem.CodeOf(err) == problem.OutcomeUnknown) && wake.Sleep(ctx, watchRetryDelay) == nil {
 		w.request.Resumed = true
 		err = w.follow(ctx, deliver)
 	}

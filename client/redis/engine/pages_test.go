@@ -193,7 +193,8 @@ func TestStaging_StoresMoreThanOneTransaction(t *testing.T) {
 			time.Sleep(time.Minute)
 			return nil
 		}, 600},
-		"outage": {func(*redistest.Fixture) error { return problem.Errorf(problem.NoPrimary, "no primary") }, 500},
+		"outage":    {func(*redistest.Fixture) error { return problem.Errorf(problem.NoPrimary, "no primary") }, 600},
+		"full disk": {func(*redistest.Fixture) error { return problem.Errorf(problem.DiskFull, "full") }, 500},
 	} {
 		t.Run(name, func(t *testing.T) {
 			redistest.Run(t, func(f *redistest.Fixture) {

@@ -6,7 +6,6 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"time"
 
 	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/resp"
@@ -175,16 +174,11 @@ func (g *group) read(reads []keyRead, more ...kv.Op) (res *kv.TxnResult, err err
 	return res, err
 }
 
-// useCluster calls read with the group's timeout, and records an error that affects all of its programs.
+// useCluster calls read with the group's context, and records an error that affects all of its programs.
 func (g *group) useCluster(read func(context.Context) error) error {
-	deadline := time.Now().Add(g.readTimeout)
-	ctx, cancel := context.WithDeadline(g.ctx, deadline)
-	defer cancel()
-
-	err := read(ctx)
+	err := read(g.ctx)
 	if _, isFailure := errors.AsType[resp.Failure](err); err != nil && !isFailure && !resp.IsRejection(err) {
 		g.err = err
-		g.timedOut = !time.Now().Before(deadline)
 	}
 	return err
 }

@@ -111,11 +111,10 @@ func (p *Proxy) defaultOptions() Options {
 	log := zerolog.New(zerolog.SyncWriter(&p.Log))
 	return Options{
 		Engine: engine.Options{
-			Service:        p,
-			FindMap:        func(context.Context) (kv.MapID, error) { return protocol.DefaultMap, nil },
-			Memory:         Memory,
-			RequestTimeout: Timeout,
-			Log:            log,
+			Service: p,
+			FindMap: func(context.Context) (kv.MapID, error) { return protocol.DefaultMap, nil },
+			Memory:  Memory,
+			Log:     log,
 		},
 		Server: server.Options{
 			HomeMap:        protocol.DefaultMapName,

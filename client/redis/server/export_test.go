@@ -14,7 +14,6 @@ const (
 	FreeInputBytes    = freeInputBytes
 	BulkInputBytes    = bulkInputBytes
 	MaxClientName     = maxClientName
-	StreamDelay       = streamDelay
 	StalledReaderTime = stalledReaderTime
 )
 
@@ -30,13 +29,13 @@ func (s *Server) MemoryUsed() int64 {
 	return s.commandMemory.used + s.buffers.used.Load()
 }
 
-// ExhaustCommandMemory takes all memory for commands, and the overdraft, until the test ends.
-func (s *Server) ExhaustCommandMemory(t *testing.T) {
+// ExhaustCommandMemory takes all memory for commands, and the overdraft, until release is called.
+func (s *Server) ExhaustCommandMemory(t *testing.T) (release func()) {
 	memory := &s.commandMemory
 	var charge commandCharge
 	require.True(t, memory.tryGrow(&commandClaim{charge: &charge, total: memory.limit}))
 	require.True(t, memory.tryGrow(&commandClaim{charge: &charge, total: memory.limit + 1}))
-	t.Cleanup(func() { memory.shrink(&charge, 0) })
+	return func() { memory.shrink(&charge, 0) }
 }
 
 func (s *Server) CommandLimit() int64          { return s.commandMemory.limit }

@@ -126,20 +126,22 @@ func (c *conn) eval(args []string) resp.Reply {
 
 func (c *conn) script(args []string) resp.Reply { return c.server.scripts.Manage(args) }
 
-// ping implements PING outside a transaction, where it reports whether the cluster serves reads.
+// ping implements PING outside a transaction. While reads are failing, it waits or fails as a read does.
 func (c *conn) ping(args []string) resp.Reply {
-	err := c.server.health.check()
-	switch {
-	case len(args) > 2:
+	if len(args) > 2 {
 		return resp.WrongArity("ping")
+	}
 
-	case err != nil:
-		// A pool that tests its connections first sends no other command that could be counted.
-		r := resp.ReplyForError(err)
-		c.server.options.OnCommand(resp.IsServiceFailure(r), 0)
-		return r
+	if c.server.readsFail.Load() {
+		failure := c.pipeline.query(func(ctx context.Context, _ *engine.Conn) (resp.Reply, error) {
+			return nil, c.server.options.Engine.Probe(ctx)
+		})
+		if failure != nil {
+			return failure
+		}
+	}
 
-	case c.subscriber.isRestricted():
+	if c.subscriber.isRestricted() {
 		return []resp.Reply{"pong", strings.Join(args[1:], "")}
 	}
 	return c.runAlone(args)
@@ -197,7 +199,7 @@ func (c *conn) listClients(options []string) resp.Reply {
 		if c.server.buffers.admits(len(text)) {
 			return resp.Verbatim{Format: "txt", Text: text}
 		}
-		if err := c.server.buffers.awaitCapacity(c.session.ctx); err != nil {
+		if err := c.watchdog.observe(func() error { return c.server.buffers.awaitCapacity(c.session.ctx) }); err != nil {
 			return resp.ReplyForError(err)
 		}
 	}

@@ -105,7 +105,7 @@ func TestErrors_UseRedisCodes(t *testing.T) {
 	for code, want := range map[problem.Code]string{
 		problem.Forbidden:      "-NOPERM ",
 		problem.OutOfMemory:    "-OOM ",
-		problem.NoPrimary:      "-UNAVAILABLE ",
+		problem.NoSuchMap:      "-UNAVAILABLE ",
 		problem.OutcomeUnknown: "-UNAVAILABLE ",
 	} {
 		redistest.Run(t, func(f *redistest.Fixture) {

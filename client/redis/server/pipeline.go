@@ -7,23 +7,25 @@ import (
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/reroute"
 )
 
-// disconnectCheckInterval is how often a blocked connection checks for its client. It also does before each attempt.
-const disconnectCheckInterval = time.Second
+// outagePause separates the attempts of a command that the cluster cannot serve at the moment.
+const outagePause = 100 * time.Millisecond
 
 // pipeline executes a connection's commands on the cluster, and keeps their replies in order.
 //
 // Commands are not executed as they are parsed, but collected until the read buffer is empty. A client's pipeline thus
 // needs one commit instead of one for each command.
 type pipeline struct {
-	server  *Server
-	cluster *engine.Conn
-	session *session
-	in      *input
-	out     *output
-	budget  *commandBudget
+	server   *Server
+	cluster  *engine.Conn
+	session  *session
+	in       *input
+	out      *output
+	budget   *commandBudget
+	watchdog *watchdog
 
 	programs []*engine.Program
 	slots    []replySlot // one for each program
@@ -77,11 +79,11 @@ func (p *pipeline) flush() {
 func (p *pipeline) executeSome(programs []*engine.Program) (finished int) {
 	err := p.useCluster(func() (err error) {
 		finished, err = p.cluster.Execute(p.session.ctx, programs, p.budget.isBulk())
+		if errors.Is(err, engine.ErrBuffersFull) {
+			return p.server.buffers.awaitCapacity(p.session.ctx)
+		}
 		return err
 	})
-	if errors.Is(err, engine.ErrBuffersFull) {
-		err = p.server.buffers.awaitCapacity(p.session.ctx)
-	}
 	if err == nil {
 		return finished
 	}
@@ -94,7 +96,7 @@ func (p *pipeline) executeSome(programs []*engine.Program) (finished int) {
 
 // deliver adds the replies of finished programs to the output.
 func (p *pipeline) deliver(programs []*engine.Program, slots []replySlot, latency time.Duration) {
-	hasPops := p.cluster.PutBackIfLeft(p.session.ctx, programs)
+	hasPops := p.cluster.PutBackIfLeft(p.session.ctx, programs, p.watchdog.observe)
 	for i, program := range programs {
 		p.record(slots[i].command, program, latency)
 		p.out.add(program.Reply)
@@ -153,23 +155,21 @@ func (p *pipeline) query(run func(context.Context, *engine.Conn) (resp.Reply, er
 	return r
 }
 
-// useCluster calls send, which makes requests on behalf of the pending input, unless that has timed out or is abandoned.
+// useCluster calls send, which makes requests on behalf of the pending input. It calls it again for as long as an outage
+// keeps them from being applied, unless the client leaves.
 func (p *pipeline) useCluster(send func() error) error {
-	if err := p.in.check(); err != nil {
-		return err
-	}
-
-	start := time.Now()
-	err := send()
-	switch {
-	case err == nil:
-	case errors.Is(err, reroute.ErrWithdrawn):
+	return p.watchdog.observe(func() error {
+		for lastOutage := (time.Time{}); p.in.IsWanted(lastOutage); lastOutage = time.Now() {
+			err := send()
+			if errors.Is(err, reroute.ErrWithdrawn) {
+				continue
+			}
+			if !resp.IsOutage(err) || wake.Sleep(p.session.ctx, outagePause) != nil {
+				return err
+			}
+		}
 		return engine.ErrClientLeft
-	case resp.IsOutage(err) && time.Since(start) >= p.server.options.RequestTimeout/2: // Some requests fail without waiting.
-		p.in.timeOut()
-		p.server.health.record(start, errUnresponsive) // The probe may have begun to wait later.
-	}
-	return err
+	})
 }
 
 // executeBlocking executes a blocking command outside a transaction. It calls markBlocked if the command has to wait.
@@ -213,8 +213,10 @@ func (p *pipeline) repeatUntilServed(program *engine.Program, start time.Time, m
 	}
 
 	for program.IsBlocked() && !p.session.closing {
-		ctx, cancel := context.WithTimeout(waiting, disconnectCheckInterval)
+		ctx, cancel := context.WithCancel(waiting)
+		stop := p.in.onDeparture(cancel)
 		isReady := waiter.Wait(ctx)
+		stop()
 		cancel()
 
 		switch {

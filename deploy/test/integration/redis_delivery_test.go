@@ -69,13 +69,13 @@ func (o popOutage) run(t *testing.T, c *cluster) {
 		c.powerOff(standby)
 	}
 
-	// Other commands do not wait for the pop's outcome.
+	// Other commands wait too.
 	var others sync.WaitGroup
-	for _, command := range [][]string{{"GET", "k"}, {"HSET", "hash", "f", "v"}, {"RPUSH", "queue", "late"}} {
-		others.Go(func() { require.Regexp(t, "^-UNAVAILABLE ", distant.redis().do(command...)) })
+	defer others.Wait()
+	for command, want := range map[string]string{"GET k": "nil", "HSET hash f v": "1", "INCR count": "1"} {
+		others.Go(func() { require.Equal(t, want, distant.redis().do(strings.Fields(command)...)) })
 	}
-	others.Wait()
-	require.Greater(t, time.Until(end), 3*time.Second)
+	time.Sleep(11 * time.Second)
 
 	if o.leaves {
 		for _, worker := range workers {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/reroute"
 )
 
@@ -23,10 +24,11 @@ func (c redisClient) doImmediately(t *testing.T, args ...string) string {
 	return reply
 }
 
-func TestRedisPing_FailsWhenReadsDo(t *testing.T) {
+func TestRedisPing_WaitsOrFailsAsReadsDo(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		proxies := c.startProxies(nearProxy, nearProxy)
+		login := c.loginFile("shop", "")
+		proxies := []localProxy{c.startProxy(login, protocol.DefaultMapName), c.startProxyOn("web2", login, protocol.DefaultMapName)}
 		idle, busy := proxies[0].redis(), proxies[1].redis()
 		require.Equal(t, "OK", busy.do("SET", "a", "1"))
 		requirePongsFor := func(d time.Duration) {
@@ -42,11 +44,11 @@ func TestRedisPing_FailsWhenReadsDo(t *testing.T) {
 		c.crash(standby)
 		busy.send([]string{"GET", "a"})
 		requirePongsFor(reroute.DefaultRequestTimeout - 100*time.Millisecond)
-		require.Contains(t, busy.read(), "-UNAVAILABLE")
-		require.Contains(t, busy.doImmediately(t, "PING"), "-UNAVAILABLE")
 
-		time.Sleep(time.Second)
-		require.Contains(t, idle.doImmediately(t, "PING"), "-UNAVAILABLE")
+		time.Sleep(1200 * time.Millisecond)
+		require.Contains(t, string(proxies[0].request(http.MethodGet, "/metrics", "").body), "requests_failed_total 1\n")
+		pong := make(chan string, 1)
+		go func() { pong <- proxies[0].redis().do("PING") }()
 
 		// INFO still works, without the figures that it no longer knows.
 		time.Sleep(5 * time.Second)
@@ -54,16 +56,20 @@ func TestRedisPing_FailsWhenReadsDo(t *testing.T) {
 		require.Contains(t, info, "role:master")
 		require.NotRegexp(t, "db0|used_memory", info)
 
+		require.Empty(t, pong)
 		c.revive(primary)
 		c.start(standby)
 		c.waitInSync(primary, standby)
 		require.Equal(t, "1", idle.do("GET", "a"))
+		require.Equal(t, "1", busy.read())
+		require.Equal(t, "PONG", <-pong)
 		time.Sleep(10 * time.Millisecond)
 		require.Equal(t, "PONG", idle.do("PING"))
 
 		c.mustAdmin(http.MethodDelete, "/v1/users/shop", "")
 		time.Sleep(reroute.DefaultRequestTimeout + time.Second)
 		require.Contains(t, idle.doImmediately(t, "PING"), "login")
+		require.Contains(t, idle.do("RPUSH", "q", "a"), "login")
 	})
 }
 

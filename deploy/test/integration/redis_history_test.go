@@ -184,8 +184,7 @@ func redisSeeds() uint64 {
 	return testsize.Choose[uint64](1, 4)
 }
 
-// Clients of two proxies share three keys. No single fault fails a command, and a long outage leaves the outcome of some
-// unknown.
+// Clients of two proxies share three keys. Neither a single fault nor a long outage fails a command.
 func TestRedis_IsLinearizableUnderFaults(t *testing.T) {
 	t.Parallel()
 	for seed := range redisSeeds() {
@@ -209,10 +208,6 @@ func TestRedis_IsLinearizableUnderFaults(t *testing.T) {
 				for range testsize.Choose(3, 8) {
 					injectRedisFault(c, proxies, random)
 				}
-				h.mu.Lock()
-				failures := h.failures
-				h.mu.Unlock()
-				require.Empty(t, failures)
 
 				time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second + time.Millisecond)))
 				c.powerOff("app1")
@@ -224,7 +219,7 @@ func TestRedis_IsLinearizableUnderFaults(t *testing.T) {
 				time.Sleep(time.Second)
 			})
 
-			require.NotEmpty(t, h.failures)
+			require.Empty(t, h.failures)
 			require.Greater(t, len(h.operations), 300)
 			h.requireLinearizable(t)
 		})

@@ -252,13 +252,41 @@ func TestRedis_MetricsCountCommands(t *testing.T) {
 		reads := slices.Repeat([][]string{{"GET", "k"}}, 5)
 		p.redis().pipeline(reads...)
 
-		c.crash("app1")
-		c.crash("app2")
+		c.mustAdmin(http.MethodDelete, "/v1/users/shop", "")
+		time.Sleep(100 * time.Millisecond) // The next probe would count too.
 		p.redis().pipeline(reads...)
 
 		metrics := string(p.request(http.MethodGet, "/metrics", "").body)
 		require.Contains(t, metrics, "understudy_proxy_request_duration_seconds_count 10\n")
 		require.Contains(t, metrics, "understudy_proxy_requests_failed_total 5\n")
 		require.Contains(t, metrics, `understudy_proxy_redis_rejections_total{code="UNAVAILABLE",command="get"} 5`)
+	})
+}
+
+// Both nodes lose power while writes of every kind are in flight, for longer than the cluster remembers a write otherwise.
+func TestRedis_AppliesWritesOnceThroughLongOutage(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.setLANLatency()
+		p := c.startProxies(farProxy)[0]
+		loads := map[string]*redisLoad{"simple": newRedisLoad(t), "script": newRedisLoad(t)}
+		for range 4 {
+			loads["simple"].add(p.redis(), []string{"INCR", "simple"})
+			loads["script"].add(p.redis(), limiterCommand("script"))
+		}
+
+		c.powerOff("app1")
+		c.powerOff("app2")
+		time.Sleep(testsize.Choose(15*time.Second, 11*time.Minute))
+		for _, load := range loads {
+			load.cancel()
+		}
+		c.start("app1")
+		c.start("app2")
+
+		for key, load := range loads {
+			load.stop()
+			require.Equal(t, strconv.Itoa(len(load.replies)), p.redis().do("GET", key))
+		}
 	})
 }

@@ -11,8 +11,8 @@ COUNT = 20_000  # of sessions, carts and jobs each
 BATCHES = [range(first, first + 500) for first in range(0, COUNT, 500)]
 
 # Without retries, any error ends the program.
-store = redis.from_url(os.environ["REDIS_URL"], socket_timeout=150, decode_responses=True)
-queue = redis.from_url(os.environ["REDIS_URL"], db=1, socket_timeout=150, decode_responses=True)
+store = redis.from_url(os.environ["REDIS_URL"], decode_responses=True)
+queue = redis.from_url(os.environ["REDIS_URL"], db=1, decode_responses=True)
 
 
 def session(i):

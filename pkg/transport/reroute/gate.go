@@ -26,6 +26,9 @@ type gateKey struct{}
 
 // WithGate returns a context whose requests consult gate. If that returns false, the request fails with [ErrWithdrawn],
 // or returns the result of an earlier attempt that was applied.
+//
+// The request timeout ends a gated request only between attempts, and only while it cannot have been applied. A gated
+// write thus fails with outcome_unknown only if ctx is done, or if the outcome can no longer be learned.
 func WithGate(ctx context.Context, gate Gate) context.Context {
 	return context.WithValue(ctx, gateKey{}, gate)
 }
@@ -70,7 +73,7 @@ func (r *request) noteStall() {
 // fetches its cached response.
 func (r *request) withdraw(ctx context.Context) error {
 	const anyKey = "-"
-	ctx = WithGate(ctx, nil)
+	ctx = WithGate(ctx, func(time.Time) bool { return true })
 
 	write := r.txn
 	r.txn = &kv.Txn{

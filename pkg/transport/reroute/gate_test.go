@@ -53,7 +53,8 @@ func TestGate_FencesDelayedAttempt(t *testing.T) {
 
 func TestGate_LeavesOutcomeUnknownWithoutResponse(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
-		ctx := f.gateUntilOutage()
+		ctx, cancel := context.WithTimeout(f.gateUntilOutage(), time.Minute)
+		defer cancel()
 		f.setBehavior("a", sequence(losesResponse, hangs))
 
 		_, err := put(ctx, f, kv.ID{}, "v")
@@ -96,4 +97,15 @@ func (f *fixture) gateUntilOutage() context.Context {
 	_, err := put(ctx, f, kv.ID{}, "first")
 	require.NoError(f.t, err)
 	return ctx
+}
+
+func TestGate_LearnsOutcomeAfterRequestTimeout(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		ctx := f.gateUntilOutage()
+		f.setBehavior("a", sequence(losesResponse, respondsAfter(3*DefaultRequestTimeout)))
+
+		_, err := put(ctx, f, kv.ID{}, "v")
+		require.NoError(t, err)
+		require.Equal(t, 1, f.store.count("v"))
+	})
 }
