@@ -18,50 +18,39 @@ import (
 // Each subgroup is a nested transaction with its own conditions, so a conflict on one key does not repeat the work on
 // others. A batch that only reads is validated with its subgroup too, because it may have seen an uncommitted write.
 type subgroup struct {
-	batches   []*batch
-	changes   []*collection.Change
-	hasClaims bool // its transaction reserves keys if it has a conflict
+	batches []*batch
+	changes []*collection.Change
+	txn     *kv.Txn // reserves keys if it has a conflict
+	isValid bool    // it has committed
 }
 
 // commit sends the subgroups, and the claims of the blocked batches, in one transaction. It finishes the batches that
 // succeed or fail permanently, and returns the transaction's error.
 func (g *group) commit() error {
-	t := &kv.Txn{Map: g.mapID}
+	// A reservation must outlast this commit and the next group, and perhaps those of the proxies ahead of it.
+	g.reservations.ttl = min(max(reservationTTL, 4*time.Since(g.started), 4*g.roundTime), maxReservationTTL)
+
 	var pending []*subgroup
 	for _, s := range g.formSubgroups() {
-		switch nested, err := g.transactionOf(s); {
-		case errors.Is(err, reroute.ErrWithdrawn):
-			return err
+		switch err := g.prepare(s); {
 		case err != nil:
 			g.handleFailure(s, err)
 			return err
-		case len(nested.Then) == 0 && s.usesOnlySnapshot():
+		case len(s.txn.Then) == 0 && s.usesOnlySnapshot() && g.lane != wideLane:
 			g.succeed(s, 0)
 		default:
 			pending = append(pending, s)
-			t.Then = append(t.Then, nestedOp(nested))
 		}
 	}
-	t.Then = g.appendHeadroom(t.Then)
-	for _, b := range g.blocked {
-		t.Then = g.reservations.appendClaims(t.Then, b)
-	}
 
-	var res *kv.TxnResult
-	var err error
-	if len(t.Then) > 0 {
-		res, err = g.engine.txn(g.ctx, t)
-	}
-	if errors.Is(err, reroute.ErrWithdrawn) {
-		return err
-	}
-
+	replicas, err := g.send(pending)
 	if problem.CodeOf(err) == problem.OutcomeUnknown {
 		g.engine.options.Log.Error().Err(err).Msg("failed to learn the outcome of Redis writes")
 	}
-	for i, s := range pending {
-		if err == nil && res.Op(i).Txn.Succeeded {
-			g.succeed(s, res.Replicas)
+
+	for _, s := range pending {
+		if s.isValid {
+			g.succeed(s, replicas)
 		} else {
 			g.handleFailure(s, err)
 		}
@@ -71,9 +60,56 @@ func (g *group) commit() error {
 		if resp.IsRejection(err) && len(pending) == 0 {
 			b.cannotClaim = true
 		}
-		g.setBack(b)
+		b.setBack()
 	}
 	return err
+}
+
+// send sends the group's transaction, if it needs one, and sets isValid of the subgroups that it has applied.
+func (g *group) send(pending []*subgroup) (replicas int, err error) {
+	var claims []kv.Op
+	for _, b := range g.blocked {
+		claims = g.reservations.appendClaims(claims, b)
+	}
+
+	// After a failover, the response to a huge transaction tells only whether its own conditions held. Such a commit has
+	// a single subgroup, which is therefore not nested.
+	t := &kv.Txn{Map: g.mapID}
+	if len(pending) == 1 {
+		only := pending[0].txn
+		t.If, t.Then, t.Else = only.If, only.Then, append(only.Else, claims...)
+	} else {
+		for _, s := range pending {
+			t.Then = append(t.Then, nestedOp(s.txn))
+		}
+	}
+	t.Then = append(g.appendHeadroom(t.Then), claims...)
+
+	switch {
+	case len(pending) == 0 && (len(t.Then) == 0 || g.lock != nil):
+		return 0, nil
+	case g.lock != nil:
+		t.If = append(t.If, g.lock.isHeld())
+		t.Then = append(t.Then, releaseLockOp())
+	case len(pending) > 0 && t.Writes():
+		t.If = append(t.If, notLocked)
+	}
+
+	g.hasCommitted = true
+	res, err := g.engine.send(g.ctx, t)
+	switch {
+	case err != nil || !res.Succeeded:
+		return 0, err
+	case res.Truncated && len(pending) > 1:
+		return 0, errRepliesLost
+	case g.lock != nil:
+		g.lock.isReleased = true
+	}
+
+	for i, s := range pending {
+		s.isValid = len(pending) == 1 || res.Op(i).Txn.Succeeded
+	}
+	return res.Replicas, nil
 }
 
 // formSubgroups divides the executed batches into the connected components of "uses the same modified key".
@@ -106,19 +142,18 @@ func (s *subgroup) absorb(other *subgroup) {
 	other.batches = nil
 }
 
-// usesOnlySnapshot reports whether all of s's items come from the group's first read. That read began after the batches had
-// arrived, so if s writes nothing, it takes effect there and needs no commit.
+// usesOnlySnapshot reports whether all of s's items are as in the group's first read. That read began after the batches
+// had arrived, so if s writes nothing, it takes effect there and needs no commit.
 func (s *subgroup) usesOnlySnapshot() bool {
-	for _, b := range s.batches {
-		if slices.ContainsFunc(b.accesses, func(access itemAccess) bool { return access.item.stored.isLate }) {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(s.batches, (*batch).hasLateItems)
 }
 
-// transactionOf returns the transaction that validates and applies a subgroup. It fails if pages cannot be staged.
-func (g *group) transactionOf(s *subgroup) (*kv.Txn, error) {
+func (b *batch) hasLateItems() bool {
+	return slices.ContainsFunc(b.accesses, func(access itemAccess) bool { return access.item.stored.isLate })
+}
+
+// prepare builds the transaction that validates and applies a subgroup. It fails if pages cannot be staged.
+func (g *group) prepare(s *subgroup) error {
 	// Subscribers get messages in the order of the operations.
 	slices.SortFunc(s.batches, func(x, y *batch) int { return x.index - y.index })
 
@@ -133,34 +168,43 @@ func (g *group) transactionOf(s *subgroup) (*kv.Txn, error) {
 			included[it] = true
 
 			if err := g.addItem(t, s, it); err != nil {
-				return nil, err
+				return err
 			}
 		}
+	}
+
+	if g.lane == wideLane {
+		g.addIndex(t)
 	}
 
 	// Only writers reserve keys, because a read-only login could not.
 	writes := len(t.Then) > 0
 	for _, b := range s.batches {
-		b.noteDuration(time.Since(g.started))
 		t.Then = g.reservations.appendReleases(t.Then, b)
-		if writes {
+		if writes && g.lock == nil {
 			t.Else = g.reservations.appendClaims(t.Else, b)
-			t.Else = g.reservations.appendMapClaim(t.Else, b)
 		}
 	}
-	s.hasClaims = len(t.Else) > 0
-	return t, nil
+	s.txn = t
+	return nil
 }
 
 // addItem adds an item's conditions and writes to the transaction of s.
 func (g *group) addItem(t *kv.Txn, s *subgroup, it *Item) error {
+	if g.lane == wideLane && it.mayExpireDuringRun() {
+		g.addExpiringItem(t, it)
+		return nil
+	}
+
 	t.If = it.appendUnchanged(t.If)
 	if it.writes == 0 {
 		return nil
 	}
 
 	value, change := it.encode(g.engine.options.Geometry)
-	t.If = append(t.If, notReserved(it.Key, it.ticket))
+	if g.lock == nil {
+		t.If = append(t.If, notReserved(it.Key, it.ticket))
+	}
 	t.Then = it.appendWrite(t.Then, value)
 	if change == nil {
 		return nil
@@ -176,7 +220,7 @@ func (g *group) succeed(s *subgroup, replicas int) {
 	}
 
 	for _, b := range s.batches {
-		if len(b.writeSet) > 0 {
+		if len(b.writeSet) > 0 || g.lane == wideLane {
 			b.replicas = replicas
 		}
 		b.finish(b.executed, nil)
@@ -188,8 +232,12 @@ func (g *group) handleFailure(s *subgroup, err error) {
 	for _, b := range s.batches {
 		switch {
 		case err == nil:
-			g.setBack(b)
-		case resp.IsRejection(err) && b.alone && s.hasClaims: // On a full map, the program may fit although its claims do not.
+			b.hadConflict = true
+			b.isReader = len(b.writeSet) == 0 && b.hasLateItems()
+			b.setBack()
+		case errors.Is(err, reroute.ErrWithdrawn):
+		case resp.IsRejection(err) && b.alone && s.txn != nil && len(s.txn.Else) > 0:
+			// On a full map, the program may fit although its claims do not.
 			b.cannotClaim = true
 		case problem.CodeOf(err) == problem.OutOfMemory && b.alone && g.handleFullMap(b):
 		case resp.IsRejection(err):
@@ -197,20 +245,5 @@ func (g *group) handleFailure(s *subgroup, err error) {
 		default:
 			b.finish(0, err)
 		}
-	}
-}
-
-// setBack records that a batch must be tried again, or fails it if that has gone on for too long.
-func (g *group) setBack(b *batch) {
-	if b.firstSetback.IsZero() {
-		b.firstSetback = time.Now()
-		return
-	}
-
-	switch elapsed := time.Since(b.firstSetback); {
-	case elapsed >= maxContentionTime:
-		b.finish(0, errContended)
-	case elapsed >= maxContentionTime/10: // The conflicts may be those of another program in its subgroup.
-		b.isolate()
 	}
 }

@@ -1,14 +1,11 @@
 package engine
 
 import (
-	"errors"
 	"slices"
 	"time"
 
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/sys/wake"
 )
 
 const (
@@ -16,11 +13,7 @@ const (
 	maxGroupKeys = 1024
 	// retryDelay is the pause after a group in which no batch finished.
 	retryDelay = time.Millisecond
-	// maxContentionTime is how long a program retries conflicts.
-	maxContentionTime = 10 * time.Second
 )
-
-var errContended = resp.Failuref(resp.CodeLimit, "other clients kept changing the keys: nothing was applied")
 
 // committer executes the batches of one map, whatever their keys. Its goroutine runs the waiting ones as a [group], and
 // exits when there are none. This is group commit: while one group waits for the disk, the next one accumulates. A
@@ -30,6 +23,10 @@ type committer struct {
 	engine   *Engine
 	mapID    kv.MapID
 	arrivals []*batch // guarded by engine.mu
+	arrived  wake.Notifier
+
+	// roundTimes are the durations of the last two ordinary groups that sent a commit.
+	roundTimes [2]time.Duration
 }
 
 // execute hands b to the committer of a map, and waits until it is done.
@@ -61,38 +58,50 @@ func (e *Engine) submit(id kv.MapID, b *batch) *committer {
 	defer e.mu.Unlock()
 	c := e.committers[id]
 	if c == nil {
-		c = &committer{engine: e, mapID: id}
+		c = &committer{engine: e, mapID: id, arrived: wake.NewNotifier()}
 		e.committers[id] = c
 		e.running.Go(c.run)
 	}
 	c.arrivals = append(c.arrivals, b)
+	c.arrived.Notify()
 	return c
 }
 
 func (c *committer) run() {
 	var batches []*batch
 	for {
-		batches = c.addArrivals(batches)
+		batches = c.addArrivals(batches, true)
 		if len(batches) == 0 {
 			return
 		}
 
 		before := len(batches)
-		batches = c.executeGroup(deferBulk(batches))
-		if len(batches) == before {
+		var isLocked bool
+		batches, isLocked = c.executeGroup(deferBulk(batches))
+		batches = dropFinished(batches)
+
+		switch {
+		case len(batches) < before:
+		case isLocked:
+			select {
+			case <-c.arrived:
+			case <-time.After(lockPollInterval):
+			}
+		default:
 			time.Sleep(retryDelay)
 		}
 	}
 }
 
-// addArrivals appends the new batches to batches. If there are none at all, it removes the committer from the engine.
-func (c *committer) addArrivals(batches []*batch) []*batch {
+// addArrivals appends the new batches to batches. If there are none at all and mayExit is true, it removes the
+// committer from the engine.
+func (c *committer) addArrivals(batches []*batch, mayExit bool) []*batch {
 	c.engine.mu.Lock()
 	defer c.engine.mu.Unlock()
 
 	batches = append(batches, c.arrivals...)
 	c.arrivals = nil
-	if len(batches) == 0 {
+	if mayExit && len(batches) == 0 {
 		delete(c.engine.committers, c.mapID)
 	}
 	return batches
@@ -112,78 +121,87 @@ func deferBulk(batches []*batch) []*batch {
 	return append(kept, deferred...)
 }
 
-// executeGroup executes some of the first batches, and returns the unfinished ones in the order for the next group.
-func (c *committer) executeGroup(batches []*batch) []*batch {
+// executeGroup executes some of the first batches, and returns all of them in the order for the next group. isLocked
+// reports that they are waiting for the write lock.
+func (c *committer) executeGroup(batches []*batch) (_ []*batch, isLocked bool) {
+	mayLock := c.engine.mayLock() || c.engine.aborted.Err() != nil // After an abort, the attempt fails the batch.
+	chosen, others, reads := chooseBatches(batches, mayLock)
+	if len(chosen) == 0 {
+		return others, true
+	}
+
 	// The first batch's caller is charged for the group, but may get its reply and disconnect before the commit.
-	ctx, cancel := c.engine.detach(batches[0].ctx)
+	ctx, cancel := c.engine.detach(chosen[0].ctx)
 	defer cancel()
-
-	chosen, reads := chooseBatches(batches)
 	g := newGroup(ctx, c.engine, c.mapID, chosen)
+	g.roundTime = slices.Min(c.roundTimes[:]) // One slow group, as in a failover, predicts nothing.
 
-	tried := len(chosen)
-	err := g.loadSnapshot(reads)
-	if err == nil {
-		tried = g.execute()
-		err = g.err
+	run := g.run
+	if mayLock && slices.ContainsFunc(chosen, (*batch).wantsLock) {
+		run = g.runLocked
 	}
-	if err == nil {
-		err = g.commit()
-	} else {
-		handleReadError(chosen, err)
-	}
-
-	if !resp.IsOutage(err) {
-		g.discardStaged()
+	start := time.Now()
+	tried := run(reads)
+	if g.hasCommitted && g.lock == nil {
+		c.roundTimes = [2]time.Duration{c.roundTimes[1], time.Since(start)}
 	}
 
-	for _, b := range batches {
+	// Batches that were not tried go first, so that a batch that keeps failing cannot starve them.
+	if g.lane != ordinaryLane {
+		others = c.addArrivals(others, false)
+	}
+	return slices.Concat(chosen[tried:], others, chosen[:tried]), g.reservations.isLocked()
+}
+
+// dropFinished removes the batches that are done, or whose clients have left.
+func dropFinished(batches []*batch) []*batch {
+	return slices.DeleteFunc(batches, func(b *batch) bool {
 		b.accesses, b.subgroup = nil, nil // They would keep the whole group in memory.
 		if !b.isDone && !b.client.IsWanted(time.Time{}) {
 			b.finish(0, ErrClientLeft)
 		}
-	}
-
-	// Batches that were not tried go first, so that a batch that keeps failing cannot starve them.
-	remaining := slices.Concat(batches[tried:], batches[:tried])
-	return slices.DeleteFunc(remaining, func(b *batch) bool { return b.isDone })
+		return b.isDone
+	})
 }
 
-// chooseBatches returns a prefix of batches, and the reads that they are expected to need.
-func chooseBatches(batches []*batch) (chosen []*batch, reads []keyRead) {
+// chooseBatches returns the first batch that can run and those that may join it, and the reads that they are expected to
+// need.
+func chooseBatches(batches []*batch, mayLock bool) (chosen, others []*batch, reads []keyRead) {
 	for _, b := range batches {
-		if len(chosen) > 0 && (b.alone || chosen[0].alone || len(reads) >= maxGroupKeys) {
+		mayJoin := mayLock || b.lane() != wideLane
+		if len(chosen) > 0 {
+			mayJoin = b.lane() == chosen[0].lane() && !b.alone && !chosen[0].alone && len(reads) < maxGroupKeys
+		}
+
+		if mayJoin {
+			reads = b.choosePrograms(reads)
+			chosen = append(chosen, b)
+		} else {
+			others = append(others, b)
+		}
+	}
+	return chosen, others, reads
+}
+
+// choosePrograms decides how many programs may run in the next group, and appends their reads.
+func (b *batch) choosePrograms(reads []keyRead) []keyRead {
+	if b.programs[0].isWide {
+		b.alone = true
+		b.noteAccesses(nil)
+	}
+
+	b.chosen = 0
+	for _, p := range b.programs {
+		if b.chosen > 0 && (b.alone || p.isWide || len(reads) >= maxGroupKeys) {
 			break
 		}
-
-		b.chosen = 0
-		for _, p := range b.programs {
-			reads = p.appendReads(reads, b.lazily)
-			b.chosen++
-			if b.alone || len(reads) >= maxGroupKeys {
-				break
-			}
-		}
-		reads = b.appendReadSet(reads)
-		if b.needsSizes {
-			reads = appendReads(reads, b.writeSet, false)
-		}
-		chosen = append(chosen, b)
+		reads = p.appendReads(reads, b.lazily)
+		b.chosen++
 	}
-	return chosen, reads
-}
 
-// handleReadError handles the failure of a group's read.
-func handleReadError(batches []*batch, err error) {
-	for _, b := range batches {
-		switch {
-		case b.isDone || errors.Is(err, reroute.ErrWithdrawn):
-		case problem.CodeOf(err) == problem.TooLarge && b.alone && !b.lazily:
-			b.lazily = true
-		case resp.IsRejection(err):
-			b.handleRejection(err)
-		default:
-			b.finish(0, err)
-		}
+	reads = b.appendReadSet(reads)
+	if b.needsSizes {
+		reads = appendReads(reads, b.writeSet, false)
 	}
+	return reads
 }

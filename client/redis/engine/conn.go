@@ -57,6 +57,8 @@ func (c *Conn) Execute(ctx context.Context, programs []*Program, isBulk bool) (f
 		return 0, err
 	}
 
+	c.engine.ensureHeadroom(ctx, id)
+
 	applied, err := c.executeNatively(ctx, id, programs)
 	switch {
 	case applied:

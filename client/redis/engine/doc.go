@@ -56,12 +56,14 @@
 //   - An outage delays a program, but does not fail it. A commit that was sent waits until its outcome is known, and
 //     its programs run again if it was not applied.
 //   - A popped element is either delivered or put back, never both.
-//   - Safety depends only on validation. Reservations and watches merely decide when a program runs.
+//   - Safety depends only on validation. Reservations and watches merely decide when a program runs, and every commit
+//     validates the state of the write lock.
 //
 // # Other paths
 //
 // A command such as GET, SET or INCR has a native form, which is a transaction that needs no prior read and cannot
 // conflict. Such commands bypass the committer (native.go, merge.go), as do FLUSHDB and a lone SCAN (keyspace.go).
+// A program that uses thousands of keys runs under a lock on all Redis writes instead (wide.go, lock.go).
 // messages.go stores the messages of pub/sub, sweeper.go deletes unused pages, and headroom.go lets workers drain a
 // full map.
 //

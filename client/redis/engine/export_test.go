@@ -8,6 +8,10 @@ import (
 // The tests that use package redistest are external, because it imports this package.
 
 const (
+	MaxUndeclaredKeys  = maxUndeclaredKeys
+	LockTTL            = lockTTL
+	MaxLockTime        = maxLockTime
+	LockPenalty        = lockPenalty
 	WatchLingerTime    = watchLingerTime
 	MaxWatchedKeys     = maxWatchedKeys
 	MaxDeliveryTime    = maxDeliveryTime
@@ -26,6 +30,9 @@ const (
 )
 
 var (
+	LockKey            = lockKey
+	ErrLockTimeout     = errLockTimeout
+	ErrCommitTooLarge  = errCommitTooLarge
 	ErrTooManyWatches  = errTooManyWatches
 	ErrProgramTooLarge = errProgramTooLarge
 	ErrTooManyReads    = errTooManyReads

@@ -317,7 +317,7 @@ func TestReservation_LetsWideTransactionCommit(t *testing.T) {
 func TestReservation_DoesNotFailProgramOnFullMap(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept = func(_ context.Context, t *kv.Txn) error {
-			if t.Writes() && len(t.Then[0].Txn.Else) > 0 {
+			if t.Writes() && len(t.Else) > 0 {
 				return problem.Errorf(problem.OutOfMemory, "map is full")
 			}
 			if f.Commits.Load() < 5 {

@@ -80,9 +80,13 @@ func (x *execution) reconcile(l Listing, page KeyPage) (names []string) {
 	for _, name := range page.Names {
 		key := prefix + name
 		listed[key] = true
-		if items[key] == nil {
-			items[key] = newItem(key, storedKey{observation: observation{exists: true, isPartial: true}, isLate: true})
+		switch {
+		case items[key] != nil:
+		case !x.group.isPinned():
+			x.group.addUndeclared(key, storedKey{observation: observation{exists: true, isPartial: true}, isLate: true}, 0)
 			x.charge(kv.EntryCost + len(key))
+		case !x.program.isWide || !x.group.index.isDeleted(key):
+			names = append(names, name)
 		}
 	}
 

@@ -17,7 +17,9 @@ type Program struct {
 	// watched is shared with the connection. A transaction is aborted if one of these keys has changed, and any other
 	// program marks those that were created.
 	watched   WatchSet
-	hasFailed bool // the reply is final, and the program has no effect
+	hasFailed bool  // the reply is final, and the program has no effect
+	isWide    bool  // it runs under the write lock; see wide.go
+	wideErr   error // why it could not, if so
 	delivery
 }
 
@@ -41,10 +43,16 @@ func NewTransaction(calls []Call, watched WatchSet) *Program {
 
 // Fail makes err the final reply of p, unless it has failed before.
 func (p *Program) Fail(err error) {
-	if !p.hasFailed {
-		p.Reply = resp.ReplyForError(err)
-		p.hasFailed = true
+	if p.hasFailed {
+		return
 	}
+
+	failure := resp.ReplyForError(err)
+	if p.wideErr != nil && failure.Code == resp.CodeLimit { // The limits of an ordinary run are not the real ones.
+		failure = resp.ReplyForError(p.wideErr)
+	}
+	p.Reply = failure
+	p.hasFailed = true
 }
 
 // appendReads appends the reads of the keys that the program has declared. If lazily is true, scripts get the values only
@@ -56,6 +64,9 @@ func (p *Program) appendReads(reads []keyRead, lazily bool) []keyRead {
 
 	if p.isTransaction {
 		reads = appendReads(reads, slices.Collect(maps.Keys(p.watched)), false)
+	}
+	if p.isWide && p.hasManyKeys() { // It reads them by their prefixes.
+		return reads
 	}
 	for _, c := range p.Calls {
 		reads = appendReads(reads, c.keys, c.existenceOnly() || (lazily && c.Command.IsScript))

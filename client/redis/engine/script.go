@@ -23,15 +23,7 @@ func (c *Call) Invoke(cmd *Command, args []string, db Database) resp.Reply {
 	if rejection != nil {
 		return rejection
 	}
-
-	x := c.execution
-	if reads := x.group.missingReads(&inner); len(reads) > 0 {
-		x.loadUndeclared(reads)
-	}
-	if x.err != nil {
-		return nil
-	}
-	return x.runCommand(&inner)
+	return c.execution.runCommand(&inner)
 }
 
 // Abort undoes the whole program and fails it with err, unless err is nil or the program was aborted before.

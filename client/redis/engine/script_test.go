@@ -23,7 +23,6 @@ func TestScript_FailsAloneAtLimit(t *testing.T) {
 	}{
 		"time":       {"while true do pcall(function() while true do end end) end", engine.ErrScriptTimeout},
 		"reply":      {"local t = {} for i = 1, 20 do t = {t, t} end return t", engine.ErrProgramTooLarge},
-		"reads":      {"for i = 0, 10000 do pcall(redis.call, 'get', 'k' .. i) end", engine.ErrTooManyReads},
 		"slow reply": {"local e, t = {err = string.char(10):rep(1e6)}, {}; for i = 1, 1e4 do t[i] = e end; return t", engine.ErrScriptTimeout},
 		"pattern":    {"redis.call('keys', ('a'):rep(2049))", engine.CheckPattern(strings.Repeat("a", 2049))},
 		"memory":     {"pcall(string.rep, 'a', 1e9)", errors.New("LIMIT the script needs over an eighth of the proxy's --memory: nothing was applied")},
@@ -86,7 +85,33 @@ func TestListing_LetsScriptDeleteMatches(t *testing.T) {
 
 		c := f.Connect()
 		require.Equal(f.T, "5000", c.Call("EVAL", script, "0"))
-		require.EqualValues(f.T, 1, f.Reads.Load())
+		require.EqualValues(f.T, 2, f.Reads.Load(), "one snapshot before the script turns out to be wide, and one after")
 		require.Equal(f.T, "45000", c.Do("DBSIZE"))
+	})
+}
+
+func TestScript_LimitsReadsUnlessItWrites(t *testing.T) {
+	const reader = `EVAL "for i = 1, ARGV[1] do pcall(redis.call, 'get', 'k' .. i) end" 0 `
+	redistest.Run(t, func(f *redistest.Fixture) {
+		require.Equal(f.T, "nil", f.Connect().Do(reader+"10000"))
+		require.Equal(f.T, "1; -"+engine.ErrTooManyReads.Error()+"; 2", f.Connect().Do("INCR a", reader+"10001", "INCR a"))
+	})
+}
+
+// Before each request of the script, the latest job is replaced by a new one.
+func TestScript_ThatOnlyReadsCannotStarve(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		id := 0
+		f.Intercept = func(context.Context, *kv.Txn) error {
+			id++
+			f.Write(kv.Op{Kind: kv.OpDelete, Key: fmt.Sprint("job", id-1)},
+				engine.PutOp(fmt.Sprint("job", id), fmt.Sprint(id), 60_000), engine.PutOp("latest", fmt.Sprint(id), 0))
+			return nil
+		}
+		f.BeforeRange = func() { _ = f.Intercept(f.T.Context(), nil) }
+
+		const script = `local id = redis.call('get', KEYS[1]); return redis.call('get', 'job' .. id) == id`
+		require.Equal(f.T, "1", f.Connect().Call("EVAL", script, "1", "latest"))
+		require.Zero(f.T, f.Commits.Load())
 	})
 }

@@ -1,15 +1,19 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
 	"slices"
 	"strings"
+	"sync"
 
 	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/reroute"
 )
 
 // This file reads the keys of a [group].
@@ -63,7 +67,10 @@ type storedKey struct {
 	value     collection.Value
 	decodeErr error
 	ttl       int64 // milliseconds, or 0 for a permanent key
-	isLate    bool  // it was read after the group's snapshot
+	expires   bool  // if ttl is 0 nevertheless, it has not been read yet
+
+	isUndeclared bool // it was read while the programs ran
+	isLate       bool // it may differ from the group's snapshot, so even a reader must validate it
 }
 
 // parse returns the state that the result of [keyRead.op] describes.
@@ -80,6 +87,7 @@ func (r keyRead) parse(result kv.OpResult) storedKey {
 	}
 
 	if s.version.deadline != 0 {
+		s.expires = true
 		s.ttl = max(1, result.Expiry.Remaining().Milliseconds())
 	}
 	return s
@@ -96,6 +104,12 @@ func (s *storedKey) complete(full storedKey) {
 
 // loadSnapshot reads the keys and the reservations.
 func (g *group) loadSnapshot(reads []keyRead) error {
+	if g.isPinned() {
+		if err := g.deleteDueKeys(); err != nil {
+			return err
+		}
+	}
+
 	reads = distinctReads(reads)
 	res, err := g.read(reads, listReservationsOp(), readHeadroomOp())
 	if err != nil {
@@ -103,7 +117,9 @@ func (g *group) loadSnapshot(reads []keyRead) error {
 	}
 
 	for i, r := range reads {
-		g.items[r.key] = newItem(r.key, g.parse(r, res, i))
+		stored := r.parse(res.Op(i))
+		g.noteRoot(stored, res.Revision)
+		g.items[r.key] = newItem(r.key, stored)
 	}
 	g.reservations = newReservations(res.Revision, res.Op(len(reads)).Entries)
 	g.headroom = parseHeadroom(res.Op(len(reads) + 1))
@@ -111,14 +127,22 @@ func (g *group) loadSnapshot(reads []keyRead) error {
 	return nil
 }
 
-// parse returns the state of a key from the ith result.
-func (g *group) parse(r keyRead, res *kv.TxnResult, i int) storedKey {
-	stored := r.parse(res.Op(i))
+// noteRoot records the revision at which a key was read, if it has pages.
+func (g *group) noteRoot(stored storedKey, revision kv.Revision) {
 	if c := stored.value.Collection; c != nil && c.HasPages() {
 		g.sawRename = g.sawRename || g.rootRevisions[c.ID()] != 0
-		g.rootRevisions[c.ID()] = res.Revision
+		g.rootRevisions[c.ID()] = revision
 	}
-	return stored
+}
+
+// deleteDueKeys has the primary delete the keys whose deadline has passed, which it does for any range that is read. Reads
+// of a past revision would return them.
+func (g *group) deleteDueKeys() error {
+	page, err := g.engine.readKeys(g.ctx, kv.RangeRequest{Map: g.mapID, End: kv.NoEnd, Limit: 1}, false)
+	if err == nil {
+		page.Close()
+	}
+	return err
 }
 
 // distinctReads merges the reads of the same key, in place.
@@ -146,23 +170,126 @@ func (g *group) missingReads(c *Call) (reads []keyRead) {
 	return distinctReads(reads)
 }
 
-// loadMore performs the reads from [group.missingReads], and returns the size of the response.
+// loadMore performs the reads from [group.missingReads], and returns the size of the responses. It stops soon after
+// [Engine.maxProgramBytes].
 func (g *group) loadMore(reads []keyRead) (bytes int, err error) {
+	if g.isPinned() {
+		return g.loadPinned(reads)
+	}
+
 	res, err := g.read(reads)
 	if err != nil {
 		return 0, err
 	}
-
 	for i, r := range reads {
-		stored := g.parse(r, res, i)
+		stored := r.parse(res.Op(i))
 		stored.isLate = true
-		if it := g.items[r.key]; it != nil {
-			it.stored.complete(stored)
-		} else {
-			g.items[r.key] = newItem(r.key, stored)
-		}
+		g.addUndeclared(r.key, stored, res.Revision)
 	}
 	return res.Size(), nil
+}
+
+// isPinned reports whether the group reads undeclared keys at the revision of its snapshot. A reader then needs no
+// validation, so writers cannot starve it. Other groups read the latest state, which takes one request for all the keys
+// of a command, and is what a writer must have seen anyway.
+func (g *group) isPinned() bool { return g.lane == readerLane || g.lane == wideLane }
+
+// loadPinned is [group.loadMore] for a pinned group.
+func (g *group) loadPinned(reads []keyRead) (bytes int, err error) {
+	for chunk := range slices.Chunk(reads, maxPastReads) {
+		requests := make([]kv.RangeRequest, len(chunk))
+		for i, r := range chunk {
+			requests[i] = kv.RangeRequest{Map: g.mapID, Key: r.key, At: g.revision, KeysOnly: r.existenceOnly}
+		}
+		entries, err := g.readPast(requests)
+		if err != nil {
+			return bytes, err
+		}
+
+		for i, r := range chunk {
+			var stored storedKey
+			if e := entries[i]; e != nil {
+				stored = parsePinned(r, e.Value, e.Mod, e.Lease == kv.DeadlineLease)
+				bytes += e.Size()
+			}
+			g.addUndeclared(r.key, stored, g.revision)
+		}
+		if bytes > g.engine.maxProgramBytes() {
+			break
+		}
+	}
+	return bytes, nil
+}
+
+// parsePinned returns the state of a key that exists at the snapshot's revision.
+func parsePinned(r keyRead, value string, revision kv.Revision, expires bool) storedKey {
+	stored := storedKey{observation: observation{exists: true, isPartial: r.existenceOnly}}
+	if !r.existenceOnly {
+		stored.version.revision = revision
+		stored.value, stored.decodeErr = collection.Decode(r.key, value)
+		stored.expires = expires
+	}
+	return stored
+}
+
+// readTTL adds the deadline to a key from [parsePinned]. The history has none, because a touch has no revision.
+func (x *execution) readTTL(it *Item) {
+	it.stored.ttl = 1 // in case it has expired since the snapshot
+	it.stored.isLate = true
+
+	x.readLate(func() error {
+		r := keyRead{key: it.Key}
+		res, err := x.group.read([]keyRead{r})
+		if err != nil {
+			return err
+		}
+
+		current := r.parse(res.Op(0))
+		it.stored.ttl = max(1, current.ttl)
+		it.stored.version.deadline = current.version.deadline
+		return nil
+	})
+}
+
+func (g *group) addUndeclared(key string, stored storedKey, revision kv.Revision) {
+	g.noteRoot(stored, revision)
+	if it := g.items[key]; it != nil {
+		it.stored.complete(stored)
+		return
+	}
+
+	stored.isUndeclared = true
+	g.items[key] = newItem(key, stored)
+}
+
+// readPast reads single keys at past revisions concurrently, which a transaction cannot do. A missing key gives nil.
+func (g *group) readPast(requests []kv.RangeRequest) ([]*kv.Entry, error) {
+	entries := make([]*kv.Entry, len(requests))
+	errs := make([]error, len(requests))
+
+	return entries, g.useCluster(func(ctx context.Context) error {
+		ctx = reroute.WithGate(ctx, nil) // The group's gate is not safe for concurrent use.
+
+		var readers sync.WaitGroup
+		for i := range requests {
+			readers.Go(func() { entries[i], errs[i] = g.engine.readEntry(ctx, &requests[i]) })
+		}
+		readers.Wait()
+		return cmp.Or(errs...)
+	})
+}
+
+func (e *Engine) readEntry(ctx context.Context, request *kv.RangeRequest) (*kv.Entry, error) {
+	res, err := e.options.Service.Range(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	defer res.Close()
+
+	if len(res.Entries) == 0 {
+		return nil, nil
+	}
+	return res.Entries[0], nil
 }
 
 // read is [Engine.read] on behalf of the group.
@@ -177,6 +304,9 @@ func (g *group) read(reads []keyRead, more ...kv.Op) (res *kv.TxnResult, err err
 // useCluster calls read with the group's context, and records an error that affects all of its programs.
 func (g *group) useCluster(read func(context.Context) error) error {
 	err := read(g.ctx)
+	if problem.CodeOf(err) == problem.Compacted {
+		return errStaleSnapshot
+	}
 	if _, isFailure := errors.AsType[resp.Failure](err); err != nil && !isFailure && !resp.IsRejection(err) {
 		g.err = err
 	}

@@ -51,11 +51,12 @@ type Proxy struct {
 	// Latency is the one-way delay of a transaction.
 	Latency time.Duration
 	// Intercept, if set, is called before each transaction, which fails with its error.
-	Intercept  func(context.Context, *kv.Txn) error
-	Reads      atomic.Int64
-	Commits    atomic.Int64
-	BytesRead  atomic.Int64
-	lastOutage atomic.Pointer[time.Time] // when it ends or has ended
+	Intercept   func(context.Context, *kv.Txn) error
+	BeforeRange func() // if set, it is called before each range read
+	Reads       atomic.Int64
+	Commits     atomic.Int64
+	BytesRead   atomic.Int64
+	lastOutage  atomic.Pointer[time.Time] // when it ends or has ended
 
 	Commands, FailedCommands atomic.Int64
 	mu                       sync.Mutex // guards Rejections
@@ -162,6 +163,14 @@ func (p *Proxy) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 		p.BytesRead.Add(int64(res.Size()))
 	}
 	return res, err
+}
+
+// Range implements [kv.Service].
+func (p *Proxy) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	if p.BeforeRange != nil {
+		p.BeforeRange()
+	}
+	return p.Service.Range(ctx, r)
 }
 
 // StartOutage makes transactions wait until d has passed.

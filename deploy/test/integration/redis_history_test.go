@@ -79,7 +79,25 @@ func randomRedisOperation(random *rand.Rand, value int) redisOperation {
 		}},
 		{[][]string{{"EVAL", readScript, "1", keyA, keyB}}, func(s *redisState) string { return s.get(a) + " " + s.get(b) }},
 	}
+	if random.IntN(80) == 0 { // It takes far longer than the others.
+		return wideMove(a, b)
+	}
 	return operations[random.IntN(len(operations))]
+}
+
+// wideMove returns a script that uses enough keys to run under the write lock, and then moves one number to another key.
+func wideMove(from, to int) redisOperation {
+	const script = `
+		local missing = {}
+		for i = 1, 4100 do missing[i] = 'missing' .. i end
+		redis.call('DEL', unpack(missing))
+		return redis.call('INCRBY', ARGV[2], 1 + (redis.call('GETDEL', ARGV[1]) or 0))`
+
+	return redisOperation{[][]string{{"EVAL", script, "0", strconv.Itoa(from), strconv.Itoa(to)}}, func(s *redisState) string {
+		s.numbers[to] += 1 + s.numbers[from]
+		s.numbers[from] = 0
+		return s.get(to)
+	}}
 }
 
 // compareAndSwap watches and reads a key, and returns the transaction that replaces the value that it has read.

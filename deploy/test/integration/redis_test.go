@@ -5,12 +5,14 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -18,6 +20,7 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -289,4 +292,63 @@ func TestRedis_AppliesWritesOnceThroughLongOutage(t *testing.T) {
 			require.Equal(t, strconv.Itoa(len(load.replies)), p.redis().do("GET", key))
 		}
 	})
+}
+
+// 600 clients of three proxies push to one list about twice a second. A delay makes all of them late together.
+func TestRedis_RegainsRateOnHotKey(t *testing.T) {
+	t.Parallel()
+	skipInShortSuite(t)
+	for name, disturb := range map[string]func(*cluster){
+		"slow commits": func(c *cluster) {
+			for i := range 3 {
+				c.setProxyDistance(fmt.Sprint("web", i+1), 200*time.Millisecond)
+				defer c.setProxyDistance(fmt.Sprint("web", i+1), farProxy)
+			}
+			time.Sleep(15 * time.Second)
+		},
+		"dead proxy's reservation": func(c *cluster) {
+			c.mustAdmin(http.MethodPut, "/v1/kv/understudy-redis/reservation/ef46db3751d8e999/0?ttl=3s", "x")
+			time.Sleep(3 * time.Second)
+		},
+		"failover": func(c *cluster) {
+			primary, _ := c.roles()
+			c.powerOff(primary)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+				c.setLANLatency()
+				proxies := c.startProxies(farProxy, farProxy, farProxy)
+
+				var pushes atomic.Int64
+				var clients sync.WaitGroup
+				defer clients.Wait()
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				for i := range 600 {
+					client := proxies[i%3].redis()
+					clients.Go(func() {
+						for wake.Sleep(ctx, rand.N(time.Second)) == nil {
+							require.NotContains(t, client.do("LPUSH", "jobs", "job"), "-")
+							pushes.Add(1)
+						}
+					})
+				}
+				rateAfter := func(d time.Duration) int64 {
+					time.Sleep(d)
+					pushes.Store(0)
+					time.Sleep(time.Second)
+					return pushes.Load()
+				}
+
+				before := rateAfter(time.Second)
+				disturb(c)
+				after := rateAfter(4 * time.Second)
+				t.Logf("%d pushes a second before, and %d after", before, after)
+				require.Greater(t, before, int64(1000))
+				require.Greater(t, after, before*8/10)
+			})
+		})
+	}
 }

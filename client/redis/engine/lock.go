@@ -1,0 +1,161 @@
+package engine
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/reroute"
+)
+
+// The write lock stops all other Redis writes to a map, as every script does on Redis. A group takes it for a wide program
+// (wide.go), or for a batch that conflicts on more keys than it can reserve.
+//
+// The lock is one key with a TTL, which its holder renews. Every other write is conditional on its absence, and the
+// holder's commit on its revision, which is a fencing token. A holder that stalls therefore loses only its own work.
+// Other protocols, expiry and the sweeper ignore the lock.
+const (
+	// lockTTL is how long other writers wait for a dead proxy, and maxLockTime how long for a live one.
+	lockTTL     = 2 * time.Second
+	maxLockTime = 20 * time.Second
+
+	// lockPollInterval is how often a waiting writer looks at the lock, and lockRetryDelay how often a proxy tries to take it.
+	lockPollInterval = 5 * time.Millisecond
+	lockRetryDelay   = 20 * time.Millisecond
+	// lockYieldTime is how long a proxy lets others write before it takes the lock again.
+	lockYieldTime = 50 * time.Millisecond
+	// lockPenalty replaces lockYieldTime if the program has failed, so that a client's retries cannot stop the map.
+	lockPenalty = 30 * time.Second
+	// maxLockAttempts limits how often a program runs under the lock. More would not help against another protocol.
+	maxLockAttempts = 8
+)
+
+var (
+	// lockKey has the form of the oldest possible reservation of the whole map, which proxies of 0.6.0 respect.
+	lockKey = reservationKey(wholeMap, "!")
+	// notLocked is the condition that there is neither the lock, nor such a reservation by a proxy of 0.6.0.
+	notLocked = notReserved(wholeMap, lastTicket)
+)
+
+// writeLock is the write lock while a group holds it.
+type writeLock struct {
+	revision   kv.Revision
+	deadline   time.Time
+	hasEnded   atomic.Bool // it is no longer renewed, so work under it is pointless
+	isReleased bool        // by the group's commit
+}
+
+func (l *writeLock) isHeld() kv.Cond {
+	return kv.Cond{Key: lockKey, Target: kv.TargetMod, Numbers: []uint64{uint64(l.revision)}}
+}
+
+func releaseLockOp() kv.Op { return kv.Op{Kind: kv.OpDelete, Key: lockKey} }
+
+// mayLock reports whether this proxy may try to take the lock now.
+func (e *Engine) mayLock() bool {
+	next := e.nextLock.Load()
+	return next == nil || !time.Now().Before(*next)
+}
+
+func (e *Engine) deferLock(d time.Duration) { e.nextLock.Store(new(time.Now().Add(d))) }
+
+// tryLock sets g.lock, unless another proxy holds the lock. The caller must then call [group.unlock].
+func (g *group) tryLock() error {
+	acquire := func(more ...kv.Op) (*kv.TxnResult, error) {
+		put := PutOp(lockKey, "", lockTTL.Milliseconds())
+		return g.engine.txn(g.ctx, &kv.Txn{Map: g.mapID, If: []kv.Cond{notLocked}, Then: append(more, put)})
+	}
+
+	res, err := acquire()
+	if problem.CodeOf(err) == problem.OutOfMemory { // A wide deletion is the cure for a full map.
+		res, err = acquire(consumerHeadroom.ops(0)...)
+	}
+	if err != nil || !res.Succeeded {
+		g.engine.deferLock(lockRetryDelay)
+		return err
+	}
+
+	g.lock = &writeLock{revision: res.Revision, deadline: time.Now().Add(maxLockTime)}
+	g.engine.running.Go(g.renewLock)
+	return nil
+}
+
+// renewLock runs until the group ends, the lock is lost, or its time is up.
+func (g *group) renewLock() {
+	defer g.lock.hasEnded.Store(true)
+	ctx, cancel := context.WithDeadline(reroute.WithGate(g.ctx, nil), g.lock.deadline)
+	defer cancel()
+
+	touch := &kv.Txn{Map: g.mapID, If: []kv.Cond{g.lock.isHeld()}, Then: []kv.Op{TouchOp(lockKey, lockTTL.Milliseconds())}}
+	for wake.Sleep(ctx, lockTTL/4) == nil {
+		if res, err := g.engine.txn(ctx, touch); err == nil && !res.Succeeded {
+			return
+		}
+	}
+}
+
+// unlock releases the lock unless the commit has. It reports whether the group has used up [maxLockTime] by its own
+// work. In an outage, the lock would have expired instead.
+func (g *group) unlock() (timedOut bool) {
+	if g.lock.isReleased {
+		return false
+	}
+
+	ctx, cancel := context.WithTimeout(reroute.WithGate(g.ctx, nil), lockTTL) // By then it has expired anyway.
+	defer cancel()
+	res, err := g.engine.txn(ctx, &kv.Txn{Map: g.mapID, If: []kv.Cond{g.lock.isHeld()}, Then: []kv.Op{releaseLockOp()}})
+	return err == nil && res.Succeeded && !time.Now().Before(g.lock.deadline)
+}
+
+// runLocked is like [group.run] for a group that wants the lock.
+func (g *group) runLocked(reads []keyRead) (tried int) {
+	first := g.chosen[0]
+	switch err := g.tryLock(); {
+	case resp.IsRejection(err) && g.lane == wideLane: // The map is full, or the login cannot write.
+		first.programs[0].abandonWide(err)
+	case err != nil && !resp.IsRejection(err):
+		g.handleReadError(err)
+		return len(g.chosen)
+	}
+
+	switch {
+	case g.lock == nil && g.lane == wideLane:
+		return 1
+	case g.lock == nil:
+		return g.run(reads)
+	}
+
+	tried = g.run(reads)
+	timedOut := g.unlock()
+	for _, b := range g.chosen {
+		b.lockAttempts++
+	}
+
+	g.engine.deferLock(lockYieldTime + min(g.roundTime, lockTTL))
+	if g.lane == wideLane {
+		g.judgeWideRun(first, timedOut)
+	}
+	return tried
+}
+
+// judgeWideRun decides whether a wide program that has not committed may take the lock again.
+func (g *group) judgeWideRun(b *batch, timedOut bool) {
+	switch {
+	case g.lock.isReleased || b.err != nil: // It has committed, or has met an outage.
+		return
+	case b.isDone || !b.programs[0].isWide: // It has exceeded another limit.
+	case timedOut:
+		b.programs[0].abandonWide(errLockTimeout)
+	case b.lockAttempts >= maxLockAttempts:
+		b.programs[0].abandonWide(errContended)
+	default:
+		return
+	}
+
+	g.engine.options.Log.Warn().Dur("pause", lockPenalty).Msg("wide Redis program did not commit, delaying further ones")
+	g.engine.deferLock(lockPenalty)
+}

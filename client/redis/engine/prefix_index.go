@@ -1,0 +1,222 @@
+package engine
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"understudy.example/client/redis/collection"
+	"understudy.example/pkg/kv"
+)
+
+const (
+	// maxPrefixKeys is the most keys that a wide program reads for one miss.
+	maxPrefixKeys = 4096
+	// minRangeKeys is the least number of neighbors that are deleted as a range.
+	minRangeKeys = 3
+	// indexEntryBytes is the memory of an [indexEntry], without its key and value.
+	indexEntryBytes = 56
+)
+
+// prefixIndex is the part of the snapshot that a wide program has read, and the keys that it has deleted there.
+//
+// It is a trie. A miss reads the key's shortest prefix that has at most [maxPrefixKeys] keys, because a program that uses
+// one job's key soon uses its neighbors. Values are read only once one is needed, and dropped with their key's deletion.
+// When the memory is used up, further keys and values are read singly.
+type prefixIndex struct {
+	root   prefixNode
+	leaves []*prefixNode
+
+	limit                int64 // of the sum of the next two
+	keyBytes, valueBytes int64
+}
+
+// prefixNode is a prefix that has been read completely, or else has children, one for each following byte.
+type prefixNode struct {
+	prefix   string
+	children map[byte]*prefixNode // nil for a leaf
+	entries  []indexEntry         // sorted
+}
+
+// indexEntry is a key that exists in the snapshot.
+type indexEntry struct {
+	key, value string
+	revision   kv.Revision
+	hasValue   bool
+	expires    bool
+	isDeleted  bool
+}
+
+func newPrefixIndex(limit int64) *prefixIndex {
+	return &prefixIndex{root: prefixNode{children: map[byte]*prefixNode{}}, limit: limit}
+}
+
+// Keys get a quarter of the memory, so that values, which are only a cache, cannot displace them.
+func (p *prefixIndex) hasSpaceForKeys() bool   { return p.keyBytes < p.limit/4 }
+func (p *prefixIndex) hasSpaceForValues() bool { return p.valueBytes < p.limit-p.limit/4 }
+
+// deepest returns the longest prefix of key that has a node.
+func (p *prefixIndex) deepest(key string) *prefixNode {
+	n := &p.root
+	for len(n.prefix) < len(key) {
+		child := n.children[key[len(n.prefix)]]
+		if child == nil {
+			break
+		}
+		n = child
+	}
+	return n
+}
+
+// load returns the leaf that covers key, and reads it if necessary. It returns nil if the key must be read singly, or if
+// x has failed.
+func (p *prefixIndex) load(x *execution, db Database, key string, withValues bool) *prefixNode {
+	n := p.deepest(key)
+	for n.children != nil {
+		if n.prefix == key || !p.hasSpaceForKeys() || x.err != nil {
+			return nil
+		}
+
+		child := &prefixNode{prefix: strings.Clone(key[:len(n.prefix)+1])}
+		coversInternalKeys := len(child.prefix) < len(db.keyPrefix()) || strings.HasPrefix(collection.ReservedPrefix, child.prefix)
+		if coversInternalKeys || !p.readLeaf(x, child, withValues) {
+			child.children = map[byte]*prefixNode{}
+		}
+		n.children[key[len(n.prefix)]] = child
+		n = child
+	}
+	return n
+}
+
+// readLeaf reads the keys of a new node. It returns false if there are too many, or if x has failed.
+func (p *prefixIndex) readLeaf(x *execution, n *prefixNode, withValues bool) (ok bool) {
+	for start := n.prefix; ; start = kv.After(n.entries[len(n.entries)-1].key) {
+		withValues = withValues && p.hasSpaceForValues()
+		page := x.readSnapshotPage(start, kv.PrefixEnd(n.prefix), withValues)
+		if page == nil || page.Count > maxPrefixKeys {
+			return false
+		}
+
+		n.entries = slices.Grow(n.entries, page.Count)
+		for _, e := range page.Entries {
+			entry := indexEntry{key: strings.Clone(e.Key), revision: e.Mod, expires: e.Lease == kv.DeadlineLease}
+			if withValues {
+				p.setValue(&entry, e.Value)
+			}
+			n.entries = append(n.entries, entry)
+			p.keyBytes += int64(indexEntryBytes + len(e.Key))
+		}
+
+		if !page.More {
+			p.leaves = append(p.leaves, n)
+			return true
+		}
+	}
+}
+
+// find returns the entry of a key, or nil.
+func (n *prefixNode) find(key string) *indexEntry {
+	i, found := slices.BinarySearchFunc(n.entries, key, func(e indexEntry, key string) int { return strings.Compare(e.key, key) })
+	if !found {
+		return nil
+	}
+	return &n.entries[i]
+}
+
+// valueOf returns the value of an entry. If it must read it, it also caches those that follow on the same page.
+func (p *prefixIndex) valueOf(x *execution, n *prefixNode, entry *indexEntry) string {
+	if entry.hasValue {
+		return entry.value
+	}
+
+	end := ""
+	if p.hasSpaceForValues() {
+		end = kv.PrefixEnd(n.prefix)
+	}
+	page := x.readSnapshotPage(entry.key, end, true)
+	if page == nil {
+		return ""
+	}
+
+	for _, e := range page.Entries {
+		if other := n.find(e.Key); end != "" && !other.hasValue && !other.isDeleted {
+			p.setValue(other, e.Value)
+		}
+	}
+	return strings.Clone(page.Entries[0].Value)
+}
+
+func (p *prefixIndex) setValue(entry *indexEntry, value string) {
+	entry.value = strings.Clone(value) // The original would pin its page.
+	entry.hasValue = true
+	p.valueBytes += int64(len(value))
+}
+
+func (p *prefixIndex) setDeleted(entry *indexEntry, isDeleted bool) {
+	entry.isDeleted = isDeleted
+	if isDeleted {
+		p.valueBytes -= int64(len(entry.value))
+		entry.value = ""
+		entry.hasValue = false
+	}
+}
+
+// isDeleted reports whether the program has deleted a key that has no item.
+func (p *prefixIndex) isDeleted(key string) bool {
+	entry := p.deepest(key).find(key)
+	return entry != nil && entry.isDeleted
+}
+
+// readSnapshotPage reads the first page of a range at the snapshot's revision. It returns nil if that fails x.
+func (x *execution) readSnapshotPage(key, end string, withValues bool) (page *kv.RangeResult) {
+	g := x.group
+	request := &kv.RangeRequest{Map: g.mapID, Key: key, End: end, At: g.revision, KeysOnly: !withValues}
+	x.readLate(func() error {
+		return g.useCluster(func(ctx context.Context) (err error) {
+			page, err = g.engine.options.Service.Range(ctx, request)
+			return err
+		})
+	})
+
+	if page != nil {
+		page.Close()
+	}
+	return page
+}
+
+// addIndex makes t validate the prefixes that a wide program has read, and apply its deletions there.
+func (g *group) addIndex(t *kv.Txn) {
+	itemKeys := slices.Sorted(maps.Keys(g.items))
+	for _, leaf := range g.index.leaves {
+		t.If = append(t.If, g.hasNoPuts(leaf.prefix, kv.PrefixEnd(leaf.prefix)))
+
+		for rest := leaf.entries; len(rest) > 0; {
+			run := deletedRun(rest, itemKeys)
+			t.Then = appendDeletions(t.Then, run)
+			rest = rest[max(1, len(run)):]
+		}
+	}
+}
+
+// deletedRun returns the first entries, as long as they are deleted and have none of the sorted itemKeys between them. The
+// program may have created such a key, which a range must not cover.
+func deletedRun(entries []indexEntry, itemKeys []string) []indexEntry {
+	next, _ := slices.BinarySearch(itemKeys, entries[0].key)
+	for i, e := range entries {
+		if !e.isDeleted || (next < len(itemKeys) && itemKeys[next] <= e.key) {
+			return entries[:i]
+		}
+	}
+	return entries
+}
+
+func appendDeletions(ops []kv.Op, run []indexEntry) []kv.Op {
+	if len(run) >= minRangeKeys {
+		return append(ops, kv.Op{Kind: kv.OpDelete, Key: run[0].key, End: kv.After(run[len(run)-1].key)})
+	}
+	for _, e := range run {
+		ops = append(ops, kv.Op{Kind: kv.OpDelete, Key: e.key})
+	}
+	return ops
+}

@@ -1,0 +1,181 @@
+package engine
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv"
+)
+
+// A wide program is one that writes, and uses very many keys, such as a script that empties a queue. The ordinary way
+// would cost a round trip for each undeclared key, and about 300 bytes of conditions, of which a request holds only 8 MiB.
+//
+// Such a program therefore starts again, alone and under the write lock. No other Redis client can then change its keys,
+// so it can read whole prefixes, validate each with one condition, and delete neighboring keys as one range. See
+// [prefixIndex]. Only keys that it rewrites, and collections with pages, keep an item and a condition of their own.
+const (
+	// maxUndeclaredKeys is how many undeclared keys a program that writes may use before it becomes wide.
+	maxUndeclaredKeys = 4096
+	// Across a slow link, that many reads would hold up the proxy's other programs for longer than the wide run takes. A
+	// program therefore also becomes wide once it has needed both slowReads reads and slowReadsTime.
+	slowReads     = 1024
+	slowReadsTime = time.Second
+)
+
+var (
+	errLockTimeout = resp.Failuref(resp.CodeLimit,
+		"the program held up all other writes for %s: nothing was applied; use fewer keys at a time", maxLockTime)
+	errCommitTooLarge = resp.Failuref(resp.CodeLimit,
+		"the program's changes exceed the 8 MiB of one commit: nothing was applied; use fewer keys at a time")
+
+	// errBecameWide ends an execution without failing its program.
+	errBecameWide = errors.New("the program must run again under the write lock")
+)
+
+// checkWidth ends the execution if its program has turned out to be wide.
+func (x *execution) checkWidth() {
+	isSlow := func() bool {
+		return min(x.lateKeys, x.lateReads) > slowReads && time.Since(x.group.started) > slowReadsTime
+	}
+	if x.err == nil && x.hasWritten && (x.lateKeys > maxUndeclaredKeys || isSlow()) && x.program.becomeWide() {
+		x.abort(errBecameWide)
+	}
+}
+
+// becomeWide makes p wide, and returns false if it has been wide before.
+func (p *Program) becomeWide() (ok bool) {
+	if p.isWide || p.wideErr != nil {
+		return false
+	}
+	p.isWide = true
+	return true
+}
+
+// abandonWide gives a wide program a last run without the lock, which can still suit a few thousand scattered keys. If
+// that exceeds a limit, the program fails with cause.
+func (p *Program) abandonWide(cause error) {
+	p.isWide = false
+	p.wideErr = cause
+}
+
+// hasManyKeys reports whether p declares more keys than a group should read.
+func (p *Program) hasManyKeys() bool {
+	count := 0
+	for i := range p.Calls {
+		count += len(p.Calls[i].keys)
+	}
+	return count > maxGroupKeys
+}
+
+func (p *Program) mayWrite() bool {
+	return slices.ContainsFunc(p.Calls, func(c Call) bool { return !c.Command.ReadOnly && c.reply == nil })
+}
+
+// borrowItems gives the keys of a wide program's call their items, and returns those that [execution.returnItems] must
+// get afterwards. An item takes five times the memory of a key in the index, and a missing key takes none there.
+func (x *execution) borrowItems(c *Call) (borrowed []borrowedItem) {
+	g := x.group
+	existenceOnly := c.existenceOnly()
+	for _, key := range c.keys {
+		if g.items[key] != nil || x.program.watchesMissing(key) || x.err != nil {
+			continue
+		}
+		leaf := g.index.load(x, c.database, key, !existenceOnly)
+		if leaf == nil {
+			continue
+		}
+
+		entry := leaf.find(key)
+		it := newItem(key, x.storedFromIndex(leaf, entry, existenceOnly))
+		it.user = x // This keeps it out of the read set.
+		if entry != nil && entry.isDeleted {
+			it.Remove()
+		}
+
+		g.items[key] = it
+		borrowed = append(borrowed, borrowedItem{it, entry})
+	}
+
+	x.loadUndeclared(g.missingReads(c)) // the keys that the index does not cover
+	return borrowed
+}
+
+// borrowedItem is an item that lasts for one command, and its key's entry in the index, which is nil if it was missing.
+type borrowedItem struct {
+	*Item
+	entry *indexEntry
+}
+
+// storedFromIndex returns the state that a key had in the snapshot. entry is nil if it was missing.
+func (x *execution) storedFromIndex(leaf *prefixNode, entry *indexEntry, existenceOnly bool) storedKey {
+	if entry == nil {
+		return storedKey{}
+	}
+
+	if entry.expires && entry.hasValue { // With its value, the key can be given a new TTL even if it expires in the run.
+		existenceOnly = false
+	}
+
+	var value string
+	if !existenceOnly && !entry.isDeleted { // After a deletion, the program cannot observe the old value.
+		value = x.group.index.valueOf(x, leaf, entry)
+	}
+	stored := parsePinned(keyRead{entry.key, existenceOnly && !entry.isDeleted}, value, entry.revision, entry.expires)
+	x.group.noteRoot(stored, x.group.revision)
+	return stored
+}
+
+// returnItems forgets the borrowed items that were only read or deleted. The others join the read set.
+func (x *execution) returnItems(borrowed []borrowedItem) {
+	g := x.group
+	for _, it := range borrowed {
+		root := it.stored.value.Collection
+		isKept := (it.Exists && it.writes > 0) || (root != nil && root.HasPages())
+		if it.entry != nil {
+			g.index.setDeleted(it.entry, !isKept && !it.Exists)
+		}
+
+		if !isKept {
+			delete(g.items, it.Key)
+			continue
+		}
+		g.accesses = append(g.accesses, itemAccess{item: it.Item, before: *newItem(it.Key, *it.stored)})
+		x.charge(kv.EntryCost + len(it.Key) + len(it.stored.value.Text))
+	}
+}
+
+// mayExpireDuringRun reports whether a wide program can commit although its key has expired since the snapshot. As in
+// Redis, that counts as happening after the program. A rate limiter's key would otherwise fail every run.
+func (i *Item) mayExpireDuringRun() bool {
+	switch {
+	case i.Collection() != nil || i.stored.value.Collection != nil || i.stored.decodeErr != nil:
+		return false
+	case i.stored.isPartial:
+		return i.writes == 0 || i.valueChanged
+	}
+	return i.stored.expires
+}
+
+// addExpiringItem is like [group.addItem] for a string that may have expired.
+func (g *group) addExpiringItem(t *kv.Txn, it *Item) {
+	t.If = append(t.If, g.hasNoPuts(it.Key, ""))
+	if it.writes > 0 && !it.valueChanged { // A new TTL must bring the value back.
+		it.StoreContents(it.stored.value)
+	}
+
+	value, _ := it.encode(g.engine.options.Geometry)
+	for _, op := range it.appendWrite(nil, value) {
+		if op.KeepLease {
+			op = ConditionalOp(kv.Exists(it.Key), op)
+		}
+		t.Then = append(t.Then, op)
+	}
+}
+
+// hasNoPuts returns the condition that no key in a range was created or changed since the snapshot. It cannot detect a
+// deletion.
+func (g *group) hasNoPuts(key, end string) kv.Cond {
+	return kv.Cond{Key: key, End: end, Target: kv.TargetMod, Operator: kv.Less, Numbers: []uint64{uint64(g.revision) + 1}}
+}
