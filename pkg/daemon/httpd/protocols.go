@@ -20,7 +20,7 @@ type Protocol interface {
 	// ServeConn takes ownership of conn and must eventually close it. ctx carries the values of a request context and
 	// may be canceled before the connection closes. ServeConn must call admit with the context of each authenticated
 	// call, and reject the call if admit fails. The first success charges the connection to that caller; until then it
-	// may be evicted.
+	// may be evicted. Closing conn releases the charge, even if ServeConn has not returned.
 	ServeConn(ctx context.Context, conn net.Conn, admit func(ctx context.Context) error)
 	// Shutdown waits for in-flight requests until ctx is done, then closes all connections.
 	Shutdown(ctx context.Context)

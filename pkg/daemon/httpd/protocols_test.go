@@ -197,3 +197,35 @@ func TestRedis_IsReferredToProxy(t *testing.T) {
 		})
 	}
 }
+
+// lingerer is a [RedisProtocol] that hands over each admitted connection, and returns only when done is closed.
+type lingerer struct {
+	echo
+	admitted chan net.Conn
+}
+
+func (l lingerer) ServeConn(ctx context.Context, conn net.Conn, admit func(context.Context) error) {
+	defer conn.Close()
+	if admit(ctx) == nil {
+		l.admitted <- conn
+		<-l.done
+	}
+}
+
+// Learning the outcome of a pop can outlive its connection by a whole outage.
+func TestRedis_CloseReleasesQuotaBeforeServeConnReturns(t *testing.T) {
+	redis := new(lingerer)
+	withFixture(t, fixtureOptions{connections: 2, redis: redis}, func(f *fixture) {
+		redis.admitted = make(chan net.Conn)
+		redis.done = make(chan struct{})
+		defer close(redis.done)
+
+		_, err := io.WriteString(f.connect("a"), "PING\r\n")
+		require.NoError(t, err)
+		conn := <-redis.admitted
+		require.Equal(t, 503, f.connect("a").roundTrip("GET /"))
+
+		require.NoError(t, conn.Close())
+		require.Equal(t, 200, f.connect("a").roundTrip("GET /"))
+	})
+}
