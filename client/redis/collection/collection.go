@@ -55,7 +55,32 @@ func (id ID) String() string { return fmt.Sprintf("%016x", uint64(id)) }
 type Geometry struct {
 	PageEntries int // at least 4
 	PageBytes   int // a single entry may exceed it
-	InlineBytes int // up to this size, a collection stays in its root
+	InlineBytes int // up to this size, a collection stays in its root, but see [Geometry.inlineBytes]
+}
+
+// inlineBytes returns the size up to which a collection of type t stays in its root.
+//
+// Every write stores the whole root in the journal. A queue is written twice for each job, but only at its ends, so a list
+// spills its middle as soon as it exceeds a page. Other types stay inline for longer, because a script that visits
+// thousands of hashes cannot afford a read for the pages of each.
+func (g Geometry) inlineBytes(t Type) int64 {
+	if t == TypeList {
+		return int64(min(g.InlineBytes, g.PageBytes))
+	}
+	return int64(g.InlineBytes)
+}
+
+// fanout returns how many children a node may have in a collection of type t.
+//
+// A list's root embeds the paths to both ends, so narrower nodes make every push and pop smaller. Smaller leaves would too,
+// but they would multiply the pages that a list occupies and that a trim must delete.
+func (g Geometry) fanout(t Type) int {
+	const listFanout = 32
+
+	if t == TypeList {
+		return min(g.PageEntries, listFanout)
+	}
+	return g.PageEntries
 }
 
 var (
@@ -116,7 +141,7 @@ func (c *Collection) Open(source Source, g Geometry) *Collection {
 	opened := *c
 	opened.isModified = false
 
-	s := &session{id: c.id, source: source, geometry: g, token: new(token), isModified: &opened.isModified}
+	s := &session{id: c.id, kind: c.kind, source: source, geometry: g, token: new(token), isModified: &opened.isModified}
 	opened.main.session = s
 	opened.index.session = s
 	return &opened

@@ -222,7 +222,8 @@ func TestList_ReadsFewPages(t *testing.T) {
 	require.Empty(t, l.Encode(testKey, s.geometry).Pages)
 
 	l.Remove(Span{To: 19_000})
-	require.Less(t, len(s.cache), 8, "a trim must not read the leaves that it drops")
+	maps.DeleteFunc(s.cache, func(_ PageName, p *Page) bool { return p.height > 0 })
+	require.Len(t, s.cache, 1, "a trim must not read the leaves that it drops")
 	require.Equal(t, 1000, s.commit(l.Collection).Len())
 }
 

@@ -31,6 +31,7 @@ type tree struct {
 // session is the state of an open collection.
 type session struct {
 	id         ID
+	kind       Type
 	source     Source
 	geometry   Geometry
 	token      *token
@@ -375,7 +376,10 @@ func (n *node) fewest() int {
 }
 
 func (t *tree) isOversized(n *node) bool {
-	return n.length() > t.geometry.PageEntries || (n.length() >= 2*n.fewest() && n.size() > t.geometry.PageBytes)
+	if len(n.entries) > t.geometry.PageEntries || len(n.children) > t.geometry.fanout(t.kind) {
+		return true
+	}
+	return n.length() >= 2*n.fewest() && n.size() > t.geometry.PageBytes
 }
 
 // split divides a node of this session until no part is too large. A tree that grows at an edge keeps its nodes full.

@@ -1,0 +1,97 @@
+package collection
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// write is a faster [store.commit], which neither deletes nor verifies pages. It also returns an upper estimate of the
+// bytes in the journal.
+func (s *store) write(l List) (_ List, bytes int) {
+	const perRecord, perOp = 150, 16
+
+	change := l.Encode(testKey, s.geometry)
+	bytes = perRecord + len(change.Root)
+	for _, op := range change.Ops {
+		bytes += perOp + len(op.Key) + len(op.End) + len(op.Value)
+	}
+	for i, value := range change.Pages {
+		key := change.Scope.PageKey(change.Name(i))
+		s.values[key] = value
+		bytes += perOp + len(key) + len(value)
+	}
+
+	v, err := Decode(testKey, change.Root)
+	require.NoError(s.t, err)
+	return List{s.open(v.Collection)}, bytes
+}
+
+// passJobs pushes and pops count jobs, with a commit for each command, and returns the mean bytes for a job.
+func (s *store) passJobs(l List, job string, count int) (_ List, bytes int) {
+	for range count {
+		var pushed, popped int
+		l.Insert(0, job)
+		l, pushed = s.write(l)
+
+		last := Span{From: l.Len() - 1, To: l.Len(), Reverse: true}
+		require.True(s.t, slices.Equal([]string{job}, slices.Collect(l.Range(last))))
+		l.Remove(last)
+		l, popped = s.write(l)
+		bytes += pushed + popped
+	}
+	return l, bytes / count
+}
+
+// The leaves at the ends fill and empty once in ten jobs, so each length is measured over whole cycles.
+func TestList_WritesFewBytesAtEveryLength(t *testing.T) {
+	job := strings.Repeat("j", 400)
+	s := newStore(t, DefaultGeometry)
+	l := List{s.open(New(TypeList))}
+
+	for length := 1; length <= 5000; length++ {
+		l.Insert(0, job)
+		l, _ = s.write(l)
+		if length > 100 && length%testsize.Choose(7, 1) != 0 {
+			continue
+		}
+
+		var bytes int
+		l, bytes = s.passJobs(l, job, 10)
+		require.Less(t, bytes, 12_000, "with %d waiting", length)
+	}
+}
+
+// A consumer's proxy has none of the pages that a producer's proxy has written.
+func TestList_ConsumerRarelyReadsPages(t *testing.T) {
+	job := strings.Repeat("j", 400)
+	for length, most := range map[int]int{10: 0, 20: 100, 30: 50, 300: 10, 5000: 10} {
+		s := newStore(t, DefaultGeometry)
+		l := List{s.open(New(TypeList))}
+		for range length {
+			l.Insert(0, job)
+		}
+
+		s.passJobs(l, job, 1000)
+		require.LessOrEqual(t, s.fetches, most, "with %d waiting", length)
+	}
+}
+
+func TestEncode_SpillsAboveInlineLimit(t *testing.T) {
+	for kind, limit := range map[Type]int{TypeList: 4 << 10, TypeHash: 16 << 10} {
+		for _, size := range []int{limit - 1, limit, limit + 1} {
+			s := newStore(t, DefaultGeometry)
+			c := s.open(New(kind))
+			for i := range 200 {
+				c.main.insert(target{rank: i}, entry{})
+			}
+			c.main.replace(100, strings.Repeat("x", size-int(c.Bytes())))
+
+			require.Equal(t, size > limit, s.commit(c).HasPages(), "%v of %d bytes", kind, size)
+		}
+	}
+}
