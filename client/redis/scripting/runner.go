@@ -48,21 +48,28 @@ func NewRunner(table *commands.Table, memory int64, log zerolog.Logger) *Runner 
 	}
 }
 
-// Bind returns the command that runs the script of a call of EVAL, EVALSHA or their _RO variants, and the size of the
-// script's text. name is in lower case, and args must include the number of keys.
+// Handle identifies a compiled script, and is comparable. Unlike a hash, it distinguishes the copy that is compiled after an
+// eviction, which needs its own memory.
+type Handle struct{ script *script }
+
+// Size returns the bytes of the script's text.
+func (h Handle) Size() int { return h.script.size }
+
+// Bind returns the command that runs the script of a call of EVAL, EVALSHA or their _RO variants, and the script that it
+// retains. name is in lower case, and args must include the number of keys.
 //
 // The script is resolved now, so that a later SCRIPT FLUSH in the same pipeline does not affect it.
-func (r *Runner) Bind(name string, args []string) (_ *engine.Command, size int, rejection resp.Reply) {
+func (r *Runner) Bind(name string, args []string) (_ *engine.Command, _ Handle, rejection resp.Reply) {
 	cmd := &engine.Command{Name: name, Keys: scriptKeys, IsScript: true, ReadOnly: strings.HasSuffix(name, "_ro")}
 	found, rejection := r.prepareScript(cmd, args)
 	if rejection != nil {
-		return nil, 0, rejection
+		return nil, Handle{}, rejection
 	}
 
 	seed := rand.Int32()
 	cmd.ReadOnly = cmd.ReadOnly || found.noWrites
 	cmd.Run = func(c *engine.Call) resp.Reply { return r.run(c, found, seed) }
-	return cmd, found.size, nil
+	return cmd, Handle{found}, nil
 }
 
 // prepareScript validates EVAL or EVALSHA, and returns its script or an error reply.

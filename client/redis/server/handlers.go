@@ -117,11 +117,16 @@ func (c *conn) flush(args []string) resp.Reply {
 
 // eval implements EVAL and its variants.
 func (c *conn) eval(args []string) resp.Reply {
-	cmd, size, rejection := c.server.scripts.Bind(c.session.command.Name, args)
+	cmd, script, rejection := c.server.scripts.Bind(c.session.command.Name, args)
 	if rejection != nil {
 		return c.tx.deferReply(rejection)
 	}
-	return c.submit(cmd, args, size) // The cache may evict the script while a transaction holds it.
+
+	r := c.submit(cmd, args, c.tx.scriptBytes(script))
+	if r == replyQueued {
+		c.tx.scripts[script] = true
+	}
+	return r
 }
 
 func (c *conn) script(args []string) resp.Reply { return c.server.scripts.Manage(args) }
