@@ -99,6 +99,8 @@ type Source interface {
 	Fetch(refs []Ref) *Page
 	// Charge accounts for memory that stays in use until the collection is encoded.
 	Charge(bytes int)
+	// Spend accounts for work, in steps of about a nanosecond.
+	Spend(steps int)
 }
 
 // Collection is a version of a collection. Only a copy from [Collection.Open] may be read or modified through a view.

@@ -49,14 +49,15 @@ func decodeMember(e entry) Member {
 	return Member{Name: after(e.key, scoreBytes), Score: decodeScore(e.key)}
 }
 
-func digest(name string) string {
+func (z SortedSet) digest(name string) string {
+	z.main.source.Spend(nodeSteps + len(name))
 	sum := sha256.Sum256([]byte(name))
 	return string(sum[:digestBytes])
 }
 
 // Score returns a member's score.
 func (z SortedSet) Score(name string) (score float64, found bool) {
-	prefix, _, found := z.index.find(digest(name))
+	prefix, _, found := z.index.find(z.digest(name))
 	if !found {
 		return 0, false
 	}
@@ -92,14 +93,14 @@ func (z SortedSet) Set(m Member) {
 		length = max(length, distinguishingLength(key, neighbor.key))
 	}
 
-	indexKey := digest(m.Name)
+	indexKey := z.digest(m.Name)
 	z.main.insert(target{key: key}, entry{key: key})
 	z.index.insert(target{key: indexKey}, entry{indexKey, key[:length]})
 }
 
 // Delete deletes a member, and reports whether it existed.
 func (z SortedSet) Delete(name string) bool {
-	prefix, rank, found := z.index.find(digest(name))
+	prefix, rank, found := z.index.find(z.digest(name))
 	if found {
 		z.index.remove(rank, rank+1)
 		z.main.delete(Member{name, decodeScore(prefix)}.key())
@@ -115,7 +116,7 @@ func (z SortedSet) Remove(s Span) {
 		var digests []string
 		for m := range z.Range(s) {
 			z.main.source.Charge(digestBytes)
-			digests = append(digests, digest(m.Name))
+			digests = append(digests, z.digest(m.Name))
 		}
 
 		slices.Sort(digests)
@@ -129,13 +130,13 @@ func (z SortedSet) Remove(s Span) {
 
 // Each iterates over names, and reads the pages with the scores of many of them together.
 func (z SortedSet) Each(names []string) iter.Seq2[int, string] {
-	return batched(z.Collection, names, func(batch []string) { prefetchKeys(&z.index, batch, digest) })
+	return batched(z.Collection, names, func(batch []string) { prefetchKeys(&z.index, batch, z.digest) })
 }
 
 // EachChange is like [SortedSet.Each] for members that will be set or deleted.
 func (z SortedSet) EachChange(members []Member) iter.Seq2[int, Member] {
 	return batched(z.Collection, members, func(batch []Member) {
-		prefetchKeys(&z.index, batch, func(m Member) string { return digest(m.Name) })
+		prefetchKeys(&z.index, batch, func(m Member) string { return z.digest(m.Name) })
 
 		affected := slices.Clone(batch)
 		for _, m := range batch {
@@ -153,7 +154,7 @@ func (z SortedSet) Scan(cursor uint64, count int) (members []Member, next uint64
 
 	var partial []entry
 	for _, e := range entries {
-		if m := decodeMember(entry{key: e.value}); digest(m.Name) == e.key {
+		if m := decodeMember(entry{key: e.value}); z.digest(m.Name) == e.key {
 			members = append(members, m)
 		} else {
 			partial = append(partial, e)
@@ -163,7 +164,7 @@ func (z SortedSet) Scan(cursor uint64, count int) (members []Member, next uint64
 	prefetch := func(batch []entry) { prefetchKeys(&z.main, batch, func(e entry) string { return e.value }) }
 	for _, e := range batched(z.Collection, partial, prefetch) {
 		for m := range z.Range(Span{From: z.main.seek(target{key: e.value}).rank, To: z.Len()}) {
-			if digest(m.Name) == e.key {
+			if z.digest(m.Name) == e.key {
 				z.main.source.Charge(len(m.Name))
 				members = append(members, m)
 				break

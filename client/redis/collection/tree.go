@@ -17,6 +17,15 @@ const (
 	listReadAhead = 16
 )
 
+// The work of operations, for [Source.Spend].
+const (
+	nodeSteps  = 150 // to search or summarize a node
+	pageSteps  = 100 // to find a page in the cache
+	entrySteps = 20  // to visit an entry, or to copy it or a link
+
+	comparedBytesPerStep = 64
+)
+
 // tree is a copy-on-write B+ tree in which each link has the number of entries below it, so entries can be found by key
 // or by rank. See Tatham, "Counted B-trees". A list uses only ranks, and has empty keys.
 //
@@ -138,6 +147,7 @@ func (n *node) locate(at *target) (i, skipped int) {
 
 // cached returns l's node if that needs no read, and otherwise nil.
 func (t *tree) cached(l *link) *node {
+	t.source.Spend(nodeSteps)
 	switch {
 	case l.node != nil:
 		return l.node
@@ -145,6 +155,7 @@ func (t *tree) cached(l *link) *node {
 		return new(node)
 	}
 
+	t.source.Spend(pageSteps)
 	if page := t.source.Cached(l.ref(t.id)); page != nil {
 		return page.node
 	}
@@ -213,6 +224,7 @@ type position struct {
 
 // seek returns the position of at, or of the first entry after it.
 func (t *tree) seek(at target) position {
+	t.source.Spend(len(at.key) / comparedBytesPerStep)
 	rank := 0
 	for l := &t.root; ; {
 		n := t.load(l)
@@ -271,6 +283,7 @@ func (t *tree) scanNode(n *node, s Span, readAhead int, yield func(entry) bool) 
 			i = last - step
 		}
 		if len(n.children) == 0 {
+			t.source.Spend(entrySteps + n.entries[i].size()/comparedBytesPerStep)
 			if !yield(n.entries[i]) {
 				return false
 			}
@@ -307,6 +320,7 @@ func (t *tree) own(l *link) *node {
 		t.dropped = append(t.dropped, l.page)
 	}
 
+	t.source.Spend(n.length() * entrySteps)
 	*t.isModified = true
 	l.node = &node{entries: cloneWithSpace(n.entries), children: slices.Clone(n.children), owner: t.token}
 	return l.node

@@ -42,11 +42,26 @@ func longDoubleArg(text string, rejection resp.ErrorReply) *big.Float {
 	return n
 }
 
+// addendArg is like [longDoubleArg], but counts the work.
+func addendArg(c *engine.Call, text string, rejection resp.ErrorReply) *big.Float {
+	const parseSteps, digitSteps = 1000, 50
+
+	c.Spend(int64(parseSteps + digitSteps*min(len(text), maxLongDoubleText)))
+	return longDoubleArg(text, rejection)
+}
+
 // addFloats returns the sum of two numbers as Redis prints it.
-func addFloats(x, y *big.Float) string {
+func addFloats(c *engine.Call, x, y *big.Float) string {
 	engine.Check(!x.IsInf() && !y.IsInf(), replyNotFinite)
 	sum := x.Add(x, y)
 	engine.Check(sum.MantExp(nil) <= longDoubleMaxExp, replyNotFinite)
+
+	// Printing takes quadratic time in a negative exponent.
+	if exponent := int64(sum.MantExp(nil)); exponent < 0 {
+		c.Spend(exponent * exponent / 64)
+	} else {
+		c.Spend(8 * exponent)
+	}
 
 	text := strings.TrimSuffix(strings.TrimRight(sum.Text('f', 17), "0"), ".")
 	if text == "-0" {

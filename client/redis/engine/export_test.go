@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"time"
 )
 
 // The tests that use package redistest are external, because it imports this package.
@@ -26,8 +25,11 @@ const (
 	MinSweepPause      = minSweepPause
 	MessageTTL         = messageTTL
 	MaxPatternBytes    = maxPatternBytes
-	ScriptTimeout      = scriptTimeout
+	DefaultMaxSteps    = defaultMaxSteps
 )
+
+// IncrementSteps is the work of "INCR a" on a missing key.
+const IncrementSteps = commandSteps + keySteps + 2*elementSteps
 
 var (
 	LockKey            = lockKey
@@ -37,7 +39,7 @@ var (
 	ErrProgramTooLarge = errProgramTooLarge
 	ErrTooManyReads    = errTooManyReads
 	ErrContended       = errContended
-	ErrScriptTimeout   = errScriptTimeout
+	ErrTooMuchWork     = errTooMuchWork
 	ReservationKey     = reservationKey
 	ListReservationsOp = listReservationsOp
 	CheckPattern       = checkPattern
@@ -45,7 +47,7 @@ var (
 
 func (e *Engine) SweepMap(ctx context.Context) error { return e.sweepMap(ctx) }
 
-func (e *Engine) SetScriptTimeout(d time.Duration) { e.scriptTimeout = d }
+func (e *Engine) SetMaxSteps(steps int64) { e.maxSteps = steps }
 
 func (e *Engine) SetYield(yield func()) { e.merger.yield = yield }
 

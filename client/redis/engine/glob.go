@@ -2,7 +2,6 @@ package engine
 
 import (
 	"strings"
-	"time"
 
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
@@ -27,19 +26,12 @@ func (c *Call) Matcher(pattern string) func(name string) bool {
 	return func(name string) bool { return pattern == "*" || c.execution.matchGlob(pattern, name) }
 }
 
-// matchGlob is like [MatchGlob], but counts toward the program's time limit, because a pattern can be slow.
+// matchGlob is like [MatchGlob], but counts toward the program's work, because a pattern can be slow.
 func (x *execution) matchGlob(pattern, name string) bool {
-	if x.err != nil {
-		return false
-	}
-
-	start := time.Now()
-	matches := MatchGlob(pattern, name)
-	x.scriptTime += time.Since(start)
-	if x.scriptTime > x.group.engine.scriptTimeout {
-		x.abort(errScriptTimeout)
-	}
-	return matches
+	return x.err == nil && matchMetered(pattern, name, func(bytes int) bool {
+		x.spend(int64(bytes) * matchSteps)
+		return x.err == nil
+	})
 }
 
 // literalPrefix returns a prefix of all keys that match pattern.
@@ -54,17 +46,37 @@ func literalPrefix(pattern string) string {
 // meaning and accepts every pattern. It backtracks only to the latest star, so its time is not exponential; see
 // https://research.swtch.com/glob.
 func MatchGlob(pattern, key string) bool {
+	return matchMetered(pattern, key, func(int) bool { return true })
+}
+
+// matchMetered implements [MatchGlob]. It reports the bytes of pattern that it examines to spend, and gives up if
+// that returns false.
+func matchMetered(pattern, key string, spend func(bytes int) bool) bool {
+	const reportBytes = 1 << 16
+
+	examined := 0
+	defer func() { spend(examined) }()
+
 	var afterStar, keyAtStar string
 	hasStar := false
 
 	for key != "" {
+		if examined >= reportBytes {
+			if !spend(examined) {
+				return false
+			}
+			examined = 0
+		}
+
 		if strings.HasPrefix(pattern, "*") {
+			examined++
 			pattern = pattern[1:]
 			afterStar, keyAtStar, hasStar = pattern, key, true
 			continue
 		}
 
 		rest, ok := matchByte(pattern, key[0])
+		examined += max(1, len(pattern)-len(rest))
 		switch {
 		case ok:
 			pattern, key = rest, key[1:]
@@ -75,7 +87,10 @@ func MatchGlob(pattern, key string) bool {
 			return false
 		}
 	}
-	return strings.TrimLeft(pattern, "*") == ""
+
+	rest := strings.TrimLeft(pattern, "*")
+	examined += len(pattern) - len(rest)
+	return rest == ""
 }
 
 // matchByte matches c against the first element of pattern, which is not a star, and returns the rest.

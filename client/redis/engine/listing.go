@@ -90,6 +90,7 @@ func (x *execution) reconcile(l Listing, page KeyPage) (names []string) {
 		}
 	}
 
+	x.spend(int64(len(items)) * elementSteps)
 	for key, it := range items {
 		isInPage := key >= l.Start && (page.Next == "" || key < page.Next)
 		if !isInPage || !l.matches(key) {

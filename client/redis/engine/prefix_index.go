@@ -117,7 +117,8 @@ func (p *prefixIndex) readLeaf(x *execution, n *prefixNode, withValues bool) (ok
 
 // find returns the entry of a key, or nil.
 func (n *prefixNode) find(key string) *indexEntry {
-	i, found := slices.BinarySearchFunc(n.entries, key, func(e indexEntry, key string) int { return strings.Compare(e.key, key) })
+	compare := func(e indexEntry, key string) int { return strings.Compare(e.key, key) }
+	i, found := slices.BinarySearchFunc(n.entries, key, compare)
 	if !found {
 		return nil
 	}

@@ -21,17 +21,16 @@ func TestScript_FailsAloneAtLimit(t *testing.T) {
 		script string
 		want   error
 	}{
-		"time":       {"while true do pcall(function() while true do end end) end", engine.ErrScriptTimeout},
+		"work":       {"while true do pcall(function() while true do end end) end", engine.ErrTooMuchWork},
 		"reply":      {"local t = {} for i = 1, 20 do t = {t, t} end return t", engine.ErrProgramTooLarge},
-		"slow reply": {"local e, t = {err = string.char(10):rep(1e6)}, {}; for i = 1, 1e4 do t[i] = e end; return t", engine.ErrScriptTimeout},
+		"slow reply": {"local e, t = {err = string.char(10):rep(1e6)}, {}; for i = 1, 1e4 do t[i] = e end; return t", engine.ErrTooMuchWork},
 		"pattern":    {"redis.call('keys', ('a'):rep(2049))", engine.CheckPattern(strings.Repeat("a", 2049))},
 		"memory":     {"pcall(string.rep, 'a', 1e9)", errors.New("LIMIT the script needs over an eighth of the proxy's --memory: nothing was applied")},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := redistest.New(t) // Virtual time would stand still while a script runs.
-			f.Engine.SetScriptTimeout(time.Hour)
-			if errors.Is(test.want, engine.ErrScriptTimeout) {
-				f.Engine.SetScriptTimeout(10 * time.Millisecond)
+			f := redistest.New(t)
+			if errors.Is(test.want, engine.ErrTooMuchWork) {
+				f.Engine.SetMaxSteps(1e7)
 			}
 
 			replies := f.Connect().Do("INCR a", `EVAL "redis.call('incr', KEYS[1]); `+test.script+`" 1 a`, "INCR a")
@@ -40,10 +39,10 @@ func TestScript_FailsAloneAtLimit(t *testing.T) {
 	}
 }
 
-func TestScript_TimeoutExcludesFailover(t *testing.T) {
+func TestScript_BudgetExcludesFailover(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept = func(context.Context, *kv.Txn) error {
-			time.Sleep(2 * engine.ScriptTimeout)
+			time.Sleep(2 * time.Second)
 			return nil
 		}
 		require.Equal(f.T, "1", f.Connect().Do(`EVAL "return redis.call('incr', 'undeclared')" 0`))

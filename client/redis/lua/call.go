@@ -84,7 +84,7 @@ func (m *Machine) callable(at int) *Function {
 
 // enter runs a function, and moves what it pushed to the index at.
 func (m *Machine) enter(function *Function, at int) flow {
-	m.poll()
+	m.spend(callSteps + len(m.stack) - at)
 	m.function = function
 	m.base = len(m.stack)
 	args := m.base - at - 1
@@ -92,11 +92,13 @@ func (m *Machine) enter(function *Function, at int) flow {
 	if function.native != nil {
 		m.nativeDepth++
 		function.native(Call{machine: m, at: at, count: args})
+		m.spend(len(m.stack) - m.base)
 		m.moveDown(at, m.base)
 		return flowReturn
 	}
 
 	code := function.code
+	m.spend(2 * (code.slots + len(code.parameters)))
 	m.pin(code.frameBytes)
 	m.varargs = max(0, args-len(code.parameters))
 	m.setTop(m.base + code.slots)
@@ -109,6 +111,7 @@ func (m *Machine) enter(function *Function, at int) flow {
 	}
 
 	result := code.body(m)
+	m.spend(len(m.stack) - m.base)
 	m.moveDown(at, m.base+code.slots)
 	m.memory.budget += code.frameBytes
 	return result
@@ -132,6 +135,7 @@ func (m *Machine) protectedCall(at int) *Error {
 	}
 
 	if raised != nil {
+		m.spend(errorSteps + (m.pinned-saved.pinned)/levelBytes*callSteps) // Unwinding visits every frame.
 		m.frame = saved
 		m.callers = m.callers[:depth]
 		m.setTop(at)
@@ -154,6 +158,7 @@ func (m *Machine) errorf(format string, args ...any) {
 
 // raiseAt raises a message, which it prefixes with the line unless that is 0.
 func (m *Machine) raiseAt(line int, message string) {
+	m.spend(formatSteps + len(message)/allocatedBytesPerStep)
 	m.allocate(objectBytes + len(message))
 	if line > 0 {
 		message = fmt.Sprintf("%s:%d: %s", m.name, line, message)
@@ -184,15 +189,15 @@ func (c Call) Arg(i int) Value {
 
 // Text returns an argument as a string. It raises an error unless that is a string or a number.
 func (c Call) Text(i int) string {
-	text, ok := toText(c.Arg(i))
+	text, ok := c.machine.toText(c.Arg(i))
 	c.checkType(ok, i, "string")
 	return text
 }
 
 // Number returns an argument as a number. It raises an error unless that is a number, or a string that contains one.
 func (c Call) Number(i int) float64 {
-	c.machine.poll() // The string may be long.
-	n, ok := toNumber(c.Arg(i))
+	c.Spend(nodeSteps)
+	n, ok := c.machine.toNumber(c.Arg(i))
 	c.checkType(ok, i, "number")
 	return n
 }
@@ -202,18 +207,21 @@ func (c Call) Return(values ...Value) { c.machine.stack = append(c.machine.stack
 
 // NewString returns text as a value.
 func (c Call) NewString(text string) Value {
+	c.Spend(objectSteps)
 	c.machine.pin(len(text))
 	return text
 }
 
 // NewList returns a table with the given elements. It keeps the slice.
 func (c Call) NewList(elements []Value) *Table {
+	c.Spend(objectSteps)
 	c.machine.pin(tableBytes(len(elements), 0))
 	return &Table{array: elements}
 }
 
 // NewRecord returns a table with one field.
 func (c Call) NewRecord(name, text string) *Table {
+	c.Spend(objectSteps)
 	c.machine.pin(tableBytes(0, 1) + len(text))
 	return &Table{entries: []entry{{name, text}}}
 }
@@ -299,6 +307,7 @@ func (c Call) optionalInteger(i, fallback int) int {
 
 // substring returns a copy of a part of another string.
 func (c Call) substring(text string) string {
+	c.Spend(objectSteps)
 	c.machine.allocate(len(text))
 	return strings.Clone(text)
 }
@@ -307,6 +316,7 @@ func (c Call) newBuffer() *buffer { return &buffer{machine: c.machine} }
 
 // pushTable returns a new table as the next result, where measurements see it while it is filled.
 func (c Call) pushTable() *Table {
+	c.Spend(objectSteps)
 	c.machine.allocate(objectBytes)
 	t := new(Table)
 	c.Return(t)

@@ -93,6 +93,7 @@ type variable struct {
 // declare creates a new instance of the variable.
 func (v *variable) declare(m *Machine, value Value) {
 	if v.isCaptured {
+		m.spend(operatorSteps)
 		m.allocate(valueBytes)
 		value = &cell{value: value}
 	}

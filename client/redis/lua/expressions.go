@@ -56,15 +56,21 @@ func (c *compiler) expression(node ast.Expr) expression {
 
 	case *ast.UnaryNotOpExpr:
 		operand := c.expression(n.Expr)
-		return func(m *Machine) Value { return !isTrue(operand(m)) }
+		return func(m *Machine) Value {
+			m.spend(nodeSteps)
+			return !isTrue(operand(m))
+		}
 	case *ast.UnaryLenOpExpr:
 		operand := c.expression(n.Expr)
-		return func(m *Machine) Value { return m.length(operand(m)) }
+		return func(m *Machine) Value {
+			m.spend(operatorSteps)
+			return m.length(operand(m))
+		}
 	case *ast.UnaryMinusOpExpr:
 		operand := c.expression(n.Expr)
 		return func(m *Machine) Value {
 			v := operand(m)
-			m.poll()
+			m.spend(operatorSteps)
 			return m.arithmetic(negation, v, v)
 		}
 
@@ -130,7 +136,7 @@ func (o operands) evaluate(m *Machine) (a, b Value) {
 		a = m.popFirst(len(m.stack) - 1)
 	}
 
-	m.poll()
+	m.spend(operatorSteps)
 	return a, b
 }
 
@@ -139,6 +145,7 @@ func (c *compiler) logical(n *ast.LogicalOpExpr) expression {
 	decisive := n.Operator == "or"
 
 	return func(m *Machine) Value {
+		m.spend(nodeSteps)
 		if v := left(m); isTrue(v) == decisive {
 			return v
 		}
@@ -209,7 +216,8 @@ func (c *compiler) varargs() pusher {
 	c.usesVarargs = true
 
 	return func(m *Machine) {
-		m.allocate(m.varargs * valueBytes)
+		m.spend(nodeSteps + m.varargs)
+		m.reserve(m.varargs * valueBytes)
 		m.stack = append(m.stack, m.stack[m.base-m.varargs:m.base]...)
 	}
 }
@@ -255,6 +263,7 @@ func (c *compiler) closure(n *ast.FunctionExpr) expression {
 	captures := inner.captures
 
 	return func(m *Machine) Value {
+		m.spend(objectSteps)
 		m.allocate(objectBytes + len(captures)*valueBytes)
 		function := &Function{code: compiled, upvalues: make([]*cell, len(captures))}
 		for i, capture := range captures {

@@ -45,6 +45,7 @@ func cutConversion(c Call, format string) (v conversion, rest string) {
 
 	rest = strings.TrimLeft(format, allFlags)
 	v.flags = format[:len(format)-len(rest)]
+	c.Spend(formatSteps + len(v.flags))
 	cutNumber := func() (n int) {
 		for i := 0; i < 2 && isDigit(byteAt(rest, 0)); i++ {
 			n, rest = 10*n+int(rest[0]-'0'), rest[1:]
@@ -80,9 +81,9 @@ func (v conversion) write(c Call, out *buffer, arg int) {
 	case 'X':
 		out.write(strings.ToUpper(v.unsigned(toUnsigned(c.Number(arg)))))
 	case 'e', 'f', 'g':
-		out.write(v.float(c.Number(arg)))
+		out.write(v.float(c, c.Number(arg)))
 	case 'E', 'G':
-		out.write(strings.ToUpper(v.float(c.Number(arg))))
+		out.write(strings.ToUpper(v.float(c, c.Number(arg))))
 	case 'q':
 		writeQuoted(out, c.Text(arg))
 	case 's':
@@ -143,10 +144,20 @@ func (v conversion) unsigned(n uint64) string {
 	return v.pad(prefix, digits, v.precision < 0)
 }
 
-func (v conversion) float(n float64) string {
+func (v conversion) float(c Call, n float64) string {
 	verb, precision := v.verb|lowerCaseBit, v.precision
 	if precision < 0 {
 		precision = 6
+	}
+
+	const maxFastDigits = 18 // Beyond them, package strconv uses arbitrary precision.
+	significant := float64(precision)
+	if verb == 'f' {
+		significant += math.Log10(math.Abs(n))
+	}
+	if significant >= maxFastDigits {
+		c.Spend(precision * nodeSteps)
+		c.machine.spendOnExponent(n)
 	}
 
 	digits := formatFloat(math.Abs(n), verb, precision)

@@ -23,8 +23,8 @@ func baseLibrary() Fields {
 		"next":           next,
 		"pairs":          iterating(next, nil),
 		"pcall":          ProtectedCall(func(raised Value) Value { return raised }),
-		"rawequal":       func(c Call) { c.Return(c.value(1) == c.value(2)) },
-		"rawget":         func(c Call) { c.Return(c.table().Get(c.value(2))) },
+		"rawequal":       func(c Call) { c.Return(c.machine.rawEqual(c.value(1), c.value(2))) },
+		"rawget":         func(c Call) { c.Return(c.machine.rawGet(c.table(), c.value(2))) },
 		"rawset":         rawSet,
 		"select":         selectArguments,
 		"setmetatable":   setMetatable,
@@ -82,7 +82,7 @@ func collectGarbage(c Call) {
 
 func raiseError(c Call) {
 	level := c.optionalInteger(2, 1)
-	if message, ok := toText(c.Arg(1)); ok && level > 0 {
+	if message, ok := c.machine.toText(c.Arg(1)); ok && level > 0 {
 		c.machine.raiseAt(c.callerLine(level), message)
 	}
 	c.Raise(c.Arg(1))
@@ -164,12 +164,13 @@ func iterating(step func(Call), start Value) func(Call) {
 
 func next(c Call) {
 	t := c.table()
+	c.machine.spendOnKey(t, c.Arg(2))
 	cursor, ok := t.cursorAfter(c.Arg(2))
 	if !ok {
 		c.errorf("invalid key to 'next'")
 	}
 
-	if e, _ := t.entryFrom(cursor); e.key != nil {
+	if e, _ := c.machine.nextEntry(t, cursor); e.key != nil {
 		c.Return(e.key, e.value)
 	} else {
 		c.Return(nil)
@@ -199,14 +200,14 @@ func selectArguments(c Call) {
 
 func unpack(c Call) {
 	t := c.table()
-	first, last := c.optionalInteger(2, 1), c.optionalInteger(3, t.length())
+	first, last := c.optionalInteger(2, 1), c.optionalInteger(3, c.machine.border(t))
 	for i := range int64(last) - int64(first) + 1 {
 		c.returnOneOfMany(t.At(first + int(i)))
 	}
 }
 
 func convertToNumber(c Call) {
-	n, ok := toNumber(c.value(1))
+	n, ok := c.machine.toNumber(c.value(1))
 	if base := c.optionalInteger(2, 10); base != 10 {
 		c.check(2 <= base && base <= 36, 2, "base out of range")
 		n, ok = parseUnsigned(c.Text(1), base)
@@ -245,6 +246,9 @@ func convertToString(c Call) {
 	if handler := c.machine.metamethod(v, "__tostring"); handler != nil {
 		c.Return(c.machine.callValue(handler, v))
 	} else {
+		if _, isText := v.(string); !isText {
+			c.Spend(formatSteps)
+		}
 		c.Return(describe(v))
 	}
 }

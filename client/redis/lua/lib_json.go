@@ -108,6 +108,7 @@ func (e jsonEncoder) number(n float64) string {
 	if !isFinite(n) {
 		e.errorf("Cannot serialise number: must not be NaN or Inf")
 	}
+	e.Spend(formatSteps)
 	return formatFloat(n, 'g', e.machine.json.precision)
 }
 
@@ -119,6 +120,7 @@ func (e jsonEncoder) encodeString(text string) {
 			e.out.writeByte('\\')
 			e.out.writeByte(jsonEscapeLetters[i])
 		case b < ' ' || b == 0x7f:
+			e.Spend(formatSteps)
 			e.out.write(fmt.Sprintf(`\u%04x`, b))
 		default:
 			e.out.writeByte(b)
@@ -151,7 +153,7 @@ func (e jsonEncoder) encodeTable(t *Table, depth int) {
 
 // arrayLength returns 0 if t must be encoded as an object.
 func (e jsonEncoder) arrayLength(t *Table) int {
-	count, length, isList := listShape(t)
+	count, length, isList := e.machine.listShape(t)
 	switch settings := e.machine.json; {
 	case !isList:
 		return 0
@@ -164,9 +166,9 @@ func (e jsonEncoder) arrayLength(t *Table) int {
 }
 
 // listShape returns the number of t's fields. If all keys are positive 32-bit integers, it also returns the largest.
-func listShape(t *Table) (count, largest int, isList bool) {
+func (m *Machine) listShape(t *Table) (count, largest int, isList bool) {
 	isList = true
-	for key := range t.All() {
+	for key := range m.fields(t) {
 		count++
 		if n, ok := key.(float64); ok && n >= 1 && n <= math.MaxInt32 && n == math.Floor(n) {
 			largest = max(largest, int(n))
@@ -180,7 +182,7 @@ func listShape(t *Table) (count, largest int, isList bool) {
 func (e jsonEncoder) encodeObject(t *Table, depth int) {
 	e.out.writeByte('{')
 	separator := ""
-	for key, value := range t.All() {
+	for key, value := range e.machine.fields(t) {
 		e.out.write(separator)
 		separator = ","
 
@@ -213,7 +215,7 @@ func jsonDecode(c Call) {
 		c.errorf("JSON parser does not support UTF-16 or UTF-32")
 	}
 
-	d := &jsonDecoder{Call: c, text: beforeZero(text), scratch: c.newBuffer()}
+	d := &jsonDecoder{Call: c, text: c.machine.beforeZero(text), scratch: c.newBuffer()}
 	c.Return(d.decode(0))
 	d.skipSpace()
 	d.expect(d.at == len(d.text), "the end")
@@ -227,6 +229,7 @@ func (d *jsonDecoder) expect(ok bool, expected string) {
 
 func (d *jsonDecoder) skipSpace() {
 	for strings.IndexByte(" \t\n\r", byteAt(d.text, d.at)) >= 0 {
+		d.Spend(nodeSteps)
 		d.at++
 	}
 }
@@ -234,6 +237,7 @@ func (d *jsonDecoder) skipSpace() {
 // accept consumes the token, and reports whether it was next.
 func (d *jsonDecoder) accept(token string) bool {
 	d.skipSpace()
+	d.Spend(nodeSteps)
 	found := strings.HasPrefix(d.text[d.at:], token)
 	if found {
 		d.at += len(token)
@@ -261,7 +265,7 @@ func (d *jsonDecoder) decode(depth int) Value {
 	if end := strings.IndexAny(rest, ",]} \t\n\r"); end >= 0 {
 		rest = rest[:end]
 	}
-	n, ok := parseNumber(rest)
+	n, ok := d.machine.parseNumber(rest)
 	d.expect(ok && rest[0] != '.', "value")
 	d.at += len(rest)
 	return n
@@ -296,7 +300,12 @@ func (d *jsonDecoder) decodeString() string {
 	out.bytes = out.bytes[:0]
 	for {
 		plain := strings.IndexAny(d.text[d.at:], `"\`)
+		if plain < 0 {
+			d.Spend(len(d.text) - d.at)
+		}
 		d.expect(plain >= 0, "end of string")
+
+		d.Spend(operatorSteps + plain)
 		out.write(d.text[d.at : d.at+plain])
 		d.at += plain
 		if d.accept(`"`) {

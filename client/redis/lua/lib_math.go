@@ -15,6 +15,11 @@ func mathLibrary() Fields {
 		"pi":         math.Pi,
 		"frexp":      mathFrexp,
 		"ldexp":      func(c Call) { c.Return(math.Ldexp(c.Number(1), c.integer(2))) },
+		"log10":      func(c Call) { c.Return(c.machine.log10(c.Number(1))) },
+		"atan2":      func(c Call) { c.Return(math.Atan2(c.Number(1), c.Number(2))) },
+		"pow":        func(c Call) { c.Return(c.machine.power(c.Number(1), c.Number(2))) },
+		"fmod":       mathRemainder,
+		"mod":        mathRemainder,
 		"max":        extreme(func(a, b float64) bool { return a > b }),
 		"min":        extreme(func(a, b float64) bool { return a < b }),
 		"modf":       mathModf,
@@ -24,7 +29,7 @@ func mathLibrary() Fields {
 
 	for name, f := range map[string]func(float64) float64{
 		"abs": math.Abs, "ceil": math.Ceil, "floor": math.Floor, "sqrt": math.Sqrt,
-		"exp": math.Exp, "log": math.Log, "log10": log10,
+		"exp": math.Exp, "log": math.Log,
 		"cos": math.Cos, "sin": math.Sin, "tan": math.Tan,
 		"acos": math.Acos, "asin": math.Asin, "atan": math.Atan,
 		"cosh": math.Cosh, "sinh": math.Sinh, "tanh": math.Tanh,
@@ -33,26 +38,21 @@ func mathLibrary() Fields {
 	} {
 		library[name] = func(c Call) { c.Return(f(c.Number(1))) }
 	}
-
-	for name, f := range map[string]func(a, b float64) float64{
-		"atan2": math.Atan2, "fmod": math.Mod, "mod": math.Mod, "pow": power,
-	} {
-		library[name] = func(c Call) { c.Return(f(c.Number(1), c.Number(2))) }
-	}
 	return library
 }
 
 // log10 is exact for powers of ten, unlike [math.Log10]. Scripts count digits with it.
-func log10(x float64) float64 {
+func (m *Machine) log10(x float64) float64 {
 	result := math.Log10(x)
-	if rounded := math.Round(result); isFinite(result) && power(10, rounded) == x {
+	if rounded := math.Round(result); isFinite(result) && m.power(10, rounded) == x {
 		return rounded
 	}
 	return result
 }
 
 // power rounds correctly for integer exponents, as C's pow does. The error of [math.Pow] grows with the exponent.
-func power(x, y float64) float64 {
+func (m *Machine) power(x, y float64) float64 {
+	m.spend(callSteps)
 	result := math.Pow(x, y)
 	isExact := x == 2 || y == 2 || (x == math.Trunc(x) && y >= 0 && math.Abs(result) < 1<<53)
 	if isExact || y != math.Trunc(y) || math.Abs(y) > 1<<31 || result == 0 || !isFinite(result) || !isFinite(x) {
@@ -60,9 +60,11 @@ func power(x, y float64) float64 {
 	}
 
 	const precision = 128
+	m.spend(4 * objectSteps)
 	product := big.NewFloat(1).SetPrec(precision)
 	square := big.NewFloat(x).SetPrec(precision)
 	for exponent := int64(math.Abs(y)); exponent > 0; exponent /= 2 {
+		m.spend(3 * objectSteps)
 		if exponent%2 == 1 {
 			product.Mul(product, square)
 		}
@@ -86,6 +88,14 @@ func extreme(isBetter func(a, b float64) bool) func(Call) {
 		}
 		c.Return(best)
 	}
+}
+
+func mathRemainder(c Call) {
+	x, y := c.Number(1), c.Number(2)
+	if y != 0 { // It finds the quotient bit by bit.
+		c.machine.spendOnExponent(min(max(1, math.Abs(x/y)), math.MaxFloat64))
+	}
+	c.Return(math.Mod(x, y))
 }
 
 func mathFrexp(c Call) {

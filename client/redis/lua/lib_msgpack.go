@@ -67,7 +67,7 @@ func packTable(out *buffer, t *Table, depth int) {
 		return
 	}
 
-	count, largest, isList := listShape(t)
+	count, largest, isList := out.machine.listShape(t)
 	if isList && count == largest {
 		out.bytes = msgp.AppendArrayHeader(out.bytes, uint32(count))
 		for i := range count {
@@ -77,7 +77,7 @@ func packTable(out *buffer, t *Table, depth int) {
 	}
 
 	out.bytes = msgp.AppendMapHeader(out.bytes, uint32(count))
-	for key, value := range t.All() {
+	for key, value := range out.machine.fields(t) {
 		packValue(out, key, depth+1)
 		packValue(out, value, depth+1)
 	}
@@ -128,6 +128,7 @@ func consume[T any](d *msgpackDecoder, read func([]byte) (T, []byte, error)) T {
 
 func (d *msgpackDecoder) decode(depth int) Value {
 	checkNesting(depth)
+	d.Spend(callSteps)
 	switch msgp.NextType(d.rest) { //nolint:exhaustive // Reading the others as a string fails.
 	case msgp.NilType:
 		d.rest = d.rest[msgp.NilSize:]

@@ -81,6 +81,7 @@ func transforming(transform func([]byte)) func(Call) {
 	return func(c Call) {
 		out := c.newBuffer()
 		out.write(c.Text(1))
+		c.Spend(len(out.bytes))
 		transform(out.bytes)
 		c.Return(out.text())
 	}
@@ -101,6 +102,9 @@ func stringFind(c Call) {
 	text, pattern := c.Text(1), c.Text(2)
 	from := max(c.offset(3, text, 1), 1) - 1
 
+	if !isTrue(c.Arg(4)) {
+		c.Spend(len(pattern))
+	}
 	if isTrue(c.Arg(4)) || !strings.ContainsAny(beforeZero(pattern), "^$*+?.([%-") {
 		if i := c.machine.index(text[from:], pattern); i >= 0 {
 			c.Return(float64(from+i+1), float64(from+i+len(pattern)))
@@ -121,21 +125,31 @@ func stringFind(c Call) {
 	}
 }
 
-// index is like [strings.Index], which can take quadratic time for a long needle, but can be interrupted.
+// index is like [strings.Index], which can take quadratic time for a long needle, but counts its work.
 func (m *Machine) index(text, needle string) int {
 	head := needle[:min(len(needle), 32)]
 	for at := 0; ; at++ {
-		m.poll()
 		skipped := strings.Index(text[at:], head)
 		if skipped < 0 {
+			m.spendOnSearch(text[at:], head)
 			return -1
 		}
 
+		m.spendOnSearch(text[at:at+skipped], head)
 		at += skipped
-		if strings.HasPrefix(text[at:], needle) {
+		if m.hasPrefix(text[at:], needle) {
 			return at
 		}
 	}
+}
+
+// spendOnSearch counts a search that has skipped text. It is slower where the needle's first byte is frequent.
+func (m *Machine) spendOnSearch(text, needle string) {
+	candidates := 0
+	if len(needle) > 1 {
+		candidates = strings.Count(text, needle[:1])
+	}
+	m.spend(operatorSteps + len(text)/(2*scannedBytesPerStep) + min(candidates*nodeSteps, len(text)/2))
 }
 
 func stringMatch(c Call) {
@@ -151,7 +165,7 @@ func stringMatchAll(c Call) {
 	text, pattern := c.Text(1), c.Text(2)
 	from := 0
 	step := func(c Call) {
-		m := &matcher{Call: c, text: text, pattern: beforeZero(pattern)} // Here, ^ is not an anchor.
+		m := &matcher{Call: c, text: text, pattern: c.machine.beforeZero(pattern)} // Here, ^ is not an anchor.
 		if m.search(from) {
 			from = max(m.end, m.start+1)
 			m.returnCaptures()
@@ -202,11 +216,12 @@ func (m *matcher) writeReplacement(out *buffer, replacement Value) {
 		m.machine.call(at)
 		result = m.machine.popFirst(at)
 	default:
-		m.expand(out, describe(replacement))
+		template, _ := m.machine.toText(replacement)
+		m.expand(out, template)
 		return
 	}
 
-	switch text, ok := toText(result); {
+	switch text, ok := m.machine.toText(result); {
 	case ok:
 		out.write(text)
 	case !isTrue(result):
@@ -229,7 +244,8 @@ func (m *matcher) expand(out *buffer, template string) {
 		case escaped == '0':
 			out.write(m.text[m.start:m.end])
 		case isDigit(escaped):
-			out.write(describe(m.capture(int(escaped - '1'))))
+			text, _ := m.machine.toText(m.capture(int(escaped - '1')))
+			out.write(text)
 		default:
 			out.writeByte(escaped)
 		}

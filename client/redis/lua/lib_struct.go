@@ -23,13 +23,14 @@ type structField struct {
 
 // structFields parses the format in the first argument. struct.size skips unknown letters and digits.
 func structFields(c Call, skipsUnknown bool) iter.Seq[structField] {
-	format := beforeZero(c.Text(1))
+	format := c.machine.beforeZero(c.Text(1))
 	cutNumber := func(fallback int) int {
 		digits := format[:len(format)-len(strings.TrimLeft(format, "0123456789"))]
 		if digits == "" {
 			return fallback
 		}
 
+		c.machine.spendEach(len(digits), nodeSteps)
 		n, err := strconv.ParseInt(digits, 10, 32)
 		c.check(err == nil, 1, "integral size overflow")
 		format = format[len(digits):]
@@ -39,7 +40,7 @@ func structFields(c Call, skipsUnknown bool) iter.Seq[structField] {
 	return func(yield func(structField) bool) {
 		f := structField{alignment: 1}
 		for format != "" {
-			c.machine.poll()
+			c.Spend(2 * nodeSteps)
 			f.option, format = format[0], format[1:]
 
 			switch f.option {
@@ -186,6 +187,7 @@ func structUnpack(c Call) {
 		case 'x':
 		case 's':
 			text, _, found := strings.Cut(data[at:], "\x00")
+			c.Spend(len(text) / scannedBytesPerStep)
 			c.check(found, 2, "unfinished string in data")
 			c.returnOneOfMany(c.substring(text))
 			f.size = len(text) + 1
@@ -204,7 +206,7 @@ func popLength(c Call) int {
 	const problem = "format 'c0' needs a previous size"
 
 	c.check(c.results() > 0, 1, problem)
-	n, ok := toNumber(c.pop())
+	n, ok := c.machine.toNumber(c.pop())
 	c.check(ok, 1, problem)
 	return int(min(toUnsigned(n), math.MaxInt32))
 }

@@ -7,7 +7,7 @@ func tableLibrary() Fields {
 		"concat":   tableConcat,
 		"foreach":  tableForEach,
 		"foreachi": tableForEachElement,
-		"getn":     func(c Call) { c.Return(float64(c.table().length())) },
+		"getn":     func(c Call) { c.Return(float64(c.machine.border(c.table()))) },
 		"insert":   tableInsert,
 		"maxn":     tableMaxIndex,
 		"remove":   tableRemove,
@@ -22,11 +22,11 @@ func tableConcat(c Call) {
 	if c.Arg(2) != nil {
 		separator = c.Text(2)
 	}
-	first, last := c.optionalInteger(3, 1), c.optionalInteger(4, t.length())
+	first, last := c.optionalInteger(3, 1), c.optionalInteger(4, c.machine.border(t))
 
 	out := c.newBuffer()
 	for i := first; i <= last; i++ {
-		text, ok := toText(t.At(i))
+		text, ok := c.machine.toText(t.At(i))
 		if !ok {
 			c.errorf("invalid value (%s) at index %d in table for 'concat'", typeName(t.At(i)), i)
 		}
@@ -42,7 +42,7 @@ func tableConcat(c Call) {
 
 func tableForEach(c Call) {
 	t, visit := c.table(), c.function(2)
-	for key, value := range t.All() {
+	for key, value := range c.machine.fields(t) {
 		if result := c.machine.callValue(visit, key, value); result != nil {
 			c.Return(result)
 			return
@@ -52,7 +52,7 @@ func tableForEach(c Call) {
 
 func tableForEachElement(c Call) {
 	t, visit := c.table(), c.function(2)
-	for i := range t.length() {
+	for i := range c.machine.border(t) {
 		if result := c.machine.callValue(visit, float64(i+1), t.At(i+1)); result != nil {
 			c.Return(result)
 			return
@@ -62,7 +62,7 @@ func tableForEachElement(c Call) {
 
 func tableInsert(c Call) {
 	t := c.table()
-	end := t.length() + 1
+	end := c.machine.border(t) + 1
 	at := end
 	if c.count == 3 {
 		at = c.integer(2)
@@ -78,7 +78,7 @@ func tableInsert(c Call) {
 
 func tableRemove(c Call) {
 	t := c.table()
-	last := t.length()
+	last := c.machine.border(t)
 	at := c.optionalInteger(2, last)
 	if at < 1 || at > last {
 		return
@@ -93,7 +93,7 @@ func tableRemove(c Call) {
 
 func tableMaxIndex(c Call) {
 	largest := 0.0
-	for key := range c.table().All() {
+	for key := range c.machine.fields(c.table()) {
 		if n, ok := key.(float64); ok {
 			largest = max(largest, n)
 		}
@@ -106,7 +106,7 @@ func tableSort(c Call) {
 	if c.Arg(2) != nil {
 		s.order = c.function(2)
 	}
-	s.sort(1, s.list.length())
+	s.sort(1, c.machine.border(s.list))
 }
 
 // sorter is Sedgewick's median-of-three quicksort, which Lua uses. Another algorithm would order ties differently.
@@ -120,7 +120,7 @@ func (s sorter) less(a, b Value) bool {
 	if s.order != nil {
 		return isTrue(s.machine.callValue(s.order, a, b))
 	}
-	s.machine.poll()
+	s.Spend(operatorSteps)
 	return s.machine.less(a, b, false)
 }
 

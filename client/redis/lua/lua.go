@@ -1,4 +1,4 @@
-// Package lua runs Lua 5.1 scripts within limits of time and memory. It provides the base functions and the libraries
+// Package lua runs Lua 5.1 scripts within limits of work and memory. It provides the base functions and the libraries
 // string, table, math, bit, cjson, cmsgpack and struct, but no coroutines, files, environments or weak tables.
 //
 // It takes only the parser from gopher-lua, whose compiler and libraries compute wrong values (see ARCHITECTURE.md). Each
@@ -13,13 +13,10 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"sync/atomic"
 )
 
 // A script cannot catch these errors.
 var (
-	// ErrInterrupted is the result of [Machine.Interrupt].
-	ErrInterrupted = errors.New("script interrupted")
 	// ErrMemory reports that a script's values and calls exceed [Options.Memory].
 	ErrMemory = errors.New("script out of memory")
 	// ErrTooDeep reports a script, a pattern or a decoder's input with more than 1,000 levels of nesting.
@@ -92,25 +89,29 @@ type Options struct {
 	Memory int64
 	Seed   int32 // of math.random
 	Host   any   // the result of [Call.Host]
+	// Spend receives the steps of work since its last call, about every millisecond and at the end. An error ends the
+	// script, even inside a library function or a protected call. It must not be nil.
+	Spend func(steps int64) error
 }
 
 // maxMemory keeps the call stack below Go's own limit, and sums of sizes within 32 bits.
 const maxMemory = 256 << 20
 
-// Machine runs one script, once. Only [Machine.Interrupt] is safe for concurrent use.
+// Machine runs one script, once. It is not safe for concurrent use.
 type Machine struct {
 	frame
 	stack   []Value // local variables, arguments, results and intermediate values
 	callers []int   // the line of each call in progress, or 0 if a native function made it
 
-	name          string // of the script
-	host          any
-	globals       Table
-	stringMeta    *Table
-	isInterrupted atomic.Bool
-	memory        memory
-	random        random
-	json          jsonSettings
+	name       string // of the script
+	host       any
+	globals    Table
+	stringMeta *Table
+	onSpend    func(steps int64) error
+	unreported int64 // steps that onSpend has not received
+	memory     memory
+	random     random
+	json       jsonSettings
 }
 
 // NewMachine returns a machine whose global variables are those of e.
@@ -119,6 +120,7 @@ func (e *Environment) NewMachine(o Options) *Machine {
 	m := &Machine{
 		stack:      make([]Value, 0, 32),
 		host:       o.Host,
+		onSpend:    o.Spend,
 		globals:    *e.globals,
 		stringMeta: e.stringMeta,
 		memory:     memory{limit: limit, budget: limit},
@@ -142,12 +144,16 @@ func (m *Machine) SetStrings(name string, texts []string) {
 func (m *Machine) setGlobal(name string, v Value) { m.globals.entries[m.globals.find(name)].value = v }
 
 // Run runs s and returns its first result. The error is an [*Error], an [UnsupportedError], one of this package's
-// sentinels, or the argument of [Call.Abort].
+// sentinels, an error of [Options.Spend], or the argument of [Call.Abort].
 func (m *Machine) Run(s *Script) (Value, error) {
 	m.name = s.name
 	m.push(&Function{code: s.main})
 
 	raised, aborted := try(func() { m.call(0) })
+	if err := m.flushSteps(); aborted == nil {
+		aborted = err
+	}
+
 	switch {
 	case aborted != nil:
 		return nil, aborted
@@ -155,16 +161,6 @@ func (m *Machine) Run(s *Script) (Value, error) {
 		return nil, raised
 	}
 	return m.popFirst(0), nil
-}
-
-// Interrupt makes [Machine.Run] return [ErrInterrupted] promptly, even from inside a library function.
-func (m *Machine) Interrupt() { m.isInterrupted.Store(true) }
-
-// poll must be called between any steps whose total time is more than linear in the script's memory.
-func (m *Machine) poll() {
-	if m.isInterrupted.Load() {
-		panic(abort{ErrInterrupted})
-	}
 }
 
 // try calls f, and returns the error with which it panicked, if any.

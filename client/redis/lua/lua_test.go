@@ -1,10 +1,10 @@
 package lua
 
 import (
+	"errors"
 	"runtime"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -13,19 +13,27 @@ const testMemory = 4 << 20
 
 var testEnvironment = NewEnvironment(Fields{"ARGV": false})
 
-func runFor(timeout time.Duration, text string, args ...string) (Value, error) {
+var errOutOfSteps = errors.New("out of steps")
+
+func runFor(budget int64, text string, args ...string) (Value, error) {
 	script, err := Compile("test", text)
 	if err != nil {
 		return nil, err
 	}
 
-	m := testEnvironment.NewMachine(Options{Memory: testMemory})
+	spend := func(steps int64) error {
+		budget -= steps
+		if budget < 0 {
+			return errOutOfSteps
+		}
+		return nil
+	}
+	m := testEnvironment.NewMachine(Options{Memory: testMemory, Spend: spend})
 	m.SetStrings("ARGV", args)
-	defer time.AfterFunc(timeout, m.Interrupt).Stop()
 	return m.Run(script)
 }
 
-func run(text string, args ...string) (Value, error) { return runFor(time.Minute, text, args...) }
+func run(text string, args ...string) (Value, error) { return runFor(1e10, text, args...) }
 
 // results has scripts and what they return. Package deploy/test/redis compares many more with the reference implementation.
 var results = map[string]string{
@@ -100,7 +108,7 @@ func TestRun_CountsOnlyLiveMemory(t *testing.T) {
 	}
 }
 
-func TestRun_CanBeInterrupted(t *testing.T) {
+func TestRun_LimitsWork(t *testing.T) {
 	for _, script := range []string{
 		`while true do end`,
 		`repeat until false`,
@@ -113,8 +121,28 @@ func TestRun_CanBeInterrupted(t *testing.T) {
 		`table.insert({}, -2e9, 1)`,
 		`local u = 'a' .. ('b'):rep(31); while true do u:rep(6e4):find(u:rep(2e4) .. 'c', 1, true) end`,
 	} {
-		_, err := runFor(time.Millisecond, script)
-		require.ErrorIs(t, err, ErrInterrupted, script)
+		_, err := runFor(1e7, script)
+		require.ErrorIs(t, err, errOutOfSteps, script)
+	}
+}
+
+// The iterations alone are far within the budget, so each operation must spend for the size of its operands.
+func TestRun_CountsSizeOfOperands(t *testing.T) {
+	const loop = `local a, b, list, holes = ('1'):rep(2e5), ('1'):rep(2e5), {}, {}
+for i = 1, 1e4 do list[i], holes[i] = i, i end
+for i = 1, 1e4 do holes[i] = nil end
+for i = 1, 3000 do local _ = `
+
+	_, err := runFor(5e6, loop+"#a, a == a, a < '2', a:sub(1, 2) end")
+	require.NoError(t, err)
+
+	for _, operation := range []string{
+		"a == b", "a < b", "a .. b", "a + 0", "string[a]", "({[a] = 1})[b]", "rawequal(a, b)", "a:upper()",
+		"a:find('x')", "a:find('%d*')", "next(holes)", "table.maxn(holes)", "table.insert(list, 1, 1)", "table.sort(list)",
+		"cjson.encode(holes)", "cjson.decode(a)", "cmsgpack.pack(holes)", "gcinfo()", "math.fmod(1e300, 3)", "'5e-324' + 0",
+	} {
+		_, err := runFor(1e7, loop+operation+" end")
+		require.ErrorIs(t, err, errOutOfSteps, operation)
 	}
 }
 
@@ -154,7 +182,7 @@ func TestRun_CannotAffectOtherScripts(t *testing.T) {
 func requireBounded(t *testing.T, script string, args ...string) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	_, _ = runFor(10*time.Millisecond, script, args...)
+	_, _ = runFor(1e7, script, args...)
 	runtime.ReadMemStats(&after)
 	require.Less(t, after.Sys, before.Sys+32*testMemory)
 }

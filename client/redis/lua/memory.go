@@ -45,12 +45,17 @@ func tableBytes(arraySize, entries int) int {
 
 // allocate must be called before memory is allocated. It ends the script if there is not enough.
 func (m *Machine) allocate(bytes int) {
+	m.spend(bytes / allocatedBytesPerStep)
+	m.reserve(bytes)
+}
+
+// reserve is like [Machine.allocate] for memory that takes no work to fill.
+func (m *Machine) reserve(bytes int) {
 	m.memory.budget -= bytes
 	if m.memory.budget >= 0 {
 		return
 	}
 
-	m.poll()
 	free := m.memory.limit - m.liveBytes() - bytes
 	if free < 0 {
 		panic(abort{ErrMemory})
@@ -58,9 +63,9 @@ func (m *Machine) allocate(bytes int) {
 	m.memory.budget = max(free, m.memory.limit/8) // A script near its limit must not measure all the time.
 }
 
-// pin is like [Machine.allocate] for memory that the stack does not refer to. It counts until the current function returns.
+// pin is like [Machine.reserve] for memory that the stack does not refer to. It counts until the current function returns.
 func (m *Machine) pin(bytes int) {
-	m.allocate(bytes)
+	m.reserve(bytes)
 	m.pinned += bytes
 }
 
@@ -79,6 +84,9 @@ func (m *Machine) liveBytes() int {
 		c.pending = c.pending[:len(c.pending)-1]
 		c.addContents(last)
 	}
+
+	m.spendEach(c.values, nodeSteps)
+	m.spendEach(c.objects+len(c.strings), hashSteps)
 	return c.bytes + m.pinned + len(m.stack)*valueBytes
 }
 
@@ -86,14 +94,18 @@ func (m *Machine) liveBytes() int {
 type census struct {
 	mark    mark
 	bytes   int
+	values  int // visited
+	objects int // tables, functions and long strings among them
 	strings map[*byte]bool
 	pending []Value // tables and functions whose contents have not been added
 }
 
 func (c *census) add(v Value) {
+	c.values++
 	switch v := v.(type) {
 	case string:
 		if len(v) >= sharedStringBytes {
+			c.objects++
 			if c.strings[unsafe.StringData(v)] {
 				return
 			}
@@ -121,6 +133,7 @@ func (c *census) add(v Value) {
 }
 
 func (c *census) addContents(v Value) {
+	c.objects++
 	switch v := v.(type) {
 	case *Table:
 		c.bytes += tableBytes(len(v.array), cap(v.entries))
@@ -149,7 +162,7 @@ type buffer struct {
 
 // grow makes space for n more bytes.
 func (b *buffer) grow(n int) {
-	b.machine.poll()
+	b.machine.spend(nodeSteps + n/allocatedBytesPerStep)
 	if n > cap(b.bytes)-len(b.bytes) {
 		size := len(b.bytes) + max(n, len(b.bytes)/2, 64)
 		b.machine.pin(size - cap(b.bytes))
@@ -168,6 +181,7 @@ func (b *buffer) writeByte(c byte) {
 }
 
 func (b *buffer) text() string {
+	b.machine.spend(objectSteps)
 	b.machine.allocate(len(b.bytes))
 	return string(b.bytes)
 }

@@ -19,17 +19,16 @@ func (m *Machine) metatable(v Value) *Table {
 
 func (m *Machine) metamethod(v, event Value) Value {
 	if meta := m.metatable(v); meta != nil {
-		return meta.Get(event)
+		return m.rawGet(meta, event)
 	}
 	return nil
 }
 
 func (m *Machine) get(object, key Value) Value {
 	for range maxMetaChain {
-		m.poll()
 		t, isTable := object.(*Table)
 		if isTable {
-			if v := t.Get(key); v != nil {
+			if v := m.rawGet(t, key); v != nil {
 				return v
 			}
 		}
@@ -59,7 +58,7 @@ func (m *Machine) set(object, key, value Value) {
 		}
 
 		handler := m.metamethod(t, "__newindex")
-		if handler == nil || t.Get(key) != nil {
+		if handler == nil || m.rawGet(t, key) != nil {
 			m.rawSet(t, key, value)
 			return
 		}
@@ -81,7 +80,6 @@ func (m *Machine) checkWritable(t *Table) {
 }
 
 func (m *Machine) checkKey(key Value) {
-	m.poll()
 	if key == nil {
 		m.errorf("table index is nil")
 	}
@@ -93,6 +91,7 @@ func (m *Machine) checkKey(key Value) {
 func (m *Machine) rawSet(t *Table, key, value Value) {
 	m.checkWritable(t)
 	m.checkKey(key)
+	m.spendOnKey(t, key)
 	if slot := t.slot(key); slot != nil {
 		*slot = value
 		return
@@ -105,14 +104,17 @@ func (m *Machine) rawSet(t *Table, key, value Value) {
 		arraySize, entries := t.sizesWith(key)
 		m.resize(t, arraySize, entries)
 	}
+	m.spendOnKey(t, key)
 	t.add(key, value)
 }
 
 // setAt is like [Machine.rawSet] for an integer key.
 func (m *Machine) setAt(t *Table, i int, value Value) {
 	if 0 < i && i <= len(t.array) { // Read-only tables have no array.
+		m.spend(nodeSteps)
 		t.array[i-1] = value
 	} else {
+		m.spend(hashSteps)
 		m.rawSet(t, float64(i), value)
 	}
 }
@@ -120,38 +122,40 @@ func (m *Machine) setAt(t *Table, i int, value Value) {
 // operator is an arithmetic operator.
 type operator struct {
 	event Value
-	apply func(a, b float64) float64
+	apply func(m *Machine, a, b float64) float64
 }
 
 var (
-	negation  = &operator{"__unm", func(a, _ float64) float64 { return -a }}
+	negation  = &operator{"__unm", func(_ *Machine, a, _ float64) float64 { return -a }}
 	operators = map[string]*operator{
-		"+": {"__add", func(a, b float64) float64 { return a + b }},
-		"-": {"__sub", func(a, b float64) float64 { return a - b }},
-		"*": {"__mul", func(a, b float64) float64 { return a * b }},
-		"/": {"__div", func(a, b float64) float64 { return a / b }},
+		"+": {"__add", func(_ *Machine, a, b float64) float64 { return a + b }},
+		"-": {"__sub", func(_ *Machine, a, b float64) float64 { return a - b }},
+		"*": {"__mul", func(_ *Machine, a, b float64) float64 { return a * b }},
+		"/": {"__div", func(_ *Machine, a, b float64) float64 { return a / b }},
 		"%": {"__mod", modulo},
-		"^": {"__pow", power},
+		"^": {"__pow", (*Machine).power},
 	}
 )
 
-func modulo(a, b float64) float64 {
+func modulo(_ *Machine, a, b float64) float64 {
 	return a - float64(math.Floor(a/b)*b) // The conversion prevents a fused multiply-add.
 }
 
 func (m *Machine) arithmetic(op *operator, a, b Value) Value {
-	x, isFirstValid := toNumber(a)
-	y, isSecondValid := toNumber(b)
+	x, isFirstValid := m.toNumber(a)
+	y, isSecondValid := m.toNumber(b)
 	if isFirstValid && isSecondValid {
-		return op.apply(x, y)
+		m.spend(nodeSteps)
+		return op.apply(m, x, y)
 	}
 	return m.callOperator(op.event, a, b, isFirstValid, "perform arithmetic on")
 }
 
 func (m *Machine) concat(a, b Value) Value {
-	x, isFirstValid := toText(a)
-	y, isSecondValid := toText(b)
+	x, isFirstValid := m.toText(a)
+	y, isSecondValid := m.toText(b)
 	if isFirstValid && isSecondValid {
+		m.spend(objectSteps)
 		m.allocate(len(x) + len(y))
 		return x + y
 	}
@@ -180,7 +184,7 @@ func (m *Machine) length(v Value) Value {
 	case string:
 		return float64(len(v))
 	case *Table:
-		return float64(v.length())
+		return float64(m.border(v))
 	}
 
 	m.errorf("attempt to get length of a %s value", typeName(v))
@@ -190,14 +194,14 @@ func (m *Machine) length(v Value) Value {
 // callComparison calls a metamethod, if both operands have the same one.
 func (m *Machine) callComparison(event, a, b Value) (result, ok bool) {
 	handler := m.metamethod(a, event)
-	if handler == nil || handler != m.metamethod(b, event) {
+	if handler == nil || !m.rawEqual(handler, m.metamethod(b, event)) {
 		return false, false
 	}
 	return isTrue(m.callValue(handler, a, b)), true
 }
 
 func (m *Machine) equal(a, b Value) bool {
-	if a == b {
+	if m.rawEqual(a, b) {
 		return true
 	}
 	result, _ := m.callComparison("__eq", a, b)
@@ -212,6 +216,7 @@ func (m *Machine) less(a, b Value, orEqual bool) bool {
 		}
 	case string:
 		if y, ok := b.(string); ok {
+			m.spendOnPrefix(x, y)
 			return x < y || (orEqual && x == y)
 		}
 	}

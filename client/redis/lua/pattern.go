@@ -27,8 +27,9 @@ type capture struct {
 }
 
 func newMatcher(c Call, text, pattern string) *matcher {
+	c.Spend(objectSteps)
 	m := &matcher{Call: c, text: text}
-	m.pattern, m.isAnchored = strings.CutPrefix(beforeZero(pattern), "^")
+	m.pattern, m.isAnchored = strings.CutPrefix(c.machine.beforeZero(pattern), "^")
 	return m
 }
 
@@ -69,7 +70,7 @@ func (m *matcher) returnCaptures() {
 func (m *matcher) match(at int, pattern string, depth int) int {
 	checkNesting(depth)
 	for pattern != "" && at != noMatch {
-		m.machine.poll()
+		m.Spend(2 * nodeSteps)
 		switch {
 		case pattern[0] == '(':
 			return m.openCapture(at, pattern[1:], depth+1)
@@ -168,7 +169,7 @@ func (m *matcher) matchCapture(at, i int) int {
 		m.errorf("invalid capture index")
 	}
 	c := m.captures[i]
-	return endIf(!c.isPosition && strings.HasPrefix(m.text[at:], m.text[c.start:c.end]), at+c.end-c.start)
+	return endIf(!c.isPosition && m.machine.hasPrefix(m.text[at:], m.text[c.start:c.end]), at+c.end-c.start)
 }
 
 func (m *matcher) matchBalanced(at int, pattern string) (end int, rest string) {
@@ -182,6 +183,7 @@ func (m *matcher) matchBalanced(at int, pattern string) (end int, rest string) {
 
 	open := 1
 	for at++; at < len(m.text) && open > 0; at++ {
+		m.Spend(2)
 		switch m.text[at] {
 		case closing:
 			open--
@@ -197,6 +199,7 @@ func (m *matcher) matchFrontier(at int, pattern string) (end int, rest string) {
 		m.errorf("missing '[' after '%%f' in pattern")
 	}
 	set, rest := m.cutClass(pattern)
+	m.Spend(2 * len(set))
 	return endIf(!inSet(byteAt(m.text, at-1), set) && inSet(byteAt(m.text, at), set), at), rest
 }
 
@@ -218,6 +221,7 @@ func (m *matcher) cutClass(pattern string) (class, rest string) {
 		}
 	}
 
+	m.Spend(last)
 	if last >= len(pattern) {
 		m.errorf("malformed pattern (ends with '%%' or lacks ']')")
 	}
@@ -230,13 +234,14 @@ func (m *matcher) hasClass(at int, class string) bool {
 		return false
 	}
 
+	m.Spend(nodeSteps)
 	switch b := m.text[at]; class[0] {
 	case '.':
 		return true
 	case '%':
 		return inNamedClass(b, class[1])
 	case '[':
-		m.machine.poll()
+		m.Spend(nodeSteps + len(class))
 		return inSet(b, class)
 	default:
 		return b == class[0]

@@ -43,8 +43,9 @@ func (c *compiler) sequence(nodes []ast.Stmt) statement {
 	}
 
 	return func(m *Machine) flow {
-		m.poll()
+		m.spend(nodeSteps)
 		for i, s := range statements {
+			m.spend(nodeSteps)
 			m.line = lines[i]
 			if result := s(m); result != flowNext {
 				return result
@@ -123,6 +124,7 @@ func (c *compiler) local(n *ast.LocalAssignStmt) statement {
 
 // declareAll moves the values from index at into new variables.
 func (m *Machine) declareAll(variables []*variable, at int) {
+	m.spend(len(variables) * nodeSteps)
 	m.setTop(at + len(variables))
 	for i, v := range variables {
 		v.declare(m, m.stack[at+i])
@@ -170,6 +172,7 @@ func (c *compiler) assignment(targets, sources []ast.Expr) statement {
 		}
 
 		values := at + len(locals)
+		m.spend(len(assigners) * nodeSteps)
 		m.setTop(values + len(assigners))
 		for i, assign := range slices.Backward(assigners) {
 			assign(m, at, m.stack[values+i])
@@ -291,6 +294,7 @@ func (c *compiler) numericLoop(n *ast.NumberForStmt) statement {
 
 		// Lua subtracts the step first, which can round.
 		for i := first - step + step; (step > 0 && i <= limit) || (step <= 0 && i >= limit); i += step {
+			m.spend(operatorSteps)
 			counter.declare(m, i)
 			if result := body(m); result != flowNext {
 				return result.afterLoop()
@@ -301,8 +305,8 @@ func (c *compiler) numericLoop(n *ast.NumberForStmt) statement {
 }
 
 func (m *Machine) loopBound(at int, role string) float64 {
-	m.poll()
-	n, ok := toNumber(m.stack[at])
+	m.spend(nodeSteps)
+	n, ok := m.toNumber(m.stack[at])
 	if !ok {
 		m.errorf("'for' %s must be a number", role)
 	}

@@ -41,12 +41,25 @@ func (t *Table) At(i int) Value {
 	return t.Get(float64(i))
 }
 
+// Slots returns how many places [Table.All] examines, including those of removed fields.
+func (t *Table) Slots() int { return len(t.array) + len(t.entries) }
+
 // All iterates over the keys and values.
 func (t *Table) All() iter.Seq2[Value, Value] {
 	return func(yield func(Value, Value) bool) {
 		e, cursor := t.entryFrom(0)
 		for e.key != nil && yield(e.key, e.value) {
 			e, cursor = t.entryFrom(cursor + 1)
+		}
+	}
+}
+
+// fields is like [Table.All], but counts its work.
+func (m *Machine) fields(t *Table) iter.Seq2[Value, Value] {
+	return func(yield func(Value, Value) bool) {
+		e, cursor := m.nextEntry(t, 0)
+		for e.key != nil && yield(e.key, e.value) {
+			e, cursor = m.nextEntry(t, cursor+1)
 		}
 	}
 }
@@ -180,6 +193,7 @@ func (m *Machine) resize(t *Table, arraySize, entries int) {
 	if entries > 0 {
 		entries = 1 << bits.Len(uint(entries-1))
 	}
+	m.spend(objectSteps + t.Slots())
 	m.allocate(tableBytes(arraySize, entries))
 
 	old := *t
@@ -189,6 +203,8 @@ func (m *Machine) resize(t *Table, arraySize, entries int) {
 
 	copied := copy(t.array, old.array)
 	for e, cursor := old.entryFrom(copied); e.key != nil; e, cursor = old.entryFrom(cursor + 1) {
+		text, _ := e.key.(string)
+		m.spend(hashSteps + len(text)/scannedBytesPerStep)
 		t.add(e.key, e.value)
 	}
 }

@@ -78,15 +78,6 @@ func toText(v Value) (_ string, ok bool) {
 	return text, ok
 }
 
-// toNumber converts a number, or a string that contains one.
-func toNumber(v Value) (_ float64, ok bool) {
-	if text, ok := v.(string); ok {
-		return parseNumber(strings.Trim(beforeZero(text), whitespace))
-	}
-	n, ok := v.(float64)
-	return n, ok
-}
-
 const whitespace = " \t\n\v\f\r"
 
 // beforeZero returns the part of text that a C function would see.

@@ -76,6 +76,7 @@ func luaCall(c lua.Call) {
 func replyConstructor(construct func(text string) resp.Reply) func(lua.Call) {
 	return func(c lua.Call) {
 		if text, ok := c.Arg(1).(string); ok && c.Len() == 1 {
+			c.Spend(len(text) / 2)
 			c.Return(toLua(c, construct(text)))
 		} else {
 			c.Return(toLua(c, resp.Errorf("wrong number or type of arguments")))
@@ -104,7 +105,10 @@ func luaSHA1(c lua.Call) {
 	if c.Len() != 1 {
 		c.Raise(toLua(c, resp.Errorf("wrong number of arguments")))
 	}
-	c.Return(c.NewString(sha1Hex(optionalText(c, 1))))
+
+	text := optionalText(c, 1)
+	c.Spend(dispatchSteps + len(text))
+	c.Return(c.NewString(sha1Hex(text)))
 }
 
 func luaLog(c lua.Call) {
@@ -122,6 +126,7 @@ func luaLog(c lua.Call) {
 		text += " " + problem.Truncate(optionalText(c, i), maxScriptErrorBytes)
 	}
 
+	c.Spend(logSteps + c.Len()*valueSteps)
 	event := interpreterOf(c).runner.log.WithLevel(levels[level]).Func(logs.Sampled("level", levels[level].String()))
 	event.Str("text", problem.Truncate(text, maxScriptErrorBytes)).Msg("Redis script logged a message")
 }

@@ -48,8 +48,8 @@ func NewRunner(table *commands.Table, memory int64, log zerolog.Logger) *Runner 
 	}
 }
 
-// Handle identifies a compiled script, and is comparable. Unlike a hash, it distinguishes the copy that is compiled after an
-// eviction, which needs its own memory.
+// Handle identifies a compiled script, and is comparable. Unlike a hash, it distinguishes the copy that is compiled
+// after an eviction, which needs its own memory.
 type Handle struct{ script *script }
 
 // Size returns the bytes of the script's text.

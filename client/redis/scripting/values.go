@@ -59,6 +59,7 @@ func (i *interpreter) toReply(value lua.Value, depth int) resp.Reply {
 		return nil
 	}
 
+	i.outer.Spend(conversionSteps(value))
 	r := toScalarReply(value)
 	i.outer.ChargeReply(resp.ReplyBytes(r))
 	table, isTable := value.(*lua.Table)
@@ -68,12 +69,14 @@ func (i *interpreter) toReply(value lua.Value, depth int) resp.Reply {
 
 	var elements []resp.Reply
 	if fields, ok := field[*lua.Table](table, "map"); ok {
+		i.outer.Spend(int64(fields.Slots()))
 		for key, value := range fields.All() {
 			elements = append(elements, i.toReply(key, depth+1), i.toReply(value, depth+1))
 		}
 		return resp.MapReply(elements)
 	}
 	if members, ok := field[*lua.Table](table, "set"); ok {
+		i.outer.Spend(int64(members.Slots()))
 		for member := range members.All() {
 			elements = append(elements, i.toReply(member, depth+1))
 		}
@@ -84,6 +87,14 @@ func (i *interpreter) toReply(value lua.Value, depth int) resp.Reply {
 		elements = append(elements, i.toReply(table.At(n), depth+1))
 	}
 	return elements
+}
+
+// conversionSteps returns the work of [toScalarReply]. The limit on a reply's size misses the text that it trims.
+func conversionSteps(value lua.Value) int64 {
+	message, _ := field[string](value, "err")
+	parts, _ := field[lua.Value](value, "verbatim_string")
+	format, _ := field[string](parts, "format")
+	return int64(valueSteps + len(message) + len(format))
 }
 
 // toScalarReply converts any value but a list, a map or a set, for which it returns nil.

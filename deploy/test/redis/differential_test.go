@@ -244,10 +244,6 @@ func (r *round) send(c client, requests ...request) {
 }
 
 func (r *round) fail(args []string, redis, ours any) {
-	// These scripts take microseconds, so only a pause of the host makes one time out.
-	if strings.Contains(fmt.Sprint(ours), "the script ran for over a second") {
-		r.t.Skip("the host paused during a script")
-	}
 	recent := r.history[max(0, len(r.history)-40):]
 	r.t.Fatalf("the replies differ\ncommand: %.2000q\nRedis:   %.2000v\nours:    %.2000v\nafter:\n%s", args, redis, ours, strings.Join(recent, "\n"))
 }

@@ -1,0 +1,72 @@
+package engine
+
+import "understudy.example/client/redis/resp"
+
+// A program's work is limited because the map's other programs wait for it. It is counted instead of timed, so that a busy
+// host accepts what an idle one does. A step takes 1 to 2 ns on an idle core.
+const (
+	defaultMaxSteps int64 = 2e9
+	wideStepsRatio        = 8 // lets a wide program use most of [maxLockTime]
+
+	commandSteps   = 300
+	keySteps       = 100
+	elementSteps   = 100  // an argument, or an element of a result
+	rejectionSteps = 1000 // a panic and its recovery
+	matchSteps     = 4    // a byte of a glob pattern
+
+	copiedBytesPerStep = 4 // into new memory
+	movedBytesPerStep  = 32
+)
+
+var errTooMuchWork = resp.Failuref(resp.CodeLimit,
+	"the script, transaction or command needs too much work: nothing was applied")
+
+// maxSteps returns the execution's budget of work.
+func (x *execution) maxSteps() int64 {
+	if x.program.isWide {
+		return wideStepsRatio * x.group.engine.maxSteps
+	}
+	return x.group.engine.maxSteps
+}
+
+// spend counts work, and aborts the execution once that exceeds its budget. It is called for every element that a command
+// visits, so it must be cheap. The caller must stop promptly if x.err is set.
+func (x *execution) spend(steps int64) {
+	x.steps += steps
+	if x.steps > x.maxSteps() {
+		x.abort(errTooMuchWork)
+	}
+	x.checkLock()
+}
+
+// spendOrRaise is like [execution.spend], but also ends the running data command if the execution has an error.
+func (x *execution) spendOrRaise(steps int) {
+	x.spend(int64(steps))
+	if x.err != nil {
+		Raise(nil) // The execution has the error.
+	}
+}
+
+// Spend counts steps of work, of about a nanosecond each. Beyond the program's budget, [Call.Err] returns an error. A data
+// command needs it only for work that is not proportional to its arguments, the elements it visits and the memory it holds.
+func (c *Call) Spend(steps int64) { c.execution.spend(steps) }
+
+// baseSteps returns the work of dispatching a data command that has returned r, and of reading its arguments.
+func (c *Call) baseSteps(r resp.Reply) int64 {
+	steps := commandSteps + len(c.keys)*keySteps + len(c.Args)*elementSteps
+	bytes := 0
+	for _, arg := range c.Args {
+		bytes += len(arg)
+	}
+
+	// Long arguments may be parsed or hashed, but a valid command on strings at most moves them.
+	switch _, isRejected := r.(resp.ErrorReply); {
+	case isRejected:
+		steps += rejectionSteps + bytes
+	case len(c.opened) > 0:
+		steps += bytes
+	default:
+		steps += bytes / movedBytesPerStep
+	}
+	return int64(steps)
+}

@@ -1,0 +1,75 @@
+package engine_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/redistest"
+)
+
+var replyTooMuchWork = "-" + engine.ErrTooMuchWork.Error()
+
+func TestWork_LimitsTransaction(t *testing.T) {
+	for spare, want := range map[int64]string{-1: replyTooMuchWork + "; nil", 0: `[1 1]; "1"`, 1: `[1 1]; "1"`} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			f.Engine.SetMaxSteps(2*engine.IncrementSteps + spare)
+			c := f.Connect()
+			c.Do("WATCH a", "MULTI", "INCR a", "INCR b")
+			require.Equal(f.T, want, c.Do("EXEC", "GET a"))
+		})
+	}
+}
+
+func TestWork_CountsElementsAndPatterns(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Engine.SetMaxSteps(1e7)
+		c := f.Connect()
+		require.Equal(f.T, "2000", c.Do("RPUSH list"+strings.Repeat(" a", 2000)))
+		c.Call("SADD", "set", strings.Repeat("a", 1e5))
+
+		require.Equal(f.T, "nil; OK", c.Do("LPOS list b", "MULTI"))
+		c.Do(slices.Repeat([]string{"LPOS list b"}, 500)...)
+		require.Equal(f.T, replyTooMuchWork, c.Do("EXEC"))
+		require.Equal(f.T, replyTooMuchWork, c.Do("SSCAN set 0 MATCH *"+strings.Repeat("a", 1000)+"b"))
+	})
+}
+
+// A hundredth of the loop must fit a hundredth of the budget.
+func TestWork_AllowsThirtyMillionIterations(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Engine.SetMaxSteps(engine.DefaultMaxSteps / 100)
+		require.Equal(f.T, "nil", f.Connect().Do(`EVAL "for i = 1, 3e5 do end" 0`))
+	})
+}
+
+// The budget allows fewer than 40 copies.
+func TestOverwrite_CopiesOnce(t *testing.T) {
+	const script = `for i = 1, 200 do
+redis.call('setrange', 's', 1e6, 'x'); redis.call('strlen', 's')
+redis.call('append', 's', 'y'); redis.call('getrange', 's', 0, 9); redis.call('type', 's')
+redis.call('bitfield', 's', 'incrby', 'u8', 3, 1); redis.call('bitfield', 's', 'get', 'u8', 3)
+end`
+
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Engine.SetMaxSteps(1e7)
+		c := f.Connect()
+		require.Equal(f.T, "nil", c.Call("EVAL", script, "0"))
+		require.Equal(f.T, "1000201; [200]", c.Do("STRLEN s", "BITFIELD s GET u8 3"))
+	})
+}
+
+func TestOverwrite_PreservesRepliesAndUndoLog(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		c.Do("MULTI", "APPEND s ab", "GET s", "SETRANGE s 0 c", "GETRANGE s 0 -1")
+		c.Do("SETRANGE s 0 d", "RENAME s t", "APPEND s e")
+		require.Equal(f.T, `[2 "ab" 2 "cb" 2 OK 1]; ["e" "db"]`, c.Do("EXEC", "MGET s t"))
+
+		const failing = `EVAL "redis.call('setrange', 't', 0, 'y'); redis.call('get', '')" 1 t`
+		require.Regexp(f.T, `^2; -LIMIT .*; 3; "xbz"$`, c.Do("SETRANGE t 0 x", failing, "APPEND t z", "GET t"))
+	})
+}
