@@ -25,6 +25,7 @@ type Listing struct {
 	Limit    int     // how many to examine; 0 means all
 
 	database Database
+	revision kv.Revision // 0 means the latest
 	match    func(pattern, name string) bool
 }
 
@@ -53,6 +54,9 @@ func (c *Call) List(l Listing) KeyPage {
 
 	x, g := c.execution, c.execution.group
 	l.match = x.matchGlob
+	if g.isPinned() { // The names must agree with the values that the program reads.
+		l.revision = g.revision
+	}
 	if l.Limit > 0 {
 		l.Limit = max(l.Limit, minProgramScanCount)
 	}
@@ -124,7 +128,7 @@ func (e *Engine) list(ctx context.Context, id kv.MapID, l Listing) (result KeyPa
 	keyPrefix := l.database.keyPrefix()
 	prefix := keyPrefix + literalPrefix(l.Pattern)
 	prefix = prefix[:min(len(prefix), kv.MaxKey)]
-	request := kv.RangeRequest{Map: id, Key: max(prefix, l.Start), End: kv.PrefixEnd(prefix), Limit: l.Limit}
+	request := kv.RangeRequest{Map: id, Key: max(prefix, l.Start), End: kv.PrefixEnd(prefix), Limit: l.Limit, At: l.revision}
 
 	bytes := 0
 	for kv.Covers(prefix, request.End, request.Key) {

@@ -114,3 +114,20 @@ func TestScript_ThatOnlyReadsCannotStarve(t *testing.T) {
 		require.Zero(f.T, f.Commits.Load())
 	})
 }
+
+// The only key is renamed before every request, so the script fails validation and then reads at its snapshot's revision.
+func TestScript_PinnedReaderListsItsSnapshot(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		name := 0
+		f.BeforeRange = func() {
+			f.Write(kv.Op{Kind: kv.OpDelete, Key: fmt.Sprint("k:", name)}, engine.PutOp(fmt.Sprint("k:", name+1), "v", 0))
+			name++
+		}
+		f.Intercept = func(context.Context, *kv.Txn) error {
+			f.BeforeRange()
+			return nil
+		}
+
+		require.Equal(f.T, `"v"`, f.Connect().Call("EVAL", `return redis.call('get', redis.call('keys', 'k:*')[1])`, "0"))
+	})
+}
