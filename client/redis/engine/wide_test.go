@@ -218,3 +218,23 @@ func TestWideProgram_EmptiesFullMapWithoutQueue(t *testing.T) {
 		require.Equal(f.T, 1, *runs)
 	})
 }
+
+// A transaction that can commit only under the lock must outlast the pause that another program has caused.
+func TestWriteLock_PenaltyFailsNoOtherProgram(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		require.Contains(f.T, c.Call("EVAL", widen+`redis.call('setrange', 'a', 2e7, 'x')`, "0"), "LIMIT")
+
+		keys := fillKeys(f, 40)
+		f.Latency = 20 * time.Millisecond
+		f.Intercept = func(context.Context, *kv.Txn) error {
+			if !isLocked(f) {
+				fillKeys(f, len(keys))
+			}
+			return nil
+		}
+
+		const script = `return redis.call('incrby', 'n', #redis.call('mget', unpack(KEYS)))`
+		require.Equal(f.T, "40", c.Call(append([]string{"EVAL", script, "40"}, keys...)...))
+	})
+}
