@@ -416,3 +416,19 @@ func reservations(f *redistest.Fixture) int {
 	require.NoError(f.T, err)
 	return res.Op(0).Count
 }
+
+// A program has one conflict before an outage, and one after it.
+func TestOutage_DoesNotCountAsContention(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		commits := 0
+		f.Intercept = func(_ context.Context, t *kv.Txn) error {
+			if t.Writes() && commits < 2 {
+				time.Sleep(time.Duration(commits) * 15 * time.Second)
+				commits++
+				f.Write(engine.PutOp("a", strconv.Itoa(commits), 0))
+			}
+			return nil
+		}
+		require.Equal(f.T, "2", f.Connect().Do("APPEND a x"))
+	})
+}

@@ -15,6 +15,7 @@ import (
 	"understudy.example/client/redis/redistest"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/transport/reroute"
 )
 
 // mergeEagerly makes merging independent of the scheduler.
@@ -119,4 +120,23 @@ func TestClosedConnection_DoesNotAffectSharedRequest(t *testing.T) {
 			require.Equal(f.T, `["a" "b" "c"]`, f.Connect().Do("KEYS *"))
 		})
 	}
+}
+
+// An absolute expiry is sent as a TTL, so the members of a bundle that has grown too old must compute theirs again.
+func TestMerger_DoesNotResendStaleWrites(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		mergeEagerly(f)
+		recovery := time.Now().Add(time.Minute)
+		f.Intercept = func(ctx context.Context, _ *kv.Txn) error {
+			time.Sleep(time.Until(recovery))
+			if !reroute.GateFromContext(ctx)(recovery) {
+				return reroute.ErrWithdrawn
+			}
+			return nil
+		}
+
+		expiry := fmt.Sprint(" EXAT ", recovery.Unix()+100)
+		require.Equal(f.T, "OK; OK", joinReplies(sendTogether(f, "SET a 1"+expiry, "SET b 1"+expiry)))
+		require.Equal(f.T, "100; 100", f.Connect().Do("TTL a", "TTL b"))
+	})
 }
