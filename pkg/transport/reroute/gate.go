@@ -58,6 +58,20 @@ func (r *request) gatedAttempt(ctx context.Context, rt *route, gate Gate) (retry
 	return retry, err
 }
 
+// awaitRouteThroughOutage is like [Client.awaitRoute] for a request without a timeout. A rejected login is no outage, so it
+// gives up if it finds one after any request timeout.
+func (c *Client) awaitRouteThroughOutage(ctx context.Context, delay time.Duration) (*route, error) {
+	for ; ; delay = 0 {
+		limited, cancel := context.WithTimeout(ctx, delay+c.RequestTimeout())
+		rt, err := c.awaitRoute(limited, delay)
+		cancel()
+
+		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil || c.Route().IsLoginRejected {
+			return rt, err
+		}
+	}
+}
+
 // noteStall records an outage if no request has been served while r waited. One slow request is no outage.
 func (r *request) noteStall() {
 	if time.Since(r.start) >= StallTime && time.Since(*r.client.lastServed.Load()) >= StallTime {
