@@ -18,7 +18,7 @@ import (
 const patience = 2 * time.Minute
 
 func TestMain(m *testing.M) {
-	testenv.Reset(jobsVariable)
+	testenv.Reset(jobsVariable, outageVariable)
 	m.Run()
 }
 

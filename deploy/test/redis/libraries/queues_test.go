@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -24,8 +25,9 @@ import (
 const (
 	// jobsVariable sets the minimum number of jobs that each library runs before the outage.
 	jobsVariable = "UNDERSTUDY_JOBS"
-	queueMap     = "jobs"
-	outageTime   = 15 * time.Second
+	// outageVariable sets the duration of the outage.
+	outageVariable = "UNDERSTUDY_OUTAGE"
+	queueMap       = "jobs"
 )
 
 // queueLibraries prepare the programs in testdata/queues, like [application.prepare].
@@ -33,21 +35,23 @@ var queueLibraries = map[string]func(t *testing.T, dir string) []string{
 	"bullmq":  prepareNode("bullmq"),
 	"celery":  preparePython("celery"),
 	"laravel": prepareLaravel,
+	"rq":      prepareRQ,
 	"sidekiq": prepareSidekiq,
 }
 
-// All queues share one map of an encrypted cluster. Each has a worker on both proxies.
+// All queues share one map of an encrypted cluster. Each has a worker on both proxies, which must never exit. All
+// timeouts have their defaults, except that Laravel's are disabled.
 func TestQueues_LoseNoJob(t *testing.T) {
 	testsize.FullOnly(t)
 	jobs, err := strconv.ParseInt(cmp.Or(os.Getenv(jobsVariable), "200"), 10, 64)
+	require.NoError(t, err)
+	outage, err := time.ParseDuration(cmp.Or(os.Getenv(outageVariable), "15s"))
 	require.NoError(t, err)
 
 	f := startCluster(t)
 	require.NoError(t, f.CreateMap(t.Context(), queueMap))
 
-	// The timeout must outlast the outage. Sidekiq and Celery take a job with one command and store it elsewhere with
-	// the next, so they drop it if that one fails.
-	flags := []string{"--map", queueMap, "--timeout", patience.String()}
+	flags := []string{"--map", queueMap}
 	queues, producers := startQueues(t, f.startProxy(t, "proxy1", flags), f.startProxy(t, "proxy2", flags))
 
 	t.Log("killing the primary")
@@ -75,13 +79,16 @@ func TestQueues_LoseNoJob(t *testing.T) {
 		}
 	}
 
-	// A job may now run twice, if the library's lock on it expires.
+	// A job may now run twice, if the library's lock on it expires, or if a client times out and resends it.
 	t.Log("freezing all nodes")
+	for _, q := range queues {
+		q.outage = outage
+	}
 	underLoad(t, producers, func() {
 		for _, node := range f.Nodes() {
 			require.NoError(t, f.Suspend(node))
 		}
-		time.Sleep(outageTime)
+		time.Sleep(outage)
 		for _, node := range f.Nodes() {
 			require.NoError(t, f.Resume(node))
 		}
@@ -95,7 +102,15 @@ func prepareLaravel(t *testing.T, _ string) []string {
 	if !succeeds(t, "php", "-r", "require 'Illuminate/autoload.php'; new Redis();") {
 		return nil
 	}
-	return []string{"php", "app.php"}
+	return []string{"php", "-d", "default_socket_timeout=-1", "app.php"}
+}
+
+func prepareRQ(t *testing.T, dir string) []string {
+	command := preparePython("rq")(t, dir)
+	if command == nil {
+		return nil
+	}
+	return []string{command[0], "rq_app.py"}
 }
 
 func prepareSidekiq(t *testing.T, _ string) []string {
@@ -111,7 +126,10 @@ type jobQueue struct {
 	requests  io.Writer     // the producer's input
 	replies   *bufio.Reader // the producer's output
 	producer  *os.Process
-	enqueued  int // jobs with lower IDs have been acknowledged
+
+	outage       time.Duration // how long the cluster may be unavailable, or 0 if only failovers are expected
+	nextID       int
+	acknowledged []int
 }
 
 // startQueues starts the installed libraries, and returns them with the workloads that enqueue their jobs.
@@ -153,7 +171,7 @@ func (q *jobQueue) start(t *testing.T, command []string, proxies []cluster.Proxy
 	for _, proxy := range proxies {
 		worker := newProcess("work", proxy)
 		worker.Stdout = worker.Stderr
-		startGroup(t, worker)
+		q.startWorker(t, worker)
 	}
 
 	producer := newProcess("produce", proxies[0])
@@ -167,31 +185,61 @@ func (q *jobQueue) start(t *testing.T, command []string, proxies []cluster.Proxy
 	q.producer = producer.Process
 }
 
-// enqueue adds the next job, and waits for the acknowledgement.
+// startWorker is like [startGroup], but fails the test if the worker exits early.
+func (q *jobQueue) startWorker(t *testing.T, worker *exec.Cmd) {
+	worker.WaitDelay = time.Second // Its children may keep the output open.
+	require.NoError(t, worker.Start())
+
+	var waiter sync.WaitGroup
+	t.Cleanup(waiter.Wait)
+	waiter.Go(func() {
+		_ = worker.Wait() // No exit status is acceptable.
+		if t.Context().Err() == nil {
+			t.Errorf("a worker of %s exited: %v", q.name, worker.ProcessState)
+			_ = worker.Cancel() // kills its children, if any
+		}
+	})
+}
+
+// nextKind returns the kind of the next job.
+func (q *jobQueue) nextKind() string {
+	switch {
+	case q.name == "sidekiq" && q.outage > 0:
+		// Sidekiq takes a delayed or failed job with one command and stores it with the next. It drops the job if either
+		// times out, on a frozen Redis too.
+		return "plain"
+	case q.nextID%10 == 3:
+		return "delayed"
+	case q.nextID%10 == 7:
+		return "retried"
+	}
+	return "plain"
+}
+
+// enqueue adds the next job, and waits for the acknowledgement. In an outage, the library's own timeout may expire
+// instead, and the job may or may not run.
 func (q *jobQueue) enqueue() error {
-	watchdog := time.AfterFunc(patience, func() { _ = q.producer.Kill() }) // fails the read below
+	watchdog := time.AfterFunc(q.outage+patience, func() { _ = q.producer.Kill() }) // fails the read below
 	defer watchdog.Stop()
 
-	kind := "plain"
-	switch q.enqueued % 10 {
-	case 3:
-		kind = "delayed"
-	case 7:
-		kind = "retried"
-	}
-	if _, err := fmt.Fprintln(q.requests, q.enqueued, kind); err != nil {
-		return fmt.Errorf("enqueue job %d: %w", q.enqueued, err)
+	id, kind := q.nextID, q.nextKind()
+	q.nextID++
+	if _, err := fmt.Fprintln(q.requests, id, kind); err != nil {
+		return fmt.Errorf("enqueue job %d: %w", id, err)
 	}
 
 	reply, err := q.replies.ReadString('\n')
 	if err != nil {
-		return fmt.Errorf("enqueue job %d: %w", q.enqueued, err)
+		return fmt.Errorf("enqueue job %d: %w", id, err)
+	}
+	if reply == "timeout\n" && q.outage > 0 {
+		return nil
 	}
 	if reply != "ok\n" {
-		return fmt.Errorf("enqueue job %d: %s", q.enqueued, reply)
+		return fmt.Errorf("enqueue job %d: %s", id, reply)
 	}
 
-	q.enqueued++
+	q.acknowledged = append(q.acknowledged, id)
 	return nil
 }
 
@@ -212,7 +260,7 @@ func (q *jobQueue) completions(t *testing.T) map[string]int {
 // drain waits until every acknowledged job has completed. Each job has its own deadline, so a backlog cannot fail it.
 func (q *jobQueue) drain(t *testing.T) {
 	var runs map[string]int
-	for i := range q.enqueued {
+	for _, i := range q.acknowledged {
 		id := strconv.Itoa(i)
 		if runs[id] > 0 {
 			continue
@@ -223,5 +271,5 @@ func (q *jobQueue) drain(t *testing.T) {
 			return runs[id] > 0
 		})
 	}
-	t.Logf("%s has completed all %d jobs", q.name, q.enqueued)
+	t.Logf("%s has completed all %d jobs", q.name, len(q.acknowledged))
 }

@@ -38,7 +38,7 @@ var healthyRejections = []rejection{
 	{command: "config", code: "ERR", php: `rawCommand("config", "get", "save")`, phpResult: "false"},
 }
 
-var outageRejections = []rejection{
+var missingMapRejections = []rejection{
 	{command: "get", code: "UNAVAILABLE", php: `get("a")`, args: []string{"a"}},
 	{command: "incr", code: "UNAVAILABLE", php: `incr("a")`, args: []string{"a"}},
 	{command: "setex", code: "UNAVAILABLE", php: `setex("a", 60, "b")`},
@@ -55,11 +55,9 @@ func TestLibraries_ReportRejectionsWithoutRetry(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Run("healthy", func(t *testing.T) { newFixture(t).checkLibraries(t, healthyRejections) })
 
-	t.Run("outage", func(t *testing.T) {
-		f := newFixture(t, "--timeout", "1s")
-		require.NoError(t, f.Kill("app1"))
-		require.NoError(t, f.Kill("app2"))
-		f.checkLibraries(t, outageRejections)
+	t.Run("missing map", func(t *testing.T) {
+		f := newFixture(t, "--map", "missing")
+		f.checkLibraries(t, missingMapRejections)
 	})
 }
 

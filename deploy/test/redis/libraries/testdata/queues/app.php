@@ -32,7 +32,7 @@ class Handler extends Illuminate\Foundation\Exceptions\Handler
 }
 
 $url = parse_url(getenv('REDIS_URL'));
-$server = ['host' => $url['host'], 'port' => $url['port'], 'password' => $url['pass'], 'read_timeout' => 150];
+$server = ['host' => $url['host'], 'port' => $url['port'], 'password' => $url['pass']];
 $connection = ['driver' => 'redis', 'queue' => 'default', 'retry_after' => 90, 'block_for' => 2];
 
 $app = new Illuminate\Foundation\Application(__DIR__);
@@ -46,7 +46,7 @@ $queue = $app['queue'];
 
 if ($argv[1] === 'work') {
     $worker = new Worker($queue, $app['events'], new Handler($app), fn () => false);
-    exit($worker->daemon('redis', 'default', new WorkerOptions(backoff: 1, sleep: 0, maxTries: 3)));
+    exit($worker->daemon('redis', 'default', new WorkerOptions(backoff: 1, timeout: 0, sleep: 0, maxTries: 3)));
 }
 
 while ($data = fscanf(STDIN, '%s %s')) {

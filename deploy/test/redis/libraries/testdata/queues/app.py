@@ -4,9 +4,9 @@ import os
 import sys
 
 import celery
+import redis
 
 app = celery.Celery("app", broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
-app.conf.redis_socket_timeout = 150
 app.conf.worker_proc_alive_timeout = 120  # A slow host needs over 4 s to fork.
 
 
@@ -28,6 +28,8 @@ def produce():
             if int(job_id) % 50 == 0:  # Results arrive by pub/sub.
                 assert result.get() == job_id
             print("ok", flush=True)
+        except redis.TimeoutError:  # The result backend waits for 120 s.
+            print("timeout", flush=True)
         except Exception as error:
             print(repr(error), flush=True)
 

@@ -2,10 +2,7 @@
 require "sidekiq"
 
 Redis.silence_deprecations = true if defined?(Redis)
-options = { url: ENV["REDIS_URL"], network_timeout: 150 }
-Sidekiq.configure_client { |config| config.redis = options }
 Sidekiq.configure_server do |config|
-  config.redis = options
   config.logger.level = Logger::ERROR
 
   settings = config.respond_to?(:options) ? config.options : config
@@ -32,7 +29,7 @@ if ARGV == ["produce"]
     kind == "delayed" ? Job.perform_in(1, id, kind) : Job.perform_async(id, kind)
     puts "ok"
   rescue => error
-    puts error.message.inspect
+    puts error.class.name.end_with?("TimeoutError") ? "timeout" : error.message.inspect
   end
 elsif ARGV == ["work"]
   exec "sidekiq", "--require", "./app.rb"
