@@ -36,7 +36,7 @@ func (g *group) commit() error {
 		case err != nil:
 			g.handleFailure(s, err)
 			return err
-		case len(s.txn.Then) == 0 && s.usesOnlySnapshot() && g.lane != wideLane:
+		case !g.needsCommit(s):
 			g.succeed(s, 0)
 		default:
 			pending = append(pending, s)
@@ -142,10 +142,18 @@ func (s *subgroup) absorb(other *subgroup) {
 	other.batches = nil
 }
 
-// usesOnlySnapshot reports whether all of s's items are as in the group's first read. That read began after the batches
-// had arrived, so if s writes nothing, it takes effect there and needs no commit.
-func (s *subgroup) usesOnlySnapshot() bool {
-	return !slices.ContainsFunc(s.batches, (*batch).hasLateItems)
+// needsCommit reports whether a prepared subgroup must be sent to the primary.
+//
+// The snapshot was read after the batches had arrived, so a subgroup that writes nothing and has used nothing else takes
+// effect there. Under a read lease, that holds only if no clock has stopped. Reads accept this risk, but a command that
+// could have written does not: on a stale set, SREM would find nothing to remove, and be acknowledged and lost.
+func (g *group) needsCommit(s *subgroup) bool {
+	if len(s.txn.Then) > 0 || g.lane == wideLane {
+		return true
+	}
+	return len(s.txn.If) > 0 && slices.ContainsFunc(s.batches, func(b *batch) bool {
+		return b.hasLateItems() || (g.allowsReadLease && slices.ContainsFunc(b.programs[:b.executed], (*Program).mayWrite))
+	})
 }
 
 func (b *batch) hasLateItems() bool {
@@ -233,6 +241,7 @@ func (g *group) handleFailure(s *subgroup, err error) {
 		switch {
 		case err == nil:
 			b.hadConflict = true
+			b.needsStrictRead = b.needsStrictRead || len(b.writeSet) == 0
 			b.isReader = len(b.writeSet) == 0 && b.hasLateItems()
 			b.setBack()
 		case errors.Is(err, reroute.ErrWithdrawn):

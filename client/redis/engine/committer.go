@@ -20,13 +20,20 @@ const (
 // committer per key would need a commit for each key, and without any, programs on one key would mostly conflict with
 // each other.
 type committer struct {
-	engine   *Engine
-	mapID    kv.MapID
+	engine *Engine
+	committerKey
 	arrivals []*batch // guarded by engine.mu
 	arrived  wake.Notifier
 
 	// roundTimes are the durations of the last two ordinary groups that sent a commit.
 	roundTimes [2]time.Duration
+}
+
+// committerKey gives the batches that only read a committer of their own, so that they never wait for another client's
+// commit. Scripts stay with the writers, because there is memory for only one at a time.
+type committerKey struct {
+	mapID     kv.MapID
+	onlyReads bool
 }
 
 // execute hands b to the committer of a map, and waits until it is done.
@@ -53,13 +60,17 @@ func (c *committer) withdraw(b *batch) {
 
 func (e *Engine) submit(id kv.MapID, b *batch) *committer {
 	b.done = make(chan struct{})
+	key := committerKey{mapID: id, onlyReads: true}
+	for _, p := range b.programs {
+		key.onlyReads = key.onlyReads && p.isPlainRead()
+	}
 
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	c := e.committers[id]
+	c := e.committers[key]
 	if c == nil {
-		c = &committer{engine: e, mapID: id, arrived: wake.NewNotifier()}
-		e.committers[id] = c
+		c = &committer{engine: e, committerKey: key, arrived: wake.NewNotifier()}
+		e.committers[key] = c
 		e.running.Go(c.run)
 	}
 	c.arrivals = append(c.arrivals, b)
@@ -102,7 +113,7 @@ func (c *committer) addArrivals(batches []*batch, mayExit bool) []*batch {
 	batches = append(batches, c.arrivals...)
 	c.arrivals = nil
 	if mayExit && len(batches) == 0 {
-		delete(c.engine.committers, c.mapID)
+		delete(c.engine.committers, c.committerKey)
 	}
 	return batches
 }

@@ -57,7 +57,9 @@ func (c *Conn) Execute(ctx context.Context, programs []*Program, isBulk bool) (f
 		return 0, err
 	}
 
-	c.engine.ensureHeadroom(ctx, id)
+	if programs[0].mayWrite() {
+		c.engine.ensureHeadroom(ctx, id)
+	}
 
 	applied, err := c.executeNatively(ctx, id, programs)
 	switch {
@@ -112,13 +114,16 @@ func (c *Conn) noteWrite(replicas int) {
 	}
 }
 
-// read is [Engine.read] in the proxy's map.
+// read is [Engine.read] in the proxy's map, but may use a read lease.
 func (c *Conn) read(ctx context.Context, reads []keyRead, more ...kv.Op) (*kv.TxnResult, error) {
 	id, err := c.findMap(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return c.engine.read(ctx, id, reads, more...)
+
+	t := readTxn(id, reads, more)
+	t.AllowReadLease = !c.engine.options.StrictReads
+	return c.engine.txn(ctx, t)
 }
 
 // findMap returns the ID of the proxy's map. A slow lookup counts as an outage. The gate would not hear of that one,

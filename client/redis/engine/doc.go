@@ -13,8 +13,8 @@
 // # One LPUSH
 //
 //  1. The server makes "LPUSH jobs a" a program, and passes it to [Conn.Execute]. That hands it to the committer, the
-//     single goroutine that runs this proxy's programs, and waits (committer.go).
-//  2. The committer takes all waiting batches as a group, and reads their keys from the primary at one revision. The key
+//     single goroutine that runs this proxy's writes, and waits (committer.go).
+//  2. The committer takes all waiting batches as a group, and reads their keys from the cluster at one revision. The key
 //     "jobs" holds the root of the list, which was last modified at, say, revision 7 (snapshot.go).
 //  3. It runs the programs in turn on private copies of the keys, called items. LPUSH inserts its element and returns
 //     the new length, but that reply is provisional. The keys that a program uses are its read set, and those that it
@@ -58,6 +58,12 @@
 //   - A popped element is either delivered or put back, never both.
 //   - Safety depends only on validation. Reservations and watches merely decide when a program runs, and every commit
 //     validates the state of the write lock.
+//
+// # Read leases
+//
+// Reads go to the replica on the proxy's machine, which serves them under a read lease without asking its partner (see
+// docs/protocol.md). That relies on clocks, so no write may depend on it: a program that can write is always validated
+// without a lease, even if it wrote nothing. Batches that only read have a second committer, which never commits.
 //
 // # Other paths
 //

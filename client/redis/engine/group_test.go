@@ -18,6 +18,9 @@ import (
 	"understudy.example/pkg/problem"
 )
 
+// strlenScript, followed by a key, is a reader that joins the writers' groups.
+const strlenScript = `EVAL_RO "return redis.call('strlen', KEYS[1])" 1 `
+
 // incrementScript returns a script that increments the keys, and returns the last sum.
 func incrementScript(keys ...string) string {
 	return fmt.Sprintf(`EVAL "local n; for _, k in ipairs(KEYS) do n = redis.call('incr', k) end; return n" %d %s`,
@@ -35,7 +38,7 @@ func rejectHugeWrite(t *kv.Txn) error {
 // inOneGroup sends each command on its own connection while the committer is busy, and returns the replies.
 func inOneGroup(f *redistest.Fixture, commands ...string) []string {
 	f.Latency = time.Millisecond
-	first := f.Connect().DoAsync("TTL unrelated")
+	first := f.Connect().DoAsync("EVAL_RO return 1 unrelated")
 	var pending []<-chan string
 	for _, command := range commands {
 		synctest.Wait()
@@ -52,7 +55,7 @@ func inOneGroup(f *redistest.Fixture, commands ...string) []string {
 
 func TestGroup_CommitsProgramsTogether(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		replies := inOneGroup(f, incrementScript("a"), incrementScript("b"), incrementScript("b", "a"), "STRLEN a")
+		replies := inOneGroup(f, incrementScript("a"), incrementScript("b"), incrementScript("b", "a"), strlenScript+"a")
 		require.Equal(f.T, []string{"1", "1", "2", "1"}, replies)
 		require.EqualValues(f.T, 1, f.Commits.Load())
 	})
@@ -72,7 +75,7 @@ func TestGroup_RepeatsOnlyDependentPrograms(t *testing.T) {
 // The group's first program only reads, so it gets its reply before the commit. Its connection then closes.
 func TestGroup_OutlivesFirstConnection(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		require.Equal(f.T, []string{"-2", "1"}, inOneGroup(f, "TTL a\r\nQUIT", incrementScript("b")))
+		require.Equal(f.T, []string{"-2", "1"}, inOneGroup(f, `EVAL_RO "return redis.call('ttl', KEYS[1])" 1 a`+"\r\nQUIT", incrementScript("b")))
 	})
 }
 
@@ -112,7 +115,7 @@ func TestGroup_ServesReaderFromSnapshot(t *testing.T) {
 			f.Write(engine.PutOp("hot", "abc", 0))
 			return nil
 		}
-		replies := inOneGroup(f, "STRLEN hot", `EVAL "return redis.call('incr', 'undeclared')" 0`)
+		replies := inOneGroup(f, strlenScript+"hot", `EVAL "return redis.call('incr', 'undeclared')" 0`)
 		require.Equal(f.T, []string{"3", "1"}, replies)
 		require.EqualValues(f.T, 3, f.Reads.Load(), "two groups and the undeclared key")
 	})

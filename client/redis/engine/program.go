@@ -90,3 +90,13 @@ func (p *Program) noteCreatedKeys(accesses []itemAccess) {
 		}
 	}
 }
+
+// mayWrite reports whether p has a command or script that can write, whether or not it does.
+func (p *Program) mayWrite() bool {
+	return slices.ContainsFunc(p.Calls, func(c Call) bool { return !c.Command.ReadOnly && c.reply == nil })
+}
+
+// isPlainRead reports whether p neither writes nor runs a script.
+func (p *Program) isPlainRead() bool {
+	return !p.mayWrite() && !slices.ContainsFunc(p.Calls, func(c Call) bool { return c.Command.IsScript })
+}

@@ -110,6 +110,9 @@ func (g *group) loadSnapshot(reads []keyRead) error {
 		}
 	}
 
+	needsStrictRead := slices.ContainsFunc(g.chosen, func(b *batch) bool { return b.needsStrictRead })
+	g.allowsReadLease = !g.engine.options.StrictReads && !needsStrictRead && !g.isPinned() && g.lock == nil
+
 	reads = distinctReads(reads)
 	res, err := g.read(reads, listReservationsOp(), readHeadroomOp())
 	if err != nil {
@@ -294,8 +297,11 @@ func (e *Engine) readEntry(ctx context.Context, request *kv.RangeRequest) (*kv.E
 
 // read is [Engine.read] on behalf of the group.
 func (g *group) read(reads []keyRead, more ...kv.Op) (res *kv.TxnResult, err error) {
+	t := readTxn(g.mapID, reads, more)
+	t.AllowReadLease = g.allowsReadLease
+
 	err = g.useCluster(func(ctx context.Context) error {
-		res, err = g.engine.read(ctx, g.mapID, reads, more...)
+		res, err = g.engine.txn(ctx, t)
 		return err
 	})
 	return res, err

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"errors"
-	"slices"
 	"time"
 
 	"understudy.example/client/redis/resp"
@@ -67,10 +66,6 @@ func (p *Program) hasManyKeys() bool {
 		count += len(p.Calls[i].keys)
 	}
 	return count > maxGroupKeys
-}
-
-func (p *Program) mayWrite() bool {
-	return slices.ContainsFunc(p.Calls, func(c Call) bool { return !c.Command.ReadOnly && c.reply == nil })
 }
 
 // borrowItems gives the keys of a wide program's call their items, and returns those that [execution.returnItems] must
