@@ -5,8 +5,8 @@ import "understudy.example/client/redis/resp"
 // A program's work is limited because the map's other programs wait for it. It is counted instead of timed, so that a busy
 // host accepts what an idle one does. A step takes 1 to 2 ns on an idle core.
 const (
-	defaultMaxSteps int64 = 2e9
-	wideStepsRatio        = 8 // lets a wide program use most of [maxLockTime]
+	defaultMaxSteps = 2e9
+	wideStepsRatio  = 8 // lets a wide program use most of [maxLockTime]
 
 	commandSteps   = 300
 	keySteps       = 100
