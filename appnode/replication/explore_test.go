@@ -546,11 +546,11 @@ func TestExploration_CoversEveryField(t *testing.T) {
 		fields int
 	}{
 		{Replica{}, 6}, // verified is only reported
-		{state{}, 12},
+		{state{}, 15},
 		{Primary{}, 14},
-		{peer{}, 22}, // writeDelay is only reported; disconnected and progressAt only affect timers, which are off here
+		{peer{}, 23}, // writeDelay is only reported; disconnected and progressAt only affect timers, which are off here
 		{changeRequest{}, 4},
-		{standbyState{}, 4},
+		{standbyState{}, 5},
 		{rounds{}, 4}, // lastFastRoundAt stays zero here
 		{appendTimes{}, 1},
 		{protocol.MapConfig{}, 16}, // replicas ignore Hidden; AsyncStandbys stays empty here

@@ -33,6 +33,7 @@ type peer struct {
 	pendingSince time.Time // start of that wait; zero if nothing is outstanding
 
 	writeDelay writeDelay
+	readLease  readLease // of the stream on conn
 
 	inSyncSince   time.Time     // zero while not in the in-sync set
 	excludedUntil time.Time     // excluded from the maximal set until this time

@@ -7,6 +7,7 @@
 //   - primary.go: [Primary] commits writes and confirms reads.
 //   - insync.go: the primary adds and removes in-sync standbys. peer.go tracks their progress.
 //   - standby.go: a standby reconciles its journal with the primary's and replicates from it.
+//   - read_lease.go: both replicas of a pair serve reads without a round trip.
 //   - quiesce.go: the primary pauses for a switchover.
 //   - release.go: a [StrayReplica] determines whether it may be deleted.
 //
@@ -206,6 +207,10 @@ type state struct {
 	commit     protocol.Seq        // highest seq known to be committed
 	boundaries []protocol.Boundary // start of each epoch in the journal
 
+	boundUntil       time.Time           // end of the last read lease that this replica granted
+	deferredConfig   *protocol.MapConfig // latest configuration that is waiting for boundUntil, or nil
+	uptimeIsReliable bool                // see OnStart
+
 	lastTick time.Time
 	effects  []Effect // effects not yet retrieved by the caller
 }
@@ -227,11 +232,18 @@ func New(limits Limits, mapID protocol.MapID, self protocol.ReplicaIncarnation, 
 // ApplyConfig applies a configuration received from a monitor or another node, and reports whether it was accepted. Its
 // version must exceed the current version and its epoch must be at least the accepted epoch, so a delayed older
 // configuration has no effect. Out-of-range epochs and versions are also rejected.
+//
+// While a read lease binds the replica, it defers the configuration and returns false. See [Replica.DeferredUntil].
 func (r *Replica) ApplyConfig(config protocol.MapConfig, now time.Time) (applied bool) {
 	isStale := config.Version <= r.config.Version || config.Epoch < r.accepted
 	if config.Map != r.mapID || isStale || config.CheckPlausible(now) != nil {
 		return false
 	}
+	if r.IsBound(now) {
+		r.deferConfig(config)
+		return false
+	}
+
 	before := r.config
 	r.config = config
 	switch {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -43,6 +44,8 @@ type HelloResponse struct {
 	Epoch           protocol.Epoch // the primary's epoch
 	// CommonEnd is the last sequence number of the two journals' common prefix.
 	CommonEnd protocol.Seq
+	// RetryAt may accompany a rejection. The caller can retry [Primary.HandleHello] then, when a read lease has expired.
+	RetryAt time.Time
 }
 
 // standbyState is the state of a standby's single incoming stream. It is reset for each new connection.
@@ -60,6 +63,7 @@ type standbyState struct {
 	matched protocol.Seq
 	// primaryCommit is the highest commit seq received from the primary on conn.
 	primaryCommit protocol.Seq
+	readLease     readLease
 }
 
 // StartHandshake registers a new connection to the primary and returns the handshake to send on it. Messages from

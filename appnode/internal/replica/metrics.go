@@ -38,6 +38,8 @@ type Metrics struct {
 	relayedBytes  prometheus.Counter
 	corruptions   prometheus.Counter
 
+	primaryReads, standbyReads readLeaseCounters
+
 	// Snapshots written to the local disk.
 	snapshotWrites        *prometheus.CounterVec
 	snapshotWriteDuration prometheus.Histogram
@@ -56,6 +58,13 @@ type Metrics struct {
 	collectors []prometheus.Collector // all of the above, for NewMetrics to register
 }
 
+// readLeaseCounters counts one role's reads that allowed a read lease.
+type readLeaseCounters struct{ local, roundTrip prometheus.Counter }
+
+func newReadLeaseCounters(vec *prometheus.CounterVec, role string) readLeaseCounters {
+	return readLeaseCounters{vec.WithLabelValues(role, "local"), vec.WithLabelValues(role, "round_trip")}
+}
+
 // NewMetrics creates a replica's metrics and registers them with reg.
 func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 	m := &Metrics{}
@@ -69,6 +78,14 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 		"reason", removalLabels()...)
 	m.corruptions = m.counter("corruptions_total",
 		"Corrupt journals and state files detected on this node.")
+
+	reads := addCollector(m, prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "understudy_read_lease_reads_total",
+		Help: "Reads that allowed a read lease, by the replica's role and by path: local if served immediately under " +
+			"a read lease, or round_trip after waiting for another replica. A primary without a standby counts none.",
+	}, []string{"role", "path"}))
+	m.primaryReads = newReadLeaseCounters(reads, "primary")
+	m.standbyReads = newReadLeaseCounters(reads, "standby")
 
 	m.snapshotWrites = m.counterVec("snapshots_written_total",
 		"Snapshots written to the local disk, by result.",

@@ -233,6 +233,7 @@ var constantMetrics = []string{
 	"understudy_disk_unsynced_seconds", "understudy_clock_skew_seconds", "understudy_has_leader", "understudy_upstream_connected",
 
 	"understudy_disk_full", "understudy_node_maintenance", "understudy_node_unreachable",
+	"understudy_read_lease_reads_total",
 	"understudy_stream_relayed_bytes_total", "understudy_liveness_disagreements", "understudy_spares", "understudy_failover_paused",
 	"understudy_connections_rejected_total",
 	"understudy_last_backup_timestamp_seconds", "understudy_witness_unavailable",
