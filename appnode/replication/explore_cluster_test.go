@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -31,6 +32,11 @@ type bounds struct {
 	slowTruncation bool
 	// overlaps is how many read-index rounds may start while an earlier one is in flight.
 	overlaps int
+
+	// readLeases lets every read use a read lease. It requires two nodes.
+	readLeases  bool
+	clockSteps  int  // how often the clocks may advance
+	uptimeStops bool // the holders' clocks never advance, which the protocol does not tolerate
 }
 
 const (
@@ -38,8 +44,8 @@ const (
 	maxNodes  = 3
 )
 
-// clusterState is one state of the model: real replicas and a real registry, with simulated disks and network, and no
-// clock. Reached states are immutable, so a step copies whatever it modifies.
+// clusterState is one state of the model: real replicas and a real registry, with simulated disks and network. Only read
+// leases use its clocks. Reached states are immutable, so a step copies whatever it modifies.
 type clusterState struct {
 	b        *bounds // relative to the root
 	reg      registry.Registry
@@ -51,6 +57,7 @@ type clusterState struct {
 	checker  checker
 
 	writes, reads, crashes, losses, breaks int // events so far
+	clockSteps                             int
 	maxVersion                             protocol.Version
 }
 
@@ -72,6 +79,8 @@ type machine struct {
 	primaryEpoch protocol.Epoch // the epoch that this process leads, or 0
 	acked        protocol.Seq   // highest seq acknowledged in that epoch
 	reads        []pendingRead
+
+	standbyReads []pendingStandbyRead
 }
 
 type journalEntry struct {
@@ -113,6 +122,9 @@ type message struct {
 	confirm uint64
 	ack     bool
 	durable protocol.Seq
+
+	leaseRequest  ReadLeaseRequest
+	leaseResponse ReadLeaseResponse
 }
 
 func (m *machine) last() protocol.Position {
@@ -258,6 +270,7 @@ const (
 	moveFault                    // a standby reports that it cannot store records
 	moveCrash                    // a node crashes and restarts
 	moveLoseDisk                 // a node loses its disk
+	moveClock                    // the clocks advance
 )
 
 // The choices for which replicas a promotion marks as down.
@@ -297,6 +310,7 @@ func (s *clusterState) moves(out []move) []move {
 		isPrimary := m.primaryEpoch != 0 && m.core.primary != nil && len(m.pendingEffects) == 0
 		add(isPrimary && m.core.Serving() && s.writes < b.writes, moveWrite, i)
 		add(isPrimary && m.core.Serving() && s.reads < b.reads, moveRead, i)
+		add(m.core.standby.readLease.enabled && s.reads < b.reads, moveRead, i)
 		add((b.fineGrained && m.durable < len(m.journal)) || m.truncateTo != nil, moveSync, i)
 		add(len(m.pendingEffects) > 0, moveWork, i)
 		add(b.fineGrained && m.core.primary != nil, moveTick, i)
@@ -313,6 +327,7 @@ func (s *clusterState) moves(out []move) []move {
 	for k := range s.requests {
 		add(cfg.Version < s.maxVersion, moveApply, k)
 	}
+	add(s.clockSteps < b.clockSteps, moveClock)
 	return out
 }
 
@@ -350,7 +365,7 @@ func (s *clusterState) applyMove(mv move) bool {
 		s.dial(a)
 		s.advance(a)
 	case moveConfig:
-		if !s.mutableMachine(a).core.ApplyConfig(s.configs[mv.b], testTime) {
+		if !s.offerConfig(a, s.configs[mv.b]) {
 			return false
 		}
 		s.advance(a)
@@ -374,8 +389,10 @@ func (s *clusterState) applyMove(mv move) bool {
 		s.runRoleEffect(a)
 		s.advance(a)
 	case moveTick:
-		s.mutableMachine(a).core.Tick(testTime)
+		s.mutableMachine(a).core.Tick(s.now())
 		s.advance(a)
+	case moveClock:
+		s.advanceClock()
 	case moveRegister:
 		return s.register(a)
 	case moveBreak:
@@ -384,12 +401,12 @@ func (s *clusterState) applyMove(mv move) bool {
 	case moveNoticeBreak:
 		conn := s.mutableConn(a)
 		conn.primaryClosed, conn.up = true, nil
-		s.mutableMachine(conn.to).core.Primary().HandleDisconnect(conn.pid, testTime)
+		s.mutableMachine(conn.to).core.Primary().HandleDisconnect(conn.pid, s.now())
 		s.advance(conn.to)
 	case moveFault:
 		conn := s.conns[a]
 		s.breaks++
-		s.mutableMachine(conn.to).core.Primary().HandleFault(conn.pid, conn.epoch, "disk_full", testTime)
+		s.mutableMachine(conn.to).core.Primary().HandleFault(conn.pid, conn.epoch, "disk_full", s.now())
 		s.advance(conn.to)
 	case moveCrash, moveLoseDisk:
 		s.crashes++
@@ -420,15 +437,21 @@ func (s *clusterState) promote(i int, base protocol.MapConfig, down uint8) bool 
 	return s.apply(registry.Command{Promote: &p})
 }
 
-// startRead starts a read at a primary.
+// startRead starts a read at node i.
 func (s *clusterState) startRead(i int) {
 	m := s.mutableMachine(i)
+	if m.core.phase == phaseStandby {
+		read, _ := m.core.BeginStandbyRead(s.uptime(), m.core.Commit())
+		m.standbyReads = append(m.standbyReads, pendingStandbyRead{read, s.checker.readFloor()})
+		return
+	}
+
 	r := pendingRead{floor: s.checker.readFloor(), readSeq: m.core.Commit()}
-	if m.core.Primary().IsAlone() {
+	if leased, _ := m.core.Primary().UseReadLease(s.uptime()); leased || m.core.Primary().IsAlone() {
 		s.checker.checkRead(m, r)
 		return
 	}
-	r.round = m.core.Primary().JoinRound(testTime)
+	r.round = m.core.Primary().JoinRound(s.now())
 	m.reads = append(m.reads, r)
 }
 
@@ -460,6 +483,8 @@ func (s *clusterState) describe(mv move) string {
 	case movePromote:
 		return fmt.Sprintf("the monitor promotes %s on v%d, down: %s", subject(), s.configs[mv.b].Version,
 			[...]string{"none", "the old primary", "all others"}[mv.c])
+	case moveClock:
+		return "the clocks advance"
 	case moveCrash:
 		return fmt.Sprintf("%s crashes and restarts, unsynced tail %s", subject(), [...]string{"lost", "kept"}[mv.b])
 	case moveBreak:
@@ -500,6 +525,12 @@ func formatMessages(messages []message) string {
 		if p.confirm > 0 {
 			out = append(out, fmt.Sprintf("confirm %d", p.confirm))
 		}
+		if p.leaseRequest.SentAt > 0 {
+			out = append(out, fmt.Sprintf("read lease request %s", p.leaseRequest.SentAt))
+		}
+		if p.hasLeaseResponse() {
+			out = append(out, fmt.Sprintf("read lease response %+v", p.leaseResponse))
+		}
 	}
 	return strings.Join(out, ", ")
 }
@@ -517,7 +548,7 @@ func (s *clusterState) summary() string {
 	return out
 }
 
-// timelessLimits returns limits with no timeouts and no backoff. The model has no clock; instead, disconnects and fault
+// timelessLimits returns limits with no timeouts and no backoff. In their place, disconnects and fault
 // reports can occur at any time.
 func timelessLimits(b *bounds) Limits {
 	const never = 10000 * time.Hour
@@ -540,6 +571,10 @@ func (s *clusterState) start(i int) {
 	m.self = protocol.ReplicaIncarnation{UUID: directoryUUID(i, m.directories), Incarnation: protocol.Incarnation{Count: count, Nonce: "n"}}
 	m.durable = len(m.journal)
 	m.core = New(timelessLimits(s.b), 0, m.self, m.saved())
+	if s.b.readLeases {
+		m.core.OnStart(s.now(), true)
+		m.standbyReads = nil
+	}
 	m.pendingEffects, m.primaryEpoch, m.acked, m.reads, m.conns, m.truncateTo = nil, 0, 0, nil, 0, nil
 	m.checkedCommit = m.core.Commit()
 	if !s.b.fineGrained {
@@ -584,7 +619,7 @@ func (s *clusterState) kill(i int, keep bool) {
 func (s *clusterState) advance(i int) {
 	m := s.mutableMachine(i)
 	if !s.b.fineGrained && m.core.primary != nil {
-		m.core.Tick(testTime)
+		m.core.Tick(s.now())
 	}
 	for progress := true; progress; {
 		s.checkProgress(i)
@@ -598,6 +633,10 @@ func (s *clusterState) advance(i int) {
 		}
 	}
 	s.replicate(i)
+	if s.b.readLeases {
+		s.checkStandbyReads(m)
+		s.sendReadLeaseMessages(i)
+	}
 }
 
 // checkProgress checks the replica's newly committed records and confirmed reads.
@@ -614,7 +653,7 @@ func (s *clusterState) checkProgress(i int) {
 		m.acked = done
 		s.checker.recordAck(m.journal[done-1].at)
 	}
-	done := m.core.Primary().EndRound(testTime)
+	done := m.core.Primary().EndRound(s.now())
 	m.reads = slices.DeleteFunc(m.reads, func(r pendingRead) bool {
 		if !m.core.Serving() || r.round > done {
 			return false
@@ -656,7 +695,7 @@ func (s *clusterState) runRoleEffect(i int) {
 		}
 		m.accepted = e.Epoch
 	case EffectCompleteRoleChange:
-		m.core.CompleteRoleChange(m.accepted, testTime)
+		m.core.CompleteRoleChange(m.accepted, s.now())
 	case EffectBeginPrimary:
 		m.primaryEpoch, m.acked = e.Epoch, m.last().Seq
 		s.checker.checkEpochStart(m)
@@ -687,7 +726,7 @@ func (s *clusterState) appendRecord(i int) {
 	at := protocol.Position{Epoch: m.primaryEpoch, Seq: m.last().Seq + 1}
 	s.checker.checkAppend(m, at)
 	m.journal = append(m.journal, journalEntry{at, m.core.Commit()})
-	m.core.OnAppend(at, testTime)
+	m.core.OnAppend(at, s.now())
 	if !s.b.fineGrained {
 		s.sync(i)
 	}
@@ -705,7 +744,7 @@ func (s *clusterState) sync(i int) {
 	}
 	before := m.durable
 	m.durable = len(m.journal)
-	m.core.OnSync(protocol.Seq(m.durable), testTime)
+	m.core.OnSync(protocol.Seq(m.durable), s.now())
 	k := s.current(i)
 	if k < 0 || m.core.Role() != protocol.RoleStandby {
 		return
@@ -753,6 +792,11 @@ func (s *clusterState) enqueue(queue []message, p message) []message {
 		return append(queue, p)
 	}
 	q := queue[n-1]
+	if q.hasLeaseResponse() { // Later messages could hide that a grant is outdated.
+		return append(queue, p)
+	}
+	q.leaseRequest = cmp.Or(p.leaseRequest, q.leaseRequest)
+	q.leaseResponse = p.leaseResponse
 	q.records = append(slices.Clip(q.records), p.records...)
 	q.commit, q.confirm = max(q.commit, p.commit), max(q.confirm, p.confirm)
 	q.ack, q.durable = q.ack || p.ack, max(q.durable, p.durable)
@@ -819,7 +863,7 @@ func (s *clusterState) deliver(k int, down bool) {
 		} else {
 			s.advance(conn.to)
 		}
-		if s.b.fineGrained || p.helloResponse {
+		if s.b.fineGrained || p.helloResponse || p.hasLeaseResponse() {
 			return
 		}
 	}
@@ -837,12 +881,15 @@ func (s *clusterState) handshake(k int, p message) {
 	}
 	registered[p.hello.UUID] = protocol.IncarnationAddress{Incarnation: p.hello.Incarnation, Address: nodeAddress(conn.from)}
 	m.core.registered = registered
-	a := m.core.Primary().HandleHello(m.conns, *p.hello, testTime)
+	a := m.core.Primary().HandleHello(m.conns, *p.hello, s.now())
 	if a.Rejected != "" {
 		conn.broken, conn.primaryClosed = true, true
 		return
 	}
 	conn.pid, conn.epoch, conn.next = m.conns, a.Epoch, a.CommonEnd+1
+	if s.b.readLeases {
+		m.core.EnableReadLeases(conn.pid)
+	}
 	if !conn.broken {
 		conn.down = s.enqueue(conn.down, message{helloResponse: true, epoch: a.Epoch, commonEnd: a.CommonEnd})
 	}
@@ -859,6 +906,9 @@ func (s *clusterState) handleHelloResponse(k int, p message) {
 		return
 	case err != nil:
 		return
+	}
+	if s.b.readLeases {
+		m.core.EnableReadLeases(conn.sid)
 	}
 	if int(p.commonEnd) == len(m.journal) {
 		s.ack(k)
@@ -908,11 +958,12 @@ func (s *clusterState) handleAtStandby(k int, p message) {
 		}
 		s.checker.checkReplicated(m, r.at)
 		m.journal = append(m.journal, r)
-		m.core.OnAppendBatch(r.at, testTime)
+		m.core.OnAppendBatch(r.at, s.now())
 	}
 	if p.commit > 0 {
 		_ = m.core.HandleCommit(conn.sid, p.epoch, p.commit)
 	}
+	s.handleReadLeaseMessage(m, conn.sid, p)
 	if p.confirm > 0 && !conn.broken && !conn.primaryClosed && m.core.CheckStream(conn.sid, p.epoch) == nil {
 		conn.up = s.enqueue(conn.up, message{epoch: p.epoch, confirm: p.confirm})
 	}
@@ -933,11 +984,12 @@ func (s *clusterState) handleAtPrimary(k int, p message) {
 			s.checker.fail("%s acknowledges %d before it was sent", nodeName(conn.from), p.durable)
 			return
 		}
-		m.core.Primary().HandleAck(conn.pid, p.epoch, Ack{Seq: p.durable, LagBytes: int64(m.last().Seq - p.durable)}, testTime)
+		m.core.Primary().HandleAck(conn.pid, p.epoch, Ack{Seq: p.durable, LagBytes: int64(m.last().Seq - p.durable)}, s.now())
 	}
 	if p.confirm > 0 {
 		m.core.Primary().HandleRoundAck(conn.pid, p.epoch, p.confirm)
 	}
+	s.handleReadLeaseMessage(m, conn.pid, p)
 }
 
 // dropDeadConns drops the connections that have nothing left to deliver.

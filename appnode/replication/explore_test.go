@@ -330,7 +330,7 @@ func (f *fingerprinter) fingerprint(s *clusterState) uint64 {
 
 func (f *fingerprinter) sum(s *clusterState) uint64 {
 	f.buf = f.buf[:0]
-	f.put(s.writes, s.reads, s.crashes, s.losses, s.breaks)
+	f.put(s.writes, s.reads, s.crashes, s.losses, s.breaks, s.clockSteps)
 	for i := range s.b.nodes {
 		i = f.index(i)
 		n := s.reg.Nodes[nodeName(i)]
@@ -455,6 +455,7 @@ func (f *fingerprinter) machine(m *machine) {
 	for _, r := range m.reads {
 		f.put(int(r.floor), int(r.readSeq), int(r.round))
 	}
+	f.readLeaseState(m)
 	r := m.core
 	f.put(int(r.accepted), int(r.config.Version), int(r.config.Epoch), int(r.phase), int(r.last.Epoch), int(r.last.Seq), int(r.durable), int(r.commit))
 	f.put(f.set(r.config.InSync), len(r.boundaries))
@@ -472,6 +473,7 @@ func (f *fingerprinter) machine(m *machine) {
 			if q := prim.peers[directoryUUID(f.index(i), dirIndex)]; q != nil {
 				f.put(i*2+dirIndex, int(q.durable), int(q.ackedRound), int(q.incarnation.Count))
 				f.flag(q.conn != 0, q.everConnected, q.fault != "", q.entering, q.lostRecords)
+				f.readLease(&q.readLease)
 			}
 		}
 	}
@@ -490,7 +492,8 @@ func (f *fingerprinter) conn(s *clusterState, conn *connection) {
 	for _, q := range [2][]message{conn.up, conn.down} {
 		f.put(len(q))
 		for _, c := range q {
-			f.flag(c.hello != nil, c.helloResponse, c.ack)
+			f.flag(c.hello != nil, c.helloResponse, c.ack, c.leaseResponse.Granted)
+			f.uptimes(c.leaseRequest.SentAt, c.leaseResponse.RequestedAt)
 			f.put(int(c.commonEnd), int(c.epoch), int(c.commit), int(c.confirm), int(c.durable))
 			f.entries(c.records)
 			if c.hello != nil {
@@ -551,6 +554,8 @@ func TestExploration_CoversEveryField(t *testing.T) {
 		{peer{}, 23}, // writeDelay is only reported; disconnected and progressAt only affect timers, which are off here
 		{changeRequest{}, 4},
 		{standbyState{}, 5},
+		{readLease{}, 7},
+		{StandbyRead{}, 3},
 		{rounds{}, 4}, // lastFastRoundAt stays zero here
 		{appendTimes{}, 1},
 		{protocol.MapConfig{}, 16}, // replicas ignore Hidden; AsyncStandbys stays empty here

@@ -1,6 +1,8 @@
 package replica
 
 import (
+	"bufio"
+	"bytes"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,6 +13,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/frame"
 )
 
 // withDistantPair is like withPair, with a round trip of 1 ms and the key "k" set to "old".
@@ -69,6 +72,28 @@ func TestReadLease_StandbySeesWriteWithoutCommitDelay(t *testing.T) {
 		entry, latency := b.leasedEntry("k")
 		require.Equal(t, "new", entry.Value)
 		require.Equal(t, time.Millisecond/2, latency)
+	})
+}
+
+// A read would rarely notice the wrong order, because the standby handles both frames before the read wakes.
+func TestReadLease_GrantFollowsCommit(t *testing.T) {
+	withDistantPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
+		var out outgoing
+		core := a.replica.core.lock()
+		for _, c := range a.replica.streams.conns {
+			core.HandleReadLeaseRequest(c.id, replication.ReadLeaseRequest{SentAt: 1})
+			c.readLeaseDue = true
+			c.sentCommit = 0
+			out = a.replica.streams.gather(core, c)
+		}
+		core.unlock()
+
+		in := bufio.NewReader(bytes.NewReader(out.trailer))
+		for _, want := range []frame.Type{frameCommit, frameReadLeaseResponse} {
+			h, _, err := frame.Read(in, nil)
+			require.NoError(t, err)
+			require.Equal(t, want, h.Type)
+		}
 	})
 }
 
