@@ -82,8 +82,10 @@ func followEvents(ctx context.Context, s session) error {
 			return show.HistoryLine(s.Stdout, *e.History)
 		}
 
+		// Ignore changes to the fields that are not printed.
 		current := *e.Primary
-		current.Version = 0 // the version is not printed, so ignore changes to it
+		current.Version = 0
+		current.Partner = ""
 		if current == lastPrinted[current.Map] {
 			return nil
 		}

@@ -58,6 +58,7 @@ func (c *proxyCommand) serviceFlags(g globalFlags) map[string]string {
 		"map":           c.mapName,
 		"memory":        strconv.FormatInt(c.memory, 10),
 		"no-password":   strconv.FormatBool(c.settings.NoPassword),
+		"strict-reads":  strconv.FormatBool(c.strictReads),
 		"timeout":       g.timeout.String(),
 	}
 	maps.DeleteFunc(flags, func(name, _ string) bool { return !g.changed[name] })

@@ -323,6 +323,8 @@ func (c *Client) Txn(ctx context.Context, t kv.Txn, options ...WriteOption) (*kv
 		err = problem.Errorf(problem.BadRequest, "transaction is for a different map: use the client returned by Map")
 	case !t.ID.IsZero():
 		err = problem.Errorf(problem.BadRequest, "transaction ID must be empty: use the IdempotencyKey option")
+	case t.AllowReadLease:
+		err = problem.Errorf(problem.BadRequest, "only the local proxy can use read leases: leave AllowReadLease unset")
 	case !o.id.IsZero() && !t.Writes() && len(t.If)+len(t.Then)+len(t.Else) > 0:
 		err = problem.Errorf(problem.BadRequest,
 			"read-only transactions are not deduplicated: omit the idempotency key")

@@ -75,6 +75,7 @@ func TestOptions_RejectsIneffective(t *testing.T) {
 			{"length 0", errOf(f.Update(ctx, map[string]*string{"a": nil}, IdempotencyKey("")))},
 			{"read-only", errOf(f.Txn(ctx, If(Absent("a")).Then(), IdempotencyKey("x")))},
 			{"ID must be empty", errOf(f.Txn(ctx, kv.Txn{ID: kv.ID{Key: "x"}, Then: put.Then}))},
+			{"only the local proxy", errOf(f.Txn(ctx, kv.Txn{AllowReadLease: true}))},
 			{"a different map", errOf(f.Txn(ctx, kv.Txn{Map: 7, Then: put.Then}))},
 			{"invalid revision 0", errOf(f.Get(ctx, "a", At(0)))},
 			{"duplicate option At", errOf(f.State(ctx, At(1), At(2)))},

@@ -14,6 +14,7 @@
 //   - ids.go allocates write IDs.
 //   - lease.go and deadline.go keep late responses from reporting an expired lock.
 //   - spread.go balances reads across standbys, and replicas.go reads from a replica the caller chooses.
+//   - partner.go sends reads that allow a read lease to the standby on this machine.
 //   - watch.go resumes watches on another replica.
 //
 // The package may import other transport packages, pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
@@ -116,6 +117,7 @@ type Client struct {
 	latestRevision atomic.Uint64 // highest revision seen in a response
 	topology       atomic.Pointer[Route]
 	spreader       spreader
+	partner        atomic.Pointer[partner] // nil unless the route has a LocalPartner
 	backlog        backlog
 	disconnects    sync.WaitGroup // goroutines that are closing nodes
 	// probesInFlight counts resolver probes. All clients of a [Maps] share one counter.

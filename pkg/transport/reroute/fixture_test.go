@@ -36,6 +36,7 @@ type fixture struct {
 	forwarderNames []string // processes that forward requests
 	inSync         []string // standbys
 	standby        string
+	localPartner   string
 	nodes          map[string]*node
 	forwarders     map[string]LocalReplica // by name
 	partitioned    map[string]bool         // unreachable from the client
@@ -182,6 +183,7 @@ func (f *fixture) currentRoute() (Route, <-chan struct{}) {
 	defer f.mu.Unlock()
 	at := func(name string) Target { return Target{Name: name, Address: name, Epoch: f.target.Epoch} }
 	v := Route{Standby: at(f.standby), Monitors: f.forwarderNames, RejectReason: f.rejectReason}
+	v.LocalPartner = f.localPartner
 	v.Primary = wire.PrimaryEvent{Name: f.target.Name, Address: f.target.Address, Epoch: f.target.Epoch}
 	for _, name := range f.inSync {
 		v.InSync = append(v.InSync, at(name))
@@ -201,6 +203,7 @@ type node struct {
 	watch    func(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error)
 	free     func()   // the Free callback of read responses
 	paginate bool     // whether read responses have further pages
+	isOld    bool     // whether it predates read leases
 	requests []string // write IDs, and "" for each read
 	lastRead kv.RangeRequest
 	probes   int
@@ -290,6 +293,10 @@ func (n *node) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, 
 
 // Txn implements [kv.Service].
 func (n *node) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	if n.isOld && t.AllowReadLease {
+		return nil, rpc.ErrNoReadLeases
+	}
+
 	var res *kv.TxnResult
 	err := n.do(ctx, t.ID.AsKey(), func() (err error) {
 		res, err = n.fixture.store.txn(n.name, t)
@@ -482,6 +489,9 @@ func (s *fakeStore) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.expireSessions()
+	if len(t.If)+len(t.Then) == 0 {
+		return &kv.TxnResult{Header: kv.Header{Node: node}}, nil
+	}
 	if t.ID.Key != "" {
 		res, ok := s.keys[t.ID.Key]
 		if !ok {

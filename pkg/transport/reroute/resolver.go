@@ -119,6 +119,7 @@ func (r *resolver) run(ctx context.Context) {
 			r.startProbe(ctx, r.nextCandidate())
 		}
 		r.client.spreader.setStandbys(topology.InSync)
+		r.client.setPartner(topology.LocalPartner)
 
 		select {
 		case <-ctx.Done():
@@ -143,6 +144,7 @@ func (r *resolver) stop() {
 	r.dropTarget()
 	r.client.Drain()
 	r.client.spreader.setStandbys(nil)
+	r.client.setPartner("")
 	r.client.Replicas.close()
 	r.client.disconnects.Wait()
 	if r.probing {

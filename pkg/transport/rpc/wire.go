@@ -56,6 +56,9 @@ const (
 	methodWatch
 	methodLease
 	methodCheckServing // probes for a serving primary
+	// methodReadLeaseTxn is methodTxn with [kv.Txn.AllowReadLease], which the body cannot carry because its encoding is
+	// frozen. Version 0.6.0 rejects an unknown method with unsupported_version, and keeps the connection open.
+	methodReadLeaseTxn
 )
 
 // forwardBit is set in the method byte if the server may forward the call to the primary. Otherwise only the server's

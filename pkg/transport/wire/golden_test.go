@@ -263,6 +263,7 @@ func examples() map[string]any {
 		},
 		"primary_event": PrimaryEvent{
 			Cluster: "c-7f3a", Map: 1, MapName: "orders", Name: "app1", Address: "127.0.0.1:8081", Epoch: 3, Version: 57, Serving: true, Dropped: true,
+			Partner: "10.0.0.2:9000",
 		},
 		"watch_snapshot": WatchSnapshot{
 			First: true, Last: true, Items: []Item{{Key: "name", Value: &text, ETag: `"1042"`}},
