@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -17,6 +18,8 @@ type ProxyOptions struct {
 	// Port is the loopback port. If it is 0 or in use, the proxy listens on a free one.
 	Port  int
 	Flags []string // appended to the command line
+	// Dial, if set, makes the proxy run on the host that [Options.Hosts] has for Name. It must connect from that host.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
 // Proxy describes a local proxy.
@@ -57,6 +60,10 @@ func (c *Cluster) StartProxy(ctx context.Context, o ProxyOptions) (Proxy, error)
 		args:    append(args, o.Flags...),
 		logFile: c.LogFile(o.Name),
 	}
+	if o.Dial != nil {
+		p.hosts = c.opts.Hosts
+	}
+
 	c.mu.Lock()
 	c.proxies = append(c.proxies, p)
 	c.mu.Unlock()
@@ -66,7 +73,7 @@ func (c *Cluster) StartProxy(ctx context.Context, o ProxyOptions) (Proxy, error)
 
 	proxy.Address = address
 	proxy.PID = p.pid()
-	return proxy, p.waitListening(ctx)
+	return proxy, p.waitListening(ctx, &http.Transport{DialContext: o.Dial, DisableKeepAlives: true})
 }
 
 func proxyAddress(ctx context.Context, port int) (string, error) {
@@ -97,8 +104,8 @@ func (c *Cluster) ensureLogin(ctx context.Context, name, monitors string) (strin
 }
 
 // waitListening waits until the proxy responds, and so has created its password. It fails if the process exits first.
-func (p *process) waitListening(ctx context.Context) error {
-	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+func (p *process) waitListening(ctx context.Context, transport *http.Transport) error {
+	client := &http.Client{Transport: transport}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.address+"/livez", nil)
 	if err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -163,7 +164,10 @@ func (m *machine) ioctl(op uint, device string, fill func(*unix.Ifreq) error) er
 func (h *Host) SetUp(up bool) error { return h.machine.setUp(h.machine.device, up) }
 
 // Start starts a command on the host.
-func (h *Host) Start(cmd *exec.Cmd) (err error) {
+func (h *Host) Start(cmd *exec.Cmd) error { return h.enter(cmd.Start) }
+
+// enter calls fn on a thread in the host's namespace.
+func (h *Host) enter(fn func() error) (err error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	origNS, err := os.Open("/proc/thread-self/ns/net")
@@ -174,10 +178,26 @@ func (h *Host) Start(cmd *exec.Cmd) (err error) {
 	if err := unix.Setns(int(h.machine.namespace.Fd()), unix.CLONE_NEWNET); err != nil {
 		return fmt.Errorf("enter host %s: %w", h.name, err)
 	}
-	err = cmd.Start()
+	err = fn()
 	if restoreErr := unix.Setns(int(origNS.Fd()), unix.CLONE_NEWNET); restoreErr != nil {
 		panic(fmt.Sprintf("netns: failed to restore network namespace after entering host %s: %v", h.name, restoreErr))
 	}
+	return err
+}
+
+// sleepPrecisely sleeps for d, which must be positive, on a kernel timer.
+func sleepPrecisely(d time.Duration) error {
+	fd, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
+	if err != nil {
+		return err
+	}
+	timer := os.NewFile(uintptr(fd), "timer")
+	defer timer.Close()
+
+	if err := unix.TimerfdSettime(fd, 0, &unix.ItimerSpec{Value: unix.NsecToTimespec(int64(d))}, nil); err != nil {
+		return err
+	}
+	_, err = timer.Read(make([]byte, 8))
 	return err
 }
 

@@ -5,6 +5,7 @@ package netns
 import (
 	"errors"
 	"os/exec"
+	"time"
 )
 
 var errUnsupported = errors.New("network namespaces require Linux")
@@ -12,6 +13,10 @@ var errUnsupported = errors.New("network namespaces require Linux")
 type machine struct{}
 
 func (*machine) close() error { return nil }
+
+func (*Host) enter(func() error) error { return errUnsupported }
+
+func sleepPrecisely(time.Duration) error { return errUnsupported }
 
 // New is not supported on this platform.
 func New() (*Network, error) { return nil, errUnsupported }

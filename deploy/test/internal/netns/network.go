@@ -9,10 +9,12 @@
 package netns
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net"
 	"net/netip"
 	"sync"
 	"time"
@@ -76,6 +78,15 @@ type Host struct {
 // Address returns the host's IP address.
 func (h *Host) Address() string { return h.address.String() }
 
+// Dial connects from the host. address must contain an IP address, because a name may be dialed on another thread.
+func (h *Host) Dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
+	err = h.enter(func() error {
+		conn, err = new(net.Dialer).DialContext(ctx, network, address)
+		return err
+	})
+	return conn, err
+}
+
 func newNetwork() *Network {
 	return &Network{
 		random: rand.Float64, delayed: newSchedule(),
@@ -106,6 +117,10 @@ func (n *Network) readLoop(from *Host) {
 		n.forward(from, buf[:size])
 	}
 }
+
+// UsePreciseDelays avoids Go's timers, which can be a millisecond late. All delayed links must then have the same delay,
+// because a new packet no longer interrupts the wait for the previous one.
+func (n *Network) UsePreciseDelays() { n.delayed.isPrecise.Store(true) }
 
 // Set configures the link from one host to another.
 func (n *Network) Set(from, to string, l Link) {

@@ -3,11 +3,14 @@ package netns
 import (
 	"container/heap"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
 // schedule runs delayed tasks in deadline order. Tasks with the same deadline run in submission order.
 type schedule struct {
+	isPrecise atomic.Bool // see [Network.UsePreciseDelays]
+
 	mu    sync.Mutex // guards the fields below
 	queue queue
 	count int
@@ -53,6 +56,9 @@ func (s *schedule) run() {
 	defer timer.Stop()
 	for {
 		if next := s.runDue(); next > 0 {
+			if s.isPrecise.Load() && sleepPrecisely(next) == nil {
+				continue
+			}
 			timer.Reset(next)
 		}
 		select {

@@ -50,6 +50,16 @@ func dialResp(ctx context.Context, address string) (*respConn, error) {
 	return &respConn{conn, bufio.NewReader(conn)}, nil
 }
 
+// Commands returns a function that sends a Redis command on conn, and returns its reply if that is a string. The function
+// is not safe for concurrent use.
+func Commands(conn net.Conn) func(args ...string) (string, error) {
+	c := &respConn{conn, bufio.NewReader(conn)}
+	return func(args ...string) (string, error) {
+		r, err := c.do(args...)
+		return r.text, err
+	}
+}
+
 func (c *respConn) close() { _ = c.conn.Close() }
 
 // do sends a command and reads its reply.
