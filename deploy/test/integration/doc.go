@@ -21,6 +21,7 @@
 //   - request: forwarding, timeouts, idempotency and quotas
 //   - api, library: the HTTP API and the Go client library
 //   - proxy, redis: the local proxy and its Redis clients
+//   - read_lease: Redis reads that stay on their own machine
 //   - deadline: keys that expire
 //   - lease, lock: leases and locks
 //   - admin: validation of admin requests, and their races with failures
