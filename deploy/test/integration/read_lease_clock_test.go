@@ -163,3 +163,22 @@ func TestReadLease_KeyNeverExpiresEarly(t *testing.T) {
 		})
 	}
 }
+
+// The resumed standby rejects WATCH because a key is due, so the primary serves it. If the standby then served an older
+// value, EXEC would succeed and overwrite an acknowledged write.
+func TestReadLease_StoppedClockDoesNotDefeatWatch(t *testing.T) {
+	t.Parallel()
+	withProxiedPair(t, pairOptions{}, func(t *testing.T, p *proxiedPair) {
+		c := p.redisAt(p.standby)
+		p.acquireReadLease(c)
+		c.do("SET", "due", "v", "PX", "8")
+		p.pauseMachine(p.standby, func() { p.redisAt(p.primary).do("INCR", "present") })
+		time.Sleep(3 * time.Millisecond)
+		p.net.HealBoth(proxyHostOf(p.standby), p.primary)
+
+		require.Equal(t, "OK", c.do("WATCH", "present", "due"))
+		read := c.do("GET", "present")
+		require.Equal(t, "OK", c.doLine("MULTI; SET present 3; EXEC"))
+		require.Equal(t, "2", read)
+	})
+}
