@@ -38,6 +38,9 @@ type ReadLeaseResponse struct {
 	RequestedAt time.Duration // the request's SentAt
 	Granted     bool
 	ExpiryClock int64 // the grantor's, in milliseconds; 0 unless Granted
+	// ExpiryFraction is what rounding ExpiryClock down has dropped. The sender's caller sets it. Without it, a key that
+	// was just written would often report a longer TTL than it was given.
+	ExpiryFraction time.Duration
 }
 
 // readLease is the state of one end of a stream, as both holder and grantor. It ends with the stream.
@@ -285,7 +288,7 @@ func (r *Replica) CheckStandbyRead(read *StandbyRead, applied protocol.Seq) Read
 // that is due at latest, and must compute TTLs from earliest, because a client may write a TTL back.
 func (r *Replica) PrimaryExpiryClock(uptime time.Duration) (earliest, latest int64) {
 	lease := &r.standby.readLease
-	earliest = lease.response.ExpiryClock + (uptime - lease.receivedAt).Milliseconds()
+	earliest = lease.response.ExpiryClock + (lease.response.ExpiryFraction + uptime - lease.receivedAt).Milliseconds()
 	latest = lease.response.ExpiryClock + (uptime - lease.response.RequestedAt).Milliseconds()
 	return earliest, latest + 1 // Both terms were rounded down.
 }

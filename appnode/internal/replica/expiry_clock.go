@@ -65,8 +65,15 @@ func newExpiryClock(o *Options) *expiryClock {
 
 // now returns the clock's value, which is never 0.
 func (c *expiryClock) now() kv.Instant {
+	now, _ := c.nowWithFraction()
+	return now
+}
+
+// nowWithFraction is like now, but also returns the part of a millisecond that has passed since that value.
+func (c *expiryClock) nowWithFraction() (kv.Instant, time.Duration) {
 	base := c.base.Load()
-	return min(base.at.Add(c.opts.Uptime()-base.uptime), kv.MaxInstant)
+	elapsed := c.opts.Uptime() - base.uptime
+	return min(base.at.Add(elapsed), kv.MaxInstant), elapsed % time.Millisecond
 }
 
 // set sets the clock, even backward. It ignores 0.

@@ -19,6 +19,9 @@ import (
 // standbyReadTimeout bounds a standby's wait for a grant or a commit. The client then reads from the primary.
 const standbyReadTimeout = 250 * time.Millisecond
 
+// microsPerMilli converts the expiry clock to its unit in frameReadLeaseResponse.
+const microsPerMilli = 1000
+
 // readWithLease is like [primary.read], but skips the read-index round while the primary holds a read lease.
 func (p *primary) readWithLease(ctx context.Context) (*store.ReadView, error) {
 	if p.soleReplica.Load() {
@@ -194,7 +197,12 @@ func (l *lockedCore) receiveReadLeaseFrame(conn replication.ConnID, t frame.Type
 		l.HandleReadLeaseRequest(conn, replication.ReadLeaseRequest{SentAt: at, UsersVersion: protocol.Version(second)})
 		return nil
 	}
-	response := replication.ReadLeaseResponse{RequestedAt: at, Granted: second != 0, ExpiryClock: int64(second)}
+	response := replication.ReadLeaseResponse{
+		RequestedAt:    at,
+		Granted:        second != 0,
+		ExpiryClock:    int64(second / microsPerMilli),
+		ExpiryFraction: time.Duration(second%microsPerMilli) * time.Microsecond,
+	}
 	return l.HandleReadLeaseResponse(conn, response, l.opts.Uptime())
 }
 
@@ -211,11 +219,17 @@ func (l *lockedCore) appendReadLeaseRequest(b []byte, conn replication.ConnID, e
 func (l *lockedCore) appendReadLeaseResponse(
 	b []byte, conn replication.ConnID, epoch protocol.Epoch, clock *expiryClock,
 ) []byte {
-	response, ok := l.NextReadLeaseResponse(conn, time.Now(), l.opts.UsersVersion(), int64(clock.now()))
+	now, fraction := clock.nowWithFraction()
+	response, ok := l.NextReadLeaseResponse(conn, time.Now(), l.opts.UsersVersion(), int64(now))
 	if !ok {
 		return b
 	}
-	return appendPair(b, frameReadLeaseResponse, epoch, uint64(response.RequestedAt), uint64(response.ExpiryClock))
+
+	var micros uint64
+	if response.Granted {
+		micros = uint64(response.ExpiryClock)*microsPerMilli + uint64(fraction.Microseconds())
+	}
+	return appendPair(b, frameReadLeaseResponse, epoch, uint64(response.RequestedAt), micros)
 }
 
 // awaitDeferredConfig waits briefly for a configuration that a read lease is deferring, if there is one. It keeps a

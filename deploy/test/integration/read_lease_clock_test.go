@@ -182,3 +182,20 @@ func TestReadLease_StoppedClockDoesNotDefeatWatch(t *testing.T) {
 		require.Equal(t, "2", read)
 	})
 }
+
+// On a fast link, a read follows the write within the same millisecond, so rounding errors show.
+func TestReadLease_RoundingDoesNotExtendTTL(t *testing.T) {
+	t.Parallel()
+	withProxiedPair(t, pairOptions{}, func(t *testing.T, p *proxiedPair) {
+		fast := memnet.Link{Delay: 50 * time.Microsecond}
+		p.setLink(p.primary, p.standby, fast)
+		p.setLink(p.primary, proxyHostOf(p.standby), fast)
+
+		c := p.redisAt(p.standby)
+		for range 100 {
+			c.do("SET", "k", "v", "PX", "1000")
+			require.Contains(t, []string{"999", "1000"}, c.do("PTTL", "k"))
+			time.Sleep(170 * time.Microsecond)
+		}
+	})
+}
