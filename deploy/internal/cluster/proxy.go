@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -20,6 +21,8 @@ type ProxyOptions struct {
 	Flags []string // appended to the command line
 	// Dial, if set, makes the proxy run on the host that [Options.Hosts] has for Name. It must connect from that host.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// Binary is the path of the CLI. If it is empty, the cluster's is used.
+	Binary string
 }
 
 // Proxy describes a local proxy.
@@ -56,7 +59,7 @@ func (c *Cluster) StartProxy(ctx context.Context, o ProxyOptions) (Proxy, error)
 		name:    o.Name,
 		role:    RoleProxy,
 		address: address,
-		path:    c.opts.Binaries.Client,
+		path:    cmp.Or(o.Binary, c.opts.Binaries.Client),
 		args:    append(args, o.Flags...),
 		logFile: c.LogFile(o.Name),
 	}

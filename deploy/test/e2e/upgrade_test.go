@@ -64,6 +64,7 @@ func TestUpgrade_FromPreviousRelease(t *testing.T) {
 	require.NoError(t, err, "the commit is named in deploy/test/e2e/previous")
 	t.Run("three monitors first", func(t *testing.T) {
 		u := beginUpgrade(t, previous, threeMonitors)
+		u.startProxies()
 		u.upgrade("m1")
 		u.downgradeAndUpgrade("m1")
 		leader, _ := u.leader()
@@ -77,6 +78,7 @@ func TestUpgrade_FromPreviousRelease(t *testing.T) {
 	})
 	t.Run("nodes first, with a secret", func(t *testing.T) {
 		u := beginUpgrade(t, previous, func(_ *fixture, o *cluster.Options) { o.Secure = true })
+		u.startProxies()
 		u.upgradeNodes()
 		u.failOver()
 		u.requireFinishRejected("m1")
@@ -133,6 +135,8 @@ type upgrade struct {
 	finishedLoads []*multiLoad
 	checkCommands func()               // checks the commands that run throughout the upgrade
 	expiringKeys  map[string]time.Time // the earliest time at which each key may expire
+	redis         []redisConn          // one for each proxy
+	redisCount    int                  // the value of the Redis counters
 
 	// hasNewLevel is false if the current source has the same feature level as the previous release, in which case
 	// there is nothing to finalize.
@@ -175,6 +179,7 @@ func (u *upgrade) underLoad(name string, end func()) {
 	load := u.startWritersVia(others, fmt.Sprintf("step%d/", len(u.finishedLoads)), 2)
 	u.finishedLoads = append(u.finishedLoads, load)
 	u.putExpiringKeys()
+	stopRedisChecks := u.startRedisChecks()
 
 	end()
 	u.start(name)
@@ -184,6 +189,7 @@ func (u *upgrade) underLoad(name string, end func()) {
 	})
 	load.awaitWrites(20)
 	load.stop()
+	stopRedisChecks()
 	u.awaitConverged()
 	u.checkExpiringKeys()
 }
@@ -327,5 +333,6 @@ func (u *upgrade) finish() {
 		all.ledgers = append(all.ledgers, load.ledgers...)
 	}
 	all.verify()
+	u.t.Logf("%d rounds of Redis checks", u.redisCount)
 	require.Empty(u.t, u.observer.Violations())
 }

@@ -1,0 +1,116 @@
+package e2e
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/cluster"
+)
+
+// redisConn is a Redis client for commands that return a number. It never retries.
+type redisConn struct {
+	proxy string
+	conn  net.Conn
+	in    *bufio.Reader
+}
+
+func (c redisConn) do(command string) (int, error) {
+	args := strings.Fields(command)
+	request := fmt.Appendf(nil, "*%d\r\n", len(args))
+	for _, arg := range args {
+		request = fmt.Appendf(request, "$%d\r\n%s\r\n", len(arg), arg)
+	}
+	_ = c.conn.SetDeadline(time.Now().Add(2 * requestTimeout)) // A broken connection fails the write too.
+	if _, err := c.conn.Write(request); err != nil {
+		return 0, err
+	}
+
+	line, err := c.in.ReadString('\n')
+	if strings.HasPrefix(line, "$") && line != "$-1\r\n" {
+		line, err = c.in.ReadString('\n')
+	}
+	if err != nil {
+		return 0, err
+	}
+	return strconv.Atoi(strings.Trim(line, ":\r\n"))
+}
+
+// connectRedis starts a proxy from the given binary, and connects to it.
+func (u *upgrade) connectRedis(name, binary string) redisConn {
+	u.t.Helper()
+	flags := []string{"--no-password", "--timeout", requestTimeout.String()}
+	proxy, err := u.StartProxy(u.t.Context(), cluster.ProxyOptions{Name: name, Binary: binary, Flags: flags})
+	require.NoError(u.t, err)
+
+	conn, err := new(net.Dialer).DialContext(u.t.Context(), "tcp", proxy.Address)
+	require.NoError(u.t, err)
+	u.t.Cleanup(func() { _ = conn.Close() })
+	return redisConn{name, conn, bufio.NewReader(conn)}
+}
+
+// startProxies starts a proxy of each version. All later steps use them for [upgrade.startRedisChecks].
+func (u *upgrade) startProxies() {
+	u.t.Helper()
+	u.redis = []redisConn{
+		u.connectRedis("current-proxy", binaries.Client),
+		u.connectRedis("previous-proxy", u.previous.Client),
+	}
+}
+
+// startRedisChecks repeats [checkReadAfterWrite] until stop is called. The current proxy asks for leased reads, which
+// nodes of either version must serve correctly or reject.
+func (u *upgrade) startRedisChecks() (stop func()) {
+	ctx, cancel := context.WithCancel(u.t.Context())
+	var checker sync.WaitGroup
+	checker.Go(func() {
+		for len(u.redis) > 0 && ctx.Err() == nil {
+			u.redisCount++
+			if !assert.NoError(u.t, checkReadAfterWrite(u.redis[u.redisCount%2], u.redis, u.redisCount)) {
+				return
+			}
+			time.Sleep(5 * time.Millisecond) // short enough to keep read leases valid
+		}
+	})
+
+	stop = func() {
+		cancel()
+		checker.Wait()
+	}
+	u.t.Cleanup(stop)
+	return stop
+}
+
+// checkReadAfterWrite increments a string and a hash field to want, and checks that all readers see that immediately.
+func checkReadAfterWrite(writer redisConn, readers []redisConn, want int) error {
+	expect := func(c redisConn, command string) error {
+		got, err := c.do(command)
+		if err != nil {
+			return fmt.Errorf("%s through %s: %w", command, c.proxy, err)
+		}
+		if got != want {
+			return fmt.Errorf("%s through %s: got %d, want %d", command, c.proxy, got, want)
+		}
+		return nil
+	}
+
+	for write, read := range map[string]string{"INCR count": "GET count", "HINCRBY counts n 1": "HGET counts n"} {
+		if err := expect(writer, write); err != nil {
+			return err
+		}
+		for _, reader := range readers {
+			if err := expect(reader, read); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
