@@ -296,3 +296,24 @@ func TestReadLease_RevocationIsPrompt(t *testing.T) {
 		t.Logf("last read %s after the revocation", lastRead)
 	})
 }
+
+// The holder is removed, and its partner writes, as early as possible. A random load seldom hits this window.
+func TestReadLease_DelaysRemovalOfHolder(t *testing.T) {
+	t.Parallel()
+	forEachReplica(t, pairOptions{}, func(t *testing.T, p *proxiedPair, holder, partner string) {
+		reader, writer := p.redisAt(holder), p.redisAt(partner)
+		p.setLink(partner, monitorName, memnet.Link{})
+		p.acquireReadLease(reader)
+
+		p.isolateMachine(holder)
+		if holder == p.primary {
+			p.requestFailover()
+		} else {
+			p.setMaintenance(holder, true)
+		}
+		require.Equal(t, "OK", writer.do("SET", "present", "2"))
+
+		time.AfterFunc(5*time.Millisecond, p.net.HealAll)
+		require.Equal(t, "2", reader.do("GET", "present"))
+	})
+}
