@@ -14,8 +14,8 @@ import (
 
 // Host is the state of the proxy that commands report. It must be safe for concurrent use.
 type Host interface {
-	// Info returns the named sections of INFO, or all if none is named.
-	Info(sections []string) string
+	// Info returns the named sections of INFO, or all if none is named. db is the selected database.
+	Info(db engine.Database, sections []string) string
 	// Receivers returns the number of subscriptions, including patterns, that cover a channel.
 	Receivers(channel string) int
 	// Subscribers returns the number of subscriptions to exactly that channel.
@@ -77,7 +77,7 @@ func (h hostCommands) pubsub(c *engine.Call) resp.Reply {
 }
 
 func (h hostCommands) info(c *engine.Call) resp.Reply {
-	return resp.Verbatim{Format: "txt", Text: h.Info(c.Args[1:])}
+	return resp.Verbatim{Format: "txt", Text: h.Info(c.Database(), c.Args[1:])}
 }
 
 func ping(c *engine.Call) resp.Reply {

@@ -12,6 +12,7 @@ import (
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 )
 
@@ -123,5 +124,18 @@ func TestInfo_CountsKeysOnOldPrimary(t *testing.T) {
 		counts, err := f.Engine.EstimateCounts(f.T.Context())
 		require.NoError(f.T, err)
 		require.Equal(f.T, [collection.NumDatabases]int{0: 2, 2: 1}, counts)
+	})
+}
+
+func TestFlush_KeepsCachesDeclared(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Configure(func(o *redistest.Options) { o.Server.HomeMap = "shop" })
+		f.Write(engine.PutOp(redisformat.CacheKey(1), "1000000", 0))
+		require.Equal(f.T, "OK; OK; OK; 1; OK", f.Connect().Do("FLUSHDB", "SELECT 1", "FLUSHDB", "RPUSH q a", "FLUSHALL"))
+
+		view, _ := f.Map.State()
+		_, isDeclared := view.Get(redisformat.CacheKey(1))
+		require.True(f.T, isDeclared)
+		require.Equal(f.T, 1, view.Len())
 	})
 }

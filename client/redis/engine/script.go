@@ -4,9 +4,6 @@ import "understudy.example/client/redis/resp"
 
 // This file has the methods of [Call] for a command with [Command.IsScript].
 
-// Database returns the database that was selected when the command arrived.
-func (c *Call) Database() Database { return c.database }
-
 // Invoke executes a data command as a part of the script, and first reads any keys that the script has not declared. The
 // reply is meaningless if [Call.Err] then returns an error.
 func (c *Call) Invoke(cmd *Command, args []string, db Database) resp.Reply {

@@ -1,13 +1,24 @@
 import os
+import sys
 
 import django
 import redis
-from django.conf import settings
 from django.core.cache import caches
 from django.core.servers.basehttp import run
 from django.core.wsgi import get_wsgi_application
 from django.http import HttpResponse
 from django.urls import path
+
+# This file stands for both settings.py and limits.py.
+os.environ["DJANGO_SETTINGS_MODULE"] = __name__
+sys.modules["limits"] = sys.modules[__name__]
+
+INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes"]
+MIDDLEWARE = ["django.contrib.sessions.middleware.SessionMiddleware"]
+ROOT_URLCONF = __name__
+SECRET_KEY = os.environ["SESSION_SECRET"]
+ALLOWED_HOSTS = ["127.0.0.1"]
+LOGGING_CONFIG = None  # logs only warnings and errors
 
 # GUIDE
 
@@ -17,22 +28,11 @@ def time():
     return 0
 
 
-settings.configure(
-    CACHES={**CACHES, "db1": {**CACHES["default"], "LOCATION": os.environ["REDIS_URL"] + "/1"}},
-    SESSION_ENGINE=SESSION_ENGINE,
-    REST_FRAMEWORK=REST_FRAMEWORK,
-    INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"],
-    MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"],
-    ROOT_URLCONF=__name__,
-    SECRET_KEY=os.environ["SESSION_SECRET"],
-    ALLOWED_HOSTS=["127.0.0.1"],
-    LOGGING_CONFIG=None,  # logs only warnings and errors
-)
 django.setup()
+state = caches["state"]
 
-# These modules read the settings when they are imported.
+# This module reads the settings when it is imported.
 from rest_framework.decorators import api_view
-from rest_framework.throttling import UserRateThrottle
 
 
 def login(request):
@@ -60,18 +60,18 @@ def increment(request):
 @api_view(["POST"])
 def throttled(request):
     # The throttle stores the time of each request in its window.
-    return HttpResponse(str(len(cache.get(UserRateThrottle().get_cache_key(request, None)))))
+    return HttpResponse(str(len(state.get(UserThrottle().get_cache_key(request, None)))))
 
 
 def locked(request):
-    with cache.lock("lock", timeout=60):
-        count = cache.get("locked", 0) + 1
-        cache.set("locked", count, timeout=None)
+    with state.lock("lock", timeout=60):
+        count = state.get("locked", 0) + 1
+        state.set("locked", count, timeout=None)
     return HttpResponse(str(count))
 
 
 def check_cache(request):
-    db1 = caches["db1"]
+    db1 = caches["default"]
     db1.set_many({"a": 1, "b": [2], "c": 3, "d": 4}, timeout=600)
     assert db1.get_many(["a", "b", "missing"]) == {"a": 1, "b": [2]}
     assert db1.incr("a", 5) == 6 and db1.decr("a") == 5
@@ -86,15 +86,15 @@ def check_cache(request):
     assert sorted(db1.keys("*")) == ["a", "b"]
 
     # Clearing affects only its own database. A cluster rejects it for database 0 of the map "default".
-    cache.set("kept", True)
+    state.set("kept", True)
     db1.clear()
     assert db1.keys("*") == []
-    assert cache.get("kept")
+    assert state.get("kept")
     try:
-        cache.clear()
+        state.clear()
     except redis.ResponseError:
         pass
-    return HttpResponse("kept" if cache.get("kept") else "cleared")
+    return HttpResponse("kept" if state.get("kept") else "cleared")
 
 
 urlpatterns = [path(view.__name__, view) for view in (login, visit, logout, increment, locked, check_cache)]
