@@ -252,6 +252,7 @@ func (a nodeAPI) serveMap(w http.ResponseWriter, r *http.Request) {
 	status := a.mapStatus(config, a.primaryHeartbeat(config))
 	if local, err := a.lookupReplica(id); err == nil && config.Primary.UUID == a.dir.UUID() {
 		status.Size.Limit = new(local.SizeLimit())
+		status.Size.Caches = local.Caches()
 	}
 	a.endpoint.Respond(w, r, http.StatusOK, status)
 }

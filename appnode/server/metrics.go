@@ -9,8 +9,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// journalBytesMetric is the only counter among the status metrics; the rest are gauges.
-const journalBytesMetric = "journal_written_bytes_total"
+// These are the counters among the status metrics; the rest are gauges.
+const (
+	journalBytesMetric = "journal_written_bytes_total"
+	evictionsMetric    = "cache_evictions_total"
+)
 
 // statusMetrics lists the node's status gauges, without the "understudy_" prefix. Per-replica metrics have a map label,
 // and metrics about another node are labeled with its name.
@@ -61,6 +64,7 @@ var statusMetrics = []struct {
 	{"map_keys", "Number of keys in the map.", []string{"map"}},
 	{"map_bytes", "Memory used by the map, as counted toward --max-bytes.", []string{"map"}},
 	{"map_limit_bytes", "Value of --max-bytes; absent if unlimited.", []string{"map"}},
+	{"cache_bytes", "Memory used by the Redis databases that are declared as caches.", []string{"map"}},
 	{"dedup_cache_entries", "Sessions and idempotency keys in the deduplication cache.", []string{"map", "kind"}},
 	{"dedup_cache_bytes", "Size of the deduplication cache.", []string{"map"}},
 	{
@@ -88,6 +92,8 @@ func newStatusCollector(n *node) *statusCollector {
 	c := &statusCollector{n: n, desc: map[string]*prometheus.Desc{}}
 	c.desc[journalBytesMetric] = prometheus.NewDesc("understudy_"+journalBytesMetric,
 		"Record bytes written to the journal.", []string{"map"}, nil)
+	c.desc[evictionsMetric] = prometheus.NewDesc("understudy_"+evictionsMetric,
+		"Keys that this node has evicted from Redis caches as primary.", []string{"map"}, nil)
 	for _, m := range statusMetrics {
 		c.desc[m.name] = prometheus.NewDesc("understudy_"+m.name, m.help, m.labels, nil)
 	}
@@ -189,6 +195,9 @@ func (s scrape) addReplica(name string, role protocol.Role, stats replica.Stats)
 	s.gauge("dedup_cache_limit_bytes", float64(stats.DedupLimit), name)
 	s.out <- prometheus.MustNewConstMetric(s.desc[journalBytesMetric], prometheus.CounterValue,
 		float64(stats.JournalBytes), name)
+
+	s.gauge("cache_bytes", float64(stats.CacheBytes), name)
+	s.out <- prometheus.MustNewConstMetric(s.desc[evictionsMetric], prometheus.CounterValue, float64(stats.Evictions), name)
 }
 
 func boolValue(b bool) float64 {

@@ -451,7 +451,13 @@ func (c *checker) checkMemory() {
 		if n.State != protocol.StateUnreachable || size > 0 { // Ignore the last report of a replaced node.
 			size = max(size, n.Memory.Used)
 		}
-		if n.Removed || n.Memory.Maps == 0 || float64(size) <= maxMemoryUse*float64(n.Memory.Maps) {
+
+		// Caches yield to other data, but only within the limits of members.
+		needed := size
+		if !n.Async && size <= n.Memory.Maps {
+			needed -= n.Memory.Cached
+		}
+		if n.Removed || n.Memory.Maps == 0 || float64(needed) <= maxMemoryUse*float64(n.Memory.Maps) {
 			continue
 		}
 

@@ -253,6 +253,9 @@ type Stats struct {
 	Sessions, RequestKeys  int   // sessions and idempotency keys in the deduplication cache
 	DedupBytes, DedupLimit int64 // the cache's usage, and the budget left to it by other maps
 	JournalBytes           int64 // journal growth since the snapshot loaded at startup
+
+	CacheBytes int64  // memory used by Redis caches
+	Evictions  uint64 // keys that this replica has evicted as a primary
 }
 
 // Lag describes a standby's replication lag as seen by its primary.
@@ -274,6 +277,8 @@ func (r *Replica) Stats() Stats {
 		JournalBytes: r.records.writtenBytes.Load(), LastScrub: r.scrubber.lastScrub.load(),
 	}
 	stats.Sessions, stats.RequestKeys = view.RequestIDCounts()
+	stats.CacheBytes = view.CacheBytes()
+	stats.Evictions = r.primary.evicted.total()
 	stats.DedupBytes = view.DedupBytes()
 	stats.DedupLimit = max(store.MinDedupEntryCost, r.published.memory.dedupBudget().Remaining())
 	now := time.Now()

@@ -241,6 +241,9 @@ var constantMetrics = []string{
 
 	// TestRepair_IsReportedUntilItSucceeds checks that these change.
 	"understudy_corruptions_total", "understudy_disk_repairing", "understudy_scrub_completed_timestamp_seconds",
+
+	// TestCache_KeepsStandbyWhenLimitIsLowered checks these.
+	"understudy_cache_bytes", "understudy_cache_evictions_total",
 }
 
 // checkMetricsChange checks that every metric outside constantMetrics had more than one value.
