@@ -108,10 +108,11 @@ func allCommands() []section {
 			},
 		}, {
 			name:  "redis",
-			short: "Check whether a Redis workload fits; copy its data in or out",
+			short: "Check a Redis workload; copy its data in or out; declare a cache",
 			commands: []command{
 				new(redisCheckCommand),
 				new(redisCopyCommand),
+				new(redisCacheCommand),
 			},
 		}, {
 			name:       "user",

@@ -120,6 +120,28 @@ func (c *Client) Map(ctx context.Context, name string) (wire.MapStatus, error) {
 	return read[wire.MapStatus](ctx, c, wire.PathMaps+"/"+url.PathEscape(cmp.Or(name, protocol.DefaultMapName)))
 }
 
+// SizeAtPrimary fetches a map's size from its primary, because no other process knows its limit and its caches. cluster
+// supplies the nodes' addresses.
+func (c *Client) SizeAtPrimary(ctx context.Context, cluster wire.Cluster, name string) (wire.MapSize, error) {
+	status, err := c.Map(ctx, name)
+	if err != nil {
+		return wire.MapSize{}, err
+	}
+
+	for _, node := range cluster.Nodes {
+		if node.Name != status.Primary {
+			continue
+		}
+		primary := *c
+		primary.monitors = []string{node.Address}
+		if local, err := primary.Map(ctx, name); err != nil || local.Size.Limit != nil {
+			return local.Size, err
+		}
+	}
+	return wire.MapSize{}, problem.Errorf(problem.NoPrimary,
+		"no primary has reported the size of map %s: see understudy status", status.Name)
+}
+
 // Settings fetches the cluster settings.
 func (c *Client) Settings(ctx context.Context) ([]protocol.Setting, error) {
 	status, err := c.Cluster(ctx)

@@ -71,5 +71,4 @@ func (u *upgrade) finalizeWithout(node string) {
 		require.NoFileExists(u.t, filepath.Join(u.DataDir(node), "level.json"))
 	})
 	u.upgraded = append(u.upgraded, node)
-	u.hasNewLevel = false
 }

@@ -119,10 +119,10 @@ func TestUpgrade_FromPreviousRelease(t *testing.T) {
 		u.rollBack("app1", "m1", "app2")
 		u.finish()
 	})
-	t.Run("rollback of a new cluster", func(t *testing.T) {
+	t.Run("a new cluster is finalized", func(t *testing.T) {
 		u := beginUpgrade(t, binaries, func(*fixture, *cluster.Options) {})
-		u.previous = previous
-		u.rollBack("m1", "app1", "app2")
+		u.failOver()
+		u.useClients("new", previous.Client, binaries.Client)
 		u.finish()
 	})
 }
@@ -218,6 +218,8 @@ func (u *upgrade) rollBack(names ...string) {
 	u.await("the status says that the upgrade is not finished", func() bool {
 		return !u.hasNewLevel || strings.Contains(u.client("status").stdout, "Rollback is still possible")
 	})
+	require.Contains(u.t, u.client("redis", "cache", "--db", "9", "--size", "1MiB").stderr, "cluster finish-upgrade")
+
 	file := filepath.Join(u.t.TempDir(), "backup")
 	u.mustRun(binaries.Client, "put", "leased", "1", "--ttl", "1h")
 	u.mustRun(binaries.Client, "backup", "save", file)
@@ -333,6 +335,8 @@ func (u *upgrade) finish() {
 		all.ledgers = append(all.ledgers, load.ledgers...)
 	}
 	all.verify()
+	u.mustRun(binaries.Client, "redis", "cache", "--db", "9", "--size", "1MiB")
+	u.mustRun(binaries.Client, "redis", "cache")
 	u.t.Logf("%d rounds of Redis checks", u.redisCount)
 	require.Empty(u.t, u.observer.Violations())
 }

@@ -1,0 +1,198 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+
+	"github.com/spf13/pflag"
+
+	"understudy.example/client/internal/show"
+	"understudy.example/client/redis/collection"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/flags"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+)
+
+// minCacheBytes catches a size without its unit, which would evict everything.
+const minCacheBytes = 1 << 20
+
+// redisCacheCommand implements redis cache.
+type redisCacheCommand struct {
+	mapName      string
+	database     int // 0 lists the caches
+	size         int64
+	off          bool
+	confirmation int
+}
+
+// cacheChange is the result of redis cache with --db.
+type cacheChange struct {
+	Database int   `json:"database"`
+	Limit    int64 `json:"limit"` // 0 after --off
+}
+
+func (c *redisCacheCommand) spec() spec {
+	return spec{
+		use:   "cache",
+		short: "Make a Redis database evict old keys, or list those that do",
+		long: `
+
+A cache can evict any key, even a lock or a session, and backups omit its keys.
+Without --db, list the map's caches. Listing and --size read the cluster status,
+so they need read permission for all maps.`,
+		example: `
+  understudy redis cache --map shop --db 1 --size 256MiB`,
+
+		mapName: &c.mapName,
+		flags:   c.flags,
+		check:   c.check,
+		route:   toAny,
+	}
+}
+
+func (c *redisCacheCommand) flags(f *pflag.FlagSet) {
+	f.IntVar(&c.database, "db", 0, "the database, `N` from 1 to 15")
+	flags.SizeVar(f, &c.size, "size", "evict above this `SIZE`, such as 256MiB")
+	f.BoolVar(&c.off, "off", false, "stop evicting, and keep the keys")
+	f.IntVar(&c.confirmation, "yes", 0, "repeat `N` if the database already has keys")
+}
+
+func (c *redisCacheCommand) check(line commandLine) error {
+	hasSize := line.changed["size"]
+
+	switch {
+	case line.changed["yes"] && !hasSize:
+		return errors.New("--yes requires --size: nothing else needs confirmation")
+	case !line.changed["db"] && !hasSize && !c.off:
+		return nil
+	case c.database < 1 || c.database >= redisformat.NumDatabases:
+		return errors.New("--db must be 1 to 15: database 0 is for sessions, locks and jobs, and never evicts")
+	case c.off == hasSize:
+		return errors.New("--db requires either --size or --off")
+	case hasSize && c.size < minCacheBytes:
+		return errors.New("--size must be at least 1MiB")
+	}
+	return nil
+}
+
+func (c *redisCacheCommand) run(ctx context.Context, s session) error {
+	if c.database == 0 {
+		return c.list(ctx, s)
+	}
+
+	err := s.withMap(ctx, c.mapName, func(client *understudy.Client) error {
+		if !c.off {
+			return c.declare(ctx, s, client)
+		}
+		_, err := client.Update(ctx, map[string]*string{redisformat.CacheKey(c.database): nil})
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	return printResult(s, cacheChange{c.database, c.size}, func(w io.Writer, change cacheChange) (err error) {
+		if c.off {
+			_, err = fmt.Fprintf(w, "database %d never evicts\n", change.Database)
+		} else {
+			_, err = fmt.Fprintf(w, "database %d is a cache of at most %s\n", change.Database, protocol.FormatSize(change.Limit))
+		}
+		return err
+	})
+}
+
+func (c *redisCacheCommand) list(ctx context.Context, s session) error {
+	cluster, err := s.monitors.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	size, err := s.monitors.SizeAtPrimary(ctx, cluster, c.mapName)
+	if err != nil {
+		return err
+	}
+	return printResult(s, append([]wire.CacheStatus{}, size.Caches...), show.Caches) // never null in JSON
+}
+
+// declare creates or resizes the cache.
+func (c *redisCacheCommand) declare(ctx context.Context, s session, client *understudy.Client) error {
+	cluster, err := s.monitors.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	if cluster.FeatureLevel < protocol.LevelCaches {
+		return problem.Errorf(problem.UnsupportedVersion, "caches need feature level %d, and the cluster is at level %d: "+
+			"upgrade all monitors and nodes, and then run understudy cluster finish-upgrade",
+			protocol.LevelCaches, cluster.FeatureLevel)
+	}
+
+	if err := c.checkConfirmed(ctx, client); err != nil {
+		return err
+	}
+	if _, err := client.Put(ctx, redisformat.CacheKey(c.database), strconv.AppendInt(nil, c.size, 10)); err != nil {
+		return err
+	}
+
+	// Only now does the primary count the database's keys as evictable.
+	size, err := s.monitors.SizeAtPrimary(ctx, cluster, c.mapName)
+	if err != nil {
+		s.notify("failed to check whether the cache fits: " + err.Error())
+	} else if err := checkCachesFit(size); err != nil {
+		s.notify("warning: " + err.Error())
+	}
+	return nil
+}
+
+// checkConfirmed requires --yes if existing keys would become evictable.
+func (c *redisCacheCommand) checkConfirmed(ctx context.Context, client *understudy.Client) error {
+	if c.confirmation == c.database {
+		return nil
+	}
+
+	prefix := collection.DatabaseFolder(c.database).KeyPrefix()
+	res, err := client.Txn(ctx, kv.Txn{Then: []kv.Op{
+		{Kind: kv.OpRange, Key: redisformat.CacheKey(c.database)},
+		{Kind: kv.OpRange, Key: prefix, End: kv.PrefixEnd(prefix), Limit: 1},
+	}})
+	if err != nil || res.Op(1).Count == 0 {
+		return err
+	}
+
+	for _, e := range res.Op(0).Entries {
+		if _, _, isCache := redisformat.ParseCache(e.Key, e.Value); isCache {
+			return nil
+		}
+	}
+	return usageError(fmt.Sprintf("database %[1]d is not empty (keys: %[2]d), and a cache can evict any key, "+
+		"including sessions, locks and jobs: confirm with --yes %[1]d", c.database, res.Op(1).Count))
+}
+
+// checkCachesFit returns an error if a map's caches cannot all reach their limits. The primary gives them three quarters
+// of the memory that everything else leaves.
+func checkCachesFit(size wire.MapSize) error {
+	if size.Limit == nil || *size.Limit == 0 {
+		return nil
+	}
+
+	available := *size.Limit - size.Bytes
+	for _, cache := range size.Caches {
+		available += cache.Bytes
+	}
+	capacity := max(0, min(available, *size.Limit)) / 4 * 3
+
+	remaining := capacity
+	for _, cache := range size.Caches {
+		if cache.Limit > remaining {
+			return fmt.Errorf("only %s is available to this map's caches, so they will evict before they reach their sizes: "+
+				"lower --size, or give the nodes more memory", protocol.FormatSize(capacity))
+		}
+		remaining -= cache.Limit
+	}
+	return nil
+}
