@@ -54,6 +54,8 @@ type Map struct {
 	SkippedExpired int `json:"skipped_expired,omitempty"`
 	// SkippedLeased is the number of keys with a lease that a [PrefixRestore] omitted. Keys excludes them.
 	SkippedLeased int `json:"skipped_leased,omitempty"`
+	// OmittedCaches lists the Redis databases that are caches in the backup. Keys excludes their contents.
+	OmittedCaches []int `json:"omitted_caches,omitempty"`
 }
 
 // Result summarizes a backup or restore.
@@ -186,25 +188,34 @@ func (c Cluster) Record(ctx context.Context, saved Result) error {
 func (c Cluster) saveMap(
 	ctx context.Context, w *writer, m wire.MapSource, srcs *sources,
 ) (_ Map, maybeStale bool, _ error) {
+	var omitted caches
 	read, release := srcs.latestReader(m)
 	defer release()
-	first, entries, err := readPages(ctx, read, kv.RangeRequest{Map: m.Map, Source: kv.ForBackup})
+	first, entries, err := readPages(ctx, omitted.skip(read), kv.RangeRequest{Map: m.Map, Source: kv.ForBackup})
 	if err != nil {
 		node := srcs.latestReplica(ctx, m)
 		if node == "" {
 			return Map{}, false, err
 		}
-		read, release := srcs.replicaReader(node, m.Map, replicaTimeout)
+		read, release = srcs.replicaReader(node, m.Map, replicaTimeout)
 		defer release()
-		first, entries, err = readPages(ctx, read, staleRead(node, m.Map))
+		first, entries, err = readPages(ctx, omitted.skip(read), staleRead(node, m.Map))
 		if err != nil {
 			return Map{}, false, err
 		}
 		maybeStale = true
 	}
-	line := mapLine{Map: m.Name, Revision: first.Revision, Keys: first.Count, MaybeStale: maybeStale}
-	saved := Map{Name: m.Name, Keys: first.Count, Revision: first.Revision, Node: first.Node}
-	return saved, maybeStale, w.writeMap(line, c.withProgress("saving", line, entries))
+
+	cached, err := countCached(ctx, read, m.Map, first)
+	saved := Map{Name: m.Name, Keys: first.Count - cached, Revision: first.Revision, Node: first.Node}
+	if err != nil {
+		return saved, false, err
+	}
+
+	line := mapLine{Map: m.Name, Revision: first.Revision, Keys: saved.Keys, MaybeStale: maybeStale}
+	err = w.writeMap(line, c.withProgress("saving", line, omitted.omit(entries)))
+	saved.OmittedCaches = omitted.databases()
+	return saved, maybeStale, err
 }
 
 // readPages starts a paginated read of a map or its stage. It fetches the first page eagerly, because the caller needs

@@ -115,3 +115,15 @@ func TestPrefixRestore_RejectsMapThatWasCutShort(t *testing.T) {
 	require.ErrorContains(t, err, "no complete map saved")
 	require.Empty(t, f.puts)
 }
+
+// A backup by 0.6.0 includes the contents of caches.
+func TestPrefixRestore_OmitsCaches(t *testing.T) {
+	f := newPrefixFixture()
+	f.Prefix = "understudy-redis/"
+
+	res, err := f.run(t, backupEntry("understudy-redis/cache/1", "1048576"),
+		backupEntry("understudy-redis/db1/key/a", "v"), backupEntry("understudy-redis/db10/key/a", "v"))
+	require.NoError(t, err)
+	require.Equal(t, []kv.Op{{Kind: kv.OpPut, Key: "understudy-redis/db10/key/a", Value: "v"}}, f.puts)
+	require.Equal(t, []int{1}, res.Maps[0].OmittedCaches)
+}

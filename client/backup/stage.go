@@ -25,6 +25,10 @@ type stage struct {
 	restoreID uint64 // random; distinguishes this restore's steps from another's
 	replace   bool   // the map may be non-empty
 	ignoreAge bool   // see [Target.IgnoreAge]
+
+	savedCaches  caches // declared by the source
+	stagedCaches caches // those of savedCaches that the feature level allows
+	liveCaches   caches // declared by the map before the swap
 }
 
 // send sends one restore step to the primary.
@@ -53,10 +57,11 @@ func (s *stage) fill(ctx context.Context, m mapLine, entries keySource) error {
 		return err
 	}
 	sent, stored := &digest{Hash: sha256.New()}, &digest{Hash: sha256.New()}
-	if err := s.addKeys(ctx, primary, s.cluster.withProgress("restoring", m, readAhead(entries)), sent); err != nil {
+	entries = s.omitCaches(ctx, s.cluster.withProgress("restoring", m, readAhead(entries)))
+	if err := s.addKeys(ctx, primary, entries, sent); err != nil {
 		return err
 	}
-	m.Keys -= s.SkippedExpired
+	m.Keys, s.OmittedCaches = sent.count, s.savedCaches.databases()
 
 	first, staged, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: s.mapID, Source: kv.FromStage})
 	if err != nil {
@@ -194,6 +199,7 @@ func sendBatches(entries keySource, out chan<- []entry, stop <-chan struct{}) er
 type digest struct {
 	hash.Hash
 	buffer []byte
+	count  int
 }
 
 func (d *digest) add(e kv.BackupEntry) {
@@ -205,4 +211,5 @@ func (d *digest) add(e kv.BackupEntry) {
 
 	d.buffer = kv.AppendBackupEntry(d.buffer[:0], &e)
 	d.Write(d.buffer)
+	d.count++
 }

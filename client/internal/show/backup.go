@@ -33,6 +33,9 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 		if m.SkippedLeased > 0 {
 			fmt.Fprintf(&text, ", skipped with a lease: %d", m.SkippedLeased)
 		}
+		for _, database := range m.OmittedCaches {
+			fmt.Fprintf(&text, ", without the cache in database %d", database)
+		}
 
 		if m.Node != "" {
 			text.WriteString(", read from " + m.Node)

@@ -1,0 +1,197 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"understudy.example/client/redis/collection"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// caches holds the limit of each Redis database of a map, or 0 if it is not a cache.
+//
+// The contents of a cache are neither saved nor restored, because the application may have invalidated them since. Its
+// declaration is an ordinary key, which also tells the reader of a backup what was omitted.
+type caches [redisformat.NumDatabases]int64
+
+// add records e if it declares a cache.
+func (c *caches) add(e *kv.Entry) {
+	if database, limit, ok := redisformat.ParseCache(e.Key, e.Value); ok {
+		c[database] = limit
+	}
+}
+
+// databases returns the numbers of the caches in ascending order.
+func (c *caches) databases() (numbers []int) {
+	for database, limit := range c {
+		if limit > 0 {
+			numbers = append(numbers, database)
+		}
+	}
+	return numbers
+}
+
+// databaseRange returns the range of a database's keys and pages.
+func databaseRange(database int) (start, end string) {
+	start = string(collection.DatabaseFolder(database))
+	return start, kv.PrefixEnd(start)
+}
+
+// find returns the cache that contains key.
+func (c *caches) find(key string) (database int, ok bool) {
+	for database, limit := range c {
+		if limit > 0 && strings.HasPrefix(key, string(collection.DatabaseFolder(database))) {
+			return database, true
+		}
+	}
+	return 0, false
+}
+
+// omit returns entries without the contents of caches, which a backup by 0.6.0 includes. It adds the declarations to c as
+// they pass, which suffices because they sort before all databases.
+func (c *caches) omit(entries keySource) keySource {
+	return func(yield func(entry) error) error {
+		return entries(func(e entry) error {
+			c.add(&e.Entry)
+			if _, ok := c.find(e.Key); ok {
+				return nil
+			}
+			return yield(e)
+		})
+	}
+}
+
+// skip wraps read so that a page never starts inside a cache. At most one page of each cache is then transferred.
+func (c *caches) skip(read kv.Read) kv.Read {
+	return func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+		if database, ok := c.find(r.Key); ok {
+			_, r.Key = databaseRange(database)
+		}
+		return read(ctx, r)
+	}
+}
+
+// load adds the declarations in the state that r selects.
+func (c *caches) load(ctx context.Context, read kv.Read, r kv.RangeRequest) error {
+	r.Key, r.End = redisformat.CachePrefix, kv.PrefixEnd(redisformat.CachePrefix)
+	for {
+		page, err := read(ctx, new(r))
+		if err != nil {
+			return err
+		}
+		page.Close()
+
+		for _, e := range page.Entries {
+			c.add(e)
+			r.Key = kv.After(e.Key)
+		}
+		if !page.More || len(page.Entries) == 0 {
+			return nil
+		}
+	}
+}
+
+// countCached returns the number of entries in caches at the revision of a map's first page. A backup needs it in advance,
+// because the number of keys precedes them.
+func countCached(ctx context.Context, read kv.Read, id protocol.MapID, first *kv.RangeResult) (count int, _ error) {
+	var declared caches
+	if !first.More { // The node retains the revision only if more pages follow.
+		for _, e := range first.Entries {
+			declared.add(e)
+			if _, ok := declared.find(e.Key); ok {
+				count++
+			}
+		}
+		return count, nil
+	}
+
+	r := kv.RangeRequest{
+		Map: id, Source: kv.ForBackup, WithTTLs: true,
+		Consistency: kv.Session, At: first.Revision, MinRevision: first.Revision, Node: first.Node,
+	}
+	if err := declared.load(ctx, read, r); err != nil {
+		return 0, err
+	}
+
+	r.Limit = 1
+	for _, database := range declared.databases() {
+		r.Key, r.End = databaseRange(database)
+		page, err := read(ctx, new(r))
+		if err != nil {
+			return 0, err
+		}
+		page.Close()
+		count += page.Count
+	}
+	return count, nil
+}
+
+// omitCaches returns entries without the contents of caches. It also omits their declarations below
+// [protocol.LevelCaches], so that an unfinished upgrade does not prevent the restore of everything else.
+func (s *stage) omitCaches(ctx context.Context, entries keySource) keySource {
+	return func(yield func(entry) error) error {
+		return s.savedCaches.omit(entries)(func(e entry) error {
+			if _, _, ok := redisformat.ParseCache(e.Key, e.Value); !ok {
+				return yield(e)
+			}
+
+			var status wire.Cluster
+			if err := s.cluster.Request(ctx, http.MethodGet, wire.PathClusterStatus, nil, &status); err != nil {
+				return err
+			}
+			if status.FeatureLevel < protocol.LevelCaches {
+				return nil
+			}
+			s.stagedCaches.add(&e.Entry)
+			return yield(e)
+		})
+	}
+}
+
+// loadLiveCaches reads the declarations that the swap will replace.
+func (s *stage) loadLiveCaches(ctx context.Context) error {
+	primary, release := s.cluster.Primary(s.mapID)
+	defer release()
+	return s.liveCaches.load(ctx, primary.Range, kv.RangeRequest{Map: s.mapID, Uncounted: true})
+}
+
+// emptyLiveCaches deletes the contents of the caches that are about to be swapped into the stage. Nothing evicts them
+// there, so they could leave no memory for the copy of the previous keys. Errors are ignored because the swap empties
+// the caches regardless.
+func (s *stage) emptyLiveCaches(ctx context.Context) {
+	for _, database := range s.liveCaches.databases() {
+		start, end := databaseRange(database)
+		primary, release := s.cluster.Primary(s.mapID)
+		_, _ = primary.Txn(ctx, &kv.Txn{
+			Map:  s.mapID,
+			If:   []kv.Cond{kv.Exists(redisformat.CacheKey(database))},
+			Then: []kv.Op{{Kind: kv.OpDelete, Key: start, End: end}},
+		})
+		release()
+	}
+}
+
+// cacheNotes describes each declaration that the restore has changed or skipped.
+func (s *stage) cacheNotes() (notes []string) {
+	for database, limit := range s.stagedCaches {
+		subject := fmt.Sprintf("database %d of map %s", database, s.Name)
+
+		switch saved, previous := s.savedCaches[database], s.liveCaches[database]; {
+		case limit != saved:
+			notes = append(notes, fmt.Sprintf("%s was not declared a cache, because that needs feature level %d: "+
+				"run understudy cluster finish-upgrade, and then understudy redis cache --map %s --db %d --size %d",
+				subject, protocol.LevelCaches, s.Name, database, saved))
+		case limit == previous:
+		case limit == 0:
+			notes = append(notes, subject+" is no longer a cache, because it is not one in the backup")
+		default:
+			notes = append(notes, subject+" is now a cache of at most "+protocol.FormatSize(limit))
+		}
+	}
+	return notes
+}

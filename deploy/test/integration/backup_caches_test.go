@@ -1,0 +1,102 @@
+package integration
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/backup"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+func (b *backupClient) putDefault(key, value string) {
+	b.do("default", kv.Op{Kind: kv.OpPut, Key: key, Value: value})
+}
+
+// fillCaches declares and fills databases 1 and 2, and returns all other contents of the default map.
+func (b *backupClient) fillCaches(valueBytes int) map[string]string {
+	for _, key := range []string{"a", redisformat.CacheKey(1), redisformat.CacheKey(2), "understudy-redis/db10/key/a"} {
+		b.putDefault(key, "16777216")
+	}
+	others := b.state("default")
+
+	for i := range 8 {
+		b.putDefault(fmt.Sprintf("understudy-redis/db%d/key/%d", 1+i%2, i), strings.Repeat("v", valueBytes))
+	}
+	return others
+}
+
+func TestBackup_OmitsCachesOfItsRevision(t *testing.T) {
+	t.Parallel()
+	for _, valueBytes := range []int{1, kv.PageBytes / 2} {
+		withCluster(t, clusterOptions{nodes: 2}, func(t *testing.T, c *cluster) {
+			b := c.backupClient()
+			want := b.fillCaches(valueBytes)
+			b.onHalfway("saving", "default", func() { b.putDefault(redisformat.CacheKey(2), "0") })
+
+			file, saved := b.save("default")
+			require.Equal(t, []int{1, 2}, saved.Maps[0].OmittedCaches)
+			require.Equal(t, len(want), saved.Maps[0].Keys)
+			require.Less(t, len(file), 4096)
+
+			b.restore(file, backup.Target{Map: "copy"})
+			b.requireState("copy", want)
+		})
+	}
+}
+
+func TestRestore_EmptiesCachesAndNamesChanges(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2}, func(t *testing.T, c *cluster) {
+		b := c.backupClient()
+		want := b.fillCaches(1)
+		file, _ := b.save("default")
+		b.putDefault(redisformat.CacheKey(2), "0")
+		b.putDefault(redisformat.CacheKey(3), "1048576")
+
+		res, err := b.Restore(t.Context(), bytes.NewReader(file), replaceDefault)
+		require.NoError(t, err)
+		b.requireState("default", want)
+		require.Equal(t, []string{
+			"database 2 of map default is now a cache of at most 16.0 MiB",
+			"database 3 of map default is no longer a cache, because it is not one in the backup",
+		}, res.Notes)
+
+		retained := b.state(res.Maps[0].RetainedMap)
+		require.NotContains(t, retained, "understudy-redis/db1/key/0")
+		require.Contains(t, retained, "understudy-redis/db2/key/1")
+	})
+}
+
+func TestRestore_DeclaresNoCacheBelowItsLevel(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2}, func(t *testing.T, c *cluster) {
+		b := c.backupClient()
+		want := b.fillCaches(1)
+		file, _ := b.save("default")
+
+		request := b.Request
+		b.Request = func(ctx context.Context, method, path string, req, response any) error {
+			err := request(ctx, method, path, req, response)
+			if status, ok := response.(*wire.Cluster); ok {
+				status.FeatureLevel = protocol.LevelCaches - 1
+			}
+			return err
+		}
+		res, err := b.Restore(t.Context(), bytes.NewReader(file), backup.Target{Map: "copy"})
+		require.NoError(t, err)
+		require.Len(t, res.Notes, 2)
+		require.Contains(t, res.Notes[0], "understudy cluster finish-upgrade")
+
+		delete(want, redisformat.CacheKey(1))
+		delete(want, redisformat.CacheKey(2))
+		b.requireState("copy", want)
+	})
+}
