@@ -163,9 +163,9 @@ tests:
       - {series: 'understudy_map_bytes{cluster="main",instance="app1",map="default"}', values: '10x10 90x300'}
       - {series: 'understudy_map_limit_bytes{cluster="main",instance="app1",map="default"}', values: '100x310'}
       # A full cache raises no alert.
-      - {series: 'understudy_map_bytes{cluster="main",instance="app1",map="shop"}', values: '90x310'}
-      - {series: 'understudy_cache_bytes{cluster="main",instance="app1",map="shop"}', values: '30x310'}
-      - {series: 'understudy_map_limit_bytes{cluster="main",instance="app1",map="shop"}', values: '100x310'}
+      - {series: 'understudy_map_bytes{cluster="main",instance="app2",map="default"}', values: '90x310'}
+      - {series: 'understudy_cache_bytes{cluster="main",instance="app2",map="default"}', values: '30x310'}
+      - {series: 'understudy_map_limit_bytes{cluster="main",instance="app2",map="default"}', values: '100x310'}
       - {series: 'understudy_dedup_cache_entries{cluster="main",instance="app1",map="default",kind="session"}', values: '10x10 90x300'}
       - {series: 'understudy_dedup_cache_limit_entries{cluster="main",instance="app1",map="default",kind="session"}', values: '100x310'}
       - {series: 'understudy_dedup_quota_used_ratio{cluster="main",instance="app1",map="default"}', values: '0x10 0.8x300'}

@@ -191,3 +191,21 @@ func TestCheck_PauseDoesNotHideStaleRegistry(t *testing.T) {
 
 	require.Equal(t, "REGISTRY_STALE > FAILOVER_UNAVAILABLE FAILOVER_PAUSED", outline(Check(c, now)))
 }
+
+func TestCheck_MemoryNearLimitExcludesCaches(t *testing.T) {
+	c := healthy()
+	c.Nodes[0].Memory.Maps = 100
+	isReported := func(used, cached int64) bool {
+		c.Maps[0].Size.Bytes = used
+		c.Nodes[0].Memory.Cached = cached
+		return len(Check(c, now).WithCode(MemoryNearLimit).Problems()) > 0
+	}
+
+	require.False(t, isReported(96, 12))
+	require.False(t, isReported(96, 11))
+	require.True(t, isReported(96, 10))
+	require.True(t, isReported(101, 50), "the cache has not yielded")
+
+	c.Nodes[0].Async = true
+	require.True(t, isReported(96, 50), "caches do not yield to an asynchronous standby")
+}

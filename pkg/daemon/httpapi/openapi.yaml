@@ -881,6 +881,18 @@ components:
         bytes: {type: integer, format: int64, description: Memory usage.}
         writes: {type: integer, format: int64, description: Writes since the map was created.}
         limit: {type: integer, format: int64, description: "Bytes that the map may use, or 0 for no limit. Only its primary reports it."}
+        caches:
+          type: array
+          description: The Redis databases that evict keys. Only the map's primary reports them.
+          items:
+            type: object
+            required: [database, limit, bytes, keys, evicted]
+            properties:
+              database: {type: integer}
+              limit: {type: integer, format: int64, description: The declared limit in bytes.}
+              bytes: {type: integer, format: int64, description: Memory usage.}
+              keys: {type: integer, format: int64}
+              evicted: {type: integer, format: int64, description: Keys that this node has evicted since it started.}
     Failover:
       type: object
       description: What would happen if the primary failed now.
