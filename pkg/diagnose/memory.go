@@ -12,7 +12,7 @@ import (
 const growthRejected = "Writes that add data are rejected, while reads and deletes work"
 
 // cacheAdvice follows the other remedies for full memory.
-const cacheAdvice = ". To let a Redis cache evict keys: understudy redis cache --map NAME --db 1 --size 256MiB"
+const cacheAdvice = ", or run understudy redis cache --map NAME --db 1 --size 256MiB"
 
 // checkMemoryFull reports the maps whose primaries are rejecting writes for lack of memory. If the nodes' budget is the
 // limit, the cause is a finding of its own, because it names a map that the affected map's users may not see.
@@ -42,14 +42,14 @@ func (c *checker) checkMemoryFull() {
 				Code: MemoryFull, Subject: Subject{KindMap, m.Name},
 				mapFormat: "the size limit of " + protocol.FormatSize(limit.Limit) + " is reached in %s",
 				Impact:    growthRejected,
-				NextStep:  "Delete keys, or restart the nodes one at a time with a higher --max-bytes" + cacheAdvice,
+				NextStep:  "Delete keys, raise --max-bytes" + cacheAdvice,
 			})
 		default:
 			c.add(Finding{
 				Code: MemoryFull, Subject: Subject{KindMap, m.Name}, Cause: cause,
 				mapFormat: "no memory is left for %s",
 				Impact:    growthRejected,
-				NextStep:  "Delete keys, or add memory to the nodes" + cacheAdvice,
+				NextStep:  "Delete keys, add memory to the nodes" + cacheAdvice,
 			})
 		}
 	}
@@ -78,6 +78,6 @@ func (c *checker) addFullNodes(names []string) *Ref {
 		Code: MemoryFull, Subject: clusterSubject,
 		Summary:  summary,
 		Impact:   growthRejected,
-		NextStep: "Delete keys, or restart the nodes one at a time with more memory or --all-maps-bytes" + cacheAdvice,
+		NextStep: "Delete keys, add memory to the nodes" + cacheAdvice,
 	})
 }

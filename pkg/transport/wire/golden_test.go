@@ -121,7 +121,7 @@ func examples() map[string]any {
 		"heartbeat": Heartbeat{
 			V: Format, Sent: sent, Requests: latencies, RequestStats: waits, RequestPaths: RequestPaths{Monitor: 30, Direct: 12},
 			PeerStatus: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
-			Memory: Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
+			Memory: Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200, 900},
 			NodeReport: protocol.NodeReport{
 				Cluster: "c-7f3a", Name: "app1", UUID: uuid1, Incarnation: incarnation1, Address: "127.0.0.1:8081",
 				Priority: 50, State: protocol.StatePrimary, Stopping: true, Async: true, Disk: nodeDisk, Maps: []protocol.MapReport{replica},
@@ -161,7 +161,10 @@ func examples() map[string]any {
 			}},
 			Maps: []MapStatus{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
-				Hidden: true, Size: MapSize{Limit: new(int64(1 << 30)), Keys: 210, Bytes: 65_536, Writes: 1042},
+				Hidden: true, Size: MapSize{
+					Limit: new(int64(1 << 30)), Keys: 210, Bytes: 65_536, Writes: 1042,
+					Caches: []CacheStatus{{Database: 1, Limit: 1 << 20, Bytes: 900, Keys: 3, Evicted: 7}},
+				},
 				InSync: []string{"app1", "app2"}, Leaving: []string{"app2"}, Members: []string{"app1", "app2", "app3"}, Spares: []string{"app4"},
 				Failover: FailoverStatus{
 					Possible: true, Candidate: "app2",
@@ -185,7 +188,7 @@ func examples() map[string]any {
 					DedupQuota: protocol.DedupQuota{User: "shop", Percent: 85, Keys: true},
 					MemoryFull: protocol.MemoryFull{Limit: 1 << 20, Node: "app2"},
 				}},
-				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
+				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200, 900},
 				HeartbeatAgeMS: 41, JustReturned: true, ConnectFailed: true, NeverPromoted: true, Heartbeats: 310,
 				RequestPaths: RequestPaths{Monitor: 30, Direct: 12},
 				Requests:     latencies, AllowKill: true, ClockSkewMS: -3, Disk: nodeDisk,
