@@ -14,6 +14,7 @@ import (
 
 	health "understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
@@ -39,6 +40,25 @@ func TestWebUI_ShowsNewPrimaryImmediately(t *testing.T) {
 		require.True(t, ok)
 		require.Equal(t, standby, v.Maps[0].Primary)
 		require.Less(t, time.Since(start), 300*time.Millisecond)
+	})
+}
+
+// Only the primary reports the usage, so the other processes must ask it on the user's behalf.
+func TestWebUI_ShowsCacheUsageOnEveryProcess(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
+		c.createMap("shop")
+		user := c.addUser(wire.UserRequest{Name: "shop", Permission: "write", Map: "shop"})
+		time.Sleep(userPropagationDelay)
+		for _, key := range []string{redisformat.CacheKey(1), redisformat.ReservedPrefix + "db1/key/a"} {
+			require.Empty(t, user.request(http.MethodPut, monitorAddress+"/v1/maps/shop/kv/"+key, "1048576").code())
+		}
+		time.Sleep(time.Second) // The standby reads its own replica.
+
+		for _, addr := range c.addresses() {
+			resp := user.request(http.MethodGet, addr+webui.PathData+"?map=shop", "")
+			require.Regexp(t, `"caches":\[\{"database":1,"limit":1048576,"bytes":[1-9]`, string(resp.body), addr)
+		}
 	})
 }
 

@@ -18,6 +18,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 // delimiters lists the folder separators that the user can choose from. The first is the default.
@@ -50,6 +51,7 @@ type Data struct {
 	More        bool         `json:"more"` // another page follows
 	Open        *Key         `json:"open,omitempty"`
 	CanWrite    bool         `json:"can_write"`
+	Caches      []Cache      `json:"caches,omitempty"`
 }
 
 // Breadcrumb is a folder that contains the listed keys.
@@ -102,6 +104,9 @@ type Key struct {
 
 // DataReader is the handler for [webui.PathData]. It is safe for concurrent use.
 type DataReader struct {
+	// MapSize asks a map's primary for its size. If it is nil, the usage of caches is unknown.
+	MapSize func(ctx context.Context, id protocol.MapID, name string) (wire.MapSize, error)
+
 	maps       kv.Service
 	resolveMap func(string) (protocol.MapID, error)
 	users      *access.Users
@@ -166,6 +171,12 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 		return nil, err
 	}
 	data.CanWrite = d.users.CheckWrite(ctx, id) == nil
+
+	if data.Caches, err = reader.caches(ctx); err != nil {
+		return nil, err
+	}
+	d.addUsage(ctx, id, q.Get("map"), data.Caches)
+
 	if keys["key"] != "" {
 		data.Open, err = reader.open(ctx, keys["key"], q.Get("known"))
 	}

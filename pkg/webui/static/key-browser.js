@@ -1,3 +1,4 @@
+import { renderCaches } from "./caches.js";
 import { el, renderList, setAttribute, setText } from "./dom.js";
 import { editKey } from "./edit.js";
 import { fetchJSON, isDirect } from "./feed.js";
@@ -93,6 +94,7 @@ export class KeyBrowser {
     const sameFolder = ["map", "delimiter", "prefix"].every((p) => query[p] === this.#query[p]);
     if (!sameFolder) this.#previousPages.clear();
     if (!sameFolder || query.after !== this.#query.after) this.#clearList();
+    if (query.map !== this.#query.map) renderCaches([]);
     if (query.map !== this.#query.map || query.delimiter !== this.#query.delimiter) {
       part("new").hidden = true;
       renderList(part("breadcrumbs"), []);
@@ -201,6 +203,7 @@ export class KeyBrowser {
     this.#data = data;
     section.classList.remove("old");
 
+    renderCaches(data.caches ?? []);
     this.#renderSource(data);
     this.#renderOtherReplicas(data.node);
     this.#renderBreadcrumbs(data);
