@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/rs/zerolog"
 	"github.com/spf13/pflag"
@@ -12,7 +14,9 @@ import (
 	"understudy.example/client/dev"
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/reroute"
 	"understudy.example/pkg/understudy/understudytest"
@@ -22,6 +26,7 @@ import (
 type devCommand struct {
 	listen []string
 	maps   []string
+	caches []string
 }
 
 func (c *devCommand) spec() spec {
@@ -46,6 +51,7 @@ func (c *devCommand) flags(f *pflag.FlagSet) {
 	f.StringArrayVar(&c.listen, "listen", nil, "`IP:PORT` or socket path; repeatable ("+proxy.DefaultAddress+")")
 	f.Lookup("listen").Annotations = map[string][]string{repeatable: nil}
 	f.StringSliceVar(&c.maps, "maps", nil, "`NAMES` of further maps, such as orders,users")
+	f.StringSliceVar(&c.caches, "cache", nil, "Redis databases that evict: `DB=SIZE`, such as 1=64MiB")
 }
 
 // run serves the store until interrupted.
@@ -65,6 +71,9 @@ func (c *devCommand) run(ctx context.Context, s session) error {
 		if err := cluster.CreateMap(name); err != nil {
 			return usageError("--maps: " + err.Error())
 		}
+	}
+	if err := c.declareCaches(ctx, cluster); err != nil {
+		return err
 	}
 
 	sockets, err := proxy.Listen(ctx, proxy.Settings{Listen: c.listen, Unprotected: true}, nil)
@@ -89,6 +98,27 @@ func (c *devCommand) run(ctx context.Context, s session) error {
 		OpenFiles:      quota.OpenFiles(),
 		Log:            log,
 	})
+}
+
+// declareCaches declares the caches in the default map, which is the one that Redis clients use.
+func (c *devCommand) declareCaches(ctx context.Context, cluster *understudytest.Cluster) error {
+	if len(c.caches) == 0 {
+		return nil
+	}
+
+	limits := map[string]*string{}
+	for _, text := range c.caches {
+		database, size, _ := strings.Cut(text, "=")
+		bytes, err := flags.ParseSize(size)
+		key, limit := redisformat.CachePrefix+database, strconv.FormatInt(bytes, 10)
+		if _, _, ok := redisformat.ParseCache(key, limit); err != nil || !ok || bytes < minCacheBytes {
+			return usageError("--cache " + text + ": use a database from 1 to 15 and at least 1MiB, such as 1=64MiB")
+		}
+		limits[key] = &limit
+	}
+
+	_, err := cluster.Client().Update(ctx, limits)
+	return err
 }
 
 func describeDev(sockets *proxy.Sockets) string {

@@ -16,7 +16,7 @@ func TestDev_StatesItsRisks(t *testing.T) {
 
 	var out, warnings strings.Builder
 	code := Process{
-		Args:   strings.Fields("dev --listen 127.0.0.1:0 --maps orders,users"),
+		Args:   strings.Fields("dev --listen 127.0.0.1:0 --maps orders,users --cache 1=1MiB,15=1048577"),
 		Env:    func(string) string { return "" },
 		Stdout: interruptingWriter{&out, interrupt},
 		Stderr: &warnings,
@@ -31,6 +31,10 @@ func TestDev_RejectsBadInput(t *testing.T) {
 	for flags, want := range map[string]string{
 		"--maps a,a":         "map a already exists",
 		"--maps a/b":         "not a valid map name",
+		"--cache 0=1MiB":     "from 1 to 15",
+		"--cache 16=1MiB":    "from 1 to 15",
+		"--cache 1=1048575":  "at least 1MiB",
+		"--cache 1":          "such as 1=64MiB",
 		"--listen 6379":      "use IP:PORT",
 		"--monitor host:1":   "--monitor",
 		"--login shop.login": "--login",

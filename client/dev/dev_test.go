@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/proxy"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/understudy"
 	"understudy.example/pkg/understudy/understudytest"
@@ -24,9 +25,10 @@ const address = "redis:6379"
 
 // fixture is an application's host, and a store on another.
 type fixture struct {
-	t    *testing.T
-	host *memnet.Host
-	stop func()
+	t       *testing.T
+	host    *memnet.Host
+	cluster *understudytest.Cluster
+	stop    func()
 }
 
 func withFixture(t *testing.T, test func(t *testing.T, f fixture)) {
@@ -45,7 +47,7 @@ func withFixture(t *testing.T, test func(t *testing.T, f fixture)) {
 			done <- Run(ctx, cluster, sockets, proxy.Options{Memory: proxy.MinMemory, OpenFiles: 1024})
 		}()
 
-		f := fixture{t, network.Host("app"), func() {
+		f := fixture{t, network.Host("app"), cluster, func() {
 			cancel()
 			require.NoError(t, <-done)
 		}}
@@ -111,6 +113,28 @@ func TestRun_ServesAllClientsOnOnePort(t *testing.T) {
 		require.ErrorIs(t, err, understudy.ErrNotFound)
 		f.stop()
 		require.Less(t, time.Since(start), time.Second)
+	})
+}
+
+func TestRun_EvictsOnlyFromCache(t *testing.T) {
+	withFixture(t, func(t *testing.T, f fixture) {
+		_, err := f.cluster.Client().Update(t.Context(), map[string]*string{redisformat.CacheKey(1): new("1048576")})
+		require.NoError(t, err)
+		call := func(database int, args string) string {
+			return f.redis(fmt.Sprintf(`EVAL "redis.call('SELECT', %d) return redis.call(%s)" 0`, database, args))
+		}
+
+		for database := range 3 {
+			for key := range 12 {
+				require.Equal(t, "+OK", call(database, fmt.Sprintf("'SET', %d, string.rep('x', 100000)", key)))
+			}
+		}
+
+		require.Equal(t, ":0", call(1, "'EXISTS', 0, 1"))
+		require.Equal(t, ":2", call(1, "'EXISTS', 2, 11"))
+		require.Equal(t, ":2", call(0, "'EXISTS', 0, 1"))
+		require.Equal(t, ":2", call(2, "'EXISTS', 0, 1"))
+		require.Regexp(t, `"evicted": ?2\b`, f.http(http.MethodGet, "/v1/maps/default", ""))
 	})
 }
 

@@ -13,17 +13,27 @@ import (
 // unchanged. The help shows no default.
 func SizeVar(fs *pflag.FlagSet, p *int64, name, usage string) {
 	fs.Func(name, usage, func(text string) error {
-		digits, shift := text, 0
-		for i, unit := range []string{"KiB", "MiB", "GiB", "TiB"} {
-			if number, ok := strings.CutSuffix(text, unit); ok {
-				digits, shift = number, 10*(i+1)
-			}
+		n, err := ParseSize(text)
+		if err != nil {
+			return err
 		}
-		n, err := strconv.ParseInt(digits, 10, 64)
-		if err != nil || n < 0 || n > math.MaxInt64>>shift {
-			return fmt.Errorf("%q is not a whole number of bytes, KiB, MiB, GiB or TiB, such as 256MiB", text)
-		}
-		*p = n << shift
+		*p = n
 		return nil
 	})
+}
+
+// ParseSize returns the bytes in a size such as 256MiB.
+func ParseSize(text string) (int64, error) {
+	digits, shift := text, 0
+	for i, unit := range []string{"KiB", "MiB", "GiB", "TiB"} {
+		if number, ok := strings.CutSuffix(text, unit); ok {
+			digits, shift = number, 10*(i+1)
+		}
+	}
+
+	n, err := strconv.ParseInt(digits, 10, 64)
+	if err != nil || n < 0 || n > math.MaxInt64>>shift {
+		return 0, fmt.Errorf("%q is not a whole number of bytes, KiB, MiB, GiB or TiB, such as 256MiB", text)
+	}
+	return n << shift, nil
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
@@ -53,7 +54,8 @@ type Map struct {
 	// unrecorded is the portion of now that was lost in failovers. Lease checkpoints exclude it.
 	unrecorded time.Duration
 	leases     map[kv.LeaseID]lease
-	samples    []revisionSample // oldest first
+	samples    []revisionSample                 // oldest first
+	evicted    [redisformat.NumDatabases]uint64 // keys, by database
 }
 
 // lease holds a lease's timing, measured on the map's clock.
@@ -158,6 +160,7 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 		}
 	}
 	if t.Writes() {
+		defer m.evict()
 		return m.write(t)
 	}
 
@@ -195,6 +198,29 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Replicas: replicas, Duplicate: result.Duplicate}
 	res.Revision = result.Revision
 	return res, nil
+}
+
+// evict shrinks the caches to their limits. Unlike a primary, it has no standby to pace itself for. The caller must hold mu.
+func (m *Map) evict() {
+	for {
+		before := m.data.CacheBytes()
+		for _, eviction := range m.data.Evictions(store.EvictionBudget{}) {
+			if res, err := m.write(&kv.Txn{Then: eviction.Ops}); err == nil {
+				m.evicted[eviction.Database] += uint64(eviction.Keys(&res.Outcome))
+			}
+		}
+
+		if m.data.CacheBytes() == before {
+			return
+		}
+	}
+}
+
+// Evicted returns how many keys have been evicted from a Redis database.
+func (m *Map) Evicted(database int) uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.evicted[database]
 }
 
 // expiryClock returns the time on which deadlines are measured. As in a real cluster, it runs through outages.
