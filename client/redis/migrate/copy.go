@@ -24,15 +24,17 @@ type CopyResult struct {
 // ttlTolerance is how many milliseconds a copy's expiry may differ by, because TTLs shift by a request's latency.
 const ttlTolerance = 5000
 
-// copier copies in three passes, and remembers no keys in between, so that its memory is constant:
+// copier copies in up to four passes, and remembers no keys in between, so that its memory is constant:
 //
 //  1. It writes every key.
 //  2. It compares every key, and copies those that differ again. If the target then has what was read, the key had
 //     changed in the meantime. Otherwise it is reported as skipped.
 //  3. It looks for keys that only the target has.
+//  4. It looks for keys that the target has evicted, unless the target counts them reliably.
 type copier struct {
 	source, target *server
 	targetWasEmpty bool
+	failedKeys     map[int]int // by database of the target
 	progress       progress
 	result         CopyResult
 }
@@ -40,7 +42,11 @@ type copier struct {
 // Copy copies and verifies all databases, or one if the endpoints select one, which both or neither must. Unless replace
 // is true, the target must be empty. It sends only reads to the source.
 func Copy(ctx context.Context, from, to Endpoint, replace bool, o Options) (_ CopyResult, err error) {
-	c := copier{progress: progress{report: o.Progress}, result: CopyResult{Skipped: Findings{}, Warnings: Findings{}}}
+	c := copier{
+		failedKeys: map[int]int{},
+		progress:   progress{report: o.Progress},
+		result:     CopyResult{Skipped: Findings{}, Warnings: Findings{}},
+	}
 	if c.source, err = open(ctx, from, o.Timeout); err != nil {
 		return c.result, fmt.Errorf("source: %w", err)
 	}
@@ -103,13 +109,20 @@ func (c *copier) isSameDatabase(ctx context.Context, mayWrite bool) (bool, error
 		return false, nil
 	}
 
-	probe := "understudy-copy-probe:" + rand.Text()
-	if _, err := c.target.do(ctx, "SET", probe, "", "PX", 3*c.target.timeout.Milliseconds()); err != nil {
+	probe, err := c.writeProbe(ctx)
+	if err != nil {
 		return false, err
 	}
 	isSame, err := redigo.Bool(c.source.do(ctx, "EXISTS", probe))
 	_, deleteErr := c.target.do(ctx, "DEL", probe)
 	return isSame, errors.Join(err, deleteErr)
+}
+
+// writeProbe writes a temporary key to the target. The caller should delete it.
+func (c *copier) writeProbe(ctx context.Context) (name string, err error) {
+	name = "understudy-copy-probe:" + rand.Text()
+	_, err = c.target.do(ctx, "SET", name, "", "PX", 3*c.target.timeout.Milliseconds())
+	return name, err
 }
 
 // selectDatabases selects those of the URLs, or else the same number on both servers.
@@ -148,6 +161,10 @@ func (c *copier) run(ctx context.Context) error {
 	}
 	for _, database := range missing {
 		c.result.Warnings.add(OnlyInTarget, database)
+	}
+
+	if err := c.findEvictions(ctx); err != nil {
+		return err
 	}
 	return c.compareCounters(ctx)
 }
@@ -241,7 +258,11 @@ func (c *copier) verify(ctx context.Context, names []string) error {
 
 func (c *copier) record(k *key) {
 	c.result.Skipped.addLosses(c.source.selected, k)
-	if k.failure != nil || !k.exists() {
+	if k.failure != nil {
+		c.failedKeys[c.target.selected]++
+		return
+	}
+	if !k.exists() {
 		return
 	}
 
@@ -340,7 +361,7 @@ func (c *copier) compareCounters(ctx context.Context) error {
 	}
 
 	const evictions = "evicted_keys"
-	if before, after := c.target.info[evictions], target[evictions]; before != after {
+	if before, after := c.target.info[evictions], target[evictions]; c.target.countsEvictions() && before != after {
 		c.result.Skipped.add(TargetEvicted, fmt.Sprintf("%s went from %s to %s", evictions, before, after))
 	}
 	return nil

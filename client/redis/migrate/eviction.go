@@ -1,0 +1,74 @@
+package migrate
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+)
+
+// countsEvictions reports whether evicted_keys shows if a copy lost keys. The proxy's lags by seconds, and resets at a
+// failover.
+func (s *server) countsEvictions() bool { return !s.isUnderstudy() && s.info["evicted_keys"] != "" }
+
+// findEvictions reports the databases in which the target lacks keys. Verification cannot, because copying an evicted key
+// again evicts others that were already verified. Keys are evicted whole, so it is enough to check that they exist.
+func (c *copier) findEvictions(ctx context.Context) error {
+	if c.target.countsEvictions() {
+		return nil
+	}
+
+	missing := map[int]int{} // by database of the target
+	_, err := c.pass(ctx, c.source, "rechecking", func(ctx context.Context, names []string) error {
+		c.progress.addPages(nil)
+		if c.target.isUnderstudy() && c.target.selected == 0 { // It cannot be a cache.
+			return nil
+		}
+
+		if isFirstBatch := len(missing) == 0; isFirstBatch && c.target.isUnderstudy() {
+			if err := c.awaitEvictions(ctx); err != nil {
+				return err
+			}
+		}
+
+		count, err := c.countMissing(ctx, names)
+		missing[c.target.selected] += count
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	for _, database := range slices.Sorted(maps.Keys(missing)) {
+		if count := missing[database] - c.failedKeys[database]; count > 0 {
+			c.result.Skipped.add(TargetEvicted,
+				fmt.Sprintf("database %d (keys that were evicted, or added to the source since: %d)", database, count))
+
+			// Verification mistook the evicted keys for changes in the source.
+			c.result.Warnings = slices.DeleteFunc(c.result.Warnings, func(f Finding) bool { return f.Code == SourceWritten })
+		}
+	}
+	return nil
+}
+
+// awaitEvictions returns once the target has evicted what the copy's last write displaced. A primary does so after it has
+// acknowledged that write, but before the next one.
+func (c *copier) awaitEvictions(ctx context.Context) error {
+	probe, err := c.writeProbe(ctx)
+	if err == nil {
+		_, err = c.target.do(ctx, "DEL", probe)
+	}
+	return err
+}
+
+// countMissing returns how many of the named keys only the source has, except for those that are about to expire.
+func (c *copier) countMissing(ctx context.Context, names []string) (int, error) {
+	copies, err := c.target.describe(ctx, names)
+	if err != nil {
+		return 0, err
+	}
+	missing := slices.DeleteFunc(copies, func(k *key) bool { return k.typeName != typeNone && k.failure == nil })
+
+	keys, err := c.source.describe(ctx, namesOf(missing))
+	return len(slices.DeleteFunc(keys, isGoneSoon)), err
+}
