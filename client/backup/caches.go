@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"strconv"
 	"strings"
 
 	"understudy.example/client/redis/collection"
@@ -165,11 +166,15 @@ func (s *stage) loadLiveCaches(ctx context.Context) error {
 // the caches regardless.
 func (s *stage) emptyLiveCaches(ctx context.Context) {
 	for _, database := range s.liveCaches.databases() {
+		// The key's existence would not suffice, because a value such as 0 declares nothing.
+		limit := strconv.FormatInt(s.liveCaches[database], 10)
+		isStillCache := kv.Cond{Key: redisformat.CacheKey(database), Target: kv.TargetValue, Operator: kv.Equal, Value: limit}
+
 		start, end := databaseRange(database)
 		primary, release := s.cluster.Primary(s.mapID)
 		_, _ = primary.Txn(ctx, &kv.Txn{
 			Map:  s.mapID,
-			If:   []kv.Cond{kv.Exists(redisformat.CacheKey(database))},
+			If:   []kv.Cond{isStillCache},
 			Then: []kv.Op{{Kind: kv.OpDelete, Key: start, End: end}},
 		})
 		release()
