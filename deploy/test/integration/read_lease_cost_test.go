@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/testkit/testsize"
@@ -37,14 +36,14 @@ func TestReadLease_SavesRoundTrips(t *testing.T) {
 		c.do("HSET", "hash", "a", "1", "b", "2")
 
 		reads := scaledCount(1000)
-		assert.LessOrEqual(t, countRoundTrips(t, c, reads, "GET", "present"), 0.05*float64(reads))
-		assert.LessOrEqual(t, countRoundTrips(t, c, reads, "HGETALL", "hash"), 0.05*float64(reads))
-		assert.GreaterOrEqual(t, p.leasedReads(here), 0.95*float64(2*reads))
+		require.LessOrEqual(t, countRoundTrips(t, c, reads, "GET", "present"), 0.05*float64(reads))
+		require.LessOrEqual(t, countRoundTrips(t, c, reads, "HGETALL", "hash"), 0.05*float64(reads))
+		require.GreaterOrEqual(t, p.leasedReads(here), 0.95*float64(2*reads))
 
 		const writes = 50
 		want := map[string]float64{p.primary: 1, p.standby: 2}[here]
-		assert.InDelta(t, want, countRoundTrips(t, c, writes, "LPUSH", "list", "v")/writes, 0.1)
-		assert.InDelta(t, want, countRoundTrips(t, c, writes, limiterCommand("limit")...)/writes, 0.1)
+		require.InDelta(t, want, countRoundTrips(t, c, writes, "LPUSH", "list", "v")/writes, 0.1)
+		require.InDelta(t, want, countRoundTrips(t, c, writes, limiterCommand("limit")...)/writes, 0.1)
 	})
 }
 
@@ -120,7 +119,7 @@ func (p *proxiedPair) pauseOfMaps(count int) time.Duration {
 		readers.Go(func() {
 			for range 30 {
 				start := time.Now()
-				assert.Equal(p.t, "1", c.do("GET", "present"))
+				require.Equal(p.t, "1", c.do("GET", "present"))
 				pauses[i] = max(pauses[i], time.Since(start))
 				time.Sleep(2 * time.Millisecond)
 			}
