@@ -46,10 +46,10 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	through := fs.String("through", "direct,monitor,library",
 		"access paths: `direct,monitor,library,proxy,proxy-redis`; the last two are HTTP and Redis clients of a local proxy")
 	ops := fs.String("ops", "read,write", "operations: "+
-		"`read,stale-read,write,key-write,ttl-write,touch,increment,count,limit,queue,long-queue,hash,sorted-set`; "+
+		"`read,stale-read,write,key-write,ttl-write,touch,increment,count,limit,queue,long-queue,hash,sorted-set,insert,cache-insert`; "+
 		"stale-read skips the read-index round, key-write uses a client-supplied idempotency key, "+
 		"increment uses a single key, count increments many, limit runs a rate limiter's Redis script, "+
-		"and the rest use Redis collections")
+		"insert sets new Redis keys, cache-insert does so in a full cache of Understudy, and the rest use Redis collections")
 	against := fs.String("against", "", "stores to compare with: `redis,etcd,etcd-http,./dir`; "+
 		"a directory must contain another build's monitor and appnode")
 	fs.StringVar(&s.binDir, "programs", "", "`directory` with the monitor and appnode to start, instead of building them")
@@ -214,6 +214,12 @@ func loadSubject(ctx context.Context, o loadSettings) (ep endpoint, cleanup func
 		ep.servers = append(ep.servers, p.PID)
 	}
 
+	if slices.Contains(o.Ops, load.CacheInsert) {
+		if err := load.DeclareCache(ctx, ep.call(call.FixedTarget(ep.monitor))); err != nil {
+			cleanup()
+			return ep, nil, err
+		}
+	}
 	if o.usesProxy() {
 		if ep.proxy, err = s.startProxy(ctx); err != nil {
 			cleanup()

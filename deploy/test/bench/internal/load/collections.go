@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"understudy.example/deploy/test/bench/internal/call"
+	"understudy.example/pkg/kv/redisformat"
 )
 
 // Operations on Redis collections. Each command counts as one.
@@ -18,8 +19,17 @@ const (
 	SortedSet = "sorted-set" // gives a random one of 200,000 members a random score
 )
 
+// Operations that set a new Redis key each time.
+const (
+	Insert      = "insert"
+	CacheInsert = "cache-insert" // in the database that [DeclareCache] makes evict
+)
+
+// insertDatabases has the database of each of these operations.
+var insertDatabases = map[string]int{CacheInsert: 1, Insert: 2}
+
 // RedisOps lists the operations that only Redis clients can perform.
-var RedisOps = []string{Limit, Queue, LongQueue, Hash, SortedSet}
+var RedisOps = []string{Limit, Queue, LongQueue, Hash, SortedSet, Insert, CacheInsert}
 
 const (
 	hashFields = 5
@@ -69,4 +79,25 @@ func (w *worker) collectionRequest(name string) call.Request {
 		return redisWrite("LPUSH", w.op, string(w.value))
 	}
 	return redisWrite("BRPOP", w.op, "1")
+}
+
+// DeclareCache declares the cache of [CacheInsert] through an HTTP caller, and closes that. The cache is so small that the
+// warm-up fills it.
+func DeclareCache(ctx context.Context, c call.Caller) error {
+	const limit = 256 << 10
+	defer c.Close()
+
+	key := redisformat.CacheKey(insertDatabases[CacheInsert])
+	if res := c.Call(ctx, call.Request{Method: http.MethodPut, Key: key, Body: []byte(strconv.Itoa(limit))}); !res.Success() {
+		return fmt.Errorf("declare a cache: %s", res.Detail)
+	}
+	return nil
+}
+
+func (w *worker) insertRequest() call.Request {
+	if !w.hasSelected {
+		w.hasSelected = true
+		return call.Request{Method: http.MethodGet, Command: []string{"SELECT", strconv.Itoa(insertDatabases[w.op])}}
+	}
+	return redisWrite("SET", strconv.FormatUint(rand.Uint64(), 36), string(w.value))
 }

@@ -14,7 +14,8 @@ import (
 
 // worker is a single client, running in its own goroutine.
 type worker struct {
-	hasWritten bool // its last request added to a collection
+	hasWritten  bool // its last request added to a collection
+	hasSelected bool // it has chosen its Redis database
 
 	caller      call.Caller
 	op          string
@@ -71,6 +72,8 @@ func (w *worker) sendOne(ctx context.Context) (node string, err error) {
 		req = call.Request{Method: http.MethodPost, Key: counterKey, Increment: true}
 	case Queue, LongQueue, Hash, SortedSet:
 		req = w.collectionRequest(req.Key)
+	case Insert, CacheInsert:
+		req = w.insertRequest()
 	case Count, Limit:
 		req = call.Request{Method: http.MethodPost, Key: w.op + "/" + req.Key, Increment: true, Limit: w.op == Limit}
 	case StaleRead:
