@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/cluster"
@@ -74,7 +73,8 @@ func (u *upgrade) startRedisChecks() (stop func()) {
 	checker.Go(func() {
 		for len(u.redis) > 0 && ctx.Err() == nil {
 			u.redisCount++
-			if !assert.NoError(u.t, checkReadAfterWrite(u.redis[u.redisCount%2], u.redis, u.redisCount)) {
+			if err := checkReadAfterWrite(u.redis[u.redisCount%2], u.redis, u.redisCount); err != nil {
+				u.t.Error(err)
 				return
 			}
 			time.Sleep(5 * time.Millisecond) // short enough to keep read leases valid
