@@ -17,6 +17,7 @@ import (
 	"understudy.example/client/health"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/reroute"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 )
@@ -40,10 +41,19 @@ func (c *cluster) startApplication() *sessionApp {
 
 func newSessionApp(p localProxy) *sessionApp { return &sessionApp{localProxy: p, conn: p.redis()} }
 
-// write stores a new session, and reports whether it succeeded.
+// write stores a new session, and reports whether it succeeded. A command waits out an outage, so like a web application,
+// it has a timeout and then reconnects.
 func (a *sessionApp) write() bool {
 	a.attempts++
+	_ = a.conn.conn.SetDeadline(time.Now().Add(reroute.DefaultRequestTimeout + time.Second))
+	defer func() { _ = a.conn.conn.SetDeadline(time.Time{}) }()
+
+	start := time.Now()
 	if a.conn.do("SET", fmt.Sprint("session:", a.attempts), strings.Repeat("s", 100)) != "OK" {
+		if time.Since(start) > reroute.DefaultRequestTimeout {
+			_ = a.conn.conn.Close()
+			a.conn = a.redis()
+		}
 		return false
 	}
 
