@@ -89,17 +89,23 @@ func TestRequestMetrics_ProxyCountsDeniedWrites(t *testing.T) {
 	})
 }
 
-func TestRequestMetrics_IdleProxyCountsNothing(t *testing.T) {
+func TestRequestMetrics_IdleProxyCountsOnlyFailedProbes(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		app := c.startApplication()
 		require.True(t, app.write())
 
-		everyNode((*cluster).crash)(c, "")
-		time.Sleep(alertDelay)
+		time.Sleep(pageDelay)
 		requests, failed := app.requestTotals()
 		require.Equal(t, 1, requests)
 		require.Zero(t, failed)
+
+		// Blocked workers send nothing, so only the probes can reveal the outage.
+		everyNode((*cluster).crash)(c, "")
+		time.Sleep(alertDelay)
+		requests, failed = app.requestTotals()
+		require.Positive(t, failed)
+		require.Equal(t, 1+failed, requests)
 	})
 }
