@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/appnode/replication"
 	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -90,6 +91,7 @@ func TestSpare_ReplacesDeadStandbys(t *testing.T) {
 			c.revive(name)
 		}
 		c.eventually("the revived nodes are spares", func() bool { return len(c.mapStatus().Spares) == 2 })
+		time.Sleep(replication.ReadLeaseDuration) // A restarted replica applies no configuration before then.
 		for _, name := range c.mapStatus().Spares {
 			hb, err := c.http.heartbeat(name)
 			require.NoError(t, err)
