@@ -61,7 +61,7 @@ linters:
           deny:
             - {pkg: understudy.example/pkg/daemon/uiserver, desc: "the client uses pkg/diagnose and pkg/webui"}
         # Under client/redis, imports run one way:
-        # migrate -> server -> scripting -> commands -> engine -> resp -> (collection, lua).
+        # migrate -> server -> scripting -> commands -> engine -> resp -> (collection, lua, presence).
         redis-migrate:
           list-mode: lax
           files: ["${base-path}/client/redis/migrate/**", "!$test"]
@@ -73,6 +73,7 @@ linters:
             - understudy.example/client/redis/resp
             - understudy.example/client/redis/collection
             - understudy.example/client/redis/lua
+            - understudy.example/client/redis/presence
           deny:
             - {pkg: understudy.example/client, desc: "must not import a higher layer"}
         redis-server:
@@ -85,6 +86,7 @@ linters:
             - understudy.example/client/redis/resp
             - understudy.example/client/redis/collection
             - understudy.example/client/redis/lua
+            - understudy.example/client/redis/presence
           deny:
             - {pkg: understudy.example/client, desc: "must not import a higher layer"}
         redis-scripting:
@@ -96,6 +98,7 @@ linters:
             - understudy.example/client/redis/resp
             - understudy.example/client/redis/collection
             - understudy.example/client/redis/lua
+            - understudy.example/client/redis/presence
           deny:
             - {pkg: understudy.example/client, desc: "must not import a higher layer"}
         redis-commands:
@@ -106,6 +109,7 @@ linters:
             - understudy.example/client/redis/resp
             - understudy.example/client/redis/collection
             - understudy.example/client/redis/lua
+            - understudy.example/client/redis/presence
           deny:
             - {pkg: understudy.example/client, desc: "must not import a higher layer"}
         redis-engine:
@@ -115,6 +119,7 @@ linters:
             - understudy.example/client/redis/resp
             - understudy.example/client/redis/collection
             - understudy.example/client/redis/lua
+            - understudy.example/client/redis/presence
           deny:
             - {pkg: understudy.example/client, desc: "must not import a higher layer"}
         redis-resp:
@@ -123,11 +128,12 @@ linters:
           allow:
             - understudy.example/client/redis/collection
             - understudy.example/client/redis/lua
+            - understudy.example/client/redis/presence
           deny:
             - {pkg: understudy.example/client, desc: "must not import a higher layer"}
         redis-base:
           list-mode: lax
-          files: ["${base-path}/client/redis/collection/**", "${base-path}/client/redis/lua/**", "!$test"]
+          files: ["${base-path}/client/redis/collection/**", "${base-path}/client/redis/lua/**", "${base-path}/client/redis/presence/**", "!$test"]
           deny:
             - {pkg: understudy.example/client, desc: "must not import a higher layer"}
         # Findings depend only on the status, and no protocol decision depends on findings.

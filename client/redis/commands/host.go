@@ -1,11 +1,10 @@
 package commands
 
 import (
-	"slices"
 	"strconv"
-	"strings"
 
 	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/presence"
 	"understudy.example/client/redis/resp"
 )
 
@@ -16,14 +15,12 @@ import (
 type Host interface {
 	// Info returns the named sections of INFO, or all if none is named. db is the selected database.
 	Info(db engine.Database, sections []string) string
-	// Receivers returns the number of subscriptions, including patterns, that cover a channel.
-	Receivers(channel string) int
-	// Subscribers returns the number of subscriptions to exactly that channel.
-	Subscribers(channel string) int
-	// Channels returns the channels that have subscribers, sorted.
-	Channels() []string
-	// Patterns returns the number of distinct patterns that have subscribers.
-	Patterns() int
+	// Receivers returns the number of this proxy's subscriptions, including patterns, that cover a channel.
+	Receivers(channel presence.Record) int
+	// Subscribers returns the number of this proxy's subscriptions to exactly that channel.
+	Subscribers(channel presence.Record) int
+	// Topics returns the channels or patterns of one kind that have subscribers on this proxy, in any order.
+	Topics(presence.Kind) []string
 }
 
 func addHostCommands(t *Table, host Host) {
@@ -31,8 +28,9 @@ func addHostCommands(t *Table, host Host) {
 	noKeys := func([]string) []string { return nil } // Unlike nil, this makes the command a program.
 
 	t.addAll("Pub/sub", []engine.Command{
-		writer("publish", 3, noKeys, h.publish),
-		reader("pubsub", -2, noKeys, h.pubsub),
+		{Name: "publish", Arity: 3, Keys: noKeys, Run: h.publish, UsesPeers: true},
+		{Name: "spublish", Arity: 3, Keys: noKeys, Run: h.spublish, UsesPeers: true},
+		{Name: "pubsub", Arity: -2, Keys: noKeys, Run: h.pubsub, UsesPeers: true, ReadOnly: true},
 	})
 	t.addAll("Connections", []engine.Command{
 		reader("ping", -1, nil, ping),
@@ -46,35 +44,6 @@ func addHostCommands(t *Table, host Host) {
 }
 
 type hostCommands struct{ Host }
-
-func (h hostCommands) publish(c *engine.Call) resp.Reply {
-	c.Publish(c.Args[1], c.Args[2])
-	return int64(h.Receivers(c.Args[1]))
-}
-
-func (h hostCommands) pubsub(c *engine.Call) resp.Reply {
-	switch {
-	case IsSubcommand(c.Args, "NUMPAT", 0):
-		return int64(h.Patterns())
-
-	case strings.EqualFold(c.Args[1], "NUMSUB"):
-		var counts []resp.Reply
-		for _, channel := range c.Args[2:] {
-			counts = append(counts, channel, int64(h.Subscribers(channel)))
-		}
-		return counts
-
-	case IsSubcommand(c.Args, "CHANNELS", 0):
-		return resp.StringReplies(h.Channels())
-
-	case !IsSubcommand(c.Args, "CHANNELS", 1):
-		engine.Raise(RejectSubcommand(c.Args, "CHANNELS", "NUMPAT", "NUMSUB"))
-	}
-
-	matches := c.Matcher(c.Args[2])
-	differs := func(channel string) bool { return !matches(channel) }
-	return resp.StringReplies(slices.DeleteFunc(h.Channels(), differs))
-}
 
 func (h hostCommands) info(c *engine.Call) resp.Reply {
 	return resp.Verbatim{Format: "txt", Text: h.Info(c.Database(), c.Args[1:])}

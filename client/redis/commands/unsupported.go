@@ -16,7 +16,6 @@ const unsupportedCommands = `
 
 	hexpire hexpireat hexpiretime hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl
 	xack xackdel xautoclaim xcfgset xclaim xdelex xgroup xidmprecord xinfo xnack xpending xreadgroup xsetid
-	spublish ssubscribe sunsubscribe
 
 	geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore
 	arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring

@@ -24,9 +24,10 @@ type Command struct {
 	// Native, if set, translates the command to native operations. It returns nil if these arguments need Run.
 	Native func(args, keys []string) *Translation
 
-	ReadOnly bool // the command never writes
-	Blocks   bool // it may call [Call.Block]
-	IsScript bool // it gets no items, but runs other commands with [Call.Invoke], and returns its errors
+	ReadOnly  bool // the command never writes
+	Blocks    bool // it may call [Call.Block]
+	UsesPeers bool // it may call [Call.Peers]
+	IsScript  bool // it gets no items, but runs other commands with [Call.Invoke], and returns its errors
 }
 
 // raised is the panic of [Raise].

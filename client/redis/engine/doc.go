@@ -70,8 +70,8 @@
 // A command such as GET, SET or INCR has a native form, which is a transaction that needs no prior read and cannot
 // conflict. Such commands bypass the committer (native.go, merge.go), as do FLUSHDB and a lone SCAN (keyspace.go).
 // A program that uses thousands of keys runs under a lock on all Redis writes instead (wide.go, lock.go).
-// messages.go stores the messages of pub/sub, sweeper.go deletes unused pages, and headroom.go lets workers drain a
-// full map.
+// messages.go stores the messages of pub/sub, and presence.go reads the subscriptions of other proxies. sweeper.go deletes
+// unused pages, and headroom.go lets workers drain a full map.
 //
-// The package may import resp, collection and pkg.
+// The package may import resp, collection, presence and pkg.
 package engine

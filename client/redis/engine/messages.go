@@ -2,9 +2,11 @@ package engine
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"understudy.example/client/redis/collection"
+	"understudy.example/client/redis/presence"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -16,8 +18,12 @@ import (
 // order, commits with its transaction and survives a failover. Watches read the map's history, so the key itself can
 // expire quickly.
 const (
-	messagePrefix = collection.ReservedPrefix + "message/"
-	messageTTL    = 100 * time.Millisecond
+	messagePrefix = collection.ReservedPrefix + "message"
+	// Proxies of 0.6.0 watch only the first prefix, so they cannot mistake a shard channel for an ordinary one.
+	ordinaryMessagePrefix = messagePrefix + "/"
+	shardMessagePrefix    = messagePrefix + "-shard/"
+
+	messageTTL = 100 * time.Millisecond
 )
 
 // checkChannel returns a [resp.Failure] if a channel's name or pattern is too long to match quickly.
@@ -29,15 +35,20 @@ func checkChannel(name string) error {
 }
 
 // Publish sends a message when the program commits. It raises an error if the message is too large.
-func (c *Call) Publish(channel, payload string) {
-	CheckElement(channel, payload)
-	if err := checkChannel(channel); err != nil {
+func (c *Call) Publish(channel presence.Record, payload string) {
+	CheckElement(channel.Name, payload)
+	if err := checkChannel(channel.Name); err != nil {
 		Raise(resp.ReplyForError(err))
 	}
 
+	prefix := ordinaryMessagePrefix
+	if channel.Kind == presence.ShardChannel {
+		prefix = shardMessagePrefix
+	}
+
 	x := c.execution
-	key := messagePrefix + collection.NewID().String()
-	value := string(kv.AppendText(nil, channel)) + payload
+	key := prefix + collection.NewID().String()
+	value := string(kv.AppendText(nil, channel.Name)) + payload
 	x.group.items[key] = newItem(key, storedKey{})
 	x.written += int64(len(value))
 
@@ -48,7 +59,7 @@ func (c *Call) Publish(channel, payload string) {
 
 // A Feed calls deliver for the messages on all channels, in order and through outages. It returns when ctx is done, or
 // if it cannot continue without a gap.
-type Feed func(ctx context.Context, deliver func(revision kv.Revision, channel, payload string)) error
+type Feed func(ctx context.Context, deliver func(revision kv.Revision, channel presence.Record, payload string)) error
 
 // Subscribe checks the channels or patterns of a subscription. It returns the revision after which the client must get
 // messages, and a feed that starts there. A caller that already runs an earlier feed needs no other.
@@ -81,7 +92,7 @@ type messageWatch struct {
 	request kv.WatchRequest // advances with each event
 }
 
-func (w *messageWatch) run(ctx context.Context, deliver func(kv.Revision, string, string)) error {
+func (w *messageWatch) run(ctx context.Context, deliver func(kv.Revision, presence.Record, string)) error {
 	ctx = reroute.WithGate(ctx, nil) // The feed outlives the client that started it.
 
 	err := w.follow(ctx, deliver)
@@ -93,7 +104,7 @@ func (w *messageWatch) run(ctx context.Context, deliver func(kv.Revision, string
 }
 
 // follow delivers messages until the watch fails.
-func (w *messageWatch) follow(ctx context.Context, deliver func(kv.Revision, string, string)) error {
+func (w *messageWatch) follow(ctx context.Context, deliver func(kv.Revision, presence.Record, string)) error {
 	events, err := w.service.Watch(ctx, new(w.request))
 	if err != nil {
 		return err
@@ -110,10 +121,15 @@ func (w *messageWatch) follow(ctx context.Context, deliver func(kv.Revision, str
 		}
 
 		for _, entry := range event.Entries {
+			kind := presence.Channel
+			if strings.HasPrefix(entry.Key, shardMessagePrefix) {
+				kind = presence.ShardChannel
+			}
+
 			d := kv.NewDecoder(entry.Value)
 			channel, payload := d.Text(), d.Rest()
 			if d.Err() == nil && checkChannel(channel) == nil { // Otherwise it has expired, or is no message.
-				deliver(event.Revision, channel, payload)
+				deliver(event.Revision, presence.Record{Kind: kind, Name: channel}, payload)
 			}
 		}
 	}

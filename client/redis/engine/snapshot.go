@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"understudy.example/client/redis/collection"
+	"understudy.example/client/redis/presence"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -102,7 +103,7 @@ func (s *storedKey) complete(full storedKey) {
 	}
 }
 
-// loadSnapshot reads the keys and the reservations.
+// loadSnapshot reads the programs' keys, and the internal keys that the group needs.
 func (g *group) loadSnapshot(reads []keyRead) error {
 	if g.isPinned() {
 		if err := g.deleteDueKeys(); err != nil {
@@ -113,8 +114,13 @@ func (g *group) loadSnapshot(reads []keyRead) error {
 	needsStrictRead := slices.ContainsFunc(g.chosen, func(b *batch) bool { return b.needsStrictRead })
 	g.allowsReadLease = !g.engine.options.StrictReads && !needsStrictRead && !g.isPinned() && g.lock == nil
 
+	internal := []kv.Op{listReservationsOp(), readHeadroomOp()}
+	if slices.ContainsFunc(g.chosen, (*batch).mayUsePeers) {
+		internal = append(internal, presence.ListHeaders())
+	}
+
 	reads = distinctReads(reads)
-	res, err := g.read(reads, listReservationsOp(), readHeadroomOp())
+	res, err := g.read(reads, internal...)
 	if err != nil {
 		return err
 	}
@@ -126,6 +132,7 @@ func (g *group) loadSnapshot(reads []keyRead) error {
 	}
 	g.reservations = newReservations(res.Revision, res.Op(len(reads)).Entries)
 	g.headroom = parseHeadroom(res.Op(len(reads) + 1))
+	g.peerHeaders = res.Op(len(reads) + 2).Entries
 	g.revision = res.Revision
 	return nil
 }

@@ -6,8 +6,10 @@ import (
 
 	"understudy.example/client/redis/commands"
 	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/presence"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/reroute"
 )
 
 // handler executes a command that needs the state of its connection.
@@ -55,10 +57,12 @@ func newCommandTable(h commands.Host) (*commands.Table, map[*commands.Entry]hand
 	add("Databases", "flushdb", -1, (*conn).flush, 0)
 	add("Databases", "flushall", -1, (*conn).flush, 0)
 
-	add("Pub/sub", "subscribe", -2, onSubscriber((*subscriber).subscribe, false), whileSubscribed|noScript)
-	add("Pub/sub", "psubscribe", -2, onSubscriber((*subscriber).subscribe, true), whileSubscribed|noScript)
-	add("Pub/sub", "unsubscribe", -1, onSubscriber((*subscriber).unsubscribe, false), whileSubscribed|noScript)
-	add("Pub/sub", "punsubscribe", -1, onSubscriber((*subscriber).unsubscribe, true), whileSubscribed|noScript)
+	add("Pub/sub", "subscribe", -2, onSubscriber((*subscriber).subscribe, presence.Channel), whileSubscribed|noScript)
+	add("Pub/sub", "psubscribe", -2, onSubscriber((*subscriber).subscribe, presence.Pattern), whileSubscribed|noScript)
+	add("Pub/sub", "ssubscribe", -2, onSubscriber((*subscriber).subscribe, presence.ShardChannel), whileSubscribed|noScript)
+	add("Pub/sub", "unsubscribe", -1, onSubscriber((*subscriber).unsubscribe, presence.Channel), whileSubscribed|noScript)
+	add("Pub/sub", "punsubscribe", -1, onSubscriber((*subscriber).unsubscribe, presence.Pattern), whileSubscribed|noScript)
+	add("Pub/sub", "sunsubscribe", -1, onSubscriber((*subscriber).unsubscribe, presence.ShardChannel), whileSubscribed|noScript)
 
 	add("Transactions", "multi", 1, onTransaction((*transaction).multi), immediate|noScript)
 	add("Transactions", "exec", -1, onTransaction((*transaction).exec), immediate|noScript)
@@ -87,8 +91,10 @@ func onTransaction(run func(*transaction, []string) resp.Reply) func(*conn, []st
 	return func(c *conn, args []string) resp.Reply { return run(c.tx, args) }
 }
 
-func onSubscriber(run func(*subscriber, []string, bool) resp.Reply, isPattern bool) func(*conn, []string) resp.Reply {
-	return func(c *conn, args []string) resp.Reply { return run(c.subscriber, args[1:], isPattern) }
+func onSubscriber(
+	run func(*subscriber, []string, presence.Kind) resp.Reply, kind presence.Kind,
+) func(*conn, []string) resp.Reply {
+	return func(c *conn, args []string) resp.Reply { return run(c.subscriber, args[1:], kind) }
 }
 
 func (c *conn) dbsize([]string) resp.Reply {
@@ -199,8 +205,9 @@ func (c *conn) listClients(options []string) resp.Reply {
 	}
 
 	c.publishStatus()
+	peers := c.readPeers()
 	for {
-		text := c.server.clients.list(selects)
+		text := c.server.clients.list(selects, peers)
 		if c.server.buffers.admits(len(text)) {
 			return resp.Verbatim{Format: "txt", Text: text}
 		}
@@ -208,4 +215,14 @@ func (c *conn) listClients(options []string) resp.Reply {
 			return resp.ReplyForError(err)
 		}
 	}
+}
+
+// readPeers returns the records of the other proxies, or none in an outage, when operators need CLIENT LIST the most.
+func (c *conn) readPeers() *presence.Peers {
+	if !c.server.readsFail.Load() {
+		if peers, err := c.pipeline.cluster.Peers(reroute.WithGate(c.session.ctx, nil)); err == nil {
+			return peers
+		}
+	}
+	return new(presence.Peers)
 }

@@ -5,19 +5,18 @@ import (
 	"slices"
 
 	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/presence"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
 )
 
 // topic is the channel or pattern of a subscription.
-type topic struct {
-	name      string
-	isPattern bool
-}
+type topic = presence.Record
 
-func (t topic) memory() int {
-	const overhead = 320 // of the entries in three maps
-	return overhead + len(t.name)
+// subscriptionBytes returns the memory of one subscription.
+func subscriptionBytes(name string) int {
+	const overhead = 384 // of the entries in four maps
+	return overhead + len(name)
 }
 
 // subscriber holds a connection's subscriptions.
@@ -27,14 +26,15 @@ type subscriber struct {
 	pipeline *pipeline
 	out      *output
 
-	topics map[topic]bool
-	bytes  int // their memory
+	topics        map[topic]bool
+	bytes         int // their memory
+	shardChannels int // how many of them are shard channels
 }
 
-func (s *subscriber) subscribe(names []string, isPattern bool) resp.Reply {
+func (s *subscriber) subscribe(names []string, kind presence.Kind) resp.Reply {
 	bytes := s.bytes
 	for _, name := range names {
-		bytes += topic{name: name}.memory()
+		bytes += subscriptionBytes(name)
 	}
 	if bytes > max(s.out.memory.share(), freeInputBytes) {
 		return resp.Failuref(resp.CodeLimit, "the connection's subscriptions exceed its share of the proxy's --memory")
@@ -43,45 +43,53 @@ func (s *subscriber) subscribe(names []string, isPattern bool) resp.Reply {
 	return s.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
 		after, feed, err := cluster.Subscribe(ctx, names)
 		if err == nil {
-			s.add(names, isPattern, after, feed)
+			s.add(names, kind, after, feed)
 		}
 		return responded{}, err
 	})
 }
 
 // add adds subscriptions. It holds the broker's lock throughout, so that they are confirmed ahead of any message.
-func (s *subscriber) add(names []string, isPattern bool, after kv.Revision, feed engine.Feed) {
+func (s *subscriber) add(names []string, kind presence.Kind, after kv.Revision, feed engine.Feed) {
 	s.broker.mu.Lock()
 	defer s.broker.mu.Unlock()
 	s.broker.startLocked(s.session.ctx, feed)
 
+	var confirmations []resp.Reply
 	for _, name := range names {
-		if t := (topic{name, isPattern}); !s.topics[t] {
+		if t := (topic{Kind: kind, Name: name}); !s.topics[t] {
 			s.broker.addLocked(s, t, after)
 			s.topics[t] = true
-			s.charge(t.memory())
+			s.account(t, 1)
 		}
-		s.confirm(name)
+		confirmations = append(confirmations, s.confirmation(name, kind))
+	}
+
+	// The client must not learn of a subscription before other proxies count it. Delaying only the output lets pipelined
+	// commands share a write, and lets the client get every message that has counted it.
+	s.out.delayUntil(s.broker.recorder.Flush())
+	for _, confirmation := range confirmations {
+		s.pipeline.respond(confirmation)
 	}
 	s.out.send()
 }
 
-func (s *subscriber) unsubscribe(names []string, isPattern bool) resp.Reply {
+func (s *subscriber) unsubscribe(names []string, kind presence.Kind) resp.Reply {
 	if len(names) == 0 {
 		for t := range s.topics {
-			if t.isPattern == isPattern {
-				names = append(names, t.name)
+			if t.Kind == kind {
+				names = append(names, t.Name)
 			}
 		}
 		slices.Sort(names)
 	}
 
 	for _, name := range names {
-		s.remove(topic{name, isPattern})
-		s.confirm(name)
+		s.remove(topic{Kind: kind, Name: name})
+		s.pipeline.respond(s.confirmation(name, kind))
 	}
 	if len(names) == 0 {
-		s.confirm(nil)
+		s.pipeline.respond(s.confirmation(nil, kind))
 	}
 	return responded{}
 }
@@ -90,7 +98,7 @@ func (s *subscriber) unsubscribe(names []string, isPattern bool) resp.Reply {
 func (s *subscriber) remove(t topic) {
 	if s.topics[t] {
 		delete(s.topics, t)
-		s.charge(-t.memory())
+		s.account(t, -1)
 		s.broker.remove(s, t)
 	}
 }
@@ -101,14 +109,24 @@ func (s *subscriber) close() {
 	}
 }
 
-func (s *subscriber) charge(bytes int) {
+// account accounts for a new subscription if sign is 1, or for a removed one if it is -1.
+func (s *subscriber) account(t topic, sign int) {
+	if t.Kind == presence.ShardChannel {
+		s.shardChannels += sign
+	}
+
+	bytes := sign * subscriptionBytes(t.Name)
 	s.bytes += bytes
 	s.out.memory.used.Add(int64(bytes))
 }
 
-// confirm responds to a change of one subscription.
-func (s *subscriber) confirm(name resp.Reply) {
-	s.pipeline.respond(resp.PushReply{s.session.command.Name, name, int64(len(s.topics))})
+// confirmation returns the reply to a change of one subscription. As in Redis, shard channels are counted separately.
+func (s *subscriber) confirmation(name resp.Reply, kind presence.Kind) resp.Reply {
+	count := len(s.topics) - s.shardChannels
+	if kind == presence.ShardChannel {
+		count = s.shardChannels
+	}
+	return resp.PushReply{s.session.command.Name, name, int64(count)}
 }
 
 // isRestricted reports whether the client can send only the commands that RESP2 allows a subscriber.

@@ -1,0 +1,45 @@
+package engine
+
+import (
+	"context"
+	"slices"
+
+	"understudy.example/client/redis/presence"
+	"understudy.example/pkg/kv"
+)
+
+// Presence returns the recorder of this proxy's subscribers and named clients. The engine closes it.
+func (e *Engine) Presence() *presence.Recorder { return e.recorder }
+
+// Peers returns the current records of the other proxies.
+func (c *Conn) Peers(ctx context.Context) (*presence.Peers, error) {
+	read := func(ops ...kv.Op) (*kv.TxnResult, error) { return c.read(ctx, nil, ops...) }
+	res, err := read(presence.ListHeaders())
+	if err != nil {
+		return nil, err
+	}
+	return c.engine.peers.Load(res.Op(0).Entries, read)
+}
+
+// Peers returns the records of the other proxies, as of the group's snapshot or later. They are not part of the read set,
+// so a new subscriber causes no conflict. The command must have set [Command.UsesPeers].
+func (c *Call) Peers() *presence.Peers {
+	g := c.execution.group
+	if g.peers != nil {
+		return g.peers
+	}
+
+	var err error
+	g.peers, err = g.engine.peers.Load(g.peerHeaders, func(ops ...kv.Op) (*kv.TxnResult, error) { return g.read(nil, ops...) })
+	if err != nil { // After an outage, the group runs again. No other error may keep a message from being published.
+		g.peers = new(presence.Peers)
+	}
+	return g.peers
+}
+
+// mayUsePeers reports whether one of the chosen programs may call [Call.Peers].
+func (b *batch) mayUsePeers() bool {
+	return slices.ContainsFunc(b.programs[:b.chosen], func(p *Program) bool {
+		return slices.ContainsFunc(p.Calls, func(c Call) bool { return c.Command.UsesPeers || c.Command.IsScript })
+	})
+}
