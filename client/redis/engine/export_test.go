@@ -12,7 +12,6 @@ const (
 	MaxLockTime        = maxLockTime
 	LockPenalty        = lockPenalty
 	WatchLingerTime    = watchLingerTime
-	MaxWatchedKeys     = maxWatchedKeys
 	MaxDeliveryTime    = maxDeliveryTime
 	MaxGroupWrites     = maxGroupWrites
 	MaxBundleOps       = maxBundleOps

@@ -10,6 +10,9 @@ import (
 // maxPatternBytes lets a pattern escape every byte of a key.
 const maxPatternBytes = 2 * kv.MaxKey
 
+// MaxChannelBytes limits the name of a channel, which shares the limit of patterns.
+const MaxChannelBytes = maxPatternBytes
+
 // checkPattern returns a [resp.Failure] if a glob pattern is too long to match quickly.
 func checkPattern(pattern string) error {
 	if len(pattern) > maxPatternBytes {

@@ -267,9 +267,6 @@ func (c *copier) record(k *key) {
 	}
 
 	c.result.Keys++
-	if k.isHyperLogLog && c.target.isUnderstudy() {
-		c.result.Warnings.addKey(HyperLogLog, c.source.selected, k)
-	}
 	if k.typeName == typeStream && k.length == 0 && c.source.isUnderstudy() {
 		c.result.Warnings.addKey(LastIDUnknown, c.source.selected, k)
 	}

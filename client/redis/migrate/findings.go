@@ -13,20 +13,28 @@ type Code string
 
 // The codes.
 const (
+	ACLUsers           Code = "acl_users"
 	AdminCommand       Code = "admin_command"
+	BlockedKeys        Code = "blocked_keys"
 	ClusterMode        Code = "cluster_mode"
+	Connections        Code = "connections"
 	ConsumerGroups     Code = "consumer_groups"
 	Eviction           Code = "eviction"
+	Functions          Code = "functions"
 	FieldTTLs          Code = "field_ttls"
-	HyperLogLog        Code = "hyperloglog"
 	InvalidDatabase    Code = "invalid_database"
 	InvalidName        Code = "invalid_name"
+	LargeCollection    Code = "large_collection"
 	LastIDUnknown      Code = "last_id_unknown"
+	LongName           Code = "long_name"
+	LongTTL            Code = "long_ttl"
 	Mismatch           Code = "mismatch"
 	Module             Code = "module"
 	Notifications      Code = "notifications"
 	OnlyInTarget       Code = "only_in_target"
 	Rejected           Code = "rejected"
+	Sentinel           Code = "sentinel"
+	SlowCollection     Code = "slow_collection"
 	SourceWritten      Code = "source_written"
 	TargetEvicted      Code = "target_evicted"
 	TooLarge           Code = "too_large"
@@ -35,20 +43,28 @@ const (
 )
 
 var messages = map[Code]string{
+	ACLUsers:           "clients log in as ACL users, but all clients of a proxy share its password and permissions",
 	AdminCommand:       "unsupported commands that usually only operators and their tools need",
+	BlockedKeys:        "clients block on more keys than one proxy allows: spread them over several proxies",
 	ClusterMode:        "Redis Cluster is not supported: clients need a standalone connection",
+	Connections:        "more clients than one proxy allows by default: raise its --memory, or use several",
 	ConsumerGroups:     "consumer groups are not supported, so only these streams' entries can be copied",
 	Eviction:           `Redis evicts keys: give the cache its own database, and declare it with "understudy redis cache"`,
+	Functions:          "functions are loaded, but are neither supported nor copied: use EVAL instead",
 	FieldTTLs:          "TTLs of hash fields are not supported, so copies of these fields never expire",
-	HyperLogLog:        "Understudy stores HyperLogLogs as strings, but cannot count or update them",
 	InvalidDatabase:    "databases that the target lacks: copy each into another, with /N in both URLs",
 	InvalidName:        "keys whose names Understudy cannot store",
+	LargeCollection:    "collections too large for one reply by default: read them in parts, or raise --memory",
 	LastIDUnknown:      "the last IDs of empty streams were reset, because the proxy does not report them",
+	LongName:           "channels or clients with names over the limit",
+	LongTTL:            "keys whose TTLs will be capped at 285 years",
 	Mismatch:           "keys that failed verification: stop all clients of both servers",
 	Module:             "modules are loaded, and Understudy has none of their commands or types",
 	Notifications:      "keyspace notifications are enabled, but Understudy sends none",
 	OnlyInTarget:       "keys that only the target has were kept: delete them if they are obsolete",
 	Rejected:           "keys for which a server rejected a command",
+	Sentinel:           "Sentinel is not supported: clients need a standalone connection to their proxy",
+	SlowCollection:     "large hashes, sets or sorted sets, whose random writes are much slower than in Redis",
 	SourceWritten:      "the source was written during the copy: stop all clients, and rerun with --replace",
 	TargetEvicted:      `the target evicted keys: raise its maxmemory, or the size in "understudy redis cache"`,
 	TooLarge:           "keys with a value or element over the limit",

@@ -57,7 +57,7 @@ type key struct {
 	memory      int64  // the server's estimate, in bytes
 	lastID      string // a stream's last generated ID; empty if unknown
 
-	hasGroups, hasFieldTTLs, isHyperLogLog bool
+	hasGroups, hasFieldTTLs bool
 
 	pageLength int64 // in the units of length
 	position   int64 // likewise
@@ -146,7 +146,6 @@ func (k *key) decodePage(reply any) (err error) {
 		}
 		text, err := redigo.Bytes(reply, nil)
 		k.page = []element{{text}}
-		k.isHyperLogLog = k.pages == 0 && len(text) >= 16 && string(text[:4]) == "HYLL" && text[4] <= 1
 		return err
 	case typeStream:
 		return k.decodeEntries(reply)

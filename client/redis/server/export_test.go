@@ -13,7 +13,6 @@ const (
 	MaxLoginBytes     = maxLoginBytes
 	FreeInputBytes    = freeInputBytes
 	BulkInputBytes    = bulkInputBytes
-	MaxClientName     = maxClientName
 	StalledReaderTime = stalledReaderTime
 )
 

@@ -10,8 +10,8 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// maxClientName limits a connection's name, and its library's name and version, in bytes.
-const maxClientName = 1024
+// MaxClientName limits a connection's name, and its library's name and version, in bytes.
+const MaxClientName = 1024
 
 // session is who a connection's client is, and what it has chosen.
 type session struct {
@@ -128,8 +128,8 @@ func (s *session) hello(args []string) resp.Reply {
 }
 
 func checkClientName(name string) resp.Reply {
-	if len(name) > maxClientName {
-		return resp.Failuref(resp.CodeLimit, "client name is too long: %d bytes, limit %d", len(name), maxClientName)
+	if len(name) > MaxClientName {
+		return resp.Failuref(resp.CodeLimit, "client name is too long: %d bytes, limit %d", len(name), MaxClientName)
 	}
 	if hasSpecialCharacters(name) {
 		return resp.Errorf("Client names cannot contain spaces, newlines or special characters.")
@@ -154,8 +154,8 @@ func (l *library) set(attribute, value string) resp.Reply {
 		return resp.Errorf("Unrecognized option '%.64s'", attribute)
 	case hasSpecialCharacters(value):
 		return resp.Errorf("%s cannot contain spaces, newlines or special characters.", attribute)
-	case len(value) > maxClientName:
-		return resp.Failuref(resp.CodeLimit, "%s is too long: %d bytes, limit %d", attribute, len(value), maxClientName)
+	case len(value) > MaxClientName:
+		return resp.Failuref(resp.CodeLimit, "%s is too long: %d bytes, limit %d", attribute, len(value), MaxClientName)
 	}
 
 	*field = value

@@ -1,0 +1,86 @@
+package migrate
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+)
+
+func codesOf(r Report) (codes []Code) {
+	for _, finding := range slices.Concat(r.Problems, r.Warnings) {
+		codes = append(codes, finding.Code)
+	}
+	return codes
+}
+
+// checkConnections checks the clients and channels of a server that has sharded channels.
+func checkConnections(t *testing.T, replies map[string]any) Report {
+	t.Helper()
+	s, _ := scriptedProxy(replies)
+	s.info["pubsubshard_channels"] = "1"
+
+	c := checker{server: s}
+	require.NoError(t, c.checkClients(t.Context()))
+	require.NoError(t, c.checkChannels(t.Context()))
+	return c.report
+}
+
+func TestCheck_ReportsOnlyAboveLimit(t *testing.T) {
+	gauge := func(name string) func(*Report, int64) {
+		return func(r *Report, n int64) { r.checkUsage(map[string]string{name: fmt.Sprint(n)}) }
+	}
+	channel := func(command string) func(*Report, int64) {
+		return func(r *Report, n int64) { *r = checkConnections(t, map[string]any{command: []any{make([]byte, n)}}) }
+	}
+	client := func(r *Report, n int64) {
+		*r = checkConnections(t, map[string]any{"CLIENT LIST": "id=1 name=" + strings.Repeat("x", int(n))})
+	}
+
+	for _, c := range []struct {
+		code  Code
+		limit int64
+		check func(*Report, int64)
+	}{
+		{Connections, 4096 + 1, gauge("connected_clients")},
+		{BlockedKeys, 4096, gauge("total_blocking_keys")},
+		{Functions, 0, gauge("number_of_functions")},
+		{UnsupportedCommand, 0, gauge("tracking_clients")},
+		{LongName, 2048, channel("PUBSUB CHANNELS")},
+		{LongName, 2048, channel("PUBSUB SHARDCHANNELS")},
+		{LongName, 1024, client},
+		{LongTTL, kv.MaxTTL.Milliseconds(), func(r *Report, n int64) { r.warnOfKey(0, &key{ttl: n}, 0) }},
+		{LargeCollection, 32 << 20, func(r *Report, n int64) { r.warnOfKey(0, &key{}, n) }},
+		{SlowCollection, 100_000, func(r *Report, n int64) { r.warnOfKey(0, &key{typeName: typeSet, length: n}, 0) }},
+	} {
+		for n, want := range map[int64][]Code{c.limit - 1: nil, c.limit: nil, c.limit + 1: {c.code}} {
+			var r Report
+			c.check(&r, n)
+			require.Equal(t, want, codesOf(r), "%s at %d", c.code, n)
+		}
+	}
+}
+
+func TestCheck_WarnsOfUsersAndSentinel(t *testing.T) {
+	r := checkConnections(t, map[string]any{
+		"CLIENT LIST":     "user=default\nuser=shop\nuser=shop\nflags=S user=replica\ncmd=client|list user=checker\n",
+		"PUBSUB CHANNELS": []any{[]byte("__sentinel__:hello")},
+	})
+	require.Equal(t, []Code{ACLUsers, Sentinel}, codesOf(r))
+	require.Equal(t, []string{kv.Quote("shop")}, r.Warnings[0].Examples)
+}
+
+func TestCheck_ListsRejectedQueries(t *testing.T) {
+	require.Len(t, checkConnections(t, nil).NotChecked, 3)
+}
+
+func TestCheckCommands_TellsConfigSetFromProbes(t *testing.T) {
+	var r Report
+	r.checkCommands(map[string]string{"cmdstat_config|get": "calls=1", "cmdstat_config|set": "calls=2"})
+	require.Equal(t, []Code{AdminCommand}, codesOf(r))
+	require.Equal(t, []string{"CONFIG SET (calls: 2)"}, r.Warnings[0].Examples)
+}
