@@ -259,6 +259,23 @@ func TestRequest_BacksOffFromOverloadedPrimary(t *testing.T) {
 	})
 }
 
+// Each rejection takes 200 ms, so the timeout would interrupt an attempt of almost every second write.
+func TestTxn_TimeoutKeepsOverloadDefinite(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.setPrimary("a")
+		_, err := f.put("v")
+		require.NoError(t, err)
+
+		f.setBehavior("a", func(ctx context.Context, _ func() error) error {
+			return respondsAfter(200*time.Millisecond)(ctx, func() error { return failsWith(problem.Overloaded)(ctx, nil) })
+		})
+		for range 20 {
+			_, err := f.put("w")
+			requireProblem(t, err, problem.Overloaded, "nothing was applied: waited for 10s")
+		}
+	})
+}
+
 // A session read specifies a revision from an earlier response, so the primary must have it. A later revision is a
 // caller error.
 func TestRange_RejectsFutureSessionRevision(t *testing.T) {
