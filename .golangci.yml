@@ -105,6 +105,7 @@ linters:
           list-mode: lax
           files: ["${base-path}/client/redis/commands/**", "!$test"]
           allow:
+            - understudy.example/client/redis/hyperloglog
             - understudy.example/client/redis/engine
             - understudy.example/client/redis/resp
             - understudy.example/client/redis/collection
@@ -133,7 +134,12 @@ linters:
             - {pkg: understudy.example/client, desc: "must not import a higher layer"}
         redis-base:
           list-mode: lax
-          files: ["${base-path}/client/redis/collection/**", "${base-path}/client/redis/lua/**", "${base-path}/client/redis/presence/**", "!$test"]
+          files:
+            - "${base-path}/client/redis/collection/**"
+            - "${base-path}/client/redis/hyperloglog/**"
+            - "${base-path}/client/redis/lua/**"
+            - "${base-path}/client/redis/presence/**"
+            - "!$test"
           deny:
             - {pkg: understudy.example/client, desc: "must not import a higher layer"}
         # Findings depend only on the status, and no protocol decision depends on findings.

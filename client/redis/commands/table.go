@@ -20,7 +20,7 @@
 //   - Change no data but the call's items and collections, because a command runs again after a conflict.
 //   - Pass an element of a collection through [engine.Call.Hold] before returning it, which bounds the reply's memory.
 //
-// The package may import engine and the packages below it.
+// The package may import engine and the packages below it, including hyperloglog.
 package commands
 
 import (
@@ -71,6 +71,7 @@ func NewTable(host Host) *Table {
 	t.addAll("Sets", setCommands())
 	t.addAll("Sorted sets", sortedSetCommands())
 	t.addAll("Streams", streamCommands())
+	t.addAll("HyperLogLogs", hyperLogLogCommands())
 	t.addAll("Keys", keyCommands())
 	t.Add("Databases", &Entry{Command: reader("scan", -2, nil, newCursorTable().scan), ListsKeys: true})
 	t.Add("Databases", &Entry{Command: reader("keys", 2, nil, listKeys), ListsKeys: true})

@@ -166,3 +166,62 @@ func TestBitfields_ReplyLikeRedis(t *testing.T) {
 		BITFIELD_RO b GET u4 0 GET i64 100 => [8 0]
 		BITFIELD_RO b SET u1 0 1 => -ERR BITFIELD_RO only supports the GET subcommand`)
 }
+
+func TestBitmaps_ReplyLikeRedis(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Connect().Run(`
+			BITCOUNT b => 0
+			SET b foobar EX 100 => OK
+			BITCOUNT b => 26
+			BITCOUNT b 1 -5 BYTE => 6
+			BITCOUNT b 5 30 BIT => 17
+			BITCOUNT b 1 => -ERR syntax error
+			SETBIT b 7 1 => 0
+			GETBIT b 7 => 1
+			GET b => "goobar"
+			TTL b => 100
+			SETBIT b 7 2 => -ERR bit is not an integer or out of range
+			GETBIT b #7 => -ERR bit offset is not an integer or out of range
+			GETBIT b 4294967295 => 0
+			SETBIT b 12582910 0 => 0
+			SETBIT b 12582911 1 => 0
+			SETBIT b 12582912 1 => -LIMIT ...`)
+	})
+}
+
+func TestHyperLogLogs_ReplyLikeRedis(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Connect().Run(`
+			PFCOUNT h => 0
+			PFADD h => 1
+			EXPIRE h 100 => 1
+			PFADD h a b c => 1
+			PFADD i c d => 1
+			PFCOUNT h i missing => 4
+			PFMERGE h i missing => OK
+			PFCOUNT h => 4
+			TTL h => 100
+			SET cached "HYLL\x01\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\x7f\xff" => OK
+			PFCOUNT cached => 7
+			PFCOUNT cached cached => 0
+			PFADD cached a => 1
+			PFCOUNT cached => 1
+			APPEND i x => ...
+			PFMERGE h i => -INVALIDOBJ Corrupted HLL object detected
+			SET i "" => OK
+			PFADD i a => -WRONGTYPE Key is not a valid HyperLogLog string value.`)
+	})
+}
+
+func TestHyperLogLogs_WriteOnlyChanges(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Connect().Run(`
+			PFADD h a => 1
+			WATCH h => OK
+			PFADD h a => 0
+			PFCOUNT h => 1
+			EVAL_RO "return redis.call('pfcount', 'h')" 0 => 1
+			MULTI => OK
+			EXEC => []`)
+	})
+}

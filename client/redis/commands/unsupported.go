@@ -11,7 +11,7 @@ import (
 // Redis.
 const unsupportedCommands = `
 	copy delex digest dump increx lcs migrate move msetex object randomkey restore restore-asking sort sort_ro substr swapdb
-	bitcount bitop bitpos getbit setbit pfadd pfcount pfdebug pfmerge pfselftest
+	bitop bitpos pfdebug pfselftest
 	fcall fcall_ro function
 
 	hexpire hexpireat hexpiretime hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl

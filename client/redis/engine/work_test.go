@@ -38,6 +38,21 @@ func TestWork_CountsElementsAndPatterns(t *testing.T) {
 	})
 }
 
+func TestWork_CountsRegistersAndBits(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Engine.SetMaxSteps(2e5)
+		c := f.Connect()
+		require.Equal(f.T, "1; 1; 0; 1", c.Do("PFADD h a", "PFCOUNT h", "SETBIT b 200000 1", "BITCOUNT b"))
+
+		for _, command := range []string{"PFADD h a", "PFCOUNT h", "PFMERGE h", "BITCOUNT b"} {
+			c.Do("MULTI")
+			c.Do(slices.Repeat([]string{command}, 20)...)
+			require.Equal(f.T, replyTooMuchWork, c.Do("EXEC"), command)
+		}
+		require.Equal(f.T, replyTooMuchWork, c.Do("PFCOUNT"+strings.Repeat(" h", 20)))
+	})
+}
+
 // A hundredth of the loop must fit a hundredth of the budget.
 func TestWork_AllowsThirtyMillionIterations(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {

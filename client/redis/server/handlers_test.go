@@ -122,12 +122,14 @@ func TestErrors_UseRedisCodes(t *testing.T) {
 func TestRejections_AreCountedAndLoggedWithoutData(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()
-		c.Do("SET secret secret", "PFADD secret a", "secret", "MULTI", "INCR secret", "EXEC", `EVAL "return {err='secret x'}" 0`)
+		c.Do("SET secret secret", "GEOADD secret a", "secret", "MULTI", "INCR secret", "EXEC",
+			`EVAL "return {err='secret x'}" 0`)
 		f.Intercept = func(context.Context, *kv.Txn) error { return problem.Errorf(problem.DiskFull, "secret") }
 		c.Do("SET a 1", "SET b 1", "DBSIZE")
 
 		require.ElementsMatch(f.T, []string{
-			"pfadd UNSUPPORTED", "unknown ERR", "incr ERR", "eval ERR", "set UNAVAILABLE", "set UNAVAILABLE", "dbsize UNAVAILABLE",
+			"geoadd UNSUPPORTED", "unknown ERR", "incr ERR", "eval ERR",
+			"set UNAVAILABLE", "set UNAVAILABLE", "dbsize UNAVAILABLE",
 		}, f.Rejections)
 		require.EqualValues(f.T, 6, f.Commands.Load())
 		require.EqualValues(f.T, 3, f.FailedCommands.Load())

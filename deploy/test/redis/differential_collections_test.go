@@ -23,6 +23,9 @@ import (
 
 const collectionRounds = 7
 
+// bitCommands are the commands on strings that are generated from templates.
+var bitCommands = strings.Fields("BITFIELD BITFIELD_RO SETBIT GETBIT BITCOUNT")
+
 // This is like TestDifferential_AgreesWithRedis, for the other data types.
 func TestDifferential_AgreesOnCollections(t *testing.T) {
 	requireReferenceRedis(t)
@@ -95,7 +98,7 @@ func (r *round) runCollections(version string) {
 			r.send(first, r.collectionTransaction()...)
 		case n < 95:
 			r.send(first, command(append([]string{"WATCH"}, collectionKeys...)...))
-			r.send(second, r.collectionCommand())
+			r.interfere(first, second)
 			r.send(first, r.collectionTransaction()...)
 		case n < 97:
 			r.scan(first, []string{"SCAN"}, "TYPE", r.word("string list hash set zset stream ZSET"), "COUNT", r.word("3 100"))
@@ -108,6 +111,23 @@ func (r *round) runCollections(version string) {
 		r.send(first, command("GET", key), command("LRANGE", key, "0", "-1"), command("HGETALL", key), command("SMEMBERS", key),
 			command("ZRANGE", key, "0", "-1", "WITHSCORES"), command("XRANGE", key, "-", "+"),
 			request{args: []string{"PEXPIRETIME", key}, clockUnit: time.Millisecond})
+	}
+}
+
+// interfere sends a command from other while watcher watches its keys. An LTRIM that removes nothing counts as a change
+// only in Redis, so the watch is canceled after one.
+func (r *round) interfere(watcher, other client) {
+	next := r.collectionCommand()
+	if !next.is("LTRIM") || len(next.args) < 2 {
+		r.send(other, next)
+		return
+	}
+
+	length := func() string { return r.ask(other.redis, "LLEN", next.args[1]).data }
+	before := length()
+	r.send(other, next)
+	if length() == before {
+		r.send(watcher, command("UNWATCH"))
 	}
 }
 
@@ -172,8 +192,9 @@ func supportedCommands(t *testing.T, groups ...string) (names []string) {
 }
 
 func (c *coverage) requireComplete(t *testing.T) {
-	names := supportedCommands(t, "Lists", "Hashes", "Sets", "Sorted sets", "Streams")
-	for _, name := range append(names, "BITFIELD", "BITFIELD_RO", "PUBLISH", "PUBSUB") {
+	names := supportedCommands(t, "Lists", "Hashes", "Sets", "Sorted sets", "Streams", "HyperLogLogs")
+	names = append(names, bitCommands...)
+	for _, name := range append(names, "PUBLISH", "PUBSUB") {
 		for _, where := range []string{" alone", " in EXEC", " in EVAL"} {
 			_, found := c.compared.Load(name + where)
 			require.True(t, found, "the test never compared %s%s", name, where)
@@ -184,7 +205,7 @@ func (c *coverage) requireComplete(t *testing.T) {
 func TestDifferential_GeneratesAllStringAndKeyCommands(t *testing.T) {
 	g := newGenerator(1, 0)
 	generated := repeat(5000, func() string { return g.dataCommand("a").args[0] })
-	require.Subset(t, append(generated, "BITFIELD", "BITFIELD_RO"), supportedCommands(t, "Strings", "Keys"))
+	require.Subset(t, append(generated, bitCommands...), supportedCommands(t, "Strings", "Keys"))
 }
 
 func TestDifferential_ParsesScoresLikeRedis(t *testing.T) {

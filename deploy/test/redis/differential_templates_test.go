@@ -100,7 +100,17 @@ var templateFamilies = []string{
 	`BITFIELD bits [OVERFLOW WRAP|SAT|FAIL] INCRBY encoding offset integer [GET encoding offset]
 	BITFIELD bits {OVERFLOW WRAP|SAT|FAIL SET|INCRBY encoding offset bitvalue}
 	BITFIELD|BITFIELD_RO bits [GET encoding offset] [OVERFLOW SAT|side] [SET encoding offset bitvalue]
+	SETBIT bits offset 0|1|1|1|small|invalid
+	GETBIT bits offset
+	BITCOUNT bits [index index]
+	BITCOUNT bits index index BYTE|BIT|bit|side
 	GET bits`,
+
+	// Only Redis's PFCOUNT caches its result in the value, which GET and WATCH would notice, so these have their own keys.
+	`PFADD HLL0|HLL1 {element|integer}
+	PFADD HLL0|HLL1|HLL2 [element]
+	PFCOUNT HLL0|HLL1|HLL2|bits [HLL0|HLL1|list]
+	PFMERGE HLL0|HLL2 [HLL0|HLL1] [HLL2|bits|list]`,
 
 	`PUBLISH channel element
 	PUBSUB NUMPAT
@@ -281,6 +291,11 @@ func (g *generator) collectionScript() request {
 
 	text := "return {" + strings.Join(calls, ", ") + "}"
 	r.args = slices.Concat([]string{g.usually("EVAL", "EVAL_RO"), text, "1", pick(g, collectionKeys...)}, args)
+
+	// Redis rejects PFCOUNT in a read-only script, because its own may write.
+	if slices.ContainsFunc(r.queued, func(called request) bool { return called.isAny("PFCOUNT") }) {
+		r.args[0] = "EVAL"
+	}
 	return r
 }
 

@@ -28,9 +28,9 @@ type rejection struct {
 }
 
 var healthyRejections = []rejection{
-	{command: "pfadd", code: "UNSUPPORTED", php: `pfAdd("a", ["b"])`, args: []string{"a", "b"}},
-	{command: "pfadd", code: "UNSUPPORTED", php: `multi()->pfAdd("a", ["b"])`},
-	{command: "eval", code: "UNSUPPORTED", php: `eval("redis.pcall('pfadd', 'a', 'b')")`},
+	{command: "geoadd", code: "UNSUPPORTED", php: `geoAdd("a", 1, 2, "b")`, args: []string{"a", "1", "2", "b"}},
+	{command: "geoadd", code: "UNSUPPORTED", php: `multi()->geoAdd("a", 1, 2, "b")`},
+	{command: "eval", code: "UNSUPPORTED", php: `eval("redis.pcall('geoadd', 'a', 1, 2, 'b')")`},
 	{command: "get", code: "LIMIT", php: `get("")`, args: []string{""}},
 	{command: "set", code: "LIMIT", php: `set("a", str_repeat("x", 5 << 20))`},
 	{command: "get", code: "NOPERM", php: `get("understudy-redis/a")`, args: []string{"understudy-redis/a"}},

@@ -1,0 +1,84 @@
+package commands
+
+import (
+	"errors"
+
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/hyperloglog"
+	"understudy.example/client/redis/resp"
+)
+
+// This file implements the commands on HyperLogLogs, which are strings. See https://redis.io/docs/latest/commands/.
+
+const (
+	sketchSteps        = 20_000 // one pass over the registers of a sketch
+	hashedBytesPerStep = 2
+)
+
+func hyperLogLogCommands() []engine.Command {
+	return []engine.Command{
+		writer("pfadd", -2, firstKey, pfadd),
+		reader("pfcount", -2, allKeys, pfcount),
+		writer("pfmerge", -2, allKeys, pfmerge),
+	}
+}
+
+func pfadd(c *engine.Call) resp.Reply {
+	var sketch hyperloglog.Sketch
+	mergeSketches(c, &sketch)
+
+	changed := !c.Items[0].Exists
+	for _, element := range c.Args[2:] {
+		c.Spend(int64(len(element) / hashedBytesPerStep))
+		changed = sketch.Add(element) || changed
+	}
+
+	if changed {
+		storeSketch(c, &sketch)
+	}
+	return resp.BoolReply(changed)
+}
+
+// pfcount uses a count that Redis has cached in the value, but never stores one. A replicated write costs far more than
+// counting again, and would fail with a read-only login.
+func pfcount(c *engine.Call) resp.Reply {
+	if count, ok := hyperloglog.CachedCount(c.Items[0].Peek()); ok && len(c.Items) == 1 {
+		return count
+	}
+
+	var sketch hyperloglog.Sketch
+	mergeSketches(c, &sketch)
+	c.Spend(sketchSteps)
+	return sketch.Count()
+}
+
+func pfmerge(c *engine.Call) resp.Reply {
+	var sketch hyperloglog.Sketch
+	mergeSketches(c, &sketch)
+	storeSketch(c, &sketch)
+	return resp.ReplyOK
+}
+
+// mergeSketches merges all of the call's keys into sketch. A missing key counts as empty.
+func mergeSketches(c *engine.Call, sketch *hyperloglog.Sketch) {
+	for _, it := range c.Items {
+		if !it.Exists {
+			continue
+		}
+
+		c.Spend(sketchSteps)
+		if c.Err() != nil {
+			engine.Raise(nil) // The execution has the error.
+		}
+
+		err := sketch.Merge(it.Peek())
+		engine.Check(!errors.Is(err, hyperloglog.ErrInvalid), "WRONGTYPE Key is not a valid HyperLogLog string value.")
+		engine.Check(err == nil, "INVALIDOBJ Corrupted HLL object detected")
+	}
+}
+
+// storeSketch stores sketch in the first key, and keeps its TTL.
+func storeSketch(c *engine.Call, sketch *hyperloglog.Sketch) {
+	c.Spend(sketchSteps)
+	c.Items[0].Store(sketch.Encode())
+}
