@@ -206,8 +206,8 @@ func (c Cluster) saveMap(
 		maybeStale = true
 	}
 
-	cached, err := countCached(ctx, read, m.Map, first)
-	saved := Map{Name: m.Name, Keys: first.Count - cached, Revision: first.Revision, Node: first.Node}
+	numOmitted, err := countOmitted(ctx, read, m.Map, first)
+	saved := Map{Name: m.Name, Keys: first.Count - numOmitted, Revision: first.Revision, Node: first.Node}
 	if err != nil {
 		return saved, false, err
 	}

@@ -43,23 +43,36 @@ func databaseRange(database int) (start, end string) {
 	return start, kv.PrefixEnd(start)
 }
 
-// find returns the cache that contains key.
-func (c *caches) find(key string) (database int, ok bool) {
-	for database, limit := range c {
-		if limit > 0 && strings.HasPrefix(key, string(collection.DatabaseFolder(database))) {
-			return database, true
-		}
+// omittedPrefixes returns the prefixes of all keys that are neither saved nor restored. Besides the caches, these are the
+// proxies' presence records, which describe connections that a restored map does not have.
+func (c *caches) omittedPrefixes() []string {
+	prefixes := []string{redisformat.PresencePrefix}
+	for _, database := range c.databases() {
+		prefixes = append(prefixes, string(collection.DatabaseFolder(database)))
 	}
-	return 0, false
+	return prefixes
 }
 
-// omit returns entries without the contents of caches, which a backup by 0.6.0 includes. It adds the declarations to c as
+// findOmitted returns the omitted prefix with which key begins.
+func (c *caches) findOmitted(key string) (prefix string, ok bool) {
+	if !strings.HasPrefix(key, redisformat.ReservedPrefix) {
+		return "", false
+	}
+	for _, prefix := range c.omittedPrefixes() {
+		if strings.HasPrefix(key, prefix) {
+			return prefix, true
+		}
+	}
+	return "", false
+}
+
+// omit returns entries without the omitted prefixes, which a backup by 0.6.0 includes. It adds the declarations to c as
 // they pass, which suffices because they sort before all databases.
 func (c *caches) omit(entries keySource) keySource {
 	return func(yield func(entry) error) error {
 		return entries(func(e entry) error {
 			c.add(&e.Entry)
-			if _, ok := c.find(e.Key); ok {
+			if _, ok := c.findOmitted(e.Key); ok {
 				return nil
 			}
 			return yield(e)
@@ -67,11 +80,11 @@ func (c *caches) omit(entries keySource) keySource {
 	}
 }
 
-// skip wraps read so that a page never starts inside a cache. At most one page of each cache is then transferred.
+// skip wraps read so that a page never starts inside an omitted prefix. At most one page of each is then transferred.
 func (c *caches) skip(read kv.Read) kv.Read {
 	return func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-		if database, ok := c.find(r.Key); ok {
-			_, r.Key = databaseRange(database)
+		if prefix, ok := c.findOmitted(r.Key); ok {
+			r.Key = kv.PrefixEnd(prefix)
 		}
 		return read(ctx, r)
 	}
@@ -97,14 +110,14 @@ func (c *caches) load(ctx context.Context, read kv.Read, r kv.RangeRequest) erro
 	}
 }
 
-// countCached returns the number of entries in caches at the revision of a map's first page. A backup needs it in advance,
+// countOmitted returns the number of omitted entries at the revision of a map's first page. A backup needs it in advance,
 // because the number of keys precedes them.
-func countCached(ctx context.Context, read kv.Read, id protocol.MapID, first *kv.RangeResult) (count int, _ error) {
+func countOmitted(ctx context.Context, read kv.Read, id protocol.MapID, first *kv.RangeResult) (count int, _ error) {
 	var declared caches
 	if !first.More { // The node retains the revision only if more pages follow.
 		for _, e := range first.Entries {
 			declared.add(e)
-			if _, ok := declared.find(e.Key); ok {
+			if _, ok := declared.findOmitted(e.Key); ok {
 				count++
 			}
 		}
@@ -120,8 +133,8 @@ func countCached(ctx context.Context, read kv.Read, id protocol.MapID, first *kv
 	}
 
 	r.Limit = 1
-	for _, database := range declared.databases() {
-		r.Key, r.End = databaseRange(database)
+	for _, prefix := range declared.omittedPrefixes() {
+		r.Key, r.End = prefix, kv.PrefixEnd(prefix)
 		page, err := read(ctx, new(r))
 		if err != nil {
 			return 0, err
@@ -132,9 +145,9 @@ func countCached(ctx context.Context, read kv.Read, id protocol.MapID, first *kv
 	return count, nil
 }
 
-// omitCaches returns entries without the contents of caches. It also omits their declarations below
+// omit returns entries without the omitted prefixes. It also omits the declarations of caches below
 // [protocol.LevelCaches], so that an unfinished upgrade does not prevent the restore of everything else.
-func (s *stage) omitCaches(ctx context.Context, entries keySource) keySource {
+func (s *stage) omit(ctx context.Context, entries keySource) keySource {
 	return func(yield func(entry) error) error {
 		return s.savedCaches.omit(entries)(func(e entry) error {
 			if _, _, ok := redisformat.ParseCache(e.Key, e.Value); !ok {

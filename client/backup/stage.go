@@ -57,7 +57,7 @@ func (s *stage) fill(ctx context.Context, m mapLine, entries keySource) error {
 		return err
 	}
 	sent, stored := &digest{Hash: sha256.New()}, &digest{Hash: sha256.New()}
-	entries = s.omitCaches(ctx, s.cluster.withProgress("restoring", m, readAhead(entries)))
+	entries = s.omit(ctx, s.cluster.withProgress("restoring", m, readAhead(entries)))
 	if err := s.addKeys(ctx, primary, entries, sent); err != nil {
 		return err
 	}

@@ -20,15 +20,18 @@ func (b *backupClient) putDefault(key, value string) {
 	b.do("default", kv.Op{Kind: kv.OpPut, Key: key, Value: value})
 }
 
-// fillCaches declares and fills databases 1 and 2, and returns all other contents of the default map.
+// fillCaches declares and fills databases 1 and 2, adds presence records, and returns all other contents of the default map.
 func (b *backupClient) fillCaches(valueBytes int) map[string]string {
-	for _, key := range []string{"a", redisformat.CacheKey(1), redisformat.CacheKey(2), "understudy-redis/db10/key/a"} {
+	for _, key := range []string{"a", redisformat.CacheKey(1), redisformat.CacheKey(2), "understudy-redis/db10/key/a", "z"} {
 		b.putDefault(key, "16777216")
 	}
 	others := b.state("default")
 
 	for i := range 8 {
 		b.putDefault(fmt.Sprintf("understudy-redis/db%d/key/%d", 1+i%2, i), strings.Repeat("v", valueBytes))
+	}
+	for i := range 3 {
+		b.putDefault(fmt.Sprint(redisformat.PresencePrefix, i), strings.Repeat("v", valueBytes))
 	}
 	return others
 }
@@ -71,6 +74,7 @@ func TestRestore_EmptiesCachesAndNamesChanges(t *testing.T) {
 
 		retained := b.state(res.Maps[0].RetainedMap)
 		require.NotContains(t, retained, "understudy-redis/db1/key/0")
+		require.NotContains(t, retained, redisformat.PresencePrefix+"0")
 		require.Contains(t, retained, "understudy-redis/db2/key/1")
 	})
 }
