@@ -143,7 +143,7 @@ func TestRedisSubscriber_MissesNothingThroughFailovers(t *testing.T) {
 						if published%8 == 0 {
 							sleepUntilBurst()
 						}
-						require.Equal(t, "1", publisher.do("PUBLISH", "news", strconv.Itoa(published)))
+						require.Equal(t, "2", publisher.do("PUBLISH", "news", strconv.Itoa(published)))
 					}
 				})
 

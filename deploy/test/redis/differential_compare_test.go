@@ -51,7 +51,7 @@ func (r request) agree(redis, ours reply, slack time.Duration) bool {
 		return haveSameShape(redis, ours)
 	case redis.text != ours.text || redis.data != ours.data:
 		return false
-	case r.isAny("KEYS SMEMBERS SPOP SUNION SINTER SDIFF") || r.is("PUBSUB", "CHANNELS"):
+	case r.isAny("KEYS SMEMBERS SPOP SUNION SINTER SDIFF") || r.is("PUBSUB", "CHANNELS") || r.is("PUBSUB", "SHARDCHANNELS"):
 		return slices.Equal(sortedSet(redis.elements), sortedSet(ours.elements))
 	case r.is("SSCAN"):
 		return haveSameShape(redis, ours) && slices.Equal(sortedGroups(redis, 1), sortedGroups(ours, 1))

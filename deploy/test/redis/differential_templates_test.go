@@ -112,10 +112,10 @@ var templateFamilies = []string{
 	PFCOUNT HLL0|HLL1|HLL2|bits [HLL0|HLL1|list]
 	PFMERGE HLL0|HLL2 [HLL0|HLL1] [HLL2|bits|list]`,
 
-	`PUBLISH channel element
+	`PUBLISH|SPUBLISH channel element
 	PUBSUB NUMPAT
-	PUBSUB NUMSUB [channel] [channel]
-	PUBSUB CHANNELS [pattern]`,
+	PUBSUB NUMSUB|SHARDNUMSUB [channel] [channel]
+	PUBSUB CHANNELS|SHARDCHANNELS [pattern]`,
 }
 
 // weightedTemplates repeats each template for each of its commands, and has enough additions for collections to grow.
