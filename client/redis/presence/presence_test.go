@@ -148,3 +148,20 @@ func TestSubscribe_WorksWithoutWrites(t *testing.T) {
 		})
 	}
 }
+
+// No probe has failed yet at the start of an outage.
+func TestClientList_WaitsOnlyForFailover(t *testing.T) {
+	const limit = 3 * time.Second
+
+	for _, outage := range []time.Duration{limit - time.Millisecond, limit + time.Millisecond, time.Minute} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			f.AddProxy(0).Connect().Do("CLIENT SETNAME worker")
+			time.Sleep(2 * time.Second)
+
+			start := time.Now()
+			f.StartOutage(outage)
+			require.Equal(f.T, outage < limit, strings.Contains(f.Connect().Do("CLIENT LIST"), "worker"))
+			require.Equal(f.T, min(outage, limit), time.Since(start).Round(time.Millisecond))
+		})
+	}
+}

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"strings"
+	"time"
 
 	"understudy.example/client/redis/commands"
 	"understudy.example/client/redis/engine"
@@ -217,10 +218,16 @@ func (c *conn) listClients(options []string) resp.Reply {
 	}
 }
 
+// peersTimeout lets CLIENT LIST wait for a failover, but not for an outage that no probe has detected yet.
+const peersTimeout = 3 * time.Second
+
 // readPeers returns the records of the other proxies, or none in an outage, when operators need CLIENT LIST the most.
 func (c *conn) readPeers() *presence.Peers {
+	ctx, cancel := context.WithTimeout(c.session.ctx, peersTimeout)
+	defer cancel()
+
 	if !c.server.readsFail.Load() {
-		if peers, err := c.pipeline.cluster.Peers(reroute.WithGate(c.session.ctx, nil)); err == nil {
+		if peers, err := c.pipeline.cluster.Peers(reroute.WithGate(ctx, nil)); err == nil {
 			return peers
 		}
 	}
