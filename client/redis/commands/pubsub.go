@@ -76,6 +76,8 @@ func (h hostCommands) allTopics(c *engine.Call, kind presence.Kind) []string {
 		names = append(names, name)
 	}
 
+	const sortSteps = 200 // for each name
+	c.Spend(sortSteps * int64(len(names)))
 	slices.Sort(names)
 	return slices.Compact(names)
 }

@@ -24,7 +24,10 @@ func (c *Conn) Peers(ctx context.Context) (*presence.Peers, error) {
 // Peers returns the records of the other proxies, as of the group's snapshot or later. They are not part of the read set,
 // so a new subscriber causes no conflict. The command must have set [Command.UsesPeers].
 func (c *Call) Peers() *presence.Peers {
-	g := c.execution.group
+	return c.execution.group.loadPeers().WithMeter(func() { c.execution.spendOrRaise(recordSteps) })
+}
+
+func (g *group) loadPeers() *presence.Peers {
 	if g.peers != nil {
 		return g.peers
 	}

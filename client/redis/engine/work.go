@@ -13,6 +13,7 @@ const (
 	elementSteps   = 100  // an argument, or an element of a result
 	rejectionSteps = 1000 // a panic and its recovery
 	matchSteps     = 4    // a byte of a glob pattern
+	recordSteps    = 20   // a presence record of another proxy
 
 	copiedBytesPerStep = 4 // into new memory
 	movedBytesPerStep  = 32

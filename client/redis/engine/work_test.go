@@ -2,6 +2,7 @@ package engine_test
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -86,5 +87,33 @@ func TestOverwrite_PreservesRepliesAndUndoLog(t *testing.T) {
 
 		const failing = `EVAL "redis.call('setrange', 't', 0, 'y'); redis.call('get', '')" 1 t`
 		require.Regexp(f.T, `^2; -LIMIT .*; 3; "xbz"$`, c.Do("SETRANGE t 0 x", failing, "APPEND t z", "GET t"))
+	})
+}
+
+// The replies are short, but each command examines many subscriptions.
+func TestWork_CountsSubscriptions(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Engine.SetMaxSteps(1e6)
+		c := f.Connect()
+		repeat := func(args ...string) string {
+			return c.Call(append([]string{"EVAL", "for i = 1, 100 do redis.call(unpack(ARGV)) end", "0"}, args...)...)
+		}
+		subscribe := func(p *redistest.Proxy) {
+			args := []string{"PSUBSCRIBE"}
+			for i := range 1000 {
+				args = append(args, strconv.Itoa(i))
+			}
+			p.Connect().Call(args...)
+		}
+
+		require.Equal(f.T, "nil", repeat("PUBSUB", "NUMPAT"))
+		subscribe(f.Proxy)
+		require.Equal(f.T, replyTooMuchWork, repeat("PUBSUB", "NUMPAT"))
+
+		require.Equal(f.T, "nil", repeat("PUBSUB", "CHANNELS"))
+		subscribe(f.AddProxy(0))
+		require.Equal(f.T, replyTooMuchWork, repeat("PUBSUB", "CHANNELS"))
+		require.Equal(f.T, replyTooMuchWork, repeat("PUBLISH", "1", "hello"))
+		require.Equal(f.T, "2", c.Do("PUBLISH 1 hello"))
 	})
 }

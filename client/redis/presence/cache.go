@@ -17,7 +17,16 @@ func ListHeaders() kv.Op {
 }
 
 // Peers holds the records of the other proxies. It is immutable.
-type Peers struct{ byID map[string]*peer }
+type Peers struct {
+	byID  map[string]*peer
+	meter Meter
+}
+
+// A Meter is called for each record that a search examines, and may panic to end the search. It may be nil.
+type Meter func()
+
+// WithMeter returns the same records with a meter, because a search can examine many more than it returns.
+func (p *Peers) WithMeter(meter Meter) *Peers { return &Peers{byID: p.byID, meter: meter} }
 
 // peer holds the records of one proxy.
 type peer struct {
@@ -31,7 +40,7 @@ type peer struct {
 // Count returns how many of r the peers have together.
 func (p *Peers) Count(r Record) (total int) {
 	for _, proxy := range p.byID {
-		for name, count := range proxy.buckets[r.bucket()].records(r.Kind) {
+		for name, count := range proxy.buckets[r.bucket()].records(r.Kind, p.meter) {
 			if name == r.Name {
 				total += count
 			}
@@ -45,7 +54,7 @@ func (p *Peers) All(kind Kind) iter.Seq2[string, int] {
 	return func(yield func(string, int) bool) {
 		for _, proxy := range p.byID {
 			for _, b := range &proxy.buckets {
-				for name, count := range b.records(kind) {
+				for name, count := range b.records(kind, p.meter) {
 					if !yield(name, count) {
 						return
 					}

@@ -83,9 +83,13 @@ func encodeBucket(counts map[Record]int) (_ bucket, isComplete bool) {
 }
 
 // records iterates over the names and counts of one kind. It stops at the first malformed record.
-func (b bucket) records(kind Kind) iter.Seq2[string, int] {
+func (b bucket) records(kind Kind, meter Meter) iter.Seq2[string, int] {
 	return func(yield func(string, int) bool) {
 		for d := kv.NewDecoder(string(b)); d.More(); {
+			if meter != nil {
+				meter()
+			}
+
 			storedKind, name, count := Kind(d.Byte()), d.Text(), d.Uvarint()
 			if d.Err() != nil || storedKind > kind || count > math.MaxInt32 {
 				return

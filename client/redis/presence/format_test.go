@@ -16,8 +16,8 @@ func TestEncodeBucket_OmitsWhatDoesNotFit(t *testing.T) {
 		encoded, isComplete := encodeBucket(map[Record]int{{Pattern, "*"}: 2, {Channel, name}: 1})
 
 		require.Equal(t, excess <= 0, isComplete)
-		require.Equal(t, isComplete, maps.Collect(encoded.records(Channel))[name] == 1)
-		require.Equal(t, map[string]int{"*": 2}, maps.Collect(encoded.records(Pattern)))
+		require.Equal(t, isComplete, maps.Collect(encoded.records(Channel, nil))[name] == 1)
+		require.Equal(t, map[string]int{"*": 2}, maps.Collect(encoded.records(Pattern, nil)))
 	}
 }
 
@@ -26,7 +26,7 @@ func FuzzBucket(f *testing.F) {
 	f.Add(string(seed))
 
 	f.Fuzz(func(t *testing.T, stored string) {
-		for name, count := range bucket(stored).records(Channel) {
+		for name, count := range bucket(stored).records(Channel, nil) {
 			require.Contains(t, stored, name)
 			require.GreaterOrEqual(t, count, 0)
 		}
