@@ -34,7 +34,7 @@ const unsupportedSubcommands = `
 	client|caching client|getredir client|help client|info client|kill client|no-evict client|no-touch
 	client|pause client|reply client|tracking client|trackinginfo client|unblock client|unpause
 	memory|doctor memory|help memory|malloc-stats memory|purge memory|stats
-	pubsub|help pubsub|shardchannels pubsub|shardnumsub script|debug script|help script|kill`
+	pubsub|help script|debug script|help script|kill`
 
 // rejectCommand returns the reply to a command that is not supported. It keeps Redis's wording, which clients look for to
 // fall back to older commands. isKnown reports that the command is in [unsupportedCommands].
