@@ -52,7 +52,7 @@ func (r *Report) checkUsage(info map[string]string) {
 	if n := gauge("number_of_functions"); n > 0 {
 		r.Warnings.add(Functions, fmt.Sprint("functions: ", n))
 	}
-	if n := gauge("tracking_clients"); n > 0 && info["cmdstat_client|tracking"] == "" {
+	if n := gauge("tracking_clients"); n > 0 && counter(info["cmdstat_client|tracking"], "calls") == 0 {
 		r.Problems.add(UnsupportedCommand, fmt.Sprintf("CLIENT TRACKING (clients: %d)", n))
 	}
 

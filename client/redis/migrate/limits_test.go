@@ -84,3 +84,25 @@ func TestCheckCommands_TellsConfigSetFromProbes(t *testing.T) {
 	require.Equal(t, []Code{AdminCommand}, codesOf(r))
 	require.Equal(t, []string{"CONFIG SET (calls: 2)"}, r.Warnings[0].Examples)
 }
+
+// Socket.IO's sharded adapter sends SHARDNUMSUB, and the check itself sends SHARDCHANNELS.
+func TestCheckCommands_AcceptsShardedPubSub(t *testing.T) {
+	for _, name := range []string{"spublish", "ssubscribe", "sunsubscribe", "pubsub|shardchannels", "pubsub|shardnumsub"} {
+		var r Report
+		r.checkCommands(map[string]string{"cmdstat_" + name: "calls=1"})
+		require.Empty(t, codesOf(r), name)
+	}
+}
+
+// Redis also lists a command that it has only rejected since its statistics were reset.
+func TestCheck_ReportsTrackingOnce(t *testing.T) {
+	for _, stats := range []string{"", "calls=0,rejected_calls=1", "calls=1,rejected_calls=0"} {
+		info := map[string]string{"tracking_clients": "1", "cmdstat_client|tracking": stats}
+		var r Report
+		r.checkCommands(info)
+		r.checkUsage(info)
+
+		require.Equal(t, []Code{UnsupportedCommand}, codesOf(r), stats)
+		require.Len(t, r.Problems[0].Examples, 1, stats)
+	}
+}
