@@ -26,7 +26,7 @@ func listKeys(c *engine.Call) resp.Reply {
 }
 
 var errUnknownCursor = resp.Failuref(resp.CodeLimit,
-	"invalid cursor: it is from another proxy or has been evicted; scan again from 0")
+	"invalid cursor: it is from another proxy or has been evicted; scan again from 0").Routine()
 
 func (t *cursorTable) scan(c *engine.Call) resp.Reply {
 	cursor := cursorArg(c.Args[1])

@@ -10,18 +10,20 @@ import (
 // unsupportedCommands lists the other commands of Redis 8.8, which get a [resp.Failure]. A test compares it with a real
 // Redis.
 const unsupportedCommands = `
-	copy delex digest dump increx lcs migrate move msetex object randomkey restore restore-asking sort sort_ro substr swapdb
-	bitop bitpos pfdebug pfselftest
-	fcall fcall_ro function
+	copy delex digest dump increx lcs move msetex randomkey restore restore-asking sort sort_ro substr swapdb
+	bitop bitpos fcall fcall_ro
 
 	hexpire hexpireat hexpiretime hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl
-	xack xackdel xautoclaim xcfgset xclaim xdelex xgroup xidmprecord xinfo xnack xpending xreadgroup xsetid
+	xack xackdel xautoclaim xcfgset xclaim xdelex xgroup xidmprecord xnack xpending xreadgroup xsetid
 
 	geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore
 	arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring
 	arscan arseek arset
-	vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim
+	vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim` + adminCommands
 
+// adminCommands is the part of [unsupportedCommands] that monitoring tools, consoles and libraries try routinely.
+const adminCommands = `
+	function migrate object pfdebug pfselftest xinfo
 	acl bgrewriteaof bgsave debug failover hotkeys lastsave latency lolwut module monitor psync replconf replicaof
 	reset role save shutdown slaveof slowlog sync trimslots waitaof`
 
@@ -41,9 +43,11 @@ const unsupportedSubcommands = `
 func rejectCommand(name string, isKnown bool) resp.Reply {
 	const format = "unknown command '%.64s': Understudy does not support it"
 
-	isModule := strings.Contains(name, ".") // such as JSON.GET
-	if isKnown || isModule {
+	switch {
+	case isKnown && !slices.Contains(strings.Fields(adminCommands), strings.ToLower(name)):
 		return resp.Failuref(resp.CodeUnsupported, format, name)
+	case isKnown || strings.Contains(name, "."): // Clients detect a module by trying a command such as JSON.GET.
+		return resp.Failuref(resp.CodeUnsupported, format, name).Routine()
 	}
 	return resp.Errorf(format, name)
 }
@@ -57,7 +61,7 @@ func RejectSubcommand(args []string, supported ...string) resp.Reply {
 	case slices.Contains(supported, strings.ToUpper(args[1])):
 		return resp.WrongArity(name)
 	case slices.Contains(strings.Fields(unsupportedSubcommands), name):
-		return resp.Failuref(resp.CodeUnsupported, format, args[1], strings.Join(supported, ", "))
+		return resp.Failuref(resp.CodeUnsupported, format, args[1], strings.Join(supported, ", ")).Routine()
 	}
 	return resp.Errorf(format, args[1], strings.Join(supported, ", "))
 }

@@ -28,6 +28,8 @@ type Command struct {
 	Blocks    bool // it may call [Call.Block]
 	UsesPeers bool // it may call [Call.Peers]
 	IsScript  bool // it gets no items, but runs other commands with [Call.Invoke], and returns its errors
+
+	ScriptHash string // with IsScript: the SHA-1 of its text, in hexadecimal
 }
 
 // raised is the panic of [Raise].

@@ -231,6 +231,7 @@ func (g *group) succeed(s *subgroup, replicas int) {
 		if len(b.writeSet) > 0 || g.lane == wideLane {
 			b.replicas = replicas
 		}
+		g.chargeTransfers(b)
 		b.finish(b.executed, nil)
 	}
 }

@@ -13,7 +13,8 @@ import (
 
 var (
 	// ErrClientLeft reports that commands were dropped because [Client.IsWanted] returned false.
-	ErrClientLeft = resp.Failuref(resp.CodeUnavailable, "the connection was closed during an outage: nothing was applied")
+	ErrClientLeft = resp.Failuref(resp.CodeUnavailable,
+		"the connection was closed during an outage: nothing was applied").Routine()
 	// ErrBuffersFull reports that commands had no effect because [Client.AdmitsReply] returned false. They can run again.
 	ErrBuffersFull = errors.New("no memory for the reply")
 )

@@ -71,7 +71,7 @@
 // conflict. Such commands bypass the committer (native.go, merge.go), as do FLUSHDB and a lone SCAN (keyspace.go).
 // A program that uses thousands of keys runs under a lock on all Redis writes instead (wide.go, lock.go).
 // messages.go stores the messages of pub/sub, and presence.go reads the subscriptions of other proxies. sweeper.go deletes
-// unused pages, and headroom.go lets workers drain a full map.
+// unused pages, and headroom.go lets workers drain a full map. cost.go finds the programs that delay others.
 //
 // The package may import resp, collection, presence and pkg.
 package engine

@@ -12,6 +12,7 @@ import (
 type Program struct {
 	Calls []Call
 	Reply resp.Reply // provisional until [Conn.Execute] reports the program as finished
+	Cost  Cost
 
 	isTransaction bool
 	// watched is shared with the connection. A transaction is aborted if one of these keys has changed, and any other
@@ -19,6 +20,7 @@ type Program struct {
 	watched   WatchSet
 	hasFailed bool  // the reply is final, and the program has no effect
 	isWide    bool  // it runs under the write lock; see wide.go
+	isLarge   bool  // its latest execution reached costlyBytes
 	wideErr   error // why it could not, if so
 	delivery
 }

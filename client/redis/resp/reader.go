@@ -71,7 +71,7 @@ func (r CommandReader) Read() ([]string, error) {
 func (r CommandReader) readLine() ([]byte, error) {
 	line, err := r.In.ReadSlice('\n')
 	if errors.Is(err, bufio.ErrBufferFull) {
-		return nil, Failuref(CodeLimit, "line longer than 16 KiB")
+		return nil, Failuref(CodeLimit, "line longer than 16 KiB").Routine()
 	}
 	if err != nil {
 		return nil, err

@@ -67,6 +67,7 @@ func (r *Runner) Bind(name string, args []string) (_ *engine.Command, _ Handle, 
 	}
 
 	seed := rand.Int32()
+	cmd.ScriptHash = found.hash
 	cmd.ReadOnly = cmd.ReadOnly || found.noWrites
 	cmd.Run = func(c *engine.Call) resp.Reply { return r.run(c, found, seed) }
 	return cmd, Handle{found}, nil

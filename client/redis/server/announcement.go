@@ -55,7 +55,7 @@ func (e *clientEntry) announce() {
 
 	var text []byte
 	if e.status.name != "" && !e.isClosed {
-		a := announcement{e.announcer.idOffset + e.id, e.address(), e.connected.UnixMilli(), e.status.lasting()}
+		a := announcement{e.announcer.idOffset + e.id, clientAddress(e.socket), e.connected.UnixMilli(), e.status.lasting()}
 		text, _ = json.Marshal(a) // These types cannot fail.
 	}
 	e.setAnnouncedLocked(string(text))

@@ -131,8 +131,8 @@ func TestRejections_AreCountedAndLoggedWithoutData(t *testing.T) {
 			"geoadd UNSUPPORTED", "unknown ERR", "incr ERR", "eval ERR",
 			"set UNAVAILABLE", "set UNAVAILABLE", "dbsize UNAVAILABLE",
 		}, f.Rejections)
-		require.EqualValues(f.T, 6, f.Commands.Load())
-		require.EqualValues(f.T, 3, f.FailedCommands.Load())
+		require.EqualValues(f.T, 7, f.Commands.Load())
+		require.EqualValues(f.T, 4, f.FailedCommands.Load())
 		require.Contains(f.T, f.Log.String(), `"command":"set","code":"UNAVAILABLE","cause":"disk_full"`)
 		require.NotContains(f.T, f.Log.String(), "secret")
 	})

@@ -7,12 +7,16 @@ import (
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/reroute"
 )
 
 // outagePause separates the attempts of a command that the cluster cannot serve at the moment.
 const outagePause = 100 * time.Millisecond
+
+// slowCommandTime is the [engine.Cost] from which a command is logged.
+const slowCommandTime = 50 * time.Millisecond
 
 // pipeline executes a connection's commands on the cluster, and keeps their replies in order.
 //
@@ -29,6 +33,8 @@ type pipeline struct {
 
 	programs []*engine.Program
 	slots    []replySlot // one for each program
+	// failedAfter is the latency of a query that has failed, until [pipeline.respond] counts it.
+	failedAfter time.Duration
 }
 
 // replySlot is the place of a program's reply in the output.
@@ -46,6 +52,11 @@ func (p *pipeline) add(program *engine.Program) {
 // respond sends the reply to the current command, after those to all earlier ones.
 func (p *pipeline) respond(r resp.Reply) {
 	p.server.recordRejection(p.session.command.Name, r)
+	if resp.IsServiceFailure(r) {
+		p.server.options.OnCommand(true, p.failedAfter)
+		p.failedAfter = 0
+	}
+
 	if len(p.slots) == 0 {
 		p.out.add(r)
 		return
@@ -122,12 +133,36 @@ func (p *pipeline) record(command string, program *engine.Program, latency time.
 		p.server.options.OnCommand(resp.IsServiceFailure(program.Reply), latency)
 	}
 
+	if program.Cost.Time >= slowCommandTime {
+		p.logSlow(command, program)
+	}
+
 	p.server.recordRejection(command, program.Reply)
 	if replies, ok := program.Reply.([]resp.Reply); ok && command == "exec" {
 		for i, r := range replies {
 			p.server.recordRejection(program.Calls[i].Command.Name, r)
 		}
 	}
+}
+
+// logSlow logs a program that has delayed others. It omits the arguments, which may be secret.
+func (p *pipeline) logSlow(command string, program *engine.Program) {
+	event := p.server.options.Log.Warn().Func(logs.Sampled("command", command)).Str("command", command)
+
+	if slowest := program.Cost.Slowest; slowest != nil {
+		if command == "exec" {
+			event.Int("commands", len(program.Calls)).Str("slowest", slowest.Name)
+		}
+		if slowest.IsScript {
+			event.Str("script", slowest.ScriptHash)
+		}
+	}
+
+	event.Int64("client", p.session.id).Str("address", clientAddress(p.in.socket.Conn))
+	if p.session.name != "" {
+		event.Str("name", p.session.name)
+	}
+	event.Dur("duration", program.Cost.Time.Round(time.Millisecond)).Msg("slow Redis command")
 }
 
 // query executes a command that uses the cluster but is not a program, after all earlier commands. It returns the reply.
@@ -151,7 +186,11 @@ func (p *pipeline) query(run func(context.Context, *engine.Conn) (resp.Reply, er
 		r = resp.ReplyForError(err)
 	}
 
-	p.server.options.OnCommand(resp.IsServiceFailure(r), time.Since(start))
+	if resp.IsServiceFailure(r) {
+		p.failedAfter = time.Since(start)
+	} else {
+		p.server.options.OnCommand(false, time.Since(start))
+	}
 	return r
 }
 

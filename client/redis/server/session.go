@@ -37,7 +37,6 @@ func (s *session) logIn(ctx context.Context) resp.Reply {
 		return nil
 	}
 	if s.admit(ctx) != nil {
-		s.options.OnCommand(true, 0) // The client's commands never arrive, so nothing else would raise an alert.
 		s.closing = true
 		return resp.Failuref(resp.CodeLimit, "max number of clients reached: close some, or raise the proxy's --memory and open file limit")
 	}
@@ -67,6 +66,7 @@ func (s *session) checkPassword(password string) resp.Reply {
 	ctx, err := s.options.Users.Login(s.ctx, access.Authorization("default", password))
 	if err != nil {
 		s.options.Users.AuditDenial(ctx, "AUTH", "map "+s.options.HomeMap, err)
+		s.options.OnCommand(true, 0) // The client's commands never arrive, so nothing else would raise an alert.
 		return resp.ErrorReply("WRONGPASS " + err.Error())
 	}
 	return s.logIn(ctx)
@@ -155,7 +155,7 @@ func (l *library) set(attribute, value string) resp.Reply {
 	case hasSpecialCharacters(value):
 		return resp.Errorf("%s cannot contain spaces, newlines or special characters.", attribute)
 	case len(value) > MaxClientName:
-		return resp.Failuref(resp.CodeLimit, "%s is too long: %d bytes, limit %d", attribute, len(value), MaxClientName)
+		return resp.Failuref(resp.CodeLimit, "%s is too long: %d bytes, limit %d", attribute, len(value), MaxClientName).Routine()
 	}
 
 	*field = value

@@ -1,0 +1,55 @@
+package engine
+
+import "time"
+
+// A program's latency does not show whether it was slow, or waited for one that was. Nor does the time of its execution,
+// because a failover or a busy host can stall any. Time is therefore charged only to a program that has done at least this
+// much work itself.
+const (
+	costlySteps = 1e6
+	costlyReads = 8
+	// From costlyBytes, the program also accounts for most of its group's snapshot and commit.
+	costlyBytes = maxGroupWrites
+)
+
+// Cost describes how long a program has kept the proxy's other programs waiting.
+type Cost struct {
+	Time    time.Duration // over all its executions; 0 for a program that does little work
+	Slowest *Command      // of the call that took the longest; nil if none has run
+}
+
+// timing holds the measurements of an execution.
+type timing struct {
+	started     time.Time
+	elapsed     time.Duration // until the end of the latest call
+	longestCall time.Duration
+	longestRead time.Duration
+}
+
+// finishCall records that a call of the program has returned.
+func (x *execution) finishCall(cmd *Command) {
+	took := time.Since(x.started) - x.elapsed
+	x.elapsed += took
+	if took >= x.longestCall {
+		x.longestCall = took
+		x.program.Cost.Slowest = cmd
+	}
+}
+
+// chargeTime adds a finished execution to its program's cost. It omits the longest read, in which a failover would fall.
+func (x *execution) chargeTime() {
+	x.group.executionTime += x.elapsed
+	if x.steps >= costlySteps || x.lateReads >= costlyReads {
+		x.program.Cost.Time += x.elapsed - x.longestRead
+	}
+	x.program.isLarge = x.program.isWide || int64(x.bytes)+x.written >= costlyBytes
+}
+
+// chargeTransfers adds the time of the snapshot and the commit to the large programs of a batch that has committed.
+func (g *group) chargeTransfers(b *batch) {
+	for _, p := range b.programs[:b.executed] {
+		if p.isLarge && !g.hadOutage {
+			p.Cost.Time += time.Since(g.created) - g.executionTime
+		}
+	}
+}
