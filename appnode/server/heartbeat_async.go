@@ -59,6 +59,7 @@ func heartbeatChanged(sent, next heartbeat.Message) bool {
 func withoutCounters(hb wire.Heartbeat) wire.Heartbeat {
 	hb.Sent, hb.LastContactMS, hb.Requests, hb.RequestStats = time.Time{}, nil, wire.Latencies{}, wire.RequestStats{}
 	hb.RequestPaths = wire.RequestPaths{}
+	hb.Disk.SlowFlushMS = min(hb.Disk.SlowFlushMS, 1)
 	hb.Disk.OldestUnsyncedMS = hb.Disk.UnsyncedAge().Truncate(time.Second).Milliseconds() // A stalled disk counts as a change.
 	return hb
 }

@@ -203,7 +203,8 @@ func (c *checker) mapAvailability(m wire.MapStatus) Finding {
 func (c *checker) mapCause(m wire.MapStatus, monitorFault *Ref) *Ref {
 	// A failed member is a likelier cause than one that is only slow, not ready or at priority 0.
 	members := slices.Concat([]string{m.Primary}, m.InSync, m.Members)
-	cause := cmp.Or(c.cause(KindNode, members, nodeFaults...), c.cause(KindNode, members, DiskSlow, NodeNotReady, PriorityZero))
+	cause := cmp.Or(c.cause(KindNode, members, nodeFaults...), c.slowDiskCause(m, members),
+		c.cause(KindNode, members, NodeNotReady, PriorityZero))
 	if cause == nil && len(m.InSync) < c.Settings.ReplicationFactor { // The faulty node may no longer be a member.
 		var eligible []string
 		for _, n := range c.Nodes {

@@ -219,6 +219,8 @@ func (c *checker) checkDisk(n wire.NodeStatus) {
 			Impact:   fmt.Sprintf("A write has waited for %d s", n.Disk.OldestUnsyncedMS/1000),
 			NextStep: "Check the disk",
 		})
+	case diskFault == nil && n.Disk.SlowFlushMS > 0:
+		c.add(c.slowFlushFinding(n))
 	}
 
 	// The same fault is an outage if the node is still a primary.
@@ -394,7 +396,7 @@ func (c *checker) checkLag(n wire.NodeStatus, cause *Ref) {
 			warning = fmt.Sprintf("writes are rejected while fewer than %d replicas are in sync", c.Settings.MinReplicas)
 		}
 		c.add(Finding{
-			Code: StandbySlow, Subject: s,
+			Code: StandbySlow, Subject: s, Cause: c.cause(KindNode, []string{n.Name}, DiskSlow),
 			Summary:  "standby " + n.Name + " is slow",
 			Impact:   fmt.Sprintf("It adds about %d ms to writes in %s", delayMS, names),
 			NextStep: "Check its disk and network, or continue without its replicas",

@@ -26,6 +26,8 @@ var faults = []func(*wire.Cluster){
 	loseStandby,
 	addWitness,
 	loseWitness,
+	slowDisk(0),
+	slowDisk(1),
 	blockFailover(protocol.ReasonStaleRegistry),
 	blockFailover(protocol.ReasonPriorityZero),
 	func(c *wire.Cluster) { c.Cluster = "" },

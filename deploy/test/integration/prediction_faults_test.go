@@ -199,6 +199,16 @@ func predictedFaults() []predictedFault {
 		predictedFault{
 			name: "large packets lost at a node, with encryption", targets: targetNodes, inject: linkFault(memnet.Link{MTU: 1300}), secret: true,
 		}.withOptionalHeadline(targetNodes, diagnose.NodePortBlocked),
+
+		// Slow flushes.
+		withProblem("slow flushes", targetNodes, slowFlushes(slowFlush), slowDiskDetectionDelay, "about 150 ms").
+			withHeadline(targetNodes, diagnose.DiskSlow),
+		withProblem("slow flushes on all nodes", targetCurrentLeader, everyNode(slowFlushes(slowFlush)),
+			slowDiskDetectionDelay, "writes wait for it. Check the disk.").
+			withSharedHeadline(targetCurrentLeader, diagnose.DiskSlow),
+		withProblem("20 ms flushes", targetPrimary|targetStandby, slowFlushes(20*time.Millisecond),
+			slowDiskDetectionDelay, ""),
+		withProblem("one slow flush", targetPrimary|targetStandby, (*cluster).delayOneFlush, slowDiskDetectionDelay, ""),
 	}
 }
 

@@ -55,7 +55,7 @@ var (
 	waits     = RequestStats{RunID: 1767323045678000, Failed: 2, Second: 31, LongestUS: [6]uint32{900, 74000}}
 	latencies = Latencies{0, 3, 120, 7, 1}
 	nodeDisk  = protocol.Disk{
-		OldestUnsyncedMS: 12, Full: true, DirMissing: true, Failure: "read-only file system",
+		OldestUnsyncedMS: 12, SlowFlushMS: 300, Full: true, DirMissing: true, Failure: "read-only file system",
 		Repairing: "map default: the checksum of the snapshot is wrong",
 	}
 	replica = protocol.MapReport{
