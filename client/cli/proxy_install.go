@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"net/netip"
@@ -79,6 +80,7 @@ func (c *proxyCommand) runInstall(ctx context.Context, s session) error {
 		Login:      s.login.File(),
 		Listen:     c.settings.Listen,
 		Flags:      c.serviceFlags(s.globalFlags),
+		CheckFlags: func(args, addresses []string) error { return checkServiceFlags(s.loginFile, args, addresses) },
 		CheckLogin: func(ctx context.Context, mapName string) error { return tryRead(ctx, s, mapName) },
 	}
 	if s.changed["memory"] {
@@ -91,6 +93,30 @@ func (c *proxyCommand) runInstall(ctx context.Context, s session) error {
 	}
 	_, err = fmt.Fprintln(s.Stdout, "REDIS_URL="+url)
 	return err
+}
+
+// checkServiceFlags puts the service's command line through the checks of a normal start. The flags of --install alone
+// are not enough, because they may conflict with the flags and addresses that the service keeps.
+func checkServiceFlags(loginFile string, args, addresses []string) error {
+	service := Process{
+		Args:   append([]string{"proxy", "--login", loginFile}, args...),
+		Env:    func(string) string { return "" },
+		Stdout: io.Discard,
+		Stderr: io.Discard,
+	}
+	inv, err := service.parse()
+	if err != nil {
+		return usageError("invalid PROXY_FLAGS in proxy.env: " + err.Error())
+	}
+	c, ok := inv.command.(*proxyCommand)
+	if !ok {
+		return usageError("invalid PROXY_FLAGS in proxy.env: remove --help")
+	}
+
+	if err := c.settings.Check(addresses); err != nil {
+		return usageError(err.Error())
+	}
+	return nil
 }
 
 // tryRead reads an arbitrary key, which needs access to only that map and no monitor.

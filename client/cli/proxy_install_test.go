@@ -78,3 +78,31 @@ func TestHealth_PrefersProxy(t *testing.T) {
 
 	require.Equal(t, f.run(t, "health"), f.run(t, "health", "--prefer-proxy", "127.0.0.1:1"))
 }
+
+func TestCheckServiceFlags_MatchesNormalStart(t *testing.T) {
+	const local, public = "127.0.0.1:7379 [::1]:7379", "0.0.0.0:7379"
+	writeProxyFiles(t)
+
+	for _, c := range []struct{ flags, addresses, want string }{
+		{"--timeout 1m --ignore-db-maps --health-listen=:7380", local, ""},
+		{"--expose-as=app:7379", public, ""},
+		{"--map=orders", "/run/shop.sock", ""},
+		{"", public, "confirm with --expose-as"},
+		{"--expose-as=app", public, "invalid --expose-as"},
+		{"--expose-as=app:7379", local, "has no effect"},
+		{"--expose-as=app:7379 --no-password=true", public, "would admit every host"},
+		{"--local-password-file=f --no-password=true", local, "mutually exclusive"},
+		{"--health-listen=7380", local, "invalid --health-listen"},
+		{"--health-listen=" + public, local, "overlap"},
+		{"", local + " " + local, "overlap"},
+		{"--memory=1MiB", local, "too low"},
+		{"--typo", local, "unknown flag"},
+	} {
+		err := checkServiceFlags("shop.login", strings.Fields(c.flags), strings.Fields(c.addresses))
+		if c.want == "" {
+			require.NoError(t, err, c.flags)
+		} else {
+			require.ErrorContains(t, err, c.want, c.flags)
+		}
+	}
+}

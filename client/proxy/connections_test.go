@@ -34,7 +34,8 @@ func withSmallProxy(t *testing.T, test func(t *testing.T, open func(count int) [
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan error)
 		go func() {
-			done <- Run(ctx, &Sockets{Clients: []Socket{{Listener: ln, Address: "app:7379", Password: smallPassword}}}, Options{
+			socket := Socket{Listener: ln, Address: "app:7379", Passwords: []string{smallPassword}}
+			done <- Run(ctx, &Sockets{Clients: []Socket{socket}}, Options{
 				Addresses: cluster.Options().Monitors,
 				Login:     openLogin(cluster.Options().Dial),
 				Map:       protocol.DefaultMapName,

@@ -122,11 +122,11 @@ func TestListen_CreatesPasswordOnce(t *testing.T) {
 	requireMode(t, 0o600, first.PasswordFile)
 	text, err := os.ReadFile(first.PasswordFile)
 	require.NoError(t, err)
-	require.Equal(t, first.Clients[0].Password+"\n", string(text))
-	require.Empty(t, first.Clients[1].Password, "a Unix socket needs none")
+	require.Equal(t, first.Clients[0].Passwords[0]+"\n", string(text))
+	require.Empty(t, first.Clients[1].Passwords, "a Unix socket needs none")
 	first.Close()
 
-	require.Equal(t, first.Clients[0].Password, mustListen(t, s).Clients[0].Password)
+	require.Equal(t, first.Clients[0].Passwords, mustListen(t, s).Clients[0].Passwords)
 }
 
 func TestListen_CreatesPasswordInStateDir(t *testing.T) {
@@ -151,7 +151,7 @@ func TestListen_ChecksOwnPassword(t *testing.T) {
 		s := Settings{Listen: []string{anyPort}, PasswordFile: file}
 
 		if valid {
-			require.Equal(t, password, mustListen(t, s).Clients[0].Password)
+			require.Equal(t, []string{password}, mustListen(t, s).Clients[0].Passwords)
 		} else {
 			_, err := Listen(t.Context(), s, nil)
 			require.ErrorContains(t, err, "must contain one password")
@@ -195,7 +195,7 @@ func TestListen_ChecksWhoControlsPassword(t *testing.T) {
 				s.PasswordFile = "login.local-password"
 			}
 
-			require.Equal(t, "the-local-password", mustListen(t, s).Clients[0].Password)
+			require.Equal(t, []string{"the-local-password"}, mustListen(t, s).Clients[0].Passwords)
 			require.Contains(t, log.String(), test.warning)
 			require.Equal(t, test.warning == "", log.Len() == 0)
 		})
@@ -210,7 +210,7 @@ func TestListen_OmitsPassword(t *testing.T) {
 	} {
 		sockets := mustListen(t, s)
 		require.Empty(t, sockets.PasswordFile, name)
-		require.Empty(t, sockets.Clients[0].Password, name)
+		require.Empty(t, sockets.Clients[0].Passwords, name)
 	}
 }
 
@@ -233,7 +233,7 @@ func TestListen_ChecksInheritedSockets(t *testing.T) {
 	sockets := mustListen(t, Settings{LoginFile: filepath.Join(t.TempDir(), "shop.login")}, tcp)
 	require.Len(t, sockets.Clients, 1, "it replaces the default address")
 	require.Equal(t, tcp.Addr().String(), sockets.Clients[0].Address)
-	require.NotEmpty(t, sockets.Clients[0].Password)
+	require.NotEmpty(t, sockets.Clients[0].Passwords)
 
 	path := socketPath(t)
 	unix := listenDirectly(t, "unix", path)
@@ -246,6 +246,6 @@ func TestListen_UsesInitialPasswordOnlyOnce(t *testing.T) {
 	s := Settings{Listen: []string{"127.0.0.1:0"}, LoginFile: filepath.Join(t.TempDir(), "login")}
 	for _, password := range []string{"the-first-password", "the-second-password"} {
 		s.InitialPassword = password
-		require.Equal(t, "the-first-password", mustListen(t, s).Clients[0].Password)
+		require.Equal(t, []string{"the-first-password"}, mustListen(t, s).Clients[0].Passwords)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -23,32 +24,56 @@ const (
 	// Failed logins are not throttled, so a password must be too long to guess.
 	minPasswordBytes = 16
 	maxPasswordBytes = 256
+	// maxPasswordFileBytes bounds the number of passwords.
+	maxPasswordFileBytes = 4096
 )
 
-// readPassword returns the password in a file, or "" if the file does not exist. Its errors never include the password.
-func (s Settings) readPassword(name string) (string, error) {
-	f, err := s.openPassword(name)
+// readPasswords returns the passwords in a file, or nil if the file does not exist.
+func (s Settings) readPasswords(name string) ([]string, error) {
+	text, err := s.readPasswordFile(name)
 	if errors.Is(err, fs.ErrNotExist) {
-		return "", nil
+		return nil, nil
 	}
 	if err != nil {
-		return "", fmt.Errorf("read the local password: %w", err)
+		return nil, fmt.Errorf("read the local password: %w", err)
+	}
+	return parsePasswords(name, text)
+}
+
+func (s Settings) readPasswordFile(name string) (string, error) {
+	f, err := s.openPassword(name)
+	if err != nil {
+		return "", err
 	}
 	defer f.Close()
 
-	text, err := io.ReadAll(io.LimitReader(f, 2*maxPasswordBytes))
-	if err != nil {
-		return "", fmt.Errorf("read the local password: %w", err)
+	text, err := io.ReadAll(io.LimitReader(f, maxPasswordFileBytes+1))
+	return string(text), err
+}
+
+// parsePasswords returns the passwords in the named file's text, of which there is at least one. It skips blank lines. Its
+// errors never include a password.
+func parsePasswords(name, text string) (passwords []string, err error) {
+	if len(text) > maxPasswordFileBytes {
+		return nil, fmt.Errorf("%s is larger than %d bytes: remove the unused passwords", name, maxPasswordFileBytes)
 	}
 
-	// These characters survive in an HTTP header, which is how etcd clients send the password.
-	password := strings.TrimSpace(string(text))
-	isInvalid := func(r rune) bool { return r <= ' ' || r > '~' }
-	if len(password) < minPasswordBytes || len(password) > maxPasswordBytes || strings.ContainsFunc(password, isInvalid) {
-		return "", fmt.Errorf("%s must contain one password of %d to %d printable ASCII characters without spaces: "+
-			"correct it, or delete it to generate one", name, minPasswordBytes, maxPasswordBytes)
+	for line := range strings.Lines(text) {
+		if password := strings.TrimSpace(line); password != "" {
+			passwords = append(passwords, password)
+		}
 	}
-	return password, nil
+	if len(passwords) == 0 || slices.ContainsFunc(passwords, isInvalidPassword) {
+		return nil, fmt.Errorf("%s must contain one password per line, of %d to %d printable ASCII characters "+
+			"without spaces", name, minPasswordBytes, maxPasswordBytes)
+	}
+	return passwords, nil
+}
+
+func isInvalidPassword(password string) bool {
+	// The other characters survive in an HTTP header, which is how etcd clients send the password.
+	isInvalid := func(r rune) bool { return r <= ' ' || r > '~' }
+	return len(password) < minPasswordBytes || len(password) > maxPasswordBytes || strings.ContainsFunc(password, isInvalid)
 }
 
 // openPassword opens a password file and checks who controls it.
@@ -101,19 +126,19 @@ func (s Settings) trustsOwner(info fs.FileInfo) bool {
 
 func fileOwner(info fs.FileInfo) int { return int(info.Sys().(*syscall.Stat_t).Uid) }
 
-// createPassword stores the initial password in a new file with mode 0600, and returns the file's password. That is another
-// one if a second proxy created the file first.
-func (s Settings) createPassword(name string) (string, error) {
+// createPassword stores the initial password in a new file with mode 0600, and returns the file's passwords. They
+// differ if a second proxy created the file first.
+func (s Settings) createPassword(name string) ([]string, error) {
 	initial := cmp.Or(s.InitialPassword, rand.Text())
 	if err := writeNewFile(name, initial+"\n"); err != nil && !errors.Is(err, fs.ErrExist) {
-		return "", fmt.Errorf("create %s: %w; choose another file with --local-password-file", name, err)
+		return nil, fmt.Errorf("create %s: %w; choose another file with --local-password-file", name, err)
 	}
 
-	password, err := s.readPassword(name)
-	if err == nil && password == "" {
-		return "", fmt.Errorf("%s is a broken symbolic link: create its target, or remove it", name)
+	passwords, err := s.readPasswords(name)
+	if err == nil && passwords == nil {
+		return nil, fmt.Errorf("%s is a broken symbolic link: create its target, or remove it", name)
 	}
-	return password, err
+	return passwords, err
 }
 
 // writeNewFile creates a private file atomically, so that neither a crash nor a concurrent reader finds it empty.

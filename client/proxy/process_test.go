@@ -36,7 +36,7 @@ func startProcess(t *testing.T, o Options) *testProcess {
 	host := network.Host("app")
 	ln, err := host.Listen(t.Context(), "app:7379")
 	require.NoError(t, err)
-	sockets := &Sockets{Clients: []Socket{{Listener: ln, Address: "app:7379", Password: "password"}}}
+	sockets := &Sockets{Clients: []Socket{{Listener: ln, Address: "app:7379", Passwords: []string{"password"}}}}
 
 	cluster := understudytest.NewCluster(t)
 	o.Addresses = cluster.Options().Monitors

@@ -45,6 +45,9 @@ type ProxyOptions struct {
 	Flags map[string]string
 	// Memory is the value of --memory in bytes, or 0 if it is not in Flags.
 	Memory int64
+	// CheckFlags verifies that a proxy would start with args, which include the flags that the service keeps, and with
+	// sockets at the given addresses.
+	CheckFlags func(args, addresses []string) error
 	// CheckLogin verifies that Login can read a map. An empty name means the default map.
 	CheckLogin func(ctx context.Context, mapName string) error
 }
@@ -108,9 +111,27 @@ func (p *proxySession) plan(ctx context.Context) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	p.env = withProxyFlags(settings{text: string(text)}, p.Flags)
+	p.env = settings{text: string(text)}
+	oldHealth := p.flag("health-listen")
+	p.env = withProxyFlags(p.env, p.Flags)
 
-	if err := p.planAddresses(ctx); err != nil {
+	current, wanted, err := p.planAddresses(ctx)
+	if err != nil {
+		return err
+	}
+	if err := p.CheckFlags(splitArgs(p.env.get(keyProxyFlags)), wanted); err != nil {
+		return fmt.Errorf("nothing was installed, because the proxy would not start: %w", err)
+	}
+
+	// The instance releases its own addresses when it restarts.
+	var held []string
+	if p.changes.isActive(ctx, p.socket()) {
+		held = current
+	}
+	if err := p.checkSockets(ctx, wanted, held); err != nil {
+		return err
+	}
+	if err := p.checkHealthAddress(ctx, oldHealth, held); err != nil {
 		return err
 	}
 
@@ -168,9 +189,8 @@ func instanceName(user string) string {
 	return fmt.Sprintf("%.11s-%08x", name, crc32.ChecksumIEEE([]byte(user)))
 }
 
-// planAddresses chooses the sockets and checks that they are free. It never falls back to another port, because the
-// application's hosts would then need different URLs.
-func (p *proxySession) planAddresses(ctx context.Context) error {
+// planAddresses chooses the sockets, and returns their addresses before and after the installation.
+func (p *proxySession) planAddresses(ctx context.Context) (current, wanted []string, err error) {
 	listen := p.Listen
 	isNew := !exists(p.machine.Root(), p.configFile("login")) && !exists(p.machine.Root(), dropIn(p.socket(), "listen"))
 	if len(listen) == 0 && isNew && p.Login.Proxy.Port != 0 {
@@ -186,21 +206,20 @@ func (p *proxySession) planAddresses(ctx context.Context) error {
 
 	// The operator may just have added a drop-in.
 	if err := p.changes.systemctl(ctx, "daemon-reload"); err != nil {
-		return err
+		return nil, nil, err
 	}
-	current, err := p.configuredAddresses(ctx)
-	if err != nil {
-		return err
+	current, err = p.configuredAddresses(ctx)
+	if p.addresses == nil {
+		return current, current, err
 	}
-	wanted := p.addresses
-	if wanted == nil {
-		wanted = current
-	}
+	return current, p.addresses, err
+}
 
-	isListening := p.changes.isActive(ctx, p.socket())
+// checkSockets checks that the wanted addresses are free, or held by this instance. There is no fallback to another port,
+// because the application's hosts would then need different URLs.
+func (p *proxySession) checkSockets(ctx context.Context, wanted, held []string) error {
 	for _, address := range wanted {
-		hasPort := func(own string) bool { return addrPort(own) == addrPort(address) }
-		if isListening && slices.ContainsFunc(current, hasPort) {
+		if sharesPort(address, held...) {
 			continue
 		}
 
@@ -214,6 +233,34 @@ func (p *proxySession) planAddresses(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// checkHealthAddress checks that the proxy, which opens that socket itself, could listen on a changed --health-listen.
+func (p *proxySession) checkHealthAddress(ctx context.Context, old string, held []string) error {
+	address := p.flag("health-listen")
+	if address == "" || address == old {
+		return nil
+	}
+
+	// This command runs as root, so listening would not reveal a privileged port.
+	text, _ := os.ReadFile(p.changes.path("/proc/sys/net/ipv4/ip_unprivileged_port_start"))
+	lowest, _ := strconv.Atoi(strings.TrimSpace(string(text))) // 0 if unknown
+	if port, _ := strconv.Atoi(addrPort(address)); port != 0 && port < lowest {
+		return reject("the service is unprivileged: give --health-listen a port of at least %d", lowest)
+	}
+
+	ln, err := p.machine.Listen(ctx, address)
+	if err == nil {
+		return ln.Close()
+	}
+	if errors.Is(err, syscall.EADDRINUSE) && (sharesPort(address, old) || sharesPort(address, held...)) {
+		return nil
+	}
+	return reject("%v: choose another address with --health-listen", err)
+}
+
+func sharesPort(address string, others ...string) bool {
+	return slices.ContainsFunc(others, func(other string) bool { return addrPort(other) == addrPort(address) })
 }
 
 // configuredAddresses returns the socket unit's addresses, of which there is at least one.
@@ -378,15 +425,24 @@ func (p *proxySession) redisURL(address string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read the local password: %w", err)
 	}
-	password := strings.TrimSpace(string(text))
+	passwords := strings.Fields(string(text))
+	if len(passwords) == 0 {
+		return "", fmt.Errorf("%s is empty: write the local password to it", file)
+	}
+
+	// During a rotation there are several. The login file's is the one that all hosts have in common.
+	password := passwords[len(passwords)-1]
+	if slices.Contains(passwords, shared.Password) {
+		password = shared.Password
+	}
 
 	switch {
 	case shared.Password == "":
 		p.printf("the login file has no local password, so each host has its own URL: " +
 			"add one on a cluster machine with understudy user refresh-login FILE")
 	case shared.Password != password:
-		p.printf("this service keeps its local password: to use the login file's, delete %s and restart %s",
-			file, p.service())
+		p.printf("this service keeps its local password: to use the login file's, add it to %s, "+
+			"as in docs/proxy.md#change-the-local-password", file)
 	}
 
 	// Unlike url.UserPassword, this also escapes the characters that a shell would interpret.
@@ -407,6 +463,18 @@ func withProxyFlags(env settings, flags map[string]string) settings {
 		env = env.with(setting{keyProxyFlags, strings.Join(others, " ")})
 	}
 	return env
+}
+
+var quotedWord = regexp.MustCompile(`(?:"[^"]*"|'[^']*'|\S)+`)
+
+// splitArgs splits PROXY_FLAGS into arguments, and removes the quotes that an operator may have written.
+func splitArgs(text string) []string {
+	unquote := strings.NewReplacer(`"`, "", "'", "")
+	args := quotedWord.FindAllString(text, -1)
+	for i, arg := range args {
+		args[i] = unquote.Replace(arg)
+	}
+	return args
 }
 
 // cutFlag returns a flag's value, or "" if it is absent, and the remaining words. The proxy takes no operands, so any word

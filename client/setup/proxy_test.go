@@ -46,6 +46,7 @@ func newProxyHost(t *testing.T) *proxyHost {
 
 	h.options.Login = newLogin(t, "m1:8080")
 	h.options.CheckLogin = func(context.Context, string) error { return nil }
+	h.options.CheckFlags = func(_, _ []string) error { return nil }
 	return h
 }
 
@@ -182,4 +183,38 @@ func TestInstanceName_IsValidInAccount(t *testing.T) {
 		names[instanceName(user)] = true
 	}
 	require.Len(t, names, 4)
+}
+
+func TestInstallProxy_ChecksFlagsFirst(t *testing.T) {
+	const env = `PROXY_FLAGS=--local-password-file "/a b"` + "\n"
+	h := newProxyHost(t)
+	h.installs("redis://:" + sharedPassword + "@127.0.0.1:20001")
+	h.write(proxyConfigDir+"shop/proxy.env", env)
+
+	h.write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "1024\n")
+	h.listenErr = syscall.EADDRINUSE
+	for address, want := range map[string]string{":1023": "unprivileged", ":1024": "in use", ":1025": "in use"} {
+		h.options.Flags = map[string]string{"health-listen": address}
+		h.fails(want)
+	}
+
+	h.options.Flags = map[string]string{"no-password": "true"}
+	h.options.CheckFlags = func(args, addresses []string) error {
+		require.Equal(t, []string{"--local-password-file", "/a b", "--no-password=true"}, args)
+		require.Equal(t, []string{"127.0.0.1:20001"}, addresses)
+		return errors.New("conflict")
+	}
+	h.fails("conflict")
+
+	require.Zero(t, h.restarts)
+	require.Equal(t, env, h.read(proxyConfigDir+"shop/proxy.env"))
+}
+
+func TestInstallProxy_PrintsOneOfSeveralPasswords(t *testing.T) {
+	h := newProxyHost(t)
+	h.write(proxyConfigDir+"web/login", string(h.options.Login.Text()))
+	for first, want := range map[string]string{sharedPassword: sharedPassword, "first": "last"} {
+		h.write(proxyStateDir+"web/local-password", first+"\n\nlast\n")
+		h.installs("redis://:" + want + "@127.0.0.1:7379")
+	}
 }

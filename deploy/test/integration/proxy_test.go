@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 	"strconv"
 	"sync"
 	"testing"
@@ -43,6 +44,8 @@ type localProxy struct {
 	host    string
 	process *process
 	app     *client // sends no password unless a test adds one
+
+	passwordFile string
 }
 
 // startProxy starts a proxy with a login file, which is stopped when the test ends.
@@ -69,9 +72,12 @@ func (c *cluster) startProxyAs(
 		require.NoError(c.t, err)
 		return ln
 	}
+	passwordFile := filepath.Join(c.t.TempDir(), "local-password")
+	require.NoError(c.t, os.WriteFile(passwordFile, []byte(proxyPassword+"\n"), 0o600))
 	sockets := &proxy.Sockets{
-		Clients: []proxy.Socket{{Listener: listen(address), Address: address, Password: proxyPassword}},
-		Health:  listen(hostName + ":7380"),
+		Clients:      []proxy.Socket{{Listener: listen(address), Address: address, Passwords: []string{proxyPassword}}},
+		PasswordFile: passwordFile,
+		Health:       listen(hostName + ":7380"),
 	}
 	o := proxy.Options{
 		Addresses: c.addresses(),
@@ -89,7 +95,7 @@ func (c *cluster) startProxyAs(
 	}
 
 	running := startProcess(func(ctx context.Context) error { return proxy.Run(ctx, sockets, o) })
-	p := localProxy{c, hostName, running, newClient(host.Dial)}
+	p := localProxy{c, hostName, running, newClient(host.Dial), passwordFile}
 	c.t.Cleanup(func() {
 		p.app.close()
 		require.NoError(c.t, running.stop())
@@ -106,10 +112,12 @@ func (p localProxy) request(method, path, body string, header ...string) respons
 // etcd returns an etcd client with default settings. It logs in unless password is empty.
 func (p localProxy) etcd(password string) (*clientv3.Client, error) {
 	dial := func(ctx context.Context, address string) (net.Conn, error) {
-		return p.net.Host(proxyHost).Dial(ctx, "tcp", address)
+		return p.net.Host(p.host).Dial(ctx, "tcp", address)
 	}
 	config := clientv3.Config{
-		Endpoints: []string{proxyAddress}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
+		Endpoints:   []string{p.host + ":7379"},
+		Logger:      zap.NewNop(),
+		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
 	}
 	if password != "" {
 		config.Username = "anyone"

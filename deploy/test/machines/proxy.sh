@@ -18,7 +18,7 @@ as_proxy() {
 # increment_while FILE increments a key with a new connection for each request and no retries, and prints the sums.
 increment_while() {
   local password
-  password=$(on web cat $proxy_password)
+  password=$(on web tail -n 1 $proxy_password)
   while [ -e "$1" ]; do
     # The fragment is not sent. It makes one curl process send 50 requests.
     nsenter --net=/run/netns/web curl --noproxy '*' -sS --fail-with-body --fail-early -m 15 -u "app:$password" \
@@ -114,6 +114,44 @@ rotate_proxy_login() {
   [ "$(proxy_property shop MainPID)" = "$pid" ] || fail "the proxy has restarted"
 }
 
+# proxy_responds STATUS PASSWORD
+proxy_responds() { [ "$(on web curl -sS -m 15 -o /dev/null -w '%{http_code}' -u "app:$2" $proxy_url/visits)" = "$1" ]; }
+
+add_local_password() {
+  local new
+  succeeds web "$(code_block docs/proxy.md /dev/urandom)"
+  new=$(on web cat shop.login | sed -n 's/^#local-proxy.*password=//p')
+  expect "REDIS_URL=redis://:$new@" web "$(code_block docs/proxy.md ">>$proxy_password")"
+  await "the new password is accepted" proxy_responds 200 "$new"
+}
+
+# remove_local_password OLD
+remove_local_password() {
+  succeeds web "$(code_block docs/proxy.md "!d' $proxy_password")"
+  await "the old password is rejected" proxy_responds 401 "$1"
+}
+
+rotate_local_password() {
+  local pid old
+  pid=$(proxy_property shop MainPID)
+  old=$(on web cat $proxy_password)
+  under_increments add_local_password
+  under_increments remove_local_password "$old"
+  [ "$(proxy_property shop MainPID)" = "$pid" ] || fail "the proxy has restarted"
+}
+
+reject_proxy_flags() {
+  local pid flags install='understudy proxy --install --login shop.login'
+  pid=$(proxy_property shop MainPID)
+  for flags in --listen=0.0.0.0:7379 --expose-as=web:7379 --health-listen={7380,0.0.0.0:7379}; do
+    expect 'nothing was installed' web "! $install $flags"
+  done
+  for flags in --health-listen={127.0.0.1:7381,203.0.113.1:7380}; do
+    expect 'choose another address' web "! $install $flags"
+  done
+  [ "$(proxy_property shop MainPID)" = "$pid" ] || fail "the proxy has restarted"
+}
+
 upgrade_proxy() {
   local pid
   pid=$(proxy_property shop MainPID)
@@ -160,6 +198,10 @@ local_proxy() {
   under_increments restart_proxy
   step "the login's password is rotated"
   under_increments rotate_proxy_login
+  step "the local password is rotated"
+  rotate_local_password
+  step "invalid flags are rejected"
+  reject_proxy_flags
   step "the package is upgraded"
   under_increments upgrade_proxy
 

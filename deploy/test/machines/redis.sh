@@ -149,9 +149,14 @@ add_second_application() {
   send_login billing
   expect 'is in use' app2 "! $install --listen localhost:7379"
   check_rolled_back
+  expect 'choose another address' app2 "! $install --health-listen 127.0.0.1:7379"
+  check_rolled_back
 
-  # This conflict appears only when the service starts.
-  succeeds app2 "! $install --health-listen 127.0.0.1:7379"
+  # This fault appears only when the service starts.
+  local drop_ins=/run/systemd/system/understudy-proxy@billing.service.d
+  printf '[Service]\nExecStartPost=/bin/false\n' | on app2 install -D -m 644 /dev/stdin $drop_ins/fail.conf
+  expect 'failed to start' app2 "! $install"
+  on app2 rm -r $drop_ins
   check_rolled_back
 
   for m in app1 app2; do succeeds $m "$(redis_guide 'proxy --install' | sed s/shop/billing/g)"; done
