@@ -9,6 +9,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -106,17 +107,10 @@ func (c Cluster) Save(ctx context.Context, dst io.Writer, name string) (Result, 
 
 // SaveInventory is like [Cluster.Save], for a caller that has already called [Cluster.Inventory] with the same name.
 func (c Cluster) SaveInventory(ctx context.Context, dst io.Writer, name string, inventory wire.Inventory) (Result, error) {
-	h := header{
-		CreatedAt:  time.Now().UTC().Truncate(time.Second),
-		SourceNode: inventory.SourceNode, NodeRestarted: inventory.Restarted,
-	}
-	h.Release, _ = version.Info()
+	h := newHeader(inventory)
 	if name == "" {
 		h.Cluster = (*metadata)(&inventory.Metadata)
 		h.Restoring = inventory.Restoring
-	}
-	for _, m := range inventory.Maps {
-		h.Maps = append(h.Maps, m.Name)
 	}
 
 	w, err := newWriter(dst, h)
@@ -156,6 +150,19 @@ func (c Cluster) SaveInventory(ctx context.Context, dst io.Writer, name string, 
 	}
 	out.record = inventory.Record
 	return out, nil
+}
+
+// newHeader returns the header for the maps of inventory, without the settings and users.
+func newHeader(inventory wire.Inventory) header {
+	h := header{
+		CreatedAt:  time.Now().UTC().Truncate(time.Second),
+		SourceNode: inventory.SourceNode, NodeRestarted: inventory.Restarted,
+	}
+	h.Release, _ = version.Info()
+	for _, m := range inventory.Maps {
+		h.Maps = append(h.Maps, m.Name)
+	}
+	return h
 }
 
 // Inventory fetches the list of what to back up for the named map, or for the cluster.
@@ -246,6 +253,7 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 		return nil, nil, err
 	}
 	if r.Source == kv.ForBackup {
+		first.Revision = cmp.Or(r.At, first.Revision) // A response reports the map's current revision.
 		r.Consistency, r.At, r.MinRevision = kv.Session, first.Revision, first.Revision
 	}
 	return first, func(yield func(entry) error) (err error) {

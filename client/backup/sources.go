@@ -77,7 +77,7 @@ func (s *sources) primaryReader(m wire.MapSource) (_ kv.Read, release func()) {
 	return func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 		var timeout time.Duration
 		switch {
-		case r.At != 0: // not the first page
+		case r.At != 0: // a later page or an earlier revision, which have no fallback
 		case s.inventory.Restarted:
 			return nil, problem.Errorf(problem.NoPrimary, "%s knows of no primary, and its own replica is unreadable",
 				s.inventory.SourceNode)

@@ -13,6 +13,7 @@ import (
 	"understudy.example/client/backup"
 	"understudy.example/client/internal/archive"
 	"understudy.example/client/internal/show"
+	"understudy.example/pkg/kv"
 )
 
 // Environment variables that supply defaults for --sse and --sse-kms-key-id.
@@ -24,8 +25,9 @@ const (
 // backupSaveCommand implements backup save.
 type backupSaveCommand struct {
 	dest       string
-	mapName    string // empty means all maps, even if the login file selects one
-	keep       int    // 0 keeps all backups
+	mapName    string      // empty means all maps, even if the login file selects one
+	revision   kv.Revision // 0 means the current one
+	keep       int         // 0 keeps all backups
 	encryption archive.Encryption
 }
 
@@ -42,7 +44,8 @@ Writes continue during the backup. If no monitor is running, name a node with
 --monitor. --timeout (1m) applies to each request.`,
 		example: `
   understudy backup save cluster.backup
-  understudy backup save s3://backups/shop --keep 7`,
+  understudy backup save s3://backups/shop --keep 7
+  understudy backup save undo.backup --map shop --revision 4711`,
 
 		minArgs:      1,
 		flags:        c.flags,
@@ -55,6 +58,7 @@ Writes continue during the backup. If no monitor is running, name a node with
 
 func (c *backupSaveCommand) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.mapName, "map", "", "save only the map `NAME`, to a file or -")
+	f.Uint64Var((*uint64)(&c.revision), "revision", 0, "with --map, save the map as of revision `N`")
 	f.IntVar(&c.keep, "keep", 0, "keep the latest `N` backups; 0 only stores this one")
 	f.StringVar(&c.encryption.Algorithm, "sse", "", "have S3 encrypt it with `TYPE` AES256 or aws:kms")
 	f.StringVar(&c.encryption.KMSKeyID, "sse-kms-key-id", "", "with --sse aws:kms, the key's `ID`")
@@ -64,6 +68,10 @@ func (c *backupSaveCommand) check(line commandLine) error {
 	c.dest = line.operand()
 
 	switch {
+	case line.changed["revision"] && c.revision == 0:
+		return errors.New("--revision must be at least 1: omit it to save the current state")
+	case c.revision != 0 && c.mapName == "":
+		return errors.New("--revision requires --map NAME, because each map has its own revisions")
 	case c.keep < 0:
 		return errors.New("--keep must not be negative: use 0 to keep all backups")
 	case line.changed["keep"] && !isArchive(c.dest):
@@ -116,16 +124,24 @@ func (c *backupSaveCommand) save(
 ) (result backup.Result, err error) {
 	switch {
 	case c.dest == "-":
-		return cluster.Save(ctx, s.Stdout, c.mapName)
+		return c.saveTo(ctx, s.Stdout, cluster)
 	case isArchive(c.dest):
 		return c.saveToArchive(ctx, s, cluster, progress)
 	}
 
 	err = archive.WriteFile(c.dest, func(w io.Writer) error {
-		result, err = cluster.Save(ctx, w, c.mapName)
+		result, err = c.saveTo(ctx, w, cluster)
 		return err
 	})
 	return result, err
+}
+
+// saveTo writes the state that --map and --revision select.
+func (c *backupSaveCommand) saveTo(ctx context.Context, w io.Writer, cluster backup.Cluster) (backup.Result, error) {
+	if c.revision != 0 {
+		return cluster.SaveRevision(ctx, w, c.mapName, c.revision)
+	}
+	return cluster.Save(ctx, w, c.mapName)
 }
 
 // saveToArchive adds a backup to a directory or an S3 prefix, and applies --keep.

@@ -403,6 +403,17 @@ func (s *state) checkRevision(at kv.Revision) error {
 	return nil
 }
 
+// checkRangeRevision is like checkRevision for r.At, but lets a backup also undo the oldest retained changes.
+//
+// A deletion that exceeds the history's limit makes the primary compact up to its revision immediately. The deleted
+// entries stay in memory until the next write, and an operator may need them back. A client's compaction is still final.
+func (s *state) checkRangeRevision(r *kv.RangeRequest) error {
+	if r.Source == kv.ForBackup && r.At >= s.history.clientFrom && r.At == s.history.beforeFirstChange(s.revision) {
+		return nil
+	}
+	return s.checkRevision(r.At)
+}
+
 // CompactedError returns the error for a compacted revision. from is the oldest readable revision.
 func CompactedError(from kv.Revision) error {
 	err := problem.Errorf(problem.Compacted,

@@ -5,11 +5,13 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"time"
 	"weak"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 )
 
@@ -25,6 +27,46 @@ func TestHistory_RejectsUnavailableRevisions(t *testing.T) {
 	for _, at := range []kv.Revision{3, 4} {
 		require.Error(t, execute(t, m, newTxn(kv.Op{Kind: kv.OpCompact, At: at})).Err)
 	}
+}
+
+func readBackupAt(m *Map, revision kv.Revision) (*kv.RangeResult, error) {
+	return m.ReadView().Range(&kv.RangeRequest{End: kv.NoEnd, At: revision, Source: kv.ForBackup, WithTTLs: true})
+}
+
+func TestHistory_BackupUndoesOldestRetainedChange(t *testing.T) {
+	for _, auto := range []bool{true, false} {
+		m := NewMap()
+		write(t, m, put("a", "1"))
+		write(t, m, put("b", "2"))
+		write(t, m, allKeys(kv.OpDelete))
+		write(t, m, kv.Op{Kind: kv.OpCompact, At: 4, Auto: auto})
+
+		for _, replica := range []*Map{m, reload(t, m)} {
+			_, err := readBackupAt(replica, 2)
+			require.Equal(t, problem.Compacted, problem.CodeOf(err))
+
+			page, err := readBackupAt(replica, 3)
+			if !auto {
+				require.Equal(t, problem.Compacted, problem.CodeOf(err))
+				continue
+			}
+			require.NoError(t, err)
+			require.Len(t, page.Entries, 2)
+		}
+	}
+}
+
+// A snapshot omits the TTLs of earlier leases, which must not fail a backup that omits their keys anyway.
+func TestHistory_BackupNeedsNoTTLOfPresenceRecord(t *testing.T) {
+	m := NewMap()
+	write(t, m, grant(7))
+	write(t, m, kv.Op{Kind: kv.OpPut, Key: redisformat.PresencePrefix + "proxy/a", Lease: 7})
+	before := m.Revision()
+	write(t, m, allKeys(kv.OpDelete))
+
+	page, err := readBackupAt(reload(t, m), before)
+	require.NoError(t, err)
+	require.Equal(t, []time.Duration{0}, page.Details.TTLs)
 }
 
 func TestCompact_ReducesHistorySize(t *testing.T) {

@@ -64,7 +64,16 @@ var dataSteps = []guideStep{
 	{do: `[ "$(for m in orders orders-old-1; do understudy get a --map $m; done | tr -d '\n')" = 12 ]`},
 	{do: "for m in orders orders-old-1; do understudy map delete $m --yes $m; done"},
 	{page: "docs/backup-restore.md", contains: "--map orders\n"},
-	{do: `[ "$(understudy get a --map orders)" = 1 ] && understudy map delete orders --yes orders`},
+	{do: `[ "$(understudy get a --map orders)" = 1 ]`},
+
+	{do: "understudy put a 4 --map orders && understudy delete a --prefix --yes a --map orders"},
+	{page: "docs/disaster-recovery.md", contains: "audit=bulk_delete", on: "m1 app1 app2"},
+	{do: `journalctl | sed -n 's/.*"map orders,.*undo_revision=/REVISION=/p' >>"$shared/undo"`, on: "m1 app1 app2"},
+	{do: `. "$shared/undo" && understudy put later 1 --map orders`},
+	{page: "docs/disaster-recovery.md", contains: "backup save undo.backup"},
+	{page: "docs/disaster-recovery.md", contains: "backup restore undo.backup"},
+	{do: `[ "$(understudy get a --map orders)" = 4 ]`},
+	{do: "for m in orders orders-old-1; do understudy map delete $m --yes $m; done"},
 }
 
 // programSteps run user programs, each of which records in a file where it runs.

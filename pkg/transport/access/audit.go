@@ -7,6 +7,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/logs"
@@ -70,7 +71,9 @@ func (u *Users) AuditMap(id protocol.MapID) string {
 // err are its result. Only the process the client connected to calls it, because only that process knows the client's
 // address.
 //
-// Each transaction produces a single entry, which reports the range with the most deleted keys.
+// Each transaction produces a single entry, which reports the range with the most deleted keys, and the last
+// revision that had them. The pages of a Redis collection do not count: they amount to a single key, and proxies delete
+// them routinely.
 func (u *Users) AuditTxn(ctx context.Context, t *kv.Txn, res *kv.TxnResult, err error) {
 	var changes bulkChanges
 	if err == nil {
@@ -94,6 +97,9 @@ func (u *Users) AuditTxn(ctx context.Context, t *kv.Txn, res *kv.TxnResult, err 
 		e.Str("outcome", "unknown")
 	} else if !changes.isRestore {
 		e.Int("ranges", changes.ranges).Int("deleted", changes.keys).Bool("repeated", res.Duplicate)
+		if changes.keys > 0 { // Otherwise the revision may be that of an earlier write.
+			e.Stringer("undo_revision", res.Revision-1)
+		}
 	}
 	e.Msg(message)
 }
@@ -122,7 +128,7 @@ func (b *bulkChanges) add(t *kv.Txn, o *kv.Outcome) {
 				b.add(op.Txn, res.Txn)
 			case op.Kind == kv.OpRestore && op.Value != "" && kv.Step(op.Value[0]) == kv.StepSwap:
 				b.isRestore = true
-			case op.Kind == kv.OpDelete && op.End != "":
+			case op.Kind == kv.OpDelete && op.End != "" && !redisformat.IsPageRange(op.Key, op.End):
 				b.ranges, b.keys = b.ranges+1, b.keys+res.Count
 				if b.largest == nil || res.Count > b.largestKeys {
 					b.largest, b.largestKeys = op, res.Count

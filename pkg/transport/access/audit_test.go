@@ -46,6 +46,38 @@ func TestAuditTxn_LogsExecutedRanges(t *testing.T) {
 	}
 }
 
+func auditDeletion(t *testing.T, key, end string, deleted int) string {
+	t.Helper()
+	var out strings.Builder
+	outcome := kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Count: deleted}}}
+	res := &kv.TxnResult{Header: kv.Header{Revision: 8}, Outcome: outcome}
+
+	u := &Users{Log: zerolog.New(&out)}
+	u.AuditTxn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpDelete, Key: key, End: end}}}, res, nil)
+	return out.String()
+}
+
+func TestAuditTxn_ReportsRevisionOnlyIfKeysWereDeleted(t *testing.T) {
+	require.Contains(t, auditDeletion(t, "a", "b", 1), `"undo_revision":"7"`)
+	require.NotContains(t, auditDeletion(t, "a", "b", 0), "undo_revision")
+}
+
+func TestAuditTxn_IgnoresPagesOfOneCollection(t *testing.T) {
+	const id = "0123456789abcdef"
+	for suffix, isAudited := range map[string]bool{
+		"db0/page/" + id:             false,
+		"db15/page/" + id + "/" + id: false,
+		"db0/page/" + id[:15]:        true,
+		"db0/page/":                  true,
+		"db1/key/page/" + id:         true,
+		"db1/":                       true,
+	} {
+		prefix := "understudy-redis/" + suffix
+		require.Equal(t, isAudited, auditDeletion(t, prefix, kv.PrefixEnd(prefix), 1) != "", prefix)
+		require.NotEmpty(t, auditDeletion(t, prefix, kv.NoEnd, 1), prefix)
+	}
+}
+
 func TestAuditTxn_OrdinaryWriteDoesNotAllocate(t *testing.T) {
 	u, ctx := &Users{Log: zerolog.New(new(strings.Builder))}, t.Context()
 	txn, res := &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a"}}}, &kv.TxnResult{Outcome: kv.Outcome{Succeeded: true}}

@@ -1,0 +1,156 @@
+package integration
+
+import (
+	"bytes"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/client/backup"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+var (
+	bulkDeleteLine    = regexp.MustCompile(`audit=bulk_delete`)
+	undoRevisionField = regexp.MustCompile(`undo_revision=(\d+)`)
+)
+
+// undoRevision returns the revision in the audit entry of the only bulk deletion.
+func undoRevision(t *testing.T, log *logBuffer) kv.Revision {
+	t.Helper()
+	lines := log.matching(bulkDeleteLine)
+	require.Len(t, lines, 1)
+	require.Regexp(t, undoRevisionField, lines[0])
+
+	revision, err := strconv.ParseUint(undoRevisionField.FindStringSubmatch(lines[0])[1], 10, 64)
+	require.NoError(t, err)
+	return kv.Revision(revision)
+}
+
+// fillShop writes a renewed session, a queue with pages and a full cache. It also leaves pages for the proxy to clean up.
+func fillShop(t *testing.T, r redisClient, jobs []string) {
+	t.Helper()
+	r.doLine("SELECT 1")
+	for i := range 30 {
+		require.Equal(t, "OK", r.do("SET", fmt.Sprint("cached", i), strings.Repeat("c", 50_000)))
+	}
+
+	r.doLine("SELECT 0")
+	r.doLine("SET session ada EX 100")
+	r.doLine("EXPIRE session 3600")
+	for _, key := range []string{"queue", "deleted", "expired"} {
+		require.Equal(t, strconv.Itoa(len(jobs)), r.do(append([]string{"RPUSH", key}, jobs...)...))
+	}
+	r.doLine("DEL deleted")
+	r.doLine("EXPIRE expired 1")
+}
+
+func TestBackupRevision_UndoesFlush(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for name, test := range map[string]struct {
+		historyBytes int64
+		restarts     bool
+	}{
+		"larger than the history": {historyBytes: 256 << 10},
+		"after restarts":          {historyBytes: 64 << 20, restarts: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withLogs(t, clusterOptions{nodes: 2, secret: true}, func(c *cluster, log *logBuffer) {
+				captureLog := c.opts.node
+				c.opts.node = func(name string, o *appnode.Options) {
+					captureLog(name, o)
+					o.HistoryBytes = test.historyBytes
+				}
+				flushAndUndo(c, log, test.restarts)
+			})
+		})
+	}
+}
+
+func flushAndUndo(c *cluster, log *logBuffer, restarts bool) {
+	t := c.t
+	c.startAll()
+	c.createMap("shop")
+	b := c.backupClient()
+	b.do("shop", kv.Op{Kind: kv.OpPut, Key: redisformat.CacheKey(1), Value: "1048576"})
+	p := c.startProxy(c.loginFile("shop", "shop"), "shop")
+	r, subscriber := p.redis(), p.redis()
+	subscriber.doLine("SUBSCRIBE news")
+
+	jobs := slices.Repeat([]string{strings.Repeat("j", 400)}, 500)
+	fillShop(t, r, jobs)
+	expires := time.Now().Add(time.Hour)
+	time.Sleep(30 * time.Second) // for the sweeper
+	require.Equal(t, "OK", r.do("FLUSHALL"))
+	time.Sleep(30 * time.Second)
+
+	if restarts {
+		for _, name := range c.nodeNames() {
+			c.crash(name)
+			time.Sleep(5 * time.Second)
+			c.start(name)
+			time.Sleep(15 * time.Second)
+		}
+	}
+
+	var file bytes.Buffer
+	saved, err := b.SaveRevision(t.Context(), &file, "shop", undoRevision(t, log))
+	require.NoError(t, err)
+	require.Equal(t, []int{1}, saved.Maps[0].OmittedCaches)
+	b.restore(file.Bytes(), backup.Target{Map: "shop", Replace: true})
+
+	ttl, err := strconv.Atoi(r.doLine("TTL session"))
+	require.NoError(t, err)
+	require.InDelta(t, time.Until(expires).Seconds(), ttl, 3)
+	require.True(t, slices.Equal(jobs, strings.Fields(r.doLine("LRANGE queue 0 -1"))))
+
+	// A restore disconnects subscribers.
+	time.Sleep(time.Second)
+	subscriber = p.redis()
+	subscriber.doLine("SUBSCRIBE news")
+	require.Equal(t, "1", r.doLine("PUBLISH news restored"))
+	require.Contains(t, subscriber.read(), "restored")
+}
+
+// A backup that has started survives the compaction of its revision, even with caches ahead of it. The next one fails.
+func TestBackupRevision_NeedsRevisionOnlyAtStart(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2}, func(t *testing.T, c *cluster) {
+		b := c.backupClient()
+		want := b.fillCaches(kv.PageBytes / 2)
+		flushed := b.do("default", deleteAll.Then...).Revision
+		b.onHalfway("saving", "default", func() {
+			b.do("default", kv.Op{Kind: kv.OpCompact, At: flushed})
+			time.Sleep(time.Second)
+		})
+
+		var file bytes.Buffer
+		saved, err := b.SaveRevision(t.Context(), &file, "default", flushed-1)
+		require.NoError(t, err)
+		require.NoError(t, b.Record(t.Context(), saved))
+		require.Zero(t, c.http.cluster().LastBackup)
+		b.restore(file.Bytes(), backup.Target{Map: "copy"})
+		b.requireState("copy", want)
+
+		file.Reset()
+		for at, message := range map[kv.Revision]string{flushed - 1: "the history now starts at", flushed + 1: "in the future"} {
+			_, err = b.SaveRevision(t.Context(), &file, "default", at)
+			require.ErrorContains(t, err, message)
+			require.Zero(t, file.Len())
+		}
+
+		_, err = b.SaveRevision(t.Context(), &file, "default", flushed)
+		require.NoError(t, err)
+	})
+}
