@@ -16,7 +16,7 @@ const announcementDelay = time.Second
 // announcement is what other proxies know of a named connection. Its JSON form is a presence record.
 type announcement struct {
 	ID        int64  `json:"id"`
-	Address   string `json:"addr"`
+	Address   string `json:"address"`
 	Connected int64  `json:"connected"` // in Unix milliseconds
 	lastingStatus
 }
@@ -24,11 +24,11 @@ type announcement struct {
 // lastingStatus is the part of a [clientStatus] that ordinary commands do not change.
 type lastingStatus struct {
 	Name           string          `json:"name"`
-	Library        string          `json:"lib,omitempty"`
-	LibraryVersion string          `json:"ver,omitempty"`
-	Database       engine.Database `json:"db,omitempty"`
+	Library        string          `json:"library,omitempty"`
+	LibraryVersion string          `json:"library_version,omitempty"`
+	Database       engine.Database `json:"database,omitempty"`
 	RESP3          bool            `json:"resp3,omitempty"`
-	IsSubscriber   bool            `json:"subscriber,omitempty"`
+	IsSubscriber   bool            `json:"is_subscriber,omitempty"`
 }
 
 func (s clientStatus) lasting() lastingStatus {
