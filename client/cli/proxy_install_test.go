@@ -95,6 +95,9 @@ func TestCheckServiceFlags_MatchesNormalStart(t *testing.T) {
 		{"--health-listen=7380", local, "invalid --health-listen"},
 		{"--health-listen=" + public, local, "overlap"},
 		{"", local + " " + local, "overlap"},
+		{"--health-listen=[::]:7379", "127.0.0.1:7379", "overlap"},
+		{"--expose-as=app:7379", public + " [::]:7379", "overlap"},
+		{"--expose-as=app:7379", public + " [::1]:7379", ""},
 		{"--memory=1MiB", local, "too low"},
 		{"--typo", local, "unknown flag"},
 	} {

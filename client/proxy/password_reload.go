@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -57,7 +56,7 @@ func (r *passwordReloader) poll() {
 	}
 	r.failure = ""
 
-	// A file that is being rewritten is valid after each line, so two consecutive reads must agree.
+	// A partly written file can be valid, so two consecutive reads must agree.
 	if isStable && !slices.Equal(passwords, r.current) {
 		r.current = passwords
 		r.users.SetShared(passwords)
@@ -75,13 +74,5 @@ func (r *passwordReloader) read() ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	passwords, err := parsePasswords(r.file, text)
-	if err != nil {
-		return nil, err
-	}
-
-	if !strings.HasSuffix(text, "\n") && !slices.Contains(r.current, passwords[len(passwords)-1]) {
-		return nil, errors.New("the last password may be incomplete: end it with a newline")
-	}
-	return passwords, nil
+	return parsePasswords(r.file, text)
 }

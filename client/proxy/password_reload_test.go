@@ -51,11 +51,22 @@ func TestPasswordReloader_AppliesStableChanges(t *testing.T) {
 	require.NoError(t, os.WriteFile(r.file, []byte(newPassword+"\r\n\n"+oldPassword+"\n"), 0o600))
 	requireAfterPolls(t, r, 2, oldPassword, newPassword)
 
-	// Kubernetes updates a Secret by replacing a link. A known password needs no final newline.
+	// Kubernetes updates a Secret by replacing a link.
 	require.NoError(t, os.WriteFile(r.file+".2", []byte(newPassword), 0o400))
 	require.NoError(t, os.Remove(r.file))
 	require.NoError(t, os.Symlink(r.file+".2", r.file))
 	requireAfterPolls(t, r, 2, newPassword)
+}
+
+// Secrets often lack a final newline, which must not keep a replaced password valid.
+func TestPasswordReloader_NeedsNoFinalNewline(t *testing.T) {
+	r := newReloader(t)
+	require.NoError(t, os.WriteFile(r.file, []byte(partialPassword), 0o600))
+	requireAfterPolls(t, r, 1, oldPassword)
+
+	require.NoError(t, os.WriteFile(r.file, []byte(newPassword), 0o600))
+	requireAfterPolls(t, r, 1, oldPassword)
+	requireAfterPolls(t, r, 1, newPassword)
 }
 
 func TestPasswordReloader_SurvivesBadFile(t *testing.T) {
@@ -67,7 +78,6 @@ func TestPasswordReloader_SurvivesBadFile(t *testing.T) {
 		"missing":        os.Remove,
 		"empty":          write(""),
 		"blank":          write("\n"),
-		"half-written":   write(partialPassword),
 		"invalid line":   write(newPassword + "\nshort\n"),
 		"world-writable": func(file string) error { return os.Chmod(file, 0o666) },
 		"pipe": func(file string) error {

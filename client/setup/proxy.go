@@ -101,6 +101,9 @@ func (p *proxySession) flag(name string) string {
 	return value
 }
 
+// hasNewMap reports whether the login's map changes, which is the only part of that file that a proxy does not reread.
+func (p *proxySession) hasNewMap() bool { return p.installed == nil || p.installed.Map != p.Login.Map }
+
 // plan chooses the instance, its flags and its addresses, and runs the preflight checks.
 func (p *proxySession) plan(ctx context.Context) error {
 	if err := p.chooseInstance(); err != nil {
@@ -119,8 +122,12 @@ func (p *proxySession) plan(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := p.CheckFlags(splitArgs(p.env.get(keyProxyFlags)), wanted); err != nil {
-		return fmt.Errorf("nothing was installed, because the proxy would not start: %w", err)
+
+	// The check cannot see flags in an operator's drop-in, so it must not block a rotated login, which needs no restart.
+	if p.env.text != string(text) || p.addresses != nil || p.hasNewMap() {
+		if err := p.CheckFlags(splitArgs(p.env.get(keyProxyFlags)), wanted); err != nil {
+			return fmt.Errorf("nothing was installed, because the proxy would not start: %w", err)
+		}
 	}
 
 	// The instance releases its own addresses when it restarts.
@@ -218,16 +225,20 @@ func (p *proxySession) planAddresses(ctx context.Context) (current, wanted []str
 // checkSockets checks that the wanted addresses are free, or held by this instance. There is no fallback to another port,
 // because the application's hosts would then need different URLs.
 func (p *proxySession) checkSockets(ctx context.Context, wanted, held []string) error {
-	for _, address := range wanted {
-		if sharesPort(address, held...) {
+	for i, address := range wanted {
+		if slices.Contains(held, address) {
 			continue
 		}
 
 		// Leave other errors to systemd, which can also bind Unix sockets and addresses that are not assigned yet.
 		ln, err := p.machine.Listen(ctx, address)
-		if err == nil {
+		switch {
+		case err == nil:
 			_ = ln.Close()
-		} else if errors.Is(err, syscall.EADDRINUSE) {
+		case errors.Is(err, syscall.EADDRNOTAVAIL) && i == 0 && len(held) > 0:
+			// The running proxy would be unreachable until awaitURL gives up on this address.
+			return reject("%s is not an address of this host: correct it, or put --listen localhost:PORT first", address)
+		case errors.Is(err, syscall.EADDRINUSE) && !sharesPort(address, held...):
 			return reject("%s is in use by another proxy or program: stop it, "+
 				"or add --listen localhost:PORT on all of the application's hosts", address)
 		}
@@ -306,9 +317,7 @@ func (p *proxySession) start(ctx context.Context) error {
 	}
 	p.removePasswordOnUndo()
 
-	// The proxy rereads its login file, except for the map.
-	hasNewMap := p.installed == nil || p.installed.Map != p.Login.Map
-	if err := p.startUnits(ctx, moved || wasKilled, reconfigured || hasNewMap); err != nil {
+	if err := p.startUnits(ctx, moved || wasKilled, reconfigured || p.hasNewMap()); err != nil {
 		return err
 	}
 	return os.Remove(p.changes.path(marker))

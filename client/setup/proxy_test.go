@@ -210,6 +210,32 @@ func TestInstallProxy_ChecksFlagsFirst(t *testing.T) {
 	require.Equal(t, env, h.read(proxyConfigDir+"shop/proxy.env"))
 }
 
+func TestInstallProxy_ChecksFlagsOnlyForRestart(t *testing.T) {
+	const url = "redis://:" + sharedPassword + "@127.0.0.1:20001"
+	h := newProxyHost(t)
+	h.installs(url)
+
+	h.options.CheckFlags = func(_, _ []string) error { return errors.New("conflict") }
+	h.installs(url)
+
+	h.options.Login.Map = "another"
+	h.fails("conflict")
+	require.Zero(t, h.restarts)
+}
+
+func TestInstallProxy_RejectsMoveToForeignAddress(t *testing.T) {
+	h := newProxyHost(t)
+	h.installs("redis://:" + sharedPassword + "@127.0.0.1:20001")
+
+	h.listenErr = syscall.EADDRNOTAVAIL
+	h.options.Listen = []string{"203.0.113.1:20001"}
+	h.fails("not an address of this host")
+	require.Zero(t, h.restarts)
+
+	h.options.Listen = []string{"127.0.0.1:20001", "203.0.113.1:20001"}
+	h.installs("redis://:" + sharedPassword + "@127.0.0.1:20001")
+}
+
 func TestInstallProxy_PrintsOneOfSeveralPasswords(t *testing.T) {
 	h := newProxyHost(t)
 	h.write(proxyConfigDir+"web/login", string(h.options.Login.Text()))
