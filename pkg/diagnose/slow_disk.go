@@ -24,12 +24,16 @@ func (c *checker) slowFlushFinding(n wire.NodeStatus) Finding {
 	}
 
 	var isInSync, isPrimary bool
+	remaining := "one replica fewer"
 	maintenanceHelps := !n.Maintenance && !n.Removed
 	for _, m := range c.Maps {
 		if slices.Contains(m.InSync, n.Name) {
 			isInSync = true
 			isPrimary = isPrimary || m.Primary == n.Name
 			maintenanceHelps = maintenanceHelps && c.isFasterWithout(m, n.Name)
+			if len(m.InSync) == 2 {
+				remaining = "one replica and no failover"
+			}
 		}
 	}
 
@@ -38,9 +42,9 @@ func (c *checker) slowFlushFinding(n wire.NodeStatus) Finding {
 		f.Impact = fmt.Sprintf("A flush takes about %d ms, but writes do not wait while it is out of sync",
 			n.Disk.SlowFlushMS)
 	case maintenanceHelps:
-		f.NextStep = "Check the disk, or continue without its replicas"
+		f.NextStep = "Check the disk, or continue with " + remaining
 		if isPrimary {
-			f.NextStep = "Check the disk, or switch over and continue without its replicas"
+			f.NextStep = "Check the disk, or switch over and continue with " + remaining
 		}
 		f.Command = "understudy node maintenance " + n.Name + " on"
 	}

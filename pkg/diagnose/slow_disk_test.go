@@ -50,6 +50,21 @@ func TestSlowDisk_SuggestsMaintenanceOnlyIfItHelps(t *testing.T) {
 	}
 }
 
+func TestSlowDisk_StatesCostOfMaintenance(t *testing.T) {
+	c := healthy()
+	slowDisk(0)(&c)
+	nextStep := func() string { return Check(c, now).WithCode(DiskSlow)[0].NextStep }
+	require.Contains(t, nextStep(), "one replica and no failover")
+
+	third := c.Nodes[1]
+	third.Name = "app3"
+	c.Nodes = append(c.Nodes, third)
+	for i := range c.Maps {
+		c.Maps[i].InSync = []string{"app1", "app2", "app3"}
+	}
+	require.Contains(t, nextStep(), "one replica fewer")
+}
+
 func TestSlowDisk_CausesOnlyWhatItExplains(t *testing.T) {
 	c := healthy()
 	slowDisk(1)(&c)

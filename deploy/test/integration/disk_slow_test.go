@@ -52,7 +52,8 @@ func TestSlowDisk_AdviceRestoresLatency(t *testing.T) {
 		slow, fast := c.roles()
 		slowFlushes(slowFlush)(c, slow)
 		time.Sleep(slowDiskDetectionDelay)
-		c.awaitProblem("switch over and continue without its replicas: understudy node maintenance " + slow + " on")
+		c.awaitProblem("switch over and continue with one replica and no failover: understudy node maintenance " +
+			slow + " on")
 
 		for _, primary := range []string{fast, slow} {
 			c.switchover()
