@@ -24,7 +24,7 @@ func newMetrics() *metrics {
 	m := &metrics{
 		failed: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "understudy_proxy_requests_failed_total",
-			Help: "Requests that failed because the cluster was unavailable or full, or denied access.",
+			Help: "Requests that failed because of an outage, a limit, denied access or an unsupported command.",
 		}),
 		duration: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "understudy_proxy_request_duration_seconds",

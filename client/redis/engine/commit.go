@@ -239,6 +239,10 @@ func (g *group) succeed(s *subgroup, replicas int) {
 // handleFailure handles a subgroup that had a conflict, if err is nil, or whose transaction failed with err.
 func (g *group) handleFailure(s *subgroup, err error) {
 	for _, b := range s.batches {
+		if err == nil || resp.IsRejection(err) {
+			g.chargeTransfers(b)
+		}
+
 		switch {
 		case err == nil:
 			b.hadConflict = true

@@ -1,6 +1,14 @@
 package engine
 
-import "time"
+import (
+	"context"
+	"slices"
+	"time"
+
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/transport/reroute"
+)
 
 // A program's latency does not show whether it was slow, or waited for one that was. Nor does the time of its execution,
 // because a failover or a busy host can stall any. Time is therefore charged only to a program that has done at least this
@@ -45,11 +53,37 @@ func (x *execution) chargeTime() {
 	x.program.isLarge = x.program.isWide || int64(x.bytes)+x.written >= costlyBytes
 }
 
-// chargeTransfers adds the time of the snapshot and the commit to the large programs of a batch that has committed.
+// chargeTransfers adds the time of the snapshot and the commit to the large programs of a batch. The others have waited
+// even if the commit had a conflict or was rejected.
 func (g *group) chargeTransfers(b *batch) {
 	for _, p := range b.programs[:b.executed] {
 		if p.isLarge && !g.hadOutage {
 			p.Cost.Time += time.Since(g.created) - g.executionTime
 		}
 	}
+}
+
+// chargedTxn is like [Engine.mergedTxn], but adds its time to the programs that write very many keys. They bypass the
+// committer, but other writes wait for them on the primary.
+func (c *Conn) chargedTxn(ctx context.Context, t *kv.Txn, programs []*Program) (*kv.TxnResult, error) {
+	if !slices.ContainsFunc(programs, (*Program).hasManyKeys) || !t.Writes() {
+		return c.engine.mergedTxn(ctx, c.client, t)
+	}
+
+	start, hadOutage := time.Now(), false
+	ctx = reroute.WithGate(ctx, func(lastOutage time.Time) bool {
+		hadOutage = hadOutage || lastOutage.After(start)
+		return c.client.IsWanted(lastOutage)
+	})
+	res, err := c.engine.txn(ctx, t) // It is too large to be merged.
+	if hadOutage || (err != nil && !resp.IsRejection(err)) {
+		return res, err
+	}
+
+	for _, p := range programs {
+		if p.hasManyKeys() {
+			p.Cost.Time += time.Since(start)
+		}
+	}
+	return res, err
 }

@@ -147,7 +147,9 @@ func (p *pipeline) record(command string, program *engine.Program, latency time.
 
 // logSlow logs a program that has delayed others. It omits the arguments, which may be secret.
 func (p *pipeline) logSlow(command string, program *engine.Program) {
-	event := p.server.options.Log.Warn().Func(logs.Sampled("command", command)).Str("command", command)
+	// All scripts share a few command names, so one that is often a little slow must not use up the lines of a long stall.
+	sampled := logs.Sampled("command", command, "under_1s", program.Cost.Time < time.Second)
+	event := p.server.options.Log.Warn().Func(sampled).Str("command", command)
 
 	if slowest := program.Cost.Slowest; slowest != nil {
 		if command == "exec" {
@@ -162,7 +164,7 @@ func (p *pipeline) logSlow(command string, program *engine.Program) {
 	if p.session.name != "" {
 		event.Str("name", p.session.name)
 	}
-	event.Dur("duration", program.Cost.Time.Round(time.Millisecond)).Msg("slow Redis command")
+	event.Dur("took_ms", program.Cost.Time.Round(time.Millisecond)).Msg("slow Redis command")
 }
 
 // query executes a command that uses the cluster but is not a program, after all earlier commands. It returns the reply.

@@ -1,6 +1,8 @@
 package server_test
 
 import (
+	"context"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -8,6 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/redis/redistest"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/logs"
 )
 
 func TestErrors_CountOnlyIfOperatorMustAct(t *testing.T) {
@@ -64,7 +69,7 @@ func TestSlowCommand_NamesOnlyCulprit(t *testing.T) {
 		require.Empty(f.T, p.Log.String())
 
 		culprit.Call("EVALSHA", hash, "0", "51")
-		require.Regexp(f.T, `"command":"evalsha","script":"`+hash+`","client":\d,.*"name":"report","duration":50,`, p.Log.String())
+		require.Regexp(f.T, `"command":"evalsha","script":"`+hash+`","client":\d,.*"name":"report","took_ms":50,`, p.Log.String())
 		p.Log.Reset()
 
 		done := culprit.DoAsync("MULTI", "GET secret", "EVALSHA "+hash+" 0 500", "GET secret", "EXEC")
@@ -89,5 +94,60 @@ func TestSlowCommand_IncludesCommitOnlyIfLarge(t *testing.T) {
 
 		p.Connect().Call("APPEND", "k", large)
 		require.Contains(f.T, p.Log.String(), `"command":"append"`)
+	})
+}
+
+func TestSlowCommand_IncludesRejectedCommit(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		p := f.AddProxy(100 * time.Millisecond)
+		p.Intercept = func(_ context.Context, t *kv.Txn) error {
+			if t.Writes() {
+				return problem.Errorf(problem.TooLarge, "too large")
+			}
+			return nil
+		}
+
+		require.Regexp(f.T, "^-LIMIT", p.Connect().Call("APPEND", "k", strings.Repeat("x", 1<<20)))
+		require.Contains(f.T, p.Log.String(), "slow Redis command")
+	})
+}
+
+func TestSlowCommand_IncludesNativeWriteOfManyKeys(t *testing.T) {
+	del := []string{"DEL"}
+	for i := range 1025 {
+		del = append(del, strconv.Itoa(i))
+	}
+
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Connect().Do("SET k v")
+		f.StartOutage(time.Second)
+		f.Connect().Call(del...)
+		require.Empty(f.T, f.Log.String())
+
+		p := f.AddProxy(100 * time.Millisecond)
+		p.Connect().Call(del[:len(del)-1]...)
+		require.Empty(f.T, p.Log.String())
+
+		p.Connect().Call(del...)
+		require.Regexp(f.T, `"command":"del",.*"took_ms":200,`, p.Log.String())
+	})
+}
+
+func TestSlowCommand_IsNotHiddenByMilderOnes(t *testing.T) {
+	const script = "for i = 1, ARGV[1] do redis.call('GET', i) end"
+
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Configure(func(o *redistest.Options) { o.Server.Log, _ = logs.Limit(o.Server.Log) })
+		f.Latency = 5 * time.Millisecond
+		c := f.Connect()
+		for range logs.Burst {
+			c.Call("EVAL", script, "0", "10")
+		}
+		f.Log.Reset()
+
+		c.Call("EVAL", script, "0", "100")
+		require.Empty(f.T, f.Log.String())
+		c.Call("EVAL", script, "0", "101")
+		require.Contains(f.T, f.Log.String(), `"took_ms":1000,`)
 	})
 }
