@@ -129,27 +129,3 @@ func TestRecipe_Leader(t *testing.T) {
 		require.ErrorIs(t, err, understudy.ErrLocked)
 	}
 }
-
-// visit extends a session and counts the visit, exactly once even during a failover.
-func visit(ctx context.Context, c *understudy.Client, id string) (int64, error) {
-	session, err := c.Touch(ctx, "session/"+id, 30*time.Minute)
-	if err != nil {
-		return 0, err
-	}
-
-	user := string(session.Value)
-	return c.Increment(ctx, "visits/"+user, 1)
-}
-
-func TestReadme_CountsVisits(t *testing.T) {
-	c := understudytest.New(t)
-	_, err := visit(t.Context(), c, "s1")
-	require.ErrorIs(t, err, understudy.ErrNotFound)
-
-	require.NoError(t, logIn(t.Context(), c, "s1", "ada"))
-	for _, want := range []int64{1, 2} {
-		visits, err := visit(t.Context(), c, "s1")
-		require.NoError(t, err)
-		require.Equal(t, want, visits)
-	}
-}

@@ -45,7 +45,7 @@ type Table struct {
 // Entry is a command, and the rules for where it may be used.
 type Entry struct {
 	engine.Command
-	Group     string // its row in the list in docs/redis.md; empty if the command is not supported
+	Group     string // its row in the list in docs/reference/redis.md; empty if the command is not supported
 	NoScript  bool   // Redis does not allow it in scripts either
 	ListsKeys bool   // it needs the cluster, although it has no keys
 

@@ -26,7 +26,7 @@ const (
 // into pages, but a warning at that size would list ordinary keys of almost every application.
 const slowCollectionLength = 100_000
 
-// omitUndetectable lists the differences in docs/redis.md that leave no reliable trace in Redis.
+// omitUndetectable lists the differences in docs/reference/redis.md that leave no reliable trace in Redis.
 func (r *Report) omitUndetectable() {
 	r.omit("command options newer than Redis 7.2, and the length of patterns")
 	r.omit("the size and work of commands, transactions, pipelines and replies")

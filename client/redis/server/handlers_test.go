@@ -22,10 +22,10 @@ import (
 // The differential test in deploy/test/redis compares the commands with Redis. These tests need no Redis, and cover what
 // depends on time or is specific to Understudy.
 
-var update = flag.Bool("update", false, "regenerate the list of commands in docs/redis.md")
+var update = flag.Bool("update", false, "regenerate the list of commands in docs/reference/redis.md")
 
 func TestCommandList_IsCurrent(t *testing.T) {
-	const path = "../../../docs/redis.md"
+	const path = "../../../docs/reference/redis.md"
 	var list strings.Builder
 	list.WriteString("<!-- begin generated commands -->\n\n| Group | Commands |\n|---|---|\n")
 

@@ -30,7 +30,7 @@ const root = "../../.."
 // The tour starts in README.md and continues in docs/getting-started.md. It has these kinds of code block:
 //   - console: commands, each prefixed with "$ ", and their output;
 //   - text: an excerpt of the launcher's output after the most recent kill;
-//   - go: a file, named on the preceding line, or a commented function from the library's tests;
+//   - go: a file, named on the preceding line;
 //   - sh: commands for the user's own hosts.
 var (
 	block    = regexp.MustCompile("(?ms)^```(\\w+)\n(.*?)^```$")
@@ -75,10 +75,6 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 			window := first
 			logChecks = append(logChecks, func() { window.awaitLines(t, text) })
 		case "go":
-			if strings.HasPrefix(text, "//") {
-				require.Contains(t, document(t, "pkg/understudy/recipes_test.go"), text)
-				continue
-			}
 			name := fileName.FindStringSubmatch(readme[:b[0]])
 			require.NotNil(t, name, "the line above a file says how to name it")
 			require.NoError(t, os.WriteFile(filepath.Join(root, name[1]), []byte(replacer.Replace(text)), 0o600))
@@ -96,6 +92,9 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 					replacer = begin(&first, user)
 					user.stabilize(t)
 					continue
+				}
+				if _, err := exec.LookPath("redis-cli"); strings.HasPrefix(command, "redis-cli ") && (err != nil || flags != "") {
+					continue // The short suite needs only Go, and an encrypted cluster's proxy has another URL.
 				}
 				if command == "client -kill-primary" || strings.HasPrefix(command, "client node kill ") {
 					first.skip(t)
@@ -269,6 +268,7 @@ func openShell(t *testing.T, dir string, start func(*exec.Cmd) error) shell {
 	require.NoError(t, start(cmd))
 	t.Cleanup(func() { _ = cmd.Wait() }) // killed by the test's context
 	s := shell{in, bufio.NewReader(out)}
+	s.run(t, "alias redis-cli='redis-cli --no-raw'")              // as on a terminal
 	s.run(t, "alias curl='curl --disable --silent --show-error'") // no ~/.curlrc and no progress meter
 	return s
 }
@@ -292,7 +292,15 @@ func (s shell) run(t *testing.T, command string) string {
 // check runs command once and compares its output with wantOutput.
 func (s shell) check(t *testing.T, command, wantOutput string) {
 	t.Helper()
-	out := delayed.ReplaceAllString(s.run(t, command), "")
+	out := s.run(t, command)
+
+	// A notice depends on timing, but one that is both documented and printed must match.
+	if want := delayed.FindString(wantOutput); want != "" && strings.HasPrefix(out, "client: no standby") {
+		require.Contains(t, out, want)
+	}
+	out = delayed.ReplaceAllString(out, "")
+	wantOutput = delayed.ReplaceAllString(wantOutput, "")
+
 	require.Regexp(t, `^`+outputPattern(wantOutput)+`\n?$`, out, "$ %s\nexpected output:\n%s", command, wantOutput)
 }
 

@@ -180,7 +180,7 @@ func (c *coverage) add(r request, result reply, where string) {
 
 // supportedCommands returns rows of the guide's table, which is generated from the proxy's command table.
 func supportedCommands(t *testing.T, groups ...string) (names []string) {
-	guide, err := os.ReadFile("../../../docs/redis.md")
+	guide, err := os.ReadFile("../../../docs/reference/redis.md")
 	require.NoError(t, err)
 
 	for _, group := range groups {

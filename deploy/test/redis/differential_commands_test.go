@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// generator makes random commands. It avoids the differences that docs/redis.md lists, and replies that depend on timing.
+// generator makes random commands. It avoids the differences that docs/reference/redis.md lists, and replies that
+// depend on timing.
 type generator struct {
 	*rand.Rand
 	start      time.Time
