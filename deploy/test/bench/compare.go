@@ -34,14 +34,17 @@ func (s *loadSettings) checkAgainst() error {
 	return nil
 }
 
-// rivalOps lists the operations that each other store is measured with. Redis has only stale reads, which
-// it performs for both kinds.
+// redisRivalOps lists the operations that Redis is measured with. It has only stale reads, which it performs for both kinds.
+var redisRivalOps = append([]string{
+	load.Read, load.StaleRead, load.Write, load.TTLWrite, load.Touch, load.Increment, load.Count,
+}, load.RedisOps...)
+
+// rivalOps lists the operations that each other store is measured with.
 var rivalOps = map[string][]string{
-	"redis": append([]string{
-		load.Read, load.StaleRead, load.Write, load.TTLWrite, load.Touch, load.Increment, load.Count,
-	}, load.RedisOps...),
-	"etcd":      {load.Read, load.StaleRead, load.Write, load.Increment},
-	"etcd-http": {load.Read, load.Write},
+	"redis":         redisRivalOps,
+	"redis-default": redisRivalOps,
+	"etcd":          {load.Read, load.StaleRead, load.Write, load.Increment},
+	"etcd-http":     {load.Read, load.Write},
 }
 
 func (s *loadSettings) checkRival(name string) error {

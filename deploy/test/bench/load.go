@@ -50,7 +50,8 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 		"stale-read skips the read-index round, key-write uses a client-supplied idempotency key, "+
 		"increment uses a single key, count increments many, limit runs a rate limiter's Redis script, "+
 		"insert sets new Redis keys, cache-insert does so in a full cache of Understudy, and the rest use Redis collections")
-	against := fs.String("against", "", "stores to compare with: `redis,etcd,etcd-http,./dir`; "+
+	against := fs.String("against", "", "stores to compare with: `redis,redis-default,etcd,etcd-http,./dir`; "+
+		"redis waits for its disk and a replica, redis-default for neither, and "+
 		"a directory must contain another build's monitor and appnode")
 	fs.StringVar(&s.binDir, "programs", "", "`directory` with the monitor and appnode to start, instead of building them")
 	fs.StringVar(&s.plot, "plot", "", "plot throughput to this SVG `file`")

@@ -271,8 +271,9 @@ func NewRedisCaller(address string) call.Caller {
 }
 
 type redisCaller struct {
-	master func(context.Context) (address string, err error)
-	conn   *respConn // nil if not connected
+	master   func(context.Context) (address string, err error)
+	conn     *respConn // nil if not connected
+	skipWait bool      // do not send WAIT after a write, because the server has no replica
 }
 
 // Close closes the connection.
@@ -319,6 +320,14 @@ func (c *redisCaller) send(req call.Request) (call.Response, error) {
 		}
 		return call.Response{Status: http.StatusOK, Body: []byte(res.text)}, nil
 	}
+
+	if c.skipWait {
+		if _, err := c.conn.do(commandFor(req)...); err != nil {
+			return call.Response{}, err
+		}
+		return call.Response{Status: http.StatusNoContent, MaybeApplied: true}, nil
+	}
+
 	acks, err := c.conn.pipeline(commandFor(req), []string{"WAIT", "1", "500"})
 	if err != nil {
 		return call.Response{}, err

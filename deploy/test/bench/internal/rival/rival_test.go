@@ -78,7 +78,7 @@ func TestStartSteady_ServesRequests(t *testing.T) {
 	if os.Getenv(envRivals) == "" {
 		t.Skip("set " + envRivals + "=1 to start other stores where they are installed")
 	}
-	for name, servers := range map[string]int{"redis": 2, "etcd": 3, "etcd-http": 3} {
+	for name, servers := range map[string]int{"redis": 2, "redis-default": 1, "etcd": 3, "etcd-http": 3} {
 		t.Run(name, func(t *testing.T) {
 			if _, err := Installed(name); err != nil {
 				t.Skip(err)

@@ -34,13 +34,14 @@ var steady = map[string]struct {
 	program, pkg string
 	start        func(ctx context.Context, dir string) (Steady, error)
 }{
-	"redis":     {"redis-server", "redis-server", startSteadyRedis},
-	"etcd":      {"etcd", "etcd-server", startSteadyEtcd},
-	"etcd-http": {"etcd", "etcd-server", startSteadyGateway},
+	"redis":         {"redis-server", "redis-server", startSteadyRedis},
+	"redis-default": {"redis-server", "redis-server", startDefaultRedis},
+	"etcd":          {"etcd", "etcd-server", startSteadyEtcd},
+	"etcd-http":     {"etcd", "etcd-server", startSteadyGateway},
 }
 
 // SteadyNames returns the stores supported by [StartSteady].
-func SteadyNames() []string { return []string{"redis", "etcd", "etcd-http"} }
+func SteadyNames() []string { return []string{"redis", "redis-default", "etcd", "etcd-http"} }
 
 // Installed returns the path of the named store's binary, or [ErrNotFound]. The name must be one of [SteadyNames].
 func Installed(name string) (path string, err error) {
@@ -73,13 +74,33 @@ func startSteadyRedis(ctx context.Context, dir string) (Steady, error) {
 	if err := r.configureServers(dir, "redis-server"); err != nil {
 		return Steady{}, err
 	}
+	return r.startSteady(ctx, func() call.Caller { return NewRedisCaller(addresses[0]) })
+}
+
+// startDefaultRedis starts one server with its default settings, as most users run it. Its writes wait for neither a
+// disk nor a replica.
+func startDefaultRedis(ctx context.Context, dir string) (Steady, error) {
+	addresses, err := cluster.FreeAddresses(ctx, 1)
+	if err != nil {
+		return Steady{}, err
+	}
+
+	r := &redis{processes: newProcesses(), servers: addresses}
+	r.add(serverName(0), dir, "redis-server", "--bind", "127.0.0.1", "--port", strconv.Itoa(port(addresses[0])))
+	return r.startSteady(ctx, func() call.Caller {
+		return &redisCaller{master: call.FixedTarget(addresses[0]), skipWait: true}
+	})
+}
+
+// startSteady starts the configured servers, and waits until a client from open can write.
+func (r *redis) startSteady(ctx context.Context, open func() call.Caller) (Steady, error) {
 	if err := r.startAll(); err != nil {
 		return Steady{}, err
 	}
-	open := func() call.Caller { return NewRedisCaller(addresses[0]) }
+
 	c := open()
 	defer c.Close()
-	err = await(ctx, func(ctx context.Context) error {
+	err := await(ctx, func(ctx context.Context) error {
 		if resp := c.Call(ctx, call.Request{Method: http.MethodPut, Key: "ready"}); !resp.Success() {
 			return errors.New(resp.Detail)
 		}
