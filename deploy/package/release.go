@@ -60,16 +60,11 @@ func (r release) check(root string) error {
 
 // writeReleaseFiles writes the files that only a release has, the CLI for macOS and the chart, and returns their paths.
 func (o options) writeReleaseFiles(ctx context.Context, tempDir string, modTime time.Time) ([]string, error) {
-	license, err := os.ReadFile(filepath.Join(o.root, "LICENSE"))
-	if err != nil {
-		return nil, err
-	}
-
 	var files []string
 	for _, arch := range []string{"amd64", "arm64"} {
 		name := fmt.Sprintf("understudy_%s_darwin_%s", o.version, arch)
 		t := tree(filepath.Join(tempDir, name))
-		if err := t.write("LICENSE", string(license), 0o644); err != nil {
+		if err := o.writeNotices(ctx, t, "LICENSE", "darwin", arch, "./client"); err != nil {
 			return nil, err
 		}
 		if err := o.compile(ctx, filepath.Join(string(t), "understudy"), "./client", "darwin", arch); err != nil {

@@ -22,7 +22,14 @@ func fakeRelease(t *testing.T, args ...string) (options, tree) {
 	o.arch = nil
 
 	fakes := tree(t.TempDir())
-	compiler := "#!/bin/sh\nwhile [ \"$1\" != -o ]; do shift; done\necho $3 $GOOS $GOARCH >\"$2\"\n"
+	compiler := `#!/bin/sh
+if [ "$1" = list ]; then
+  echo '{"Dir": "../..", "Module": {"Dir": "../..", "Path": "'$GOOS/$GOARCH'", "Version": "v1"}}'
+  exit
+fi
+while [ "$1" != -o ]; do shift; done
+echo $3 $GOOS $GOARCH >"$2"
+`
 	require.NoError(t, fakes.write("go", compiler, 0o755))
 	t.Setenv("PATH", string(fakes)+":"+os.Getenv("PATH"))
 	return o, fakes
@@ -46,6 +53,7 @@ func TestRelease_PublishesToItsRepository(t *testing.T) {
 	for _, arch := range []string{"amd64", "arm64"} {
 		name := "understudy_" + lastRelease + "_darwin_" + arch
 		require.Equal(t, "./client darwin "+arch+"\n", run(t, o.out, "tar", "xzOf", name+".tar.gz", name+"/understudy"))
+		require.Contains(t, run(t, o.out, "tar", "xzOf", name+".tar.gz", name+"/LICENSE"), "darwin/"+arch+"@v1/LICENSE")
 		require.Contains(t, sums, name)
 	}
 	chart := "understudy-" + lastRelease + ".tgz"

@@ -30,6 +30,8 @@ func TestContainers_SurviveFaultsAndUpgrade(t *testing.T) {
 	for tag, version := range map[string]string{":latest": oldVersion, ":next": newVersion} {
 		root.runDocBlock("Build the image", "go run ./deploy/package", "", ":latest", tag, "$version", version)
 	}
+	root.sh("grep -q ^github.com/hashicorp/raft@ $(podman image mount understudy)/usr/share/doc/understudy/copyright")
+
 	root.runDocBlock("Start the containers")
 	h := host{t, filepath.Join(root.dir, "deploy/container")}
 	c := connect(h, "127.0.0.1:8080", "127.0.0.1:8081", "127.0.0.1:8082")
