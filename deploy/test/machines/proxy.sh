@@ -81,6 +81,17 @@ move_second_proxy() {
   expect '401$' web "$get -u app:\$(cat $proxy_password) -w %{http_code}"
 }
 
+# check_container_socket connects with a container's accounts. The socket's directory must outlast a restart, because
+# containers have mounted it.
+check_container_socket() {
+  local get='curl -sS -m 15 --unix-socket /mnt/redis.sock http://localhost/v1/kv/visits'
+  on web 'mount --bind -o ro /run/shop-proxy /mnt; systemctl restart understudy-proxy@shop.socket'
+  expect '^1$' web setpriv --reuid 1000 --regid 1000 --groups 7379 "$get"
+  expect 'curl: \(7\)' web "! setpriv --reuid 1000 --regid 1000 --clear-groups $get"
+  on web umount /mnt
+  proxy_responds 401 wrong || fail "the port no longer needs the password"
+}
+
 check_proxy_isolation() {
   local file
   on m1 cat /etc/understudy/secret | on web install -m 600 -o understudy /dev/stdin /etc/understudy/secret
@@ -205,10 +216,15 @@ local_proxy() {
   step "the package is upgraded"
   under_increments upgrade_proxy
 
+  step "a socket for containers is added"
+  succeeds web "$(code_block docs/proxy.md groupadd)"
+  check_container_socket
+
   step "the proxy crashes, and its host reboots"
   crash_proxy
   reboot_proxy_host
   under_increments true
+  check_container_socket
   step "the package is removed"
   remove_proxy
 }
