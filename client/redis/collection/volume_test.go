@@ -49,6 +49,7 @@ func (s *store) passJobs(l List, job string, count int) (_ List, bytes int) {
 
 // The leaves at the ends fill and empty once in ten jobs, so each length is measured over whole cycles.
 func TestList_WritesFewBytesAtEveryLength(t *testing.T) {
+	testsize.FullOnly(t)
 	job := strings.Repeat("j", 400)
 	s := newStore(t, DefaultGeometry)
 	l := List{s.open(New(TypeList))}

@@ -206,6 +206,7 @@ func TestWideProgram_FallsBackToOrdinaryRun(t *testing.T) {
 }
 
 func TestWideProgram_EmptiesFullMapWithoutQueue(t *testing.T) {
+	testsize.FullOnly(t)
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Map.LimitBytes(700 << 10)
 		c, count := f.Connect(), 0

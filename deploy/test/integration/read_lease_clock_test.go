@@ -14,13 +14,13 @@ import (
 )
 
 // pauseMachine simulates a virtual machine that is paused with its clock stopped, which violates the assumption of read
-// leases. It calls meanwhile once the partner serves alone. The network returns shortly after the machine has resumed.
-func (p *proxiedPair) pauseMachine(node string, meanwhile func()) {
+// leases. It calls during once the partner serves alone. The network returns shortly after the machine has resumed.
+func (p *proxiedPair) pauseMachine(node string, during func()) {
 	p.acquireReadLease(p.redisAt(node))
 	p.clock(node).setDrift(-1)
 	p.isolateMachine(node)
 	time.Sleep(time.Second)
-	meanwhile()
+	during()
 
 	p.clock(node).setDrift(0)
 	time.AfterFunc(5*time.Millisecond, p.net.HealAll)
@@ -46,7 +46,7 @@ func TestReadLease_StoppedClockDoesNotAffectWrites(t *testing.T) {
 	)
 
 	run := sampledRunner(t)
-	for _, test := range []struct{ name, before, meanwhile, command, reply, check, state string }{
+	for _, test := range []struct{ name, before, during, command, reply, check, state string }{
 		{"SREM", "SADD k a", "SADD k b", "SREM k b", "1", "SMEMBERS k", "a"},
 		{"SADD", "SADD k a b", "SREM k b", "SADD k b", "1", "SCARD k", "2"},
 		{"HSET", "HSET k f old", "HSET k f new", "HSET k f old", "0", "HGET k f", "old"},
@@ -69,7 +69,7 @@ func TestReadLease_StoppedClockDoesNotAffectWrites(t *testing.T) {
 			forEachReplica(t, pairOptions{}, func(t *testing.T, p *proxiedPair, here, there string) {
 				paused, other := p.redisAt(here), p.redisAt(there)
 				require.False(t, isRedisError(paused.doLine(test.before)))
-				p.pauseMachine(here, func() { require.False(t, isRedisError(other.doLine(test.meanwhile))) })
+				p.pauseMachine(here, func() { require.False(t, isRedisError(other.doLine(test.during))) })
 
 				require.Equal(t, test.reply, paused.doLine(test.command))
 				require.Equal(t, test.state, other.doLine(test.check))
@@ -93,6 +93,7 @@ func TestReadLease_StoppedClockAllowsBriefStaleReads(t *testing.T) {
 
 // Another proxy has made the node acquire a read lease, which neither strict reads nor HTTP may use.
 func TestReadLease_StoppedClockDoesNotAffectOtherReads(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	forEachReplica(t, pairOptions{}, func(t *testing.T, p *proxiedPair, here, there string) {
 		strictPair := *p

@@ -134,6 +134,7 @@ func reconfigurations() map[string]func(*proxiedPair) {
 }
 
 func TestReadLease_IsLinearizableDuringReconfiguration(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 	changes := reconfigurations()

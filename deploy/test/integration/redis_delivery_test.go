@@ -24,6 +24,7 @@ type popOutage struct {
 }
 
 func TestRedisPop_DeliversOnceThroughLongOutage(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	run := sampledRunner(t)
 

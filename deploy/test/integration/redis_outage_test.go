@@ -31,6 +31,7 @@ func (p localProxy) sendWrites(count int) []redisClient {
 }
 
 func TestRedisOutage_ServesCrowdOfProxyStartedDuringIt(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
@@ -52,6 +53,7 @@ func TestRedisOutage_ServesCrowdOfProxyStartedDuringIt(t *testing.T) {
 }
 
 func TestRedisOutage_WaitsForMinReplicas(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	o := clusterOptions{nodes: 2, secret: true, settings: func(s *protocol.Settings) { s.MinReplicas = 2 }}
 	for name, delay := range map[string]time.Duration{"in flight": 0, "sent later": 5 * time.Second} {
