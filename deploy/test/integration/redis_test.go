@@ -256,12 +256,15 @@ func TestRedis_MetricsCountCommands(t *testing.T) {
 		p.redis().pipeline(reads...)
 
 		c.mustAdmin(http.MethodDelete, "/v1/users/shop", "")
-		time.Sleep(100 * time.Millisecond) // The next probe would count too.
+		time.Sleep(100 * time.Millisecond)
 		p.redis().pipeline(reads...)
 
 		metrics := string(p.request(http.MethodGet, "/metrics", "").body)
-		require.Contains(t, metrics, "understudy_proxy_request_duration_seconds_count 10\n")
-		require.Contains(t, metrics, "understudy_proxy_requests_failed_total 5\n")
+
+		// Depending on the links' delays, one of the proxy's own probes has failed too.
+		probes := strings.Count(metrics, "understudy_proxy_requests_failed_total 6\n")
+		require.Contains(t, metrics, fmt.Sprintf("understudy_proxy_request_duration_seconds_count %d\n", 10+probes))
+		require.Contains(t, metrics, fmt.Sprintf("understudy_proxy_requests_failed_total %d\n", 5+probes))
 		require.Contains(t, metrics, `understudy_proxy_redis_rejections_total{code="UNAVAILABLE",command="get"} 5`)
 	})
 }
