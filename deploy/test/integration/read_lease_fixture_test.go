@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -45,7 +46,7 @@ func withProxiedPair(t *testing.T, o pairOptions, scenario func(t *testing.T, p 
 	withCluster(t, o.clusterOptions, func(t *testing.T, c *cluster) {
 		p := &proxiedPair{cluster: c, strictReads: o.strictReads, proxies: map[string]localProxy{}}
 		p.primary, p.standby = c.mapStatus().Primary, c.standbys()[0]
-		if o.secret {
+		if o.secret || os.Getenv(secretVariable) != "" {
 			p.login.LoginFile = c.loginFile("shop", "")
 		}
 
