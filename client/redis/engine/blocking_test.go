@@ -172,7 +172,7 @@ func TestPop_DoesNotShareHugeCommit(t *testing.T) {
 		fill(c, "RPUSH", "log", 18_000)
 		c.Do("RPUSH q job")
 
-		f.Proxy.Service = truncatingService{f.Proxy.Service}
+		f.SetBackend(truncatingService{f.Map})
 		got, _, _ := strings.Cut(c.Do("LPOP q", "LTRIM log 0 99"), "; ")
 		require.True(f.T, got == `"job"` || c.Do("LLEN q") == "1", got)
 	})
@@ -185,13 +185,13 @@ func TestPop_IsPutBackBehindOneThatNeverFits(t *testing.T) {
 
 		// The map has no space for the set, which is put back first. Slow rejections keep the attempts few.
 		p := f.AddProxy(3 * time.Millisecond)
-		p.Intercept = func(_ context.Context, t *kv.Txn) error {
+		p.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if t.Writes() && p.Commits.Load() > 1 && strings.Contains(string(kv.AppendTxn(nil, t)), "large") {
 				time.Sleep(5 * time.Second)
 				return problem.Errorf(problem.OutOfMemory, "full")
 			}
 			return nil
-		}
+		})
 		require.NoError(f.T, startBlocked(p, "LPOP small\r\nSPOP large").Conn.Close())
 		require.Equal(f.T, "0", c.Do("LLEN small"))
 

@@ -101,8 +101,8 @@ func (r *rangeRecorder) Range(ctx context.Context, request *kv.RangeRequest) (*k
 
 func TestKeys_ReadsNeitherValuesNorOtherDatabases(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		recorder := &rangeRecorder{Service: f.Service}
-		f.Service = recorder
+		recorder := &rangeRecorder{Service: f.Map}
+		f.SetBackend(recorder)
 		f.Write(engine.PutOp("a", strings.Repeat("v", 1<<20), 0), engine.PutOp("z", "", 0))
 		for i := range 5000 {
 			f.Write(engine.PutOp(fmt.Sprint(collection.DatabaseFolder(1).KeyPrefix(), i), "", 0))
@@ -118,7 +118,7 @@ func TestKeys_ReadsNeitherValuesNorOtherDatabases(t *testing.T) {
 
 func TestInfo_CountsKeysOnOldPrimary(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Service = &rangeRecorder{Service: f.Service, isOld: true}
+		f.SetBackend(&rangeRecorder{Service: f.Map, isOld: true})
 		f.Connect().Do("MSET a 1 b 2", "SELECT 2", "SET c 3")
 
 		counts, err := f.Engine.EstimateCounts(f.T.Context())

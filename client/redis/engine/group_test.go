@@ -37,7 +37,7 @@ func rejectHugeWrite(t *kv.Txn) error {
 
 // inOneGroup sends each command on its own connection while the committer is busy, and returns the replies.
 func inOneGroup(f *redistest.Fixture, commands ...string) []string {
-	f.Latency = time.Millisecond
+	f.SetLatency(time.Millisecond)
 	first := f.Connect().DoAsync("EVAL_RO return 1 unrelated")
 	var pending []<-chan string
 	for _, command := range commands {
@@ -99,11 +99,11 @@ func TestGroup_AbortsWatchAfterEarlierProgramsWrite(t *testing.T) {
 // The two keys are always equal, but the script reads them at different times.
 func TestGroup_ValidatesReadsOfUndeclaredKeys(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Intercept = func(context.Context, *kv.Txn) error {
+		f.Intercept(func(context.Context, *kv.Txn) error {
 			n := strconv.FormatInt(f.Reads.Load(), 10)
 			f.Write(engine.PutOp("a", n, 0), engine.PutOp("b", n, 0))
 			return nil
-		}
+		})
 		require.Equal(f.T, `["4" "4"]`, f.Connect().Do(`EVAL "return {redis.call('get', 'a'), redis.call('get', 'b')}" 1 a`))
 	})
 }
@@ -111,10 +111,10 @@ func TestGroup_ValidatesReadsOfUndeclaredKeys(t *testing.T) {
 // A key changes all the time. Reading it needs no validation, whatever the group's other programs read later.
 func TestGroup_ServesReaderFromSnapshot(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Intercept = func(context.Context, *kv.Txn) error {
+		f.Intercept(func(context.Context, *kv.Txn) error {
 			f.Write(engine.PutOp("hot", "abc", 0))
 			return nil
-		}
+		})
 		replies := inOneGroup(f, strlenScript+"hot", `EVAL "return redis.call('incr', 'undeclared')" 0`)
 		require.Equal(f.T, []string{"3", "1"}, replies)
 		require.EqualValues(f.T, 3, f.Reads.Load(), "two groups and the undeclared key")
@@ -123,7 +123,7 @@ func TestGroup_ServesReaderFromSnapshot(t *testing.T) {
 
 func TestGroup_IsolatesRejectedProgram(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Intercept = func(_ context.Context, t *kv.Txn) error { return rejectHugeWrite(t) }
+		f.Intercept(func(_ context.Context, t *kv.Txn) error { return rejectHugeWrite(t) })
 		replies := inOneGroup(f, incrementScript("a"), incrementScript("huge", "a"), "GETEX huge", incrementScript("a"))
 		require.Equal(f.T, []string{"1", "-OOM map is full", "nil", "2"}, replies)
 		require.Equal(f.T, "3; -OOM map is full; 4", f.Connect().Do("INCR a", "INCR huge", "INCR a"))
@@ -146,11 +146,11 @@ func TestGroup_SplitsLargePrograms(t *testing.T) {
 // A client of another protocol ignores reservations, and changes the key before every commit.
 func TestCommitter_FailsOnlyStarvedProgram(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Latency = 20 * time.Millisecond
-		f.Intercept = func(context.Context, *kv.Txn) error {
+		f.SetLatency(20 * time.Millisecond)
+		f.Intercept(func(context.Context, *kv.Txn) error {
 			f.Write(engine.PutOp("hot", "0", 0))
 			return nil
-		}
+		})
 		starved := f.Connect().DoAsync(incrementScript("hot"))
 
 		time.Sleep(time.Second)
@@ -164,10 +164,10 @@ func TestCommitter_FailsOnlyStarvedProgram(t *testing.T) {
 // The second program shares a key with one that another protocol's client starves, so they form a subgroup.
 func TestCommitter_SeparatesBystanderFromStarvedProgram(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Intercept = func(context.Context, *kv.Txn) error {
+		f.Intercept(func(context.Context, *kv.Txn) error {
 			f.Write(engine.PutOp("hot", "0", 0))
 			return nil
-		}
+		})
 		replies := inOneGroup(f, incrementScript("hot", "shared"), incrementScript("shared"))
 		require.Equal(f.T, []string{"-" + engine.ErrContended.Error(), "1"}, replies)
 	})
@@ -221,12 +221,12 @@ func TestReservation_DelaysOnlyWritesToItsKey(t *testing.T) {
 // A script that no longer writes when its turn comes, such as a limiter at its limit, must not leave its reservation behind.
 func TestReservation_IsReleasedWithoutWrite(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Intercept = func(_ context.Context, t *kv.Txn) error {
+		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if t.Writes() && reservations(f) == 0 {
 				f.Write(kv.Op{Kind: kv.OpPut, Key: "n", Increment: true, Value: "1"})
 			}
 			return nil
-		}
+		})
 		reply := f.Connect().Do(`EVAL "if redis.call('get', KEYS[1]) ~= '2' then return redis.call('incr', KEYS[1]) end" 1 n`)
 		require.Equal(f.T, "nil", reply)
 		require.EqualValues(f.T, 3, f.Commits.Load())
@@ -237,12 +237,12 @@ func TestReservation_IsReleasedWithoutWrite(t *testing.T) {
 // A program that runs singly must still reserve a contended key that it has not declared.
 func TestReservation_CoversUndeclaredKeyAfterRejection(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Intercept = func(_ context.Context, t *kv.Txn) error {
+		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if reservations(f) == 0 {
 				f.Write(engine.PutOp("hot", "0", 0))
 			}
 			return rejectHugeWrite(t)
-		}
+		})
 		replies := inOneGroup(f, `EVAL "return redis.call('incr', 'hot')" 0`, incrementScript("huge"))
 		require.Equal(f.T, []string{"1", "-OOM map is full"}, replies)
 	})
@@ -252,12 +252,12 @@ func TestReservation_CoversUndeclaredKeyAfterRejection(t *testing.T) {
 func TestReservation_SurvivesOtherProgramsRejection(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Write(engine.PutOp(engine.ReservationKey("hot", "0"), "", engine.ReservationTTL.Milliseconds()))
-		f.Intercept = func(_ context.Context, t *kv.Txn) error {
+		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if reservations(f) == 0 {
 				f.Write(engine.PutOp("hot", "0", 0))
 			}
 			return rejectHugeWrite(t)
-		}
+		})
 		require.Equal(f.T, []string{"1", "-OOM map is full"}, inOneGroup(f, incrementScript("hot"), incrementScript("huge")))
 	})
 }
@@ -277,7 +277,7 @@ func TestReservation_StopsCommitInFlight(t *testing.T) {
 func TestReservation_IsSharedWithinGroup(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		var younger <-chan string
-		f.Intercept = func(_ context.Context, t *kv.Txn) error {
+		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if t.Writes() && reservations(f) == 0 {
 				f.Write(engine.PutOp("hot", "0", 0))
 				if f.Commits.Load() == 2 { // This commit will reserve the key.
@@ -286,7 +286,7 @@ func TestReservation_IsSharedWithinGroup(t *testing.T) {
 				}
 			}
 			return nil
-		}
+		})
 
 		require.Equal(f.T, "1", f.Connect().Do(incrementScript("hot")))
 		require.Equal(f.T, "2", <-younger)
@@ -298,7 +298,7 @@ func TestReservation_IsSharedWithinGroup(t *testing.T) {
 func TestReservation_LetsWideTransactionCommit(t *testing.T) {
 	const keys = 500
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Latency = time.Millisecond
+		f.SetLatency(time.Millisecond)
 		commands := []string{"MULTI"}
 		for i := range keys {
 			commands = append(commands, fmt.Sprint("INCR ", i))
@@ -319,7 +319,7 @@ func TestReservation_LetsWideTransactionCommit(t *testing.T) {
 // The map is too full for a reservation, but the script does not grow it.
 func TestReservation_DoesNotFailProgramOnFullMap(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Intercept = func(_ context.Context, t *kv.Txn) error {
+		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if t.Writes() && len(t.Else) > 0 {
 				return problem.Errorf(problem.OutOfMemory, "map is full")
 			}
@@ -327,7 +327,7 @@ func TestReservation_DoesNotFailProgramOnFullMap(t *testing.T) {
 				f.Write(engine.PutOp("hot", "0", 0))
 			}
 			return nil
-		}
+		})
 		require.Equal(f.T, "1", f.Connect().Do(incrementScript("hot")))
 	})
 }
@@ -340,11 +340,11 @@ func TestProgram_KeepsDeadlineThatItStoresAgain(t *testing.T) {
 	} {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			f.Write(engine.PutOp("a", "1", 5000))
-			f.Latency = 250 * time.Millisecond
+			f.SetLatency(250 * time.Millisecond)
 			c := f.Connect()
 			require.Equal(f.T, "nil", c.Call("EVAL", script, "1", "a"))
 
-			f.Latency = 0
+			f.SetLatency(0)
 			require.Equal(f.T, `4000; "1"`, c.Do("PTTL a", "GET a"), script)
 		})
 	}
@@ -375,12 +375,12 @@ func TestProgram_ReadsOnlyValuesThatItNeeds(t *testing.T) {
 func TestProgram_ValidatesValueThatItReadLater(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Write(engine.PutOp("a", "1", 0))
-		f.Intercept = func(context.Context, *kv.Txn) error {
+		f.Intercept(func(context.Context, *kv.Txn) error {
 			if f.Reads.Load() == 3 {
 				f.Write(kv.Op{Kind: kv.OpDelete, Key: "a"})
 			}
 			return nil
-		}
+		})
 		require.Equal(f.T, "[0 nil]", f.Connect().Do(`EVAL "return {redis.call('exists', 'a'), redis.call('get', 'a')}" 0`))
 	})
 }
@@ -401,7 +401,7 @@ func TestPipeline_ReadsValuesOnce(t *testing.T) {
 func TestCommitter_LetsOthersPassBulkTransactions(t *testing.T) {
 	const groupTime = 4 * time.Millisecond
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Latency = groupTime / 4
+		f.SetLatency(groupTime / 4)
 		for i := range 8 {
 			f.Connect().Send("MULTI\n" + redistest.Encode("SET", strconv.Itoa(i), strings.Repeat("v", engine.MaxGroupWrites)) + "EXEC\n")
 		}
@@ -424,14 +424,14 @@ func reservations(f *redistest.Fixture) int {
 func TestOutage_DoesNotCountAsContention(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		commits := 0
-		f.Intercept = func(_ context.Context, t *kv.Txn) error {
+		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if t.Writes() && commits < 2 {
 				time.Sleep(time.Duration(commits) * 15 * time.Second)
 				commits++
 				f.Write(engine.PutOp("a", strconv.Itoa(commits), 0))
 			}
 			return nil
-		}
+		})
 		require.Equal(f.T, "2", f.Connect().Do("APPEND a x"))
 	})
 }

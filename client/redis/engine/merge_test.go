@@ -18,9 +18,11 @@ import (
 	"understudy.example/pkg/transport/reroute"
 )
 
+const mergeLatency = time.Millisecond
+
 // mergeEagerly makes merging independent of the scheduler.
 func mergeEagerly(f *redistest.Fixture) {
-	f.Latency = time.Millisecond
+	f.SetLatency(mergeLatency)
 	f.Engine.SetYield(func() { time.Sleep(time.Microsecond) })
 }
 
@@ -73,17 +75,17 @@ func TestMerger_LimitsBundle(t *testing.T) {
 func TestMerger_IsolatesStuckRead(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		mergeEagerly(f)
-		f.Intercept = func(ctx context.Context, t *kv.Txn) error {
+		f.Intercept(func(ctx context.Context, t *kv.Txn) error {
 			if slices.ContainsFunc(t.Then, func(op kv.Op) bool { return op.Key == "stuck" }) {
 				return redistest.WaitForPrimary(ctx)
 			}
 			return nil
-		}
+		})
 
 		for _, delay := range []time.Duration{engine.MaxMergedReadTime, 0} {
 			start := time.Now()
 			require.Equal(f.T, "nil", <-sendTogether(f, "GET stuck", "GET other")[1])
-			require.InDelta(f.T, delay, time.Since(start), float64(4*f.Latency))
+			require.InDelta(f.T, delay, time.Since(start), float64(4*mergeLatency))
 		}
 	})
 }
@@ -127,13 +129,13 @@ func TestMerger_DoesNotResendStaleWrites(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		mergeEagerly(f)
 		recovery := time.Now().Add(time.Minute)
-		f.Intercept = func(ctx context.Context, _ *kv.Txn) error {
+		f.Intercept(func(ctx context.Context, _ *kv.Txn) error {
 			time.Sleep(time.Until(recovery))
 			if !reroute.GateFromContext(ctx)(recovery) {
 				return reroute.ErrWithdrawn
 			}
 			return nil
-		}
+		})
 
 		expiry := fmt.Sprint(" EXAT ", recovery.Unix()+100)
 		require.Equal(f.T, "OK; OK", joinReplies(sendTogether(f, "SET a 1"+expiry, "SET b 1"+expiry)))

@@ -60,12 +60,12 @@ func requireWhole(f *redistest.Fixture, key string, length int) {
 // beforePageRead calls fn once, between a program's reads of a root and of its pages.
 func beforePageRead(p *redistest.Proxy, fn func()) {
 	once := sync.OnceFunc(fn)
-	p.Intercept = func(_ context.Context, t *kv.Txn) error {
+	p.Intercept(func(_ context.Context, t *kv.Txn) error {
 		if strings.Contains(t.Then[0].Key, "/page/") {
 			once()
 		}
 		return nil
-	}
+	})
 }
 
 func TestLargeCollections_AreScannedAndSwept(t *testing.T) {
@@ -121,11 +121,11 @@ func TestSweeper_SparesRenamedCollection(t *testing.T) {
 			f.Write(engine.PutOp(collection.DatabaseFolder(0).OwnerPrefix(), "stray", 0))
 
 			commands := []string{"PING", "RENAME a b", "RENAME b " + finalName}
-			f.Intercept = func(context.Context, *kv.Txn) error {
+			f.Intercept(func(context.Context, *kv.Txn) error {
 				c.Do(commands[0])
 				commands = commands[1:]
 				return nil
-			}
+			})
 			sweep(f)
 
 			require.Empty(f.T, commands)
@@ -157,7 +157,7 @@ func TestMissingPage_FailsOnlyItsKey(t *testing.T) {
 
 		replies := f.Connect().Do("SADD s a", "LRANGE q 0 -1", "DEL q")
 		require.Regexp(f.T, `^1; -UNAVAILABLE key "q" has a missing or corrupt page.*; 1$`, replies)
-		require.Contains(f.T, f.Log.String(), `"key":"q"`)
+		require.Contains(f.T, f.Log(), `"key":"q"`)
 	})
 }
 
@@ -202,13 +202,13 @@ func TestStaging_StoresMoreThanOneTransaction(t *testing.T) {
 				before := len(internalKeys(f, ""))
 
 				writer := f.AddProxy(0)
-				writer.Intercept = func(_ context.Context, t *kv.Txn) (err error) {
+				writer.Intercept(func(_ context.Context, t *kv.Txn) (err error) {
 					if t.Writes() && writer.Commits.Load() == 3 {
 						err = test.disturb(f)
 						sweep(f)
 					}
 					return err
-				}
+				})
 				writer.Connect().Do(push)
 
 				time.Sleep(time.Minute)
@@ -336,12 +336,12 @@ func TestMissingPage_AfterRenameIsConflict(t *testing.T) {
 		other := f.AddProxy(0).Connect()
 		fill(other, "RPUSH", "a", 500)
 		requests := 0
-		f.Intercept = func(context.Context, *kv.Txn) error {
+		f.Intercept(func(context.Context, *kv.Txn) error {
 			if requests++; requests == 2 {
 				other.Do("RENAME a b", "LSET b 250 new")
 			}
 			return nil
-		}
+		})
 		got := f.Connect().Call("EVAL", "redis.call('llen', 'b'); return redis.call('lindex', KEYS[1], 250)", "1", "a")
 		require.NotContains(f.T, got, "corrupt")
 	})

@@ -32,7 +32,7 @@ func TestReadLease_AffectsOnlyReads(t *testing.T) {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			f.Connect().Do("SET a 1", "SADD set a", "RPUSH q job", "SET k:0 5")
 			f.Configure(func(o *redistest.Options) { o.Engine.StrictReads = isStrict })
-			f.Service = stoppedReplica{f.Service, fakemap.New("app2")}
+			f.SetBackend(stoppedReplica{f.Map, fakemap.New("app2")})
 
 			c := f.Connect()
 			require.Equal(f.T, want, c.Do("GET a")+" "+c.Do("SCARD set")+" "+c.Do("DBSIZE"))
@@ -47,10 +47,10 @@ func TestReadLease_AffectsOnlyReads(t *testing.T) {
 
 func TestReadLease_CannotStarveWriterWithoutEffect(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Intercept = func(context.Context, *kv.Txn) error {
+		f.Intercept(func(context.Context, *kv.Txn) error {
 			f.Write(engine.PutOp("hot", "", 0))
 			return nil
-		}
+		})
 		require.Equal(f.T, "0", f.Connect().Do("PERSIST hot"))
 		require.EqualValues(f.T, 3, f.Reads.Load(), "a snapshot, its validation and a snapshot without a lease")
 	})

@@ -41,10 +41,10 @@ func TestScript_FailsAloneAtLimit(t *testing.T) {
 
 func TestScript_BudgetExcludesFailover(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Intercept = func(context.Context, *kv.Txn) error {
+		f.Intercept(func(context.Context, *kv.Txn) error {
 			time.Sleep(2 * time.Second)
 			return nil
-		}
+		})
 		require.Equal(f.T, "1", f.Connect().Do(`EVAL "return redis.call('incr', 'undeclared')" 0`))
 	})
 }
@@ -97,17 +97,23 @@ func TestScript_LimitsReadsUnlessItWrites(t *testing.T) {
 	})
 }
 
+func beforeEachRequest(f *redistest.Fixture, fn func()) {
+	f.BeforeRange(fn)
+	f.Intercept(func(context.Context, *kv.Txn) error {
+		fn()
+		return nil
+	})
+}
+
 // Before each request of the script, the latest job is replaced by a new one.
 func TestScript_ThatOnlyReadsCannotStarve(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		id := 0
-		f.Intercept = func(context.Context, *kv.Txn) error {
+		beforeEachRequest(f, func() {
 			id++
 			f.Write(kv.Op{Kind: kv.OpDelete, Key: fmt.Sprint("job", id-1)},
 				engine.PutOp(fmt.Sprint("job", id), fmt.Sprint(id), 60_000), engine.PutOp("latest", fmt.Sprint(id), 0))
-			return nil
-		}
-		f.BeforeRange = func() { _ = f.Intercept(f.T.Context(), nil) }
+		})
 
 		const script = `local id = redis.call('get', KEYS[1]); return redis.call('get', 'job' .. id) == id`
 		require.Equal(f.T, "1", f.Connect().Call("EVAL", script, "1", "latest"))
@@ -119,14 +125,10 @@ func TestScript_ThatOnlyReadsCannotStarve(t *testing.T) {
 func TestScript_PinnedReaderListsItsSnapshot(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		name := 0
-		f.BeforeRange = func() {
+		beforeEachRequest(f, func() {
 			f.Write(kv.Op{Kind: kv.OpDelete, Key: fmt.Sprint("k:", name)}, engine.PutOp(fmt.Sprint("k:", name+1), "v", 0))
 			name++
-		}
-		f.Intercept = func(context.Context, *kv.Txn) error {
-			f.BeforeRange()
-			return nil
-		}
+		})
 
 		require.Equal(f.T, `"v"`, f.Connect().Call("EVAL", `return redis.call('get', redis.call('keys', 'k:*')[1])`, "0"))
 	})

@@ -44,13 +44,13 @@ func isLocked(f *redistest.Fixture) bool {
 // beforeWideCommit calls fn before each commit under the lock, with its number.
 func beforeWideCommit(f *redistest.Fixture, fn func(run int)) (runs *int) {
 	runs = new(int)
-	f.Intercept = func(_ context.Context, t *kv.Txn) error {
+	f.Intercept(func(_ context.Context, t *kv.Txn) error {
 		if len(t.If) > 1 && t.If[len(t.If)-1].Key == engine.LockKey {
 			*runs++
 			fn(*runs)
 		}
 		return nil
-	}
+	})
 	return runs
 }
 
@@ -70,7 +70,7 @@ func TestWideProgram_DeletesBacklog(t *testing.T) {
 	testsize.FullOnly(t)
 	const count = 100_000
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Service = truncatingService{f.Service}
+		f.SetBackend(truncatingService{f.Map})
 		c := f.Connect()
 		require.Equal(f.T, fmt.Sprint(count), c.Call(append([]string{"DEL"}, fillKeys(f, count)...)...))
 
@@ -182,7 +182,7 @@ func TestWideProgram_NamesItsLimitAndDelaysNext(t *testing.T) {
 		engine.ErrLockTimeout:    `for i = 1, 11000 do redis.call('del', string.char(i % 100) .. i) end`,
 	} {
 		redistest.Run(t, func(f *redistest.Fixture) {
-			f.BeforeRange = func() { time.Sleep(300 * time.Millisecond) }
+			f.BeforeRange(func() { time.Sleep(300 * time.Millisecond) })
 			c, start := f.Connect(), time.Now()
 			require.Equal(f.T, "-"+want.Error(), c.Call("EVAL", widen+script, "0"))
 			require.Less(f.T, time.Since(start), engine.MaxLockTime+time.Second)
@@ -227,13 +227,13 @@ func TestWriteLock_PenaltyFailsNoOtherProgram(t *testing.T) {
 		require.Contains(f.T, c.Call("EVAL", widen+`redis.call('setrange', 'a', 2e7, 'x')`, "0"), "LIMIT")
 
 		keys := fillKeys(f, 40)
-		f.Latency = 20 * time.Millisecond
-		f.Intercept = func(context.Context, *kv.Txn) error {
+		f.SetLatency(20 * time.Millisecond)
+		f.Intercept(func(context.Context, *kv.Txn) error {
 			if !isLocked(f) {
 				fillKeys(f, len(keys))
 			}
 			return nil
-		}
+		})
 
 		const script = `return redis.call('incrby', 'n', #redis.call('mget', unpack(KEYS)))`
 		require.Equal(f.T, "40", c.Call(append([]string{"EVAL", script, "40"}, keys...)...))

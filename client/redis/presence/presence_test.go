@@ -47,10 +47,10 @@ func TestSubscribe_RewritesOnlyOneBucket(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		const count = 10_000
 		var written atomic.Int64
-		f.Intercept = func(_ context.Context, txn *kv.Txn) error {
+		f.Intercept(func(_ context.Context, txn *kv.Txn) error {
 			written.Add(int64(txn.Size()))
 			return nil
-		}
+		})
 
 		args := []string{"SUBSCRIBE"}
 		for i := range count {
@@ -131,12 +131,12 @@ func TestSubscribe_WorksWithoutWrites(t *testing.T) {
 	for _, code := range []problem.Code{problem.Forbidden, problem.OutOfMemory} {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			cured := time.Now().Add(10 * time.Second)
-			f.Intercept = func(_ context.Context, txn *kv.Txn) error {
+			f.Intercept(func(_ context.Context, txn *kv.Txn) error {
 				if txn.Writes() && time.Now().Before(cured) {
 					return problem.Errorf(code, "rejected")
 				}
 				return nil
-			}
+			})
 
 			subscriber, publisher := f.Connect(), f.AddProxy(0).Connect()
 			subscriber.Do("SUBSCRIBE news", "SUBSCRIBE more")

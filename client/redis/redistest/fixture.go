@@ -6,6 +6,7 @@ package redistest
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -20,12 +21,9 @@ import (
 	"understudy.example/client/redis/resp"
 	"understudy.example/client/redis/server"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/reroute"
 )
 
 // The settings of every proxy.
@@ -42,26 +40,18 @@ type Fixture struct {
 	*Proxy
 }
 
-// Proxy is a server and its link to the cluster.
+// Proxy is a server and its link to the cluster. It is safe for concurrent use.
 type Proxy struct {
-	kv.Service
+	*Link
 	T      *testing.T
 	Engine *engine.Engine
 	Server *server.Server
-	// Latency is the one-way delay of a transaction.
-	Latency time.Duration
-	// Intercept, if set, is called before each transaction, which fails with its error.
-	Intercept   func(context.Context, *kv.Txn) error
-	BeforeRange func() // if set, it is called before each range read
-	Reads       atomic.Int64
-	Commits     atomic.Int64
-	BytesRead   atomic.Int64
-	lastOutage  atomic.Pointer[time.Time] // when it ends or has ended
 
 	Commands, FailedCommands atomic.Int64
-	mu                       sync.Mutex // guards Rejections
-	Rejections               []string
-	Log                      strings.Builder
+
+	mu         sync.Mutex // guards the fields below
+	rejections []string
+	log        strings.Builder
 }
 
 // Run runs test in virtual time.
@@ -92,8 +82,7 @@ func (f *Fixture) AddProxy(latency time.Duration) *Proxy {
 }
 
 func (f *Fixture) newProxy(latency time.Duration, change func(*Options)) *Proxy {
-	p := &Proxy{Service: f.Map, T: f.T, Latency: latency}
-	p.lastOutage.Store(new(time.Time))
+	p := &Proxy{Link: newLink(f.Map, latency), T: f.T}
 
 	o := p.defaultOptions()
 	change(&o)
@@ -103,16 +92,16 @@ func (f *Fixture) newProxy(latency time.Duration, change func(*Options)) *Proxy 
 
 	f.T.Cleanup(func() {
 		p.Server.Shutdown(f.T.Context()) // The context is done, so this does not wait for clients.
-		require.NotContains(f.T, p.Log.String(), `"leak":`)
+		require.NotContains(f.T, p.Log(), `"leak":`)
 	})
 	return p
 }
 
 func (p *Proxy) defaultOptions() Options {
-	log := zerolog.New(zerolog.SyncWriter(&p.Log))
+	log := zerolog.New(logWriter{p})
 	return Options{
 		Engine: engine.Options{
-			Service: p,
+			Service: p.Link,
 			FindMap: func(context.Context) (kv.MapID, error) { return protocol.DefaultMap, nil },
 			Memory:  Memory,
 			Log:     log,
@@ -129,84 +118,44 @@ func (p *Proxy) defaultOptions() Options {
 			OnRejection: func(command, code string) {
 				p.mu.Lock()
 				defer p.mu.Unlock()
-				p.Rejections = append(p.Rejections, command+" "+code)
+				p.rejections = append(p.rejections, command+" "+code)
 			},
 			Log: log,
 		},
 	}
 }
 
-// Txn implements [kv.Service].
-func (p *Proxy) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	if err := p.awaitPrimary(ctx); err != nil {
-		return nil, err
-	}
-	if t.Writes() {
-		p.Commits.Add(1)
-	} else {
-		p.Reads.Add(1)
-	}
-
-	time.Sleep(p.Latency)
-	defer time.Sleep(p.Latency)
-	if err := ctx.Err(); err != nil {
-		return nil, err
-	}
-	if p.Intercept != nil {
-		if err := p.Intercept(ctx, t); err != nil {
-			return nil, err
-		}
-	}
-
-	res, err := p.Service.Txn(ctx, t)
-	if err == nil {
-		p.BytesRead.Add(int64(res.Size()))
-	}
-	return res, err
+// Rejections returns the command and the error code of each rejection so far, such as "set OOM".
+func (p *Proxy) Rejections() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.rejections)
 }
 
-// Range implements [kv.Service].
-func (p *Proxy) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	if p.BeforeRange != nil {
-		p.BeforeRange()
-	}
-	return p.Service.Range(ctx, r)
+// Log returns the JSON lines that the proxy has logged.
+func (p *Proxy) Log() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.log.String()
 }
 
-// StartOutage makes transactions wait until d has passed.
-func (p *Proxy) StartOutage(d time.Duration) { p.lastOutage.Store(new(time.Now().Add(d))) }
+// ResetLog discards what the proxy has logged so far.
+func (p *Proxy) ResetLog() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.log.Reset()
+}
 
-// awaitPrimary waits for the end of an outage and consults the gate, as package reroute does.
-func (p *Proxy) awaitPrimary(ctx context.Context) error {
-	end := *p.lastOutage.Load()
-	if wait := time.Until(end); wait > 0 && (wake.Sleep(ctx, min(wait, Timeout)) != nil || wait > Timeout) {
-		return problem.Errorf(problem.NoPrimary, "no primary")
-	}
-	if gate := reroute.GateFromContext(ctx); gate != nil && !gate(end) {
-		return reroute.ErrWithdrawn
-	}
-	return nil
+type logWriter struct{ proxy *Proxy }
+
+func (w logWriter) Write(line []byte) (int, error) {
+	w.proxy.mu.Lock()
+	defer w.proxy.mu.Unlock()
+	return w.proxy.log.Write(line)
 }
 
 // Write modifies the map default as a client of another protocol would.
 func (f *Fixture) Write(ops ...kv.Op) {
 	_, err := f.Map.Txn(f.T.Context(), &kv.Txn{Then: ops})
 	require.NoError(f.T, err)
-}
-
-// BeforeNextCommit calls fn once, between a program's read and its commit.
-func (p *Proxy) BeforeNextCommit(fn func()) {
-	once := sync.OnceFunc(fn)
-	p.Intercept = func(_ context.Context, t *kv.Txn) error {
-		if t.Writes() {
-			once()
-		}
-		return nil
-	}
-}
-
-// WaitForPrimary fails as a request does during an outage.
-func WaitForPrimary(ctx context.Context) error {
-	_ = wake.Sleep(ctx, Timeout)
-	return problem.Errorf(problem.NoPrimary, "no primary")
 }

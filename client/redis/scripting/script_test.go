@@ -42,7 +42,7 @@ func TestScript_HasRedisLibraries(t *testing.T) {
 			EVAL "return redis.sha1hex('')" 0 => "da39a3ee5e6b4b0d3255bfef95601890afd80709"
 			EVAL "return {{double = 1.5}, {map = {a = 1}}, {set = {b = true}}}" 0 => ["1.5" ["a" 1] ["b"]]
 			EVAL "redis.log(redis.LOG_WARNING, 'low on', 3)" 0 => nil`)
-		require.Contains(f.T, f.Log.String(), `"text":"low on 3"`)
+		require.Contains(f.T, f.Log(), `"text":"low on 3"`)
 	})
 }
 
@@ -129,7 +129,7 @@ func TestScript_RunsAgainFromSameState(t *testing.T) {
 		const script = `redis.log(3, table.remove(ARGV), math.random()); return redis.call('incr', 'k')`
 		require.Equal(f.T, "6", f.Connect().Call("EVAL", script, "0", "a", "b"))
 
-		first, second, _ := strings.Cut(strings.TrimSpace(f.Log.String()), "\n")
+		first, second, _ := strings.Cut(strings.TrimSpace(f.Log()), "\n")
 		require.Contains(f.T, first, `"b 0.`)
 		require.Equal(f.T, first, second)
 	})

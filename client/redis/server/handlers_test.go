@@ -109,7 +109,7 @@ func TestErrors_UseRedisCodes(t *testing.T) {
 		problem.OutcomeUnknown: "-UNAVAILABLE ",
 	} {
 		redistest.Run(t, func(f *redistest.Fixture) {
-			f.Intercept = func(context.Context, *kv.Txn) error { return problem.Errorf(code, "cause") }
+			f.Intercept(func(context.Context, *kv.Txn) error { return problem.Errorf(code, "cause") })
 			c := f.Connect()
 			for _, command := range []string{"SET a 1", "GETDEL a", "EVAL 'return 1' 1 a"} {
 				require.Contains(f.T, c.Do(command), want, "%s with %s", command, code)
@@ -124,16 +124,16 @@ func TestRejections_AreCountedAndLoggedWithoutData(t *testing.T) {
 		c := f.Connect()
 		c.Do("SET secret secret", "GEOADD secret a", "secret", "MULTI", "INCR secret", "EXEC",
 			`EVAL "return {err='secret x'}" 0`)
-		f.Intercept = func(context.Context, *kv.Txn) error { return problem.Errorf(problem.DiskFull, "secret") }
+		f.Intercept(func(context.Context, *kv.Txn) error { return problem.Errorf(problem.DiskFull, "secret") })
 		c.Do("SET a 1", "SET b 1", "DBSIZE")
 
 		require.ElementsMatch(f.T, []string{
 			"geoadd UNSUPPORTED", "unknown ERR", "incr ERR", "eval ERR",
 			"set UNAVAILABLE", "set UNAVAILABLE", "dbsize UNAVAILABLE",
-		}, f.Rejections)
+		}, f.Rejections())
 		require.EqualValues(f.T, 7, f.Commands.Load())
 		require.EqualValues(f.T, 4, f.FailedCommands.Load())
-		require.Contains(f.T, f.Log.String(), `"command":"set","code":"UNAVAILABLE","cause":"disk_full"`)
-		require.NotContains(f.T, f.Log.String(), "secret")
+		require.Contains(f.T, f.Log(), `"command":"set","code":"UNAVAILABLE","cause":"disk_full"`)
+		require.NotContains(f.T, f.Log(), "secret")
 	})
 }

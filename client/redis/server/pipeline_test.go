@@ -49,7 +49,7 @@ func TestPop_IsNoFailureIfClientLeaves(t *testing.T) {
 		time.Sleep(time.Second)
 
 		f.Connect().Run(`LLEN jobs => 1`)
-		require.Equal(f.T, []string{"blpop UNAVAILABLE"}, f.Rejections)
+		require.Equal(f.T, []string{"blpop UNAVAILABLE"}, f.Rejections())
 		require.Zero(f.T, f.FailedCommands.Load())
 	})
 }
@@ -66,18 +66,18 @@ func TestSlowCommand_NamesOnlyCulprit(t *testing.T) {
 		// Each read takes a millisecond, and the longest does not count, even if it lasts for a failover.
 		time.AfterFunc(10*time.Millisecond, func() { p.StartOutage(3 * time.Second) })
 		culprit.Call("EVALSHA", hash, "0", "50")
-		require.Empty(f.T, p.Log.String())
+		require.Empty(f.T, p.Log())
 
 		culprit.Call("EVALSHA", hash, "0", "51")
-		require.Regexp(f.T, `"command":"evalsha","script":"`+hash+`","client":\d,.*"name":"report","took_ms":50,`, p.Log.String())
-		p.Log.Reset()
+		require.Regexp(f.T, `"command":"evalsha","script":"`+hash+`","client":\d,.*"name":"report","took_ms":50,`, p.Log())
+		p.ResetLog()
 
 		done := culprit.DoAsync("MULTI", "GET secret", "EVALSHA "+hash+" 0 500", "GET secret", "EXEC")
 		time.Sleep(10 * time.Millisecond)
 		bystander.Do("LPUSH jobs a")
 		<-done
-		require.Contains(f.T, p.Log.String(), `"command":"exec","commands":3,"slowest":"evalsha","script":"`+hash)
-		require.NotRegexp(f.T, "lpush|secret", p.Log.String())
+		require.Contains(f.T, p.Log(), `"command":"exec","commands":3,"slowest":"evalsha","script":"`+hash)
+		require.NotRegexp(f.T, "lpush|secret", p.Log())
 	})
 }
 
@@ -86,29 +86,29 @@ func TestSlowCommand_IncludesCommitOnlyIfLarge(t *testing.T) {
 		large := strings.Repeat("x", 1<<20)
 		f.StartOutage(time.Second)
 		f.Connect().Call("APPEND", "delayed", large)
-		require.Empty(f.T, f.Log.String())
+		require.Empty(f.T, f.Log())
 
 		p := f.AddProxy(100 * time.Millisecond)
 		p.Connect().Do("APPEND k small")
-		require.Empty(f.T, p.Log.String())
+		require.Empty(f.T, p.Log())
 
 		p.Connect().Call("APPEND", "k", large)
-		require.Contains(f.T, p.Log.String(), `"command":"append"`)
+		require.Contains(f.T, p.Log(), `"command":"append"`)
 	})
 }
 
 func TestSlowCommand_IncludesRejectedCommit(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		p := f.AddProxy(100 * time.Millisecond)
-		p.Intercept = func(_ context.Context, t *kv.Txn) error {
+		p.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if t.Writes() {
 				return problem.Errorf(problem.TooLarge, "too large")
 			}
 			return nil
-		}
+		})
 
 		require.Regexp(f.T, "^-LIMIT", p.Connect().Call("APPEND", "k", strings.Repeat("x", 1<<20)))
-		require.Contains(f.T, p.Log.String(), "slow Redis command")
+		require.Contains(f.T, p.Log(), "slow Redis command")
 	})
 }
 
@@ -122,14 +122,14 @@ func TestSlowCommand_IncludesNativeWriteOfManyKeys(t *testing.T) {
 		f.Connect().Do("SET k v")
 		f.StartOutage(time.Second)
 		f.Connect().Call(del...)
-		require.Empty(f.T, f.Log.String())
+		require.Empty(f.T, f.Log())
 
 		p := f.AddProxy(100 * time.Millisecond)
 		p.Connect().Call(del[:len(del)-1]...)
-		require.Empty(f.T, p.Log.String())
+		require.Empty(f.T, p.Log())
 
 		p.Connect().Call(del...)
-		require.Regexp(f.T, `"command":"del",.*"took_ms":200,`, p.Log.String())
+		require.Regexp(f.T, `"command":"del",.*"took_ms":200,`, p.Log())
 	})
 }
 
@@ -138,16 +138,16 @@ func TestSlowCommand_IsNotHiddenByMilderOnes(t *testing.T) {
 
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Configure(func(o *redistest.Options) { o.Server.Log, _ = logs.Limit(o.Server.Log) })
-		f.Latency = 5 * time.Millisecond
+		f.SetLatency(5 * time.Millisecond)
 		c := f.Connect()
 		for range logs.Burst {
 			c.Call("EVAL", script, "0", "10")
 		}
-		f.Log.Reset()
+		f.ResetLog()
 
 		c.Call("EVAL", script, "0", "100")
-		require.Empty(f.T, f.Log.String())
+		require.Empty(f.T, f.Log())
 		c.Call("EVAL", script, "0", "101")
-		require.Contains(f.T, f.Log.String(), `"took_ms":1000,`)
+		require.Contains(f.T, f.Log(), `"took_ms":1000,`)
 	})
 }
