@@ -25,8 +25,8 @@ const (
 )
 
 // TestSmallMachines_StayWithinMemoryLimit runs two nodes and a monitor with 256 MiB each and the defaults that they
-// derive from it. Under load, it runs the attacks in turn and restarts the processes. Halfway through, it fills the map
-// until a write is rejected, and leaves it nearly full.
+// derive from it. Under load, it runs the attacks in turn and restarts the processes. In the second half, each round
+// first fills the map until a write is rejected, and leaves it nearly full.
 func TestSmallMachines_StayWithinMemoryLimit(t *testing.T) {
 	text := os.Getenv(smallMachinesVariable)
 	if text == "" {
@@ -54,7 +54,7 @@ func TestSmallMachines_StayWithinMemoryLimit(t *testing.T) {
 	}
 	started, isFull := time.Now(), false
 	for round := 0; time.Since(started) < length || !isFull; round++ {
-		if !isFull && time.Since(started) > length/2 {
+		if time.Since(started) > length/2 {
 			m.fillMap()
 			isFull = true
 		}
@@ -77,9 +77,10 @@ func TestSmallMachines_StayWithinMemoryLimit(t *testing.T) {
 // smallMachines is a cluster with memory limits.
 type smallMachines struct {
 	*fixture
-	limits *cgroups
-	setup  attack.Setup
-	peaks  map[string]int64 // peak RSS of each process across restarts, in bytes
+	limits  *cgroups
+	setup   attack.Setup
+	peaks   map[string]int64 // peak RSS of each process across restarts, in bytes
+	fillers int              // the number of keys that fillMap has left in the map
 }
 
 // runAttack attacks the primary or the monitor while continuously overwriting 1 MiB of data.
@@ -128,22 +129,25 @@ func (s *smallMachines) restart(name string, kill bool) {
 	s.awaitWrites(20)
 }
 
-// fillMap writes until the map reaches its size limit, and then frees space for the load and the attacks.
+// fillMap writes until the map reaches its size limit, and then frees space for the load and the attacks. It must run
+// before each round, because the load keeps adding keys, as fast as the host allows.
 func (s *smallMachines) fillMap() {
 	const valueBytes, headroom = 256 << 10, 8 << 20
 	url := func(i int) string { return fmt.Sprint(s.MonitorURL(), "/v1/kv/fill/", i) }
-	for written := range smallMachine / valueBytes {
-		status, response := s.call(awaitTimeout, http.MethodPut, url(written), strings.Repeat("x", valueBytes))
+	for ; s.fillers < smallMachine/valueBytes; s.fillers++ {
+		status, response := s.call(awaitTimeout, http.MethodPut, url(s.fillers), strings.Repeat("x", valueBytes))
 		s.requireAlive()
 		if status == http.StatusNoContent {
 			continue
 		}
-		s.t.Logf("after %d MiB: %d %s", written*valueBytes>>20, status, response)
+		s.t.Logf("after %d MiB: %d %s", s.fillers*valueBytes>>20, status, response)
 		require.Equal(s.t, http.StatusInsufficientStorage, status)
 		require.Contains(s.t, response, `"out_of_memory"`)
 		require.Regexp(s.t, `(?i)delete keys`, response, "the rejection must state the remedy")
-		for i := range min(written, headroom/valueBytes) {
-			status, response = s.call(awaitTimeout, http.MethodDelete, url(i), "")
+
+		for range min(s.fillers, headroom/valueBytes) {
+			s.fillers--
+			status, response = s.call(awaitTimeout, http.MethodDelete, url(s.fillers), "")
 			require.Equal(s.t, http.StatusNoContent, status, response)
 		}
 		return
