@@ -29,11 +29,13 @@ func (c *failoverCommand) spec() spec {
 		long: `
 
 The new primary must have every acknowledged write. --force accepts one that
-does not, and requires --to and --reason.`,
+does not, and requires --to and --reason. In a pair of nodes, all maps move
+together, except with --force or --map.`,
 		example: `
   understudy failover --dry-run
   understudy failover --to app2 --force --reason 'app1 is lost'`,
 
+		timeout: primaryChangeTimeout,
 		mapName: &c.mapName,
 		flags:   c.flags,
 		check:   c.check,

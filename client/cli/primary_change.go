@@ -17,6 +17,10 @@ import (
 // because its figure would disagree with the web UI. On error the figure is omitted.
 
 const (
+	// primaryChangeTimeout is the default --timeout of switchover and failover, which may have to move many maps. It is
+	// below the time for which a monitor or node waits when it forwards the request.
+	primaryChangeTimeout = 10 * time.Second
+
 	measurePollInterval = 100 * time.Millisecond
 	// measureTimeout bounds the wait for the monitors' measurement, which takes 1.25s with one monitor and 3.25s with
 	// several.

@@ -23,9 +23,15 @@ func (c *switchoverCommand) spec() spec {
 		use:        "switchover",
 		suggestFor: "move-leader",
 		short:      "Change the primary without failing requests",
-		mapName:    &c.mapName,
-		flags:      c.flags,
-		check:      c.check,
+		long: `
+
+In a pair of nodes, it moves all maps, and names any that stayed behind.
+With --map, it moves only that map, which is pinned until you move it back.`,
+
+		timeout: primaryChangeTimeout,
+		mapName: &c.mapName,
+		flags:   c.flags,
+		check:   c.check,
 	}
 }
 

@@ -151,6 +151,29 @@ func (c *checker) checkMaps() {
 	}
 }
 
+// checkPair reports the maps of a pair that are not on its primary.
+func (c *checker) checkPair() {
+	for _, m := range c.Maps {
+		reason := m.SplitReason
+		if reason.Code == "" {
+			continue
+		}
+
+		f := Finding{
+			Code: PairSplit, Subject: Subject{KindMap, m.Name},
+			mapFormat: "the pair has two primaries, because " + m.Primary + " serves %s",
+			Detail:    reason.Summary,
+			Impact:    noImpact,
+			NextStep:  cmp.Or(reason.NextStep, "Wait until the monitors have reunited the pair"),
+		}
+		if reason.Code == protocol.ReasonPinned {
+			f.NextStep = "Unless that is intended, move each pinned map back"
+			f.Command = "understudy switchover --map " + m.Name
+		}
+		c.add(f)
+	}
+}
+
 // independentReasons block a failover without being reported by any other finding.
 var independentReasons = []protocol.ReasonCode{
 	protocol.ReasonStaleDirectory, protocol.ReasonAddressChanged, protocol.ReasonComparisonPending,

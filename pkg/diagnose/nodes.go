@@ -406,7 +406,7 @@ func (c *checker) checkLag(n wire.NodeStatus, cause *Ref) {
 	}
 }
 
-// findReplicas returns the matching replicas of n, and their maps as formatted by mapNames, or "" if there are none.
+// findReplicas returns the matching replicas of n, and their maps as formatted by MapNames, or "" if there are none.
 func findReplicas(n wire.NodeStatus, matches func(wire.NodeMapStatus) bool) (string, []wire.NodeMapStatus) {
 	var names []string
 	var replicas []wire.NodeMapStatus
@@ -420,7 +420,7 @@ func findReplicas(n wire.NodeStatus, matches func(wire.NodeMapStatus) bool) (str
 	if len(names) == 0 {
 		return "", nil
 	}
-	return mapNames(names), replicas
+	return MapNames(names), replicas
 }
 
 // replicationCause returns a fault of n or of a primary that it depends on, or nil if there is none.

@@ -41,6 +41,7 @@ var faults = []func(*wire.Cluster){
 	func(c *wire.Cluster) { c.Maps = []wire.MapStatus{{Name: "default"}} },
 	func(c *wire.Cluster) { c.Maps[0].Name = wire.ProgressMap },
 	func(c *wire.Cluster) { c.Maps[0].Hidden = true },
+	func(c *wire.Cluster) { c.Maps[0].SplitReason.Code = protocol.ReasonPinned },
 	func(c *wire.Cluster) {
 		c.Rejected = []wire.NodeEvidence{{Name: "app2", Rejection: protocol.Reason{UnsafeStep: "Run node admit"}}}
 	},

@@ -21,6 +21,7 @@ const (
 	ReasonComparisonPending ReasonCode = "comparison_pending"
 	ReasonMachineCritical   ReasonCode = "machine_critical" // failover covers the primary's process, but not its machine
 	ReasonPaused            ReasonCode = "paused"
+	ReasonPinned            ReasonCode = "pinned"
 	ReasonNoLeader          ReasonCode = "no_leader"
 	ReasonStaleRegistry     ReasonCode = "stale_registry"
 	ReasonWrongCluster      ReasonCode = "wrong_cluster"
@@ -29,8 +30,8 @@ const (
 	ReasonOther             ReasonCode = "other" // Summary is the text of an ordinary error
 )
 
-// Reason explains why a failover is blocked or a node is rejected. The zero value means that it is not. The texts are
-// sentences without a final period.
+// Reason explains why a primary change is blocked or a node is rejected. The zero value means that it is not. The texts
+// are sentences without a final period.
 type Reason struct {
 	Code     ReasonCode `json:"code"`
 	Summary  string     `json:"summary"`

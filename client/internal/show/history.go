@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/daemon/eventlog"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
@@ -125,10 +126,18 @@ func PrimaryChanged(w io.Writer, c wire.PrimaryChangeResponse, change webui.Chan
 		_, err := fmt.Fprintf(w, "%s is already the primary\n", c.To)
 		return err
 	}
-	_, err := fmt.Fprintf(w, "%s took over from %s in epoch %d (%s)%s\n",
-		c.To, c.From, c.Epoch, c.Kind, waitClause(change))
-	if err == nil && c.Loss != "" {
-		_, err = fmt.Fprintln(w, "lost: "+c.Loss)
+
+	text := fmt.Sprintf("%s took over from %s in epoch %d (%s)%s\n", c.To, c.From, c.Epoch, c.Kind, waitClause(change))
+	if c.Loss != "" {
+		text += "lost: " + c.Loss + "\n"
 	}
+	if len(c.Moved) > 0 {
+		text += fmt.Sprintf("%s also took over %s\n", c.To, diagnose.MapNames(c.Moved))
+	}
+	for _, m := range c.LeftBehind {
+		text += fmt.Sprintf("map %s stayed on %s: %s\n", m.Map, c.From, m.Reason)
+	}
+
+	_, err := io.WriteString(w, text)
 	return err
 }

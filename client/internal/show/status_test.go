@@ -55,6 +55,26 @@ func loseStandby(c *wire.Cluster) {
 	c.Maps[0].Failover = wire.FailoverStatus{}
 }
 
+func TestStatus_NamesPrimaryOfPairOrExplainsSplit(t *testing.T) {
+	c := healthyCluster("app", 1)
+	c.Pair = true
+	c.Maps = append(c.Maps, c.Maps[0])
+	shop := &c.Maps[1]
+	shop.Name = "shop"
+	require.Contains(t, status(t, c), "HEALTHY  app1 is the primary. If it failed, app2 would take over.")
+
+	shop.Primary = "app2"
+	shop.SplitReason = protocol.Reason{Code: protocol.ReasonPinned, Summary: "pinned by an operator"}
+	require.Contains(t, status(t, c), "HEALTHY  All 2 maps are served")
+	require.Contains(t, status(t, c), `
+PAIR_SPLIT  the pair has two primaries, because app2 serves map shop.
+  Detail:  pinned by an operator
+  Impact:  Clients are not affected.
+  Next:    Unless that is intended, move each pinned map back.
+           understudy switchover --map shop
+`)
+}
+
 func TestStatus_HasOneLayout(t *testing.T) {
 	c := healthyCluster("app", 1)
 	c.LastBackup = time.Time{}

@@ -26,6 +26,9 @@ func Maps(w io.Writer, before, current []wire.MapStatus, elapsed time.Duration) 
 		if m.Hidden {
 			m.Name += " (restore unfinished)"
 		}
+		if m.Pinned {
+			m.Primary += " (pinned)"
+		}
 		t.row(m.Name, orNone(m.Primary), strings.Join(m.InSync, ", "),
 			fmt.Sprint(m.Size.Keys), protocol.FormatSize(m.Size.Bytes), fmt.Sprintf("%.0f", rate))
 	}

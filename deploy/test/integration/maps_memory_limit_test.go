@@ -39,6 +39,7 @@ func TestMemoryLimit_FollowsSmallestMember(t *testing.T) {
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
+		c.mustAdmin(http.MethodPost, "/v1/switchover", `{"map":"orders"}`)
 		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary)
 		require.Empty(t, c.putBytes(c.loadTarget, "default", "a", 45_000).code())
 		require.Empty(t, c.putBytes(c.loadTarget, "orders", "a", 45_000).code())

@@ -269,6 +269,7 @@ func TestRebuild_ChoosesBestNodePerMap(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
+		c.mustAdmin(http.MethodPost, "/v1/switchover", `{"map":"orders"}`)
 		all, stop := c.writers("default", "orders")
 		time.Sleep(time.Second)
 		stop()

@@ -118,6 +118,7 @@ func TestOnRole_HonorsMapAndPermissions(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all maps are fully replicated", fullyReplicated)
+		c.mustAdmin(http.MethodPost, "/v1/switchover", `{"map":"orders"}`)
 		node, cmds := c.allMaps()["orders"].Primary, fixedCommands(0, 0)
 		ann := c.addUser(wire.UserRequest{Name: "ann", Permission: "read", Map: "orders"})
 		bob := c.addUser(wire.UserRequest{Name: "bob", Permission: "read"})

@@ -219,6 +219,7 @@ func TestRebuild_RequiresForceIfSoleReplicaIsUnregistered(t *testing.T) {
 			c.createMap("orders")
 			c.waitMaps("all replicas", fullyReplicated)
 			a, b := c.roles()
+			c.mustAdmin(http.MethodPost, "/v1/switchover", `{"map":"orders"}`)
 			require.Equal(c.t, b, c.allMaps()["orders"].Primary)
 			c.net.CutBoth(a, b)
 			c.waitInSync(a)

@@ -36,8 +36,8 @@ func degradedPrimaryMutants() []mutant.Mutant {
 		mutant.One("failed: two disks may fail at the same time", "monitor/failover/facts.go", " && now.Sub(w.failedSince) >= w.fullDiskDelay():", ":"),
 		mutant.One("with both disks slow, nothing changes", "monitor/failover/facts.go", "longest() < stall/minSpeedup", "longest() < stall*minSpeedup"),
 		mutant.One("a slow write is remembered", "monitor/failover/facts.go", "return max(b.current, b.previous)", "return 0 * b.previous"),
-		mutant.One("rebalancing does not move a map back", "monitor/failover/switchover.go", "f.config.Pinned || f.inDegradedCooldown() ||", "f.config.Pinned ||"),
-		mutant.One("rebalancing avoids a slow disk", "monitor/failover/switchover.go",
+		mutant.One("rebalancing does not move a map back", "monitor/failover/rebalance.go", "case f.inDegradedCooldown():", "case false:"),
+		mutant.One("rebalancing avoids a slow disk", "monitor/failover/rebalance.go",
 			"!to.stalledAt.IsZero() && f.now.Sub(to.stalledAt) < degradedCooldown", "false"),
 	}
 }

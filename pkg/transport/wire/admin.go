@@ -50,6 +50,16 @@ type PrimaryChangeResponse struct {
 	Loss  string         `json:"loss,omitempty"` // forced failover only: the lost writes, if known
 	// TimelineMS maps each step to its time in milliseconds since the start.
 	TimelineMS map[string]float64 `json:"timeline_ms"`
+	// In a pair, the other maps on the node follow the default map. Moved names those that did, and LeftBehind those
+	// that could not. Both are sorted by name.
+	Moved      []string        `json:"moved,omitempty"`
+	LeftBehind []MapLeftBehind `json:"left_behind,omitempty"`
+}
+
+// MapLeftBehind is a map that could not follow the default map to its new primary.
+type MapLeftBehind struct {
+	Map    string `json:"map"` // map name
+	Reason string `json:"reason"`
 }
 
 // Maintenance is the request and response body of PUT /v1/nodes/{name}/maintenance on a monitor.

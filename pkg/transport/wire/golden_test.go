@@ -153,7 +153,7 @@ func examples() map[string]any {
 		"cluster": Cluster{
 			SourceNode:   "app1",
 			FeatureLevel: 1, LevelDelayMS: 604_800_000,
-			Cluster: "c-7f3a", Leader: "m1", Term: 2, NotJoinedReason: "m1 is in no cluster yet", LastBackup: sent,
+			Cluster: "c-7f3a", Leader: "m1", Term: 2, NotJoinedReason: "m1 is in no cluster yet", LastBackup: sent, Pair: true,
 			Monitors: []MonitorStatus{{
 				Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200,
 				DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet",
@@ -161,6 +161,7 @@ func examples() map[string]any {
 			}},
 			Maps: []MapStatus{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
+				Pinned: true, SplitReason: protocol.Reason{Code: protocol.ReasonPinned, Summary: "pinned", NextStep: "Wait", UnsafeStep: "None"},
 				Hidden: true, Size: MapSize{
 					Limit: new(int64(1 << 30)), Keys: 210, Bytes: 65_536, Writes: 1042,
 					Caches: []CacheStatus{{Database: 1, Limit: 1 << 20, Bytes: 900, Keys: 3, Evicted: 7}},
@@ -223,6 +224,7 @@ func examples() map[string]any {
 		"primary_changed": PrimaryChangeResponse{
 			Map: "orders", Kind: "forced-failover", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records",
 			TimelineMS: map[string]float64{"committed": 4.5, "serving": 9},
+			Moved:      []string{"shop"}, LeftBehind: []MapLeftBehind{{Map: "blog", Reason: "app2 is not in sync"}},
 		},
 		"map_order":   MapRequest{Name: "orders"},
 		"map_changed": MapResponse{Name: "orders", Map: 1, Primary: "app1", Members: []string{"app1", "app2"}, Serving: true, Unconfirmed: "app3"},
