@@ -12,6 +12,7 @@ import (
 
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/frame"
+	"understudy.example/pkg/transport/secure"
 )
 
 // Liveness timeouts are measured in ticks, so each may expire up to one tick early or late.
@@ -128,11 +129,30 @@ func (c *conn) serve(handle frameHandler) error {
 // closeWithCause closes the connection and discards any queued frames. Only the first cause is recorded.
 func (c *conn) closeWithCause(cause error) {
 	c.closeOnce.Do(func() {
+		if c.isAbandoned(cause) {
+			discardUnsent(c.socket)
+		}
+
 		c.cause = cause
 		close(c.done)
 		c.out.close(false)
 		_ = c.socket.Close() // The socket is never used again, so the error is irrelevant.
 	})
+}
+
+// isAbandoned reports whether closing for cause gives up on calls that may not have reached the server. That can precede
+// the liveness timeout, because a client is also closed when the primary changes. It is always false on the server.
+func (c *conn) isAbandoned(cause error) bool {
+	_, sentBye := errors.AsType[protocolError](cause)
+	return c.pendingResponses.Load() > 0 && !sentBye
+}
+
+// discardUnsent makes Close reset the connection. Otherwise the kernel would keep retransmitting for minutes, and a write
+// could arrive after a partition heals, long after its caller gave up.
+func discardUnsent(socket net.Conn) {
+	if tcp, ok := secure.Socket(socket).(interface{ SetLinger(seconds int) error }); ok {
+		_ = tcp.SetLinger(0) // It fails only if the socket is already closed.
+	}
 }
 
 func (c *conn) isClosed() bool {

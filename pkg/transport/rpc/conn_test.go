@@ -441,3 +441,40 @@ func requireOutcome(t *testing.T, err error) {
 		require.NotEqual(t, errors.Is(err, ErrLost), errors.Is(err, ErrNotSent), "%v", err)
 	}
 }
+
+// A write is sent into a partition, which heals after the client has closed the connection.
+func TestAbandonedConn_DiscardsUnsentCalls(t *testing.T) {
+	for name, closeAfter := range map[string]time.Duration{"unresponsive": time.Minute, "client closed": tick / 4} {
+		t.Run(name, func(t *testing.T) {
+			withFixture(t, func(t *testing.T, f *fixture) {
+				received := f.service.blockTxns()
+				require.NoError(t, f.CheckServing(t.Context()))
+
+				f.net.CutBoth("a", "b")
+				result := f.putAsync("k", "late")
+				time.Sleep(closeAfter)
+				f.Close()
+				require.ErrorIs(t, <-result, ErrLost)
+
+				f.net.HealAll()
+				time.Sleep(time.Minute)
+				require.Empty(t, received)
+			})
+		})
+	}
+}
+
+func TestIdleConn_ClosesWithoutReset(t *testing.T) {
+	readErr := errors.New("still open")
+	serve := func(conn net.Conn, in *bufio.Reader) {
+		_, _ = conn.Write(okFrame(frameLast, readCallNumber(in), ""))
+		_, readErr = io.Copy(io.Discard, in)
+	}
+
+	withRawServer(t, serve, func(t *testing.T, f *fixture) {
+		require.NoError(t, f.CheckServing(t.Context()))
+		f.Close()
+		synctest.Wait()
+		require.NoError(t, readErr)
+	})
+}
