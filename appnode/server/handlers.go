@@ -283,7 +283,7 @@ func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 		started = true
 
 		changed := a.routeChanged.Next() // subscribe before reading the state, so that no change is missed
-		out.AddComment("no monitor is reachable from " + a.opts.Name)
+		out.AddKeepAlive("no monitor is reachable from "+a.opts.Name, true)
 		out.AddPrimaries(a.knownPrimaries())
 		return changed, web.ChargeFromContext(ctx).Resize(ctx, out.Size())
 	})

@@ -107,7 +107,7 @@ func (a *api) events(w http.ResponseWriter, r *http.Request) {
 	started := false
 	err = out.Run(r.Context(), nil, func(idle bool) (<-chan struct{}, error) {
 		if idle {
-			out.AddComment("keep-alive")
+			out.AddKeepAlive("keep-alive", !a.membership.IsInQuorum())
 		}
 		if started {
 			primaries, history, changed = a.coordinator.Latest()

@@ -73,6 +73,8 @@ func (c *fakeCoordinator) MapStatus(name string) (wire.MapStatus, error) {
 
 func (c *fakeCoordinator) Ready() error { return c.err }
 
+func (*fakeMembership) IsInQuorum() bool { return true }
+
 // echoHandler replaces a subsystem's handler. It responds with name, the method and the request URI.
 func echoHandler(name string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

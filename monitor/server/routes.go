@@ -53,6 +53,8 @@ type apiMembership interface {
 	AtLeader(next http.Handler) http.Handler
 	// RefreshMap waits until this monitor and the leader agree on which map, if any, name refers to.
 	RefreshMap(ctx context.Context, name string) error
+	// IsInQuorum reports whether this monitor would learn of a failover.
+	IsInQuorum() bool
 	// LocalReport returns this monitor's status. QueryPeer returns it in exchange for a peer's.
 	LocalReport() wire.MonitorReport
 	QueryPeer(report wire.MonitorReport) wire.MonitorReport

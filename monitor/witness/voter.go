@@ -169,10 +169,15 @@ func (v *Voter) clearReleaseTarget() { v.releaseTarget, v.peerAtTarget = Progres
 // Heartbeat reports whether the witness responds to this leader's heartbeat. It does so while the leader is in contact
 // with its peer, holds the witness, or may still acquire it. Otherwise Raft makes the leader step down.
 func (v *Voter) Heartbeat(now time.Time, raft Raft) bool {
-	if v.rules.IsHeld(raft.Term) || raft.SinceContact < PeerTimeout {
+	if v.HasQuorum(raft) {
 		v.lastQuorumAt = now
 	}
 	return now.Before(v.lastQuorumAt.Add(acquireGracePeriod))
+}
+
+// HasQuorum reports whether this leader is in contact with its peer or holds the witness.
+func (v *Voter) HasQuorum(raft Raft) bool {
+	return v.rules.IsHeld(raft.Term) || raft.SinceContact < PeerTimeout
 }
 
 // ComparePeerStatus compares the peer's status with this monitor's, and schedules an early read if they saw different

@@ -49,7 +49,7 @@ func TestRouting_LeavesStaleMonitor(t *testing.T) {
 		f.monitors["m2"].announce("b", f.data.promote("b"))
 		start := time.Now()
 		f.put("k")
-		require.Less(t, time.Since(start), time.Second)
+		require.Less(t, time.Since(start), 1350*time.Millisecond, "one second, and the next keep-alive")
 		// If the client falls back to the first monitor, it ignores the stale route.
 		f.crash("m2")
 		time.Sleep(time.Second)

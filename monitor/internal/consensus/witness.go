@@ -103,6 +103,15 @@ func (w *witnessState) status() (s protocol.WitnessStatus) {
 	return s
 }
 
+// isLeaderWithoutQuorum reports whether this monitor leads only because it may still acquire the witness. That lasts for
+// seconds, in which its peer may already have taken over.
+func (w *witnessState) isLeaderWithoutQuorum() (result bool) {
+	w.withVoter(func(v *witness.Voter, _ time.Time, r witness.Raft) {
+		result = r.Role == witness.Leader && !v.HasQuorum(r)
+	})
+	return result
+}
+
 // isListed reports whether the last known witness object lists the given monitor.
 func (w *witnessState) isListed(id string) bool { return slices.Contains(w.status().InSync, id) }
 

@@ -160,6 +160,7 @@ func (s *snapshot) mapOrder(reg registry.Registry) []protocol.MapID {
 // buildRoute combines a map's configuration with the node reports to determine whether the primary is serving, which
 // in-sync standbys are up, and which standby is best for reads.
 func (s *snapshot) buildRoute(cfg protocol.MapConfig, nodes []failover.NodeState) *currentRoute {
+	cfg = withReportedPrimary(cfg, nodes)
 	route := &currentRoute{Route: reroute.NewRoute(s.cluster, cfg, s.nodes, s.monitors)}
 	var standby *failover.NodeState
 	for i := range nodes {
@@ -182,6 +183,26 @@ func (s *snapshot) buildRoute(cfg protocol.MapConfig, nodes []failover.NodeState
 		}
 	}
 	return route
+}
+
+// withReportedPrimary returns cfg with the primary replaced by a node that serves in a later epoch, if there is one. The
+// result is valid only for routing.
+//
+// A monitor whose disk hangs, or that is partitioned from its peers, misses the failover in its registry. It still receives
+// heartbeats, so it need not keep sending its clients to the deposed primary.
+func withReportedPrimary(cfg protocol.MapConfig, nodes []failover.NodeState) protocol.MapConfig {
+	for i := range nodes {
+		n := &nodes[i]
+		report := n.Report.Map(cfg.Map)
+		if n.Down || !report.Serving || report.Epoch <= cfg.Epoch || report.Name != cfg.Name {
+			continue
+		}
+
+		cfg.Primary.UUID, cfg.Primary.Incarnation = n.Entry.UUID, n.Entry.Incarnation
+		cfg.Epoch, cfg.Version = report.Epoch, report.Version
+		cfg.InSync = []protocol.UUID{n.Entry.UUID} // The others are unknown.
+	}
+	return cfg
 }
 
 // isServing reports whether the primary of cfg, which runs on n, is known to be serving.

@@ -48,7 +48,8 @@ func TestRouteTable_LogsRepeatedFailureOnce(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 
-		table.follow(ctx, &http.Client{Transport: &http.Transport{DialContext: dial}}, func() bool { return false })
+		events := subscription{routes: table, http: &http.Client{Transport: &http.Transport{DialContext: dial}}}
+		events.run(ctx)
 		require.Equal(t, 2, strings.Count(log.String(), "connection refused"))
 	})
 }

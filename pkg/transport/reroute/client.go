@@ -15,6 +15,7 @@
 //   - lease.go and deadline.go keep late responses from reporting an expired lock.
 //   - spread.go balances reads across standbys, and replicas.go reads from a replica the caller chooses.
 //   - partner.go sends reads that allow a read lease to the standby on this machine.
+//   - waits.go detects stalled requests, whose route may be stale.
 //   - watch.go resumes watches on another replica.
 //
 // The package may import other transport packages, pkg/kv, pkg/sys, pkg/protocol and pkg/problem.
@@ -92,6 +93,8 @@ type Options struct {
 	// OnFallback, if set, is called with the name of a standby that failed to serve a read, which then fell back to the
 	// primary.
 	OnFallback func(standby string)
+	// Waits, if set, tracks how long requests wait for the primary.
+	Waits *WaitTracker
 	// StoppedErr is the error for requests that would have to wait for a primary after Drain, or after Run returns. Nil
 	// means "this process is stopping".
 	StoppedErr error

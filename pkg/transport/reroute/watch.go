@@ -93,6 +93,9 @@ func (w *watcher) Close() {
 // openSource opens a watch for w.request within the request timeout. After a source failure it skips the local replica,
 // which may be the one that failed, and backs off increasingly before trying the primary.
 func (w *watcher) openSource(ctx context.Context) (err error) {
+	wait := w.client.options.Waits.begin()
+	defer w.client.options.Waits.end(wait)
+
 	r := request{client: w.client, start: time.Now()}
 	ctx, cancel := context.WithTimeout(ctx, w.client.RequestTimeout())
 	defer cancel()

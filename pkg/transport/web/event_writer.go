@@ -122,8 +122,14 @@ func (w *EventWriter) Add(name string, v any) {
 	}
 }
 
-// AddComment adds a comment, which serves as a keep-alive.
-func (w *EventWriter) AddComment(text string) { w.buf = AppendComment(w.buf, text) }
+// AddKeepAlive adds a comment. isStale tells the subscriber that this server is out of touch with the monitors' leader,
+// so it might not announce a failover.
+func (w *EventWriter) AddKeepAlive(comment string, isStale bool) {
+	if isStale {
+		w.buf = append(w.buf, fieldStale+": true\n"...)
+	}
+	w.buf = AppendComment(w.buf, comment)
+}
 
 // Size returns the memory in bytes that w currently uses, for charging to a quota.
 func (w *EventWriter) Size() int64 { return int64(cap(w.buf) + sentEntryBytes*len(w.sent)) }

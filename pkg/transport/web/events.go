@@ -21,6 +21,9 @@ const (
 	HeaderLastEventID = "Last-Event-Id"
 	// EventsType is the media type of a server-sent event stream.
 	EventsType = "text/event-stream"
+
+	// fieldStale encodes [Event.IsStale]. It is not a standard field, so browsers and older clients ignore it.
+	fieldStale = "stale"
 )
 
 // Event is one block of a server-sent event stream (WHATWG HTML, section 9.2), which browsers read with EventSource. A
@@ -35,6 +38,8 @@ type Event struct {
 	HasID bool
 	Name  string // empty means "message", the standard's default
 	Data  []byte // lines separated by newlines; nil if the block has no data
+	// IsStale marks a keep-alive whose sender may be missing changes. See [EventWriter.AddKeepAlive].
+	IsStale bool
 	// Raw is the entire block, including the terminating empty line.
 	Raw []byte
 }
@@ -140,6 +145,8 @@ func parseEvent(raw []byte) Event {
 			}
 		case "event":
 			e.Name = string(value)
+		case fieldStale:
+			e.IsStale = true
 		case "data":
 			if e.Data != nil {
 				e.Data = append(e.Data, '\n')

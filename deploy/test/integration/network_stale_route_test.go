@@ -1,0 +1,284 @@
+package integration
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/proxy"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+)
+
+// rerouteLimit is how soon after a takeover every client must be served.
+const rerouteLimit = 3 * time.Second
+
+// partialFault disables a machine, whose monitor nevertheless keeps its clients' event streams alive.
+type partialFault struct {
+	name string
+	// inject affects victims, which lists the machine's node and then its monitor, if it has one.
+	inject func(c *cluster, victims []string)
+	// forwarders returns the victims that can still reach the new primary.
+	forwarders func(victims []string) []string
+}
+
+func partialFaults() []partialFault {
+	none := func([]string) []string { return nil }
+
+	return []partialFault{
+		{"disk hangs", (*cluster).hangDisks, slices.Clone[[]string]},
+		{"only clients reach it", (*cluster).cutFromCluster, none},
+		{"only clients reach its monitor", func(c *cluster, victims []string) {
+			c.cutFromCluster(victims)
+			c.powerOff(victims[0])
+		}, none},
+		{"monitor still reaches the other node", func(c *cluster, victims []string) {
+			c.cutFromCluster(victims)
+			for _, monitor := range victims[1:] {
+				c.net.HealBoth(monitor, "app2")
+			}
+		}, func(victims []string) []string { return victims[1:] }},
+	}
+}
+
+func (c *cluster) hangDisks(victims []string) {
+	c.stallDisk(victims[0])
+	for _, monitor := range victims[1:] {
+		c.logDisks[monitor].latency.Store(int64(hungLatency))
+	}
+}
+
+func (c *cluster) cutFromCluster(victims []string) {
+	for _, other := range slices.Concat(c.nodeNames(), c.monitorNames(), []string{bucketHost}) {
+		if slices.Contains(victims, other) {
+			continue
+		}
+		for _, victim := range victims {
+			c.net.CutBoth(victim, other)
+		}
+	}
+}
+
+// The clients have a login for one map, and get their routes from the machine that fails. Each has its own proxy or
+// library, so that those which only listen cannot benefit from the requests of the others.
+func TestStaleRoute_ClientsFindPrimary(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+
+	layouts := map[string]clusterOptions{
+		"one monitor":    {nodes: 2, secret: true},
+		"three monitors": {nodes: 2, monitors: 3, secret: true},
+		"bucket":         {nodes: 2, monitors: 2, witness: true, secret: true},
+	}
+	for layout, options := range layouts {
+		for _, fault := range partialFaults() {
+			for _, v := range allVictims() {
+				if v.isLeader && options.monitors == 0 {
+					continue // Nothing takes over without the only monitor.
+				}
+
+				t.Run(fmt.Sprintf("%s/%s/%s", layout, fault.name, v), func(t *testing.T) {
+					t.Parallel()
+					withCluster(t, options, func(t *testing.T, c *cluster) { runPartialFault(t, c, fault, v) })
+				})
+			}
+		}
+	}
+}
+
+func runPartialFault(t *testing.T, c *cluster, fault partialFault, v victim) {
+	c.setLANLatency()
+	c.createMap("shop")
+	c.waitMaps("the maps are in sync", fullyReplicated)
+	victims, survivor := c.placeShop(v)
+	login := c.loginFile("shop", "shop")
+
+	clients := &waitingClients{cluster: c, login: login, servedAt: map[string]time.Time{}}
+	clients.addresses = c.addressesFrom(victims[len(victims)-1])
+	clients.reorderLogin()
+	clients.startListeners(fault.forwarders(victims))
+	startWriters := clients.connectWriters(fault.forwarders(victims))
+	producer := clients.proxyAt("producer", []string{address(survivor)}).redis()
+	time.Sleep(7 * time.Second) // The map becomes idle.
+
+	c.logs.logAction("the fault begins")
+	fault.inject(c, victims)
+	startWriters()
+	c.eventually("the survivor serves alone", func() bool {
+		var status wire.MapStatus
+		resp := c.http.send(http.MethodGet, address(survivor)+wire.PathMaps+"/shop", "")
+		return json.Unmarshal(resp.body, &status) == nil && slices.Equal(status.InSync, []string{survivor})
+	})
+	takeover := time.Now()
+
+	producer.send([]string{"LPUSH", "jobs", "job"}, []string{"PUBLISH", "news", "hello"})
+	require.Empty(t, c.http.send(http.MethodPut, address(survivor)+"/v1/maps/shop/kv/watched", "new").code())
+	time.Sleep(time.Until(takeover.Add(rerouteLimit)))
+	clients.requireServed(takeover)
+}
+
+// placeShop chooses the processes of the machine that will fail, and moves the primary of the map shop as v requires.
+func (c *cluster) placeShop(v victim) (victims []string, survivor string) {
+	victims, survivor = []string{"app1"}, "app2"
+	switch {
+	case v.isLeader:
+		victims = append(victims, c.leader())
+	case c.opts.monitors > 1:
+		victims = append(victims, c.followers()[0])
+	}
+
+	primary := survivor
+	if v.isPrimary {
+		primary = victims[0]
+	}
+	for _, name := range []string{"default", "shop"} {
+		if c.allMaps()[name].Primary != primary {
+			c.mustAdmin(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":%q,"to":%q}`, name, primary))
+		}
+		c.waitMaps("the maps are in sync", fullyReplicated)
+	}
+	return victims, survivor
+}
+
+// addressesFrom returns the addresses of all processes, rotated to begin with the named one.
+func (c *cluster) addressesFrom(name string) []string {
+	all := c.addresses()
+	i := slices.IndexFunc(all, func(address string) bool { return strings.HasPrefix(address, name+":") })
+	return slices.Concat(all[i:], all[:i])
+}
+
+// waitingClients are clients of the map shop that each wait for one response.
+type waitingClients struct {
+	*cluster
+	login     string
+	addresses []string
+
+	mu       sync.Mutex           // guards servedAt
+	servedAt map[string]time.Time // by client; zero until it gets the expected response
+}
+
+// reorderLogin makes the login file list w.addresses.
+func (w *waitingClients) reorderLogin() {
+	login, err := secure.NewLogin(secure.Credentials{LoginFile: w.login}, w.net.Host(libraryHost).Dial, zerolog.Nop())
+	require.NoError(w.t, err)
+
+	file := *login.File()
+	file.Monitors, file.Nodes = w.addresses, nil
+	require.NoError(w.t, os.WriteFile(w.login, file.Text(), 0o600))
+}
+
+func (w *waitingClients) proxyAt(host string, addresses []string) localProxy {
+	return w.startProxyOn(host, w.login, "shop", func(o *proxy.Options) { o.Addresses = addresses })
+}
+
+func (w *waitingClients) libraryOn(host string) *understudy.Client {
+	lib, err := understudy.Open(understudy.Options{LoginFile: w.login, Dial: w.net.Host(host).Dial})
+	require.NoError(w.t, err)
+	w.t.Cleanup(func() { lib.Close() })
+
+	_, err = lib.Put(w.t.Context(), host, nil)
+	require.NoError(w.t, err)
+	return lib
+}
+
+// await runs a client in the background. wait reports whether it got the expected response.
+func (w *waitingClients) await(name string, wait func() bool) {
+	w.setServed(name, time.Time{})
+	go func() {
+		if wait() {
+			w.setServed(name, time.Now())
+		}
+	}()
+}
+
+func (w *waitingClients) setServed(name string, at time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.servedAt[name] = at
+}
+
+// startListeners starts the clients that send no request during the fault.
+func (w *waitingClients) startListeners(forwarders []string) {
+	worker := w.proxyAt("worker", w.addresses).redis()
+	w.await("blocked worker", func() bool { return worker.do("BRPOP", "jobs", "0") == "jobs job" })
+
+	subscriber := w.proxyAt("subscriber", w.addresses).redis()
+	require.Equal(w.t, "subscribe news 1", subscriber.do("SUBSCRIBE", "news"))
+	w.await("subscriber", func() bool { return subscriber.read() == "message news hello" })
+
+	watcher := w.libraryOn("watcher")
+	w.await("library watch", func() bool {
+		for event, err := range watcher.Watch(w.t.Context(), "watched") {
+			if err != nil || len(event.Changes) > 0 {
+				return err == nil
+			}
+		}
+		return false
+	})
+
+	for _, name := range forwarders {
+		w.await("watch through "+name, func() bool { return w.watchThrough(w.addressesFrom(name)[0]) })
+	}
+}
+
+// watchThrough reports whether an HTTP watch at address delivers the watched key.
+func (w *waitingClients) watchThrough(address string) bool {
+	req, err := web.NewRequest(w.t.Context(), http.MethodGet, address, "/v1/maps/shop/watch?prefix=watched", nil)
+	if err != nil {
+		return false
+	}
+	resp, err := w.http.http.Do(req)
+	if err != nil {
+		return false
+	}
+	defer resp.Body.Close()
+
+	for lines := bufio.NewScanner(resp.Body); lines.Scan(); {
+		if strings.Contains(lines.Text(), `"watched"`) {
+			return resp.StatusCode == http.StatusOK
+		}
+	}
+	return false
+}
+
+// connectWriters connects the clients that write during the fault, and returns a function that sends their requests.
+func (w *waitingClients) connectWriters(forwarders []string) (start func()) {
+	page := w.proxyAt("page", w.addresses).redis()
+	require.Equal(w.t, "1", page.do("INCR", "visits"))
+	lib := w.libraryOn("writer")
+
+	return func() {
+		w.await("Redis write", func() bool { return page.do("INCR", "visits") == "2" })
+		w.await("library write", func() bool {
+			_, err := lib.Put(w.t.Context(), "written", nil)
+			return err == nil
+		})
+		for _, name := range forwarders {
+			url := w.addressesFrom(name)[0] + "/v1/maps/shop/kv/" + name
+			w.await("write through "+name, func() bool { return w.http.send(http.MethodPut, url, "v").code() == "" })
+		}
+	}
+}
+
+func (w *waitingClients) requireServed(takeover time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for name, at := range w.servedAt {
+		if assert.False(w.t, at.IsZero(), "%s was not served", name) {
+			w.t.Logf("%s: served %d ms after the takeover", name, at.Sub(takeover).Milliseconds())
+		}
+	}
+}

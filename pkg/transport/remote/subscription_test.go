@@ -1,0 +1,117 @@
+package remote
+
+import (
+	"context"
+	"net/http"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// shopMap is the only map that the client may see.
+const shopMap protocol.MapID = 7
+
+// fakeMonitor announces an unreachable primary of shopMap.
+type fakeMonitor struct {
+	epoch   atomic.Uint32
+	isStale atomic.Bool
+	streams atomic.Int32 // currently open
+}
+
+func (m *fakeMonitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Path != wire.PathEvents {
+		return
+	}
+	m.streams.Add(1)
+	defer m.streams.Add(-1)
+
+	out := web.NewEventWriter(w)
+	_ = out.Run(r.Context(), nil, func(bool) (<-chan struct{}, error) {
+		epoch := protocol.Epoch(m.epoch.Load())
+		out.AddPrimaries([]wire.PrimaryEvent{{Cluster: "c", Map: shopMap, Name: "app", Address: "app:1", Epoch: epoch}})
+		out.AddKeepAlive("keep-alive", m.isStale.Load())
+		return make(chan struct{}), nil
+	})
+}
+
+type anonymousLogin struct{ *memnet.Host }
+
+func (anonymousLogin) Authorization() string { return "" }
+
+// withMonitors runs fn with an idle client that follows first. Two unreachable addresses precede last.
+func withMonitors(t *testing.T, fn func(t *testing.T, c *Cluster, first, last *fakeMonitor)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		network := memnet.New(1)
+		defer network.Close()
+		network.CutBoth("client", "cut")
+
+		start := func(name string) *fakeMonitor {
+			ln, err := network.Host(name).Listen(t.Context(), name+":1")
+			require.NoError(t, err)
+
+			m := new(fakeMonitor)
+			m.epoch.Store(1)
+			server := &http.Server{Handler: m, ReadHeaderTimeout: time.Second}
+			go func() { _ = server.Serve(ln) }()
+			t.Cleanup(func() { _ = server.Close() })
+			return m
+		}
+		first, last := start("first"), start("last")
+
+		c := Open(Options{Addresses: []string{"first:1", "cut:1", "cut:2", "last:1"}, Login: anonymousLogin{network.Host("client")}})
+		defer c.Close()
+		time.Sleep(time.Minute)
+		require.Zero(t, network.Traffic("last"), "an idle client uses one monitor")
+		fn(t, c, first, last)
+	})
+}
+
+// The first monitor does not know that it has missed a failover.
+func TestSubscription_ConsultsOthersWhileRequestWaits(t *testing.T) {
+	withMonitors(t, func(t *testing.T, c *Cluster, first, last *fakeMonitor) {
+		last.epoch.Store(2)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		go func() { _, _ = c.Map(shopMap).Rerouter.Range(ctx, &kv.RangeRequest{Map: shopMap, Key: "k"}) }()
+
+		time.Sleep(990 * time.Millisecond)
+		require.EqualValues(t, 1, c.Primary(shopMap).Epoch)
+		time.Sleep(320 * time.Millisecond)
+		require.EqualValues(t, 2, c.Primary(shopMap).Epoch)
+
+		cancel()
+		time.Sleep(4 * time.Second)
+		require.Zero(t, first.streams.Load())
+		require.EqualValues(t, 1, last.streams.Load())
+	})
+}
+
+func TestSubscription_ConsultsOthersWhileMonitorIsStale(t *testing.T) {
+	withMonitors(t, func(t *testing.T, c *Cluster, first, last *fakeMonitor) {
+		// An election is no reason to leave.
+		first.isStale.Store(true)
+		time.Sleep(staleTimeout - time.Second)
+		require.EqualValues(t, 1, last.streams.Load())
+
+		first.isStale.Store(false)
+		time.Sleep(staleTimeout)
+		require.Zero(t, last.streams.Load())
+		require.Equal(t, "first:1", c.routes.currentMonitor())
+
+		// A lasting fault is.
+		first.isStale.Store(true)
+		time.Sleep(staleTimeout + 3*time.Second)
+		require.Zero(t, first.streams.Load())
+		require.Equal(t, "last:1", c.routes.currentMonitor())
+	})
+}
