@@ -219,12 +219,13 @@ func (p *Profile) check(s *state, t *kv.Txn, meter *Meter) error {
 		return nil
 	}
 
-	noun := "key "
+	noun, pronoun := "key", "it"
 	if len(rejected) > 1 {
-		noun = "keys "
+		noun, pronoun = "keys", "them"
 	}
 	return problem.Errorf(problem.NotUpdatable,
-		"%s%s cannot be updated, so nothing was changed: %s", noun, quoteAll(rejected), p.updatableHint)
+		"%s %s cannot be updated, so nothing was changed: the nodes' --profile file makes %s read-only; %s",
+		noun, quoteAll(rejected), pronoun, p.updatableHint)
 }
 
 // describeUpdatable describes the updatable keys for use in an error message.

@@ -43,7 +43,7 @@ func (f *fixture) checkInvalidFiles(t *testing.T) {
 	}{
 		"a read-only key": {
 			"name=Eve\ngender=x\n", exitRejected,
-			`key "gender" cannot be updated, so nothing was changed: ` +
+			`key "gender" cannot be updated, so nothing was changed: the nodes' --profile file makes it read-only; ` +
 				`every key can be updated except "address", "company", "email", "gender", "phone"; updatable initial keys: "about", "age", `,
 		},
 		"no equals sign":   {"name=Eve\n\nsurname\n", exitFailed, `line 3: "surname" has no "=": expected key=value (nothing was sent)`},
