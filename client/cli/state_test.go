@@ -108,8 +108,8 @@ func TestGetState_NeverPrintsStaleDataSilently(t *testing.T) {
 		catchUpAfter           time.Duration
 		wantRevision, wantText string // wantRevision is "" if the subcommand must fail
 	}{
-		"a standby catches up":   {"standby", 7, 6, 3 * time.Second, "7", "app1 has not reached revision 7; retrying"},
-		"a standby returns":      {"standby", 7, 0, 3 * time.Second, "7", "no standby is reachable; retrying"},
+		"a standby catches up":   {"standby", 7, 6, 3 * time.Second, "7", "no standby is in sync yet; retrying"},
+		"a standby returns":      {"standby", 7, 0, 3 * time.Second, "7", "no standby is in sync yet; retrying"},
 		"a standby is ahead":     {"standby", 7, 8, never, "8", ""},
 		"a standby stays behind": {"standby", 7, 6, never, "", "every acknowledged write: app1 has not reached revision 7"},
 		"no standby":             {"standby", 7, 0, never, "", "every acknowledged write: no standby is reachable"},
