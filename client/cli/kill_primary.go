@@ -16,7 +16,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-const failoverPollInterval = 20 * time.Millisecond
+const (
+	failoverPollInterval = 20 * time.Millisecond
+	// otherMapsWait is how long -kill-primary waits for a pair's other maps once the selected map is in sync.
+	otherMapsWait = 3 * time.Second
+)
 
 var errNoMap = errors.New("no maps exist yet: no node has joined")
 
@@ -34,7 +38,10 @@ func (c *killPrimaryCommand) spec() spec {
 Outside the local cluster, the nodes must run with --allow-kill.
 
 It first waits for the standbys to be in sync, and kills nothing if that takes
-longer than 30s. The failover then gets 5s. --timeout replaces both.`,
+longer than 30s. The failover then gets 5s. --timeout replaces both.
+
+With two nodes, it also waits up to 3s for the standbys of the other maps, and
+then kills the primary even if they are not in sync.`,
 
 		mapName: &c.mapName,
 	}
@@ -59,9 +66,40 @@ func (c *killPrimaryCommand) run(ctx context.Context, s session) error {
 	return show.Takeover(s.Stdout, before.Primary, after, report, change)
 }
 
-// awaitStandbys polls until the selected map's standbys are in sync, and returns its status. Otherwise a second
-// -kill-primary could kill the only in-sync replica while the first victim is still restarting.
+// awaitStandbys waits until the selected map's primary can be killed, and returns that map's status.
+//
+// A pair's other maps lose their primary too, and a restarted node rejoins them at slightly different times. They get a
+// short grace period, but cannot prevent the kill.
 func (c *killPrimaryCommand) awaitStandbys(ctx context.Context, s session) (wire.MapStatus, error) {
+	if _, err := c.awaitSelectedMap(ctx, s); err != nil {
+		return wire.MapStatus{}, err
+	}
+
+	awaitPair(ctx, s)
+
+	// The selected map may have lost its standby or changed its primary in the meantime.
+	return c.awaitSelectedMap(ctx, s)
+}
+
+// awaitPair polls for up to [otherMapsWait] while the cluster is a pair in which some map lacks its standby.
+func awaitPair(ctx context.Context, s session) {
+	ctx, cancel := context.WithTimeout(ctx, min(otherMapsWait, s.timeout))
+	defer cancel()
+
+	monitors := s.monitors.Quiet()
+	for ctx.Err() == nil {
+		cluster, err := monitors.Cluster(ctx)
+		needsStandby := func(m wire.MapStatus) bool { return lacksStandby(cluster, m) }
+		if err != nil || !cluster.Pair || !slices.ContainsFunc(cluster.Maps, needsStandby) {
+			return
+		}
+		_ = wake.Sleep(ctx, failoverPollInterval)
+	}
+}
+
+// awaitSelectedMap polls until the selected map's standbys are in sync, and returns its status. Otherwise a second
+// -kill-primary could kill the only in-sync replica while the first victim is still restarting.
+func (c *killPrimaryCommand) awaitSelectedMap(ctx context.Context, s session) (wire.MapStatus, error) {
 	wait := s.standbyWait()
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()

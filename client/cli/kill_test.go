@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -164,6 +165,57 @@ func TestKillPrimary_WaitsForStandby(t *testing.T) {
 	require.Equal(t, "client: waiting up to 500ms for a standby of map default to be in sync\n"+
 		"client: no failover within 500ms: see understudy status\n", got.stderr)
 	require.GreaterOrEqual(t, time.Since(start), timeout+2*failoverPollInterval)
+}
+
+func TestKillPrimary_WaitsBrieflyForOtherMaps(t *testing.T) {
+	const never = time.Hour
+	for name, tc := range map[string]struct {
+		isPair                     bool
+		otherJoins, selectedLeaves time.Duration // when the standby enters or leaves that map's in-sync set
+		want                       time.Duration
+	}{
+		"in sync":               {true, 0, never, 0},
+		"joins in time":         {true, otherMapsWait - time.Second, never, otherMapsWait - time.Second},
+		"joins at the limit":    {true, otherMapsWait, never, otherMapsWait},
+		"never joins":           {true, never, never, otherMapsWait},
+		"not a pair":            {false, never, never, 0},
+		"selected map degrades": {true, never, time.Second, otherMapsWait + 30*time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				start := time.Now()
+				monitor := func(w http.ResponseWriter, _ *http.Request) {
+					selected, other := healthyPair(), healthyPair()
+					if time.Since(start) >= tc.selectedLeaves {
+						selected = primaryWithoutStandby()
+					}
+					if time.Since(start) < tc.otherJoins {
+						other = primaryWithoutStandby()
+					}
+					other.Name = "redis"
+
+					status := cluster(selected)
+					status.Maps = append(status.Maps, other)
+					status.Pair = tc.isPair
+					_ = json.NewEncoder(w).Encode(status)
+				}
+
+				var output strings.Builder
+				s := session{Process: Process{Stdout: &output, Stderr: &output}, globalFlags: globalFlags{timeout: 5 * time.Second}}
+				s.monitors = inMemoryClient(t, http.HandlerFunc(monitor), s.timeout, s.notify)
+
+				_, err := new(killPrimaryCommand).awaitStandbys(t.Context(), s)
+
+				require.InDelta(t, tc.want.Seconds(), time.Since(start).Seconds(), 0.1)
+				if tc.selectedLeaves != never {
+					require.Equal(t, problem.TooFewReplicas, problem.CodeOf(err))
+					return
+				}
+				require.NoError(t, err)
+				require.Empty(t, output.String())
+			})
+		})
+	}
 }
 
 func TestLacksStandby_ClassifiesMapStates(t *testing.T) {
