@@ -292,16 +292,27 @@ func TestWebUI_RespectsPermissions(t *testing.T) {
 	login(f.URL("app2"), "ann", "admin")
 	dataPage{f, b}.checkBackWhileEditing()
 	b.openView("Nodes")
-	b.click("Switch over map default")
+	b.click("Switch over map orders")
+	b.await("#confirm", "Change the primary of all maps on app1")
 	b.click("Change the primary")
 	f.await("the page shows an answer", func() bool {
 		response := b.text("#toast")
 		if strings.Contains(response, "Rejected: this monitor was suspended") {
 			t.Skipf("the host paused, and the page does not repeat an order: %s", response)
 		}
-		return strings.Contains(response, "app2 took over map default from app1")
+		return strings.Contains(response, "app2 took over maps default, orders from app1")
 	})
+	b.requireLeftBehindShown()
 	b.openView("Events")
 	b.await("#history", "switchover from app1 to app2 complete (manual, by ann)")
 	require.Empty(t, b.consoleErrors())
+}
+
+// requireLeftBehindShown checks the message for a switchover that moved many maps, but not all.
+func (b *browserTab) requireLeftBehindShown() {
+	b.t.Helper()
+	run[bool](b, `import("./page/admin.js").then(({ describeSwitchover, toast }) => toast(describeSwitchover({
+		map: "default", from: "app1", to: "app2", moved: ["a", "b", "c"], left_behind: [{ map: "d", reason: "no standby" }],
+	}))), true`)
+	b.await("#toast", "app2 took over maps default, a, b and 1 more from app1. Left behind: map d (no standby)")
 }

@@ -3,6 +3,7 @@ import { fetchJSON } from "./feed.js";
 
 const timeout = 10_000; // ms
 const freezeDuration = "5s";
+const maxListedMaps = 3; // in a toast
 
 const dialog = document.getElementById("confirm");
 const confirmButton = document.getElementById("confirm-go");
@@ -70,18 +71,35 @@ async function adminRequest(method, path, message = {}) {
 
 const nodePath = (node, verb) => `/v1/nodes/${encodeURIComponent(node.name)}/${verb}`;
 
-export function switchover(map) {
+// switchover offers to change a map's primary. In a pair, it moves the whole node instead, which is requested as a
+// switchover of the map default. Only a map that is on the pair's other node moves alone, and thereby rejoins the rest.
+export function switchover(selected, { pair, maps }) {
+  const defaultMap = maps.find((m) => m.name === "default");
+  const movesNode = pair && selected.primary === defaultMap?.primary;
+  const map = movesNode ? defaultMap : selected;
+
   const others = map.in_sync.filter((name) => name !== map.primary);
   confirmAction({
-    title: `Change the primary of map ${map.name}`,
+    title: movesNode ? `Change the primary of all maps on ${map.primary}` : `Change the primary of map ${map.name}`,
     button: "Change the primary",
     description: `${map.primary} hands over to the node that you choose. Requests are buffered for a few milliseconds, and none fails.`,
     choices: others.sort((a, b) => (b === map.candidate) - (a === map.candidate)),
-    action: async (to) => {
-      const result = await adminRequest("POST", "/v1/switchover", { map: map.name, to });
-      return `${result.to} took over map ${result.map} from ${result.from}`;
-    },
+    action: async (to) => describeSwitchover(await adminRequest("POST", "/v1/switchover", { map: map.name, to })),
   });
+}
+
+// describeSwitchover reports which maps a switchover moved, and which it left behind.
+export function describeSwitchover({ map, from, to, moved, left_behind: leftBehind }) {
+  const sentences = [`${to} took over ${listMaps([map, ...(moved ?? [])])} from ${from}`];
+  if (leftBehind?.length > 0) {
+    sentences.push(`Left behind: ${listMaps(leftBehind.map((m) => `${m.map} (${m.reason})`))}`);
+  }
+  return sentences.join(". ");
+}
+
+function listMaps(names) {
+  const rest = names.length > maxListedMaps ? ` and ${names.length - maxListedMaps} more` : "";
+  return `${names.length > 1 ? "maps" : "map"} ${names.slice(0, maxListedMaps).join(", ")}${rest}`;
 }
 
 export function maintenance(node) {

@@ -49,7 +49,7 @@ export class MapTable {
     const [name, primary, inSync, candidate, loss, keys, size, writes] = Array.from({ length: 8 }, () => el("span"));
 
     let map;
-    const button = el("button", { type: "button", click: () => switchover(map) }, "Switch over");
+    const button = el("button", { type: "button", click: () => switchover(map, this.#lastArgs[0]) }, "Switch over");
     const node = tableRow(
       this.#table,
       textBlock(name),
