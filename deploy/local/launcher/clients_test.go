@@ -12,6 +12,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
@@ -21,7 +22,7 @@ import (
 func TestRunClient_WritesWithoutChangingKeys(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	c := understudytest.Start(ln)
+	c := understudytest.Start(etcdapi.Listener(ln))
 	defer c.Close()
 	db, err := understudy.Open(understudy.Options{Monitors: []string{ln.Addr().String()}})
 	require.NoError(t, err)
@@ -29,10 +30,15 @@ func TestRunClient_WritesWithoutChangingKeys(t *testing.T) {
 	revision, err := db.Put(t.Context(), "name", []byte("Robin"))
 	require.NoError(t, err)
 
+	// The first server is down, like a killed monitor.
+	client := httpClient{http: http.DefaultClient, servers: []string{"http://127.0.0.1:0", "http://" + ln.Addr().String()}}
+	_, err = toggleLease(t.Context(), client, "7")
+	require.NoError(t, err, "a lease may already have been revoked")
+
 	var log buffer
 	var wg sync.WaitGroup
 	ctx, cancel := context.WithCancel(t.Context())
-	wg.Go(func() { runClient(ctx, db, "client 1", zerolog.New(&log)) })
+	wg.Go(func() { runClient(ctx, client, "client 1", zerolog.New(&log)) })
 	defer wg.Wait()
 	defer cancel()
 	awaitWrites(t, ln.Addr(), 5)

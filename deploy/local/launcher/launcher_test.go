@@ -93,7 +93,7 @@ func TestRunCluster_PrintsBannerAndStops(t *testing.T) {
 		`app1 is the primary; in sync: app1, app2\n  try, from another terminal:\n    go run \./client --monitor 127\.0\.0\.1:\d+ -kill-primary `,
 		text)
 	require.Regexp(t, `\n    export PATH=".+":"\$PATH" UNDERSTUDY_MONITOR=127\.0\.0\.1:\d+\n`, text)
-	require.Regexp(t, ` map create redis; redis-cli -u redis://127\.0\.0\.1:\d+ INCR visits\n`, text)
+	require.Regexp(t, `\n    redis-cli -u redis://127\.0\.0\.1:\d+ INCR visits\n`, text)
 	dir := filepath.Dir(regexp.MustCompile(`/\S+/m1\.log`).FindString(text))
 	require.DirExists(t, dir)
 	cancel()

@@ -50,7 +50,7 @@ func main() {
 	}
 }
 
-// readyTimeout bounds cluster startup and, separately, the creation of each map.
+// readyTimeout bounds each step of the startup, such as the creation of one map.
 const readyTimeout = 15 * time.Second
 
 // run parses args and runs the cluster until ctx is done.
@@ -90,19 +90,15 @@ func runCluster(ctx context.Context, s settings, opts cluster.Options, stdout io
 		return err
 	}
 	defer c.Close()
-	readyCtx, cancel := context.WithTimeout(ctx, readyTimeout)
-	defer cancel()
-	err = c.WaitReady(readyCtx)
-	if err == nil {
-		err = createMaps(ctx, c, s.maps)
-	}
+
+	err = prepareMaps(ctx, c, s.maps)
 	var proxy cluster.Proxy
 	if err == nil {
 		proxy, err = startProxy(ctx, c, opts.Port)
 	}
 	stopClients := func() {}
 	if err == nil && !s.quiet {
-		stopClients, err = startClients(ctx, c, log)
+		stopClients = startClients(ctx, c, log)
 	}
 	switch {
 	case err == nil:
@@ -120,8 +116,7 @@ func runCluster(ctx context.Context, s settings, opts cluster.Options, stdout io
 	return nil
 }
 
-// proxyMap is the proxy's map, because the map default has the sample's read-only keys and cannot be flushed. The
-// suggested command creates it: a second map has its own primary, which would obscure a first failover.
+// proxyMap is the proxy's map, because the map default has the sample's read-only keys and cannot be flushed.
 const proxyMap = "redis"
 
 // startProxy starts a local proxy on the port below the first monitor's. That leaves the proxy's default port to one that
@@ -134,6 +129,29 @@ func startProxy(ctx context.Context, c *cluster.Cluster, monitorPort int) (clust
 		Port:  max(0, monitorPort-1),
 		Flags: []string{"--map", proxyMap},
 	})
+}
+
+// prepareMaps creates the proxy's map and the named maps, and waits until every map is in sync.
+func prepareMaps(ctx context.Context, c *cluster.Cluster, names []string) error {
+	if err := waitReady(ctx, c); err != nil {
+		return err
+	}
+
+	if !slices.Contains(names, proxyMap) {
+		names = append([]string{proxyMap}, names...)
+	}
+	if err := createMaps(ctx, c, names); err != nil {
+		return err
+	}
+
+	// A new map may serve requests before its standby has joined.
+	return waitReady(ctx, c)
+}
+
+func waitReady(ctx context.Context, c *cluster.Cluster) error {
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+	defer cancel()
+	return c.WaitReady(ctx)
 }
 
 // maxConcurrentCreates limits concurrent map creation.

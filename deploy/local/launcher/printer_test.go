@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os/exec"
@@ -56,6 +57,11 @@ func TestRunCluster_PrintsFailover(t *testing.T) {
 			require.NotNil(t, waitLine, "%s", output)
 			await(" failover" + string(waitLine)) // The client and the launcher report the same wait time.
 			require.NotContains(t, out.String(), "request failed")
+			var forwarded uint64
+			for _, n := range clusterStatus(t, binaries, monitor).Nodes {
+				forwarded += n.RequestPaths.Monitor
+			}
+			require.NotZero(t, forwarded, "the background clients use a monitor")
 			require.Equal(t, 1, strings.Count(out.String(), "failover complete"), "%s", &out)
 			require.Equal(t, 1, strings.Count(out.String(), lost+"3/3"), "%s", &out)
 			cancel()
@@ -82,7 +88,14 @@ func TestRunCluster_ReusesDirectoryOnNewPorts(t *testing.T) {
 	}
 }
 
-// requireCommand starts a cluster, runs a client command, and stops the cluster.
+func clusterStatus(t *testing.T, binaries cluster.Binaries, monitor string) (status wire.Cluster) {
+	t.Helper()
+	output, err := exec.CommandContext(t.Context(), binaries.Client, "-monitor", monitor, "status", "-o", "json").Output()
+	require.NoError(t, json.Unmarshal(output, &status), "%v", err) // the command also fails if it finds a problem
+	return status
+}
+
+// requireCommand starts a cluster, checks that it is ready when it says so, runs a client command, and stops the cluster.
 func requireCommand(t *testing.T, opts cluster.Options, action []string) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -90,9 +103,12 @@ func requireCommand(t *testing.T, opts cluster.Options, action []string) {
 	var out buffer
 	done := make(chan error, 1)
 	go func() { done <- runCluster(ctx, settings{}, opts, &out) }()
-	require.Eventually(t, func() bool { return strings.Contains(out.String(), " is the primary; in sync: app1, app2\n") },
+	require.Eventually(t, func() bool { return strings.Contains(out.String(), "try, from another terminal") },
 		20*time.Second, 20*time.Millisecond, "%s", &out)
 	monitor := regexp.MustCompile(`-monitor (\S+)`).FindStringSubmatch(out.String())[1]
+	require.Regexp(t, `\d  app\d is the primary; in sync: app1, app2\n  try, `, out.String())
+	require.Len(t, clusterStatus(t, opts.Binaries, monitor).Maps, 2)
+
 	output, err := exec.CommandContext(ctx, opts.Binaries.Client, append([]string{"-monitor", monitor}, action...)...).CombinedOutput()
 	require.NoError(t, err, "%s", output)
 	if action[0] == "get" {
@@ -160,6 +176,31 @@ func TestPrinter_FormatsEvents(t *testing.T) {
 			time.Sleep(mergeWindow)
 			synctest.Wait()
 			require.Regexp(t, `^\S+  `+regexp.QuoteMeta(want)+"\n$", out.String())
+		})
+	}
+}
+
+func TestPrinter_ShowsProxyMapOnlyInLargerClusters(t *testing.T) {
+	for _, tc := range []struct {
+		nodes, maps int
+		want        string
+	}{
+		{2, 2, "a: primary down"},
+		{3, 2, "2 maps: a: primary down"},
+		{2, 3, "2 maps: a: primary down"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var out buffer
+			p := &printer{w: &out}
+			p.selectEvents(wire.Cluster{Nodes: make([]wire.NodeStatus, tc.nodes), Maps: make([]wire.MapStatus, tc.maps)})
+
+			for _, name := range []string{protocol.DefaultMapName, proxyMap} {
+				fmt.Fprintf(p, `{"subject":"a","map":%q,"message":"primary down"}`, name)
+			}
+			time.Sleep(mergeWindow)
+			synctest.Wait()
+
+			require.Regexp(t, `^\S+  `+tc.want+"\n$", out.String())
 		})
 	}
 }
@@ -235,6 +276,7 @@ func TestDescribeCluster_States(t *testing.T) {
 		m.Name = name
 		several.Maps = append(several.Maps, m)
 	}
+	require.Equal(t, "app1 is the primary; in sync: app1, app2", describeCluster(several, nil))
 	several.Maps[1].Primary = "app2"
 	require.Equal(t, "2 maps: app1 is the primary; in sync: app1, app2\nmap orders: app2 is the primary; in sync: app1, app2", describeCluster(several, nil))
 	require.Equal(t, "no node has joined", describeCluster(wire.Cluster{Leader: "m1"}, nil))

@@ -66,8 +66,8 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 		requireProgram(t, "redis-cli")
 		readme := document(t, "README.md")
 		all := anyBlock.FindAllStringSubmatch(readme, -1)
-		i := slices.IndexFunc(all, func(block []string) bool { return strings.Contains(block[2], "redis-cli") })
-		require.GreaterOrEqual(t, i, 0, "the README has no block with redis-cli")
+		i := slices.IndexFunc(all, func(block []string) bool { return strings.Contains(block[2], "$REDIS_URL") })
+		require.GreaterOrEqual(t, i, 0, "the README has no block with $REDIS_URL")
 
 		login, err := secure.ReadLoginFile(filepath.Join(dir, "shop.login"))
 		require.NoError(t, err)

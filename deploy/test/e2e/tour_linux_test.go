@@ -29,7 +29,7 @@ const root = "../../.."
 
 // The tour starts in README.md and continues in docs/getting-started.md. It has these kinds of code block:
 //   - console: commands, each prefixed with "$ ", and their output;
-//   - text: an excerpt of the launcher's output after the most recent kill;
+//   - text: an excerpt of the launcher's output after the most recent kill outside the optional step;
 //   - go: a file, named on the preceding line;
 //   - sh: commands for the user's own hosts.
 var (
@@ -57,6 +57,57 @@ func TestTour_MatchesOutputWithEncryption(t *testing.T) {
 	})
 }
 
+// The quick start's three commands run back to back in every order, each time on a new local cluster. Their output must
+// be that of a cluster without the Redis map, and that map must follow the failover.
+func TestQuickStart_WorksInEveryOrder(t *testing.T) {
+	testsize.FullOnly(t)
+	requireFixedPorts(t)
+
+	file := filepath.Join(t.TempDir(), "person.txt")
+	require.NoError(t, os.WriteFile(file, []byte("id=999\nname=Paola\n"), 0o600))
+
+	for i, order := range []string{
+		"update kill get", "update get kill", "kill update get", "kill get update", "get update kill", "get kill update",
+	} {
+		t.Run(order, func(t *testing.T) {
+			port := 8300 + 20*i
+			launcher := openTerminal(t, fmt.Sprintf("go run ./deploy/local -respawn 1s -port %d", port))
+			primary := launcher.awaitMatch(t, `\d  (app\d) is the primary; in sync: app1, app2\n`)[1]
+			standby := map[string]string{"app1": "app2", "app2": "app1"}[primary]
+
+			user := openShell(t, root, (*exec.Cmd).Start)
+			user.run(t, fmt.Sprintf(`alias client='"%s" --monitor 127.0.0.1:%d'`, binaries.Client, port))
+			user.check(t, "client config set heartbeat-expiry=600ms >/dev/null", "") // for a busy host
+
+			var sample struct{ Initial map[string]string }
+			require.NoError(t, json.Unmarshal([]byte(document(t, "deploy/internal/cluster/profile.json")), &sample))
+			state := sample.Initial
+			requirePrintsState := func(command string) {
+				want, err := json.MarshalIndent(state, "", "  ")
+				require.NoError(t, err)
+				user.check(t, command, string(want)+"\n")
+			}
+
+			for step := range strings.FieldsSeq(order) {
+				switch step {
+				case "update":
+					state["id"], state["name"] = "999", "Paola"
+					requirePrintsState("client -update -file " + file)
+				case "kill":
+					user.check(t, "client -kill-primary",
+						"killed "+primary+"\n"+standby+" took over in epoch 2 (failover): clients waited at most 31 ms\n")
+				case "get":
+					requirePrintsState("client -get-state standby")
+				}
+			}
+
+			launcher.awaitMatch(t, `\d  `+standby+` is the primary; in sync: app1, app2\n`)
+			require.Regexp(t, `(?m)^redis +`+standby, user.run(t, "client map list"))
+			require.Equal(t, 1, strings.Count(launcher.text(t), "failover complete"), launcher.text(t))
+		})
+	}
+}
+
 // tour runs the tour, appending flags to the launcher's command. start rewrites the launcher's expected initial output,
 // and begin returns the substitutions for everything after it.
 func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first *terminalWindow, user shell) *strings.Replacer) {
@@ -66,6 +117,13 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 	readme := document(t, "README.md") + document(t, "docs/getting-started.md")
 	before := entries(t)
 	user := openShell(t, root, (*exec.Cmd).Start)
+
+	// The short suite needs only Go, and an encrypted cluster's proxy has another URL.
+	_, err := exec.LookPath("redis-cli")
+	usesRedis := err == nil && flags == ""
+	// The optional step takes several seconds. The rest of the tour must work both with and without it.
+	takesOptionalStep := usesRedis && testsize.Choose(false, true)
+
 	var first terminalWindow
 	var replacer *strings.Replacer
 	var logChecks []func() // deferred, because waiting for log lines would delay the next command
@@ -79,6 +137,12 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 			require.NotNil(t, name, "the line above a file says how to name it")
 			require.NoError(t, os.WriteFile(filepath.Join(root, name[1]), []byte(replacer.Replace(text)), 0o600))
 		case "console":
+			if strings.Contains(text, "incr visits") {
+				if !takesOptionalStep {
+					continue
+				}
+				user.awaitStandbys(t) // On a busy host, -kill-primary would do that itself, and print a notice.
+			}
 			for step := range strings.SplitSeq(strings.TrimPrefix(text, "$ "), "\n$ ") {
 				command, wantOutput, _ := strings.Cut(strings.TrimSuffix(step, "\n")+"\n", "\n")
 				if strings.HasPrefix(command, "go run ./deploy/local") {
@@ -93,8 +157,8 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 					user.stabilize(t)
 					continue
 				}
-				if _, err := exec.LookPath("redis-cli"); strings.HasPrefix(command, "redis-cli ") && (err != nil || flags != "") {
-					continue // The short suite needs only Go, and an encrypted cluster's proxy has another URL.
+				if strings.HasPrefix(command, "redis-cli ") && !usesRedis {
+					continue
 				}
 				if command == "client -kill-primary" || strings.HasPrefix(command, "client node kill ") {
 					first.skip(t)
