@@ -25,6 +25,10 @@ const (
 const failedOver = `document.getElementById("health").textContent.endsWith(" is down") &&
 	document.getElementById("recent-wait").textContent.includes("waited at most")`
 
+// throughMonitor is a JavaScript expression that is true while only the two arrows to and from the monitor are in use.
+// The local proxy's housekeeping occasionally highlights the direct route too.
+const throughMonitor = `document.querySelectorAll("#wires .head.request").length === 2`
+
 // matchesReadme is a JavaScript expression that is true if the web UI matches the description in README.md.
 const matchesReadme = failedOver + ` && document.getElementById("line").textContent.includes(" 0 failed")`
 
@@ -49,10 +53,7 @@ func captureFailover(ctx context.Context, chromium, url, dir string, killPrimary
 	if err := killPrimary(); err != nil {
 		return err
 	}
-	if err := waitFor(ctx, "the failover to appear in the web UI", func() bool {
-		shown, err := chromedp.Run(ctx, chromedp.Evaluate[bool](failedOver))
-		return shown && err == nil
-	}); err != nil {
+	if err := waitForPage(ctx, "the failover to appear in the web UI", failedOver); err != nil {
 		return err
 	}
 	light, err := capture(ctx, "light")
@@ -67,6 +68,14 @@ func captureFailover(ctx context.Context, chromium, url, dir string, killPrimary
 		os.WriteFile(filepath.Join(dir, "page-light.png"), light, 0o644),
 		os.WriteFile(filepath.Join(dir, "page-dark.png"), dark, 0o644),
 	)
+}
+
+// waitForPage waits until a JavaScript expression is true.
+func waitForPage(ctx context.Context, what, expression string) error {
+	return waitFor(ctx, what, func() bool {
+		shown, err := chromedp.Run(ctx, chromedp.Evaluate[bool](expression))
+		return shown && err == nil
+	})
 }
 
 func waitFor(ctx context.Context, what string, done func() bool) error {
@@ -101,6 +110,9 @@ func capture(ctx context.Context, scheme string) ([]byte, error) {
 		return nil, err
 	}
 	if err := chromedp.Do(ctx, chromedp.EmulateViewport(width, bottom, chromedp.EmulateScale(2))); err != nil {
+		return nil, err
+	}
+	if err := waitForPage(ctx, "all requests to pass through the monitor", throughMonitor); err != nil {
 		return nil, err
 	}
 	screenshot, err := chromedp.Run(ctx, chromedp.CaptureScreenshot())
