@@ -63,7 +63,7 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 		code     int
 		wantText string
 	}{
-		"healthy":                    {nil, nil, 0, "healthy: All 2 maps are served."},
+		"healthy":                    {nil, nil, 0, "healthy: app1 serves all maps."},
 		"healthy, via a node":        {nil, atApp3, 0, "healthy: "},
 		"another node has a problem": {fullDisk, nil, 0, "\n- app3 has a full disk"},
 		"this node has a problem":    {fullDisk, atApp3, 1, "app3 is not ready: app3 has a full disk"},
@@ -157,6 +157,6 @@ func TestHealth_ToleratesUnresponsiveAddresses(t *testing.T) {
 		}
 		err := new(healthCommand).run(t.Context(), s)
 		require.Equal(t, health.AtRisk, parseCommand(t, "health").exitCode(err), err)
-		require.Contains(t, stdout.String(), "at risk: All 2 maps are served")
+		require.Contains(t, stdout.String(), "at risk: app1 serves all maps")
 	})
 }

@@ -35,7 +35,7 @@ func TestHealth_ReportsWitnessFaults(t *testing.T) {
 
 	c.Nodes[0].Address, c.Nodes[1].Address = "10.0.0.1:8080", "10.0.0.2:8080"
 	c.Monitors[0].Reachable = false
-	require.Equal(t, "at risk: monitor m1 is down or unreachable. All 2 maps are served, but requests would wait if the machine of app2 failed.", summary())
+	require.Equal(t, "at risk: monitor m1 is down or unreachable. app1 serves all maps, but requests would wait if the machine of app2 failed.", summary())
 }
 
 // Only the process is killed, not its machine, so the standby can take over.

@@ -84,6 +84,11 @@ func TestStatus_Summary(t *testing.T) {
 		},
 		"several maps": {
 			maps: 3, health: webui.Healthy,
+			summary: "app1 serves all maps. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+		},
+		"several primaries": {
+			maps: 3, health: webui.Healthy,
+			change:  func(c *wire.Cluster) { c.Maps[1].Primary, c.Maps[1].Failover.Candidate = "app2", "app1" },
 			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
 		},
 		"replication factor 1": {
@@ -123,7 +128,7 @@ func TestStatus_Summary(t *testing.T) {
 			change: func(c *wire.Cluster) {
 				c.Settings.ReplicationFactor = 3
 			},
-			summary: "All 2 maps are served, but replicas are missing for all of them.",
+			summary: "app1 serves all maps, but replicas are missing for all of them.",
 		},
 		"no primary": {
 			maps: 2, health: webui.Failure,
@@ -236,14 +241,14 @@ func TestStatus_Summary(t *testing.T) {
 				c.Nodes[1].Maps = []wire.NodeMapStatus{{Name: "default"}, {Name: "map1", Fault: "the disk is full"}}
 				c.Nodes[0].Maps = []wire.NodeMapStatus{{Name: "map1", Fault: "one reason"}, {Name: "map2", Fault: "another"}}
 			},
-			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
+			summary: "app1 serves all maps. If it failed now, app2 would take over, and no acknowledged write would be lost.",
 		},
 		"a spare with a stray replica": {
 			maps: 3, health: webui.Warning,
 			change: func(c *wire.Cluster) {
 				c.Nodes[0].Maps = []wire.NodeMapStatus{{Name: "default"}, {Name: "map1", State: protocol.StateSpare}}
 			},
-			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
+			summary: "app1 serves all maps. If it failed now, app2 would take over, and no acknowledged write would be lost.",
 		},
 		"several warnings": {
 			maps: 1, health: webui.Warning,
