@@ -1,22 +1,28 @@
 package integration
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"net/http"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
 
-// createMaps creates n maps, and returns their sorted names.
-func createMaps(c *cluster, n int) (names []string) {
+// createNamedMaps creates n maps, and returns their sorted names.
+func createNamedMaps(c *cluster, n int) (names []string) {
 	for i := range n {
 		name := fmt.Sprintf("map%02d", i)
 		c.createMap(name)
@@ -62,7 +68,7 @@ func TestPair_MovesAllMapsBeforeResponding(t *testing.T) {
 	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		names := createMaps(c, 20)
+		names := createNamedMaps(c, 20)
 		all, stop := c.writers(names...)
 		defer stop()
 
@@ -108,13 +114,70 @@ func TestPair_MapLeftBehindFollowsLater(t *testing.T) {
 	})
 }
 
+func TestPair_RetriesMapThatIsBrieflyUnready(t *testing.T) {
+	t.Parallel()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		_, standby := c.roles()
+		release := c.nodes[standby].disk.Stall("journal open")
+		c.createMap("shop")
+
+		time.AfterFunc(200*time.Millisecond, release)
+		require.Equal(t, []string{"shop"}, movePair(c, "/v1/switchover").Moved)
+	})
+}
+
+// The primary needs 40 ms for each handshake, even for one that the standby has abandoned. If all maps dialed together,
+// their timeouts and retries would keep its queue growing.
+func TestPair_StandbyRejoinsDespiteSlowHandshakes(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+
+	var isSlow atomic.Bool
+	var mu sync.Mutex
+	var busyUntil time.Time
+	enqueueHandshake := func() time.Duration {
+		mu.Lock()
+		defer mu.Unlock()
+		wait := max(0, time.Until(busyUntil)) + 40*time.Millisecond
+		busyUntil = time.Now().Add(wait)
+		return wait
+	}
+
+	o := twoNodes()
+	o.network = func(name string, n daemon.Network) daemon.Network {
+		dial := n.Dial
+		n.Dial = func(ctx context.Context, network, to string) (net.Conn, error) {
+			if isSlow.Load() && name == "app2" && to == address("app1") {
+				if err := wake.Sleep(ctx, enqueueHandshake()); err != nil {
+					return nil, err
+				}
+			}
+			return dial(ctx, network, to)
+		}
+		return n
+	}
+
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		createNamedMaps(c, 60)
+		c.crash("app2")
+		c.waitMaps("app1 serves alone", func(m wire.MapStatus) bool { return len(m.InSync) == 1 })
+
+		isSlow.Store(true)
+		c.start("app2")
+		time.Sleep(6 * time.Second)
+		for name, m := range c.allMaps() {
+			require.True(t, fullyReplicated(m), name)
+		}
+	})
+}
+
 // Faults interrupt primary changes until they have split the pair. It must reunite, and then make no further switchover.
 func TestPair_ReunitesAfterRandomFaults(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, _ clusterOptions) {
 		withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-			createMaps(c, 3)
+			createNamedMaps(c, 3)
 			c.setLANLatency()
 			rng := rand.New(rand.NewPCG(seed, 3))
 			for faults := 0; faults < 5 || len(countPrimaries(c)) == 1; faults++ {
