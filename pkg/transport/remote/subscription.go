@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -30,8 +31,9 @@ var errMonitorStale = errors.New("monitor is out of date")
 // its stream alive while it misses a failover. The subscription therefore also consults all other addresses while:
 //
 //   - requests are stalled;
-//   - the monitor marks its stream as stale, which is the only sign for a client that merely watches; or
-//   - the monitor has not announced a map that is in use.
+//   - the monitor marks its stream as stale, which is the only sign for a client that merely watches;
+//   - the monitor has not announced a map that is in use; or
+//   - it looks for another monitor, because the last one was unresponsive or out of date.
 //
 // Trying the addresses in turn would be too slow: each unreachable one takes a second, and a client could leave a healthy
 // monitor just before that announces the new primary.
@@ -45,6 +47,7 @@ type subscription struct {
 
 	staleSince     time.Time          // zero unless the current monitor's last keep-alive was marked as stale
 	stopConsulting context.CancelFunc // nil unless the other addresses are being consulted
+	notConsulted   string             // the address that the consultations omit
 	consultations  sync.WaitGroup
 }
 
@@ -69,9 +72,14 @@ func (s *subscription) run(ctx context.Context) {
 		return s.checkMonitor(ctx, monitor)
 	}
 	stream.OnDisconnect = func(monitor string, err error) error {
-		s.endConsultations()
 		s.staleSince = time.Time{}
 		s.routes.monitorLost(monitor, err)
+
+		// The same fault may have made the next addresses unreachable. Other failures take no time to skip.
+		if errors.Is(err, web.ErrIdleTimeout) || errors.Is(err, errMonitorStale) {
+			next := (slices.Index(stream.Monitors, monitor) + 1) % len(stream.Monitors)
+			s.beginConsultations(ctx, stream.Monitors[next])
+		}
 
 		if text := problem.Text(err); logged[monitor] != text {
 			logged[monitor] = text
@@ -94,8 +102,11 @@ func (s *subscription) handleKeepAlive(e web.Event) {
 // checkMonitor starts or stops consulting the other addresses. It returns errMonitorStale if the client should leave the
 // current monitor.
 func (s *subscription) checkMonitor(ctx context.Context, current string) error {
-	isStale := !s.staleSince.IsZero()
+	if current != s.notConsulted {
+		s.endConsultations() // They began under an earlier monitor.
+	}
 
+	isStale := !s.staleSince.IsZero()
 	switch {
 	case len(s.routes.monitors) == 1: // There is no alternative.
 	case s.routes.monitorLag() >= lagTimeout, isStale && time.Since(s.staleSince) >= staleTimeout:
@@ -114,6 +125,7 @@ func (s *subscription) beginConsultations(ctx context.Context, current string) {
 		return
 	}
 
+	s.notConsulted = current
 	ctx, s.stopConsulting = context.WithCancel(ctx)
 	for _, address := range s.routes.monitors {
 		if address != current {

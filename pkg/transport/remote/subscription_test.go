@@ -24,6 +24,7 @@ const shopMap protocol.MapID = 7
 type fakeMonitor struct {
 	epoch   atomic.Uint32
 	isStale atomic.Bool
+	isHung  atomic.Bool
 	streams atomic.Int32 // currently open
 }
 
@@ -36,6 +37,10 @@ func (m *fakeMonitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	out := web.NewEventWriter(w)
 	_ = out.Run(r.Context(), nil, func(bool) (<-chan struct{}, error) {
+		if m.isHung.Load() {
+			<-r.Context().Done()
+		}
+
 		epoch := protocol.Epoch(m.epoch.Load())
 		out.AddPrimaries([]wire.PrimaryEvent{{Cluster: "c", Map: shopMap, Name: "app", Address: "app:1", Epoch: epoch}})
 		out.AddKeepAlive("keep-alive", m.isStale.Load())
@@ -114,4 +119,32 @@ func TestSubscription_ConsultsOthersWhileMonitorIsStale(t *testing.T) {
 		require.Zero(t, first.streams.Load())
 		require.Equal(t, "last:1", c.routes.currentMonitor())
 	})
+}
+
+// Each unreachable address takes a second to skip, which must not delay the route.
+func TestSubscription_ConsultsOthersBetweenMonitors(t *testing.T) {
+	for name, leave := range map[string]func(first, last *fakeMonitor){
+		"monitor hangs": func(first, _ *fakeMonitor) { first.isHung.Store(true) },
+		"monitor lags": func(first, last *fakeMonitor) {
+			first.isStale.Store(true)
+			last.epoch.Store(2)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withMonitors(t, func(t *testing.T, c *Cluster, first, last *fakeMonitor) {
+				leave(first, last)
+				time.Sleep(1100 * time.Millisecond)
+				require.Empty(t, c.routes.currentMonitor())
+
+				last.epoch.Store(3)
+				time.Sleep(400 * time.Millisecond)
+				require.EqualValues(t, 3, c.Primary(shopMap).Epoch)
+
+				time.Sleep(3 * time.Second)
+				require.Equal(t, "last:1", c.routes.currentMonitor())
+				require.Zero(t, first.streams.Load())
+				require.EqualValues(t, 1, last.streams.Load())
+			})
+		})
+	}
 }
