@@ -2,8 +2,10 @@ package admin
 
 import (
 	"context"
+	"io"
 	"net"
 	"net/http"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -11,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
 )
 
 func TestReadinessAndEvents_IncludeConfiguredAdvice(t *testing.T) {
@@ -23,6 +27,31 @@ func TestReadinessAndEvents_IncludeConfiguredAdvice(t *testing.T) {
 	require.ErrorContains(t, err, "see the monitor's unit")
 	err = c.Events(t.Context(), func(Event) error { return nil })
 	require.ErrorContains(t, err, "see the monitor's unit")
+}
+
+// The only address is a load balancer, which first picks a monitor that is partitioned from its peers.
+func TestEvents_LeavesStaleMonitor(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		var streams atomic.Int32
+		balancer := f.monitor("balancer", func(w http.ResponseWriter, r *http.Request) {
+			isStale := streams.Add(1) == 1
+			out := web.NewEventWriter(w)
+			_ = out.Run(r.Context(), nil, func(bool) (<-chan struct{}, error) {
+				out.AddKeepAlive("keep-alive", isStale)
+				if !isStale {
+					out.AddPrimaries([]wire.PrimaryEvent{{Name: "app2", Epoch: 2}})
+				}
+				return make(chan struct{}), nil
+			})
+		})
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		start := time.Now()
+		err := f.client(5*time.Second, balancer).Events(ctx, func(Event) error { return io.EOF })
+		require.ErrorIs(t, err, io.EOF)
+		require.Equal(t, web.StaleTimeout, time.Since(start).Round(time.Second))
+	})
 }
 
 func TestCheckRead_ToleratesBacklogAndHungAddress(t *testing.T) {

@@ -14,16 +14,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-const (
-	// lagTimeout is how long the client stays with a monitor that has not announced what another one has.
-	lagTimeout = 500 * time.Millisecond
-	// staleTimeout is how long the client stays with a monitor that marks its stream as stale. It outlasts an election,
-	// during which all monitors do.
-	staleTimeout = 10 * time.Second
-)
-
-// errMonitorStale closes a monitor's event stream after lagTimeout or staleTimeout.
-var errMonitorStale = errors.New("monitor is out of date")
+// lagTimeout is how long the client stays with a monitor that has not announced what another one has.
+const lagTimeout = 500 * time.Millisecond
 
 // subscription feeds a [routeTable] from the monitors' event streams.
 //
@@ -45,7 +37,7 @@ type subscription struct {
 	http      *http.Client
 	isStalled func() bool // reports whether requests are stalled
 
-	staleSince     time.Time          // zero unless the current monitor's last keep-alive was marked as stale
+	isStale        bool               // the current monitor's last keep-alive was marked as stale
 	stopConsulting context.CancelFunc // nil unless the other addresses are being consulted
 	notConsulted   string             // the address that the consultations omit
 	consultations  sync.WaitGroup
@@ -67,16 +59,17 @@ func (s *subscription) run(ctx context.Context) {
 			}
 			delete(logged, monitor)
 		case "":
-			s.handleKeepAlive(e)
+			s.routes.recordKeepAlive()
+			s.isStale = e.IsStale
 		}
 		return s.checkMonitor(ctx, monitor)
 	}
 	stream.OnDisconnect = func(monitor string, err error) error {
-		s.staleSince = time.Time{}
+		s.isStale = false
 		s.routes.monitorLost(monitor, err)
 
 		// The same fault may have made the next addresses unreachable. Other failures take no time to skip.
-		if errors.Is(err, web.ErrIdleTimeout) || errors.Is(err, errMonitorStale) {
+		if errors.Is(err, web.ErrIdleTimeout) || errors.Is(err, web.ErrMonitorStale) {
 			next := (slices.Index(stream.Monitors, monitor) + 1) % len(stream.Monitors)
 			s.beginConsultations(ctx, stream.Monitors[next])
 		}
@@ -90,28 +83,17 @@ func (s *subscription) run(ctx context.Context) {
 	_ = stream.Run(ctx) // OnDisconnect never fails, so Run returns only when ctx is done.
 }
 
-func (s *subscription) handleKeepAlive(e web.Event) {
-	s.routes.recordKeepAlive()
-	if !e.IsStale {
-		s.staleSince = time.Time{}
-	} else if s.staleSince.IsZero() {
-		s.staleSince = time.Now()
-	}
-}
-
-// checkMonitor starts or stops consulting the other addresses. It returns errMonitorStale if the client should leave the
-// current monitor.
+// checkMonitor starts or stops consulting the other addresses. It returns web.ErrMonitorStale if the client should
+// leave the current monitor.
 func (s *subscription) checkMonitor(ctx context.Context, current string) error {
 	if current != s.notConsulted {
 		s.endConsultations() // They began under an earlier monitor.
 	}
 
-	isStale := !s.staleSince.IsZero()
 	switch {
-	case len(s.routes.monitors) == 1: // There is no alternative.
-	case s.routes.monitorLag() >= lagTimeout, isStale && time.Since(s.staleSince) >= staleTimeout:
-		return errMonitorStale
-	case isStale, s.isStalled(), s.routes.hasUnannouncedMap():
+	case s.routes.monitorLag() >= lagTimeout:
+		return web.ErrMonitorStale
+	case s.isStale, s.isStalled(), s.routes.hasUnannouncedMap():
 		s.beginConsultations(ctx, current)
 	default:
 		s.endConsultations()

@@ -105,17 +105,17 @@ func TestSubscription_ConsultsOthersWhileMonitorIsStale(t *testing.T) {
 	withMonitors(t, func(t *testing.T, c *Cluster, first, last *fakeMonitor) {
 		// An election is no reason to leave.
 		first.isStale.Store(true)
-		time.Sleep(staleTimeout - time.Second)
+		time.Sleep(web.StaleTimeout - time.Second)
 		require.EqualValues(t, 1, last.streams.Load())
 
 		first.isStale.Store(false)
-		time.Sleep(staleTimeout)
+		time.Sleep(web.StaleTimeout)
 		require.Zero(t, last.streams.Load())
 		require.Equal(t, "first:1", c.routes.currentMonitor())
 
 		// A lasting fault is.
 		first.isStale.Store(true)
-		time.Sleep(staleTimeout + 3*time.Second)
+		time.Sleep(web.StaleTimeout + 3*time.Second)
 		require.Zero(t, first.streams.Load())
 		require.Equal(t, "last:1", c.routes.currentMonitor())
 	})

@@ -167,6 +167,9 @@ const (
 	// streamIdleTimeout is how long a monitor may send nothing before the stream switches to the next one. It is also
 	// the connection timeout.
 	streamIdleTimeout = time.Second
+	// StaleTimeout is how long the stream stays with a monitor that marks its keep-alives as stale. It outlasts an
+	// election, during which all monitors do. It also applies to a single address, which may be a load balancer.
+	StaleTimeout = 10 * time.Second
 	// minRetryDelay and maxRetryDelay bound the backoff once all monitors have failed.
 	minRetryDelay = 20 * time.Millisecond
 	maxRetryDelay = 500 * time.Millisecond
@@ -174,6 +177,9 @@ const (
 
 // ErrIdleTimeout indicates that a monitor exceeded the idle timeout.
 var ErrIdleTimeout = errors.New("the monitor stopped responding")
+
+// ErrMonitorStale indicates that a monitor responds, but may be missing changes.
+var ErrMonitorStale = errors.New("monitor is out of date")
 
 var errStreamEnded = errors.New("monitor closed the event stream")
 
@@ -238,7 +244,9 @@ func (s *EventStream) readFrom(ctx context.Context, monitor string) (gotEvent bo
 		return false, endCause(ctx, err)
 	}
 	defer res.Body.Close()
+
 	in := NewEventReader(res.Body, wire.MaxEvent)
+	lastCurrent := time.Now() // time of the last keep-alive that was not marked as stale
 	for {
 		e, err := in.Next()
 		if err != nil {
@@ -251,6 +259,14 @@ func (s *EventStream) readFrom(ctx context.Context, monitor string) (gotEvent bo
 		gotEvent = gotEvent || e.Name != ""
 		if e.HasID {
 			s.lastID = e.ID
+		}
+
+		switch {
+		case e.Name != "": // Only keep-alives carry the mark.
+		case !e.IsStale:
+			lastCurrent = time.Now()
+		case time.Since(lastCurrent) >= StaleTimeout:
+			return gotEvent, ErrMonitorStale
 		}
 	}
 }
