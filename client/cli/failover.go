@@ -30,7 +30,7 @@ func (c *failoverCommand) spec() spec {
 
 The new primary must have every acknowledged write. --force accepts one that
 does not, and requires --to and --reason. In a pair of nodes, all maps move
-together, except with --force or --map.`,
+together, except with --force or a --map other than default.`,
 		example: `
   understudy failover --dry-run
   understudy failover --to app2 --force --reason 'app1 is lost'`,

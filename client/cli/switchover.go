@@ -26,7 +26,7 @@ func (c *switchoverCommand) spec() spec {
 		long: `
 
 In a pair of nodes, it moves all maps, and names any that stayed behind.
-With --map, it moves only that map, which is pinned until you move it back.`,
+A --map other than default moves alone, and is pinned until you move it back.`,
 
 		timeout: primaryChangeTimeout,
 		mapName: &c.mapName,
