@@ -15,6 +15,7 @@ import (
 
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/test/internal/attack"
+	"understudy.example/deploy/test/internal/ledger"
 )
 
 const (
@@ -38,6 +39,13 @@ func TestSmallMachines_StayWithinMemoryLimit(t *testing.T) {
 	limits := newCgroups(t, smallMachine, names...)
 	f := newFixture(t, encrypted, func(_ *fixture, o *cluster.Options) { o.Hosts = limits })
 	f.expectAttack()
+
+	// The writers add about 12,000 keys over the whole test. Unbounded, they would fill the map on a fast host.
+	f.ledger = ledger.New(ledger.Options{
+		Target: f.MonitorURL(), Writers: 4, Prefix: "load/", Interval: 2 * time.Millisecond, Padding: 50, Dial: f.Dial,
+		KeyInterval: length / 1000,
+	})
+
 	m := &smallMachines{fixture: f, limits: limits, setup: f.attackSetup(smallMachine), peaks: map[string]int64{}}
 	m.setup.WorkTime = 5 * time.Second // long enough for a failover
 	defer m.logPeaks()
@@ -130,7 +138,7 @@ func (s *smallMachines) restart(name string, kill bool) {
 }
 
 // fillMap writes until the map reaches its size limit, and then frees space for the load and the attacks. It must run
-// before each round, because the load keeps adding keys, as fast as the host allows.
+// before each round, because the load keeps adding keys.
 func (s *smallMachines) fillMap() {
 	const valueBytes, headroom = 256 << 10, 8 << 20
 	url := func(i int) string { return fmt.Sprint(s.MonitorURL(), "/v1/kv/fill/", i) }

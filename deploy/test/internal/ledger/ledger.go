@@ -28,6 +28,9 @@ type Options struct {
 	Prefix   string        // prefix of all keys
 	Interval time.Duration // delay between a writer's writes
 	Padding  int           // maximum variation in value length, in bytes
+	// KeyInterval limits each writer to three new keys per interval, so that the map's growth does not depend on the
+	// speed of the host. In between, the writer only overwrites a key. Zero means no limit.
+	KeyInterval time.Duration
 	// Dial opens connections. If nil, connections are unencrypted.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }

@@ -141,6 +141,16 @@ func TestLedger_AcceptsCorrectServer(t *testing.T) {
 	require.Zero(t, l.Counts().Undecided)
 }
 
+func TestLedger_LimitsNewKeys(t *testing.T) {
+	s, l := open(t, nil)
+	l.opts.KeyInterval = time.Hour
+	write(t, s, l, 100)
+
+	l.Check(s.list())
+	require.Empty(t, l.Violations())
+	require.LessOrEqual(t, len(s.list()), 4*l.opts.Writers, "a chain and three write-once keys each")
+}
+
 func TestLedger_AcceptsReportedFailures(t *testing.T) {
 	s, l := open(t, func(_ *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
 		switch n % 7 {

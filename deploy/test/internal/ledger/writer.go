@@ -24,7 +24,9 @@ type writer struct {
 	// pending is a chain value with an unknown outcome, or 0 if there is none.
 	pending int
 
-	entries []entry
+	entries    []entry
+	addsKeys   bool      // the current cycle writes write-once keys
+	nextKeysAt time.Time // see [Options.KeyInterval]
 }
 
 // entry is a write to write-once keys.
@@ -47,15 +49,24 @@ const (
 func (w *writer) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		w.step++
-		switch w.step % 3 {
-		case 0:
-			w.writeSingle(ctx)
-		case 1:
+		phase := w.step % 3
+		if phase == 1 {
+			w.addsKeys = !time.Now().Before(w.nextKeysAt)
+		}
+
+		switch {
+		case phase == 1 || !w.addsKeys:
 			w.extendChain(ctx)
-		case 2:
+		case phase == 2:
 			w.writePair(ctx)
+		default:
+			w.writeSingle(ctx)
+			w.nextKeysAt = time.Now().Add(w.ledger.opts.KeyInterval)
+		}
+		if phase == 2 {
 			w.readPeerChain(ctx)
 		}
+
 		if w.ledger.opts.Interval > 0 {
 			select {
 			case <-ctx.Done():
