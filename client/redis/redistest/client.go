@@ -17,7 +17,8 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// Client is a Redis client. Its connection has no buffers.
+// Client is a Redis client. Its connection has no buffers. It uses no library, because tests send it malformed and
+// partial input, and read RESP3.
 type Client struct {
 	T    *testing.T
 	Conn net.Conn

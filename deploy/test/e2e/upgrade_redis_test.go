@@ -1,15 +1,14 @@
 package e2e
 
 import (
-	"bufio"
 	"context"
 	"fmt"
 	"net"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/gomodule/redigo/redis"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/cluster"
@@ -18,29 +17,12 @@ import (
 // redisConn is a Redis client for commands that return a number. It never retries.
 type redisConn struct {
 	proxy string
-	conn  net.Conn
-	in    *bufio.Reader
+	conn  redis.Conn
 }
 
 func (c redisConn) do(command string) (int, error) {
-	args := strings.Fields(command)
-	request := fmt.Appendf(nil, "*%d\r\n", len(args))
-	for _, arg := range args {
-		request = fmt.Appendf(request, "$%d\r\n%s\r\n", len(arg), arg)
-	}
-	_ = c.conn.SetDeadline(time.Now().Add(2 * requestTimeout)) // A broken connection fails the write too.
-	if _, err := c.conn.Write(request); err != nil {
-		return 0, err
-	}
-
-	line, err := c.in.ReadString('\n')
-	if strings.HasPrefix(line, "$") && line != "$-1\r\n" {
-		line, err = c.in.ReadString('\n')
-	}
-	if err != nil {
-		return 0, err
-	}
-	return strconv.Atoi(strings.Trim(line, ":\r\n"))
+	words := strings.Fields(command)
+	return redis.Int(c.conn.Do(words[0], redis.Args{}.AddFlat(words[1:])...))
 }
 
 // connectRedis starts a proxy from the given binary, and connects to it.
@@ -53,7 +35,7 @@ func (u *upgrade) connectRedis(name, binary string) redisConn {
 	conn, err := new(net.Dialer).DialContext(u.t.Context(), "tcp", proxy.Address)
 	require.NoError(u.t, err)
 	u.t.Cleanup(func() { _ = conn.Close() })
-	return redisConn{name, conn, bufio.NewReader(conn)}
+	return redisConn{name, redis.NewConn(conn, 2*requestTimeout, 2*requestTimeout)}
 }
 
 // startProxies starts a proxy of each version. All later steps use them for [upgrade.startRedisChecks].

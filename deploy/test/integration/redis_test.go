@@ -1,10 +1,8 @@
 package integration
 
 import (
-	"bufio"
 	"context"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -16,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gomodule/redigo/redis"
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
@@ -26,9 +25,15 @@ import (
 
 // redisClient is a Redis client that never retries.
 type redisClient struct {
-	conn net.Conn
-	in   *bufio.Reader
+	conn   net.Conn // for deadlines and disconnects
+	client redis.Conn
 }
+
+// testDeadlineConn keeps the deadlines that a test has set, which redigo would clear before each command.
+type testDeadlineConn struct{ net.Conn }
+
+func (testDeadlineConn) SetReadDeadline(time.Time) error  { return nil }
+func (testDeadlineConn) SetWriteDeadline(time.Time) error { return nil }
 
 // redis connects a client on the proxy's host, and logs it in.
 func (p localProxy) redis() redisClient {
@@ -41,21 +46,17 @@ func (p localProxy) anonymousRedis() redisClient {
 	conn, err := p.net.Host(p.host).Dial(p.t.Context(), "tcp", p.host+":7379")
 	require.NoError(p.t, err)
 	p.t.Cleanup(func() { _ = conn.Close() })
-	return redisClient{conn, bufio.NewReader(conn)}
+	return redisClient{conn, redis.NewConn(testDeadlineConn{conn}, 0, 0)}
 }
 
 func (c redisClient) do(args ...string) string { return c.pipeline(args)[0] }
 
-// send sends the commands in one write.
+// send sends the commands without waiting for replies. It ignores errors, because a broken connection fails the read too.
 func (c redisClient) send(commands ...[]string) {
-	var request []byte
-	for _, args := range commands {
-		request = fmt.Appendf(request, "*%d\r\n", len(args))
-		for _, arg := range args {
-			request = fmt.Appendf(request, "$%d\r\n%s\r\n", len(arg), arg)
-		}
+	for _, words := range commands {
+		_ = c.client.Send(words[0], redis.Args{}.AddFlat(words[1:])...)
 	}
-	_, _ = c.conn.Write(request) // A broken connection fails the read too.
+	_ = c.client.Flush()
 }
 
 // pipeline sends the commands and returns their replies. A reply is a text or number, "nil", the elements of an array
@@ -69,32 +70,31 @@ func (c redisClient) pipeline(commands ...[]string) []string {
 	return replies
 }
 
+// read returns the next reply. A timeout closes the connection.
 func (c redisClient) read() string {
-	line, err := c.in.ReadString('\n')
+	reply, err := c.client.Receive()
 	if err != nil {
-		return "-" + err.Error()
+		return formatRedisReply(err)
 	}
-	kind, text := line[0], strings.TrimSuffix(line[1:], "\r\n")
-	n, _ := strconv.Atoi(text)
+	return formatRedisReply(reply)
+}
 
-	switch {
-	case kind == '-':
-		return "-" + text
-	case kind == '+' || kind == ':':
-		return text
-	case n < 0:
+func formatRedisReply(reply any) string {
+	switch reply := reply.(type) {
+	case nil:
 		return "nil"
-	case kind == '$':
-		value := make([]byte, n+2)
-		_, _ = io.ReadFull(c.in, value) // A partial value fails the comparison.
-		return string(value[:n])
+	case error:
+		return "-" + reply.Error()
+	case []byte:
+		return string(reply)
+	case []any:
+		elements := make([]string, len(reply))
+		for i, element := range reply {
+			elements[i] = formatRedisReply(element)
+		}
+		return strings.Join(elements, " ")
 	}
-
-	elements := make([]string, n)
-	for i := range elements {
-		elements[i] = c.read()
-	}
-	return strings.Join(elements, " ")
+	return fmt.Sprint(reply)
 }
 
 func isRedisError(reply string) bool { return strings.HasPrefix(reply, "-") }

@@ -1,7 +1,6 @@
 package rival
 
 import (
-	"bufio"
 	"fmt"
 	"io"
 	"net"
@@ -11,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	redigo "github.com/gomodule/redigo/redis"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/test/bench/internal/call"
@@ -31,15 +31,11 @@ func serveResp(t *testing.T, response func(command string) string) (address stri
 			}
 			go func() {
 				defer conn.Close()
-				r := bufio.NewReader(conn)
+				requests := redigo.NewConn(conn, 0, 0) // A command is encoded like a reply.
 				for {
-					request, err := readReply(r, 0)
+					words, err := redigo.Strings(requests.Receive())
 					if err != nil {
 						return
-					}
-					var words []string
-					for _, w := range request.array {
-						words = append(words, w.text)
 					}
 					text := response(strings.Join(words, " "))
 					if _, err := io.WriteString(conn, text); err != nil || text == "" {

@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 
+	redigo "github.com/gomodule/redigo/redis"
+
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/test/bench/internal/call"
 	"understudy.example/pkg/transport/wire"
@@ -124,21 +126,21 @@ func (r *redis) master(ctx context.Context) (string, error) {
 		switch {
 		case err != nil:
 			errs = append(errs, err)
-		case len(res.array) == 2:
-			return net.JoinHostPort(res.array[0].text, res.array[1].text), nil
+		case len(res) == 2:
+			return net.JoinHostPort(textOf(res[0]), textOf(res[1])), nil
 		}
 	}
 	return "", fmt.Errorf("no sentinel reports a master: %w", errors.Join(errs...))
 }
 
-// runCommand runs a single command on a new connection.
-func runCommand(ctx context.Context, address string, args ...string) (reply, error) {
-	c, err := dialResp(ctx, address)
+// runCommand runs a single command, whose reply is an array, on a new connection.
+func runCommand(ctx context.Context, address, command string, args ...any) ([]any, error) {
+	c, err := dialRedis(ctx, address)
 	if err != nil {
-		return reply{}, err
+		return nil, err
 	}
-	defer c.close()
-	return c.do(args...)
+	defer c.Close()
+	return redigo.Values(c.Do(command, args...))
 }
 
 // Primary returns the master reported by the sentinels, after verifying its role.
@@ -151,7 +153,7 @@ func (r *redis) Primary(ctx context.Context) (name, address string, err error) {
 		return "", "", err
 	}
 	i := slices.Index(r.servers, address)
-	if i < 0 || len(role.array) == 0 || role.array[0].text != "master" {
+	if i < 0 || len(role) == 0 || textOf(role[0]) != "master" {
 		return "", "", fmt.Errorf("%s is reported as master but has another role", address)
 	}
 	return serverName(i), address, nil
@@ -177,7 +179,8 @@ func (r *redis) WaitReady(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if len(role.array) != 3 || len(role.array[2].array) != redisServers-1 {
+		var replicas []any
+		if _, err := redigo.Scan(role, nil, nil, &replicas); err != nil || len(replicas) != redisServers-1 {
 			return fmt.Errorf("not every server follows %s", address)
 		}
 		return nil
@@ -190,31 +193,32 @@ func checkSentinel(ctx context.Context, sentinel, command, what string, want int
 	if err != nil {
 		return err
 	}
-	if len(res.array) != want {
-		return fmt.Errorf("sentinel %s knows %d %s of %d", sentinel, len(res.array), what, want)
+	if len(res) != want {
+		return fmt.Errorf("sentinel %s knows %d %s of %d", sentinel, len(res), what, want)
 	}
-	for _, entry := range res.array {
-		for i := 0; i+1 < len(entry.array); i += 2 {
-			flags := entry.array[i+1].text
-			if entry.array[i].text == "flags" && (strings.Contains(flags, "down") || strings.Contains(flags, "disconnected")) {
-				return fmt.Errorf("sentinel %s reports one of the %s as %s", sentinel, what, flags)
-			}
+	for _, entry := range res {
+		fields, err := redigo.StringMap(entry, nil)
+		if err != nil {
+			return err
+		}
+		if flags := fields["flags"]; strings.Contains(flags, "down") || strings.Contains(flags, "disconnected") {
+			return fmt.Errorf("sentinel %s reports one of the %s as %s", sentinel, what, flags)
 		}
 	}
 	return nil
 }
 
 // onMaster calls do with a connection to the master.
-func (r *redis) onMaster(ctx context.Context, do func(*respConn) error) error {
+func (r *redis) onMaster(ctx context.Context, do func(redigo.Conn) error) error {
 	_, address, err := r.Primary(ctx)
 	if err != nil {
 		return err
 	}
-	c, err := dialResp(ctx, address)
+	c, err := dialRedis(ctx, address)
 	if err != nil {
 		return err
 	}
-	defer c.close()
+	defer c.Close()
 	return do(c)
 }
 
@@ -224,25 +228,21 @@ const batchSize = 1000
 // Items reads the keys with the given prefix from the master.
 func (r *redis) Items(ctx context.Context, prefix string) ([]wire.Item, error) {
 	stored := map[string]string{}
-	err := r.onMaster(ctx, func(c *respConn) error {
-		keys, err := c.do("KEYS", prefix+"*")
+	err := r.onMaster(ctx, func(c redigo.Conn) error {
+		keys, err := redigo.Strings(c.Do("KEYS", prefix+"*"))
 		if err != nil {
 			return err
 		}
-		for chunk := range slices.Chunk(keys.array, batchSize) {
-			args := []string{"MGET"}
-			for _, k := range chunk {
-				args = append(args, k.text)
-			}
-			values, err := c.do(args...)
+		for chunk := range slices.Chunk(keys, batchSize) {
+			values, err := redigo.Strings(c.Do("MGET", arguments(chunk)...))
 			if err != nil {
 				return err
 			}
-			if len(values.array) != len(chunk) {
-				return errProtocol
+			if len(values) != len(chunk) {
+				return fmt.Errorf("MGET returned %d values for %d keys", len(values), len(chunk))
 			}
-			for i, v := range values.array {
-				stored[chunk[i].text] = v.text
+			for i, v := range values {
+				stored[chunk[i]] = v
 			}
 		}
 		return nil
@@ -252,9 +252,9 @@ func (r *redis) Items(ctx context.Context, prefix string) ([]wire.Item, error) {
 
 // Remove deletes keys.
 func (r *redis) Remove(ctx context.Context, keys []string) error {
-	return r.onMaster(ctx, func(c *respConn) error {
+	return r.onMaster(ctx, func(c redigo.Conn) error {
 		for chunk := range slices.Chunk(keys, batchSize) {
-			if _, err := c.do(append([]string{"DEL"}, chunk...)...); err != nil {
+			if _, err := c.Do("DEL", arguments(chunk)...); err != nil {
 				return err
 			}
 		}
@@ -272,14 +272,14 @@ func NewRedisCaller(address string) call.Caller {
 
 type redisCaller struct {
 	master   func(context.Context) (address string, err error)
-	conn     *respConn // nil if not connected
-	skipWait bool      // do not send WAIT after a write, because the server has no replica
+	conn     redigo.Conn // nil if not connected
+	skipWait bool        // do not send WAIT after a write, because the server has no replica
 }
 
 // Close closes the connection.
 func (c *redisCaller) Close() {
 	if c.conn != nil {
-		c.conn.close()
+		_ = c.conn.Close()
 		c.conn = nil
 	}
 }
@@ -289,7 +289,7 @@ func (c *redisCaller) Call(ctx context.Context, req call.Request) call.Response 
 	if c.conn == nil {
 		address, err := c.master(ctx)
 		if err == nil {
-			c.conn, err = dialResp(ctx, address)
+			c.conn, err = dialRedis(ctx, address)
 		}
 		if err != nil {
 			c.conn = nil
@@ -302,7 +302,7 @@ func (c *redisCaller) Call(ctx context.Context, req call.Request) call.Response 
 	}
 	c.Close() // an error reply may also mean that this is no longer the master
 	resp = call.Response{Code: call.NoResponse, Detail: err.Error(), MaybeApplied: true}
-	if text, ok := errors.AsType[rejection](err); ok {
+	if text, ok := errors.AsType[redigo.Error](err); ok {
 		code, _, _ := strings.Cut(string(text), " ")
 		resp.Code, resp.MaybeApplied = strings.ToLower(code), false
 	}
@@ -310,29 +310,36 @@ func (c *redisCaller) Call(ctx context.Context, req call.Request) call.Response 
 }
 
 func (c *redisCaller) send(req call.Request) (call.Response, error) {
+	words := commandFor(req)
+	command, args := words[0], arguments(words[1:])
+
 	if req.Method == http.MethodGet {
-		res, err := c.conn.do(commandFor(req)...)
+		res, err := c.conn.Do(command, args...)
 		if err != nil {
 			return call.Response{}, err
 		}
-		if res.null {
+		if res == nil {
 			return call.Response{Status: http.StatusNotFound, Code: "not_found"}, nil
 		}
-		return call.Response{Status: http.StatusOK, Body: []byte(res.text)}, nil
+		return call.Response{Status: http.StatusOK, Body: []byte(textOf(res))}, nil
 	}
 
 	if c.skipWait {
-		if _, err := c.conn.do(commandFor(req)...); err != nil {
+		if _, err := c.conn.Do(command, args...); err != nil {
 			return call.Response{}, err
 		}
 		return call.Response{Status: http.StatusNoContent, MaybeApplied: true}, nil
 	}
 
-	acks, err := c.conn.pipeline(commandFor(req), []string{"WAIT", "1", "500"})
+	// Do also sends the buffered write, and returns its error if it has one.
+	if err := c.conn.Send(command, args...); err != nil {
+		return call.Response{}, err
+	}
+	acks, err := redigo.Int(c.conn.Do("WAIT", 1, 500))
 	if err != nil {
 		return call.Response{}, err
 	}
-	if acks.number < 1 {
+	if acks < 1 {
 		return call.Response{}, errors.New("no other server has acknowledged the write within 500 ms")
 	}
 	return call.Response{Status: http.StatusNoContent, MaybeApplied: true}, nil
