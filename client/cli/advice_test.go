@@ -16,6 +16,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/markdown"
 )
 
 // This file checks the commands that the documentation and the messages of all programs suggest.
@@ -107,23 +109,23 @@ func TestDocumentation_CommandsParse(t *testing.T) {
 			!slices.Contains([]string{"CHANGELOG.md", "docs/reference/cli.md"}, name)
 	}
 	walkRepository(t, isCurrent, func(name, text string) {
-		for i, part := range strings.Split(strings.ReplaceAll(text, "\\\n", " "), "```") {
-			inBlock, pattern := i%2 == 1, commandInSentence
-			if inBlock && strings.HasPrefix(part, "go\n") {
-				continue // "client" is a variable here
-			}
-			if inBlock {
-				pattern = commandInBlock
-			}
-			for _, command := range pattern.FindAllStringSubmatch(part, -1) {
+		check := func(part string, pattern *regexp.Regexp, isComplete bool) {
+			for _, command := range pattern.FindAllStringSubmatch(strings.ReplaceAll(part, "\\\n", " "), -1) {
 				checked++
 				err := checkSpelling(root, splitWords(command[1]))
-				if err == nil && inBlock {
+				if err == nil && isComplete {
 					_, err = parseLine(variables.Replace(command[1]))
 				}
 				if err != nil {
 					t.Errorf("%s: %s: %v", name, strings.TrimSpace(command[0]), err)
 				}
+			}
+		}
+
+		check(markdown.Prose(text), commandInSentence, false)
+		for _, block := range markdown.Blocks(text) {
+			if block.Language != "go" { // There, "client" is a variable.
+				check(block.Text, commandInBlock, true)
 			}
 		}
 	})

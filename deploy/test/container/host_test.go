@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/markdown"
 )
 
 // The upgrade is between two builds of the current source.
@@ -87,9 +89,8 @@ func (h host) runDocBlock(heading string, replace ...string) {
 	h.t.Helper()
 	page, err := os.ReadFile("../../../docs/installation.md")
 	require.NoError(h.t, err)
-	_, text, _ := strings.Cut(string(page), "## "+heading+"\n")
-	_, text, _ = strings.Cut(text, "```sh\n")
-	text, _, found := strings.Cut(text, "```")
-	require.True(h.t, found, "the page has no commands below %q", heading)
-	h.sh(strings.NewReplacer(replace...).Replace(text))
+
+	blocks := markdown.Blocks(markdown.Section(h.t, string(page), heading))
+	require.NotEmpty(h.t, blocks, "the page has no commands below %q", heading)
+	h.sh(strings.NewReplacer(replace...).Replace(blocks[0].Text))
 }

@@ -3,11 +3,11 @@ package e2e
 import (
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/testkit/markdown"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -20,14 +20,9 @@ func TestBackup_IsEncryptedWithAge(t *testing.T) {
 	require.NoError(t, os.Symlink(binaries.Client, filepath.Join(dir, "understudy")))
 
 	runBlock := func(text, monitor string) runResult {
-		for _, block := range anyBlock.FindAllStringSubmatch(document(t, "docs/backup-restore.md"), -1) {
-			if strings.Contains(block[2], text) {
-				return f.run("env", "-C", dir, "PATH="+dir+":"+os.Getenv("PATH"), "UNDERSTUDY_MONITOR="+monitor,
-					"UNDERSTUDY_SECRET_FILE="+f.SecretFile(), "bash", "-e", "-c", block[2])
-			}
-		}
-		require.FailNow(t, "no block contains "+text)
-		return runResult{}
+		script := markdown.Containing(t, document(t, "docs/backup-restore.md"), text)[0]
+		return f.run("env", "-C", dir, "PATH="+dir+":"+os.Getenv("PATH"), "UNDERSTUDY_MONITOR="+monitor,
+			"UNDERSTUDY_SECRET_FILE="+f.SecretFile(), "bash", "-e", "-c", script)
 	}
 	succeeds := func(o runResult) { require.Zero(t, o.code, o.stderr) }
 	stored := func() string {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/testkit/markdown"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -18,13 +19,7 @@ import (
 // clientGuideBlock returns the first code block in the client guide that contains text.
 func clientGuideBlock(t *testing.T, text string) string {
 	t.Helper()
-	for _, block := range anyBlock.FindAllStringSubmatch(document(t, "docs/clients.md"), -1) {
-		if strings.Contains(block[2], text) {
-			return block[2]
-		}
-	}
-	require.FailNow(t, "the client guide has no block with "+text)
-	return ""
+	return markdown.Containing(t, document(t, "docs/clients.md"), text)[0]
 }
 
 // runScript runs a shell script in dir, and returns its output. The script must succeed.

@@ -15,6 +15,7 @@ import (
 
 	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/testkit/markdown"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
@@ -144,8 +145,8 @@ func TestDisasterRecovery_ProceduresSucceed(t *testing.T) {
 // readRecoveryTable returns the code block above the table and the commands of each row.
 func readRecoveryTable(t *testing.T) (variables string, rows map[string][]string) {
 	_, page, _ := strings.Cut(document(t, "docs/disaster-recovery.md"), "\n## Recovery commands\n")
-	first := block.FindStringSubmatch(page)
-	require.NotNil(t, first)
+	blocks := markdown.Blocks(page)
+	require.NotEmpty(t, blocks)
 	lines := regexp.MustCompile(`(?m)^\|.*`).FindAllString(page, -1)
 	require.Greater(t, len(lines), 2)
 	row := regexp.MustCompile("^\\| \\[(.+?)\\]\\S+ \\| [^|]+ \\| `([^|]+)` \\| [^|]+ \\|$")
@@ -156,7 +157,7 @@ func readRecoveryTable(t *testing.T) (variables string, rows map[string][]string
 		require.NotContains(t, rows, cells[1])
 		rows[cells[1]] = strings.Split(cells[2], "`<br>`")
 	}
-	return first[2], rows
+	return blocks[0].Text, rows
 }
 
 // recovery is the cluster described in the guide, with a user and a daily backup.

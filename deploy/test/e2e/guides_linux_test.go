@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/test/internal/netns"
+	"understudy.example/pkg/testkit/markdown"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -39,7 +40,6 @@ type guideStep struct {
 }
 
 var (
-	anyBlock            = regexp.MustCompile("(?ms)^ *```(\\w*)\n(.*?)^ *```$")
 	fileComment         = regexp.MustCompile(`^# (/\S+)\n`)
 	cronTimes           = regexp.MustCompile(`^(?:[\d*]+ ){5}`)
 	printedToken        = regexp.MustCompile(`(?m)^(understudy-secret-token-\S+)$`)
@@ -68,10 +68,10 @@ func stepBlocks(t *testing.T) (texts []string) {
 	remaining := map[string][]string{}
 	for _, path := range append(pages, filepath.Join(root, "README.md")) {
 		page := strings.TrimPrefix(path, root+"/")
-		for _, b := range anyBlock.FindAllStringSubmatch(document(t, page), -1) {
-			isOutput, isTour := b[1] == "text" || b[1] == "toml", b[1] == "console" && page == "README.md"
+		for _, b := range markdown.Blocks(document(t, page)) {
+			isOutput, isTour := b.Language == "text" || b.Language == "toml", b.Language == "console" && page == "README.md"
 			if !isOutput && !isTour {
-				remaining[page] = append(remaining[page], unindent(b[2]))
+				remaining[page] = append(remaining[page], b.Text)
 			}
 		}
 	}
@@ -88,12 +88,6 @@ func stepBlocks(t *testing.T) (texts []string) {
 		require.False(t, slices.ContainsFunc(remaining[step.page], matches), "%s has two blocks with %q", step.page, step.contains)
 	}
 	return texts
-}
-
-// unindent removes the first line's indentation from every line of a block that is nested in a list item.
-func unindent(text string) string {
-	rest := strings.TrimLeft(text, " ")
-	return strings.ReplaceAll(rest, "\n"+text[:len(text)-len(rest)], "\n")
 }
 
 // guideSession holds the hosts on which the guides run.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/testkit/markdown"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
@@ -20,9 +21,9 @@ func TestLauncher_SurvivesHostLossWithWitness(t *testing.T) {
 	testsize.FullOnly(t)
 	requireFixedPorts(t)
 	t.Parallel()
-	blocks := block.FindAllStringSubmatch(document(t, "deploy/README.md"), -1)
+	blocks := markdown.Blocks(document(t, "deploy/README.md"))
 	require.Len(t, blocks, 2)
-	command, atStart, _ := strings.Cut(strings.TrimPrefix(blocks[0][2], "$ "), "\n")
+	command, atStart, _ := strings.Cut(strings.TrimPrefix(blocks[0].Text, "$ "), "\n")
 	// Disable respawning, because the failover may take more than three seconds on a busy host.
 	command += " -port 8180 -respawn 0 -dir " + t.TempDir()
 	user := openShell(t, root, (*exec.Cmd).Start)
@@ -36,7 +37,7 @@ func TestLauncher_SurvivesHostLossWithWitness(t *testing.T) {
 		user.stabilize(t)
 		user.check(t, launcher.awaitMatch(t, `(kill -9 \d+ \d+) +# the machine of m1 and app1`)[1], "")
 		user.awaitSecondMachine(t, paused)
-		launcher.awaitLinesWithAnyID(t, blocks[1][2])
+		launcher.awaitLinesWithAnyID(t, blocks[1].Text)
 		user.check(t, "client put name Grace", `set "name" at revision 2, replicas: 1`+"\n")
 		require.NotContains(t, launcher.text(t), "request failed")
 		isWritten = true

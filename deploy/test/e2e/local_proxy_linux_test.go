@@ -5,13 +5,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/proxy"
+	"understudy.example/pkg/testkit/markdown"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/secure"
 )
@@ -29,9 +29,9 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 	address := freeAddress(t)
 	localize := strings.NewReplacer(proxy.DefaultAddress, address).Replace
 	_, section, _ := strings.Cut(document(t, "docs/proxy.md"), "## Run it by hand")
-	blocks := anyBlock.FindAllStringSubmatch(localize(section), 2)
-	commandLine, wantOutput, _ := strings.Cut(blocks[0][2], "\n")
-	shellClients, pythonClient := blocks[1][2], localize(clientGuideBlock(t, "import http.client"))
+	blocks := markdown.Blocks(localize(section))
+	commandLine, wantOutput, _ := strings.Cut(blocks[0].Text, "\n")
+	shellClients, pythonClient := blocks[1].Text, localize(clientGuideBlock(t, "import http.client"))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "example.py"), []byte(pythonClient), 0o600))
 
 	output, err := os.Create(filepath.Join(dir, "output"))
@@ -64,15 +64,12 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 
 	t.Run("README", func(t *testing.T) {
 		requireProgram(t, "redis-cli")
-		readme := document(t, "README.md")
-		all := anyBlock.FindAllStringSubmatch(readme, -1)
-		i := slices.IndexFunc(all, func(block []string) bool { return strings.Contains(block[2], "$REDIS_URL") })
-		require.GreaterOrEqual(t, i, 0, "the README has no block with $REDIS_URL")
+		script := markdown.Containing(t, document(t, "README.md"), "$REDIS_URL")[0]
 
 		login, err := secure.ReadLoginFile(filepath.Join(dir, "shop.login"))
 		require.NoError(t, err)
 		variable := "REDIS_URL=redis://:" + login.Proxy.Password + "@" + address + "\n"
-		require.Regexp(t, "(?m)^OK$", runScript(t, dir, variable+all[i][2]))
+		require.Regexp(t, "(?m)^OK$", runScript(t, dir, variable+script))
 	})
 
 	require.NoError(t, cmd.Process.Signal(os.Interrupt))

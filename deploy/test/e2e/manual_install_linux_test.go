@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/test/internal/netns"
+	"understudy.example/pkg/testkit/markdown"
 )
 
 // manualRunner follows docs/installation.md#install-from-source on three hosts, each with its own directory and network
@@ -36,16 +37,16 @@ func TestManualInstall_CommandsSucceed(t *testing.T) {
 	r.shellOn("10.0.0.1").run(t, secret[1])
 	r.distribute("secret")
 
-	blocks := block.FindAllStringSubmatch(chapter, -1)
+	blocks := markdown.Blocks(chapter)
 	require.Len(t, blocks, 2)
-	for line := range strings.Lines(blocks[0][2]) {
+	for line := range strings.Lines(blocks[0].Text) {
 		r.startDaemon(line)
 	}
 	user := r.shellOn("10.0.0.2")
 	user.run(t, "alias curl='curl --silent --show-error --fail'")
 	status := regexp.MustCompile("`(bin/client status)`").FindStringSubmatch(chapter)
 	require.NotNil(t, status)
-	commands := strings.Split(strings.TrimSpace(r.replacer.Replace(blocks[1][2])), "\n")
+	commands := strings.Split(strings.TrimSpace(r.replacer.Replace(blocks[1].Text)), "\n")
 	user.run(t, commands[0])
 	for end := time.Now().Add(awaitTimeout); ; time.Sleep(50 * time.Millisecond) {
 		text := user.run(t, status[1])

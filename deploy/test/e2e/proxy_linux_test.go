@@ -19,6 +19,7 @@ import (
 
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/test/internal/netns"
+	"understudy.example/pkg/testkit/markdown"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/understudy"
 )
@@ -52,16 +53,10 @@ func (s *proxySite) path(name string) string { return filepath.Join(s.dir, name)
 
 // recipe returns the block that contains text, with this site's addresses.
 func (s *proxySite) recipe(text string) string {
-	for _, block := range anyBlock.FindAllStringSubmatch(document(s.t, "docs/etcd.md"), -1) {
-		if strings.Contains(block[2], text) {
-			return strings.NewReplacer(
-				"bind :443", "bind "+s.address,
-				"10.0.0.1", s.hosts["app1"].Address(), "10.0.0.2", s.hosts["app2"].Address(),
-			).Replace(block[2])
-		}
-	}
-	require.FailNow(s.t, "no recipe contains "+text)
-	return ""
+	return strings.NewReplacer(
+		"bind :443", "bind "+s.address,
+		"10.0.0.1", s.hosts["app1"].Address(), "10.0.0.2", s.hosts["app2"].Address(),
+	).Replace(markdown.Containing(s.t, document(s.t, "docs/etcd.md"), text)[0])
 }
 
 func (s *proxySite) startProxy(begin func(*exec.Cmd) error, program string, args ...string) {

@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/build"
+	"understudy.example/pkg/testkit/markdown"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
@@ -33,7 +34,6 @@ const root = "../../.."
 //   - go: a file, named on the preceding line;
 //   - sh: commands for the user's own hosts.
 var (
-	block    = regexp.MustCompile("(?ms)^```(\\w+)\n(.*?)^```$")
 	fileName = regexp.MustCompile("Save this as `([^`]+)`:\n$")
 )
 
@@ -127,13 +127,13 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 	var first terminalWindow
 	var replacer *strings.Replacer
 	var logChecks []func() // deferred, because waiting for log lines would delay the next command
-	for _, b := range block.FindAllStringSubmatchIndex(readme, -1) {
-		switch kind, text := readme[b[2]:b[3]], readme[b[4]:b[5]]; kind {
+	for _, b := range markdown.Blocks(readme) {
+		switch text := b.Text; b.Language {
 		case "text":
 			window := first
 			logChecks = append(logChecks, func() { window.awaitLines(t, text) })
 		case "go":
-			name := fileName.FindStringSubmatch(readme[:b[0]])
+			name := fileName.FindStringSubmatch(readme[:b.Offset])
 			require.NotNil(t, name, "the line above a file says how to name it")
 			require.NoError(t, os.WriteFile(filepath.Join(root, name[1]), []byte(replacer.Replace(text)), 0o600))
 		case "console":

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/testkit/markdown"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -136,18 +136,16 @@ func status(t *testing.T) (cluster wire.Cluster) {
 	return cluster
 }
 
-var codeBlock = regexp.MustCompile("(?s)```(?:sh|yaml)\n(.*?)```")
-
 // guide returns the shell and YAML blocks directly below a heading of the guide. The test bed has no Go, so the CLI is prebuilt.
 func guide(t *testing.T, heading string) (blocks []string) {
 	t.Helper()
 	page, err := os.ReadFile(repository + "/docs/kubernetes.md")
 	require.NoError(t, err)
 
-	_, section, _ := strings.Cut(string(page), "## "+heading+"\n")
-	section, _, _ = strings.Cut(section, "\n##")
-	for _, match := range codeBlock.FindAllStringSubmatch(section, -1) {
-		blocks = append(blocks, strings.ReplaceAll(match[1], "go run ./client", "./client"))
+	for _, block := range markdown.Blocks(markdown.Section(t, string(page), heading)) {
+		if block.Language == "sh" || block.Language == "yaml" {
+			blocks = append(blocks, strings.ReplaceAll(block.Text, "go run ./client", "./client"))
+		}
 	}
 	require.NotEmpty(t, blocks, "the guide has no commands below %q", heading)
 	return blocks

@@ -14,12 +14,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/testkit/markdown"
 )
 
 const root = "../../../.."
 
 var (
-	codeBlock   = regexp.MustCompile("(?ms)^```\\w+\n(.*?)^```$")
 	placeholder = regexp.MustCompile(`(?m)^\t*(//|#|;) GUIDE$`)
 )
 
@@ -101,15 +101,7 @@ func (f *fixture) guideBlocks(t *testing.T, text string) string {
 
 	// The rate limiters' counts are checked, so they must not reject requests.
 	adapt := strings.NewReplacer("127.0.0.1:7379", f.proxy.Address, "limit: 100", "limit: 1e9", "100/hour", "1000000000/hour")
-	var blocks []string
-	for _, block := range codeBlock.FindAllStringSubmatch(string(guide), -1) {
-		if strings.Contains(block[1], text) {
-			blocks = append(blocks, adapt.Replace(block[1]))
-		}
-	}
-
-	require.NotEmpty(t, blocks, "the guide has no block with %s", text)
-	return strings.Join(blocks, "")
+	return adapt.Replace(strings.Join(markdown.Containing(t, string(guide), text), ""))
 }
 
 // configure copies an application, inserts the guide's configuration, and returns the directory.
