@@ -47,13 +47,6 @@ func TestSwitchover_SurvivesNodeCrash(t *testing.T) {
 	}
 }
 
-// adminAsync sends an admin request in the background and returns a channel for its response.
-func (c *cluster) adminAsync(path, body string) <-chan response {
-	done := make(chan response, 1)
-	go func() { done <- c.admin(http.MethodPost, path, body) }()
-	return done
-}
-
 // The monitor crashes during a switchover. Clients that can reach the nodes see no errors, and there is exactly one
 // primary when the monitor returns.
 func TestSwitchover_SurvivesMonitorCrash(t *testing.T) {
@@ -65,7 +58,7 @@ func TestSwitchover_SurvivesMonitorCrash(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				lib := c.library()
 				defer lib.Close()
-				k := c.startCounters(lib, 3)
+				k := startCounters(c, lib, 3)
 				c.setHighLatency()
 				l := c.startLoad("load", 2)
 				time.Sleep(time.Second)

@@ -34,8 +34,8 @@ func requireExact(t *testing.T, what string, text []byte) {
 	}
 }
 
-// stream returns the data received from url within the given duration.
-func (c *cluster) stream(url string, timeout time.Duration) []byte {
+// readStream returns the data received from url within the given duration.
+func readStream(c *cluster, url string, timeout time.Duration) []byte {
 	req, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "http://"+url, http.NoBody)
 	require.NoError(c.t, err)
 	res, err := c.http.http.Do(req)
@@ -78,10 +78,10 @@ func TestJSON_NumbersAreExactAsFloats(t *testing.T) {
 			"/v1/status", "/v1/history", "/v1/explain", wire.PathMaps, wire.PathMaps + "/orders", wire.PathRebuild, wire.PathBackup, wire.PathClock,
 			wire.PathEvents + "?since=1", webui.PathView, "/v1/maps/orders/kv", "/v1/maps/orders/watch",
 		} {
-			requireExact(t, path, c.stream(monitorAddress+path, time.Second))
+			requireExact(t, path, readStream(c, monitorAddress+path, time.Second))
 		}
 		for _, path := range []string{"/status", wire.PathProbe, wire.PathMaps + "/orders"} {
-			requireExact(t, path, c.stream(address("app1")+path, time.Second))
+			requireExact(t, path, readStream(c, address("app1")+path, time.Second))
 		}
 		file, _ := bc.save("")
 		requireExact(t, "a backup", file)
@@ -108,7 +108,7 @@ func TestMaps_AreListedInConsistentOrder(t *testing.T) {
 		}
 		events := func(addr string) {
 			var names []string
-			for line := range strings.Lines(string(c.stream(addr+wire.PathEvents, time.Second))) {
+			for line := range strings.Lines(string(readStream(c, addr+wire.PathEvents, time.Second))) {
 				var e wire.PrimaryEvent
 				if json.Unmarshal([]byte(strings.TrimPrefix(line, "data:")), &e) == nil && e.Address != "" {
 					names = append(names, e.MapName)
@@ -121,7 +121,7 @@ func TestMaps_AreListedInConsistentOrder(t *testing.T) {
 				listing
 				Nodes, Reports []listing
 			}
-			require.NoError(t, json.Unmarshal(c.stream(url, time.Second), &got))
+			require.NoError(t, json.Unmarshal(readStream(c, url, time.Second), &got))
 			if strings.HasSuffix(url, "/v1/status") {
 				inOrder("a node of "+url, got.Nodes[0])
 			}

@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -13,13 +12,6 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
 )
-
-// forceFailover forces a failover of the default map. The old primary must be stopped.
-func (c *cluster) forceFailover(to string) {
-	c.t.Helper()
-	time.Sleep(2 * time.Second)
-	c.mustAdmin(http.MethodPost, "/v1/failover", fmt.Sprintf(`{"to":%q,"force":true,"confirm_stopped":true,"reason":"fire"}`, to))
-}
 
 // On this link, establishing a TLS connection takes over a second and an acknowledgement takes 300 ms.
 func TestAsyncStandby_FailsBackUnderLoadWithHighLatency(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 
 // gigabytesPerMonth measures a host's traffic for d and extrapolates it to a month. It adds Ethernet, IP and TCP
 // headers, one ACK per segment, and connection setup and teardown. The simulated network has no TCP keepalives.
-func (c *cluster) gigabytesPerMonth(host string, d time.Duration) float64 {
+func gigabytesPerMonth(c *cluster, host string, d time.Duration) float64 {
 	const header, month = 66, 30 * 24 * time.Hour
 	before := c.net.Traffic(host)
 	time.Sleep(d)
@@ -26,18 +26,18 @@ func (c *cluster) gigabytesPerMonth(host string, d time.Duration) float64 {
 }
 
 // countHeartbeats returns the number of heartbeats that the monitor receives from a node during d.
-func (c *cluster) countHeartbeats(name string, d time.Duration) int {
+func countHeartbeats(c *cluster, name string, d time.Duration) int {
 	before := c.nodeStatus(name).Heartbeats
 	time.Sleep(d)
 	return int(c.nodeStatus(name).Heartbeats - before)
 }
 
 // awaitHeartbeat returns just after a node's heartbeat arrives, which maximizes the time until the next periodic one.
-func (c *cluster) awaitHeartbeat(name string) {
-	c.eventually("a heartbeat", func() bool { return c.countHeartbeats(name, 20*time.Millisecond) > 0 })
+func awaitHeartbeat(c *cluster, name string) {
+	c.eventually("a heartbeat", func() bool { return countHeartbeats(c, name, 20*time.Millisecond) > 0 })
 }
 
-func (c *cluster) peerStatus(observer, peer string) string {
+func peerStatus(c *cluster, observer, peer string) string {
 	hb, err := c.http.heartbeat(observer)
 	require.NoError(c.t, err)
 	return hb.PeerStatus[peer]
@@ -61,7 +61,7 @@ func TestAsyncStandby_IdleTrafficIsLow(t *testing.T) {
 		c.waitAsyncCaughtUp(asyncName)
 		time.Sleep(5 * time.Second)
 		opened := c.net.Traffic(asyncName).Connections
-		cost := c.gigabytesPerMonth(asyncName, time.Minute) // Includes one registry generation increment.
+		cost := gigabytesPerMonth(c, asyncName, time.Minute) // Includes one registry generation increment.
 		t.Logf("%.2f GB a month", cost)
 		require.Less(t, cost, 2.5)
 		require.Equal(t, opened, c.net.Traffic(asyncName).Connections)
@@ -81,8 +81,8 @@ func TestAsyncStandby_IdleCountsAsUp(t *testing.T) {
 				time.Sleep(250 * time.Millisecond)
 				require.Equal(t, protocol.StateAsync, c.nodeStatus(asyncName).State)
 				require.Empty(t, c.problems())
-				require.Equal(t, wire.PeerUp, c.peerStatus(primary, asyncName))
-				require.Equal(t, wire.PeerUp, c.peerStatus(asyncName, primary))
+				require.Equal(t, wire.PeerUp, peerStatus(c, primary, asyncName))
+				require.Equal(t, wire.PeerUp, peerStatus(c, asyncName, primary))
 			}
 		}
 		requireUpFor(3 * time.Second)
@@ -91,7 +91,7 @@ func TestAsyncStandby_IdleCountsAsUp(t *testing.T) {
 		requireUpFor(protocol.AsyncStandbyTimeout - protocol.AsyncHeartbeatInterval - time.Second)
 		time.Sleep(6 * time.Second)
 		require.Equal(t, protocol.StateUnreachable, c.nodeStatus(asyncName).State)
-		require.Equal(t, wire.PeerDown, c.peerStatus(primary, asyncName))
+		require.Equal(t, wire.PeerDown, peerStatus(c, primary, asyncName))
 	})
 }
 
@@ -103,10 +103,10 @@ func TestAsyncStandby_IdleReportsChangesImmediately(t *testing.T) {
 		c.addAsyncStandby(asyncName, wanLink)
 		c.waitAsyncCaughtUp(asyncName)
 		time.Sleep(2 * time.Second)
-		c.awaitHeartbeat(asyncName) // Otherwise the window may begin just before one, and contain three.
-		require.Equal(t, 2, c.countHeartbeats(asyncName, 2*protocol.AsyncHeartbeatInterval+50*time.Millisecond))
+		awaitHeartbeat(c, asyncName) // Otherwise the window may begin just before one, and contain three.
+		require.Equal(t, 2, countHeartbeats(c, asyncName, 2*protocol.AsyncHeartbeatInterval+50*time.Millisecond))
 
-		c.awaitHeartbeat(asyncName)
+		awaitHeartbeat(c, asyncName)
 		before := c.nodeStatus(asyncName).Maps[0].Position
 		c.timedPut("/v1/kv/k", "1")
 		time.Sleep(2 * wanLink.Delay)
@@ -114,7 +114,7 @@ func TestAsyncStandby_IdleReportsChangesImmediately(t *testing.T) {
 		time.Sleep(maxDelay)
 		require.Equal(t, before.Seq+1, c.nodeStatus(asyncName).Maps[0].Position.Seq, "a forced failover must account for this write")
 
-		c.awaitHeartbeat(asyncName)
+		awaitHeartbeat(c, asyncName)
 		c.crashFirstMonitor()
 		c.net.Filter(asyncName, true) // Block pushes and probes.
 		c.startFirstMonitor()
@@ -139,7 +139,7 @@ func TestAsyncStandby_IdleFindsNewPrimary(t *testing.T) {
 					limit += protocol.AsyncHeartbeatInterval
 				}
 				time.Sleep(2 * time.Second)
-				c.awaitHeartbeat(asyncName)
+				awaitHeartbeat(c, asyncName)
 				c.powerOff(primary)
 				time.Sleep(limit)
 				require.Equal(t, standby, c.nodeStatus(asyncName).Maps[0].Upstream)
@@ -158,7 +158,7 @@ func TestAsyncStandby_FullHeartbeatRateUnlessPassive(t *testing.T) {
 			c.powerOff("app1")
 			c.powerOff("app2")
 			c.forceFailover(asyncName)
-			require.GreaterOrEqual(t, c.countHeartbeats(asyncName, time.Second), 9)
+			require.GreaterOrEqual(t, countHeartbeats(c, asyncName, time.Second), 9)
 		})
 	})
 	t.Run("refused", func(t *testing.T) {

@@ -11,13 +11,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
-	"understudy.example/pkg/daemon/uiserver"
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
-	"understudy.example/pkg/transport/wire"
 )
 
 const asyncName = "far"
@@ -31,63 +29,6 @@ func withAsyncStandbys(secret bool) clusterOptions {
 	return clusterOptions{nodes: 2, replicas: 2, secret: secret, node: func(name string, o *appnode.Options) {
 		o.Async = strings.HasPrefix(name, asyncName)
 	}}
-}
-
-// addAsyncStandby starts an asynchronous standby connected through l.
-func (c *cluster) addAsyncStandby(name string, l memnet.Link) {
-	c.opts.replicas = c.replicationFactor() // exclude it from the replication factor
-	for _, host := range append(c.nodeNames(), c.monitorNames()...) {
-		c.setLink(name, host, l)
-	}
-	c.nodes[name] = newNode(c.newDisk())
-	c.start(name)
-}
-
-func (c *cluster) nodeStatus(name string) wire.NodeStatus {
-	nodes := c.http.cluster().Nodes
-	if i := slices.IndexFunc(nodes, func(n wire.NodeStatus) bool { return n.Name == name }); i >= 0 {
-		return nodes[i]
-	}
-	return wire.NodeStatus{}
-}
-
-// waitAsyncCaughtUp waits until an asynchronous standby has caught up on all maps.
-func (c *cluster) waitAsyncCaughtUp(name string) {
-	c.t.Helper()
-	c.eventually(name+" has caught up", func() bool {
-		time.Sleep(200 * time.Millisecond)
-		n := c.nodeStatus(name)
-		return n.State == protocol.StateAsync && len(n.Maps) == len(c.allMaps()) &&
-			!slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.LagRecords > 0 || m.Upstream == "" })
-	})
-}
-
-func (c *cluster) partitionFromCluster(name string) {
-	for _, host := range append(c.nodeNames(), c.monitorNames()...) {
-		c.net.CutBoth(name, host)
-	}
-}
-
-func (c *cluster) reconnect(name string) {
-	for _, host := range append(c.nodeNames(), c.monitorNames()...) {
-		c.net.HealBoth(name, host)
-	}
-}
-
-func (c *cluster) staleRead(name, path string) response {
-	return c.http.send(http.MethodGet, address(name)+path, "", wire.HeaderConsistency, wire.Stale)
-}
-
-func (c *cluster) timedPut(path, value string) time.Duration {
-	c.t.Helper()
-	start := time.Now()
-	resp := c.http.send(http.MethodPut, monitorAddress+path, value)
-	require.Equal(c.t, http.StatusNoContent, resp.status, "%v %s", resp.err, resp.body)
-	return time.Since(start)
-}
-
-func (c *cluster) problems() []string {
-	return uiserver.NewStatus(monitorName, c.http.cluster(), uiserver.AllPermissions()).Problems
 }
 
 func TestAsyncStandby_ReplicatesWithoutDelayingWrites(t *testing.T) {
@@ -294,9 +235,4 @@ func TestAsyncStandby_CountIsLimited(t *testing.T) {
 		c.stopNode("far0")
 		c.eventually("the node is unregistered", func() bool { return c.nodeStatus("far0").Name == "" })
 	})
-}
-
-// findings returns the current findings that match any of codes.
-func (c *cluster) findings(codes ...diagnose.Code) diagnose.Findings {
-	return diagnose.Check(c.http.cluster(), time.Now()).WithCode(codes...)
 }

@@ -13,7 +13,7 @@ import (
 
 const backupMetric = "\nunderstudy_last_backup_timestamp_seconds "
 
-func (c *cluster) monitorMetrics() string {
+func monitorMetrics(c *cluster) string {
 	return string(c.http.send(http.MethodGet, monitorAddress+"/metrics", "").body)
 }
 
@@ -31,12 +31,12 @@ func TestBackup_RecordsLastBackupTime(t *testing.T) {
 		bc.saveAndRecord("default")
 		require.Equal(t, problem.WrongCluster, c.admin(http.MethodPut, wire.PathBackup, "").code())
 		require.Zero(t, c.http.cluster().LastBackup)
-		require.Contains(t, c.monitorMetrics(), backupMetric+"0\n")
+		require.Contains(t, monitorMetrics(c), backupMetric+"0\n")
 
 		bc.saveAndRecord("")
 		backupTime := c.http.cluster().LastBackup
 		require.WithinDuration(t, time.Now(), backupTime, 2*time.Second)
-		require.Contains(t, c.monitorMetrics(), backupMetric+"9.")
+		require.Contains(t, monitorMetrics(c), backupMetric+"9.")
 		c.crashFirstMonitor()
 		c.startFirstMonitor()
 		c.eventually("the monitor reports the last backup", func() bool { return c.http.cluster().LastBackup.Equal(backupTime) })

@@ -22,8 +22,6 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
-	"understudy.example/pkg/transport/rpc"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
 )
@@ -33,24 +31,6 @@ type backupClient struct {
 	backup.Cluster
 	c   *cluster
 	lib *understudy.Client
-}
-
-func (c *cluster) backupClient() *backupClient {
-	bc := &backupClient{c: c, lib: c.library()}
-	c.t.Cleanup(bc.lib.Close)
-	bc.Cluster = backup.Cluster{
-		Primary: bc.lib.Service, Standby: rpc.ClientOptions{Dial: c.clientDial(libraryHost)}, Progress: func(string, string, int, int) {},
-		Request: func(ctx context.Context, method, path string, message, response any) (err error) {
-			for range 50 {
-				if err = web.Call(ctx, c.http.http, method, monitorAddress, path, message, response); !problem.CodeOf(err).Meaning().Retryable {
-					break
-				}
-				time.Sleep(100 * time.Millisecond)
-			}
-			return err
-		},
-	}
-	return bc
 }
 
 // onHalfway arranges for fn to be called once, halfway through the given phase for the named map.

@@ -21,7 +21,7 @@ import (
 func cachedKey(i int) string { return fmt.Sprintf("understudy-redis/db1/key/%064d", i) }
 
 // soleCache returns the status of the default map's only cache.
-func (c *cluster) soleCache(primary string) wire.CacheStatus {
+func soleCache(c *cluster, primary string) wire.CacheStatus {
 	c.t.Helper()
 	var status wire.MapStatus
 	require.NoError(c.t, json.Unmarshal(c.http.send(http.MethodGet, address(primary)+"/v1/maps/default", "").body, &status))
@@ -48,7 +48,7 @@ func TestCache_KeepsStandbyWhenLimitIsLowered(t *testing.T) {
 			_, err := lib.Txn(t.Context(), txn)
 			require.NoError(t, err)
 		}
-		require.Equal(t, keys, c.soleCache(primary).Keys)
+		require.Equal(t, keys, soleCache(c, primary).Keys)
 
 		version := c.mapStatus().Version
 		c.limitBandwidth(slowLinkRate)
@@ -58,10 +58,10 @@ func TestCache_KeepsStandbyWhenLimitIsLowered(t *testing.T) {
 		c.mustPut("session", "v")
 		require.Less(t, time.Since(start), time.Second, "the write waited for the evictions")
 
-		c.eventually("the cache fits", func() bool { return c.soleCache(primary).Bytes <= limit })
+		c.eventually("the cache fits", func() bool { return soleCache(c, primary).Bytes <= limit })
 		require.Equal(t, version, c.mapStatus().Version, "the standby left the in-sync set")
 
-		cache := c.soleCache(primary)
+		cache := soleCache(c, primary)
 		require.InEpsilon(t, limit, cache.Bytes, 0.01)
 		require.EqualValues(t, keys-cache.Keys, cache.Evicted)
 		c.requireMetric(address(primary), fmt.Sprintf(`understudy_cache_evictions_total{map="default"} %d`, cache.Evicted))
@@ -81,18 +81,18 @@ func TestCache_YieldsToOtherMapWhileIdle(t *testing.T) {
 
 		c.mustPut(redisformat.CacheKey(1), strconv.Itoa(1<<30))
 		for i := range 200 {
-			require.Empty(t, c.putBytes(c.loadTarget, "default", cachedKey(i), 1000).code())
+			require.Empty(t, putBytes(c, c.loadTarget, "default", cachedKey(i), 1000).code())
 		}
-		require.InDelta(t, 75_000, c.soleCache(primary).Bytes, 2000)
+		require.InDelta(t, 75_000, soleCache(c, primary).Bytes, 2000)
 
 		for i := range 12 {
-			require.Empty(t, c.putBytes(c.loadTarget, "orders", strconv.Itoa(i), 5000).code())
+			require.Empty(t, putBytes(c, c.loadTarget, "orders", strconv.Itoa(i), 5000).code())
 			time.Sleep(100 * time.Millisecond)
 		}
-		require.InDelta(t, 30_000, c.soleCache(primary).Bytes, 2000)
+		require.InDelta(t, 30_000, soleCache(c, primary).Bytes, 2000)
 
 		// The nodes are almost 90% full.
 		time.Sleep(3 * time.Second)
-		require.NotRegexp(t, `MEMORY_\w+".*\} 1`, c.monitorMetrics())
+		require.NotRegexp(t, `MEMORY_\w+".*\} 1`, monitorMetrics(c))
 	})
 }

@@ -122,10 +122,6 @@ func (c *chaos) readdMonitors() {
 	c.waitReady(c.monitorNames()...)
 }
 
-func (c *cluster) addMonitorBody(name string) string {
-	return fmt.Sprintf(`{"name":%q,"address":%q}`, name, c.http.advertised(monitorAt(name)))
-}
-
 // changeUnderReads changes the primary while reading continuously from every node, so that some reads reach the new
 // primary before it serves.
 func (c *chaos) changeUnderReads() {

@@ -20,7 +20,7 @@ func withChainTopology(o clusterOptions) clusterOptions {
 }
 
 // waitChained waits until every in-sync standby except the first replicates from another standby.
-func (c *cluster) waitChained() {
+func waitChained(c *cluster) {
 	c.t.Helper()
 	c.eventually("the chain forms", func() bool {
 		status, relayed := c.http.cluster(), 0
@@ -44,9 +44,9 @@ func TestChaos_ChainTopology(t *testing.T) {
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, _ clusterOptions) {
 		withCluster(t, withChainTopology(clusterOptions{nodes: 3 + 2*int(seed%2)}), func(t *testing.T, c *cluster) {
-			c.waitChained()
+			waitChained(c)
 			newChaos(c, seed).run()
-			c.waitChained()
+			waitChained(c)
 		})
 	})
 }

@@ -25,7 +25,7 @@ type counterLoad struct {
 	possible int          // the number of increments that were sent and not rejected
 }
 
-func (c *cluster) startCounterLoad() *counterLoad {
+func startCounterLoad(c *cluster) *counterLoad {
 	l := &counterLoad{cluster: c, url: c.loadTarget + "/v1/kv/" + counterPrefix + "chaos", sums: map[int]bool{}}
 	ctx, cancel := context.WithCancel(c.t.Context())
 	l.cancel = cancel

@@ -30,7 +30,7 @@ type deadlineLoad struct {
 	lastOutageAt time.Time     // when all replicas were last stopped
 }
 
-func (c *cluster) startDeadlineLoad(seed uint64, clients int, limit time.Duration) *deadlineLoad {
+func startDeadlineLoad(c *cluster, seed uint64, clients int, limit time.Duration) *deadlineLoad {
 	l := &deadlineLoad{cluster: c, addresses: c.addresses(), limit: limit}
 	ctx, cancel := context.WithCancel(c.t.Context())
 	l.cancel = cancel
@@ -174,7 +174,7 @@ func TestDeadline_HoldsUnderRandomFaults(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 6))
 			randomDuration := func(limit time.Duration) time.Duration { return time.Duration(rng.Int64N(int64(limit))) }
 			c.setLANLatency()
-			l := c.startDeadlineLoad(seed, 8, maxUsualLateness)
+			l := startDeadlineLoad(c, seed, 8, maxUsualLateness)
 
 			for round := range 12 {
 				// The nodes notice a step within a second. If all of them stop before that, it counts as downtime.
@@ -184,11 +184,11 @@ func TestDeadline_HoldsUnderRandomFaults(t *testing.T) {
 				if round%6 == 5 {
 					time.Sleep(time.Second + randomDuration(time.Second))
 					l.allowOutage()
-					c.outage(randomDuration(2*time.Second), nil)
+					causeOutage(c, randomDuration(2*time.Second), nil)
 					time.Sleep(3 * time.Second)
 				} else {
 					time.Sleep(randomDuration(time.Second))
-					c.injectRandomFault(rng)
+					injectRandomFault(c, rng)
 					time.Sleep(randomDuration(2 * time.Second))
 					c.heal()
 					c.waitReplicas()

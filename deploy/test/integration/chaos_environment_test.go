@@ -213,7 +213,7 @@ func (c *chaos) corruptRunning() {
 	c.logs.logAction(name + " has a corrupt disk")
 	c.corruptFile(c.nodes[name].mem)
 	time.Sleep(3 * scrubInterval)
-	c.eventually("the repair is complete", func() bool { return len(c.repairsAndFailures()) == 0 })
+	c.eventually("the repair is complete", func() bool { return len(repairsAndFailures(c.cluster)) == 0 })
 }
 
 // corruptStopped restarts the victim, and possibly every other node, after corrupting one of the victim's files.

@@ -90,7 +90,7 @@ func (c *grayChaos) injectFor(what string, nodes []string, duration time.Duratio
 
 // stallMonitors throttles all monitors, like an overcommitted host. This must not cause a failover.
 func (c *grayChaos) stallMonitors(_ []string, duration time.Duration) bool {
-	stop := c.throttle(c.monitorNames(), 210*time.Millisecond+c.randomDuration(2*time.Second), 100*time.Millisecond+c.randomDuration(time.Second))
+	stop := throttleMonitors(c.cluster, c.monitorNames(), 210*time.Millisecond+c.randomDuration(2*time.Second), 100*time.Millisecond+c.randomDuration(time.Second))
 	time.Sleep(duration)
 	stop()
 	return false
@@ -151,7 +151,7 @@ func (c *grayChaos) loseLargePackets(nodes []string, duration time.Duration) boo
 func (c *grayChaos) deleteDirectory(nodes []string, _ time.Duration) bool {
 	if len(nodes) == 1 {
 		c.renameDataDir(nodes[0])
-		c.awaitExitAndRestart(nodes[0])
+		awaitExitAndRestart(c.cluster, nodes[0])
 	}
 	return true
 }

@@ -26,7 +26,7 @@ func (c *chaos) holdLockDuringBurst() {
 		length  = lockTTL/2 + time.Second
 	)
 
-	lib := c.libraryAt(c.monitorAddresses()...)
+	lib := libraryAt(c.cluster, c.monitorAddresses()...)
 	defer lib.Close()
 	lock, err := lib.Lock(c.t.Context(), strictPrefix+"lock", understudy.LockTTL(lockTTL))
 	require.NoError(c.t, err)
@@ -38,7 +38,7 @@ func (c *chaos) holdLockDuringBurst() {
 		}
 	}
 	c.logs.logAction("a burst begins while a lock is held")
-	c.burst(address(m.Primary), writers, valueSize, length)
+	writeBurst(c.cluster, address(m.Primary), writers, valueSize, length)
 	c.setLANLatency()
 
 	require.NoError(c.t, context.Cause(lock.Context()))

@@ -15,18 +15,18 @@ func TestRandomFaults_FailNoRequest(t *testing.T) {
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, o clusterOptions) {
 		withCluster(t, o, func(t *testing.T, c *cluster) {
-			c.runRandomFaults(rand.New(rand.NewPCG(seed, 2)))
+			runRandomFaults(c, rand.New(rand.NewPCG(seed, 2)))
 		})
 	})
 }
 
 // runRandomFaults injects eight faults and checks what the clients observed.
-func (c *cluster) runRandomFaults(rng *rand.Rand) {
+func runRandomFaults(c *cluster, rng *rand.Rand) {
 	c.setLANLatency()
 	l := c.startStrictLoad()
 	for range 8 {
 		time.Sleep(time.Duration(rng.Int64N(int64(200 * time.Millisecond))))
-		c.injectRandomFault(rng)
+		injectRandomFault(c, rng)
 		time.Sleep(time.Duration(rng.Int64N(int64(time.Second))))
 		c.heal()
 		c.waitReplicas()
@@ -35,7 +35,7 @@ func (c *cluster) runRandomFaults(rng *rand.Rand) {
 }
 
 // injectRandomFault injects one fault, or sends one admin request, from which a healthy cluster recovers automatically.
-func (c *cluster) injectRandomFault(rng *rand.Rand) {
+func injectRandomFault(c *cluster, rng *rand.Rand) {
 	names := c.nodeNames()
 	i := rng.IntN(len(names))
 	name, other := names[i], names[(i+1)%len(names)]

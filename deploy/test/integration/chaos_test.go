@@ -137,8 +137,8 @@ func (c *chaos) run() {
 		c.loadTarget = monitorAt(c.monitorNames()[i%len(c.monitors)])
 		loads = append(loads, c.startLoad(fmt.Sprint(observedPrefix, i), 1))
 	}
-	counter := c.startCounterLoad()
-	deadlines := c.startDeadlineLoad(c.seed, 2, 2*maxLateness) // A key may meet a failover and an outage.
+	counter := startCounterLoad(c.cluster)
+	deadlines := startDeadlineLoad(c.cluster, c.seed, 2, 2*maxLateness) // A key may meet a failover and an outage.
 	c.pollers = c.startPollers()
 	c.observers = c.startObservers()
 	for range chaosRounds {
@@ -246,16 +246,6 @@ func (c *chaos) injectFault() {
 	}
 }
 
-// powerLoss is like powerOff, but the disk also loses unsynced data.
-func (c *cluster) powerLoss(name string, rng *rand.Rand) {
-	c.logs.logAction(name + " loses power and unsynced data")
-	c.net.PowerOff(c.http.host(name))
-	n := c.nodes[name]
-	n.mem = n.mem.PowerLoss(rng)
-	_ = n.stop() // the exit error of a crash is irrelevant
-	n.disk = memdisk.NewFaulty(n.mem)
-}
-
 func (c *chaos) powerLoss(name string) { c.cluster.powerLoss(name, c.rng) }
 
 func (c *chaos) injectLinkFault() {
@@ -298,7 +288,7 @@ func (c *chaos) injectMonitorFault() {
 		time.Sleep(time.Duration(c.rng.Int64N(int64(time.Second))))
 		c.unfreeze(name)
 	case c.rng.IntN(2) == 0:
-		c.stall(name, time.Duration(c.rng.Int64N(int64(time.Second))))
+		stallMonitor(c.cluster, name, time.Duration(c.rng.Int64N(int64(time.Second))))
 	default:
 		c.crashMonitor(name)
 	}

@@ -32,13 +32,13 @@ func TestDeadline_CountsOutage(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				c.clock("app2").step(-3 * time.Hour)
-				long := c.putExpiring("long", 14*time.Second)
-				short := c.putExpiring("short", 2*time.Second)
+				long := putExpiring(c, "long", 14*time.Second)
+				short := putExpiring(c, "short", 2*time.Second)
 				before(c)
 
-				c.outage(5*time.Second, nil)
-				require.False(t, c.exists(monitorAddress, short.name))
-				c.requireExpiry(long, maxLateness)
+				causeOutage(c, 5*time.Second, nil)
+				require.False(t, keyExists(c, monitorAddress, short.name))
+				requireExpiry(c, long, maxLateness)
 			})
 		})
 	}
@@ -65,19 +65,19 @@ func TestDeadline_CountsOutageOnEachNode(t *testing.T) {
 					}
 				}
 
-				k := c.putExpiring("session", 10*time.Second)
+				k := putExpiring(c, "session", 10*time.Second)
 				if tc.snapshot {
 					c.freeze(standby)
-					c.leaveBehind()
+					leaveBehind(c)
 					time.Sleep(time.Second)
 					c.net.Reset("app1", "app2")
 					c.unfreeze(standby)
 					c.waitReplicas()
 				}
 
-				c.outage(4*time.Second, nil)
+				causeOutage(c, 4*time.Second, nil)
 				require.Equal(t, successor, c.mapStatus().Primary)
-				c.requireExpiry(k, maxLateness)
+				requireExpiry(c, k, maxLateness)
 			})
 		})
 	}
@@ -90,17 +90,17 @@ func TestDeadline_IsLateWithoutRTC(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		const downtime = 6 * time.Second
-		k := c.putExpiring("session", 30*time.Second)
+		k := putExpiring(c, "session", 30*time.Second)
 		time.Sleep(store.ExpiryInterval + time.Second)
 
-		c.outage(downtime, func() { c.stepWallClocks(-25 * year) })
+		causeOutage(c, downtime, func() { c.stepWallClocks(-25 * year) })
 		time.Sleep(2 * time.Second)
 		c.stepWallClocks(25 * year)
 		time.Sleep(2 * time.Second)
-		c.outage(downtime, nil)
+		causeOutage(c, downtime, nil)
 
 		// The clock resumed from the periodic record, which was a second old.
-		require.Greater(t, c.requireExpiry(k, time.Second+downtime+maxLateness), downtime)
+		require.Greater(t, requireExpiry(c, k, time.Second+downtime+maxLateness), downtime)
 	})
 }
 
@@ -111,16 +111,16 @@ func TestDeadline_TrustsWallClocksAfterOutage(t *testing.T) {
 		increment := func() string {
 			return string(c.http.send(http.MethodPost, monitorAddress+"/v1/kv/n?increment=1", "", "Idempotency-Key", "once").body)
 		}
-		k := c.putExpiring("session", time.Hour)
+		k := putExpiring(c, "session", time.Hour)
 		require.Equal(t, "1", increment())
 
-		c.outage(time.Second, func() { c.stepWallClocks(10 * year) })
-		require.False(t, c.exists(monitorAddress, k.name))
+		causeOutage(c, time.Second, func() { c.stepWallClocks(10 * year) })
+		require.False(t, keyExists(c, monitorAddress, k.name))
 		require.Positive(t, c.logs.count("counting the downtime toward the TTLs of keys"))
 		require.Equal(t, "1", increment())
 
 		c.stepWallClocks(-10 * year)
-		c.requireExpiry(c.putExpiring("later", time.Second), onTime)
+		requireExpiry(c, putExpiring(c, "later", time.Second), onTime)
 	})
 }
 
@@ -134,7 +134,7 @@ func TestDeadline_IgnoresWallClockOfRestartedNode(t *testing.T) {
 				if role == "standby" {
 					name = standby
 				}
-				k := c.putExpiring("session", 4*time.Second)
+				k := putExpiring(c, "session", 4*time.Second)
 
 				c.crash(name)
 				c.clock(name).step(year)
@@ -142,8 +142,8 @@ func TestDeadline_IgnoresWallClockOfRestartedNode(t *testing.T) {
 				time.Sleep(time.Second)
 				c.waitReplicas()
 
-				c.makePrimary(name)
-				c.requireExpiry(k, onTime)
+				makePrimary(c, name)
+				requireExpiry(c, k, onTime)
 			})
 		})
 	}
@@ -162,11 +162,11 @@ func TestDeadline_BoundsClockDrift(t *testing.T) {
 
 				_, standby := c.roles()
 				c.clock(standby).setDrift(drift)
-				k := c.putExpiring("session", ttl)
+				k := putExpiring(c, "session", ttl)
 				time.Sleep(ttl - remaining)
 
-				c.crashPrimary()
-				c.requireExpiry(k.shifted(-maxError), 2*maxError)
+				crashPrimary(c)
+				requireExpiry(c, k.shifted(-maxError), 2*maxError)
 			})
 		})
 	}
@@ -181,19 +181,19 @@ func TestDeadline_CorrectsDriftOfIdleMap(t *testing.T) {
 		const ttl = 4 * time.Second
 		_, standby := c.roles()
 		c.clock(standby).setDrift(0.01)
-		c.putExpiring("first", time.Second)
+		putExpiring(c, "first", time.Second)
 		time.Sleep(30 * time.Second)
 
-		read := c.putExpiring("read", 2*time.Second)
+		read := putExpiring(c, "read", 2*time.Second)
 		time.Sleep(time.Until(read.earliest) - onTime)
-		if !c.exists(address(standby), read.name) {
+		if !keyExists(c, address(standby), read.name) {
 			require.False(t, time.Now().Before(read.earliest), "the standby hid the key")
 		}
 		time.Sleep(30 * time.Second)
 
-		k := c.putExpiring("session", ttl)
-		c.crashPrimary()
-		c.requireExpiry(k.shifted(-ttl/100), ttl/100)
+		k := putExpiring(c, "session", ttl)
+		crashPrimary(c)
+		requireExpiry(c, k.shifted(-ttl/100), ttl/100)
 	})
 }
 
@@ -201,13 +201,13 @@ func TestDeadline_CorrectsDriftOfIdleMap(t *testing.T) {
 func TestDeadline_CountsSuspend(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		short := c.putExpiring("short", time.Minute)
-		long := c.putExpiring("long", time.Hour+2*time.Second)
+		short := putExpiring(c, "short", time.Minute)
+		long := putExpiring(c, "long", time.Hour+2*time.Second)
 		for _, name := range c.nodeNames() {
 			c.clock(name).suspend(time.Hour)
 		}
 
-		require.False(t, c.exists(monitorAddress, short.name))
-		c.requireExpiry(long.shifted(-time.Hour), onTime)
+		require.False(t, keyExists(c, monitorAddress, short.name))
+		requireExpiry(c, long.shifted(-time.Hour), onTime)
 	})
 }

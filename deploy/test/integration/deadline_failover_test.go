@@ -21,7 +21,7 @@ import (
 func TestDeadline_SurvivesPrimaryChanges(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(c *cluster){
-		"crashes":     func(c *cluster) { c.start(c.crashPrimary()) },
+		"crashes":     func(c *cluster) { c.start(crashPrimary(c)) },
 		"switchovers": (*cluster).switchover,
 		"fast restarts": func(c *cluster) {
 			primary := c.mapStatus().Primary
@@ -32,20 +32,20 @@ func TestDeadline_SurvivesPrimaryChanges(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(_ *testing.T, c *cluster) {
 				c.clock("app2").step(3 * time.Hour)
-				k := c.putExpiring("session", 8*time.Second)
+				k := putExpiring(c, "session", 8*time.Second)
 				for range 4 {
 					change(c)
 					time.Sleep(700 * time.Millisecond)
 					c.waitReplicas()
 				}
-				c.requireExpiry(k, onTime)
+				requireExpiry(c, k, onTime)
 			})
 		})
 	}
 }
 
 // leaveBehind writes enough to trim the journal, so that a stopped standby will need a snapshot.
-func (c *cluster) leaveBehind() {
+func leaveBehind(c *cluster) {
 	c.t.Helper()
 	for i := range 16 {
 		require.Empty(c.t, c.http.put(monitorAddress, fmt.Sprint(strictPrefix, i%2), strings.Repeat("x", 200_000)).code())
@@ -59,10 +59,10 @@ func TestDeadline_SurvivesPromotionAfterCatchUp(t *testing.T) {
 	t.Parallel()
 	for name, whileStopped := range map[string]func(c *cluster, standby string){
 		"from the journal": func(*cluster, string) {},
-		"from a snapshot":  func(c *cluster, _ string) { c.leaveBehind() },
+		"from a snapshot":  func(c *cluster, _ string) { leaveBehind(c) },
 		"on an empty disk": func(c *cluster, standby string) {
 			c.wipe(standby)
-			c.leaveBehind()
+			leaveBehind(c)
 		},
 		// The record that the primary writes when the standby connects is old by the time it arrives.
 		"over a slow link": func(c *cluster, _ string) {
@@ -76,7 +76,7 @@ func TestDeadline_SurvivesPromotionAfterCatchUp(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(_ *testing.T, c *cluster) {
 				primary, standby := c.roles()
-				k := c.putExpiring("session", 10*time.Second)
+				k := putExpiring(c, "session", 10*time.Second)
 				c.crash(standby)
 				c.waitInSync(primary)
 				whileStopped(c, standby)
@@ -84,8 +84,8 @@ func TestDeadline_SurvivesPromotionAfterCatchUp(t *testing.T) {
 
 				c.start(standby)
 				c.waitReplicas()
-				c.crashPrimary()
-				c.requireExpiry(k, onTime)
+				crashPrimary(c)
+				requireExpiry(c, k, onTime)
 			})
 		})
 	}
@@ -96,12 +96,12 @@ const standbyLag = 400 * time.Millisecond
 
 // putWhileLagging writes a map's first key with a TTL while the link from the primary to standby is slow. The standby's
 // expiry clock is then behind by standbyLag, until the next expiry record.
-func (c *cluster) putWhileLagging(standby string, ttl time.Duration) expiringKey {
+func putWhileLagging(c *cluster, standby string, ttl time.Duration) expiringKey {
 	c.t.Helper()
 	c.mustPut("connected", "v") // A new connection to the primary would wait for the slow link too.
 	before := c.mapStatus()
 	c.net.SetLink(before.Primary, standby, memnet.Link{Delay: standbyLag})
-	k := c.putExpiring("lagging", ttl)
+	k := putExpiring(c, "lagging", ttl)
 	c.net.SetLink(before.Primary, standby, memnet.Link{})
 	time.Sleep(standbyLag) // Later data would queue behind the delayed data.
 	require.Equal(c.t, before.InSync, c.mapStatus().InSync)
@@ -114,9 +114,9 @@ func TestDeadline_IsLateByLagOfPromotedStandby(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		_, standby := c.roles()
-		k := c.putWhileLagging(standby, 3*time.Second)
-		c.crashPrimary()
-		require.GreaterOrEqual(t, c.requireExpiry(k, standbyLag+onTime), standbyLag)
+		k := putWhileLagging(c, standby, 3*time.Second)
+		crashPrimary(c)
+		require.GreaterOrEqual(t, requireExpiry(c, k, standbyLag+onTime), standbyLag)
 	})
 }
 
@@ -126,13 +126,13 @@ func TestDeadline_SurvivesFailoverUnderBacklog(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withLargeSegments(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
-		k := c.putExpiring("session", 9*time.Second)
+		k := putExpiring(c, "session", 9*time.Second)
 		c.setLink(primary, standby, memnet.Link{Rate: 2_500_000, Buffer: 8e6})
 		time.Sleep(store.ExpiryInterval - 200*time.Millisecond)
-		c.requireReplicated(c.burst(address(primary), 47, 100_000, time.Millisecond))
+		requireReplicated(c, writeBurst(c, address(primary), 47, 100_000, time.Millisecond))
 
-		c.crashPrimary()
-		require.Greater(t, c.requireExpiry(k, maxLateness), time.Second, "the backlog was too short")
+		crashPrimary(c)
+		require.Greater(t, requireExpiry(c, k, maxLateness), time.Second, "the backlog was too short")
 	})
 }
 
@@ -144,12 +144,12 @@ func TestDeadline_AppliesToReadsAtLaggingStandby(t *testing.T) {
 		t.Run(delay.String(), func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
-				k := c.putWhileLagging(standby, 2*time.Second)
-				require.True(t, c.exists(address(standby), k.name))
+				k := putWhileLagging(c, standby, 2*time.Second)
+				require.True(t, keyExists(c, address(standby), k.name))
 
 				c.net.SetLink(primary, standby, memnet.Link{Delay: delay})
 				time.Sleep(time.Until(k.latest) + maxUsualLateness)
-				require.False(t, c.exists(address(standby), k.name))
+				require.False(t, keyExists(c, address(standby), k.name))
 			})
 		})
 	}
@@ -167,17 +167,17 @@ func TestDeadline_IsNotEarlyAfterLaggingPrimary(t *testing.T) {
 		}
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		c.makePrimary("app1")
+		makePrimary(c, "app1")
 		c.clock("app1").suspend(time.Hour) // All expiry clocks would otherwise agree without any record.
-		first := c.putWhileLagging("app2", 5*time.Second)
+		first := putWhileLagging(c, "app2", 5*time.Second)
 
-		c.crashPrimary()
+		crashPrimary(c)
 		require.Equal(t, "app2", c.waitInSync("app2", "app3").Primary)
-		second := c.putExpiring("second", 2*time.Second)
+		second := putExpiring(c, "second", 2*time.Second)
 
-		c.crashPrimary()
-		c.requireExpiry(second, onTime)
-		c.requireExpiry(first, standbyLag+onTime)
+		crashPrimary(c)
+		requireExpiry(c, second, onTime)
+		requireExpiry(c, first, standbyLag+onTime)
 	})
 }
 
@@ -186,20 +186,20 @@ func TestDeadline_ReachesEndOfChain(t *testing.T) {
 	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, withChainTopology(threeNodes()), func(t *testing.T, c *cluster) {
-		c.waitChained()
+		waitChained(c)
 		for _, name := range c.standbys() {
-			k := c.putExpiring("read", time.Second)
+			k := putExpiring(c, "read", time.Second)
 			time.Sleep(time.Until(k.earliest) - onTime)
-			require.True(t, c.exists(address(name), k.name), name)
+			require.True(t, keyExists(c, address(name), k.name), name)
 			time.Sleep(time.Until(k.latest) + onTime)
-			require.False(t, c.exists(address(name), k.name), name)
+			require.False(t, keyExists(c, address(name), k.name), name)
 		}
 
-		k := c.putExpiring("session", 4*time.Second)
-		first := c.crashPrimary()
+		k := putExpiring(c, "session", 4*time.Second)
+		first := crashPrimary(c)
 		c.waitInSync(slices.DeleteFunc(c.nodeNames(), func(name string) bool { return name == first })...)
-		c.crashPrimary()
-		c.requireExpiry(k, onTime)
+		crashPrimary(c)
+		requireExpiry(c, k, onTime)
 	})
 }
 
@@ -209,13 +209,13 @@ func TestDeadline_IgnoresMinReplicas(t *testing.T) {
 	o.settings = func(s *protocol.Settings) { s.MinReplicas = 2 }
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
-		read := c.putExpiring("read", 3*time.Second)
-		unread := c.putExpiring("unread", 4*time.Second)
+		read := putExpiring(c, "read", 3*time.Second)
+		unread := putExpiring(c, "unread", 4*time.Second)
 		c.crash(standby)
 		c.waitInSync(primary)
-		require.Equal(t, problem.TooFewReplicas, c.keyRequest(http.MethodPut, "other").code())
+		require.Equal(t, problem.TooFewReplicas, keyRequest(c, http.MethodPut, "other").code())
 
-		c.requireExpiry(read, onTime)
+		requireExpiry(c, read, onTime)
 		time.Sleep(time.Until(unread.latest) + maxUsualLateness)
 		require.Equal(t, problem.NotFound, c.staleRead(primary, "/v1/kv/unread").code())
 	})
@@ -225,8 +225,8 @@ func TestDeadline_IgnoresMinReplicas(t *testing.T) {
 func TestDeadline_FailsOnlyCoveringReadsOnFullDisks(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, copyOnWrite: true}, func(t *testing.T, c *cluster) {
-		due := c.putExpiring("due", 2*time.Second)
-		c.putExpiring("later", time.Hour)
+		due := putExpiring(c, "due", 2*time.Second)
+		putExpiring(c, "later", time.Hour)
 		for _, n := range c.nodes {
 			n.mem.SetCapacity(1)
 		}
@@ -238,8 +238,8 @@ func TestDeadline_FailsOnlyCoveringReadsOnFullDisks(t *testing.T) {
 			}
 			require.Equal(t, problem.DiskFull, c.http.get(addr, due.name).code(), addr)
 			require.Equal(t, problem.DiskFull, list("d"), addr)
-			require.True(t, c.exists(addr, "later"), addr)
-			require.False(t, c.exists(addr, "missing"), addr)
+			require.True(t, keyExists(c, addr, "later"), addr)
+			require.False(t, keyExists(c, addr, "missing"), addr)
 			require.Empty(t, list("l"), addr)
 		}
 		c.backupClient().save("")
@@ -249,7 +249,7 @@ func TestDeadline_FailsOnlyCoveringReadsOnFullDisks(t *testing.T) {
 		c.eventually("the key is deleted", func() bool {
 			return c.staleRead(c.mapStatus().Primary, "/v1/kv/due").code() == problem.NotFound
 		})
-		c.requireExpiry(c.putExpiring("new", time.Second), onTime)
+		requireExpiry(c, putExpiring(c, "new", time.Second), onTime)
 	})
 }
 
@@ -260,13 +260,13 @@ func TestDeadline_SurvivesForcedFailover(t *testing.T) {
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.clock(asyncName).step(400 * time.Hour)
 		c.addAsyncStandby(asyncName, wanLink)
-		k := c.putExpiring("session", 30*time.Second)
+		k := putExpiring(c, "session", 30*time.Second)
 		c.waitAsyncCaughtUp(asyncName)
 
 		// A linearizable read there is as current as anywhere else.
-		short := c.putExpiring("short", time.Second)
+		short := putExpiring(c, "short", time.Second)
 		time.Sleep(time.Until(short.latest) + onTime)
-		require.False(t, c.exists(address(asyncName), short.name))
+		require.False(t, keyExists(c, address(asyncName), short.name))
 
 		for _, name := range c.nodeNames() {
 			c.powerOff(name)
@@ -277,7 +277,7 @@ func TestDeadline_SurvivesForcedFailover(t *testing.T) {
 		c.forceFailover(asyncName)
 
 		c.setAllLinks(memnet.Link{})
-		c.requireExpiry(k, maxLateness)
+		requireExpiry(c, k, maxLateness)
 	})
 }
 
@@ -286,11 +286,11 @@ func TestDeadline_SurvivesRegistryRebuild(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(_ *testing.T, c *cluster) {
 		primary, _ := c.roles()
-		k := c.putExpiring("before", 15*time.Second)
+		k := putExpiring(c, "before", 15*time.Second)
 		c.loseRegistry()
 		c.mustRebuild(primary, false)
 
-		c.requireExpiry(c.putExpiring("after", time.Second, "If-None-Match", "*"), onTime)
-		c.requireExpiry(k, onTime)
+		requireExpiry(c, putExpiring(c, "after", time.Second, "If-None-Match", "*"), onTime)
+		requireExpiry(c, k, onTime)
 	})
 }

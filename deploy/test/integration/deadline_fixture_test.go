@@ -39,21 +39,21 @@ func (k expiringKey) shifted(d time.Duration) expiringKey {
 }
 
 // keyRequest sends a request with the body "1" through the first monitor. The path is a key and an optional query.
-func (c *cluster) keyRequest(method, path string, header ...string) response {
+func keyRequest(c *cluster, method, path string, header ...string) response {
 	return c.http.send(method, monitorAddress+"/v1/kv/"+path, "1", header...)
 }
 
 // putExpiring writes a key with the value "1" and a TTL in whole seconds.
-func (c *cluster) putExpiring(key string, ttl time.Duration, header ...string) expiringKey {
+func putExpiring(c *cluster, key string, ttl time.Duration, header ...string) expiringKey {
 	c.t.Helper()
 	sent := time.Now()
-	resp := c.keyRequest(http.MethodPut, fmt.Sprintf("%s?ttl=%d", key, ttl/time.Second), header...)
+	resp := keyRequest(c, http.MethodPut, fmt.Sprintf("%s?ttl=%d", key, ttl/time.Second), header...)
 	require.Empty(c.t, resp.code(), "%v %s", resp.err, resp.body)
 	return expiringKey{key, sent.Add(ttl), time.Now().Add(ttl)}
 }
 
 // touchKey gives an existing key a new TTL in whole seconds.
-func (c *cluster) touchKey(key string, ttl time.Duration) expiringKey {
+func touchKey(c *cluster, key string, ttl time.Duration) expiringKey {
 	c.t.Helper()
 	sent := time.Now()
 	resp := c.http.send(http.MethodPost, fmt.Sprintf("%s/v1/kv/%s?touch=%d", monitorAddress, key, ttl/time.Second), "")
@@ -61,8 +61,8 @@ func (c *cluster) touchKey(key string, ttl time.Duration) expiringKey {
 	return expiringKey{key, sent.Add(ttl), time.Now().Add(ttl)}
 }
 
-// exists reports whether a linearizable read through addr finds key. The read must not fail.
-func (c *cluster) exists(addr, key string) bool {
+// keyExists reports whether a linearizable read through addr finds key. The read must not fail.
+func keyExists(c *cluster, addr, key string) bool {
 	c.t.Helper()
 	resp := c.http.get(addr, key)
 	require.Contains(c.t, []problem.Code{"", problem.NotFound}, resp.code(), "%v %s", resp.err, resp.body)
@@ -71,13 +71,13 @@ func (c *cluster) exists(addr, key string) bool {
 
 // requireExpiry waits until k has expired, and asserts that this happened at most limit after its deadline and not
 // before. It returns the lateness.
-func (c *cluster) requireExpiry(k expiringKey, limit time.Duration) time.Duration {
+func requireExpiry(c *cluster, k expiringKey, limit time.Duration) time.Duration {
 	c.t.Helper()
 	require.Positive(c.t, time.Until(k.earliest), "the scenario outlasted the TTL of %s", k.name)
 
 	var lateness time.Duration
 	time.Sleep(time.Until(k.earliest) - time.Millisecond)
-	for c.exists(monitorAddress, k.name) {
+	for keyExists(c, monitorAddress, k.name) {
 		require.LessOrEqual(c.t, lateness, limit, "%s has not expired", k.name)
 		time.Sleep(max(time.Millisecond, lateness/20))
 		lateness = time.Since(k.latest)
@@ -88,8 +88,8 @@ func (c *cluster) requireExpiry(k expiringKey, limit time.Duration) time.Duratio
 	return lateness
 }
 
-// outage cuts the power of all nodes for d. It calls beforeStart, unless that is nil, just before they return.
-func (c *cluster) outage(d time.Duration, beforeStart func()) {
+// causeOutage cuts the power of all nodes for d. It calls beforeStart, unless that is nil, just before they return.
+func causeOutage(c *cluster, d time.Duration, beforeStart func()) {
 	c.t.Helper()
 	for _, name := range c.nodeNames() {
 		c.powerOff(name)
@@ -108,7 +108,7 @@ func (c *cluster) outage(d time.Duration, beforeStart func()) {
 }
 
 // crashPrimary crashes the primary, waits until another node serves, and returns the name of the crashed node.
-func (c *cluster) crashPrimary() string {
+func crashPrimary(c *cluster) string {
 	c.t.Helper()
 	old := c.mapStatus().Primary
 	c.crash(old)
@@ -120,7 +120,7 @@ func (c *cluster) crashPrimary() string {
 }
 
 // makePrimary switches over to a node, unless it is already the primary.
-func (c *cluster) makePrimary(name string) {
+func makePrimary(c *cluster, name string) {
 	c.t.Helper()
 	if c.mapStatus().Primary != name {
 		c.mustAdmin(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"to":%q}`, name))

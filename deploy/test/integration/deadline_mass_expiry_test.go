@@ -98,10 +98,10 @@ func TestMassExpiry_DoesNotDelaySmallRequests(t *testing.T) {
 		}
 
 		for name, request := range map[string]func(){
-			"get a due key":                func() { require.False(t, m.exists(monitorAddress, dueKey())) },
-			"get a due key at the standby": func() { require.False(t, m.exists(address(m.standby), dueKey())) },
-			"get another key":              func() { require.True(t, m.exists(monitorAddress, "permanent")) },
-			"put another key":              func() { m.putExpiring("other", time.Hour) },
+			"get a due key":                func() { require.False(t, keyExists(m.cluster, monitorAddress, dueKey())) },
+			"get a due key at the standby": func() { require.False(t, keyExists(m.cluster, address(m.standby), dueKey())) },
+			"get another key":              func() { require.True(t, keyExists(m.cluster, monitorAddress, "permanent")) },
+			"put another key":              func() { putExpiring(m.cluster, "other", time.Hour) },
 			"increment a due key": func() {
 				sum, err := m.lib.Increment(ctx, dueKey(), 5, understudy.TTL(time.Second))
 				require.NoError(t, err)
@@ -174,7 +174,7 @@ func TestMassExpiry_LimitsWorkOfLargeWrite(t *testing.T) {
 		defer direct.Close()
 		_, err := direct.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpDelete, Key: deadlinePrefix, End: kv.NoEnd}}})
 		require.Equal(t, problem.Expiring, problem.CodeOf(err), "%v", err)
-		require.True(t, m.exists(monitorAddress, "permanent"), "the rejected write was applied")
+		require.True(t, keyExists(m.cluster, monitorAddress, "permanent"), "the rejected write was applied")
 
 		// The library retries.
 		deleted, err := m.lib.DeletePrefix(t.Context(), deadlinePrefix)

@@ -17,7 +17,7 @@ import (
 )
 
 // callEtcd calls a method of etcd's JSON API, and returns the response without spaces. KEY in body stands for key.
-func (c *cluster) callEtcd(method, key, body string) string {
+func callEtcd(c *cluster, method, key, body string) string {
 	c.t.Helper()
 	body = strings.ReplaceAll(body, "KEY", base64.StdEncoding.EncodeToString([]byte(key)))
 	resp := c.http.send(http.MethodPost, monitorAddress+"/v3/"+method, body)
@@ -26,7 +26,7 @@ func (c *cluster) callEtcd(method, key, body string) string {
 }
 
 // keyProbes returns, for each kind of linearizable request, a function that reports whether it finds a key.
-func (c *cluster) keyProbes(lib *understudy.Client) map[string]func(key string) bool {
+func keyProbes(c *cluster, lib *understudy.Client) map[string]func(key string) bool {
 	ctx := c.t.Context()
 	primary, standby := c.roles()
 
@@ -43,26 +43,26 @@ func (c *cluster) keyProbes(lib *understudy.Client) map[string]func(key string) 
 	}
 
 	return map[string]func(key string) bool{
-		"get at the monitor":  func(key string) bool { return c.exists(monitorAddress, key) },
-		"get at the primary":  func(key string) bool { return c.exists(address(primary), key) },
-		"get at the standby":  func(key string) bool { return c.exists(address(standby), key) },
+		"get at the monitor":  func(key string) bool { return keyExists(c, monitorAddress, key) },
+		"get at the primary":  func(key string) bool { return keyExists(c, address(primary), key) },
+		"get at the standby":  func(key string) bool { return keyExists(c, address(standby), key) },
 		"list":                func(key string) bool { return lists(monitorAddress+"/v1/kv?prefix=k", key) },
 		"list by folder":      func(key string) bool { return lists(monitorAddress+"/v1/kv?delimiter=/", key) },
 		"list at the standby": func(key string) bool { return lists(address(standby)+"/v1/kv?prefix=k", key) },
 		"state":               func(key string) bool { return lists(monitorAddress+"/v1/state", key) },
 		"etcd count": func(key string) bool {
-			return strings.Contains(c.callEtcd("kv/range", key, `{"key":"KEY","range_end":"AA==","count_only":true}`), "count")
+			return strings.Contains(callEtcd(c, "kv/range", key, `{"key":"KEY","range_end":"AA==","count_only":true}`), "count")
 		},
 		"etcd comparison": func(key string) bool {
 			body := `{"compare":[{"key":"KEY","target":"VERSION","result":"GREATER","version":0}]}`
-			return strings.Contains(c.callEtcd("kv/txn", key, body), `"succeeded":true`)
+			return strings.Contains(callEtcd(c, "kv/txn", key, body), `"succeeded":true`)
 		},
 		"etcd nested range": func(key string) bool {
 			body := `{"success":[{"request_txn":{"success":[{"request_range":{"key":"KEY"}}]}}]}`
-			return strings.Contains(c.callEtcd("kv/txn", key, body), "kvs")
+			return strings.Contains(callEtcd(c, "kv/txn", key, body), "kvs")
 		},
 		"etcd previous value": func(key string) bool {
-			return strings.Contains(c.callEtcd("kv/put", key, `{"key":"KEY","prev_kv":true}`), "prev_kv")
+			return strings.Contains(callEtcd(c, "kv/put", key, `{"key":"KEY","prev_kv":true}`), "prev_kv")
 		},
 		"TTL": func(key string) bool {
 			_, _, err := lib.TTL(ctx, key)
@@ -106,7 +106,7 @@ func TestDeadline_AppliesToEveryRequest(t *testing.T) {
 				defer lib.Close()
 
 				const key, ttl = "key", 20 * time.Millisecond
-				for kind, probe := range c.keyProbes(lib) {
+				for kind, probe := range keyProbes(c, lib) {
 					// Spread reads choose a replica at random, so one attempt might miss the standby.
 					for _, age := range []time.Duration{ttl - onTime, ttl + onTime, ttl + onTime, ttl + onTime} {
 						_, err := lib.Txn(t.Context(), preciseTxn(key, ttl))
@@ -130,29 +130,29 @@ func preciseTxn(key string, ttl time.Duration) kv.Txn {
 func TestDeadline_HasNoLockMargin(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(_ *testing.T, c *cluster) {
-		c.requireExpiry(c.putExpiring("lock", time.Second, "If-None-Match", "*"), onTime)
+		requireExpiry(c, putExpiring(c, "lock", time.Second, "If-None-Match", "*"), onTime)
 	})
 }
 
 func TestDeadline_IsHiddenFromEtcdClients(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		k := c.putExpiring("session", 2*time.Second)
-		require.NotContains(t, c.callEtcd("kv/range", k.name, `{"key":"KEY"}`), "lease")
-		require.NotContains(t, c.callEtcd("lease/leases", "", `{}`), "ID")
+		k := putExpiring(c, "session", 2*time.Second)
+		require.NotContains(t, callEtcd(c, "kv/range", k.name, `{"key":"KEY"}`), "lease")
+		require.NotContains(t, callEtcd(c, "lease/leases", "", `{}`), "ID")
 
 		const hasNoLease = `{"compare":[{"key":"KEY","target":"LEASE","result":"EQUAL","lease":0}]}`
-		require.Contains(t, c.callEtcd("kv/txn", k.name, hasNoLease), `"succeeded":true`)
+		require.Contains(t, callEtcd(c, "kv/txn", k.name, hasNoLease), `"succeeded":true`)
 
 		// ignore_lease keeps the deadline, whereas an ordinary put removes it.
-		c.putExpiring("permanent", time.Second)
-		c.callEtcd("kv/put", "permanent", `{"key":"KEY"}`)
+		putExpiring(c, "permanent", time.Second)
+		callEtcd(c, "kv/put", "permanent", `{"key":"KEY"}`)
 		time.Sleep(time.Second)
-		previous := c.callEtcd("kv/put", k.name, `{"key":"KEY","value":"Mg==","ignore_lease":true,"prev_kv":true}`)
+		previous := callEtcd(c, "kv/put", k.name, `{"key":"KEY","value":"Mg==","ignore_lease":true,"prev_kv":true}`)
 		require.NotContains(t, previous, "lease")
 
-		c.requireExpiry(k, onTime)
-		require.True(t, c.exists(monitorAddress, "permanent"))
+		requireExpiry(c, k, onTime)
+		require.True(t, keyExists(c, monitorAddress, "permanent"))
 	})
 }
 
@@ -166,7 +166,7 @@ func TestDeadline_NotifiesWatchesAfterFailover(t *testing.T) {
 		require.NoError(t, err)
 		deadline := time.Now().Add(2 * time.Second)
 
-		c.crashPrimary()
+		crashPrimary(c)
 		for event, err := range lib.Watch(t.Context(), "", understudy.Since(written)) {
 			require.NoError(t, err)
 			require.Equal(t, []understudy.Change{{Key: "session", Revision: event.Revision, Deleted: true}}, event.Changes)
@@ -182,17 +182,17 @@ func TestDeadline_ChecksRetriedConditionalPut(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		header := []string{"If-None-Match", "*", "Idempotency-Key", "first"}
-		k := c.putExpiring("lock", 2*time.Second, header...)
-		retry := func() problem.Code { return c.keyRequest(http.MethodPut, "lock?ttl=2", header...).code() }
+		k := putExpiring(c, "lock", 2*time.Second, header...)
+		retry := func() problem.Code { return keyRequest(c, http.MethodPut, "lock?ttl=2", header...).code() }
 
 		// A retry succeeds while the key exists, but does not renew it.
 		time.Sleep(time.Second)
 		require.Empty(t, retry())
-		c.requireExpiry(k, onTime)
+		requireExpiry(c, k, onTime)
 		require.Equal(t, problem.LeaseNotFound, retry())
 
 		// The key exists again, but belongs to another holder.
-		c.putExpiring("lock", time.Hour, "If-None-Match", "*")
+		putExpiring(c, "lock", time.Hour, "If-None-Match", "*")
 		require.Equal(t, problem.LeaseNotFound, retry())
 	})
 }
@@ -210,10 +210,10 @@ func TestDeadline_ChecksLateResponse(t *testing.T) {
 		"expired":       {conditions: absent, want: problem.LeaseNotFound},
 		"unconditional": {},
 		"precise":       {conditions: absent, precise: true},
-		"touched":       {conditions: absent, duringDelay: func(c *cluster) { c.touchKey("lock", time.Hour) }},
+		"touched":       {conditions: absent, duringDelay: func(c *cluster) { touchKey(c, "lock", time.Hour) }},
 		"acquired by another client": {conditions: absent, want: problem.LeaseNotFound, duringDelay: func(c *cluster) {
 			time.Sleep(600 * time.Millisecond)
-			c.putExpiring("lock", time.Hour, "If-None-Match", "*")
+			putExpiring(c, "lock", time.Hour, "If-None-Match", "*")
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -277,7 +277,7 @@ func TestDeadline_LargeTransactionSurvivesFailover(t *testing.T) {
 				require.True(t, res.Duplicate, "the first attempt was not applied")
 				c.powerOff(primary)
 
-				c.requireExpiry(expiringKey{fmt.Sprint("session/", keys-1), deadline, deadline}, onTime)
+				requireExpiry(c, expiringKey{fmt.Sprint("session/", keys-1), deadline, deadline}, onTime)
 				state, err := lib.State(t.Context())
 				require.NoError(t, err)
 				require.Len(t, state, 1)

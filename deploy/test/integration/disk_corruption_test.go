@@ -186,7 +186,7 @@ func (s *storageCase) inject() {
 		}
 		return
 	}
-	file := s.filePath(s.victim, s.kind)
+	file := filePath(s.cluster, s.victim, s.kind)
 	versions := s.versions[file]
 	var older []byte
 	if len(versions) > 1 {
@@ -202,7 +202,7 @@ func (s *storageCase) inject() {
 }
 
 // filePath returns the path of a node's file of the given kind.
-func (c *cluster) filePath(name, kind string) string {
+func filePath(c *cluster, name, kind string) string {
 	fromEnd := slices.Index([]string{preparedSegment, activeSegment, sealedSegment}, kind)
 	if fromEnd < 0 {
 		return "/data/" + kind
@@ -222,13 +222,13 @@ func (s *storageCase) runOnline() {
 	if !strings.HasPrefix(s.kind, "generation") { // The next generation overwrites these files.
 		require.NotZero(s.t, s.logs.count("is corrupt, re"))
 	}
-	require.Empty(s.t, s.repairsAndFailures())
+	require.Empty(s.t, repairsAndFailures(s.cluster))
 	require.Equal(s.t, before, s.mapStatus())
-	s.verifyRestartWithoutPeer(s.victim, s.intact)
+	verifyRestartWithoutPeer(s.cluster, s.victim, s.intact)
 }
 
 // verifyRestartWithoutPeer checks that one node's disk has every write, and then starts the other node again.
-func (c *cluster) verifyRestartWithoutPeer(name, other string) {
+func verifyRestartWithoutPeer(c *cluster, name, other string) {
 	c.crash(other)
 	c.waitInSync(name)
 	c.crash(name)
@@ -238,7 +238,7 @@ func (c *cluster) verifyRestartWithoutPeer(name, other string) {
 }
 
 // repairsAndFailures returns the status lines about disks that are being repaired or have failed.
-func (c *cluster) repairsAndFailures() []string {
+func repairsAndFailures(c *cluster) []string {
 	return slices.DeleteFunc(c.problems(), func(p string) bool { return !strings.Contains(p, "repair") })
 }
 
@@ -284,20 +284,20 @@ func (s *storageCase) startOrReplace(name string) {
 }
 
 // corruptLastRecord flips a bit in the last record of a node's journal.
-func (c *cluster) corruptLastRecord(name string) {
-	require.NoError(c.t, c.nodes[name].mem.Corrupt(c.filePath(name, activeSegment), func(b []byte) []byte {
+func corruptLastRecord(c *cluster, name string) {
+	require.NoError(c.t, c.nodes[name].mem.Corrupt(filePath(c, name, activeSegment), func(b []byte) []byte {
 		b[len(bytes.TrimRight(b, "\x00"))-1] ^= 1
 		return b
 	}))
 }
 
 // corruptAndBlockRepair corrupts a node's journal and makes its snapshots fail.
-func (c *cluster) corruptAndBlockRepair(name string) {
+func corruptAndBlockRepair(c *cluster, name string) {
 	c.nodes[name].disk.FailAlways("journal snapshot", syscall.ENOSPC)
-	c.corruptLastRecord(name)
+	corruptLastRecord(c, name)
 }
 
-func (c *cluster) scrapeMetrics(name string) string {
+func scrapeMetrics(c *cluster, name string) string {
 	return string(c.http.send(http.MethodGet, address(name)+"/metrics", "").body)
 }
 
@@ -307,14 +307,14 @@ func TestRepair_IsReportedUntilItSucceeds(t *testing.T) {
 	withCluster(t, withScrubInterval(scrubInterval), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.mustPut("before", "v")
-		require.NotContains(t, c.scrapeMetrics(standby), "understudy_scrub_completed_timestamp_seconds{")
-		c.corruptAndBlockRepair(standby)
+		require.NotContains(t, scrapeMetrics(c, standby), "understudy_scrub_completed_timestamp_seconds{")
+		corruptAndBlockRepair(c, standby)
 		time.Sleep(2 * scrubInterval)
 		count := len(listFiles(t, c.nodes[standby].mem, journalDir))
 		time.Sleep(2 * scrubInterval)
 		require.Len(t, listFiles(t, c.nodes[standby].mem, journalDir), count, "retries must not add segments")
-		require.Contains(t, c.scrapeMetrics(standby), "understudy_disk_repairing 1")
-		require.Len(t, c.repairsAndFailures(), 1)
+		require.Contains(t, scrapeMetrics(c, standby), "understudy_disk_repairing 1")
+		require.Len(t, repairsAndFailures(c), 1)
 		report := health.Assess(c.http.cluster(), health.Process{}, nil)
 		require.Equal(t, health.AtRisk, report.ExitCode)
 		require.Contains(t, report.Summary, standby+" is repairing a corrupt file")
@@ -322,11 +322,11 @@ func TestRepair_IsReportedUntilItSucceeds(t *testing.T) {
 		c.mustPut("during", "v")
 
 		c.nodes[standby].disk.Heal("journal snapshot")
-		c.eventually("the repair succeeds", func() bool { return len(c.repairsAndFailures()) == 0 })
+		c.eventually("the repair succeeds", func() bool { return len(repairsAndFailures(c)) == 0 })
 		require.Equal(t, health.Healthy, health.Assess(c.http.cluster(), health.Process{}, nil).ExitCode)
-		require.Contains(t, c.scrapeMetrics(standby), "understudy_corruptions_total 1")
-		require.Contains(t, c.scrapeMetrics(standby), "understudy_scrub_completed_timestamp_seconds{")
-		c.verifyRestartWithoutPeer(standby, primary)
+		require.Contains(t, scrapeMetrics(c, standby), "understudy_corruptions_total 1")
+		require.Contains(t, scrapeMetrics(c, standby), "understudy_scrub_completed_timestamp_seconds{")
+		verifyRestartWithoutPeer(c, standby, primary)
 	})
 }
 
@@ -339,11 +339,11 @@ func TestRepair_StartsWhenCatchUpReadFails(t *testing.T) {
 		c.mustPut("missed", "v")
 		whileDown(func(*cluster, string) {})(c, primary) // Evicts the record from the primary's send buffer.
 		c.checkServed()
-		require.NoError(t, c.nodes[primary].mem.BreakSector(c.filePath(primary, activeSegment), 0))
+		require.NoError(t, c.nodes[primary].mem.BreakSector(filePath(c, primary, activeSegment), 0))
 		c.start(standby)
 		c.waitReplicas()
 		c.eventually("the journal is repaired", func() bool { return c.logs.count("journal repaired") == 1 })
-		c.verifyRestartWithoutPeer(primary, standby)
+		verifyRestartWithoutPeer(c, primary, standby)
 	})
 }
 
@@ -361,12 +361,12 @@ func TestRepair_ReplacesRecordsThatCannotBeTruncated(t *testing.T) {
 		hb, err := c.http.heartbeat(primary)
 		require.NoError(t, err)
 		require.Greater(t, hb.Maps[0].Position.Seq, hb.Maps[0].Commit.Seq)
-		c.corruptLastRecord(primary)
+		corruptLastRecord(c, primary)
 		c.net.HealAll()
 		c.waitReplicas()
 		c.eventually("the journal is repaired", func() bool { return c.logs.count("journal repaired") == 1 })
 		require.NotZero(t, c.logs.count("snapshot installed"))
-		c.verifyRestartWithoutPeer(primary, standby)
+		verifyRestartWithoutPeer(c, primary, standby)
 	})
 }
 

@@ -1,9 +1,7 @@
 package integration
 
 import (
-	"fmt"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -12,14 +10,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// renameDataDir renames a running node's data directory, which the node sees as a deletion.
-func (c *cluster) renameDataDir(name string) {
-	c.logs.logAction("the directory of " + name + " is renamed")
-	require.NoError(c.t, c.nodes[name].mem.Rename("", "/data", fmt.Sprint("/elsewhere-", time.Now().UnixNano())))
-}
-
 // awaitExitAndRestart waits for a node to exit because its data directory is missing, and restarts it.
-func (c *cluster) awaitExitAndRestart(name string) {
+func awaitExitAndRestart(c *cluster, name string) {
 	c.t.Helper()
 	n := c.nodes[name]
 	c.eventually(name+" exits", func() bool { return !n.running() })
@@ -42,7 +34,7 @@ func TestRenamedDirectory_NodeHandsOver(t *testing.T) {
 				lost := choose(c.roles())
 				l := c.startLoad("load", 2)
 				c.renameDataDir(lost)
-				c.awaitExitAndRestart(lost)
+				awaitExitAndRestart(c, lost)
 				l.stop()
 				c.verify()
 				require.Empty(t, c.ledger.rejected)
@@ -70,8 +62,8 @@ func TestRenamedDirectory_AllNodesKeepData(t *testing.T) {
 		for _, n := range c.http.cluster().Nodes {
 			require.True(t, n.Disk.DirMissing, n.Name)
 		}
-		c.awaitExitAndRestart(first)
-		c.awaitExitAndRestart(last)
+		awaitExitAndRestart(c, first)
+		awaitExitAndRestart(c, last)
 		c.verify()
 		require.Equal(t, "v", string(c.http.get(c.loadTarget, "before").body))
 	})

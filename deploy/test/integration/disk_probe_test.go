@@ -134,7 +134,7 @@ func TestLeader_ReplacedImmediatelyIfDiskFailed(t *testing.T) {
 		c.breakDisk(leader)
 		c.crash(primary)
 		time.Sleep(takeoverTimeout)
-		require.True(t, c.isServingPrimary(standby))
-		require.Contains(t, c.problemsAt(other), "monitor "+leader+" has a failed disk")
+		require.True(t, isServingPrimary(c, standby))
+		require.Contains(t, problemsAt(c, other), "monitor "+leader+" has a failed disk")
 	})
 }

@@ -12,48 +12,6 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// makeReadOnly makes a node's disk reject all writes. Monitors use a real disk, so for a monitor it instead fails the
-// disk probe and the current process's Raft log writes.
-func (c *cluster) makeReadOnly(name string) {
-	c.logs.logAction("the disk of " + name + " turns read-only")
-	if n := c.nodes[name]; n != nil {
-		n.mem.SetReadOnly(true)
-		return
-	}
-	c.logDisks[name].readOnly.Store(true)
-	c.logDisks[name].failProbe.Store(true)
-}
-
-// repairDisks reverts makeReadOnly on all disks.
-func (c *cluster) repairDisks() {
-	for _, n := range c.nodes {
-		n.mem.SetReadOnly(false)
-	}
-	for _, extra := range c.extraNodes {
-		extra.mem.SetReadOnly(false)
-	}
-	for _, name := range c.monitorNames() {
-		c.logDisks[name].readOnly.Store(false)
-		c.logDisks[name].failProbe.Store(false)
-	}
-}
-
-// awaitProblem waits until the status lists a problem that contains text.
-func (c *cluster) awaitProblem(text string) {
-	c.t.Helper()
-	c.eventually("the status reports: "+text, func() bool {
-		time.Sleep(200 * time.Millisecond)
-		return strings.Contains(strings.Join(c.problems(), "\n"), text)
-	})
-}
-
-// awaitNoProblem waits until the cluster is healthy and the status lists no problems.
-func (c *cluster) awaitNoProblem() {
-	c.t.Helper()
-	c.waitHealthy()
-	c.eventually("the status lists no problem", func() bool { return len(c.problems()) == 0 })
-}
-
 // There are no client writes, so only the disk probe can detect the fault.
 func TestReadOnlyDisk_StandbyIsNotCandidate(t *testing.T) {
 	t.Parallel()

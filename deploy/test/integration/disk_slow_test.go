@@ -18,7 +18,7 @@ const (
 	slowDiskDetectionDelay = 35 * time.Second
 )
 
-func (c *cluster) setFlushLatency(name string, latency time.Duration) {
+func setFlushLatency(c *cluster, name string, latency time.Duration) {
 	c.nodes[name].disk.Slow("journal sync", latency)
 	c.nodes[name].disk.Slow("disk probe", latency/2) // A probe makes two delayed calls.
 }
@@ -27,14 +27,14 @@ func (c *cluster) setFlushLatency(name string, latency time.Duration) {
 func slowFlushes(latency time.Duration) func(*cluster, string) {
 	return func(c *cluster, name string) {
 		time.Sleep(lastWriteDelay + settleDelay) // Keep earlier, fast flushes out of the average.
-		c.setFlushLatency(name, latency)
+		setFlushLatency(c, name, latency)
 		c.mustPut("flush", "v")
 	}
 }
 
-func (c *cluster) delayOneFlush(name string) {
+func delayOneFlush(c *cluster, name string) {
 	slowFlushes(3*slowFlush)(c, name)
-	c.setFlushLatency(name, 0)
+	setFlushLatency(c, name, 0)
 }
 
 // A switchover alone leaves the slow disk in the in-sync set, whereas the suggested maintenance restores the latency.
@@ -73,16 +73,16 @@ func TestSlowDisk_IsReportedAndClearedWithoutWrites(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		time.Sleep(lastWriteDelay)
-		c.setFlushLatency(primary, slowFlush)
-		c.setFlushLatency(standby, slowFlush)
+		setFlushLatency(c, primary, slowFlush)
+		setFlushLatency(c, standby, slowFlush)
 		time.Sleep(disk.MaxIdle + slowDiskDetectionDelay)
 
 		for end := time.Now().Add(disk.MaxIdle); time.Now().Before(end); time.Sleep(time.Second) {
 			require.Len(t, c.findings(diagnose.DiskSlow), 2)
 		}
 
-		c.setFlushLatency(primary, 0)
-		c.setFlushLatency(standby, 0)
+		setFlushLatency(c, primary, 0)
+		setFlushLatency(c, standby, 0)
 		time.Sleep(disk.MaxIdle + slowDiskDetectionDelay)
 		require.Empty(t, c.problems())
 	})

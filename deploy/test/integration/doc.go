@@ -7,6 +7,9 @@
 // Start with harness_cluster_test.go, whose withCluster starts a test's cluster, and with the basic scenarios in
 // failover_test.go and network_partition_test.go. A partition test calls c.net.CutBoth, time.Sleep and c.net.HealAll.
 //
+// The methods of cluster are its general operations, and all are in the harness files. A helper for one subject is a
+// function beside the tests that use it.
+//
 // Files are grouped by prefix:
 //   - harness: the cluster, client, loads and checkers that the tests share
 //   - failover: node failures in clusters of two to nine nodes

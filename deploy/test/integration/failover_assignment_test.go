@@ -81,15 +81,15 @@ func TestAssignment_LostPushCausesNoSecondFailover(t *testing.T) {
 	})
 }
 
-// assignment returns the monitor's current response to a heartbeat from node.
-func (c *cluster) assignment(node string) string {
+// currentAssignment returns the monitor's current response to a heartbeat from node.
+func currentAssignment(c *cluster, node string) string {
 	c.t.Helper()
 	hb, err := c.http.heartbeat(node)
 	require.NoError(c.t, err)
 	body, err := json.Marshal(hb)
 	require.NoError(c.t, err)
 	self := access.Peer{Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Incarnation: hb.Incarnation}
-	sender := &heartbeat.Sender{Dial: c.dialAs(self), Monitor: monitorAddress, Timeout: time.Second}
+	sender := &heartbeat.Sender{Dial: dialAs(c, self), Monitor: monitorAddress, Timeout: time.Second}
 	defer sender.Close()
 	assigned, err := sender.Send(c.t.Context(), heartbeat.Message{Beat: body, Maps: &hb.NodeReport})
 	require.NoError(c.t, err)
@@ -100,7 +100,7 @@ func (c *cluster) assignment(node string) string {
 }
 
 // dialAs returns a dial function that connects from the test client's host with the identity self.
-func (c *cluster) dialAs(self access.Peer) secure.Dial {
+func dialAs(c *cluster, self access.Peer) secure.Dial {
 	dial, file := c.net.Host(clientHost).Dial, c.encryption(clientHost).SecretFile
 	if file == "" {
 		return dial
@@ -115,18 +115,18 @@ func TestAssignment_DuplicatesAndStaleAreIgnored(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		old, next := c.roles()
-		assignments := []string{c.assignment(old)}
+		assignments := []string{currentAssignment(c, old)}
 		c.crash(old)
 		c.waitInSync(next)
-		assignments = append(assignments, c.assignment(next))
+		assignments = append(assignments, currentAssignment(c, next))
 		c.start(old)
 		c.waitInSync(c.nodeNames()...)
-		assignments = append(assignments, c.assignment(next))
+		assignments = append(assignments, currentAssignment(c, next))
 		l := c.startLoad("load", 1)
 		time.Sleep(200 * time.Millisecond) // let the nodes receive the latest configuration
 		before := c.mapStatus()
 
-		monitor := newClient(c.dialAs(access.Peer{Role: access.RoleMonitor, Name: monitorName}))
+		monitor := newClient(dialAs(c, access.Peer{Role: access.RoleMonitor, Name: monitorName}))
 		defer monitor.close()
 		for _, assignment := range slices.Repeat(assignments, 2) {
 			for _, name := range c.nodeNames() {

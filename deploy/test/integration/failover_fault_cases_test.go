@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	health "understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/protocol"
 )
 
@@ -88,20 +87,6 @@ func (fc faultCase) run(t *testing.T, c *cluster) {
 		require.Equal(t, fc.epoch, c.mapStatus().Epoch)
 	}
 	c.verify()
-}
-
-// waitHealthy waits until the status shows a fully healthy cluster.
-func (c *cluster) waitHealthy() {
-	c.t.Helper()
-	diagnosis := ""
-	for start := time.Now(); ; c.awaitNextPoll() {
-		diagnosis = health.Diagnose(c.http.cluster(), c.replicationFactor())
-		if diagnosis == "" {
-			settle() // see waitSettled
-			return
-		}
-		require.Less(c.t, time.Since(start), waitTimeout, diagnosis)
-	}
 }
 
 // waitInSyncCount waits until exactly n replicas are in sync, regardless of membership.

@@ -33,8 +33,8 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 		{"primary crashes with three nodes", 3, func(c *cluster, p, _ string) { c.crash(p) }, 250 * time.Millisecond},
 		{"primary loses power", 2, func(c *cluster, p, _ string) { c.powerOff(p) }, time.Second},
 		{"primary freezes", 2, func(c *cluster, p, _ string) { c.freeze(p) }, time.Second},
-		{"primary freezes briefly", 2, func(c *cluster, p, _ string) { c.freezeFor(p, 200*time.Millisecond) }, 300 * time.Millisecond},
-		{"primary freezes and resumes", 2, func(c *cluster, p, _ string) { c.freezeFor(p, 900*time.Millisecond) }, time.Second},
+		{"primary freezes briefly", 2, func(c *cluster, p, _ string) { freezeFor(c, p, 200*time.Millisecond) }, 300 * time.Millisecond},
+		{"primary freezes and resumes", 2, func(c *cluster, p, _ string) { freezeFor(c, p, 900*time.Millisecond) }, time.Second},
 		{"primary restarts immediately", 2, func(c *cluster, p, _ string) { c.crash(p); c.start(p) }, 250 * time.Millisecond},
 		{"primary restarts empty", 2, func(c *cluster, p, _ string) { c.crash(p); c.wipe(p); c.start(p) }, 250 * time.Millisecond},
 		{"standby crashes", 2, func(c *cluster, _, s string) { c.crash(s) }, 150 * time.Millisecond},
@@ -69,14 +69,14 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 		run(test.name, func(t *testing.T) {
 			t.Parallel()
 			o := withLinksFor(test.maxPause, clusterOptions{nodes: test.nodes})
-			withCluster(t, o, func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.inject, test.maxPause) })
+			withCluster(t, o, func(_ *testing.T, c *cluster) { requireNoFailedRequest(c, test.inject, test.maxPause) })
 		})
 	}
 }
 
 // requireNoFailedRequest injects and heals a fault under a strict load. It asserts that no request fails and that every
 // latency is below maxPause.
-func (c *cluster) requireNoFailedRequest(inject func(c *cluster, primary, standby string), maxPause time.Duration) {
+func requireNoFailedRequest(c *cluster, inject func(c *cluster, primary, standby string), maxPause time.Duration) {
 	c.t.Helper()
 	c.setLANLatency()
 	primary, standby := c.roles()
@@ -92,34 +92,11 @@ func (c *cluster) requireNoFailedRequest(inject func(c *cluster, primary, standb
 	require.Less(c.t, longest, maxPause)
 }
 
-// heal heals the network, ends maintenance and revives all nodes.
-func (c *cluster) heal() {
-	c.net.HealAll()
-	c.setLANLatency()
-	for _, n := range c.http.cluster().Nodes {
-		if n.Maintenance {
-			c.setMaintenance(n.Name, false)
-		}
-	}
-	for _, name := range c.nodeNames() {
-		c.revive(name)
-	}
-}
-
 // freezeFor freezes a node for d.
-func (c *cluster) freezeFor(name string, d time.Duration) {
+func freezeFor(c *cluster, name string, d time.Duration) {
 	c.freeze(name)
 	time.Sleep(d)
 	c.unfreeze(name)
-}
-
-// isolate partitions a node from the other nodes and the first monitor.
-func (c *cluster) isolate(name string) {
-	for _, other := range append(c.nodeNames(), monitorName) {
-		if other != name {
-			c.net.CutBoth(name, other)
-		}
-	}
 }
 
 // rollingRestart restarts the nodes one at a time, as for an upgrade.

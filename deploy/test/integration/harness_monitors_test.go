@@ -131,3 +131,38 @@ func (c *cluster) history() []registry.HistoryEvent {
 	require.NoError(c.t, json.Unmarshal(resp.body, &h))
 	return h.Events
 }
+
+func (c *cluster) monitorDir(name string) string { return filepath.Join(c.dir, name) }
+
+// removeMonitorFiles removes files from a stopped monitor's data directory.
+func (c *cluster) removeMonitorFiles(name string, files ...string) {
+	c.logs.logAction(name + " loses a part of its disk")
+	for _, file := range files {
+		require.NoError(c.t, os.RemoveAll(filepath.Join(c.monitorDir(name), file)))
+	}
+}
+
+// copyMonitor saves a copy of a monitor's data directory for restoreMonitor.
+func (c *cluster) copyMonitor(name string) {
+	require.NoError(c.t, os.CopyFS(c.monitorDir(name)+".copy", os.DirFS(c.monitorDir(name))))
+}
+
+func (c *cluster) restoreMonitor(name string) {
+	c.logs.logAction(name + " gets an older copy of its disk")
+	require.NoError(c.t, os.RemoveAll(c.monitorDir(name)))
+	require.NoError(c.t, os.Rename(c.monitorDir(name)+".copy", c.monitorDir(name)))
+}
+
+// loseRegistry crashes every monitor, wipes its disk and restarts it.
+func (c *cluster) loseRegistry() {
+	c.logs.logAction("the registry is lost")
+	for _, name := range c.monitorNames() {
+		c.crashMonitor(name)
+	}
+	for _, name := range c.monitorNames() {
+		c.wipeMonitor(name)
+		c.startMonitor(name)
+	}
+	c.eventually("a leader", func() bool { return c.leader() != "" })
+	time.Sleep(2 * time.Second) // long enough for every running node to send a heartbeat
+}

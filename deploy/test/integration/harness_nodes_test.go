@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/testkit/memdisk"
+	"understudy.example/pkg/testkit/memnet"
 )
 
 // extraNode is a machine with a clone of a node's data directory.
@@ -97,17 +98,35 @@ func listFiles(t *testing.T, m *memdisk.Disk, dir string) (all []string) {
 	return all
 }
 
-// fillDisks fills every node's disk, as unrelated files might.
-func (c *cluster) fillDisks() {
-	c.logs.logAction("all disks are full")
-	for _, n := range c.nodes {
-		n.mem.SetCapacity(max(1, n.mem.Used()))
+// addAsyncStandby starts an asynchronous standby connected through l.
+func (c *cluster) addAsyncStandby(name string, l memnet.Link) {
+	c.opts.replicas = c.replicationFactor() // exclude it from the replication factor
+	for _, host := range append(c.nodeNames(), c.monitorNames()...) {
+		c.setLink(name, host, l)
 	}
+	c.nodes[name] = newNode(c.newDisk())
+	c.start(name)
 }
 
-func (c *cluster) freeDisks() {
-	c.logs.logAction("all disks have free space")
-	for _, n := range c.nodes {
-		n.mem.SetCapacity(0)
+func (c *cluster) startAll() {
+	runStaggered(c, append(c.monitorNames(), c.nodeNames()...), c.startMonitor, c.start)
+	c.waitReplicas()
+}
+
+// addresses returns the addresses of all monitors and nodes.
+func (c *cluster) addresses() (all []string) {
+	for _, name := range c.monitorNames() {
+		all = append(all, monitorAt(name))
 	}
+	for _, name := range c.nodeNames() {
+		all = append(all, address(name))
+	}
+	return all
+}
+
+// terminate shuts a node down like SIGTERM, which lets it hand over first.
+func (c *cluster) terminate(name string) {
+	c.t.Helper()
+	c.logs.logAction(name + " is shutting down")
+	c.stopNode(name)
 }

@@ -6,13 +6,11 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -196,39 +194,4 @@ func (l *strictLoad) stopAndVerify() time.Duration {
 	}
 	require.Equal(l.c.t, strconv.Itoa(l.increments), s.values[sharedCounter], "each successful increment must be applied exactly once")
 	return l.maxLatency
-}
-
-// admin sends an admin request to the first monitor.
-func (c *cluster) admin(method, path, body string) response {
-	c.logs.logAction(strings.TrimSpace("admin request: " + path + " " + body))
-	return c.http.send(method, monitorAddress+path, body)
-}
-
-// mustAdmin sends an admin request and asserts success.
-func (c *cluster) mustAdmin(method, path, body string) {
-	c.t.Helper()
-	resp := c.admin(method, path, body)
-	require.Equal(c.t, problem.Code(""), resp.code(), "%s %s: %s", path, body, resp.body)
-}
-
-func (c *cluster) switchover() {
-	c.t.Helper()
-	c.mustAdmin(http.MethodPost, "/v1/switchover", "")
-}
-
-func (c *cluster) setMaintenance(name string, on bool) {
-	c.t.Helper()
-	c.mustAdmin(http.MethodPut, "/v1/nodes/"+name+"/maintenance", fmt.Sprintf(`{"on":%t}`, on))
-}
-
-func (c *cluster) pauseFailover(on bool) {
-	c.t.Helper()
-	c.mustAdmin(http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":%t}`, on))
-}
-
-// terminate shuts a node down like SIGTERM, which lets it hand over first.
-func (c *cluster) terminate(name string) {
-	c.t.Helper()
-	c.logs.logAction(name + " is shutting down")
-	c.stopNode(name)
 }

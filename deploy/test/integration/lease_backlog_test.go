@@ -66,14 +66,14 @@ func checkLeasesUnderBacklog(t *testing.T, c *cluster, backlog time.Duration) {
 	mustEtcd("lease/grant", `{"ID":7,"TTL":10}`)
 
 	onPrimary, onStandby := fixedCommands(0, 0), fixedCommands(0, 0)
-	c.startOnRole(onPrimary, role.Options{Node: primary}, nil)
-	c.startOnRole(onStandby, role.Options{Node: standby}, nil)
+	startOnRole(c, onPrimary, role.Options{Node: primary}, nil)
+	startOnRole(c, onStandby, role.Options{Node: standby}, nil)
 
 	// Each writer has one value in flight, so their number determines the backlog.
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	end := time.Now().Add(length)
-	wg.Go(func() { c.burst(address(primary), int(backlog.Seconds()*rate/valueSize), valueSize, length) })
+	wg.Go(func() { writeBurst(c, address(primary), int(backlog.Seconds()*rate/valueSize), valueSize, length) })
 	time.Sleep(backlog)
 
 	// repeat makes a call until the burst ends. It also checks that the calls were as slow as intended.

@@ -20,16 +20,6 @@ const libraryHost = "application"
 // counterPrefix is the prefix of the keys incremented through the library.
 const counterPrefix = "counter/"
 
-// library opens a library client for the cluster.
-func (c *cluster) library() *understudy.Client {
-	lib, err := understudy.Open(understudy.Options{
-		Monitors: []string{monitorAddress}, Dial: c.net.Host(libraryHost).Dial, SecretFile: c.encryption(libraryHost).SecretFile,
-		Log: c.logs.logger().With().Str("host", libraryHost).Logger(),
-	})
-	require.NoError(c.t, err)
-	return lib
-}
-
 // counters increments keys, one goroutine per key, and tracks the values seen by a watch.
 type counters struct {
 	c      *cluster
@@ -46,7 +36,7 @@ type counters struct {
 }
 
 // startCounters starts n counters and a watch on them.
-func (c *cluster) startCounters(lib *understudy.Client, n int) *counters {
+func startCounters(c *cluster, lib *understudy.Client, n int) *counters {
 	k := &counters{c: c, lib: lib, last: map[string]int{}, seen: map[string]int{}}
 	k.ctx, k.cancel = context.WithCancel(context.Background())
 	k.wg.Go(k.watch)
@@ -138,7 +128,7 @@ func TestLibrary_SurvivesFailovers(t *testing.T) {
 		c.setLANLatency()
 		lib := c.library()
 		defer lib.Close()
-		k := c.startCounters(lib, 8)
+		k := startCounters(c, lib, 8)
 		for _, inject := range []func(name string){c.crash, c.powerOff, c.crash} {
 			time.Sleep(time.Second)
 			primary, standby := c.roles()
@@ -161,7 +151,7 @@ func TestLibrary_WorksWithoutMonitor(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		lib := c.library()
 		defer lib.Close()
-		k := c.startCounters(lib, 2)
+		k := startCounters(c, lib, 2)
 		time.Sleep(time.Second)
 		c.crashFirstMonitor()
 		time.Sleep(10 * time.Second)
@@ -182,7 +172,7 @@ func TestLibrary_FallsBackToMonitor(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		lib := c.library()
 		defer lib.Close()
-		k := c.startCounters(lib, 2)
+		k := startCounters(c, lib, 2)
 		time.Sleep(time.Second)
 		for _, name := range c.nodeNames() {
 			c.net.CutBoth(libraryHost, name)

@@ -27,15 +27,15 @@ type locker struct {
 	notices chan string
 }
 
-func (c *cluster) startLocker(host string, p *fakeCommands, o lockrun.Options) *locker {
-	return c.startLockerInMap(protocol.DefaultMapName, host, p, o)
+func startLocker(c *cluster, host string, p *fakeCommands, o lockrun.Options) *locker {
+	return startLockerInMap(c, protocol.DefaultMapName, host, p, o)
 }
 
-func (c *cluster) startLockerInMap(mapName, host string, p *fakeCommands, o lockrun.Options) *locker {
-	return c.startLockerAs(understudy.Options{SecretFile: c.encryption(host).SecretFile}, mapName, host, p, o)
+func startLockerInMap(c *cluster, mapName, host string, p *fakeCommands, o lockrun.Options) *locker {
+	return startLockerAs(c, understudy.Options{SecretFile: c.encryption(host).SecretFile}, mapName, host, p, o)
 }
 
-func (c *cluster) startLockerAs(creds understudy.Options, mapName, host string, p *fakeCommands, o lockrun.Options) *locker {
+func startLockerAs(c *cluster, creds understudy.Options, mapName, host string, p *fakeCommands, o lockrun.Options) *locker {
 	creds.Monitors, creds.Dial, creds.RequestTimeout = c.monitorAddresses(), c.net.Host(host).Dial, 5*time.Second
 	lib, err := understudy.Open(creds)
 	require.NoError(c.t, err)
@@ -61,7 +61,7 @@ func (l *locker) wait() error {
 	return l.err
 }
 
-func (c *cluster) waitRuns(p *fakeCommands, n int) []runRecord {
+func waitRuns(c *cluster, p *fakeCommands, n int) []runRecord {
 	c.eventually(fmt.Sprint("run ", n, " starts"), func() bool { return len(p.records()) >= n })
 	return p.records()
 }
@@ -78,17 +78,17 @@ func TestLockCommand_RunsInQueueOrder(t *testing.T) {
 			return understudy.Options{User: name, Password: user.password, CAFile: c.caFile()}
 		}
 		o, p, ann := lockrun.Options{TTL: lockrun.MinTTL}, fixedCommands(6*time.Second, 7), login("ann", "write")
-		require.Equal(t, problem.Forbidden, problem.CodeOf(c.startLockerAs(login("bob", "read"), "jobs", "bob", p, o).wait()))
-		first := c.startLockerAs(ann, "jobs", "a", p, o)
-		c.waitRuns(p, 1)
-		second := c.startLockerAs(ann, "jobs", "b", p, o)
+		require.Equal(t, problem.Forbidden, problem.CodeOf(startLockerAs(c, login("bob", "read"), "jobs", "bob", p, o).wait()))
+		first := startLockerAs(c, ann, "jobs", "a", p, o)
+		waitRuns(c, p, 1)
+		second := startLockerAs(c, ann, "jobs", "b", p, o)
 		require.Contains(t, <-second.notices, `"a" is ahead`)
-		leaving := c.startLockerAs(ann, "jobs", "c", p, o)
+		leaving := startLockerAs(c, ann, "jobs", "c", p, o)
 		require.Contains(t, <-leaving.notices, `"b" is ahead`)
-		third := c.startLockerAs(ann, "jobs", "d", p, o)
+		third := startLockerAs(c, ann, "jobs", "d", p, o)
 		require.Contains(t, <-third.notices, `"c" is ahead`)
 		require.ErrorContains(t, leaving.stop(), "interrupted")
-		require.NoError(t, c.startLocker("e", fixedCommands(0, 0), lockrun.Options{NoWait: true}).wait(), "locks are scoped to a map")
+		require.NoError(t, startLocker(c, "e", fixedCommands(0, 0), lockrun.Options{NoWait: true}).wait(), "locks are scoped to a map")
 		first.cancel() // its command keeps running
 		c.powerOff(jobs.Primary)
 		for i, l := range []*locker{first, second, third} {
@@ -120,9 +120,9 @@ func TestLockCommand_PartitionedHolderExitsFirst(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				p := fixedCommands(20*time.Second, 0)
-				first := c.startLocker("a", p, lockrun.Options{})
-				start := c.waitRuns(p, 1)[0].startedAt
-				second := c.startLocker("b", p, lockrun.Options{})
+				first := startLocker(c, "a", p, lockrun.Options{})
+				start := waitRuns(c, p, 1)[0].startedAt
+				second := startLocker(c, "b", p, lockrun.Options{})
 				time.Sleep(time.Until(start.Add(2 * time.Second))) // half a second after the first renewal
 				fault(c)
 				require.ErrorContains(t, first.wait(), `the lock "job" was lost; the command exited with code 137`)
@@ -141,9 +141,9 @@ func TestLockCommand_StopsIfLockIsLost(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		lib, p := c.library(), fixedCommands(time.Hour, 0)
 		defer lib.Close()
-		holder := c.startLocker("a", p, lockrun.Options{TTL: lockrun.MaxTTL})
-		key := c.waitRuns(p, 1)[0].env["LOCK_KEY"]
-		waiter := c.startLocker("b", p, lockrun.Options{TTL: lockrun.MinTTL})
+		holder := startLocker(c, "a", p, lockrun.Options{TTL: lockrun.MaxTTL})
+		key := waitRuns(c, p, 1)[0].env["LOCK_KEY"]
+		waiter := startLocker(c, "b", p, lockrun.Options{TTL: lockrun.MinTTL})
 		<-waiter.notices
 		c.partitionFromCluster("b")
 		require.ErrorContains(t, waiter.wait(), "the command was not started")
@@ -154,7 +154,7 @@ func TestLockCommand_StopsIfLockIsLost(t *testing.T) {
 
 		_, err := lib.Put(t.Context(), "job/data", nil)
 		require.NoError(t, err)
-		require.ErrorContains(t, c.startLocker("c", p, lockrun.Options{NoWait: true}).wait(), `key "job/data" has no lease`)
+		require.ErrorContains(t, startLocker(c, "c", p, lockrun.Options{NoWait: true}).wait(), `key "job/data" has no lease`)
 		require.Len(t, p.records(), 1)
 	})
 }
@@ -166,9 +166,9 @@ func TestLockCommand_StopsIfMapIsDeleted(t *testing.T) {
 		for _, viaMonitor := range []bool{true, false} { // notified by a monitor or by a node
 			c.createMap("jobs")
 			o, p := lockrun.Options{}, fixedCommands(time.Hour, 0)
-			holder := c.startLockerInMap("jobs", "a", p, o)
-			c.waitRuns(p, 1)
-			waiter := c.startLockerInMap("jobs", "b", p, o)
+			holder := startLockerInMap(c, "jobs", "a", p, o)
+			waitRuns(c, p, 1)
+			waiter := startLockerInMap(c, "jobs", "b", p, o)
 			<-waiter.notices
 			if !viaMonitor {
 				c.net.CutBoth("a", monitorName)
@@ -189,15 +189,15 @@ func TestLockCommand_SlowContenderLeavesQueue(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		p := fixedCommands(2*time.Second, 0)
-		c.startLocker("a", p, lockrun.Options{})
-		c.waitRuns(p, 1)
-		slow := c.startLocker("b", p, lockrun.Options{TTL: lockrun.MinTTL})
+		startLocker(c, "a", p, lockrun.Options{})
+		waitRuns(c, p, 1)
+		slow := startLocker(c, "b", p, lockrun.Options{TTL: lockrun.MinTTL})
 		defer slow.cancel()
 		<-slow.notices
 		for _, host := range c.hosts() {
 			c.setLink("b", host, memnet.Link{Delay: 450 * time.Millisecond})
 		}
-		next := c.startLocker("c", p, lockrun.Options{})
+		next := startLocker(c, "c", p, lockrun.Options{})
 		defer next.cancel()
 		time.Sleep(12 * time.Second)
 		require.Len(t, p.records(), 2)
@@ -214,17 +214,17 @@ func TestLockCommand_HoldOutlastsCommandAndMachine(t *testing.T) {
 		cron := lockrun.Options{NoWait: true, Hold: 12 * time.Second, TTL: lockrun.MinTTL}
 		for _, lost := range []bool{false, true} {
 			p := fixedCommands(time.Second, 0)
-			first := c.startLocker("a", p, cron)
-			start := c.waitRuns(p, 1)[0].startedAt
-			require.Equal(t, problem.PreconditionFailed, problem.CodeOf(c.startLocker("b", p, cron).wait()))
+			first := startLocker(c, "a", p, cron)
+			start := waitRuns(c, p, 1)[0].startedAt
+			require.Equal(t, problem.PreconditionFailed, problem.CodeOf(startLocker(c, "b", p, cron).wait()))
 			if lost {
 				c.partitionFromCluster("a")
 			}
 			require.NoError(t, first.wait())
 			require.Less(t, time.Since(start), 4*time.Second, "the command should return before --hold elapses")
 			time.Sleep(time.Until(start.Add(cron.Hold - 200*time.Millisecond)))
-			require.ErrorContains(t, c.startLocker("b", p, cron).wait(), `"a, with --hold 12s" is ahead`)
-			require.NoError(t, c.startLocker("b", p, lockrun.Options{}).wait())
+			require.ErrorContains(t, startLocker(c, "b", p, cron).wait(), `"a, with --hold 12s" is ahead`)
+			require.NoError(t, startLocker(c, "b", p, lockrun.Options{}).wait())
 			require.WithinRange(t, p.records()[1].startedAt, start.Add(cron.Hold), start.Add(cron.Hold+3*time.Second))
 		}
 	})
@@ -235,24 +235,24 @@ func TestLockCommand_SkipAndWait(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		p := fixedCommands(3*time.Second, 7)
-		holder := c.startLocker("a", p, lockrun.Options{Skip: true})
-		c.waitRuns(p, 1)
+		holder := startLocker(c, "a", p, lockrun.Options{Skip: true})
+		waitRuns(c, p, 1)
 		for _, o := range []lockrun.Options{{Skip: true}, {Skip: true, Wait: time.Second}} {
 			start := time.Now()
-			skipped := c.startLocker("b", p, o)
+			skipped := startLocker(c, "b", p, o)
 			require.NoError(t, skipped.wait())
 			require.Zero(t, skipped.code)
 			require.Empty(t, skipped.notices)
 			require.WithinDuration(t, start.Add(o.Wait), time.Now(), 100*time.Millisecond)
 		}
-		err := c.startLocker("b", p, lockrun.Options{Wait: time.Second}).wait()
+		err := startLocker(c, "b", p, lockrun.Options{Wait: time.Second}).wait()
 		require.Equal(t, problem.ExitRejected, problem.CodeOf(err).Meaning().Exit)
 		require.ErrorContains(t, err, `the command was not started: lock "job" is still held after 1s: "a" is ahead`)
 		require.Len(t, p.records(), 1)
 
-		next := c.startLocker("b", p, lockrun.Options{Skip: true, Wait: time.Minute})
+		next := startLocker(c, "b", p, lockrun.Options{Skip: true, Wait: time.Minute})
 		c.partitionFromCluster("c")
-		err = c.startLocker("c", p, lockrun.Options{Skip: true}).wait()
+		err = startLocker(c, "c", p, lockrun.Options{Skip: true}).wait()
 		require.Equal(t, problem.ExitUnavailable, problem.CodeOf(err).Meaning().Exit)
 		for _, l := range []*locker{holder, next} {
 			require.NoError(t, l.wait())
@@ -274,11 +274,11 @@ func TestLockCommand_RunsNeverOverlap(t *testing.T) {
 			var all []*locker
 			for round := range 4 {
 				for i := range 2 {
-					all = append(all, c.startLocker(fmt.Sprint("h", 2*round+i), p, lockrun.Options{TTL: lockrun.MinTTL}))
+					all = append(all, startLocker(c, fmt.Sprint("h", 2*round+i), p, lockrun.Options{TTL: lockrun.MinTTL}))
 				}
 				time.Sleep(time.Duration(rng.Int64N(int64(2 * time.Second))))
 				c.partitionFromCluster(fmt.Sprint("h", rng.IntN(len(all))))
-				c.injectRandomFault(rng)
+				injectRandomFault(c, rng)
 				time.Sleep(time.Duration(rng.Int64N(int64(9 * time.Second))))
 				c.heal()
 				c.waitReplicas()

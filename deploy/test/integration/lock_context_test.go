@@ -13,7 +13,7 @@ import (
 )
 
 // acquireLockFrom acquires the lock "job" with a new client on host. The caller must close the client.
-func (c *cluster) acquireLockFrom(host string) (*understudy.Client, *understudy.Lock) {
+func acquireLockFrom(c *cluster, host string) (*understudy.Client, *understudy.Lock) {
 	lib, err := understudy.Open(understudy.Options{
 		Monitors: c.monitorAddresses(), Dial: c.net.Host(host).Dial, SecretFile: c.encryption(host).SecretFile,
 	})
@@ -74,7 +74,7 @@ func TestLockContext_DoneBeforeNextHolderStarts(t *testing.T) {
 			}
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
-				a, first := c.acquireLockFrom("a")
+				a, first := acquireLockFrom(c, "a")
 				defer a.Close()
 				ended := make(chan time.Time, 1)
 				context.AfterFunc(first.Context(), func() { ended <- time.Now() })
@@ -83,7 +83,7 @@ func TestLockContext_DoneBeforeNextHolderStarts(t *testing.T) {
 				time.Sleep(time.Until(renewed.Add(250 * ms)))
 				tc.fault(c, primary, standby)
 
-				b, second := c.acquireLockFrom("b")
+				b, second := acquireLockFrom(c, "b")
 				defer b.Close()
 				require.Len(t, ended, 1)
 				require.Equal(t, tc.lastSent+2500*ms, (<-ended).Sub(renewed))
@@ -109,7 +109,7 @@ func TestLock_LostAfterRestore(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		archivist := c.backupClient()
-		a, first := c.acquireLockFrom("a")
+		a, first := acquireLockFrom(c, "a")
 		defer a.Close()
 		file, _ := archivist.save("default")
 		archivist.restore(file, replaceDefault)
@@ -120,7 +120,7 @@ func TestLock_LostAfterRestore(t *testing.T) {
 		<-first.Context().Done()
 		require.LessOrEqual(t, time.Since(restored), 500*time.Millisecond)
 
-		b, second := c.acquireLockFrom("b")
+		b, second := acquireLockFrom(c, "b")
 		defer b.Close()
 		require.Greater(t, second.Revision(), first.Revision())
 	})

@@ -12,7 +12,7 @@ import (
 )
 
 // libraryAt opens a library client configured with the given addresses.
-func (c *cluster) libraryAt(addresses ...string) *understudy.Client {
+func libraryAt(c *cluster, addresses ...string) *understudy.Client {
 	lib, err := understudy.Open(understudy.Options{
 		Monitors: addresses, RequestTimeout: 3 * time.Second, Dial: c.net.Host(libraryHost).Dial, SecretFile: c.encryption(libraryHost).SecretFile,
 	})
@@ -45,7 +45,7 @@ func TestMapLookup_ThroughStaleNode(t *testing.T) {
 
 		c.isolate(laggingNode)
 		time.Sleep(3 * time.Second)
-		lib := c.libraryAt(address(laggingNode), monitorAddress)
+		lib := libraryAt(c, address(laggingNode), monitorAddress)
 		defer lib.Close()
 		old, err := lib.Map(ctx, "orders")
 		require.NoError(t, err)
@@ -74,7 +74,7 @@ func TestMapLookup_ThroughStaleNode(t *testing.T) {
 
 		c.crashFirstMonitor()
 		time.Sleep(2 * time.Second)
-		lateClient := c.libraryAt(monitorAddress, address(aheadNode))
+		lateClient := libraryAt(c, monitorAddress, address(aheadNode))
 		defer lateClient.Close()
 		requireEmpty(lateClient)
 		requireEmpty(lib)
@@ -92,7 +92,7 @@ func TestMapLookup_AfterRegistryLoss(t *testing.T) {
 		primary := c.allMaps()["orders"].Primary
 		c.loseRegistry()
 		require.Equal(t, problem.NoLeader, c.http.send(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").code())
-		lib := c.libraryAt(monitorAddress, address(primary))
+		lib := libraryAt(c, monitorAddress, address(primary))
 		defer lib.Close()
 		orders, err := lib.Map(t.Context(), "orders")
 		require.NoError(t, err)

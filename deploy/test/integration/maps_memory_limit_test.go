@@ -17,11 +17,11 @@ import (
 )
 
 // putBytes writes an n-byte value to the named map through at.
-func (c *cluster) putBytes(addr, name, key string, n int) response {
+func putBytes(c *cluster, addr, name, key string, n int) response {
 	return c.http.send(http.MethodPut, addr+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", n))
 }
 
-func (c *cluster) requireOutOfMemory(resp response, node string) {
+func requireOutOfMemory(c *cluster, resp response, node string) {
 	c.t.Helper()
 	require.Equal(c.t, problem.OutOfMemory, resp.code(), "%s", resp.body)
 	require.ErrorContains(c.t, resp.failure(), "memory limit exceeded on "+node)
@@ -41,14 +41,14 @@ func TestMemoryLimit_FollowsSmallestMember(t *testing.T) {
 		c.waitMaps("all replicas", fullyReplicated)
 		c.mustAdmin(http.MethodPost, "/v1/switchover", `{"map":"orders"}`)
 		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary)
-		require.Empty(t, c.putBytes(c.loadTarget, "default", "a", 45_000).code())
-		require.Empty(t, c.putBytes(c.loadTarget, "orders", "a", 45_000).code())
+		require.Empty(t, putBytes(c, c.loadTarget, "default", "a", 45_000).code())
+		require.Empty(t, putBytes(c, c.loadTarget, "orders", "a", 45_000).code())
 		time.Sleep(2 * time.Second)
 		isFull := func(addr string) {
 			t.Helper()
 			for _, name := range []string{"default", "orders"} {
-				c.requireOutOfMemory(c.putBytes(addr, name, "b", 20_000), "app2")
-				require.Empty(t, c.putBytes(addr, name, "a", 45_000).code(), "a write that does not grow the map should succeed")
+				requireOutOfMemory(c, putBytes(c, addr, name, "b", 20_000), "app2")
+				require.Empty(t, putBytes(c, addr, name, "a", 45_000).code(), "a write that does not grow the map should succeed")
 			}
 		}
 		isFull(c.loadTarget)
@@ -66,9 +66,9 @@ func TestMemoryLimit_FollowsSmallestMember(t *testing.T) {
 		isFull(c.loadTarget)
 
 		require.Empty(t, c.http.send(http.MethodDelete, c.loadTarget+"/v1/maps/orders/kv/a", "").code())
-		require.Empty(t, c.putBytes(c.loadTarget, "default", "b", 45_000).code(), "freed memory should be available to other maps immediately")
+		require.Empty(t, putBytes(c, c.loadTarget, "default", "b", 45_000).code(), "freed memory should be available to other maps immediately")
 		c.mustAdmin(http.MethodDelete, "/v1/nodes/app2", "")
-		c.eventually("app2's limit no longer applies", func() bool { return c.putBytes(c.loadTarget, "orders", "a", 45_000).code() == "" })
+		c.eventually("app2's limit no longer applies", func() bool { return putBytes(c, c.loadTarget, "orders", "a", 45_000).code() == "" })
 	})
 }
 
@@ -81,10 +81,10 @@ func TestMemoryFull_IsCriticalUntilRollingRestart(t *testing.T) {
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("reports")
 		c.waitMaps("all replicas", fullyReplicated)
-		require.Empty(t, c.putBytes(c.loadTarget, "reports", "a", 95_000).code())
+		require.Empty(t, putBytes(c, c.loadTarget, "reports", "a", 95_000).code())
 		writeAndAssess := func() health.Report {
 			time.Sleep(2 * time.Second)
-			c.putBytes(c.loadTarget, "default", "session", 10_000)
+			putBytes(c, c.loadTarget, "default", "session", 10_000)
 			time.Sleep(2 * time.Second)
 			return health.Assess(c.http.cluster(), health.Process{}, nil)
 		}
@@ -117,10 +117,10 @@ func TestMemoryFull_NamesOnlyMapAtMaxBytes(t *testing.T) {
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("reports")
 		c.waitMaps("all replicas", fullyReplicated)
-		require.Empty(t, c.putBytes(c.loadTarget, "reports", "a", 60_000).code())
+		require.Empty(t, putBytes(c, c.loadTarget, "reports", "a", 60_000).code())
 
-		require.Equal(t, problem.OutOfMemory, c.putBytes(c.loadTarget, "reports", "b", 10_000).code())
-		require.Empty(t, c.putBytes(c.loadTarget, "default", "b", 10_000).code())
+		require.Equal(t, problem.OutOfMemory, putBytes(c, c.loadTarget, "reports", "b", 10_000).code())
+		require.Empty(t, putBytes(c, c.loadTarget, "default", "b", 10_000).code())
 		c.awaitProblem("is reached in map reports")
 	})
 }
@@ -134,12 +134,12 @@ func TestMemoryLimit_CountsMapsOfOtherPrimaries(t *testing.T) {
 		c.createMap("second")
 		c.createMap("third")
 		c.waitMaps("all replicas", fullyReplicated)
-		require.Empty(t, c.putBytes(c.loadTarget, "default", "a", 60_000).code())
+		require.Empty(t, putBytes(c, c.loadTarget, "default", "a", 60_000).code())
 		time.Sleep(5 * time.Second)
 		for _, name := range []string{"second", "third"} {
 			require.NotEqual(t, c.allMaps()["default"].Members, c.allMaps()[name].Members)
-			require.Equal(t, problem.OutOfMemory, c.putBytes(c.loadTarget, name, "a", 60_000).code(), name)
-			require.Empty(t, c.putBytes(c.loadTarget, name, "a", 30_000).code())
+			require.Equal(t, problem.OutOfMemory, putBytes(c, c.loadTarget, name, "a", 60_000).code(), name)
+			require.Empty(t, putBytes(c, c.loadTarget, name, "a", 30_000).code())
 		}
 	})
 }
@@ -151,10 +151,10 @@ func TestMemoryLimit_DefaultRejectsWrites(t *testing.T) {
 	o.node = func(_ string, n *appnode.Options) { n.Memory = 128 << 20 }
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		for i := range 7 {
-			require.Empty(t, c.putBytes(c.loadTarget, "default", fmt.Sprint(i), 1<<20).code())
+			require.Empty(t, putBytes(c, c.loadTarget, "default", fmt.Sprint(i), 1<<20).code())
 		}
 
-		last := c.putBytes(c.loadTarget, "default", "last", 1<<20)
+		last := putBytes(c, c.loadTarget, "default", "last", 1<<20)
 		require.ErrorContains(t, last.failure(), "maps use 7.0 MiB, request needs 1.0 MiB more, limit is 8.0 MiB")
 		c.awaitProblem("its limit is 8.0 MiB. Writes that would exceed the limit are rejected")
 	})
@@ -171,14 +171,14 @@ func TestHistoryLimit_FollowsSmallAsyncStandby(t *testing.T) {
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		for range 10 {
-			require.Empty(t, c.putBytes(c.loadTarget, "default", "k", 400_000).code())
+			require.Empty(t, putBytes(c, c.loadTarget, "default", "k", 400_000).code())
 		}
 		earlyRead := func() problem.Code { return c.http.send(http.MethodGet, c.loadTarget+"/v1/kv/k?revision=2", "").code() }
 		require.Empty(t, earlyRead())
 		c.addAsyncStandby(asyncName, memnet.Link{})
 		c.waitAsyncCaughtUp(asyncName)
 		require.Equal(t, problem.Compacted, earlyRead())
-		require.Empty(t, c.putBytes(c.loadTarget, "default", "more", 1000).code(), "an asynchronous standby must not block writes")
+		require.Empty(t, putBytes(c, c.loadTarget, "default", "more", 1000).code(), "an asynchronous standby must not block writes")
 		c.awaitProblem("the maps of " + asyncName + " take")
 	})
 }

@@ -69,7 +69,7 @@ func TestPair_MovesAllMapsBeforeResponding(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		names := createNamedMaps(c, 20)
-		all, stop := c.writers(names...)
+		all, stop := startWriters(c, names...)
 		defer stop()
 
 		c.pauseFailover(true)
@@ -82,7 +82,7 @@ func TestPair_MovesAllMapsBeforeResponding(t *testing.T) {
 
 		time.Sleep(time.Second)
 		stop()
-		c.checkWriters(all)
+		checkWriters(c, all)
 	})
 }
 
@@ -94,7 +94,7 @@ func TestPair_MapLeftBehindFollowsLater(t *testing.T) {
 		_, standby := c.roles()
 		release := c.nodes[standby].disk.Stall("journal open")
 		c.createMap("shop")
-		all, stop := c.writers("shop")
+		all, stop := startWriters(c, "shop")
 		defer stop()
 
 		changed := movePair(c, "/v1/switchover")
@@ -110,7 +110,7 @@ func TestPair_MapLeftBehindFollowsLater(t *testing.T) {
 		require.Equal(t, map[string]int{standby: 2}, countPrimaries(c))
 		require.Empty(t, c.findings(diagnose.PairSplit))
 		stop()
-		c.checkWriters(all)
+		checkWriters(c, all)
 	})
 }
 

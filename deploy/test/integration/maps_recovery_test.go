@@ -16,7 +16,7 @@ import (
 )
 
 // markJournalCorrupt marks a map's journal as corrupt on a stopped node.
-func (c *cluster) markJournalCorrupt(name string, id protocol.MapID) {
+func markJournalCorrupt(c *cluster, name string, id protocol.MapID) {
 	c.t.Helper()
 	disk := c.nodes[name].mem
 	f, err := disk.OpenFile("damage", fmt.Sprintf("/data/maps/%d.failed", id), os.O_CREATE|os.O_WRONLY, 0o600)
@@ -33,18 +33,18 @@ func TestMaps_RecoverFromCorruptJournalsOnBothNodes(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
-		all, stop := c.writers("default", "orders")
+		all, stop := startWriters(c, "default", "orders")
 		time.Sleep(time.Second)
 		stop()
 		id := c.allMaps()["orders"].Map
 		c.crash("app1")
 		c.crash("app2")
-		c.markJournalCorrupt("app1", protocol.DefaultMap)
-		c.markJournalCorrupt("app2", id)
+		markJournalCorrupt(c, "app1", protocol.DefaultMap)
+		markJournalCorrupt(c, "app2", id)
 		c.start("app1")
 		c.start("app2")
 		c.waitMaps("all replicas", fullyReplicated)
-		c.checkWriters(all)
+		checkWriters(c, all)
 	})
 }
 
@@ -61,7 +61,7 @@ func TestMaps_NodeDeletesStrayReplicas(t *testing.T) {
 			c.createMap(names[i+1])
 		}
 		c.waitMaps("all replicas", fullyReplicated)
-		all, stop := c.writers(names...)
+		all, stop := startWriters(c, names...)
 		time.Sleep(time.Second)
 		stop()
 		for _, name := range c.nodeNames() {
@@ -82,7 +82,7 @@ func TestMaps_NodeDeletesStrayReplicas(t *testing.T) {
 			require.Len(t, entries, len(hb.Maps), name)
 		}
 		require.Equal(t, 12, replicas, "six maps with two replicas each")
-		c.checkWriters(all)
+		checkWriters(c, all)
 	})
 }
 
@@ -101,7 +101,7 @@ func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
 		c.deleteMap("orders")
 		c.createMap("users")
 		c.waitMaps("all replicas", fullyReplicated)
-		all, stop := c.writers("users")
+		all, stop := startWriters(c, "users")
 		time.Sleep(time.Second)
 		stop()
 		c.crashFirstMonitor()
@@ -113,7 +113,7 @@ func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
 		resp = c.admin(http.MethodPost, "/v1/rebuild", `{"reason":"old disk"}`)
 		require.Empty(t, resp.code(), "%s", resp.body)
 		c.waitMaps("all replicas", fullyReplicated)
-		c.checkWriters(all)
+		checkWriters(c, all)
 	})
 }
 

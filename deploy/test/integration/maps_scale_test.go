@@ -2,11 +2,9 @@ package integration
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"os"
 	"strconv"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -86,18 +84,4 @@ func TestManyMaps_StandbysBackOffFromDeadPrimary(t *testing.T) {
 		time.Sleep(time.Second)
 		require.Less(t, dials.Load(), standbys*12)
 	})
-}
-
-// createMaps creates maps until there are count in total, and waits for full replication.
-func (c *cluster) createMaps(count int) {
-	var wg sync.WaitGroup
-	for i := range 16 {
-		wg.Go(func() {
-			for k := i; k < count-1; k += 16 {
-				c.createMap(fmt.Sprint("m", k))
-			}
-		})
-	}
-	wg.Wait()
-	c.waitMaps("all replicas", fullyReplicated)
 }

@@ -24,43 +24,6 @@ import (
 
 func twoReplicasOnThreeNodes() clusterOptions { return clusterOptions{nodes: 3, replicas: 2} }
 
-func (c *cluster) createMap(name string) {
-	c.t.Helper()
-	c.mustAdmin(http.MethodPost, wire.PathMaps, fmt.Sprintf(`{"name":%q}`, name))
-}
-
-func (c *cluster) deleteMap(name string) {
-	c.t.Helper()
-	c.mustAdmin(http.MethodDelete, wire.PathMaps+"/"+name+"?yes="+name, "")
-}
-
-// allMaps returns the monitors' status of each map, by name.
-func (c *cluster) allMaps() map[string]wire.MapStatus {
-	out := map[string]wire.MapStatus{}
-	for _, m := range c.http.cluster().Maps {
-		out[m.Name] = m
-	}
-	return out
-}
-
-func (c *cluster) waitMaps(what string, ok func(wire.MapStatus) bool) {
-	c.t.Helper()
-	c.waitSettled(what, func() bool {
-		all := c.allMaps()
-		for _, m := range all {
-			if !ok(m) {
-				return false
-			}
-		}
-		return len(all) > 0
-	})
-}
-
-// fullyReplicated reports whether a map is serving with both of its replicas in sync.
-func fullyReplicated(m wire.MapStatus) bool {
-	return m.Serving && len(m.InSync) == 2 && len(m.Members) == 2
-}
-
 // writer sequentially writes 1, 2, 3, ... to one key of a map.
 type writer struct {
 	name       string
@@ -69,8 +32,8 @@ type writer struct {
 	failed     []string
 }
 
-// writers starts a writer for each map. They run until stop is called.
-func (c *cluster) writers(names ...string) (all map[string]*writer, stop func()) {
+// startWriters starts a writer for each map. They run until stop is called.
+func startWriters(c *cluster, names ...string) (all map[string]*writer, stop func()) {
 	all, ended := map[string]*writer{}, make(chan struct{})
 	var running sync.WaitGroup
 	for _, name := range names {
@@ -97,15 +60,7 @@ func (c *cluster) writers(names ...string) (all map[string]*writer, stop func())
 	return all, sync.OnceFunc(func() { close(ended); running.Wait() })
 }
 
-func (c *cluster) read(name, key string) string {
-	resp := c.http.send(http.MethodGet, c.loadTarget+wire.PathMaps+"/"+name+"/kv/"+key, "")
-	if resp.code() != "" {
-		return string(resp.code())
-	}
-	return string(resp.body)
-}
-
-func (c *cluster) checkWriters(all map[string]*writer) {
+func checkWriters(c *cluster, all map[string]*writer) {
 	c.t.Helper()
 	for name, w := range all {
 		require.Empty(c.t, w.failed, name)
@@ -129,7 +84,7 @@ func TestMaps_AreRebalancedAcrossNodes(t *testing.T) {
 			primaries[m.Primary] = name
 		}
 		require.Len(t, primaries, 3)
-		all, stop := c.writers("default", "orders", "users")
+		all, stop := startWriters(c, "default", "orders", "users")
 		time.Sleep(time.Second)
 		dead := c.allMaps()["orders"].Primary
 		isolatedNode := ""
@@ -154,7 +109,7 @@ func TestMaps_AreRebalancedAcrossNodes(t *testing.T) {
 			primaries[m.Primary] = name
 		}
 		require.Len(t, primaries, 3, "the maps should be rebalanced")
-		c.checkWriters(all)
+		checkWriters(c, all)
 	})
 }
 
@@ -195,7 +150,7 @@ func TestRollingRestart_FollowsReadiness(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 5, replicas: 2}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
-		all, stop := c.writers("default", "orders")
+		all, stop := startWriters(c, "default", "orders")
 		defer stop()
 		for _, node := range c.nodeNames() {
 			c.stopNode(node)
@@ -208,7 +163,7 @@ func TestRollingRestart_FollowsReadiness(t *testing.T) {
 			}
 		}
 		stop()
-		c.checkWriters(all)
+		checkWriters(c, all)
 		for name, w := range all {
 			require.Less(t, time.Duration(w.maxLatency.Load()), 100*time.Millisecond, name)
 		}
@@ -270,7 +225,7 @@ func TestRebuild_ChoosesBestNodePerMap(t *testing.T) {
 		c.createMap("orders")
 		c.waitMaps("all replicas", fullyReplicated)
 		c.mustAdmin(http.MethodPost, "/v1/switchover", `{"map":"orders"}`)
-		all, stop := c.writers("default", "orders")
+		all, stop := startWriters(c, "default", "orders")
 		time.Sleep(time.Second)
 		stop()
 		c.loseRegistry()
@@ -281,7 +236,7 @@ func TestRebuild_ChoosesBestNodePerMap(t *testing.T) {
 		require.Len(t, rebuilt.Maps, 2)
 		require.Empty(t, rebuilt.Loss)
 		c.waitMaps("all replicas", fullyReplicated)
-		c.checkWriters(all)
+		checkWriters(c, all)
 		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary, "both maps should keep their primaries")
 	})
 }
@@ -302,7 +257,7 @@ func runMapFaults(t *testing.T, c *cluster, seed uint64) {
 		c.createMap(name)
 	}
 	c.waitMaps("all replicas", fullyReplicated)
-	all, stop := c.writers(names...)
+	all, stop := startWriters(c, names...)
 	defer stop()
 	for round := range 12 {
 		node := c.nodeNames()[rng.IntN(3)]
@@ -345,14 +300,14 @@ func runMapFaults(t *testing.T, c *cluster, seed uint64) {
 		c.waitMaps("all replicas", fullyReplicated)
 	}
 	stop()
-	c.checkWriters(all)
-	for id, seen := range c.primariesPerMap() {
+	checkWriters(c, all)
+	for id, seen := range primariesPerMap(c) {
 		require.LessOrEqual(t, seen, 1, "map %d has one primary", id)
 	}
 }
 
 // primariesPerMap returns the number of nodes that claim to serve each map.
-func (c *cluster) primariesPerMap() map[protocol.MapID]int {
+func primariesPerMap(c *cluster) map[protocol.MapID]int {
 	out := map[protocol.MapID]int{}
 	for _, name := range c.nodeNames() {
 		hb, err := c.http.heartbeat(name)

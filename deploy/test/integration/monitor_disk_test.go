@@ -82,14 +82,6 @@ func (d *logDisk) write(ctx context.Context) error {
 	return nil
 }
 
-// slowLogs sets the Raft log write latency of the named monitors, including for writes in progress.
-func (c *cluster) slowLogs(latency time.Duration, names ...string) {
-	c.logs.logAction(fmt.Sprintf("a write to the logs of %v takes %s", names, latency))
-	for _, name := range names {
-		c.logDisks[name].latency.Store(int64(latency))
-	}
-}
-
 // hangLeaderDisk temporarily hangs the leader's disk, and sometimes another monitor's. It may also crash the primary.
 func (c *chaos) hangLeaderDisk() {
 	names := []string{c.randomMonitor()}
@@ -112,7 +104,7 @@ func (c *chaos) hangLeaderDisk() {
 }
 
 // problemsAt returns the problems shown in a monitor's web UI, one per line.
-func (c *cluster) problemsAt(name string) string {
+func problemsAt(c *cluster, name string) string {
 	view, ok := c.http.webUIStatus(monitorAt(name))
 	require.True(c.t, ok)
 	return strings.Join(view.Problems, "\n")
@@ -145,13 +137,13 @@ func TestMonitorDisk_HungLeaderIsReplaced(t *testing.T) {
 				require.Empty(t, c.http.clusterAt(monitorAt(leader)).Leader, "its status should be stale")
 				require.False(t, c.ready(leader))
 				next := c.http.cluster()
-				require.Contains(t, c.problemsAt(next.Leader), "the disk of monitor "+leader+" is stalled")
+				require.Contains(t, problemsAt(c, next.Leader), "the disk of monitor "+leader+" is stalled")
 				c.start(primary)
 				c.eventually("a failover is possible", func() bool { return c.mapStatus().Failover.Possible })
 
 				c.slowLogs(0, c.monitorNames()...)
 				c.waitReady(c.monitorNames()...)
-				c.eventually("all problems are cleared", func() bool { return c.problemsAt(next.Leader) == "" })
+				c.eventually("all problems are cleared", func() bool { return problemsAt(c, next.Leader) == "" })
 				require.Equal(t, next.Term, c.http.cluster().Term, "disk recovery must not cause an election")
 				c.verify()
 			})

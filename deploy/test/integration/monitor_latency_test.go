@@ -25,22 +25,22 @@ func (m *monitorStalls) wait(name string) {
 	}
 }
 
-// stall pauses a monitor's sockets and its failover rules for d, and returns when they resume.
-func (c *cluster) stall(name string, d time.Duration) {
+// stallMonitor pauses a monitor's sockets and its failover rules for d, and returns when they resume.
+func stallMonitor(c *cluster, name string, d time.Duration) {
 	c.stalls.until.Store(name, time.Now().Add(d))
 	c.freeze(name)
 	time.Sleep(d)
 	c.unfreeze(name)
 }
 
-// throttle makes the monitors alternate between stalling and running until stop is called.
-func (c *cluster) throttle(names []string, stalled, running time.Duration) (stop func()) {
+// throttleMonitors makes the monitors alternate between stalling and running until stop is called.
+func throttleMonitors(c *cluster, names []string, stalled, running time.Duration) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	for _, name := range names {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				c.stall(name, stalled)
+				stallMonitor(c, name, stalled)
 				time.Sleep(running)
 			}
 		})
@@ -68,7 +68,7 @@ func TestStallingMonitor_ReplacesOnlyFailedPrimary(t *testing.T) {
 					c.setLANLatency()
 					before := c.mapStatus()
 					_, standby := c.roles()
-					c.throttle(c.monitorNames(), 250*time.Millisecond, 350*time.Millisecond)
+					throttleMonitors(c, c.monitorNames(), 250*time.Millisecond, 350*time.Millisecond)
 					time.Sleep(3 * time.Second)
 					c.eventually("the primary is unchanged", func() bool { return c.mapStatus().Epoch == before.Epoch })
 

@@ -2,8 +2,6 @@ package integration
 
 import (
 	"net/http"
-	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
@@ -12,30 +10,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func (c *cluster) monitorDir(name string) string { return filepath.Join(c.dir, name) }
-
-// removeMonitorFiles removes files from a stopped monitor's data directory.
-func (c *cluster) removeMonitorFiles(name string, files ...string) {
-	c.logs.logAction(name + " loses a part of its disk")
-	for _, file := range files {
-		require.NoError(c.t, os.RemoveAll(filepath.Join(c.monitorDir(name), file)))
-	}
-}
-
-// copyMonitor saves a copy of a monitor's data directory for restoreMonitor.
-func (c *cluster) copyMonitor(name string) {
-	require.NoError(c.t, os.CopyFS(c.monitorDir(name)+".copy", os.DirFS(c.monitorDir(name))))
-}
-
-func (c *cluster) restoreMonitor(name string) {
-	c.logs.logAction(name + " gets an older copy of its disk")
-	require.NoError(c.t, os.RemoveAll(c.monitorDir(name)))
-	require.NoError(c.t, os.Rename(c.monitorDir(name)+".copy", c.monitorDir(name)))
-}
-
 // leaveStandbyBehind lets the primary continue alone, which only m1 and m2 record, and then crashes all three. The
 // standby is left without an acknowledged write.
-func (c *cluster) leaveStandbyBehind() (primary, standby string) {
+func leaveStandbyBehind(c *cluster) (primary, standby string) {
 	primary, standby = c.roles()
 	c.mustPut("key", "before")
 	c.crashMonitor("m3")
@@ -63,7 +40,7 @@ func TestRaftLog_LossPreventsVoting(t *testing.T) {
 	} {
 		run(name, func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-				primary, standby := c.leaveStandbyBehind()
+				primary, standby := leaveStandbyBehind(c)
 				c.removeMonitorFiles("m2", lost...)
 				c.startMonitor("m2")
 				c.startMonitor("m3")
@@ -99,7 +76,7 @@ func TestRaftLog_RollbackPreventsVoting(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				c.copyMonitor("m2")
 				time.Sleep(2 * time.Second)
-				primary, standby := c.leaveStandbyBehind()
+				primary, standby := leaveStandbyBehind(c)
 				c.restoreMonitor("m2")
 				c.start(standby)
 				for _, m := range order {

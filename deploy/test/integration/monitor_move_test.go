@@ -17,7 +17,7 @@ import (
 )
 
 // requireFailover crashes the primary and asserts that the standby takes over within the guaranteed time.
-func (c *cluster) requireFailover() {
+func requireFailover(c *cluster) {
 	c.t.Helper()
 	primary, standby := c.roles()
 	pause := c.measurePause("failover", func() {
@@ -60,7 +60,7 @@ func TestMonitorMove_AllMonitors(t *testing.T) {
 		}
 		c.waitInSync(c.nodeNames()...)
 		require.Equal(t, cluster, c.http.cluster().Cluster)
-		c.requireFailover()
+		requireFailover(c)
 
 		// The new addresses are persisted, so the next leader uses them too.
 		for _, m := range c.http.cluster().Monitors {
@@ -89,7 +89,7 @@ func TestMonitorMove_OnlyMonitor(t *testing.T) {
 		c.opts.node = func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAddress} }
 		c.start(standby)
 		c.waitInSync(c.nodeNames()...)
-		c.requireFailover()
+		requireFailover(c)
 	})
 }
 
@@ -105,7 +105,7 @@ func TestNodes_DiscoverAllMonitors(t *testing.T) {
 		c.loadTarget = monitorAt("m2")
 		c.eventually("another leader", func() bool { return c.leader() != "" })
 		time.Sleep(time.Second)
-		c.requireFailover()
+		requireFailover(c)
 		for _, name := range c.nodeNames() {
 			c.stopNode(name)
 		}
@@ -113,7 +113,7 @@ func TestNodes_DiscoverAllMonitors(t *testing.T) {
 			c.start(name)
 		}
 		c.waitInSync(c.nodeNames()...)
-		c.requireFailover()
+		requireFailover(c)
 	})
 }
 
@@ -141,7 +141,7 @@ func TestLeader_StepsDownIfNodesCannotConnect(t *testing.T) {
 		}
 		c.eventually("a new leader is elected", func() bool { next := c.leader(); return next != "" && next != leader })
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
-		c.requireFailover()
+		requireFailover(c)
 		require.NotEqual(t, leader, c.leader())
 	})
 }
@@ -167,6 +167,6 @@ func TestMonitorMove_OneOfThree(t *testing.T) {
 			}
 			return c.leader() == moved
 		})
-		c.requireFailover()
+		requireFailover(c)
 	})
 }

@@ -16,7 +16,7 @@ import (
 
 // checkMonotonicEpochs polls every node and checks that its epoch never decreases, and that its configuration version
 // never decreases within an incarnation. The returned function stops polling and returns the number of samples.
-func (c *cluster) checkMonotonicEpochs() (end func() int) {
+func checkMonotonicEpochs(c *cluster) (end func() int) {
 	var wg sync.WaitGroup
 	var stop atomic.Bool
 	var samples atomic.Int64
@@ -62,7 +62,7 @@ func TestLeader_DelayedResponsesCauseNoRollback(t *testing.T) {
 				c.loadTarget = monitorAt(c.followers()[0])
 				primary, _ := c.roles()
 				l := c.startLoad("load", 2)
-				stopChecking := c.checkMonotonicEpochs()
+				stopChecking := checkMonotonicEpochs(c)
 				for _, name := range c.nodeNames() {
 					c.net.SetLink(former, name, memnet.Link{Delay: delay * time.Millisecond})
 				}

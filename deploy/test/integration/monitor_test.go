@@ -196,7 +196,7 @@ func TestMonitor_IdleTrafficIsLow(t *testing.T) {
 		c.mustPut("k", "v")
 		time.Sleep(5 * time.Second)
 
-		traffic := c.gigabytesPerMonth(monitorName, 20*time.Second)
+		traffic := gigabytesPerMonth(c, monitorName, 20*time.Second)
 		// The estimate assumes a separate ACK for every segment. It is 51 where a real interface counts 46.
 		require.LessOrEqual(t, traffic*46/51, 50.0)
 	})
@@ -208,7 +208,7 @@ func TestMonitor_ShortStallsDoNotBlockFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withExpiry(5*time.Second), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
-		c.throttle([]string{monitorName}, 250*time.Millisecond, 3750*time.Millisecond)
+		throttleMonitors(c, []string{monitorName}, 250*time.Millisecond, 3750*time.Millisecond)
 		time.Sleep(15 * time.Second)
 		require.EqualValues(t, 1, c.mapStatus().Epoch, "false failover")
 

@@ -11,17 +11,6 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// closePort simulates a firewall that drops all traffic to a node's port, including on established connections.
-func (c *cluster) closePort(name string) (open func()) {
-	c.logs.logAction("the port of " + name + " is closed")
-	host := c.http.host(name)
-	c.net.ClosePorts(host)
-	return func() {
-		c.logs.logAction("the port of " + name + " is open")
-		c.net.OpenPorts(host)
-	}
-}
-
 // closePrimaryPort blocks the primary's port for a random duration, ranging from too short for a failover to longer
 // than the request timeout.
 func (c *chaos) closePrimaryPort() {

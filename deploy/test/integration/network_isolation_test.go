@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func (c *cluster) isNodeReady(name string) bool {
+func isNodeReady(c *cluster, name string) bool {
 	return c.http.send(http.MethodGet, address(name)+"/readyz", "").status == http.StatusOK
 }
 
@@ -41,11 +41,11 @@ func TestIsolation_EndsReadinessAndWatches(t *testing.T) {
 				c.http.sendWithin(watchTime, http.MethodGet, address(primary)+"/v1/watch", "")
 
 				require.Equal(t, fault.primaryReady, time.Since(start) >= watchTime, "the watch stays open")
-				require.Equal(t, fault.primaryReady, c.isNodeReady(primary))
-				require.Equal(t, fault.standbyReady, c.isNodeReady(standby))
+				require.Equal(t, fault.primaryReady, isNodeReady(c, primary))
+				require.Equal(t, fault.standbyReady, isNodeReady(c, standby))
 
 				c.net.HealAll()
-				c.eventually("both are ready", func() bool { return c.isNodeReady(primary) && c.isNodeReady(standby) })
+				c.eventually("both are ready", func() bool { return isNodeReady(c, primary) && isNodeReady(c, standby) })
 			})
 		})
 	}

@@ -20,7 +20,7 @@ func TestPartition_AllMonitorsFromAllNodes(t *testing.T) {
 		run(first+" reconnects first", func(t *testing.T) {
 			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				before := c.mapStatus()
-				c.partitionFromNodes(c.monitorNames()...)
+				partitionFromNodes(c, c.monitorNames()...)
 				for i := range 30 {
 					require.Empty(t, c.put(address(before.Primary), fmt.Sprintf("direct-%d", i), "v"))
 					time.Sleep(100 * time.Millisecond)
@@ -39,7 +39,7 @@ func TestPartition_AllMonitorsFromAllNodes(t *testing.T) {
 }
 
 // partitionFromNodes partitions the given monitors from every node.
-func (c *cluster) partitionFromNodes(monitors ...string) {
+func partitionFromNodes(c *cluster, monitors ...string) {
 	for _, m := range monitors {
 		for _, n := range c.nodeNames() {
 			c.net.CutBoth(m, n)
@@ -57,7 +57,7 @@ func TestPartition_LeaderFromAllNodes(t *testing.T) {
 		c.loadTarget = monitorAt(c.followers()[0])
 		l := c.startLoad("load", 2)
 		time.Sleep(500 * time.Millisecond)
-		c.partitionFromNodes(leader)
+		partitionFromNodes(c, leader)
 		c.eventually("a new leader is elected", func() bool { next := c.leader(); return next != "" && next != leader })
 		time.Sleep(3 * time.Second)
 		l.stop()
@@ -82,7 +82,7 @@ func TestMonitors_RestartOrResumeCausesNoFailover(t *testing.T) {
 				withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 					before := c.mapStatus()
 					for _, names := range [][]string{c.monitorNames(), c.followers(), {c.leader()}} {
-						c.interruptMonitors(fault, downtime, names...)
+						interruptMonitors(c, fault, downtime, names...)
 						c.waitHealthy()
 						require.Equal(t, before, c.mapStatus())
 					}
@@ -95,7 +95,7 @@ func TestMonitors_RestartOrResumeCausesNoFailover(t *testing.T) {
 }
 
 // interruptMonitors crashes or freezes the named monitors for d.
-func (c *cluster) interruptMonitors(fault string, d time.Duration, names ...string) {
+func interruptMonitors(c *cluster, fault string, d time.Duration, names ...string) {
 	for _, name := range names {
 		if fault == "crash" {
 			c.crashMonitor(name)

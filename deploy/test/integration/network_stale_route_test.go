@@ -39,14 +39,14 @@ func partialFaults() []partialFault {
 	none := func([]string) []string { return nil }
 
 	return []partialFault{
-		{"disk hangs", (*cluster).hangDisks, slices.Clone[[]string]},
-		{"only clients reach it", (*cluster).cutFromCluster, none},
+		{"disk hangs", hangDisks, slices.Clone[[]string]},
+		{"only clients reach it", cutFromCluster, none},
 		{"only clients reach its monitor", func(c *cluster, victims []string) {
-			c.cutFromCluster(victims)
+			cutFromCluster(c, victims)
 			c.powerOff(victims[0])
 		}, none},
 		{"monitor still reaches the other node", func(c *cluster, victims []string) {
-			c.cutFromCluster(victims)
+			cutFromCluster(c, victims)
 			for _, monitor := range victims[1:] {
 				c.net.HealBoth(monitor, "app2")
 			}
@@ -54,14 +54,14 @@ func partialFaults() []partialFault {
 	}
 }
 
-func (c *cluster) hangDisks(victims []string) {
+func hangDisks(c *cluster, victims []string) {
 	c.stallDisk(victims[0])
 	for _, monitor := range victims[1:] {
 		c.logDisks[monitor].latency.Store(int64(hungLatency))
 	}
 }
 
-func (c *cluster) cutFromCluster(victims []string) {
+func cutFromCluster(c *cluster, victims []string) {
 	for _, other := range slices.Concat(c.nodeNames(), c.monitorNames(), []string{bucketHost}) {
 		if slices.Contains(victims, other) {
 			continue
@@ -103,11 +103,11 @@ func runPartialFault(t *testing.T, c *cluster, fault partialFault, v victim) {
 	c.setLANLatency()
 	c.createMap("shop")
 	c.waitMaps("the maps are in sync", fullyReplicated)
-	victims, survivor := c.placeShop(v)
+	victims, survivor := placeShop(c, v)
 	login := c.loginFile("shop", "shop")
 
 	clients := &waitingClients{cluster: c, login: login, servedAt: map[string]time.Time{}}
-	clients.addresses = c.addressesFrom(victims[len(victims)-1])
+	clients.addresses = addressesFrom(c, victims[len(victims)-1])
 	clients.reorderLogin()
 	clients.startListeners(fault.forwarders(victims))
 	startWriters := clients.connectWriters(fault.forwarders(victims))
@@ -131,7 +131,7 @@ func runPartialFault(t *testing.T, c *cluster, fault partialFault, v victim) {
 }
 
 // placeShop chooses the processes of the machine that will fail, and moves the primary of the map shop as v requires.
-func (c *cluster) placeShop(v victim) (victims []string, survivor string) {
+func placeShop(c *cluster, v victim) (victims []string, survivor string) {
 	victims, survivor = []string{"app1"}, "app2"
 	switch {
 	case v.isLeader:
@@ -154,7 +154,7 @@ func (c *cluster) placeShop(v victim) (victims []string, survivor string) {
 }
 
 // addressesFrom returns the addresses of all processes, rotated to begin with the named one.
-func (c *cluster) addressesFrom(name string) []string {
+func addressesFrom(c *cluster, name string) []string {
 	all := c.addresses()
 	i := slices.IndexFunc(all, func(address string) bool { return strings.HasPrefix(address, name+":") })
 	return slices.Concat(all[i:], all[:i])
@@ -230,7 +230,7 @@ func (w *waitingClients) startListeners(forwarders []string) {
 	})
 
 	for _, name := range forwarders {
-		w.await("watch through "+name, func() bool { return w.watchThrough(w.addressesFrom(name)[0]) })
+		w.await("watch through "+name, func() bool { return w.watchThrough(addressesFrom(w.cluster, name)[0]) })
 	}
 }
 
@@ -267,7 +267,7 @@ func (w *waitingClients) connectWriters(forwarders []string) (start func()) {
 			return err == nil
 		})
 		for _, name := range forwarders {
-			url := w.addressesFrom(name)[0] + "/v1/maps/shop/kv/" + name
+			url := addressesFrom(w.cluster, name)[0] + "/v1/maps/shop/kv/" + name
 			w.await("write through "+name, func() bool { return w.http.send(http.MethodPut, url, "v").code() == "" })
 		}
 	}

@@ -23,7 +23,7 @@ func TestMonitor_FailsOverWithoutAcceptingConnections(t *testing.T) {
 		}
 		c.crash(primary)
 		time.Sleep(time.Second)
-		require.True(t, c.isServingPrimary(standby))
+		require.True(t, isServingPrimary(c, standby))
 	})
 }
 

@@ -12,14 +12,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
-	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
 
-// burst lets each writer overwrite its own key with size bytes until d has passed. It then deletes the keys, and
+// writeBurst lets each writer overwrite its own key with size bytes until d has passed. It then deletes the keys, and
 // returns the responses to the writes.
-func (c *cluster) burst(via string, writers, size int, d time.Duration) (responses []response) {
+func writeBurst(c *cluster, via string, writers, size int, d time.Duration) (responses []response) {
 	value, end := strings.Repeat("x", size), time.Now().Add(d)
 
 	var mu sync.Mutex
@@ -41,20 +40,8 @@ func (c *cluster) burst(via string, writers, size int, d time.Duration) (respons
 	return responses
 }
 
-// limitBandwidth limits every link between two nodes to rate bytes per second.
-func (c *cluster) limitBandwidth(rate int) {
-	c.logs.logAction(fmt.Sprintf("links between nodes carry %d bytes per second", rate))
-	for _, a := range c.nodeNames() {
-		for _, b := range c.nodeNames() {
-			if a < b && a != asyncName && b != asyncName {
-				c.setLink(c.http.host(a), c.http.host(b), memnet.Link{Delay: 200 * time.Microsecond, Rate: rate})
-			}
-		}
-	}
-}
-
 // requireReplicated checks that every write succeeded on all replicas.
-func (c *cluster) requireReplicated(responses []response) {
+func requireReplicated(c *cluster, responses []response) {
 	c.t.Helper()
 	require.NotEmpty(c.t, responses)
 	for _, resp := range responses {
@@ -85,7 +72,7 @@ func TestBurst_KeepsStandbyInSync(t *testing.T) {
 				c.nodes[primary].disk.Slow("journal sync", 40*time.Millisecond)
 				c.nodes[standby].disk.Slow("journal sync", b.standbySync)
 
-				c.requireReplicated(c.burst(address(primary), b.writers, b.size, 2*time.Second))
+				requireReplicated(c, writeBurst(c, address(primary), b.writers, b.size, 2*time.Second))
 
 				c.crash(primary)
 				c.waitInSync(standby)
@@ -105,7 +92,7 @@ func withLargeSegments() clusterOptions {
 func (c *chaos) injectBurst() {
 	c.limitBandwidth(250_000 << c.rng.IntN(3))
 	via, writers := monitorAt(c.randomMonitor()), 2+c.rng.IntN(8)
-	c.background.Go(func() { c.burst(via, writers, 30_000, 300*time.Millisecond) })
+	c.background.Go(func() { writeBurst(c.cluster, via, writers, 30_000, 300*time.Millisecond) })
 }
 
 // Bandwidth limits and bursts are the only faults here, so every failover is unnecessary. Some bursts exceed what a
@@ -123,7 +110,7 @@ func TestChaos_BurstsCauseNoFailover(t *testing.T) {
 
 			for range 3 {
 				c.limitBandwidth(125_000 << rng.IntN(4))
-				for _, resp := range c.burst(monitorAddress, 2+rng.IntN(14), 5_000<<rng.IntN(4), time.Second) {
+				for _, resp := range writeBurst(c, monitorAddress, 2+rng.IntN(14), 5_000<<rng.IntN(4), time.Second) {
 					require.Empty(t, resp.code())
 				}
 				c.setLANLatency()

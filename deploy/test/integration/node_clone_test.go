@@ -12,16 +12,6 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// finding returns the current finding with the given code, or the zero value.
-func (c *cluster) finding(code diagnose.Code) diagnose.Finding {
-	for _, f := range diagnose.Check(c.http.cluster(), time.Now()) {
-		if f.Code == code {
-			return f
-		}
-	}
-	return diagnose.Finding{}
-}
-
 // withClone runs scenario once a clone of the primary has been running alongside it.
 func withClone(t *testing.T, monitors int, scenario func(t *testing.T, c *cluster, original, other string)) {
 	withCluster(t, clusterOptions{nodes: 2, monitors: monitors, monitor: shortReplaceDelay}, func(t *testing.T, c *cluster) {

@@ -19,7 +19,7 @@ import (
 
 // startOnRole starts "understudy node on-role" on the host "beside-NODE". If user is nil, it authenticates with the
 // cluster secret, if any.
-func (c *cluster) startOnRole(cmds *fakeCommands, o role.Options, user *login) *process {
+func startOnRole(c *cluster, cmds *fakeCommands, o role.Options, user *login) *process {
 	host := "beside-" + o.Node
 	creds := secure.Credentials{SecretFile: c.encryption("beside").SecretFile}
 	if user != nil {
@@ -54,8 +54,8 @@ func TestOnRole_FollowsRoleChanges(t *testing.T) {
 		c.setLANLatency()
 		first, second := c.roles()
 		a, b := fixedCommands(0, 0), fixedCommands(0, 0)
-		c.startOnRole(a, role.Options{Node: first}, nil)
-		c.startOnRole(b, role.Options{Node: second}, nil)
+		startOnRole(c, a, role.Options{Node: first}, nil)
+		startOnRole(c, b, role.Options{Node: second}, nil)
 		var wantA, wantB string
 		expectAfter := func(d time.Duration, nextA, nextB string) {
 			t.Helper()
@@ -82,8 +82,8 @@ func TestOnRole_FollowsRoleChanges(t *testing.T) {
 		c.crashFirstMonitor()
 		expectAfter(5*time.Second, "", "")
 		lateCommands, notifiedCommands := fixedCommands(0, 0), fixedCommands(0, 0)
-		c.startOnRole(lateCommands, role.Options{Node: first}, nil)
-		c.startOnRole(notifiedCommands, role.Options{Node: first, Address: address(first)}, nil)
+		startOnRole(c, lateCommands, role.Options{Node: first}, nil)
+		startOnRole(c, notifiedCommands, role.Options{Node: first, Address: address(first)}, nil)
 		expectAfter(3*time.Second, "", "")
 		require.Equal(t, []string{"none", "primary"}, []string{lateCommands.roles(), notifiedCommands.roles()})
 		c.startFirstMonitor()
@@ -123,10 +123,10 @@ func TestOnRole_HonorsMapAndPermissions(t *testing.T) {
 		ann := c.addUser(wire.UserRequest{Name: "ann", Permission: "read", Map: "orders"})
 		bob := c.addUser(wire.UserRequest{Name: "bob", Permission: "read"})
 		for want, rejected := range map[string]*process{
-			"app1=host:port":           c.startOnRole(cmds, role.Options{Node: "app1", Map: "orders"}, &ann),
-			"the nodes are app1, app2": c.startOnRole(cmds, role.Options{Node: "app3"}, &bob),
-			"other":                    c.startOnRole(cmds, role.Options{Node: "app1", Map: "other"}, &bob),
-			"password":                 c.startOnRole(cmds, role.Options{Node: "app1"}, &login{name: "bob", password: ann.password}),
+			"app1=host:port":           startOnRole(c, cmds, role.Options{Node: "app1", Map: "orders"}, &ann),
+			"the nodes are app1, app2": startOnRole(c, cmds, role.Options{Node: "app3"}, &bob),
+			"other":                    startOnRole(c, cmds, role.Options{Node: "app1", Map: "other"}, &bob),
+			"password":                 startOnRole(c, cmds, role.Options{Node: "app1"}, &login{name: "bob", password: ann.password}),
 		} {
 			<-rejected.done
 			require.ErrorContains(t, rejected.err, want)
@@ -134,9 +134,9 @@ func TestOnRole_HonorsMapAndPermissions(t *testing.T) {
 		require.Empty(t, cmds.records())
 
 		inDefault, wrongMap := fixedCommands(0, 0), fixedCommands(0, 0)
-		c.startOnRole(cmds, role.Options{Node: node, Address: address(node), Map: "orders"}, &ann)
-		c.startOnRole(inDefault, role.Options{Node: node}, &bob)
-		c.startOnRole(wrongMap, role.Options{Node: "app3", Address: address(node)}, nil)
+		startOnRole(c, cmds, role.Options{Node: node, Address: address(node), Map: "orders"}, &ann)
+		startOnRole(c, inDefault, role.Options{Node: node}, &bob)
+		startOnRole(c, wrongMap, role.Options{Node: "app3", Address: address(node)}, nil)
 		time.Sleep(time.Second)
 		c.deleteMap("orders")
 		time.Sleep(3 * time.Second)
@@ -155,7 +155,7 @@ func TestOnRole_RetriesFailedAndHungCommands(t *testing.T) {
 		c.stopMonitor(monitorName) // speeds up the simulation
 		failing, hanging := fixedCommands(0, 1), fixedCommands(time.Hour, 0)
 		o := role.Options{Node: primary, Address: address(primary), Timeout: 10 * time.Second}
-		procs := []*process{c.startOnRole(failing, o, nil), c.startOnRole(hanging, o, nil)}
+		procs := []*process{startOnRole(c, failing, o, nil), startOnRole(c, hanging, o, nil)}
 		time.Sleep(62 * time.Second)
 		for _, p := range procs {
 			require.NoError(t, p.stop())
@@ -183,7 +183,7 @@ func TestOnRole_LatestRoleWins(t *testing.T) {
 			return map[string]time.Duration{"primary": time.Hour}[env["ROLE"]], 0
 		}}
 		for _, cmds := range []*fakeCommands{slow, failing, hanging} {
-			c.startOnRole(cmds, role.Options{Node: primary}, nil)
+			startOnRole(c, cmds, role.Options{Node: primary}, nil)
 		}
 		time.Sleep(1200 * time.Millisecond)
 		c.switchover()
@@ -206,7 +206,7 @@ func TestOnRole_RerunsInNewEpoch(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
 		slow := fixedCommands(4*time.Second, 0)
-		c.startOnRole(slow, role.Options{Node: primary}, nil)
+		startOnRole(c, slow, role.Options{Node: primary}, nil)
 		for range 2 {
 			time.Sleep(500 * time.Millisecond)
 			c.waitReplicas()

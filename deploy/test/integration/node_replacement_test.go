@@ -16,21 +16,21 @@ import (
 func shortReplaceDelay(o *monitor.Options) { o.Protocol.ForcedFailoverDelay = 2 * time.Second }
 
 // startReplacement starts an empty node on a separate host, under a name that is already in use.
-func (c *cluster) startReplacement(name string) {
+func startReplacement(c *cluster, name string) {
 	c.extraNodes[otherHost] = &extraNode{newNode(c.newDisk()), name, name}
 	c.startExtraNode(otherHost)
 }
 
-func (c *cluster) replaceDuringFreeze(name string) {
+func replaceDuringFreeze(c *cluster, name string) {
 	c.freeze(name)
-	c.startReplacement(name)
+	startReplacement(c, name)
 	time.Sleep(2 * time.Second)
 	c.unfreeze(name)
 }
 
 // requireReplacementWaits asserts that the replacement node and the status both report reason for the
 // rejection.
-func (c *cluster) requireReplacementWaits(reason string) {
+func requireReplacementWaits(c *cluster, reason string) {
 	c.t.Helper()
 	ready := c.http.send(http.MethodGet, address(otherHost)+"/readyz", "")
 	require.Equal(c.t, http.StatusServiceUnavailable, ready.status)
@@ -45,13 +45,13 @@ func TestReplacementNode_DoesNotDisplaceLastReplica(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 1}, func(t *testing.T, c *cluster) {
 		c.mustPut("before", "v")
 		c.freeze("app1")
-		c.startReplacement("app1")
+		startReplacement(c, "app1")
 		time.Sleep(2 * time.Second)
-		c.requireReplacementWaits("may have the last in-sync replica of map default")
+		requireReplacementWaits(c, "may have the last in-sync replica of map default")
 		c.unfreeze("app1")
 		c.mustPut("after the freeze", "v")
 		time.Sleep(time.Second)
-		c.requireReplacementWaits("another process named app1 is running")
+		requireReplacementWaits(c, "another process named app1 is running")
 
 		c.crash("app1")
 		time.Sleep(time.Second)
@@ -68,14 +68,14 @@ func TestReplacementNode_AdmittedByOperator(t *testing.T) {
 	for _, first := range []string{admit, ""} {
 		o := clusterOptions{nodes: 1, monitors: 1}
 		withCluster(t, o, func(t *testing.T, c *cluster) {
-			c.startReplacement("app1")
+			startReplacement(c, "app1")
 			time.Sleep(time.Second)
 			require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, admit, "").code())
 			c.powerOff("app1")
 			time.Sleep(time.Second)
 			rejection := c.admin(http.MethodPost, "/v1/failover", `{"to":"app1","force":true,"reason":"lost"}`)
 			require.Contains(t, string(rejection.body), "add --confirm-stopped")
-			c.requireReplacementWaits("understudy node admit app1 --confirm-stopped")
+			requireReplacementWaits(c, "understudy node admit app1 --confirm-stopped")
 			if first != "" {
 				c.mustAdmin(http.MethodPost, first, "")
 				require.Equal(t, address(otherHost), c.http.cluster().Nodes[0].Address)
@@ -99,7 +99,7 @@ func TestReplacementNode_AdmittedAfterDelay(t *testing.T) {
 		c.moveTo(lost, otherHost)
 		c.start(lost)
 		time.Sleep(1500 * time.Millisecond)
-		c.requireReplacementWaits("has been unresponsive for 2 s")
+		requireReplacementWaits(c, "has been unresponsive for 2 s")
 		c.verify()
 	})
 }

@@ -40,7 +40,7 @@ func withSpares(t *testing.T, nodes, replicas int, scenario func(t *testing.T, c
 
 // startLightLoad writes ten times per second until stop is called, a rate suited to the long scenarios with spares. No
 // write may fail.
-func (c *cluster) startLightLoad() (stop func()) {
+func startLightLoad(c *cluster) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -61,17 +61,12 @@ func (c *cluster) startLightLoad() (stop func()) {
 	return stop
 }
 
-func (c *cluster) standbys() []string {
-	m := c.mapStatus()
-	return slices.DeleteFunc(slices.Clone(m.InSync), func(name string) bool { return name == m.Primary })
-}
-
 // Two standbys die in turn, and two spares replace them automatically.
 func TestSpare_ReplacesDeadStandbys(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSpares(t, 5, 3, func(t *testing.T, c *cluster) {
-		stop := c.startLightLoad()
+		stop := startLightLoad(c)
 		for range 2 {
 			victim := c.standbys()[0]
 			c.crash(victim)
@@ -98,12 +93,12 @@ func TestSpare_ReplacesDeadStandbys(t *testing.T) {
 			require.Equal(t, protocol.StateSpare, hb.State)
 		}
 		c.verify()
-		require.Equal(t, 2, c.countEvents(registry.KindReplaced))
+		require.Equal(t, 2, countEvents(c, registry.KindReplaced))
 	})
 }
 
 // countEvents returns the number of history events of the given kind.
-func (c *cluster) countEvents(kind registry.EventKind) int {
+func countEvents(c *cluster, kind registry.EventKind) int {
 	n := 0
 	for _, e := range c.http.history() {
 		if e.Kind == kind {
@@ -118,7 +113,7 @@ func TestSpare_ReplacesDeadPrimary(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSpares(t, 4, 2, func(t *testing.T, c *cluster) {
-		stop := c.startLightLoad()
+		stop := startLightLoad(c)
 		old := c.mapStatus().Primary
 		c.powerOff(old)
 		c.eventually("a standby is promoted", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != old })
@@ -139,7 +134,7 @@ func TestSpare_ReplacesStandbyPartitionedFromMonitor(t *testing.T) {
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		standby := c.standbys()[0]
 		c.net.CutBoth(standby, monitorName)
-		stop := c.startLightLoad()
+		stop := startLightLoad(c)
 		minInSync := 2
 		c.eventually("the spare replaces the removed node", func() bool {
 			m := c.mapStatus()
@@ -157,10 +152,6 @@ func TestSpare_ReplacesStandbyPartitionedFromMonitor(t *testing.T) {
 	})
 }
 
-func (c *cluster) remove(name string) response {
-	return c.http.send(http.MethodDelete, monitorAddress+"/v1/nodes/"+name, "")
-}
-
 func TestRemoveNode_SpareReplacesIt(t *testing.T) {
 	skipInShortSuite(t)
 	t.Parallel()
@@ -168,7 +159,7 @@ func TestRemoveNode_SpareReplacesIt(t *testing.T) {
 		primary, leavingNode := c.mapStatus().Primary, c.standbys()[0]
 		require.Equal(t, problem.StaleVersion, c.remove(primary).code())
 		require.Equal(t, problem.NotFound, c.remove("nobody").code())
-		stop := c.startLightLoad()
+		stop := startLightLoad(c)
 		resp := c.remove(leavingNode)
 		require.Equal(t, http.StatusOK, resp.status, "%s", resp.body)
 		c.eventually("the spare replaces the removed node", func() bool {
@@ -240,14 +231,14 @@ func TestNodes_ReportPeerReachability(t *testing.T) {
 		c.net.CutBoth(primary, monitorName)
 		c.eventually("a standby is promoted", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != primary })
 		next := c.mapStatus().Primary
-		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent(next + " was in contact with it") })
+		c.eventually("the history records the failover", func() bool { return hasFailoverEvent(c, next+" was in contact with it") })
 		c.net.HealAll()
 		c.setLANLatency()
 		c.waitReplicas()
 		c.powerOff(next)
 		c.eventually("another standby is promoted", func() bool { m := c.mapStatus(); return m.Serving && m.Primary != next })
 		last := c.mapStatus().Primary
-		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent("was down, confirmed by " + last) })
+		c.eventually("the history records the failover", func() bool { return hasFailoverEvent(c, "was down, confirmed by "+last) })
 	})
 }
 
@@ -268,7 +259,7 @@ func (c *client) peers(name string) []wire.Peer {
 }
 
 // hasFailoverEvent reports whether any failover event contains text.
-func (c *cluster) hasFailoverEvent(text string) bool {
+func hasFailoverEvent(c *cluster, text string) bool {
 	return slices.ContainsFunc(c.http.history(), func(e registry.HistoryEvent) bool {
 		return e.Kind == registry.KindFailover && strings.Contains(eventlog.Describe(e).Message, text)
 	})

@@ -16,13 +16,13 @@ import (
 )
 
 // countFiles returns the number of entries in a node's directory, or 0 if it does not exist.
-func (c *cluster) countFiles(name, dir string) int {
+func countFiles(c *cluster, name, dir string) int {
 	entries, _ := c.nodes[name].mem.ReadDir("look", dir)
 	return len(entries)
 }
 
 // addAsyncStandbyWithOrders adds an asynchronous standby that has replicated one key of the map "orders".
-func (c *cluster) addAsyncStandbyWithOrders(l memnet.Link) {
+func addAsyncStandbyWithOrders(c *cluster, l memnet.Link) {
 	c.createMap("orders")
 	c.waitMaps("all replicas", fullyReplicated)
 	c.addAsyncStandby(asyncName, l)
@@ -31,7 +31,7 @@ func (c *cluster) addAsyncStandbyWithOrders(l memnet.Link) {
 }
 
 // restartAsSpare restarts the asynchronous standby as a regular node and gives it time to delete its replicas.
-func (c *cluster) restartAsSpare() {
+func restartAsSpare(c *cluster) {
 	c.crash(asyncName)
 	c.opts.node = nil
 	c.start(asyncName)
@@ -47,11 +47,11 @@ func strayReplicaProblem(maps string) string {
 func TestStrayReplica_RetainedIfLastReplica(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		c.addAsyncStandbyWithOrders(memnet.Link{})
+		addAsyncStandbyWithOrders(c, memnet.Link{})
 		c.powerOff("app1")
 		c.powerOff("app2")
-		c.restartAsSpare()
-		require.Equal(t, 2, c.countFiles(asyncName, "/data/maps"))
+		restartAsSpare(c)
+		require.Equal(t, 2, countFiles(c, asyncName, "/data/maps"))
 		require.Contains(t, c.problems(), strayReplicaProblem("maps default, orders"))
 		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/explain", "").body), "with a stray replica")
 
@@ -74,7 +74,7 @@ func TestStrayReplica_ReadableOnlyByNodeName(t *testing.T) {
 		c.waitAsyncCaughtUp(asyncName)
 		c.powerOff("app1")
 		c.powerOff("app2")
-		c.restartAsSpare()
+		restartAsSpare(c)
 
 		resp := c.http.send(http.MethodGet, monitorAddress+"/v1/state?from="+asyncName, "")
 		require.Equal(t, http.StatusOK, resp.status, "%s", resp.body)
@@ -97,12 +97,12 @@ func TestStrayReplica_KeptUntilPrimaryConfirms(t *testing.T) {
 		c.waitAsyncCaughtUp(asyncName)
 		primary, standby := c.roles()
 		c.net.CutBoth(asyncName, primary) // until the primary's configuration lists far as a spare
-		c.restartAsSpare()
+		restartAsSpare(c)
 		c.net.CutBoth(primary, monitorName)
 		c.powerOff(standby)
 		c.net.HealBoth(asyncName, primary)
 		time.Sleep(15 * time.Second) // longer than the read timeout
-		require.Equal(t, 1, c.countFiles(asyncName, "/data/maps"))
+		require.Equal(t, 1, countFiles(c, asyncName, "/data/maps"))
 		require.Contains(t, c.problems(), strayReplicaProblem("map default"))
 	})
 }
@@ -113,16 +113,16 @@ func TestStrayReplica_DeletedAfterConfirmation(t *testing.T) {
 	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
-		c.addAsyncStandbyWithOrders(memnet.Link{Delay: 150 * time.Millisecond})
+		addAsyncStandbyWithOrders(c, memnet.Link{Delay: 150 * time.Millisecond})
 		c.setLink(asyncName, monitorName, memnet.Link{}) // a regular node needs a nearby monitor
 		c.net.CutBoth(asyncName, "app1")
 		c.net.CutBoth(asyncName, "app2")
-		c.restartAsSpare()
+		restartAsSpare(c)
 		require.Contains(t, c.problems(), strayReplicaProblem("maps default, orders"))
 
 		c.deleteMap("orders")
 		c.eventually("the deleted map's replica is removed", func() bool { return slices.Contains(c.problems(), strayReplicaProblem("map default")) })
-		require.Equal(t, 1, c.countFiles(asyncName, "/data/maps"))
+		require.Equal(t, 1, countFiles(c, asyncName, "/data/maps"))
 		c.createMap("orders")
 		c.reconnect(asyncName)
 		c.eventually("default is deleted", func() bool { return c.logs.count("deleting stray replica") > 0 })
@@ -131,7 +131,7 @@ func TestStrayReplica_DeletedAfterConfirmation(t *testing.T) {
 		c.waitMaps("all replicas", fullyReplicated)
 		c.eventually("the cluster is healthy", func() bool { return len(c.problems()) == 0 })
 		require.Equal(t, "not_found", c.read("orders", "order"))
-		require.Zero(t, c.countFiles(asyncName, "/data/aside"))
+		require.Zero(t, countFiles(c, asyncName, "/data/aside"))
 	})
 }
 
@@ -146,8 +146,8 @@ func TestStrayReplica_QuarantinedIfPrimaryIsEmpty(t *testing.T) {
 		c.forceFailover(empty)
 		c.eventually("the old primary is no longer a member", func() bool { return slices.Equal(c.mapStatus().Members, []string{empty}) })
 		c.start(old)
-		c.eventually("its replica is no longer in use", func() bool { return c.countFiles(old, "/data/maps") == 0 })
+		c.eventually("its replica is no longer in use", func() bool { return countFiles(c, old, "/data/maps") == 0 })
 		time.Sleep(time.Second)
-		require.Equal(t, 1, c.countFiles(old, "/data/aside"))
+		require.Equal(t, 1, countFiles(c, old, "/data/aside"))
 	})
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // requireStatus checks that the status of a cluster with a single fault fits the screen and matches pattern.
-func (c *cluster) requireStatus(pattern string) {
+func requireStatus(c *cluster, pattern string) {
 	c.t.Helper()
 	var out strings.Builder
 	require.NoError(c.t, health.WriteStatus(&out, c.http.cluster()))
@@ -36,7 +36,7 @@ func TestStatus_NamesPriorityZero(t *testing.T) {
 		c.start("app2")
 		time.Sleep(5 * time.Second)
 
-		c.requireStatus("DEGRADED  app2 has priority 0.*Next:    Restart app2 with a --priority above 0")
+		requireStatus(c, "DEGRADED  app2 has priority 0.*Next:    Restart app2 with a --priority above 0")
 	})
 }
 
@@ -55,7 +55,7 @@ func TestStatus_NamesSlowMonitorLink(t *testing.T) {
 
 				for range 20 {
 					time.Sleep(130 * time.Millisecond)
-					c.requireStatus(`\w+  the monitor's link to .* is slow.*raise heartbeat-expiry`)
+					requireStatus(c, `\w+  the monitor's link to .* is slow.*raise heartbeat-expiry`)
 				}
 			})
 		})
@@ -81,7 +81,7 @@ func TestDryRun_AdvisesMountingDisk(t *testing.T) {
 		reason := explanation.Maps[0].Prediction.Reason
 		require.Equal(t, protocol.ReasonDataMissing, reason.Code)
 		require.NotContains(t, reason.WithUnsafeStep(), "--force")
-		c.requireStatus("UNAVAILABLE  " + reason.Summary + ".*Next:    Mount the data disk of app1")
+		requireStatus(c, "UNAVAILABLE  "+reason.Summary+".*Next:    Mount the data disk of app1")
 	})
 }
 

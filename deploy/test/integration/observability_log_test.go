@@ -43,7 +43,7 @@ func withLogs(t *testing.T, o clusterOptions, scenario func(c *cluster, logs *lo
 }
 
 // runStaggered starts or stops processes one second apart.
-func (c *cluster) runStaggered(names []string, monitorFn, nodeFn func(name string)) {
+func runStaggered(c *cluster, names []string, monitorFn, nodeFn func(name string)) {
 	for _, name := range names {
 		if c.nodes[name] != nil {
 			nodeFn(name)
@@ -52,11 +52,6 @@ func (c *cluster) runStaggered(names []string, monitorFn, nodeFn func(name strin
 		}
 		time.Sleep(time.Second)
 	}
-}
-
-func (c *cluster) startAll() {
-	c.runStaggered(append(c.monitorNames(), c.nodeNames()...), c.startMonitor, c.start)
-	c.waitReplicas()
 }
 
 func TestLog_NoWarningOnCleanStartAndStop(t *testing.T) {
@@ -72,10 +67,10 @@ func TestLog_NoWarningOnCleanStartAndStop(t *testing.T) {
 						slices.Reverse(order)
 					}
 					for _, uptime := range []time.Duration{2 * daemon.FaultWarnDelay, time.Second} { // first with empty disks, then with data
-						c.runStaggered(order, c.startMonitor, c.start)
+						runStaggered(c, order, c.startMonitor, c.start)
 						c.waitReplicas()
 						time.Sleep(uptime)
-						c.runStaggered(order, c.stopMonitor, c.stopNode)
+						runStaggered(c, order, c.stopMonitor, c.stopNode)
 					}
 					require.Empty(c.t, logs.matching(warningPattern))
 				})
@@ -115,7 +110,7 @@ func TestLog_WarnsIfProcessStaysDown(t *testing.T) {
 		require.Len(c.t, logs.matching(warningPattern), 2, "each warning should be logged once")
 
 		healthyLines := logs.count("cluster is healthy")
-		c.runStaggered([]string{primary, stopped}, c.startMonitor, c.start)
+		runStaggered(c, []string{primary, stopped}, c.startMonitor, c.start)
 		c.eventually("the recovery is logged", func() bool { return logs.count("cluster is healthy") > healthyLines })
 	})
 }
@@ -177,7 +172,7 @@ func TestLog_ReportsPersistentOutageAsError(t *testing.T) {
 func TestLog_LaggingFollowerDoesNotWarn(t *testing.T) {
 	skipInShortSuite(t)
 	withLogs(t, clusterOptions{nodes: 2, monitors: 3}, func(c *cluster, logs *logBuffer) {
-		c.runStaggered(append(c.monitorNames(), "app1"), c.startMonitor, c.start)
+		runStaggered(c, append(c.monitorNames(), "app1"), c.startMonitor, c.start)
 		c.net.SetLink(c.leader(), c.followers()[0], memnet.Link{Delay: time.Millisecond})
 
 		c.start("app2")

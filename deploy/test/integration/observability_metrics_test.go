@@ -113,7 +113,7 @@ func (s *scraper) expectFindings(alert string, codes ...diagnose.Code) {
 }
 
 // startWorkload writes and reads through every monitor until stopWorkload is called.
-func (c *cluster) startWorkload() (stopWorkload func()) {
+func startWorkload(c *cluster) (stopWorkload func()) {
 	stop, done := make(chan struct{}), sync.WaitGroup{}
 	for i, name := range c.monitorNames() {
 		done.Go(func() {
@@ -142,10 +142,10 @@ func recordCluster(t *testing.T) (s *scraper) {
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		app := c.startApplication()
+		app := startApplication(c)
 		defer app.keepWriting()()
 		s = newScraper(app.localProxy)
-		defer c.startWorkload()()
+		defer startWorkload(c)()
 		s.scrapeFor(time.Minute)
 		s.watchAndRetry()
 		s.scrapeFor(time.Minute)

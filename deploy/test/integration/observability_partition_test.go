@@ -28,18 +28,18 @@ func TestStatus_PartitionedMachine(t *testing.T) {
 				}
 
 				for _, addr := range []string{monitorAt(loser.monitor), address(loser.node)} {
-					p := c.requireLocalView(addr)
+					p := requireLocalView(c, addr)
 					require.Len(t, p.findings.RootCauses(), 1, p.printed)
 					require.Equal(t, diagnose.MonitorPartitioned, p.findings[0].Code)
 					require.Contains(t, p.view.Cause, loser.other().monitor+", which holds the witness")
 					require.False(t, p.findings.Has(diagnose.WitnessUnusable))
 				}
-				require.Equal(t, loser.node+" is down", c.predictionAt(monitorAt(loser.other().monitor)).view.Cause)
+				require.Equal(t, loser.node+" is down", predictionAt(c, monitorAt(loser.other().monitor)).view.Cause)
 
 				// Without the bucket, it cannot know who holds the witness.
 				c.partitionFromBucket(loser)
 				time.Sleep(bucketFaultDetectionTime)
-				p := c.requireLocalView(monitorAt(loser.monitor))
+				p := requireLocalView(c, monitorAt(loser.monitor))
 				require.Equal(t, loser.other().node+" is unreachable from here", p.view.Cause)
 			})
 		})
@@ -54,14 +54,14 @@ func TestStatus_MonitorWithoutQuorum(t *testing.T) {
 		c.partitionFromCluster(monitor)
 		time.Sleep(settleDelay)
 
-		c.requireLocalView(monitorAt(monitor))
+		requireLocalView(c, monitorAt(monitor))
 	})
 }
 
 // requireLocalView asserts that the process at addr reports an outage, but no failure of what it cannot reach.
-func (c *cluster) requireLocalView(addr string) prediction {
-	p := c.predictionAt(addr)
-	c.checkPrintedStatus(p)
+func requireLocalView(c *cluster, addr string) prediction {
+	p := predictionAt(c, addr)
+	checkPrintedStatus(c, p)
 	require.Equal(c.t, health.Unavailable, p.health.ExitCode)
 	require.Equal(c.t, webui.Failure, p.view.Health)
 	require.Contains(c.t, p.printed, "unreachable from here")

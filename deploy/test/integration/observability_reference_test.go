@@ -91,13 +91,13 @@ func metricsReference(t *testing.T) string {
 		c.switchover()
 		time.Sleep(time.Minute + time.Second) // until the first scrub
 		for _, name := range c.nodeNames() {
-			maps.Copy(nodes, c.metricRows(address(name)))
+			maps.Copy(nodes, metricRows(c, address(name)))
 		}
-		c.countReadsByNode(2)
+		countReadsByNode(c, 2)
 		_, standby := c.roles()
 		c.net.Cut(monitorName, standby)
-		c.countReadsByNode(40) // Replicas are chosen at random, and at least one read must try the standby.
-		monitors = c.metricRows(monitorAddress)
+		countReadsByNode(c, 40) // Replicas are chosen at random, and at least one read must try the standby.
+		monitors = metricRows(c, monitorAddress)
 	})
 
 	common := map[string]string{}
@@ -123,7 +123,7 @@ func metricsReference(t *testing.T) string {
 }
 
 // metricRows scrapes the process at the given address, and returns a table row for each metric, keyed by name.
-func (c *cluster) metricRows(addr string) map[string]string {
+func metricRows(c *cluster, addr string) map[string]string {
 	resp := c.http.send(http.MethodGet, addr+"/metrics", "")
 	require.Equal(c.t, http.StatusOK, resp.status, "%v %s", resp.err, resp.body)
 	rows := map[string]string{}

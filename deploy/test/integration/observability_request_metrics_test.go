@@ -43,7 +43,7 @@ func TestRequestMetrics_CountEveryPathOnce(t *testing.T) {
 	t.Parallel()
 	withCluster(t, smallCluster(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
-		app := c.startApplication()
+		app := startApplication(c)
 		lib := c.library()
 		defer lib.Close()
 
@@ -93,7 +93,7 @@ func TestRequestMetrics_IdleProxyCountsOnlyFailedProbes(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		app := c.startApplication()
+		app := startApplication(c)
 		require.True(t, app.write())
 
 		time.Sleep(pageDelay)

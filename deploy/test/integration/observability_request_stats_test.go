@@ -17,7 +17,7 @@ import (
 )
 
 // requestStats waits for all reports to arrive and returns the request statistics from a process's web UI.
-func (c *cluster) requestStats(addr string) tally.Count {
+func requestStats(c *cluster, addr string) tally.Count {
 	c.t.Helper()
 	time.Sleep(4 * time.Second)
 	v, ok := c.http.webUIStatus(addr)
@@ -38,7 +38,7 @@ func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 				lib := c.library()
 				defer lib.Close()
 				addr := map[string]string{"leader": monitorAt(c.leader()), "follower": monitorAt(c.followers()[0]), "standby": address(standby)}[accessPath]
-				seen := c.requestStats(address(standby))
+				seen := requestStats(c, address(standby))
 				put := func() {
 					start := time.Now()
 					var err error
@@ -54,7 +54,7 @@ func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 				}
 				requireStats := func(failed int) {
 					t.Helper()
-					shown := c.requestStats(monitorAddress)
+					shown := requestStats(c, monitorAddress)
 					require.EqualValues(t, failed, seen.Failed)
 					require.Equal(t, [2]uint64{seen.Requests, seen.Failed}, [2]uint64{shown.Requests, shown.Failed})
 					require.InDelta(t, seen.LongestUS, shown.LongestUS, 10e3, "latencies should differ only by the network delay")
@@ -79,7 +79,7 @@ func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 
 				if accessPath != "library" { // the library client knows only one monitor
 					c.crashMonitor(c.leader())
-					require.Equal(t, seen.Requests, c.requestStats(address(standby)).Requests, "the new leader should have the same count")
+					require.Equal(t, seen.Requests, requestStats(c, address(standby)).Requests, "the new leader should have the same count")
 				}
 			})
 		})
@@ -95,16 +95,16 @@ func TestRequestStats_CountOnlyClientRequests(t *testing.T) {
 		for _, key := range []string{"a", "a", "b", "c"} {
 			require.Empty(t, c.http.put(monitorAddress, key, strings.Repeat("v", 1<<20)).code())
 		}
-		before := c.requestStats(monitorAddress).Requests
+		before := requestStats(c, monitorAddress).Requests
 		for _, addr := range []string{monitorAddress, address("app1"), address("app2")} {
 			for _, path := range []string{"/health", webui.PathData + "?map=default&key=a"} {
 				require.Empty(t, c.http.send(http.MethodGet, addr+path, "").code(), path)
 			}
 		}
-		require.Equal(t, before, c.requestStats(monitorAddress).Requests)
+		require.Equal(t, before, requestStats(c, monitorAddress).Requests)
 		_, standby := c.roles()
 		require.Empty(t, c.http.send(http.MethodGet, address(standby)+"/v1/state", "").code())
-		require.Equal(t, before+1, c.requestStats(monitorAddress).Requests)
+		require.Equal(t, before+1, requestStats(c, monitorAddress).Requests)
 	})
 }
 
@@ -125,7 +125,7 @@ func TestRequestStats_ReportedAfterMonitorReturns(t *testing.T) {
 		c.startFirstMonitor()
 		c.start(primary)
 		c.waitInSync(c.nodeNames()...)
-		require.Equal(t, "1 request, 1 failed, longest 10,000 ms", c.requestStats(monitorAddress).Text())
+		require.Equal(t, "1 request, 1 failed, longest 10,000 ms", requestStats(c, monitorAddress).Text())
 	})
 }
 
@@ -147,7 +147,7 @@ func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 		requireNotCounted := func(what string, err error) {
 			t.Helper()
 			require.Error(t, err, what)
-			require.Zero(t, c.requestStats(monitorAddress).Failed, what)
+			require.Zero(t, requestStats(c, monitorAddress).Failed, what)
 			view, _ := c.http.webUIStatus(monitorAddress)
 			for _, line := range view.LastHour.Reports {
 				require.Contains(t, line, ": 0 failed", what)
@@ -180,7 +180,7 @@ func TestRequestStats_FlushedOnClose(t *testing.T) {
 		_, err := lib.Put(t.Context(), "k", nil)
 		lib.Close()
 		require.Error(t, err)
-		require.EqualValues(t, 1, c.requestStats(monitorAddress).Failed)
+		require.EqualValues(t, 1, requestStats(c, monitorAddress).Failed)
 		c.start(standby)
 	})
 }

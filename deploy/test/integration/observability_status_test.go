@@ -15,7 +15,7 @@ import (
 )
 
 // statusAt fetches the cluster status from a node, with a timeout below the client's default.
-func (c *cluster) statusAt(node string) (status wire.Cluster) {
+func statusAt(c *cluster, node string) (status wire.Cluster) {
 	c.t.Helper()
 	resp := c.http.sendWithin(3*time.Second, http.MethodGet, address(node)+wire.PathClusterStatus, "")
 	require.Empty(c.t, resp.code(), "%s", resp.body)
@@ -33,10 +33,10 @@ func TestStatus_ServedByNodeWithAndWithoutMonitors(t *testing.T) {
 		c.waitMaps("all replicas", fullyReplicated)
 		primary, standby := c.roles()
 		summary := func() string {
-			return uiserver.NewStatus(primary, c.statusAt(primary), uiserver.AllPermissions()).Summary
+			return uiserver.NewStatus(primary, statusAt(c, primary), uiserver.AllPermissions()).Summary
 		}
-		require.Equal(t, c.leader(), c.statusAt(standby).Leader)
-		require.Empty(t, c.statusAt(standby).SourceNode)
+		require.Equal(t, c.leader(), statusAt(c, standby).Leader)
+		require.Empty(t, statusAt(c, standby).SourceNode)
 
 		for _, name := range c.monitorNames() {
 			c.crashMonitor(name)
@@ -44,9 +44,9 @@ func TestStatus_ServedByNodeWithAndWithoutMonitors(t *testing.T) {
 		}
 		require.Contains(t, summary(), "it is unknown whether a failover is possible")
 		start := time.Now()
-		c.statusAt(primary)
+		statusAt(c, primary)
 		require.Less(t, time.Since(start), time.Second, "must respond before a client tries its next address")
-		require.Len(t, c.statusAt(standby).Nodes[0].Maps, 10)
+		require.Len(t, statusAt(c, standby).Nodes[0].Maps, 10)
 
 		c.crash(standby)
 		require.Equal(t, "10 of 10 maps have no serving primary.", summary(), "writes wait for the standby")
@@ -54,6 +54,6 @@ func TestStatus_ServedByNodeWithAndWithoutMonitors(t *testing.T) {
 		c.crash(primary)
 		c.start(standby)
 		c.eventually("the node responds", func() bool { _, err := c.http.heartbeat(standby); return err == nil })
-		require.Contains(t, c.statusAt(standby).NotJoinedReason, "since it started")
+		require.Contains(t, statusAt(c, standby).NotJoinedReason, "since it started")
 	})
 }

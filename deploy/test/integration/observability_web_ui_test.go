@@ -35,7 +35,7 @@ func TestWebUI_ShowsNewPrimaryImmediately(t *testing.T) {
 		start := time.Now()
 		c.crash(primary)
 		require.Regexp(t, `(?s)event: primary\n.*"name":"`+primary+`".*"name":"`+standby+`"`,
-			string(c.stream(monitorAddress+wire.PathEvents, 280*time.Millisecond)))
+			string(readStream(c, monitorAddress+wire.PathEvents, 280*time.Millisecond)))
 		v, ok := c.http.webUIStatus(monitorAddress)
 		require.True(t, ok)
 		require.Equal(t, standby, v.Maps[0].Primary)

@@ -34,7 +34,7 @@ type sessionApp struct {
 }
 
 // startApplication starts an application whose proxy logs in as root.
-func (c *cluster) startApplication() *sessionApp {
+func startApplication(c *cluster) *sessionApp {
 	root := secure.Credentials{SecretFile: c.encryption(proxyHost).SecretFile}
 	return newSessionApp(c.startProxyAs(proxyHost, root, protocol.DefaultMapName))
 }
@@ -98,13 +98,13 @@ func (a *sessionApp) checkServedOrReported() {
 
 	s, allFailed := a.recordWrites()
 	if allFailed {
-		a.requireUnhealthy()
+		requireUnhealthy(a.cluster)
 		s.requirePages("UnderstudyProxyFailing")
 	}
 }
 
-func (c *cluster) requireUnhealthy() {
-	for _, p := range c.predictions() {
+func requireUnhealthy(c *cluster) {
+	for _, p := range currentPredictions(c) {
 		require.False(c.t, p.noProblems || p.health.ExitCode == health.Healthy, "writes keep failing, but %v", p)
 	}
 }
@@ -134,11 +134,11 @@ func smallCluster() clusterOptions {
 }
 
 // fillMemoryWithOtherMap fills the memory of a [smallCluster], as another application would.
-func (c *cluster) fillMemoryWithOtherMap() {
+func fillMemoryWithOtherMap(c *cluster) {
 	c.createMap("reports")
 	for i, size := 0, 50_000; size > 0; i++ {
 		require.Less(c.t, i, 100, "the memory does not fill up")
-		if c.putBytes(monitorAddress, "reports", strconv.Itoa(i), size).code() != "" {
+		if putBytes(c, monitorAddress, "reports", strconv.Itoa(i), size).code() != "" {
 			size /= 2
 		}
 	}
@@ -155,11 +155,11 @@ func TestPredictions_FailingApplicationPages(t *testing.T) {
 		inCluster bool // the cluster can see the fault
 	}{
 		"memory full": {
-			inject: func(a *sessionApp) { a.fillMemoryWithOtherMap() },
+			inject: func(a *sessionApp) { fillMemoryWithOtherMap(a.cluster) },
 			alert:  "UnderstudyProxyFailing", inCluster: true,
 		},
 		"disks full": {
-			inject: func(a *sessionApp) { everyNode((*cluster).fillCopyOnWriteDisk)(a.cluster, "") },
+			inject: func(a *sessionApp) { everyNode(fillCopyOnWriteDisk)(a.cluster, "") },
 			alert:  "UnderstudyProxyFailing", inCluster: true,
 		},
 		"login rejected": {
@@ -174,21 +174,21 @@ func TestPredictions_FailingApplicationPages(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			withCluster(t, smallCluster(), func(t *testing.T, c *cluster) {
-				t.Cleanup(c.crashAll)
+				t.Cleanup(func() { crashAll(c) })
 				app := newSessionApp(c.startProxy(c.loginFile("shop", ""), protocol.DefaultMapName))
 				require.True(t, app.write())
 
 				fault.inject(app)
 				time.Sleep(userPropagationDelay)
-				before := c.requestStats(monitorAddress).Failed
+				before := requestStats(c, monitorAddress).Failed
 				s, allFailed := app.recordWrites()
 				require.True(t, allFailed)
 
 				alerts := []string{fault.alert}
 				if fault.inCluster {
 					alerts = append(alerts, "UnderstudyCritical")
-					c.requireUnhealthy()
-					require.EqualValues(t, app.attempts-app.stored, c.requestStats(monitorAddress).Failed-before, "web UI")
+					requireUnhealthy(c)
+					require.EqualValues(t, app.attempts-app.stored, requestStats(c, monitorAddress).Failed-before, "web UI")
 				}
 				s.requirePages(alerts...)
 			})
@@ -200,7 +200,7 @@ func TestPredictions_FailoverAndRestartDoNotPage(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		app := c.startApplication()
+		app := startApplication(c)
 		s := newScraper(app.localProxy)
 		s.scrape()
 		stop := app.keepWriting()

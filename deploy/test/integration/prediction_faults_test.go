@@ -64,10 +64,10 @@ func predictedFaults() []predictedFault {
 		quickFault("no fault", targetCurrentLeader, func(*cluster, string) {}),
 
 		// Processes and machines.
-		quickFault("crashed", targetAll|targetSpare, (*cluster).crashProcess).
+		quickFault("crashed", targetAll|targetSpare, crashProcess).
 			withHeadline(targetNodes|targetSpare, diagnose.NodeDown).
 			withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
-		quickFault("stopped", targetAll, (*cluster).stopProcess).
+		quickFault("stopped", targetAll, stopProcess).
 			withHeadline(targetNodes, diagnose.NodeDown).
 			withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
 		row("frozen", targetAll, (*cluster).freeze).
@@ -76,78 +76,78 @@ func predictedFaults() []predictedFault {
 		quickFault("power loss", targetNodes, (*cluster).powerOff).withHeadline(targetPrimary|targetStandby, diagnose.NodeDown),
 		quickFault("restarted", targetAll, whileDown(func(*cluster, string) {})),
 		quickFault("moved", targetAll, whileDown(func(c *cluster, name string) { c.moveTo(name, otherHost) })),
-		quickFault("moved from a dead machine", targetNodes, (*cluster).moveFromDeadMachine).
+		quickFault("moved from a dead machine", targetNodes, moveFromDeadMachine).
 			withHeadline(targetPrimary|targetStandby, diagnose.NodeDown),
-		quickFault("moved, and the old host returns", targetNodes, (*cluster).moveAndStartBoth).
+		quickFault("moved, and the old host returns", targetNodes, moveAndStartBoth).
 			withHeadline(targetNodes, diagnose.NodeRejected),
 		quickFault("copied", targetNodes, func(c *cluster, name string) { c.startClone(name, name, otherHost) }).
 			withHeadline(targetNodes, diagnose.NodeRejected),
 		quickFault("cloned under another name", targetNodes, func(c *cluster, n string) { c.startClone(n, "other", otherHost) }),
 		quickFault("all monitors down", targetLeader, everyMonitor((*cluster).crashMonitor)).
 			withHeadline(targetLeader, diagnose.MonitorsUnreachable),
-		quickFault("all monitors moved", targetLeader, (*cluster).moveAllMonitors),
+		quickFault("all monitors moved", targetLeader, moveAllMonitors),
 
 		// Data directories.
 		quickFault("empty disk", targetNodes, whileDown((*cluster).wipe)),
-		quickFault("stale data directory", targetNodes, (*cluster).restartFromBackup),
-		quickFault("file lost", targetNodes, whileDown((*cluster).loseLastFile)),
-		quickFault("journal corrupt", targetNodes, whileDown(func(c *cluster, n string) { c.markJournalCorrupt(n, protocol.DefaultMap) })),
-		quickFault("last record corrupt", targetNodes, whileDown((*cluster).corruptLastRecord)),
-		withProblem("repair fails", targetStandby, (*cluster).corruptAndBlockRepair, time.Minute+settleDelay, "is repairing").
+		quickFault("stale data directory", targetNodes, restartFromBackup),
+		quickFault("file lost", targetNodes, whileDown(loseLastFile)),
+		quickFault("journal corrupt", targetNodes, whileDown(func(c *cluster, n string) { markJournalCorrupt(c, n, protocol.DefaultMap) })),
+		quickFault("last record corrupt", targetNodes, whileDown(corruptLastRecord)),
+		withProblem("repair fails", targetStandby, corruptAndBlockRepair, time.Minute+settleDelay, "is repairing").
 			withHeadline(targetStandby, diagnose.JournalRepairing),
 		quickFault("directory renamed", targetNodes, (*cluster).renameDataDir).withHeadline(targetNodes, diagnose.NodeDown),
 		quickFault("empty disk", targetMonitors, whileDown((*cluster).wipeMonitor)).withHeadline(targetOnlyMonitor, diagnose.RegistryLost),
 		quickFault("log lost", targetMonitors, whileDown(func(c *cluster, name string) { c.removeMonitorFiles(name, "registry.db") })).
 			withHeadline(targetOnlyMonitor, diagnose.RegistryLost),
-		quickFault("stale registry", targetMonitors, (*cluster).restartMonitorFromBackup).
+		quickFault("stale registry", targetMonitors, restartMonitorFromBackup).
 			withHeadline(targetOnlyMonitor, diagnose.RegistryStale),
 		quickFault("registry lost", targetLeader, func(c *cluster, _ string) { c.loseRegistry() }).
 			withHeadline(targetLeader, diagnose.RegistryLost),
-		withProblem("directory renamed", targetMonitors, (*cluster).renameMonitorDataDir, monitorProbeDelay, "deleted, renamed or replaced").
+		withProblem("directory renamed", targetMonitors, renameMonitorDataDir, monitorProbeDelay, "deleted, renamed or replaced").
 			withHeadline(targetMonitors, diagnose.DiskFailed),
 		quickFault("stale registry", targetCurrentLeader, staleRegistryFault(0)).withHeadline(targetCurrentLeader, diagnose.RegistryStale),
 		quickFault("stale registry after many restarts", targetOnlyMonitor, staleRegistryFault(registry.MaxGenerations+2)).
 			withHeadline(targetCurrentLeader, diagnose.RegistryStale),
 		quickFault("with an empty standby", targetAsyncStandby, wipeFault((*cluster).standbys)),
-		quickFault("with an empty primary", targetAsyncStandby, wipeFault((*cluster).primaryAsList)),
+		quickFault("with an empty primary", targetAsyncStandby, wipeFault(primaryAsList)),
 		quickFault("with only empty nodes", targetAsyncStandby, wipeFault(func(c *cluster) []string { return c.mapStatus().InSync })).
 			withSharedHeadline(targetAsyncStandby, diagnose.NodeDataMissing),
 
 		// Disks.
-		withProblem("read-only", targetNodes|targetSpare, (*cluster).makeReadOnlyAndProbe, quickSettleDelay, syscall.EROFS.Error()).
+		withProblem("read-only", targetNodes|targetSpare, makeReadOnlyAndProbe, quickSettleDelay, syscall.EROFS.Error()).
 			withHeadline(targetNodes|targetSpare, diagnose.DiskFailed),
 		withProblem("read-only", targetMonitors, (*cluster).makeReadOnly, monitorProbeDelay, "has a failed disk").
 			withHeadline(targetMonitors, diagnose.DiskFailed),
-		withProblem("all nodes read-only", targetCurrentLeader, everyNode((*cluster).makeReadOnlyAndProbe), quickSettleDelay, syscall.EROFS.Error()).
+		withProblem("all nodes read-only", targetCurrentLeader, everyNode(makeReadOnlyAndProbe), quickSettleDelay, syscall.EROFS.Error()).
 			withSharedHeadline(targetCurrentLeader, diagnose.DiskFailed),
 		withProblem("all monitors read-only", targetLeader, everyMonitor((*cluster).makeReadOnly), monitorProbeDelay, "has a failed disk").
 			withSharedHeadline(targetLeader, diagnose.DiskFailed),
 		withProblem("writes fail", targetAll, (*cluster).breakDisk, idleDiskDetectionDelay, syscall.EIO.Error()).
 			withHeadline(targetAll, diagnose.DiskFailed),
-		quickFault("probe lacks descriptors", targetNodes, (*cluster).denyProbeDescriptors),
-		quickFault("one sync fails", targetNodes, (*cluster).failOneSync).withHeadline(targetNodes, diagnose.NodeDown),
+		quickFault("probe lacks descriptors", targetNodes, denyProbeDescriptors),
+		quickFault("one sync fails", targetNodes, failOneSync).withHeadline(targetNodes, diagnose.NodeDown),
 		quickFault("segment allocation fails", targetNodes, failingOperation(allocateOperation, syscall.ENOSPC)).
 			withOptionalHeadline(targetNodes, diagnose.DiskFull),
-		quickFault("full", targetNodes, (*cluster).fillDisk).withOptionalHeadline(targetNodes, diagnose.DiskFull),
-		withProblem("full copy-on-write disk", targetNodes, (*cluster).fillCopyOnWriteDisk, idleDiskDetectionDelay, "").
+		quickFault("full", targetNodes, fillDisk).withOptionalHeadline(targetNodes, diagnose.DiskFull),
+		withProblem("full copy-on-write disk", targetNodes, fillCopyOnWriteDisk, idleDiskDetectionDelay, "").
 			withHeadline(targetNodes, diagnose.DiskFull),
-		quickFault("all disks full", targetCurrentLeader, everyNode((*cluster).fillDisk)).withOptionalHeadline(targetCurrentLeader, diagnose.DiskFull),
-		quickFault("all disks and journals full", targetCurrentLeader, (*cluster).fillJournals).withSharedHeadline(targetCurrentLeader, diagnose.DiskFull),
+		quickFault("all disks full", targetCurrentLeader, everyNode(fillDisk)).withOptionalHeadline(targetCurrentLeader, diagnose.DiskFull),
+		quickFault("all disks and journals full", targetCurrentLeader, fillJournals).withSharedHeadline(targetCurrentLeader, diagnose.DiskFull),
 		withProblem("disk hangs", targetNodes, (*cluster).stallDisk, idleDiskDetectionDelay, "").withHeadline(targetNodes, diagnose.DiskSlow),
 		withProblem("disk hangs", targetMonitors, (*cluster).hangLog, idleDiskDetectionDelay, "disk").withHeadline(targetMonitors, diagnose.DiskSlow),
 		withProblem("all monitors' disks hang", targetLeader, everyMonitor((*cluster).hangLog), idleDiskDetectionDelay, "disk").
 			withSharedHeadline(targetLeader, diagnose.DiskSlow),
-		quickFault("disk slow", targetNodes, (*cluster).slowDownDisk),
+		quickFault("disk slow", targetNodes, slowDownDisk),
 
 		// The network.
-		row("isolated", targetAll|targetSpare, networkFault((*cluster).processes, (*memnet.Net).CutBoth)).
+		row("isolated", targetAll|targetSpare, networkFault(processNames, (*memnet.Net).CutBoth)).
 			withHeadline(targetPrimary|targetStandby|targetSpare, diagnose.NodeDown).
 			withSharedHeadline(targetOnlyMonitor, diagnose.NodeDown).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
 		row("partitioned from the nodes", targetAll, networkFault((*cluster).nodeNames, (*memnet.Net).CutBoth)).
 			withSharedHeadline(targetOnlyMonitor, diagnose.NodeDown).withSharedHeadline(targetPrimary|targetStandby, diagnose.ReplicationFailing),
 		row("partitioned from the monitors", targetAll&^targetOnlyMonitor, networkFault((*cluster).monitorNames, (*memnet.Net).CutBoth)).
 			withHeadline(targetPrimary|targetStandby, diagnose.NodeDown).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
-		row("partitioned from the primary", targetAll&^targetPrimary, networkFault((*cluster).primaryAsList, (*memnet.Net).CutBoth)).
+		row("partitioned from the primary", targetAll&^targetPrimary, networkFault(primaryAsList, (*memnet.Net).CutBoth)).
 			withSharedHeadline(targetOnlyMonitor, diagnose.NodeDown).withHeadline(targetStandby, diagnose.ReplicationFailing),
 		row("partitioned from the standby", targetMonitors, networkFault((*cluster).standbys, (*memnet.Net).CutBoth)).
 			withSharedHeadline(targetCurrentLeader, diagnose.NodeDown),
@@ -155,8 +155,8 @@ func predictedFaults() []predictedFault {
 			withSharedHeadline(targetOnlyMonitor, diagnose.NodeDown).withSharedHeadline(targetPrimary|targetStandby, diagnose.ReplicationFailing),
 		row("sends nothing to monitors", targetAll&^targetOnlyMonitor, networkFault((*cluster).monitorNames, (*memnet.Net).Cut)).
 			withHeadline(targetPrimary|targetStandby, diagnose.NodeDown).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
-		row("connections reset", targetAll, networkFault((*cluster).processes, (*memnet.Net).Reset)),
-		row("connections forgotten", targetAll, networkFault((*cluster).processes, (*memnet.Net).DropConnState)),
+		row("connections reset", targetAll, networkFault(processNames, (*memnet.Net).Reset)),
+		row("connections forgotten", targetAll, networkFault(processNames, (*memnet.Net).DropConnState)),
 		row("no new connections", targetAll, func(c *cluster, name string) { c.net.Filter(name, true) }).
 			withHeadline(targetPrimary|targetStandby, diagnose.NodePortBlocked).withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable),
 		row("port drops everything", targetAll|targetSpare, func(c *cluster, name string) { c.closePort(name) }).
@@ -176,25 +176,25 @@ func predictedFaults() []predictedFault {
 		row("resolver times out", targetCurrentLeader, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverHangs) }).
 			withSharedHeadline(targetCurrentLeader, diagnose.PartialPartition),
 		predictedFault{
-			name: "certificate expired", targets: targetAll, inject: whileDown((*cluster).useExpiringCertificate),
+			name: "certificate expired", targets: targetAll, inject: whileDown(useExpiringCertificate),
 			wantProblem: "expired on", unhealthy: true, secret: true,
 		}.withHeadline(targetAll, diagnose.CertExpired),
 
 		// Operators.
-		row("down while another is replaced", targetReplicatedMonitors, (*cluster).missReplacement).
+		row("down while another is replaced", targetReplicatedMonitors, missReplacement).
 			withSharedHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
-		row("replaced, and another is down", targetReplicatedMonitors, (*cluster).replaceAndLoseAnother).
+		row("replaced, and another is down", targetReplicatedMonitors, replaceAndLoseAnother).
 			withSharedHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
 		quickFault("maintenance", targetNodes, func(c *cluster, name string) { c.setMaintenance(name, true) }).
 			withHeadline(targetNodes, diagnose.NodeMaintenance),
 		quickFault("removed", targetNodes, func(c *cluster, name string) { c.remove(name + "?force=true") }).
 			withOptionalHeadline(targetNodes, diagnose.NodeRemoved),
-		quickFault("priority 0", targetPrimary|targetStandby, whileDown((*cluster).requireNoPromotion)).
+		quickFault("priority 0", targetPrimary|targetStandby, whileDown(requireNoPromotion)).
 			withOptionalHeadline(targetPrimary|targetStandby, diagnose.PriorityZero),
 		quickFault("failover paused", targetCurrentLeader, func(c *cluster, _ string) { c.pauseFailover(true) }).
 			withHeadline(targetCurrentLeader, diagnose.FailoverPaused),
-		quickFault("late admin request", targetCurrentLeader, (*cluster).sendExpiredPauseRequest),
-		withProblem("name taken during a freeze", targetNodes|targetSpare, (*cluster).replaceDuringFreeze, quickSettleDelay, "another name").
+		quickFault("late admin request", targetCurrentLeader, sendExpiredPauseRequest),
+		withProblem("name taken during a freeze", targetNodes|targetSpare, replaceDuringFreeze, quickSettleDelay, "another name").
 			withHeadline(targetNodes|targetSpare, diagnose.NodeRejected),
 		predictedFault{
 			name: "large packets lost at a node, with encryption", targets: targetNodes, inject: linkFault(memnet.Link{MTU: 1300}), secret: true,
@@ -208,14 +208,14 @@ func predictedFaults() []predictedFault {
 			withSharedHeadline(targetCurrentLeader, diagnose.DiskSlow),
 		withProblem("20 ms flushes", targetPrimary|targetStandby, slowFlushes(20*time.Millisecond),
 			slowDiskDetectionDelay, ""),
-		withProblem("one slow flush", targetPrimary|targetStandby, (*cluster).delayOneFlush, slowDiskDetectionDelay, ""),
+		withProblem("one slow flush", targetPrimary|targetStandby, delayOneFlush, slowDiskDetectionDelay, ""),
 	}
 }
 
 // whileDown returns a fault that crashes a process, applies change and restarts the process.
 func whileDown(change func(c *cluster, name string)) func(*cluster, string) {
 	return func(c *cluster, name string) {
-		c.crashProcess(name)
+		crashProcess(c, name)
 		change(c, name)
 		if c.nodes[name] == nil {
 			c.startMonitor(name)
@@ -238,7 +238,7 @@ func networkFault(others func(*cluster) []string, inject func(n *memnet.Net, fro
 
 // linkFault returns a fault that applies l between a process and all others.
 func linkFault(l memnet.Link) func(*cluster, string) {
-	return networkFault((*cluster).processes, func(n *memnet.Net, a, b string) {
+	return networkFault(processNames, func(n *memnet.Net, a, b string) {
 		n.SetLink(a, b, l)
 		n.SetLink(b, a, l)
 	})
@@ -277,10 +277,10 @@ func faultOnEach(names func(*cluster) []string, fault func(*cluster, string)) fu
 	}
 }
 
-func (c *cluster) processes() []string     { return slices.Concat(c.nodeNames(), c.monitorNames()) }
-func (c *cluster) primaryAsList() []string { return []string{c.mapStatus().Primary} }
+func processNames(c *cluster) []string  { return slices.Concat(c.nodeNames(), c.monitorNames()) }
+func primaryAsList(c *cluster) []string { return []string{c.mapStatus().Primary} }
 
-func (c *cluster) crashProcess(name string) {
+func crashProcess(c *cluster, name string) {
 	if c.nodes[name] == nil {
 		c.crashMonitor(name)
 	} else {
@@ -288,20 +288,20 @@ func (c *cluster) crashProcess(name string) {
 	}
 }
 
-func (c *cluster) moveFromDeadMachine(name string) {
+func moveFromDeadMachine(c *cluster, name string) {
 	c.powerOff(name)
 	c.moveTo(name, otherHost)
 	c.start(name)
 }
 
-func (c *cluster) moveAndStartBoth(name string) {
+func moveAndStartBoth(c *cluster, name string) {
 	whileDown(func(c *cluster, name string) { c.moveWithClone(name, otherHost) })(c, name)
 	time.Sleep(time.Second)
 	c.startExtraNode(name)
 }
 
 // moveAllMonitors moves all monitors to addresses that the nodes do not know.
-func (c *cluster) moveAllMonitors(string) {
+func moveAllMonitors(c *cluster, _ string) {
 	for _, name := range c.monitorNames() {
 		c.crashMonitor(name)
 		c.moveTo(name, otherHost+"-"+name)
@@ -311,60 +311,51 @@ func (c *cluster) moveAllMonitors(string) {
 	}
 }
 
-func (c *cluster) restartFromBackup(name string) {
+func restartFromBackup(c *cluster, name string) {
 	backup := c.nodes[name].mem.Copy()
 	c.mustPut("newer", "v")
 	time.Sleep(200 * time.Millisecond) // Wait for a heartbeat to report the commit.
 	whileDown(func(c *cluster, name string) { c.restore(name, backup) })(c, name)
 }
 
-func (c *cluster) restartMonitorFromBackup(name string) {
+func restartMonitorFromBackup(c *cluster, name string) {
 	whileDown((*cluster).copyMonitor)(c, name)
 	time.Sleep(3 * time.Second) // Let the peers see a newer log, and the nodes a newer generation.
 	whileDown((*cluster).restoreMonitor)(c, name)
 }
 
 // loseLastFile removes a node's last journal file, if it has any.
-func (c *cluster) loseLastFile(name string) {
+func loseLastFile(c *cluster, name string) {
 	mem := c.nodes[name].mem
 	if all := listFiles(c.t, mem, "/data/maps"); len(all) > 0 {
 		require.NoError(c.t, mem.Remove("lose", all[len(all)-1]))
 	}
 }
 
-func (c *cluster) renameMonitorDataDir(name string) {
+func renameMonitorDataDir(c *cluster, name string) {
 	require.NoError(c.t, os.Rename(c.monitorDir(name), c.monitorDir(name)+".gone"))
 }
 
 // makeReadOnlyAndProbe makes a disk read-only and waits for a disk probe. An earlier write would make the node exit,
 // leaving the cause only in its log.
-func (c *cluster) makeReadOnlyAndProbe(name string) {
+func makeReadOnlyAndProbe(c *cluster, name string) {
 	c.makeReadOnly(name)
 	time.Sleep(1200 * time.Millisecond)
 }
 
-// breakDisk fails a node's probe writes, or all of a monitor's writes. Read-only checks still succeed.
-func (c *cluster) breakDisk(name string) {
-	if n := c.nodes[name]; n != nil {
-		n.disk.FailAlways("disk probe", syscall.EIO)
-	} else {
-		c.logDisks[name].broken.Store(true)
-	}
-}
-
-func (c *cluster) denyProbeDescriptors(name string) {
+func denyProbeDescriptors(c *cluster, name string) {
 	c.nodes[name].disk.FailAlways("disk check", syscall.EMFILE)
 	c.nodes[name].disk.FailAlways("disk probe", syscall.EMFILE)
 }
 
 // failOneSync fails the next fsync and triggers it with a write, because no status can predict a future error.
-func (c *cluster) failOneSync(name string) {
+func failOneSync(c *cluster, name string) {
 	c.nodes[name].disk.Fail("journal sync", 1, syscall.EIO)
 	c.put(c.loadTarget, "sync", "v")
 }
 
 // fillDisk fills a node's disk after the first disk probe, which creates the generation files.
-func (c *cluster) fillDisk(name string) {
+func fillDisk(c *cluster, name string) {
 	time.Sleep(time.Second)
 	mem := c.nodes[name].mem
 	mem.SetCapacity(mem.Used())
@@ -372,7 +363,7 @@ func (c *cluster) fillDisk(name string) {
 
 // fillJournals fills all disks and then the journals' preallocated space. A node detects a full disk only when a write
 // fails, so the standby is promoted after the first pass, and the second pass fills its journal too.
-func (c *cluster) fillJournals(string) {
+func fillJournals(c *cluster, _ string) {
 	c.fillDisks()
 	for pass := range 2 {
 		for i, size := 0, segmentBytes/2; size > 0; i++ {
@@ -385,25 +376,19 @@ func (c *cluster) fillJournals(string) {
 	}
 }
 
-func (c *cluster) stallDisk(name string) {
-	for _, operation := range diskOperations {
-		c.t.Cleanup(c.nodes[name].disk.Stall(operation))
-	}
-}
-
-func (c *cluster) slowDownDisk(name string) {
+func slowDownDisk(c *cluster, name string) {
 	for _, operation := range diskOperations {
 		c.nodes[name].disk.Slow(operation, 100*time.Millisecond)
 	}
 }
 
 // requireNoPromotion sets priority 0 for nodes started from now on.
-func (c *cluster) requireNoPromotion(string) {
+func requireNoPromotion(c *cluster, _ string) {
 	c.opts.node = func(_ string, o *appnode.Options) { o.Priority = 0 }
 }
 
 // sendExpiredPauseRequest sends a request to pause failover to a monitor that is frozen until the request has timed out.
-func (c *cluster) sendExpiredPauseRequest(name string) {
+func sendExpiredPauseRequest(c *cluster, name string) {
 	url := monitorAt(name) + "/v1/config"
 	c.http.adminWithStall(func() { c.freeze(name) }, http.MethodPatch, url, `{"paused":true}`)
 	c.unfreeze(name)
@@ -413,11 +398,11 @@ func (c *cluster) sendExpiredPauseRequest(name string) {
 // the given number of times.
 func staleRegistryFault(restarts int) func(*cluster, string) {
 	return func(c *cluster, _ string) {
-		c.copyRegistry()
-		c.restartMonitors(c.restoreMonitor)
+		copyRegistry(c)
+		restartMonitors(c, c.restoreMonitor)
 		for range restarts {
-			c.awaitStaleRegistry()
-			c.restartMonitors(nil)
+			awaitStaleRegistry(c)
+			restartMonitors(c, nil)
 		}
 	}
 }
@@ -437,15 +422,13 @@ func wipeFault(selectNodes func(*cluster) []string) func(*cluster, string) {
 }
 
 // fillCopyOnWriteDisk fills a copy-on-write disk, on which even writes to the journal's preallocated space fail.
-func (c *cluster) fillCopyOnWriteDisk(name string) {
+func fillCopyOnWriteDisk(c *cluster, name string) {
 	c.nodes[name].mem.CopyOnWrite()
-	c.fillDisk(name)
+	fillDisk(c, name)
 }
 
-func (c *cluster) hangLog(name string) { c.slowLogs(hungLatency, name) }
-
 // useExpiringCertificate makes a process's next start use a -tls-cert that expires in one second.
-func (c *cluster) useExpiringCertificate(name string) {
+func useExpiringCertificate(c *cluster, name string) {
 	public, private, err := ed25519.GenerateKey(rand.Reader)
 	require.NoError(c.t, err)
 	template := &x509.Certificate{DNSNames: []string{name}, NotAfter: time.Now().Add(time.Second)}
@@ -459,39 +442,39 @@ func (c *cluster) useExpiringCertificate(name string) {
 }
 
 // startNewMonitor starts a monitor that is about to be added, and kills it when the test ends.
-func (c *cluster) startNewMonitor() {
+func startNewMonitor(c *cluster) {
 	c.startMonitor(newMonitor)
 	c.t.Cleanup(func() { c.crashMonitor(newMonitor) })
 	time.Sleep(2 * time.Second) // Let the others elect a leader and the new monitor contact them.
 }
 
-func (c *cluster) adminAtLeader(method, path, body string) response {
+func adminAtLeader(c *cluster, method, path, body string) response {
 	return c.http.send(method, monitorAt(c.leader())+path, body)
 }
 
 // otherFollower returns a follower other than name.
-func (c *cluster) otherFollower(name string) string {
+func otherFollower(c *cluster, name string) string {
 	return slices.DeleteFunc(c.followers(), func(n string) bool { return n == name })[0]
 }
 
 // missReplacement stops a monitor while an operator tries to replace another, ignoring the responses. The leader then
 // crashes and the stopped monitor returns.
-func (c *cluster) missReplacement(name string) {
+func missReplacement(c *cluster, name string) {
 	c.stopMonitor(name)
-	c.startNewMonitor()
-	c.adminAtLeader(http.MethodPost, wire.PathMonitors, c.addMonitorBody(newMonitor))
-	c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+c.otherFollower(name), "")
+	startNewMonitor(c)
+	adminAtLeader(c, http.MethodPost, wire.PathMonitors, c.addMonitorBody(newMonitor))
+	adminAtLeader(c, http.MethodDelete, wire.PathMonitors+"/"+otherFollower(c, name), "")
 	c.crashMonitor(c.leader())
 	c.startMonitor(name)
 }
 
 // replaceAndLoseAnother replaces a dead monitor in the correct order, and then crashes another so that the quorum
 // depends on the new one.
-func (c *cluster) replaceAndLoseAnother(name string) {
+func replaceAndLoseAnother(c *cluster, name string) {
 	c.crashMonitor(name)
-	c.startNewMonitor()
-	require.Empty(c.t, c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+name, "").code())
-	require.Empty(c.t, c.adminAtLeader(http.MethodPost, wire.PathMonitors, c.addMonitorBody(newMonitor)).code())
+	startNewMonitor(c)
+	require.Empty(c.t, adminAtLeader(c, http.MethodDelete, wire.PathMonitors+"/"+name, "").code())
+	require.Empty(c.t, adminAtLeader(c, http.MethodPost, wire.PathMonitors, c.addMonitorBody(newMonitor)).code())
 	c.waitReady(newMonitor)
-	c.crashMonitor(c.otherFollower(name))
+	c.crashMonitor(otherFollower(c, name))
 }

@@ -34,17 +34,17 @@ var (
 
 // checkFindings asserts that status, health and the web UI agree on every process, and that the leader's metric agrees
 // with its status.
-func (c *cluster) checkFindings(all []prediction) {
+func checkFindings(c *cluster, all []prediction) {
 	for _, p := range all {
-		c.checkPrintedStatus(p)
-		c.checkVerdicts(p)
+		checkPrintedStatus(c, p)
+		checkVerdicts(c, p)
 	}
 	for _, name := range c.monitorNames() {
-		c.checkFindingMetric(name)
+		checkFindingMetric(c, name)
 	}
 }
 
-func (c *cluster) checkPrintedStatus(p prediction) {
+func checkPrintedStatus(c *cluster, p prediction) {
 	text := strings.Join(strings.Fields(p.printed), " ")
 	require.NotRegexp(c.t, riskyAdvice, text, "%s suggests a command that can lose data", p.address)
 	require.Equal(c.t, p.findings.MaxSeverity() <= diagnose.Info, strings.HasPrefix(text, "HEALTHY"), p.printed)
@@ -72,7 +72,7 @@ func (c *cluster) checkPrintedStatus(p prediction) {
 
 // checkVerdicts compares health and the web UI with the findings. Only the health check's own requests may change its
 // exit code: a successful read can lower it, and a failed read or readiness check can raise it.
-func (c *cluster) checkVerdicts(p prediction) {
+func checkVerdicts(c *cluster, p prediction) {
 	worst := p.findings.MaxSeverity()
 	color := map[diagnose.Severity]webui.Health{
 		diagnose.OK: webui.Healthy, diagnose.Info: webui.Healthy,
@@ -95,7 +95,7 @@ func (c *cluster) checkVerdicts(p prediction) {
 
 // checkFindingMetric asserts that a monitor exports the findings of its status if it is the leader, and none otherwise.
 // It retries because the status may change between the two requests.
-func (c *cluster) checkFindingMetric(monitor string) {
+func checkFindingMetric(c *cluster, monitor string) {
 	var want, got map[diagnose.Code]int
 	for range 3 {
 		var status wire.Cluster
@@ -163,7 +163,7 @@ func (f predictedFault) headlineAt(kind processKinds) headline {
 
 // checkHeadline checks the first finding of the leader, or of any process if no leader responds. Other processes may
 // blame their peers, because a partition looks the same from both sides.
-func (c *cluster) checkHeadline(all []prediction, want headline, subject string) {
+func checkHeadline(c *cluster, all []prediction, want headline, subject string) {
 	leaders := slices.DeleteFunc(slices.Clone(all), func(p prediction) bool { return p.address != monitorAt(p.status.Leader) })
 	if len(leaders) > 0 {
 		all = leaders

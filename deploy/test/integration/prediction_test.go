@@ -77,7 +77,7 @@ func TestPredictions(t *testing.T) {
 						testsize.FullOnly(t)
 					}
 					t.Parallel()
-					withCluster(t, p.cluster, func(_ *testing.T, c *cluster) { c.checkPrediction(fault, p, busy) })
+					withCluster(t, p.cluster, func(_ *testing.T, c *cluster) { checkPrediction(c, fault, p, busy) })
 				})
 			}
 		}
@@ -149,12 +149,12 @@ func targetsByKind() [][]faultTarget {
 }
 
 // checkPrediction runs one case of [TestPredictions].
-func (c *cluster) checkPrediction(fault predictedFault, p faultTarget, busy bool) {
-	c.t.Cleanup(c.crashAll)
+func checkPrediction(c *cluster, fault predictedFault, p faultTarget, busy bool) {
+	c.t.Cleanup(func() { crashAll(c) })
 	c.waitReady(c.monitorNames()...)
 	c.waitHealthy()
 	target := p.find(c)
-	app := c.startApplication()
+	app := startApplication(c)
 	c.mustPut("before", "v")
 	time.Sleep(200 * time.Millisecond) // Let the write reach an asynchronous standby.
 	settle := cmp.Or(fault.settleTime, settleDelay)
@@ -167,14 +167,14 @@ func (c *cluster) checkPrediction(fault predictedFault, p faultTarget, busy bool
 	fault.inject(c, target)
 	if busy {
 		for i := range 3 { // Forces a new segment.
-			c.http.sendWithin(time.Second, http.MethodPut, c.anyAddress()+fmt.Sprint("/v1/kv/big-", i), halfSegmentValue())
+			c.http.sendWithin(time.Second, http.MethodPut, anyAddress(c)+fmt.Sprint("/v1/kv/big-", i), halfSegmentValue())
 		}
 	}
 	time.Sleep(settle)
 
-	all := c.predictions()
-	c.checkFindings(all)
-	c.checkHeadline(all, fault.headlineAt(p.kind), target)
+	all := currentPredictions(c)
+	checkFindings(c, all)
+	checkHeadline(c, all, fault.headlineAt(p.kind), target)
 	if fault.wantProblem != "" {
 		names := func(p prediction) bool {
 			return strings.Contains(strings.Join(p.health.Problems, "\n"), fault.wantProblem)
@@ -183,14 +183,14 @@ func (c *cluster) checkPrediction(fault predictedFault, p faultTarget, busy bool
 	}
 	for _, p := range all {
 		require.False(c.t, fault.unhealthy && p.health.ExitCode == health.Healthy, "%v", p)
-		c.checkServedAsPredicted(p, busy)
+		checkServedAsPredicted(c, p, busy)
 	}
 	if busy {
 		app.checkServedOrReported()
 		time.Sleep(time.Second) // These writes may change the in-sync set.
 	}
 	// The checks above took time, so the earlier predictions may be outdated.
-	c.checkTakeover(c.predictions(), fault.lateHeartbeats)
+	checkTakeover(c, currentPredictions(c), fault.lateHeartbeats)
 	if !busy {
 		app.checkServedOrReported()
 	}
@@ -215,19 +215,8 @@ func (p prediction) String() string {
 	return fmt.Sprintf("%s reports: %s %q", p.address, p.health.Summary, p.health.Problems)
 }
 
-// addresses returns the addresses of all monitors and nodes.
-func (c *cluster) addresses() (all []string) {
-	for _, name := range c.monitorNames() {
-		all = append(all, monitorAt(name))
-	}
-	for _, name := range c.nodeNames() {
-		all = append(all, address(name))
-	}
-	return all
-}
-
 // anyAddress returns the first address through which a read succeeds, falling back to the first monitor.
-func (c *cluster) anyAddress() string {
+func anyAddress(c *cluster) string {
 	for _, addr := range c.addresses() {
 		if c.http.sendWithin(300*time.Millisecond, http.MethodGet, addr+"/v1/kv/before", "").code() == "" {
 			return addr
@@ -236,22 +225,22 @@ func (c *cluster) anyAddress() string {
 	return monitorAddress
 }
 
-// predictions returns the predictions of all responding processes. Some respond late, and the in-sync set may change in
+// currentPredictions returns the predictions of all responding processes. Some respond late, and the in-sync set may change in
 // the meantime, for example with a standby on a slow link. It then retries, because the earlier responses are outdated.
-func (c *cluster) predictions() []prediction {
+func currentPredictions(c *cluster) []prediction {
 	for range 3 {
-		before := c.latestVersion()
-		all := c.queryPredictions()
-		if c.latestVersion() == before {
+		before := latestVersion(c)
+		all := queryPredictions(c)
+		if latestVersion(c) == before {
 			return all
 		}
 	}
-	return c.queryPredictions()
+	return queryPredictions(c)
 }
 
 // latestVersion returns the highest configuration version of the default map among the processes that respond
 // immediately.
-func (c *cluster) latestVersion() (latest protocol.Version) {
+func latestVersion(c *cluster) (latest protocol.Version) {
 	for _, addr := range c.addresses() {
 		var status wire.Cluster
 		resp := c.http.sendWithin(time.Millisecond, http.MethodGet, addr+wire.PathClusterStatus, "")
@@ -263,13 +252,13 @@ func (c *cluster) latestVersion() (latest protocol.Version) {
 }
 
 // queryPredictions queries all processes concurrently.
-func (c *cluster) queryPredictions() []prediction {
+func queryPredictions(c *cluster) []prediction {
 	c.http.close() // Each CLI invocation opens new connections.
 	addresses := c.addresses()
 	all := make([]prediction, len(addresses))
 	var wg sync.WaitGroup
 	for i, addr := range addresses {
-		wg.Go(func() { all[i] = c.predictionAt(addr) })
+		wg.Go(func() { all[i] = predictionAt(c, addr) })
 	}
 	wg.Wait()
 	return slices.DeleteFunc(all, func(p prediction) bool { return p.address == "" })
@@ -277,7 +266,7 @@ func (c *cluster) queryPredictions() []prediction {
 
 // predictionAt sends the requests of "understudy health" to one process. It returns the zero value if the process does
 // not respond.
-func (c *cluster) predictionAt(addr string) prediction {
+func predictionAt(c *cluster, addr string) prediction {
 	get := func(path string) response { return c.http.sendWithin(5*time.Second, http.MethodGet, addr+path, "") }
 	var read, ready response
 	var wg sync.WaitGroup
@@ -314,7 +303,7 @@ func (c *cluster) predictionAt(addr string) prediction {
 
 // checkServedAsPredicted compares a prediction with what a client of the same process observes. It writes only if
 // mayWrite is set.
-func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
+func checkServedAsPredicted(c *cluster, p prediction, mayWrite bool) {
 	if p.health.ExitCode == health.Healthy {
 		require.NotEmpty(c.t, p.candidate, "%v", p)
 	}
@@ -337,7 +326,7 @@ func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
 
 // checkTakeover kills the primary if any status names a failover candidate, and asserts that the candidate takes over.
 // If lateHeartbeats is set, any standby that the status listed as in sync is acceptable.
-func (c *cluster) checkTakeover(all []prediction, lateHeartbeats bool) {
+func checkTakeover(c *cluster, all []prediction, lateHeartbeats bool) {
 	all = slices.DeleteFunc(all, func(p prediction) bool { return p.candidate == "" })
 	if len(all) == 0 {
 		return
@@ -355,7 +344,7 @@ func (c *cluster) checkTakeover(all []prediction, lateHeartbeats bool) {
 			allowed = p.standbys
 		}
 		for {
-			if i := slices.IndexFunc(allowed, c.isServingPrimary); i >= 0 {
+			if i := slices.IndexFunc(allowed, func(name string) bool { return isServingPrimary(c, name) }); i >= 0 {
 				addr = address(allowed[i])
 				break
 			}
@@ -369,12 +358,12 @@ func (c *cluster) checkTakeover(all []prediction, lateHeartbeats bool) {
 	}
 }
 
-func (c *cluster) isServingPrimary(name string) bool {
+func isServingPrimary(c *cluster, name string) bool {
 	return c.http.sendWithin(time.Second, http.MethodGet, address(name)+"/primary", "").code() == ""
 }
 
 // crashAll kills all processes, because one with a failed disk cannot shut down cleanly.
-func (c *cluster) crashAll() {
+func crashAll(c *cluster) {
 	for _, host := range c.hosts() {
 		c.net.Crash(host)
 	}

@@ -91,7 +91,7 @@ func TestPredictions_Witness(t *testing.T) {
 				}
 				t.Run(fmt.Sprint(fault.name, "/", leader, "/", loss), func(t *testing.T) {
 					t.Parallel()
-					withCluster(t, o, func(_ *testing.T, c *cluster) { c.checkWitnessPrediction(fault, variant == 0, loss) })
+					withCluster(t, o, func(_ *testing.T, c *cluster) { checkWitnessPrediction(c, fault, variant == 0, loss) })
 				})
 			}
 		}
@@ -117,7 +117,7 @@ func witnessFaults() []witnessFault {
 		{
 			name: "power loss", claim: noFailover, wantProblem: down,
 			code: diagnose.NodeDown, subject: primaryNode,
-			inject: func(c *cluster, p, _ machine) { c.powerOffAndAwaitTakeover(p) },
+			inject: func(c *cluster, p, _ machine) { powerOffAndAwaitTakeover(c, p) },
 		},
 		{
 			name: "disk hangs", claim: noFailover, wantProblem: "disk", needsWrite: true, settleTime: stallDetectionTime, wantAlert: true,
@@ -137,14 +137,14 @@ func witnessFaults() []witnessFault {
 			name: "only the outdated machine starts", claim: noFailover, wantProblem: missing,
 			code: diagnose.ClusterUnknown,
 			inject: func(c *cluster, p, s machine) {
-				c.powerOffAndAwaitTakeover(s)
+				powerOffAndAwaitTakeover(c, s)
 				c.powerOffMachine(p)
 				c.startMachine(s)
 			},
 		},
 		{name: "empty disk", claim: fullFailover, inject: func(c *cluster, p, s machine) {
 			c.crash(p.node) // After a power loss, the empty node would wait half a minute for its name.
-			c.loseMonitor(p)
+			loseMonitor(c, p)
 			c.waitInSync(s.node)
 			c.wipe(p.node)
 			c.wipeMonitor(p.monitor)
@@ -164,7 +164,7 @@ func witnessFaults() []witnessFault {
 			name: "monitor removed", claim: limitedFailover, wantProblem: "only one monitor",
 			code: diagnose.WitnessRedundant,
 			inject: func(c *cluster, p, s machine) {
-				c.loseMonitor(s)
+				loseMonitor(c, s)
 				require.Empty(c.t, c.http.send(http.MethodDelete, monitorAt(p.monitor)+wire.PathMonitors+"/"+s.monitor, "").code())
 			},
 		},
@@ -172,7 +172,7 @@ func witnessFaults() []witnessFault {
 			name: "monitor missing", claim: limitedFailover, wantProblem: missing, wantAlert: true,
 			code: diagnose.WitnessUnusable, subject: standbyMonitor,
 			inject: func(c *cluster, p, s machine) {
-				c.loseMonitor(s)
+				loseMonitor(c, s)
 				c.partitionFromBucket(p)
 				c.startMachine(s)
 			},
@@ -213,7 +213,7 @@ func witnessFaults() []witnessFault {
 			name: "a machine is lost, and then the bucket", claim: noFailover, wantProblem: "only until it restarts", wantAlert: true,
 			code: diagnose.NodeDown, subject: primaryNode,
 			settleTime: bucketFaultDetectionTime, inject: func(c *cluster, p, s machine) {
-				c.powerOffAndAwaitTakeover(p)
+				powerOffAndAwaitTakeover(c, p)
 				c.partitionFromBucket(s)
 			},
 		},
@@ -224,7 +224,7 @@ func witnessFaults() []witnessFault {
 			name: "object deleted while acquired", claim: noFailover, wantProblem: missing, wantAlert: true, settleTime: bucketFaultDetectionTime,
 			code: diagnose.NodeDown, subject: primaryNode,
 			inject: func(c *cluster, p, _ machine) {
-				c.powerOffAndAwaitTakeover(p)
+				powerOffAndAwaitTakeover(c, p)
 				c.bucket.SetObjects(nil)
 			},
 		},
@@ -270,13 +270,13 @@ func witnessFaults() []witnessFault {
 }
 
 // powerOffAndAwaitTakeover powers off m and waits until the other machine is serving alone.
-func (c *cluster) powerOffAndAwaitTakeover(m sharedMachine) {
+func powerOffAndAwaitTakeover(c *cluster, m sharedMachine) {
 	c.powerOffMachine(m)
 	c.waitInSync(m.other().node)
 }
 
 // loseMonitor crashes m's monitor and waits until its peer has acquired the witness and is the leader.
-func (c *cluster) loseMonitor(m sharedMachine) {
+func loseMonitor(c *cluster, m sharedMachine) {
 	c.crashMonitor(m.monitor)
 	c.eventually("the other monitor acquires the witness", func() bool {
 		return slices.Equal(c.witnessInSyncNames(), []string{m.other().monitor})
@@ -286,20 +286,20 @@ func (c *cluster) loseMonitor(m sharedMachine) {
 }
 
 // checkWitnessPrediction runs one case of [TestPredictions_Witness].
-func (c *cluster) checkWitnessPrediction(fault witnessFault, withLeader bool, loss nextLoss) {
-	c.t.Cleanup(c.crashAll)
+func checkWitnessPrediction(c *cluster, fault witnessFault, withLeader bool, loss nextLoss) {
+	c.t.Cleanup(func() { crashAll(c) })
 	first := c.placePrimary(withLeader)
-	app := c.startApplication()
+	app := startApplication(c)
 	c.mustPut("before", "v")
 	fault.inject(c, first, first.other())
 	time.Sleep(cmp.Or(fault.settleTime, quickSettleDelay))
 
-	all := c.predictions()
-	c.checkFindings(all)
+	all := currentPredictions(c)
+	checkFindings(c, all)
 	subject := map[witnessSubject]string{
 		primaryNode: first.node, primaryMonitor: first.monitor, standbyMonitor: first.other().monitor,
 	}[fault.subject]
-	c.checkHeadline(all, headline{code: fault.code, anySubject: subject == ""}, subject)
+	checkHeadline(c, all, headline{code: fault.code, anySubject: subject == ""}, subject)
 	says := func(p prediction) bool {
 		return strings.Contains(strings.Join(p.health.Problems, "\n"), fault.wantProblem)
 	}
@@ -307,24 +307,24 @@ func (c *cluster) checkWitnessPrediction(fault witnessFault, withLeader bool, lo
 	for _, p := range all {
 		require.Equal(c.t, fault.wantProblem == "", p.health.ExitCode == health.Healthy, "%v", p)
 		require.Equal(c.t, fault.wantProblem == "", p.noProblems, "%v", p)
-		c.checkServedAsPredicted(p, true)
+		checkServedAsPredicted(c, p, true)
 	}
-	c.checkWitnessMetrics(fault.wantAlert)
+	checkWitnessMetrics(c, fault.wantAlert)
 	app.checkServedOrReported()
 
-	all = slices.DeleteFunc(c.predictions(), func(p prediction) bool { return p.candidate == "" })
+	all = slices.DeleteFunc(currentPredictions(c), func(p prediction) bool { return p.candidate == "" })
 	require.Equal(c.t, fault.claim == noFailover, len(all) == 0, "%v", all)
 	for _, p := range all {
 		require.Equal(c.t, fault.claim == fullFailover, p.status.Maps[0].Failover.Possible, "%v", p)
 	}
 	if len(all) > 0 {
-		c.checkSameFailover(all[0])
-		c.checkLoss(all, loss, takeoverTimeout+fault.extraTimeout)
+		checkSameFailover(c, all[0])
+		checkLoss(c, all, loss, takeoverTimeout+fault.extraTimeout)
 	}
 }
 
 // checkWitnessMetrics checks the witness alert metrics on the leader, if there is one.
-func (c *cluster) checkWitnessMetrics(inFault bool) {
+func checkWitnessMetrics(c *cluster, inFault bool) {
 	var text string
 	for _, name := range c.monitorNames() {
 		resp := c.http.sendWithin(time.Millisecond, http.MethodGet, monitorAt(name)+"/metrics", "")
@@ -337,7 +337,7 @@ func (c *cluster) checkWitnessMetrics(inFault bool) {
 }
 
 // checkSameFailover asserts that the explain and map status endpoints agree with the cluster status.
-func (c *cluster) checkSameFailover(p prediction) {
+func checkSameFailover(c *cluster, p prediction) {
 	var explained wire.Explain
 	var soloStatus wire.MapStatus
 	require.NoError(c.t, json.Unmarshal(c.http.send(http.MethodGet, p.address+"/v1/explain", "").body, &explained))
@@ -347,9 +347,9 @@ func (c *cluster) checkSameFailover(p prediction) {
 }
 
 // checkLoss injects a loss and compares the outcome with the predictions, which must all name a candidate.
-func (c *cluster) checkLoss(all []prediction, loss nextLoss, timeout time.Duration) {
+func checkLoss(c *cluster, all []prediction, loss nextLoss, timeout time.Duration) {
 	if loss == primaryProcess {
-		c.checkTakeover(all, false)
+		checkTakeover(c, all, false)
 		return
 	}
 	lost := machineHosting(all[0].primary)

@@ -7,14 +7,12 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"path/filepath"
 	"strconv"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/coder/websocket"
-	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -46,61 +44,6 @@ type localProxy struct {
 	app     *client // sends no password unless a test adds one
 
 	passwordFile string
-}
-
-// startProxy starts a proxy with a login file, which is stopped when the test ends.
-func (c *cluster) startProxy(loginFile, home string, change ...func(*proxy.Options)) localProxy {
-	return c.startProxyOn(proxyHost, loginFile, home, change...)
-}
-
-// startProxyOn is like startProxy, for any host.
-func (c *cluster) startProxyOn(hostName, loginFile, home string, change ...func(*proxy.Options)) localProxy {
-	return c.startProxyAs(hostName, secure.Credentials{LoginFile: loginFile}, home, change...)
-}
-
-// startProxyAs is like startProxyOn, for any credentials.
-func (c *cluster) startProxyAs(
-	hostName string, as secure.Credentials, home string, change ...func(*proxy.Options),
-) localProxy {
-	host := c.net.Host(hostName)
-	address := hostName + ":7379"
-	login, err := secure.NewLogin(as, withoutClosingAlerts(host.Dial), zerolog.Nop())
-	require.NoError(c.t, err)
-
-	listen := func(address string) net.Listener {
-		ln, err := host.Listen(c.t.Context(), address)
-		require.NoError(c.t, err)
-		return ln
-	}
-	passwordFile := filepath.Join(c.t.TempDir(), "local-password")
-	require.NoError(c.t, os.WriteFile(passwordFile, []byte(proxyPassword+"\n"), 0o600))
-	sockets := &proxy.Sockets{
-		Clients:      []proxy.Socket{{Listener: listen(address), Address: address, Passwords: []string{proxyPassword}}},
-		PasswordFile: passwordFile,
-		Health:       listen(hostName + ":7380"),
-	}
-	o := proxy.Options{
-		Addresses: c.addresses(),
-		Login:     login,
-		Map:       home,
-		Memory:    proxy.DefaultMemory,
-		OpenFiles: 1 << 20,
-		Log:       c.logs.logger(),
-	}
-	if file := login.File(); file != nil {
-		o.Addresses = file.Addresses()
-	}
-	for _, fn := range change {
-		fn(&o)
-	}
-
-	running := startProcess(func(ctx context.Context) error { return proxy.Run(ctx, sockets, o) })
-	p := localProxy{c, hostName, running, newClient(host.Dial), passwordFile}
-	c.t.Cleanup(func() {
-		p.app.close()
-		require.NoError(c.t, running.stop())
-	})
-	return p
 }
 
 // request sends a request with the local password, and never retries it.

@@ -151,7 +151,7 @@ func TestReadLease_AddsNoIdleTraffic(t *testing.T) {
 			p.acquireReadLease(p.redisAt(p.primary))
 			p.acquireReadLease(p.redisAt(p.standby))
 			time.Sleep(time.Second)
-			traffic = p.gigabytesPerMonth(p.standby, 20*time.Second)
+			traffic = gigabytesPerMonth(p.cluster, p.standby, 20*time.Second)
 		})
 		return traffic
 	}

@@ -123,7 +123,7 @@ func (p *proxiedPair) isolateMachine(node string) {
 
 // leasedReads returns the number of reads that a node's process has served under a read lease.
 func (p *proxiedPair) leasedReads(node string) (total float64) {
-	for line := range strings.Lines(p.scrapeMetrics(node)) {
+	for line := range strings.Lines(scrapeMetrics(p.cluster, node)) {
 		if strings.HasPrefix(line, `understudy_read_lease_reads_total`) && strings.Contains(line, `path="local"`) {
 			count, err := strconv.ParseFloat(strings.Fields(line)[1], 64)
 			require.NoError(p.t, err)

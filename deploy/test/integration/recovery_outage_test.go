@@ -22,7 +22,7 @@ func TestPlannedShutdown_EitherNodeServesAlone(t *testing.T) {
 			t.Run(layout+"/"+survivor, func(t *testing.T) {
 				withCluster(t, o, func(t *testing.T, c *cluster) {
 					c.mustPut("k", "v")
-					c.shutDownInOrder()
+					shutDownInOrder(c)
 
 					for _, name := range c.monitorNames() {
 						c.startMonitor(name)
@@ -46,7 +46,7 @@ func TestPlannedShutdown_WitnessFavorsLastMonitor(t *testing.T) {
 		t.Run(fmt.Sprint(node, " returns"), func(t *testing.T) {
 			withCluster(t, twoMachines(), func(t *testing.T, c *cluster) {
 				c.mustPut("k", "v")
-				c.shutDownInOrder()
+				shutDownInOrder(c)
 
 				c.startMachine(machineHosting(node))
 				time.Sleep(70 * time.Second)
@@ -63,7 +63,7 @@ func TestPlannedShutdown_WitnessFavorsLastMonitor(t *testing.T) {
 }
 
 // shutDownInOrder stops the monitors and then the nodes, at the pace of an operator.
-func (c *cluster) shutDownInOrder() {
+func shutDownInOrder(c *cluster) {
 	for _, name := range c.monitorNames() {
 		c.stopMonitor(name)
 		time.Sleep(5 * time.Second)

@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"encoding/json"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -18,38 +17,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// loseRegistry crashes every monitor, wipes its disk and restarts it.
-func (c *cluster) loseRegistry() {
-	c.logs.logAction("the registry is lost")
-	for _, name := range c.monitorNames() {
-		c.crashMonitor(name)
-	}
-	for _, name := range c.monitorNames() {
-		c.wipeMonitor(name)
-		c.startMonitor(name)
-	}
-	c.eventually("a leader", func() bool { return c.leader() != "" })
-	time.Sleep(2 * time.Second) // long enough for every running node to send a heartbeat
-}
-
-// rebuild requests a registry rebuild with node as the primary.
-func (c *cluster) rebuild(node string, force bool) response {
-	request, err := json.Marshal(wire.RebuildRequest{Node: node, Reason: "the disk is lost", Force: force})
-	require.NoError(c.t, err)
-	return c.admin(http.MethodPost, wire.PathRebuild, string(request))
-}
-
-func (c *cluster) mustRebuild(node string, force bool) wire.RebuildResponse {
-	c.t.Helper()
-	resp := c.rebuild(node, force)
-	require.Empty(c.t, resp.code(), "%s", resp.body)
-	var out wire.RebuildResponse
-	require.NoError(c.t, json.Unmarshal(resp.body, &out))
-	require.True(c.t, out.Serving)
-	return out
-}
-
-func (c *cluster) requireRebuildRejected(node string, code problem.Code, reason string) {
+func requireRebuildRejected(c *cluster, node string, code problem.Code, reason string) {
 	c.t.Helper()
 	resp := c.rebuild(node, false)
 	require.Equal(c.t, code, resp.code(), "%s", resp.body)
@@ -65,7 +33,7 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 		c.setLANLatency()
 		lib := c.library()
 		defer lib.Close()
-		k := c.startCounters(lib, 3)
+		k := startCounters(c, lib, 3)
 		l := c.startLoad("load", 3)
 		time.Sleep(time.Second)
 		primary, standby := c.roles()
@@ -80,7 +48,7 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 		require.NotZero(t, c.logs.count("understudy cluster recover"), "the log should name the remedy")
 		c.requireMetric(monitorAddress, `understudy_has_primary{map="default"} 0`)
 		c.requireMetric(address(primary), `understudy_monitors_reachable 0`) // UnderstudyMonitorsUnreachable
-		c.requireRebuildRejected(standby, problem.WouldLoseData, primary+" is the serving primary")
+		requireRebuildRejected(c, standby, problem.WouldLoseData, primary+" is the serving primary")
 		require.Equal(t, problem.NotFound, c.rebuild("app9", true).code())
 
 		out := c.mustRebuild(primary, false)
@@ -146,7 +114,7 @@ func TestRebuild_ForcedFromLaggingNode(t *testing.T) {
 				if test.aheadIsUp {
 					reason = first + " is the serving primary"
 				}
-				c.requireRebuildRejected(second, problem.WouldLoseData, reason)
+				requireRebuildRejected(c, second, problem.WouldLoseData, reason)
 				out := c.mustRebuild(second, true)
 				require.Contains(t, out.Loss, reason)
 				require.Greater(t, out.Maps[0].Epoch, protocol.Epoch(1000), "epochs must not be reused, even if a node was unreachable")
@@ -186,7 +154,7 @@ func TestRebuild_PartitionedPrimaryRequiresForce(t *testing.T) {
 		c.net.Cut(first, monitorName)
 		c.net.Cut(monitorName, first)
 		c.loseRegistry()
-		c.requireRebuildRejected(second, problem.WouldLoseData, first+" is known to "+second+" but has sent no heartbeat")
+		requireRebuildRejected(c, second, problem.WouldLoseData, first+" is known to "+second+" but has sent no heartbeat")
 		require.Empty(t, c.http.put(address(first), "lost", "2").code(), "the partitioned primary is unaware of the loss")
 		c.mustRebuild(second, true)
 		c.net.HealAll()
@@ -228,7 +196,7 @@ func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 				serving = name
 			}
 		}
-		c.requireRebuildRejected(first, problem.WouldLoseData, serving+" is the serving primary")
+		requireRebuildRejected(c, first, problem.WouldLoseData, serving+" is the serving primary")
 		out := c.mustRebuild(serving, false)
 		require.EqualValues(t, 1003, out.Maps[0].Epoch)
 		c.waitInSync(c.nodeNames()...)
@@ -262,7 +230,7 @@ func TestStaleRegistry_DoesNotPromoteStaleStandby(t *testing.T) {
 		time.Sleep(5 * time.Minute) // by now the copy's generation exceeds the lost registry's
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 		require.Contains(t, c.mapStatus().Failover.Reason.Error(), standby+" has seen a newer registry")
-		c.requireRebuildRejected(standby, problem.WouldLoseData, primary)
+		requireRebuildRejected(c, standby, problem.WouldLoseData, primary)
 
 		c.start(primary)
 		time.Sleep(2 * time.Second)
@@ -322,7 +290,7 @@ func TestLostRegistry_DefersBootstrap(t *testing.T) {
 		c.loseRegistry()
 		require.Empty(t, c.mapStatus().Members)
 		require.NotZero(t, c.logs.count("bootstrap-deferred"))
-		c.requireRebuildRejected(primary, problem.WouldLoseData, empty+" is known to app1 but has sent no heartbeat")
+		requireRebuildRejected(c, primary, problem.WouldLoseData, empty+" is known to app1 but has sent no heartbeat")
 		c.mustRebuild(primary, true)
 		c.net.HealAll()
 		c.waitInSync(c.nodeNames()...)
@@ -342,7 +310,7 @@ func TestRebuild_AbsentNodeRejoins(t *testing.T) {
 		c.crash("app3")
 		c.waitInSync("app1", "app2")
 		c.loseRegistry()
-		c.requireRebuildRejected(primary, problem.WouldLoseData, "app3")
+		requireRebuildRejected(c, primary, problem.WouldLoseData, "app3")
 		c.mustRebuild(primary, true)
 		c.waitInSync("app1", "app2")
 		c.mustPut("kept", "2")
@@ -351,10 +319,4 @@ func TestRebuild_AbsentNodeRejoins(t *testing.T) {
 		require.Zero(t, c.logs.count("a forced failover discarded this replica's history"), "the node had no divergent records")
 		c.verify()
 	})
-}
-
-// requireMetric checks that a process exports a sample.
-func (c *cluster) requireMetric(addr, sample string) {
-	resp := c.http.send(http.MethodGet, addr+"/metrics", "")
-	require.Contains(c.t, string(resp.body), "\n"+sample+"\n")
 }

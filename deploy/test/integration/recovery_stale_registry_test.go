@@ -17,7 +17,7 @@ import (
 )
 
 // restartMonitors crashes all monitors and restarts them, first calling runOffline for each if it is not nil.
-func (c *cluster) restartMonitors(whileStopped func(name string)) {
+func restartMonitors(c *cluster, whileStopped func(name string)) {
 	for _, name := range c.monitorNames() {
 		c.crashMonitor(name)
 	}
@@ -31,8 +31,8 @@ func (c *cluster) restartMonitors(whileStopped func(name string)) {
 }
 
 // copyRegistry copies every monitor's disk, and then lets the nodes see a newer registry generation.
-func (c *cluster) copyRegistry() {
-	c.restartMonitors(func(name string) {
+func copyRegistry(c *cluster) {
+	restartMonitors(c, func(name string) {
 		require.NoError(c.t, os.RemoveAll(c.monitorDir(name)+".copy"))
 		c.copyMonitor(name)
 	})
@@ -40,7 +40,7 @@ func (c *cluster) copyRegistry() {
 }
 
 // awaitStaleRegistry waits until the status reports that the registry must be rebuilt.
-func (c *cluster) awaitStaleRegistry() {
+func awaitStaleRegistry(c *cluster) {
 	c.t.Helper()
 	c.eventually("the status recommends a rebuild", func() bool {
 		return strings.Contains(c.mapStatus().Failover.Reason.Error(), "understudy cluster recover")
@@ -49,11 +49,11 @@ func (c *cluster) awaitStaleRegistry() {
 
 // restoreStaleRegistry restores all monitors from older copies of their disks, and then restarts them again.
 func (c *chaos) restoreStaleRegistry() {
-	c.copyRegistry()
-	c.restartMonitors(c.restoreMonitor)
-	c.awaitStaleRegistry()
-	c.restartMonitors(nil)
-	c.awaitStaleRegistry()
+	copyRegistry(c.cluster)
+	restartMonitors(c.cluster, c.restoreMonitor)
+	awaitStaleRegistry(c.cluster)
+	restartMonitors(c.cluster, nil)
+	awaitStaleRegistry(c.cluster)
 }
 
 // A stale registry lists a standby as in sync although it lacks a write. With no node running, the monitors then
@@ -65,19 +65,19 @@ func TestStaleRegistry_StaysFlaggedAcrossRestarts(t *testing.T) {
 		t.Run(fmt.Sprint(monitors, " monitors"), func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
 				c.setLANLatency()
-				c.copyRegistry()
+				copyRegistry(c)
 				primary, standby := c.roles()
 				c.crash(standby)
 				c.mustPut("kept", "1")
 				c.crash(primary)
-				c.restartMonitors(c.restoreMonitor)
+				restartMonitors(c, c.restoreMonitor)
 				c.start(standby)
-				c.awaitStaleRegistry()
+				awaitStaleRegistry(c)
 				time.Sleep(time.Second)
 				c.crash(standby)
 				for range registry.MaxGenerations + 2 {
-					c.restartMonitors(nil)
-					c.awaitStaleRegistry()
+					restartMonitors(c, nil)
+					awaitStaleRegistry(c)
 				}
 				c.start(standby)
 				time.Sleep(3 * time.Second)
@@ -97,7 +97,7 @@ func TestStaleRegistry_StaysFlaggedAcrossRestarts(t *testing.T) {
 
 // loseSoleReplica makes the primary acknowledge a write alone and then crashes it. The other nodes keep running. It
 // returns the primary's name and data directory UUID.
-func (c *cluster) loseSoleReplica() (name, uuid string) {
+func loseSoleReplica(c *cluster) (name, uuid string) {
 	name = c.mapStatus().Primary
 	uuid = string(c.nodeStatus(name).UUID)
 	for _, other := range c.nodeNames() {
@@ -105,14 +105,14 @@ func (c *cluster) loseSoleReplica() (name, uuid string) {
 			c.net.CutBoth(name, other)
 		}
 	}
-	c.writeAloneAndCrash(name)
+	writeAloneAndCrash(c, name)
 	c.net.HealAll()
 	c.setLANLatency()
 	return name, uuid
 }
 
 // admitWiped restarts a node with an empty disk, and admits it in place of its old data directory.
-func (c *cluster) admitWiped(name string) {
+func admitWiped(c *cluster, name string) {
 	c.wipe(name)
 	c.start(name)
 	c.eventually("the replacement is admitted", func() bool {
@@ -121,7 +121,7 @@ func (c *cluster) admitWiped(name string) {
 }
 
 // overtakeLostRegistry adds events to a stale registry until the nodes prefer its assignments to the ones they have.
-func (c *cluster) overtakeLostRegistry() {
+func overtakeLostRegistry(c *cluster) {
 	for range 20 {
 		c.pauseFailover(true)
 		c.pauseFailover(false)
@@ -130,7 +130,7 @@ func (c *cluster) overtakeLostRegistry() {
 }
 
 // healDiscardingHeldData heals all partitions without delivering what was sent during them.
-func (c *cluster) healDiscardingHeldData() {
+func healDiscardingHeldData(c *cluster) {
 	hosts := append(c.nodeNames(), monitorName)
 	for i, a := range hosts {
 		for _, b := range hosts[:i] {
@@ -145,14 +145,14 @@ func (c *cluster) healDiscardingHeldData() {
 const lateNode = "late"
 
 // startLateNode starts a third node and makes room for it in every map.
-func (c *cluster) startLateNode() {
+func startLateNode(c *cluster) {
 	c.mustAdmin(http.MethodPatch, "/v1/config", `{"replication_factor":3}`)
 	c.nodes[lateNode] = newNode(c.newDisk())
 	c.start(lateNode)
 }
 
 // writeAloneAndCrash waits until name is the only in-sync node, writes through it, and crashes it.
-func (c *cluster) writeAloneAndCrash(name string) {
+func writeAloneAndCrash(c *cluster, name string) {
 	c.waitInSync(name)
 	require.Empty(c.t, c.http.put(address(name), "lost", "1").code())
 	c.crash(name)
@@ -165,50 +165,50 @@ func TestRebuild_RequiresForceIfSoleReplicaIsUnregistered(t *testing.T) {
 	t.Parallel()
 	for name, lose := range map[string]func(c *cluster) (reason string){
 		"replaced before the registry is lost": func(c *cluster) string {
-			name, uuid := c.loseSoleReplica()
-			c.admitWiped(name)
+			name, uuid := loseSoleReplica(c)
+			admitWiped(c, name)
 			time.Sleep(time.Second)
 			c.loseRegistry()
 			return "data directory " + uuid
 		},
 		"replaced in a stale registry": func(c *cluster) string {
-			c.copyRegistry()
+			copyRegistry(c)
 			c.switchover() // The standby's configuration stays newer than the stale registry's.
 			c.waitInSync(c.nodeNames()...)
 			_, standby := c.roles()
-			name, _ := c.loseSoleReplica()
+			name, _ := loseSoleReplica(c)
 			c.net.CutBoth(monitorName, standby)
-			c.restartMonitors(c.restoreMonitor)
-			c.admitWiped(name)
+			restartMonitors(c, c.restoreMonitor)
+			admitWiped(c, name)
 			c.net.HealAll()
-			c.overtakeLostRegistry()
+			overtakeLostRegistry(c)
 			return name + " is known to " + standby
 		},
 		"joined after the copy": func(c *cluster) string {
-			c.copyRegistry()
-			c.startLateNode()
+			copyRegistry(c)
+			startLateNode(c)
 			c.waitInSync(c.nodeNames()...)
 			c.mustAdmin(http.MethodPost, "/v1/switchover", `{"to":"late"}`)
 			c.waitInSync(c.nodeNames()...)
-			c.loseSoleReplica()
-			c.restartMonitors(c.restoreMonitor)
-			c.overtakeLostRegistry()
+			loseSoleReplica(c)
+			restartMonitors(c, c.restoreMonitor)
+			overtakeLostRegistry(c)
 			return "late is known to"
 		},
 		"the stale configuration overtakes a deposed primary's": func(c *cluster) string {
 			a, b := c.roles()
-			c.copyRegistry()
-			c.startLateNode()
+			copyRegistry(c)
+			startLateNode(c)
 			c.waitInSync(c.nodeNames()...)
 			time.Sleep(time.Second)
 			for _, name := range []string{a, b} {
 				c.net.CutBoth(name, monitorName)
 				c.net.CutBoth(name, lateNode)
 			}
-			c.writeAloneAndCrash(lateNode)
-			c.restartMonitors(c.restoreMonitor)
-			c.healDiscardingHeldData()
-			c.overtakeLostRegistry()
+			writeAloneAndCrash(c, lateNode)
+			restartMonitors(c, c.restoreMonitor)
+			healDiscardingHeldData(c)
+			overtakeLostRegistry(c)
 			for i := range 6 { // Each request raises the version.
 				c.admin(http.MethodPut, "/v1/nodes/"+b+"/maintenance?force=true", fmt.Sprintf(`{"on":%t}`, i%2 == 0))
 			}
@@ -227,14 +227,14 @@ func TestRebuild_RequiresForceIfSoleReplicaIsUnregistered(t *testing.T) {
 			time.Sleep(time.Second)
 			c.net.CutBoth(b, monitorName)
 			c.net.CutBoth(b, lateNode)
-			c.startLateNode()
+			startLateNode(c)
 			c.waitInSync(a, lateNode)
 			c.mustAdmin(http.MethodPost, "/v1/switchover", `{"to":"late"}`)
 			c.waitInSync(a, lateNode)
 			c.crash(a)
-			c.writeAloneAndCrash(lateNode)
+			writeAloneAndCrash(c, lateNode)
 			c.loseRegistry()
-			c.healDiscardingHeldData()
+			healDiscardingHeldData(c)
 			c.start(a)
 			time.Sleep(2 * time.Second)
 			return a + " has restarted"
@@ -244,7 +244,7 @@ func TestRebuild_RequiresForceIfSoleReplicaIsUnregistered(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				c.setLANLatency()
 				c.waitInSync(c.nodeNames()...)
-				c.requireRebuildRejected("", problem.WouldLoseData, lose(c))
+				requireRebuildRejected(c, "", problem.WouldLoseData, lose(c))
 			})
 		})
 	}
@@ -255,16 +255,16 @@ func TestRebuild_RequiresForceIfOnlyLateNodeHoldsMap(t *testing.T) {
 	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 1, replicas: 1}, func(t *testing.T, c *cluster) {
-		c.copyRegistry()
+		copyRegistry(c)
 		c.nodes[lateNode] = newNode(c.newDisk())
 		c.start(lateNode)
 		time.Sleep(2 * time.Second)
 		c.createMap("orders")
 		c.eventually("the new node serves", func() bool { m := c.allMaps()["orders"]; return m.Serving && m.Primary == lateNode })
 		c.crash(lateNode)
-		c.restartMonitors(c.restoreMonitor)
-		c.overtakeLostRegistry()
-		c.requireRebuildRejected("", problem.WouldLoseData, "late is known to")
+		restartMonitors(c, c.restoreMonitor)
+		overtakeLostRegistry(c)
+		requireRebuildRejected(c, "", problem.WouldLoseData, "late is known to")
 	})
 }
 
@@ -273,15 +273,15 @@ func TestRebuild_NeedsNoForceIfStandbyWasReplacedAfterCopy(t *testing.T) {
 	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.copyRegistry()
+		copyRegistry(c)
 		_, standby := c.roles()
 		c.crash(standby)
 		c.wipe(standby)
 		c.start(standby)
 		time.Sleep(5 * time.Second)
 		c.waitInSync(c.nodeNames()...)
-		c.restartMonitors(c.restoreMonitor)
-		c.overtakeLostRegistry()
+		restartMonitors(c, c.restoreMonitor)
+		overtakeLostRegistry(c)
 		c.mustRebuild("", false)
 		c.waitInSync(c.nodeNames()...)
 	})
@@ -292,16 +292,16 @@ func TestRebuild_RequiresForceAfterStaleRegistryIsDiscarded(t *testing.T) {
 	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.copyRegistry()
+		copyRegistry(c)
 		primary, standby := c.roles()
 		c.crash(standby)
-		c.writeAloneAndCrash(primary)
-		c.restartMonitors(c.restoreMonitor)
+		writeAloneAndCrash(c, primary)
+		restartMonitors(c, c.restoreMonitor)
 		c.start(standby)
-		c.awaitStaleRegistry()
+		awaitStaleRegistry(c)
 		time.Sleep(2 * time.Second)
 		c.loseRegistry()
-		c.requireRebuildRejected("", problem.WouldLoseData, primary+" is known to "+standby)
+		requireRebuildRejected(c, "", problem.WouldLoseData, primary+" is known to "+standby)
 	})
 }
 
@@ -310,16 +310,16 @@ func TestRebuild_RequiresForceIfNodeJoinedStaleRegistry(t *testing.T) {
 	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 1, replicas: 1}, func(t *testing.T, c *cluster) {
-		c.copyRegistry()
-		c.restartMonitors(c.restoreMonitor)
+		copyRegistry(c)
+		restartMonitors(c, c.restoreMonitor)
 		time.Sleep(2 * time.Second)
 		c.nodes[lateNode] = newNode(c.newDisk())
 		c.start(lateNode)
 		time.Sleep(3 * time.Second)
 		c.createMap("orders")
 		c.crash(lateNode)
-		c.overtakeLostRegistry()
+		overtakeLostRegistry(c)
 		c.loseRegistry()
-		c.requireRebuildRejected("", problem.WouldLoseData, "late is known to")
+		requireRebuildRejected(c, "", problem.WouldLoseData, "late is known to")
 	})
 }

@@ -46,7 +46,7 @@ func TestRedisCache_ProtectsOtherKeysThroughFailovers(t *testing.T) {
 
 		require.Equal(t, strconv.Itoa(2*rounds), proxies[0].redis().do("DBSIZE"))
 		require.Equal(t, []string{"OK", "0"}, proxies[0].redis().pipeline([]string{"SELECT", "1"}, []string{"EXISTS", "hash:0:0"}))
-		c.requireStatus("HEALTHY")
+		requireStatus(c, "HEALTHY")
 	})
 }
 

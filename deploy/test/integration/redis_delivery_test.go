@@ -49,8 +49,8 @@ func TestRedisPop_DeliversOnceThroughLongOutage(t *testing.T) {
 func (o popOutage) run(t *testing.T, c *cluster) {
 	c.setLANLatency()
 	login := c.loginFile("shop", "")
-	producer := c.startPagingProxy("web", login, nearProxy).redis()
-	distant := c.startPagingProxy("worker", login, 10*time.Millisecond)
+	producer := startPagingProxy(c, "web", login, nearProxy).redis()
+	distant := startPagingProxy(c, "worker", login, 10*time.Millisecond)
 	primary, standby := c.roles()
 
 	var jobs []string

@@ -99,19 +99,6 @@ func formatRedisReply(reply any) string {
 
 func isRedisError(reply string) bool { return strings.HasPrefix(reply, "-") }
 
-// startProxies starts a proxy for the map default at each one-way distance from the cluster.
-func (c *cluster) startProxies(delays ...time.Duration) []localProxy {
-	login := c.loginFile("shop", "")
-
-	var proxies []localProxy
-	for i, delay := range delays {
-		host := fmt.Sprint("web", i+1)
-		c.setProxyDistance(host, delay)
-		proxies = append(proxies, c.startProxyOn(host, login, protocol.DefaultMapName))
-	}
-	return proxies
-}
-
 const (
 	nearProxy = 150 * time.Microsecond
 	farProxy  = nearProxy + 2*time.Millisecond

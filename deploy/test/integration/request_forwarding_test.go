@@ -20,7 +20,7 @@ func TestForwarding_MonitorPartitionedFromNodes(t *testing.T) {
 		c.loadTarget = monitorAt(cut)
 		l := c.startLoad("load", 2)
 		time.Sleep(500 * time.Millisecond)
-		c.partitionFromNodes(cut)
+		partitionFromNodes(c, cut)
 		time.Sleep(5 * time.Second)
 		ackedBefore := c.ledger.acknowledged()
 		time.Sleep(time.Second)

@@ -16,7 +16,7 @@ import (
 
 // putUntilResponse retries a write with the idempotency key id until it receives a response. Each attempt times out
 // after wait.
-func (c *cluster) putUntilResponse(key, value, id string, wait time.Duration, condition ...string) response {
+func putUntilResponse(c *cluster, key, value, id string, wait time.Duration, condition ...string) response {
 	c.t.Helper()
 	var resp response
 	c.eventually("a response for "+id, func() bool {
@@ -53,11 +53,11 @@ func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 				test.inject(c, primary)
 				for i := range 40 {
 					key := "strict-once-" + strconv.Itoa(i)
-					resp := c.putUntilResponse(key, "v", key, 100*time.Millisecond, "If-None-Match", "*")
+					resp := putUntilResponse(c, key, "v", key, 100*time.Millisecond, "If-None-Match", "*")
 					require.Equal(t, http.StatusNoContent, resp.status, "a duplicate write would fail the precondition: %s", resp.body)
-					retry := c.putUntilResponse(key, "v", key, time.Second, "If-None-Match", "*")
+					retry := putUntilResponse(c, key, "v", key, time.Second, "If-None-Match", "*")
 					require.Equal(t, resp.header.Get("ETag"), retry.header.Get("ETag"))
-					other := c.putUntilResponse(key, "other", key, time.Second)
+					other := putUntilResponse(c, key, "other", key, time.Second)
 					require.Equal(t, problem.IDReused, other.code(), "idempotency key reused for a different request")
 				}
 				c.revive(primary)
@@ -107,7 +107,7 @@ func TestRequestTimeout_ReportsOutcomeAccurately(t *testing.T) {
 		c.start(standby)
 		c.waitInSync(c.nodeNames()...)
 		require.Equal(t, http.StatusNotFound, c.http.get(monitorAddress, "strict-not-sent").status, "a rejected write must not be applied")
-		firstResp := c.putUntilResponse("strict-sent", "v", id, time.Second)
+		firstResp := putUntilResponse(c, "strict-sent", "v", id, time.Second)
 		require.Equal(t, http.StatusNoContent, firstResp.status)
 		for _, addr := range []string{monitorAddress, address(c.mapStatus().Primary)} {
 			retry := c.http.send(http.MethodPut, addr+"/v1/kv/strict-sent", "v", wire.HeaderKey, id)

@@ -49,10 +49,10 @@ func TestLimits_ContainOneCaller(t *testing.T) {
 	for cells := range groups {
 		t.Run(fmt.Sprint(cells[0].Protocol, "/", cells[0].Caller), func(t *testing.T) {
 			withCluster(t, o, func(t *testing.T, c *cluster) {
-				s := c.attackSetup()
+				s := attackSetup(c)
 				var failures []error
 				for _, cell := range cells {
-					if err := c.runAttack(cell, s, heap); err != nil {
+					if err := runAttack(c, cell, s, heap); err != nil {
 						failures = append(failures, fmt.Errorf("%s: %w", cell, err))
 					}
 				}
@@ -63,7 +63,7 @@ func TestLimits_ContainOneCaller(t *testing.T) {
 }
 
 // attackSetup creates the users needed to attack the primary.
-func (c *cluster) attackSetup() attack.Setup {
+func attackSetup(c *cluster) attack.Setup {
 	primary, _ := c.roles()
 	password := func(name string, perm protocol.Permission) string {
 		return c.addUser(wire.UserRequest{Name: name, Permission: perm}).password
@@ -84,7 +84,7 @@ func (c *cluster) attackSetup() attack.Setup {
 }
 
 // runAttack runs one attack and checks memory usage and that no role changed.
-func (c *cluster) runAttack(cell attack.Cell, s attack.Setup, heap *heapWatch) error {
+func runAttack(c *cluster, cell attack.Cell, s attack.Setup, heap *heapWatch) error {
 	s.Begin = heap.reset
 	var bound, atPeak int64
 	s.AtPeak = func(r attack.Report) error {

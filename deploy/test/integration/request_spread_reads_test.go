@@ -26,7 +26,7 @@ func withSpreadReads(o clusterOptions) clusterOptions {
 }
 
 // countReadsByNode reads a key n times through the monitor and counts the responses per node.
-func (c *cluster) countReadsByNode(n int) map[string]int {
+func countReadsByNode(c *cluster, n int) map[string]int {
 	c.t.Helper()
 	counts := map[string]int{}
 	for range n {
@@ -39,10 +39,10 @@ func (c *cluster) countReadsByNode(n int) map[string]int {
 }
 
 // requireEvenReads asserts that reads are spread about evenly over exactly the named nodes.
-func (c *cluster) requireEvenReads(names ...string) {
+func requireEvenReads(c *cluster, names ...string) {
 	c.t.Helper()
 	const readsPerNode = 100
-	counts := c.countReadsByNode(readsPerNode * len(names))
+	counts := countReadsByNode(c, readsPerNode*len(names))
 	require.Len(c.t, counts, len(names))
 	for _, name := range names {
 		require.InDelta(c.t, readsPerNode, counts[name], readsPerNode/2)
@@ -57,18 +57,18 @@ func TestSpreadReads_BalanceAcrossInSyncSet(t *testing.T) {
 		c.setLANLatency()
 		primary, standby := c.roles()
 		c.mustPut("k", "v")
-		require.Equal(t, map[string]int{primary: 30}, c.countReadsByNode(30))
+		require.Equal(t, map[string]int{primary: 30}, countReadsByNode(c, 30))
 		c.mustAdmin(http.MethodPatch, "/v1/config", `{"reads":"spread"}`)
-		c.requireEvenReads(c.nodeNames()...)
+		requireEvenReads(c, c.nodeNames()...)
 		c.setMaintenance(standby, true)
 		c.eventually("the standby leaves the in-sync set", func() bool { return len(c.mapStatus().InSync) == 2 })
-		require.NotContains(t, c.countReadsByNode(30), standby)
+		require.NotContains(t, countReadsByNode(c, 30), standby)
 		c.setMaintenance(standby, false)
 		c.waitInSync(c.nodeNames()...)
-		c.requireEvenReads(c.nodeNames()...)
+		requireEvenReads(c, c.nodeNames()...)
 		require.Equal(t, http.StatusBadRequest, c.admin(http.MethodPatch, "/v1/config", `{"reads":"standby"}`).status)
 		c.mustAdmin(http.MethodPatch, "/v1/config", `{"reads":"primary"}`)
-		require.Equal(t, map[string]int{primary: 30}, c.countReadsByNode(30))
+		require.Equal(t, map[string]int{primary: 30}, countReadsByNode(c, 30))
 		c.verify()
 	})
 }
@@ -86,7 +86,7 @@ func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 		{"no fault", func(*cluster, string, string) {}, baselineLatency},
 		{"primary crashes", func(c *cluster, p, _ string) { c.crash(p) }, 250 * time.Millisecond},
 		{"primary freezes", func(c *cluster, p, _ string) { c.freeze(p) }, time.Second},
-		{"primary freezes and resumes", func(c *cluster, p, _ string) { c.freezeFor(p, 900*time.Millisecond) }, time.Second},
+		{"primary freezes and resumes", func(c *cluster, p, _ string) { freezeFor(c, p, 900*time.Millisecond) }, time.Second},
 		{"primary partitioned from monitor", func(c *cluster, p, _ string) { c.net.CutBoth(p, monitorName) }, time.Second},
 		{"primary and a standby are isolated", func(c *cluster, p, s string) {
 			c.isolate(p)
@@ -97,7 +97,7 @@ func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 		{"standby restarts empty", func(c *cluster, _, s string) { c.crash(s); c.wipe(s); c.start(s) }, 150 * time.Millisecond},
 		{"standby loses power", func(c *cluster, _, s string) { c.powerOff(s) }, 700 * time.Millisecond},
 		{"standby freezes", func(c *cluster, _, s string) { c.freeze(s) }, 700 * time.Millisecond},
-		{"standby freezes briefly", func(c *cluster, _, s string) { c.freezeFor(s, 200*time.Millisecond) }, 300 * time.Millisecond},
+		{"standby freezes briefly", func(c *cluster, _, s string) { freezeFor(c, s, 200*time.Millisecond) }, 300 * time.Millisecond},
 		{"primary partitioned from standby", func(c *cluster, p, s string) { c.net.CutBoth(p, s) }, 700 * time.Millisecond},
 		{"standby partitioned from monitor", func(c *cluster, _, s string) { c.net.CutBoth(s, monitorName) }, 75 * time.Millisecond},
 		{"monitor to standby is dropped", func(c *cluster, _, s string) { c.net.Cut(monitorName, s) }, 75 * time.Millisecond},
@@ -110,7 +110,7 @@ func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 		run(test.name, func(t *testing.T) {
 			t.Parallel()
 			o := withLinksFor(test.maxPause, withSpreadReads(threeNodes()))
-			withCluster(t, o, func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.inject, test.maxPause) })
+			withCluster(t, o, func(_ *testing.T, c *cluster) { requireNoFailedRequest(c, test.inject, test.maxPause) })
 		})
 	}
 }
@@ -121,7 +121,7 @@ func TestSpreadReads_RandomFaultsFailNoRequest(t *testing.T) {
 	t.Parallel()
 	forSeeds(t, 2, func(t *testing.T, seed uint64, o clusterOptions) {
 		withCluster(t, withSpreadReads(o), func(t *testing.T, c *cluster) {
-			c.runRandomFaults(rand.New(rand.NewPCG(seed, 3)))
+			runRandomFaults(c, rand.New(rand.NewPCG(seed, 3)))
 		})
 	})
 }

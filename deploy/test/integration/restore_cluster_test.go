@@ -30,7 +30,7 @@ func (b *backupClient) isRestoring() bool {
 	return true
 }
 
-func (c *cluster) mapNames() []string { return slices.Sorted(maps.Keys(c.allMaps())) }
+func mapNames(c *cluster) []string { return slices.Sorted(maps.Keys(c.allMaps())) }
 
 // putAll sets the key k to value in each named map.
 func (b *backupClient) putAll(value string, names ...string) {
@@ -70,7 +70,7 @@ func TestClusterRestore_CompletesOrIsReported(t *testing.T) {
 				require.NoError(t, err, "after %d steps", steps)
 			}
 			require.False(t, bc.isRestoring())
-			require.Equal(t, []string{"default", "orders"}, c.mapNames())
+			require.Equal(t, []string{"default", "orders"}, mapNames(c))
 			require.Equal(t, want, c.read("default", "k"))
 			require.Equal(t, "saved", c.read("orders", "k"))
 			_, saved := bc.save("")

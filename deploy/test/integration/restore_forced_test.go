@@ -33,7 +33,7 @@ func (b *backupClient) backUpThenOverwrite() []byte {
 }
 
 // replaceMachines powers off app1 and app2, and starts empty nodes with the given names.
-func (c *cluster) replaceMachines(names ...string) {
+func replaceMachines(c *cluster, names ...string) {
 	c.powerOff("app1")
 	c.powerOff("app2")
 	for _, name := range names {
@@ -65,7 +65,7 @@ func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 		c.mustAdmin(http.MethodDelete, wire.PathUsers+"/removed", "")
 		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"request_timeout":"7s"}`)
 		shop := c.addUser(wire.UserRequest{Name: "shop", Permission: "write", Map: "orders"})
-		c.replaceMachines("app1", "app2")
+		replaceMachines(c, "app1", "app2")
 
 		for _, to := range []backup.Target{{}, {Replace: true}, replaceDefault} {
 			bc.requireRejected(file, to, "add --force --reason TEXT")
@@ -75,7 +75,7 @@ func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 		warnings := bc.restoreWarnings(file, forcedTarget())
 		require.Contains(t, warnings, "map later is not in the backup and is still lost")
 		require.Contains(t, warnings, "map dropped was not in the cluster and has been recreated")
-		require.Equal(t, []string{"default", "dropped", "later", "orders"}, c.mapNames())
+		require.Equal(t, []string{"default", "dropped", "later", "orders"}, mapNames(c))
 		require.Equal(t, "saved", string(shop.request(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").body))
 		require.Equal(t, "saved", bc.state("default")["k"])
 
@@ -97,14 +97,14 @@ func TestForcedRestore_LostNodesReturn(t *testing.T) {
 		bc := c.backupClient()
 		file := bc.backUpThenOverwrite()
 		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"min_replicas":2}`)
-		c.replaceMachines("app3", "app4")
+		replaceMachines(c, "app3", "app4")
 		bc.restore(file, forcedTarget())
 		c.waitMaps("all replicas", fullyReplicated)
 
 		c.start("app1")
 		c.start("app2")
 		for _, name := range []string{"app1", "app2"} {
-			c.eventually(name+" has quarantined its replicas", func() bool { return c.countFiles(name, "/data/aside") == 2 })
+			c.eventually(name+" has quarantined its replicas", func() bool { return countFiles(c, name, "/data/aside") == 2 })
 		}
 		require.Equal(t, "saved", c.read("default", "k"))
 		require.Equal(t, "saved", c.read("orders", "k"))
@@ -119,7 +119,7 @@ func TestForcedRestore_RequiresDiscardingAsyncStandby(t *testing.T) {
 		c.addAsyncStandby(asyncName, wanLink)
 		file := bc.backUpThenOverwrite()
 		c.waitAsyncCaughtUp(asyncName)
-		c.replaceMachines("app1", "app2")
+		replaceMachines(c, "app1", "app2")
 		bc.requireRejected(file, forcedTarget(), "the asynchronous standby far is running and has a replica of map default")
 		c.forceFailover(asyncName)
 		bc.requireRejected(file, forcedTarget(), "add --discard far")
@@ -139,7 +139,7 @@ func TestForcedRestore_CanBeRetriedAfterKill(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, replicas: 2}, func(t *testing.T, c *cluster) {
 				bc := c.backupClient()
 				file := bc.backUpThenOverwrite()
-				c.replaceMachines("app3")
+				replaceMachines(c, "app3")
 				_, err := bc.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), forcedTarget())
 				done = err == nil || (nodesReturn && c.mapStatus().Serving)
 				want := map[string]string{"default": "saved", "orders": "saved"}
@@ -163,7 +163,7 @@ func TestForcedRestore_CanBeRetriedAfterKill(t *testing.T) {
 					bc.restoreWarnings(file, forcedTarget())
 				}
 				require.False(t, bc.isRestoring())
-				require.Equal(t, []string{"default", "orders"}, c.mapNames())
+				require.Equal(t, []string{"default", "orders"}, mapNames(c))
 				for name, value := range want {
 					require.Equal(t, value, c.read(name, "k"), "map %s after %d steps", name, steps)
 				}
@@ -188,7 +188,7 @@ func TestForcedRestore_TruncatedMapIsNotRestored(t *testing.T) {
 			bc, to := c.backupClient(), forcedTarget()
 			file := bc.backUpThenOverwrite()
 			broken := truncateOrdersMap(file)
-			c.replaceMachines("app1", "app2")
+			replaceMachines(c, "app1", "app2")
 			if checked {
 				contents, err := backup.Check(bytes.NewReader(broken))
 				require.ErrorIs(t, err, backup.ErrIncomplete)

@@ -48,7 +48,7 @@ func TestForcedRestore_MapUnavailableUntilRestored(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		bc := c.backupClient()
 		file := bc.backUpThenOverwrite()
-		c.replaceMachines("app3", "app4")
+		replaceMachines(c, "app3", "app4")
 		waiting := make(chan string, 1)
 		bc.Progress = func(verb, name string, _, _ int) {
 			if verb != "checking" {
@@ -62,7 +62,7 @@ func TestForcedRestore_MapUnavailableUntilRestored(t *testing.T) {
 		}
 		bc.restore(file, forcedTarget())
 		require.Equal(t, "saved", <-waiting)
-		require.Equal(t, []string{"default", "orders"}, c.mapNames())
+		require.Equal(t, []string{"default", "orders"}, mapNames(c))
 	})
 }
 
@@ -91,7 +91,7 @@ func (b *backupClient) interruptAt(mapName string, file []byte, to backup.Target
 	require.ErrorIs(b.c.t, err, errKilled)
 }
 
-func (c *cluster) replaceMonitorAndRebuild() {
+func replaceMonitorAndRebuild(c *cluster) {
 	c.crashFirstMonitor()
 	c.wipeMonitor(monitorName)
 	c.startFirstMonitor()
@@ -109,17 +109,17 @@ func TestClusterRestore_StaysUnfinishedAfterRebuild(t *testing.T) {
 			file := bc.backUpThenOverwrite()
 			c.deleteMap("orders")
 			if to.Force != nil {
-				c.replaceMachines("app1", "app2")
+				replaceMachines(c, "app1", "app2")
 			} else {
 				bc.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
 			}
 			bc.interruptAt("orders", file, to)
-			c.replaceMonitorAndRebuild()
+			replaceMonitorAndRebuild(c)
 			require.True(t, bc.isRestoring())
 			bc.requireUnavailable("orders")
 			bc.restore(file, to)
 			require.False(t, bc.isRestoring())
-			require.Equal(t, []string{"default", "orders"}, c.mapNames())
+			require.Equal(t, []string{"default", "orders"}, mapNames(c))
 			require.Equal(t, "saved", c.read("default", "k"))
 			require.Equal(t, "saved", c.read("orders", "k"))
 			require.Equal(t, problem.BadRequest, c.admin(http.MethodPost, wire.PathMaps, `{"name":"restore-progress"}`).code())

@@ -40,7 +40,7 @@ func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 		c.createMap("orders")
 		orders, err := root.Map(t.Context(), "orders")
 		require.NoError(t, err)
-		loads := []*counters{c.startCounters(user, 2), c.startCounters(orders, 1)}
+		loads := []*counters{startCounters(c, user, 2), startCounters(c, orders, 1)}
 
 		const path = wire.PathUsers + "/shop" + wire.PathPassword
 		for range 3 {

@@ -20,16 +20,6 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-func (c *cluster) grant(user string, permission protocol.Permission, mapName string) {
-	c.t.Helper()
-	c.mustAdmin(http.MethodPut, wire.PathUsers+"/"+user+wire.PathGrants+"/"+mapName, fmt.Sprintf(`{"permission":%q}`, permission))
-}
-
-func (c *cluster) revoke(user, mapName string) {
-	c.t.Helper()
-	c.mustAdmin(http.MethodDelete, wire.PathUsers+"/"+user+wire.PathGrants+"/"+mapName, "")
-}
-
 // A user watches two maps in every protocol, through the monitor and both nodes, and loses one grant at a time.
 func TestRevoke_EndsOnlyWatchesOfThatMap(t *testing.T) {
 	skipInShortSuite(t)

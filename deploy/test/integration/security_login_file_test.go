@@ -2,8 +2,6 @@ package integration
 
 import (
 	"context"
-	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
@@ -12,8 +10,6 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
-	"understudy.example/pkg/transport/secure"
-	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
 )
 
@@ -48,7 +44,7 @@ func TestLoginFile_ToleratesAnyMachineFailure(t *testing.T) {
 					for _, limit := range []time.Duration{2500 * time.Millisecond, 1200 * time.Millisecond} {
 						ctx, cancel := context.WithTimeout(t.Context(), limit)
 						defer cancel()
-						c.startProgram(ctx, file)
+						startProgram(c, ctx, file)
 						time.Sleep(time.Second)
 					}
 				})
@@ -115,25 +111,8 @@ func TestLoginFile_SelectsMap(t *testing.T) {
 	})
 }
 
-// loginFile adds a user with write permission on a map, or on all if mapName is empty, and returns its login file.
-func (c *cluster) loginFile(user, mapName string) string {
-	f := secure.LoginFile{
-		User: user, Password: c.addUser(wire.UserRequest{Name: user, Permission: protocol.PermWrite, Map: mapName}).password,
-		Monitors: c.monitorAddresses(), Map: mapName,
-	}
-	for _, name := range c.nodeNames() {
-		f.Nodes = append(f.Nodes, address(name))
-	}
-	var err error
-	f.Authority, err = os.ReadFile(c.caFile())
-	require.NoError(c.t, err)
-	name := filepath.Join(c.dir, user+".login")
-	require.NoError(c.t, os.WriteFile(name, f.Text(), 0o600))
-	return name
-}
-
 // startProgram opens the library with a login file and writes to the maps "default" and "orders".
-func (c *cluster) startProgram(ctx context.Context, loginFile string) {
+func startProgram(c *cluster, ctx context.Context, loginFile string) {
 	start := time.Now()
 	lib, err := understudy.Open(understudy.Options{LoginFile: loginFile, Dial: c.net.Host(libraryHost).Dial})
 	require.NoError(c.t, err)

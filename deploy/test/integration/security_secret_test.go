@@ -1,78 +1,25 @@
 package integration
 
 import (
-	"context"
-	"net"
-	"os"
-	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
-	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
-	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 )
 
 // secretVariable, if set, enables TLS for every test in this package.
 const secretVariable = "UNDERSTUDY_SECRET"
 
-// secretFile returns the path of a process's or client's secret file.
-func (c *cluster) secretFile(name string) string { return filepath.Join(c.dir, "secret-"+name) }
-
-// encryption returns a process's TLS options.
-func (c *cluster) encryption(name string) daemon.Encryption {
-	if !c.opts.secret && os.Getenv(secretVariable) == "" {
-		return daemon.Encryption{Insecure: true}
-	}
-	if _, err := os.Stat(c.secretFile(name)); err != nil {
-		c.setSecret(name, c.secret)
-	}
-	e := daemon.Encryption{SecretFile: c.secretFile(name)}
-	if _, err := os.Stat(c.certificateFile(name)); err == nil {
-		e.CertFile, e.KeyFile = c.certificateFile(name), c.certificateFile(name)
-	}
-	return e
-}
-
-// certificateFile returns the path of a process's combined -tls-cert and -tls-key file. For most processes it does not
-// exist.
-func (c *cluster) certificateFile(name string) string {
-	return filepath.Join(c.dir, "certificate-"+name)
-}
-
-func (c *cluster) setSecret(name string, lines ...string) {
-	require.NoError(c.t, os.WriteFile(c.secretFile(name), []byte(strings.Join(lines, "\n")), 0o600))
-}
-
-// clientDial returns the dial function for a client on host.
-func (c *cluster) clientDial(host string) secure.Dial {
-	dial, file := c.net.Host(host).Dial, c.encryption(host).SecretFile
-	if file == "" {
-		return dial
-	}
-	return func(ctx context.Context, network, address string) (net.Conn, error) {
-		keys, err := secure.Open(secure.Options{ // reopened on every dial, as the file may change
-			SecretFile: file, Self: access.Peer{Role: access.RoleClient, Name: "root"}, Dial: dial, Log: zerolog.Nop(),
-		})
-		if err != nil {
-			return nil, err
-		}
-		return keys.Dial(ctx, network, address)
-	}
-}
-
 // The secret is rotated one process at a time, under load.
 func TestSecret_RotationFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(_ *testing.T, c *cluster) {
-		c.requireNoFailedRequest(func(c *cluster, _, _ string) {
+		requireNoFailedRequest(c, func(c *cluster, _, _ string) {
 			next := secure.GenerateSecret()
 			for _, lines := range [][]string{{c.secret, next}, {next}} {
 				for _, name := range c.hosts() {

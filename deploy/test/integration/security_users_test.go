@@ -1,23 +1,18 @@
 package integration
 
 import (
-	"encoding/json"
-	"net/http"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
 )
@@ -30,33 +25,6 @@ type login struct {
 
 func (l login) request(method, url, body string) response {
 	return l.send(method, url, body, "Authorization", access.Authorization(l.name, l.password))
-}
-
-// caFile returns the path of a file containing the output of "understudy cluster ca".
-func (c *cluster) caFile() string {
-	c.setSecret("ca", c.secret)
-	authorities, err := secure.ReadFile(c.secretFile("ca"))
-	require.NoError(c.t, err)
-	file := c.secretFile("ca") + ".pem"
-	require.NoError(c.t, os.WriteFile(file, authorities[0].PEM(), 0o600))
-	return file
-}
-
-// addUser adds a user and returns a client for it on a host of the same name.
-func (c *cluster) addUser(o wire.UserRequest) login {
-	c.t.Helper()
-	request, err := json.Marshal(o)
-	require.NoError(c.t, err)
-	resp := c.admin(http.MethodPost, wire.PathUsers, string(request))
-	require.Empty(c.t, resp.code(), "%s", resp.body)
-	var added wire.UserResponse
-	require.NoError(c.t, json.Unmarshal(resp.body, &added))
-	require.Empty(c.t, added.Unconfirmed)
-	user, err := secure.NewLogin(secure.Credentials{User: o.Name, CAFile: c.caFile()}, c.net.Host(o.Name).Dial, zerolog.Nop())
-	require.NoError(c.t, err)
-	l := login{newClient(user.Dial), o.Name, added.Password}
-	c.t.Cleanup(l.close)
-	return l
 }
 
 // userPropagationDelay bounds the time for a user change to take effect.

@@ -61,7 +61,7 @@ func TestRequestStats_ListUserReportsSeparately(t *testing.T) {
 			resp := guest.request(http.MethodPost, monitorAt(name)+wire.PathClientReport, `{"failed":1000,"longest_us":300000000}`)
 			require.Empty(t, resp.code())
 		}
-		require.Zero(t, c.requestStats(monitorAddress).Failed)
+		require.Zero(t, requestStats(c, monitorAddress).Failed)
 		var v webui.View
 		require.NoError(t, json.Unmarshal(guest.request(http.MethodGet, monitorAddress+webui.PathView, "").body, &v))
 		require.Less(t, v.LastHour.LongestUS, uint32(300_000_000))

@@ -42,7 +42,7 @@ const levelPropagationTime = 7 * time.Second
 // install stops a process if it is running and starts it at the given feature level.
 func (l levels) install(c *cluster, name string, level protocol.FeatureLevel) {
 	l[name] = level
-	c.stopProcess(name)
+	stopProcess(c, name)
 	if c.nodes[name] != nil {
 		c.start(name)
 	} else {
@@ -51,7 +51,7 @@ func (l levels) install(c *cluster, name string, level protocol.FeatureLevel) {
 	time.Sleep(levelPropagationTime)
 }
 
-func (c *cluster) stopProcess(name string) {
+func stopProcess(c *cluster, name string) {
 	if c.nodes[name] != nil {
 		c.stopNode(name)
 	} else {
@@ -60,13 +60,13 @@ func (c *cluster) stopProcess(name string) {
 }
 
 // finishUpgrade sends the request to the leader, because the first monitor may be down.
-func (c *cluster) finishUpgrade() response {
+func finishUpgrade(c *cluster) response {
 	return c.http.send(http.MethodPost, monitorAt(c.leader())+wire.PathFinishUpgrade, "")
 }
 
-func (c *cluster) requireFinishUpgradeRejected(reason string) {
+func requireFinishUpgradeRejected(c *cluster, reason string) {
 	c.t.Helper()
-	resp := c.finishUpgrade()
+	resp := finishUpgrade(c)
 	require.Equal(c.t, problem.StaleVersion, resp.code(), "%s", resp.body)
 	require.ErrorContains(c.t, resp.failure(), reason)
 }
@@ -85,19 +85,19 @@ func TestFeatureLevel_WaitsForAllProcesses(t *testing.T) {
 					require.Equal(t, l.program(name), p)
 				}
 				l.install(c, "m2", 2) // a downgrade is still possible
-				c.stopProcess(last)   // stopped processes also count
+				stopProcess(c, last)  // stopped processes also count
 				time.Sleep(levelPropagationTime)
 				require.EqualValues(t, 1, c.http.cluster().FeatureLevel)
 				const older = "feature level 2 is inactive until all monitors and nodes support it: run the newer version on "
 				if c.nodes[last] != nil {
 					require.Equal(t, older+last, c.finding(diagnose.VersionSkew).Detail)
-					c.requireFinishUpgradeRejected(older + last)
+					requireFinishUpgradeRejected(c, older+last)
 				} else {
 					require.Contains(t, c.findings(diagnose.UpgradePending)[0].NextStep, last+", whose version is unknown")
-					c.requireFinishUpgradeRejected("cannot determine the version of " + last)
+					requireFinishUpgradeRejected(c, "cannot determine the version of "+last)
 					l.install(c, last, 1)
 					require.Equal(t, older+last, c.finding(diagnose.VersionSkew).Detail)
-					c.requireFinishUpgradeRejected(older + last)
+					requireFinishUpgradeRejected(c, older+last)
 				}
 
 				l.install(c, last, 2)
@@ -106,8 +106,8 @@ func TestFeatureLevel_WaitsForAllProcesses(t *testing.T) {
 				require.Equal(t, webui.Healthy, view.Health, view.Problems)
 				require.Contains(t, view.Upgrade, "finalize it now: understudy cluster finish-upgrade")
 
-				require.JSONEq(t, `{"feature_level":2,"raised":true}`, string(c.finishUpgrade().body))
-				require.JSONEq(t, `{"feature_level":2,"raised":false}`, string(c.finishUpgrade().body))
+				require.JSONEq(t, `{"feature_level":2,"raised":true}`, string(finishUpgrade(c).body))
+				require.JSONEq(t, `{"feature_level":2,"raised":false}`, string(finishUpgrade(c).body))
 				require.EqualValues(t, 2, c.http.cluster().FeatureLevel)
 				require.Empty(t, c.findings(diagnose.VersionSkew, diagnose.UpgradePending))
 				c.verify()
@@ -184,7 +184,7 @@ func TestFeatureLevel_SurvivesRebuild(t *testing.T) {
 				c.wipeMonitor(monitorName)
 				c.startFirstMonitor()
 				time.Sleep(levelPropagationTime)
-				c.requireFinishUpgradeRejected("no map has had a primary yet")
+				requireFinishUpgradeRejected(c, "no map has had a primary yet")
 				c.mustRebuild("", true)
 				time.Sleep(time.Second)
 				require.Equal(t, level, c.http.cluster().FeatureLevel)
@@ -212,7 +212,7 @@ func TestFeatureLevel_IsReportedImmediately(t *testing.T) {
 		time.Sleep(wake.Until(interval) + latency/2) // The nodes' heartbeats are now in flight.
 
 		start := time.Now()
-		require.Empty(t, c.finishUpgrade().code())
+		require.Empty(t, finishUpgrade(c).code())
 		require.Less(t, time.Since(start), interval/2)
 	})
 }

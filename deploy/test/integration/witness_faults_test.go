@@ -50,7 +50,7 @@ func allVictims() []victim {
 func (v victim) String() string { return fmt.Sprintf("primary=%t,leader=%t", v.isPrimary, v.isLeader) }
 
 // placeVictim assigns the roles in v to a machine and returns it.
-func (c *cluster) placeVictim(v victim) sharedMachine {
+func placeVictim(c *cluster, v victim) sharedMachine {
 	m := c.placePrimary(v.isPrimary == v.isLeader)
 	if !v.isPrimary {
 		return m.other()
@@ -59,7 +59,7 @@ func (c *cluster) placeVictim(v victim) sharedMachine {
 }
 
 // timeUntil returns how long it takes for ok to become true. It polls frequently, so ok must not send requests.
-func (c *cluster) timeUntil(what string, ok func() bool) time.Duration {
+func timeUntil(c *cluster, what string, ok func() bool) time.Duration {
 	c.t.Helper()
 	start := time.Now()
 	for ; !ok(); time.Sleep(pollInterval) {
@@ -69,42 +69,42 @@ func (c *cluster) timeUntil(what string, ok func() bool) time.Duration {
 }
 
 // timeUntilServed returns how long it takes for a request of l to succeed.
-func (c *cluster) timeUntilServed(l *machineLoad) time.Duration {
+func timeUntilServed(c *cluster, l *machineLoad) time.Duration {
 	c.t.Helper()
 	start := time.Now()
-	return c.timeUntil("a request succeeds", func() bool { return l.succeededSince(start) })
+	return timeUntil(c, "a request succeeds", func() bool { return l.succeededSince(start) })
 }
 
 // requireBlocked asserts that no request of l succeeds for d, except those whose responses are already in flight.
-func (c *cluster) requireBlocked(l *machineLoad, d time.Duration) {
+func requireBlocked(c *cluster, l *machineLoad, d time.Duration) {
 	c.t.Helper()
 	since := time.Now().Add(pollInterval)
 	time.Sleep(d)
 	require.False(c.t, l.succeededSince(since), "unexpected successful request")
 }
 
-func (c *cluster) bucketReads() int {
+func bucketReads(c *cluster) int {
 	reads, _ := c.bucket.Requests()
 	return reads
 }
 
-func (c *cluster) awaitIncrease(count func() int) {
+func awaitIncrease(c *cluster, count func() int) {
 	before := count()
-	c.timeUntil("a count increases", func() bool { return count() > before })
+	timeUntil(c, "a count increases", func() bool { return count() > before })
 }
 
 // awaitWitnessOperation waits for the event selected by kind: none, a read of the witness object, a generation
 // increment, or a release write. It returns the window during which that operation is in flight or has just completed.
-func (c *cluster) awaitWitnessOperation(kind int) time.Duration {
+func awaitWitnessOperation(c *cluster, kind int) time.Duration {
 	writes := func() int { _, n := c.bucket.Requests(); return n }
 	leader := c.logDisks[c.leader()]
 	generations := func() int { return int(leader.writes.Load()) }
-	count := []func() int{nil, c.bucketReads, generations, writes}[kind%4]
+	count := []func() int{nil, func() int { return bucketReads(c) }, generations, writes}[kind%4]
 	if count == nil {
 		return time.Second
 	}
 	time.Sleep(lastWriteDelay) // Let the object store self-tests and startup writes finish.
-	c.awaitIncrease(count)
+	awaitIncrease(c, count)
 	return []time.Duration{0, 120, 500, 120}[kind%4] * time.Millisecond
 }
 
@@ -133,8 +133,8 @@ func measurePauses(
 				onTwoMachines(t, o, func(t *testing.T, c *cluster) {
 					c.seed = uint64(i*trials + trial)
 					c.bucket.SetFaults(fakebucket.Faults{Delay: delay})
-					faulty := c.placeVictim(v)
-					window := c.awaitWitnessOperation(i+trial) * (delay / bucketDelay)
+					faulty := placeVictim(c, v)
+					window := awaitWitnessOperation(c, i+trial) * (delay / bucketDelay)
 					c.loadTarget, c.loadInterval = monitorAt(faulty.other().monitor), 20*time.Millisecond
 					faultyLoad, other := c.startLoadAt(faulty), c.startLoadAt(faulty.other())
 					time.Sleep(time.Duration(rand.New(rand.NewPCG(c.seed, 0)).Int64N(int64(window))))
@@ -157,24 +157,24 @@ func measurePauses(
 
 // loseMachine powers off lost and returns the pause observed by the other machine's clients. None of their requests may
 // fail.
-func (c *cluster) loseMachine(lost sharedMachine, other *machineLoad) time.Duration {
+func loseMachine(c *cluster, lost sharedMachine, other *machineLoad) time.Duration {
 	c.t.Helper()
 	c.powerOffMachine(lost)
 	c.waitInSync(lost.other().node)
-	c.timeUntilServed(other)
+	timeUntilServed(c, other)
 	require.Equal(c.t, []string{lost.other().monitor}, c.witnessInSyncNames())
 	return other.requireNoFailure(c.t)
 }
 
 // requireSurvives powers off lost and asserts that the pause stays below maxPowerLossPause. The machine is left off.
-func (c *cluster) requireSurvives(lost sharedMachine) {
+func requireSurvives(c *cluster, lost sharedMachine) {
 	c.t.Helper()
 	c.loadTarget = monitorAt(lost.other().monitor)
-	require.Less(c.t, c.loseMachine(lost, c.startLoadAt(lost.other())), maxPowerLossPause)
+	require.Less(c.t, loseMachine(c, lost, c.startLoadAt(lost.other())), maxPowerLossPause)
 }
 
 // startAllAndVerify starts all stopped processes, waits for the cluster to become healthy and verifies the replicas.
-func (c *cluster) startAllAndVerify() {
+func startAllAndVerify(c *cluster) {
 	c.t.Helper()
 	for _, m := range bothMachines() {
 		c.startMachine(m)
@@ -184,19 +184,19 @@ func (c *cluster) startAllAndVerify() {
 }
 
 // changeRegistryAt creates a map through m's monitor and returns the response code.
-func (c *cluster) changeRegistryAt(m sharedMachine) problem.Code {
+func changeRegistryAt(c *cluster, m sharedMachine) problem.Code {
 	request := fmt.Sprintf(`{"name":"at-%d"}`, time.Now().UnixMilli())
 	return c.http.send(http.MethodPost, monitorAt(m.monitor)+wire.PathMaps, request).code()
 }
 
 func TestWitness_PowerLossPausesUnderTwoSeconds(t *testing.T) {
 	t.Parallel()
-	measurePauses(t, bucketDelay, maxPowerLossPause, (*cluster).loseMachine)
+	measurePauses(t, bucketDelay, maxPowerLossPause, loseMachine)
 }
 
 func TestWitness_SlowBucketFailsNoRequest(t *testing.T) {
 	t.Parallel()
-	measurePauses(t, 800*time.Millisecond, 5*time.Second, (*cluster).loseMachine)
+	measurePauses(t, 800*time.Millisecond, 5*time.Second, loseMachine)
 }
 
 func TestWitness_ExcludesMachineWithHungDisk(t *testing.T) {
@@ -205,7 +205,7 @@ func TestWitness_ExcludesMachineWithHungDisk(t *testing.T) {
 		c.stallDisk(faulty.node)
 		c.hangLog(faulty.monitor)
 		time.Sleep(time.Second)
-		c.timeUntilServed(other)
+		timeUntilServed(c, other)
 		pause := other.requireNoFailure(c.t)
 		require.Equal(c.t, []string{faulty.other().node}, c.http.clusterAt(c.loadTarget).Maps[0].InSync)
 		require.Equal(c.t, []string{faulty.other().monitor}, c.witnessInSyncNames())
@@ -221,12 +221,12 @@ func TestWitness_MachineLossDuringBucketOutage(t *testing.T) {
 		c.bucket.SetFaults(fakebucket.Faults{Unavailable: true})
 		time.Sleep(bucketDelay) // Let accepted requests complete.
 		c.powerOffMachine(faulty)
-		c.requireBlocked(other, time.Second+time.Duration(rand.New(rand.NewPCG(c.seed, 1)).Int64N(int64(8*time.Second))))
-		c.awaitIncrease(c.bucketReads)
+		requireBlocked(c, other, time.Second+time.Duration(rand.New(rand.NewPCG(c.seed, 1)).Int64N(int64(8*time.Second))))
+		awaitIncrease(c, func() int { return bucketReads(c) })
 		c.logs.logAction("the bucket is back")
 		c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
 		defer other.stop()
-		return c.timeUntilServed(other)
+		return timeUntilServed(c, other)
 	})
 }
 
@@ -238,14 +238,14 @@ func TestWitness_OneMachineServesAfterPartition(t *testing.T) {
 			loads := map[sharedMachine]*machineLoad{m: c.startLoadAt(m), m.other(): c.startLoadAt(m.other())}
 			time.Sleep(300 * time.Millisecond)
 			c.partitionMachines()
-			c.timeUntil("a monitor acquires the witness", func() bool { return len(c.witnessInSyncNames()) == 1 })
+			timeUntil(c, "a monitor acquires the witness", func() bool { return len(c.witnessInSyncNames()) == 1 })
 			first := machineHosting(c.witnessInSyncNames()[0])
-			c.requireBlocked(loads[first.other()], acquireTimeout)
+			requireBlocked(c, loads[first.other()], acquireTimeout)
 			require.Equal(t, []string{first.monitor}, c.witnessInSyncNames())
 			c.healMachines()
 			c.waitWitnessHealthy()
 			require.Less(t, loads[first].requireNoFailure(t), maxPowerLossPause)
-			c.timeUntilServed(loads[first.other()])
+			timeUntilServed(c, loads[first.other()])
 			loads[first.other()].stop()
 			c.verify()
 		})
@@ -259,7 +259,7 @@ func TestWitness_NotNeededWhileBothMachinesRun(t *testing.T) {
 		before, l := c.mapStatus(), c.startLoadAt(m.other())
 		c.partitionFromBucket(bothMachines()...)
 		time.Sleep(witness.ReadInterval + witness.Timeout)
-		require.Empty(t, c.changeRegistryAt(m))
+		require.Empty(t, changeRegistryAt(c, m))
 		require.Equal(t, m.monitor, c.leader())
 		require.Equal(t, before.Version, c.mapStatus().Version)
 		c.crash(m.node)
@@ -283,10 +283,10 @@ func TestWitness_HolderNeedsNoBucketUntilRestart(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		survivor := c.placePrimary(true).other()
-		c.requireSurvives(survivor.other())
+		requireSurvives(c, survivor.other())
 		c.partitionFromBucket(survivor)
 		time.Sleep(witness.ReadInterval + acquireTimeout)
-		require.Empty(t, c.changeRegistryAt(survivor))
+		require.Empty(t, changeRegistryAt(c, survivor))
 		c.crash(survivor.node)
 		c.start(survivor.node)
 		c.mustPut("meanwhile", "v")
@@ -294,26 +294,26 @@ func TestWitness_HolderNeedsNoBucketUntilRestart(t *testing.T) {
 		c.crashMonitor(survivor.monitor)
 		c.startMonitor(survivor.monitor)
 		time.Sleep(acquireTimeout)
-		require.Equal(t, problem.NoLeader, c.changeRegistryAt(survivor))
+		require.Equal(t, problem.NoLeader, changeRegistryAt(c, survivor))
 		c.healBucket()
 		c.waitReady(survivor.monitor)
-		require.Empty(t, c.changeRegistryAt(survivor))
-		c.startAllAndVerify()
+		require.Empty(t, changeRegistryAt(c, survivor))
+		startAllAndVerify(c)
 	})
 }
 
 // requireBlockedWithoutPeer powers off the running machine, starts the outdated one, and asserts that it does not serve.
-func (c *cluster) requireBlockedWithoutPeer(outdated sharedMachine) {
+func requireBlockedWithoutPeer(c *cluster, outdated sharedMachine) {
 	c.t.Helper()
 	c.mustPut("newer", "v")
 	c.powerOffMachine(outdated.other())
 	c.startMachine(outdated)
 	l := c.startLoadAt(outdated)
-	c.requireBlocked(l, acquireTimeout)
+	requireBlocked(c, l, acquireTimeout)
 	require.Equal(c.t, []string{outdated.other().monitor}, c.witnessInSyncNames())
 	require.False(c.t, c.ready(outdated.monitor))
 	c.startMachine(outdated.other())
-	c.timeUntilServed(l)
+	timeUntilServed(c, l)
 	l.stop()
 }
 
@@ -321,9 +321,9 @@ func TestWitness_StaleMachineWaitsForPeer(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(_ *testing.T, c *cluster) {
 		outdated := c.placePrimary(true)
-		c.requireSurvives(outdated)
-		c.requireBlockedWithoutPeer(outdated)
-		c.startAllAndVerify()
+		requireSurvives(c, outdated)
+		requireBlockedWithoutPeer(c, outdated)
+		startAllAndVerify(c)
 	})
 }
 
@@ -344,7 +344,7 @@ func TestWitness_MachineWithEmptyDiskRejoins(t *testing.T) {
 			c.waitReady(wipeFault.monitor)
 			c.waitWitnessHealthy()
 			require.Less(t, l.requireNoFailure(t), maxPowerLossPause)
-			c.requireSurvives(wipeFault.other())
+			requireSurvives(c, wipeFault.other())
 			c.checkServed()
 		})
 	}
@@ -357,20 +357,20 @@ func TestWitness_DeletedObjectBlocksAcquisition(t *testing.T) {
 		l := c.startLoadAt(lost.other())
 		c.powerOffMachine(lost)
 		c.bucket.SetObjects(nil)
-		c.requireBlocked(l, acquireTimeout)
+		requireBlocked(c, l, acquireTimeout)
 		require.Empty(t, c.witnessInSyncNames())
 		c.startMachine(lost)
 		c.waitWitnessHealthy()
 		l.stop()
 
-		c.requireSurvives(lost)
+		requireSurvives(c, lost)
 		c.bucket.SetObjects(nil)
 		time.Sleep(witness.ReadInterval + time.Second)
-		require.Empty(t, c.changeRegistryAt(lost.other()), "the witness holder should keep serving")
-		c.startAllAndVerify()
+		require.Empty(t, changeRegistryAt(c, lost.other()), "the witness holder should keep serving")
+		startAllAndVerify(c)
 
 		c.bucket.SetObjects(nil)
-		elapsed := c.timeUntil("the witness object is recreated", func() bool { return len(c.witnessInSyncNames()) == 2 })
+		elapsed := timeUntil(c, "the witness object is recreated", func() bool { return len(c.witnessInSyncNames()) == 2 })
 		require.Less(t, elapsed, witness.ReadInterval+time.Second)
 	})
 }
@@ -381,7 +381,7 @@ func TestWitness_RolledBackObjectCausesSplitBrain(t *testing.T) {
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		older := c.bucket.Objects()
 		c.partitionMachines()
-		c.timeUntil("a monitor acquires the witness", func() bool { return len(c.witnessInSyncNames()) == 1 })
+		timeUntil(c, "a monitor acquires the witness", func() bool { return len(c.witnessInSyncNames()) == 1 })
 		first := machineHosting(c.witnessInSyncNames()[0])
 		second := first.other()
 		require.Empty(t, c.http.put(address(first.node), "first", "v").code())
@@ -398,14 +398,14 @@ func TestWitness_HolderRepairsRolledBackObject(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		older, off := c.bucket.Objects(), c.placePrimary(true)
-		c.requireSurvives(off)
-		c.awaitWitnessOperation(1)
+		requireSurvives(c, off)
+		awaitWitnessOperation(c, 1)
 		time.Sleep(bucketDelay) // Maximize the time until the next read.
 		c.bucket.SetObjects(older)
-		elapsed := c.timeUntil("the object is repaired", func() bool { return len(c.witnessInSyncNames()) == 1 })
+		elapsed := timeUntil(c, "the object is repaired", func() bool { return len(c.witnessInSyncNames()) == 1 })
 		require.Less(t, elapsed, witness.ReadInterval+3*bucketDelay, "one read interval plus an acquire")
-		c.requireBlockedWithoutPeer(off)
-		c.startAllAndVerify()
+		requireBlockedWithoutPeer(c, off)
+		startAllAndVerify(c)
 	})
 }
 
@@ -415,7 +415,7 @@ func TestWitness_FullDiskDoesNotLockOutPeer(t *testing.T) {
 	for _, v := range allVictims() {
 		t.Run(v.String(), func(t *testing.T) {
 			onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
-				full := c.placeVictim(v)
+				full := placeVictim(c, v)
 				healthy := full.other()
 				time.Sleep(lastWriteDelay)
 				l := c.startLoadAt(healthy)
@@ -430,9 +430,9 @@ func TestWitness_FullDiskDoesNotLockOutPeer(t *testing.T) {
 				require.Less(t, l.requireNoFailure(t), 4*time.Second)
 				c.healMachines()
 				time.Sleep(time.Second)
-				require.Empty(t, c.changeRegistryAt(healthy))
+				require.Empty(t, changeRegistryAt(c, healthy))
 				c.logDisks[full.monitor].full.Store(false)
-				c.startAllAndVerify()
+				startAllAndVerify(c)
 			})
 		})
 	}

@@ -23,7 +23,7 @@ import (
 )
 
 // awaitWitnessFault waits until the named monitor reports a witness fault of its own that contains text.
-func (c *cluster) awaitWitnessFault(name, text string) {
+func awaitWitnessFault(c *cluster, name, text string) {
 	c.t.Helper()
 	c.eventually(name+" reports: "+text, func() bool {
 		time.Sleep(200 * time.Millisecond)
@@ -33,26 +33,26 @@ func (c *cluster) awaitWitnessFault(name, text string) {
 	})
 }
 
-func (c *cluster) addWitness() response {
-	return c.adminAtLeader(http.MethodPost, wire.PathMonitors, fmt.Sprintf(`{"name":%q,"address":%q}`, witnessName, bucketURL))
+func addWitness(c *cluster) response {
+	return adminAtLeader(c, http.MethodPost, wire.PathMonitors, fmt.Sprintf(`{"name":%q,"address":%q}`, witnessName, bucketURL))
 }
 
 // addVoter starts a monitor with an empty data directory and adds it to the cluster.
-func (c *cluster) addVoter(name string) {
+func addVoter(c *cluster, name string) {
 	c.t.Helper()
 	c.wipeMonitor(name)
 	c.startMonitor(name)
 	c.eventually(name+" responds", func() bool { return len(c.http.clusterAt(monitorAt(name)).Monitors) > 0 })
-	resp := c.adminAtLeader(http.MethodPost, wire.PathMonitors, c.addMonitorBody(name))
+	resp := adminAtLeader(c, http.MethodPost, wire.PathMonitors, c.addMonitorBody(name))
 	require.Empty(c.t, resp.code(), "%s", resp.body)
 	c.waitReady(name)
 }
 
 // removeVoter removes a monitor or the witness from the cluster.
-func (c *cluster) removeVoter(name string) {
+func removeVoter(c *cluster, name string) {
 	c.t.Helper()
 	c.eventually("a leader is elected", func() bool { return c.leader() != "" })
-	resp := c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+name, "")
+	resp := adminAtLeader(c, http.MethodDelete, wire.PathMonitors+"/"+name, "")
 	require.Empty(c.t, resp.code(), "%s", resp.body)
 }
 
@@ -85,7 +85,7 @@ func TestWitness_IdleClusterSendsFewRequests(t *testing.T) {
 			c.waitWitnessHealthy()
 		}
 		time.Sleep(daemon.FaultWarnDelay)
-		c.runStaggered([]string{"app1", "m1", "app2", "m2"}, c.stopMonitor, c.stopNode)
+		runStaggered(c, []string{"app1", "m1", "app2", "m2"}, c.stopMonitor, c.stopNode)
 		require.Empty(c.t, logs.matching(warningPattern))
 	})
 }
@@ -129,7 +129,7 @@ func TestWitness_ManyMapsSurvivePowerLoss(t *testing.T) {
 		c.createMaps(count)
 		lost := machineHosting(c.leader())
 		c.loadTarget = monitorAt(lost.other().monitor)
-		writers, stop := c.writers("m0", "m1", fmt.Sprint("m", count-2))
+		writers, stop := startWriters(c, "m0", "m1", fmt.Sprint("m", count-2))
 		defer stop()
 		time.Sleep(50 * time.Millisecond)
 		start := time.Now()
@@ -165,7 +165,7 @@ func TestWitness_UnusableIfBucketTestFails(t *testing.T) {
 			c.bucket.SetFaults(faults)
 			c.startAll()
 			for _, name := range c.monitorNames() {
-				c.awaitWitnessFault(name, flaw)
+				awaitWitnessFault(c, name, flaw)
 			}
 			c.mustPut("before", "v")
 			require.Empty(t, c.witnessInSyncNames())
@@ -178,13 +178,13 @@ func TestWitness_UnusableIfBucketTestFails(t *testing.T) {
 			m := machineHosting(c.followers()[0])
 			c.crashMonitor(m.monitor)
 			c.startMonitor(m.monitor)
-			c.awaitWitnessFault(m.monitor, flaw)
-			c.timeUntil("the witness object lists both monitors", func() bool { return len(c.witnessInSyncNames()) == 2 })
+			awaitWitnessFault(c, m.monitor, flaw)
+			timeUntil(c, "the witness object lists both monitors", func() bool { return len(c.witnessInSyncNames()) == 2 })
 			l := c.startLoadAt(m)
 			c.powerOffMachine(m.other())
-			c.requireBlocked(l, acquireTimeout)
+			requireBlocked(c, l, acquireTimeout)
 			c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
-			c.timeUntilServed(l)
+			timeUntilServed(c, l)
 			l.stop()
 			c.loadTarget = monitorAt(m.monitor)
 			c.checkServed()
@@ -207,7 +207,7 @@ func TestWitness_MigratesFromThirdMonitorAndBack(t *testing.T) {
 				if added != nil {
 					c.opts.monitor = func(o *monitor.Options) { o.Peers = nil }
 					c.opts.node = func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAt(third)} }
-					c.runStaggered(append([]string{third}, c.nodeNames()...), c.startMonitor, c.start)
+					runStaggered(c, append([]string{third}, c.nodeNames()...), c.startMonitor, c.start)
 					c.waitReplicas()
 					c.opts.monitor, c.opts.node = nil, nil
 				} else {
@@ -216,30 +216,30 @@ func TestWitness_MigratesFromThirdMonitorAndBack(t *testing.T) {
 				c.setLANLatency()
 				l := c.startLoadThrough(address("app1"), address("app2"))
 				for _, name := range added {
-					c.addVoter(name)
+					addVoter(c, name)
 				}
-				c.removeVoter(third)
+				removeVoter(c, third)
 				c.stopMonitor(third)
 				c.http.monitors = c.http.monitors[:2]
 				c.eventually("a leader is elected", func() bool { return c.leader() != "" })
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, CheckBeforeBody: true})
-				require.ErrorContains(t, c.addWitness().failure(), "two writes")
+				require.ErrorContains(t, addWitness(c).failure(), "two writes")
 				require.Len(t, c.http.cluster().Monitors, 2)
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
-				resp := c.addWitness()
+				resp := addWitness(c)
 				require.Empty(t, resp.code(), "%s", resp.body)
 				require.Equal(t, []string{"m1", "m2"}, c.witnessInSyncNames())
 				c.waitWitnessHealthy()
 				require.Less(t, l.requireNoFailure(t), 50*time.Millisecond)
-				c.requireSurvives(c.placePrimary(true))
-				c.startAllAndVerify()
+				requireSurvives(c, c.placePrimary(true))
+				startAllAndVerify(c)
 
 				l = c.startLoadThrough(address("app1"), address("app2"))
-				c.removeVoter(witnessName)
+				removeVoter(c, witnessName)
 				c.http.monitors = append(c.http.monitors, monitorAt(third))
-				c.addVoter(third)
+				addVoter(c, third)
 				for _, name := range added {
-					c.removeVoter(name)
+					removeVoter(c, name)
 					c.stopMonitor(name)
 				}
 				reads, writes := c.bucket.Requests()
@@ -262,17 +262,17 @@ func TestWitness_ReplacesDeadMonitor(t *testing.T) {
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		dead := c.placePrimary(true)
 		survivor := dead.other()
-		require.Equal(t, problem.BadRequest, c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+survivor.monitor, "").code())
-		c.requireSurvives(dead)
-		c.removeVoter(dead.monitor)
+		require.Equal(t, problem.BadRequest, adminAtLeader(c, http.MethodDelete, wire.PathMonitors+"/"+survivor.monitor, "").code())
+		requireSurvives(c, dead)
+		removeVoter(c, dead.monitor)
 		c.rebootMachine(survivor, time.Second)
 		c.waitReady(survivor.monitor)
 		l := c.startLoadAt(survivor)
-		c.addVoter(dead.monitor)
+		addVoter(c, dead.monitor)
 		c.start(dead.node)
 		c.waitWitnessHealthy()
 		l.requireNoFailure(t)
-		c.requireSurvives(survivor)
+		requireSurvives(c, survivor)
 		c.checkServed()
 	})
 }
@@ -288,7 +288,7 @@ func TestWitness_RotatesAccessKeyWithoutRestart(t *testing.T) {
 			c.setBucketKey(name, "REVOKED\n"+secret+"\n")
 		}
 		for _, name := range c.monitorNames() {
-			c.awaitWitnessFault(name, "cannot reach the bucket")
+			awaitWitnessFault(c, name, "cannot reach the bucket")
 		}
 		c.mustPut("meanwhile", "v")
 		require.NotContains(t, fmt.Sprint(c.http.cluster()), secret)
@@ -298,7 +298,7 @@ func TestWitness_RotatesAccessKeyWithoutRestart(t *testing.T) {
 		start := time.Now()
 		c.waitWitnessHealthy()
 		require.Less(t, time.Since(start), 2*witness.Timeout)
-		c.requireSurvives(lost)
+		requireSurvives(c, lost)
 		require.Zero(t, c.logs.count(secret))
 	})
 }
