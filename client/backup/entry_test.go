@@ -61,21 +61,11 @@ func TestFormat_StoresDeadlines(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []Map{{Name: "default", Keys: 3, Revision: 9, Expiring: 3}}, contents.Maps)
 
-	// The CLI of 0.4.0 ignores the expiry time, and must find a valid lease for each key.
-	leases := map[kv.LeaseID]bool{}
-	for line := range bytes.Lines(want) {
-		if !bytes.HasPrefix(line, []byte(`{"type":"key"`)) {
-			continue
-		}
-
-		var l keyLine
-		require.NoError(t, new(keyDecoder).decodeFast(line, &l))
-		l.Expires = ""
-		e, err := l.entry(mapLine{Map: "default", Revision: 9})
-		require.NoError(t, err)
-		leases[e.Lease] = true
-	}
-	require.Len(t, leases, 3)
+	// Up to 0.7.0, each of these keys also had a lease.
+	old, err := os.ReadFile("testdata/deadlines-with-leases.jsonl")
+	require.NoError(t, err)
+	_, gotOld := read(t, old)
+	require.Equal(t, got, gotOld)
 }
 
 func TestKeyLine_RejectsInvalidDeadlines(t *testing.T) {

@@ -140,15 +140,16 @@ type keyLine struct {
 	Lease   kv.LeaseID  `json:"lease,omitempty,string"`
 	// TTL is the granted TTL of the lease or, with Expires, the TTL that remained. It is in seconds, rounded up.
 	TTL uint64 `json:"ttl,omitempty"`
-	// Expires is the key's deadline in [expiresLayout], or empty if it has none. Lease is then meaningless.
+	// Expires is the key's deadline in [expiresLayout], or empty if it has none. Older backups also give such a key
+	// a Lease, which is ignored.
 	Expires string `json:"expires,omitempty"`
 }
 
 // expiresLayout is RFC 3339 with milliseconds. Its width is fixed, so that scripts can compare times as strings.
 const expiresLayout = "2006-01-02T15:04:05.000Z07:00"
 
-// newKeyLine returns the line for a map's nth key, counting from 1.
-func newKeyLine(mapName string, n int, e *entry) keyLine {
+// newKeyLine returns the line for a key of the named map.
+func newKeyLine(mapName string, e *entry) keyLine {
 	l := keyLine{
 		Type:    typeKey,
 		Map:     mapName,
@@ -166,10 +167,7 @@ func newKeyLine(mapName string, n int, e *entry) keyLine {
 
 	if e.hasDeadline() {
 		l.Expires = e.expires.Add(time.Millisecond - 1).UTC().Format(expiresLayout) // Format rounds down.
-
-		// The CLI of 0.4.0 ignores Expires, and needs a lease. Its ID is unique because a restore gives all keys of a
-		// lease the same TTL, and a granted lease is very unlikely to have it.
-		l.Lease = kv.MaxLeaseID - kv.LeaseID(kv.MaxInstant) - kv.LeaseID(n)
+		l.Lease = 0
 	}
 	return l
 }

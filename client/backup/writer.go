@@ -55,7 +55,7 @@ func (w *writer) writeMap(m mapLine, entries keySource) error {
 		if err := e.Check(m.Revision); err != nil {
 			return err
 		}
-		return w.enc.Encode(newKeyLine(m.Map, n, &e))
+		return w.enc.Encode(newKeyLine(m.Map, &e))
 	})
 	switch {
 	case err != nil:

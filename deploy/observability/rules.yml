@@ -190,8 +190,8 @@ groups:
           description: Nothing is lost, the journal still holds everything, but it grows until one can be written. The node's log says why; most often the disk has no room for a second copy of the map.
           runbook: docs/troubleshooting.md#understudysnapshotfailing
       - alert: UnderstudyMapNearLimit
-        # Caches yield to other data. Older nodes do not report them.
-        expr: (understudy_map_bytes - understudy_cache_bytes or understudy_map_bytes) / understudy_map_limit_bytes > 0.85
+        # Caches yield to other data.
+        expr: (understudy_map_bytes - understudy_cache_bytes) / understudy_map_limit_bytes > 0.85
         for: 10m
         labels: {severity: ticket}
         annotations:

@@ -162,6 +162,7 @@ tests:
       - {series: 'understudy_snapshots_written_total{cluster="main",instance="app3",result="failed"}', values: '0x10 1+1x300'}
       - {series: 'understudy_map_bytes{cluster="main",instance="app1",map="default"}', values: '10x10 90x300'}
       - {series: 'understudy_map_limit_bytes{cluster="main",instance="app1",map="default"}', values: '100x310'}
+      - {series: 'understudy_cache_bytes{cluster="main",instance="app1",map="default"}', values: '0x310'}
       # A full cache raises no alert.
       - {series: 'understudy_map_bytes{cluster="main",instance="app2",map="default"}', values: '90x310'}
       - {series: 'understudy_cache_bytes{cluster="main",instance="app2",map="default"}', values: '30x310'}

@@ -34,7 +34,7 @@ func TestPrecise_IsValidated(t *testing.T) {
 	}
 }
 
-// Version 0.4.0 ignores unknown flags, so it would read 1,500 ms as 1,500 s. It rejects unknown kinds and sources.
+// The encoding is frozen: precise operations have kinds of their own, and WithTTLs is part of the source.
 func TestPrecise_IsEncodedAsUnknownKind(t *testing.T) {
 	for _, op := range []Op{{Kind: OpPut, TTL: 1500 * time.Millisecond, Precise: true}, {Kind: OpRange, Precise: true}} {
 		require.Greater(t, OpKind(appendOp(nil, &op)[0]&opKind), OpRestore)

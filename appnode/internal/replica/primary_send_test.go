@@ -17,7 +17,6 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/frame"
 	"understudy.example/pkg/transport/secure"
-	"understudy.example/pkg/transport/wire"
 )
 
 // withSmallSockets runs test with primary a and in-sync standbys b and c, with and without encryption. The socket
@@ -273,37 +272,6 @@ func TestCommitDelay_IsSkippedAtEndOfChain(t *testing.T) {
 		a.write("k", "v")
 		synctest.Wait()
 		require.Equal(t, "v", last.appliedValue("k"))
-	})
-}
-
-// A primary of version 0.4.0 closes the stream when it receives an unknown frame.
-func TestStandby_ReportsNoWatchersToOlderPrimary(t *testing.T) {
-	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		a.write("k", "v")
-		f.requireSameState(a, b)
-		defer b.watch(b.state().Revision(), "k").Close()
-		last := b.seq()
-		a.crash()
-
-		var received []frame.Type
-		fakePrimary(t, func(peer *fakePeer) {
-			record := epochStartAt(protocol.Position{Epoch: 1, Seq: last + 1})
-			_, _ = peer.conn.Write(encodeJSON(frameWelcome, 1, welcomeMessage{V: wire.Format, CommonEnd: last}))
-			_, _ = peer.conn.Write(frame.Append(nil, frameRecords, 1, record))
-			for {
-				h, _, err := frame.Read(peer.in, nil)
-				if err != nil {
-					return
-				}
-				received = append(received, h.Type)
-			}
-		})(f, b)
-		time.Sleep(time.Second)
-		synctest.Wait()
-
-		require.Contains(t, received, frameAck)
-		require.NotContains(t, received, frameWatchers)
-		f.net.Crash("a")
 	})
 }
 

@@ -19,7 +19,7 @@ import (
 // expire quickly.
 const (
 	messagePrefix = collection.ReservedPrefix + "message"
-	// Proxies of 0.6.0 watch only the first prefix, so they cannot mistake a shard channel for an ordinary one.
+
 	ordinaryMessagePrefix = messagePrefix + "/"
 	shardMessagePrefix    = messagePrefix + "-shard/"
 

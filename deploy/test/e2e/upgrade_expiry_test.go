@@ -50,15 +50,12 @@ func (u *upgrade) checkExpiryAfterUpgrade() {
 	require.NoError(u.t, err)
 	defer lib.Close()
 
-	// The primary learns the level shortly after the monitor. Its next put converts the key's lease.
-	u.await("a key gets a deadline", func() bool {
-		u.mustRun(u.previous.Client, "put", "leased", "2", "--ttl", "1h")
-		res, err := lib.Txn(u.t.Context(), kv.Txn{Then: []kv.Op{{Kind: kv.OpRange, Key: "leased"}}})
-		require.NoError(u.t, err)
-		return res.Op(0).Entries[0].Lease == kv.DeadlineLease
-	})
+	u.mustRun(u.previous.Client, "put", "leased", "2", "--ttl", "1h")
+	res, err := lib.Txn(u.t.Context(), kv.Txn{Then: []kv.Op{{Kind: kv.OpRange, Key: "leased"}}})
+	require.NoError(u.t, err)
+	require.Equal(u.t, kv.DeadlineLease, res.Op(0).Entries[0].Lease)
 
-	// The previous CLI keeps a lock after its command has exited with a key that now has a deadline.
+	// The previous CLI keeps a lock after its command has exited with a key that has a deadline.
 	lock := func(client string, args ...string) runResult {
 		args = append([]string{"--monitor", monitor, "--timeout", requestTimeout.String(), "lock", "daily", "--ttl", "1m"}, args...)
 		return u.run(client, append(args, "--", "echo", "ran")...)
@@ -72,7 +69,7 @@ func (u *upgrade) checkExpiryAfterUpgrade() {
 		require.Equal(u.t, problem.ExitRejected, lock(client, "--wait", "0").code, client)
 	}
 
-	// Leases and deadlines both expire, and the remaining keys have kept their TTL through every step.
+	// The keys that remain have kept their TTL through every step.
 	u.await("the keys with a short TTL have expired", func() bool {
 		u.checkExpiringKeys()
 		return len(u.expiringKeys) == len(u.finishedLoads)

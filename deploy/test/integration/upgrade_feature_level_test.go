@@ -216,3 +216,28 @@ func TestFeatureLevel_IsReportedImmediately(t *testing.T) {
 		require.Less(t, time.Since(start), interval/2)
 	})
 }
+
+// A cluster is upgraded twice without being finalized, and m3 is down during the second upgrade.
+func TestFeatureLevel_SecondUpgradeFinalizesOnlyFirst(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	l := levels{"m1": 2, "m2": 2, "m3": 2, "app1": 2, "app2": 1}
+	withCluster(t, l.options(), func(t *testing.T, c *cluster) {
+		l.install(c, "app2", 2)
+		require.EqualValues(t, 1, c.http.cluster().FeatureLevel)
+
+		c.stopMonitor("m3")
+		for _, name := range []string{"m1", "m2", "app1", "app2"} {
+			l.install(c, name, 3)
+		}
+		require.EqualValues(t, 2, c.http.cluster().FeatureLevel)
+		requireFinishUpgradeRejected(c, "cannot determine the version of m3")
+
+		// The previous release still runs.
+		l.install(c, "m3", 2)
+		c.waitReady("m3")
+		l.install(c, "app1", 2)
+		c.waitInSync("app1", "app2")
+		c.verify()
+	})
+}

@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// monitorQuery marks the upgrade request of a monitor. Version 0.5.0 neither sends nor reads it.
+// monitorQuery marks the upgrade request of a monitor.
 const monitorQuery = "from=monitor"
 
 type fromMonitorKey struct{}

@@ -46,8 +46,7 @@ type RequestStats struct {
 const PathClientReport = "/v1/waited"
 
 // QueryLibrary is the URL query with which the Go library marks its RPC connections and its reports, so that servers
-// count its requests in their metrics. Members and local proxies omit it, because they count their own. Version 0.5.0
-// ignores it.
+// count its requests in their metrics. Members and local proxies omit it, because they count their own.
 const QueryLibrary = "client=library"
 
 // ClientReport holds the Go library's observations since its previous report. Monitors and nodes cannot measure this,

@@ -1,4 +1,4 @@
-# The migration from 0.3.0, and the rollback that shares its steps. ./run sources this file inside its namespaces.
+# The rollback by backup and restore. ./run sources this file inside its namespaces.
 
 # guide_block TEXT prints the command block of docs/upgrading.md that contains TEXT.
 guide_block() { awk -v RS='```(sh)?' -v text="$1" 'NR % 2 == 0 && index($0, text)' docs/upgrading.md | grep .; }
@@ -10,52 +10,12 @@ follow_guide() {
   succeeds "$1" "$block" </dev/null
 }
 
-# reject_package MACHINE VERSION SECTION checks that the package neither replaces nor restarts VERSION, and refers to
-# that section of the guide.
-reject_package() {
-  local before state='sha256sum /usr/bin/understudy*; systemctl show --property MainPID understudy-node understudy-monitor'
-  before=$(on "$1" "$state")
-  expect "upgrading.md#$3" "$1" "! apt install ./understudy_${version}_*.deb" </dev/null
-  [ "$(on "$1" "$state")" = "$before" ] || fail "the rejected package has changed $1"
-  expect "^ii +understudy +$2" "$1" dpkg --list understudy
-}
-
-migration() {
-  local m
-  step "set up $format1_version"
-  for m in m1:3 app1:1 app2:2; do new_machine ${m%:*} ${m#*:} $format1_version; done
-  succeeds m1 understudy init
-  for m in app1 app2; do token m1 | expect "$m is in sync" $m understudy join; done
-  log_in
-  succeeds m1 understudy config set replace-after=1m
-
-  step "the package does not replace it"
-  for m in m1 app1 app2; do under_load at_10.0.0.1 reject_package $m $format1_version migrate-from-030; done
-
-  step "back up, stop, move the files aside and install"
-  follow_guide m1 'backup save'
-  for m in m1 app1 app2; do follow_guide $m 'systemctl disable'; done
-  for m in m1 app1 app2; do
-    on $m "find . -name '*.deb' ! -name 'understudy_${version}_*' -delete"
-    follow_guide $m 'mv /etc/understudy'
-  done
-
-  step "create the new cluster and restore"
-  follow_guide m1 'understudy init'
-  for m in app1 app2; do token m1 | expect "$m is in sync" $m understudy join; done
-  follow_guide m1 'backup restore'
-  expect '^replace-after +1m' m1 understudy config list
-
-  step "the old login file and password work"
-  under_load library under_load at_10.0.0.1 check_backup_service
-}
-
 # count_visit MACHINE SUM increments a key through the machine's proxy, using the password in $redis_url.
 count_visit() { expect "^$2\$" "$1" "curl -sS -m 15 -X POST '${redis_url/redis:\/\//http://app}/v1/kv/visits?increment=1'"; }
 
-# bucket_way_back follows "The only way back". The proxy on app2 is downgraded with its machine, unlike the one on web.
+# bucket_way_back follows "Roll back after finalizing". The proxy on app2 is downgraded with its machine, unlike the one on web.
 bucket_way_back() {
-  local m redis_url suffix=s/-$format1_version/-$version/
+  local m redis_url
   step "a store, init --bucket, join and two proxies"
   start_store
   set_up_pair
@@ -75,13 +35,13 @@ bucket_way_back() {
   for m in app1 app2; do follow_guide $m 'systemctl disable'; done
   for m in app1 app2; do
     on $m "find . -name '*.deb' ! -name 'understudy_${old_version}_*' -delete"
-    follow_guide $m 'mv /etc/understudy' "$suffix; s/apt install/& --yes --allow-downgrades/"
+    follow_guide $m 'mv /etc/understudy' "s/apt install/& --yes/"
     expect "^ii +understudy +$old_version" $m dpkg --list understudy
   done
 
   step "create the new cluster with the same bucket, and restore"
   follow_guide app1 'understudy init' \
-    "$suffix; s|init|& --bucket $store/votes/shop --bucket-key-file /etc/understudy-$version/bucket-key|"
+    "s|init|& --bucket $store/votes/shop --bucket-key-file /etc/understudy-old/bucket-key|"
   expect "$fault_tolerant" app2 understudy join <<<"$(tail -1 "$work/last")"
   follow_guide app1 'backup restore'
   succeeds app1 'understudy health; understudy map list; understudy user list; systemctl start understudy-backup'
