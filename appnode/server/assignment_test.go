@@ -27,8 +27,8 @@ func TestCacheAssignment_IgnoresStaleAssignment(t *testing.T) {
 		{assignment(7, 19), false},
 	} {
 		n := newTestNode(t)
-		n.cacheAssignment(latest)
-		n.cacheAssignment(c.assignment)
+		n.assignments.cache(latest)
+		n.assignments.cache(c.assignment)
 		require.Equal(t, c.cached, n.registry.Load() == c.assignment)
 	}
 }
@@ -45,7 +45,7 @@ func TestApplyAssignment_RejectsImplausibleCounters(t *testing.T) {
 	} {
 		a.V, a.Cluster = wire.Format, "c-1"
 		n := newTestNode(t)
-		err := n.applyAssignment(a, true)
+		err := n.assignments.apply(a, true)
 		require.Regexp(t, "out of range|implausibl", err, name)
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 		require.Nil(t, n.registry.Load())

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
@@ -33,9 +32,7 @@ func newTestNode(t *testing.T) *node {
 	require.NoError(t, err)
 	n := newNode(Options{Options: daemon.Options{Name: "app1", Listen: "app1:8081", Log: zerolog.Nop()}, Files: fs, WallClock: time.Now}, dir)
 	n.opts.Build.FeatureLevel = protocol.MaxSupportedLevel
-	n.replicas, err = openReplicas(replicaManagerOptions{Dir: dir, Files: fs, OnChange: func() {}, Log: zerolog.Nop()})
-	require.NoError(t, err)
-	n.createEndpoint(prometheus.NewRegistry())
+	require.NoError(t, n.open())
 	return n
 }
 

@@ -3,16 +3,14 @@ package server
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"net/http"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/go-chi/chi/v5"
 
-	"understudy.example/appnode/internal/replica"
+	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/daemon/uiserver"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -22,8 +20,6 @@ import (
 )
 
 const (
-	// quiesceTimeout bounds how long a quiesce request waits for pending writes to commit.
-	quiesceTimeout = 2 * time.Second
 	// statusTimeout bounds a status or web UI request to one monitor, which should respond immediately.
 	statusTimeout = time.Second
 	// totalStatusTimeout bounds the same request across all monitors, so that the node falls back to its local state
@@ -39,23 +35,28 @@ const (
 // mistakenly lists a node, a request could otherwise circulate forever, using another connection on each pass.
 const headerViaNode = "Understudy-Through-Node"
 
-// nodeAPI implements a node's HTTP handlers, except for the status and health handlers in handlers_status.go. Package
-// endpoint provides the routes common to all processes, and package access authorizes the caller before any handler
+// clusterAPI serves the monitors' routes on a node, so that clients and the web UI can use any address. It forwards most
+// requests, and falls back to the node's own state where it can. Package access authorizes the caller before any handler
 // runs.
-type nodeAPI struct{ *node }
+type clusterAPI struct {
+	env
+	endpoint *endpoint.Endpoint
+	registry *registryCache
+	monitors *monitorList
+	replicas *replicaManager
+	peers    *peerWatcher
+	reporter *reporter
+	router   *router
+
+	// statusClient requests the status from a monitor, always over a new connection, because a promoted standby may
+	// need one before it can serve. Over an existing connection, a monitor that accepts no new ones would still
+	// respond, and predict a failover that could never complete.
+	statusClient *http.Client
+}
 
 // addRoutes registers the routes on the node's endpoint. A new route also needs an entry in pkg/transport/access.
-func (a nodeAPI) addRoutes() {
+func (a *clusterAPI) addRoutes() {
 	r := a.endpoint.Router
-
-	// These routes are called by monitors and other nodes.
-	r.Post(wire.PathAssign, a.serveAssign)
-	r.Post(wire.PathNotify, a.serveNotify)
-	r.Post(wire.PathTestDisk, a.serveTestDisk)
-	r.Get(wire.PathStream, a.withReplica((*replica.Replica).ServeStream))
-	r.Get(wire.PathSnapshot, a.withReplica((*replica.Replica).ServeSnapshot))
-
-	// These are monitor routes. Nodes serve them too, so that clients and the web UI can use any address.
 	r.Get(wire.PathEvents, a.serveEvents)
 	r.Get(wire.PathMaps+"/{map}", a.serveMap)
 	r.Get(wire.PathClusterStatus, a.forwardToMonitor)
@@ -63,9 +64,8 @@ func (a nodeAPI) addRoutes() {
 	r.Get(wire.PathBackup, a.serveInventory)
 	r.Get(wire.PathMapBackup+"/{name}", a.serveInventory)
 
-	// Admin requests carry a deadline. The first is sent by the monitor, and the others are forwarded to a monitor.
+	// Admin requests carry a deadline.
 	r.AddAdminRoutes(func(r chi.Router) {
-		r.Post(wire.PathQuiesce, a.serveQuiesce)
 		r.Put(wire.PathBackup, a.forwardToMonitor)
 		r.Delete(wire.PathMaps+"/{map}", a.forwardToMonitor)
 		for _, pattern := range forwardedPatterns {
@@ -84,92 +84,9 @@ var forwardedPatterns = []string{
 	wire.PathUsers, wire.PathUsers + "/*",
 }
 
-// serveAssign applies an assignment pushed by a monitor or a primary, and responds with this node's heartbeat.
-func (a nodeAPI) serveAssign(w http.ResponseWriter, r *http.Request) {
-	var assignment wire.Assignment
-	err := readMessage(w, r, &assignment)
-	if err == nil {
-		err = a.applyAssignment(&assignment, false)
-	}
-	a.endpoint.RespondOrFail(w, r, a.Status(), err)
-}
-
-// serveNotify triggers immediate heartbeats. With many maps, the monitor leader uses it instead of pushing an
-// assignment, because heartbeat responses contain only deltas.
-func (a nodeAPI) serveNotify(w http.ResponseWriter, _ *http.Request) {
-	a.monitors.heartbeatNow()
-	w.WriteHeader(http.StatusNoContent)
-}
-
-// withReplica returns a handler that dispatches to the replica whose map ID is given in the query.
-func (a nodeAPI) withReplica(handle func(*replica.Replica, http.ResponseWriter, *http.Request)) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		param := r.URL.Query().Get("map")
-		id, err := strconv.ParseUint(param, 10, 64)
-		if err != nil {
-			a.endpoint.Fail(w, r, problem.Errorf(problem.BadRequest, "invalid map ID %q", param))
-			return
-		}
-		local, err := a.lookupReplica(protocol.MapID(id))
-		if err != nil {
-			a.endpoint.Fail(w, r, err)
-			return
-		}
-		handle(local, w, r)
-	}
-}
-
-// serveQuiesce makes a primary buffer new requests for a switchover, and responds with the position up to which
-// everything is committed.
-func (a nodeAPI) serveQuiesce(w http.ResponseWriter, r *http.Request) {
-	var req wire.QuiesceRequest
-	err := readMessage(w, r, &req)
-	if err == nil {
-		err = a.checkQuiesce(req)
-	}
-	var primary *replica.Replica
-	if err == nil {
-		primary, err = a.lookupReplica(req.Map)
-	}
-	response := wire.QuiesceResponse{V: wire.Format}
-	if err == nil {
-		ctx, cancel := context.WithTimeout(r.Context(), quiesceTimeout)
-		defer cancel()
-		response.Position, err = primary.Quiesce(ctx, req.Epoch, req.To)
-	}
-	a.endpoint.RespondOrFail(w, r, response, err)
-}
-
-// checkQuiesce rejects a request with an unknown format or from another cluster.
-func (a nodeAPI) checkQuiesce(req wire.QuiesceRequest) error {
-	if err := wire.CheckFormat(req.V); err != nil {
-		return err
-	}
-	if req.Cluster != a.dir.Cluster() {
-		return problem.Errorf(problem.WrongCluster, "%s belongs to cluster %s, but the request is for cluster %s",
-			a.opts.Name, a.dir.Cluster(), req.Cluster)
-	}
-	return nil
-}
-
-// readMessage decodes the JSON body of an intra-cluster request.
-func readMessage(w http.ResponseWriter, r *http.Request, message any) error {
-	body, err := web.ReadJSON(w, r, wire.MaxMessage)
-	if problem.CodeOf(err) == problem.Overloaded {
-		return err
-	}
-	if err == nil {
-		err = json.Unmarshal(body, message)
-	}
-	if err != nil {
-		return problem.Errorf(problem.BadRequest, "invalid request to %s: %v", r.URL.Path, err)
-	}
-	return nil
-}
-
 // forwardToMonitor forwards a request to each monitor in turn until one responds. An admin request that a monitor may
 // have received is not retried; [web.Forward] responds that its outcome is unknown.
-func (a nodeAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
+func (a *clusterAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
 	self := string(a.dir.UUID())
 	if slices.Contains(r.Header.Values(headerViaNode), self) {
 		a.respondWithoutMonitor(w, r, errors.New("its --monitors flag lists a node, but must list only monitors"))
@@ -182,8 +99,8 @@ func (a nodeAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
 	defer cancel()
 	defer context.AfterFunc(a.endpoint.Stopping, cancel)()
 	if isStatusRequest(r) {
-		timeout := a.settings().RPCTimeout(totalStatusTimeout)
-		if a.responsiveMonitors.Load() == 0 {
+		timeout := a.registry.settings().RPCTimeout(totalStatusTimeout)
+		if a.monitors.responsive.Load() == 0 {
 			timeout = noMonitorStatusTimeout
 		}
 		defer time.AfterFunc(timeout, cancel).Stop()
@@ -203,27 +120,27 @@ func isStatusRequest(r *http.Request) bool {
 }
 
 // forwardTo forwards a request to one monitor. If it returns an error, nothing has been written to w.
-func (a nodeAPI) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.Request, address string) error {
+func (a *clusterAPI) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.Request, address string) error {
 	client := a.client
 	if isStatusRequest(r) {
 		client = a.statusClient
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, a.settings().ProbeTimeout(statusTimeout))
+		ctx, cancel = context.WithTimeout(ctx, a.registry.settings().ProbeTimeout(statusTimeout))
 		defer cancel()
 	}
-	return web.Forward(client, w, r.WithContext(ctx), address, a.settings().RPCTimeout(web.ClockTimeout))
+	return web.Forward(client, w, r.WithContext(ctx), address, a.registry.settings().RPCTimeout(web.ClockTimeout))
 }
 
 // respondWithoutMonitor handles a request that could not be forwarded to any monitor. Status requests get whatever this
 // node can determine itself, and all others get an error.
-func (a nodeAPI) respondWithoutMonitor(w http.ResponseWriter, r *http.Request, err error) {
+func (a *clusterAPI) respondWithoutMonitor(w http.ResponseWriter, r *http.Request, err error) {
 	switch {
 	case problem.CodeOf(err) != "":
 		a.endpoint.Fail(w, r, err)
 	case r.URL.Path == wire.PathClusterStatus:
 		a.endpoint.Respond(w, r, http.StatusOK, a.statusWithoutMonitor())
 	case r.URL.Path == webui.PathView && a.registry.Load() != nil:
-		perms := uiserver.UserPermissions(r.Context(), a.users)
+		perms := uiserver.UserPermissions(r.Context(), a.registry.users)
 		perms.Admin = false // admin requests require a monitor
 		a.endpoint.Respond(w, r, http.StatusOK, uiserver.NewStatus(a.opts.Name, a.statusWithoutMonitor(), perms))
 	default:
@@ -232,14 +149,14 @@ func (a nodeAPI) respondWithoutMonitor(w http.ResponseWriter, r *http.Request, e
 }
 
 // serveMap serves GET /v1/maps/NAME from this node's state. It contacts a monitor only if the name is unknown.
-func (a nodeAPI) serveMap(w http.ResponseWriter, r *http.Request) {
+func (a *clusterAPI) serveMap(w http.ResponseWriter, r *http.Request) {
 	if a.registry.Load() == nil {
 		a.endpoint.Fail(w, r, problem.Errorf(problem.NoLeader, "%s has not reached a monitor since it started", a.opts.Name))
 		return
 	}
 	id, err := a.endpoint.Clients.FindMap(r.Context(), chi.URLParam(r, "map"))
 	// A user authorized for one map must not learn which others exist.
-	if err := cmp.Or(a.users.CheckRead(r.Context(), id), err); err != nil {
+	if err := cmp.Or(a.registry.users.CheckRead(r.Context(), id), err); err != nil {
 		a.endpoint.Fail(w, r, err)
 		return
 	}
@@ -250,7 +167,7 @@ func (a nodeAPI) serveMap(w http.ResponseWriter, r *http.Request) {
 	}
 
 	status := a.mapStatus(config, a.primaryHeartbeat(config))
-	if local, err := a.lookupReplica(id); err == nil && config.Primary.UUID == a.dir.UUID() {
+	if local, err := a.replicas.Lookup(id); err == nil && config.Primary.UUID == a.dir.UUID() {
 		status.Size.Limit = new(local.SizeLimit())
 		status.Size.Caches = local.Caches()
 	}
@@ -259,8 +176,8 @@ func (a nodeAPI) serveMap(w http.ResponseWriter, r *http.Request) {
 
 // serveEvents serves GET /v1/events. It proxies a monitor's stream, unless no monitor is responsive and this node can
 // generate events from its own assignment.
-func (a nodeAPI) serveEvents(w http.ResponseWriter, r *http.Request) {
-	if a.registry.Load() == nil || a.responsiveMonitors.Load() > 0 {
+func (a *clusterAPI) serveEvents(w http.ResponseWriter, r *http.Request) {
+	if a.registry.Load() == nil || a.monitors.responsive.Load() > 0 {
 		a.forwardToMonitor(w, r)
 		return
 	}
@@ -269,20 +186,20 @@ func (a nodeAPI) serveEvents(w http.ResponseWriter, r *http.Request) {
 
 // serveLocalEvents streams the primaries known to this node, so that clients can find a primary through any node while
 // all monitors are down. The stream ends when a monitor responds again.
-func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
+func (a *clusterAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
 	out := web.NewEventWriter(w)
-	out.CanRead = func(id protocol.MapID) bool { return a.users.CheckRead(ctx, id) == nil }
+	out.CanRead = func(id protocol.MapID) bool { return a.registry.users.CheckRead(ctx, id) == nil }
 
 	// After an error, the client has disconnected or will reconnect.
 	started := false
 	_ = out.Run(ctx, a.endpoint.Stopping.Done(), func(bool) (<-chan struct{}, error) {
-		if started && a.responsiveMonitors.Load() > 0 {
+		if started && a.monitors.responsive.Load() > 0 {
 			return nil, nil
 		}
 		started = true
 
-		changed := a.routeChanged.Next() // subscribe before reading the state, so that no change is missed
+		changed := a.router.changed.Next() // subscribe before reading the state, so that no change is missed
 		out.AddKeepAlive("no monitor is reachable from "+a.opts.Name, true)
 		out.AddPrimaries(a.knownPrimaries())
 		return changed, web.ChargeFromContext(ctx).Resize(ctx, out.Size())
@@ -290,13 +207,13 @@ func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 }
 
 // knownPrimaries returns the primary of each map according to this node, starting with the default map.
-func (a nodeAPI) knownPrimaries() []wire.PrimaryEvent {
+func (a *clusterAPI) knownPrimaries() []wire.PrimaryEvent {
 	configs := slices.Clone(a.registry.Load().Maps)
 	protocol.SortMaps(configs, func(m protocol.MapConfig) string { return m.Name })
 
 	primaries := make([]wire.PrimaryEvent, len(configs))
 	for i, m := range configs {
-		route, _ := a.route(m.Map)
+		route, _ := a.router.route(m.Map)
 		primaries[i] = route.Primary
 	}
 	return primaries

@@ -158,15 +158,16 @@ func TestForwardToMonitor_RetriesOnlyWhenSafe(t *testing.T) {
 	}
 	forward := func(method, path string, monitors ...string) *httptest.ResponseRecorder {
 		n := newTestNode(t)
-		n.monitors, n.client = newMonitorList(monitors, nil), &http.Client{Transport: access.Transport(new(http.Transport))}
-		n.responsiveMonitors.Add(1)
+		n.monitors.seeds = monitors
+		n.clusterAPI.client = &http.Client{Transport: access.Transport(new(http.Transport))}
+		n.monitors.responsive.Add(1)
 		r := httptest.NewRequestWithContext(t.Context(), method, path, http.NoBody)
 		if method == http.MethodPost {
 			r = httptest.NewRequestWithContext(t.Context(), method, path, strings.NewReader("{}"))
 		}
 		r.Header.Set("Origin", "http://example.com")
 		w := httptest.NewRecorder()
-		web.NewClock(zerolog.Nop()).Guard(http.HandlerFunc(nodeAPI{n}.forwardToMonitor)).ServeHTTP(w, r)
+		web.NewClock(zerolog.Nop()).Guard(http.HandlerFunc(n.clusterAPI.forwardToMonitor)).ServeHTTP(w, r)
 		return w
 	}
 	const unreachable = "127.0.0.1:1"
@@ -206,7 +207,7 @@ func TestServeMap_FetchesAllMapsOfPeer(t *testing.T) {
 	peer.status.Maps = reports // The filter modified the fake's slice.
 
 	router := chi.NewRouter()
-	router.Get("/{map}", nodeAPI{n}.serveMap)
+	router.Get("/{map}", n.clusterAPI.serveMap)
 	w := httptest.NewRecorder()
 	asRoot := access.WithPeer(t.Context(), access.Peer{})
 	router.ServeHTTP(w, httptest.NewRequestWithContext(asRoot, http.MethodGet, "/m7", http.NoBody))
@@ -217,7 +218,7 @@ func TestServeMap_FetchesAllMapsOfPeer(t *testing.T) {
 	require.True(t, route.Serving)
 	require.Equal(t, 3, route.Size.Keys)
 	for _, config := range assignment.Maps {
-		require.True(t, n.mapStatus(config, n.primaryHeartbeat(config)).Serving, config.Name)
+		require.True(t, n.clusterAPI.mapStatus(config, n.clusterAPI.primaryHeartbeat(config)).Serving, config.Name)
 	}
 	require.EqualValues(t, 2, polls.Load(), "all maps are fetched once for each poll")
 }
@@ -232,8 +233,8 @@ func TestForwardToMonitor_DetectsLoop(t *testing.T) {
 		}
 	}))
 	defer server.Close()
-	n.monitors = newMonitorList([]string{server.Listener.Addr().String()}, nil)
-	n.client = &http.Client{Transport: access.Transport(new(http.Transport))}
+	n.monitors.seeds = []string{server.Listener.Addr().String()}
+	n.clusterAPI.client = &http.Client{Transport: access.Transport(new(http.Transport))}
 	w := httptest.NewRecorder()
 	n.endpoint.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, wire.PathEvents, http.NoBody))
 	require.EqualValues(t, 1, requests.Load())

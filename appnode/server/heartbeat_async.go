@@ -27,22 +27,22 @@ import (
 
 // canSkipHeartbeat reports whether a periodic heartbeat can be suppressed. last is the previous exchange with the
 // monitor, or nil if it failed or was rejected.
-func (n *node) canSkipHeartbeat(last *exchange) bool {
-	if !n.opts.Async || last == nil || time.Since(last.sentAt) >= protocol.AsyncHeartbeatInterval {
+func (h *heartbeatSender) canSkipHeartbeat(last *exchange) bool {
+	if !h.opts.Async || last == nil || time.Since(last.sentAt) >= protocol.AsyncHeartbeatInterval {
 		return false
 	}
 	// The monitor's response may differ from the latest assignment, so check both.
-	if n.rejection.Load() != nil || !n.isPassiveIn(last.response) || !n.isPassiveIn(n.registry.Load()) {
+	if h.monitors.rejection.Load() != nil || !h.isPassiveIn(last.response) || !h.isPassiveIn(h.registry.Load()) {
 		return false
 	}
-	next, err := n.encodeHeartbeat()
+	next, err := h.reporter.encodeHeartbeat()
 	return err == nil && !heartbeatChanged(last.message, next)
 }
 
 // isPassiveIn reports whether a lists this incarnation of the node as a passive asynchronous standby.
-func (n *node) isPassiveIn(a *wire.Assignment) bool {
-	return a.IsPassive(n.dir.UUID()) && slices.ContainsFunc(a.Nodes, func(info wire.NodeInfo) bool {
-		return info.UUID == n.dir.UUID() && info.Incarnation == n.dir.Incarnation()
+func (h *heartbeatSender) isPassiveIn(a *wire.Assignment) bool {
+	return a.IsPassive(h.dir.UUID()) && slices.ContainsFunc(a.Nodes, func(info wire.NodeInfo) bool {
+		return info.UUID == h.dir.UUID() && info.Incarnation == h.dir.Incarnation()
 	})
 }
 

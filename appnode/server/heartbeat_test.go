@@ -16,12 +16,12 @@ import (
 func TestHeartbeat_UsesClusterInterval(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNode(t)
-		require.Equal(t, initialHeartbeatInterval, n.untilNextHeartbeat())
+		require.Equal(t, initialHeartbeatInterval, n.heartbeats.untilNextHeartbeat())
 		settings := protocol.DefaultSettings()
 		settings.HeartbeatInterval = protocol.Duration(2 * time.Second)
-		n.cacheAssignment(&wire.Assignment{Settings: settings})
-		require.Equal(t, 2*time.Second, n.untilNextHeartbeat())
-		n.cacheAssignment(&wire.Assignment{})
-		require.Equal(t, protocol.MinHeartbeatInterval, n.untilNextHeartbeat())
+		n.assignments.cache(&wire.Assignment{Settings: settings})
+		require.Equal(t, 2*time.Second, n.heartbeats.untilNextHeartbeat())
+		n.assignments.cache(&wire.Assignment{})
+		require.Equal(t, protocol.MinHeartbeatInterval, n.heartbeats.untilNextHeartbeat())
 	})
 }

@@ -84,12 +84,19 @@ var statusMetrics = []struct {
 // statusCollector derives metrics from the node's status on each scrape. Ordinary gauges would leave stale series
 // behind when a node is removed or a map is deleted.
 type statusCollector struct {
-	n    *node
+	registry *registryCache
+	monitors *monitorList
+	replicas *replicaManager
+	reporter *reporter
+
 	desc map[string]*prometheus.Desc // keyed by unprefixed name
 }
 
-func newStatusCollector(n *node) *statusCollector {
-	c := &statusCollector{n: n, desc: map[string]*prometheus.Desc{}}
+func newStatusCollector(
+	registry *registryCache, monitors *monitorList, replicas *replicaManager, reporter *reporter,
+) *statusCollector {
+	c := &statusCollector{registry: registry, monitors: monitors, replicas: replicas, reporter: reporter}
+	c.desc = map[string]*prometheus.Desc{}
 	c.desc[journalBytesMetric] = prometheus.NewDesc("understudy_"+journalBytesMetric,
 		"Record bytes written to the journal.", []string{"map"}, nil)
 	c.desc[evictionsMetric] = prometheus.NewDesc("understudy_"+evictionsMetric,
@@ -110,7 +117,7 @@ func (c *statusCollector) Describe(out chan<- *prometheus.Desc) {
 // Collect implements [prometheus.Collector].
 func (c *statusCollector) Collect(out chan<- prometheus.Metric) {
 	s := scrape{c, out}
-	hb := c.n.Status()
+	hb := c.reporter.Status()
 	s.addNode(hb)
 	for _, report := range hb.Maps {
 		s.gauge("is_primary", boolValue(report.Serving), report.Name)
@@ -118,7 +125,7 @@ func (c *statusCollector) Collect(out chan<- prometheus.Metric) {
 		s.gauge("journal_seq", float64(report.Position.Seq), report.Name)
 		s.gauge("commit_seq", float64(report.Commit.Seq), report.Name)
 		s.gauge("dedup_quota_used_ratio", float64(report.DedupQuota.Percent)/100, report.Name)
-		if local, err := c.n.lookupReplica(report.Map); err == nil {
+		if local, err := c.replicas.Lookup(report.Map); err == nil {
 			s.gauge("in_sync_replicas", float64(local.InSyncCount()), report.Name)
 			s.addReplica(report.Name, report.Role, local.Stats())
 		}
@@ -147,8 +154,8 @@ func (s scrape) addNode(hb wire.Heartbeat) {
 	if hb.Memory.Maps > 0 {
 		s.gauge("all_maps_limit_bytes", float64(hb.Memory.Maps))
 	}
-	s.gauge("monitors", float64(s.n.monitors.countActive()))
-	s.gauge("monitors_reachable", float64(s.n.responsiveMonitors.Load()))
+	s.gauge("monitors", float64(s.monitors.countActive()))
+	s.gauge("monitors_reachable", float64(s.monitors.responsive.Load()))
 	for name, state := range hb.PeerStatus {
 		s.gauge("peer_up", boolValue(state == wire.PeerUp), name)
 	}
@@ -170,7 +177,7 @@ func (s scrape) addReplica(name string, role protocol.Role, stats replica.Stats)
 	case protocol.RoleNone:
 	}
 	for _, l := range stats.Lags {
-		standby := s.n.registry.nodeName(l.UUID)
+		standby := s.registry.nodeName(l.UUID)
 		s.gauge("stream_connected", boolValue(l.Connected), name, standby)
 		s.gauge("replication_lag_records", float64(l.Records), name, standby)
 		s.gauge("replication_lag_bytes", float64(l.Bytes), name, standby)

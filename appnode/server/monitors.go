@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )
@@ -24,8 +26,15 @@ const (
 // monitors have moved while this node was down.
 type monitorList struct {
 	seeds []string
-	// changed wakes [node.sendHeartbeats] when the registry's monitors, users or feature level change.
+	// changed wakes [heartbeatSender.Run] when the registry's monitors, users or feature level change.
 	changed wake.Notifier
+	// routeChanged is signaled when the monitors start or stop rejecting this node.
+	routeChanged *wake.Signal
+
+	// responsive counts the monitors that responded to the last heartbeat.
+	responsive atomic.Int32
+	// rejection is the monitors' most recent heartbeat rejection. It is cleared when the leader accepts a heartbeat.
+	rejection atomic.Pointer[problem.Error]
 
 	mu        sync.Mutex                 // guards the fields below
 	interval  time.Duration              // heartbeat interval
@@ -42,13 +51,14 @@ type monitorResponse struct {
 
 // newMonitorList returns a list of the addresses from --monitors and those that the registry listed in the previous
 // run.
-func newMonitorList(seeds, listed []string) *monitorList {
+func newMonitorList(seeds, listed []string, routeChanged *wake.Signal) *monitorList {
 	return &monitorList{
-		seeds:     seeds,
-		listed:    listed,
-		changed:   wake.NewNotifier(),
-		responses: map[string]monitorResponse{},
-		notifiers: map[string]wake.Notifier{},
+		seeds:        seeds,
+		listed:       listed,
+		changed:      wake.NewNotifier(),
+		routeChanged: routeChanged,
+		responses:    map[string]monitorResponse{},
+		notifiers:    map[string]wake.Notifier{},
 	}
 }
 
@@ -141,12 +151,19 @@ func (m *monitorList) unregister(address string) {
 	delete(m.responses, address)
 }
 
-// heartbeatNow wakes all heartbeat loops. They may send the cached heartbeat, so use [node.heartbeatNow] instead if the
+// heartbeatNow wakes all heartbeat loops. They may send the cached heartbeat, so use [reporter.reportNow] instead if the
 // node's state has changed.
 func (m *monitorList) heartbeatNow() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, notifier := range m.notifiers {
 		notifier.Notify()
+	}
+}
+
+// setRejection records why a monitor rejected a heartbeat. Pass nil when the leader accepts one.
+func (m *monitorList) setRejection(reason *problem.Error) {
+	if old := m.rejection.Swap(reason); (old == nil) != (reason == nil) {
+		m.routeChanged.Broadcast()
 	}
 }

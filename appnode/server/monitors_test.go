@@ -9,12 +9,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )
 
 func TestMonitorList_PrefersLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := newMonitorList([]string{"m1", "m2", "m3"}, nil)
+		m := newMonitorList([]string{"m1", "m2", "m3"}, nil, new(wake.Signal))
 		require.Equal(t, []string{"m1", "m2", "m3"}, m.byPreference(), "nothing is known yet")
 		m.recordResponse("m2", false)
 		m.recordResponse("m3", true)
@@ -34,7 +35,7 @@ func activeAddrs(m *monitorList) []string {
 // A node uses the monitors from its command line initially, and again whenever it finds no leader.
 func TestMonitorList_FollowsRegistry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := newMonitorList([]string{"old", "m1"}, nil)
+		m := newMonitorList([]string{"old", "m1"}, nil, new(wake.Signal))
 		require.Equal(t, []string{"old", "m1"}, activeAddrs(m))
 		m.recordResponse("m1", true)
 		m.setListed([]string{"m3", "m1", "m2", "m1"}, 2*time.Second)
@@ -57,7 +58,7 @@ func TestMonitorList_FollowsRegistry(t *testing.T) {
 }
 
 func TestMonitorList_IsBounded(t *testing.T) {
-	m := newMonitorList([]string{"first"}, []string{"kept"})
+	m := newMonitorList([]string{"first"}, []string{"kept"}, new(wake.Signal))
 	all, listed := m.all()
 	require.Equal(t, []string{"kept", "first"}, all)
 	require.Equal(t, []string{"kept"}, listed)

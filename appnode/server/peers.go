@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"understudy.example/appnode/internal/replica"
@@ -60,8 +59,6 @@ type peerWatcher struct {
 	monitors *monitorList
 	network  daemon.Network
 	client   *http.Client
-	// responsiveMonitors points to the field of the same name in [node].
-	responsiveMonitors *atomic.Int32
 	// lastFetch holds a single value, which [peerWatcher.recentHeartbeats] removes and puts back, so it doubles as a
 	// lock.
 	lastFetch chan fetchedHeartbeats
@@ -82,19 +79,17 @@ type fetchedHeartbeats struct {
 
 func newPeerWatcher(
 	registry *registryCache, monitors *monitorList, network daemon.Network, client *http.Client,
-	responsiveMonitors *atomic.Int32,
 ) *peerWatcher {
 	lastFetch := make(chan fetchedHeartbeats, 1)
 	lastFetch <- fetchedHeartbeats{}
 	return &peerWatcher{
-		registry:           registry,
-		monitors:           monitors,
-		network:            network,
-		client:             client,
-		responsiveMonitors: responsiveMonitors,
-		lastFetch:          lastFetch,
-		states:             map[protocol.UUID]peerState{},
-		dialFailures:       map[protocol.UUID]int{},
+		registry:     registry,
+		monitors:     monitors,
+		network:      network,
+		client:       client,
+		lastFetch:    lastFetch,
+		states:       map[protocol.UUID]peerState{},
+		dialFailures: map[protocol.UUID]int{},
 	}
 }
 
@@ -439,17 +434,6 @@ func (p peerState) toWire(latest map[protocol.MapID]protocol.Position) wire.Peer
 			out.MapName, out.Role, out.Epoch = report.Name, report.Role, report.Epoch
 			out.Position, out.LagRecords = report.Position, lag
 		}
-	}
-	return out
-}
-
-// Peers implements [statusSource].
-func (n *node) Peers() []wire.Peer {
-	states := n.peers.snapshot(n.replicas.Replicas())
-	latest := latestPositions(n.Status().Maps, states)
-	out := make([]wire.Peer, 0, len(states))
-	for _, s := range states {
-		out = append(out, s.toWire(latest))
 	}
 	return out
 }

@@ -34,7 +34,7 @@ func (p *peerWatcher) isPassive(u protocol.UUID) bool { return p.registry.Load()
 
 // isPollSuspended reports whether polling of node u is currently suspended.
 func (p *peerWatcher) isPollSuspended(u protocol.UUID) bool {
-	return (p.isPassive(u) || p.isPassive(p.registry.self.UUID)) && p.responsiveMonitors.Load() > 0
+	return (p.isPassive(u) || p.isPassive(p.registry.self.UUID)) && p.monitors.responsive.Load() > 0
 }
 
 // fetchTimeout returns how long a status request waits for node u's heartbeat.

@@ -122,13 +122,13 @@ func TestStatusWithoutMonitor_SharesPolls(t *testing.T) {
 		}}
 		var callers sync.WaitGroup
 		for range 50 {
-			callers.Go(func() { n.statusWithoutMonitor() })
+			callers.Go(func() { n.clusterAPI.statusWithoutMonitor() })
 		}
 		callers.Wait()
-		n.statusWithoutMonitor()
+		n.clusterAPI.statusWithoutMonitor()
 		require.EqualValues(t, 1, requests.Load())
 		time.Sleep(peerInterval)
-		n.statusWithoutMonitor()
+		n.clusterAPI.statusWithoutMonitor()
 		require.EqualValues(t, 2, requests.Load())
 	})
 }

@@ -25,16 +25,16 @@ import (
 // together, no primary remains to update the in-sync set, and the stray replica is the last one. The node therefore
 // checks with the primary:
 //
-//  1. [node.confirmStrays] performs a linearizable read on the primary and then fetches its report. If both confirm the
+//  1. [strayConfirmer.Run] performs a linearizable read on the primary and then fetches its report. If both confirm the
 //     other replicas, it stores a confirmation in the localReplica and wakes [replicaManager.Run].
-//  2. Run, the only goroutine that stops and deletes replicas, checks the confirmation against the latest assignment.
-//  3. Run stops the replica and checks again, because a running replica can rejoin the in-sync set at any moment.
-//  4. Run deletes the data, or quarantines it if the replica may have writes that the primary lacks.
+//  2. The manager, which alone stops and deletes replicas, checks the confirmation against the latest assignment.
+//  3. It stops the replica and checks again, because a running replica can rejoin the in-sync set at any moment.
+//  4. It deletes the data, or quarantines it if the replica may have writes that the primary lacks.
 //
 // No lock is held across these steps. Instead, a confirmation is valid for a single configuration version, so it is
 // invalidated if the node has been a member in the meantime.
 //
-// Confirmation runs on its own goroutine, because a request to a dead primary is slow and must not block Run from
+// Confirmation runs on its own goroutine, because a request to a dead primary is slow and must not keep the manager from
 // opening replicas. The rules are implemented by [replication.StrayReplica]. See "Deleting stray replicas" in
 // docs/protocol.md.
 
@@ -46,10 +46,17 @@ const (
 	confirmTimeout = protocol.AsyncStandbyTimeout
 )
 
-// confirmStrays asks the primaries to confirm stray replicas until ctx is done. While any stray exists, each response
+// strayConfirmer collects the evidence that the [replicaManager] needs to release a stray replica.
+type strayConfirmer struct {
+	env
+	registry *registryCache
+	replicas *replicaManager
+}
+
+// Run asks the primaries to confirm stray replicas until ctx is done. While any stray exists, each response
 // from the monitor leader triggers another round.
-func (n *node) confirmStrays(ctx context.Context) error {
-	m := n.replicas
+func (c *strayConfirmer) Run(ctx context.Context) error {
+	m := c.replicas
 	for {
 		select {
 		case <-ctx.Done():
@@ -65,7 +72,7 @@ func (n *node) confirmStrays(ctx context.Context) error {
 		}
 		var wg sync.WaitGroup
 		for primary, strays := range byPrimary {
-			wg.Go(func() { n.confirmWithPrimary(ctx, primary, strays, a) })
+			wg.Go(func() { c.confirmWithPrimary(ctx, primary, strays, a) })
 		}
 		wg.Wait()
 		_ = wake.Sleep(ctx, confirmInterval)
@@ -74,10 +81,12 @@ func (n *node) confirmStrays(ctx context.Context) error {
 
 // confirmWithPrimary asks primary to confirm the stray replicas of the maps that it leads in a. It fetches the
 // primary's report once, after all reads, because the report covers all of that node's maps.
-func (n *node) confirmWithPrimary(ctx context.Context, primary protocol.UUID, strays []*localReplica, a *wire.Assignment) {
-	address, _ := n.registry.nodeAddress(primary) // without an address the reads fail
-	errs := n.readFromPrimary(ctx, address, strays)
-	report := sync.OnceValues(func() (*wire.Heartbeat, error) { return n.fetchReport(ctx, address) })
+func (c *strayConfirmer) confirmWithPrimary(
+	ctx context.Context, primary protocol.UUID, strays []*localReplica, a *wire.Assignment,
+) {
+	address, _ := c.registry.nodeAddress(primary) // without an address the reads fail
+	errs := c.readFromPrimary(ctx, address, strays)
+	report := sync.OnceValues(func() (*wire.Heartbeat, error) { return c.fetchReport(ctx, address) })
 	for i, lr := range strays {
 		err := errs[i]
 		var hb *wire.Heartbeat
@@ -85,11 +94,11 @@ func (n *node) confirmWithPrimary(ctx context.Context, primary protocol.UUID, st
 			hb, err = report()
 		}
 		if err == nil {
-			err = n.replicas.acceptConfirmation(lr, a, hb)
+			err = c.replicas.acceptConfirmation(lr, a, hb)
 		}
 		if err != nil && ctx.Err() == nil && !lr.retentionLogged {
 			lr.retentionLogged = true
-			n.log.Info().Str("map", lr.Name).Str("primary", n.registry.nodeName(primary)).Str("reason", err.Error()).
+			c.log.Info().Str("map", lr.Name).Str("primary", c.registry.nodeName(primary)).Str("reason", err.Error()).
 				Msg("keeping stray replica until the primary confirms the other replicas")
 		}
 	}
@@ -98,10 +107,10 @@ func (n *node) confirmWithPrimary(ctx context.Context, primary protocol.UUID, st
 // readFromPrimary performs a linearizable read (an empty transaction) of each map at address, and returns the errors in
 // the order of strays. The reads run concurrently, so that one map's stalled read-index round does not block the
 // others.
-func (n *node) readFromPrimary(ctx context.Context, address string, strays []*localReplica) []error {
+func (c *strayConfirmer) readFromPrimary(ctx context.Context, address string, strays []*localReplica) []error {
 	ctx, cancel := context.WithTimeout(access.WithPeer(ctx, access.Peer{}), confirmTimeout)
 	defer cancel()
-	client := rpc.NewClient(rpc.ClientOptions{Dial: n.opts.Network.Dial, Address: address, Conns: 1})
+	client := rpc.NewClient(rpc.ClientOptions{Dial: c.opts.Network.Dial, Address: address, Conns: 1})
 	defer client.Close()
 	errs := make([]error, len(strays))
 	var wg sync.WaitGroup
@@ -113,11 +122,11 @@ func (n *node) readFromPrimary(ctx context.Context, address string, strays []*lo
 }
 
 // fetchReport fetches the current report of the node at address.
-func (n *node) fetchReport(ctx context.Context, address string) (*wire.Heartbeat, error) {
+func (c *strayConfirmer) fetchReport(ctx context.Context, address string) (*wire.Heartbeat, error) {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	hb := new(wire.Heartbeat)
-	if err := web.Call(ctx, n.client, http.MethodGet, address, wire.PathProbe, nil, hb); err != nil {
+	if err := web.Call(ctx, c.client, http.MethodGet, address, wire.PathProbe, nil, hb); err != nil {
 		return nil, fmt.Errorf("fetch the primary's report: %w", err)
 	}
 	return hb, wire.CheckFormat(hb.V)
