@@ -1,10 +1,7 @@
 package store
 
 import (
-	"encoding/hex"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/tidwall/btree"
@@ -14,23 +11,12 @@ import (
 )
 
 // This file indexes caches, which are the Redis databases with a declared limit. The index depends only on the current
-// entries, so it appears in neither records nor snapshots. docs/reference/redis-format.md describes the keys.
-
-// The subfolders of a database.
-const (
-	keyFolder   = "key/"
-	pageFolder  = "page/"
-	ownerFolder = "owner/"
-	guardFolder = "guard/"
-)
-
-// scopeSyntax matches a scope, which names the pages of a collection (ID) or of one commit (ID/BATCH).
-var scopeSyntax = regexp.MustCompile(`^[0-9a-f]{16}(/[0-9a-f]{16})?$`)
+// entries, so it appears in neither records nor snapshots. Package redisformat defines the keys.
 
 // cache is the index of one declared database.
 type cache struct {
 	database int
-	folder   string // prefix of all its entries
+	folder   redisformat.Folder
 	limit    int64
 	bytes    int64
 	keys     *entries // clients' keys, least recently written first
@@ -108,11 +94,11 @@ func (c *content) cacheIndex(database int, meter *Meter) cache {
 
 	index := cache{
 		database: database,
-		folder:   redisformat.ReservedPrefix + "db" + strconv.Itoa(database) + "/",
+		folder:   redisformat.DatabaseFolder(database),
 		keys:     btree.NewBTreeGOptions(writtenBefore, btree.Options{Degree: degree, NoLocks: true}),
 		orphans:  newEntries(),
 	}
-	ascend(c.tree, index.folder, kv.PrefixEnd(index.folder), func(p *packed) bool {
+	ascend(c.tree, string(index.folder), kv.PrefixEnd(string(index.folder)), func(p *packed) bool {
 		index.replace(c.tree, p.key(), nil, p)
 		return meter.Pace(changeSteps) // A writer that reports no progress is replaced.
 	})
@@ -131,7 +117,7 @@ func (c *content) reindex(key string, before, after *packed) {
 	c.deadlines.replace(before, after)
 
 	for i := range c.caches {
-		if strings.HasPrefix(key, c.caches[i].folder) {
+		if strings.HasPrefix(key, string(c.caches[i].folder)) {
 			c.caches[i].replace(c.tree, key, before, after)
 		}
 	}
@@ -142,7 +128,7 @@ func (c *cache) replace(tree *entries, key string, before, after *packed) {
 	c.bytes += after.footprint() - before.footprint()
 
 	switch name := key[len(c.folder):]; {
-	case strings.HasPrefix(name, keyFolder):
+	case strings.HasPrefix(name, redisformat.KeyFolder):
 		if before != nil {
 			c.keys.Delete(before)
 		}
@@ -154,21 +140,21 @@ func (c *cache) replace(tree *entries, key string, before, after *packed) {
 			c.updateOrphan(tree, from)
 			c.updateOrphan(tree, to)
 		}
-	case strings.HasPrefix(name, ownerFolder):
-		c.updateOrphan(tree, name[len(ownerFolder):])
-	case strings.HasPrefix(name, guardFolder):
-		c.updateOrphan(tree, name[len(guardFolder):])
+	case strings.HasPrefix(name, redisformat.OwnerFolder):
+		c.updateOrphan(tree, name[len(redisformat.OwnerFolder):])
+	case strings.HasPrefix(name, redisformat.GuardFolder):
+		c.updateOrphan(tree, name[len(redisformat.GuardFolder):])
 	}
 }
 
 // updateOrphan records whether the pages of a scope have lost their owner. It ignores a malformed scope, which could be a
 // prefix of other collections' pages.
 func (c *cache) updateOrphan(tree *entries, scope string) {
-	if !scopeSyntax.MatchString(scope) {
+	if !redisformat.IsScope(scope) {
 		return
 	}
 
-	key := packedKey(c.folder + ownerFolder + scope)
+	key := packedKey(c.folder.OwnerKey(scope))
 	if record, exists := tree.Get(key); exists && c.isOrphan(tree, scope, record.unpack().Value) {
 		c.orphans.Set(record)
 	} else {
@@ -180,8 +166,8 @@ func (c *cache) updateOrphan(tree *entries, scope string) {
 // write, because [cache.replace] would not notice its changes. The proxies' sweep handles those.
 func (c *cache) isOrphan(tree *entries, scope, ownerKey string) bool {
 	id, _, isBatch := strings.Cut(scope, "/")
-	isRoot := !isBatch && strings.HasPrefix(ownerKey, c.folder+keyFolder) && len(ownerKey) <= kv.MaxKey
-	if !isRoot && ownerKey != c.folder+guardFolder+scope {
+	isRoot := !isBatch && strings.HasPrefix(ownerKey, c.folder.KeyPrefix()) && len(ownerKey) <= kv.MaxKey
+	if !isRoot && ownerKey != c.folder.GuardKey(scope) {
 		return false
 	}
 
@@ -194,12 +180,7 @@ func collectionID(p *packed) string {
 	if p == nil {
 		return ""
 	}
-
-	value := p.unpack().Value
-	if len(value) <= redisformat.VersionOffset || !strings.HasPrefix(value, redisformat.Marker) {
-		return ""
-	}
-	return hex.EncodeToString([]byte(value[redisformat.IDOffset:redisformat.VersionOffset]))
+	return redisformat.CollectionID(p.unpack().Value)
 }
 
 // footprint returns the bytes of an entry and its deadline, or 0 if p is nil.

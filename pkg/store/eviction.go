@@ -103,8 +103,8 @@ func (p *evictionPlan) shrink(c *cache, bytes int64) {
 		if p.isDone(goal) {
 			return false
 		}
-		if scope := record.key()[len(c.folder)+len(ownerFolder):]; !p.isStaging(c, scope) {
-			p.add(c, c.deletePages(scope))
+		if scope := record.key()[len(c.folder.OwnerPrefix()):]; !p.isStaging(c, scope) {
+			p.add(c, c.folder.DeleteOps(scope))
 		}
 		return true
 	})
@@ -134,8 +134,8 @@ func (p *evictionPlan) evictKey(c *cache, entry *packed) {
 		}
 
 		// A copy of a root under another key does not own the pages.
-		if record, ok := p.get(c.folder + ownerFolder + id); ok && record.unpack().Value == entry.key() {
-			ops = append(ops, c.deletePages(id)...)
+		if record, ok := p.get(c.folder.OwnerKey(id)); ok && record.unpack().Value == entry.key() {
+			ops = append(ops, c.folder.DeleteOps(id)...)
 		}
 	}
 
@@ -146,21 +146,12 @@ func (p *evictionPlan) evictKey(c *cache, entry *packed) {
 
 // isStaging reports whether a guard protects any pages of a scope.
 func (s *state) isStaging(c *cache, scope string) (found bool) {
-	guards := c.folder + guardFolder + scope
+	guards := c.folder.GuardKey(scope)
 	s.ascend(guards, kv.PrefixEnd(guards), func(*packed) bool {
 		found = true
 		return false
 	})
 	return found
-}
-
-// deletePages returns the operations that delete a scope's pages and its owner record.
-func (c *cache) deletePages(scope string) []kv.Op {
-	pages := c.folder + pageFolder + scope
-	return []kv.Op{
-		{Kind: kv.OpDelete, Key: pages, End: kv.PrefixEnd(pages)},
-		{Kind: kv.OpDelete, Key: c.folder + ownerFolder + scope},
-	}
 }
 
 // add appends ops to a single transaction, and returns it. If they cover a read-only key, it returns nil instead, because

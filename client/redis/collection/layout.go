@@ -1,8 +1,6 @@
 package collection
 
 import (
-	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -12,50 +10,29 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// This file defines where the Redis layer keeps its keys. See docs/reference/redis-format.md.
+// This file builds the proxy's checks and operations on the key layout, which package redisformat defines.
 
 const (
 	// ReservedPrefix begins all keys of the Redis layer, except the clients' own in database 0.
 	ReservedPrefix = redisformat.ReservedPrefix
 	// DatabasesPrefix begins every [Folder].
-	DatabasesPrefix = ReservedPrefix + "db"
+	DatabasesPrefix = redisformat.DatabasesPrefix
 	// NumDatabases is the number of databases.
 	NumDatabases = redisformat.NumDatabases
 )
 
 // Folder is the prefix of a database's keys under [ReservedPrefix].
-type Folder string
+type Folder = redisformat.Folder
 
-var folders = func() (all [NumDatabases]Folder) {
-	for number := range all {
-		all[number] = Folder(DatabasesPrefix + strconv.Itoa(number) + "/")
-	}
-	return all
-}()
+// DatabaseFolder is [redisformat.DatabaseFolder].
+func DatabaseFolder(number int) Folder { return redisformat.DatabaseFolder(number) }
 
-// DatabaseFolder returns the folder of a database, whose number must be valid.
-func DatabaseFolder(number int) Folder { return folders[number] }
-
-// FolderOf returns the folder of the database that has key, or "" if key is internal.
-func FolderOf(key string) Folder {
-	if !strings.HasPrefix(key, ReservedPrefix) {
-		return folders[0]
-	}
-
-	for _, folder := range folders[1:] {
-		if strings.HasPrefix(key, string(folder)) && strings.HasPrefix(key, folder.KeyPrefix()) {
-			return folder
-		}
-	}
-	return ""
-}
-
-// IsInternal reports whether key is under [ReservedPrefix], and is not a client's key in one of the databases.
-func IsInternal(key string) bool { return FolderOf(key) == "" }
+// FolderOf is [redisformat.FolderOf].
+func FolderOf(key string) Folder { return redisformat.FolderOf(key) }
 
 // CheckWritable returns a forbidden error if key is internal. One stray write there could destroy a collection.
 func CheckWritable(key string) error {
-	if IsInternal(key) {
+	if redisformat.IsInternal(key) {
 		return problem.Errorf(problem.Forbidden, "key %s is internal to the Redis layer: use a Redis client", kv.Quote(key))
 	}
 	return nil
@@ -93,17 +70,6 @@ func checkDeletion(start, end string) error {
 	return problem.Errorf(problem.Forbidden, "the range includes internal keys under %s: narrow it", ReservedPrefix)
 }
 
-// KeyPrefix returns what precedes the names that the database's clients use.
-func (f Folder) KeyPrefix() string {
-	if f == folders[0] {
-		return ""
-	}
-	return string(f) + "key/"
-}
-
-// OwnerPrefix returns the prefix of the database's owner records.
-func (f Folder) OwnerPrefix() string { return string(f) + "owner/" }
-
 // PageName identifies a page within its collection.
 type PageName struct {
 	Batch ID // random, and the same for the pages of one commit
@@ -126,44 +92,29 @@ func (s Scope) name() string {
 }
 
 // OwnerKey returns the key of the owner record.
-func (s Scope) OwnerKey() string { return s.Folder.OwnerPrefix() + s.name() }
-
-// PagePrefix returns the prefix of the pages' keys.
-func (s Scope) PagePrefix() string { return string(s.Folder) + "page/" + s.name() }
+func (s Scope) OwnerKey() string { return s.Folder.OwnerKey(s.name()) }
 
 // PageKey returns the key of a page of the collection.
 func (s Scope) PageKey(name PageName) string {
-	return fmt.Sprintf("%spage/%s/%s%x", s.Folder, s.ID, name.Batch, name.Index)
+	return s.Folder.PageKey(uint64(s.ID), uint64(name.Batch), name.Index)
 }
-
-var pageSyntax = regexp.MustCompile(`^(` + DatabasesPrefix + `\d+/)page/([0-9a-f]{16})/([0-9a-f]{16})([0-9a-f]{1,8})$`)
 
 // ParsePageKey is the inverse of [Scope.PageKey]. The scope is that of the whole collection.
 func ParsePageKey(key string) (_ Scope, _ PageName, ok bool) {
-	parts := pageSyntax.FindStringSubmatch(key)
-	if parts == nil {
-		return Scope{}, PageName{}, false
-	}
-
-	id, _ := strconv.ParseUint(parts[2], 16, 64)
-	batch, _ := strconv.ParseUint(parts[3], 16, 64)
-	index, _ := strconv.ParseUint(parts[4], 16, 32)
-	s := Scope{Folder: Folder(parts[1]), ID: ID(id)}
-	name := PageName{Batch: ID(batch), Index: uint32(index)}
-	return s, name, s.PageKey(name) == key
+	folder, id, batch, index, ok := redisformat.ParsePageKey(key)
+	return Scope{Folder: folder, ID: ID(id)}, PageName{Batch: ID(batch), Index: index}, ok
 }
 
-var scopeSyntax = regexp.MustCompile(`^([0-9a-f]{16})(?:/([0-9a-f]{16}))?$`)
-
-// ParseOwnerKey is the inverse of [Scope.OwnerKey].
-func (f Folder) ParseOwnerKey(key string) (_ Scope, ok bool) {
-	parts := scopeSyntax.FindStringSubmatch(strings.TrimPrefix(key, f.OwnerPrefix()))
-	if parts == nil {
+// ParseOwnerKey is the inverse of [Scope.OwnerKey] for the scopes in f.
+func ParseOwnerKey(f Folder, key string) (_ Scope, ok bool) {
+	name := strings.TrimPrefix(key, f.OwnerPrefix())
+	if !redisformat.IsScope(name) {
 		return Scope{}, false
 	}
 
-	id, _ := strconv.ParseUint(parts[1], 16, 64)
-	batch, _ := strconv.ParseUint(parts[2], 16, 64)
+	idText, batchText, _ := strings.Cut(name, "/")
+	id, _ := strconv.ParseUint(idText, 16, 64)
+	batch, _ := strconv.ParseUint(batchText, 16, 64)
 	s := Scope{Folder: f, ID: ID(id), Batch: ID(batch)}
 	return s, s.OwnerKey() == key
 }
@@ -178,12 +129,7 @@ func (s Scope) IsOwnedBy(key string) []kv.Cond {
 }
 
 // DeleteOps returns the operations that delete the pages and the owner record.
-func (s Scope) DeleteOps() []kv.Op {
-	return []kv.Op{
-		{Kind: kv.OpDelete, Key: s.PagePrefix(), End: kv.PrefixEnd(s.PagePrefix())},
-		{Kind: kv.OpDelete, Key: s.OwnerKey()},
-	}
-}
+func (s Scope) DeleteOps() []kv.Op { return s.Folder.DeleteOps(s.name()) }
 
 // guardTTL is how long staged pages outlive the last sign of their writer.
 const guardTTL = 30 * time.Second
@@ -193,7 +139,7 @@ const guardTTL = 30 * time.Second
 //
 // Each transaction that stages pages must include [Scope.GuardOps]. All but the first, and the one that writes the root,
 // must be conditional on this key's existence. The latter must delete it, and delete or replace the owner record.
-func (s Scope) GuardKey() string { return string(s.Folder) + "guard/" + s.name() }
+func (s Scope) GuardKey() string { return s.Folder.GuardKey(s.name()) }
 
 // GuardOps returns the operations that create or renew the key of [Scope.GuardKey].
 func (s Scope) GuardOps() []kv.Op {
