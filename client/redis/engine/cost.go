@@ -50,7 +50,7 @@ func (x *execution) chargeTime() {
 	if x.steps >= costlySteps || x.lateReads >= costlyReads {
 		x.program.Cost.Time += x.elapsed - x.longestRead
 	}
-	x.program.isLarge = x.program.isWide || int64(x.bytes)+x.written >= costlyBytes
+	x.program.isLarge = x.program.isWide() || int64(x.bytes)+x.written >= costlyBytes
 }
 
 // chargeTransfers adds the time of the snapshot and the commit to the large programs of a batch. The others have waited

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"understudy.example/client/redis/engine/retry"
 	"understudy.example/client/redis/resp"
 )
 
@@ -18,10 +19,10 @@ type Program struct {
 	// watched is shared with the connection. A transaction is aborted if one of these keys has changed, and any other
 	// program marks those that were created.
 	watched   WatchSet
-	hasFailed bool  // the reply is final, and the program has no effect
-	isWide    bool  // it runs under the write lock; see wide.go
-	isLarge   bool  // its latest execution reached costlyBytes
-	wideErr   error // why it could not, if so
+	hasFailed bool        // the reply is final, and the program has no effect
+	isLarge   bool        // its latest execution reached costlyBytes
+	width     retry.Width // see wide.go
+	wideErr   error       // why it was narrowed, if so
 	delivery
 }
 
@@ -67,7 +68,7 @@ func (p *Program) appendReads(reads []keyRead, lazily bool) []keyRead {
 	if p.isTransaction {
 		reads = appendReads(reads, slices.Collect(maps.Keys(p.watched)), false)
 	}
-	if p.isWide && p.hasManyKeys() { // It reads them by their prefixes.
+	if p.isWide() && p.hasManyKeys() { // It reads them by their prefixes.
 		return reads
 	}
 	for _, c := range p.Calls {

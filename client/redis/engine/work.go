@@ -24,7 +24,7 @@ var errTooMuchWork = resp.Failuref(resp.CodeLimit,
 
 // maxSteps returns the execution's budget of work.
 func (x *execution) maxSteps() int64 {
-	if x.program.isWide {
+	if x.program.isWide() {
 		return wideStepsRatio * x.group.engine.maxSteps
 	}
 	return x.group.engine.maxSteps

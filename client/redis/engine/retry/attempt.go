@@ -1,0 +1,85 @@
+package retry
+
+import (
+	"time"
+
+	"understudy.example/pkg/problem"
+)
+
+// Outcome is the reason why an attempt did not commit.
+type Outcome int
+
+// The outcomes.
+const (
+	Failed         Outcome = iota // a request failed for another reason than its contents, such as an outage
+	Withdrawn                     // a request was not applied, because it grew old or one of the group's clients left
+	ReadRejected                  // the cluster rejected the contents of the group's read
+	CommitRejected                // or of its commit
+	LockRejected                  // or of a wide program's request for the write lock
+	Conflict                      // validation failed
+	Blocked                       // the batch waits for a reservation, the write lock or a later snapshot
+	StaleSnapshot                 // its snapshot or its lock became unusable during the run; Blocked follows
+	PagesMissing                  // it waits for a read of pages that it shares with other batches
+	HugeCommit                    // it would have shared a very large commit with other programs
+	TooManyKeys                   // a program that writes has used more keys than an ordinary run should
+	WideRunEnded                  // a wide run gave up the lock without a commit; this follows its other outcomes
+)
+
+// Attempt describes an attempt that did not commit.
+type Attempt struct {
+	Outcome Outcome
+	Now     time.Time
+	Width   Width // of the program; not Wide if it has its final reply
+
+	// After a conflict:
+	Wrote    bool // the batch modified a key
+	ReadLate bool // it read some keys after its snapshot
+
+	// After a rejection:
+	Code                 problem.Code
+	WritesManyKeys       bool // the program can write, and uses more keys than a group should
+	ReservationsRejected bool // the commit included the batch's reservations; also for Blocked
+	HasHeadroom          bool // the map has more padding than the commit had to leave
+	MayAddNothing        bool // the commit was taken for a growing one, but the values that it overwrites are unknown
+
+	LockTimedOut bool // a wide run has used up its time
+}
+
+func (a Attempt) isRejected() bool { return a.Outcome == ReadRejected || a.Outcome == CommitRejected }
+func (a Attempt) isTooLarge() bool { return a.isRejected() && a.Code == problem.TooLarge }
+func (a Attempt) isMapFull() bool {
+	return a.Outcome == CommitRejected && a.Code == problem.OutOfMemory
+}
+func (a Attempt) isSetback() bool { return a.Outcome == Conflict || a.Outcome == Blocked }
+
+// Decision is what the engine must do after an attempt.
+type Decision struct {
+	Rule       string // the name of the rule that matched
+	Verdict    Verdict
+	Cause      Cause // for Narrow, FailProgram and ReturnBatch
+	DelaysLock bool  // the proxy must leave the write lock alone for a while, so that retries cannot stop the map
+}
+
+// Verdict tells whether a program runs again.
+type Verdict int
+
+// The verdicts.
+const (
+	Retry       Verdict = iota // run the batch again with its current [Plan], unless it has finished
+	Isolate                    // likewise, but forget the keys of the last run, which included its other programs
+	Widen                      // run the program again as [Wide]
+	Narrow                     // run it again as [Narrowed], and report the cause if it then exceeds a limit
+	FailProgram                // make the cause the program's reply
+	ReturnBatch                // return the cause to the connection, which submits the programs again only after an outage
+)
+
+// Cause selects the error that the client gets.
+type Cause int
+
+// The causes.
+const (
+	RequestError Cause = iota // the error of the attempt's request
+	Contended
+	CommitTooLarge
+	LockTimeout
+)

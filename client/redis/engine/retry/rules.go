@@ -1,0 +1,123 @@
+package retry
+
+// facts is what a rule may depend on.
+type facts struct {
+	*State
+	Attempt
+}
+
+type rule struct {
+	name       string
+	when       func(facts) bool
+	remedy     func(*State) // changes the next attempt; may be nil
+	verdict    Verdict      // Retry unless stated
+	cause      Cause
+	delaysLock bool
+}
+
+// rules is the retry policy. The first rule that matches applies. Each rule for a rejection makes its own condition
+// false, so rejections cannot repeat forever.
+var rules = []rule{
+	{
+		// The commit may have been applied, so the engine must not repeat it.
+		name:    "request failed",
+		when:    func(f facts) bool { return f.Outcome == Failed },
+		verdict: ReturnBatch,
+	},
+
+	// Rejections.
+	{
+		// Another program may be the cause. The rules below can therefore assume that this one is.
+		name: "run alone",
+		when: func(f facts) bool { return (f.isRejected() || f.Outcome == HugeCommit) && !f.plan.Alone },
+		remedy: func(s *State) {
+			s.plan.Alone = true
+			s.plan.StrictRead = true // Its validation may be what was too large.
+		},
+		verdict: Isolate,
+	},
+	{
+		// A script that only deletes its KEYS needs no values.
+		name:   "read values lazily",
+		when:   func(f facts) bool { return f.Outcome == ReadRejected && f.isTooLarge() && !f.plan.LazyValues },
+		remedy: func(s *State) { s.plan.LazyValues = true },
+	},
+	{
+		// The program may fit a full map although its reservations do not.
+		name:   "stop reserving",
+		when:   func(f facts) bool { return f.Outcome == CommitRejected && f.ReservationsRejected && !f.cannotReserve },
+		remedy: func(s *State) { s.cannotReserve = true },
+	},
+	{
+		// A worker must be able to drain a full map.
+		name:   "use headroom",
+		when:   func(f facts) bool { return f.isMapFull() && f.HasHeadroom && !f.plan.UsesHeadroom },
+		remedy: func(s *State) { s.plan.UsesHeadroom = true },
+	},
+	{
+		// It must also be able to renew the lock on its job, which adds nothing.
+		name:   "read old values",
+		when:   func(f facts) bool { return f.isMapFull() && f.MayAddNothing && !f.plan.ReadsOldValues },
+		remedy: func(s *State) { s.plan.ReadsOldValues = true },
+	},
+	{
+		// Under the write lock, one condition validates a whole prefix.
+		name: "widen",
+		when: func(f facts) bool {
+			return f.Width == Ordinary && (f.Outcome == TooManyKeys || (f.isTooLarge() && f.WritesManyKeys))
+		},
+		verdict: Widen,
+	},
+	{
+		name:    "wide commit too large",
+		when:    func(f facts) bool { return f.isTooLarge() && f.Width == Wide },
+		verdict: Narrow, cause: CommitTooLarge,
+	},
+	{
+		name:    "no remedy",
+		when:    facts.isRejected,
+		verdict: FailProgram,
+	},
+
+	// Wide programs and the write lock.
+	{
+		// The map is full, or the login cannot write.
+		name:    "lock rejected",
+		when:    func(f facts) bool { return f.Outcome == LockRejected },
+		verdict: Narrow,
+	},
+	{
+		// The program has already failed, or been narrowed.
+		name:       "wide run exceeded a limit",
+		when:       func(f facts) bool { return f.Outcome == WideRunEnded && f.Width != Wide },
+		delaysLock: true,
+	},
+	{
+		name:    "wide run timed out",
+		when:    func(f facts) bool { return f.Outcome == WideRunEnded && f.LockTimedOut },
+		verdict: Narrow, cause: LockTimeout, delaysLock: true,
+	},
+	{
+		name:    "wide run starved",
+		when:    func(f facts) bool { return f.Outcome == WideRunEnded && f.lockAttempts >= maxLockAttempts },
+		verdict: Narrow, cause: Contended, delaysLock: true,
+	},
+
+	// Contention.
+	{
+		// The lock may still help, but another program's failure can delay it.
+		name: "await lock",
+		when: func(f facts) bool { return f.isSetback() && f.WantsLock(f.Width) },
+	},
+	{
+		name: "starved",
+		when: func(f facts) bool {
+			return f.isSetback() && f.conflicts >= maxConflicts && f.Now.Sub(f.firstSetback) >= maxContentionTime
+		},
+		verdict: ReturnBatch, cause: Contended,
+	},
+	{
+		name: "run again",
+		when: func(facts) bool { return true },
+	},
+}
