@@ -46,19 +46,30 @@ func (x *execution) finishCall(cmd *Command) {
 
 // chargeTime adds a finished execution to its program's cost. It omits the longest read, in which a failover would fall.
 func (x *execution) chargeTime() {
-	x.group.executionTime += x.elapsed
+	x.group.timer.exclude(x.elapsed)
 	if x.steps >= costlySteps || x.lateReads >= costlyReads {
 		x.program.Cost.Time += x.elapsed - x.longestRead
 	}
 	x.program.isLarge = x.program.isWide() || int64(x.bytes)+x.written >= costlyBytes
 }
 
-// chargeTransfers adds the time of the snapshot and the commit to the large programs of a batch. The others have waited
+// transferTimer measures the time that a group spends outside its programs.
+type transferTimer struct {
+	created       time.Time
+	executionTime time.Duration // of all programs
+	hadOutage     bool
+}
+
+func (t *transferTimer) exclude(execution time.Duration) { t.executionTime += execution }
+
+func (t *transferTimer) noteOutage(end time.Time) { t.hadOutage = t.hadOutage || end.After(t.created) }
+
+// charge adds the time of the snapshot and the commit to the large programs of a batch. The others have waited
 // even if the commit had a conflict or was rejected.
-func (g *group) chargeTransfers(b *batch) {
+func (t *transferTimer) charge(b *batch) {
 	for _, p := range b.programs[:b.executed] {
-		if p.isLarge && !g.hadOutage {
-			p.Cost.Time += time.Since(g.created) - g.executionTime
+		if p.isLarge && !t.hadOutage {
+			p.Cost.Time += time.Since(t.created) - t.executionTime
 		}
 	}
 }

@@ -49,7 +49,7 @@ func (c *Call) Publish(channel presence.Record, payload string) {
 	x := c.execution
 	key := prefix + collection.NewID().String()
 	value := string(kv.AppendText(nil, channel.Name)) + payload
-	x.group.items[key] = newItem(key, storedKey{})
+	x.group.snapshot.items[key] = newItem(key, storedKey{})
 	x.written += int64(len(value))
 
 	message := x.item(key)

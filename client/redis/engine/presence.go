@@ -24,20 +24,21 @@ func (c *Conn) Peers(ctx context.Context) (*presence.Peers, error) {
 // Peers returns the records of the other proxies, as of the group's snapshot or later. They are not part of the read set,
 // so a new subscriber causes no conflict. The command must have set [Command.UsesPeers].
 func (c *Call) Peers() *presence.Peers {
-	return c.execution.group.loadPeers().WithMeter(func() { c.execution.spendOrRaise(recordSteps) })
+	return c.execution.group.snapshot.loadPeers().WithMeter(func() { c.execution.spendOrRaise(recordSteps) })
 }
 
-func (g *group) loadPeers() *presence.Peers {
-	if g.peers != nil {
-		return g.peers
+func (s *snapshot) loadPeers() *presence.Peers {
+	if s.peers != nil {
+		return s.peers
 	}
 
+	read := func(ops ...kv.Op) (*kv.TxnResult, error) { return s.read(nil, ops...) }
 	var err error
-	g.peers, err = g.engine.peers.Load(g.peerHeaders, func(ops ...kv.Op) (*kv.TxnResult, error) { return g.read(nil, ops...) })
+	s.peers, err = s.engine.peers.Load(s.peerHeaders, read)
 	if err != nil { // After an outage, the group runs again. No other error may keep a message from being published.
-		g.peers = new(presence.Peers)
+		s.peers = new(presence.Peers)
 	}
-	return g.peers
+	return s.peers
 }
 
 // mayUsePeers reports whether one of the chosen programs may call [Call.Peers].
