@@ -22,7 +22,7 @@ var (
 // Client is what the engine needs to know of a connection. The engine calls it from one goroutine at a time, and only
 // during a call of the connection's [Conn].
 type Client interface {
-	// IsWanted reports whether the commands may still be sent. It is a [reroute.Gate]. Once false, it stays false.
+	// IsWanted reports whether the commands may still be sent. It is a [reroute.WantedFunc]. Once false, it stays false.
 	IsWanted(lastOutage time.Time) bool
 	// HasLeft reports whether the client has closed the connection.
 	HasLeft() bool
@@ -32,7 +32,7 @@ type Client interface {
 
 // Conn executes the commands of one client. It is not safe for concurrent use.
 //
-// The context of each method identifies the caller for quotas, and must carry [Client.IsWanted] as its [reroute.Gate].
+// The context of each method identifies the caller for quotas, and must carry [Client.IsWanted] as its [reroute.WantedFunc].
 // After [reroute.ErrWithdrawn] or an error for which [resp.IsOutage] holds, nothing was applied, and the caller should
 // retry. [resp.ReplyForError] turns other errors into replies.
 type Conn struct {
@@ -127,7 +127,7 @@ func (c *Conn) read(ctx context.Context, reads []keyRead, more ...kv.Op) (*kv.Tx
 	return c.engine.txn(ctx, t)
 }
 
-// findMap returns the ID of the proxy's map. A slow lookup counts as an outage. The gate would not hear of that one,
+// findMap returns the ID of the proxy's map. A slow lookup counts as an outage. The client would not hear of that one,
 // because the lookup precedes the map's first route.
 func (c *Conn) findMap(ctx context.Context) (kv.MapID, error) {
 	start := time.Now()

@@ -82,7 +82,7 @@ func (c *Conn) chargedTxn(ctx context.Context, t *kv.Txn, programs []*Program) (
 	}
 
 	start, hadOutage := time.Now(), false
-	ctx = reroute.WithGate(ctx, func(lastOutage time.Time) bool {
+	ctx = reroute.WithWantedFunc(ctx, func(lastOutage time.Time) bool {
 		hadOutage = hadOutage || lastOutage.After(start)
 		return c.client.IsWanted(lastOutage)
 	})

@@ -131,7 +131,7 @@ func TestMerger_DoesNotResendStaleWrites(t *testing.T) {
 		recovery := time.Now().Add(time.Minute)
 		f.Intercept(func(ctx context.Context, _ *kv.Txn) error {
 			time.Sleep(time.Until(recovery))
-			if !reroute.GateFromContext(ctx)(recovery) {
+			if !reroute.WantedFuncFromContext(ctx)(recovery) {
 				return reroute.ErrWithdrawn
 			}
 			return nil

@@ -93,7 +93,7 @@ type messageWatch struct {
 }
 
 func (w *messageWatch) run(ctx context.Context, deliver func(kv.Revision, presence.Record, string)) error {
-	ctx = reroute.WithGate(ctx, nil) // The feed outlives the client that started it.
+	ctx = reroute.WithWantedFunc(ctx, nil) // The feed outlives the client that started it.
 
 	err := w.follow(ctx, deliver)
 	for (resp.IsOutage(err) || problem.CodeOf(err) == problem.OutcomeUnknown) && wake.Sleep(ctx, watchRetryDelay) == nil {

@@ -135,13 +135,13 @@ func (l *Link) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, 
 	return settings.backend.Range(ctx, r)
 }
 
-// awaitPrimary waits for the end of an outage and consults the gate, as package reroute does.
+// awaitPrimary waits for the end of an outage and withdraws an unwanted request, as package reroute does.
 func (l *Link) awaitPrimary(ctx context.Context) error {
 	end := l.current().outageEnd
 	if wait := time.Until(end); wait > 0 && (wake.Sleep(ctx, min(wait, Timeout)) != nil || wait > Timeout) {
 		return problem.Errorf(problem.NoPrimary, "no primary")
 	}
-	if gate := reroute.GateFromContext(ctx); gate != nil && !gate(end) {
+	if isWanted := reroute.WantedFuncFromContext(ctx); isWanted != nil && !isWanted(end) {
 		return reroute.ErrWithdrawn
 	}
 	return nil

@@ -227,7 +227,7 @@ func (c *conn) readPeers() *presence.Peers {
 	defer cancel()
 
 	if !c.server.readsFail.Load() {
-		if peers, err := c.pipeline.cluster.Peers(reroute.WithGate(ctx, nil)); err == nil {
+		if peers, err := c.pipeline.cluster.Peers(reroute.WithWantedFunc(ctx, nil)); err == nil {
 			return peers
 		}
 	}

@@ -10,7 +10,7 @@
 //
 //   - resolver.go finds the route to the primary, and forwarder.go offers it to other processes.
 //   - backlog.go queues requests that are over quota.
-//   - gate.go withdraws a request whose client has left.
+//   - withdrawal.go withdraws a request whose client has left.
 //   - ids.go allocates write IDs.
 //   - lease.go and deadline.go keep late responses from reporting an expired lock.
 //   - spread.go balances reads across standbys, and replicas.go reads from a replica the caller chooses.
@@ -132,8 +132,8 @@ type Client struct {
 	routeLost wake.Notifier // wakes the resolver when a request fails on a route
 	// probeFailure is why the last probe did not reach the primary, or nil if it did.
 	probeFailure atomic.Pointer[ProbeFailure]
-	lastOutage   atomic.Pointer[time.Time] // see [Gate]; never nil
-	lastServed   atomic.Pointer[time.Time] // when a request with a gate last succeeded; never nil
+	lastOutage   atomic.Pointer[time.Time] // see [WantedFunc]; never nil
+	lastServed   atomic.Pointer[time.Time] // when a withdrawable request last succeeded; never nil
 
 	mu       sync.Mutex // guards the fields below
 	buffered list.List  // of chan struct{}, one per request waiting for a route, in FIFO order

@@ -40,22 +40,22 @@ const staleAge = time.Minute
 // Otherwise the map would cache all their responses for ten minutes, and many concurrent writes would soon exhaust the
 // user's quota.
 //
-// A source and its tickets are safe for concurrent use.
+// A source and its pending IDs are safe for concurrent use.
 type idSource struct {
-	mu         sync.Mutex            // guards the fields below, and all sessions and tickets
+	mu         sync.Mutex            // guards the fields below, and all sessions and pending IDs
 	position   protocol.Seq          // from the last response; StartSeq of the next session
 	positionAt time.Time             // when position was learned
-	open       map[string][]*session // sessions accepting new tickets, by user; usually one
+	open       map[string][]*session // sessions that issue new IDs, by user; usually one
 }
 
-// session is a sequence of serial numbers. Its tickets keep it alive after the source retires it.
+// session is a sequence of serial numbers. Its pending IDs keep it alive after the source retires it.
 type session struct {
 	id        kv.SessionID
 	user      string
 	startSeq  protocol.Seq
 	lastUsed  time.Time // start of the session, or of its last successful write
 	lowest    uint64    // lowest outstanding serial, or the next serial if there is none
-	acked     uint64    // value of lowest when the latest ticket was issued
+	acked     uint64    // value of lowest when the latest ID was issued
 	responded []bool    // responded[i] refers to serial lowest+i
 }
 
@@ -69,14 +69,14 @@ func (s *idSource) observePosition(seq protocol.Seq) {
 	s.position, s.positionAt = seq, time.Now()
 }
 
-// newTicket returns a ticket for a new write. user may be empty.
-func (s *idSource) newTicket(user string) *ticket {
+// issue returns the ID for a new write. user may be empty.
+func (s *idSource) issue(user string) *pendingID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.newTicketLocked(user)
+	return s.issueLocked(user)
 }
 
-func (s *idSource) newTicketLocked(user string) *ticket {
+func (s *idSource) issueLocked(user string) *pendingID {
 	now := time.Now()
 	if now.Sub(s.positionAt) > staleAge {
 		s.position = 0
@@ -99,13 +99,13 @@ func (s *idSource) newTicketLocked(user string) *ticket {
 	current.acked = current.lowest
 	serial := current.lowest + uint64(len(current.responded))
 	current.responded = append(current.responded, false)
-	return &ticket{source: s, session: current, serial: serial}
+	return &pendingID{source: s, session: current, serial: serial}
 }
 
 // unacked returns the number of cached responses that the session's next write lets the map evict.
 func (s *session) unacked() uint64 { return s.lowest - s.acked }
 
-// retire stops issuing tickets from the user's sessions that match. s.mu must be held.
+// retire stops issuing IDs from the user's sessions that match. s.mu must be held.
 func (s *idSource) retire(user string, match func(*session) bool) {
 	s.open[user] = slices.DeleteFunc(s.open[user], match)
 	if len(s.open[user]) == 0 {
@@ -113,9 +113,9 @@ func (s *idSource) retire(user string, match func(*session) bool) {
 	}
 }
 
-// ticket reserves a serial for one write across all its attempts. It must be released by finish, finishApplied, abandon
+// pendingID reserves a serial for one write across all its attempts. It must be released by finish, finishApplied, abandon
 // or reissue. The first such call determines whether the serial counts as completed.
-type ticket struct {
+type pendingID struct {
 	source   *idSource
 	session  *session
 	serial   uint64
@@ -123,68 +123,68 @@ type ticket struct {
 }
 
 // id returns the ID for the next attempt. Only Lowest varies between attempts.
-func (t *ticket) id() kv.ID {
-	t.source.mu.Lock()
-	defer t.source.mu.Unlock()
+func (p *pendingID) id() kv.ID {
+	p.source.mu.Lock()
+	defer p.source.mu.Unlock()
 	return kv.ID{
-		Session:  t.session.id,
-		StartSeq: t.session.startSeq,
-		Serial:   t.serial,
-		Lowest:   min(t.session.lowest, t.serial),
+		Session:  p.session.id,
+		StartSeq: p.session.startSeq,
+		Serial:   p.serial,
+		Lowest:   min(p.session.lowest, p.serial),
 	}
 }
 
-// finish releases the ticket of a write that will not be retried. Later IDs let the map evict its response and reject
+// finish releases the ID of a write that will not be retried. Later IDs let the map evict its response and reject
 // any duplicate still in the network.
-func (t *ticket) finish() {
-	t.source.mu.Lock()
-	defer t.source.mu.Unlock()
-	t.markResponded()
+func (p *pendingID) finish() {
+	p.source.mu.Lock()
+	defer p.source.mu.Unlock()
+	p.markResponded()
 }
 
 // finishApplied is like finish for a write that succeeded at seq, and also records that position as observePosition does.
 // It timestamps the position with the write's start time to avoid a clock read.
-func (t *ticket) finishApplied(seq protocol.Seq, start time.Time) {
-	t.source.mu.Lock()
-	defer t.source.mu.Unlock()
-	t.source.position, t.source.positionAt = seq, start
-	t.session.lastUsed = start
-	t.markResponded()
+func (p *pendingID) finishApplied(seq protocol.Seq, start time.Time) {
+	p.source.mu.Lock()
+	defer p.source.mu.Unlock()
+	p.source.position, p.source.positionAt = seq, start
+	p.session.lastUsed = start
+	p.markResponded()
 }
 
-// abandon releases the ticket of a write whose outcome is unknown. The caller may retry with the ID as an idempotency
+// abandon releases the ID of a write whose outcome is unknown. The caller may retry with the ID as an idempotency
 // key, so the serial stays outstanding and the map caches its response for the life of the session. Later writes use a
 // new session, because their responses could never be evicted from this one.
-func (t *ticket) abandon() {
-	t.source.mu.Lock()
-	defer t.source.mu.Unlock()
-	if t.released {
+func (p *pendingID) abandon() {
+	p.source.mu.Lock()
+	defer p.source.mu.Unlock()
+	if p.released {
 		return
 	}
-	t.released = true
-	t.retireSession()
+	p.released = true
+	p.retireSession()
 }
 
-// reissue releases the ticket of a write whose session the map rejected, and returns a ticket from another session. The
+// reissue releases the ID of a write whose session the map rejected, and returns an ID from another session. The
 // caller must be certain that no attempt with the old ID was or will be applied, and must first pass the rejection's
 // position to observePosition.
-func (t *ticket) reissue() *ticket {
-	t.source.mu.Lock()
-	defer t.source.mu.Unlock()
-	t.retireSession()
-	t.markResponded()
-	return t.source.newTicketLocked(t.session.user)
+func (p *pendingID) reissue() *pendingID {
+	p.source.mu.Lock()
+	defer p.source.mu.Unlock()
+	p.retireSession()
+	p.markResponded()
+	return p.source.issueLocked(p.session.user)
 }
 
-// markResponded releases the ticket and advances the session's lowest outstanding serial. The source's mutex must be
+// markResponded releases the ID and advances the session's lowest outstanding serial. The source's mutex must be
 // held.
-func (t *ticket) markResponded() {
-	if t.released {
+func (p *pendingID) markResponded() {
+	if p.released {
 		return
 	}
-	t.released = true
-	s := t.session
-	s.responded[t.serial-s.lowest] = true
+	p.released = true
+	s := p.session
+	s.responded[p.serial-s.lowest] = true
 	n := 0
 	for n < len(s.responded) && s.responded[n] {
 		n++
@@ -193,7 +193,7 @@ func (t *ticket) markResponded() {
 	s.responded = s.responded[n:]
 }
 
-// retireSession stops issuing tickets from this ticket's session. The source's mutex must be held.
-func (t *ticket) retireSession() {
-	t.source.retire(t.session.user, func(s *session) bool { return s == t.session })
+// retireSession stops issuing IDs from this ID's session. The source's mutex must be held.
+func (p *pendingID) retireSession() {
+	p.source.retire(p.session.user, func(s *session) bool { return s == p.session })
 }

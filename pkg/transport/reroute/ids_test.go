@@ -21,15 +21,15 @@ func TestIDs_MatchModel(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		s := newIDSource()
 		type held struct {
-			ticket *ticket
-			id     kv.ID
+			pendingID *pendingID
+			id        kv.ID
 		}
 		var open []held
 		outstanding := map[kv.SessionID]map[uint64]bool{}
 		retired := map[kv.SessionID]bool{}
 		issued := map[string]bool{}
-		track := func(tk *ticket) {
-			id := tk.id()
+		track := func(pending *pendingID) {
+			id := pending.id()
 			require.False(t, issued[id.AsKey()], "IDs are unique")
 			require.False(t, retired[id.Session], "a retired session issues no IDs")
 			issued[id.AsKey()] = true
@@ -37,33 +37,33 @@ func TestIDs_MatchModel(t *testing.T) {
 				outstanding[id.Session] = map[uint64]bool{}
 			}
 			outstanding[id.Session][id.Serial] = true
-			open = append(open, held{tk, id})
+			open = append(open, held{pending, id})
 		}
 		for range 500 {
 			switch n := rng.IntN(20); {
 			case n < 8:
-				track(s.newTicket(""))
+				track(s.issue(""))
 			case n == 8:
 				s.observePosition(protocol.Seq(rng.IntN(1000)))
 			case len(open) > 0:
 				i := rng.IntN(len(open))
-				tk, id := open[i].ticket, open[i].id
+				pending, id := open[i].pendingID, open[i].id
 				open = slices.Delete(open, i, i+1)
 				id.Lowest = minSerial(outstanding[id.Session])
-				require.Equal(t, id, tk.id())
+				require.Equal(t, id, pending.id())
 				switch {
 				case n < 16:
-					tk.finish()
+					pending.finish()
 					delete(outstanding[id.Session], id.Serial)
 				case n < 18:
-					tk.abandon() // stays unanswered forever
+					pending.abandon() // stays unanswered forever
 					retired[id.Session] = true
 				default:
 					delete(outstanding[id.Session], id.Serial)
 					retired[id.Session] = true
-					track(tk.reissue())
+					track(pending.reissue())
 				}
-				tk.finish() // finishing twice is a no-op
+				pending.finish() // finishing twice is a no-op
 			}
 		}
 	}
@@ -80,10 +80,10 @@ func minSerial(serials map[uint64]bool) uint64 {
 func TestIDs_StartSessionsAtRecentPosition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newIDSource()
-		first := s.newTicket("")
+		first := s.issue("")
 		require.Zero(t, first.id().StartSeq, "nothing was seen yet")
 		s.observePosition(100)
-		second := s.newTicket("")
+		second := s.issue("")
 		require.Zero(t, second.id().StartSeq, "a session's StartSeq is immutable")
 		third := second.reissue()
 		require.Equal(t, protocol.Seq(100), third.id().StartSeq)
@@ -93,13 +93,13 @@ func TestIDs_StartSessionsAtRecentPosition(t *testing.T) {
 		require.Equal(t, protocol.Seq(40), third.reissue().id().StartSeq, "positions may decrease")
 
 		time.Sleep(staleAge)
-		last := s.newTicket("").id()
+		last := s.issue("").id()
 		require.Equal(t, protocol.Seq(40), last.StartSeq)
 		time.Sleep(time.Nanosecond)
-		old := s.newTicket("").id()
+		old := s.issue("").id()
 		require.Zero(t, old.StartSeq, "a stale position is not used")
 		require.NotEqual(t, last.Session, old.Session)
-		require.Equal(t, old.Session, s.newTicket("").id().Session)
+		require.Equal(t, old.Session, s.issue("").id().Session)
 	})
 }
 
@@ -108,16 +108,16 @@ func TestIDs_RetireIdleSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newIDSource()
 		s.observePosition(1)
-		first := s.newTicket("")
+		first := s.issue("")
 		time.Sleep(staleAge)
 		first.finishApplied(2, time.Now())
 		time.Sleep(staleAge)
 		s.observePosition(3)
-		second := s.newTicket("")
+		second := s.issue("")
 		require.Equal(t, first.session, second.session)
 		second.finish() // rejected, so the map never saw it
 		time.Sleep(time.Nanosecond)
-		third := s.newTicket("").id()
+		third := s.issue("").id()
 		require.NotEqual(t, first.session.id, third.Session)
 		require.Equal(t, protocol.Seq(3), third.StartSeq)
 	})
@@ -126,12 +126,12 @@ func TestIDs_RetireIdleSession(t *testing.T) {
 // A single unanswered request must not make its session's deduplication cache grow without bound.
 func TestIDs_BoundSessionSpan(t *testing.T) {
 	s := newIDSource()
-	stuck := s.newTicket("")
+	stuck := s.issue("")
 	sessions := map[kv.SessionID]int{}
 	for range 2 * maxSpan {
-		tk := s.newTicket("")
-		sessions[tk.id().Session]++
-		tk.finish()
+		pending := s.issue("")
+		sessions[pending.id().Session]++
+		pending.finish()
 	}
 	require.Equal(t, maxSpan-1, sessions[stuck.id().Session])
 	require.Len(t, sessions, 2, "the second session has no stuck request")
@@ -146,8 +146,8 @@ func TestIDs_AreUniqueUnderConcurrency(t *testing.T) {
 	for worker := range 16 {
 		wg.Go(func() {
 			for i := range 200 {
-				tk := s.newTicket("")
-				id := tk.id()
+				pending := s.issue("")
+				id := pending.id()
 				if id.Lowest == 0 || id.Lowest > id.Serial {
 					t.Errorf("%+v", id)
 				}
@@ -157,11 +157,11 @@ func TestIDs_AreUniqueUnderConcurrency(t *testing.T) {
 				mu.Unlock()
 				switch (i + worker) % 50 {
 				case 0:
-					tk.abandon()
+					pending.abandon()
 				case 1:
-					tk.reissue().finish()
+					pending.reissue().finish()
 				default:
-					tk.finish()
+					pending.finish()
 				}
 			}
 		})
@@ -170,26 +170,26 @@ func TestIDs_AreUniqueUnderConcurrency(t *testing.T) {
 	require.Len(t, keys, 16*200, "IDs are unique")
 }
 
-func BenchmarkTicket(b *testing.B) {
+func BenchmarkPendingID(b *testing.B) {
 	s := newIDSource()
 	s.observePosition(1)
 	b.ReportAllocs()
 	for b.Loop() {
-		tk := s.newTicket("")
-		_ = tk.id()
-		tk.finish()
+		pending := s.issue("")
+		_ = pending.id()
+		pending.finish()
 	}
 }
 
 func TestIDs_IsolateSessionsByUser(t *testing.T) {
 	s := newIDSource()
-	stuck := s.newTicket("ann")
-	s.newTicket("ben").finish()
-	next := s.newTicket("ben").id()
+	stuck := s.issue("ann")
+	s.issue("ben").finish()
+	next := s.issue("ben").id()
 	require.NotEqual(t, stuck.id().Session, next.Session)
 	require.Equal(t, next.Serial, next.Lowest)
 	stuck.abandon()
-	require.Equal(t, next.Session, s.newTicket("ben").id().Session)
+	require.Equal(t, next.Session, s.issue("ben").id().Session)
 }
 
 // Each round has more writes in flight than fit in one session.
@@ -197,21 +197,21 @@ func TestIDs_AcknowledgeFullSessionLater(t *testing.T) {
 	s := newIDSource()
 	cached := map[kv.SessionID]uint64{} // cached responses per session
 	for range 4 {
-		var round []*ticket
+		var round []*pendingID
 		for range maxSpan + 100 {
-			round = append(round, s.newTicket(""))
+			round = append(round, s.issue(""))
 		}
-		for _, tk := range round {
-			cached[tk.session.id]++
-			tk.finish()
+		for _, pending := range round {
+			cached[pending.session.id]++
+			pending.finish()
 		}
 	}
 	require.Len(t, cached, 2)
 	for range 2 {
-		tk := s.newTicket("")
-		id := tk.id()
+		pending := s.issue("")
+		id := pending.id()
 		cached[id.Session] = id.Serial - id.Lowest + 1
-		tk.finish()
+		pending.finish()
 	}
 	for _, n := range cached {
 		require.EqualValues(t, 1, n)

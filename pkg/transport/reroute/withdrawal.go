@@ -9,44 +9,45 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// StallTime is how long a primary must serve no gated request for that to count as an outage, although it is not replaced.
+// StallTime is how long a primary must serve no withdrawable request for that to count as an outage, although it is not
+// replaced.
 const StallTime = time.Second
 
-// ErrWithdrawn reports that a [Gate] has stopped a request, which was not applied and never will be.
+// ErrWithdrawn reports that a [WantedFunc] has stopped a request, which was not applied and never will be.
 var ErrWithdrawn = errors.New("the request was withdrawn: nothing was applied")
 
-// A Gate reports whether a request may still be sent. It is called before each attempt on a remote node, on the request's
-// goroutine. lastOutage is when the latest wait for a primary ended, or zero if there has been none.
+// A WantedFunc reports whether a request may still be sent. It is called before each attempt on a remote node, on the
+// request's goroutine. lastOutage is when the latest wait for a primary ended, or zero if there has been none.
 //
 // Canceling a context also stops a request, but leaves the outcome of a write unknown. That is not enough for a write
 // that combines the commands of several clients, of which only one has left.
-type Gate func(lastOutage time.Time) bool
+type WantedFunc func(lastOutage time.Time) bool
 
-type gateKey struct{}
+type wantedKey struct{}
 
-// WithGate returns a context whose requests consult gate. If that returns false, the request fails with [ErrWithdrawn],
-// or returns the result of an earlier attempt that was applied.
+// WithWantedFunc returns a context whose requests are withdrawable, unless isWanted is nil. If it returns false, the
+// request fails with [ErrWithdrawn], or returns the result of an earlier attempt that was applied.
 //
-// The request timeout ends a gated request only between attempts, and only while it cannot have been applied. A gated
+// The request timeout ends a withdrawable request only between attempts, and only while it cannot have been applied. Such a
 // write thus fails with outcome_unknown only if ctx is done, or if the outcome can no longer be learned.
-func WithGate(ctx context.Context, gate Gate) context.Context {
-	return context.WithValue(ctx, gateKey{}, gate)
+func WithWantedFunc(ctx context.Context, isWanted WantedFunc) context.Context {
+	return context.WithValue(ctx, wantedKey{}, isWanted)
 }
 
-// GateFromContext returns the gate added by [WithGate], or nil.
-func GateFromContext(ctx context.Context) Gate {
-	gate, _ := ctx.Value(gateKey{}).(Gate)
-	return gate
+// WantedFuncFromContext returns the function added by [WithWantedFunc], or nil.
+func WantedFuncFromContext(ctx context.Context) WantedFunc {
+	isWanted, _ := ctx.Value(wantedKey{}).(WantedFunc)
+	return isWanted
 }
 
-// gatedAttempt is like [request.attempt], but consults gate unless that is nil.
-func (r *request) gatedAttempt(ctx context.Context, rt *route, gate Gate) (retry bool, err error) {
-	if gate == nil {
+// attemptIfWanted is like [request.attempt], but consults isWanted unless that is nil.
+func (r *request) attemptIfWanted(ctx context.Context, rt *route, isWanted WantedFunc) (retry bool, err error) {
+	if isWanted == nil {
 		return r.attempt(ctx, rt)
 	}
 
 	r.noteStall()
-	if !gate(*r.client.lastOutage.Load()) {
+	if !isWanted(*r.client.lastOutage.Load()) {
 		return false, ErrWithdrawn
 	}
 
@@ -87,7 +88,7 @@ func (r *request) noteStall() {
 // fetches its cached response.
 func (r *request) withdraw(ctx context.Context) error {
 	const anyKey = "-"
-	ctx = WithGate(ctx, func(time.Time) bool { return true })
+	ctx = WithWantedFunc(ctx, func(time.Time) bool { return true })
 
 	write := r.txn
 	r.txn = &kv.Txn{

@@ -12,7 +12,7 @@ import (
 )
 
 // The client leaves during the first attempt. Whatever became of that, the caller learns it, and no retry applies the write.
-func TestGate_WithdrawsWriteWithKnownOutcome(t *testing.T) {
+func TestWithdrawal_EndsWriteWithKnownOutcome(t *testing.T) {
 	for name, test := range map[string]struct {
 		first   behavior
 		err     error
@@ -24,7 +24,7 @@ func TestGate_WithdrawsWriteWithKnownOutcome(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, nil, func(t *testing.T, f *fixture) {
-				ctx := f.gateUntilOutage()
+				ctx := f.wantedUntilOutage()
 				f.setBehavior("a", sequence(test.first, responds))
 
 				_, err := put(ctx, f, kv.ID{}, "v")
@@ -35,9 +35,9 @@ func TestGate_WithdrawsWriteWithKnownOutcome(t *testing.T) {
 	}
 }
 
-func TestGate_FencesDelayedAttempt(t *testing.T) {
+func TestWithdrawal_FencesDelayedAttempt(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
-		ctx := f.gateUntilOutage()
+		ctx := f.wantedUntilOutage()
 		var arrive func() error
 		f.setBehavior("a", sequence(func(_ context.Context, apply func() error) error {
 			arrive = apply
@@ -51,9 +51,9 @@ func TestGate_FencesDelayedAttempt(t *testing.T) {
 	})
 }
 
-func TestGate_LeavesOutcomeUnknownWithoutResponse(t *testing.T) {
+func TestWithdrawal_LeavesOutcomeUnknownWithoutResponse(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
-		ctx, cancel := context.WithTimeout(f.gateUntilOutage(), time.Minute)
+		ctx, cancel := context.WithTimeout(f.wantedUntilOutage(), time.Minute)
 		defer cancel()
 		f.setBehavior("a", sequence(losesResponse, hangs))
 
@@ -62,10 +62,10 @@ func TestGate_LeavesOutcomeUnknownWithoutResponse(t *testing.T) {
 	})
 }
 
-func TestGate_CountsStallAsOutage(t *testing.T) {
+func TestWithdrawal_CountsStallAsOutage(t *testing.T) {
 	for delay, want := range map[time.Duration]error{StallTime - 1: nil, StallTime: ErrWithdrawn} {
 		withFixture(t, nil, func(t *testing.T, f *fixture) {
-			ctx := f.gateUntilOutage()
+			ctx := f.wantedUntilOutage()
 			f.setBehavior("a", sequence(respondsAfter(delay), responds))
 
 			_, err := get(ctx, f)
@@ -76,9 +76,9 @@ func TestGate_CountsStallAsOutage(t *testing.T) {
 	}
 }
 
-func TestGate_IgnoresSlowRequestAmongOthers(t *testing.T) {
+func TestWithdrawal_IgnoresSlowRequestAmongOthers(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
-		ctx := f.gateUntilOutage()
+		ctx := f.wantedUntilOutage()
 		f.setBehavior("a", sequence(respondsAfter(2*StallTime), responds))
 		go func() { _, _ = get(ctx, f) }()
 
@@ -90,18 +90,18 @@ func TestGate_IgnoresSlowRequestAmongOthers(t *testing.T) {
 	})
 }
 
-// gateUntilOutage opens a route and a session, and returns a context whose gate closes at the first outage.
-func (f *fixture) gateUntilOutage() context.Context {
-	ctx := WithGate(f.t.Context(), time.Time.IsZero)
+// wantedUntilOutage opens a route and a session, and returns a context whose requests are withdrawn at the first outage.
+func (f *fixture) wantedUntilOutage() context.Context {
+	ctx := WithWantedFunc(f.t.Context(), time.Time.IsZero)
 	f.setPrimary("a")
 	_, err := put(ctx, f, kv.ID{}, "first")
 	require.NoError(f.t, err)
 	return ctx
 }
 
-func TestGate_LearnsOutcomeAfterRequestTimeout(t *testing.T) {
+func TestWithdrawal_LearnsOutcomeAfterRequestTimeout(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
-		ctx := f.gateUntilOutage()
+		ctx := f.wantedUntilOutage()
 		f.setBehavior("a", sequence(losesResponse, respondsAfter(3*DefaultRequestTimeout)))
 
 		_, err := put(ctx, f, kv.ID{}, "v")
