@@ -3,6 +3,8 @@ package engine_test
 import (
 	"context"
 	"fmt"
+	"io"
+	"net"
 	"strings"
 	"testing"
 	"time"
@@ -15,6 +17,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/access"
 )
 
 // startBlocked sends a command on a new connection, and gives it time to block.
@@ -115,6 +118,30 @@ func TestPop_IsPutBackIfClientHasLeft(t *testing.T) {
 			require.Equal(f.T, test.want, c.Do(strings.Split(test.read, ";")...), test.pop)
 		})
 	}
+}
+
+// halfClosedConn is the connection of a client that has sent its input and shut down its side, but still reads.
+type halfClosedConn struct {
+	net.Conn
+	input io.Reader
+}
+
+func (c halfClosedConn) Read(p []byte) (int, error) { return c.input.Read(p) }
+
+func TestPop_IsNotDeliveredIfPutBack(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		c.Do("RPUSH q job")
+
+		near, far := net.Pipe()
+		worker := halfClosedConn{far, strings.NewReader("LPOP q\r\n")}
+		go f.Server.ServeConn(access.WithPeer(f.T.Context(), access.Peer{}), worker, func(context.Context) error { return nil })
+
+		reply, err := io.ReadAll(near)
+		require.NoError(f.T, err)
+		require.Regexp(f.T, "^-.*put back", string(reply))
+		require.Equal(f.T, "1", c.Do("LLEN q"))
+	})
 }
 
 func TestPop_RepliesBeforeNextCommandWaits(t *testing.T) {

@@ -359,3 +359,17 @@ func TestPop_BeyondReplyLimitChangesNothing(t *testing.T) {
 		requireWhole(f, "q", 1)
 	})
 }
+
+// Another proxy keeps replacing an element with one of the same size, so only its name tells the new page from the old.
+func TestPageCache_IsNeverStale(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Configure(func(o *redistest.Options) { o.Engine.Geometry = collection.TinyGeometry })
+		writer, reader := f.Connect(), f.AddProxy(0).Connect()
+		fill(writer, "RPUSH", "list", 100)
+
+		for _, value := range []string{"a", "b", "c"} {
+			require.Equal(f.T, "OK", writer.Do("LSET list 50 "+value))
+			require.Equal(f.T, `"`+value+`"`, reader.Do("LINDEX list 50"))
+		}
+	})
+}

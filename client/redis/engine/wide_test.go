@@ -126,16 +126,21 @@ func TestWideProgram_DelaysEveryOtherWrite(t *testing.T) {
 		replies := []<-chan string{early.Connect().DoAsync("GETDEL k:0")}
 		synctest.Wait()
 
+		// A failed assertion on the committer's goroutine would hang the test.
+		var reads []string
+		var hasFlushed bool
 		beforeWideCommit(f, func(int) {
 			for _, commands := range [][]string{{"DEL k:1"}, {"GETDEL k:2"}, {"SELECT 1", "FLUSHDB"}} {
 				replies = append(replies, other.Connect().DoAsync(commands...))
 			}
 			time.Sleep(2 * engine.LockTTL)
-			require.Equal(f.T, `"1"; 1`, other.Connect().Do("GET k:1", "STRLEN k:2"))
-			require.Empty(f.T, replies[3])
+			reads = append(reads, other.Connect().Do("GET k:1", "STRLEN k:2"))
+			hasFlushed = len(replies[3]) > 0
 		})
 		require.Equal(f.T, "10", f.Connect().Call("EVAL", drainScript, "0", "10"))
 		require.Equal(f.T, "nil; 0; nil; OK; OK", joinReplies(replies))
+		require.Equal(f.T, []string{`"1"; 1`}, reads)
+		require.False(f.T, hasFlushed)
 	})
 }
 

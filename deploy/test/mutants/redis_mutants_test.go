@@ -1,0 +1,140 @@
+package mutants
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/mutant/mutanttest"
+)
+
+const (
+	redisEngine = "./client/redis/engine"
+	redisRetry  = "./client/redis/engine/retry"
+	redisServer = "./client/redis/server"
+)
+
+// caughtBy requires that the tests of pkg whose names begin with prefix catch each of the mutants.
+func caughtBy(t *testing.T, pkg, prefix string, mutants ...mutant.Mutant) {
+	t.Helper()
+	trial := mutant.Trial{Package: pkg, Tests: "^" + prefix}
+	t.Run(prefix, func(t *testing.T) { mutanttest.Run(t, mutants, trial, nil) })
+}
+
+// TestRedisInvariantMutants follows the invariants in the engine's package comment.
+func TestRedisInvariantMutants(t *testing.T) {
+	// A program takes effect at one instant.
+	caughtBy(t, redisEngine, "TestCommit_PrecedesReplyOfDependentReader",
+		mutant.One("a reply waits for the writes that it has seen", redisEngine+"/group.go",
+			"g.executed = append(g.executed, b)", "if len(b.writeSet) == 0 { b.finish(b.executed, nil) } else { g.executed = append(g.executed, b) }"))
+	caughtBy(t, redisEngine, "TestGroup_RepeatsOnlyDependentPrograms",
+		mutant.One("a reply waits for its own validation", redisEngine+"/commit.go",
+			"len(pending) == 1 || res.Op(i).Txn.Succeeded", "i >= 0"))
+	caughtBy(t, redisEngine, "TestCommit_ValidatesLateReadsOfReader",
+		mutant.One("a reader validates its late reads", redisEngine+"/commit.go", "return b.hasLateItems() ||", "return false ||"))
+
+	// It commits at most once.
+	caughtBy(t, redisEngine, "TestCommit_IsNotRepeatedIfOutcomeIsUnknown",
+		mutant.One("an unknown outcome is not retried", redisEngine+"/batch.go",
+			"a.Outcome = retry.Failed", "a.Outcome = retry.Withdrawn"))
+	caughtBy(t, "./pkg/transport/reroute", "TestWithdrawal_",
+		mutant.One("retries of a commit share an ID", "pkg/transport/reroute/request.go",
+			"txn.ID = r.pendingID.id()", "txn.ID = r.client.ids.issue(\"\").id()"))
+
+	// A connection's programs take effect in order.
+	caughtBy(t, redisEngine, "TestWideProgram_BeginsAboveLimit",
+		mutant.One("no program overtakes a wide one", redisEngine+"/group.go",
+			"commit without it.\n\t\t\tbreak", "commit without it.\n\t\t\tcontinue"))
+	caughtBy(t, redisServer, "TestPipeline_SharesCommit",
+		mutant.One("a pipeline runs in order", redisEngine+"/group.go", "b.programs[b.executed]", "b.programs[b.chosen-1-b.executed]"))
+
+	// One program's error or size never fails another.
+	caughtBy(t, redisEngine, "TestScript_FailsAloneAtLimit",
+		mutant.One("a program beyond a limit is rolled back", redisEngine+"/group.go",
+			"g.undo.rollBack(first)\n\t\tp.Fail(x.err)", "p.Fail(x.err)"))
+	caughtBy(t, redisEngine, "TestGroup_IsolatesRejectedProgram",
+		mutant.One("rejected batches run singly", redisEngine+"/committer.go", " && !b.isAlone() && !chosen[0].isAlone()", ""),
+		mutant.One("a rejected pipeline runs singly", redisEngine+"/committer.go", "(b.isAlone() || ", "("))
+	caughtBy(t, redisRetry, "TestRejections_",
+		mutant.One("only a program that ran alone fails", redisEngine+"/retry/rules.go",
+			"(f.isRejected() || f.Outcome == HugeCommit)", "f.Outcome == HugeCommit"),
+		mutant.One("a program is widened only once", redisEngine+"/retry/rules.go", "f.Width == Ordinary", "f.Width != Wide"))
+	caughtBy(t, redisRetry, "TestInterruptions_",
+		mutant.One("only conflicts on its own keys count", redisEngine+"/retry/retry.go",
+			"s.hadConflict && keysChanged", "s.hadConflict"))
+
+	// Pages never change.
+	caughtBy(t, redisEngine, "TestPageCache_IsNeverStale",
+		mutant.One("each commit names its pages anew", "client/redis/collection/format.go", "NewID()", "1"))
+
+	// An outage delays a program, but does not fail it.
+	caughtBy(t, redisServer, "TestOutage_DelaysCommands",
+		mutant.One("a command outlasts an outage", "client/redis/server/pipeline.go", "!resp.IsOutage(err) || wake", "true || wake"))
+	caughtBy(t, redisEngine, "TestOutage_DoesNotCountAsContention",
+		mutant.One("time alone starves no program", redisEngine+"/retry/rules.go", "f.conflicts >= maxConflicts && ", ""))
+	caughtBy(t, redisEngine, "TestCommit_OutlastsOutage",
+		mutant.One("a commit waits for its outcome", redisEngine+"/group.go",
+			"reroute.WithWantedFunc(ctx, g.isWanted)", "reroute.WithWantedFunc(ctx, nil)"))
+
+	// A popped element is either delivered or put back.
+	caughtBy(t, redisEngine, "TestPop_IsPutBackIfClientHasLeft",
+		mutant.One("an undelivered element is put back", redisEngine+"/delivery.go", "c.engine.executeDetached(ctx, undos)", ""))
+	caughtBy(t, redisEngine, "TestPop_IsNotDeliveredIfPutBack",
+		mutant.One("an element that is put back is not delivered", redisEngine+"/delivery.go", "p.Reply = errPutBack", ""))
+
+	// Safety depends only on validation.
+	caughtBy(t, redisEngine, "TestGroup_RepeatsOnlyDependentPrograms",
+		mutant.One("a commit validates its read set", redisEngine+"/commit.go", "t.If = it.appendUnchanged(t.If)", ""))
+	caughtBy(t, redisEngine, "TestGroup_DoesNotLoseConcurrentTouch",
+		mutant.One("a commit validates deadlines", redisEngine+"/item.go", "if read.deadline != 0 {", "if false {"))
+	caughtBy(t, redisEngine, "TestReadLease_AffectsOnlyReads",
+		mutant.One("no write depends on a read lease", redisEngine+"/commit.go", "g.snapshot.allowsReadLease &&", "false &&"))
+}
+
+// TestRedisWriteLockMutants covers the rules of the engine's write lock.
+func TestRedisWriteLockMutants(t *testing.T) {
+	// The lock stops all other Redis writes.
+	caughtBy(t, redisEngine, "TestWideProgram_DelaysEveryOtherWrite",
+		mutant.One("a commit respects the lock", redisEngine+"/commit.go", "t.If = append(t.If, notLocked)", ""),
+		mutant.One("a native write respects the lock", redisEngine+"/native.go", "{notLocked, ", "{"),
+		mutant.One("a flush respects the lock", redisEngine+"/keyspace.go", "If: []kv.Cond{notLocked}, ", ""))
+	caughtBy(t, redisEngine, "TestWriteLock_IsRenewedUntilCommit",
+		mutant.One("the holder renews the lock", redisEngine+"/lock.go", "c.engine.running.Go(l.renew)", ""))
+	caughtBy(t, redisEngine, "TestWriteLock_OverridesReservations",
+		mutant.One("the holder ignores reservations", redisEngine+"/commit.go", "if g.lock == nil {", "if true {"))
+
+	// A holder that stalls loses only its own work.
+	caughtBy(t, redisEngine, "TestWriteLock_BelongsToSuccessor",
+		mutant.One("the lock has one holder", redisEngine+"/lock.go", "If: []kv.Cond{notLocked}, ", ""),
+		mutant.One("the revision fences the commit", redisEngine+"/commit.go", "g.lock.isHeld()", "kv.Exists(lockKey)"),
+		mutant.One("only the holder renews", redisEngine+"/lock.go",
+			"If: []kv.Cond{l.isHeld()}, Then: []kv.Op{Touch", "Then: []kv.Op{Touch"),
+		mutant.One("only the holder releases", redisEngine+"/lock.go",
+			"If: []kv.Cond{l.isHeld()}, Then: []kv.Op{release", "Then: []kv.Op{release"))
+	caughtBy(t, redisEngine, "TestWideProgram_RunsAgainAfterInterference",
+		mutant.One("prefixes are validated against other protocols", redisEngine+"/prefix_index.go",
+			"t.If = append(t.If, g.snapshot.hasNoPuts(leaf.prefix, kv.PrefixEnd(leaf.prefix)))", ""),
+		mutant.One("a failed run releases the lock", redisEngine+"/lock.go", "if l.isReleased {", "if true {"))
+
+	// Other writers wait for a limited time.
+	caughtBy(t, redisEngine, "TestWriteLock_IsRenewedUntilCommit",
+		mutant.One("the commit releases the lock", redisEngine+"/commit.go", "t.Then = append(t.Then, releaseLockOp())", ""))
+	caughtBy(t, redisEngine, "TestWriteLock_ExpiresIfHolderIsUnreachable",
+		mutant.One("the lock expires", redisEngine+"/lock.go", "\"\", lockTTL.Milliseconds()", "\"\", time.Hour.Milliseconds()"))
+	caughtBy(t, redisEngine, "TestWriteLock_YieldsBetweenPrograms",
+		mutant.One("a proxy yields between two locks", redisEngine+"/lock.go",
+			"g.engine.deferLock(lockYieldTime + min(g.roundTime, lockTTL))", ""))
+	caughtBy(t, redisEngine, "TestWideProgram_NamesItsLimitAndDelaysNext",
+		mutant.One("the lock has a time limit", redisEngine+"/lock.go", "Add(maxLockTime)", "Add(time.Hour)"),
+		mutant.One("a run ends with its lock", redisEngine+"/lock.go", "defer l.hasEnded.Store(true)", ""),
+		mutant.One("a failure delays the next lock", redisEngine+"/lock.go", "g.engine.deferLock(lockPenalty)", ""))
+	caughtBy(t, redisRetry, "TestWideRun_",
+		mutant.One("runs under the lock are limited", redisEngine+"/retry/rules.go", "f.lockAttempts >= maxLockAttempts", "false"))
+
+	// A program that needs the lock gets it.
+	caughtBy(t, redisEngine, "TestWriteLock_PenaltyFailsNoOtherProgram",
+		mutant.One("too many contended keys take the lock", redisEngine+"/group.go", "b.hasTooManyToReserve()", "false"),
+		mutant.One("a program outlasts the penalty of another", redisEngine+"/retry/rules.go",
+			"f.isSetback() && f.WantsLock(f.Width)", "false"))
+	caughtBy(t, redisEngine, "TestWideProgram_EmptiesFullMapWithoutQueue",
+		mutant.One("a full map can be locked", redisEngine+"/lock.go", "res, err = acquire(consumerHeadroom.ops(0)...)", ""))
+}
