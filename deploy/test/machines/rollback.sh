@@ -1,12 +1,9 @@
 # The rollback by backup and restore. ./run sources this file inside its namespaces.
 
-# guide_block TEXT prints the command block of docs/upgrading.md that contains TEXT.
-guide_block() { awk -v RS='```(sh)?' -v text="$1" 'NR % 2 == 0 && index($0, text)' docs/upgrading.md | grep .; }
-
 # follow_guide MACHINE TEXT [SCRIPT] runs that block, after editing it with a sed script.
 follow_guide() {
   local block
-  block=$(guide_block "$2" | sed "${3:-}") || fail "docs/upgrading.md has no block with '$2'"
+  block=$(code_block docs/upgrading.md "$2" | sed "${3:-}") || fail "docs/upgrading.md has no block with '$2'"
   succeeds "$1" "$block" </dev/null
 }
 
