@@ -1,6 +1,6 @@
 # The rollback by backup and restore. ./run sources this file inside its namespaces.
 
-# follow_guide MACHINE TEXT [SCRIPT] runs that block, after editing it with a sed script.
+# follow_guide MACHINE TEXT [SCRIPT] runs the upgrade guide's block that contains TEXT, after editing it with a sed script.
 follow_guide() {
   local block
   block=$(code_block docs/upgrading.md "$2" | sed "${3:-}") || fail "docs/upgrading.md has no block with '$2'"
