@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -39,7 +40,7 @@ func (s *store) Spend(int) {}
 func (s *store) Fetch(refs []Ref) *Page {
 	s.fetches++
 	for _, ref := range refs {
-		page, err := DecodePage(s.values[Scope{Folder: FolderOf(testKey), ID: ref.ID}.PageKey(ref.Name)])
+		page, err := DecodePage(s.values[Scope{Folder: redisformat.FolderOf(testKey), ID: ref.ID}.PageKey(ref.Name)])
 		if err != nil || !ref.Matches(page) {
 			require.FailNow(s.t, "missing or corrupt page", "%v: %v", ref, err)
 		}
@@ -61,7 +62,7 @@ func (s *store) load() *Collection {
 		refs = append(refs[1:], s.Fetch(refs[:1]).Refs(c.id)...)
 	}
 	if c.HasPages() {
-		require.Equal(s.t, testKey, s.values[Scope{Folder: FolderOf(testKey), ID: c.id}.OwnerKey()])
+		require.Equal(s.t, testKey, s.values[Scope{Folder: redisformat.FolderOf(testKey), ID: c.id}.OwnerKey()])
 		keys++
 	}
 	require.Len(s.t, s.values, keys)

@@ -250,7 +250,7 @@ func (c *Change) Name(index int) PageName {
 
 // Encode returns the change that stores c under key. Only a stream may be empty.
 func (c *Collection) Encode(key string, g Geometry) *Change {
-	whole := Scope{Folder: FolderOf(key), ID: c.id}
+	whole := Scope{Folder: redisformat.FolderOf(key), ID: c.id}
 	e := &encoder{budget: maxEmbeddedBytes, maxNodeBytes: 2 * g.PageBytes, isSmall: c.Bytes() <= g.inlineBytes(c.kind)}
 	e.Scope = Scope{Folder: whole.Folder, ID: c.id, Batch: NewID()}
 

@@ -15,20 +15,9 @@ import (
 const (
 	// ReservedPrefix begins all keys of the Redis layer, except the clients' own in database 0.
 	ReservedPrefix = redisformat.ReservedPrefix
-	// DatabasesPrefix begins every [Folder].
-	DatabasesPrefix = redisformat.DatabasesPrefix
 	// NumDatabases is the number of databases.
 	NumDatabases = redisformat.NumDatabases
 )
-
-// Folder is the prefix of a database's keys under [ReservedPrefix].
-type Folder = redisformat.Folder
-
-// DatabaseFolder is [redisformat.DatabaseFolder].
-func DatabaseFolder(number int) Folder { return redisformat.DatabaseFolder(number) }
-
-// FolderOf is [redisformat.FolderOf].
-func FolderOf(key string) Folder { return redisformat.FolderOf(key) }
 
 // CheckWritable returns a forbidden error if key is internal. One stray write there could destroy a collection.
 func CheckWritable(key string) error {
@@ -64,7 +53,7 @@ func checkDeletion(start, end string) error {
 		return nil
 	}
 
-	if folder := FolderOf(first); folder != "" && end != kv.NoEnd && end <= kv.PrefixEnd(folder.KeyPrefix()) {
+	if folder := redisformat.FolderOf(first); folder != "" && end != kv.NoEnd && end <= kv.PrefixEnd(folder.KeyPrefix()) {
 		return nil
 	}
 	return problem.Errorf(problem.Forbidden, "the range includes internal keys under %s: narrow it", ReservedPrefix)
@@ -79,7 +68,7 @@ type PageName struct {
 // Scope is a set of pages with one owner record, whose value is the name of a key. Once that key no longer has a root with
 // the scope's ID, the pages are orphans, and the sweeper deletes them.
 type Scope struct {
-	Folder Folder
+	Folder redisformat.Folder
 	ID     ID
 	Batch  ID // 0 for all pages of the collection
 }
@@ -106,7 +95,7 @@ func ParsePageKey(key string) (_ Scope, _ PageName, ok bool) {
 }
 
 // ParseOwnerKey is the inverse of [Scope.OwnerKey] for the scopes in f.
-func ParseOwnerKey(f Folder, key string) (_ Scope, ok bool) {
+func ParseOwnerKey(f redisformat.Folder, key string) (_ Scope, ok bool) {
 	name := strings.TrimPrefix(key, f.OwnerPrefix())
 	if !redisformat.IsScope(name) {
 		return Scope{}, false

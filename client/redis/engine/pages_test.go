@@ -17,6 +17,7 @@ import (
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -40,7 +41,7 @@ func fill(c *redistest.Client, command, key string, count int) {
 
 // internalKeys returns the first keys with a prefix in the folder of database 0.
 func internalKeys(f *redistest.Fixture, prefix string) (keys []string) {
-	prefix = string(collection.DatabaseFolder(0)) + prefix
+	prefix = string(redisformat.DatabaseFolder(0)) + prefix
 	res, err := f.Map.Range(f.T.Context(), &kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix), KeysOnly: true})
 	require.NoError(f.T, err)
 	for _, e := range res.Entries {
@@ -118,7 +119,7 @@ func TestSweeper_SparesRenamedCollection(t *testing.T) {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			c := f.AddProxy(0).Connect()
 			fill(c, "RPUSH", "a", 500)
-			f.Write(engine.PutOp(collection.DatabaseFolder(0).OwnerPrefix(), "stray", 0))
+			f.Write(engine.PutOp(redisformat.DatabaseFolder(0).OwnerPrefix(), "stray", 0))
 
 			commands := []string{"PING", "RENAME a b", "RENAME b " + finalName}
 			f.Intercept(func(context.Context, *kv.Txn) error {
