@@ -127,17 +127,18 @@ func PrimaryChanged(w io.Writer, c wire.PrimaryChangeResponse, change webui.Chan
 		return err
 	}
 
-	text := fmt.Sprintf("%s took over from %s in epoch %d (%s)%s\n", c.To, c.From, c.Epoch, c.Kind, waitClause(change))
+	var text strings.Builder
+	fmt.Fprintf(&text, "%s took over from %s in epoch %d (%s)%s\n", c.To, c.From, c.Epoch, c.Kind, waitClause(change))
 	if c.Loss != "" {
-		text += "lost: " + c.Loss + "\n"
+		fmt.Fprintf(&text, "lost: %s\n", c.Loss)
 	}
 	if len(c.Moved) > 0 {
-		text += fmt.Sprintf("%s also took over %s\n", c.To, diagnose.MapNames(c.Moved))
+		fmt.Fprintf(&text, "%s also took over %s\n", c.To, diagnose.MapNames(c.Moved))
 	}
 	for _, m := range c.LeftBehind {
-		text += fmt.Sprintf("map %s stayed on %s: %s\n", m.Map, c.From, m.Reason)
+		fmt.Fprintf(&text, "map %s stayed on %s: %s\n", m.Map, c.From, m.Reason)
 	}
 
-	_, err := io.WriteString(w, text)
+	_, err := io.WriteString(w, text.String())
 	return err
 }

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/rs/zerolog"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/proxy"
@@ -277,7 +276,9 @@ func (w *waitingClients) requireServed(takeover time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for name, at := range w.servedAt {
-		if assert.False(w.t, at.IsZero(), "%s was not served", name) {
+		if at.IsZero() {
+			w.t.Errorf("%s was not served", name)
+		} else {
 			w.t.Logf("%s: served %d ms after the takeover", name, at.Sub(takeover).Milliseconds())
 		}
 	}

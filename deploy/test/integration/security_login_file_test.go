@@ -44,7 +44,7 @@ func TestLoginFile_ToleratesAnyMachineFailure(t *testing.T) {
 					for _, limit := range []time.Duration{2500 * time.Millisecond, 1200 * time.Millisecond} {
 						ctx, cancel := context.WithTimeout(t.Context(), limit)
 						defer cancel()
-						startProgram(c, ctx, file)
+						startProgram(ctx, c, file)
 						time.Sleep(time.Second)
 					}
 				})
@@ -112,7 +112,7 @@ func TestLoginFile_SelectsMap(t *testing.T) {
 }
 
 // startProgram opens the library with a login file and writes to the maps "default" and "orders".
-func startProgram(c *cluster, ctx context.Context, loginFile string) {
+func startProgram(ctx context.Context, c *cluster, loginFile string) {
 	start := time.Now()
 	lib, err := understudy.Open(understudy.Options{LoginFile: loginFile, Dial: c.net.Host(libraryHost).Dial})
 	require.NoError(c.t, err)

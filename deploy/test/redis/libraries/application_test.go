@@ -19,9 +19,7 @@ import (
 
 const root = "../../../.."
 
-var (
-	placeholder = regexp.MustCompile(`(?m)^\t*(//|#|;) GUIDE$`)
-)
+var placeholder = regexp.MustCompile(`(?m)^\t*(//|#|;) GUIDE$`)
 
 // application describes a directory in testdata.
 type application struct {
