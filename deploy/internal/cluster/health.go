@@ -17,7 +17,7 @@ const maxHeartbeatAge = time.Second
 // the leader, and replicas is the replication factor. A cluster is healthy if:
 //   - Every monitor is reachable. If there is a witness, it is reachable too, and either monitor could form a quorum
 //     with it.
-//   - Every node has a recent heartbeat and a stable role.
+//   - Every node has a recent heartbeat and a stable role, and has deleted its stray replicas.
 //   - No process disagrees with the monitor about the state of another.
 //   - Every map has a serving primary and exactly the configured number of in-sync replicas.
 //   - Every map can fail over, unless the replication factor is 1.
@@ -90,6 +90,8 @@ func diagnoseNode(n wire.NodeStatus, replicas int) string {
 		return n.Name + " is failing to replicate a map"
 	case slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.WriteDelayMS > 0 }):
 		return n.Name + " is slow"
+	case !n.Async && slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.State == protocol.StateSpare }):
+		return n.Name + " has a stray replica"
 	case n.Maintenance || n.Removed:
 		return n.Name + " is in maintenance or removed"
 	case age < 0 || age > maxAge:

@@ -44,6 +44,7 @@ func TestDiagnose_ReportsFaults(t *testing.T) {
 		"a is primary-alone":             func(c *wire.Cluster) { c.Nodes[0].State = protocol.StatePrimaryAlone },
 		"b is in maintenance or removed": func(c *wire.Cluster) { c.Nodes[1].Maintenance = true },
 		"b was last seen 2s ago":         func(c *wire.Cluster) { c.Nodes[1].HeartbeatAgeMS = 2000 },
+		"c has a stray replica":          func(c *wire.Cluster) { c.Nodes[2].Maps = []wire.NodeMapStatus{{State: protocol.StateSpare}} },
 		"a sees c down":                  func(c *wire.Cluster) { c.Nodes[0].PeerStatus["c"] = wire.PeerDown },
 	} {
 		c := healthyStatus()
