@@ -278,7 +278,7 @@ func TestCall_ClampsTimeout(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var call clientCall
 			call.encode(timeoutContext(t, timeout), &callSpec{method: methodCheckServing, appendBody: func(b []byte) []byte { return b }})
-			header, err := headerReader{rest: string(call.frame[callHeaderOffset:])}.callHeader()
+			header, err := parseCallHeader(call.frame[callHeaderOffset:])
 			require.NoError(t, err)
 			require.Equal(t, want, header.timeout)
 		})
