@@ -101,10 +101,8 @@ func (p *peerWatcher) Run(ctx context.Context) error {
 			resolvedAt = time.Now()
 			p.resolveNames()
 		}
-		select {
-		case <-ctx.Done():
+		if wake.Sleep(ctx, wake.Until(peerInterval)) != nil {
 			return nil
-		case <-time.After(wake.Until(peerInterval)):
 		}
 		p.pollAll(ctx)
 	}
@@ -260,11 +258,7 @@ func (p *peerWatcher) recordPoll(info wire.NodeInfo, hb *wire.Heartbeat, err err
 func (p *peerWatcher) retainStates(polled map[protocol.UUID]bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for u := range p.states {
-		if !polled[u] {
-			delete(p.states, u)
-		}
-	}
+	maps.DeleteFunc(p.states, func(u protocol.UUID, _ peerState) bool { return !polled[u] })
 }
 
 // dialTargets returns the peers that self probes over new connections: its successors on a ring ordered by UUID. The

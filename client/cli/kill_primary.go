@@ -195,10 +195,8 @@ func awaitFailover(ctx context.Context, s session, before wire.MapStatus) (wire.
 			reason = ""
 		}
 
-		select {
-		case <-ctx.Done():
+		if wake.Sleep(ctx, failoverPollInterval) != nil {
 			return wire.MapStatus{}, noFailoverError(ctx, s, reason)
-		case <-time.After(failoverPollInterval):
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"understudy.example/client/internal/show"
+	"understudy.example/pkg/sys/wake"
 )
 
 // rateInterval is the interval between the two samples from which map list computes write rates.
@@ -31,10 +32,8 @@ func (*mapListCommand) run(ctx context.Context, s session) error {
 	}
 
 	start := time.Now()
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(rateInterval):
+	if err := wake.Sleep(ctx, rateInterval); err != nil {
+		return err
 	}
 
 	current, err := s.monitors.Maps(ctx)

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/secure"
 )
 
@@ -406,10 +407,8 @@ func (p *proxySession) awaitURL(ctx context.Context) (string, error) {
 			return p.redisURL(address)
 		}
 
-		select {
-		case <-ctx.Done():
+		if wake.Sleep(ctx, 100*time.Millisecond) != nil {
 			return "", unavailable("%v: see journalctl -u %s", err, p.service())
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

@@ -264,7 +264,7 @@ func TestCheckCanStop_ReportsWhetherReplicaIsNeeded(t *testing.T) {
 			require.NoError(t, err, "it is not in maintenance")
 			require.NoError(t, f.apply(registrytest.Maintenance(c.node, true)))
 			temporary, err := f.m.CheckCanStop(c.node, f.now)
-			reason := errorText(err)
+			reason := problem.Text(err)
 			require.Equal(t, c.temporary, temporary)
 			if c.why == "" {
 				require.Empty(t, reason)

@@ -500,7 +500,7 @@ func (s *scan) quarantineTornBatch() (QuarantineFile, error) {
 		if err != nil {
 			return file, err
 		}
-		tail = append(tail, trimZeros(b[seg.content.end:])...)
+		tail = append(tail, bytes.TrimRight(b[seg.content.end:], "\x00")...)
 	}
 
 	name := fmt.Sprintf("torn-after-%s", s.history.last)
@@ -509,15 +509,6 @@ func (s *scan) quarantineTornBatch() (QuarantineFile, error) {
 		return err
 	})
 	return file, err
-}
-
-// trimZeros returns b without its trailing zeros.
-func trimZeros(b []byte) []byte {
-	n := len(b)
-	for n > 0 && b[n-1] == 0 {
-		n--
-	}
-	return b[:n]
 }
 
 // newJournal builds a Journal from a scan that found no torn batch.

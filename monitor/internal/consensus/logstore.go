@@ -121,7 +121,7 @@ func openLog(ctx context.Context, o Options) (*logStore, error) {
 	case err != nil:
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
-	if err := syncDir(dir); err != nil {
+	if err := disk.OS().SyncDir("registry", dir); err != nil {
 		return nil, errors.Join(fmt.Errorf("sync data directory: %w", err), store.Close())
 	}
 	return store, nil
@@ -211,7 +211,7 @@ func Quarantine(dir string) error {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("quarantine log: %w", err)
 		}
-		if err := errors.Join(syncDir(to), syncDir(dir)); err != nil {
+		if err := errors.Join(disk.OS().SyncDir("registry", to), disk.OS().SyncDir("registry", dir)); err != nil {
 			return fmt.Errorf("quarantine log: %w", err)
 		}
 	}
@@ -244,15 +244,6 @@ func makePrivate(dir string) error {
 		return err
 	}
 	return os.Chmod(dir, 0o700)
-}
-
-// syncDir fsyncs a directory, making changes to its entries durable.
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
 
 // corruptError indicates that the stored registry is unusable. Its message includes the remedy, which is not applied

@@ -28,6 +28,7 @@ import (
 	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/sys/wake"
 )
 
 const (
@@ -182,10 +183,8 @@ func (h *Hook) retry(ctx context.Context, e Event, kind string, do func(context.
 			return
 		}
 		log.Warn().Err(err).Int("try", n).Msg("hook failed, retrying")
-		select {
-		case <-ctx.Done():
+		if wake.Sleep(ctx, delay) != nil {
 			return
-		case <-time.After(delay):
 		}
 		h.opts.Metrics.countRetry(kind)
 		delay *= 2

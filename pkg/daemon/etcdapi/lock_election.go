@@ -17,6 +17,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/wake"
 )
 
 const (
@@ -439,10 +440,8 @@ func retry(ctx context.Context, f func() error) error {
 		if err == nil || ctx.Err() != nil || !problem.CodeOf(err).Meaning().Retryable {
 			return err
 		}
-		select {
-		case <-time.After(retryDelay):
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := wake.Sleep(ctx, retryDelay); err != nil {
+			return err
 		}
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/sys/wake"
 )
 
 const (
@@ -801,12 +802,7 @@ func (s *watchStream) backoff(ctx context.Context, err error) bool {
 	if prefersError || (code != codes.Unavailable && code != codes.ResourceExhausted) {
 		return false
 	}
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(retryDelay):
-		return true
-	}
+	return wake.Sleep(ctx, retryDelay) == nil
 }
 
 // awaitRevision returns the map's revision, retrying according to [watchStream.backoff].
