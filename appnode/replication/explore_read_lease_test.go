@@ -162,7 +162,7 @@ func (f *fingerprinter) readLease(l *readLease) {
 func (f *fingerprinter) readLeaseState(m *machine) {
 	r := m.core
 	f.readLease(&r.standby.readLease)
-	f.put(int(later(r.boundUntil, testTime).Sub(testTime) / clockStep))
+	f.put(int(protocol.MaxTime(r.boundUntil, testTime).Sub(testTime) / clockStep))
 	f.flag(r.deferredConfig != nil)
 	if r.deferredConfig != nil {
 		f.put(int(r.deferredConfig.Version), int(r.deferredConfig.Epoch), f.set(r.deferredConfig.InSync))

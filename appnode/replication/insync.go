@@ -104,7 +104,7 @@ func (p *Primary) tryEnter(standby *peer, now time.Time) bool {
 		return false // Writes would stall too long while it catches up.
 	case !p.config.CanAdd(standby.uuid) || p.isAddRequested(standby.uuid) || now.Before(standby.excludedUntil):
 		return false
-	case !standby.pendingSince.IsZero() && now.Sub(later(standby.pendingSince, p.resumedAt)) >= p.limits.AckTimeout:
+	case !standby.pendingSince.IsZero() && now.Sub(protocol.MaxTime(standby.pendingSince, p.resumedAt)) >= p.limits.AckTimeout:
 		return false // A frozen process keeps its connection open, and would stall writes again.
 	}
 
@@ -150,7 +150,7 @@ func (p *Primary) removalReason(standby *peer, now time.Time) protocol.InSyncCau
 	case standby.fault != "":
 		return protocol.CauseFault
 	case standby.conn == 0 && standby.everConnected &&
-		now.Sub(later(standby.closedAt, p.resumedAt)) >= p.limits.ReconnectTimeout:
+		now.Sub(protocol.MaxTime(standby.closedAt, p.resumedAt)) >= p.limits.ReconnectTimeout:
 		return protocol.CauseDisconnected
 	case p.isOverdue(standby, now):
 		return protocol.CauseOverdue
@@ -179,7 +179,7 @@ func (p *Primary) ackWaitTime(standby *peer, now time.Time) time.Duration {
 	if !standby.pendingSince.IsZero() && standby.pendingSince.Before(since) {
 		since = standby.pendingSince
 	}
-	return now.Sub(later(p.resumedAt, since))
+	return now.Sub(protocol.MaxTime(p.resumedAt, since))
 }
 
 // requestSet requests want as the in-sync set, unless it is already current or an identical request was sent recently.
@@ -337,11 +337,4 @@ func sameSet(a, b []protocol.UUID) bool {
 		}
 	}
 	return true
-}
-
-func later(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
 }

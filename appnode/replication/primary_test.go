@@ -545,7 +545,7 @@ func (p *scriptedPrimary) apply(c protocol.ChangeInSync) {
 func (p *scriptedPrimary) respond(u protocol.UUID, do func(c ConnID)) {
 	b := p.peers[u]
 	c := b.conn
-	at := later(p.now.Add(b.lag), b.stalledUntil)
+	at := protocol.MaxTime(p.now.Add(b.lag), b.stalledUntil)
 	p.after(at.Sub(p.now), func() {
 		if c != 0 && b.conn == c {
 			do(c)

@@ -144,7 +144,7 @@ func (r *Replica) NextReadLeaseResponse(
 	if !r.canGrant(conn, request, users) {
 		return ReadLeaseResponse{RequestedAt: request.SentAt}, true
 	}
-	r.boundUntil = later(r.boundUntil, now.Add(ReadLeaseDuration))
+	r.boundUntil = protocol.MaxTime(r.boundUntil, now.Add(ReadLeaseDuration))
 	return ReadLeaseResponse{RequestedAt: request.SentAt, Granted: true, ExpiryClock: expiryClock}, true
 }
 

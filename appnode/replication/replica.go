@@ -92,7 +92,7 @@ func (l Limits) NextRound(inFlight int, startedAt, fastAt time.Time) (time.Time,
 		return time.Time{}, true
 	}
 	delay := l.OverlapDelay + l.OverlapDelay*time.Duration(inFlight)/8
-	return later(startedAt.Add(delay), fastAt.Add(fastLinkExpiry)), inFlight < l.MaxRounds
+	return protocol.MaxTime(startedAt.Add(delay), fastAt.Add(fastLinkExpiry)), inFlight < l.MaxRounds
 }
 
 // PersistentState is the persistent state that a replica recovers at startup.

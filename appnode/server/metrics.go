@@ -207,9 +207,4 @@ func (s scrape) addReplica(name string, role protocol.Role, stats replica.Stats)
 	s.out <- prometheus.MustNewConstMetric(s.desc[evictionsMetric], prometheus.CounterValue, float64(stats.Evictions), name)
 }
 
-func boolValue(b bool) float64 {
-	if b {
-		return 1
-	}
-	return 0
-}
+func boolValue(b bool) float64 { return float64(protocol.BoolToInt(b)) }

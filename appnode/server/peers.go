@@ -184,7 +184,7 @@ func (p *peerWatcher) fetchHeartbeat(
 	if a := p.registry.Load(); a != nil && a.HasManyMaps() {
 		path += "?only=default" // see [peerState.fullHeartbeat] for the other maps
 	}
-	return p.fetch(ctx, address, path, timeout)
+	return requestHeartbeat(ctx, p.client, address, path, timeout)
 }
 
 // recentHeartbeats returns a recent result of [peerWatcher.fetchAll], waiting for at most one round. Callers share a
@@ -210,7 +210,7 @@ func (p *peerWatcher) fetchAll(ctx context.Context, nodes []wire.NodeInfo) map[p
 			continue
 		}
 		wg.Go(func() {
-			hb, err := p.fetch(ctx, info.Address, wire.PathProbe, p.fetchTimeout(info.UUID))
+			hb, err := requestHeartbeat(ctx, p.client, info.Address, wire.PathProbe, p.fetchTimeout(info.UUID))
 			if err == nil && hb.UUID == info.UUID {
 				responses[i] = hb
 			}
@@ -226,12 +226,14 @@ func (p *peerWatcher) fetchAll(ctx context.Context, nodes []wire.NodeInfo) map[p
 	return heartbeats
 }
 
-// fetch requests a heartbeat from path on the node at address.
-func (p *peerWatcher) fetch(ctx context.Context, address, path string, timeout time.Duration) (*wire.Heartbeat, error) {
+// requestHeartbeat requests a heartbeat from path on the node at address.
+func requestHeartbeat(
+	ctx context.Context, client *http.Client, address, path string, timeout time.Duration,
+) (*wire.Heartbeat, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	hb := new(wire.Heartbeat)
-	if err := web.Call(ctx, p.client, http.MethodGet, address, path, nil, hb); err != nil {
+	if err := web.Call(ctx, client, http.MethodGet, address, path, nil, hb); err != nil {
 		return nil, err
 	}
 	return hb, wire.CheckFormat(hb.V)
@@ -246,7 +248,8 @@ func (p *peerWatcher) recordPoll(info wire.NodeInfo, hb *wire.Heartbeat, err err
 	if err == nil {
 		s.lastSeen, s.heartbeat, s.failure = time.Now(), hb, ""
 		s.fullHeartbeat = sync.OnceValues(func() (*wire.Heartbeat, error) {
-			return p.fetch(context.Background(), info.Address, wire.PathProbe, peerTimeout) // Shared by several requests.
+			// Shared by several requests.
+			return requestHeartbeat(context.Background(), p.client, info.Address, wire.PathProbe, peerTimeout)
 		})
 	} else {
 		s.failure = err.Error()
@@ -376,9 +379,7 @@ func withStream(
 		states = append(states, peerState{info: info, failure: "not polled yet"})
 	}
 	s := &states[i]
-	if lastSeen.After(s.lastSeen) {
-		s.lastSeen = lastSeen
-	}
+	s.lastSeen = protocol.MaxTime(lastSeen, s.lastSeen)
 	if time.Since(lastSeen) < streamLivenessTimeout {
 		s.failure = ""
 	}

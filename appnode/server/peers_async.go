@@ -50,7 +50,7 @@ func (p *peerWatcher) setUnpolled(ctx context.Context, nodes []wire.NodeInfo) {
 	unpolled := map[protocol.UUID]func() (*wire.Heartbeat, error){}
 	for _, info := range nodes {
 		unpolled[info.UUID] = sync.OnceValues(func() (*wire.Heartbeat, error) {
-			return p.fetch(ctx, info.Address, wire.PathProbe, unpolledTimeout)
+			return requestHeartbeat(ctx, p.client, info.Address, wire.PathProbe, unpolledTimeout)
 		})
 	}
 	p.mu.Lock()

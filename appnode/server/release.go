@@ -2,8 +2,6 @@ package server
 
 import (
 	"context"
-	"fmt"
-	"net/http"
 	"sync"
 	"time"
 
@@ -13,7 +11,6 @@ import (
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/rpc"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -86,7 +83,9 @@ func (c *strayConfirmer) confirmWithPrimary(
 ) {
 	address, _ := c.registry.nodeAddress(primary) // without an address the reads fail
 	errs := c.readFromPrimary(ctx, address, strays)
-	report := sync.OnceValues(func() (*wire.Heartbeat, error) { return c.fetchReport(ctx, address) })
+	report := sync.OnceValues(func() (*wire.Heartbeat, error) {
+		return requestHeartbeat(ctx, c.client, address, wire.PathProbe, confirmTimeout)
+	})
 	for i, lr := range strays {
 		err := errs[i]
 		var hb *wire.Heartbeat
@@ -119,17 +118,6 @@ func (c *strayConfirmer) readFromPrimary(ctx context.Context, address string, st
 	}
 	wg.Wait()
 	return errs
-}
-
-// fetchReport fetches the current report of the node at address.
-func (c *strayConfirmer) fetchReport(ctx context.Context, address string) (*wire.Heartbeat, error) {
-	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
-	defer cancel()
-	hb := new(wire.Heartbeat)
-	if err := web.Call(ctx, c.client, http.MethodGet, address, wire.PathProbe, nil, hb); err != nil {
-		return nil, fmt.Errorf("fetch the primary's report: %w", err)
-	}
-	return hb, wire.CheckFormat(hb.V)
 }
 
 // isStray reports whether config places no replica on this node and has enough other replicas in sync.

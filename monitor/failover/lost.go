@@ -141,8 +141,8 @@ func (f *facts) restoreTarget() *watchedNode {
 	}
 	rankKey := func(w *watchedNode) []int {
 		return []int{
-			boolToInt(w.isPendingReplacement()),
-			boolToInt(!f.config.IsMember(w.entry.UUID)),
+			protocol.BoolToInt(w.isPendingReplacement()),
+			protocol.BoolToInt(!f.config.IsMember(w.entry.UUID)),
 			-w.entry.Priority,
 			f.m.load[w.entry.UUID].Primaries,
 		}

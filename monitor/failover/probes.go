@@ -228,7 +228,7 @@ func (w *watchedNode) declareDown(now time.Time) {
 		if watched := w.m.watchMap(id); watched.plan == nil { // A plan already has a report.
 			watched.report = &Failover{
 				Map: id, Kind: registry.KindFailover, From: w.name, Cause: causeDown,
-				LastContact: maxTime(w.liveness().LastContact, w.m.detector.TimersStart()),
+				LastContact: protocol.MaxTime(w.liveness().LastContact, w.m.detector.TimersStart()),
 				SuspectedAt: w.liveness().SuspectedAt, DeclaredDeadAt: now,
 			}
 		}
@@ -281,7 +281,7 @@ func (w *watchedNode) describeLastContact(now time.Time) string {
 // partitionedAt returns the time at which the node will be considered unable to reach this monitor, unless a heartbeat
 // arrives first.
 func (w *watchedNode) partitionedAt() time.Time {
-	since := maxTime(w.liveness().LastHeartbeat, w.m.detector.GraceStart())
+	since := protocol.MaxTime(w.liveness().LastHeartbeat, w.m.detector.GraceStart())
 	if w.isAsync() {
 		return since.Add(protocol.AsyncStandbyTimeout)
 	}
@@ -332,7 +332,7 @@ func (f *facts) betterLeader() string {
 	case f.cause == causeDown && !p.liveness().LastContact.IsZero():
 		localContact = p.liveness().LastContact
 	case f.cause == "" && p != nil && !f.now.Before(p.partitionedAt()):
-		localContact = maxTime(p.liveness().LastHeartbeat, f.m.detector.GraceStart())
+		localContact = protocol.MaxTime(p.liveness().LastHeartbeat, f.m.detector.GraceStart())
 	default:
 		return ""
 	}

@@ -37,3 +37,11 @@ func ReportedTTL(ttl, age time.Duration) time.Duration {
 	uncovered := max(0, age-MaxLeaseAge)
 	return max(0, ttl-uncovered)
 }
+
+// MaxTime returns the later of a and b.
+func MaxTime(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}

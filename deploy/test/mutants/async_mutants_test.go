@@ -29,7 +29,7 @@ func asyncStandbyMutants() []mutant.Mutant {
 		mutant.One("an async standby counts as running between heartbeats", "monitor/failover/internal/admission/rejected.go", "if report.Async {", "if false {"),
 		mutant.One("an in-sync async standby is not passive", "pkg/protocol/mapconfig.go", "c.IsAsync(u) && !c.IsInSync(u)", "c.IsAsync(u)"),
 		mutant.One("a rebuild prefers synchronous nodes", "monitor/failover/internal/rebuild/rebuild.go",
-			"\t\tcmp.Compare(boolToInt(other.Async), boolToInt(n.Async)),\n", ""),
+			"\t\tcmp.Compare(protocol.BoolToInt(other.Async), protocol.BoolToInt(n.Async)),\n", ""),
 		mutant.One("a rebuild does not make an async standby a member", "monitor/failover/internal/rebuild/rebuild.go",
 			"entry.Maintenance) || n.Async", "entry.Maintenance)"),
 	}

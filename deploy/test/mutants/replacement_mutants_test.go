@@ -20,7 +20,7 @@ func replacementMutants() []mutant.Mutant {
 		mutant.One("a closed connection alone is insufficient", "monitor/failover/internal/admission/replacement.go", " && report.Address == s.entry.Address", ""),
 		mutant.One("any report shows that a node has not exited", "monitor/detector/detector.go", "n.Exited = false", ""),
 		mutant.One("an unregistered restart counts as contact", "monitor/failover/internal/admission/replacement.go",
-			"return maxTime(since, c.LastContact)", "return since"),
+			"return protocol.MaxTime(since, c.LastContact)", "return since"),
 		mutant.One("a delayed probe response admits no replacement", "monitor/failover/internal/admission/claim.go",
 			"s.checkNameFree(pending.Report, now) != nil", "false"),
 		mutant.One("an admin request cannot displace a live node", file, "!w.isDead() || oldNodeRunning", "oldNodeRunning && false"),

@@ -107,7 +107,7 @@ func (c *Coordinator) publish() {
 	superseded := []chan struct{}{last.changed}
 	if next.cluster != last.cluster ||
 		!slices.Equal(next.primaries, last.primaries) ||
-		latestID(next.history) != latestID(last.history) {
+		registry.LatestEventID(next.history) != registry.LatestEventID(last.history) {
 		next.eventsChanged = make(chan struct{})
 		superseded = append(superseded, last.eventsChanged)
 	}
@@ -130,13 +130,6 @@ func (c *Coordinator) publishFinal() {
 	next.eventsChanged = nil
 	c.published.Store(&next)
 	close(last.eventsChanged)
-}
-
-func latestID(history []registry.HistoryEvent) uint64 {
-	if len(history) == 0 {
-		return 0
-	}
-	return history[len(history)-1].ID
 }
 
 // mapOrder returns the registry's map IDs: those in s in their existing order, followed by new maps. Sorting 1,000 maps

@@ -108,7 +108,7 @@ func (h *Hook) Run(ctx context.Context) error {
 				h.deliver(ctx, newEvent(cluster, e))
 			}
 		}
-		lastSeenID = max(lastSeenID, latestID(history))
+		lastSeenID = max(lastSeenID, registry.LatestEventID(history))
 		if changed == nil {
 			return nil
 		}
@@ -118,13 +118,6 @@ func (h *Hook) Run(ctx context.Context) error {
 		case <-changed:
 		}
 	}
-}
-
-func latestID(history []registry.HistoryEvent) uint64 {
-	if len(history) == 0 {
-		return 0
-	}
-	return history[len(history)-1].ID
 }
 
 func shouldDeliver(kind registry.EventKind) bool {

@@ -142,9 +142,7 @@ func (c *Changes) addReport(e registry.HistoryEvent) {
 	if t.FirstReport == 0 || start.Before(t.start) {
 		t.start = start
 	}
-	if served := start.Add(step("serving")); served.After(t.servingAt) {
-		t.servingAt = served
-	}
+	t.servingAt = protocol.MaxTime(start.Add(step("serving")), t.servingAt)
 	t.Kind, t.From = string(e.Kind), cmp.Or(t.From, e.FormerPrimary)
 	t.FirstReport, t.LastReport, t.Measuring = cmp.Or(t.FirstReport, e.ID), e.ID, true
 	t.unreported--

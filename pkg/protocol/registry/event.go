@@ -185,3 +185,11 @@ type History struct {
 	Cluster string         `json:"cluster"`
 	Events  []HistoryEvent `json:"events"`
 }
+
+// LatestEventID returns the ID of the last event in history, or 0 if it is empty.
+func LatestEventID(history []HistoryEvent) uint64 {
+	if len(history) == 0 {
+		return 0
+	}
+	return history[len(history)-1].ID
+}

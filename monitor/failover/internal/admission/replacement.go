@@ -109,7 +109,7 @@ func (s *slot) isDirectoryRunning(now time.Time) bool {
 func (s *slot) directoryIdleSince() time.Time {
 	since := s.liveness.IdleSince
 	if c := s.claims[s.name]; c != nil && c.Report.UUID == s.entry.UUID {
-		return maxTime(since, c.LastContact)
+		return protocol.MaxTime(since, c.LastContact)
 	}
 	return since
 }
@@ -135,11 +135,4 @@ func (c *Controller) Replacements(cluster Cluster, name string, now time.Time) (
 		}
 	}
 	return waiting, s.isDirectoryRunning(now)
-}
-
-func maxTime(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
 }
