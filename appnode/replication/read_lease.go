@@ -45,7 +45,7 @@ type ReadLeaseResponse struct {
 
 // readLease is the state of one end of a stream, as both holder and grantor. It ends with the stream.
 type readLease struct {
-	enabled  bool             // both ends support read leases
+	enabled  bool             // the handshake has completed
 	incoming ReadLeaseRequest // the request that awaits this replica's response, or zero
 
 	requestDue  bool
@@ -100,7 +100,7 @@ func (r *Replica) readLeaseOn(conn ConnID) *readLease {
 	return nil
 }
 
-// EnableReadLeases records that the completed handshake on conn showed the other end to support read leases.
+// EnableReadLeases records that the handshake on conn has completed, so that the stream can carry read leases.
 func (r *Replica) EnableReadLeases(conn ConnID) {
 	if lease := r.readLeaseOn(conn); lease != nil {
 		lease.enabled = true

@@ -83,7 +83,7 @@ func diagnoseNode(n wire.NodeStatus, replicas int) string {
 	case n.Disk.Failure != "":
 		return n.Disk.Check(n.Name).Error()
 	case n.Disk.Repairing != "":
-		return n.Disk.DescribeRepair(n.Name)
+		return n.Name + " is repairing a corrupt file: " + n.Disk.Repairing
 	case n.AsyncRejection != "":
 		return n.AsyncRejection
 	case n.Async && slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.Fault != "" }):
