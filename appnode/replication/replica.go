@@ -418,7 +418,8 @@ func (r *Replica) Commit() protocol.Seq { return r.commit }
 
 // Committed returns the position of the latest record known to be committed.
 func (r *Replica) Committed() protocol.Position {
-	return protocol.Position{Epoch: EpochAt(r.boundaries, r.commit), Seq: r.commit}
+	epoch, _ := protocol.EpochAt(r.boundaries, r.commit)
+	return protocol.Position{Epoch: epoch, Seq: r.commit}
 }
 
 // Last returns the end of the journal, including records that are not yet durable.

@@ -189,7 +189,8 @@ func TestOnAppendBatch_EqualsRepeatedOnAppend(t *testing.T) {
 		require.Equal(t, b.r.Last(), a.r.Last())
 		require.Equal(t, b.r.Boundaries(), a.r.Boundaries())
 		require.Equal(t, protocol.Seq(5), a.r.Durable())
-		require.Equal(t, end.Epoch, EpochAt(a.r.Boundaries(), end.Seq))
+		epoch, _ := protocol.EpochAt(a.r.Boundaries(), end.Seq)
+		require.Equal(t, end.Epoch, epoch)
 	}
 }
 

@@ -115,7 +115,8 @@ func (r *Replica) TruncateTo(seq protocol.Seq) {
 	assert(seq >= r.commit, "truncated to %d below the commit seq %d", seq, r.commit)
 	assert(seq <= r.last.Seq, "truncated to %d beyond the end %s", seq, r.last)
 	r.boundaries = slices.DeleteFunc(r.boundaries, func(b protocol.Boundary) bool { return b.First > seq })
-	r.last = protocol.Position{Epoch: EpochAt(r.boundaries, seq), Seq: seq}
+	epoch, _ := protocol.EpochAt(r.boundaries, seq)
+	r.last = protocol.Position{Epoch: epoch, Seq: seq}
 	r.durable = seq
 }
 
@@ -193,17 +194,6 @@ func CommonEnd(a []protocol.Boundary, aLast protocol.Seq, b []protocol.Boundary,
 		}
 	}
 	return 0
-}
-
-// EpochAt returns the epoch of record seq in a journal with the given boundaries, or 0 if seq is 0.
-func EpochAt(boundaries []protocol.Boundary, seq protocol.Seq) protocol.Epoch {
-	var e protocol.Epoch
-	for _, b := range boundaries {
-		if b.First <= seq {
-			e = b.Epoch
-		}
-	}
-	return e
 }
 
 // CheckBoundaries validates boundaries received from another process for a journal that ends at last. Epochs and

@@ -96,28 +96,25 @@ func (n Network) probe(ctx context.Context, address, path string, timeout time.D
 
 // withoutEncryption adapts n for a process without a secret. Its listeners log TLS connection attempts.
 func (n Network) withoutEncryption(log zerolog.Logger) Network {
-	listen := n.Listen
-	n.Listen = func(ctx context.Context, address string) (net.Listener, error) {
-		ln, err := listen(ctx, address)
-		if err != nil {
-			return nil, err
-		}
-		return secure.ListenPlain(ln, log), nil
-	}
-	return n
+	return n.wrapListeners(func(ln net.Listener) net.Listener { return secure.ListenPlain(ln, log) })
 }
 
 // withEncryption wraps n's connections in TLS using keys.
 func (n Network) withEncryption(keys *secure.Keys) Network {
+	n.Dial, n.DialNew = keys.Dial, keys.DialNew
+	return n.wrapListeners(func(ln net.Listener) net.Listener { return keys.Listen(ln, n.IsMemberHost) })
+}
+
+// wrapListeners returns a network that applies wrap to each of n's listeners.
+func (n Network) wrapListeners(wrap func(net.Listener) net.Listener) Network {
 	listen := n.Listen
 	n.Listen = func(ctx context.Context, address string) (net.Listener, error) {
 		ln, err := listen(ctx, address)
 		if err != nil {
 			return nil, err
 		}
-		return keys.Listen(ln, n.IsMemberHost), nil
+		return wrap(ln), nil
 	}
-	n.Dial, n.DialNew = keys.Dial, keys.DialNew
 	return n
 }
 

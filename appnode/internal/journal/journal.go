@@ -33,7 +33,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -243,17 +242,7 @@ func (j *Journal) EpochAt(seq protocol.Seq) (protocol.Epoch, bool) {
 	if seq > j.last.Seq {
 		return 0, false
 	}
-	return epochAt(j.boundaries, seq)
-}
-
-// epochAt returns the epoch of the last boundary at or before seq, or false if there is none.
-func epochAt(boundaries []protocol.Boundary, seq protocol.Seq) (protocol.Epoch, bool) {
-	for _, b := range slices.Backward(boundaries) {
-		if b.First <= seq {
-			return b.Epoch, true
-		}
-	}
-	return 0, false
+	return protocol.EpochAt(j.boundaries, seq)
 }
 
 // BytesAfter estimates the on-disk size of the records after seq. If some of them have been trimmed, it returns the

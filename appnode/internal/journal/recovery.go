@@ -423,7 +423,7 @@ func (h *history) addBatch(b []byte, hdr batchHeader) (prefix batchHeader, compl
 // startAt positions h just before first, the seq of the oldest record in the segments.
 func (h *history) startAt(first protocol.Seq) {
 	h.last.Seq = first - 1
-	h.last.Epoch, _ = epochAt(h.boundaries, first-1)
+	h.last.Epoch, _ = protocol.EpochAt(h.boundaries, first-1)
 }
 
 // addRecord adds r if it is a valid successor, and reports whether it did.
@@ -434,7 +434,7 @@ func (h *history) addRecord(r *Record) bool {
 
 	// The snapshot already lists the epoch boundaries up to its position, so a record that it covers must match them.
 	if r.Seq <= h.snapshot.Seq {
-		if e, _ := epochAt(h.boundaries, r.Seq); e != r.Epoch {
+		if e, _ := protocol.EpochAt(h.boundaries, r.Seq); e != r.Epoch {
 			return false
 		}
 	} else if r.Epoch > h.lastEpoch() {

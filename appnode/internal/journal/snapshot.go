@@ -100,7 +100,7 @@ func (j *Journal) beginSnapshot(p protocol.Position) error {
 	defer func() { <-j.writeLock }()
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	epoch, ok := epochAt(j.boundaries, p.Seq)
+	epoch, ok := protocol.EpochAt(j.boundaries, p.Seq)
 	if !ok || epoch != p.Epoch || p.Seq > j.last.Seq || p.Seq < j.snapshot.Seq {
 		return fmt.Errorf("invalid snapshot position %s: current snapshot is at %s and journal ends at %s",
 			p, j.snapshot, j.last)

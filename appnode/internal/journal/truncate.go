@@ -153,7 +153,7 @@ func (s *segment) batchPrefixBefore(seq protocol.Seq) (batch, error) {
 func (j *Journal) detachAfter(after protocol.Seq, i int, end int64) (detached []*segment) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	epoch, _ := epochAt(j.boundaries, after)
+	epoch, _ := protocol.EpochAt(j.boundaries, after)
 	detached = j.segments[i+1:]
 	j.segments = slices.Clone(j.segments[:i+1])
 	j.segments[i].dropAfter(after, end)

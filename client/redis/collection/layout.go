@@ -12,13 +12,6 @@ import (
 
 // This file builds the proxy's checks and operations on the key layout, which package redisformat defines.
 
-const (
-	// ReservedPrefix begins all keys of the Redis layer, except the clients' own in database 0.
-	ReservedPrefix = redisformat.ReservedPrefix
-	// NumDatabases is the number of databases.
-	NumDatabases = redisformat.NumDatabases
-)
-
 // CheckWritable returns a forbidden error if key is internal. One stray write there could destroy a collection.
 func CheckWritable(key string) error {
 	if redisformat.IsInternal(key) {
@@ -46,8 +39,8 @@ func CheckWrites(t *kv.Txn) (err error) {
 }
 
 func checkDeletion(start, end string) error {
-	first := max(start, ReservedPrefix)
-	isOutside := !strings.HasPrefix(first, ReservedPrefix) || !kv.Covers(start, end, first)
+	first := max(start, redisformat.ReservedPrefix)
+	isOutside := !strings.HasPrefix(first, redisformat.ReservedPrefix) || !kv.Covers(start, end, first)
 	isWholeMap := start <= kv.NoEnd && end == kv.NoEnd
 	if isOutside || isWholeMap {
 		return nil
@@ -56,7 +49,7 @@ func checkDeletion(start, end string) error {
 	if folder := redisformat.FolderOf(first); folder != "" && end != kv.NoEnd && end <= kv.PrefixEnd(folder.KeyPrefix()) {
 		return nil
 	}
-	return problem.Errorf(problem.Forbidden, "the range includes internal keys under %s: narrow it", ReservedPrefix)
+	return problem.Errorf(problem.Forbidden, "the range includes internal keys under %s: narrow it", redisformat.ReservedPrefix)
 }
 
 // PageName identifies a page within its collection.

@@ -11,10 +11,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 )
 
 //go:embed testdata/strings.txt
@@ -88,7 +88,7 @@ func TestScan_ReturnsEachKeyOnce(t *testing.T) {
 			want = append(want, fmt.Sprintf(`"k:%02d"`, i))
 			f.Write(engine.PutOp(fmt.Sprintf("k:%02d", i), strings.Repeat("v", 20<<10), 0))
 		}
-		f.Write(engine.PutOp("l", "", 0), engine.PutOp(collection.ReservedPrefix+"reservation/k", "", 1000))
+		f.Write(engine.PutOp("l", "", 0), engine.PutOp(redisformat.ReservedPrefix+"reservation/k", "", 1000))
 
 		calls := 0
 		for cursor := `"0"`; calls == 0 || cursor != `"0"`; calls++ {

@@ -9,6 +9,7 @@ import (
 	"understudy.example/client/redis/presence"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/reroute"
@@ -18,7 +19,7 @@ import (
 // order, commits with its transaction and survives a failover. Watches read the map's history, so the key itself can
 // expire quickly.
 const (
-	messagePrefix = collection.ReservedPrefix + "message"
+	messagePrefix = redisformat.ReservedPrefix + "message"
 
 	ordinaryMessagePrefix = messagePrefix + "/"
 	shardMessagePrefix    = messagePrefix + "-shard/"

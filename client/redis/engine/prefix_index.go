@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 )
 
 const (
@@ -79,7 +79,7 @@ func (p *prefixIndex) load(x *execution, db Database, key string, withValues boo
 		}
 
 		child := &prefixNode{prefix: strings.Clone(key[:len(n.prefix)+1])}
-		coversInternalKeys := len(child.prefix) < len(db.keyPrefix()) || strings.HasPrefix(collection.ReservedPrefix, child.prefix)
+		coversInternalKeys := len(child.prefix) < len(db.keyPrefix()) || strings.HasPrefix(redisformat.ReservedPrefix, child.prefix)
 		if coversInternalKeys || !p.readLeaf(x, child, withValues) {
 			child.children = map[byte]*prefixNode{}
 		}
