@@ -79,7 +79,8 @@ func (p *prefixIndex) load(x *execution, db Database, key string, withValues boo
 		}
 
 		child := &prefixNode{prefix: strings.Clone(key[:len(n.prefix)+1])}
-		coversInternalKeys := len(child.prefix) < len(db.keyPrefix()) || strings.HasPrefix(redisformat.ReservedPrefix, child.prefix)
+		coversInternalKeys := len(child.prefix) < len(db.keyPrefix()) ||
+			strings.HasPrefix(redisformat.ReservedPrefix, child.prefix)
 		if coversInternalKeys || !p.readLeaf(x, child, withValues) {
 			child.children = map[byte]*prefixNode{}
 		}

@@ -2,6 +2,7 @@ package endpoint
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -136,10 +137,7 @@ func (r *Router) notFound(w http.ResponseWriter, req *http.Request) {
 // methodNotAllowed responds with the methods the path supports. Chi does not pass them to a custom handler, so each one
 // is probed.
 func (r *Router) methodNotAllowed(w http.ResponseWriter, req *http.Request) {
-	path := req.URL.RawPath
-	if path == "" {
-		path = req.URL.Path
-	}
+	path := cmp.Or(req.URL.RawPath, req.URL.Path)
 	var allowed []string
 	methods := []string{
 		http.MethodGet, http.MethodOptions, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete,

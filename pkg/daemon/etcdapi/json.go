@@ -1,6 +1,7 @@
 package etcdapi
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"net/http"
@@ -186,10 +187,7 @@ var httpStatuses = map[codes.Code]int{
 // errorStatus returns the gRPC and HTTP status for err.
 func errorStatus(err error) (s *status.Status, code int) {
 	s = status.Convert(err)
-	code = httpStatuses[s.Code()]
-	if code == 0 {
-		code = http.StatusInternalServerError
-	}
+	code = cmp.Or(httpStatuses[s.Code()], http.StatusInternalServerError)
 	return s, code
 }
 

@@ -2,6 +2,7 @@ package tally
 
 import (
 	"fmt"
+	"maps"
 	"strconv"
 	"sync"
 	"time"
@@ -90,11 +91,7 @@ func (h *Hour) add(second int64, c Count) {
 
 // evictStale removes the processes that have not reported for an hour. mu must be held.
 func (h *Hour) evictStale(now int64) {
-	for process, last := range h.reports {
-		if now-last.receivedAt > hourSeconds {
-			delete(h.reports, process)
-		}
-	}
+	maps.DeleteFunc(h.reports, func(_ string, last report) bool { return now-last.receivedAt > hourSeconds })
 }
 
 // During returns the requests that completed between from and to. It includes some from the adjacent seconds, because
