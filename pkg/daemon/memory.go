@@ -94,10 +94,13 @@ func SetHeapLimit(memory int64) (limit string, restore func()) {
 	return protocol.FormatSize(heap), func() { debug.SetMemoryLimit(previous) }
 }
 
+// OwnsProcess reports whether the options came from [Options.Parse]. Otherwise several daemons may share the heap.
+func (o Options) OwnsProcess() bool { return o.memorySource != "" }
+
 // LimitHeap sets the runtime's soft memory limit, unless GOMEMLIMIT is set, and logs the chosen limits. It is a no-op
-// unless the options came from [Options.Parse], because only then does the daemon own the process.
+// unless the daemon owns the process.
 func (o Options) LimitHeap() {
-	if o.memorySource == "" {
+	if !o.OwnsProcess() {
 		return
 	}
 	budgets := quota.BudgetsFor(o.Memory)

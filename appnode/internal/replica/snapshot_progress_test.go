@@ -27,7 +27,7 @@ func TestDownload_WaitsWhilePrimarySkips(t *testing.T) {
 			require.NoError(t, err)
 			server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				w.Header().Set(headerTransfer, "id")
-				response := &snapshotResponse{w: w}
+				response := &snapshotResponse{w: w, aborted: t.Context()}
 				for range 10 {
 					_, _ = progressWriter{io.Discard, response}.Write([]byte("skipped"))
 					time.Sleep(perBlock)

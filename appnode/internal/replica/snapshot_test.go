@@ -88,7 +88,7 @@ func TestRetention_CoversLaggingStandby(t *testing.T) {
 
 // retainJournal starts a transfer that the standby cannot resume.
 func retainJournal(m *member, seq protocol.Seq) (finish func()) {
-	r := m.replica.streams.beginTransfer(seq, "", nil)
+	r := m.replica.streams.beginTransfer(seq, "", m.state())
 	return func() { m.replica.streams.finishSending(r) }
 }
 
