@@ -93,7 +93,7 @@ node:
   persistence:
     size: 5Gi
     storageClass: ""
-  # -- The memory limit determines the capacity: 1Gi holds 165 MiB of maps, and 4Gi holds 885 MiB.
+  # -- The memory limit determines the capacity: 1Gi holds 280 MiB of maps, and 4Gi holds 1365 MiB.
   resources:
     requests: {cpu: 250m, memory: 1Gi}
     limits: {memory: 1Gi}

@@ -21,7 +21,7 @@ func (e *primaryEpoch) evictions() (writes []*write) {
 	}
 
 	budget := store.EvictionBudget{
-		Capacity: e.published.memory.sizeLimit(),
+		Capacity: e.published.memory.sizeLimit(e.latest.SurchargedKeys()),
 		Added:    e.lastBatchGrowth,
 		Paused:   e.uncommittedExpiryBytes.Load() >= maxUncommittedExpiryBytes,
 	}

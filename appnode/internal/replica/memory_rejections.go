@@ -41,7 +41,8 @@ func (a *memoryAccount) tightestLimit() memoryLimit {
 	}
 
 	for _, h := range a.hosts {
-		free := h.limits.Maps - h.total().Maps - h.total().sub(a.used).deletedBytes(h.limits)
+		total := h.total()
+		free := h.limits.Maps - total.Maps - total.surcharge(h.limits) - total.sub(a.used).deletedBytes(h.limits)
 		if h.constrainsWrites && h.limits.Maps > 0 && free < tightest.free {
 			tightest = memoryLimit{node: h.uuid, bytes: h.limits.Maps, free: free}
 		}

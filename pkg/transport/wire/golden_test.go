@@ -121,7 +121,7 @@ func examples() map[string]any {
 		"heartbeat": Heartbeat{
 			V: Format, Sent: sent, Requests: latencies, RequestStats: waits, RequestPaths: RequestPaths{Monitor: 30, Direct: 12},
 			PeerStatus: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
-			Memory: Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200, 900},
+			Memory: Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true, MaxSurcharge: 1 << 20}, 4200, 900},
 			NodeReport: protocol.NodeReport{
 				Cluster: "c-7f3a", Name: "app1", UUID: uuid1, Incarnation: incarnation1, Address: "127.0.0.1:8081",
 				Priority: 50, State: protocol.StatePrimary, Stopping: true, Async: true, Disk: nodeDisk, Maps: []protocol.MapReport{replica},
@@ -189,7 +189,7 @@ func examples() map[string]any {
 					DedupQuota: protocol.DedupQuota{User: "shop", Percent: 85, Keys: true},
 					MemoryFull: protocol.MemoryFull{Limit: 1 << 20, Node: "app2"},
 				}},
-				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200, 900},
+				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true, MaxSurcharge: 1 << 20}, 4200, 900},
 				HeartbeatAgeMS: 41, JustReturned: true, ConnectFailed: true, NeverPromoted: true, Heartbeats: 310,
 				RequestPaths: RequestPaths{Monitor: 30, Direct: 12},
 				Requests:     latencies, AllowKill: true, ClockSkewMS: -3, Disk: nodeDisk,
