@@ -28,7 +28,7 @@ const (
 	unshareDivisor = 32
 
 	// maxStepItems limits the entries, and the nodes of each tree, that a step copies. maxStepBytes limits the entries'
-	// size. Such a step takes some tens of milliseconds, but only follows a batch of similar cost.
+	// size. Such a step takes some tens of milliseconds while repacking, and a few otherwise.
 	maxStepItems = 8192
 	maxStepBytes = 16 << 20
 	// idleStepDivisor shortens the steps of [Map.Defragment], for which a small write may have to wait.
@@ -84,26 +84,32 @@ func (v *ReadView) Pin() (unpin func()) {
 	return func() { pins.Add(-1) }
 }
 
-// IsPinned reports whether any view of the map is pinned, or in use by a paginated read.
+// IsPinned reports whether any view of the map is pinned, or cached for a paginated read.
 func (s *state) IsPinned() bool { return s.defrag.control.pins.Load() > 0 || !s.sources.isEmpty() }
 
 // NeedsDefragmenting reports whether [Map.Defragment] can make progress.
-func (s *state) NeedsDefragmenting() bool { return s.needsUnsharing() || s.needsRepacking() }
+func (s *state) NeedsDefragmenting() bool { return s.needsUnsharing() || s.NeedsRepacking() }
 
 func (s *state) needsUnsharing() bool {
 	d := &s.defrag
 	return d.unshareFrom > 0 || d.written-d.writtenAtUnshare >= max(stepInterval, s.bytes/unshareDivisor)
 }
 
-func (s *state) needsRepacking() bool {
-	return s.defrag.control.requested.Load() > s.defrag.repacks && !s.IsPinned()
+// NeedsRepacking reports whether a repacking pass is in progress and not paused.
+//
+// The cached states of finished reads do not pause it, or a listing every few seconds would keep it from ever running.
+// They retain the originals until they time out or are released as an [OldState].
+func (s *state) NeedsRepacking() bool {
+	control := s.defrag.control
+	return control.requested.Load() > s.defrag.repacks && control.pins.Load() == 0 && !s.sources.isReading()
 }
 
 // Defragment takes one step of a few milliseconds. It frees memory only once the map's earlier views are dropped.
 func (m *Map) Defragment() { m.defragment(maxStepBytes/idleStepDivisor, maxStepItems/idleStepDivisor) }
 
-// defragmentAfterWrites takes the step that the writes since the previous one have paid for.
-func (m *Map) defragmentAfterWrites() {
+// DefragmentAfterWrites takes the step that the writes since the previous one have paid for. [Map.ReadView] calls
+// it, so an owner that takes its views under a lock should call it before locking.
+func (m *Map) DefragmentAfterWrites() {
 	if written := m.defrag.written - m.defrag.writtenAtStep; written >= stepInterval {
 		m.defragment(visitRatio*written, maxStepItems)
 	}
@@ -118,7 +124,7 @@ func (m *Map) defragment(bytes int64, maxItems int) {
 		byNodes := float64(maxItems*minNodeItems) / float64(max(1, m.Len()))
 		m.unshare(min(byBytes, byNodes))
 	}
-	if m.needsRepacking() {
+	if m.NeedsRepacking() {
 		m.repack(min(bytes, maxStepBytes), maxItems)
 	}
 }
@@ -169,7 +175,7 @@ func (m *Map) repack(bytes int64, maxItems int) {
 			return false
 		}
 		visited = append(visited, p)
-		bytes -= int64(p.size())
+		bytes -= int64(p.size() + entryOverhead)
 		return true
 	})
 
@@ -192,4 +198,5 @@ func (m *Map) move(p *packed) {
 	moved := pack(&e, p.deadline())
 	m.tree.Set(moved)
 	m.reindex(e.Key, p, moved)
+	m.replacedBytes += entryBytes(&e)
 }

@@ -144,13 +144,31 @@ func (f writerFunc) Write(b []byte) (int, error) {
 
 func TestRepack_PausesWhileStateIsInUse(t *testing.T) {
 	m, _ := newRepackedMap(t)
-	require.NoError(t, m.ReadView().EncodeTo(writerFunc(func() { require.False(t, m.needsRepacking()) })))
-	require.True(t, m.needsRepacking())
+	require.NoError(t, m.ReadView().EncodeTo(writerFunc(func() { require.False(t, m.NeedsRepacking()) })))
+	require.True(t, m.NeedsRepacking())
 
 	readFirstPage(t, m.ReadView())
-	require.False(t, m.needsRepacking())
+	require.False(t, m.NeedsRepacking())
 	m.ReadView().OldStates(0)[0].Release()
-	require.True(t, m.needsRepacking())
+	require.True(t, m.NeedsRepacking())
+}
+
+// A finished read's state stays cached for a while, so a client that keeps listing a range always leaves one.
+func TestRepack_ResumesAfterLastPage(t *testing.T) {
+	m, originals := newRepackedMap(t)
+	dropHistory(t, m)
+
+	listing, err := m.ReadView().Range(&kv.RangeRequest{Key: db1, End: kv.PrefixEnd(db1)})
+	require.NoError(t, err)
+	require.False(t, m.NeedsRepacking())
+	read(t, listing)
+	require.True(t, m.NeedsRepacking())
+
+	finishDefragmenting(t, m)
+	states := m.ReadView().OldStates(m.Bytes() / 2)
+	require.Len(t, states, 1, "the cached state retains the originals")
+	states[0].Release()
+	require.Zero(t, countRetained(originals, m))
 }
 
 func TestOldStates_ReleaseAffectsOneReader(t *testing.T) {

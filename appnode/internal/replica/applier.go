@@ -72,6 +72,7 @@ func (r *records) runApplier(ctx context.Context) {
 		}
 
 		rest, err := job.chunk.apply(job.state, job.commit, nil)
+		job.state.DefragmentAfterWrites()
 
 		core = r.core.lock()
 		r.endJob(core, job, rest, err)

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"strings"
 	"testing"
 	"time"
 	"unsafe"
@@ -8,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/store"
 )
 
 func TestDefragment_FinishesOnIdleMap(t *testing.T) {
@@ -35,6 +37,31 @@ func TestDefragment_FinishesOnIdleMap(t *testing.T) {
 			f.requireSameState(a, b)
 			require.Same(t, moved, address(), "writes must continue from the repacked state")
 		}
+	})
+}
+
+// A step that is left to Map.ReadView runs under the core lock, and shows only in the state after that view.
+func TestDefragment_StandbyRepacksWithoutCoreLock(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		a.write("old", "value")
+		a.write("recent", "value")
+		compact := &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: a.state().Revision()}}}
+		require.NoError(t, a.send(t.Context(), compact).err)
+		f.requireSameState(a, b)
+		original := unsafe.StringData(b.appliedValue("old"))
+
+		// The record is large enough to pay for a step, and small enough for lockedApplyBudget.
+		b.state().Repack()
+		done := a.sendAsync(put("large", strings.Repeat("v", 40<<10)))
+
+		var old *kv.Entry
+		require.True(t, b.replica.published.await(t.Context(), time.Second, func(v *store.ReadView) bool {
+			old, _ = v.Get("old")
+			_, isApplied := v.Get("large")
+			return isApplied
+		}))
+		require.NoError(t, (<-done).err)
+		require.NotSame(t, original, unsafe.StringData(old.Value))
 	})
 }
 

@@ -181,6 +181,11 @@ func (l *loader) replay(m *store.Map) (tail []*batch, size int64, _ error) {
 			l.cost.observe(stateBytes(m))
 		}
 
+		// Only taking a view advances the pass that frees overwritten values, which could otherwise double the state.
+		if m.NeedsDefragmenting() {
+			m.ReadView()
+		}
+
 		if len(rest.data) > 0 {
 			// Nearly every map has a short tail, which must not retain the whole read buffer.
 			rest.data = bytes.Clone(rest.data)
