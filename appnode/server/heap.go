@@ -111,7 +111,7 @@ func (g *heapGuard) check(heap heapSample, gaps int64, replicas []*replica.Repli
 		written += r.ReadView().WrittenBytes()
 	}
 	if g.needsRepack(heap, gaps, written) {
-		g.log.Debug().Str("gaps", protocol.FormatSize(gaps)).Msg("repacking entries")
+		g.log.Info().Str("gaps", protocol.FormatSize(gaps)).Msg("repacking entries")
 		g.writtenAtRepack = written
 		for _, r := range replicas {
 			r.ReadView().Repack()
