@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"understudy.example/client/setup"
+	"understudy.example/pkg/sys/flags"
 )
 
 // joinCommand implements join.
@@ -41,6 +42,7 @@ in sync, as when all machines were renumbered, add --confirm-stopped.`,
 
 func (c *joinCommand) flags(f *pflag.FlagSet) {
 	c.registerMachine(f, "the node's `NAME` (default: the host name)")
+	flags.SizeVar(f, &c.options.Memory, "memory", "the node's memory `SIZE` (default: detected)")
 	f.BoolVar(&c.options.Async, "async", false, "join as an asynchronous standby")
 	f.BoolVar(&c.options.Replace, "replace", false, "replace the lost node of the same name")
 	confirmStoppedFlag(f, &c.options.ConfirmStopped)
@@ -48,7 +50,7 @@ func (c *joinCommand) flags(f *pflag.FlagSet) {
 
 func (c *joinCommand) check(line commandLine) error {
 	c.hasTokenFile = line.changed["token-file"]
-	return cmp.Or(checkMachineCommand(line), c.options.Check())
+	return cmp.Or(checkMachineCommand(line), c.checkOptions(line))
 }
 
 func (c *joinCommand) run(ctx context.Context, s session) error {

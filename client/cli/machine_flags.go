@@ -23,6 +23,14 @@ func (m *machineFlags) registerMachine(f *pflag.FlagSet, nameUsage string) {
 	f.StringVar(&m.options.Advertise, "advertise", "", "`HOST[:PORT]` that other machines connect to (NAT, DNS name)")
 }
 
+// checkOptions validates the options of init and join.
+func (m *machineFlags) checkOptions(line commandLine) error {
+	if line.changed["memory"] && m.options.Memory == 0 { // It would be mistaken for an absent flag.
+		return setup.ErrMemoryTooLow
+	}
+	return m.options.Check()
+}
+
 // errTokenArgument rejects an argument of init, join or cluster token. It does not quote the argument, which is
 // probably a token.
 var errTokenArgument = errors.New("the token is not accepted as an argument, because other users can read it in ps: " +

@@ -16,8 +16,8 @@ import (
 
 // Memory sizes, in bytes.
 const (
-	// minMemory is the minimum for --memory. With less, a single maximum-size request could crash the process.
-	minMemory = 128 << 20
+	// MinMemory is the minimum for --memory. With less, a single maximum-size request could crash the process.
+	MinMemory = 128 << 20
 	// assumedMemory is used if the memory is unknown, as in tests that run several daemons in one process.
 	assumedMemory int64 = 16 << 30
 	// maxSystemMemory caps the quarter of a machine's memory that is left to the kernel and other programs.
@@ -107,8 +107,8 @@ func (o Options) LimitHeap() {
 	heap, _ := SetHeapLimit(o.Memory)
 	o.Log.Info().Str("memory", protocol.FormatSize(o.Memory)).Str("from", o.memorySource).Str("heap", heap).
 		Str("requests", protocol.FormatSize(budgets.Requests)).Msg("memory limits set")
-	if o.Memory < minMemory {
-		o.Log.Warn().Str("needed", protocol.FormatSize(minMemory)).
+	if o.Memory < MinMemory {
+		o.Log.Warn().Str("needed", protocol.FormatSize(MinMemory)).
 			Msg("insufficient memory: large requests may crash this process")
 	}
 }

@@ -51,7 +51,7 @@ func TestLimitHeap_FollowsMemoryBudget(t *testing.T) {
 }
 
 func TestOptions_RejectsTooLittleMemory(t *testing.T) {
-	o := Options{Name: "a", Data: "/data", Listen: "127.0.0.1:1", Memory: minMemory}
+	o := Options{Name: "a", Data: "/data", Listen: "127.0.0.1:1", Memory: MinMemory}
 	require.NoError(t, o.Validate("node"))
 	o.Memory--
 	require.ErrorContains(t, o.Validate("node"), "the minimum is 128MiB")

@@ -21,6 +21,7 @@ import (
 	"understudy.example/client/setup"
 	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/skew"
 	"understudy.example/pkg/transport/access"
@@ -190,6 +191,7 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 		common(&o.Options)
 		o.Monitors, o.Async, o.Fsync = strings.Split(env["MONITORS"], ","), env["ASYNC"] == "true", false
 		o.SegmentBytes = segmentBytes
+		o.Memory, _ = flags.ParseSize(env["MEMORY"]) // 0 if unset
 		return func(ctx context.Context) error { return appnode.Run(ctx, o) }
 	}
 	return func(ctx context.Context) error {

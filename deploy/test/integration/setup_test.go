@@ -32,11 +32,28 @@ func TestSetup_IsIdempotent(t *testing.T) {
 
 		token.Nodes = []string{"10.0.0.1:8080", "10.0.0.2:8080"}
 		require.Equal(t, token, s.parseToken(small.mustInit(setup.Options{}, setup.Token{})))
-		require.Equal(t, "one is in sync with map default\n", one.mustJoin(setup.Options{}, token))
+		require.Equal(t, "one may use 16.0 GiB of memory, and accepts up to 5.3 GiB of data. "+
+			"To change that, run: understudy join --memory SIZE\none is in sync with map default\n", one.mustJoin(setup.Options{}, token))
 		require.Equal(t, []int{2, 1}, []int{small.starts, one.starts}, "no unit should be restarted")
 		require.Equal(t, token, small.token())
 		small.powerOff()
 		require.Equal(t, token, two.token())
+	})
+}
+
+func TestSetup_ChangesMemory(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, _, two, token := s.threeMachines()
+		limited := setup.Options{Memory: 1 << 30}
+		small.requireRejected(small.init, limited, setup.Token{}, "--memory applies to a node")
+
+		// Only the first of these restarts the node.
+		for _, o := range []setup.Options{limited, limited, {}} {
+			require.Contains(t, two.mustJoin(o, token), "two may use 1.0 GiB of memory, and accepts up to 280.0 MiB of data")
+			require.Equal(t, 2, two.starts)
+		}
 	})
 }
 

@@ -1,0 +1,70 @@
+package setup
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"strconv"
+
+	"github.com/prometheus/procfs"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// checkMachineMemory rejects more memory than the machine has, because the node would be killed before it rejects a
+// write. It accepts any size if the machine's is unknown.
+func checkMachineMemory(root string, memory int64) error {
+	if total := machineMemory(root); total > 0 && memory > total {
+		return reject("--memory %s exceeds this machine's %s: leave some for the system and your application",
+			protocol.FormatSize(memory), protocol.FormatSize(total))
+	}
+	return nil
+}
+
+// machineMemory returns the machine's memory in bytes, or 0 if it is unknown.
+func machineMemory(root string) int64 {
+	proc, err := procfs.NewFS(filepath.Join(root, "proc"))
+	if err != nil {
+		return 0
+	}
+	info, err := proc.Meminfo()
+	if err != nil || info.MemTotalBytes == nil {
+		return 0
+	}
+	return int64(*info.MemTotalBytes)
+}
+
+// memorySetting returns the assignment for exactly that many bytes.
+func memorySetting(bytes int64) setting {
+	switch {
+	case bytes%(1<<30) == 0:
+		return setting{keyMemory, fmt.Sprintf("%dGiB", bytes>>30)}
+	case bytes%(1<<20) == 0:
+		return setting{keyMemory, fmt.Sprintf("%dMiB", bytes>>20)}
+	}
+	return setting{keyMemory, strconv.FormatInt(bytes, 10)}
+}
+
+// printCapacity prints how much data the node holds, if it responds. It asks the node, because the monitor may still
+// have the limits from before a restart.
+func (j *joinSession) printCapacity(ctx context.Context) {
+	var hb wire.Heartbeat
+	if err := j.get(ctx, localAddress(j.plan.listen), wire.PathProbe, &hb); err == nil && hb.Memory.Total > 0 {
+		j.printf("%s", describeCapacity(j.plan.name, hb.Memory.MemoryLimits))
+	}
+}
+
+func describeCapacity(name string, limits wire.MemoryLimits) string {
+	data := "up to " + protocol.FormatSize(limits.Maps)
+	if limits.Maps == 0 {
+		data = "an unlimited amount"
+	}
+
+	remedy := "run: understudy join --memory SIZE"
+	if limits.Explicit {
+		remedy = "edit UNDERSTUDY_ALL_MAPS_BYTES in " + settingsFile(kindNode) + " and restart the node"
+	}
+	return fmt.Sprintf("%s may use %s of memory, and accepts %s of data. To change that, %s",
+		name, protocol.FormatSize(limits.Total), data, remedy)
+}
