@@ -1,0 +1,50 @@
+package migrate
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// The measured sizes are the growth of a node's understudy_all_maps_bytes for each key with a name of 40 bytes.
+func TestStoredBytes_MatchesMeasurements(t *testing.T) {
+	for _, test := range []struct {
+		typeName string
+		elements int
+		parts    []int // sizes
+		ttl      int64
+		measured int64
+	}{
+		{typeString, 1, []int{10}, -1, 106},
+		{typeString, 1, []int{100}, 1000, 244},
+		{typeHash, 10, []int{20, 20}, -1, 589},
+		{typeList, 10, []int{100}, -1, 1138},
+		{typeSet, 10, []int{20}, -1, 389},
+		{typeSortedSet, 10, []int{1, 20}, -1, 881},
+		{typeHash, 300, []int{20, 20}, -1, 14424},
+		{typeList, 300, []int{20}, -1, 7260},
+		{typeHash, 300, []int{20, 100}, -1, 40528},
+		{typeList, 300, []int{100}, -1, 31788},
+		{typeHash, 300, []int{20, 1000}, -1, 327084},
+		{typeList, 300, []int{1000}, -1, 310997},
+		{typeSet, 300, []int{20}, -1, 8424},
+		{typeSortedSet, 300, []int{3, 20}, -1, 24404},
+		{typeSortedSet, 5000, []int{4, 20}, -1, 405576},
+	} {
+		var e element
+		for _, size := range test.parts {
+			e = append(e, make([]byte, size))
+		}
+		k := &key{name: strings.Repeat("k", 40), typeName: test.typeName, ttl: test.ttl, pages: 1}
+		k.page = slices.Repeat([]element{e}, test.elements)
+
+		require.GreaterOrEqual(t, storedBytes(0, k), test.measured, test)
+		require.InEpsilon(t, test.measured, storedBytes(0, k), 0.2, test)
+	}
+}
+
+func TestNodeMemory_FitsGigabyteInFourGiB(t *testing.T) {
+	require.LessOrEqual(t, nodeMemory(1e9), int64(4<<30))
+}
