@@ -40,6 +40,11 @@ func (a *applyBudget) chargeRecord(size int) bool {
 // bounded, because the primary flags a record that deletes very many as a large transaction.
 func (a *applyBudget) chargeDeletions(keys int) { *a -= applyBudget(max(0, keys)) }
 
+// chargeCopies is like chargeDeletions for the values that a record has copied to renew their TTLs.
+func (a *applyBudget) chargeCopies(bytes int64) {
+	*a -= applyBudget(bytes / copiesPerJournalByte / bytesPerApplyUnit)
+}
+
 // applyJob is the committed part of one batch, handed to the applier. Nothing else is applied in the meantime.
 type applyJob struct {
 	batch  *batch // guarded by the core lock

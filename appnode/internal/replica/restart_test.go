@@ -180,3 +180,22 @@ func TestSnapshot_CountsCopiedValues(t *testing.T) {
 		require.Equal(t, at, a.settledSnapshot(), "a snapshot must reset the count")
 	})
 }
+
+func TestApplyBudget_ChargesCopiedValues(t *testing.T) {
+	withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
+		a.write("session", strings.Repeat("v", 1<<20))
+		m := a.state().Map(0)
+		for range 3 {
+			op := kv.Op{Kind: kv.OpPut, Key: "session", KeepValue: true, TTL: time.Hour}
+			require.NoError(t, a.send(t.Context(), &kv.Txn{Then: []kv.Op{op}}).err)
+		}
+
+		first := m.Position().Seq + 1
+		data, last, err := a.journal.Read(first, nil, maxBatchBytes)
+		require.NoError(t, err)
+
+		rest, err := chunk{first, last, data}.apply(m, last, new(lockedApplyBudget))
+		require.ErrorIs(t, err, errOverBudget)
+		require.Equal(t, a.seq(), rest.first, "two copies exhaust the budget")
+	})
+}
