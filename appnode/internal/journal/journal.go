@@ -86,6 +86,9 @@ type Options struct {
 	// Reserve, if set, provides space for essential writes on a full disk: epoch-start records, truncation, and opening
 	// the journal.
 	Reserve *disk.Reserve
+	// ScanSlots, if set, is a semaphore shared by the journals that are opened concurrently. Open holds a slot while it
+	// scans the segments, because it reads each of them into memory.
+	ScanSlots chan struct{}
 	// OnSync, if set, is called with the duration of each batch sync.
 	OnSync func(time.Duration)
 	Log    zerolog.Logger

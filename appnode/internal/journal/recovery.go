@@ -190,6 +190,11 @@ func (s *scan) listSegments() (indexes []uint64, err error) {
 // readSegments reads the segments in order and adds their records to s.history. It returns a *corruptionError if a
 // valid batch header follows invalid bytes, in the same segment or a later one.
 func (s *scan) readSegments(indexes []uint64) error {
+	if slots := s.dir.ScanSlots; slots != nil {
+		slots <- struct{}{}
+		defer func() { <-slots }()
+	}
+
 	tailSeen := false // an earlier segment has invalid bytes after its last complete batch
 	for _, index := range indexes {
 		seg := scannedSegment{name: segmentName(s.generation, index)}

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -326,4 +327,27 @@ func TestRecovery_LeavesNewerRecordFormatUntouched(t *testing.T) {
 			require.Equal(t, files, readFiles(t, newerDisk))
 		}
 	}
+}
+
+func TestOpen_WaitsForScanSlot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := options(memdisk.New())
+		o.ScanSlots = make(chan struct{}, 1)
+		o.ScanSlots <- struct{}{}
+
+		done := make(chan error, 1)
+		go func() {
+			j, _, err := Open(o)
+			if err == nil {
+				err = j.Close()
+			}
+			done <- err
+		}()
+		synctest.Wait()
+		require.Empty(t, done)
+
+		<-o.ScanSlots
+		require.NoError(t, <-done)
+		require.Empty(t, o.ScanSlots)
+	})
 }
