@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -18,6 +19,22 @@ func checkMachineMemory(root string, memory int64) error {
 	if total := machineMemory(root); total > 0 && memory > total {
 		return reject("--memory %s exceeds this machine's %s: leave some for the system and your application",
 			protocol.FormatSize(memory), protocol.FormatSize(total))
+	}
+	return nil
+}
+
+// checkDataFits rejects lowering a node's memory below what its data needs, because its maps would then reject writes on
+// every node. Caches do not count, since they shrink, and a limit that the operator has set does not depend on memory.
+func checkDataFits(node wire.NodeStatus, memory int64) error {
+	current := node.Memory
+	isLimitOverridden := current.Explicit || current.Maps > quota.BudgetsFor(current.Total).Maps
+	if memory == 0 || memory >= current.Total || isLimitOverridden {
+		return nil
+	}
+
+	if data, limit := current.Used-current.Cached, quota.BudgetsFor(memory).Maps; data > limit {
+		return reject("--memory %s allows %s of data, but %s holds %s: choose a larger size, or delete keys first",
+			protocol.FormatSize(memory), protocol.FormatSize(limit), node.Name, protocol.FormatSize(data))
 	}
 	return nil
 }

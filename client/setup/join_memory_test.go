@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"net/netip"
 	"os"
 	"path/filepath"
 	"testing"
@@ -33,4 +34,24 @@ func TestMemorySetting_IsExact(t *testing.T) {
 func TestDescribeCapacity_NamesExplicitLimit(t *testing.T) {
 	require.Contains(t, describeCapacity("a", wire.MemoryLimits{Total: 1 << 30, Explicit: true}),
 		"an unlimited amount of data. To change that, edit UNDERSTUDY_ALL_MAPS_BYTES")
+}
+
+func TestPlanNode_RejectsMemoryBelowData(t *testing.T) {
+	j := joinFacts{status: clusterWithLostNode(), hostname: "one", source: netip.MustParseAddr("10.0.0.1")}
+	j.state.identity = identity{Cluster: "c1", UUID: "u1"}
+	j.options.Memory = 256 << 20
+	plan := func(memory wire.Memory) error {
+		j.status.Nodes[0].Memory = memory
+		_, err := j.planNode()
+		return err
+	}
+
+	const budget = 50 << 20
+	limits := wire.MemoryLimits{Total: 1 << 30, Maps: 280 << 20}
+	require.NoError(t, plan(wire.Memory{MemoryLimits: limits, Used: budget}))
+	require.ErrorContains(t, plan(wire.Memory{MemoryLimits: limits, Used: budget + 1}), "allows 50.0 MiB of data")
+	require.NoError(t, plan(wire.Memory{MemoryLimits: limits, Used: budget + 1, Cached: 1}))
+
+	limits.Explicit = true
+	require.NoError(t, plan(wire.Memory{MemoryLimits: limits, Used: budget + 1}))
 }
