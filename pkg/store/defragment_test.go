@@ -131,7 +131,8 @@ func TestRepack_AdvancesWithWrites(t *testing.T) {
 func TestRepack_SkipsEntriesInHistory(t *testing.T) {
 	m, originals := newRepackedMap(t)
 	finishDefragmenting(t, m)
-	require.True(t, originals[0] == weakEntries(m.tree, db1)[0])
+	require.Same(t, originals[0].Value(), weakEntries(m.tree, db1)[0].Value())
+	runtime.KeepAlive(m)
 }
 
 // writerFunc calls a function for each write.

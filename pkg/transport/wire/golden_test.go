@@ -189,7 +189,9 @@ func examples() map[string]any {
 					DedupQuota: protocol.DedupQuota{User: "shop", Percent: 85, Keys: true},
 					MemoryFull: protocol.MemoryFull{Limit: 1 << 20, Node: "app2"},
 				}},
-				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true, MaxSurcharge: 1 << 20}, 4200, 900},
+				Memory: Memory{MemoryLimits{
+					Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true, MaxSurcharge: 1 << 20,
+				}, 4200, 900},
 				HeartbeatAgeMS: 41, JustReturned: true, ConnectFailed: true, NeverPromoted: true, Heartbeats: 310,
 				RequestPaths: RequestPaths{Monitor: 30, Direct: 12},
 				Requests:     latencies, AllowKill: true, ClockSkewMS: -3, Disk: nodeDisk,
