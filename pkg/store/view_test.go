@@ -299,7 +299,7 @@ func TestRange_BoundsHistoricalReaderMemory(t *testing.T) {
 		}
 		size := 0
 		for _, source := range v.sources.list {
-			size += cap(source.entries.(*undoReader).undo) * changeCost
+			size += cap(source.entries.(*undoReader).undo) * 8 // pointers
 		}
 		require.Greater(t, size, minSourceBytes/2)
 		require.LessOrEqual(t, size, minSourceBytes)
