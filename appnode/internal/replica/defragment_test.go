@@ -12,12 +12,18 @@ import (
 	"understudy.example/pkg/store"
 )
 
+// writeOldKey writes the key "old" and compacts it out of the history, so that a repack moves it.
+func writeOldKey(t *testing.T, a *member) {
+	t.Helper()
+	a.write("old", "value")
+	a.write("recent", "value")
+	compact := &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: a.state().Revision()}}}
+	require.NoError(t, a.send(t.Context(), compact).err)
+}
+
 func TestDefragment_FinishesOnIdleMap(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		a.write("old", "value")
-		a.write("recent", "value")
-		compact := &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: a.state().Revision()}}}
-		require.NoError(t, a.send(t.Context(), compact).err)
+		writeOldKey(t, a)
 		f.requireSameState(a, b)
 
 		for _, m := range []*member{a, b} {
@@ -43,10 +49,7 @@ func TestDefragment_FinishesOnIdleMap(t *testing.T) {
 // A step that is left to Map.ReadView runs under the core lock, and shows only in the state after that view.
 func TestDefragment_StandbyRepacksWithoutCoreLock(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		a.write("old", "value")
-		a.write("recent", "value")
-		compact := &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: a.state().Revision()}}}
-		require.NoError(t, a.send(t.Context(), compact).err)
+		writeOldKey(t, a)
 		f.requireSameState(a, b)
 		original := unsafe.StringData(b.appliedValue("old"))
 
