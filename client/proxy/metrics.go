@@ -18,6 +18,7 @@ type metrics struct {
 	failed     prometheus.Counter
 	duration   prometheus.Histogram
 	rejections *prometheus.CounterVec
+	evictions  prometheus.Counter
 }
 
 func newMetrics() *metrics {
@@ -35,10 +36,15 @@ func newMetrics() *metrics {
 			Name: "understudy_proxy_redis_rejections_total",
 			Help: "Error replies to Redis clients, by command and error code.",
 		}, []string{"command", "code"}),
+		evictions: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "understudy_proxy_redis_oversized_evictions_total",
+			Help: "Writes to a Redis cache that evicted their key, because the value or the key was too large to keep.",
+		}),
 	}
 
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(m.failed, m.duration, m.rejections, collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	registry.MustRegister(m.failed, m.duration, m.rejections, m.evictions)
+	registry.MustRegister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	m.handler = promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
 	return m
 }

@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// MaxElement limits the bytes of an element, a member, a field with its value, or a stream's entry. It fits in a page.
+	// MaxElement is the size up to which an element, a member, a field with its value, or a stream's entry fits in a page.
+	// Members must not exceed it. The others continue in overflow pages.
 	MaxElement = kv.MaxValue - 1<<10
 	// maxLength limits the elements of a collection.
 	maxLength = math.MaxInt32
@@ -99,6 +100,8 @@ type Source interface {
 	Fetch(refs []Ref) *Page
 	// Charge accounts for memory that stays in use until the collection is encoded.
 	Charge(bytes int)
+	// BeginOverflow is called before an entry of that size is assembled from its overflow pages.
+	BeginOverflow(bytes int)
 	// Spend accounts for work, in steps of about a nanosecond.
 	Spend(steps int)
 }
@@ -113,8 +116,9 @@ type Collection struct {
 	additions uint64   // to a hash or a set
 	lastID    StreamID // of a stream
 
-	ownerKey   string // the key in its stored owner record, or "" if it was stored without pages
-	isModified bool
+	ownerKey    string // the key in its stored owner record, or "" if it was stored without pages
+	isModified  bool
+	mayOverflow bool // it was stored with [redisformat.OverflowVersion]
 }
 
 // New returns an empty collection with a new ID.

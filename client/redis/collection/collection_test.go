@@ -35,6 +35,8 @@ func (s *store) Cached(ref Ref) *Page { return s.cache[ref.Name] }
 
 func (s *store) Charge(int) {}
 
+func (s *store) BeginOverflow(int) {}
+
 func (s *store) Spend(int) {}
 
 func (s *store) Fetch(refs []Ref) *Page {

@@ -66,7 +66,7 @@ func TypeOf(key, value string) Type {
 
 // Value is a decoded value.
 type Value struct {
-	Collection *Collection // nil for a string
+	Collection *Collection // nil for a string, unless that is stored in overflow pages
 	Text       string
 }
 
@@ -84,13 +84,15 @@ func Decode(key, value string) (Value, error) {
 	switch {
 	case !redisformat.IsRoot(key, value):
 		return Value{Text: value}, nil
-	case value[versionOffset] != formatVersion || Type(value[typeOffset]) > TypeStream:
+	case !redisformat.HasKnownVersion(value) || Type(value[typeOffset]) > TypeStream:
 		return Value{}, fmt.Errorf("%w: upgrade this program", ErrVersion)
-	case Type(value[typeOffset]) == TypeString:
+	case Type(value[typeOffset]) == TypeString && value[versionOffset] == formatVersion:
 		return Value{Text: value[headerBytes:]}, nil
 	}
 
 	c := &Collection{id: ID(readUint64(value[idOffset:])), kind: Type(value[typeOffset])}
+	c.mayOverflow = value[versionOffset] == redisformat.OverflowVersion
+
 	d := &decoder{Decoder: kv.NewDecoder(value[headerBytes:]), budget: maxEmbeddedBytes}
 	length := d.number(maxLength)
 	for _, counter := range c.counters() {
@@ -107,6 +109,9 @@ func Decode(key, value string) (Value, error) {
 		if t.root.count != length {
 			d.Fail("%d entries instead of %d", t.root.count, length)
 		}
+	}
+	if c.kind == TypeString && !c.main.root.overflows() {
+		d.Fail("string without overflow pages")
 	}
 
 	if err := d.End(); err != nil {
@@ -162,7 +167,7 @@ func DecodePage(value string) (*Page, error) {
 
 // Memory estimates the page's size in bytes, including its value.
 func (p *Page) Memory() int {
-	return 128 + p.node.size() + 32*len(p.node.entries) + 64*len(p.node.children)
+	return 128 + p.node.size() + 40*len(p.node.entries) + 64*len(p.node.children)
 }
 
 // Ref returns the only reference with the given ID and name that matches p.
@@ -193,6 +198,9 @@ func (d *decoder) link(height int) (l link) {
 		l.bytes = int64(min(d.Uvarint(), maxLength*kv.MaxValue))
 		l.page = PageName{Batch: ID(readUint64(d.Bytes(8))), Index: uint32(d.number(math.MaxInt32))}
 		d.hasPages = true
+		if l.overflows() && (l.count > 1 || l.bytes > maxEntryBytes) {
+			d.Fail("leaf with %d entries of %d bytes", l.count, l.bytes)
+		}
 		return l
 	}
 
@@ -271,6 +279,11 @@ func (c *Collection) Encode(key string, g Geometry) *Change {
 		}
 		root = e.appendLink(binary.AppendUvarint(root, uint64(t.root.height)), &t.root, true, embedded)
 	}
+
+	// Only a read of all pages could tell whether a large collection still has an overflowing entry.
+	if e.hasOverflow || (c.mayOverflow && c.Bytes() > maxLeafBytes) {
+		root[versionOffset] = redisformat.OverflowVersion
+	}
 	e.Root = seal(key, root)
 
 	if c.HasPages() && !e.hasPages {
@@ -292,6 +305,15 @@ type encoder struct {
 	maxNodeBytes int  // of any other embedded node
 	budget       int
 	hasPages     bool
+	hasOverflow  bool // it has added overflow pages
+}
+
+// addPage adds a page for n, and returns its name.
+func (e *encoder) addPage(n *node, height int) PageName {
+	header := append(make([]byte, 0, n.size()+entryOverhead), formatVersion, byte(height))
+	page := e.appendNode(header, n, false, edges{})
+	e.Pages = append(e.Pages, string(page))
+	return e.Name(len(e.Pages) - 1)
 }
 
 // appendLink appends l. If its node is in memory, it embeds that or adds a page for it.
@@ -304,9 +326,11 @@ func (e *encoder) appendLink(b []byte, l *link, mayEmbed bool, where edges) []by
 			return e.appendNode(append(slices.Grow(b, size), 0), l.node, true, where)
 		}
 
-		page := e.appendNode(append(make([]byte, 0, size), formatVersion, byte(l.height)), l.node, false, edges{})
-		name = e.Name(len(e.Pages))
-		e.Pages = append(e.Pages, string(page))
+		if l.overflows() {
+			name = e.addOverflow(l.node.entries[0])
+		} else {
+			name = e.addPage(l.node, l.height)
+		}
 	}
 
 	e.hasPages = true

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 )
 
 var allTypes = []Type{TypeList, TypeHash, TypeSet, TypeSortedSet, TypeStream}
@@ -89,7 +90,7 @@ func TestDecode_AcceptsOnlyRootOfItsKey(t *testing.T) {
 	requireString(testKey, EncodeString(testKey, escaped), escaped)
 
 	later := []byte(root)
-	later[versionOffset]++
+	later[versionOffset] = redisformat.OverflowVersion + 1
 	_, err := Decode(testKey, seal(testKey, later))
 	require.ErrorIs(t, err, ErrVersion)
 }

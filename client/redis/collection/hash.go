@@ -35,13 +35,21 @@ func decodeField(e entry) Field {
 	return Field{Name: after(e.key, cursorBytes), Sequence: d.Uvarint(), Value: d.Rest()}
 }
 
+func (h Hash) readField(e entry) Field { return decodeField(h.main.complete(e)) }
+
+// Has reports whether a field exists. It does not read a large value.
+func (h Hash) Has(name string) bool {
+	_, _, found := h.main.find(fieldKey(name))
+	return found
+}
+
 // Get returns a field's value.
 func (h Hash) Get(name string) (value string, found bool) {
 	stored, _, found := h.main.find(fieldKey(name))
 	if !found {
 		return "", false
 	}
-	return decodeField(entry{value: stored}).Value, true
+	return h.readField(stored).Value, true
 }
 
 // Set sets a field, and reports whether it is new.
@@ -52,10 +60,10 @@ func (h Hash) Set(name, value string) bool {
 	stored, rank, found := h.main.find(key)
 	switch {
 	case !found:
-		h.main.insert(target{key: key}, entry{key, encode(h.additions)})
+		h.main.insert(target{key: key}, entry{key: key, value: encode(h.additions)})
 		h.additions++
 	case h.kind == TypeHash:
-		h.main.replace(rank, encode(decodeField(entry{value: stored}).Sequence))
+		h.main.replace(rank, encode(decodeField(stored).Sequence))
 	}
 	return !found
 }
@@ -67,7 +75,16 @@ func (h Hash) Delete(name string) bool { return h.main.delete(fieldKey(name)) }
 func (h Hash) At(rank int) Field { return decodeField(h.main.at(rank)) }
 
 // Range iterates over the fields in s.
-func (h Hash) Range(s Span) iter.Seq[Field] { return decodeAll(h.main.scan(s, 0), decodeField) }
+func (h Hash) Range(s Span) iter.Seq[Field] { return decodeAll(h.main.scan(s, 0), h.readField) }
+
+// Names is like [Hash.Range], but leaves the values empty, so it does not read large ones.
+func (h Hash) Names(s Span) iter.Seq[Field] {
+	return decodeAll(h.main.scan(s, 0), func(e entry) Field {
+		f := decodeField(e)
+		f.Value = ""
+		return f
+	})
+}
 
 // Each iterates over names, and reads the pages of many of them together.
 func (h Hash) Each(names []string) iter.Seq2[int, string] {
@@ -79,7 +96,7 @@ func (h Hash) Each(names []string) iter.Seq2[int, string] {
 func (h Hash) Scan(cursor uint64, count int) (fields []Field, next uint64) {
 	entries, next := h.main.scanFrom(cursor, count)
 	for _, e := range entries {
-		fields = append(fields, decodeField(e))
+		fields = append(fields, h.readField(e))
 	}
 	return fields, next
 }

@@ -7,7 +7,7 @@ type List struct{ *Collection }
 
 // Range iterates over the elements in s.
 func (l List) Range(s Span) iter.Seq[string] {
-	return decodeAll(l.main.scan(s, listReadAhead), func(e entry) string { return e.value })
+	return decodeAll(l.main.scan(s, listReadAhead), func(e entry) string { return l.main.complete(e).value })
 }
 
 // At returns an element.

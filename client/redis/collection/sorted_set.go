@@ -57,11 +57,11 @@ func (z SortedSet) digest(name string) string {
 
 // Score returns a member's score.
 func (z SortedSet) Score(name string) (score float64, found bool) {
-	prefix, _, found := z.index.find(z.digest(name))
+	indexed, _, found := z.index.find(z.digest(name))
 	if !found {
 		return 0, false
 	}
-	return decodeScore(prefix), true
+	return decodeScore(indexed.value), true
 }
 
 // Rank returns the number of members before m.
@@ -95,15 +95,15 @@ func (z SortedSet) Set(m Member) {
 
 	indexKey := z.digest(m.Name)
 	z.main.insert(target{key: key}, entry{key: key})
-	z.index.insert(target{key: indexKey}, entry{indexKey, key[:length]})
+	z.index.insert(target{key: indexKey}, entry{key: indexKey, value: key[:length]})
 }
 
 // Delete deletes a member, and reports whether it existed.
 func (z SortedSet) Delete(name string) bool {
-	prefix, rank, found := z.index.find(z.digest(name))
+	indexed, rank, found := z.index.find(z.digest(name))
 	if found {
 		z.index.remove(rank, rank+1)
-		z.main.delete(Member{name, decodeScore(prefix)}.key())
+		z.main.delete(Member{name, decodeScore(indexed.value)}.key())
 	}
 	return found
 }

@@ -50,7 +50,7 @@ func (s Stream) Add(e StreamEntry) {
 		value = kv.AppendText(value, text)
 	}
 
-	s.main.insert(target{rank: s.Len()}, entry{e.ID.key(), string(value)})
+	s.main.insert(target{rank: s.Len()}, entry{key: e.ID.key(), value: string(value)})
 	s.lastID = e.ID
 }
 
@@ -65,7 +65,7 @@ func (s Stream) CountBelow(id StreamID, orEqual bool) int {
 
 // Range iterates over the entries in span.
 func (s Stream) Range(span Span) iter.Seq[StreamEntry] {
-	return decodeAll(s.main.scan(span, 0), decodeStreamEntry)
+	return decodeAll(s.main.scan(span, 0), func(e entry) StreamEntry { return decodeStreamEntry(s.main.complete(e)) })
 }
 
 // Delete deletes an entry, and reports whether it existed.

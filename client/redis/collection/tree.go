@@ -4,11 +4,13 @@ import (
 	"iter"
 	"slices"
 	"sort"
+
+	"understudy.example/pkg/kv/redisformat"
 )
 
 const (
 	// entryOverhead and linkOverhead are added to the size of each entry and link. They are part of the format.
-	entryOverhead = 8
+	entryOverhead = redisformat.EntryOverhead
 	linkOverhead  = 24
 
 	// maxFetchBytes limits the leaves that are read together.
@@ -24,6 +26,7 @@ const (
 	entrySteps = 20  // to visit an entry, or to copy it or a link
 
 	comparedBytesPerStep = 64
+	copiedBytesPerStep   = 4
 )
 
 // tree is a copy-on-write B+ tree in which each link has the number of entries below it, so entries can be found by key
@@ -50,9 +53,17 @@ type session struct {
 // token marks the nodes that a session may modify in place. Unlike the session, it keeps no old version alive.
 type token struct{ _ byte }
 
-type entry struct{ key, value string }
+type entry struct {
+	key, value string
+	overflow   *link // if set, the leaf that stores the entry, of whose value only the beginning was read
+}
 
-func (e entry) size() int { return entryOverhead + len(e.key) + len(e.value) }
+func (e entry) size() int {
+	if e.overflow != nil {
+		return int(e.overflow.bytes)
+	}
+	return entryOverhead + len(e.key) + len(e.value)
+}
 
 // summary describes a subtree.
 type summary struct {
@@ -103,7 +114,11 @@ func (n *node) summarize() summary {
 	return s
 }
 
-func (l *link) ref(id ID) Ref { return Ref{ID: id, Name: l.page, summary: l.summary} }
+// ref returns the ith page of l's node.
+func (l *link) ref(id ID, i int) Ref {
+	part := l.part(i)
+	return Ref{ID: id, Name: part.page, summary: part.summary}
+}
 
 func (l *link) appendRefs(refs []Ref, id ID) []Ref {
 	switch {
@@ -112,7 +127,9 @@ func (l *link) appendRefs(refs []Ref, id ID) []Ref {
 			refs = l.node.children[i].appendRefs(refs, id)
 		}
 	case l.count > 0:
-		refs = append(refs, l.ref(id))
+		for i := range l.partCount() {
+			refs = append(refs, l.ref(id, i))
+		}
 	}
 	return refs
 }
@@ -156,8 +173,8 @@ func (t *tree) cached(l *link) *node {
 	}
 
 	t.source.Spend(pageSteps)
-	if page := t.source.Cached(l.ref(t.id)); page != nil {
-		return page.node
+	if page := t.source.Cached(l.ref(t.id, 0)); page != nil {
+		return l.nodeOf(page)
 	}
 	return nil
 }
@@ -168,17 +185,17 @@ func (t *tree) load(l *link, likely ...link) *node {
 		return n
 	}
 
-	refs := []Ref{l.ref(t.id)}
+	refs := []Ref{l.ref(t.id, 0)}
 	var bytes int64
 	for _, other := range likely {
 		if other.height == 0 {
 			bytes += other.bytes
 		}
 		if bytes <= maxFetchBytes && t.cached(&other) == nil {
-			refs = append(refs, other.ref(t.id))
+			refs = append(refs, other.ref(t.id, 0))
 		}
 	}
-	return t.source.Fetch(refs).node
+	return l.nodeOf(t.source.Fetch(refs))
 }
 
 // prefetch loads the paths to the targets, with one read for each level.
@@ -240,16 +257,16 @@ func (t *tree) seek(at target) position {
 // at returns the entry with a rank, which must exist.
 func (t *tree) at(rank int) entry {
 	p := t.seek(target{rank: rank})
-	return p.leaf[p.index]
+	return t.complete(p.leaf[p.index])
 }
 
-// find returns the value of key, and the number of smaller keys.
-func (t *tree) find(key string) (value string, rank int, found bool) {
+// find returns the entry of key, which may need [tree.complete], and the number of smaller keys.
+func (t *tree) find(key string) (_ entry, rank int, found bool) {
 	p := t.seek(target{key: key})
 	if p.index < len(p.leaf) && p.leaf[p.index].key == key {
-		return p.leaf[p.index].value, p.rank, true
+		return p.leaf[p.index], p.rank, true
 	}
-	return "", p.rank, false
+	return entry{}, p.rank, false
 }
 
 // Span selects the elements whose ranks are in [From, To), counted from the start.
@@ -262,6 +279,7 @@ type Span struct {
 func (s Span) Len() int { return max(0, s.To-s.From) }
 
 // scan iterates over a span, during which t must not be modified. Reads include up to readAhead pages beyond the span.
+// The entries may need [tree.complete].
 func (t *tree) scan(s Span, readAhead int) iter.Seq[entry] {
 	s.To = min(s.To, t.root.count)
 	return func(yield func(entry) bool) {
@@ -315,7 +333,7 @@ func (t *tree) own(l *link) *node {
 	if n.owner == t.token {
 		return n
 	}
-	if l.node == nil && l.count > 0 {
+	if l.node == nil && l.count > 0 && !l.overflows() { // Overflow pages stay until their entry changes.
 		t.source.Charge(n.size())
 		t.dropped = append(t.dropped, l.page)
 	}
@@ -340,7 +358,13 @@ func (t *tree) insert(at target, e entry) {
 // replace sets the value of the entry with a rank.
 func (t *tree) replace(rank int, value string) {
 	t.source.Charge(len(value))
-	t.edit(target{rank: rank}, func(leaf *node, i int) { leaf.entries[i].value = value })
+	t.edit(target{rank: rank}, func(leaf *node, i int) {
+		old := leaf.entries[i]
+		if old.overflow != nil {
+			t.drop(old.overflow, nil)
+		}
+		leaf.entries[i] = entry{key: old.key, value: value}
+	})
 }
 
 // edges is a set of the tree's ends.
@@ -401,6 +425,10 @@ func (t *tree) split(l link, where edges) []link {
 	left := l.node
 	if !t.isOversized(left) {
 		l.summary = left.summarize()
+		if l.overflows() && left.entries[0].overflow != nil { // It has only gained a neighbor.
+			l.node = nil
+			l.page = left.entries[0].overflow.page
+		}
 		return []link{l}
 	}
 
@@ -472,8 +500,10 @@ func (t *tree) removeBelow(l *link, from, to int) {
 func (t *tree) drop(l *link, upcoming []link) {
 	*t.isModified = true
 	if l.node == nil {
-		t.source.Charge(deletionBytes)
-		t.dropped = append(t.dropped, l.page)
+		for i := range l.partCount() {
+			t.source.Charge(deletionBytes)
+			t.dropped = append(t.dropped, l.part(i).page)
+		}
 	}
 
 	if l.height > 0 {

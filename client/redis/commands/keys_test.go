@@ -54,12 +54,12 @@ func TestCommands_RejectKeysAndValuesBeyondLimits(t *testing.T) {
 		key, value := strings.Repeat("k", kv.MaxKey), strings.Repeat("v", kv.MaxValue)
 		require.Equal(f.T, "OK", c.Call("SET", key, value))
 		require.Contains(f.T, c.Call("SET", key+"k", "v"), "is too long")
-		require.Contains(f.T, c.Call("MSET", "a", "1", key, value+"v"), "-LIMIT value is too large")
+		require.Contains(f.T, c.Call("MSET", "a", "1", key, strings.Repeat("v", f.Engine.MaxValue()+1)), "-LIMIT value is too large")
 		require.Contains(f.T, c.Call("GET", ""), "-LIMIT key is empty")
 		require.Contains(f.T, c.Call("EVAL", "return redis.call('get', KEYS[1])", "1", ""), "-LIMIT key is empty")
 		require.Contains(f.T, c.Call("WATCH", ""), "-LIMIT key is empty")
 		require.Equal(f.T, strconv.Itoa(kv.MaxValue), c.Call("SETRANGE", key, strconv.Itoa(kv.MaxValue-1), "w"))
-		require.Contains(f.T, f.Connect().Do("MULTI", "SET a 1", "APPEND "+key+" v", "EXEC"), "QUEUED; -LIMIT value is too large")
+		require.Contains(f.T, f.Connect().Do("MULTI", "SET a 1", "SETRANGE b 16777216 v", "EXEC"), "QUEUED; -LIMIT value is too large")
 		require.Equal(f.T, "1", c.Do("DBSIZE"))
 
 		// The reply would be far larger than what was read.

@@ -43,8 +43,8 @@ func length(t collection.Type) func(*engine.Call) resp.Reply {
 	return func(c *engine.Call) resp.Reply { return int64(c.Open(0, t).Len()) }
 }
 
-func (e end) add(l collection.List, element string) {
-	engine.CheckElement(element)
+func (e end) add(c *engine.Call, l collection.List, element string) {
+	c.CheckElement(element)
 	if e == head {
 		l.Insert(0, element)
 	} else {
@@ -63,7 +63,7 @@ func (e end) take(c *engine.Call, l collection.List, count int64) []string {
 func (e end) push(c *engine.Call) resp.Reply {
 	l := c.OpenList(0)
 	for _, element := range c.Args[2:] {
-		e.add(l, element)
+		e.add(c, l, element)
 	}
 	return int64(l.Len())
 }
@@ -94,7 +94,7 @@ func popElements(c *engine.Call, key int, e end, count int64) []resp.Reply {
 	elements := e.take(c, c.OpenList(key), count)
 	c.NotePop(key, func(c *engine.Call) {
 		for _, element := range slices.Backward(elements) {
-			e.add(c.OpenList(0), element)
+			e.add(c, c.OpenList(0), element)
 		}
 	})
 	return resp.StringReplies(elements)
@@ -115,7 +115,7 @@ func move(c *engine.Call, from, to end) resp.Reply {
 
 	source, destination := c.OpenList(0), c.OpenList(1)
 	element := from.take(c, source, 1)[0]
-	to.add(destination, element)
+	to.add(c, destination, element)
 	c.MarkPop()
 	return element
 }
@@ -155,7 +155,7 @@ func lset(c *engine.Call) resp.Reply {
 	engine.Check(l.Len() > 0, replyNoSuchKey)
 	index, isInRange := indexArg(c.Args[2], l)
 	engine.Check(isInRange, "ERR index out of range")
-	engine.CheckElement(c.Args[3])
+	c.CheckElement(c.Args[3])
 
 	l.Set(index, c.Args[3])
 	return resp.ReplyOK
@@ -213,7 +213,7 @@ func linsert(c *engine.Call) resp.Reply {
 	where := words(c.Args[2:])
 	isAfter := where.accept("AFTER")
 	engine.Check(isAfter || where.accept("BEFORE"), resp.ReplySyntaxError)
-	engine.CheckElement(c.Args[4])
+	c.CheckElement(c.Args[4])
 
 	l := c.OpenList(0)
 	if l.Len() == 0 {

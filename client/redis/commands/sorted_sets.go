@@ -138,7 +138,7 @@ func (o *addOptions) parse(args words) (members []collection.Member) {
 	engine.Check(!o.increments || len(args) == 2, "ERR INCR option supports a single increment-element pair")
 
 	for pair := range slices.Chunk(args, 2) {
-		engine.CheckElement(pair[1])
+		engine.CheckFitsPage(pair[1])
 		members = append(members, collection.Member{Name: pair[1], Score: scoreArg(pair[0], replyNotFloat)})
 	}
 	return members

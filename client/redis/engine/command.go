@@ -3,7 +3,6 @@ package engine
 import (
 	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/resp"
-	"understudy.example/pkg/kv"
 )
 
 // Command describes a Redis command. Its functions get all arguments, beginning with the name, and report a bad one with
@@ -27,9 +26,13 @@ type Command struct {
 	ReadOnly  bool // the command never writes
 	Blocks    bool // it may call [Call.Block]
 	UsesPeers bool // it may call [Call.Peers]
+	MayEvict  bool // it may call [Call.AdmitString] or [Call.AdmitField]
 	IsScript  bool // it gets no items, but runs other commands with [Call.Invoke], and returns its errors
 
 	ScriptHash string // with IsScript: the SHA-1 of its text, in hexadecimal
+	// HasPlaceholders marks a copy of a command with MayEvict, for a call whose large arguments were not all received. None
+	// of them is stored.
+	HasPlaceholders bool
 }
 
 // raised is the panic of [Raise].
@@ -65,33 +68,27 @@ func catch(f func()) (r resp.Reply) {
 	return nil
 }
 
-// CheckValue raises a [resp.Failure] if the cluster cannot store a string of that many bytes.
-func CheckValue(size int) {
-	if size > kv.MaxValue {
-		Raise(valueTooLarge(size))
-	}
-}
-
-func valueTooLarge(size int) resp.Failure {
-	return resp.Failuref(resp.CodeLimit, "value is too large: %d bytes, limit %d", size, kv.MaxValue)
-}
-
-// CheckElement raises a [resp.Failure] if the parts of an element together do not fit a page.
-func CheckElement(parts ...string) {
-	size := 0
-	for _, part := range parts {
-		size += len(part)
-	}
-	if err := CheckElementSize(len(parts), size); err != nil {
+// CheckFitsPage raises a [resp.Failure] if the parts of an element together do not fit a page.
+func CheckFitsPage(parts ...string) {
+	if err := CheckElementSize(1, elementSize(parts...)); err != nil {
 		Raise(resp.ReplyForError(err))
 	}
 }
 
-// CheckElementSize returns an error if a collection cannot store an element of that many parts and bytes in total.
-func CheckElementSize(parts, bytes int) error {
-	const lengthBytes = 3 // separates each part from the next
+// separatorBytes separate each part of an element from the next.
+const separatorBytes = 3
 
-	if size := bytes + lengthBytes*(parts-1); size > collection.MaxElement {
+func elementSize(parts ...string) int {
+	size := separatorBytes * (len(parts) - 1)
+	for _, part := range parts {
+		size += len(part)
+	}
+	return size
+}
+
+// CheckElementSize returns an error if an element of that many parts and bytes in total does not fit a page.
+func CheckElementSize(parts, bytes int) error {
+	if size := bytes + separatorBytes*(parts-1); size > collection.MaxElement {
 		return resp.Failuref(resp.CodeLimit, "element is too large: %d bytes, limit %d", size, collection.MaxElement)
 	}
 	return nil

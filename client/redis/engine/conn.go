@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"understudy.example/client/redis/resp"
@@ -11,13 +10,15 @@ import (
 	"understudy.example/pkg/transport/reroute"
 )
 
-var (
-	// ErrClientLeft reports that commands were dropped because [Client.IsWanted] returned false.
-	ErrClientLeft = resp.Failuref(resp.CodeUnavailable,
-		"the connection was closed during an outage: nothing was applied").Routine()
-	// ErrBuffersFull reports that commands had no effect because [Client.AdmitsReply] returned false. They can run again.
-	ErrBuffersFull = errors.New("no memory for the reply")
-)
+// ErrClientLeft reports that commands were dropped because [Client.IsWanted] returned false.
+var ErrClientLeft = resp.Failuref(resp.CodeUnavailable,
+	"the connection was closed during an outage: nothing was applied").Routine()
+
+// BuffersFullError reports that commands had no effect because [Client.AdmitsReply] returned false. They can run again.
+type BuffersFullError struct{ ReplyBytes int }
+
+// Error implements error.
+func (BuffersFullError) Error() string { return "no memory for the reply" }
 
 // Client is what the engine needs to know of a connection. The engine calls it from one goroutine at a time, and only
 // during a call of the connection's [Conn].
@@ -62,10 +63,11 @@ func (c *Conn) Execute(ctx context.Context, programs []*Program, isBulk bool) (f
 		c.engine.ensureHeadroom(ctx, id)
 	}
 
-	applied, err := c.executeNatively(ctx, id, programs)
+	programs = sameSizeClass(programs)
+	finished, err = c.executeNatively(ctx, id, programs)
 	switch {
-	case applied:
-		return len(programs), nil
+	case finished > 0:
+		return finished, nil
 	case problem.CodeOf(err) == problem.TooLarge && len(programs) > 1:
 		return 0, nil
 	case err != nil && !resp.IsRejection(err):

@@ -50,7 +50,7 @@ func (x *execution) chargeTime() {
 	if x.steps >= costlySteps || x.lateReads >= costlyReads {
 		x.program.Cost.Time += x.elapsed - x.longestRead
 	}
-	x.program.isLarge = x.program.isWide() || int64(x.bytes)+x.written >= costlyBytes
+	x.program.isCostly = x.program.isWide() || int64(x.bytes)+x.written >= costlyBytes
 }
 
 // transferTimer measures the time that a group spends outside its programs.
@@ -68,7 +68,7 @@ func (t *transferTimer) noteOutage(end time.Time) { t.hadOutage = t.hadOutage ||
 // even if the commit had a conflict or was rejected.
 func (t *transferTimer) charge(b *batch) {
 	for _, p := range b.programs[:b.executed] {
-		if p.isLarge && !t.hadOutage {
+		if p.isCostly && !t.hadOutage {
 			p.Cost.Time += time.Since(t.created) - t.executionTime
 		}
 	}

@@ -17,7 +17,10 @@ type draft struct {
 // Peek is like [Item.Value], but keeps the draft, so the result is valid only until the next [Call.Overwrite]. The
 // caller must clone any part that it returns or stores.
 func (i *Item) Peek() string {
-	Check(i.Collection() == nil, resp.ReplyWrongType)
+	Check(i.IsString(), resp.ReplyWrongType)
+	if i.Collection() != nil {
+		return i.user.call.readLargeString(i)
+	}
 	return i.peekContents().Text
 }
 
@@ -25,7 +28,7 @@ func (i *Item) Peek() string {
 // raises an error for another type, or if the result is too large.
 func (c *Call) Overwrite(it *Item, offset int, text string) int {
 	end := offset + len(text)
-	CheckValue(end)
+	c.checkString(end)
 	old := it.Peek()
 
 	d := it.draft

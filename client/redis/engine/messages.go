@@ -37,7 +37,7 @@ func checkChannel(name string) error {
 
 // Publish sends a message when the program commits. It raises an error if the message is too large.
 func (c *Call) Publish(channel presence.Record, payload string) {
-	CheckElement(channel.Name, payload)
+	CheckFitsPage(channel.Name, payload)
 	if err := checkChannel(channel.Name); err != nil {
 		Raise(resp.ReplyForError(err))
 	}

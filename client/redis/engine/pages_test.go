@@ -221,11 +221,11 @@ func TestStaging_StoresMoreThanOneTransaction(t *testing.T) {
 	}
 }
 
-func TestElementSize_IsLimited(t *testing.T) {
+func TestMemberSize_IsLimited(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()
 		largest := strings.Repeat("x", collection.MaxElement)
-		for _, args := range [][]string{{"RPUSH", "l"}, {"SADD", "s"}, {"ZADD", "z", "1"}} {
+		for _, args := range [][]string{{"SADD", "s"}, {"ZADD", "z", "1"}} {
 			require.Regexp(f.T, "^-LIMIT element is too large", c.Call(append(slices.Clip(args), largest+"x")...))
 			require.Equal(f.T, "1", c.Call(append(args, largest)...))
 		}
@@ -351,12 +351,12 @@ func TestMissingPage_AfterRenameIsConflict(t *testing.T) {
 func TestPop_BeyondReplyLimitChangesNothing(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()
-		for range 16 {
+		for range 17 {
 			c.Call("RPUSH", "q", strings.Repeat("x", 1<<20))
 		}
 
-		require.Equal(f.T, "-"+engine.ErrProgramTooLarge.Error(), c.Do("LPOP q 16"))
-		require.Greater(f.T, len(c.Do("LPOP q 15")), 15<<20)
+		require.Equal(f.T, "-"+engine.ErrProgramTooLarge.Error(), c.Do("LPOP q 17"))
+		require.Greater(f.T, len(c.Do("LPOP q 16")), 16<<20)
 		requireWhole(f, "q", 1)
 	})
 }

@@ -20,17 +20,19 @@ type Program struct {
 	// program marks those that were created.
 	watched   WatchSet
 	hasFailed bool        // the reply is final, and the program has no effect
-	isLarge   bool        // its latest execution reached costlyBytes
+	isCostly  bool        // its latest execution reached costlyBytes
 	width     retry.Width // see wide.go
 	wideErr   error       // why it was narrowed, if so
+	large     largeState
 	delivery
 }
 
 // delivery holds the requests of a program's latest execution to its connection, besides the reply.
 type delivery struct {
-	pops    bool         // the reply may be the only copy of an element; see delivery.go
-	putBack *Call        // undoes a lone pop
-	wait    *waitRequest // if a blocking command has found nothing
+	pops      bool         // the reply may be the only copy of an element; see delivery.go
+	putBack   *Call        // undoes a lone pop
+	wait      *waitRequest // if a blocking command has found nothing
+	evictions []Eviction
 }
 
 // NewProgram returns the program for a single command or script. watched is the connection's, and may be nil.
@@ -72,7 +74,9 @@ func (p *Program) appendReads(reads []keyRead, lazily bool) []keyRead {
 		return reads
 	}
 	for _, c := range p.Calls {
-		reads = appendReads(reads, c.keys, c.existenceOnly() || (lazily && c.Command.IsScript))
+		// A large write needs the old root in order to delete its pages, or it would outrun the sweeper.
+		existenceOnly := c.existenceOnly() && (lazily || !c.hasLargeArgument)
+		reads = appendReads(reads, c.keys, existenceOnly || (lazily && c.Command.IsScript))
 	}
 	return reads
 }

@@ -43,6 +43,10 @@ func (x *execution) spend(steps int64) {
 // spendOrRaise is like [execution.spend], but also ends the running data command if the execution has an error.
 func (x *execution) spendOrRaise(steps int) {
 	x.spend(int64(steps))
+	x.raiseIfAborted()
+}
+
+func (x *execution) raiseIfAborted() {
 	if x.err != nil {
 		Raise(nil) // The execution has the error.
 	}

@@ -47,7 +47,7 @@ type Proxy struct {
 	Engine *engine.Engine
 	Server *server.Server
 
-	Commands, FailedCommands atomic.Int64
+	Commands, FailedCommands, Evictions atomic.Int64
 
 	mu         sync.Mutex // guards the fields below
 	rejections []string
@@ -120,7 +120,8 @@ func (p *Proxy) defaultOptions() Options {
 				defer p.mu.Unlock()
 				p.rejections = append(p.rejections, command+" "+code)
 			},
-			Log: log,
+			OnEviction: func() { p.Evictions.Add(1) },
+			Log:        log,
 		},
 	}
 }

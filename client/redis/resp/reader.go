@@ -7,16 +7,59 @@ import (
 	"io"
 	"strconv"
 	"strings"
+	"sync"
 
 	"understudy.example/pkg/kv"
 )
 
-// MaxCommandBytes limits a command, and the queued commands and watched keys of a transaction. Each argument counts
-// [ElementBytes] more than its length.
-const MaxCommandBytes = kv.MaxTxn
+const (
+	// LargeBytes is the length above which an argument or a reply is large.
+	LargeBytes = kv.MaxValue
+	// MaxCommandBytes limits [Size.Ordinary] of a command, and of the queued commands and watched keys of a transaction.
+	MaxCommandBytes = kv.MaxTxn
+)
 
-// ErrCommandTooLarge reports a command above [MaxCommandBytes].
-var ErrCommandTooLarge = Failuref(CodeLimit, "command larger than 8 MiB")
+// These errors report a command that the reader has consumed, so the connection can continue with the next.
+var (
+	ErrCommandTooLarge error = Failuref(CodeLimit, "command larger than 8 MiB, not counting values above 1.5 MiB")
+	ErrValueTooLarge   error = Failuref(CodeLimit,
+		"value is too large: those of one command or MULTI may total 16 MiB or a sixteenth of the proxy's --memory")
+	ErrLineTooLong error = Failuref(CodeLimit, "line longer than 16 KiB").Routine()
+)
+
+// Size is the memory of commands, in bytes.
+type Size struct {
+	Large    int // the arguments above [LargeBytes]
+	Ordinary int // the others, and [ElementBytes] for each argument
+}
+
+// ArgumentSize returns the size of an argument's text.
+func ArgumentSize(length int) Size {
+	if length > LargeBytes {
+		return Size{Large: length}
+	}
+	return Size{Ordinary: length}
+}
+
+// Plus returns the sum of two sizes.
+func (s Size) Plus(other Size) Size { return Size{s.Large + other.Large, s.Ordinary + other.Ordinary} }
+
+// Total returns the sum of both parts.
+func (s Size) Total() int { return s.Large + s.Ordinary }
+
+// Check returns [ErrCommandTooLarge] or [ErrValueTooLarge] if s exceeds a limit.
+func (s Size) Check(maxLarge int) error {
+	switch {
+	case s.Ordinary > MaxCommandBytes:
+		return ErrCommandTooLarge
+	case s.Large > maxLarge:
+		return ErrValueTooLarge
+	}
+	return nil
+}
+
+// placeholder replaces a large argument that was skipped. It is large too, so it cannot pass for a key or an option.
+var placeholder = sync.OnceValue(func() string { return strings.Repeat("?", LargeBytes+1) })
 
 // ProtocolError reports input after which the next command cannot be found, so the connection must be closed.
 type ProtocolError string
@@ -31,47 +74,107 @@ const ReadBufferBytes = 16 << 10
 // CommandReader parses a client's commands.
 type CommandReader struct {
 	In *bufio.Reader
-	// Reserve is called before memory is allocated for the current command. An error aborts the read.
-	Reserve func(bytes int) error
+	// Reserve is called before memory is allocated for the current command. [ErrValueTooLarge] skips the argument,
+	// [ErrCommandTooLarge] skips the command, and any other error aborts the read.
+	Reserve func(Size) error
 }
 
-// Read returns the name and arguments of the next command. It returns none for an empty line or array, which clients may
-// send. Malformed input fails with a [ProtocolError], and input beyond a limit with a [Failure].
-func (r CommandReader) Read() ([]string, error) {
+// Command is a command as it was received.
+type Command struct {
+	// Args has the name and the arguments. It is empty for an empty line or array, which clients may send.
+	Args []string
+	// Skipped is set if the command exceeded a limit. With [ErrValueTooLarge], Args has placeholders for some large
+	// arguments. With another error, it has only the name.
+	Skipped error
+}
+
+// Read returns the next command. Malformed input fails with a [ProtocolError]. After an error, the next command cannot
+// be found.
+func (r CommandReader) Read() (Command, error) {
 	line, err := r.readLine()
-	if err != nil {
-		return nil, err
-	}
-	if !bytes.HasPrefix(line, []byte("*")) {
-		return r.splitInline(string(line))
+	isInline := !bytes.HasPrefix(line, []byte("*"))
+	switch {
+	case isInline && errors.Is(err, ErrLineTooLong):
+		return r.skipInline(line)
+	case err != nil:
+		return Command{}, err
+	case isInline:
+		args, err := r.splitInline(string(line))
+		return Command{Args: args}, err
 	}
 
 	count, ok := parseLength(line[1:])
 	if !ok {
 		if n, isInteger := ParseInteger(string(line[1:])); isInteger && n < 0 { // a null array
-			return nil, nil
+			return Command{}, nil
 		}
-		return nil, ProtocolError("invalid multibulk length")
+		return Command{}, ProtocolError("invalid multibulk length")
 	}
-	if err := r.Reserve(count * ElementBytes); err != nil {
-		return nil, err
-	}
-
-	args := make([]string, count)
-	for i := range args {
-		args[i], err = r.readBulk()
-		if err != nil {
-			return nil, err
-		}
-	}
-	return args, nil
+	return r.readArray(count)
 }
 
-// readLine returns a line without its terminator. It is valid until the next read.
+func (r CommandReader) readArray(count int) (Command, error) {
+	switch err := r.Reserve(Size{Ordinary: min(count, MaxCommandBytes) * ElementBytes}); {
+	case errors.Is(err, ErrCommandTooLarge):
+		name, err := r.readBulk(r.Reserve)
+		if err != nil {
+			return Command{}, err
+		}
+		return r.skipArray(name, count-1)
+	case err != nil:
+		return Command{}, err
+	}
+
+	cmd := Command{Args: make([]string, count)}
+	for i := range cmd.Args {
+		switch arg, err := r.readBulk(r.Reserve); {
+		case err == nil:
+			cmd.Args[i] = arg
+		case errors.Is(err, ErrValueTooLarge):
+			cmd.Args[i] = placeholder()
+			cmd.Skipped = err
+		case errors.Is(err, ErrCommandTooLarge):
+			return r.skipArray(cmd.Args[0], count-i-1)
+		default:
+			return Command{}, err
+		}
+	}
+	return cmd, nil
+}
+
+// skipArray discards the remaining arguments of the named command.
+func (r CommandReader) skipArray(name string, remaining int) (Command, error) {
+	skip := func(Size) error { return ErrCommandTooLarge }
+	for range remaining {
+		if _, err := r.readBulk(skip); !errors.Is(err, ErrCommandTooLarge) {
+			return Command{}, err
+		}
+	}
+	return Command{Args: []string{name}, Skipped: ErrCommandTooLarge}, nil
+}
+
+// skipInline discards an inline command whose start has filled the buffer.
+func (r CommandReader) skipInline(start []byte) (Command, error) {
+	name, _, _ := strings.Cut(string(start), " ")
+	if err := r.Reserve(Size{Ordinary: len(start)}); err != nil {
+		return Command{}, err
+	}
+
+	for {
+		switch _, err := r.readLine(); {
+		case err == nil:
+			return Command{Args: []string{name}, Skipped: ErrLineTooLong}, nil
+		case !errors.Is(err, ErrLineTooLong):
+			return Command{}, err
+		}
+	}
+}
+
+// readLine returns a line without its terminator, or its start and [ErrLineTooLong]. It is valid until the next read.
 func (r CommandReader) readLine() ([]byte, error) {
 	line, err := r.In.ReadSlice('\n')
 	if errors.Is(err, bufio.ErrBufferFull) {
-		return nil, Failuref(CodeLimit, "line longer than 16 KiB").Routine()
+		return line, ErrLineTooLong
 	}
 	if err != nil {
 		return nil, err
@@ -79,14 +182,16 @@ func (r CommandReader) readLine() ([]byte, error) {
 	return bytes.TrimSuffix(line[:len(line)-1], []byte("\r")), nil
 }
 
-// parseLength parses the length of an array or string. It limits the result, so that sums and products cannot overflow
-// even a 32-bit int.
+// parseLength parses the length of an array or string.
 func parseLength(text []byte) (_ int, ok bool) {
 	n, err := strconv.ParseUint(string(text), 10, 31) // Redis rejects larger numbers as malformed.
-	return int(min(n, 2*MaxCommandBytes)), err == nil && (text[0] != '0' || len(text) == 1)
+	return int(n), err == nil && (text[0] != '0' || len(text) == 1)
 }
 
-func (r CommandReader) readBulk() (string, error) {
+// readBulk reads an argument. If reserve asks to skip it, readBulk does so and returns that error.
+func (r CommandReader) readBulk(reserve func(Size) error) (text string, _ error) {
+	const maxReserved = 1 << 30 // exceeds every limit, but cannot make a 32-bit sum overflow
+
 	line, err := r.readLine()
 	if err != nil {
 		return "", err
@@ -96,19 +201,18 @@ func (r CommandReader) readBulk() (string, error) {
 	if !isBulk || !ok {
 		return "", ProtocolError("expected '$' and the length of an argument")
 	}
-	if err := r.Reserve(size); err != nil {
-		return "", err
-	}
 
-	var text strings.Builder
-	text.Grow(size)
-	for text.Len() < size {
-		chunk, err := r.In.Peek(min(size-text.Len(), r.In.Size()))
-		if err != nil {
-			return "", err
-		}
-		text.Write(chunk)
-		_, _ = r.In.Discard(len(chunk)) // These bytes are buffered.
+	rejection := reserve(ArgumentSize(min(size, maxReserved)))
+	switch {
+	case rejection == nil:
+		text, err = r.readText(size)
+	case errors.Is(rejection, ErrValueTooLarge) || errors.Is(rejection, ErrCommandTooLarge):
+		_, err = r.In.Discard(size)
+	default:
+		err = rejection
+	}
+	if err != nil {
+		return "", err
 	}
 
 	end, err := r.In.Peek(2)
@@ -119,6 +223,20 @@ func (r CommandReader) readBulk() (string, error) {
 		return "", ProtocolError("an argument is longer than its declared length")
 	}
 	_, _ = r.In.Discard(len(end))
+	return text, rejection
+}
+
+func (r CommandReader) readText(size int) (string, error) {
+	var text strings.Builder
+	text.Grow(size)
+	for text.Len() < size {
+		chunk, err := r.In.Peek(min(size-text.Len(), r.In.Size()))
+		if err != nil {
+			return "", err
+		}
+		text.Write(chunk)
+		_, _ = r.In.Discard(len(chunk)) // These bytes are buffered.
+	}
 	return text.String(), nil
 }
 
@@ -143,7 +261,7 @@ func (r CommandReader) splitInline(line string) (args []string, err error) {
 			arg += quoted
 		}
 
-		if err := r.Reserve(ElementBytes + len(arg)); err != nil {
+		if err := r.Reserve(Size{Ordinary: ElementBytes + len(arg)}); err != nil {
 			return nil, err
 		}
 		args = append(args, arg)

@@ -16,7 +16,8 @@ import (
 
 func TestCommandReader_FollowsRedisInEdgeCases(t *testing.T) {
 	read := func(input string) ([]string, error) {
-		return resp.CommandReader{In: bufio.NewReader(strings.NewReader(input)), Reserve: func(int) error { return nil }}.Read()
+		cmd, err := resp.CommandReader{In: bufio.NewReader(strings.NewReader(input)), Reserve: func(resp.Size) error { return nil }}.Read()
+		return cmd.Args, err
 	}
 
 	for input, want := range map[string][]string{"*-1\r\n": nil, "ECHO a\"b c\"\n": {"ECHO", "ab c"}} {
@@ -45,7 +46,8 @@ func FuzzCommandReader(f *testing.F) {
 
 	readAll := func(t *testing.T, input io.Reader) (commands [][]string) {
 		reserved := 0
-		r := resp.CommandReader{In: bufio.NewReaderSize(input, resp.ReadBufferBytes), Reserve: func(bytes int) error {
+		r := resp.CommandReader{In: bufio.NewReaderSize(input, resp.ReadBufferBytes), Reserve: func(size resp.Size) error {
+			bytes := size.Total()
 			require.GreaterOrEqual(t, bytes, 0)
 			reserved += bytes
 			if reserved > 1<<20 {
@@ -56,12 +58,17 @@ func FuzzCommandReader(f *testing.F) {
 
 		for {
 			reserved = 0
-			args, err := r.Read()
+			cmd, err := r.Read()
 			if err != nil {
 				_, isMalformed := errors.AsType[resp.ProtocolError](err)
 				require.True(t, isMalformed || errors.As(err, new(resp.Failure)) || errors.Is(err, io.EOF), err)
 				return commands
 			}
+			if cmd.Skipped != nil {
+				continue
+			}
+
+			args := cmd.Args
 			require.Equal(t, len(args)*resp.ElementBytes+len(strings.Join(args, "")), reserved)
 			if len(args) > 0 {
 				commands = append(commands, args)

@@ -212,7 +212,9 @@ func (c *conn) listClients(options []string) resp.Reply {
 		if c.server.buffers.admits(len(text)) {
 			return resp.Verbatim{Format: "txt", Text: text}
 		}
-		if err := c.watchdog.observe(func() error { return c.server.buffers.awaitCapacity(c.session.ctx) }); err != nil {
+
+		bytes := len(text)
+		if err := c.watchdog.observe(func() error { return c.server.buffers.awaitCapacity(c.session.ctx, bytes) }); err != nil {
 			return resp.ReplyForError(err)
 		}
 	}

@@ -108,10 +108,11 @@ func TestReader_IsSparedNearEndOfLargeReply(t *testing.T) {
 
 // Five stalled readers fill the memory, so thirty must be gone after six rounds of disconnections.
 func TestStalledReaders_AreDisconnectedTogether(t *testing.T) {
-	for _, readBytes := range []int64{0, 1, 64 << 10} {
+	for _, readBytes := range []int64{0, 1, 16 << 10} {
 		t.Run(fmt.Sprintf("%d bytes per read", readBytes), func(t *testing.T) {
 			redistest.Run(t, func(f *redistest.Fixture) {
-				f.Write(engine.PutOp("page", strings.Repeat("v", 100<<10), 0))
+				f.Server.SetBufferLimit(f.Server.BufferLimit() / 5)
+				f.Write(engine.PutOp("page", strings.Repeat("v", 20<<10), 0))
 
 				var readers sync.WaitGroup
 				defer readers.Wait()
@@ -174,14 +175,15 @@ func TestSlowReaders_AreSparedUnlessMemoryIsFull(t *testing.T) {
 }
 
 func TestStalledReaders_StayWithinMemory(t *testing.T) {
-	const size = 100 << 10
+	const size = 20 << 10
 	for _, command := range []string{"GET page\n", "GETEX page\n"} {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			f.Write(engine.PutOp("page", strings.Repeat("v", size), 0))
+			f.Server.SetBufferLimit(f.Server.BufferLimit() / 5)
 			for range 8 {
 				_, _ = io.WriteString(f.Connect().Conn, strings.Repeat(command, 75))
 				time.Sleep(time.Microsecond) // separates the readers' timers
-				require.Less(f.T, f.Server.MemoryUsed(), f.Server.BufferLimit()+kv.MaxRead+size)
+				require.Less(f.T, f.Server.MemoryUsed(), f.Server.BufferLimit()+kv.MaxRead/5+size)
 			}
 			require.True(f.T, f.Server.BuffersAreFull())
 

@@ -90,8 +90,11 @@ func (p *pipeline) flush() {
 func (p *pipeline) executeSome(programs []*engine.Program) (finished int) {
 	err := p.useCluster(func() (err error) {
 		finished, err = p.cluster.Execute(p.session.ctx, programs, p.budget.isBulk())
-		if errors.Is(err, engine.ErrBuffersFull) {
-			return p.server.buffers.awaitCapacity(p.session.ctx)
+		if full, ok := errors.AsType[engine.BuffersFullError](err); ok {
+			if len(programs) > 1 { // Fewer of them need not wait for the readers of large replies.
+				full.ReplyBytes = min(full.ReplyBytes, resp.LargeBytes)
+			}
+			return p.server.buffers.awaitCapacity(p.session.ctx, full.ReplyBytes)
 		}
 		return err
 	})
@@ -136,6 +139,9 @@ func (p *pipeline) record(command string, program *engine.Program, latency time.
 	if program.Cost.Time >= slowCommandTime {
 		p.logSlow(command, program)
 	}
+	for _, e := range program.Evictions() {
+		p.server.recordEviction(command, e)
+	}
 
 	p.server.recordRejection(command, program.Reply)
 	if replies, ok := program.Reply.([]resp.Reply); ok && command == "exec" {
@@ -175,12 +181,13 @@ func (p *pipeline) query(run func(context.Context, *engine.Conn) (resp.Reply, er
 	err := p.useCluster(func() (err error) {
 		for err == nil {
 			r, err = run(p.session.ctx, p.cluster)
-			if err != nil || p.server.buffers.admits(resp.ReplyBytes(r)) {
+			bytes := resp.ReplyBytes(r)
+			if err != nil || p.server.buffers.admits(bytes) {
 				break
 			}
 
 			r = nil // Only reads have large replies, so the command can run again.
-			err = p.server.buffers.awaitCapacity(p.session.ctx)
+			err = p.server.buffers.awaitCapacity(p.session.ctx, bytes)
 		}
 		return err
 	})

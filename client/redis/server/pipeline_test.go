@@ -16,11 +16,11 @@ import (
 )
 
 func TestErrors_CountOnlyIfOperatorMustAct(t *testing.T) {
-	long := strings.Repeat("k", 4096)
+	long := strings.Repeat("k", 10_000)
 	cases := map[int64][]string{
 		1: {
-			"GET " + long, "WATCH " + long, "SUBSCRIBE " + long, "PUBLISH " + long + " x", "KEYS " + long,
-			"SETRANGE k 2000000 x", `EVAL "return redis.call('GET', '')" 0`,
+			"INCR " + long, `WATCH ""`, "SUBSCRIBE " + long, "PUBLISH " + long + " x", "KEYS " + long,
+			"SETRANGE k 20000000 x", `EVAL "return redis.call('GET', '')" 0`,
 			"FLUSHALL", "GET understudy-redis/k", "XREADGROUP GROUP g c STREAMS s >",
 		},
 		0: {

@@ -38,6 +38,7 @@ type Attempt struct {
 	// After a rejection:
 	Code                 problem.Code
 	WritesManyKeys       bool // the program can write, and uses more keys than a group should
+	WritesLarge          bool // it has written a value that needs overflow pages
 	ReservationsRejected bool // the commit included the batch's reservations; also for Blocked
 	HasHeadroom          bool // the map has more padding than the commit had to leave
 	MayAddNothing        bool // the commit was taken for a growing one, but the values that it overwrites are unknown
@@ -56,7 +57,7 @@ func (a Attempt) isSetback() bool { return a.Outcome == Conflict || a.Outcome ==
 type Decision struct {
 	Rule       string // the name of the rule that matched
 	Verdict    Verdict
-	Cause      Cause // for Narrow, FailProgram and ReturnBatch
+	Cause      Cause // for Narrow, RejectLarge, FailProgram and ReturnBatch
 	DelaysLock bool  // the proxy must leave the write lock alone for a while, so that retries cannot stop the map
 }
 
@@ -69,6 +70,8 @@ const (
 	Isolate                    // likewise, but forget the keys of the last run, which included its other programs
 	Widen                      // run the program again as [Wide]
 	Narrow                     // run it again as [Narrowed], and report the cause if it then exceeds a limit
+	Sweep                      // run it again once the unused pages have been deleted
+	RejectLarge                // run it again, with the cause as the error for its large values
 	FailProgram                // make the cause the program's reply
 	ReturnBatch                // return the cause to the connection, which submits the programs again only after an outage
 )

@@ -43,6 +43,20 @@ var rules = []rule{
 		remedy: func(s *State) { s.plan.LazyValues = true },
 	},
 	{
+		// DEL leaves pages behind, and those of large values accumulate quickly.
+		name:    "sweep",
+		when:    func(f facts) bool { return f.isMapFull() && f.WritesLarge && !f.hasSwept },
+		remedy:  func(s *State) { s.hasSwept = true },
+		verdict: Sweep,
+	},
+	{
+		// A cache then evicts their keys. The remedies below gain too little to be worth another transfer.
+		name:    "reject large values",
+		when:    func(f facts) bool { return f.isMapFull() && f.WritesLarge && !f.rejectsLarge },
+		remedy:  func(s *State) { s.rejectsLarge = true },
+		verdict: RejectLarge,
+	},
+	{
 		// The program may fit a full map although its reservations do not.
 		name:   "stop reserving",
 		when:   func(f facts) bool { return f.Outcome == CommitRejected && f.ReservationsRejected && !f.cannotReserve },

@@ -32,7 +32,7 @@ var healthyRejections = []rejection{
 	{command: "geoadd", code: "UNSUPPORTED", php: `multi()->geoAdd("a", 1, 2, "b")`},
 	{command: "eval", code: "UNSUPPORTED", php: `eval("redis.pcall('geoadd', 'a', 1, 2, 'b')")`},
 	{command: "get", code: "LIMIT", php: `get("")`, args: []string{""}},
-	{command: "set", code: "LIMIT", php: `set("a", str_repeat("x", 5 << 20))`},
+	{command: "set", code: "LIMIT", php: `set("a", str_repeat("x", 33 << 20))`},
 	{command: "get", code: "NOPERM", php: `get("understudy-redis/a")`, args: []string{"understudy-redis/a"}},
 	{command: "flushall", code: "NOPERM", php: `flushAll()`},
 	{command: "config", code: "ERR", php: `rawCommand("config", "get", "save")`, phpResult: "false"},

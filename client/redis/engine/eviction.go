@@ -1,0 +1,119 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"understudy.example/client/redis/collection"
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv/redisformat"
+)
+
+// Applications do not expect a write to a cache to fail. They either crash, or ignore the error and keep reading the value
+// that they meant to replace. They do expect any key to be evicted at any time. So if a cache cannot keep a large value or
+// a long key, the write replies as usual, and its commit deletes the whole key. The primary performs all other evictions.
+
+var (
+	errKeyTooLong   = errors.New("the key is too long")
+	errExceedsCache = errors.New("the value exceeds half of the cache")
+)
+
+// Eviction describes a key that a program has deleted instead of writing it.
+type Eviction struct {
+	Database Database
+	Cause    error // does not quote the key or the value
+
+	key string
+}
+
+// Evictions returns the evictions of a finished program.
+func (p *Program) Evictions() []Eviction {
+	if p.hasFailed {
+		return nil
+	}
+	return p.evictions
+}
+
+// AdmitString returns the value to store for an unconditional write to the ith key. That is value itself, unless the key
+// is in a cache that cannot keep it. It then returns "", and the key is deleted when the command returns.
+func (c *Call) AdmitString(i int, value string) string {
+	return c.admit(c.Items[i], value, isLarge(value))
+}
+
+// AdmitField is like [Call.AdmitString] for a field of the hash in the first key.
+func (c *Call) AdmitField(name, value string) string {
+	return c.admit(c.Items[0], value, elementSize(name, value) > collection.MaxElement)
+}
+
+func (c *Call) admit(it *Item, value string, isLarge bool) string {
+	if !isLarge && it.Key != overlongKey {
+		return value
+	}
+
+	var cause error
+	switch limit := c.cacheLimit(); {
+	case limit == 0:
+	case it.Key == overlongKey:
+		cause = errKeyTooLong
+	case int64(len(value)) > limit/2:
+		cause = errExceedsCache
+	default:
+		cause = c.checkLargeWrite()
+	}
+	if cause == nil {
+		return value
+	}
+
+	if !slices.Contains(c.evicted, it) {
+		c.evicted = append(c.evicted, it)
+		p := c.execution.program
+		p.evictions = append(p.evictions, Eviction{Database: c.database, Cause: cause, key: it.Key})
+	}
+	return ""
+}
+
+// cacheLimit returns the size of the call's database in bytes, or 0 if that is not a cache. The declaration joins the read
+// set, so no write is evicted from a database that has ceased to be a cache.
+func (c *Call) cacheLimit() int64 {
+	if c.database == 0 {
+		return 0
+	}
+
+	x, key := c.execution, redisformat.CacheKey(int(c.database))
+	if x.group.snapshot.items[key] == nil {
+		x.loadUndeclared([]keyRead{{key: key}})
+		x.raiseIfAborted()
+	}
+
+	_, limit, _ := redisformat.ParseCache(key, x.item(key).stored.value.Text)
+	return limit
+}
+
+// finishEvictions deletes the evicted keys again, because later commands of the program may have written to them. A hash
+// would otherwise remain with only some of its fields.
+func (x *execution) finishEvictions() {
+	for _, e := range x.program.evictions {
+		x.runCommand(&Call{Command: discardCommand, database: e.Database, keys: []string{e.key}})
+	}
+}
+
+var discardCommand = &Command{
+	ExistenceOnly: func([]string) bool { return true },
+	Run: func(c *Call) resp.Reply {
+		c.Items[0].Discard()
+		return nil
+	},
+}
+
+// IsCache reports whether db is declared as a cache.
+func (c *Conn) IsCache(ctx context.Context, db Database) (bool, error) {
+	r := keyRead{key: redisformat.CacheKey(int(db))}
+	res, err := c.read(ctx, []keyRead{r})
+	if err != nil {
+		return false, err
+	}
+
+	_, _, isCache := redisformat.ParseCache(r.key, r.parse(res.Op(0)).value.Text)
+	return isCache, nil
+}

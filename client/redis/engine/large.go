@@ -1,0 +1,150 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"understudy.example/client/redis/collection"
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+)
+
+// A large value is a string or an element that exceeds one stored key, and so has overflow pages. Transferring those can take
+// seconds, during which a committer runs nothing else. Programs with large values therefore have committers of their own,
+// which to the others look like those of another proxy. A program starts there if it has a large argument. Otherwise it
+// moves there, and starts again, when it first needs to read or write such a value.
+
+var (
+	// errLargeValue ends an execution without failing its program.
+	errLargeValue = errors.New("the program must run again on a committer for large values")
+
+	errNeedsUpgrade = resp.Failuref(resp.CodeLimit, "value is too large: the limit is 1.5 MiB until the upgrade is finalized; "+
+		"upgrade all servers and proxies, and run understudy cluster finish-upgrade")
+)
+
+// largeState records what a program's executions have learned about its large values.
+type largeState struct {
+	wasFound  bool  // one has needed such a value
+	isWriting bool  // the latest has written one
+	rejection error // set if they do not fit in the map
+}
+
+// MaxValue returns the size of the largest string, and the limit on [resp.Size.Large], in bytes.
+func (e *Engine) MaxValue() int {
+	const least, most = 16 << 20, 256 << 20
+	return int(min(max(least, e.options.Memory/programMemoryRatio), most))
+}
+
+// MaxValue is [Engine.MaxValue] for a running call.
+func (c *Call) MaxValue() int { return c.execution.group.engine.MaxValue() }
+
+func isLarge(text string) bool { return len(text) > resp.LargeBytes }
+
+func (p *Program) hasLargeValues() bool {
+	return p.large.wasFound || slices.ContainsFunc(p.Calls, func(c Call) bool { return c.hasLargeArgument })
+}
+
+// sameSizeClass returns the first programs, of which either all or none have large values.
+func sameSizeClass(programs []*Program) []*Program {
+	first := programs[0].hasLargeValues()
+	if i := slices.IndexFunc(programs, func(p *Program) bool { return p.hasLargeValues() != first }); i > 0 {
+		return programs[:i]
+	}
+	return programs
+}
+
+// requireLargeCommitter ends the execution if its transfer would delay small commands. Under the write lock, they wait anyway.
+func (x *execution) requireLargeCommitter() {
+	if !x.group.isLarge && x.group.lock == nil {
+		x.program.large.wasFound = true
+		x.abort(errLargeValue)
+		Raise(nil) // The execution has the error.
+	}
+}
+
+// assembledString is the large string that a group has read last. Its programs often read the same one.
+type assembledString struct {
+	root *collection.Collection
+	text string
+}
+
+func (c *Call) readLargeString(it *Item) string {
+	latest := &c.execution.group.largeString
+	if root := it.Collection(); root != latest.root {
+		text := collection.LargeString{Collection: c.open(it.Key, root)}.Text()
+		*latest = assembledString{root, text}
+	}
+	return latest.text
+}
+
+// checkString is like [Call.CheckElement] for a string of that many bytes.
+func (c *Call) checkString(size int) {
+	switch {
+	case size > c.MaxValue():
+		Raise(resp.ErrValueTooLarge)
+	case size > resp.LargeBytes:
+		c.beginLargeWrite()
+	}
+}
+
+// CheckElement must be called with the parts of a list's element, a hash's field or a stream's entry before that is stored.
+// It raises a [resp.Failure] if the element is large, and cannot be stored at the moment.
+func (c *Call) CheckElement(parts ...string) {
+	if elementSize(parts...) > collection.MaxElement {
+		c.beginLargeWrite()
+	}
+}
+
+func (c *Call) beginLargeWrite() {
+	if err := c.checkLargeWrite(); err != nil {
+		Raise(resp.ReplyForError(err))
+	}
+	c.execution.requireLargeCommitter()
+	c.execution.program.large.isWriting = true
+}
+
+// checkLargeWrite returns an error if the call cannot store any large value.
+func (c *Call) checkLargeWrite() error {
+	x := c.execution
+	switch {
+	case c.Command.HasPlaceholders:
+		return resp.ErrValueTooLarge
+	case x.program.large.rejection != nil:
+		return x.program.large.rejection
+	}
+
+	allowsLarge := &x.group.engine.allowsLarge
+	if !allowsLarge.Load() {
+		x.readLate(func() error { return x.group.snapshot.useCluster(x.group.probeFeatureLevel) })
+		x.raiseIfAborted()
+	}
+	if !allowsLarge.Load() {
+		return errNeedsUpgrade
+	}
+	return nil
+}
+
+// probeFeatureLevel sets [Engine.allowsLarge] if the cluster has reached feature level 3, before which some proxies may be
+// unable to read overflow pages.
+//
+// It asks the primary to write a long key, which needs the same level, on a condition that never holds. Unlike the cluster's
+// status, that needs neither a monitor nor any permission that the write itself does not.
+func (c mapClient) probeFeatureLevel(ctx context.Context) error {
+	longKey := overlongKey + strings.Repeat("-", kv.MaxKey-len(overlongKey))
+	never := []kv.Cond{kv.Exists(overlongKey), kv.Absent(overlongKey)}
+	_, err := c.engine.txn(ctx, &kv.Txn{Map: c.mapID, If: never, Then: []kv.Op{PutOp(longKey, "", 0)}})
+
+	// A primary of 0.7.0 knows no long keys, and takes the request for an invalid one.
+	lowerLevelCodes := []problem.Code{problem.UnsupportedVersion, problem.BadRequest, problem.TooLarge}
+	if slices.Contains(lowerLevelCodes, problem.CodeOf(err)) {
+		return nil
+	}
+
+	if err == nil {
+		c.engine.allowsLarge.Store(true)
+	}
+	return err
+}

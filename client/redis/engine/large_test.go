@@ -1,0 +1,354 @@
+package engine_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/redistest"
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+const mib = 1 << 20
+
+// blob returns a text whose overflow pages all differ.
+func blob(size int) string { return strings.Repeat("abcdefghijklm", size/13+1)[:size] }
+
+// callWith sends a command in which each "@" stands for value. It abbreviates value in the reply in the same way.
+func callWith(c *redistest.Client, value, command string) string {
+	args := strings.Fields(command)
+	for i := range args {
+		if args[i] == "@" {
+			args[i] = value
+		}
+	}
+	return problem.Truncate(strings.ReplaceAll(c.Call(args...), `"`+value+`"`, "@"), 300)
+}
+
+// runWith is like [redistest.Client.Run] for [callWith].
+func runWith(c *redistest.Client, value, transcript string) {
+	c.T.Helper()
+	for line := range strings.Lines(strings.TrimSpace(transcript)) {
+		command, want, _ := strings.Cut(strings.TrimSpace(line), " => ")
+		got := callWith(c, value, command)
+		if prefix, isPrefix := strings.CutSuffix(want, "..."); !isPrefix || !strings.HasPrefix(got, prefix) {
+			require.Equal(c.T, want, got, command)
+		}
+	}
+}
+
+func connectToCache(f *redistest.Fixture, bytes int) *redistest.Client {
+	f.Write(kv.Op{Kind: kv.OpPut, Key: redisformat.CacheKey(1), Value: fmt.Sprint(bytes)})
+	c := f.Connect()
+	c.Run("SELECT 1 => OK")
+	return c
+}
+
+// slowPages makes each request for several pages take that long, and counts the bytes that p sends.
+func slowPages(p *redistest.Proxy, delay time.Duration) (sent *atomic.Int64) {
+	sent = new(atomic.Int64)
+	p.Intercept(func(_ context.Context, t *kv.Txn) error {
+		sent.Add(int64(t.Size()))
+		if len(t.Then) > 1 && t.Then[1].Kind != kv.OpDelete && strings.Contains(t.Then[1].Key, "/page/") {
+			time.Sleep(delay)
+		}
+		return nil
+	})
+	return sent
+}
+
+func TestLargeValues_BehaveLikeSmallOnes(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		value := blob(kv.MaxValue + 1)
+		runWith(f.Connect(), value, `
+			SET s @ EX 100 => OK
+			HSET h data @ n 1 => 2
+			RPUSH l a @ => 2
+			XADD x 1-1 f @ => "1-1"
+			SADD set @ => -LIMIT element is too large...
+			PUBLISH channel @ => -LIMIT element is too large...
+			HSET h @ v => -LIMIT element is too large...`)
+
+		c := f.AddProxy(0).Connect()
+		require.Equal(t, "nil; @; 1", strings.ReplaceAll(c.Do("GET none", "GET s", "EXISTS s"), `"`+value+`"`, "@"))
+		runWith(c, value, `
+			MGET s h s => [@ nil @]
+			TYPE s => string
+			STRLEN s => 1572865
+			INCR s => -ERR value is not an integer...
+			LPUSH s a => -WRONGTYPE...
+			SETBIT s 12582912 1 => -LIMIT...
+			RENAME s t => OK
+			SET t @ KEEPTTL GET => @
+			APPEND t end => 1572868
+			GETRANGE t -3 -1 => "end"
+			TTL t => 100
+			SET t @ => OK
+			GETDEL t => @
+			HGETALL h => ["data" @ "n" "1"]
+			HDEL h data n => 2
+			RPOPLPUSH l m => @
+			BLPOP m 1 => ["m" @]
+			XRANGE x - + => [["1-1" ["f" @]]]
+			XDEL x 1-1 => 1`)
+		require.Empty(t, internalKeys(f, ""), "no page may be left for the sweeper")
+	})
+}
+
+func TestLargeValues_HaveLimit(t *testing.T) {
+	testsize.FullOnly(t)
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c, limit := f.Connect(), f.Engine.MaxValue()
+		for _, size := range []int{limit - 1, limit} {
+			runWith(c, blob(size), `
+				SET k @ => OK
+				GET k => @
+				HMSET h f @ => OK
+				HGETALL h => ["f" @]`)
+		}
+		runWith(c, blob(limit+1), `
+			SET k @ => -LIMIT value is too large...
+			APPEND k 1 => -LIMIT value is too large...
+			STRLEN k => 16777216`)
+
+		runWith(c, blob(limit/8), `
+			MSET 1 @ 2 @ 3 @ 4 @ 5 @ 6 @ 7 @ 8 @ => OK
+			MULTI => OK
+			MSET a @ b @ c @ d @ e @ f @ g @ h @ => QUEUED
+			SET i @ => -LIMIT value is too large...
+			EXEC => -EXECABORT...
+			MGET 1 8 a => [@ @ nil]
+			SET i @ => OK`)
+	})
+}
+
+func TestOversizedCommand_KeepsConnection(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		runWith(c, blob(mib), `
+			RPUSH l @ @ @ @ @ @ @ @ @ => -LIMIT command larger than 8 MiB...
+			WATCH @ @ @ @ @ @ @ @ @ => -LIMIT command larger than 8 MiB...
+			MULTI => OK
+			EXEC => -EXECABORT...`)
+
+		manyArguments := append([]string{"RPUSH", "l"}, make([]string, resp.MaxCommandBytes/resp.ElementBytes)...)
+		require.Contains(t, c.Call(manyArguments...), "-LIMIT command larger than 8 MiB")
+		require.Equal(t, "-LIMIT line longer than 16 KiB; 0", c.Do("RPUSH l "+blob(40_000), "EXISTS l"))
+	})
+}
+
+func TestCache_EvictsWhatItCannotKeep(t *testing.T) {
+	for name, test := range map[string]struct{ value, cache, capacity int }{
+		"beyond the limit":  {16*mib + 1, 100 * mib, 0},
+		"over half of it":   {2*mib + 1, 4 * mib, 0},
+		"beyond free space": {3 * mib, 100 * mib, 2 * mib},
+	} {
+		t.Run(name, func(t *testing.T) {
+			redistest.Run(t, func(f *redistest.Fixture) {
+				f.Map.LimitBytes(int64(test.capacity))
+				runWith(connectToCache(f, test.cache), blob(test.value), `
+					SET k old => OK
+					MSET k @ other 1 => OK
+					MGET k other => [nil "1"]
+					HSET h data old tags 1 => 2
+					MULTI => OK
+					HSET h data @ new 1 => QUEUED
+					HGET h data => QUEUED
+					HSET h valid 1 => QUEUED
+					EXEC => [1 nil 1]
+					EXISTS h => 0`)
+				require.EqualValues(t, 2, f.Evictions.Load())
+				require.Contains(t, f.Log(), "cache cannot keep a value")
+			})
+		})
+	}
+}
+
+func TestCache_HidesNoOtherFailure(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := connectToCache(f, 4*mib)
+		runWith(c, blob(2*mib), `
+			SET half @ => OK
+			GET half => @`)
+
+		value := blob(f.Engine.MaxValue() + 1)
+		runWith(c, value, `
+			SET k old => OK
+			SET k @ XX => -LIMIT value is too large...
+			HSET k f @ => -WRONGTYPE...
+			RPUSH l @ => -LIMIT value is too large...`)
+
+		f.BeforeNextCommit(func() { f.Write(kv.Op{Kind: kv.OpDelete, Key: redisformat.CacheKey(1)}) })
+		runWith(c, value, `
+			SET k @ => -LIMIT value is too large...
+			GET k => "old"`)
+		require.Zero(t, f.Evictions.Load())
+	})
+}
+
+func TestOverlongKey_IsMissing(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		name := blob(kv.MaxKey + 1)
+		runWith(f.Connect(), name, `
+			SET k 1 => OK
+			SET @ 1 => -LIMIT key...
+			INCR @ => -LIMIT key...
+			RENAME k @ => -LIMIT key...
+			MGET @ k => [nil "1"]
+			HGETALL @ => []
+			BLPOP @ 1 => nil
+			WATCH @ => OK
+			DEL @ k => 1`)
+
+		runWith(connectToCache(f, mib), name, `
+			SETEX @ 10 1 => OK
+			HSET @ f 1 => 1
+			SETNX @ 1 => -LIMIT key...
+			EXISTS @ => 0`)
+		require.EqualValues(t, 2, f.Evictions.Load())
+	})
+}
+
+func TestLargeValues_WaitForFeatureLevel(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Intercept(func(_ context.Context, t *kv.Txn) error {
+			if len(t.Then) > 0 && len(t.Then[0].Key) == kv.MaxKey {
+				return problem.Errorf(problem.UnsupportedVersion, "long key")
+			}
+			return nil
+		})
+
+		c, value := f.Connect(), blob(kv.MaxValue+1)
+		for _, command := range []string{"SET k @", "HSET k f @", "LPUSH k @", "XADD k * f @", "SETRANGE k 1572864 x"} {
+			require.Contains(t, callWith(c, value, command), "cluster finish-upgrade", command)
+		}
+		runWith(connectToCache(f, 100*mib), value, `
+			SET k old => OK
+			SET k @ => OK
+			GET k => nil`)
+
+		f.Intercept(nil)
+		runWith(c, value, "SETNX k @ => 1")
+	})
+}
+
+func TestLargeWrite_SweepsFullMap(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Map.LimitBytes(3 * mib)
+		runWith(f.Connect(), blob(2*mib), `
+			SET a @ => OK
+			DEL a => 1
+			SET b @ => OK
+			SET b @ => -OOM...
+			GET b => @`)
+		require.Len(t, internalKeys(f, "page/"), 8)
+	})
+}
+
+func TestLargeTransfer_DelaysNoSmallCommand(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		value := blob(2 * mib)
+		runWith(f.Connect(), value, `
+			SET s @ => OK
+			RPUSH l @ => 1`)
+
+		for _, command := range []string{"GET s", "LINDEX l 0", "LPOP l", "APPEND s 1", "SET s @", "EVAL redis.call('set','s',ARGV[1]) 0 @"} {
+			p := f.AddProxy(0)
+			slowPages(p, time.Second)
+			reply := make(chan string, 1)
+			go func() { reply <- callWith(p.Connect(), value, command) }()
+			time.Sleep(100 * time.Millisecond)
+
+			p.Connect().Run(`
+				LPUSH small a => 1
+				LLEN small => 1
+				EVAL "return redis.call('lpop', 'small')" 0 => "a"`)
+			require.Empty(t, reply, command)
+			require.NotRegexp(t, "^-", <-reply)
+		}
+	})
+}
+
+// Each transfer takes longer than any reservation lasts, and the list changes throughout.
+func TestLargeWrite_WinsBusyKey(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		sent, value := slowPages(f.Proxy, time.Second), blob(6*mib)
+		replies := make(chan string, 2)
+		for range cap(replies) {
+			go func() { replies <- callWith(f.Connect(), value, "RPUSH jobs @") }()
+		}
+
+		rival := f.AddProxy(0).Connect()
+		for len(replies) < cap(replies) {
+			rival.Do("LPUSH jobs a")
+			time.Sleep(100 * time.Millisecond)
+		}
+		runWith(rival, value, "LRANGE jobs -2 -1 => [@ @]")
+		require.Less(t, sent.Load(), int64(3*len(value)), "a conflict must end a transfer early")
+	})
+}
+
+// A reservation fails one stage, but has ended by the time of the commit.
+func TestLargeWrite_NeverAdoptsIncompletePages(t *testing.T) {
+	for failing := range int64(3) {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			var stages atomic.Int64
+			reservation := engine.ReservationKey("k", "0")
+			f.Intercept(func(_ context.Context, t *kv.Txn) error {
+				f.Write(kv.Op{Kind: kv.OpDelete, Key: reservation})
+				if t.Size() > mib && stages.Add(1) == failing+1 {
+					f.Write(engine.PutOp(reservation, "", 1000))
+				}
+				return nil
+			})
+
+			runWith(f.Connect(), blob(4*mib), "SET k @ => OK")
+			runWith(f.AddProxy(0).Connect(), blob(4*mib), "GET k => @")
+			require.Len(t, internalKeys(f, "page/"), 16)
+		})
+	}
+}
+
+func TestLargeReply_WaitsForSlowReaders(t *testing.T) {
+	testsize.FullOnly(t)
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c, value := f.Connect(), blob(12*mib)
+		runWith(c, value, "SET large @ => OK")
+		runWith(c, blob(mib), "SET ordinary @ => OK")
+
+		// Together they exceed the memory for replies, and each takes three minutes.
+		errs := make(chan error, 4)
+		for range cap(errs) {
+			reader := f.Connect()
+			reader.Send("GET large\r\n")
+			go func() {
+				var err error
+				for n := 0; n < len(value) && err == nil; n += 16 << 10 {
+					time.Sleep(250 * time.Millisecond)
+					_, err = io.CopyN(io.Discard, reader.Conn, 16<<10)
+				}
+				errs <- errors.Join(err, reader.Conn.Close())
+			}()
+			time.Sleep(time.Second)
+		}
+
+		start := time.Now()
+		runWith(c, blob(mib), "GET ordinary => @")
+		require.Less(t, time.Since(start), time.Second)
+		for range cap(errs) {
+			require.NoError(t, <-errs)
+		}
+	})
+}
