@@ -70,6 +70,12 @@ func TestQueues_LoseNoJob(t *testing.T) {
 		}
 	})
 
+	t.Log("killing the primary during large jobs")
+	duringLargeJobs(t, queues, func() {
+		killed := f.failOver(t, queueMap, f.Kill)
+		require.NoError(t, f.Start(killed))
+	})
+
 	for _, q := range queues {
 		q.drain(t)
 	}
@@ -96,6 +102,28 @@ func TestQueues_LoseNoJob(t *testing.T) {
 	for _, q := range queues {
 		q.drain(t)
 	}
+}
+
+// duringLargeJobs calls fault while BullMQ and Celery add and run a few jobs with 5 MB of arguments.
+func duringLargeJobs(t *testing.T, queues []*jobQueue, fault func()) {
+	var producers sync.WaitGroup
+	defer producers.Wait()
+
+	for _, q := range queues {
+		if q.name != "bullmq" && q.name != "celery" {
+			continue
+		}
+
+		require.NoError(t, q.enqueueKind("large"), q.name)
+		producers.Go(func() {
+			for range 5 {
+				if err := q.enqueueKind("large"); err != nil {
+					t.Errorf("%s: %v", q.name, err)
+				}
+			}
+		})
+	}
+	fault()
 }
 
 func prepareLaravel(t *testing.T, _ string) []string {
@@ -218,11 +246,13 @@ func (q *jobQueue) nextKind() string {
 
 // enqueue adds the next job, and waits for the acknowledgement. In an outage, the library's own timeout may expire
 // instead, and the job may or may not run.
-func (q *jobQueue) enqueue() error {
+func (q *jobQueue) enqueue() error { return q.enqueueKind(q.nextKind()) }
+
+func (q *jobQueue) enqueueKind(kind string) error {
 	watchdog := time.AfterFunc(q.outage+patience, func() { _ = q.producer.Kill() }) // fails the read below
 	defer watchdog.Stop()
 
-	id, kind := q.nextID, q.nextKind()
+	id := q.nextID
 	q.nextID++
 	if _, err := fmt.Fprintln(q.requests, id, kind); err != nil {
 		return fmt.Errorf("enqueue job %d: %w", id, err)

@@ -5,7 +5,12 @@ import { Queue, Worker } from "bullmq";
 
 const connection = { url: process.env.REDIS_URL };
 
+const payloadOf = (id, kind) => (kind === "large" ? id.padEnd(5e6, "abcdefg") : undefined);
+
 async function perform(job) {
+  if (job.data.payload !== payloadOf(job.data.id, job.name)) {
+    throw new Error("wrong payload");
+  }
   if (job.name === "retried" && job.attemptsMade === 0) {
     throw new Error("first attempt");
   }
@@ -17,7 +22,7 @@ async function produce() {
   for await (const line of createInterface({ input: process.stdin })) {
     const [id, kind] = line.split(" ");
     try {
-      await queue.add(kind, { id }, { delay: kind === "delayed" ? 1000 : 0 });
+      await queue.add(kind, { id, payload: payloadOf(id, kind) }, { delay: kind === "delayed" ? 1000 : 0 });
       console.log("ok");
     } catch (error) {
       console.log(JSON.stringify(error.message));

@@ -10,8 +10,13 @@ app = celery.Celery("app", broker=os.environ["REDIS_URL"], backend=os.environ["R
 app.conf.worker_proc_alive_timeout = 120  # A slow host needs over 4 s to fork.
 
 
+def payload_of(job_id, kind):
+    return job_id + "abcdefghij" * 500_000 if kind == "large" else None
+
+
 @app.task(name="job", bind=True)
-def job(task, job_id, kind):
+def job(task, job_id, kind, payload):
+    assert payload == payload_of(job_id, kind)
     if kind == "retried" and task.request.retries == 0:
         raise task.retry(countdown=1)
 
@@ -24,7 +29,7 @@ def produce():
     for line in sys.stdin:
         job_id, kind = line.split()
         try:
-            result = job.apply_async((job_id, kind), countdown=1 if kind == "delayed" else None)
+            result = job.apply_async((job_id, kind, payload_of(job_id, kind)), countdown=1 if kind == "delayed" else None)
             if int(job_id) % 50 == 0:  # Results arrive by pub/sub.
                 assert result.get() == job_id
             print("ok", flush=True)

@@ -1,0 +1,50 @@
+package redis
+
+import (
+	"strings"
+	"testing"
+
+	"understudy.example/pkg/kv"
+)
+
+// In these commands, "@" is a value that is often large, and "#" a small number. Names in lower case are long keys.
+const largeCommands = `SET a @, SET b @ GET, SETNX b @, MSET a @ b @, APPEND a @, SETRANGE b 262143 @, GETDEL a, MGET a b hash,
+	GETRANGE a 262000 263000, STRLEN b, RENAME a b, TYPE b, INCR a, SETBIT a 12000000 1, BITCOUNT a, LLEN a, GET list,
+	HSET hash # @ # @, HSETNX hash # @, HMGET hash # #, HSTRLEN hash #, HEXISTS hash #, HDEL hash #,
+	LPUSH list @, RPUSH list @ X, LSET list # @, LINSERT list BEFORE X @, LREM list 1 @, LPOS list @, RPOPLPUSH list list,
+	LTRIM list 1 4, RPOP list, LRANGE list 0 3, XADD stream MAXLEN 3 1-* F @, XRANGE stream - +`
+
+func TestDifferential_AgreesOnLargeValues(t *testing.T) {
+	requireReferenceRedis(t)
+	r := &round{t: t, servers: startServers(t), generator: newGenerator(chosenSeed(t), 0)}
+	c := r.connect("first", "2")
+
+	text := strings.Repeat("abcdefghijklm", 200_000)
+	expand := func(template string) request {
+		args := strings.Fields(template)
+		for i, arg := range args {
+			switch {
+			case arg == "@": // The second size is around that from which an element overflows.
+				size := pick(r.generator, 9, kv.MaxValue-515-r.IntN(15), kv.MaxValue, kv.MaxValue+1, 2<<20)
+				args[i] = text[r.IntN(2):][:size]
+			case arg == "#":
+				args[i] = r.word("0 1 2 3")
+			case arg != strings.ToUpper(arg):
+				args[i] = strings.Repeat("k", kv.MaxKey-len(arg)) + arg
+			}
+		}
+		return command(args...)
+	}
+
+	templates := strings.Split(largeCommands, ",")
+	for range 3 {
+		for _, template := range templates {
+			if r.oneIn(2) {
+				r.send(c, command("MULTI"), expand(pick(r.generator, templates...)), expand(template), command("EXEC"))
+			} else {
+				r.send(c, expand(template))
+			}
+		}
+		r.scan(c, []string{"SCAN"}, "TYPE", "string")
+	}
+}
