@@ -84,15 +84,15 @@ func TestUnknownCommand_IsUnsupported(t *testing.T) {
 func TestScan_ReturnsEachKeyOnce(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		var want, got []string
-		for i := range 25 {
-			want = append(want, fmt.Sprintf(`"k:%02d"`, i))
-			f.Write(engine.PutOp(fmt.Sprintf("k:%02d", i), strings.Repeat("v", 20<<10), 0))
+		for i := range 350 {
+			want = append(want, fmt.Sprintf(`"k:%03d"`, i))
+			f.Write(engine.PutOp(fmt.Sprintf("k:%03d", i), strings.Repeat("v", 2<<10), 0))
 		}
 		f.Write(engine.PutOp("l", "", 0), engine.PutOp(redisformat.ReservedPrefix+"reservation/k", "", 1000))
 
 		calls := 0
 		for cursor := `"0"`; calls == 0 || cursor != `"0"`; calls++ {
-			command := "SCAN " + cursor + " MATCH k:?? COUNT 7"
+			command := "SCAN " + cursor + " MATCH k:??? COUNT 7"
 			page := f.Connect().Do(command)
 			require.Equal(f.T, page[strings.Index(page, " "):], " "+strings.SplitN(f.Connect().Do(command), " ", 2)[1], "a retry")
 
@@ -106,7 +106,7 @@ func TestScan_ReturnsEachKeyOnce(t *testing.T) {
 
 		f.Connect().Run(`
 			KEYS [^k]* => ["l"]
-			DBSIZE => 30
+			DBSIZE => 355
 			SCAN 0 TYPE hash COUNT 5000 => ["0" []]
 			SCAN 17 => -LIMIT invalid cursor...`)
 	})

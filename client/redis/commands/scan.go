@@ -15,6 +15,8 @@ import (
 
 const (
 	defaultScanCount = 10
+	// minScanCount is the fewest keys that SCAN examines, because each call crosses the network. COUNT is only a hint.
+	minScanCount = 100
 	// maxScanCount limits the keys that one SCAN examines, so that its reply stays below [kv.MaxRead].
 	maxScanCount = 5000
 	// maxCursors is how many scans may be in progress.
@@ -36,7 +38,7 @@ func (t *cursorTable) scan(c *engine.Call) resp.Reply {
 		engine.Raise(errUnknownCursor)
 	}
 
-	page := c.List(engine.Listing{Pattern: o.pattern, TypeName: o.typeName, Start: start, Limit: o.count})
+	page := c.List(engine.Listing{Pattern: o.pattern, TypeName: o.typeName, Start: start, Limit: max(o.count, minScanCount)})
 	return scanReply(t.add(page.Next), resp.StringReplies(page.Names))
 }
 

@@ -27,8 +27,8 @@ const (
 	messageTTL = 100 * time.Millisecond
 )
 
-// checkChannel returns a [resp.Failure] if a channel's name or pattern is too long to match quickly.
-func checkChannel(name string) error {
+// CheckChannel returns a [resp.Failure] if a channel's name or pattern is too long to match quickly.
+func CheckChannel(name string) error {
 	if len(name) > maxPatternBytes {
 		return resp.Failuref(resp.CodeLimit, "channel is too long: %d bytes, limit %d", len(name), maxPatternBytes)
 	}
@@ -38,7 +38,7 @@ func checkChannel(name string) error {
 // Publish sends a message when the program commits. It raises an error if the message is too large.
 func (c *Call) Publish(channel presence.Record, payload string) {
 	CheckFitsPage(channel.Name, payload)
-	if err := checkChannel(channel.Name); err != nil {
+	if err := CheckChannel(channel.Name); err != nil {
 		Raise(resp.ReplyForError(err))
 	}
 
@@ -62,15 +62,9 @@ func (c *Call) Publish(channel presence.Record, payload string) {
 // if it cannot continue without a gap.
 type Feed func(ctx context.Context, deliver func(revision kv.Revision, channel presence.Record, payload string)) error
 
-// Subscribe checks the channels or patterns of a subscription. It returns the revision after which the client must get
-// messages, and a feed that starts there. A caller that already runs an earlier feed needs no other.
-func (c *Conn) Subscribe(ctx context.Context, names []string) (after kv.Revision, _ Feed, _ error) {
-	for _, name := range names {
-		if err := checkChannel(name); err != nil {
-			return 0, nil, err
-		}
-	}
-
+// Subscribe returns the revision after which a new subscriber must get messages, and a feed that starts there. A caller
+// that already runs an earlier feed needs no other.
+func (c *Conn) Subscribe(ctx context.Context) (after kv.Revision, _ Feed, _ error) {
 	id, err := c.findMap(ctx)
 	if err != nil {
 		return 0, nil, err
@@ -129,7 +123,7 @@ func (w *messageWatch) follow(ctx context.Context, deliver func(kv.Revision, pre
 
 			d := kv.NewDecoder(entry.Value)
 			channel, payload := d.Text(), d.Rest()
-			if d.Err() == nil && checkChannel(channel) == nil { // Otherwise it has expired, or is no message.
+			if d.Err() == nil && CheckChannel(channel) == nil { // Otherwise it has expired, or is no message.
 				deliver(event.Revision, presence.Record{Kind: kind, Name: channel}, payload)
 			}
 		}

@@ -67,8 +67,7 @@ type ProtocolError string
 // Error implements error.
 func (e ProtocolError) Error() string { return "Protocol error: " + string(e) }
 
-// ReadBufferBytes is the size of a connection's read buffer. It limits the length of an inline command, and how many
-// commands of a pipeline are executed together.
+// ReadBufferBytes is the size of a connection's read buffer. It limits the length of an inline command.
 const ReadBufferBytes = 16 << 10
 
 // CommandReader parses a client's commands.

@@ -18,10 +18,18 @@ const outagePause = 100 * time.Millisecond
 // slowCommandTime is the [engine.Cost] from which a command is logged.
 const slowCommandTime = 50 * time.Millisecond
 
+// A batch takes no further input once it has reached one of these bounds, or its commands count as bulk.
+const (
+	// maxBatchPrograms keeps a commit from becoming an expensive write, which the primary throttles.
+	maxBatchPrograms = 512
+	// maxBatchInputBytes keeps replies from waiting for the end of a large or skipped command.
+	maxBatchInputBytes = bulkInputBytes
+)
+
 // pipeline executes a connection's commands on the cluster, and keeps their replies in order.
 //
-// Commands are not executed as they are parsed, but collected until the read buffer is empty. A client's pipeline thus
-// needs one commit instead of one for each command.
+// Commands are not executed as they are parsed, but collected in a batch for as long as more input has already arrived.
+// A client's pipeline thus needs few commits instead of one for each command.
 type pipeline struct {
 	server   *Server
 	cluster  *engine.Conn
@@ -33,6 +41,8 @@ type pipeline struct {
 
 	programs []*engine.Program
 	slots    []replySlot // one for each program
+	// inputBytes is how much input has been read since the first of the programs.
+	inputBytes int
 	// failedAfter is the latency of a query that has failed, until [pipeline.respond] counts it.
 	failedAfter time.Duration
 }
@@ -66,11 +76,25 @@ func (p *pipeline) respond(r resp.Reply) {
 	last.following = append(last.following, r)
 }
 
+// extendOrFlush prepares for a read of up to size bytes. It flushes the batch if that is full, or the read might wait.
+func (p *pipeline) extendOrFlush(size int) {
+	isFull := len(p.programs) >= maxBatchPrograms || p.inputBytes >= maxBatchInputBytes
+	if len(p.programs) > 0 && !isFull {
+		p.in.collectPending()
+		if ready := p.in.ready(); ready > 0 {
+			p.inputBytes += min(size, ready)
+			return
+		}
+	}
+	p.flush()
+}
+
 // flush executes the programs in order, and adds the replies to the output.
 func (p *pipeline) flush() {
 	defer p.budget.releasePipeline()
 	programs, slots := p.programs, p.slots
 	p.programs, p.slots = nil, nil
+	p.inputBytes = 0
 
 	// If only some of the programs fit into a request, trying all the rest each time would read their values repeatedly.
 	// The window therefore adapts, as in TCP's slow start.

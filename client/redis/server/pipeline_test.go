@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -150,4 +151,65 @@ func TestSlowCommand_IsNotHiddenByMilderOnes(t *testing.T) {
 		c.Call("EVAL", script, "0", "101")
 		require.Contains(f.T, f.Log(), `"took_ms":1000,`)
 	})
+}
+
+func TestPipeline_SharesCommitsWithinBounds(t *testing.T) {
+	for name, test := range map[string]struct{ commands, valueBytes, commits int }{
+		"beyond the read buffer": {200, 1000, 1},
+		"many bytes":             {60, 10_000, 3},
+		"many commands":          {1000, 100, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			redistest.Run(t, func(f *redistest.Fixture) {
+				c := f.Connect()
+				c.Do("SET warm up")
+				before := f.Commits.Load()
+
+				var commands []string
+				for i := range test.commands {
+					commands = append(commands, "SET k"+strconv.Itoa(i)+" "+strings.Repeat("v", test.valueBytes))
+				}
+				require.Equal(f.T, test.commands, strings.Count(c.Do(commands...), "OK"))
+				require.EqualValues(f.T, test.commits, f.Commits.Load()-before)
+			})
+		})
+	}
+}
+
+func TestPipeline_RepliesBeforeIncompleteCommand(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		input := "SET a 1\r\n" + redistest.Encode("SET", "b", strings.Repeat("v", 100<<10))
+		for _, sent := range []int{16<<10 - 1, 16 << 10, 16<<10 + 1, 64 << 10} {
+			c := f.Connect()
+			start := time.Now()
+			c.Send(input[:sent])
+			require.Equal(f.T, "OK", c.Read())
+			require.Less(f.T, time.Since(start), time.Millisecond)
+		}
+	})
+}
+
+// The input never runs dry, and the client stops sending only when it has its first reply.
+func TestPipeline_RepliesDuringContinuousInput(t *testing.T) {
+	for name, filler := range map[string]string{
+		"commands":    redistest.Encode("SET", "b", strings.Repeat("v", 20_000)),
+		"blank lines": strings.Repeat(strings.Repeat(" ", 999)+"\n", 20),
+	} {
+		t.Run(name, func(t *testing.T) {
+			redistest.Run(t, func(f *redistest.Fixture) {
+				f.SetLatency(time.Millisecond)
+				c := f.Connect()
+				reply := make(chan string, 1)
+				go func() { reply <- c.Read() }()
+
+				c.Send("INCR a\r\n" + filler)
+				for sent := 0; len(reply) == 0; sent += len(filler) {
+					require.Less(f.T, sent, 1<<20)
+					c.Send(filler)
+					synctest.Wait()
+				}
+				require.Equal(f.T, "1", <-reply)
+			})
+		})
+	}
 }

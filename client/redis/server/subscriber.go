@@ -29,11 +29,22 @@ type subscriber struct {
 	topics        map[topic]bool
 	bytes         int // their memory
 	shardChannels int // how many of them are shard channels
+
+	// after is the revision that the latest SUBSCRIBE has read. Those that had arrived by then can start there too, which
+	// saves each a round trip. It is nil if the next one must read its own.
+	after *kv.Revision
 }
+
+// forgetRevision keeps a subscription from getting messages that were published before it was requested. It must be
+// called before more input is read, and before any command that could publish a message or observe a later revision.
+func (s *subscriber) forgetRevision() { s.after = nil }
 
 func (s *subscriber) subscribe(names []string, kind presence.Kind) resp.Reply {
 	bytes := s.bytes
 	for _, name := range names {
+		if err := engine.CheckChannel(name); err != nil {
+			return resp.ReplyForError(err)
+		}
 		bytes += subscriptionBytes(name)
 	}
 	if bytes > max(s.out.memory.share(), freeInputBytes) {
@@ -41,8 +52,14 @@ func (s *subscriber) subscribe(names []string, kind presence.Kind) resp.Reply {
 	}
 
 	return s.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
-		after, feed, err := cluster.Subscribe(ctx, names)
+		if s.after != nil && len(s.topics) > 0 { // The other subscriptions have kept the broker's feed running.
+			s.add(names, kind, *s.after, nil)
+			return responded{}, nil
+		}
+
+		after, feed, err := cluster.Subscribe(ctx)
 		if err == nil {
+			s.after = &after
 			s.add(names, kind, after, feed)
 		}
 		return responded{}, err
@@ -50,10 +67,13 @@ func (s *subscriber) subscribe(names []string, kind presence.Kind) resp.Reply {
 }
 
 // add adds subscriptions. It holds the broker's lock throughout, so that they are confirmed ahead of any message.
+// feed may be nil if s already has a subscription.
 func (s *subscriber) add(names []string, kind presence.Kind, after kv.Revision, feed engine.Feed) {
 	s.broker.mu.Lock()
 	defer s.broker.mu.Unlock()
-	s.broker.startLocked(s.session.ctx, feed)
+	if feed != nil {
+		s.broker.startLocked(s.session.ctx, feed)
+	}
 
 	var confirmations []resp.Reply
 	for _, name := range names {

@@ -87,3 +87,44 @@ func TestSubscriber_SurvivesLargeBroadcast(t *testing.T) {
 		}
 	})
 }
+
+func TestSubscribe_SharesRoundTripsInPipeline(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.SetLatency(time.Millisecond)
+		var commands []string
+		for i := range 100 {
+			commands = append(commands, fmt.Sprint("SUBSCRIBE c", i), "UNSUBSCRIBE other", "PING")
+		}
+
+		c := f.Connect()
+		require.Contains(f.T, c.Do(commands...), `["subscribe" "c99" 100]`)
+		require.Less(f.T, f.Reads.Load()+f.Commits.Load(), int64(10))
+
+		require.Equal(f.T, "1", f.AddProxy(0).Connect().Do("PUBLISH c99 hello"))
+		require.Equal(f.T, `["message" "c99" "hello"]`, c.Read())
+	})
+}
+
+// The watch lags, so the early messages reach the proxy only after the subscriptions.
+func TestSubscribe_OmitsEarlierMessages(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c, publisher := f.Connect(), f.Connect()
+		f.Map.FailWatches(problem.Errorf(problem.NoPrimary, "no primary"))
+		c.Do("HELLO 3", "SUBSCRIBE a", "PUBLISH b early", "SUBSCRIBE b")
+		publisher.Do("PUBLISH c early")
+		c.Do("SUBSCRIBE c")
+
+		f.Map.FailWatches(nil)
+		publisher.Do("PUBLISH c late")
+		require.Equal(f.T, `["message" "c" "late"]`, c.Read())
+	})
+}
+
+func TestSubscribe_RestartsFeedInPipeline(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		c.Do("SUBSCRIBE a", "UNSUBSCRIBE a", "SUBSCRIBE b")
+		f.Connect().Do("PUBLISH b hello")
+		require.Equal(f.T, `["message" "b" "hello"]`, c.Read())
+	})
+}
