@@ -159,7 +159,7 @@ func (c *conn) ping(args []string) resp.Reply {
 	return c.runAlone(args)
 }
 
-// client implements CLIENT.
+// client implements CLIENT, except for [replyMode.set].
 func (c *conn) client(args []string) resp.Reply {
 	switch {
 	case commands.IsSubcommand(args, "ID", 0):
@@ -180,7 +180,7 @@ func (c *conn) client(args []string) resp.Reply {
 	case strings.EqualFold(args[1], "LIST"):
 		return c.listClients(args[2:])
 	}
-	return commands.RejectSubcommand(args, "ID", "LIST", "GETNAME", "SETNAME", "SETINFO")
+	return commands.RejectSubcommand(args, "ID", "LIST", "GETNAME", "SETNAME", "SETINFO", "REPLY")
 }
 
 // wait never blocks, because a write is acknowledged only after all in-sync standbys have stored it.

@@ -50,13 +50,18 @@ type pipeline struct {
 // replySlot is the place of a program's reply in the output.
 type replySlot struct {
 	command   string       // the name of the command that gets the reply
+	isMuted   bool         // the client does not want that reply
 	following []resp.Reply // the replies to later commands that needed no program
 }
 
 // add appends the program of the current command.
 func (p *pipeline) add(program *engine.Program) {
 	p.programs = append(p.programs, program)
-	p.slots = append(p.slots, replySlot{command: p.session.command.Name})
+	p.slots = append(p.slots, p.currentSlot())
+}
+
+func (p *pipeline) currentSlot() replySlot {
+	return replySlot{command: p.session.command.Name, isMuted: p.session.replies.isMuted()}
 }
 
 // respond sends the reply to the current command, after those to all earlier ones.
@@ -67,6 +72,9 @@ func (p *pipeline) respond(r resp.Reply) {
 		p.failedAfter = 0
 	}
 
+	if _, isPush := r.(resp.PushReply); p.session.replies.isMuted() && !isPush {
+		return
+	}
 	if len(p.slots) == 0 {
 		p.out.add(r)
 		return
@@ -134,10 +142,18 @@ func (p *pipeline) executeSome(programs []*engine.Program) (finished int) {
 
 // deliver adds the replies of finished programs to the output.
 func (p *pipeline) deliver(programs []*engine.Program, slots []replySlot, latency time.Duration) {
+	for i, program := range programs {
+		if slots[i].isMuted {
+			program.DiscardPopped()
+		}
+	}
 	hasPops := p.cluster.PutBackIfLeft(p.session.ctx, programs, p.watchdog.observe)
+
 	for i, program := range programs {
 		p.record(slots[i].command, program, latency)
-		p.out.add(program.Reply)
+		if !slots[i].isMuted {
+			p.out.add(program.Reply)
+		}
 		for _, r := range slots[i].following {
 			p.out.add(r)
 		}
@@ -260,7 +276,7 @@ func (p *pipeline) executeBlocking(program *engine.Program, markBlocked func() (
 	}
 
 	if !p.session.closing {
-		p.deliver([]*engine.Program{program}, []replySlot{{command: p.session.command.Name}}, latency)
+		p.deliver([]*engine.Program{program}, []replySlot{p.currentSlot()}, latency)
 		p.sendReplies()
 	}
 }

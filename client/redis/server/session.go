@@ -28,6 +28,7 @@ type session struct {
 	name     string
 	library  library
 	database engine.Database
+	replies  replyMode
 	command  *commands.Entry // the one being handled
 }
 

@@ -1,0 +1,60 @@
+package server
+
+import (
+	"strings"
+
+	"understudy.example/client/redis/commands"
+	"understudy.example/client/redis/resp"
+)
+
+// replyMode is the state of CLIENT REPLY. As in Redis, it also suppresses errors, but never a [resp.PushReply].
+type replyMode struct {
+	isOff        bool
+	skipsCurrent bool
+	skipsNext    bool
+}
+
+// advance begins the next command. As in Redis, an empty one counts too.
+func (m *replyMode) advance() {
+	m.skipsCurrent = m.skipsNext
+	m.skipsNext = false
+}
+
+// isMuted reports whether the current command gets no reply.
+func (m *replyMode) isMuted() bool { return m.isOff || m.skipsCurrent }
+
+// set implements CLIENT REPLY. The new mode applies to the reply that it returns.
+func (m *replyMode) set(mode string) resp.Reply {
+	switch strings.ToUpper(mode) {
+	case "ON":
+		*m = replyMode{}
+	case "OFF":
+		m.isOff = true
+	case "SKIP":
+		m.skipsCurrent = true
+		m.skipsNext = true
+	default:
+		return resp.ReplySyntaxError
+	}
+	return resp.ReplyOK
+}
+
+// keepRepliesAligned handles the unsupported commands after which a client does not expect exactly one reply per command.
+// Clients match replies by position, so an error alone would give later commands each other's values.
+func (c *conn) keepRepliesAligned(args []string) {
+	var isMisaligned bool
+	switch c.session.command.Name {
+	case "replconf": // Redis does not reply to a replica's acknowledgments.
+		if len(args) > 1 && len(args)%2 == 1 && (strings.EqualFold(args[1], "ACK") || strings.EqualFold(args[1], "GETACK")) {
+			c.session.replies.skipsCurrent = true
+		}
+	case "reset": // The client expects replies to resume, and messages to stop.
+		isMisaligned = c.session.replies.isOff || c.subscriber.isRestricted()
+	case "client": // Redis changes the mode in the middle of EXEC's reply, which leaves that incomplete.
+		isMisaligned = c.tx.isOpen && commands.IsSubcommand(args, "REPLY", 1)
+	}
+
+	if isMisaligned {
+		c.session.closing = true
+	}
+}
