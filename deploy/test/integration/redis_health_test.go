@@ -93,7 +93,7 @@ func TestRedisInfo_ReportsKeysAndMemory(t *testing.T) {
 				}
 				time.Sleep(6 * time.Second)
 
-				require.Equal(t, "# Keyspace\r\ndb0:keys=3,expires=nan\r\ndb1:keys=1,expires=nan\r\ndb15:keys=1,expires=nan\r\n",
+				require.Equal(t, "# Keyspace\r\ndb0:keys=3,expires=0\r\ndb1:keys=1,expires=1\r\ndb15:keys=1,expires=1\r\n",
 					redis.doImmediately(t, "INFO", "keyspace"))
 
 				sizes := map[string]int64{}
