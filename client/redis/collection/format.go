@@ -249,6 +249,8 @@ type Change struct {
 	Pages   []string // their values, by [PageName.Index]
 	Dropped []PageName
 	Ops     []kv.Op // delete the dropped pages, and maintain the owner record
+
+	HasOverflow bool // some of Pages are overflow pages
 }
 
 // Name returns the name of a new page.
@@ -281,7 +283,7 @@ func (c *Collection) Encode(key string, g Geometry) *Change {
 	}
 
 	// Only a read of all pages could tell whether a large collection still has an overflowing entry.
-	if e.hasOverflow || (c.mayOverflow && c.Bytes() > maxLeafBytes) {
+	if e.HasOverflow || (c.mayOverflow && c.Bytes() > maxLeafBytes) {
 		root[versionOffset] = redisformat.OverflowVersion
 	}
 	e.Root = seal(key, root)
@@ -305,7 +307,6 @@ type encoder struct {
 	maxNodeBytes int  // of any other embedded node
 	budget       int
 	hasPages     bool
-	hasOverflow  bool // it has added overflow pages
 }
 
 // addPage adds a page for n, and returns its name.

@@ -10,6 +10,13 @@ func (l List) Range(s Span) iter.Seq[string] {
 	return decodeAll(l.main.scan(s, listReadAhead), func(e entry) string { return l.main.complete(e).value })
 }
 
+// Matches reports for each element in s whether it equals wanted. It reads a large one only if that has the same length.
+func (l List) Matches(s Span, wanted string) iter.Seq[bool] {
+	return decodeAll(l.main.scan(s, listReadAhead), func(e entry) bool {
+		return e.size() == entryOverhead+len(wanted) && l.main.complete(e).value == wanted
+	})
+}
+
 // At returns an element.
 func (l List) At(index int) string { return l.main.at(index).value }
 

@@ -77,7 +77,7 @@ func (t *tree) complete(e entry) entry {
 
 // addOverflow adds the parts of an entry, and returns the name of the first.
 func (e *encoder) addOverflow(rest entry) PageName {
-	e.hasOverflow = true
+	e.HasOverflow = true
 	first := e.Name(len(e.Pages))
 
 	for rest.value != "" {

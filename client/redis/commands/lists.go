@@ -184,10 +184,10 @@ func findElement(c *engine.Call, l collection.List, s collection.Span, wanted st
 		index, step = s.To, -1
 	}
 
-	for element := range l.Range(s) {
+	for isMatch := range l.Matches(s, wanted) {
 		index += step
 		switch {
-		case element != wanted:
+		case !isMatch:
 		case skip > 0:
 			skip--
 		default:

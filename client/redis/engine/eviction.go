@@ -65,12 +65,19 @@ func (c *Call) admit(it *Item, value string, isLarge bool) string {
 		return value
 	}
 
-	if !slices.Contains(c.evicted, it) {
-		c.evicted = append(c.evicted, it)
-		p := c.execution.program
-		p.evictions = append(p.evictions, Eviction{Database: c.database, Cause: cause, key: it.Key})
+	if !slices.ContainsFunc(c.evictions, func(e Eviction) bool { return e.key == it.Key }) {
+		c.evictions = append(c.evictions, Eviction{Database: c.database, Cause: cause, key: it.Key})
 	}
 	return ""
+}
+
+// applyEvictions deletes the keys that a successful command could not keep.
+func (c *Call) applyEvictions() {
+	x := c.execution
+	for _, e := range c.evictions {
+		x.item(e.key).Discard()
+		x.program.evictions = append(x.program.evictions, e)
+	}
 }
 
 // cacheLimit returns the size of the call's database in bytes, or 0 if that is not a cache. The declaration joins the read

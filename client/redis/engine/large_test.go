@@ -134,6 +134,61 @@ func TestLargeValues_HaveLimit(t *testing.T) {
 	})
 }
 
+func TestLargestValue_LeavesRoomForOrdinaryOnes(t *testing.T) {
+	testsize.FullOnly(t)
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c, largest, ordinary := f.Connect(), blob(f.Engine.MaxValue()), blob(5*mib/4)
+		require.Equal(t, "OK", c.Call("MSET", "a", largest, "b", ordinary, "c", ordinary))
+		require.Equal(t, "1", c.Call("RPUSH", "l", ordinary))
+		require.Equal(t, "2", c.Call("RPUSH", "l", largest))
+	})
+}
+
+func TestLargestElement_IsPutBack(t *testing.T) {
+	testsize.FullOnly(t)
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c, worker := f.Connect(), f.Connect()
+		runWith(c, blob(f.Engine.MaxValue()), "RPUSH jobs @ => 1")
+		runWith(c, blob(5*mib/4), "RPUSH jobs @ => 2")
+
+		f.BeforeNextCommit(func() {
+			_ = worker.Conn.Close()
+			time.Sleep(time.Second)
+		})
+		worker.Send("LPOP jobs\r\n")
+		time.Sleep(5 * time.Second)
+		c.Run("LLEN jobs => 2")
+	})
+}
+
+func TestOrdinaryElements_MoveInFullMap(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		const size = 700 << 10
+		f.Map.LimitBytes(5 * size / 2)
+		runWith(f.Connect(), blob(size), `
+			RPUSH jobs @ @ => 2
+			RPOPLPUSH jobs active => @
+			RPOPLPUSH jobs active => @`)
+	})
+}
+
+// A worker acknowledges its job while a large one is in progress.
+func TestListSearch_SkipsLargeElements(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		value := blob(2 * mib)
+		runWith(f.Connect(), value, "RPUSH active @ small => 2")
+
+		p := f.AddProxy(0)
+		slowPages(p, time.Second)
+		c, start := p.Connect(), time.Now()
+		c.Run("LREM active 1 small => 1")
+		require.Less(t, time.Since(start), time.Second)
+
+		runWith(c, value[:len(value)-1]+"!", "LREM active 1 @ => 0")
+		runWith(c, value, "LREM active 1 @ => 1")
+	})
+}
+
 func TestOversizedCommand_KeepsConnection(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()
@@ -188,7 +243,10 @@ func TestCache_HidesNoOtherFailure(t *testing.T) {
 			SET k old => OK
 			SET k @ XX => -LIMIT value is too large...
 			HSET k f @ => -WRONGTYPE...
-			RPUSH l @ => -LIMIT value is too large...`)
+			RPUSH l @ => -LIMIT value is too large...
+			RPUSH l a => 1
+			GETSET l @ => -WRONGTYPE...
+			LLEN l => 1`)
 
 		f.BeforeNextCommit(func() { f.Write(kv.Op{Kind: kv.OpDelete, Key: redisformat.CacheKey(1)}) })
 		runWith(c, value, `

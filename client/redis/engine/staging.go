@@ -8,9 +8,14 @@ import (
 	"understudy.example/pkg/transport/reroute"
 )
 
-// A collection's new pages are staged if they exceed stageBytes, in transactions of that size. Other writes wait for one
-// of those, which takes 0.1 s for each hop at 100 Mbit/s. It is below the size of any large value.
-const stageBytes = 5 << 18
+const (
+	// A collection's new pages are staged if they exceed stageBytes, in transactions of that size. Staged pages need free
+	// space until the commit, so a lower limit would keep workers from moving jobs in a full map.
+	stageBytes = 2 << 20
+	// overflowStageBytes replaces it for a large value, and is below the size of any. Other writes wait for one such
+	// transaction, which takes 0.1 s for each hop at 100 Mbit/s.
+	overflowStageBytes = 5 << 18
+)
 
 // stagedPages tracks the pages that a group has stored ahead of its commit. See [collection.Scope.GuardKey].
 type stagedPages struct {
@@ -48,9 +53,14 @@ func (s *stagedPages) addChanges(t *kv.Txn, changes []*collection.Change) error 
 
 // splitPages returns the puts of a change's pages: those of full transactions, and the rest.
 func splitPages(change *collection.Change) (full [][]kv.Op, rest []kv.Op) {
+	limit := stageBytes
+	if change.HasOverflow {
+		limit = overflowStageBytes
+	}
+
 	bytes := 0
 	for i, value := range change.Pages {
-		if len(rest) > 0 && bytes+len(value) > stageBytes {
+		if len(rest) > 0 && bytes+len(value) > limit {
 			full = append(full, rest)
 			rest, bytes = nil, 0
 		}
