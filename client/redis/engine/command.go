@@ -29,6 +29,9 @@ type Command struct {
 	MayEvict  bool // it may call [Call.AdmitString] or [Call.AdmitField]
 	IsScript  bool // it gets no items, but runs other commands with [Call.Invoke], and returns its errors
 
+	// OnlyDeletes marks a command that deletes its keys whatever they contain, and reports only how many existed.
+	OnlyDeletes bool
+
 	ScriptHash string // with IsScript: the SHA-1 of its text, in hexadecimal
 	// HasPlaceholders marks a copy of a command with MayEvict, for a call whose large arguments were not all received. None
 	// of them is stored.

@@ -2,14 +2,18 @@ package engine_test
 
 import (
 	"context"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // wideIncrement increments the key "n" under the write lock.
@@ -84,5 +88,115 @@ func TestWriteLock_IsRenewedUntilCommit(t *testing.T) {
 		require.Equal(f.T, "1", f.Connect().Do(wideIncrement))
 		require.Equal(f.T, 1, *runs)
 		require.False(f.T, isLocked(f))
+	})
+}
+
+// loseKeys deletes two of the keys before every commit, as expiry and eviction do in a busy cache. It counts the
+// commits from the first one under the lock.
+func loseKeys(f *redistest.Fixture, keys []string) (commits *int) {
+	commits = new(int)
+	f.Intercept(func(_ context.Context, t *kv.Txn) error {
+		if t.Writes() && len(t.Then) > 10 && len(keys) > 0 {
+			f.Write(engine.OpsFor(kv.OpDelete, keys[:2])...)
+			keys = keys[2:]
+			if isLocked(f) || *commits > 0 {
+				*commits++
+			}
+		}
+		return nil
+	})
+	return commits
+}
+
+func TestWriteLock_DeletesKeysThatKeepExpiring(t *testing.T) {
+	for _, program := range [][]string{
+		{"MULTI", "DEL NAMES", "EXEC"},
+		{`EVAL "return redis.call('unlink', unpack(KEYS))" 60 NAMES`},
+		{`EVAL "for _, k in ipairs(redis.call('keys', 'k:*')) do redis.call('del', k) end" 0`},
+	} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			keys := fillKeys(f, 60)
+			commits := loseKeys(f, keys)
+
+			c := f.Connect()
+			for _, command := range program {
+				c.Do(strings.Replace(command, "NAMES", strings.Join(keys, " "), 1))
+			}
+			require.Equal(f.T, 1, *commits, program)
+			require.Equal(f.T, "0", c.Do("DBSIZE"), program)
+		})
+	}
+}
+
+func TestWriteLock_ValidatesDeletedKeyOnlyIfUsed(t *testing.T) {
+	testsize.FullOnly(t)
+	const (
+		deletion = `EVAL "` + widen + `return redis.call('del', 'k')" 1 k`
+		reading  = `EVAL "` + widen + `redis.call('type', 'k') return redis.call('del', 'k')" 1 k`
+	)
+
+	for _, create := range []string{"SET k 1", "SADD k a", "RPUSH k" + strings.Repeat(" element", 20), "SETRANGE k 1600000 x"} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			f.Configure(func(o *redistest.Options) { o.Engine.Geometry = collection.TinyGeometry })
+			c := f.Connect()
+			beforeWideCommit(f, func(int) { f.Write(kv.Op{Kind: kv.OpDelete, Key: "k"}) })
+
+			c.Do(create)
+			require.Equal(f.T, "1", c.Do(deletion), create)
+
+			c.Do(create)
+			require.Equal(f.T, "0", c.Do(reading), create)
+
+			c.Do(create, "WATCH k", "MULTI", deletion)
+			require.Contains(f.T, c.Do("EXEC"), "nil", create)
+		})
+	}
+}
+
+// An ordinary run would succeed, because it reads no ranges.
+func TestWriteLock_TimeoutFailsProgramAndDelaysNext(t *testing.T) {
+	const slow = `EVAL "` + widen + `for i = 65, 90 do redis.call('del', string.char(i) .. i) end redis.call('incr', 'n')" 0`
+	const readTime = 3 * engine.LockTTL // The lock expires during the last read.
+
+	for _, leaves := range []bool{false, true} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			start := time.Now()
+			f.BeforeRange(func() {
+				if isLocked(f) && time.Since(start) < engine.MaxLockTime {
+					time.Sleep(readTime)
+				}
+			})
+
+			c := f.Connect()
+			reply := c.DoAsync(slow)
+			time.Sleep(engine.MaxLockTime - time.Second)
+			if leaves {
+				require.NoError(f.T, c.Conn.Close())
+			} else {
+				require.Equal(f.T, fmt.Sprint("-", engine.ErrLockTimeout), <-reply)
+			}
+
+			require.Equal(f.T, "1", f.Connect().Do(wideIncrement))
+			require.Greater(f.T, time.Since(start), engine.MaxLockTime+engine.LockPenalty)
+		})
+	}
+}
+
+func TestWriteLock_OutageIsNoTimeout(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		end := time.Now().Add(engine.MaxLockTime + time.Second)
+		stall := func() {
+			if isLocked(f) {
+				time.Sleep(time.Until(end))
+			}
+		}
+		f.BeforeRange(stall)
+		f.Intercept(func(context.Context, *kv.Txn) error {
+			stall()
+			return nil
+		})
+
+		require.Equal(f.T, "1", f.Connect().Do(wideIncrement))
+		require.Less(f.T, time.Since(end), time.Second)
 	})
 }

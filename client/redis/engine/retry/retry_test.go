@@ -186,7 +186,7 @@ func TestWideRun_DelaysLockUnlessItMayRunAgain(t *testing.T) {
 	}{
 		{Wide, maxLockAttempts - 1, false, Decision{Rule: "run again"}},
 		{Wide, maxLockAttempts, false, Decision{"wide run starved", Narrow, Contended, true}},
-		{Wide, maxLockAttempts, true, Decision{"wide run timed out", Narrow, LockTimeout, true}},
+		{Wide, maxLockAttempts, true, Decision{"wide run timed out", FailProgram, LockTimeout, true}},
 		{Narrowed, maxLockAttempts, true, Decision{Rule: "wide run exceeded a limit", DelaysLock: true}},
 		{Ordinary, maxLockAttempts, true, Decision{Rule: "wide run exceeded a limit", DelaysLock: true}},
 	} {

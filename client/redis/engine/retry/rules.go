@@ -107,9 +107,10 @@ var rules = []rule{
 		delaysLock: true,
 	},
 	{
+		// An ordinary run would be slower still, and hold up the proxy's other programs again.
 		name:    "wide run timed out",
 		when:    func(f facts) bool { return f.Outcome == WideRunEnded && f.LockTimedOut },
-		verdict: Narrow, cause: LockTimeout, delaysLock: true,
+		verdict: FailProgram, cause: LockTimeout, delaysLock: true,
 	},
 	{
 		name:    "wide run starved",
