@@ -62,10 +62,10 @@ type Geometry struct {
 // inlineBytes returns the size up to which a collection of type t stays in its root.
 //
 // Every write stores the whole root in the journal. A queue is written twice for each job, but only at its ends, so a list
-// spills its middle as soon as it exceeds a page. Other types stay inline for longer, because a script that visits
-// thousands of hashes cannot afford a read for the pages of each.
+// or a stream spills its middle as soon as it exceeds a page. Other types stay inline for longer, because a script that
+// visits thousands of hashes cannot afford a read for the pages of each.
 func (g Geometry) inlineBytes(t Type) int64 {
-	if t == TypeList {
+	if t == TypeList || t == TypeStream {
 		return int64(min(g.InlineBytes, g.PageBytes))
 	}
 	return int64(g.InlineBytes)
@@ -80,6 +80,20 @@ func (g Geometry) fanout(t Type) int {
 
 	if t == TypeList {
 		return min(g.PageEntries, listFanout)
+	}
+	return g.leafEntries(t)
+}
+
+// leafEntries returns how many entries a leaf may have in a collection of type t.
+//
+// A stream's root embeds the paths to both ends too, and BullMQ writes it several times for each job. Its entries are so
+// small that narrow leaves matter as much as a narrow fanout. Any narrower, and one commit could no longer delete the pages
+// of a million entries. Wider nodes from earlier versions are split when they next grow.
+func (g Geometry) leafEntries(t Type) int {
+	const streamEntries = 16
+
+	if t == TypeStream {
+		return min(g.PageEntries, streamEntries)
 	}
 	return g.PageEntries
 }

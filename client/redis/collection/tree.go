@@ -414,7 +414,7 @@ func (n *node) fewest() int {
 }
 
 func (t *tree) isOversized(n *node) bool {
-	if len(n.entries) > t.geometry.PageEntries || len(n.children) > t.geometry.fanout(t.kind) {
+	if len(n.entries) > t.geometry.leafEntries(t.kind) || len(n.children) > t.geometry.fanout(t.kind) {
 		return true
 	}
 	return n.length() >= 2*n.fewest() && n.size() > t.geometry.PageBytes

@@ -83,7 +83,7 @@ func TestList_ConsumerRarelyReadsPages(t *testing.T) {
 }
 
 func TestEncode_SpillsAboveInlineLimit(t *testing.T) {
-	for kind, limit := range map[Type]int{TypeList: 4 << 10, TypeHash: 16 << 10} {
+	for kind, limit := range map[Type]int{TypeList: 4 << 10, TypeStream: 4 << 10, TypeHash: 16 << 10} {
 		for _, size := range []int{limit - 1, limit, limit + 1} {
 			s := newStore(t, DefaultGeometry)
 			c := s.open(New(kind))
@@ -93,6 +93,58 @@ func TestEncode_SpillsAboveInlineLimit(t *testing.T) {
 			c.main.replace(100, strings.Repeat("x", size-int(c.Bytes())))
 
 			require.Equal(t, size > limit, s.commit(c).HasPages(), "%v of %d bytes", kind, size)
+		}
+	}
+}
+
+// addEvents appends entries like those of BullMQ, with consecutive IDs.
+func addEvents(c *Collection, count int) {
+	for range count {
+		id := StreamID{Milliseconds: c.lastID.Milliseconds + 1}
+		Stream{c}.Add(StreamEntry{ID: id, Fields: []string{"event", "active", "jobId", "12345", "prev", "waiting"}})
+	}
+}
+
+// BullMQ keeps its latest 10,000 events.
+func TestStream_WritesFewBytes(t *testing.T) {
+	const commits = 256
+	s := newStore(t, DefaultGeometry)
+	c := s.open(New(TypeStream))
+	addEvents(c, 10_000)
+	c = s.commit(c)
+
+	total := 0
+	for range commits {
+		addEvents(c, 1)
+		Stream{c}.Trim(1)
+
+		written, bytes := s.write(List{c})
+		c = written.Collection
+		total += bytes
+	}
+	require.Less(t, total/commits, 3500)
+}
+
+// During an upgrade, proxies of 0.7.0 write the same stream, and make its nodes as wide as those of a hash.
+func TestStream_MixesWideAndNarrowNodes(t *testing.T) {
+	s := newStore(t, DefaultGeometry)
+	c := s.open(New(TypeStream))
+	first := uint64(1)
+
+	for round, count := range []int{4000, 1, 100, 300, 2000, 20} {
+		if round%2 == 0 {
+			c.main.kind = TypeHash
+		}
+		addEvents(c, count)
+		Stream{c}.Trim(70)
+		first += 70
+		c = s.commit(c)
+
+		entries := slices.Collect(Stream{c}.Range(c.Whole()))
+		require.Len(t, entries, int(c.lastID.Milliseconds-first+1))
+		for rank, e := range entries {
+			require.Equal(t, first+uint64(rank), e.ID.Milliseconds)
+			require.Equal(t, rank, Stream{c}.CountBelow(e.ID, false))
 		}
 	}
 }

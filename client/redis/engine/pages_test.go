@@ -374,3 +374,32 @@ func TestPageCache_IsNeverStale(t *testing.T) {
 		}
 	})
 }
+
+// freeSource is the source of a new collection, which has no pages to read.
+type freeSource struct{ collection.Source }
+
+func (freeSource) Charge(int) {}
+func (freeSource) Spend(int)  {}
+
+// Database 15 has the longest page keys. The stream is stored directly, because a million commands would be slow.
+func TestStream_TrimsMillionEntriesInOneCommit(t *testing.T) {
+	testsize.FullOnly(t)
+	redistest.Run(t, func(f *redistest.Fixture) {
+		stream := collection.Stream{Collection: collection.New(collection.TypeStream).Open(freeSource{}, collection.DefaultGeometry)}
+		for i := range uint64(1_010_000) {
+			stream.Add(collection.StreamEntry{ID: collection.StreamID{Milliseconds: i + 1}, Fields: []string{"n", "1"}})
+		}
+
+		key := redisformat.DatabaseFolder(15).KeyPrefix() + "s"
+		change := stream.Encode(key, collection.DefaultGeometry)
+		puts := append([]kv.Op{engine.PutOp(key, change.Root, 0)}, change.Ops...)
+		for i, page := range change.Pages {
+			puts = append(puts, engine.PutOp(change.Scope.PageKey(change.Name(i)), page, 0))
+		}
+		for chunk := range slices.Chunk(puts, 5000) {
+			f.Write(chunk...)
+		}
+
+		require.Equal(f.T, "OK; 1000000; 10000", f.Connect().Do("SELECT 15", "XTRIM s MAXLEN 10000", "XLEN s"))
+	})
+}
