@@ -194,21 +194,9 @@ func (c *copier) pass(ctx context.Context, s *server, verb string, visit batchFu
 // copyKeys returns the keys as they were read. It leaves no partial copy of one that fails.
 func (c *copier) copyKeys(ctx context.Context, names []string) ([]*key, error) {
 	isWritten := map[*key]bool{}
-	write := func(k *key) []command {
-		if c.target.isUnderstudy() {
-			k.checkLimits(c.target.selected)
-		}
-		if k.failure != nil {
-			return nil
-		}
-		isWritten[k] = true
-		return k.writeCommands()
-	}
-	checkReplies := func(k *key, replies []any) { k.fail(Rejected, firstError(replies)) }
-
 	keys, err := c.source.read(ctx, names, func(batch []*key) error {
 		c.progress.addPages(batch)
-		return forEach(ctx, c.target.transact, batch, write, checkReplies)
+		return c.writePages(ctx, batch, isWritten)
 	})
 	if err != nil {
 		return nil, err
@@ -219,7 +207,40 @@ func (c *copier) copyKeys(ctx context.Context, names []string) ([]*key, error) {
 			return []command{{"DEL", k.name}}
 		}
 		return nil
-	}, checkReplies)
+	}, (*key).checkReplies)
+}
+
+// writePages writes the current page of each key that the target can store, and adds those keys to isWritten.
+func (c *copier) writePages(ctx context.Context, batch []*key, isWritten map[*key]bool) error {
+	sent := map[*key][]command{}
+	err := forEach(ctx, c.target.transact, batch, func(k *key) []command {
+		if c.target.isUnderstudy() {
+			k.checkLimits(c.target.selected)
+		}
+		if k.failure != nil {
+			return nil
+		}
+
+		isWritten[k] = true
+		sent[k] = withEvictionChecks(k, k.writeCommands())
+		return sent[k]
+	}, func(k *key, replies []any) {
+		k.checkReplies(replies)
+		if !isGoneSoon(k) {
+			k.fail(TargetEvicted, checkNotEvicted(sent[k], replies))
+		}
+	})
+	if err != nil {
+		return err
+	}
+
+	// A TTL starts at the commit, so the transfer of a large value has extended it by seconds.
+	return forEach(ctx, c.target.pipeline, batch, func(k *key) []command {
+		if k.ttl < 0 || !slices.ContainsFunc(sent[k], command.isLarge) {
+			return nil
+		}
+		return []command{{"PEXPIRE", k.name, k.remainingTTL()}}
+	}, (*key).checkReplies)
 }
 
 func (c *copier) verify(ctx context.Context, names []string) error {

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	redigo "github.com/gomodule/redigo/redis"
 	"github.com/stretchr/testify/require"
 )
 
@@ -55,5 +56,25 @@ func TestCopy_FollowsExpiry(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		require.True(t, matches(source, missing))
 		require.Contains(t, source.writeCommands(), command{"PEXPIRE", "k", int64(0)})
+	})
+}
+
+// slowConn takes ten seconds to send each pipeline.
+type slowConn struct{ redigo.Conn }
+
+func (slowConn) Flush() error {
+	time.Sleep(10 * time.Second)
+	return nil
+}
+
+func TestCopy_DeductsTransferFromTTL(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		target, conn := scriptedProxy(nil)
+		target.conn = slowConn{conn}
+		k := readKey(t, typeList, strings.Repeat("x", 1600_000), 60_000)
+
+		c := copier{target: target}
+		require.NoError(t, c.writePages(t.Context(), []*key{k}, map[*key]bool{}))
+		require.Equal(t, "PEXPIRE k 50000", conn.sent[len(conn.sent)-1])
 	})
 }

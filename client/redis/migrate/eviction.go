@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -10,6 +11,30 @@ import (
 // countsEvictions reports whether evicted_keys shows if a copy lost keys. The proxy's lags by seconds, and resets at a
 // failover.
 func (s *server) countsEvictions() bool { return !s.isUnderstudy() && s.info["evicted_keys"] != "" }
+
+var errLargeValueEvicted = errors.New("the cache cannot keep a large value of this key: the proxy's log has the cause")
+
+// withEvictionChecks adds an EXISTS after each large write. A cache that cannot keep a value replies as usual but deletes
+// the key, and the next write would create a hash with only the remaining fields.
+func withEvictionChecks(k *key, writes []command) (commands []command) {
+	for _, write := range writes {
+		commands = append(commands, write)
+		if write.isLarge() {
+			commands = append(commands, command{"EXISTS", k.name})
+		}
+	}
+	return commands
+}
+
+// checkNotEvicted examines the replies to the commands from [withEvictionChecks].
+func checkNotEvicted(commands []command, replies []any) error {
+	for i, c := range commands {
+		if c[0] == "EXISTS" && replies[i] == int64(0) {
+			return errLargeValueEvicted
+		}
+	}
+	return nil
+}
 
 // findEvictions reports the databases in which the target lacks keys. Verification cannot, because copying an evicted key
 // again evicts others that were already verified. Keys are evicted whole, so it is enough to check that they exist.

@@ -11,8 +11,9 @@ import (
 	"github.com/cespare/xxhash/v2"
 	redigo "github.com/gomodule/redigo/redis"
 
+	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/engine"
-	"understudy.example/pkg/kv"
+	"understudy.example/client/redis/resp"
 )
 
 // The replies of TYPE.
@@ -46,6 +47,9 @@ func (e element) size() (bytes int) {
 	}
 	return bytes
 }
+
+// isLarge reports whether e exceeds one stored page.
+func (e element) isLarge() bool { return engine.CheckElementSize(len(e), e.size()) != nil }
 
 // key is the description of a key, and the state of one pass over its value.
 type key struct {
@@ -82,6 +86,9 @@ func (k *key) fail(code Code, err error) {
 		k.failure = &failure{code, err}
 	}
 }
+
+// checkReplies fails the key if one of its commands was rejected.
+func (k *key) checkReplies(replies []any) { k.fail(Rejected, firstError(replies)) }
 
 func (k *key) hasMore() bool { return k.typeName != typeNone && k.failure == nil && !k.isComplete }
 
@@ -235,8 +242,8 @@ func canonicalScore(text []byte) []byte {
 func (k *key) checkLimits(database int) {
 	k.fail(InvalidName, engine.Database(database).CheckName(k.name))
 	if k.typeName == typeString {
-		if k.length > kv.MaxValue {
-			k.fail(TooLarge, fmt.Errorf("value is too large: %d bytes, limit %d", k.length, kv.MaxValue))
+		if k.length > maxValueBytes {
+			k.fail(TooLarge, fmt.Errorf("value is too large: %d bytes, limit %d", k.length, maxValueBytes))
 		}
 		return
 	}
@@ -245,8 +252,25 @@ func (k *key) checkLimits(database int) {
 		if k.typeName == typeSortedSet || k.typeName == typeStream { // Scores and IDs do not count.
 			e = e[1:]
 		}
-		k.fail(TooLarge, engine.CheckElementSize(len(e), e.size()))
+		k.fail(TooLarge, checkElement(k.typeName, e))
 	}
+}
+
+// checkElement returns an error if a proxy with the default --memory cannot store e in a collection of that type.
+func checkElement(typeName string, e element) error {
+	isMember := typeName == typeSet || typeName == typeSortedSet
+	if isMember || (typeName == typeHash && len(e[0]) > collection.MaxLargeFieldName) {
+		return engine.CheckElementSize(len(e), e.size())
+	}
+
+	var size resp.Size
+	for _, part := range e {
+		size = size.Plus(resp.ArgumentSize(len(part)))
+	}
+	if size.Total() > maxValueBytes+collection.MaxLargeFieldName { // The largest value may still have a name.
+		return fmt.Errorf("element is too large: %d bytes, limit %d", size.Total(), maxValueBytes)
+	}
+	return size.Check(maxValueBytes)
 }
 
 // maxWriteElements keeps a command within the proxy's limit on rewritten pages, because each element can touch another.
@@ -270,6 +294,9 @@ func (k *key) writeCommands() (commands []command) {
 	for rest := k.page; len(rest) > 0; {
 		add := command{typeCommands[k.typeName].add, k.name}
 		for count, bytes := 0, 0; len(rest) > 0 && count < maxWriteElements && bytes < pageBytes; count++ {
+			if count > 0 && rest[0].isLarge() { // It may need all of a command's limit.
+				break
+			}
 			for _, part := range rest[0] {
 				add = append(add, part)
 			}

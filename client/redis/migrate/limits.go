@@ -22,6 +22,10 @@ const (
 	defaultReplyBytes  = 32 << 20
 )
 
+// maxValueBytes is the size of the largest value at the default --memory. A value is copied in one piece, so this also
+// bounds our own memory.
+const maxValueBytes = 32 << 20
+
 // slowCollectionLength is the length above which slow writes deserve a warning. They begin as soon as a collection spills
 // into pages, but a warning at that size would list ordinary keys of almost every application.
 const slowCollectionLength = 100_000
@@ -142,7 +146,7 @@ func (r *Report) warnOfKey(database int, k *key, replySize int64) {
 	if k.ttl > kv.MaxTTL.Milliseconds() {
 		r.Warnings.addKey(LongTTL, database, k)
 	}
-	if replySize > defaultReplyBytes {
+	if replySize > defaultReplyBytes && k.typeName != typeString {
 		r.Warnings.addKey(LargeCollection, database, k)
 	}
 	if k.length > slowCollectionLength && slices.Contains([]string{typeHash, typeSet, typeSortedSet}, k.typeName) {

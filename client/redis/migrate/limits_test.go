@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/redis/collection"
 	"understudy.example/pkg/kv"
 )
 
@@ -104,5 +105,30 @@ func TestCheck_ReportsTrackingOnce(t *testing.T) {
 
 		require.Equal(t, []Code{UnsupportedCommand}, codesOf(r), stats)
 		require.Len(t, r.Problems[0].Examples, 1, stats)
+	}
+}
+
+func TestCheckLimits_AcceptsValuesUpToLimit(t *testing.T) {
+	data := make([]byte, 32<<20+1)
+	name := data[:1]
+
+	for _, c := range []struct {
+		typeName string
+		before   element // the parts that precede the value
+		limit    int
+	}{
+		{typeString, nil, 32 << 20},
+		{typeList, nil, 32 << 20},
+		{typeHash, element{data[:128<<10]}, 32 << 20},
+		{typeHash, element{data[:128<<10+1]}, collection.MaxElement - 128<<10 - 4},
+		{typeStream, element{name, name, data[:20<<20], name}, 12 << 20},
+		{typeSet, nil, collection.MaxElement},
+		{typeSortedSet, element{name}, collection.MaxElement},
+	} {
+		for _, size := range []int{c.limit - 1, c.limit, c.limit + 1} {
+			k := &key{name: "k", typeName: c.typeName, length: int64(size), page: []element{append(c.before, data[:size])}}
+			k.checkLimits(0)
+			require.Equal(t, size > c.limit, k.failure != nil, "%s of %d bytes", c.typeName, size)
+		}
 	}
 }

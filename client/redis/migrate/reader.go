@@ -8,14 +8,14 @@ import (
 	"time"
 
 	redigo "github.com/gomodule/redigo/redis"
-
-	"understudy.example/pkg/kv"
 )
 
 const (
 	scanCount = 500
 	// pageBytes is the intended size of one key's page, and of all pages in a pipeline.
 	pageBytes = 1 << 20
+	// stringPartBytes is the page of a string above [maxValueBytes].
+	stringPartBytes = 8 << 20
 	// maxPageLength limits how long a read blocks Redis.
 	maxPageLength = 2048
 	// assumedElementBytes applies if MEMORY USAGE is not permitted.
@@ -40,7 +40,7 @@ func (s *server) scan(ctx context.Context, visit func(names []string) error) err
 	}
 }
 
-// sender is [server.pipeline] or [server.transact].
+// sender is [server.pipeline] or one of its variants.
 type sender func(context.Context, []command) ([]any, error)
 
 // forEach sends the commands of all keys together, and passes each key that had any its replies.
@@ -102,7 +102,10 @@ func (s *server) measure(ctx context.Context, keys []*key) error {
 
 		if k.typeName == typeString {
 			k.memory = k.length
-			k.pageLength = kv.MaxValue
+			k.pageLength = maxValueBytes // For each part, the proxy would read or rewrite the whole string.
+			if k.length > maxValueBytes {
+				k.pageLength = stringPartBytes
+			}
 			return
 		}
 		if k.memory == 0 {
@@ -119,18 +122,23 @@ func (s *server) describeStream(ctx context.Context, k *key) error {
 		return nil
 	}
 
-	reply, err := s.do(ctx, "XINFO", "STREAM", k.name)
-	if isRejection(err) || errors.Is(err, errReplyTooLarge) {
-		k.fail(Rejected, err)
+	replies, err := s.pipelineLarge(ctx, []command{{"XINFO", "STREAM", k.name}})
+	if errors.Is(err, errReplyTooLarge) {
+		k.fail(TooLarge, err)
 		return nil
 	}
+	if err != nil {
+		return err
+	}
+	k.fail(Rejected, firstError(replies))
 
+	reply := replies[0]
 	groups, _ := redigo.Int(field(reply, "groups"), nil)
 	k.hasGroups = groups > 0
 	if id, _ := redigo.String(field(reply, "last-generated-id"), nil); id != "0-0" {
 		k.lastID = id
 	}
-	return err
+	return nil
 }
 
 // field returns a value from an array of alternating names and values, or nil.
@@ -171,7 +179,11 @@ func (s *server) read(ctx context.Context, names []string, visit func([]*key) er
 func nextBatch(keys []*key) (batch []*key) {
 	var bytes int64
 	for _, k := range keys {
-		if k.hasMore() && bytes < pageBytes {
+		switch {
+		case !k.hasMore() || bytes >= pageBytes:
+		case k.expectsLargeValue():
+			return []*key{k}
+		default:
 			batch = append(batch, k)
 			bytes += min(k.memory, pageBytes)
 		}
@@ -179,10 +191,23 @@ func nextBatch(keys []*key) (batch []*key) {
 	return batch
 }
 
+// expectsLargeValue reports whether the next page is a single value that may fill a pipeline. It is then read alone.
+func (k *key) expectsLargeValue() bool {
+	if k.typeName == typeString {
+		return k.length > pageBytes
+	}
+	return k.pageLength == 1
+}
+
 // readPages reads and visits up to one page of each key. Sizes are only estimates, so it shrinks an oversized request.
 func (s *server) readPages(ctx context.Context, batch []*key, visit func([]*key) error) error {
+	send := s.pipeline
+	if batch[0].expectsLargeValue() {
+		send = s.pipelineLarge
+	}
+
 	var advanced []*key
-	err := forEach(ctx, s.pipeline, batch, func(k *key) []command {
+	err := forEach(ctx, send, batch, func(k *key) []command {
 		return []command{k.readCommand()}
 	}, func(k *key, replies []any) {
 		if err := firstError(replies); codeOf(err) == "LIMIT" {
