@@ -89,9 +89,9 @@ func TestWatch_ReportsStartupErrors(t *testing.T) {
 	require.Equal(t, problem.ExitUnavailable, got.code)
 	require.Contains(t, got.stderr, "no primary is available")
 
-	got = f.run(t, "watch", strings.Repeat("p", 2000))
+	got = f.run(t, "watch", strings.Repeat("p", 9000))
 	require.Equal(t, problem.ExitUsage, got.code)
-	require.Contains(t, got.stderr, "bytes, limit 1024")
+	require.Contains(t, got.stderr, "bytes, limit 8192")
 
 	got = f.run(t, "get", "k", "-prefix", "p")
 	require.Equal(t, problem.ExitUsage, got.code)
@@ -194,7 +194,7 @@ func TestDelete_ByPrefixRequiresConfirmation(t *testing.T) {
 		"delete k --yes k":                         "--yes requires --prefix",
 		"delete --prefix":                          "usage:",
 		"get k -prefix a":                          "unknown flag",
-		"list " + strings.Repeat("p", kv.MaxKey+1): "too long: 1025 bytes",
+		"list " + strings.Repeat("p", kv.MaxKey+1): "too long: 8193 bytes",
 	} {
 		_, err := parseLine(line)
 		require.ErrorContains(t, err, want, line)

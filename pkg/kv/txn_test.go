@@ -87,7 +87,7 @@ func TestTxn_Check(t *testing.T) {
 
 		"value":                    {Txn{Then: []Op{put("a", large+"v")}}, `value of key "a" is too large: 1572865 bytes`},
 		"no key":                   {Txn{Then: []Op{put("", "")}}, "key is empty"},
-		"long key":                 {Txn{Else: []Op{put(long+"k", "")}}, "too long: 1025 bytes"},
+		"long key":                 {Txn{Else: []Op{put(long+"k", "")}}, "too long: 8193 bytes"},
 		"twice":                    {Txn{Then: []Op{put("b", ""), put("a", ""), remove("b", "")}}, `key "b" is written twice`},
 		"no operation":             {Txn{Then: []Op{{Key: "a"}}}, "unknown operation 0"},
 		"no transaction":           {Txn{Then: []Op{{Kind: OpTxn}}}, "missing nested transaction"},
@@ -96,7 +96,7 @@ func TestTxn_Check(t *testing.T) {
 		"large limit":              {Txn{Then: []Op{{Kind: OpRange, Key: "a", Limit: aboveMaxLimit()}}}, fmt.Sprint("limit ", aboveMaxLimit())},
 		"put with range end":       {Txn{Then: []Op{{Kind: OpPut, Key: "a", End: "b"}}}, "must not have a range end"},
 		"backwards":                {Txn{Then: []Op{remove("b", "a")}}, `end "a" is before start "b"`},
-		"long end":                 {Txn{Then: []Op{remove("b", long+"kk")}}, "keys are limited to 1024 bytes"},
+		"long end":                 {Txn{Then: []Op{remove("b", long+"kk")}}, "keys are limited to 8192 bytes"},
 		"condition":                {Txn{If: []Cond{{Key: ""}}}, "key is empty"},
 		"target":                   {Txn{If: []Cond{{Key: "a", Target: TargetDeadline + 1}}}, "unknown condition"},
 		"operator":                 {Txn{If: []Cond{{Key: "a", Operator: Greater + 1}}}, "unknown condition"},

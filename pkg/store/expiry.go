@@ -24,6 +24,8 @@ const (
 	// maxExpiryRecordBytes ends a record early if its keys are long. A standby acknowledges only whole records, so on a
 	// slow link it would seem to have stalled.
 	maxExpiryRecordBytes = 128 << 10
+	// MaxExpiryPayload bounds the size of an expiry record, whose last key may exceed maxExpiryRecordBytes.
+	MaxExpiryPayload = maxExpiryRecordBytes + binary.MaxVarintLen16 + kv.MaxKey
 	// ExpiryInterval is the longest time between expiry records while a map has deadlines. It bounds how far the
 	// replicas' clocks drift apart, and how much time a restart without a wall clock loses.
 	ExpiryInterval = 5 * time.Second

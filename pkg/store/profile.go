@@ -65,7 +65,7 @@ func ParseProfile(text []byte) (*Profile, error) {
 	}
 
 	for _, text := range doc.ReadOnly {
-		key, err := kv.ParseKeyText(text)
+		key, err := parseProfileKey(text)
 		if err != nil {
 			return nil, fmt.Errorf("invalid profile: read_only: %w", err)
 		}
@@ -83,6 +83,16 @@ func ParseProfile(text []byte) (*Profile, error) {
 
 	p.updatableHint = p.describeUpdatable()
 	return p, nil
+}
+
+// parseProfileKey is like [kv.ParseKeyText], but rejects long keys, because a profile is written at any feature level.
+func parseProfileKey(text string) (string, error) {
+	key, err := kv.ParseKeyText(text)
+	if len(key) > kv.MaxShortKey {
+		return "", problem.Errorf(problem.TooLarge,
+			"key %s is too long: %d bytes, limit %d", kv.Quote(key), len(key), kv.MaxShortKey)
+	}
+	return key, err
 }
 
 func parseDocument(text []byte) (profileDocument, error) {
@@ -133,7 +143,7 @@ func (p *Profile) setInitial(text json.RawMessage) error {
 	}
 
 	for text, value := range values {
-		key, err := kv.ParseKeyText(text)
+		key, err := parseProfileKey(text)
 		if err != nil {
 			return err
 		}

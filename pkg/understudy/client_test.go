@@ -126,7 +126,7 @@ func TestList_Paginates(t *testing.T) {
 
 func TestClient_ValidatesBeforeSending(t *testing.T) {
 	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
-		for key, code := range map[string]problem.Code{"": problem.BadRequest, strings.Repeat("x", 1025): problem.TooLarge} {
+		for key, code := range map[string]problem.Code{"": problem.BadRequest, strings.Repeat("x", 8193): problem.TooLarge} {
 			_, err := f.Put(t.Context(), key, nil)
 			require.Equal(t, code, problem.CodeOf(err))
 		}

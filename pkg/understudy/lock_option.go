@@ -15,7 +15,7 @@ const (
 	MinLockTTL     = 5 * time.Second // a shorter TTL would leave almost no time for the work to stop
 	MaxLockTTL     = time.Hour
 	MaxLockAtLeast = 31 * 24 * time.Hour
-	MaxLockName    = kv.MaxKey - len("/7fffffffffffffff"+holdSuffix) // in bytes; leaves space for the key suffix
+	MaxLockName    = kv.MaxShortKey - len("/7fffffffffffffff"+holdSuffix) // in bytes; leaves space for the key suffix
 )
 
 // LockOption configures a call to [Client.Lock] or [Client.TryLock]. A call with an invalid or duplicate option fails

@@ -61,6 +61,8 @@ func newExpiryWrite(keys []string) *write {
 	for _, key := range keys {
 		size += binary.MaxVarintLen16 + len(key)
 	}
+	size = min(size, store.MaxExpiryPayload)
+
 	return &write{isExpiry: true, dueKeys: keys, size: size, queuedAt: time.Now(), done: make(chan writeResult, 1)}
 }
 

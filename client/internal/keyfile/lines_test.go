@@ -54,7 +54,7 @@ func TestParse_RejectsInvalidLines(t *testing.T) {
 		"a duplicate":           {"a=1\nb=2\na=3\n", 3, `duplicate key "a", first set on line 1`},
 		"a bad key":             {"a=1\n\xff=1\n", 2, "invalid UTF-8"},
 		"a bad value":           {"a=\xff\n", 1, "invalid UTF-8"},
-		"a long key":            {strings.Repeat("k", kv.MaxKey+1) + "=v", 1, "is too long: 1025 bytes, limit 1024"},
+		"a long key":            {strings.Repeat("k", kv.MaxKey+1) + "=v", 1, "is too long: 8193 bytes, limit 8192"},
 		"a long value":          {"a=1\nk=" + strings.Repeat("v", kv.MaxValue+1), 2, `the value of "k" is 1572865 bytes: the limit is 1572864 (1.5 MiB)`},
 		"a long bad line":       {strings.Repeat("é", 100), 1, `"` + strings.Repeat("é", 20) + `…" has no "="`},
 	}

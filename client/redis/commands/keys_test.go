@@ -112,6 +112,26 @@ func TestScan_ReturnsEachKeyOnce(t *testing.T) {
 	})
 }
 
+// Together, the names exceed the limit of one reply.
+func TestScan_EndsPagesByBytes(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		const keys = kv.MaxRead/kv.MaxKey + 1
+		for i := range keys {
+			f.Write(engine.PutOp(fmt.Sprintf("%-*d", kv.MaxKey-1, i)+"#", "", 0))
+		}
+
+		c := f.Connect()
+		found := 0
+		for cursor := "0"; found == 0 || cursor != "0"; {
+			page := c.Call("SCAN", cursor, "COUNT", "5000")
+			require.Contains(f.T, page, "#")
+			cursor = strings.Split(page, `"`)[1]
+			found += strings.Count(page, "#")
+		}
+		require.Equal(f.T, keys, found)
+	})
+}
+
 func TestMemoryUsage_IncludesPages(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()

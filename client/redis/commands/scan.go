@@ -17,7 +17,7 @@ const (
 	defaultScanCount = 10
 	// minScanCount is the fewest keys that SCAN examines, because each call crosses the network. COUNT is only a hint.
 	minScanCount = 100
-	// maxScanCount limits the keys that one SCAN examines, so that its reply stays below [kv.MaxRead].
+	// maxScanCount limits the keys that one SCAN examines.
 	maxScanCount = 5000
 	// maxCursors is how many scans may be in progress.
 	maxCursors = 1024

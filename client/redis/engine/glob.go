@@ -4,11 +4,10 @@ import (
 	"strings"
 
 	"understudy.example/client/redis/resp"
-	"understudy.example/pkg/kv"
 )
 
-// maxPatternBytes lets a pattern escape every byte of a key.
-const maxPatternBytes = 2 * kv.MaxKey
+// maxPatternBytes bounds the cost of a match, which can be the product of the lengths of pattern and name.
+const maxPatternBytes = 2 << 10
 
 // MaxChannelBytes limits the name of a channel, which shares the limit of patterns.
 const MaxChannelBytes = maxPatternBytes

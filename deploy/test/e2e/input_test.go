@@ -52,7 +52,7 @@ func (f *fixture) checkInvalidFiles(t *testing.T) {
 		"nothing":          {"", exitFailed, "the file has no key=value lines (nothing was sent)"},
 		"comments only":    {"# name=Eve\n\n", exitFailed, "the file has no key=value lines"},
 		"20 MiB":           {strings.Repeat("name=Eve\n", 20<<20/9), exitFailed, "the file is larger than 8 MiB: split it"},
-		"a key over 1,024": {strings.Repeat("k", 1025) + "=x\n", exitFailed, "bytes, limit 1024"},
+		"a key over 8,192": {strings.Repeat("k", 8193) + "=x\n", exitFailed, "bytes, limit 8192"},
 		"a long value": {
 			"name=" + strings.Repeat("x", 3<<19+1) + "\n", exitFailed,
 			`line 1: the value of "name" is 1572865 bytes: the limit is 1572864 (1.5 MiB)`,
@@ -126,7 +126,7 @@ func (f *fixture) checkInvalidRequests(t *testing.T, name string) {
 		"a long value":         {"PUT", key + "name", strings.Repeat("x", 3<<19+1), 413, "too_large", "1572864"},
 		"in a patch":           {"PATCH", state, `{"name": "` + strings.Repeat("x", 3<<19+1) + `"}`, 413, "too_large", "1572864"},
 		"a request over 8 MiB": {"PATCH", state, `{"name": "` + strings.Repeat("x", 9<<20) + `"}`, 413, "too_large", "8388608"},
-		"a key over 1,024":     {"PUT", key + strings.Repeat("k", 1025), "x", 413, "too_large", "1025"},
+		"a key over 8,192":     {"PUT", key + strings.Repeat("k", 8193), "x", 413, "too_large", "8193"},
 		"no key":               {"PUT", key, "x", 400, "bad_request", "key is empty"},
 		"another method":       {"PATCH", key + "name", "x", 405, "bad_request", "PATCH"},
 		"another path":         {"GET", "/v2/state", "", 404, "not_found", "/v2/state"},

@@ -249,7 +249,7 @@ func (f *openAPIFixture) useKeys(base string) {
 	for _, path := range []string{"/kv/k", "/ttl/k", "/kv", "/state", "/watch"} {
 		f.expect(400, "GET", base+path+"?unknown=1", "")
 	}
-	f.expect(413, "PUT", base+"/kv/"+strings.Repeat("k", 1025), "")
+	f.expect(413, "PUT", base+"/kv/"+strings.Repeat("k", 8193), "")
 	f.expect(507, "PUT", base+"/kv/large", strings.Repeat("v", 10_000))
 	f.expect(200, "DELETE", base+"/kv?prefix=&yes=default", "")
 }

@@ -38,7 +38,7 @@ func repeat[T any](count int, next func() T) []T {
 
 const (
 	numDatabases = 16
-	maxKeyBytes  = 998 // in databases 1 to 15
+	maxKeyBytes  = 8166 // in databases 1 to 15
 )
 
 // database returns an argument for SELECT. It prefers a few databases, so that commands interact.

@@ -55,7 +55,7 @@ func toEtcdError(err error) error {
 		return err
 	}
 	switch {
-	case code == problem.BadRequest:
+	case code == problem.BadRequest, code == problem.UnsupportedVersion:
 		return status.Error(codes.InvalidArgument, errorText(err))
 	case code == problem.NotUpdatable:
 		return status.Error(codes.PermissionDenied, errorText(err))

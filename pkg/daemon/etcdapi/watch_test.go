@@ -144,7 +144,7 @@ func TestWatch_RejectsInvalidRequests(t *testing.T) {
 
 	used, negative, none := watchKey("a"), watchKey("a"), watchKey("b")
 	used.WatchId, used.StartRevision, negative.StartRevision, none.RangeEnd = 1, 3, -5, []byte("b")
-	for _, r := range []*pb.WatchCreateRequest{used, negative, none, watchKey(strings.Repeat("k", 1025))} {
+	for _, r := range []*pb.WatchCreateRequest{used, negative, none, watchKey(strings.Repeat("k", 8193))} {
 		w.create(r)
 		res, err := w.Recv()
 		require.NoError(t, err)

@@ -144,17 +144,17 @@ func TestKey_PathIsNotCleaned(t *testing.T) {
 }
 
 func TestKey_RejectsInvalid(t *testing.T) {
-	long := strings.Repeat("k", 1025)
+	long := strings.Repeat("k", 8193)
 	f := newFixture(t)
 	for _, method := range []string{"GET", "PUT", "DELETE"} {
 		for target, detail := range map[string]string{
-			"/v1/kv/":    "key is empty: must be 1 to 1024 bytes",
+			"/v1/kv/":    "key is empty: must be 1 to 8192 bytes",
 			"/v1/kv/a?b": "escape a question mark in a key as %3F",
 			"/v1/kv/a?":  "escape a question mark in a key as %3F",
 		} {
 			requireError(t, f.do(method, target, "x"), http.StatusBadRequest, problem.BadRequest, detail)
 		}
-		requireError(t, f.do(method, "/v1/kv/"+long, "x"), http.StatusRequestEntityTooLarge, problem.TooLarge, "is too long: 1025 bytes, limit 1024")
+		requireError(t, f.do(method, "/v1/kv/"+long, "x"), http.StatusRequestEntityTooLarge, problem.TooLarge, "is too long: 8193 bytes, limit 8192")
 	}
 	require.Empty(t, f.writes)
 	require.Empty(t, f.reads)

@@ -21,10 +21,10 @@ func TestDocumentedLimits(t *testing.T) {
 		code               problem.Code
 		detail             string
 	}{
-		"a key has up to 1,024 bytes": {
-			request{"PUT", "/v1/kv/" + long("k", 1024), "1", ""},
-			request{"PUT", "/v1/kv/" + long("k", 1025), "1", ""},
-			problem.TooLarge, "bytes, limit 1024",
+		"a key has up to 8,192 bytes": {
+			request{"PUT", "/v1/kv/" + long("k", 8192), "1", ""},
+			request{"PUT", "/v1/kv/" + long("k", 8193), "1", ""},
+			problem.TooLarge, "bytes, limit 8192",
 		},
 		"a value up to 1.5 MiB": {
 			request{"PUT", "/v1/kv/a", long("v", 3<<19), ""},
@@ -42,9 +42,9 @@ func TestDocumentedLimits(t *testing.T) {
 			problem.BadRequest, "must be a number from 1 to 1000",
 		},
 		"a prefix is as long as a key": {
-			request{"GET", "/v1/kv?prefix=" + long("k", 1024), "", ""},
-			request{"GET", "/v1/kv?prefix=" + long("k", 1025), "", ""},
-			problem.BadRequest, "limit 1024",
+			request{"GET", "/v1/kv?prefix=" + long("k", 8192), "", ""},
+			request{"GET", "/v1/kv?prefix=" + long("k", 8193), "", ""},
+			problem.BadRequest, "limit 8192",
 		},
 		"an Idempotency-Key has up to 64 characters": {
 			request{"PUT", "/v1/kv/a", "1", "Idempotency-Key: " + long("k", 64)},

@@ -485,7 +485,7 @@ components:
       name: key
       in: path
       required: true
-      description: The key, 1 to 1,024 bytes long. It may contain slashes.
+      description: The key, 1 to 8,192 bytes long. It may contain slashes.
       schema: {type: string, minLength: 1}
     Prefix:
       name: prefix

@@ -120,15 +120,15 @@ func TestMultiKeyWrite_Limits(t *testing.T) {
 		request func(n int) [3]string
 		detail  string
 	}{
-		{kv.MaxKey, func(n int) [3]string { return txn("", `{"value":"","key":`+text(n)+`}`) }, "limit 1024"},
-		{kv.MaxKey, func(n int) [3]string { return txn(`{"exists":false,"key":`+text(n)+`}`, change) }, "limit 1024"},
+		{kv.MaxKey, func(n int) [3]string { return txn("", `{"value":"","key":`+text(n)+`}`) }, "limit 8192"},
+		{kv.MaxKey, func(n int) [3]string { return txn(`{"exists":false,"key":`+text(n)+`}`, change) }, "limit 8192"},
 		{kv.MaxValue, func(n int) [3]string { return txn("", `{"key":"a","value":`+text(n)+`}`) }, "limit 1572864"},
 		{kv.MaxValue, func(n int) [3]string { return txn(`{"key":"a","value":`+text(n)+`}`, change) }, "limit 1572864"},
 		{kv.MaxTxn, func(n int) [3]string { return txn(strings.Repeat(" ", n-len(txn("", change)[2])), change) }, "exceeds 8388608 bytes"},
 		{kv.MaxKey, func(n int) [3]string {
 			prefix := strings.Repeat("x", n)
 			return [3]string{"DELETE", "/v1/kv?prefix=" + prefix + "&yes=" + prefix}
-		}, "limit 1024"},
+		}, "limit 8192"},
 	} {
 		f := newFixture(t)
 		f.err = errors.New("request reached the map")

@@ -148,7 +148,7 @@ func TestRedis_NeverReceivesHTTPRequest(t *testing.T) {
 	}{
 		"split line":         {[]string{"GET", " /", " HT", "TP/1.1"}, "200"},
 		"long URL":           {[]string{"GET /?" + long + " HTTP/1.1"}, "200"},
-		"oversized URL":      {[]string{"GET /?", long, long, long + " HTTP/1.1"}, "431"},
+		"oversized URL":      {[]string{"GET /?", long, long, long, long, long + " HTTP/1.1"}, "431"},
 		"space in URL":       {[]string{"GET /a b HTTP/1.1"}, "400"},
 		"line break in path": {[]string{"GET /a\r\nPING\r\n HTTP/1.1"}, "400"},
 		"line break in URL":  {[]string{"GET http://localhost/a b\nPING\n HTTP/1.1"}, "400"},

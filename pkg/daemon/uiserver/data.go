@@ -26,8 +26,9 @@ var delimiters = []string{"/", ":"}
 
 // Limits for [webui.PathData].
 const (
-	maxRows     = 100
-	maxRowBytes = 4 << 20 // the list is cut short once its values reach this size
+	maxRows        = 100
+	maxRowBytes    = 4 << 20   // the list is cut short once its values reach this size
+	maxRowKeyBytes = 128 << 10 // or its keys this one, because they are sent in full
 )
 
 // Limits on what the web UI shows for a key.
@@ -197,7 +198,8 @@ func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) 
 	data := &Data{Breadcrumbs: breadcrumbs(folder, delimiter), Rows: []Row{}, More: true}
 
 	// A read with a delimiter returns at most kv.PageBytes, so large values need several reads.
-	for size := 0; data.More && len(data.Rows) < maxRows && size < maxRowBytes; {
+	var keyBytes, valueBytes int
+	for data.More && len(data.Rows) < maxRows && keyBytes < maxRowKeyBytes && valueBytes < maxRowBytes {
 		query := kv.RangeRequest{
 			Map: r.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows - len(data.Rows),
 			Prefix: prefix, Delimiter: delimiter, Consistency: kv.Stale, Uncounted: true, WithTTLs: true,
@@ -228,7 +230,8 @@ func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) 
 				Value:  newValue(e, maxPreviewBytes),
 				Expiry: newExpiry(res, i),
 			})
-			size += len(e.Value)
+			keyBytes += len(e.Key)
+			valueBytes += len(e.Value)
 		}
 		res.Close()
 	}

@@ -52,6 +52,17 @@ func do(t *testing.T, m kv.Service, op kv.Op) kv.Revision {
 
 func put(key, value string) kv.Op { return kv.Op{Kind: kv.OpPut, Key: key, Value: value} }
 
+func TestData_EndsPageOfLongKeysEarly(t *testing.T) {
+	m := fakemap.New("app2")
+	for n := range maxRows {
+		do(t, m, put(fmt.Sprintf("%0*d", kv.MaxKey, n), ""))
+	}
+
+	d := readData(t, m, "")
+	require.True(t, d.More)
+	require.LessOrEqual(t, len(d.Rows)*kv.MaxKey, maxRowKeyBytes+kv.PageBytes)
+}
+
 func TestData_PaginatesList(t *testing.T) {
 	m := fakemap.New("app2")
 	do(t, m, put("\xff\x00", "\xfe\x01"))

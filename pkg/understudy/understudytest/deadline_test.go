@@ -39,7 +39,7 @@ func TestDeadline_RunsThroughFaults(t *testing.T) {
 }
 
 // A cached response is of unknown age, so it is returned only if every key that it gave a TTL has existed since. The
-// keys are checked a thousand at a time.
+// keys are checked 500 at a time.
 func TestDeadline_ChecksEveryKeyOfLateResponse(t *testing.T) {
 	for _, keys := range []int{999, 1000, 1001} {
 		synctest.Test(t, func(t *testing.T) {
@@ -68,6 +68,22 @@ func TestDeadline_ChecksEveryKeyOfLateResponse(t *testing.T) {
 			require.Equal(t, problem.LeaseNotFound, problem.CodeOf(acquire()), "another client holds the key")
 		})
 	}
+}
+
+// The check names each key twice, so it is larger than the write.
+func TestDeadline_ChecksLongKeysOfLateResponse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := understudytest.NewCluster(t).Client()
+		var puts []kv.Op
+		for i := range 520 {
+			puts = append(puts, understudy.PutFor(fmt.Sprintf("%0*d", kv.MaxKey, i), nil, time.Hour))
+		}
+
+		for range 2 {
+			_, err := c.Txn(t.Context(), understudy.If(understudy.Absent("a")).Then(puts...), understudy.IdempotencyKey("once"))
+			require.NoError(t, err)
+		}
+	})
 }
 
 // Touches have no revision, so only a condition on the deadline detects a concurrent one.

@@ -3,7 +3,7 @@
 import { confirmAction, toast } from "./admin.js";
 import { setText } from "./dom.js";
 import { fetchJSON } from "./feed.js";
-import { escapeControls, keyPath, pluralize, preview, rejection } from "./values.js";
+import { dataPath, escapeControls, keyPath, pluralize, preview, rejection } from "./values.js";
 
 const timeout = 30_000; // ms
 const maxValue = 3 << 19; // bytes
@@ -81,7 +81,7 @@ export function editKey(map, name, shown, onDone) {
 
     const latest =
       error?.code === "precondition_failed" &&
-      (await fetchJSON(`/page/data?${new URLSearchParams({ map, key, prefix: key })}`, timeout).then(
+      (await fetchJSON(dataPath({ map, key, prefix: key }), timeout).then(
         (d) => d.open,
         () => false,
       ));

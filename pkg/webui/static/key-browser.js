@@ -4,7 +4,7 @@ import { editKey } from "./edit.js";
 import { fetchJSON, isDirect } from "./feed.js";
 import { KeyPanel } from "./key-panel.js";
 import { currentRoute, routeHash } from "./router.js";
-import { escapeControls, formatBytes, formatDuration, preview } from "./values.js";
+import { dataPath, escapeControls, formatBytes, formatDuration, preview } from "./values.js";
 
 const minPollInterval = 500; // ms
 const maxPollInterval = 2000; // ms
@@ -163,11 +163,11 @@ export class KeyBrowser {
     const controller = new AbortController();
     this.#controller = controller;
     const signal = AbortSignal.any([controller.signal, AbortSignal.timeout(timeout)]);
-    const params = new URLSearchParams({ ...this.#query, known: this.#panel.revision });
+    const path = dataPath({ ...this.#query, known: this.#panel.revision });
 
     const startedAt = performance.now();
     const slowTimer = setTimeout(() => this.#showError(this.#outage() ?? "No response yet."), maxPollInterval);
-    const response = await fetchJSON(`/page/data?${params}`, timeout, { signal }).catch((e) => e);
+    const response = await fetchJSON(path, timeout, { signal }).catch((e) => e);
     clearTimeout(slowTimer);
     if (controller.signal.aborted) return;
 

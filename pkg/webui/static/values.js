@@ -44,6 +44,22 @@ export function formatDuration(seconds) {
         .join(" ");
 }
 
+// dataPath returns the path that reads a page of keys. A query has up to three keys, and long ones fit into the server's
+// limit on headers only as base64, because escaping can triple their size.
+export function dataPath(query) {
+  const maxPlainLength = 1024;
+  const params = new URLSearchParams(query);
+
+  for (const name of ["prefix", "after", "key"]) {
+    const key = params.get(name) ?? "";
+    if (key.length <= maxPlainLength || key.startsWith("base64:")) continue;
+
+    const bytes = Array.from(new TextEncoder().encode(key), (byte) => String.fromCharCode(byte)).join("");
+    params.set(name, `base64:${btoa(bytes).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "")}`);
+  }
+  return `/page/data?${params}`;
+}
+
 // keyPath returns the path of a key. A binary key is encoded as "base64:" followed by base64url.
 export function keyPath(map, key) {
   let escaped = encodeURIComponent(key.toWellFormed());

@@ -143,7 +143,7 @@ func isEtcdError(err error) bool {
 
 // rejections lists requests that etcd accepts but the cluster rejects. They are sent only to the cluster.
 var rejections = []rejection{
-	{"Keys are limited to 1,024 bytes", tooLong},
+	{"Keys are limited to 8,192 bytes", tooLong},
 	{"Lease IDs must be positive", func(r proto.Message) (found bool) {
 		eachMessage(r.ProtoReflect(), func(m protoreflect.Message) {
 			grant, _ := m.Interface().(*pb.LeaseGrantRequest)
@@ -160,7 +160,7 @@ type rejection struct {
 }
 
 // maxKeyBytes is the maximum key size in bytes.
-const maxKeyBytes = 1024
+const maxKeyBytes = 8192
 
 // tooLong reports whether r refers to a key that exceeds the size limit.
 func tooLong(r proto.Message) (long bool) {

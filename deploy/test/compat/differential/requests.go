@@ -21,14 +21,14 @@ type random struct {
 func (r *random) oneIn(n int) bool { return r.IntN(n) == 0 }
 
 // keys is small so that requests conflict. etcd's sort is not stable for more than twelve keys.
-var keys = []string{"a", "a\x00", "aa", "ab", "b", "ba", "c", "\x00", "\xff", "\xff\xff", strings.Repeat("k", 1024)}
+var keys = []string{"a", "a\x00", "aa", "ab", "b", "ba", "c", "\x00", "\xff", "\xff\xff", strings.Repeat("k", 8192)}
 
 func (r *random) key() []byte {
 	switch {
 	case r.oneIn(200):
 		return nil
 	case r.oneIn(300):
-		return []byte(strings.Repeat("k", 1025))
+		return []byte(strings.Repeat("k", 8193))
 	}
 	if r.wide && !r.oneIn(3) {
 		return fmt.Appendf(nil, "b%02d", r.IntN(60))
