@@ -66,6 +66,23 @@ func TestWideProgram_BeginsAboveLimit(t *testing.T) {
 	}
 }
 
+// The keys are few, but their conditions and deletions exceed a request.
+func TestWideProgram_DeletesLongKeys(t *testing.T) {
+	testsize.FullOnly(t)
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		c.Call("MULTI")
+		for i := range 600 {
+			key := fmt.Sprintf("%0*d", kv.MaxKey, i)
+			f.Write(engine.PutOp(key, "1", 0))
+			c.Call("DEL", key)
+		}
+
+		require.NotContains(f.T, c.Call("EXEC"), "LIMIT")
+		require.Equal(f.T, "0", c.Call("DBSIZE"))
+	})
+}
+
 func TestWideProgram_DeletesBacklog(t *testing.T) {
 	testsize.FullOnly(t)
 	const count = 100_000
