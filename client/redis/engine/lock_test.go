@@ -200,3 +200,27 @@ func TestWriteLock_OutageIsNoTimeout(t *testing.T) {
 		require.Less(f.T, time.Since(end), time.Second)
 	})
 }
+
+// The transaction is not wide, but takes the lock after repeated conflicts. Its commit then arrives too late.
+func TestWriteLock_TimeoutFailsContendedProgram(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		keys := fillKeys(f, 60)
+		deletion := "DEL " + strings.Join(keys, " ")
+		f.Intercept(func(_ context.Context, t *kv.Txn) error {
+			switch {
+			case !t.Writes() || len(t.Then) <= 10:
+			case isLocked(f):
+				time.Sleep(engine.MaxLockTime + 2*engine.LockTTL)
+			case len(keys) > 15:
+				f.Write(engine.OpsFor(kv.OpDelete, keys[:1])...)
+				keys = keys[1:]
+			}
+			return nil
+		})
+
+		c := f.Connect()
+		c.Do("MULTI", deletion)
+		require.Equal(f.T, fmt.Sprint("-", engine.ErrLockTimeout), c.Do("EXEC"))
+		require.Equal(f.T, fmt.Sprint(len(keys)), c.Do("DBSIZE"))
+	})
+}
