@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// A large value is a string or an element that exceeds one stored key, and so has overflow pages. Transferring those can take
+// A large value is a string or an element that exceeds one stored key, and so has overflow pages. A transfer can take
 // seconds, during which a committer runs nothing else. Programs with large values therefore have committers of their own,
 // which to the others look like those of another proxy. A program starts there if it has a large argument. Otherwise it
 // moves there, and starts again, when it first needs to read or write such a value.
@@ -56,7 +56,7 @@ func sameSizeClass(programs []*Program) []*Program {
 	return programs
 }
 
-// requireLargeCommitter ends the execution if its transfer would delay small commands. Under the write lock, they wait anyway.
+// requireLargeCommitter ends the execution if its transfer would delay small commands. Under the lock, they wait anyway.
 func (x *execution) requireLargeCommitter() {
 	if !x.group.isLarge && x.group.lock == nil {
 		x.program.large.wasFound = true

@@ -126,7 +126,7 @@ func TestRedisWriteLockMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestWideProgram_NamesItsLimitAndDelaysNext",
 		mutant.One("the lock has a time limit", redisEngine+"/lock.go", "Add(maxLockTime)", "Add(time.Hour)"),
 		mutant.One("a run ends with its lock", redisEngine+"/lock.go", "defer l.hasEnded.Store(true)", ""),
-		mutant.One("a failure delays the next lock", redisEngine+"/lock.go", "g.engine.deferLock(lockPenalty)", ""))
+		mutant.One("a failure delays the next lock", redisEngine+"/lock.go", "e.deferLock(lockPenalty)", ""))
 	caughtBy(t, redisRetry, "TestWideRun_",
 		mutant.One("runs under the lock are limited", redisEngine+"/retry/rules.go", "f.lockAttempts >= maxLockAttempts", "false"))
 

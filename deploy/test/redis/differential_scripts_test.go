@@ -83,7 +83,7 @@ func (g *generator) call() string {
 	for i, arg := range args {
 		n, err := strconv.ParseInt(arg, 10, 48)
 		switch {
-		case len(arg) > 1024:
+		case len(arg) > 1024 && arg != strings.Repeat("k", maxKeyBytes): // ARGV[1] may be no valid key.
 			args[i] = "ARGV[1]"
 		case err == nil && strconv.FormatInt(n, 10) == arg && g.oneIn(2): // Pass it as a number.
 		case i == 1 && g.oneIn(2):
