@@ -151,6 +151,9 @@ func getWith(ctx context.Context, client *http.Client, address string, header ma
 	if res.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s returned %s", address, res.Status)
 	}
+	if out == nil {
+		return nil
+	}
 	if err := json.NewDecoder(res.Body).Decode(out); err != nil {
 		return fmt.Errorf("read response from %s: %w", address, err)
 	}

@@ -91,6 +91,14 @@ func (c *Cluster) WaitHealthy(ctx context.Context) error {
 	})
 }
 
+// WaitMonitorReady is like [Cluster.WaitReady], but also waits until the first monitor passes its readiness check. If the
+// nodes were slow to start, it defers failovers for a grace period.
+func (c *Cluster) WaitMonitorReady(ctx context.Context) error {
+	return c.await(ctx, "the monitor is not ready", func(ctx context.Context) (string, error) {
+		return "", c.get(ctx, c.MonitorURL()+"/readyz", nil)
+	})
+}
+
 // await polls until the cluster is ready and check returns "" and no error. If ctx is done first, it returns the last
 // result as an error prefixed with failure.
 func (c *Cluster) await(ctx context.Context, failure string, check func(context.Context) (string, error)) error {

@@ -151,7 +151,7 @@ func prepareMaps(ctx context.Context, c *cluster.Cluster, names []string) error 
 func waitReady(ctx context.Context, c *cluster.Cluster) error {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	return c.WaitReady(ctx)
+	return c.WaitMonitorReady(ctx)
 }
 
 // maxConcurrentCreates limits concurrent map creation.

@@ -50,8 +50,8 @@ func TestRunCluster_PrintsFailover(t *testing.T) {
 			output, err := exec.CommandContext(ctx, binaries.Client, "-monitor", monitor, "-kill-primary").CombinedOutput()
 			require.NoError(t, err, "%s", output)
 			lost := oldPrimary + ": heartbeat connection lost, retrying "
-			await(`(?s) ` + lost + `1/3 .* ` + lost + `2/3 .* ` + lost + `3/3 .* failover complete: ` + next + ` took over from ` + oldPrimary + `\n` +
-				`.* ` + oldPrimary + `: process restarted\n.* ` + next + ` is the primary; in sync: app1, app2\n`)
+			await(`(?s) ` + lost + `1/3 .* ` + lost + `2/3 .* ` + lost + `3/3 .* failover complete: ` + next + ` took over from ` + oldPrimary + `\n`)
+			await(`(?s) ` + oldPrimary + `: process restarted\n.* ` + next + ` is the primary; in sync: app1, app2\n`)
 			await(`(?s)failover complete.* [\d,]+ requests, 0 failed, longest [\d,]+ ms\n`)
 			waitLine := regexp.MustCompile(`: clients waited at most [\d,]+ ms\n`).Find(output)
 			require.NotNil(t, waitLine, "%s", output)
