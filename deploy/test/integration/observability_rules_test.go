@@ -244,6 +244,9 @@ var constantMetrics = []string{
 
 	// TestCache_KeepsStandbyWhenLimitIsLowered checks these.
 	"understudy_cache_bytes", "understudy_cache_evictions_total",
+
+	// TestRedis_MetricsCountOversizedEvictions checks this.
+	"understudy_proxy_redis_oversized_evictions_total",
 }
 
 // checkMetricsChange checks that every metric outside constantMetrics had more than one value.

@@ -18,6 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/testsize"
@@ -253,6 +255,20 @@ func TestRedis_MetricsCountCommands(t *testing.T) {
 		require.Contains(t, metrics, fmt.Sprintf("understudy_proxy_request_duration_seconds_count %d\n", 10+probes))
 		require.Contains(t, metrics, fmt.Sprintf("understudy_proxy_requests_failed_total %d\n", 5+probes))
 		require.Contains(t, metrics, `understudy_proxy_redis_rejections_total{code="UNAVAILABLE",command="get"} 5`)
+	})
+}
+
+func TestRedis_MetricsCountOversizedEvictions(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.mustPut(redisformat.CacheKey(1), "1048576")
+		p := c.startProxy(c.loginFile("shop", ""), protocol.DefaultMapName)
+
+		overlong := strings.Repeat("k", kv.MaxKey+1)
+		require.Equal(t, []string{"OK", "OK"}, p.redis().pipeline([]string{"SELECT", "1"}, []string{"SET", overlong, "v"}))
+
+		metrics := string(p.request(http.MethodGet, "/metrics", "").body)
+		require.Contains(t, metrics, "understudy_proxy_redis_oversized_evictions_total 1\n")
 	})
 }
 

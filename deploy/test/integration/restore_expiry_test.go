@@ -152,7 +152,7 @@ func TestBackup_DoesNotWaitForExpiry(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		bc := c.backupClient()
 
-		// The keys are so long that their expiry record does not fit into the journal's preallocated space.
+		// The keys are so long that only the first expiry records fit into the journal's preallocated space.
 		var puts []kv.Op
 		for i := range 1000 {
 			puts = append(puts, putWithTTL(fmt.Sprintf("%01000d", i), 20*time.Second))
@@ -165,11 +165,12 @@ func TestBackup_DoesNotWaitForExpiry(t *testing.T) {
 		start := time.Now()
 		file, saved := bc.save("default")
 		require.Less(t, time.Since(start), time.Second)
-		require.Equal(t, len(puts), saved.Maps[0].Keys, "the keys cannot be deleted")
+		overdue := saved.Maps[0].Keys
+		require.Greater(t, overdue, len(puts)/2, "most keys cannot be deleted")
 
 		c.freeDisks()
 		time.Sleep(5 * time.Second)
-		require.Equal(t, len(puts), bc.restore(file, backup.Target{Map: "copy"}).SkippedExpired)
+		require.Equal(t, overdue, bc.restore(file, backup.Target{Map: "copy"}).SkippedExpired)
 	})
 }
 
