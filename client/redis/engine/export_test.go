@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"time"
 )
 
 // The tests that use package redistest are external, because it imports this package.
@@ -45,6 +46,10 @@ var (
 )
 
 func (e *Engine) SweepMap(ctx context.Context) error { return e.sweepMap(ctx) }
+
+func (e *Engine) DeferLock(d time.Duration) { e.deferLock(d) }
+
+func (e *Engine) MayLock() bool { return e.mayLock() }
 
 func (e *Engine) SetMaxSteps(steps int64) { e.maxSteps = steps }
 

@@ -19,6 +19,17 @@ import (
 // wideIncrement increments the key "n" under the write lock.
 const wideIncrement = `EVAL "` + widen + `return redis.call('incr', 'n')" 0`
 
+// Another committer's attempt to take the lock can be in flight when a program is penalized.
+func TestDeferLock_KeepsLongerPause(t *testing.T) {
+	var e engine.Engine
+	e.DeferLock(0)
+	require.True(t, e.MayLock())
+
+	e.DeferLock(time.Hour)
+	e.DeferLock(0)
+	require.False(t, e.MayLock())
+}
+
 // The holder stalls before its commit, and another proxy takes the lock. The first must not renew, release or take that one.
 func TestWriteLock_BelongsToSuccessor(t *testing.T) {
 	const successorTime = 3 * engine.LockTTL
