@@ -19,8 +19,7 @@ func TestEmptyLiveCaches_SparesFormerCaches(t *testing.T) {
 		require.NoError(t, err)
 	}
 	keyIn := func(database int) string {
-		folder, _ := databaseRange(database)
-		return folder + "key/a"
+		return redisformat.DatabaseFolder(database).KeyPrefix() + "a"
 	}
 	for database := 1; database <= 3; database++ {
 		write(kv.Op{Kind: kv.OpPut, Key: redisformat.CacheKey(database), Value: "1048576"})

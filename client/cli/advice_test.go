@@ -103,7 +103,7 @@ func checkSpelling(root *cobra.Command, words []string) error {
 // commands, which may omit operands and values.
 func TestDocumentation_CommandsParse(t *testing.T) {
 	root, checked := newTestRoot(), 0
-	variables := strings.NewReplacer("$REDIS_URL", "redis://127.0.0.1:7379", "$REVISION", "2112")
+	variables := strings.NewReplacer("$REDIS_URL", "redis://127.0.0.1:7379")
 	isCurrent := func(name string) bool {
 		return filepath.Ext(name) == ".md" &&
 			!slices.Contains([]string{"CHANGELOG.md", "docs/reference/cli.md"}, name)

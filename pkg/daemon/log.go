@@ -65,8 +65,9 @@ func Console(w io.Writer) io.Writer {
 	}
 }
 
-// longID matches a cluster, data directory or monitor ID, unless it is part of a path.
-var longID = regexp.MustCompile(`([^/\w][0-9a-f]{8})[0-9a-f]{24}\b`)
+// longID matches a cluster, data directory or monitor ID, unless it is part of a path. Its first group preserves a
+// map's name in a suggested command, which must work as logged.
+var longID = regexp.MustCompile(`(--map [\w.-]+)|([^/\w][0-9a-f]{8})[0-9a-f]{24}\b`)
 
 // maxLogStringBytes limits each string in a log line, in bytes, because many quote caller input.
 const maxLogStringBytes = 1024
@@ -96,7 +97,7 @@ func (w truncatingWriter) Write(line []byte) (int, error) {
 		short = jsonString.ReplaceAllFunc(line, truncate)
 	}
 	if mayHaveID(short) {
-		short = longID.ReplaceAll(short, []byte("$1"))
+		short = longID.ReplaceAll(short, []byte("$1$2"))
 	}
 	_, err := w.w.Write(short)
 	return len(line), err

@@ -198,3 +198,13 @@ func TestLogger_TruncatesStrings(t *testing.T) {
 		}
 	}
 }
+
+func TestLogger_KeepsMapNameInCommand(t *testing.T) {
+	const command = "understudy backup save f --map shop-0123456789abcdef0123456789abcdef"
+	var out strings.Builder
+	log, err := NewLogger(&out, "console", "info")
+	require.NoError(t, err)
+
+	log.Info().Str("command", command).Send()
+	require.Contains(t, out.String(), command)
+}

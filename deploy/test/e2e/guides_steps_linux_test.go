@@ -67,10 +67,9 @@ var dataSteps = []guideStep{
 	{do: `[ "$(understudy get a --map orders)" = 1 ]`},
 
 	{do: "understudy put a 4 --map orders && understudy delete a --prefix --yes a --map orders"},
-	{page: "docs/disaster-recovery.md", contains: "audit=bulk_delete", on: "m1 app1 app2"},
-	{do: `journalctl | sed -n 's/.*"map orders,.*undo_revision=/REVISION=/p' >>"$shared/undo"`, on: "m1 app1 app2"},
-	{do: `. "$shared/undo" && understudy put later 1 --map orders`},
-	{page: "docs/disaster-recovery.md", contains: "backup save undo.backup"},
+	{page: "docs/disaster-recovery.md", contains: "journalctl -u understudy-node", on: "m1 app1 app2"},
+	{do: `journalctl | sed -n 's/.*"map orders,.*save_command="\([^"]*\)".*/\1/p' >>"$shared/undo"`, on: "m1 app1 app2"},
+	{do: `understudy put later 1 --map orders && . "$shared/undo"`},
 	{page: "docs/disaster-recovery.md", contains: "backup restore undo.backup"},
 	{do: `[ "$(understudy get a --map orders)" = 4 ]`},
 	{do: "for m in orders orders-old-1; do understudy map delete $m --yes $m; done"},

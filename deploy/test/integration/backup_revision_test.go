@@ -122,6 +122,48 @@ func flushAndUndo(c *cluster, log *logBuffer, restarts bool) {
 	require.Contains(t, subscriber.read(), "restored")
 }
 
+// Each kind of value in the caches exceeds the history, and the application continues to write.
+func TestBackupRevision_UndoesFlushDespiteCaches(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withLogs(t, clusterOptions{nodes: 2, secret: true}, func(c *cluster, log *logBuffer) {
+		t := c.t
+		captureLog := c.opts.node
+		c.opts.node = func(name string, o *appnode.Options) {
+			captureLog(name, o)
+			o.HistoryBytes = 1 << 20
+		}
+		c.startAll()
+		c.createMap("shop")
+		b := c.backupClient()
+		for _, database := range []int{1, 12} {
+			b.do("shop", kv.Op{Kind: kv.OpPut, Key: redisformat.CacheKey(database), Value: "16000000"})
+		}
+
+		r := c.startProxy(c.loginFile("shop", "shop"), "shop").redis()
+		r.doLine("SELECT 1")
+		require.Equal(t, "OK", r.do("SET", "large", strings.Repeat("c", 3<<20)))
+		r.doLine("SELECT 12")
+		for i := range 40 {
+			require.Equal(t, "1", r.do("HSET", "pages", strconv.Itoa(i), strings.Repeat("c", 50_000)))
+		}
+		r.doLine("SELECT 0")
+		r.doLine("SET session ada")
+
+		require.Equal(t, "OK", r.do("FLUSHALL"))
+		for range 3 {
+			r.doLine("INCR visits")
+			time.Sleep(10 * time.Second)
+		}
+
+		var file bytes.Buffer
+		_, err := b.SaveRevision(t.Context(), &file, "shop", undoRevision(t, log))
+		require.NoError(t, err)
+		b.restore(file.Bytes(), backup.Target{Map: "shop", Replace: true})
+		require.Equal(t, "ada", r.doLine("GET session"))
+	})
+}
+
 // A backup that has started survives the compaction of its revision, even with caches ahead of it. The next one fails.
 func TestBackupRevision_NeedsRevisionOnlyAtStart(t *testing.T) {
 	testsize.FullOnly(t)

@@ -3,6 +3,7 @@ package access
 import (
 	"cmp"
 	"context"
+	"fmt"
 
 	"github.com/rs/zerolog"
 
@@ -71,9 +72,9 @@ func (u *Users) AuditMap(id protocol.MapID) string {
 // err are its result. Only the process the client connected to calls it, because only that process knows the client's
 // address.
 //
-// Each transaction produces a single entry, which reports the range with the most deleted keys, and the last
-// revision that had them. The pages of a Redis collection do not count: they amount to a single key, and proxies delete
-// them routinely.
+// Each transaction produces a single entry, which reports what was deleted, and how to save the last revision that had it.
+// The pages of a Redis collection do not count: they amount to a single key, and proxies delete them routinely. Neither
+// does the eviction of a cache, which cannot be restored.
 func (u *Users) AuditTxn(ctx context.Context, t *kv.Txn, res *kv.TxnResult, err error) {
 	var changes bulkChanges
 	if err == nil {
@@ -81,27 +82,46 @@ func (u *Users) AuditTxn(ctx context.Context, t *kv.Txn, res *kv.TxnResult, err 
 	} else if code := problem.CodeOf(err); code == "" || code == problem.OutcomeUnknown {
 		changes.add(t, nil)
 	}
+
 	var e *zerolog.Event
 	message := "bulk deletion"
-	switch op := changes.largest; {
+	switch {
 	case changes.isRestore:
 		e, message = u.Audit(ctx, AuditAdmin, "restore", u.AuditMap(t.Map)), "keys replaced by a restore"
-	case op == nil:
+	case changes.largest == nil:
 		return
-	case op.End == kv.PrefixEnd(op.Key):
-		e = u.Audit(ctx, auditBulkDelete, "delete", u.AuditMap(t.Map)+", prefix "+kv.Quote(op.Key))
 	default:
-		e = u.Audit(ctx, auditBulkDelete, "delete", u.AuditMap(t.Map)+", from "+kv.Quote(op.Key)+" to "+kv.Quote(op.End))
+		e = u.Audit(ctx, auditBulkDelete, "delete", u.AuditMap(t.Map)+", "+describeDeletion(t, changes.largest))
 	}
+
 	if err != nil {
 		e.Str("outcome", "unknown")
 	} else if !changes.isRestore {
 		e.Int("ranges", changes.ranges).Int("deleted", changes.keys).Bool("repeated", res.Duplicate)
 		if changes.keys > 0 { // Otherwise the revision may be that of an earlier write.
-			e.Stringer("undo_revision", res.Revision-1)
+			u.addUndo(e, t.Map, res.Revision-1)
 		}
 	}
 	e.Msg(message)
+}
+
+// describeDeletion names the databases that t flushes, or else its largest range.
+func describeDeletion(t *kv.Txn, largest *kv.Op) string {
+	if databases := redisformat.DescribeFlush(t.Then); databases != "" && len(t.Else) == 0 {
+		return databases
+	}
+	if largest.End == kv.PrefixEnd(largest.Key) {
+		return "prefix " + kv.Quote(largest.Key)
+	}
+	return "from " + kv.Quote(largest.Key) + " to " + kv.Quote(largest.End)
+}
+
+// addUndo adds the last revision before a deletion to e, and the command that saves it. Map names need no shell quoting.
+func (u *Users) addUndo(e *zerolog.Event, id protocol.MapID, at kv.Revision) {
+	e.Stringer("undo_revision", at)
+	if u != nil && u.MapName != nil {
+		e.Str("save_command", fmt.Sprintf("understudy backup save undo.backup --map %s --revision %s", u.MapName(id), at))
+	}
 }
 
 // bulkChanges summarizes a transaction's auditable operations.
@@ -114,6 +134,10 @@ type bulkChanges struct {
 
 // add adds the executed branch of t, or both branches if o is nil.
 func (b *bulkChanges) add(t *kv.Txn, o *kv.Outcome) {
+	if redisformat.IsCacheEviction(t) {
+		return
+	}
+
 	for branch, ops := range [][]kv.Op{t.Then, t.Else} {
 		if o != nil && o.Succeeded != (branch == 0) {
 			continue

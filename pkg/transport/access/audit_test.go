@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 )
 
@@ -75,6 +76,45 @@ func TestAuditTxn_IgnoresPagesOfOneCollection(t *testing.T) {
 		prefix := "understudy-redis/" + suffix
 		require.Equal(t, isAudited, auditDeletion(t, prefix, kv.PrefixEnd(prefix), 1) != "", prefix)
 		require.NotEmpty(t, auditDeletion(t, prefix, kv.NoEnd, 1), prefix)
+	}
+}
+
+// auditInShop returns the entry for a transaction that deleted a key of the map shop in revision 8.
+func auditInShop(t *testing.T, txn *kv.Txn) string {
+	var out strings.Builder
+	outcome := kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Count: 1}}}
+
+	u := &Users{Log: zerolog.New(&out), MapName: func(kv.MapID) string { return "shop" }}
+	u.AuditTxn(t.Context(), txn, &kv.TxnResult{Header: kv.Header{Revision: 8}, Outcome: outcome}, nil)
+	return out.String()
+}
+
+func TestAuditTxn_NamesFlushedDatabases(t *testing.T) {
+	for want, ops := range map[string][]kv.Op{
+		"all Redis databases": redisformat.FlushAllOps(),
+		"Redis database 0":    redisformat.FlushOps(0),
+		"Redis database 15":   redisformat.FlushOps(15),
+	} {
+		entry := auditInShop(t, &kv.Txn{Then: ops})
+		require.Contains(t, entry, `"object":"map shop, `+want+`"`)
+		require.Contains(t, entry, `"save_command":"understudy backup save undo.backup --map shop --revision 7"`)
+	}
+}
+
+func TestAuditTxn_IgnoresOnlyGenuineEvictions(t *testing.T) {
+	require.Empty(t, auditInShop(t, redisformat.CacheEviction(1, 100)))
+
+	for name, forge := range map[string]func(*kv.Txn){
+		"other database": func(txn *kv.Txn) { txn.Then = redisformat.FlushOps(2) },
+		"other branch":   func(txn *kv.Txn) { txn.Else = txn.Then },
+		"no limit":       func(txn *kv.Txn) { txn.If[0].Value = "0" },
+		"other operator": func(txn *kv.Txn) { txn.If[0].Operator = kv.NotEqual },
+		"other target":   func(txn *kv.Txn) { txn.If[0].Target = kv.TargetMod },
+		"range":          func(txn *kv.Txn) { txn.If[0].End = kv.NoEnd },
+	} {
+		txn := redisformat.CacheEviction(1, 100)
+		forge(txn)
+		require.NotEmpty(t, auditInShop(t, txn), name)
 	}
 }
 
