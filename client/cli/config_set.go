@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -81,7 +82,7 @@ func parseSettings(pairs []string) (map[string]any, error) {
 		all := protocol.DefaultSettings().List()
 		i := slices.IndexFunc(all, func(s protocol.Setting) bool { return jsonName(s.Name) == jsonName(name) })
 		if i < 0 {
-			return nil, fmt.Errorf("unknown setting %q: see understudy config list", name)
+			return nil, unknownSetting(name, all)
 		}
 		if _, dup := changes[jsonName(name)]; dup {
 			return nil, fmt.Errorf("%s is specified more than once", name)
@@ -94,6 +95,18 @@ func parseSettings(pairs []string) (map[string]any, error) {
 		changes[jsonName(name)] = typed
 	}
 	return changes, nil
+}
+
+func unknownSetting(name string, all []protocol.Setting) error {
+	var names []string
+	for _, s := range all {
+		names = append(names, s.Name)
+	}
+
+	if similar := flags.Closest(name, names...); similar != "" {
+		return fmt.Errorf("unknown setting %q; did you mean %q?", name, similar)
+	}
+	return fmt.Errorf("unknown setting %q: see understudy config list", name)
 }
 
 // parseSettingValue converts value to the type of example, the setting's default: an integer, a boolean or a string.

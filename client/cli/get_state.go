@@ -15,6 +15,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -89,7 +90,13 @@ func (c *getStateCommand) readReplica(ctx context.Context, s session) (*admin.Re
 	case "standby":
 		return c.awaitStandby(ctx, s)
 	}
-	return c.readNode(ctx, s)
+
+	// Only the cluster can tell a mistyped role from a node with a name such as standby2.
+	response, err := c.readNode(ctx, s)
+	if role := flags.Closest(c.replica, "primary", "standby"); role != "" && problem.CodeOf(err) == problem.NotFound {
+		return nil, fmt.Errorf("%w; did you mean %q?", err, role)
+	}
+	return response, err
 }
 
 // awaitStandby is like readStandby, but waits longer while the monitors expect a standby.

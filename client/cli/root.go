@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/sys/version"
 )
 
@@ -161,10 +162,29 @@ func rejectUnknown(parent *cobra.Command, words []string) error {
 			similar = append(similar, strconv.Quote(strings.TrimPrefix(c.CommandPath()+" "+name, c.Root().Name()+" ")))
 		}
 	})
+
+	// Cobra overlooks hidden commands such as update, and swapped letters in short names.
+	if closest := closestSubcommand(parent, words[0]); len(similar) == 0 && closest != "" {
+		similar = append(similar, strconv.Quote(closest))
+	}
 	if len(similar) == 0 {
 		return fmt.Errorf("unknown command %q (see %s -h)", words[0], parent.CommandPath())
 	}
 	return fmt.Errorf("unknown command %q; did you mean %s?", words[0], strings.Join(slices.Compact(similar), " or "))
+}
+
+// closestSubcommand returns the child of parent that word resembles most, such as "user add", or "".
+func closestSubcommand(parent *cobra.Command, word string) string {
+	var names []string
+	for _, c := range parent.Commands() {
+		names = append(names, c.Name())
+	}
+
+	name := flags.Closest(word, names...)
+	if name != "" && parent.HasParent() {
+		return parent.Name() + " " + name
+	}
+	return name
 }
 
 // helpOrMissingCommand runs a command that only has subcommands.

@@ -96,6 +96,7 @@ func (f *fixture) checkInvalidCommandLines(t *testing.T) {
 	requireRejected(t, f.client("-update"), exitUsage, "-update requires a file of key=value lines")
 	requireRejected(t, f.client("put", "name"), exitUsage, "put KEY VALUE")
 	requireRejected(t, f.client("put", "", "x"), exitUsage, "key is empty")
+	requireRejected(t, f.client("-get-state", "stanby"), exitFailed, `did you mean "standby"?`)
 	requireRejected(t, f.client("-get-state", "app9"), exitFailed, `unknown node "app9"; the nodes are: app1, app2`)
 	requireRejected(t, f.client("get", "nothing"), exitFailed, `key "nothing" not found`)
 	requireRejected(t, f.client("delete", "gender"), exitRejected, `key "gender" cannot be updated`)
