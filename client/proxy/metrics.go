@@ -44,7 +44,7 @@ func newMetrics() *metrics {
 
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(m.failed, m.duration, m.rejections, m.evictions)
-	registry.MustRegister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	m.handler = promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
 	return m
 }

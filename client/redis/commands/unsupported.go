@@ -29,7 +29,7 @@ const adminCommands = `
 
 // probeCommands lists the unsupported commands that clients try while they connect. They expect ERR, which a hosted or
 // standalone Redis also returns.
-const probeCommands = "asking cluster command config readonly readwrite"
+const probeCommands = "asking cluster command config readonly readwrite sentinel"
 
 // unsupportedSubcommands lists the other subcommands of the supported commands.
 const unsupportedSubcommands = `
@@ -64,6 +64,19 @@ func RejectSubcommand(args []string, supported ...string) resp.Reply {
 		return resp.Failuref(resp.CodeUnsupported, format, args[1], strings.Join(supported, ", ")).Routine()
 	}
 	return resp.Errorf(format, args[1], strings.Join(supported, ", "))
+}
+
+// IsProbe reports whether r, an error reply to the named command, only tells a client that an optional feature is missing.
+func IsProbe(name string, r resp.Reply) bool {
+	switch r := r.(type) {
+	case resp.Failure:
+		return r.Code == resp.CodeUnsupported && !resp.IsServiceFailure(r)
+	case resp.ErrorReply:
+		// Some clients try HELLO before AUTH, and vendors keep adding subcommands of CLIENT to their handshakes.
+		isHandshake := name == "hello" || name == "client" || slices.Contains(strings.Fields(probeCommands), name)
+		return isHandshake && r.Code() != "WRONGPASS"
+	}
+	return false
 }
 
 // IsSubcommand reports whether args invoke the named subcommand with that many arguments of its own.

@@ -41,6 +41,27 @@ func TestErrors_CountOnlyIfOperatorMustAct(t *testing.T) {
 	})
 }
 
+func TestProbes_AreNeitherLoggedNorFailures(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		for _, probe := range []string{
+			"CLIENT MAINT_NOTIFICATIONS ON", "CLIENT CAPA redirect", "CLIENT TRACKING ON", "CLIENT NO-EVICT ON", "CLIENT INFO",
+			"HELLO 4", "CONFIG GET databases", "COMMAND DOCS", "CLUSTER NODES", "SENTINEL MASTERS", "READONLY", "ROLE",
+			"MODULE LIST", "FT._LIST",
+		} {
+			require.Regexp(f.T, "^-", c.Do(probe), probe)
+			require.Empty(f.T, f.Log(), probe)
+			require.Zero(f.T, f.FailedCommands.Load(), probe)
+		}
+
+		for _, mistake := range []string{"GEOADD k 0 0 m", "GTE k", "GET"} {
+			f.ResetLog()
+			c.Do(mistake)
+			require.Contains(f.T, f.Log(), "Redis command rejected", mistake)
+		}
+	})
+}
+
 func TestPop_IsNoFailureIfClientLeaves(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Connect().Do("RPUSH jobs a")

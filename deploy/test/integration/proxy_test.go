@@ -388,6 +388,7 @@ func TestProxy_StartsWhileClusterIsDown(t *testing.T) {
 		require.Equal(t, http.StatusServiceUnavailable, check("/readyz").status)
 		require.Equal(t, problem.NoPrimary, p.request(http.MethodPut, "/v1/kv/k", "").code())
 		require.Contains(t, string(check("/metrics").body), "understudy_proxy_requests_failed_total 1\n")
+		require.Contains(t, string(check("/metrics").body), "go_goroutines ")
 
 		counter := p.startCounter()
 		c.startFirstMonitor()
