@@ -32,6 +32,9 @@ func ParseSize(text string) (int64, error) {
 	}
 
 	n, err := strconv.ParseInt(digits, 10, 64)
+	if err != nil { // Like integer flags, accept 1_000_000 and 0x10000.
+		n, err = strconv.ParseInt(digits, 0, 64)
+	}
 	if err != nil || n < 0 || n > math.MaxInt64>>shift {
 		return 0, fmt.Errorf("%q is not a whole number of bytes, KiB, MiB, GiB or TiB, such as 256MiB", text)
 	}

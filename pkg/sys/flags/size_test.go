@@ -14,12 +14,15 @@ func TestSizeVar(t *testing.T) {
 		err = Parse(fs, []string{"-memory", text})
 		return n, err
 	}
-	for text, want := range map[string]int64{"0": 0, "1000": 1000, "3KiB": 3 << 10, "256MiB": 256 << 20, "8388607TiB": 8388607 << 40} {
+	for text, want := range map[string]int64{
+		"0": 0, "1000": 1000, "3KiB": 3 << 10, "256MiB": 256 << 20, "8388607TiB": 8388607 << 40,
+		"1_000_000": 1e6, "0x10000": 1 << 16, "010MiB": 10 << 20,
+	} {
 		n, err := parse(text)
 		require.NoError(t, err)
 		require.Equal(t, want, n)
 	}
-	for _, text := range []string{"", "MiB", "-1", "1.5GiB", "256M", "8388608TiB"} {
+	for _, text := range []string{"", "MiB", "-1", "1.5GiB", "256M", "8388608TiB", "-0x1", "9223372036854775808"} {
 		_, err := parse(text)
 		require.ErrorContains(t, err, "such as 256MiB")
 	}
