@@ -48,12 +48,10 @@ func DescribeFlush(ops []kv.Op) string {
 	return ""
 }
 
-// CacheEviction returns a transaction that empties a database if it is still a cache with that limit.
-func CacheEviction(database int, limit int64) *kv.Txn {
+// CacheEviction returns a transaction that empties a database if its [CacheKey] still has the value limit.
+func CacheEviction(database int, limit string) *kv.Txn {
 	// The key's existence would not suffice, because a value such as 0 declares nothing.
-	isStillCache := kv.Cond{
-		Key: CacheKey(database), Target: kv.TargetValue, Operator: kv.Equal, Value: strconv.FormatInt(limit, 10),
-	}
+	isStillCache := kv.Cond{Key: CacheKey(database), Target: kv.TargetValue, Operator: kv.Equal, Value: limit}
 	return &kv.Txn{If: []kv.Cond{isStillCache}, Then: FlushOps(database)}
 }
 

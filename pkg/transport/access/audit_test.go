@@ -102,7 +102,7 @@ func TestAuditTxn_NamesFlushedDatabases(t *testing.T) {
 }
 
 func TestAuditTxn_IgnoresOnlyGenuineEvictions(t *testing.T) {
-	require.Empty(t, auditInShop(t, redisformat.CacheEviction(1, 100)))
+	require.Empty(t, auditInShop(t, redisformat.CacheEviction(1, "100")))
 
 	for name, forge := range map[string]func(*kv.Txn){
 		"other database": func(txn *kv.Txn) { txn.Then = redisformat.FlushOps(2) },
@@ -112,7 +112,7 @@ func TestAuditTxn_IgnoresOnlyGenuineEvictions(t *testing.T) {
 		"other target":   func(txn *kv.Txn) { txn.If[0].Target = kv.TargetMod },
 		"range":          func(txn *kv.Txn) { txn.If[0].End = kv.NoEnd },
 	} {
-		txn := redisformat.CacheEviction(1, 100)
+		txn := redisformat.CacheEviction(1, "100")
 		forge(txn)
 		require.NotEmpty(t, auditInShop(t, txn), name)
 	}
