@@ -113,6 +113,7 @@ func (r *reporter) baseHeartbeat() wire.Heartbeat {
 		AllowKill:    r.opts.AllowKill,
 		Encryption:   r.opts.EncryptionStatus(),
 		Memory:       r.shared.Memory(),
+		Budgets:      r.shared.Budgets(r.registry.nodeName),
 		NodeReport: protocol.NodeReport{
 			Cluster:      r.dir.Cluster(),
 			Name:         r.opts.Name,

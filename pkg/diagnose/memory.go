@@ -81,3 +81,8 @@ func (c *checker) addFullNodes(names []string) *Ref {
 		NextStep: "Delete keys, add memory to the nodes" + cacheAdvice,
 	})
 }
+
+// IsNearLimit reports whether c is as full as a node with the finding [MemoryNearLimit]. Caches do not count.
+func IsNearLimit(c wire.Capacity) bool {
+	return float64(c.Used-c.Cached) > maxMemoryUse*float64(c.Limit)
+}

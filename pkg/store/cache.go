@@ -19,6 +19,7 @@ type cache struct {
 	folder   redisformat.Folder
 	limit    int64
 	bytes    int64
+	ttlBytes int64    // the part of bytes that deadlines take
 	keys     *entries // clients' keys, least recently written first
 	orphans  *entries // owner records whose root or guard is gone
 }
@@ -56,6 +57,14 @@ func (s *state) Caches() (all []CacheUsage) {
 func (s *state) CacheBytes() (bytes int64) {
 	for i := range s.caches {
 		bytes += s.caches[i].bytes
+	}
+	return bytes
+}
+
+// CacheEntryBytes returns the part of [state.Bytes] that is in caches. Unlike [state.CacheBytes], it excludes deadlines.
+func (s *state) CacheEntryBytes() (bytes int64) {
+	for i := range s.caches {
+		bytes += s.caches[i].bytes - s.caches[i].ttlBytes
 	}
 	return bytes
 }
@@ -126,6 +135,7 @@ func (c *content) reindex(key string, before, after *packed) {
 // replace implements [content.reindex] for a key in the cache's folder.
 func (c *cache) replace(tree *entries, key string, before, after *packed) {
 	c.bytes += after.footprint() - before.footprint()
+	c.ttlBytes += after.ttlBytes() - before.ttlBytes()
 
 	switch name := key[len(c.folder):]; {
 	case strings.HasPrefix(name, redisformat.KeyFolder):
@@ -190,8 +200,13 @@ func (p *packed) footprint() int64 {
 	}
 
 	e := p.unpack()
-	if p.hasDeadline() {
-		return entryBytes(&e) + deadlineCost
+	return entryBytes(&e) + p.ttlBytes()
+}
+
+// ttlBytes returns the bytes of an entry's deadline, or 0 if it has none or p is nil.
+func (p *packed) ttlBytes() int64 {
+	if p == nil || !p.hasDeadline() {
+		return 0
 	}
-	return entryBytes(&e)
+	return deadlineCost
 }

@@ -68,6 +68,18 @@ func newCache(t *testing.T, n int, limit int64) *Map {
 	return m
 }
 
+func TestCacheEntryBytes_ExcludesDeadlines(t *testing.T) {
+	p := newClockedPair(t)
+	m := p.primary
+	p.execute(newTxn(declare(1, 1000)))
+	uncached := m.Bytes()
+
+	p.execute(newTxn(putFor(db1+"key/a", time.Hour), putFor(db1+"key/b", time.Hour)))
+	p.execute(newTxn(put(db1+"key/b", "no longer expires")))
+	require.Equal(t, m.Bytes()-uncached, m.CacheEntryBytes())
+	require.Equal(t, m.CacheBytes()-deadlineCost, m.CacheEntryBytes())
+}
+
 func TestEvictions_StartAboveLimit(t *testing.T) {
 	for limit, want := range map[int64]int{301: 0, 300: 0, 299: 1} {
 		require.Len(t, evict(t, newCache(t, 3, limit), EvictionBudget{}), want, limit)

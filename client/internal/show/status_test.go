@@ -75,6 +75,24 @@ PAIR_SPLIT  the pair has two primaries, because app2 serves map shop.
 `)
 }
 
+func TestStatus_ShowsFullestCapacity(t *testing.T) {
+	c := healthyCluster("app", 1)
+	c.Maps = append(c.Maps, c.Maps[0])
+	c.Maps[1].Name = "shop"
+	require.NotContains(t, status(t, c), "Memory:")
+
+	c.Maps[0].Size.Capacity = wire.Capacity{Node: "app2", Limit: 200 << 20, Used: 100 << 20, Cached: 64 << 20, Deleted: 1 << 20}
+	c.Maps[1].Size.Capacity = wire.Capacity{Limit: 10 << 20, Used: 4 << 20}
+	require.Contains(t, status(t, c), `
+Memory: 100.0 MiB of 200.0 MiB (50%) used by all maps on app2
+        64.0 MiB of that is in caches, which shrink as other data grows
+        1.0 MiB of that is deleted keys, which the next write to their map frees
+`)
+
+	c.Maps[1].Size.Capacity.Used = 10<<20 - 100
+	require.Contains(t, status(t, c), "\nMemory: 10.0 MiB of 10.0 MiB (100%) used by map shop\n\n")
+}
+
 func TestStatus_HasOneLayout(t *testing.T) {
 	c := healthyCluster("app", 1)
 	c.LastBackup = time.Time{}

@@ -88,6 +88,8 @@ func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
 	b := openTab(t, f.MonitorURL())
 	require.Zero(t, f.client("put", "a", "1").code)
 	b.await("#health", "Cluster is healthy")
+	b.await("#capacity", "Memory for all maps on app1")
+	b.await("#capacity-usage", "iB used (0%)")
 	b.openView("Keys")
 	b.await("#data-keys", "a\n1")
 	b.openView("Events")

@@ -22,7 +22,7 @@ import (
 // With a single fault, the status output must fit in this many lines and columns. Each further root cause, and each
 // process or map beyond the usual five processes and one map, needs more lines.
 const (
-	statusLines   = 15
+	statusLines   = 17
 	statusColumns = 100
 )
 

@@ -13,6 +13,7 @@ import (
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/wire"
 )
 
 // doImmediately is like do, but requires that the command does not wait for the cluster.
@@ -100,10 +101,64 @@ func TestRedisInfo_ReportsKeysAndMemory(t *testing.T) {
 				for _, m := range c.http.cluster().Maps {
 					sizes[m.Name] = m.Size.Bytes
 				}
+				used := sizes["shop"]
+				if limits.each == 0 { // The nodes' budget also covers the other map and the two TTLs.
+					used += sizes["default"] + 2*48
+				}
 				require.Subset(t, strings.Fields(redis.do("INFO", "memory")), []string{
-					fmt.Sprint("used_memory:", sizes["shop"]),
-					fmt.Sprint("maxmemory:", cmp.Or(limits.each, limits.all-sizes["default"])),
+					fmt.Sprint("used_memory:", used),
+					fmt.Sprint("maxmemory:", cmp.Or(limits.each, limits.all)),
 				})
+			})
+		})
+	}
+}
+
+// Sessions fill a map until the first OOM. INFO and the status must then agree that it is full, at an unchanged limit.
+func TestRedisInfo_ReachesMaxmemoryAtFirstOOM(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+	const limit = 24 << 10
+	for name, test := range map[string]struct {
+		maxBytes  int64
+		smallNode string
+		isDown    bool
+	}{
+		"max-bytes":             {maxBytes: limit},
+		"small primary":         {smallNode: "app1"},
+		"small standby is down": {smallNode: "app2", isDown: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			limited := func(node string, o *appnode.Options) {
+				o.MaxBytes = test.maxBytes
+				if node == test.smallNode {
+					o.AllMapsBytes = limit
+				}
+			}
+			withCluster(t, clusterOptions{nodes: 2, secret: true, node: limited}, func(t *testing.T, c *cluster) {
+				c.createMap("shop")
+				c.mustPut("other", strings.Repeat("v", limit/4))
+				redis := c.startProxy(c.loginFile("shop", "shop"), "shop").redis()
+				time.Sleep(6 * time.Second)
+				require.Contains(t, strings.Fields(redis.do("INFO", "memory")), fmt.Sprint("maxmemory:", limit))
+
+				if test.isDown {
+					c.crash(test.smallNode)
+				}
+				reply := "OK"
+				for i := 0; reply == "OK" && i < 1000; i++ {
+					reply = redis.do("SET", fmt.Sprintf("session:%032d", i), strings.Repeat("v", 100), "EX", "3600")
+				}
+				require.Contains(t, reply, "OOM")
+				time.Sleep(6 * time.Second)
+
+				capacity, _ := wire.FullestCapacity(c.http.cluster().Maps)
+				require.Equal(t, test.smallNode, capacity.Node)
+				require.EqualValues(t, limit, capacity.Limit)
+				require.InEpsilon(t, limit, capacity.Used, 0.01)
+				require.Subset(t, strings.Fields(redis.do("INFO", "memory")),
+					[]string{fmt.Sprint("used_memory:", capacity.Used), fmt.Sprint("maxmemory:", limit)})
 			})
 		})
 	}

@@ -881,6 +881,16 @@ components:
         bytes: {type: integer, format: int64, description: Memory usage.}
         writes: {type: integer, format: int64, description: Writes since the map was created.}
         limit: {type: integer, format: int64, description: "Bytes that the map may use, or 0 for no limit. Only its primary reports it."}
+        capacity:
+          type: object
+          description: The memory limit that leaves the map the fewest free bytes. Absent if there is none.
+          required: [limit, used]
+          properties:
+            node: {type: string, description: The member whose budget for all maps is the limit. Absent for `--max-bytes`.}
+            limit: {type: integer, format: int64, description: The limit in bytes.}
+            used: {type: integer, format: int64, description: Bytes that count toward the limit.}
+            cached: {type: integer, format: int64, description: The part of `used` that is in Redis caches.}
+            deleted: {type: integer, format: int64, description: The part of `used` that deleted keys occupy until the next write.}
         caches:
           type: array
           description: The Redis databases that evict keys. Only the map's primary reports them.

@@ -397,3 +397,24 @@ func TestStatus_ShowsUnwritablePrimaryToMapUser(t *testing.T) {
 	require.Equal(t, webui.Failure, viewFor(0).Health)
 	require.Empty(t, viewFor(1).Problems)
 }
+
+func TestNewStatus_ShowsCapacityOfReadableMaps(t *testing.T) {
+	c := wire.Cluster{Maps: []wire.MapStatus{
+		{Map: 1, Name: "shop", Size: wire.MapSize{Capacity: wire.Capacity{Limit: 100, Used: 10}}},
+		{Map: 2, Name: "payroll", Size: wire.MapSize{Capacity: wire.Capacity{Limit: 100, Used: 90}}},
+	}}
+	only := func(readable protocol.MapID) Permissions {
+		return Permissions{Map: func(id protocol.MapID) bool { return id == readable }}
+	}
+
+	require.Equal(t, "map payroll", NewStatus("m1", c, AllPermissions()).Capacity.Scope)
+	require.Equal(t, &webui.Capacity{Capacity: c.Maps[0].Size.Capacity, Scope: "map shop", Percent: 10, Health: webui.Healthy},
+		NewStatus("m1", c, only(1)).Capacity)
+	require.Nil(t, NewStatus("m1", c, only(3)).Capacity)
+
+	// Caches yield to other data, so they cause no warning.
+	for cached, want := range map[int64]webui.Health{4: webui.Warning, 5: webui.Healthy} {
+		c.Maps[1].Size.Capacity.Cached = cached
+		require.Equal(t, want, NewStatus("m1", c, only(2)).Capacity.Health)
+	}
+}

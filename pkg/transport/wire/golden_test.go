@@ -64,8 +64,8 @@ var (
 		Serving: true, Upstream: uuid2, Fault: "connection refused",
 		Keys: 210, Bytes: 65_536, BytesWritten: 1 << 20, BusyMS: 7, Unverified: true, Diverged: true,
 		DedupQuota: protocol.DedupQuota{User: "shop", Percent: 85, Keys: true},
-		MemoryFull: protocol.MemoryFull{Limit: 1 << 20, Node: "app2"},
-		Peers:      []protocol.PeerReport{{UUID: uuid2, Connected: true, InMaximalSet: true, Durable: 1040, LagMS: 3, WriteDelayMS: 60}},
+		MemoryFull: protocol.MemoryFull{Limit: 1 << 20, Node: "app2"}, MaxBytes: 1 << 30, CachedBytes: 800,
+		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InMaximalSet: true, Durable: 1040, LagMS: 3, WriteDelayMS: 60}},
 	}
 	evidence = NodeEvidence{
 		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgeMS: 41,
@@ -121,7 +121,8 @@ func examples() map[string]any {
 		"heartbeat": Heartbeat{
 			V: Format, Sent: sent, Requests: latencies, RequestStats: waits, RequestPaths: RequestPaths{Monitor: 30, Direct: 12},
 			PeerStatus: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
-			Memory: Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true, MaxSurcharge: 1 << 20}, 4200, 900},
+			Memory:  Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true, MaxSurcharge: 1 << 20}, 4200, 900},
+			Budgets: []Budget{{uuid2, Capacity{Node: "app2", Limit: 28 << 20, Used: 4200, Cached: 900, Deleted: 100}}},
 			NodeReport: protocol.NodeReport{
 				Cluster: "c-7f3a", Name: "app1", UUID: uuid1, Incarnation: incarnation1, Address: "127.0.0.1:8081",
 				Priority: 50, State: protocol.StatePrimary, Stopping: true, Async: true, Disk: nodeDisk, Maps: []protocol.MapReport{replica},
@@ -164,7 +165,8 @@ func examples() map[string]any {
 				Pinned: true, SplitReason: protocol.Reason{Code: protocol.ReasonPinned, Summary: "pinned", NextStep: "Wait", UnsafeStep: "None"},
 				Hidden: true, Size: MapSize{
 					Limit: new(int64(1 << 30)), Keys: 210, Bytes: 65_536, Writes: 1042,
-					Caches: []CacheStatus{{Database: 1, Limit: 1 << 20, Bytes: 900, Keys: 3, Evicted: 7}},
+					Caches:   []CacheStatus{{Database: 1, Limit: 1 << 20, Bytes: 900, Keys: 3, Evicted: 7}},
+					Capacity: Capacity{Node: "app2", Limit: 28 << 20, Used: 4200, Cached: 900, Deleted: 100},
 				},
 				InSync: []string{"app1", "app2"}, Leaving: []string{"app2"}, Members: []string{"app1", "app2", "app3"}, Spares: []string{"app4"},
 				Failover: FailoverStatus{

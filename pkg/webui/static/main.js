@@ -1,3 +1,4 @@
+import { renderCapacity } from "./capacity.js";
 import { el, setAttribute, setText } from "./dom.js";
 import { renderLastFailover } from "./failover.js";
 import { isDirect, subscribe } from "./feed.js";
@@ -48,6 +49,7 @@ function onStatus(latest) {
   setText(byId("source"), `Reported by ${status.reporter}, via ${location.host}`);
 
   renderTopology(status, meter);
+  renderCapacity(status);
   renderFindings(status);
   renderLastFailover(status);
   renderRequests(status, meter.total);
