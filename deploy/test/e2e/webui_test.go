@@ -132,6 +132,7 @@ func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
 	f.checkConsistency()
 	b.requireLossShownAfterSwitchover()
 	b.requireWaitTexts()
+	b.requireFailureHint()
 	b.requireNoOverlap()
 	require.Empty(t, b.consoleErrors())
 }
@@ -216,6 +217,16 @@ func (b *browserTab) requireWaitTexts() {
 	} {
 		require.Equal(b.t, want, resolve[string](b, `import("./page/failover.js").then((m) => m.describeWait(`+change+`))`))
 	}
+}
+
+// requireFailureHint checks that the overview says where to find the reason for failures, but only if there are any.
+func (b *browserTab) requireFailureHint() {
+	b.t.Helper()
+	isShown := resolve[[]bool](b, `import("./page/requests.js").then((m) => [1, 0].map((failed) => {
+		m.renderRequests({ last_hour: { requests: 1, failed, seconds: 1, step_seconds: 1, steps: [] } }, {});
+		return !document.querySelector("#failure-hint").hidden;
+	}))`)
+	require.Equal(b.t, []bool{true, false}, isShown)
 }
 
 // The web UI reports when its server is down, and a node's web UI works without a monitor.

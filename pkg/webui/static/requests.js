@@ -48,6 +48,7 @@ export function renderRequests(status, total) {
     },
   );
 
+  byId("failure-hint").hidden = !hour.failed;
   setText(
     byId("period"),
     `Requests that reached the cluster or a local proxy in the last ${formatPeriod(hour.seconds)}`,
