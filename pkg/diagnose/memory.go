@@ -1,7 +1,6 @@
 package diagnose
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -71,8 +70,8 @@ func (c *checker) addFullNodes(names []string) *Ref {
 
 	summary := "memory is full on " + strings.Join(names, ", ")
 	if largest.Name != "" {
-		summary = fmt.Sprintf("%s, where the largest map is %s (%s)",
-			summary, largest.Name, protocol.FormatSize(largest.Size.Bytes))
+		// The map's size excludes TTLs and the surcharge, so printing it would suggest that memory is left.
+		summary += ", where the largest map is " + largest.Name
 	}
 	return c.add(Finding{
 		Code: MemoryFull, Subject: clusterSubject,
@@ -80,6 +79,21 @@ func (c *checker) addFullNodes(names []string) *Ref {
 		Impact:   growthRejected,
 		NextStep: "Delete keys, add memory to the nodes" + cacheAdvice,
 	})
+}
+
+// currentMemory returns the memory usage of n. If n is down, it prefers a primary's figures to the node's last report.
+func (c *checker) currentMemory(n wire.NodeStatus) wire.Memory {
+	memory := n.Memory
+	if n.State != protocol.StateUnreachable {
+		return memory
+	}
+
+	for _, m := range c.Maps {
+		if capacity := m.Size.Capacity; capacity.Node == n.Name {
+			memory.Used, memory.Cached = capacity.Used, capacity.Cached
+		}
+	}
+	return memory
 }
 
 // IsNearLimit reports whether c is as full as a node with the finding [MemoryNearLimit]. Caches do not count.

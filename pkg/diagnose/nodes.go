@@ -446,6 +446,7 @@ func (c *checker) checkMemory() {
 	}
 
 	for _, n := range c.Nodes {
+		n.Memory = c.currentMemory(n)
 		size := assigned[n.Name]
 		if n.Async {
 			size = total
