@@ -166,8 +166,11 @@ func (a *clusterAPI) serveMap(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	status := a.mapStatus(config, a.primaryHeartbeat(config))
+	primary := a.primaryHeartbeat(config)
+	status := a.mapStatus(config, primary)
 	if local, err := a.replicas.Lookup(id); err == nil && config.Primary.UUID == a.dir.UUID() {
+		primary.Budgets = local.Budgets() // A heartbeat's budgets include this map's deleted keys.
+		status.Size = primary.MapSize(config)
 		status.Size.Limit = new(local.SizeLimit())
 		status.Size.Caches = local.Caches()
 	}

@@ -163,3 +163,25 @@ func TestRedisInfo_ReachesMaxmemoryAtFirstOOM(t *testing.T) {
 		})
 	}
 }
+
+// Flushed keys that exceed the history stay in memory until the next write to their map, but limit only the other maps.
+func TestRedisInfo_UsedMemoryFallsAfterFlush(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+	const valueBytes = 512 << 10
+	small := func(_ string, o *appnode.Options) { o.Memory = 256 << 20 }
+	withCluster(t, clusterOptions{nodes: 2, secret: true, node: small}, func(t *testing.T, c *cluster) {
+		c.createMap("shop")
+		redis := c.startProxy(c.loginFile("shop", "shop"), "shop").redis()
+		for i := range c.http.cluster().Nodes[0].Memory.History/valueBytes + 4 {
+			require.Equal(t, "OK", redis.do("SET", fmt.Sprint(i), strings.Repeat("v", valueBytes)))
+		}
+
+		require.Equal(t, "OK", redis.do("FLUSHALL"))
+		time.Sleep(6 * time.Second)
+
+		node, _ := wire.FullestCapacity(c.http.cluster().Maps)
+		require.Greater(t, node.Deleted, int64(valueBytes))
+		require.Contains(t, strings.Fields(redis.do("INFO", "memory")), fmt.Sprint("used_memory:", node.Used-node.Deleted))
+	})
+}

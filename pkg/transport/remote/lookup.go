@@ -105,7 +105,7 @@ func (c *Cluster) queryMap(ctx context.Context, address, name string) (protocol.
 }
 
 // MapSize returns the size of a map that [Cluster.FindMap] has found. It asks the primary, or if that fails a monitor,
-// which does not know the limit. It does not wait for a failover.
+// which reports neither Limit nor Caches. It does not wait for a failover.
 func (c *Cluster) MapSize(ctx context.Context, name string) (wire.MapSize, error) {
 	id, _ := c.CachedMapID(name)
 	for _, address := range []string{c.Primary(id).Address, c.routes.currentMonitor()} {
