@@ -5,10 +5,10 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
 )
 
 // This file has the parsers of arguments that the data types share. They raise Redis's errors.

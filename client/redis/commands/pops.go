@@ -4,9 +4,9 @@ import (
 	"slices"
 	"strings"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv/collection"
 )
 
 // This file implements the pops from several keys, which lists and sorted sets share.

@@ -7,9 +7,9 @@ import (
 	"sort"
 	"strings"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv/collection"
 )
 
 func sortedSetCommands() []engine.Command {

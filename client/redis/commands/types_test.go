@@ -3,8 +3,8 @@ package commands_test
 import (
 	"testing"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/redistest"
+	"understudy.example/pkg/kv/collection"
 )
 
 // These tests show each command once. deploy/test/redis compares their options and errors with Redis.

@@ -11,10 +11,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/access"

@@ -3,9 +3,9 @@ package engine
 import (
 	"time"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
 )
 
 // A group executes no further programs once they have written or returned this many bytes, or used this much time. The

@@ -1,8 +1,8 @@
 package engine
 
 import (
-	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv/collection"
 )
 
 // Command describes a Redis command. Its functions get all arguments, beginning with the name, and report a bad one with

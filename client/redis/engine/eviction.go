@@ -5,8 +5,8 @@ import (
 	"errors"
 	"slices"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
 )
 

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/problem"
 )
 

@@ -9,10 +9,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/testkit/testsize"
 )
 

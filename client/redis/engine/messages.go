@@ -5,10 +5,10 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/presence"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"

@@ -3,8 +3,8 @@ package engine
 import (
 	"slices"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/transport/reroute"
 )
 

@@ -11,9 +11,9 @@ import (
 	"github.com/cespare/xxhash/v2"
 	redigo "github.com/gomodule/redigo/redis"
 
-	"understudy.example/client/redis/collection"
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv/collection"
 )
 
 // The replies of TYPE.

@@ -64,7 +64,7 @@ func TestRedisInvariantMutants(t *testing.T) {
 
 	// Pages never change.
 	caughtBy(t, redisEngine, "TestPageCache_IsNeverStale",
-		mutant.One("each commit names its pages anew", "client/redis/collection/format.go", "NewID()", "1"))
+		mutant.One("each commit names its pages anew", "pkg/kv/collection/format.go", "NewID()", "1"))
 
 	// An outage delays a program, but does not fail it.
 	caughtBy(t, redisServer, "TestOutage_DelaysCommands",

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/proxy"
-	"understudy.example/client/redis/collection"
+	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/transport/secure"
 )
 
