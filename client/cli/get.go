@@ -1,12 +1,17 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"math"
 
 	"github.com/spf13/pflag"
 
+	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/understudy"
 )
 
@@ -44,18 +49,74 @@ func (c *getCommand) check(line commandLine) (err error) {
 	return err
 }
 
-// run prints the value and a newline or, with --raw, exactly the stored bytes.
+// maxGetAttempts limits how often get starts over, because a Redis value was replaced and compacted while it was read.
+const maxGetAttempts = 3
+
 func (c *getCommand) run(ctx context.Context, s session) error {
 	return s.withMap(ctx, c.mapName, func(client *understudy.Client) error {
-		e, err := client.Get(ctx, c.key, c.revision.option())
-		if err != nil {
-			return err
+		for attempt := 1; ; attempt++ {
+			err := c.readAndPrint(ctx, s, client)
+			if problem.CodeOf(err) != problem.Compacted || c.revision != 0 || attempt == maxGetAttempts {
+				return err
+			}
 		}
-
-		if c.raw {
-			_, err = s.Stdout.Write(e.Value)
-			return err
-		}
-		return printEntry(s, e)
 	})
+}
+
+// readAndPrint prints a whole string, or the first elements of a Redis collection. It prints nothing if a read fails.
+func (c *getCommand) readAndPrint(ctx context.Context, s session, client *understudy.Client) error {
+	e, err := client.Get(ctx, c.key, c.revision.option())
+	if err != nil {
+		return err
+	}
+
+	stored := string(e.Value)
+	if c.raw && collection.TypeOf(e.Key, stored) != collection.TypeString {
+		_, err = s.Stdout.Write(e.Value)
+		return err
+	}
+
+	revision := cmp.Or(kv.Revision(c.revision), client.Revision())
+	reader, err := collection.NewReader(e.Key, stored, revision, pageGetter(ctx, client))
+	if err != nil {
+		return err
+	}
+	if !reader.IsString() {
+		return printCollection(s, e, reader)
+	}
+
+	whole, err := reader.Text(math.MaxInt)
+	if err != nil {
+		return err
+	}
+	e.Value = []byte(whole.Text)
+
+	if c.raw {
+		_, err = s.Stdout.Write(e.Value)
+		return err
+	}
+	return printValue(s, e, nil)
+}
+
+func printCollection(s session, root understudy.Entry, reader *collection.Reader) error {
+	preview, err := reader.Preview()
+	if err != nil {
+		return err
+	}
+
+	if s.json {
+		return show.CollectionJSON(s.Stdout, root.Key, root.Revision, preview)
+	}
+	return show.Collection(s.Stdout, preview)
+}
+
+func pageGetter(ctx context.Context, client *understudy.Client) collection.Getter {
+	return func(key string, at kv.Revision) (string, error) {
+		revision := revisionFlag(at)
+		page, err := client.Get(ctx, key, revision.option())
+		if errors.Is(err, understudy.ErrNotFound) {
+			return "", nil
+		}
+		return string(page.Value), err
+	}
 }

@@ -9,7 +9,7 @@ import (
 
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
 )
@@ -22,9 +22,13 @@ func printResult[T any](s session, v T, format func(io.Writer, T) error) error {
 	return format(s.Stdout, v)
 }
 
-// printEntry prints the result of get, increment or touch. Of a Redis collection, it prints only the summary.
-func printEntry(s session, e understudy.Entry) (err error) {
-	summary := redisformat.Summarize(e.Key, string(e.Value))
+// printEntry prints the result of increment or touch. Of a Redis collection, it prints only the summary.
+func printEntry(s session, e understudy.Entry) error {
+	return printValue(s, e, collection.Summarize(e.Key, string(e.Value)))
+}
+
+// printValue prints e's value, or summary instead if that is not nil.
+func printValue(s session, e understudy.Entry, summary *collection.Summary) (err error) {
 	if !s.json {
 		if summary != nil {
 			e.Value = []byte(summary.String())
@@ -35,7 +39,7 @@ func printEntry(s session, e understudy.Entry) (err error) {
 
 	item := struct {
 		wire.KeyChange
-		*redisformat.Summary
+		*collection.Summary
 		Revision kv.Revision `json:"revision"`
 	}{wire.KeyChange{Key: kv.KeyText(e.Key)}, summary, e.Revision}
 	switch {

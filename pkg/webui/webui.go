@@ -21,8 +21,9 @@ const (
 	PathView = "/page/view" // GET → [View]
 )
 
-// PathData serves uiserver.Data. The "map", "prefix", "delimiter" and "after" parameters select the key list. "key" is
-// the open key, and "known" is the revision of it that the browser already has. Keys are encoded with kv.KeyText.
+// PathData serves uiserver.Data. The "map", "db", "prefix", "delimiter" and "after" parameters select the key list. "key"
+// is the open key, and "known" is the revision of it that the browser already has. Keys are encoded with kv.KeyText, and
+// only "prefix" is relative to the Redis database. The server chooses "db" and "delimiter" if they are empty.
 //
 // The browser polls this path. The client API is unsuitable because it sends whole values, and a watch would send every
 // write and occupy one of the browser's six connections per host.

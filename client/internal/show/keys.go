@@ -7,11 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 	"unicode/utf8"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/problem"
 )
 
@@ -73,7 +72,7 @@ func (l *List) Add(key, value string) error {
 	}
 
 	// -update rejects a summary, whereas it would import a root without its pages.
-	if summary := redisformat.Summarize(key, value); summary != nil {
+	if summary := collection.Summarize(key, value); summary != nil {
 		return l.add(key, summary)
 	}
 	return l.add(key, Value(value))
@@ -157,15 +156,13 @@ func (l *List) flush() error {
 // valueText formats a value for one line. It quotes text that would otherwise be ambiguous, such as text with a newline,
 // and returns only the length of a non-UTF-8 value, and the summary of a Redis collection.
 func valueText(key, value string) string {
-	switch summary := redisformat.Summarize(key, value); {
+	switch summary := collection.Summarize(key, value); {
 	case summary != nil:
 		return summary.String()
 	case !utf8.ValidString(value):
 		return fmt.Sprintf("(%d bytes)", len(value))
-	case value == "" || value[0] == '"' || oneLine(value) != value:
-		return strconv.Quote(value)
 	}
-	return value
+	return quoteIfAmbiguous(value)
 }
 
 // ChangeLine prints one line of watch output. It omits a nil value.

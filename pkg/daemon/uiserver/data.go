@@ -7,12 +7,12 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -21,8 +21,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// delimiters lists the folder separators that the user can choose from. The first is the default.
-var delimiters = []string{"/", ":"}
+// The folder separators that the user can choose from.
+const (
+	slash = "/"
+	colon = ":"
+)
 
 // Limits for [webui.PathData].
 const (
@@ -53,12 +56,16 @@ type Data struct {
 	Open        *Key         `json:"open,omitempty"`
 	CanWrite    bool         `json:"can_write"`
 	Caches      []Cache      `json:"caches,omitempty"`
+
+	Delimiter string `json:"delimiter"`
+	Database  int    `json:"database"`            // the listed Redis database; 0 contains all ordinary keys
+	Databases []int  `json:"databases,omitempty"` // those that have keys, if the map is known to contain Redis data
 }
 
 // Breadcrumb is a folder that contains the listed keys.
 type Breadcrumb struct {
-	Prefix string `json:"prefix"`
-	Name   string `json:"name"` // Prefix relative to the parent folder
+	Prefix string `json:"prefix"` // within the database
+	Name   string `json:"name"`   // Prefix relative to the parent folder
 }
 
 // Row is a key or a subfolder in the list.
@@ -66,6 +73,7 @@ type Row struct {
 	Key    string `json:"key"`
 	Name   string `json:"name"`             // Key relative to the listed folder, unless it equals that folder
 	Folder bool   `json:"folder,omitempty"` // Key is a prefix, and Value is zero
+	Prefix string `json:"prefix,omitempty"` // a folder's Key within the database
 	Value
 	Expiry
 }
@@ -80,27 +88,34 @@ type Expiry struct {
 	RemainingMS int64 `json:"remaining_ms"`
 }
 
-// Value is a possibly truncated value.
+// Excerpt is a possibly truncated text.
+type Excerpt struct {
+	Size      int64  `json:"size"` // full size in bytes
+	Text      string `json:"text"`
+	Binary    bool   `json:"binary,omitempty"`    // the original is not UTF-8, so Text is hex
+	Truncated bool   `json:"truncated,omitempty"` // Text is truncated
+}
+
+// Value is the value of a key.
 type Value struct {
-	Revision  kv.Revision `json:"revision"` // modification revision; 0 if the key does not exist
-	Size      int         `json:"size"`     // full size in bytes
-	Text      string      `json:"text"`
-	Binary    bool        `json:"binary,omitempty"`    // the value is not UTF-8, so Text is hex
-	Truncated bool        `json:"truncated,omitempty"` // Text is truncated
-	// Collection indicates a Redis collection, so Text is its type and length.
-	Collection bool `json:"collection,omitempty"`
+	Revision kv.Revision `json:"revision"` // modification revision; 0 if the key does not exist
+	Excerpt
+	// Collection is set for a Redis collection or large string. Text then describes it, and Size includes its pages.
+	Collection *collection.Summary `json:"collection,omitempty"`
 }
 
 // Key holds the details of the key that the user has opened.
 type Key struct {
 	Value
 	Expiry
-	// Unchanged indicates that the browser already has this revision, so Text and History are omitted.
+	// Unchanged indicates that the browser already has this revision, so Text, History and Preview are omitted.
 	Unchanged bool    `json:"unchanged,omitempty"`
 	Writes    uint64  `json:"writes"`            // number of writes since the key was created
 	History   []Value `json:"history,omitempty"` // newest first
 	// Compacted indicates that the values preceding History have been compacted.
 	Compacted bool `json:"compacted,omitempty"`
+	// Preview replaces History if Collection is set.
+	Preview *Preview `json:"preview,omitempty"`
 }
 
 // DataReader is the handler for [webui.PathData]. It is safe for concurrent use.
@@ -152,10 +167,6 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 		return nil, mapErr
 	}
 
-	delimiter := cmp.Or(q.Get("delimiter"), delimiters[0])
-	if !slices.Contains(delimiters, delimiter) {
-		return nil, problem.Errorf(problem.BadRequest, "unsupported delimiter: use one of %q", delimiters)
-	}
 	keys := map[string]string{}
 	for _, name := range []string{"prefix", "after", "key"} {
 		var err error
@@ -167,10 +178,24 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 	}
 
 	reader := staleReader{d.maps, id}
-	data, err := reader.list(ctx, keys["prefix"], delimiter, keys["after"])
+	databases, err := reader.databases(ctx)
 	if err != nil {
 		return nil, err
 	}
+	database, err := chooseDatabase(q.Get("db"), keys["key"], databases)
+	if err != nil {
+		return nil, err
+	}
+	delimiter, err := reader.chooseDelimiter(ctx, q.Get("delimiter"), databases)
+	if err != nil {
+		return nil, err
+	}
+
+	data, err := reader.list(ctx, database, keys["prefix"], delimiter, keys["after"])
+	if err != nil {
+		return nil, err
+	}
+	data.Databases = databases
 	data.CanWrite = d.users.CheckWrite(ctx, id) == nil
 
 	if data.Caches, err = reader.caches(ctx); err != nil {
@@ -191,11 +216,17 @@ type staleReader struct {
 	id protocol.MapID
 }
 
-// list returns the first page of the keys and subfolders that have prefix and sort after the row after. It omits the
-// internal keys of the Redis layer.
-func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) (*Data, error) {
+// list returns the first page of a database's keys and subfolders whose names have prefix, and that sort after the
+// stored key after.
+func (r staleReader) list(ctx context.Context, database int, prefix, delimiter, after string) (*Data, error) {
 	folder := prefix[:strings.LastIndex(prefix, delimiter)+1]
-	data := &Data{Breadcrumbs: breadcrumbs(folder, delimiter), Rows: []Row{}, More: true}
+	data := &Data{
+		Database: database, Delimiter: delimiter, Breadcrumbs: breadcrumbs(folder, delimiter), Rows: []Row{}, More: true,
+	}
+
+	databasePrefix := redisformat.DatabaseFolder(database).KeyPrefix()
+	prefix = databasePrefix + prefix
+	isHidden := func(key string) bool { return database == 0 && strings.HasPrefix(key, redisformat.ReservedPrefix) }
 
 	// A read with a delimiter returns at most kv.PageBytes, so large values need several reads.
 	var keyBytes, valueBytes int
@@ -207,7 +238,9 @@ func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) 
 		if after != "" {
 			query.StartAfter(after)
 		}
-		skipInternal(&query)
+		if isHidden(query.Key) {
+			skipReserved(&query)
+		}
 		res, err := r.Range(ctx, &query)
 		if err != nil {
 			return nil, err
@@ -218,18 +251,23 @@ func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) 
 		data.More = res.More
 		for i, e := range res.Entries {
 			after = e.Key
-			_, isFolder := query.Folder(e.Key)
-			if redisformat.IsInternal(e.Key) && (!isFolder || r.hasOnlyInternalKeys(ctx, e.Key)) {
+			if isHidden(e.Key) {
 				continue
 			}
 
-			data.Rows = append(data.Rows, Row{
+			name := strings.TrimPrefix(e.Key, databasePrefix)
+			row := Row{
 				Key:    kv.KeyText(e.Key),
-				Name:   kv.KeyText(cmp.Or(strings.TrimPrefix(e.Key, folder), e.Key)),
-				Folder: isFolder,
+				Name:   kv.KeyText(cmp.Or(strings.TrimPrefix(name, folder), name)),
 				Value:  newValue(e, maxPreviewBytes),
 				Expiry: newExpiry(res, i),
-			})
+			}
+			if _, isFolder := query.Folder(e.Key); isFolder {
+				row.Folder = true
+				row.Prefix = kv.KeyText(name)
+			}
+
+			data.Rows = append(data.Rows, row)
 			keyBytes += len(e.Key)
 			valueBytes += len(e.Value)
 		}
@@ -238,34 +276,12 @@ func (r staleReader) list(ctx context.Context, prefix, delimiter, after string) 
 	return data, nil
 }
 
-// skipInternal moves the start of a range behind any internal keys there.
-func skipInternal(query *kv.RangeRequest) {
-	query.Key = redisformat.SkipInternal(query.Key)
+// skipReserved moves the start of a range behind the Redis layer's prefix.
+func skipReserved(query *kv.RangeRequest) {
+	query.Key = kv.PrefixEnd(redisformat.ReservedPrefix)
 	if query.End != kv.NoEnd {
 		query.Key = min(query.Key, query.End)
 	}
-}
-
-// hasOnlyInternalKeys reports whether a folder is known to contain nothing to show.
-func (r staleReader) hasOnlyInternalKeys(ctx context.Context, folder string) bool {
-	for key := folder; redisformat.IsInternal(key); {
-		query := kv.RangeRequest{
-			Map: r.id, Key: key, End: kv.PrefixEnd(folder), Limit: 1, Consistency: kv.Stale, Uncounted: true,
-		}
-		skipInternal(&query)
-		res, err := r.Range(ctx, &query)
-		if err != nil {
-			return false
-		}
-
-		entries := res.Entries
-		res.Close()
-		if len(entries) == 0 {
-			return true
-		}
-		key = entries[0].Key
-	}
-	return false
 }
 
 // newExpiry returns the expiry of entry i of a page that was read with [kv.RangeRequest.WithTTLs].
@@ -317,10 +333,15 @@ func (r staleReader) open(ctx context.Context, key, cachedRev string) (*Key, err
 		r.addLeaseTime(ctx, k, e.Lease)
 	}
 
-	if k.Unchanged {
+	switch {
+	case k.Unchanged:
 		k.Text = ""
-	} else {
+	case k.Collection == nil:
 		r.addHistory(ctx, k, e)
+	default:
+		if k.Preview, err = r.preview(ctx, e, res.Revision); err != nil {
+			k.Preview = &Preview{Error: err.Error()}
+		}
 	}
 	return k, nil
 }
@@ -363,24 +384,31 @@ func (r staleReader) addHistory(ctx context.Context, k *Key, e *kv.Entry) {
 	}
 }
 
-// newValue returns e's value as text, truncated to limit bytes. The text is copied so that it does not pin a large value
-// in memory.
+// newValue returns e's value as text, truncated to limit bytes.
 func newValue(e *kv.Entry, limit int) Value {
-	if summary := redisformat.Summarize(e.Key, e.Value); summary != nil {
-		return Value{Revision: e.Mod, Size: len(e.Value), Text: summary.String(), Collection: true}
+	if summary := collection.Summarize(e.Key, e.Value); summary != nil {
+		return Value{Revision: e.Mod, Excerpt: Excerpt{Size: summary.Bytes, Text: summary.String()}, Collection: summary}
 	}
 
-	v := Value{Revision: e.Mod, Size: len(e.Value), Binary: !utf8.ValidString(e.Value)}
-	if v.Binary {
-		limit = min(limit/3, maxHexBytes, v.Size) // Each byte takes two digits and a space.
-		v.Text = fmt.Sprintf("% x", e.Value[:limit])
+	hexLimit := min(limit/3, maxHexBytes) // Each byte takes two digits and a space.
+	return Value{Revision: e.Mod, Excerpt: newExcerpt(e.Value, limit, hexLimit)}
+}
+
+// newExcerpt returns up to limit bytes of value, or hexLimit bytes if it is binary. The text is copied so that it does not
+// pin a large value in memory.
+func newExcerpt(value string, limit, hexLimit int) Excerpt {
+	e := Excerpt{Size: int64(len(value)), Binary: !utf8.ValidString(value)}
+	if e.Binary {
+		limit = min(hexLimit, len(value))
+		e.Text = fmt.Sprintf("% x", value[:limit])
 	} else {
-		limit = min(limit, v.Size)
-		for limit < v.Size && !utf8.RuneStart(e.Value[limit]) {
+		limit = min(limit, len(value))
+		for limit < len(value) && !utf8.RuneStart(value[limit]) {
 			limit--
 		}
-		v.Text = strings.Clone(e.Value[:limit])
+		e.Text = strings.Clone(value[:limit])
 	}
-	v.Truncated = limit < v.Size
-	return v
+
+	e.Truncated = limit < len(value)
+	return e
 }

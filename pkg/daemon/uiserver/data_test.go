@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/fakemap"
@@ -73,14 +74,15 @@ func TestData_PaginatesList(t *testing.T) {
 		require.Equal(t, n > maxRows, d.More)
 	}
 	require.Equal(t, Data{
-		Node: "app2", Revision: 103, CanWrite: true, Breadcrumbs: []Breadcrumb{{"a/", "a/"}},
-		Rows: []Row{{Key: "a/101", Name: "101", Value: Value{Revision: 103, Size: 1, Text: "v"}}},
+		Node: "app2", Revision: 103, CanWrite: true, Delimiter: "/", Breadcrumbs: []Breadcrumb{{"a/", "a/"}},
+		Rows: []Row{{Key: "a/101", Name: "101", Value: Value{Revision: 103, Excerpt: Excerpt{Size: 1, Text: "v"}}}},
 	}, readData(t, m, "prefix=a/&after=a/100"))
 	require.Empty(t, readData(t, m, "prefix=a/&after=z").Rows)
-	require.Equal(t, []Row{{Key: "base64:_wA", Name: "base64:_wA", Value: Value{Revision: 2, Size: 2, Text: "fe 01", Binary: true}}},
+	require.Equal(t, []Row{{Key: "base64:_wA", Name: "base64:_wA", Value: Value{Revision: 2, Excerpt: Excerpt{Size: 2, Text: "fe 01", Binary: true}}}},
 		readData(t, m, "prefix=base64:_w").Rows)
 	for query, status := range map[string]int{
 		"map=none": 404, "map=default&key=base64:!": 400, "map=default&delimiter=ab": 400,
+		"map=default&db=-1": 400, "map=default&db=15": 200, "map=default&db=16": 400, "map=default&db=x": 400,
 		"map=default&prefix=" + strings.Repeat("k", kv.MaxKey): 200, "map=default&prefix=" + strings.Repeat("k", kv.MaxKey+1): 413,
 	} {
 		require.Equal(t, status, requestData(t.Context(), NewDataReader(m, resolveTestMap, nil), query).Code, query)
@@ -105,10 +107,78 @@ func TestData_OmitsInternalKeys(t *testing.T) {
 	require.Empty(t, list("prefix="+reserved+"db0/page/"))
 
 	do(t, m, put(reserved+"db2/key/k", "v"))
-	require.Equal(t, []string{reserved, "z"}, list("prefix="))
-	require.Equal(t, []string{reserved + "db2/"}, list("prefix="+reserved))
-	require.Equal(t, []string{reserved + "db2/key/"}, list("prefix="+reserved+"db2/"))
-	require.Equal(t, []string{reserved + "db2/key/k", "z"}, list("delimiter=:"))
+	require.Equal(t, []string{"z"}, list("delimiter=/"))
+	require.Equal(t, []string{"z"}, list("delimiter=:"))
+	require.Empty(t, list("prefix="+reserved))
+	require.Empty(t, list("db=1"))
+	require.Equal(t, []string{reserved + "db2/key/k"}, list("db=2"))
+}
+
+func TestData_OffersDatabasesWithKeys(t *testing.T) {
+	const reserved = redisformat.ReservedPrefix
+	m := fakemap.New("app1")
+	for _, key := range []string{"db0/page/1", "db1/page/1", "db2/key/a:b:c", "db2/key/a:d", "db10/key/k"} {
+		do(t, m, put(reserved+key, "v"))
+	}
+
+	d := readData(t, m, "prefix=a:")
+	require.Equal(t, []int{2, 10}, d.Databases)
+	require.Equal(t, 2, d.Database)
+	require.Equal(t, []Breadcrumb{{"a:", "a:"}}, d.Breadcrumbs)
+	require.Equal(t, Row{Key: reserved + "db2/key/a:b:", Name: "b:", Folder: true, Prefix: "a:b:"}, d.Rows[0])
+	require.Equal(t, "d", readData(t, m, "prefix=a:&after="+d.Rows[0].Key).Rows[0].Name)
+	require.Equal(t, 10, readData(t, m, "key="+reserved+"db10/key/k").Database)
+
+	for _, key := range []string{"a", "z"} {
+		do(t, m, put(key, "v"))
+		require.Equal(t, []int{0, 2, 10}, readData(t, m, "").Databases, key)
+		do(t, m, kv.Op{Kind: kv.OpDelete, Key: key})
+	}
+}
+
+func TestData_ChoosesDelimiter(t *testing.T) {
+	for keys, want := range map[string]string{
+		"name":                           "/",
+		"/registry/roles/system:node":    "/",
+		"config/a host:80":               "/",
+		"counter sess:a/b":               ":",
+		"a/b understudy-redis/db1/key/k": ":",
+	} {
+		m := fakemap.New("app1")
+		for key := range strings.FieldsSeq(keys) {
+			do(t, m, put(key, "v"))
+		}
+		require.Equal(t, want, readData(t, m, "").Delimiter, keys)
+	}
+}
+
+// racingReplica calls onRead after each read of key.
+type racingReplica struct {
+	kv.Service
+	key    string
+	onRead func()
+}
+
+func (r racingReplica) Range(ctx context.Context, request *kv.RangeRequest) (*kv.RangeResult, error) {
+	if request.Key == r.key {
+		defer r.onRead()
+	}
+	return r.Service.Range(ctx, request)
+}
+
+func TestData_PreviewsValueThatIsBeingDeleted(t *testing.T) {
+	m := fakemap.New("app1")
+	change := collection.NewLargeString(strings.Repeat("€", kv.MaxValue/2)).Encode("k", collection.DefaultGeometry)
+	do(t, m, put(change.Scope.PageKey(change.Name(0)), change.Pages[0])) // A preview must need no other.
+	do(t, m, put("k", change.Root))
+
+	deleteAll := func() { do(t, m, kv.Op{Kind: kv.OpDelete, Key: "a", End: kv.NoEnd}) }
+	want := Excerpt{Size: 3 * kv.MaxValue / 2, Text: strings.Repeat("€", maxValueBytes/3), Truncated: true}
+	require.Equal(t, &Preview{String: &want}, readData(t, racingReplica{m, "k", deleteAll}, "key=k").Open.Preview)
+
+	revision := do(t, m, put("k", change.Root))
+	require.Contains(t, readData(t, m, "key=k").Open.Preview.Error, "missing or malformed page")
+	require.Nil(t, readData(t, m, "key=k&known="+revision.String()).Open.Preview)
 }
 
 func TestData_ListsByFolder(t *testing.T) {
@@ -187,7 +257,7 @@ func TestData_ListsTTLsInOneRead(t *testing.T) {
 		do(t, m, put("permanent", "v"))
 		time.Sleep(20 * time.Second)
 		list := func(replica kv.Service) (all []Expiry) {
-			for _, row := range readData(t, replica, "").Rows {
+			for _, row := range readData(t, replica, "delimiter=/").Rows {
 				all = append(all, row.Expiry)
 			}
 			return all
@@ -196,7 +266,7 @@ func TestData_ListsTTLsInOneRead(t *testing.T) {
 		start := time.Now()
 		replica := &countingReplica{noPrimary: noPrimary{m}}
 		require.Equal(t, []Expiry{{}, {HasDeadline: true, RemainingMS: 40_000}, {HasLease: true, TTL: 3600}, {}}, list(replica))
-		require.Equal(t, 2, replica.reads, "one read for the keys with their TTLs, and one for the caches")
+		require.Equal(t, 3, replica.reads, "one read for the keys with their TTLs, one for the databases, and one for the caches")
 		require.Zero(t, time.Since(start), "the list must not wait for the primary")
 	})
 }
@@ -225,7 +295,7 @@ func TestNewValue_Truncates(t *testing.T) {
 		{"\xff12", "ff 31", true},
 	} {
 		v := newValue(&kv.Entry{Value: c.value}, 6)
-		require.Equal(t, []any{c.text, c.truncated, len(c.value)}, []any{v.Text, v.Truncated, v.Size})
+		require.Equal(t, []any{c.text, c.truncated, len(c.value)}, []any{v.Text, v.Truncated, int(v.Size)})
 	}
 }
 

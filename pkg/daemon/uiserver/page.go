@@ -2,7 +2,8 @@
 //
 // Package webui contains the static files, whose scripts fetch two kinds of JSON. A [webui.View] is the cluster state:
 // view.go builds it from the findings of package diagnose, labels.go labels the diagram, and changes.go measures
-// failovers. [Data] holds some of a map's keys, read by data.go. Start with view.go.
+// failovers. [Data] holds some of a map's keys, read by data.go, to which databases.go and preview.go add Redis data.
+// Start with view.go.
 //
 // The browser polls for a View every second, and immediately after an event on wire.PathEvents. The scripts insert
 // strings only as text, never as HTML, which the content security policy enforces.

@@ -6,8 +6,10 @@
 //
 // Get a collection from [Decode] or [New], use it through [Collection.Open] and a view such as [List], and store it with
 // [Collection.Encode]. The stored format is permanent, and is described in docs/reference/redis-format.md.
+// The CLI and the web UI only display values, with [Summarize] and [Reader].
 //
-// The package may import only pkg/kv, pkg/kv/redisformat and pkg/problem from this project.
+// The package may import only pkg/kv, pkg/kv/redisformat and pkg/problem from this project. It is not part of the
+// public API.
 package collection
 
 import (
@@ -16,7 +18,6 @@ import (
 	"math/rand/v2"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/redisformat"
 )
 
 const (
@@ -41,7 +42,10 @@ const (
 )
 
 // String returns the name that Redis's TYPE reports.
-func (t Type) String() string { return redisformat.TypeName(byte(t)) }
+func (t Type) String() string {
+	names := [...]string{"string", "list", "hash", "set", "zset", "stream", unknownType}
+	return names[min(int(t), len(names)-1)]
+}
 
 // ID identifies a collection from its creation to its deletion, also through a rename.
 type ID uint64
@@ -132,7 +136,7 @@ type Collection struct {
 
 	ownerKey    string // the key in its stored owner record, or "" if it was stored without pages
 	isModified  bool
-	mayOverflow bool // it was stored with [redisformat.OverflowVersion]
+	mayOverflow bool // it was stored with redisformat.OverflowVersion
 }
 
 // New returns an empty collection with a new ID.

@@ -101,7 +101,7 @@ func FuzzDecode_OverflowRoot(f *testing.F) {
 		header[versionOffset] = redisformat.OverflowVersion
 		root := seal(testKey, append(header, body...))
 
-		summary := redisformat.Summarize(testKey, root)
+		summary := Summarize(testKey, root)
 		v, err := Decode(testKey, root)
 		if err != nil {
 			return

@@ -26,6 +26,8 @@ func (id StreamID) String() string {
 
 func (id StreamID) key() string { return bigEndian(id.Milliseconds) + bigEndian(id.Sequence) }
 
+func decodeStreamID(key string) StreamID { return StreamID{readUint64(key), readUint64(after(key, 8))} }
+
 // StreamEntry is an entry of a stream.
 type StreamEntry struct {
 	ID     StreamID
@@ -33,7 +35,7 @@ type StreamEntry struct {
 }
 
 func decodeStreamEntry(e entry) StreamEntry {
-	decoded := StreamEntry{ID: StreamID{readUint64(e.key), readUint64(after(e.key, 8))}}
+	decoded := StreamEntry{ID: decodeStreamID(e.key)}
 	for d := kv.NewDecoder(e.value); d.More(); {
 		decoded.Fields = append(decoded.Fields, d.Text())
 	}

@@ -4,13 +4,11 @@ import (
 	"iter"
 	"slices"
 	"sort"
-
-	"understudy.example/pkg/kv/redisformat"
 )
 
 const (
 	// entryOverhead and linkOverhead are added to the size of each entry and link. They are part of the format.
-	entryOverhead = redisformat.EntryOverhead
+	entryOverhead = 8
 	linkOverhead  = 24
 
 	// maxFetchBytes limits the leaves that are read together.

@@ -81,7 +81,7 @@ export function editKey(map, name, shown, onDone) {
 
     const latest =
       error?.code === "precondition_failed" &&
-      (await fetchJSON(dataPath({ map, key, prefix: key }), timeout).then(
+      (await fetchJSON(dataPath({ map, db: 0, key, prefix: key }), timeout).then(
         (d) => d.open,
         () => false,
       ));

@@ -3,6 +3,7 @@ import { el, renderList, setAttribute, setText } from "./dom.js";
 import { editKey } from "./edit.js";
 import { fetchJSON, isDirect } from "./feed.js";
 import { KeyPanel } from "./key-panel.js";
+import { databasePrefix, describeLength } from "./redis.js";
 import { currentRoute, routeHash } from "./router.js";
 import { dataPath, escapeControls, formatBytes, formatDuration, preview } from "./values.js";
 
@@ -31,10 +32,14 @@ export function describeOutage({ maps, nodes }, name) {
   return `The keys are unavailable, because ${allDown ? "all nodes are down" : `map ${name} has no serving primary`}.`;
 }
 
+// largestMap returns the name of the map that most likely contains the application's data.
+const largestMap = (maps) => maps.reduce((largest, m) => (m.size.bytes > largest.size.bytes ? m : largest)).name;
+
 // KeyBrowser lists a map's keys by folder. Its controls only change the URL, and applyRoute then loads what the URL
 // selects. It polls only while it is visible, with at most one request in flight.
 export class KeyBrowser {
-  #query = {}; // map, delimiter, prefix, after and key
+  #query = {}; // map, db, delimiter, prefix, after and key
+  #appliedHash; // the URL's fragment from which #query was derived
   #previousPages = new Map(); // the cursor of the previous page, by cursor
   #status;
   #data;
@@ -47,7 +52,8 @@ export class KeyBrowser {
 
   constructor() {
     const on = (name, event, listener) => part(name).addEventListener(event, listener);
-    on("map", "change", () => this.#navigate({ map: part("map").value, prefix: "", after: "", key: "" }));
+    on("map", "change", () => location.assign(routeHash("keys", { map: part("map").value })));
+    on("db", "change", () => this.#navigate({ db: part("db").value, prefix: "", after: "", key: "" }));
     on("delimiter", "change", () => this.#navigate({ delimiter: part("delimiter").value, after: "" }));
     on("back", "click", () => this.#navigate({ after: this.#previousPages.get(this.#query.after) }));
     on("next", "click", () => this.#nextPage());
@@ -84,18 +90,28 @@ export class KeyBrowser {
     const { name, params } = currentRoute();
     if (name !== "keys" || !this.#status) return;
 
+    // A return from another view keeps the chosen defaults, and so the rows, which an outage may prevent reloading.
+    if (location.hash === this.#appliedHash) {
+      this.#poll();
+      return;
+    }
+    this.#appliedHash = location.hash;
+
     const { maps } = this.#status;
     const query = Object.fromEntries(
-      ["map", "delimiter", "prefix", "after", "key"].map((p) => [p, params.get(p) ?? ""]),
+      ["map", "db", "delimiter", "prefix", "after", "key"].map((p) => [p, params.get(p) ?? ""]),
     );
-    query.map ||= (maps.find((m) => m.name === "default") ?? maps[0]).name;
-    if (query.delimiter !== ":") query.delimiter = ""; // the server's default, a slash
+    query.map ||= largestMap(maps);
+    if (!["/", ":"].includes(query.delimiter)) query.delimiter = ""; // the server chooses
 
-    const sameFolder = ["map", "delimiter", "prefix"].every((p) => query[p] === this.#query[p]);
+    const sameFolder = ["map", "db", "delimiter", "prefix"].every((p) => query[p] === this.#query[p]);
     if (!sameFolder) this.#previousPages.clear();
     if (!sameFolder || query.after !== this.#query.after) this.#clearList();
-    if (query.map !== this.#query.map) renderCaches([]);
-    if (query.map !== this.#query.map || query.delimiter !== this.#query.delimiter) {
+    if (query.map !== this.#query.map) {
+      renderCaches([]);
+      part("databases").hidden = true;
+    }
+    if (["map", "db", "delimiter"].some((p) => query[p] !== this.#query[p])) {
       part("new").hidden = true;
       renderList(part("breadcrumbs"), []);
     }
@@ -103,10 +119,12 @@ export class KeyBrowser {
     this.#query = query;
     document.getElementById("nav-keys").href = routeHash("keys", {
       map: params.get("map"),
+      db: query.db,
       delimiter: query.delimiter,
     });
     part("map").value = query.map;
-    part("delimiter").value = query.delimiter;
+    if (query.db) part("db").value = query.db;
+    if (query.delimiter) part("delimiter").value = query.delimiter;
     if (part("prefix").value !== query.prefix) part("prefix").value = query.prefix;
     this.#panel.open(query.map, query.key);
     this.#poll();
@@ -125,13 +143,13 @@ export class KeyBrowser {
   }
 
   #createKey() {
-    const { map, prefix } = this.#query;
+    const { map, db, prefix } = this.#query;
     const { hash } = location;
 
     // A name cannot be appended to base64, and a text field drops line breaks.
     const name = /^base64:|[\r\n]/.test(prefix) ? "" : prefix;
 
-    editKey(map, name, undefined, (key) => {
+    editKey(map, databasePrefix(db) + name, undefined, (key) => {
       // Back works while the editor is open, and may have selected another map.
       if (location.hash === hash) this.#navigate({ key });
     });
@@ -203,6 +221,8 @@ export class KeyBrowser {
     this.#data = data;
     section.classList.remove("old");
 
+    this.#adoptDefaults(data);
+    this.#renderDatabases(data);
     renderCaches(data.caches ?? []);
     this.#renderSource(data);
     this.#renderOtherReplicas(data.node);
@@ -218,6 +238,34 @@ export class KeyBrowser {
 
     part("new").hidden = !data.can_write;
     this.#panel.render(data.open, data.can_write);
+  }
+
+  // adoptDefaults keeps what the server chose for missing parameters, so that the view does not jump as keys come and go.
+  #adoptDefaults({ delimiter = "/", database, databases }) {
+    if (!this.#query.delimiter) {
+      this.#query.delimiter = delimiter;
+      part("delimiter").value = delimiter;
+    }
+    if (databases) this.#query.db ||= String(database);
+  }
+
+  // renderDatabases offers the Redis databases that have keys, and the selected one even if it has become empty.
+  #renderDatabases({ database = 0, databases = [], caches = [] }) {
+    const { db, delimiter } = this.#query;
+    part("databases").hidden = !db;
+    section.classList.toggle("redis", Boolean(db) || delimiter === ":");
+
+    renderList(
+      part("db"),
+      [...new Set([...databases, database])].sort((a, b) => a - b),
+      (number) => number,
+      (number) => ({ node: el("option", { value: number }) }),
+    );
+    for (const option of part("db").options) {
+      const isCache = caches.some((cache) => String(cache.database) === option.value);
+      setText(option, isCache ? `${option.value} (cache)` : option.value);
+    }
+    if (part("db").value !== db) part("db").value = db;
   }
 
   // renderSource names the replica that is shown.
@@ -268,8 +316,8 @@ export class KeyBrowser {
   }
 
   #renderPagination({ rows, more }) {
-    const { prefix, after } = this.#query;
-    let empty = "This map has no keys.";
+    const { db, prefix, after } = this.#query;
+    let empty = db ? "This database has no keys." : "This map has no keys.";
     if (after) empty = "There are no more keys.";
     else if (prefix) empty = "No key has this prefix.";
     setText(part("empty"), rows.length ? "" : empty);
@@ -281,10 +329,10 @@ export class KeyBrowser {
     part("pages").hidden = !after && !more;
   }
 
-  #newFolderRow({ key, name }) {
+  #newFolderRow({ key, name, prefix = key }) {
     const link = el(
       "a",
-      { class: "folder", href: this.#folderHash(key) },
+      { class: "folder", href: this.#folderHash(prefix) },
       el("span", { class: "key" }, escapeControls(name)),
     );
     return { node: el("li", {}, link) };
@@ -292,14 +340,15 @@ export class KeyBrowser {
 
   // newKeyRow returns a row that flashes whenever the key is written after sinceRevision.
   #newKeyRow({ key, name }, sinceRevision) {
-    const value = el("span", { class: "value" });
+    const type = el("span");
+    const value = el("span");
     const ttl = el("span", { class: "ttl" });
     const size = el("span", { class: "size" });
     const link = el(
       "a",
       { href: this.#hash({ key }) },
       el("span", { class: "key" }, escapeControls(name)),
-      value,
+      el("span", { class: "value" }, type, value),
       ttl,
       size,
     );
@@ -308,9 +357,13 @@ export class KeyBrowser {
     return {
       node: el("li", {}, link),
       update: (row) => {
-        setText(value, preview(row));
+        // A server of the previous release sends no type.
+        const summary = row.collection?.type ? row.collection : undefined;
+        setAttribute(type, "class", summary ? "type" : "type plain");
+        setText(type, row.collection ? (summary?.type ?? "") : "string");
+        setText(value, summary ? describeLength(summary) : preview(row));
         setText(ttl, formatTTL(row));
-        setText(size, row.collection ? "" : formatBytes(row.size)); // the size would exclude its pages
+        setText(size, formatBytes(row.size));
         setAttribute(link, "aria-current", String(key === this.#query.key));
 
         if (BigInt(row.revision) <= seen || reducedMotion.matches) return;

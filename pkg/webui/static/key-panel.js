@@ -2,7 +2,8 @@ import { el, setText } from "./dom.js";
 import { deleteKey, editKey } from "./edit.js";
 import { apiURL } from "./feed.js";
 import { indentJSON } from "./json.js";
-import { escapeControls, formatDuration, keyPath, pluralize, preview } from "./values.js";
+import { clientName, describeLength, renderElements } from "./redis.js";
+import { escapeControls, formatBytes, formatDuration, keyPath, pluralize, preview } from "./values.js";
 
 const panel = document.getElementById("key");
 const part = (name) => document.getElementById(`key-${name}`);
@@ -27,9 +28,9 @@ export class KeyPanel {
     part("close").addEventListener("click", onClose);
   }
 
-  // revision is the revision of the displayed value, so that the server can omit it.
+  // revision is the revision of the displayed value, so that the server can omit it. A failed preview is read again.
   get revision() {
-    return this.#exists ? this.#shown.revision : "";
+    return this.#exists && !this.#shown.preview?.error ? this.#shown.revision : "";
   }
 
   open(map, name) {
@@ -42,7 +43,7 @@ export class KeyPanel {
 
     panel.hidden = name === "";
     part("body").hidden = part("writes").hidden = true;
-    setText(part("name"), escapeControls(name));
+    setText(part("name"), escapeControls(clientName(name)));
     setText(part("facts"), "");
     setText(part("time"), "");
     panel.focus(); // also scrolls it into view
@@ -67,14 +68,38 @@ export class KeyPanel {
       return;
     }
 
-    if (!key.unchanged) this.#renderValue(key);
+    if (key.unchanged) return;
+
+    this.#shown = key;
+    part("body").hidden = false;
+    part("value").hidden = Boolean(key.preview) && !key.preview.string;
+    part("history").hidden = Boolean(key.preview);
+    setText(part("error"), key.preview?.error ? `Cannot show this key: ${key.preview.error}.` : "");
+    renderElements(part("elements"), key.preview ?? {});
+
+    if (key.preview) this.#renderPreview(key);
+    else this.#renderValue(key);
+  }
+
+  // renderPreview describes a Redis collection or large string. It offers no download, which would be only the root.
+  #renderPreview({ revision, size, collection, preview: { rows = [], string, error } }) {
+    const length = describeLength(collection);
+    const facts = length ? [`Redis ${collection.type}`, length, formatBytes(size)] : [];
+    setText(part("facts"), [`Revision ${revision}`, ...facts].join(" · "));
+
+    let note = "";
+    if (string) {
+      setText(part("value"), `${string.text}…`);
+      note = 'The preview is truncated. "understudy get" prints the whole value.';
+    } else if (!error && rows.length < collection.length) {
+      note = `Showing the first ${rows.length} of ${length}.`;
+    }
+    setText(part("whole"), note);
   }
 
   #renderValue(key) {
-    this.#shown = key;
     const size = pluralize(key.size, "byte") + (key.binary ? ", binary" : "");
-    const kind = key.collection ? "edit it with a Redis client" : size;
-    setText(part("facts"), `Revision ${key.revision} · ${kind} · ${pluralize(key.writes, "write")}`);
+    setText(part("facts"), `Revision ${key.revision} · ${size} · ${pluralize(key.writes, "write")}`);
 
     const displayed = key.truncated ? `${key.text}…` : indentJSON(key.text);
     setText(part("value"), displayed);
@@ -96,7 +121,6 @@ export class KeyPanel {
       ? `${pluralize(omittedCount, "older value")}: ${key.compacted ? "compacted" : "not shown"}.`
       : "";
     setText(part("older"), key.writes === 1 ? "The key has not changed since it was created." : omitted);
-    part("body").hidden = false;
   }
 
   // link downloads a value. The current one may be older than all retained revisions.

@@ -7,11 +7,11 @@ export const escapeControls = (text) =>
     (c) => ({ "\n": "\\n", "\r": "\\r", "\t": "\\t" })[c] ?? `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`,
   );
 
-export const pluralize = (n, noun) => `${n.toLocaleString("en")} ${noun}${n === 1 ? "" : "s"}`;
+export const pluralize = (n, noun, plural = `${noun}s`) => `${n.toLocaleString("en")} ${n === 1 ? noun : plural}`;
 
 // preview returns the beginning of a value as one line.
 export function preview(value) {
-  if (value.size === 0) return "(empty)";
+  if (value.size === 0 && !value.collection) return "(empty)";
   return `${value.binary ? `(${pluralize(value.size, "byte")}) ` : ""}${escapeControls(value.text)}${value.truncated ? "…" : ""}`;
 }
 

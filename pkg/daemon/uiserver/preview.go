@@ -1,0 +1,72 @@
+package uiserver
+
+import (
+	"context"
+	"time"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
+)
+
+const (
+	// previewTimeout limits all reads of a preview together. A monitor forwards each to a node.
+	previewTimeout = 10 * time.Second
+	// maxCellHexBytes limits a binary element, so that it does not dominate the table.
+	maxCellHexBytes = 64
+)
+
+// Preview is the beginning of a Redis collection or large string.
+type Preview struct {
+	Columns []string    `json:"columns,omitempty"`
+	Rows    [][]Excerpt `json:"rows,omitempty"`
+	String  *Excerpt    `json:"string,omitempty"`
+	// Error tells why there is no preview. The request still succeeds, so that the user can delete a corrupt key.
+	Error string `json:"error,omitempty"`
+}
+
+// preview reads the beginning of the value whose root was read at revision. Permissions cover whole maps, so whoever may
+// read a root may read its pages.
+func (r staleReader) preview(ctx context.Context, root *kv.Entry, revision kv.Revision) (*Preview, error) {
+	ctx, cancel := context.WithTimeout(ctx, previewTimeout)
+	defer cancel()
+
+	reader, err := collection.NewReader(root.Key, root.Value, revision, func(key string, at kv.Revision) (string, error) {
+		page, err := r.entry(ctx, key, at)
+		if page == nil {
+			return "", err
+		}
+		return page.Value, nil
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	if reader.IsString() {
+		text, err := reader.Text(maxValueBytes)
+		if err != nil {
+			return nil, err
+		}
+		return &Preview{String: new(convertExcerpt(text, maxHexBytes))}, nil
+	}
+
+	table, err := reader.Preview()
+	if err != nil {
+		return nil, err
+	}
+
+	p := &Preview{Columns: table.Columns, Rows: make([][]Excerpt, len(table.Rows))}
+	for i, row := range table.Rows {
+		for _, cell := range row {
+			p.Rows[i] = append(p.Rows[i], convertExcerpt(cell, maxCellHexBytes))
+		}
+	}
+	return p, nil
+}
+
+// convertExcerpt prepares e for the browser. It shortens binary data further, to hexLimit bytes.
+func convertExcerpt(e collection.Excerpt, hexLimit int) Excerpt {
+	converted := newExcerpt(e.Text, len(e.Text), hexLimit)
+	converted.Size = int64(e.Size)
+	converted.Truncated = converted.Truncated || e.Truncated
+	return converted
+}

@@ -1,0 +1,38 @@
+// Display of Redis databases and collections.
+
+import { el } from "./dom.js";
+import { indentJSON } from "./json.js";
+import { escapeControls, formatBytes, pluralize } from "./values.js";
+
+const elementNouns = { list: "element", hash: "field", set: "member", zset: "member", string: "byte" };
+
+// databasePrefix returns what precedes the names of a database's keys in the map.
+export const databasePrefix = (database) => (Number(database) ? `understudy-redis/db${database}/key/` : "");
+
+// clientName returns the name by which Redis clients know a stored key.
+export const clientName = (key) => key.replace(/^understudy-redis\/db\d+\/key\/(?=.)/s, "");
+
+// describeLength returns a text such as "12 fields", or "" if the collection is unreadable.
+export function describeLength({ type, length = 0 }) {
+  if (type === "stream") return pluralize(length, "entry", "entries");
+  return type in elementNouns ? pluralize(length, elementNouns[type]) : "";
+}
+
+// renderElements fills a table with a collection's preview, and hides it if that has no rows.
+export function renderElements(table, { columns = [], rows = [] }) {
+  table.hidden = rows.length === 0;
+  table.tHead.replaceChildren(el("tr", {}, ...columns.map((name) => el("th", { scope: "col" }, columnTitle(name)))));
+  table.tBodies[0].replaceChildren(...rows.map((cells) => el("tr", {}, ...cells.map(newCell))));
+}
+
+const columnTitle = (name) => (name === "id" ? "ID" : name[0].toUpperCase() + name.slice(1));
+
+function newCell({ text, size, binary, truncated }) {
+  const lines = indentJSON(text).split("\n").map(escapeControls);
+  const cell = el("td", {}, el("div", {}, lines.join("\n") + (truncated ? "…" : "")));
+
+  if (size === 0) cell.append(el("small", {}, "(empty)"));
+  else if (binary) cell.append(el("small", {}, `${formatBytes(size)}, binary`));
+  else if (truncated) cell.append(el("small", {}, `${formatBytes(size)} in total`));
+  return cell;
+}
