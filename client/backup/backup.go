@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/version"
@@ -51,6 +52,8 @@ type Map struct {
 	RetainedMap string      `json:"retained_map,omitempty"` // set by Restore with Replace: the map holding the previous keys
 	Leased      int         `json:"leased,omitempty"`       // set by Check: number of keys with a lease
 	Expiring    int         `json:"expiring,omitempty"`     // set by Check: number of keys with a deadline
+	// Internal is how many of Keys are internal to the Redis layer, such as the pages of collections.
+	Internal int `json:"internal,omitempty"`
 	// SkippedExpired is the number of keys that a restore omitted because their deadline had passed. Keys excludes them.
 	SkippedExpired int `json:"skipped_expired,omitempty"`
 	// SkippedLeased is the number of keys with a lease that a [PrefixRestore] omitted. Keys excludes them.
@@ -220,7 +223,7 @@ func (c Cluster) saveMap(
 	}
 
 	line := mapLine{Map: m.Name, Revision: first.Revision, Keys: saved.Keys, MaybeStale: maybeStale}
-	err = w.writeMap(line, c.withProgress("saving", line, omitted.omit(entries)))
+	err = w.writeMap(line, c.withProgress("saving", line, saved.countInternal(omitted.omit(entries))))
 	saved.OmittedCaches = omitted.databases()
 	return saved, maybeStale, err
 }
@@ -273,6 +276,18 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 		}
 		return err
 	}, nil
+}
+
+// countInternal wraps entries so that they are counted in m.Internal.
+func (m *Map) countInternal(entries keySource) keySource {
+	return func(yield func(entry) error) error {
+		return entries(func(e entry) error {
+			if redisformat.IsInternal(e.Key) {
+				m.Internal++
+			}
+			return yield(e)
+		})
+	}
 }
 
 // withProgress wraps entries so that Progress is called for each entry.

@@ -56,10 +56,13 @@ func (c Cluster) saveMapAt(ctx context.Context, dst io.Writer, inventory wire.In
 
 	var omitted caches
 	line := mapLine{Map: m.Name, Revision: at, Keys: first.Count - numOmitted}
-	if err := w.writeMap(line, c.withProgress("saving", line, omitted.omit(entries))); err != nil {
+	saved := Map{Name: m.Name, Keys: line.Keys, Revision: at, Node: first.Node}
+	if err := w.writeMap(line, c.withProgress("saving", line, saved.countInternal(omitted.omit(entries)))); err != nil {
 		return Map{}, err
 	}
-	return Map{Name: m.Name, Keys: line.Keys, Revision: at, Node: first.Node, OmittedCaches: omitted.databases()}, nil
+
+	saved.OmittedCaches = omitted.databases()
+	return saved, nil
 }
 
 // explainCompacted replaces the advice of a compacted error, because neither a retry nor the current state would help.

@@ -21,6 +21,9 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 		}
 		fmt.Fprintf(&text, ", keys: %d", m.Keys)
 
+		if m.Internal > 0 {
+			fmt.Fprintf(&text, " (%d internal)", m.Internal)
+		}
 		if m.Leased > 0 {
 			fmt.Fprintf(&text, ", with a lease: %d", m.Leased)
 		}

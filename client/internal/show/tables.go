@@ -17,7 +17,7 @@ func Maps(w io.Writer, before, current []wire.MapStatus, elapsed time.Duration) 
 	for _, m := range before {
 		writes[m.Map] = m.Size.Writes
 	}
-	t := newTable(w, "MAP", "PRIMARY", "IN SYNC", "KEYS", "SIZE", "WRITES/S")
+	t := newTable(w, "MAP", "PRIMARY", "IN SYNC", "KEYS (INCL. INTERNAL)", "SIZE", "WRITES/S")
 	for _, m := range current {
 		rate := 0.0
 		if prev, ok := writes[m.Map]; ok && m.Size.Writes >= prev {

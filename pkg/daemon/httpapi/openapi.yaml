@@ -877,7 +877,7 @@ components:
       type: object
       required: [keys, bytes, writes]
       properties:
-        keys: {type: integer, format: int64}
+        keys: {type: integer, format: int64, description: Includes the internal keys of Redis data.}
         bytes: {type: integer, format: int64, description: Memory usage.}
         writes: {type: integer, format: int64, description: Writes since the map was created.}
         limit: {type: integer, format: int64, description: "Bytes that the map may use, or 0 for no limit. Only its primary reports it."}
