@@ -126,11 +126,16 @@ type DataReader struct {
 	maps       kv.Service
 	resolveMap func(string) (protocol.MapID, error)
 	users      *access.Users
+
+	previewSlots chan struct{} // semaphore
 }
 
 // NewDataReader returns a handler that reads from maps. resolveMap resolves a map name to its ID.
 func NewDataReader(maps kv.Service, resolveMap func(string) (protocol.MapID, error), users *access.Users) *DataReader {
-	return &DataReader{maps: maps, resolveMap: resolveMap, users: users}
+	return &DataReader{
+		maps: maps, resolveMap: resolveMap, users: users,
+		previewSlots: make(chan struct{}, maxConcurrentPreviews),
+	}
 }
 
 // ServeHTTP implements [http.Handler].
@@ -177,7 +182,7 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 		}
 	}
 
-	reader := staleReader{d.maps, id}
+	reader := staleReader{Service: d.maps, id: id, previewSlots: d.previewSlots}
 	databases, err := reader.databases(ctx)
 	if err != nil {
 		return nil, err
@@ -213,7 +218,8 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 // primary. A process without a replica forwards the read. These reads are not counted as client requests.
 type staleReader struct {
 	kv.Service
-	id protocol.MapID
+	id           protocol.MapID
+	previewSlots chan struct{} // shared by all requests
 }
 
 // list returns the first page of a database's keys and subfolders whose names have prefix, and that sort after the

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -179,6 +180,69 @@ func TestData_PreviewsValueThatIsBeingDeleted(t *testing.T) {
 	revision := do(t, m, put("k", change.Root))
 	require.Contains(t, readData(t, m, "key=k").Open.Preview.Error, "missing or malformed page")
 	require.Nil(t, readData(t, m, "key=k&known="+revision.String()).Open.Preview)
+}
+
+func TestData_LimitsConcurrentPreviews(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := fakemap.New("app1")
+		change := collection.NewLargeString(strings.Repeat("x", kv.MaxValue+1)).Encode("k", collection.DefaultGeometry)
+		page := change.Scope.PageKey(change.Name(0))
+		do(t, m, put(page, change.Pages[0]))
+		do(t, m, put("k", change.Root))
+
+		var started atomic.Int32
+		stall := func() {
+			if started.Add(1) <= maxConcurrentPreviews {
+				time.Sleep(previewTimeout * 3 / 2)
+			}
+		}
+		handler := NewDataReader(racingReplica{m, page, stall}, resolveTestMap, nil)
+		open := func() string { return requestData(t.Context(), handler, "map=default&key=k").Body.String() }
+
+		for range maxConcurrentPreviews {
+			go open()
+		}
+		synctest.Wait()
+		require.EqualValues(t, maxConcurrentPreviews, started.Load())
+
+		require.Contains(t, open(), "too many previews")
+		require.Contains(t, open(), "xxx", "a slot becomes free during this request")
+	})
+}
+
+func TestData_ReachesEveryRedisName(t *testing.T) {
+	names := []string{":", "::", ":1:key", "a::b", "sess:", "sess:a/b", "sess:abc", "\xff:\xfe", "\xff\xff"}
+	for job := range maxRows + 1 {
+		names = append(names, fmt.Sprintf("bull:q:%d", job), fmt.Sprintf("bull:q:%d:lock", job))
+	}
+
+	for database := range 2 {
+		m := fakemap.New("app1")
+		var want, got []string
+		for _, name := range names {
+			key := redisformat.DatabaseFolder(database).KeyPrefix() + name
+			do(t, m, put(key, "v"))
+			want = append(want, kv.KeyText(key))
+		}
+
+		var visit func(prefix, after string)
+		visit = func(prefix, after string) {
+			d := readData(t, m, "prefix="+prefix+"&after="+after)
+			require.Equal(t, colon, d.Delimiter)
+			for _, row := range d.Rows {
+				if row.Folder {
+					visit(row.Prefix, "")
+				} else {
+					got = append(got, row.Key)
+				}
+			}
+			if d.More {
+				visit(prefix, d.Rows[len(d.Rows)-1].Key)
+			}
+		}
+		visit("", "")
+		require.ElementsMatch(t, want, got)
+	}
 }
 
 func TestData_ListsByFolder(t *testing.T) {

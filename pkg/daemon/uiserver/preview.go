@@ -6,11 +6,14 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/problem"
 )
 
 const (
-	// previewTimeout limits all reads of a preview together. A monitor forwards each to a node.
+	// previewTimeout limits a preview's wait for a slot and all its reads together. A monitor forwards each read to a node.
 	previewTimeout = 10 * time.Second
+	// maxConcurrentPreviews bounds the memory of previews. Each holds up to 6 MiB of pages, which no quota covers.
+	maxConcurrentPreviews = 4
 	// maxCellHexBytes limits a binary element, so that it does not dominate the table.
 	maxCellHexBytes = 64
 )
@@ -29,6 +32,13 @@ type Preview struct {
 func (r staleReader) preview(ctx context.Context, root *kv.Entry, revision kv.Revision) (*Preview, error) {
 	ctx, cancel := context.WithTimeout(ctx, previewTimeout)
 	defer cancel()
+
+	select {
+	case r.previewSlots <- struct{}{}:
+		defer func() { <-r.previewSlots }()
+	case <-ctx.Done():
+		return nil, problem.Errorf(problem.Overloaded, "too many previews are in progress")
+	}
 
 	reader, err := collection.NewReader(root.Key, root.Value, revision, func(key string, at kv.Revision) (string, error) {
 		page, err := r.entry(ctx, key, at)

@@ -116,6 +116,20 @@ func TestPreview_BoundsPages(t *testing.T) {
 	require.Len(t, p.Rows, (maxPreviewPages-1)/8)
 }
 
+// Forged pages can have the expected size without adding to the text, which would then never reach its limit.
+func TestText_RejectsPagesWithKeys(t *testing.T) {
+	root := NewLargeString(patterned(8*partBytes)).Encode(testKey, DefaultGeometry).Root
+	var forged encoder
+	forged.addPage(&node{entries: []entry{{key: patterned(partBytes)}}}, 0)
+
+	r, err := NewReader(testKey, root, 1, func(string, kv.Revision) (string, error) { return forged.Pages[0], nil })
+	require.NoError(t, err)
+
+	_, err = r.Text(100)
+	require.Equal(t, 1, r.pagesRead)
+	require.ErrorIs(t, err, ErrCorrupt)
+}
+
 func TestPreview_DistinguishesFailedReadFromCorruption(t *testing.T) {
 	root := newStore(t, TinyGeometry).filled(TypeHash, 20, "v").Encode(testKey, TinyGeometry).Root
 	for _, readErr := range []error{nil, errors.New("no primary")} {

@@ -60,7 +60,13 @@ func (r *Reader) Text(limit int) (Excerpt, error) {
 		if err != nil {
 			return Excerpt{}, err
 		}
-		text.WriteString(page.node.entries[0].value)
+
+		// A key would count toward the page's size but not toward limit, which then would not bound the reads.
+		part := page.node.entries[0]
+		if part.key != "" {
+			return Excerpt{}, corruptionError("page of a string has a key")
+		}
+		text.WriteString(part.value)
 	}
 
 	unread := LargeString{c}.Size() - text.Len()
