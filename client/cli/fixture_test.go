@@ -58,15 +58,21 @@ func newUnstartedFakeMonitor(t *testing.T, address string) *fakeMonitor {
 		}
 		return f.data, nil
 	})
-	f.rpcServer = rpc.NewServer(rpc.Services{
-		Local: maps, Any: maps, CheckServing: func(context.Context, protocol.MapID, bool) error { return nil },
-	}, nil, zerolog.Nop())
-	t.Cleanup(f.rpcServer.Close)
+	f.serveMaps(t, maps)
 	f.address = address
 	f.stream("/v1/events", f.primaryEvent(t), event(t, "7", wire.EventPrimary, f.ordersPrimary()))
 	f.on("GET /v1/maps/orders", wire.MapStatus{Map: ordersID, Name: "orders"})
 	f.on("GET /v1/maps/users", protocol.NoSuchMapError("users"))
 	return f
+}
+
+// serveMaps sets the service behind the client library. It must be called before the first request.
+func (f *fakeMonitor) serveMaps(t *testing.T, maps kv.Service) {
+	t.Helper()
+	f.rpcServer = rpc.NewServer(rpc.Services{
+		Local: maps, Any: maps, CheckServing: func(context.Context, protocol.MapID, bool) error { return nil },
+	}, nil, zerolog.Nop())
+	t.Cleanup(f.rpcServer.Close)
 }
 
 func (f *fakeMonitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {

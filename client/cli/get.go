@@ -71,7 +71,7 @@ func (c *getCommand) readAndPrint(ctx context.Context, s session, client *unders
 	}
 
 	stored := string(e.Value)
-	if c.raw && collection.TypeOf(e.Key, stored) != collection.TypeString {
+	if c.raw && !isLargeString(e.Key, stored) {
 		_, err = s.Stdout.Write(e.Value)
 		return err
 	}
@@ -96,6 +96,12 @@ func (c *getCommand) readAndPrint(ctx context.Context, s session, client *unders
 		return err
 	}
 	return printValue(s, e, nil)
+}
+
+// isLargeString reports whether the stored value is only the root of a string, whose bytes are in pages.
+func isLargeString(key, stored string) bool {
+	value, err := collection.Decode(key, stored)
+	return err == nil && value.Collection != nil && value.Type() == collection.TypeString
 }
 
 func printCollection(s session, root understudy.Entry, reader *collection.Reader) error {
