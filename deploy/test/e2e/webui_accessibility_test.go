@@ -51,7 +51,7 @@ func TestWebUI_IsAccessible(t *testing.T) {
 	p.set("config/database", "?ttl=2h", `{"host":"db.example.com","ports":[5432,5433]}`)
 	b.await("#health", "Cluster is healthy")
 	b.auditSessions(p)
-	b.auditViews("healthy", "Replica on")
+	b.auditViews("healthy", "Read from")
 
 	// The failover adds a timeline to the events.
 	f.awaitConverged()

@@ -11,7 +11,7 @@ function newRow({ database }) {
   const usage = el("span");
 
   return {
-    node: el("li", {}, el("span", {}, `Cache in database ${database}`), bar, usage),
+    node: el("li", {}, el("span", {}, `Database ${database} is a cache`), bar, usage),
     update: ({ bytes, limit }) => {
       setAttribute(bar, "value", String((bytes ?? 0) / limit));
       setText(usage, `${bytes === undefined ? "unknown usage" : formatBytes(bytes)} of ${formatBytes(limit)}`);

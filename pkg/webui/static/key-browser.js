@@ -274,7 +274,7 @@ export class KeyBrowser {
     let role = "which is not in sync and may lack writes";
     if (node === primary) role = "the primary";
     else if (inSync.includes(node)) role = "a standby";
-    setText(part("source"), `Replica on ${node}, ${role}, at revision ${revision}.`);
+    setText(part("source"), `Read from ${node}, ${role}, at revision ${revision}.`);
   }
 
   // renderOtherReplicas links to the same keys on the running in-sync replicas other than node.
