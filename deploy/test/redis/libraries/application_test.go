@@ -102,17 +102,20 @@ func (f *fixture) guideBlocks(t *testing.T, text string) string {
 	return adapt.Replace(strings.Join(markdown.Containing(t, string(guide), text), ""))
 }
 
+// insertGuideBlocks replaces the placeholder in file with the guide's code blocks that contain text.
+func (f *fixture) insertGuideBlocks(t *testing.T, file, text string) {
+	source, err := os.ReadFile(file)
+	require.NoError(t, err)
+	require.Regexp(t, placeholder, string(source))
+	source = placeholder.ReplaceAllLiteral(source, []byte(f.guideBlocks(t, text)))
+	require.NoError(t, os.WriteFile(file, source, 0o600))
+}
+
 // configure copies an application, inserts the guide's configuration, and returns the directory.
 func (f *fixture) configure(t *testing.T, app application) string {
 	dir := t.TempDir()
 	require.NoError(t, os.CopyFS(dir, os.DirFS(filepath.Join("testdata", app.name))))
-
-	file := filepath.Join(dir, app.file)
-	source, err := os.ReadFile(file)
-	require.NoError(t, err)
-	require.Regexp(t, placeholder, string(source))
-	source = placeholder.ReplaceAllLiteral(source, []byte(f.guideBlocks(t, app.block)))
-	require.NoError(t, os.WriteFile(file, source, 0o600))
+	f.insertGuideBlocks(t, filepath.Join(dir, app.file), app.block)
 
 	// The guide's shell commands read the password from the working directory.
 	require.NoError(t, os.Symlink(f.proxy.PasswordFile, filepath.Join(dir, "shop.login.local-password")))

@@ -1,7 +1,7 @@
 // Package libraries runs unmodified Redis libraries through failovers, configured by the code blocks of docs/redis.md.
 //
-// Each directory in testdata, except queues and rejections, is a web application, in which the guide's block replaces
-// the comment GUIDE. It listens on $PORT, and serves POST requests. One with sessions has these paths:
+// In testdata, the guide's block replaces the comment GUIDE. The directories django, express, flask, go and php are web
+// applications, which listen on $PORT and serve POST requests. One with sessions has these paths:
 //
 //	/login?user=NAME  starts a session, and responds "ok"
 //	/visit            responds "NAME N" to the session's Nth visit, or "anonymous"
@@ -15,4 +15,12 @@
 //	work     runs jobs, and appends their IDs to the file "completed"
 //
 // KIND is "plain", "delayed" or "retried". The first attempt of a retried job fails.
+//
+// The programs in testdata/rails and testdata/laravel perform the action in their arguments, and exit:
+//
+//	page N    prints three cached items, of which missing ones are stored as "aN", "bN" and "cN"
+//	fill      writes 4 MB to the cache
+//	hit       counts a request against a rate limit, and prints the count
+//	lock      tries to take a lock, and prints "acquired" or "held" (Laravel only)
+//	schedule  does the same with the lock of a scheduled task (Laravel only)
 package libraries

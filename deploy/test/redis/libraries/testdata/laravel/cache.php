@@ -1,0 +1,7 @@
+<?php
+
+return [
+'default' => 'redis',
+'prefix' => 'laravel',
+// GUIDE
+];
