@@ -43,7 +43,6 @@ func TestRun_RejectsInvalidFlags(t *testing.T) {
 		"-keys and -rounds at least 1":                                                           {"load", "-rounds", "0"},
 		`-against: "paper" is not one of: redis, redis-default, etcd, etcd-http, or a directory`: {"load", "-against", "paper"},
 		"-against etcd-http supports only -ops read,write":                                       {"load", "-against", "etcd-http", "-ops", "stale-read"},
-		"-secure cannot be used with -against redis":                                             {"load", "-against", "redis", "-secure"},
 		"-plot cannot be used with -rates":                                                       {"load", "-rates", "read=5", "-plot", "a.svg"},
 		"-for must be positive":                                                                  {"load", "-for", "0s"},
 		`-kinds: "fire" is not one of: kill, stop, cut, term, switchover`:                        {"failover", "-kinds", "kill,fire"},

@@ -57,8 +57,6 @@ func (s *loadSettings) checkRival(name string) error {
 			errUsage, name, strings.Join(rival.SteadyNames(), ", "))
 	case slices.ContainsFunc(s.Ops, func(op string) bool { return !slices.Contains(rivalOps[name], op) }):
 		return fmt.Errorf("%w: -against %s supports only -ops %s", errUsage, name, strings.Join(rivalOps[name], ","))
-	case s.secure:
-		return fmt.Errorf("%w: -secure cannot be used with -against %s, which would run without encryption", errUsage, name)
 	}
 	_, err := rival.Installed(name)
 	return err

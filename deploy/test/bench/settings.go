@@ -25,7 +25,7 @@ type common struct {
 
 // secureFlag defines -secure for the subcommands that support encryption.
 func (c *common) secureFlag(fs *pflag.FlagSet) {
-	fs.BoolVar(&c.secure, "secure", false, "encrypt all connections of the cluster to start")
+	fs.BoolVar(&c.secure, "secure", false, "encrypt all connections of the cluster to start, but not those of Redis or etcd")
 }
 
 func newFlags(name string, help io.Writer, c *common) *pflag.FlagSet {
