@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/cluster"
@@ -138,5 +137,7 @@ func (a *cacheApp) run(t *testing.T, action string) string {
 
 func (a *cacheApp) expect(t *testing.T, action, want string) {
 	t.Helper()
-	assert.Equal(t, want, a.run(t, action), "%s: %s", a.name, action)
+	if got := a.run(t, action); got != want {
+		t.Errorf("%s: %s: got %q, want %q", a.name, action, got, want)
+	}
 }
