@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol/registry/registrytest"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 const readOnly = "read-only file system"
@@ -34,6 +35,7 @@ func TestFailedDisk_DisqualifiesSpare(t *testing.T) {
 }
 
 func TestFailedDisk_ReplacesPrimaryOncePerCooldown(t *testing.T) {
+	testsize.FullOnly(t)
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["A"].Disk.Failure = readOnly
 	f.heartbeat("A")

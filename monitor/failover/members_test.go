@@ -11,6 +11,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // replicationFactorCommand returns a command that sets the replication factor to n.
@@ -72,6 +73,7 @@ func TestMembers_SpareReplacesMissingNode(t *testing.T) {
 }
 
 func TestMembers_KeepMissingNode(t *testing.T) {
+	testsize.FullOnly(t)
 	for name, arrange := range map[string]func(f *fixture){
 		"it returns in time":         func(f *fixture) { f.advance(replaceAfter - time.Second); delete(f.refusing, "B") },
 		"there is no spare":          func(f *fixture) { f.crash("D"); f.crash("E") },

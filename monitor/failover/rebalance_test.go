@@ -9,6 +9,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // requirePrimaries requires the nodes a and b to be the primaries of the given numbers of maps.
@@ -176,6 +177,7 @@ func TestPair_StaysSplitWhilePaused(t *testing.T) {
 }
 
 func TestPair_ReunitesAfterCooldown(t *testing.T) {
+	testsize.FullOnly(t)
 	for reason, split := range map[string]func(f *fixture){
 		"a write stalled on a within the last 10 minutes": func(f *fixture) {
 			f.nodes["a"].Maps[1].BusyMS = 3000

@@ -11,9 +11,11 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 func TestStaleRegistry_FlagSurvivesRestarts(t *testing.T) {
+	testsize.FullOnly(t)
 	f := staleByGeneration(t)
 	f.advance(2 * time.Second)
 	before := f.reg.Generations

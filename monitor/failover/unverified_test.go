@@ -8,6 +8,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry/registrytest"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // restartWithJournal restarts a node with an unverified journal that ends at end.
@@ -17,6 +18,7 @@ func (f *fixture) restartWithJournal(name string, end protocol.Position) {
 }
 
 func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
+	testsize.FullOnly(t)
 	seq := func(f *fixture, n protocol.Seq) protocol.Position {
 		return protocol.Position{Epoch: f.reg.Maps[0].Epoch, Seq: n}
 	}

@@ -12,11 +12,13 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // A standby learns that many records are committed, none of which is a large transaction. It must leave most of them to
 // the applier, and publish its progress along the way.
 func TestApplier_BoundsWorkUnderLock(t *testing.T) {
+	testsize.FullOnly(t)
 	const batches, perBatch = 4, 300
 
 	for name, tc := range map[string]struct {

@@ -11,6 +11,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // withLargePair is like withPair, but with large segments.
@@ -70,6 +71,7 @@ func TestExpiryClock_IsSetFromSnapshot(t *testing.T) {
 
 // Each attempt of a write that covers a mass expiry deletes thousands of keys. Its retries must not outrun the link.
 func TestExpiry_RetriedWriteKeepsStandbyInSync(t *testing.T) {
+	testsize.FullOnly(t)
 	withLargePair(t, func(t *testing.T, f *fixture, a, _ *member) {
 		for i := range 6 {
 			a.writeExpiring(fmt.Sprint(i), 10_000, time.Minute)

@@ -232,6 +232,7 @@ func TestCache_EvictsWhatItCannotKeep(t *testing.T) {
 }
 
 func TestCache_HidesNoOtherFailure(t *testing.T) {
+	testsize.FullOnly(t)
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := connectToCache(f, 4*mib)
 		runWith(c, blob(2*mib), `

@@ -250,6 +250,7 @@ func TestString_CannotPassForRoot(t *testing.T) {
 }
 
 func TestHeadroom_LetsWorkersDrainFullMap(t *testing.T) {
+	testsize.FullOnly(t)
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Map.LimitBytes(120 << 10)
 		c := f.Connect()

@@ -47,6 +47,7 @@ func TestDeadline_CountsOutage(t *testing.T) {
 // Either node may take over after an outage, so each must save its offset before a deadline is acknowledged, and keep it
 // when a snapshot replaces its journal.
 func TestDeadline_CountsOutageOnEachNode(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	for name, tc := range map[string]struct{ standbyTakesOver, snapshot bool }{
 		"primary":                  {},

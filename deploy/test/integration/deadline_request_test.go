@@ -199,6 +199,7 @@ func TestDeadline_ChecksRetriedConditionalPut(t *testing.T) {
 
 // The response to a put is delayed for longer than the TTL.
 func TestDeadline_ChecksLateResponse(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	absent := []kv.Cond{kv.Absent("lock")}
 	for name, tc := range map[string]struct {

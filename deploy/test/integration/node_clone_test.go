@@ -125,6 +125,7 @@ func TestClone_ReplacesLostOriginalAfterMonitorRestart(t *testing.T) {
 
 // The clone boots first, so the original counts as the clone. Once the other is deleted, it must not be told to stop.
 func TestClone_OriginalIsAdmittedAsAdvised(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.setLANLatency()

@@ -40,6 +40,7 @@ func (p localProxy) requestTotals() (requests, failed int) {
 
 // On each path, one write succeeds and one exceeds the memory limit.
 func TestRequestMetrics_CountEveryPathOnce(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, smallCluster(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()

@@ -327,6 +327,7 @@ func TestProxy_KeepsClientsFromBypassingIt(t *testing.T) {
 }
 
 func TestProxy_FollowsLoginFile(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.setLANLatency()
@@ -373,6 +374,7 @@ func TestProxy_FollowsLoginFile(t *testing.T) {
 }
 
 func TestProxy_StartsWhileClusterIsDown(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")

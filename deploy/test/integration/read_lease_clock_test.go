@@ -37,6 +37,7 @@ func (c redisClient) doLine(line string) string {
 
 // The resumed machine still trusts its read lease. On its stale data, each command would have a different outcome.
 func TestReadLease_StoppedClockDoesNotAffectWrites(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	const (
 		deleteScript = "EVAL return(redis.call('DEL',KEYS[1])) 1 k"

@@ -26,6 +26,7 @@ func (c redisClient) doImmediately(t *testing.T, args ...string) string {
 }
 
 func TestRedisPing_WaitsOrFailsAsReadsDo(t *testing.T) {
+	skipInShortSuite(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		login := c.loginFile("shop", "")

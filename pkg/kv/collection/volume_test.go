@@ -69,6 +69,7 @@ func TestList_WritesFewBytesAtEveryLength(t *testing.T) {
 
 // A consumer's proxy has none of the pages that a producer's proxy has written.
 func TestList_ConsumerRarelyReadsPages(t *testing.T) {
+	testsize.FullOnly(t)
 	job := strings.Repeat("j", 400)
 	for length, most := range map[int]int{10: 0, 20: 100, 30: 50, 300: 10, 5000: 10} {
 		s := newStore(t, DefaultGeometry)

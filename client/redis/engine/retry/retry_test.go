@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 var start = time.Unix(1, 0)
@@ -78,6 +79,7 @@ var interruptions = []Attempt{
 }
 
 func TestRejections_AlwaysEnd(t *testing.T) {
+	testsize.FullOnly(t)
 	known := map[model]int{} // 0 while the state is being explored
 
 	// longest returns the length of the longest sequence of rejections from m.
