@@ -85,6 +85,8 @@ func (f *fixture) process(name string, secrets []string, change ...func(*Options
 	running.Go(func() { _ = p.Run(ctx) })
 	p.stop = func() { cancel(); running.Wait() }
 	f.Cleanup(p.stop)
+
+	synctest.Wait() // A dial opens no idle connections until Run has started.
 	return p
 }
 
