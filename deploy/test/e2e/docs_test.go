@@ -93,7 +93,7 @@ func TestDocs_IndexIsComplete(t *testing.T) {
 	} {
 		row := regexp.MustCompile(`(?m)^\| [^|]*` + task + `[^|]*\| \[.*?` + link.String()).FindStringSubmatch(index)
 		require.NotNil(t, row, "the index has no row for %s", task)
-		require.Contains(t, pages[filepath.Join(docs, row[1])], "\n"+command, task)
+		require.Regexp(t, `(?m)^ *`+regexp.QuoteMeta(command), pages[filepath.Join(docs, row[1])], task)
 	}
 }
 
