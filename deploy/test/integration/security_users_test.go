@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"encoding/json"
 	"slices"
 	"strconv"
 	"strings"
@@ -61,8 +62,12 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 			require.Equal(t, problem.Unauthenticated, ann.send("GET", addr+"/v1/maps/orders/kv/name", "").code())
 			require.Equal(t, problem.Unauthenticated, login{ann.client, "bob", ann.password}.request("GET", addr+"/v1/state", "").code())
 		}
-		require.Regexp(t, `^\[\{"map":\d+,"name":"orders",[^{]*\{[^{]*\{[^{]*\}\}\]\s*$`,
-			string(ann.request("GET", follower+wire.PathMaps, "").body), "one map is shown")
+
+		var shown []wire.MapStatus
+		require.NoError(t, json.Unmarshal(ann.request("GET", follower+wire.PathMaps, "").body, &shown))
+		require.Len(t, shown, 1)
+		require.Equal(t, "orders", shown[0].Name)
+
 		require.Empty(t, adminUser.request("POST", follower+"/v1/switchover", `{"map":"orders"}`).code())
 		require.True(t, slices.ContainsFunc(c.history(), func(e registry.HistoryEvent) bool { return e.By == "boss" }))
 
