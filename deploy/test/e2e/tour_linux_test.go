@@ -368,9 +368,6 @@ func (s shell) check(t *testing.T, command, wantOutput string) {
 	require.Regexp(t, `^`+outputPattern(wantOutput)+`\n?$`, out, "$ %s\nexpected output:\n%s", command, wantOutput)
 }
 
-// delayed matches the notice that the CLI prints when a request is slow.
-var delayed = regexp.MustCompile(`(?m)^client: .*; retrying for up to \w+\n`)
-
 // stabilize makes app1 the primary and raises the heartbeat expiry for a busy host. The expiry must stay short, because
 // it is also the monitor's grace period after each pause.
 func (s shell) stabilize(t *testing.T) {
