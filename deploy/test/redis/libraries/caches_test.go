@@ -44,7 +44,11 @@ func TestCacheRecipes_SurviveEvictionAndOutage(t *testing.T) {
 		app.expect(t, "hit", "1")
 
 		// Rails treats a timeout as a miss, so one attempt would fail if the host stalled for 2 s.
-		await(t, "the page is cached", func(context.Context) bool { return app.run(t, "page 0") == app.run(t, "page 1") })
+		await(t, "the page is cached", func(context.Context) bool {
+			first := app.run(t, "page 0")
+			require.Regexp(t, `^a[01] b[01] c[01]$`, first, app.name)
+			return app.run(t, "page 1") == first
+		})
 
 		// The page was written last, so it is evicted after any lock or counter that is in the cache.
 		app.expect(t, "fill", "")
