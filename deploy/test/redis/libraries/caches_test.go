@@ -42,13 +42,8 @@ func TestCacheRecipes_SurviveEvictionAndOutage(t *testing.T) {
 	laravel.expect(t, "schedule", "acquired")
 	for _, app := range apps {
 		app.expect(t, "hit", "1")
-
-		// Rails treats a timeout as a miss, so one attempt would fail if the host stalled for 2 s.
-		await(t, "the page is cached", func(context.Context) bool {
-			first := app.run(t, "page 0")
-			require.Regexp(t, `^a[01] b[01] c[01]$`, first, app.name)
-			return app.run(t, "page 1") == first
-		})
+		app.expect(t, "page 1", "a1 b1 c1")
+		app.expect(t, "page 2", "a1 b1 c1")
 
 		// The page was written last, so it is evicted after any lock or counter that is in the cache.
 		app.expect(t, "fill", "")
