@@ -77,7 +77,7 @@ func TestQuickStart_WorksInEveryOrder(t *testing.T) {
 
 			user := openShell(t, root, (*exec.Cmd).Start)
 			user.run(t, fmt.Sprintf(`alias client='"%s" --monitor 127.0.0.1:%d'`, binaries.Client, port))
-			user.check(t, "client config set heartbeat-expiry=600ms >/dev/null", "") // for a busy host
+			user.raiseExpiry(t)
 
 			var sample struct{ Initial map[string]string }
 			require.NoError(t, json.Unmarshal([]byte(document(t, "deploy/internal/cluster/profile.json")), &sample))
@@ -368,13 +368,21 @@ func (s shell) check(t *testing.T, command, wantOutput string) {
 	require.Regexp(t, `^`+outputPattern(wantOutput)+`\n?$`, out, "$ %s\nexpected output:\n%s", command, wantOutput)
 }
 
-// stabilize makes app1 the primary and raises the heartbeat expiry for a busy host. The expiry must stay short, because
-// it is also the monitor's grace period after each pause.
+// stabilize raises the heartbeat expiry and makes app1 the primary.
 func (s shell) stabilize(t *testing.T) {
 	t.Helper()
-	s.check(t, "client config set heartbeat-expiry=600ms >/dev/null", "")
-	s.awaitStandbys(t)
+	s.raiseExpiry(t)
 	s.check(t, "client switchover --to app1 >/dev/null", "")
+}
+
+// raiseExpiry raises the heartbeat expiry for a busy host. The expiry must stay short, because it is also the monitor's
+// grace period after its start and after each pause.
+func (s shell) raiseExpiry(t *testing.T) {
+	t.Helper()
+	s.check(t, "client config set heartbeat-expiry=600ms >/dev/null", "")
+
+	// A monitor that is younger than the new expiry is now back in its first grace period, and cannot fail over.
+	s.awaitStandbys(t)
 }
 
 // awaitStandbys waits until every map can fail over.
