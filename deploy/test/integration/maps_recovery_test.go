@@ -132,8 +132,12 @@ func TestDeleteMap_WaitsForPartitionedPrimary(t *testing.T) {
 		}
 		c.crash(other)
 		c.eventually("only the primary is in sync", func() bool { return len(c.allMaps()["orders"].InSync) == 1 })
+
+		// The monitor knows that before the primary does (UNDERSTUDY_SKEW=13814). A write waits for the primary.
+		require.Empty(t, c.http.send(http.MethodPut, address(m.Primary)+"/v1/maps/orders/kv/k", "before").code())
 		c.isolate(m.Primary)
 		time.Sleep(time.Second)
+
 		resp := c.admin(http.MethodDelete, "/v1/maps/orders?yes=orders", "")
 		require.Equal(t, "would_lose_data", string(resp.code()), "%s", resp.body)
 		require.Empty(t, c.http.send(http.MethodPut, address(m.Primary)+"/v1/maps/orders/kv/k", "v").code())
