@@ -135,6 +135,7 @@ func TestEvents_ResumeFromLastID(t *testing.T) {
 }
 
 func TestEvents_ReportStreamFailures(t *testing.T) {
+	t.Parallel()
 	f := newFakeMonitor(t)
 	f.on("GET /v1/events", problem.Errorf(problem.Overloaded, "too many subscribers"))
 	got := f.run(t, "cluster", "events", "-f", "--timeout", "200ms")

@@ -95,6 +95,7 @@ func TestExpiry_RetriedWriteKeepsStandbyInSync(t *testing.T) {
 
 // A touch has a tiny record but copies the value, and each uncommitted batch retains its own copy.
 func TestTouch_CopiesCountTowardBackpressure(t *testing.T) {
+	testsize.FullOnly(t)
 	withLargePair(t, func(t *testing.T, f *fixture, a, _ *member) {
 		op := kv.Op{Kind: kv.OpPut, Key: "session", Value: strings.Repeat("v", kv.MaxValue), TTL: time.Hour}
 		require.NoError(t, (<-a.sendAsync(&kv.Txn{Then: []kv.Op{op}})).err)

@@ -114,7 +114,9 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 	t.Helper()
 	requireFixedPorts(t)
 	requireProgram(t, "curl")
-	readme := document(t, "README.md") + document(t, "docs/getting-started.md")
+
+	// The tutorial spends ten seconds waiting for restarts and switchovers, so the short suite stops after the README.
+	readme := document(t, "README.md") + testsize.Choose("", document(t, "docs/getting-started.md"))
 	before := entries(t)
 	user := openShell(t, root, (*exec.Cmd).Start)
 

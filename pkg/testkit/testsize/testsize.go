@@ -1,13 +1,13 @@
 // Package testsize selects between the short and the full test suite.
 //
-// The short suite is the default and takes two minutes. The full suite, which .ci/run uses, runs every test at full
-// load.
+// The short suite is the default. The full suite, which .ci/run uses, runs every test at full load.
 //
 // The package is for tests. It may import the rest of pkg, except the library.
 package testsize
 
 import (
 	"os"
+	"runtime/debug"
 	"testing"
 )
 
@@ -31,5 +31,14 @@ func FullOnly(t testing.TB) {
 	t.Helper()
 	if !Full() {
 		t.Skipf("set %s=1 to run this test", Variable)
+	}
+}
+
+// RelaxGC makes the short suite collect garbage less often, which saves about a fifth of the time of a package that
+// allocates heavily but retains little. The heap can grow to five times its live size, so the full suite is left alone.
+// Call it from TestMain.
+func RelaxGC() {
+	if !Full() {
+		debug.SetGCPercent(400)
 	}
 }
