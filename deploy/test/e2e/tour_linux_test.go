@@ -113,10 +113,14 @@ func TestQuickStart_WorksInEveryOrder(t *testing.T) {
 func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first *terminalWindow, user shell) *strings.Replacer) {
 	t.Helper()
 	requireFixedPorts(t)
-	requireProgram(t, "curl")
 
 	// The tutorial spends ten seconds waiting for restarts and switchovers, so the short suite stops after the README.
-	readme := document(t, "README.md") + testsize.Choose("", document(t, "docs/getting-started.md"))
+	readme := document(t, "README.md")
+	if testsize.Full() {
+		requireProgram(t, "curl")
+		readme += document(t, "docs/getting-started.md")
+	}
+
 	before := entries(t)
 	user := openShell(t, root, (*exec.Cmd).Start)
 

@@ -36,7 +36,7 @@ func FullOnly(t testing.TB) {
 
 // RelaxGC makes the short suite collect garbage less often, which saves about a fifth of the time of a package that
 // allocates heavily but retains little. The heap can grow to five times its live size, so the full suite is left alone.
-// Call it from TestMain.
+// Call it from TestMain. Unlike [Full], it is safe there, because it changes no test's result.
 func RelaxGC() {
 	if !Full() {
 		debug.SetGCPercent(400)
