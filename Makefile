@@ -9,7 +9,7 @@ help: ## List the targets
 build: ## Build monitor, appnode and client into bin/
 	go build -o bin/ ./monitor ./appnode ./client
 
-test: ## Run the short test suite (about three minutes)
+test: ## Run the short test suite (two to three minutes)
 	go test work
 
 lint: ## Run gofmt, go mod tidy -diff, golangci-lint and, if available, Biome and actionlint
