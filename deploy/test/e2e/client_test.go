@@ -6,7 +6,6 @@ import (
 	"errors"
 	"os"
 	"os/exec"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -17,15 +16,6 @@ import (
 type runResult struct {
 	code           int
 	stdout, stderr string
-}
-
-// delayed matches the notice that the CLI prints when a request is slow.
-var delayed = regexp.MustCompile(`(?m)^client: .*; retrying for up to \w+\n`)
-
-// withoutDelayNotices omits the notices that a busy host can add to any command's output.
-func (r runResult) withoutDelayNotices() runResult {
-	r.stderr = delayed.ReplaceAllString(r.stderr, "")
-	return r
 }
 
 // client runs the CLI against the monitor, with a timeout long enough for a busy host.

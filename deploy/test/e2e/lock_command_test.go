@@ -177,7 +177,7 @@ func TestOnRole_PartitionedNodeLosesRole(t *testing.T) {
 	awaitRoles()
 	f.roles()
 	f.admin("switchover", "--to", old)
-	require.Equal(t, runResult{stdout: old + " is already the primary\n"}, f.client("switchover", "--to", old).withoutDelayNotices())
+	require.Equal(t, runResult{stdout: old + " is already the primary\n"}, f.client("switchover", "--to", old))
 	awaitRoles()
 	require.NoError(t, commands[old].Process.Signal(syscall.SIGTERM))
 	require.Zero(t, commands[old].wait())

@@ -20,11 +20,11 @@ import (
 type manualRunner struct {
 	t        *testing.T
 	dir      string
-	replacer *strings.Replacer // adapts the guide's commands to these hosts
+	replacer *strings.Replacer // maps the guide's addresses to the hosts'
 	hosts    map[string]*netns.Host
 }
 
-// TestManualInstall_CommandsSucceed runs the section's commands, changing only the addresses and the CLI's timeout.
+// TestManualInstall_CommandsSucceed runs the section's commands, substituting only the addresses.
 func TestManualInstall_CommandsSucceed(t *testing.T) {
 	t.Parallel()
 	requireProgram(t, "curl")
@@ -58,8 +58,7 @@ func TestManualInstall_CommandsSucceed(t *testing.T) {
 	for _, c := range commands[1:] {
 		require.Equal(t, "0", strings.TrimSpace(user.run(t, c+" 2>error; echo $?")), "%s: %s", c, user.run(t, "cat error"))
 	}
-	name := user.run(t, r.replacer.Replace("bin/client get name"))
-	require.Equal(t, "Ada", strings.TrimSpace(delayed.ReplaceAllString(name, "")))
+	require.Equal(t, "Ada", strings.TrimSpace(user.run(t, "bin/client get name")))
 	for _, address := range []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"} {
 		require.Equal(t, []string{"1F90"}, r.ports(address), "only port 8080 is open")
 	}
@@ -74,7 +73,7 @@ func newManualRunner(t *testing.T, addresses ...string) *manualRunner {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, network.Close()) })
 	r := &manualRunner{t: t, dir: t.TempDir(), hosts: map[string]*netns.Host{}}
-	pairs := []string{"bin/client ", "bin/client --timeout " + requestTimeout.String() + " "} // for a busy host
+	var pairs []string
 	for _, a := range addresses {
 		r.hosts[a], err = network.Add(a)
 		require.NoError(t, err)

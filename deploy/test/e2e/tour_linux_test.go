@@ -374,6 +374,9 @@ func (s shell) check(t *testing.T, command, wantOutput string) {
 	require.Regexp(t, `^`+outputPattern(wantOutput)+`\n?$`, out, "$ %s\nexpected output:\n%s", command, wantOutput)
 }
 
+// delayed matches the notice that the CLI prints when a request is slow.
+var delayed = regexp.MustCompile(`(?m)^client: .*; retrying for up to \w+\n`)
+
 // stabilize raises the heartbeat expiry and makes app1 the primary.
 func (s shell) stabilize(t *testing.T) {
 	t.Helper()

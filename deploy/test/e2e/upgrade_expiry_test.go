@@ -65,7 +65,7 @@ func (u *upgrade) checkExpiryAfterUpgrade() {
 
 	u.failOver()
 	for _, client := range []string{u.previous.Client, binaries.Client} {
-		require.Equal(u.t, runResult{}, lock(client, "--hold", "1h", "--skip").withoutDelayNotices(), client)
+		require.Equal(u.t, runResult{}, lock(client, "--hold", "1h", "--skip"), client)
 		require.Equal(u.t, problem.ExitRejected, lock(client, "--wait", "0").code, client)
 	}
 
