@@ -124,4 +124,6 @@ func requireProblem(t *testing.T, w *httptest.ResponseRecorder, status int, code
 	require.Contains(t, b.Detail, detail)
 }
 
+func (*fakeMembership) HandleNodeHeartbeat(*protocol.NodeReport) {}
+
 func (*fakeMembership) TestBucket(context.Context, string) error { return nil }

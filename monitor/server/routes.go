@@ -60,6 +60,8 @@ type apiMembership interface {
 	QueryPeer(report wire.MonitorReport) wire.MonitorReport
 	// Join admits a monitor at its own request. It succeeds only on the leader.
 	Join(ctx context.Context, report wire.MonitorReport) error
+	// HandleNodeHeartbeat reports an accepted heartbeat. It does not block.
+	HandleNodeHeartbeat(node *protocol.NodeReport)
 	// TestBucket returns an error unless the bucket is reachable from this monitor and passes the conformance test.
 	TestBucket(ctx context.Context, url string) error
 }

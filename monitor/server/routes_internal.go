@@ -34,7 +34,13 @@ func (a *api) heartbeats(w http.ResponseWriter, r *http.Request) {
 		}
 		// The message may be a delta, so use the full lists that the receiver has accumulated for the connection.
 		hb.State, hb.Maps, hb.Dropped = maps.State, maps.Maps, maps.Dropped
-		return a.coordinator.Heartbeat(conn, hb)
+
+		assignment, err := a.coordinator.Heartbeat(conn, hb)
+		if err != nil {
+			return nil, err
+		}
+		a.membership.HandleNodeHeartbeat(&hb.NodeReport)
+		return assignment, nil
 	})
 	if err != nil {
 		a.Process.Log.Warn().Func(logs.Sampled()).Str("address", r.RemoteAddr).Err(err).Msg("heartbeat connection rejected")

@@ -37,6 +37,7 @@ const (
 type Raft struct {
 	Term         uint64
 	Role         Role
+	HasLeader    bool          // the monitor knows the current leader
 	LastIndex    uint64        // index of the last log entry
 	CommitIndex  uint64        // commit index
 	Monitors     []string      // IDs of the voting monitors, including this one

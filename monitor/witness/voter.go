@@ -17,6 +17,9 @@ const (
 	// PeerTimeout is how long the peer may be unresponsive, or an entry may wait for it, before the leader acquires the
 	// witness.
 	PeerTimeout = 300 * time.Millisecond
+	// NodeTimeout is how long a monitor that needs the witness waits for a node's heartbeat, before it acquires the
+	// witness anyway. See [Voter.HandleNodeHeartbeat].
+	NodeTimeout = 10 * time.Second
 	// ReadInterval is the time between reads in the steady state. The reads keep the connection warm and the status
 	// accurate. It is also the minimum time between releases that only advance [Object.Index].
 	ReadInterval = 10 * time.Second
@@ -72,6 +75,8 @@ type Voter struct {
 	pending      Progress  // an entry is waiting to be acknowledged
 	pendingSince time.Time
 
+	need need
+
 	// These two fields let a release complete under continuous load; see Acknowledge.
 	releaseTarget Progress // what had been acknowledged when the leader started polling the peer
 	peerAtTarget  bool     // the peer has reached releaseTarget
@@ -90,6 +95,12 @@ type deadline struct {
 	until time.Time
 }
 
+// need is a period in which the monitor has no quorum without the witness. It can span several roles and terms.
+type need struct {
+	since   time.Time // zero while the monitor has a quorum
+	hasNode bool      // a node's heartbeat has arrived since then
+}
+
 // NewVoter returns a Voter for the monitor whose Raft ID is self.
 func NewVoter(self string) *Voter { return &Voter{rules: NewRules(self)} }
 
@@ -105,12 +116,17 @@ func (v *Voter) Status(raft Raft) protocol.WitnessStatus {
 func (v *Voter) RequestPreVote(now time.Time) { v.preVoteUntil = now.Add(PreVoteTimeout) }
 
 // PreVote returns the result of the last RequestPreVote once it is decided. The pre-vote is granted if an acquire could
-// succeed.
+// succeed. It stays undecided while an acquire would wait for a node, because the election would time out.
 func (v *Voter) PreVote(now time.Time, raft Raft) (granted, decided bool) {
 	if !v.preVoteUntil.IsZero() {
 		return false, !now.Before(v.preVoteUntil)
 	}
-	return raft.Role == Candidate && v.conformance != failed && v.rules.CanAcquire(v.object, raft), true
+
+	granted = raft.Role == Candidate && v.conformance != failed && v.rules.CanAcquire(v.object, raft)
+	if granted && v.awaitsNode(now) {
+		return false, false
+	}
+	return granted, true
 }
 
 // RequestVote requests the witness's vote in term, which requires an acquire.
@@ -180,6 +196,41 @@ func (v *Voter) HasQuorum(raft Raft) bool {
 	return v.rules.IsHeld(raft.Term) || raft.SinceContact < PeerTimeout
 }
 
+// HandleNodeHeartbeat records a heartbeat from a node that could serve clients. It reports whether the voter was waiting
+// for one, in which case the caller must call Next and PreVote again.
+//
+// In a partition, the first monitor to acquire the witness locks the other out. That should be one with a node: when a
+// machine's tunnel stops before its monitor does, that monitor still reaches the bucket, but it serves nobody and is about
+// to stop. An acquire therefore waits up to [NodeTimeout] for a heartbeat. One from before the need arose does not count,
+// because it may have preceded the fault.
+func (v *Voter) HandleNodeHeartbeat(now time.Time, raft Raft) (wasAwaited bool) {
+	v.updateNeed(now, raft)
+	if !v.awaitsNode(now) {
+		return false
+	}
+
+	v.need.hasNode = true
+	return true
+}
+
+// updateNeed starts or ends the current [need]. A leader that has just stepped down keeps it.
+func (v *Voter) updateNeed(now time.Time, raft Raft) {
+	switch {
+	case raft.Role == Candidate || v.needsAcquire(now, raft):
+		if v.need.since.IsZero() {
+			v.need.since = now
+		}
+	case v.rules.IsHeld(raft.Term): // If it loses the hold without a release, it must acquire again without delay.
+	case raft.Role == Leader || raft.HasLeader:
+		v.need = need{}
+	}
+}
+
+// awaitsNode reports whether an acquire must wait for a node's heartbeat.
+func (v *Voter) awaitsNode(now time.Time) bool {
+	return !v.need.hasNode && now.Before(v.need.since.Add(NodeTimeout))
+}
+
 // ComparePeerStatus compares the peer's status with this monitor's, and schedules an early read if they saw different
 // objects.
 func (v *Voter) ComparePeerStatus(other protocol.WitnessStatus) {
@@ -210,11 +261,13 @@ func (v *Voter) LastWrite() time.Time { return v.lastWrite }
 
 // Next returns the first step of the operation that is due, or Done. nonce must return unique values.
 func (v *Voter) Next(now time.Time, raft Raft, nonce func() string) Step {
+	v.updateNeed(now, raft)
 	if !v.needsRelease(now, raft) {
 		v.clearReleaseTarget()
 	}
+
 	switch {
-	case v.needsAcquire(now, raft) && !now.Before(v.acquireAt):
+	case v.needsAcquire(now, raft) && !now.Before(v.acquireAt) && !v.awaitsNode(now):
 		v.task = acquiring
 		if v.conformance == failed {
 			return v.begin(now, Step{Action: Reject})

@@ -20,6 +20,8 @@ type fixture struct {
 	object Object
 	other  Progress // b's response
 	nonces int
+	// isNodeless omits the node's heartbeat with which each run begins.
+	isNodeless bool
 	// before, if set, is called before each step. Returning an error fails the step.
 	before func(Action) error
 }
@@ -44,6 +46,10 @@ func (f *fixture) nonce() string {
 
 // run executes all operations that are due, and returns their steps.
 func (f *fixture) run() string {
+	if !f.isNodeless {
+		f.HandleNodeHeartbeat(f.now, f.raft)
+	}
+
 	names := map[Action]string{Reject: "reject", WriteLog: "log", Read: "read", QueryPeer: "query", Write: "write"}
 	var all []string
 	for step := f.Next(f.now, f.raft, f.nonce); step.Action != Done && len(all) < 10; step = f.Next(f.now, f.raft, f.nonce) {
@@ -150,6 +156,58 @@ func TestAcquire_StartsForPendingEntry(t *testing.T) {
 	require.False(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	f.raft.CommitIndex = 6
 	require.Empty(t, f.after(PeerTimeout), "the other monitor has stored it")
+}
+
+func TestAcquire_WaitsForLaterNodeHeartbeat(t *testing.T) {
+	f := newFixture(t)
+	f.isNodeless = true
+	require.False(t, f.HandleNodeHeartbeat(f.now, f.raft))
+
+	f.raft.SinceContact = PeerTimeout
+	require.Empty(t, f.run(), "that heartbeat may have preceded the fault")
+
+	require.True(t, f.HandleNodeHeartbeat(f.now, f.raft))
+	require.Equal(t, "log read write", f.run())
+}
+
+// The leader steps down and campaigns while it waits, which must not restart the timeout.
+func TestAcquire_ProceedsWithoutNodeAfterTimeout(t *testing.T) {
+	f := newFixture(t)
+	f.isNodeless = true
+	f.raft.SinceContact = PeerTimeout
+	require.Empty(t, f.run())
+	f.raft.Role = Follower
+	require.Empty(t, f.after(acquireGracePeriod))
+
+	f.now = f.now.Add(NodeTimeout - acquireGracePeriod - 1)
+	f.raft.Role = Candidate
+	f.RequestPreVote(f.now)
+	require.Equal(t, "read", f.run())
+	require.Equal(t, undecided, f.preVote())
+
+	require.Empty(t, f.after(1))
+	require.Equal(t, yes, f.preVote())
+	f.campaign()
+	require.Equal(t, "log read write", f.run())
+}
+
+func TestAcquire_WaitsAgainAfterRegainingQuorum(t *testing.T) {
+	for name, role := range map[string]Role{"leader": Leader, "follower": Follower} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			f.isNodeless = true
+			f.raft.Role = Candidate
+			require.True(t, f.HandleNodeHeartbeat(f.now, f.raft))
+
+			f.raft.Role = role
+			f.raft.HasLeader = true
+			require.False(t, f.HandleNodeHeartbeat(f.now, f.raft))
+
+			f.raft.HasLeader = false
+			f.campaign()
+			require.Empty(t, f.run())
+		})
+	}
 }
 
 func TestAcquire_IsRejected(t *testing.T) {

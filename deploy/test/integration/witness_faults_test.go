@@ -437,3 +437,43 @@ func TestWitness_FullDiskDoesNotLockOutPeer(t *testing.T) {
 		})
 	}
 }
+
+// A machine shuts down, and its tunnel stops first. Its monitor then reaches only the bucket, because even the local node
+// uses the tunnel's address.
+func TestWitness_StaysWithMachineThatCanServe(t *testing.T) {
+	t.Parallel()
+	for _, v := range allVictims() {
+		t.Run(v.String(), func(t *testing.T) {
+			onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
+				departing := placeVictim(c, v)
+				survivor := departing.other()
+				l := c.startLoadAt(survivor)
+
+				c.partitionMachines()
+				c.net.CutBoth(departing.node, departing.monitor)
+				time.Sleep(2 * witness.NodeTimeout)
+
+				require.Equal(t, []string{survivor.monitor}, c.witnessInSyncNames())
+				require.Less(t, l.requireNoFailure(t), maxPowerLossPause)
+			})
+		})
+	}
+}
+
+// Recovery commands need a leader, even if no node is left.
+func TestWitness_IsAcquiredWithoutNodes(t *testing.T) {
+	t.Parallel()
+	for _, v := range []victim{{isLeader: true}, {isLeader: false}} {
+		t.Run(v.String(), func(t *testing.T) {
+			onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
+				lost := placeVictim(c, v)
+				c.crash(lost.other().node)
+				c.powerOffMachine(lost)
+
+				took := timeUntil(c, "the witness is acquired", func() bool { return len(c.witnessInSyncNames()) == 1 })
+				require.Greater(t, took, witness.NodeTimeout)
+				require.Less(t, took, witness.NodeTimeout+witness.Timeout)
+			})
+		})
+	}
+}

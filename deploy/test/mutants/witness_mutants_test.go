@@ -64,6 +64,10 @@ func TestWitnessVoterMutants(t *testing.T) {
 		mutant.One("release requires a store that passed the test", witnessVoter, "v.conformance != passed || ", ""),
 		mutant.One("a store that failed the test grants no vote", witnessVoter, "\t\tif v.conformance == failed {", "		if false {"),
 		mutant.One("an unneeded acquire is abandoned", witnessVoter, " && !v.needsAcquire(now, raft) {", " && false {"),
+		mutant.One("acquire waits for a node", witnessVoter, " && !v.awaitsNode(now):", ":"),
+		mutant.One("a pre-vote waits for a node", witnessVoter, "granted && v.awaitsNode(now)", "false"),
+		mutant.One("each need requires its own heartbeat", witnessVoter, "v.need = need{}", ""),
+		mutant.One("the wait for a node is bounded", witnessVoter, "if v.need.since.IsZero() {", "if true {"),
 		mutant.One("a leader without a vote steps down", witnessVoter, "return now.Before(v.lastQuorumAt.Add(acquireGracePeriod))", "return true"),
 	}, mutant.Trial{Package: "./monitor/witness", Env: []string{"UNDERSTUDY_ALL="}}, nil)
 }

@@ -166,6 +166,11 @@ func (f *fixture) run(p *process) {
 	var ctx context.Context
 	ctx, p.stop = context.WithCancel(f.t.Context())
 	go func() { p.exited <- p.Run(ctx) }()
+	go func() {
+		for wake.Sleep(ctx, wake.Until(heartbeatInterval)) == nil {
+			p.HandleNodeHeartbeat(&protocol.NodeReport{Name: "app1"})
+		}
+	}()
 }
 
 // handler serves the internal monitor endpoints. On any other path, the leader responds with the client's address.

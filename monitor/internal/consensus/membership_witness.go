@@ -79,6 +79,22 @@ func (m *Membership) runWitness(ctx context.Context) {
 	}
 }
 
+// HandleNodeHeartbeat reports an accepted heartbeat, for which an acquire may be waiting. See
+// [witness.Voter.HandleNodeHeartbeat]. It does not block.
+func (m *Membership) HandleNodeHeartbeat(node *protocol.NodeReport) {
+	w := m.Store.witness()
+	if w == nil || node.Stopping || node.Async { // Such a node would not serve this side of a partition.
+		return
+	}
+
+	w.withVoter(func(v *witness.Voter, now time.Time, r witness.Raft) {
+		if v.HandleNodeHeartbeat(now, r) {
+			m.Store.wakeWitness.Notify()
+			w.changed.Broadcast()
+		}
+	})
+}
+
 // checkPeersWitness returns an error if --peers lists a bucket that is not the registry's witness.
 func (m *Membership) checkPeersWitness() error {
 	i := slices.IndexFunc(m.Peers, func(p Peer) bool { return wire.IsWitnessAddress(p.Address) })

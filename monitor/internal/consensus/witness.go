@@ -87,6 +87,8 @@ func (s *Store) raftState() witness.Raft {
 		r.Role = witness.Candidate
 	}
 
+	_, leader := s.raft.LeaderWithID()
+	r.HasLeader = leader != ""
 	r.LastIndex = s.raft.LastIndex()
 	r.CommitIndex = s.raft.CommitIndex()
 	for _, m := range s.members() {
