@@ -63,3 +63,6 @@ func (dial anonymousLogin) Dial(ctx context.Context, network, address string) (n
 
 // Authorization returns no credentials.
 func (anonymousLogin) Authorization() string { return "" }
+
+// Addresses returns nil, because there is no login file.
+func (anonymousLogin) Addresses() []string { return nil }

@@ -26,6 +26,7 @@ func (l openLogin) Dial(ctx context.Context, network, address string) (net.Conn,
 }
 
 func (openLogin) Authorization() string { return "" }
+func (openLogin) Addresses() []string   { return nil }
 
 // A connection that was accepted just before the proxy was told to stop has no other process to turn to.
 func TestRun_ServesAcceptedConnectionsWhileStopping(t *testing.T) {

@@ -86,7 +86,6 @@ func (c *cluster) startProxyAs(
 		Health:       listen(hostName + ":7380"),
 	}
 	o := proxy.Options{
-		Addresses: c.addresses(),
 		Login:     login,
 		Map:       home,
 		Memory:    proxy.DefaultMemory,
@@ -95,6 +94,8 @@ func (c *cluster) startProxyAs(
 	}
 	if file := login.File(); file != nil {
 		o.Addresses = file.Addresses()
+	} else {
+		o.Addresses = c.addresses()
 	}
 	for _, fn := range change {
 		fn(&o)

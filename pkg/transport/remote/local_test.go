@@ -22,7 +22,7 @@ func TestIsLocal_RecognizesLoopback(t *testing.T) {
 func TestRouteTable_FollowsLocalPartner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var lookups atomic.Int64
-		table := newRouteTable(nil, zerolog.Nop())
+		table := newRouteTable(fixedAddresses(), zerolog.Nop())
 		go table.locateNodes(t.Context(), func(address string) bool {
 			lookups.Add(1)
 			return strings.HasPrefix(address, "here:")

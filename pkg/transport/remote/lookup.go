@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 
 	"understudy.example/pkg/problem"
@@ -74,15 +75,28 @@ func (c *Cluster) findMap(ctx context.Context, name string) (protocol.MapID, err
 		if id, ok := c.routes.cachedID(name); ok {
 			return id, nil
 		}
-		if len(failures) > 0 && (failures.ArePermanent(c.options.Addresses) || wake.Sleep(ctx, lookupRetryDelay) != nil) {
+		if len(failures) > 0 && (c.routes.addresses.allReject(failures) || wake.Sleep(ctx, lookupRetryDelay) != nil) {
 			code := problem.NoPrimary
 			if problem.CodeOf(failures.Cause()) == problem.Unauthenticated {
 				code = problem.Unauthenticated
 			}
 			return 0, problem.Errorf(code, "%v", failures.Cause())
 		}
-		address = c.options.Addresses[i%len(c.options.Addresses)]
+		address = c.nextLookupAddress(i, failures)
 	}
+}
+
+// nextLookupAddress returns the address for a lookup's next attempt. It prefers one that is known to respond, because each
+// address of a replaced machine takes a second to skip.
+func (c *Cluster) nextLookupAddress(attempt int, failures reach.Failures) string {
+	responder := c.routes.lastResponder()
+	hasFailed := slices.ContainsFunc(failures, func(e *reach.Error) bool { return e.Address == responder })
+	if responder != "" && !hasFailed {
+		return responder
+	}
+
+	addresses := c.routes.addresses.all()
+	return addresses[attempt%len(addresses)]
 }
 
 // isPermanentMapError reports whether retrying the lookup on another server would be pointless.

@@ -18,7 +18,7 @@ import (
 )
 
 func TestRouteTable_IgnoresStaleEvents(t *testing.T) {
-	v := newRouteTable(nil, zerolog.Nop())
+	v := newRouteTable(fixedAddresses(), zerolog.Nop())
 	update := func(epoch protocol.Epoch, version protocol.Version, name string) {
 		_, err := v.update("m", wire.PrimaryEvent{Cluster: "c", Epoch: epoch, Version: version, Name: name, Address: name})
 		require.NoError(t, err)
@@ -43,7 +43,7 @@ func TestRouteTable_IgnoresStaleEvents(t *testing.T) {
 func TestRouteTable_LogsRepeatedFailureOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
-		table := newRouteTable([]string{"m1:1", "m2:1"}, zerolog.New(&log))
+		table := newRouteTable(fixedAddresses("m1:1", "m2:1"), zerolog.New(&log))
 		dial := func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("connection refused") }
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()

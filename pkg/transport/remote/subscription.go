@@ -25,7 +25,7 @@ const lagTimeout = 500 * time.Millisecond
 //   - requests are stalled;
 //   - the monitor marks its stream as stale, which is the only sign for a client that merely watches;
 //   - the monitor has not announced a map that is in use; or
-//   - it looks for another monitor, because the last one was unresponsive or out of date.
+//   - it looks for a monitor, after losing one or because the configured addresses are known to be incomplete.
 //
 // Trying the addresses in turn would be too slow: each unreachable one takes a second, and a client could leave a healthy
 // monitor just before that announces the new primary.
@@ -37,20 +37,23 @@ type subscription struct {
 	http      *http.Client
 	isStalled func() bool // reports whether requests are stalled
 
-	isStale        bool               // the current monitor's last keep-alive was marked as stale
-	stopConsulting context.CancelFunc // nil unless the other addresses are being consulted
-	notConsulted   string             // the address that the consultations omit
-	consultations  sync.WaitGroup
+	isStale       bool              // the current monitor's last keep-alive was marked as stale
+	consultations map[string]func() // stops the consultation of each address
 }
 
 // run consumes events from each monitor in turn until ctx is done.
 func (s *subscription) run(ctx context.Context) {
-	defer s.endConsultations()
+	s.consultations = map[string]func(){}
+	defer s.consultOnly(ctx, nil)
 
 	// logged holds each monitor's last logged failure, until it responds. An outage would otherwise log every retry.
 	logged := map[string]string{}
 
-	stream := web.EventStream{HTTP: s.http, Monitors: s.routes.monitors}
+	stream := web.EventStream{HTTP: s.http, Monitors: s.routes.addresses.all()}
+	if slices.ContainsFunc(stream.Monitors, s.routes.addresses.isHint) {
+		s.consultOthers(ctx, stream.Monitors[0])
+	}
+
 	stream.OnEvent = func(monitor string, e web.Event) error {
 		switch e.Name {
 		case wire.EventPrimary:
@@ -65,14 +68,12 @@ func (s *subscription) run(ctx context.Context) {
 		return s.checkMonitor(ctx, monitor)
 	}
 	stream.OnDisconnect = func(monitor string, err error) error {
+		stream.Monitors = s.nextMonitors(monitor, err)
 		s.isStale = false
 		s.routes.monitorLost(monitor, err)
 
-		// The same fault may have made the next addresses unreachable. Other failures take no time to skip.
-		if errors.Is(err, web.ErrIdleTimeout) || errors.Is(err, web.ErrMonitorStale) {
-			next := (slices.Index(stream.Monitors, monitor) + 1) % len(stream.Monitors)
-			s.beginConsultations(ctx, stream.Monitors[next])
-		}
+		// The same fault may have made the next addresses unreachable.
+		s.consultOthers(ctx, stream.Monitors[0])
 
 		if text := problem.Text(err); logged[monitor] != text {
 			logged[monitor] = text
@@ -83,45 +84,66 @@ func (s *subscription) run(ctx context.Context) {
 	_ = stream.Run(ctx) // OnDisconnect never fails, so Run returns only when ctx is done.
 }
 
+// nextMonitors returns all addresses in the order in which to try them, after the stream of lost has failed with err.
+func (s *subscription) nextMonitors(lost string, err error) []string {
+	addresses := s.routes.addresses.all()
+
+	// A node ends its stream when a monitor returns. Moving on to the next node would leave the client dependent on it,
+	// and slower to notice its failure.
+	wasWorking := lost == s.routes.currentMonitor() && errors.Is(err, web.ErrStreamEnded)
+	if wasWorking && s.routes.addresses.isHint(lost) {
+		return addresses
+	}
+
+	next := slices.Index(addresses, lost) + 1
+	return slices.Concat(addresses[next:], addresses[:next])
+}
+
 // checkMonitor starts or stops consulting the other addresses. It returns web.ErrMonitorStale if the client should
 // leave the current monitor.
 func (s *subscription) checkMonitor(ctx context.Context, current string) error {
-	if current != s.notConsulted {
-		s.endConsultations() // They began under an earlier monitor.
-	}
-
 	switch {
 	case s.routes.monitorLag() >= lagTimeout:
 		return web.ErrMonitorStale
 	case s.isStale, s.isStalled(), s.routes.hasUnannouncedMap():
-		s.beginConsultations(ctx, current)
+		s.consultOthers(ctx, current)
 	default:
-		s.endConsultations()
+		s.consultOnly(ctx, nil)
 	}
 	return nil
 }
 
-// beginConsultations opens the streams of all addresses except current, unless they are already open.
-func (s *subscription) beginConsultations(ctx context.Context, current string) {
-	if s.stopConsulting != nil {
-		return
+// consultOthers keeps a stream open to every address except current.
+func (s *subscription) consultOthers(ctx context.Context, current string) {
+	others := slices.DeleteFunc(s.routes.addresses.all(), func(address string) bool { return address == current })
+	s.consultOnly(ctx, others)
+}
+
+// consultOnly opens a stream to each of addresses that has none, and closes all others.
+func (s *subscription) consultOnly(ctx context.Context, addresses []string) {
+	for address, stop := range s.consultations {
+		if !slices.Contains(addresses, address) {
+			stop()
+			delete(s.consultations, address)
+		}
 	}
 
-	s.notConsulted = current
-	ctx, s.stopConsulting = context.WithCancel(ctx)
-	for _, address := range s.routes.monitors {
-		if address != current {
-			s.consultations.Go(func() { s.consult(ctx, address) })
+	for _, address := range addresses {
+		if s.consultations[address] == nil {
+			s.consultations[address] = s.startConsultation(ctx, address)
 		}
 	}
 }
 
-// endConsultations closes those streams, if they are open, and waits for their goroutines.
-func (s *subscription) endConsultations() {
-	if s.stopConsulting != nil {
-		s.stopConsulting()
-		s.stopConsulting = nil
-		s.consultations.Wait()
+// startConsultation runs [subscription.consult] in a goroutine. stop cancels that, and waits for it to exit.
+func (s *subscription) startConsultation(ctx context.Context, address string) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { s.consult(ctx, address) })
+
+	return func() {
+		cancel()
+		running.Wait()
 	}
 }
 

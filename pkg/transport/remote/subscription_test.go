@@ -51,6 +51,7 @@ func (m *fakeMonitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 type anonymousLogin struct{ *memnet.Host }
 
 func (anonymousLogin) Authorization() string { return "" }
+func (anonymousLogin) Addresses() []string   { return nil }
 
 // withMonitors runs fn with an idle client that follows first. Two unreachable addresses precede last.
 func withMonitors(t *testing.T, fn func(t *testing.T, c *Cluster, first, last *fakeMonitor)) {

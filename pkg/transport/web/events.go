@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -181,13 +182,16 @@ var ErrIdleTimeout = errors.New("the monitor stopped responding")
 // ErrMonitorStale indicates that a monitor responds, but may be missing changes.
 var ErrMonitorStale = errors.New("monitor is out of date")
 
-var errStreamEnded = errors.New("monitor closed the event stream")
+// ErrStreamEnded indicates that a monitor closed the stream.
+var ErrStreamEnded = errors.New("monitor closed the event stream")
 
 // EventStream reads cluster events from one monitor at a time. If that monitor fails, the stream resumes at the next
 // one, after the last event received. All exported fields are required. The callbacks run on Run's goroutine.
 type EventStream struct {
-	HTTP     *http.Client
-	Monitors []string // host:port
+	HTTP *http.Client
+	// Monitors lists host:port addresses. Run reads from the first, and moves it to the end when it fails. OnDisconnect may
+	// then replace the list with another that is not empty.
+	Monitors []string
 	// OnEvent is called for every block, even one without an event. If it returns an error, the stream switches to the
 	// next monitor.
 	OnEvent func(monitor string, e Event) error
@@ -201,12 +205,14 @@ type EventStream struct {
 // Run reads events until ctx is done or OnDisconnect returns an error. It always returns a non-nil error.
 func (s *EventStream) Run(ctx context.Context) error {
 	failures := 0 // consecutive
-	for i := 0; ; i++ {
-		monitor := s.Monitors[i%len(s.Monitors)]
+	for {
+		monitor := s.Monitors[0]
 		gotEvent, err := s.readFrom(ctx, monitor)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
+
+		s.Monitors = slices.Concat(s.Monitors[1:], s.Monitors[:1])
 		if err := s.OnDisconnect(monitor, err); err != nil {
 			return err
 		}
@@ -300,7 +306,7 @@ func endCause(ctx context.Context, err error) error {
 		return cause
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return errStreamEnded
+		return ErrStreamEnded
 	}
 	if urlErr, ok := errors.AsType[*url.Error](err); ok {
 		return urlErr.Err // The wrapper adds only the address, which the caller knows.
