@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/cryptotest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -392,7 +393,7 @@ func TestStream_TrimsMillionEntriesInOneCommit(t *testing.T) {
 		}
 
 		key := redisformat.DatabaseFolder(15).KeyPrefix() + "s"
-		change := stream.Encode(key, collection.DefaultGeometry)
+		change := stream.Encode(key, collection.DefaultGeometry, 1)
 		puts := append([]kv.Op{engine.PutOp(key, change.Root, 0)}, change.Ops...)
 		for i, page := range change.Pages {
 			puts = append(puts, engine.PutOp(change.Scope.PageKey(change.Name(i)), page, 0))
@@ -402,5 +403,37 @@ func TestStream_TrimsMillionEntriesInOneCommit(t *testing.T) {
 		}
 
 		require.Equal(f.T, "OK; 1000000; 10000", f.Connect().Do("SELECT 15", "XTRIM s MAXLEN 10000", "XLEN s"))
+	})
+}
+
+// A virtual machine that resumes from a snapshot repeats its random numbers.
+func TestPages_SurviveRepeatedRandomNumbers(t *testing.T) {
+	// pushAfterRollback stores a list with pages, and returns the element of which it consists.
+	pushAfterRollback := func(c *redistest.Client, key string, n int) string {
+		cryptotest.SetGlobalRandom(c.T, 1)
+		require.Equal(c.T, "300", c.Call(append([]string{"RPUSH", key}, slices.Repeat([]string{numbered(n)}, 300)...)...))
+		return numbered(n)
+	}
+
+	t.Run("another key", func(t *testing.T) {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			c := f.Connect()
+			first := pushAfterRollback(c, "ada", 1)
+			pushAfterRollback(c, "bob", 2)
+			c.Call("LTRIM", "bob", "1", "0")
+
+			require.Contains(f.T, f.AddProxy(0).Connect().Call("LINDEX", "ada", "150"), first)
+		})
+	})
+
+	t.Run("deleted pages that another proxy has cached", func(t *testing.T) {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			c, reader := f.Connect(), f.AddProxy(0).Connect()
+			for n := range 2 {
+				element := pushAfterRollback(c, "inbox", n)
+				require.Contains(f.T, reader.Call("LINDEX", "inbox", "150"), element)
+				c.Call("LTRIM", "inbox", "1", "0")
+			}
+		})
 	})
 }

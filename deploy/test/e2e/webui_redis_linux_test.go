@@ -123,7 +123,7 @@ func (p dataPage) checkUnusualElements() {
 
 func (p dataPage) checkCorruptRoot() {
 	// Without a valid checksum, the value would merely be a binary string.
-	value := []byte(collection.New(collection.TypeStream).Encode("broken", collection.DefaultGeometry).Root + "garbage")
+	value := []byte(collection.New(collection.TypeStream).Encode("broken", collection.DefaultGeometry, 1).Root + "garbage")
 	binary.BigEndian.PutUint32(value[redisformat.ChecksumOffset:], redisformat.Checksum("broken", value))
 	update := `{"broken": {"base64": "` + base64.StdEncoding.EncodeToString(value) + `"}}`
 	o := p.cluster.client("-update", "--quiet", "--map", "shop", "-file", p.cluster.tempFile("broken.json", update))

@@ -64,7 +64,10 @@ func TestRedisInvariantMutants(t *testing.T) {
 
 	// Pages never change.
 	caughtBy(t, redisEngine, "TestPageCache_IsNeverStale",
-		mutant.One("each commit names its pages anew", "pkg/kv/collection/format.go", "NewID()", "1"))
+		mutant.One("each commit names its pages anew", "pkg/kv/collection/format.go", "Batch: newIDAt(key, revision)", "Batch: 1"))
+	caughtBy(t, redisEngine, "TestPages_SurviveRepeatedRandomNumbers",
+		mutant.One("IDs depend on the revision", "pkg/kv/collection/collection.go", "uint64(revision)", "0"),
+		mutant.One("the first pages get a new ID", "pkg/kv/collection/format.go", "e.hasPages && !c.HasPages()", "false"))
 
 	// An outage delays a program, but does not fail it.
 	caughtBy(t, redisServer, "TestOutage_DelaysCommands",

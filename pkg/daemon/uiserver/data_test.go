@@ -169,7 +169,7 @@ func (r racingReplica) Range(ctx context.Context, request *kv.RangeRequest) (*kv
 
 func TestData_PreviewsValueThatIsBeingDeleted(t *testing.T) {
 	m := fakemap.New("app1")
-	change := collection.NewLargeString(strings.Repeat("€", kv.MaxValue/2)).Encode("k", collection.DefaultGeometry)
+	change := collection.NewLargeString(strings.Repeat("€", kv.MaxValue/2)).Encode("k", collection.DefaultGeometry, 1)
 	do(t, m, put(change.Scope.PageKey(change.Name(0)), change.Pages[0])) // A preview must need no other.
 	do(t, m, put("k", change.Root))
 
@@ -185,7 +185,7 @@ func TestData_PreviewsValueThatIsBeingDeleted(t *testing.T) {
 func TestData_LimitsConcurrentPreviews(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := fakemap.New("app1")
-		change := collection.NewLargeString(strings.Repeat("x", kv.MaxValue+1)).Encode("k", collection.DefaultGeometry)
+		change := collection.NewLargeString(strings.Repeat("x", kv.MaxValue+1)).Encode("k", collection.DefaultGeometry, 1)
 		page := change.Scope.PageKey(change.Name(0))
 		do(t, m, put(page, change.Pages[0]))
 		do(t, m, put("k", change.Root))

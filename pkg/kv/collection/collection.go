@@ -13,9 +13,11 @@
 package collection
 
 import (
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/binary"
 	"fmt"
 	"math"
-	"math/rand/v2"
 
 	"understudy.example/pkg/kv"
 )
@@ -47,11 +49,24 @@ func (t Type) String() string {
 	return names[min(int(t), len(names)-1)]
 }
 
-// ID identifies a collection from its creation to its deletion, also through a rename.
+// ID identifies a collection for as long as it has pages, also through a rename.
 type ID uint64
 
 // NewID returns a random ID, which is not 0.
-func NewID() ID { return ID(1 + rand.Uint64N(math.MaxUint64)) }
+func NewID() ID { return newIDAt("", 0) }
+
+// newIDAt returns a random ID, which is not 0, for the pages of a key that was read at revision.
+//
+// Randomness alone is not enough, because a virtual machine that resumes from a snapshot repeats its random numbers. The
+// map's revision has advanced by then. A create-only condition on the pages would not be enough either, because other
+// proxies may still cache deleted pages of the same name.
+func newIDAt(key string, revision kv.Revision) ID {
+	var random [16]byte
+	_, _ = rand.Read(random[:]) // It never returns an error.
+
+	sum := sha256.Sum256(append(binary.BigEndian.AppendUint64(random[:], uint64(revision)), key...))
+	return ID(max(1, binary.BigEndian.Uint64(sum[:])))
+}
 
 // String returns the ID as it appears in keys.
 func (id ID) String() string { return fmt.Sprintf("%016x", uint64(id)) }
@@ -139,7 +154,7 @@ type Collection struct {
 	mayOverflow bool // it was stored with redisformat.OverflowVersion
 }
 
-// New returns an empty collection with a new ID.
+// New returns an empty collection with a provisional ID. See [Collection.Encode].
 func New(t Type) *Collection { return &Collection{id: NewID(), kind: t} }
 
 // ID returns the collection's ID.

@@ -75,7 +75,7 @@ func (s *store) load() *Collection {
 }
 
 func (s *store) commit(c *Collection) *Collection {
-	change := c.Encode(testKey, s.geometry)
+	change := c.Encode(testKey, s.geometry, 1)
 	for _, op := range change.Ops {
 		if op.Kind == kv.OpPut {
 			s.values[op.Key] = op.Value
@@ -224,7 +224,7 @@ func TestList_ReadsFewPages(t *testing.T) {
 	l.Insert(l.Len(), "job")
 	l.Remove(Span{To: 1})
 	require.Zero(t, s.fetches)
-	require.Empty(t, l.Encode(testKey, s.geometry).Pages)
+	require.Empty(t, l.Encode(testKey, s.geometry, 1).Pages)
 
 	l.Remove(Span{To: 19_000})
 	maps.DeleteFunc(s.cache, func(_ PageName, p *Page) bool { return p.height > 0 })

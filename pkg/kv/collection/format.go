@@ -258,11 +258,11 @@ func (c *Change) Name(index int) PageName {
 	return PageName{Batch: c.Scope.Batch, Index: uint32(index)}
 }
 
-// Encode returns the change that stores c under key. Only a stream may be empty.
-func (c *Collection) Encode(key string, g Geometry) *Change {
-	whole := Scope{Folder: redisformat.FolderOf(key), ID: c.id}
+// Encode returns the change that stores c under key, which the caller has read at revision of the map. Only a stream may
+// be empty. A collection that gets its first pages is stored with a new ID.
+func (c *Collection) Encode(key string, g Geometry, revision kv.Revision) *Change {
 	e := &encoder{budget: maxEmbeddedBytes, maxNodeBytes: 2 * g.PageBytes, isSmall: c.Bytes() <= g.inlineBytes(c.kind)}
-	e.Scope = Scope{Folder: whole.Folder, ID: c.id, Batch: NewID()}
+	e.Scope = Scope{Folder: redisformat.FolderOf(key), ID: c.id, Batch: newIDAt(key, revision)}
 
 	root := binary.AppendUvarint(newRoot(c.id, c.kind), uint64(c.Len()))
 	for _, counter := range c.counters() {
@@ -286,8 +286,13 @@ func (c *Collection) Encode(key string, g Geometry) *Change {
 	if e.HasOverflow || (c.mayOverflow && c.Bytes() > maxLeafBytes) {
 		root[versionOffset] = redisformat.OverflowVersion
 	}
+	if e.hasPages && !c.HasPages() {
+		e.Scope.ID = newIDAt(key, revision)
+		copy(root, rootPrefix(e.Scope.ID))
+	}
 	e.Root = seal(key, root)
 
+	whole := Scope{Folder: e.Scope.Folder, ID: e.Scope.ID}
 	if c.HasPages() && !e.hasPages {
 		e.Ops = whole.DeleteOps()
 		return &e.Change

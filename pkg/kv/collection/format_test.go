@@ -42,9 +42,9 @@ func addSample(c *Collection, i int) {
 	}
 }
 
-// contents returns everything that c stores, except the shape of its trees.
+// contents returns everything that c stores, except its ID and the shape of its trees.
 func contents(c *Collection) []any {
-	all := []any{c.id, c.kind, c.additions, c.lastID}
+	all := []any{c.kind, c.additions, c.lastID}
 	for _, t := range c.trees() {
 		all = append(all, slices.Collect(t.scan(c.Whole(), 0)))
 	}
@@ -64,6 +64,7 @@ func TestFormat_MatchesGoldenFiles(t *testing.T) {
 			for key, value := range values {
 				golden.values[key] = string(value)
 			}
+			require.Equal(t, sample(current, kind).id, golden.load().id)
 			require.Equal(t, contents(golden.load()), contents(current.commit(sample(current, kind))), "%v %s", kind, shape)
 
 			if shape == "inline" { // Pages have random names.
@@ -74,7 +75,7 @@ func TestFormat_MatchesGoldenFiles(t *testing.T) {
 }
 
 func TestDecode_AcceptsOnlyRootOfItsKey(t *testing.T) {
-	root := sample(newStore(t, DefaultGeometry), TypeList).Encode(testKey, DefaultGeometry).Root
+	root := sample(newStore(t, DefaultGeometry), TypeList).Encode(testKey, DefaultGeometry, 1).Root
 	requireString := func(key, stored, want string) {
 		v, err := Decode(key, stored)
 		require.NoError(t, err)
@@ -145,6 +146,6 @@ func FuzzDecode(f *testing.F) {
 		scanAll(SortedSet{c}.Scan)
 		require.Len(t, slices.Collect(Stream{c}.Range(c.Whole())), c.Len())
 		SortedSet{c}.Remove(Span{To: c.Len() / 2})
-		c.Encode(testKey, TinyGeometry)
+		c.Encode(testKey, TinyGeometry, 1)
 	})
 }

@@ -93,7 +93,7 @@ func FuzzDecode_OverflowRoot(f *testing.F) {
 	l.Insert(0, text)
 	l.Insert(0, "small")
 	for _, c := range []*Collection{NewLargeString(text), l.Collection} {
-		f.Add(byte(c.kind), []byte(c.Encode(testKey, DefaultGeometry).Root[headerBytes:]))
+		f.Add(byte(c.kind), []byte(c.Encode(testKey, DefaultGeometry, 1).Root[headerBytes:]))
 	}
 
 	f.Fuzz(func(t *testing.T, kind byte, body []byte) {

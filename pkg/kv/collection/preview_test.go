@@ -118,7 +118,7 @@ func TestPreview_BoundsPages(t *testing.T) {
 
 // Forged pages can have the expected size without adding to the text, which would then never reach its limit.
 func TestText_RejectsPagesWithKeys(t *testing.T) {
-	root := NewLargeString(patterned(8*partBytes)).Encode(testKey, DefaultGeometry).Root
+	root := NewLargeString(patterned(8*partBytes)).Encode(testKey, DefaultGeometry, 1).Root
 	var forged encoder
 	forged.addPage(&node{entries: []entry{{key: patterned(partBytes)}}}, 0)
 
@@ -131,7 +131,7 @@ func TestText_RejectsPagesWithKeys(t *testing.T) {
 }
 
 func TestPreview_DistinguishesFailedReadFromCorruption(t *testing.T) {
-	root := newStore(t, TinyGeometry).filled(TypeHash, 20, "v").Encode(testKey, TinyGeometry).Root
+	root := newStore(t, TinyGeometry).filled(TypeHash, 20, "v").Encode(testKey, TinyGeometry, 1).Root
 	for _, readErr := range []error{nil, errors.New("no primary")} {
 		r, err := NewReader(testKey, root, 1, func(string, kv.Revision) (string, error) { return "", readErr })
 		require.NoError(t, err)
@@ -146,11 +146,11 @@ func TestPreview_DistinguishesFailedReadFromCorruption(t *testing.T) {
 func FuzzReader(f *testing.F) {
 	for kind := range previewColumns {
 		for _, length := range []int{1, 20} {
-			change := newStore(f, TinyGeometry).filled(kind, length, "v").Encode(testKey, TinyGeometry)
+			change := newStore(f, TinyGeometry).filled(kind, length, "v").Encode(testKey, TinyGeometry, 1)
 			f.Add([]byte(change.Root), strings.Join(change.Pages, "|||"))
 		}
 	}
-	f.Add([]byte(NewLargeString(patterned(kv.MaxValue+1)).Encode(testKey, DefaultGeometry).Root), "")
+	f.Add([]byte(NewLargeString(patterned(kv.MaxValue+1)).Encode(testKey, DefaultGeometry, 1).Root), "")
 
 	f.Fuzz(func(t *testing.T, root []byte, joinedPages string) {
 		if len(root) < headerBytes {

@@ -15,7 +15,7 @@ import (
 func (s *store) write(l List) (_ List, bytes int) {
 	const perRecord, perOp = 150, 16
 
-	change := l.Encode(testKey, s.geometry)
+	change := l.Encode(testKey, s.geometry, 1)
 	bytes = perRecord + len(change.Root)
 	for _, op := range change.Ops {
 		bytes += perOp + len(op.Key) + len(op.End) + len(op.Value)
