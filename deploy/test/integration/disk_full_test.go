@@ -73,13 +73,13 @@ func TestSmallVolume_SurvivesOverwrites(t *testing.T) {
 	o := clusterOptions{nodes: 2, node: func(_ string, o *appnode.Options) { o.HistoryBytes = history }}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		for _, n := range c.nodes {
-			n.mem.SetCapacity(n.mem.Used() + history*7/2)
+			n.mem.SetCapacity(n.mem.Used() + 4*history) // as docs/guarantees.md requires
 		}
 
 		value := strings.Repeat("x", 100_000)
 		for i := range 300 {
 			c.eventually("the write succeeds", func() bool { return c.http.put(monitorAddress, fmt.Sprint(i%2), value).code() == "" })
-			time.Sleep(200 * time.Millisecond)
+			time.Sleep(190 * time.Millisecond) // At this pace, trimming after the snapshot would fill the volume.
 		}
 		c.waitReplicas()
 	})
