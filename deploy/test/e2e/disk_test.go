@@ -108,8 +108,9 @@ func TestFullDisk_PrimaryIsReplaced(t *testing.T) {
 	f := startCluster(t, smallDisks("app1"))
 	f.startLoad()
 	f.stopLoad()
-	status, response := f.overwrite("app1", 1<<20, func() bool { return false })
-	require.Equal(t, http.StatusInsufficientStorage, status, response)
+	status, response := f.overwrite("app1", 1<<20, func() bool { return f.mapStatus().Primary == "app2" })
+	// On a stalled host, the failover can take longer than a write waits for it.
+	require.Contains(t, []int{http.StatusNoContent, http.StatusInsufficientStorage}, status, response)
 	for end := time.Now().Add(time.Second); time.Now().Before(end); {
 		status, response := f.call(requestTimeout, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
 		require.Equal(t, http.StatusOK, status, response)

@@ -10,6 +10,7 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/reroute"
 )
 
 // All disks fill up, and then the primary is killed or all nodes restart. Reads must continue, and writes must resume
@@ -82,5 +83,54 @@ func TestSmallVolume_SurvivesOverwrites(t *testing.T) {
 			time.Sleep(190 * time.Millisecond) // At this pace, trimming after the snapshot would fill the volume.
 		}
 		c.waitReplicas()
+	})
+}
+
+func TestFullDisk_FailoverFailsNoRedisCommand(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+	for _, tt := range []struct{ command, reply string }{
+		{"INCR visits", "1"},
+		{"RPUSH jobs a", "1"},
+		{"GET expired", "nil"},
+	} {
+		t.Run(tt.command, func(t *testing.T) {
+			withCluster(t, clusterOptions{nodes: 2, secret: true, copyOnWrite: true}, func(t *testing.T, c *cluster) {
+				c.createMap("shop")
+				client := c.startProxy(c.loginFile("shop", "shop"), "shop").redis()
+				primary, _ := c.roles()
+				require.Equal(t, "OK", client.do("SET", "expired", "v", "PX", "20"))
+
+				c.nodes[primary].mem.SetCapacity(1)
+				time.Sleep(30 * time.Millisecond)
+				require.Equal(t, tt.reply, client.do(strings.Fields(tt.command)...))
+				require.NotEqual(t, primary, c.allMaps()["shop"].Primary)
+			})
+		})
+	}
+}
+
+func TestFullDisk_WaitingWriteDelaysNoRedisRead(t *testing.T) {
+	skipInShortSuite(t)
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true, copyOnWrite: true}, func(t *testing.T, c *cluster) {
+		p := c.startProxies(0)[0]
+		writer, reader := p.redis(), p.redis()
+		require.Equal(t, "1", writer.do("RPUSH", "jobs", "a"))
+		c.pauseFailover(true)
+		for _, n := range c.nodes {
+			n.mem.SetCapacity(1)
+		}
+
+		start := time.Now()
+		writer.send([]string{"RPUSH", "jobs", "b"})
+		time.Sleep(100 * time.Millisecond)
+		require.Equal(t, "1", reader.do("LLEN", "jobs"))
+		require.Equal(t, "nil", reader.do("GET", "missing"))
+		require.Less(t, time.Since(start), 200*time.Millisecond)
+
+		require.Contains(t, writer.read(), "-UNAVAILABLE")
+		require.Contains(t, writer.do("SET", "k", "v"), "-UNAVAILABLE")
+		require.InDelta(t, reroute.FullDiskWindow, time.Since(start), float64(200*time.Millisecond))
 	})
 }

@@ -40,13 +40,13 @@ func TestFiveNodes_FullDisks(t *testing.T) {
 			require.Empty(f.t, f.writeBig("more-"), "writes are still accepted")
 		},
 	}, faultCase{
-		name: "primary", maxPause: requestTimeout, allowRejections: true,
+		name: "primary", maxPause: requestTimeout,
 		inject: func(f *faultCluster) {
 			f.failAllocation(f.standbys[0])
 			require.Empty(f.t, f.writeBig("big-"))
 			f.waitInSyncCount(2)
 			f.failAllocation(f.primary)
-			require.Equal(f.t, problem.DiskFull, f.writeBig("more-"))
+			require.Empty(f.t, f.writeBig("more-"), "writes wait for the failover")
 			require.Equal(f.t, http.StatusOK, f.http.get(f.loadTarget, "load-0-0").status, "reads are still served")
 			f.eventually("the standby with free space is promoted", func() bool { return f.mapStatus().Primary == f.standbys[1] })
 			require.Empty(f.t, f.writeBig("room-"))

@@ -49,13 +49,6 @@ func (l *ledger) record(key, value string, resp response) problem.Code {
 	return code
 }
 
-// forgetRejection clears the rejection of a key that was later written successfully.
-func (l *ledger) forgetRejection(key string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.rejected, key)
-}
-
 // check verifies a final state against the ledger.
 func (l *ledger) check(state map[string]string) {
 	l.t.Helper()

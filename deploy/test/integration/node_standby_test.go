@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"strings"
@@ -136,22 +137,18 @@ func TestFullDisk_StandbyLeavesInSyncSet(t *testing.T) {
 	})
 }
 
-// A primary with a full disk rejects writes and serves reads until a standby with free space takes over.
+// When the primary's disk is full, writes wait until a standby with free space takes over.
 func TestFullDisk_PrimaryIsReplaced(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.mustPut("before", "v")
 		c.nodes[primary].disk.FailAlways("journal prepare", syscall.ENOSPC)
-		code := problem.Code("")
-		for i := 0; i < 10 && code == ""; i++ {
-			code = c.put(monitorAddress, fmt.Sprintf("big-%d", i), halfSegmentValue())
+		for i := range 10 { // more than its allocated segments hold
+			c.mustPut(fmt.Sprintf("big-%d", i), halfSegmentValue())
 		}
-		require.Equal(t, problem.DiskFull, code)
 		require.Equal(t, "v", string(c.http.get(monitorAddress, "before").body))
-		c.eventually("the standby with free space is promoted", func() bool { return c.mapStatus().Primary == standby })
-		c.eventually("the new primary accepts writes", func() bool { return c.put(monitorAddress, "room", "v") == "" })
-		c.ledger.forgetRejection("room")
+		require.Equal(t, standby, c.mapStatus().Primary)
 		c.nodes[primary].disk.Heal("journal prepare")
 		c.verify()
 		require.EqualValues(t, 2, c.mapStatus().Epoch)
@@ -165,9 +162,16 @@ func TestFullDisk_LastReplicaIsPromoted(t *testing.T) {
 		full, other := c.roles()
 		c.mustPut("before", "v")
 		c.nodes[full].disk.FailAlways("journal prepare", syscall.ENOSPC)
+
+		// A write with so short a deadline does not wait for the failover, so both nodes stay in sync.
+		library := c.library()
+		defer library.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		defer cancel()
 		code := problem.Code("")
 		for i := 0; i < 10 && code == ""; i++ {
-			code = c.put(monitorAddress, fmt.Sprintf("big-%d", i), halfSegmentValue())
+			_, err := library.Put(ctx, fmt.Sprint(sharedPrefix, i), []byte(halfSegmentValue()))
+			code = problem.CodeOf(err)
 		}
 		require.Equal(t, problem.DiskFull, code)
 		require.Equal(t, http.StatusOK, c.http.send(http.MethodPost, monitorAddress+"/v1/switchover", "{}").status)

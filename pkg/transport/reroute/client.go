@@ -10,6 +10,7 @@
 //
 //   - resolver.go finds the route to the primary, and forwarder.go offers it to other processes.
 //   - backlog.go queues requests that are over quota.
+//   - full_disk.go lets requests wait for the failover that a full disk causes.
 //   - withdrawal.go withdraws a request whose client has left.
 //   - ids.go allocates write IDs.
 //   - lease.go and deadline.go keep late responses from reporting an expired lock.
@@ -122,6 +123,7 @@ type Client struct {
 	spreader       spreader
 	partner        atomic.Pointer[partner] // nil unless the route has a LocalPartner
 	backlog        backlog
+	fullDisk       retryWindow
 	disconnects    sync.WaitGroup // goroutines that are closing nodes
 	// probesInFlight counts resolver probes. All clients of a [Maps] share one counter.
 	probesInFlight *atomic.Int64

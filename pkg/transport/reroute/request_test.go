@@ -365,7 +365,7 @@ func TestTxn_RetriesUncachedRejectionWhileInDoubt(t *testing.T) {
 				f.setPrimary("a")
 				_, err := f.put("v")
 				requireProblem(t, err, code, "injected error")
-				if code != problem.Overloaded { // overload is retried until the timeout
+				if code == problem.TooFewReplicas { // The others are retried for a while.
 					require.Len(t, f.requests("a"), 1)
 				}
 				f.setBehavior("a", sequence(losesResponse, failsWith(code), failsWith(code), responds))
