@@ -92,7 +92,7 @@ func TestFullDisk_FailoverFailsNoRedisCommand(t *testing.T) {
 	for _, tt := range []struct{ command, reply string }{
 		{"INCR visits", "1"},
 		{"RPUSH jobs a", "1"},
-		{"GET expired", "nil"},
+		{"SET expired v", "OK"},
 	} {
 		t.Run(tt.command, func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, secret: true, copyOnWrite: true}, func(t *testing.T, c *cluster) {

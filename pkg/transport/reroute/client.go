@@ -10,7 +10,7 @@
 //
 //   - resolver.go finds the route to the primary, and forwarder.go offers it to other processes.
 //   - backlog.go queues requests that are over quota.
-//   - full_disk.go lets requests wait for the failover that a full disk causes.
+//   - full_disk.go lets writes wait for the failover that a full disk causes.
 //   - withdrawal.go withdraws a request whose client has left.
 //   - ids.go allocates write IDs.
 //   - lease.go and deadline.go keep late responses from reporting an expired lock.

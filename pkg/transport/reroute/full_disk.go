@@ -2,45 +2,70 @@ package reroute
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
+
+	"understudy.example/pkg/kv"
 )
 
-// FullDiskWindow is how long a client retries the requests that a full disk rejects, in case a standby takes over.
+// FullDiskWindow is how long a client retries the writes that a full disk rejects, in case a standby takes over.
 const FullDiskWindow = 3 * time.Second
 
-// retryWindow is the [FullDiskWindow] that all requests of a client share. If each had its own and no standby had space,
+// fullDiskDelay separates those retries. A failover takes a few times as long, and each attempt sends the whole write.
+const fullDiskDelay = 100 * time.Millisecond
+
+// retryWindow is the [FullDiskWindow] that all writes of a client share. If each had its own and no standby had space,
 // every write would hang before it failed, and would soon occupy all of an application's workers.
+//
+// A write starts another window only if one of over half its size has succeeded since the last. Smaller ones prove
+// nothing, because they keep fitting into the journal's allocated segment long after the disk has filled.
 //
 // The zero value is ready to use. It is safe for concurrent use.
 type retryWindow struct {
-	end atomic.Pointer[time.Time] // nil until the first rejection
+	isUsed atomic.Bool // a disk has been full; until then, writes skip the mutex
+
+	mu           sync.Mutex // guards the fields below
+	end          time.Time
+	largestWrite int // bytes of the largest write that has succeeded since the window started
 }
 
-// open starts the window unless it has been started, and returns its end, which may have passed.
-func (w *retryWindow) open() time.Time {
-	if end := w.end.Load(); end != nil {
-		return *end
+// onRejection returns the end of the window for a rejected write of that many bytes. It may have passed.
+func (w *retryWindow) onRejection(bytes int) time.Time {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	if w.end.IsZero() || w.largestWrite > bytes/2 {
+		w.isUsed.Store(true)
+		w.end = time.Now().Add(FullDiskWindow)
+		w.largestWrite = 0
+	}
+	return w.end
+}
+
+// onSuccess records that the primary has stored t.
+func (w *retryWindow) onSuccess(t *kv.Txn) {
+	if !w.isUsed.Load() {
+		return
 	}
 
-	end := time.Now().Add(FullDiskWindow)
-	w.end.Store(&end)
-	return end
+	bytes := t.Size()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.largestWrite = max(w.largestWrite, bytes)
 }
 
-// reset lets the next rejection start a new window.
-func (w *retryWindow) reset() {
-	if w.end.Load() != nil { // Every write calls this, and a load does not contend.
-		w.end.Store(nil)
-	}
-}
-
-// retryOnFullDisk records that a full disk has rejected r, and reports whether to try again. The only reads that get here
-// are those that need a write, to delete an expired key.
-func (r *request) retryOnFullDisk(ctx context.Context) bool {
-	// A request keeps its first window, because smaller writes may succeed in the meantime.
-	if r.fullDiskUntil.IsZero() {
-		r.fullDiskUntil = r.client.fullDisk.open()
+// joinFullDiskWindow records that a full disk has rejected r, and reports whether to try again.
+//
+// A read is rejected if it covers an expired key that cannot be deleted. It does not wait, because the proxy would queue
+// other clients' reads behind it.
+func (r *request) joinFullDiskWindow(ctx context.Context) (retry bool) {
+	switch {
+	case !r.fullDiskUntil.IsZero(): // A request keeps its first window.
+	case r.isWrite:
+		r.fullDiskUntil = r.client.fullDisk.onRejection(r.txn.Size())
+	case r.leaseReq != nil:
+		r.fullDiskUntil = r.client.fullDisk.onRejection(0)
 	}
 
 	// Stop ahead of the deadline, so that the caller gets this rejection rather than a timeout or an unknown outcome.

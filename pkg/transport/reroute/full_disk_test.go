@@ -2,6 +2,7 @@ package reroute
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,8 +11,6 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 )
-
-const longestAttemptDelay = 50 * time.Millisecond
 
 // withFullDisk runs fn with a primary, a, whose disk is full.
 func withFullDisk(t *testing.T, fn func(t *testing.T, f *fixture)) {
@@ -26,7 +25,7 @@ func withFullDisk(t *testing.T, fn func(t *testing.T, f *fixture)) {
 // timeRejection returns how long a write takes to fail with disk_full.
 func (f *fixture) timeRejection(ctx context.Context) time.Duration {
 	start := time.Now()
-	_, err := put(ctx, f, kv.ID{}, "rejected")
+	_, err := put(ctx, f, kv.ID{}, strings.Repeat("v", 4000))
 	require.Equal(f.t, problem.DiskFull, problem.CodeOf(err))
 	return time.Since(start)
 }
@@ -46,21 +45,30 @@ func TestFullDisk_WritesShareOneWindow(t *testing.T) {
 	withFullDisk(t, func(t *testing.T, f *fixture) {
 		go func() { _, _ = f.put("first") }()
 		time.Sleep(time.Second)
-		require.InDelta(t, FullDiskWindow-time.Second, f.timeRejection(t.Context()), float64(longestAttemptDelay))
+		require.InDelta(t, FullDiskWindow-time.Second, f.timeRejection(t.Context()), float64(fullDiskDelay))
 		time.Sleep(time.Hour)
 		require.Zero(t, f.timeRejection(t.Context()))
 
-		// A read proves nothing about the disk.
-		f.setBehavior("a", sequence(responds, failsWith(problem.DiskFull)))
-		_, err := f.get()
+		// A small write proves nothing about the disk.
+		f.setBehavior("a", responds)
+		_, err := f.put("v")
+		f.setBehavior("a", failsWith(problem.DiskFull))
 		require.NoError(t, err)
 		require.Zero(t, f.timeRejection(t.Context()))
 
 		f.setBehavior("a", responds)
-		_, err = f.put("v")
+		_, err = f.put(strings.Repeat("v", 3000))
 		require.NoError(t, err)
 		f.setBehavior("a", failsWith(problem.DiskFull))
 		require.GreaterOrEqual(t, f.timeRejection(t.Context()), FullDiskWindow)
+	})
+}
+
+func TestFullDisk_ReadDoesNotWait(t *testing.T) {
+	withFullDisk(t, func(t *testing.T, f *fixture) {
+		_, err := f.get()
+		require.Equal(t, problem.DiskFull, problem.CodeOf(err))
+		require.Len(t, f.requests("a"), 1)
 	})
 }
 
