@@ -17,11 +17,11 @@ const maxKnownNodes = 8
 //
 // The configured addresses go out of date as machines are replaced, so the book supplements them with hints: the nodes
 // that the cluster has announced, and the addresses that a refreshed login has added. Any node leads to the monitors,
-// because it forwards their event stream. A hint may be unreachable, for example behind NAT, so hints come last.
+// because it forwards their event stream. A hint may be unreachable, for example behind NAT.
 type addressBook struct {
 	configured   []string
 	login        func() []string // returns the login's current addresses
-	initialLogin []string        // these are no hints, because the user may have overridden them
+	initialLogin []string        // these are not hints, because the user may have overridden them
 	nodesChanged wake.Notifier
 
 	mu    sync.Mutex // guards nodes

@@ -2,7 +2,6 @@ package remote
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"slices"
 	"sync"
@@ -17,6 +16,11 @@ import (
 // lagTimeout is how long the client stays with a monitor that has not announced what another one has.
 const lagTimeout = 500 * time.Millisecond
 
+// hintDelay is how long the configured addresses must fail before a hint may become the current monitor. Until then, hints
+// are only consulted. A client that moved to a node whenever its monitor restarted would be slower to notice that node's
+// failure.
+const hintDelay = 10 * time.Second
+
 // subscription feeds a [routeTable] from the monitors' event streams.
 //
 // It normally reads only the stream of the current monitor. However, a monitor with a hung disk or without a quorum keeps
@@ -25,7 +29,7 @@ const lagTimeout = 500 * time.Millisecond
 //   - requests are stalled;
 //   - the monitor marks its stream as stale, which is the only sign for a client that merely watches;
 //   - the monitor has not announced a map that is in use; or
-//   - it looks for a monitor, after losing one or because the configured addresses are known to be incomplete.
+//   - it looks for another monitor.
 //
 // Trying the addresses in turn would be too slow: each unreachable one takes a second, and a client could leave a healthy
 // monitor just before that announces the new primary.
@@ -38,22 +42,20 @@ type subscription struct {
 	isStalled func() bool // reports whether requests are stalled
 
 	isStale       bool              // the current monitor's last keep-alive was marked as stale
+	lastEvent     time.Time         // from a current monitor, or when run began
 	consultations map[string]func() // stops the consultation of each address
 }
 
 // run consumes events from each monitor in turn until ctx is done.
 func (s *subscription) run(ctx context.Context) {
+	s.lastEvent = time.Now()
 	s.consultations = map[string]func(){}
 	defer s.consultOnly(ctx, nil)
 
 	// logged holds each monitor's last logged failure, until it responds. An outage would otherwise log every retry.
 	logged := map[string]string{}
 
-	stream := web.EventStream{HTTP: s.http, Monitors: s.routes.addresses.all()}
-	if slices.ContainsFunc(stream.Monitors, s.routes.addresses.isHint) {
-		s.consultOthers(ctx, stream.Monitors[0])
-	}
-
+	stream := web.EventStream{HTTP: s.http, Monitors: s.routes.addresses.configured}
 	stream.OnEvent = func(monitor string, e web.Event) error {
 		switch e.Name {
 		case wire.EventPrimary:
@@ -65,10 +67,12 @@ func (s *subscription) run(ctx context.Context) {
 			s.routes.recordKeepAlive()
 			s.isStale = e.IsStale
 		}
+
+		s.lastEvent = time.Now()
 		return s.checkMonitor(ctx, monitor)
 	}
 	stream.OnDisconnect = func(monitor string, err error) error {
-		stream.Monitors = s.nextMonitors(monitor, err)
+		stream.Monitors = s.nextMonitors(monitor)
 		s.isStale = false
 		s.routes.monitorLost(monitor, err)
 
@@ -84,15 +88,11 @@ func (s *subscription) run(ctx context.Context) {
 	_ = stream.Run(ctx) // OnDisconnect never fails, so Run returns only when ctx is done.
 }
 
-// nextMonitors returns all addresses in the order in which to try them, after the stream of lost has failed with err.
-func (s *subscription) nextMonitors(lost string, err error) []string {
-	addresses := s.routes.addresses.all()
-
-	// A node ends its stream when a monitor returns. Moving on to the next node would leave the client dependent on it,
-	// and slower to notice its failure.
-	wasWorking := lost == s.routes.currentMonitor() && errors.Is(err, web.ErrStreamEnded)
-	if wasWorking && s.routes.addresses.isHint(lost) {
-		return addresses
+// nextMonitors returns the addresses to try, in order, after the stream of lost has failed.
+func (s *subscription) nextMonitors(lost string) []string {
+	addresses := s.routes.addresses.configured
+	if time.Since(s.lastEvent) >= hintDelay {
+		addresses = s.routes.addresses.all()
 	}
 
 	next := slices.Index(addresses, lost) + 1

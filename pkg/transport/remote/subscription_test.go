@@ -53,6 +53,19 @@ type anonymousLogin struct{ *memnet.Host }
 func (anonymousLogin) Authorization() string { return "" }
 func (anonymousLogin) Addresses() []string   { return nil }
 
+func startMonitor(t *testing.T, network *memnet.Net, name string) *fakeMonitor {
+	t.Helper()
+	ln, err := network.Host(name).Listen(t.Context(), name+":1")
+	require.NoError(t, err)
+
+	m := new(fakeMonitor)
+	m.epoch.Store(1)
+	server := &http.Server{Handler: m, ReadHeaderTimeout: time.Second}
+	go func() { _ = server.Serve(ln) }()
+	t.Cleanup(func() { _ = server.Close() })
+	return m
+}
+
 // withMonitors runs fn with an idle client that follows first. Two unreachable addresses precede last.
 func withMonitors(t *testing.T, fn func(t *testing.T, c *Cluster, first, last *fakeMonitor)) {
 	t.Helper()
@@ -61,18 +74,7 @@ func withMonitors(t *testing.T, fn func(t *testing.T, c *Cluster, first, last *f
 		defer network.Close()
 		network.CutBoth("client", "cut")
 
-		start := func(name string) *fakeMonitor {
-			ln, err := network.Host(name).Listen(t.Context(), name+":1")
-			require.NoError(t, err)
-
-			m := new(fakeMonitor)
-			m.epoch.Store(1)
-			server := &http.Server{Handler: m, ReadHeaderTimeout: time.Second}
-			go func() { _ = server.Serve(ln) }()
-			t.Cleanup(func() { _ = server.Close() })
-			return m
-		}
-		first, last := start("first"), start("last")
+		first, last := startMonitor(t, network, "first"), startMonitor(t, network, "last")
 
 		c := Open(Options{Addresses: []string{"first:1", "cut:1", "cut:2", "last:1"}, Login: anonymousLogin{network.Host("client")}})
 		defer c.Close()
@@ -119,6 +121,27 @@ func TestSubscription_ConsultsOthersWhileMonitorIsStale(t *testing.T) {
 		time.Sleep(web.StaleTimeout + 3*time.Second)
 		require.Zero(t, first.streams.Load())
 		require.Equal(t, "last:1", c.routes.currentMonitor())
+	})
+}
+
+func TestSubscription_MovesToHintOnlyAfterDelay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network := memnet.New(1)
+		defer network.Close()
+		monitor, node := startMonitor(t, network, "monitor"), startMonitor(t, network, "app")
+		c := Open(Options{Addresses: []string{"monitor:1"}, Login: anonymousLogin{network.Host("client")}})
+		defer c.Close()
+		time.Sleep(time.Minute)
+
+		monitor.isHung.Store(true)
+		node.epoch.Store(2)
+		time.Sleep(2 * time.Second)
+		require.EqualValues(t, 2, c.Primary(shopMap).Epoch, "the announced node is consulted")
+
+		time.Sleep(hintDelay - 3*time.Second)
+		require.Empty(t, c.routes.currentMonitor())
+		time.Sleep(4 * time.Second)
+		require.Equal(t, "app:1", c.routes.currentMonitor())
 	})
 }
 

@@ -182,8 +182,7 @@ var ErrIdleTimeout = errors.New("the monitor stopped responding")
 // ErrMonitorStale indicates that a monitor responds, but may be missing changes.
 var ErrMonitorStale = errors.New("monitor is out of date")
 
-// ErrStreamEnded indicates that a monitor closed the stream.
-var ErrStreamEnded = errors.New("monitor closed the event stream")
+var errStreamEnded = errors.New("monitor closed the event stream")
 
 // EventStream reads cluster events from one monitor at a time. If that monitor fails, the stream resumes at the next
 // one, after the last event received. All exported fields are required. The callbacks run on Run's goroutine.
@@ -306,7 +305,7 @@ func endCause(ctx context.Context, err error) error {
 		return cause
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return ErrStreamEnded
+		return errStreamEnded
 	}
 	if urlErr, ok := errors.AsType[*url.Error](err); ok {
 		return urlErr.Err // The wrapper adds only the address, which the caller knows.
