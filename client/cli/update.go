@@ -33,10 +33,10 @@ func (c *updateCommand) spec() spec {
 		long: `
 
 JSON is detected by content: a flat object (null deletes a key), or the output
-of etcdctl get -w json or consul kv export. Files named *.env, .env.* and
-*.properties are parsed as such, without expanding variables. Any other file
-has literal key=value lines, unless --format is given. The limit is 8 MiB, or
-4 MiB for a JSON object.`,
+of etcdctl get -w json or consul kv export. Files named *.env, .env* and
+*.properties are parsed as such, without expanding variables. Unless --format
+is given, *.csv is rejected, and any other file has literal key=value lines.
+The limit is 8 MiB, or 4 MiB for a JSON object.`,
 		example: `
   understudy -update -file shop.env
   etcdctl get --prefix '' -w json | understudy -update -file -`,

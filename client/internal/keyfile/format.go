@@ -44,17 +44,23 @@ var (
 // head returns the prefix of data that is used for format detection.
 func head(data []byte) []byte { return data[:min(len(data), 4096)] }
 
+// errCSVFile rejects a CSV file, because rows that contain "=", as links do, would be valid literal lines.
+var errCSVFile = errors.New("CSV files are not supported: convert it to key=value lines or JSON, " +
+	"or pass --format if it is not CSV; " + storeWholeAdvice)
+
 // detect recognizes JSON by its content, and the other formats by the file's name.
-func detect(name string, data []byte) Format {
+func detect(name string, data []byte) (Format, error) {
 	switch base := strings.ToLower(filepath.Base(name)); {
+	case strings.HasSuffix(base, ".csv"):
+		return "", errCSVFile
 	case jsonPrefix.Match(head(data)) && !objectAsKey.Match(head(data)), json.Valid(data):
-		return JSON
+		return JSON, nil
 	case strings.HasSuffix(base, ".properties"):
-		return Properties
-	case strings.HasSuffix(base, ".env"), strings.HasPrefix(base, ".env."):
-		return Env
+		return Properties, nil
+	case strings.HasSuffix(base, ".env"), strings.HasPrefix(base, ".env"):
+		return Env, nil
 	}
-	return Lines
+	return Lines, nil
 }
 
 // storeWholeAdvice is the remedy for a document that has no flat keys.
