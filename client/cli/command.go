@@ -36,6 +36,9 @@ type spec struct {
 	timeout      time.Duration // the default of --timeout; 0 means defaultTimeout
 	failureCode  int           // the exit code of errors that have no other one; 0 means 1
 	printsSecret bool          // standard output must be private
+
+	// reportsClosedOutput turns SIGPIPE into a write error, so that the command can still report what it has changed.
+	reportsClosedOutput bool
 }
 
 // unlimitedArgs is the maxArgs of commands whose check limits the operands.

@@ -41,7 +41,10 @@ func (c *getStateCommand) spec() spec {
 
 For primary and standby, it waits for a replica with every acknowledged write.
 While the monitor expects a standby, the default timeout for it is 30s.
-For a node name, it prints that replica as it is, and warns if it is behind.`,
+For a node name, it prints that replica as it is, and warns if it is behind.
+
+Once the transfer has begun, --timeout limits only the time without progress.
+Output above 4 MiB is streamed, so it is incomplete if the command fails.`,
 
 		minArgs: 1,
 		name:    &c.replica,
@@ -56,6 +59,27 @@ For a node name, it prints that replica as it is, and warns if it is behind.`,
 // and an in-sync standby applies a write only after it is acknowledged. The client therefore gets the map's revision
 // with a linearizable read and requires the replica to have reached it.
 func (c *getStateCommand) run(ctx context.Context, s session) error {
+	return printState(ctx, s, func(out *show.State) error {
+		response, err := c.openReplica(ctx, s)
+		if err != nil {
+			return err
+		}
+		defer response.Stream.Close()
+		stop := context.AfterFunc(ctx, response.Stream.Close)
+		defer stop()
+
+		if _, err := responseRevision(response); err != nil {
+			return err
+		}
+
+		// If this transfer breaks off, the next one starts at another address.
+		s.monitors = s.monitors.After(response.Stream)
+		return decodeState(response.Stream, func(name string, value []byte) error { return out.Add(ctx, name, value) })
+	})
+}
+
+// openReplica waits until the replica's response begins. The caller must close its stream.
+func (c *getStateCommand) openReplica(ctx context.Context, s session) (*admin.Response, error) {
 	response, err := c.readReplica(ctx, s)
 	if problem.CodeOf(err) == problem.Expiring {
 		s.notify("the primary is deleting expired keys; waiting until it has finished")
@@ -65,23 +89,12 @@ func (c *getStateCommand) run(ctx context.Context, s session) error {
 	}
 
 	if problem.CodeOf(err) == problem.Forbidden {
-		return fmt.Errorf("map %s: %w", cmp.Or(c.mapName, protocol.DefaultMapName), err)
+		return nil, fmt.Errorf("map %s: %w", cmp.Or(c.mapName, protocol.DefaultMapName), err)
 	}
-	if err != nil {
-		return err
-	}
-	if _, err := responseRevision(response); err != nil {
-		return err
-	}
-
-	state, err := admin.Decode[map[string]any](response)
-	if err != nil {
-		return err
-	}
-	return show.JSON(s.Stdout, state)
+	return response, err
 }
 
-// readReplica reads the replica given by the operand. It fails with the code expiring while the primary is
+// readReplica requests the replica given by the operand. It fails with the code expiring while the primary is
 // deleting many expired keys. Each call has the whole timeout, so waiting for that leaves enough time for the read.
 func (c *getStateCommand) readReplica(ctx context.Context, s session) (*admin.Response, error) {
 	switch c.replica {
@@ -189,6 +202,7 @@ func (c *getStateCommand) readNode(ctx context.Context, s session) (*admin.Respo
 	replicaRev, err := responseRevision(response)
 	switch {
 	case err != nil:
+		response.Stream.Close()
 		return nil, err
 	case primaryErr != nil:
 		s.notify(fmt.Sprintf("the replica on %s may be behind: it is at revision %s, and no primary responded",
@@ -203,19 +217,21 @@ func (c *getStateCommand) readNode(ctx context.Context, s session) (*admin.Respo
 // latestRevision returns a revision of the map that includes every write acknowledged before the call, and the
 // deletion of every key that had expired by then.
 func (c *getStateCommand) latestRevision(ctx context.Context, s session) (kv.Revision, error) {
-	req := admin.Request{Method: http.MethodGet, Path: c.dataPath("/kv?limit=1"), BlocksOn: "primary", ExpectsJSON: true}
+	req := admin.Request{Method: http.MethodGet, Path: c.dataPath("/kv?limit=1"), BlocksOn: "primary", IsStreamed: true}
 	req.Header = map[string]string{wire.HeaderReportExpiring: "true"}
 	response, err := s.monitors.Do(ctx, req)
 	if err != nil {
 		return 0, err
 	}
+
+	response.Stream.Close() // Only the header is needed, and the first value may be large.
 	return responseRevision(response)
 }
 
 // replicaRequest returns a read of the whole replica given by the operand. For blocksOn, see [admin.Request].
 func (c *getStateCommand) replicaRequest(blocksOn string, header map[string]string) admin.Request {
 	path := c.dataPath("/state?from=" + url.QueryEscape(c.replica))
-	return admin.Request{Method: http.MethodGet, Path: path, Header: header, BlocksOn: blocksOn, ExpectsJSON: true}
+	return admin.Request{Method: http.MethodGet, Path: path, Header: header, BlocksOn: blocksOn, IsStreamed: true}
 }
 
 // dataPath returns the URL path of the selected map, followed by rest.

@@ -61,13 +61,15 @@ func (p Process) Run(ctx context.Context) int {
 		return problem.ExitOK
 	}
 
-	if inv.spec.runsProgram {
-		// The program must be started and stopped on time even if the reader of stderr has stalled or exited. SIGPIPE
-		// goes to a channel that is never read, because the program would inherit signal.Ignore.
+	if inv.spec.runsProgram || inv.spec.reportsClosedOutput {
+		// SIGPIPE goes to a channel that is never read, because a program would inherit signal.Ignore.
 		sigpipe := make(chan os.Signal, 1)
 		signal.Notify(sigpipe, syscall.SIGPIPE)
 		defer signal.Stop(sigpipe)
+	}
 
+	if inv.spec.runsProgram {
+		// The program must be started and stopped on time even if the reader of stderr has stalled or exited.
 		messages := spool.New(p.Stderr)
 		defer messages.Close()
 		p.Stderr = messages

@@ -46,6 +46,8 @@ The limit is 8 MiB, or 4 MiB for a JSON object.`,
 		flags:   c.flags,
 		check:   c.check,
 		route:   toAny,
+
+		reportsClosedOutput: true,
 	}
 }
 
@@ -80,8 +82,9 @@ func (c *updateCommand) run(ctx context.Context, s session) error {
 	}
 
 	return s.withMap(ctx, c.mapName, func(client *understudy.Client) error {
-		_, err := whileExpiring(ctx, func() (*kv.TxnResult, error) {
-			return client.Txn(ctx, u.Txn, c.idempotencyKey.option())
+		err := whileExpiring(ctx, func() error {
+			_, err := client.Txn(ctx, u.Txn, c.idempotencyKey.option())
+			return err
 		})
 		if err != nil {
 			return withRetryHint(err)
@@ -90,33 +93,46 @@ func (c *updateCommand) run(ctx context.Context, s session) error {
 			return nil
 		}
 
-		// A session read would be cheaper, but could show expired keys.
-		state, err := whileExpiring(ctx, func() (map[string]string, error) { return client.State(ctx) })
+		err = printState(ctx, s, func(out *show.State) error {
+			return whileExpiring(ctx, func() error { return scanState(ctx, client, out) })
+		})
 		if err != nil {
-			return fmt.Errorf("the keys were set, but the map could not be read afterwards: %w", err)
+			return fmt.Errorf("the keys were set, but the map could not be printed: %w", err)
 		}
-		return show.JSON(s.Stdout, stateForJSON(state))
+		return nil
 	})
 }
 
 // whileExpiring repeats a call that timed out while the primary was making progress in deleting expired keys. Such a
 // call has no effect.
-func whileExpiring[T any](ctx context.Context, call func() (T, error)) (T, error) {
+func whileExpiring(ctx context.Context, call func() error) error {
 	for {
-		result, err := call()
+		err := call()
 		if problem.CodeOf(err) != problem.Expiring || ctx.Err() != nil {
-			return result, err
+			return err
 		}
 	}
 }
 
-// stateForJSON converts a map's contents to the form that -get-state prints.
-func stateForJSON(state map[string]string) map[string]any {
-	out := make(map[string]any, len(state))
-	for key, value := range state {
-		out[kv.KeyText(key)] = show.Value(value)
+// scanState adds all entries of the map to out. A session read would be cheaper, but could show expired keys.
+func scanState(ctx context.Context, client *understudy.Client, out *show.State) error {
+	hasBegun := false
+	for e, err := range client.Scan(ctx, "") {
+		switch {
+		case problem.CodeOf(err) == problem.Compacted: // Its own message advises watchers.
+			return brokenTransferError(errors.New("its revision has been compacted"))
+		case err != nil && hasBegun:
+			return brokenTransferError(err)
+		case err != nil:
+			return err
+		}
+
+		hasBegun = true
+		if err := out.Add(ctx, kv.KeyText(e.Key), e.Value); err != nil {
+			return err
+		}
 	}
-	return out
+	return nil
 }
 
 // readUpdate parses the named file, or in if name is "-".
