@@ -88,6 +88,9 @@ func (f *fakeMonitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f.mu.Lock()
 	f.received = append(f.received, strings.TrimSpace(r.Method+" "+r.RequestURI+" "+string(body)))
 	h := f.handlers[r.Method+" "+r.URL.Path]
+	if h == nil {
+		h = f.handlers[anyOtherCall]
+	}
 	f.mu.Unlock()
 	if h == nil {
 		web.WriteError(w, problem.Errorf(problem.NotFound, "the fake has no %s %s", r.Method, r.URL.Path))
@@ -101,6 +104,9 @@ func (f *fakeMonitor) requests() []string {
 	defer f.mu.Unlock()
 	return f.received
 }
+
+// anyOtherCall stands for all calls that have no response of their own.
+const anyOtherCall = "*"
 
 // on sets the response to a call. Strings are sent verbatim, problems as errors, and anything else as JSON.
 func (f *fakeMonitor) on(call string, response any) {

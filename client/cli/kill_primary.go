@@ -12,6 +12,7 @@ import (
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )
@@ -41,7 +42,9 @@ It first waits for the standbys to be in sync, and kills nothing if that takes
 longer than 30s. The failover then gets 5s. --timeout replaces both.
 
 With two nodes, it also waits up to 3s for the standbys of the other maps, and
-then kills the primary even if they are not in sync.`,
+then kills the primary even if they are not in sync.
+
+With -o json, it reports the selected map in the format of the failover command.`,
 
 		mapName: &c.mapName,
 	}
@@ -58,11 +61,24 @@ func (c *killPrimaryCommand) run(ctx context.Context, s session) error {
 	}
 
 	after, err := awaitFailover(ctx, s, before)
-	if err != nil {
+	switch {
+	case err != nil && s.json: // Nothing has reported the kill yet.
+		return fmt.Errorf("killed %s: %w", before.Primary, err)
+	case err != nil:
 		return err
 	}
 
 	report, change := awaitChange(ctx, s, before.Name, after.Epoch)
+	if s.json {
+		return show.JSON(s.Stdout, wire.PrimaryChangeResponse{
+			Map:        after.Name,
+			Kind:       string(registry.KindFailover),
+			From:       before.Primary,
+			To:         after.Primary,
+			Epoch:      after.Epoch,
+			TimelineMS: report.TimelineMS,
+		})
+	}
 	return show.Takeover(s.Stdout, before.Primary, after, report, change)
 }
 

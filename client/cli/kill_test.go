@@ -74,6 +74,36 @@ func TestKillPrimary_ReportsClientWait(t *testing.T) {
 	}
 }
 
+func TestKillPrimary_PrintsJSON(t *testing.T) {
+	before := wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}
+
+	t.Run("failover", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			f := newUnstartedFakeMonitor(t, "m1:8080")
+			f.onKill(before, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+			f.reportChange(webui.Change{})
+
+			stdout, err := f.runInMemory(t, "", "-kill-primary", "-o", "json")
+
+			require.NoError(t, err)
+			require.JSONEq(t, `{"map": "default", "kind": "failover", "from": "app1", "to": "app2", "epoch": 4,
+				"timeline_ms": {"serving": 96.5, "first_response": 120}}`, stdout)
+		})
+	})
+
+	t.Run("no failover", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			f := newUnstartedFakeMonitor(t, "m1:8080")
+			f.onKill(before, before)
+
+			stdout, err := f.runInMemory(t, "", "-kill-primary", "-o", "json")
+
+			require.ErrorContains(t, err, "killed app1: no failover within 5s")
+			require.Empty(t, stdout)
+		})
+	})
+}
+
 func TestKillPrimary_OmitsUnknownDuration(t *testing.T) {
 	t.Parallel()
 	f := newFakeMonitor(t)

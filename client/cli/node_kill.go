@@ -28,10 +28,11 @@ func (c *nodeKillCommand) run(ctx context.Context, s session) error {
 	return killNode(ctx, s, c.node)
 }
 
+// killNode kills a node's process, and prints its name unless the output is JSON.
 func killNode(ctx context.Context, s session, name string) error {
 	path := itemPath(pathNodes, name) + "/kill"
 	killed, err := admin.Send[wire.KillResponse](ctx, s.monitors, http.MethodPost, path, nil)
-	if err == nil {
+	if err == nil && !s.json {
 		_, err = fmt.Fprintln(s.Stdout, "killed "+killed.Node)
 	}
 	return err

@@ -26,7 +26,7 @@ When built from source, ~understudy~, ~understudy-monitor~ and ~understudy-node~
 
 Flags take one dash or two, and may precede or follow operands. Everything after ~--~ is an operand. An admin request that has not started within ~--timeout~ is never applied later.
 
-Scripts should use ~-o json~ and the exit code:
+Scripts should use ~-o json~, which every command either honors or rejects as a usage error, and the exit code:
 
 | Exit code | Meaning |
 |---|---|

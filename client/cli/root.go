@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -107,7 +108,19 @@ func (i *invocation) build(cmd command) *cobra.Command {
 	return c
 }
 
+// rejectOutputFlag rejects -o for version, help and completion, which have no [spec] and print only text.
+func rejectOutputFlag(cmd *cobra.Command, _ []string) error {
+	if cmd.Flags().Changed("output") {
+		return errors.New("--output has no effect on version, help or completion: remove it")
+	}
+	return nil
+}
+
 func printVersion(cmd *cobra.Command, _ []string) error {
+	if err := rejectOutputFlag(cmd, nil); err != nil {
+		return err
+	}
+
 	_, err := fmt.Fprintln(cmd.OutOrStdout(), version.Text())
 	return err
 }
@@ -130,6 +143,7 @@ func setHelp(root *cobra.Command, text string) {
 
 	root.InitDefaultHelpCmd()
 	help, _, _ := root.Find([]string{"help"}) // It was just added.
+	help.PreRunE = rejectOutputFlag
 	help.Args = func(_ *cobra.Command, topic []string) error {
 		c, rest, _ := root.Find(topic) // Find fails only for a root without Args.
 		return rejectUnknown(c, rest)
