@@ -19,8 +19,8 @@ const (
 	// maxReplicas limits the number of cached node connections. All are closed on overflow, which is acceptable because
 	// addresses rarely change.
 	maxReplicas = 32
-	// standbyTimeout limits a read from an unspecified standby. It covers a failover, which changes the standbys, but
-	// not the startup of a standby.
+	// standbyTimeout limits the search for a standby that can serve a read. It covers a failover, which changes the
+	// standbys, but not the startup of a standby.
 	standbyTimeout = time.Second
 	// standbyRetryDelay is the delay between attempts of such a read.
 	standbyRetryDelay = 20 * time.Millisecond
@@ -117,24 +117,40 @@ func (r *Replicas) checkRevisionExists(ctx context.Context, req *kv.RangeRequest
 }
 
 // readAtStandby reads from the best standby in the latest topology, retrying until standbyTimeout expires.
+//
+// A page with a large value can take longer than that on a slow link. The timeout therefore applies to a probe for one
+// key, and a standby that responds gets the rest of the request timeout for the page.
 func (r *Replicas) readAtStandby(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResult, error) {
-	ctx, cancel := context.WithTimeout(ctx, standbyTimeout)
+	searchCtx, cancel := context.WithTimeout(ctx, standbyTimeout)
 	defer cancel()
+
+	probe := *req
+	probe.Limit = 1
+	probe.KeysOnly = true
+	probe.Uncounted = true
+
 	for {
 		best := r.client.Route().Standby
 		var lastErr error = problem.RetryLater(problem.NoPrimary, "no standby is reachable")
 		if best.Name != "" {
-			res, err := r.readAtNode(ctx, best.Name, best.Address, req)
+			res, err := r.readAtNode(searchCtx, best.Name, best.Address, &probe)
+			if err == nil {
+				res.Close()
+				res, err = r.readAtNode(ctx, best.Name, best.Address, req)
+			}
 			if err == nil || isFinal(err) {
 				return res, err
 			}
+
+			// A standby blocks a session read until it has the revision.
 			lastErr = err
-			if req.Consistency == kv.Session && ctx.Err() != nil { // A standby blocks such a read until it has the revision.
+			if req.Consistency == kv.Session && searchCtx.Err() != nil {
 				lastErr = problem.RetryLater(problem.NoPrimary,
 					"standby %s has not reached revision %s, or is not responding", best.Name, req.MinRevision)
 			}
 		}
-		if wake.Sleep(ctx, standbyRetryDelay) != nil {
+
+		if wake.Sleep(searchCtx, standbyRetryDelay) != nil {
 			return nil, lastErr
 		}
 	}
