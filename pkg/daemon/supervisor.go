@@ -5,6 +5,7 @@ import (
 	"net"
 	"os"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -42,6 +43,34 @@ func SupervisorFromEnv(env func(string) string) Supervisor {
 		s.Watchdog = time.Duration(micros) * time.Microsecond
 	}
 	return s
+}
+
+// startupWait is how long a slow startup may delay the units that are ordered after this process.
+const startupWait = 10 * time.Second
+
+// LimitStartupWait reports the process as ready if stop has not been called within startupWait, and then feeds the
+// watchdog. The caller must call stop before [Supervisor.Run], and may call it more than once.
+//
+// systemd starts units in the reverse of their stop order, so proxies and applications wait for the local node. They
+// can use another node instead, so a long journal or a hung disk must not keep them from starting.
+func (s Supervisor) LimitStartupWait(ctx context.Context, log zerolog.Logger) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		if s.Notify == nil || wake.Sleep(ctx, startupWait) != nil {
+			return
+		}
+
+		s.notify("READY=1", log)
+		for s.Watchdog > 0 && wake.Sleep(ctx, s.Watchdog/6) == nil {
+			s.notify("WATCHDOG=1", log)
+		}
+	})
+
+	return func() {
+		cancel()
+		wg.Wait()
+	}
 }
 
 // Run notifies the supervisor that the process is ready, then feeds the watchdog until ctx is done. address is the

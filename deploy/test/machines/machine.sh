@@ -81,6 +81,15 @@ power_off() {
   unset "init[$1]"
 }
 
+# shut_down NAME stops all units in order, as the poweroff command does. The machine's log survives.
+shut_down() {
+  on "$1" 'mkdir -p /var/log/journal; journalctl --flush'
+  kill -RTMIN+4 "${init[$1]}"
+  await "$1 is off" test ! -e "/proc/${init[$1]}"
+  ip link set "$1" down
+  unset "init[$1]"
+}
+
 power_off_all() { for m in "${!init[@]}"; do power_off "$m"; done; }
 
 # on NAME COMMAND runs a shell command on a machine as root, in the directory containing the packages.
