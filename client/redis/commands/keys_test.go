@@ -107,8 +107,12 @@ func TestScan_ReturnsEachKeyOnce(t *testing.T) {
 		f.Connect().Run(`
 			KEYS [^k]* => ["l"]
 			DBSIZE => 355
-			SCAN 0 TYPE hash COUNT 5000 => ["0" []]
-			SCAN 17 => -LIMIT invalid cursor...`)
+			SCAN 0 TYPE hash COUNT 5000 => ["0" []]`)
+		require.NotContains(f.T, f.Log(), "restarting Redis SCAN")
+
+		// An unknown cursor starts over.
+		f.Connect().Run(`SCAN 17 MATCH [^k]* COUNT 5000 => ["0" ["l"]]`)
+		require.Contains(f.T, f.Log(), "restarting Redis SCAN")
 	})
 }
 

@@ -6,9 +6,11 @@ import (
 	"sync"
 
 	"github.com/hashicorp/golang-lru/v2/simplelru"
+	"github.com/rs/zerolog"
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/sys/logs"
 )
 
 // This file implements the commands that list the keys of a database.
@@ -27,15 +29,14 @@ func listKeys(c *engine.Call) resp.Reply {
 	return resp.StringReplies(c.List(engine.Listing{Pattern: c.Args[1]}).Names)
 }
 
-var errUnknownCursor = resp.Failuref(resp.CodeLimit,
-	"invalid cursor: it is from another proxy or has been evicted; scan again from 0").Routine()
-
+// scan implements SCAN. An unknown cursor starts over, which is correct because a scan may repeat keys. An error would be
+// permanent for an application that stores its cursor.
 func (t *cursorTable) scan(c *engine.Call) resp.Reply {
 	cursor := cursorArg(c.Args[1])
 	o := parseScanOptions(c.Args[2:])
 	start, ok := t.resume(cursor)
 	if !ok {
-		engine.Raise(errUnknownCursor)
+		t.log.Warn().Func(logs.Sampled()).Msg("restarting Redis SCAN: its cursor is from another proxy, or has been evicted")
 	}
 
 	page := c.List(engine.Listing{Pattern: o.pattern, TypeName: o.typeName, Start: start, Limit: max(o.count, minScanCount)})
@@ -75,15 +76,17 @@ func parseScanOptions(args words) scanOptions {
 // cursorTable maps SCAN's cursors to the keys at which they continue. Clients parse a cursor as an integer, so it cannot
 // contain the key. Their pools may send it on any connection. It is safe for concurrent use.
 type cursorTable struct {
-	mu   sync.Mutex
+	log zerolog.Logger
+
+	mu   sync.Mutex // guards the fields below
 	last uint64
 	// A cursor stays valid after its use, for retries. It then moves to used, so that a long scan does not evict others.
 	unused, used *simplelru.LRU[uint64, string]
 }
 
-func newCursorTable() *cursorTable {
+func newCursorTable(log zerolog.Logger) *cursorTable {
 	// The origin is random, so that another process's cursor is detected. JavaScript's integers end at 2^53.
-	t := &cursorTable{last: rand.Uint64N(1 << 52)}
+	t := &cursorTable{log: log, last: rand.Uint64N(1 << 52)}
 	t.unused, _ = simplelru.NewLRU[uint64, string](maxCursors, nil) // It fails only for an invalid size.
 	t.used, _ = simplelru.NewLRU[uint64, string](maxCursors, nil)
 	return t

@@ -3,11 +3,12 @@ package commands
 import (
 	"testing"
 
+	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 )
 
 func TestCursorTable_EvictsOnlyAboveLimit(t *testing.T) {
-	table := newCursorTable()
+	table := newCursorTable(zerolog.Nop())
 	slow := table.add("slow")
 	for range 2 * maxCursors {
 		table.resume(table.add("fast"))

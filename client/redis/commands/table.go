@@ -28,6 +28,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/rs/zerolog"
+
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/resp"
 )
@@ -56,7 +58,7 @@ type Entry struct {
 func (e *Entry) IsSupported() bool { return e.Group != "" }
 
 // NewTable returns a table with the commands of this package.
-func NewTable(host Host) *Table {
+func NewTable(host Host, log zerolog.Logger) *Table {
 	t := &Table{entries: map[string]*Entry{}, unknown: Declare(UnknownName, 0)}
 	for name := range strings.FieldsSeq(unsupportedCommands) {
 		t.entries[name] = &Entry{Command: engine.Command{Name: name}, isMissing: true}
@@ -73,7 +75,7 @@ func NewTable(host Host) *Table {
 	t.addAll("Streams", streamCommands())
 	t.addAll("HyperLogLogs", hyperLogLogCommands())
 	t.addAll("Keys", keyCommands())
-	t.Add("Databases", &Entry{Command: reader("scan", -2, nil, newCursorTable().scan), ListsKeys: true})
+	t.Add("Databases", &Entry{Command: reader("scan", -2, nil, newCursorTable(log).scan), ListsKeys: true})
 	t.Add("Databases", &Entry{Command: reader("keys", 2, nil, listKeys), ListsKeys: true})
 	addHostCommands(t, host)
 	return t

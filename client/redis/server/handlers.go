@@ -5,6 +5,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rs/zerolog"
+
 	"understudy.example/client/redis/commands"
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/presence"
@@ -38,13 +40,13 @@ func (h handler) has(flag handlerFlags) bool { return h.flags&flag != 0 }
 
 // Commands returns the commands that a server supports. They cannot be run.
 func Commands() []*commands.Entry {
-	table, _ := newCommandTable(nil)
+	table, _ := newCommandTable(nil, zerolog.Nop())
 	return table.Supported()
 }
 
 // newCommandTable returns all commands, and the handlers of those that this package executes.
-func newCommandTable(h commands.Host) (*commands.Table, map[*commands.Entry]handler) {
-	table := commands.NewTable(h)
+func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, map[*commands.Entry]handler) {
+	table := commands.NewTable(h, log)
 	handlers := map[*commands.Entry]handler{}
 	add := func(group, name string, arity int, run func(*conn, []string) resp.Reply, flags handlerFlags) {
 		entry := commands.Declare(name, arity)

@@ -27,7 +27,7 @@ func TestErrors_CountOnlyIfOperatorMustAct(t *testing.T) {
 		0: {
 			"CONFIG GET *", "COMMAND DOCS", "SLOWLOG LEN", "LATENCY LATEST", "MODULE LIST", "FUNCTION LIST", "FT._LIST",
 			"CLIENT TRACKING ON", "CLIENT MAINT_NOTIFICATIONS ON", "HELLO 4", "EVALSHA 00 0",
-			"SCAN 12345", "GET", "INCRBY k x", "EVAL 'error(1)' 0",
+			"SCAN x", "GET", "INCRBY k x", "EVAL 'error(1)' 0",
 		},
 	}
 
