@@ -87,6 +87,19 @@ func TestReader_IsJudgedByLatestSecond(t *testing.T) {
 
 		time.Sleep(2 * server.StalledReaderTime)
 		require.Zero(f.T, f.Server.BuffersUsed())
+		require.Contains(f.T, f.Log(), "reply buffers are full; raise --memory")
+	})
+}
+
+func TestReader_IsLoggedWhenItTimesOut(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Write(engine.PutOp("page", strings.Repeat("v", 100<<10), 0))
+		f.Connect().Send(strings.Repeat("GET page\n", 40))
+
+		time.Sleep(web.ResponseTimeout - time.Second)
+		require.NotContains(f.T, f.Log(), "disconnecting")
+		time.Sleep(2 * time.Second)
+		require.Contains(f.T, f.Log(), "it has stopped reading its replies")
 	})
 }
 
