@@ -2,6 +2,7 @@ package store
 
 import (
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -13,6 +14,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/problem"
 )
 
 const (
@@ -254,4 +256,27 @@ func TestEvictions_StayWithinDeclaredDatabases(t *testing.T) {
 		}
 	}
 	require.Greater(t, evicted, 100)
+}
+
+func TestCacheDeclaration_IsExemptFromMemoryLimits(t *testing.T) {
+	reject := func(_, _ int64) error { return problem.Errorf(problem.OutOfMemory, "full") }
+	for name, fill := range map[string]func(*Map){
+		"max-bytes": func(m *Map) { m.LimitBytes(1) },
+		"budget":    func(m *Map) { m.SetQuota(Quota{Bytes: 1, Reject: reject}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := NewMap()
+			fill(m)
+			for _, ops := range [][]kv.Op{
+				{declare(1, 1000), put("other", "v")},
+				{declare(0, 1000)},
+				{put(redisformat.CacheKey(1), strings.Repeat("0", 19)+"1")},
+			} {
+				require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, newTxn(ops...)).Err))
+			}
+
+			write(t, m, declare(1, math.MaxInt64))
+			require.Len(t, m.Caches(), 1)
+		})
+	}
 }
