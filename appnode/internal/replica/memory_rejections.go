@@ -12,15 +12,14 @@ import (
 
 // This file decides when a primary reports that its map is full. The map's size alone cannot tell, because a large write
 // is rejected well below the limit. Nor does a successful write prove a recovery: while keys expire from a full map, a
-// few writes succeed and most fail.
+// few writes succeed and most fail. Nor does freed memory, because a proxy discards the pages of each large write that is
+// rejected.
 
 const (
 	// A series of rejections is reported afterward for as long as it has lasted, within these bounds. One oversized
 	// write thus does not outlast the delay of an alert, whereas an application that keeps failing does.
 	minRejectionReport = 15 * time.Second
 	maxRejectionReport = time.Minute
-	// recoveryPercent is how much of the limit must be freed to stop the report early.
-	recoveryPercent = 5
 )
 
 // memoryLimit is a limit on a map's growth.
@@ -53,7 +52,6 @@ func (a *memoryAccount) tightestLimit() memoryLimit {
 // memoryRejections is an immutable summary of a series of writes that were rejected for lack of memory.
 type memoryRejections struct {
 	first, last time.Time
-	limit       memoryLimit // as of last
 	report      protocol.MemoryFull
 }
 
@@ -68,14 +66,15 @@ func isMemoryRejection(w *write, eval *store.Evaluation) bool {
 
 // recordMemoryRejection starts or extends a series of rejections. Only the writer may call it.
 func (e *primaryEpoch) recordMemoryRejection(now time.Time) {
-	r := &memoryRejections{first: now, last: now, limit: e.published.memory.tightestLimit()}
+	r := &memoryRejections{first: now, last: now}
 	if previous := e.memoryRejections.Load(); previous != nil && now.Sub(previous.last) <= maxRejectionReport {
 		r.first = previous.first
 	}
 
-	r.report.Limit = r.limit.bytes
-	if r.limit.node != "" {
-		r.report.Node = e.opts.NodeName(r.limit.node)
+	limit := e.published.memory.tightestLimit()
+	r.report.Limit = limit.bytes
+	if limit.node != "" {
+		r.report.Node = e.opts.NodeName(limit.node)
 	}
 	e.memoryRejections.Store(r)
 }
@@ -84,10 +83,6 @@ func (e *primaryEpoch) recordMemoryRejection(now time.Time) {
 func (e *primaryEpoch) memoryFull(now time.Time) protocol.MemoryFull {
 	r := e.memoryRejections.Load()
 	if r == nil || now.Sub(r.last) > min(max(r.last.Sub(r.first), minRejectionReport), maxRejectionReport) {
-		return protocol.MemoryFull{}
-	}
-
-	if e.published.memory.tightestLimit().free > max(r.limit.free, 0)+r.limit.bytes/100*recoveryPercent {
 		return protocol.MemoryFull{}
 	}
 	return r.report

@@ -39,6 +39,6 @@ func TestMemoryFull_FollowsRejections(t *testing.T) {
 
 		reject()
 		a.write("first", "")
-		require.False(t, isFull(), "memory was freed")
+		require.True(t, isFull(), "the freed memory may have held the first pages of the rejected write")
 	})
 }
