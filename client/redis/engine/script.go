@@ -22,3 +22,6 @@ func (c *Call) Err() error { return c.execution.err }
 
 // ChargeReply accounts for a part of the script's reply, and aborts the program if it is beyond its limits.
 func (c *Call) ChargeReply(bytes int) { c.execution.charge(bytes) }
+
+// IsTrial reports whether this run only predicts the script's keys. It sees wrong data, so it must have no visible effect.
+func (c *Call) IsTrial() bool { return c.execution.isTrial() }

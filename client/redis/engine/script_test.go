@@ -90,8 +90,12 @@ func TestListing_LetsScriptDeleteMatches(t *testing.T) {
 }
 
 func TestScript_LimitsReadsUnlessItWrites(t *testing.T) {
-	const reader = `EVAL "for i = 1, ARGV[1] do pcall(redis.call, 'get', 'k' .. i) end" 0 `
+	// The script stops at a missing key, so a trial cannot predict the others.
+	const reader = `EVAL "for i = 1, ARGV[1] do assert(select(2, pcall(redis.call, 'get', 'k' .. i))) end" 0 `
 	redistest.Run(t, func(f *redistest.Fixture) {
+		for i := range 10001 {
+			f.Write(engine.PutOp(fmt.Sprint("k", i+1), "", 0))
+		}
 		require.Equal(f.T, "nil", f.Connect().Do(reader+"10000"))
 		require.Equal(f.T, "1; -"+engine.ErrTooManyReads.Error()+"; 2", f.Connect().Do("INCR a", reader+"10001", "INCR a"))
 	})

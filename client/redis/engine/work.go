@@ -24,6 +24,9 @@ var errTooMuchWork = resp.Failuref(resp.CodeLimit,
 
 // maxSteps returns the execution's budget of work.
 func (x *execution) maxSteps() int64 {
+	if x.isTrial() {
+		return x.trial.maxSteps
+	}
 	if x.program.isWide() {
 		return wideStepsRatio * x.group.engine.maxSteps
 	}

@@ -127,6 +127,10 @@ func luaLog(c lua.Call) {
 	}
 
 	c.Spend(logSteps + c.Len()*valueSteps)
+	if interpreterOf(c).outer.IsTrial() {
+		return
+	}
+
 	event := interpreterOf(c).runner.log.WithLevel(levels[level]).Func(logs.Sampled("level", levels[level].String()))
 	event.Str("text", problem.Truncate(text, maxScriptErrorBytes)).Msg("Redis script logged a message")
 }

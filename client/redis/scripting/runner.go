@@ -1,7 +1,7 @@
 // Package scripting implements EVAL, SCRIPT and the Lua library redis, on the interpreter of package lua.
 //
 // To package engine, a script is one command that invokes others. It runs in the proxy, on a snapshot of its KEYS, and
-// commits atomically. Any other key costs a round trip when the script first uses it. After a conflict the script runs
+// commits atomically. Any other key is read when the script first uses it. After a conflict the script runs
 // again from the start, with the same arguments and random numbers.
 //
 // Start with [Runner.Bind], and then interpreter.go, which implements redis.call.

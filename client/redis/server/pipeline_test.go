@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"context"
+	"fmt"
 	"strconv"
 	"strings"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -76,21 +78,28 @@ func TestPop_IsNoFailureIfClientLeaves(t *testing.T) {
 	})
 }
 
-func TestSlowCommand_NamesOnlyCulprit(t *testing.T) {
-	const script = "for i = 1, ARGV[1] do redis.call('GET', 'secret' .. i) end"
+// prepareSlowScript returns a script that needs ARGV[1] reads. It stops at a missing key, so a trial cannot predict them.
+func prepareSlowScript(f *redistest.Fixture) string {
+	for i := range 500 {
+		f.Write(engine.PutOp(fmt.Sprint("secret", i+1), "", 0))
+	}
+	return "for i = 1, ARGV[1] do assert(redis.call('GET', 'secret' .. i)) end"
+}
 
+func TestSlowCommand_NamesOnlyCulprit(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
+		script := prepareSlowScript(f)
 		p := f.AddProxy(time.Millisecond / 2)
 		culprit, bystander := p.Connect(), p.Connect()
 		culprit.Do("CLIENT SETNAME report")
 		hash := strings.Trim(culprit.Call("SCRIPT", "LOAD", script), `"`)
 
-		// Each read takes a millisecond, and the longest does not count, even if it lasts for a failover.
+		// Each read takes a millisecond, and the longest of each of the two runs does not count, even in a failover.
 		time.AfterFunc(10*time.Millisecond, func() { p.StartOutage(3 * time.Second) })
-		culprit.Call("EVALSHA", hash, "0", "50")
+		culprit.Call("EVALSHA", hash, "0", "51")
 		require.Empty(f.T, p.Log())
 
-		culprit.Call("EVALSHA", hash, "0", "51")
+		culprit.Call("EVALSHA", hash, "0", "52")
 		require.Regexp(f.T, `"command":"evalsha","script":"`+hash+`","client":\d,.*"name":"report","took_ms":50,`, p.Log())
 		p.ResetLog()
 
@@ -156,9 +165,8 @@ func TestSlowCommand_IncludesNativeWriteOfManyKeys(t *testing.T) {
 }
 
 func TestSlowCommand_IsNotHiddenByMilderOnes(t *testing.T) {
-	const script = "for i = 1, ARGV[1] do redis.call('GET', i) end"
-
 	redistest.Run(t, func(f *redistest.Fixture) {
+		script := prepareSlowScript(f)
 		f.Configure(func(o *redistest.Options) { o.Server.Log, _ = logs.Limit(o.Server.Log) })
 		f.SetLatency(5 * time.Millisecond)
 		c := f.Connect()
@@ -167,9 +175,9 @@ func TestSlowCommand_IsNotHiddenByMilderOnes(t *testing.T) {
 		}
 		f.ResetLog()
 
-		c.Call("EVAL", script, "0", "100")
-		require.Empty(f.T, f.Log())
 		c.Call("EVAL", script, "0", "101")
+		require.Empty(f.T, f.Log())
+		c.Call("EVAL", script, "0", "102")
 		require.Contains(f.T, f.Log(), `"took_ms":1000,`)
 	})
 }

@@ -141,3 +141,11 @@ func TestRedisWriteLockMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestWideProgram_EmptiesFullMapWithoutQueue",
 		mutant.One("a full map can be locked", redisEngine+"/lock.go", "res, err = acquire(consumerHeadroom.ops(0)...)", ""))
 }
+
+func TestRedisTrialMutants(t *testing.T) {
+	const file = redisEngine + "/trial.go"
+	caughtBy(t, redisEngine, "TestTrial_",
+		mutant.One("a trial is undone", file, "g.undo.rollBack(first)", "_ = first"),
+		mutant.One("a trial's reply does not count", file, "if !x.isTrial() {\n\t\treturn x", "if true {\n\t\treturn x"),
+		mutant.One("placeholders are removed", file, "delete(g.snapshot.items, r.key)", "_ = r"))
+}

@@ -1,0 +1,98 @@
+package engine
+
+import (
+	"errors"
+	"slices"
+)
+
+// Each undeclared key costs a script a round trip, and some scripts look up thousands. After readsBeforeTrial reads, the
+// execution therefore continues as a trial, in which unread keys count as missing. The trial is then undone, the keys that
+// it asked for are read together, and the program runs again. This is the reconnaissance query of Calvin (Thomson et al.,
+// 2012).
+//
+// A trial only predicts keys, so neither its reply nor its errors count. The second execution reads singly whatever the
+// trial has not predicted.
+const (
+	readsBeforeTrial = 16
+	// A trial gets only a part of the work budget, because a key that seems to be missing can keep a loop from ending.
+	trialStepsRatio = 20
+	// prefetchKeys is the number of predicted keys in one read.
+	prefetchKeys = 512
+)
+
+// errTrialEnded ends a trial that has predicted as many keys as are useful.
+var errTrialEnded = errors.New("the trial has reached its limit")
+
+// trial is the part of an [execution] that predicts keys.
+type trial struct {
+	isAllowed bool
+	predicted []keyRead // each has a placeholder in the snapshot
+	maxSteps  int64
+}
+
+func (x *execution) isTrial() bool { return len(x.trial.predicted) > 0 }
+
+// runProgram executes p and sets its reply, after a trial if it needs one. It returns the execution that counts.
+func (g *group) runProgram(p *Program) *execution {
+	first, large := len(g.undo), p.large
+
+	// A pinned snapshot needs a request for each key in any case.
+	x := &execution{group: g, program: p, trial: trial{isAllowed: !g.snapshot.isPinned}}
+	p.Reply = x.run()
+	if !x.isTrial() {
+		return x
+	}
+
+	g.undo.rollBack(first)
+	p.large = large
+	for _, r := range x.trial.predicted {
+		delete(g.snapshot.items, r.key)
+	}
+
+	x = &execution{group: g, program: p, expected: x.trial.predicted, lateReads: readsBeforeTrial, err: g.snapshot.err}
+	p.Reply = x.run()
+	return x
+}
+
+// mayPredict reports whether reads can be left until after a trial. A key that is known to exist cannot count as missing.
+func (x *execution) mayPredict(reads []keyRead) bool {
+	isKnown := func(r keyRead) bool { return x.group.snapshot.items[r.key] != nil }
+	return x.trial.isAllowed && x.lateReads >= readsBeforeTrial && !slices.ContainsFunc(reads, isKnown)
+}
+
+// predict gives the keys of reads placeholders, which makes x a trial.
+func (x *execution) predict(reads []keyRead) {
+	if !x.isTrial() {
+		x.trial.maxSteps = x.steps + x.maxSteps()/trialStepsRatio
+	}
+
+	for _, r := range reads {
+		x.group.snapshot.items[r.key] = newItem(r.key, storedKey{})
+	}
+	x.trial.predicted = append(x.trial.predicted, reads...)
+
+	if x.hasWritten && len(x.trial.predicted) > maxUndeclaredKeys { // The program will become wide.
+		x.abort(errTrialEnded)
+	}
+}
+
+// prefetch reads the keys that a trial has predicted. The program may not need them, so their size must not fail it:
+// prefetch just stops at a rejection, or at half of a program's memory.
+func (x *execution) prefetch() {
+	s := &x.group.snapshot
+	remaining := s.engine.maxProgramBytes() / 2
+
+	for reads := range slices.Chunk(x.expected, prefetchKeys) {
+		x.readLate(func() error {
+			bytes, err := s.loadMore(reads)
+			remaining -= bytes
+			if err != nil {
+				remaining = 0
+			}
+			return s.err
+		})
+		if remaining <= 0 {
+			return
+		}
+	}
+}
