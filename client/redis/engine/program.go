@@ -24,6 +24,8 @@ type Program struct {
 	width     retry.Width // see wide.go
 	wideErr   error       // why it was narrowed, if so
 	large     largeState
+	rejection *sharedRejection // nil outside a pipeline
+	demand    demand           // of its latest execution in a pipeline
 	delivery
 }
 

@@ -103,6 +103,7 @@ func (p *pipeline) flush() {
 	programs, slots := p.programs, p.slots
 	p.programs, p.slots = nil, nil
 	p.inputBytes = 0
+	engine.ShareRejections(programs)
 
 	// If only some of the programs fit into a request, trying all the rest each time would read their values repeatedly.
 	// The window therefore adapts, as in TCP's slow start.

@@ -149,3 +149,12 @@ func TestRedisTrialMutants(t *testing.T) {
 		mutant.One("a trial's reply does not count", file, "if !x.isTrial() {\n\t\treturn x", "if true {\n\t\treturn x"),
 		mutant.One("placeholders are removed", file, "delete(g.snapshot.items, r.key)", "_ = r"))
 }
+
+func TestRedisSharedRejectionMutants(t *testing.T) {
+	const file = redisEngine + "/shared_rejection.go"
+	caughtBy(t, redisEngine, "TestSharedRejection_",
+		mutant.One("a smaller write is tried", file, "d.createdBytes < r.rejected.createdBytes", "d.createdBytes == 0"),
+		mutant.One("a write with more headroom is tried", file, " || d.headroom < r.rejected.headroom", ""),
+		mutant.One("an overwrite is tried", file, "a.before.Exists || ", ""),
+		mutant.One("another write ends the rejection", file, "r.err = nil", "return nil"))
+}

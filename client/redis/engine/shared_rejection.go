@@ -1,0 +1,85 @@
+package engine
+
+import (
+	"strings"
+
+	"understudy.example/pkg/kv"
+)
+
+// sharedRejection lets the programs of one pipeline share a full map's rejection.
+//
+// A rejection takes several commits, because the program runs alone and tries each remedy. On a connection that a whole
+// application shares, reads would wait for seconds behind such writes. A final rejection therefore also fails the later
+// programs that need at least as much. They had already arrived, so the map was full during their calls too. That would not
+// hold for a timer or for other connections: a worker that has just made space could lose its job.
+//
+// The connection owns it, except while a committer has one of its programs.
+type sharedRejection struct {
+	err      error // nil if there is no rejection, or a write may have made space since
+	rejected demand
+}
+
+// demand describes the writes of an execution.
+type demand struct {
+	writes       bool
+	createdBytes int64 // 0 unless it only creates keys
+	headroom     headroom
+}
+
+// ShareRejections marks programs as a pipeline that has arrived completely, before any of them is executed. See
+// [sharedRejection].
+func ShareRejections(programs []*Program) {
+	if len(programs) < 2 {
+		return
+	}
+
+	shared := new(sharedRejection)
+	for _, p := range programs {
+		p.rejection = shared
+	}
+}
+
+// isActive reports whether there is a rejection to share. r may be nil.
+func (r *sharedRejection) isActive() bool { return r != nil && r.err != nil }
+
+// onRejection records that a program has failed with err for lack of memory. r may be nil.
+func (r *sharedRejection) onRejection(d demand, err error) {
+	if r != nil && d.createdBytes > 0 {
+		*r = sharedRejection{err: err, rejected: d}
+	}
+}
+
+// onExecution returns the rejection if it applies to an execution with demand d. Any other write ends it.
+func (r *sharedRejection) onExecution(d demand) error {
+	if !d.writes {
+		return nil
+	}
+	if d.createdBytes < r.rejected.createdBytes || d.headroom < r.rejected.headroom {
+		r.err = nil
+	}
+	return r.err
+}
+
+// demandOf returns the demand of p's latest execution, which has made these accesses.
+func demandOf(p *Program, accesses []itemAccess) demand {
+	d := demand{headroom: headroomFor(accesses)}
+	for _, a := range accesses {
+		it := a.item
+		if it.writes == a.before.writes {
+			continue
+		}
+
+		// Pops and messages may use all headroom, and a cache evicts a large value instead of rejecting it.
+		isExempt := p.pops || p.large.isWriting || strings.HasPrefix(it.Key, messagePrefix)
+		if a.before.Exists || !it.Exists || isExempt {
+			return demand{writes: true}
+		}
+
+		d.writes = true
+		d.createdBytes += int64(kv.EntryCost + len(it.Key) + len(it.newValue.Text))
+		if c := it.Collection(); c != nil {
+			d.createdBytes += c.Bytes()
+		}
+	}
+	return d
+}
