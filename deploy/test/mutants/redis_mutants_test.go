@@ -158,3 +158,9 @@ func TestRedisSharedRejectionMutants(t *testing.T) {
 		mutant.One("an overwrite is tried", file, "a.before.Exists || ", ""),
 		mutant.One("another write ends the rejection", file, "r.err = nil", "return nil"))
 }
+
+func TestRedisContentionMutants(t *testing.T) {
+	caughtBy(t, redisEngine, "TestContention_",
+		mutant.One("a starving program runs alone", redisRetry+"/rules.go", "f.conflicts >= isolatingConflicts", "false"),
+		mutant.One("only that program fails", redisRetry+"/rules.go", "FailProgram, cause: Contended", "ReturnBatch, cause: Contended"))
+}

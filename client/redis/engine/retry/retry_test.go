@@ -175,8 +175,18 @@ func TestContention_Escalates(t *testing.T) {
 		require.Equal(t, Retry, conflict(deadline), "the lock may still help")
 		m.OnLocked()
 	}
+	require.Equal(t, Isolate, conflict(deadline))
 	require.Equal(t, Retry, conflict(deadline.Add(-time.Nanosecond)))
-	require.Equal(t, ReturnBatch, conflict(deadline))
+	require.Equal(t, FailProgram, conflict(deadline))
+}
+
+func TestContention_IsolatesStarvingProgram(t *testing.T) {
+	var m model
+	for i := range maxConflicts {
+		verdict := m.decide(Attempt{Outcome: Conflict, Wrote: true, Now: start}).Verdict
+		require.Equal(t, i == isolatingConflicts, verdict == Isolate)
+		m.OnSnapshot(true, false)
+	}
 }
 
 func TestWideRun_DelaysLockUnlessItMayRunAgain(t *testing.T) {

@@ -125,11 +125,18 @@ var rules = []rule{
 		when: func(f facts) bool { return f.isSetback() && f.WantsLock(f.Width) },
 	},
 	{
+		// Another program of the batch may be the one that conflicts, and only that one may fail.
+		name:    "isolate starving program",
+		when:    func(f facts) bool { return f.isSetback() && f.conflicts >= isolatingConflicts && !f.plan.Alone },
+		remedy:  (*State).RunAlone,
+		verdict: Isolate,
+	},
+	{
 		name: "starved",
 		when: func(f facts) bool {
 			return f.isSetback() && f.conflicts >= maxConflicts && f.Now.Sub(f.firstSetback) >= maxContentionTime
 		},
-		verdict: ReturnBatch, cause: Contended,
+		verdict: FailProgram, cause: Contended,
 	},
 	{
 		name: "run again",
