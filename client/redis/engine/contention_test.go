@@ -2,6 +2,7 @@ package engine_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -24,4 +25,34 @@ func TestContention_FailsOnlyStarvedProgram(t *testing.T) {
 		replies := f.Connect().Do("INCR visits", incrementScript("hot"), "INCR visits")
 		require.Regexp(f.T, `(?s)^1\W+LIMIT other clients kept changing.*\W2$`, replies)
 	})
+}
+
+// Another proxy creates the key between the transaction's read and its commit.
+func TestBlindWrite_SkipsOnlyNeedlessValidation(t *testing.T) {
+	for _, tt := range []struct {
+		commands string
+		commits  int
+		check    string
+	}{
+		{"SET k new", 1, `GET k => "new"`},
+		{"SETEX k 50 new", 1, "TTL k => 50"},
+		{"SET k 1; INCR k", 1, `GET k => "2"`},
+		{"SET k new; DEL k", 1, "EXISTS k => 0"},
+		{"GET k; SET k new", 2, "TTL k => -1"},
+		{"DEL k; SET k new", 2, "TTL k => -1"},
+		{"SET k new GET", 2, "TTL k => -1"},
+		{"SET k new KEEPTTL", 2, "TTL k => 100"},
+		{"SET k new NX; SET other 1", 2, `GET k => "rival"`},
+	} {
+		t.Run(tt.commands, func(t *testing.T) {
+			redistest.Run(t, func(f *redistest.Fixture) {
+				f.BeforeNextCommit(func() { f.Write(engine.PutOp("k", "rival", 100_000)) })
+
+				c := f.Connect()
+				c.Do(strings.Split("MULTI; "+tt.commands+"; EXEC", "; ")...)
+				require.EqualValues(f.T, tt.commits, f.Commits.Load())
+				c.Run(tt.check)
+			})
+		})
+	}
 }

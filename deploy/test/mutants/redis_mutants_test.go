@@ -164,3 +164,10 @@ func TestRedisContentionMutants(t *testing.T) {
 		mutant.One("a starving program runs alone", redisRetry+"/rules.go", "f.conflicts >= isolatingConflicts", "false"),
 		mutant.One("only that program fails", redisRetry+"/rules.go", "FailProgram, cause: Contended", "ReturnBatch, cause: Contended"))
 }
+
+func TestRedisBlindWriteMutants(t *testing.T) {
+	caughtBy(t, redisEngine, "TestBlindWrite_",
+		mutant.One("only a first use is blind", redisEngine+"/item.go", " && i.uses == 1", ""),
+		mutant.One("a blind key is deleted although it was missing", redisEngine+"/item.go", " && !i.isBlind", ""),
+		mutant.One("GET and KEEPTTL are not blind", "client/redis/commands/strings.go", "!r.returnsOld && !r.keepTTL", "true"))
+}
