@@ -78,7 +78,6 @@ func TestLargeValues_BehaveLikeSmallOnes(t *testing.T) {
 			RPUSH l a @ => 2
 			XADD x 1-1 f @ => "1-1"
 			SADD set @ => -LIMIT element is too large...
-			PUBLISH channel @ => -LIMIT element is too large...
 			HSET h @ v => -LIMIT element is too large...`)
 
 		c := f.AddProxy(0).Connect()

@@ -25,6 +25,9 @@ const (
 	shardMessagePrefix    = messagePrefix + "-shard/"
 
 	messageTTL = 100 * time.Millisecond
+	// A large message has pages, which the watch does not carry. They stay for as long as a failover or a slow transfer
+	// takes, because a small node's history cannot hold them once they are deleted.
+	largeMessageTTL = 5 * time.Second
 )
 
 // CheckChannel returns a [resp.Failure] if a channel's name or pattern is too long to match quickly.
@@ -37,7 +40,7 @@ func CheckChannel(name string) error {
 
 // Publish sends a message when the program commits. It raises an error if the message is too large.
 func (c *Call) Publish(channel presence.Record, payload string) {
-	CheckFitsPage(channel.Name, payload)
+	c.checkString(len(payload))
 	if err := CheckChannel(channel.Name); err != nil {
 		Raise(resp.ReplyForError(err))
 	}
@@ -47,15 +50,21 @@ func (c *Call) Publish(channel presence.Record, payload string) {
 		prefix = shardMessagePrefix
 	}
 
+	value := string(kv.AppendText(nil, channel.Name)) + payload
+	ttl := messageTTL
+	if isLarge(value) {
+		c.beginLargeWrite()
+		ttl = largeMessageTTL
+	}
+
 	x := c.execution
 	key := prefix + collection.NewID().String()
-	value := string(kv.AppendText(nil, channel.Name)) + payload
 	x.group.snapshot.items[key] = newItem(key, storedKey{})
 	x.written += int64(len(value))
 
 	message := x.item(key)
-	message.Store(value)
-	message.SetTTL(messageTTL.Milliseconds())
+	message.StoreContents(collection.Value{Text: value})
+	message.SetTTL(ttl.Milliseconds())
 }
 
 // A Feed calls deliver for the messages on all channels, in order and through outages. It returns when ctx is done, or
@@ -75,7 +84,7 @@ func (c *Conn) Subscribe(ctx context.Context) (after kv.Revision, _ Feed, _ erro
 	}
 
 	w := &messageWatch{
-		service: c.engine.options.Service,
+		engine:  c.engine,
 		request: kv.WatchRequest{Map: id, Key: messagePrefix, End: kv.PrefixEnd(messagePrefix), After: res.Revision},
 	}
 	return res.Revision, w.run, nil
@@ -83,7 +92,7 @@ func (c *Conn) Subscribe(ctx context.Context) (after kv.Revision, _ Feed, _ erro
 
 // messageWatch is the state of a [Feed].
 type messageWatch struct {
-	service kv.Service
+	engine  *Engine
 	request kv.WatchRequest // advances with each event
 }
 
@@ -100,7 +109,7 @@ func (w *messageWatch) run(ctx context.Context, deliver func(kv.Revision, presen
 
 // follow delivers messages until the watch fails.
 func (w *messageWatch) follow(ctx context.Context, deliver func(kv.Revision, presence.Record, string)) error {
-	events, err := w.service.Watch(ctx, new(w.request))
+	events, err := w.engine.options.Service.Watch(ctx, new(w.request))
 	if err != nil {
 		return err
 	}
@@ -111,21 +120,55 @@ func (w *messageWatch) follow(ctx context.Context, deliver func(kv.Revision, pre
 		if err != nil {
 			return err
 		}
-		if !w.request.Advance(&event) {
+
+		// The request advances only once all pages have been read, so that a failure repeats the event.
+		next := w.request
+		if !next.Advance(&event) {
 			continue
 		}
+		values := make([]string, len(event.Entries))
+		for i, entry := range event.Entries {
+			if values[i], err = w.readValue(ctx, entry.Key, entry.Value, event.Revision); err != nil {
+				return err
+			}
+		}
+		w.request = next
 
-		for _, entry := range event.Entries {
+		for i, entry := range event.Entries {
 			kind := presence.Channel
 			if strings.HasPrefix(entry.Key, shardMessagePrefix) {
 				kind = presence.ShardChannel
 			}
 
-			d := kv.NewDecoder(entry.Value)
+			d := kv.NewDecoder(values[i])
 			channel, payload := d.Text(), d.Rest()
 			if d.Err() == nil && CheckChannel(channel) == nil { // Otherwise it has expired, or is no message.
 				deliver(event.Revision, presence.Record{Kind: kind, Name: channel}, payload)
 			}
 		}
 	}
+}
+
+// readValue returns the string that a message's key held at revision. That is stored itself, unless it has pages.
+func (w *messageWatch) readValue(ctx context.Context, key, stored string, revision kv.Revision) (string, error) {
+	if !redisformat.IsRoot(key, stored) || collection.TypeOf(key, stored) != collection.TypeString {
+		return stored, nil
+	}
+
+	reader, err := collection.NewReader(key, stored, revision, func(page string, at kv.Revision) (string, error) {
+		entry, err := w.engine.readEntry(ctx, &kv.RangeRequest{Map: w.request.Map, Key: page, At: at})
+		if entry == nil {
+			return "", err
+		}
+		return entry.Value, nil
+	})
+	if err != nil {
+		return "", err
+	}
+
+	excerpt, err := reader.Text(w.engine.maxProgramBytes())
+	if excerpt.Truncated {
+		return "", resp.ErrValueTooLarge
+	}
+	return excerpt.Text, err
 }

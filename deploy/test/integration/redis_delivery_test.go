@@ -2,6 +2,7 @@ package integration
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
 	"strconv"
@@ -166,4 +167,44 @@ func TestRedisSubscriber_MissesNothingThroughFailovers(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The primary crashes while a large message is stored, or while the proxies read its pages.
+func TestRedisSubscriber_GetsLargeMessagesThroughFailovers(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.setLANLatency()
+		proxies := c.startProxies(nearProxy, farProxy)
+		publisher, subscribers := proxies[0].redis(), []redisClient{proxies[0].redis(), proxies[1].redis()}
+		for _, subscriber := range subscribers {
+			require.Equal(t, "subscribe news 1", subscriber.do("SUBSCRIBE", "news"))
+		}
+
+		for acknowledged := range 4 {
+			messages := []string{"before", strings.Repeat(strconv.Itoa(acknowledged), 3<<20), "after"}
+			primary, _ := c.roles()
+			for _, message := range messages {
+				publisher.send([]string{"PUBLISH", "news", message})
+			}
+
+			for i := range len(messages) + 1 {
+				if i == acknowledged {
+					c.crash(primary)
+				}
+				if i < len(messages) {
+					require.Equal(t, "2", publisher.read())
+				}
+			}
+
+			for _, subscriber := range subscribers {
+				for _, message := range messages {
+					require.Equal(t, sha256.Sum256([]byte("message news "+message)), sha256.Sum256([]byte(subscriber.read())))
+				}
+				require.Equal(t, "pong end", subscriber.do("PING", "end"))
+			}
+			c.start(primary)
+			c.waitReplicas()
+		}
+	})
 }

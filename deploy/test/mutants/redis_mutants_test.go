@@ -171,3 +171,11 @@ func TestRedisBlindWriteMutants(t *testing.T) {
 		mutant.One("a blind key is deleted although it was missing", redisEngine+"/item.go", " && !i.isBlind", ""),
 		mutant.One("GET and KEEPTTL are not blind", "client/redis/commands/strings.go", "!r.returnsOld && !r.keepTTL", "true"))
 }
+
+func TestRedisLargeMessageMutants(t *testing.T) {
+	const file = redisEngine + "/messages.go"
+	caughtBy(t, redisEngine, "TestLargeMessage_",
+		mutant.One("a failed read repeats the event", file, "values := make(", "w.request = next; values := make("),
+		mutant.One("deleted pages are read from the history", file, ", At: at}", "}"),
+		mutant.One("the pages are in a database's folder", "pkg/kv/collection/layout.go", "redisformat.DatabaseFolder(0))", `"")`))
+}

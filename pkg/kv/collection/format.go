@@ -262,7 +262,7 @@ func (c *Change) Name(index int) PageName {
 // be empty. A collection that gets its first pages is stored with a new ID.
 func (c *Collection) Encode(key string, g Geometry, revision kv.Revision) *Change {
 	e := &encoder{budget: maxEmbeddedBytes, maxNodeBytes: 2 * g.PageBytes, isSmall: c.Bytes() <= g.inlineBytes(c.kind)}
-	e.Scope = Scope{Folder: redisformat.FolderOf(key), ID: c.id, Batch: newIDAt(key, revision)}
+	e.Scope = Scope{Folder: pageFolder(key), ID: c.id, Batch: newIDAt(key, revision)}
 
 	root := binary.AppendUvarint(newRoot(c.id, c.kind), uint64(c.Len()))
 	for _, counter := range c.counters() {

@@ -1,6 +1,7 @@
 package collection
 
 import (
+	"cmp"
 	"strconv"
 	"strings"
 	"time"
@@ -129,4 +130,10 @@ func (s Scope) GuardOps() []kv.Op {
 		{Kind: kv.OpPut, Key: s.GuardKey(), Value: rootPrefix(s.ID) + "guard", TTL: guardTTL, Precise: true},
 		{Kind: kv.OpPut, Key: s.OwnerKey(), Value: s.GuardKey()},
 	}
+}
+
+// pageFolder returns the folder that holds the pages of key. A large message belongs to no database, so it uses the folder
+// of database 0, which every proxy sweeps and which is never a cache.
+func pageFolder(key string) redisformat.Folder {
+	return cmp.Or(redisformat.FolderOf(key), redisformat.DatabaseFolder(0))
 }

@@ -36,7 +36,7 @@ func NewReader(key, value string, revision kv.Revision, get Getter) (*Reader, er
 	case err != nil:
 		return nil, corruptionError(err.Error())
 	}
-	return &Reader{value: decoded, folder: redisformat.FolderOf(key), revision: revision, get: get}, nil
+	return &Reader{value: decoded, folder: pageFolder(key), revision: revision, get: get}, nil
 }
 
 func corruptionError(detail string) error {
