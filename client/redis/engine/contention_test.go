@@ -11,6 +11,7 @@ import (
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 )
 
 // Another protocol changes the script's key before every commit.
@@ -55,4 +56,29 @@ func TestBlindWrite_SkipsOnlyNeedlessValidation(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestContention_FirstConflictReservesKey(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		const prefix = redisformat.ReservedPrefix + "reservation/"
+		var reserved []int // before each commit
+		f.Intercept(func(ctx context.Context, t *kv.Txn) error {
+			if !t.Writes() {
+				return nil
+			}
+			if len(reserved) == 0 {
+				f.Write(engine.PutOp("hot", "1", 0))
+			}
+
+			res, err := f.Map.Range(ctx, &kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix)})
+			require.NoError(f.T, err)
+			reserved = append(reserved, len(res.Entries))
+			return nil
+		})
+
+		start := time.Now()
+		require.Equal(f.T, "2", f.Connect().Do(incrementScript("hot")))
+		require.Equal(f.T, []int{0, 1}, reserved)
+		require.Zero(f.T, time.Since(start), "other proxies wait for the reservation")
+	})
 }

@@ -227,9 +227,9 @@ func TestReservation_IsReleasedWithoutWrite(t *testing.T) {
 			}
 			return nil
 		})
-		reply := f.Connect().Do(`EVAL "if redis.call('get', KEYS[1]) ~= '2' then return redis.call('incr', KEYS[1]) end" 1 n`)
+		reply := f.Connect().Do(`EVAL "if redis.call('get', KEYS[1]) ~= '1' then return redis.call('incr', KEYS[1]) end" 1 n`)
 		require.Equal(f.T, "nil", reply)
-		require.EqualValues(f.T, 3, f.Commits.Load())
+		require.EqualValues(f.T, 2, f.Commits.Load())
 		require.Zero(f.T, reservations(f))
 	})
 }
@@ -280,7 +280,7 @@ func TestReservation_IsSharedWithinGroup(t *testing.T) {
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if t.Writes() && reservations(f) == 0 {
 				f.Write(engine.PutOp("hot", "0", 0))
-				if f.Commits.Load() == 2 { // This commit will reserve the key.
+				if f.Commits.Load() == 1 { // This commit will reserve the key.
 					younger = f.Connect().DoAsync(incrementScript("hot"))
 					synctest.Wait()
 				}
@@ -290,7 +290,7 @@ func TestReservation_IsSharedWithinGroup(t *testing.T) {
 
 		require.Equal(f.T, "1", f.Connect().Do(incrementScript("hot")))
 		require.Equal(f.T, "2", <-younger)
-		require.EqualValues(f.T, 3, f.Commits.Load())
+		require.EqualValues(f.T, 2, f.Commits.Load())
 	})
 }
 

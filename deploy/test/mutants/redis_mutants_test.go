@@ -161,6 +161,8 @@ func TestRedisSharedRejectionMutants(t *testing.T) {
 
 func TestRedisContentionMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestContention_",
+		mutant.One("the first conflict reserves", redisEngine+"/commit.go", "b.guessContended(g.snapshot.items)", ""),
+		mutant.One("no pause follows a conflict", redisEngine+"/committer.go", ", c.hasCommitted:", ":"),
 		mutant.One("a starving program runs alone", redisRetry+"/rules.go", "f.conflicts >= isolatingConflicts", "false"),
 		mutant.One("only that program fails", redisRetry+"/rules.go", "FailProgram, cause: Contended", "ReturnBatch, cause: Contended"))
 }

@@ -164,7 +164,7 @@ func TestContention_Escalates(t *testing.T) {
 	}
 
 	for i := range maxConflicts {
-		require.Equal(t, i >= 1, m.MayReserve())
+		require.True(t, m.MayReserve())
 		require.Equal(t, i >= 2, m.WantsLock(Ordinary))
 		require.Equal(t, i >= starvedConflicts, m.Lane(Ordinary) == StarvedLane)
 		require.Equal(t, Retry, conflict(start))
