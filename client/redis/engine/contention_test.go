@@ -2,6 +2,7 @@ package engine_test
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -80,5 +81,21 @@ func TestContention_FirstConflictReservesKey(t *testing.T) {
 		require.Equal(f.T, "2", f.Connect().Do(incrementScript("hot")))
 		require.Equal(f.T, []int{0, 1}, reserved)
 		require.Zero(f.T, time.Since(start), "other proxies wait for the reservation")
+	})
+}
+
+// One of the keys that the script reads expires during each of its attempts.
+func TestContention_WidensStarvingProgram(t *testing.T) {
+	const script = "redis.call('incr', 'runs') for i = 1, 1100 do redis.call('get', 'k' .. i) end return 1"
+
+	redistest.Run(t, func(f *redistest.Fixture) {
+		for i := range int64(1100) {
+			f.Write(engine.PutOp(fmt.Sprint("k", i+1), "v", 50*(i+1)))
+		}
+		f.SetLatency(50 * time.Millisecond)
+
+		c := f.Connect()
+		require.Equal(f.T, "1", c.Call("EVAL", script, "0"))
+		c.Run(`GET runs => "1"`)
 	})
 }

@@ -62,6 +62,10 @@ func (r *sharedRejection) onExecution(d demand) error {
 
 // demandOf returns the demand of p's latest execution, which has made these accesses.
 func demandOf(p *Program, accesses []itemAccess) demand {
+	if p.isWide() { // Its deletions are in the index, not among the accesses.
+		return demand{writes: true}
+	}
+
 	d := demand{headroom: headroomFor(accesses)}
 	for _, a := range accesses {
 		it := a.item

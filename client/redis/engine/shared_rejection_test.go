@@ -51,8 +51,11 @@ func TestSharedRejection_AppliesOnlyToEqualDemand(t *testing.T) {
 		"overwrite":        {"SET huge 12; SET session 123", 1},
 		"after a deletion": {"SET huge 12; DEL session; SET next 123", 1},
 		"after a pop":      {"SET huge 12; RPOP jobs; SET next 123", 1},
-		"message":          {"SET huge 12; PUBLISH news 123", 1},
-		"more headroom":    {"RPUSH huge 1; SET next " + strings.Repeat("v", 200), 1},
+		"after a wide program": {
+			`SET huge 12; EVAL "for i = 1, 5000 do redis.call('del', 'k' .. i) end" 0; SET next 123`, 1,
+		},
+		"message":       {"SET huge 12; PUBLISH news 123", 1},
+		"more headroom": {"RPUSH huge 1; SET next " + strings.Repeat("v", 200), 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withHugeRejected(t, func(f *redistest.Fixture, c *redistest.Client) {

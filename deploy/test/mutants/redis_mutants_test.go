@@ -57,7 +57,7 @@ func TestRedisInvariantMutants(t *testing.T) {
 	caughtBy(t, redisRetry, "TestRejections_",
 		mutant.One("only a program that ran alone fails", redisEngine+"/retry/rules.go",
 			"(f.isRejected() || f.Outcome == HugeCommit)", "f.Outcome == HugeCommit"),
-		mutant.One("a program is widened only once", redisEngine+"/retry/rules.go", "f.Width == Ordinary", "f.Width != Wide"))
+		mutant.One("a program is widened only once", redisEngine+"/retry/rules.go", "f.Width == Ordinary &&", "f.Width != Wide &&"))
 	caughtBy(t, redisRetry, "TestInterruptions_",
 		mutant.One("only conflicts on its own keys count", redisEngine+"/retry/retry.go",
 			"s.hadConflict && keysChanged", "s.hadConflict"))
@@ -155,6 +155,7 @@ func TestRedisSharedRejectionMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestSharedRejection_",
 		mutant.One("a smaller write is tried", file, "d.createdBytes < r.rejected.createdBytes", "d.createdBytes == 0"),
 		mutant.One("a write with more headroom is tried", file, " || d.headroom < r.rejected.headroom", ""),
+		mutant.One("a wide program ends the rejection", file, "p.isWide()", "false"),
 		mutant.One("an overwrite is tried", file, "a.before.Exists || ", ""),
 		mutant.One("another write ends the rejection", file, "r.err = nil", "return nil"))
 }
@@ -163,7 +164,8 @@ func TestRedisContentionMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestContention_",
 		mutant.One("the first conflict reserves", redisEngine+"/commit.go", "b.guessContended(g.snapshot.items)", ""),
 		mutant.One("no pause follows a conflict", redisEngine+"/committer.go", ", c.hasCommitted:", ":"),
-		mutant.One("a starving program runs alone", redisRetry+"/rules.go", "f.conflicts >= isolatingConflicts", "false"),
+		mutant.One("a starving program runs alone", redisRetry+"/rules.go", "f.conflicts >= isolatingConflicts && !f.plan.Alone", "false"),
+		mutant.One("it becomes wide if it has many keys", redisEngine+"/commit.go", "wrote && b.usedManyKeys()", "false"),
 		mutant.One("only that program fails", redisRetry+"/rules.go", "FailProgram, cause: Contended", "ReturnBatch, cause: Contended"))
 }
 

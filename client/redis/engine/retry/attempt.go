@@ -37,7 +37,7 @@ type Attempt struct {
 
 	// After a rejection:
 	Code                 problem.Code
-	WritesManyKeys       bool // the program can write, and uses more keys than a group should
+	WritesManyKeys       bool // the program can write, and uses more keys than a group should; also for Conflict
 	WritesLarge          bool // it has written a value that needs overflow pages
 	ReservationsRejected bool // the commit included the batch's reservations; also for Blocked
 	HasHeadroom          bool // the map has more padding than the commit had to leave

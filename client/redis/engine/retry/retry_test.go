@@ -221,3 +221,12 @@ func TestDecide_DoesNotAllocate(t *testing.T) {
 	s := new(State)
 	require.Zero(t, testing.AllocsPerRun(100, func() { s.Decide(Attempt{Outcome: Conflict, Now: start}) }))
 }
+
+func TestRejections_PostponeReservationsUntilSetback(t *testing.T) {
+	var s State
+	s.Decide(Attempt{Outcome: CommitRejected, Code: problem.OutOfMemory, ReservationsRejected: true})
+	require.False(t, s.MayReserve())
+
+	s.Decide(Attempt{Outcome: Conflict, Wrote: true, Now: start})
+	require.True(t, s.MayReserve())
+}

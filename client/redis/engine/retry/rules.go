@@ -132,6 +132,14 @@ var rules = []rule{
 		verdict: Isolate,
 	},
 	{
+		// Among so many keys, one may expire in every attempt. Only a wide program tolerates that.
+		name: "widen starving program",
+		when: func(f facts) bool {
+			return f.Outcome == Conflict && f.conflicts >= isolatingConflicts && f.WritesManyKeys && f.Width == Ordinary
+		},
+		verdict: Widen,
+	},
+	{
 		name: "starved",
 		when: func(f facts) bool {
 			return f.isSetback() && f.conflicts >= maxConflicts && f.Now.Sub(f.firstSetback) >= maxContentionTime
