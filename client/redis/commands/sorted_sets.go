@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"math"
 	"slices"
-	"sort"
 	"strings"
 
 	"understudy.example/client/redis/engine"
@@ -93,11 +92,22 @@ func membersReply(members []collection.Member, withScores bool) resp.Reply {
 	return memberReplies(members, false)
 }
 
+var errMemberCollision = resp.Failuref(resp.CodeLimit,
+	"a large member cannot share its score with a member that consists of its first KiB and its SHA-256")
+
+// setMember adds a member of any size, or changes its score.
+func setMember(c *engine.Call, z collection.SortedSet, m collection.Member) {
+	c.CheckElement(m.Name)
+	if ok := z.Set(m); !ok {
+		engine.Raise(errMemberCollision)
+	}
+}
+
 // storeMembers replaces the first key.
 func storeMembers(c *engine.Call, members []collection.Member) resp.Reply {
 	z := collection.SortedSet{Collection: c.Recreate(0, collection.TypeSortedSet)}
 	for _, m := range members {
-		z.Set(m)
+		setMember(c, z, m)
 	}
 	return int64(z.Len())
 }
@@ -138,14 +148,15 @@ func (o *addOptions) parse(args words) (members []collection.Member) {
 	engine.Check(!o.increments || len(args) == 2, "ERR INCR option supports a single increment-element pair")
 
 	for pair := range slices.Chunk(args, 2) {
-		engine.CheckFitsPage(pair[1])
 		members = append(members, collection.Member{Name: pair[1], Score: scoreArg(pair[0], replyNotFloat)})
 	}
 	return members
 }
 
-// add stores the members that the options allow, and returns the reply to ZADD.
-func (o *addOptions) add(z collection.SortedSet, members []collection.Member) resp.Reply {
+// add stores the members that the options allow in the first key, and returns the reply to ZADD.
+func (o *addOptions) add(c *engine.Call, members []collection.Member) resp.Reply {
+	z := c.OpenSortedSet(0)
+
 	var count int64
 	var lastScore resp.Reply
 	for _, m := range z.EachChange(members) {
@@ -164,7 +175,7 @@ func (o *addOptions) add(z collection.SortedSet, members []collection.Member) re
 
 		lastScore = resp.Double(m.Score)
 		if !found || m.Score != old {
-			z.Set(m)
+			setMember(c, z, m)
 			count += resp.BoolReply(!found || o.countsChanges)
 		}
 	}
@@ -177,7 +188,7 @@ func (o *addOptions) add(z collection.SortedSet, members []collection.Member) re
 
 func zadd(c *engine.Call, o addOptions) resp.Reply {
 	members := o.parse(c.Args[2:])
-	return o.add(c.OpenSortedSet(0), members)
+	return o.add(c, members)
 }
 
 func zrem(c *engine.Call) resp.Reply {
@@ -277,7 +288,7 @@ func popMembers(c *engine.Call, key int, e end, count int64) []resp.Reply {
 	members := holdMembers(c, z, span)
 	z.Remove(span)
 
-	c.NotePop(key, func(c *engine.Call) { (&addOptions{ifAbsent: true}).add(c.OpenSortedSet(0), members) })
+	c.NotePop(key, func(c *engine.Call) { (&addOptions{ifAbsent: true}).add(c, members) })
 	return memberReplies(members, true)
 }
 
@@ -328,14 +339,8 @@ func parseNameBound(text string, e end) bound {
 
 	isExclusive := strings.HasPrefix(text, "(")
 	engine.Check(isExclusive || strings.HasPrefix(text, "["), "ERR min or max not valid string range item")
-	name := text[1:]
-	if isExclusive == (e == head) {
-		name += "\x00"
-	}
 
-	return func(z collection.SortedSet) int {
-		return sort.Search(z.Len(), func(rank int) bool { return z.At(rank).Name >= name })
-	}
+	return func(z collection.SortedSet) int { return z.CountBeforeName(text[1:], isExclusive == (e == head)) }
 }
 
 func (k rangeKind) count(c *engine.Call) resp.Reply {

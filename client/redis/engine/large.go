@@ -90,7 +90,7 @@ func (c *Call) checkString(size int) {
 	}
 }
 
-// CheckElement must be called with the parts of a list's element, a hash's field or a stream's entry before that is stored.
+// CheckElement must be called with the parts of an element of a list, hash, sorted set or stream before that is stored.
 // It raises a [resp.Failure] if the element is large, and cannot be stored at the moment.
 func (c *Call) CheckElement(parts ...string) {
 	if elementSize(parts...) > collection.MaxElement {

@@ -289,7 +289,7 @@ func TestLargeValues_WaitForFeatureLevel(t *testing.T) {
 		})
 
 		c, value := f.Connect(), blob(kv.MaxValue+1)
-		for _, command := range []string{"SET k @", "HSET k f @", "LPUSH k @", "XADD k * f @", "SETRANGE k 1572864 x"} {
+		for _, command := range []string{"SET k @", "HSET k f @", "LPUSH k @", "ZADD k 1 @", "XADD k * f @", "SETRANGE k 1572864 x"} {
 			require.Contains(t, callWith(c, value, command), "cluster finish-upgrade", command)
 		}
 		runWith(connectToCache(f, 100*mib), value, `

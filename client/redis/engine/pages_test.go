@@ -226,10 +226,9 @@ func TestMemberSize_IsLimited(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()
 		largest := strings.Repeat("x", collection.MaxElement)
-		for _, args := range [][]string{{"SADD", "s"}, {"ZADD", "z", "1"}} {
-			require.Regexp(f.T, "^-LIMIT element is too large", c.Call(append(slices.Clip(args), largest+"x")...))
-			require.Equal(f.T, "1", c.Call(append(args, largest)...))
-		}
+		require.Regexp(f.T, "^-LIMIT element is too large", c.Call("SADD", "s", largest+"x"))
+		require.Equal(f.T, "1", c.Call("SADD", "s", largest))
+		require.Equal(f.T, "1", c.Call("ZADD", "z", "1", largest))
 	})
 }
 

@@ -130,7 +130,7 @@ func (k *key) advance(reply any) error {
 	isOrdered := k.typeName != typeHash && k.typeName != typeSet
 	for i, e := range k.page {
 		var rank uint64
-		if isOrdered {
+		if isOrdered && k.typeName != typeSortedSet { // Understudy may order large members with equal scores differently.
 			rank = uint64(k.position) + uint64(i)
 		}
 		k.digest += k.hash(rank, e)
@@ -258,8 +258,7 @@ func (k *key) checkLimits(database int) {
 
 // checkElement returns an error if a proxy with the default --memory cannot store e in a collection of that type.
 func checkElement(typeName string, e element) error {
-	isMember := typeName == typeSet || typeName == typeSortedSet
-	if isMember || (typeName == typeHash && len(e[0]) > collection.MaxLargeFieldName) {
+	if typeName == typeSet || (typeName == typeHash && len(e[0]) > collection.MaxLargeFieldName) {
 		return engine.CheckElementSize(len(e), e.size())
 	}
 

@@ -123,7 +123,7 @@ func TestCheckLimits_AcceptsValuesUpToLimit(t *testing.T) {
 		{typeHash, element{data[:128<<10+1]}, collection.MaxElement - 128<<10 - 4},
 		{typeStream, element{name, name, data[:20<<20], name}, 12 << 20},
 		{typeSet, nil, collection.MaxElement},
-		{typeSortedSet, element{name}, collection.MaxElement},
+		{typeSortedSet, element{name}, 32 << 20},
 	} {
 		for _, size := range []int{c.limit - 1, c.limit, c.limit + 1} {
 			k := &key{name: "k", typeName: c.typeName, length: int64(size), page: []element{append(c.before, data[:size])}}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"path/filepath"
 	"strings"
 	"sync"
 	"time"
@@ -95,4 +96,64 @@ func checkReadAfterWrite(writer redisConn, readers []redisConn, want int) error 
 		}
 	}
 	return nil
+}
+
+// must sends a command that has to succeed.
+func (c redisConn) must(t require.TestingT, name string, args ...any) any {
+	reply, err := c.conn.Do(name, args...)
+	require.NoError(t, err, "%s on %s", name, c.proxy)
+	return reply
+}
+
+// checkLargeMember requires that the previous proxy rejects a sorted set with a large member and leaves it intact, and
+// that the steps in the upgrade guide make it readable again.
+func (u *upgrade) checkLargeMember() {
+	current, previous := u.redis[0], u.redis[1]
+	large, ordinary := strings.Repeat("abcdefghij", 200_000), strings.Repeat("x", 1<<20)
+	current.must(u.t, "ZADD", "retry", 1, large, 2, "a"+ordinary, 3, "b"+ordinary)
+
+	// The remaining checks use the restored key.
+	file := filepath.Join(u.t.TempDir(), "backup.jsonl")
+	u.mustRun(binaries.Client, "backup", "save", file)
+	current.must(u.t, "DEL", "retry")
+	u.mustRun(binaries.Client, "backup", "restore", file, "--map", "default", "--prefix", "retry")
+
+	for _, command := range []string{
+		"ZRANGE retry 0 0", "ZSCAN retry 0", "ZPOPMIN retry", "BZPOPMIN retry 1", "ZADD retry 0 a", "ZREMRANGEBYRANK retry 0 0",
+		"ZUNIONSTORE retry 1 retry", "RENAME retry other", "GET retry", "GETDEL retry", "GETSET retry a", "APPEND retry a",
+		"INCR retry", "LPUSH retry a",
+	} {
+		_, err := previous.do(command)
+		require.ErrorAs(u.t, err, new(redis.Error), command)
+	}
+	previous.must(u.t, "EXPIRE", "retry", 1000)
+	require.Contains(u.t, u.mustRun(u.previous.Client, "list", "retry", "-o", "table"), "Redis collection of a later release")
+
+	popped, err := redis.Strings(current.conn.Do("ZPOPMIN", "retry"))
+	require.NoError(u.t, err)
+	require.Zero(u.t, strings.Compare(large, popped[0]))
+
+	current.must(u.t, "ZUNIONSTORE", "retry", 1, "retry")
+	require.EqualValues(u.t, 2, previous.must(u.t, "ZCARD", "retry"))
+}
+
+// checkLargeMemberEviction requires that the nodes evict a sorted set with a large member together with its pages, and
+// leave those of other keys alone.
+func (u *upgrade) checkLargeMemberEviction() {
+	c, large := u.redis[0], strings.Repeat("abcdefghij", 200_000)
+	u.mustRun(binaries.Client, "redis", "cache", "--db", "9", "--size", "7MiB")
+	c.must(u.t, "SELECT", 9)
+	for key := range 5 {
+		c.must(u.t, "ZADD", key, 1, large)
+	}
+	u.await("the oldest keys are evicted", func() bool { return c.must(u.t, "EXISTS", 0, 1) == int64(0) })
+
+	// This proxy has no cached pages.
+	reader := u.connectRedis("reading-proxy", binaries.Client)
+	reader.must(u.t, "SELECT", 9)
+	for _, key := range []int{3, 4} {
+		member, err := redis.String(reader.conn.Do("ZRANDMEMBER", key))
+		require.NoError(u.t, err)
+		require.Zero(u.t, strings.Compare(large, member))
+	}
 }

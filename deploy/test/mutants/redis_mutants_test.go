@@ -150,6 +150,24 @@ func TestRedisTrialMutants(t *testing.T) {
 		mutant.One("placeholders are removed", file, "delete(g.snapshot.items, r.key)", "_ = r"))
 }
 
+func TestRedisLargeMemberMutants(t *testing.T) {
+	const (
+		pkg  = "./pkg/kv/collection"
+		file = pkg + "/sorted_set.go"
+	)
+	caughtBy(t, pkg, "TestLargeMember_",
+		mutant.One("only a name that 0.8.0 rejects is large", file, "len(name) > MaxElement", "len(name) >= MaxElement"),
+		mutant.One("a large member needs version 3", pkg+"/format.go", "if c.kind == TypeSortedSet {", "if false {"),
+		mutant.One("later writes keep version 3", pkg+"/format.go", ">= redisformat.OverflowVersion", "== redisformat.OverflowVersion"),
+		mutant.One("a large member is indexed by its whole name", file, `if e.value == "" {`, "if true {"),
+		mutant.One("a bound is ordered like its member", file, "name = sortName(name)", "_ = name"),
+		mutant.One("a large member ends a scan's step", file, "isFull || isLargeName(m.Name)", "false"))
+	caughtBy(t, redisEngine, "TestLargeMembers_DifferFromCraftedTwin",
+		mutant.One("members never share a key", file, "p.leaf[p.index].key == key", "false"))
+	caughtBy(t, redisEngine, "TestLargeValues_WaitForFeatureLevel",
+		mutant.One("a large member is a large write", "client/redis/commands/sorted_sets.go", "c.CheckElement(m.Name)", ""))
+}
+
 func TestRedisSharedRejectionMutants(t *testing.T) {
 	const file = redisEngine + "/shared_rejection.go"
 	caughtBy(t, redisEngine, "TestSharedRejection_",

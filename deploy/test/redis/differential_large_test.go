@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
 )
 
 // In these commands, "@" is a value that is often large, and "#" a small number. Names in lower case are long keys.
@@ -46,5 +47,37 @@ func TestDifferential_AgreesOnLargeValues(t *testing.T) {
 			}
 		}
 		r.scan(c, []string{"SCAN"}, "TYPE", "string")
+	}
+}
+
+// In these commands, "@" is a member that is often large, and "#" a small number. All scores in lex are equal.
+const largeMemberCommands = `ZADD a # @ # @ # @, ZADD b GT CH # @ # @, ZINCRBY a # @, ZMSCORE a @ @, ZRANK a @, ZREVRANK b @,
+	ZRANGE a 0 -1 WITHSCORES, ZREVRANGEBYSCORE a 3 # LIMIT 0 2, ZCOUNT a # 3, ZUNION 2 a b, ZINTER 2 a b, ZDIFF 2 a b,
+	ZINTERCARD 2 a b, ZUNIONSTORE lex 2 a b WEIGHTS 0 0, ZRANGEBYLEX lex [@ +, ZREVRANGEBYLEX lex (@ -, ZLEXCOUNT lex (b [@,
+	ZREMRANGEBYLEX lex (@ [@, ZINTERSTORE c 2 a lex, ZPOPMAX c, ZDIFFSTORE c 2 a b, ZMPOP 2 c b MIN, ZRANGESTORE c a 0 #,
+	ZPOPMIN c 2, ZREM a @ @, ZREMRANGEBYRANK a # #, ZREMRANGEBYSCORE b # #`
+
+func TestDifferential_AgreesOnLargeMembers(t *testing.T) {
+	requireReferenceRedis(t)
+	r := &round{t: t, servers: startServers(t), generator: newGenerator(chosenSeed(t), 0)}
+	c := r.connect("first", "2")
+
+	// The members differ within their first KiB, because their order would otherwise not be that of Redis.
+	var members []string
+	text := strings.Repeat("abcdefghijklm", 200_000)
+	for i, size := range []int{2 << 20, 9, collection.MaxElement + 1, collection.MaxElement, kv.MaxValue + 1, 2000} {
+		members = append(members, text[i:][:size])
+	}
+
+	for range 3 {
+		for template := range strings.SplitSeq(largeMemberCommands, ",") {
+			args := strings.Fields(template)
+			for i, arg := range args {
+				arg = strings.Replace(arg, "#", r.word("0 1 2 3"), 1)
+				args[i] = strings.Replace(arg, "@", pick(r.generator, members...), 1)
+			}
+			r.send(c, command(args...))
+		}
+		r.scan(c, []string{"ZSCAN", "lex"})
 	}
 }

@@ -24,7 +24,7 @@ import (
 
 const (
 	// MaxElement is the size up to which an element, a member, a field with its value, or a stream's entry fits in a page.
-	// Members must not exceed it. The others continue in overflow pages.
+	// Members of plain sets must not exceed it. The others continue in overflow pages.
 	MaxElement = kv.MaxValue - 1<<10
 	// maxLength limits the elements of a collection.
 	maxLength = math.MaxInt32
@@ -151,7 +151,7 @@ type Collection struct {
 
 	ownerKey    string // the key in its stored owner record, or "" if it was stored without pages
 	isModified  bool
-	mayOverflow bool // it was stored with redisformat.OverflowVersion
+	mayOverflow bool // it was stored with redisformat.OverflowVersion or later
 }
 
 // New returns an empty collection with a provisional ID. See [Collection.Encode].

@@ -91,7 +91,7 @@ func Decode(key, value string) (Value, error) {
 	}
 
 	c := &Collection{id: ID(readUint64(value[idOffset:])), kind: Type(value[typeOffset])}
-	c.mayOverflow = value[versionOffset] == redisformat.OverflowVersion
+	c.mayOverflow = value[versionOffset] >= redisformat.OverflowVersion
 
 	d := &decoder{Decoder: kv.NewDecoder(value[headerBytes:]), budget: maxEmbeddedBytes}
 	length := d.number(maxLength)
@@ -285,6 +285,9 @@ func (c *Collection) Encode(key string, g Geometry, revision kv.Revision) *Chang
 	// Only a read of all pages could tell whether a large collection still has an overflowing entry.
 	if e.HasOverflow || (c.mayOverflow && c.Bytes() > maxLeafBytes) {
 		root[versionOffset] = redisformat.OverflowVersion
+		if c.kind == TypeSortedSet { // 0.8.0 would take the key of a large member for its name.
+			root[versionOffset] = redisformat.ExtendedVersion
+		}
 	}
 	if e.hasPages && !c.HasPages() {
 		e.Scope.ID = newIDAt(key, revision)

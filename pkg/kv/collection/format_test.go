@@ -91,7 +91,7 @@ func TestDecode_AcceptsOnlyRootOfItsKey(t *testing.T) {
 	requireString(testKey, EncodeString(testKey, escaped), escaped)
 
 	later := []byte(root)
-	later[versionOffset] = redisformat.OverflowVersion + 1
+	later[versionOffset] = redisformat.ExtendedVersion + 1
 	_, err := Decode(testKey, seal(testKey, later))
 	require.ErrorIs(t, err, ErrVersion)
 }

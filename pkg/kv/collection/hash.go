@@ -110,6 +110,9 @@ func (t *tree) delete(key string) bool {
 	return found
 }
 
+// cursor returns the cursor from which a scan visits e.
+func (e entry) cursor() uint64 { return readUint64(e.key) >> 32 }
+
 // scanFrom performs a step of a scan. It never stops between keys that have the same cursor.
 func (t *tree) scanFrom(cursor uint64, count int) (entries []entry, next uint64) {
 	if cursor > math.MaxUint32 {
@@ -121,7 +124,7 @@ func (t *tree) scanFrom(cursor uint64, count int) (entries []entry, next uint64)
 	for from := first; from < t.root.count; from += count + 1 {
 		for e := range t.scan(Span{From: from, To: from + count + 1}, 0) {
 			previous := next
-			next = readUint64(e.key) >> 32
+			next = e.cursor()
 			if (len(entries) >= count || bytes >= maxScanBytes) && next > previous {
 				return entries, next
 			}

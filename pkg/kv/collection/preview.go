@@ -130,7 +130,7 @@ func previewRow(kind Type, rank int, e entry) []Excerpt {
 		return []Excerpt{cell(decodeField(e).Name)}
 	case TypeSortedSet:
 		member := decodeMember(e)
-		return []Excerpt{cell(scoreText(member.Score)), cell(member.Name)}
+		return []Excerpt{cell(scoreText(member.Score)), newExcerpt(member.Name, unread, maxCellBytes)}
 	case TypeStream:
 		return []Excerpt{cell(decodeStreamID(e.key).String()), streamFields(e.value, unread)}
 	case TypeList, TypeString:

@@ -1,16 +1,21 @@
 package collection
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"iter"
 	"math"
 	"slices"
+	"sort"
 )
 
 // SortedSet is the view of an open sorted set.
 //
 // The main tree is ordered by score and name, and the index leads from a name to its score. Queues use whole jobs as
 // names, so the index stores only a digest, and a prefix that is long enough for a scan to find the name quickly.
+//
+// A key must fit in a page, so a name above [MaxElement] is stored as its entry's value, which can overflow. In the key,
+// its first KiB and its SHA-256 stand in for it. They also determine its place among the members with the same score.
 type SortedSet struct{ *Collection }
 
 // Member is a member of a sorted set. Its score must not be NaN.
@@ -24,7 +29,9 @@ const (
 	digestBytes = 16
 	// minPrefixBytes is how much of a name the index has at least.
 	minPrefixBytes = 24
-	signBit        = 1 << 63
+	// orderedBytes is how much of a large name its key has. It is part of the format.
+	orderedBytes = 1 << 10
+	signBit      = 1 << 63
 )
 
 // scoreOrder maps scores to integers that are ordered alike.
@@ -43,16 +50,38 @@ func decodeScore(key string) float64 {
 	return math.Float64frombits(order &^ signBit)
 }
 
-func (m Member) key() string { return bigEndian(scoreOrder(m.Score)) + m.Name }
+func isLargeName(name string) bool { return len(name) > MaxElement }
+
+// sortName returns what follows the score in a member's key.
+func sortName(name string) string {
+	if !isLargeName(name) {
+		return name
+	}
+	sum := sha256.Sum256([]byte(name))
+	return name[:orderedBytes] + string(sum[:])
+}
+
+func (m Member) key() string { return bigEndian(scoreOrder(m.Score)) + sortName(m.Name) }
 
 func decodeMember(e entry) Member {
-	return Member{Name: after(e.key, scoreBytes), Score: decodeScore(e.key)}
+	return Member{Name: cmp.Or(e.value, after(e.key, scoreBytes)), Score: decodeScore(e.key)}
 }
 
 func (z SortedSet) digest(name string) string {
 	z.main.source.Spend(nodeSteps + len(name))
 	sum := sha256.Sum256([]byte(name))
 	return string(sum[:digestBytes])
+}
+
+// digestOf returns the digest of the member in an entry of the main tree, without reading the rest of a large name.
+func (z SortedSet) digestOf(e entry) string {
+	if e.value == "" {
+		return z.digest(after(e.key, scoreBytes))
+	}
+
+	var digest [digestBytes]byte // A substring would pin the page.
+	copy(digest[:], after(e.key, scoreBytes+orderedBytes))
+	return string(digest[:])
 }
 
 // Score returns a member's score.
@@ -76,26 +105,55 @@ func (z SortedSet) CountBelow(score float64, orEqual bool) int {
 	return z.main.seek(target{key: bigEndian(order)}).rank
 }
 
-// At returns the member with a rank.
-func (z SortedSet) At(rank int) Member { return decodeMember(z.main.at(rank)) }
+// CountBeforeName returns the number of members that are ordered before name or, if orEqual is true, have that name. The
+// result is meaningful only if all members have the same score.
+func (z SortedSet) CountBeforeName(name string, orEqual bool) int {
+	// Only a member's name is replaced, so that a set without large members compares any bound exactly.
+	if isLargeName(name) {
+		if _, isMember := z.Score(name); isMember {
+			name = sortName(name)
+		}
+	}
+	if orEqual {
+		name += "\x00"
+	}
+
+	return sort.Search(z.Len(), func(rank int) bool {
+		p := z.main.seek(target{rank: rank})
+		return after(p.leaf[p.index].key, scoreBytes) >= name
+	})
+}
 
 // Range iterates over the members in s.
-func (z SortedSet) Range(s Span) iter.Seq[Member] { return decodeAll(z.main.scan(s, 0), decodeMember) }
+func (z SortedSet) Range(s Span) iter.Seq[Member] {
+	return decodeAll(z.main.scan(s, 0), func(e entry) Member { return decodeMember(z.main.complete(e)) })
+}
 
-// Set adds a member, or changes its score.
-func (z SortedSet) Set(m Member) {
+// Set adds a member, or changes its score, and reports whether it could. It fails only if another member has the same key,
+// which takes a small name that was crafted from a large one. The open copy must then be discarded.
+func (z SortedSet) Set(m Member) bool {
 	z.Delete(m.Name)
 
 	key := m.key()
 	p := z.main.seek(target{key: key})
+	if p.index < len(p.leaf) && p.leaf[p.index].key == key {
+		return false
+	}
+
 	length := min(len(key), scoreBytes+minPrefixBytes)
 	for _, neighbor := range p.leaf[max(0, p.index-1):min(p.index+1, len(p.leaf))] {
 		length = max(length, distinguishingLength(key, neighbor.key))
 	}
 
-	indexKey := z.digest(m.Name)
-	z.main.insert(target{key: key}, entry{key: key})
+	e := entry{key: key}
+	if isLargeName(m.Name) {
+		e.value = m.Name
+	}
+
+	indexKey := z.digestOf(e)
+	z.main.insert(target{key: key}, e)
 	z.index.insert(target{key: indexKey}, entry{key: indexKey, value: key[:length]})
+	return true
 }
 
 // Delete deletes a member, and reports whether it existed.
@@ -114,9 +172,9 @@ func (z SortedSet) Remove(s Span) {
 		z.index.remove(0, z.index.root.count)
 	} else {
 		var digests []string
-		for m := range z.Range(s) {
+		for e := range z.main.scan(s, 0) {
 			z.main.source.Charge(digestBytes)
-			digests = append(digests, z.digest(m.Name))
+			digests = append(digests, z.digestOf(e))
 		}
 
 		slices.Sort(digests)
@@ -148,28 +206,45 @@ func (z SortedSet) EachChange(members []Member) iter.Seq2[int, Member] {
 	})
 }
 
-// Scan is like [Hash.Scan].
+// Scan is like [Hash.Scan]. A step ends after a large member, because several may not fit in one reply.
 func (z SortedSet) Scan(cursor uint64, count int) (members []Member, next uint64) {
 	entries, next := z.index.scanFrom(cursor, count)
-
-	var partial []entry
-	for _, e := range entries {
-		if m := decodeMember(entry{key: e.value}); z.digest(m.Name) == e.key {
-			members = append(members, m)
-		} else {
-			partial = append(partial, e)
-		}
+	prefetch := func(batch []entry) {
+		partial := slices.DeleteFunc(slices.Clone(batch), z.hasWholeName)
+		prefetchKeys(&z.main, partial, func(e entry) string { return e.value })
 	}
 
-	prefetch := func(batch []entry) { prefetchKeys(&z.main, batch, func(e entry) string { return e.value }) }
-	for _, e := range batched(z.Collection, partial, prefetch) {
-		for m := range z.Range(Span{From: z.main.seek(target{key: e.value}).rank, To: z.Len()}) {
-			if z.digest(m.Name) == e.key {
-				z.main.source.Charge(len(m.Name))
-				members = append(members, m)
-				break
-			}
+	isFull := false
+	for i, indexed := range batched(z.Collection, entries, prefetch) {
+		if isFull && indexed.cursor() > entries[i-1].cursor() {
+			return members, indexed.cursor()
+		}
+		if m, found := z.resolve(indexed); found {
+			members = append(members, m)
+			isFull = isFull || isLargeName(m.Name)
 		}
 	}
 	return members, next
+}
+
+// hasWholeName reports whether the prefix in an entry of the index contains all of its member's name.
+func (z SortedSet) hasWholeName(indexed entry) bool {
+	return z.digest(after(indexed.value, scoreBytes)) == indexed.key
+}
+
+// resolve returns the member to which an entry of the index leads.
+func (z SortedSet) resolve(indexed entry) (_ Member, found bool) {
+	if z.hasWholeName(indexed) {
+		return decodeMember(entry{key: indexed.value}), true
+	}
+
+	candidates := Span{From: z.main.seek(target{key: indexed.value}).rank, To: z.Len()}
+	for e := range z.main.scan(candidates, 0) {
+		if z.digestOf(e) == indexed.key {
+			m := decodeMember(z.main.complete(e))
+			z.main.source.Charge(len(m.Name))
+			return m, true
+		}
+	}
+	return Member{}, false
 }

@@ -1,0 +1,77 @@
+package engine_test
+
+import (
+	"crypto/sha256"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/redis/redistest"
+	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+func TestLargeMembers_BehaveLikeSmallOnes(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		value := blob(collection.MaxElement + 1)
+		runWith(f.Connect(), value, "ZADD z 1 a 0 @ 1 b => 3")
+		runWith(f.AddProxy(0).Connect(), value, `
+			ZINCRBY z 1 @ => "1"
+			ZRANK z @ => 1
+			ZRANGEBYLEX z (a (b => [@]
+			ZRANGESTORE range z 1 1 => 1
+			ZINTERSTORE both 2 z range => 1
+			ZSCAN both 0 => ["0" [@ "2"]]
+			ZRANDMEMBER both => @
+			BZPOPMIN both 1 => ["both" @ "2"]
+			ZREM range @ => 1
+			ZREMRANGEBYLEX z (a (b => 1
+			ZSCORE z @ => nil
+			ZPOPMAX z 3 => ["b" "1" "a" "1"]`)
+		require.Empty(t, internalKeys(f, ""), "no page may be left for the sweeper")
+	})
+}
+
+// The twin is the small name that stands in for the large one in its key.
+func TestLargeMembers_DifferFromCraftedTwin(t *testing.T) {
+	large := blob(2 * mib)
+	sum := sha256.Sum256([]byte(large))
+	twin := large[:1024] + string(sum[:])
+
+	for first, second := range map[string]string{large: twin, twin: large} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			c := f.Connect()
+			runWith(c, first, "ZADD z 1 @ => 1")
+			runWith(c, second, `
+				ZSCORE z @ => nil
+				ZREM z @ => 0
+				ZADD z 1 @ => -LIMIT a large member cannot share its score...
+				ZADD z 2 @ => 1
+				ZADD z 1 @ => -LIMIT a large member cannot share its score...
+				ZUNIONSTORE z 1 z WEIGHTS 0 => -LIMIT a large member cannot share its score...
+				ZSCORE z @ => "2"
+				ZREMRANGEBYSCORE z 2 2 => 1
+				ZSCORE z @ => nil`)
+			runWith(c, first, `ZSCORE z @ => "1"`)
+		})
+	}
+}
+
+func TestLargestMember_IsPutBack(t *testing.T) {
+	testsize.FullOnly(t)
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c, worker, limit := f.Connect(), f.Connect(), f.Engine.MaxValue()
+		runWith(c, blob(limit+1), "ZADD jobs 0 @ => -LIMIT value is too large...")
+		runWith(c, blob(limit), "ZADD jobs 1 @ => 1")
+		runWith(c, blob(limit-1), "ZADD jobs 2 @ => 1")
+
+		f.BeforeNextCommit(func() {
+			_ = worker.Conn.Close()
+			time.Sleep(time.Second)
+		})
+		worker.Send("ZPOPMIN jobs\r\n")
+		time.Sleep(5 * time.Second)
+		runWith(c, blob(limit), `ZPOPMIN jobs => [@ "1"]`)
+	})
+}
