@@ -75,3 +75,28 @@ func TestLargestMember_IsPutBack(t *testing.T) {
 		runWith(c, blob(limit), `ZPOPMIN jobs => [@ "1"]`)
 	})
 }
+
+// Laravel moves all due jobs in one script. Its workers may not log the error, so the proxy's log must give the remedy too.
+func TestDueJobs_NeedMoreMemory(t *testing.T) {
+	const move = `EVAL "local due = redis.call('zrangebyscore', KEYS[1], 0, 1) ` +
+		`redis.call('zremrangebyrank', KEYS[1], 0, #due - 1) return redis.call('rpush', KEYS[2], unpack(due))" 2 delayed ready`
+
+	testsize.FullOnly(t)
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		for i := range 20 {
+			runWith(c, blob(2_000_000+i), "ZADD delayed 1 @ => 1")
+		}
+		runWith(c, blob(2*mib), "SADD set @ => -LIMIT...")
+		require.NotContains(t, f.Log(), "--memory")
+
+		require.Regexp(t, "^-LIMIT .* raise --memory", c.Do(move))
+		require.Contains(t, f.Log(), "raise the proxy's --memory")
+
+		f.Configure(func(o *redistest.Options) {
+			o.Engine.Memory = 1 << 30
+			o.Server.Memory = 1 << 30
+		})
+		require.Equal(t, "20; 0", f.Connect().Do(move, "ZCARD delayed"))
+	})
+}

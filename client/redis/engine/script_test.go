@@ -25,7 +25,8 @@ func TestScript_FailsAloneAtLimit(t *testing.T) {
 		"reply":      {"local t = {} for i = 1, 20 do t = {t, t} end return t", engine.ErrProgramTooLarge},
 		"slow reply": {"local e, t = {err = string.char(10):rep(1e6)}, {}; for i = 1, 1e4 do t[i] = e end; return t", engine.ErrTooMuchWork},
 		"pattern":    {"redis.call('keys', ('a'):rep(2049))", engine.CheckPattern(strings.Repeat("a", 2049))},
-		"memory":     {"pcall(string.rep, 'a', 1e9)", errors.New("LIMIT the script needs over an eighth of the proxy's --memory: nothing was applied")},
+		"memory": {"pcall(string.rep, 'a', 1e9)", errors.New(
+			"LIMIT the script needs over an eighth of the proxy's --memory: nothing was applied; raise --memory")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := redistest.New(t)

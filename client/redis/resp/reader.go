@@ -22,7 +22,7 @@ const (
 // These errors report a command that the reader has consumed, so the connection can continue with the next.
 var (
 	ErrCommandTooLarge error = Failuref(CodeLimit, "command larger than 8 MiB, not counting values above 1.5 MiB")
-	ErrValueTooLarge   error = Failuref(CodeLimit,
+	ErrValueTooLarge   error = MemoryLimitf(
 		"value is too large: those of one command or MULTI may total 16 MiB or a sixteenth of the proxy's --memory")
 	ErrLineTooLong error = Failuref(CodeLimit, "line longer than 16 KiB").Routine()
 )

@@ -114,7 +114,7 @@ func (r *Runner) compileScript(text string) (*script, resp.Reply) {
 		return nil, rejection
 	}
 	if compiled.memory() > r.cache.limit {
-		return nil, resp.Failuref(resp.CodeLimit, "script needs %d bytes of memory, limit %d: raise the proxy's --memory",
+		return nil, resp.MemoryLimitf("script needs %d bytes of memory, limit %d: raise the proxy's --memory",
 			compiled.memory(), r.cache.limit)
 	}
 

@@ -48,7 +48,7 @@ func (s *subscriber) subscribe(names []string, kind presence.Kind) resp.Reply {
 		bytes += subscriptionBytes(name)
 	}
 	if bytes > max(s.out.memory.share(), freeInputBytes) {
-		return resp.Failuref(resp.CodeLimit, "the connection's subscriptions exceed its share of the proxy's --memory")
+		return resp.MemoryLimitf("the connection's subscriptions exceed its share of the proxy's --memory")
 	}
 
 	return s.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
