@@ -16,6 +16,9 @@
 //
 // KIND is "plain", "delayed" or "retried". The first attempt of a retried job fails.
 //
+// Celery, Laravel and Sidekiq also have the kinds "large-retried" and "large-dead". Both have 5 MB of arguments, and are
+// delayed and then retried. A dead job always fails, and counts as completed once the library has given up on it.
+//
 // The programs in testdata/rails and testdata/laravel perform the action in their arguments, and exit:
 //
 //	page N    prints three cached items, of which missing ones are stored as "aN", "bN" and "cN"

@@ -5,19 +5,35 @@ require 'Illuminate/autoload.php';
 
 use Illuminate\Queue\{Worker, WorkerOptions};
 
-class FirstAttempt extends Exception {}
+class PlannedFailure extends Exception {}
+
+function payloadOf($id, $kind)
+{
+    return str_starts_with($kind, 'large-') ? $id . str_repeat('abcdefghij', 500_000) : null;
+}
 
 class Job
 {
     public function fire($job, $data)
     {
-        [$id, $kind] = $data;
-        if ($kind === 'retried' && $job->attempts() === 1) {
-            throw new FirstAttempt();
+        [$id, $kind, $payload] = $data;
+        if ($payload !== payloadOf($id, $kind)) {
+            throw new Exception('wrong payload');
+        }
+        if ($kind === 'large-dead' || (str_ends_with($kind, 'retried') && $job->attempts() === 1)) {
+            throw new PlannedFailure();
         }
 
         file_put_contents('completed', "$id\n", FILE_APPEND);
         $job->delete();
+    }
+
+    public function failed($data, $e)
+    {
+        [$id, $kind] = $data;
+        if ($kind === 'large-dead' && $e instanceof PlannedFailure) {
+            file_put_contents('completed', "$id\n", FILE_APPEND);
+        }
     }
 }
 
@@ -25,7 +41,7 @@ class Handler extends Illuminate\Foundation\Exceptions\Handler
 {
     public function report(Throwable $e)
     {
-        if (!$e instanceof FirstAttempt) {
+        if (!$e instanceof PlannedFailure) {
             echo $e->getMessage(), "\n";
         }
     }
@@ -50,8 +66,10 @@ if ($argv[1] === 'work') {
 }
 
 while ($data = fscanf(STDIN, '%s %s')) {
+    $data[] = payloadOf(...$data);
+    $isDelayed = $data[1] === 'delayed' || str_starts_with($data[1], 'large-');
     try {
-        $data[1] === 'delayed' ? $queue->later(1, 'Job', $data) : $queue->push('Job', $data);
+        $isDelayed ? $queue->later(1, 'Job', $data) : $queue->push('Job', $data);
         echo "ok\n";
     } catch (Throwable $e) {
         echo json_encode($e->getMessage()), "\n";

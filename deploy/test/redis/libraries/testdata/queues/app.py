@@ -11,26 +11,38 @@ app.conf.worker_proc_alive_timeout = 120  # A slow host needs over 4 s to fork.
 
 
 def payload_of(job_id, kind):
-    return job_id + "abcdefghij" * 500_000 if kind == "large" else None
+    return job_id + "abcdefghij" * 500_000 if kind.startswith("large") else None
 
 
-@app.task(name="job", bind=True)
-def job(task, job_id, kind, payload):
-    assert payload == payload_of(job_id, kind)
-    if kind == "retried" and task.request.retries == 0:
-        raise task.retry(countdown=1)
-
+def complete(job_id):
     with open("completed", "a") as completed:
         completed.write(job_id + "\n")
-    return job_id
+
+
+@app.task(name="job", bind=True, throws=(ValueError,))
+def job(task, job_id, kind, payload):
+    assert payload == payload_of(job_id, kind)
+    if kind.endswith(("retried", "dead")) and task.request.retries == 0:
+        raise task.retry(countdown=1)
+    if kind == "large-dead":
+        raise ValueError("last attempt")
+
+    complete(job_id)
+    return payload if kind == "large-retried" else job_id
 
 
 def produce():
     for line in sys.stdin:
         job_id, kind = line.split()
+        payload = payload_of(job_id, kind)
         try:
-            result = job.apply_async((job_id, kind, payload_of(job_id, kind)), countdown=1 if kind == "delayed" else None)
-            if int(job_id) % 50 == 0:  # Results arrive by pub/sub.
+            result = job.apply_async((job_id, kind, payload), countdown=1 if kind.startswith(("delayed", "large-")) else None)
+            if kind == "large-retried":
+                assert result.get() == payload
+            elif kind == "large-dead":
+                assert str(result.get(propagate=False)) == "last attempt"
+                complete(job_id)
+            elif int(job_id) % 50 == 0:  # Results arrive by pub/sub.
                 assert result.get() == job_id
             print("ok", flush=True)
         except redis.TimeoutError:  # The result backend waits for 120 s.
