@@ -157,3 +157,15 @@ func (u *upgrade) checkLargeMemberEviction() {
 		require.Zero(u.t, strings.Compare(large, member))
 	}
 }
+
+// checkLargeMessage requires that the previous proxy skips a large message, instead of delivering its root.
+func (u *upgrade) checkLargeMessage() {
+	subscriber := u.connectRedis("subscribing-proxy", u.previous.Client)
+	subscriber.must(u.t, "PSUBSCRIBE", "*")
+	u.redis[0].must(u.t, "PUBLISH", "news", strings.Repeat("abcdefghij", 200_000))
+	u.redis[0].must(u.t, "PUBLISH", "news", "small")
+
+	message, err := redis.Strings(subscriber.conn.Receive())
+	require.NoError(u.t, err)
+	require.Equal(u.t, []string{"pmessage", "*", "news", "small"}, message)
+}

@@ -56,6 +56,8 @@ func randomRedisOperation(random *rand.Rand, value int) redisOperation {
 	// The script finds its second key only when it runs.
 	const copyScript = `local n = (redis.call('GET', ARGV[1]) or 0) + 1; redis.call('SET', KEYS[1], n); return n`
 	const readScript = `return {redis.call('GET', KEYS[1]), redis.call('GET', ARGV[1])}`
+	// After so many reads, the script continues as a trial.
+	const startTrial = `for i = 1, 16 do redis.call('GET', 'missing' .. i) end `
 
 	operations := []redisOperation{
 		{[][]string{{"GET", keyA}}, func(s *redisState) string { return s.get(a) }},
@@ -78,6 +80,16 @@ func randomRedisOperation(random *rand.Rand, value int) redisOperation {
 			return s.get(a)
 		}},
 		{[][]string{{"EVAL", readScript, "1", keyA, keyB}}, func(s *redisState) string { return s.get(a) + " " + s.get(b) }},
+		{inMulti("SET "+keyA+" "+text, "INCR "+keyB), func(s *redisState) string { // The SET is a blind write.
+			s.numbers[a] = value
+			return "OK " + s.increment(b)
+		}},
+	}
+	if random.IntN(20) == 0 {
+		return redisOperation{[][]string{{"EVAL", startTrial + copyScript, "1", keyA, keyB}}, func(s *redisState) string {
+			s.numbers[a] = s.numbers[b] + 1
+			return s.get(a)
+		}}
 	}
 	if random.IntN(80) == 0 { // It takes far longer than the others.
 		return wideMove(a, b)

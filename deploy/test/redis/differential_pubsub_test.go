@@ -58,6 +58,9 @@ const pubsubQuery = "PUBSUB CHANNELS|NUMSUB|SHARDCHANNELS|SHARDNUMSUB [pattern|c
 // publication returns a command that publishes a message, and replies with the number of its receivers.
 func (r *round) publication() []string {
 	args := r.expand("PUBLISH|SPUBLISH channel element")
+	if r.oneIn(50) {
+		args[2] += strings.Repeat("large", 400_000)
+	}
 	if r.oneIn(3) {
 		return append([]string{"EVAL", "return redis.call(unpack(ARGV))", "0"}, args...)
 	}

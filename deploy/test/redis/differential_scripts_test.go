@@ -17,6 +17,9 @@ func (g *generator) script() request {
 	}
 
 	var statements []string
+	if g.oneIn(20) { // The proxy first runs the rest as a trial.
+		statements = append(statements, "for i = 1, 17 do redis.call('exists', 'undeclared' .. i) end")
+	}
 	for range g.IntN(4) {
 		statements = append(statements, g.statement())
 	}
