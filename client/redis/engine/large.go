@@ -91,11 +91,21 @@ func (c *Call) checkString(size int) {
 }
 
 // CheckElement must be called with the parts of an element of a list, hash, sorted set or stream before that is stored.
-// It raises a [resp.Failure] if the element is large, and cannot be stored at the moment.
+// It raises a [resp.Failure] if the element is large, and cannot be stored at the moment or could not be read back.
 func (c *Call) CheckElement(parts ...string) {
-	if elementSize(parts...) > collection.MaxElement {
-		c.beginLargeWrite()
+	const readMargin = 128 << 10 // for the key, the root and the rest of a reply
+
+	size := elementSize(parts...)
+	if size <= collection.MaxElement {
+		return
 	}
+
+	// A command's small arguments do not count toward MaxValue, but can add several MiB to a stream's entry.
+	size += len(parts) * resp.ElementBytes
+	if limit := c.execution.group.engine.maxProgramBytes() - readMargin; size > limit {
+		Raise(resp.MemoryLimitf("element is too large: %d bytes, limit %d: raise the proxy's --memory", size, limit))
+	}
+	c.beginLargeWrite()
 }
 
 func (c *Call) beginLargeWrite() {

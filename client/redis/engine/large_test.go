@@ -279,6 +279,32 @@ func TestOverlongKey_IsMissing(t *testing.T) {
 	})
 }
 
+// Only large arguments count toward a command's limit, but a stream's entry is read together with its small fields.
+func TestLargeElement_IsRejectedIfUnreadable(t *testing.T) {
+	const forward = "return redis.call('xadd', 's', '*', unpack(ARGV))"
+
+	testsize.FullOnly(t)
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		value := blob(f.Engine.MaxValue())
+		for _, command := range [][]string{
+			{"XADD", "s", "*", "small", blob(mib)},
+			{"EVAL", forward, "0", "small", blob(mib)},
+			append([]string{"XADD", "s", "*"}, make([]string, 40_000)...),
+		} {
+			reply := c.Call(append(command, "large", value)...)
+			runWith(c, value, "XRANGE s - + COUNT 1 => []")
+			require.Contains(t, reply, "-LIMIT element is too large")
+		}
+
+		require.Equal(t, `"1-1"`, c.Call("XADD", "s", "1-1", "large", value, "small", blob(mib/2)))
+		runWith(c, value, `
+			XRANGE s - + => [["1-1" ["large" @ "small"...
+			EVAL redis.call('zadd','z',1,ARGV[1]..'x') 0 @ => -LIMIT...
+			EXISTS z => 0`)
+	})
+}
+
 func TestLargeValues_WaitForFeatureLevel(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
