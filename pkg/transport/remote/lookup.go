@@ -63,6 +63,7 @@ func (c *Cluster) findMap(ctx context.Context, name string) (protocol.MapID, err
 	var failures reach.Failures
 	address := c.routes.currentMonitor()
 	for i := 0; ; i++ {
+		start := time.Now()
 		if address != "" {
 			id, err := c.queryMap(ctx, address, name)
 			if err == nil || isPermanentMapError(err) {
@@ -82,16 +83,17 @@ func (c *Cluster) findMap(ctx context.Context, name string) (protocol.MapID, err
 			}
 			return 0, problem.Errorf(code, "%v", failures.Cause())
 		}
-		address = c.nextLookupAddress(i, failures)
+		address = c.nextLookupAddress(i, time.Since(start) >= responseTimeout, failures)
 	}
 }
 
-// nextLookupAddress returns the address for a lookup's next attempt. It prefers one that is known to respond, because each
-// address of a replaced machine takes a second to skip.
-func (c *Cluster) nextLookupAddress(attempt int, failures reach.Failures) string {
+// nextLookupAddress returns the address for a lookup's next attempt. After a timeout, it prefers one that is known to
+// respond, because each address of a replaced machine takes a second to skip. Otherwise the configured order is better,
+// because that address may be a lagging node.
+func (c *Cluster) nextLookupAddress(attempt int, hasTimedOut bool, failures reach.Failures) string {
 	responder := c.routes.lastResponder()
 	hasFailed := slices.ContainsFunc(failures, func(e *reach.Error) bool { return e.Address == responder })
-	if responder != "" && !hasFailed {
+	if responder != "" && !hasFailed && hasTimedOut {
 		return responder
 	}
 

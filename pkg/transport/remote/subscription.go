@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"understudy.example/pkg/problem"
@@ -16,9 +17,9 @@ import (
 // lagTimeout is how long the client stays with a monitor that has not announced what another one has.
 const lagTimeout = 500 * time.Millisecond
 
-// hintDelay is how long the configured addresses must fail before a hint may become the current monitor. Until then, hints
-// are only consulted. A client that moved to a node whenever its monitor restarted would be slower to notice that node's
-// failure.
+// hintDelay is how long the configured addresses must keep failing after a hint has led to a working monitor, before a hint
+// may become the current monitor. Until then, hints are only consulted. A client that moved to a node whenever its monitor
+// restarted would be slower to notice that node's failure.
 const hintDelay = 10 * time.Second
 
 // subscription feeds a [routeTable] from the monitors' event streams.
@@ -42,13 +43,15 @@ type subscription struct {
 	isStalled func() bool // reports whether requests are stalled
 
 	isStale       bool              // the current monitor's last keep-alive was marked as stale
-	lastEvent     time.Time         // from a current monitor, or when run began
 	consultations map[string]func() // stops the consultation of each address
+
+	// hintWorksSince is when a consulted hint first sent a keep-alive that was not stale, since the last monitor was lost.
+	// The consultations set it.
+	hintWorksSince atomic.Pointer[time.Time]
 }
 
 // run consumes events from each monitor in turn until ctx is done.
 func (s *subscription) run(ctx context.Context) {
-	s.lastEvent = time.Now()
 	s.consultations = map[string]func(){}
 	defer s.consultOnly(ctx, nil)
 
@@ -67,11 +70,12 @@ func (s *subscription) run(ctx context.Context) {
 			s.routes.recordKeepAlive()
 			s.isStale = e.IsStale
 		}
-
-		s.lastEvent = time.Now()
 		return s.checkMonitor(ctx, monitor)
 	}
 	stream.OnDisconnect = func(monitor string, err error) error {
+		if monitor == s.routes.currentMonitor() {
+			s.hintWorksSince.Store(nil)
+		}
 		stream.Monitors = s.nextMonitors(monitor)
 		s.isStale = false
 		s.routes.monitorLost(monitor, err)
@@ -91,7 +95,7 @@ func (s *subscription) run(ctx context.Context) {
 // nextMonitors returns the addresses to try, in order, after the stream of lost has failed.
 func (s *subscription) nextMonitors(lost string) []string {
 	addresses := s.routes.addresses.configured
-	if time.Since(s.lastEvent) >= hintDelay {
+	if since := s.hintWorksSince.Load(); since != nil && time.Since(*since) >= hintDelay {
 		addresses = s.routes.addresses.all()
 	}
 
@@ -151,6 +155,9 @@ func (s *subscription) startConsultation(ctx context.Context, address string) (s
 func (s *subscription) consult(ctx context.Context, address string) {
 	stream := web.EventStream{HTTP: s.http, Monitors: []string{address}}
 	stream.OnEvent = func(_ string, e web.Event) error {
+		if e.Name == "" && !e.IsStale && s.routes.addresses.isHint(address) {
+			s.hintWorksSince.CompareAndSwap(nil, new(time.Now()))
+		}
 		if e.Name != wire.EventPrimary {
 			return nil
 		}

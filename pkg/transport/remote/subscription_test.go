@@ -134,11 +134,17 @@ func TestSubscription_MovesToHintOnlyAfterDelay(t *testing.T) {
 		time.Sleep(time.Minute)
 
 		monitor.isHung.Store(true)
+		node.isStale.Store(true)
 		node.epoch.Store(2)
 		time.Sleep(2 * time.Second)
 		require.EqualValues(t, 2, c.Primary(shopMap).Epoch, "the announced node is consulted")
 
-		time.Sleep(hintDelay - 3*time.Second)
+		// While the node has no monitor either, the configured one may just be rebooting.
+		time.Sleep(time.Minute)
+		require.Empty(t, c.routes.currentMonitor())
+
+		node.isStale.Store(false)
+		time.Sleep(hintDelay - time.Second)
 		require.Empty(t, c.routes.currentMonitor())
 		time.Sleep(4 * time.Second)
 		require.Equal(t, "app:1", c.routes.currentMonitor())
