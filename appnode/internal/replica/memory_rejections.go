@@ -85,5 +85,8 @@ func (e *primaryEpoch) memoryFull(now time.Time) protocol.MemoryFull {
 	if r == nil || now.Sub(r.last) > min(max(r.last.Sub(r.first), minRejectionReport), maxRejectionReport) {
 		return protocol.MemoryFull{}
 	}
+	if e.published.memory.tightestLimit().bytes > r.report.Limit { // The operator has raised it.
+		return protocol.MemoryFull{}
+	}
 	return r.report
 }
