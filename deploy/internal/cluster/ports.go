@@ -8,6 +8,8 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"sync"
+	"sync/atomic"
 	"syscall"
 )
 
@@ -80,12 +82,24 @@ func listen(ctx context.Context, address string) (net.Listener, error) {
 // and prevent it from restarting.
 const firstFreePort, lastFreePort = 10_000, 30_000
 
+// A process tries all ports in a random order before it repeats one. Otherwise two parallel tests could choose the same
+// port before either has bound it.
+var (
+	portOrder  = sync.OnceValue(func() []int { return rand.Perm(lastFreePort - firstFreePort) })
+	portsTried atomic.Int32
+)
+
+func nextPort() int {
+	order := portOrder()
+	return firstFreePort + order[int(portsTried.Add(1))%len(order)]
+}
+
 // FreeAddresses returns n distinct free loopback addresses as host:port. The ports are not reserved: if another program
 // binds one first, the intended process exits with an error.
 func FreeAddresses(ctx context.Context, n int) ([]string, error) {
 	var addresses []string
 	for range 100 * n {
-		address := loopback(firstFreePort + rand.IntN(lastFreePort-firstFreePort))
+		address := loopback(nextPort())
 		if slices.Contains(addresses, address) || checkFree(ctx, address) != nil {
 			continue
 		}
