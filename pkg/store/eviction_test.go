@@ -258,7 +258,7 @@ func TestEvictions_StayWithinDeclaredDatabases(t *testing.T) {
 	require.Greater(t, evicted, 100)
 }
 
-func TestCacheDeclaration_IsExemptFromMemoryLimits(t *testing.T) {
+func TestFullMap_AcceptsCacheDeclarationAndLock(t *testing.T) {
 	reject := func(_, _ int64) error { return problem.Errorf(problem.OutOfMemory, "full") }
 	for name, fill := range map[string]func(*Map){
 		"max-bytes": func(m *Map) { m.LimitBytes(1) },
@@ -277,6 +277,12 @@ func TestCacheDeclaration_IsExemptFromMemoryLimits(t *testing.T) {
 
 			write(t, m, declare(1, math.MaxInt64))
 			require.Len(t, m.Caches(), 1)
+			write(t, m, put(redisformat.LockKey, ""))
+
+			for _, key := range []string{redisformat.CacheKey(1), redisformat.LockKey} {
+				exchange := newTxn(kv.Op{Kind: kv.OpDelete, Key: key}, put("k", "v"))
+				require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, exchange).Err))
+			}
 		})
 	}
 }

@@ -32,7 +32,6 @@ const (
 const IncrementSteps = commandSteps + keySteps + 2*elementSteps
 
 var (
-	LockKey            = lockKey
 	ErrLockTimeout     = errLockTimeout
 	ErrCommitTooLarge  = errCommitTooLarge
 	ErrTooManyWatches  = errTooManyWatches

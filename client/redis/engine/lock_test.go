@@ -13,6 +13,7 @@ import (
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -36,7 +37,7 @@ func TestWriteLock_BelongsToSuccessor(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		beforeWideCommit(f, func(run int) {
 			if run == 1 {
-				f.Write(engine.PutOp(engine.LockKey, "", successorTime.Milliseconds()))
+				f.Write(engine.PutOp(redisformat.LockKey, "", successorTime.Milliseconds()))
 				time.Sleep(engine.LockTTL / 2)
 			}
 		})
@@ -233,5 +234,19 @@ func TestWriteLock_TimeoutFailsContendedProgram(t *testing.T) {
 		c.Do("MULTI", deletion)
 		require.Equal(f.T, fmt.Sprint("-", engine.ErrLockTimeout), c.Do("EXEC"))
 		require.Equal(f.T, fmt.Sprint(len(keys)), c.Do("DBSIZE"))
+	})
+}
+
+func TestWriteLock_FullMapCausesNoPenalty(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		keys := fillKeys(f, 10)
+		f.Map.LimitBytes(1)
+
+		c := f.Connect()
+		require.Regexp(f.T, `^-OOM.*requested \d`, c.Do(wideIncrement))
+
+		start := time.Now()
+		require.Equal(f.T, "1", c.Call("EVAL", widen+"return redis.call('del', KEYS[1])", "1", keys[0]))
+		require.Less(f.T, time.Since(start), time.Second)
 	})
 }

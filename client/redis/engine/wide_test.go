@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -37,7 +39,7 @@ func fillKeys(f *redistest.Fixture, count int) (keys []string) {
 
 func isLocked(f *redistest.Fixture) bool {
 	view, _ := f.Map.State()
-	_, found := view.Get(engine.LockKey)
+	_, found := view.Get(redisformat.LockKey)
 	return found
 }
 
@@ -45,7 +47,7 @@ func isLocked(f *redistest.Fixture) bool {
 func beforeWideCommit(f *redistest.Fixture, fn func(run int)) (runs *int) {
 	runs = new(int)
 	f.Intercept(func(_ context.Context, t *kv.Txn) error {
-		if len(t.If) > 1 && t.If[len(t.If)-1].Key == engine.LockKey {
+		if len(t.If) > 1 && t.If[len(t.If)-1].Key == redisformat.LockKey {
 			*runs++
 			fn(*runs)
 		}
@@ -168,7 +170,7 @@ func TestWideProgram_RunsAgainAfterInterference(t *testing.T) {
 	}{
 		"put inside a range": {[]kv.Op{engine.PutOp("k:5x", "", 0)}, "10", `["k:5x"]`},
 		"changed key":        {[]kv.Op{engine.PutOp("k:5", "2", 0)}, "11", "[]"},
-		"lost lock":          {engine.OpsFor(kv.OpDelete, []string{engine.LockKey, "k:5"}), "9", "[]"},
+		"lost lock":          {engine.OpsFor(kv.OpDelete, []string{redisformat.LockKey, "k:5"}), "9", "[]"},
 	} {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			fillKeys(f, 10)
@@ -236,9 +238,13 @@ func TestWideProgram_EmptiesFullMapWithoutQueue(t *testing.T) {
 			count++
 		}
 
-		runs := beforeWideCommit(f, func(int) {})
+		var wasLocked atomic.Bool
+		f.Intercept(func(_ context.Context, t *kv.Txn) error {
+			wasLocked.CompareAndSwap(false, isLocked(f))
+			return rejectLoneLock(t)
+		})
 		require.Equal(f.T, fmt.Sprint(count), c.Call("EVAL", drainScript, "0", fmt.Sprint(count)))
-		require.Equal(f.T, 1, *runs)
+		require.True(f.T, wasLocked.Load())
 	})
 }
 

@@ -108,9 +108,9 @@ func TestRedisWriteLockMutants(t *testing.T) {
 	// A holder that stalls loses only its own work.
 	caughtBy(t, redisEngine, "TestWriteLock_BelongsToSuccessor",
 		mutant.One("the lock has one holder", redisEngine+"/lock.go", "If: []kv.Cond{notLocked}, ", ""),
-		mutant.One("the revision fences the commit", redisEngine+"/commit.go", "g.lock.isHeld()", "kv.Exists(lockKey)"),
+		mutant.One("the revision fences the commit", redisEngine+"/commit.go", "g.lock.isHeld()", "kv.Exists(g.lock.isHeld().Key)"),
 		mutant.One("only the holder renews", redisEngine+"/lock.go",
-			"If: []kv.Cond{l.isHeld()}, Then: []kv.Op{Touch", "Then: []kv.Op{Touch"),
+			"If: []kv.Cond{l.isHeld()}, Then: []kv.Op{extend", "Then: []kv.Op{extend"),
 		mutant.One("only the holder releases", redisEngine+"/lock.go",
 			"If: []kv.Cond{l.isHeld()}, Then: []kv.Op{release", "Then: []kv.Op{release"))
 	caughtBy(t, redisEngine, "TestWideProgram_RunsAgainAfterInterference",
@@ -184,6 +184,8 @@ func TestRedisContentionMutants(t *testing.T) {
 		mutant.One("no pause follows a conflict", redisEngine+"/committer.go", ", c.hasCommitted:", ":"),
 		mutant.One("a starving program runs alone", redisRetry+"/rules.go", "f.conflicts >= isolatingConflicts && !f.plan.Alone", "false"),
 		mutant.One("it becomes wide if it has many keys", redisEngine+"/commit.go", "wrote && b.usedManyKeys()", "false"),
+		mutant.One("a full map's script takes the lock", redisRetry+"/retry.go", "s.cannotReserve && s.conflicts >= starvedConflicts", "false"),
+		mutant.One("it does not wait for a rejected lock", redisEngine+"/lock.go", "(err):\n\t\tg.countLockAttempt()", "(err):"),
 		mutant.One("only that program fails", redisRetry+"/rules.go", "FailProgram, cause: Contended", "ReturnBatch, cause: Contended"))
 }
 
@@ -200,4 +202,21 @@ func TestRedisLargeMessageMutants(t *testing.T) {
 		mutant.One("a failed read repeats the event", file, "values := make(", "w.request = next; values := make("),
 		mutant.One("deleted pages are read from the history", file, ", At: at}", "}"),
 		mutant.One("the pages are in a database's folder", "pkg/kv/collection/layout.go", "redisformat.DatabaseFolder(0))", `"")`))
+}
+
+func TestRedisFullMapMutants(t *testing.T) {
+	caughtBy(t, "./pkg/store", "TestFullMap_Accepts",
+		mutant.One("a cache's declaration is exempt", "pkg/store/quota.go", "keys = append(keys, redisformat.CacheKey(database))", ""),
+		mutant.One("a long value is not exempt", "pkg/store/quota.go", " && len(p.unpack().Value) <= maxValue", ""),
+		mutant.One("an exempt key frees nothing", "pkg/store/quota.go", "q.charge(m.limitedUse())", "before"))
+	caughtBy(t, "./appnode/internal/replica", "TestMemoryFull_FollowsRejections",
+		mutant.One("freed memory is no recovery", "appnode/internal/replica/memory_rejections.go",
+			".bytes > r.report.Limit", ".free > r.report.Limit/2"))
+}
+
+func TestRedisLimitMutants(t *testing.T) {
+	caughtBy(t, "./client/redis/commands", "TestScan_",
+		mutant.One("an unknown cursor starts over", "client/redis/commands/scan.go", "t.log.Warn()", `start = "~"; t.log.Warn()`))
+	caughtBy(t, redisEngine, "TestLargeElement_IsRejectedIfUnreadable",
+		mutant.One("an unreadable entry is rejected", redisEngine+"/large.go", "readMargin; size > limit", "readMargin; false"))
 }

@@ -14,6 +14,8 @@ const (
 	ReservedPrefix = "understudy-redis/"
 	// PresencePrefix begins the keys in which running proxies record their subscribers and named clients.
 	PresencePrefix = ReservedPrefix + "presence/"
+	// LockKey is the lock on all Redis writes to a map. It has the form of the oldest reservation of the empty key.
+	LockKey = ReservedPrefix + "reservation/ef46db3751d8e999/!"
 	// NumDatabases is the number of databases.
 	NumDatabases = 16
 	// DatabasesPrefix begins every [Folder].

@@ -51,7 +51,8 @@ func (a Attempt) isTooLarge() bool { return a.isRejected() && a.Code == problem.
 func (a Attempt) isMapFull() bool {
 	return a.Outcome == CommitRejected && a.Code == problem.OutOfMemory
 }
-func (a Attempt) isSetback() bool { return a.Outcome == Conflict || a.Outcome == Blocked }
+func (a Attempt) isStillWide() bool { return a.Outcome == WideRunEnded && a.Width == Wide }
+func (a Attempt) isSetback() bool   { return a.Outcome == Conflict || a.Outcome == Blocked }
 
 // Decision is what the engine must do after an attempt.
 type Decision struct {

@@ -173,7 +173,7 @@ func TestContention_Escalates(t *testing.T) {
 	deadline := start.Add(maxContentionTime)
 	for range maxLockAttempts {
 		require.Equal(t, Retry, conflict(deadline), "the lock may still help")
-		m.OnLocked()
+		m.OnLockAttempt()
 	}
 	require.Equal(t, Isolate, conflict(deadline))
 	require.Equal(t, Retry, conflict(deadline.Add(-time.Nanosecond)))

@@ -101,20 +101,20 @@ var rules = []rule{
 		verdict: Narrow,
 	},
 	{
-		// The program has already failed, or been narrowed.
+		// The program has already failed, or been narrowed. A full map is not its fault, and the cure may need the lock.
 		name:       "wide run exceeded a limit",
-		when:       func(f facts) bool { return f.Outcome == WideRunEnded && f.Width != Wide },
+		when:       func(f facts) bool { return f.Outcome == WideRunEnded && f.Width != Wide && !f.foundMapFull },
 		delaysLock: true,
 	},
 	{
 		// An ordinary run would be slower still, and hold up the proxy's other programs again.
 		name:    "wide run timed out",
-		when:    func(f facts) bool { return f.Outcome == WideRunEnded && f.LockTimedOut },
+		when:    func(f facts) bool { return f.isStillWide() && f.LockTimedOut },
 		verdict: FailProgram, cause: LockTimeout, delaysLock: true,
 	},
 	{
 		name:    "wide run starved",
-		when:    func(f facts) bool { return f.Outcome == WideRunEnded && f.lockAttempts >= maxLockAttempts },
+		when:    func(f facts) bool { return f.isStillWide() && f.lockAttempts >= maxLockAttempts },
 		verdict: Narrow, cause: Contended, delaysLock: true,
 	},
 
