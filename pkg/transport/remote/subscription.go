@@ -43,11 +43,12 @@ type subscription struct {
 	isStalled func() bool // reports whether requests are stalled
 
 	isStale       bool              // the current monitor's last keep-alive was marked as stale
+	lostAt        time.Time         // when the last monitor was lost
 	consultations map[string]func() // stops the consultation of each address
 
-	// hintWorksSince is when a consulted hint first sent a keep-alive that was not stale, since the last monitor was lost.
-	// The consultations set it.
-	hintWorksSince atomic.Pointer[time.Time]
+	// hintWorks reports that a hint has had a working monitor throughout a [hintDelay] that ended after lostAt. The
+	// consultations set it.
+	hintWorks atomic.Bool
 }
 
 // run consumes events from each monitor in turn until ctx is done.
@@ -74,7 +75,8 @@ func (s *subscription) run(ctx context.Context) {
 	}
 	stream.OnDisconnect = func(monitor string, err error) error {
 		if monitor == s.routes.currentMonitor() {
-			s.hintWorksSince.Store(nil)
+			s.lostAt = time.Now()
+			s.hintWorks.Store(false)
 		}
 		stream.Monitors = s.nextMonitors(monitor)
 		s.isStale = false
@@ -95,7 +97,7 @@ func (s *subscription) run(ctx context.Context) {
 // nextMonitors returns the addresses to try, in order, after the stream of lost has failed.
 func (s *subscription) nextMonitors(lost string) []string {
 	addresses := s.routes.addresses.configured
-	if since := s.hintWorksSince.Load(); since != nil && time.Since(*since) >= hintDelay {
+	if s.hintWorks.Load() && time.Since(s.lostAt) >= hintDelay {
 		addresses = s.routes.addresses.all()
 	}
 
@@ -153,17 +155,23 @@ func (s *subscription) startConsultation(ctx context.Context, address string) (s
 
 // consult applies the newer routes that address announces, until ctx is done or it rejects the client.
 func (s *subscription) consult(ctx context.Context, address string) {
+	lastFault := time.Now()
 	stream := web.EventStream{HTTP: s.http, Monitors: []string{address}}
 	stream.OnEvent = func(_ string, e web.Event) error {
-		if e.Name == "" && !e.IsStale && s.routes.addresses.isHint(address) {
-			s.hintWorksSince.CompareAndSwap(nil, new(time.Now()))
+		if e.IsStale {
+			lastFault = time.Now()
 		}
+		if time.Since(lastFault) >= hintDelay && s.routes.addresses.isHint(address) {
+			s.hintWorks.Store(true)
+		}
+
 		if e.Name != wire.EventPrimary {
 			return nil
 		}
 		return s.routes.handleEvent(address, e.Data, s.routes.updateIfNewer)
 	}
 	stream.OnDisconnect = func(_ string, err error) error {
+		lastFault = time.Now()
 		if failure := (&reach.Error{Address: address, Err: err}); failure.IsPermanent() {
 			return failure
 		}

@@ -134,12 +134,12 @@ func TestSubscription_MovesToHintOnlyAfterDelay(t *testing.T) {
 		time.Sleep(time.Minute)
 
 		monitor.isHung.Store(true)
-		node.isStale.Store(true)
 		node.epoch.Store(2)
 		time.Sleep(2 * time.Second)
 		require.EqualValues(t, 2, c.Primary(shopMap).Epoch, "the announced node is consulted")
 
 		// While the node has no monitor either, the configured one may just be rebooting.
+		node.isStale.Store(true)
 		time.Sleep(time.Minute)
 		require.Empty(t, c.routes.currentMonitor())
 
