@@ -22,7 +22,11 @@ func checkArity(c *engine.Call, ok bool) {
 	}
 }
 
-func integerArg(text string) int64 { return integerAtLeast(text, math.MinInt64, resp.ReplyNotInteger) }
+func integerArg(text string) int64 { return integerOr(text, resp.ReplyNotInteger) }
+
+func integerOr(text string, rejection resp.ErrorReply) int64 {
+	return integerAtLeast(text, math.MinInt64, rejection)
+}
 
 func integerAtLeast(text string, least int64, rejection resp.ErrorReply) int64 {
 	n, ok := resp.ParseInteger(text)
@@ -110,6 +114,8 @@ func firstKey(args []string) []string { return args[1:2] }
 func allKeys(args []string) []string { return args[1:] }
 
 func firstTwoKeys(args []string) []string { return args[1:3] }
+
+func keyAfterSubcommand(args []string) []string { return args[2:min(3, len(args))] }
 
 func keysBeforeTimeout(args []string) []string { return args[1 : len(args)-1] }
 

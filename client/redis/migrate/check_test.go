@@ -48,3 +48,12 @@ func TestStoredBytes_MatchesMeasurements(t *testing.T) {
 func TestNodeMemory_FitsGigabyteInFourGiB(t *testing.T) {
 	require.LessOrEqual(t, nodeMemory(1e9), int64(4<<30))
 }
+
+func TestStoredBytes_IncludesPendingEntries(t *testing.T) {
+	const measured = 60 // for each of a million
+	k := &key{typeName: typeStream, pages: 2}
+	k.groupPage = pendingPage{group: []byte("g"), entries: []pendingEntry{{consumer: []byte("w0")}}}
+
+	require.GreaterOrEqual(t, storedBytes(0, k), int64(measured))
+	require.InEpsilon(t, measured, storedBytes(0, k), 0.2)
+}

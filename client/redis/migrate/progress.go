@@ -33,6 +33,9 @@ func (p *progress) addPages(keys []*key) {
 		for _, e := range k.page {
 			p.bytes += int64(e.size())
 		}
+		if k.groupPage != nil {
+			p.bytes += int64(k.groupPage.storedBytes())
+		}
 	}
 	p.report(fmt.Sprintf("%s: %d of %d keys, %s", p.title, p.keys, max(p.keys, p.total), protocol.FormatSize(p.bytes)))
 }

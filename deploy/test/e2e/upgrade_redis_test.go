@@ -137,6 +137,33 @@ func (u *upgrade) checkLargeMember() {
 	require.EqualValues(u.t, 2, previous.must(u.t, "ZCARD", "retry"))
 }
 
+// checkConsumerGroups is like [upgrade.checkLargeMember] for a stream with consumer groups.
+func (u *upgrade) checkConsumerGroups() {
+	current, previous := u.redis[0], u.redis[1]
+	previous.must(u.t, "EVAL", "for i = 1, 1000 do redis.call('XADD', KEYS[1], i, 'n', i) end", 1, "jobs")
+	entries := previous.must(u.t, "XRANGE", "jobs", "-", "+")
+	current.must(u.t, "XGROUP", "CREATE", "jobs", "g", 0)
+	current.must(u.t, "XREADGROUP", "GROUP", "g", "worker", "COUNT", 700, "STREAMS", "jobs", ">")
+	state := current.must(u.t, "XINFO", "STREAM", "jobs", "FULL", "COUNT", 0)
+
+	for _, command := range []string{
+		"XLEN jobs", "XRANGE jobs - +", "XADD jobs * n 0", "XDEL jobs 1", "XTRIM jobs MAXLEN 0", "RENAME jobs other", "APPEND jobs a",
+	} {
+		_, err := previous.do(command)
+		require.ErrorAs(u.t, err, new(redis.Error), command)
+	}
+	previous.must(u.t, "EXPIRE", "jobs", 100_000)
+	require.Contains(u.t, u.mustRun(u.previous.Client, "list", "jobs", "-o", "table"), "Redis collection of a later release")
+
+	// This proxy has no cached pages.
+	reader := u.connectRedis("group-proxy", binaries.Client)
+	require.Equal(u.t, state, reader.must(u.t, "XINFO", "STREAM", "jobs", "FULL", "COUNT", 0))
+
+	current.must(u.t, "XGROUP", "DESTROY", "jobs", "g")
+	require.Equal(u.t, entries, previous.must(u.t, "XRANGE", "jobs", "-", "+"))
+	previous.must(u.t, "XADD", "jobs", "*", "n", 0)
+}
+
 // checkLargeMemberEviction requires that the nodes evict a sorted set with a large member together with its pages, and
 // leave those of other keys alone.
 func (u *upgrade) checkLargeMemberEviction() {

@@ -91,6 +91,7 @@ func (p dataPage) checkQueue() {
 
 	p.openKey("events")
 	p.await("#key-elements", "event=added jobId=1 name=receipt")
+	require.Regexp(p.t, `^Group\s+Lag\s+Pending\s+analytics\s+[1-9]\d*\s+0\s+audit\s+0\s+2\s*$`, p.text("#key-groups"))
 	p.audit("redis-stream", "light", 390)
 	p.click("All keys")
 }
@@ -99,6 +100,7 @@ func (p dataPage) checkLargeValues() {
 	p.openKey("visits")
 	p.await("#key-whole", "Showing the first 100 of 100,000 elements.")
 	p.await("#key-elements tbody tr:last-child", "visit 99")
+	require.Empty(p.t, p.text("#key-groups"))
 
 	p.openKey("report")
 	p.await("#key-facts", "Redis string · 2,621,440 bytes")

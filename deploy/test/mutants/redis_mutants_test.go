@@ -157,7 +157,7 @@ func TestRedisLargeMemberMutants(t *testing.T) {
 	)
 	caughtBy(t, pkg, "TestLargeMember_",
 		mutant.One("only a name that 0.8.0 rejects is large", file, "len(name) > MaxElement", "len(name) >= MaxElement"),
-		mutant.One("a large member needs version 3", pkg+"/format.go", "if c.kind == TypeSortedSet {", "if false {"),
+		mutant.One("a large member needs version 3", pkg+"/format.go", "mayOverflow && c.kind == TypeSortedSet", "false"),
 		mutant.One("later writes keep version 3", pkg+"/format.go", ">= redisformat.OverflowVersion", "== redisformat.OverflowVersion"),
 		mutant.One("a large member is indexed by its whole name", file, `if e.value == "" {`, "if true {"),
 		mutant.One("a bound is ordered like its member", file, "name = sortName(name)", "_ = name"),

@@ -115,18 +115,24 @@ func (r *round) runCollections(version string) {
 }
 
 // interfere sends a command from other while watcher watches its keys. An LTRIM that removes nothing counts as a change
-// only in Redis, so the watch is canceled after one.
+// only in Redis, and a failed BITFIELD that extends its string only here, so the watch is canceled after those.
 func (r *round) interfere(watcher, other client) {
 	next := r.collectionCommand()
-	if !next.is("LTRIM") || len(next.args) < 2 {
+	mayFail := next.is("BITFIELD") && slices.Contains(next.args, "FAIL")
+	if (!next.is("LTRIM") && !mayFail) || len(next.args) < 2 {
 		r.send(other, next)
 		return
 	}
 
-	length := func() string { return r.ask(other.redis, "LLEN", next.args[1]).data }
+	measure := "LLEN"
+	if mayFail {
+		measure = "STRLEN"
+	}
+	length := func() string { return r.ask(other.redis, measure, next.args[1]).text }
+
 	before := length()
 	r.send(other, next)
-	if length() == before {
+	if isResized := length() != before; (mayFail && isResized) || (!mayFail && !isResized) {
 		r.send(watcher, command("UNWATCH"))
 	}
 }

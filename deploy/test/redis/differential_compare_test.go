@@ -49,6 +49,10 @@ func (r request) agree(redis, ours reply, slack time.Duration) bool {
 		return areClose(redis.text, ours.text, int64(slack/r.clockUnit))
 	case r.isAny("SRANDMEMBER HRANDFIELD ZRANDMEMBER"): // [round.draw] checks the elements.
 		return haveSameShape(redis, ours)
+	case r.is("XINFO"):
+		return agreeOnStreamInfo(redis, ours)
+	case r.is("XPENDING") && len(r.args) > 3:
+		return slices.EqualFunc(redis.elements, ours.elements, agreeOnDelivery)
 	case redis.text != ours.text || redis.data != ours.data:
 		return false
 	case r.isAny("KEYS SMEMBERS SPOP SUNION SINTER SDIFF") || r.is("PUBSUB", "CHANNELS") || r.is("PUBSUB", "SHARDCHANNELS"):

@@ -97,6 +97,8 @@ var templateFamilies = []string{
 	XREAD [COUNT count] [BLOCK 1|1|-1|invalid] STREAMS stream id|id|$
 	XREAD [COUNT count] STREAMS stream stream id id|$`,
 
+	groupTemplates,
+
 	`BITFIELD bits [OVERFLOW WRAP|SAT|FAIL] INCRBY encoding offset integer [GET encoding offset]
 	BITFIELD bits {OVERFLOW WRAP|SAT|FAIL SET|INCRBY encoding offset bitvalue}
 	BITFIELD|BITFIELD_RO bits [GET encoding offset] [OVERFLOW SAT|side] [SET encoding offset bitvalue]
@@ -192,6 +194,19 @@ func (g *generator) argument(word string) string {
 		return fmt.Sprint(g.streamTime, pick(g, "-*", "-*", "-*", "-5", ""))
 	case "id":
 		return g.streamID()
+	case "queue":
+		return g.usually(g.word("QUEUE0 QUEUE0 QUEUE1"), "QUEUE1", "NAMES")
+	case "group":
+		return g.usually("g", "gg", "", "streams", "\xff")
+	case "consumer":
+		return g.usually(g.word("a a ab"), "", "noack", "\xff\xff", strings.Repeat("n", 300))
+	case "job":
+		return g.usually(fmt.Sprint(max(0, g.streamTime-g.IntN(8)), pick(g, "", "-0", "-1", "-5")), "0", "0", "+1", "1-")
+	case "unused": // Only Redis remembers the highest deleted ID.
+		g.streamTime++
+		return strconv.Itoa(g.streamTime)
+	case "idle":
+		return g.usually(pick(g, "0", "0", strconv.Itoa(longIdleTime)), "-1", g.notInteger())
 	case "position":
 		return g.usually(pick(g, "-", "+", g.streamID(), "("+g.streamID()), "(", "(-", "(+", "$")
 	}
@@ -269,10 +284,14 @@ func (g *generator) collectionCommand() request {
 		return command(g.word("RENAME RENAMENX"), key, key[:len(key)-1]+g.word("0 1"))
 	}
 
-	r := command(g.expand(pick(g, weightedTemplates...))...)
+	return g.fromTemplate(pick(g, weightedTemplates...))
+}
 
-	// Without its count, SPOP would take different members. PUBSUB words its errors for extra arguments differently.
-	if r.isAny("SPOP PUBSUB") {
+func (g *generator) fromTemplate(template string) request {
+	r := command(g.expand(template)...)
+
+	// Without its count, SPOP would take different members. The others report a subcommand's wrong arity differently.
+	if r.isAny("SPOP PUBSUB XGROUP XINFO") {
 		return r
 	}
 	return g.vary(r)

@@ -12,7 +12,7 @@ import (
 const (
 	// previewTimeout limits a preview's wait for a slot and all its reads together. A monitor forwards each read to a node.
 	previewTimeout = 10 * time.Second
-	// maxConcurrentPreviews bounds the memory of previews. Each holds up to 6 MiB of pages, which no quota covers.
+	// maxConcurrentPreviews bounds the memory of previews. Each holds up to 12 MiB of pages, which no quota covers.
 	maxConcurrentPreviews = 4
 	// maxCellHexBytes limits a binary element, so that it does not dominate the table.
 	maxCellHexBytes = 64
@@ -23,8 +23,18 @@ type Preview struct {
 	Columns []string    `json:"columns,omitempty"`
 	Rows    [][]Excerpt `json:"rows,omitempty"`
 	String  *Excerpt    `json:"string,omitempty"`
+	// Groups holds a stream's first consumer groups, and MoreGroups reports whether any were omitted.
+	Groups     []ConsumerGroup `json:"groups,omitempty"`
+	MoreGroups bool            `json:"more_groups,omitempty"`
 	// Error tells why there is no preview. The request still succeeds, so that the user can delete a corrupt key.
 	Error string `json:"error,omitempty"`
+}
+
+// ConsumerGroup is a [collection.GroupPreview] for the browser.
+type ConsumerGroup struct {
+	Name    Excerpt `json:"name"`
+	Lag     int     `json:"lag"`
+	Pending int     `json:"pending"`
 }
 
 // preview reads the beginning of the value whose root was read at revision. Permissions cover whole maps, so whoever may
@@ -59,6 +69,10 @@ func (r staleReader) preview(ctx context.Context, root *kv.Entry, revision kv.Re
 		return &Preview{String: new(convertExcerpt(text, maxHexBytes))}, nil
 	}
 
+	return previewCollection(reader)
+}
+
+func previewCollection(reader *collection.Reader) (*Preview, error) {
 	table, err := reader.Preview()
 	if err != nil {
 		return nil, err
@@ -69,6 +83,16 @@ func (r staleReader) preview(ctx context.Context, root *kv.Entry, revision kv.Re
 		for _, cell := range row {
 			p.Rows[i] = append(p.Rows[i], convertExcerpt(cell, maxCellHexBytes))
 		}
+	}
+
+	groups, hasMore, err := reader.Groups()
+	if err != nil {
+		return nil, err
+	}
+	p.MoreGroups = hasMore
+	for _, g := range groups {
+		name := convertExcerpt(g.Name, maxCellHexBytes)
+		p.Groups = append(p.Groups, ConsumerGroup{Name: name, Lag: g.Lag, Pending: g.Pending})
 	}
 	return p, nil
 }

@@ -99,7 +99,7 @@ func (r *Reader) firstEntries() (entries []entry, _ error) {
 
 		n := next.node
 		if n == nil {
-			if r.bytesRead >= maxPreviewBytes || r.pagesRead >= maxPreviewPages {
+			if r.isAtLimit() {
 				return entries, nil
 			}
 			page, err := r.readPage(next.ref(c.id, 0))
@@ -115,6 +115,11 @@ func (r *Reader) firstEntries() (entries []entry, _ error) {
 		}
 	}
 	return entries[:wanted], nil
+}
+
+// isAtLimit reports whether a preview may read no further page.
+func (r *Reader) isAtLimit() bool {
+	return r.bytesRead >= maxPreviewBytes || r.pagesRead >= maxPreviewPages
 }
 
 // previewRow returns an entry's cells for [previewColumns].

@@ -151,6 +151,8 @@ func FuzzReader(f *testing.F) {
 		}
 	}
 	f.Add([]byte(NewLargeString(patterned(kv.MaxValue+1)).Encode(testKey, DefaultGeometry, 1).Root), "")
+	grouped := withBacklogs(newStore(f, TinyGeometry).filled(TypeStream, 5, "v"), 4).Encode(testKey, TinyGeometry, 1)
+	f.Add([]byte(grouped.Root), strings.Join(grouped.Pages, "|||"))
 
 	f.Fuzz(func(t *testing.T, root []byte, joinedPages string) {
 		if len(root) < headerBytes {
@@ -170,6 +172,9 @@ func FuzzReader(f *testing.F) {
 			_, err = r.Text(math.MaxInt)
 		} else {
 			_, err = r.Preview()
+		}
+		if err == nil {
+			_, _, err = r.Groups()
 		}
 		if err != nil {
 			require.ErrorIs(t, err, ErrCorrupt)

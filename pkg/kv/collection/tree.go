@@ -4,6 +4,8 @@ import (
 	"iter"
 	"slices"
 	"sort"
+
+	"understudy.example/pkg/kv"
 )
 
 const (
@@ -15,6 +17,8 @@ const (
 	maxFetchBytes = 2 << 20
 	// listReadAhead is how many further leaves are read with one that a list needs, because pops continue there.
 	listReadAhead = 16
+	// prefetchBatch is the number of searches whose pages are read together.
+	prefetchBatch = 256
 )
 
 // The work of operations, for [Source.Spend].
@@ -41,7 +45,7 @@ type tree struct {
 // session is the state of an open collection.
 type session struct {
 	id         ID
-	kind       Type
+	shape      Type // whose limits on the width of nodes apply
 	source     Source
 	geometry   Geometry
 	token      *token
@@ -365,6 +369,35 @@ func (t *tree) replace(rank int, value string) {
 	})
 }
 
+// countBelow returns the number of keys that are smaller than key or, if orEqual is true, the same.
+func (t *tree) countBelow(key string, orEqual bool) int {
+	_, rank, found := t.find(key)
+	if found && orEqual {
+		return rank + 1
+	}
+	return rank
+}
+
+// prefixSpan returns the ranks of the keys that begin with prefix.
+func (t *tree) prefixSpan(prefix string) Span {
+	return Span{From: t.countBelow(prefix, false), To: t.countBelow(kv.PrefixEnd(prefix), false)}
+}
+
+func (t *tree) deletePrefix(prefix string) {
+	span := t.prefixSpan(prefix)
+	t.remove(span.From, span.To)
+}
+
+// put sets the value of key. It modifies nothing if the key has that value.
+func (t *tree) put(key, value string) {
+	switch old, rank, found := t.find(key); {
+	case !found:
+		t.insert(target{key: key}, entry{key: key, value: value})
+	case old.value != value:
+		t.replace(rank, value)
+	}
+}
+
 // edges is a set of the tree's ends.
 type edges struct{ first, last bool }
 
@@ -412,7 +445,7 @@ func (n *node) fewest() int {
 }
 
 func (t *tree) isOversized(n *node) bool {
-	if len(n.entries) > t.geometry.leafEntries(t.kind) || len(n.children) > t.geometry.fanout(t.kind) {
+	if len(n.entries) > t.geometry.leafEntries(t.shape) || len(n.children) > t.geometry.fanout(t.shape) {
 		return true
 	}
 	return n.length() >= 2*n.fewest() && n.size() > t.geometry.PageBytes
@@ -517,12 +550,10 @@ const deletionBytes = 200
 
 // batched iterates over items. It calls prefetch before each batch of them, unless no page can be missing.
 func batched[T any](c *Collection, items []T, prefetch func(batch []T)) iter.Seq2[int, T] {
-	const batchSize = 256
-
 	return func(yield func(int, T) bool) {
 		for i, item := range items {
-			if i%batchSize == 0 && len(items) > 1 && c.HasPages() {
-				prefetch(items[i:min(i+batchSize, len(items))])
+			if i%prefetchBatch == 0 && len(items) > 1 && c.HasPages() {
+				prefetch(items[i:min(i+prefetchBatch, len(items))])
 			}
 			if !yield(i, item) {
 				return

@@ -134,7 +134,7 @@ func TestStream_MixesWideAndNarrowNodes(t *testing.T) {
 
 	for round, count := range []int{4000, 1, 100, 300, 2000, 20} {
 		if round%2 == 0 {
-			c.main.kind = TypeHash
+			c.main.shape = TypeHash
 		}
 		addEvents(c, count)
 		Stream{c}.Trim(70)

@@ -2,7 +2,7 @@ import { el, setText } from "./dom.js";
 import { deleteKey, editKey } from "./edit.js";
 import { apiURL } from "./feed.js";
 import { indentJSON } from "./json.js";
-import { clientName, describeLength, renderElements } from "./redis.js";
+import { clientName, describeLength, renderElements, renderGroups } from "./redis.js";
 import { escapeControls, formatBytes, formatDuration, keyPath, pluralize, preview } from "./values.js";
 
 const panel = document.getElementById("key");
@@ -75,6 +75,7 @@ export class KeyPanel {
     part("value").hidden = Boolean(key.preview) && !key.preview.string;
     part("history").hidden = Boolean(key.preview);
     setText(part("error"), key.preview?.error ? `Cannot show this key: ${key.preview.error}.` : "");
+    renderGroups(part("groups"), key.preview ?? {});
     renderElements(part("elements"), key.preview ?? {});
 
     if (key.preview) this.#renderPreview(key);
@@ -82,7 +83,7 @@ export class KeyPanel {
   }
 
   // renderPreview describes a Redis collection or large string. It offers no download, which would be only the root.
-  #renderPreview({ revision, size, collection, preview: { rows = [], string, error } }) {
+  #renderPreview({ revision, size, collection, preview: { rows = [], string, error, more_groups: hasMoreGroups } }) {
     const length = describeLength(collection);
     const facts = length ? [`Redis ${collection.type}`, length, formatBytes(size)] : [];
     setText(part("facts"), [`Revision ${revision}`, ...facts].join(" · "));
@@ -94,6 +95,7 @@ export class KeyPanel {
     } else if (!error && rows.length < collection.length) {
       note = `Showing the first ${rows.length} of ${length}.`;
     }
+    if (hasMoreGroups) note += " Some consumer groups are not shown.";
     setText(part("whole"), note);
   }
 

@@ -25,6 +25,13 @@ export function renderElements(table, { columns = [], rows = [] }) {
   table.tBodies[0].replaceChildren(...rows.map((cells) => el("tr", {}, ...cells.map(newCell))));
 }
 
+// renderGroups fills a table with a stream's consumer groups, and hides it if there are none.
+export function renderGroups(table, { groups = [] }) {
+  const count = (number) => ({ text: number.toLocaleString("en-US") });
+  const rows = groups.map(({ name, lag, pending }) => [name, count(lag), count(pending)]);
+  renderElements(table, { columns: ["group", "lag", "pending"], rows });
+}
+
 const columnTitle = (name) => (name === "id" ? "ID" : name[0].toUpperCase() + name.slice(1));
 
 function newCell({ text, size, binary, truncated }) {

@@ -12,6 +12,11 @@ async function main() {
   await worker.close();
   await queue.add("newsletter", { issue: 7 });
 
+  await connection.xgroup("CREATE", "bull:emails:events", "analytics", "0");
+  await connection.xgroup("CREATE", "bull:emails:events", "audit", "0");
+  await connection.xreadgroup("GROUP", "audit", "worker", "COUNT", 2, "STREAMS", "bull:emails:events", ">");
+  await connection.xgroup("SETID", "bull:emails:events", "audit", "$");
+
   for (let start = 0; start < 100_000; start += 10_000) {
     await connection.rpush("visits", Array.from({ length: 10_000 }, (_, i) => `visit ${start + i}`));
   }

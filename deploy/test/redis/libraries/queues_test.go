@@ -202,7 +202,10 @@ func (q *jobQueue) start(t *testing.T, command []string, proxies []cluster.Proxy
 		q.startWorker(t, worker)
 	}
 
-	producer := newProcess("produce", proxies[0])
+	q.startProducer(t, newProcess("produce", proxies[0]))
+}
+
+func (q *jobQueue) startProducer(t *testing.T, producer *exec.Cmd) {
 	output, err := producer.StdoutPipe()
 	require.NoError(t, err)
 	q.replies = bufio.NewReader(output)
