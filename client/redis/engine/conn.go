@@ -54,12 +54,12 @@ func (c *Conn) Execute(ctx context.Context, programs []*Program, isBulk bool) (f
 		return 1, nil
 	}
 
-	id, err := c.findMap(ctx)
+	id, err := c.FindMap(ctx)
 	if err != nil {
 		return 0, err
 	}
 
-	if programs[0].mayWrite() {
+	if programs[0].MayWrite() {
 		c.engine.ensureHeadroom(ctx, id)
 	}
 
@@ -119,7 +119,7 @@ func (c *Conn) noteWrite(replicas int) {
 
 // read is [Engine.read] in the proxy's map, but may use a read lease.
 func (c *Conn) read(ctx context.Context, reads []keyRead, more ...kv.Op) (*kv.TxnResult, error) {
-	id, err := c.findMap(ctx)
+	id, err := c.FindMap(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -129,9 +129,9 @@ func (c *Conn) read(ctx context.Context, reads []keyRead, more ...kv.Op) (*kv.Tx
 	return c.engine.txn(ctx, t)
 }
 
-// findMap returns the ID of the proxy's map. A slow lookup counts as an outage. The client would not hear of that one,
+// FindMap returns the ID of the proxy's map. A slow lookup counts as an outage. The client would not hear of that one,
 // because the lookup precedes the map's first route.
-func (c *Conn) findMap(ctx context.Context) (kv.MapID, error) {
+func (c *Conn) FindMap(ctx context.Context) (kv.MapID, error) {
 	start := time.Now()
 	id, err := c.engine.options.FindMap(ctx)
 	if err == nil && time.Since(start) >= reroute.StallTime && !c.client.IsWanted(time.Now()) {

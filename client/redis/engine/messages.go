@@ -74,7 +74,7 @@ type Feed func(ctx context.Context, deliver func(revision kv.Revision, channel p
 // Subscribe returns the revision after which a new subscriber must get messages, and a feed that starts there. A caller
 // that already runs an earlier feed needs no other.
 func (c *Conn) Subscribe(ctx context.Context) (after kv.Revision, _ Feed, _ error) {
-	id, err := c.findMap(ctx)
+	id, err := c.FindMap(ctx)
 	if err != nil {
 		return 0, nil, err
 	}

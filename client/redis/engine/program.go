@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"iter"
 	"maps"
 	"slices"
 
@@ -100,12 +101,34 @@ func (p *Program) noteCreatedKeys(accesses []itemAccess) {
 	}
 }
 
-// mayWrite reports whether p has a command or script that can write, whether or not it does.
-func (p *Program) mayWrite() bool {
+// MayWrite reports whether p has a command or script that can write, whether or not it does.
+func (p *Program) MayWrite() bool {
 	return slices.ContainsFunc(p.Calls, func(c Call) bool { return !c.Command.ReadOnly && c.reply == nil })
 }
 
 // isPlainRead reports whether p neither writes nor runs a script.
 func (p *Program) isPlainRead() bool {
-	return !p.mayWrite() && !slices.ContainsFunc(p.Calls, func(c Call) bool { return c.Command.IsScript })
+	return !p.MayWrite() && !slices.ContainsFunc(p.Calls, func(c Call) bool { return c.Command.IsScript })
+}
+
+// ReadKeys iterates over the declared keys of p's scripts and read-only commands, as they are stored.
+func (p *Program) ReadKeys() iter.Seq[string] {
+	return p.declaredKeys(func(c *Command) bool { return c.ReadOnly || c.IsScript })
+}
+
+// WritableKeys iterates over the declared keys that p may write, as they are stored.
+func (p *Program) WritableKeys() iter.Seq[string] {
+	return p.declaredKeys(func(c *Command) bool { return !c.ReadOnly })
+}
+
+func (p *Program) declaredKeys(selects func(*Command) bool) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for _, c := range p.Calls {
+			for _, key := range c.keys {
+				if selects(c.Command) && key != overlongKey && !yield(key) {
+					return
+				}
+			}
+		}
+	}
 }

@@ -56,8 +56,12 @@ func (r *Report) checkUsage(info map[string]string) {
 	if n := gauge("number_of_functions"); n > 0 {
 		r.Warnings.add(Functions, fmt.Sprint("functions: ", n))
 	}
-	if n := gauge("tracking_clients"); n > 0 && counter(info["cmdstat_client|tracking"], "calls") == 0 {
-		r.Problems.add(UnsupportedCommand, fmt.Sprintf("CLIENT TRACKING (clients: %d)", n))
+
+	// Redis does not record the modes of tracking. Only BCAST shows, and only while its clients are connected.
+	if n := gauge("tracking_total_prefixes"); n > 0 {
+		r.Problems.add(UnsupportedCommand, fmt.Sprintf("CLIENT TRACKING BCAST (prefixes: %d)", n))
+	} else if n := gauge("tracking_clients"); n > 0 || counter(info["cmdstat_client|tracking"], "calls") > 0 {
+		r.Warnings.add(Tracking, fmt.Sprintf("CLIENT TRACKING (current clients: %d)", n))
 	}
 
 	switch {

@@ -50,7 +50,8 @@ func TestCheck_ReportsOnlyAboveLimit(t *testing.T) {
 		{Connections, 4096 + 1, gauge("connected_clients")},
 		{BlockedKeys, 4096, gauge("total_blocking_keys")},
 		{Functions, 0, gauge("number_of_functions")},
-		{UnsupportedCommand, 0, gauge("tracking_clients")},
+		{UnsupportedCommand, 0, gauge("tracking_total_prefixes")},
+		{Tracking, 0, gauge("tracking_clients")},
 		{LongName, 2048, channel("PUBSUB CHANNELS")},
 		{LongName, 2048, channel("PUBSUB SHARDCHANNELS")},
 		{LongName, 1024, client},
@@ -95,17 +96,14 @@ func TestCheckCommands_AcceptsShardedPubSub(t *testing.T) {
 	}
 }
 
-// Redis also lists a command that it has only rejected since its statistics were reset.
-func TestCheck_ReportsTrackingOnce(t *testing.T) {
-	for _, stats := range []string{"", "calls=0,rejected_calls=1", "calls=1,rejected_calls=0"} {
-		info := map[string]string{"tracking_clients": "1", "cmdstat_client|tracking": stats}
-		var r Report
-		r.checkCommands(info)
-		r.checkUsage(info)
+func TestCheck_WarnsOfEarlierTracking(t *testing.T) {
+	info := map[string]string{"cmdstat_client|tracking": "calls=1", "cmdstat_client|caching": "calls=1"}
+	var r Report
+	r.checkCommands(info)
+	r.checkUsage(info)
 
-		require.Equal(t, []Code{UnsupportedCommand}, codesOf(r), stats)
-		require.Len(t, r.Problems[0].Examples, 1, stats)
-	}
+	require.Equal(t, []Code{Tracking}, codesOf(r))
+	require.Empty(t, r.Problems)
 }
 
 func TestCheckLimits_AcceptsValuesUpToLimit(t *testing.T) {

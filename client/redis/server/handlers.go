@@ -119,6 +119,7 @@ func (c *conn) flush(args []string) resp.Reply {
 			"run understudy map create NAME, and start the proxy with --map NAME", strings.ToUpper(args[0]))
 	}
 
+	defer c.server.tracking.InvalidateAll()
 	return c.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
 		return resp.ReplyOK, cluster.Flush(ctx, c.session.database, all)
 	})
@@ -161,7 +162,7 @@ func (c *conn) ping(args []string) resp.Reply {
 	return c.runAlone(args)
 }
 
-// client implements CLIENT, except for [replyMode.set].
+// client implements CLIENT, except for [replyMode.set] and [tracker.setCaching].
 func (c *conn) client(args []string) resp.Reply {
 	switch {
 	case commands.IsSubcommand(args, "ID", 0):
@@ -179,10 +180,12 @@ func (c *conn) client(args []string) resp.Reply {
 			return nil
 		}
 		return c.session.name
+	case strings.EqualFold(args[1], "TRACKING") && len(args) > 2:
+		return c.tracker.set(args[2], args[3:])
 	case strings.EqualFold(args[1], "LIST"):
 		return c.listClients(args[2:])
 	}
-	return commands.RejectSubcommand(args, "ID", "LIST", "GETNAME", "SETNAME", "SETINFO", "REPLY")
+	return commands.RejectSubcommand(args, "ID", "LIST", "GETNAME", "SETNAME", "SETINFO", "REPLY", "TRACKING", "CACHING")
 }
 
 // wait never blocks, because a write is acknowledged only after all in-sync standbys have stored it.

@@ -38,6 +38,7 @@ type pipeline struct {
 	out      *output
 	budget   *commandBudget
 	watchdog *watchdog
+	tracker  *tracker
 
 	programs []*engine.Program
 	slots    []replySlot // one for each program
@@ -51,6 +52,7 @@ type pipeline struct {
 type replySlot struct {
 	command   string       // the name of the command that gets the reply
 	isMuted   bool         // the client does not want that reply
+	isTracked bool         // the client may cache it
 	following []resp.Reply // the replies to later commands that needed no program
 }
 
@@ -61,7 +63,11 @@ func (p *pipeline) add(program *engine.Program) {
 }
 
 func (p *pipeline) currentSlot() replySlot {
-	return replySlot{command: p.session.command.Name, isMuted: p.session.replies.isMuted()}
+	return replySlot{
+		command:   p.session.command.Name,
+		isMuted:   p.session.replies.isMuted(),
+		isTracked: p.tracker.tracksCurrent(),
+	}
 }
 
 // respond sends the reply to the current command, after those to all earlier ones.
@@ -104,6 +110,9 @@ func (p *pipeline) flush() {
 	p.programs, p.slots = nil, nil
 	p.inputBytes = 0
 	engine.ShareRejections(programs)
+	for i, program := range programs {
+		p.track(program, slots[i])
+	}
 
 	// If only some of the programs fit into a request, trying all the rest each time would read their values repeatedly.
 	// The window therefore adapts, as in TCP's slow start.
@@ -117,6 +126,21 @@ func (p *pipeline) flush() {
 		programs, slots = programs[finished:], slots[finished:]
 		window = max(1, 2*finished)
 	}
+}
+
+// track records the keys that a program is about to read, if the client may cache them.
+func (p *pipeline) track(program *engine.Program, slot replySlot) {
+	if !slot.isTracked {
+		return
+	}
+
+	_ = p.useCluster(func() error { // After an error, the keys are invalidated directly after the reply.
+		id, err := p.cluster.FindMap(p.session.ctx)
+		if err != nil {
+			return err
+		}
+		return p.server.tracking.Track(p.session.ctx, id, p.tracker.client, program.ReadKeys())
+	})
 }
 
 // executeSome is like [engine.Conn.Execute], but turns an error into the programs' replies.
@@ -152,9 +176,18 @@ func (p *pipeline) deliver(programs []*engine.Program, slots []replySlot, latenc
 
 	for i, program := range programs {
 		p.record(slots[i].command, program, latency)
+		if p.server.tracking.Bytes() > 0 && program.MayWrite() { // A watch is too late for a client that reads its own write.
+			p.server.tracking.Invalidate(program.WritableKeys())
+		}
+
 		if !slots[i].isMuted {
 			p.out.add(program.Reply)
 		}
+		if slots[i].isTracked {
+			p.sendReplies()
+			p.server.tracking.Confirm(p.tracker.client, program.ReadKeys())
+		}
+
 		for _, r := range slots[i].following {
 			p.out.add(r)
 		}
@@ -270,6 +303,7 @@ func (p *pipeline) executeBlocking(program *engine.Program, markBlocked func() (
 	}
 
 	start := time.Now()
+	p.track(program, p.currentSlot())
 	p.executeOne(program)
 	latency := time.Since(start)
 	if program.IsBlocked() {

@@ -19,6 +19,9 @@ func subscriptionBytes(name string) int {
 	return overhead + len(name)
 }
 
+// maxEarlyBytes limits the invalidations that are kept for a RESP2 client until it subscribes.
+const maxEarlyBytes = 16 << 10
+
 // subscriber holds a connection's subscriptions.
 type subscriber struct {
 	broker   *broker
@@ -29,6 +32,10 @@ type subscriber struct {
 	topics        map[topic]bool
 	bytes         int // their memory
 	shardChannels int // how many of them are shard channels
+
+	// broker.mu guards these fields:
+	registered int    // how many topics the broker has of it
+	early      []byte // the encoded invalidations that await its first subscription; incomplete above [maxEarlyBytes]
 
 	// after is the revision that the latest SUBSCRIBE has read. Those that had arrived by then can start there too, which
 	// saves each a round trip. It is nil if the next one must read its own.
@@ -92,6 +99,7 @@ func (s *subscriber) add(names []string, kind presence.Kind, after kv.Revision, 
 		s.pipeline.respond(confirmation)
 	}
 	s.out.send()
+	s.sendEarlyLocked()
 }
 
 func (s *subscriber) unsubscribe(names []string, kind presence.Kind) resp.Reply {
@@ -147,6 +155,51 @@ func (s *subscriber) confirmation(name resp.Reply, kind presence.Kind) resp.Repl
 		count = s.shardChannels
 	}
 	return resp.PushReply{s.session.command.Name, name, int64(count)}
+}
+
+// invalidate tells the client to remove keys from its cache. Any goroutine may call it.
+func (s *subscriber) invalidate(names []string) {
+	resp3 := s.out.resp3.Load()
+	var messages []byte
+	for _, name := range names {
+		message := resp.PushReply{"invalidate", []resp.Reply{name}}
+		if !resp3 {
+			message = resp.PushReply{"message", "__redis__:invalidate", []resp.Reply{name}}
+		}
+		messages = resp.AppendReply(messages, message, resp3)
+	}
+
+	s.broker.mu.Lock()
+	defer s.broker.mu.Unlock()
+	if !resp3 && s.registered == 0 { // The client would take a message for a reply.
+		s.early = append(s.early, messages[:min(len(messages), maxEarlyBytes+1-len(s.early))]...)
+		return
+	}
+	s.push(messages)
+}
+
+// sendEarlyLocked sends the invalidations that preceded the first subscription, or disconnects the client if some are lost.
+// Clients begin to cache without waiting for SUBSCRIBE, which unlike in Redis can take as long as a failover.
+func (s *subscriber) sendEarlyLocked() {
+	switch {
+	case len(s.early) > maxEarlyBytes:
+		s.dropLagging()
+	case len(s.early) > 0:
+		s.push(s.early)
+	}
+	s.early = nil
+}
+
+// push sends encoded messages, or disconnects a client that is too far behind. Any goroutine may call it.
+func (s *subscriber) push(messages []byte) {
+	if !s.out.push(messages) {
+		s.dropLagging()
+	}
+}
+
+func (s *subscriber) dropLagging() {
+	s.broker.log.Warn().Int64("client", s.session.id).Msg("disconnecting Redis subscriber: too many unread messages")
+	s.out.disconnect()
 }
 
 // isRestricted reports whether the client can send only the commands that RESP2 allows a subscriber.
