@@ -49,15 +49,15 @@ func (o *Options) detectMemory() {
 	cgroup, err := memlimit.FromCgroup()
 	noLimit := errors.Is(err, memlimit.ErrNoLimit) || errors.Is(err, memlimit.ErrNoCgroup) ||
 		errors.Is(err, memlimit.ErrCgroupsNotSupported)
-	o.Memory, o.memorySource = chooseMemory(machineMemory(), int64(cgroup), strconv.IntSize)
+	o.Memory, o.memorySource = chooseMemory(MachineMemory(), int64(cgroup), strconv.IntSize)
 	if err != nil && !noLimit {
 		o.memorySource += " (cgroup limit unknown: " + err.Error() + ")"
 	}
 }
 
-// machineMemory returns the machine's memory in bytes, or 0. It prefers /proc/meminfo, because an LXC container's limit
+// MachineMemory returns the machine's memory in bytes, or 0. It prefers /proc/meminfo, because an LXC container's limit
 // appears there but not in the system call.
-func machineMemory() int64 {
+func MachineMemory() int64 {
 	if proc, err := procfs.NewDefaultFS(); err == nil {
 		if info, err := proc.Meminfo(); err == nil && info.MemTotalBytes != nil {
 			return int64(*info.MemTotalBytes)

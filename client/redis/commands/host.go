@@ -1,7 +1,10 @@
 package commands
 
 import (
+	"maps"
+	"slices"
 	"strconv"
+	"strings"
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/presence"
@@ -15,6 +18,8 @@ import (
 type Host interface {
 	// Info returns the named sections of INFO, or all if none is named. db is the selected database.
 	Info(db engine.Database, sections []string) string
+	// Settings returns the settings of CONFIG GET by name. db is the selected database.
+	Settings(db engine.Database) map[string]string
 	// Receivers returns the number of this proxy's subscriptions, including patterns, that cover a channel.
 	Receivers(channel presence.Record) int
 	// Subscribers returns the number of this proxy's subscriptions to exactly that channel.
@@ -41,12 +46,33 @@ func addHostCommands(t *Table, host Host) {
 		reader("info", -1, nil, h.info),
 		reader("memory", -2, memoryKeys, memoryUsage),
 	})
+	t.Add("Monitoring", &Entry{Command: reader("config", -2, nil, h.config), NoScript: true})
 }
 
 type hostCommands struct{ Host }
 
 func (h hostCommands) info(c *engine.Call) resp.Reply {
 	return resp.Verbatim{Format: "txt", Text: h.Info(c.Database(), c.Args[1:])}
+}
+
+// config implements CONFIG GET. The other subcommands get the error of a hosted Redis, which clients expect.
+func (h hostCommands) config(c *engine.Call) resp.Reply {
+	if !strings.EqualFold(c.Args[1], "GET") {
+		return resp.Errorf("unknown command 'CONFIG %.64s': Understudy supports only CONFIG GET", c.Args[1])
+	}
+	if len(c.Args) < 3 {
+		return resp.WrongArity("config|get")
+	}
+
+	settings := h.Settings(c.Database())
+	var reply resp.MapReply
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		matches := func(pattern string) bool { return engine.MatchGlob(strings.ToLower(pattern), name) }
+		if slices.ContainsFunc(c.Args[2:], matches) {
+			reply = append(reply, name, settings[name])
+		}
+	}
+	return reply
 }
 
 func ping(c *engine.Call) resp.Reply {

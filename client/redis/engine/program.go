@@ -12,9 +12,10 @@ import (
 // Program is what must be atomic: a command, a script or a transaction. It may be executed any number of times before
 // one execution commits.
 type Program struct {
-	Calls []Call
-	Reply resp.Reply // provisional until [Conn.Execute] reports the program as finished
-	Cost  Cost
+	Calls   []Call
+	Reply   resp.Reply // provisional until [Conn.Execute] reports the program as finished
+	Cost    Cost
+	Lookups Lookups // of its latest execution
 
 	isTransaction bool
 	// watched is shared with the connection. A transaction is aborted if one of these keys has changed, and any other
@@ -28,6 +29,17 @@ type Program struct {
 	rejection *sharedRejection // nil outside a pipeline
 	demand    demand           // of its latest execution in a pipeline
 	delivery
+}
+
+// Lookups counts the keys of read-only commands by whether they existed.
+type Lookups struct{ Hits, Misses int64 }
+
+func (l *Lookups) add(exists bool) {
+	if exists {
+		l.Hits++
+	} else {
+		l.Misses++
+	}
 }
 
 // delivery holds the requests of a program's latest execution to its connection, besides the reply.

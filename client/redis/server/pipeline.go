@@ -209,6 +209,8 @@ func (p *pipeline) record(command string, program *engine.Program, latency time.
 	for range program.Calls {
 		p.server.options.OnCommand(resp.IsServiceFailure(program.Reply), latency)
 	}
+	p.server.stats.hits.Add(program.Lookups.Hits)
+	p.server.stats.misses.Add(program.Lookups.Misses)
 
 	if program.Cost.Time >= slowCommandTime {
 		p.logSlow(command, program)

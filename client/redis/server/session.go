@@ -16,6 +16,7 @@ const MaxClientName = 1024
 // session is who a connection's client is, and what it has chosen.
 type session struct {
 	options *Options
+	stats   *statistics
 	out     *output
 	admit   func(context.Context) error // charges the connection to a caller
 
@@ -39,6 +40,7 @@ func (s *session) logIn(ctx context.Context) resp.Reply {
 	}
 	if s.admit(ctx) != nil {
 		s.closing = true
+		s.stats.rejectedConnections.Add(1)
 		return resp.Failuref(resp.CodeLimit, "max number of clients reached: close some, or raise the proxy's --memory and open file limit")
 	}
 

@@ -22,7 +22,7 @@ func TestUnsupported_CoversRedisCommands(t *testing.T) {
 		r := sendAlone(t, servers.proxy, args...)
 
 		switch {
-		case slices.Contains(probes, args[0]):
+		case slices.Contains(probes, args[0]) && name.data != "config" && name.data != "config|get":
 			require.Regexp(t, "^-ERR unknown command", r.String(), name.data)
 		case r.kind == '-' && !strings.HasPrefix(r.text, "UNSUPPORTED "): // It is supported, but probably lacks arguments.
 			require.Equal(t, sendAlone(t, servers.redis, args...).String(), r.String(), name.data)
