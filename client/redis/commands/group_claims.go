@@ -55,6 +55,7 @@ func xclaim(c *engine.Call) resp.Reply {
 
 	batch := newDeliveryBatch(c, g, c.Args[3])
 	batch.justIDs = o.justIDs
+	batch.takesAll = true // The client may next delete the previous owner, and with it whatever was left out.
 	for _, id := range g.EachEntry(ids) {
 		d, isPending := g.Delivery(id)
 		switch {
@@ -67,10 +68,7 @@ func xclaim(c *engine.Call) resp.Reply {
 			continue
 		}
 
-		if !batch.tryAdd(id) { // To the client, it looks as if another had claimed the rest first.
-			break
-		}
-
+		batch.tryAdd(id)
 		d = batch.redelivery(d)
 		d.Time = o.time
 		if o.count >= 0 {

@@ -8,7 +8,7 @@ import (
 	"understudy.example/pkg/kv/collection"
 )
 
-// A read or a claim that exceeded the limits of a program or of a full map would fail again each time that its worker
+// A read or XAUTOCLAIM that exceeded the limits of a program or of a full map would fail again each time that its worker
 // repeated it. It therefore delivers fewer entries instead.
 const (
 	maxDeliveredEntries = 10_000
@@ -38,6 +38,7 @@ type deliveryBatch struct {
 	group    collection.Group
 	consumer string
 	justIDs  bool
+	takesAll bool // the quota does not apply
 
 	quota         quota
 	maxFirstBytes int // the limit on the first entry, to which the quota does not apply
@@ -56,7 +57,7 @@ func (b *deliveryBatch) now() int64 { return b.call.Now().UnixMilli() }
 
 // fits reports whether the batch can take another entry of that size.
 func (b *deliveryBatch) fits(bytes int) bool {
-	if len(b.replies) == 0 {
+	if len(b.replies) == 0 || b.takesAll {
 		return bytes <= b.maxFirstBytes
 	}
 	return len(b.replies) < b.quota.entries && b.bytes+bytes <= b.quota.bytes && !b.call.ShouldStop()

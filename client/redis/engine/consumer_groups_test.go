@@ -173,7 +173,7 @@ func TestGroups_LimitAndShareBytes(t *testing.T) {
 			{"XREADGROUP GROUP g w STREAMS s t > >", 2 + 1},
 			{"XREADGROUP GROUP g w STREAMS s t 0 0", 2 + 1},
 			{`EVAL "return redis.call(unpack(ARGV))" 0 XREADGROUP GROUP g w STREAMS t >`, 1},
-			{"XCLAIM t g w 0 0-1 0-2", 1},
+			{"XCLAIM t g w 0 0-1 0-2", 2},
 			{"MULTI;XAUTOCLAIM s g w 0 0;XAUTOCLAIM s g w 0 0;XAUTOCLAIM s g w 0 0;EXEC", 8 + 1 + 1},
 			{"XINFO STREAM t", 2},
 		} {

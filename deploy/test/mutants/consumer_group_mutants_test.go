@@ -26,6 +26,8 @@ func TestRedisConsumerGroupMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestGroups_DeliverLargestEntries",
 		mutant.One("streams share the reply", commands+"/group_reads.go", "len(reads) > 1", "false"),
 		mutant.One("only an empty history is reported as empty", commands+"/group_reads.go", " && available.Len() == 0", ""))
+	caughtBy(t, redisEngine, "TestGroups_LimitAndShareBytes",
+		mutant.One("XCLAIM leaves nothing out", commands+"/group_claims.go", "batch.takesAll = true", ""))
 	caughtBy(t, redisEngine, "TestGroups_DrainFullMap",
 		mutant.One("workers may use all headroom", redisEngine+"/headroom.go", "case isGroupWork(before, after):", "case false:"),
 		mutant.One("a read adds little to a full map", commands+"/group_delivery.go", "c.IsMapFull()", "false"))

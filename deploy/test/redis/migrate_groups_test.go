@@ -105,3 +105,18 @@ func TestCopyGroups_FailureSkipsWholeStream(t *testing.T) {
 	require.Equal(t, map[migrate.Code]int{migrate.Rejected: 2}, counts(result.Skipped))
 	require.Equal(t, "0", target.run("DBSIZE"))
 }
+
+// With a lower last ID, the group would never get the next job.
+func TestCopyGroups_KeepLastIDBehindHugeEntry(t *testing.T) {
+	t.Parallel()
+	source, back := newRedis(t), newRedis(t)
+	proxy, _ := newEmptyProxy(t)
+	source.eval(`
+		redis.call('XADD', 'jobs', '0-1', 'n', string.rep('x', 2e7))
+		redis.call('XSETID', 'jobs', '0-2')
+		redis.call('XGROUP', 'CREATE', 'jobs', 'g', '$')`)
+
+	copyInProcess(t, source.url(), proxy.url(), func(string) {})
+	copyInProcess(t, proxy.url(), back.url(), func(string) {})
+	require.Contains(t, back.run("XADD jobs 0-* n next\nXREADGROUP GROUP g w STREAMS jobs >"), "next")
+}
