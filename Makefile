@@ -27,7 +27,7 @@ CONTAINER_TOOL ?= $(if $(shell command -v podman),podman,docker)
 
 image: package ## Build the container image IMAGE:TAG, by default the one that the Helm chart expects
 	BUILDAH_FORMAT=docker $(CONTAINER_TOOL) build -t $(IMAGE):$(TAG) -f deploy/container/Containerfile \
-		--build-arg VERSION="$$(head -1 dist/SHA256SUMS | cut -d_ -f2)" dist
+		--build-arg VERSION="$$(head -1 dist/SHA256SUMS | cut -d_ -f2)" --build-arg TARGETARCH="$$(go env GOARCH)" dist
 
 # The golden files in pkg/transport/wire are left out on purpose: they pin the protocol, so updating them is a decision.
 generate: ## Regenerate the reference documentation and the failover rule table
