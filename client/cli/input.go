@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"os"
 	"slices"
 )
 
@@ -24,6 +25,25 @@ func readInput(ctx context.Context, in io.Reader, limit int64) ([]byte, error) {
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
+}
+
+// maxPasswordFileBytes exceeds the length of any valid password.
+const maxPasswordFileBytes = 1024
+
+// readPasswordFile returns the text of the named file, or of standard input if name is "-".
+func readPasswordFile(ctx context.Context, s session, name string) (string, error) {
+	in := s.Stdin
+	if name != "-" {
+		f, err := os.Open(name)
+		if err != nil {
+			return "", err
+		}
+		defer f.Close()
+		in = f
+	}
+
+	text, err := readInput(ctx, in, maxPasswordFileBytes)
+	return string(text), err
 }
 
 // interruptibleReader is a reader whose Read returns when ctx is done, so that Ctrl-C aborts a restore from a stalled

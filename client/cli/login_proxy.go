@@ -3,20 +3,14 @@ package cli
 import (
 	"context"
 	"crypto/rand"
-	"hash/crc32"
 	"net/netip"
 	"slices"
 
 	"understudy.example/client/proxy"
+	"understudy.example/client/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
-)
-
-// The range of derived ports lies below those of Redis Sentinel, Kubernetes' node ports and outgoing connections.
-const (
-	firstDerivedPort = 20000
-	derivedPorts     = 6000
 )
 
 // chooseLocalProxy gives the login a local password and port, unless it has kept those of an existing file.
@@ -26,7 +20,7 @@ func (w *loginWriter) chooseLocalProxy(ctx context.Context, s session) error {
 	}
 
 	user := w.login.User
-	w.login.Proxy = secure.LocalProxy{Port: derivedPort(user), Password: rand.Text()}
+	w.login.Proxy = secure.LocalProxy{Port: setup.DerivedPort(user), Password: rand.Text()}
 	w.proxyChanged = true
 
 	users, err := s.monitors.Users(ctx)
@@ -47,20 +41,16 @@ func chooseProxyPort(user string, users []wire.UserStatus) uint16 {
 	taken := map[uint16]bool{}
 	for _, other := range users {
 		if other.Name != user {
-			taken[derivedPort(other.Name)] = true
+			taken[setup.DerivedPort(other.Name)] = true
 		}
 	}
 	if len(taken) == 0 {
 		return netip.MustParseAddrPort(proxy.DefaultAddress).Port()
 	}
 
-	port := derivedPort(user)
+	port := setup.DerivedPort(user)
 	for taken[port] {
 		port++
 	}
 	return port
-}
-
-func derivedPort(user string) uint16 {
-	return uint16(firstDerivedPort + crc32.ChecksumIEEE([]byte(user))%derivedPorts)
 }

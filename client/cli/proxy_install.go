@@ -1,23 +1,19 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
-	"net/http"
 	"net/netip"
 	"regexp"
 	"strconv"
 	"strings"
 
-	"understudy.example/client/internal/admin"
+	"understudy.example/client/proxy"
 	"understudy.example/client/setup"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/wire"
 )
 
 // plainAddress matches addresses that need no quoting in systemd's files.
@@ -29,9 +25,18 @@ func (c *proxyCommand) checkInstall(line commandLine) error {
 		return fmt.Errorf("--%s no longer has any effect: omit it", obsoleteProxyFlag)
 	}
 
+	if len(line.operands) > 0 {
+		c.name = line.operand()
+		if err := checkApplicationName(line); err != nil {
+			return err
+		}
+	}
+
 	switch {
-	case line.changed["local-password-file"]:
-		return errors.New("--install takes the password from the login file's #local-proxy line: omit --local-password-file")
+	case line.changed["local-password-file"] && c.name == "":
+		return errors.New("--local-password-file needs --install NAME: a login file has the password in its #local-proxy line")
+	case c.settings.PasswordFile == "-" && c.compose.passwordFile == "-":
+		return errors.New("only one password can come from standard input: put the other in a file")
 	case line.changed["shutdown-delay"]:
 		return errors.New("--install does not accept --shutdown-delay: add After=understudy-proxy@NAME.service " +
 			"to the application's unit instead")
@@ -49,6 +54,16 @@ func (c *proxyCommand) checkInstall(line commandLine) error {
 		}
 	}
 	return nil
+}
+
+// checkApplicationName checks the operand of --install, and rejects the flags that select another cluster or login.
+func checkApplicationName(line commandLine) error {
+	for flag := range strings.FieldsSeq("login " + connectionFlags) {
+		if line.changed[flag] {
+			return fmt.Errorf("--install NAME uses this machine's cluster: omit either the name or --%s", flag)
+		}
+	}
+	return protocol.CheckName("application", line.operand())
 }
 
 // serviceFlags returns the flags on the command line that the service's own command line needs.
@@ -71,17 +86,31 @@ func (c *proxyCommand) serviceFlags(g globalFlags) map[string]string {
 
 // runInstall starts the proxy as a service. Standard output gets only REDIS_URL, so that it can be an environment file.
 func (c *proxyCommand) runInstall(ctx context.Context, s session) error {
-	if s.loginFile == "" {
-		return usageError("--install needs a login file: pass --login FILE, " +
-			"as written by understudy user add NAME --can write --write-login FILE")
+	if c.name == "" && s.loginFile == "" {
+		return usageError("--install needs the application's name, as in understudy proxy --install shop, " +
+			"or --login FILE on a host outside the cluster")
+	}
+
+	password, err := c.readLocalPassword(ctx, s)
+	if err != nil {
+		return err
+	}
+	compose, err := c.compose.options(ctx, s)
+	if err != nil {
+		return err
 	}
 
 	o := setup.ProxyOptions{
-		Login:      s.login.File(),
+		Name:       c.name,
+		Password:   password,
+		Compose:    compose,
 		Listen:     c.settings.Listen,
 		Flags:      c.serviceFlags(s.globalFlags),
-		CheckFlags: func(args, addresses []string) error { return checkServiceFlags(s.loginFile, args, addresses) },
-		CheckLogin: func(ctx context.Context, mapName string) error { return tryRead(ctx, s, mapName) },
+		CheckFlags: checkServiceFlags,
+	}
+	if c.name == "" {
+		o.Login = s.login.File()
+		o.CheckLogin = s.monitors.TryRead
 	}
 	if s.changed["memory"] {
 		o.Memory = c.memory
@@ -95,11 +124,31 @@ func (c *proxyCommand) runInstall(ctx context.Context, s session) error {
 	return err
 }
 
+// readLocalPassword returns the password in --local-password-file, or "" without that flag.
+func (c *proxyCommand) readLocalPassword(ctx context.Context, s session) (string, error) {
+	if c.settings.PasswordFile == "" {
+		return "", nil
+	}
+	text, err := readPasswordFile(ctx, s, c.settings.PasswordFile)
+	if err != nil {
+		return "", err
+	}
+
+	passwords, err := proxy.ParsePasswords("--local-password-file", text)
+	if err != nil {
+		return "", usageError(err.Error())
+	}
+	if len(passwords) > 1 {
+		return "", usageError("--local-password-file contains several passwords: give --install only the one for the URL")
+	}
+	return passwords[0], nil
+}
+
 // checkServiceFlags puts the service's command line through the checks of a normal start. The flags of --install alone
 // are not enough, because they may conflict with the flags and addresses that the service keeps.
-func checkServiceFlags(loginFile string, args, addresses []string) error {
+func checkServiceFlags(args, addresses []string) error {
 	service := Process{
-		Args:   append([]string{"proxy", "--login", loginFile}, args...),
+		Args:   append([]string{"proxy", "--login", "login"}, args...), // Parsing reads no files.
 		Env:    func(string) string { return "" },
 		Stdout: io.Discard,
 		Stderr: io.Discard,
@@ -117,14 +166,4 @@ func checkServiceFlags(loginFile string, args, addresses []string) error {
 		return usageError(err.Error())
 	}
 	return nil
-}
-
-// tryRead reads an arbitrary key, which needs access to only that map and no monitor.
-func tryRead(ctx context.Context, s session, mapName string) error {
-	path := itemPath(wire.PathMaps, cmp.Or(mapName, protocol.DefaultMapName)) + "/kv/probe"
-	_, err := s.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: path})
-	if problem.CodeOf(err) == problem.NotFound {
-		return nil
-	}
-	return err
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
@@ -19,7 +20,8 @@ func TestProxyInstall_ForwardsOrRejectsEveryFlag(t *testing.T) {
 
 	flags.VisitAll(func(f *pflag.Flag) {
 		changed := map[string]bool{f.Name: true}
-		if f.Name == "install" || f.Name == "listen" || c.checkInstall(commandLine{changed: changed}) != nil {
+		isForInstaller := f.Name == "install" || f.Name == "listen" || strings.HasPrefix(f.Name, "compose")
+		if isForInstaller || f.Name == "relay" || c.checkInstall(commandLine{changed: changed}) != nil {
 			return
 		}
 		value, ok := c.serviceFlags(globalFlags{changed: changed})[f.Name]
@@ -35,7 +37,7 @@ func TestChooseProxyPort_AvoidsOtherUsers(t *testing.T) {
 	// The first user is then removed. The other two names have the same checksum.
 	second := chooseProxyPort("plumless", []wire.UserStatus{{Name: "shop"}})
 	third := chooseProxyPort("buckeroo", []wire.UserStatus{{Name: "plumless"}})
-	require.Equal(t, derivedPort("buckeroo"), second)
+	require.Equal(t, setup.DerivedPort("buckeroo"), second)
 	require.NotEqual(t, second, third)
 }
 
@@ -101,11 +103,38 @@ func TestCheckServiceFlags_MatchesNormalStart(t *testing.T) {
 		{"--memory=1MiB", local, "too low"},
 		{"--typo", local, "unknown flag"},
 	} {
-		err := checkServiceFlags("shop.login", strings.Fields(c.flags), strings.Fields(c.addresses))
+		err := checkServiceFlags(strings.Fields(c.flags), strings.Fields(c.addresses))
 		if c.want == "" {
 			require.NoError(t, err, c.flags)
 		} else {
 			require.ErrorContains(t, err, c.want, c.flags)
 		}
+	}
+}
+
+func TestProxyInstall_RejectsInvalidInput(t *testing.T) {
+	const local, compose = "--install shop --local-password-file -", "--install shop --compose redis --compose-password-file -"
+	for _, c := range []struct{ args, stdin, want string }{
+		{"shop", "", "only --install"},
+		{"--install", "", "needs the application's name"},
+		{"--install a/b", "", "not a valid application name"},
+		{"--install shop --login f", "", "either the name or --login"},
+		{"--install shop --secret-file f", "", "either the name or --secret-file"},
+		{"--install --relay s", "", "only copies bytes"},
+		{local, "", "16 to 256"},
+		{local, strings.Repeat("x", 15), "16 to 256"},
+		{local, strings.Repeat("x", 257), "16 to 256"},
+		{local, "the-first-password\nthe-second-password", "several passwords"},
+		{"--compose redis", "", "requires --install"},
+		{"--install shop --compose --compose-no-password", "", "as in --compose redis"},
+		{"--install shop --compose-no-password", "", "require --compose"},
+		{compose, "", "contains no password"},
+		{compose, "\n", "one line"},
+		{compose + " --compose-no-password", "", "mutually exclusive"},
+		{compose + " --local-password-file -", "", "only one password"},
+	} {
+		got := run(t, c.stdin, strings.Fields("proxy "+c.args)...)
+		require.Equal(t, problem.ExitUsage, got.code, c.args)
+		require.Contains(t, got.stderr, c.want, c.args)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
 	"slices"
 	"strings"
 
@@ -18,9 +17,6 @@ import (
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"
 )
-
-// maxPasswordFileBytes exceeds the length of any valid password.
-const maxPasswordFileBytes = 1024
 
 // userAddCommand implements user add.
 type userAddCommand struct {
@@ -110,21 +106,12 @@ func (c *userAddCommand) readNewPassword(ctx context.Context, s session) (string
 		return "", nil
 	}
 
-	in := s.Stdin
-	if c.newPasswordFile != "-" {
-		f, err := os.Open(c.newPasswordFile)
-		if err != nil {
-			return "", err
-		}
-		defer f.Close()
-		in = f
-	}
-	text, err := readInput(ctx, in, maxPasswordFileBytes)
+	text, err := readPasswordFile(ctx, s, c.newPasswordFile)
 	if err != nil {
 		return "", err
 	}
 
-	password := strings.TrimSpace(string(text))
+	password := strings.TrimSpace(text)
 	if !access.IsValidPassword(c.user, password) {
 		return "", usageError(fmt.Sprintf("the new password must be %q followed by 32 random bytes in base64url: "+
 			"generate one with %s", c.user+".", passwordCommand(c.user)))

@@ -140,8 +140,8 @@ func TestListen_CreatesPasswordInStateDir(t *testing.T) {
 func TestListen_ChecksOwnPassword(t *testing.T) {
 	for password, valid := range map[string]bool{
 		"":                                      false,
-		strings.Repeat("x", minPasswordBytes-1): false,
-		strings.Repeat("x", minPasswordBytes):   true,
+		strings.Repeat("x", MinPasswordBytes-1): false,
+		strings.Repeat("x", MinPasswordBytes):   true,
 		strings.Repeat("x", maxPasswordBytes):   true,
 		strings.Repeat("x", maxPasswordBytes+1): false,
 		"long enough, but with spaces":          false,

@@ -21,8 +21,8 @@ const (
 	passwordName = "local-password"
 	// passwordSuffix turns the name of a login file into that of its default password file.
 	passwordSuffix = "." + passwordName
-	// Failed logins are not throttled, so a password must be too long to guess.
-	minPasswordBytes = 16
+	// MinPasswordBytes makes a password too long to guess, because failed logins are not throttled.
+	MinPasswordBytes = 16
 	maxPasswordBytes = 256
 	// maxPasswordFileBytes bounds the number of passwords.
 	maxPasswordFileBytes = 4096
@@ -37,7 +37,7 @@ func (s Settings) readPasswords(name string) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the local password: %w", err)
 	}
-	return parsePasswords(name, text)
+	return ParsePasswords(name, text)
 }
 
 func (s Settings) readPasswordFile(name string) (string, error) {
@@ -51,9 +51,9 @@ func (s Settings) readPasswordFile(name string) (string, error) {
 	return string(text), err
 }
 
-// parsePasswords returns the passwords in the named file's text, of which there is at least one. It skips blank lines. Its
+// ParsePasswords returns the passwords in the named file's text, of which there is at least one. It skips blank lines. Its
 // errors never include a password.
-func parsePasswords(name, text string) (passwords []string, err error) {
+func ParsePasswords(name, text string) (passwords []string, err error) {
 	if len(text) > maxPasswordFileBytes {
 		return nil, fmt.Errorf("%s is larger than %d bytes: remove the unused passwords", name, maxPasswordFileBytes)
 	}
@@ -65,7 +65,7 @@ func parsePasswords(name, text string) (passwords []string, err error) {
 	}
 	if len(passwords) == 0 || slices.ContainsFunc(passwords, isInvalidPassword) {
 		return nil, fmt.Errorf("%s must contain one password per line, of %d to %d printable ASCII characters "+
-			"without spaces", name, minPasswordBytes, maxPasswordBytes)
+			"without spaces", name, MinPasswordBytes, maxPasswordBytes)
 	}
 	return passwords, nil
 }
@@ -73,7 +73,7 @@ func parsePasswords(name, text string) (passwords []string, err error) {
 func isInvalidPassword(password string) bool {
 	// The other characters survive in an HTTP header, which is how etcd clients send the password.
 	isInvalid := func(r rune) bool { return r <= ' ' || r > '~' }
-	return len(password) < minPasswordBytes || len(password) > maxPasswordBytes || strings.ContainsFunc(password, isInvalid)
+	return len(password) < MinPasswordBytes || len(password) > maxPasswordBytes || strings.ContainsFunc(password, isInvalid)
 }
 
 // openPassword opens a password file and checks who controls it.

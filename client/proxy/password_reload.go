@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// reloadInterval is how often the password file is read. A change takes effect within two intervals.
-const reloadInterval = time.Second
+// ReloadInterval is how often the password file is read. A change takes effect within two intervals.
+const ReloadInterval = time.Second
 
 // passwordReloader applies changes of the password file to a running proxy. While the file is missing or invalid, the
 // current passwords stay in force, so that a mistake neither locks the application out nor admits others.
@@ -36,7 +36,7 @@ func (r *passwordReloader) run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(reloadInterval):
+		case <-time.After(ReloadInterval):
 			r.poll()
 		}
 	}
@@ -74,5 +74,5 @@ func (r *passwordReloader) read() ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return parsePasswords(r.file, text)
+	return ParsePasswords(r.file, text)
 }

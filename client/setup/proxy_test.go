@@ -35,6 +35,8 @@ type proxyHost struct {
 	restarts  int
 	startErr  error // fails the service's next start
 	listenErr error
+
+	socketGroup string
 }
 
 func newProxyHost(t *testing.T) *proxyHost {
@@ -74,6 +76,9 @@ func (h *proxyHost) Run(_ context.Context, _ string, args ...string) (out string
 	unit := args[len(args)-1]
 	switch args[0] {
 	case "show":
+		if args[3] == "SocketGroup" {
+			return h.socketGroup, nil
+		}
 		address := regexp.MustCompile(`127\S+`).FindString(h.read(dropIn(unit, "listen")))
 		return cmp.Or(address, "127.0.0.1:7379") + " (Stream)", nil
 	case "is-active", "is-enabled":

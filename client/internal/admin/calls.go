@@ -120,6 +120,16 @@ func (c *Client) Map(ctx context.Context, name string) (wire.MapStatus, error) {
 	return read[wire.MapStatus](ctx, c, wire.PathMaps+"/"+url.PathEscape(cmp.Or(name, protocol.DefaultMapName)))
 }
 
+// TryRead reads an arbitrary key, which needs access to only that map and no monitor. An empty name means the default map.
+func (c *Client) TryRead(ctx context.Context, name string) error {
+	path := wire.PathMaps + "/" + url.PathEscape(cmp.Or(name, protocol.DefaultMapName)) + "/kv/probe"
+	_, err := c.Do(ctx, Request{Method: http.MethodGet, Path: path})
+	if problem.CodeOf(err) == problem.NotFound {
+		return nil
+	}
+	return err
+}
+
 // SizeAtPrimary fetches a map's size from its primary, because no other process knows its limit and its caches. cluster
 // supplies the nodes' addresses.
 func (c *Client) SizeAtPrimary(ctx context.Context, cluster wire.Cluster, name string) (wire.MapSize, error) {

@@ -45,7 +45,7 @@ type Proxy struct {
 	*Link
 	T      *testing.T
 	Engine *engine.Engine
-	Server *server.Server
+	Server server.Endpoint
 
 	Commands, FailedCommands, Evictions atomic.Int64
 
@@ -88,7 +88,7 @@ func (f *Fixture) newProxy(latency time.Duration, change func(*Options)) *Proxy 
 	change(&o)
 	p.Engine = engine.New(o.Engine)
 	o.Server.Engine = p.Engine
-	p.Server = server.New(o.Server)
+	p.Server = server.Endpoint{Server: server.New(o.Server), Users: access.SharedPassword(Password)}
 
 	f.T.Cleanup(func() {
 		p.Server.Shutdown(f.T.Context()) // The context is done, so this does not wait for clients.
@@ -108,7 +108,6 @@ func (p *Proxy) defaultOptions() Options {
 		},
 		Server: server.Options{
 			HomeMap:        protocol.DefaultMapName,
-			Users:          access.SharedPassword(Password),
 			Memory:         Memory,
 			RequestTimeout: Timeout,
 			OnCommand: func(failed bool, _ time.Duration) {

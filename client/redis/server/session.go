@@ -16,6 +16,7 @@ const MaxClientName = 1024
 // session is who a connection's client is, and what it has chosen.
 type session struct {
 	options *Options
+	users   *access.Users
 	stats   *statistics
 	out     *output
 	admit   func(context.Context) error // charges the connection to a caller
@@ -66,9 +67,9 @@ func (s *session) checkPassword(password string) resp.Reply {
 		return nil
 	}
 
-	ctx, err := s.options.Users.Login(s.ctx, access.Authorization("default", password))
+	ctx, err := s.users.Login(s.ctx, access.Authorization("default", password))
 	if err != nil {
-		s.options.Users.AuditDenial(ctx, "AUTH", "map "+s.options.HomeMap, err)
+		s.users.AuditDenial(ctx, "AUTH", "map "+s.options.HomeMap, err)
 		s.options.OnCommand(true, 0) // The client's commands never arrive, so nothing else would raise an alert.
 		return resp.ErrorReply("WRONGPASS " + err.Error())
 	}

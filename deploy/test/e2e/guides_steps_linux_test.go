@@ -13,7 +13,6 @@ var guideSteps = slices.Concat(setUpSteps, dataSteps, programSteps, maintenanceS
 // setUpSteps create a cluster on empty hosts, and then repeat the setup.
 var setUpSteps = []guideStep{
 	{page: "README.md", contains: "understudy init", on: "m1, app1 app2, app1"},
-	{page: "README.md", contains: "user add"},
 	{page: "docs/proxy.md", contains: "user add"},
 	{do: "understudy user remove shop && understudy map delete shop --yes shop && rm shop.login"},
 	{page: "docs/security.md", contains: "user add shop"},

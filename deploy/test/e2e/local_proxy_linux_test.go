@@ -69,7 +69,8 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 		login, err := secure.ReadLoginFile(filepath.Join(dir, "shop.login"))
 		require.NoError(t, err)
 		variable := "REDIS_URL=redis://:" + login.Proxy.Password + "@" + address + "\n"
-		require.Regexp(t, "(?m)^OK$", runScript(t, dir, variable+script))
+		script = strings.Replace(script, ". /etc/understudy-proxy/shop/redis.env\n", variable, 1)
+		require.Regexp(t, "(?m)^OK$", runScript(t, dir, script))
 	})
 
 	require.NoError(t, cmd.Process.Signal(os.Interrupt))

@@ -81,17 +81,6 @@ move_second_proxy() {
   expect '401$' web "$get -u app:\$(cat $proxy_password) -w %{http_code}"
 }
 
-# check_container_socket connects with a container's accounts. The socket's directory must outlast a restart, because
-# containers have mounted it.
-check_container_socket() {
-  local get='curl -sS -m 15 --unix-socket /mnt/redis.sock http://localhost/v1/kv/visits'
-  on web 'mount --bind -o ro /run/shop-proxy /mnt; systemctl restart understudy-proxy@shop.socket'
-  expect '^1$' web setpriv --reuid 1000 --regid 1000 --groups 7379 "$get"
-  expect 'curl: \(7\)' web "! setpriv --reuid 1000 --regid 1000 --clear-groups $get"
-  on web umount /mnt
-  proxy_responds 401 wrong || fail "the port no longer needs the password"
-}
-
 check_proxy_isolation() {
   local file
   on m1 cat /etc/understudy/secret | on web install -m 600 -o understudy /dev/stdin /etc/understudy/secret
@@ -216,15 +205,82 @@ local_proxy() {
   step "the package is upgraded"
   under_increments upgrade_proxy
 
-  step "a socket for containers is added"
-  succeeds web "$(code_block docs/proxy.md groupadd)"
-  check_container_socket
-
   step "the proxy crashes, and its host reboots"
   crash_proxy
   reboot_proxy_host
   under_increments true
-  check_container_socket
   step "the package is removed"
   remove_proxy
+}
+
+# install_named MACHINE [FLAG...] sets redis_url.
+install_named() {
+  succeeds "$1" understudy proxy --install shop "${@:2}"
+  redis_url=$(sed -n 's/^REDIS_URL=//p' "$work/last")
+}
+
+install_on_both() {
+  local pid
+  on app2 'understudy proxy --install shop &>install.log' &
+  pid=$!
+  install_named app1
+  wait $pid || fail "$(on app2 cat install.log)"
+  count_visit app1 1
+
+  redis_url=$(on app2 '. /etc/understudy-proxy/shop/redis.env; echo $REDIS_URL')
+  count_visit app2 2
+}
+
+# The new cluster has the old secret and addresses, so nothing in a login changes.
+restore_under_proxies() {
+  local m
+  succeeds m1 'understudy backup save copy.jsonl'
+  for m in m1 app1 app2; do
+    on $m 'systemctl stop understudy-node understudy-monitor; rm -rf /var/lib/understudy/{node,monitor}/*'
+  done
+  on m1 systemctl start understudy-monitor
+  for m in app1 app2; do on $m systemctl start understudy-node; done
+  await_healthy
+  succeeds m1 understudy backup restore copy.jsonl
+}
+
+remove_named_proxy() {
+  local left
+  succeeds app2 "$(code_block docs/proxy.md 'user remove')"
+  succeeds app2 "$(code_block docs/proxy.md 'disable --now')"
+  left=$(on app2 'find /etc/{systemd,understudy-proxy} /run/understudy* /var/lib/{private,understudy-proxy} -name "*shop*"
+    (ss -Hxtln; understudy user list) | grep -E "relay.sock|:7390|shop.app2" || true')
+  [ -z "$left" ] || fail "the proxy has left something behind: $left"
+}
+
+named_proxy() {
+  local redis_url
+  step "install, init, join and join"
+  set_up
+  step "both machines install the proxy concurrently"
+  install_on_both
+
+  step "a password is supplied"
+  on app2 'echo the-supplied-password >new-password'
+  succeeds app2 "$(code_block docs/proxy.md new-password)"
+  count_visit app2 3
+  redis_url=redis://:the-supplied-password@${redis_url#*@}
+  count_visit app2 4
+
+  step "a relay's socket is added, and outlasts a new port"
+  on app2 'echo "services: {redis: {image: redis}}" >compose.yaml'
+  install_named app2 --compose redis --compose-no-password
+  install_named app2 --listen localhost:7390
+  expect /run/understudy-proxy/shop/relay.sock app2 ss -Hxl
+  count_visit app2 5
+
+  step "the cluster is restored"
+  restore_under_proxies
+  succeeds app2 understudy proxy --install shop
+  count_visit app2 6
+
+  step "the proxy is removed, and a new one finds the data"
+  remove_named_proxy
+  install_named app2
+  count_visit app2 7
 }

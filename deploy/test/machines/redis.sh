@@ -4,6 +4,10 @@
 old_redis=redis://127.0.0.1:6379
 redis_cli=$(command -v redis-cli || true)
 
+# The second application uses a login file, as hosts outside the cluster do.
+add_billing='understudy user add billing --can write --map billing --create-map --write-login billing.login'
+install_billing='understudy proxy --install --login billing.login'
+
 redis_guide() { code_block docs/replace-redis.md "$1" | sed "s,https://HOST/BUCKET/PREFIX,$store/votes/redis,"; }
 
 # follow MACHINE TEXT runs the guide's code block that contains TEXT, and records it.
@@ -12,9 +16,9 @@ follow() {
   succeeds "$1" "$(redis_guide "$2")"
 }
 
-url_of() { on "$1" sed -n s/^REDIS_URL=//p "/etc/${2:-shop}.env"; }
+url_of() { on "$1" sed -n s/^REDIS_URL=//p "/etc/understudy-proxy/${2:-shop}/redis.env"; }
 send_login() { on app1 cat "$1.login" | on app2 "umask 077; cat >$1.login"; }
-proxy_pid() { on "$1" systemctl show --value --property MainPID understudy-proxy@shop; }
+proxy_pid() { on "$1" systemctl show --value --property MainPID understudy-proxy@billing; }
 
 # shop MACHINE URL ACTION
 shop() { succeeds "$1" "REDIS_URL=$2" python3 shop.py "$3"; }
@@ -36,7 +40,7 @@ prepare_shop() {
 [Unit]
 After=understudy-proxy@shop.service
 [Service]
-EnvironmentFile=/etc/shop.env
+EnvironmentFile=/etc/understudy-proxy/shop/redis.env
 ExecStart=python3 /srv/shop.py work
 [Install]
 WantedBy=multi-user.target
@@ -50,23 +54,21 @@ END
 }
 
 move_in() {
-  step "both machines get the same URL"
-  follow app1 'user add'
-  send_login shop
+  step "one command gives each machine its URL"
   follow app1 'proxy --install'
   follow app2 'proxy --install'
-  shop_url=$(url_of app1)
-  [[ $shop_url = redis://:?*@127.0.0.1:7379 && $(url_of app2) = "$shop_url" ]] || fail "URLs: $shop_url, $(url_of app2)"
+  declare -gA shop_url=([app1]=$(url_of app1) [app2]=$(url_of app2))
+  [[ ${shop_url[app1]} = redis://:?*@127.0.0.1:* && ${shop_url[app2]} != "${shop_url[app1]}" ]] || fail "URLs: ${shop_url[*]}"
 
   step "sessions, carts and jobs are copied"
   follow app1 "copy $old_redis"
   succeeds app1 systemctl stop old-redis
-  shop app2 "$shop_url" verify
+  shop app2 "${shop_url[app2]}" verify
 }
 
-queue_length() { ask "$survivor" "$shop_url/1" llen "$1"; }
+queue_length() { ask "$survivor" "${shop_url[$survivor]}/1" llen "$1"; }
 has_done() { [ "$(queue_length "done:$1")" -ge "$2" ]; }
-is_drained() { [ "$(ask "$survivor" "$shop_url/1" exists jobs current:app1 current:app2)" = 0 ]; }
+is_drained() { [ "$(ask "$survivor" "${shop_url[$survivor]}/1" exists jobs current:app1 current:app2)" = 0 ]; }
 has_progressed() { is_drained || [ "$(queue_length jobs)" -le $(($1 - 1000)) ]; }
 
 # The workers are not restarted, so one failed command fails the scenario.
@@ -86,9 +88,9 @@ work_through_power_loss() {
   until is_drained; do await "the queue shrinks" has_progressed "$(queue_length jobs)"; done
 
   for m in app1 app2; do succeeds $m systemctl is-active worker; done
-  shop app1 "$shop_url" finished
-  shop app1 "$shop_url" verify
-  for m in app1 app2; do ask app2 "$shop_url/1" lrange done:$m 0 -1 >>"$work/written"; done
+  shop app1 "${shop_url[app1]}" finished
+  shop app1 "${shop_url[app1]}" verify
+  for m in app1 app2; do ask app2 "${shop_url[app2]}/1" lrange done:$m 0 -1 >>"$work/written"; done
 }
 
 move_out() {
@@ -102,34 +104,35 @@ move_out() {
   shop app1 $old_redis finished
 
   count=$(grep -o '\bunderstudy ' "$work/followed" | wc -l)
-  [ "$count" -le 10 ] || fail "the guide takes $count commands"
+  [ "$count" -le 9 ] || fail "the guide takes $count commands"
   step "  $count commands"
 }
 
-# reinstall_login installs app1's login file on both machines, which must neither change the URL nor restart a proxy.
+# reinstall_login installs billing's login file on both machines, which must neither change the URL nor restart a proxy.
 reinstall_login() {
-  local m pid
-  send_login shop
+  local m pid url
+  send_login billing
   for m in app1 app2; do
     pid=$(proxy_pid $m)
-    succeeds $m "$(redis_guide 'proxy --install')"
-    [ "$(url_of $m)" = "$shop_url" ] || fail "the URL on $m has changed to $(url_of $m)"
+    url=$(url_of $m billing)
+    succeeds $m "$install_billing"
+    [ "$(url_of $m billing)" = "$url" ] || fail "the URL on $m has changed to $(url_of $m billing)"
     [ "$(proxy_pid $m)" = "$pid" ] || fail "the proxy on $m has restarted"
   done
 }
 
 rerun_and_rotate() {
   local m
-  step "both commands are rerun, and the password is rotated"
-  succeeds app1 "$(redis_guide 'user add')"
+  step "its commands are rerun, and its password is rotated"
+  succeeds app1 "$add_billing"
   reinstall_login
 
-  succeeds app1 understudy user rotate shop --write-login shop.login
+  succeeds app1 understudy user rotate billing --write-login billing.login
   reinstall_login
-  succeeds app1 understudy user rotate shop --finish
+  succeeds app1 understudy user rotate billing --finish
   sleep 3 # The cluster closes the old password's connections within two seconds.
   for m in app1 app2; do
-    [ "$(ask $m "$shop_url" set rotated yes)" = OK ] || fail "the proxy on $m has lost access"
+    [ "$(ask $m "$(url_of $m billing)" set rotated yes)" = OK ] || fail "the proxy on $m has lost access"
     succeeds $m systemctl is-active worker
   done
 }
@@ -143,13 +146,13 @@ check_rolled_back() {
 }
 
 add_second_application() {
-  local m url install='understudy proxy --install --login billing.login'
+  local m url install=$install_billing taken=${shop_url[app2]##*:}
   step "a second application, whose first attempts find a port taken"
-  succeeds app1 "$(redis_guide 'user add' | sed s/shop/billing/g)"
+  succeeds app1 "$add_billing"
   send_login billing
-  expect 'is in use' app2 "! $install --listen localhost:7379"
+  expect 'is in use' app2 "! $install --listen localhost:$taken"
   check_rolled_back
-  expect 'choose another address' app2 "! $install --health-listen 127.0.0.1:7379"
+  expect 'choose another address' app2 "! $install --health-listen 127.0.0.1:$taken"
   check_rolled_back
 
   # This fault appears only when the service starts.
@@ -159,7 +162,7 @@ add_second_application() {
   on app2 rm -r $drop_ins
   check_rolled_back
 
-  for m in app1 app2; do succeeds $m "$(redis_guide 'proxy --install' | sed s/shop/billing/g)"; done
+  for m in app1 app2; do succeeds $m "$install"; done
   url=$(url_of app1 billing)
   [ "$(url_of app2 billing)" = "$url" ] || fail "billing's URLs differ"
   ask app1 "$url" set invoice 1 >/dev/null
@@ -178,8 +181,8 @@ redis_with_bucket() {
 
   move_in
   work_through_power_loss
-  rerun_and_rotate
   add_second_application
+  rerun_and_rotate
   move_out
 }
 

@@ -46,7 +46,7 @@ start_visitor() {
 [Unit]
 After=understudy-proxy@shop.service
 [Service]
-EnvironmentFile=/etc/shop.env
+EnvironmentFile=/etc/understudy-proxy/shop/redis.env
 ExecStart=python3 /srv/visitor.py
 StandardOutput=append:/srv/visits
 StandardError=append:/srv/visitor.log
@@ -133,8 +133,6 @@ bucket_tunnel() {
   step "a tunnel, init --bucket, join and two applications"
   start_store
   set_up_tunnel_pair
-  succeeds app1 "$(redis_guide 'user add')"
-  send_login shop
   for m in app1 app2; do start_visitor $m; done
   await_tunnel_pair
 

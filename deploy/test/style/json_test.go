@@ -1,6 +1,7 @@
 package style
 
 import (
+	"cmp"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -58,7 +59,8 @@ func checkJSONNames(t *testing.T, filename string, source any) (findings []strin
 			continue
 		}
 
-		name, _, _ := strings.Cut(reflect.StructTag(strings.Trim(field.Tag.Value, "`")).Get("json"), ",")
+		tag := reflect.StructTag(strings.Trim(field.Tag.Value, "`"))
+		name, _, _ := strings.Cut(cmp.Or(tag.Get("json"), tag.Get("yaml")), ",")
 		switch want := snakeCase(field.Names[0].Name); {
 		case name == "-":
 		case name != want:

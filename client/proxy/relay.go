@@ -1,0 +1,142 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/pkg/sys/logs"
+	"understudy.example/pkg/sys/wake"
+)
+
+const (
+	// A stopping relay serves until it has had no client for relayIdleTime, because Docker signals all containers together
+	// when their host shuts down. maxRelayStopTime is below the stop_grace_period that the installer writes.
+	relayIdleTime    = 5 * time.Second
+	maxRelayStopTime = 50 * time.Second
+
+	// relayDialTimeout is how long a client waits for a socket that systemd is recreating, or whose backlog is full.
+	relayDialTimeout = 15 * time.Second
+	relayRetryDelay  = 50 * time.Millisecond
+
+	relayBufferBytes = 16 << 10 // for each direction of a connection
+)
+
+// Relay runs in a container in place of Redis, and copies its clients' bytes to and from the host's proxy. It interprets
+// nothing, so it keeps working through that proxy's upgrades, and the proxy's limits also bound its connections.
+type Relay struct {
+	Dial func(context.Context) (net.Conn, error) // connects to the proxy's [RelaySocketName]
+	Log  zerolog.Logger
+
+	mu       sync.Mutex // guards the fields below
+	clients  int
+	lastSeen time.Time // when a client last connected or left
+}
+
+// Run serves the clients of ln until ctx is done and they have left, but for at most 50 s longer. It closes ln.
+func (r *Relay) Run(ctx context.Context, ln net.Listener) {
+	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
+	var running sync.WaitGroup
+	running.Go(func() { r.accept(serving, ln, &running) })
+
+	<-ctx.Done()
+	r.Log.Info().Msg("relay stopping once its clients have left")
+	deadline := time.Now().Add(maxRelayStopTime)
+	time.Sleep(relayIdleTime)
+	for !r.isIdle() && time.Now().Before(deadline) {
+		time.Sleep(relayRetryDelay)
+	}
+
+	_ = ln.Close()
+	stop()
+	running.Wait()
+}
+
+func (r *Relay) isIdle() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.clients == 0 && time.Since(r.lastSeen) >= relayIdleTime
+}
+
+func (r *Relay) addClients(delta int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.clients += delta
+	r.lastSeen = time.Now()
+}
+
+func (r *Relay) accept(ctx context.Context, ln net.Listener, running *sync.WaitGroup) {
+	for {
+		client, err := ln.Accept()
+		switch {
+		case errors.Is(err, net.ErrClosed):
+			return
+		case err != nil:
+			r.Log.Warn().Func(logs.Sampled()).Err(err).Msg("failed to accept a connection")
+			time.Sleep(relayRetryDelay)
+		default:
+			running.Go(func() { r.serve(ctx, client) })
+		}
+	}
+}
+
+// serve relays one connection until the proxy closes it, or ctx is done.
+func (r *Relay) serve(ctx context.Context, client net.Conn) {
+	defer client.Close()
+
+	// The container's own health checks continue while it stops, and must not keep it running.
+	if peer, ok := client.RemoteAddr().(*net.TCPAddr); !ok || !peer.IP.IsLoopback() {
+		r.addClients(1)
+		defer r.addClients(-1)
+	}
+
+	proxy, err := r.connect(ctx)
+	if err != nil {
+		r.Log.Error().Func(logs.Sampled()).Err(err).Msg("failed to reach the host's proxy: check its socket unit")
+		return
+	}
+	closeBoth := func() { _ = errors.Join(client.Close(), proxy.Close()) }
+	defer context.AfterFunc(ctx, closeBoth)()
+
+	// The proxy must learn that a client has left, so that it gives no job to a dead worker. A full close would drop the
+	// replies to a client that has only half-closed.
+	var commands sync.WaitGroup
+	commands.Go(func() {
+		copyStream(proxy, client)
+		closeWrite(proxy)
+	})
+
+	copyStream(client, proxy)
+	copyStream(io.Discard, proxy) // If the client has left, the commands that it has sent still run.
+	closeBoth()
+	commands.Wait()
+}
+
+func (r *Relay) connect(ctx context.Context) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, relayDialTimeout)
+	defer cancel()
+
+	for {
+		conn, err := r.Dial(ctx)
+		if err == nil || wake.Sleep(ctx, relayRetryDelay) != nil {
+			return conn, err
+		}
+	}
+}
+
+// copyStream copies until either side fails. It hides their types, because splicing would hold a pipe for each idle client.
+func copyStream(to io.Writer, from io.Reader) {
+	_, _ = io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, relayBufferBytes))
+}
+
+// closeWrite half-closes conn, or closes it if it cannot.
+func closeWrite(conn net.Conn) {
+	if half, ok := conn.(interface{ CloseWrite() error }); !ok || half.CloseWrite() != nil {
+		_ = conn.Close()
+	}
+}

@@ -1,0 +1,218 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file gives a named application's proxy its map and login. Each machine has a user of its own, because the cluster
+// stores only hashes, so a shared password would have to be copied between the machines.
+
+// accessPlan lists what the proxy lacks in the cluster.
+type accessPlan struct {
+	createMap  bool
+	removeUser bool // the user exists, but this machine has no working login for it
+	addUser    bool
+}
+
+// machineUser returns the name of this machine's user. Unlike a hostname, a node's or monitor's name is unique in the
+// cluster, and passes to a replacement machine.
+func (p *proxySession) machineUser() string {
+	machine := p.state.node.get(keyName)
+	if !p.state.isNode() {
+		machine = cmp.Or(p.state.monitor.get(keyName), defaultMonitorName) + ".monitor"
+	}
+
+	user := p.Name + "." + machine
+	if protocol.CheckUserName(user) != nil { // It is too long.
+		return fmt.Sprintf("%.22s.%.23s-%.8x", p.Name, machine, sha256.Sum256([]byte(user)))
+	}
+	return user
+}
+
+// draftLogin returns the parts of the login that do not depend on the cluster. An installed proxy keeps its map.
+func (p *proxySession) draftLogin() *secure.LoginFile {
+	login := secure.LoginFile{Map: p.Name}
+	if p.installed != nil {
+		login = *p.installed
+	}
+
+	login.Proxy.Port = cmp.Or(login.Proxy.Port, DerivedPort(p.Name))
+	login.Proxy.Password = cmp.Or(p.Password, login.Proxy.Password, rand.Text())
+	return &login
+}
+
+// planAccess refreshes p.Login, and decides what to create in the cluster. It changes nothing, and fails during an outage.
+func (p *proxySession) planAccess(ctx context.Context) error {
+	status, err := p.refreshLogin(ctx)
+	if err != nil {
+		return err
+	}
+	client := p.client(p.state.access().Monitors...)
+	defer client.Close()
+
+	// The monitors would accept changes even while no node is serving.
+	probed := p.mapName()
+	p.access.createMap = !slices.ContainsFunc(status.Maps, func(m wire.MapStatus) bool { return m.Name == probed })
+	if p.access.createMap {
+		probed = protocol.DefaultMapName
+	}
+	if err := client.TryRead(ctx, probed); err != nil {
+		return err
+	}
+
+	users, err := client.Users(ctx)
+	if err != nil {
+		return err
+	}
+	works, err := p.hasWorkingLogin(ctx, users.Users)
+	if err != nil || works {
+		return err
+	}
+	return p.planUser(status, users.Users)
+}
+
+// refreshLogin gives p.Login the cluster's current addresses and certificates, and returns the cluster's status.
+func (p *proxySession) refreshLogin(ctx context.Context) (wire.Cluster, error) {
+	monitors := p.state.access().Monitors
+	if len(monitors) == 0 || p.state.secret == nil {
+		return wire.Cluster{}, reject("this machine is not part of an encrypted cluster: run understudy join first, " +
+			"or see docs/proxy.md#hosts-outside-the-cluster")
+	}
+	if err := p.useSecret(p.state.secret); err != nil {
+		return wire.Cluster{}, err
+	}
+	status, err := p.status(ctx, monitors)
+	if err != nil {
+		return wire.Cluster{}, err
+	}
+
+	var authority []byte
+	for _, a := range p.authorities {
+		authority = append(authority, a.PEM()...)
+	}
+	current, err := admin.NewLoginFile(status, authority)
+	if err != nil {
+		return wire.Cluster{}, err
+	}
+
+	p.Login.Monitors = current.Monitors
+	p.Login.Nodes = current.Nodes
+	p.Login.Authority = current.Authority
+	return status, nil
+}
+
+// hasWorkingLogin reports whether the refreshed login can read its map. It returns false only if the login is missing or
+// rejected, and an error for any other failure.
+func (p *proxySession) hasWorkingLogin(ctx context.Context, users []wire.UserStatus) (bool, error) {
+	// Trying is not enough, because a cluster without users responds to any login as if it were still starting.
+	if p.installed == nil || !slices.ContainsFunc(users, func(u wire.UserStatus) bool { return u.Name == p.Login.User }) {
+		return false, nil
+	}
+
+	login, err := secure.NewLogin(secure.Credentials{Login: p.Login}, p.machine.Dial, zerolog.Nop())
+	if err != nil {
+		return false, err
+	}
+	client := admin.New(admin.Options{
+		Monitors:      p.Login.Monitors,
+		Timeout:       proxyTimeout,
+		Dial:          login.Dial,
+		Authorization: login.Authorization,
+		Notify:        func(string) {},
+	})
+	defer client.Close()
+
+	err = client.TryRead(ctx, p.mapName())
+	code := problem.CodeOf(err)
+	// A grant does not outlive its map. The grants of an operator's own user are left to the operator.
+	hasLostMap := (code == problem.Forbidden || code == problem.NoSuchMap) && p.Login.User == p.machineUser()
+	if code == problem.Unauthenticated || hasLostMap {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// planUser plans to create this machine's user, unless that would take something away from someone else.
+func (p *proxySession) planUser(status wire.Cluster, users []wire.UserStatus) error {
+	name := p.machineUser()
+	p.Login.User = name
+	p.Login.Password = ""
+	p.access.addUser = true
+
+	if p.installed != nil && p.installed.User != name && !isSameCluster(p.installed, p.Login) {
+		return reject("%s has the login of another cluster: choose another name, or delete %s to replace it",
+			p.service(), p.configFile("login"))
+	}
+
+	i := slices.IndexFunc(users, func(u wire.UserStatus) bool { return u.Name == name })
+	if i < 0 {
+		return nil
+	}
+	if grants := users[i].Grants; len(grants) != 1 || grants[0].NamedGrant != p.userRequest().Grant() {
+		return reject("user %[1]s exists with other grants than write on map %[2]s: choose another name for the application, "+
+			"or run understudy user remove %[1]s", name, p.mapName())
+	}
+	if node := p.state.node.get(keyName); node != "" && nodeByName(status, node).UUID != p.state.identity.UUID {
+		return reject("this machine is no longer the cluster's node %s, whose proxy would lose its access. %s", node, leaveAdvice)
+	}
+	p.access.removeUser = true
+	return nil
+}
+
+func (p *proxySession) userRequest() wire.UserRequest {
+	return wire.UserRequest{Name: p.Login.User, Permission: protocol.PermWrite, Map: p.mapName()}
+}
+
+// createAccess applies p.access, and stores a new user's password in p.Login.
+func (p *proxySession) createAccess(ctx context.Context) error {
+	if !p.access.addUser {
+		return nil
+	}
+	client := p.client(p.state.access().Monitors...)
+	defer client.Close()
+
+	if p.access.createMap {
+		if err := createMap(ctx, client, p.mapName()); err != nil {
+			return err
+		}
+	}
+	if p.access.removeUser {
+		path := wire.PathUsers + "/" + p.Login.User
+		if _, err := admin.Send[wire.UserResponse](ctx, client, http.MethodDelete, path, nil); err != nil {
+			return err
+		}
+		p.printf("revoked the access of the previous installation under this machine's name")
+	}
+
+	user := wire.NewUser{UserRequest: p.userRequest()}
+	p.Login.Password, user.PasswordHash = access.NewPassword(user.Name)
+	_, err := admin.Send[wire.UserResponse](ctx, client, http.MethodPost, wire.PathUsers, user)
+	return err
+}
+
+// createMap creates a map, and also succeeds if another machine does so first.
+func createMap(ctx context.Context, client *admin.Client, name string) error {
+	_, createErr := admin.Send[wire.MapResponse](ctx, client, http.MethodPost, wire.PathMaps, wire.MapRequest{Name: name})
+	if createErr == nil {
+		return nil
+	}
+	if _, err := client.Map(ctx, name); err != nil {
+		return createErr
+	}
+	return nil
+}

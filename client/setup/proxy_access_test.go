@@ -1,0 +1,44 @@
+package setup
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+)
+
+func TestMachineUser_IsValidAndUnique(t *testing.T) {
+	long := strings.Repeat("n", 62)
+	users := map[string]bool{}
+	for _, length := range []int{59, 60, 61, 63} { // With ".m1", 60 is the longest name that fits.
+		for _, node := range []string{"", defaultMonitorName, long + "1", long + "2"} {
+			p := proxySession{session: &session{}}
+			p.Name = strings.Repeat("a", length)
+			p.state.node = settings{}.with(setting{keyName, node})
+
+			require.NoError(t, protocol.CheckUserName(p.machineUser()))
+			users[p.machineUser()] = true
+		}
+	}
+	require.Len(t, users, 16)
+}
+
+func TestInstallProxy_RejectsUnusableName(t *testing.T) {
+	h := newProxyHost(t)
+	h.options.Login = nil
+	h.options.Name = "shop"
+	h.fails("run understudy join first")
+
+	h.options.Password = sharedPassword
+	h.write(proxyStateDir+"shop/local-password", strings.Repeat("an-earlier-password\n", 204))
+	h.fails("remove the unused passwords")
+
+	h.options.Flags = map[string]string{"no-password": "true"}
+	h.fails("omit --local-password-file")
+	require.NoDirExists(t, h.root+"/etc")
+
+	h.write(proxyConfigDir+"shop/login", "corrupt")
+	h.fails("repair the file")
+}

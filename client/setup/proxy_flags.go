@@ -1,0 +1,58 @@
+package setup
+
+import (
+	"cmp"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// withProxyFlags returns env with the given flags added to PROXY_FLAGS, in place of their earlier values.
+func withProxyFlags(env settings, flags map[string]string) settings {
+	for _, name := range slices.Sorted(maps.Keys(flags)) {
+		old, others := cutFlag(strings.Fields(env.get(keyProxyFlags)), name)
+		if old == flags[name] {
+			continue
+		}
+
+		if flags[name] != "" {
+			others = append(others, "--"+name+"="+flags[name])
+		}
+		env = env.with(setting{keyProxyFlags, strings.Join(others, " ")})
+	}
+	return env
+}
+
+var quotedWord = regexp.MustCompile(`(?:"[^"]*"|'[^']*'|\S)+`)
+
+// splitArgs splits PROXY_FLAGS into arguments, and removes the quotes that an operator may have written.
+func splitArgs(text string) []string {
+	unquote := strings.NewReplacer(`"`, "", "'", "")
+	args := quotedWord.FindAllString(text, -1)
+	for i, arg := range args {
+		args[i] = unquote.Replace(arg)
+	}
+	return args
+}
+
+// cutFlag returns a flag's value, or "" if it is absent, and the remaining words. The proxy takes no operands, so any word
+// without a dash is the value of the preceding flag.
+func cutFlag(words []string, name string) (value string, others []string) {
+	isMatch := false
+	for _, word := range words {
+		candidate := word
+		if strings.HasPrefix(word, "-") {
+			flag, inline, _ := strings.Cut(strings.TrimLeft(word, "-"), "=")
+			isMatch = flag == name
+			candidate = cmp.Or(inline, "true")
+		}
+
+		if isMatch {
+			value = strings.Trim(candidate, `"'`)
+		} else {
+			others = append(others, word)
+		}
+	}
+	return value, others
+}

@@ -1,0 +1,85 @@
+package setup
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"os"
+	"regexp"
+	"slices"
+
+	"understudy.example/pkg/transport/secure"
+)
+
+// chooseInstance finds the instance that has this login, which an operator may have named freely, or names a new one.
+func (p *proxySession) chooseInstance() error {
+	if p.Name != "" {
+		return p.chooseNamedInstance()
+	}
+
+	p.instance = instanceName(p.Login.User)
+	var conflict error
+	for _, name := range p.candidateInstances() {
+		login, err := secure.ReadLoginFile(p.changes.path(proxyConfigDir + name + "/login"))
+		switch {
+		case err != nil:
+		case login.User == p.Login.User && isSameCluster(login, p.Login):
+			p.instance = name
+			p.installed = login
+			return nil
+		case name == p.instance:
+			conflict = reject("%s has the login of another user or cluster: add a user with another name, "+
+				"or delete %s to replace it", p.service(), p.configFile("login"))
+		}
+	}
+	return conflict
+}
+
+// chooseNamedInstance finds the instance that is named after the application, or whose user is, or names a new one.
+func (p *proxySession) chooseNamedInstance() error {
+	p.instance = instanceName(p.Name)
+	for _, name := range p.candidateInstances() {
+		login, err := secure.ReadLoginFile(p.changes.path(proxyConfigDir + name + "/login"))
+		switch {
+		case err == nil && (name == p.instance || login.User == p.Name || login.User == p.machineUser()):
+			p.instance = name
+			p.installed = login
+			return nil
+		case name == p.instance && !errors.Is(err, fs.ErrNotExist):
+			// Only that file records which map the application uses.
+			return reject("%v: repair the file, or delete it to connect the proxy to map %s", err, p.Name)
+		}
+	}
+	return nil
+}
+
+// candidateInstances returns p.instance, followed by the instances that exist.
+func (p *proxySession) candidateInstances() []string {
+	names := []string{p.instance}
+	entries, _ := os.ReadDir(p.changes.path(proxyConfigDir)) // It is missing before the first installation.
+	for _, entry := range entries {
+		names = append(names, entry.Name())
+	}
+	return names
+}
+
+// isSameCluster reports whether two logins have anything in common. Each part can change during a cluster's life.
+func isSameCluster(a, b *secure.LoginFile) bool {
+	return a.Password == b.Password || bytes.Equal(a.Authority, b.Authority) ||
+		slices.ContainsFunc(a.Addresses(), func(address string) bool { return slices.Contains(b.Addresses(), address) })
+}
+
+var invalidInAccount = regexp.MustCompile(`[^\w-]`)
+
+// instanceName returns user, or a substitute if systemd would reject the account understudy_USER.
+func instanceName(user string) string {
+	const maxLength = 31 - len("understudy_")
+
+	name := invalidInAccount.ReplaceAllString(user, "-")
+	if name == user && len(name) <= maxLength {
+		return name
+	}
+	return fmt.Sprintf("%.11s-%08x", name, crc32.ChecksumIEEE([]byte(user)))
+}

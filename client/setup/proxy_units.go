@@ -1,0 +1,131 @@
+package setup
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"os"
+	"strings"
+	"time"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/sys/wake"
+)
+
+func dropIn(unit, name string) string { return "/etc/systemd/system/" + unit + ".d/" + name + ".conf" }
+
+// start writes the files and starts the units.
+func (p *proxySession) start(ctx context.Context) error {
+	// If the command is killed, the marker tells the next run that the units may be older than their files.
+	marker := "/run/understudy-proxy-" + p.instance + ".installing"
+	wasKilled := exists(p.machine.Root(), marker)
+	if err := p.changes.writeFile(marker, "", 0o600); err != nil {
+		return err
+	}
+
+	// The socket comes first, because a rerun keeps the addresses of an instance that has a login.
+	moved, err := p.writeSocket()
+	if err != nil {
+		return err
+	}
+	reconfigured, err := p.writeFlags()
+	if err != nil {
+		return err
+	}
+	if _, err := p.writeCredential(ctx, "login", string(p.Login.Text())); err != nil {
+		return err
+	}
+	relayAdded, relayChanged, err := p.writeRelay(ctx)
+	if err != nil {
+		return err
+	}
+	p.removePasswordOnUndo()
+
+	restartSocket := moved || relayAdded || wasKilled
+	restartService := reconfigured || relayChanged || p.hasNewMap() || p.access.addUser || p.isFailing
+	if err := p.startUnits(ctx, restartSocket, restartService); err != nil {
+		return err
+	}
+	return os.Remove(p.changes.path(marker))
+}
+
+func (p *proxySession) startUnits(ctx context.Context, restartSocket, restartService bool) error {
+	if err := p.changes.systemctl(ctx, "daemon-reload"); err != nil {
+		return err
+	}
+
+	// Restarting the socket interrupts the service, which then appears inactive. Make starting it a rollback's last step.
+	if restartSocket && p.changes.isActive(ctx, p.service()) {
+		running := unitState{name: p.service(), enabled: true, active: true}
+		defer func() { p.changes.units = append(p.changes.units, running) }()
+	}
+
+	if err := p.changes.start(ctx, p.socket(), restartSocket); err != nil {
+		return err
+	}
+	return p.changes.start(ctx, p.service(), restartSocket || restartService)
+}
+
+func (p *proxySession) writeSocket() (changed bool, err error) {
+	if p.addresses == nil {
+		return false, nil
+	}
+	text := "[Socket]\nListenStream=\nListenStream=" + strings.Join(p.addresses, "\nListenStream=") + "\n"
+	return p.update(dropIn(p.socket(), "listen"), text, 0o644)
+}
+
+func (p *proxySession) writeFlags() (changed bool, err error) {
+	if p.Memory != 0 {
+		text := fmt.Sprintf("[Service]\nMemoryMax=%d\n", 2*p.Memory)
+		if _, err := p.update(dropIn(p.service(), "memory"), text, 0o644); err != nil {
+			return false, err
+		}
+	}
+
+	if p.env.text == "" {
+		return false, nil
+	}
+	return p.update(p.configFile("proxy.env"), p.env.text, 0o644)
+}
+
+// writeCredential updates a file in the instance's directory that only root and the proxy may read.
+func (p *proxySession) writeCredential(ctx context.Context, base, text string) (changed bool, err error) {
+	name := p.configFile(base)
+	if changed, err = p.update(name, text, 0o600); err != nil {
+		return false, err
+	}
+	if _, err := p.machine.Run(ctx, "chgrp", proxyGroup, p.changes.path(name)); err != nil {
+		return false, err
+	}
+	return changed, os.Chmod(p.changes.path(name), 0o640)
+}
+
+// update writes a file unless it already contains text.
+func (p *proxySession) update(name, text string, mode fs.FileMode) (changed bool, err error) {
+	if old, err := os.ReadFile(p.changes.path(name)); err == nil && string(old) == text {
+		return false, nil
+	}
+	return true, p.changes.writeFile(name, text, mode)
+}
+
+// awaitReady waits until the proxy can read its map, and returns the address of its first socket.
+func (p *proxySession) awaitReady(ctx context.Context) (string, error) {
+	addresses, err := p.configuredAddresses(ctx)
+	if err != nil {
+		return "", err
+	}
+	address := addresses[0]
+
+	ctx, cancel := context.WithTimeout(ctx, proxyTimeout)
+	defer cancel()
+	for {
+		err := admin.CheckProxy(ctx, p.machine.Dial, address)
+		if err == nil {
+			return address, nil
+		}
+
+		if wake.Sleep(ctx, 100*time.Millisecond) != nil {
+			return "", unavailable("%v: see journalctl -u %s", err, p.service())
+		}
+	}
+}

@@ -1,0 +1,307 @@
+# The scenario that follows docs/compose.md, with real Docker. ./run sources this file inside its namespaces. Both app1
+# and app2 run two projects, which are copies of the directory compose. Their visitors connect from m1.
+
+projects=(shop blog)
+declare -A redis_service=([shop]=redis [blog]=cache)
+declare -A redis_password=([shop]='' [blog]=hunter2)
+declare -A redis_port=([shop]=6379 [blog]=6380)
+declare -A web_port=([shop]=9000 [blog]=9001)
+
+# on_both FUNCTION [ARGUMENT...] runs a function concurrently for app1 and app2, which become its first argument.
+on_both() {
+  "$1" app1 "${@:2}" &
+  local first=$!
+  "$1" app2 "${@:2}"
+  wait $first
+}
+
+# for_projects FUNCTION runs FUNCTION MACHINE PROJECT for each project on both machines.
+for_projects() {
+  local project
+  for project in "${projects[@]}"; do on_both "$1" "$project"; done
+}
+
+put_file() { on "$1" install -D -m "${3:-644}" /dev/stdin "$2"; }
+
+# install_downloaded MACHINE PATTERN installs some of the Debian packages that ./run has downloaded.
+install_downloaded() {
+  tar c -C "$packages" docker | on "$1" tar x
+  succeeds "$1" "dpkg --install docker/$2.deb; rm -r docker"
+}
+
+install_docker() {
+  # A machine's root is already an overlay, and it can neither load modules nor change kernel settings.
+  put_file "$1" /etc/docker/daemon.json <<<'{"storage-driver": "vfs", "exec-opts": ["native.cgroupdriver=cgroupfs"]}'
+  put_file "$1" /etc/systemd/system/containerd.service.d/machine.conf <<END
+[Service]
+ExecStartPre=
+OOMScoreAdjust=0
+END
+  put_file "$1" /etc/systemd/system/docker.service.d/machine.conf <<END
+[Service]
+ExecStartPre=mount --bind /proc/sys/net /proc/sys/net
+ExecStartPre=mount -o remount,bind,rw /proc/sys/net
+END
+  on "$1" 'rm -rf /var/lib/{docker,containerd} /root/.docker' # The host's own containers must not start here.
+
+  install_downloaded "$1" '*'
+  put_file "$1" /usr/local/lib/docker/cli-plugins/docker-compose 755 <"$(command -v docker-compose)"
+  succeeds "$1" systemctl enable --now docker
+  succeeds "$1" bash -s "$(command -v redis-server)" "$redis_cli" <deploy/test/machines/compose/images
+}
+
+copy_project() {
+  tar c -C deploy/test/machines/compose compose.yaml app | on "$1" "mkdir $2; tar x -C $2; chmod -R a+rX $2"
+  put_file "$1" "$2/.env" <<END
+PASSWORD=${redis_password[$2]}
+REDIS_PORT=${redis_port[$2]}
+WEB_PORT=${web_port[$2]}
+END
+  on "$1" "sed -i s/SERVICE/${redis_service[$2]}/ $2/compose.yaml; find $2 -type f | xargs sha256sum >$2.sums"
+}
+
+# page MACHINE PROJECT NAME BODY requests a page from PHP-FPM, and prints the response only if it is a failure.
+page() {
+  local response
+  response=$(printf %s "$4" | on m1 "REQUEST_METHOD=PUT SCRIPT_FILENAME=/app/$3.php CONTENT_LENGTH=${#4}" \
+    timeout 60 cgi-fcgi -bind -connect "10.0.0.${1#app}:${web_port[$2]}" 2>&1) || true
+  [[ $response != *'ok as www-data' ]] || return 0
+
+  echo "$3 of $2 on $1: $response"
+  return 1
+}
+
+# visit MACHINE PROJECT saves a session and enqueues a job, and records them if both were acknowledged.
+visit() {
+  local id=$2-$1-${EPOCHREALTIME/[.,]/-}
+  page "$1" "$2" visit "$id" && echo "$id" >>"$work/written"
+}
+
+await_site() { await "$2 serves on $1" visit "$1" "$2"; }
+verify_site() { await "$2 has all sessions and jobs on $1" page "$1" "$2" verify "$(grep "^$2-" "$work/written")"; }
+
+# compose_guide PROJECT TEXT prints the guide's code block that contains TEXT, adapted to a project.
+compose_guide() {
+  echo "cd $1"
+  code_block docs/compose.md "$2" | sed -E "s/shop/$1/g; s/(--compose|-q|logs) redis/\1 ${redis_service[$1]}/"
+}
+
+# redis_container MACHINE PROJECT TEMPLATE inspects the container of the Redis service.
+redis_container() { on "$1" "docker inspect --format '$3' $2-${redis_service[$2]}-1"; }
+redis_address() { redis_container "$1" "$2" '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}'; }
+auth_flags() { echo "${redis_password[$1]:+--no-auth-warning -a ${redis_password[$1]}}"; }
+
+# ask_service MACHINE PROJECT COMMAND... sends a command from the host to the Redis service.
+ask_service() { on "$1" timeout 60 "$redis_cli" -e -h "$(redis_address "$1" "$2")" "$(auth_flags "$2")" "${@:3}"; }
+
+# start_on_redis PROJECT leaves sessions, finished jobs and waiting jobs in app1's real Redis.
+start_on_redis() {
+  succeeds app1 "cd $1; docker compose up -d"
+  await_site app1 "$1"
+  verify_site app1 "$1"
+
+  succeeds app1 "cd $1; docker compose stop worker"
+  for _ in {1..10}; do visit app1 "$1"; done
+
+  # Other hosts can reach the published port until the switch.
+  expect '^OK' m1 "$redis_cli -h 10.0.0.1 -p ${redis_port[$1]} $(auth_flags "$1") set canary secret-of-$1"
+}
+
+install_relay() {
+  local flag=--compose-no-password
+  if [ -n "${redis_password[$2]}" ]; then
+    flag=--compose-password-file
+    put_file "$1" "$2/password.txt" 600 <<<"${redis_password[$2]}"
+  fi
+  succeeds "$1" "$(compose_guide "$2" $flag)"
+}
+
+copy_from_redis() {
+  succeeds app1 "$(compose_guide "$1" 'compose stop')"
+  succeeds app1 "export REDIS_FROM_PASSWORD=${redis_password[$1]}; $(compose_guide "$1" 'redis copy')"
+}
+
+# Compose starts the other services only after the relay has passed the project's own health check.
+start_on_relay() {
+  expect 'relay started' "$1" "$(compose_guide "$2" 'compose up')"
+  [ "$(redis_container "$1" "$2" '{{.State.Health.Status}}')" = healthy ] || fail "$2's relay on $1 is not healthy"
+  succeeds "$1" sha256sum --check "$2.sums"
+  await_site "$1" "$2"
+}
+
+local_reads() {
+  request "https://10.0.0.${1#app}:8080/metrics" |
+    awk '/^understudy_read_lease_reads_total.*path="local"/ { n += $2 } END { print n + 0 }'
+}
+
+reads_locally() {
+  local before count
+  before=$(local_reads "$1")
+  ask_service "$1" "$2" -r 200 get canary >/dev/null
+  count=$(($(local_reads "$1") - before))
+  echo "$count of 200 reads were local"
+  [ $count -ge 180 ]
+}
+
+# The machines take turns, so that neither counts the other's reads.
+check_local_reads() {
+  local m project
+  for m in app1 app2; do
+    for project in "${projects[@]}"; do await "$project reads locally on $m" reads_locally $m "$project"; done
+  done
+}
+
+check_relay_password() {
+  local cli
+  cli="$redis_cli -h $(redis_address "$1" blog)"
+  expect '^NOAUTH' "$1" "$cli get canary"
+  expect '^WRONGPASS' "$1" "$cli auth hunter3"
+  expect '^NOAUTH' "$1" "$cli -a hunter3 get canary"
+}
+
+# check_relay_isolation MACHINE attacks shop, which has no password to protect it.
+check_relay_isolation() {
+  local address get curl
+  address=$(redis_address "$1" shop)
+
+  # Docker drops the packets of another project, and of a host that routes them to the container.
+  get="-h $address get canary"
+  expect '^secret-of-shop' "$1" "docker run --rm --network shop_default redis timeout 60 redis-cli $get"
+  expect '^status 124' "$1" "docker exec blog-cache-1 timeout 3 redis-cli $get || echo status \$?"
+  [ "$(ask_service "$1" blog get canary)" = secret-of-blog ] || fail "the projects share their keys"
+  ip -n m1 route replace "$address" via "10.0.0.${1#app}"
+  expect '^status 124' m1 "timeout 3 $redis_cli $get || echo status \$?"
+
+  expect 'Connection refused' m1 "! $redis_cli -h 10.0.0.${1#app} -p ${redis_port[shop]} get canary"
+
+  # The proxy's other listeners would serve this key, or ask for a password.
+  succeeds "$1" understudy put --map shop plain secret-of-shop
+  curl="curl -sS -m 20 -H Host:localhost http://$address:6379/v1/kv/plain"
+  expect '"status":404' "$1" "$curl"
+  succeeds "$1" "! $curl --http2-prior-knowledge"
+}
+
+# keep_visiting MACHINE PROJECT records the visits that fail, until $work/visiting is removed.
+keep_visiting() {
+  while [ -e "$work/visiting" ]; do
+    visit "$1" "$2" >>"$work/failures.$1" || true
+    sleep 0.1
+  done
+}
+
+# is_in_sync PROJECT [PRIMARY]
+is_in_sync() { status_has "^$1 .*${2:-} +yes +app1, app2 +possible"; }
+move_primary() { status_has "^$2 .* $1 +yes " || on m1 understudy switchover --to "$1"; }
+
+# under_visits COMMAND MACHINE makes a machine the primary, and disrupts it with COMMAND while both machines have
+# visitors. No acknowledged visit may be lost, and none may fail on the other machine.
+under_visits() {
+  local project pid other visitors=()
+  other=$(other_than "$2")
+  for project in "${projects[@]}"; do
+    await "$2 is the primary of $project" move_primary "$2" "$project"
+    await "$project is in sync" is_in_sync "$project" "$2"
+  done
+
+  rm -f "$work"/failures.*
+  touch "$work/visiting"
+  for project in "${projects[@]}"; do
+    on_both keep_visiting "$project" &
+    visitors+=($!)
+  done
+  for_projects await_site
+
+  "$1" "$2"
+  for_projects await_site
+  rm "$work/visiting"
+  for pid in "${visitors[@]}"; do wait "$pid"; done
+
+  [ ! -s "$work/failures.$other" ] || fail "a visit failed: $(cat "$work/failures.$other")"
+  for_projects verify_site
+  for project in "${projects[@]}"; do await "$project is in sync" is_in_sync "$project"; done
+}
+
+cut_power_at_docker_host() {
+  local project
+  power_off "$1"
+  for project in "${projects[@]}"; do visit "$(other_than "$1")" "$project"; done
+  power_on "$1"
+}
+
+reboot_docker_host() {
+  local project other
+  other=$(other_than "$1")
+  for project in "${projects[@]}"; do ask_service "$other" "$project" del clean-stops >/dev/null; done
+
+  shut_down "$1"
+  for project in "${projects[@]}"; do
+    [ "$(ask_service "$other" "$project" get clean-stops)" = 1 ] || fail "$project's worker lost Redis while it stopped"
+  done
+  power_on "$1"
+}
+
+upgrade_docker_host() {
+  local proxy relay main_pid='systemctl show --value --property MainPID understudy-proxy@shop'
+  proxy=$(on "$1" "$main_pid")
+  relay=$(redis_container "$1" shop '{{.State.Pid}}')
+
+  succeeds "$1" "dpkg --install understudy_${next_version}_*.deb" </dev/null
+  await "$1 runs $next_version" runs_version "$1" $next_version
+  [ "$(on "$1" "$main_pid")" != "$proxy" ] || fail "the proxy on $1 has not restarted"
+  [ "$(redis_container "$1" shop '{{.State.Pid}}')" = "$relay" ] || fail "the relay on $1 has restarted"
+}
+
+# Debian's Docker has the classic builder, which the tests with Podman do not cover.
+build_image_without_buildkit() {
+  local arch
+  arch=$(dpkg --print-architecture)
+  put_file app1 deploy/container/Containerfile <deploy/container/Containerfile
+  tar c -C "$packages" "understudy_${version}_linux_$arch.tar.gz" | on app1 'mkdir dist; tar x -C dist'
+  on app1 'cd dist; sha256sum * >SHA256SUMS'
+
+  succeeds app1 "$(code_block docs/installation.md 'podman build' |
+    sed "/^go run/d; s/go env GOARCH/echo $arch/; s/podman/DOCKER_BUILDKIT=0 docker/")"
+  expect $version app1 docker run --rm --volume state:/data localhost/understudy understudy version
+  expect '^65532$' app1 stat --format %u /var/lib/docker/volumes/state/_data
+}
+
+compose() {
+  local m project
+  step "init, join and join, and both nodes install Docker"
+  set_up
+  password=$(on m1 understudy user add metrics --can read 2>/dev/null)
+  on m1 understudy cluster ca >"$work/ca.pem"
+  install_downloaded m1 'libfcgi*'
+  on_both install_docker
+
+  step "the image builds without BuildKit"
+  build_image_without_buildkit
+
+  step "two projects run on Redis, one of them with a password"
+  for_projects copy_project
+  for project in "${projects[@]}"; do start_on_redis "$project"; done
+
+  step "they switch, and keep their sessions and jobs"
+  for_projects install_relay
+  for project in "${projects[@]}"; do copy_from_redis "$project"; done
+  for_projects start_on_relay
+  for_projects verify_site
+  check_local_reads
+
+  step "a wrong password, another project, another host and HTTP get no data"
+  for m in app1 app2; do
+    check_relay_password $m
+    check_relay_isolation $m
+  done
+
+  step "power loss at the primary"
+  under_visits cut_power_at_docker_host app1
+  check_local_reads
+
+  step "the primary reboots"
+  under_visits reboot_docker_host app2
+
+  step "both machines upgrade the package"
+  for m in app2 app1; do under_visits upgrade_docker_host $m; done
+  check_local_reads
+}

@@ -1,0 +1,16 @@
+package mutants
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/mutant"
+)
+
+func TestInstallerMutants(t *testing.T) {
+	const setup = "./client/setup"
+	caughtBy(t, setup, "TestInstallCompose_",
+		mutant.One("an override is never replaced", setup+"/proxy_compose.go", `p.override = ""`, ""),
+		mutant.One("a password is never dropped", setup+"/proxy_compose.go", "if p.Compose.keepsPassword() {", "if false {"))
+	caughtBy(t, "./deploy/test/integration", "TestSetupProxy_",
+		mutant.One("a working login is kept", setup+"/proxy_access.go", "return err == nil, err", "return false, err"))
+}
