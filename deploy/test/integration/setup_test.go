@@ -41,6 +41,21 @@ func TestSetup_IsIdempotent(t *testing.T) {
 	})
 }
 
+func TestSetup_KeepsClusterPort(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
+		token := s.parseToken(small.mustInit(setup.Options{Listen: ":7400"}, setup.Token{}))
+		one.mustJoin(setup.Options{}, token)
+		require.Equal(t, []string{"10.0.0.1:7400"}, one.token().Nodes)
+
+		small.powerOff()
+		next := s.add("next", "10.0.0.5")
+		require.Contains(t, next.mustInit(setup.Options{}, one.token()), "the monitor is running at 10.0.0.5:7400")
+	})
+}
+
 func TestSetup_ChangesMemory(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
