@@ -65,11 +65,37 @@ func memorySetting(bytes int64) setting {
 
 // printCapacity prints how much data the node holds, if it responds. It asks the node, because the monitor may still
 // have the limits from before a restart.
-func (j *joinSession) printCapacity(ctx context.Context) {
+func (j *joinSession) printCapacity(ctx context.Context, status wire.Cluster) {
 	var hb wire.Heartbeat
-	if err := j.get(ctx, localAddress(j.plan.listen), wire.PathProbe, &hb); err == nil && hb.Memory.Total > 0 {
-		j.printf("%s", describeCapacity(j.plan.name, hb.Memory.MemoryLimits))
+	if err := j.get(ctx, localAddress(j.plan.listen), wire.PathProbe, &hb); err != nil || hb.Memory.Total == 0 {
+		return
 	}
+	j.printf("%s", describeCapacity(j.plan.name, hb.Memory.MemoryLimits))
+
+	isDetected := j.plan.memory == 0 && j.state.node.get(keyMemory) == ""
+	if hint := memoryHint(status, j.plan.name, hb.Memory.Total); isDetected && hint != "" {
+		j.printf("%s", hint)
+	}
+}
+
+// memoryHint suggests a --memory for the named node if no peer has more than two thirds of its memory, and otherwise
+// returns "". The operator has then probably limited the peers to leave room for an application.
+func memoryHint(status wire.Cluster, name string, memory int64) string {
+	var largest wire.NodeStatus
+	for _, n := range status.Nodes {
+		if n.Name != name && !n.Removed && !n.Async && n.Memory.Total > largest.Memory.Total {
+			largest = n
+		}
+	}
+	if largest.Name == "" || largest.Memory.Total > memory*2/3 {
+		return ""
+	}
+
+	// Round up, so that the node still holds everything that its peer does.
+	const mib = 1 << 20
+	matching := (largest.Memory.Total + mib - 1) / mib * mib
+	return fmt.Sprintf("%s may use only %s of memory. To match it, run: understudy join --memory %s",
+		largest.Name, protocol.FormatSize(largest.Memory.Total), memorySetting(matching).value)
 }
 
 func describeCapacity(name string, limits wire.MemoryLimits) string {

@@ -55,3 +55,20 @@ func TestPlanNode_RejectsMemoryBelowData(t *testing.T) {
 	limits.Explicit = true
 	require.NoError(t, plan(wire.Memory{MemoryLimits: limits, Used: budget + 1}))
 }
+
+func TestMemoryHint_MatchesMuchSmallerPeer(t *testing.T) {
+	hint := func(peer wire.NodeStatus, memory int64) string {
+		peer.Memory.Total = memory
+		return memoryHint(wire.Cluster{Nodes: []wire.NodeStatus{peer}}, "two", 3<<30)
+	}
+
+	one := wire.NodeStatus{Name: "one"}
+	require.Contains(t, hint(one, 2<<30-1), "join --memory 2GiB")
+	require.Contains(t, hint(one, 2<<30), "join --memory 2GiB")
+	require.Empty(t, hint(one, 2<<30+1))
+	require.Empty(t, hint(one, 0), "the peer's memory is unknown")
+
+	for _, ignored := range []wire.NodeStatus{{Name: "two"}, {Name: "one", Removed: true}, {Name: "one", Async: true}} {
+		require.Empty(t, hint(ignored, 1<<30))
+	}
+}

@@ -60,7 +60,7 @@ func TestSetup_ChangesMemory(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		small, _, two, token := s.threeMachines()
+		small, one, two, token := s.threeMachines()
 		limited := setup.Options{Memory: 1 << 30}
 		small.requireRejected(small.init, limited, setup.Token{}, "--memory applies to a node")
 
@@ -68,6 +68,12 @@ func TestSetup_ChangesMemory(t *testing.T) {
 		for _, o := range []setup.Options{limited, limited, {}} {
 			require.Contains(t, two.mustJoin(o, token), "two may use 1.0 GiB of memory, and accepts up to 280.0 MiB of data")
 			require.Equal(t, 2, two.starts)
+		}
+
+		// The other node is told how to match, unless the operator has chosen its size.
+		require.Contains(t, one.mustJoin(setup.Options{}, token), "To match it, run: understudy join --memory 1GiB\n")
+		for _, o := range []setup.Options{{Memory: 4 << 30}, {}} {
+			require.NotContains(t, one.mustJoin(o, token), "To match it")
 		}
 	})
 }
