@@ -17,12 +17,13 @@ func TestSizeVar(t *testing.T) {
 	for text, want := range map[string]int64{
 		"0": 0, "1000": 1000, "3KiB": 3 << 10, "256MiB": 256 << 20, "8388607TiB": 8388607 << 40,
 		"1_000_000": 1e6, "0x10000": 1 << 16, "010MiB": 10 << 20,
+		"3K": 3 << 10, "512M": 512 << 20, "1G": 1 << 30, "8388607T": 8388607 << 40, "512m": 512 << 20, "1g": 1 << 30,
 	} {
 		n, err := parse(text)
 		require.NoError(t, err)
 		require.Equal(t, want, n)
 	}
-	for _, text := range []string{"", "MiB", "-1", "1.5GiB", "256M", "8388608TiB", "-0x1", "9223372036854775808"} {
+	for _, text := range []string{"", "MiB", "-1", "1.5GiB", "256MB", "G", "1GM", "8388608T", "8388608TiB", "-0x1", "9223372036854775808"} {
 		_, err := parse(text)
 		require.ErrorContains(t, err, "such as 256MiB")
 	}
