@@ -1,6 +1,10 @@
 package cli
 
 import (
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"regexp"
 	"strconv"
 	"strings"
@@ -24,6 +28,30 @@ func TestRedis_UsageErrorsHidePasswords(t *testing.T) {
 		r := run(t, "", strings.Fields(line)...)
 		require.Equal(t, problem.ExitUsage, r.code, line)
 		require.NotContains(t, r.stderr, "hunter2")
+	}
+}
+
+// The server has a self-signed certificate. It demands a password, which shows that the handshake has succeeded.
+func TestRedis_SkipsVerificationOnlyOnRequest(t *testing.T) {
+	server := httptest.NewUnstartedServer(nil)
+	server.Config.ConnState = func(conn net.Conn, state http.ConnState) {
+		if state == http.StateNew {
+			_, _ = io.WriteString(conn, "-NOAUTH\r\n")
+			_, _ = io.Copy(io.Discard, conn)
+		}
+	}
+	server.StartTLS()
+	defer server.Close()
+
+	url := "rediss://" + server.Listener.Addr().String()
+	for _, line := range []string{"redis check URL", "redis copy URL URL"} {
+		r := run(t, "", strings.Fields(strings.ReplaceAll(line, "URL", url))...)
+		require.Contains(t, r.stderr, "skip verification with ?ssl_cert_reqs=none")
+		require.NotContains(t, r.stderr, "warning")
+
+		r = run(t, "", strings.Fields(strings.ReplaceAll(line, "URL", url+"?ssl_cert_reqs=none"))...)
+		require.Contains(t, r.stderr, "warning: the certificate of")
+		require.Contains(t, r.stderr, "requires a password")
 	}
 }
 

@@ -23,14 +23,15 @@ type Endpoint struct {
 
 	network, address string
 	usesTLS          bool
+	skipsVerify      bool
 	user, password   string
 	database         int
 	hasDatabase      bool // otherwise, the URL refers to all databases
 }
 
 // errInvalidURL quotes nothing, because any part of a malformed URL may belong to the password.
-var errInvalidURL = errors.New("invalid Redis URL: use redis://[USER:PASSWORD@]HOST[:PORT][/N], rediss:// for TLS, " +
-	"or unix:///PATH[?db=N], and percent-encode the password")
+var errInvalidURL = errors.New("invalid Redis URL: use redis://[USER:PASSWORD@]HOST[:PORT][/N], " +
+	"rediss:// for TLS (its only option is ?ssl_cert_reqs=none), or unix:///PATH[?db=N], and percent-encode the password")
 
 // ParseURL parses a URL with the scheme redis, rediss or unix.
 func ParseURL(text string) (Endpoint, error) {
@@ -41,13 +42,14 @@ func ParseURL(text string) (Endpoint, error) {
 
 	e := Endpoint{user: u.User.Username(), usesTLS: u.Scheme == "rediss"}
 	e.password, _ = u.User.Password()
+	e.skipsVerify = e.usesTLS && u.RawQuery == "ssl_cert_reqs=none" // as in redis-py
 
 	var database string
 	switch {
 	case u.Scheme == "unix" && u.Host == "" && u.Path != "":
 		e.network, e.address = "unix", u.Path
 		database = strings.TrimPrefix(u.RawQuery, "db=")
-	case (u.Scheme == "redis" || e.usesTLS) && u.Hostname() != "" && u.RawQuery == "":
+	case (u.Scheme == "redis" || e.usesTLS) && u.Hostname() != "" && (u.RawQuery == "" || e.skipsVerify):
 		e.network, e.address = "tcp", net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "6379"))
 		database = strings.TrimPrefix(u.Path, "/")
 	default:
@@ -68,6 +70,9 @@ func (e Endpoint) String() string { return e.address }
 
 // HasDatabase reports whether the URL selects one database.
 func (e Endpoint) HasDatabase() bool { return e.hasDatabase }
+
+// SkipsVerify reports whether the URL disables the verification of the server's certificate.
+func (e Endpoint) SkipsVerify() bool { return e.skipsVerify }
 
 // HasPassword reports whether the URL contains a password.
 func (e Endpoint) HasPassword() bool { return e.password != "" }

@@ -24,6 +24,7 @@ func TestParseURL_RejectsWithoutQuoting(t *testing.T) {
 	for _, url := range []string{
 		"", "db:6379", "http://db", "redis://db/-1", "redis://db?ssl=true", "unix:///a?password=b",
 		"redis://me:12/3@db", "redis://me:12#3@db", "redis://me:12?3@db", "redis://:%zz@db",
+		"redis://db?ssl_cert_reqs=none", "rediss://db?ssl_cert_reqs=optional", "rediss://db?ssl_cert_reqs=none&db=1",
 	} {
 		_, err := ParseURL(url)
 		require.Equal(t, errInvalidURL, err, url)
