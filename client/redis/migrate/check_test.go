@@ -57,3 +57,26 @@ func TestStoredBytes_IncludesPendingEntries(t *testing.T) {
 	require.GreaterOrEqual(t, storedBytes(0, k), int64(measured))
 	require.InEpsilon(t, measured, storedBytes(0, k), 0.2)
 }
+
+func TestEstimatePeak_AddsFreedMemory(t *testing.T) {
+	for name, tt := range map[string]struct {
+		mapBytes   int64
+		used, peak string
+		want       int64
+	}{
+		"at the peak":   {5e8, "300000000", "300000000", nodeMemory(5e8)},
+		"stale peak":    {5e8, "300000000", "1", nodeMemory(5e8)},
+		"shorter queue": {2e8, "100000000", "1000000000", nodeMemory(11e8)},
+		"empty queue":   {0, "1000000", "1001000000", nodeMemory(1e9)},
+		"not reported":  {5e8, "1", "", 0},
+		"largest":       {0, "0", "70368744177663", nodeMemory(1<<46 - 1)},
+		"implausible":   {0, "0", "70368744177664", 0},
+	} {
+		r := Report{MapBytes: tt.mapBytes}
+		r.estimatePeak(map[string]string{"used_memory": tt.used, "used_memory_peak": tt.peak})
+
+		require.Equal(t, tt.want, r.PeakNodeBytes, name)
+		require.Equal(t, tt.want > 0, strings.Contains(r.Text(), "used_memory_peak"), name)
+		require.Equal(t, tt.want == 0, len(r.NotChecked) == 1, name)
+	}
+}
