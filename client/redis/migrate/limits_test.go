@@ -41,6 +41,11 @@ func TestCheck_ReportsOnlyAboveLimit(t *testing.T) {
 	client := func(r *Report, n int64) {
 		*r = checkConnections(t, map[string]any{"CLIENT LIST": "id=1 name=" + strings.Repeat("x", int(n))})
 	}
+	checkPage := func(r *Report, page groupPage) {
+		k := &key{name: "k", typeName: typeStream, groupPage: page}
+		k.checkLimits(0)
+		r.Problems.addLosses(0, k)
+	}
 
 	for _, c := range []struct {
 		code  Code
@@ -55,6 +60,8 @@ func TestCheck_ReportsOnlyAboveLimit(t *testing.T) {
 		{LongName, 2048, channel("PUBSUB CHANNELS")},
 		{LongName, 2048, channel("PUBSUB SHARDCHANNELS")},
 		{LongName, 1024, client},
+		{LongName, 1024, func(r *Report, n int64) { checkPage(r, consumerGroup{name: make([]byte, n)}) }},
+		{LongName, 1024, func(r *Report, n int64) { checkPage(r, consumerPage{names: [][]byte{nil, make([]byte, n)}}) }},
 		{LongTTL, kv.MaxTTL.Milliseconds(), func(r *Report, n int64) { r.warnOfKey(0, &key{ttl: n}, 0) }},
 		{LargeCollection, 32 << 20, func(r *Report, n int64) { r.warnOfKey(0, &key{}, n) }},
 		{SlowCollection, 100_000, func(r *Report, n int64) { r.warnOfKey(0, &key{typeName: typeSet, length: n}, 0) }},
