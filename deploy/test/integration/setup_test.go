@@ -300,3 +300,28 @@ func TestSetup_WithoutSystemd(t *testing.T) {
 		require.Contains(t, one.mustJoin(setup.Options{}, s.parseToken(out)), ". /etc/understudy/node.env; exec understudy-node")
 	})
 }
+
+// purge stops the daemons and deletes their settings, as apt purge does.
+func (s *setupMachine) purge() {
+	s.controlNode("stop")
+	s.controlMonitor("stop")
+	s.write("etc/understudy/node.env", "")
+	s.write("etc/understudy/monitor.env", "")
+}
+
+func TestInit_ReportsRevivalAfterPurge(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, _, _, _ := s.threeMachines()
+		small.purge()
+
+		out := small.mustInit(setup.Options{}, setup.Token{})
+		require.Contains(t, out, "The earlier cluster was revived")
+		require.Contains(t, out, "To start afresh")
+		require.NotContains(t, out, "new address")
+		small.requireHealthy()
+
+		require.NotContains(t, small.mustInit(setup.Options{}, setup.Token{}), "earlier cluster")
+	})
+}

@@ -310,3 +310,11 @@ func TestSetupWitness_RecoversFromRegistryLoss(t *testing.T) {
 		next.requireServesAlone(two)
 	})
 }
+
+func TestSetupWitness_ReportsEarlierClusterAfterPurge(t *testing.T) {
+	withBucketSetupEnv(t, func(t *testing.T, _ *setupEnv, one, two *setupMachine, o setup.Options) {
+		one.pairWith(two, o)
+		one.purge()
+		one.requireRejected(one.init, o, setup.Token{}, "To start afresh")
+	})
+}

@@ -24,6 +24,14 @@ uninstall() {
   expect '^UNDERSTUDY_MEMORY=512MiB$' m1 grep MEMORY /etc/understudy/node.env
   expect 'memory.268435456' m1 cat /etc/understudy-proxy/shop/proxy.env
 
+  step "after only a purge, init revives the cluster"
+  purge m1
+  install m1 "$version"
+  expect 'reviving the earlier cluster.*To start afresh' m1 understudy init
+  token m1 | succeeds m1 understudy join --name app1
+  expect '^Ada$' m1 understudy get name
+  succeeds m1 understudy proxy --install --login shop.login
+
   step "uninstalling leaves nothing behind"
   purge m1
   succeeds m1 "$(code_block docs/installation.md userdel)"
