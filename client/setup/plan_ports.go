@@ -13,6 +13,9 @@ import (
 // defaultNodePort returns the port for the named node, which will listen on host.
 func (j joinFacts) defaultNodePort(name, host string) string {
 	port := inheritedPort(j.options, j.referenceAddresses(name, host))
+	if local := j.state.monitor.get(keyListen); port == "" && addrPort(local) != secondPort { // This is the only machine.
+		port = inheritedPort(j.options, []string{local})
+	}
 	if port == "" {
 		return availablePort(j.state.monitor)
 	}
@@ -34,7 +37,13 @@ func (j joinFacts) defaultNodePort(name, host string) string {
 // referenceAddresses returns the addresses whose port the named node could adopt, best first: its own or its
 // predecessor's, then those of the nodes on other machines, and then those of their monitors.
 func (j joinFacts) referenceAddresses(name, host string) []string {
-	others := nodeAddresses(j.status)
+	var others []string
+	for _, n := range j.status.Nodes {
+		if !n.Async { // A remote site may not run the application.
+			others = append(others, n.Address)
+		}
+	}
+
 	if (j.token.Bucket == Bucket{}) { // Otherwise this machine needs the monitors' port for its own monitor.
 		for _, monitor := range monitorAddresses(j.status) {
 			// A node on the port after its machine's monitor was only making way for it.
@@ -55,7 +64,11 @@ func (j joinFacts) referenceAddresses(name, host string) []string {
 func (j joinFacts) defaultMonitorAddress(node nodePlan) (string, error) {
 	var references []string
 	for _, m := range j.status.MonitorProcesses() {
-		if addrPort(colocatedNode(j.status, m).Address) == addrPort(node.listen) {
+		switch neighbor := colocatedNode(j.status, m); {
+		case addrPort(neighbor.Address) != addrPort(node.listen):
+		case neighbor.Name == node.name: // This machine is being replaced.
+			references = slices.Insert(references, 0, m.Address)
+		default:
 			references = append(references, m.Address)
 		}
 	}

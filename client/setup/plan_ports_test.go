@@ -69,3 +69,27 @@ func TestPlanMonitor_FollowsClusterPorts(t *testing.T) {
 		require.Equal(t, want, j.monitor.listen)
 	}
 }
+
+func TestPorts_FirstNodeFollowsLocalMonitor(t *testing.T) {
+	j := factsWithAddresses("10.0.0.4:7400", "")
+	j.state.monitor = settings{kindMonitor, keyListen + "=10.0.0.4:7400\n"}
+	p, err := j.planNode()
+	require.NoError(t, err)
+	require.Equal(t, "10.0.0.4:7401", p.listen)
+}
+
+func TestPorts_AsyncPortIsNotCopied(t *testing.T) {
+	j := factsWithAddresses("m:7400", "a:8080 b:7400")
+	j.status.Nodes[0].Async = true
+	p, err := j.planNode()
+	require.NoError(t, err)
+	require.Equal(t, "10.0.0.4:7400", p.listen)
+}
+
+func TestPorts_ReplacementKeepsLostMonitorPort(t *testing.T) {
+	j := factsWithAddresses("a:8081", "a:7400 b:7400")
+	j.status.Monitors = append(j.status.Monitors, wire.MonitorStatus{Name: "m2", Address: "b:7500"})
+	got, err := j.defaultMonitorAddress(nodePlan{name: "b:7400", listen: "10.0.0.4:7400", isReplacement: true})
+	require.NoError(t, err)
+	require.Equal(t, "10.0.0.4:7500", got)
+}

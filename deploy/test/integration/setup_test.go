@@ -325,3 +325,16 @@ func TestInit_ReportsRevivalAfterPurge(t *testing.T) {
 		require.NotContains(t, small.mustInit(setup.Options{}, setup.Token{}), "earlier cluster")
 	})
 }
+
+func TestSetup_RevivesMonitorWithFormerFlags(t *testing.T) {
+	t.Parallel()
+	skipInShortSuite(t)
+
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		options := setup.Options{Name: "small", Listen: ":7400"}
+		m := s.add("small", "10.0.0.3")
+		m.mustInit(options, setup.Token{})
+		m.purge()
+		m.mustInit(options, setup.Token{})
+	})
+}
