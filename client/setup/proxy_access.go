@@ -159,6 +159,13 @@ func (p *proxySession) planUser(status wire.Cluster, users []wire.UserStatus) er
 			p.service(), p.configFile("login"))
 	}
 
+	// A proxy that was installed with a login file keeps its map, so this machine would get different keys.
+	isOldUser := func(u wire.UserStatus) bool { return u.Name == p.Name }
+	if p.installed == nil && p.access.createMap && p.flag("map") == "" && slices.ContainsFunc(users, isOldUser) {
+		return reject("user %[1]s exists, so this application may already keep its keys in another map: "+
+			"name that map with --map, or add --map %[1]s to create an empty one", p.Name)
+	}
+
 	i := slices.IndexFunc(users, func(u wire.UserStatus) bool { return u.Name == name })
 	if i < 0 {
 		return nil

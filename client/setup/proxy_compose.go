@@ -2,10 +2,13 @@ package setup
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -41,8 +44,8 @@ services:
       - {type: bind, source: %s, target: /run/understudy, read_only: true}
 `
 
-func overrideName(composeFile string) string {
-	return strings.Replace(composeFile, ".", ".override.", 1)
+func overrideName(mainFile string) string {
+	return strings.Replace(mainFile, ".", ".override.", 1)
 }
 
 func (p *proxySession) relayDir() string { return "/run/understudy-proxy/" + p.instance }
@@ -66,84 +69,153 @@ func (p *proxySession) planCompose(ctx context.Context) error {
 		return reject("%s contains no compose.yaml or docker-compose.yml: run this command in the project's directory",
 			p.Compose.Dir)
 	}
-	if err := p.checkComposeService(p.projectFile(composeFiles[i])); err != nil {
+	main, err := p.readComposeFile(composeFiles[i])
+	if err != nil {
+		return err
+	}
+	overrides, err := p.readOverrides()
+	if err != nil {
+		return err
+	}
+
+	if err := p.checkComposeService(append([]composeFile{main}, overrides...)); err != nil {
 		return err
 	}
 	if err := p.checkRelaySocket(ctx); err != nil {
 		return err
 	}
-
-	// Compose reads only one override, under any of its spellings, so a second one would hide the first or be ignored.
-	p.override = p.projectFile(overrideName(composeFiles[i]))
-	for _, name := range composeFiles {
-		file := p.projectFile(overrideName(name))
-		if !exists(p.machine.Root(), file) {
-			continue
-		}
+	for _, file := range overrides {
 		if err := p.checkOverride(file); err != nil {
 			return err
 		}
-		p.override = ""
 	}
-	return nil
+
+	// Compose reads only one override, under any of its spellings, so a second one would hide the first or be ignored.
+	if len(overrides) > 0 {
+		return p.checkFileList(overrides[0].path)
+	}
+	p.override = p.projectFile(overrideName(composeFiles[i]))
+	return p.checkFileList(p.override)
 }
 
-// composeService is the part of a service's definition that the checks need.
+// composeFile is the part of a Compose file that the checks need.
+type composeFile struct {
+	Include  yaml.Node
+	Services map[string]yaml.Node
+
+	path  string
+	redis composeService // zero if the file lacks that service
+}
+
 type composeService struct {
-	NetworkMode string    `yaml:"network_mode"`
-	Entrypoint  yaml.Node `yaml:"entrypoint"`
-	Volumes     yaml.Node `yaml:"volumes"`
+	NetworkMode string `yaml:"network_mode"`
+
+	Command, Entrypoint, Extends, Ports, Volumes yaml.Node
 }
 
-func (p *proxySession) readServices(file string) (map[string]composeService, error) {
-	text, err := os.ReadFile(p.changes.path(file))
+func (p *proxySession) readComposeFile(name string) (composeFile, error) {
+	file := composeFile{path: p.projectFile(name)}
+	text, err := os.ReadFile(p.changes.path(file.path))
 	if err != nil {
-		return nil, err
+		return file, err
 	}
 
-	var project struct{ Services map[string]composeService }
-	if err := yaml.Unmarshal(text, &project); err != nil {
-		return nil, reject("%s is not a valid Compose file: %v", file, err)
+	if err := yaml.Unmarshal(text, &file); err != nil {
+		return file, reject("%s is not a valid Compose file: %v", file.path, err)
 	}
-	return project.Services, nil
+	service := file.Services[p.Compose.Service]
+	if err := service.Decode(&file.redis); err != nil {
+		return file, reject("%s is not a valid Compose file: %v", file.path, err)
+	}
+	return file, nil
 }
 
-func (p *proxySession) checkComposeService(file string) error {
-	services, err := p.readServices(file)
-	if err != nil {
-		return err
+func (p *proxySession) readOverrides() (overrides []composeFile, err error) {
+	for _, name := range composeFiles {
+		file, err := p.readComposeFile(overrideName(name))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		overrides = append(overrides, file)
+	}
+	return overrides, nil
+}
+
+// checkComposeService checks the Redis service in the project's main file, which comes first, and in its overrides.
+func (p *proxySession) checkComposeService(files []composeFile) error {
+	name := p.Compose.Service
+	mayExist := false
+	for _, file := range files {
+		if mode := file.redis.NetworkMode; mode != "" && mode != "bridge" {
+			return reject("service %s has network_mode %s, and on the host's network a relay would admit other hosts: "+
+				"omit --compose, and give the application REDIS_URL", name, mode)
+		}
+
+		_, isDefined := file.Services[name]
+		isElsewhere := !file.redis.Extends.IsZero() || (!isDefined && !file.Include.IsZero())
+		if isElsewhere {
+			p.printf("warning: extends and include were not followed: check with docker compose config that service %s "+
+				"has no network_mode, which could admit other hosts", name)
+		}
+		mayExist = mayExist || isDefined || isElsewhere
+		p.warnOfRedisOptions(&file.redis.Command)
 	}
 
-	service, ok := services[p.Compose.Service]
-	if !ok {
+	if !mayExist {
 		return reject("%s has no service %q: give --compose the Redis service among %v",
-			file, p.Compose.Service, slices.Sorted(maps.Keys(services)))
-	}
-	if service.NetworkMode == "host" {
-		return reject("service %s uses the host's network, where a relay would admit other hosts: "+
-			"omit --compose, and give the application REDIS_URL", p.Compose.Service)
+			files[0].path, name, slices.Sorted(maps.Keys(files[0].Services)))
 	}
 	return nil
+}
+
+// warnOfRedisOptions only warns, because a command's options may depend on variables.
+func (p *proxySession) warnOfRedisOptions(command *yaml.Node) {
+	if p.Compose.NoPassword && containsWord(command, "--requirepass") {
+		p.printf("warning: the old Redis has --requirepass, but the relay will need no password: " +
+			"to keep it, rerun with --compose-password-file FILE")
+	}
+	if containsWord(command, "--port") {
+		p.printf("warning: the old Redis has --port: unless that is 6379, append --listen=:PORT to the override's command")
+	}
 }
 
 // checkOverride accepts an existing override only if it already runs this instance's relay. Succeeding with a warning would
 // let a script continue with the old Redis.
-func (p *proxySession) checkOverride(file string) error {
-	services, err := p.readServices(file)
-	if err != nil {
-		return err
+func (p *proxySession) checkOverride(file composeFile) error {
+	for name, service := range file.Services {
+		if name != p.Compose.Service && containsWord(&service, p.relayDir()) {
+			return reject("service %s already uses this proxy, and would share its keys and password: "+
+				"give each Redis service its own name, as in --install %s-%s", name, p.instance, p.Compose.Service)
+		}
 	}
 
-	service := services[p.Compose.Service]
-	if !containsScalar(&service.Entrypoint, "--relay") || !containsScalar(&service.Volumes, p.relayDir()) {
+	runsRelay := containsWord(&file.redis.Entrypoint, "--relay") && containsWord(&file.redis.Volumes, p.relayDir())
+	if !runsRelay || file.redis.Ports.Tag != "!reset" {
 		return reject("%s already exists, so nothing was changed: merge these lines into it, and rerun this command\n\n%s",
-			file, p.overrideText())
+			file.path, p.overrideText())
 	}
 	return nil
 }
 
-func containsScalar(node *yaml.Node, value string) bool {
-	return node.Value == value || slices.ContainsFunc(node.Content, func(n *yaml.Node) bool { return containsScalar(n, value) })
+var composeFileList = regexp.MustCompile(`(?m)^\s*(export\s+)?COMPOSE_FILE\s*=.*`)
+
+// checkFileList rejects a project whose .env file makes Compose skip the override.
+func (p *proxySession) checkFileList(override string) error {
+	text, _ := os.ReadFile(p.changes.path(p.projectFile(".env"))) // It may be missing, or a directory.
+	name := filepath.Base(override)
+	if list := composeFileList.FindString(string(text)); list != "" && !strings.Contains(list, name) {
+		return reject("COMPOSE_FILE in .env would skip the override, and keep the old Redis: append :%s to it", name)
+	}
+	return nil
+}
+
+// containsWord reports whether any scalar under node has word between spaces.
+func containsWord(node *yaml.Node, word string) bool {
+	return slices.Contains(strings.Fields(node.Value), word) ||
+		slices.ContainsFunc(node.Content, func(n *yaml.Node) bool { return containsWord(n, word) })
 }
 
 func (c *ComposeOptions) keepsPassword() bool { return c.Password == "" && !c.NoPassword }

@@ -11,14 +11,14 @@ import (
 
 const (
 	composeURL      = "redis://:" + sharedPassword + "@127.0.0.1:20001"
-	composeFile     = "/srv/docker-compose.yml"
+	mainFile        = "/srv/docker-compose.yml"
 	composeOverride = "/srv/docker-compose.override.yml"
 	relayPassword   = proxyConfigDir + "shop/relay-password"
 )
 
 func newComposeHost(t *testing.T) *proxyHost {
 	h := newProxyHost(t)
-	h.write(composeFile, "x-base: &base {image: redis}\nservices:\n  cache: {<<: *base}\n  web: {entrypoint: php}\n")
+	h.write(mainFile, "x-base: &base {image: redis}\nservices:\n  cache: {<<: *base}\n  web: {entrypoint: php}\n")
 	h.options.Compose = &ComposeOptions{Dir: "/srv", Service: "cache", Password: "secret"}
 	return h
 }
@@ -59,8 +59,9 @@ func TestInstallCompose_LeavesNothingOnFailure(t *testing.T) {
 		"contains no compose.yaml": func(h *proxyHost) { h.options.Compose.Dir = "/" },
 		"among [cache web]":        func(h *proxyHost) { h.options.Compose.Service = "redis" },
 		"--compose-no-password":    func(h *proxyHost) { h.options.Compose.Password = "" },
-		"not a valid Compose file": func(h *proxyHost) { h.write(composeFile, "services: [") },
-		"host's network":           func(h *proxyHost) { h.write(composeFile, "services: {cache: {network_mode: host}}") },
+		"not a valid Compose file": func(h *proxyHost) { h.write(mainFile, "services: [") },
+		"host's network":           func(h *proxyHost) { h.write(mainFile, "services: {cache: {network_mode: host}}") },
+		"COMPOSE_FILE in .env":     func(h *proxyHost) { h.write("/srv/.env", "A=1\nCOMPOSE_FILE=docker-compose.yml\n") },
 		"SocketGroup=shop":         func(h *proxyHost) { h.socketGroup = "shop" },
 		"failed to start":          func(h *proxyHost) { h.startErr = errors.New("failed") },
 	} {
@@ -86,11 +87,32 @@ func TestInstallCompose_NeverReplacesOverride(t *testing.T) {
 		_, lines, _ := strings.Cut(err.Error(), "\n\n")
 		h.write(file, strings.ReplaceAll(lines, "shop", "shop2"))
 		h.fails("merge these lines")
+		h.write(file, strings.ReplaceAll(lines, "!reset", ""))
+		h.fails("merge these lines")
+		h.write(file, strings.ReplaceAll(lines, "cache", "queue"))
+		h.fails("give each Redis service its own name")
+		h.write(file, lines+"    network_mode: ${NET}\n")
+		h.fails("would admit other hosts")
 
 		h.write(file, lines+own)
 		h.installs(composeURL)
 		require.Equal(t, lines+own, h.read(file))
 		files, _ := os.ReadDir(h.root + "/srv")
 		require.Len(t, files, 2)
+	}
+}
+
+func TestInstallCompose_WarnsOfWhatItCannotKnow(t *testing.T) {
+	for project, want := range map[string]string{
+		"include: [redis.yml]":                                       "were not followed",
+		"services: {cache: {extends: base}, web: !reset null}":       "were not followed",
+		"services: {cache: {command: redis-server --requirepass x}}": "has --requirepass",
+		"services: {cache: {command: [--port, 6380]}}":               "has --port",
+	} {
+		h := newComposeHost(t)
+		h.options.Compose = &ComposeOptions{Dir: "/srv", Service: "cache", NoPassword: true}
+		h.write(mainFile, project)
+		h.installs(composeURL)
+		require.Contains(t, h.out.String(), want)
 	}
 }

@@ -32,7 +32,7 @@ func (p *proxySession) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if _, err := p.writeCredential(ctx, "login", string(p.Login.Text())); err != nil {
+	if err := p.writeLogin(ctx); err != nil {
 		return err
 	}
 	relayAdded, relayChanged, err := p.writeRelay(ctx)
@@ -86,6 +86,18 @@ func (p *proxySession) writeFlags() (changed bool, err error) {
 		return false, nil
 	}
 	return p.update(p.configFile("proxy.env"), p.env.text, 0o644)
+}
+
+// writeLogin installs the login. If it replaces one that was just revoked, a rollback keeps it for the running proxy.
+func (p *proxySession) writeLogin(ctx context.Context) error {
+	isPermanent := p.access.removeUser && p.changes.isActive(ctx, p.service())
+	earlier := p.changes.files
+
+	_, err := p.writeCredential(ctx, "login", string(p.Login.Text()))
+	if isPermanent {
+		p.changes.files = earlier
+	}
+	return err
 }
 
 // writeCredential updates a file in the instance's directory that only root and the proxy may read.

@@ -192,7 +192,7 @@ func TestSetupProxy_RecreatesOnlyItsOwnUser(t *testing.T) {
 	})
 }
 
-// The proxy was installed with a login file for the default map, which another host shares.
+// The proxy was installed with a login file, which another host shares.
 func TestSetupProxy_KeepsProxyWithLoginFile(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, one, two proxyMachine) {
 		login, err := secure.ReadLoginFile(one.addApplication("shop"))
@@ -211,5 +211,32 @@ func TestSetupProxy_KeepsProxyWithLoginFile(t *testing.T) {
 		require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathUsers+"/shop", nil))
 		require.Equal(t, url, one.mustInstall(setup.ProxyOptions{}))
 		one.requireVisit(url, 3)
+	})
+}
+
+// The other machine's proxy may use the map default, with a login file of that user.
+func TestSetupProxy_AsksForMapOfExistingUser(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+		one.addApplication("shop")
+		require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathMaps+"/shop?yes=shop", nil))
+
+		one.requireInstallFails("name that map with --map")
+		one.requireVisit(one.mustInstall(setup.ProxyOptions{Flags: map[string]string{"map": "shop"}}), 1)
+	})
+}
+
+// The installer revokes the running proxy's deleted login, and then cannot save the URL.
+func TestSetupProxy_KeepsNewLoginInRollback(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+		url := one.mustInstall(setup.ProxyOptions{})
+		saved := filepath.Join(one.root, filepath.Dir(shopLogin), "redis.env")
+		require.NoError(t, os.Remove(filepath.Join(one.root, shopLogin)))
+		require.NoError(t, os.Remove(saved))
+		require.NoError(t, os.Mkdir(saved, 0o700))
+
+		_, _, err := one.install(t.Context(), setup.ProxyOptions{})
+		require.ErrorContains(t, err, "redis.env")
+		require.FileExists(t, filepath.Join(one.root, shopLogin))
+		one.requireVisit(url, 1)
 	})
 }

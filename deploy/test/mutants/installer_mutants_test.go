@@ -9,7 +9,7 @@ import (
 func TestInstallerMutants(t *testing.T) {
 	const setup = "./client/setup"
 	caughtBy(t, setup, "TestInstallCompose_",
-		mutant.One("an override is never replaced", setup+"/proxy_compose.go", `p.override = ""`, ""),
+		mutant.One("an override is never replaced", setup+"/proxy_compose.go", "len(overrides) > 0", "false"),
 		mutant.One("a password is never dropped", setup+"/proxy_compose.go", "if p.Compose.keepsPassword() {", "if false {"))
 	caughtBy(t, "./deploy/test/integration", "TestSetupProxy_",
 		mutant.One("a working login is kept", setup+"/proxy_access.go", "return err == nil, err", "return false, err"))
