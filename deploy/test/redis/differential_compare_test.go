@@ -120,7 +120,8 @@ func normalizeError(text string) string {
 
 var (
 	// infoFigure matches the names of the figures in INFO that describe the server or its history.
-	infoFigure = regexp.MustCompile(`^(uptime_\w+|total_\w+|\w+_clients|(used_|max)memory(_peak)?(_human)?):`)
+	infoFigure = regexp.MustCompile(`^(uptime_\w+|total_\w+|\w+_clients|(used_|max)memory(_peak)?(_human)?|` +
+		`process_id|run_id|tcp_port|mem_fragmentation_ratio|instantaneous_\w+|keyspace_\w+):`)
 	// optionalInfo matches the lines that Redis may lack: it counts other errors, and our key counts lag.
 	optionalInfo = regexp.MustCompile(`^(\w+_version|errorstat_\w+|db\d+):`)
 )
