@@ -69,9 +69,23 @@ func run(t *testing.T, test func(f *redistest.Fixture, watches *faultyWatches)) 
 	})
 }
 
+// settledClient waits after each reply until the proxy is idle. A write that raced with the confirmation of a read would
+// cause a second invalidation, which is correct but unpredictable.
+type settledClient struct{ *redistest.Client }
+
+func (c settledClient) Do(commands ...string) string {
+	defer synctest.Wait()
+	return c.Client.Do(commands...)
+}
+
+func (c settledClient) Call(args ...string) string {
+	defer synctest.Wait()
+	return c.Client.Call(args...)
+}
+
 // connect returns a RESP3 client that has turned tracking on.
-func connect(f *redistest.Fixture, options string) *redistest.Client {
-	c := f.Connect()
+func connect(f *redistest.Fixture, options string) settledClient {
+	c := settledClient{f.Connect()}
 	require.NoError(f.T, c.Conn.SetDeadline(time.Now().Add(time.Hour)))
 	c.Do("HELLO 3")
 	require.Equal(f.T, "OK", c.Do("CLIENT TRACKING ON "+options))
@@ -79,7 +93,7 @@ func connect(f *redistest.Fixture, options string) *redistest.Client {
 }
 
 // requireInvalidated requires that exactly these invalidations are waiting for a RESP3 client.
-func requireInvalidated(c *redistest.Client, names ...string) {
+func requireInvalidated(c settledClient, names ...string) {
 	c.T.Helper()
 	synctest.Wait()
 	c.Send("PING\r\n")
@@ -144,7 +158,6 @@ func TestTracking_RepeatsOvertakingInvalidation(t *testing.T) {
 	run(t, func(f *redistest.Fixture, _ *faultyWatches) {
 		c := connect(f, "")
 		c.Do("GET a")
-		synctest.Wait()
 
 		f.SetLatency(10 * time.Millisecond)
 		c.Send("GET k\r\n")
@@ -212,7 +225,8 @@ func TestTracking_Redirects(t *testing.T) {
 		first, second := connect(f, redirect), connect(f, redirect)
 
 		// In RESP2, only a subscriber can tell a message from a reply.
-		first.Do("GET a", "SET a 1")
+		first.Do("GET a")
+		first.Do("SET a 1")
 		listener.Run(`SUBSCRIBE __redis__:invalidate => ["subscribe"...`)
 		require.Equal(f.T, `["message" "__redis__:invalidate" ["a"]]`, listener.Read())
 
