@@ -27,7 +27,7 @@ func TestPlanNode_FollowsClusterPorts(t *testing.T) {
 	}{
 		"first node":             {monitor: "m:7400", want: "7400"},
 		"second node":            {monitor: "m:7500", nodes: "a:7400", want: "7400"},
-		"peer beside a monitor":  {monitor: "m:8080", nodes: "m:8081", want: "8080"},
+		"peer sharing its host":  {monitor: "m:8080", nodes: "m:8081", want: "8080"},
 		"no other machine":       {monitor: "10.0.0.4:8081", want: "8080"},
 		"local monitor and node": {monitor: "10.0.0.4:7400", nodes: "10.0.0.4:7401 a:7400", want: "7402"},
 		"another local address":  {monitor: "10.0.0.4:7401", nodes: "10.0.0.5:7400", want: "7400"},

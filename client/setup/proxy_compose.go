@@ -21,7 +21,7 @@ import (
 type ComposeOptions struct {
 	Dir     string // the project's absolute path
 	Service string
-	// Password is what the application sends to Redis. If it is empty and NoPassword is false, the socket keeps its own.
+	// Password is the password of the old Redis. If it is empty and NoPassword is false, the socket keeps its own.
 	Password   string
 	NoPassword bool
 }

@@ -79,7 +79,7 @@ func newGroupRead(c *engine.Call, g collection.Group, consumer, position string)
 	return r
 }
 
-// shareQuota divides whole among the streams that have something to deliver. It first sets aside the next entry of each,
+// shareQuota divides whole among the streams that have something to deliver. It first reserves the next entry of each,
 // because a backlog of small entries could otherwise displace another stream's large one in every read.
 func shareQuota(whole quota, reads []groupRead) {
 	active := 0
