@@ -17,6 +17,10 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
+// restoreWarning follows every completed restore.
+const restoreWarning = "warning: a restore brings back the jobs that have finished and the sessions that have ended " +
+	"since the backup. Workers run those jobs again, so check the queues before you start them"
+
 // backupRestoreCommand implements backup restore.
 type backupRestoreCommand struct {
 	source    string
@@ -36,7 +40,10 @@ func (c *backupRestoreCommand) spec() spec {
 
 SOURCE is a file, - for standard input, or s3://BUCKET/KEY. A directory or an S3
 prefix selects its latest complete backup. An empty cluster also gets the users
-and settings. --timeout (1m) applies to each request.`,
+and settings. --timeout (1m) applies to each request.
+
+Jobs that have finished and sessions that have ended since the backup return.
+Stop the workers first, or they run those jobs again.`,
 		example: `
   understudy backup restore cluster.backup --map orders --replace
   understudy backup restore cluster.backup --map orders --prefix sessions/
@@ -126,6 +133,11 @@ func (c *backupRestoreCommand) run(ctx context.Context, s session) error {
 		}
 
 		result, err := cluster.Restore(ctx, &interruptibleReader{ctx: ctx, src: src}, target)
+		if err == nil {
+			progress.End()
+			s.notify(restoreWarning)
+		}
+
 		result.Location = contents.Location
 		return result, cmp.Or(err, checkRestored(result, target))
 	})
@@ -158,6 +170,7 @@ func (c *backupRestoreCommand) restorePrefix(ctx context.Context, s session) err
 		return err
 	}
 
+	s.notify(restoreWarning)
 	result.Location = contents.Location
 	if s.json {
 		return show.JSON(s.Stdout, result)

@@ -157,12 +157,12 @@ func TestBackupSave_MarksRestartedNodesBackupIncomplete(t *testing.T) {
 }
 
 func TestBackupSave_IsNotRetriedIfOnlyPruningFails(t *testing.T) {
-	unit, err := os.ReadFile("../../deploy/package/backup.service")
+	unit, err := os.ReadFile("../../deploy/package/backup-failed.service")
 	require.NoError(t, err)
 
 	code := new(spec).exitCode(fmt.Errorf("%w: %w", archive.ErrNotPruned, os.ErrPermission))
 	require.Equal(t, 5, code)
-	require.Contains(t, string(unit), fmt.Sprintf("\nRestartPreventExitStatus=%d\n", code))
+	require.Contains(t, string(unit), fmt.Sprintf(`ExecMainStatus understudy-backup.service)" = %d ] ||`, code))
 }
 
 func TestBackupSave_RejectsInvalidEncryption(t *testing.T) {

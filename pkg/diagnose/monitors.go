@@ -15,6 +15,7 @@ func (c *checker) checkMonitors() {
 	processes := c.MonitorProcesses()
 	for _, m := range processes {
 		c.checkMonitor(m)
+		c.checkScheduledBackup(m)
 	}
 
 	witness, hasWitness := c.Witness()
@@ -102,6 +103,22 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 			Detail:   m.WitnessFault,
 		})
 	}
+}
+
+// checkScheduledBackup reports a failed backup on the machine of m. Another machine's success does not make up for it,
+// because that backup may be stored only on that machine.
+func (c *checker) checkScheduledBackup(m wire.MonitorStatus) {
+	if !m.BackupFailed {
+		return
+	}
+
+	c.add(Finding{
+		Code: BackupFailed, Subject: Subject{KindMonitor, m.Name},
+		Summary:  "the daily backup failed on the machine of " + m.Name + " (" + hostname(m.Address) + ")",
+		Impact:   "There may be no recent backup to restore",
+		NextStep: "Fix the cause that its log shows, and start understudy-backup again",
+		Command:  "journalctl -u understudy-backup",
+	})
 }
 
 // monitorFault returns the most likely reason why the monitors lack a quorum, or would lack one after the loss of a

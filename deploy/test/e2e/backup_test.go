@@ -43,8 +43,13 @@ func TestBackupCLI_SavesAndRestores(t *testing.T) {
 	require.Equal(t, "restored selected keys of map copy, keys: 0, skipped with a lease: 2\n",
 		mustRun("backup", "restore", f.tempFile("old", string(old)), "--from", "default", "--map", "copy", "--prefix", "session/"))
 
+	const warning = "Workers run those jobs again"
+	require.Contains(t, f.client("backup", "restore", file, "--map", "default", "--replace").stderr, warning)
+	require.Contains(t, f.client("backup", "restore", file, "--map", "default", "--prefix", "name").stderr, warning)
+
 	require.NoError(t, os.Truncate(file, info.Size()-1))
 	o = f.client("backup", "restore", file, "--map", "cut")
 	require.Equal(t, 1, o.code)
 	require.Contains(t, o.stderr, "truncated")
+	require.NotContains(t, o.stderr, warning)
 }

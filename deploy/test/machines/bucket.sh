@@ -34,8 +34,9 @@ await_pair() {
   done
 }
 
+# set_up_pair [PREFIX]
 set_up_pair() {
-  local m first="understudy init --bucket $store/votes/shop --bucket-key-file key"
+  local m first="understudy init --bucket $store/votes/${1:-shop} --bucket-key-file key"
   new_bucket_machine app1 1
   new_bucket_machine app2 2
   on app1 "printf '%s\n' $key_id wrong >key"

@@ -58,10 +58,14 @@ type Options struct {
 	HeartbeatAges func() map[string]int64
 	// UnreachableNodes returns [wire.MonitorReport.UnreachableNodes]. It may be nil.
 	UnreachableNodes func() map[string]protocol.Incarnation
+	// Alert returns [wire.MonitorReport.Alert]. It may be nil.
+	Alert func() *wire.Alert
 	// Encryption returns this monitor's encryption status.
 	Encryption func() *wire.Encryption
 	// DiskErr returns an error if this monitor's disk is not writable. It may be nil, and must not block.
 	DiskErr func() error
+	// BackupFailed returns [wire.MonitorReport.BackupFailed]. It may be nil, and must not block.
+	BackupFailed func() bool
 
 	Build    protocol.BuildInfo // this monitor's version and feature level
 	Settings protocol.Settings  // initial settings; ignored by an existing registry
@@ -87,6 +91,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.DiskErr == nil {
 		o.DiskErr = func() error { return nil }
+	}
+	if o.BackupFailed == nil {
+		o.BackupFailed = func() bool { return false }
 	}
 	if o.OnChange == nil {
 		o.OnChange = func(registry.Registry) {}

@@ -1,13 +1,12 @@
 // Package hook notifies external systems of cluster events. It runs a command or calls a signed webhook on every
 // primary change, and when no spare can replace a missing member. [Hook] reads the cluster history in its own
-// goroutine, so it never delays a failover.
+// goroutine, so it never delays a failover. [Alerts] uses the same hooks to report changes of the cluster's health.
 //
 // The package may import pkg and the monitor's state machines, but no other package in monitor/internal.
 package hook
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/sha256"
@@ -21,12 +20,11 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"syscall"
 	"time"
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/daemon/eventlog"
-	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/wake"
 )
@@ -45,21 +43,6 @@ const (
 // HeaderSignature is the webhook signature header. Its value is "sha256=" followed by the hex-encoded HMAC-SHA256 of
 // the body, keyed with the webhook secret.
 const HeaderSignature = "Understudy-Signature"
-
-// Event is the JSON payload that a command receives on stdin and a webhook receives as its body.
-type Event struct {
-	V       int            `json:"v"`
-	ID      uint64         `json:"id"` // history event ID; unchanged on redelivery
-	Event   string         `json:"event"`
-	Cluster string         `json:"cluster"`
-	Map     string         `json:"map"` // the map's name
-	Epoch   protocol.Epoch `json:"epoch"`
-	Node    string         `json:"node"`
-	Detail  string         `json:"detail"`
-	At      time.Time      `json:"at"`
-	// DurationMS is the duration of a primary change. It is omitted for other events.
-	DurationMS int64 `json:"duration_ms,omitempty"`
-}
 
 // Options configures a [Hook].
 type Options struct {
@@ -87,7 +70,16 @@ type Hook struct {
 // New returns a hook. Call [Hook.Run] to start it.
 func New(o Options) *Hook {
 	transport := &http.Transport{Proxy: o.Proxy, DialContext: o.Dial, DisableKeepAlives: true}
-	return &Hook{opts: o, client: &http.Client{Transport: transport}}
+	return &Hook{opts: o, client: &http.Client{Transport: transport, CheckRedirect: checkRedirect}}
+}
+
+// checkRedirect stops at a redirect that drops the event, such as one to a login page, whose 200 would count as success.
+func checkRedirect(next *http.Request, via []*http.Request) error {
+	const maxRedirects = 10
+	if next.Method != http.MethodPost || len(via) >= maxRedirects {
+		return http.ErrUseLastResponse
+	}
+	return nil
 }
 
 // Run delivers events sequentially and in order until ctx is done or the monitor stops. It must be called exactly once,
@@ -97,7 +89,7 @@ func New(o Options) *Hook {
 // restarted leader may redeliver the last minute's events with the same IDs, and an event is lost if the leader fails
 // while delivering it.
 func (h *Hook) Run(ctx context.Context) error {
-	if h.opts.Command == "" && h.opts.URL == "" {
+	if len(h.kinds()) == 0 {
 		return nil
 	}
 	lastSeenID := uint64(0)
@@ -120,44 +112,44 @@ func (h *Hook) Run(ctx context.Context) error {
 	}
 }
 
-func shouldDeliver(kind registry.EventKind) bool {
-	return kind == registry.KindFailover || kind == registry.KindSwitchover || kind == registry.KindForcedFailover ||
-		kind == registry.KindNoSpare
-}
-
-func newEvent(cluster string, e registry.HistoryEvent) Event {
-	return Event{
-		V:          1,
-		ID:         e.ID,
-		Event:      string(e.Kind),
-		Cluster:    cluster,
-		Map:        cmp.Or(e.MapName, protocol.DefaultMapName),
-		Epoch:      e.Epoch,
-		Node:       e.Node,
-		Detail:     eventlog.Describe(e).Message,
-		At:         e.At,
-		DurationMS: registry.DurationMS(e.TimelineMS),
-	}
-}
-
-// deliver sends an event to all configured hooks.
-func (h *Hook) deliver(ctx context.Context, e Event) {
-	body, err := json.Marshal(e)
-	if err != nil {
-		h.opts.Log.Error().Err(err).Msg("failed to encode hook event")
-		return
-	}
+// kinds returns the kinds of hook that are configured.
+func (h *Hook) kinds() []string {
+	var kinds []string
 	if h.opts.Command != "" {
-		h.retry(ctx, e, hookCommand, func(ctx context.Context) error { return h.runCommand(ctx, e, body) })
+		kinds = append(kinds, hookCommand)
 	}
 	if h.opts.URL != "" {
-		h.retry(ctx, e, hookWebhook, func(ctx context.Context) error { return h.callWebhook(ctx, body) })
+		kinds = append(kinds, hookWebhook)
 	}
+	return kinds
+}
+
+// deliver sends a history event to all configured hooks.
+func (h *Hook) deliver(ctx context.Context, e Event) {
+	for _, kind := range h.kinds() {
+		h.retry(ctx, e, kind, func(ctx context.Context) error { return h.send(ctx, kind, e) })
+	}
+}
+
+// send makes one attempt to deliver e to one kind of hook.
+func (h *Hook) send(ctx context.Context, kind string, e Event) error {
+	body, err := json.Marshal(e)
+	if err != nil {
+		return fmt.Errorf("encode event: %w", err)
+	}
+	if kind == hookCommand {
+		return h.runCommand(ctx, e, body)
+	}
+	return h.callWebhook(ctx, body)
+}
+
+func (h *Hook) logger(kind string, e Event) zerolog.Logger {
+	return h.opts.Log.With().Str("hook", kind).Str("event", e.Event).Uint64("id", e.ID).Logger()
 }
 
 // retry calls do until it succeeds or the attempts are exhausted. kind identifies the hook in logs and metrics.
 func (h *Hook) retry(ctx context.Context, e Event, kind string, do func(context.Context) error) {
-	log := h.opts.Log.With().Str("hook", kind).Str("event", e.Event).Uint64("id", e.ID).Logger()
+	log := h.logger(kind, e)
 	delay := firstRetryDelay
 	for n := 1; ; n++ {
 		attemptCtx, cancel := context.WithTimeout(ctx, attemptTimeout)
@@ -192,12 +184,19 @@ func (h *Hook) runCommand(ctx context.Context, e Event, body []byte) error {
 		"UNDERSTUDY_MAP="+e.Map,
 		"UNDERSTUDY_NODE="+e.Node,
 		"UNDERSTUDY_DETAIL="+e.Detail,
+		"UNDERSTUDY_TEXT="+e.Text,
 	)
 	cmd.Stdin = bytes.NewReader(body)
-	cmd.WaitDelay = time.Second // A child process may keep the output pipe open.
 	var out outputPrefix
 	cmd.Stdout, cmd.Stderr = &out, &out
-	if err := cmd.Run(); err != nil {
+
+	// A timeout kills the shell's children too, which would otherwise pile up as an alert is retried.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+
+	// A successful command may leave a child that keeps the output pipe open, as mailers do.
+	cmd.WaitDelay = time.Second
+	if err := cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
 		if ctx.Err() != nil {
 			err = ctx.Err()
 		}

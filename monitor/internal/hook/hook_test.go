@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,6 +25,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // fakeHistory is an append-only event history.
@@ -126,6 +128,7 @@ func TestWebhook_ReceivesEvents(t *testing.T) {
 	require.Equal(t, Event{
 		V: 1, ID: 3, Event: "no-spare", Cluster: "c-1", Map: "default", Epoch: 3, Node: "app2",
 		Detail: "app2 has been unresponsive for 30s, and no spare can replace it: start another node",
+		Text:   "Understudy on app2, map default: app2 has been unresponsive for 30s, and no spare can replace it: start another node.",
 	}, first)
 	second := next()
 	require.Equal(t, []string{"orders", "app3"}, []string{second.Map, second.Node})
@@ -285,4 +288,44 @@ func TestWebhook_ReportsFailure(t *testing.T) {
 func TestNewEvent_DerivesDurationFromTimeline(t *testing.T) {
 	e := registry.HistoryEvent{Kind: registry.KindFailover, TimelineMS: map[string]float64{"declared": 80, "serving": 96.5, "first_response": 700}}
 	require.EqualValues(t, 97, newEvent("c", e).DurationMS)
+}
+
+// The child holds a FIFO open, so reading the FIFO ends only when the child has exited.
+func TestCommand_KillsChildrenOnTimeout(t *testing.T) {
+	fifo := filepath.Join(t.TempDir(), "fifo")
+	require.NoError(t, syscall.Mkfifo(fifo, 0o600))
+	h := New(Options{Command: `(sleep 20; echo survived) >"` + fifo + `" & wait`})
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	done := make(chan error, 1)
+	go func() { done <- h.runCommand(ctx, Event{}, nil) }()
+
+	f, err := os.Open(fifo)
+	require.NoError(t, err)
+	defer f.Close()
+	cancel()
+
+	output, err := io.ReadAll(f)
+	require.NoError(t, err)
+	require.Empty(t, output)
+	require.ErrorIs(t, <-done, context.Canceled)
+}
+
+func TestCommand_MayLeaveChildRunning(t *testing.T) {
+	testsize.FullOnly(t)
+	h := New(Options{Command: `sleep 2 & test "$UNDERSTUDY_TEXT" = hello`})
+	require.NoError(t, h.runCommand(t.Context(), Event{Text: "hello"}, nil))
+}
+
+func TestWebhook_FollowsOnlyRedirectsThatKeepEvent(t *testing.T) {
+	for status, isDelivered := range map[int]bool{http.StatusFound: false, http.StatusPermanentRedirect: true} {
+		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/" {
+				http.Redirect(w, r, "/elsewhere", status)
+			}
+		}))
+		err := New(Options{URL: srv.URL}).callWebhook(t.Context(), []byte("{}"))
+		srv.Close()
+		require.Equal(t, isDelivered, err == nil, err)
+	}
 }

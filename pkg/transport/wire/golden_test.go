@@ -158,7 +158,8 @@ func examples() map[string]any {
 			Monitors: []MonitorStatus{{
 				Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200,
 				DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet",
-				InSync: []string{"m1"}, Build: program, Encryption: encryption,
+				BackupFailed: true,
+				InSync:       []string{"m1"}, Build: program, Encryption: encryption,
 			}},
 			Maps: []MapStatus{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
@@ -244,6 +245,8 @@ func examples() map[string]any {
 		"freeze": Freeze{Node: "app2", Duration: protocol.Duration(5 * time.Second)},
 		"monitor_self": MonitorReport{
 			DiskFault: "monitor m1 has a failed disk", UnreachableNodes: map[string]protocol.Incarnation{"app2": {Count: 3, Nonce: "9a07f334"}},
+			BackupFailed: true,
+			Alert:        &Alert{Version: 9, ID: 8, Unhealthy: true, Codes: []string{"NODE_DOWN"}, Pending: []string{"webhook"}},
 			Witness: &protocol.WitnessStatus{
 				ReadDone: true, ReadError: "no answer", InSync: []string{"m2-3d4e"}, ConformanceError: "no answer", Acquired: true, LogStale: true,
 			},
@@ -260,7 +263,8 @@ func examples() map[string]any {
 			Monitors: []MonitorStatus{{
 				Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200,
 				DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet",
-				InSync: []string{"m1"}, Build: program, Encryption: encryption,
+				BackupFailed: true,
+				InSync:       []string{"m1"}, Build: program, Encryption: encryption,
 			}},
 		},
 		"page": Page{

@@ -64,8 +64,24 @@ type MonitorReport struct {
 	UnreachableNodes map[string]protocol.Incarnation `json:"unreachable_nodes,omitempty"`
 	// DiskFault is the result of [DiskFault] for this monitor.
 	DiskFault string `json:"disk_fault,omitempty"`
+	// BackupFailed is set if the last scheduled backup on this monitor's machine failed.
+	BackupFailed bool `json:"backup_failed,omitzero"`
 	// Witness is this monitor's status for the witness, if there is one.
 	Witness *protocol.WitnessStatus `json:"witness,omitempty"`
+	// Alert is set in the responses of a monitor that has a hook.
+	Alert *Alert `json:"alert,omitempty"`
+}
+
+// Alert is the latest change of the cluster's health that was announced to the hooks. The zero value means that none was.
+type Alert struct {
+	// Version increases with every change of the other fields. Monitors keep the alert with the highest one.
+	Version   uint64 `json:"version"`
+	ID        uint64 `json:"id"` // of the hook event
+	Unhealthy bool   `json:"unhealthy"`
+	// Codes lists the findings that were announced or, if Unhealthy is false, that were resolved.
+	Codes []string `json:"codes,omitempty"`
+	// Pending lists the kinds of hook that have not received the event: "command" and "webhook".
+	Pending []string `json:"pending,omitempty"`
 }
 
 // DiskFault returns the status line for a monitor whose disk writes fail with err, or "" if err is nil.

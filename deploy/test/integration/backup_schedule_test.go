@@ -1,0 +1,46 @@
+package integration
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/health"
+	"understudy.example/pkg/diagnose"
+)
+
+// The test leaves the same link as deploy/package/backup-failed.service.
+func TestScheduledBackup_FailureIsReportedByEveryMonitor(t *testing.T) {
+	t.Parallel()
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		follower := c.followers()[0]
+		timer := filepath.Join(c.dir, "enabled.timer")
+		link := filepath.Join(c.monitorDir(follower), "backup-failed")
+		requireFailures := func(want int) {
+			t.Helper()
+			time.Sleep(5 * time.Second)
+			for _, name := range c.monitorNames() {
+				found := diagnose.Check(c.http.clusterAt(monitorAt(name)), time.Now()).WithCode(diagnose.BackupFailed)
+				require.Len(t, found, want, name)
+				require.Len(t, found.ForSubject(diagnose.Subject{Kind: diagnose.KindMonitor, Name: follower}), want, name)
+			}
+		}
+
+		require.NoError(t, os.WriteFile(timer, nil, 0o600))
+		requireFailures(0)
+
+		require.NoError(t, os.Symlink(timer, link))
+		requireFailures(1)
+		require.Contains(t, problemsAt(c, c.leader()), "the daily backup failed on the machine of "+follower)
+		report := health.Assess(c.http.cluster(), health.Process{}, nil)
+		require.Equal(t, health.Healthy, report.ExitCode, "a rolling restart may continue")
+		require.Len(t, report.Problems, 1)
+
+		// The operator disables the schedule.
+		require.NoError(t, os.Remove(timer))
+		requireFailures(0)
+	})
+}
