@@ -59,7 +59,8 @@ Output above 4 MiB is streamed, so it is incomplete if the command fails.`,
 // and an in-sync standby applies a write only after it is acknowledged. The client therefore gets the map's revision
 // with a linearizable read and requires the replica to have reached it.
 func (c *getStateCommand) run(ctx context.Context, s session) error {
-	return printState(ctx, s, func(out *show.State) error {
+	isEmpty := true
+	err := printState(ctx, s, func(out *show.State) error {
 		response, err := c.openReplica(ctx, s)
 		if err != nil {
 			return err
@@ -74,8 +75,16 @@ func (c *getStateCommand) run(ctx context.Context, s session) error {
 
 		// If this transfer breaks off, the next one starts at another address.
 		s.monitors = s.monitors.After(response.Stream)
-		return decodeState(response.Stream, func(name string, value []byte) error { return out.Add(ctx, name, value) })
+		return decodeState(response.Stream, func(name string, value []byte) error {
+			isEmpty = false
+			return out.Add(ctx, name, value)
+		})
 	})
+
+	if err == nil && isEmpty {
+		s.suggestMap(ctx, c.mapName)
+	}
+	return err
 }
 
 // openReplica waits until the replica's response begins. The caller must close its stream.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/reach"
 	"understudy.example/pkg/understudy"
@@ -37,7 +38,12 @@ func (s session) withMap(ctx context.Context, name string, fn func(*understudy.C
 		return err
 	}
 	defer c.Close()
-	return s.useMap(ctx, c, name, fn)
+
+	err = s.useMap(ctx, c, name, fn)
+	if problem.CodeOf(err) == problem.NotFound {
+		s.suggestMap(ctx, name)
+	}
+	return err
 }
 
 // useMap is like withMap for an open client. It reports the cause of a delay, and adds a remedy to connection errors.

@@ -79,7 +79,14 @@ func (c *listCommand) run(ctx context.Context, s session) error {
 				return out.Abort(err)
 			}
 		}
-		return out.End()
+		if err := out.End(); err != nil {
+			return err
+		}
+
+		if count == 0 {
+			s.suggestMap(ctx, c.mapName)
+		}
+		return nil
 	})
 }
 
