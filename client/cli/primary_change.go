@@ -22,7 +22,7 @@ const (
 	primaryChangeTimeout = 10 * time.Second
 
 	measurePollInterval = 100 * time.Millisecond
-	// measureTimeout bounds the wait for the monitors' measurement, which takes 1.25s with one monitor and 3.25s with
+	// measureTimeout bounds the wait for the monitors' measurement, which takes 1.5s with one monitor and 3.5s with
 	// several.
 	measureTimeout = 8 * time.Second
 )

@@ -241,7 +241,7 @@ func (a *api) clientReport(w http.ResponseWriter, r *http.Request) (any, error) 
 	}
 
 	user := access.UserFromContext(r.Context())
-	a.requests.addLibraryReport(user, report.Failed > 0 && a.canWrite(user), report)
+	a.requests.addLibraryReport(user, a.canWrite(user), report)
 	if r.URL.RawQuery == wire.QueryLibrary {
 		a.onLibraryFailures(report.Failed)
 	}

@@ -110,17 +110,25 @@ func (p *pipeline) flush() {
 	p.programs, p.slots = nil, nil
 	p.inputBytes = 0
 	engine.ShareRejections(programs)
+
+	// Tracking may be the step that waits for a new primary, so it counts toward the latency of the first replies.
+	start := time.Now()
 	for i, program := range programs {
 		p.track(program, slots[i])
 	}
+	latency := time.Since(start)
 
 	// If only some of the programs fit into a request, trying all the rest each time would read their values repeatedly.
 	// The window therefore adapts, as in TCP's slow start.
 	window := len(programs)
 	for len(programs) > 0 && p.out.throttle(p.session.loggedIn) {
-		start := time.Now()
+		start = time.Now()
 		finished := p.executeSome(programs[:min(window, len(programs))])
-		p.deliver(programs[:finished], slots, time.Since(start))
+		latency += time.Since(start)
+		p.deliver(programs[:finished], slots, latency)
+		if finished > 0 {
+			latency = 0
+		}
 
 		clear(programs[:finished]) // The replies may be large.
 		programs, slots = programs[finished:], slots[finished:]

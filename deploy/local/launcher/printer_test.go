@@ -53,7 +53,7 @@ func TestRunCluster_PrintsFailover(t *testing.T) {
 			await(`(?s) ` + lost + `1/3 .* ` + lost + `2/3 .* ` + lost + `3/3 .* failover complete: ` + next + ` took over from ` + oldPrimary + `\n`)
 			await(`(?s) ` + oldPrimary + `: process restarted\n.* ` + next + ` is the primary; in sync: app1, app2\n`)
 			await(`(?s)failover complete.* [\d,]+ requests, 0 failed, longest [\d,]+ ms\n`)
-			waitLine := regexp.MustCompile(`: clients waited at most [\d,]+ ms\n`).Find(output)
+			waitLine := regexp.MustCompile(`: reported waits were at most [\d,]+ ms\n`).Find(output)
 			require.NotNil(t, waitLine, "%s", output)
 			await(" failover" + string(waitLine)) // The client and the launcher report the same wait time.
 			require.NotContains(t, out.String(), "request failed")

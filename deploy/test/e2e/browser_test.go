@@ -137,11 +137,11 @@ func (b *browserTab) await(selector, text string) {
 }
 
 // click clicks a button or link as soon as it is enabled and unobscured. label is matched against the ARIA label or, failing
-// that, the text. A single script does this because chromedp's queries and mouse events are much slower.
+// that, the text or a folder's name. It is one script because chromedp's queries and mouse events are much slower.
 func (b *browserTab) click(label string) {
 	b.t.Helper()
 	script := fmt.Sprintf(`[...document.querySelectorAll("button:enabled, a")].some(e => {
-		if ((e.ariaLabel ?? e.textContent.trim()) !== %q || !e.checkVisibility()) return false;
+		if ((e.ariaLabel ?? (e.querySelector(".folder .key") ?? e).textContent.trim()) !== %q || !e.checkVisibility()) return false;
 		e.scrollIntoView({ block: "nearest", inline: "nearest" });
 		const { x, y, width, height } = e.getBoundingClientRect();
 		return e.contains(document.elementFromPoint(x + width / 2, y + height / 2)) && !e.click();

@@ -33,7 +33,7 @@ func TestWalkthrough_SurvivesRepeatedFailovers(t *testing.T) {
 	killed := f.client("-kill-primary")
 	require.Zero(t, killed.code, killed.stderr)
 	require.Regexp(t, `^killed app1\napp2 took over in epoch \d+ \(failover\): `+
-		`(clients waited at most [\d,]+ ms|no client was waiting; it served \d+ ms after the last heartbeat of app1)\n$`, killed.stdout)
+		`(reported waits were at most [\d,]+ ms|no wait was reported; it served \d+ ms after the last heartbeat of app1)\n$`, killed.stdout)
 	require.Equal(t, want, f.parse(f.client("-update", "-file", file)))
 	f.checkFailoverLog(lines)
 

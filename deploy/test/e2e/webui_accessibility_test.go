@@ -50,6 +50,7 @@ func TestWebUI_IsAccessible(t *testing.T) {
 	p.set("config/database", "", "none")
 	p.set("config/database", "?ttl=2h", `{"host":"db.example.com","ports":[5432,5433]}`)
 	b.await("#health", "Cluster is healthy")
+	b.auditMachines()
 	b.auditSessions(p)
 	b.auditViews("healthy", "Read from")
 
@@ -86,13 +87,14 @@ func TestWebUI_IsAccessible(t *testing.T) {
 func (b *browserTab) auditSessions(p dataPage) {
 	b.t.Helper()
 	const django = ":1:django.contrib.sessions.cache"
-	p.set(django+"k3v9x0q7m2c8h5t1z6w4b0n8r2d7y5fa", "?ttl=336h", "\x80\x05"+strings.Repeat("x", 230))
+	p.set(django+"k3v9x0q7m2c8h5t1z6w4b0n8r2d7y5fa", "?ttl=336h", "\x80\x05\x95a\x94"+strings.Repeat("x", 230))
 	p.set(django+"p8e1u6j4s0g9a3l7o2i5v1x8c4m6q0zt", "?ttl=24h", strings.Repeat(`{"cart":[17,42]}`, 200))
 	p.set(":1:views:home", "", "1042")
 
 	run[string](b, `location.hash = "#/keys?delimiter=:&prefix=:1:"`)
 	b.await("#data-keys", "13 d 23 h")
-	b.await("#data-keys", "views:")
+	b.await("#data-keys", "views:\n1 key: home")
+	b.await("#data-keys", `…a\x94xxx`)
 	b.audit("healthy-sessions", "light", 1366)
 	b.audit("healthy-sessions", "dark", 390)
 }

@@ -66,6 +66,7 @@ func (b *browserTab) awaitFailover(dead, serving string) {
 	b.await("#boxes .gone", dead)
 	b.await("#boxes [data-role=primary]", serving)
 	b.await("#recent", serving+" took over from "+dead)
+	b.await("#recent", "ms after its last heartbeat")
 	b.await("#recent", "No acknowledged write was lost.")
 	b.await("#waits .changes", "failover")
 
@@ -73,9 +74,9 @@ func (b *browserTab) awaitFailover(dead, serving string) {
 	b.await("#health-badge", "Cluster needs attention")
 	b.await("#history .change", "failover from "+dead)
 	b.await("#history .change", "until declared down")
-	b.await("#history .change .took", "the cluster or a local proxy") // whether or not requests waited
+	b.await("#history .change .took", "and servers reported") // whether or not requests waited
 	b.openView("Overview")
-	b.await("#recent-wait", "the cluster or a local proxy")
+	b.await("#recent-wait", "and servers reported")
 }
 
 // After killing the primary, the web UI must show its successor within a second. That cannot be timed on a busy host,
@@ -117,7 +118,7 @@ func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
 	b.await("#summary", "app2 serves map default, but no failover is possible for it now.")
 	b.awaitFailover("app1", "app2")
 	b.await("#line", " 0 failed, longest ")
-	b.await("#period", "Requests that reached the cluster or a local proxy")
+	b.await("#period", "Reported by servers and clients")
 	f.start("app1")
 	b.await("#health", "Cluster is healthy")
 	require.Empty(t, run[[]string](b, "[...window.moved]"))
@@ -208,12 +209,14 @@ func (b *browserTab) requireLossShownAfterSwitchover() {
 // requireWaitTexts checks that every form of a change's wait says what was measured.
 func (b *browserTab) requireWaitTexts() {
 	b.t.Helper()
-	const measured = "requests that reached the cluster or a local proxy waited at most "
+	const measured = "clients and servers reported waits of up to "
 	for change, want := range map[string]string{
 		`{ wait: "", wait_ms: 0, failed: 0 }`:         "",
-		`{ wait: "known", wait_ms: 0, failed: 0 }`:    "no request was waiting in the cluster or a local proxy",
+		`{ wait: "known", wait_ms: 0, failed: 0 }`:    "clients and servers reported no wait",
 		`{ wait: "known", wait_ms: 509, failed: 0 }`:  measured + "509\u00a0ms",
-		`{ wait: "known", wait_ms: 5000, failed: 2 }`: measured + "5,000\u00a0ms, and 2 failed",
+		`{ wait: "known", wait_ms: 5000, failed: 2 }`: measured + "5,000\u00a0ms, and 2 failures",
+
+		`{ wait: "known", wait_ms: 900, wait_capped: true }`: "clients and servers reported a wait of at least 900\u00a0ms",
 	} {
 		require.Equal(b.t, want, resolve[string](b, `import("./page/failover.js").then((m) => m.describeWait(`+change+`))`))
 	}

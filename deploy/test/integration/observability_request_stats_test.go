@@ -2,6 +2,7 @@ package integration
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -84,6 +85,52 @@ func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The primary loses power together with a monitor, under an application that may write only its own map. Depending on
+// the monitor, the leader is lost too, or the process that the proxy reports to.
+func TestRequestStats_MatchRedisClientAfterPowerLoss(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	run := sampledRunner(t)
+	for _, o := range []clusterOptions{twoMachines(), {nodes: 2, monitors: 3}} {
+		o.secret = true
+		for _, lost := range bothMachines() {
+			run(fmt.Sprintf("%d monitors without %s", o.monitors, lost.monitor), func(t *testing.T) {
+				withCluster(t, o, func(t *testing.T, c *cluster) { requirePauseShown(t, c, lost) })
+			})
+		}
+	}
+}
+
+func requirePauseShown(t *testing.T, c *cluster, lost sharedMachine) {
+	t.Helper()
+	c.setLANLatency()
+	if c.mapStatus().Primary != lost.node {
+		c.switchover()
+	}
+	c.createMap("shop")
+	login := c.loginFile("shop", "shop")
+	time.Sleep(userPropagationDelay)
+
+	// The time for which a worker blocks is not a wait.
+	p := c.startProxy(login, "shop")
+	app := p.redis()
+	require.Equal(t, "nil", app.do("BLPOP", "jobs", "3"))
+	require.Equal(t, lost.node, c.allMaps()["shop"].Primary)
+
+	c.powerOffMachine(lost)
+	start := time.Now()
+	require.Equal(t, "OK", app.do("SET", "k", "v"))
+	pause := time.Since(start).Milliseconds()
+
+	time.Sleep(6 * time.Second)
+	v, ok := c.http.webUIStatus(monitorAt(lost.other().monitor))
+	require.True(t, ok)
+	require.InEpsilon(t, pause, v.LastHour.LongestMS(), 0.05)
+	require.InEpsilon(t, pause, v.Changes[0].WaitMS, 0.05)
+	require.Positive(t, v.Changes[0].DurationMS)
+	c.startMachine(lost)
 }
 
 // Health checks and the web UI do not count as requests. A paginated read counts once, even at a standby that queries

@@ -44,8 +44,8 @@ type Requests interface {
 // requests also wait in other processes or in the Go library, which report their longest request later.
 //
 // The wait is therefore taken as the longest request that completed around the change, once all those reports are due.
-// This is an upper bound, since the request may have been slow for another reason. It is measured once and cached, so
-// that the web UI, the CLI and the launcher show the same number.
+// That request may have been slow for another reason, and clients that cannot report may have waited longer. The wait is
+// measured once and cached, so that the web UI, the CLI and the launcher show the same number.
 //
 // The zero value is ready to use. Changes is safe for concurrent use.
 type Changes struct {
@@ -146,6 +146,11 @@ func (c *Changes) addReport(e registry.HistoryEvent) {
 	t.Kind, t.From = string(e.Kind), cmp.Or(t.From, e.FormerPrimary)
 	t.FirstReport, t.LastReport, t.Measuring = cmp.Or(t.FirstReport, e.ID), e.ID, true
 	t.unreported--
+
+	// Some timelines start at the decision instead of a heartbeat, and would understate the outage.
+	if step("suspected") > 0 {
+		t.DurationMS = max(t.DurationMS, registry.DurationMS(e.TimelineMS))
+	}
 }
 
 // measure sets the wait once the timelines and all processes' reports are due.
@@ -164,10 +169,14 @@ func (t *trackedChange) measure(requests Requests) {
 	switch count, known := requests.During(t.start, due); {
 	case !known:
 	case count == tally.Count{}:
-		t.Wait, t.WaitMS = "no client was waiting", 0
+		t.Wait, t.WaitMS = "no wait was reported", 0
 	default:
-		count.LongestUS = max(count.LongestUS, tally.Microseconds(minWait))
-		t.Wait, t.WaitMS = count.WaitText(), count.LongestMS()
+		// Clients can forge their reports, so a change is charged with no more than the interval that was measured.
+		limit := tally.Microseconds(due.Sub(t.start))
+		t.WaitCapped = count.LongestUS > limit
+		count.LongestUS = min(max(count.LongestUS, tally.Microseconds(minWait)), limit)
+
+		t.Wait, t.WaitMS = count.WaitText(t.WaitCapped), count.LongestMS()
 		t.Failed = count.Failed
 	}
 }

@@ -57,7 +57,7 @@ func TestChanges_MeasuresWaitOnceReportsAreDue(t *testing.T) {
 		want.Kind, want.FirstReport, want.LastReport = "failover", 3, 4
 		require.Equal(t, []webui.Change{want}, f.update())
 		time.Sleep(time.Millisecond)
-		want.Measuring, want.Wait, want.WaitMS = false, "clients waited at most 26 ms", 26
+		want.Measuring, want.Wait, want.WaitMS = false, "reported waits were at most 26 ms", 26
 		require.Equal(t, []webui.Change{want}, f.update())
 
 		f.count.LongestUS = 1e6
@@ -69,10 +69,13 @@ func TestChanges_MeasuresWaitOnceReportsAreDue(t *testing.T) {
 
 func TestChanges_FormatsWait(t *testing.T) {
 	for want, f := range map[string]*changesFixture{
-		"no client was waiting":        {},
-		"":                             {unknown: true},
-		"clients waited at most 10 ms": {count: tally.Count{Requests: 1, LongestUS: 300}},
-		"clients waited at most 5,000 ms, and 2 requests failed": {count: tally.Count{Requests: 2, Failed: 2, LongestUS: 5e6}},
+		"no wait was reported":              {},
+		"":                                  {unknown: true},
+		"reported waits were at most 10 ms": {count: tally.Count{Requests: 1, LongestUS: 300}},
+
+		// The measured interval is 1,090 ms.
+		"reported waits were at most 1,090 ms, and 2 requests failed": {count: tally.Count{Requests: 2, Failed: 2, LongestUS: 1_090_000}},
+		"a reported wait was at least 1,090 ms":                       {count: tally.Count{Requests: 1, LongestUS: 1_090_001}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f.promote(0, 2, "app1", "app2")
@@ -82,6 +85,19 @@ func TestChanges_FormatsWait(t *testing.T) {
 			require.Equal(t, f.count.Failed, f.update()[0].Failed)
 		})
 	}
+}
+
+func TestChanges_DurationCoversSlowestMap(t *testing.T) {
+	f := new(changesFixture)
+	for id, serving := range []float64{510, 640, 520} {
+		f.promote(protocol.MapID(id), 2, "app1", "app2")
+		f.add(registry.HistoryEvent{
+			Kind: registry.KindFailover, Map: protocol.MapID(id), Epoch: 2,
+			TimelineMS: map[string]float64{"suspected": 200, "serving": serving},
+		})
+	}
+
+	require.EqualValues(t, 640, f.update()[0].DurationMS)
 }
 
 func TestChanges_NoWaitWithoutReport(t *testing.T) {

@@ -9,7 +9,6 @@ import (
 	"net/url"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
@@ -38,11 +37,11 @@ const (
 const (
 	maxPreviewBytes = 120      // bytes per value in a list
 	maxValueBytes   = 64 << 10 // bytes of the open key's value
-	maxHexBytes     = 1 << 10  // the same for a binary value
+	maxHexBytes     = 1 << 10  // the same for a value shown as hex
 	maxHistory      = 10       // previous values of the open key
 
-	// detailTimeout limits the lookups of previous values and of a lease's remaining TTL. On timeout, for example while
-	// there is no primary, the value is shown without them.
+	// detailTimeout limits the lookups of previous values, of a lease's remaining TTL and of a page's folder counts. On
+	// timeout, for example while there is no primary, the keys are shown without them.
 	detailTimeout = time.Second
 )
 
@@ -73,7 +72,11 @@ type Row struct {
 	Key    string `json:"key"`
 	Name   string `json:"name"`             // Key relative to the listed folder, unless it equals that folder
 	Folder bool   `json:"folder,omitempty"` // Key is a prefix, and Value is zero
-	Prefix string `json:"prefix,omitempty"` // a folder's Key within the database
+	Prefix string `json:"prefix,omitempty"` // the folder to open, within the database: Key or its only subfolder
+	// Count is the number of keys in a folder and its subfolders, or 0 if it is unknown. FirstKey is the name of the first
+	// one, relative to Prefix.
+	Count    int      `json:"count,omitempty"`
+	FirstKey *Excerpt `json:"first_key,omitempty"`
 	Value
 	Expiry
 }
@@ -92,7 +95,8 @@ type Expiry struct {
 type Excerpt struct {
 	Size      int64  `json:"size"` // full size in bytes
 	Text      string `json:"text"`
-	Binary    bool   `json:"binary,omitempty"`    // the original is not UTF-8, so Text is hex
+	Binary    bool   `json:"binary,omitempty"`    // the original is not UTF-8, so Text is hex unless Escaped is set
+	Escaped   bool   `json:"escaped,omitempty"`   // Text has \xNN for unprintable bytes
 	Truncated bool   `json:"truncated,omitempty"` // Text is truncated
 }
 
@@ -236,6 +240,7 @@ func (r staleReader) list(ctx context.Context, database int, prefix, delimiter, 
 
 	// A read with a delimiter returns at most kv.PageBytes, so large values need several reads.
 	var keyBytes, valueBytes int
+	var subfolders []subfolder
 	for data.More && len(data.Rows) < maxRows && keyBytes < maxRowKeyBytes && valueBytes < maxRowBytes {
 		query := kv.RangeRequest{
 			Map: r.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows - len(data.Rows),
@@ -269,8 +274,7 @@ func (r staleReader) list(ctx context.Context, database int, prefix, delimiter, 
 				Expiry: newExpiry(res, i),
 			}
 			if _, isFolder := query.Folder(e.Key); isFolder {
-				row.Folder = true
-				row.Prefix = kv.KeyText(name)
+				subfolders = append(subfolders, subfolder{len(data.Rows), strings.Clone(e.Key)})
 			}
 
 			data.Rows = append(data.Rows, row)
@@ -278,6 +282,12 @@ func (r staleReader) list(ctx context.Context, database int, prefix, delimiter, 
 			valueBytes += len(e.Value)
 		}
 		res.Close()
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, detailTimeout)
+	defer cancel()
+	for _, s := range subfolders {
+		data.Rows[s.row] = r.folderRow(ctx, s.key, databasePrefix, folder, delimiter)
 	}
 	return data, nil
 }
@@ -398,23 +408,4 @@ func newValue(e *kv.Entry, limit int) Value {
 
 	hexLimit := min(limit/3, maxHexBytes) // Each byte takes two digits and a space.
 	return Value{Revision: e.Mod, Excerpt: newExcerpt(e.Value, limit, hexLimit)}
-}
-
-// newExcerpt returns up to limit bytes of value, or hexLimit bytes if it is binary. The text is copied so that it does not
-// pin a large value in memory.
-func newExcerpt(value string, limit, hexLimit int) Excerpt {
-	e := Excerpt{Size: int64(len(value)), Binary: !utf8.ValidString(value)}
-	if e.Binary {
-		limit = min(hexLimit, len(value))
-		e.Text = fmt.Sprintf("% x", value[:limit])
-	} else {
-		limit = min(limit, len(value))
-		for limit < len(value) && !utf8.RuneStart(value[limit]) {
-			limit--
-		}
-		e.Text = strings.Clone(value[:limit])
-	}
-
-	e.Truncated = limit < len(value)
-	return e
 }

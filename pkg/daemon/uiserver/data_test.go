@@ -126,7 +126,9 @@ func TestData_OffersDatabasesWithKeys(t *testing.T) {
 	require.Equal(t, []int{2, 10}, d.Databases)
 	require.Equal(t, 2, d.Database)
 	require.Equal(t, []Breadcrumb{{"a:", "a:"}}, d.Breadcrumbs)
-	require.Equal(t, Row{Key: reserved + "db2/key/a:b:", Name: "b:", Folder: true, Prefix: "a:b:"}, d.Rows[0])
+	require.Equal(t, Row{
+		Key: reserved + "db2/key/a:b:", Name: "b:", Folder: true, Prefix: "a:b:", Count: 1, FirstKey: &Excerpt{Size: 1, Text: "c"},
+	}, d.Rows[0])
 	require.Equal(t, "d", readData(t, m, "prefix=a:&after="+d.Rows[0].Key).Rows[0].Name)
 	require.Equal(t, 10, readData(t, m, "key="+reserved+"db10/key/k").Database)
 
@@ -284,7 +286,7 @@ func TestData_GroupsSessionsByColon(t *testing.T) {
 	}
 
 	for query, want := range map[string][]string{
-		"":                             {":", "PHPREDIS_SESSION:", "config/flags:", "sess:"},
+		"":                             {":1:", "PHPREDIS_SESSION:", "config/flags:", "sess:"},
 		"&after=PHPREDIS_SESSION:":     {"config/flags:", "sess:"},
 		"&prefix=:":                    {"1:"},
 		"&prefix=" + django + "100":    {"django.contrib.sessions.cache100"},
@@ -330,7 +332,7 @@ func TestData_ListsTTLsInOneRead(t *testing.T) {
 		start := time.Now()
 		replica := &countingReplica{noPrimary: noPrimary{m}}
 		require.Equal(t, []Expiry{{}, {HasDeadline: true, RemainingMS: 40_000}, {HasLease: true, TTL: 3600}, {}}, list(replica))
-		require.Equal(t, 3, replica.reads, "one read for the keys with their TTLs, one for the databases, and one for the caches")
+		require.Equal(t, 4, replica.reads, "one read each for the keys with their TTLs, the folder, the databases and the caches")
 		require.Zero(t, time.Since(start), "the list must not wait for the primary")
 	})
 }
@@ -356,7 +358,9 @@ func TestNewValue_Truncates(t *testing.T) {
 		{"1234567", "123456", true},
 		{"12345é", "12345", true},
 		{"\xff1", "ff 31", false},
-		{"\xff12", "ff 31", true},
+		{"\xff1\x00", "ff 31", true},
+		{"\xff12345", `\xff12345`, false},
+		{"\xff123456", `\xff12345`, true},
 	} {
 		v := newValue(&kv.Entry{Value: c.value}, 6)
 		require.Equal(t, []any{c.text, c.truncated, len(c.value)}, []any{v.Text, v.Truncated, int(v.Size)})

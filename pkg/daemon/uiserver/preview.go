@@ -97,7 +97,7 @@ func previewCollection(reader *collection.Reader) (*Preview, error) {
 	return p, nil
 }
 
-// convertExcerpt prepares e for the browser. It shortens binary data further, to hexLimit bytes.
+// convertExcerpt prepares e for the browser. It shortens data that is shown as hex further, to hexLimit bytes.
 func convertExcerpt(e collection.Excerpt, hexLimit int) Excerpt {
 	converted := newExcerpt(e.Text, len(e.Text), hexLimit)
 	converted.Size = int64(e.Size)

@@ -22,6 +22,10 @@ const (
 	reportDelay = 100 * time.Millisecond
 	// reportInterval is the minimum interval between reports.
 	reportInterval = time.Second
+	// reportHedgeDelay is how long the preferred monitor has to accept a report before all other addresses receive it.
+	reportHedgeDelay = 250 * time.Millisecond
+	// maxReportAttempts bounds the attempts to deliver a report, because a client may be able to reach only nodes.
+	maxReportAttempts = 30
 	// closeReportTimeout is the timeout for the final report, sent by [Cluster.Close].
 	closeReportTimeout = 250 * time.Millisecond
 )
@@ -67,6 +71,13 @@ func (r *requestCounts) add(failed uint64, latency time.Duration) {
 	r.added.Notify()
 }
 
+// peek returns the counts without resetting them.
+func (r *requestCounts) peek() wire.ClientReport {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.counts
+}
+
 // drain returns the counts and resets them.
 func (r *requestCounts) drain() wire.ClientReport {
 	r.mu.Lock()
@@ -76,9 +87,10 @@ func (r *requestCounts) drain() wire.ClientReport {
 	return counts
 }
 
-// runReports sends the counts to the current monitor until ctx is done. Counts accumulate while no monitor is
-// connected.
+// runReports sends the counts to a monitor until ctx is done. Counts accumulate while no monitor accepts them. After
+// [maxReportAttempts], they wait for the next failed or slow request, or for the client to reconnect.
 func (c *Cluster) runReports(ctx context.Context) {
+	var followed, preferred string
 	for {
 		select {
 		case <-ctx.Done():
@@ -86,17 +98,90 @@ func (c *Cluster) runReports(ctx context.Context) {
 		case <-c.unreported.added:
 		}
 		_ = wake.Sleep(ctx, reportDelay)
-		if monitor := c.routes.currentMonitor(); monitor == "" {
-			c.unreported.added.Notify() // Retry after the interval.
-		} else if counts := c.unreported.drain(); counts != (wire.ClientReport{}) {
-			c.sendReport(ctx, responseTimeout, monitor, counts)
+
+		isDelivered := false
+		for attempt := 0; attempt < maxReportAttempts && !isDelivered; attempt++ {
+			// Stay with the monitor that accepted the last report, until the subscription moves.
+			if current := c.routes.currentMonitor(); current != followed {
+				followed, preferred = current, current
+			}
+
+			preferred, isDelivered = c.deliverCounts(ctx, preferred)
+			if wake.Sleep(ctx, reportInterval) != nil {
+				return
+			}
 		}
+
+		// The failures of a long outage must be reported when it ends, even if the client is idle by then.
+		if !isDelivered && followed == "" {
+			c.awaitSubscription(ctx)
+			c.unreported.added.Notify()
+		}
+	}
+}
+
+// awaitSubscription waits until the client follows a monitor or node, or ctx is done.
+func (c *Cluster) awaitSubscription(ctx context.Context) {
+	for c.routes.currentMonitor() == "" && ctx.Err() == nil {
 		_ = wake.Sleep(ctx, reportInterval)
 	}
 }
 
+// deliverCounts reports any pending counts. It returns the monitor to prefer next, and false if none accepted them.
+//
+// The report that matters most follows the loss of a machine, when the preferred address may be dead, or may be a node,
+// which accepts no reports. A maximum latency is idempotent, so it is sent first, to find a working monitor. Only that
+// monitor then receives the failures, which must not be counted twice.
+func (c *Cluster) deliverCounts(ctx context.Context, preferred string) (string, bool) {
+	pending := c.unreported.peek()
+	if pending == (wire.ClientReport{}) {
+		return preferred, true
+	}
+
+	latency := wire.ClientReport{LongestUS: pending.LongestUS}
+	monitor := c.sendHedged(ctx, preferred, latency)
+	if monitor == "" {
+		return preferred, false
+	}
+
+	if counts := c.unreported.drain(); counts != latency {
+		_ = c.sendReport(ctx, responseTimeout, monitor, counts)
+	}
+	return monitor, true
+}
+
+// sendHedged sends report to preferred and, after [reportHedgeDelay], to all other addresses. It returns the first that
+// accepts it, or "" if none does.
+func (c *Cluster) sendHedged(ctx context.Context, preferred string, report wire.ClientReport) string {
+	if preferred == "" && c.routes.lastResponder() == "" {
+		return "" // The client has never connected, so its login may be wrong.
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	addresses := c.routes.addresses.all()
+	accepted := make(chan string, len(addresses))
+	var sending sync.WaitGroup
+	for _, address := range addresses {
+		sending.Go(func() {
+			if address != preferred && wake.Sleep(ctx, reportHedgeDelay) != nil {
+				return
+			}
+			if err := c.sendReport(ctx, responseTimeout, address, report); err == nil {
+				accepted <- address
+				cancel()
+			}
+		})
+	}
+
+	sending.Wait()
+	close(accepted)
+	return <-accepted
+}
+
 // sendReport sends counts to a monitor. It does not retry, because that could count requests twice.
-func (c *Cluster) sendReport(ctx context.Context, timeout time.Duration, monitor string, counts wire.ClientReport) {
+func (c *Cluster) sendReport(ctx context.Context, timeout time.Duration, monitor string, counts wire.ClientReport) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
@@ -104,5 +189,5 @@ func (c *Cluster) sendReport(ctx context.Context, timeout time.Duration, monitor
 	if c.options.IsLibrary {
 		path += "?" + wire.QueryLibrary
 	}
-	_ = web.Call(ctx, c.http, http.MethodPost, monitor, path, counts, new(wire.ClientReport))
+	return web.Call(ctx, c.http, http.MethodPost, monitor, path, counts, new(wire.ClientReport))
 }

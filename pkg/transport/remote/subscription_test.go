@@ -2,6 +2,7 @@ package remote
 
 import (
 	"context"
+	"encoding/json"
 	"net/http"
 	"sync/atomic"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/tally"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
@@ -26,9 +28,32 @@ type fakeMonitor struct {
 	isStale atomic.Bool
 	isHung  atomic.Bool
 	streams atomic.Int32 // currently open
+
+	isNode  atomic.Bool // it accepts no reports
+	reports tally.Reports
+	posts   atomic.Int32 // reports received, including rejected ones
+}
+
+func (m *fakeMonitor) serveReport(w http.ResponseWriter, r *http.Request) {
+	m.posts.Add(1)
+
+	var report wire.ClientReport
+	if err := json.NewDecoder(r.Body).Decode(&report); err != nil || m.isNode.Load() {
+		http.NotFound(w, r)
+		return
+	}
+
+	m.reports.Add("shop", report)
+	if m.isHung.Load() {
+		<-r.Context().Done()
+	}
+	_ = json.NewEncoder(w).Encode(report)
 }
 
 func (m *fakeMonitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Path == wire.PathClientReport {
+		m.serveReport(w, r)
+	}
 	if r.URL.Path != wire.PathEvents {
 		return
 	}

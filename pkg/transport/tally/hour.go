@@ -192,9 +192,15 @@ func (c Count) Text() string {
 		withCommas(c.Requests), noun, withCommas(c.Failed), withCommas(milliseconds(c.LongestUS)))
 }
 
-// WaitText returns a clause such as "clients waited at most 74 ms", describing the requests around a primary change.
-func (c Count) WaitText() string {
-	text := "clients waited at most " + withCommas(milliseconds(c.LongestUS)) + " ms"
+// WaitText returns a clause such as "reported waits were at most 74 ms", describing the requests around a primary change.
+// It makes no claim about all clients, because some cannot report. isCapped means that a longer wait was reported.
+func (c Count) WaitText(isCapped bool) string {
+	format := "reported waits were at most %s ms"
+	if isCapped {
+		format = "a reported wait was at least %s ms"
+	}
+
+	text := fmt.Sprintf(format, withCommas(milliseconds(c.LongestUS)))
 	switch c.Failed {
 	case 0:
 		return text

@@ -16,14 +16,14 @@ export function changeTitle({ kind, from, to }) {
   return kind === "failover" && to.every((name) => name === from) ? "Recovery" : (kinds[kind] ?? "New primary");
 }
 
-// describeWait returns a clause about the requests around a change, or "" if their wait is unknown. It says which
-// requests were measured, because a client that is still connecting to a dead machine is counted nowhere.
-export function describeWait({ wait, wait_ms: ms, failed }) {
+// describeWait returns a clause about the requests around a change, or "" if their wait is unknown. It speaks only of
+// reports, because a client that died with the primary, or is still connecting to it, is counted nowhere.
+export function describeWait({ wait, wait_ms: ms, wait_capped: isCapped, failed }) {
   if (!wait) return wait;
-  if (!ms) return "no request was waiting in the cluster or a local proxy";
+  if (!ms) return "clients and servers reported no wait";
 
-  const clause = `requests that reached the cluster or a local proxy waited at most ${ms.toLocaleString("en")}\u00a0ms`;
-  return failed ? `${clause}, and ${failed.toLocaleString("en")} failed` : clause;
+  const clause = `clients and servers reported ${isCapped ? "a wait of at least" : "waits of up to"} ${formatMS(ms)}`;
+  return failed ? `${clause}, and ${failed.toLocaleString("en")} ${failed === 1 ? "failure" : "failures"}` : clause;
 }
 
 // renderLastFailover shows the last change of primary and its cost to clients.
@@ -75,13 +75,14 @@ function describe({ maps, last_hour: hour, changes = [], lacks_quorum: lacksQuor
   const to = change.to.length > 2 ? `${change.to.length} nodes` : change.to.map(abbreviate).join(" and ");
   const from = abbreviate(change.from);
   const wait = describeWait(change);
+  const duration = change.duration_ms ? `, ${formatMS(change.duration_ms)} after its last heartbeat` : "";
 
   return {
     title: `${changeTitle(change)}, ${age < 2000 ? "just now" : `${formatAge(age)} ago`}`,
     summary:
       to === from
-        ? `${to} resumed as primary${subject && ` of${subject}`}.`
-        : `${to} took over${subject}${from && ` from ${from}`}.`,
+        ? `${to} resumed as primary${subject && ` of${subject}`}${duration}.`
+        : `${to} took over${subject}${from && ` from ${from}${duration}`}.`,
     wait: change.measuring ? "Measuring how long requests waited…" : wait && `${capitalize(wait)}.`,
     loss: change.loss ?? (lossy ? "An earlier change may have lost writes." : "No acknowledged write was lost."),
     health: change.loss ? "failure" : earlierHealth,
@@ -101,4 +102,5 @@ function subjectOf(change, maps) {
 
 // abbreviate shortens a long name in the middle, as the diagram does, so that the wait and the loss stay visible.
 const abbreviate = (name) => (name.length > 14 ? `${name.slice(0, 7)}…${name.slice(-3)}` : name);
+const formatMS = (ms) => `${ms.toLocaleString("en")}\u00a0ms`;
 const capitalize = (s) => s[0].toUpperCase() + s.slice(1);

@@ -5,7 +5,7 @@ import { fetchJSON, isDirect } from "./feed.js";
 import { KeyPanel } from "./key-panel.js";
 import { databasePrefix, describeLength } from "./redis.js";
 import { currentRoute, routeHash } from "./router.js";
-import { dataPath, escapeControls, formatBytes, formatDuration, preview } from "./values.js";
+import { dataPath, escapeControls, formatBytes, formatDuration, pluralize, preview } from "./values.js";
 
 const minPollInterval = 500; // ms
 const maxPollInterval = 2000; // ms
@@ -230,7 +230,7 @@ export class KeyBrowser {
     renderList(
       part("keys"),
       data.rows,
-      (row) => row.key,
+      (row) => `${row.key} ${row.name}`, // a folder's name changes when it is merged with its subfolder
       (row) => (row.folder ? this.#newFolderRow(row) : this.#newKeyRow(row, revision)),
     );
     part("head").hidden = data.rows.length === 0;
@@ -330,12 +330,22 @@ export class KeyBrowser {
   }
 
   #newFolderRow({ key, name, prefix = key }) {
+    const total = el("strong");
+    const example = el("span");
     const link = el(
       "a",
       { class: "folder", href: this.#folderHash(prefix) },
       el("span", { class: "key" }, escapeControls(name)),
+      el("span", { class: "value" }, total, example),
     );
-    return { node: el("li", {}, link) };
+
+    return {
+      node: el("li", {}, link),
+      update: ({ count, first_key: firstKey }) => {
+        setText(total, count ? pluralize(count, "key") : "");
+        setText(example, firstKey ? `${count === 1 ? ":" : ", such as"} ${preview(firstKey)}` : "");
+      },
+    };
   }
 
   // newKeyRow returns a row that flashes whenever the key is written after sinceRevision.

@@ -110,6 +110,7 @@ export class KeyPanel {
     if (displayed !== key.text) {
       part("whole").append(key.truncated ? "The preview is truncated. " : "Indented for display. ");
     }
+    if (key.escaped) part("whole").append("Unprintable bytes are shown as \\xNN. ");
     if (displayed !== key.text || key.binary) part("whole").append(this.#link(key, "Download the value"));
 
     const earlier = key.history ?? [];

@@ -4,7 +4,7 @@
 // Lines of one kind share a rail, because one line per pair would be unreadable with nine nodes. Nodes that do not fit
 // side by side are stacked. A box is {x, y, w, h}, and a path is a list of [x, y] points, all in pixels.
 
-const minWidth = 260;
+export const minWidth = 260;
 const minHeight = 300; // a hidden or tiny container must not produce negative sizes
 const minNodeWidth = 104;
 const gap = 10;
@@ -15,7 +15,7 @@ const monitorTop = 66;
 const monitorHeight = 46;
 const monitorBottom = monitorTop + monitorHeight;
 const requestY = monitorBottom + 20; // the rail from the monitors to the primaries
-const tip = 2; // between an arrowhead and its box
+export const tip = 2; // between an arrowhead and its box
 
 // layout returns the boxes for the given numbers of monitors and nodes, and functions for the paths between them.
 // The witness is placed after the first monitor.
@@ -62,13 +62,13 @@ export function layout(width, height, monitorCount, nodeCount, hasWitness) {
 }
 
 // row returns count boxes, centered horizontally.
-function row(width, count, w, spacing, y, h) {
+export function row(width, count, w, spacing, y, h) {
   const left = (width - count * w - (count - 1) * spacing) / 2;
   return Array.from({ length: count }, (_, i) => ({ x: Math.round(left + i * (w + spacing)), y, w: Math.round(w), h }));
 }
 
-const centerX = (box) => Math.round(box.x + box.w / 2);
-const centerY = (box) => Math.round(box.y + box.h / 2);
+export const centerX = (box) => Math.round(box.x + box.w / 2);
+export const centerY = (box) => Math.round(box.y + box.h / 2);
 const span = (xs, y) => [
   [Math.min(...xs), y],
   [Math.max(...xs), y],

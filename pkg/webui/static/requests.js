@@ -49,10 +49,7 @@ export function renderRequests(status, total) {
   );
 
   byId("failure-hint").hidden = !hour.failed;
-  setText(
-    byId("period"),
-    `Requests that reached the cluster or a local proxy in the last ${formatPeriod(hour.seconds)}`,
-  );
+  setText(byId("period"), `Reported by servers and clients that may write, in the last ${formatPeriod(hour.seconds)}`);
   renderList(
     byId("reports"),
     hour.reports ?? [],

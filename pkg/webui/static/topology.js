@@ -1,6 +1,7 @@
 import { kill } from "./admin.js";
 import { el, renderList, setAttribute, setText, svgEl } from "./dom.js";
 import { layout } from "./layout.js";
+import { groupByMachine, layoutMachines } from "./machines.js";
 import { roleName } from "./nodes.js";
 import { formatAge } from "./time.js";
 
@@ -16,7 +17,9 @@ const arrowhead = "M1 0L-9-5.5V5.5Z";
 
 let lastArgs;
 let killTarget;
-new ResizeObserver(() => lastArgs && renderTopology(...lastArgs)).observe(diagram);
+
+// The list has the diagram's width, but not its height, which rendering may change.
+new ResizeObserver(() => lastArgs && renderTopology(...lastArgs)).observe(byId("boxes"));
 killPrompt.querySelector("button").addEventListener("click", () => kill(killTarget));
 
 // renderTopology draws the clients, monitors, witness and nodes, with the requests, heartbeats and writes between them.
@@ -34,6 +37,25 @@ export function renderTopology(status, meter) {
     "monitors",
     status.monitors.map((m) => monitorBox(m, status.monitors.length)),
   );
+  const machines = groupByMachine(nodes, monitors);
+  const writing = status.maps.some((m) => meter.writes(m.name) > 0);
+
+  const { boxes, edges } =
+    machines.length > 0
+      ? arrangeMachines(machines, status, meter, writing)
+      : arrangeProcesses(monitors, nodes, status, meter, writing);
+  renderList(
+    byId("boxes"),
+    boxes,
+    (b) => `${b.kind} ${b.name}`,
+    (b) => (b.kind === "machine" ? newMachine(b) : newBox(b)),
+  );
+  renderList(byId("wires"), edges, (w) => w.key, newEdge);
+}
+
+// arrangeProcesses sizes the diagram for a row of monitors above the nodes, and returns its boxes and edges.
+function arrangeProcesses(monitors, nodes, status, meter, writing) {
+  diagram.style.height = "";
   const geometry = layout(
     diagram.clientWidth,
     diagram.clientHeight,
@@ -49,16 +71,45 @@ export function renderTopology(status, meter) {
     ...(status.witness ? [{ ...witnessBox(status.witness, geometry.witness), ...geometry.witness }] : []),
     ...nodes.map((n, i) => ({ ...n, ...geometry.nodes[i] })),
   ];
-  renderList(byId("boxes"), boxes, (b) => `${b.kind} ${b.name}`, newBox);
-
-  const writing = status.maps.some((m) => meter.writes(m.name) > 0);
   const edges = [
     ...heartbeats(geometry, monitors, nodes),
     ...witnessLinks(geometry, status),
     ...requests(geometry, monitors, nodes, status.maps, meter, writing),
     ...writes(geometry, nodes, writing),
   ];
-  renderList(byId("wires"), edges, (w) => w.key, newEdge);
+  return { boxes, edges };
+}
+
+// arrangeMachines sizes the diagram for a frame per machine, and returns its boxes and edges. It omits the heartbeats
+// and the routes through monitors, which would connect every machine with every other.
+function arrangeMachines(machines, status, meter, writing) {
+  const geometry = layoutMachines(diagram.clientWidth, machines, status.witness && bucketBox(status.witness));
+  diagram.style.height = `${geometry.height}px`;
+  diagram.classList.remove("stacked");
+
+  const { boxes, nodes, tiebreaker } = geometry;
+  const links = geometry.linked.flatMap((machine) => {
+    const name = machine.processes.find((p) => p.kind === "monitor")?.name;
+    const monitor = status.monitors.find((m) => m.name === name);
+    if (status.witness && !monitor) return [];
+
+    // Two machines that are unreachable from here may still reach each other, and form the quorum.
+    const isReachable = monitor ? monitor.reachable : !machine.state;
+    if (!isReachable && tiebreaker.state) return [];
+
+    const usable = status.witness ? canUseWitness(monitor, status) : isReachable && !tiebreaker.state;
+    return tiebreakerLink(machine.name, geometry.toTiebreaker(machine), usable);
+  });
+
+  const served = status.maps.filter((m) => m.serving);
+  const routes = running(nodes).flatMap((to) => {
+    const { name } = nodes[to];
+    const used = served.length > 0 && ["direct", "monitor"].some((path) => meter.isInUse(name, path));
+    if (!used && !served.some((m) => m.primary === name)) return [];
+    return arrow(`request ${name}`, geometry.request(to), used ? "request" : "idle", used);
+  });
+
+  return { boxes, edges: [...links, ...routes, ...writes(geometry, nodes, writing)] };
 }
 
 // renderKillPrompt offers to kill a primary, if another node would take over.
@@ -83,6 +134,7 @@ function nodeBox(n) {
   return {
     kind: "node",
     name: n.name,
+    address: n.address,
     role: n.role,
     activity,
     health: n.health,
@@ -118,6 +170,7 @@ function monitorBox(m, count) {
   return {
     kind: "monitor",
     name: m.name,
+    address: m.address,
     role: m.reachable ? role : "unreachable",
     health: m.reachable ? "healthy" : "failure",
     down: !m.reachable,
@@ -125,11 +178,24 @@ function monitorBox(m, count) {
 }
 
 function witnessBox({ name, reachable, in_sync = ["empty"] }, { w }) {
-  const role = w < 120 ? "witness" : `witness: ${in_sync.join(", ")}`;
+  const role = w < 150 ? "tiebreaker" : `tiebreaker: ${in_sync.join(", ")}`;
 
   return {
     kind: "witness",
     name,
+    role: reachable ? role : "unreachable",
+    health: reachable ? "healthy" : "failure",
+    down: !reachable,
+  };
+}
+
+// bucketBox returns the witness's box among machines, where it must not be mistaken for one.
+function bucketBox({ reachable, in_sync: inSync = [] }) {
+  const role = inSync.length === 1 ? `held by ${inSync[0]}` : "reachable";
+
+  return {
+    kind: "witness",
+    name: "Tiebreaker bucket",
     role: reachable ? role : "unreachable",
     health: reachable ? "healthy" : "failure",
     down: !reachable,
@@ -171,7 +237,7 @@ function newBox({ kind, name }) {
   return {
     node,
     update: (box) => {
-      Object.assign(node.style, { left: `${box.x}px`, top: `${box.y}px`, width: `${box.w}px`, height: `${box.h}px` });
+      place(node, box);
       setAttribute(node, "data-health", box.health ?? "healthy");
       setAttribute(node, "data-role", box.role ?? "");
       node.classList.toggle("gone", Boolean(box.down));
@@ -180,6 +246,29 @@ function newBox({ kind, name }) {
       setText(activity, box.activity ?? "");
     },
   };
+}
+
+// newMachine creates the frame behind the boxes of a machine's processes.
+function newMachine({ name }) {
+  const title = el("span", { class: "title" });
+  const node = el("li", { class: "machine" }, title, el("span", { class: "address" }, name));
+
+  return {
+    node,
+    update: (machine) => {
+      place(node, machine);
+      node.classList.toggle("gone", Boolean(machine.state));
+
+      const titles = machine.isTiebreaker
+        ? { "": "Tiebreaker machine", unreachable: "Tiebreaker unreachable" }
+        : { "": "Machine", down: "Machine down", unreachable: "Unreachable" };
+      setText(title, titles[machine.state]);
+    },
+  };
+}
+
+function place(node, { x, y, w, h }) {
+  Object.assign(node.style, { left: `${x}px`, top: `${y}px`, width: `${w}px`, height: `${h}px` });
 }
 
 // running returns the indexes of the boxes whose processes are reachable.
@@ -207,15 +296,19 @@ function heartbeats(geometry, monitors, nodes) {
 }
 
 // witnessLinks returns a line from each monitor to the witness, with a cross if the monitor cannot acquire it.
-function witnessLinks(geometry, { witness, monitors, lacks_quorum: lacksQuorum }) {
-  if (!witness) return [];
-  return monitors.flatMap((m, i) => {
-    const { path, x, y } = geometry.toWitness(i);
-    const holdsWitness = lacksQuorum && witness.reachable && witness.in_sync?.join() === m.name;
-    const usable = m.reachable ? !m.witness_unavailable : holdsWitness;
-    const edge = line(`witness ${m.name}`, path, usable ? "vote" : "broken");
-    return usable ? [edge] : [edge, { key: `no witness ${m.name}`, d: cross, x, y, class: "cross" }];
-  });
+function witnessLinks(geometry, status) {
+  if (!status.witness) return [];
+  return status.monitors.flatMap((m, i) => tiebreakerLink(m.name, geometry.toWitness(i), canUseWitness(m, status)));
+}
+
+function canUseWitness(monitor, { witness, lacks_quorum: lacksQuorum }) {
+  const holdsWitness = lacksQuorum && witness.reachable && witness.in_sync?.join() === monitor.name;
+  return monitor.reachable ? !monitor.witness_unavailable : holdsWitness;
+}
+
+function tiebreakerLink(from, { path, x, y }, usable) {
+  const edge = line(`tiebreaker ${from}`, path, usable ? "vote" : "broken");
+  return usable ? [edge] : [edge, { key: `no tiebreaker ${from}`, d: cross, x, y, class: "cross" }];
 }
 
 // requests returns the routes from the clients to the serving primaries, and to other nodes that serve reads. Routes

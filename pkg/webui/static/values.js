@@ -12,6 +12,11 @@ export const pluralize = (n, noun, plural = `${noun}s`) => `${n.toLocaleString("
 // preview returns the beginning of a value as one line.
 export function preview(value) {
   if (value.size === 0 && !value.collection) return "(empty)";
+  if (value.escaped) {
+    // A binary header, such as a pickle's, would fill the line.
+    const text = value.text.replace(/(\\\\)|(?:\\x..){3,}/g, (_, backslash) => backslash ?? "…");
+    return value.truncated ? `${text}…` : text;
+  }
   return `${value.binary ? `(${pluralize(value.size, "byte")}) ` : ""}${escapeControls(value.text)}${value.truncated ? "…" : ""}`;
 }
 

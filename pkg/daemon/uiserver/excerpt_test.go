@@ -1,0 +1,30 @@
+package uiserver
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestExcerpt_EscapesMostlyPrintableValue(t *testing.T) {
+	for value, want := range map[string]string{
+		"\xff\x00a":                 "ff 00 61",
+		"\xff\x00ab":                "ff 00 61 62",
+		"\xff\x00abc":               `\xff\x00abc`,
+		"\x80\x05\x8c\x06Жук\"":     `\x80\x05\x8c\x06Жук"`,
+		"\xff" + `\xff`:             `\xff\\xff`,
+		"\xff\u202eright to left\n": `\xff\xe2\x80\xaeright to left\x0a`,
+	} {
+		e := newExcerpt(value, 100, 100)
+		require.Equal(t, want, e.Text)
+		require.Equal(t, strings.HasPrefix(want, `\`), e.Escaped, want)
+		require.True(t, e.Binary, "the editor must not save %s as text", want)
+	}
+}
+
+func TestExcerpt_JudgesSampleOfFixedSize(t *testing.T) {
+	value := strings.Repeat("\xff", sampleBytes/2-1) + strings.Repeat("a", 2*sampleBytes)
+	require.True(t, newExcerpt(value, 10, 10).Escaped)
+	require.False(t, newExcerpt("\xff"+value, maxValueBytes, 10).Escaped)
+}

@@ -1,0 +1,62 @@
+package uiserver
+
+import (
+	"context"
+	"strings"
+
+	"understudy.example/pkg/kv"
+)
+
+// subfolder is a listed folder whose keys are yet to be counted.
+type subfolder struct {
+	row int    // index in [Data.Rows]
+	key string // stored prefix
+}
+
+// folderRow returns the row of the subfolder with the stored prefix key. parent is the listed folder within the database.
+// If the keys cannot be counted before ctx is done, the row has no count.
+func (r staleReader) folderRow(ctx context.Context, key, databasePrefix, parent, delimiter string) Row {
+	count, first := r.count(ctx, key)
+
+	// A bare delimiter tells the user nothing, so it is merged with its only subfolder, as in Django's ":1:".
+	target := key
+	if level, rest, ok := strings.Cut(first, delimiter); ok && key == databasePrefix+parent+delimiter {
+		// Comparing two counts instead would make the name flicker while keys are written.
+		subfolder := key + level + delimiter
+		if others, err := r.names(ctx, "", kv.PrefixEnd(subfolder), kv.PrefixEnd(key), 1); err == nil && len(others) == 0 {
+			target = subfolder
+			first = rest
+		}
+	}
+
+	prefix := strings.TrimPrefix(target, databasePrefix)
+	row := Row{
+		Key: kv.KeyText(key), Name: kv.KeyText(strings.TrimPrefix(prefix, parent)),
+		Folder: true, Prefix: kv.KeyText(prefix), Count: count,
+	}
+	if first != "" {
+		row.FirstKey = new(newExcerpt(first, maxPreviewBytes, maxPreviewBytes/3))
+	}
+	return row
+}
+
+// count returns the number of keys with prefix, and the rest of the first one's name. It reads only that key, because a
+// replica counts a range by the ranks of its ends. It returns 0 if the read fails.
+func (r staleReader) count(ctx context.Context, prefix string) (count int, first string) {
+	if ctx.Err() != nil {
+		return 0, ""
+	}
+
+	res, err := r.Range(ctx, &kv.RangeRequest{
+		Map: r.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: 1, KeysOnly: true, Consistency: kv.Stale, Uncounted: true,
+	})
+	if err != nil {
+		return 0, ""
+	}
+	defer res.Close()
+
+	if len(res.Entries) == 0 {
+		return 0, ""
+	}
+	return res.Count, strings.TrimPrefix(res.Entries[0].Key, prefix)
+}
