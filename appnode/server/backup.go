@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -48,7 +48,7 @@ func (a *clusterAPI) fetchInventory(r *http.Request) (out wire.Inventory, err er
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), a.registry.settings().RPCTimeout(totalStatusTimeout))
 	defer cancel()
-	err = web.Call(ctx, a.client, http.MethodGet, monitors[0], r.URL.EscapedPath(), nil, &out)
+	err = httpx.Call(ctx, a.client, http.MethodGet, monitors[0], r.URL.EscapedPath(), nil, &out)
 	return out, err
 }
 

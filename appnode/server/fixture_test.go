@@ -20,7 +20,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/testkit/memdisk"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -111,9 +111,9 @@ func (n *fakeNode) do(method, target, body string) *httptest.ResponseRecorder {
 func requireRejected(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, detail string) {
 	t.Helper()
 	require.Equal(t, status, w.Code, w.Body)
-	require.Equal(t, web.ErrorType, w.Header().Get("Content-Type"))
+	require.Equal(t, httpx.ErrorType, w.Header().Get("Content-Type"))
 	require.Equal(t, "app1", w.Header().Get(wire.HeaderNode))
-	var b web.ErrorBody
+	var b httpx.ErrorBody
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &b))
 	require.Equal(t, code, b.Code)
 	require.Contains(t, b.Detail, detail)

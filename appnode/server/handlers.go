@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/daemon/uiserver"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
@@ -85,7 +85,7 @@ var forwardedPatterns = []string{
 }
 
 // forwardToMonitor forwards a request to each monitor in turn until one responds. An admin request that a monitor may
-// have received is not retried; [web.Forward] responds that its outcome is unknown.
+// have received is not retried; [httpx.Forward] responds that its outcome is unknown.
 func (a *clusterAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
 	self := string(a.dir.UUID())
 	if slices.Contains(r.Header.Values(headerViaNode), self) {
@@ -128,7 +128,7 @@ func (a *clusterAPI) forwardTo(ctx context.Context, w http.ResponseWriter, r *ht
 		ctx, cancel = context.WithTimeout(ctx, a.registry.settings().ProbeTimeout(statusTimeout))
 		defer cancel()
 	}
-	return web.Forward(client, w, r.WithContext(ctx), address, a.registry.settings().RPCTimeout(web.ClockTimeout))
+	return httpx.Forward(client, w, r.WithContext(ctx), address, a.registry.settings().RPCTimeout(httpx.ClockTimeout))
 }
 
 // respondWithoutMonitor handles a request that could not be forwarded to any monitor. Status requests get whatever this
@@ -191,7 +191,7 @@ func (a *clusterAPI) serveEvents(w http.ResponseWriter, r *http.Request) {
 // all monitors are down. The stream ends when a monitor responds again.
 func (a *clusterAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
-	out := web.NewEventWriter(w)
+	out := httpx.NewEventWriter(w)
 	out.CanRead = func(id protocol.MapID) bool { return a.registry.users.CheckRead(ctx, id) == nil }
 
 	// After an error, the client has disconnected or will reconnect.
@@ -205,7 +205,7 @@ func (a *clusterAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 		changed := a.router.changed.Next() // subscribe before reading the state, so that no change is missed
 		out.AddKeepAlive("no monitor is reachable from "+a.opts.Name, true)
 		out.AddPrimaries(a.knownPrimaries())
-		return changed, web.ChargeFromContext(ctx).Resize(ctx, out.Size())
+		return changed, httpx.ChargeFromContext(ctx).Resize(ctx, out.Size())
 	})
 }
 

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -126,7 +126,7 @@ func (a *internalAPI) checkQuiesce(req wire.QuiesceRequest) error {
 
 // readMessage decodes the JSON body of an intra-cluster request.
 func readMessage(w http.ResponseWriter, r *http.Request, message any) error {
-	body, err := web.ReadJSON(w, r, wire.MaxMessage)
+	body, err := httpx.ReadJSON(w, r, wire.MaxMessage)
 	if problem.CodeOf(err) == problem.Overloaded {
 		return err
 	}

@@ -19,8 +19,8 @@ import (
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/access/accesstest"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/rpc"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
@@ -53,7 +53,7 @@ func TestHandlers_ValidateInternalRequests(t *testing.T) {
 		{"GET", wire.PathSnapshot + "?map=x", "", problem.BadRequest, `invalid map ID "x"`},
 	} {
 		w := send(c.method, c.target, c.body)
-		e := web.ParseError(w.Code, w.Header(), w.Body.Bytes())
+		e := httpx.ParseError(w.Code, w.Header(), w.Body.Bytes())
 		require.Equal(t, c.code, e.Code)
 		require.ErrorContains(t, e, c.detail)
 	}
@@ -128,7 +128,7 @@ func TestGuard_ClassifiesMembersByPath(t *testing.T) {
 // fakeMonitor reports every request except clock queries on got. It responds with name, or aborts the connection if
 // name is empty.
 func fakeMonitor(t *testing.T, name string, got chan<- string) (address string) {
-	clock := web.NewClock(zerolog.Nop())
+	clock := httpx.NewClock(zerolog.Nop())
 	m := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == wire.PathClock {
 			clock.ServeHTTP(w, r)
@@ -167,7 +167,7 @@ func TestForwardToMonitor_RetriesOnlyWhenSafe(t *testing.T) {
 		}
 		r.Header.Set("Origin", "http://example.com")
 		w := httptest.NewRecorder()
-		web.NewClock(zerolog.Nop()).Guard(http.HandlerFunc(n.clusterAPI.forwardToMonitor)).ServeHTTP(w, r)
+		httpx.NewClock(zerolog.Nop()).Guard(http.HandlerFunc(n.clusterAPI.forwardToMonitor)).ServeHTTP(w, r)
 		return w
 	}
 	const unreachable = "127.0.0.1:1"

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -233,7 +233,7 @@ func requestHeartbeat(
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	hb := new(wire.Heartbeat)
-	if err := web.Call(ctx, client, http.MethodGet, address, path, nil, hb); err != nil {
+	if err := httpx.Call(ctx, client, http.MethodGet, address, path, nil, hb); err != nil {
 		return nil, err
 	}
 	return hb, wire.CheckFormat(hb.V)

@@ -7,7 +7,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -64,7 +64,7 @@ func (p *assignmentPusher) pushOnce(ctx context.Context) {
 			continue
 		}
 		attemptCtx, cancel := context.WithTimeout(ctx, pushTimeout)
-		err := web.Call(attemptCtx, p.client, http.MethodPost, address, wire.PathAssign, assignment, new(wire.Heartbeat))
+		err := httpx.Call(attemptCtx, p.client, http.MethodPost, address, wire.PathAssign, assignment, new(wire.Heartbeat))
 		cancel()
 		if err != nil {
 			p.log.Debug().Err(err).Str("member", p.registry.nodeName(u)).Msg("failed to push assignment to member")

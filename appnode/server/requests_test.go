@@ -7,7 +7,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -35,7 +35,7 @@ func TestRoute_FollowsLatestAssignment(t *testing.T) {
 	route, changed := n.router.route(protocol.DefaultMap)
 	require.Equal(t, wire.PrimaryEvent{Name: "app2", Address: "app2:8081", Epoch: 2, Version: 3}, route.Primary)
 	require.Equal(t, []string{"m1:8080", "app1:8081", "app2:8081", "app3:8081"}, route.Processes())
-	require.Equal(t, reroute.Target{Name: "app3", Address: "app3:8081", Epoch: 2}, route.Standby, "this node is not in sync")
+	require.Equal(t, routing.Target{Name: "app3", Address: "app3:8081", Epoch: 2}, route.Standby, "this node is not in sync")
 
 	config.Version, config.InSync = 4, []protocol.UUID{"u2", "u3", self}
 	applyConfig()

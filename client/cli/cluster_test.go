@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
@@ -86,7 +86,7 @@ var promotedEvent = registry.HistoryEvent{
 
 func TestEvents_PrintTextAndJSON(t *testing.T) {
 	f := newFakeMonitor(t)
-	f.stream("/v1/events", f.primaryEvent(t), event(t, "8", wire.EventHistory, promotedEvent), web.AppendComment(nil, "quiet"),
+	f.stream("/v1/events", f.primaryEvent(t), event(t, "8", wire.EventHistory, promotedEvent), httpx.AppendComment(nil, "quiet"),
 		event(t, "8", wire.EventPrimary, wire.PrimaryEvent{
 			Cluster: "c1", MapName: "default", Name: "app1", Address: f.address, Epoch: 3, Version: 10, Serving: true,
 		}),
@@ -112,8 +112,8 @@ func TestEvents_ResumeFromLastID(t *testing.T) {
 	f := newFakeMonitor(t)
 	lastIDs := make(chan string, 10)
 	f.handlers["GET /v1/events"] = func(w http.ResponseWriter, r *http.Request) {
-		lastIDs <- r.Header.Get(web.HeaderLastEventID)
-		w.Header().Set("Content-Type", web.EventsType)
+		lastIDs <- r.Header.Get(httpx.HeaderLastEventID)
+		w.Header().Set("Content-Type", httpx.EventsType)
 		_, _ = w.Write(f.primaryEvent(t)) // the duplicate is not printed
 		if len(lastIDs) < 2 {
 			_, _ = w.Write(event(t, "8", wire.EventHistory, promotedEvent))
@@ -147,7 +147,7 @@ func TestEvents_ReportStreamFailures(t *testing.T) {
 	require.Equal(t, problem.ExitRejected, got.code)
 	require.Contains(t, got.stderr, "not for you")
 
-	f.stream("/v1/events", web.AppendEvent(nil, "", wire.EventPrimary, []byte("{")))
+	f.stream("/v1/events", httpx.AppendEvent(nil, "", wire.EventPrimary, []byte("{")))
 	got = f.run(t, "cluster", "events", "-f")
 	require.Equal(t, problem.ExitFailed, got.code)
 	require.Contains(t, got.stderr, "is this a monitor of the same release?")

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -34,7 +34,7 @@ func TestConnection_FailsImmediatelyIfEveryAddressIsUnusable(t *testing.T) {
 		_ = conn.Close()
 	}
 	needsLogin := func(w http.ResponseWriter, _ *http.Request) {
-		web.WriteError(w, problem.Errorf(problem.Unauthenticated, "log in"))
+		httpx.WriteError(w, problem.Errorf(problem.Unauthenticated, "log in"))
 	}
 
 	for name, c := range map[string]struct {

@@ -18,7 +18,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/sys/quota"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 	"understudy.example/pkg/understudy/understudytest"
 )
 
@@ -43,7 +43,7 @@ and keeps nothing when it stops.`,
 		flags:       c.flags,
 		unusedFlags: connectionFlags + " output",
 		route:       noLogin,
-		timeout:     reroute.DefaultRequestTimeout,
+		timeout:     routing.DefaultRequestTimeout,
 	}
 }
 

@@ -18,8 +18,8 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/fakemap"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/rpc"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -27,7 +27,7 @@ import (
 // default and orders for the client library.
 type fakeMonitor struct {
 	address   string
-	clock     *web.Clock
+	clock     *httpx.Clock
 	data      *fakemap.Map
 	ordersMap *fakemap.Map
 	rpcServer *rpc.Server
@@ -51,7 +51,7 @@ func newFakeMonitor(t *testing.T) *fakeMonitor {
 // newUnstartedFakeMonitor returns a fakeMonitor that the caller must serve at address.
 func newUnstartedFakeMonitor(t *testing.T, address string) *fakeMonitor {
 	t.Helper()
-	f := &fakeMonitor{clock: web.NewClock(zerolog.Nop()), handlers: map[string]http.HandlerFunc{}, data: fakemap.New("app1"), ordersMap: fakemap.New("app2")}
+	f := &fakeMonitor{clock: httpx.NewClock(zerolog.Nop()), handlers: map[string]http.HandlerFunc{}, data: fakemap.New("app1"), ordersMap: fakemap.New("app2")}
 	maps := kv.ByMap(func(id protocol.MapID) (kv.Service, error) {
 		if id == ordersID {
 			return f.ordersMap, nil
@@ -93,7 +93,7 @@ func (f *fakeMonitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	f.mu.Unlock()
 	if h == nil {
-		web.WriteError(w, problem.Errorf(problem.NotFound, "the fake has no %s %s", r.Method, r.URL.Path))
+		httpx.WriteError(w, problem.Errorf(problem.NotFound, "the fake has no %s %s", r.Method, r.URL.Path))
 		return
 	}
 	h(w, r)
@@ -117,7 +117,7 @@ func (f *fakeMonitor) on(call string, response any) {
 		case string:
 			_, _ = io.WriteString(w, a)
 		case *problem.Error:
-			web.WriteError(w, a)
+			httpx.WriteError(w, a)
 		default:
 			_ = json.NewEncoder(w).Encode(a)
 		}
@@ -177,7 +177,7 @@ func (f *fakeMonitor) stream(path string, events ...[]byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.handlers["GET "+path] = func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Content-Type", web.EventsType)
+		w.Header().Set("Content-Type", httpx.EventsType)
 		for _, e := range events {
 			_, _ = w.Write(e)
 		}
@@ -190,7 +190,7 @@ func event(t *testing.T, id, name string, v any) []byte {
 	t.Helper()
 	text, err := json.Marshal(v)
 	require.NoError(t, err)
-	return web.AppendEvent(nil, id, name, text)
+	return httpx.AppendEvent(nil, id, name, text)
 }
 
 func (f *fakeMonitor) primaryEvent(t *testing.T) []byte {

@@ -11,8 +11,8 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/spf13/pflag"
 
+	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/dialer"
-	"understudy.example/pkg/transport/reach"
 	"understudy.example/pkg/transport/secure"
 )
 
@@ -168,7 +168,7 @@ func (g *globalFlags) parseMonitors(fromEnv string) (err error) {
 		list, origin = fromEnv, envMonitor
 	}
 
-	g.addresses, g.needsTLS, err = reach.ParseAddresses(strings.Split(list, ","))
+	g.addresses, g.needsTLS, err = addrlist.ParseAddresses(strings.Split(list, ","))
 	if err != nil {
 		return fmt.Errorf("%s: %w", origin, err)
 	}

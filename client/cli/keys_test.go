@@ -11,7 +11,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 func TestKeys_PutGetAndDelete(t *testing.T) {
@@ -104,7 +104,7 @@ func TestWatch_RejectsUserWithoutGrants(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.stream("/v1/events", []byte(": keep-alive\n\n"))
 	f.handlers["GET /v1/maps/default"] = func(w http.ResponseWriter, _ *http.Request) {
-		web.WriteError(w, problem.Errorf(problem.Forbidden, "user shop has no grant"))
+		httpx.WriteError(w, problem.Errorf(problem.Forbidden, "user shop has no grant"))
 	}
 
 	got := f.run(t, "watch", "--timeout", "1s")

@@ -11,7 +11,7 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/reach"
+	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/understudy"
 )
 
@@ -60,7 +60,7 @@ func (s session) useMap(
 		err = fn(c)
 	}
 
-	if cause, ok := errors.AsType[*reach.Error](err); ok && !cause.IsPermanent() {
+	if cause, ok := errors.AsType[*addrlist.Error](err); ok && !cause.IsPermanent() {
 		return fmt.Errorf("%w: %s", err, cmp.Or(s.advice, admin.DefaultAdvice))
 	}
 	return err

@@ -14,8 +14,8 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/secure"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -87,7 +87,7 @@ func TestLoginFile_IsWrittenAndRotated(t *testing.T) {
 	f.stream("/v1/events", f.primaryEvent(t))
 	srv := &http.Server{ReadHeaderTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if _, password, _ := r.BasicAuth(); password == foreign {
-			web.WriteError(w, problem.Errorf(problem.Unauthenticated, "wrong"))
+			httpx.WriteError(w, problem.Errorf(problem.Unauthenticated, "wrong"))
 			return
 		}
 		f.ServeHTTP(w, r)

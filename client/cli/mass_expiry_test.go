@@ -17,9 +17,9 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/transport/secure"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -64,7 +64,7 @@ func (e expiringMap) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			break
 		}
 		if r.Header.Get(wire.HeaderReportExpiring) != "" {
-			web.WriteError(w, err)
+			httpx.WriteError(w, err)
 			return
 		}
 	}

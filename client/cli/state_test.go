@@ -18,7 +18,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/memnet"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -40,9 +40,9 @@ func (r fakeReplicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	minRevision, _ := kv.ParseRevision(req.Header.Get(wire.HeaderRevision))
 	switch {
 	case at == 0:
-		web.WriteError(w, problem.RetryLater(problem.NoPrimary, "no standby is reachable"))
+		httpx.WriteError(w, problem.RetryLater(problem.NoPrimary, "no standby is reachable"))
 	case at < minRevision && req.Header.Get(wire.HeaderConsistency) == wire.Session:
-		web.WriteError(w, problem.RetryLater(problem.NoPrimary, "app1 has not reached revision %s", minRevision))
+		httpx.WriteError(w, problem.RetryLater(problem.NoPrimary, "app1 has not reached revision %s", minRevision))
 	case r.state != "":
 		w.Header().Set(wire.HeaderRevision, at.String())
 		_, _ = io.WriteString(w, r.state)
@@ -243,7 +243,7 @@ func TestGetState_AnnouncesShortWaitWithoutQuorum(t *testing.T) {
 
 		var notices []string
 		monitor := func(w http.ResponseWriter, _ *http.Request) {
-			web.WriteError(w, problem.Errorf(problem.NoLeader, "no leader"))
+			httpx.WriteError(w, problem.Errorf(problem.NoLeader, "no leader"))
 		}
 		monitors := inMemoryClient(t, http.HandlerFunc(monitor), args.globals.timeout, func(s string) { notices = append(notices, s) })
 		start := time.Now()

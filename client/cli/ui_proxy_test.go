@@ -28,7 +28,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/memnet"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
@@ -91,7 +91,7 @@ func (f *proxyFixture) start(name string, running *sync.WaitGroup) {
 			Nodes:    []webui.Node{{Address: "app1:1"}, {Address: "far:1", HeartbeatTimeoutMS: 1}},
 		}
 	})
-	clock := web.NewClock(zerolog.Nop())
+	clock := httpx.NewClock(zerolog.Nop())
 	mux := http.NewServeMux()
 	mux.Handle(wire.PathClock, clock)
 	mux.HandleFunc(webui.PathView, func(w http.ResponseWriter, _ *http.Request) {
@@ -241,7 +241,7 @@ func TestUIProxy_FiltersHeaders(t *testing.T) {
 	withUIProxy(t, func(t *testing.T, f *proxyFixture) {
 		f.on("/page/data", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Set-Cookie", "a=b")
-			web.WriteError(w, problem.Errorf(problem.Unauthenticated, "wrong password"))
+			httpx.WriteError(w, problem.Errorf(problem.Unauthenticated, "wrong password"))
 		})
 		res, body := f.send("GET page/data", "If-Match", `"7"`, "Authorization", "other", "Understudy-User", "root",
 			wire.HeaderForwarded, "x", "Referer", f.url, "Cookie", "a=b", "Connection", "Upgrade", "Upgrade", "understudy")
@@ -299,17 +299,17 @@ func TestUIProxy_StreamsEventsUntilSourceHangs(t *testing.T) {
 	withUIProxy(t, func(t *testing.T, f *proxyFixture) {
 		const quiet = 25 * time.Second // longer than the server's read timeouts
 		f.on(wire.PathEvents, func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Content-Type", web.EventsType)
+			w.Header().Set("Content-Type", httpx.EventsType)
 			_ = http.NewResponseController(w).Flush()
 			time.Sleep(quiet)
-			_, _ = w.Write(web.AppendEvent(nil, "1", "history", []byte("{}")))
+			_, _ = w.Write(httpx.AppendEvent(nil, "1", "history", []byte("{}")))
 			_ = http.NewResponseController(w).Flush()
 			<-t.Context().Done()
 		})
 		res, err := f.browser.Get(f.url + "v1/events")
 		require.NoError(t, err)
 		defer res.Body.Close()
-		events := web.NewEventReader(res.Body, wire.MaxEvent)
+		events := httpx.NewEventReader(res.Body, wire.MaxEvent)
 		_, err = events.Next()
 		require.NoError(t, err)
 		f.net.Freeze("m1")
@@ -379,7 +379,7 @@ func TestUIProxy_LimitsConnectionsAndBodies(t *testing.T) {
 		_ = idle[1].SetReadDeadline(time.Time{})
 		response, _ := io.ReadAll(idle[1])
 		require.Contains(t, string(response), problem.TooLarge)
-		time.Sleep(web.BodyTimeout)
+		time.Sleep(httpx.BodyTimeout)
 		require.False(t, isOpen(idle[2]))
 	})
 }

@@ -9,7 +9,7 @@ import (
 	"understudy.example/client/health"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -66,7 +66,7 @@ func TestMonitor_AddsAndRemovesWitness(t *testing.T) {
 		"monitors: m1"+withBucket+"the witness has no effect with only one monitor. ")
 
 	for _, name := range []string{"monitor add m h:1", "monitor remove m"} {
-		require.Greater(t, parseCommand(t, name).timeout*9/10, web.ForwardTimeout, name)
+		require.Greater(t, parseCommand(t, name).timeout*9/10, httpx.ForwardTimeout, name)
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/understudy/understudytest"
 )
 
@@ -40,7 +40,7 @@ func forwarder(ctx context.Context, transport http.RoundTripper, address string)
 			r.Out.Host = access.MemberHost
 
 			// The cluster announces its primaries at this address. Behind a port mapping, the Go library falls back to its own.
-			r.Out.Header.Set("X-Forwarded-Host", web.ConnFromContext(r.In.Context()).LocalAddr().String())
+			r.Out.Header.Set("X-Forwarded-Host", httpx.ConnFromContext(r.In.Context()).LocalAddr().String())
 		},
 	}
 

@@ -10,7 +10,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
-	"understudy.example/pkg/transport/remote"
+	"understudy.example/pkg/transport/clusterclient"
 )
 
 // knownNodesName is the name of a [knownNodesFile] in the state directory.
@@ -20,7 +20,7 @@ const knownNodesName = "known-nodes.json"
 // been replaced. They are only hints that TLS verifies, so no fault of the file stops the proxy.
 type knownNodesFile struct {
 	path  string
-	login remote.Login
+	login clusterclient.Login
 	log   zerolog.Logger
 }
 

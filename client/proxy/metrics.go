@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/requeststats"
 )
 
 // metrics describes the requests as the proxy's callers experience them. It is safe for concurrent use.
@@ -53,7 +53,7 @@ func newMetrics() *metrics {
 // is healthy then, and only the proxy can reveal that its applications are not served.
 func isFailure(err error) bool {
 	code := problem.CodeOf(err)
-	return tally.IsClusterFailure(err) || code == problem.Forbidden || code == problem.NoSuchMap
+	return requeststats.IsClusterFailure(err) || code == problem.Forbidden || code == problem.NoSuchMap
 }
 
 // observe records a completed request. failed is 1 if it failed, and 0 otherwise.

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/daemon/httpd"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 const (
@@ -78,7 +78,7 @@ func (p *proxy) serveRelay(servers *daemon.Group, s Socket) {
 	users.Log = p.Log
 
 	notFound := func(w http.ResponseWriter, _ *http.Request) {
-		web.WriteError(w, problem.Errorf(problem.NotFound, "this address serves only Redis clients"))
+		httpx.WriteError(w, problem.Errorf(problem.NotFound, "this address serves only Redis clients"))
 	}
 	o := httpd.Options{
 		Handler:     http.HandlerFunc(notFound),

@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/logs"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -50,7 +50,7 @@ func parseSubscription(r *http.Request) (subscription, error) {
 		}
 	}
 	name, text := "since", query.Get("since")
-	if id := r.Header.Get(web.HeaderLastEventID); id != "" {
+	if id := r.Header.Get(httpx.HeaderLastEventID); id != "" {
 		name, text = "Last-Event-ID", id
 	}
 	if text != "" {
@@ -85,7 +85,7 @@ func (a *api) events(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	out := web.NewEventWriter(w)
+	out := httpx.NewEventWriter(w)
 	out.CanRead = func(id protocol.MapID) bool { return a.users.CheckRead(r.Context(), id) == nil }
 	out.KeepAlive = sub.keepAlive
 	out.Timeout = eventTimeout

@@ -21,7 +21,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/memnet"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -103,7 +103,7 @@ func withFixture(t *testing.T, fn func(t *testing.T, f *fixture)) {
 type subscriber struct {
 	t    *testing.T
 	conn net.Conn
-	body *web.EventReader
+	body *httpx.EventReader
 }
 
 func (f *fixture) subscribe(query string, header ...string) *subscriber {
@@ -119,8 +119,8 @@ func (f *fixture) subscribe(query string, header ...string) *subscriber {
 	res, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	require.NoError(f.t, err)
 	require.Equal(f.t, http.StatusOK, res.StatusCode)
-	require.Equal(f.t, web.EventsType, res.Header.Get("Content-Type"))
-	return &subscriber{f.t, conn, web.NewEventReader(res.Body, 1<<20)}
+	require.Equal(f.t, httpx.EventsType, res.Header.Get("Content-Type"))
+	return &subscriber{f.t, conn, httpx.NewEventReader(res.Body, 1<<20)}
 }
 
 // next returns the next event as "id name data", or "" for a comment.
@@ -186,7 +186,7 @@ func TestEvents_CoverAllMaps(t *testing.T) {
 
 func TestEvents_ResumeFromID(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		for _, s := range []*subscriber{f.subscribe("?since=1"), f.subscribe("?since=3", web.HeaderLastEventID, "1")} {
+		for _, s := range []*subscriber{f.subscribe("?since=1"), f.subscribe("?since=3", httpx.HeaderLastEventID, "1")} {
 			require.Equal(t, "1 primary "+app1, s.next())
 			require.Contains(t, s.next(), "2 history ")
 			require.Contains(t, s.next(), "3 history ")
@@ -287,7 +287,7 @@ func TestEvents_RejectInvalidParameters(t *testing.T) {
 		w := do(t, newAPI(new(fakeCoordinator)), "GET", "/v1/events"+tt.query, "")
 		requireProblem(t, w, 400, problem.BadRequest, tt.detail)
 	}
-	w := do(t, newAPI(new(fakeCoordinator)), "GET", "/v1/events", "", web.HeaderLastEventID, "3.4")
+	w := do(t, newAPI(new(fakeCoordinator)), "GET", "/v1/events", "", httpx.HeaderLastEventID, "3.4")
 	requireProblem(t, w, 400, problem.BadRequest, `invalid Last-Event-ID "3.4"`)
 }
 
@@ -297,6 +297,6 @@ func TestEvents_HandleHeadAndMissingState(t *testing.T) {
 	c.update(setPrimary("app1", 1))
 	w := do(t, newAPI(c), "HEAD", "/v1/events", "")
 	require.Equal(t, http.StatusOK, w.Code)
-	require.Equal(t, web.EventsType, w.Header().Get("Content-Type"))
+	require.Equal(t, httpx.EventsType, w.Header().Get("Content-Type"))
 	require.Empty(t, w.Body.String())
 }

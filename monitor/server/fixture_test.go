@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -116,8 +116,8 @@ func do(t *testing.T, h http.Handler, method, path, body string, header ...strin
 func requireProblem(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, detail string) {
 	t.Helper()
 	require.Equal(t, status, w.Code, w.Body)
-	require.Equal(t, web.ErrorType, w.Header().Get("Content-Type"))
-	var b web.ErrorBody
+	require.Equal(t, httpx.ErrorType, w.Header().Get("Content-Type"))
+	var b httpx.ErrorBody
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &b))
 	require.Equal(t, code, b.Code)
 	require.Equal(t, status, b.Status)

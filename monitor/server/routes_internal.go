@@ -8,7 +8,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -112,7 +112,7 @@ func (a *api) testBucket(w http.ResponseWriter, r *http.Request) (any, error) {
 
 // readMessage reads the request body and decodes it with decodeMessage.
 func readMessage(w http.ResponseWriter, r *http.Request, message any, v *int) error {
-	data, err := web.ReadJSON(w, r, wire.MaxAdminRequest)
+	data, err := httpx.ReadJSON(w, r, wire.MaxAdminRequest)
 	if err != nil {
 		return err
 	}

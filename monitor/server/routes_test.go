@@ -22,7 +22,7 @@ import (
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/access/accesstest"
 	"understudy.example/pkg/transport/heartbeat"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -109,7 +109,7 @@ func TestProposal_ReachesCoordinator(t *testing.T) {
 func TestRoutes_PreserveErrorCodes(t *testing.T) {
 	for code := range problem.Codes() {
 		c := &fakeCoordinator{err: &problem.Error{Code: code, Detail: "a reason"}}
-		requireProblem(t, do(t, newAPI(c), "POST", wire.PathProposal, `{"v":2}`), web.Status(code), code, "a reason")
+		requireProblem(t, do(t, newAPI(c), "POST", wire.PathProposal, `{"v":2}`), httpx.Status(code), code, "a reason")
 		_, err := newSender(t, newAPI(c)).Send(t.Context(), heartbeat.Message{Beat: []byte(beat)})
 		require.Equal(t, &problem.Error{Code: code, Detail: "a reason"}, err)
 	}

@@ -77,7 +77,7 @@ func (c *Client) ConnectionError() error {
 }
 
 // annotate converts a request's error into the error returned to the application. It adds the causes that are known:
-// those of [remote.Cluster.Explain], and that no monitor is responding, the client was closed, or ctx is done.
+// those of [clusterclient.Cluster.Explain], and that no monitor is responding, the client was closed, or ctx is done.
 func (c *Client) annotate(ctx context.Context, err error) error {
 	m := c.resolved()
 	if _, isLookup := errors.AsType[lookupError](err); isLookup || m == nil {

@@ -20,9 +20,9 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/testkit/memnet"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/httpx"
+	"understudy.example/pkg/transport/routing"
 	"understudy.example/pkg/transport/rpc"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -334,15 +334,15 @@ func (f *fakeMonitor) streamCount() int {
 	return f.streams
 }
 
-func (f *fakeMonitor) route() (reroute.Route, <-chan struct{}) {
+func (f *fakeMonitor) route() (routing.Route, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return reroute.Route{Primary: f.primary}, f.changed
+	return routing.Route{Primary: f.primary}, f.changed
 }
 
 // start returns the monitor's handler for host and a function that stops it.
 func (f *fakeMonitor) start(host *memnet.Host) (h http.Handler, stop func()) {
-	router := reroute.New(reroute.Options{Route: f.route, Dial: host.Dial})
+	router := routing.New(routing.Options{Route: f.route, Dial: host.Dial})
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = router.Run(ctx) }) // never returns an error
@@ -383,7 +383,7 @@ func (f *fakeMonitor) find(w http.ResponseWriter, r *http.Request) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if name := r.PathValue("name"); name != f.other.MapName {
-		web.WriteError(w, protocol.NoSuchMapError(name))
+		httpx.WriteError(w, protocol.NoSuchMapError(name))
 		return
 	}
 	_ = json.NewEncoder(w).Encode(wire.MapStatus{Map: f.other.Map, Name: f.other.MapName})
@@ -392,15 +392,15 @@ func (f *fakeMonitor) find(w http.ResponseWriter, r *http.Request) {
 func (f *fakeMonitor) events(w http.ResponseWriter, r *http.Request) {
 	interval, err := time.ParseDuration(r.URL.Query().Get(wire.QueryKeepAlive))
 	if err != nil {
-		web.WriteError(w, problem.Errorf(problem.BadRequest, "%v", err))
+		httpx.WriteError(w, problem.Errorf(problem.BadRequest, "%v", err))
 		return
 	}
-	w.Header().Set("Content-Type", web.EventsType)
+	w.Header().Set("Content-Type", httpx.EventsType)
 	f.mu.Lock()
 	f.streams++
 	lastID := len(f.deleted)
 	f.mu.Unlock()
-	if id := r.Header.Get(web.HeaderLastEventID); id != "" {
+	if id := r.Header.Get(httpx.HeaderLastEventID); id != "" {
 		lastID, _ = strconv.Atoi(id)
 	}
 	ticker := time.NewTicker(interval)
@@ -410,10 +410,10 @@ func (f *fakeMonitor) events(w http.ResponseWriter, r *http.Request) {
 		f.mu.Lock()
 		now, dropped, changed := map[bool]wire.PrimaryEvent{true: f.primary, false: f.other}, f.deleted, f.changed
 		f.mu.Unlock()
-		out := web.AppendComment(nil, "quiet")
+		out := httpx.AppendComment(nil, "quiet")
 		send := func(e wire.PrimaryEvent) {
 			text, _ := json.Marshal(e)
-			out = web.AppendEvent(out, strconv.Itoa(lastID), wire.EventPrimary, text)
+			out = httpx.AppendEvent(out, strconv.Itoa(lastID), wire.EventPrimary, text)
 		}
 		for _, isDefault := range []bool{true, false} {
 			if e := now[isDefault]; e != sent[isDefault] && e.Cluster != "" {

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // The web UI's paths.
@@ -45,7 +45,7 @@ func ServeFile(w http.ResponseWriter, r *http.Request) {
 func serveStatic(w http.ResponseWriter, r *http.Request, name string) {
 	data, err := static.ReadFile("static/" + name)
 	if err != nil {
-		web.WriteError(w, problem.Errorf(problem.NotFound, "no such path: %s", r.URL.Path))
+		httpx.WriteError(w, problem.Errorf(problem.NotFound, "no such path: %s", r.URL.Path))
 		return
 	}
 	h := w.Header()

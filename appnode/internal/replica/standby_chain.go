@@ -18,7 +18,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/frame"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // This file implements the chain topology, in which each standby receives records from the standby before it, its
@@ -189,14 +189,14 @@ func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 	query := req.URL.Query()
 	next, err := strconv.ParseUint(query.Get(paramFrom), 10, 64)
 	if err != nil {
-		web.WriteError(w, problem.Errorf(problem.BadRequest, "invalid start seq: %v", err))
+		httpx.WriteError(w, problem.Errorf(problem.BadRequest, "invalid start seq: %v", err))
 		return
 	}
 	core := s.core.lock()
 	stream := s.stream
 	core.unlock()
 	if stream == nil || stream.epochName != query.Get(paramEpoch) {
-		web.WriteError(w, problem.RetryLater(problem.NotPrimary, "%s has no stream to relay for that epoch", s.opts.Name))
+		httpx.WriteError(w, problem.RetryLater(problem.NotPrimary, "%s has no stream to relay for that epoch", s.opts.Name))
 		return
 	}
 	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // The peer sends no frames.

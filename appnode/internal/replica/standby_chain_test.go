@@ -20,7 +20,7 @@ import (
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/frame"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // withChain runs test with primary a and a chain of standbys, the first of which streams from a.
@@ -273,7 +273,7 @@ func TestChain_RelaysOnlyWithinEpoch(t *testing.T) {
 			w := httptest.NewRecorder()
 			query := url.Values{"map": {"0"}, paramEpoch: {epoch}, paramFrom: {from}}
 			m.replica.ServeStream(w, httptest.NewRequest(http.MethodGet, "/x?"+query.Encode(), nil))
-			return web.ParseError(w.Code, w.Header(), w.Body.Bytes())
+			return httpx.ParseError(w.Code, w.Header(), w.Body.Bytes())
 		}
 		epoch := epochName(1, a.incarnation())
 		require.NotEqual(t, problem.NotPrimary, request(chain[0], epoch, "1").Code, "only the connection is missing")

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/transport/reach"
+	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
@@ -28,7 +28,7 @@ func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
 		return status, err
 	}
 
-	reach.First(ctx, c.monitors, func(attempt int, address string) error {
+	addrlist.First(ctx, c.monitors, func(attempt int, address string) error {
 		response, err := c.attempt(ctx, attempt, address, Request{Method: http.MethodGet, Path: wire.PathClusterStatus})
 		if err != nil {
 			return err
@@ -96,7 +96,7 @@ type Readiness struct {
 // [UnreachableError] if all fail.
 func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
 	var response *Response
-	failures := reach.First(ctx, c.monitors, func(attempt int, address string) (err error) {
+	failures := addrlist.First(ctx, c.monitors, func(attempt int, address string) (err error) {
 		response, err = c.attempt(ctx, attempt, address, Request{Method: http.MethodGet, Path: "/readyz", IsHealthCheck: true})
 		return err
 	}, nil)

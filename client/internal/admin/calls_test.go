@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -35,7 +35,7 @@ func TestEvents_LeavesStaleMonitor(t *testing.T) {
 		var streams atomic.Int32
 		balancer := f.monitor("balancer", func(w http.ResponseWriter, r *http.Request) {
 			isStale := streams.Add(1) == 1
-			out := web.NewEventWriter(w)
+			out := httpx.NewEventWriter(w)
 			_ = out.Run(r.Context(), nil, func(bool) (<-chan struct{}, error) {
 				out.AddKeepAlive("keep-alive", isStale)
 				if !isStale {
@@ -50,7 +50,7 @@ func TestEvents_LeavesStaleMonitor(t *testing.T) {
 		start := time.Now()
 		err := f.client(5*time.Second, balancer).Events(ctx, func(Event) error { return io.EOF })
 		require.ErrorIs(t, err, io.EOF)
-		require.Equal(t, web.StaleTimeout, time.Since(start).Round(time.Second))
+		require.Equal(t, httpx.StaleTimeout, time.Since(start).Round(time.Second))
 	})
 }
 

@@ -10,8 +10,8 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/transport/reach"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/addrlist"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -28,11 +28,11 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 	// An OnEvent error would only make the stream reconnect to the next monitor, so OnDisconnect returns fatalErr to stop
 	// it.
 	var fatalErr error
-	var failures reach.Failures
+	var failures addrlist.Failures
 	lastReceived := time.Now()
 	primaries := map[protocol.MapID]wire.PrimaryEvent{}
-	stream := web.EventStream{HTTP: c.http, Monitors: c.monitors}
-	stream.OnEvent = func(_ string, event web.Event) error {
+	stream := httpx.EventStream{HTTP: c.http, Monitors: c.monitors}
+	stream.OnEvent = func(_ string, event httpx.Event) error {
 		lastReceived = time.Now()
 		failures = nil
 		var e Event
@@ -55,7 +55,7 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 		switch {
 		case fatalErr != nil:
 			return fatalErr
-		case web.ErrorStatus(err) < http.StatusInternalServerError && problem.CodeOf(err) != problem.Unauthenticated:
+		case httpx.ErrorStatus(err) < http.StatusInternalServerError && problem.CodeOf(err) != problem.Unauthenticated:
 			return err // the other monitors would reject the request too
 		case time.Since(lastReceived) >= c.timeout || failures.ArePermanent(c.monitors):
 			return c.unreachableError(failures)
@@ -66,7 +66,7 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 }
 
 // parseEvent decodes a server-sent event. It returns the zero Event for other event types.
-func parseEvent(event web.Event) (e Event, err error) {
+func parseEvent(event httpx.Event) (e Event, err error) {
 	switch event.Name {
 	case wire.EventPrimary:
 		err = json.Unmarshal(event.Data, &e.Primary)

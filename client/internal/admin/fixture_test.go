@@ -15,7 +15,7 @@ import (
 
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -69,7 +69,7 @@ func startMonitor(t *testing.T, h http.HandlerFunc) string {
 
 // withClock serves the clock query that precedes every admin request, so that h does not see it.
 func withClock(h http.HandlerFunc) http.Handler {
-	clock := web.NewClock(zerolog.Nop())
+	clock := httpx.NewClock(zerolog.Nop())
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == wire.PathClock {
 			clock.ServeHTTP(w, r)

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // Stream is a response body of any size. It outlives the context and the timeout of its request. Instead, each Read
@@ -51,7 +51,7 @@ func (c *Client) openStream(req Request, httpReq *http.Request, lost func(error)
 		return nil, lost(err)
 	}
 	if start, _ := body.Peek(body.Buffered()); !jsonStart.Match(start) {
-		return nil, &retryableError{error: web.ErrForeignResponse}
+		return nil, &retryableError{error: httpx.ErrForeignResponse}
 	}
 
 	if !detach() {

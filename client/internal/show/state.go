@@ -12,16 +12,16 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 const (
 	// StateBufferBytes is how much output a [State] buffers before it starts to print.
 	StateBufferBytes = 4 << 20
 	// chunkBytes is how much a [State] escapes or prints at a time.
-	chunkBytes = web.ResponseChunk
+	chunkBytes = httpx.ResponseChunk
 	// stallTimeout is how long the reader may take to accept a chunk. A server abandons its response after the same time.
-	stallTimeout = web.ResponseTimeout
+	stallTimeout = httpx.ResponseTimeout
 )
 
 var errReaderStalled = fmt.Errorf("the output was not read for %s: redirect it to a file", stallTimeout)

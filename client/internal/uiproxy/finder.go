@@ -13,7 +13,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/webui"
 )
 
@@ -45,7 +45,7 @@ type source struct {
 
 // finder selects the backend for the web UI.
 //
-// Trying each address in turn per request, as reach.First does, would not suffice. A hung process never closes an event
+// Trying each address in turn per request, as addrlist.First does, would not suffice. A hung process never closes an event
 // stream, and a partitioned monitor responds with stale data. The command line also often lists only one monitor, so the
 // other addresses must be discovered before it fails, even if no browser is connected yet.
 //
@@ -228,7 +228,7 @@ var (
 // query fetches one process's status and ranks it.
 func (f *finder) query(ctx context.Context, address string) response {
 	resp := response{address: address}
-	resp.err = web.Call(ctx, f.client, http.MethodGet, address, webui.PathView, nil, &resp.view)
+	resp.err = httpx.Call(ctx, f.client, http.MethodGet, address, webui.PathView, nil, &resp.view)
 	if urlErr, ok := errors.AsType[*url.Error](resp.err); ok {
 		resp.err = urlErr.Err // the wrapper adds only the URL
 	}

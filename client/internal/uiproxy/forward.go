@@ -10,7 +10,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 const (
@@ -25,7 +25,7 @@ const (
 // from the browser. The browser must not receive cookies, redirects, or a challenge for a password that would be
 // ignored.
 var (
-	requestHeaders  = []string{"Content-Type", "If-Match", "If-None-Match", web.HeaderLastEventID}
+	requestHeaders  = []string{"Content-Type", "If-Match", "If-None-Match", httpx.HeaderLastEventID}
 	responseHeaders = []string{"Content-Type", "Content-Length", "Etag"}
 )
 
@@ -58,13 +58,13 @@ func (p *proxy) serveRead(w http.ResponseWriter, r *http.Request) {
 	p.forward(ctx, w, r, nil)
 }
 
-// serveWrite proxies an admin request or a key write. Because the context has a deadline, [web.Forward] first queries
+// serveWrite proxies an admin request or a key write. Because the context has a deadline, [httpx.Forward] first queries
 // the receiver's clock. A dead or hung process fails that query, so the write is never sent to it and can be retried
 // elsewhere.
 func (p *proxy) serveWrite(w http.ResponseWriter, r *http.Request) {
-	body, err := web.ReadBody(w, r, kv.MaxTxn, nil)
+	body, err := httpx.ReadBody(w, r, kv.MaxTxn, nil)
 	if err != nil {
-		web.WriteError(w, err)
+		httpx.WriteError(w, err)
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
@@ -73,7 +73,7 @@ func (p *proxy) serveWrite(w http.ResponseWriter, r *http.Request) {
 }
 
 // forward sends a request to the current source and, on error, to the finder's next choice. This is safe even for admin
-// requests: if one may have been delivered, [web.Forward] responds with outcome_unknown and returns nil.
+// requests: if one may have been delivered, [httpx.Forward] responds with outcome_unknown and returns nil.
 func (p *proxy) forward(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte) {
 	var err error
 	src := p.finder.current()
@@ -94,7 +94,7 @@ func (p *proxy) forward(ctx context.Context, w http.ResponseWriter, r *http.Requ
 	if problem.CodeOf(err) == problem.Unauthenticated {
 		code = problem.Forbidden
 	}
-	web.WriteError(w, problem.Errorf(code, "%v", err))
+	httpx.WriteError(w, problem.Errorf(code, "%v", err))
 }
 
 // forwardTo makes one attempt. If it returns an error, nothing has been written to w.
@@ -112,9 +112,9 @@ func (p *proxy) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.Re
 		Method:        r.Method,
 		URL:           &url.URL{Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery},
 		Header:        r.Header.Clone(),
-		Body:          web.BufferedBody(body),
+		Body:          httpx.BufferedBody(body),
 		ContentLength: int64(len(body)),
 	}
 	filterHeaders(out.Header, requestHeaders)
-	return web.Forward(p.cluster, w, out.WithContext(ctx), src.address, web.ClockTimeout)
+	return httpx.Forward(p.cluster, w, out.WithContext(ctx), src.address, httpx.ClockTimeout)
 }

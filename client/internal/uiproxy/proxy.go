@@ -26,7 +26,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
@@ -104,10 +104,10 @@ func Run(ctx context.Context, o Options) error {
 	server := &http.Server{
 		Handler:        p,
 		BaseContext:    func(net.Listener) context.Context { return ctx },
-		ConnContext:    web.WithConn,
+		ConnContext:    httpx.WithConn,
 		ConnState:      p.conns.track,
-		ReadTimeout:    web.BodyTimeout, // also bounds header reads and idle connections
-		WriteTimeout:   web.ResponseTimeout,
+		ReadTimeout:    httpx.BodyTimeout, // also bounds header reads and idle connections
+		WriteTimeout:   httpx.ResponseTimeout,
 		MaxHeaderBytes: maxHeaderBytes,
 		ErrorLog:       stdlog.New(io.Discard, "", 0), // other processes must not write to the operator's terminal
 
@@ -129,10 +129,10 @@ func Run(ctx context.Context, o Options) error {
 
 // newMux routes all requests that the web UI makes. Any new cluster endpoint that the UI uses must be added here.
 func (p *proxy) newMux() http.Handler {
-	// The web UI sets admin request deadlines on this clock, and web.Forward translates them to the receiver's.
+	// The web UI sets admin request deadlines on this clock, and httpx.Forward translates them to the receiver's.
 	// Exposing the receiver's clock would not work, because the request and the clock query may go to different
 	// processes.
-	clock := web.NewClock(zerolog.Nop())
+	clock := httpx.NewClock(zerolog.Nop())
 	guarded := clock.Guard(http.HandlerFunc(p.serveWrite))
 
 	mux := http.NewServeMux()
@@ -154,7 +154,7 @@ func (p *proxy) newMux() http.Handler {
 	mux.Handle("POST /v1/nodes/{name}/freeze", guarded)
 
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		web.WriteError(w, problem.Errorf(problem.Forbidden,
+		httpx.WriteError(w, problem.Errorf(problem.Forbidden,
 			"%s %s is not a web UI request: send it to a monitor", r.Method, r.URL.EscapedPath()))
 	})
 	return mux
@@ -163,17 +163,17 @@ func (p *proxy) newMux() http.Handler {
 // ServeHTTP implements [http.Handler].
 func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
-	web.SetSecurityHeaders(h)
+	httpx.SetSecurityHeaders(h)
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cross-Origin-Opener-Policy", "same-origin")
 	h.Set("Cache-Control", "no-store")
 	h.Set("Content-Security-Policy", "default-src 'none'; frame-ancestors 'none'") // static files set their own
 	if err := p.check(r); err != nil {
 		h.Set("Connection", "close")
-		web.WriteError(w, err)
+		httpx.WriteError(w, err)
 		return
 	}
-	p.conns.trust(web.ConnFromContext(r.Context()))
+	p.conns.trust(httpx.ConnFromContext(r.Context()))
 	if r.URL.Path == "/"+p.token { // without the slash, relative URLs would lose the token
 		http.Redirect(w, r, r.URL.Path+"/", http.StatusFound)
 		return

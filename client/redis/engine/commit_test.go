@@ -12,7 +12,7 @@ import (
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 )
 
 var errOutcomeUnknown = problem.Errorf(problem.OutcomeUnknown, "no response")
@@ -33,7 +33,7 @@ func TestCommit_IsNotRepeatedIfOutcomeIsUnknown(t *testing.T) {
 	})
 }
 
-// The commit is lost in a long outage. As in package reroute, only a withdrawable write learns that it was not applied.
+// The commit is lost in a long outage. As in package routing, only a withdrawable write learns that it was not applied.
 func TestCommit_OutlastsOutage(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(ctx context.Context, t *kv.Txn) error {
@@ -42,10 +42,10 @@ func TestCommit_OutlastsOutage(t *testing.T) {
 			}
 
 			time.Sleep(2 * redistest.Timeout)
-			if reroute.WantedFuncFromContext(ctx) == nil {
+			if routing.WantedFuncFromContext(ctx) == nil {
 				return errOutcomeUnknown
 			}
-			return reroute.ErrWithdrawn
+			return routing.ErrWithdrawn
 		})
 		require.Equal(f.T, "1", f.Connect().Do("RPUSH q job"))
 	})

@@ -7,7 +7,7 @@ import (
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 )
 
 // ErrClientLeft reports that commands were dropped because [Client.IsWanted] returned false.
@@ -23,7 +23,7 @@ func (BuffersFullError) Error() string { return "no memory for the reply" }
 // Client is what the engine needs to know of a connection. The engine calls it from one goroutine at a time, and only
 // during a call of the connection's [Conn].
 type Client interface {
-	// IsWanted reports whether the commands may still be sent. It is a [reroute.WantedFunc]. Once false, it stays false.
+	// IsWanted reports whether the commands may still be sent. It is a [routing.WantedFunc]. Once false, it stays false.
 	IsWanted(lastOutage time.Time) bool
 	// HasLeft reports whether the client has closed the connection.
 	HasLeft() bool
@@ -33,8 +33,8 @@ type Client interface {
 
 // Conn executes the commands of one client. It is not safe for concurrent use.
 //
-// The context of each method identifies the caller for quotas, and must carry [Client.IsWanted] as its [reroute.WantedFunc].
-// After [reroute.ErrWithdrawn] or an error for which [resp.IsOutage] holds, nothing was applied, and the caller should
+// The context of each method identifies the caller for quotas, and must carry [Client.IsWanted] as its [routing.WantedFunc].
+// After [routing.ErrWithdrawn] or an error for which [resp.IsOutage] holds, nothing was applied, and the caller should
 // retry. [resp.ReplyForError] turns other errors into replies.
 type Conn struct {
 	engine   *Engine
@@ -134,7 +134,7 @@ func (c *Conn) read(ctx context.Context, reads []keyRead, more ...kv.Op) (*kv.Tx
 func (c *Conn) FindMap(ctx context.Context) (kv.MapID, error) {
 	start := time.Now()
 	id, err := c.engine.options.FindMap(ctx)
-	if err == nil && time.Since(start) >= reroute.StallTime && !c.client.IsWanted(time.Now()) {
+	if err == nil && time.Since(start) >= routing.StallTime && !c.client.IsWanted(time.Now()) {
 		err = ErrClientLeft
 	}
 	return id, err

@@ -7,7 +7,7 @@ import (
 
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 )
 
 // A program's latency does not show whether it was slow, or waited for one that was. Nor does the time of its execution,
@@ -82,7 +82,7 @@ func (c *Conn) chargedTxn(ctx context.Context, t *kv.Txn, programs []*Program) (
 	}
 
 	start, hadOutage := time.Now(), false
-	ctx = reroute.WithWantedFunc(ctx, func(lastOutage time.Time) bool {
+	ctx = routing.WithWantedFunc(ctx, func(lastOutage time.Time) bool {
 		hadOutage = hadOutage || lastOutage.After(start)
 		return c.client.IsWanted(lastOutage)
 	})

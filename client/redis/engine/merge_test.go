@@ -15,7 +15,7 @@ import (
 	"understudy.example/client/redis/redistest"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 )
 
 const mergeLatency = time.Millisecond
@@ -131,8 +131,8 @@ func TestMerger_DoesNotResendStaleWrites(t *testing.T) {
 		recovery := time.Now().Add(time.Minute)
 		f.Intercept(func(ctx context.Context, _ *kv.Txn) error {
 			time.Sleep(time.Until(recovery))
-			if !reroute.WantedFuncFromContext(ctx)(recovery) {
-				return reroute.ErrWithdrawn
+			if !routing.WantedFuncFromContext(ctx)(recovery) {
+				return routing.ErrWithdrawn
 			}
 			return nil
 		})

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 )
 
 // A message is a key with a random name, which the subscribers' proxies watch. It therefore crosses proxies, keeps its
@@ -97,7 +97,7 @@ type messageWatch struct {
 }
 
 func (w *messageWatch) run(ctx context.Context, deliver func(kv.Revision, presence.Record, string)) error {
-	ctx = reroute.WithWantedFunc(ctx, nil) // The feed outlives the client that started it.
+	ctx = routing.WithWantedFunc(ctx, nil) // The feed outlives the client that started it.
 
 	err := w.follow(ctx, deliver)
 	for (resp.IsOutage(err) || problem.CodeOf(err) == problem.OutcomeUnknown) && wake.Sleep(ctx, watchRetryDelay) == nil {

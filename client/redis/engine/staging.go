@@ -5,7 +5,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 )
 
 const (
@@ -99,7 +99,7 @@ func (s *stagedPages) stage(scope collection.Scope, puts [][]kv.Op, validation [
 // sweeper finds them later.
 func (s *stagedPages) discard() {
 	for _, scope := range s.scopes {
-		_, _ = s.engine.txn(reroute.WithWantedFunc(s.ctx, nil), &kv.Txn{Map: s.mapID, Then: []kv.Op{discardOp(scope)}})
+		_, _ = s.engine.txn(routing.WithWantedFunc(s.ctx, nil), &kv.Txn{Map: s.mapID, Then: []kv.Op{discardOp(scope)}})
 	}
 }
 

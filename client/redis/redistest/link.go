@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 )
 
 // Link carries a proxy's requests to the map. A test may reconfigure it at any time, because a proxy is not idle when its
@@ -135,14 +135,14 @@ func (l *Link) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, 
 	return settings.backend.Range(ctx, r)
 }
 
-// awaitPrimary waits for the end of an outage and withdraws an unwanted request, as package reroute does.
+// awaitPrimary waits for the end of an outage and withdraws an unwanted request, as package routing does.
 func (l *Link) awaitPrimary(ctx context.Context) error {
 	end := l.current().outageEnd
 	if wait := time.Until(end); wait > 0 && (wake.Sleep(ctx, min(wait, Timeout)) != nil || wait > Timeout) {
 		return problem.Errorf(problem.NoPrimary, "no primary")
 	}
-	if isWanted := reroute.WantedFuncFromContext(ctx); isWanted != nil && !isWanted(end) {
-		return reroute.ErrWithdrawn
+	if isWanted := routing.WantedFuncFromContext(ctx); isWanted != nil && !isWanted(end) {
+		return routing.ErrWithdrawn
 	}
 	return nil
 }

@@ -12,7 +12,7 @@ import (
 	"understudy.example/client/redis/presence"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 )
 
 // handler executes a command that needs the state of its connection.
@@ -234,7 +234,7 @@ func (c *conn) readPeers() *presence.Peers {
 	defer cancel()
 
 	if !c.server.readsFail.Load() {
-		if peers, err := c.pipeline.cluster.Peers(reroute.WithWantedFunc(ctx, nil)); err == nil {
+		if peers, err := c.pipeline.cluster.Peers(routing.WithWantedFunc(ctx, nil)); err == nil {
 			return peers
 		}
 	}

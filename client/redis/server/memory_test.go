@@ -16,7 +16,7 @@ import (
 	"understudy.example/client/redis/redistest"
 	"understudy.example/client/redis/server"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // The transactions pause halfway, and together need several times the memory.
@@ -65,7 +65,7 @@ func TestStalledUpload_IsClosedOnlyIfOthersWait(t *testing.T) {
 
 		start := time.Now()
 		require.Len(f.T, f.Connect().Call("ECHO", strings.Repeat("v", size)), size+2)
-		require.InDelta(f.T, web.BodyTimeout-time.Second, time.Since(start), float64(time.Millisecond))
+		require.InDelta(f.T, httpx.BodyTimeout-time.Second, time.Since(start), float64(time.Millisecond))
 		require.Equal(f.T, "-"+server.ErrStalledInput.Error(), <-replies)
 	})
 }
@@ -96,7 +96,7 @@ func TestReader_IsLoggedWhenItTimesOut(t *testing.T) {
 		f.Write(engine.PutOp("page", strings.Repeat("v", 100<<10), 0))
 		f.Connect().Send(strings.Repeat("GET page\n", 40))
 
-		time.Sleep(web.ResponseTimeout - time.Second)
+		time.Sleep(httpx.ResponseTimeout - time.Second)
 		require.NotContains(f.T, f.Log(), "disconnecting")
 		time.Sleep(2 * time.Second)
 		require.Contains(f.T, f.Log(), "it has stopped reading its replies")

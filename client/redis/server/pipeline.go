@@ -9,7 +9,7 @@ import (
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 )
 
 // outagePause separates the attempts of a command that the cluster cannot serve at the moment.
@@ -293,7 +293,7 @@ func (p *pipeline) useCluster(send func() error) error {
 	return p.watchdog.observe(func() error {
 		for lastOutage := (time.Time{}); p.in.IsWanted(lastOutage); lastOutage = time.Now() {
 			err := send()
-			if errors.Is(err, reroute.ErrWithdrawn) {
+			if errors.Is(err, routing.ErrWithdrawn) {
 				continue
 			}
 			if !resp.IsOutage(err) || wake.Sleep(p.session.ctx, outagePause) != nil {

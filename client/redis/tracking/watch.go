@@ -9,7 +9,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 )
 
 const (
@@ -67,7 +67,7 @@ func (w *watch) readRevision(ctx context.Context) (kv.Revision, error) {
 // run passes the changed keys to invalidate until isNeeded returns false. It fails rather than miss a change, or report
 // one more than [MaxLag] late.
 func (w *watch) run(ctx context.Context, invalidate func(iter.Seq[string]), isNeeded func() bool) error {
-	ctx, cancel := context.WithCancelCause(reroute.WithWantedFunc(ctx, nil)) // It outlives the client that started it.
+	ctx, cancel := context.WithCancelCause(routing.WithWantedFunc(ctx, nil)) // It outlives the client that started it.
 	defer cancel(nil)
 	deadline := time.AfterFunc(MaxLag, func() { cancel(errLagging) })
 	defer deadline.Stop()

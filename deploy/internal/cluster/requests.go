@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
@@ -113,7 +113,7 @@ func (c *Cluster) createMap(ctx context.Context, name string) error {
 	if err != nil || res.StatusCode == http.StatusOK {
 		return err
 	}
-	return web.ParseError(res.StatusCode, res.Header, response)
+	return httpx.ParseError(res.StatusCode, res.Header, response)
 }
 
 // confirmNodeMoves asks the monitors to accept every node at its current address. Responses are ignored, because

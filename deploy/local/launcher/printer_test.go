@@ -18,7 +18,7 @@ import (
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
-	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/requeststats"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -218,21 +218,21 @@ func TestPrinter_PrintsRequestsAfterStateChangeOrFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out buffer
 		p := &printer{w: &out}
-		poll := func(c tally.Count) {
+		poll := func(c requeststats.Count) {
 			for range 3 * requestsDelay / pollInterval {
-				p.printRequests(&tally.Summary{Count: c, Headline: c.Text()})
+				p.printRequests(&requeststats.Summary{Count: c, Headline: c.Text()})
 				time.Sleep(pollInterval)
 			}
 		}
 		p.printState("first")
-		poll(tally.Count{})
+		poll(requeststats.Count{})
 		p.printRequests(nil)
-		poll(tally.Count{Requests: 5})
-		poll(tally.Count{Requests: 6})
-		poll(tally.Count{Requests: 7, Failed: 1})
-		poll(tally.Count{Requests: 8, Failed: 1})
+		poll(requeststats.Count{Requests: 5})
+		poll(requeststats.Count{Requests: 6})
+		poll(requeststats.Count{Requests: 7, Failed: 1})
+		poll(requeststats.Count{Requests: 8, Failed: 1})
 		p.printState("second")
-		poll(tally.Count{Requests: 9, Failed: 1})
+		poll(requeststats.Count{Requests: 9, Failed: 1})
 		require.Regexp(t, `^.* first\n.* 5 requests, 0 failed.*\n.* 7 requests, 1 failed.*\n.* second\n.* 9 requests.*\n$`, out.String())
 	})
 }
@@ -243,7 +243,7 @@ func TestPrinter_ShowsRequestsInStatusLine(t *testing.T) {
 	p := &printer{w: terminal}
 	fmt.Fprintln(terminal, "before")
 	for _, line := range []string{"one", "one", "two"} {
-		p.printRequests(&tally.Summary{Count: tally.Count{Requests: 1}, Headline: line})
+		p.printRequests(&requeststats.Summary{Count: requeststats.Count{Requests: 1}, Headline: line})
 	}
 	fmt.Fprintln(terminal, "event")
 	p.printRequests(nil)

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -183,7 +183,7 @@ func (s subject) writeToEach(ctx context.Context, c *http.Client, maps []string,
 	for i, name := range maps {
 		writers.Go(func() {
 			path := wire.PathMaps + "/" + name + "/state"
-			errs[i] = web.Call(ctx, c, http.MethodPatch, s.monitorAddress(), path, map[string]string{"bench": name}, nil)
+			errs[i] = httpx.Call(ctx, c, http.MethodPatch, s.monitorAddress(), path, map[string]string{"bench": name}, nil)
 			latencies[i] = 1000 * time.Since(start).Seconds()
 		})
 	}

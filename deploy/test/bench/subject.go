@@ -19,7 +19,7 @@ import (
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/test/bench/internal/call"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -209,7 +209,7 @@ func (s subject) call(ctx context.Context, method, path string, body []byte) err
 		return err
 	}
 	if res.StatusCode >= http.StatusMultipleChoices {
-		return fmt.Errorf("%s %s: %w", method, path, web.ParseError(res.StatusCode, res.Header, response))
+		return fmt.Errorf("%s %s: %w", method, path, httpx.ParseError(res.StatusCode, res.Header, response))
 	}
 	return nil
 }

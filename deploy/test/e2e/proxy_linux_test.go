@@ -20,7 +20,7 @@ import (
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/test/internal/netns"
 	"understudy.example/pkg/testkit/markdown"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/understudy"
 )
 
@@ -125,8 +125,8 @@ func TestNginx_ServesOnlyHTTP(t *testing.T) {
 	s.startProxy((*exec.Cmd).Start, "nginx", "-e", "stderr", "-p", s.dir, "-c", s.tempFile("nginx.conf", config))
 
 	_, err := s.openEtcd("site-ca.pem")
-	require.ErrorContains(t, err, web.ProxyAdvice)
-	require.Contains(t, s.cli("get", "a").stderr, web.ProxyAdvice)
+	require.ErrorContains(t, err, httpx.ProxyAdvice)
+	require.Contains(t, s.cli("get", "a").stderr, httpx.ProxyAdvice)
 
 	client := &http.Client{Timeout: requestTimeout, Transport: &http.Transport{TLSClientConfig: s.tlsConfig("site-ca.pem")}}
 	defer client.CloseIdleConnections()

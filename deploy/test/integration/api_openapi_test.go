@@ -29,7 +29,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -47,7 +47,7 @@ func TestOpenAPI_ListsAllErrorCodes(t *testing.T) {
 	var codes []any
 	var want, table []string
 	for _, code := range append(slices.Collect(maps.Keys(problem.Codes())), "internal") {
-		codes, want = append(codes, string(code)), append(want, fmt.Sprint(web.Status(code), " ", code))
+		codes, want = append(codes, string(code)), append(want, fmt.Sprint(httpx.Status(code), " ", code))
 	}
 	require.ElementsMatch(t, codes, schema.Enum)
 	for _, row := range regexp.MustCompile(`(?m)^\| (\d+) \| (.*) \|$`).FindAllStringSubmatch(schema.Description, -1) {
@@ -145,7 +145,7 @@ func (f *openAPIFixture) check(resp response, status int, method, url, body stri
 	require.NoError(f.t, err, what)
 	options := &openapi3filter.Options{
 		IncludeResponseStatus: true, SkipSettingDefaults: true, AuthenticationFunc: openapi3filter.NoopAuthenticationFunc,
-		ExcludeResponseBody: resp.header.Get("Content-Type") == web.EventsType, // useWatch checks the events
+		ExcludeResponseBody: resp.header.Get("Content-Type") == httpx.EventsType, // useWatch checks the events
 	}
 	request := &openapi3filter.RequestValidationInput{Request: r, PathParams: parameters, Route: route, Options: options}
 	if status != http.StatusBadRequest {
@@ -262,7 +262,7 @@ func (f *openAPIFixture) useWatch(base string) {
 	require.NoError(f.t, err)
 	defer res.Body.Close()
 	f.check(response{status: res.StatusCode, header: res.Header}, 200, "GET", base+"/watch?prefix=", "")
-	require.Equal(f.t, web.EventsType, res.Header.Get("Content-Type"))
+	require.Equal(f.t, httpx.EventsType, res.Header.Get("Content-Type"))
 	f.expect(204, "POST", base+"/txn", change)
 	lines := bufio.NewScanner(res.Body)
 	for _, event := range [][2]string{{"snapshot", "SnapshotEvent"}, {"batch", "BatchEvent"}} {

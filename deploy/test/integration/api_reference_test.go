@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // The endpoint and error tables in docs/http-api.md are generated from openapi.yaml and package problem.
@@ -82,13 +82,13 @@ func queryParameters(op *openapi3.Operation) string {
 func errorTable() string {
 	var table strings.Builder
 	table.WriteString("| Status | Code | Meaning | Retryable |\n|---|---|---|---|\n")
-	byStatus := func(a, b problem.Code) int { return cmp.Or(web.Status(a)-web.Status(b), cmp.Compare(a, b)) }
+	byStatus := func(a, b problem.Code) int { return cmp.Or(httpx.Status(a)-httpx.Status(b), cmp.Compare(a, b)) }
 	for _, code := range slices.SortedFunc(maps.Keys(problem.Codes()), byStatus) {
 		retryable := "no"
 		if code.Meaning().Retryable {
 			retryable = "yes"
 		}
-		fmt.Fprintf(&table, "| %d | `%s` | %s | %s |\n", web.Status(code), code, code.Meaning().Title, retryable)
+		fmt.Fprintf(&table, "| %d | `%s` | %s | %s |\n", httpx.Status(code), code, code.Meaning().Title, retryable)
 	}
 	return table.String()
 }

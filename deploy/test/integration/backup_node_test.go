@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
 )
@@ -31,7 +31,7 @@ func (b *backupClient) saveAt(node string) (backup.Contents, error) {
 	at := b.Cluster
 	at.Primary = lib.Service
 	at.Request = func(ctx context.Context, method, path string, message, response any) error {
-		return web.Call(ctx, c.http.http, method, address(node), path, message, response)
+		return httpx.Call(ctx, c.http.http, method, address(node), path, message, response)
 	}
 
 	inventory, err := at.Inventory(t.Context(), "")

@@ -10,10 +10,12 @@ import (
 
 	"understudy.example/client/health"
 	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // The test leaves the same link as deploy/package/backup-failed.service.
 func TestScheduledBackup_FailureIsReportedByEveryMonitor(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		follower := c.followers()[0]

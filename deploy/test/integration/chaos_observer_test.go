@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -96,7 +96,7 @@ func (o *clusterObserver) stream(ctx context.Context, addr string) {
 	o.mu.Lock()
 	o.currentAddr = addr
 	if o.lastEventID != "" {
-		req.Header.Set(web.HeaderLastEventID, o.lastEventID)
+		req.Header.Set(httpx.HeaderLastEventID, o.lastEventID)
 	}
 	o.mu.Unlock()
 	res, err := o.chaos.http.http.Do(req)
@@ -106,10 +106,10 @@ func (o *clusterObserver) stream(ctx context.Context, addr string) {
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK {
 		body, _ := io.ReadAll(res.Body) // an unreadable body yields no code
-		o.handleRejection(addr, web.ParseError(res.StatusCode, res.Header, body).Code, string(body))
+		o.handleRejection(addr, httpx.ParseError(res.StatusCode, res.Header, body).Code, string(body))
 		return
 	}
-	for events := web.NewEventReader(res.Body, 64<<20); ; {
+	for events := httpx.NewEventReader(res.Body, 64<<20); ; {
 		e, err := events.Next()
 		if err != nil {
 			return
@@ -133,7 +133,7 @@ func (o *clusterObserver) handleRejection(addr string, code problem.Code, body s
 	}
 }
 
-func (o *clusterObserver) handleEvent(addr string, e web.Event) {
+func (o *clusterObserver) handleEvent(addr string, e httpx.Event) {
 	switch e.Name {
 	case wire.EventSnapshot:
 		o.handleSnapshotPage(addr, e)
@@ -153,7 +153,7 @@ func (o *clusterObserver) handleEvent(addr string, e web.Event) {
 }
 
 // handleSnapshotPage accumulates a snapshot and checks that it contains every key seen before.
-func (o *clusterObserver) handleSnapshotPage(addr string, e web.Event) {
+func (o *clusterObserver) handleSnapshotPage(addr string, e httpx.Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	var page wire.WatchSnapshot
@@ -178,7 +178,7 @@ func (o *clusterObserver) handleSnapshotPage(addr string, e web.Event) {
 	o.seen, o.snapshotKeys = o.snapshotKeys, nil
 }
 
-func (o *clusterObserver) handleBatch(addr string, e web.Event) {
+func (o *clusterObserver) handleBatch(addr string, e httpx.Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	var batch wire.WatchBatch

@@ -10,7 +10,7 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/testkit/testsize"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 )
 
 // All disks fill up, and then the primary is killed or all nodes restart. Reads must continue, and writes must resume
@@ -131,6 +131,6 @@ func TestFullDisk_WaitingWriteDelaysNoRedisRead(t *testing.T) {
 
 		require.Contains(t, writer.read(), "-UNAVAILABLE")
 		require.Contains(t, writer.do("SET", "k", "v"), "-UNAVAILABLE")
-		require.InDelta(t, reroute.FullDiskWindow, time.Since(start), float64(200*time.Millisecond))
+		require.InDelta(t, routing.FullDiskWindow, time.Since(start), float64(200*time.Millisecond))
 	})
 }

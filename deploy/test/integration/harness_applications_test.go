@@ -17,9 +17,9 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/transport/secure"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
 )
@@ -43,7 +43,7 @@ func (c *cluster) backupClient() *backupClient {
 		Primary: bc.lib.Service, Standby: rpc.ClientOptions{Dial: c.clientDial(libraryHost)}, Progress: func(string, string, int, int) {},
 		Request: func(ctx context.Context, method, path string, message, response any) (err error) {
 			for range 50 {
-				if err = web.Call(ctx, c.http.http, method, monitorAddress, path, message, response); !problem.CodeOf(err).Meaning().Retryable {
+				if err = httpx.Call(ctx, c.http.http, method, monitorAddress, path, message, response); !problem.CodeOf(err).Meaning().Retryable {
 					break
 				}
 				time.Sleep(100 * time.Millisecond)

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/secure"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -98,7 +98,7 @@ func (r response) code() problem.Code {
 	case r.status < http.StatusMultipleChoices:
 		return ""
 	}
-	return web.ParseError(r.status, r.header, r.body).Code
+	return httpx.ParseError(r.status, r.header, r.body).Code
 }
 
 // requestTimeout exceeds the cluster's request timeout, so that every request receives a response.
@@ -135,7 +135,7 @@ func (c *client) adminWithStall(stall func(), method, url, body string) response
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+c.resolve(url), strings.NewReader(body))
 	if err == nil {
-		err = web.SetDeadline(ctx, c.http, req)
+		err = httpx.SetDeadline(ctx, c.http, req)
 	}
 	stall()
 	if err != nil {
@@ -202,7 +202,7 @@ func (r response) failure() error {
 	if r.err != nil {
 		return r.err
 	}
-	return web.ParseError(r.status, r.header, r.body)
+	return httpx.ParseError(r.status, r.header, r.body)
 }
 
 // cluster returns the cluster status from the first monitor that claims leadership, or the zero value if none does.

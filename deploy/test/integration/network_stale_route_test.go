@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/proxy"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/secure"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
 )
@@ -235,7 +235,7 @@ func (w *waitingClients) startListeners(forwarders []string) {
 
 // watchThrough reports whether an HTTP watch at address delivers the watched key.
 func (w *waitingClients) watchThrough(address string) bool {
-	req, err := web.NewRequest(w.t.Context(), http.MethodGet, address, "/v1/maps/shop/watch?prefix=watched", nil)
+	req, err := httpx.NewRequest(w.t.Context(), http.MethodGet, address, "/v1/maps/shop/watch?prefix=watched", nil)
 	if err != nil {
 		return false
 	}

@@ -11,14 +11,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/testkit/testsize"
-	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/requeststats"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
 	"understudy.example/pkg/webui"
 )
 
 // requestStats waits for all reports to arrive and returns the request statistics from a process's web UI.
-func requestStats(c *cluster, addr string) tally.Count {
+func requestStats(c *cluster, addr string) requeststats.Count {
 	c.t.Helper()
 	time.Sleep(4 * time.Second)
 	v, ok := c.http.webUIStatus(addr)
@@ -48,7 +48,7 @@ func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 					} else if resp := c.http.put(addr, "k", "v"); resp.code() != "" {
 						err = resp.failure()
 					}
-					seen.Requests, seen.LongestUS = seen.Requests+1, max(seen.LongestUS, tally.Microseconds(time.Since(start)))
+					seen.Requests, seen.LongestUS = seen.Requests+1, max(seen.LongestUS, requeststats.Microseconds(time.Since(start)))
 					if err != nil {
 						seen.Failed++
 					}

@@ -17,7 +17,7 @@ import (
 	"understudy.example/client/health"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 )
@@ -45,12 +45,12 @@ func newSessionApp(p localProxy) *sessionApp { return &sessionApp{localProxy: p,
 // it has a timeout and then reconnects.
 func (a *sessionApp) write() bool {
 	a.attempts++
-	_ = a.conn.conn.SetDeadline(time.Now().Add(reroute.DefaultRequestTimeout + time.Second))
+	_ = a.conn.conn.SetDeadline(time.Now().Add(routing.DefaultRequestTimeout + time.Second))
 	defer func() { _ = a.conn.conn.SetDeadline(time.Time{}) }()
 
 	start := time.Now()
 	if a.conn.do("SET", fmt.Sprint("session:", a.attempts), strings.Repeat("s", 100)) != "OK" {
-		if time.Since(start) > reroute.DefaultRequestTimeout {
+		if time.Since(start) > routing.DefaultRequestTimeout {
 			_ = a.conn.conn.Close()
 			a.conn = a.redis()
 		}

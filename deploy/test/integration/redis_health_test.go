@@ -12,7 +12,7 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -45,7 +45,7 @@ func TestRedisPing_WaitsOrFailsAsReadsDo(t *testing.T) {
 
 		c.crash(standby)
 		busy.send([]string{"GET", "a"})
-		requirePongsFor(reroute.DefaultRequestTimeout - 100*time.Millisecond)
+		requirePongsFor(routing.DefaultRequestTimeout - 100*time.Millisecond)
 
 		time.Sleep(1200 * time.Millisecond)
 		require.Contains(t, string(proxies[0].request(http.MethodGet, "/metrics", "").body), "requests_failed_total 1\n")
@@ -69,7 +69,7 @@ func TestRedisPing_WaitsOrFailsAsReadsDo(t *testing.T) {
 		require.Equal(t, "PONG", idle.do("PING"))
 
 		c.mustAdmin(http.MethodDelete, "/v1/users/shop", "")
-		time.Sleep(reroute.DefaultRequestTimeout + time.Second)
+		time.Sleep(routing.DefaultRequestTimeout + time.Second)
 		require.Contains(t, idle.doImmediately(t, "PING"), "login")
 		require.Contains(t, idle.do("RPUSH", "q", "a"), "login")
 	})

@@ -10,7 +10,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -99,7 +99,7 @@ func TestRequestTimeout_ReportsOutcomeAccurately(t *testing.T) {
 		resp := <-sent
 		require.Equal(t, problem.OutcomeUnknown, resp.code(), "%s", resp.body)
 		require.Equal(t, http.StatusGatewayTimeout, resp.status)
-		id := web.ParseError(resp.status, resp.header, resp.body).Key
+		id := httpx.ParseError(resp.status, resp.header, resp.body).Key
 		require.NotEmpty(t, id)
 
 		c.net.HealAll()

@@ -25,8 +25,8 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/skew"
 	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/secure"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -313,7 +313,7 @@ func (s *setupMachine) callWith(found setup.Access, method, path string, message
 	keys, err := secure.Open(secure.Options{SecretFile: found.SecretFile, Self: access.Peer{Role: access.RoleClient, Name: "root"}, Dial: s.Dial})
 	require.NoError(s.env.t, err)
 	c := &http.Client{Transport: &http.Transport{DialContext: keys.Dial, DisableKeepAlives: true}}
-	return web.Call(s.env.t.Context(), c, method, cmp.Or(found.Node, found.Monitors[0]), path, message, out)
+	return httpx.Call(s.env.t.Context(), c, method, cmp.Or(found.Node, found.Monitors[0]), path, message, out)
 }
 
 func (s *setupMachine) status() (status wire.Cluster) {

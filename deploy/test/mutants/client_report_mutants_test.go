@@ -9,7 +9,7 @@ import (
 
 // clientReportMutants returns the mutants for the delivery of a client's failed and slow requests.
 func clientReportMutants() []mutant.Mutant {
-	const file = "pkg/transport/remote/report.go"
+	const file = "pkg/transport/clusterclient/report.go"
 	return []mutant.Mutant{
 		mutant.One("a report bypasses a dead monitor", file, " && wake.Sleep(ctx, reportHedgeDelay) != nil", ""),
 		mutant.One("failures are sent only once", file, "wire.ClientReport{LongestUS: pending.LongestUS}", "pending"),
@@ -20,5 +20,5 @@ func clientReportMutants() []mutant.Mutant {
 }
 
 func TestClientReportMutants(t *testing.T) {
-	mutanttest.Run(t, clientReportMutants(), mutant.Trial{Package: "./pkg/transport/remote", Tests: "^TestReports_"}, nil)
+	mutanttest.Run(t, clientReportMutants(), mutant.Trial{Package: "./pkg/transport/clusterclient", Tests: "^TestReports_"}, nil)
 }

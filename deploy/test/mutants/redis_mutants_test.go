@@ -36,8 +36,8 @@ func TestRedisInvariantMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestCommit_IsNotRepeatedIfOutcomeIsUnknown",
 		mutant.One("an unknown outcome is not retried", redisEngine+"/batch.go",
 			"a.Outcome = retry.Failed", "a.Outcome = retry.Withdrawn"))
-	caughtBy(t, "./pkg/transport/reroute", "TestWithdrawal_",
-		mutant.One("retries of a commit share an ID", "pkg/transport/reroute/request.go",
+	caughtBy(t, "./pkg/transport/routing", "TestWithdrawal_",
+		mutant.One("retries of a commit share an ID", "pkg/transport/routing/retry.go",
 			"txn.ID = r.pendingID.id()", "txn.ID = r.client.ids.issue(\"\").id()"))
 
 	// A connection's programs take effect in order.
@@ -76,7 +76,7 @@ func TestRedisInvariantMutants(t *testing.T) {
 		mutant.One("time alone starves no program", redisEngine+"/retry/rules.go", "f.conflicts >= maxConflicts && ", ""))
 	caughtBy(t, redisEngine, "TestCommit_OutlastsOutage",
 		mutant.One("a commit waits for its outcome", redisEngine+"/group.go",
-			"reroute.WithWantedFunc(ctx, g.isWanted)", "reroute.WithWantedFunc(ctx, nil)"))
+			"routing.WithWantedFunc(ctx, g.isWanted)", "routing.WithWantedFunc(ctx, nil)"))
 
 	// A popped element is either delivered or put back.
 	caughtBy(t, redisEngine, "TestPop_IsPutBackIfClientHasLeft",

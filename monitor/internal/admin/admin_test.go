@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -221,6 +221,6 @@ func TestRequests_PreserveRegistryErrorCode(t *testing.T) {
 		f := newFixture(t)
 		f.err = &problem.Error{Code: code, Detail: "a reason"}
 		f.requireRejected(code, "a reason", "PATCH", "/v1/config", `{"paused":true}`)
-		require.NotZero(t, web.Status(code))
+		require.NotZero(t, httpx.Status(code))
 	}
 }

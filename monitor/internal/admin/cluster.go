@@ -15,13 +15,13 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
 // configure applies a JSON merge patch to the settings. Settings that would block all writes require ?force=true.
 func configure(ctx context.Context, req *request) (any, error) {
-	patch, err := web.ReadJSON(req.w, req.r, wire.MaxAdminRequest)
+	patch, err := httpx.ReadJSON(req.w, req.r, wire.MaxAdminRequest)
 	if err != nil {
 		return nil, err
 	}

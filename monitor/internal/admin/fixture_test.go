@@ -21,7 +21,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -248,9 +248,9 @@ func mustDo[T any](f *fixture, method, path, body string) (v T) {
 func (f *fixture) requireRejected(code problem.Code, detail, method, path, body string) {
 	f.t.Helper()
 	w := f.do(method, path, body)
-	var b web.ErrorBody
+	var b httpx.ErrorBody
 	require.NoError(f.t, json.Unmarshal(w.Body.Bytes(), &b), w.Body)
 	require.Equal(f.t, code, b.Code, b.Detail)
-	require.Equal(f.t, web.Status(code), w.Code)
+	require.Equal(f.t, httpx.Status(code), w.Code)
 	require.Contains(f.t, b.Detail, detail)
 }

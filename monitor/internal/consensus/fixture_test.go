@@ -23,7 +23,7 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/skew"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -178,7 +178,7 @@ func (p *process) handler(host string) http.Handler {
 	mux := http.NewServeMux()
 	response := func(w http.ResponseWriter, v any, err error) {
 		if err != nil {
-			web.WriteError(w, err)
+			httpx.WriteError(w, err)
 			return
 		}
 		_ = json.NewEncoder(w).Encode(v)

@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -32,9 +32,9 @@ const (
 //     rejects requests with that header. Two monitors that each believe the other to be the leader therefore cannot
 //     create a forwarding loop.
 //   - A request is retried only if no leader can have acted on it, because it is read-only or the attempt failed before
-//     it was sent. [web.Forward] returns an error in exactly these cases. If the connection breaks later, the client
+//     it was sent. [httpx.Forward] returns an error in exactly these cases. If the connection breaks later, the client
 //     receives outcome_unknown and the operator decides.
-//   - A request expires. [web.Forward] sets a deadline on the leader's own clock, so a leader that was suspended does
+//   - A request expires. [httpx.Forward] sets a deadline on the leader's own clock, so a leader that was suspended does
 //     not execute a request long after its sender has given up.
 //
 // leaderTimeout covers the wait for a leader and all attempts to reach it, but does not interrupt an attempt in
@@ -46,12 +46,12 @@ func (m *Membership) AtLeader(next http.Handler) http.Handler {
 		forwardedFor := r.Header.Get(wire.HeaderForwarded)
 		if !m.Store.IsLeader() {
 			// Buffer the body, because a retry or next may need to read it again.
-			body, err := web.ReadBody(w, r, wire.MaxAdminRequest, nil)
+			body, err := httpx.ReadBody(w, r, wire.MaxAdminRequest, nil)
 			if err != nil {
-				web.WriteError(w, err)
+				httpx.WriteError(w, err)
 				return
 			}
-			r.Body = web.BufferedBody(body)
+			r.Body = httpx.BufferedBody(body)
 			if done := m.forward(w, r, forwardedFor); done {
 				return
 			}
@@ -77,18 +77,18 @@ func (m *Membership) forward(w http.ResponseWriter, r *http.Request, forwardedFo
 		case m.Store.IsLeader():
 			return false
 		case !ok && m.CheckJoined() != nil:
-			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s", problem.Text(m.CheckJoined())))
+			httpx.WriteError(w, problem.Errorf(problem.NoLeader, "%s", problem.Text(m.CheckJoined())))
 			return true
 		case !ok:
-			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s cannot reach a leader: %v", m.Name,
+			httpx.WriteError(w, problem.Errorf(problem.NoLeader, "%s cannot reach a leader: %v", m.Name,
 				cmp.Or(m.checkQuorumHasLogs(), m.checkElectable(),
 					errors.New("wait for an election, or check that a quorum of monitors is running and connected"))))
 			return true
 		case forwardedFor != "":
-			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s is no longer the leader: retry the request", m.Name))
+			httpx.WriteError(w, problem.Errorf(problem.NoLeader, "%s is no longer the leader: retry the request", m.Name))
 			return true
 		}
-		if web.Forward(m.client, w, out, address, web.ClockTimeout) == nil {
+		if httpx.Forward(m.client, w, out, address, httpx.ClockTimeout) == nil {
 			return true
 		}
 		// No leader has acted on the request, so it is safe to retry. awaitLeader terminates the loop once ctx is done.

@@ -18,7 +18,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/frame"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -166,16 +166,16 @@ func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	l.mu.Unlock()
 	switch to := r.URL.Query().Get(queryTo); {
 	case !enabled || l.ctx.Err() != nil:
-		web.WriteError(w, problem.Errorf(problem.NoLeader, "this monitor is starting or stopping"))
+		httpx.WriteError(w, problem.Errorf(problem.NoLeader, "this monitor is starting or stopping"))
 		return
 	case l.isolated.Load():
-		web.WriteError(w, problem.Errorf(problem.NoLeader, "%v", errLinkIsolated))
+		httpx.WriteError(w, problem.Errorf(problem.NoLeader, "%v", errLinkIsolated))
 		return
 	case open >= maxStalledConns && l.isStalled():
-		web.WriteError(w, problem.Errorf(problem.Overloaded, "too many Raft RPCs are waiting for this monitor's stalled disk"))
+		httpx.WriteError(w, problem.Errorf(problem.Overloaded, "too many Raft RPCs are waiting for this monitor's stalled disk"))
 		return
 	case to != string(l.self):
-		web.WriteError(w, problem.Errorf(problem.WrongCluster,
+		httpx.WriteError(w, problem.Errorf(problem.WrongCluster,
 			"this monitor is %s, but the connection is addressed to %s", l.self, to))
 		return
 	}

@@ -24,7 +24,7 @@ import (
 const (
 
 	// BucketTestTimeout bounds a conformance test. An admin request must be able to complete a test within
-	// [web.ForwardTimeout].
+	// [httpx.ForwardTimeout].
 	BucketTestTimeout = 8 * time.Second
 	// testInterval is the time between conformance tests of a store that has passed.
 	testInterval = 24 * time.Hour

@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -78,7 +78,7 @@ func (c *caller) testDisk(ctx context.Context, address string) string {
 	ctx, cancel := context.WithTimeout(ctx, wire.DiskTestTimeout+diskTestSlack)
 	defer cancel()
 	var response wire.DiskTest
-	if web.Call(ctx, c.client, http.MethodPost, address, wire.PathTestDisk, nil, &response) != nil {
+	if httpx.Call(ctx, c.client, http.MethodPost, address, wire.PathTestDisk, nil, &response) != nil {
 		return ""
 	}
 	return problem.Truncate(response.Fault, 2*protocol.MaxFaultLength)
@@ -89,7 +89,7 @@ func callForHeartbeat(
 	ctx context.Context, client *http.Client, method, address, path string, message any,
 ) (*wire.Heartbeat, error) {
 	hb := new(wire.Heartbeat)
-	if err := web.Call(ctx, client, method, address, path, message, hb); err != nil {
+	if err := httpx.Call(ctx, client, method, address, path, message, hb); err != nil {
 		return nil, err
 	}
 	return hb, wire.CheckFormat(hb.V)
@@ -100,14 +100,14 @@ func callForHeartbeat(
 func (c *caller) sendAdminRequest(ctx context.Context, timeout time.Duration, address, path string, message, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	req, err := web.NewRequest(ctx, http.MethodPost, address, path, message)
+	req, err := httpx.NewRequest(ctx, http.MethodPost, address, path, message)
 	if err != nil {
 		return problem.Errorf(problem.BadRequest, "%v", err)
 	}
-	if err := web.SetDeadline(ctx, c.client, req); err != nil {
+	if err := httpx.SetDeadline(ctx, c.client, req); err != nil {
 		return problem.Errorf(problem.NoPrimary, "%s is unreachable: %v", address, err)
 	}
-	err = web.Do(c.client, req, out)
+	err = httpx.Do(c.client, req, out)
 	if err != nil && problem.CodeOf(err) == "" {
 		return problem.Errorf(problem.OutcomeUnknown,
 			"%s received the request but did not respond (%v): check whether it took effect", address, err)

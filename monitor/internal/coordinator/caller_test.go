@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/testkit/largest"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/heartbeat"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -65,7 +65,7 @@ func TestMessages_LargestAreAccepted(t *testing.T) {
 		}} {
 			text, err := json.Marshal(e)
 			require.NoError(t, err)
-			got, err := web.NewEventReader(bytes.NewReader(web.AppendEvent(nil, "1", "e", text)), wire.MaxEvent).Next()
+			got, err := httpx.NewEventReader(bytes.NewReader(httpx.AppendEvent(nil, "1", "e", text)), wire.MaxEvent).Next()
 			require.NoError(t, err)
 			require.Equal(t, text, got.Data)
 		}

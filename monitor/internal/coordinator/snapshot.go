@@ -7,7 +7,7 @@ import (
 	"understudy.example/monitor/failover"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -31,9 +31,9 @@ type snapshot struct {
 	eventsChanged chan struct{}
 }
 
-// currentRoute tells a map's reroute client where to send requests.
+// currentRoute tells a map's routing client where to send requests.
 type currentRoute struct {
-	reroute.Route
+	routing.Route
 	changed chan struct{} // closed when the route is replaced or the map is deleted
 }
 
@@ -43,12 +43,12 @@ func (r *currentRoute) equal(o *currentRoute) bool {
 
 // Route returns the route for a map, and a channel that is closed when the route changes. An unknown map has an empty
 // route. Route does not block.
-func (c *Coordinator) Route(id protocol.MapID) (reroute.Route, <-chan struct{}) {
+func (c *Coordinator) Route(id protocol.MapID) (routing.Route, <-chan struct{}) {
 	current := c.published.Load()
 	if route := current.routes[id]; route != nil {
 		return route.Route, route.changed
 	}
-	return reroute.Route{}, current.changed
+	return routing.Route{}, current.changed
 }
 
 // Latest returns the primary of every map and the history, oldest event first. Both slices are shared and must not be
@@ -154,12 +154,12 @@ func (s *snapshot) mapOrder(reg registry.Registry) []protocol.MapID {
 // in-sync standbys are up, and which standby is best for reads.
 func (s *snapshot) buildRoute(cfg protocol.MapConfig, nodes []failover.NodeState) *currentRoute {
 	cfg = withReportedPrimary(cfg, nodes)
-	route := &currentRoute{Route: reroute.NewRoute(s.cluster, cfg, s.nodes, s.monitors)}
+	route := &currentRoute{Route: routing.NewRoute(s.cluster, cfg, s.nodes, s.monitors)}
 	var standby *failover.NodeState
 	for i := range nodes {
 		n := &nodes[i]
 		report := n.Report.Map(cfg.Map)
-		target := reroute.Target{Name: n.Entry.Name, Address: n.Entry.Address, Epoch: cfg.Epoch}
+		target := routing.Target{Name: n.Entry.Name, Address: n.Entry.Address, Epoch: cfg.Epoch}
 		switch {
 		case n.Entry.UUID == cfg.Primary.UUID:
 			route.Primary.Serving = isServing(cfg, n)

@@ -14,7 +14,7 @@ import (
 	"understudy.example/monitor/failover"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -145,8 +145,8 @@ func TestRoute_ListsReadableStandbys(t *testing.T) {
 	}
 	c.publish()
 	first, changed := c.Route(protocol.DefaultMap)
-	require.Equal(t, []reroute.Target{{Name: "app2", Address: "app2:1", Epoch: 3}}, first.InSync)
-	require.Equal(t, reroute.Target{Name: "app4", Address: "app4:1", Epoch: 3}, first.Standby, "the most advanced of those in sync")
+	require.Equal(t, []routing.Target{{Name: "app2", Address: "app2:1", Epoch: 3}}, first.InSync)
+	require.Equal(t, routing.Target{Name: "app4", Address: "app4:1", Epoch: 3}, first.Standby, "the most advanced of those in sync")
 	require.Equal(t, names, c.Nodes())
 	require.Len(t, first.Processes(), len(names), "any node may be able to forward to the primary")
 
@@ -156,7 +156,7 @@ func TestRoute_ListsReadableStandbys(t *testing.T) {
 	c.publish()
 	requireChange(t, changed)
 	second, _ := c.Route(protocol.DefaultMap)
-	require.Equal(t, []reroute.Target{{Name: "app2", Address: "app2:1", Epoch: 3}, {Name: "app4", Address: "app4:1", Epoch: 3}}, second.InSync)
+	require.Equal(t, []routing.Target{{Name: "app2", Address: "app2:1", Epoch: 3}, {Name: "app4", Address: "app4:1", Epoch: 3}}, second.InSync)
 
 	cfg.Members, cfg.InSync, cfg.Version = []protocol.UUID{"app1", "app6"}, []protocol.UUID{"app1"}, 5
 	reg.Maps[0] = cfg

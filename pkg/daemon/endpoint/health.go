@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 const (
@@ -104,5 +104,5 @@ func (h *Health) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	body, _ := json.Marshal(out) // cannot fail
-	web.WriteJSON(w, status, body)
+	httpx.WriteJSON(w, status, body)
 }

@@ -9,7 +9,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/requeststats"
 )
 
 // requestMetrics counts each request in the first process that it reaches, so the sum over all processes contains it
@@ -119,7 +119,7 @@ func (s libraryService) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.Leas
 
 func (s libraryService) count(start time.Time, err error) {
 	// The library also retries a write in a new session.
-	if err == nil || (!tally.IsClusterFailure(err) && problem.CodeOf(err) != problem.SessionExpired) {
+	if err == nil || (!requeststats.IsClusterFailure(err) && problem.CodeOf(err) != problem.SessionExpired) {
 		s.metrics.observe(0, time.Since(start))
 	}
 }

@@ -19,8 +19,8 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/rpc"
-	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
@@ -42,12 +42,12 @@ type Router struct {
 	Users        *access.Users // writes the audit log; may be nil
 	NotFoundHint string        // appended to the error for an unknown path
 	clients      http.Handler
-	clock        *web.Clock // enforces admin request deadlines
+	clock        *httpx.Clock // enforces admin request deadlines
 }
 
 // NewRouter returns a Router with the routes common to monitors and nodes.
 func NewRouter(args daemon.Options, h Handlers) *Router {
-	r := &Router{Mux: chi.NewRouter(), Process: args, clients: h.Clients, clock: web.NewClock(args.Log)}
+	r := &Router{Mux: chi.NewRouter(), Process: args, clients: h.Clients, clock: httpx.NewClock(args.Log)}
 	r.NotFound(r.notFound)
 	r.MethodNotAllowed(r.methodNotAllowed)
 	r.Use(middleware.GetHead)
@@ -78,8 +78,8 @@ func (r *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 	if access.IsReport(req) {
-		if err := web.ChargeFromContext(req.Context()).Resize(req.Context(), reportBytes); err != nil {
-			web.WriteError(w, err)
+		if err := httpx.ChargeFromContext(req.Context()).Resize(req.Context(), reportBytes); err != nil {
+			httpx.WriteError(w, err)
 			return
 		}
 	}
@@ -107,7 +107,7 @@ func (r *Router) Respond(w http.ResponseWriter, req *http.Request, status int, v
 		r.Fail(w, req, fmt.Errorf("encode response: %w", err))
 		return
 	}
-	web.WriteJSON(w, status, append(body, '\n'))
+	httpx.WriteJSON(w, status, append(body, '\n'))
 }
 
 // RespondOrFail writes err if it is not nil, and otherwise v as JSON.
@@ -127,7 +127,7 @@ func (r *Router) Fail(w http.ResponseWriter, req *http.Request, err error) {
 	}
 	r.Users.AuditDenial(req.Context(), req.Method, req.URL.Path, err)
 	w.Header().Set(wire.HeaderNode, r.Process.Name)
-	web.WriteError(w, err)
+	httpx.WriteError(w, err)
 }
 
 func (r *Router) notFound(w http.ResponseWriter, req *http.Request) {
@@ -152,13 +152,13 @@ func (r *Router) methodNotAllowed(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 	w.Header().Set(wire.HeaderNode, r.Process.Name)
-	web.NotAllowed(w, req, strings.Join(allowed, ", "))
+	httpx.NotAllowed(w, req, strings.Join(allowed, ", "))
 }
 
 // ReadAdminRequest decodes an admin request. An empty body yields the zero value. Unknown fields are rejected because
 // they may have been meant to restrict the request.
 func ReadAdminRequest[T any](w http.ResponseWriter, r *http.Request) (req T, err error) {
-	data, err := web.ReadJSON(w, r, wire.MaxAdminRequest)
+	data, err := httpx.ReadJSON(w, r, wire.MaxAdminRequest)
 	if err != nil || len(bytes.TrimSpace(data)) == 0 {
 		return req, err
 	}
@@ -200,7 +200,7 @@ func (r *Router) serveProfile(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 
-	w = web.WithWriteDeadlines(w)
+	w = httpx.WithWriteDeadlines(w)
 	switch chi.URLParam(req, "*") {
 	case "profile":
 		pprof.Profile(w, req)

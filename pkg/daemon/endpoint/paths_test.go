@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/quota"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -45,9 +45,9 @@ func doRequest(t *testing.T, r *Router, method, target, body string) *httptest.R
 func requireError(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, detail string) {
 	t.Helper()
 	require.Equal(t, status, w.Code, w.Body)
-	require.Equal(t, web.ErrorType, w.Header().Get("Content-Type"))
+	require.Equal(t, httpx.ErrorType, w.Header().Get("Content-Type"))
 	require.Equal(t, "app1", w.Header().Get(wire.HeaderNode))
-	var b web.ErrorBody
+	var b httpx.ErrorBody
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &b))
 	require.Equal(t, code, b.Code)
 	require.Equal(t, status, b.Status)
@@ -86,9 +86,9 @@ func TestRouter_ChargesReports(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel() // A request that would wait for memory fails immediately.
 	get := func(path string) int {
-		charge := &web.RequestCharge{Charge: ledger.Account(quota.Caller{Kind: quota.User, Name: "ann"}).Charge()}
+		charge := &httpx.RequestCharge{Charge: ledger.Account(quota.Caller{Kind: quota.User, Name: "ann"}).Charge()}
 		w := httptest.NewRecorder()
-		r := httptest.NewRequestWithContext(web.WithCharge(ctx, charge), http.MethodGet, path, http.NoBody)
+		r := httptest.NewRequestWithContext(httpx.WithCharge(ctx, charge), http.MethodGet, path, http.NoBody)
 		newRouter(daemon.Options{}).ServeHTTP(w, r)
 		return w.Code
 	}

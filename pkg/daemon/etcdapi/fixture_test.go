@@ -22,8 +22,8 @@ import (
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/reroute"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
+	"understudy.example/pkg/transport/routing"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -41,8 +41,8 @@ type fixture struct {
 }
 
 // testRoute returns a route whose primary is another node.
-func testRoute() *reroute.Route {
-	return &reroute.Route{
+func testRoute() *routing.Route {
+	return &routing.Route{
 		Primary: wire.PrimaryEvent{Name: "app2", Address: "10.0.0.2:80", Epoch: 7},
 		Nodes:   []wire.NodeInfo{{Name: "app1", Address: "10.0.0.1:80"}, {Name: "app2", Address: "10.0.0.2:80"}},
 	}
@@ -177,7 +177,7 @@ func (f *fixture) gatewayClient() *http.Client {
 	n := memnet.New(1)
 	ln, err := n.Host("m").Listen(f.t.Context(), "m:80")
 	require.NoError(f.t, err)
-	srv := &http.Server{Handler: f.handler(http.NotFoundHandler()), ReadTimeout: web.BodyTimeout}
+	srv := &http.Server{Handler: f.handler(http.NotFoundHandler()), ReadTimeout: httpx.BodyTimeout}
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = srv.Serve(ln) })
 	transport := &http.Transport{DialContext: n.Host("client").Dial}

@@ -18,7 +18,7 @@ import (
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 	"understudy.example/pkg/transport/rpc"
 )
 
@@ -31,8 +31,8 @@ func (f *fixture) forward(free int64) {
 	checkServing := func(context.Context, protocol.MapID, bool) error { return nil }
 	calls := rpc.NewServer(rpc.Services{Local: f.data, CheckServing: checkServing}, nil, zerolog.Nop())
 	srv := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
-	client := reroute.New(reroute.Options{
-		Route:  func() (reroute.Route, <-chan struct{}) { return *testRoute(), nil },
+	client := routing.New(routing.Options{
+		Route:  func() (routing.Route, <-chan struct{}) { return *testRoute(), nil },
 		Dial:   n.Host("monitor").Dial,
 		Ledger: f.api.opts.Ledger,
 	})

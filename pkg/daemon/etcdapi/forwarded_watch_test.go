@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/testkit/memnet"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 	"understudy.example/pkg/transport/rpc"
 )
 
@@ -36,8 +36,8 @@ func withWrappedMonitor(t *testing.T, wrap func(kv.Service) kv.Service, f func(*
 		checkServing := func(context.Context, protocol.MapID, bool) error { return nil }
 		calls := rpc.NewServer(rpc.Services{Local: wrap(s.data), Any: s.data, CheckServing: checkServing}, nil, zerolog.Nop())
 		primary := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
-		client := reroute.New(reroute.Options{
-			Route: func() (reroute.Route, <-chan struct{}) { return *testRoute(), nil },
+		client := routing.New(routing.Options{
+			Route: func() (routing.Route, <-chan struct{}) { return *testRoute(), nil },
 			Dial:  n.Host("10.0.0.1").Dial, Ledger: s.api.opts.Ledger,
 		})
 		s.api.opts.Service = client

@@ -18,7 +18,7 @@ import (
 
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 const (
@@ -70,7 +70,7 @@ func (a *API) Handler(next http.Handler) http.Handler {
 		var err error
 		switch m, found := calls[r.URL.Path]; {
 		case r.URL.Path == pathVersion && (r.Method == http.MethodGet || r.Method == http.MethodHead):
-			web.WriteJSON(w, http.StatusOK, []byte(`{"etcdserver":"`+Version+`","etcdcluster":"`+Version+`"}`))
+			httpx.WriteJSON(w, http.StatusOK, []byte(`{"etcdserver":"`+Version+`","etcdcluster":"`+Version+`"}`))
 		case !strings.HasPrefix(r.URL.Path, jsonPrefix):
 			next.ServeHTTP(w, r)
 		case !found:
@@ -125,7 +125,7 @@ func (a *API) serveUnary(w http.ResponseWriter, r *http.Request, m *method) erro
 		return err
 	}
 	c.memory.ShrinkTo(quota.Bytes, int64(cap(data)))
-	web.WriteJSON(w, http.StatusOK, data)
+	httpx.WriteJSON(w, http.StatusOK, data)
 	return nil
 }
 
@@ -133,8 +133,8 @@ func (a *API) serveUnary(w http.ResponseWriter, r *http.Request, m *method) erro
 // client cannot reserve memory merely by declaring a large Content-Length. Once that buffer fills, the whole request is
 // charged in one step.
 func (c *call) readBody(ctx context.Context, w http.ResponseWriter, r *http.Request, limit int64) ([]byte, error) {
-	body, err := web.ReadBody(w, r, limit, func(bytes int64) error {
-		defer web.ResetBodyDeadline(w) // Waiting for memory must not count against the client.
+	body, err := httpx.ReadBody(w, r, limit, func(bytes int64) error {
+		defer httpx.ResetBodyDeadline(w) // Waiting for memory must not count against the client.
 		switch {
 		case bytes == r.ContentLength && c.memory.Amount(quota.Bytes) == 0:
 			return c.chargeRequest(ctx, bytes, 1)
@@ -196,5 +196,5 @@ func sendError(w http.ResponseWriter, err error) {
 	s, code := errorStatus(err)
 	body := map[string]any{"error": s.Message(), "message": s.Message(), "code": s.Code()}
 	data, _ := json.Marshal(body) // cannot fail
-	web.WriteJSON(w, code, data)
+	httpx.WriteJSON(w, code, data)
 }

@@ -19,7 +19,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/sys/quota"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // padded returns a keepalive message for lease 7, padded to size bytes.
@@ -321,7 +321,7 @@ func TestJSONStream_IncompleteMessageTimesOut(t *testing.T) {
 		for lines.Scan() {
 			require.Contains(t, lines.Text(), `"error"`)
 		}
-		require.InDelta(t, web.BodyTimeout, time.Since(start), float64(2*lingerTimeout))
+		require.InDelta(t, httpx.BodyTimeout, time.Since(start), float64(2*lingerTimeout))
 		require.NoError(t, in.Close())
 	})
 }

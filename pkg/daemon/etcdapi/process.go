@@ -10,14 +10,14 @@ import (
 	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 )
 
 // ForEndpoint returns the API for a process's endpoint. It is an [endpoint.NewEtcd].
 func ForEndpoint(e *endpoint.Endpoint, o endpoint.Options, service kv.Service) endpoint.Etcd {
 	return New(Options{
 		Service: service,
-		Route:   func() *reroute.Route { return e.Maps.Route(protocol.DefaultMap) },
+		Route:   func() *routing.Route { return e.Maps.Route(protocol.DefaultMap) },
 		Users:   o.Users,
 		Name:    o.Name,
 		Address: o.Address(),

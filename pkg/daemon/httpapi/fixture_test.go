@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/fakemap"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // fakeService records the requests to an in-memory map.
@@ -128,8 +128,8 @@ func (f *fixture) send(r *http.Request) *httptest.ResponseRecorder {
 func requireError(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, detail string) {
 	t.Helper()
 	require.Equal(t, status, w.Code, w.Body)
-	require.Equal(t, web.ErrorType, w.Header().Get("Content-Type"))
-	var b web.ErrorBody
+	require.Equal(t, httpx.ErrorType, w.Header().Get("Content-Type"))
+	var b httpx.ErrorBody
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &b))
 	require.Equal(t, code, b.Code)
 	require.Equal(t, status, b.Status)

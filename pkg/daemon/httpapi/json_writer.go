@@ -8,7 +8,7 @@ import (
 	"unicode/utf8"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 const (
@@ -65,7 +65,7 @@ func (j *jsonWriter) flush() {
 		if j.out == nil {
 			h := j.w.Header()
 			h["Content-Type"], h["Cache-Control"] = jsonContentType, noCache
-			j.out = web.ResponseBodyWriter(j.w, -1)
+			j.out = httpx.ResponseBodyWriter(j.w, -1)
 		}
 		_, j.err = j.out.Write(j.buf)
 	}

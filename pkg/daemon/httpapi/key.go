@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/quota"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // parseKey returns the key in the path: everything after prefix, unescaped once, with slashes and dots preserved. It also
@@ -92,7 +92,7 @@ func (e *exchange) setEntryHeaders(entry *kv.Entry) {
 
 // writeValue writes the body that [exchange.setEntryHeaders] has announced.
 func (e *exchange) writeValue(value string) {
-	_, _ = io.WriteString(web.ResponseBodyWriter(e.w, len(value)), value) // the client may have disconnected
+	_, _ = io.WriteString(httpx.ResponseBodyWriter(e.w, len(value)), value) // the client may have disconnected
 }
 
 // getTTL handles GET for a key's remaining TTL, which it rounds down to seconds. The TTL changes while the key's ETag does
@@ -137,7 +137,7 @@ func (e *exchange) putKey() error {
 	if e.r.Header.Get("Content-Range") != "" {
 		return problem.Errorf(problem.BadRequest, "Content-Range is not supported: write the whole value")
 	}
-	value, err := web.ReadBody(e.w, e.r, kv.MaxValue, nil)
+	value, err := httpx.ReadBody(e.w, e.r, kv.MaxValue, nil)
 	if err != nil {
 		return err
 	}
@@ -168,7 +168,7 @@ func (e *exchange) postKey() error {
 	}
 
 	if e.r.ContentLength != 0 { // A chunked body may still be empty.
-		body, err := web.ReadBody(e.w, e.r, kv.MaxValue, nil)
+		body, err := httpx.ReadBody(e.w, e.r, kv.MaxValue, nil)
 		if err != nil {
 			return err
 		}

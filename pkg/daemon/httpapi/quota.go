@@ -5,13 +5,13 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/sys/quota"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
 // pageQuota implements [kv.MemoryQuota]. It charges the page being sent and releases the charge for the previous one.
 type pageQuota struct {
-	charge *web.RequestCharge
+	charge *httpx.RequestCharge
 }
 
 // read reads a range, charging each page as it is read.

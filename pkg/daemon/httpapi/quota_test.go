@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/quota"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // chargedFixture charges requests like package httpd. Its only caller has a quota of 8 MiB, of which large requests may
@@ -36,11 +36,11 @@ func (f *chargedFixture) charge() quota.Charge {
 }
 
 func (f *chargedFixture) do(method, target, body string) *httptest.ResponseRecorder {
-	charge := &web.RequestCharge{Charge: f.charge()}
+	charge := &httpx.RequestCharge{Charge: f.charge()}
 	defer charge.Release()
 	w := httptest.NewRecorder()
 	f.onSend = 0
-	f.api.ServeHTTP(sendingWriter{w, f}, httptest.NewRequestWithContext(web.WithCharge(f.t.Context(), charge), method, target, strings.NewReader(body)))
+	f.api.ServeHTTP(sendingWriter{w, f}, httptest.NewRequestWithContext(httpx.WithCharge(f.t.Context(), charge), method, target, strings.NewReader(body)))
 	return w
 }
 

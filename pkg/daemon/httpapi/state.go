@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // encodedState caches a whole map as JSON at one revision. A revision identifies exactly one state, so the text can
@@ -118,7 +118,7 @@ func (e *exchange) patchState() error {
 		return err
 	}
 
-	body, err := web.ReadJSON(e.w, e.r, kv.MaxTxn)
+	body, err := httpx.ReadJSON(e.w, e.r, kv.MaxTxn)
 	if err != nil {
 		return err
 	}

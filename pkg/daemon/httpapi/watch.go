@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/quota"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -107,7 +107,7 @@ func (e *exchange) parseWatch() (w *kv.WatchRequest, resume bool, err error) {
 	}
 	name, text := "since", q["since"]
 	_, resume = q["since"]
-	if values := e.r.Header[web.HeaderLastEventID]; len(values) > 0 && values[0] != "" {
+	if values := e.r.Header[httpx.HeaderLastEventID]; len(values) > 0 && values[0] != "" {
 		name, text, resume = "Last-Event-ID", singleValue(values), true
 	}
 	if resume {
@@ -190,7 +190,7 @@ type eventStream struct {
 func (e *exchange) beginEvents(rev kv.Revision) *eventStream {
 	h := e.w.Header()
 	h[wire.HeaderRevision] = []string{rev.String()}
-	h.Set("Content-Type", web.EventsType)
+	h.Set("Content-Type", httpx.EventsType)
 	h["Cache-Control"] = noCache
 	h.Set("X-Accel-Buffering", "no") // Disable proxy buffering.
 	h.Set("Connection", "close")     // The last write deadline would otherwise outlive the response.
@@ -352,7 +352,7 @@ func (s *eventStream) writeKeepAlive(rev kv.Revision) {
 // sendError makes a best-effort attempt to send the stream's final error.
 func (s *eventStream) sendError(err error) {
 	s.flush() // The buffer may hold the end of the previous event.
-	if text, jsonErr := json.Marshal(web.NewErrorBody(err)); jsonErr == nil && s.err == nil {
-		_ = s.send(web.AppendEvent(nil, "", wire.EventError, text), errorTimeout) // the client may have disconnected
+	if text, jsonErr := json.Marshal(httpx.NewErrorBody(err)); jsonErr == nil && s.err == nil {
+		_ = s.send(httpx.AppendEvent(nil, "", wire.EventError, text), errorTimeout) // the client may have disconnected
 	}
 }

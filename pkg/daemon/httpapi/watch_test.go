@@ -20,7 +20,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/memnet"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -55,7 +55,7 @@ func withWatchFixture(t *testing.T, pairs []string, test func(t *testing.T, f *w
 
 // watchReader is the client side of an open watch.
 type watchReader struct {
-	*web.EventReader
+	*httpx.EventReader
 	t        *testing.T
 	response *http.Response
 	close    func()
@@ -74,7 +74,7 @@ func (f *watchFixture) open(query string, headers ...string) *watchReader {
 	response, err := transport.RoundTrip(r)
 	require.NoError(f.t, err)
 	require.Equal(f.t, http.StatusOK, response.StatusCode)
-	out := &watchReader{web.NewEventReader(response.Body, 64<<20), f.t, response, func() {
+	out := &watchReader{httpx.NewEventReader(response.Body, 64<<20), f.t, response, func() {
 		_ = response.Body.Close()
 		transport.CloseIdleConnections()
 	}}
@@ -279,9 +279,9 @@ func TestWatch_SendsFinalError(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "error", e.Name)
 		require.False(t, e.HasID)
-		var body web.ErrorBody
+		var body httpx.ErrorBody
 		require.NoError(t, json.Unmarshal(e.Data, &body))
-		require.Equal(t, web.NewErrorBody(compacted), body)
+		require.Equal(t, httpx.NewErrorBody(compacted), body)
 		_, err = r.Next()
 		require.Equal(t, io.EOF, err)
 	})

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // Protocol serves the connections of a protocol other than HTTP/1.1. Implementations must be safe for concurrent use.
@@ -102,7 +102,7 @@ func (c *connection) readFirst(p []byte) (n int, err error) {
 	case !isArray && !isInlineCommand(p[:n], c.listener.redis):
 		return n, err
 	case !servesRedis:
-		web.RejectRedisClient(c.Conn)
+		httpx.RejectRedisClient(c.Conn)
 		return 0, io.EOF
 	}
 	c.redisStart = string(p[:n])

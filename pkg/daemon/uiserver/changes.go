@@ -9,7 +9,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/requeststats"
 	"understudy.example/pkg/webui"
 )
 
@@ -32,7 +32,7 @@ const (
 type Requests interface {
 	// During returns the counts for requests that completed between from and to. known is false if there is no data for
 	// that interval.
-	During(from, to time.Time) (count tally.Count, known bool)
+	During(from, to time.Time) (count requeststats.Count, known bool)
 	// ReportDelay returns the maximum delay before a completed request is counted.
 	ReportDelay() time.Duration
 }
@@ -168,13 +168,13 @@ func (t *trackedChange) measure(requests Requests) {
 	}
 	switch count, known := requests.During(t.start, due); {
 	case !known:
-	case count == tally.Count{}:
+	case count == requeststats.Count{}:
 		t.Wait, t.WaitMS = "no wait was reported", 0
 	default:
 		// Clients can forge their reports, so a change is charged with no more than the interval that was measured.
-		limit := tally.Microseconds(due.Sub(t.start))
+		limit := requeststats.Microseconds(due.Sub(t.start))
 		t.WaitCapped = count.LongestUS > limit
-		count.LongestUS = min(max(count.LongestUS, tally.Microseconds(minWait)), limit)
+		count.LongestUS = min(max(count.LongestUS, requeststats.Microseconds(minWait)), limit)
 
 		t.Wait, t.WaitMS = count.WaitText(t.WaitCapped), count.LongestMS()
 		t.Failed = count.Failed

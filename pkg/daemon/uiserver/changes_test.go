@@ -9,7 +9,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/requeststats"
 	"understudy.example/pkg/webui"
 )
 
@@ -17,11 +17,13 @@ import (
 type changesFixture struct {
 	changes Changes
 	history registry.History
-	count   tally.Count
+	count   requeststats.Count
 	unknown bool
 }
 
-func (f *changesFixture) During(_, _ time.Time) (tally.Count, bool) { return f.count, !f.unknown }
+func (f *changesFixture) During(_, _ time.Time) (requeststats.Count, bool) {
+	return f.count, !f.unknown
+}
 
 func (f *changesFixture) ReportDelay() time.Duration { return time.Second }
 
@@ -46,7 +48,7 @@ func (f *changesFixture) report(kind registry.EventKind, id protocol.MapID, epoc
 
 func TestChanges_MeasuresWaitOnceReportsAreDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &changesFixture{count: tally.Count{Requests: 9, LongestUS: 25_001}}
+		f := &changesFixture{count: requeststats.Count{Requests: 9, LongestUS: 25_001}}
 		f.promote(0, 2, "app1", "app2")
 		f.promote(1, 5, "app1", "app3")
 		want := webui.Change{ID: 1, At: time.Now(), From: "app1", To: []string{"app2", "app3"}, Maps: 2, Map: "default", Measuring: true}
@@ -71,11 +73,11 @@ func TestChanges_FormatsWait(t *testing.T) {
 	for want, f := range map[string]*changesFixture{
 		"no wait was reported":              {},
 		"":                                  {unknown: true},
-		"reported waits were at most 10 ms": {count: tally.Count{Requests: 1, LongestUS: 300}},
+		"reported waits were at most 10 ms": {count: requeststats.Count{Requests: 1, LongestUS: 300}},
 
 		// The measured interval is 1,090 ms.
-		"reported waits were at most 1,090 ms, and 2 requests failed": {count: tally.Count{Requests: 2, Failed: 2, LongestUS: 1_090_000}},
-		"a reported wait was at least 1,090 ms":                       {count: tally.Count{Requests: 1, LongestUS: 1_090_001}},
+		"reported waits were at most 1,090 ms, and 2 requests failed": {count: requeststats.Count{Requests: 2, Failed: 2, LongestUS: 1_090_000}},
+		"a reported wait was at least 1,090 ms":                       {count: requeststats.Count{Requests: 1, LongestUS: 1_090_001}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f.promote(0, 2, "app1", "app2")

@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -145,7 +145,7 @@ func NewDataReader(maps kv.Service, resolveMap func(string) (protocol.MapID, err
 // ServeHTTP implements [http.Handler].
 func (d *DataReader) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err := d.serve(w, r); err != nil {
-		web.WriteError(w, err)
+		httpx.WriteError(w, err)
 	}
 }
 
@@ -158,7 +158,7 @@ func (d *DataReader) serve(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return fmt.Errorf("encode response: %w", err)
 	}
-	web.WriteJSON(w, http.StatusOK, text)
+	httpx.WriteJSON(w, http.StatusOK, text)
 	return nil
 }
 

@@ -16,7 +16,7 @@ import (
 	"strings"
 
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/webui"
 )
 
@@ -34,7 +34,7 @@ func Index(users *access.Users, text http.HandlerFunc) http.HandlerFunc {
 		}
 		if err := users.CheckReadAll(r.Context()); err != nil {
 			users.AuditDenial(r.Context(), r.Method, r.URL.Path, err)
-			web.WriteError(w, err)
+			httpx.WriteError(w, err)
 			return
 		}
 		text(w, r)

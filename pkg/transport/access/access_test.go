@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // Package accesstest checks the per-route permissions of each role.
@@ -21,7 +21,7 @@ func TestGuard_RejectionStatesWhatIsAllowed(t *testing.T) {
 			"evil.example:8080 is not a host name of this process: use its IP address or localhost or m1.example.org, " +
 				"or add the name with --host (--expose-as on a proxy)",
 		},
-		{"POST", "/internal/assign", "127.0.0.1:8080", "", "/internal/assign requires Host: understudy.internal, so " + web.ProxyAdvice},
+		{"POST", "/internal/assign", "127.0.0.1:8080", "", "/internal/assign requires Host: understudy.internal, so " + httpx.ProxyAdvice},
 		{
 			"PUT", "/v1/kv/a", "127.0.0.1:8080", "http://evil.example",
 			"cross-origin request from http://evil.example rejected: writes are only allowed from http://127.0.0.1:8080",

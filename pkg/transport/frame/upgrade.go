@@ -14,7 +14,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // readBufferSize is the default read buffer size in bytes. It lets one read return many small frames.
@@ -78,9 +78,9 @@ func upgrade(conn net.Conn, authorization, path, protocol string) (*bufio.Reader
 		return nil, err
 	}
 	if res.StatusCode != http.StatusSwitchingProtocols {
-		body, _ := io.ReadAll(io.LimitReader(res.Body, web.MaxError)) // The status suffices if the body is unreadable.
+		body, _ := io.ReadAll(io.LimitReader(res.Body, httpx.MaxError)) // The status suffices if the body is unreadable.
 		_ = res.Body.Close()
-		return nil, web.ParseError(res.StatusCode, res.Header, body)
+		return nil, httpx.ParseError(res.StatusCode, res.Header, body)
 	}
 	limited.N = math.MaxInt64 // Frames have their own limits.
 	return r, nil
@@ -103,20 +103,20 @@ func AcceptSized(w http.ResponseWriter, r *http.Request, protocol string, size i
 			"this path uses the protocol %s, not %.64q: run the same release everywhere",
 			protocol, r.Header.Get("Upgrade"))
 		if r.Header.Get("Upgrade") == "" {
-			err.Detail = "the Upgrade header for " + protocol + " is missing: " + web.ProxyAdvice
+			err.Detail = "the Upgrade header for " + protocol + " is missing: " + httpx.ProxyAdvice
 		}
-		web.WriteError(w, err)
+		httpx.WriteError(w, err)
 		return nil, nil, err
 	}
 	conn, rw, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		err = fmt.Errorf("hijack connection: %w", err)
-		web.WriteError(w, err)
+		httpx.WriteError(w, err)
 		return nil, nil, err
 	}
 	_ = conn.SetDeadline(time.Time{}) // If this fails, so does the write below.
 	_, err = fmt.Fprintf(conn,
-		"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n%s\r\n", protocol, web.SecurityHeaders)
+		"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n%s\r\n", protocol, httpx.SecurityHeaders)
 	if err != nil {
 		return nil, nil, errors.Join(err, conn.Close())
 	}

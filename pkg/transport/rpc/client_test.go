@@ -26,7 +26,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/frame"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 func TestCall_RoundTripsMessages(t *testing.T) {
@@ -223,7 +223,7 @@ func TestClient_UsesOneConnectionForSequentialCalls(t *testing.T) {
 func TestServer_RejectsUnknownUpgrade(t *testing.T) {
 	w := httptest.NewRecorder()
 	NewServer(Services{}, nil, zerolog.Nop()).ServeHTTP(w, httptest.NewRequest(http.MethodGet, Path, nil))
-	require.Equal(t, problem.UnsupportedVersion, web.ParseError(w.Code, w.Header(), w.Body.Bytes()).Code)
+	require.Equal(t, problem.UnsupportedVersion, httpx.ParseError(w.Code, w.Header(), w.Body.Bytes()).Code)
 }
 
 func TestCall_PropagatesCancellation(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/frame"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -87,7 +87,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	if !s.addConn(c) {
-		web.WriteError(w, problem.Errorf(problem.NoPrimary, "this process is stopping"))
+		httpx.WriteError(w, problem.Errorf(problem.NoPrimary, "this process is stopping"))
 		return
 	}
 	defer s.removeConn(c)

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/frame"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // serveSeries makes reads return the given number of 1000-byte entries.
@@ -314,7 +314,7 @@ func TestServer_TimesOutStalledCallBody(t *testing.T) {
 				rejected = true
 			}
 		}
-		require.Equal(t, web.BodyTimeout, time.Since(sent))
+		require.Equal(t, httpx.BodyTimeout, time.Since(sent))
 		require.Zero(t, f.serverLedger.Used(quota.Bytes))
 		require.NoError(t, p.conn.Close())
 	})

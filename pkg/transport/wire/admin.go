@@ -12,7 +12,7 @@ import (
 const PathClock = "/v1/clock"
 
 // Clock is the time since a process started, in milliseconds. An admin request's deadline refers to the receiver's
-// clock, and is sent in [HeaderDeadline] as RUN.MS. See web.Clock for the rationale.
+// clock, and is sent in [HeaderDeadline] as RUN.MS. See httpx.Clock for the rationale.
 type Clock struct {
 	RunID string `json:"run_id"` // identifies this run of the process
 	MS    int64  `json:"ms"`

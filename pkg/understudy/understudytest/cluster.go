@@ -55,7 +55,7 @@ import (
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
 )
@@ -111,7 +111,7 @@ func Start(ln net.Listener) *Cluster {
 		Options:         o,
 		Users:           new(access.Users),
 		Metrics:         prometheus.NewRegistry(),
-		ConfigureClient: c.configureRerouter,
+		ConfigureClient: c.configureRoutingr,
 		LocalReplica:    c.replica,
 		ResolveMap:      c.mapID,
 		NewEtcd:         etcd.New,
@@ -231,7 +231,7 @@ func (c *Cluster) DeleteMap(name string) error {
 	id, err := c.removeMap(name)
 	if err == nil {
 		// Call Retain without mu to avoid a deadlock: the endpoint holds Retain's lock while it calls
-		// configureRerouter, which acquires mu.
+		// configureRoutingr, which acquires mu.
 		c.endpoint.Maps.Retain(func(other protocol.MapID) bool { return other != id })
 	}
 	return err
@@ -283,19 +283,19 @@ func (c *Cluster) defaultMapSize() int64 {
 	return status.Size.Bytes
 }
 
-// configureRerouter supplies the route for the endpoint's per-map rerouter. It returns an error if the map does not
+// configureRoutingr supplies the route for the endpoint's per-map rerouter. It returns an error if the map does not
 // exist.
-func (c *Cluster) configureRerouter(o *reroute.Options) error {
+func (c *Cluster) configureRoutingr(o *routing.Options) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m, err := c.mapByID(o.Map)
 	o.Local = replica{Cluster: c, id: o.Map, allowStale: true}
-	o.Route = func() (reroute.Route, <-chan struct{}) {
+	o.Route = func() (routing.Route, <-chan struct{}) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		status := reroute.Route{
+		status := routing.Route{
 			Primary: c.primaryEvent(m),
-			Standby: reroute.Target{Name: c.standby(), Address: c.address, Epoch: c.epoch},
+			Standby: routing.Target{Name: c.standby(), Address: c.address, Epoch: c.epoch},
 		}
 		for _, name := range nodes() {
 			status.Nodes = append(status.Nodes, wire.NodeInfo{Name: name, Address: c.address})

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // failoverDelay approximates how long a real cluster is without a primary after a crash.
@@ -79,7 +79,7 @@ func (c *Cluster) afterWrite(ctx context.Context) error {
 	if !f.loseResponse && !f.hangAfterWrite {
 		return nil
 	}
-	if conn := web.ConnFromContext(ctx); f.loseResponse && conn != nil {
+	if conn := httpx.ConnFromContext(ctx); f.loseResponse && conn != nil {
 		_ = conn.Close() // The client may have closed it already.
 	}
 	f.hung = f.hangAfterWrite

@@ -7,11 +7,11 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/reroute"
+	"understudy.example/pkg/transport/routing"
 )
 
 // replica serves one map, subject to the injected faults. During a fault it rejects requests instead of blocking, and
-// package reroute buffers and retries them as in a real cluster.
+// package routing buffers and retries them as in a real cluster.
 type replica struct {
 	*Cluster
 	id protocol.MapID
@@ -20,7 +20,7 @@ type replica struct {
 	allowStale bool
 }
 
-func (c *Cluster) replica(id protocol.MapID) reroute.LocalReplica { return replica{Cluster: c, id: id} }
+func (c *Cluster) replica(id protocol.MapID) routing.LocalReplica { return replica{Cluster: c, id: id} }
 
 // servingMapLocked returns the map, along with an error if it currently has no primary. If the map has been deleted, it
 // returns nil and an error. The caller must hold mu.
@@ -39,7 +39,7 @@ func (r replica) servingMap() (*namedMap, error) {
 	return r.servingMapLocked()
 }
 
-// CheckServing implements [reroute.LocalReplica].
+// CheckServing implements [routing.LocalReplica].
 func (r replica) CheckServing(context.Context) error {
 	_, err := r.servingMap()
 	return err

@@ -11,7 +11,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/history"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -98,7 +98,7 @@ func classify(res *http.Response, body []byte) verdict {
 	case http.StatusPreconditionFailed, http.StatusNotFound:
 		return failed
 	}
-	switch code := web.ParseError(res.StatusCode, res.Header, body).Code; {
+	switch code := httpx.ParseError(res.StatusCode, res.Header, body).Code; {
 	case code == problem.OutcomeUnknown:
 		return indeterminate
 	case code.Meaning().Retryable:

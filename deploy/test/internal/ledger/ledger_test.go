@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -56,14 +56,14 @@ func (f *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set(wire.HeaderNode, f.node)
 	switch {
 	case r.Method == http.MethodGet && !exists:
-		web.WriteError(w, problem.Errorf(problem.NotFound, "no"))
+		httpx.WriteError(w, problem.Errorf(problem.NotFound, "no"))
 		return
 	case r.Method == http.MethodGet:
 		w.Header().Set("ETag", it.ETag)
 		_, _ = io.WriteString(w, *it.Value)
 		return
 	case r.Header.Get("If-Match") != "" && r.Header.Get("If-Match") != it.ETag, r.Header.Get("If-None-Match") != "" && exists:
-		web.WriteError(w, problem.Errorf(problem.PreconditionFailed, "no"))
+		httpx.WriteError(w, problem.Errorf(problem.PreconditionFailed, "no"))
 		return
 	}
 	body, _ := io.ReadAll(r.Body)
@@ -155,12 +155,12 @@ func TestLedger_AcceptsReportedFailures(t *testing.T) {
 	s, l := open(t, func(_ *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
 		switch n % 7 {
 		case 1:
-			web.WriteError(w, problem.Errorf(problem.NoPrimary, "later"))
+			httpx.WriteError(w, problem.Errorf(problem.NoPrimary, "later"))
 		case 2:
-			web.WriteError(w, problem.Errorf(problem.OutcomeUnknown, "who knows"))
+			httpx.WriteError(w, problem.Errorf(problem.OutcomeUnknown, "who knows"))
 		case 3:
 			apply()
-			web.WriteError(w, problem.Errorf(problem.OutcomeUnknown, "who knows"))
+			httpx.WriteError(w, problem.Errorf(problem.OutcomeUnknown, "who knows"))
 		case 4:
 			apply()
 			panic(http.ErrAbortHandler)
@@ -188,7 +188,7 @@ func TestLedger_DetectsIncorrectResponses(t *testing.T) {
 		"failed, but the key has no other writer": func(_ *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
 			if n%5 == 0 { // applied despite the rejection
 				apply()
-				web.WriteError(w, problem.Errorf(problem.NoPrimary, "later"))
+				httpx.WriteError(w, problem.Errorf(problem.NoPrimary, "later"))
 			}
 			return n%5 != 0
 		},
@@ -282,7 +282,7 @@ func TestCheck_DetectsLateWrite(t *testing.T) {
 			return true
 		}
 		delayedWrite = apply
-		web.WriteError(w, problem.Errorf(problem.OutcomeUnknown, "who knows"))
+		httpx.WriteError(w, problem.Errorf(problem.OutcomeUnknown, "who knows"))
 		return false
 	})
 	l.writers = l.writers[:1] // makes the 30th write one to a write-once key

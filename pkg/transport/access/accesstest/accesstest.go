@@ -19,7 +19,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 )
 
 // Audience is the group of callers allowed to use a path over TLS. Without TLS, only the Host and Origin headers are
@@ -202,8 +202,8 @@ func requireResponse(t *testing.T, w *httptest.ResponseRecorder, allowed bool, c
 		require.Equal(t, http.StatusNoContent, w.Code, desc)
 		return
 	}
-	require.Equal(t, web.Status(code), w.Code, desc)
-	var body web.ErrorBody
+	require.Equal(t, httpx.Status(code), w.Code, desc)
+	var body httpx.ErrorBody
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &body))
 	require.Equal(t, code, body.Code)
 }

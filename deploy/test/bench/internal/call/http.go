@@ -9,7 +9,7 @@ import (
 
 	"understudy.example/deploy/test/bench/internal/rawhttp"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -114,7 +114,7 @@ func encode(req Request) rawhttp.Request {
 
 // parseError parses an error response and determines whether the request may have been executed anyway.
 func parseError(resp *Response) {
-	e := web.ParseError(resp.Status, http.Header{}, resp.Body)
+	e := httpx.ParseError(resp.Status, http.Header{}, resp.Body)
 	resp.Code, resp.Detail, resp.Key = string(e.Code), e.Detail, e.Key
 	resp.MaybeApplied = e.Code == problem.OutcomeUnknown ||
 		(resp.Status >= http.StatusInternalServerError && !e.Code.Meaning().Retryable)

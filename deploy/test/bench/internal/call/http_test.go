@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -54,17 +54,17 @@ func TestHTTP_ParsesErrorResponses(t *testing.T) {
 	}{
 		"refused": {
 			func(w http.ResponseWriter, _ *http.Request) {
-				web.WriteError(w, problem.Errorf(problem.NoPrimary, "later"))
+				httpx.WriteError(w, problem.Errorf(problem.NoPrimary, "later"))
 			},
 			Response{Status: 503, Code: "no_primary", Detail: "later"},
 		},
 		"unknown": {
-			func(w http.ResponseWriter, _ *http.Request) { web.WriteError(w, unknown) },
+			func(w http.ResponseWriter, _ *http.Request) { httpx.WriteError(w, unknown) },
 			Response{Status: 504, Code: "outcome_unknown", Detail: "who knows", Key: "us1.x", MaybeApplied: true},
 		},
 		"condition": {
 			func(w http.ResponseWriter, _ *http.Request) {
-				web.WriteError(w, problem.Errorf(problem.PreconditionFailed, "no"))
+				httpx.WriteError(w, problem.Errorf(problem.PreconditionFailed, "no"))
 			},
 			Response{Status: 412, Code: "precondition_failed", Detail: "no"},
 		},
@@ -99,7 +99,7 @@ func TestHTTP_ResolvesTargetAfterRejection(t *testing.T) {
 	ok := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer ok.Close()
 	busy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		web.WriteError(w, problem.Errorf(problem.NotPrimary, "no"))
+		httpx.WriteError(w, problem.Errorf(problem.NotPrimary, "no"))
 	}))
 	defer busy.Close()
 	next := []string{busy.URL, ok.URL}

@@ -9,7 +9,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/understudy"
 )
 
@@ -101,7 +101,7 @@ func failure(err error) Response {
 		return Response{Code: NoResponse, Detail: err.Error(), MaybeApplied: true}
 	}
 	return Response{
-		Status: web.Status(code), Code: string(code), Detail: err.Error(),
+		Status: httpx.Status(code), Code: string(code), Detail: err.Error(),
 		Key: understudy.RetryKey(err), MaybeApplied: code == problem.OutcomeUnknown,
 	}
 }

@@ -1,0 +1,33 @@
+package addrlist
+
+import (
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+
+	"understudy.example/pkg/protocol"
+)
+
+// ParseAddresses converts addresses such as "m1:8080" or "http://m1:8080/" to host:port. needsTLS reports whether one of
+// them is an https URL, in which case the caller must not connect in plaintext.
+func ParseAddresses(texts []string) (addresses []string, needsTLS bool, err error) {
+	for _, text := range texts {
+		address := strings.TrimSpace(text)
+		if scheme, rest, _ := strings.Cut(address, "://"); scheme == "http" || scheme == "https" {
+			address = strings.TrimSuffix(rest, "/")
+			needsTLS = needsTLS || scheme == "https"
+		}
+
+		host, port, err := net.SplitHostPort(address)
+		_, portErr := strconv.ParseUint(port, 10, 16)
+		if err != nil || portErr != nil || host == "" || strings.Contains(host, "/") {
+			return nil, false, fmt.Errorf("%q is not of the form host:port, for example 127.0.0.1:8080", text)
+		}
+		if err := protocol.CheckAddress(address); err != nil {
+			return nil, false, err
+		}
+		addresses = append(addresses, address)
+	}
+	return addresses, needsTLS, nil
+}

@@ -1,0 +1,102 @@
+package clusterclient
+
+import (
+	"context"
+	"maps"
+	"net"
+	"time"
+
+	"understudy.example/pkg/transport/wire"
+)
+
+// locateInterval is how long results of [Options.IsLocal] are cached. A lookup may have failed, or a name may have moved.
+const locateInterval = time.Minute
+
+// IsLocal reports whether a host:port belongs to this machine's network namespace. It may spend a second resolving a name,
+// and returns false if that fails.
+func IsLocal(address string) bool {
+	// Connecting a UDP socket sends nothing, but selects the source address.
+	dialer := net.Dialer{Timeout: dialTimeout}
+	conn, err := dialer.DialContext(context.Background(), "udp", address)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+
+	ip := conn.RemoteAddr().(*net.UDPAddr).IP
+	if ip.IsLoopback() || ip.Equal(conn.LocalAddr().(*net.UDPAddr).IP) {
+		return true
+	}
+
+	// An interface's secondary address is never selected as the source. A sandbox may forbid this listing.
+	assigned, _ := net.InterfaceAddrs()
+	for _, a := range assigned {
+		if subnet, ok := a.(*net.IPNet); ok && subnet.IP.Equal(ip) {
+			return true
+		}
+	}
+	return false
+}
+
+// localPartnerLocked returns the address of a pair's standby if it is known to be on this machine and the primary is known
+// not to be, and otherwise "".
+func (t *routeTable) localPartnerLocked(e wire.PrimaryEvent) string {
+	if isLocal, isKnown := t.local[e.Address]; isKnown && !isLocal && t.local[e.Partner] {
+		return e.Partner
+	}
+	return ""
+}
+
+// locateNodes keeps t.local up to date until ctx is done. It runs in a goroutine of its own, because a slow name server
+// must not delay a failover. Only the addresses of current pairs are retained.
+func (t *routeTable) locateNodes(ctx context.Context, isLocal func(address string) bool) {
+	expiry := time.NewTicker(locateInterval)
+	defer expiry.Stop()
+
+	var cached map[string]bool
+	for {
+		changed := t.changed.Next()
+		local := map[string]bool{}
+		for address := range t.pairAddresses() {
+			result, ok := cached[address]
+			if !ok && ctx.Err() == nil {
+				result = isLocal(address)
+			}
+			local[address] = result
+		}
+		t.setLocal(local)
+
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+			cached = local
+		case <-expiry.C:
+			cached = nil
+		}
+	}
+}
+
+// pairAddresses returns the addresses of the primaries and standbys of all pairs.
+func (t *routeTable) pairAddresses() map[string]struct{} {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	addresses := map[string]struct{}{}
+	for _, e := range t.primaries {
+		if e.Partner != "" {
+			addresses[e.Address] = struct{}{}
+			addresses[e.Partner] = struct{}{}
+		}
+	}
+	return addresses
+}
+
+func (t *routeTable) setLocal(local map[string]bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !maps.Equal(t.local, local) {
+		t.local = local
+		t.changed.Broadcast()
+	}
+}

@@ -1,0 +1,78 @@
+package clusterclient
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/transport/wire"
+)
+
+// reportOfOneSecond returns what a fakeMonitor holds after a request that waited for a second.
+func reportOfOneSecond(failed uint64) []wire.UserReport {
+	return []wire.UserReport{{User: "shop", ClientReport: wire.ClientReport{Failed: failed, LongestUS: 1e6}}}
+}
+
+func TestReports_UseOnlyCurrentMonitor(t *testing.T) {
+	withMonitors(t, func(t *testing.T, c *Cluster, first, last *fakeMonitor) {
+		c.unreported.add(1, time.Second)
+		time.Sleep(10 * time.Second)
+
+		require.Equal(t, reportOfOneSecond(1), first.reports.Read())
+		require.Empty(t, last.reports.Read())
+	})
+}
+
+func TestReports_BypassHungMonitor(t *testing.T) {
+	withMonitors(t, func(t *testing.T, c *Cluster, first, last *fakeMonitor) {
+		first.isHung.Store(true)
+		c.unreported.add(1, time.Second)
+		time.Sleep(reportDelay + reportHedgeDelay + 50*time.Millisecond)
+
+		require.Equal(t, reportOfOneSecond(1), last.reports.Read())
+		require.Equal(t, reportOfOneSecond(0), first.reports.Read(), "a failure must be counted only once")
+	})
+}
+
+func TestReports_AreKeptUntilAccepted(t *testing.T) {
+	withMonitors(t, func(t *testing.T, c *Cluster, first, last *fakeMonitor) {
+		first.isNode.Store(true)
+		last.isNode.Store(true)
+		c.unreported.add(1, time.Second)
+		time.Sleep(10 * time.Second)
+
+		last.isNode.Store(false)
+		time.Sleep(10 * time.Second)
+		require.Equal(t, reportOfOneSecond(1), last.reports.Read())
+	})
+}
+
+func TestReports_StopRetryingUntilNextSlowRequest(t *testing.T) {
+	withMonitors(t, func(t *testing.T, c *Cluster, first, last *fakeMonitor) {
+		first.isNode.Store(true)
+		last.isNode.Store(true)
+		c.unreported.add(1, time.Second)
+		time.Sleep(5 * time.Minute)
+		require.EqualValues(t, maxReportAttempts, last.posts.Load())
+
+		last.isNode.Store(false)
+		c.unreported.add(0, slowThreshold)
+		time.Sleep(time.Second)
+		require.Equal(t, reportOfOneSecond(1), last.reports.Read())
+	})
+}
+
+func TestReports_SurviveLongDisconnection(t *testing.T) {
+	withMonitors(t, func(t *testing.T, c *Cluster, first, last *fakeMonitor) {
+		first.isHung.Store(true)
+		last.isHung.Store(true)
+		c.unreported.add(1, time.Second)
+		time.Sleep(5 * time.Minute)
+		require.EqualValues(t, maxReportAttempts, last.posts.Load())
+
+		last.isHung.Store(false)
+		time.Sleep(time.Minute)
+		require.Equal(t, reportOfOneSecond(1), last.reports.Read())
+	})
+}

@@ -1,0 +1,20 @@
+package httpx
+
+import (
+	"context"
+	"net"
+)
+
+type connKey struct{}
+
+// WithConn returns a context that carries conn, for [ConnFromContext]. [Clock.Guard] needs it to reject admin requests whose
+// sender has closed the connection.
+func WithConn(ctx context.Context, conn net.Conn) context.Context {
+	return context.WithValue(ctx, connKey{}, conn)
+}
+
+// ConnFromContext returns the request's connection, or nil.
+func ConnFromContext(ctx context.Context) net.Conn {
+	conn, _ := ctx.Value(connKey{}).(net.Conn)
+	return conn
+}

@@ -1,7 +1,0 @@
-//go:build !linux
-
-package web
-
-// peerHasClosed always returns false. On systems other than Linux, only net/http detects that an admin request's sender
-// has disconnected, slightly later.
-func peerHasClosed(uintptr) bool { return false }
