@@ -10,9 +10,9 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"understudy.example/client/backup"
 	"understudy.example/client/internal/archive"
 	"understudy.example/client/internal/show"
+	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/understudy"
 )

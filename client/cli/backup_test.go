@@ -13,8 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/backup"
 	"understudy.example/client/internal/archive"
+	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
@@ -82,7 +82,7 @@ func TestBackup_ValidatesFlags(t *testing.T) {
 
 func TestBackup_RejectsCorruptLatestBackup(t *testing.T) {
 	dir := t.TempDir()
-	text, err := os.ReadFile("../backup/testdata/format1.jsonl")
+	text, err := os.ReadFile("../operations/backup/testdata/format1.jsonl")
 	require.NoError(t, err)
 	valid := filepath.Join(dir, "backup-19990101T000000.000Z-c1.jsonl")
 	require.NoError(t, os.WriteFile(valid, text, 0o600))
@@ -122,7 +122,7 @@ func TestBackup_DoesNotSelectStaleBackup(t *testing.T) {
 }
 
 func TestBackupRestorePrefix_VerifiesBeforeWriting(t *testing.T) {
-	text, err := os.ReadFile("../backup/testdata/format2.jsonl")
+	text, err := os.ReadFile("../operations/backup/testdata/format2.jsonl")
 	require.NoError(t, err)
 	truncated := filepath.Join(t.TempDir(), "backup")
 	require.NoError(t, os.WriteFile(truncated, text[:len(text)-1], 0o600)) // The selected map is intact.
@@ -198,7 +198,7 @@ func TestBackupList_ShowsTimeSizeAndState(t *testing.T) {
 }
 
 func TestBackupVerify_NeedsNoCluster(t *testing.T) {
-	const file = "../backup/testdata/format1.jsonl"
+	const file = "../operations/backup/testdata/format1.jsonl"
 	want := result{stdout: `the backup is intact, taken at 2026-03-14T15:09:26Z by release 0.1.0
 found map default at revision 9, keys: 3, with a lease: 1
 found map empty at revision 9, keys: 0
@@ -221,7 +221,7 @@ found settings and users: 1
 }
 
 func TestBackupVerify_CountsDeadlines(t *testing.T) {
-	const file = "../backup/testdata/deadlines.jsonl"
+	const file = "../operations/backup/testdata/deadlines.jsonl"
 	require.Contains(t, run(t, "", "backup", "verify", file).stdout, "keys: 3, with a deadline: 3\n")
 	require.Contains(t, run(t, "", "backup", "verify", file, "-o", "json").stdout, `"expiring"`)
 }

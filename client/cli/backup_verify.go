@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 
-	"understudy.example/client/backup"
 	"understudy.example/client/internal/archive"
 	"understudy.example/client/internal/show"
+	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/protocol"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"understudy.example/client/setup"
+	"understudy.example/client/operations/setup"
 )
 
 // clusterTokenCommand implements cluster token.

@@ -11,10 +11,10 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"understudy.example/client/health"
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
-	"understudy.example/client/program"
+	"understudy.example/client/operations/health"
+	"understudy.example/client/operations/program"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 )

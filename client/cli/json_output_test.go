@@ -24,9 +24,9 @@ import (
 var sampleArguments = map[string][]string{
 	"":                   {"--version", "-kill-primary", "-get-state standby", "-update -file -"},
 	"backup list":        {"DIR"},
-	"backup restore":     {"../backup/testdata/format2.jsonl --map default --prefix base64:_w"},
+	"backup restore":     {"../operations/backup/testdata/format2.jsonl --map default --prefix base64:_w"},
 	"backup save":        {"DIR"},
-	"backup verify":      {"../backup/testdata/format2.jsonl"},
+	"backup verify":      {"../operations/backup/testdata/format2.jsonl"},
 	"cluster events":     {"", "--follow"},
 	"cluster recover":    {"--to app1 --reason test"},
 	"config set":         {"paused=true"},

@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"understudy.example/client/setup"
+	"understudy.example/client/operations/setup"
 )
 
 // leaveCommand implements leave.

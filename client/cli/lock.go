@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"understudy.example/client/lock"
-	"understudy.example/client/program"
+	"understudy.example/client/operations/lock"
+	"understudy.example/client/operations/program"
 	"understudy.example/pkg/understudy"
 )
 

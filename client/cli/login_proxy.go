@@ -6,8 +6,8 @@ import (
 	"net/netip"
 	"slices"
 
+	"understudy.example/client/operations/setup"
 	"understudy.example/client/proxy"
-	"understudy.example/client/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"understudy.example/client/setup"
+	"understudy.example/client/operations/setup"
 )
 
 // machineFlags holds the flags of init and join.

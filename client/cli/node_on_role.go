@@ -8,8 +8,8 @@ import (
 	"os"
 	"strings"
 
-	"understudy.example/client/program"
-	"understudy.example/client/role"
+	"understudy.example/client/operations/program"
+	"understudy.example/client/operations/role"
 	"understudy.example/pkg/protocol"
 )
 

@@ -25,9 +25,9 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/archive"
 	"understudy.example/client/internal/show"
-	"understudy.example/client/program"
+	"understudy.example/client/operations/program"
+	"understudy.example/client/operations/setup"
 	"understudy.example/client/redis/migrate"
-	"understudy.example/client/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/spool"
 )

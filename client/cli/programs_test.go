@@ -15,8 +15,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/lock"
-	"understudy.example/client/program"
+	"understudy.example/client/operations/lock"
+	"understudy.example/client/operations/program"
 	"understudy.example/pkg/testkit/testenv"
 )
 

@@ -11,8 +11,8 @@ import (
 	"strconv"
 	"strings"
 
+	"understudy.example/client/operations/setup"
 	"understudy.example/client/proxy"
-	"understudy.example/client/setup"
 	"understudy.example/pkg/protocol"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"understudy.example/client/operations/setup"
 	"understudy.example/client/proxy"
-	"understudy.example/client/setup"
 )
 
 // composeFlags holds the flags of proxy --install that connect a Compose project.

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	"understudy.example/client/setup"
+	"understudy.example/client/operations/setup"
 )
 
 // openPseudoTerminal returns the user's end and the program's end of a new pseudo-terminal.

@@ -10,10 +10,10 @@ import (
 	"os"
 	"time"
 
-	"understudy.example/client/backup"
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/archive"
 	"understudy.example/client/internal/show"
+	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/rpc"
 )

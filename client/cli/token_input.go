@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/term"
 
-	"understudy.example/client/setup"
+	"understudy.example/client/operations/setup"
 )
 
 // optionalTokenTimeout is how long a machine that has already joined waits for a token on standard input. Provisioning

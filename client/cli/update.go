@@ -9,9 +9,9 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"understudy.example/client/backup"
 	"understudy.example/client/internal/keyfile"
 	"understudy.example/client/internal/show"
+	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/understudy"

@@ -17,7 +17,7 @@ import (
 	"slices"
 	"time"
 
-	"understudy.example/client/backup"
+	"understudy.example/client/operations/backup"
 )
 
 // storage is a flat set of files: a directory or an S3 prefix. It need not be safe for concurrent use.

@@ -18,7 +18,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/backup"
+	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/testkit/testenv"
 )
 

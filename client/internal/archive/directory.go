@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"understudy.example/client/backup"
+	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/sys/disk"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/backup"
+	"understudy.example/client/operations/backup"
 )
 
 func TestWriteFile_KeepsPreviousBackupOnFullDisk(t *testing.T) {

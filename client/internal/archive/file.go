@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/client/backup"
+	"understudy.example/client/operations/backup"
 )
 
 // File is a stored backup, which can be read repeatedly.

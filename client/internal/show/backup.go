@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/client/backup"
 	"understudy.example/client/internal/archive"
+	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/protocol"
 )
 

@@ -31,14 +31,14 @@ func TestBackupCLI_SavesAndRestores(t *testing.T) {
 	require.Equal(t, "former\n", mustRun("--map", "copy", "get", "name"))
 
 	// The golden file has a key that was due when it was saved.
-	aged, err := os.ReadFile("../../../client/backup/testdata/deadlines.jsonl")
+	aged, err := os.ReadFile("../../../client/operations/backup/testdata/deadlines.jsonl")
 	require.NoError(t, err)
 	agedFile := f.tempFile("aged", string(aged))
 	require.Regexp(t, `skipped as expired: \d\n.*--ignore-age`, mustRun("backup", "restore", agedFile, "--map", "aged"))
 	require.Contains(t, mustRun("backup", "restore", agedFile, "--map", "aged-json", "-o", "json"), `"skipped_expired"`)
 	require.Contains(t, mustRun("backup", "restore", agedFile, "--map", "ageless", "--ignore-age"), "keys: 3\n")
 
-	old, err := os.ReadFile("../../../client/backup/testdata/release-0.4.0.jsonl")
+	old, err := os.ReadFile("../../../client/operations/backup/testdata/release-0.4.0.jsonl")
 	require.NoError(t, err)
 	require.Equal(t, "restored selected keys of map copy, keys: 0, skipped with a lease: 2\n",
 		mustRun("backup", "restore", f.tempFile("old", string(old)), "--from", "default", "--map", "copy", "--prefix", "session/"))

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/health"
+	"understudy.example/client/operations/health"
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/testkit/testsize"
 )

@@ -12,7 +12,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/backup"
+	"understudy.example/client/operations/backup"
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"understudy.example/client/program"
+	"understudy.example/client/operations/program"
 )
 
 // fakeCommands simulates the commands run by "understudy lock" and "understudy node on-role", and records their runs.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	lockrun "understudy.example/client/lock"
+	lockrun "understudy.example/client/operations/lock"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
-	"understudy.example/client/health"
+	"understudy.example/client/operations/health"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"

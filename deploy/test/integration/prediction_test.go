@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
-	"understudy.example/client/health"
+	"understudy.example/client/operations/health"
 	"understudy.example/pkg/daemon/uiserver"
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/backup"
+	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/daemon/uiserver"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/testkit/testsize"

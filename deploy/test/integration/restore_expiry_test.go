@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/backup"
+	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 )
@@ -199,7 +199,7 @@ func TestBackup_IncludesKeysThatExpireDuringIt(t *testing.T) {
 
 func TestRestore_GivesFullLeasesToKeysOfOldBackup(t *testing.T) {
 	t.Parallel()
-	file, err := os.ReadFile("../../../client/backup/testdata/release-0.4.0.jsonl")
+	file, err := os.ReadFile("../../../client/operations/backup/testdata/release-0.4.0.jsonl")
 	require.NoError(t, err)
 
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {

@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
-	"understudy.example/client/setup"
+	"understudy.example/client/operations/setup"
 	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/sys/flags"

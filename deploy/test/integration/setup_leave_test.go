@@ -14,7 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/setup"
+	"understudy.example/client/operations/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"

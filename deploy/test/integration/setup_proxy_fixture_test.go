@@ -14,8 +14,8 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/operations/setup"
 	"understudy.example/client/proxy"
-	"understudy.example/client/setup"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/secure"
 )

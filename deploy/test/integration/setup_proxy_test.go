@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/setup"
+	"understudy.example/client/operations/setup"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"

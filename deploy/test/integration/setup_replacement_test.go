@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/operations/setup"
 	"understudy.example/client/proxy"
-	"understudy.example/client/setup"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/secure"

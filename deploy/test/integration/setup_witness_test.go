@@ -16,7 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/setup"
+	"understudy.example/client/operations/setup"
 	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/testkit/fakebucket"
 	"understudy.example/pkg/testkit/testsize"

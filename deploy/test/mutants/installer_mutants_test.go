@@ -7,7 +7,7 @@ import (
 )
 
 func TestInstallerMutants(t *testing.T) {
-	const setup = "./client/setup"
+	const setup = "./client/operations/setup"
 	caughtBy(t, setup, "TestInstallCompose_",
 		mutant.One("an override is never replaced", setup+"/proxy_compose.go", "len(overrides) > 0", "false"),
 		mutant.One("a password is never dropped", setup+"/proxy_compose.go", "if p.Compose.keepsPassword() {", "if false {"))

@@ -21,7 +21,7 @@ import (
 )
 
 // frozenFormats lists the files whose JSON names must never change: backups and join tokens.
-var frozenFormats = []string{"client/backup/format.go", "client/backup/metadata.go", "client/setup/token.go"}
+var frozenFormats = []string{"client/operations/backup/format.go", "client/operations/backup/metadata.go", "client/operations/setup/token.go"}
 
 func TestJSONNames_MatchFieldNames(t *testing.T) {
 	build.DependOnSources(t)

@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"understudy.example/client/program"
+	"understudy.example/client/operations/program"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
 )

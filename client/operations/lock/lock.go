@@ -11,7 +11,7 @@ import (
 	"fmt"
 	"time"
 
-	"understudy.example/client/program"
+	"understudy.example/client/operations/program"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/understudy"

@@ -13,7 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/program"
+	"understudy.example/client/operations/program"
 	"understudy.example/pkg/transport/wire"
 )
 
