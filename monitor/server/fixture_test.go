@@ -91,7 +91,7 @@ func route(process daemon.Options, o apiOptions) *endpoint.Router {
 		Clients: echoHandler("clients"), RPC: echoHandler("calls"), Health: echoHandler("health"),
 		Metrics: echoHandler("metrics"), Data: echoHandler("data"),
 	})
-	o.Admin, o.Requests = admin.Index(), newRequestTally(func() []wire.MonitorReport { return nil })
+	o.Admin, o.Requests = admin.Index(), newRequestTotals(func() []wire.MonitorReport { return nil })
 	addRoutes(r, o)
 	admin.Route(r, admin.Options{Membership: new(localLeader)}) // The tests never call these routes.
 	return r

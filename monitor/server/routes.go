@@ -72,7 +72,7 @@ type apiOptions struct {
 	Membership  apiMembership
 	Raft        http.Handler  // accepts Raft connections from other monitors
 	Users       *access.Users // authorizes access to maps; nil allows everything
-	Requests    *requestTally
+	Requests    *requestTotals
 	Admin       string // index lines for the admin requests
 
 	OnLibraryFailures func(n uint64) // called for each report of the Go library
@@ -85,7 +85,7 @@ type api struct {
 	users       *access.Users
 	coordinator apiCoordinator
 	membership  apiMembership
-	requests    *requestTally
+	requests    *requestTotals
 	receiver    heartbeat.Receiver
 
 	onLibraryFailures func(n uint64)

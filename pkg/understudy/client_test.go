@@ -218,7 +218,7 @@ func TestState_RestartsInterruptedRead(t *testing.T) {
 		require.EqualValues(t, 10+2+2+4, pages.Load())
 
 		f.data.compactedReads = 1 << 30
-		f.Client.rerouter.SetRequestTimeout(500 * time.Millisecond)
+		f.Client.router.SetRequestTimeout(500 * time.Millisecond)
 		start := time.Now()
 		_, err = f.State(t.Context())
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
@@ -324,7 +324,7 @@ func TestClient_HonorsContext(t *testing.T) {
 		require.ErrorIs(t, err, context.Canceled)
 		require.ErrorIs(t, err, ErrOutcomeUnknown)
 		require.NotEmpty(t, RetryKey(err))
-		require.True(t, f.Client.rerouter.HasRoute(), "cancellation does not invalidate the route")
+		require.True(t, f.Client.router.HasRoute(), "cancellation does not invalidate the route")
 		close(release)
 		_, err = f.Put(ctx, "k", nil)
 		require.ErrorIs(t, err, context.Canceled)

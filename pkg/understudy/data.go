@@ -361,7 +361,7 @@ func writeKey[O PutOption](ctx context.Context, c *Client, op kv.Op, options []O
 	return res, err
 }
 
-// txn sends t to the client's map. If there is no idempotency key, the rerouter assigns the write an ID.
+// txn sends t to the client's map. If there is no idempotency key, the router assigns the write an ID.
 func (c *Client) txn(ctx context.Context, t *kv.Txn, o callOptions) (*kv.TxnResult, error) {
 	t.Map, t.ID = c.id, o.id
 	res, err := c.service.Txn(ctx, t)

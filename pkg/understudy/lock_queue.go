@@ -99,7 +99,7 @@ func (c *contender) grant(ctx context.Context) error {
 	res, err := c.client.service.Txn(ctx, &kv.Txn{Map: c.client.id, ID: c.pendingGrant, Then: grant})
 	if err != nil {
 		if key := RetryKey(err); key != "" {
-			c.pendingGrant, _ = kv.ParseKey(key) // The rerouter generates only valid keys.
+			c.pendingGrant, _ = kv.ParseKey(key) // The router generates only valid keys.
 		}
 		return c.client.annotate(ctx, err)
 	}

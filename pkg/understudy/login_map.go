@@ -31,7 +31,7 @@ func newLoginMapClient(defaultMap *Client, name string) *Client {
 	return &Client{clusterClient: defaultMap.clusterClient, id: protocol.NoMapID, service: m, loginMap: m}
 }
 
-// resolved returns the client that has the ID and rerouter of c's map, or nil if the map has not been looked up yet.
+// resolved returns the client that has the ID and router of c's map, or nil if the map has not been looked up yet.
 func (c *Client) resolved() *Client {
 	if c.loginMap == nil {
 		return c

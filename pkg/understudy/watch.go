@@ -113,10 +113,10 @@ func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption
 
 // yieldChanges yields the changes after w.After until the watch fails. It always returns a non-nil error.
 func (c *Client) yieldChanges(ctx context.Context, w *kv.WatchRequest, o callOptions, yield func(Event) bool) error {
-	events, err := c.rerouter.Watch(ctx, w)
+	events, err := c.router.Watch(ctx, w)
 	// Once the caller has received a snapshot, the watch counts as established and must survive an outage.
 	for err != nil && !o.has("Since") && c.retryWatch(ctx, c.annotate(ctx, err)) {
-		events, err = c.rerouter.Watch(ctx, w)
+		events, err = c.router.Watch(ctx, w)
 	}
 	if err != nil {
 		return c.annotate(ctx, err)

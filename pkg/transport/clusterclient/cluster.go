@@ -91,9 +91,9 @@ type Cluster struct {
 
 // Map sends requests to one map. Every request must specify that map's ID.
 type Map struct {
-	// Rerouter locates the primary, and buffers and retries requests during a failover.
-	Rerouter *routing.Client
-	// Service is Rerouter, wrapped to report failed and slow requests.
+	// Router locates the primary, and buffers and retries requests during a failover.
+	Router *routing.Client
+	// Service is Router, wrapped to report failed and slow requests.
 	Service kv.Service
 }
 
@@ -197,7 +197,7 @@ func (c *Cluster) Primary(id protocol.MapID) wire.PrimaryEvent {
 
 // startMap returns a Map that tracks its primary until ctx is done.
 func (c *Cluster) startMap(ctx context.Context, id protocol.MapID) *Map {
-	rerouter := routing.New(routing.Options{
+	router := routing.New(routing.Options{
 		Route:          func() (routing.Route, <-chan struct{}) { return c.routes.get(id) },
 		Map:            id,
 		RequestTimeout: c.options.RequestTimeout,
@@ -218,7 +218,7 @@ func (c *Cluster) startMap(ctx context.Context, id protocol.MapID) *Map {
 			})
 		},
 	})
-	c.wg.Go(func() { _ = rerouter.Run(ctx) }) // Run returns only when ctx is done.
+	c.wg.Go(func() { _ = router.Run(ctx) }) // Run returns only when ctx is done.
 
-	return &Map{Rerouter: rerouter, Service: c.withCounting(id, rerouter)}
+	return &Map{Router: router, Service: c.withCounting(id, router)}
 }

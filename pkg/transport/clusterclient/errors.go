@@ -14,10 +14,10 @@ import (
 // Explain returns the error to report for a failed request to a map, or for a lookup if id is [protocol.NoMapID]. If the
 // error shows that the map was deleted, c remembers that.
 //
-// The rerouter returns no_primary whenever it fails to reach a primary. Explain replaces that with the cause if it is
+// The router returns no_primary whenever it fails to reach a primary. Explain replaces that with the cause if it is
 // known: access was denied, or no monitor or primary is reachable.
 func (c *Cluster) Explain(ctx context.Context, id protocol.MapID, original *problem.Error) *problem.Error {
-	explained := *original // Modify a copy, because the rerouter owns the original.
+	explained := *original // Modify a copy, because the router owns the original.
 	isLookup := id == protocol.NoMapID
 
 	if original.Code == problem.NoSuchMap && !isLookup {
@@ -80,13 +80,13 @@ func withMapName(name string, denied *problem.Error) *problem.Error {
 // ConnectionError returns why c currently cannot reach a map's primary. It returns nil if c is connected, is still
 // connecting, or is waiting for a new primary to start serving. It does not block.
 func (c *Cluster) ConnectionError(id protocol.MapID) error {
-	rerouter, monitorErr := c.Map(id).Rerouter, c.MonitorError()
+	router, monitorErr := c.Map(id).Router, c.MonitorError()
 
-	probe := rerouter.ProbeFailure()
+	probe := router.ProbeFailure()
 	switch {
 	case monitorErr == nil && c.routes.seesNoMap() && c.options.Login.Authorization() != "":
 		return errors.New("no map is visible to this user: check its grants with understudy user list")
-	case rerouter.HasRoute(), probe == nil && monitorErr == nil:
+	case router.HasRoute(), probe == nil && monitorErr == nil:
 		return nil
 	case probe == nil:
 		return monitorErr

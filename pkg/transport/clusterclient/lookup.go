@@ -56,7 +56,7 @@ func (c *Cluster) CachedMapID(name string) (id protocol.MapID, ok bool) {
 // server that provides the event stream. If the name is cached, it tries no other server, so that the call does not
 // block during an outage.
 func (c *Cluster) findMap(ctx context.Context, name string) (protocol.MapID, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.Map(protocol.DefaultMap).Rerouter.RequestTimeout())
+	ctx, cancel := context.WithTimeout(ctx, c.Map(protocol.DefaultMap).Router.RequestTimeout())
 	defer cancel()
 	defer context.AfterFunc(c.ctx, cancel)()
 

@@ -18,7 +18,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// routeTable caches each map's primary as announced by the monitors. The rerouters consult it to route requests.
+// routeTable caches each map's primary as announced by the monitors. The routers consult it to route requests.
 //
 // A [subscription] updates it, and any goroutine may read it. mu guards the state and is never held during network I/O.
 //

@@ -115,7 +115,7 @@ func TestSubscription_ConsultsOthersWhileRequestWaits(t *testing.T) {
 		last.epoch.Store(2)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go func() { _, _ = c.Map(shopMap).Rerouter.Range(ctx, &kv.RangeRequest{Map: shopMap, Key: "k"}) }()
+		go func() { _, _ = c.Map(shopMap).Router.Range(ctx, &kv.RangeRequest{Map: shopMap, Key: "k"}) }()
 
 		time.Sleep(990 * time.Millisecond)
 		require.EqualValues(t, 1, c.Primary(shopMap).Epoch)

@@ -1,4 +1,4 @@
-// Package routing routes requests to a map's primary and retries them when the primary fails. Monitors, nodes and the
+// Package routing sends requests to a map's primary and retries them when the primary fails. Monitors, nodes and the
 // Go library all use it, so clients see a failover as a pause rather than an error. It does not choose the primary:
 // monitor/failover does, and a [Route] carries the result.
 //

@@ -111,7 +111,7 @@ func Start(ln net.Listener) *Cluster {
 		Options:         o,
 		Users:           new(access.Users),
 		Metrics:         prometheus.NewRegistry(),
-		ConfigureClient: c.configureRoutingr,
+		ConfigureClient: c.configureRouting,
 		LocalReplica:    c.replica,
 		ResolveMap:      c.mapID,
 		NewEtcd:         etcd.New,
@@ -231,7 +231,7 @@ func (c *Cluster) DeleteMap(name string) error {
 	id, err := c.removeMap(name)
 	if err == nil {
 		// Call Retain without mu to avoid a deadlock: the endpoint holds Retain's lock while it calls
-		// configureRoutingr, which acquires mu.
+		// configureRouting, which acquires mu.
 		c.endpoint.Maps.Retain(func(other protocol.MapID) bool { return other != id })
 	}
 	return err
@@ -283,9 +283,9 @@ func (c *Cluster) defaultMapSize() int64 {
 	return status.Size.Bytes
 }
 
-// configureRoutingr supplies the route for the endpoint's per-map rerouter. It returns an error if the map does not
+// configureRouting supplies the route for the endpoint's per-map router. It returns an error if the map does not
 // exist.
-func (c *Cluster) configureRoutingr(o *routing.Options) error {
+func (c *Cluster) configureRouting(o *routing.Options) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m, err := c.mapByID(o.Map)
