@@ -1,0 +1,97 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/monitor/internal/hook"
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/daemon/uiserver"
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
+)
+
+const (
+	// healthInterval is the period of logHealth.
+	healthInterval = 5 * time.Second
+	// maxLoggedProblems limits the problems per log line, because each of 1,000 maps could contribute one.
+	maxLoggedProblems = 5
+)
+
+// logHealth logs the web UI's summary while the cluster is unhealthy, until ctx is done. A process is expected to be
+// missing briefly after a start or stop, so no other code warns about it. logHealth provides the warning if it does not
+// come back.
+func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger) error {
+	var unhealthy daemon.FaultLog
+	for wake.Sleep(ctx, wake.Until(healthInterval)) == nil {
+		if leader := m.store.LeaderName(); leader != name && leader != "" {
+			unhealthy.Clear() // The leader logs it, and has the more accurate status.
+			continue
+		}
+		status := m.coordinator.Cluster()
+		switch v := uiserver.NewStatus(name, status, uiserver.AllPermissions()); {
+		case ctx.Err() != nil: // A stopped coordinator returns an empty status.
+		case len(faults(status)) > 0:
+			level := zerolog.WarnLevel
+			if v.Health == webui.Failure {
+				// This may be the only error in the log, because the rules log a rejected failover at info level if the
+				// primary was stopped or has never sent a heartbeat.
+				level = zerolog.ErrorLevel
+			}
+			// Problem texts contain times, so deduplicate on their count instead.
+			unhealthy.EventAt(&log, level, fmt.Sprint(v.Summary, len(v.Problems))).Str("summary", v.Summary).
+				Strs("problems", v.Problems[:min(len(v.Problems), maxLoggedProblems)]).Msg("cluster is unhealthy")
+		case unhealthy.Clear():
+			log.Info().Str("summary", v.Summary).Msg("cluster is healthy")
+		}
+	}
+	return nil
+}
+
+// faults returns the findings of c that merit a warning. Unavailable failover does not count if the replication factor
+// is 1, because the operator has opted out of it.
+func faults(c wire.Cluster) diagnose.Findings {
+	return diagnose.Check(c, time.Now()).Filter(func(f diagnose.Finding) bool {
+		isOptedOut := f.Code == diagnose.FailoverUnavailable && c.Settings.ReplicationFactor <= 1
+		return f.Severity > diagnose.Info && !isOptedOut
+	})
+}
+
+// newHook returns the hook that delivers the coordinator's events.
+func (m *monitor) newHook(o Options, dial secure.Dial, log zerolog.Logger) *hook.Hook {
+	return hook.New(hook.Options{
+		Command: o.Hook.Command, URL: o.Hook.URL, Secret: o.Hook.Secret, Proxy: o.Hook.Proxy,
+		Latest: func() (string, []registry.HistoryEvent, <-chan struct{}) {
+			_, history, changed := m.coordinator.Latest()
+			return m.store.State().Cluster, history, changed
+		},
+		IsLeader: m.store.IsLeader,
+		Dial:     dial,
+		Metrics:  m.hookMetrics,
+		Log:      log.With().Str("component", "hook").Logger(),
+	})
+}
+
+// newAlerts returns the alerts that send logHealth's findings to hooks.
+func (m *monitor) newAlerts(o Options, hooks *hook.Hook) *hook.Alerts {
+	return hook.NewAlerts(hooks, hook.AlertOptions{
+		Monitor: o.Name,
+		Files:   disk.OS(),
+		File:    filepath.Join(o.Data, "alert.json"),
+		Leader:  m.store.LeaderName,
+		Peers:   m.membership.PeerReports,
+		Check: func() (wire.Cluster, diagnose.Findings) {
+			status := m.coordinator.Cluster()
+			return status, faults(status)
+		},
+	})
+}
