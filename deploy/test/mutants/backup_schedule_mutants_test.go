@@ -16,5 +16,5 @@ func backupScheduleMutants() []mutant.Mutant {
 }
 
 func TestBackupScheduleMutants(t *testing.T) {
-	mutanttest.Run(t, backupScheduleMutants(), mutant.Trial{Package: "./deploy/test/integration", Tests: "TestScheduledBackup"}, nil)
+	mutanttest.Run(t, backupScheduleMutants(), mutant.Trial{Package: "./deploy/test/integration/operations", Tests: "TestScheduledBackup"}, nil)
 }

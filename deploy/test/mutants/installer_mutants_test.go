@@ -11,6 +11,6 @@ func TestInstallerMutants(t *testing.T) {
 	caughtBy(t, setup, "TestInstallCompose_",
 		mutant.One("an override is never replaced", setup+"/proxy_compose.go", "len(overrides) > 0", "false"),
 		mutant.One("a password is never dropped", setup+"/proxy_compose.go", "if p.Compose.keepsPassword() {", "if false {"))
-	caughtBy(t, "./deploy/test/integration", "TestSetupProxy_",
+	caughtBy(t, "./deploy/test/integration/operations", "TestSetupProxy_",
 		mutant.One("a working login is kept", setup+"/proxy_access.go", "return err == nil, err", "return false, err"))
 }

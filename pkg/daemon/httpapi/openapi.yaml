@@ -1,5 +1,5 @@
 # This file is maintained by hand. After changing it, run:
-#   go test ./deploy/test/integration -run HTTPReference -update
+#   go test ./deploy/test/integration/api -run HTTPReference -update
 openapi: 3.0.3
 info:
   title: Understudy

@@ -1,0 +1,178 @@
+package observability
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/deploy/test/integration/framework"
+	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// alertWait outlasts the minute for which a state must hold, and the cluster's recovery before it.
+const alertWait = 90 * time.Second
+
+// webhook records the texts of the alerts that it accepts.
+type webhook struct {
+	rejectsAlerts atomic.Bool
+	otherEvents   atomic.Int32
+
+	mu    sync.Mutex
+	texts []string
+}
+
+func (h *webhook) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	var e struct{ Event, Text string }
+	switch err := json.NewDecoder(r.Body).Decode(&e); {
+	case err != nil:
+		w.WriteHeader(http.StatusBadRequest)
+	case e.Event != "healthy" && e.Event != "unhealthy":
+		h.otherEvents.Add(1)
+	case h.rejectsAlerts.Load():
+		w.WriteHeader(http.StatusBadGateway)
+	default:
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.texts = append(h.texts, e.Text)
+	}
+}
+
+// collect waits for alertWait, and returns the alerts since the last call.
+func (h *webhook) collect() []string {
+	time.Sleep(alertWait)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	texts := h.texts
+	h.texts = nil
+	return texts
+}
+
+// expect requires exactly one alert for each pattern.
+func (h *webhook) expect(t *testing.T, patterns ...string) {
+	t.Helper()
+	texts := h.collect()
+	require.Len(t, texts, len(patterns))
+	for i, pattern := range patterns {
+		require.Regexp(t, pattern, texts[i])
+	}
+}
+
+func withWebhook(t *testing.T, o framework.Options, scenario func(t *testing.T, c *framework.Cluster, h *webhook)) {
+	t.Helper()
+	testsize.FullOnly(t)
+	o.Monitor = func(o *monitor.Options) { o.Hook.URL = "http://hook:80/" }
+
+	framework.WithCluster(t, o, func(t *testing.T, c *framework.Cluster) {
+		h := new(webhook)
+		listener, err := c.Net.Host("hook").Listen(t.Context(), "hook:80")
+		require.NoError(t, err)
+		server := &http.Server{Handler: h, ReadHeaderTimeout: time.Minute}
+		serving := framework.StartProcess(func(context.Context) error { return server.Serve(listener) })
+		defer func() {
+			require.NoError(t, server.Close())
+			require.ErrorIs(t, serving.Stop(), http.ErrServerClosed)
+		}()
+
+		scenario(t, c, h)
+	})
+}
+
+func TestAlerts_ReportFullMap(t *testing.T) {
+	o := framework.Options{Nodes: 2, Node: func(_ string, o *appnode.Options) { o.MaxBytes = 10_000 }}
+	withWebhook(t, o, func(t *testing.T, c *framework.Cluster, h *webhook) {
+		for i := range 30 {
+			c.HTTP.Put(framework.MonitorAddress, strings.Repeat("k", i+1), strings.Repeat("v", 4000))
+			time.Sleep(3 * time.Second)
+		}
+		time.Sleep(time.Minute)
+		h.expect(t, `unhealthy on app\d: the size limit .* Delete keys`, "healthy again.* MEMORY_FULL")
+	})
+}
+
+func TestAlerts_SurviveMonitorRestart(t *testing.T) {
+	withWebhook(t, framework.TwoNodes(), func(t *testing.T, c *framework.Cluster, h *webhook) {
+		_, standby := c.Roles()
+		c.Nodes.Crash(standby)
+		h.expect(t, standby+" is down.* Start "+standby)
+
+		c.Monitors.CrashFirst()
+		c.Monitors.StartFirst()
+		h.expect(t)
+
+		c.Monitors.CrashFirst()
+		c.Monitors.StartFirst()
+		c.Nodes.Start(standby)
+		h.expect(t, "healthy again")
+	})
+}
+
+func TestAlerts_SurviveLeaderChange(t *testing.T) {
+	withWebhook(t, framework.TwoMachines(), func(t *testing.T, c *framework.Cluster, h *webhook) {
+		c.Machines.PartitionFromBucket(framework.BothMachines()...)
+		time.Sleep(time.Minute)
+		h.expect(t, "cannot use the bucket")
+
+		c.Machines.HealBucket()
+		c.Machines.WaitWitnessHealthy()
+		leader := c.Monitors.Leader()
+		c.Machines.Reboot(framework.MachineHosting(leader), 5*time.Second)
+		h.expect(t, "healthy again")
+		require.NotEqual(t, leader, c.Monitors.Leader())
+
+		for _, m := range framework.BothMachines() {
+			c.Machines.Reboot(m, 30*time.Second)
+			c.Machines.WaitWitnessHealthy()
+			time.Sleep(5 * time.Second)
+		}
+		h.expect(t)
+	})
+}
+
+func TestAlerts_ComeFromBothSidesOfPartition(t *testing.T) {
+	withWebhook(t, framework.TwoMachines(), func(t *testing.T, c *framework.Cluster, h *webhook) {
+		c.Machines.Partition()
+		h.expect(t, "unhealthy", "unhealthy")
+		c.Machines.Heal()
+		h.expect(t, "healthy again")
+	})
+}
+
+func TestAlerts_AreRetriedWithoutDelayingEvents(t *testing.T) {
+	withWebhook(t, framework.TwoNodes(), func(t *testing.T, c *framework.Cluster, h *webhook) {
+		h.rejectsAlerts.Store(true)
+		c.Admin.PauseFailover(true)
+		time.Sleep(5 * time.Minute)
+
+		c.Admin.Switchover()
+		time.Sleep(3 * time.Second)
+		require.EqualValues(t, 1, h.otherEvents.Load())
+
+		h.rejectsAlerts.Store(false)
+		h.expect(t, "failover is paused")
+	})
+}
+
+func TestAlerts_DampenFlappingLink(t *testing.T) {
+	withWebhook(t, framework.TwoMachines(), func(t *testing.T, c *framework.Cluster, h *webhook) {
+		for range 60 {
+			c.Machines.Partition()
+			time.Sleep(4 * time.Second)
+			c.Machines.Heal()
+			time.Sleep(6 * time.Second)
+		}
+
+		texts := h.collect()
+		require.Contains(t, []int{2, 3, 4}, len(texts), texts)
+		require.Contains(t, texts[len(texts)-1], "healthy again")
+	})
+}

@@ -1,0 +1,243 @@
+package operations
+
+import (
+	"net/http"
+	"os"
+	"path/filepath"
+	"runtime"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/operations/setup"
+	"understudy.example/deploy/test/integration/framework"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestSetupProxy_InstallsConcurrently(t *testing.T) {
+	withBucketSetupEnv(t, func(t *testing.T, _ *setupEnv, first, second *setupMachine, o setup.Options) {
+		first.pairWith(second, o)
+		machines := []proxyMachine{newProxyMachine(first), newProxyMachine(second)}
+
+		var urls, outputs [2]string
+		var errs [2]error
+		var wg sync.WaitGroup
+		for i, m := range machines {
+			wg.Go(func() { urls[i], outputs[i], errs[i] = m.install(t.Context(), setup.ProxyOptions{}) })
+		}
+		wg.Wait()
+
+		for i, m := range machines {
+			require.NoError(t, errs[i])
+			require.Contains(t, outputs[i], "each machine's URL has its own password")
+			require.NotRegexp(t, "map|user|login", outputs[i])
+			m.requireVisit(urls[i], i+1)
+		}
+		require.NotEqual(t, urls[0], urls[1])
+
+		// The survivor of a power loss can still rerun the installer.
+		first.powerOff()
+		machines[1].requireVisit(urls[1], 3)
+		require.Equal(t, urls[1], machines[1].mustInstall(setup.ProxyOptions{}))
+	})
+}
+
+func TestSetupProxy_AddsSuppliedPassword(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, small, one, _ proxyMachine) {
+		supplied := setup.ProxyOptions{Password: `the/old@"Redis"#password`}
+		shared := small.mustInstall(supplied)
+		own := one.mustInstall(setup.ProxyOptions{})
+		starts := one.starts
+
+		require.Equal(t, shared, one.mustInstall(supplied))
+		one.requireVisit(shared, 1)
+		one.requireVisit(own, 2)
+
+		before := one.snapshot()
+		require.Equal(t, shared, one.mustInstall(supplied))
+		require.Equal(t, shared, one.mustInstall(setup.ProxyOptions{}))
+		require.Equal(t, before, one.snapshot())
+		require.Equal(t, starts, one.starts)
+	})
+}
+
+// A first installation is killed before each of its commands in turn, and so is a rerun.
+func TestSetupProxy_ResumesAfterKill(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+		killBefore := func(step int) (finished bool) {
+			one.commandHook = func(string) error {
+				step--
+				if step == 0 {
+					runtime.Goexit()
+				}
+				return nil
+			}
+			var wg sync.WaitGroup
+			wg.Go(func() { _, _, _ = one.install(t.Context(), setup.ProxyOptions{}) })
+			wg.Wait()
+			one.commandHook = nil
+			return step > 0
+		}
+
+		for step := 1; !killBefore(step); step++ {
+			url := one.mustInstall(setup.ProxyOptions{})
+			killBefore(step)
+			one.requireVisit(url, step)
+
+			for _, unit := range []string{shopUnit, "understudy-proxy@shop.socket"} {
+				require.NoError(t, one.processes[unit].Stop())
+			}
+			for _, dir := range []string{"etc/systemd", "etc/understudy-proxy", "var/lib/understudy-proxy"} {
+				require.NoError(t, os.RemoveAll(filepath.Join(one.root, dir)))
+			}
+		}
+	})
+}
+
+func TestSetupProxy_ChangesNothingDuringOutage(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, small, one, two proxyMachine) {
+		controlNodes := func(verb string) {
+			for _, m := range []proxyMachine{two, one} {
+				_, err := m.Run(t.Context(), "systemctl", verb, "understudy-node.service")
+				require.NoError(t, err)
+			}
+		}
+
+		controlNodes("stop")
+		one.requireInstallFails("nothing was changed")
+		require.Len(t, small.status().Maps, 1)
+		controlNodes("start")
+		url := one.mustInstall(setup.ProxyOptions{})
+
+		controlNodes("stop")
+		one.requireInstallFails("nothing was changed")
+		controlNodes("start")
+		one.requireVisit(url, 1)
+
+		time.Sleep(5 * time.Second) // The standby catches up.
+		small.controlMonitor("stop")
+		one.requireInstallFails("nothing was changed")
+		two.requireInstallFails("nothing was changed")
+		one.requireVisit(url, 2)
+	})
+}
+
+func TestSetupProxy_FollowsSecretRotation(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, small, one, two proxyMachine) {
+		const file = "etc/understudy/secret"
+		distribute := func(secret string) {
+			for _, m := range []proxyMachine{small, one, two} {
+				m.write(file, secret)
+			}
+			time.Sleep(10 * time.Second)
+		}
+		timely := one.mustInstall(setup.ProxyOptions{})
+		late := two.mustInstall(setup.ProxyOptions{})
+		starts := one.starts
+
+		secret := secure.GenerateSecret() + "\n"
+		distribute(one.read(file) + secret)
+		require.Equal(t, timely, one.mustInstall(setup.ProxyOptions{}))
+		distribute(secret)
+		one.requireVisit(timely, 1)
+		require.Equal(t, starts, one.starts)
+
+		require.Equal(t, late, two.mustInstall(setup.ProxyOptions{}))
+		two.requireVisit(late, 2)
+	})
+}
+
+func TestSetupProxy_RevokesReplacedMachine(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, small, _, two proxyMachine) {
+		two.requireVisit(two.mustInstall(setup.ProxyOptions{}), 1)
+		require.NoError(t, two.processes["understudy-node.service"].Stop())
+		require.NoError(t, two.processes[shopUnit].Stop())
+
+		replacement := newProxyMachine(two.env.add("two", "10.0.0.4"))
+		time.Sleep(5 * time.Second)
+		replacement.mustJoin(setup.Options{Replace: true, ConfirmStopped: true}, small.token())
+		url := replacement.mustInstall(setup.ProxyOptions{})
+
+		two.requireInstallFails("no longer the cluster's node two")
+		replacement.requireVisit(url, 2)
+	})
+}
+
+func TestSetupProxy_RecreatesOnlyItsOwnUser(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+		const path = wire.PathUsers + "/shop.one"
+		url := one.mustInstall(setup.ProxyOptions{})
+		rerun := func(wantVisits int) {
+			require.Equal(t, url, one.mustInstall(setup.ProxyOptions{}))
+			one.requireVisit(url, wantVisits)
+		}
+
+		// A restored backup may lack the user, have another password for it, or lack the map.
+		require.NoError(t, one.callMonitor(http.MethodDelete, path, nil))
+		rerun(1)
+		require.NoError(t, one.callMonitor(http.MethodPost, path+wire.PathPassword, wire.Login{}))
+		require.NoError(t, one.callMonitor(http.MethodDelete, path+wire.PathPassword, nil))
+		rerun(2)
+		require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathMaps+"/shop?yes=shop", nil))
+		rerun(1)
+
+		require.NoError(t, one.callMonitor(http.MethodPut, path+wire.PathGrants+"/default", wire.GrantRequest{Permission: protocol.PermRead}))
+		rerun(2)
+		require.NoError(t, os.Remove(filepath.Join(one.root, shopLogin)))
+		one.requireInstallFails("other grants")
+		one.requireVisit(url, 3)
+	})
+}
+
+// The proxy was installed with a login file, which another host shares.
+func TestSetupProxy_KeepsProxyWithLoginFile(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, two proxyMachine) {
+		login, err := secure.ReadLoginFile(one.addApplication("shop"))
+		require.NoError(t, err)
+		login.Proxy = secure.LocalProxy{Port: 7379, Password: framework.ProxyPassword}
+		url := one.mustInstall(setup.ProxyOptions{Login: login})
+		two.mustInstall(setup.ProxyOptions{Login: login})
+		starts := one.starts
+
+		require.Equal(t, url, one.mustInstall(setup.ProxyOptions{}))
+		require.Equal(t, starts, one.starts)
+		require.Contains(t, one.read(shopLogin), "port=7379")
+		one.requireVisit(url, 1)
+		two.requireVisit(url, 2)
+
+		require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathUsers+"/shop", nil))
+		require.Equal(t, url, one.mustInstall(setup.ProxyOptions{}))
+		one.requireVisit(url, 3)
+	})
+}
+
+// The other machine's proxy may use the map default, with a login file of that user.
+func TestSetupProxy_AsksForMapOfExistingUser(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+		one.addApplication("shop")
+		require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathMaps+"/shop?yes=shop", nil))
+
+		one.requireInstallFails("name that map with --map")
+		one.requireVisit(one.mustInstall(setup.ProxyOptions{Flags: map[string]string{"map": "shop"}}), 1)
+	})
+}
+
+// The installer revokes the running proxy's deleted login, and then cannot save the URL.
+func TestSetupProxy_KeepsNewLoginInRollback(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+		url := one.mustInstall(setup.ProxyOptions{})
+		saved := filepath.Join(one.root, filepath.Dir(shopLogin), "redis.env")
+		require.NoError(t, os.Remove(filepath.Join(one.root, shopLogin)))
+		require.NoError(t, os.Remove(saved))
+		require.NoError(t, os.Mkdir(saved, 0o700))
+
+		_, _, err := one.install(t.Context(), setup.ProxyOptions{})
+		require.ErrorContains(t, err, "redis.env")
+		require.FileExists(t, filepath.Join(one.root, shopLogin))
+		one.requireVisit(url, 1)
+	})
+}
