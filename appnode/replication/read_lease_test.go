@@ -149,7 +149,7 @@ func TestReadLease_EndsEarly(t *testing.T) {
 	}
 }
 
-func TestReadLease_IsNotRequestedFromOlderNode(t *testing.T) {
+func TestReadLease_IsNotRequestedBeforeHandshake(t *testing.T) {
 	forBothRoles(t, func(t *testing.T, f *fixture) {
 		f.r.readLeaseOn(1).enabled = false
 		require.False(t, f.readsLocally(requestUptime))

@@ -11,15 +11,15 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// executeWithShortKeys runs txn as a primary below feature level 3 does, and returns its record.
-func executeWithShortKeys(t *testing.T, m *Map, txn *kv.Txn) (Evaluation, []byte) {
+// executeWithShortKeys runs txn as a primary below feature level 3 does.
+func executeWithShortKeys(t *testing.T, m *Map, txn *kv.Txn) Evaluation {
 	t.Helper()
 	require.NoError(t, txn.Check())
 
 	next := NextRecord{Position: at(1, m.position.Seq+1), Clock: 1, ShortKeysOnly: true}
-	eval, payload, err := m.ExecuteMetered(new(Meter), txn, next, nil)
+	eval, _, err := m.ExecuteMetered(new(Meter), txn, next, nil)
 	require.NoError(t, err)
-	return eval, payload
+	return eval
 }
 
 func TestShortKeysOnly_RejectsLongWrites(t *testing.T) {
@@ -31,43 +31,9 @@ func TestShortKeysOnly_RejectsLongWrites(t *testing.T) {
 		"untaken branch": {Else: []kv.Op{{Kind: kv.OpTxn, Txn: newTxn(put(long, ""))}}},
 		"restore":        newTxn(restore.Op()),
 	} {
-		eval, _ := executeWithShortKeys(t, NewMap(), withID(kv.ID{Key: "id"}, txn))
+		eval := executeWithShortKeys(t, NewMap(), withID(kv.ID{Key: "id"}, txn))
 		require.Equal(t, problem.UnsupportedVersion, problem.CodeOf(eval.Err), name)
 		require.False(t, eval.Recorded, name)
-	}
-}
-
-// Each read and delete has its usual result, but its record passes the validation of 0.7.0.
-func TestShortKeysOnly_RecordsNoLongKey(t *testing.T) {
-	short := strings.Repeat("k", kv.MaxShortKey)
-	bounds := []string{"a", short, short + "\x00", short + "aa", strings.Repeat("k", kv.MaxKey), "z"}
-
-	var ops []kv.Op
-	for i, key := range bounds {
-		ops = append(ops, kv.Op{Kind: kv.OpRange, Key: key, Precise: true})
-		for _, end := range append([]string{"", kv.NoEnd}, bounds[i:]...) {
-			ops = append(ops, kv.Op{Kind: kv.OpRange, Key: key, End: end}, kv.Op{Kind: kv.OpDelete, Key: key, End: end, Prev: true})
-		}
-	}
-
-	isInvalid := func(op *kv.Op) bool {
-		return max(len(op.Key), len(op.End)) > kv.MaxShortKey+1 || (op.End == "" && len(op.Key) > kv.MaxShortKey)
-	}
-	for i, op := range ops {
-		nested := &kv.Txn{If: []kv.Cond{kv.Exists(short + "c")}, Else: []kv.Op{op}}
-		txn := newTxn(put("a", ""), put(short, ""), put("l", ""), kv.Op{Kind: kv.OpTxn, Txn: nested})
-		hash := txn.Hash()
-
-		reference, standby := NewMap(), NewMap()
-		eval, payload := executeWithShortKeys(t, NewMap(), txn)
-		require.Equal(t, hash, txn.Hash(), "the request is unmodified")
-		require.Equal(t, execute(t, reference, txn).Outcome, eval.Outcome, i)
-		require.NoError(t, standby.ApplyTxn(at(1, 1), payload))
-		require.Equal(t, contents(&reference.state), contents(&standby.state), i)
-
-		record, err := parseTxnRecord(payload)
-		require.NoError(t, err)
-		require.False(t, anyOp(record.txn, isInvalid), i)
 	}
 }
 
@@ -78,7 +44,7 @@ func TestShortKeysOnly_KeepsExistingLongKeysUsable(t *testing.T) {
 	txn := withID(kv.ID{Key: "id"}, newTxn(put(long, "")))
 	require.NoError(t, execute(t, m, txn).Err)
 
-	retry, _ := executeWithShortKeys(t, m, txn)
+	retry := executeWithShortKeys(t, m, txn)
 	require.NoError(t, retry.Err)
 
 	executeWithShortKeys(t, m, newTxn(del(long)))

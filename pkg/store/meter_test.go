@@ -88,7 +88,7 @@ func TestMeter_RejectsExpensiveTransactions(t *testing.T) {
 	}
 }
 
-// A primary running an older version may have accepted transactions above the work limit.
+// An old journal may contain transactions above the work limit.
 func TestApplyTxn_IgnoresWorkLimit(t *testing.T) {
 	testsize.FullOnly(t)
 	m := NewMap()

@@ -146,10 +146,7 @@ func (c mapClient) probeFeatureLevel(ctx context.Context) error {
 	longKey := overlongKey + strings.Repeat("-", kv.MaxKey-len(overlongKey))
 	never := []kv.Cond{kv.Exists(overlongKey), kv.Absent(overlongKey)}
 	_, err := c.engine.txn(ctx, &kv.Txn{Map: c.mapID, If: never, Then: []kv.Op{PutOp(longKey, "", 0)}})
-
-	// A primary of 0.7.0 knows no long keys, and takes the request for an invalid one.
-	lowerLevelCodes := []problem.Code{problem.UnsupportedVersion, problem.BadRequest, problem.TooLarge}
-	if slices.Contains(lowerLevelCodes, problem.CodeOf(err)) {
+	if problem.CodeOf(err) == problem.UnsupportedVersion {
 		return nil
 	}
 

@@ -51,8 +51,8 @@ func TestReadLeaseMutants(t *testing.T) {
 		mutant.One("a new stream inherits no trust", primary, "standby.readLease = readLease{}", ""),
 		mutant.One("a read belongs to one stream", file, "read.conn != r.standby.conn || ", ""),
 		mutant.One("a standby applies the grant's commit", file, "= r.standby.primaryCommit", "= 0"),
-		mutant.One("an older standby gets no request", file, " || !partner.readLease.enabled", ""),
-		mutant.One("an older primary gets no request", file, "r.standby.readLease.enabled && ", ""),
+		mutant.One("a standby gets no request before the handshake", file, " || !partner.readLease.enabled", ""),
+		mutant.One("a primary gets no request before the handshake", file, "r.standby.readLease.enabled && ", ""),
 		// Expiry.
 		mutant.One("TTLs count from the grant", file, "uptime - lease.receivedAt", "uptime - lease.requestedAt"),
 		mutant.One("due keys count from the request", file, "- lease.response.RequestedAt", "- lease.receivedAt"),

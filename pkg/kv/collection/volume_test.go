@@ -126,7 +126,7 @@ func TestStream_WritesFewBytes(t *testing.T) {
 	require.Less(t, total/commits, 3500)
 }
 
-// During an upgrade, proxies of 0.7.0 write the same stream, and make its nodes as wide as those of a hash.
+// A stream that was stored before 0.8.0 has nodes as wide as those of a hash.
 func TestStream_MixesWideAndNarrowNodes(t *testing.T) {
 	s := newStore(t, DefaultGeometry)
 	c := s.open(New(TypeStream))

@@ -23,7 +23,7 @@ const (
 	// EventsType is the media type of a server-sent event stream.
 	EventsType = "text/event-stream"
 
-	// fieldStale encodes [Event.IsStale]. It is not a standard field, so browsers and older clients ignore it.
+	// fieldStale encodes [Event.IsStale]. It is not a standard field, so browsers ignore it.
 	fieldStale = "stale"
 )
 

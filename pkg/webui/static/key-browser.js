@@ -241,7 +241,7 @@ export class KeyBrowser {
   }
 
   // adoptDefaults keeps what the server chose for missing parameters, so that the view does not jump as keys come and go.
-  #adoptDefaults({ delimiter = "/", database, databases }) {
+  #adoptDefaults({ delimiter, database, databases }) {
     if (!this.#query.delimiter) {
       this.#query.delimiter = delimiter;
       part("delimiter").value = delimiter;
@@ -250,7 +250,7 @@ export class KeyBrowser {
   }
 
   // renderDatabases offers the Redis databases that have keys, and the selected one even if it has become empty.
-  #renderDatabases({ database = 0, databases = [], caches = [] }) {
+  #renderDatabases({ database, databases = [], caches = [] }) {
     const { db, delimiter } = this.#query;
     part("databases").hidden = !db;
     section.classList.toggle("redis", Boolean(db) || delimiter === ":");
@@ -367,10 +367,9 @@ export class KeyBrowser {
     return {
       node: el("li", {}, link),
       update: (row) => {
-        // A server of the previous release sends no type.
-        const summary = row.collection?.type ? row.collection : undefined;
+        const summary = row.collection;
         setAttribute(type, "class", summary ? "type" : "type plain");
-        setText(type, row.collection ? (summary?.type ?? "") : "string");
+        setText(type, summary?.type ?? "string");
         setText(value, summary ? describeLength(summary) : preview(row));
         setText(ttl, formatTTL(row));
         setText(size, formatBytes(row.size));
