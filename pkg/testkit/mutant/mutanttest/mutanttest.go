@@ -11,12 +11,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/testpattern"
 )
 
-// Run verifies that every mutant still applies to the source. If the [mutant.Env] environment variable is set, it also
+// Run verifies that every mutant still applies to the source, and that the trial selects existing tests.
+//
+// If the [mutant.Env] environment variable is set, it also
 // verifies that the trial's tests fail for each mutant, and calls found, if non-nil, to check how they failed.
 func Run(t *testing.T, mutants []mutant.Mutant, trial mutant.Trial, found func(*testing.T, mutant.Result)) {
 	t.Helper()
+	require.NoError(t, testpattern.Check(trial.Tests, strings.Fields(trial.Package)...))
 	for _, m := range mutants {
 		require.NoError(t, m.Check())
 	}
