@@ -70,6 +70,7 @@ func (c *healthCommand) run(ctx context.Context, s session) error {
 		err := admin.CheckProxy(ctx, new(net.Dialer).DialContext, c.proxy)
 		if err == nil {
 			_, err = fmt.Fprintln(s.Stdout, "the proxy is serving")
+			return err
 		}
 		if !errors.Is(err, syscall.ECONNREFUSED) {
 			return err

@@ -47,19 +47,23 @@ func (s session) withMap(ctx context.Context, name string, fn func(*understudy.C
 }
 
 // useMap is like withMap for an open client. It reports the cause of a delay, and adds a remedy to connection errors.
-func (s session) useMap(
-	ctx context.Context, c *understudy.Client, name string, fn func(*understudy.Client) error,
-) (err error) {
+func (s session) useMap(ctx context.Context, c *understudy.Client, name string, fn func(*understudy.Client) error) error {
 	if name != "" {
 		stop := s.explainDelay(ctx, c)
-		c, err = c.Map(ctx, name)
+		named, err := c.Map(ctx, name)
 		stop()
-	}
-	if err == nil {
-		defer s.explainDelay(ctx, c)()
-		err = fn(c)
+		if err != nil {
+			return s.withAdvice(err)
+		}
+		c = named
 	}
 
+	defer s.explainDelay(ctx, c)()
+	return s.withAdvice(fn(c))
+}
+
+// withAdvice adds a remedy to err if it is a connection error that may be temporary.
+func (s session) withAdvice(err error) error {
 	if cause, ok := errors.AsType[*addrlist.Error](err); ok && !cause.IsPermanent() {
 		return fmt.Errorf("%w: %s", err, cmp.Or(s.advice, admin.DefaultAdvice))
 	}

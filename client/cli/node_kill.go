@@ -32,8 +32,10 @@ func (c *nodeKillCommand) run(ctx context.Context, s session) error {
 func killNode(ctx context.Context, s session, name string) error {
 	path := itemPath(pathNodes, name) + "/kill"
 	killed, err := admin.Send[wire.KillResponse](ctx, s.monitors, http.MethodPost, path, nil)
-	if err == nil && !s.json {
-		_, err = fmt.Fprintln(s.Stdout, "killed "+killed.Node)
+	if err != nil || s.json {
+		return err
 	}
+
+	_, err = fmt.Fprintln(s.Stdout, "killed "+killed.Node)
 	return err
 }

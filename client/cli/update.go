@@ -152,12 +152,14 @@ func readUpdate(ctx context.Context, name string, format keyfile.Format, in io.R
 	}
 
 	data, err := readInput(ctx, in, keyfile.MaxBytes+1)
-	if err == nil {
-		err = backup.RejectEtcdSnapshot(data)
+	if err != nil {
+		return u, fmt.Errorf("%s: %w", name, err)
 	}
-	if err == nil {
-		u, err = keyfile.Parse(name, format, data)
+	if err := backup.RejectEtcdSnapshot(data); err != nil {
+		return u, fmt.Errorf("%s: %w", name, err)
 	}
+
+	u, err = keyfile.Parse(name, format, data)
 	if err != nil {
 		return u, fmt.Errorf("%s: %w", name, err)
 	}

@@ -143,22 +143,28 @@ func ensureMap(ctx context.Context, s session, name string) (created bool, err e
 func rollBackMap(ctx context.Context, s session, name string) {
 	ctx = context.WithoutCancel(ctx) // Each request has a timeout.
 
-	users, err := s.monitors.Users(ctx)
-	for _, user := range users.Users {
-		if slices.ContainsFunc(user.Grants, func(g protocol.GrantStatus) bool { return g.Map == name && !g.Deleted }) {
-			err = fmt.Errorf("user %s has a grant for it", user.Name)
-		}
-	}
-	if err == nil {
-		path := itemPath(wire.PathMaps, name) + "?yes=" + name
-		_, err = admin.Send[wire.MapResponse](ctx, s.monitors, http.MethodDelete, path, nil)
-	}
-
-	if err != nil {
+	if err := deleteUnusedMap(ctx, s, name); err != nil {
 		s.notify(fmt.Sprintf("map %s was not rolled back, and a rerun will use it: %v", name, err))
 		return
 	}
 	s.notify("rolled back map " + name)
+}
+
+// deleteUnusedMap deletes a map, unless a user has a grant for it.
+func deleteUnusedMap(ctx context.Context, s session, name string) error {
+	users, err := s.monitors.Users(ctx)
+	if err != nil {
+		return err
+	}
+	for _, user := range slices.Backward(users.Users) {
+		if slices.ContainsFunc(user.Grants, func(g protocol.GrantStatus) bool { return g.Map == name && !g.Deleted }) {
+			return fmt.Errorf("user %s has a grant for it", user.Name)
+		}
+	}
+
+	path := itemPath(wire.PathMaps, name) + "?yes=" + name
+	_, err = admin.Send[wire.MapResponse](ctx, s.monitors, http.MethodDelete, path, nil)
+	return err
 }
 
 // rollBackUser removes a user that this command created, but whose login it could not write. It returns the error to report.
