@@ -60,7 +60,7 @@ func walkRepository(t *testing.T, wanted func(name string) bool, fn func(name, t
 }
 
 func newTestRoot() *cobra.Command {
-	root := new(invocation).newRoot("understudy", noEnv)
+	root := new(invocation).newRoot(Commands(), "understudy", noEnv)
 	root.InitDefaultCompletionCmd()
 	walk(root, (*cobra.Command).InitDefaultHelpFlag)
 	return root

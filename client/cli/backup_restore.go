@@ -132,7 +132,7 @@ func (c *backupRestoreCommand) run(ctx context.Context, s session) error {
 			}
 		}
 
-		result, err := cluster.Restore(ctx, &interruptibleReader{ctx: ctx, src: src}, target)
+		result, err := cluster.Restore(ctx, interruptible(ctx, src), target)
 		if err == nil {
 			progress.End()
 			s.notify(restoreWarning)
@@ -163,7 +163,7 @@ func (c *backupRestoreCommand) restorePrefix(ctx context.Context, s session) err
 			IgnoreAge: c.ignoreAge,
 			Txn:       func(ctx context.Context, t kv.Txn) (*kv.TxnResult, error) { return client.Txn(ctx, t) },
 			Progress:  progress.Show,
-		}.Run(ctx, &interruptibleReader{ctx: ctx, src: src}, contents)
+		}.Run(ctx, interruptible(ctx, src), contents)
 		return err
 	})
 	if err != nil {

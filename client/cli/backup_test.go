@@ -46,7 +46,7 @@ func TestInterruptibleReader_UnblocksOnCancel(t *testing.T) {
 	defer w.Close()
 	ctx, interrupt := context.WithCancel(t.Context())
 	interrupt()
-	_, err := io.ReadAll(&interruptibleReader{ctx: ctx, src: blocked})
+	_, err := io.ReadAll(interruptible(ctx, blocked))
 	require.ErrorContains(t, err, "interrupted")
 }
 
@@ -238,7 +238,7 @@ func TestBackupSave_RejectsTerminal(t *testing.T) {
 		code = Process{
 			Args: []string{"--monitor", f.address, "backup", "save", "-"}, Env: func(string) string { return "" },
 			Stdout: out, Stderr: &stderr,
-		}.Run(t.Context())
+		}.Run(t.Context(), Commands())
 		return code, stderr.String()
 	}
 	code, message := backUpTo("/dev/ptmx")

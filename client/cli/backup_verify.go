@@ -71,7 +71,7 @@ func (c *backupVerifyCommand) readContents(ctx context.Context, s session) (back
 	}
 	defer src.Close()
 
-	contents, err := backup.Check(&interruptibleReader{ctx: ctx, src: src})
+	contents, err := backup.Check(interruptible(ctx, src))
 	if err != nil {
 		err = fmt.Errorf("%s: %w", name, err)
 	}

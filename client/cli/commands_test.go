@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"fmt"
 	"io"
+	"reflect"
 	"regexp"
 	"strings"
 	"testing"
@@ -26,7 +28,7 @@ func splitWords(line string) (words []string) {
 }
 
 func parseWords(words []string, env func(string) string) (*invocation, error) {
-	return Process{Args: words, Env: env, Stdout: io.Discard, Stderr: io.Discard}.parse()
+	return Process{Args: words, Env: env, Stdout: io.Discard, Stderr: io.Discard}.parse(Commands())
 }
 
 func parseLine(line string) (*invocation, error) { return parseWords(splitWords(line), noEnv) }
@@ -37,6 +39,17 @@ func parseCommand(t *testing.T, line string) spec {
 	require.NoError(t, err, line)
 	require.NotNil(t, args.command, line)
 	return args.spec
+}
+
+// requireField checks what parsing has stored in the field of cmd at path, such as "options.NoWait". It uses reflection so
+// that the commands need not export their types and fields.
+func requireField(t *testing.T, cmd command, path string, want any) {
+	t.Helper()
+	field := reflect.ValueOf(cmd).Elem()
+	for name := range strings.SplitSeq(path, ".") {
+		field = field.FieldByName(name)
+	}
+	require.Equal(t, fmt.Sprintf("%#v", want), fmt.Sprintf("%#v", field), path)
 }
 
 // commandOutput returns the output of a command line that must succeed without a cluster.
@@ -88,8 +101,8 @@ func TestOperands_AreLiteral(t *testing.T) {
 	}
 	args, err := parseLine("lock n -wait 0 -- ls -ttl -h -- x")
 	require.NoError(t, err)
-	require.Equal(t, []string{"ls", "-ttl", "-h", "--", "x"}, args.command.(*lockCommand).program)
-	require.True(t, args.command.(*lockCommand).options.NoWait)
+	requireField(t, args.command, "program", []string{"ls", "-ttl", "-h", "--", "x"})
+	requireField(t, args.command, "options.NoWait", true)
 }
 
 func TestTopLevelCommand_ToleratesDash(t *testing.T) {
@@ -193,7 +206,7 @@ func TestRootHelp_BeginsWithOriginalForms(t *testing.T) {
 
 func TestCommands_HaveHelpAndValidExamples(t *testing.T) {
 	boolean := map[string]bool{}
-	walk(new(invocation).newRoot("client", noEnv), func(c *cobra.Command) {
+	walk(new(invocation).newRoot(Commands(), "client", noEnv), func(c *cobra.Command) {
 		for _, m := range regexp.MustCompile(`understudy ([^|\n]+)`).FindAllStringSubmatch(c.Example, -1) {
 			parseCommand(t, m[1])
 		}
@@ -216,7 +229,7 @@ func TestNormalizeDashes_PrefersFlagsOfCommand(t *testing.T) {
 		"-delete key -prefix -yes key":         "delete key --prefix --yes key",
 		"del -yes -key -prefix -- -key":        "del --yes -key --prefix -- -key",
 	} {
-		root := new(invocation).newRoot("client", noEnv)
+		root := new(invocation).newRoot(Commands(), "client", noEnv)
 		require.Equal(t, strings.Fields(want), normalizeDashes(root, strings.Fields(line)))
 	}
 }
@@ -246,7 +259,7 @@ func TestParse_RejectsRepeatedFlags(t *testing.T) {
 		"lock k --map a -- program --map b":                          "",
 		"failover --to a --force --reason r --discard b --discard c": "",
 	} {
-		_, err := Process{Args: strings.Fields(line), Env: noEnv}.parse()
+		_, err := Process{Args: strings.Fields(line), Env: noEnv}.parse(Commands())
 		if wantErr == "" {
 			require.NoError(t, err, line)
 		} else {

@@ -20,7 +20,7 @@ func TestDev_StatesItsRisks(t *testing.T) {
 		Env:    func(string) string { return "" },
 		Stdout: interruptingWriter{&out, interrupt},
 		Stderr: &warnings,
-	}.Run(ctx)
+	}.Run(ctx, Commands())
 
 	require.Equal(t, problem.ExitOK, code)
 	require.Regexp(t, `(?s)redis://127.0.0.1:\d+\n.*UNDERSTUDY_MONITOR=127.0.0.1:\d+\n.*keeps nothing`, out.String())

@@ -135,7 +135,7 @@ func run(t *testing.T, stdin string, args ...string) result {
 	code := Process{
 		Args: args, Env: func(string) string { return "" },
 		Stdin: strings.NewReader(stdin), Stdout: &out, Stderr: &errs,
-	}.Run(t.Context())
+	}.Run(t.Context(), Commands())
 	return result{code, out.String(), errs.String()}
 }
 
@@ -211,7 +211,7 @@ func (f *fakeMonitor) runUntilLines(t *testing.T, n int, args ...string) (lines 
 		done <- Process{
 			Args: append([]string{"--monitor", f.address}, args...), Env: func(string) string { return "" },
 			Stdin: strings.NewReader(""), Stdout: in, Stderr: io.Discard,
-		}.Run(ctx)
+		}.Run(ctx, Commands())
 		_ = in.Close()
 	}()
 	scanner := bufio.NewScanner(out)

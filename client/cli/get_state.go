@@ -123,7 +123,7 @@ func (c *getStateCommand) readReplica(ctx context.Context, s session) (*admin.Re
 
 // awaitStandby is like readStandby, but waits longer while the monitors expect a standby.
 func (c *getStateCommand) awaitStandby(ctx context.Context, s session) (*admin.Response, error) {
-	wait := s.standbyWait()
+	wait := standbyWait(s)
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 

@@ -155,8 +155,11 @@ func TestHealth_ToleratesUnresponsiveAddresses(t *testing.T) {
 			globalFlags: globalFlags{timeout: defaultTimeout},
 			monitors:    inMemoryClient(t, f, defaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
 		}
-		err := new(healthCommand).run(t.Context(), s)
-		require.Equal(t, health.AtRisk, parseCommand(t, "health").exitCode(err), err)
+		args, err := parseLine("health")
+		require.NoError(t, err)
+
+		err = args.command.run(t.Context(), s)
+		require.Equal(t, health.AtRisk, args.spec.exitCode(err), err)
 		require.Contains(t, stdout.String(), "at risk: app1 serves all maps")
 	})
 }

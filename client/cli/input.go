@@ -46,8 +46,13 @@ func readPasswordFile(ctx context.Context, s session, name string) (string, erro
 	return string(text), err
 }
 
-// interruptibleReader is a reader whose Read returns when ctx is done, so that Ctrl-C aborts a restore from a stalled
-// pipe.
+// interruptible returns a reader of src whose Read returns when ctx is done, so that Ctrl-C aborts a restore from a
+// stalled pipe.
+func interruptible(ctx context.Context, src io.Reader) io.Reader {
+	return &interruptibleReader{ctx: ctx, src: src}
+}
+
+// interruptibleReader implements [interruptible].
 //
 // Reads of standard input cannot be canceled, so each read runs in a goroutine, which leaks until process exit if it is
 // interrupted. The goroutine uses a private buffer because it must not write to the caller's after Read returns.

@@ -65,7 +65,7 @@ var sampleArguments = map[string][]string{
 // A new command fails this test until it rejects -o json, or prints JSON with its sampleArguments.
 func TestCommands_HonorOrRejectJSON(t *testing.T) {
 	redisURL := startDevStore(t)
-	root := new(invocation).newRoot("client", noEnv)
+	root := new(invocation).newRoot(Commands(), "client", noEnv)
 	root.InitDefaultCompletionCmd()
 
 	walk(root, func(c *cobra.Command) {
@@ -106,7 +106,7 @@ func requireJSONOrRejection(t *testing.T, line string) {
 			Stdin:  strings.NewReader("k=2\n"),
 			Stdout: stdout,
 			Stderr: &stderr,
-		}.Run(ctx)
+		}.Run(ctx, Commands())
 	}()
 
 	var text strings.Builder
@@ -137,7 +137,7 @@ func newPermissiveMonitor(t *testing.T) *fakeMonitor {
 	f.onKill(before, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
 	f.reportChange(webui.Change{})
 
-	status := cluster(before)
+	status := clusterOf(before)
 	status.Cluster = "c1"
 	status.Nodes = []wire.NodeStatus{{Name: "app1", Address: f.address}}
 	f.on("GET /v1/status", status)
@@ -162,7 +162,7 @@ func startDevStore(t *testing.T) string {
 	t.Cleanup(running.Wait)
 	running.Go(func() {
 		defer stdout.Close()
-		Process{Args: strings.Fields("dev --listen 127.0.0.1:0"), Env: noEnv, Stdout: stdout, Stderr: io.Discard}.Run(t.Context())
+		Process{Args: strings.Fields("dev --listen 127.0.0.1:0"), Env: noEnv, Stdout: stdout, Stderr: io.Discard}.Run(t.Context(), Commands())
 	})
 
 	pattern := regexp.MustCompile(`redis://\S+`)

@@ -143,7 +143,7 @@ func TestMapLookup_IsInterruptible(t *testing.T) {
 	code := Process{
 		Args: []string{"--monitor", f.address, "--map", "orders", "get", "k", "--timeout", "1h"},
 		Env:  func(string) string { return "" }, Stdout: io.Discard, Stderr: &errs,
-	}.Run(ctx)
+	}.Run(ctx, Commands())
 	require.NotZero(t, code)
 	require.Contains(t, errs.String(), "canceled")
 }

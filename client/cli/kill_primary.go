@@ -116,7 +116,7 @@ func awaitPair(ctx context.Context, s session) {
 // awaitSelectedMap polls until the selected map's standbys are in sync, and returns its status. Otherwise a second
 // -kill-primary could kill the only in-sync replica while the first victim is still restarting.
 func (c *killPrimaryCommand) awaitSelectedMap(ctx context.Context, s session) (wire.MapStatus, error) {
-	wait := s.standbyWait()
+	wait := standbyWait(s)
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 

@@ -25,17 +25,17 @@ func TestNodeKill_ReportsResult(t *testing.T) {
 	require.Equal(t, result{problem.ExitRejected, "", "client: app1 runs without --allow-kill\n"}, f.run(t, "node", "kill", "app1"))
 }
 
-func cluster(m wire.MapStatus) wire.Cluster {
+func clusterOf(m wire.MapStatus) wire.Cluster {
 	return wire.Cluster{Leader: "m1", Maps: []wire.MapStatus{m}, Settings: protocol.Settings{ReplicationFactor: 2}}
 }
 
 // onKill makes the fake report before until its primary is killed, and after from then on.
 func (f *fakeMonitor) onKill(before, after wire.MapStatus) {
-	f.on("GET /v1/status", cluster(before))
+	f.on("GET /v1/status", clusterOf(before))
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.handlers["POST /v1/nodes/"+before.Primary+"/kill"] = func(w http.ResponseWriter, _ *http.Request) {
-		f.on("GET /v1/status", cluster(after))
+		f.on("GET /v1/status", clusterOf(after))
 		_ = json.NewEncoder(w).Encode(wire.KillResponse{Node: before.Primary})
 	}
 }
@@ -175,12 +175,12 @@ func TestKillPrimary_WaitsForStandby(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.onKill(healthyPair(), healthyPair())
 	statuses := make(chan wire.Cluster, 3)
-	for _, c := range []wire.Cluster{cluster(primaryWithoutStandby()), {}, cluster(primaryWithoutStandby())} {
+	for _, c := range []wire.Cluster{clusterOf(primaryWithoutStandby()), {}, clusterOf(primaryWithoutStandby())} {
 		statuses <- c
 	}
 	f.mu.Lock()
 	f.handlers["GET /v1/status"] = func(w http.ResponseWriter, _ *http.Request) {
-		status := cluster(healthyPair())
+		status := clusterOf(healthyPair())
 		select {
 		case status = <-statuses:
 		default:
@@ -224,7 +224,7 @@ func TestKillPrimary_WaitsBrieflyForOtherMaps(t *testing.T) {
 					}
 					other.Name = "redis"
 
-					status := cluster(selected)
+					status := clusterOf(selected)
 					status.Maps = append(status.Maps, other)
 					status.Pair = tc.isPair
 					_ = json.NewEncoder(w).Encode(status)
@@ -280,7 +280,7 @@ func TestLacksStandby_ClassifiesMapStates(t *testing.T) {
 		}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := cluster(healthyPair())
+			c := clusterOf(healthyPair())
 			tc.change(&c, &c.Maps[0])
 			require.Equal(t, tc.want, lacksStandby(c, c.Maps[0]))
 		})
@@ -292,7 +292,7 @@ func TestKillPrimary_FailsWithoutPrimary(t *testing.T) {
 	f.on("GET /v1/status", wire.Cluster{Leader: "m1"})
 	require.Equal(t, result{problem.ExitFailed, "", "client: " + errNoMap.Error() + "\n"}, f.run(t, "-kill-primary"))
 	f.on("GET /v1/status",
-		cluster(wire.MapStatus{
+		clusterOf(wire.MapStatus{
 			Name:     "default",
 			Failover: wire.FailoverStatus{Reason: protocol.Reason{Code: protocol.ReasonOther, Summary: "no node has joined"}},
 		}))

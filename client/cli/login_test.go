@@ -49,14 +49,11 @@ func TestLoginFlags_ResolveAndConflict(t *testing.T) {
 		}
 		require.NoError(t, err, c.line)
 
-		writes := ""
-		switch cmd := args.command.(type) {
-		case *userAddCommand:
-			writes = cmd.credentials.loginFile
-		case *userRotateCommand:
-			writes = cmd.credentials.loginFile
+		require.Equal(t, c.reads, args.globals.loginFile, c.line)
+		require.Empty(t, args.globals.user, c.line)
+		if strings.HasPrefix(c.line, "user ") {
+			requireField(t, args.command, "credentials.loginFile", c.writes)
 		}
-		require.Equal(t, []string{c.reads, c.writes, ""}, []string{args.globals.loginFile, writes, args.globals.user}, c.line)
 	}
 }
 

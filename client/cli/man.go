@@ -15,11 +15,11 @@ import (
 // With the build tag man, the program writes its man pages to the directory in its first argument and exits. The tag
 // keeps the Markdown renderer out of the released binary.
 func init() {
-	root := new(invocation).newRoot("understudy", func(string) string { return "" })
+	root := new(invocation).newRoot(Commands(), "understudy", func(string) string { return "" })
 	// Descriptions are rendered as Markdown, which would refill the table of the original forms. They get no pages of
 	// their own, so their full descriptions replace it.
 	root.Long, _, _ = strings.Cut(root.Long, "\n")
-	for _, form := range newOriginalForms().all() {
+	for _, form := range Commands().originalForms.all() {
 		c := form.spec()
 		root.Long += fmt.Sprintf("\n\n`%s -%s`\n\n%s.%s\n", root.Name(), c.use, c.short, c.long)
 	}

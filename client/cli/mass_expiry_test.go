@@ -123,7 +123,7 @@ func (f *fakeMonitor) runInMemory(t *testing.T, stdin string, commandLine ...str
 		Args: append([]string{"--monitor", f.address}, commandLine...), Env: func(string) string { return "" },
 		Stdin: strings.NewReader(stdin), Stdout: &out, Stderr: t.Output(),
 	}
-	args, err := p.parse()
+	args, err := p.parse(Commands())
 	require.NoError(t, err)
 	login, err := secure.NewLogin(secure.Credentials{}, network.Host("client").Dial, zerolog.Nop())
 	require.NoError(t, err)

@@ -13,16 +13,11 @@ type originalForms struct {
 	update, killPrimary, getState command
 }
 
-func newOriginalForms() originalForms {
-	return originalForms{update: new(updateCommand), killPrimary: new(killPrimaryCommand), getState: new(getStateCommand)}
-}
-
 func (o originalForms) all() []command { return []command{o.update, o.killPrimary, o.getState} }
 
 // addOriginalForms adds each of the [originalForms] as a flag of the root, and also as a hidden command, so that it has
 // a help page.
-func (i *invocation) addOriginalForms(root *cobra.Command) {
-	forms := newOriginalForms()
+func (i *invocation) addOriginalForms(root *cobra.Command, forms *originalForms) {
 	f := root.Flags()
 	for _, c := range i.buildAll(forms.all()) {
 		c.Hidden = true

@@ -47,12 +47,12 @@ type Process struct {
 func (p Process) name() string { return cmp.Or(p.Name, "client") }
 
 // Run executes the command line and returns the exit code: 0 success, 1 failure, 2 usage, 3 unavailable, 4 rejected.
-// For lock it returns the exit code of the program, and for health see [healthCommand.run].
-func (p Process) Run(ctx context.Context) int {
+// For lock it returns the exit code of the program, and health defines its own codes.
+func (p Process) Run(ctx context.Context, tree commandTree) int {
 	rawStdout := p.Stdout
 	p.Stdout, p.Stderr = show.Terminal(p.Stdout), show.Terminal(p.Stderr)
 
-	inv, err := p.parse()
+	inv, err := p.parse(tree)
 	switch {
 	case err != nil:
 		p.printError(err)

@@ -39,22 +39,14 @@ func TestParse_PassesCommandVerbatim(t *testing.T) {
 	for _, line := range []string{"lock x", "lock x", "lock x --wait=0", "node on-role x --map lock", "node on-role x=a:1 --timeout 1m"} {
 		args, err := parseLine(line + " -- status -help -- -lock")
 		require.NoError(t, err, line)
-
-		var program []string
-		switch cmd := args.command.(type) {
-		case *lockCommand:
-			program = cmd.program
-		case *nodeOnRoleCommand:
-			program = cmd.program
-		}
-		require.Equal(t, []string{"status", "-help", "--", "-lock"}, program, line)
+		requireField(t, args.command, "program", []string{"status", "-help", "--", "-lock"})
 	}
 	args, err := parseLine("node on-role x -- true")
 	require.NoError(t, err)
 	require.Equal(t, time.Minute, args.globals.timeout)
 	args, err = parseLine("get lock --")
 	require.NoError(t, err)
-	require.Equal(t, "lock", args.command.(*getCommand).key)
+	requireField(t, args.command, "key", "lock")
 }
 
 func TestLockAndOnRole_ValidateArguments(t *testing.T) {
@@ -140,6 +132,6 @@ func TestOnRole_DoesNotBlockOnStderr(t *testing.T) {
 	Process{
 		Args: []string{"--monitor", address, "node", "on-role", "app1=" + address, "--", "true"},
 		Env:  func(string) string { return "" }, Stdout: io.Discard, Stderr: stderr,
-	}.Run(ctx)
+	}.Run(ctx, Commands())
 	require.ErrorIs(t, ctx.Err(), context.Canceled)
 }

@@ -153,7 +153,7 @@ func checkServiceFlags(args, addresses []string) error {
 		Stdout: io.Discard,
 		Stderr: io.Discard,
 	}
-	inv, err := service.parse()
+	inv, err := service.parse(commandTree{sections: []section{{commands: keysCommands()}}})
 	if err != nil {
 		return usageError("invalid PROXY_FLAGS in proxy.env: " + err.Error())
 	}

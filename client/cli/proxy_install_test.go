@@ -16,7 +16,7 @@ import (
 func TestProxyInstall_ForwardsOrRejectsEveryFlag(t *testing.T) {
 	var c proxyCommand
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
-	c.flags(flags)
+	c.spec().flags(flags)
 
 	flags.VisitAll(func(f *pflag.Flag) {
 		changed := map[string]bool{f.Name: true}

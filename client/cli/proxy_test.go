@@ -85,7 +85,7 @@ func TestProxy_PrintsAddresses(t *testing.T) {
 		Env:    func(string) string { return "" },
 		Stdout: interruptingWriter{&out, interrupt},
 		Stderr: io.Discard,
-	}.Run(ctx)
+	}.Run(ctx, Commands())
 
 	require.Equal(t, problem.ExitOK, code)
 	require.Regexp(t, `^HTTP:     http://127.0.0.1:\d+/v1/kv
@@ -120,7 +120,7 @@ func TestProxy_PreparesProcess(t *testing.T) {
 		Env:    func(string) string { return "" },
 		Stdout: interruptingWriter{io.Discard, onStart},
 		Stderr: &log,
-	}.Run(ctx)
+	}.Run(ctx, Commands())
 
 	require.Equal(t, problem.ExitOK, code)
 	require.Regexp(t, "(?s)proxy starting.*proxy stopped", log.String())

@@ -49,7 +49,7 @@ For reads, writes, ~status~ and ~health~, ~--monitor~ also accepts a node's addr
 // reference renders the command tree as one Markdown page.
 func reference() string {
 	var page strings.Builder
-	root := new(invocation).newRoot("understudy", noEnv)
+	root := new(invocation).newRoot(Commands(), "understudy", noEnv)
 	page.WriteString(strings.ReplaceAll(referenceIntroduction, "~", "`"))
 	fmt.Fprintf(&page, "\n```text\n%s```\n", root.PersistentFlags().FlagUsages())
 	describe := func(c *cobra.Command) {

@@ -29,8 +29,8 @@ Run "%[1]s help COMMAND" for its flags and the global ones, such as
 Exit codes: 0 success, 1 failure, 2 usage, 3 unavailable, 4 rejected.
 `
 
-// newRoot returns the command tree of the program name. Executing it stores the chosen command and its flags in i.
-func (i *invocation) newRoot(name string, env func(string) string) *cobra.Command {
+// newRoot returns the cobra command for the program name. Executing it stores the chosen command and its flags in i.
+func (i *invocation) newRoot(tree commandTree, name string, env func(string) string) *cobra.Command {
 	root := &cobra.Command{
 		Use: name, Short: "Operate an Understudy cluster", Long: fmt.Sprintf(rootHelp, name),
 		SilenceErrors: true, SilenceUsage: true, DisableAutoGenTag: true,
@@ -42,7 +42,7 @@ func (i *invocation) newRoot(name string, env func(string) string) *cobra.Comman
 
 	// Cobra sorts commands by name, so the root's list is rendered here, in the order of declaration.
 	var list strings.Builder
-	for _, section := range allCommands() {
+	for _, section := range tree.sections {
 		root.AddGroup(&cobra.Group{ID: section.title, Title: section.title})
 		fmt.Fprintf(&list, "\n%s:\n", section.title)
 
@@ -61,7 +61,9 @@ func (i *invocation) newRoot(name string, env func(string) string) *cobra.Comman
 		Use: "version", Short: "Print the version and the source revision", Hidden: true,
 		Args: cobra.NoArgs, RunE: printVersion,
 	})
-	i.addOriginalForms(root)
+	if tree.originalForms != nil {
+		i.addOriginalForms(root, tree.originalForms)
+	}
 	setHelp(root, root.Long+list.String()+fmt.Sprintf(rootHelpFooter, name))
 	return root
 }

@@ -52,7 +52,7 @@ func TestReadToken_PromptsWithoutEcho(t *testing.T) {
 				shown <- prompt + rest
 			}()
 			p := Process{Machine: newFakeMachine(t, nil), Stdin: tty, Stderr: tty}
-			got, err := args.command.(*joinCommand).readToken(t.Context(), p)
+			got, err := args.command.(tokenReader).readToken(t.Context(), p)
 			require.ErrorIs(t, err, tt.wantErr)
 			require.Equal(t, tt.want, got)
 			require.Regexp(t, `^Token [a-z ()]+: (\^C)?\s+$`, <-shown)

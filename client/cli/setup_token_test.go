@@ -32,7 +32,7 @@ func TestToken_NeverEchoedInErrors(t *testing.T) {
 		Process{
 			Args: strings.Fields(strings.ReplaceAll(line, "T", token)), Env: func(string) string { return "" },
 			Stdout: io.Discard, Stderr: &errs,
-		}.Run(t.Context())
+		}.Run(t.Context(), Commands())
 		require.NotEmpty(t, errs.String(), line)
 		require.NotContains(t, errs.String(), token[40:50], line)
 	}

@@ -10,7 +10,7 @@ import (
 const standbyTimeout = 30 * time.Second
 
 // standbyWait returns how long to wait for an expected standby while the monitors respond.
-func (s session) standbyWait() time.Duration {
+func standbyWait(s session) time.Duration {
 	if s.changed["timeout"] {
 		return s.timeout
 	}

@@ -196,13 +196,13 @@ func TestStandbyWait_LastsWhileStandbyIsExpected(t *testing.T) {
 					case time.Since(start) >= c.monitorDies:
 						<-req.Context().Done()
 					case req.URL.Path == wire.PathClusterStatus:
-						_ = json.NewEncoder(w).Encode(cluster(m))
+						_ = json.NewEncoder(w).Encode(clusterOf(m))
 					default:
 						replicas.ServeHTTP(w, req)
 					}
 				}
 				p := Process{Args: strings.Fields(c.line), Env: noEnv, Stdout: io.Discard, Stderr: io.Discard}
-				args, err := p.parse()
+				args, err := p.parse(Commands())
 				require.NoError(t, err)
 				monitors := inMemoryClient(t, http.HandlerFunc(monitor), args.globals.timeout, p.notify)
 
@@ -225,7 +225,7 @@ func TestGetState_AnnouncesWaitForStandby(t *testing.T) {
 			fakeReplicas{primary: 7, replica: fixedRevision(7)}.ServeHTTP(w, req)
 		}
 		p := Process{Args: []string{"-get-state", "standby"}, Env: noEnv, Stdout: io.Discard}
-		args, err := p.parse()
+		args, err := p.parse(Commands())
 		require.NoError(t, err)
 
 		var notices []string
@@ -238,7 +238,7 @@ func TestGetState_AnnouncesWaitForStandby(t *testing.T) {
 func TestGetState_AnnouncesShortWaitWithoutQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := Process{Args: []string{"-get-state", "standby"}, Env: noEnv, Stdout: io.Discard}
-		args, err := p.parse()
+		args, err := p.parse(Commands())
 		require.NoError(t, err)
 
 		var notices []string

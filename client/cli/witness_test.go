@@ -61,8 +61,10 @@ func TestMonitor_AddsAndRemovesWitness(t *testing.T) {
 	require.Equal(t, "monitors: m1, m2\n", f.run(t, "monitor", "remove", "vote").stdout)
 
 	all[2].InSync = []string{"m1"}
-	require.Contains(t, describeMonitors(wire.Monitors{Monitors: all}), withBucket+"the witness does not list both monitors yet")
-	require.Contains(t, describeMonitors(wire.Monitors{Monitors: slices.Delete(all, 1, 2)}),
+	f.on("POST /v1/monitors", wire.Monitors{Monitors: all})
+	require.Contains(t, f.run(t, "monitor", "add", "vote", bucketURL).stdout, withBucket+"the witness does not list both monitors yet")
+	f.on("POST /v1/monitors", wire.Monitors{Monitors: slices.Delete(all, 1, 2)})
+	require.Contains(t, f.run(t, "monitor", "add", "vote", bucketURL).stdout,
 		"monitors: m1"+withBucket+"the witness has no effect with only one monitor. ")
 
 	for _, name := range []string{"monitor add m h:1", "monitor remove m"} {

@@ -1,0 +1,10 @@
+package cli
+
+// machineCommands returns a new instance of each command in this group.
+func machineCommands() []command {
+	return []command{
+		new(initCommand),
+		new(joinCommand),
+		new(leaveCommand),
+	}
+}
