@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/testkit/markdown"
 )
 
@@ -60,9 +61,9 @@ func walkRepository(t *testing.T, wanted func(name string) bool, fn func(name, t
 }
 
 func newTestRoot() *cobra.Command {
-	root := new(invocation).newRoot(Commands(), "understudy", noEnv)
+	root := new(framework.Invocation).NewRoot(Commands(), "understudy", noEnv)
 	root.InitDefaultCompletionCmd()
-	walk(root, (*cobra.Command).InitDefaultHelpFlag)
+	framework.Walk(root, (*cobra.Command).InitDefaultHelpFlag)
 	return root
 }
 

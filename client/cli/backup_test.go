@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	backupcmd "understudy.example/client/cli/administration/backup"
+	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/archive"
 	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/protocol"
@@ -36,9 +38,9 @@ func TestBackupVerify_ListsMissingMaps(t *testing.T) {
 
 func TestCheckRestored_FailsClusterRestoreWithMissingMap(t *testing.T) {
 	incomplete := backup.Result{Gaps: backup.Gaps{Missing: []backup.Missing{{Map: "orders"}}}}
-	require.ErrorIs(t, checkRestored(incomplete, backup.Target{}), backup.ErrIncomplete)
-	require.NoError(t, checkRestored(incomplete, backup.Target{Map: "default"}))
-	require.NoError(t, checkRestored(backup.Result{}, backup.Target{}))
+	require.ErrorIs(t, backupcmd.CheckRestored(incomplete, backup.Target{}), backup.ErrIncomplete)
+	require.NoError(t, backupcmd.CheckRestored(incomplete, backup.Target{Map: "default"}))
+	require.NoError(t, backupcmd.CheckRestored(backup.Result{}, backup.Target{}))
 }
 
 func TestInterruptibleReader_UnblocksOnCancel(t *testing.T) {
@@ -46,7 +48,7 @@ func TestInterruptibleReader_UnblocksOnCancel(t *testing.T) {
 	defer w.Close()
 	ctx, interrupt := context.WithCancel(t.Context())
 	interrupt()
-	_, err := io.ReadAll(interruptible(ctx, blocked))
+	_, err := io.ReadAll(framework.Interruptible(ctx, blocked))
 	require.ErrorContains(t, err, "interrupted")
 }
 
@@ -160,7 +162,7 @@ func TestBackupSave_IsNotRetriedIfOnlyPruningFails(t *testing.T) {
 	unit, err := os.ReadFile("../../deploy/package/backup-failed.service")
 	require.NoError(t, err)
 
-	code := new(spec).exitCode(fmt.Errorf("%w: %w", archive.ErrNotPruned, os.ErrPermission))
+	code := new(framework.Spec).ExitCode(fmt.Errorf("%w: %w", archive.ErrNotPruned, os.ErrPermission))
 	require.Equal(t, 5, code)
 	require.Contains(t, string(unit), fmt.Sprintf(`ExecMainStatus understudy-backup.service)" = %d ] ||`, code))
 }
@@ -235,7 +237,7 @@ func TestBackupSave_RejectsTerminal(t *testing.T) {
 		}
 		defer out.Close()
 		var stderr strings.Builder
-		code = Process{
+		code = framework.Process{
 			Args: []string{"--monitor", f.address, "backup", "save", "-"}, Env: func(string) string { return "" },
 			Stdout: out, Stderr: &stderr,
 		}.Run(t.Context(), Commands())

@@ -1,66 +1,93 @@
+// Package cli lists the client's commands, and implements -update, -kill-primary and -get-state.
+//
+// The other commands are in folders named after the headings of the help: keys, availability, machine and
+// administration. Package framework parses the command line and runs them. All their tests are here, because they share
+// a fake monitor, and each further test binary would cost link time.
+//
+// Each command is a type in a file named after it, such as keys/put.go or administration/backup/save.go, with its help,
+// flags, validation and Run method. To add one, implement [framework.Command] in such a file, and list the type in that
+// folder's commands.go. Commands reach the monitors through package admin, reach keys through the Go library, and print
+// with package show.
+//
+// The package may import pkg and the CLI's other packages, but nothing from the monitor or the node.
 package cli
 
+import (
+	"understudy.example/client/cli/administration/backup"
+	"understudy.example/client/cli/administration/cluster"
+	"understudy.example/client/cli/administration/config"
+	"understudy.example/client/cli/administration/maps"
+	"understudy.example/client/cli/administration/monitor"
+	"understudy.example/client/cli/administration/node"
+	"understudy.example/client/cli/administration/redis"
+	"understudy.example/client/cli/administration/user"
+	"understudy.example/client/cli/availability"
+	"understudy.example/client/cli/framework"
+	"understudy.example/client/cli/keys"
+	"understudy.example/client/cli/machine"
+)
+
 // Commands returns a new instance of every command.
-func Commands() commandTree {
-	return commandTree{
-		originalForms: &originalForms{
-			update:      new(updateCommand),
-			killPrimary: new(killPrimaryCommand),
-			getState:    new(getStateCommand),
+func Commands() framework.Tree {
+	return framework.Tree{
+		OriginalForms: &framework.OriginalForms{
+			Update:      new(updateCommand),
+			KillPrimary: new(killPrimaryCommand),
+			GetState:    new(getStateCommand),
 		},
-		sections: sections(),
+		Sections: sections(),
 	}
 }
 
 // sections returns the headings of the root's help, in order.
-func sections() []section {
-	return []section{{
-		title:    "Keys",
-		commands: keysCommands(),
+func sections() []framework.Section {
+	return []framework.Section{{
+		Title:    "Keys",
+		Commands: keys.Commands(),
 	}, {
-		title:    "Availability",
-		commands: availabilityCommands(),
+		Title:    "Availability",
+		Commands: availability.Commands(),
 	}, {
-		title:    "This machine (as root)",
-		commands: machineCommands(),
+		Title:    "This machine (as root)",
+		Commands: machine.Commands(),
 	}, {
-		title: "Administration",
-		groups: []group{{
-			name:       "backup",
-			short:      "Save, verify and restore backups",
-			suggestFor: "snapshot",
-			commands:   backupCommands(),
+		Title: "Administration",
+		Groups: []framework.Group{{
+			Name:       "backup",
+			Short:      "Save, verify and restore backups",
+			SuggestFor: "snapshot",
+			Commands:   backup.Commands(),
 		}, {
-			name:     "cluster",
-			short:    "Show the token, ui, events or ca; finish-upgrade; recover",
-			commands: clusterCommands(),
+			Name:     "cluster",
+			Short:    "Show the token, ui, events or ca; finish-upgrade; recover",
+			Commands: cluster.Commands(),
 		}, {
-			name:       "config",
-			short:      "List and set cluster settings, such as paused=true (no failover)",
-			suggestFor: "settings pause resume",
-			commands:   configCommands(),
+			Name:       "config",
+			Short:      "List and set cluster settings, such as paused=true (no failover)",
+			SuggestFor: "settings pause resume",
+			Commands:   config.Commands(),
 		}, {
-			name:     "map",
-			short:    "List, create and delete maps",
-			commands: mapsCommands(),
+			Name:     "map",
+			Short:    "List, create and delete maps",
+			Commands: maps.Commands(),
 		}, {
-			name:     "monitor",
-			short:    "Add and remove monitors",
-			commands: monitorCommands(),
+			Name:     "monitor",
+			Short:    "Add and remove monitors",
+			Commands: monitor.Commands(),
 		}, {
-			name:       "node",
-			short:      "List, admit, remove, kill or freeze nodes; start or end maintenance",
-			suggestFor: "member",
-			commands:   nodeCommands(),
+			Name:       "node",
+			Short:      "List, admit, remove, kill or freeze nodes; start or end maintenance",
+			SuggestFor: "member",
+			Commands:   node.Commands(),
 		}, {
-			name:     "redis",
-			short:    "Check a Redis workload; copy its data in or out; declare a cache",
-			commands: redisCommands(),
+			Name:     "redis",
+			Short:    "Check a Redis workload; copy its data in or out; declare a cache",
+			Commands: redis.Commands(),
 		}, {
-			name:       "user",
-			short:      "List, add and remove users; rotate their passwords",
-			suggestFor: "auth",
-			commands:   userCommands(),
+			Name:       "user",
+			Short:      "List, add and remove users; rotate their passwords",
+			SuggestFor: "auth",
+			Commands:   user.Commands(),
 		}},
 	}}
 }

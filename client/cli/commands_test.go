@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/problem"
 )
 
@@ -27,23 +28,25 @@ func splitWords(line string) (words []string) {
 	return words
 }
 
-func parseWords(words []string, env func(string) string) (*invocation, error) {
-	return Process{Args: words, Env: env, Stdout: io.Discard, Stderr: io.Discard}.parse(Commands())
+func parseWords(words []string, env func(string) string) (*framework.Invocation, error) {
+	return framework.Process{Args: words, Env: env, Stdout: io.Discard, Stderr: io.Discard}.Parse(Commands())
 }
 
-func parseLine(line string) (*invocation, error) { return parseWords(splitWords(line), noEnv) }
+func parseLine(line string) (*framework.Invocation, error) {
+	return parseWords(splitWords(line), noEnv)
+}
 
-func parseCommand(t *testing.T, line string) spec {
+func parseCommand(t *testing.T, line string) framework.Spec {
 	t.Helper()
 	args, err := parseLine(line)
 	require.NoError(t, err, line)
-	require.NotNil(t, args.command, line)
-	return args.spec
+	require.NotNil(t, args.Command, line)
+	return args.Spec
 }
 
 // requireField checks what parsing has stored in the field of cmd at path, such as "options.NoWait". It uses reflection so
 // that the commands need not export their types and fields.
-func requireField(t *testing.T, cmd command, path string, want any) {
+func requireField(t *testing.T, cmd framework.Command, path string, want any) {
 	t.Helper()
 	field := reflect.ValueOf(cmd).Elem()
 	for name := range strings.SplitSeq(path, ".") {
@@ -76,16 +79,16 @@ func TestOriginalForms_SpellingsAreEquivalent(t *testing.T) {
 		for _, line := range lines {
 			args, err := parseLine(line)
 			require.NoError(t, err, line)
-			require.Equal(t, want, strings.Fields(args.spec.use)[0], line)
-			getState, ok := args.command.(*getStateCommand)
+			require.Equal(t, want, strings.Fields(args.Spec.Use)[0], line)
+			getState, ok := args.Command.(*getStateCommand)
 			require.Equal(t, want == "get-state", ok && getState.replica == "standby", line)
-			require.Equal(t, strings.Contains(line, "-map m"), *args.spec.mapName == "m", line)
+			require.Equal(t, strings.Contains(line, "-map m"), *args.Spec.MapName == "m", line)
 		}
 	}
 	for _, name := range []string{"status", "-status", "-x", "--", "-h", "-"} {
 		args, err := parseLine("-file " + name + " -update")
 		require.NoError(t, err, name)
-		require.Equal(t, name, args.command.(*updateCommand).file)
+		require.Equal(t, name, args.Command.(*updateCommand).file)
 	}
 }
 
@@ -97,12 +100,12 @@ func TestOperands_AreLiteral(t *testing.T) {
 	} {
 		args, err := parseLine(line)
 		require.NoError(t, err, line)
-		require.Equal(t, want, args.line.operands, line)
+		require.Equal(t, want, args.Line.Operands, line)
 	}
 	args, err := parseLine("lock n -wait 0 -- ls -ttl -h -- x")
 	require.NoError(t, err)
-	requireField(t, args.command, "program", []string{"ls", "-ttl", "-h", "--", "x"})
-	requireField(t, args.command, "options.NoWait", true)
+	requireField(t, args.Command, "program", []string{"ls", "-ttl", "-h", "--", "x"})
+	requireField(t, args.Command, "options.NoWait", true)
 }
 
 func TestTopLevelCommand_ToleratesDash(t *testing.T) {
@@ -110,7 +113,7 @@ func TestTopLevelCommand_ToleratesDash(t *testing.T) {
 		"-status": "status", "--health": "health", "-monitor a:1 -o json -get k": "get k", "-backup save f": "backup save f",
 		"-map list -get k": "get k", "-lock n -- true": "lock n -- true",
 	} {
-		require.Equal(t, parseCommand(t, plain).use, parseCommand(t, dashed).use, dashed)
+		require.Equal(t, parseCommand(t, plain).Use, parseCommand(t, dashed).Use, dashed)
 	}
 }
 
@@ -182,16 +185,16 @@ func TestMonitors_FlagOverridesEnvironment(t *testing.T) {
 	}{
 		{"status", "h1:1, h2:2", []string{"h1:1", "h2:2"}},
 		{"status --monitor h3:3", "h1:1", []string{"h3:3"}},
-		{"status", "", []string{defaultMonitor}},
+		{"status", "", []string{framework.DefaultMonitor}},
 		{"status", "nonsense", nil},
 	} {
-		args, err := parseWords(splitWords(tt.line), func(name string) string { return map[string]string{envMonitor: tt.variable}[name] })
+		args, err := parseWords(splitWords(tt.line), func(name string) string { return map[string]string{framework.EnvMonitor: tt.variable}[name] })
 		if tt.want == nil {
 			require.ErrorContains(t, err, `UNDERSTUDY_MONITOR: "nonsense"`)
 			continue
 		}
 		require.NoError(t, err)
-		require.Equal(t, tt.want, args.globals.addresses)
+		require.Equal(t, tt.want, args.Globals.Addresses)
 	}
 }
 
@@ -206,14 +209,14 @@ func TestRootHelp_BeginsWithOriginalForms(t *testing.T) {
 
 func TestCommands_HaveHelpAndValidExamples(t *testing.T) {
 	boolean := map[string]bool{}
-	walk(new(invocation).newRoot(Commands(), "client", noEnv), func(c *cobra.Command) {
+	framework.Walk(new(framework.Invocation).NewRoot(Commands(), "client", noEnv), func(c *cobra.Command) {
 		for _, m := range regexp.MustCompile(`understudy ([^|\n]+)`).FindAllStringSubmatch(c.Example, -1) {
 			parseCommand(t, m[1])
 		}
 		if c.HasParent() && c.Name() != "help" {
 			require.Contains(t, commandOutput(t, strings.TrimPrefix(c.CommandPath(), "client")+" -help"), c.Short)
 		}
-		c.LocalFlags().VisitAll(func(f *pflag.Flag) { // normalizeDashes relies on this until it has seen the command.
+		c.LocalFlags().VisitAll(func(f *pflag.Flag) { // NormalizeDashes relies on this until it has seen the command.
 			if wasBool, seen := boolean[f.Name]; seen && f.Name != "prefix" {
 				require.Equal(t, wasBool, f.NoOptDefVal != "", f.Name)
 			}
@@ -229,8 +232,8 @@ func TestNormalizeDashes_PrefersFlagsOfCommand(t *testing.T) {
 		"-delete key -prefix -yes key":         "delete key --prefix --yes key",
 		"del -yes -key -prefix -- -key":        "del --yes -key --prefix -- -key",
 	} {
-		root := new(invocation).newRoot(Commands(), "client", noEnv)
-		require.Equal(t, strings.Fields(want), normalizeDashes(root, strings.Fields(line)))
+		root := new(framework.Invocation).NewRoot(Commands(), "client", noEnv)
+		require.Equal(t, strings.Fields(want), framework.NormalizeDashes(root, strings.Fields(line)))
 	}
 }
 
@@ -259,7 +262,7 @@ func TestParse_RejectsRepeatedFlags(t *testing.T) {
 		"lock k --map a -- program --map b":                          "",
 		"failover --to a --force --reason r --discard b --discard c": "",
 	} {
-		_, err := Process{Args: strings.Fields(line), Env: noEnv}.parse(Commands())
+		_, err := framework.Process{Args: strings.Fields(line), Env: noEnv}.Parse(Commands())
 		if wantErr == "" {
 			require.NoError(t, err, line)
 		} else {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
@@ -105,7 +106,7 @@ func TestConnection_ReportsSilenceAfterOneSecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start, notice := time.Now(), ""
 		silent := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
-		monitors := inMemoryClient(t, silent, defaultTimeout, func(text string) { notice += fmt.Sprint(time.Since(start), ": ", text) })
+		monitors := inMemoryClient(t, silent, framework.DefaultTimeout, func(text string) { notice += fmt.Sprint(time.Since(start), ": ", text) })
 
 		_, err := monitors.Cluster(t.Context())
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/problem"
 )
 
@@ -15,7 +16,7 @@ func TestDev_StatesItsRisks(t *testing.T) {
 	defer interrupt()
 
 	var out, warnings strings.Builder
-	code := Process{
+	code := framework.Process{
 		Args:   strings.Fields("dev --listen 127.0.0.1:0 --maps orders,users --cache 1=1MiB,15=1048577"),
 		Env:    func(string) string { return "" },
 		Stdout: interruptingWriter{&out, interrupt},

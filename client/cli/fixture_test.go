@@ -14,6 +14,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -132,7 +133,7 @@ type result struct {
 func run(t *testing.T, stdin string, args ...string) result {
 	t.Helper()
 	var out, errs strings.Builder
-	code := Process{
+	code := framework.Process{
 		Args: args, Env: func(string) string { return "" },
 		Stdin: strings.NewReader(stdin), Stdout: &out, Stderr: &errs,
 	}.Run(t.Context(), Commands())
@@ -208,7 +209,7 @@ func (f *fakeMonitor) runUntilLines(t *testing.T, n int, args ...string) (lines 
 	out, in := io.Pipe()
 	done := make(chan int, 1)
 	go func() {
-		done <- Process{
+		done <- framework.Process{
 			Args: append([]string{"--monitor", f.address}, args...), Env: func(string) string { return "" },
 			Stdin: strings.NewReader(""), Stdout: in, Stderr: io.Discard,
 		}.Run(ctx, Commands())

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
@@ -32,12 +33,12 @@ type getStateCommand struct {
 	mapName string
 }
 
-func (c *getStateCommand) spec() spec {
-	return spec{
-		use:     "get-state primary|standby|NODE",
-		aliases: "get_state",
-		short:   "Print a node's replica of the map as JSON",
-		long: `
+func (c *getStateCommand) Spec() framework.Spec {
+	return framework.Spec{
+		Use:     "get-state primary|standby|NODE",
+		Aliases: "get_state",
+		Short:   "Print a node's replica of the map as JSON",
+		Long: `
 
 For primary and standby, it waits for a replica with every acknowledged write.
 While the monitor expects a standby, the default timeout for it is 30s.
@@ -46,19 +47,19 @@ For a node name, it prints that replica as it is, and warns if it is behind.
 Once the transfer has begun, --timeout limits only the time without progress.
 Output above 4 MiB is streamed, so it is incomplete if the command fails.`,
 
-		minArgs: 1,
-		name:    &c.replica,
-		mapName: &c.mapName,
-		route:   toAny,
+		MinArgs: 1,
+		Name:    &c.replica,
+		MapName: &c.mapName,
+		Route:   framework.ToAny,
 	}
 }
 
-// run prints the replica of a map held by the primary, a standby or a named node.
+// Run prints the replica of a map held by the primary, a standby or a named node.
 //
 // The cluster status cannot prove that a replica has every acknowledged write: a monitor's in-sync set may be stale,
 // and an in-sync standby applies a write only after it is acknowledged. The client therefore gets the map's revision
 // with a linearizable read and requires the replica to have reached it.
-func (c *getStateCommand) run(ctx context.Context, s session) error {
+func (c *getStateCommand) Run(ctx context.Context, s framework.Session) error {
 	isEmpty := true
 	err := printState(ctx, s, func(out *show.State) error {
 		response, err := c.openReplica(ctx, s)
@@ -74,7 +75,7 @@ func (c *getStateCommand) run(ctx context.Context, s session) error {
 		}
 
 		// If this transfer breaks off, the next one starts at another address.
-		s.monitors = s.monitors.After(response.Stream)
+		s.Monitors = s.Monitors.After(response.Stream)
 		return decodeState(response.Stream, func(name string, value []byte) error {
 			isEmpty = false
 			return out.Add(ctx, name, value)
@@ -82,16 +83,16 @@ func (c *getStateCommand) run(ctx context.Context, s session) error {
 	})
 
 	if err == nil && isEmpty {
-		s.suggestMap(ctx, c.mapName)
+		s.SuggestMap(ctx, c.mapName)
 	}
 	return err
 }
 
 // openReplica waits until the replica's response begins. The caller must close its stream.
-func (c *getStateCommand) openReplica(ctx context.Context, s session) (*admin.Response, error) {
+func (c *getStateCommand) openReplica(ctx context.Context, s framework.Session) (*admin.Response, error) {
 	response, err := c.readReplica(ctx, s)
 	if problem.CodeOf(err) == problem.Expiring {
-		s.notify("the primary is deleting expired keys; waiting until it has finished")
+		s.Notify("the primary is deleting expired keys; waiting until it has finished")
 	}
 	for problem.CodeOf(err) == problem.Expiring && ctx.Err() == nil {
 		response, err = c.readReplica(ctx, s)
@@ -105,10 +106,10 @@ func (c *getStateCommand) openReplica(ctx context.Context, s session) (*admin.Re
 
 // readReplica requests the replica given by the operand. It fails with the code expiring while the primary is
 // deleting many expired keys. Each call has the whole timeout, so waiting for that leaves enough time for the read.
-func (c *getStateCommand) readReplica(ctx context.Context, s session) (*admin.Response, error) {
+func (c *getStateCommand) readReplica(ctx context.Context, s framework.Session) (*admin.Response, error) {
 	switch c.replica {
 	case "primary":
-		return s.monitors.Do(ctx, c.replicaRequest("primary", map[string]string{wire.HeaderReportExpiring: "true"}))
+		return s.Monitors.Do(ctx, c.replicaRequest("primary", map[string]string{wire.HeaderReportExpiring: "true"}))
 	case "standby":
 		return c.awaitStandby(ctx, s)
 	}
@@ -122,18 +123,18 @@ func (c *getStateCommand) readReplica(ctx context.Context, s session) (*admin.Re
 }
 
 // awaitStandby is like readStandby, but waits longer while the monitors expect a standby.
-func (c *getStateCommand) awaitStandby(ctx context.Context, s session) (*admin.Response, error) {
+func (c *getStateCommand) awaitStandby(ctx context.Context, s framework.Session) (*admin.Response, error) {
 	wait := standbyWait(s)
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 
 	start := time.Now()
-	s.monitors = s.monitors.Announcing(wait)
+	s.Monitors = s.Monitors.Announcing(wait)
 	response, err := c.readStandby(ctx, s)
-	s.monitors = s.monitors.Quiet()
+	s.Monitors = s.Monitors.Quiet()
 
-	for retries := 0; problem.CodeOf(err) == problem.NoPrimary && wait > s.timeout; retries++ {
-		cluster, statusErr := s.monitors.Cluster(ctx)
+	for retries := 0; problem.CodeOf(err) == problem.NoPrimary && wait > s.Timeout; retries++ {
+		cluster, statusErr := s.Monitors.Cluster(ctx)
 		if _, ok := errors.AsType[*admin.UnreachableError](statusErr); ok && ctx.Err() == nil {
 			return nil, statusErr
 		}
@@ -141,7 +142,7 @@ func (c *getStateCommand) awaitStandby(ctx context.Context, s session) (*admin.R
 			break
 		}
 		if retries == 0 {
-			s.notify(fmt.Sprintf("a standby is expected; retrying for up to %s", (wait - time.Since(start)).Round(time.Second)))
+			s.Notify(fmt.Sprintf("a standby is expected; retrying for up to %s", (wait - time.Since(start)).Round(time.Second)))
 		}
 
 		response, err = c.readStandby(ctx, s)
@@ -161,8 +162,8 @@ func (c *getStateCommand) expectsStandby(cluster wire.Cluster) bool {
 }
 
 // readStandby waits for a standby that has applied every acknowledged write, and reads its replica.
-func (c *getStateCommand) readStandby(ctx context.Context, s session) (*admin.Response, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+func (c *getStateCommand) readStandby(ctx context.Context, s framework.Session) (*admin.Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
 
 	latest, err := c.latestRevision(ctx, s)
@@ -179,7 +180,7 @@ func (c *getStateCommand) readStandby(ctx context.Context, s session) (*admin.Re
 	})
 	req.BlockedNotice = "no standby is in sync yet"
 
-	response, err := s.monitors.Do(ctx, req)
+	response, err := s.Monitors.Do(ctx, req)
 	if problem.CodeOf(err) == problem.NoPrimary {
 		return nil, fmt.Errorf("found no standby with every acknowledged write: %w; %s", err, nodeNameHint)
 	}
@@ -187,11 +188,11 @@ func (c *getStateCommand) readStandby(ctx context.Context, s session) (*admin.Re
 }
 
 // readNode performs a stale read of a node's replica, and warns if it is or may be behind.
-func (c *getStateCommand) readNode(ctx context.Context, s session) (*admin.Response, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+func (c *getStateCommand) readNode(ctx context.Context, s framework.Session) (*admin.Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
 
-	compareCtx, cancelCompare := context.WithTimeout(ctx, min(compareTimeout, s.timeout/2))
+	compareCtx, cancelCompare := context.WithTimeout(ctx, min(compareTimeout, s.Timeout/2))
 	defer cancelCompare()
 	latest, primaryErr := c.latestRevision(compareCtx, s)
 	if problem.CodeOf(primaryErr) == problem.Expiring {
@@ -203,7 +204,7 @@ func (c *getStateCommand) readNode(ctx context.Context, s session) (*admin.Respo
 		// The node waits briefly for this revision, so that an in-sync standby is not reported as behind.
 		header[wire.HeaderRevision] = latest.String()
 	}
-	response, err := s.monitors.Do(ctx, c.replicaRequest("running node "+c.replica, header))
+	response, err := s.Monitors.Do(ctx, c.replicaRequest("running node "+c.replica, header))
 	if err != nil {
 		return nil, err
 	}
@@ -214,10 +215,10 @@ func (c *getStateCommand) readNode(ctx context.Context, s session) (*admin.Respo
 		response.Stream.Close()
 		return nil, err
 	case primaryErr != nil:
-		s.notify(fmt.Sprintf("the replica on %s may be behind: it is at revision %s, and no primary responded",
+		s.Notify(fmt.Sprintf("the replica on %s may be behind: it is at revision %s, and no primary responded",
 			c.replica, replicaRev))
 	case replicaRev < latest:
-		s.notify(fmt.Sprintf("the replica on %s is behind: it is at revision %s, and the primary at %s",
+		s.Notify(fmt.Sprintf("the replica on %s is behind: it is at revision %s, and the primary at %s",
 			c.replica, replicaRev, latest))
 	}
 	return response, nil
@@ -225,10 +226,10 @@ func (c *getStateCommand) readNode(ctx context.Context, s session) (*admin.Respo
 
 // latestRevision returns a revision of the map that includes every write acknowledged before the call, and the
 // deletion of every key that had expired by then.
-func (c *getStateCommand) latestRevision(ctx context.Context, s session) (kv.Revision, error) {
+func (c *getStateCommand) latestRevision(ctx context.Context, s framework.Session) (kv.Revision, error) {
 	req := admin.Request{Method: http.MethodGet, Path: c.dataPath("/kv?limit=1"), BlocksOn: "primary", IsStreamed: true}
 	req.Header = map[string]string{wire.HeaderReportExpiring: "true"}
-	response, err := s.monitors.Do(ctx, req)
+	response, err := s.Monitors.Do(ctx, req)
 	if err != nil {
 		return 0, err
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/client/operations/health"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -150,16 +151,16 @@ func TestHealth_ToleratesUnresponsiveAddresses(t *testing.T) {
 		f.on("GET /health", `{"health":"true"}`)
 		f.on("GET /readyz", `{"ready":true}`)
 		var stdout strings.Builder
-		s := session{
-			Process:     Process{Stdout: &stdout},
-			globalFlags: globalFlags{timeout: defaultTimeout},
-			monitors:    inMemoryClient(t, f, defaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
+		s := framework.Session{
+			Process:     framework.Process{Stdout: &stdout},
+			GlobalFlags: framework.GlobalFlags{Timeout: framework.DefaultTimeout},
+			Monitors:    inMemoryClient(t, f, framework.DefaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
 		}
 		args, err := parseLine("health")
 		require.NoError(t, err)
 
-		err = args.command.run(t.Context(), s)
-		require.Equal(t, health.AtRisk, args.spec.exitCode(err), err)
+		err = args.Command.Run(t.Context(), s)
+		require.Equal(t, health.AtRisk, args.Spec.ExitCode(err), err)
 		require.Contains(t, stdout.String(), "at risk: app1 serves all maps")
 	})
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/wire"
@@ -106,7 +107,7 @@ func TestReadInput_ReturnsOnInterrupt(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 
-	_, err := readInput(ctx, in, 1)
+	_, err := framework.ReadInput(ctx, in, 1)
 	require.ErrorIs(t, err, context.Canceled)
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
@@ -65,10 +66,10 @@ var sampleArguments = map[string][]string{
 // A new command fails this test until it rejects -o json, or prints JSON with its sampleArguments.
 func TestCommands_HonorOrRejectJSON(t *testing.T) {
 	redisURL := startDevStore(t)
-	root := new(invocation).newRoot(Commands(), "client", noEnv)
+	root := new(framework.Invocation).NewRoot(Commands(), "client", noEnv)
 	root.InitDefaultCompletionCmd()
 
-	walk(root, func(c *cobra.Command) {
+	framework.Walk(root, func(c *cobra.Command) {
 		if c.HasSubCommands() && c != root {
 			return
 		}
@@ -100,9 +101,9 @@ func requireJSONOrRejection(t *testing.T, line string) {
 	var code int
 	go func() {
 		defer stdout.Close()
-		code = Process{
+		code = framework.Process{
 			Args:   splitWords(line),
-			Env:    func(name string) string { return map[string]string{envMonitor: f.address}[name] },
+			Env:    func(name string) string { return map[string]string{framework.EnvMonitor: f.address}[name] },
 			Stdin:  strings.NewReader("k=2\n"),
 			Stdout: stdout,
 			Stderr: &stderr,
@@ -162,7 +163,7 @@ func startDevStore(t *testing.T) string {
 	t.Cleanup(running.Wait)
 	running.Go(func() {
 		defer stdout.Close()
-		Process{Args: strings.Fields("dev --listen 127.0.0.1:0"), Env: noEnv, Stdout: stdout, Stderr: io.Discard}.Run(t.Context(), Commands())
+		framework.Process{Args: strings.Fields("dev --listen 127.0.0.1:0"), Env: noEnv, Stdout: stdout, Stderr: io.Discard}.Run(t.Context(), Commands())
 	})
 
 	pattern := regexp.MustCompile(`redis://\S+`)

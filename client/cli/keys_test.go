@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/httpx"
@@ -140,7 +141,7 @@ func TestMapLookup_IsInterruptible(t *testing.T) {
 		<-r.Context().Done()
 	}
 	var errs strings.Builder
-	code := Process{
+	code := framework.Process{
 		Args: []string{"--monitor", f.address, "--map", "orders", "get", "k", "--timeout", "1h"},
 		Env:  func(string) string { return "" }, Stdout: io.Discard, Stderr: &errs,
 	}.Run(ctx, Commands())

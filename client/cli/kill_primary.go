@@ -8,6 +8,9 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/client/cli/administration/node"
+	"understudy.example/client/cli/availability"
+	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/problem"
@@ -30,11 +33,11 @@ type killPrimaryCommand struct {
 	mapName string
 }
 
-func (c *killPrimaryCommand) spec() spec {
-	return spec{
-		use:   "kill-primary",
-		short: "Kill the primary's process, and show the failover",
-		long: `
+func (c *killPrimaryCommand) Spec() framework.Spec {
+	return framework.Spec{
+		Use:   "kill-primary",
+		Short: "Kill the primary's process, and show the failover",
+		Long: `
 
 Outside the local cluster, the nodes must run with --allow-kill.
 
@@ -46,30 +49,30 @@ then kills the primary even if they are not in sync.
 
 With -o json, it reports the selected map in the format of the failover command.`,
 
-		mapName: &c.mapName,
+		MapName: &c.mapName,
 	}
 }
 
-// run kills a map's primary and waits for its successor.
-func (c *killPrimaryCommand) run(ctx context.Context, s session) error {
+// Run kills a map's primary and waits for its successor.
+func (c *killPrimaryCommand) Run(ctx context.Context, s framework.Session) error {
 	before, err := c.awaitStandbys(ctx, s)
 	if err != nil {
 		return err
 	}
-	if err := killNode(ctx, s, before.Primary); err != nil {
+	if err := node.Kill(ctx, s, before.Primary); err != nil {
 		return err
 	}
 
 	after, err := awaitFailover(ctx, s, before)
 	switch {
-	case err != nil && s.json: // Nothing has reported the kill yet.
+	case err != nil && s.JSON: // Nothing has reported the kill yet.
 		return fmt.Errorf("killed %s: %w", before.Primary, err)
 	case err != nil:
 		return err
 	}
 
-	report, change := awaitChange(ctx, s, before.Name, after.Epoch)
-	if s.json {
+	report, change := availability.AwaitChange(ctx, s, before.Name, after.Epoch)
+	if s.JSON {
 		return show.JSON(s.Stdout, wire.PrimaryChangeResponse{
 			Map:        after.Name,
 			Kind:       string(registry.KindFailover),
@@ -86,7 +89,7 @@ func (c *killPrimaryCommand) run(ctx context.Context, s session) error {
 //
 // A pair's other maps lose their primary too, and a restarted node rejoins them at slightly different times. They get a
 // short grace period, but cannot prevent the kill.
-func (c *killPrimaryCommand) awaitStandbys(ctx context.Context, s session) (wire.MapStatus, error) {
+func (c *killPrimaryCommand) awaitStandbys(ctx context.Context, s framework.Session) (wire.MapStatus, error) {
 	if _, err := c.awaitSelectedMap(ctx, s); err != nil {
 		return wire.MapStatus{}, err
 	}
@@ -98,11 +101,11 @@ func (c *killPrimaryCommand) awaitStandbys(ctx context.Context, s session) (wire
 }
 
 // awaitPair polls for up to [otherMapsWait] while the cluster is a pair in which some map lacks its standby.
-func awaitPair(ctx context.Context, s session) {
-	ctx, cancel := context.WithTimeout(ctx, min(otherMapsWait, s.timeout))
+func awaitPair(ctx context.Context, s framework.Session) {
+	ctx, cancel := context.WithTimeout(ctx, min(otherMapsWait, s.Timeout))
 	defer cancel()
 
-	monitors := s.monitors.Quiet()
+	monitors := s.Monitors.Quiet()
 	for ctx.Err() == nil {
 		cluster, err := monitors.Cluster(ctx)
 		needsStandby := func(m wire.MapStatus) bool { return lacksStandby(cluster, m) }
@@ -115,7 +118,7 @@ func awaitPair(ctx context.Context, s session) {
 
 // awaitSelectedMap polls until the selected map's standbys are in sync, and returns its status. Otherwise a second
 // -kill-primary could kill the only in-sync replica while the first victim is still restarting.
-func (c *killPrimaryCommand) awaitSelectedMap(ctx context.Context, s session) (wire.MapStatus, error) {
+func (c *killPrimaryCommand) awaitSelectedMap(ctx context.Context, s framework.Session) (wire.MapStatus, error) {
 	wait := standbyWait(s)
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
@@ -126,7 +129,7 @@ func (c *killPrimaryCommand) awaitSelectedMap(ctx context.Context, s session) (w
 	}
 
 	name := m.Name
-	s.notify(fmt.Sprintf("waiting up to %s for a standby of map %s to be in sync", wait, name))
+	s.Notify(fmt.Sprintf("waiting up to %s for a standby of map %s to be in sync", wait, name))
 	for wake.Sleep(ctx, failoverPollInterval) == nil {
 		m, needsStandby, err = c.mapToKill(ctx, s)
 		if _, ok := errors.AsType[*admin.UnreachableError](err); ok && ctx.Err() == nil {
@@ -147,8 +150,8 @@ func (c *killPrimaryCommand) awaitSelectedMap(ctx context.Context, s session) (w
 }
 
 // mapToKill returns the selected map's status and the result of [lacksStandby]. It fails if the primary is unknown.
-func (c *killPrimaryCommand) mapToKill(ctx context.Context, s session) (m wire.MapStatus, needsStandby bool, err error) {
-	cluster, err := s.monitors.Cluster(ctx)
+func (c *killPrimaryCommand) mapToKill(ctx context.Context, s framework.Session) (m wire.MapStatus, needsStandby bool, err error) {
+	cluster, err := s.Monitors.Cluster(ctx)
 	if err != nil {
 		return m, false, err
 	}
@@ -194,8 +197,8 @@ func lacksStandby(cluster wire.Cluster, m wire.MapStatus) bool {
 // awaitFailover polls until the map has a serving primary in a later epoch, or times out. If the monitor reports that
 // failover is impossible, it prints the reason and keeps waiting, because the killed node may restart. A reason that
 // persists until the timeout becomes the error.
-func awaitFailover(ctx context.Context, s session, before wire.MapStatus) (wire.MapStatus, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+func awaitFailover(ctx context.Context, s framework.Session, before wire.MapStatus) (wire.MapStatus, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
 
 	reason := ""
@@ -206,7 +209,7 @@ func awaitFailover(ctx context.Context, s session, before wire.MapStatus) (wire.
 			return current, nil
 		case err == nil && failoverImpossible(current, before) && current.Failover.Reason.Error() != reason:
 			reason = current.Failover.Reason.Error()
-			s.notify("no failover is possible now: " + reason)
+			s.Notify("no failover is possible now: " + reason)
 		case err == nil && !failoverImpossible(current, before):
 			reason = ""
 		}
@@ -218,8 +221,8 @@ func awaitFailover(ctx context.Context, s session, before wire.MapStatus) (wire.
 }
 
 // currentStatus fetches the current status of the map described by before.
-func currentStatus(ctx context.Context, s session, before wire.MapStatus) (wire.MapStatus, error) {
-	cluster, err := s.monitors.Cluster(ctx)
+func currentStatus(ctx context.Context, s framework.Session, before wire.MapStatus) (wire.MapStatus, error) {
+	cluster, err := s.Monitors.Cluster(ctx)
 	if err != nil {
 		return wire.MapStatus{}, err
 	}
@@ -239,12 +242,12 @@ func failoverImpossible(current, before wire.MapStatus) bool {
 
 // noFailoverError returns the error for a wait that ended without a failover. reason comes from the monitor and may be
 // empty.
-func noFailoverError(ctx context.Context, s session, reason string) error {
+func noFailoverError(ctx context.Context, s framework.Session, reason string) error {
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled):
 		return ctx.Err()
 	case reason != "":
-		return problem.Errorf(problem.WouldLoseData, "no failover within %s: %s", s.timeout, reason)
+		return problem.Errorf(problem.WouldLoseData, "no failover within %s: %s", s.Timeout, reason)
 	}
-	return problem.Errorf(problem.NoPrimary, "no failover within %s: see understudy status", s.timeout)
+	return problem.Errorf(problem.NoPrimary, "no failover within %s: see understudy status", s.Timeout)
 }

@@ -49,10 +49,10 @@ func TestLoginFlags_ResolveAndConflict(t *testing.T) {
 		}
 		require.NoError(t, err, c.line)
 
-		require.Equal(t, c.reads, args.globals.loginFile, c.line)
-		require.Empty(t, args.globals.user, c.line)
+		require.Equal(t, c.reads, args.Globals.LoginFile, c.line)
+		require.Empty(t, args.Globals.User, c.line)
 		if strings.HasPrefix(c.line, "user ") {
-			requireField(t, args.command, "credentials.loginFile", c.writes)
+			requireField(t, args.Command, "credentials.loginFile", c.writes)
 		}
 	}
 }
@@ -64,7 +64,7 @@ func TestLoginFile_MapDoesNotApplyToBackupsOrUsers(t *testing.T) {
 	} {
 		args, err := parseWords(strings.Fields(line), func(string) string { return "" })
 		require.NoError(t, err, line)
-		require.Equal(t, want, args.spec.mapName != nil, line)
+		require.Equal(t, want, args.Spec.MapName != nil, line)
 	}
 }
 

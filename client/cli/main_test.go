@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 )
@@ -43,7 +44,7 @@ func TestRun_ReportsInterruption(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var out, errs strings.Builder
-	code := Process{Args: []string{"--monitor", f.address, "status"}, Env: func(string) string { return "" }, Stdout: &out, Stderr: &errs}.Run(ctx, Commands())
+	code := framework.Process{Args: []string{"--monitor", f.address, "status"}, Env: func(string) string { return "" }, Stdout: &out, Stderr: &errs}.Run(ctx, Commands())
 	require.NotZero(t, code)
 	require.Equal(t, "client: interrupted: context canceled\n", errs.String())
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/wire"
 )
@@ -69,6 +70,6 @@ func TestSuggestMap_AbandonsSlowLookup(t *testing.T) {
 
 		require.NoError(t, err)
 		require.Equal(t, "{}\n", stdout)
-		require.InDelta(t, suggestionTimeout, time.Since(start), float64(10*time.Millisecond))
+		require.InDelta(t, framework.SuggestionTimeout, time.Since(start), float64(10*time.Millisecond))
 	})
 }

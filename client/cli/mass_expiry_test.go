@@ -12,6 +12,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/admin"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -119,17 +120,17 @@ func (f *fakeMonitor) runInMemory(t *testing.T, stdin string, commandLine ...str
 	})
 
 	var out strings.Builder
-	p := Process{
+	p := framework.Process{
 		Args: append([]string{"--monitor", f.address}, commandLine...), Env: func(string) string { return "" },
 		Stdin: strings.NewReader(stdin), Stdout: &out, Stderr: t.Output(),
 	}
-	args, err := p.parse(Commands())
+	args, err := p.Parse(Commands())
 	require.NoError(t, err)
 	login, err := secure.NewLogin(secure.Credentials{}, network.Host("client").Dial, zerolog.Nop())
 	require.NoError(t, err)
-	monitors := admin.New(admin.Options{Monitors: args.globals.addresses, Timeout: args.globals.timeout, Dial: login.Dial, Notify: p.notify})
+	monitors := admin.New(admin.Options{Monitors: args.Globals.Addresses, Timeout: args.Globals.Timeout, Dial: login.Dial, Notify: p.Notify})
 	defer monitors.Close()
 
-	err = args.command.run(t.Context(), session{Process: p, globalFlags: args.globals, login: login, monitors: monitors})
+	err = args.Command.Run(t.Context(), framework.Session{Process: p, GlobalFlags: args.Globals, Login: login, Monitors: monitors})
 	return out.String(), err
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/client/operations/lock"
 	"understudy.example/client/operations/program"
 	"understudy.example/pkg/testkit/testenv"
@@ -39,14 +40,14 @@ func TestParse_PassesCommandVerbatim(t *testing.T) {
 	for _, line := range []string{"lock x", "lock x", "lock x --wait=0", "node on-role x --map lock", "node on-role x=a:1 --timeout 1m"} {
 		args, err := parseLine(line + " -- status -help -- -lock")
 		require.NoError(t, err, line)
-		requireField(t, args.command, "program", []string{"status", "-help", "--", "-lock"})
+		requireField(t, args.Command, "program", []string{"status", "-help", "--", "-lock"})
 	}
 	args, err := parseLine("node on-role x -- true")
 	require.NoError(t, err)
-	require.Equal(t, time.Minute, args.globals.timeout)
+	require.Equal(t, time.Minute, args.Globals.Timeout)
 	args, err = parseLine("get lock --")
 	require.NoError(t, err)
-	requireField(t, args.command, "key", "lock")
+	requireField(t, args.Command, "key", "lock")
 }
 
 func TestLockAndOnRole_ValidateArguments(t *testing.T) {
@@ -97,10 +98,10 @@ func TestLockAndOnRole_CheckCommandBeforeConnecting(t *testing.T) {
 	f := newFakeMonitor(t)
 	for _, subcommand := range []string{"lock", "node on-role"} {
 		for command, want := range map[string]result{
-			"echo hello": {code: 127, stderr: "use -- sh -c 'LINE'"},
-			"./missing":  {code: 127, stderr: `file "./missing" not found`},
-			"./lock.go":  {code: 126, stderr: "a file executable by this user"},
-			"/":          {code: 126, stderr: "is a directory"},
+			"echo hello":     {code: 127, stderr: "use -- sh -c 'LINE'"},
+			"./missing":      {code: 127, stderr: `file "./missing" not found`},
+			"./keys/lock.go": {code: 126, stderr: "a file executable by this user"},
+			"/":              {code: 126, stderr: "is a directory"},
 		} {
 			got := f.run(t, append(strings.Fields(subcommand), "x", "--", command)...)
 			require.Equal(t, want.code, got.code, got.stderr)
@@ -129,7 +130,7 @@ func TestOnRole_DoesNotBlockOnStderr(t *testing.T) {
 	stderrReader, stderr := io.Pipe()
 	context.AfterFunc(ctx, func() { _ = stderrReader.Close() })
 	address := node.Listener.Addr().String()
-	Process{
+	framework.Process{
 		Args: []string{"--monitor", address, "node", "on-role", "app1=" + address, "--", "true"},
 		Env:  func(string) string { return "" }, Stdout: io.Discard, Stderr: stderr,
 	}.Run(ctx, Commands())

@@ -7,6 +7,9 @@ import (
 	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/administration/user"
+	"understudy.example/client/cli/framework"
+	"understudy.example/client/cli/keys"
 	"understudy.example/client/operations/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -14,29 +17,29 @@ import (
 )
 
 func TestProxyInstall_ForwardsOrRejectsEveryFlag(t *testing.T) {
-	var c proxyCommand
+	var c keys.ProxyCommand
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
-	c.spec().flags(flags)
+	c.Spec().Flags(flags)
 
 	flags.VisitAll(func(f *pflag.Flag) {
 		changed := map[string]bool{f.Name: true}
 		isForInstaller := f.Name == "install" || f.Name == "listen" || strings.HasPrefix(f.Name, "compose")
-		if isForInstaller || f.Name == "relay" || c.checkInstall(commandLine{changed: changed}) != nil {
+		if isForInstaller || f.Name == "relay" || c.CheckInstall(framework.CommandLine{Changed: changed}) != nil {
 			return
 		}
-		value, ok := c.serviceFlags(globalFlags{changed: changed})[f.Name]
+		value, ok := c.ServiceFlags(framework.GlobalFlags{Changed: changed})[f.Name]
 		require.True(t, ok, f.Name)
 		require.NoError(t, f.Value.Set(value), f.Name)
 	})
 }
 
 func TestChooseProxyPort_AvoidsOtherUsers(t *testing.T) {
-	require.EqualValues(t, 7379, chooseProxyPort("shop", nil))
-	require.EqualValues(t, 7379, chooseProxyPort("shop", []wire.UserStatus{{Name: "shop"}}))
+	require.EqualValues(t, 7379, user.ChooseProxyPort("shop", nil))
+	require.EqualValues(t, 7379, user.ChooseProxyPort("shop", []wire.UserStatus{{Name: "shop"}}))
 
 	// The first user is then removed. The other two names have the same checksum.
-	second := chooseProxyPort("plumless", []wire.UserStatus{{Name: "shop"}})
-	third := chooseProxyPort("buckeroo", []wire.UserStatus{{Name: "plumless"}})
+	second := user.ChooseProxyPort("plumless", []wire.UserStatus{{Name: "shop"}})
+	third := user.ChooseProxyPort("buckeroo", []wire.UserStatus{{Name: "plumless"}})
 	require.Equal(t, setup.DerivedPort("buckeroo"), second)
 	require.NotEqual(t, second, third)
 }
@@ -103,7 +106,7 @@ func TestCheckServiceFlags_MatchesNormalStart(t *testing.T) {
 		{"--memory=1MiB", local, "too low"},
 		{"--typo", local, "unknown flag"},
 	} {
-		err := checkServiceFlags(strings.Fields(c.flags), strings.Fields(c.addresses))
+		err := keys.CheckServiceFlags(strings.Fields(c.flags), strings.Fields(c.addresses))
 		if c.want == "" {
 			require.NoError(t, err, c.flags)
 		} else {

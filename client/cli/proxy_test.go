@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
@@ -80,7 +81,7 @@ func TestProxy_PrintsAddresses(t *testing.T) {
 	defer interrupt()
 
 	var out strings.Builder
-	code := Process{
+	code := framework.Process{
 		Args:   strings.Fields("proxy --login shop.login --listen localhost:0 --listen ./s --health-listen 0.0.0.0:0"),
 		Env:    func(string) string { return "" },
 		Stdout: interruptingWriter{&out, interrupt},
@@ -115,7 +116,7 @@ func TestProxy_PreparesProcess(t *testing.T) {
 		interrupt()
 	}
 	var log strings.Builder
-	code := Process{
+	code := framework.Process{
 		Args:   strings.Fields("proxy --login shop.login --listen 127.0.0.1:0 --memory 256MiB"),
 		Env:    func(string) string { return "" },
 		Stdout: interruptingWriter{io.Discard, onStart},

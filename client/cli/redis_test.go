@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/problem"
 )
 
@@ -58,7 +59,7 @@ func TestRedis_SkipsVerificationOnlyOnRequest(t *testing.T) {
 func TestLogProgress_PrintsEveryFiveSeconds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var stderr strings.Builder
-		report := logProgress(session{Process: Process{Stderr: &stderr}})
+		report := framework.LogProgress(framework.Session{Process: framework.Process{Stderr: &stderr}})
 		for second := range 12 {
 			report(strconv.Itoa(second))
 			time.Sleep(time.Second)

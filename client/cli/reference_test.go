@@ -9,6 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/cli/framework"
 )
 
 var updateReference = flag.Bool("update", false, "rewrite docs/reference/cli.md")
@@ -49,7 +51,7 @@ For reads, writes, ~status~ and ~health~, ~--monitor~ also accepts a node's addr
 // reference renders the command tree as one Markdown page.
 func reference() string {
 	var page strings.Builder
-	root := new(invocation).newRoot(Commands(), "understudy", noEnv)
+	root := new(framework.Invocation).NewRoot(Commands(), "understudy", noEnv)
 	page.WriteString(strings.ReplaceAll(referenceIntroduction, "~", "`"))
 	fmt.Fprintf(&page, "\n```text\n%s```\n", root.PersistentFlags().FlagUsages())
 	describe := func(c *cobra.Command) {
@@ -68,7 +70,7 @@ func reference() string {
 		fmt.Fprintf(&page, "\n## %s\n", group.Title)
 		for _, c := range root.Commands() {
 			if c.GroupID == group.ID && c.Name() != "help" {
-				walk(c, describe)
+				framework.Walk(c, describe)
 			}
 		}
 	}

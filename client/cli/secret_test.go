@@ -15,6 +15,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
@@ -97,7 +98,7 @@ func TestSecretOutput_MakesFilePrivate(t *testing.T) {
 		file, err := os.Create(name)
 		require.NoError(t, err)
 		require.NoError(t, file.Chmod(0o644))
-		code := Process{Args: strings.Fields(subcommand), Env: func(string) string { return "" }, Stdout: file, Stderr: io.Discard}.Run(t.Context(), Commands())
+		code := framework.Process{Args: strings.Fields(subcommand), Env: func(string) string { return "" }, Stdout: file, Stderr: io.Discard}.Run(t.Context(), Commands())
 		require.Zero(t, code)
 		info, err := file.Stat()
 		require.NoError(t, err)
@@ -108,6 +109,6 @@ func TestSecretOutput_MakesFilePrivate(t *testing.T) {
 	for _, args := range [][]string{{"user", "add", "shop", "--can=read"}, {"user", "rotate", "shop"}} {
 		in, err := parseWords(args, noEnv)
 		require.NoError(t, err)
-		require.True(t, in.spec.printsSecret)
+		require.True(t, in.Spec.PrintsSecret)
 	}
 }

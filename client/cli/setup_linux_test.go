@@ -9,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"understudy.example/client/cli/framework"
+	"understudy.example/client/cli/machine"
 	"understudy.example/client/operations/setup"
 )
 
@@ -37,7 +39,7 @@ func TestReadToken_PromptsWithoutEcho(t *testing.T) {
 		wantErr error
 	}{
 		"Enter":  {typed: token.Text() + "\r", want: token},
-		"Ctrl-C": {typed: token.Text() + "\x03", wantErr: errPromptCanceled},
+		"Ctrl-C": {typed: token.Text() + "\x03", wantErr: machine.ErrPromptCanceled},
 	} {
 		t.Run(name, func(t *testing.T) {
 			user, tty := openPseudoTerminal(t)
@@ -51,8 +53,8 @@ func TestReadToken_PromptsWithoutEcho(t *testing.T) {
 				rest, _ := screen.ReadString('\n')
 				shown <- prompt + rest
 			}()
-			p := Process{Machine: newFakeMachine(t, nil), Stdin: tty, Stderr: tty}
-			got, err := args.command.(tokenReader).readToken(t.Context(), p)
+			p := framework.Process{Machine: newFakeMachine(t, nil), Stdin: tty, Stderr: tty}
+			got, err := args.Command.(tokenReader).ReadToken(t.Context(), p)
 			require.ErrorIs(t, err, tt.wantErr)
 			require.Equal(t, tt.want, got)
 			require.Regexp(t, `^Token [a-z ()]+: (\^C)?\s+$`, <-shown)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/client/operations/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/secure"
@@ -19,7 +20,7 @@ import (
 
 // tokenReader is implemented by init and join.
 type tokenReader interface {
-	readToken(context.Context, Process) (setup.Token, error)
+	ReadToken(context.Context, framework.Process) (setup.Token, error)
 }
 
 func TestToken_NeverEchoedInErrors(t *testing.T) {
@@ -29,7 +30,7 @@ func TestToken_NeverEchoedInErrors(t *testing.T) {
 		"backup verify T", "join --token=T", "join T T", "-join=T", "join --name T", "init --listen T", "help T",
 	} {
 		var errs strings.Builder
-		Process{
+		framework.Process{
 			Args: strings.Fields(strings.ReplaceAll(line, "T", token)), Env: func(string) string { return "" },
 			Stdout: io.Discard, Stderr: &errs,
 		}.Run(t.Context(), Commands())
@@ -98,15 +99,15 @@ func TestReadToken_Sources(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				args, err := parseLine(tt.line)
 				require.NoError(t, err)
-				p := Process{Machine: tt.machine, Stdin: strings.NewReader(tt.stdin), Stderr: io.Discard}
+				p := framework.Process{Machine: tt.machine, Stdin: strings.NewReader(tt.stdin), Stderr: io.Discard}
 				if tt.staysOpen {
 					r, w := io.Pipe()
 					defer func() { require.NoError(t, w.Close()) }()
 					p.Stdin = io.MultiReader(p.Stdin, r)
 				}
-				ctx, cancel := context.WithTimeout(t.Context(), args.globals.timeout)
+				ctx, cancel := context.WithTimeout(t.Context(), args.Globals.Timeout)
 				defer cancel()
-				got, err := args.command.(tokenReader).readToken(ctx, p)
+				got, err := args.Command.(tokenReader).ReadToken(ctx, p)
 				if tt.wantErr != "" {
 					require.ErrorContains(t, err, tt.wantErr)
 					return
@@ -123,8 +124,8 @@ func TestJoin_TimesOutOnOpenPipe(t *testing.T) {
 		r, w := io.Pipe()
 		args, err := parseLine("join")
 		require.NoError(t, err)
-		p := Process{Machine: newFakeMachine(t, nil), Stdin: r}
-		err = args.command.run(t.Context(), session{Process: p, globalFlags: args.globals})
+		p := framework.Process{Machine: newFakeMachine(t, nil), Stdin: r}
+		err = args.Command.Run(t.Context(), framework.Session{Process: p, GlobalFlags: args.Globals})
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.NoError(t, w.Close())
 	})

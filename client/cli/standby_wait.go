@@ -3,6 +3,7 @@ package cli
 import (
 	"time"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -10,9 +11,9 @@ import (
 const standbyTimeout = 30 * time.Second
 
 // standbyWait returns how long to wait for an expected standby while the monitors respond.
-func standbyWait(s session) time.Duration {
-	if s.changed["timeout"] {
-		return s.timeout
+func standbyWait(s framework.Session) time.Duration {
+	if s.Changed["timeout"] {
+		return s.Timeout
 	}
 	return standbyTimeout
 }

@@ -8,6 +8,7 @@ import (
 	"runtime/debug"
 	"time"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
@@ -33,7 +34,7 @@ func brokenTransferError(cause error) error { return fmt.Errorf("%w: %w", errTra
 // While nothing has been printed, a transfer that fails with [errTransferBroken] is restarted, for up to --timeout after
 // the first failure. Later it cannot be, because the output would mix two revisions. The JSON object is then left open,
 // so that no parser mistakes it for the whole map.
-func printState(ctx context.Context, s session, transfer func(out *show.State) error) error {
+func printState(ctx context.Context, s framework.Session, transfer func(out *show.State) error) error {
 	previous := debug.SetGCPercent(transferGCPercent)
 	defer debug.SetGCPercent(previous)
 
@@ -54,7 +55,7 @@ func printState(ctx context.Context, s session, transfer func(out *show.State) e
 			return err
 		case firstFailure.IsZero():
 			firstFailure = time.Now()
-		case time.Since(firstFailure) >= s.timeout:
+		case time.Since(firstFailure) >= s.Timeout:
 			return err
 		}
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/daemon/httpapi"
 	"understudy.example/pkg/kv"
@@ -132,7 +133,7 @@ func TestPrintState_LeavesBrokenStreamOpen(t *testing.T) {
 
 		require.ErrorContains(t, err, "the output is incomplete: the transfer broke off")
 		require.Equal(t, words[0] == "-update", strings.HasPrefix(err.Error(), "the keys were set"))
-		require.Equal(t, problem.ExitUnavailable, spec{}.exitCode(err))
+		require.Equal(t, problem.ExitUnavailable, framework.Spec{}.ExitCode(err))
 
 		require.NotEmpty(t, stdout)
 		require.Equal(t, whole[:len(stdout)], stdout)

@@ -23,6 +23,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/uiproxy"
 	"understudy.example/pkg/kv"
@@ -69,7 +70,7 @@ func withUIProxy(t *testing.T, test func(t *testing.T, f *proxyFixture)) {
 		ready, done := make(chan string, 1), make(chan error)
 		go func() {
 			done <- uiproxy.Run(ctx, uiproxy.Options{
-				Listener: listener, Monitors: []string{"m1:1"}, Transport: monitors.HTTP().Transport, Timeout: defaultTimeout,
+				Listener: listener, Monitors: []string{"m1:1"}, Transport: monitors.HTTP().Transport, Timeout: framework.DefaultTimeout,
 				Ready: func(url string) error { ready <- url; return nil }, Notify: func(string) {},
 			})
 		}()
@@ -269,7 +270,7 @@ func TestUIProxy_FailsOverToOtherProcesses(t *testing.T) {
 				require.Contains(t, f.body("GET page/data"), "no monitor or node is serving the web UI")
 				if name == "freeze" {
 					f.net.Unfreeze("app1")
-					time.Sleep(defaultTimeout)
+					time.Sleep(framework.DefaultTimeout)
 					require.Equal(t, "app1", f.source())
 					f.net.Unfreeze("m2")
 					time.Sleep(2 * time.Second)

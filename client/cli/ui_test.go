@@ -25,7 +25,7 @@ func TestUI_PrintsFreshLoopbackURL(t *testing.T) {
 
 	args, err := parseLine("cluster ui")
 	require.NoError(t, err)
-	require.True(t, args.spec.printsSecret, "a file with the token must be private")
+	require.True(t, args.Spec.PrintsSecret, "a file with the token must be private")
 }
 
 func TestUI_ReportsStartupErrors(t *testing.T) {

@@ -9,6 +9,8 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"understudy.example/client/cli/framework"
+	"understudy.example/client/cli/keys"
 	"understudy.example/client/internal/keyfile"
 	"understudy.example/client/internal/show"
 	"understudy.example/client/operations/backup"
@@ -23,31 +25,31 @@ type updateCommand struct {
 	file           string
 	format         keyfile.Format
 	quiet          bool
-	idempotencyKey idempotencyFlag
+	idempotencyKey keys.IdempotencyFlag
 }
 
-func (c *updateCommand) spec() spec {
-	return spec{
-		use:   "update -file FILE",
-		short: "Set the keys in a file atomically, and print the map",
-		long: `
+func (c *updateCommand) Spec() framework.Spec {
+	return framework.Spec{
+		Use:   "update -file FILE",
+		Short: "Set the keys in a file atomically, and print the map",
+		Long: `
 
 JSON is detected by content: a flat object (null deletes a key), or the output
 of etcdctl get -w json or consul kv export. Files named *.env, .env* and
 *.properties are parsed as such, without expanding variables. Unless --format
 is given, *.csv is rejected, and any other file has literal key=value lines.
 The limit is 8 MiB, or 4 MiB for a JSON object.`,
-		example: `
+		Example: `
   understudy -update -file shop.env
   etcdctl get --prefix '' -w json | understudy -update -file -`,
 
-		maxArgs: unlimitedArgs,
-		mapName: &c.mapName,
-		flags:   c.flags,
-		check:   c.check,
-		route:   toAny,
+		MaxArgs: framework.UnlimitedArgs,
+		MapName: &c.mapName,
+		Flags:   c.flags,
+		Check:   c.check,
+		Route:   framework.ToAny,
 
-		reportsClosedOutput: true,
+		ReportsClosedOutput: true,
 	}
 }
 
@@ -55,15 +57,15 @@ func (c *updateCommand) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.file, "file", "", "the `FILE`, or - for standard input")
 	f.Func("format", "the file's `FORMAT`: env, properties, json or lines", c.format.Set)
 	f.BoolVar(&c.quiet, "quiet", false, "do not print the map")
-	c.idempotencyKey.register(f)
+	c.idempotencyKey.Register(f)
 }
 
-func (c *updateCommand) check(line commandLine) error {
-	if c.quiet && line.changed["output"] {
+func (c *updateCommand) check(line framework.CommandLine) error {
+	if c.quiet && line.Changed["output"] {
 		return errors.New("--quiet prints nothing: remove -o")
 	}
-	if len(line.operands) > 0 {
-		return fmt.Errorf("-update takes its file as a flag: use -update -file %s", line.operand())
+	if len(line.Operands) > 0 {
+		return fmt.Errorf("-update takes its file as a flag: use -update -file %s", line.Operand())
 	}
 	if c.file == "" {
 		return errors.New("-update requires a file of key=value lines: use -update -file FILE")
@@ -71,23 +73,23 @@ func (c *updateCommand) check(line commandLine) error {
 	return nil
 }
 
-// run sets a file's keys in one transaction and prints the map. The entire file is read before anything is sent.
-func (c *updateCommand) run(ctx context.Context, s session) error {
+// Run sets a file's keys in one transaction and prints the map. The entire file is read before anything is sent.
+func (c *updateCommand) Run(ctx context.Context, s framework.Session) error {
 	u, err := readUpdate(ctx, c.file, c.format, s.Stdin)
 	if err != nil {
 		return fmt.Errorf("%w (nothing was sent)", err)
 	}
 	for _, note := range u.Notes {
-		s.notify(note)
+		s.Notify(note)
 	}
 
-	return s.withMap(ctx, c.mapName, func(client *understudy.Client) error {
+	return s.WithMap(ctx, c.mapName, func(client *understudy.Client) error {
 		err := whileExpiring(ctx, func() error {
-			_, err := client.Txn(ctx, u.Txn, c.idempotencyKey.option())
+			_, err := client.Txn(ctx, u.Txn, c.idempotencyKey.Option())
 			return err
 		})
 		if err != nil {
-			return withRetryHint(err)
+			return keys.WithRetryHint(err)
 		}
 		if c.quiet {
 			return nil
@@ -151,7 +153,7 @@ func readUpdate(ctx context.Context, name string, format keyfile.Format, in io.R
 		in = f
 	}
 
-	data, err := readInput(ctx, in, keyfile.MaxBytes+1)
+	data, err := framework.ReadInput(ctx, in, keyfile.MaxBytes+1)
 	if err != nil {
 		return u, fmt.Errorf("%s: %w", name, err)
 	}

@@ -68,7 +68,7 @@ func TestMonitor_AddsAndRemovesWitness(t *testing.T) {
 		"monitors: m1"+withBucket+"the witness has no effect with only one monitor. ")
 
 	for _, name := range []string{"monitor add m h:1", "monitor remove m"} {
-		require.Greater(t, parseCommand(t, name).timeout*9/10, httpx.ForwardTimeout, name)
+		require.Greater(t, parseCommand(t, name).Timeout*9/10, httpx.ForwardTimeout, name)
 	}
 }
 

@@ -30,7 +30,7 @@ const (
 const killMargin = 2 * time.Second
 
 // Options describes a lock and its command. The first group of fields comes from the command line; see
-// client/cli/lock.go. The second group is required, except for Holder.
+// client/cli/keys/lock.go. The second group is required, except for Holder.
 type Options struct {
 	// Name is the lock name, 1 to MaxName bytes long.
 	Name string

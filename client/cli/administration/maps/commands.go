@@ -1,0 +1,15 @@
+// Package maps implements the subcommands of understudy map, which list, create and delete maps.
+//
+// The package may import pkg and the CLI's other packages, except cli and the other groups of commands.
+package maps
+
+import "understudy.example/client/cli/framework"
+
+// Commands returns a new instance of each command in this group.
+func Commands() []framework.Command {
+	return []framework.Command{
+		new(listCommand),
+		new(createCommand),
+		new(deleteCommand),
+	}
+}

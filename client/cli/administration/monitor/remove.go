@@ -1,0 +1,33 @@
+package monitor
+
+import (
+	"context"
+	"net/http"
+
+	"understudy.example/client/cli/framework"
+	"understudy.example/pkg/transport/wire"
+)
+
+// removeCommand implements monitor remove.
+type removeCommand struct {
+	name string
+}
+
+func (c *removeCommand) Spec() framework.Spec {
+	return framework.Spec{
+		Use:   "remove NAME",
+		Short: "Remove a monitor or a witness",
+		Long: `
+
+With a witness, only a monitor that is down can be removed. Once the witness is
+removed, a failover needs both monitors. The default timeout is 15s.`,
+
+		MinArgs: 1,
+		Name:    &c.name,
+		Timeout: membershipTimeout,
+	}
+}
+
+func (c *removeCommand) Run(ctx context.Context, s framework.Session) error {
+	return framework.SendRequest(ctx, s, http.MethodDelete, framework.ItemPath(wire.PathMonitors, c.name), nil, describeMonitors)
+}

@@ -1,0 +1,77 @@
+package redis
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"understudy.example/client/cli/framework"
+	"understudy.example/client/redis/migrate"
+)
+
+// redisTimeout is the default limit of each round trip to a Redis server. It outlasts a failover.
+const redisTimeout = time.Minute
+
+const redisURLHelp = `
+A URL is redis://[USER:PASSWORD@]HOST[:PORT][/N], rediss:// for TLS (set
+SSL_CERT_FILE for a private CA, or add ?ssl_cert_reqs=none to skip
+verification), or unix:///PATH[?db=N].`
+
+// redisOperand is a Redis URL, and the other sources of its password.
+type redisOperand struct {
+	endpoint       migrate.Endpoint
+	passwordFile   string
+	flag, variable string
+}
+
+func (o *redisOperand) register(f *pflag.FlagSet, flag, variable string) {
+	o.flag, o.variable = flag, variable
+	f.StringVar(&o.passwordFile, flag, "", "password `FILE`; or set $"+variable)
+}
+
+func (o *redisOperand) parse(url string) (err error) {
+	o.endpoint, err = migrate.ParseURL(url)
+	o.endpoint.PasswordVariable = o.variable
+	if o.endpoint.HasPassword() && o.passwordFile != "" {
+		return fmt.Errorf("--%s conflicts with the password in the URL: remove one", o.flag)
+	}
+	return err
+}
+
+// resolve returns the endpoint with the password from its URL, the file or else the variable. It warns if the
+// server will not be verified.
+func (o *redisOperand) resolve(ctx context.Context, s framework.Session) (migrate.Endpoint, error) {
+	if o.endpoint.SkipsVerify() {
+		fmt.Fprintf(s.Stderr, "warning: the certificate of %s is not verified, "+
+			"so anyone who intercepts the connection can read the password and read or change the data\n", o.endpoint)
+	}
+
+	switch {
+	case o.endpoint.HasPassword():
+		return o.endpoint, nil
+	case o.passwordFile == "":
+		return o.endpoint.WithPassword(s.Env(o.variable)), nil
+	}
+
+	f, err := os.Open(o.passwordFile)
+	if err != nil {
+		return o.endpoint, fmt.Errorf("--%s: %w", o.flag, err)
+	}
+	defer f.Close()
+
+	const maxPasswordBytes = 16 << 10
+	data, err := framework.ReadInput(ctx, f, maxPasswordBytes)
+	if err != nil {
+		return o.endpoint, err
+	}
+
+	password := strings.TrimRight(string(data), "\r\n")
+	if password == "" {
+		return o.endpoint, fmt.Errorf("%s is empty: write the password to it, or remove --%s", o.passwordFile, o.flag)
+	}
+	return o.endpoint.WithPassword(password), nil
+}

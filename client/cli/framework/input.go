@@ -1,0 +1,83 @@
+package framework
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"slices"
+)
+
+// ReadInput reads up to limit bytes. Unlike a plain read from a terminal or a pipe, it returns after Ctrl-C. The read
+// itself cannot be canceled, and ends with the process.
+func ReadInput(ctx context.Context, in io.Reader, limit int64) ([]byte, error) {
+	var data []byte
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		data, err = io.ReadAll(io.LimitReader(in, limit))
+		done <- err
+	}()
+
+	select {
+	case err := <-done:
+		return data, err
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+// maxPasswordFileBytes exceeds the length of any valid password.
+const maxPasswordFileBytes = 1024
+
+// ReadPasswordFile returns the text of the named file, or of standard input if name is "-".
+func ReadPasswordFile(ctx context.Context, s Session, name string) (string, error) {
+	in := s.Stdin
+	if name != "-" {
+		f, err := os.Open(name)
+		if err != nil {
+			return "", err
+		}
+		defer f.Close()
+		in = f
+	}
+
+	text, err := ReadInput(ctx, in, maxPasswordFileBytes)
+	return string(text), err
+}
+
+// Interruptible returns a reader of src whose Read returns when ctx is done, so that Ctrl-C aborts a restore from a
+// stalled pipe.
+func Interruptible(ctx context.Context, src io.Reader) io.Reader {
+	return &interruptibleReader{ctx: ctx, src: src}
+}
+
+// interruptibleReader implements [Interruptible].
+//
+// Reads of standard input cannot be canceled, so each read runs in a goroutine, which leaks until process exit if it is
+// interrupted. The goroutine uses a private buffer because it must not write to the caller's after Read returns.
+type interruptibleReader struct {
+	ctx    context.Context
+	src    io.Reader
+	buffer []byte // reused across reads; nil while a goroutine owns it
+}
+
+func (i *interruptibleReader) Read(b []byte) (int, error) {
+	buffer := slices.Grow(i.buffer[:0], len(b))[:len(b)]
+	i.buffer = nil
+
+	done := make(chan error, 1)
+	go func() {
+		n, err := i.src.Read(buffer)
+		buffer = buffer[:n]
+		done <- err
+	}()
+
+	select {
+	case err := <-done:
+		i.buffer = buffer
+		return copy(b, buffer), err
+	case <-i.ctx.Done():
+		return 0, errors.New("interrupted")
+	}
+}

@@ -1,0 +1,273 @@
+package keys
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"understudy.example/client/cli/framework"
+	"understudy.example/client/proxy"
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/flags"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/sys/version"
+	"understudy.example/pkg/transport/clusterclient"
+	"understudy.example/pkg/transport/routing"
+)
+
+// ProxyCommand implements proxy.
+type ProxyCommand struct {
+	settings proxy.Settings
+	memory   int64 // bytes
+	mapName  string
+
+	install bool
+	name    string // the application to install
+	compose composeFlags
+
+	relay         string
+	shutdownDelay time.Duration
+	strictReads   bool
+}
+
+func (c *ProxyCommand) Spec() framework.Spec {
+	route := framework.ToAny
+	if c.name != "" {
+		route = framework.NoLogin
+	}
+
+	return framework.Spec{
+		Use:        "proxy [--install NAME]",
+		SuggestFor: "agent sidecar",
+		Short:      "Serve this host's HTTP, etcd and Redis clients",
+		Long: `
+
+For them, a failover is a short pause. They need no TLS, address list or
+retries. Whoever has the local password has the login's access to keys.
+
+--install NAME starts a service for that application and prints REDIS_URL,
+which differs on each machine unless you pass --local-password-file. A rerun
+keeps the URL and flags. Outside the cluster, replace NAME with --login FILE.`,
+		Example: `
+  understudy proxy --install shop`,
+
+		MaxArgs:      1,
+		MapName:      &c.mapName,
+		Flags:        c.flags,
+		UnusedFlags:  "output",
+		Check:        c.check,
+		Route:        route,
+		Timeout:      routing.DefaultRequestTimeout,
+		PrintsSecret: c.install,
+	}
+}
+
+// obsoleteProxyFlag turned off a check that no longer exists. Services that 0.6.0 installed may still pass it.
+const obsoleteProxyFlag = "ignore-db-maps"
+
+func (c *ProxyCommand) flags(f *pflag.FlagSet) {
+	f.BoolVar(&c.install, "install", false, "run it as a service, and print REDIS_URL")
+	f.StringArrayVar(&c.settings.Listen, "listen", nil, "`IP:PORT` or socket path; repeatable ("+proxy.DefaultAddress+")")
+	f.Lookup("listen").Annotations = map[string][]string{framework.Repeatable: nil}
+	f.StringVar(&c.settings.PasswordFile, "local-password-file", "", "`FILE` with the callers' password")
+	f.BoolVar(&c.settings.NoPassword, "no-password", false, "admit every local caller, as a sidecar does")
+	f.StringVar(&c.settings.ExposeAs, "expose-as", "", "admit other hosts, which use `HOST:PORT`")
+	f.StringVar(&c.settings.HealthListen, "health-listen", "", "`IP:PORT` for /livez, /readyz and /metrics")
+	f.DurationVar(&c.shutdownDelay, "shutdown-delay", 0, "keep serving for this `TIME` after SIGTERM")
+	f.StringVar(&c.relay, "relay", "", "in a container, relay port 6379 to this `SOCKET`")
+	f.BoolVar(&c.strictReads, "strict-reads", false, "slower Redis reads that never rely on clocks")
+	c.compose.register(f)
+
+	f.Bool(obsoleteProxyFlag, false, "has no effect")
+	f.Lookup(obsoleteProxyFlag).Hidden = true
+
+	c.memory = proxy.DefaultMemory
+	flags.SizeVar(f, &c.memory, "memory", "derive the quotas from this `SIZE` (512MiB)")
+}
+
+func (c *ProxyCommand) check(line framework.CommandLine) error {
+	if len(line.Operands) > 0 && !c.install {
+		return errors.New("wrong number of operands: only --install takes an application's name")
+	}
+	if line.Changed["relay"] {
+		return c.checkRelay(line)
+	}
+
+	for name, value := range map[string]string{
+		"local-password-file": c.settings.PasswordFile,
+		"expose-as":           c.settings.ExposeAs,
+		"health-listen":       c.settings.HealthListen,
+	} {
+		if line.Changed[name] && value == "" {
+			return fmt.Errorf("--%s is empty: give it a value, or omit it", name)
+		}
+	}
+
+	if err := c.compose.check(line, c.install); err != nil {
+		return err
+	}
+	if c.install {
+		if err := c.CheckInstall(line); err != nil {
+			return err
+		}
+	}
+	if c.shutdownDelay < 0 {
+		return errors.New("--shutdown-delay must not be negative")
+	}
+	if c.memory < proxy.MinMemory {
+		return fmt.Errorf("--memory is too low: use at least %s", protocol.FormatSize(proxy.MinMemory))
+	}
+	if line.Changed["map"] {
+		return protocol.CheckName("map", c.mapName)
+	}
+	return nil
+}
+
+// Run serves the client APIs to local programs until interrupted.
+func (c *ProxyCommand) Run(ctx context.Context, s framework.Session) error {
+	if c.install {
+		return c.runInstall(ctx, s)
+	}
+	if c.relay != "" {
+		return c.runRelay(ctx, s)
+	}
+
+	// On a cluster's machine, the secret is loaded without any flag.
+	if s.Login.UsesTLS() && s.LoginFile == "" {
+		return framework.UsageError("the proxy needs a login file, and never uses the cluster secret: pass --login FILE, " +
+			"as written by understudy user add NAME --can write --write-login FILE, or start a service with --install NAME")
+	}
+
+	stderr, restoreProcess := daemon.PrepareProcess(s.Stderr)
+	defer restoreProcess()
+	heap, restoreHeap := daemon.SetHeapLimit(c.memory)
+	defer restoreHeap()
+	daemon.SetTimerSlack(time.Millisecond) // The proxy never waits for a disk.
+
+	log, err := daemon.NewLogger(stderr, "console", "info")
+	if err != nil {
+		return err
+	}
+	restoreLogs := daemon.RedirectLogs(log)
+	defer restoreLogs()
+	if s.Changed[obsoleteProxyFlag] {
+		log.Warn().Str("flag", "--"+obsoleteProxyFlag).Msg("obsolete flag has no effect and can be removed")
+	}
+
+	inherited, err := proxy.InheritedSockets(s.Env, os.Getpid())
+	if err != nil {
+		return err
+	}
+	settings := c.settings
+	settings.LoginFile = s.LoginFile
+	if file := s.Login.File(); file != nil {
+		settings.InitialPassword = file.Proxy.Password
+	}
+	settings.Log = log
+	if len(inherited) > 0 { // Otherwise the variable may belong to another service that started this process.
+		// A unit cannot pass --local-password-file instead, which would rule out a Unix socket and --no-password.
+		settings.StateDir, _, _ = strings.Cut(s.Env("STATE_DIRECTORY"), ":")
+	}
+	sockets, err := proxy.Listen(ctx, settings, inherited)
+	if _, ok := errors.AsType[proxy.SettingsError](err); ok {
+		return framework.UsageError(err.Error())
+	}
+	if err != nil {
+		return err
+	}
+	defer sockets.Close()
+
+	home := cmp.Or(c.mapName, protocol.DefaultMapName)
+	if _, err := fmt.Fprint(s.Stdout, describeProxy(sockets, home)); err != nil {
+		return err
+	}
+
+	release, _ := version.Info()
+	log.Info().Str("version", release).Str("memory", protocol.FormatSize(c.memory)).Str("heap", heap).Msg("proxy starting")
+
+	secondSignal, stopSignals := signalsAfter(ctx)
+	defer stopSignals()
+
+	o := proxy.Options{
+		Addresses:      s.Addresses,
+		Login:          s.Login,
+		Map:            home,
+		RequestTimeout: s.Timeout,
+		Memory:         c.memory,
+		OpenFiles:      quota.OpenFiles(),
+		Log:            log,
+		ShutdownDelay:  c.shutdownDelay,
+		SkipDelay:      secondSignal,
+		Supervisor:     daemon.SupervisorFromEnv(s.Env),
+		StrictReads:    c.strictReads,
+		IsLocal:        clusterclient.IsLocal,
+	}
+	if s.LoginFile != "" && s.MonitorFlag == "" { // Saved addresses must not override --monitor.
+		o.StateDir = settings.StateDir
+	}
+	return proxy.Run(ctx, sockets, o)
+}
+
+// signalsAfter relays SIGINT and SIGTERM from when ctx is done until stop is called. It thus omits the signal that
+// canceled ctx.
+func signalsAfter(ctx context.Context) (_ <-chan os.Signal, stop func()) {
+	signals := make(chan os.Signal, 1)
+	subscribed := make(chan struct{})
+	cancel := context.AfterFunc(ctx, func() {
+		signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
+		close(subscribed)
+	})
+
+	return signals, func() {
+		if !cancel() {
+			<-subscribed
+			signal.Stop(signals)
+		}
+	}
+}
+
+// describeProxy returns the addresses to paste into an application's configuration.
+func describeProxy(sockets *proxy.Sockets, home string) string {
+	var text strings.Builder
+	line := func(label, value string) { fmt.Fprintf(&text, "%-9s %s\n", label+":", value) }
+
+	for _, s := range sockets.Clients {
+		if s.IsAlias {
+			continue
+		}
+		if s.IsUnix() {
+			line("HTTP", "curl --unix-socket "+s.Address+" http://localhost/v1/kv")
+			line("etcd", "unix://"+s.Address)
+			line("Redis", "unix://"+s.Address)
+		} else {
+			line("HTTP", "http://"+s.Address+"/v1/kv")
+			line("etcd", "http://"+s.Address)
+			line("Redis", "redis://"+s.Address)
+		}
+	}
+	if sockets.Health != nil {
+		address := sockets.Health.Addr().String()
+		if tcp, ok := sockets.Health.Addr().(*net.TCPAddr); ok && tcp.IP.IsUnspecified() { // Browsers reject a wildcard.
+			address = fmt.Sprintf("127.0.0.1:%d", tcp.Port)
+		}
+		line("Metrics", "http://"+address+"/metrics")
+	}
+
+	line("Map", home)
+	if sockets.PasswordFile == "" {
+		line("Password", "none")
+	} else {
+		line("Password", "in "+sockets.PasswordFile+", with any user name")
+	}
+	return text.String()
+}

@@ -1,0 +1,71 @@
+package keys
+
+import (
+	"context"
+	"errors"
+	"os"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"understudy.example/client/cli/framework"
+	"understudy.example/client/operations/setup"
+	"understudy.example/client/proxy"
+)
+
+// composeFlags holds the flags of proxy --install that connect a Compose project.
+type composeFlags struct {
+	service      string
+	passwordFile string // "-" means standard input
+	noPassword   bool
+}
+
+func (c *composeFlags) register(f *pflag.FlagSet) {
+	f.StringVar(&c.service, "compose", "", "replace this Compose project's Redis `SERVICE`")
+	f.StringVar(&c.passwordFile, "compose-password-file", "", "`FILE` or - with that Redis' password")
+	f.BoolVar(&c.noPassword, "compose-no-password", false, "that Redis has no password")
+}
+
+func (c *composeFlags) check(line framework.CommandLine, isInstall bool) error {
+	hasFile := line.Changed["compose-password-file"]
+	switch {
+	case line.Changed["compose"] && !isInstall:
+		return errors.New("--compose requires --install")
+	case line.Changed["compose"] && (c.service == "" || strings.HasPrefix(c.service, "-")):
+		return errors.New("--compose needs the name of the project's Redis service, as in --compose redis")
+	case (hasFile || c.noPassword) && c.service == "":
+		return errors.New("--compose-password-file and --compose-no-password require --compose SERVICE")
+	case hasFile && c.noPassword:
+		return errors.New("--compose-password-file and --compose-no-password are mutually exclusive")
+	case hasFile && c.passwordFile == "":
+		return errors.New("--compose-password-file is empty: give it a file's name, or - for standard input")
+	}
+	return nil
+}
+
+// options describes the project in the working directory. It returns nil without --compose.
+func (c *composeFlags) options(ctx context.Context, s framework.Session) (*setup.ComposeOptions, error) {
+	if c.service == "" {
+		return nil, nil
+	}
+	dir, err := os.Getwd()
+	if err != nil {
+		return nil, err
+	}
+	o := &setup.ComposeOptions{Dir: dir, Service: c.service, NoPassword: c.noPassword}
+	if c.passwordFile == "" {
+		return o, nil
+	}
+
+	text, err := framework.ReadPasswordFile(ctx, s, c.passwordFile)
+	if err != nil {
+		return nil, err
+	}
+	if text == "" { // An unset shell variable must not turn the password off.
+		return nil, framework.UsageError("--compose-password-file contains no password: if there is none, use --compose-no-password")
+	}
+	if o.Password, err = proxy.ParseRelayPassword(text); err != nil {
+		return nil, framework.UsageError("invalid --compose-password-file: " + err.Error())
+	}
+	return o, nil
+}
