@@ -150,7 +150,9 @@ func (c *killPrimaryCommand) awaitSelectedMap(ctx context.Context, s framework.S
 }
 
 // mapToKill returns the selected map's status and the result of [lacksStandby]. It fails if the primary is unknown.
-func (c *killPrimaryCommand) mapToKill(ctx context.Context, s framework.Session) (m wire.MapStatus, needsStandby bool, err error) {
+func (c *killPrimaryCommand) mapToKill(
+	ctx context.Context, s framework.Session,
+) (m wire.MapStatus, needsStandby bool, err error) {
 	cluster, err := s.Monitors.Cluster(ctx)
 	if err != nil {
 		return m, false, err

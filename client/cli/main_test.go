@@ -44,7 +44,7 @@ func TestRun_ReportsInterruption(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var out, errs strings.Builder
-	code := framework.Process{Args: []string{"--monitor", f.address, "status"}, Env: func(string) string { return "" }, Stdout: &out, Stderr: &errs}.Run(ctx, Commands())
+	code := framework.Process{Args: []string{"--monitor", f.address, "status"}, Env: noEnv, Stdout: &out, Stderr: &errs}.Run(ctx, Commands())
 	require.NotZero(t, code)
 	require.Equal(t, "client: interrupted: context canceled\n", errs.String())
 }

@@ -98,7 +98,7 @@ func TestSecretOutput_MakesFilePrivate(t *testing.T) {
 		file, err := os.Create(name)
 		require.NoError(t, err)
 		require.NoError(t, file.Chmod(0o644))
-		code := framework.Process{Args: strings.Fields(subcommand), Env: func(string) string { return "" }, Stdout: file, Stderr: io.Discard}.Run(t.Context(), Commands())
+		code := framework.Process{Args: strings.Fields(subcommand), Env: noEnv, Stdout: file, Stderr: io.Discard}.Run(t.Context(), Commands())
 		require.Zero(t, code)
 		info, err := file.Stat()
 		require.NoError(t, err)

@@ -11,12 +11,13 @@ import (
 // Command is a leaf of the command tree. Its fields hold its own flags and operands.
 type Command interface {
 	// Spec describes the command, and must have no side effects. It is called again once the command line has been
-	// validated, so route and PrintsSecret may depend on flags and operands.
+	// validated, so Route and PrintsSecret may depend on flags and operands.
 	Spec() Spec
+	// Run executes the command. Its error is printed, and determines the exit code.
 	Run(context.Context, Session) error
 }
 
-// Spec holds a command's help, its syntax, and what it needs in order to run. Only use and short are required.
+// Spec holds a command's help, its syntax, and what it needs in order to run. Only Use and Short are required.
 type Spec struct {
 	Use, Short, Long, Example string
 	Aliases, SuggestFor       string // separated by spaces
@@ -30,7 +31,7 @@ type Spec struct {
 	HasWideOutput    bool                 // -o wide is valid
 
 	Check     func(CommandLine) error // validates the flags and operands, and stores the operands
-	CheckLast func(CommandLine) error // like check, but repeated flags and an invalid --login are reported first
+	CheckLast func(CommandLine) error // like Check, but repeated flags and an invalid --login are reported first
 
 	Route        Route
 	Timeout      time.Duration // the default of --timeout; 0 means DefaultTimeout
@@ -41,7 +42,7 @@ type Spec struct {
 	ReportsClosedOutput bool
 }
 
-// UnlimitedArgs is the MaxArgs of commands whose check limits the operands.
+// UnlimitedArgs is the MaxArgs of commands whose Check limits the operands.
 const UnlimitedArgs = math.MaxInt
 
 // ConnectionFlags are the UnusedFlags of commands that work offline.

@@ -16,6 +16,7 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
+// Defaults of --monitor and --timeout.
 const (
 	DefaultMonitor = "127.0.0.1:8080"
 	DefaultTimeout = 5 * time.Second
@@ -43,7 +44,7 @@ type GlobalFlags struct {
 	needsTLS    bool     // a monitor was given as an https URL
 	advice      string   // what to do if none responds; empty for the default
 
-	SecretFile   string // if both this and user are empty, connections are unencrypted
+	SecretFile   string // if both this and User are empty, connections are unencrypted
 	User         string
 	passwordFile string
 	caFile       string
@@ -86,6 +87,7 @@ func (g *GlobalFlags) complete(spec Spec, line CommandLine) error {
 	return nil
 }
 
+// ErrNoLoginFileName rejects a flag that requires a login file's name, but has none.
 var ErrNoLoginFileName = errors.New("missing login file name, such as shop.login")
 
 // checkLoginFlag validates --login for a command with the route r.

@@ -13,6 +13,7 @@ type OriginalForms struct {
 	Update, KillPrimary, GetState Command
 }
 
+// All returns the three commands in the order of the root's help.
 func (o OriginalForms) All() []Command { return []Command{o.Update, o.KillPrimary, o.GetState} }
 
 // addOriginalForms adds each of the [OriginalForms] as a flag of the root, and also as a hidden command, so that it has

@@ -96,6 +96,7 @@ func (i *Invocation) selectCommand(cmd Command, c *cobra.Command, operands []str
 }
 
 var (
+	// ErrEmptyName rejects an empty operand where a name is required.
 	ErrEmptyName = errors.New("the name is empty")
 	errNoCommand = errors.New("missing command: specify it last, after --")
 )

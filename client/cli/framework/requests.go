@@ -9,6 +9,7 @@ import (
 	"understudy.example/client/internal/show"
 )
 
+// PathNodes is the collection path of admin requests that concern a node.
 const PathNodes = "/v1/nodes"
 
 // ItemPath returns the URL path of the node, map, user or monitor name, under the collection path root.

@@ -8,7 +8,7 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-// Session is what every command runs with. login and monitors are nil if the command's route is [NoLogin].
+// Session is what every command runs with. Login and Monitors are nil if the command's route is [NoLogin].
 type Session struct {
 	Process
 	GlobalFlags

@@ -10,6 +10,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
+// ToFlag adds --to, which names the node to promote.
 func ToFlag(f *pflag.FlagSet, node *string) { f.StringVar(node, "to", "", "the `NODE` to promote") }
 
 // ReasonFlag adds --reason. The command must call [CheckReason].
@@ -17,6 +18,7 @@ func ReasonFlag(f *pflag.FlagSet, reason *string) {
 	f.StringVar(reason, "reason", "", "`TEXT` to record in the event history")
 }
 
+// CheckReason returns an error if the event history cannot record the value of --reason.
 func CheckReason(reason string) error {
 	if err := protocol.CheckReason(reason); err != nil {
 		return fmt.Errorf("--reason: %w", err)
@@ -24,10 +26,12 @@ func CheckReason(reason string) error {
 	return nil
 }
 
+// ConfirmStoppedFlag adds --confirm-stopped, with which the operator asserts that a node can no longer serve.
 func ConfirmStoppedFlag(f *pflag.FlagSet, confirmed *bool) {
 	f.BoolVar(confirmed, "confirm-stopped", false, "confirm that the old node is off and stays off")
 }
 
+// MinReplicasFlag adds --force to a command that may leave a map with too few replicas to accept writes.
 func MinReplicasFlag(f *pflag.FlagSet, force *bool) {
 	f.BoolVar(force, "force", false, "proceed even if min-replicas then blocks writes")
 }
@@ -40,6 +44,7 @@ type DataLossFlags struct {
 	ConfirmStopped bool
 }
 
+// RegisterDataLoss adds the flags, with forceUsage as the help of --force. The command must call [CheckReason].
 func (d *DataLossFlags) RegisterDataLoss(f *pflag.FlagSet, forceUsage string) {
 	f.BoolVar(&d.Force, "force", false, forceUsage)
 	f.Func("discard", "with --force, also discard the data of these `NODES`", d.addDiscarded)
@@ -78,5 +83,5 @@ func CheckMachineCommand(line CommandLine) error {
 	return nil
 }
 
-// MinCacheBytes catches a size without its unit, which would evict everything.
+// MinCacheBytes is the smallest Redis cache. It catches a size without its unit, which would evict everything.
 const MinCacheBytes = 1 << 20

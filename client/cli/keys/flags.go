@@ -36,6 +36,7 @@ func (r *revisionFlag) option() understudy.ReadOption {
 // IdempotencyFlag is the value of --idempotency-key.
 type IdempotencyFlag string
 
+// Register adds --idempotency-key to f.
 func (i *IdempotencyFlag) Register(f *pflag.FlagSet) {
 	f.StringVar((*string)(i), "idempotency-key", "", "apply at most once for the same `ID`")
 }

@@ -40,6 +40,7 @@ type ProxyCommand struct {
 	strictReads   bool
 }
 
+// Spec implements [framework.Command]. With --install NAME, the command needs no login.
 func (c *ProxyCommand) Spec() framework.Spec {
 	route := framework.ToAny
 	if c.name != "" {

@@ -140,7 +140,9 @@ func (c *ProxyCommand) readLocalPassword(ctx context.Context, s framework.Sessio
 		return "", framework.UsageError(err.Error())
 	}
 	if len(passwords) > 1 {
-		return "", framework.UsageError("--local-password-file contains several passwords: give --install only the one for the URL")
+		return "", framework.UsageError(
+			"--local-password-file contains several passwords: give --install only the one for the URL",
+		)
 	}
 	return passwords[0], nil
 }

@@ -62,7 +62,9 @@ func (c *composeFlags) options(ctx context.Context, s framework.Session) (*setup
 		return nil, err
 	}
 	if text == "" { // An unset shell variable must not turn the password off.
-		return nil, framework.UsageError("--compose-password-file contains no password: if there is none, use --compose-no-password")
+		return nil, framework.UsageError(
+			"--compose-password-file contains no password: if there is none, use --compose-no-password",
+		)
 	}
 	if o.Password, err = proxy.ParseRelayPassword(text); err != nil {
 		return nil, framework.UsageError("invalid --compose-password-file: " + err.Error())

@@ -41,7 +41,8 @@ func (c *createCommand) check(line framework.CommandLine) error {
 
 func (c *createCommand) Run(ctx context.Context, s framework.Session) error {
 	if c.ifNotExists {
-		err := framework.SendRequest(ctx, s, http.MethodGet, framework.ItemPath(wire.PathMaps, c.name), nil, func(m wire.MapResponse) string {
+		path := framework.ItemPath(wire.PathMaps, c.name)
+		err := framework.SendRequest(ctx, s, http.MethodGet, path, nil, func(m wire.MapResponse) string {
 			return "map " + m.Name + " already exists"
 		})
 		if problem.CodeOf(err) != problem.NoSuchMap {

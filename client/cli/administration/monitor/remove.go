@@ -29,5 +29,6 @@ removed, a failover needs both monitors. The default timeout is 15s.`,
 }
 
 func (c *removeCommand) Run(ctx context.Context, s framework.Session) error {
-	return framework.SendRequest(ctx, s, http.MethodDelete, framework.ItemPath(wire.PathMonitors, c.name), nil, describeMonitors)
+	path := framework.ItemPath(wire.PathMonitors, c.name)
+	return framework.SendRequest(ctx, s, http.MethodDelete, path, nil, describeMonitors)
 }

@@ -50,7 +50,8 @@ func (c *maintenanceCommand) check(line framework.CommandLine) error {
 
 func (c *maintenanceCommand) Run(ctx context.Context, s framework.Session) error {
 	path := framework.ItemPath(framework.PathNodes, c.node) + "/maintenance" + framework.ForceQuery(c.force)
-	return framework.SendRequest(ctx, s, http.MethodPut, path, wire.Maintenance{On: c.on}, func(status wire.Maintenance) string {
+	req := wire.Maintenance{On: c.on}
+	return framework.SendRequest(ctx, s, http.MethodPut, path, req, func(status wire.Maintenance) string {
 		switch {
 		case status.NeededReason != "":
 			return status.Node + " is in maintenance, but do not stop it or remove its data yet: " + status.NeededReason
