@@ -95,21 +95,27 @@ func (a *internalAPI) withReplica(handle func(*replica.Replica, http.ResponseWri
 // everything is committed.
 func (a *internalAPI) serveQuiesce(w http.ResponseWriter, r *http.Request) {
 	var req wire.QuiesceRequest
-	err := readMessage(w, r, &req)
-	if err == nil {
-		err = a.checkQuiesce(req)
+	if err := readMessage(w, r, &req); err != nil {
+		a.endpoint.Fail(w, r, err)
+		return
 	}
-	var primary *replica.Replica
-	if err == nil {
-		primary, err = a.replicas.Lookup(req.Map)
+
+	position, err := a.quiesce(r.Context(), req)
+	a.endpoint.RespondOrFail(w, r, wire.QuiesceResponse{V: wire.Format, Position: position}, err)
+}
+
+func (a *internalAPI) quiesce(ctx context.Context, req wire.QuiesceRequest) (protocol.Position, error) {
+	if err := a.checkQuiesce(req); err != nil {
+		return protocol.Position{}, err
 	}
-	response := wire.QuiesceResponse{V: wire.Format}
-	if err == nil {
-		ctx, cancel := context.WithTimeout(r.Context(), quiesceTimeout)
-		defer cancel()
-		response.Position, err = primary.Quiesce(ctx, req.Epoch, req.To)
+	primary, err := a.replicas.Lookup(req.Map)
+	if err != nil {
+		return protocol.Position{}, err
 	}
-	a.endpoint.RespondOrFail(w, r, response, err)
+
+	ctx, cancel := context.WithTimeout(ctx, quiesceTimeout)
+	defer cancel()
+	return primary.Quiesce(ctx, req.Epoch, req.To)
 }
 
 // checkQuiesce rejects a request with an unknown format or from another cluster.

@@ -86,15 +86,19 @@ func (c *strayConfirmer) confirmWithPrimary(
 	report := sync.OnceValues(func() (*wire.Heartbeat, error) {
 		return requestHeartbeat(ctx, c.client, address, wire.PathProbe, confirmTimeout)
 	})
+	confirm := func(lr *localReplica, readErr error) error {
+		if readErr != nil {
+			return readErr
+		}
+		hb, err := report()
+		if err != nil {
+			return err
+		}
+		return c.replicas.acceptConfirmation(lr, a, hb)
+	}
+
 	for i, lr := range strays {
-		err := errs[i]
-		var hb *wire.Heartbeat
-		if err == nil {
-			hb, err = report()
-		}
-		if err == nil {
-			err = c.replicas.acceptConfirmation(lr, a, hb)
-		}
+		err := confirm(lr, errs[i])
 		if err != nil && ctx.Err() == nil && !lr.retentionLogged {
 			lr.retentionLogged = true
 			c.log.Info().Str("map", lr.Name).Str("primary", c.registry.nodeName(primary)).Str("reason", err.Error()).

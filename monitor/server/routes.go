@@ -233,10 +233,10 @@ func writeText(w http.ResponseWriter, status int, text string) {
 // clientReport accepts the Go library's report of failed and slow requests.
 func (a *api) clientReport(w http.ResponseWriter, r *http.Request) (any, error) {
 	report, err := endpoint.ReadAdminRequest[wire.ClientReport](w, r)
-	if err == nil {
-		err = report.Check()
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := report.Check(); err != nil {
 		return nil, err
 	}
 

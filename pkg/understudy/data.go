@@ -284,10 +284,13 @@ func (c *Client) DeletePrefix(ctx context.Context, prefix string, options ...Wri
 // [IfRevision] is not met.
 func (c *Client) Delete(ctx context.Context, key string, options ...DeleteOption) error {
 	res, err := writeKey(ctx, c, kv.Op{Kind: kv.OpDelete, Key: key}, options)
-	if err == nil && res.Op(0).Count == 0 {
-		err = notFound(key)
+	if err != nil {
+		return err
 	}
-	return err
+	if res.Op(0).Count == 0 {
+		return notFound(key)
+	}
+	return nil
 }
 
 // Update atomically sets each key in changes to its value, or deletes the key if the value is nil, and returns the

@@ -74,13 +74,7 @@ func (c *contender) acquire(ctx context.Context) error {
 	defer cancel()
 	defer context.AfterFunc(c.client.ctx, cancel)()
 
-	err := c.join(waitCtx)
-	if err == nil {
-		err = c.awaitFirst(waitCtx)
-	}
-	if err == nil && c.minHold > 0 {
-		err = c.detachHoldKey(waitCtx)
-	}
+	err := c.joinAndWait(waitCtx)
 	switch {
 	case c.client.ctx.Err() != nil:
 		return fmt.Errorf("wait for lock %s: %w", kv.Quote(c.name), ErrClosed)
@@ -90,6 +84,19 @@ func (c *contender) acquire(ctx context.Context) error {
 		c.holdKeyDetached = false // The hold key must now survive the release.
 	}
 	return err
+}
+
+func (c *contender) joinAndWait(ctx context.Context) error {
+	if err := c.join(ctx); err != nil {
+		return err
+	}
+	if err := c.awaitFirst(ctx); err != nil {
+		return err
+	}
+	if c.minHold > 0 {
+		return c.detachHoldKey(ctx)
+	}
+	return nil
 }
 
 // grant requests the contender's lease. If the outcome of an earlier attempt is unknown, it retries that attempt with

@@ -212,10 +212,10 @@ func (f *snapshotFile) Close() error { return f.file.Close() }
 // m.Boundaries. The first skip bytes are omitted, so that an interrupted transfer can resume.
 func (j *Journal) StreamSnapshot(w io.Writer, skip uint64, m Meta, write func(io.Writer) error) error {
 	m, err := j.withBoundaries(m)
-	if err == nil {
-		err = encodeSnapshot(&skipWriter{w: w, skip: skip}, 0, m, write)
-	}
 	if err != nil {
+		return fmt.Errorf("stream snapshot at %s: %w", m.Position, err)
+	}
+	if err := encodeSnapshot(&skipWriter{w: w, skip: skip}, 0, m, write); err != nil {
 		return fmt.Errorf("stream snapshot at %s: %w", m.Position, err)
 	}
 	return nil

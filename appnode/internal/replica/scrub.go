@@ -94,19 +94,28 @@ func (s *scrubber) verify(ctx context.Context) error {
 func (s *scrubber) repair(ctx context.Context) {
 	var end protocol.Seq
 	rotated := false // Rotating on every attempt would pile up segments while no snapshot can be written.
-	for delay := minRepairDelay; ; delay = min(2*delay, maxRepairDelay) {
+	attempt := func() error {
 		err := s.opts.Journal.CheckPath() // The path may belong to another data directory by now.
-		if err == nil && !rotated {
-			end, err = s.opts.Journal.Rotate()
-			rotated = err == nil
+		if err != nil {
+			return err
 		}
-		if err == nil {
-			err = s.replaceUpTo(ctx, end)
+
+		if !rotated {
+			if end, err = s.opts.Journal.Rotate(); err != nil {
+				return err
+			}
+			rotated = true
 		}
-		if err == nil {
-			rotated = false
-			err = s.verify(ctx)
+		if err := s.replaceUpTo(ctx, end); err != nil {
+			return err
 		}
+
+		rotated = false
+		return s.verify(ctx)
+	}
+
+	for delay := minRepairDelay; ; delay = min(2*delay, maxRepairDelay) {
+		err := attempt()
 		if err == nil {
 			break
 		}

@@ -43,10 +43,10 @@ func readEnv(p *pairs, data []byte) error {
 			continue
 		}
 		key, value, length, err := firstEnvEntry(text)
-		if err == nil {
-			err = p.set(key, value)
-		}
 		if err != nil {
+			return &lineError{lineNumber, err.Error()}
+		}
+		if err := p.set(key, value); err != nil {
 			return &lineError{lineNumber, err.Error()}
 		}
 		text, lineNumber = text[length:], lineNumber+strings.Count(text[:length], "\n")

@@ -29,10 +29,10 @@ func readProperties(p *pairs, data []byte) error {
 	}
 	for lineNumber, line := range logicalLines(text) {
 		key, value, err := parseProperty(line)
-		if err == nil {
-			err = p.set(key, value)
-		}
 		if err != nil {
+			return &lineError{lineNumber, err.Error()}
+		}
+		if err := p.set(key, value); err != nil {
 			return &lineError{lineNumber, err.Error()}
 		}
 	}

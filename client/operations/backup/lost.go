@@ -84,18 +84,8 @@ func (r *restore) restoreLost(ctx context.Context) error {
 			r.emptied = append(r.emptied, name)
 		}
 	}
-	err := r.forceFailover(ctx, true, r.lostTargets()...)
-	if err == nil {
-		err = r.beginProgress(ctx)
-	}
-	if err == nil {
-		err = r.forEachPendingMap(ctx, func(name string, m mapLine, entries keySource) error {
-			return r.restoreIfNeeded(ctx, name, m, entries)
-		})
-	}
-	if err == nil {
-		err = r.acceptGaps()
-	}
+
+	err := r.failOverAndRestore(ctx)
 	switch {
 	case err == nil && len(r.emptied) > 0:
 		return problem.Errorf(problem.NotFound, "the backup is missing map %[1]s, which is now empty: "+
@@ -110,6 +100,24 @@ func (r *restore) restoreLost(ctx context.Context) error {
 			"then rerun the command for the others", err)
 	}
 	return fmt.Errorf("%w. The restore is unfinished: rerun the command", err)
+}
+
+// failOverAndRestore forces a failover of the lost maps, and then restores each map that needs it.
+func (r *restore) failOverAndRestore(ctx context.Context) error {
+	if err := r.forceFailover(ctx, true, r.lostTargets()...); err != nil {
+		return err
+	}
+	if err := r.beginProgress(ctx); err != nil {
+		return err
+	}
+
+	err := r.forEachPendingMap(ctx, func(name string, m mapLine, entries keySource) error {
+		return r.restoreIfNeeded(ctx, name, m, entries)
+	})
+	if err != nil {
+		return err
+	}
+	return r.acceptGaps()
 }
 
 // restoreIfNeeded restores a map that is lost or absent from the cluster. Other maps are restored only with Replace.
@@ -238,19 +246,24 @@ func (r *restore) swapExisting(ctx context.Context, s *stage) error {
 	s.replace = false
 	err := s.step(ctx, kv.StepSwap)
 	if problem.CodeOf(err) == problem.StaleVersion {
-		s.replace = true
-		err = r.beginRetainedMap(ctx, s.Name, s.Revision)
-		if err == nil {
-			err = s.step(ctx, kv.StepSwap)
-		}
-		if err == nil {
-			err = r.retainOldKeys(ctx, s)
-		}
+		err = r.swapAndRetain(ctx, s)
 	}
 	if err != nil {
 		return err
 	}
 	return r.regrantPermissions(ctx, s)
+}
+
+// swapAndRetain swaps s into a map that is not empty, and moves the previous keys to a new map.
+func (r *restore) swapAndRetain(ctx context.Context, s *stage) error {
+	s.replace = true
+	if err := r.beginRetainedMap(ctx, s.Name, s.Revision); err != nil {
+		return err
+	}
+	if err := s.step(ctx, kv.StepSwap); err != nil {
+		return err
+	}
+	return r.retainOldKeys(ctx, s)
 }
 
 // reportUnchanged adds notes on what a cluster restore left unchanged.

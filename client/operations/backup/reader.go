@@ -217,11 +217,11 @@ func (r *reader) readKeys(m mapLine, yield func(entry) error) error {
 			return r.corrupt(err)
 		}
 		e, err := l.entry(m)
-		if err == nil && e.Key <= last {
-			err = fmt.Errorf("keys out of order: %s follows %s", kv.Quote(e.Key), kv.Quote(last))
-		}
 		if err != nil {
 			return r.corrupt(err)
+		}
+		if e.Key <= last {
+			return r.corrupt(fmt.Errorf("keys out of order: %s follows %s", kv.Quote(e.Key), kv.Quote(last)))
 		}
 		last = e.Key
 		if err := yield(e); err != nil {

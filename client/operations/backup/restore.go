@@ -115,18 +115,23 @@ func (r *restore) run(ctx context.Context) error {
 	if r.Force != nil {
 		return r.restoreLost(ctx)
 	}
+
 	revision, err := r.recoverInterrupted(ctx)
-	if err == nil {
-		err = nothingRestored(r.prepare(ctx, revision))
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		// The two commit steps must not be separated by a cancellation.
-		err = r.commit(context.WithoutCancel(ctx))
+	if err := nothingRestored(r.prepare(ctx, revision)); err != nil {
+		return err
 	}
-	if err == nil && r.retained != nil {
-		err = r.retainOldKeys(ctx, r.visible)
+
+	// The two commit steps must not be separated by a cancellation.
+	if err := r.commit(context.WithoutCancel(ctx)); err != nil {
+		return err
 	}
-	return err
+	if r.retained == nil {
+		return nil
+	}
+	return r.retainOldKeys(ctx, r.visible)
 }
 
 // nothingRestored annotates err to say that no change is visible. It returns nil if err is nil.
@@ -310,19 +315,26 @@ func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 		}
 		return nil
 	})
-	if err == nil {
-		err = r.acceptGaps()
+	if err != nil {
+		return err
 	}
-	if err == nil && r.visible != nil && r.Replace {
-		err = r.beginRetainedMap(ctx, r.visible.Name, r.visible.Revision)
+
+	if err := r.acceptGaps(); err != nil {
+		return err
 	}
-	// Swap the hidden maps last, because their lease TTLs start at the swap.
-	for _, s := range r.hidden {
-		if err == nil {
-			err = s.step(ctx, kv.StepSwap)
+	if r.visible != nil && r.Replace {
+		if err := r.beginRetainedMap(ctx, r.visible.Name, r.visible.Revision); err != nil {
+			return err
 		}
 	}
-	return cmp.Or(err, ctx.Err())
+
+	// Swap the hidden maps last, because their lease TTLs start at the swap.
+	for _, s := range r.hidden {
+		if err := s.step(ctx, kv.StepSwap); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
 }
 
 // stageMap fills a map's stage from entries, at revisions greater than minRevision. If the map is cut short in the
@@ -471,29 +483,35 @@ func (r *restore) finishMaps(ctx context.Context, req wire.EndRestore, stages ..
 // releases s last, so the keys survive a failure at any step. They keep their deadlines, even with IgnoreAge, and those
 // that have expired are dropped.
 func (r *restore) retainOldKeys(ctx context.Context, s *stage) error {
-	primary, release := r.Primary(s.mapID)
-	defer release()
-	first, entries, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: s.mapID, Source: kv.FromStage})
-	if err == nil && (first.Details.Stage.ID != s.restoreID || !first.Details.Stage.Swapped) {
-		return problem.Errorf(problem.StaleVersion,
-			"a concurrent restore or forced failover changed map %s: see understudy cluster events", s.Name)
-	}
-	if err == nil {
-		err = r.retained.fill(ctx, mapLine{Revision: first.Details.Stage.Revision, Keys: first.Count}, entries)
-	}
-	if err == nil {
-		err = r.retained.step(ctx, kv.StepSwap)
-	}
-	if err == nil {
-		err = r.finishMaps(ctx, wire.EndRestore{}, r.retained)
-	}
-	if err == nil {
-		err = s.send(ctx, primary, kv.Restore{Step: kv.StepRelease})
-	}
-	if err != nil {
+	notMoved := func(err error) error {
 		return fmt.Errorf("map %s was restored, but its previous keys have not been moved to map %s: %w. "+
 			"They are not lost: rerun the command to move them", s.Name, r.retained.Name, err)
 	}
+
+	primary, release := r.Primary(s.mapID)
+	defer release()
+	first, entries, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: s.mapID, Source: kv.FromStage})
+	if err != nil {
+		return notMoved(err)
+	}
+	if first.Details.Stage.ID != s.restoreID || !first.Details.Stage.Swapped {
+		return problem.Errorf(problem.StaleVersion,
+			"a concurrent restore or forced failover changed map %s: see understudy cluster events", s.Name)
+	}
+
+	if err := r.retained.fill(ctx, mapLine{Revision: first.Details.Stage.Revision, Keys: first.Count}, entries); err != nil {
+		return notMoved(err)
+	}
+	if err := r.retained.step(ctx, kv.StepSwap); err != nil {
+		return notMoved(err)
+	}
+	if err := r.finishMaps(ctx, wire.EndRestore{}, r.retained); err != nil {
+		return notMoved(err)
+	}
+	if err := s.send(ctx, primary, kv.Restore{Step: kv.StepRelease}); err != nil {
+		return notMoved(err)
+	}
+
 	s.RetainedMap, r.existing[r.retained.Name] = r.retained.Name, r.retained.mapID
 	r.retained = nil
 	return nil

@@ -71,10 +71,13 @@ func (s *stage) fill(ctx context.Context, m mapLine, entries keySource) error {
 		stored.add(e.BackupEntry)
 		return nil
 	})
-	if err == nil && !bytes.Equal(sent.Sum(nil), stored.Sum(nil)) {
-		err = errors.New("staged keys differ from those sent: check for a concurrent restore of this map")
+	if err != nil {
+		return err
 	}
-	return err
+	if !bytes.Equal(sent.Sum(nil), stored.Sum(nil)) {
+		return errors.New("staged keys differ from those sent: check for a concurrent restore of this map")
+	}
+	return nil
 }
 
 // addKeys sends entries in batches and adds them to sent. It skips and counts those that have expired.

@@ -89,18 +89,21 @@ func (j *joinSession) addMonitor(ctx context.Context) error {
 	// monitor.
 	c := &changes{machine: j.machine, out: j.out, undoMessage: "rolled back the changes for the monitor"}
 	restart, err := j.writeMonitor(c)
-	if err == nil && restart && !hasSystemd(j.machine) {
+	if err != nil {
+		return j.rollBackMonitor(ctx, c, err)
+	}
+	if restart && !hasSystemd(j.machine) {
 		j.printStartCommand(kindMonitor)
 		j.printf("then rerun this command to add the monitor and the witness")
 		return nil
 	}
-	if err == nil && hasSystemd(j.machine) {
-		err = c.startMonitor(ctx, restart)
+
+	if hasSystemd(j.machine) {
+		if err := c.startMonitor(ctx, restart); err != nil {
+			return j.rollBackMonitor(ctx, c, err)
+		}
 	}
-	if err == nil {
-		err = j.addVoters(ctx)
-	}
-	if err != nil {
+	if err := j.addVoters(ctx); err != nil {
 		return j.rollBackMonitor(ctx, c, err)
 	}
 	return j.awaitFailover(ctx)

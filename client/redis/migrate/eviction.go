@@ -80,9 +80,10 @@ func (c *copier) findEvictions(ctx context.Context) error {
 // acknowledged that write, but before the next one.
 func (c *copier) awaitEvictions(ctx context.Context) error {
 	probe, err := c.writeProbe(ctx)
-	if err == nil {
-		_, err = c.target.do(ctx, "DEL", probe)
+	if err != nil {
+		return err
 	}
+	_, err = c.target.do(ctx, "DEL", probe)
 	return err
 }
 

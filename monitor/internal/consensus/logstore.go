@@ -76,11 +76,11 @@ func openCompleteLog(ctx context.Context, o Options) (*logStore, error) {
 	var gap string
 	err = catchCorruption(func() error {
 		snapshots, err := openSnapshots(o)
-		if err == nil {
-			gap, err = describeGap(store, snapshots)
-			err = classifyLoadError(err)
+		if err != nil {
+			return err
 		}
-		return err
+		gap, err = describeGap(store, snapshots)
+		return classifyLoadError(err)
 	})
 	if err == nil && gap == "" {
 		return store, nil

@@ -329,10 +329,10 @@ func (m *Membership) addWitness(ctx context.Context, req wire.MonitorRequest) er
 			return err
 		}
 		member, err := newWitnessMember(m.Options, Peer(req))
-		if err == nil {
-			err = m.Store.addWitness(ctx, member)
-		}
 		if err != nil {
+			return asNoLeader(err)
+		}
+		if err := m.Store.addWitness(ctx, member); err != nil {
 			return asNoLeader(err)
 		}
 	}

@@ -173,17 +173,7 @@ func ReadAdminRequest[T any](w http.ResponseWriter, r *http.Request) (req T, err
 
 // freeze handles a request to suspend this process temporarily, simulating a hang. Operators use it to test failover.
 func (r *Router) freeze(w http.ResponseWriter, req *http.Request) {
-	var args wire.Freeze
-	err := r.CheckKillAllowed()
-	if err == nil {
-		args, err = ReadAdminRequest[wire.Freeze](w, req)
-	}
-	if err == nil {
-		err = args.Check()
-	}
-	if err == nil {
-		err = r.Process.Freeze(time.Duration(args.Duration))
-	}
+	args, err := r.startFreeze(w, req)
 	if err != nil {
 		r.Fail(w, req, err)
 		return
@@ -191,6 +181,22 @@ func (r *Router) freeze(w http.ResponseWriter, req *http.Request) {
 	r.Users.Audit(req.Context(), access.AuditAdmin, "freeze", r.Process.Name).Dur("for_ms", time.Duration(args.Duration)).
 		Msg("frozen on request")
 	r.Respond(w, req, http.StatusAccepted, wire.Freeze{Node: r.Process.Name, Duration: args.Duration})
+}
+
+// startFreeze validates a request to freeze, carries it out, and returns its arguments.
+func (r *Router) startFreeze(w http.ResponseWriter, req *http.Request) (wire.Freeze, error) {
+	if err := r.CheckKillAllowed(); err != nil {
+		return wire.Freeze{}, err
+	}
+
+	args, err := ReadAdminRequest[wire.Freeze](w, req)
+	if err != nil {
+		return wire.Freeze{}, err
+	}
+	if err := args.Check(); err != nil {
+		return wire.Freeze{}, err
+	}
+	return args, r.Process.Freeze(time.Duration(args.Duration))
 }
 
 // serveProfile serves package pprof's profiles. It omits the command line, which can contain a webhook's token.

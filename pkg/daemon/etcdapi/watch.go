@@ -303,11 +303,10 @@ func (s *watchStream) acquireAndOpen(w *watch) error {
 // must hold mu.
 func (s *watchStream) reject(w *watch, currentRev kv.Revision, cause error) error {
 	if problem.CodeOf(cause) == problem.Compacted {
-		err := s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, currentRev, &s.controlCharge)
-		if err == nil {
-			err = s.sendCompacted(w, currentRev, cause, &s.controlCharge)
+		if err := s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, currentRev, &s.controlCharge); err != nil {
+			return err
 		}
-		return err
+		return s.sendCompacted(w, currentRev, cause, &s.controlCharge)
 	}
 	if problem.CodeOf(cause).Meaning().Retryable {
 		return toEtcdError(cause)

@@ -209,11 +209,10 @@ func (s *eventStream) send(b []byte, timeout time.Duration) error {
 	if err := s.controller.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
 		return fmt.Errorf("set write deadline: %w", err)
 	}
-	_, err := s.w.Write(b)
-	if err == nil {
-		err = s.controller.Flush()
+	if _, err := s.w.Write(b); err != nil {
+		return fmt.Errorf("%w: %w", errClientGone, err)
 	}
-	if err != nil {
+	if err := s.controller.Flush(); err != nil {
 		return fmt.Errorf("%w: %w", errClientGone, err)
 	}
 	s.lastSent, s.midEvent = time.Now(), !bytes.HasSuffix(b, []byte("\n\n"))

@@ -87,13 +87,7 @@ func (p *Probe) runRound(forceWrite bool) error {
 	shouldWrite := forceWrite || p.result != nil || time.Since(p.lastWrite) >= MaxIdle
 	p.mu.Unlock()
 
-	err := p.opts.Ready()
-	if err == nil {
-		err = p.check()
-	}
-	if err == nil && shouldWrite {
-		err = p.opts.Write()
-	}
+	err := p.runSteps(shouldWrite)
 
 	defer p.roundDone.Broadcast()
 	p.mu.Lock()
@@ -109,6 +103,20 @@ func (p *Probe) runRound(forceWrite bool) error {
 	}
 	p.roundStart, p.result = time.Time{}, err
 	return err
+}
+
+// runSteps performs the I/O of a round.
+func (p *Probe) runSteps(shouldWrite bool) error {
+	if err := p.opts.Ready(); err != nil {
+		return err
+	}
+	if err := p.check(); err != nil {
+		return err
+	}
+	if !shouldWrite {
+		return nil
+	}
+	return p.opts.Write()
 }
 
 // check tests whether the file system would accept a write.

@@ -174,10 +174,10 @@ func (r *Reserve) fill() (err error) {
 	for size := r.size.Load(); size < r.fullSize; size = r.size.Load() {
 		n, err := f.WriteAt(piece[size%r.pieceSize():], size)
 		r.size.Store(size + int64(n))
-		if err == nil {
-			err = f.Datasync(reserveOp)
-		}
 		if err != nil {
+			return err
+		}
+		if err := f.Datasync(reserveOp); err != nil {
 			return err
 		}
 	}

@@ -42,10 +42,10 @@ func OpenUncached(ctx context.Context, fsys FS, op, name string) (io.ReadCloser,
 		return nil, err
 	}
 	size, err := f.Size()
-	if err == nil {
-		err = evictOnBtrfs(f)
-	}
 	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	if err := evictOnBtrfs(f); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	buf := make([]byte, uncachedReadBytes+directAlignment)
@@ -68,10 +68,10 @@ func (u *uncachedReader) Read(p []byte) (int, error) {
 			return 0, io.EOF
 		}
 		n, err := u.file.Read(u.buf)
-		if err == nil {
-			err = wake.Sleep(u.ctx, time.Duration(n)*time.Second/scrubBytesPerSecond)
-		}
 		if err != nil {
+			return 0, err
+		}
+		if err := wake.Sleep(u.ctx, time.Duration(n)*time.Second/scrubBytesPerSecond); err != nil {
 			return 0, err
 		}
 		u.unread, u.remaining = u.buf[:n], u.remaining-int64(n)

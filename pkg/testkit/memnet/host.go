@@ -33,10 +33,10 @@ func (h *Host) Listen(ctx context.Context, address string) (net.Listener, error)
 		return nil, &net.OpError{Op: "listen", Net: "tcp", Addr: Addr(address), Err: err}
 	}
 	name, port, err := net.SplitHostPort(address)
-	if err == nil {
-		err = ctx.Err()
-	}
 	if err != nil {
+		return fail(err)
+	}
+	if err := ctx.Err(); err != nil {
 		return fail(err)
 	}
 	h.net.mu.Lock()

@@ -125,10 +125,10 @@ func (s *socket) Write(b []byte) (int, error) {
 	s.ticket.release()
 	s.ticket.responded = true
 	n, err := s.Conn.Write(b)
-	if err == nil {
-		err = s.ticket.acquire()
+	if err != nil {
+		return n, err
 	}
-	return n, err
+	return n, s.ticket.acquire()
 }
 
 // SetWriteDeadline implements [net.Conn]. During Close, it caps the deadline at closeNotifyTimeout, because crypto/tls

@@ -107,11 +107,10 @@ func (k *Keys) memberConn(conn *tls.Conn, s *socket) (*Conn, error) {
 func (c *Conn) activate(ctx context.Context) error {
 	return c.socket.runSetupStep(ctx, func() error {
 		response := []byte{activateByte}
-		_, err := c.Write(response)
-		if err == nil {
-			_, err = c.Read(response)
+		if _, err := c.Write(response); err != nil {
+			return fmt.Errorf("%w: %w", errNotAccepted, err)
 		}
-		if err != nil {
+		if _, err := c.Read(response); err != nil {
 			return fmt.Errorf("%w: %w", errNotAccepted, err)
 		}
 		return nil

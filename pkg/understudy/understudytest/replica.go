@@ -54,11 +54,13 @@ func (r replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 		return nil, err
 	}
 	res, err := m.Txn(ctx, t)
-	if err == nil && t.Writes() {
-		err = r.afterWrite(ctx)
-	}
 	if err != nil {
 		return nil, err
+	}
+	if t.Writes() {
+		if err := r.afterWrite(ctx); err != nil {
+			return nil, err
+		}
 	}
 	return res, nil
 }

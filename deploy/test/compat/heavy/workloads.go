@@ -141,9 +141,10 @@ func logIn(n int) runFunc {
 	return func(ctx context.Context, s server, _ *clientv3.Client) error {
 		return concurrently(n, func(i int) error {
 			c, err := s.connect(ctx)
-			if err == nil {
-				_, err = c.Put(ctx, fmt.Sprint("clients/", i), "v")
+			if err != nil {
+				return err
 			}
+			_, err = c.Put(ctx, fmt.Sprint("clients/", i), "v")
 			return err
 		})
 	}

@@ -64,17 +64,22 @@ func (e *Ethernet) Add(name string) (*Host, error) {
 		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		result <- h.buildEthernet(port)
 	}()
-	err := <-result
-	if err == nil {
-		e.ports[name], err = netlink.LinkByName(port)
+	if err := <-result; err != nil {
+		return nil, fmt.Errorf("create host %s: %w", name, err)
 	}
-	if err == nil {
-		err = errors.Join(netlink.LinkSetMaster(e.ports[name], e.bridge), netlink.LinkSetUp(e.ports[name]))
-	}
-	if err != nil {
+	if err := e.attach(name, port); err != nil {
 		return nil, fmt.Errorf("create host %s: %w", name, err)
 	}
 	return h, nil
+}
+
+// attach connects a host's port to the bridge.
+func (e *Ethernet) attach(name, port string) (err error) {
+	e.ports[name], err = netlink.LinkByName(port)
+	if err != nil {
+		return err
+	}
+	return errors.Join(netlink.LinkSetMaster(e.ports[name], e.bridge), netlink.LinkSetUp(e.ports[name]))
 }
 
 // buildEthernet moves the calling thread to a new namespace and creates a veth pair whose peer is in the original one.

@@ -138,10 +138,10 @@ func (t *trial) underLoad(ctx context.Context, c Cluster) error {
 	})
 	defer timer.Stop()
 	wg.Wait()
-	if err == nil {
-		err = context.Cause(ctx)
+	if err != nil {
+		return err
 	}
-	return err
+	return context.Cause(ctx)
 }
 
 // injectAndRecover lets the load settle, injects the fault, and waits for full recovery.
