@@ -16,19 +16,19 @@ func TestRedisConsumerGroupMutants(t *testing.T) {
 		mutant.One("a claim takes the entry from its owner", collection+"/consumer_group.go", "old.Consumer != d.Consumer", "false"),
 		mutant.One("groups have wide nodes", collection+"/collection.go", "shape = TypeHash", "shape = TypeStream"))
 	caughtBy(t, redisEngine, "TestGroups_DeliverOnceAndKeepPending",
-		mutant.One("a delivery commits with its pending record", commands+"/group_reads.go", "!o.noAck", "false"))
+		mutant.One("a delivery commits with its pending record", commands+"/consumer_group_reads.go", "!o.noAck", "false"))
 	caughtBy(t, redisEngine, "TestGroups_IdlePollsWriteNothing",
-		mutant.One("only a delivery updates its consumer", commands+"/group_delivery.go", "len(b.replies) > 0", "true"))
+		mutant.One("only a delivery updates its consumer", commands+"/consumer_group_delivery.go", "len(b.replies) > 0", "true"))
 	caughtBy(t, redisEngine, "TestGroups_WakeOldestReaderOfEach",
 		mutant.One("a deletion wakes the readers", redisEngine+"/blocking.go", "w.revision < k.seenAt", "w.revision < k.readyAt"))
 	caughtBy(t, redisEngine, "TestGroups_TolerateDifferentClocks",
 		mutant.One("a time in the future strands no job", commands+"/consumer_groups.go", "max(elapsed, -elapsed)", "max(elapsed, 0)"))
 	caughtBy(t, redisEngine, "TestGroups_DeliverLargestEntries",
-		mutant.One("streams share the reply", commands+"/group_reads.go", "len(reads) > 1", "false"),
-		mutant.One("only an empty history is reported as empty", commands+"/group_reads.go", " && available.Len() == 0", ""))
+		mutant.One("streams share the reply", commands+"/consumer_group_reads.go", "len(reads) > 1", "false"),
+		mutant.One("only an empty history is reported as empty", commands+"/consumer_group_reads.go", " && available.Len() == 0", ""))
 	caughtBy(t, redisEngine, "TestGroups_LimitAndShareBytes",
-		mutant.One("XCLAIM leaves nothing out", commands+"/group_claims.go", "batch.takesAll = true", ""))
+		mutant.One("XCLAIM leaves nothing out", commands+"/consumer_group_claims.go", "batch.takesAll = true", ""))
 	caughtBy(t, redisEngine, "TestGroups_DrainFullMap",
 		mutant.One("workers may use all headroom", redisEngine+"/headroom.go", "case isGroupWork(before, after):", "case false:"),
-		mutant.One("a read adds little to a full map", commands+"/group_delivery.go", "c.IsMapFull()", "false"))
+		mutant.One("a read adds little to a full map", commands+"/consumer_group_delivery.go", "c.IsMapFull()", "false"))
 }

@@ -24,7 +24,7 @@ func caughtBy(t *testing.T, pkg, prefix string, mutants ...mutant.Mutant) {
 func TestRedisInvariantMutants(t *testing.T) {
 	// A program takes effect at one instant.
 	caughtBy(t, redisEngine, "TestCommit_PrecedesReplyOfDependentReader",
-		mutant.One("a reply waits for the writes that it has seen", redisEngine+"/group.go",
+		mutant.One("a reply waits for the writes that it has seen", redisEngine+"/round.go",
 			"g.executed = append(g.executed, b)", "if len(b.writeSet) == 0 { b.finish(b.executed, nil) } else { g.executed = append(g.executed, b) }"))
 	caughtBy(t, redisEngine, "TestGroup_RepeatsOnlyDependentPrograms",
 		mutant.One("a reply waits for its own validation", redisEngine+"/commit.go",
@@ -42,14 +42,14 @@ func TestRedisInvariantMutants(t *testing.T) {
 
 	// A connection's programs take effect in order.
 	caughtBy(t, redisEngine, "TestWideProgram_BeginsAboveLimit",
-		mutant.One("no program overtakes a wide one", redisEngine+"/group.go",
+		mutant.One("no program overtakes a wide one", redisEngine+"/round.go",
 			"commit without it.\n\t\t\tbreak", "commit without it.\n\t\t\tcontinue"))
 	caughtBy(t, redisServer, "TestPipeline_SharesCommit",
-		mutant.One("a pipeline runs in order", redisEngine+"/group.go", "b.programs[b.executed]", "b.programs[b.chosen-1-b.executed]"))
+		mutant.One("a pipeline runs in order", redisEngine+"/round.go", "b.programs[b.executed]", "b.programs[b.chosen-1-b.executed]"))
 
 	// One program's error or size never fails another.
 	caughtBy(t, redisEngine, "TestScript_FailsAloneAtLimit",
-		mutant.One("a program beyond a limit is rolled back", redisEngine+"/group.go",
+		mutant.One("a program beyond a limit is rolled back", redisEngine+"/round.go",
 			"g.undo.rollBack(first)\n\t\tp.Fail(x.err)", "p.Fail(x.err)"))
 	caughtBy(t, redisEngine, "TestGroup_IsolatesRejectedProgram",
 		mutant.One("rejected batches run singly", redisEngine+"/committer.go", " && !b.isAlone() && !chosen[0].isAlone()", ""),
@@ -75,7 +75,7 @@ func TestRedisInvariantMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestOutage_DoesNotCountAsContention",
 		mutant.One("time alone starves no program", redisEngine+"/retry/rules.go", "f.conflicts >= maxConflicts && ", ""))
 	caughtBy(t, redisEngine, "TestCommit_OutlastsOutage",
-		mutant.One("a commit waits for its outcome", redisEngine+"/group.go",
+		mutant.One("a commit waits for its outcome", redisEngine+"/round.go",
 			"routing.WithWantedFunc(ctx, g.isWanted)", "routing.WithWantedFunc(ctx, nil)"))
 
 	// A popped element is either delivered or put back.
@@ -135,7 +135,7 @@ func TestRedisWriteLockMutants(t *testing.T) {
 
 	// A program that needs the lock gets it.
 	caughtBy(t, redisEngine, "TestWriteLock_PenaltyFailsNoOtherProgram",
-		mutant.One("too many contended keys take the lock", redisEngine+"/group.go", "b.hasTooManyToReserve()", "false"),
+		mutant.One("too many contended keys take the lock", redisEngine+"/round.go", "b.hasTooManyToReserve()", "false"),
 		mutant.One("a program outlasts the penalty of another", redisEngine+"/retry/rules.go",
 			"f.isSetback() && f.WantsLock(f.Width)", "false"))
 	caughtBy(t, redisEngine, "TestWideProgram_EmptiesFullMapWithoutQueue",
