@@ -13,7 +13,8 @@ import (
 	"understudy.example/pkg/store"
 )
 
-// This file implements the lease clock, lease requests and the primary's housekeeping writes.
+// This file implements the lease clock, lease requests and the primary's housekeeping writes. These are the leases to
+// which clients attach keys, as in etcd. They are unrelated to the read leases of read_lease.go.
 
 const (
 	// maxLeaseStep caps how far one read-index round advances the lease clock.
@@ -49,7 +50,7 @@ const (
 // can only delay expiry.
 //
 // A new primary does not know when leases were last renewed, so each epoch restarts renewed leases with their full TTL.
-// Unrenewed leases carry over; see primary_lease_checkpoint.go.
+// Unrenewed leases carry over; see key_lease_checkpoint.go.
 //
 // The fields are guarded by the core lock. Request goroutines renew leases, the goroutine that completes a round
 // advances the clock, and only the writer revokes leases. Because a renewal can arrive after the writer has selected a

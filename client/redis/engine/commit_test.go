@@ -55,7 +55,7 @@ func TestCommit_OutlastsOutage(t *testing.T) {
 func TestCommit_PrecedesReplyOfDependentReader(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.BeforeNextCommit(func() { f.Write(engine.PutOp("a", "100", 0)) })
-		require.Equal(f.T, []string{"101", "3"}, inOneGroup(f, incrementScript("a"), strlenScript+"a"))
+		require.Equal(f.T, []string{"101", "3"}, inOneRound(f, incrementScript("a"), strlenScript+"a"))
 	})
 }
 

@@ -50,7 +50,7 @@ func (e *Engine) Connect(client Client) *Conn { return &Conn{engine: e, client: 
 //
 // isBulk reports that the programs are large, so that those of other connections may overtake them.
 func (c *Conn) Execute(ctx context.Context, programs []*Program, isBulk bool) (finished int, err error) {
-	if programs[0].hasFailed { // It exceeded a limit in a group that did not commit.
+	if programs[0].hasFailed { // It exceeded a limit in a round that did not commit.
 		return 1, nil
 	}
 

@@ -88,7 +88,7 @@ func (c *Call) cacheLimit() int64 {
 	}
 
 	x, key := c.execution, redisformat.CacheKey(int(c.database))
-	if x.group.snapshot.items[key] == nil {
+	if x.round.snapshot.items[key] == nil {
 		x.loadUndeclared([]keyRead{{key: key}})
 		x.raiseIfAborted()
 	}

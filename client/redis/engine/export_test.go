@@ -14,8 +14,8 @@ const (
 	LockPenalty        = lockPenalty
 	WatchLingerTime    = watchLingerTime
 	MaxDeliveryTime    = maxDeliveryTime
-	MaxGroupWrites     = maxGroupWrites
-	MaxBundleOps       = maxBundleOps
+	MaxRoundWrites     = maxRoundWrites
+	MaxMergedOps       = maxMergedOps
 	MaxMergedReadTime  = maxMergedReadTime
 	MaxMergedReadBytes = maxMergedReadBytes
 	MergePause         = mergePause

@@ -39,7 +39,7 @@ func (e *Engine) MaxValue() int {
 }
 
 // MaxValue is [Engine.MaxValue] for a running call.
-func (c *Call) MaxValue() int { return c.execution.group.engine.MaxValue() }
+func (c *Call) MaxValue() int { return c.execution.round.engine.MaxValue() }
 
 func isLarge(text string) bool { return len(text) > resp.LargeBytes }
 
@@ -58,21 +58,21 @@ func sameSizeClass(programs []*Program) []*Program {
 
 // requireLargeCommitter ends the execution if its transfer would delay small commands. Under the lock, they wait anyway.
 func (x *execution) requireLargeCommitter() {
-	if !x.group.isLarge && x.group.lock == nil {
+	if !x.round.isLarge && x.round.lock == nil {
 		x.program.large.wasFound = true
 		x.abort(errLargeValue)
 		Raise(nil) // The execution has the error.
 	}
 }
 
-// assembledString is the large string that a group has read last. Its programs often read the same one.
+// assembledString is the large string that a round has read last. Its programs often read the same one.
 type assembledString struct {
 	root *collection.Collection
 	text string
 }
 
 func (c *Call) readLargeString(it *Item) string {
-	latest := &c.execution.group.largeString
+	latest := &c.execution.round.largeString
 	if root := it.Collection(); root != latest.root {
 		text := collection.LargeString{Collection: c.open(it.Key, root)}.Text()
 		*latest = assembledString{root, text}
@@ -102,7 +102,7 @@ func (c *Call) CheckElement(parts ...string) {
 
 	// A command's small arguments do not count toward MaxValue, but can add several MiB to a stream's entry.
 	size += len(parts) * resp.ElementBytes
-	if limit := c.execution.group.engine.maxProgramBytes() - readMargin; size > limit {
+	if limit := c.execution.round.engine.maxProgramBytes() - readMargin; size > limit {
 		Raise(resp.MemoryLimitf("element is too large: %d bytes, limit %d: raise the proxy's --memory", size, limit))
 	}
 	c.beginLargeWrite()
@@ -126,9 +126,9 @@ func (c *Call) checkLargeWrite() error {
 		return x.program.large.rejection
 	}
 
-	allowsLarge := &x.group.engine.allowsLarge
+	allowsLarge := &x.round.engine.allowsLarge
 	if !allowsLarge.Load() {
-		x.readLate(func() error { return x.group.snapshot.useCluster(x.group.probeFeatureLevel) })
+		x.readLate(func() error { return x.round.snapshot.useCluster(x.round.probeFeatureLevel) })
 		x.raiseIfAborted()
 	}
 	if !allowsLarge.Load() {

@@ -58,8 +58,8 @@ func TestMerger_GivesEachConnectionItsReply(t *testing.T) {
 	})
 }
 
-func TestMerger_LimitsBundle(t *testing.T) {
-	for count, commits := range map[int]int64{engine.MaxBundleOps: 1, engine.MaxBundleOps + 1: 2} {
+func TestMerger_LimitsRequest(t *testing.T) {
+	for count, commits := range map[int]int64{engine.MaxMergedOps: 1, engine.MaxMergedOps + 1: 2} {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			mergeEagerly(f)
 			var commands []string
@@ -124,7 +124,7 @@ func TestClosedConnection_DoesNotAffectSharedRequest(t *testing.T) {
 	}
 }
 
-// An absolute expiry is sent as a TTL, so the members of a bundle that has grown too old must compute theirs again.
+// An absolute expiry is sent as a TTL, so the members of a merged request that has grown too old must compute theirs again.
 func TestMerger_DoesNotResendStaleWrites(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		mergeEagerly(f)

@@ -59,7 +59,7 @@ func (c *Call) Publish(channel presence.Record, payload string) {
 
 	x := c.execution
 	key := prefix + collection.NewID().String()
-	x.group.snapshot.items[key] = newItem(key, storedKey{})
+	x.round.snapshot.items[key] = newItem(key, storedKey{})
 	x.written += int64(len(value))
 
 	message := x.item(key)

@@ -172,11 +172,11 @@ func (p *prefixIndex) isDeleted(key string) bool {
 
 // readSnapshotPage reads the first page of a range at the snapshot's revision. It returns nil if that fails x.
 func (x *execution) readSnapshotPage(key, end string, withValues bool) (page *kv.RangeResult) {
-	g := x.group
-	request := &kv.RangeRequest{Map: g.mapID, Key: key, End: end, At: g.snapshot.revision, KeysOnly: !withValues}
+	r := x.round
+	request := &kv.RangeRequest{Map: r.mapID, Key: key, End: end, At: r.snapshot.revision, KeysOnly: !withValues}
 	x.readLate(func() error {
-		return g.snapshot.useCluster(func(ctx context.Context) (err error) {
-			page, err = g.engine.options.Service.Range(ctx, request)
+		return r.snapshot.useCluster(func(ctx context.Context) (err error) {
+			page, err = r.engine.options.Service.Range(ctx, request)
 			return err
 		})
 	})
@@ -188,10 +188,10 @@ func (x *execution) readSnapshotPage(key, end string, withValues bool) (page *kv
 }
 
 // addIndex makes t validate the prefixes that a wide program has read, and apply its deletions there.
-func (g *group) addIndex(t *kv.Txn) {
-	itemKeys := slices.Sorted(maps.Keys(g.snapshot.items))
-	for _, leaf := range g.index.leaves {
-		t.If = append(t.If, g.snapshot.hasNoPuts(leaf.prefix, kv.PrefixEnd(leaf.prefix)))
+func (r *round) addIndex(t *kv.Txn) {
+	itemKeys := slices.Sorted(maps.Keys(r.snapshot.items))
+	for _, leaf := range r.index.leaves {
+		t.If = append(t.If, r.snapshot.hasNoPuts(leaf.prefix, kv.PrefixEnd(leaf.prefix)))
 
 		for rest := leaf.entries; len(rest) > 0; {
 			run := deletedRun(rest, itemKeys)

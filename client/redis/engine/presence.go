@@ -21,10 +21,10 @@ func (c *Conn) Peers(ctx context.Context) (*presence.Peers, error) {
 	return c.engine.peers.Load(res.Op(0).Entries, read)
 }
 
-// Peers returns the records of the other proxies, as of the group's snapshot or later. They are not part of the read set,
+// Peers returns the records of the other proxies, as of the round's snapshot or later. They are not part of the read set,
 // so a new subscriber causes no conflict. The command must have set [Command.UsesPeers].
 func (c *Call) Peers() *presence.Peers {
-	return c.execution.group.snapshot.loadPeers().WithMeter(func() { c.execution.spendOrRaise(recordSteps) })
+	return c.execution.round.snapshot.loadPeers().WithMeter(func() { c.execution.spendOrRaise(recordSteps) })
 }
 
 func (s *snapshot) loadPeers() *presence.Peers {
@@ -35,7 +35,7 @@ func (s *snapshot) loadPeers() *presence.Peers {
 	read := func(ops ...kv.Op) (*kv.TxnResult, error) { return s.read(nil, ops...) }
 	var err error
 	s.peers, err = s.engine.peers.Load(s.peerHeaders, read)
-	if err != nil { // After an outage, the group runs again. No other error may keep a message from being published.
+	if err != nil { // After an outage, the round runs again. No other error may keep a message from being published.
 		s.peers = new(presence.Peers)
 	}
 	return s.peers

@@ -8,31 +8,31 @@ import (
 	"understudy.example/pkg/kv/collection"
 )
 
-// A group executes no further programs once they have written or returned this many bytes, or used this much time. The
-// time is far below [reservationTTL], so that a group can commit within a reservation.
+// A round executes no further programs once they have written or returned this many bytes, or used this much time. The
+// time is far below [reservationTTL], so that a round can commit within a reservation.
 const (
-	maxGroupWrites  = 1 << 20
-	maxGroupReplies = kv.MaxRead
-	maxGroupTime    = 25 * time.Millisecond
+	maxRoundWrites  = 1 << 20
+	maxRoundReplies = kv.MaxRead
+	maxRoundTime    = 25 * time.Millisecond
 )
 
-// budget counts what a group's programs have used of these limits.
-type budget struct {
+// roundUsage counts what a round's programs have used of these limits.
+type roundUsage struct {
 	started      time.Time // when the programs began to run
 	writtenBytes int
 	replyBytes   int
 }
 
-func (b *budget) isSpent() bool {
-	return b.writtenBytes >= maxGroupWrites || b.replyBytes >= maxGroupReplies || time.Since(b.started) >= maxGroupTime
+func (u *roundUsage) isAtLimit() bool {
+	return u.writtenBytes >= maxRoundWrites || u.replyBytes >= maxRoundReplies || time.Since(u.started) >= maxRoundTime
 }
 
 // charge counts an execution that has succeeded with these accesses.
-func (b *budget) charge(x *execution, accesses []itemAccess) {
-	b.replyBytes += resp.ReplyBytes(x.program.Reply)
-	b.writtenBytes += int(max(0, x.written))
+func (u *roundUsage) charge(x *execution, accesses []itemAccess) {
+	u.replyBytes += resp.ReplyBytes(x.program.Reply)
+	u.writtenBytes += int(max(0, x.written))
 	for _, access := range accesses {
-		b.writtenBytes += access.overhead()
+		u.writtenBytes += access.overhead()
 	}
 }
 

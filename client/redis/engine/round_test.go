@@ -18,7 +18,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// strlenScript, followed by a key, is a reader that joins the writers' groups.
+// strlenScript, followed by a key, is a reader that joins the writers' rounds.
 const strlenScript = `EVAL_RO "return redis.call('strlen', KEYS[1])" 1 `
 
 // incrementScript returns a script that increments the keys, and returns the last sum.
@@ -35,8 +35,8 @@ func rejectHugeWrite(t *kv.Txn) error {
 	return nil
 }
 
-// inOneGroup sends each command on its own connection while the committer is busy, and returns the replies.
-func inOneGroup(f *redistest.Fixture, commands ...string) []string {
+// inOneRound sends each command on its own connection while the committer is busy, and returns the replies.
+func inOneRound(f *redistest.Fixture, commands ...string) []string {
 	f.SetLatency(time.Millisecond)
 	first := f.Connect().DoAsync("EVAL_RO return 1 unrelated")
 	var pending []<-chan string
@@ -53,33 +53,33 @@ func inOneGroup(f *redistest.Fixture, commands ...string) []string {
 	return replies
 }
 
-func TestGroup_CommitsProgramsTogether(t *testing.T) {
+func TestRound_CommitsProgramsTogether(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		replies := inOneGroup(f, incrementScript("a"), incrementScript("b"), incrementScript("b", "a"), strlenScript+"a")
+		replies := inOneRound(f, incrementScript("a"), incrementScript("b"), incrementScript("b", "a"), strlenScript+"a")
 		require.Equal(f.T, []string{"1", "1", "2", "1"}, replies)
 		require.EqualValues(f.T, 1, f.Commits.Load())
 	})
 }
 
 // The reader and the second writer depend on the first one, so all three run again. The program on another key does not.
-func TestGroup_RepeatsOnlyDependentPrograms(t *testing.T) {
+func TestRound_RepeatsOnlyDependentPrograms(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.BeforeNextCommit(func() { f.Write(engine.PutOp("a", "100", 0)) })
-		replies := inOneGroup(f, incrementScript("a", "b"), incrementScript("other"), "GETEX a", incrementScript("c", "b"))
+		replies := inOneRound(f, incrementScript("a", "b"), incrementScript("other"), "GETEX a", incrementScript("c", "b"))
 		require.Equal(f.T, []string{"1", "1", `"101"`, "2"}, replies)
 		require.Equal(f.T, `["101" "2" "1" "1"]`, f.Connect().Do("MGET a b c other"))
 		require.EqualValues(f.T, 2, f.Commits.Load())
 	})
 }
 
-// The group's first program only reads, so it gets its reply before the commit. Its connection then closes.
-func TestGroup_OutlivesFirstConnection(t *testing.T) {
+// The round's first program only reads, so it gets its reply before the commit. Its connection then closes.
+func TestRound_OutlivesFirstConnection(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		require.Equal(f.T, []string{"-2", "1"}, inOneGroup(f, `EVAL_RO "return redis.call('ttl', KEYS[1])" 1 a`+"\r\nQUIT", incrementScript("b")))
+		require.Equal(f.T, []string{"-2", "1"}, inOneRound(f, `EVAL_RO "return redis.call('ttl', KEYS[1])" 1 a`+"\r\nQUIT", incrementScript("b")))
 	})
 }
 
-func TestGroup_DoesNotLoseConcurrentTouch(t *testing.T) {
+func TestRound_DoesNotLoseConcurrentTouch(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Write(engine.PutOp("a", "", 10_000))
 		f.BeforeNextCommit(func() { f.Write(engine.TouchOp("a", 90_000)) })
@@ -90,14 +90,14 @@ func TestGroup_DoesNotLoseConcurrentTouch(t *testing.T) {
 }
 
 // The write has not been committed when the transaction runs, so the watched key's revision is still the same.
-func TestGroup_AbortsWatchAfterEarlierProgramsWrite(t *testing.T) {
+func TestRound_AbortsWatchAfterEarlierProgramsWrite(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		require.Equal(f.T, "OK; 1; OK; QUEUED; nil", f.Connect().Do("WATCH a", "INCR a", "MULTI", "SET a 5", "EXEC"))
 	})
 }
 
 // The two keys are always equal, but the script reads them at different times.
-func TestGroup_ValidatesReadsOfUndeclaredKeys(t *testing.T) {
+func TestRound_ValidatesReadsOfUndeclaredKeys(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(context.Context, *kv.Txn) error {
 			n := strconv.FormatInt(f.Reads.Load(), 10)
@@ -108,37 +108,37 @@ func TestGroup_ValidatesReadsOfUndeclaredKeys(t *testing.T) {
 	})
 }
 
-// A key changes all the time. Reading it needs no validation, whatever the group's other programs read later.
-func TestGroup_ServesReaderFromSnapshot(t *testing.T) {
+// A key changes all the time. Reading it needs no validation, whatever the round's other programs read later.
+func TestRound_ServesReaderFromSnapshot(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(context.Context, *kv.Txn) error {
 			f.Write(engine.PutOp("hot", "abc", 0))
 			return nil
 		})
-		replies := inOneGroup(f, strlenScript+"hot", `EVAL "return redis.call('incr', 'undeclared')" 0`)
+		replies := inOneRound(f, strlenScript+"hot", `EVAL "return redis.call('incr', 'undeclared')" 0`)
 		require.Equal(f.T, []string{"3", "1"}, replies)
-		require.EqualValues(f.T, 3, f.Reads.Load(), "two groups and the undeclared key")
+		require.EqualValues(f.T, 3, f.Reads.Load(), "two rounds and the undeclared key")
 	})
 }
 
-func TestGroup_IsolatesRejectedProgram(t *testing.T) {
+func TestRound_IsolatesRejectedProgram(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(_ context.Context, t *kv.Txn) error { return rejectHugeWrite(t) })
-		replies := inOneGroup(f, incrementScript("a"), incrementScript("huge", "a"), "GETEX huge", incrementScript("a"))
+		replies := inOneRound(f, incrementScript("a"), incrementScript("huge", "a"), "GETEX huge", incrementScript("a"))
 		require.Equal(f.T, []string{"1", "-OOM map is full", "nil", "2"}, replies)
 		require.Equal(f.T, "3; -OOM map is full; 4", f.Connect().Do("INCR a", "INCR huge", "INCR a"))
 	})
 }
 
 // Together, the programs exceed what one transaction may read or write.
-func TestGroup_SplitsLargePrograms(t *testing.T) {
+func TestRound_SplitsLargePrograms(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		var commands []string
 		for i := range 8 {
 			f.Write(engine.PutOp(strconv.Itoa(i), strings.Repeat("v", kv.MaxValue), 0))
 			commands = append(commands, fmt.Sprintf(`EVAL "return redis.call('setnx', KEYS[2], redis.call('get', KEYS[1]))" 2 %d copy%[1]d`, i))
 		}
-		require.Equal(f.T, strings.Fields("1 1 1 1 1 1 1 1"), inOneGroup(f, commands...))
+		require.Equal(f.T, strings.Fields("1 1 1 1 1 1 1 1"), inOneRound(f, commands...))
 		require.Contains(f.T, f.Connect().Do("MGET 0 1 2 3 4 5 6 7"), "-LIMIT ")
 	})
 }
@@ -161,14 +161,14 @@ func TestCommitter_FailsOnlyStarvedProgram(t *testing.T) {
 	})
 }
 
-// The second program shares a key with one that another protocol's client starves, so they form a subgroup.
+// The second program shares a key with one that another protocol's client starves, so they form a commit unit.
 func TestCommitter_SeparatesBystanderFromStarvedProgram(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(context.Context, *kv.Txn) error {
 			f.Write(engine.PutOp("hot", "0", 0))
 			return nil
 		})
-		replies := inOneGroup(f, incrementScript("hot", "shared"), incrementScript("shared"))
+		replies := inOneRound(f, incrementScript("hot", "shared"), incrementScript("shared"))
 		require.Equal(f.T, []string{"-" + engine.ErrContended.Error(), "1"}, replies)
 	})
 }
@@ -243,7 +243,7 @@ func TestReservation_CoversUndeclaredKeyAfterRejection(t *testing.T) {
 			}
 			return rejectHugeWrite(t)
 		})
-		replies := inOneGroup(f, `EVAL "return redis.call('incr', 'hot')" 0`, incrementScript("huge"))
+		replies := inOneRound(f, `EVAL "return redis.call('incr', 'hot')" 0`, incrementScript("huge"))
 		require.Equal(f.T, []string{"1", "-OOM map is full"}, replies)
 	})
 }
@@ -258,7 +258,7 @@ func TestReservation_SurvivesOtherProgramsRejection(t *testing.T) {
 			}
 			return rejectHugeWrite(t)
 		})
-		require.Equal(f.T, []string{"1", "-OOM map is full"}, inOneGroup(f, incrementScript("hot"), incrementScript("huge")))
+		require.Equal(f.T, []string{"1", "-OOM map is full"}, inOneRound(f, incrementScript("hot"), incrementScript("huge")))
 	})
 }
 
@@ -274,7 +274,7 @@ func TestReservation_StopsCommitInFlight(t *testing.T) {
 }
 
 // A younger batch commits with the one that has reserved its key, or a hot key would get one commit for each batch.
-func TestReservation_IsSharedWithinGroup(t *testing.T) {
+func TestReservation_IsSharedWithinRound(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		var younger <-chan string
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
@@ -399,17 +399,17 @@ func TestPipeline_ReadsValuesOnce(t *testing.T) {
 }
 
 func TestCommitter_LetsOthersPassBulkTransactions(t *testing.T) {
-	const groupTime = 4 * time.Millisecond
+	const roundTime = 4 * time.Millisecond
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.SetLatency(groupTime / 4)
+		f.SetLatency(roundTime / 4)
 		for i := range 8 {
-			f.Connect().Send("MULTI\n" + redistest.Encode("SET", strconv.Itoa(i), strings.Repeat("v", engine.MaxGroupWrites)) + "EXEC\n")
+			f.Connect().Send("MULTI\n" + redistest.Encode("SET", strconv.Itoa(i), strings.Repeat("v", engine.MaxRoundWrites)) + "EXEC\n")
 		}
 		synctest.Wait()
 
 		start := time.Now()
 		require.Equal(f.T, "1", f.Connect().Do(incrementScript("a")))
-		require.Less(f.T, time.Since(start), 4*groupTime)
+		require.Less(f.T, time.Since(start), 4*roundTime)
 	})
 }
 

@@ -65,7 +65,7 @@ func TestListing_SeesProgramsWrites(t *testing.T) {
 	})
 }
 
-// WordPress flushes a group of its cache like this.
+// WordPress flushes a part of its cache like this.
 func TestListing_LetsScriptDeleteMatches(t *testing.T) {
 	const script = `
 		local cursor, deleted = 0, 0

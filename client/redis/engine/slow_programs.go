@@ -16,8 +16,8 @@ import (
 const (
 	costlySteps = 1e6
 	costlyReads = 8
-	// From costlyBytes, the program also accounts for most of its group's snapshot and commit.
-	costlyBytes = maxGroupWrites
+	// From costlyBytes, the program also accounts for most of its round's snapshot and commit.
+	costlyBytes = maxRoundWrites
 )
 
 // Cost describes how long a program has kept the proxy's other programs waiting.
@@ -46,14 +46,14 @@ func (x *execution) finishCall(cmd *Command) {
 
 // chargeTime adds a finished execution to its program's cost. It omits the longest read, in which a failover would fall.
 func (x *execution) chargeTime() {
-	x.group.timer.exclude(x.elapsed)
+	x.round.timer.exclude(x.elapsed)
 	if x.steps >= costlySteps || x.lateReads >= costlyReads {
 		x.program.Cost.Time += x.elapsed - x.longestRead
 	}
 	x.program.isCostly = x.program.isWide() || int64(x.bytes)+x.written >= costlyBytes
 }
 
-// transferTimer measures the time that a group spends outside its programs.
+// transferTimer measures the time that a round spends outside its programs.
 type transferTimer struct {
 	created       time.Time
 	executionTime time.Duration // of all programs

@@ -17,7 +17,7 @@ const (
 	overflowStageBytes = 5 << 18
 )
 
-// stagedPages tracks the pages that a group has stored ahead of its commit. See [collection.Scope.GuardKey].
+// stagedPages tracks the pages that a round has stored ahead of its commit. See [collection.Scope.GuardKey].
 type stagedPages struct {
 	mapClient
 	scopes []collection.Scope
@@ -26,7 +26,7 @@ type stagedPages struct {
 // addChanges makes t store the pages of changes, and stages those that do not fit.
 func (s *stagedPages) addChanges(t *kv.Txn, changes []*collection.Change) error {
 	// Repeating t's conditions ends the transfer as soon as it has a conflict. t checks them all in any case.
-	validation := t.If[:min(len(t.If), maxGroupKeys)]
+	validation := t.If[:min(len(t.If), maxRoundKeys)]
 
 	for i, change := range changes {
 		staged, rest := splitPages(change)

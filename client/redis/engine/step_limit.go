@@ -28,9 +28,9 @@ func (x *execution) maxSteps() int64 {
 		return x.trial.maxSteps
 	}
 	if x.program.isWide() {
-		return wideStepsRatio * x.group.engine.maxSteps
+		return wideStepsRatio * x.round.engine.maxSteps
 	}
-	return x.group.engine.maxSteps
+	return x.round.engine.maxSteps
 }
 
 // spend counts work, and aborts the execution once that exceeds its budget. It is called for every element that a command

@@ -33,30 +33,30 @@ type trial struct {
 func (x *execution) isTrial() bool { return len(x.trial.predicted) > 0 }
 
 // runProgram executes p and sets its reply, after a trial if it needs one. It returns the execution that counts.
-func (g *group) runProgram(p *Program) *execution {
-	first, large := len(g.undo), p.large
+func (r *round) runProgram(p *Program) *execution {
+	first, large := len(r.undo), p.large
 
 	// A pinned snapshot needs a request for each key in any case.
-	x := &execution{group: g, program: p, trial: trial{isAllowed: !g.snapshot.isPinned}}
+	x := &execution{round: r, program: p, trial: trial{isAllowed: !r.snapshot.isPinned}}
 	p.Reply = x.run()
 	if !x.isTrial() {
 		return x
 	}
 
-	g.undo.rollBack(first)
+	r.undo.rollBack(first)
 	p.large = large
-	for _, r := range x.trial.predicted {
-		delete(g.snapshot.items, r.key)
+	for _, read := range x.trial.predicted {
+		delete(r.snapshot.items, read.key)
 	}
 
-	x = &execution{group: g, program: p, expected: x.trial.predicted, lateReads: readsBeforeTrial, err: g.snapshot.err}
+	x = &execution{round: r, program: p, expected: x.trial.predicted, lateReads: readsBeforeTrial, err: r.snapshot.err}
 	p.Reply = x.run()
 	return x
 }
 
 // mayPredict reports whether reads can be left until after a trial. A key that is known to exist cannot count as missing.
 func (x *execution) mayPredict(reads []keyRead) bool {
-	isKnown := func(r keyRead) bool { return x.group.snapshot.items[r.key] != nil }
+	isKnown := func(r keyRead) bool { return x.round.snapshot.items[r.key] != nil }
 	return x.trial.isAllowed && x.lateReads >= readsBeforeTrial && !slices.ContainsFunc(reads, isKnown)
 }
 
@@ -67,7 +67,7 @@ func (x *execution) predict(reads []keyRead) {
 	}
 
 	for _, r := range reads {
-		x.group.snapshot.items[r.key] = newItem(r.key, storedKey{})
+		x.round.snapshot.items[r.key] = newItem(r.key, storedKey{})
 	}
 	x.trial.predicted = append(x.trial.predicted, reads...)
 
@@ -79,7 +79,7 @@ func (x *execution) predict(reads []keyRead) {
 // prefetch reads the keys that a trial has predicted. The program may not need them, so their size must not fail it:
 // prefetch just stops at a rejection, or at half of a program's memory.
 func (x *execution) prefetch() {
-	s := &x.group.snapshot
+	s := &x.round.snapshot
 	remaining := s.engine.maxProgramBytes() / 2
 
 	for reads := range slices.Chunk(x.expected, prefetchKeys) {

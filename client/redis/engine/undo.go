@@ -8,7 +8,7 @@ type itemAccess struct {
 	before Item
 }
 
-// undoLog lists a group's accesses in order. It also gives each batch's read set and write set.
+// undoLog lists a round's accesses in order. It also gives each batch's read set and write set.
 type undoLog []itemAccess
 
 func (u *undoLog) add(it *Item, before Item) { *u = append(*u, itemAccess{item: it, before: before}) }

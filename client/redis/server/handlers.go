@@ -48,10 +48,10 @@ func Commands() []*commands.Entry {
 func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, map[*commands.Entry]handler) {
 	table := commands.NewTable(h, log)
 	handlers := map[*commands.Entry]handler{}
-	add := func(group, name string, arity int, run func(*conn, []string) resp.Reply, flags handlerFlags) {
+	add := func(category, name string, arity int, run func(*conn, []string) resp.Reply, flags handlerFlags) {
 		entry := commands.Declare(name, arity)
 		entry.NoScript = flags&noScript != 0
-		table.Add(group, entry)
+		table.Add(category, entry)
 		handlers[entry] = handler{run, flags}
 	}
 

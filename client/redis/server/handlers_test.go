@@ -27,18 +27,18 @@ var update = flag.Bool("update", false, "regenerate the list of commands in docs
 func TestCommandList_IsCurrent(t *testing.T) {
 	const path = "../../../docs/reference/redis.md"
 	var list strings.Builder
-	list.WriteString("<!-- begin generated commands -->\n\n| Group | Commands |\n|---|---|\n")
+	list.WriteString("<!-- begin generated commands -->\n\n| Category | Commands |\n|---|---|\n")
 
-	var groups []string
+	var categories []string
 	names := map[string][]string{}
 	for _, cmd := range server.Commands() {
-		if names[cmd.Group] == nil {
-			groups = append(groups, cmd.Group)
+		if names[cmd.Category] == nil {
+			categories = append(categories, cmd.Category)
 		}
-		names[cmd.Group] = append(names[cmd.Group], strings.ToUpper(cmd.Name))
+		names[cmd.Category] = append(names[cmd.Category], strings.ToUpper(cmd.Name))
 	}
-	for _, group := range groups {
-		fmt.Fprintf(&list, "| %s | %s |\n", group, strings.Join(names[group], ", "))
+	for _, category := range categories {
+		fmt.Fprintf(&list, "| %s | %s |\n", category, strings.Join(names[category], ", "))
 	}
 	list.WriteString("\n<!-- end generated commands -->")
 

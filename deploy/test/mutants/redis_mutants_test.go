@@ -25,8 +25,8 @@ func TestRedisInvariantMutants(t *testing.T) {
 	// A program takes effect at one instant.
 	caughtBy(t, redisEngine, "TestCommit_PrecedesReplyOfDependentReader",
 		mutant.One("a reply waits for the writes that it has seen", redisEngine+"/round.go",
-			"g.executed = append(g.executed, b)", "if len(b.writeSet) == 0 { b.finish(b.executed, nil) } else { g.executed = append(g.executed, b) }"))
-	caughtBy(t, redisEngine, "TestGroup_RepeatsOnlyDependentPrograms",
+			"r.executed = append(r.executed, b)", "if len(b.writeSet) == 0 { b.finish(b.executed, nil) } else { r.executed = append(r.executed, b) }"))
+	caughtBy(t, redisEngine, "TestRound_RepeatsOnlyDependentPrograms",
 		mutant.One("a reply waits for its own validation", redisEngine+"/commit.go",
 			"len(pending) == 1 || res.Op(i).Txn.Succeeded", "i >= 0"))
 	caughtBy(t, redisEngine, "TestCommit_ValidatesLateReadsOfReader",
@@ -50,8 +50,8 @@ func TestRedisInvariantMutants(t *testing.T) {
 	// One program's error or size never fails another.
 	caughtBy(t, redisEngine, "TestScript_FailsAloneAtLimit",
 		mutant.One("a program beyond a limit is rolled back", redisEngine+"/round.go",
-			"g.undo.rollBack(first)\n\t\tp.Fail(x.err)", "p.Fail(x.err)"))
-	caughtBy(t, redisEngine, "TestGroup_IsolatesRejectedProgram",
+			"r.undo.rollBack(first)\n\t\tp.Fail(x.err)", "p.Fail(x.err)"))
+	caughtBy(t, redisEngine, "TestRound_IsolatesRejectedProgram",
 		mutant.One("rejected batches run singly", redisEngine+"/committer.go", " && !b.isAlone() && !chosen[0].isAlone()", ""),
 		mutant.One("a rejected pipeline runs singly", redisEngine+"/committer.go", "(b.isAlone() || ", "("))
 	caughtBy(t, redisRetry, "TestRejections_",
@@ -76,7 +76,7 @@ func TestRedisInvariantMutants(t *testing.T) {
 		mutant.One("time alone starves no program", redisEngine+"/retry/rules.go", "f.conflicts >= maxConflicts && ", ""))
 	caughtBy(t, redisEngine, "TestCommit_OutlastsOutage",
 		mutant.One("a commit waits for its outcome", redisEngine+"/round.go",
-			"routing.WithWantedFunc(ctx, g.isWanted)", "routing.WithWantedFunc(ctx, nil)"))
+			"routing.WithWantedFunc(ctx, r.isWanted)", "routing.WithWantedFunc(ctx, nil)"))
 
 	// A popped element is either delivered or put back.
 	caughtBy(t, redisEngine, "TestPop_IsPutBackIfClientHasLeft",
@@ -85,12 +85,12 @@ func TestRedisInvariantMutants(t *testing.T) {
 		mutant.One("an element that is put back is not delivered", redisEngine+"/delivery.go", "p.Reply = errPutBack", ""))
 
 	// Safety depends only on validation.
-	caughtBy(t, redisEngine, "TestGroup_RepeatsOnlyDependentPrograms",
+	caughtBy(t, redisEngine, "TestRound_RepeatsOnlyDependentPrograms",
 		mutant.One("a commit validates its read set", redisEngine+"/commit.go", "t.If = it.appendUnchanged(t.If)", ""))
-	caughtBy(t, redisEngine, "TestGroup_DoesNotLoseConcurrentTouch",
+	caughtBy(t, redisEngine, "TestRound_DoesNotLoseConcurrentTouch",
 		mutant.One("a commit validates deadlines", redisEngine+"/item.go", "if read.deadline != 0 {", "if false {"))
 	caughtBy(t, redisEngine, "TestReadLease_AffectsOnlyReads",
-		mutant.One("no write depends on a read lease", redisEngine+"/commit.go", "g.snapshot.allowsReadLease &&", "false &&"))
+		mutant.One("no write depends on a read lease", redisEngine+"/commit.go", "r.snapshot.allowsReadLease &&", "false &&"))
 }
 
 // TestRedisWriteLockMutants covers the rules of the engine's write lock.
@@ -103,19 +103,19 @@ func TestRedisWriteLockMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestWriteLock_IsRenewedUntilCommit",
 		mutant.One("the holder renews the lock", redisEngine+"/lock.go", "c.engine.running.Go(l.renew)", ""))
 	caughtBy(t, redisEngine, "TestWriteLock_OverridesReservations",
-		mutant.One("the holder ignores reservations", redisEngine+"/commit.go", "if g.lock == nil {", "if true {"))
+		mutant.One("the holder ignores reservations", redisEngine+"/commit.go", "if r.lock == nil {", "if true {"))
 
 	// A holder that stalls loses only its own work.
 	caughtBy(t, redisEngine, "TestWriteLock_BelongsToSuccessor",
 		mutant.One("the lock has one holder", redisEngine+"/lock.go", "If: []kv.Cond{notLocked}, ", ""),
-		mutant.One("the revision fences the commit", redisEngine+"/commit.go", "g.lock.isHeld()", "kv.Exists(g.lock.isHeld().Key)"),
+		mutant.One("the revision fences the commit", redisEngine+"/commit.go", "r.lock.isHeld()", "kv.Exists(r.lock.isHeld().Key)"),
 		mutant.One("only the holder renews", redisEngine+"/lock.go",
 			"If: []kv.Cond{l.isHeld()}, Then: []kv.Op{extend", "Then: []kv.Op{extend"),
 		mutant.One("only the holder releases", redisEngine+"/lock.go",
 			"If: []kv.Cond{l.isHeld()}, Then: []kv.Op{release", "Then: []kv.Op{release"))
 	caughtBy(t, redisEngine, "TestWideProgram_RunsAgainAfterInterference",
 		mutant.One("prefixes are validated against other protocols", redisEngine+"/prefix_index.go",
-			"t.If = append(t.If, g.snapshot.hasNoPuts(leaf.prefix, kv.PrefixEnd(leaf.prefix)))", ""),
+			"t.If = append(t.If, r.snapshot.hasNoPuts(leaf.prefix, kv.PrefixEnd(leaf.prefix)))", ""),
 		mutant.One("a failed run releases the lock", redisEngine+"/lock.go", "if l.isReleased {", "if true {"))
 
 	// Other writers wait for a limited time.
@@ -125,7 +125,7 @@ func TestRedisWriteLockMutants(t *testing.T) {
 		mutant.One("the lock expires", redisEngine+"/lock.go", "\"\", lockTTL.Milliseconds()", "\"\", time.Hour.Milliseconds()"))
 	caughtBy(t, redisEngine, "TestWriteLock_YieldsBetweenPrograms",
 		mutant.One("a proxy yields between two locks", redisEngine+"/lock.go",
-			"g.engine.deferLock(lockYieldTime + min(g.roundTime, lockTTL))", ""))
+			"r.engine.deferLock(lockYieldTime + min(r.roundTime, lockTTL))", ""))
 	caughtBy(t, redisEngine, "TestWideProgram_NamesItsLimitAndDelaysNext",
 		mutant.One("the lock has a time limit", redisEngine+"/lock.go", "Add(maxLockTime)", "Add(time.Hour)"),
 		mutant.One("a run ends with its lock", redisEngine+"/lock.go", "defer l.hasEnded.Store(true)", ""),
@@ -145,9 +145,9 @@ func TestRedisWriteLockMutants(t *testing.T) {
 func TestRedisTrialMutants(t *testing.T) {
 	const file = redisEngine + "/trial.go"
 	caughtBy(t, redisEngine, "TestTrial_",
-		mutant.One("a trial is undone", file, "g.undo.rollBack(first)", "_ = first"),
+		mutant.One("a trial is undone", file, "r.undo.rollBack(first)", "_ = first"),
 		mutant.One("a trial's reply does not count", file, "if !x.isTrial() {\n\t\treturn x", "if true {\n\t\treturn x"),
-		mutant.One("placeholders are removed", file, "delete(g.snapshot.items, r.key)", "_ = r"))
+		mutant.One("placeholders are removed", file, "delete(r.snapshot.items, read.key)", "_ = read"))
 }
 
 func TestRedisLargeMemberMutants(t *testing.T) {
@@ -180,12 +180,12 @@ func TestRedisSharedRejectionMutants(t *testing.T) {
 
 func TestRedisContentionMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestContention_",
-		mutant.One("the first conflict reserves", redisEngine+"/commit.go", "b.guessContended(g.snapshot.items)", ""),
+		mutant.One("the first conflict reserves", redisEngine+"/commit.go", "b.guessContended(r.snapshot.items)", ""),
 		mutant.One("no pause follows a conflict", redisEngine+"/committer.go", ", c.hasCommitted:", ":"),
 		mutant.One("a starving program runs alone", redisRetry+"/rules.go", "f.conflicts >= isolatingConflicts && !f.plan.Alone", "false"),
 		mutant.One("it becomes wide if it has many keys", redisEngine+"/commit.go", "wrote && b.usedManyKeys()", "false"),
 		mutant.One("a full map's script takes the lock", redisRetry+"/retry.go", "s.cannotReserve && s.conflicts >= starvedConflicts", "false"),
-		mutant.One("it does not wait for a rejected lock", redisEngine+"/lock.go", "(err):\n\t\tg.countLockAttempt()", "(err):"),
+		mutant.One("it does not wait for a rejected lock", redisEngine+"/lock.go", "(err):\n\t\tr.countLockAttempt()", "(err):"),
 		mutant.One("only that program fails", redisRetry+"/rules.go", "FailProgram, cause: Contended", "ReturnBatch, cause: Contended"))
 }
 

@@ -12,8 +12,8 @@ type Outcome int
 // The outcomes.
 const (
 	Failed         Outcome = iota // a request failed for another reason than its contents, such as an outage
-	Withdrawn                     // a request was not applied, because it grew old or one of the group's clients left
-	ReadRejected                  // the cluster rejected the contents of the group's read
+	Withdrawn                     // a request was not applied, because it grew old or one of the round's clients left
+	ReadRejected                  // the cluster rejected the contents of the round's read
 	CommitRejected                // or of its commit
 	LockRejected                  // or of a wide program's request for the write lock
 	Conflict                      // validation failed
@@ -37,7 +37,7 @@ type Attempt struct {
 
 	// After a rejection:
 	Code                 problem.Code
-	WritesManyKeys       bool // the program can write, and uses more keys than a group should; also for Conflict
+	WritesManyKeys       bool // the program can write, and uses more keys than a round should; also for Conflict
 	WritesLarge          bool // it has written a value that needs overflow pages
 	ReservationsRejected bool // the commit included the batch's reservations; also for Blocked
 	HasHeadroom          bool // the map has more padding than the commit had to leave
