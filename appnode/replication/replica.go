@@ -175,7 +175,7 @@ const (
 // A single-step change would be unsafe. A goroutine of the old role could append a record after the new role had read
 // the end of the journal. A standby's handshake could advertise records that a power loss then destroys. And after a
 // crash, the replica would have forgotten the new epoch and could follow the deposed primary again. See
-// docs/protocol.md, sections 3 and 6.
+// "Persistent state" and "Changing the primary" in docs/protocol.md.
 //
 // Replica has no locks or goroutines. The caller must serialize all calls, including those to its [Primary]. Each call
 // handles one event and queues effects, which the caller retrieves with [Replica.Effects] and may copy and execute

@@ -5,7 +5,8 @@ import (
 )
 
 // Instant is a time on a map's expiry clock, in milliseconds. The clock has an arbitrary origin, so only the
-// difference between two instants of the same map is meaningful. The zero value means none. See section 4 of DESIGN.md.
+// difference between two instants of the same map is meaningful. The zero value means none. See "Deadlines and leases" in
+// pkg/kv/DESIGN.md.
 type Instant int64
 
 // MaxInstant is the latest instant, almost 9,000 years after the origin.

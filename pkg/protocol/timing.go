@@ -7,7 +7,7 @@ import "time"
 //
 // The lock margin is not. A larger one would delay every takeover of a lock, and a response could not rely on it,
 // because the lease may be expired by a later primary that runs another version. A slow response reports a shorter TTL
-// instead; see [ReportedTTL] and section 4 of pkg/kv/DESIGN.md.
+// instead; see [ReportedTTL] and "Deadlines and leases" in pkg/kv/DESIGN.md.
 
 const (
 	// BacklogTimeout is how long a record or read-index round may wait for a standby that makes progress, before the

@@ -7,7 +7,7 @@ import (
 )
 
 // This file chooses what leaves a cache. Every deletion is built from the cache's folder or its own keys, never from a
-// key named in a value, so a forged entry cannot direct one elsewhere. See section 8 of pkg/kv/DESIGN.md.
+// key named in a value, so a forged entry cannot direct one elsewhere. See "Caches" in pkg/kv/DESIGN.md.
 
 const (
 	// cachePercent is how much a map's caches may take of the memory that everything else leaves. Some is therefore

@@ -16,7 +16,7 @@ import (
 // Hiding a due key from reads would be cheaper than deleting it first, but the replicas' clocks differ. A key that one
 // replica had hidden could reappear on another, and watchers and past revisions would disagree with reads. A key is
 // therefore gone only once an expiry record has deleted it, and the state never depends on the applying replica's
-// clock. See section 4 of pkg/kv/DESIGN.md.
+// clock. See "Deadlines and leases" in pkg/kv/DESIGN.md.
 
 const (
 	// MaxExpiredKeys is the number of keys that one expiry record may delete.

@@ -25,8 +25,8 @@ const maxForks = 8
 // The lost primary may have assigned the revisions after lastSafe to other states, which clients may have observed. If
 // the map simply continued, a compare-and-swap on such a revision could succeed against a value that the client never
 // read. The map therefore skips the revisions between lastSafe and resume, and renumbers those it has already used to
-// follow resume. Renumbering preserves their order, because lock queues are ordered by key revision. See section 1 of
-// pkg/kv/DESIGN.md.
+// follow resume. Renumbering preserves their order, because lock queues are ordered by key revision. See
+// "Keys and revisions" in pkg/kv/DESIGN.md.
 type fork struct{ lastSafe, resume kv.Revision }
 
 // AppendFork appends the payload of an epoch-start record for use when acknowledged writes may have been lost. lastSafe

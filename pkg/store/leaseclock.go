@@ -28,7 +28,7 @@ import (
 //
 // A checkpoint could be copied into every lease that it starts, but that may be all leases, and the record is written
 // while a switchover is waiting. Each lease therefore stores the seq of its grant, and the map stores a list of start
-// times ordered by seq. See section 4 of pkg/kv/DESIGN.md.
+// times ordered by seq. See "Deadlines and leases" in pkg/kv/DESIGN.md.
 
 // LeaseCheckpointInterval is the interval between lease checkpoints while a map has an unrenewed lease.
 const LeaseCheckpointInterval = 5 * time.Second

@@ -44,7 +44,7 @@ type Pacer interface {
 // Both kinds are paced: the meter calls its pacer, which yields to other requests and cancels abandoned work.
 //
 // Only the node serving a request meters it. A replica must apply every record that any primary has accepted, so it
-// uses a nil Meter, which counts nothing and never stops. See section 7 of pkg/kv/DESIGN.md.
+// uses a nil Meter, which counts nothing and never stops. See "Request cost" in pkg/kv/DESIGN.md.
 type Meter struct {
 	pacer         Pacer
 	steps         int64 // total work so far

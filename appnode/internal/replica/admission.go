@@ -26,7 +26,7 @@ import (
 // the caller has canceled. Afterwards the slot remains held for as long as the evaluation took. A map's small writes
 // therefore wait for at most one expensive write, and get the writer half of the time.
 //
-// Reads and writes use separate slots because a write cannot yield. See pkg/kv/DESIGN.md, section 7.
+// Reads and writes use separate slots because a write cannot yield. See "Request cost" in pkg/kv/DESIGN.md.
 
 // Work limits, in [store.Meter] steps.
 const (

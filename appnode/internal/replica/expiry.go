@@ -19,7 +19,8 @@ import (
 //   - A linearizable read covers a due key, and waits until its deletion has committed.
 //
 // A request deletes only the keys that it covers, so it does not wait for the sweep of a mass expiry. Expiry records are
-// exempt from min-replicas, because reads depend on them. See pkg/store/expiry.go and section 4 of pkg/kv/DESIGN.md.
+// exempt from min-replicas, because reads depend on them. See pkg/store/expiry.go and "Deadlines and leases" in
+// pkg/kv/DESIGN.md.
 
 const (
 	// maxUncommittedExpiryBytes pauses the sweep. The writer produces records far faster than a slow link carries them,

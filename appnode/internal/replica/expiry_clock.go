@@ -37,7 +37,7 @@ type ClockOffsets interface {
 //
 // The clock therefore runs on the machine's uptime, and a standby sets it from each expiry record or snapshot that it
 // receives, even backward. Keeping the later of the two would let a fast clock gain without limit. The wall clock only
-// measures the time for which the process was stopped. See section 4 of pkg/kv/DESIGN.md.
+// measures the time for which the process was stopped. See "Deadlines and leases" in pkg/kv/DESIGN.md.
 type expiryClock struct {
 	opts *Options
 	base atomic.Pointer[clockBase]

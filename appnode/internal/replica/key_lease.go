@@ -55,8 +55,8 @@ const (
 // The fields are guarded by the core lock. Request goroutines renew leases, the goroutine that completes a round
 // advances the clock, and only the writer revokes leases. Because a renewal can arrive after the writer has selected a
 // lease for revocation, the writer atomically rechecks and removes the timer just before executing the revocation
-// (claimExpired). A renewal either precedes that step and saves the lease, or finds no timer. See pkg/kv/DESIGN.md,
-// section 4.
+// (claimExpired). A renewal either precedes that step and saves the lease, or finds no timer. See "Deadlines and leases"
+// in pkg/kv/DESIGN.md.
 type leaseClock struct {
 	elapsed      time.Duration // the clock's value: the total time counted so far
 	countedUntil time.Time     // real time up to which time has been counted or skipped

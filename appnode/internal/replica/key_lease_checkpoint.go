@@ -26,7 +26,7 @@ import (
 //
 // Neither kind of record is rejected for insufficient replicas, or losing a standby would cause held locks to be lost.
 // This is safe because only a replica with all committed records is promoted, except in a forced failover, after which
-// all leases restart with their full TTL. See pkg/kv/DESIGN.md, section 4.
+// all leases restart with their full TTL. See "Deadlines and leases" in pkg/kv/DESIGN.md.
 
 // maxLeaseRecordBytes is an upper bound on the payload size of a lease checkpoint or renewal record.
 const maxLeaseRecordBytes = 32

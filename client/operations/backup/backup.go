@@ -3,7 +3,7 @@
 //
 // The entry points are [Cluster.Save], [Cluster.Restore] and [PrefixRestore]. [Check] and [IsIntact] verify a backup
 // offline. Start with format.go, which describes the file format; sources.go selects the replica that each map is read
-// from. Section 6 of pkg/kv/DESIGN.md describes the server side of a restore.
+// from. "Backups and restores" in pkg/kv/DESIGN.md describes the server side of a restore.
 //
 // The package may import pkg and the CLI's other packages, except cli.
 package backup

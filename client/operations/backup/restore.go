@@ -58,7 +58,7 @@ type Target struct {
 // A forced restore involves several existing maps; see lost.go for its steps after open.
 //
 // The existing map is not replaced by renaming a new one, because names propagate asynchronously and some processes
-// would keep writing to the old map. See section 6 of pkg/kv/DESIGN.md.
+// would keep writing to the old map. See "Backups and restores" in pkg/kv/DESIGN.md.
 //
 // Everything runs on the caller's goroutine without locks, except that [readAhead] prefetches from the file or the
 // stage in a second goroutine.

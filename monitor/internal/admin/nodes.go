@@ -61,7 +61,8 @@ func checkMinReplicas(reg registry.Registry, node string) error {
 }
 
 // recordMove records that a node's data directory was moved to the node's current address. The monitor cannot
-// distinguish a moved directory from a clone, so an operator must confirm the move (docs/protocol.md, section 7).
+// distinguish a moved directory from a clone, so an operator must confirm the move (see "Replica identity" in
+// docs/protocol.md).
 func recordMove(ctx context.Context, req *request) (any, error) {
 	if req.queryFlag("confirm_stopped") {
 		return admitReplacement(ctx, req)

@@ -312,7 +312,7 @@ func (s queueService) enqueue(
 	}
 	existing := &kv.Entry{} // The first attempt assumes that the key does not exist.
 	for {
-		// The condition also marks the lease as possibly backing a lock; see pkg/kv/DESIGN.md, section 4.
+		// The condition also marks the lease as possibly backing a lock; see "Deadlines and leases" in pkg/kv/DESIGN.md.
 		txn := &kv.Txn{If: []kv.Cond{modRevisionIs(c.key, existing.Mod)}, Then: []kv.Op{put}}
 		res, err := s.opts.Service.Txn(graceCtx, txn)
 		if err != nil {

@@ -129,7 +129,7 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 }
 
 // watchStream is one Watch call, which multiplexes any number of watches. Each watch reads from its own [kv.Watcher],
-// which resumes without gaps after a failover; see pkg/kv/DESIGN.md, section 5.
+// which resumes without gaps after a failover; see "History and watches" in pkg/kv/DESIGN.md.
 //
 // etcd clients rely on the following order for each watch. "Created" comes first, then the events in revision order,
 // each revision as one message or a series of fragments. No event follows "canceled". A progress message at a revision

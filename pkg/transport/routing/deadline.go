@@ -10,7 +10,7 @@ import (
 
 // A conditional put with a TTL may have acquired a lock. Its key expires on time and is never renewed on the caller's
 // behalf, so a response that took longer than the TTL could report a lock that another client now holds. Such a response
-// is returned only if the key has existed since the write. See section 4 of pkg/kv/DESIGN.md.
+// is returned only if the key has existed since the write. See "Deadlines and leases" in pkg/kv/DESIGN.md.
 
 // maxKeysPerCheck keeps the transaction that checks a response's keys within [kv.MaxTxn]. It names each key twice.
 const maxKeysPerCheck = 500

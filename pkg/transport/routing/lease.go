@@ -16,7 +16,7 @@ import (
 // A lease that a call grants or renews lasts for its TTL from the start of the call, and its holder must account for
 // the latency: the Go library measures from the request, and the etcd API applies [protocol.ReportedTTL]. That does not
 // suffice for a cached response, which can predate the call. A transaction must not be reapplied, so the lease that it
-// granted is renewed instead. See section 4 of pkg/kv/DESIGN.md.
+// granted is renewed instead. See "Deadlines and leases" in pkg/kv/DESIGN.md.
 
 // Lease implements [kv.Service]. It always queries the primary, because no other replica knows a lease's remaining TTL.
 // The remaining TTLs in the result account for the time that the request took, but the granted TTLs do not.

@@ -15,7 +15,7 @@ const minPartWait = time.Second
 // watcher is a [kv.Watcher] that survives the loss of its replica without missing or duplicating changes.
 //
 // It reads from a source, a watch on one replica, preferring the local replica to the primary. When the source fails it
-// opens another, which is safe because all replicas have the same history: see section 5 of pkg/kv/DESIGN.md.
+// opens another, which is safe because all replicas have the same history: see "History and watches" in pkg/kv/DESIGN.md.
 //
 // The invariant is that request selects exactly the changes Next has not yet returned. Tracking the last revision is
 // not enough, because a large transaction spans several events and the source can fail between them. request therefore

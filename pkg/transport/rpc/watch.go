@@ -21,7 +21,7 @@ const (
 // page of changes after a revision. Because a single transaction can exceed a page, a poll also specifies how many
 // changes of the next revision the client has already received. The next poll is sent only after the application has
 // consumed the previous response, so a slow application pins one response on the client and nothing on the server. See
-// section 5 of pkg/kv/DESIGN.md.
+// "History and watches" in pkg/kv/DESIGN.md.
 //
 // Each poll runs in its own goroutine, because it may outlast a call to Next.
 //
