@@ -193,7 +193,7 @@ func (a *api) uiStatus(w http.ResponseWriter, r *http.Request) {
 	}
 	perms := uiserver.UserPermissions(r.Context(), a.users)
 	v := uiserver.NewStatus(a.Process.Name, status, perms)
-	if perms.All { // The tally covers requests to all maps.
+	if perms.All { // The totals cover requests to all maps.
 		v.LastHour = a.requests.summary()
 		v.Changes = a.requests.changes.Update(a.coordinator.History(), a.requests)
 	}

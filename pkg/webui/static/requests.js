@@ -12,7 +12,7 @@ new ResizeObserver(() => lastArgs?.[0].last_hour && renderRequests(...lastArgs))
   byId("waits").querySelector("canvas"),
 );
 
-// totalsParts returns the totals of the hour, in the words of tally.Count.Text.
+// totalsParts returns the totals of the hour, in the words of requeststats.Count.Text.
 function totalsParts({ requests = 0, failed = 0, longest_us: longest = 0 }) {
   if (!requests) return [{ part: "no requests" }];
   return [
