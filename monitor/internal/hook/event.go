@@ -47,15 +47,11 @@ func newEvent(cluster string, e registry.HistoryEvent) Event {
 	detail := eventlog.Describe(e).Message
 
 	text := fmt.Sprintf("Understudy on %s, map %s: %s.", e.Node, mapName, detail)
-	switch e.Kind {
-	case registry.KindFailover:
-		text += " Check " + cmp.Or(e.FormerPrimary, e.Node) + ", and run understudy status"
-	case registry.KindSwitchover:
-		text += " If you did not expect this, run understudy status"
-	case registry.KindForcedFailover:
-		text += " Check the application's data, because writes may be lost."
-	default: // The detail ends with the next step.
-	}
+	text += map[registry.EventKind]string{ // The detail of no-spare already ends with the next step.
+		registry.KindFailover:       " Check " + cmp.Or(e.FormerPrimary, e.Node) + ", and run understudy status",
+		registry.KindSwitchover:     " If you did not expect this, run understudy status",
+		registry.KindForcedFailover: " Check the application's data, because writes may be lost.",
+	}[e.Kind]
 
 	return Event{
 		V:          1,

@@ -22,7 +22,7 @@ func putExpiring(c *framework.Cluster, key string, ttl time.Duration, header ...
 	sent := time.Now()
 	resp := keyRequest(c, http.MethodPut, fmt.Sprintf("%s?ttl=%d", key, ttl/time.Second), header...)
 	require.Empty(c.T, resp.Code(), "%v %s", resp.Err, resp.Body)
-	return framework.ExpiringKey{key, sent.Add(ttl), time.Now().Add(ttl)}
+	return framework.ExpiringKey{Name: key, Earliest: sent.Add(ttl), Latest: time.Now().Add(ttl)}
 }
 
 // touchKey gives an existing key a new TTL in whole seconds.
@@ -31,7 +31,7 @@ func touchKey(c *framework.Cluster, key string, ttl time.Duration) framework.Exp
 	sent := time.Now()
 	resp := c.HTTP.Send(http.MethodPost, fmt.Sprintf("%s/v1/kv/%s?touch=%d", framework.MonitorAddress, key, ttl/time.Second), "")
 	require.Empty(c.T, resp.Code(), "%v %s", resp.Err, resp.Body)
-	return framework.ExpiringKey{key, sent.Add(ttl), time.Now().Add(ttl)}
+	return framework.ExpiringKey{Name: key, Earliest: sent.Add(ttl), Latest: time.Now().Add(ttl)}
 }
 
 // keyExists reports whether a linearizable read through addr finds key. The read must not fail.

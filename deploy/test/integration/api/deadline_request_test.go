@@ -282,7 +282,7 @@ func TestDeadline_LargeTransactionSurvivesFailover(t *testing.T) {
 				require.True(t, res.Duplicate, "the first attempt was not applied")
 				c.Nodes.PowerOff(primary)
 
-				requireExpiry(c, framework.ExpiringKey{fmt.Sprint("session/", keys-1), deadline, deadline}, framework.OnTime)
+				requireExpiry(c, framework.ExpiringKey{Name: fmt.Sprint("session/", keys-1), Earliest: deadline, Latest: deadline}, framework.OnTime)
 				state, err := lib.State(t.Context())
 				require.NoError(t, err)
 				require.Len(t, state, 1)

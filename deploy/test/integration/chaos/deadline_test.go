@@ -66,7 +66,7 @@ func (l *deadlineLoad) write(rng *rand.Rand, key string) (k framework.ExpiringKe
 		if resp.Code() == problem.NotFound {
 			l.checkNotEarly(k)
 		}
-		k = framework.ExpiringKey{key, sent.Add(ttl), time.Now().Add(ttl)}
+		k = framework.ExpiringKey{Name: key, Earliest: sent.Add(ttl), Latest: time.Now().Add(ttl)}
 		return resp.Code() == ""
 	}
 

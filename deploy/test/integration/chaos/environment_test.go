@@ -152,7 +152,7 @@ func (c *chaos) journalEnd(mem *memdisk.Disk) (end protocol.Position) {
 			c.Net.CutBoth(host, other)
 		}
 	}
-	c.ExtraNodes[host] = &framework.ExtraNode{framework.NewNode(mem.Copy()), "", host}
+	c.ExtraNodes[host] = &framework.ExtraNode{Node: framework.NewNode(mem.Copy()), Original: "", Name: host}
 	c.Nodes.StartExtra(host)
 	time.Sleep(100 * time.Millisecond)
 	if hb, err := c.HTTP.Heartbeat(host); err == nil && len(hb.Maps) == 1 {

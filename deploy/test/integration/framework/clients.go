@@ -156,7 +156,7 @@ func (c Clients) Put(addr, key, value string) problem.Code {
 	return c.Ledger.Record(key, value, c.HTTP.Put(addr, key, value))
 }
 
-// MustPut writes a key through c.loadTarget and asserts success.
+// MustPut writes a key through c.LoadTarget and asserts success.
 func (c Clients) MustPut(key, value string) {
 	c.T.Helper()
 	require.Empty(c.T, c.Put(c.LoadTarget, key, value), key)

@@ -13,7 +13,7 @@ import (
 )
 
 // MachineLoad runs two clients against a machine, one for its node and one for its monitor. Their writes and history
-// are recorded in the ledger, which [cluster.verify] checks.
+// are recorded in the ledger, which [Cluster.Verify] checks.
 type MachineLoad struct {
 	Load
 

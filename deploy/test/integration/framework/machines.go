@@ -39,7 +39,7 @@ const (
 )
 
 // TwoMachines returns options for a cluster on BothMachines whose monitors list a bucket in -peers. WithCluster calls
-// [cluster.waitWitnessHealthy] before it starts the scenario.
+// [Machines.WaitWitnessHealthy] before it starts the scenario.
 func TwoMachines() Options { return Options{Nodes: 2, Monitors: 2, Witness: true} }
 
 // Machine hosts a node and a monitor, which both advertise the machine's name. Each remains a separate host on

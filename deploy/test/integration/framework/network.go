@@ -147,7 +147,7 @@ func (c Network) GigabytesPerMonth(host string, d time.Duration) float64 {
 // SlowLinkRate is 20 Mbit/s, at which a standby keeps up with bursts of ordinary writes.
 const SlowLinkRate = 2_500_000
 
-// BaselineLatency bounds a request without any fault, including connection setup, on the links of [cluster.setLANLatency].
+// BaselineLatency bounds a request without any fault, including connection setup, on the links of [Network.SetLANLatency].
 const BaselineLatency = 10 * time.Millisecond
 
 // WithLinksFor returns o with links on which maxPause is attainable. Skew can triple a LAN's delay, and the round trips of

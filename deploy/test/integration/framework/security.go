@@ -74,7 +74,7 @@ func (c *Cluster) CAFile() string {
 	return file
 }
 
-// SecretVariable, if set, enables TLS for every test in this package.
+// SecretVariable enables encryption in every cluster if it is set.
 const SecretVariable = "UNDERSTUDY_SECRET"
 
 // Login is a client that authenticates with a password instead of the cluster secret.

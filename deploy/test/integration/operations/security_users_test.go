@@ -47,7 +47,8 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 				require.Equal(t, problem.Forbidden, rejected.Code(), "%s: %s", addr, rejected.Body)
 			}
 			require.Equal(t, problem.Unauthenticated, ann.Send("GET", addr+"/v1/maps/orders/kv/name", "").Code())
-			require.Equal(t, problem.Unauthenticated, framework.Login{ann.HTTPClient, "bob", ann.Password}.Request("GET", addr+"/v1/state", "").Code())
+			impostor := framework.Login{HTTPClient: ann.HTTPClient, Name: "bob", Password: ann.Password}
+			require.Equal(t, problem.Unauthenticated, impostor.Request("GET", addr+"/v1/state", "").Code())
 		}
 
 		var shown []wire.MapStatus
