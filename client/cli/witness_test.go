@@ -50,7 +50,7 @@ func TestFailoverImpossible_IgnoresLimitedFailover(t *testing.T) {
 }
 
 func TestMonitor_AddsAndRemovesWitness(t *testing.T) {
-	const withBucket = "; witness: vote at " + bucketURL + "\n"
+	const withBucket = "; tiebreaker: " + bucketURL + "\n"
 	f, all := newFakeMonitor(t), monitorsWithWitness()
 	f.on("POST /v1/monitors", wire.Monitors{Monitors: all})
 	require.Equal(t, result{problem.ExitOK, "monitors: m1, m2" + withBucket, ""},
@@ -62,10 +62,10 @@ func TestMonitor_AddsAndRemovesWitness(t *testing.T) {
 
 	all[2].InSync = []string{"m1"}
 	f.on("POST /v1/monitors", wire.Monitors{Monitors: all})
-	require.Contains(t, f.run(t, "monitor", "add", "vote", bucketURL).stdout, withBucket+"the witness does not list both monitors yet")
+	require.Contains(t, f.run(t, "monitor", "add", "vote", bucketURL).stdout, withBucket+"the bucket does not list both monitors yet")
 	f.on("POST /v1/monitors", wire.Monitors{Monitors: slices.Delete(all, 1, 2)})
 	require.Contains(t, f.run(t, "monitor", "add", "vote", bucketURL).stdout,
-		"monitors: m1"+withBucket+"the witness has no effect with only one monitor. ")
+		"monitors: m1"+withBucket+"the bucket has no effect with only one monitor. ")
 
 	for _, name := range []string{"monitor add m h:1", "monitor remove m"} {
 		require.Greater(t, parseCommand(t, name).Timeout*9/10, httpx.ForwardTimeout, name)

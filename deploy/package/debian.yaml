@@ -7,13 +7,13 @@ maintainer: The Understudy Authors <understudy@localhost>
 description: |-
   key/value store that survives the loss of one of two machines
   A monitor on a small third machine promotes the standby to primary. Alternatively,
-  each machine runs a monitor, and an S3-compatible bucket acts as the witness.
+  each machine runs a monitor, and an S3-compatible bucket acts as the tiebreaker.
   This package contains the daemons for all machines and the command-line client.
 license: MIT
 depends:
   - passwd
 recommends:
-  - ca-certificates # for witness buckets, S3 backups and HTTPS webhooks
+  - ca-certificates # for tiebreaker buckets, S3 backups and HTTPS webhooks
 disable_globbing: true
 contents:
   - {src: TREE/usr, dst: /usr}

@@ -390,7 +390,7 @@ func TestCheckCanRunWithoutPeer_ReportsReason(t *testing.T) {
 	require.ErrorContains(t, f.checkCanRunWithoutPeer(), "a read took 1s, but two requests must complete within 2s")
 	f.before, f.object.InSync = nil, []string{"b"}
 	f.after(recoveryDelay)
-	require.EqualError(t, f.checkCanRunWithoutPeer(), "the witness does not list monitor a as in sync, so it may be missing changes")
+	require.EqualError(t, f.checkCanRunWithoutPeer(), "the bucket does not list monitor a as in sync, so it may be missing changes")
 }
 
 func TestRelease_SoleMonitorRequiresHold(t *testing.T) {

@@ -33,9 +33,9 @@ func (c *checker) checkMonitors() {
 	if hasWitness && len(processes) == 1 {
 		c.add(Finding{
 			Code: WitnessRedundant, Subject: clusterSubject,
-			Summary:  "the witness has no effect with only one monitor",
+			Summary:  "the bucket has no effect with only one monitor",
 			Impact:   "Failover depends on that monitor",
-			NextStep: "Add a second monitor, or remove the witness",
+			NextStep: "Add a second monitor, or remove the bucket",
 			Command:  "understudy monitor remove " + witness.Name,
 		})
 	} else if c.SourceNode == "" { // A node does not know whether there is a witness.
@@ -44,7 +44,10 @@ func (c *checker) checkMonitors() {
 	c.checkMachines()
 }
 
-const checkBucket = "Check the object store, the access key and the network"
+const (
+	checkBucket = "Check the object store, the access key and the network"
+	needsPeer   = "It cannot continue without the other monitor"
+)
 
 func (c *checker) checkMonitor(m wire.MonitorStatus) {
 	const impact = "It does not count toward the monitors' quorum"
@@ -86,11 +89,19 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 			NextStep: "Start " + m.Name + ", or check its network",
 		})
 	case partition != nil: // The bucket works, and is right to exclude this monitor.
+	case m.WitnessPending: // A monitor that has failed still counts as reachable until its peer next queries it.
+		c.add(Finding{
+			Code: MonitorNotInSync, Subject: s, Cause: diskFault,
+			Summary:  "monitor " + m.Name + " is not in sync",
+			Impact:   needsPeer,
+			NextStep: "Wait if it has just stopped or returned, and check both monitors' logs if this persists",
+			Detail:   m.WitnessFault,
+		})
 	case m.WitnessFault != "" && c.lacksQuorum && !witness.Reachable:
 		c.add(Finding{
 			Code: WitnessUnusable, Subject: s,
 			Summary:  "the bucket is " + Unreachable,
-			Impact:   "This machine may be cut off, while the other holds the witness",
+			Impact:   "This machine may be cut off, while the other holds the tiebreaker",
 			NextStep: "Check this machine's network first, then the object store and the access key",
 			Detail:   m.WitnessFault,
 		})
@@ -98,7 +109,7 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 		c.add(Finding{
 			Code: WitnessUnusable, Subject: s,
 			Summary:  "monitor " + m.Name + " cannot use the bucket",
-			Impact:   "It cannot continue without the other monitor",
+			Impact:   needsPeer,
 			NextStep: checkBucket,
 			Detail:   m.WitnessFault,
 		})
@@ -128,7 +139,7 @@ func (c *checker) monitorFault() *Ref {
 	for _, m := range c.Monitors {
 		names = append(names, m.Name)
 	}
-	return cmp.Or(c.cause(KindMonitor, names, MonitorDown, DiskFailed, DiskSlow, WitnessUnusable),
+	return cmp.Or(c.cause(KindMonitor, names, MonitorDown, DiskFailed, DiskSlow, WitnessUnusable, MonitorNotInSync),
 		c.clusterCause(MonitorsUnreachable, WitnessUnusable, WitnessRedundant, MonitorColocated))
 }
 
@@ -203,6 +214,8 @@ func CheckMachineLoss(monitors []wire.MonitorStatus, address string) error {
 		return fmt.Errorf("monitor %s is unreachable", remaining[0].Name)
 	case remaining[0].StalledMS > 0, remaining[0].DiskFault != "":
 		return fmt.Errorf("monitor %s cannot write to its disk", remaining[0].Name)
+	case remaining[0].WitnessPending:
+		return fmt.Errorf("monitor %s is not in sync", remaining[0].Name)
 	case remaining[0].WitnessFault != "":
 		return fmt.Errorf("monitor %s cannot use the bucket", remaining[0].Name)
 	}

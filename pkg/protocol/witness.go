@@ -22,6 +22,16 @@ const MaxWitnessFaultLength = 400
 // IsReachable reports whether the last read succeeded.
 func (s WitnessStatus) IsReachable() bool { return s.ReadDone && s.ReadError == "" }
 
+// HasBucketError reports whether the last read or the last conformance test failed.
+func (s WitnessStatus) HasBucketError() bool { return s.ReadError != "" || s.ConformanceError != "" }
+
+// IsPending reports whether the monitor with the given ID, which reported s, is waiting for its first read or for its
+// peer to release the witness.
+func (s WitnessStatus) IsPending(id string) bool {
+	isHeldByPeer := len(s.InSync) > 0 && !slices.Contains(s.InSync, id)
+	return !s.Acquired && (!s.ReadDone || isHeldByPeer)
+}
+
 // CheckCanRunWithoutPeer returns an error if the monitor that reported s could not continue without its peer.
 func (s WitnessStatus) CheckCanRunWithoutPeer(name, id string) error {
 	switch {
@@ -35,9 +45,9 @@ func (s WitnessStatus) CheckCanRunWithoutPeer(name, id string) error {
 		return fmt.Errorf("bucket test did not pass on monitor %s (%s)",
 			name, SanitizeLine(s.ConformanceError, MaxWitnessFaultLength))
 	case !slices.Contains(s.InSync, id):
-		return fmt.Errorf("the witness does not list monitor %s as in sync, so it may be missing changes", name)
+		return fmt.Errorf("the bucket does not list monitor %s as in sync, so it may be missing changes", name)
 	case s.LogStale:
-		return fmt.Errorf("the log of monitor %s is behind the witness "+
+		return fmt.Errorf("the log of monitor %s is behind the bucket "+
 			"(either a clone of this cluster uses the bucket, or the monitors were restored from a backup: stop any clone, "+
 			"then remove the bucket with understudy monitor remove and add it again with understudy monitor add)", name)
 	}

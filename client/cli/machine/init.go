@@ -23,7 +23,7 @@ func (c *initCommand) Spec() framework.Spec {
 		Long: `
 
 It prints the token with which the nodes join. With --bucket, two machines
-suffice: each runs a node and a monitor, and the bucket is their witness.
+suffice: each runs a node and a monitor, and the bucket is their tiebreaker.
 --name and --listen then apply to the node, and the monitor uses the next port.
 The key file contains the access key ID, the secret, and optionally a region
 and a session token, one per line. The default timeout is 10m.`,
@@ -43,8 +43,8 @@ and a session token, one per line. The default timeout is 10m.`,
 func (c *initCommand) flags(f *pflag.FlagSet) {
 	c.registerMachine(f, "the monitor's `NAME` (default m1)")
 	f.BoolVar(&c.options.Replace, "replace", false, "replace a lost monitor; needs the join token")
-	f.StringVar(&c.options.BucketURL, "bucket", "", "witness `URL`: https://HOST/BUCKET/PREFIX")
-	f.StringVar(&c.options.BucketKeyFile, "bucket-key-file", "", "`FILE` with the witness's access key")
+	f.StringVar(&c.options.BucketURL, "bucket", "", "tiebreaker `URL`: https://HOST/BUCKET/PREFIX")
+	f.StringVar(&c.options.BucketKeyFile, "bucket-key-file", "", "`FILE` with the bucket's access key")
 	flags.SizeVar(f, &c.options.Memory, "memory", "with --bucket, the node's memory `SIZE`")
 }
 

@@ -25,7 +25,7 @@ func (c *joinCommand) Spec() framework.Spec {
 
 It reads the join token from a prompt, standard input or --token-file, never
 from an argument. A machine that has already joined needs none. It waits until
-the node is in sync, and is safe to repeat. In a cluster with a witness, the
+the node is in sync, and is safe to repeat. In a cluster with a bucket, the
 second machine also gets a monitor. The default timeout is 10m.
 
 After an address change, repeat it on the node's machine. If the node is still

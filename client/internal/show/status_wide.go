@@ -112,7 +112,7 @@ func writeMonitors(w io.Writer, c wire.Cluster) error {
 
 // writeMonitorsWithWitness prints the monitor table with a row for the witness and a column for its in-sync set.
 func writeMonitorsWithWitness(w io.Writer, processes []wire.MonitorStatus, witness wire.MonitorStatus) error {
-	t := newTable(w, "MONITOR", "LEADER", "REACHABLE", "IN WITNESS", "ADDRESS")
+	t := newTable(w, "MONITOR", "LEADER", "REACHABLE", "LISTED IN BUCKET", "ADDRESS")
 	for _, m := range processes {
 		inWitness := "unknown"
 		if witness.Reachable {

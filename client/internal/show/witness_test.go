@@ -21,7 +21,7 @@ func twoMachines() wire.Cluster {
 }
 
 func TestStatus_IncludesWitness(t *testing.T) {
-	require.Contains(t, status(t, twoMachines()), "vote  witness  lists m1, m2  -    https://s3.example.org/votes/shop\n")
+	require.Contains(t, status(t, twoMachines()), "bucket  tiebreaker  lists m1, m2  -    https://s3.example.org/votes/shop\n")
 }
 
 func TestStatus_ReportsWitnessFault(t *testing.T) {

@@ -50,7 +50,7 @@ func checkBucketURL(url string) error {
 		return errors.New(err.Error()) // Strip the problem code, which would change the exit code.
 	}
 	if !strings.HasPrefix(url, "https:") {
-		return errors.New("the bucket URL must use https: over http, an attacker could forge the witness's vote")
+		return errors.New("the bucket URL must use https: over http, an attacker could forge the bucket's responses")
 	}
 	return nil
 }

@@ -94,7 +94,7 @@ func (j *joinSession) addMonitor(ctx context.Context) error {
 	}
 	if restart && !hasSystemd(j.machine) {
 		j.printStartCommand(kindMonitor)
-		j.printf("then rerun this command to add the monitor and the witness")
+		j.printf("then rerun this command to add the monitor and the bucket")
 		return nil
 	}
 
@@ -137,7 +137,7 @@ func (j *joinSession) addVoters(ctx context.Context) error {
 	}
 	witness, _ := j.facts.status.Witness()
 	if err := j.addVoter(ctx, cmp.Or(witness.Name, witnessName), p.bucket.URL); err != nil {
-		return fmt.Errorf("add the witness: %w", err)
+		return fmt.Errorf("add the bucket: %w", err)
 	}
 	return nil
 }

@@ -160,7 +160,7 @@ func checkInit(st state, o Options, hasToken, hasBucket bool) error {
 	}
 	switch {
 	case st.monitor.get(keyPeers) != "" && hasBucket && !hasToken && !st.hasRegistry:
-		return reject("this machine is part of a cluster with a witness, but its monitor has no data: " + lostMachineAdvice)
+		return reject("this machine is part of a cluster with a bucket, but its monitor has no data: " + lostMachineAdvice)
 	case hasPeers && ((!st.hasRegistry && !hasBucket) || addressChanged):
 		return reject("%s sets %s: multiple monitors must be configured manually, see docs/deployment.md#multiple-monitors",
 			settingsFile(kindMonitor), keyPeers)

@@ -19,7 +19,7 @@ import (
 // and a node. They perform no I/O and never read the clock.
 
 const (
-	lostMachineAdvice = "see docs/disaster-recovery.md#witness-clusters"
+	lostMachineAdvice = "see docs/disaster-recovery.md#clusters-with-a-bucket"
 	// wipeMonitorAdvice is the advice for clearing the data of a monitor that must not vote again. The commands never delete
 	// it themselves.
 	wipeMonitorAdvice = "run systemctl stop understudy-monitor, move the contents of /var/lib/understudy/monitor away, " +
@@ -46,10 +46,10 @@ func checkBucketInit(st state, b Bucket, localMonitor response) error {
 	isOnlyMonitor := st.hasRegistry && st.bucket.URL == "" && !st.isNode()
 	switch count := len(monitorAddresses(localMonitor.status)); {
 	case count > 2:
-		return reject("a witness requires exactly two monitors, but this cluster has %d: "+
+		return reject("a bucket requires exactly two monitors, but this cluster has %d: "+
 			"omit --bucket, or remove the others first with understudy monitor remove", count)
 	case hasWitness && witness.Address != b.URL:
-		return reject("the bucket %s is already the witness: specify that URL, or remove it first with understudy monitor remove %s",
+		return reject("the bucket %s is already the tiebreaker: specify that URL, or remove it first with understudy monitor remove %s",
 			witness.Address, witness.Name)
 	case isOnlyMonitor && st.hasOrphanedRegistry() && localMonitor.err != nil:
 		return reject("%s contains an earlier cluster, whose settings are missing. To revive it, "+
@@ -58,7 +58,7 @@ func checkBucketInit(st state, b Bucket, localMonitor response) error {
 		return reject("this machine's monitor is not responding: start it with systemctl start understudy-monitor")
 	case isOnlyMonitor && len(localMonitor.status.Nodes) > 0:
 		return reject("this machine's monitor manages nodes on other machines, and init --bucket would add a node here: " +
-			"see docs/witness.md#migrate-to-a-witness")
+			"see docs/tiebreaker-bucket.md#migrate-to-a-bucket")
 	}
 	return nil
 }
@@ -68,7 +68,7 @@ func checkBucketInit(st state, b Bucket, localMonitor response) error {
 func checkBucketRebuild(st state, localMonitor response) error {
 	switch {
 	case st.identity.Cluster == "":
-		return reject("with a witness, understudy join replaces a lost machine. " +
+		return reject("with a bucket, understudy join replaces a lost machine. " +
 			"Run init --replace on the surviving machine only if there is no monitor leader: " + lostMachineAdvice)
 	case !st.hasRegistry || len(localMonitor.status.Monitors) == 1: // The latter is a new monitor from an earlier run.
 		return nil
@@ -109,7 +109,7 @@ func (j joinFacts) planMonitor(node nodePlan) (p monitorPlan, err error) {
 		return p, nil
 	}
 	if len(others) > 2 {
-		return p, reject("the token includes a witness, which requires exactly two monitors, but the cluster has %d: "+
+		return p, reject("the token includes a bucket, which requires exactly two monitors, but the cluster has %d: "+
 			"get the current token with understudy cluster token on any cluster machine", len(others))
 	}
 
@@ -237,7 +237,7 @@ func checkRedundancy(status wire.Cluster) error {
 	witness, hasWitness := status.Witness()
 	monitors := status.MonitorProcesses()
 	if !hasWitness || len(monitors) != 2 {
-		return errors.New("the cluster does not have two monitors and a witness")
+		return errors.New("the cluster does not have two monitors and a bucket")
 	}
 	for _, m := range monitors {
 		switch {
@@ -246,7 +246,7 @@ func checkRedundancy(status wire.Cluster) error {
 		case m.WitnessFault != "":
 			return errors.New(m.WitnessFault)
 		case !slices.Contains(witness.InSync, m.Name):
-			return fmt.Errorf("the witness does not list monitor %s", m.Name)
+			return fmt.Errorf("the bucket does not list monitor %s", m.Name)
 		}
 	}
 	return nil
@@ -255,7 +255,7 @@ func checkRedundancy(status wire.Cluster) error {
 // describeFailover returns the final line of join's output once either monitor can continue alone.
 func describeFailover(status wire.Cluster) (text string, isPossible bool) {
 	witness, _ := status.Witness()
-	text = "the witness is active and lists " + strings.Join(witness.InSync, " and ")
+	text = "the tiebreaker is active and lists " + strings.Join(witness.InSync, " and ")
 	for _, m := range status.Maps {
 		if !m.Failover.Possible && !m.Hidden {
 			return text + ". But map " + m.Name + " cannot fail over yet: " + m.Failover.Reason.Error(), false

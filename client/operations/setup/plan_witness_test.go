@@ -126,10 +126,10 @@ func TestRemainingMonitorDelay_CountsFromLastHeartbeat(t *testing.T) {
 func TestCheckRedundancy_RequiresBothMonitorsAndWitness(t *testing.T) {
 	require.NoError(t, checkRedundancy(clusterWithWitness()))
 	for want, change := range map[string]func(*wire.Cluster){
-		"two monitors and a witness": func(c *wire.Cluster) { c.Monitors = c.Monitors[:2] },
-		"m2 is not responding":       func(c *wire.Cluster) { c.Monitors[1].Reachable = false },
-		"witness fault":              func(c *wire.Cluster) { c.Monitors[1].WitnessFault = "witness fault" },
-		"does not list monitor m2":   func(c *wire.Cluster) { c.Monitors[2].InSync = []string{"m1"} },
+		"two monitors and a bucket": func(c *wire.Cluster) { c.Monitors = c.Monitors[:2] },
+		"m2 is not responding":      func(c *wire.Cluster) { c.Monitors[1].Reachable = false },
+		"witness fault":             func(c *wire.Cluster) { c.Monitors[1].WitnessFault = "witness fault" },
+		"does not list monitor m2":  func(c *wire.Cluster) { c.Monitors[2].InSync = []string{"m1"} },
 	} {
 		status := clusterWithWitness()
 		change(&status)

@@ -30,7 +30,7 @@ func (m *machines) describeObject(objects map[string][]byte) string {
 			m.inSync = map[string][]string{}
 		}
 		m.inSync[path] = o.InSync
-		return "witness object: " + string(data)
+		return "tiebreaker object: " + string(data)
 	}
 	return ""
 }

@@ -31,7 +31,7 @@ func TestDescribeObject_ReportsInSyncChanges(t *testing.T) {
 		return pair.describeObject(map[string][]byte{"/votes/vote-1": []byte(object), "/votes/test-m1": []byte("RANDOM")})
 	}
 	require.Empty(t, describe(`{"in_sync":[]}`))
-	require.Equal(t, `witness object: {"in_sync":["m1","m2"],"index":4}`, describe(`{"in_sync":["m1","m2"],"index":4}`))
+	require.Equal(t, `tiebreaker object: {"in_sync":["m1","m2"],"index":4}`, describe(`{"in_sync":["m1","m2"],"index":4}`))
 	require.Empty(t, describe(`{"in_sync":["m1","m2"],"index":5}`))
 	require.Contains(t, describe(`{"in_sync":["m2"],"index":5}`), `["m2"]`)
 }

@@ -34,7 +34,7 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 	fs.IntVar(&s.replicas, "replication-factor", 0, "number of replicas per map; the remaining nodes are spares (default: all)")
 	fs.IntVar(&s.monitors, "monitors", 1, "number of monitors, `1 to 5`: m1, m2, …; failover requires a quorum")
 	fs.BoolVar(&s.bucket, "bucket", false,
-		"simulate two machines, each with a node and a monitor, and an object store as the witness")
+		"simulate two machines, each with a node and a monitor, and an object store as the tiebreaker")
 	maps := fs.String("maps", "", "`names` of additional maps to create, for example orders,users")
 	fs.StringVar(&s.topology, "topology", protocol.Star,
 		"replication topology: `star`, from the primary to each standby, or chain, from one standby to the next")

@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// TestBackup_IsEncryptedWithAge runs the recipe in docs/backup-restore.md.
+// TestBackup_IsEncryptedWithAge runs the recipe in docs/backup-options.md.
 func TestBackup_IsEncryptedWithAge(t *testing.T) {
 	testsize.FullOnly(t)
 	requireProgram(t, "age")
@@ -20,7 +20,7 @@ func TestBackup_IsEncryptedWithAge(t *testing.T) {
 	require.NoError(t, os.Symlink(binaries.Client, filepath.Join(dir, "understudy")))
 
 	runBlock := func(text, monitor string) runResult {
-		script := markdown.Containing(t, document(t, "docs/backup-restore.md"), text)[0]
+		script := markdown.Containing(t, document(t, "docs/backup-options.md"), text)[0]
 		return f.run("env", "-C", dir, "PATH="+dir+":"+os.Getenv("PATH"), "UNDERSTUDY_MONITOR="+monitor,
 			"UNDERSTUDY_SECRET_FILE="+f.SecretFile(), "bash", "-e", "-c", script)
 	}
@@ -31,8 +31,8 @@ func TestBackup_IsEncryptedWithAge(t *testing.T) {
 		return string(text)
 	}
 
-	succeeds(f.client("map", "create", "orders"))
-	succeeds(f.client("put", "session", "a-secret-value", "--map", "orders"))
+	succeeds(f.client("map", "create", "shop"))
+	succeeds(f.client("put", "session", "a-secret-value", "--map", "shop"))
 	succeeds(runBlock("age-keygen", f.MonitorURL()))
 	succeeds(runBlock("age -r", f.MonitorURL()))
 	saved := stored()
@@ -41,7 +41,7 @@ func TestBackup_IsEncryptedWithAge(t *testing.T) {
 	require.NotZero(t, runBlock("age -r", "not a monitor").code)
 	require.Equal(t, saved, stored(), "a failed backup replaced the previous one")
 
-	succeeds(f.client("delete", "session", "--map", "orders"))
+	succeeds(f.client("delete", "session", "--map", "shop"))
 	succeeds(runBlock("age -d", f.MonitorURL()))
-	require.Equal(t, "a-secret-value\n", f.client("get", "session", "--map", "orders").stdout)
+	require.Equal(t, "a-secret-value\n", f.client("get", "session", "--map", "shop").stdout)
 }

@@ -84,7 +84,7 @@ func TestDocs_IndexIsComplete(t *testing.T) {
 		}
 	}
 	for task, command := range map[string]string{
-		"a lost node":      "understudy join --replace",
+		"a lost machine":   "understudy join --replace",
 		"a lost monitor":   "understudy init --replace",
 		"Restore a backup": "understudy backup restore ",
 		"Upgrade":          "understudy cluster finish-upgrade",

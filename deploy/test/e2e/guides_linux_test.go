@@ -20,8 +20,8 @@ import (
 )
 
 // This file runs the guides in docs as a user would: as root, without extra flags, on hosts set up by init and join.
-// Each host is a shell with its own network, PID, mount and UTS namespaces. Only the addresses differ from the guides,
-// and a script replaces systemd.
+// Each host is a shell with its own network, PID, mount and UTS namespaces. Only addresses and memory differ from the
+// guides, and a script replaces systemd.
 //
 // [guideSteps] selects the code blocks and defines their order.
 
@@ -132,7 +132,9 @@ func newGuideSession(t *testing.T) *guideSession {
 		})
 		s.machines[name].run(t, `. "$repository/deploy/test/e2e/testdata/boot.sh"`)
 	}
-	s.replacer = strings.NewReplacer(addresses...)
+
+	// join rejects more memory than the host has.
+	s.replacer = strings.NewReplacer(append(addresses, "--memory 4GiB", "--memory 1GiB")...)
 	return s
 }
 

@@ -23,7 +23,7 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 		requireProgram(t, name)
 	}
 	f, dir := startCluster(t, encrypted), t.TempDir()
-	added := f.client("user", "add", "shop", "--can", "write", "--write-login", filepath.Join(dir, "shop.login"))
+	added := f.client("user", "add", "shop", "--can", "write", "--map", "shop", "--create-map", "--write-login", filepath.Join(dir, "shop.login"))
 	require.Zero(t, added.code, added.stderr)
 
 	address := freeAddress(t)
@@ -58,6 +58,7 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 		require.Equal(t, "(204, b'')\n(200, b'Ada')\n", runScript(t, dir, "python3 example.py"))
 	}
 	runClients(1)
+	f.await("all maps can fail over", func() bool { return f.client("health").code == 0 })
 	primary, _ := f.roles()
 	f.kill(primary)
 	runClients(2)

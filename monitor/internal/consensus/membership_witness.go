@@ -103,7 +103,7 @@ func (m *Membership) checkPeersWitness() error {
 	}
 	switch p, w := m.Peers[i], m.Store.witness(); {
 	case w == nil:
-		return fmt.Errorf("the registry has no witness: correct --peers, or add the bucket with understudy monitor add %s %s",
+		return fmt.Errorf("the registry has no bucket: correct --peers, or add the bucket with understudy monitor add %s %s",
 			p.Name, p.Address)
 	case w.Name != p.Name || w.Address != p.Address:
 		return fmt.Errorf("the registry has %s=%s: correct --peers, or remove that bucket and add the other", w.Name, w.Address)
@@ -170,7 +170,7 @@ func (m *Membership) runStep(ctx context.Context, w *witnessState, step witness.
 		}, err
 	case witness.Done, witness.Reject:
 	}
-	return nil, fmt.Errorf("unexpected witness action %d", step.Action)
+	return nil, fmt.Errorf("unexpected tiebreaker action %d", step.Action)
 }
 
 // decodeObject decodes the witness object. An object that no monitor could have written is treated as an empty set,
@@ -199,7 +199,7 @@ func (m *Membership) witnessUpdated(w *witnessState, before protocol.WitnessStat
 	case now.ConformanceError != "" && before.ConformanceError == "":
 		m.Log.Warn().Str("because", now.ConformanceError).Msg("bucket test did not pass")
 	case !slices.Equal(before.InSync, now.InSync) || (now.IsReachable() && !before.IsReachable()):
-		m.Log.Info().Strs("in_sync", m.memberNames(now.InSync)).Msg("monitors eligible to acquire the witness")
+		m.Log.Info().Strs("in_sync", m.memberNames(now.InSync)).Msg("monitors eligible to acquire the tiebreaker")
 	}
 	if now.IsReachable() && !before.IsReachable() && !w.testPassed.Load() {
 		m.wakeTester.Notify()
@@ -359,16 +359,16 @@ func (m *Membership) checkNewWitness(ctx context.Context, req wire.MonitorReques
 	switch w := m.Store.witness(); {
 	case w != nil:
 		return problem.Errorf(problem.BadRequest,
-			"%s is already the witness, and only one is allowed: remove it first with understudy monitor remove %s", w.Name, w.Name)
+			"%s is already the tiebreaker, and only one is allowed: remove it first with understudy monitor remove %s", w.Name, w.Name)
 	case slices.ContainsFunc(members, func(member Member) bool { return member.Name == req.Name }):
 		return problem.Errorf(problem.DuplicateNode,
-			"name %s is used by a monitor: give the bucket a different name, such as vote", req.Name)
+			"name %s is used by a monitor: give the bucket a different name", req.Name)
 	case len(members) == 1:
 		return problem.Errorf(problem.BadRequest,
-			"a witness requires exactly two monitors, but there is only one: add a second monitor first with understudy monitor add")
+			"a bucket requires exactly two monitors, but there is only one: add a second monitor first with understudy monitor add")
 	case len(members) > 2:
 		return problem.Errorf(problem.BadRequest,
-			"a witness requires exactly two monitors, but there are %d: remove the others first with understudy monitor remove",
+			"a bucket requires exactly two monitors, but there are %d: remove the others first with understudy monitor remove",
 			len(members))
 	}
 	for _, member := range members {
@@ -400,7 +400,7 @@ func (m *Membership) checkAdditionWithWitness(name string) error {
 		return problem.Errorf(problem.DuplicateNode, "name %s is used by the bucket: give the monitor a different name", name)
 	case len(members) >= 2:
 		return problem.Errorf(problem.BadRequest,
-			"a witness requires exactly two monitors, and %s would be the third: "+
+			"a bucket requires exactly two monitors, and %s would be the third: "+
 				"first remove a dead monitor with understudy monitor remove, or the bucket with understudy monitor remove %s", name, w.Name)
 	}
 	return nil
@@ -412,17 +412,17 @@ func (m *Membership) checkRemovalWithWitness(w *witnessState, name string) error
 		switch {
 		case name == w.Name && (!v.Responding || v.CheckDisk() != nil):
 			return problem.Errorf(problem.WouldLoseData,
-				"without the witness, every commit requires monitor %s, which is unreachable or cannot write: "+
+				"without the bucket, every commit requires monitor %s, which is unreachable or cannot write: "+
 					"repair it, or remove it first with understudy monitor remove %s", v.Name, v.Name)
 		case name == v.Name && v.Responding:
 			return problem.Errorf(problem.BadRequest,
-				"a witness requires exactly two monitors, and %s is still running: "+
+				"a bucket requires exactly two monitors, and %s is still running: "+
 					"stop it if you want to replace it, or else remove the bucket first with understudy monitor remove %s", name, w.Name)
 		}
 	}
 	if name != w.Name && !w.status().Acquired {
 		return problem.Errorf(problem.WouldLoseData,
-			"without %s, every commit requires the witness, which %s does not hold: run understudy status for details", name, m.Name)
+			"without %s, every commit requires the tiebreaker, which %s does not hold: run understudy status for details", name, m.Name)
 	}
 	return nil
 }
@@ -464,10 +464,31 @@ func (m *Membership) checkCanRunWithoutPeer(name, id string) error {
 	if w == nil {
 		return nil
 	}
+	return m.witnessStatusOf(w, name, id).CheckCanRunWithoutPeer(name, id)
+}
+
+// witnessFault returns the given monitor's [wire.MonitorStatus.WitnessFault] and [wire.MonitorStatus.WitnessPending].
+func (m *Membership) witnessFault(name, id string) (fault string, isPending bool) {
+	w := m.Store.witness()
+	if w == nil {
+		return "", false
+	}
+
+	// An error on either monitor counts, because the holder needs the bucket to list its peer again.
+	hasError := func(p remotePeer) bool { return m.witnessStatusOf(w, p.name, p.id).HasBucketError() }
+	isBucketFaulty := w.status().HasBucketError() || slices.ContainsFunc(m.remotePeers(), hasError)
+
+	status := m.witnessStatusOf(w, name, id)
+	return problem.Text(status.CheckCanRunWithoutPeer(name, id)), status.IsPending(id) && !isBucketFaulty
+}
+
+// witnessStatusOf returns the given monitor's status for w, as far as this monitor knows it.
+func (m *Membership) witnessStatusOf(w *witnessState, name, id string) protocol.WitnessStatus {
 	local := w.status()
 	if name == m.Name {
-		return local.CheckCanRunWithoutPeer(name, id)
+		return local
 	}
+
 	var status protocol.WitnessStatus
 	if r := m.peerWitness.Load(); r != nil && r.witness == w && r.id == id {
 		status = r.status
@@ -478,7 +499,7 @@ func (m *Membership) checkCanRunWithoutPeer(name, id string) error {
 		status.InSync, status.Acquired = local.InSync, status.Acquired && !local.Acquired
 		status.ReadDone = status.ReadDone || !slices.Contains(local.InSync, id)
 	}
-	return status.CheckCanRunWithoutPeer(name, id)
+	return status
 }
 
 // checkElectable returns an error if this monitor cannot have a leader until its peer responds again.
@@ -512,6 +533,7 @@ func (m *Membership) WitnessStatus() (wire.MonitorStatus, bool) {
 	local := w.status()
 	status := wire.MonitorStatus{
 		Name: w.Name, Address: w.Address, Reachable: local.IsReachable(), InSync: m.memberNames(local.InSync),
+		WitnessPending: !local.ReadDone,
 	}
 	if local.Acquired { // The holder's own status shows no fault, but it holds the witness only for the current term.
 		local.Acquired = false

@@ -20,7 +20,7 @@ import (
 )
 
 // errWitnessNotHeld is returned for an RPC to the witness that it does not acknowledge for this monitor.
-var errWitnessNotHeld = errors.New("this monitor does not hold the witness")
+var errWitnessNotHeld = errors.New("this monitor does not hold the tiebreaker")
 
 // witnessState is the witness, the Raft voter whose address is a URL, together with this monitor's state for it. A bucket
 // that is added again gets a new ID, and therefore a new value of this type.
@@ -300,5 +300,5 @@ func (t *witnessTransport) TimeoutNow(
 	if !wire.IsWitnessAddress(string(target)) {
 		return t.pacedTransport.TimeoutNow(id, target, args, resp)
 	}
-	return errors.New("a witness cannot become leader")
+	return errors.New("a bucket cannot become leader")
 }

@@ -228,7 +228,7 @@ func TestWitness_ObjectAheadOfLogsBlocksElection(t *testing.T) {
 		m2 := f.startWithWitness("m2")
 		time.Sleep(2 * time.Second)
 		require.False(t, m2.Store.IsLeader())
-		require.ErrorContains(t, m2.CheckCanCommit(""), "the log of monitor m2 is behind the witness")
+		require.ErrorContains(t, m2.CheckCanCommit(""), "the log of monitor m2 is behind the bucket")
 		require.Error(t, m2.CheckListedByWitness())
 
 		f.wipe("m1")

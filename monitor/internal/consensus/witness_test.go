@@ -147,7 +147,7 @@ func TestWitness_ToleratesLossOfEitherMonitor(t *testing.T) {
 			f.net.HealAll()
 			restarted := f.startWithWitness(lost)
 			time.Sleep(200 * time.Millisecond)
-			require.ErrorContains(t, restarted.CheckListedByWitness(), "witness does not list")
+			require.ErrorContains(t, restarted.CheckListedByWitness(), "bucket does not list")
 			time.Sleep(15 * time.Second)
 			require.Equal(t, []string{"m1", "m2"}, f.inSyncNames(survivor))
 			require.NoError(t, restarted.CheckListedByWitness())
@@ -166,7 +166,7 @@ func TestWitness_RejectsStaleMonitor(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		require.False(t, m2.Store.IsLeader())
 		require.EqualError(t, m2.CheckCanCommit(""),
-			"monitor m1 is unreachable, and the witness does not list monitor m2 as in sync, so it may be missing changes")
+			"monitor m1 is unreachable, and the bucket does not list monitor m2 as in sync, so it may be missing changes")
 
 		f.wipe("m1")
 		f.net.HealAll()

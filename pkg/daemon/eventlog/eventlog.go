@@ -13,6 +13,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/wire"
 )
 
 // Entry is a stored event together with its display text.
@@ -87,7 +88,10 @@ func summarize(e registry.HistoryEvent) string {
 		return "the removal of " + e.Node + " is complete"
 
 	case registry.KindMonitorAdded:
-		return e.Subject + " is a voter at " + values
+		if wire.IsWitnessAddress(values) {
+			return "the tiebreaker bucket was added at " + values
+		}
+		return "monitor " + e.Subject + " was added at " + values
 	case registry.KindMonitorMoved:
 		return "monitor " + e.Subject + " is at " + values
 	case registry.KindMonitorRemoved:

@@ -416,7 +416,7 @@ paths:
       summary: Check that a node is in sync, or a monitor has caught up
       security: []
       responses:
-        "200": {description: "The node is in sync, or the monitor has caught up with the leader and is listed in any reachable witness."}
+        "200": {description: "The node is in sync, or the monitor has caught up with the leader and is listed in any reachable tiebreaker bucket."}
         "503": {description: The process is not ready. The body gives the reason to users who may read all maps.}
   /primary:
     get:
@@ -908,7 +908,7 @@ components:
       description: What would happen if the primary failed now.
       required: [possible, candidate, loss, crash_failover_ms, hang_failover_ms]
       properties:
-        possible: {type: boolean, description: "Whether failover is possible. With a witness, this covers losing the primary's machine."}
+        possible: {type: boolean, description: "Whether failover is possible. With a tiebreaker bucket, this covers losing the primary's machine."}
         candidate: {type: string, description: "The node to be promoted. If `possible` is false, only after a process failure."}
         reason:
           type: object

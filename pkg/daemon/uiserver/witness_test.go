@@ -65,7 +65,7 @@ func TestStatus_SummaryWithWitness(t *testing.T) {
 		"one monitor": {
 			change:  func(c *wire.Cluster) { c.Monitors = []wire.MonitorStatus{c.Monitors[0], c.Monitors[2]} },
 			summary: needsText("app1"), reason: "no monitor runs on another machine",
-			cause: "the witness has no effect with only one monitor",
+			cause: "the bucket has no effect with only one monitor",
 		},
 		"both monitors on one machine": {
 			change:  func(c *wire.Cluster) { c.Monitors[1].Address = "10.0.0.1:8078" },

@@ -158,8 +158,8 @@ func examples() map[string]any {
 			Monitors: []MonitorStatus{{
 				Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200,
 				DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet",
-				BackupFailed: true,
-				InSync:       []string{"m1"}, Build: program, Encryption: encryption,
+				BackupFailed: true, WitnessPending: true,
+				InSync: []string{"m1"}, Build: program, Encryption: encryption,
 			}},
 			Maps: []MapStatus{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
@@ -263,8 +263,8 @@ func examples() map[string]any {
 			Monitors: []MonitorStatus{{
 				Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200,
 				DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet",
-				BackupFailed: true,
-				InSync:       []string{"m1"}, Build: program, Encryption: encryption,
+				BackupFailed: true, WitnessPending: true,
+				InSync: []string{"m1"}, Build: program, Encryption: encryption,
 			}},
 		},
 		"page": Page{

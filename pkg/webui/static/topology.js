@@ -177,12 +177,12 @@ function monitorBox(m, count) {
   };
 }
 
-function witnessBox({ name, reachable, in_sync = ["empty"] }, { w }) {
+function witnessBox({ reachable, in_sync = ["empty"] }, { w }) {
   const role = w < 150 ? "tiebreaker" : `tiebreaker: ${in_sync.join(", ")}`;
 
   return {
     kind: "witness",
-    name,
+    name: "bucket",
     role: reachable ? role : "unreachable",
     health: reachable ? "healthy" : "failure",
     down: !reachable,

@@ -17,7 +17,7 @@ func (*tokenCommand) Spec() framework.Spec {
 		Short: "Print the join token",
 		Long: `
 
-It contains the cluster secret and any witness's access key. Treat it like a password.`,
+It contains the cluster secret and any bucket's access key. Treat it like a password.`,
 
 		MaxArgs:      framework.UnlimitedArgs,
 		Check:        framework.CheckMachineCommand,

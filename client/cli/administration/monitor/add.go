@@ -20,15 +20,15 @@ type addCommand struct {
 func (c *addCommand) Spec() framework.Spec {
 	return framework.Spec{
 		Use:   "add NAME ADDRESS",
-		Short: "Add a monitor at host:port, or a witness at a URL",
+		Short: "Add a monitor at host:port, or a tiebreaker bucket at a URL",
 		Long: `
 
 Start the monitor first, with --peers listing all monitors and itself. Every
-monitor must respond, so remove dead ones first. A witness requires exactly two
+monitor must respond, so remove dead ones first. A bucket requires exactly two
 monitors, both with --bucket-key-file. The default timeout is 15s.`,
 		Example: `
   understudy monitor add m2 10.0.0.4:8080
-  understudy monitor add vote https://s3.example.org/votes/shop`,
+  understudy monitor add vote https://s3.example.org/understudy/shop`,
 
 		MinArgs: 2,
 		Check:   c.check,

@@ -27,12 +27,12 @@ func describeMonitors(current wire.Monitors) string {
 		return text
 	}
 
-	text += "; witness: " + witness.Name + " at " + witness.Address
+	text += "; tiebreaker: " + witness.Address
 	switch redundant := diagnose.Check(c, time.Now()).WithCode(diagnose.WitnessRedundant); {
 	case len(redundant) > 0:
 		return text + "\n" + redundant[0].String()
 	case len(witness.InSync) < len(names):
-		return text + "\nthe witness does not list both monitors yet: keep both machines up until understudy health exits 0"
+		return text + "\nthe bucket does not list both monitors yet: keep both machines up until understudy health exits 0"
 	}
 	return text
 }

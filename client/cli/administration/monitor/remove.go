@@ -16,11 +16,12 @@ type removeCommand struct {
 func (c *removeCommand) Spec() framework.Spec {
 	return framework.Spec{
 		Use:   "remove NAME",
-		Short: "Remove a monitor or a witness",
+		Short: "Remove a monitor or the tiebreaker bucket",
 		Long: `
 
-With a witness, only a monitor that is down can be removed. Once the witness is
-removed, a failover needs both monitors. The default timeout is 15s.`,
+With a bucket, only a monitor that is down can be removed. Once the bucket is
+removed, a failover needs both monitors. The bucket's NAME is "vote" unless you
+chose another, which status --wide shows. The default timeout is 15s.`,
 
 		MinArgs: 1,
 		Name:    &c.name,

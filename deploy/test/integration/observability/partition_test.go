@@ -32,7 +32,7 @@ func TestStatus_PartitionedMachine(t *testing.T) {
 					p := requireLocalView(c, addr)
 					require.Len(t, p.findings.RootCauses(), 1, p.printed)
 					require.Equal(t, diagnose.MonitorPartitioned, p.findings[0].Code)
-					require.Contains(t, p.view.Cause, loser.Other().Monitor+", which holds the witness")
+					require.Contains(t, p.view.Cause, loser.Other().Monitor+", which holds the tiebreaker")
 					require.False(t, p.findings.Has(diagnose.WitnessUnusable))
 				}
 				require.Equal(t, loser.Node+" is down", predictionAt(c, framework.MonitorAt(loser.Other().Monitor)).view.Cause)

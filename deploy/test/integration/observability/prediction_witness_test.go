@@ -105,7 +105,7 @@ func witnessFaults() []witnessFault {
 	const (
 		down      = "is down"
 		unreached = "cannot reach the bucket"
-		missing   = "witness does not list"
+		missing   = "bucket does not list"
 		untested  = "bucket test did not pass"
 	)
 	return []witnessFault{

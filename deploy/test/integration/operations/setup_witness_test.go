@@ -30,7 +30,7 @@ const (
 	setupBucketURL       = "https://" + setupStoreHost + "/" + fakebucket.Bucket + "/shop"
 	setupKeyFile         = "etc/understudy/bucket-key"
 	monitorUnit          = "understudy-monitor.service"
-	witnessActiveMessage = "the witness is active and lists m1 and m2: the cluster tolerates the loss of either machine\n"
+	witnessActiveMessage = "the tiebreaker is active and lists m1 and m2: the cluster tolerates the loss of either machine\n"
 )
 
 // setupStore is the object store at setupBucketURL.
@@ -126,7 +126,7 @@ func TestSetupWitness_IsIdempotent(t *testing.T) {
 		require.Contains(t, one.mustInit(o, setup.Token{}), witnessActiveMessage)
 		require.Contains(t, one.read("etc/understudy/monitor.env"), "PEERS=m2=10.0.0.2:8081,m1=10.0.0.1:8081\n")
 		o.BucketURL += "2"
-		one.requireRejected(one.init, o, setup.Token{}, "is already the witness")
+		one.requireRejected(one.init, o, setup.Token{}, "is already the tiebreaker")
 		require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathMonitors+"/vote", nil))
 		require.Contains(t, two.mustInit(o, setup.Token{}), witnessActiveMessage)
 		token = one.token()
@@ -172,7 +172,7 @@ func TestSetupWitness_RollsBackOnFailure(t *testing.T) {
 
 		// This failure surfaces only after the second monitor has become a voter.
 		one.write(setupKeyFile, bad.Bucket.Key)
-		two.requireRejected(two.join, none, token, "add the witness: monitor m1 cannot use the bucket")
+		two.requireRejected(two.join, none, token, "add the bucket: monitor m1 cannot use the bucket")
 		require.Len(t, one.status().Monitors, 1)
 		require.NoError(t, one.callMonitor(http.MethodPatch, wire.PathConfig, map[string]int{"retries": 4}))
 
@@ -295,7 +295,7 @@ func TestSetupWitness_RecoversFromRegistryLoss(t *testing.T) {
 		one.powerOff()
 		time.Sleep(10 * time.Second)
 		token, next := two.token(), s.add("next", "10.0.0.4")
-		next.requireRejected(next.join, none, token, "see docs/disaster-recovery.md#witness-clusters")
+		next.requireRejected(next.join, none, token, "see docs/disaster-recovery.md#clusters-with-a-bucket")
 		_, err = two.init(none, token)
 		require.ErrorContains(t, err, "make sure that the other machine stays off")
 

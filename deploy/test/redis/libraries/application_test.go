@@ -98,7 +98,7 @@ func (f *fixture) guideBlocks(t *testing.T, text string) string {
 	require.NoError(t, err)
 
 	// The rate limiters' counts are checked, so they must not reject requests.
-	adapt := strings.NewReplacer("127.0.0.1:7379", f.proxy.Address, "limit: 100", "limit: 1e9", "100/hour", "1000000000/hour")
+	adapt := strings.NewReplacer("127.0.0.1:PORT", f.proxy.Address, "limit: 100", "limit: 1e9", "100/hour", "1000000000/hour")
 	return adapt.Replace(strings.Join(markdown.Containing(t, string(guide), text), ""))
 }
 
