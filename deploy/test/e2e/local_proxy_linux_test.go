@@ -59,8 +59,10 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 	}
 	runClients(1)
 	f.await("all maps can fail over", func() bool { return f.client("health").code == 0 })
-	primary, _ := f.roles()
-	f.kill(primary)
+	status, err := f.Status(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, "shop", status.Maps[1].Name)
+	f.kill(status.Maps[1].Primary)
 	runClients(2)
 
 	t.Run("README", func(t *testing.T) {

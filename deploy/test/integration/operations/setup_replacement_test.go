@@ -48,9 +48,10 @@ func replaceMachinesUnderClients(t *testing.T, primary, standby *setupMachine) {
 	require.NoError(t, err)
 	defer library.Close()
 
-	hosts, stateDir := &framework.Cluster{T: t, Net: env.net, Logs: env.logs}, t.TempDir()
+	clients := framework.Clients{Cluster: &framework.Cluster{T: t, Net: env.net, Logs: env.logs}}
+	stateDir := t.TempDir()
 	startProxy := func() framework.LocalProxy {
-		return hosts.Clients.StartProxy(login, "shop", func(o *proxy.Options) { o.StateDir = stateDir })
+		return clients.StartProxy(login, "shop", func(o *proxy.Options) { o.StateDir = stateDir })
 	}
 	running := startProxy()
 
