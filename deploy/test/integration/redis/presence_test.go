@@ -20,7 +20,7 @@ func joinAsWorker(p framework.LocalProxy) {
 	require.Equal(p.T, "ssubscribe news 1", worker.Do("SSUBSCRIBE", "news"))
 }
 
-// requireWorkers checks that each proxy counts want clients of [localProxy.joinAsWorker].
+// requireWorkers checks that each proxy counts want clients of joinAsWorker.
 func requireWorkers(t *testing.T, want int, proxies ...framework.LocalProxy) {
 	t.Helper()
 	for _, p := range proxies {
