@@ -117,11 +117,23 @@ func (s *session) localClusterStatus(ctx context.Context) (wire.Cluster, error) 
 	// A removed monitor has no leader, but still lists the other monitors.
 	monitors := s.state.access().Monitors
 	reported := monitorAddresses(bestStatus(s.queryAll(ctx, monitors...)))
-	status, err := s.status(ctx, uniqueAddresses(append(monitors, reported...)))
+	status, err := s.awaitLeader(ctx, uniqueAddresses(append(monitors, reported...)))
 	if id := s.state.identity.Cluster; err == nil && (status.Cluster == "" || (id != "" && id != status.Cluster)) {
 		err = unavailable("the settings in /etc/understudy list no monitor of the cluster that this machine's data is from")
 	}
 	return status, err
+}
+
+// awaitLeader is like status, but waits out an election, which stopping this machine's monitor may just have caused.
+func (s *session) awaitLeader(ctx context.Context, monitors []string) (wire.Cluster, error) {
+	const electionTime, retryDelay = 2 * time.Second, 100 * time.Millisecond
+
+	for start := time.Now(); ; {
+		status, err := s.status(ctx, monitors)
+		if err == nil || time.Since(start) >= electionTime || wake.Sleep(ctx, retryDelay) != nil {
+			return status, err
+		}
+	}
 }
 
 // isLocalMonitor reports whether m runs on this machine. Comparing names is not enough, because a replacement reuses the
