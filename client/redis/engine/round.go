@@ -50,7 +50,7 @@ type round struct {
 	hasCommitted bool // a transaction was sent, whatever its outcome
 }
 
-// mapClient is what a round and its parts need to make requests. It is immutable.
+// mapClient holds what a round and its parts need to make requests. It is immutable.
 type mapClient struct {
 	engine *Engine
 	ctx    context.Context // done once the round has ended

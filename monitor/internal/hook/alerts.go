@@ -61,7 +61,7 @@ type Alerts struct {
 func NewAlerts(h *Hook, o AlertOptions) *Alerts {
 	a := &Alerts{hook: h, opts: o, debouncer: debouncer{hooks: h.kinds()}}
 	if err := a.load(); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		h.opts.Log.Warn().Err(err).Msg("failed to read the latest alert, which may be sent again")
+		h.opts.Log.Warn().Err(err).Msg("failed to read the latest alert, which may be redelivered")
 	}
 	return a
 }
@@ -221,7 +221,7 @@ func (a *Alerts) saveChanges(ctx context.Context, saved uint64) {
 			saved = alert.Version
 		} else if failed != alert.Version {
 			failed = alert.Version
-			a.hook.opts.Log.Warn().Err(err).Msg("failed to save the latest alert, which a restart may send again")
+			a.hook.opts.Log.Warn().Err(err).Msg("failed to save the latest alert, which a restart may redeliver")
 		}
 	}
 }

@@ -147,7 +147,7 @@ func TestDebouncer_NamesNewAndFlappingFaultsFirst(t *testing.T) {
 	require.Len(t, l.events, 2)
 }
 
-// The peer was cut off from the leader and from the hook, and returns just before its node does.
+// The peer was partitioned from the leader and from the hook, and returns just before its node does.
 func TestDebouncer_IgnoresOtherSideOfPartition(t *testing.T) {
 	peer := newTimeline()
 	peer.isOffline = true

@@ -23,7 +23,7 @@
 // (status.go), wait for conditions (wait.go), or apply to both kinds of process. The loads record their writes in the
 // [Ledger].
 //
-// An operation that returns no error fails the test instead. A helper that only one package needs belongs beside its
+// An operation that returns no error fails the test instead. A helper that only one package needs belongs with its
 // tests.
 //
 // The package is for tests, and may import any package of the product.
