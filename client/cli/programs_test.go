@@ -19,6 +19,7 @@ import (
 	"understudy.example/client/operations/lock"
 	"understudy.example/client/operations/program"
 	"understudy.example/pkg/testkit/testenv"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // TestMain lets the test binary act as the shim process.
@@ -28,6 +29,7 @@ func TestMain(m *testing.M) {
 	}
 
 	testenv.Reset()
+	testsize.RelaxGC()
 
 	// The parallel tests wait for timeouts. This is only a default, because m.Run parses the command line.
 	if err := flag.Set("test.parallel", "8"); err != nil {

@@ -132,7 +132,7 @@ func (f *file) grow(size int64) error {
 		return pathError("write", f.name, syscall.ENOSPC)
 	}
 	f.disk.used += growth
-	f.node.data = append(f.node.data, make([]byte, growth)...)
+	f.node.data = resized(f.node.data, int(size))
 	return nil
 }
 

@@ -123,7 +123,12 @@ func sectors(bytes int) int { return (bytes + sectorSize - 1) / sectorSize }
 // resized returns b truncated or zero-extended to size.
 func resized(b []byte, size int) []byte {
 	if size <= len(b) {
-		return b[:size:size]
+		return b[:size]
+	}
+
+	// Files grow in small steps. append would add only a quarter each time, and so copy every byte five times.
+	if size > cap(b) {
+		b = slices.Grow(b, max(size-len(b), len(b)))
 	}
 	return append(b, make([]byte, size-len(b))...)
 }

@@ -424,7 +424,7 @@ func FuzzClient(f *testing.F) {
 				res.Close()
 			}
 			w, err := s.Watch(t.Context(), &kv.WatchRequest{})
-			for err == nil {
+			for polls := 0; err == nil && polls < 100; polls++ { // every new connection gets b, which may be a valid response
 				_, err = w.Next(t.Context(), time.Minute)
 			}
 			requireOutcome(t, err)
