@@ -115,14 +115,14 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 		}},
 		{
 			"MONITOR_PARTITIONED > MAP_UNAVAILABLE > NODE_DOWN > MONITOR_DOWN",
-			"this machine is cut off from m2, which holds the tiebreaker",
+			"this machine is partitioned from m2, which holds the tiebreaker",
 			func(c *wire.Cluster) {
 				loseWitness(c)
 				c.Nodes[1].State = protocol.StateUnreachable
 				c.Maps[0].Serving = false
 			},
 		},
-		{"MONITOR_PARTITIONED > MONITOR_DOWN", "monitor m1 is cut off from m2, which holds the tiebreaker", loseWitness},
+		{"MONITOR_PARTITIONED > MONITOR_DOWN", "monitor m1 is partitioned from m2, which holds the tiebreaker", loseWitness},
 		{"NODE_DOWN > FAILOVER_UNAVAILABLE MONITOR_DOWN MONITOR_DOWN", "app2 is unreachable from here", func(c *wire.Cluster) {
 			loseStandby(c)
 			c.Leader = ""

@@ -101,7 +101,7 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 		c.add(Finding{
 			Code: WitnessUnusable, Subject: s,
 			Summary:  "the bucket is " + Unreachable,
-			Impact:   "This machine may be cut off, while the other holds the tiebreaker",
+			Impact:   "This machine may be partitioned from the other, which holds the tiebreaker",
 			NextStep: "Check this machine's network first, then the object store and the access key",
 			Detail:   m.WitnessFault,
 		})

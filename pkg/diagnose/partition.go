@@ -55,9 +55,9 @@ func (c *checker) checkPartition() {
 		return
 	}
 
-	summary := "this machine is cut off from " + other.Name + ", which holds the tiebreaker"
+	summary := "this machine is partitioned from " + other.Name + ", which holds the tiebreaker"
 	if len(c.Nodes) > 0 && !slices.ContainsFunc(c.Nodes, isUnreachable) {
-		summary = "monitor " + self.Name + " is cut off from " + other.Name + ", which holds the tiebreaker"
+		summary = "monitor " + self.Name + " is partitioned from " + other.Name + ", which holds the tiebreaker"
 	}
 	c.add(Finding{
 		Code: MonitorPartitioned, Subject: clusterSubject,
