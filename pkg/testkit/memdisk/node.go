@@ -127,8 +127,10 @@ func resized(b []byte, size int) []byte {
 	}
 
 	// Files grow in small steps. append would add only a quarter each time, and so copy every byte five times.
+	// Large files are rare, and doubling them would waste memory.
+	const maxSpare = 1 << 20
 	if size > cap(b) {
-		b = slices.Grow(b, max(size-len(b), len(b)))
+		b = slices.Grow(b, max(size-len(b), min(len(b), maxSpare)))
 	}
 	return append(b, make([]byte, size-len(b))...)
 }
