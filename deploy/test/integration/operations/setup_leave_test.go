@@ -170,6 +170,28 @@ func TestLeave_ResumesAfterInterruption(t *testing.T) {
 	})
 }
 
+// leave waits two seconds for a leader, and changes nothing if none appears.
+func TestLeave_WaitsForLeader(t *testing.T) {
+	testsize.FullOnly(t)
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, _, two, token := s.threeMachines()
+		force := setup.Options{Force: true}
+		small.controlMonitor("stop")
+
+		start := time.Now()
+		two.requireRejected(two.leave, force, token, "leaving requires a monitor leader")
+		require.InDelta(t, 2.1, time.Since(start).Seconds(), 0.1)
+
+		var restart sync.WaitGroup
+		defer restart.Wait()
+		restart.Go(func() {
+			time.Sleep(time.Second)
+			small.controlMonitor("start")
+		})
+		two.mustLeave(force)
+	})
+}
+
 func TestLeave_RemovesLeader(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
