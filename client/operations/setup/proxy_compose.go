@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 
 	"go.yaml.in/yaml/v3"
 
@@ -212,9 +213,11 @@ func (p *proxySession) checkFileList(override string) error {
 	return nil
 }
 
-// containsWord reports whether any scalar under node has word between spaces.
+// containsWord reports whether any scalar under node has word, also in quotes or in a substitution such as
+// ${PASSWORD:+--requirepass}.
 func containsWord(node *yaml.Node, word string) bool {
-	return slices.Contains(strings.Fields(node.Value), word) ||
+	isSeparator := func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`"'+}`, r) }
+	return slices.Contains(strings.FieldsFunc(node.Value, isSeparator), word) ||
 		slices.ContainsFunc(node.Content, func(n *yaml.Node) bool { return containsWord(n, word) })
 }
 

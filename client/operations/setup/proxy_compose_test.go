@@ -107,6 +107,7 @@ func TestInstallCompose_WarnsOfWhatItCannotKnow(t *testing.T) {
 		"include: [redis.yml]":                                       "were not followed",
 		"services: {cache: {extends: base}, web: !reset null}":       "were not followed",
 		"services: {cache: {command: redis-server --requirepass x}}": "has --requirepass",
+		"services: {cache: {command: '${P:+--requirepass} $P'}}":     "has --requirepass",
 		"services: {cache: {command: [--port, 6380]}}":               "has --port",
 	} {
 		h := newComposeHost(t)
