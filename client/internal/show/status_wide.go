@@ -239,7 +239,9 @@ func runningProcesses(c wire.Cluster) (all []processEncryption) {
 		}
 	}
 	for _, n := range c.Nodes {
-		if n.HeartbeatAgeMS >= 0 && !n.Removed {
+		// The monitor may know when a node was last seen without having its heartbeat, and so its secrets.
+		isUnknown := n.Encryption == nil && n.State == protocol.StateUnreachable
+		if n.HeartbeatAgeMS >= 0 && !n.Removed && !isUnknown {
 			add(n.Name, n.Encryption)
 		}
 	}
