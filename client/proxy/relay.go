@@ -97,7 +97,8 @@ func (r *Relay) serve(ctx context.Context, client net.Conn) {
 
 	proxy, err := r.connect(ctx)
 	if err != nil {
-		r.Log.Error().Func(logs.Sampled()).Err(err).Msg("failed to reach the host's proxy: check its socket unit")
+		r.Log.Error().Func(logs.Sampled()).Err(err).
+			Msg("failed to reach the host's proxy: check that it is installed, and that its socket unit is active")
 		return
 	}
 	closeBoth := func() { _ = errors.Join(client.Close(), proxy.Close()) }

@@ -319,7 +319,7 @@ func TestMembers_RequestSpareOnce(t *testing.T) {
 	require.Empty(t, spareRequests())
 	f.advance(3 * replaceAfter)
 	require.Equal(t, []string{"B"}, spareRequests())
-	require.Contains(t, eventlog.Describe(f.reg.History[len(f.reg.History)-1]).Message, "start another node")
+	require.Contains(t, eventlog.Describe(f.reg.History[len(f.reg.History)-1]).Message, "start it, or add another node")
 	delete(f.refusing, "B")
 	f.advance(time.Second)
 	f.crash("B")

@@ -156,7 +156,8 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 		NextStep: "Start " + n.Name,
 		Cause:    c.checkDiskFailed(n), // A failed disk in its last report is probably why it exited.
 	}
-	const orRejoin = ", or run understudy join on its machine if its address has changed"
+	const orRejoin = ", or run understudy join on its machine if its address has changed. " +
+		"If the machine is lost, see docs/replace-machine.md"
 
 	// Refine the advice by what is known about the silence.
 	switch {

@@ -114,7 +114,7 @@ func (a *Archive) latest(ctx context.Context, location string) (File, error) {
 	if last > 0 {
 		latest.Previous = a.storage.location(completed[last-1].name)
 	}
-	a.opts.Notify("using the latest complete backup, " + latest.name)
+	a.opts.Notify("using the latest complete backup, " + a.storage.location(latest.name))
 	return latest, nil
 }
 

@@ -169,6 +169,28 @@ add_second_application() {
   [ "$(ask app2 "$url" keys "'*'")" = invoice ] || fail "billing does not have a map of its own"
 }
 
+replacement_guide() { code_block docs/replace-machine.md "$1" | sed s/4GiB/1GiB/; }
+
+# replace_by_guide follows docs/replace-machine.md.
+replace_by_guide() {
+  local token
+  step "a new machine at a new address replaces app1"
+  await "the cluster is healthy" on app2 understudy health
+  power_off app1
+  await "app2 is the primary" is_primary app2
+  expect '^UNDERSTUDY_MEMORY=1GiB' app2 "{ $(replacement_guide 'cluster token'); } 2>/dev/null"
+  token=$(tail -1 "$work/last")
+
+  new_bucket_machine app1 4
+  expect "$fault_tolerant" app1 "$(replacement_guide 'join --replace')" <<<"$token"
+  succeeds app1 "$(replacement_guide 'install shop\n')"
+
+  power_off app2
+  on app1 'cat >shop.py' <deploy/test/machines/shop.py
+  shop app1 "$(url_of app1)" verify
+  shop app1 "$(url_of app1)" finished
+}
+
 redis_with_bucket() {
   step "a loaded Redis, init --bucket and join"
   start_store
@@ -184,6 +206,7 @@ redis_with_bucket() {
   add_second_application
   rerun_and_rotate
   move_out
+  replace_by_guide
 }
 
 redis_with_monitor() {

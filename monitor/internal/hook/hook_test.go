@@ -127,8 +127,8 @@ func TestWebhook_ReceivesEvents(t *testing.T) {
 	first.At = time.Time{}
 	require.Equal(t, Event{
 		V: 1, ID: 3, Event: "no-spare", Cluster: "c-1", Map: "default", Epoch: 3, Node: "app2",
-		Detail: "app2 has been unresponsive for 30s, and no spare can replace it: start another node",
-		Text:   "Understudy on app2, map default: app2 has been unresponsive for 30s, and no spare can replace it: start another node.",
+		Detail: "app2 has been unresponsive for 30s, and no spare can replace it: start it, or add another node",
+		Text:   "Understudy on app2, map default: app2 has been unresponsive for 30s, and no spare can replace it: start it, or add another node.",
 	}, first)
 	second := next()
 	require.Equal(t, []string{"orders", "app3"}, []string{second.Map, second.Node})

@@ -60,7 +60,7 @@ func summarize(e registry.HistoryEvent) string {
 	case registry.KindMembers, registry.KindReplaced:
 		return "members: " + values
 	case registry.KindNoSpare:
-		return e.Node + " has been unresponsive for " + values + ", and no spare can replace it: start another node"
+		return e.Node + " has been unresponsive for " + values + ", and no spare can replace it: start it, or add another node"
 	case registry.KindRestoreStarted:
 		return "restore of map " + mapName + " started"
 	case registry.KindMapRestored:
