@@ -156,8 +156,7 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 		NextStep: "Start " + n.Name,
 		Cause:    c.checkDiskFailed(n), // A failed disk in its last report is probably why it exited.
 	}
-	const orRejoin = ", or run understudy join on its machine if its address has changed. " +
-		"If the machine is lost, see docs/replace-machine.md"
+	const orRejoin = ", or run understudy join on its machine if its address has changed"
 
 	// Refine the advice by what is known about the silence.
 	switch {
@@ -175,6 +174,7 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 		f.NextStep += orRejoin
 	case n.HeartbeatAgeMS > maxRestartTime.Milliseconds():
 		f.NextStep += orRejoin
+		f.Detail = "if its machine is lost, see docs/disaster-recovery.md#replace-a-node"
 	}
 	c.add(f)
 }

@@ -24,6 +24,7 @@ func blockFailover(code protocol.ReasonCode) func(*wire.Cluster) {
 // faults lists changes that, alone or in pairs, cause every finding.
 var faults = []func(*wire.Cluster){
 	loseStandby,
+	func(c *wire.Cluster) { loseStandby(c); c.Nodes[1].HeartbeatAgeMS = 600_000 },
 	addWitness,
 	loseWitness,
 	slowDisk(0),

@@ -146,7 +146,7 @@ follow_alerts_guide() {
 
 # alerts_guide follows "Get alerts" in docs/replace-redis.md.
 alerts_guide() {
-  local m cron_job='cut -d " " -f 7- /etc/cron.d/understudy | sh'
+  local m event cron_job='cut -d " " -f 7- /etc/cron.d/understudy | sh'
   set_up_alerts guide
   start_receiver
   for m in app1 app2; do
@@ -163,10 +163,12 @@ alerts_guide() {
   succeeds app1 "systemctl stop understudy-proxy@shop.{socket,service}; ! $cron_job"
   [ "$(grep -c ^/PING "$work/received")" = 1 ] || fail "expected one ping: $(cat "$work/received")"
 
-  step "the test sends two messages"
+  step "the test sends three messages"
   follow_alerts_guide app2 'systemctl stop understudy-node'
-  grep '^/HOOK .*"event":"unhealthy"' "$work/received" || fail "no message arrived during the pause"
-  await "the second message arrives" grep '^/HOOK .*"event":"healthy"' "$work/received"
+  for event in no-spare unhealthy; do
+    grep "^/HOOK .*\"event\":\"$event\"" "$work/received" || fail "no $event message arrived during the pause"
+  done
+  await "the third message arrives" grep '^/HOOK .*"event":"healthy"' "$work/received"
 }
 
 await_failed_backup() {
