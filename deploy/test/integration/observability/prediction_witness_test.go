@@ -172,6 +172,7 @@ func witnessFaults() []witnessFault {
 		{
 			name: "monitor missing", claim: limitedFailover, wantProblem: missing, wantAlert: true,
 			code: diagnose.WitnessUnusable, subject: standbyMonitor,
+			settleTime: bucketFaultDetectionTime, // Until a request times out, the bucket is not known to be at fault.
 			inject: func(c *framework.Cluster, p, s machine) {
 				loseMonitor(c, s)
 				c.Machines.PartitionFromBucket(p)
