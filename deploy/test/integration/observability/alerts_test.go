@@ -170,6 +170,7 @@ func TestAlerts_DampenFlappingLink(t *testing.T) {
 			c.Machines.Heal()
 			time.Sleep(6 * time.Second)
 		}
+		c.WaitHealthy() // The primary keeps a flapping standby out of the in-sync set for up to a minute.
 
 		texts := h.collect()
 		require.Contains(t, []int{2, 3, 4}, len(texts), texts)
