@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"net"
 	"path/filepath"
@@ -162,6 +163,15 @@ func (u *upgrade) checkConsumerGroups() {
 	current.must(u.t, "XGROUP", "DESTROY", "jobs", "g")
 	require.Equal(u.t, entries, previous.must(u.t, "XRANGE", "jobs", "-", "+"))
 	previous.must(u.t, "XADD", "jobs", "*", "n", 0)
+}
+
+// readRewrittenKeys returns a digest of the keys that [upgrade.checkLargeMember] and [upgrade.checkConsumerGroups] leave
+// behind. They are too large to print in a failure.
+func (u *upgrade) readRewrittenKeys(c redisConn) [sha256.Size]byte {
+	members := c.must(u.t, "ZRANGE", "retry", 0, -1, "WITHSCORES")
+	entries := c.must(u.t, "XRANGE", "jobs", "-", "+")
+	require.Len(u.t, entries, 1001)
+	return sha256.Sum256(fmt.Appendf(nil, "%s %s", members, entries))
 }
 
 // checkLargeMemberEviction requires that the nodes evict a sorted set with a large member together with its pages, and
