@@ -209,3 +209,17 @@ func TestCheck_MemoryNearLimitExcludesCaches(t *testing.T) {
 	c.Nodes[0].Async = true
 	require.True(t, isReported(96, 50), "caches do not yield to an asynchronous standby")
 }
+
+func TestCheck_NamesReplacementGuideAfterLongSilence(t *testing.T) {
+	const unknownAge = -1 // The monitor has restarted since the node's last heartbeat.
+	restart := maxRestartTime.Milliseconds()
+
+	for ageMS, want := range map[int64]bool{restart: false, restart + 1: true, unknownAge: true} {
+		c := healthy()
+		loseStandby(&c)
+		c.Nodes[1].HeartbeatAgeMS = ageMS
+
+		problem := strings.Join(Check(c, now).WithCode(NodeDown).Problems(), "")
+		require.Equal(t, want, strings.Contains(problem, "#replace-a-node"), "%d ms: %s", ageMS, problem)
+	}
+}

@@ -156,7 +156,6 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 		NextStep: "Start " + n.Name,
 		Cause:    c.checkDiskFailed(n), // A failed disk in its last report is probably why it exited.
 	}
-	const orRejoin = ", or run understudy join on its machine if its address has changed"
 
 	// Refine the advice by what is known about the silence.
 	switch {
@@ -171,9 +170,9 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 		f.NextStep = "Check the network between " + n.Name + " and the monitor"
 	case n.HeartbeatAgeMS < 0:
 		f.Summary = n.Name + " is unresponsive"
-		f.NextStep += orRejoin
+		fallthrough
 	case n.HeartbeatAgeMS > maxRestartTime.Milliseconds():
-		f.NextStep += orRejoin
+		f.NextStep += ", or run understudy join on its machine if its address has changed"
 		f.Detail = "if its machine is lost, see docs/disaster-recovery.md#replace-a-node"
 	}
 	c.add(f)
