@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -20,6 +21,10 @@ const (
 	tunQueueLen = 10_000
 )
 
+// networks counts the networks of this process, which take turns with 256 subnets. The sockets of a closed network still
+// retransmit for a while, so a network that got the same subnet right away would receive their packets.
+var networks atomic.Uint32
+
 // machine holds a host's kernel resources.
 type machine struct {
 	namespace *os.File // the network namespace
@@ -28,20 +33,14 @@ type machine struct {
 }
 
 // New creates a network whose only host is Client, the current process. The process must be isolated (see package
-// isolate), because a TUN device is created in its namespace.
+// isolate), because a TUN device is created in its namespace. A network must be closed before 256 later ones are
+// created.
 func New() (*Network, error) {
 	n := newNetwork()
 	h := &Host{name: Client}
-	err := h.build(func(number int) (netip.Addr, error) {
-		// The device number is unique in this process, so the subnet is too.
-		if number > 255 {
-			return netip.Addr{}, errors.New("too many networks (max 256)")
-		}
-		first := netip.AddrFrom4([4]byte{10, 77, byte(number), 1})
-		n.subnet = netip.PrefixFrom(first, 24).Masked()
-		return first, nil
-	})
-	if err != nil {
+	first := netip.AddrFrom4([4]byte{10, 77, byte(networks.Add(1)), 1})
+	n.subnet = netip.PrefixFrom(first, 24).Masked()
+	if err := h.build(first); err != nil {
 		n.delayed.close()
 		return nil, fmt.Errorf("create network: %w", err)
 	}
@@ -60,7 +59,7 @@ func (n *Network) Add(name string) (*Host, error) {
 		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		err := unix.Unshare(unix.CLONE_NEWNET)
 		if err == nil {
-			err = h.build(func(int) (netip.Addr, error) { return netip.AddrFrom4(address), nil })
+			err = h.build(netip.AddrFrom4(address))
 		}
 		result <- err
 	}()
@@ -70,8 +69,8 @@ func (n *Network) Add(name string) (*Host, error) {
 	return h, n.attach(h)
 }
 
-// build creates the host's device in the calling thread's namespace. addrFor maps the device number to an address.
-func (h *Host) build(addrFor func(number int) (netip.Addr, error)) (err error) {
+// build creates the host's device in the calling thread's namespace.
+func (h *Host) build(address netip.Addr) (err error) {
 	m := &machine{}
 	h.machine = m
 	defer func() {
@@ -92,23 +91,17 @@ func (h *Host) build(addrFor func(number int) (netip.Addr, error)) (err error) {
 		return err
 	}
 	m.device = device
-	if h.address, err = m.configure(addrFor); err != nil {
+	if err := m.configure(address); err != nil {
 		return errors.Join(err, tun.Close())
 	}
+	h.address = address
 	h.tun = tun
 	return nil
 }
 
 // configure assigns the device's address and brings up the device and the loopback interface.
-func (m *machine) configure(addrFor func(number int) (netip.Addr, error)) (address netip.Addr, err error) {
-	var number int
-	if _, err := fmt.Sscanf(m.device, tunNamePattern, &number); err != nil {
-		return address, fmt.Errorf("device %q: %w", m.device, err)
-	}
-	if address, err = addrFor(number); err != nil {
-		return address, err
-	}
-	return address, errors.Join(
+func (m *machine) configure(address netip.Addr) error {
+	return errors.Join(
 		m.ioctl(unix.SIOCSIFADDR, m.device, func(r *unix.Ifreq) error { return r.SetInet4Addr(address.AsSlice()) }),
 		m.ioctl(unix.SIOCSIFNETMASK, m.device, func(r *unix.Ifreq) error { return r.SetInet4Addr([]byte{255, 255, 255, 0}) }),
 		m.ioctl(unix.SIOCSIFTXQLEN, m.device, func(r *unix.Ifreq) error { r.SetUint32(tunQueueLen); return nil }),
