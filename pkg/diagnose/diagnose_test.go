@@ -223,3 +223,14 @@ func TestCheck_NamesReplacementGuideAfterLongSilence(t *testing.T) {
 		require.Equal(t, want, strings.Contains(problem, "#replace-a-node"), "%d ms: %s", ageMS, problem)
 	}
 }
+
+func TestCheck_IsolatedNodeDoesNotSuggestReplacingPeer(t *testing.T) {
+	c := healthy()
+	loseStandby(&c)
+	c.SourceNode = "app1"
+	c.Nodes[1].HeartbeatAgeMS = -1
+
+	problem := strings.Join(Check(c, now).WithCode(NodeDown).Problems(), "")
+	require.Contains(t, problem, "app2 is unresponsive")
+	require.NotContains(t, problem, "#replace-a-node")
+}

@@ -173,7 +173,9 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 		fallthrough
 	case n.HeartbeatAgeMS > maxRestartTime.Milliseconds():
 		f.NextStep += ", or run understudy join on its machine if its address has changed"
-		f.Detail = "if its machine is lost, see docs/disaster-recovery.md#replace-a-node"
+		if c.SourceNode == "" { // A node that reaches no monitor may itself be the one that is cut off.
+			f.Detail = "if its machine is lost, see docs/disaster-recovery.md#replace-a-node"
+		}
 	}
 	c.add(f)
 }
