@@ -3,10 +3,12 @@ package netns
 import (
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -33,18 +35,36 @@ type machine struct {
 }
 
 // New creates a network whose only host is Client, the current process. The process must be isolated (see package
-// isolate), because a TUN device is created in its namespace. A network must be closed before 256 later ones are
-// created.
+// isolate), because a TUN device is created in its namespace. At most 256 networks can be open at a time.
 func New() (*Network, error) {
+	used, err := net.InterfaceAddrs()
+	if err != nil {
+		return nil, fmt.Errorf("create network: %w", err)
+	}
+	first, err := nextClientAddress(&networks, used)
+	if err != nil {
+		return nil, fmt.Errorf("create network: %w", err)
+	}
+
 	n := newNetwork()
 	h := &Host{name: Client}
-	first := netip.AddrFrom4([4]byte{10, 77, byte(networks.Add(1)), 1})
 	n.subnet = netip.PrefixFrom(first, 24).Masked()
 	if err := h.build(first); err != nil {
 		n.delayed.close()
 		return nil, fmt.Errorf("create network: %w", err)
 	}
 	return n, n.attach(h)
+}
+
+// nextClientAddress advances counter to a subnet whose first address is not in use, and returns that address.
+func nextClientAddress(counter *atomic.Uint32, used []net.Addr) (netip.Addr, error) {
+	for range 256 {
+		address := netip.AddrFrom4([4]byte{10, 77, byte(counter.Add(1)), 1})
+		if !slices.ContainsFunc(used, func(a net.Addr) bool { return a.String() == address.String()+"/24" }) {
+			return address, nil
+		}
+	}
+	return netip.Addr{}, errors.New("too many networks (max 256)")
 }
 
 // Add adds a host with its own network namespace.
