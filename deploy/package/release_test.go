@@ -99,6 +99,11 @@ func TestRelease_ChartUsesPublishedImage(t *testing.T) {
 }
 
 func TestRelease_RejectsMistakes(t *testing.T) {
+	// Only the changelog is ready for 1.2.3.
+	root := t.TempDir()
+	require.NoError(t, tree(root).write("CHANGELOG.md", "# Changelog\n\n## 1.2.3\n", 0o644))
+	require.NoError(t, tree(root).write("deploy/helm/Chart.yaml", "name: understudy\nversion: 1.2.2\n", 0o644))
+
 	for args, want := range map[string]string{
 		"-publish":                        "need -tag",
 		"-repository a/b":                 "need -tag",
@@ -108,12 +113,12 @@ func TestRelease_RejectsMistakes(t *testing.T) {
 		"-tag v1.2.3 -repository a/.b":    "OWNER/NAME",
 		"-tag v1.2.3-rc1 -repository a/b": "the form v1.2.3",
 		"-tag v99.0.0 -repository a/b":    "CHANGELOG.md lacks `## 99.0.0`",
-		"-tag v0.4.0 -repository a/b":     "Chart.yaml lacks `version: 0.4.0`",
+		"-tag v1.2.3 -repository a/b":     "Chart.yaml lacks `version: 1.2.3`",
 	} {
 		t.Run(args, func(t *testing.T) {
 			o, err := parseOptions(strings.Fields(args))
 			if err == nil {
-				err = o.release.check("../..")
+				err = o.release.check(root)
 			}
 			require.ErrorContains(t, err, want)
 		})

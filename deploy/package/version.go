@@ -17,12 +17,12 @@ import (
 // lastRelease is the fallback for source trees without tags.
 const lastRelease = version.LastRelease
 
-// releaseTag matches a release tag such as v0.2.0. The v is optional.
+// releaseTag matches a release tag such as v0.9.0. The v is optional.
 var releaseTag = regexp.MustCompile(`(?m)^v?(\d+\.\d+\.\d+)$`)
 
 // sourceVersion returns the version of the source tree. A clean checkout of a release uses its tag.
 //
-// Any other tree gets a version such as 0.2.0+dev.20261226.202500.g2351351, made of the preceding release and the
+// Any other tree gets a version such as 0.9.0+dev.20261226.202500.g2351351, made of the preceding release and the
 // commit's time and hash. Uncommitted changes append ".dirty". dpkg orders such versions by commit time, after that
 // release and before any later one.
 func (o options) sourceVersion(ctx context.Context) (string, error) {

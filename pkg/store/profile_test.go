@@ -2,6 +2,7 @@ package store
 
 import (
 	"bytes"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -52,4 +53,15 @@ func FuzzParseProfile(f *testing.F) {
 		require.NoError(t, err)
 		require.Equal(t, p, decoded.Profile())
 	})
+}
+
+func TestParseProfile_RejectsLongKeys(t *testing.T) {
+	short := strings.Repeat("k", 1024)
+	for _, format := range []string{`{"initial":{%q:""}}`, `{"read_only":[%q]}`} {
+		_, err := ParseProfile(fmt.Appendf(nil, format, short))
+		require.NoError(t, err)
+
+		_, err = ParseProfile(fmt.Appendf(nil, format, short+"k"))
+		require.ErrorContains(t, err, "1025 bytes, limit 1024")
+	}
 }

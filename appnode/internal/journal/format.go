@@ -36,8 +36,8 @@ func corruptionReason(err error) (string, bool) {
 // formatError returns the error for an intact file with a different format version. This is not corruption: another
 // version of the binary can read the file, so the data must not be discarded.
 func formatError(name string, got uint32) error {
-	return fmt.Errorf("%s has unsupported format %d (this binary reads format %d): use the version that wrote it",
-		name, got, format)
+	return fmt.Errorf("%s has unsupported format %d (this binary reads format %d): %s",
+		name, got, format, protocol.FormatAdvice(int64(got), format))
 }
 
 const (

@@ -239,8 +239,8 @@ type recordVersionError struct {
 
 func (r recordVersionError) Error() string {
 	return fmt.Sprintf("unsupported record with format %d, kind %d, flags %d "+
-		"(this binary reads format %d, kinds up to %d, no flags): use the version that wrote it",
-		r.format, r.kind, r.flags, recordVersion, lastKind)
+		"(this binary reads format %d, kinds up to %d, no flags): %s",
+		r.format, r.kind, r.flags, recordVersion, lastKind, protocol.FormatAdvice(int64(r.format), recordVersion))
 }
 
 func (recordVersionError) Unwrap() error { return ErrCorrupt }

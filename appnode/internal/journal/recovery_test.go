@@ -323,7 +323,7 @@ func TestRecovery_LeavesNewerRecordFormatUntouched(t *testing.T) {
 			putChecksum(b[offLength:], b)
 			newerDisk := diskWithFiles(t, files)
 			_, _, err := Open(options(newerDisk))
-			require.ErrorContains(t, err, "use the version that wrote it")
+			require.ErrorContains(t, err, "install the version that wrote it")
 			require.Equal(t, files, readFiles(t, newerDisk))
 		}
 	}

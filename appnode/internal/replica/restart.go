@@ -187,6 +187,11 @@ func (l *loader) replay(m *store.Map) (tail []*batch, size int64, _ error) {
 		}
 
 		if len(rest.data) > 0 {
+			// These records are applied only after the replica has joined an epoch, which is too late to reject its data.
+			if err := rest.checkFormat(); err != nil {
+				return nil, 0, fmt.Errorf("read the journal of map %d: %w", l.opts.Map, err)
+			}
+
 			// Nearly every map has a short tail, which must not retain the whole read buffer.
 			rest.data = bytes.Clone(rest.data)
 			tail = append(tail, &batch{chunk: rest})

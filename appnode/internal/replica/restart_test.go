@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"encoding/hex"
 	"fmt"
 	"strings"
 	"syscall"
@@ -10,9 +11,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/appnode/internal/journal"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -197,5 +200,27 @@ func TestApplyBudget_ChargesCopiedValues(t *testing.T) {
 		rest, err := chunk{first, last, data}.apply(m, last, new(lockedApplyBudget))
 		require.ErrorIs(t, err, errOverBudget)
 		require.Equal(t, a.seq(), rest.first, "two copies exhaust the budget")
+	})
+}
+
+// The journal's last record is not known to be committed, so a restart does not apply it.
+func TestLoad_RejectsUnsupportedRecordInTail(t *testing.T) {
+	putWithTTL, err := hex.DecodeString("0100000000000000000000000000000000000001410b6f7665727772697474656e04d6a296b7c998e69a49901c013100")
+	require.NoError(t, err)
+
+	withLongJournals(t, func(t *testing.T, _ *fixture, a, _ *member) {
+		a.write("x", "1")
+		a.stop()
+		opened := a.open()
+		defer func() { require.NoError(t, a.journal.Close()) }()
+
+		last := a.journal.Last()
+		record := &journal.Record{Epoch: last.Epoch, Seq: last.Seq + 1, Commit: opened.Commit, Kind: journal.Txn, Payload: putWithTTL}
+		require.NoError(t, a.journal.Write(journal.AppendRecord(make([]byte, journal.BatchHeaderSize), record), nil))
+
+		l := &loader{opts: &Options{Journal: a.journal, Commit: opened.Commit}, smallBytes: 1 << 20}
+		_, _, err := l.replay(store.NewMap())
+		require.ErrorContains(t, err, "restore a backup made by 0.9.0")
+		require.False(t, journal.IsCorrupt(err), "a corrupt journal would be quarantined")
 	})
 }

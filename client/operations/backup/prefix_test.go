@@ -116,7 +116,7 @@ func TestPrefixRestore_RejectsMapThatWasCutShort(t *testing.T) {
 	require.Empty(t, f.puts)
 }
 
-// A backup by 0.6.0 includes the contents of caches.
+// A restore omits the contents of caches, even if the file has them.
 func TestPrefixRestore_OmitsCaches(t *testing.T) {
 	f := newPrefixFixture()
 	f.Prefix = "understudy-redis/"

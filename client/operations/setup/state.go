@@ -93,7 +93,7 @@ func (id identity) checkFormat() error {
 		return nil
 	}
 	return reject("%s has format %d, but this release reads format %d: %s",
-		dataDir(kindNode), id.Format, version.DataFormat, version.FormatAdvice)
+		dataDir(kindNode), id.Format, version.DataFormat, protocol.FormatAdvice(int64(id.Format), version.DataFormat))
 }
 
 // readBucketFiles returns the machine's bucket. keyFile is the path from the monitor's settings, and may be empty.

@@ -10,7 +10,7 @@ import (
 
 func TestReadState_RejectsOtherFormats(t *testing.T) {
 	for name, tt := range map[string]struct{ file, content, wantErr string }{
-		"older node":   {"node/identity.json", `{"format": 1, "uuid": "u"}`, "install the version that wrote it"},
+		"older node":   {"node/identity.json", `{"format": 1, "uuid": "u"}`, "restore a backup made by 0.9.0"},
 		"current node": {"node/identity.json", `{"format": 2, "uuid": "u"}`, ""},
 		"newer node":   {"node/identity.json", `{"format": 3, "uuid": "u"}`, "install the version that wrote it"},
 	} {

@@ -100,3 +100,15 @@ func TestDueJobs_NeedMoreMemory(t *testing.T) {
 		require.Equal(t, "20; 0", f.Connect().Do(move, "ZCARD delayed"))
 	})
 }
+
+// Only a large write sweeps the pages of the deleted member before it gives up.
+func TestLargeMember_SweepsFullMap(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Map.LimitBytes(3 * mib)
+		runWith(f.Connect(), blob(2*mib), `
+			ZADD a 1 @ => 1
+			DEL a => 1
+			ZADD b 1 @ => 1
+			ZADD c 1 @ => -OOM...`)
+	})
+}

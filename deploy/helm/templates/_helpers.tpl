@@ -124,7 +124,7 @@ volumeMounts:
 {{/*
 A component's persistence value as JSON, with the global storage class applied. Arguments: the root context, and
 "monitor" or "node". A StatefulSet that was installed without a class stays without one, because its volume template
-is immutable and version 0.4.0 did not read the global class.
+is immutable.
 */}}
 {{- define "understudy.persistence" -}}
 {{- $root := first . -}}

@@ -38,10 +38,10 @@ func TestBackupCLI_SavesAndRestores(t *testing.T) {
 	require.Contains(t, mustRun("backup", "restore", agedFile, "--map", "aged-json", "-o", "json"), `"skipped_expired"`)
 	require.Contains(t, mustRun("backup", "restore", agedFile, "--map", "ageless", "--ignore-age"), "keys: 3\n")
 
-	old, err := os.ReadFile("../../../client/operations/backup/testdata/release-0.4.0.jsonl")
+	leased, err := os.ReadFile("../../../client/operations/backup/testdata/leases.jsonl")
 	require.NoError(t, err)
 	require.Equal(t, "restored selected keys of map copy, keys: 0, skipped with a lease: 2\n",
-		mustRun("backup", "restore", f.tempFile("old", string(old)), "--from", "default", "--map", "copy", "--prefix", "session/"))
+		mustRun("backup", "restore", f.tempFile("leased", string(leased)), "--from", "default", "--map", "copy", "--prefix", "session/"))
 
 	const warning = "Workers run those jobs again"
 	require.Contains(t, f.client("backup", "restore", file, "--map", "default", "--replace").stderr, warning)

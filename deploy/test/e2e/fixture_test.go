@@ -45,14 +45,15 @@ const secretVariable = "UNDERSTUDY_SECRET"
 type fixture struct {
 	t *testing.T
 	*cluster.Cluster
-	http       *http.Client // authenticates with the secret, if any
-	ledger     *ledger.Ledger
-	observer   *observer.Observer
-	forwarders map[string]*forward.Forwarder // by "from>to"
-	net        *netns.Network                // nil if all processes run on the local host
-	hosts      map[string]*netns.Host        // hosts of net, by process
-	paused     func() bool                   // see watchForPauses
-	cancelLoad func()                        // nil if no load is running
+	http         *http.Client // authenticates with the secret, if any
+	ledger       *ledger.Ledger
+	observer     *observer.Observer
+	stopObserver func()
+	forwarders   map[string]*forward.Forwarder // by "from>to"
+	net          *netns.Network                // nil if all processes run on the local host
+	hosts        map[string]*netns.Host        // hosts of net, by process
+	paused       func() bool                   // see watchForPauses
+	cancelLoad   func()                        // nil if no load is running
 }
 
 // startCluster calls [newFixture] and marks the test as parallel, since it mostly waits. It skips the test at the short
@@ -139,10 +140,11 @@ func (f *fixture) startObserver() {
 		nodes = append(nodes, f.URL(n))
 	}
 	wg.Go(func() { f.observer.Watch(ctx, 20*time.Millisecond, f.MonitorURL(), nodes) })
-	f.t.Cleanup(func() {
+	f.stopObserver = func() {
 		cancel()
 		wg.Wait()
-	})
+	}
+	f.t.Cleanup(f.stopObserver)
 }
 
 // startLoad runs four writers through the monitor until stopLoad is called. It waits until all nodes are in sync,

@@ -10,12 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 )
 
-// withLevel1Data starts a cluster on data directories that began at feature level 0. See testdata/README.md.
-func withLevel1Data(f *fixture, o *cluster.Options) {
-	archive, err := zip.OpenReader("testdata/level1.zip")
+// withLevel2Data starts a cluster on data directories that 0.9.0 left at feature level 2. See testdata/README.md.
+func withLevel2Data(f *fixture, o *cluster.Options) {
+	archive, err := zip.OpenReader("testdata/release-0.9.0/level2.zip")
 	require.NoError(f.t, err)
 	defer archive.Close()
 
@@ -23,28 +24,36 @@ func withLevel1Data(f *fixture, o *cluster.Options) {
 	o.ConfirmMoves = true // The ports differ from the stored ones.
 }
 
-// requireLevel1Keys checks the keys of [withLevel1Data].
-func (f *fixture) requireLevel1Keys() {
+// requireLevel2Keys checks the keys of [withLevel2Data].
+func (f *fixture) requireLevel2Keys() {
 	f.t.Helper()
 	f.awaitConverged()
 	_, err := f.ConsistentItems(f.t.Context())
 	require.NoError(f.t, err)
 
-	for _, key := range []string{"level0/plain", "level0/expiring", "level1/plain", "level1/expiring"} {
+	for _, key := range []string{"stored/plain", "stored/expiring"} {
 		require.Equal(f.t, "stored\n", f.client("get", key).stdout, key)
 	}
 }
 
 // A cluster with few writes never trims its journals or its Raft log, so it replays them after any number of upgrades.
 func TestOldFiles_JournalsAreReplayed(t *testing.T) {
-	startCluster(t, withLevel1Data).requireLevel1Keys()
+	f := startCluster(t, withLevel2Data)
+	f.requireLevel2Keys()
+
+	// The level stays, but restricts nothing.
+	f.await("the status reports the pending upgrade", func() bool {
+		return strings.Contains(f.client("status").stdout, "understudy cluster finish-upgrade")
+	})
+	put := f.client("put", strings.Repeat("k", kv.MaxKey), "long")
+	require.Zero(t, put.code, put.stderr)
 }
 
 func TestOldFiles_BackupSecretAndLoginsWork(t *testing.T) {
 	f := startCluster(t, func(_ *fixture, o *cluster.Options) {
 		o.Secure = true
 		for _, name := range []string{"secret", "backup.jsonl", "shop.login", "audit.login"} {
-			content, err := os.ReadFile(filepath.Join("testdata", "release-0.3.0", name))
+			content, err := os.ReadFile(filepath.Join("testdata", "release-0.9.0", name))
 			require.NoError(t, err)
 			require.NoError(t, os.WriteFile(filepath.Join(o.Dir, name), content, 0o600))
 		}
@@ -76,6 +85,6 @@ func TestOldFiles_BackupSecretAndLoginsWork(t *testing.T) {
 	}
 	f.await("shop can write", func() bool { return as("shop", "put", "order", "sent", "--map", "orders") == 0 })
 	f.await("audit can read", func() bool { return as("audit", "get", "name") == 0 })
-	require.Equal(t, problem.ExitRejected, as("shop", "get", "name"))
+	require.Equal(t, problem.ExitRejected, as("shop", "get", "name", "--map", "default"))
 	require.Equal(t, problem.ExitRejected, as("audit", "put", "name", "Eve"))
 }

@@ -421,13 +421,13 @@ func serveStatefulSets(t *testing.T, manifests string) []string {
 
 func TestChart_UpgradeKeepsImmutableFields(t *testing.T) {
 	requireHelm(t)
-	released, err := os.ReadFile("testdata/statefulsets-0.4.0.yaml")
+	released, err := os.ReadFile("testdata/statefulsets-0.9.0.yaml")
 	require.NoError(t, err)
 
 	for scenario, upgraded := range map[string]map[string]*object{
 		"defaults":        render(t, ""),
 		"common metadata": render(t, "commonLabels.team=shop,commonAnnotations.owner=shop,node.podLabels.tier=data"),
-		// Version 0.4.0 accepted the global class, but installed the volumes without it.
+		// The global class was set after the volumes were installed without one.
 		"global class": renderSubchart(t, "global: {storageClass: fast}", serveStatefulSets(t, string(released))...),
 	} {
 		for name, want := range parse(t, string(released)) {

@@ -20,7 +20,7 @@ uninstall() {
   succeeds m1 understudy proxy --install --login shop.login --listen localhost:7400 --memory 256m
   succeeds m1 systemctl set-property understudy-node MemoryMax=1G
 
-  step "the sizes are stored in forms that 0.8.0 reads"
+  step "the sizes are stored without ambiguous units"
   expect '^UNDERSTUDY_MEMORY=512MiB$' m1 grep MEMORY /etc/understudy/node.env
   expect 'memory.268435456' m1 cat /etc/understudy-proxy/shop/proxy.env
 

@@ -139,7 +139,7 @@ func TestRedisWriteLockMutants(t *testing.T) {
 		mutant.One("a program outlasts the penalty of another", redisEngine+"/retry/rules.go",
 			"f.isSetback() && f.WantsLock(f.Width)", "false"))
 	caughtBy(t, redisEngine, "TestWideProgram_EmptiesFullMapWithoutQueue",
-		mutant.One("a full map can be locked", redisEngine+"/lock.go", "res, err = acquire(consumerHeadroom.ops(0)...)", ""))
+		mutant.One("a full map can be locked", "pkg/store/quota.go", "keys := []string{redisformat.LockKey}", "var keys []string"))
 }
 
 func TestRedisTrialMutants(t *testing.T) {
@@ -156,7 +156,7 @@ func TestRedisLargeMemberMutants(t *testing.T) {
 		file = pkg + "/sorted_set.go"
 	)
 	caughtBy(t, pkg, "TestLargeMember_",
-		mutant.One("only a name that 0.8.0 rejects is large", file, "len(name) > MaxElement", "len(name) >= MaxElement"),
+		mutant.One("a name at the limit is not large", file, "len(name) > MaxElement", "len(name) >= MaxElement"),
 		mutant.One("a large member needs version 3", pkg+"/format.go", "mayOverflow && c.kind == TypeSortedSet", "false"),
 		mutant.One("later writes keep version 3", pkg+"/format.go", ">= redisformat.OverflowVersion", "== redisformat.OverflowVersion"),
 		mutant.One("a large member is indexed by its whole name", file, `if e.value == "" {`, "if true {"),
@@ -164,7 +164,7 @@ func TestRedisLargeMemberMutants(t *testing.T) {
 		mutant.One("a large member ends a scan's step", file, "isFull || isLargeName(m.Name)", "false"))
 	caughtBy(t, redisEngine, "TestLargeMembers_DifferFromCraftedTwin",
 		mutant.One("members never share a key", file, "p.leaf[p.index].key == key", "false"))
-	caughtBy(t, redisEngine, "TestLargeValues_WaitForFeatureLevel",
+	caughtBy(t, redisEngine, "TestLargeMember_SweepsFullMap",
 		mutant.One("a large member is a large write", "client/redis/commands/sorted_sets.go", "c.CheckElement(m.Name)", ""))
 }
 

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -326,8 +327,9 @@ func TestQuarantine_KeepsEarlierData(t *testing.T) {
 	})
 }
 
-func TestOpen_RejectsNewerSnapshot(t *testing.T) {
+func TestOpen_RejectsUnsupportedSnapshot(t *testing.T) {
 	for newer, wantErr := range map[string]string{
+		`{"format":1,"registry":[]}`:                  "restore a backup made by 0.9.0",
 		`{"format":3,"registry":[]}`:                  "has format 3, but this release reads format 2: install",
 		`{"format":2,"registry":{"shards":[]}}`:       `unknown field "shards"): install`,
 		`{"format":2,"registry":{"feature_level":1}}`: "the cluster uses feature level 1",
@@ -360,4 +362,22 @@ func TestOpen_DoesNotQuarantineNewerLog(t *testing.T) {
 	_, err = Open(t.Context(), o)
 	require.ErrorContains(t, err, "install the version that wrote it")
 	require.NoDirExists(t, filepath.Join(o.Dir, quarantineDir))
+}
+
+// 0.9.0 stored the timer that finalized an upgrade in both its snapshots and its log.
+func TestCodec_DiscardsLevelWait(t *testing.T) {
+	const snapshot = `{"format":2,"registry":{"feature_level":2,"level_wait":"168h0m0s"}}`
+	reg, err := decodeSnapshot(strings.NewReader(snapshot), protocol.BuildInfo{FeatureLevel: 3})
+	require.NoError(t, err)
+
+	const entry = `{"advance_generation":{"generation":"g","level_wait":{"elapsed":"1m0s","feature_level":2,"generation_count":4}}}`
+	var command registry.Command
+	require.NoError(t, decodeStrict("the entry", []byte(entry), &command))
+	reg, err = reg.Apply(command)
+	require.NoError(t, err)
+
+	var rewritten strings.Builder
+	require.NoError(t, encodeSnapshot(&rewritten, reg))
+	require.Contains(t, rewritten.String(), `"feature_level":2`)
+	require.NotContains(t, rewritten.String(), "level_wait")
 }

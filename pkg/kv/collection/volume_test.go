@@ -126,7 +126,7 @@ func TestStream_WritesFewBytes(t *testing.T) {
 	require.Less(t, total/commits, 3500)
 }
 
-// A stream that was stored before 0.8.0 has nodes as wide as those of a hash.
+// The width of a node is not part of the format, so a stream's nodes may be as wide as those of a hash.
 func TestStream_MixesWideAndNarrowNodes(t *testing.T) {
 	s := newStore(t, DefaultGeometry)
 	c := s.open(New(TypeStream))

@@ -101,8 +101,8 @@ func TestLease_RenewsOnlyLateGrants(t *testing.T) {
 	}
 }
 
-// A cached response is checked even if it has no results, or has the key's lease because it was written at feature
-// level 0. Increments and touches hold no locks.
+// A cached response is checked even if it has no results, or reports a lease for the key.
+// Increments and touches hold no locks.
 func TestOverdueKeys_IncludeOnlyLocksOfCachedResponse(t *testing.T) {
 	txn := &kv.Txn{If: []kv.Cond{kv.Absent("lock")}, Then: []kv.Op{
 		{Kind: kv.OpPut, Key: "lock", TTL: time.Minute},

@@ -237,7 +237,7 @@ func TestForcedFailover_ExceedsMissedRestoreRevision(t *testing.T) {
 func withRevision(revision kv.Revision) []byte {
 	var file []byte
 	for _, line := range []string{
-		`{"type":"understudy-backup","format":1,"maps":["default"]}` + "\n",
+		`{"type":"understudy-backup","format":2,"maps":["default"]}` + "\n",
 		fmt.Sprintf(`{"type":"map","map":"default","revision":"%s","keys":0}`+"\n", revision),
 		"",
 	} {
@@ -268,7 +268,7 @@ func TestBackup_WorksAfterRestoreAtRevisionLimit(t *testing.T) {
 		bc.MustRestore(file, backup.Target{Map: "default", From: "orders", Replace: true})
 		bc.RequireState("default", map[string]string{"k": "v"})
 
-		// Older clients and manual admin requests can raise a map's revision up to the monitors' limit.
+		// A manual admin request can raise a map's revision up to the monitors' limit.
 		request := fmt.Sprintf(`{"name":"high","epoch":%d,"create":true}`, kv.EpochAbove(kv.MaxRestored))
 		c.Admin.MustSend(http.MethodPost, wire.PathRestore, request)
 		c.Admin.DeleteMap("high")

@@ -198,9 +198,9 @@ func TestBackup_IncludesKeysThatExpireDuringIt(t *testing.T) {
 	})
 }
 
-func TestRestore_GivesFullLeasesToKeysOfOldBackup(t *testing.T) {
+func TestRestore_GivesLeasesTheirFullTTL(t *testing.T) {
 	t.Parallel()
-	file, err := os.ReadFile("../../../../client/operations/backup/testdata/release-0.4.0.jsonl")
+	file, err := os.ReadFile("../../../../client/operations/backup/testdata/leases.jsonl")
 	require.NoError(t, err)
 
 	framework.WithCluster(t, framework.TwoNodes(), func(t *testing.T, c *framework.Cluster) {

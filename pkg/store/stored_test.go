@@ -13,49 +13,39 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// At feature level 0, a put with a TTL granted a lease for its key. The files in testdata hold such records and the
-// resulting snapshot. They cannot be regenerated, because the code that wrote them no longer exists.
-
-func loadLevel0Snapshot(t *testing.T) (m *Map, snapshot []byte) {
+// loadStoredSnapshot returns a map in which each key with a TTL has a lease of its own. 0.9.0 writes this snapshot for a
+// map that it inherited from an earlier version. Never regenerate the file.
+func loadStoredSnapshot(t *testing.T) *Map {
 	t.Helper()
-	snapshot, err := os.ReadFile("testdata/level0.snapshot")
+	snapshot, err := os.ReadFile("testdata/own-leases.snapshot")
 	require.NoError(t, err)
-	m, err = DecodeMap(bytes.NewReader(snapshot))
+
+	m, err := DecodeMap(bytes.NewReader(snapshot))
 	require.NoError(t, err)
-	return m, snapshot
+	return m
 }
 
-// applyLevel0 applies puts with a TTL as a primary at level 0 recorded them, each with a new lease.
-func applyLevel0(t testing.TB, m *Map, puts ...kv.Op) {
-	t.Helper()
-	pos := at(max(1, m.position.Epoch), m.position.Seq+1)
-	record := txnRecord{txn: new(kv.Txn), time: m.time}
-	for i, op := range puts {
-		op.Lease = kv.LeaseID(pos.Seq)<<32 + kv.LeaseID(i)
-		record.txn.Then = append(record.txn.Then, op)
-	}
-	require.NoError(t, m.ApplyTxn(pos, appendTxnRecord(nil, &record)))
-}
-
-// The records put, overwrite, touch, increment and delete keys with a TTL, and attach a second key to such a lease.
-func TestLevel0_RecordsReplayIdentically(t *testing.T) {
-	records, err := os.ReadFile("testdata/level0-records.hex")
+// The records put, overwrite and touch keys with a TTL, as no supported version does.
+func TestApplyTxn_RejectsPutWithTTL(t *testing.T) {
+	records, err := os.ReadFile("testdata/puts-with-ttl.hex")
 	require.NoError(t, err)
 
 	m := NewMap()
 	applyCheckpoint(t, m, 0)
+	before := encode(t, m.ReadView())
+
 	for line := range strings.FieldsSeq(string(records)) {
 		payload, err := hex.DecodeString(line)
 		require.NoError(t, err)
-		require.NoError(t, m.ApplyTxn(at(1, m.position.Seq+1), payload))
-	}
 
-	_, snapshot := loadLevel0Snapshot(t)
-	require.Equal(t, snapshot, encode(t, m.ReadView()))
+		require.ErrorIs(t, CheckTxnRecord(payload), errPutWithTTL, line)
+		require.ErrorContains(t, m.ApplyTxn(at(1, m.position.Seq+1), payload), "restore a backup made by 0.9.0")
+		require.Equal(t, before, encode(t, m.ReadView()))
+	}
 }
 
-func TestLevel0_KeysKeepTheirLeases(t *testing.T) {
-	m, _ := loadLevel0Snapshot(t)
+func TestStoredSnapshot_KeysKeepTheirLeases(t *testing.T) {
+	m := loadStoredSnapshot(t)
 	write(t, m, putWithTTL("new"), increment("counter", "1"), kv.Op{Kind: kv.OpPut, Key: "plain", KeepLease: true})
 
 	retry := execute(t, m, withID(kv.ID{Key: "once"}, newTxn(putWithTTL("put"))))
@@ -75,9 +65,9 @@ func TestLevel0_KeysKeepTheirLeases(t *testing.T) {
 	require.Zero(t, m.LeaseCount())
 }
 
-func TestLevel0_DeadlineReplacesLease(t *testing.T) {
+func TestStoredSnapshot_DeadlineReplacesLease(t *testing.T) {
 	for _, op := range []kv.Op{touch("put"), putFor("put", time.Hour)} {
-		m, _ := loadLevel0Snapshot(t)
+		m := loadStoredSnapshot(t)
 		revision, leases := m.Revision(), m.LeaseCount()
 
 		write(t, m, op)

@@ -1,4 +1,4 @@
-# The StatefulSets that version 0.4.0 renders by default, without the mutable fields of their specs. Never regenerate it.
+# The StatefulSets that version 0.9.0 renders by default, without the mutable fields of their specs. Never regenerate it.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -7,9 +7,9 @@ metadata:
   labels:
     app.kubernetes.io/name: understudy
     app.kubernetes.io/instance: understudy
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.9.0
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: understudy-0.4.0
+    helm.sh/chart: understudy-0.9.0
     app.kubernetes.io/component: monitor
   annotations:
     understudy/persistence: '{"size":"1Gi","storageClass":""}'
@@ -43,9 +43,9 @@ metadata:
   labels:
     app.kubernetes.io/name: understudy
     app.kubernetes.io/instance: understudy
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.9.0
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: understudy-0.4.0
+    helm.sh/chart: understudy-0.9.0
     app.kubernetes.io/component: node
   annotations:
     understudy/persistence: '{"size":"5Gi","storageClass":""}'
