@@ -408,7 +408,7 @@ func (m *dedupModel) expire(seq protocol.Seq, now int64) {
 func toModel(cache *dedupCache) *dedupModel {
 	m := &dedupModel{horizon: cache.horizon, sessions: map[kv.SessionID]*sessionModel{}}
 	if cache.sessions != nil {
-		cache.sessions.Scan(func(name string, s *session) bool {
+		asTree(cache.sessions).Scan(func(name string, s *session) bool {
 			c := &sessionModel{s.startSeq, s.lowest, s.lastUsed, map[uint64]dedupEntry{}}
 			for _, r := range s.chunks {
 				for _, entry := range r.responses {
@@ -423,7 +423,7 @@ func toModel(cache *dedupCache) *dedupModel {
 		})
 	}
 	if cache.keys.bySeq != nil {
-		cache.keys.bySeq.Scan(func(_ uint64, k *keyEntry) bool {
+		asTree(cache.keys.bySeq).Scan(func(_ uint64, k *keyEntry) bool {
 			m.keys = append(m.keys, keyModel{k.key, k.client, k.response, k.time})
 			return true
 		})
