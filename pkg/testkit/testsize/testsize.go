@@ -1,6 +1,7 @@
 // Package testsize selects between the short and the full test suite.
 //
-// The short suite is the default. The full suite, which .ci/run uses, runs every test at full load.
+// The short suite is the default. The full suite, which .ci/run uses, runs every test at full load. It also needs
+// the build tag "full", which keeps the short suite from compiling large libraries for tests that it would skip.
 //
 // The package is for tests. It may import the rest of pkg, except the library.
 package testsize
@@ -32,6 +33,14 @@ func FullOnly(t testing.TB) {
 	if !Full() {
 		t.Skipf("set %s=1 to run this test", Variable)
 	}
+}
+
+// RequireBuildTag fails the test in the full suite. A package calls it from a file that is built only without the tag
+// "full", so that the full suite never silently omits the tests that need that tag.
+func RequireBuildTag(t testing.TB) {
+	t.Helper()
+	FullOnly(t)
+	t.Fatal("this package has tests that were not compiled: add -tags full to the go test command")
 }
 
 // RelaxGC makes the short suite collect garbage less often, which saves about a fifth of the time of a package that
