@@ -66,11 +66,11 @@ func findCommit(ctx context.Context, root, hash string) error {
 // compileCommit uses the same compiler flags as [Programs], so that most dependencies are already in the build cache.
 // Adding -trimpath or disabling cgo would recompile all of them, which takes minutes.
 func compileCommit(ctx context.Context, root, hash, outDir string, packages []string) error {
-	source, err := os.MkdirTemp("", "understudy-commit-")
+	source, release, err := acquireSourceDir(hash)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.RemoveAll(source) }()
+	defer release()
 
 	archive := filepath.Join(source, "source.tar")
 	if _, err := output(ctx, root, "git", "archive", "-o", archive, hash); err != nil {
@@ -94,6 +94,36 @@ func compileCommit(ctx context.Context, root, hash, outDir string, packages []st
 	}
 	_, err = output(ctx, source, append(command, packages...)...)
 	return err
+}
+
+// acquireSourceDir returns an empty directory for a commit's source, and holds it until release is called. Every clone
+// gets the same path, because the keys of Go's build cache include it.
+func acquireSourceDir(hash string) (dir string, release func(), err error) {
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		return "", nil, err
+	}
+	parent := filepath.Join(cache, "understudy")
+	if err := os.MkdirAll(parent, 0o755); err != nil {
+		return "", nil, err
+	}
+	unlock, err := lock(filepath.Join(parent, "source.lock"))
+	if err != nil {
+		return "", nil, err
+	}
+
+	dir = filepath.Join(parent, "source-"+hash)
+	release = func() {
+		_ = os.RemoveAll(dir)
+		unlock()
+	}
+
+	// An interrupted build may have left files behind.
+	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o755)); err != nil {
+		release()
+		return "", nil, err
+	}
+	return dir, release, nil
 }
 
 // output runs a command in dir and returns its combined output.

@@ -3,6 +3,7 @@ package build
 import (
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -37,4 +38,24 @@ func TestFindCommit_RequiresCommitOnlyInFullClone(t *testing.T) {
 	require.ErrorContains(t, findCommit(ctx, full, "HEAD"), "use all 40 hex digits")
 	require.ErrorIs(t, findCommit(ctx, shallow, first), ErrNoHistory)
 	require.ErrorIs(t, findCommit(ctx, t.TempDir(), first), ErrNoHistory)
+}
+
+func TestAcquireSourceDir_ReturnsSameEmptyDirectory(t *testing.T) {
+	t.Setenv("HOME", t.TempDir())
+	t.Setenv("XDG_CACHE_HOME", "")
+
+	first, release, err := acquireSourceDir("abc")
+	require.NoError(t, err)
+	release()
+	require.NoDirExists(t, first)
+
+	leftover := filepath.Join(first, "leftover")
+	require.NoError(t, os.MkdirAll(leftover, 0o755))
+
+	second, release, err := acquireSourceDir("abc")
+	require.NoError(t, err)
+	defer release()
+	require.Equal(t, first, second)
+	require.DirExists(t, second)
+	require.NoDirExists(t, leftover)
 }
