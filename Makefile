@@ -1,6 +1,6 @@
 # Shortcuts for the commands in CONTRIBUTING.md. No target installs system packages or needs root.
 
-.PHONY: help build test lint check package image generate
+.PHONY: help build test repeat lint check package image generate
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "make %-9s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -11,6 +11,9 @@ build: ## Build monitor, appnode and client into bin/
 
 test: ## Run the short test suite (two to three minutes)
 	go test work
+
+repeat: ## Run each test that this branch adds or changes 20 times
+	.ci/repeat
 
 lint: ## Run gofmt, go mod tidy -diff, golangci-lint and, if available, Biome and actionlint
 	.ci/run lint
