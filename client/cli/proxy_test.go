@@ -17,13 +17,14 @@ import (
 	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/testkit/testenv"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 )
 
 // writeProxyFiles changes to a directory that contains the files secret and shop.login, of a cluster that is down.
 func writeProxyFiles(t *testing.T) {
-	t.Chdir(t.TempDir())
+	t.Chdir(testenv.SocketDir(t))
 	require.NoError(t, os.WriteFile("secret", []byte(secure.GenerateSecret()), 0o600))
 
 	login := secure.LoginFile{User: "shop", Monitors: []string{"127.0.0.1:1"}, Map: "orders"}

@@ -10,6 +10,8 @@ import (
 
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testenv"
 )
 
 const anyPort = "127.0.0.1:0"
@@ -33,10 +35,7 @@ func listenDirectly(t *testing.T, network, address string) net.Listener {
 // socketPath returns a path that is short enough for a Unix socket, whatever TMPDIR is.
 func socketPath(t *testing.T) string {
 	t.Helper()
-	dir, err := os.MkdirTemp("/tmp", "proxy") //nolint:usetesting // see above
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	return filepath.Join(dir, "proxy.sock")
+	return filepath.Join(testenv.SocketDir(t), "proxy.sock")
 }
 
 func requireMode(t *testing.T, want os.FileMode, path string) {

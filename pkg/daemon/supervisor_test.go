@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testenv"
 )
 
 const watchdog = 30 * time.Second
@@ -139,7 +140,7 @@ func TestSupervisor_NotifiesIfNeverReachable(t *testing.T) {
 }
 
 func TestSupervisorFromEnv(t *testing.T) {
-	socket := filepath.Join(t.TempDir(), "notify")
+	socket := filepath.Join(testenv.SocketDir(t), "notify")
 	ln, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
 	require.NoError(t, err)
 	defer ln.Close()

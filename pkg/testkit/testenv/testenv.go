@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"testing"
 
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -41,6 +42,19 @@ func Reset(keep ...string) {
 // DisableProxies exempts every address from proxies, for tests that have networks of their own. Call it after building
 // the programs under test.
 func DisableProxies() { setNoProxy("*") }
+
+// SocketDir returns a temporary directory for Unix sockets. Their paths are limited to about 100 bytes, which
+// t.TempDir can exceed because it depends on TMPDIR and on the test's name.
+func SocketDir(t testing.TB) string {
+	t.Helper()
+	dir, err := os.MkdirTemp("/tmp", "sockets") //nolint:usetesting // see above
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	t.Cleanup(func() { _ = os.RemoveAll(dir) }) // A leftover affects no other test.
+	return dir
+}
 
 func setNoProxy(hosts string) {
 	_ = os.Setenv("no_proxy", hosts)
