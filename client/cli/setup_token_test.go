@@ -82,8 +82,8 @@ func TestReadToken_Sources(t *testing.T) {
 		wantErr     string
 	}{
 		"standard input":      {machine: empty, line: "join", stdin: stdinToken.Text(), want: stdinToken},
-		"file":                {machine: empty, line: "join --token-file " + file, stdin: stdinToken.Text(), want: fileToken},
-		"lost monitor":        {machine: empty, line: "init --replace --token-file " + file, want: fileToken},
+		"file":                {machine: empty, line: "join --token-file '" + file + "'", stdin: stdinToken.Text(), want: fileToken},
+		"lost monitor":        {machine: empty, line: "init --replace --token-file '" + file + "'", want: fileToken},
 		"no token":            {machine: empty, line: "init --replace", stdin: "\n", wantErr: "requires the token"},
 		"endless file":        {machine: empty, line: "join --token-file /dev/zero", wantErr: "invalid token"},
 		"joined":              {machine: joined, line: "join", stdin: "\n", want: localToken},

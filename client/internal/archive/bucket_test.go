@@ -39,15 +39,17 @@ func TestS3Library_IsLinkedOnlyByCLI(t *testing.T) {
 
 const accessKey = "AWS_ACCESS_KEY_ID=static AWS_SECRET_ACCESS_KEY=secret "
 
-// setEnv sets the variables in a space-separated list of assignments, and hides the host's profiles.
+// setEnv sets the AWS_* variables in a space-separated list of assignments, and hides the host's profiles.
 func setEnv(t *testing.T, assignments string) {
 	t.Setenv("AWS_CONFIG_FILE", "/nonexistent")
 	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent")
 	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	t.Setenv("AWS_REGION", "eu-test-1")
-	for assignment := range strings.FieldsSeq(assignments) {
-		name, value, _ := strings.Cut(assignment, "=")
-		t.Setenv(name, value)
+
+	// A path may contain spaces, so split only where a name begins.
+	for _, assignment := range strings.Split(" "+assignments, " AWS_")[1:] {
+		name, value, _ := strings.Cut(strings.TrimSpace(assignment), "=")
+		t.Setenv("AWS_"+name, value)
 	}
 }
 

@@ -94,7 +94,7 @@ func TestRunCluster_PrintsBannerAndStops(t *testing.T) {
 		text)
 	require.Regexp(t, `\n    export PATH=".+":"\$PATH" UNDERSTUDY_MONITOR=127\.0\.0\.1:\d+\n`, text)
 	require.Regexp(t, `\n    redis-cli -u redis://127\.0\.0\.1:\d+ INCR visits\n`, text)
-	dir := filepath.Dir(regexp.MustCompile(`/\S+/m1\.log`).FindString(text))
+	dir := filepath.Dir(regexp.MustCompile(` \d+ +(/.*/m1\.log)`).FindStringSubmatch(text)[1])
 	require.DirExists(t, dir)
 	cancel()
 	require.NoError(t, <-done)
