@@ -193,7 +193,8 @@ func TestLoginFile_IsWrittenAndRotated(t *testing.T) {
 
 // The usual advice does not apply: an application machine must not start a monitor.
 func TestLoginFile_AdvisesRegenerationIfUnreachable(t *testing.T) {
-	secret, file := filepath.Join(t.TempDir(), "secret"), filepath.Join(t.TempDir(), "shop.login")
+	t.Chdir(t.TempDir())
+	const secret, file = "secret", "my shop.login"
 	require.NoError(t, os.WriteFile(secret, []byte(secure.GenerateSecret()), 0o600))
 	login := secure.LoginFile{User: "shop", Monitors: []string{"127.0.0.1:1"}}
 	login.Password, _ = access.NewPassword(login.User)
@@ -201,6 +202,6 @@ func TestLoginFile_AdvisesRegenerationIfUnreachable(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, login.Text(), 0o600))
 	got := run(t, "", "status", "--login", file, "--timeout", "50ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.stderr, "refresh-login "+file)
+	require.Contains(t, got.stderr, "refresh-login 'my shop.login'")
 	require.NotContains(t, got.stderr, "--monitor")
 }

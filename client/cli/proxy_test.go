@@ -76,14 +76,14 @@ func (w interruptingWriter) Write(b []byte) (int, error) {
 
 func TestProxy_PrintsAddresses(t *testing.T) {
 	writeProxyFiles(t)
-	socket, err := filepath.Abs("s")
+	socket, err := filepath.Abs("my socket")
 	require.NoError(t, err)
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
 
 	var out strings.Builder
 	code := framework.Process{
-		Args:   strings.Fields("proxy --login shop.login --listen localhost:0 --listen ./s --health-listen 0.0.0.0:0"),
+		Args:   splitWords("proxy --login shop.login --listen localhost:0 --listen './my socket' --health-listen 0.0.0.0:0"),
 		Env:    func(string) string { return "" },
 		Stdout: interruptingWriter{&out, interrupt},
 		Stderr: io.Discard,
@@ -93,7 +93,7 @@ func TestProxy_PrintsAddresses(t *testing.T) {
 	require.Regexp(t, `^HTTP:     http://127.0.0.1:\d+/v1/kv
 etcd:     http://127.0.0.1:\d+
 Redis:    redis://127.0.0.1:\d+
-HTTP:     curl --unix-socket SOCKET http://localhost/v1/kv
+HTTP:     curl --unix-socket 'SOCKET' http://localhost/v1/kv
 etcd:     unix://SOCKET
 Redis:    unix://SOCKET
 Metrics:  http://127.0.0.1:\d+/metrics

@@ -11,6 +11,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/spf13/pflag"
 
+	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/dialer"
 	"understudy.example/pkg/transport/secure"
@@ -153,7 +154,7 @@ func (g *GlobalFlags) chooseLoginFile(env func(string) string) error {
 
 	g.SecretFile, g.User, g.passwordFile, g.caFile = "", "", "", ""
 	g.advice = "is the cluster running? If its addresses have changed, update the login file on a cluster machine " +
-		"with understudy user refresh-login " + g.LoginFile
+		"with understudy user refresh-login " + flags.ShellQuote(g.LoginFile)
 	if g.MonitorFlag != "" {
 		g.advice = "check --monitor, or omit it to use the addresses in " + g.LoginFile
 	}

@@ -21,6 +21,7 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/dialer"
 	"understudy.example/pkg/transport/secure"
@@ -150,7 +151,7 @@ func checkUserIsNew(ctx context.Context, s framework.Session, req loginRequest) 
 func userExistsError(user, file string) error {
 	return problem.Errorf(problem.StaleVersion, "user %[1]s already exists, and its password cannot be shown again: "+
 		"update its login file with understudy user refresh-login FILE, "+
-		"or use understudy user rotate %[1]s --write-login %[2]s", user, file)
+		"or use understudy user rotate %[1]s --write-login %[2]s", user, flags.ShellQuote(file))
 }
 
 // tryLogin verifies the credentials in f with a request that any user may send.
