@@ -41,8 +41,8 @@ const accessKey = "AWS_ACCESS_KEY_ID=static AWS_SECRET_ACCESS_KEY=secret "
 
 // setEnv sets the AWS_* variables in a space-separated list of assignments, and hides the host's profiles.
 func setEnv(t *testing.T, assignments string) {
-	t.Setenv("AWS_CONFIG_FILE", "/nonexistent")
-	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent")
+	t.Setenv("AWS_CONFIG_FILE", "missing")
+	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", "missing")
 	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	t.Setenv("AWS_REGION", "eu-test-1")
 
@@ -72,16 +72,16 @@ func serveS3(t *testing.T, handler http.HandlerFunc) {
 
 func TestOpen_RejectsInvalidSettings(t *testing.T) {
 	for settings, want := range map[string]string{
-		"AWS_ACCESS_KEY_ID=id":        "set both",
-		"AWS_PROFILE=missing":         "profile, missing",
-		"AWS_DEFAULT_PROFILE=missing": "profile, missing",
-		"AWS_WEB_IDENTITY_TOKEN_FILE=/nonexistent AWS_ROLE_ARN=role": "open /nonexistent",
-		"AWS_CA_BUNDLE=/dev/null":                                    "CA bundle",
-		"AWS_S3_ADDRESSING_STYLE=dns":                                "use auto, virtual or path",
-		"":                                                           "found no S3 credentials",
-		"AWS_ENDPOINT_URL=store:9000":                                "invalid AWS_ENDPOINT_URL",
-		"AWS_ENDPOINT_URL=https://store/bucket":                      "invalid AWS_ENDPOINT_URL",
-		"AWS_ENDPOINT_URL=https://id:key@store":                      "invalid AWS_ENDPOINT_URL",
+		"AWS_ACCESS_KEY_ID=id":                                  "set both",
+		"AWS_PROFILE=missing":                                   "profile, missing",
+		"AWS_DEFAULT_PROFILE=missing":                           "profile, missing",
+		"AWS_WEB_IDENTITY_TOKEN_FILE=missing AWS_ROLE_ARN=role": "open missing",
+		"AWS_CA_BUNDLE=/dev/null":                               "CA bundle",
+		"AWS_S3_ADDRESSING_STYLE=dns":                           "use auto, virtual or path",
+		"":                                                      "found no S3 credentials",
+		"AWS_ENDPOINT_URL=store:9000":                           "invalid AWS_ENDPOINT_URL",
+		"AWS_ENDPOINT_URL=https://store/bucket":                 "invalid AWS_ENDPOINT_URL",
+		"AWS_ENDPOINT_URL=https://id:key@store":                 "invalid AWS_ENDPOINT_URL",
 	} {
 		t.Run(settings, func(t *testing.T) {
 			setEnv(t, settings)
@@ -110,7 +110,7 @@ func TestOpen_SelectsCredentials(t *testing.T) {
 		"static":  {accessKey + "AWS_SESSION_TOKEN=session AWS_PROFILE=shop", "session"},
 		"named":   {"AWS_PROFILE=shop", ""},
 		"default": {"", ""},
-		"role":    {"AWS_SHARED_CREDENTIALS_FILE=/nonexistent", "of-role"},
+		"role":    {"AWS_SHARED_CREDENTIALS_FILE=missing", "of-role"},
 	} {
 		t.Run(id, func(t *testing.T) {
 			setEnv(t, profiles+" "+c.settings)
