@@ -79,14 +79,8 @@ func withClock(h http.HandlerFunc) http.Handler {
 	})
 }
 
-// unusedAddress returns a loopback address without a listener.
-func unusedAddress(t *testing.T) string {
-	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, ln.Close())
-	return ln.Addr().String()
-}
+// closedAddress refuses connections. Its port is reserved, whereas that of a closed listener could be reused.
+const closedAddress = "127.0.0.1:1"
 
 func newTestClient(t *testing.T, timeout time.Duration, monitors ...string) *Client {
 	t.Helper()
