@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -135,27 +136,28 @@ func TestEvents_ResumeFromLastID(t *testing.T) {
 }
 
 func TestEvents_ReportStreamFailures(t *testing.T) {
-	t.Parallel()
-	f := newFakeMonitor(t)
-	f.on("GET /v1/events", problem.Errorf(problem.Overloaded, "too many subscribers"))
-	got := f.run(t, "cluster", "events", "-f", "--timeout", "200ms")
-	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.stderr, f.address+": too many subscribers")
+	synctest.Test(t, func(t *testing.T) {
+		f := newInMemoryMonitor(t)
+		f.on("GET /v1/events", problem.Errorf(problem.Overloaded, "too many subscribers"))
+		got := f.run(t, "cluster", "events", "-f", "--timeout", "200ms")
+		require.Equal(t, problem.ExitUnavailable, got.code)
+		require.Contains(t, got.stderr, f.address+": too many subscribers")
 
-	f.on("GET /v1/events", problem.Errorf(problem.Forbidden, "not for you"))
-	got = f.run(t, "cluster", "events", "-f")
-	require.Equal(t, problem.ExitRejected, got.code)
-	require.Contains(t, got.stderr, "not for you")
+		f.on("GET /v1/events", problem.Errorf(problem.Forbidden, "not for you"))
+		got = f.run(t, "cluster", "events", "-f")
+		require.Equal(t, problem.ExitRejected, got.code)
+		require.Contains(t, got.stderr, "not for you")
 
-	f.stream("/v1/events", httpx.AppendEvent(nil, "", wire.EventPrimary, []byte("{")))
-	got = f.run(t, "cluster", "events", "-f")
-	require.Equal(t, problem.ExitFailed, got.code)
-	require.Contains(t, got.stderr, "is this a monitor of the same release?")
+		f.stream("/v1/events", httpx.AppendEvent(nil, "", wire.EventPrimary, []byte("{")))
+		got = f.run(t, "cluster", "events", "-f")
+		require.Equal(t, problem.ExitFailed, got.code)
+		require.Contains(t, got.stderr, "is this a monitor of the same release?")
 
-	f.stream("/v1/events")
-	got = f.run(t, "cluster", "events", "-f", "--timeout", "100ms")
-	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.stderr, "does not respond")
+		f.stream("/v1/events")
+		got = f.run(t, "cluster", "events", "-f", "--timeout", "100ms")
+		require.Equal(t, problem.ExitUnavailable, got.code)
+		require.Contains(t, got.stderr, "does not respond")
+	})
 }
 
 func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {

@@ -74,25 +74,27 @@ func TestConnection_FailsImmediatelyIfEveryAddressIsUnusable(t *testing.T) {
 }
 
 func TestConnection_NamesCauseWhileRetrying(t *testing.T) {
-	t.Parallel()
-	got := run(t, "a=1", "-update", "-file", "-", "--monitor", closedAddress, "--timeout", "2s")
+	synctest.Test(t, func(t *testing.T) {
+		got := runOn(t, emptyNetwork(), "a=1", "-update", "-file", "-", "--monitor", closedAddress, "--timeout", "2s")
 
-	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Regexp(t, `^client: nothing listens at 127.0.0.1:1; retrying for up to 2s\n`+
-		`client: nothing listens at 127.0.0.1:1: start a cluster .*\n$`, got.stderr)
+		require.Equal(t, problem.ExitUnavailable, got.code)
+		require.Regexp(t, `^client: nothing listens at 127.0.0.1:1; retrying for up to 2s\n`+
+			`client: nothing listens at 127.0.0.1:1: start a cluster .*\n$`, got.stderr)
+	})
 }
 
 func TestConnection_NamesUnreachablePrimary(t *testing.T) {
-	t.Parallel()
-	f := newFakeMonitor(t)
-	f.rpcServer.Close() // There is no detour through the monitor either.
-	primary := wire.PrimaryEvent{Cluster: "c1", Name: "app1", Address: closedAddress, Epoch: 1}
-	f.stream("/v1/events", event(t, "1", wire.EventPrimary, primary))
+	synctest.Test(t, func(t *testing.T) {
+		f := newInMemoryMonitor(t)
+		f.rpcServer.Close() // There is no detour through the monitor either.
+		primary := wire.PrimaryEvent{Cluster: "c1", Name: "app1", Address: closedAddress, Epoch: 1}
+		f.stream("/v1/events", event(t, "1", wire.EventPrimary, primary))
 
-	got := f.run(t, "get", "a", "--timeout", "2s")
+		got := f.run(t, "get", "a", "--timeout", "2s")
 
-	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Regexp(t, `^(client: primary app1 is unreachable: nothing listens at 127.0.0.1:1.*\n){2}$`, got.stderr)
+		require.Equal(t, problem.ExitUnavailable, got.code)
+		require.Regexp(t, `^(client: primary app1 is unreachable: nothing listens at 127.0.0.1:1.*\n){2}$`, got.stderr)
+	})
 }
 
 func TestConnection_RejectsHTTPSWithoutCredentials(t *testing.T) {

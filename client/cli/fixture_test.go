@@ -5,11 +5,13 @@ import (
 	"context"
 	"encoding/json"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
@@ -19,8 +21,10 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/fakemap"
+	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -28,6 +32,7 @@ import (
 // default and orders for the client library.
 type fakeMonitor struct {
 	address   string
+	dial      secure.Dial // reaches address; nil means TCP
 	clock     *httpx.Clock
 	data      *fakemap.Map
 	ordersMap *fakemap.Map
@@ -48,6 +53,42 @@ func newFakeMonitor(t *testing.T) *fakeMonitor {
 	srv.Start()
 	return f
 }
+
+// newInMemoryMonitor returns a fakeMonitor for a synctest bubble. A test that sets a short --timeout needs virtual
+// time, because on a busy machine the timeout could expire before the first response.
+func newInMemoryMonitor(t *testing.T) *fakeMonitor {
+	t.Helper()
+	f := newUnstartedFakeMonitor(t, "m1:8080")
+	f.serve(t, f.listenInMemory(t))
+	return f
+}
+
+// listenInMemory listens at f's address on a new in-memory network, and makes f's commands use that network.
+func (f *fakeMonitor) listenInMemory(t *testing.T) net.Listener {
+	t.Helper()
+	network := memnet.New(1)
+	ln, err := network.Host("m1").Listen(t.Context(), f.address)
+	require.NoError(t, err)
+
+	f.dial = network.Host("client").Dial
+	return ln
+}
+
+// serve serves f on ln until the test ends. It must be called in a synctest bubble.
+func (f *fakeMonitor) serve(t *testing.T, ln net.Listener) {
+	srv := &http.Server{Handler: f, ReadHeaderTimeout: time.Second}
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = srv.Serve(ln) })
+
+	t.Cleanup(func() {
+		_ = srv.Close()
+		serving.Wait()
+		time.Sleep(5 * time.Second) // Handlers may still be sleeping.
+	})
+}
+
+// emptyNetwork returns a dial function for an in-memory network on which every connection is refused.
+func emptyNetwork() secure.Dial { return memnet.New(1).Host("client").Dial }
 
 // newUnstartedFakeMonitor returns a fakeMonitor that the caller must serve at address.
 func newUnstartedFakeMonitor(t *testing.T, address string) *fakeMonitor {
@@ -132,17 +173,23 @@ type result struct {
 
 func run(t *testing.T, stdin string, args ...string) result {
 	t.Helper()
+	return runOn(t, nil, stdin, args...)
+}
+
+// runOn runs a command on the network that dial reaches.
+func runOn(t *testing.T, dial secure.Dial, stdin string, args ...string) result {
+	t.Helper()
 	var out, errs strings.Builder
 	code := framework.Process{
 		Args: args, Env: func(string) string { return "" },
-		Stdin: strings.NewReader(stdin), Stdout: &out, Stderr: &errs,
+		Stdin: strings.NewReader(stdin), Stdout: &out, Stderr: &errs, Dial: dial,
 	}.Run(t.Context(), Commands())
 	return result{code, out.String(), errs.String()}
 }
 
 func (f *fakeMonitor) run(t *testing.T, args ...string) result {
 	t.Helper()
-	return run(t, "", append([]string{"--monitor", f.address}, args...)...)
+	return runOn(t, f.dial, "", append([]string{"--monitor", f.address}, args...)...)
 }
 
 func (f *fakeMonitor) put(t *testing.T, pairs ...string) {
@@ -211,7 +258,7 @@ func (f *fakeMonitor) runUntilLines(t *testing.T, n int, args ...string) (lines 
 	go func() {
 		done <- framework.Process{
 			Args: append([]string{"--monitor", f.address}, args...), Env: func(string) string { return "" },
-			Stdin: strings.NewReader(""), Stdout: in, Stderr: io.Discard,
+			Stdin: strings.NewReader(""), Stdout: in, Stderr: io.Discard, Dial: f.dial,
 		}.Run(ctx, Commands())
 		_ = in.Close()
 	}()

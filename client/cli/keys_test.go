@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -41,15 +42,17 @@ func TestList_PrintsFolders(t *testing.T) {
 
 // A write with an unknown outcome prints an idempotency key, which the same subcommand accepts for a retry.
 func TestPut_RetriesWithIdempotencyKey(t *testing.T) {
-	f := newFakeMonitor(t)
-	put := []string{"put", "a", "1", "--idempotency-key", "mine"}
-	require.Contains(t, f.run(t, put...).stdout, "at revision 2")
-	require.Contains(t, f.run(t, put...).stdout, "at revision 2")
-	f.data.Fail = func(*kv.Txn) error { return problem.Errorf(problem.OutcomeUnknown, "cut") }
-	got := f.run(t, "put", "b", "1", "--timeout", "100ms")
-	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Regexp(t, `to retry safely, rerun the command with --idempotency-key us1\.\S+`, got.stderr)
-	require.Contains(t, f.run(t, "status", "--idempotency-key", "x").stderr, "unknown flag")
+	synctest.Test(t, func(t *testing.T) {
+		f := newInMemoryMonitor(t)
+		put := []string{"put", "a", "1", "--idempotency-key", "mine"}
+		require.Contains(t, f.run(t, put...).stdout, "at revision 2")
+		require.Contains(t, f.run(t, put...).stdout, "at revision 2")
+		f.data.Fail = func(*kv.Txn) error { return problem.Errorf(problem.OutcomeUnknown, "cut") }
+		got := f.run(t, "put", "b", "1", "--timeout", "100ms")
+		require.Equal(t, problem.ExitUnavailable, got.code)
+		require.Regexp(t, `to retry safely, rerun the command with --idempotency-key us1\.\S+`, got.stderr)
+		require.Contains(t, f.run(t, "status", "--idempotency-key", "x").stderr, "unknown flag")
+	})
 }
 
 func TestWatch_PrintsSnapshotAndChanges(t *testing.T) {
@@ -84,33 +87,36 @@ func TestWatch_PrintsSnapshotAndChanges(t *testing.T) {
 }
 
 func TestWatch_ReportsStartupErrors(t *testing.T) {
-	f := newFakeMonitor(t)
-	f.stream("/v1/events")
-	got := f.run(t, "watch", "--timeout", "200ms")
-	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.stderr, "no primary is available")
+	synctest.Test(t, func(t *testing.T) {
+		f := newInMemoryMonitor(t)
+		f.stream("/v1/events")
+		got := f.run(t, "watch", "--timeout", "200ms")
+		require.Equal(t, problem.ExitUnavailable, got.code)
+		require.Contains(t, got.stderr, "no primary is available")
 
-	got = f.run(t, "watch", strings.Repeat("p", 9000))
-	require.Equal(t, problem.ExitUsage, got.code)
-	require.Contains(t, got.stderr, "bytes, limit 8192")
+		got = f.run(t, "watch", strings.Repeat("p", 9000))
+		require.Equal(t, problem.ExitUsage, got.code)
+		require.Contains(t, got.stderr, "bytes, limit 8192")
 
-	got = f.run(t, "get", "k", "-prefix", "p")
-	require.Equal(t, problem.ExitUsage, got.code)
-	require.Contains(t, got.stderr, "unknown flag")
+		got = f.run(t, "get", "k", "-prefix", "p")
+		require.Equal(t, problem.ExitUsage, got.code)
+		require.Contains(t, got.stderr, "unknown flag")
+	})
 }
 
 // A user without grants receives only keep-alives, which must not look like an outage.
 func TestWatch_RejectsUserWithoutGrants(t *testing.T) {
-	t.Parallel()
-	f := newFakeMonitor(t)
-	f.stream("/v1/events", []byte(": keep-alive\n\n"))
-	f.handlers["GET /v1/maps/default"] = func(w http.ResponseWriter, _ *http.Request) {
-		httpx.WriteError(w, problem.Errorf(problem.Forbidden, "user shop has no grant"))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		f := newInMemoryMonitor(t)
+		f.stream("/v1/events", []byte(": keep-alive\n\n"))
+		f.handlers["GET /v1/maps/default"] = func(w http.ResponseWriter, _ *http.Request) {
+			httpx.WriteError(w, problem.Errorf(problem.Forbidden, "user shop has no grant"))
+		}
 
-	got := f.run(t, "watch", "--timeout", "1s")
-	require.Equal(t, problem.ExitRejected, got.code, got.stderr)
-	require.Contains(t, got.stderr, "map default: user shop has no grant")
+		got := f.run(t, "watch", "--timeout", "1s")
+		require.Equal(t, problem.ExitRejected, got.code, got.stderr)
+		require.Contains(t, got.stderr, "map default: user shop has no grant")
+	})
 }
 
 func TestMapFlag_SelectsMap(t *testing.T) {

@@ -106,41 +106,46 @@ func TestKillPrimary_PrintsJSON(t *testing.T) {
 }
 
 func TestKillPrimary_OmitsUnknownDuration(t *testing.T) {
-	t.Parallel()
-	f := newFakeMonitor(t)
-	f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true},
-		wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
-	f.on("GET /v1/history", registry.History{})
-	got := f.run(t, "-kill-primary", "--timeout", "1s")
-	require.Equal(t, problem.ExitOK, got.code, got.stderr)
-	require.Equal(t, "killed app1\napp2 took over in epoch 4 (failover)\n", got.stdout)
+	synctest.Test(t, func(t *testing.T) {
+		f := newInMemoryMonitor(t)
+		f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true},
+			wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+		f.on("GET /v1/history", registry.History{})
+		got := f.run(t, "-kill-primary", "--timeout", "1s")
+		require.Equal(t, problem.ExitOK, got.code, got.stderr)
+		require.Equal(t, "killed app1\napp2 took over in epoch 4 (failover)\n", got.stdout)
+	})
 }
 
 func TestKillPrimary_WaitsUntilSuccessorServes(t *testing.T) {
-	f := newFakeMonitor(t)
-	f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2"})
-	got := f.run(t, "-kill-primary", "--timeout", "100ms")
-	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Equal(t, "killed app1\n", got.stdout)
-	require.Contains(t, got.stderr, "no failover within 100ms: see understudy status")
+	synctest.Test(t, func(t *testing.T) {
+		f := newInMemoryMonitor(t)
+		f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2"})
+		got := f.run(t, "-kill-primary", "--timeout", "100ms")
+		require.Equal(t, problem.ExitUnavailable, got.code)
+		require.Equal(t, "killed app1\n", got.stdout)
+		require.Contains(t, got.stderr, "no failover within 100ms: see understudy status")
+	})
 }
 
 func TestKillPrimary_ExplainsImpossibleFailover(t *testing.T) {
-	f := newFakeMonitor(t)
-	f.onKill(
-		wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true},
-		wire.MapStatus{
-			Name: "default", Epoch: 3, Primary: "app1",
-			Failover: wire.FailoverStatus{
-				Reason: protocol.Reason{Code: protocol.ReasonOther, Summary: "app1 held the only copy: start it again"},
+	synctest.Test(t, func(t *testing.T) {
+		f := newInMemoryMonitor(t)
+		f.onKill(
+			wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true},
+			wire.MapStatus{
+				Name: "default", Epoch: 3, Primary: "app1",
+				Failover: wire.FailoverStatus{
+					Reason: protocol.Reason{Code: protocol.ReasonOther, Summary: "app1 held the only copy: start it again"},
+				},
 			},
-		},
-	)
-	got := f.run(t, "-kill-primary", "--timeout", "100ms")
-	require.Equal(t, problem.ExitRejected, got.code)
-	require.Equal(t, "killed app1\n", got.stdout)
-	require.Equal(t, "client: no failover is possible now: app1 held the only copy: start it again\n"+
-		"client: no failover within 100ms: app1 held the only copy: start it again\n", got.stderr)
+		)
+		got := f.run(t, "-kill-primary", "--timeout", "100ms")
+		require.Equal(t, problem.ExitRejected, got.code)
+		require.Equal(t, "killed app1\n", got.stdout)
+		require.Equal(t, "client: no failover is possible now: app1 held the only copy: start it again\n"+
+			"client: no failover within 100ms: app1 held the only copy: start it again\n", got.stderr)
+	})
 }
 
 // healthyPair returns the status of a map whose standby app2 can take over.
@@ -160,42 +165,45 @@ func primaryWithoutStandby() wire.MapStatus {
 }
 
 func TestKillPrimary_KillsNothingWithoutStandby(t *testing.T) {
-	f := newFakeMonitor(t)
-	f.onKill(primaryWithoutStandby(), primaryWithoutStandby())
-	want := "client: waiting up to 200ms for a standby of map default to be in sync\n" +
-		"client: a standby of map default is not in sync after 200ms, so nothing was killed: see understudy status\n"
-	require.Equal(t, result{problem.ExitUnavailable, "", want}, f.run(t, "-kill-primary", "--timeout", "200ms"))
-	require.NotContains(t, strings.Join(f.requests(), "\n"), "POST")
+	synctest.Test(t, func(t *testing.T) {
+		f := newInMemoryMonitor(t)
+		f.onKill(primaryWithoutStandby(), primaryWithoutStandby())
+		want := "client: waiting up to 200ms for a standby of map default to be in sync\n" +
+			"client: a standby of map default is not in sync after 200ms, so nothing was killed: see understudy status\n"
+		require.Equal(t, result{problem.ExitUnavailable, "", want}, f.run(t, "-kill-primary", "--timeout", "200ms"))
+		require.NotContains(t, strings.Join(f.requests(), "\n"), "POST")
+	})
 }
 
 // The standby is in sync at the fourth poll, after a poll without a leader. No takeover follows, so the command uses up
 // a second, full timeout.
 func TestKillPrimary_WaitsForStandby(t *testing.T) {
-	t.Parallel()
-	const timeout = 500 * time.Millisecond
-	f := newFakeMonitor(t)
-	f.onKill(healthyPair(), healthyPair())
-	statuses := make(chan wire.Cluster, 3)
-	for _, c := range []wire.Cluster{clusterOf(primaryWithoutStandby()), {}, clusterOf(primaryWithoutStandby())} {
-		statuses <- c
-	}
-	f.mu.Lock()
-	f.handlers["GET /v1/status"] = func(w http.ResponseWriter, _ *http.Request) {
-		status := clusterOf(healthyPair())
-		select {
-		case status = <-statuses:
-		default:
+	synctest.Test(t, func(t *testing.T) {
+		const timeout = 500 * time.Millisecond
+		f := newInMemoryMonitor(t)
+		f.onKill(healthyPair(), healthyPair())
+		statuses := make(chan wire.Cluster, 3)
+		for _, c := range []wire.Cluster{clusterOf(primaryWithoutStandby()), {}, clusterOf(primaryWithoutStandby())} {
+			statuses <- c
 		}
-		_ = json.NewEncoder(w).Encode(status)
-	}
-	f.mu.Unlock()
-	start := time.Now()
-	got := f.run(t, "-kill-primary", "--timeout", timeout.String())
-	require.Empty(t, statuses, "the primary was killed too early")
-	require.Equal(t, "killed app1\n", got.stdout)
-	require.Equal(t, "client: waiting up to 500ms for a standby of map default to be in sync\n"+
-		"client: no failover within 500ms: see understudy status\n", got.stderr)
-	require.GreaterOrEqual(t, time.Since(start), timeout+2*failoverPollInterval)
+		f.mu.Lock()
+		f.handlers["GET /v1/status"] = func(w http.ResponseWriter, _ *http.Request) {
+			status := clusterOf(healthyPair())
+			select {
+			case status = <-statuses:
+			default:
+			}
+			_ = json.NewEncoder(w).Encode(status)
+		}
+		f.mu.Unlock()
+		start := time.Now()
+		got := f.run(t, "-kill-primary", "--timeout", timeout.String())
+		require.Empty(t, statuses, "the primary was killed too early")
+		require.Equal(t, "killed app1\n", got.stdout)
+		require.Equal(t, "client: waiting up to 500ms for a standby of map default to be in sync\n"+
+			"client: no failover within 500ms: see understudy status\n", got.stderr)
+		require.GreaterOrEqual(t, time.Since(start), timeout+2*failoverPollInterval)
+	})
 }
 
 func TestKillPrimary_WaitsBrieflyForOtherMaps(t *testing.T) {
@@ -307,12 +315,13 @@ func TestKillPrimary_FailsWithoutPrimary(t *testing.T) {
 
 // The switchover has already completed, and a retry notice would suggest that it is being resent.
 func TestSwitchover_SucceedsIfHistoryIsUnavailable(t *testing.T) {
-	t.Parallel()
-	f := newFakeMonitor(t)
-	f.on("POST /v1/switchover", wire.PrimaryChangeResponse{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4})
-	f.mu.Lock()
-	f.handlers["GET /v1/history"] = func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
-	f.mu.Unlock()
-	want := result{problem.ExitOK, "app2 took over from app1 in epoch 4 (switchover)\n", ""}
-	require.Equal(t, want, f.run(t, "switchover", "--timeout", "1s"))
+	synctest.Test(t, func(t *testing.T) {
+		f := newInMemoryMonitor(t)
+		f.on("POST /v1/switchover", wire.PrimaryChangeResponse{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4})
+		f.mu.Lock()
+		f.handlers["GET /v1/history"] = func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
+		f.mu.Unlock()
+		want := result{problem.ExitOK, "app2 took over from app1 in epoch 4 (switchover)\n", ""}
+		require.Equal(t, want, f.run(t, "switchover", "--timeout", "1s"))
+	})
 }

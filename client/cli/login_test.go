@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -193,15 +194,17 @@ func TestLoginFile_IsWrittenAndRotated(t *testing.T) {
 
 // The usual advice does not apply: an application machine must not start a monitor.
 func TestLoginFile_AdvisesRegenerationIfUnreachable(t *testing.T) {
-	t.Chdir(t.TempDir())
-	const secret, file = "secret", "my shop.login"
-	require.NoError(t, os.WriteFile(secret, []byte(secure.GenerateSecret()), 0o600))
-	login := secure.LoginFile{User: "shop", Monitors: []string{"127.0.0.1:1"}}
-	login.Password, _ = access.NewPassword(login.User)
-	login.Authority = []byte(run(t, "", "cluster", "ca", "--secret-file", secret).stdout)
-	require.NoError(t, os.WriteFile(file, login.Text(), 0o600))
-	got := run(t, "", "status", "--login", file, "--timeout", "50ms")
-	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.stderr, "refresh-login 'my shop.login'")
-	require.NotContains(t, got.stderr, "--monitor")
+	synctest.Test(t, func(t *testing.T) {
+		t.Chdir(t.TempDir())
+		const secret, file = "secret", "my shop.login"
+		require.NoError(t, os.WriteFile(secret, []byte(secure.GenerateSecret()), 0o600))
+		login := secure.LoginFile{User: "shop", Monitors: []string{"127.0.0.1:1"}}
+		login.Password, _ = access.NewPassword(login.User)
+		login.Authority = []byte(run(t, "", "cluster", "ca", "--secret-file", secret).stdout)
+		require.NoError(t, os.WriteFile(file, login.Text(), 0o600))
+		got := runOn(t, emptyNetwork(), "", "status", "--login", file, "--timeout", "50ms")
+		require.Equal(t, problem.ExitUnavailable, got.code)
+		require.Contains(t, got.stderr, "refresh-login 'my shop.login'")
+		require.NotContains(t, got.stderr, "--monitor")
+	})
 }

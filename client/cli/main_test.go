@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -13,30 +14,32 @@ import (
 )
 
 func TestRun_MapsRejectionsToExitCodes(t *testing.T) {
-	t.Parallel()
-	for code, want := range map[problem.Code]int{
-		problem.NotUpdatable:   problem.ExitRejected,
-		problem.OutcomeUnknown: problem.ExitUnavailable,
-		problem.NoPrimary:      problem.ExitUnavailable,
-		problem.TooLarge:       problem.ExitFailed,
-	} {
-		f := newFakeMonitor(t)
-		f.data.Fail = func(*kv.Txn) error { return problem.Errorf(code, "the reason why") }
-		got := f.run(t, "--timeout", "500ms", "put", "name", "Ada")
-		require.Equal(t, want, got.code, code)
-		require.Empty(t, got.stdout)
-		require.Contains(t, got.stderr, "the reason why")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		for code, want := range map[problem.Code]int{
+			problem.NotUpdatable:   problem.ExitRejected,
+			problem.OutcomeUnknown: problem.ExitUnavailable,
+			problem.NoPrimary:      problem.ExitUnavailable,
+			problem.TooLarge:       problem.ExitFailed,
+		} {
+			f := newInMemoryMonitor(t)
+			f.data.Fail = func(*kv.Txn) error { return problem.Errorf(code, "the reason why") }
+			got := f.run(t, "--timeout", "500ms", "put", "name", "Ada")
+			require.Equal(t, want, got.code, code)
+			require.Empty(t, got.stdout)
+			require.Contains(t, got.stderr, "the reason why")
+		}
+	})
 }
 
 func TestRun_ReportsUnreachableMonitor(t *testing.T) {
-	t.Parallel()
-	got := run(t, "", "--monitor", closedAddress, "--timeout", "400ms", "status")
-	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Equal(t,
-		"client: nothing listens at "+closedAddress+
-			": start a cluster with go run ./deploy/local or understudy init, or pass --monitor or --login\n",
-		got.stderr)
+	synctest.Test(t, func(t *testing.T) {
+		got := runOn(t, emptyNetwork(), "", "--monitor", closedAddress, "--timeout", "400ms", "status")
+		require.Equal(t, problem.ExitUnavailable, got.code)
+		require.Equal(t,
+			"client: nothing listens at "+closedAddress+
+				": start a cluster with go run ./deploy/local or understudy init, or pass --monitor or --login\n",
+			got.stderr)
+	})
 }
 
 func TestRun_ReportsInterruption(t *testing.T) {

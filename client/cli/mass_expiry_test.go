@@ -4,7 +4,6 @@ import (
 	"context"
 	"net/http"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,7 +16,6 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/transport/secure"
@@ -106,18 +104,7 @@ func TestMassExpiry_FailsNoCommand(t *testing.T) {
 // runInMemory serves f on an in-memory network, which works in virtual time, and runs one command against it.
 func (f *fakeMonitor) runInMemory(t *testing.T, stdin string, commandLine ...string) (stdout string, _ error) {
 	t.Helper()
-	network := memnet.New(1)
-	ln, err := network.Host("m1").Listen(t.Context(), f.address)
-	require.NoError(t, err)
-
-	srv := &http.Server{Handler: f, ReadHeaderTimeout: time.Second}
-	var serving sync.WaitGroup
-	serving.Go(func() { _ = srv.Serve(ln) })
-	t.Cleanup(func() {
-		_ = srv.Close()
-		serving.Wait()
-		time.Sleep(5 * time.Second) // Handlers may still be sleeping.
-	})
+	f.serve(t, f.listenInMemory(t))
 
 	var out strings.Builder
 	p := framework.Process{
@@ -126,7 +113,7 @@ func (f *fakeMonitor) runInMemory(t *testing.T, stdin string, commandLine ...str
 	}
 	args, err := p.Parse(Commands())
 	require.NoError(t, err)
-	login, err := secure.NewLogin(secure.Credentials{}, network.Host("client").Dial, zerolog.Nop())
+	login, err := secure.NewLogin(secure.Credentials{}, f.dial, zerolog.Nop())
 	require.NoError(t, err)
 	monitors := admin.New(admin.Options{Monitors: args.Globals.Addresses, Timeout: args.Globals.Timeout, Dial: login.Dial, Notify: p.Notify})
 	defer monitors.Close()

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/signal"
 	"runtime"
 	"strings"
 	"sync/atomic"
@@ -30,6 +31,11 @@ func TestMain(m *testing.M) {
 
 	testenv.Reset()
 	testsize.RelaxGC()
+
+	// The first call of signal.Notify creates the runtime's channels, which must not belong to a synctest bubble.
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, os.Interrupt)
+	signal.Stop(signals)
 
 	// The parallel tests wait for timeouts. This is only a default, because m.Run parses the command line.
 	if err := flag.Set("test.parallel", "8"); err != nil {

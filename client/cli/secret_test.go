@@ -4,13 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
+	"testing/synctest"
 
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
@@ -57,38 +55,35 @@ func pipeWith(t *testing.T, text []byte) string {
 
 // This covers both the subcommands that use the admin API and those that use the client library.
 func TestSecretFile_AuthenticatesCommands(t *testing.T) {
-	dir := t.TempDir()
-	file, other := filepath.Join(dir, "secret"), filepath.Join(dir, "other")
-	for _, name := range []string{file, other} {
-		require.NoError(t, os.WriteFile(name, []byte(secure.GenerateSecret()), 0o600))
-	}
-	keys, err := secure.Open(secure.Options{SecretFile: file, Self: access.Peer{Role: access.RoleMonitor, Name: "m1"}, Log: zerolog.Nop()})
-	require.NoError(t, err)
-	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	f := newFakeMonitor(t)
-	f.address = ln.Addr().String()
-	f.stream("/v1/events", f.primaryEvent(t))
-	f.on("GET /v1/status", wire.Cluster{Cluster: "c1", Leader: "m1"})
-	srv := &http.Server{Handler: f, ReadHeaderTimeout: time.Minute}
-	go func() { _ = srv.Serve(keys.Listen(ln, nil)) }()
-	defer srv.Close()
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		file, other := filepath.Join(dir, "secret"), filepath.Join(dir, "other")
+		for _, name := range []string{file, other} {
+			require.NoError(t, os.WriteFile(name, []byte(secure.GenerateSecret()), 0o600))
+		}
+		keys, err := secure.Open(secure.Options{SecretFile: file, Self: access.Peer{Role: access.RoleMonitor, Name: "m1"}, Log: zerolog.Nop()})
+		require.NoError(t, err)
+		f := newUnstartedFakeMonitor(t, "m1:8080")
+		f.stream("/v1/events", f.primaryEvent(t))
+		f.on("GET /v1/status", wire.Cluster{Cluster: "c1", Leader: "m1"})
+		f.serve(t, keys.Listen(f.listenInMemory(t), nil))
 
-	require.Contains(t, f.run(t, "status", "-o", "wide", "--secret-file", file).stdout, "cluster c1")
-	require.Zero(t, f.run(t, "put", "name", "Ada", "--secret-file", file).code)
-	require.Equal(t, "Ada\n", f.run(t, "get", "name", "--secret-file", file).stdout)
+		require.Contains(t, f.run(t, "status", "-o", "wide", "--secret-file", file).stdout, "cluster c1")
+		require.Zero(t, f.run(t, "put", "name", "Ada", "--secret-file", file).code)
+		require.Equal(t, "Ada\n", f.run(t, "get", "name", "--secret-file", file).stdout)
 
-	secret, err := os.ReadFile(file)
-	require.NoError(t, err)
-	require.Equal(t, result{stdout: "Ada\n"}, f.run(t, "get", "name", "--secret-file", pipeWith(t, secret)))
+		secret, err := os.ReadFile(file)
+		require.NoError(t, err)
+		require.Equal(t, result{stdout: "Ada\n"}, f.run(t, "get", "name", "--secret-file", pipeWith(t, secret)))
 
-	got := f.run(t, "status", "--secret-file", other, "--timeout", "100ms")
-	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.stderr, "peer has a different secret or is not an Understudy process")
-	require.NotContains(t, got.stderr, "start a cluster")
-	got = f.run(t, "status")
-	require.Equal(t, problem.ExitRejected, got.code)
-	require.Contains(t, got.stderr, "this port requires TLS and a login")
+		got := f.run(t, "status", "--secret-file", other, "--timeout", "100ms")
+		require.Equal(t, problem.ExitUnavailable, got.code)
+		require.Contains(t, got.stderr, "peer has a different secret or is not an Understudy process")
+		require.NotContains(t, got.stderr, "start a cluster")
+		got = f.run(t, "status")
+		require.Equal(t, problem.ExitRejected, got.code)
+		require.Contains(t, got.stderr, "this port requires TLS and a login")
+	})
 }
 
 // With "understudy cluster new-secret > secret", the shell creates a world-readable file.

@@ -8,12 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rs/zerolog"
 	"github.com/spf13/pflag"
 
 	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/addrlist"
-	"understudy.example/pkg/transport/dialer"
 	"understudy.example/pkg/transport/secure"
 )
 
@@ -191,14 +189,13 @@ func (g *GlobalFlags) checkCredentials() error {
 	return nil
 }
 
-// newLogin loads the cluster credentials. Call it only once, because the files may be pipes.
-func (g *GlobalFlags) newLogin(log zerolog.Logger) (*secure.Login, error) {
-	credentials := secure.Credentials{
+// credentials returns the cluster credentials. Load them only once, because the files may be pipes.
+func (g *GlobalFlags) credentials() secure.Credentials {
+	return secure.Credentials{
 		SecretFile:   g.SecretFile,
 		User:         g.User,
 		PasswordFile: g.passwordFile,
 		CAFile:       g.caFile,
 		LoginFile:    g.LoginFile,
 	}
-	return secure.NewLogin(credentials, dialer.TCP().Dial, log)
 }

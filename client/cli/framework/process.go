@@ -28,6 +28,8 @@ import (
 	"understudy.example/client/redis/migrate"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/spool"
+	"understudy.example/pkg/transport/dialer"
+	"understudy.example/pkg/transport/secure"
 )
 
 // Process holds the client's arguments, environment and standard streams. Tests supply their own.
@@ -40,9 +42,20 @@ type Process struct {
 	Stderr io.Writer // messages and errors
 	// Machine is the machine that init and join configure. Other commands read its settings unless it is nil.
 	Machine setup.Machine
+	// Dial connects to the cluster. If it is nil, TCP is used.
+	Dial secure.Dial
 }
 
 func (p Process) name() string { return cmp.Or(p.Name, "client") }
+
+// NewLogin loads credentials for connections to the cluster.
+func (p Process) NewLogin(credentials secure.Credentials, log zerolog.Logger) (*secure.Login, error) {
+	dial := p.Dial
+	if dial == nil {
+		dial = dialer.TCP().Dial
+	}
+	return secure.NewLogin(credentials, dial, log)
+}
 
 // Run executes the command line and returns the exit code: 0 success, 1 failure, 2 usage, 3 unavailable, 4 rejected.
 // For lock it returns the exit code of the program, and health defines its own codes.

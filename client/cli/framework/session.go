@@ -23,7 +23,7 @@ func (p Process) runWithCluster(ctx context.Context, inv *Invocation) error {
 		return err
 	}
 
-	login, err := g.newLogin(p.WarningLog())
+	login, err := p.NewLogin(g.credentials(), p.WarningLog())
 	if err != nil {
 		return err
 	}

@@ -23,7 +23,6 @@ import (
 	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/dialer"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 )
@@ -156,7 +155,7 @@ func userExistsError(user, file string) error {
 
 // tryLogin verifies the credentials in f with a request that any user may send.
 func tryLogin(ctx context.Context, s framework.Session, f *secure.LoginFile) error {
-	login, err := secure.NewLogin(secure.Credentials{Login: f}, dialer.TCP().Dial, zerolog.Nop())
+	login, err := s.NewLogin(secure.Credentials{Login: f}, zerolog.Nop())
 	if err != nil {
 		return err
 	}
