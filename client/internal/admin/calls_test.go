@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -18,15 +19,17 @@ import (
 )
 
 func TestReadinessAndEvents_IncludeConfiguredAdvice(t *testing.T) {
-	c := New(Options{
-		Monitors: []string{"m1:8080"}, Timeout: time.Millisecond, Notify: func(string) {}, Advice: "see the monitor's unit",
-		Dial: func(context.Context, string, string) (net.Conn, error) { return nil, syscall.ECONNREFUSED },
+	synctest.Test(t, func(t *testing.T) {
+		c := New(Options{
+			Monitors: []string{"m1:8080"}, Timeout: time.Millisecond, Notify: func(string) {}, Advice: "see the monitor's unit",
+			Dial: func(context.Context, string, string) (net.Conn, error) { return nil, syscall.ECONNREFUSED },
+		})
+		defer c.Close()
+		_, err := c.Readiness(t.Context())
+		require.ErrorContains(t, err, "see the monitor's unit")
+		err = c.Events(t.Context(), func(Event) error { return nil })
+		require.ErrorContains(t, err, "see the monitor's unit")
 	})
-	defer c.Close()
-	_, err := c.Readiness(t.Context())
-	require.ErrorContains(t, err, "see the monitor's unit")
-	err = c.Events(t.Context(), func(Event) error { return nil })
-	require.ErrorContains(t, err, "see the monitor's unit")
 }
 
 // The only address is a load balancer, which first picks a monitor that is partitioned from its peers.

@@ -68,6 +68,12 @@ func TestHTTP_ParsesErrorResponses(t *testing.T) {
 			},
 			Response{Status: 412, Code: "precondition_failed", Detail: "no"},
 		},
+		"plain text": {
+			func(w http.ResponseWriter, _ *http.Request) {
+				http.Error(w, "no primary", http.StatusInternalServerError)
+			},
+			Response{Status: 500, Code: "http_500", Detail: "server returned status 500: no primary\n", MaybeApplied: true},
+		},
 		"no document": {
 			func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) },
 			Response{Status: 500, Code: "http_500", Detail: "server returned status 500: ", MaybeApplied: true},

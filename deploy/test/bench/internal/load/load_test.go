@@ -142,16 +142,27 @@ func TestRun_CountsErrorsAndReconnects(t *testing.T) {
 	}
 }
 
+// failingStore is a fakeStore that fails every request after the 20 initial writes.
+type failingStore struct {
+	fakeStore
+	calls atomic.Int64
+}
+
+func (s *failingStore) Call(ctx context.Context, req call.Request) call.Response {
+	resp := s.fakeStore.Call(ctx, req)
+	if s.calls.Add(1) > 20 {
+		return call.Response{Status: http.StatusServiceUnavailable, Detail: "server returned status 503: no primary"}
+	}
+	return resp
+}
+
 func TestRun_FailsIfNoRequestSucceeds(t *testing.T) {
-	t.Parallel()
-	var n atomic.Int64
-	target := serve(t, func(w http.ResponseWriter, _ *http.Request) {
-		if n.Add(1) > 20 {
-			http.Error(w, "no primary", http.StatusServiceUnavailable)
-		}
+	synctest.Test(t, func(t *testing.T) {
+		var store failingStore
+		target := Target{Path: "direct", Open: func() call.Caller { return &store }}
+		err := Run(t.Context(), options(target), func(Cell) {})
+		require.ErrorContains(t, err, "write direct with 1 clients: no request succeeded: server returned status 503: no primary")
 	})
-	err := Run(t.Context(), options(target), func(Cell) {})
-	require.ErrorContains(t, err, "write direct with 1 clients: no request succeeded: server returned status 503: no primary")
 }
 
 func TestRun_FailsIfPrepareFails(t *testing.T) {
