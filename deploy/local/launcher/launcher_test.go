@@ -114,8 +114,15 @@ func TestRunCluster_IgnoresInterruptDuringStartup(t *testing.T) {
 	opts := testOptions(t)
 	opts.NodeFlags = []string{"-die", "x"}
 	opts.RespawnDelay = time.Hour // keeps WaitReady waiting
-	time.AfterFunc(50*time.Millisecond, cancel)
-	require.NoError(t, runCluster(ctx, settings{quiet: true}, opts, io.Discard))
+	done := make(chan error, 1)
+	go func() { done <- runCluster(ctx, settings{quiet: true}, opts, io.Discard) }()
+
+	require.Eventually(t, func() bool { // app2 is started last
+		log, _ := os.ReadFile(filepath.Join(opts.Dir, "app2.log"))
+		return len(log) > 0
+	}, time.Minute, 5*time.Millisecond)
+	cancel()
+	require.NoError(t, <-done)
 }
 
 type buffer struct {

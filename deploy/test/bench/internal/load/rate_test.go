@@ -3,6 +3,7 @@ package load
 import (
 	"context"
 	"net/http"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -39,10 +40,10 @@ func TestRunRates_MaintainsRates(t *testing.T) {
 
 // A stall counts toward the latency of every request scheduled during it, avoiding coordinated omission.
 func TestRunRates_MeasuresFromScheduledTime(t *testing.T) {
-	start := time.Now()
+	stall := sync.OnceFunc(func() { time.Sleep(200 * time.Millisecond) }) // blocks concurrent callers too
 	target := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodGet && time.Since(start) < 200*time.Millisecond {
-			time.Sleep(time.Until(start.Add(200 * time.Millisecond)))
+		if r.Method == http.MethodGet {
+			stall()
 		}
 	})
 	o := rateOptions(target)

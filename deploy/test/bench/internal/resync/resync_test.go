@@ -21,7 +21,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fakeCluster is a cluster whose second node is in sync shortly after it joins.
+// fakeCluster is a cluster whose second node is in sync shortly after it joins, but not before the next write.
 type fakeCluster struct {
 	mu        sync.Mutex // guards the fields below
 	values    map[string]string
@@ -29,6 +29,7 @@ type fakeCluster struct {
 	fail      bool          // that write also fails
 	neverSync bool          // the node never catches up
 	joined    time.Time
+	written   bool // a write has arrived since Join
 }
 
 func newFake(t *testing.T) (*fakeCluster, string) {
@@ -56,6 +57,7 @@ func (f *fakeCluster) put(w http.ResponseWriter, r *http.Request) {
 	defer f.mu.Unlock()
 	f.values[r.PathValue("key")] = string(body)
 	if !f.joined.IsZero() {
+		f.written = true
 		time.Sleep(f.pause)
 		f.pause = 0
 		if f.fail {
@@ -96,7 +98,7 @@ func (f *fakeCluster) InSync(context.Context) (bool, error) {
 	if f.neverSync {
 		return false, errors.New("no monitor")
 	}
-	return time.Since(f.joined) > 100*time.Millisecond, nil
+	return f.written && time.Since(f.joined) > 100*time.Millisecond, nil
 }
 
 func (f *fakeCluster) Processes() []Process { return []Process{{Name: "none"}} }
