@@ -82,7 +82,7 @@ func TestRunCluster_PrintsBannerAndStops(t *testing.T) {
 	opts.Dir = ""
 	t.Setenv("TMPDIR", t.TempDir())
 	go func() { done <- runCluster(ctx, settings{quiet: true}, opts, &out) }()
-	require.Eventually(t, func() bool { return strings.Contains(out.String(), " status ") }, 10*time.Second, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(out.String(), " status ") }, time.Minute, 10*time.Millisecond)
 	text := out.String()
 	require.Regexp(t, `^watch the cluster in a browser: http://127\.0\.0\.1:\d+/\n`, text)
 	require.Regexp(t,

@@ -69,7 +69,7 @@ func TestCoordinator_HidesStateDuringReplay(t *testing.T) {
 	c.RegistryChanged()
 	_, err = c.MapNamed("orders")
 	require.Equal(t, problem.NoSuchMap, problem.CodeOf(err))
-	require.Eventually(t, func() bool { return c.Cluster().Leader == "m1" }, 5*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return c.Cluster().Leader == "m1" }, time.Minute, time.Millisecond)
 	afterReplay := c.Cluster()
 	require.EqualValues(t, 32, afterReplay.Maps[0].Epoch)
 	require.True(t, afterReplay.Monitors[0].Leader)

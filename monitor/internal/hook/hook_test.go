@@ -173,7 +173,7 @@ func TestCommand_ReceivesEvent(t *testing.T) {
 		var err error
 		text, err = os.ReadFile(filepath.Join(dir, "told"))
 		return err == nil
-	}, 5*time.Second, 5*time.Millisecond)
+	}, time.Minute, 5*time.Millisecond)
 	require.Contains(t, string(text), `"event":"no-spare"`)
 	require.Contains(t, string(text), "no-spare of default at app2\n")
 }

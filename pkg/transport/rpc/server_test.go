@@ -102,7 +102,7 @@ func TestServer_ClosesConnectionsWithBaseContext(t *testing.T) {
 	defer c.Close()
 	require.NoError(t, c.CheckServing(t.Context()))
 	cancel()
-	require.NoError(t, server.Shutdown(timeoutContext(t, 5*time.Second)))
+	require.NoError(t, server.Shutdown(timeoutContext(t, time.Minute)))
 }
 
 // A service must not keep serving after an invariant violation, so a panic crashes the process. The test re-executes

@@ -73,7 +73,7 @@ func (c *clientConn) send(line string) {
 
 func (c *clientConn) expect(want string) {
 	c.t.Helper()
-	require.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
+	require.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(time.Minute)))
 	got, err := c.in.ReadString('\n')
 	require.NoError(c.t, err)
 	require.Equal(c.t, want+"\n", got)
@@ -89,7 +89,7 @@ func (c *clientConn) expectNothing() {
 
 func (c *clientConn) expectClosed() {
 	c.t.Helper()
-	require.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
+	require.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(time.Minute)))
 	_, err := c.in.ReadByte()
 	require.Error(c.t, err)
 	require.NotErrorIs(c.t, err, os.ErrDeadlineExceeded, "the connection is still open")

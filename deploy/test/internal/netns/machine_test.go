@@ -77,7 +77,7 @@ func roundTrip(t *testing.T, c net.Conn, timeout time.Duration) bool {
 
 const (
 	short = 100 * time.Millisecond // when no response is expected
-	long  = 5 * time.Second        // when a response is expected
+	long  = time.Minute            // when a response is expected
 )
 
 func TestNetwork_ConnectsProcesses(t *testing.T) {

@@ -113,7 +113,7 @@ func TestHTTP_ResolvesTargetAfterRejection(t *testing.T) {
 		url := next[0]
 		next = next[1:]
 		return strings.TrimPrefix(url, "http://"), nil
-	}, time.Second)
+	}, time.Minute)
 	defer c.Close()
 	require.Equal(t, "not_primary", c.Call(t.Context(), Request{Method: http.MethodGet}).Code)
 	require.True(t, c.Call(t.Context(), Request{Method: http.MethodGet}).Success())

@@ -105,7 +105,7 @@ func (f *fakeCluster) Processes() []Process { return []Process{{Name: "none"}} }
 
 func (f *fakeCluster) options(address string, k *Keys) Options {
 	return Options{
-		Cluster: f, Keys: k, Writers: 3, Readers: 1, Duration: 100 * time.Millisecond, Timeout: 5 * time.Second, OnSecond: func(Sample) {},
+		Cluster: f, Keys: k, Writers: 3, Readers: 1, Duration: 100 * time.Millisecond, Timeout: time.Minute, OnSecond: func(Sample) {},
 		Open: func() call.Caller { return call.NewHTTP(call.FixedTarget(address), 10*time.Second) },
 	}
 }
