@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -309,7 +310,10 @@ func WithLogs(t *testing.T, o Options, scenario func(c *Cluster, logs *LogBuffer
 		o.Node = func(name string, o *appnode.Options) { o.Log, o.Async = log, name == AsyncName }
 		t.Cleanup(func() { logs.PrintIfFailed(t) })
 		scenario(NewCluster(t, dir, o), logs)
-		require.Empty(t, logs.Matching(secretPattern))
+
+		for _, line := range logs.Matching(secretPattern) {
+			require.NotRegexp(t, secretPattern, strings.ReplaceAll(line, dir, "")) // TMPDIR may resemble an ID.
+		}
 		require.Len(t, logs.Matching(timestampPattern), logs.Count(""))
 	})
 }
