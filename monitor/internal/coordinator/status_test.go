@@ -2,11 +2,13 @@ package coordinator
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/monitor/failover"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
 )
 
 // No failover is possible while the registry cannot commit.
@@ -25,4 +27,18 @@ func TestNodeMapStatus_OmitsDedupQuotaOfDownNode(t *testing.T) {
 
 	require.Equal(t, report.DedupQuota, status{}.nodeMapStatus(failover.NodeState{}, report).DedupQuota)
 	require.Zero(t, status{}.nodeMapStatus(failover.NodeState{Down: true}, report).DedupQuota)
+}
+
+// After a partition heals, a probe's response can be newer than the last heartbeat. A node that was described partly by
+// each was reported as catching up, although none of its replicas was.
+func TestNodeStatus_TakesStateAndReplicasFromOneReport(t *testing.T) {
+	reportIn := func(state protocol.State) protocol.NodeReport {
+		return protocol.NodeReport{State: state, Maps: []protocol.MapReport{{State: state}}}
+	}
+	heartbeat := &receivedHeartbeat{message: &wire.Heartbeat{NodeReport: reportIn(protocol.StateStandby)}}
+	node := failover.NodeState{Report: reportIn(protocol.StateCatchingUp), LastContact: time.Now()}
+
+	got := status{heartbeats: map[string]*receivedHeartbeat{"": heartbeat}}.nodeStatus(node)
+	require.Equal(t, protocol.StateCatchingUp, got.State)
+	require.Equal(t, protocol.StateCatchingUp, got.Maps[0].State)
 }
