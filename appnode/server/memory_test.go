@@ -13,7 +13,7 @@ func TestMemoryLimits_FlagsOverrideDerivedValues(t *testing.T) {
 	require.EqualValues(t, 256<<20, o.memoryLimits().History)
 
 	o.Memory = 256 << 20
-	want := wire.MemoryLimits{Total: 256 << 20, Maps: 50 << 20, History: 16 << 20, Buffers: 4 << 20, MaxSurcharge: 22 << 20}
+	want := wire.MemoryLimits{Total: 256 << 20, Maps: 50 << 20, History: 14 << 20, Buffers: 4 << 20, MaxSurcharge: 22 << 20}
 	require.Equal(t, want, o.memoryLimits())
 
 	// The surcharge never takes what --max-bytes allows.

@@ -159,8 +159,8 @@ func TestCheck_MemoryNearLimit(t *testing.T) {
 	}
 	require.Empty(t, problem(85<<20))
 	require.Contains(t, problem(85<<20+1), "Writes that would exceed the limit are rejected")
-	require.NotContains(t, problem(100<<20), "It may run out of memory")
-	require.Contains(t, problem(100<<20+1), "It may run out of memory")
+	require.NotContains(t, problem(100<<20+protocol.MemoryReserve), "It may run out of memory")
+	require.Contains(t, problem(100<<20+protocol.MemoryReserve+1), "It may run out of memory")
 	c.Nodes[0].Async = true
 	require.Contains(t, problem(90<<20), "No write is rejected")
 }

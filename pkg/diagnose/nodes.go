@@ -470,7 +470,7 @@ func (c *checker) checkMemory() {
 		impact := "No write is rejected for that, but it may run out of memory"
 		if !n.Async {
 			impact = "Writes that would exceed the limit are rejected"
-			if size > n.Memory.Maps { // It joined with too little memory, or its limit was lowered.
+			if size > n.Memory.Maps+protocol.MemoryReserve { // It joined with too little memory, or its limit was lowered.
 				impact = "It may run out of memory, and writes that add data are rejected"
 			}
 		}

@@ -245,6 +245,7 @@ func TestGroups_HandleHugePendingList(t *testing.T) {
 func TestGroups_DrainFullMap(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Map.LimitBytes(200 << 10)
+		f.Map.SetReserve(testReserve)
 		c := f.Connect()
 		addJobs(c, "s", 1000, 1)
 		push := "XADD s 0-* f " + blob(1000)

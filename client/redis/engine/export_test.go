@@ -24,6 +24,7 @@ const (
 	SweepInterval      = sweepInterval
 	MinSweepPause      = minSweepPause
 	MessageTTL         = messageTTL
+	FullMapTime        = fullMapTime
 	MaxPatternBytes    = maxPatternBytes
 	DefaultMaxSteps    = defaultMaxSteps
 )

@@ -249,50 +249,6 @@ func TestString_CannotPassForRoot(t *testing.T) {
 	})
 }
 
-func TestHeadroom_LetsWorkersDrainFullMap(t *testing.T) {
-	testsize.FullOnly(t)
-	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Map.LimitBytes(120 << 10)
-		c := f.Connect()
-		fill(c, "RPUSH", "q", 200)
-
-		// Another application takes whatever becomes free.
-		keys := 0
-		exhaust := func() {
-			for c.Call("SET", fmt.Sprint(keys), "") == "OK" {
-				keys++
-			}
-		}
-
-		for i := range 200 {
-			exhaust()
-			require.Regexp(f.T, "^-OOM", c.Do("RPUSH q more"))
-			require.Equal(f.T, `"`+numbered(i)+`"`, c.Do("BLMOVE q active LEFT RIGHT 1"))
-			exhaust()
-			require.Equal(f.T, "0; 1", c.Do("PUBLISH done "+numbered(i), "LREM active 1 "+numbered(i)))
-			time.Sleep(2 * engine.MessageTTL)
-		}
-
-		f.Map.LimitBytes(1 << 20)
-		require.Equal(f.T, "1; OK", c.Do("RPUSH q more", "SET a b"))
-	})
-}
-
-func TestHeadroom_AcceptsWriteThatAddsNothing(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Map.LimitBytes(120 << 10)
-		c := f.Connect()
-		fill(c, "RPUSH", "q", 100)
-		c.Do("SET lock token PX 30000")
-		for keys := 0; c.Call("SET", fmt.Sprint(keys), "") == "OK"; {
-			keys++
-		}
-
-		require.Equal(f.T, `"`+numbered(0)+`"`, c.Do("BLMOVE q active LEFT RIGHT 1"))
-		require.Equal(f.T, "OK", c.Do("SET lock token PX 30000"))
-	})
-}
-
 func TestStaging_IsDiscardedAfterRejection(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Map.LimitBytes(4500 << 10)

@@ -25,6 +25,7 @@ type round struct {
 	mapClient
 	lane      retry.Lane
 	isLarge   bool          // it belongs to a committer for large values
+	isMapFull bool          // it claims the reserve
 	roundTime time.Duration // how long recent rounds have taken
 
 	chosen   []*batch // the batches whose keys the snapshot includes
@@ -35,7 +36,6 @@ type round struct {
 	snapshot     snapshot
 	index        *prefixIndex // nil outside [retry.WideLane]
 	reservations reservations
-	headroom     headroom
 	pageQueue    pageQueue
 	largeString  assembledString
 
@@ -60,6 +60,7 @@ type mapClient struct {
 func newRound(ctx context.Context, e *Engine, id kv.MapID, batches []*batch) *round {
 	r := &round{lane: batches[0].lane(), chosen: batches, timer: transferTimer{created: time.Now()}}
 	r.mapClient = mapClient{engine: e, ctx: routing.WithWantedFunc(ctx, r.isWanted), mapID: id}
+	r.isMapFull = e.isMapFull()
 	r.staged = stagedPages{mapClient: r.mapClient}
 	if r.lane == retry.WideLane {
 		r.index = newPrefixIndex(e.options.Memory / indexMemoryRatio)
@@ -121,7 +122,7 @@ func (r *round) loadSnapshot(reads []keyRead) error {
 	}
 
 	var err error
-	r.reservations, r.headroom, err = r.snapshot.load(reads, slices.ContainsFunc(r.chosen, (*batch).mayUsePeers))
+	r.reservations, err = r.snapshot.load(reads, slices.ContainsFunc(r.chosen, (*batch).mayUsePeers))
 	return err
 }
 
@@ -183,7 +184,7 @@ func (r *round) executeBatch(b *batch) error {
 	first := len(r.undo)
 	repliesBefore := r.usage.replyBytes
 	b.index = len(r.executed)
-	b.headroom = consumerHeadroom
+	b.reserveShare = wholeReserve
 	for b.executed = 0; b.executed == 0 || (b.executed < b.chosen && !r.isFull()); b.executed++ {
 		err := r.executeProgram(b, b.programs[b.executed])
 		mustMove := errors.Is(err, errTooManyKeys) || errors.Is(err, errLargeValue)
@@ -268,7 +269,7 @@ func (r *round) executeProgram(b *batch, p *Program) error {
 		p.noteCreatedKeys(accesses)
 	}
 	if !p.pops {
-		b.headroom = max(b.headroom, headroomFor(accesses))
+		b.reserveShare = min(b.reserveShare, reserveShareOf(accesses))
 	}
 
 	r.usage.charge(x, accesses)

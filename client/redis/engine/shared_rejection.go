@@ -23,7 +23,7 @@ type sharedRejection struct {
 type demand struct {
 	writes       bool
 	createdBytes int64 // 0 unless it only creates keys
-	headroom     headroom
+	reserveShare reserveShare
 }
 
 // ShareRejections marks programs as a pipeline that has arrived completely, before any of them is executed. See
@@ -54,7 +54,7 @@ func (r *sharedRejection) onExecution(d demand) error {
 	if !d.writes {
 		return nil
 	}
-	if d.createdBytes < r.rejected.createdBytes || d.headroom < r.rejected.headroom {
+	if d.createdBytes < r.rejected.createdBytes || d.reserveShare > r.rejected.reserveShare {
 		r.err = nil
 	}
 	return r.err
@@ -66,14 +66,14 @@ func demandOf(p *Program, accesses []itemAccess) demand {
 		return demand{writes: true}
 	}
 
-	d := demand{headroom: headroomFor(accesses)}
+	d := demand{reserveShare: reserveShareOf(accesses)}
 	for _, a := range accesses {
 		it := a.item
 		if it.writes == a.before.writes {
 			continue
 		}
 
-		// Pops and messages may use all headroom, and a cache evicts a large value instead of rejecting it.
+		// Pops and messages may use the whole reserve, and a cache evicts a large value instead of rejecting it.
 		isExempt := p.pops || p.large.isWriting || strings.HasPrefix(it.Key, messagePrefix)
 		if a.before.Exists || !it.Exists || isExempt {
 			return demand{writes: true}

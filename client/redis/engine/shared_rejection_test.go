@@ -54,8 +54,8 @@ func TestSharedRejection_AppliesOnlyToEqualDemand(t *testing.T) {
 		"after a wide program": {
 			`SET huge 12; EVAL "for i = 1, 5000 do redis.call('del', 'k' .. i) end" 0; SET next 123`, 1,
 		},
-		"message":       {"SET huge 12; PUBLISH news 123", 1},
-		"more headroom": {"RPUSH huge 1; SET next " + strings.Repeat("v", 200), 1},
+		"message":      {"SET huge 12; PUBLISH news 123", 1},
+		"larger share": {"RPUSH huge 1; SET next " + strings.Repeat("v", 200), 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withHugeRejected(t, func(f *redistest.Fixture, c *redistest.Client) {

@@ -11,12 +11,12 @@ import (
 // 2012).
 //
 // A trial only predicts keys, so neither its reply nor its errors count. The second execution reads singly whatever the
-// trial has not predicted.
+// trial has not predicted. Keys from SCAN or KEYS are known to exist, so they are read together without a trial.
 const (
 	readsBeforeTrial = 16
 	// A trial gets only a part of the work budget, because a key that seems to be missing can keep a loop from ending.
 	trialStepsRatio = 20
-	// prefetchKeys is the number of predicted keys in one read.
+	// prefetchKeys is the number of expected keys in one read.
 	prefetchKeys = 512
 )
 
@@ -48,8 +48,9 @@ func (r *round) runProgram(p *Program) *execution {
 	for _, read := range x.trial.predicted {
 		delete(r.snapshot.items, read.key)
 	}
+	r.snapshot.expected = append(x.trial.predicted, r.snapshot.expected...)
 
-	x = &execution{round: r, program: p, expected: x.trial.predicted, lateReads: readsBeforeTrial, err: r.snapshot.err}
+	x = &execution{round: r, program: p, lateReads: readsBeforeTrial, keyReads: readsBeforeTrial, err: r.snapshot.err}
 	p.Reply = x.run()
 	return x
 }
@@ -57,7 +58,7 @@ func (r *round) runProgram(p *Program) *execution {
 // mayPredict reports whether reads can be left until after a trial. A key that is known to exist cannot count as missing.
 func (x *execution) mayPredict(reads []keyRead) bool {
 	isKnown := func(r keyRead) bool { return x.round.snapshot.items[r.key] != nil }
-	return x.trial.isAllowed && x.lateReads >= readsBeforeTrial && !slices.ContainsFunc(reads, isKnown)
+	return x.trial.isAllowed && !slices.ContainsFunc(reads, isKnown)
 }
 
 // predict gives the keys of reads placeholders, which makes x a trial.
@@ -76,23 +77,28 @@ func (x *execution) predict(reads []keyRead) {
 	}
 }
 
-// prefetch reads the keys that a trial has predicted. The program may not need them, so their size must not fail it:
-// prefetch just stops at a rejection, or at half of a program's memory.
+// prefetch reads the next of the keys that the round expects its programs to need. They may not, so the size of these keys
+// must not fail the program: prefetching just stops after a rejection, or at half of a program's memory.
 func (x *execution) prefetch() {
 	s := &x.round.snapshot
-	remaining := s.engine.maxProgramBytes() / 2
+	limit := s.engine.maxProgramBytes() / 2
 
-	for reads := range slices.Chunk(x.expected, prefetchKeys) {
-		x.readLate(func() error {
-			bytes, err := s.loadMore(reads)
-			remaining -= bytes
-			if err != nil {
-				remaining = 0
-			}
-			return s.err
-		})
-		if remaining <= 0 {
-			return
+	var reads []keyRead
+	for ; len(s.expected) > 0 && len(reads) < prefetchKeys && x.prefetched < limit; s.expected = s.expected[1:] {
+		if !s.has(s.expected[0]) {
+			reads = append(reads, s.expected[0])
 		}
 	}
+	if len(reads) == 0 {
+		return
+	}
+
+	x.readLate(func() error {
+		bytes, err := s.loadMore(distinctReads(reads))
+		x.prefetched += bytes
+		if err != nil {
+			x.prefetched = limit
+		}
+		return s.err
+	})
 }

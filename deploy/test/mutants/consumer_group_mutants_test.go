@@ -29,6 +29,6 @@ func TestRedisConsumerGroupMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestGroups_LimitAndShareBytes",
 		mutant.One("XCLAIM leaves nothing out", commands+"/consumer_group_claims.go", "batch.takesAll = true", ""))
 	caughtBy(t, redisEngine, "TestGroups_DrainFullMap",
-		mutant.One("workers may use all headroom", redisEngine+"/headroom.go", "case isGroupWork(before, after):", "case false:"),
+		mutant.One("workers may use the whole reserve", redisEngine+"/full_map.go", "&& isGroupWork(before, after):", "&& false:"),
 		mutant.One("a read adds little to a full map", commands+"/consumer_group_delivery.go", "c.IsMapFull()", "false"))
 }

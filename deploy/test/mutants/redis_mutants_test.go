@@ -98,7 +98,7 @@ func TestRedisWriteLockMutants(t *testing.T) {
 	// The lock stops all other Redis writes.
 	caughtBy(t, redisEngine, "TestWideProgram_DelaysEveryOtherWrite",
 		mutant.One("a commit respects the lock", redisEngine+"/commit.go", "t.If = append(t.If, notLocked)", ""),
-		mutant.One("a native write respects the lock", redisEngine+"/native.go", "{notLocked, ", "{"),
+		mutant.One("a native write respects the lock", redisEngine+"/native.go", "append(t.If, notLocked)", "append(t.If, kv.Absent(messagePrefix))"),
 		mutant.One("a flush respects the lock", redisEngine+"/keyspace.go", "If: []kv.Cond{notLocked}, ", ""))
 	caughtBy(t, redisEngine, "TestWriteLock_IsRenewedUntilCommit",
 		mutant.One("the holder renews the lock", redisEngine+"/lock.go", "c.engine.running.Go(l.renew)", ""))
@@ -168,11 +168,20 @@ func TestRedisLargeMemberMutants(t *testing.T) {
 		mutant.One("a large member is a large write", "client/redis/commands/sorted_sets.go", "c.CheckElement(m.Name)", ""))
 }
 
+func TestRedisReserveMutants(t *testing.T) {
+	const file = redisEngine + "/full_map.go"
+	caughtBy(t, redisEngine, "TestReserve_",
+		mutant.One("a push claims nothing", file, "share = noReserve", "share = halfReserve"),
+		mutant.One("RQ's workers use the whole reserve", file, "case !isRQWork(a):", "default:"),
+		mutant.One("reservations use the reserve", redisEngine+"/commit.go", "t.Else = r.claimReserve(t.Else)", ""),
+		mutant.One("a program that runs alone claims it", redisRetry+"/rules.go", "f.ReserveUnclaimed", "false"))
+}
+
 func TestRedisSharedRejectionMutants(t *testing.T) {
 	const file = redisEngine + "/shared_rejection.go"
 	caughtBy(t, redisEngine, "TestSharedRejection_",
 		mutant.One("a smaller write is tried", file, "d.createdBytes < r.rejected.createdBytes", "d.createdBytes == 0"),
-		mutant.One("a write with more headroom is tried", file, " || d.headroom < r.rejected.headroom", ""),
+		mutant.One("a write with a larger share is tried", file, " || d.reserveShare > r.rejected.reserveShare", ""),
 		mutant.One("a wide program ends the rejection", file, "p.isWide()", "false"),
 		mutant.One("an overwrite is tried", file, "a.before.Exists || ", ""),
 		mutant.One("another write ends the rejection", file, "r.err = nil", "return nil"))

@@ -99,6 +99,13 @@ func (m *Map) LimitBytes(n int64) {
 	m.data.LimitBytes(n)
 }
 
+// SetReserve lets the writes that claim it exceed [Map.LimitBytes] by n bytes. There is initially no reserve.
+func (m *Map) SetReserve(n int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.data.SetReserve(store.Reserve{Bytes: n})
+}
+
 // FailWatches makes all watches fail with err. A nil err clears the error.
 func (m *Map) FailWatches(err error) {
 	m.mu.Lock()

@@ -40,8 +40,7 @@ type Attempt struct {
 	WritesManyKeys       bool // the program can write, and uses more keys than a round should; also for Conflict
 	WritesLarge          bool // it has written a value that needs overflow pages
 	ReservationsRejected bool // the commit included the batch's reservations; also for Blocked
-	HasHeadroom          bool // the map has more padding than the commit had to leave
-	MayAddNothing        bool // the commit was taken for a growing one, but the values that it overwrites are unknown
+	ReserveUnclaimed     bool // the program may use the nodes' reserve, but the commit did not expect a full map
 
 	LockTimedOut bool // a wide run has used up its time
 }

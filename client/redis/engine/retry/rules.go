@@ -63,16 +63,10 @@ var rules = []rule{
 		remedy: func(s *State) { s.cannotReserve = true },
 	},
 	{
-		// A worker must be able to drain a full map.
-		name:   "use headroom",
-		when:   func(f facts) bool { return f.isMapFull() && f.HasHeadroom && !f.plan.UsesHeadroom },
-		remedy: func(s *State) { s.plan.UsesHeadroom = true },
-	},
-	{
-		// It must also be able to renew the lock on its job, which adds nothing.
-		name:   "read old values",
-		when:   func(f facts) bool { return f.isMapFull() && f.MayAddNothing && !f.plan.ReadsOldValues },
-		remedy: func(s *State) { s.plan.ReadsOldValues = true },
+		// A worker must be able to drain a full map. The rejection has told the engine that it is full.
+		name:   "claim the reserve",
+		when:   func(f facts) bool { return f.isMapFull() && f.ReserveUnclaimed && !f.triedReserve },
+		remedy: func(s *State) { s.triedReserve = true },
 	},
 	{
 		// Under the write lock, one condition validates a whole prefix.

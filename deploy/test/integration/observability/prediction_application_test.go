@@ -139,9 +139,10 @@ func smallCluster() framework.Options {
 // fillMemoryWithOtherMap fills the memory of a [smallCluster], as another application would.
 func fillMemoryWithOtherMap(c *framework.Cluster) {
 	c.Admin.CreateMap("reports")
+	reports := c.Clients.StartProxyOn("reporter", c.Admin.LoginFile("reports", "reports"), "reports").Redis()
 	for i, size := 0, 50_000; size > 0; i++ {
 		require.Less(c.T, i, 100, "the memory does not fill up")
-		if c.Clients.PutBytes(framework.MonitorAddress, "reports", strconv.Itoa(i), size).Code() != "" {
+		if reports.Do("SET", strconv.Itoa(i), strings.Repeat("x", size)) != "OK" {
 			size /= 2
 		}
 	}

@@ -64,7 +64,7 @@ func TestRequestMetrics_CountEveryPathOnce(t *testing.T) {
 			"proxy, MULTI":  func(v string) { app.conn.Pipeline([]string{"MULTI"}, []string{"SET", "k", v}, []string{"EXEC"}) },
 		} {
 			write("vvvv")
-			write(strings.Repeat("v", 200_000))
+			write(strings.Repeat("v", 800_000))
 			time.Sleep(1500 * time.Millisecond) // Let the client report its failure.
 			wantRequests += 2
 			wantFailed++

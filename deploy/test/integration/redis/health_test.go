@@ -150,7 +150,7 @@ func TestRedisInfo_ReachesMaxmemoryAtFirstOOM(t *testing.T) {
 				}
 				reply := "OK"
 				for i := 0; reply == "OK" && i < 1000; i++ {
-					reply = redis.Do("SET", fmt.Sprintf("session:%032d", i), strings.Repeat("v", 100), "EX", "3600")
+					reply = redis.Do("SET", fmt.Sprintf("session:%032d", i), strings.Repeat("v", 2000), "EX", "3600")
 				}
 				require.Contains(t, reply, "OOM")
 				time.Sleep(6 * time.Second)
@@ -158,7 +158,7 @@ func TestRedisInfo_ReachesMaxmemoryAtFirstOOM(t *testing.T) {
 				capacity, _ := wire.FullestCapacity(c.HTTP.Cluster().Maps)
 				require.Equal(t, test.smallNode, capacity.Node)
 				require.EqualValues(t, limit, capacity.Limit)
-				require.InEpsilon(t, limit, capacity.Used, 0.01)
+				require.InEpsilon(t, limit+protocol.MemoryReserve/2, capacity.Used, 0.01)
 				require.Subset(t, strings.Fields(redis.Do("INFO", "memory")),
 					[]string{fmt.Sprint("used_memory:", capacity.Used), fmt.Sprint("maxmemory:", limit)})
 			})

@@ -155,7 +155,7 @@ func TestRedis_ReportsFullMap(t *testing.T) {
 	limited := func(_ string, o *appnode.Options) { o.MaxBytes = 1 << 20 }
 	framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true, Node: limited}, func(t *testing.T, c *framework.Cluster) {
 		redis := c.Clients.StartProxies(nearProxy)[0].Redis()
-		large := strings.Repeat("v", 1<<20-8<<10)
+		large := strings.Repeat("v", 1<<20+protocol.MemoryReserve/2-8<<10)
 		require.Equal(t, "OK", redis.Do("SET", "large", large))
 
 		replies := redis.Pipeline([]string{"INCR", "a"}, []string{"SET", "b", large[:10<<10]}, limiterCommand("a"))

@@ -1,7 +1,6 @@
 package libraries
 
 import (
-	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -19,11 +18,11 @@ func TestLargeJob_CompletesItsLife(t *testing.T) {
 	for _, name := range []string{"celery", "laravel", "sidekiq"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			q := &jobQueue{name: name, dir: t.TempDir()}
-			require.NoError(t, os.CopyFS(q.dir, os.DirFS("testdata/queues")))
-			command := queueLibraries[name](t, q.dir)
-			requireInstalled(t, command)
-			q.start(t, command, []cluster.Proxy{f.proxy})
+			q := newQueue(t, name)
+			if q == nil {
+				t.SkipNow()
+			}
+			q.start(t, []cluster.Proxy{f.proxy})
 
 			for _, kind := range []string{"large-retried", "large-dead", "plain"} {
 				require.NoError(t, q.enqueueKind(kind), kind)

@@ -70,12 +70,14 @@ func newFixture(t *testing.T, proxyFlags ...string) *fixture {
 }
 
 // startCluster returns a fixture without a proxy.
-func startCluster(t *testing.T) *fixture {
+func startCluster(t *testing.T, nodeFlags ...string) *fixture {
 	build.DependOnSources(t)
 	binaries, err := cluster.Build(t.Context())
 	require.NoError(t, err)
 
-	c, err := cluster.Start(t.Context(), cluster.Options{Binaries: binaries, Nodes: 2, Monitors: 1, Secure: true, Dir: t.TempDir()})
+	c, err := cluster.Start(t.Context(), cluster.Options{
+		Binaries: binaries, Nodes: 2, Monitors: 1, Secure: true, Dir: t.TempDir(), NodeFlags: nodeFlags,
+	})
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 

@@ -18,9 +18,7 @@ import (
 // therefore complete exactly once, at any speed.
 func TestMessenger_HandlesEveryMessage(t *testing.T) {
 	testsize.FullOnly(t)
-	if !succeeds(t, "php", "-r", "require 'Symfony/Component/Messenger/Bridge/Redis/autoload.php'; new Redis();") {
-		requireInstalled(t, nil)
-	}
+	requireMessenger(t)
 
 	f := newFixture(t)
 	proxies := map[string]cluster.Proxy{"a": f.proxy, "b": f.startProxy(t, "second", nil)} // by worker
@@ -54,6 +52,12 @@ func TestMessenger_HandlesEveryMessage(t *testing.T) {
 
 	for id, runs := range m.completions(t) {
 		require.Equal(t, 1, runs, "runs of message %s", id)
+	}
+}
+
+func requireMessenger(t *testing.T) {
+	if !succeeds(t, "php", "-r", "require 'Symfony/Component/Messenger/Bridge/Redis/autoload.php'; new Redis();") {
+		requireInstalled(t, nil)
 	}
 }
 

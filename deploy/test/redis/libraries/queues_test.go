@@ -151,6 +151,7 @@ func prepareSidekiq(t *testing.T, _ string) []string {
 // jobQueue is one library's producer and workers. It is not safe for concurrent use.
 type jobQueue struct {
 	name, dir string
+	program   []string      // takes the role as its last argument
 	requests  io.Writer     // the producer's input
 	replies   *bufio.Reader // the producer's output
 	producer  *os.Process
@@ -160,18 +161,28 @@ type jobQueue struct {
 	acknowledged []int
 }
 
+// newQueue prepares one of the queueLibraries. If it is not installed, newQueue reports that and returns nil.
+func newQueue(t *testing.T, name string) *jobQueue {
+	q := &jobQueue{name: name, dir: t.TempDir()}
+	require.NoError(t, os.CopyFS(q.dir, os.DirFS("testdata/queues")))
+	require.NoError(t, os.WriteFile(filepath.Join(q.dir, "completed"), nil, 0o600))
+
+	if q.program = queueLibraries[name](t, q.dir); q.program == nil {
+		t.Run(name, func(t *testing.T) { requireInstalled(t, nil) })
+		return nil
+	}
+	return q
+}
+
 // startQueues starts the installed libraries, and returns them with the workloads that enqueue their jobs.
 func startQueues(t *testing.T, proxies ...cluster.Proxy) (queues []*jobQueue, producers []*workload) {
-	for name, prepare := range queueLibraries {
-		q := &jobQueue{name: name, dir: t.TempDir()}
-		require.NoError(t, os.CopyFS(q.dir, os.DirFS("testdata/queues")))
-		command := prepare(t, q.dir)
-		if command == nil {
-			t.Run(name, func(t *testing.T) { requireInstalled(t, command) })
+	for name := range queueLibraries {
+		q := newQueue(t, name)
+		if q == nil {
 			continue
 		}
 
-		q.start(t, command, proxies)
+		q.start(t, proxies)
 		queues = append(queues, q)
 		producers = append(producers, &workload{name: name, clients: 1, step: q.enqueue})
 	}
@@ -188,21 +199,23 @@ func startQueues(t *testing.T, proxies ...cluster.Proxy) (queues []*jobQueue, pr
 }
 
 // start runs a worker on each proxy and the producer on the first, until the test ends.
-func (q *jobQueue) start(t *testing.T, command []string, proxies []cluster.Proxy) {
-	require.NoError(t, os.WriteFile(filepath.Join(q.dir, "completed"), nil, 0o600))
-	newProcess := func(role string, proxy cluster.Proxy) *exec.Cmd {
-		cmd := groupCommand(t, q.dir, slices.Concat(command, []string{role}))
-		cmd.Env = append(os.Environ(), "REDIS_URL="+proxyURL(t, proxy, "redis"))
-		return cmd
-	}
+func (q *jobQueue) start(t *testing.T, proxies []cluster.Proxy) {
+	q.startWorkers(t, proxies)
+	q.startProducer(t, q.newProcess(t, "produce", proxies[0]))
+}
 
+func (q *jobQueue) newProcess(t *testing.T, role string, proxy cluster.Proxy) *exec.Cmd {
+	cmd := groupCommand(t, q.dir, slices.Concat(q.program, []string{role}))
+	cmd.Env = append(os.Environ(), "REDIS_URL="+proxyURL(t, proxy, "redis"))
+	return cmd
+}
+
+func (q *jobQueue) startWorkers(t *testing.T, proxies []cluster.Proxy) {
 	for _, proxy := range proxies {
-		worker := newProcess("work", proxy)
+		worker := q.newProcess(t, "work", proxy)
 		worker.Stdout = worker.Stderr
 		q.startWorker(t, worker)
 	}
-
-	q.startProducer(t, newProcess("produce", proxies[0]))
 }
 
 func (q *jobQueue) startProducer(t *testing.T, producer *exec.Cmd) {

@@ -1,0 +1,92 @@
+package engine
+
+import (
+	"strings"
+	"time"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/kv/redisformat"
+)
+
+// A full map rejects every write that adds a byte, but a worker must often add some in order to take or finish a job. The
+// nodes therefore keep a reserve beyond their limits, of which a commit claims the share that its kind of write may use.
+// Producers are thus rejected first, and workers last.
+
+// fullMapTime is how long the map counts as full after it has rejected a write. Until then, commits claim the reserve at
+// their first attempt, and workers do not prepare large batches that would be rejected.
+const fullMapTime = 10 * time.Second
+
+// reserveShare is the part of the nodes' reserve that a write may use.
+type reserveShare int
+
+const (
+	noReserve    reserveShare = iota // it adds to a list, or to a stream with consumer groups
+	halfReserve                      // it is any other write
+	wholeReserve                     // it takes or finishes a job, publishes, or only removes data
+)
+
+var reserveKeys = [...]string{halfReserve: redisformat.HalfReserveKey, wholeReserve: redisformat.WholeReserveKey}
+
+// reserveShareOf returns the share of a program that has made these accesses.
+func reserveShareOf(accesses []itemAccess) reserveShare {
+	share := wholeReserve
+	for _, a := range accesses {
+		it := a.item
+		if it.writes == a.before.writes || strings.HasPrefix(it.Key, messagePrefix) {
+			continue
+		}
+
+		before, after := a.before.Collection(), it.Collection()
+		shrank := before != nil && (after == nil || after.Len() < before.Len())
+		switch {
+		case shrank && (before.Type() == collection.TypeList || before.Type() == collection.TypeSortedSet):
+			return wholeReserve
+		case it.valueChanged && isGroupWork(before, after):
+			return wholeReserve
+		case shrank || !it.Exists:
+		case it.valueChanged && after != nil && (after.Type() == collection.TypeList || after.HasGroups()):
+			share = noReserve
+		case !isRQWork(a):
+			share = min(share, halfReserve)
+		}
+	}
+	return share
+}
+
+// isGroupWork reports whether a stream with consumer groups has changed without gaining an entry. Both may be nil.
+func isGroupWork(before, after *collection.Collection) bool {
+	if !before.HasGroups() || after == nil || after.Type() != collection.TypeStream {
+		return false
+	}
+	return collection.Stream{Collection: after}.LastID() == collection.Stream{Collection: before}.LastID()
+}
+
+// isRQWork reports whether a writes one of RQ's keys, other than a new job. An RQ worker registers itself, and starts and
+// finishes each job, in transactions that pop nothing. Only their keys distinguish them from the writes of sessions.
+func isRQWork(a itemAccess) bool {
+	name := strings.TrimPrefix(a.item.Key, redisformat.FolderOf(a.item.Key).KeyPrefix())
+	return strings.HasPrefix(name, "rq:") && (a.before.Exists || !strings.HasPrefix(name, "rq:job:"))
+}
+
+// IsMapFull reports whether the map has recently rejected a write, so that a worker should add as little as it can.
+func (c *Call) IsMapFull() bool { return c.execution.round.isMapFull }
+
+// isMapFull reports whether the map has rejected a write within [fullMapTime].
+func (e *Engine) isMapFull() bool {
+	rejectedAt := e.rejectedAt.Load()
+	return rejectedAt != nil && time.Since(*rejectedAt) < fullMapTime
+}
+
+// claimReserve appends to a commit's branch the claim of the share that all its batches may use, if the map is full.
+func (r *round) claimReserve(ops []kv.Op) []kv.Op {
+	share := wholeReserve
+	for _, b := range r.executed {
+		share = min(share, b.reserveShare)
+	}
+
+	if !r.isMapFull || share == noReserve || !(&kv.Txn{Then: ops}).Writes() {
+		return ops
+	}
+	return append(ops, kv.Op{Kind: kv.OpDelete, Key: reserveKeys[share]})
+}
