@@ -148,7 +148,7 @@ func (s scrape) addNode(hb wire.Heartbeat) {
 		s.gauge("node_state", boolValue(hb.State == state), string(state))
 	}
 	s.gauge("disk_unsynced_seconds", float64(hb.Disk.OldestUnsyncedMS)/1000)
-	s.gauge("disk_full", boolValue(hb.Disk.Full))
+	s.gauge("disk_full", boolValue(hb.Disk.RejectsWrites()))
 	s.gauge("disk_repairing", boolValue(hb.Disk.Repairing != ""))
 	s.gauge("all_maps_bytes", float64(hb.Memory.Used))
 	if hb.Memory.Maps > 0 {

@@ -91,6 +91,20 @@ func (m *monitorList) all() (all, listed []string) {
 	return all, m.listed
 }
 
+// toProbe returns the addresses that this node would need after a restart. It returns none while a monitor responds at an
+// address that the registry does not list, as through NAT, because the listed one then need not work.
+func (m *monitorList) toProbe() []string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	for address, response := range m.responses {
+		if !slices.Contains(m.listed, address) && time.Since(response.at) < electionTimeout+m.interval {
+			return nil
+		}
+	}
+	return m.listed
+}
+
 // isActive reports whether address should currently receive heartbeats.
 func (m *monitorList) isActive(address string) bool {
 	m.mu.Lock()

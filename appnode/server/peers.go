@@ -155,12 +155,13 @@ func (p *peerWatcher) pollAll(ctx context.Context) {
 // poll fetches one peer's heartbeat and records the result. A response from a different data directory at that address
 // counts as a failure.
 func (p *peerWatcher) poll(ctx context.Context, info wire.NodeInfo) {
+	start := time.Now()
 	hb, err := p.fetchHeartbeat(ctx, info.Address, p.pollTimeout(info.UUID))
 	if err == nil && hb.UUID != info.UUID {
 		err = fmt.Errorf("node %s uses this address", hb.Name)
 	}
 	if ctx.Err() == nil {
-		p.recordPoll(info, hb, err)
+		p.recordPoll(info, hb, time.Since(start), err)
 	}
 }
 
@@ -240,13 +241,14 @@ func requestHeartbeat(
 }
 
 // recordPoll records the result of a poll. On failure, the peer's last heartbeat is retained.
-func (p *peerWatcher) recordPoll(info wire.NodeInfo, hb *wire.Heartbeat, err error) {
+func (p *peerWatcher) recordPoll(info wire.NodeInfo, hb *wire.Heartbeat, took time.Duration, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := p.states[info.UUID]
 	s.info = info
 	if err == nil {
 		s.lastSeen, s.heartbeat, s.failure = time.Now(), hb, ""
+		s.roundTrip = took
 		s.fullHeartbeat = sync.OnceValues(func() (*wire.Heartbeat, error) {
 			// Shared by several requests.
 			return requestHeartbeat(context.Background(), p.client, info.Address, wire.PathProbe, peerTimeout)
@@ -308,6 +310,22 @@ func (p *peerWatcher) unreachableNames() (names []string) {
 	}
 	slices.Sort(names)
 	return names
+}
+
+// blockedAddresses returns the sorted addresses of the peers that do not respond over new connections. It omits those that
+// are too distant for a probe, which needs four round trips within a second.
+func (p *peerWatcher) blockedAddresses() (addresses []string) {
+	const maxRoundTrip = peerInterval / 5
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for u, failures := range p.dialFailures {
+		if s, ok := p.states[u]; ok && failures >= protocol.UnreachableAfter && s.roundTrip < maxRoundTrip {
+			addresses = append(addresses, s.info.Address)
+		}
+	}
+	slices.Sort(addresses)
+	return addresses
 }
 
 // anySeenSince reports whether any node in uuids, other than this one, has responded to a poll after since.
@@ -391,6 +409,7 @@ type peerState struct {
 	info      wire.NodeInfo
 	lastSeen  time.Time       // zero if the peer has never responded
 	heartbeat *wire.Heartbeat // last poll response, or nil
+	roundTrip time.Duration   // of that poll
 	failure   string          // why the last poll failed; empty if the peer is considered up
 	// fullHeartbeat fetches a heartbeat that includes all maps, which polls omit if there are many. It sends at most
 	// one request per poll, and is nil if heartbeat is nil.

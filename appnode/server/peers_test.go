@@ -31,8 +31,8 @@ func newHeartbeat(name string, seq protocol.Seq) *wire.Heartbeat {
 func TestPeerWatcher_TracksReachability(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &peerWatcher{states: map[protocol.UUID]peerState{}}
-		p.recordPoll(nodeInfo("app2"), newHeartbeat("app2", 40), nil)
-		p.recordPoll(nodeInfo("app3"), nil, errors.New("connection refused"))
+		p.recordPoll(nodeInfo("app2"), newHeartbeat("app2", 40), 0, nil)
+		p.recordPoll(nodeInfo("app3"), nil, 0, errors.New("connection refused"))
 		time.Sleep(1500 * time.Millisecond)
 		latest := func(seq protocol.Seq) map[protocol.MapID]protocol.Position {
 			return latestPositions(newHeartbeat("app1", seq).Maps, nil)
@@ -46,7 +46,7 @@ func TestPeerWatcher_TracksReachability(t *testing.T) {
 		require.Equal(t, wire.Peer{Name: "app3", UUID: "u-app3", Address: "app3:8081", Status: wire.PeerDown, AgeMS: -1, Reason: "connection refused"},
 			app3.toWire(nil))
 
-		p.recordPoll(nodeInfo("app2"), nil, errors.New("timeout"))
+		p.recordPoll(nodeInfo("app2"), nil, 0, errors.New("timeout"))
 		require.Equal(t, wire.PeerDown, p.states["u-app2"].reachability())
 		require.Equal(t, app2.lastSeen, p.states["u-app2"].lastSeen, "the last heartbeat must be retained")
 		p.retainStates(map[protocol.UUID]bool{"u-app2": true})
@@ -78,7 +78,7 @@ func TestPeerState_ComputesLagPerMap(t *testing.T) {
 func TestPeerWatcher_ReportsOnlyDialTargetsUnreachable(t *testing.T) {
 	nodes := []wire.NodeInfo{nodeInfo("a"), nodeInfo("b"), nodeInfo("d"), nodeInfo("e"), nodeInfo("f")}
 	p := &peerWatcher{states: map[protocol.UUID]peerState{}, dialFailures: map[protocol.UUID]int{}}
-	p.recordPoll(nodeInfo("e"), newHeartbeat("e", 1), nil)
+	p.recordPoll(nodeInfo("e"), newHeartbeat("e", 1), 0, nil)
 	p.retainDialFailures(dialTargets(nodes, "u-a"))
 	for range protocol.UnreachableAfter {
 		p.recordDial("u-e", false)

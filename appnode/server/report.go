@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"understudy.example/appnode/internal/replica"
+	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/heartbeat"
 	"understudy.example/pkg/transport/wire"
@@ -34,6 +35,8 @@ type reporter struct {
 	peers    *peerWatcher
 	disk     *diskWatcher
 	requests *requestCounters
+
+	monitorPorts *daemon.PortProbe
 
 	cache    heartbeatCache
 	stopping atomic.Bool // set by announceStop
@@ -137,6 +140,7 @@ func (r *reporter) baseHeartbeat() wire.Heartbeat {
 
 	replicas := r.replicas.Replicas()
 	r.peers.addTo(&hb, replicas)
+	hb.CannotConnect = slices.Concat(r.monitorPorts.Failing(), r.peers.blockedAddresses())
 	hb.Disk = r.disk.report(replicas)
 	return hb
 }

@@ -74,6 +74,7 @@ func (m *monitor) newHook(o Options, dial secure.Dial, log zerolog.Logger) *hook
 			_, history, changed := m.coordinator.Latest()
 			return m.store.State().Cluster, history, changed
 		},
+		MapCount: func() int { return len(m.store.State().Maps) },
 		IsLeader: m.store.IsLeader,
 		Dial:     dial,
 		Metrics:  m.hookMetrics,

@@ -37,6 +37,9 @@ type Network struct {
 	// IsMemberHost, if not nil, reports whether host is the IP address of a host passed to Preresolve. Such hosts are
 	// cluster members, whose TLS handshakes do not queue behind those of clients.
 	IsMemberHost func(host string) bool
+
+	// dialTCP is Dial without encryption. It is set by [Encryption.Open].
+	dialTCP func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
 // TCP returns the real network. Its Dial is limited only by the context, and depends on DNS only for names that have

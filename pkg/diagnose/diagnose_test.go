@@ -220,7 +220,7 @@ func TestCheck_NamesReplacementGuideAfterLongSilence(t *testing.T) {
 		c.Nodes[1].HeartbeatAgeMS = ageMS
 
 		problem := strings.Join(Check(c, now).WithCode(NodeDown).Problems(), "")
-		require.Equal(t, want, strings.Contains(problem, "#replace-a-node"), "%d ms: %s", ageMS, problem)
+		require.Equal(t, want, strings.Contains(problem, "disaster-recovery.md"), "%d ms: %s", ageMS, problem)
 	}
 }
 
@@ -232,5 +232,5 @@ func TestCheck_IsolatedNodeDoesNotSuggestReplacingPeer(t *testing.T) {
 
 	problem := strings.Join(Check(c, now).WithCode(NodeDown).Problems(), "")
 	require.Contains(t, problem, "app2 is unresponsive")
-	require.NotContains(t, problem, "#replace-a-node")
+	require.NotContains(t, problem, "disaster-recovery.md")
 }

@@ -10,8 +10,17 @@ import (
 
 const growthRejected = "Writes that add data are rejected, while reads and deletes work"
 
-// cacheAdvice follows the other remedies for full memory.
-const cacheAdvice = ", or run understudy redis cache --map NAME --db 1 --size 256MiB"
+// memoryRemedy returns the next step and the command for a node whose maps need more memory.
+func memoryRemedy(n wire.NodeStatus) (nextStep, command string) {
+	if isUnreachable(n) { // Its limit applies while it is down, and restarting the other node would stop all requests.
+		return "Start " + n.Name + " first, whose limit applies while it is down", ""
+	}
+	if n.Memory.Explicit {
+		return "Restart one node after the other with a higher --all-maps-bytes", ""
+	}
+	return "Give one node after the other more than " + protocol.FormatSize(n.Memory.Total) + " of memory, on its machine",
+		"understudy join --memory SIZE"
+}
 
 // checkMemoryFull reports the maps whose primaries are rejecting writes for lack of memory. If the nodes' budget is the
 // limit, the cause is a finding of its own, because it names a map that the affected map's users may not see.
@@ -41,15 +50,16 @@ func (c *checker) checkMemoryFull() {
 				Code: MemoryFull, Subject: Subject{KindMap, m.Name},
 				mapFormat: "the size limit of " + protocol.FormatSize(limit.Limit) + " is reached in %s",
 				Impact:    growthRejected,
-				NextStep:  "Delete keys, raise --max-bytes" + cacheAdvice,
+				NextStep:  "Restart one node after the other with a higher --max-bytes",
 			})
 		default:
-			c.add(Finding{
+			f := Finding{
 				Code: MemoryFull, Subject: Subject{KindMap, m.Name}, Cause: cause,
 				mapFormat: "no memory is left for %s",
 				Impact:    growthRejected,
-				NextStep:  "Delete keys, add memory to the nodes" + cacheAdvice,
-			})
+			}
+			f.NextStep, f.Command = memoryRemedy(c.node(limit.Node))
+			c.add(f)
 		}
 	}
 }
@@ -73,12 +83,17 @@ func (c *checker) addFullNodes(names []string) *Ref {
 		// The map's size excludes TTLs and the surcharge, so printing it would suggest that memory is left.
 		summary += ", where the largest map is " + largest.Name
 	}
-	return c.add(Finding{
-		Code: MemoryFull, Subject: clusterSubject,
-		Summary:  summary,
-		Impact:   growthRejected,
-		NextStep: "Delete keys, add memory to the nodes" + cacheAdvice,
-	})
+	f := Finding{Code: MemoryFull, Subject: clusterSubject, Summary: summary, Impact: growthRejected}
+	f.NextStep, f.Command = memoryRemedy(c.node(names[0]))
+	return c.add(f)
+}
+
+// node returns the named node, or the zero value.
+func (c *checker) node(name string) wire.NodeStatus {
+	if i := slices.IndexFunc(c.Nodes, func(n wire.NodeStatus) bool { return n.Name == name }); i >= 0 {
+		return c.Nodes[i]
+	}
+	return wire.NodeStatus{}
 }
 
 // currentMemory returns the memory usage of n. If n is down, it prefers a primary's figures to the node's last report.

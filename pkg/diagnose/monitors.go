@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 
@@ -42,10 +41,11 @@ func (c *checker) checkMonitors() {
 		c.checkColocation(hasWitness)
 	}
 	c.checkMachines()
+	c.checkReplicaMachines()
 }
 
 const (
-	checkBucket = "Check the object store, the access key and the network"
+	checkBucket = "Make sure that the monitors can reach the object store, and that their access key is valid"
 	needsPeer   = "It cannot continue without the other monitor"
 )
 
@@ -86,7 +86,8 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 			Code: MonitorDown, Subject: s, Cause: cmp.Or(diskFault, c.clusterCause(MonitorsUnreachable)),
 			Summary:  "monitor " + m.Name + " is down or unreachable",
 			Impact:   impact,
-			NextStep: "Start " + m.Name + ", or check its network",
+			NextStep: "Start " + m.Name + " on " + hostname(m.Address) + ", unless a firewall blocks its port " + port(m.Address),
+			Command:  startCommand(m.Address, "understudy-monitor"),
 		})
 	case partition != nil: // The bucket works, and is right to exclude this monitor.
 	case m.WitnessPending: // A monitor that has failed still counts as reachable until its peer next queries it.
@@ -116,6 +117,30 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 	}
 }
 
+// mergeMachineFaults makes one cause of a node and a monitor that are down on the same machine.
+func (c *checker) mergeMachineFaults() {
+	for i, node := range c.findings {
+		if node.Code != NodeDown || node.Cause != nil {
+			continue
+		}
+
+		address := c.node(node.Subject.Name).Address
+		colocated, _, loopback := splitMonitors(c.Cluster, address)
+		mayBeRunning := c.lacksQuorum || c.cause(KindNode, []string{node.Subject.Name}, PartialPartition) != nil
+		if loopback || mayBeRunning {
+			continue
+		}
+
+		for j, f := range c.findings {
+			if root := f.root(); root.Code == MonitorDown && slices.Contains(colocated, root.Subject.Name) {
+				c.findings[j].Cause = new(node.root())
+				c.findings[i].NextStep = "Its monitor is down too, so start the machine " + hostname(address) + ", or both services on it"
+				c.findings[i].Command = startCommand(address, "understudy-monitor understudy-node")
+			}
+		}
+	}
+}
+
 // checkScheduledBackup reports a failed backup on the machine of m. Another machine's success does not make up for it,
 // because that backup may be stored only on that machine.
 func (c *checker) checkScheduledBackup(m wire.MonitorStatus) {
@@ -127,8 +152,8 @@ func (c *checker) checkScheduledBackup(m wire.MonitorStatus) {
 		Code: BackupFailed, Subject: Subject{KindMonitor, m.Name},
 		Summary:  "the daily backup failed on the machine of " + m.Name + " (" + hostname(m.Address) + ")",
 		Impact:   "There may be no recent backup to restore",
-		NextStep: "Fix the cause that its log shows, and start understudy-backup again",
-		Command:  "journalctl -u understudy-backup",
+		NextStep: "Fix the cause that journalctl -u understudy-backup shows there, and run it again",
+		Command:  "systemctl start understudy-backup",
 	})
 }
 
@@ -146,7 +171,7 @@ func (c *checker) monitorFault() *Ref {
 // checkColocation reports the first node whose machine also hosts enough monitors that losing it would break the
 // quorum. It ignores loopback addresses, which indicate a test cluster.
 func (c *checker) checkColocation(hasWitness bool) {
-	advice := "Run monitors on machines of their own"
+	advice := "Add a tiebreaker, which is a bucket or a monitor on a third machine"
 	if hasWitness {
 		advice = "Run the two monitors on different machines"
 	}
@@ -200,6 +225,31 @@ func (c *checker) checkMachines() {
 	}
 }
 
+// checkReplicaMachines reports the first map whose members are all on one machine.
+func (c *checker) checkReplicaMachines() {
+	hosts := map[string]string{}
+	for _, n := range c.Nodes {
+		if !isLoopback(n.Address) {
+			hosts[n.Name] = hostname(n.Address)
+		}
+	}
+
+	for _, m := range c.Maps {
+		host := hosts[m.Primary]
+		isElsewhere := func(name string) bool { return hosts[name] != host }
+		if host == "" || len(m.Members) < 2 || slices.ContainsFunc(m.Members, isElsewhere) || c.clusterCause(MachineCritical) != nil {
+			continue
+		}
+
+		c.add(Finding{
+			Code: MachineCritical, Subject: clusterSubject,
+			Summary:  "requests would wait if the machine of " + strings.Join(m.Members, " and ") + " failed",
+			Impact:   "All replicas of a map are on that machine",
+			NextStep: "Replace one of these nodes with one on another machine",
+		})
+	}
+}
+
 // CheckMachineLoss returns an error if losing the machine at address would break the quorum of a cluster with a
 // witness. It returns nil if there is no witness, or if all monitors share a loopback address, in which case only
 // processes can fail.
@@ -233,13 +283,5 @@ func splitMonitors(c wire.Cluster, address string) (colocated []string, others [
 			others = append(others, m)
 		}
 	}
-	return colocated, others, host == "localhost" || host == "" || net.ParseIP(host).IsLoopback()
-}
-
-func hostname(address string) string {
-	host, _, err := net.SplitHostPort(address)
-	if err != nil {
-		return address
-	}
-	return host
+	return colocated, others, isLoopback(address)
 }

@@ -59,6 +59,10 @@ func (c *checker) checkNodes() {
 
 // checkRejected reports the processes that the monitors reject, unless another finding covers them.
 func (c *checker) checkRejected(down []wire.NodeStatus) {
+	if c.Cluster.Cluster == "" { // A monitor that has not loaded its registry knows no node.
+		return
+	}
+
 	rebuildNodes := c.NodesForRebuild()
 	for _, w := range c.Rejected {
 		isRegisteredAddress := slices.ContainsFunc(down, func(n wire.NodeStatus) bool { return n.Address == w.Address })
@@ -98,10 +102,13 @@ func (c *checker) checkLinks(differences []wire.Disagreement) {
 	for _, d := range differences {
 		c.add(Finding{
 			Code: PartialPartition, Subject: Subject{KindNode, d.Subject},
-			Cause:    c.cause(KindNode, []string{d.Subject}, NodeDataMissing, NodeDown),
+			Cause: cmp.Or(
+				c.cause(KindNode, []string{d.Subject}, NodeDataMissing, NodeDown),
+				c.cause(KindNode, []string{d.Subject, d.Observer}, NodePortBlocked, ReplicationFailing, PartialPartition),
+			),
 			Summary:  d.String(),
 			Impact:   "Replication or failover may fail between them",
-			NextStep: "Check the network and the firewalls between them",
+			NextStep: "Check the firewalls and the MTU between them",
 		})
 	}
 }
@@ -154,7 +161,12 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 		Summary:  n.Name + " is down",
 		Impact:   noReplicas,
 		NextStep: "Start " + n.Name,
+		Command:  startCommand(n.Address, "understudy-node"),
 		Cause:    c.checkDiskFailed(n), // A failed disk in its last report is probably why it exited.
+	}
+
+	if !isLoopback(n.Address) {
+		f.NextStep += " on " + hostname(n.Address) + ", or that machine if it is off"
 	}
 
 	// Refine the advice by what is known about the silence.
@@ -162,19 +174,21 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 	case c.lacksQuorum:
 		f.Summary = n.Name + " is " + Unreachable
 		f.NextStep = checkOtherSide
+		f.Command = ""
 		f.Cause = cmp.Or(c.clusterCause(MonitorPartitioned), f.Cause)
 	case hasSlowLink(n):
 		f.Cause = c.clusterCause(MonitorLinkSlow)
 	case reachableByPeer:
 		f.Summary = n.Name + " is unresponsive, but other nodes can reach it"
-		f.NextStep = "Check the network between " + n.Name + " and the monitor"
+		f.NextStep = "Check the firewalls and the MTU between " + n.Name + " and the monitor"
+		f.Command = ""
 	case n.HeartbeatAgeMS < 0:
 		f.Summary = n.Name + " is unresponsive"
 		fallthrough
 	case n.HeartbeatAgeMS > maxRestartTime.Milliseconds():
-		f.NextStep += ", or run understudy join on its machine if its address has changed"
+		f.Detail = "if it has moved, run understudy join there"
 		if c.SourceNode == "" { // A node that reaches no monitor may itself be the one that is cut off.
-			f.Detail = "if its machine is lost, see docs/disaster-recovery.md#replace-a-node"
+			f.Detail += ". If it is lost, see docs/disaster-recovery.md"
 		}
 	}
 	c.add(f)
@@ -207,7 +221,7 @@ func (c *checker) checkDisk(n wire.NodeStatus) {
 			Impact:   "It cannot store writes, and exits once another node has its data",
 			NextStep: "Keep it running, and start another node",
 		})
-	case n.Disk.Full:
+	case n.Disk.RejectsWrites():
 		diskFault = c.add(Finding{
 			Code: DiskFull, Subject: s,
 			Summary:  n.Name + " has a full disk",
@@ -256,7 +270,8 @@ func (c *checker) checkRunning(n wire.NodeStatus) {
 			Code: NodePortBlocked, Subject: s,
 			Summary:  n.Name + " accepts no connections",
 			Impact:   "It sends heartbeats, but no process can reach it at " + n.Address,
-			NextStep: "Check its firewall and --advertise, or run understudy join there if it has moved",
+			NextStep: c.openPorts(n.Address),
+			Detail:   "if it has moved, run understudy join there",
 		})
 
 	case n.State == protocol.StateCorrupt:
@@ -318,7 +333,8 @@ func (c *checker) checkSettings(n wire.NodeStatus) {
 			Code: ClockSkew, Subject: s,
 			Summary:  fmt.Sprintf("the clock of %s is off by %s", n.Name, skew.Round(time.Second)),
 			Impact:   "Its logs are hard to compare, but replication does not depend on clocks",
-			NextStep: "Check its time synchronization",
+			NextStep: "Turn on time synchronization on its machine and on the monitors'",
+			Command:  "timedatectl set-ntp true",
 		})
 	}
 }
@@ -342,7 +358,7 @@ func (c *checker) checkReplicas(n wire.NodeStatus) {
 			Code: ReplicationFailing, Subject: s, Cause: cause,
 			Summary:  n.Name + " cannot replicate " + names,
 			Impact:   "It falls behind",
-			NextStep: "Check the network between " + n.Name + " and the primary",
+			NextStep: "Check the firewalls and the MTU between " + n.Name + " and the primary",
 			Detail:   failing[0].Fault,
 		})
 	}
@@ -447,6 +463,7 @@ func (c *checker) checkMemory() {
 		}
 	}
 
+	cause := c.clusterCause(MemoryFull)
 	for _, n := range c.Nodes {
 		n.Memory = c.currentMemory(n)
 		size := assigned[n.Name]
@@ -475,19 +492,21 @@ func (c *checker) checkMemory() {
 			}
 		}
 
-		next := "Delete keys, add memory or set its --all-maps-bytes"
-		if n.State == protocol.StateUnreachable { // Its limit applies while it is down.
-			next = "Delete keys, or remove " + n.Name + " if it is permanently down"
-		} else if n.Memory.Explicit {
-			next = "Delete keys, or raise its --all-maps-bytes"
-		}
-		c.add(Finding{
+		f := Finding{
 			Code: MemoryNearLimit, Subject: Subject{KindNode, n.Name},
 			Summary: fmt.Sprintf("the maps of %s take %s, and its limit is %s",
 				n.Name, protocol.FormatSize(size), protocol.FormatSize(n.Memory.Maps)),
-			Impact:   impact,
-			NextStep: next,
-		})
+			Impact: impact,
+		}
+		f.NextStep, f.Command = memoryRemedy(n)
+
+		// Members hold the same maps, so they fill together, and the remedy covers them all.
+		if n.Async {
+			c.add(f)
+		} else {
+			f.Cause = cause
+			cause = c.add(f)
+		}
 	}
 }
 

@@ -59,11 +59,17 @@ func (c *checker) checkPartition() {
 	if len(c.Nodes) > 0 && !slices.ContainsFunc(c.Nodes, isUnreachable) {
 		summary = "monitor " + self.Name + " is partitioned from " + other.Name + ", which holds the tiebreaker"
 	}
+	nextStep := "Run understudy status on the machine of " + other.Name + ", and repair the network between them"
+	if c.Cluster.Cluster == "" { // It has just booted, so the other machine is more likely still off.
+		summary = "this machine is waiting for " + other.Name + ", which holds the tiebreaker"
+		nextStep = "Start the machine of " + other.Name + ", or if it is on, repair the network between them"
+	}
+
 	c.add(Finding{
 		Code: MonitorPartitioned, Subject: clusterSubject,
 		Summary:  summary,
 		Impact:   "The other machine took over, so recovering this one could create two primaries",
-		NextStep: "Run understudy status on the machine of " + other.Name + ", and repair the network between them",
+		NextStep: nextStep,
 		Detail:   self.WitnessFault,
 	})
 }

@@ -116,7 +116,8 @@ m1    monitor  leader       -    10.0.0.3:8079
 
 NODE_DOWN  app2 is down.
   Impact:  Writes have one replica, and failover is unavailable.
-  Next:    Start app2.
+  Next:    Start app2 on 10.0.0.2, or that machine if it is off.
+           systemctl start understudy-node
 `, status(t, c))
 }
 

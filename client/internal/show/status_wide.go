@@ -171,7 +171,7 @@ func heartbeatAge(ms int64) string {
 
 // writeRejectedNodes prints the nodes whose heartbeats are rejected.
 func writeRejectedNodes(w io.Writer, c wire.Cluster) error {
-	if len(c.Rejected) == 0 {
+	if len(c.Rejected) == 0 || c.Cluster == "" { // A monitor that has not loaded its registry knows no node.
 		return nil
 	}
 	if _, err := fmt.Fprintln(w, "REJECTED NODES"); err != nil {

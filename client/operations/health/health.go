@@ -95,8 +95,16 @@ func Assess(c wire.Cluster, self Process, readErr error) Report {
 		reason += " The cluster is otherwise healthy."
 	}
 
-	heading := map[int]string{Healthy: "healthy", AtRisk: "at risk", Unavailable: "unavailable"}[severity.ExitCode()]
-	return Report{severity.ExitCode(), heading + ": " + reason, problems, findings}
+	return Report{severity.ExitCode(), headings[severity] + ": " + reason, problems, findings}
+}
+
+// headings begins each summary. A warning has the exit code of a healthy cluster, but the alerts call it unhealthy.
+var headings = map[diagnose.Severity]string{
+	diagnose.OK:       "healthy",
+	diagnose.Info:     "healthy",
+	diagnose.Warning:  "warning",
+	diagnose.AtRisk:   "at risk",
+	diagnose.Critical: "unavailable",
 }
 
 var defaultMap = diagnose.Subject{Kind: diagnose.KindMap, Name: protocol.DefaultMapName}

@@ -163,12 +163,10 @@ alerts_guide() {
   succeeds app1 "systemctl stop understudy-proxy@shop.{socket,service}; ! $cron_job"
   [ "$(grep -c ^/PING "$work/received")" = 1 ] || fail "expected one ping: $(cat "$work/received")"
 
-  step "the test sends three messages"
+  step "the test sends two messages"
   follow_alerts_guide app2 'systemctl stop understudy-node'
-  for event in no-spare unhealthy; do
-    grep "^/HOOK .*\"event\":\"$event\"" "$work/received" || fail "no $event message arrived during the pause"
-  done
-  await "the third message arrives" grep '^/HOOK .*"event":"healthy"' "$work/received"
+  grep '^/HOOK .*"event":"unhealthy"' "$work/received" || fail "no message arrived during the pause"
+  await "the second message arrives" grep '^/HOOK .*"event":"healthy"' "$work/received"
 }
 
 await_failed_backup() {

@@ -58,6 +58,8 @@ type Options struct {
 	HeartbeatAges func() map[string]int64
 	// UnreachableNodes returns [wire.MonitorReport.UnreachableNodes]. It may be nil.
 	UnreachableNodes func() map[string]protocol.Incarnation
+	// CannotConnect returns [wire.MonitorReport.CannotConnect]. It may be nil.
+	CannotConnect func() []string
 	// Alert returns [wire.MonitorReport.Alert]. It may be nil.
 	Alert func() *wire.Alert
 	// Encryption returns this monitor's encryption status.

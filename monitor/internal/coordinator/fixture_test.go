@@ -70,6 +70,8 @@ func (fakeMembership) Addresses() []string { return nil }
 
 func (fakeMembership) UnreachableFrom(string) map[string]protocol.Incarnation { return nil }
 
+func (fakeMembership) ReportsOfSettled(time.Duration) []wire.MonitorReport { return nil }
+
 func (fakeMembership) IsVoter() bool { return true }
 
 func (fakeMembership) CheckListedByWitness() error { return nil }

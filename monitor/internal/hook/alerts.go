@@ -20,9 +20,6 @@ const (
 	checkInterval = time.Second
 	// startDelay lets a restarted monitor learn the latest alert from its peers before it acts on the one in its file.
 	startDelay = 5 * time.Second
-	// alertTimeout bounds one delivery of an alert. It is generous because nothing waits behind it, and because a slow
-	// receiver would otherwise get a copy with every retry.
-	alertTimeout = 30 * time.Second
 	// maxAlertRetryDelay caps the backoff between deliveries of one alert.
 	maxAlertRetryDelay = time.Minute
 )
@@ -54,7 +51,7 @@ type Alerts struct {
 
 	mu        sync.Mutex // guards the fields below
 	debouncer debouncer
-	status    wire.Cluster // of the latest check
+	cluster   string // the ID in the latest check
 }
 
 // NewAlerts returns the alerts for h, and reads their file. Call [Alerts.Run] to start them.
@@ -125,7 +122,7 @@ func (a *Alerts) check(ctx context.Context) {
 
 	// Mixed versions are the normal state of a rolling upgrade, however long it takes.
 	findings = findings.Filter(func(f diagnose.Finding) bool { return f.Code != diagnose.VersionSkew })
-	a.status = status
+	a.cluster = status.Cluster
 	a.debouncer.observe(time.Now(), findings, leader != "")
 }
 
@@ -188,12 +185,12 @@ func (a *Alerts) dueEvent(kind string) (Event, bool) {
 	if !a.debouncer.isDue(kind) {
 		return Event{}, false
 	}
-	return newAlertEvent(a.debouncer.alert, a.opts.Monitor, a.status, a.debouncer.causes()), true
+	return newAlertEvent(a.debouncer.alert, a.cluster, a.debouncer.causes()), true
 }
 
 // deliver makes one attempt, and records its success.
 func (a *Alerts) deliver(ctx context.Context, kind string, e Event) error {
-	ctx, cancel := context.WithTimeout(ctx, alertTimeout)
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	if err := a.hook.send(ctx, kind, e); err != nil {
 		return err

@@ -3,7 +3,6 @@ package hook
 import (
 	"cmp"
 	"fmt"
-	"net"
 	"strings"
 	"time"
 
@@ -23,12 +22,13 @@ type Event struct {
 	ID      uint64         `json:"id"` // unchanged on redelivery
 	Event   string         `json:"event"`
 	Cluster string         `json:"cluster"`
-	Map     string         `json:"map"` // the map's name; Map, Epoch and Node are zero in an alert
+	Map     string         `json:"map"`            // one of Maps, which is the default map if that has moved
+	Maps    []string       `json:"maps,omitempty"` // all that have moved; Map, Maps, Epoch and Node are zero in an alert
 	Epoch   protocol.Epoch `json:"epoch"`
 	Node    string         `json:"node"`
 	Detail  string         `json:"detail"`
 	At      time.Time      `json:"at"`
-	// Text is one line for a person: the machine, the problem and the next step. Chat webhooks display this field.
+	// Text is one line for a person: what has happened, and the next step. Chat webhooks display this field.
 	Text string `json:"text"`
 	// Codes lists the findings that an alert covers, as in [wire.Alert].
 	Codes []string `json:"codes,omitempty"`
@@ -36,55 +36,86 @@ type Event struct {
 	DurationMS int64 `json:"duration_ms,omitempty"`
 }
 
-func shouldDeliver(kind registry.EventKind) bool {
-	return kind == registry.KindFailover || kind == registry.KindSwitchover || kind == registry.KindForcedFailover ||
-		kind == registry.KindNoSpare
+func isPrimaryChange(kind registry.EventKind) bool {
+	return kind == registry.KindFailover || kind == registry.KindSwitchover || kind == registry.KindForcedFailover
 }
 
-// newEvent converts an event of the cluster's history.
-func newEvent(cluster string, e registry.HistoryEvent) Event {
-	mapName := cmp.Or(e.MapName, protocol.DefaultMapName)
+// movesWith returns one event of history for each map that has moved together with that of e, beginning with e. It omits
+// the epochs up to those in announced.
+//
+// A map's change is complete only after its first response, or a second later. The promotions are recorded together,
+// though, so these identify the other maps. A forced failover has no separate event for its promotion.
+func movesWith(e registry.HistoryEvent, history []registry.HistoryEvent, announced announcedEpochs) []registry.HistoryEvent {
+	moves := []registry.HistoryEvent{e}
+	listed := map[protocol.MapID]bool{e.Map: true}
+
+	for _, other := range history {
+		isSameKind := other.Kind == e.Kind || (other.Kind == registry.KindPromoted && e.Kind != registry.KindForcedFailover)
+		isSameMove := other.Node == e.Node && other.FormerPrimary == e.FormerPrimary && other.At.Sub(e.At).Abs() < maxMoveSpread
+		if isSameKind && isSameMove && !listed[other.Map] && !announced.has(other) {
+			listed[other.Map] = true
+			moves = append(moves, other)
+		}
+	}
+	return moves
+}
+
+// announcedEpochs holds, for each map, the latest epoch whose primary change an event has covered.
+type announcedEpochs map[protocol.MapID]protocol.Epoch
+
+func (a announcedEpochs) has(e registry.HistoryEvent) bool { return e.Epoch <= a[e.Map] }
+
+// newEvent converts the result of [movesWith].
+func newEvent(cluster string, moves []registry.HistoryEvent) Event {
+	e := moves[0]
+	named := e // Its map is the one that scripts for a single map see.
+	var names []string
+	for _, move := range moves {
+		names = append(names, cmp.Or(move.MapName, protocol.DefaultMapName))
+		if move.MapName == "" {
+			named = move
+		}
+	}
+	protocol.SortMaps(names, func(name string) string { return name })
+
+	next := "Another message follows only if the cluster is still unhealthy in a minute."
+	if e.Kind == registry.KindForcedFailover {
+		next = "Check the application's data, because writes may be lost."
+	}
+
 	detail := eventlog.Describe(e).Message
-
-	text := fmt.Sprintf("Understudy on %s, map %s: %s.", e.Node, mapName, detail)
-	text += map[registry.EventKind]string{ // The detail of no-spare already ends with the next step.
-		registry.KindFailover:       " Check " + cmp.Or(e.FormerPrimary, e.Node) + ", and run understudy status",
-		registry.KindSwitchover:     " If you did not expect this, run understudy status",
-		registry.KindForcedFailover: " Check the application's data, because writes may be lost.",
-	}[e.Kind]
-
 	return Event{
 		V:          1,
 		ID:         e.ID,
 		Event:      string(e.Kind),
 		Cluster:    cluster,
-		Map:        mapName,
-		Epoch:      e.Epoch,
+		Map:        cmp.Or(named.MapName, protocol.DefaultMapName),
+		Maps:       names,
+		Epoch:      named.Epoch,
 		Node:       e.Node,
 		Detail:     detail,
 		At:         e.At,
-		Text:       text,
+		Text:       "Understudy: " + detail + ", for " + diagnose.MapNames(names) + ". " + next,
 		DurationMS: registry.DurationMS(e.TimelineMS),
 	}
 }
 
-// newAlertEvent describes an alert that the named monitor sends. An unhealthy one needs at least one root cause.
-func newAlertEvent(alert wire.Alert, monitor string, status wire.Cluster, roots diagnose.Findings) Event {
-	e := Event{V: 1, ID: alert.ID, Cluster: status.Cluster, At: time.Now().UTC(), Codes: alert.Codes}
+// newAlertEvent describes an alert. An unhealthy one needs at least one root cause.
+func newAlertEvent(alert wire.Alert, cluster string, roots diagnose.Findings) Event {
+	e := Event{V: 1, ID: alert.ID, Cluster: cluster, At: time.Now().UTC(), Codes: alert.Codes}
 	if !alert.Unhealthy {
 		e.Event = "healthy"
 		e.Detail = "no action is needed."
 		if len(alert.Codes) > 0 {
 			e.Detail += " Resolved: " + strings.Join(alert.Codes, ", ")
 		}
-		e.Text = "Understudy is healthy again, reports " + machineOf(diagnose.Subject{}, monitor, status) + ": " + e.Detail
+		e.Text = "Understudy is healthy again: " + e.Detail
 		return e
 	}
 
 	e.Event = "unhealthy"
 	e.Detail = protocol.SanitizeLine(describeFaults(roots), protocol.MaxDetail)
-	e.Text = "Understudy is unhealthy on " + machineOf(roots[0].Subject, monitor, status) + ": " + e.Detail +
-		" [" + strings.Join(alert.Codes, ", ") + "]"
+	e.Text = "Understudy is unhealthy: " + e.Detail + " [" + strings.Join(alert.Codes, ", ") + "]"
 	return e
 }
 
@@ -99,37 +130,4 @@ func describeFaults(roots diagnose.Findings) string {
 		parts = append(parts, fmt.Sprintf("For %d more, run understudy status", omitted))
 	}
 	return strings.Join(parts, " | ")
-}
-
-// machineOf returns the name and host of the process that s refers to. That is the primary for a map, and the named
-// monitor if s has no process.
-func machineOf(s diagnose.Subject, monitor string, status wire.Cluster) string {
-	for _, m := range status.Maps {
-		if s.Kind == diagnose.KindMap && m.Name == s.Name {
-			s = diagnose.Subject{Kind: diagnose.KindNode, Name: m.Primary}
-		}
-	}
-	for _, n := range status.Nodes {
-		if s.Kind == diagnose.KindNode && n.Name == s.Name {
-			return withHost(n.Name, n.Address)
-		}
-	}
-
-	if s.Kind == diagnose.KindMonitor {
-		monitor = s.Name
-	}
-	for _, m := range status.Monitors {
-		if m.Name == monitor {
-			return withHost(m.Name, m.Address)
-		}
-	}
-	return monitor
-}
-
-func withHost(name, address string) string {
-	host, _, err := net.SplitHostPort(address)
-	if err != nil || host == "" || host == name {
-		return name
-	}
-	return name + " (" + host + ")"
 }

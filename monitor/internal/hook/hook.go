@@ -1,6 +1,6 @@
 // Package hook notifies external systems of cluster events. It runs a command or calls a signed webhook on every
-// primary change, and when no spare can replace a missing member. [Hook] reads the cluster history in its own
-// goroutine, so it never delays a failover. [Alerts] uses the same hooks to report changes of the cluster's health.
+// primary change. [Hook] reads the cluster history in its own goroutine, so it never delays a failover. [Alerts] uses
+// the same hooks to report changes of the cluster's health.
 //
 // The package may import pkg and the monitor's state machines, but no other package in monitor/internal.
 package hook
@@ -20,6 +20,7 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"strings"
 	"syscall"
 	"time"
 
@@ -30,14 +31,19 @@ import (
 )
 
 const (
-	// attemptTimeout bounds one command execution or webhook call.
-	attemptTimeout = 5 * time.Second
+	// attemptTimeout bounds one command execution or webhook call. It is generous, because a slow receiver would otherwise
+	// get a copy with every retry.
+	attemptTimeout = 30 * time.Second
 	// maxAttempts limits the delivery attempts per event. The backoff starts at firstRetryDelay and doubles.
 	maxAttempts     = 4
 	firstRetryDelay = time.Second
 	// maxEventAge is the age beyond which an event is not delivered. A monitor reads the whole history on startup, and
 	// would otherwise redeliver all of it.
 	maxEventAge = time.Minute
+	// A primary change waits for more maps to follow it until none has for moveDelay. Maps belong to the same change if they
+	// move within maxMoveSpread of it.
+	moveDelay     = time.Second
+	maxMoveSpread = 30 * time.Second
 )
 
 // HeaderSignature is the webhook signature header. Its value is "sha256=" followed by the hex-encoded HMAC-SHA256 of
@@ -54,6 +60,8 @@ type Options struct {
 	// Latest returns the cluster ID, the history, and a channel that is closed on the next change. The channel is nil
 	// once the monitor has stopped.
 	Latest func() (cluster string, history []registry.HistoryEvent, changed <-chan struct{})
+	// MapCount returns the number of maps.
+	MapCount func() int
 	// IsLeader reports whether this monitor is the leader. Only the leader delivers events.
 	IsLeader func() bool
 	Dial     func(ctx context.Context, network, address string) (net.Conn, error)
@@ -92,15 +100,31 @@ func (h *Hook) Run(ctx context.Context) error {
 	if len(h.kinds()) == 0 {
 		return nil
 	}
-	lastSeenID := uint64(0)
+
+	var lastSeenID uint64
+	var busyTime time.Duration // of the last pass, which does not count toward the age of the events that waited for it
+	announced := announcedEpochs{}
 	for {
+		start := time.Now()
 		cluster, history, changed := h.opts.Latest()
 		for _, e := range history {
-			if e.ID > lastSeenID && shouldDeliver(e.Kind) && time.Since(e.At) < maxEventAge && h.opts.IsLeader() {
-				h.deliver(ctx, newEvent(cluster, e))
+			if e.ID <= lastSeenID || !isPrimaryChange(e.Kind) || announced.has(e) || start.Sub(e.At) >= maxEventAge+busyTime {
+				continue
+			}
+
+			// Followers keep track too, so that a new leader does not announce the remaining maps again.
+			wasLeader := h.opts.IsLeader()
+			moves := h.awaitMoves(ctx, e, announced)
+			for _, move := range moves {
+				announced[move.Map] = move.Epoch
+			}
+			if wasLeader {
+				h.deliver(ctx, newEvent(cluster, moves))
 			}
 		}
 		lastSeenID = max(lastSeenID, registry.LatestEventID(history))
+		busyTime = time.Since(start)
+
 		if changed == nil {
 			return nil
 		}
@@ -108,6 +132,24 @@ func (h *Hook) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-changed:
+		}
+	}
+}
+
+// awaitMoves returns the result of [movesWith] once it has all maps, or has stopped growing.
+func (h *Hook) awaitMoves(ctx context.Context, e registry.HistoryEvent, announced announcedEpochs) (moves []registry.HistoryEvent) {
+	const pollInterval = 50 * time.Millisecond
+
+	for grewAt := time.Now(); ; {
+		_, history, _ := h.opts.Latest()
+		latest := movesWith(e, history, announced)
+		if len(latest) > len(moves) {
+			moves = latest
+			grewAt = time.Now()
+		}
+
+		if len(moves) >= h.opts.MapCount() || time.Since(grewAt) >= moveDelay || wake.Sleep(ctx, pollInterval) != nil {
+			return moves
 		}
 	}
 }
@@ -182,6 +224,7 @@ func (h *Hook) runCommand(ctx context.Context, e Event, body []byte) error {
 	cmd.Env = append(os.Environ(),
 		"UNDERSTUDY_EVENT="+e.Event,
 		"UNDERSTUDY_MAP="+e.Map,
+		"UNDERSTUDY_MAPS="+strings.Join(e.Maps, " "),
 		"UNDERSTUDY_NODE="+e.Node,
 		"UNDERSTUDY_DETAIL="+e.Detail,
 		"UNDERSTUDY_TEXT="+e.Text,

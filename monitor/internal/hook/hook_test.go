@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -11,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -24,6 +26,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -44,15 +47,25 @@ func newFakeHistory(kinds ...registry.EventKind) *fakeHistory {
 	return n
 }
 
-func (f *fakeHistory) add(kind registry.EventKind, node string) { f.addForMap("", kind, node) }
+func (f *fakeHistory) add(kind registry.EventKind, node string) {
+	f.addEvent(registry.HistoryEvent{Kind: kind, Node: node, FormerPrimary: "app1", Epoch: 3})
+}
 
-// addForMap appends an event for a map. The history records the default map's name as empty.
-func (f *fakeHistory) addForMap(mapName string, kind registry.EventKind, node string) {
+// addForMap appends an event about a move of one of fakeMaps from app1 to app2.
+func (f *fakeHistory) addForMap(id protocol.MapID, kind registry.EventKind) {
+	f.addEvent(registry.HistoryEvent{Kind: kind, Map: id, MapName: fakeMaps[id], Node: "app2", FormerPrimary: "app1", Epoch: 3})
+}
+
+// fakeMaps holds the names by ID. The history records the default map's name as empty.
+var fakeMaps = []string{"", "shop", "blog"}
+
+func (f *fakeHistory) addEvent(e registry.HistoryEvent) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.history = append(f.history, registry.HistoryEvent{
-		ID: uint64(len(f.history) + 1), At: time.Now(), Kind: kind, MapName: mapName, Node: node, Epoch: 3, Values: []string{"30s"},
-	})
+
+	e.ID = uint64(len(f.history) + 1)
+	e.At = time.Now()
+	f.history = append(f.history, e)
 	close(f.changed)
 	f.changed = make(chan struct{})
 }
@@ -77,7 +90,10 @@ func alwaysLeader() bool { return true }
 
 func options(t *testing.T, n *fakeHistory) Options {
 	t.Helper()
-	return Options{Latest: n.latest, IsLeader: alwaysLeader, Dial: new(net.Dialer).DialContext, Metrics: newTestMetrics(t), Log: zerolog.Nop()}
+	return Options{
+		Latest: n.latest, MapCount: func() int { return 1 }, IsLeader: alwaysLeader,
+		Dial: new(net.Dialer).DialContext, Metrics: newTestMetrics(t), Log: zerolog.Nop(),
+	}
 }
 
 func newTestMetrics(t *testing.T) *Metrics {
@@ -113,7 +129,7 @@ func TestWebhook_ReceivesEvents(t *testing.T) {
 	start(t, o)
 	n.add("joined", "app9")
 	n.add(registry.KindNoSpare, "app2")
-	n.addForMap("orders", registry.KindFailover, "app3")
+	n.add(registry.KindFailover, "app2")
 	next := func() (e Event) {
 		select {
 		case e = <-got:
@@ -126,13 +142,114 @@ func TestWebhook_ReceivesEvents(t *testing.T) {
 	require.WithinDuration(t, time.Now(), first.At, time.Minute)
 	first.At = time.Time{}
 	require.Equal(t, Event{
-		V: 1, ID: 3, Event: "no-spare", Cluster: "c-1", Map: "default", Epoch: 3, Node: "app2",
-		Detail: "app2 has been unresponsive for 30s, and no spare can replace it: start it, or add another node",
-		Text:   "Understudy on app2, map default: app2 has been unresponsive for 30s, and no spare can replace it: start it, or add another node.",
+		V: 1, ID: 4, Event: "failover", Cluster: "c-1", Map: "default", Maps: []string{"default"}, Epoch: 3, Node: "app2",
+		Detail: "failover from app1 to app2 complete",
+		Text: "Understudy: failover from app1 to app2 complete, for map default. " +
+			"Another message follows only if the cluster is still unhealthy in a minute.",
 	}, first)
-	second := next()
-	require.Equal(t, []string{"orders", "app3"}, []string{second.Map, second.Node})
 	require.Empty(t, got)
+}
+
+// roundTripper is a webhook that needs no network.
+type roundTripper func(*http.Request)
+
+func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) {
+	f(r)
+	return &http.Response{StatusCode: http.StatusOK, Body: http.NoBody}, r.Context().Err()
+}
+
+// deliveredAfter returns the kind, the map and the list of maps of each event that scenario causes. The receiver takes
+// the given time for each.
+func deliveredAfter(t *testing.T, receiveTime time.Duration, scenario func(*fakeHistory)) (got []string) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newFakeHistory()
+		o := options(t, n)
+		o.URL = "http://hook/"
+		o.MapCount = func() int { return len(fakeMaps) }
+
+		h := New(o)
+		h.client.Transport = roundTripper(func(r *http.Request) {
+			var e Event
+			require.NoError(t, json.NewDecoder(r.Body).Decode(&e))
+			got = append(got, fmt.Sprint(e.Event, " ", e.Map, " ", e.Maps))
+			time.Sleep(receiveTime)
+		})
+
+		go func() {
+			scenario(n)
+			time.Sleep(10 * time.Minute)
+			n.close()
+		}()
+		require.NoError(t, h.Run(t.Context()))
+	})
+	return got
+}
+
+func TestRun_CombinesMapsThatMoveTogether(t *testing.T) {
+	// move records a promotion, and its completion after a delay.
+	move := func(n *fakeHistory, id protocol.MapID, delay time.Duration) {
+		n.addForMap(id, registry.KindPromoted)
+		time.AfterFunc(delay, func() { n.addForMap(id, registry.KindFailover) })
+	}
+
+	for name, test := range map[string]struct {
+		scenario func(*fakeHistory)
+		want     []string
+	}{
+		"completed at different times": {func(n *fakeHistory) {
+			move(n, 0, 5*time.Second)
+			move(n, 1, 0)
+			move(n, 2, time.Second)
+		}, []string{"failover default [default blog shop]"}},
+
+		"promoted in turn": {func(n *fakeHistory) {
+			for id := range fakeMaps {
+				move(n, protocol.MapID(id), 0)
+				time.Sleep(moveDelay / 2)
+			}
+		}, []string{"failover default [default blog shop]"}},
+
+		"one follows later": {func(n *fakeHistory) {
+			move(n, 1, 0)
+			time.Sleep(2 * moveDelay)
+			move(n, 2, 0)
+		}, []string{"failover shop [shop]", "failover blog [blog]"}},
+
+		"only one is forced": {func(n *fakeHistory) {
+			n.addForMap(1, registry.KindForcedFailover)
+			move(n, 2, time.Millisecond)
+			n.addForMap(1, registry.KindForcedFailover) // its completion
+		}, []string{"forced-failover shop [shop]", "failover blog [blog]"}},
+	} {
+		require.Equal(t, test.want, deliveredAfter(t, 0, test.scenario), name)
+	}
+}
+
+func TestRun_KeepsMovesBackAndForthApart(t *testing.T) {
+	got := deliveredAfter(t, 20*time.Second, func(n *fakeHistory) {
+		nodes := []string{"app1", "app2"}
+		for epoch := range protocol.Epoch(4) {
+			for id, name := range fakeMaps {
+				n.addEvent(registry.HistoryEvent{
+					Kind: registry.KindSwitchover, Map: protocol.MapID(id), MapName: name, Epoch: epoch + 1,
+					FormerPrimary: nodes[epoch%2], Node: nodes[1-epoch%2],
+				})
+			}
+			time.Sleep(5 * time.Second)
+		}
+	})
+	require.Equal(t, slices.Repeat([]string{"switchover default [default blog shop]"}, 4), got)
+}
+
+// The recipes allow curl 20 s. Events that wait behind such deliveries must not be dropped for their age.
+func TestRun_DeliversOnceToSlowReceiver(t *testing.T) {
+	got := deliveredAfter(t, 25*time.Second, func(n *fakeHistory) {
+		for epoch := range protocol.Epoch(8) {
+			n.addEvent(registry.HistoryEvent{Kind: registry.KindSwitchover, Epoch: epoch + 1})
+			time.Sleep(2 * time.Second)
+		}
+	})
+	require.Len(t, got, 8)
 }
 
 // The URL must not be logged, because many services use its path as a credential.
@@ -164,18 +281,18 @@ func TestCommand_ReceivesEvent(t *testing.T) {
 	dir := t.TempDir()
 	n := newFakeHistory()
 	o := options(t, n)
-	o.Command = `cat > "` + dir + `/new" && echo "$UNDERSTUDY_EVENT of $UNDERSTUDY_MAP at $UNDERSTUDY_NODE" >> "` + dir +
+	o.Command = `cat > "` + dir + `/new" && echo "$UNDERSTUDY_EVENT of $UNDERSTUDY_MAP in $UNDERSTUDY_MAPS at $UNDERSTUDY_NODE" >> "` + dir +
 		`/new" && mv "` + dir + `/new" "` + dir + `/told"`
 	start(t, o)
-	n.add(registry.KindNoSpare, "app2")
+	n.add(registry.KindSwitchover, "app2")
 	var text []byte
 	require.Eventually(t, func() (found bool) {
 		var err error
 		text, err = os.ReadFile(filepath.Join(dir, "told"))
 		return err == nil
 	}, time.Minute, 5*time.Millisecond)
-	require.Contains(t, string(text), `"event":"no-spare"`)
-	require.Contains(t, string(text), "no-spare of default at app2\n")
+	require.Contains(t, string(text), `"event":"switchover"`)
+	require.Contains(t, string(text), "switchover of default in default at app2\n")
 }
 
 // The kernel rejects a command whose environment contains a NUL byte or an oversized value.
@@ -183,7 +300,7 @@ func TestCommand_AcceptsAnyDetail(t *testing.T) {
 	for _, text := range []string{strings.Repeat("<", 1<<20), "a\x00b", "a\xffb\nc"} {
 		reg, err := registry.Registry{}.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Kind: registry.KindForcedFailover, Note: text}})
 		require.NoError(t, err)
-		e := newEvent("c", reg.History[0])
+		e := newEvent("c", reg.History)
 		h := New(Options{Command: `cat > /dev/null && test -n "$UNDERSTUDY_DETAIL"`})
 		require.NoError(t, h.runCommand(t.Context(), e, []byte("{}")))
 	}
@@ -241,7 +358,7 @@ func TestRetry_IsBounded(t *testing.T) {
 			<-ctx.Done()
 			return ctx.Err()
 		})
-		require.Equal(t, []time.Duration{0, 6 * time.Second, 13 * time.Second, 22 * time.Second}, attemptTimes)
+		require.Equal(t, []time.Duration{0, 31 * time.Second, 63 * time.Second, 97 * time.Second}, attemptTimes)
 		requireCounts(0, 1, 3)
 		n := 0
 		h.retry(t.Context(), Event{}, "test", func(context.Context) error {
@@ -287,7 +404,7 @@ func TestWebhook_ReportsFailure(t *testing.T) {
 
 func TestNewEvent_DerivesDurationFromTimeline(t *testing.T) {
 	e := registry.HistoryEvent{Kind: registry.KindFailover, TimelineMS: map[string]float64{"declared": 80, "serving": 96.5, "first_response": 700}}
-	require.EqualValues(t, 97, newEvent("c", e).DurationMS)
+	require.EqualValues(t, 97, newEvent("c", []registry.HistoryEvent{e}).DurationMS)
 }
 
 // The child holds a FIFO open, so reading the FIFO ends only when the child has exited.

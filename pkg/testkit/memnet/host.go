@@ -121,7 +121,7 @@ func (h *Host) enqueue(ctx context.Context, name, port string) (*conn, error) {
 			return nil, ctx.Err()
 		case h.dead:
 			return nil, net.ErrClosed
-		case h.net.poweredOff[name] != nil, h.net.filtered[name] && name != h.name:
+		case h.net.poweredOff[name] != nil, h.net.filtered[name] && name != h.name, h.net.link(h.name, name).filtered:
 			h.net.await(&h.changed, time.Time{}, ctx.Done())
 			continue
 		case l == nil:

@@ -62,6 +62,9 @@ type MonitorReport struct {
 	// UnreachableNodes maps node names to the incarnations that this monitor considers down or unreachable. Only the leader
 	// sets it.
 	UnreachableNodes map[string]protocol.Incarnation `json:"unreachable_nodes,omitempty"`
+	// CannotConnect lists the addresses of the monitors and nodes to which this monitor's new connections fail. It is set
+	// only in responses.
+	CannotConnect []string `json:"cannot_connect,omitempty"`
 	// DiskFault is the result of [DiskFault] for this monitor.
 	DiskFault string `json:"disk_fault,omitempty"`
 	// BackupFailed is set if the last scheduled backup on this monitor's machine failed.

@@ -26,13 +26,25 @@ type webhook struct {
 	rejectsAlerts atomic.Bool
 	otherEvents   atomic.Int32
 
-	mu    sync.Mutex
-	texts []string
+	mu     sync.Mutex
+	texts  []string
+	events []hookEvent // of all kinds
+}
+
+type hookEvent struct {
+	Event, Map, Text string
+	Maps             []string
 }
 
 func (h *webhook) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	var e struct{ Event, Text string }
-	switch err := json.NewDecoder(r.Body).Decode(&e); {
+	var e hookEvent
+	err := json.NewDecoder(r.Body).Decode(&e)
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.events = append(h.events, e)
+
+	switch {
 	case err != nil:
 		w.WriteHeader(http.StatusBadRequest)
 	case e.Event != "healthy" && e.Event != "unhealthy":
@@ -40,8 +52,6 @@ func (h *webhook) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case h.rejectsAlerts.Load():
 		w.WriteHeader(http.StatusBadGateway)
 	default:
-		h.mu.Lock()
-		defer h.mu.Unlock()
 		h.texts = append(h.texts, e.Text)
 	}
 }
@@ -87,6 +97,74 @@ func withWebhook(t *testing.T, o framework.Options, scenario func(t *testing.T, 
 	})
 }
 
+// takeEvents returns all events since the last call.
+func (h *webhook) takeEvents() []hookEvent {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	events := h.events
+	h.events = nil
+	return events
+}
+
+func TestAlerts_TellOneStory(t *testing.T) {
+	t.Parallel()
+	const rebootTime = 45 * time.Second
+
+	for name, incident := range map[string]struct {
+		happen func(c *framework.Cluster, primary, standby string)
+		events string // a pattern
+	}{
+		"standby reboots": {func(c *framework.Cluster, _, standby string) { reboot(c, standby, rebootTime) }, ""},
+		"primary reboots": {func(c *framework.Cluster, primary, _ string) { reboot(c, primary, rebootTime) }, "(switchover|failover)?"},
+		"primary is off": {
+			func(c *framework.Cluster, primary, _ string) { powerCycle(c, primary, 100*time.Second) }, "failover unhealthy healthy",
+		},
+		"store fills": {fillAndAddMemory, "unhealthy switchover healthy"},
+	} {
+		for layout, o := range installations() {
+			t.Run(name+"/"+layout, func(t *testing.T) {
+				t.Parallel()
+				o.Node = limitMemory
+				withWebhook(t, o, func(t *testing.T, c *framework.Cluster, h *webhook) {
+					for _, application := range []string{"shop", "blog", "mail"} {
+						c.Admin.CreateMap(application)
+					}
+					c.AwaitNoProblem()
+					time.Sleep(framework.SettleDelay)
+					h.takeEvents()
+
+					primary, standby := c.Roles()
+					incident.happen(c, primary, standby)
+					time.Sleep(alertWait)
+
+					var kinds []string
+					for _, e := range h.takeEvents() {
+						t.Log(e.Text)
+						kinds = append(kinds, e.Event)
+						require.Less(t, len(e.Text), 500)
+						if e.Map != "" {
+							require.Equal(t, "default", e.Map)
+							require.Equal(t, []string{"default", "blog", "mail", "shop"}, e.Maps)
+						}
+					}
+					require.Regexp(t, "^"+incident.events+"$", strings.Join(kinds, " "))
+				})
+			})
+		}
+	}
+}
+
+// fillAndAddMemory keeps writing to a full store until its alert has arrived, and then restarts both nodes with more memory.
+func fillAndAddMemory(c *framework.Cluster, primary, standby string) {
+	fillMemory(c)
+	for range 8 {
+		time.Sleep(10 * time.Second)
+		fillMemory(c)
+	}
+	addMemory(c, standby, primary)
+}
+
 func TestAlerts_ReportFullMap(t *testing.T) {
 	o := framework.Options{Nodes: 2, Node: func(_ string, o *appnode.Options) { o.MaxBytes = 10_000 }}
 	withWebhook(t, o, func(t *testing.T, c *framework.Cluster, h *webhook) {
@@ -95,7 +173,7 @@ func TestAlerts_ReportFullMap(t *testing.T) {
 			time.Sleep(3 * time.Second)
 		}
 		time.Sleep(time.Minute)
-		h.expect(t, `unhealthy on app\d: the size limit .* Delete keys`, "healthy again.* MEMORY_FULL")
+		h.expect(t, "unhealthy: the size limit .* higher --max-bytes", "healthy again.* MEMORY_FULL")
 	})
 }
 

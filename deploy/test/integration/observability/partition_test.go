@@ -69,7 +69,7 @@ func requireLocalView(c *framework.Cluster, addr string) prediction {
 
 	encoded, err := json.Marshal([]any{p.status, p.findings, p.view, p.printed})
 	require.NoError(c.T, err)
-	require.NotRegexp(c.T, `is down|down for|"role":"down"|"serving":true|(  |")in sync|Start |Check the object store`,
+	require.NotRegexp(c.T, `is down|down for|"role":"down"|"serving":true|(  |")in sync|Start |can reach the object store`,
 		string(encoded))
 	return p
 }

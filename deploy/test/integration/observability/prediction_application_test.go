@@ -46,13 +46,15 @@ func newSessionApp(p framework.LocalProxy) *sessionApp {
 
 // write stores a new session, and reports whether it succeeded. A command waits out an outage, so like a web application,
 // it has a timeout and then reconnects.
-func (a *sessionApp) write() bool {
+func (a *sessionApp) write() bool { return a.writeValue(strings.Repeat("s", 100)) }
+
+func (a *sessionApp) writeValue(value string) bool {
 	a.attempts++
 	_ = a.conn.Conn.SetDeadline(time.Now().Add(routing.DefaultRequestTimeout + time.Second))
 	defer func() { _ = a.conn.Conn.SetDeadline(time.Time{}) }()
 
 	start := time.Now()
-	if a.conn.Do("SET", fmt.Sprint("session:", a.attempts), strings.Repeat("s", 100)) != "OK" {
+	if a.conn.Do("SET", fmt.Sprint("session:", a.attempts), value) != "OK" {
 		if time.Since(start) > routing.DefaultRequestTimeout {
 			_ = a.conn.Conn.Close()
 			a.conn = a.Redis()

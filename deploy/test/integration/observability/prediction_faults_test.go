@@ -39,7 +39,9 @@ type predictedFault struct {
 	plaintext bool
 	// lateHeartbeats is set if the process's heartbeats are so delayed that the monitor prefers any other standby.
 	lateHeartbeats bool
-	headlines      []headline // see [predictedFault.withHeadline]
+	// restarts is set if the process is restarted before the failover, provided that every status is healthy.
+	restarts  bool
+	headlines []headline // see [predictedFault.withHeadline]
 }
 
 // monitorProbeDelay is long enough for a monitor to run a read-only disk check and for its peers to learn the result.
@@ -57,6 +59,25 @@ func predictedFaults() []predictedFault {
 	}
 	quickFault := func(name string, targets processKinds, do inject) predictedFault {
 		return predictedFault{name: name, targets: targets, inject: do, settleTime: framework.QuickSettleDelay}
+	}
+	// Only the probes of new connections reveal such a fault at a follower.
+	probedRow := func(name string, targets processKinds, do inject) predictedFault {
+		return predictedFault{name: name, targets: targets, inject: do, settleTime: blockedPortDelay}
+	}
+	linkRow := func(name string, targets processKinds, do inject) predictedFault {
+		return predictedFault{name: name, targets: targets, inject: do, restarts: true}
+	}
+	blockedRow := func(name string, targets processKinds, others func(*framework.Cluster) []string, isInbound bool) predictedFault {
+		block := func(n *memnet.Net, target, other string) {
+			if isInbound {
+				target, other = other, target
+			}
+			n.FilterFrom(target, other, true)
+		}
+		return predictedFault{
+			name: name, targets: targets, inject: networkFault(others, block), settleTime: blockedPortDelay,
+			wantProblem: "Open TCP port", unhealthy: true,
+		}
 	}
 	withProblem := func(name string, targets processKinds, do inject, settle time.Duration, text string) predictedFault {
 		return predictedFault{name: name, targets: targets, inject: do, settleTime: settle, wantProblem: text}
@@ -144,22 +165,29 @@ func predictedFaults() []predictedFault {
 		row("isolated", targetAll|targetSpare, networkFault(processNames, (*memnet.Net).CutBoth)).
 			withHeadline(targetPrimary|targetStandby|targetSpare, diagnose.NodeDown).
 			withSharedHeadline(targetOnlyMonitor, diagnose.NodeDown).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
-		row("partitioned from the nodes", targetAll, networkFault(nodeNames, (*memnet.Net).CutBoth)).
+		probedRow("partitioned from the nodes", targetAll, networkFault(nodeNames, (*memnet.Net).CutBoth)).
+			withHeadline(targetReplicatedMonitors, diagnose.ConnectionsBlocked).withOptionalHeadline(targetAsyncStandby, diagnose.ReplicationFailing).
 			withSharedHeadline(targetOnlyMonitor, diagnose.NodeDown).withSharedHeadline(targetPrimary|targetStandby, diagnose.ReplicationFailing),
 		row("partitioned from the monitors", targetAll&^targetOnlyMonitor, networkFault(monitorNames, (*memnet.Net).CutBoth)).
 			withHeadline(targetPrimary|targetStandby, diagnose.NodeDown).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
-		row("partitioned from the primary", targetAll&^targetPrimary, networkFault(primaryAsList, (*memnet.Net).CutBoth)).
+		probedRow("partitioned from the primary", targetAll&^targetPrimary, networkFault(primaryAsList, (*memnet.Net).CutBoth)).
+			withHeadline(targetReplicatedMonitors, diagnose.ConnectionsBlocked).withOptionalHeadline(targetAsyncStandby, diagnose.ReplicationFailing).
 			withSharedHeadline(targetOnlyMonitor, diagnose.NodeDown).withHeadline(targetStandby, diagnose.ReplicationFailing),
-		row("partitioned from the standby", targetMonitors, networkFault((*framework.Cluster).Standbys, (*memnet.Net).CutBoth)).
+		probedRow("partitioned from the standby", targetMonitors, networkFault((*framework.Cluster).Standbys, (*memnet.Net).CutBoth)).
+			withHeadline(targetFollower, diagnose.ConnectionsBlocked).
 			withSharedHeadline(targetCurrentLeader, diagnose.NodeDown),
-		row("sends nothing to nodes", targetAll, networkFault(nodeNames, (*memnet.Net).Cut)).
+		probedRow("sends nothing to nodes", targetAll, networkFault(nodeNames, (*memnet.Net).Cut)).
+			withHeadline(targetReplicatedMonitors, diagnose.ConnectionsBlocked).withOptionalHeadline(targetAsyncStandby, diagnose.ReplicationFailing).
 			withSharedHeadline(targetOnlyMonitor, diagnose.NodeDown).withSharedHeadline(targetPrimary|targetStandby, diagnose.ReplicationFailing),
 		row("sends nothing to monitors", targetAll&^targetOnlyMonitor, networkFault(monitorNames, (*memnet.Net).Cut)).
 			withHeadline(targetPrimary|targetStandby, diagnose.NodeDown).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
-		row("connections reset", targetAll, networkFault(processNames, (*memnet.Net).Reset)),
-		row("connections forgotten", targetAll, networkFault(processNames, (*memnet.Net).DropConnState)),
-		row("no new connections", targetAll, func(c *framework.Cluster, name string) { c.Net.Filter(name, true) }).
-			withHeadline(targetPrimary|targetStandby, diagnose.NodePortBlocked).withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable),
+		linkRow("connections reset", targetAll, networkFault(processNames, (*memnet.Net).Reset)),
+		linkRow("connections forgotten", targetAll, networkFault(processNames, (*memnet.Net).DropConnState)),
+		predictedFault{
+			name: "no new connections", targets: targetAll, settleTime: blockedPortDelay, restarts: true,
+			inject: func(c *framework.Cluster, name string) { c.Net.Filter(name, true) },
+		}.withHeadline(targetPrimary|targetStandby, diagnose.NodePortBlocked).withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable).
+			withHeadline(targetReplicatedMonitors, diagnose.ConnectionsBlocked),
 		row("port drops everything", targetAll|targetSpare, func(c *framework.Cluster, name string) { c.Network.ClosePort(name) }).
 			withHeadline(targetPrimary|targetStandby|targetSpare, diagnose.NodePortBlocked).
 			withHeadline(targetOnlyMonitor, diagnose.MonitorsUnreachable).withHeadline(targetReplicatedMonitors, diagnose.MonitorDown),
@@ -167,15 +195,15 @@ func predictedFaults() []predictedFault {
 			withHeadline(targetLeader, diagnose.MonitorDown),
 		predictedFault{
 			name: "large packets lost", targets: targetAll, inject: linkFault(memnet.Link{MTU: 1300}), plaintext: true,
-		}.withOptionalHeadline(targetNodes, diagnose.NodeNotReady),
+		}.withOptionalHeadline(targetNodes, diagnose.ReplicationFailing),
 		predictedFault{ // Established connections keep working, but a TLS handshake exceeds the MTU.
 			name: "large packets lost, with encryption", targets: targetMonitors, inject: linkFault(memnet.Link{MTU: 1300}),
-			wantProblem: "New connections time out", secret: true,
-		}.withHeadline(targetCurrentLeader, diagnose.MonitorLinkSlow),
-		row("resolver fails", targetCurrentLeader, func(c *framework.Cluster, _ string) { c.Net.SetResolver(memnet.ResolverFails) }).
-			withSharedHeadline(targetCurrentLeader, diagnose.PartialPartition),
-		row("resolver times out", targetCurrentLeader, func(c *framework.Cluster, _ string) { c.Net.SetResolver(memnet.ResolverHangs) }).
-			withSharedHeadline(targetCurrentLeader, diagnose.PartialPartition),
+			wantProblem: "New connections time out", secret: true, settleTime: blockedPortDelay,
+		}.withHeadline(targetCurrentLeader, diagnose.MonitorLinkSlow).withSharedHeadline(targetFollower, diagnose.ConnectionsBlocked),
+		probedRow("resolver fails", targetCurrentLeader, func(c *framework.Cluster, _ string) { c.Net.SetResolver(memnet.ResolverFails) }).
+			withSharedHeadline(targetOnlyMonitor, diagnose.PartialPartition).withSharedHeadline(targetLeader, diagnose.ConnectionsBlocked),
+		probedRow("resolver times out", targetCurrentLeader, func(c *framework.Cluster, _ string) { c.Net.SetResolver(memnet.ResolverHangs) }).
+			withSharedHeadline(targetOnlyMonitor, diagnose.PartialPartition).withSharedHeadline(targetLeader, diagnose.ConnectionsBlocked),
 		predictedFault{
 			name: "certificate expired", targets: targetAll, inject: framework.WhileDown(useExpiringCertificate),
 			wantProblem: "expired on", unhealthy: true, secret: true,
@@ -210,6 +238,19 @@ func predictedFaults() []predictedFault {
 		withProblem("20 ms flushes", targetPrimary|targetStandby, framework.SlowFlushes(20*time.Millisecond),
 			framework.SlowDiskDetectionDelay, ""),
 		withProblem("one slow flush", targetPrimary|targetStandby, framework.DelayOneFlush, framework.SlowDiskDetectionDelay, ""),
+
+		// Faults that established connections and small writes hide. See also [TestPredictions_BlockedPort].
+		blockedRow("no new connections from monitors", targetReplicatedMonitors, monitorNames, true).
+			withHeadline(targetReplicatedMonitors, diagnose.ConnectionsBlocked),
+		blockedRow("no new connections from nodes", targetReplicatedMonitors, nodeNames, true).
+			withHeadline(targetReplicatedMonitors, diagnose.ConnectionsBlocked),
+		blockedRow("no new connections to monitors", targetPrimary|targetStandby|targetReplicatedMonitors, monitorNames, false).
+			withSharedHeadline(targetAll, diagnose.ConnectionsBlocked),
+		blockedRow("no new connections to nodes", targetFollower, nodeNames, false).
+			withSharedHeadline(targetFollower, diagnose.ConnectionsBlocked),
+		predictedFault{name: "only large writes fail", targets: targetCurrentLeader, inject: failLargeWrites, unhealthy: true}.
+			withSharedHeadline(targetCurrentLeader, diagnose.DiskFull),
+		row("boots alone", targetReplicatedMonitors, bootAlone).withHeadline(targetReplicatedMonitors, diagnose.ClusterUnknown),
 	}
 }
 

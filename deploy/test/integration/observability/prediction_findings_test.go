@@ -32,6 +32,11 @@ func checkFindings(c *framework.Cluster, all []prediction) {
 	for _, p := range all {
 		checkPrintedStatus(c, p)
 		checkVerdicts(c, p)
+
+		if p.status.Cluster == "" {
+			judges := p.findings.Has(diagnose.NodeRejected, diagnose.UpgradePending, diagnose.VersionSkew)
+			require.False(c.T, judges, "%s has not loaded a registry, but prints:\n%s", p.address, p.printed)
+		}
 	}
 	for _, name := range c.Monitors.Names() {
 		checkFindingMetric(c, name)

@@ -34,6 +34,9 @@ import (
 //   - status, health, the web UI and the metric agreed, and the headline identified the fault;
 //   - if the writes of an application behind a local proxy kept failing, no status was healthy and an alert paged.
 //
+// In a busy cluster, large writes that keep failing must also show, although small ones succeed. After a network fault, a
+// cluster that is reported as healthy must survive a restart before the failover.
+//
 // A write can reveal a fault and thereby correct the status, so a cluster is either quiet, with no writes until the
 // failover, or busy. Each fault has one case per kind of process, rotating through the variants: quiet or busy, and one
 // or three monitors. If RunsVariable is set, all cases run in all variants.
@@ -174,8 +177,13 @@ func checkPrediction(c *framework.Cluster, fault predictedFault, p faultTarget, 
 	}
 	if busy {
 		app.checkServedOrReported()
+		app.checkMixedSizes()
 		time.Sleep(time.Second) // These writes may change the in-sync set.
 	}
+	if fault.restarts {
+		checkSurvivesRestart(c, all, target)
+	}
+
 	// The checks above took time, so the earlier predictions may be outdated.
 	checkTakeover(c, currentPredictions(c), fault.lateHeartbeats)
 	if !busy {

@@ -14,6 +14,7 @@ import (
 
 	"understudy.example/client/operations/setup"
 	"understudy.example/deploy/test/integration/framework"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/secure"
@@ -77,6 +78,42 @@ func TestSetup_ChangesMemory(t *testing.T) {
 			require.NotContains(t, one.mustJoin(o, token), "To match it")
 		}
 	})
+}
+
+// The store fills, and the owner runs the command that the status prints.
+func TestSetup_CuresFullMemory(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for code, megabytes := range map[diagnose.Code]int{diagnose.MemoryNearLimit: 47, diagnose.MemoryFull: 54} {
+		t.Run(string(code), func(t *testing.T) {
+			t.Parallel()
+			withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+				small, one, two, _ := s.threeMachines()
+				giveMemory := func(bytes int64) {
+					for _, m := range []*setupMachine{two, one} {
+						m.mustJoin(setup.Options{Memory: bytes}, m.token())
+					}
+					time.Sleep(3 * time.Second)
+				}
+				giveMemory(256 << 20)
+
+				for i := range megabytes {
+					err := one.call(http.MethodPut, fmt.Sprint("/v1/kv/page-", i), make([]byte, 1e6), nil)
+					require.True(t, err == nil || problem.CodeOf(err) == problem.OutOfMemory, err)
+				}
+				time.Sleep(3 * time.Second)
+
+				causes := diagnose.Check(small.status(), time.Now()).RootCauses()
+				require.Len(t, causes, 1)
+				require.Equal(t, code, causes[0].Code)
+				require.Regexp(t, "more than 256.0 MiB .*: understudy join --memory SIZE$", causes[0].String())
+
+				giveMemory(512 << 20)
+				require.Empty(t, diagnose.Check(small.status(), time.Now()))
+				require.NoError(t, one.call(http.MethodPut, "/v1/kv/another", make([]byte, 1e6), nil))
+			})
+		})
+	}
 }
 
 func TestSetup_RollsBackOnFailure(t *testing.T) {
