@@ -134,7 +134,8 @@ func (c *checker) mergeMachineFaults() {
 		for j, f := range c.findings {
 			if root := f.root(); root.Code == MonitorDown && slices.Contains(colocated, root.Subject.Name) {
 				c.findings[j].Cause = new(node.root())
-				c.findings[i].NextStep = "Its monitor is down too, so start the machine " + hostname(address) + ", or both services on it"
+				c.findings[i].NextStep = "Its monitor is down too, so start the machine " + hostname(address) +
+					", or both services on it"
 				c.findings[i].Command = startCommand(address, "understudy-monitor understudy-node")
 			}
 		}
@@ -227,6 +228,10 @@ func (c *checker) checkMachines() {
 
 // checkReplicaMachines reports the first map whose members are all on one machine.
 func (c *checker) checkReplicaMachines() {
+	if c.clusterCause(MachineCritical) != nil {
+		return
+	}
+
 	hosts := map[string]string{}
 	for _, n := range c.Nodes {
 		if !isLoopback(n.Address) {
@@ -237,7 +242,7 @@ func (c *checker) checkReplicaMachines() {
 	for _, m := range c.Maps {
 		host := hosts[m.Primary]
 		isElsewhere := func(name string) bool { return hosts[name] != host }
-		if host == "" || len(m.Members) < 2 || slices.ContainsFunc(m.Members, isElsewhere) || c.clusterCause(MachineCritical) != nil {
+		if host == "" || len(m.Members) < 2 || slices.ContainsFunc(m.Members, isElsewhere) {
 			continue
 		}
 
@@ -247,6 +252,7 @@ func (c *checker) checkReplicaMachines() {
 			Impact:   "All replicas of a map are on that machine",
 			NextStep: "Replace one of these nodes with one on another machine",
 		})
+		return
 	}
 }
 

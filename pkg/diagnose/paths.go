@@ -74,7 +74,8 @@ func (c *checker) openPorts(address string) string {
 	if len(ports) > 1 {
 		noun = "ports "
 	}
-	return "Open TCP " + noun + strings.Join(ports, ", ") + " of " + host + " in the firewalls, or if none blocks it, check the path's MTU"
+	return "Open TCP " + noun + strings.Join(ports, ", ") + " of " + host +
+		" in the firewalls, or if none blocks it, check the path's MTU"
 }
 
 func hostname(address string) string {

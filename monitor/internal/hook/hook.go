@@ -137,7 +137,9 @@ func (h *Hook) Run(ctx context.Context) error {
 }
 
 // awaitMoves returns the result of [movesWith] once it has all maps, or has stopped growing.
-func (h *Hook) awaitMoves(ctx context.Context, e registry.HistoryEvent, announced announcedEpochs) (moves []registry.HistoryEvent) {
+func (h *Hook) awaitMoves(
+	ctx context.Context, e registry.HistoryEvent, announced announcedEpochs,
+) (moves []registry.HistoryEvent) {
 	const pollInterval = 50 * time.Millisecond
 
 	for grewAt := time.Now(); ; {

@@ -16,9 +16,10 @@ const (
 	PresencePrefix = ReservedPrefix + "presence/"
 	// LockKey is the lock on all Redis writes to a map. It has the form of the oldest reservation of the empty key.
 	LockKey = ReservedPrefix + "reservation/ef46db3751d8e999/!"
-	// HalfReserveKey and WholeReserveKey never exist. A transaction that deletes one may exceed the memory limits by that
-	// part of the nodes' reserve. The claim is an operation instead of a field so that 0.9.0 accepts and ignores it.
-	HalfReserveKey  = ReservedPrefix + "reserve/half"
+	// HalfReserveKey never exists. A transaction that deletes it may exceed the memory limits by half of the nodes' reserve.
+	// The claim is an operation instead of a field so that 0.9.0 accepts and ignores it.
+	HalfReserveKey = ReservedPrefix + "reserve/half"
+	// WholeReserveKey is like [HalfReserveKey] for all of the reserve.
 	WholeReserveKey = ReservedPrefix + "reserve/whole"
 	// NumDatabases is the number of databases.
 	NumDatabases = 16
