@@ -11,15 +11,25 @@ import (
 const growthRejected = "Writes that add data are rejected, while reads and deletes work"
 
 // memoryRemedy returns the next step and the command for a node whose maps need more memory.
-func memoryRemedy(n wire.NodeStatus) (nextStep, command string) {
-	if isUnreachable(n) { // Its limit applies while it is down, and restarting the other node would stop all requests.
-		return "Start " + n.Name + " first, whose limit applies while it is down", ""
-	}
+func (c *checker) memoryRemedy(n wire.NodeStatus) (nextStep, command string) {
 	if n.Memory.Explicit {
-		return "Restart one node after the other with a higher --all-maps-bytes", ""
+		return c.rollingRestart("Restart one node after the other with a higher --all-maps-bytes", "")
 	}
-	return "Give one node after the other more than " + protocol.FormatSize(n.Memory.Total) + " of memory, on its machine",
-		"understudy join --memory SIZE"
+
+	size := protocol.FormatSize(n.Memory.Total)
+	return c.rollingRestart("Give one node after the other more than "+size+" of memory, on its machine",
+		"understudy join --memory SIZE")
+}
+
+// rollingRestart returns a remedy that restarts each node, unless one is down. Restarting another could then stop all
+// requests.
+func (c *checker) rollingRestart(nextStep, command string) (string, string) {
+	for _, n := range c.Nodes {
+		if isUnreachable(n) && !n.Async && !n.Removed {
+			return "Start " + n.Name + " first, because raising the limit restarts each node", ""
+		}
+	}
+	return nextStep, command
 }
 
 // checkMemoryFull reports the maps whose primaries are rejecting writes for lack of memory. If the nodes' budget is the
@@ -46,19 +56,20 @@ func (c *checker) checkMemoryFull() {
 		switch limit, isFull := limits[m.Map]; {
 		case !isFull:
 		case limit.Node == "":
-			c.add(Finding{
+			f := Finding{
 				Code: MemoryFull, Subject: Subject{KindMap, m.Name},
 				mapFormat: "the size limit of " + protocol.FormatSize(limit.Limit) + " is reached in %s",
 				Impact:    growthRejected,
-				NextStep:  "Restart one node after the other with a higher --max-bytes",
-			})
+			}
+			f.NextStep, f.Command = c.rollingRestart("Restart one node after the other with a higher --max-bytes", "")
+			c.add(f)
 		default:
 			f := Finding{
 				Code: MemoryFull, Subject: Subject{KindMap, m.Name}, Cause: cause,
 				mapFormat: "no memory is left for %s",
 				Impact:    growthRejected,
 			}
-			f.NextStep, f.Command = memoryRemedy(c.node(limit.Node))
+			f.NextStep, f.Command = c.memoryRemedy(c.node(limit.Node))
 			c.add(f)
 		}
 	}
@@ -84,7 +95,7 @@ func (c *checker) addFullNodes(names []string) *Ref {
 		summary += ", where the largest map is " + largest.Name
 	}
 	f := Finding{Code: MemoryFull, Subject: clusterSubject, Summary: summary, Impact: growthRejected}
-	f.NextStep, f.Command = memoryRemedy(c.node(names[0]))
+	f.NextStep, f.Command = c.memoryRemedy(c.node(names[0]))
 	return c.add(f)
 }
 

@@ -30,3 +30,20 @@ func TestMemoryNearLimit_AgreesWithCapacity(t *testing.T) {
 	require.Empty(t, check(95<<20, 10<<20, 0), "keys were deleted")
 	require.Empty(t, check(10<<20, 95<<20, 15<<20), "caches yield")
 }
+
+func TestMemoryRemedy_NeverRestartsLastNode(t *testing.T) {
+	for _, limit := range []protocol.MemoryFull{{Limit: 100}, {Limit: 100, Node: "app1"}, {Limit: 100, Node: "app2"}} {
+		c := healthy()
+		loseStandby(&c)
+		c.Maps[0].Size.Bytes = 100
+		c.Nodes[0].Memory.Maps = 100
+		c.Nodes[0].Maps = []wire.NodeMapStatus{{Map: c.Maps[0].Map, MemoryFull: limit}}
+
+		findings := Check(c, now).WithCode(MemoryFull, MemoryNearLimit)
+		require.GreaterOrEqual(t, len(findings), 2)
+		for _, f := range findings {
+			require.Regexp(t, "^Start app2 first", f.NextStep, f.Summary)
+			require.Empty(t, f.Command)
+		}
+	}
+}

@@ -498,7 +498,7 @@ func (c *checker) checkMemory() {
 				n.Name, protocol.FormatSize(size), protocol.FormatSize(n.Memory.Maps)),
 			Impact: impact,
 		}
-		f.NextStep, f.Command = memoryRemedy(n)
+		f.NextStep, f.Command = c.memoryRemedy(n)
 
 		// Members hold the same maps, so they fill together, and the remedy covers them all.
 		if n.Async {
