@@ -281,7 +281,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The {{ $labels.hook }} of monitor {{ $labels.instance }} of {{ $labels.cluster }} was not told of an event.
-          description: Nobody outside knows of a change of the primary, or that there is no spare left. The log of that monitor says why the hook fails.
+          description: Nobody outside knows of a change of the primary. The log of that monitor says why the hook fails.
           runbook: docs/troubleshooting.md#understudyhookfailing
       - alert: UnderstudyFailoverPaused
         expr: max by (cluster) (understudy_failover_paused and on (cluster, instance) understudy_is_leader == 1) == 1
