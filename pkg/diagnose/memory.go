@@ -12,22 +12,42 @@ const growthRejected = "Writes that add data are rejected, while reads and delet
 
 // memoryRemedy returns the next step and the command for a node whose maps need more memory.
 func (c *checker) memoryRemedy(n wire.NodeStatus) (nextStep, command string) {
-	if n.Memory.Explicit {
-		return c.rollingRestart("Restart one node after the other with a higher --all-maps-bytes", "")
+	remedy := func(nodes string) (nextStep, command string) {
+		if n.Memory.Explicit {
+			return "Restart " + nodes + " with a higher --all-maps-bytes", ""
+		}
+		return "Give " + nodes + " more than " + protocol.FormatSize(n.Memory.Total) + " of memory, on its machine",
+			"understudy join --memory SIZE"
 	}
 
-	size := protocol.FormatSize(n.Memory.Total)
-	return c.rollingRestart("Give one node after the other more than "+size+" of memory, on its machine",
-		"understudy join --memory SIZE")
+	if n.Async { // Its limit is its own, and no request depends on it.
+		return remedy(n.Name)
+	}
+	return c.rollingRestart(remedy("one node after the other"))
 }
 
-// rollingRestart returns a remedy that restarts each node, unless one is down. Restarting another could then stop all
-// requests.
+// rollingRestart returns a remedy that restarts each node. If a restart could stop requests or lose a replica, it
+// returns what has to happen first.
 func (c *checker) rollingRestart(nextStep, command string) (string, string) {
-	for _, n := range c.Nodes {
-		if isUnreachable(n) && !n.Async && !n.Removed {
-			return "Start " + n.Name + " first, because raising the limit restarts each node", ""
-		}
+	const reason = ", because raising the limit restarts each node"
+
+	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(n wire.NodeStatus) bool { return n.Async || n.Removed })
+	if i := slices.IndexFunc(nodes, func(n wire.NodeStatus) bool { return n.Disk.Repairing != "" }); i >= 0 {
+		return "Wait until " + nodes[i].Name + " has repaired its journal" + reason, ""
+	}
+
+	wanted := min(2, c.Settings.ReplicationFactor, len(nodes))
+	if slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool { return len(m.InSync) < wanted }) {
+		nextStep, command = "Get a standby in sync first"+reason, ""
+	} else {
+		// Spares do not matter then, but a node that has just gone down is still listed as in sync.
+		nodes = slices.DeleteFunc(nodes, func(n wire.NodeStatus) bool {
+			return !slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool { return slices.Contains(m.InSync, n.Name) })
+		})
+	}
+
+	if i := slices.IndexFunc(nodes, isUnreachable); i >= 0 {
+		return "Start " + nodes[i].Name + " first" + reason, ""
 	}
 	return nextStep, command
 }

@@ -47,3 +47,36 @@ func TestMemoryRemedy_NeverRestartsLastNode(t *testing.T) {
 		}
 	}
 }
+
+func TestMemoryRemedy_RestartsOnlyWhenSafe(t *testing.T) {
+	down := wire.NodeStatus{Name: "app3", Address: "10.0.0.9:2", State: protocol.StateUnreachable}
+	tests := map[string]struct {
+		change func(c *wire.Cluster)
+		want   string
+	}{
+		"standby is catching up": {func(c *wire.Cluster) {
+			loseStandby(c)
+			c.Nodes[1].State = protocol.StateCatchingUp
+		}, "^Get a standby in sync first"},
+		"journal is being repaired": {func(c *wire.Cluster) { c.Nodes[0].Disk.Repairing = "bad checksum" }, "^Wait until app1"},
+		"spare is down":             {func(c *wire.Cluster) { c.Nodes = append(c.Nodes, down) }, "--all-maps-bytes"},
+		"only an asynchronous standby is full": {func(c *wire.Cluster) {
+			async := down
+			async.Async, async.Memory = true, c.Nodes[0].Memory
+			c.Nodes[0].Memory.Maps = 1 << 30
+			c.Nodes = append(c.Nodes, async)
+		}, "^Restart app3 with"},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			c := healthy()
+			c.Maps[0].Size.Bytes = 100
+			c.Nodes[0].Memory.Maps, c.Nodes[0].Memory.Explicit = 100, true
+			test.change(&c)
+
+			findings := Check(c, now).WithCode(MemoryNearLimit)
+			require.Len(t, findings, 1)
+			require.Regexp(t, test.want, findings[0].NextStep)
+		})
+	}
+}
