@@ -104,7 +104,6 @@ func checkSpelling(root *cobra.Command, words []string) error {
 // commands, which may omit operands and values.
 func TestDocumentation_CommandsParse(t *testing.T) {
 	root, checked := newTestRoot(), 0
-	variables := strings.NewReplacer("$REDIS_URL", "redis://127.0.0.1:7379")
 	isCurrent := func(name string) bool {
 		return filepath.Ext(name) == ".md" &&
 			!slices.Contains([]string{"CHANGELOG.md", "docs/reference/cli.md"}, name)
@@ -115,7 +114,7 @@ func TestDocumentation_CommandsParse(t *testing.T) {
 				checked++
 				err := checkSpelling(root, splitWords(command[1]))
 				if err == nil && isComplete {
-					_, err = parseLine(variables.Replace(command[1]))
+					_, err = parseLine(command[1])
 				}
 				if err != nil {
 					t.Errorf("%s: %s: %v", name, strings.TrimSpace(command[0]), err)

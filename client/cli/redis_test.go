@@ -5,6 +5,8 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
@@ -28,6 +30,23 @@ func TestRedis_UsageErrorsHidePasswords(t *testing.T) {
 	} {
 		r := run(t, "", strings.Fields(line)...)
 		require.Equal(t, problem.ExitUsage, r.code, line)
+		require.NotContains(t, r.stderr, "hunter2")
+	}
+}
+
+func TestRedis_ReadsURLFromEnvFile(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "redis.env")
+	for text, want := range map[string]string{
+		"A=1\nREDIS_URL=unix://:hunter2@/missing.sock\n": "/missing.sock",
+		"REDIS_URL=redis://:hunter2@a/1\n":               "only one URL selects a database",
+		"REDIS_URL=redis://:hunter2/@a\n":                "REDIS_URL in",
+		"PASSWORD=hunter2\n":                             "has no line REDIS_URL",
+	} {
+		require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
+
+		r := run(t, "", "redis", "copy", file, "redis://b")
+		require.NotZero(t, r.code, text)
+		require.Contains(t, r.stderr, want)
 		require.NotContains(t, r.stderr, "hunter2")
 	}
 }

@@ -67,13 +67,14 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 
 	t.Run("README", func(t *testing.T) {
 		requireProgram(t, "redis-cli")
-		script := markdown.Containing(t, document(t, "README.md"), "$REDIS_URL")[0]
+		script := markdown.Containing(t, document(t, "README.md"), "redis.env")[0]
 
 		login, err := secure.ReadLoginFile(filepath.Join(dir, "shop.login"))
 		require.NoError(t, err)
 		variable := "REDIS_URL=redis://:" + login.Proxy.Password + "@" + address + "\n"
-		script = strings.Replace(script, ". /etc/understudy-proxy/shop/redis.env\n", variable, 1)
-		require.Regexp(t, "(?m)^OK$", runScript(t, dir, script))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "redis.env"), []byte(variable), 0o600))
+		script = strings.Replace(script, "/etc/understudy-proxy/shop/", "", 1)
+		require.Regexp(t, "(?m)^OK$", runScript(t, dir, "bash -e <<'END'\n"+script+"END\n"))
 	})
 
 	require.NoError(t, cmd.Process.Signal(os.Interrupt))

@@ -121,13 +121,13 @@ add_local_password() {
   local new
   succeeds web "$(code_block docs/proxy.md /dev/urandom)"
   new=$(on web cat shop.login | sed -n 's/^#local-proxy.*password=//p')
-  expect "REDIS_URL=redis://:$new@" web "$(code_block docs/proxy.md ">>$proxy_password")"
+  expect "REDIS_URL=redis://:$new@" web "$(code_block docs/proxy.md "of=$proxy_password")"
   await "the new password is accepted" proxy_responds 200 "$new"
 }
 
 # remove_local_password OLD
 remove_local_password() {
-  succeeds web "$(code_block docs/proxy.md "!d' $proxy_password")"
+  succeeds web "$(code_block docs/proxy.md setpriv)"
   await "the old password is rejected" proxy_responds 401 "$1"
 }
 

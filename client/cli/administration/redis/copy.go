@@ -53,6 +53,13 @@ func (c *copyCommand) check(line framework.CommandLine) error {
 	if err := c.to.parse(line.Operands[1]); err != nil {
 		return fmt.Errorf("target: %w", err)
 	}
+	if c.from.envFile != "" || c.to.envFile != "" {
+		return nil // Run checks the databases once it has read the files.
+	}
+	return c.checkDatabases()
+}
+
+func (c *copyCommand) checkDatabases() error {
 	if c.from.endpoint.HasDatabase() != c.to.endpoint.HasDatabase() {
 		return errors.New("only one URL selects a database: end both in /N to copy one, or neither to copy all")
 	}
@@ -66,6 +73,9 @@ func (c *copyCommand) Run(ctx context.Context, s framework.Session) error {
 	}
 	to, err := c.to.resolve(ctx, s)
 	if err != nil {
+		return err
+	}
+	if err := c.checkDatabases(); err != nil {
 		return err
 	}
 

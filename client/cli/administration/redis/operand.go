@@ -19,11 +19,13 @@ const redisTimeout = time.Minute
 const redisURLHelp = `
 A URL is redis://[USER:PASSWORD@]HOST[:PORT][/N], rediss:// for TLS (set
 SSL_CERT_FILE for a private CA, or add ?ssl_cert_reqs=none to skip
-verification), or unix:///PATH[?db=N].`
+verification), or unix:///PATH[?db=N]. A path that ends in .env stands for
+the REDIS_URL in that file, which keeps its password out of ps.`
 
 // redisOperand is a Redis URL, and the other sources of its password.
 type redisOperand struct {
 	endpoint       migrate.Endpoint
+	envFile        string // if set, resolve reads the endpoint from this file
 	passwordFile   string
 	flag, variable string
 }
@@ -33,7 +35,15 @@ func (o *redisOperand) register(f *pflag.FlagSet, flag, variable string) {
 	f.StringVar(&o.passwordFile, flag, "", "password `FILE`; or set $"+variable)
 }
 
-func (o *redisOperand) parse(url string) (err error) {
+func (o *redisOperand) parse(operand string) error {
+	if strings.HasSuffix(operand, ".env") && !strings.Contains(operand, ":") {
+		o.envFile = operand
+		return nil
+	}
+	return o.parseURL(operand)
+}
+
+func (o *redisOperand) parseURL(url string) (err error) {
 	o.endpoint, err = migrate.ParseURL(url)
 	o.endpoint.PasswordVariable = o.variable
 	if o.endpoint.HasPassword() && o.passwordFile != "" {
@@ -42,9 +52,39 @@ func (o *redisOperand) parse(url string) (err error) {
 	return err
 }
 
+// readEnvFile takes the endpoint from a file like the one that proxy --install writes.
+func (o *redisOperand) readEnvFile() error {
+	data, err := os.ReadFile(o.envFile)
+	if err != nil {
+		return err
+	}
+
+	// As in a shell, the last assignment wins.
+	var url string
+	for line := range strings.Lines(string(data)) {
+		if value, found := strings.CutPrefix(strings.TrimSpace(line), "REDIS_URL="); found {
+			url = value
+		}
+	}
+	if url == "" {
+		return fmt.Errorf("%s has no line REDIS_URL=URL", o.envFile)
+	}
+
+	if err := o.parseURL(url); err != nil {
+		return fmt.Errorf("REDIS_URL in %s: %w", o.envFile, err)
+	}
+	return nil
+}
+
 // resolve returns the endpoint with the password from its URL, the file or else the variable. It warns if the
 // server will not be verified.
 func (o *redisOperand) resolve(ctx context.Context, s framework.Session) (migrate.Endpoint, error) {
+	if o.envFile != "" {
+		if err := o.readEnvFile(); err != nil {
+			return o.endpoint, err
+		}
+	}
+
 	if o.endpoint.SkipsVerify() {
 		fmt.Fprintf(s.Stderr, "warning: the certificate of %s is not verified, "+
 			"so anyone who intercepts the connection can read the password and read or change the data\n", o.endpoint)
