@@ -171,6 +171,11 @@ func TestLoginFile_IsWrittenAndRotated(t *testing.T) {
 	rejected("no such file", "user", "refresh-login", file+"2")
 	rejected("is not a valid login file", "user", "refresh-login", secret)
 
+	shared := t.TempDir()
+	require.NoError(t, os.Chmod(shared, 0o777))
+	require.NoError(t, os.Link(file, shared+"/planted"))
+	rejected("is a hard link", "user", "refresh-login", shared+"/planted")
+
 	require.NoError(t, os.Chmod(file, 0o640))
 	f.on("POST /v1/users/shop/password", wire.UserResponse{Name: "shop", Password: second})
 	login := written(second, "user", "rotate", "shop", "-o", "json")

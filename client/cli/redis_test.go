@@ -40,6 +40,7 @@ func TestRedis_ReadsURLFromEnvFile(t *testing.T) {
 		"A=1\nREDIS_URL=unix://:hunter2@/missing.sock\n": "/missing.sock",
 		"REDIS_URL=redis://:hunter2@a/1\n":               "only one URL selects a database",
 		"REDIS_URL=redis://:hunter2/@a\n":                "REDIS_URL in",
+		"export REDIS_URL='redis://:hunter2@a/1'":        "only one URL selects a database",
 		"PASSWORD=hunter2\n":                             "has no line REDIS_URL",
 	} {
 		require.NoError(t, os.WriteFile(file, []byte(text), 0o600))

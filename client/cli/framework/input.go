@@ -1,11 +1,18 @@
 package framework
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"slices"
+	"syscall"
+
+	"understudy.example/client/internal/safepath"
+	"understudy.example/pkg/transport/secure"
 )
 
 // ReadInput reads up to limit bytes. Unlike a plain read from a terminal or a pipe, it returns after Ctrl-C. The read
@@ -34,7 +41,7 @@ const maxPasswordFileBytes = 1024
 func ReadPasswordFile(ctx context.Context, s Session, name string) (string, error) {
 	in := s.Stdin
 	if name != "-" {
-		f, err := os.Open(name)
+		f, err := safepath.Open(name)
 		if err != nil {
 			return "", err
 		}
@@ -44,6 +51,34 @@ func ReadPasswordFile(ctx context.Context, s Session, name string) (string, erro
 
 	text, err := ReadInput(ctx, in, maxPasswordFileBytes)
 	return string(text), err
+}
+
+// ErrNotRegular is wrapped by the error of [ReadLoginFile] for a directory, a pipe or a device.
+var ErrNotRegular = errors.New("is not a regular file")
+
+// ReadLoginFile reads a login that will be written elsewhere. Both results describe the same file, even if another account
+// can replace it with a link.
+func ReadLoginFile(name string) (*secure.LoginFile, fs.FileInfo, error) {
+	f, err := safepath.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer f.Close()
+
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() {
+		return nil, nil, cmp.Or(err, fmt.Errorf("%s %w", name, ErrNotRegular))
+	}
+	text, err := safepath.ReadAll(f)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	login, err := secure.ParseLoginFile(text)
+	if err != nil {
+		return nil, nil, fmt.Errorf("%s is not a valid login file: %w", name, err)
+	}
+	return login, info, nil
 }
 
 // Interruptible returns a reader of src whose Read returns when ctx is done, so that Ctrl-C aborts a restore from a

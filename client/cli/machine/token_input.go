@@ -13,6 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"understudy.example/client/cli/framework"
+	"understudy.example/client/internal/safepath"
 	"understudy.example/client/operations/setup"
 )
 
@@ -49,7 +50,7 @@ func (m *machineFlags) ReadToken(ctx context.Context, p framework.Process) (setu
 func (m *machineFlags) readTokenText(ctx context.Context, p framework.Process, isOptional bool) (string, error) {
 	in := p.Stdin
 	if m.hasTokenFile {
-		f, err := os.Open(m.tokenFile)
+		f, err := safepath.Open(m.tokenFile)
 		if err != nil {
 			return "", err
 		}

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"understudy.example/client/internal/safepath"
 	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/sys/disk"
 )
@@ -25,8 +27,17 @@ func (d directory) location(name string) string {
 	return strings.TrimSuffix(string(d), "/") + "/" + name
 }
 
+// openDir opens the directory, so that an account that can write one of its parents cannot redirect an operation.
+func (d directory) openDir() (*os.Root, error) { return safepath.OpenDir(cmp.Or(string(d), ".")) }
+
 func (d directory) list(_ context.Context, fn func(name string, size int64)) error {
-	files, err := os.ReadDir(string(d))
+	dir, err := d.openDir()
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+
+	files, err := fs.ReadDir(dir.FS(), ".")
 	if err != nil {
 		return err
 	}
@@ -44,7 +55,7 @@ func (d directory) list(_ context.Context, fn func(name string, size int64)) err
 }
 
 func (d directory) open(_ context.Context, name string) (io.ReadCloser, int64, error) {
-	f, err := os.Open(d.location(name))
+	f, err := safepath.Open(d.location(name))
 	if err != nil {
 		return nil, 0, err
 	}
@@ -61,28 +72,48 @@ func (d directory) create(_ context.Context, name string, write func(io.Writer) 
 }
 
 func (d directory) rename(_ context.Context, from, to string) error {
-	if err := os.Rename(d.location(from), d.location(to)); err != nil {
+	dir, err := d.openDir()
+	if err != nil {
 		return err
 	}
-	return disk.OS().SyncDir("sync the backup", string(d))
+	defer dir.Close()
+
+	if err := dir.Rename(from, to); err != nil {
+		return err
+	}
+	return safepath.SyncDir(dir)
 }
 
-func (d directory) remove(_ context.Context, name string) error { return os.Remove(d.location(name)) }
+func (d directory) remove(_ context.Context, name string) error {
+	dir, err := d.openDir()
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return dir.Remove(name)
+}
 
 // WriteFile replaces the named file with the output of write, leaving it untouched if write fails. The new file is
 // readable only by its owner. The temporary name is random because the directory may be writable by other users.
 //
 // An incomplete backup is retained but never replaces an existing one; it gets the suffix ".incomplete" instead.
 func WriteFile(name string, write func(io.Writer) error) error {
-	existing, err := os.Lstat(name)
+	parent, base := filepath.Split(name)
+	dir, err := directory(parent).openDir()
+	if err != nil {
+		return fmt.Errorf("create the backup: %w", err)
+	}
+	defer dir.Close()
+
+	existing, err := dir.Lstat(cmp.Or(base, "."))
 	exists := err == nil
 	if exists && !existing.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file: specify one, or use - for standard output", name)
 	}
 
-	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*.tmp")
+	f, temp, err := safepath.CreateTemp(dir, base)
 	if err != nil {
-		return fmt.Errorf("create the backup: %w", err)
+		return fmt.Errorf("create the backup %s: %w", name, err)
 	}
 
 	err = write(f)
@@ -100,14 +131,14 @@ func WriteFile(name string, write func(io.Writer) error) error {
 	}
 	err = errors.Join(err, f.Close())
 	if err == nil {
-		err = os.Rename(f.Name(), name)
+		err = dir.Rename(temp, filepath.Base(name))
 	}
 	if err == nil {
-		return errors.Join(incompleteErr, disk.OS().SyncDir("sync the backup", filepath.Dir(name)))
+		return errors.Join(incompleteErr, safepath.SyncDir(dir))
 	}
 
 	if disk.IsFull(err) {
 		err = fmt.Errorf("%w: free disk space or use another disk", err)
 	}
-	return errors.Join(fmt.Errorf("%w (%s was not changed)", err, name), os.Remove(f.Name()))
+	return errors.Join(fmt.Errorf("%w (%s was not changed)", err, name), dir.Remove(temp))
 }

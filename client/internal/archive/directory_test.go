@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/internal/safepath"
 	"understudy.example/client/operations/backup"
 )
 
@@ -44,4 +45,20 @@ func TestWriteFile_KeepsPreviousBackupIfIncomplete(t *testing.T) {
 			require.Equal(t, want, string(text))
 		}
 	}
+}
+
+// An account that can write the parent of the backups' directory has replaced that with a link.
+func TestDirectory_RejectsPlantedLink(t *testing.T) {
+	private, shared := t.TempDir(), t.TempDir()
+	require.NoError(t, os.WriteFile(private+"/file", []byte("precious"), 0o600))
+	require.NoError(t, os.Chmod(shared, 0o777))
+	require.NoError(t, os.Symlink(private, shared+"/backups"))
+	d := directory(shared + "/backups")
+
+	_, _, err := d.open(t.Context(), "file")
+	require.ErrorIs(t, err, safepath.ErrUnsafe)
+	require.ErrorIs(t, d.list(t.Context(), func(string, int64) {}), safepath.ErrUnsafe)
+	require.ErrorIs(t, d.create(t.Context(), "file", func(io.Writer) error { return nil }), safepath.ErrUnsafe)
+	require.ErrorIs(t, d.rename(t.Context(), "file", "other"), safepath.ErrUnsafe)
+	require.ErrorIs(t, d.remove(t.Context(), "file"), safepath.ErrUnsafe)
 }

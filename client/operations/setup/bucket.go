@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"understudy.example/client/internal/safepath"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -57,7 +58,7 @@ func checkBucketURL(url string) error {
 
 // readBucket returns the bucket specified by --bucket and --bucket-key-file. The file may be a pipe.
 func readBucket(o Options) (Bucket, error) {
-	f, err := os.Open(o.BucketKeyFile)
+	f, err := safepath.Open(o.BucketKeyFile)
 	if err != nil {
 		return Bucket{}, fmt.Errorf("read --bucket-key-file: %w", err)
 	}

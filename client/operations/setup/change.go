@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"understudy.example/pkg/sys/disk"
+	"understudy.example/client/internal/safepath"
 )
 
 // undoTimeout is the timeout for a full rollback. It exceeds the time a unit may take to stop.
@@ -27,6 +27,7 @@ type changes struct {
 	out         io.Writer
 	undoMessage string         // overrides undo's message when other changes remain on the machine
 	files       []func() error // undo log of file changes
+	open        []*os.File     // files that the undo log needs
 	units       []unitState
 }
 
@@ -42,53 +43,96 @@ func (c *changes) path(name string) string { return filepath.Join(c.machine.Root
 // mkdirParent creates file's parent directory. The daemons do not run as root, so the directory is made world-readable
 // regardless of the umask.
 func (c *changes) mkdirParent(file string) error {
-	dir := filepath.Dir(file)
-	if _, err := os.Stat(dir); err == nil {
+	name := filepath.Dir(file)
+	if _, err := os.Stat(name); err == nil {
 		return nil
 	}
-	if err := c.mkdirParent(dir); err != nil {
+	if err := c.mkdirParent(name); err != nil {
 		return err
 	}
-	if err := os.Mkdir(dir, 0o755); err != nil {
+
+	parent, base, err := safepath.OpenParent(name)
+	if err != nil {
 		return err
 	}
-	c.files = append(c.files, func() error { return os.Remove(dir) })
-	return os.Chmod(dir, 0o755)
+	defer parent.Close()
+	if err := parent.Mkdir(base, 0o755); err != nil {
+		return err
+	}
+	c.files = append(c.files, func() error { return removeFile(name) })
+
+	dir, err := safepath.OpenFile(name, os.O_RDONLY|syscall.O_DIRECTORY, 0)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return dir.Chmod(0o755)
 }
 
 // writeFile creates a file with the given mode, or replaces an existing file's contents.
 func (c *changes) writeFile(name, text string, mode fs.FileMode) error {
 	file := c.path(name)
-	if target, err := filepath.EvalSymlinks(file); err == nil {
-		file = target
-	}
 	if err := c.mkdirParent(file); err != nil {
 		return err
 	}
-	old, err := os.ReadFile(file)
+
+	old, err := safepath.ReadFile(file)
 	undo := func() error { return replaceFile(file, old, mode) }
 	if errors.Is(err, fs.ErrNotExist) {
-		undo = func() error { return os.RemoveAll(file) }
+		undo = func() error { return removeFile(file) }
 	} else if err != nil {
 		return err
 	}
+
 	c.files = append(c.files, undo)
 	return replaceFile(file, []byte(text), mode)
 }
 
 // replaceFile writes a file atomically and durably, preserving an existing file's mode and owner.
 func replaceFile(file string, text []byte, mode fs.FileMode) error {
+	dir, base, err := safepath.OpenParent(file)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+
 	owner, group := -1, -1
-	if info, err := os.Stat(file); err == nil {
+	if info, err := dir.Lstat(base); err == nil && info.Mode().IsRegular() {
 		mode = info.Mode().Perm()
 		if stat, ok := info.Sys().(*syscall.Stat_t); ok {
 			owner, group = int(stat.Uid), int(stat.Gid)
 		}
 	}
-	return disk.Replace(disk.OS(), "", file, func(w io.Writer) error {
-		_, err := w.Write(text)
-		return errors.Join(err, os.Chown(file+disk.TempSuffix, owner, group), os.Chmod(file+disk.TempSuffix, mode))
-	})
+
+	f, temp, err := safepath.CreateTemp(dir, base)
+	if err != nil {
+		return fmt.Errorf("write %s: %w", file, err)
+	}
+	_, err = f.Write(text)
+	if err := errors.Join(err, f.Chown(owner, group), f.Chmod(mode), f.Sync(), f.Close()); err != nil {
+		return errors.Join(err, dir.Remove(temp))
+	}
+	if err := dir.Rename(temp, base); err != nil {
+		return errors.Join(err, dir.Remove(temp))
+	}
+	return safepath.SyncDir(dir)
+}
+
+// removeFile removes a file or an empty directory, if it exists.
+func removeFile(file string) error {
+	dir, base, err := safepath.OpenParent(file)
+	if err != nil {
+		return ignoreMissing(err)
+	}
+	defer dir.Close()
+	return ignoreMissing(dir.Remove(base))
+}
+
+func ignoreMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
 }
 
 // set updates variables in a daemon's settings and reports whether any changed.
@@ -113,13 +157,7 @@ func (c *changes) set(s settings, values ...setting) (changed bool, err error) {
 
 // writeOnUndo makes undo write s after it has reverted all later changes to the same file.
 func (c *changes) writeOnUndo(s settings) {
-	c.files = append(c.files, func() error {
-		file := c.path(settingsFile(s.kind))
-		if target, err := filepath.EvalSymlinks(file); err == nil {
-			file = target
-		}
-		return replaceFile(file, []byte(s.text), 0o640)
-	})
+	c.files = append(c.files, func() error { return replaceFile(c.path(settingsFile(s.kind)), []byte(s.text), 0o640) })
 }
 
 // removeDataOnUndo makes undo empty a daemon's data directory, provided it is currently empty. The directory itself is
@@ -139,12 +177,21 @@ func (c *changes) discardOnUndo(kind string) {
 	c.files = append(c.files, func() error { return c.removeData(kind) })
 }
 
-func (c *changes) removeData(kind string) (err error) {
-	dir := c.path(dataDir(kind))
-	entries, _ := os.ReadDir(dir) // The daemon may not have created the directory.
+func (c *changes) removeData(kind string) error { return c.forEachData(kind, (*os.Root).RemoveAll) }
+
+// forEachData calls fn for the data in a daemon's directory, which may be missing. The daemon's account can plant links
+// there, so fn must work through dir.
+func (c *changes) forEachData(kind string, fn func(dir *os.Root, name string) error) error {
+	dir, err := safepath.OpenDir(c.path(dataDir(kind)))
+	if err != nil {
+		return ignoreMissing(err)
+	}
+	defer dir.Close()
+
+	entries, err := fs.ReadDir(dir.FS(), ".")
 	for _, e := range entries {
 		if isData(e) {
-			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+			err = errors.Join(err, fn(dir, e.Name()))
 		}
 	}
 	return err

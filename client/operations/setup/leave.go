@@ -279,15 +279,11 @@ func (s *session) archive(ctx context.Context, name string) error {
 	}
 	for _, kind := range []string{kindNode, kindMonitor} {
 		dir := dataDir(kind)
-		entries, err := os.ReadDir(s.changes.path(dir))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		for _, e := range slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return !isData(e) }) {
-			from, to := s.changes.path(dir+"/"+e.Name()), s.changes.path(dir+"/"+name)
-			if err := cmp.Or(os.MkdirAll(to, 0o755), os.Rename(from, to+"/"+e.Name())); err != nil {
-				return err
-			}
+		err := s.changes.forEachData(kind, func(data *os.Root, entry string) error {
+			return cmp.Or(data.MkdirAll(name, 0o755), data.Rename(entry, name+"/"+entry))
+		})
+		if err != nil {
+			return fmt.Errorf("move the data in %s: %w", dir, err)
 		}
 		if exists(s.machine.Root(), dir+"/"+name) {
 			s.printf("the %s's data is now in %s/%s", kind, dir, name)

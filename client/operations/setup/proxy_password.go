@@ -5,14 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/url"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
+	"understudy.example/client/internal/safepath"
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/sys/wake"
 )
@@ -29,7 +28,7 @@ func (p *proxySession) hasNoPassword() bool {
 // removePasswordOnUndo keeps a failed installation's password from overriding that of the next login file.
 func (p *proxySession) removePasswordOnUndo() {
 	if !exists(p.machine.Root(), p.passwordFile()) {
-		p.changes.files = append(p.changes.files, func() error { return os.RemoveAll(p.changes.path(p.passwordFile())) })
+		p.changes.files = append(p.changes.files, func() error { return removeFile(p.changes.path(p.passwordFile())) })
 	}
 }
 
@@ -65,20 +64,13 @@ func (p *proxySession) addPassword(ctx context.Context) error {
 		return nil
 	}
 
-	// The unprivileged proxy owns the directory, so root must not follow a link that leads out of it.
-	name := p.changes.path(p.passwordFile())
-	dir, err := os.OpenRoot(filepath.Dir(name))
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	file, err := dir.OpenFile(filepath.Base(name), os.O_RDWR|os.O_APPEND, 0)
+	file, err := safepath.OpenFile(p.changes.path(p.passwordFile()), os.O_RDWR|os.O_APPEND, 0)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
 
-	text, err := io.ReadAll(file)
+	text, err := safepath.ReadAll(file)
 	if err != nil {
 		return err
 	}
@@ -91,7 +83,7 @@ func (p *proxySession) addPassword(ctx context.Context) error {
 		return err
 	}
 	p.printf("added the password. The previous one stays valid: once the application has the new URL, "+
-		"remove it with sed -i '$!d' %s", p.passwordFile())
+		"remove it from %s, as in docs/proxy.md#change-the-local-password", p.passwordFile())
 
 	// The URL should work when it is printed. An interrupt only shortens the wait, because the password is already stored.
 	_ = wake.Sleep(ctx, 3*proxy.ReloadInterval)
@@ -117,7 +109,7 @@ func (p *proxySession) redisURL(address string) (string, error) {
 	}
 
 	file := p.passwordFile()
-	text, err := os.ReadFile(p.changes.path(file))
+	text, err := safepath.ReadFile(p.changes.path(file))
 	if err != nil {
 		return "", fmt.Errorf("read the local password: %w", err)
 	}

@@ -13,6 +13,9 @@
 // init.go contains the steps common to every init. init_witness.go sets up the first of two machines, init_replace.go
 // replaces a lost monitor, and init_address.go chooses or moves the monitor's address.
 //
+// The commands run as root. Only root can write their directories in /etc and /run, and all other files are opened with
+// package safepath.
+//
 // The package may import pkg and the CLI's other packages, except cli.
 package setup
 
@@ -105,10 +108,13 @@ func lockMachine(m Machine, kind string, out io.Writer) (*session, error) {
 	return s, nil
 }
 
-// close releases the lock and the connections.
+// close releases the connections, the files and the lock.
 func (s *session) close() {
 	if s.http != nil {
 		s.http.CloseIdleConnections()
+	}
+	for _, f := range s.changes.open {
+		_ = f.Close() // Its changes were synced.
 	}
 	if s.lock != nil {
 		_ = s.lock.Close() // Nothing was written to the file.

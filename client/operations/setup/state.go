@@ -6,11 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"understudy.example/client/internal/safepath"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/version"
 )
@@ -141,11 +141,8 @@ func readNodeFile(root, name string, v any) error {
 
 // readOptional returns a file's contents, or "" if it does not exist.
 func readOptional(root, name string) (string, error) {
-	text, err := os.ReadFile(filepath.Join(root, name))
-	if errors.Is(err, fs.ErrNotExist) {
-		return "", nil
-	}
-	return string(text), err
+	text, err := safepath.ReadFile(filepath.Join(root, name))
+	return string(text), ignoreMissing(err)
 }
 
 func (s state) isMonitor() bool { return s.monitor.get(keyListen) != "" }

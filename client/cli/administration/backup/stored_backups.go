@@ -13,6 +13,7 @@ import (
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/archive"
+	"understudy.example/client/internal/safepath"
 	"understudy.example/client/internal/show"
 	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/protocol"
@@ -53,7 +54,7 @@ func openStream(s framework.Session, location string) (_ io.ReadCloser, name str
 	if location == "-" {
 		return io.NopCloser(s.Stdin), "standard input", nil
 	}
-	f, err := os.Open(location)
+	f, err := safepath.Open(location)
 	return f, location, err
 }
 

@@ -3,13 +3,13 @@ package redis
 import (
 	"context"
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
 
 	"understudy.example/client/cli/framework"
+	"understudy.example/client/internal/safepath"
 	"understudy.example/client/redis/migrate"
 )
 
@@ -54,7 +54,7 @@ func (o *redisOperand) parseURL(url string) (err error) {
 
 // readEnvFile takes the endpoint from a file like the one that proxy --install writes.
 func (o *redisOperand) readEnvFile() error {
-	data, err := os.ReadFile(o.envFile)
+	data, err := safepath.ReadFile(o.envFile)
 	if err != nil {
 		return err
 	}
@@ -62,8 +62,9 @@ func (o *redisOperand) readEnvFile() error {
 	// As in a shell, the last assignment wins.
 	var url string
 	for line := range strings.Lines(string(data)) {
-		if value, found := strings.CutPrefix(strings.TrimSpace(line), "REDIS_URL="); found {
-			url = value
+		line = strings.TrimPrefix(strings.TrimSpace(line), "export ")
+		if value, found := strings.CutPrefix(line, "REDIS_URL="); found {
+			url = strings.Trim(value, `"'`)
 		}
 	}
 	if url == "" {
@@ -97,7 +98,7 @@ func (o *redisOperand) resolve(ctx context.Context, s framework.Session) (migrat
 		return o.endpoint.WithPassword(s.Env(o.variable)), nil
 	}
 
-	f, err := os.Open(o.passwordFile)
+	f, err := safepath.Open(o.passwordFile)
 	if err != nil {
 		return o.endpoint, fmt.Errorf("--%s: %w", o.flag, err)
 	}

@@ -19,8 +19,8 @@ import (
 
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/safepath"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
@@ -31,7 +31,9 @@ import (
 // before the user is changed: the entire file is first written under a temporary name with a dummy password.
 type loginWriter struct {
 	login    secure.LoginFile
-	name     string      // file name, with symlinks resolved
+	name     string
+	dir      *os.Root    // stays open, so that swapping a parent cannot redirect the file
+	base     string      // the file's name in dir
 	existing fs.FileInfo // the user's existing login file at that name, or nil
 	temp     *os.File    // nil once it must be preserved
 	stdout   io.Writer   // if not nil, it receives the login and no file is written
@@ -104,15 +106,7 @@ func checkExistingLogin(ctx context.Context, s framework.Session, w *loginWriter
 		return fmt.Errorf("%s was not replaced, and no user was changed: %w; specify another file or delete this one",
 			w.name, cause)
 	}
-	name, err := filepath.EvalSymlinks(w.name)
-	if err != nil {
-		return reject(err)
-	}
-	info, err := os.Stat(name)
-	if err != nil || !info.Mode().IsRegular() {
-		return reject(cmp.Or(err, errors.New("it is not a regular file")))
-	}
-	existing, err := secure.ReadLoginFile(name)
+	existing, info, err := framework.ReadLoginFile(w.name)
 	if err != nil {
 		return reject(err)
 	}
@@ -120,7 +114,6 @@ func checkExistingLogin(ctx context.Context, s framework.Session, w *loginWriter
 		return reject(fmt.Errorf("it belongs to user %s", existing.User))
 	}
 
-	w.name = name
 	w.existing = info
 	w.login.Password = existing.Password
 	w.login.Proxy = existing.Proxy
@@ -173,7 +166,10 @@ func tryLogin(ctx context.Context, s framework.Session, f *secure.LoginFile) err
 // createTemp writes text to a new private file in the target directory. A replacement inherits the old file's owner and
 // group so that the application can still read it, and also its mode unless that grants access to all users.
 func (w *loginWriter) createTemp(text []byte) (err error) {
-	w.temp, err = os.CreateTemp(filepath.Dir(w.name), filepath.Base(w.name)+".*"+disk.TempSuffix)
+	if w.dir, w.base, err = safepath.OpenParent(w.name); err != nil {
+		return err
+	}
+	w.temp, _, err = safepath.CreateTemp(w.dir, w.base)
 	if err != nil {
 		return err
 	}
@@ -181,6 +177,9 @@ func (w *loginWriter) createTemp(text []byte) (err error) {
 		return w.overwrite(text)
 	}
 
+	if current, err := w.dir.Lstat(w.base); err != nil || !os.SameFile(current, w.existing) {
+		return cmp.Or(err, errors.New("it was just replaced"))
+	}
 	if owner, ok := w.existing.Sys().(*syscall.Stat_t); ok {
 		if err := w.temp.Chown(int(owner.Uid), int(owner.Gid)); err != nil {
 			return err
@@ -228,37 +227,40 @@ func (w *loginWriter) finish(password string) error {
 	temp := w.temp.Name()
 	closeErr := w.temp.Close()
 	w.temp = nil
-	if err := errors.Join(closeErr, w.publish(temp)); err != nil {
+	if err := errors.Join(closeErr, w.publish(filepath.Base(temp))); err != nil {
 		return fmt.Errorf("%s was changed, and its login is in %s: %w", w.login.User, temp, err)
 	}
 	return w.syncDir()
 }
 
-func (w *loginWriter) syncDir() error {
-	return disk.OS().SyncDir("write a login file", filepath.Dir(w.name))
-}
+func (w *loginWriter) syncDir() error { return safepath.SyncDir(w.dir) }
 
 // publish moves the temporary file into place. It prefers link to rename because link fails if the name was taken
 // concurrently, but not all file systems support links.
 func (w *loginWriter) publish(temp string) error {
 	if w.existing == nil {
-		err := os.Link(temp, w.name)
+		err := w.dir.Link(temp, w.base)
 		if err == nil {
-			return os.Remove(temp)
+			return w.dir.Remove(temp)
 		}
 		if errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}
-	return os.Rename(temp, w.name)
+	return w.dir.Rename(temp, w.base)
 }
 
 // close removes the temporary file unless it contains the new password. w may be nil.
 func (w *loginWriter) close() {
-	if w != nil && w.temp != nil {
+	if w == nil || w.dir == nil {
+		return
+	}
+	defer w.dir.Close()
+
+	if w.temp != nil {
 		// The caller reports the original error, which matters more.
 		_ = w.temp.Close()
-		_ = os.Remove(w.temp.Name())
+		_ = w.dir.Remove(filepath.Base(w.temp.Name()))
 	}
 }
 

@@ -3,9 +3,9 @@ package user
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 
 	"understudy.example/client/cli/framework"
-	"understudy.example/pkg/transport/secure"
 )
 
 // refreshLoginCommand implements user refresh-login.
@@ -30,7 +30,7 @@ it on a cluster machine, or with credentials that can read all maps.`,
 
 // Run rewrites the addresses and certificates in a login file. It sends no request that changes the cluster.
 func (c *refreshLoginCommand) Run(ctx context.Context, s framework.Session) error {
-	old, err := secure.ReadLoginFile(c.file)
+	old, _, err := framework.ReadLoginFile(c.file)
 	if err != nil {
 		return err
 	}
@@ -47,7 +47,7 @@ func (c *refreshLoginCommand) Run(ctx context.Context, s framework.Session) erro
 	if err := w.overwrite(w.login.Text()); err != nil {
 		return err
 	}
-	if err := w.publish(w.temp.Name()); err != nil {
+	if err := w.publish(filepath.Base(w.temp.Name())); err != nil {
 		return err
 	}
 	describeLoginFile(s, w, false)
