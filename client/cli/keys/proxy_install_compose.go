@@ -3,8 +3,8 @@ package keys
 import (
 	"context"
 	"errors"
-	"os"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/pflag"
 
@@ -48,11 +48,17 @@ func (c *composeFlags) options(ctx context.Context, s framework.Session) (*setup
 	if c.service == "" {
 		return nil, nil
 	}
-	dir, err := os.Getwd()
+	dir, err := syscall.Getwd() // Unlike $PWD, this contains no links.
 	if err != nil {
 		return nil, err
 	}
-	o := &setup.ComposeOptions{Dir: dir, Service: c.service, NoPassword: c.noPassword}
+	o := &setup.ComposeOptions{
+		Dir:              dir,
+		Service:          c.service,
+		NoPassword:       c.noPassword,
+		HasFileVariables: s.Env("COMPOSE_FILE") != "" || s.Env("COMPOSE_ENV_FILES") != "",
+		Run:              setup.RunCompose,
+	}
 	if c.passwordFile == "" {
 		return o, nil
 	}

@@ -63,7 +63,7 @@ type proxySession struct {
 	addresses []string          // the planned sockets, or nil to keep the current ones
 
 	access    accessPlan // zero without Name
-	override  string     // the Compose override to create, if any
+	override  string     // the Compose override to edit, if any
 	isFailing bool       // the running proxy cannot read its map
 }
 
@@ -119,7 +119,7 @@ func (p *proxySession) install(ctx context.Context) (redisURL string, err error)
 	}
 	p.printf("the URL is saved in %s, for EnvironmentFile= in the application's unit", p.configFile("redis.env"))
 
-	return redisURL, p.writeOverride()
+	return redisURL, p.writeOverride(ctx)
 }
 
 func (p *proxySession) service() string { return unitName(kindProxy + p.instance) }

@@ -1,224 +1,126 @@
 package setup
 
 import (
+	"cmp"
 	"context"
-	"errors"
-	"fmt"
-	"io/fs"
-	"maps"
-	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
-	"unicode"
-
-	"go.yaml.in/yaml/v3"
 
 	"understudy.example/client/proxy"
 )
 
 // ComposeOptions describes a Compose project whose Redis service becomes a relay to the proxy.
 type ComposeOptions struct {
-	Dir     string // the project's absolute path
+	Dir     string // the project's absolute path, without links
 	Service string
 	// Password is the password of the old Redis. If it is empty and NoPassword is false, the socket keeps its own.
 	Password   string
 	NoPassword bool
+
+	// HasFileVariables is true if COMPOSE_FILE or COMPOSE_ENV_FILES is set.
+	HasFileVariables bool
+	// Run runs docker compose in Dir, as [RunCompose] does in the working directory.
+	Run func(ctx context.Context, args ...string) (stdout, stderr string, err error)
 }
 
-// composeFiles lists the files that Compose looks for, in its order of preference.
-var composeFiles = []string{"compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"}
+const relayRoot = "/run/understudy-proxy/"
 
-// overrideFormat takes the service, and the socket's name and directory. It mounts the directory, because systemd replaces
-// the socket whenever its unit restarts. Group 0 gives an otherwise unprivileged user access to the socket.
-const overrideFormat = `# Written by understudy proxy --install. This service relays to the host's proxy.
-services:
-  %q:
-    entrypoint: [/understudy, proxy, --relay]
-    command: [/run/understudy/%s]
-    user: "65534:0"
-    ports: !reset []
-    stop_grace_period: 1m
-    volumes:
-      - {type: bind, source: /usr/bin/understudy, target: /understudy, read_only: true}
-      - {type: bind, source: %s, target: /run/understudy, read_only: true}
-`
-
-func overrideName(mainFile string) string {
-	return strings.Replace(mainFile, ".", ".override.", 1)
-}
-
-func (p *proxySession) relayDir() string { return "/run/understudy-proxy/" + p.instance }
+func (p *proxySession) relayDir() string { return relayRoot + p.instance }
 
 func (p *proxySession) relaySocket() string { return p.relayDir() + "/" + proxy.RelaySocketName }
 
-func (p *proxySession) projectFile(name string) string { return filepath.Join(p.Compose.Dir, name) }
-
-func (p *proxySession) overrideText() string {
-	return fmt.Sprintf(overrideFormat, p.Compose.Service, proxy.RelaySocketName, p.relayDir())
+func (p *proxySession) projectHas(name string) bool {
+	return exists(p.machine.Root(), filepath.Join(p.Compose.Dir, name))
 }
 
-// planCompose checks the project, and chooses the override's name.
+// planCompose checks the project, and chooses the override unless the service already runs this instance's relay.
 func (p *proxySession) planCompose(ctx context.Context) error {
 	if p.Compose == nil {
 		return nil
 	}
+	if _, stderr, err := p.Compose.Run(ctx, "version"); err != nil {
+		return reject("--compose needs Docker Compose 2.26 or later: install it, and check it with docker compose version\n%s",
+			cmp.Or(stderr, err.Error()))
+	}
 
-	i := slices.IndexFunc(composeFiles, func(name string) bool { return exists(p.machine.Root(), p.projectFile(name)) })
-	if i < 0 {
-		return reject("%s contains no compose.yaml or docker-compose.yml: run this command in the project's directory",
-			p.Compose.Dir)
-	}
-	main, err := p.readComposeFile(composeFiles[i])
-	if err != nil {
-		return err
-	}
-	overrides, err := p.readOverrides()
+	// This comes before Compose, which would follow a link and wait for a pipe.
+	override := filepath.Join(p.Compose.Dir, chooseOverride(p.projectHas))
+	text, err := readOptional(p.machine.Root(), override)
 	if err != nil {
 		return err
 	}
 
-	if err := p.checkComposeService(append([]composeFile{main}, overrides...)); err != nil {
+	project, err := p.Compose.load(ctx)
+	if err != nil {
+		return reject("%v\nRun this command in the project's directory, "+
+			"with COMPOSE_FILE and COMPOSE_ENV_FILES in place of any -f and --env-file", err)
+	}
+	if project.warnings != "" {
+		p.printf("%s", project.warnings)
+	}
+
+	if err := p.checkProject(project, text); err != nil {
 		return err
 	}
 	if err := p.checkRelaySocket(ctx); err != nil {
 		return err
 	}
-	for _, file := range overrides {
-		if err := p.checkOverride(file); err != nil {
-			return err
-		}
-	}
 
-	// Compose reads only one override, under any of its spellings, so a second one would hide the first or be ignored.
-	if len(overrides) > 0 {
-		return p.checkFileList(overrides[0].path)
-	}
-	p.override = p.projectFile(overrideName(composeFiles[i]))
-	return p.checkFileList(p.override)
-}
-
-// composeFile is the part of a Compose file that the checks need.
-type composeFile struct {
-	Include  yaml.Node
-	Services map[string]yaml.Node
-
-	path  string
-	redis composeService // zero if the file lacks that service
-}
-
-type composeService struct {
-	NetworkMode string `yaml:"network_mode"`
-
-	Command, Entrypoint, Extends, Ports, Volumes yaml.Node
-}
-
-func (p *proxySession) readComposeFile(name string) (composeFile, error) {
-	file := composeFile{path: p.projectFile(name)}
-	text, err := os.ReadFile(p.changes.path(file.path))
-	if err != nil {
-		return file, err
-	}
-
-	if err := yaml.Unmarshal(text, &file); err != nil {
-		return file, reject("%s is not a valid Compose file: %v", file.path, err)
-	}
-	service := file.Services[p.Compose.Service]
-	if err := service.Decode(&file.redis); err != nil {
-		return file, reject("%s is not a valid Compose file: %v", file.path, err)
-	}
-	return file, nil
-}
-
-func (p *proxySession) readOverrides() (overrides []composeFile, err error) {
-	for _, name := range composeFiles {
-		file, err := p.readComposeFile(overrideName(name))
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-		overrides = append(overrides, file)
-	}
-	return overrides, nil
-}
-
-// checkComposeService checks the Redis service in the project's main file, which comes first, and in its overrides.
-func (p *proxySession) checkComposeService(files []composeFile) error {
-	name := p.Compose.Service
-	mayExist := false
-	for _, file := range files {
-		if mode := file.redis.NetworkMode; mode != "" && mode != "bridge" {
-			return reject("service %s has network_mode %s, and on the host's network a relay would admit other hosts: "+
-				"omit --compose, and give the application REDIS_URL", name, mode)
-		}
-
-		_, isDefined := file.Services[name]
-		isElsewhere := !file.redis.Extends.IsZero() || (!isDefined && !file.Include.IsZero())
-		if isElsewhere {
-			p.printf("warning: extends and include were not followed: check with docker compose config that service %s "+
-				"has no network_mode, which could admit other hosts", name)
-		}
-		mayExist = mayExist || isDefined || isElsewhere
-		p.warnOfRedisOptions(&file.redis.Command)
-	}
-
-	if !mayExist {
-		return reject("%s has no service %q: give --compose the Redis service among %v",
-			files[0].path, name, slices.Sorted(maps.Keys(files[0].Services)))
+	if redis := project.Services[p.Compose.Service]; !redis.relaysTo(p.relayDir()) {
+		p.warnOfChanges(redis)
+		p.override = override
 	}
 	return nil
 }
 
-// warnOfRedisOptions only warns, because a command's options may depend on variables.
-func (p *proxySession) warnOfRedisOptions(command *yaml.Node) {
-	if p.Compose.NoPassword && containsWord(command, "--requirepass") {
-		p.printf("warning: the old Redis has --requirepass, but the relay will need no password: " +
-			"to keep it, rerun with --compose-password-file FILE")
+// checkProject verifies that the service can safely become a relay.
+func (p *proxySession) checkProject(project composeProject, overrideText string) error {
+	// Compose also searches the parent directories, but then ignores an override in this one.
+	if !slices.ContainsFunc(composeFiles, p.projectHas) && !p.mayListFiles() {
+		return reject("%s is a subdirectory of the project: run this command where its Compose file is", p.Compose.Dir)
 	}
-	if containsWord(command, "--port") {
-		p.printf("warning: the old Redis has --port: unless that is 6379, append --listen=:PORT to the override's command")
-	}
-}
 
-// checkOverride accepts an existing override only if it already runs this instance's relay. Succeeding with a warning would
-// let a script continue with the old Redis.
-func (p *proxySession) checkOverride(file composeFile) error {
-	for name, service := range file.Services {
-		if name != p.Compose.Service && containsWord(&service, p.relayDir()) {
+	if mode := project.Services[p.Compose.Service].NetworkMode; mode != "" && mode != "bridge" {
+		return reject("service %s has network_mode %s, and on the host's network a relay would admit other hosts: "+
+			"omit --compose, and give the application REDIS_URL", p.Compose.Service, mode)
+	}
+
+	// The project lacks the relays of inactive profiles, and those of an override that it skips.
+	users := relayServices(overrideText, p.relayDir())
+	for name, service := range project.Services {
+		if service.relayDir() == p.relayDir() {
+			users = append(users, name)
+		}
+	}
+	for _, name := range users {
+		if name != p.Compose.Service {
 			return reject("service %s already uses this proxy, and would share its keys and password: "+
 				"give each Redis service its own name, as in --install %s-%s", name, p.instance, p.Compose.Service)
 		}
 	}
-
-	runsRelay := containsWord(&file.redis.Entrypoint, "--relay") && containsWord(&file.redis.Volumes, p.relayDir())
-	if !runsRelay || file.redis.Ports.Tag != "!reset" {
-		return reject("%s already exists, so nothing was changed: merge these lines into it, and rerun this command\n\n%s",
-			file.path, p.overrideText())
-	}
 	return nil
 }
 
-var composeFileList = regexp.MustCompile(`(?m)^\s*(export\s+)?COMPOSE_FILE\s*=.*`)
-
-// checkFileList rejects a project whose .env file makes Compose skip the override.
-func (p *proxySession) checkFileList(override string) error {
-	text, _ := os.ReadFile(p.changes.path(p.projectFile(".env"))) // It may be missing, or a directory.
-	name := filepath.Base(override)
-	if list := composeFileList.FindString(string(text)); list != "" && !strings.Contains(list, name) {
-		return reject("COMPOSE_FILE in .env would skip the override, and keep the old Redis: append :%s to it", name)
-	}
-	return nil
+// mayListFiles reports whether COMPOSE_FILE may be set, in the environment or in a file.
+func (p *proxySession) mayListFiles() bool {
+	env, err := readOptional(p.machine.Root(), filepath.Join(p.Compose.Dir, ".env"))
+	return p.Compose.HasFileVariables || err != nil || strings.Contains(env, "COMPOSE_FILE")
 }
 
-// containsWord reports whether any scalar under node has word, also in quotes or in a substitution such as
-// ${PASSWORD:+--requirepass}.
-func containsWord(node *yaml.Node, word string) bool {
-	isSeparator := func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`"'+}`, r) }
-	return slices.Contains(strings.FieldsFunc(node.Value, isSeparator), word) ||
-		slices.ContainsFunc(node.Content, func(n *yaml.Node) bool { return containsWord(n, word) })
+// warnOfChanges reports what the service's clients would notice.
+func (p *proxySession) warnOfChanges(redis composeService) {
+	if p.Compose.NoPassword && redis.option("--requirepass") != "" {
+		p.printf("warning: the old Redis has --requirepass, but the relay will need no password: " +
+			"to keep it, rerun with --compose-password-file FILE")
+	}
+	if port := redis.option("--port"); port != "" && port != "6379" {
+		p.printf("warning: the old Redis has a --port other than 6379: append --listen=:PORT to the override's command")
+	}
+	if dir := redis.relayDir(); dir != "" && dir != p.relayDir() {
+		p.printf("warning: service %s has been using the proxy %s, whose keys it will no longer see",
+			p.Compose.Service, filepath.Base(dir))
+	}
 }
 
 func (c *ComposeOptions) keepsPassword() bool { return c.Password == "" && !c.NoPassword }
@@ -268,16 +170,32 @@ func (p *proxySession) writeRelay(ctx context.Context) (socketAdded, passwordCha
 	return socketAdded, passwordChanged, err
 }
 
-// writeOverride creates the override. It leaves the containers alone, so that the old Redis can still be copied.
-func (p *proxySession) writeOverride() error {
+// writeOverride adds the relay to the override. It leaves the containers alone, so that the old Redis can still be copied.
+func (p *proxySession) writeOverride(ctx context.Context) error {
 	if p.override == "" {
 		return nil
 	}
-	if err := p.changes.writeFile(p.override, p.overrideText(), 0o644); err != nil {
+	err := p.changes.editFile(p.override, func(text string) string { return withRelay(text, p.Compose.Service, p.relayDir()) })
+	if err != nil {
 		return err
 	}
 
-	p.printf("wrote %s, which Compose skips if you use -f or COMPOSE_FILE", p.override)
-	p.printf("to keep the old Redis' data, copy it now, as in docs/compose.md. Then switch with: docker compose up -d")
+	project, err := p.Compose.load(ctx)
+	if err != nil {
+		return reject("the project does not load with the relay in %s. %v", p.override, err)
+	}
+
+	if project.Services[p.Compose.Service].relaysTo(p.relayDir()) {
+		p.printf("the relay is in %s. Wherever you use -f or COMPOSE_FILE, list that file last", p.override)
+	} else {
+		p.printf("warning: Compose skips or overrides the relay in %[1]s, so the old Redis would keep running. "+
+			"Append :%[2]s to COMPOSE_FILE, and add -f %[2]s after your last -f. "+
+			"If you also run Compose without either, which reads the same file, see docs/compose.md",
+			p.override, filepath.Base(p.override))
+	}
+	p.printf("the project's own backup of Redis will keep succeeding, but with the old data. " +
+		"Keep the cluster's backups instead, as in docs/backup-restore.md")
+	p.printf("to keep the old Redis' data, copy it now, as in docs/compose.md. " +
+		"Then start the project with your usual command and flags")
 	return nil
 }

@@ -1,9 +1,11 @@
 package setup
 
 import (
+	"context"
 	"errors"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -16,11 +18,27 @@ const (
 	relayPassword   = proxyConfigDir + "shop/relay-password"
 )
 
+// newComposeHost returns a host with a fake Compose. compose_project_test.go has the tests with the real one.
 func newComposeHost(t *testing.T) *proxyHost {
 	h := newProxyHost(t)
-	h.write(mainFile, "x-base: &base {image: redis}\nservices:\n  cache: {<<: *base}\n  web: {entrypoint: php}\n")
-	h.options.Compose = &ComposeOptions{Dir: "/srv", Service: "cache", Password: "secret"}
+	h.write(mainFile, `{"services": {"cache": {}, "web": {}}}`)
+	h.options.Compose = &ComposeOptions{Dir: "/srv", Service: "cache", Password: "secret", Run: h.fakeCompose}
 	return h
+}
+
+// fakeCompose prints the main file, which must be JSON, and skips the override.
+func (h *proxyHost) fakeCompose(context.Context, ...string) (stdout, stderr string, err error) {
+	return h.read(mainFile), "", nil
+}
+
+// failCompose makes Compose fail after the given number of runs.
+func (h *proxyHost) failCompose(after int) {
+	h.options.Compose.Run = func(ctx context.Context, _ ...string) (string, string, error) {
+		if after--; after < 0 {
+			return "hunter2", "its own message", errors.New("exit status 1")
+		}
+		return h.fakeCompose(ctx)
+	}
 }
 
 func TestInstallCompose_KeepsPasswordUntilReplaced(t *testing.T) {
@@ -28,7 +46,7 @@ func TestInstallCompose_KeepsPasswordUntilReplaced(t *testing.T) {
 	h.installs(composeURL)
 	require.Contains(t, h.read(composeOverride), `"cache":`)
 
-	for _, o := range []*ComposeOptions{nil, {Dir: "/srv", Service: "cache"}} {
+	for _, o := range []*ComposeOptions{nil, {Dir: "/srv", Service: "cache", Run: h.fakeCompose}} {
 		h.options.Compose = o
 		h.installs(composeURL)
 		require.Equal(t, "secret", h.read(relayPassword))
@@ -50,70 +68,111 @@ func TestInstallCompose_WarnsOfShortPassword(t *testing.T) {
 		h.installs(composeURL)
 
 		require.FileExists(t, h.root+relayPassword)
-		require.Equal(t, wantWarning, strings.Contains(h.out.String(), "warning"), length)
+		require.Equal(t, wantWarning, strings.Contains(h.out.String(), "is shorter"), length)
 	}
 }
 
 func TestInstallCompose_LeavesNothingOnFailure(t *testing.T) {
 	for wantText, fault := range map[string]func(*proxyHost){
-		"contains no compose.yaml": func(h *proxyHost) { h.options.Compose.Dir = "/" },
-		"among [cache web]":        func(h *proxyHost) { h.options.Compose.Service = "redis" },
-		"--compose-no-password":    func(h *proxyHost) { h.options.Compose.Password = "" },
-		"not a valid Compose file": func(h *proxyHost) { h.write(mainFile, "services: [") },
-		"host's network":           func(h *proxyHost) { h.write(mainFile, "services: {cache: {network_mode: host}}") },
-		"COMPOSE_FILE in .env":     func(h *proxyHost) { h.write("/srv/.env", "A=1\nCOMPOSE_FILE=docker-compose.yml\n") },
-		"SocketGroup=shop":         func(h *proxyHost) { h.socketGroup = "shop" },
-		"failed to start":          func(h *proxyHost) { h.startErr = errors.New("failed") },
+		"needs Docker Compose":         func(h *proxyHost) { h.failCompose(0) },
+		"its own message":              func(h *proxyHost) { h.failCompose(1) },
+		"does not load with the relay": func(h *proxyHost) { h.failCompose(2) },
+		"is a subdirectory": func(h *proxyHost) {
+			h.options.Compose.Dir = "/srv/app"
+			h.write("/srv/app/.env", "A=1")
+		},
+		"among [cache web]":     func(h *proxyHost) { h.options.Compose.Service = "redis" },
+		"--compose-no-password": func(h *proxyHost) { h.options.Compose.Password = "" },
+		"unknown format":        func(h *proxyHost) { h.write(mainFile, "password: hunter2") },
+		"host's network":        func(h *proxyHost) { h.write(mainFile, `{"services": {"cache": {"network_mode": "host"}}}`) },
+		"SocketGroup=shop":      func(h *proxyHost) { h.socketGroup = "shop" },
+		"failed to start":       func(h *proxyHost) { h.startErr = errors.New("failed") },
 	} {
 		h := newComposeHost(t)
 		fault(h)
-		h.fails(wantText)
+		_, err := InstallProxy(t.Context(), h, h.options, &h.out)
 
+		require.ErrorContains(t, err, wantText)
+		require.NotContains(t, err.Error()+h.out.String(), "hunter2")
 		require.NoDirExists(t, h.root+"/etc")
 		require.NoFileExists(t, h.root+composeOverride)
 	}
 }
 
-func TestInstallCompose_NeverReplacesOverride(t *testing.T) {
-	const own = "  web: {ports: ['80:80']}\n"
-	for _, name := range []string{"compose.override.yaml", "compose.override.yml", "docker-compose.override.yaml", "docker-compose.override.yml"} {
+func TestInstallCompose_OnlyAppendsToOverride(t *testing.T) {
+	const own = "# mine\r\nservices: {web: {}}"
+	for _, name := range overrideFiles {
 		h := newComposeHost(t)
 		file := "/srv/" + name
-		h.write(file, "services:\n"+own)
-		_, err := InstallProxy(t.Context(), h, h.options, &h.out)
-		require.ErrorContains(t, err, "merge these lines")
-		require.NoDirExists(t, h.root+"/etc")
+		h.write(file, own)
+		before, err := os.Stat(h.root + file)
+		require.NoError(t, err)
 
-		_, lines, _ := strings.Cut(err.Error(), "\n\n")
-		h.write(file, strings.ReplaceAll(lines, "shop", "shop2"))
-		h.fails("merge these lines")
-		h.write(file, strings.ReplaceAll(lines, "!reset", ""))
-		h.fails("merge these lines")
-		h.write(file, strings.ReplaceAll(lines, "cache", "queue"))
+		h.failCompose(2)
+		h.fails("does not load")
+		require.Equal(t, own, h.read(file))
+
+		h.options.Compose.Run = h.fakeCompose
+		for range 2 {
+			h.installs(composeURL)
+			require.Equal(t, own+withRelay("", "cache", relayRoot+"shop"), h.read(file))
+		}
+		after, err := os.Stat(h.root + file)
+		require.NoError(t, err)
+		require.True(t, os.SameFile(before, after))
+		require.Equal(t, before.Mode(), after.Mode())
+
+		h.options.Compose.Service = "web"
 		h.fails("give each Redis service its own name")
-		h.write(file, lines+"    network_mode: ${NET}\n")
-		h.fails("would admit other hosts")
-
-		h.write(file, lines+own)
-		h.installs(composeURL)
-		require.Equal(t, lines+own, h.read(file))
-		files, _ := os.ReadDir(h.root + "/srv")
-		require.Len(t, files, 2)
 	}
 }
 
-func TestInstallCompose_WarnsOfWhatItCannotKnow(t *testing.T) {
-	for project, want := range map[string]string{
-		"include: [redis.yml]":                                       "were not followed",
-		"services: {cache: {extends: base}, web: !reset null}":       "were not followed",
-		"services: {cache: {command: redis-server --requirepass x}}": "has --requirepass",
-		"services: {cache: {command: '${P:+--requirepass} $P'}}":     "has --requirepass",
-		"services: {cache: {command: [--port, 6380]}}":               "has --port",
+func TestWithRelay_ReplacesOnlyOwnDocument(t *testing.T) {
+	text := withRelay(withRelay("", "redis", relayRoot+"first"), "redis-cache", relayRoot+"second")
+	text = strings.ReplaceAll(text, "relay.sock", "relay.sock, --listen=:6380")
+
+	require.Equal(t, strings.Replace(text, "first", "new", 1), withRelay(text, "redis", relayRoot+"new"))
+	require.Equal(t, strings.Replace(text, "second", "new", 1), withRelay(text, "redis-cache", relayRoot+"new"))
+}
+
+// Another account plants an entry, before the installer starts or after its checks.
+func TestInstallCompose_FollowsNoLinks(t *testing.T) {
+	const victim, precious = "/private/file", "a-precious-secret-of-root"
+	for kind, plant := range map[string]func(target, name string) error{
+		"symbolic link":      os.Symlink,
+		"hard link":          os.Link,
+		"not a regular file": func(_, name string) error { return syscall.Mkfifo(name, 0o600) },
 	} {
-		h := newComposeHost(t)
-		h.options.Compose = &ComposeOptions{Dir: "/srv", Service: "cache", NoPassword: true}
-		h.write(mainFile, project)
-		h.installs(composeURL)
-		require.Contains(t, h.out.String(), want)
+		for _, file := range []string{composeOverride, "/srv/passwords"} {
+			for _, isLate := range []bool{false, true} {
+				h := newComposeHost(t)
+				h.write(victim, precious)
+				h.write("/srv/passwords", sharedPassword)
+				h.options.Flags = map[string]string{"local-password-file": "/srv/passwords"}
+				require.NoError(t, os.Chmod(h.root+"/srv", 0o777))
+
+				attack := func() error { return errors.Join(os.RemoveAll(h.root+file), plant(h.root+victim, h.root+file)) }
+				if isLate {
+					h.options.CheckLogin = func(context.Context, string) error { return attack() }
+				} else {
+					require.NoError(t, attack())
+				}
+
+				h.fails(kind)
+				require.Equal(t, precious, h.read(victim))
+				require.NoDirExists(t, h.root+"/etc")
+			}
+		}
 	}
+}
+
+func TestLeave_KeepsDataInsideItsDirectory(t *testing.T) {
+	h := newProxyHost(t)
+	h.write("/etc/cron.d/other", "")
+	h.write(dataDir(kindNode)+"/job", "planted by the node's account")
+	require.NoError(t, os.Symlink(h.root+"/etc/cron.d", h.root+dataDir(kindNode)+"/"+archivePrefix+"1"))
+
+	s := &session{machine: h, out: &h.out, changes: changes{machine: h}}
+	require.ErrorContains(t, s.archive(t.Context(), archivePrefix+"1"), "move the data")
+	require.NoFileExists(t, h.root+"/etc/cron.d/job")
 }

@@ -225,6 +225,7 @@ cut_power_at_docker_host() {
   local project
   power_off "$1"
   for project in "${projects[@]}"; do visit "$(other_than "$1")" "$project"; done
+  verify_wiki "$(other_than "$1")"
   power_on "$1"
 }
 
@@ -249,6 +250,55 @@ upgrade_docker_host() {
   await "$1 runs $next_version" runs_version "$1" $next_version
   [ "$(on "$1" "$main_pid")" != "$proxy" ] || fail "the proxy on $1 has not restarted"
   [ "$(redis_container "$1" shop '{{.State.Pid}}')" = "$relay" ] || fail "the relay on $1 has restarted"
+}
+
+# The project wiki has its own override, an --env-file and two Redis services, and belongs to another account.
+start_wiki() {
+  put_file "$1" wiki/compose.yaml <<'END'
+x-redis: &redis {image: redis, restart: always, command: redis-server --protected-mode no, labels: {site: "${SITE:?}"}}
+services: {queue: *redis, cache: *redis}
+END
+  put_file "$1" wiki/compose.override.yaml 640 <<<'services: {cache: {labels: {own: kept}}}'
+  put_file "$1" wiki/site.env <<<SITE=live
+  succeeds "$1" 'cd wiki; chown -R nobody .; cp compose.override.yaml original; docker compose --env-file site.env up -d'
+}
+
+in_wiki='cd wiki; export COMPOSE_ENV_FILES=site.env'
+
+# wiki_guide SERVICE TEXT prints the guide's code block that contains TEXT, adapted to one of wiki's services.
+wiki_guide() {
+  echo "$in_wiki"
+  code_block docs/compose.md "$2" | sed -E "s/shop/wiki-$1/g; s/(--compose|-q|logs|(BEGIN|END) understudy) redis/\1 $1/g"
+}
+
+# ask_wiki MACHINE SERVICE COMMAND REPLY
+ask_wiki() { [ "$(on "$1" "docker exec wiki-$2-1 redis-cli $3")" = "$4" ]; }
+
+verify_wiki() {
+  local service
+  for service in queue cache; do await "wiki's $service has its key on $1" ask_wiki "$1" $service 'get name' $service; done
+  expect '^live kept' "$1" "docker inspect -f '{{.Config.Labels.site}} {{.Config.Labels.own}}' wiki-cache-1"
+}
+
+switch_wiki() {
+  local service
+  on_both start_wiki
+  expect 'SITE is missing a value' app1 'cd wiki; ! understudy proxy --install wiki --compose cache --compose-no-password'
+
+  for service in queue cache; do
+    await "wiki's $service runs" ask_wiki app1 $service "set name $service" OK
+    on_both succeeds "$(wiki_guide $service --compose-no-password)"
+    succeeds app1 "$(wiki_guide $service 'redis copy')"
+  done
+  on_both succeeds "$(wiki_guide cache 'compose up')"
+  on_both verify_wiki
+}
+
+remove_wiki() {
+  local service
+  succeeds "$1" "$in_wiki; docker compose down"
+  for service in queue cache; do succeeds "$1" "$(wiki_guide $service 'sed -zi')"; done
+  expect '^nobody 640' "$1" "cd wiki; cmp original compose.override.yaml && stat -c '%U %a' compose.override.yaml"
 }
 
 # Debian's Docker has the classic builder, which the tests with Podman do not cover.
@@ -294,8 +344,13 @@ compose() {
     check_relay_isolation $m
   done
 
+  step "a project with an override, an --env-file and two Redis services switches"
+  switch_wiki
+
   step "power loss at the primary"
   under_visits cut_power_at_docker_host app1
+  on_both verify_wiki
+  on_both remove_wiki
   check_local_reads
 
   step "the primary reboots"

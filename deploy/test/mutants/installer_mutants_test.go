@@ -9,7 +9,8 @@ import (
 func TestInstallerMutants(t *testing.T) {
 	const setup = "./client/operations/setup"
 	caughtBy(t, setup, "TestInstallCompose_",
-		mutant.One("an override is never replaced", setup+"/proxy_compose.go", "len(overrides) > 0", "false"),
+		mutant.One("an override is never replaced", setup+"/compose_override.go", "return text + fmt", "return fmt"),
+		mutant.One("root follows no link to the override", setup+"/compose_override.go", "safepath.OpenFile", "os.OpenFile"),
 		mutant.One("a password is never dropped", setup+"/proxy_compose.go", "if p.Compose.keepsPassword() {", "if false {"))
 	caughtBy(t, "./deploy/test/integration/operations", "TestSetupProxy_",
 		mutant.One("a working login is kept", setup+"/proxy_access.go", "return err == nil, err", "return false, err"))
