@@ -268,6 +268,8 @@ named_proxy() {
   count_visit app2 4
 
   step "a relay's socket is added, and outlasts a new port"
+  put_file app2 /usr/bin/docker-compose 755 <"$(command -v docker-compose)"
+  put_file app2 /usr/bin/docker 755 <<<$'#!/bin/sh\nshift; exec docker-compose "$@"' # The installer needs no engine.
   on app2 'echo "services: {redis: {image: redis}}" >compose.yaml'
   install_named app2 --compose redis --compose-no-password
   install_named app2 --listen localhost:7390
