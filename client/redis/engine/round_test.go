@@ -435,3 +435,27 @@ func TestOutage_DoesNotCountAsContention(t *testing.T) {
 		require.Equal(f.T, "2", f.Connect().Do("APPEND a x"))
 	})
 }
+
+// The first command starts the committer on its own goroutine, and must run again. Its next round includes a slow commit.
+func TestRound_DoesNotDelayConnectionThatStartedIt(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.SetLatency(time.Millisecond)
+		f.Intercept(func(_ context.Context, txn *kv.Txn) error {
+			f.Write(engine.PutOp("hot", "", 0))
+			if txn.Writes() {
+				time.Sleep(5 * time.Second)
+			}
+			return nil
+		})
+
+		start := time.Now()
+		first := f.Connect().DoAsync("PERSIST hot")
+		synctest.Wait()
+		slow := f.Connect().DoAsync("HSET h f v")
+
+		<-first
+		waited := time.Since(start)
+		<-slow
+		require.Less(f.T, waited, time.Second)
+	})
+}
