@@ -148,6 +148,7 @@ func (s *clusterState) checkInvariants() {
 		}
 	}
 	for _, m := range s.machines[:s.b.nodes] {
+		s.checkCachedReads(m)
 		if m.core.Serving() {
 			if by := check.epochs[m.core.AcceptedEpoch()].primary; by != m.self {
 				check.fail("%s serves epoch %d of %s", m.self, m.core.AcceptedEpoch(), by)

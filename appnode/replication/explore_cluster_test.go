@@ -81,6 +81,7 @@ type machine struct {
 	reads        []pendingRead
 
 	standbyReads []pendingStandbyRead
+	orphan       tableModel // what a crashed process has left in shared memory
 }
 
 type journalEntry struct {
@@ -410,6 +411,7 @@ func (s *clusterState) applyMove(mv move) bool {
 		s.advance(conn.to)
 	case moveCrash, moveLoseDisk:
 		s.crashes++
+		orphan := s.lastTable(s.machines[a])
 		s.kill(a, mv.b == 1)
 		if m := s.mutableMachine(a); mv.kind == moveLoseDisk {
 			s.crashes--
@@ -417,6 +419,7 @@ func (s *clusterState) applyMove(mv move) bool {
 			m.directories, m.accepted, m.journal, m.durable = m.directories+1, 0, nil, 0
 		}
 		s.start(a)
+		s.mutableMachine(a).orphan = orphan
 	}
 	return true
 }

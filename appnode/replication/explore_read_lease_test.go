@@ -110,6 +110,34 @@ func (s *clusterState) checkStandbyReads(m *machine) {
 	m.standbyReads = slices.Clip(waiting)
 }
 
+// tableModel is an invalidation table, whose slots cover the records up to a seq.
+type tableModel struct {
+	validUntil time.Duration
+	covered    protocol.Seq
+}
+
+// lastTable returns the table of m's process if that is valid, and otherwise that of its predecessor.
+func (s *clusterState) lastTable(m *machine) tableModel {
+	if until := m.core.ReadableUntil(m.core.Commit()); s.uptime() < until {
+		return tableModel{until, m.core.Commit()}
+	}
+	return m.orphan
+}
+
+// checkCachedReads checks that a valid table covers every visible write. A proxy can read it in any state, without an event
+// at the replica.
+func (s *clusterState) checkCachedReads(m *machine) {
+	if !s.b.readLeases || s.b.uptimeStops {
+		return
+	}
+
+	for _, table := range []tableModel{s.lastTable(m), m.orphan} {
+		if floor := s.checker.readFloor(); s.uptime() < table.validUntil && table.covered < floor {
+			s.checker.fail("the proxy of %s serves a read at %d, but %d was acknowledged or read", m.self, table.covered, floor)
+		}
+	}
+}
+
 // sendReadLeaseMessages sends the requests and responses that are due at node i.
 func (s *clusterState) sendReadLeaseMessages(i int) {
 	core := s.mutableMachine(i).core
@@ -168,7 +196,7 @@ func (f *fingerprinter) readLeaseState(m *machine) {
 		f.put(int(r.deferredConfig.Version), int(r.deferredConfig.Epoch), f.set(r.deferredConfig.InSync))
 	}
 
-	f.put(len(m.standbyReads))
+	f.put(int(m.orphan.validUntil/uptimeStep), int(m.orphan.covered), len(m.standbyReads))
 	for _, read := range m.standbyReads {
 		f.put(int(read.floor), int(read.required))
 		f.uptimes(read.lastRequest)

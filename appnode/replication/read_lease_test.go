@@ -63,8 +63,10 @@ func (f *fixture) grantsWithUsers(conn ConnID, users protocol.Version) bool {
 	return response.Granted
 }
 
-// readsLocally reports whether a read at uptime is served immediately.
-func (f *fixture) readsLocally(uptime time.Duration) bool {
+// readsLocally reports whether a read at uptime is served immediately. The validity for cached reads must agree.
+func (f *fixture) readsLocally(uptime time.Duration) (isLocal bool) {
+	defer func() { require.Equal(f.t, isLocal, uptime < f.r.ReadableUntil(f.r.Commit())) }()
+
 	if p := f.r.Primary(); p != nil {
 		valid, _ := p.UseReadLease(uptime)
 		return valid

@@ -76,6 +76,12 @@ func (c *expiryClock) nowWithFraction() (kv.Instant, time.Duration) {
 	return min(base.at.Add(elapsed), kv.MaxInstant), elapsed % time.Millisecond
 }
 
+// atBoot returns the value that the clock would have had at the uptime 0, rounded down to microseconds.
+func (c *expiryClock) atBoot() int64 {
+	base := c.base.Load()
+	return int64(base.at)*microsPerMilli - (base.uptime + time.Microsecond - 1).Microseconds()
+}
+
 // set sets the clock, even backward. It ignores 0.
 func (c *expiryClock) set(at kv.Instant) {
 	if at != 0 {

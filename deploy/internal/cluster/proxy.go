@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -31,6 +33,30 @@ type Proxy struct {
 	PID     int
 	// PasswordFile contains the local password, if the cluster is secure and the flags do not say otherwise.
 	PasswordFile string
+}
+
+// CacheHits returns the number of keys that the proxy has served from its read cache. It must not require a password.
+func (p Proxy) CacheHits(ctx context.Context) (float64, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.Address+"/metrics", nil)
+	if err != nil {
+		return 0, err
+	}
+	resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = resp.Body.Close() }()
+
+	metrics, err := io.ReadAll(resp.Body)
+	if err != nil {
+		return 0, err
+	}
+	for line := range strings.Lines(string(metrics)) {
+		if value, ok := strings.CutPrefix(line, `understudy_proxy_redis_cache_reads_total{result="hit"} `); ok {
+			return strconv.ParseFloat(strings.TrimSpace(value), 64)
+		}
+	}
+	return 0, fmt.Errorf("scrape %s: %s, without the metric of cache hits", p.Address, resp.Status)
 }
 
 // StartProxy starts a local proxy, and waits until it accepts connections. A secure cluster must be ready, because the

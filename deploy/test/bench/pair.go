@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -90,11 +91,13 @@ func measurePair(ctx context.Context, stores []pairStore, duration time.Duration
 	}
 
 	for _, w := range []pairWorkload{
-		commandWorkload("GET", "GET", "string"),
-		commandWorkload("HGETALL", "HGETALL", "hash"),
+		commandWorkload("repeated GET", "GET", pageKey(0)),
+		{name: "first GET", share: 0.1, burst: 20, run: redisClient.getNewKey},
+		commandWorkload("repeated HGETALL", "HGETALL", "hash"),
 		commandWorkload("LPUSH", "LPUSH", "list", "v"),
 		commandWorkload("limiter script", "EVALSHA", limiter, "1", "limit"),
-		{name: fmt.Sprintf("page of %d reads", pageReads), share: 0.6, burst: 1, run: redisClient.renderPage},
+		{name: fmt.Sprintf("page of %d reads", pageReads), share: 0.25, burst: 1, run: redisClient.renderPage},
+		{name: "page, all changed", share: 0.25, burst: 1, before: redisClient.writePage, run: redisClient.renderPage},
 	} {
 		medians, err := w.measure(ctx, stores, time.Duration(w.share*float64(duration)))
 		if err != nil {
@@ -115,7 +118,7 @@ func measurePair(ctx context.Context, stores []pairStore, duration time.Duration
 
 // prepare writes the keys that the workloads read, and returns the digest of limiterScript.
 func (c redisClient) prepare() (string, error) {
-	if _, err := c("SET", "string", strings.Repeat("v", 200)); err != nil {
+	if err := c.writePage(); err != nil {
 		return "", err
 	}
 	if _, err := c(strings.Fields("HSET hash a 0 b 1 c 2 d 3 e 4 f 5 g 6 h 7 i 8 j 9")...); err != nil {
@@ -124,10 +127,28 @@ func (c redisClient) prepare() (string, error) {
 	return c("SCRIPT", "LOAD", limiterScript)
 }
 
+func pageKey(i int) string { return "page:" + strconv.Itoa(i) }
+
+// writePage writes all keys of a page, so that no proxy has them in its cache.
+func (c redisClient) writePage() error {
+	command := []string{"MSET"}
+	for i := range pageReads {
+		command = append(command, pageKey(i), strings.Repeat("v", 200))
+	}
+	_, err := c(command...)
+	return err
+}
+
+// getNewKey reads a key that was never read before, and does not exist.
+func (c redisClient) getNewKey() error {
+	_, err := c("GET", fmt.Sprint("new:", rand.Uint64()))
+	return err
+}
+
 // renderPage alternates between reads and computation.
 func (c redisClient) renderPage() error {
-	for range pageReads {
-		if _, err := c("GET", "string"); err != nil {
+	for i := range pageReads {
+		if _, err := c("GET", pageKey(i)); err != nil {
 			return err
 		}
 
@@ -143,10 +164,11 @@ func (c redisClient) renderPage() error {
 
 // pairWorkload is an operation to time.
 type pairWorkload struct {
-	name  string
-	share float64 // of the total duration
-	burst int     // consecutive runs by one client
-	run   func(redisClient) error
+	name   string
+	share  float64                 // of the total duration
+	burst  int                     // consecutive runs by one client
+	before func(redisClient) error // precedes each burst, and is not timed; may be nil
+	run    func(redisClient) error
 }
 
 func commandWorkload(name string, command ...string) pairWorkload {
@@ -163,6 +185,12 @@ func (w pairWorkload) measure(ctx context.Context, stores []pairStore, duration 
 	for end := time.Now().Add(duration); samples[0] == nil || time.Now().Before(end); {
 		for _, i := range rand.Perm(len(samples)) {
 			store := stores[i/2]
+			if w.before != nil {
+				if err := w.before(store.clients[i%2]); err != nil {
+					return nil, fmt.Errorf("prepare %s on %s: %w", w.name, store.name, err)
+				}
+			}
+
 			for range w.burst {
 				start := time.Now()
 				if err := cmp.Or(w.run(store.clients[i%2]), ctx.Err()); err != nil {

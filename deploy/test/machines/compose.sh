@@ -134,13 +134,16 @@ local_reads() {
     awk '/^understudy_read_lease_reads_total.*path="local"/ { n += $2 } END { print n + 0 }'
 }
 
+# The node does not see the reads that the proxy serves from its cache.
 reads_locally() {
-  local before count
+  local before count hits_before hits
+  hits_before=$(cache_hits "$1" "$2")
   before=$(local_reads "$1")
   ask_service "$1" "$2" -r 200 get canary >/dev/null
-  count=$(($(local_reads "$1") - before))
-  echo "$count of 200 reads were local"
-  [ $count -ge 180 ]
+  hits=$(($(cache_hits "$1" "$2") - hits_before))
+  count=$(($(local_reads "$1") - before + hits))
+  echo "$count of 200 reads were local, and $hits were cached"
+  [ $count -ge 180 ] && [ $hits -ge 100 ]
 }
 
 # The machines take turns, so that neither counts the other's reads.

@@ -26,6 +26,24 @@ shop() { succeeds "$1" "REDIS_URL=$2" python3 shop.py "$3"; }
 # ask MACHINE URL COMMAND... sends a Redis command.
 ask() { on "$1" "$redis_cli" --no-auth-warning -e -u "${@:2}"; }
 
+# cache_hits MACHINE APPLICATION prints the number of keys that a proxy has served from its read cache.
+cache_hits() {
+  local url
+  url=$(url_of "$1" "$2")
+  on "$1" curl -sS --fail -m 15 "http://app${url#redis://}/metrics" |
+    awk '/^understudy_proxy_redis_cache_reads_total.*result="hit"/ { n += $2 } END { print n + 0 }'
+}
+
+# The units' sandboxes must let the node and the proxy share memory.
+reads_from_cache() {
+  local before hits
+  before=$(cache_hits "$1" shop)
+  ask "$1" "${shop_url[$1]}" -r 200 get missing >/dev/null
+  hits=$(($(cache_hits "$1" shop) - before))
+  echo "$hits of 200 reads were cached"
+  [ $hits -ge 100 ]
+}
+
 start_redis() {
   succeeds app1 systemd-run --unit old-redis "$(command -v redis-server)" --bind 127.0.0.1 --dir /srv
   await "Redis has started" ask app1 $old_redis dbsize
@@ -64,6 +82,10 @@ move_in() {
   follow app1 "copy $old_redis"
   succeeds app1 systemctl stop old-redis
   shop app2 "${shop_url[app2]}" verify
+
+  step "repeated reads stop at the proxy"
+  await "app1 reads from its cache" reads_from_cache app1
+  await "app2 reads from its cache" reads_from_cache app2
 }
 
 queue_length() { ask "$survivor" "${shop_url[$survivor]}/1" llen "$1"; }

@@ -21,8 +21,8 @@ func TestReadLeaseExplorationMutants(t *testing.T) {
 	mutanttest.Run(t, []mutant.Mutant{
 		mutant.One("a grant defers configurations", "appnode/replication/replica.go", "if r.IsBound(now) {", "if false {"),
 		mutant.One("a restarted replica is bound", file, "if r.accepted > 0 {", "if false {"),
-		mutant.One("trust allows for a slow clock", file, "< readLeaseTrust", "< ReadLeaseDuration"),
-		mutant.One("trust counts from the request", file, "uptime-l.response.RequestedAt", "uptime-l.receivedAt"),
+		mutant.One("trust allows for a slow clock", file, "+ readLeaseTrust", "+ ReadLeaseDuration"),
+		mutant.One("trust counts from the request", file, "return l.response.RequestedAt", "return l.receivedAt"),
 		mutant.One("a standby applies its durable records", file, "read.required = r.durable", "read.required = r.commit"),
 		mutant.One("only a later request's grant suffices", file, "> read.lastRequest", ">= read.lastRequest"),
 	}, trial, func(t *testing.T, r mutant.Result) { require.Contains(t, r.Output, "serves a read at") })
@@ -43,7 +43,7 @@ func TestReadLeaseMutants(t *testing.T) {
 		mutant.One("the partner has acknowledged every commit", file, " || standby.durable < p.commit", ""),
 		mutant.One("the partner has the user list", file, "request.UsersVersion < users", "false"),
 		// Holding.
-		mutant.One("a rejection is not a grant", file, "return l.response.Granted && ", "return "),
+		mutant.One("a rejection is not a grant", file, "if !l.response.Granted {", "if false {"),
 		mutant.One("a primary needs a reliable clock", file, " || !p.uptimeIsReliable", ""),
 		mutant.One("a standby needs a reliable clock", file, "r.uptimeIsReliable && ", ""),
 		mutant.One("a primary's trust ends with the stream", file, " || standby.conn == 0", ""),

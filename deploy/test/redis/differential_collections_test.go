@@ -17,7 +17,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/proxy"
+	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/transport/clusterclient"
+	"understudy.example/pkg/transport/invalidation"
 	"understudy.example/pkg/transport/secure"
 )
 
@@ -57,8 +60,7 @@ func TestDifferential_AgreesOnCollections(t *testing.T) {
 
 // startServersWithTinyPages runs the proxy in this process, because no flag sets the size of pages.
 func startServersWithTinyPages(t *testing.T) servers {
-	c := startCluster(t, false)
-	require.NoError(t, c.CreateMap(patientContext(t), "shop"))
+	c := startPair(t)
 	login, err := secure.NewLogin(secure.Credentials{}, c.Dial, zerolog.Nop())
 	require.NoError(t, err)
 	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
@@ -74,6 +76,10 @@ func startServersWithTinyPages(t *testing.T) servers {
 			Memory:    proxy.DefaultMemory,
 			OpenFiles: 1024,
 			Geometry:  collection.TinyGeometry,
+
+			IsLocal:      clusterclient.IsLocal,
+			SharedMemory: invalidation.SystemV{},
+			Uptime:       daemon.Uptime,
 		})
 	}()
 	t.Cleanup(func() { require.NoError(t, <-stopped) })

@@ -41,6 +41,8 @@ func (r request) agree(redis, ours reply, slack time.Duration) bool {
 		return normalizeError(redis.text) == normalizeError(ours.text)
 	case r.is("CLIENT", "ID"):
 		return true
+	case r.is("WAIT") && redis.kind == ':': // Only we have a standby, which a slow host may take out of sync.
+		return ours.text == "1" || ours.text == "0"
 	case r.is("INFO"):
 		return includesFields(strings.TrimPrefix(redis.data, "txt:"), strings.TrimPrefix(ours.data, "txt:"))
 	case r.is("TIME") && len(ours.elements) == 2:

@@ -44,8 +44,11 @@ func TestDifferential_AgreesOnConsumerGroups(t *testing.T) {
 				c := r.connect("first", strconv.Itoa(version))
 				r.send(c, command("FLUSHALL"), command("SET", "NAMES", "not a stream"))
 
-				for len(r.history) < commandsPerRound {
+				for len(r.history) < commandsPerRound*6/5 { // A sixth are the repeated reads.
 					r.send(c, repeat(1+r.IntN(20), func() request { return r.fromTemplate(pick(r.generator, templates...)) })...)
+					for range 2 { // Nearly every pipeline writes, and so bypasses the read cache.
+						r.send(c, command("XINFO", "GROUPS", "QUEUE0"))
+					}
 				}
 				r.send(c, command("XINFO", "STREAM", "QUEUE0", "FULL", "COUNT", "0"))
 			})

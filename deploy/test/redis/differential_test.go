@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,6 +26,8 @@ const (
 	rounds           = 50
 	commandsPerRound = 1000
 	maxFailedRounds  = 3
+
+	hasReadCache = runtime.GOOS == "linux" && strconv.IntSize == 64
 )
 
 // Redis and the proxy get the same random commands, and must return the same replies and end with the same contents.
@@ -42,10 +45,12 @@ func TestDifferential_AgreesWithRedis(t *testing.T) {
 // runRounds runs each round as a subtest, with its own stream of random numbers.
 func runRounds(t *testing.T, servers servers, count, firstStream int, run func(*round)) {
 	seed := chosenSeed(t)
+	hitsBefore := awaitReadCache(t, servers.proxy)
 
-	failed, skipped := 0, 0
+	started, failed, skipped := 0, 0, 0
 	for number := 0; number < count+skipped && failed+skipped < maxFailedRounds; number++ {
 		t.Run(fmt.Sprintf("%02d", number), func(t *testing.T) {
+			started++
 			t.Cleanup(func() {
 				if t.Failed() {
 					failed++
@@ -58,6 +63,32 @@ func runRounds(t *testing.T, servers servers, count, firstStream int, run func(*
 		})
 	}
 	require.Less(t, failed+skipped, maxFailedRounds, "too many rounds were abandoned")
+
+	if hasReadCache && started >= count { // The flag -run may have selected fewer.
+		hits := cacheHits(t, servers.proxy) - hitsBefore
+		t.Logf("%.0f cache hits", hits)
+		require.Positive(t, hits, "the rounds never used the read cache")
+	}
+}
+
+// awaitReadCache repeats a read until the proxy serves it from its cache, and returns the hits so far.
+func awaitReadCache(t *testing.T, proxy string) float64 {
+	c, ctx := dial(t, proxy), patientContext(t)
+	for hasReadCache && cacheHits(t, proxy) == 0 {
+		require.NoError(t, ctx.Err(), "the read cache stays off")
+		for range 100 {
+			require.NoError(t, c.send(encodeArray("GET", "missing")))
+			_, err := c.read()
+			require.NoError(t, err)
+		}
+	}
+	return cacheHits(t, proxy)
+}
+
+func cacheHits(t *testing.T, proxy string) float64 {
+	hits, err := cluster.Proxy{Address: proxy}.CacheHits(patientContext(t))
+	require.NoError(t, err)
+	return hits
 }
 
 // The random rounds rarely add two unusual numbers, because most of their values are integers or text.
@@ -124,8 +155,7 @@ func requireReferenceRedis(t *testing.T) {
 type servers struct{ redis, proxy string }
 
 func startServers(t *testing.T) servers {
-	c := startCluster(t, false)
-	require.NoError(t, c.CreateMap(patientContext(t), "shop")) // FLUSHALL would reject the map default.
+	c := startPair(t)
 	return servers{proxy: startProxy(t, c, "--map", "shop").Address, redis: startRedis(t)}
 }
 

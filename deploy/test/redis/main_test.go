@@ -47,10 +47,24 @@ var buildOnce = sync.OnceValues(func() (cluster.Binaries, error) { return cluste
 // startCluster starts a monitor and a node, and waits until they serve.
 func startCluster(t *testing.T, secure bool) *cluster.Cluster {
 	t.Helper()
+	return startNodes(t, 1, secure)
+}
+
+// startPair starts a cluster with two replicas, which the read cache needs. It has the map shop, because FLUSHALL would reject
+// the map default.
+func startPair(t *testing.T) *cluster.Cluster {
+	t.Helper()
+	c := startNodes(t, 2, false)
+	require.NoError(t, c.CreateMap(patientContext(t), "shop"))
+	return c
+}
+
+func startNodes(t *testing.T, nodes int, secure bool) *cluster.Cluster {
+	t.Helper()
 	binaries, err := buildOnce()
 	require.NoError(t, err)
 
-	c, err := cluster.Start(t.Context(), cluster.Options{Binaries: binaries, Nodes: 1, Monitors: 1, Dir: t.TempDir(), Secure: secure})
+	c, err := cluster.Start(t.Context(), cluster.Options{Binaries: binaries, Nodes: nodes, Monitors: 1, Dir: t.TempDir(), Secure: secure})
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 	require.NoError(t, c.WaitReady(patientContext(t)))

@@ -110,3 +110,20 @@ func TestNewRoute_AnnouncesPartnerOnlyForPair(t *testing.T) {
 	require.Empty(t, partnerOf(set{"a", "b", "c"}, set{"a", "b"}))
 	require.Empty(t, partnerOf(set{"a", "c"}, set{"a", "b"}))
 }
+
+func TestCachedTxn_NeverGoesBack(t *testing.T) {
+	withPartner(t, func(t *testing.T, f *fixture) {
+		accepts := func(revision kv.Revision) bool {
+			lookup := func(*kv.Txn) *kv.TxnResult { return &kv.TxnResult{Header: kv.Header{Revision: revision}} }
+			return f.CachedTxn(&kv.Txn{AllowReadLease: true}, lookup) != nil
+		}
+
+		_, err := put(t.Context(), f, kv.ID{}, "v")
+		require.NoError(t, err)
+		seen := f.LatestRevision()
+		require.False(t, accepts(seen-1))
+		require.True(t, accepts(seen))
+		require.True(t, accepts(seen+1))
+		require.False(t, accepts(seen))
+	})
+}

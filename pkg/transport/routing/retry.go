@@ -88,21 +88,46 @@ type request struct {
 // never will. The code outcome_unknown means the write may have been applied, and includes the idempotency key for a
 // retry.
 func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	res, err := c.checkedTxn(t, func() (*kv.TxnResult, error) { return c.executeTxn(ctx, t) })
+	if res != nil || err != nil {
+		return res, err
+	}
+
+	strict := *t // The caller owns the original.
+	strict.AllowReadLease = false
+	return c.executeTxn(ctx, &strict)
+}
+
+// CachedTxn is like [Client.Txn] for a read that allows a read lease, but takes the result from lookup instead of a replica.
+// It returns nil if lookup does, or if the result must not be used.
+func (c *Client) CachedTxn(t *kv.Txn, lookup func(*kv.Txn) *kv.TxnResult) *kv.TxnResult {
+	if !c.HasRoute() { // as in [request.readAtPartner]
+		return nil
+	}
+
+	res, _ := c.checkedTxn(t, func() (*kv.TxnResult, error) { return lookup(t), nil }) // Txn will report any error.
+	if res != nil {
+		c.observeRevision(res.Revision)
+	}
+	return res
+}
+
+// checkedTxn surrounds execute with the checks that do not depend on where a result comes from. It returns neither a result
+// nor an error if a leased read went back in time.
+//
+// That happens if the replica's clock has stopped, and could lose a write: the caller may have watched a key or acquired a
+// lock at the later revision, and would then write back a value from the earlier one.
+func (c *Client) checkedTxn(t *kv.Txn, execute func() (*kv.TxnResult, error)) (*kv.TxnResult, error) {
 	if err := t.Check(); err != nil {
 		return nil, err
 	}
 
 	seen := c.LatestRevision()
-	res, err := c.executeTxn(ctx, t)
-	if err != nil || !t.AllowReadLease || res.Revision >= seen {
-		return res, err
+	res, err := execute()
+	if res != nil && t.AllowReadLease && res.Revision < seen {
+		return nil, nil
 	}
-
-	// The replica's clock must have stopped. Going back in time could lose a write: the caller may have watched a key or
-	// acquired a lock at the later revision, and would then write back a value from the earlier one.
-	strict := *t // The caller owns the original.
-	strict.AllowReadLease = false
-	return c.executeTxn(ctx, &strict)
+	return res, err
 }
 
 // executeTxn executes a valid transaction, with all its retries.

@@ -63,6 +63,8 @@ func TestReadLease_IsLinearizableUnderChaos(t *testing.T) {
 			time.Sleep(time.Second)
 
 			load.Stop()
+			require.Positive(t, p.Proxies[p.Primary].CacheHits())
+			require.Positive(t, p.Proxies[p.Standby].CacheHits())
 			require.Empty(t, load.Violations)
 		})
 	})

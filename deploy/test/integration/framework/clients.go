@@ -115,6 +115,16 @@ func (c Clients) StartProxyAs(
 	return p
 }
 
+// Near returns an option that gives a proxy the local node, the clock and the shared memory of a node's machine.
+func (c Clients) Near(node string) func(*proxy.Options) {
+	local, machine := c.HTTP.advertised(NodeAt(node)), c.Clock(c.HTTP.Host(node))
+	return func(o *proxy.Options) {
+		o.IsLocal = func(address string) bool { return address == local }
+		o.SharedMemory = machine.memory
+		o.Uptime = machine.uptime
+	}
+}
+
 // StartProxies starts a proxy for the map default at each one-way distance from the cluster.
 func (c Clients) StartProxies(delays ...time.Duration) []LocalProxy {
 	login := c.Admin.LoginFile("shop", "")

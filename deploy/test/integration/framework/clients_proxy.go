@@ -3,6 +3,9 @@ package framework
 import (
 	"context"
 	"net"
+	"net/http"
+	"strconv"
+	"strings"
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -63,4 +66,17 @@ func (p LocalProxy) MustEtcd() *clientv3.Client {
 	etcd, err := p.Etcd(ProxyPassword)
 	require.NoError(p.T, err)
 	return etcd
+}
+
+// CacheHits returns the number of keys that the proxy has served from its read cache.
+func (p LocalProxy) CacheHits() float64 {
+	p.T.Helper()
+	resp := p.App.Send(http.MethodGet, p.Host+":7380/metrics", "")
+	_, rest, found := strings.Cut(string(resp.Body), `understudy_proxy_redis_cache_reads_total{result="hit"} `)
+	require.True(p.T, found, "metrics of %s: %v", p.Host, resp.Failure())
+
+	value, _, _ := strings.Cut(rest, "\n")
+	hits, err := strconv.ParseFloat(value, 64)
+	require.NoError(p.T, err)
+	return hits
 }

@@ -3,11 +3,15 @@ package framework
 import (
 	"sync"
 	"time"
+
+	"understudy.example/pkg/testkit/memshm"
 )
 
 // MachineClock is the wall clock and the uptime of a node's machine. Both follow the bubble's clock until a test
 // disturbs them. Running timers are never affected. It is safe for concurrent use.
 type MachineClock struct {
+	memory *memshm.Memory // processes share it if they share the uptime
+
 	mu        sync.Mutex // guards the fields below
 	wallError time.Duration
 	// The uptime was baseUptime at baseTime, and has since gained drift seconds per second.
@@ -20,7 +24,7 @@ type MachineClock struct {
 func (c *Cluster) Clock(host string) *MachineClock {
 	if c.clocks[host] == nil {
 		// Heartbeats are aligned to the wall clock, so they would coincide however the processes were started.
-		c.clocks[host] = &MachineClock{baseTime: time.Now(), wallError: c.skew.Offset("clock of " + host)}
+		c.clocks[host] = &MachineClock{memory: new(memshm.Memory), baseTime: time.Now(), wallError: c.skew.Offset("clock of " + host)}
 	}
 	return c.clocks[host]
 }
@@ -73,3 +77,6 @@ func (m *MachineClock) Suspend(d time.Duration) {
 	m.wallError += d
 	m.baseUptime += d
 }
+
+// SharedMemory returns the shared memory of the processes that use this clock.
+func (m *MachineClock) SharedMemory() *memshm.Memory { return m.memory }

@@ -53,6 +53,7 @@ func (c Nodes) startOn(n *Node, name, host string) {
 	o.SegmentBytes, o.SnapshotBytes = SegmentBytes, 4*SegmentBytes
 	o.Network, o.Log = c.Network.network(name, host), c.Logs.Logger()
 	o.WallClock, o.Uptime = c.Clock(host).wall, c.Clock(host).uptime
+	o.SharedMemory = c.Clock(host).memory
 	if c.Opts.Node != nil {
 		c.Opts.Node(name, &o)
 	}

@@ -1,6 +1,7 @@
 package framework
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -37,6 +38,8 @@ type ProxiedPair struct {
 type PairOptions struct {
 	Options     // two nodes by default
 	StrictReads bool
+	// Map, if set, is created for the proxies, whose login has no other grant. The roles are then those in this map.
+	Map string
 }
 
 // WithProxiedPair is like [WithCluster], with a proxy on each replica's machine.
@@ -49,13 +52,20 @@ func WithProxiedPair(t *testing.T, o PairOptions, scenario func(t *testing.T, p 
 	WithCluster(t, o.Options, func(t *testing.T, c *Cluster) {
 		p := &ProxiedPair{Cluster: c, StrictReads: o.StrictReads, Proxies: map[string]LocalProxy{}}
 		p.Primary, p.Standby = c.MapStatus().Primary, c.Standbys()[0]
+		if o.Map != "" {
+			c.Admin.CreateMap(o.Map)
+			c.WaitMaps("all replicas", FullyReplicated)
+			if c.AllMaps()[o.Map].Primary != p.Primary {
+				p.Primary, p.Standby = p.Standby, p.Primary
+			}
+		}
 		if o.Secret || os.Getenv(SecretVariable) != "" {
-			p.login.LoginFile = c.Admin.LoginFile("shop", "")
+			p.login.LoginFile = c.Admin.LoginFile("shop", o.Map)
 		}
 
 		p.HealLinks()
 		for _, node := range c.Nodes.Names() {
-			p.Proxies[node] = p.StartProxyNear(node, ProxyHostOf(node), protocol.DefaultMapName)
+			p.Proxies[node] = p.StartProxyNear(node, ProxyHostOf(node), cmp.Or(o.Map, protocol.DefaultMapName))
 		}
 		time.Sleep(time.Second)
 		scenario(t, p)
@@ -67,9 +77,7 @@ func ProxyHostOf(node string) string { return "proxy-" + node }
 
 // StartProxyNear starts a proxy that considers node local, and writes the key "present" through it.
 func (p *ProxiedPair) StartProxyNear(node, host, home string) LocalProxy {
-	local := p.HTTP.advertised(NodeAt(node))
-	started := p.Clients.StartProxyAs(host, p.login, home, func(o *proxy.Options) {
-		o.IsLocal = func(address string) bool { return address == local }
+	started := p.Clients.StartProxyAs(host, p.login, home, p.Clients.Near(node), func(o *proxy.Options) {
 		o.StrictReads = p.StrictReads
 	})
 	require.Equal(p.T, "OK", started.Redis().Do("SET", "present", "1", "EX", "9999"))
@@ -273,6 +281,8 @@ func (p *ProxiedPair) RequireLinearizableDuring(fault func(*ProxiedPair)) {
 	time.Sleep(100*time.Millisecond + rand.N(50*time.Millisecond))
 	require.Positive(p.T, p.LeasedReads(p.Primary))
 	require.Positive(p.T, p.LeasedReads(p.Standby))
+	require.Positive(p.T, p.Proxies[p.Primary].CacheHits())
+	require.Positive(p.T, p.Proxies[p.Standby].CacheHits())
 
 	fault(p)
 	time.Sleep(800 * time.Millisecond)

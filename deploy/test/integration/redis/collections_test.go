@@ -247,6 +247,13 @@ func (h *redisHistory) recordCollections(c *framework.Cluster, random *rand.Rand
 	for i := range proxies {
 		start(i)
 	}
+
+	caching := startCachingProxies(c, func(o *proxy.Options) { o.Geometry = collection.TinyGeometry })
+	readLength := redisOperation{[][]string{{"LLEN", "queue"}}, func(s *redisState) string { return s.queue.length() }}
+	for _, p := range caching {
+		client := p.Redis()
+		clients.Go(func() { h.runReader(ctx, client, readLength) })
+	}
 	time.Sleep(time.Second)
 
 	for _, fault := range random.Perm(testsize.Choose(4, 8)) {
@@ -274,6 +281,10 @@ func (h *redisHistory) recordCollections(c *framework.Cluster, random *rand.Rand
 			start(i)
 		}
 		afterFault()
+	}
+
+	for _, p := range caching {
+		require.Positive(c.T, p.CacheHits(), p.Host)
 	}
 }
 

@@ -17,9 +17,14 @@ import (
 	"github.com/anishathalye/porcupine"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/proxy"
 	"understudy.example/deploy/test/integration/framework"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 )
+
+// historyBurstInterval is the time between two bursts of operations.
+const historyBurstInterval = 250 * time.Millisecond
 
 // redisState is the model of a database.
 type redisState struct {
@@ -171,7 +176,6 @@ func (h *redisHistory) execute(c framework.RedisClient, op redisOperation) {
 
 // runClient executes random operations in bursts, during which the clients contend.
 func (h *redisHistory) runClient(ctx context.Context, c framework.RedisClient, random *rand.Rand) {
-	const burstInterval = 250 * time.Millisecond
 	for ctx.Err() == nil {
 		for range 3 {
 			value := int(h.clock.Add(1)) * 10_000
@@ -181,8 +185,35 @@ func (h *redisHistory) runClient(ctx context.Context, c framework.RedisClient, r
 				h.execute(c, randomRedisOperation(random, value))
 			}
 		}
-		time.Sleep(time.Until(time.Now().Truncate(burstInterval).Add(burstInterval)))
+		time.Sleep(time.Until(time.Now().Truncate(historyBurstInterval).Add(historyBurstInterval)))
 	}
+}
+
+// readNumbers reads two of the keys.
+var readNumbers = redisOperation{[][]string{{"MGET", "0", "1"}}, func(s *redisState) string { return s.get(0) + " " + s.get(1) }}
+
+// runReader repeats a read from just before each burst, so that the burst's writes meet a cached result.
+func (h *redisHistory) runReader(ctx context.Context, c framework.RedisClient, read redisOperation) {
+	const gap = 3 * time.Millisecond
+	for ctx.Err() == nil {
+		time.Sleep(time.Until(time.Now().Truncate(historyBurstInterval).Add(historyBurstInterval - 3*gap)))
+		for range 8 {
+			h.execute(c, read)
+			time.Sleep(gap)
+		}
+	}
+}
+
+// startCachingProxies starts a proxy on each node's machine.
+func startCachingProxies(c *framework.Cluster, change ...func(*proxy.Options)) (proxies []framework.LocalProxy) {
+	login := c.Admin.LoginFile("local", "")
+	for _, node := range c.Nodes.Names() {
+		host := framework.ProxyHostOf(node)
+		c.Network.SetProxyDistance(host, nearProxy)
+		options := append(slices.Clone(change), c.Clients.Near(node))
+		proxies = append(proxies, c.Clients.StartProxyOn(host, login, protocol.DefaultMapName, options...))
+	}
+	return proxies
 }
 
 // injectRedisFault injects one random fault during a burst, and waits until the cluster has recovered.
@@ -215,7 +246,7 @@ func redisSeeds() uint64 {
 	return testsize.Choose[uint64](1, 4)
 }
 
-// Clients of two proxies share three keys. Neither a single fault nor a long outage fails a command.
+// Clients of four proxies share three keys. Neither a single fault nor a long outage fails a command.
 func TestRedis_IsLinearizableUnderFaults(t *testing.T) {
 	t.Parallel()
 	for seed := range redisSeeds() {
@@ -225,12 +256,18 @@ func TestRedis_IsLinearizableUnderFaults(t *testing.T) {
 			framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
 				c.Network.SetLANLatency()
 				proxies := c.Clients.StartProxies(nearProxy, farProxy)
+				caching := startCachingProxies(c)
+				proxies = append(proxies, caching...)
 
 				ctx, cancel := context.WithCancel(t.Context())
 				var clients sync.WaitGroup
 				for i := range uint64(6) {
-					client := proxies[i%2].Redis()
+					client := proxies[i%4].Redis()
 					clients.Go(func() { h.runClient(ctx, client, rand.New(rand.NewPCG(seed, i+1))) })
+				}
+				for _, p := range caching {
+					client := p.Redis()
+					clients.Go(func() { h.runReader(ctx, client, readNumbers) })
 				}
 				defer clients.Wait()
 				defer cancel()
@@ -248,6 +285,9 @@ func TestRedis_IsLinearizableUnderFaults(t *testing.T) {
 				c.Nodes.Start("app2")
 				c.WaitMaps("both replicas are in sync", framework.FullyReplicated)
 				time.Sleep(time.Second)
+				for _, p := range caching {
+					require.Positive(t, p.CacheHits(), p.Host)
+				}
 			})
 
 			require.Empty(t, h.failures)

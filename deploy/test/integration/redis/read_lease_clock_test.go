@@ -48,6 +48,7 @@ func TestReadLease_StoppedClockDoesNotAffectWrites(t *testing.T) {
 			forEachReplica(t, framework.PairOptions{}, func(t *testing.T, p *framework.ProxiedPair, here, there string) {
 				paused, other := p.RedisAt(here), p.RedisAt(there)
 				require.False(t, framework.IsRedisError(paused.DoLine(test.before)))
+				requireCached(p.Proxies[here], paused, "TYPE k")
 				p.PauseMachine(here, func() { require.False(t, framework.IsRedisError(other.DoLine(test.during))) })
 
 				require.Equal(t, test.reply, paused.DoLine(test.command))

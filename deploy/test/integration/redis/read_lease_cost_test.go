@@ -37,7 +37,8 @@ func TestReadLease_SavesRoundTrips(t *testing.T) {
 		reads := framework.ScaledCount(1000)
 		require.LessOrEqual(t, countRoundTrips(t, c, reads, "GET", "present"), 0.05*float64(reads))
 		require.LessOrEqual(t, countRoundTrips(t, c, reads, "HGETALL", "hash"), 0.05*float64(reads))
-		require.GreaterOrEqual(t, p.LeasedReads(here), 0.95*float64(2*reads))
+		require.GreaterOrEqual(t, p.LeasedReads(here)+p.Proxies[here].CacheHits(), 0.95*float64(2*reads))
+		require.Greater(t, p.Proxies[here].CacheHits(), 0.9*float64(2*reads))
 
 		const writes = 50
 		want := map[string]float64{p.Primary: 1, p.Standby: 2}[here]

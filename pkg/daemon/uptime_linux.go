@@ -1,4 +1,4 @@
-package main
+package daemon
 
 import (
 	"time"
@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// uptime returns the time since the machine booted. Unlike Go's monotonic clock, it includes time spent suspended.
-func uptime() time.Duration {
+// Uptime returns the time since the machine booted. Unlike Go's monotonic clock, it includes time spent suspended.
+func Uptime() time.Duration {
 	var now unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // Every kernel that Go supports has this clock.
 	return time.Duration(now.Nano())
