@@ -43,6 +43,8 @@ func parseClaimOptions(args words, now int64) claimOptions {
 	return o
 }
 
+// XCLAIM key group consumer min-idle-time id [id ...] [IDLE milliseconds] [TIME unix-milliseconds]
+// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]
 func xclaim(c *engine.Call) resp.Reply {
 	g := openGroup(c, 0, c.Args[2], noGroup)
 	minIdle := integerOr(c.Args[4], "ERR Invalid min-idle-time argument for XCLAIM")
@@ -103,6 +105,7 @@ func parseAutoClaimOptions(args words) (count int64, justIDs bool) {
 	return count, justIDs
 }
 
+// XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
 func xautoclaim(c *engine.Call) resp.Reply {
 	minIdle := integerOr(c.Args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")
 	interval := parseStreamInterval(c.Args[5], "+")

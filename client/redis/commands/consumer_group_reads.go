@@ -14,6 +14,7 @@ const replyLastIDInGroup = resp.ErrorReply("ERR The $ ID is meaningless in the c
 	"you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. " +
 	"The $ ID would just return an empty result set.")
 
+// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id|> [id|> ...]
 func xreadgroup(c *engine.Call) resp.Reply {
 	o := parseReadOptions(c.Args[1:], true)
 	engine.Check(o.hasGroup, "ERR Missing GROUP option for XREADGROUP")

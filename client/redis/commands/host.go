@@ -51,11 +51,14 @@ func addHostCommands(t *Table, host Host) {
 
 type hostCommands struct{ Host }
 
+// INFO [section ...]
 func (h hostCommands) info(c *engine.Call) resp.Reply {
 	return resp.Verbatim{Format: "txt", Text: h.Info(c.Database(), c.Args[1:])}
 }
 
-// config implements CONFIG GET. The other subcommands get the error of a hosted Redis, which clients expect.
+// CONFIG GET pattern [pattern ...]
+//
+// The other subcommands get the error of a hosted Redis, which clients expect.
 func (h hostCommands) config(c *engine.Call) resp.Reply {
 	if !strings.EqualFold(c.Args[1], "GET") {
 		return resp.Errorf("unknown command 'CONFIG %.64s': Understudy supports only CONFIG GET", c.Args[1])
@@ -75,6 +78,7 @@ func (h hostCommands) config(c *engine.Call) resp.Reply {
 	return reply
 }
 
+// PING [message]
 func ping(c *engine.Call) resp.Reply {
 	checkArity(c, len(c.Args) <= 2)
 	if len(c.Args) == 2 {
@@ -83,8 +87,10 @@ func ping(c *engine.Call) resp.Reply {
 	return resp.Status("PONG")
 }
 
+// ECHO message
 func echo(c *engine.Call) resp.Reply { return c.Args[1] }
 
+// TIME
 func currentTime(c *engine.Call) resp.Reply {
 	now := c.Now()
 	return []resp.Reply{strconv.FormatInt(now.Unix(), 10), strconv.Itoa(now.Nanosecond() / 1000)}

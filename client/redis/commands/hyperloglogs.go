@@ -23,6 +23,7 @@ func hyperLogLogCommands() []engine.Command {
 	}
 }
 
+// PFADD key [element ...]
 func pfadd(c *engine.Call) resp.Reply {
 	var sketch hyperloglog.Sketch
 	mergeSketches(c, &sketch)
@@ -39,6 +40,8 @@ func pfadd(c *engine.Call) resp.Reply {
 	return resp.BoolReply(changed)
 }
 
+// PFCOUNT key [key ...]
+//
 // pfcount uses a count that Redis has cached in the value, but never stores one. A replicated write costs far more than
 // counting again, and would fail with a read-only login.
 func pfcount(c *engine.Call) resp.Reply {
@@ -52,6 +55,7 @@ func pfcount(c *engine.Call) resp.Reply {
 	return sketch.Count()
 }
 
+// PFMERGE destination [source ...]
 func pfmerge(c *engine.Call) resp.Reply {
 	var sketch hyperloglog.Sketch
 	mergeSketches(c, &sketch)

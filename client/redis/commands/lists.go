@@ -20,6 +20,7 @@ func listCommands() []engine.Command {
 		writer("rpop", -2, firstKey, tail.pop),
 		writer("lmpop", -4, countedKeys(1), listPops.popMany),
 		writer("lmove", 5, firstTwoKeys, lmove),
+		// RPOPLPUSH source destination
 		writer("rpoplpush", 3, firstTwoKeys, func(c *engine.Call) resp.Reply { return move(c, tail, head) }),
 		reader("llen", 2, firstKey, length(collection.TypeList)),
 		reader("lindex", 3, firstKey, lindex),
@@ -33,12 +34,14 @@ func listCommands() []engine.Command {
 		blocker("brpop", -3, keysBeforeTimeout, listPops.popOneOrBlock(tail)),
 		blocker("blmpop", -5, countedKeys(2), listPops.popManyOrBlock),
 		blocker("blmove", 6, firstTwoKeys, blmove),
+		// BRPOPLPUSH source destination timeout
 		blocker("brpoplpush", 4, firstTwoKeys, func(c *engine.Call) resp.Reply { return moveOrBlock(c, tail, head) }),
 	}
 }
 
 var listPops = popFamily{kind: collection.TypeList, headName: "LEFT", tailName: "RIGHT", pop: popElements}
 
+// LLEN|HLEN|SCARD|ZCARD|XLEN key
 func length(t collection.Type) func(*engine.Call) resp.Reply {
 	return func(c *engine.Call) resp.Reply { return int64(c.Open(0, t).Len()) }
 }
@@ -60,6 +63,7 @@ func (e end) take(c *engine.Call, l collection.List, count int64) []string {
 	return elements
 }
 
+// LPUSH|RPUSH key element [element ...]
 func (e end) push(c *engine.Call) resp.Reply {
 	l := c.OpenList(0)
 	for _, element := range c.Args[2:] {
@@ -68,6 +72,7 @@ func (e end) push(c *engine.Call) resp.Reply {
 	return int64(l.Len())
 }
 
+// LPUSHX|RPUSHX key element [element ...]
 func (e end) pushIfExists(c *engine.Call) resp.Reply {
 	if !c.Items[0].Exists {
 		return int64(0)
@@ -75,6 +80,7 @@ func (e end) pushIfExists(c *engine.Call) resp.Reply {
 	return e.push(c)
 }
 
+// LPOP|RPOP key [count]
 func (e end) pop(c *engine.Call) resp.Reply {
 	checkArity(c, len(c.Args) <= 3)
 
@@ -100,12 +106,16 @@ func popElements(c *engine.Call, key int, e end, count int64) []resp.Reply {
 	return resp.StringReplies(elements)
 }
 
+// LMOVE source destination LEFT|RIGHT LEFT|RIGHT
 func lmove(c *engine.Call) resp.Reply {
-	return move(c, listPops.parseEnd(c.Args[3]), listPops.parseEnd(c.Args[4]))
+	from, to := listPops.parseEnd(c.Args[3]), listPops.parseEnd(c.Args[4])
+	return move(c, from, to)
 }
 
+// BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout
 func blmove(c *engine.Call) resp.Reply {
-	return moveOrBlock(c, listPops.parseEnd(c.Args[3]), listPops.parseEnd(c.Args[4]))
+	from, to := listPops.parseEnd(c.Args[3]), listPops.parseEnd(c.Args[4])
+	return moveOrBlock(c, from, to)
 }
 
 func move(c *engine.Call, from, to end) resp.Reply {
@@ -137,6 +147,7 @@ func indexArg(text string, l collection.List) (index int, isInRange bool) {
 	return int(n), 0 <= n && n < int64(l.Len())
 }
 
+// LINDEX key index
 func lindex(c *engine.Call) resp.Reply {
 	l := c.OpenList(0)
 	if l.Len() == 0 {
@@ -150,6 +161,7 @@ func lindex(c *engine.Call) resp.Reply {
 	return c.Hold(l.At(index))
 }
 
+// LSET key index element
 func lset(c *engine.Call) resp.Reply {
 	l := c.OpenList(0)
 	engine.Check(l.Len() > 0, replyNoSuchKey)
@@ -161,12 +173,14 @@ func lset(c *engine.Call) resp.Reply {
 	return resp.ReplyOK
 }
 
+// LRANGE key start stop
 func lrange(c *engine.Call) resp.Reply {
 	first, last := integerArg(c.Args[2]), integerArg(c.Args[3])
 	l := c.OpenList(0)
 	return resp.StringReplies(c.HoldAll(l.Range(spanOf(first, last, l.Len()))))
 }
 
+// LTRIM key start stop
 func ltrim(c *engine.Call) resp.Reply {
 	first, last := integerArg(c.Args[2]), integerArg(c.Args[3])
 	l := c.OpenList(0)
@@ -209,6 +223,7 @@ func splitSign(n int64) (end, int64) {
 	return head, n
 }
 
+// LINSERT key BEFORE|AFTER pivot element
 func linsert(c *engine.Call) resp.Reply {
 	where := words(c.Args[2:])
 	isAfter := where.accept("AFTER")
@@ -232,6 +247,7 @@ func linsert(c *engine.Call) resp.Reply {
 	return int64(l.Len())
 }
 
+// LREM key count element
 func lrem(c *engine.Call) resp.Reply {
 	from, limit := splitSign(negatableArg(c.Args[2]))
 	l := c.OpenList(0)
@@ -244,6 +260,7 @@ func lrem(c *engine.Call) resp.Reply {
 	return int64(len(indexes))
 }
 
+// LPOS key element [RANK rank] [COUNT count] [MAXLEN length]
 func lpos(c *engine.Call) resp.Reply {
 	const replyZeroRank = "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... " +
 		"or use negative to start from the end of the list"

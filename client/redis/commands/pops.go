@@ -56,7 +56,7 @@ func (f popFamily) parseEnd(word string) end {
 	return tail
 }
 
-// popOneOrBlock returns a command such as BLPOP.
+// BLPOP|BRPOP|BZPOPMIN|BZPOPMAX key [key ...] timeout
 func (f popFamily) popOneOrBlock(e end) func(*engine.Call) resp.Reply {
 	return func(c *engine.Call) resp.Reply {
 		timeout := timeoutArg(c.Args[len(c.Args)-1])
@@ -69,12 +69,15 @@ func (f popFamily) popOneOrBlock(e end) func(*engine.Call) resp.Reply {
 	}
 }
 
-// popMany implements LMPOP and ZMPOP.
+// LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]
+// ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]
 func (f popFamily) popMany(c *engine.Call) resp.Reply {
 	e, count := f.parseMany(c.Args[1:])
 	return f.popFromFirst(c, e, count)
 }
 
+// BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]
+// BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]
 func (f popFamily) popManyOrBlock(c *engine.Call) resp.Reply {
 	e, count := f.parseMany(c.Args[2:])
 	timeout := timeoutArg(c.Args[1])

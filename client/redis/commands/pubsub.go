@@ -12,6 +12,7 @@ import (
 // This file implements the commands that publish messages and count subscribers. Each count is the sum of this proxy's own
 // and that of its peers. Subscriptions belong to connections, so they are in package server.
 
+// PUBLISH channel message
 func (h hostCommands) publish(c *engine.Call) resp.Reply {
 	channel := presence.Record{Kind: presence.Channel, Name: c.Args[1]}
 	c.Publish(channel, c.Args[2])
@@ -25,6 +26,8 @@ func (h hostCommands) publish(c *engine.Call) resp.Reply {
 	return int64(receivers)
 }
 
+// SPUBLISH channel message
+//
 // spublish publishes on a shard channel. Without Redis Cluster, those are only a second namespace, which has no patterns.
 func (h hostCommands) spublish(c *engine.Call) resp.Reply {
 	channel := presence.Record{Kind: presence.ShardChannel, Name: c.Args[1]}
@@ -32,6 +35,9 @@ func (h hostCommands) spublish(c *engine.Call) resp.Reply {
 	return int64(h.Subscribers(channel) + c.Peers().Count(channel))
 }
 
+// PUBSUB CHANNELS|SHARDCHANNELS [pattern]
+// PUBSUB NUMSUB|SHARDNUMSUB [channel ...]
+// PUBSUB NUMPAT
 func (h hostCommands) pubsub(c *engine.Call) resp.Reply {
 	switch subcommand := strings.ToUpper(c.Args[1]); {
 	case subcommand == "NUMPAT" && len(c.Args) == 2:

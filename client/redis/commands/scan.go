@@ -25,11 +25,14 @@ const (
 	maxCursors = 1024
 )
 
+// KEYS pattern
 func listKeys(c *engine.Call) resp.Reply {
 	return resp.StringReplies(c.List(engine.Listing{Pattern: c.Args[1]}).Names)
 }
 
-// scan implements SCAN. An unknown cursor starts over, which is correct because a scan may repeat keys. An error would be
+// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
+//
+// An unknown cursor starts over, which is correct because a scan may repeat keys. An error would be
 // permanent for an application that stores its cursor.
 func (t *cursorTable) scan(c *engine.Call) resp.Reply {
 	cursor := cursorArg(c.Args[1])

@@ -186,11 +186,14 @@ func (o *addOptions) add(c *engine.Call, members []collection.Member) resp.Reply
 	return count
 }
 
+// ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]
+// ZINCRBY key increment member
 func zadd(c *engine.Call, o addOptions) resp.Reply {
 	members := o.parse(c.Args[2:])
 	return o.add(c, members)
 }
 
+// ZREM key member [member ...]
 func zrem(c *engine.Call) resp.Reply {
 	members := make([]collection.Member, len(c.Args)-2)
 	for i, name := range c.Args[2:] {
@@ -210,6 +213,8 @@ func zrem(c *engine.Call) resp.Reply {
 	return deleted
 }
 
+// ZSCORE key member
+// ZMSCORE key member [member ...]
 func scores(c *engine.Call) []resp.Reply {
 	z := c.OpenSortedSet(0)
 	replies := make([]resp.Reply, len(c.Args)-2)
@@ -221,6 +226,7 @@ func scores(c *engine.Call) []resp.Reply {
 	return replies
 }
 
+// ZRANK|ZREVRANK key member [WITHSCORE]
 func (e end) rank(c *engine.Call) resp.Reply {
 	checkArity(c, len(c.Args) <= 4)
 	options := words(c.Args[3:])
@@ -246,6 +252,7 @@ func (e end) rank(c *engine.Call) resp.Reply {
 	return rank
 }
 
+// ZRANDMEMBER key [count [WITHSCORES]]
 func zrandmember(c *engine.Call) resp.Reply {
 	s := parseSample(c.Args, "WITHSCORES")
 	z := c.OpenSortedSet(0)
@@ -257,6 +264,7 @@ func zrandmember(c *engine.Call) resp.Reply {
 	return s.reply(memberReplies(members, s.hasPairs))
 }
 
+// ZSCAN key cursor [MATCH pattern] [COUNT count]
 func zscan(c *engine.Call) resp.Reply {
 	s := parseElementScan(c, collection.TypeSortedSet)
 	members, next := collection.SortedSet{Collection: s.collection}.Scan(s.cursor, s.count)
@@ -271,6 +279,7 @@ func zscan(c *engine.Call) resp.Reply {
 	return scanReply(next, matches)
 }
 
+// ZPOPMIN|ZPOPMAX key [count]
 func (e end) popByScore(c *engine.Call) resp.Reply {
 	count, hasCount := optionalCount(c.Args)
 	switch {
@@ -343,11 +352,14 @@ func parseNameBound(text string, e end) bound {
 	return func(z collection.SortedSet) int { return z.CountBeforeName(text[1:], isExclusive == (e == head)) }
 }
 
+// ZCOUNT|ZLEXCOUNT key min max
 func (k rangeKind) count(c *engine.Call) resp.Reply {
 	_, span := k.resolve(c, 0, c.Args[2], c.Args[3])
 	return int64(span.Len())
 }
 
+// ZREMRANGEBYRANK key start stop
+// ZREMRANGEBYSCORE|ZREMRANGEBYLEX key min max
 func (k rangeKind) remove(c *engine.Call) resp.Reply {
 	z, span := k.resolve(c, 0, c.Args[2], c.Args[3])
 	z.Remove(span)
@@ -389,6 +401,13 @@ func (q *rangeQuery) parseOptions(options words) {
 	engine.Check(q.kind != byName || !q.withScores, "ERR syntax error, WITHSCORES not supported in combination with BYLEX")
 }
 
+// ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
+// ZRANGESTORE destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]
+// ZREVRANGE key start stop [WITHSCORES]
+// ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]
+// ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]
+// ZRANGEBYLEX key min max [LIMIT offset count]
+// ZREVRANGEBYLEX key max min [LIMIT offset count]
 func (q rangeQuery) run(c *engine.Call) resp.Reply {
 	key := len(c.Items) - 1
 	q.parseOptions(c.Args[key+4:])

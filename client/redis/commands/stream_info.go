@@ -13,6 +13,7 @@ import (
 
 // This file has the commands that describe streams and their consumer groups.
 
+// XPENDING key group [[IDLE min-idle-time] start end count [consumer]]
 func xpending(c *engine.Call) resp.Reply {
 	args := words(c.Args[3:])
 	if len(args) == 0 {
@@ -68,6 +69,9 @@ func summarizePending(c *engine.Call, g collection.Group) resp.Reply {
 	return []resp.Reply{int64(total), idAt(0), idAt(total - 1), owners}
 }
 
+// XINFO GROUPS key
+// XINFO CONSUMERS key group
+// XINFO STREAM key [FULL [COUNT count]]
 func xinfo(c *engine.Call) resp.Reply {
 	var describe func(*engine.Call) resp.Reply
 	switch {

@@ -136,7 +136,11 @@ func scriptKeys(args []string) []string {
 	return args[3 : 3+count]
 }
 
-// Manage implements SCRIPT.
+// Manage implements SCRIPT:
+//
+//	SCRIPT LOAD script
+//	SCRIPT EXISTS sha1 [sha1 ...]
+//	SCRIPT FLUSH [SYNC|ASYNC]
 func (r *Runner) Manage(args []string) resp.Reply {
 	switch {
 	case commands.IsSubcommand(args, "LOAD", 1):

@@ -100,13 +100,14 @@ func onSubscriber(
 	return func(c *conn, args []string) resp.Reply { return run(c.subscriber, args[1:], kind) }
 }
 
+// DBSIZE
 func (c *conn) dbsize([]string) resp.Reply {
 	return c.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
 		return cluster.Count(ctx, c.session.database)
 	})
 }
 
-// flush implements FLUSHDB and FLUSHALL.
+// FLUSHDB|FLUSHALL [SYNC|ASYNC]
 func (c *conn) flush(args []string) resp.Reply {
 	if len(args) > 1 && !commands.IsSubcommand(args, "SYNC", 0) && !commands.IsSubcommand(args, "ASYNC", 0) {
 		return resp.ReplySyntaxError
@@ -125,7 +126,8 @@ func (c *conn) flush(args []string) resp.Reply {
 	})
 }
 
-// eval implements EVAL and its variants.
+// EVAL|EVAL_RO script numkeys [key ...] [arg ...]
+// EVALSHA|EVALSHA_RO sha1 numkeys [key ...] [arg ...]
 func (c *conn) eval(args []string) resp.Reply {
 	cmd, script, rejection := c.server.scripts.Bind(c.session.command.Name, args)
 	if rejection != nil {
@@ -139,8 +141,11 @@ func (c *conn) eval(args []string) resp.Reply {
 	return r
 }
 
+// SCRIPT LOAD|EXISTS|FLUSH ...
 func (c *conn) script(args []string) resp.Reply { return c.server.scripts.Manage(args) }
 
+// PING [message]
+//
 // ping implements PING outside a transaction. While reads are failing, it waits or fails as a read does.
 func (c *conn) ping(args []string) resp.Reply {
 	if len(args) > 2 {
@@ -162,7 +167,11 @@ func (c *conn) ping(args []string) resp.Reply {
 	return c.runAlone(args)
 }
 
-// client implements CLIENT, except for [replyMode.set] and [tracker.setCaching].
+// CLIENT ID|GETNAME
+// CLIENT SETNAME name
+// CLIENT SETINFO|TRACKING|LIST ...
+//
+// The other subcommands go directly to [replyMode.set] and [tracker.setCaching].
 func (c *conn) client(args []string) resp.Reply {
 	switch {
 	case commands.IsSubcommand(args, "ID", 0):
@@ -188,6 +197,8 @@ func (c *conn) client(args []string) resp.Reply {
 	return commands.RejectSubcommand(args, "ID", "LIST", "GETNAME", "SETNAME", "SETINFO", "REPLY", "TRACKING", "CACHING")
 }
 
+// WAIT numreplicas timeout
+//
 // wait never blocks, because a write is acknowledged only after all in-sync standbys have stored it.
 func (c *conn) wait(args []string) resp.Reply {
 	_, isCount := resp.ParseInteger(args[1])
@@ -203,7 +214,7 @@ func (c *conn) wait(args []string) resp.Reply {
 	return int64(c.pipeline.cluster.Standbys())
 }
 
-// listClients implements CLIENT LIST.
+// CLIENT LIST [TYPE type|ID id [id ...]]
 func (c *conn) listClients(options []string) resp.Reply {
 	selects, rejection := parseClientFilter(options)
 	if rejection != nil {

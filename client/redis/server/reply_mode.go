@@ -23,7 +23,9 @@ func (m *replyMode) advance() {
 // isMuted reports whether the current command gets no reply.
 func (m *replyMode) isMuted() bool { return m.isOff || m.skipsCurrent }
 
-// set implements CLIENT REPLY. The new mode applies to the reply that it returns.
+// CLIENT REPLY ON|OFF|SKIP
+//
+// The new mode applies to the reply that it returns.
 func (m *replyMode) set(mode string) resp.Reply {
 	switch strings.ToUpper(mode) {
 	case "ON":

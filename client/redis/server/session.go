@@ -50,6 +50,7 @@ func (s *session) logIn(ctx context.Context) resp.Reply {
 	return nil
 }
 
+// AUTH [username] password
 func (s *session) auth(args []string) resp.Reply {
 	if len(args) > 3 {
 		return resp.ReplySyntaxError
@@ -76,6 +77,7 @@ func (s *session) checkPassword(password string) resp.Reply {
 	return s.logIn(ctx)
 }
 
+// HELLO [2|3 [AUTH username password] [SETNAME name]]
 func (s *session) hello(args []string) resp.Reply {
 	resp3 := s.out.resp3.Load()
 	if len(args) > 1 {
@@ -145,12 +147,13 @@ func hasSpecialCharacters(text string) bool {
 	return strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' })
 }
 
+// QUIT
 func (s *session) quit([]string) resp.Reply {
 	s.closing = true
 	return resp.ReplyOK
 }
 
-// set implements CLIENT SETINFO.
+// CLIENT SETINFO LIB-NAME|LIB-VER value
 func (l *library) set(attribute, value string) resp.Reply {
 	field := map[string]*string{"LIB-NAME": &l.name, "LIB-VER": &l.version}[strings.ToUpper(attribute)]
 	switch {

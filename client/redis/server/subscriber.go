@@ -46,6 +46,8 @@ type subscriber struct {
 // called before more input is read, and before any command that could publish a message or observe a later revision.
 func (s *subscriber) forgetRevision() { s.after = nil }
 
+// SUBSCRIBE|SSUBSCRIBE channel [channel ...]
+// PSUBSCRIBE pattern [pattern ...]
 func (s *subscriber) subscribe(names []string, kind presence.Kind) resp.Reply {
 	bytes := s.bytes
 	for _, name := range names {
@@ -102,6 +104,8 @@ func (s *subscriber) add(names []string, kind presence.Kind, after kv.Revision, 
 	s.sendEarlyLocked()
 }
 
+// UNSUBSCRIBE|SUNSUBSCRIBE [channel ...]
+// PUNSUBSCRIBE [pattern ...]
 func (s *subscriber) unsubscribe(names []string, kind presence.Kind) resp.Reply {
 	if len(names) == 0 {
 		for t := range s.topics {

@@ -28,7 +28,7 @@ type trackingOptions struct {
 	isOptIn  bool
 }
 
-// set implements CLIENT TRACKING.
+// CLIENT TRACKING ON|OFF [REDIRECT id] [OPTIN] [NOLOOP]
 func (t *tracker) set(state string, options []string) resp.Reply {
 	o, rejection := t.parseOptions(options)
 	switch {
@@ -84,7 +84,7 @@ func (t *tracker) parseOptions(args []string) (trackingOptions, resp.Reply) {
 	return o, nil
 }
 
-// setCaching implements CLIENT CACHING.
+// CLIENT CACHING YES
 func (t *tracker) setCaching(choice string) resp.Reply {
 	if t.client == nil || !t.isOptIn || !strings.EqualFold(choice, "YES") {
 		return resp.Errorf("CLIENT CACHING takes only YES, after CLIENT TRACKING ON OPTIN")
