@@ -20,19 +20,58 @@ func laggingStandby(t *testing.T) *fixture {
 	return s
 }
 
+// remotePrimary plays the primary's end of a standby's connection.
+type remotePrimary struct {
+	standby *fixture
+	conn    ConnID
+	epoch   protocol.Epoch
+	hello   Hello // what the standby sent
+}
+
+// connectToPrimary starts the handshake of the standby's first connection.
+func (f *fixture) connectToPrimary(epoch protocol.Epoch) remotePrimary {
+	f.t.Helper()
+	const conn = 1
+	hello, err := f.r.StartHandshake(conn)
+	require.NoError(f.t, err)
+	return remotePrimary{standby: f, conn: conn, epoch: epoch, hello: hello}
+}
+
+func (p remotePrimary) sendsCommonEnd(seq protocol.Seq) error {
+	return p.standby.r.HandleHelloResponse(p.conn, p.epoch, seq)
+}
+
+func (p remotePrimary) sendsCommit(seq protocol.Seq) error {
+	return p.standby.r.HandleCommit(p.conn, p.epoch, seq)
+}
+
+func (p remotePrimary) streams() error { return p.standby.r.CheckStream(p.conn, p.epoch) }
+
+func (p remotePrimary) agreesUpTo(seq protocol.Seq) {
+	p.standby.t.Helper()
+	require.NoError(p.standby.t, p.sendsCommonEnd(seq))
+}
+
+func (p remotePrimary) commits(seq protocol.Seq) {
+	p.standby.t.Helper()
+	require.NoError(p.standby.t, p.sendsCommit(seq))
+}
+
 func TestStandby_HandshakeTruncatesDivergentTail(t *testing.T) {
 	s := laggingStandby(t)
-	h, err := s.r.StartHandshake(1)
-	require.NoError(t, err)
-	require.Equal(t, Hello{UUID: "B", Incarnation: incarnation(1), Epoch: 2, Last: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}, h)
-	require.ErrorIs(t, s.r.CheckStream(1, 2), ErrStaleConnection, "the handshake is incomplete")
-	require.ErrorIs(t, s.r.HandleCommit(1, 2, 5), ErrStaleConnection)
-	require.NoError(t, s.r.HandleHelloResponse(1, 2, 4))
-	require.NoError(t, s.r.HandleCommit(1, 2, 5))
+	primary := s.connectToPrimary(protocol.Epoch(2))
+	require.Equal(t, Hello{UUID: "B", Incarnation: incarnation(1), Epoch: 2, Last: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}, primary.hello)
+	require.ErrorIs(t, primary.streams(), ErrStaleConnection, "the handshake is incomplete")
+	require.ErrorIs(t, primary.sendsCommit(5), ErrStaleConnection)
+
+	primary.agreesUpTo(4)
+	primary.commits(5)
 	require.Equal(t, protocol.Seq(4), s.r.Commit(), "records pending truncation are not committed")
+
 	s.r.TruncateTo(4)
 	require.Equal(t, protocol.Position{Epoch: 1, Seq: 4}, s.r.Last())
 	require.Equal(t, protocol.Seq(4), s.r.Durable())
+
 	s.r.OnAppend(protocol.Position{Epoch: 2, Seq: 5}, s.now)
 	require.Equal(t, protocol.Seq(4), s.r.Commit(), "not synced")
 	s.sync()
@@ -48,6 +87,7 @@ func TestStartHandshake_RequiresStandbyRole(t *testing.T) {
 		_, err := s.r.StartHandshake(1)
 		require.ErrorIs(t, err, ErrStaleConnection, name)
 	}
+
 	s := laggingStandby(t)
 	s.holdEffects = true
 	s.applyConfig(newConfig(3, 3, replicaID("A", 2), "A", "B"))
@@ -67,65 +107,66 @@ func TestStandby_IgnoresOldConnection(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := laggingStandby(t)
-			_, err := s.r.StartHandshake(1)
-			require.NoError(t, err)
-			require.NoError(t, s.r.HandleHelloResponse(1, 2, 5))
-			require.NoError(t, s.r.CheckStream(1, 2))
+			primary := s.connectToPrimary(protocol.Epoch(2))
+			primary.agreesUpTo(5)
+			require.NoError(t, primary.streams())
+
 			replace(s)
-			require.ErrorIs(t, s.r.CheckStream(1, 2), ErrStaleConnection)
-			require.ErrorIs(t, s.r.HandleHelloResponse(1, 2, 3), ErrStaleConnection)
-			require.ErrorIs(t, s.r.HandleCommit(1, 2, 5), ErrStaleConnection)
+			require.ErrorIs(t, primary.streams(), ErrStaleConnection)
+			require.ErrorIs(t, primary.sendsCommonEnd(3), ErrStaleConnection)
+			require.ErrorIs(t, primary.sendsCommit(5), ErrStaleConnection)
 			require.Equal(t, protocol.Seq(3), s.r.Commit())
 		})
 	}
+
 	s := laggingStandby(t)
-	_, err := s.r.StartHandshake(1)
-	require.NoError(t, err)
+	primary := s.connectToPrimary(protocol.Epoch(2))
 	for _, e := range []protocol.Epoch{1, 3} {
-		require.ErrorIs(t, s.r.HandleHelloResponse(1, e, 5), ErrStaleConnection, "epoch %d", e)
+		require.ErrorIs(t, s.r.HandleHelloResponse(primary.conn, e, 5), ErrStaleConnection, "epoch %d", e)
 	}
 }
 
 func TestStandby_RejectsTruncationBelowCommit(t *testing.T) {
 	s := laggingStandby(t)
-	_, err := s.r.StartHandshake(1)
-	require.NoError(t, err)
-	require.ErrorIs(t, s.r.HandleHelloResponse(1, 2, 2), ErrCommitConflict)
-	require.ErrorIs(t, s.r.CheckStream(1, 2), ErrStaleConnection, "the handshake failed")
+	primary := s.connectToPrimary(protocol.Epoch(2))
+	require.ErrorIs(t, primary.sendsCommonEnd(2), ErrCommitConflict)
+	require.ErrorIs(t, primary.streams(), ErrStaleConnection, "the handshake failed")
 	require.Panics(t, func() { s.r.TruncateTo(2) })
 	require.Panics(t, func() { s.r.TruncateTo(6) })
-	require.ErrorContains(t, s.r.HandleHelloResponse(1, 2, 6), "the journal ends at", "the common end is beyond the journal")
-	require.NoError(t, s.r.HandleHelloResponse(1, 2, 3))
+	require.ErrorContains(t, primary.sendsCommonEnd(6), "the journal ends at", "the common end is beyond the journal")
+	primary.agreesUpTo(3)
 	require.Panics(t, func() { s.r.OnAppend(protocol.Position{Epoch: 2, Seq: 6}, s.now) }, "append before truncation")
 }
 
 func TestStandby_CommitIsMonotonic(t *testing.T) {
 	s := laggingStandby(t)
-	_, err := s.r.StartHandshake(1)
-	require.NoError(t, err)
-	require.NoError(t, s.r.HandleHelloResponse(1, 2, 5))
+	primary := s.connectToPrimary(protocol.Epoch(2))
+	primary.agreesUpTo(5)
 	for _, c := range []struct{ sendCommit, wantCommit protocol.Seq }{{2, 3}, {4, 4}, {3, 4}, {9, 5}} {
-		require.NoError(t, s.r.HandleCommit(1, 2, c.sendCommit))
+		primary.commits(c.sendCommit)
 		require.Equal(t, c.wantCommit, s.r.Commit())
 	}
+
 	s.r.OnAppend(protocol.Position{Epoch: 2, Seq: 6}, s.now)
 	s.sync()
 	require.Equal(t, protocol.Seq(6), s.r.Commit(), "the commit seq arrived before the record")
-	_, err = s.r.StartHandshake(2)
+
+	_, err := s.r.StartHandshake(2)
 	require.NoError(t, err)
 	require.Equal(t, protocol.Seq(6), s.r.Commit())
 }
 
 func TestOnSnapshotInstalled_ReplacesHistory(t *testing.T) {
 	s := laggingStandby(t)
-	_, err := s.r.StartHandshake(1)
-	require.NoError(t, err)
-	require.NoError(t, s.r.HandleHelloResponse(1, 2, 3))
+	primary := s.connectToPrimary(protocol.Epoch(2))
+	primary.agreesUpTo(3)
 	require.Panics(t, func() { s.r.OnSnapshotInstalled(protocol.Position{Epoch: 2, Seq: 2}, nil) }, "below what is committed")
+
 	s.r.OnSnapshotInstalled(protocol.Position{Epoch: 2, Seq: 40}, []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 30}})
 	require.Equal(t, protocol.Position{Epoch: 2, Seq: 40}, s.r.Last())
 	require.Equal(t, protocol.Seq(40), s.r.Durable())
 	require.Equal(t, protocol.Seq(40), s.r.Commit())
+
 	h, err := s.r.StartHandshake(2)
 	require.NoError(t, err)
 	require.Equal(t, protocol.Seq(40), h.Last)
@@ -201,12 +242,12 @@ func TestForcedFailover_ReportsLostHistory(t *testing.T) {
 		r.ForcedEpoch = 2
 		change(&r)
 		s.applyConfig(r)
-		_, err := s.r.StartHandshake(1)
-		require.NoError(t, err)
-		err = s.r.HandleHelloResponse(1, 3, 3)
+
+		primary := s.connectToPrimary(protocol.Epoch(3))
+		err := primary.sendsCommonEnd(3)
 		require.Equal(t, protocol.Seq(4), s.r.Commit(), "nothing is truncated")
 		require.Equal(t, protocol.Position{Epoch: 1, Seq: 5}, s.r.Last())
-		require.ErrorIs(t, s.r.CheckStream(1, 3), ErrStaleConnection)
+		require.ErrorIs(t, primary.streams(), ErrStaleConnection)
 		return err
 	}
 	require.ErrorIs(t, rejoin(func(*protocol.MapConfig) {}), ErrHistoryLost)
@@ -231,27 +272,25 @@ func TestForcedFailover_TruncatesUncommittedTail(t *testing.T) {
 	r := newConfig(7, 2, replicaID("B", 1), "B")
 	r.ForcedEpoch = 2
 	s.applyConfig(r)
-	_, err := s.r.StartHandshake(1)
-	require.NoError(t, err)
-	require.NoError(t, s.r.HandleHelloResponse(1, 2, 3))
+	primary := s.connectToPrimary(protocol.Epoch(2))
+	primary.agreesUpTo(3)
 }
 
 func TestUnverified_UntilCaughtUpInCurrentEpoch(t *testing.T) {
 	s := laggingStandby(t)
-	_, err := s.r.StartHandshake(1)
-	require.NoError(t, err)
-	require.NoError(t, s.r.HandleHelloResponse(1, 2, 5))
-	require.NoError(t, s.r.HandleCommit(1, 2, 5))
+	primary := s.connectToPrimary(protocol.Epoch(2))
+	primary.agreesUpTo(5)
+	primary.commits(5)
 	require.True(t, s.r.Unverified(), "a new primary's commit seq can be too low until its epoch-start is committed")
 
 	s.r.OnAppend(protocol.Position{Epoch: 2, Seq: 6}, s.now)
 	s.sync()
-	require.NoError(t, s.r.HandleCommit(1, 2, 7))
+	primary.commits(7)
 	require.True(t, s.r.Unverified(), "a committed record is missing")
 
 	s.r.OnAppend(protocol.Position{Epoch: 2, Seq: 7}, s.now)
 	s.sync()
-	require.NoError(t, s.r.HandleCommit(1, 2, 0))
+	primary.commits(0)
 	require.False(t, s.r.Unverified())
 	require.False(t, servingPrimary(t, "A").r.Unverified())
 }

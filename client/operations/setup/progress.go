@@ -43,12 +43,6 @@ const (
 	moveTimeout = 2 * time.Minute
 )
 
-const (
-	removedAdvice = "%s was removed from the cluster: to add this machine again, run understudy leave, then understudy join"
-	confirmAdvice = "make sure that no other machine runs this node or a copy of its disk, " +
-		"and run understudy join --confirm-stopped"
-)
-
 // progress is a stage and its description for the operator.
 type progress struct {
 	stage stage
@@ -74,17 +68,11 @@ func (n nodePlan) progress(before, status wire.Cluster, id identity) progress {
 		m := status.Maps[i]
 		switch isInSync := slices.Contains(m.InSync, n.name); {
 		case n.addressChanged && isInSync && !n.confirmStopped:
-			return n.needsConfirmation(status)
+			return progress{unconfirmed, n.movedWhileInSync(status)}
 		case n.addressChanged:
-			return progress{blocked, fmt.Sprintf("%s is registered at %s, but map %s has no primary yet. "+
-				"If other nodes have moved too, run understudy join --confirm-stopped on each. Otherwise see understudy status",
-				n.name, n.address, m.Name)}
+			return progress{blocked, n.movedWithoutPrimary(m)}
 		case isInSync: // Its replica is not lost, so a forced failover would be the wrong advice.
-			text := n.name + " is registered, but map " + m.Name + " has no primary: " + m.Failover.Reason.Error()
-			if m.Failover.Reason.Code == protocol.ReasonAddressChanged {
-				text += ". To confirm the move, " + confirmAdvice
-			}
-			return progress{blocked, text}
+			return progress{blocked, n.inSyncWithoutPrimary(m)}
 		}
 	}
 	if err := checkCanSync(status, node); err != nil {
@@ -108,9 +96,7 @@ func (n nodePlan) progress(before, status wire.Cluster, id identity) progress {
 	case node.Async:
 		return progress{ready, n.name + " is an asynchronous standby and has replicated " + describeMaps(synced)}
 	case len(synced) == 0:
-		return progress{ready, fmt.Sprintf("%s is a spare because every map already has %d replicas; it will replace a "+
-			"lost node. To give it replicas now, run understudy config set replication-factor=%d",
-			n.name, status.Settings.ReplicationFactor, status.Settings.ReplicationFactor+1)}
+		return progress{ready, n.joinedAsSpare(status.Settings.ReplicationFactor)}
 	}
 	return progress{ready, n.name + " is in sync with " + describeMaps(synced) + n.failoverHint(status)}
 }
@@ -140,20 +126,13 @@ func (n nodePlan) admission(status wire.Cluster, self admin.Readiness, isMember 
 		code == problem.StaleRegistry:
 		return progress{rejected, text}
 	case hasMoved && len(mapsInSync(status, n.name)) > 0:
-		return n.needsConfirmation(status)
+		return progress{unconfirmed, n.movedWhileInSync(status)}
 	case hasMoved:
-		return progress{moving, fmt.Sprintf("the monitor admits %s at %s once it reaches it there, and %s has been "+
-			"unresponsive for a minute. To skip the wait, %s", n.name, n.address, node.Address, confirmAdvice)}
+		return progress{moving, n.waitingForTimeout(node.Address)}
 	case code == "" && isMember:
 		return progress{syncing, n.name + " is starting"} // It may be replaying a long journal.
 	}
 	return progress{unregistered, text}
-}
-
-func (n nodePlan) needsConfirmation(status wire.Cluster) progress {
-	return progress{unconfirmed, fmt.Sprintf("%s now runs at %s, but %s depends on its replica at the old address, "+
-		"and the monitor cannot tell a move from an outdated clone: %s",
-		n.name, n.address, describeMaps(mapsInSync(status, n.name)), confirmAdvice)}
 }
 
 // checkNodeFaults returns an error if a machine or network fault prevents the node from working.
@@ -212,23 +191,6 @@ func checkCanSync(status wire.Cluster, node wire.NodeStatus) error {
 	return nil
 }
 
-// explainLost describes the operator's options for maps that have no primary. join runs neither command itself, because
-// both lose acknowledged writes.
-func explainLost(status wire.Cluster, maps []string) string {
-	text := "no primary serves " + describeMaps(maps) + ". understudy failover --dry-run shows which node is required. " +
-		"Proceed only if its data is permanently lost and it stays off. The following loses acknowledged writes:"
-	const flags = " --force --reason 'the last in-sync replica is lost' --confirm-stopped"
-	var commands []string
-	for _, name := range maps[:min(len(maps), maxListedMaps)] {
-		if node := bestReplica(status, name); node != "" {
-			commands = append(commands, "understudy failover --map "+name+" --to "+node+flags)
-		} else {
-			commands = append(commands, "understudy backup restore BACKUP"+flags)
-		}
-	}
-	return text + "\n  " + strings.Join(uniqueAddresses(commands), "\n  ") + "\nSee docs/disaster-recovery.md."
-}
-
 // bestReplica returns the running node with the most up-to-date replica of a map, or "" if no node has any records.
 func bestReplica(status wire.Cluster, mapName string) (node string) {
 	var best protocol.Position
@@ -261,12 +223,4 @@ func needsMember(status wire.Cluster, m wire.MapStatus) bool {
 		return !isUp(n) && !n.Maintenance && replaceAfter > 0 && replaceAfter <= replaceDelay
 	}
 	return len(m.Members) < status.Settings.ReplicationFactor || slices.ContainsFunc(m.Members, isLost)
-}
-
-// failoverHint returns a message suffix if the cluster still needs a second node.
-func (n nodePlan) failoverHint(status wire.Cluster) string {
-	if len(status.Nodes) == 1 && !n.startedByInit {
-		return ". Failover requires a second node: run the same command on another machine"
-	}
-	return ""
 }

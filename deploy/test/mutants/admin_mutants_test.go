@@ -18,8 +18,8 @@ func adminRequestMutants() []mutant.Mutant {
 		mutant.One("a plan has a deadline", "monitor/failover/switchover.go", "!f.now.Before(p.deadline)", "false"),
 		mutant.One("a response belongs to its request", "monitor/failover/switchover.go", "p.requestID == requestID && ", ""),
 		mutant.One("a failed automatic switchover backs off", "monitor/failover/switchover.go", " && f.now.Before(b.until)\n", " && b.delay < 0\n"),
-		mutant.One("a stopping node ranks last", "monitor/failover/promote.go", ", protocol.BoolToInt(w.report.Stopping))", ", 0)"),
-		mutant.One("a node with a full disk ranks last", "monitor/failover/promote.go", "protocol.BoolToInt(w.report.Disk.Full),", "0,"),
+		mutant.One("a stopping node ranks last", "monitor/failover/promote.go", "w.report.Stopping && !leaving,", "false,"),
+		mutant.One("a node with a full disk ranks last", "monitor/failover/promote.go", "w.report.Disk.Full,", "false,"),
 		mutant.One("a planned change avoids a full disk", "monitor/failover/node.go", "\treturn w.checkFreeSpace()\n}", "\treturn nil\n}"),
 		mutant.One("a healthy primary is not replaced by a full disk", "monitor/failover/admin.go", `err != nil && f.cause == ""`, "err != nil && false"),
 		// Quiescing.

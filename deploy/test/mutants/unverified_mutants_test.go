@@ -14,7 +14,7 @@ func unverifiedMutants() []mutant.Mutant {
 		mutant.One("a restarted replica is unverified", "appnode/replication/replica.go", "return !r.verified", "return false"),
 		mutant.One("a standby is verified only at the primary's commit", "appnode/replication/standby.go", "r.commit >= r.standby.primaryCommit && ", ""),
 		mutant.One("a standby is verified only by a commit of its epoch", "appnode/replication/standby.go", " && r.Committed().Epoch == r.accepted", ""),
-		mutant.One("a running standby ranks above an unverified one", "monitor/failover/promote.go", "protocol.BoolToInt(w.isUnverified(f.id)) + ", ""),
+		mutant.One("a running standby ranks above an unverified one", "monitor/failover/promote.go", "w.isUnverified(f.id),", "false,"),
 		mutant.One("an unverified replica needs every reported commit", "monitor/failover/node.go",
 			"w.isUnverified(config.Map) && watched != nil", "false && watched != nil"),
 		mutant.One("a longer journal rejects an unverified replica", "monitor/failover/promote.go", "longer != nil {", "longer != nil && false {"),
