@@ -44,7 +44,9 @@ services:
 `
 
 // relayDocument matches a document in relayFormat up to the socket's directory, and captures the service and that directory.
-var relayDocument = regexp.MustCompile(`(?m)^--- # BEGIN understudy (\S+)\r?\n(?:(?:[^-\n].*)?\n)*? .*(` + relayRoot + `[\w.-]+)`)
+var relayDocument = regexp.MustCompile(
+	`(?m)^--- # BEGIN understudy (\S+)\r?\n(?:(?:[^-\n].*)?\n)*? .*(` + relayRoot + `[\w.-]+)`,
+)
 
 // chooseOverride returns the name of the override that Compose reads by default, or would read if it existed.
 func chooseOverride(isPresent func(name string) bool) string {

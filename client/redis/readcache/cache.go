@@ -7,14 +7,17 @@
 //  1. It collects the entries. Each was read from the table's own replica, at a known seq.
 //  2. It loads the state, and then the uptime. If the state is still valid, every write that was visible anywhere at the
 //     instant of that load has raised its keys' slots.
-//  3. It checks that no key's slot exceeds its entry's seq. Slots only rise, so all entries were current at that one instant,
-//     which makes MGET atomic.
+//  3. It checks that no key's slot exceeds its entry's seq. Slots only rise, so all entries were current at that one
+//     instant, which makes MGET atomic.
 //  4. It checks that no key is about to expire, because a deadline passes without any record.
 //
 // The caller must then apply the checks of any other leased read, which routing.Client.CachedTxn does. In particular, a
-// machine whose clock has stopped must not go back behind a revision that it has seen. See "Cached reads" in docs/protocol.md.
+// machine whose clock has stopped must not go back behind a revision that it has seen. See "Cached reads" in
+// docs/protocol.md.
 //
-// entries.go stores the results, and housekeeping.go finds the table and renews the read lease. The package may import only pkg.
+// entries.go stores the results, and housekeeping.go finds the table and renews the read lease.
+//
+// The package may import only pkg.
 package readcache
 
 import (

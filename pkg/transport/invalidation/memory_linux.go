@@ -24,15 +24,15 @@ func (SystemV) Machine() (string, error) {
 		return "", err
 	}
 
-	machine := strings.TrimSpace(string(boot))
+	parts := []string{strings.TrimSpace(string(boot))}
 	for _, kind := range []string{"ipc", "time"} {
 		namespace, err := os.Readlink("/proc/self/ns/" + kind)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) { // The kernel may lack this kind.
 			return "", err
 		}
-		machine += " " + namespace
+		parts = append(parts, namespace)
 	}
-	return machine, nil
+	return strings.Join(parts, " "), nil
 }
 
 // Create implements [SharedMemory]. All users can read the segment, because each proxy has an account of its own.

@@ -167,8 +167,8 @@ func raise(word *atomic.Uint64, seq protocol.Seq) {
 	}
 }
 
-// Reporter passes a replica's changes to a table that is created later, or never. The zero value has no table. It is safe for
-// concurrent use.
+// Reporter passes a replica's changes to a table that is created later, or never. The zero value has no table. It is
+// safe for concurrent use.
 type Reporter struct {
 	highest atomic.Uint64 // of all reported seqs
 	table   atomic.Pointer[Table]
