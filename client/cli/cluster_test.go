@@ -167,7 +167,7 @@ func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 		TimelineMS: map[string]float64{"quiesced": 2, "serving": 12.4},
 	}
 	f.on("POST /v1/switchover", changed)
-	f.reportChange(webui.Change{Wait: "reported waits were at most 14 ms", WaitMS: 14})
+	f.reportChange(webui.Change{Wait: "no measured request took longer than 14 ms", WaitMS: 14})
 	f.on("POST /v1/failover", wire.PrimaryChangeResponse{
 		Map: "default", Kind: "forced-failover", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records",
 	})
@@ -188,21 +188,25 @@ func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 	}{
 		{[]string{"monitor", "add", "m4", "127.0.0.1:8110"}, `POST /v1/monitors {"name":"m4","address":"127.0.0.1:8110"}`, "monitors: m1, m4\n"},
 		{[]string{"monitor", "remove", "m2"}, `DELETE /v1/monitors/m2`, "monitors: m1, m4\n"},
-		{[]string{"switchover"}, `POST /v1/switchover {}`, "app2 took over from app1 in epoch 4 (switchover): reported waits were at most 14 ms\n"},
+		{
+			[]string{"switchover"},
+			`POST /v1/switchover {}`,
+			"app2 took over from app1 in epoch 4 (switchover): no measured request took longer than 14 ms\n",
+		},
 		{
 			[]string{"switchover", "--to", "app2"},
 			`POST /v1/switchover {"to":"app2"}`,
-			"app2 took over from app1 in epoch 4 (switchover): reported waits were at most 14 ms\n",
+			"app2 took over from app1 in epoch 4 (switchover): no measured request took longer than 14 ms\n",
 		},
 		{
 			[]string{"switchover", "--map", "orders"},
 			`POST /v1/switchover {"map":"orders"}`,
-			"app2 took over from app1 in epoch 4 (switchover): reported waits were at most 14 ms\n",
+			"app2 took over from app1 in epoch 4 (switchover): no measured request took longer than 14 ms\n",
 		},
 		{
 			[]string{"failover", "--to", "app2", "--force", "--reason", "app1 burnt", "--confirm-stopped", "--discard", "far,app3"},
 			`POST /v1/failover {"to":"app2","reason":"app1 burnt","force":true,"confirm_stopped":true,"discard":["far","app3"]}`,
-			"app2 took over from app1 in epoch 4 (forced-failover): reported waits were at most 14 ms\nlost: at least 2 records\n",
+			"app2 took over from app1 in epoch 4 (forced-failover): no measured request took longer than 14 ms\nlost: at least 2 records\n",
 		},
 		{
 			[]string{"node", "maintenance", "app2", "on"},

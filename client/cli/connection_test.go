@@ -79,7 +79,7 @@ func TestConnection_NamesCauseWhileRetrying(t *testing.T) {
 
 		require.Equal(t, problem.ExitUnavailable, got.code)
 		require.Regexp(t, `^client: nothing listens at 127.0.0.1:1; retrying for up to 2s\n`+
-			`client: nothing listens at 127.0.0.1:1: start a cluster .*\n$`, got.stderr)
+			`client: nothing listens at 127.0.0.1:1: .*start a cluster .*\n$`, got.stderr)
 	})
 }
 
@@ -125,4 +125,16 @@ func TestGetState_RejectsJSONOfOtherProgram(t *testing.T) {
 
 	require.NotZero(t, got.code)
 	require.Empty(t, got.stdout)
+}
+
+func TestConnection_SuggestsNodeIfMonitorIsDown(t *testing.T) {
+	for line, worksAtNode := range map[string]bool{"-update -file -": true, "-get-state standby": true, "switchover": false} {
+		synctest.Test(t, func(t *testing.T) {
+			got := runOn(t, emptyNetwork(), "a=1\n", strings.Fields(line)...)
+
+			require.Equal(t, problem.ExitUnavailable, got.code, line)
+			require.Empty(t, got.stdout, line)
+			require.Equal(t, worksAtNode, strings.Contains(got.stderr, "pass a node's address"), got.stderr)
+		})
+	}
 }

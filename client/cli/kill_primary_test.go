@@ -63,9 +63,9 @@ func TestKillPrimary_ReportsClientWait(t *testing.T) {
 	t.Parallel()
 	const served = "; it served 97 ms after the last heartbeat of app1"
 	for end, change := range map[string]webui.Change{
-		": reported waits were at most 26 ms": {Wait: "reported waits were at most 26 ms", WaitMS: 26},
-		": no wait was reported" + served:     {Wait: "no wait was reported"},
-		served:                                {},
+		": no measured request took longer than 26 ms": {Wait: "no measured request took longer than 26 ms", WaitMS: 26},
+		": no delayed request was measured" + served:   {Wait: "no delayed request was measured"},
+		served: {},
 	} {
 		f := newFakeMonitor(t)
 		f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true},

@@ -73,3 +73,16 @@ func TestSuggestMap_AbandonsSlowLookup(t *testing.T) {
 		require.InDelta(t, framework.SuggestionTimeout, time.Since(start), float64(10*time.Millisecond))
 	})
 }
+
+func TestSuggestMap_ExplainsMissingKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const missing = "client: key \"visits\" not found\n"
+		f := newInMemoryMonitor(t)
+		f.on("GET /v1/maps", []wire.MapStatus{mapWithKeys("default", 18), mapWithKeys("redis", 0)})
+		require.Equal(t, missing, f.run(t, "get", "visits").stderr)
+
+		const hint = "client: searched only map default; map redis is a separate set of keys: to use it, add --map redis\n"
+		f.on("GET /v1/maps", []wire.MapStatus{mapWithKeys("default", 18), mapWithKeys("redis", 1)})
+		require.Equal(t, result{problem.ExitFailed, "", hint + missing}, f.run(t, "get", "visits"))
+	})
+}

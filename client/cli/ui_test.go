@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"io"
 	"net"
 	"net/http"
 	"strconv"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/webui"
 )
@@ -42,4 +44,23 @@ func TestUI_ReportsStartupErrors(t *testing.T) {
 		_, err := parseLine("cluster ui --port " + strconv.Itoa(port))
 		require.Equal(t, valid, err == nil, port)
 	}
+}
+
+func TestUI_PrintsTunnelCommand(t *testing.T) {
+	f := newFakeMonitor(t)
+	f.on(http.MethodGet+" "+webui.PathView, webui.View{})
+	env := map[string]string{"SUDO_USER": "ada", "USER": "root"}
+
+	// A closed pipe makes the command exit when it prints the URL.
+	_, stdout := io.Pipe()
+	require.NoError(t, stdout.Close())
+	var stderr strings.Builder
+	framework.Process{
+		Args:   []string{"--monitor", f.address, "cluster", "ui"},
+		Env:    func(name string) string { return env[name] },
+		Stdout: stdout,
+		Stderr: &stderr,
+	}.Run(t.Context(), Commands())
+
+	require.Regexp(t, `: ssh -N -L 127\.0\.0\.1:[1-9]\d*:127\.0\.0\.1:[1-9]\d* '?ada@\S+\n`, stderr.String())
 }

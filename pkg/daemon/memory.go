@@ -108,7 +108,7 @@ func (o Options) LimitHeap() {
 	o.Log.Info().Str("memory", protocol.FormatSize(o.Memory)).Str("from", o.memorySource).Str("heap", heap).
 		Str("requests", protocol.FormatSize(budgets.Requests)).Msg("memory limits set")
 	if o.Memory < MinMemory {
-		o.Log.Warn().Str("needed", protocol.FormatSize(MinMemory)).
+		o.Log.Warn().Str("needed", protocol.FormatFlagSize(MinMemory)).
 			Msg("insufficient memory: large requests may crash this process")
 	}
 }

@@ -41,7 +41,7 @@ func (s Session) WithMap(ctx context.Context, name string, fn func(*understudy.C
 
 	err = s.UseMap(ctx, c, name, fn)
 	if problem.CodeOf(err) == problem.NotFound {
-		s.SuggestMap(ctx, name)
+		s.suggestMap(ctx, name, true)
 	}
 	return err
 }

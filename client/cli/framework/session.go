@@ -16,11 +16,18 @@ type Session struct {
 	Monitors *admin.Client
 }
 
+// useNodeAdvice replaces the default remedy for a command that a node can serve as well as a monitor.
+const useNodeAdvice = "if only the monitor is down, pass a node's address, " +
+	"such as --monitor 127.0.0.1:8081 in the local cluster. Otherwise, " + admin.DefaultAdvice
+
 // runWithCluster authenticates and runs a command that needs the cluster.
 func (p Process) runWithCluster(ctx context.Context, inv *Invocation) error {
 	g := inv.Globals
 	if err := g.LoadMachineSettings(p.Machine, p.Env, inv.Spec.Route); err != nil {
 		return err
+	}
+	if g.advice == "" && inv.Spec.Route == ToAny {
+		g.advice = useNodeAdvice
 	}
 
 	login, err := p.NewLogin(g.credentials(), p.WarningLog())

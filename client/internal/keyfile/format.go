@@ -63,6 +63,32 @@ func detect(name string, data []byte) (Format, error) {
 	return Lines, nil
 }
 
+const byteOrderMark = "\ufeff"
+
+var (
+	xmlPrefix = regexp.MustCompile(`^\s*<(\?xml\s|!DOCTYPE\s|!--|properties[\s>])`)
+	// crLineEnding matches a carriage return that is followed by another entry or line. Any other is part of a value.
+	crLineEnding = regexp.MustCompile(`\r[^\n=]*[=\r]`)
+
+	errXMLFile      = errors.New("XML files are not supported: convert it to key=value lines or JSON; " + storeWholeAdvice)
+	errExtraMark    = errors.New("the file has an extra byte order mark (U+FEFF), which would become part of a key: remove it")
+	errCRLineEnding = errors.New("the file has lines that end in a bare carriage return: save it with LF or CRLF line endings")
+)
+
+// checkText rejects data that a line-based format would parse without an error, but into the wrong keys. The caller must
+// have removed the file's own byte order mark.
+func checkText(format Format, data []byte) error {
+	switch {
+	case bytes.HasPrefix(data, []byte(byteOrderMark)), bytes.Contains(data, []byte("\n"+byteOrderMark)):
+		return errExtraMark
+	case xmlPrefix.Match(head(data)):
+		return errXMLFile
+	case format != Properties && crLineEnding.Match(data): // Java defines CR as a line ending.
+		return errCRLineEnding
+	}
+	return nil
+}
+
 // storeWholeAdvice is the remedy for a document that has no flat keys.
 const storeWholeAdvice = "to store the file under one key, run understudy put KEY < FILE"
 

@@ -36,7 +36,7 @@ func History(w io.Writer, h registry.History, v webui.View) error {
 	return t.flush()
 }
 
-// waitClause returns a clause such as ": reported waits were at most 26 ms", or "" if the wait is unknown.
+// waitClause returns a clause such as ": no measured request took longer than 26 ms", or "" if the wait is unknown.
 func waitClause(c webui.Change) string {
 	if c.Wait == "" {
 		return ""

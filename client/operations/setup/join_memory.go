@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"strconv"
 
 	"github.com/prometheus/procfs"
 
@@ -54,13 +53,7 @@ func machineMemory(root string) int64 {
 
 // memorySetting returns the assignment for exactly that many bytes.
 func memorySetting(bytes int64) setting {
-	switch {
-	case bytes%(1<<30) == 0:
-		return setting{keyMemory, fmt.Sprintf("%dGiB", bytes>>30)}
-	case bytes%(1<<20) == 0:
-		return setting{keyMemory, fmt.Sprintf("%dMiB", bytes>>20)}
-	}
-	return setting{keyMemory, strconv.FormatInt(bytes, 10)}
+	return setting{keyMemory, protocol.FormatFlagSize(bytes)}
 }
 
 // printCapacity prints how much data the node holds, if it responds. It asks the node, because the monitor may still

@@ -80,3 +80,9 @@ func TestEstimatePeak_AddsFreedMemory(t *testing.T) {
 		require.Equal(t, tt.want == 0, len(r.NotChecked) == 1, name)
 	}
 }
+
+func TestReport_PrintsEstimatesAsFlagValues(t *testing.T) {
+	text := Report{NodeBytes: 1280 << 20, PeakNodeBytes: 2 << 30}.Text()
+	require.Contains(t, text, "at least 1280MiB\n")
+	require.Contains(t, text, "about 2GiB\n")
+}

@@ -82,7 +82,7 @@ func TestRunCluster_PrintsBannerAndStops(t *testing.T) {
 	opts.Dir = ""
 	t.Setenv("TMPDIR", t.TempDir())
 	go func() { done <- runCluster(ctx, settings{quiet: true}, opts, &out) }()
-	require.Eventually(t, func() bool { return strings.Contains(out.String(), " status ") }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(out.String(), " status\n") }, time.Minute, 10*time.Millisecond)
 	text := out.String()
 	require.Regexp(t, `^watch the cluster in a browser: http://127\.0\.0\.1:\d+/\n`, text)
 	require.Regexp(t,
@@ -90,7 +90,8 @@ func TestRunCluster_PrintsBannerAndStops(t *testing.T) {
 			`app1 +node +http://127\.0\.0\.1:\d+ +\d+ +/.*/app1\.log\napp2 `,
 		text)
 	require.Regexp(t,
-		`app1 is the primary; in sync: app1, app2\n  try, from another terminal:\n    go run \./client --monitor 127\.0\.0\.1:\d+ -kill-primary `,
+		`app1 is the primary; in sync: app1, app2\n  try, from another terminal:\n`+
+			`    printf '.+' \| go run \./client --monitor 127\.0\.0\.1:\d+ -update -file -\n.* -kill-primary\n.* -get-state standby\n`,
 		text)
 	require.Regexp(t, `\n    export PATH=".+":"\$PATH" UNDERSTUDY_MONITOR=127\.0\.0\.1:\d+\n`, text)
 	require.Regexp(t, `\n    redis-cli -u redis://127\.0\.0\.1:\d+ INCR visits\n`, text)

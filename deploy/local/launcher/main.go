@@ -102,7 +102,8 @@ func runCluster(ctx context.Context, s settings, opts cluster.Options, stdout io
 	}
 	switch {
 	case err == nil:
-		out.printBanner(c, proxy, filepath.Dir(opts.Binaries.Client), time.Since(start))
+		out.printBanner(c, proxy, filepath.Dir(opts.Binaries.Client))
+		out.printReady(s, time.Since(start))
 		out.follow(ctx, c)
 		stopClients()
 	case !errors.Is(ctx.Err(), context.Canceled): // not interrupted by the user

@@ -53,7 +53,7 @@ func TestRunCluster_PrintsFailover(t *testing.T) {
 			await(`(?s) ` + lost + `1/3 .* ` + lost + `2/3 .* ` + lost + `3/3 .* failover complete: ` + next + ` took over from ` + oldPrimary + `\n`)
 			await(`(?s) ` + oldPrimary + `: process restarted\n.* ` + next + ` is the primary; in sync: app1, app2\n`)
 			await(`(?s)failover complete.* [\d,]+ requests, 0 failed, longest [\d,]+ ms\n`)
-			waitLine := regexp.MustCompile(`: reported waits were at most [\d,]+ ms\n`).Find(output)
+			waitLine := regexp.MustCompile(`: no measured request took longer than [\d,]+ ms\n`).Find(output)
 			require.NotNil(t, waitLine, "%s", output)
 			await(" failover" + string(waitLine)) // The client and the launcher report the same wait time.
 			require.NotContains(t, out.String(), "request failed")
@@ -282,4 +282,15 @@ func TestDescribeCluster_States(t *testing.T) {
 	require.Equal(t, "no node has joined", describeCluster(wire.Cluster{Leader: "m1"}, nil))
 	require.Equal(t, "no leader: failover is unavailable until a quorum of monitors is running", describeCluster(wire.Cluster{}, nil))
 	require.Equal(t, "no monitor is reachable: failover is unavailable", describeCluster(wire.Cluster{}, errors.New("refused")))
+}
+
+func TestPrinter_ExplainsDataAndRequests(t *testing.T) {
+	ready := func(s settings) string {
+		var out buffer
+		(&printer{w: &out}).printReady(s, time.Second)
+		return out.String()
+	}
+
+	require.Regexp(t, `deletes its data; .* -dir .*\n.* built-in clients`, ready(settings{}))
+	require.Equal(t, "\nready after 1.0 s\nCtrl-C stops the cluster; its data stays in demo\n\n", ready(settings{dir: "demo", quiet: true}))
 }

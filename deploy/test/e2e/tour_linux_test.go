@@ -95,7 +95,7 @@ func TestQuickStart_WorksInEveryOrder(t *testing.T) {
 					requirePrintsState("client -update -file " + file)
 				case "kill":
 					user.check(t, "client -kill-primary",
-						"killed "+primary+"\n"+standby+" took over in epoch 2 (failover): reported waits were at most 31 ms\n")
+						"killed "+primary+"\n"+standby+" took over in epoch 2 (failover): no measured request took longer than 31 ms\n")
 				case "get":
 					requirePrintsState("client -get-state standby")
 				}

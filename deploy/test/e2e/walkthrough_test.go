@@ -33,7 +33,8 @@ func TestWalkthrough_SurvivesRepeatedFailovers(t *testing.T) {
 	killed := f.client("-kill-primary")
 	require.Zero(t, killed.code, killed.stderr)
 	require.Regexp(t, `^killed app1\napp2 took over in epoch \d+ \(failover\): `+
-		`(reported waits were at most [\d,]+ ms|no wait was reported; it served \d+ ms after the last heartbeat of app1)\n$`, killed.stdout)
+		`(no measured request took longer than [\d,]+ ms|`+
+		`no delayed request was measured; it served \d+ ms after the last heartbeat of app1)\n$`, killed.stdout)
 	require.Equal(t, want, f.parse(f.client("-update", "-file", file)))
 	f.checkFailoverLog(lines)
 

@@ -169,7 +169,7 @@ func (t *trackedChange) measure(requests Requests) {
 	switch count, known := requests.During(t.start, due); {
 	case !known:
 	case count == requeststats.Count{}:
-		t.Wait, t.WaitMS = "no wait was reported", 0
+		t.Wait, t.WaitMS = "no delayed request was measured", 0
 	default:
 		// Clients can forge their reports, so a change is charged with no more than the interval that was measured.
 		limit := requeststats.Microseconds(due.Sub(t.start))

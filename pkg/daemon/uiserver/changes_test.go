@@ -59,7 +59,7 @@ func TestChanges_MeasuresWaitOnceReportsAreDue(t *testing.T) {
 		want.Kind, want.FirstReport, want.LastReport = "failover", 3, 4
 		require.Equal(t, []webui.Change{want}, f.update())
 		time.Sleep(time.Millisecond)
-		want.Measuring, want.Wait, want.WaitMS = false, "reported waits were at most 26 ms", 26
+		want.Measuring, want.Wait, want.WaitMS = false, "no measured request took longer than 26 ms", 26
 		require.Equal(t, []webui.Change{want}, f.update())
 
 		f.count.LongestUS = 1e6
@@ -71,13 +71,13 @@ func TestChanges_MeasuresWaitOnceReportsAreDue(t *testing.T) {
 
 func TestChanges_FormatsWait(t *testing.T) {
 	for want, f := range map[string]*changesFixture{
-		"no wait was reported":              {},
-		"":                                  {unknown: true},
-		"reported waits were at most 10 ms": {count: requeststats.Count{Requests: 1, LongestUS: 300}},
+		"no delayed request was measured": {},
+		"":                                {unknown: true},
+		"no measured request took longer than 10 ms": {count: requeststats.Count{Requests: 1, LongestUS: 300}},
 
 		// The measured interval is 1,090 ms.
-		"reported waits were at most 1,090 ms, and 2 requests failed": {count: requeststats.Count{Requests: 2, Failed: 2, LongestUS: 1_090_000}},
-		"a reported wait was at least 1,090 ms":                       {count: requeststats.Count{Requests: 1, LongestUS: 1_090_001}},
+		"no measured request took longer than 1,090 ms, and 2 requests failed": {count: requeststats.Count{Requests: 2, Failed: 2, LongestUS: 1_090_000}},
+		"a measured request took at least 1,090 ms":                            {count: requeststats.Count{Requests: 1, LongestUS: 1_090_001}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f.promote(0, 2, "app1", "app2")

@@ -192,12 +192,12 @@ func (c Count) Text() string {
 		withCommas(c.Requests), noun, withCommas(c.Failed), withCommas(milliseconds(c.LongestUS)))
 }
 
-// WaitText returns a clause such as "reported waits were at most 74 ms", describing the requests around a primary change.
-// It makes no claim about all clients, because some cannot report. isCapped means that a longer wait was reported.
+// WaitText describes the requests around a primary change, as in "no measured request took longer than 74 ms". It makes
+// no claim about all clients, because some cannot report. isCapped means that a longer wait was reported.
 func (c Count) WaitText(isCapped bool) string {
-	format := "reported waits were at most %s ms"
+	format := "no measured request took longer than %s ms"
 	if isCapped {
-		format = "a reported wait was at least %s ms"
+		format = "a measured request took at least %s ms"
 	}
 
 	text := fmt.Sprintf(format, withCommas(milliseconds(c.LongestUS)))

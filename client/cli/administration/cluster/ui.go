@@ -1,11 +1,13 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
 	"net"
 	"net/http"
+	"os"
 	"strconv"
 
 	"github.com/spf13/pflag"
@@ -14,6 +16,7 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/client/internal/uiproxy"
+	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/webui"
 )
 
@@ -69,18 +72,33 @@ func (c *uiCommand) Run(ctx context.Context, s framework.Session) error {
 		Monitors:  s.Addresses,
 		Transport: s.Monitors.HTTP().Transport,
 		Timeout:   s.Timeout,
-		Ready:     func(url string) error { return printUIURL(s, url) },
+		Ready:     func(url string) error { return printUIURL(s, url, listener.Addr().String()) },
 		Notify:    s.Notify,
 	})
 }
 
 // printUIURL prints the web UI's URL. It does not launch a browser, because that would expose the token to other users
 // on the browser's command line.
-func printUIURL(s framework.Session, url string) error {
+func printUIURL(s framework.Session, url, address string) error {
 	s.Notify("open this URL in a browser. It grants your permissions until Ctrl-C, so do not share it")
+	s.Notify("to use a browser on another machine, open this tunnel there, and close it only after Ctrl-C here: " +
+		tunnelCommand(s, address))
+
 	if s.JSON {
 		return show.JSON(s.Stdout, map[string]string{"url": url})
 	}
 	_, err := fmt.Fprintln(s.Stdout, url)
 	return err
+}
+
+// tunnelCommand returns an SSH command that makes a loopback address of this machine work on another one.
+func tunnelCommand(s framework.Session, address string) string {
+	destination, err := os.Hostname()
+	if err != nil {
+		destination = "HOST"
+	}
+	if user := cmp.Or(s.Env("SUDO_USER"), s.Env("USER")); user != "" {
+		destination = user + "@" + destination
+	}
+	return fmt.Sprintf("ssh -N -L %[1]s:%[1]s %s", address, flags.ShellQuote(destination))
 }
