@@ -74,7 +74,7 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 		variable := "REDIS_URL=redis://:" + login.Proxy.Password + "@" + address + "\n"
 		require.NoError(t, os.WriteFile(filepath.Join(dir, "redis.env"), []byte(variable), 0o600))
 		script = strings.Replace(script, "/etc/understudy-proxy/shop/", "", 1)
-		require.Regexp(t, "(?m)^OK$", runScript(t, dir, "bash -e <<'END'\n"+script+"END\n"))
+		require.Regexp(t, "(?m)^PONG\nredis://", runScript(t, dir, "bash -e <<'END'\n"+script+"printenv REDIS_URL\nEND\n"))
 	})
 
 	require.NoError(t, cmd.Process.Signal(os.Interrupt))

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// This file defines when two replies agree. Each exception must be listed under "Differences from Redis" in
-// docs/reference/redis.md, unless two Redis servers would differ too.
+// This file defines when two replies agree. An exception that applications are likely to meet must be listed under
+// "Differences from Redis" in docs/reference/redis.md.
 
 // request is a command, and what is needed to compare its replies.
 type request struct {

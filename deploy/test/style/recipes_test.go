@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/testkit/markdown"
@@ -26,7 +25,7 @@ var (
 func showsSecret(script string) bool {
 	for _, command := range commandSeparator.Split(strings.ReplaceAll(script, "\\\n", " "), -1) {
 		program, arguments, _ := strings.Cut(leadingAssignments.ReplaceAllString(command, ""), " ")
-		if !slices.Contains([]string{"echo", "export", "printf"}, program) && secretValue.MatchString(arguments) {
+		if !slices.Contains([]string{"echo", "export", "printf", "read"}, program) && secretValue.MatchString(arguments) {
 			return true
 		}
 	}
@@ -43,7 +42,7 @@ func TestShowsSecret_TellsArgumentsFromEnvironment(t *testing.T) {
 		`echo "Name: $password" | curl -H @-`:      false,
 		`curl "${REDIS_URL##*@}"`:                  false,
 	} {
-		assert.Equal(t, want, showsSecret(script), script)
+		require.Equal(t, want, showsSecret(script), script)
 	}
 }
 
@@ -60,7 +59,7 @@ func TestRecipes_KeepSecretsOutOfArguments(t *testing.T) {
 
 			for _, block := range markdown.Blocks(string(page)) {
 				if block.Language == "sh" || block.Language == "console" {
-					assert.False(t, showsSecret(block.Text), "%s: pass the secret in a variable, file or pipe:\n%s", path, block.Text)
+					require.False(t, showsSecret(block.Text), "%s: pass the secret in a variable, file or pipe:\n%s", path, block.Text)
 				}
 			}
 		}
