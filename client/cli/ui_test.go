@@ -62,5 +62,5 @@ func TestUI_PrintsTunnelCommand(t *testing.T) {
 		Stderr: &stderr,
 	}.Run(t.Context(), Commands())
 
-	require.Regexp(t, `: ssh -N -L 127\.0\.0\.1:[1-9]\d*:127\.0\.0\.1:[1-9]\d* '?ada@\S+\n`, stderr.String())
+	require.Regexp(t, `: ssh -N -o ExitOnForwardFailure=yes -L 127\.0\.0\.1:[1-9]\d*:127\.0\.0\.1:[1-9]\d* '?ada@\S+\n`, stderr.String())
 }

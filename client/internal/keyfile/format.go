@@ -79,7 +79,9 @@ var (
 // have removed the file's own byte order mark.
 func checkText(format Format, data []byte) error {
 	switch {
-	case bytes.HasPrefix(data, []byte(byteOrderMark)), bytes.Contains(data, []byte("\n"+byteOrderMark)):
+	case bytes.HasPrefix(data, []byte(byteOrderMark)),
+		bytes.Contains(data, []byte("\n"+byteOrderMark)),
+		bytes.Contains(data, []byte("\r"+byteOrderMark)):
 		return errExtraMark
 	case xmlPrefix.Match(head(data)):
 		return errXMLFile

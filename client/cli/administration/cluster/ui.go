@@ -100,5 +100,5 @@ func tunnelCommand(s framework.Session, address string) string {
 	if user := cmp.Or(s.Env("SUDO_USER"), s.Env("USER")); user != "" {
 		destination = user + "@" + destination
 	}
-	return fmt.Sprintf("ssh -N -L %[1]s:%[1]s %s", address, flags.ShellQuote(destination))
+	return fmt.Sprintf("ssh -N -o ExitOnForwardFailure=yes -L %[1]s:%[1]s %s", address, flags.ShellQuote(destination))
 }
