@@ -35,7 +35,7 @@ func launch() error {
 	programs := []string{"./deploy/local/launcher", "./monitor", "./appnode", "./client"}
 
 	notice := time.AfterFunc(noticeDelay, func() {
-		fmt.Fprintln(os.Stderr, "compiling: the first start takes a minute or two")
+		fmt.Fprintln(os.Stderr, "compiling: the first start takes one to three minutes")
 	})
 	dir, err := build.Programs(context.Background(), programs...)
 	notice.Stop()
