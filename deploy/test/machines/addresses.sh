@@ -12,7 +12,7 @@ reboot_at() {
 new_lease() {
   reboot_at app1 10.0.0.51/24 valid_lft 3600 preferred_lft 3600
   await "app1's log suggests join" on app1 "journalctl --unit understudy-node | grep 'understudy join'"
-  await "the status suggests join" on m1 "understudy status | grep 'Start app1.*understudy join'"
+  await "the status suggests join" on m1 "understudy status | grep -C3 'Start app1' | grep 'has moved, run understudy join'"
   expect 'app1 is in sync' app1 understudy join </dev/null
   grep -q '10.0.0.51 was assigned dynamically' "$work/last" || fail "join did not warn: $(cat "$work/last")"
   await_healthy

@@ -247,6 +247,9 @@ var constantMetrics = []string{
 
 	// TestRedis_MetricsCountOversizedEvictions checks this.
 	"understudy_proxy_redis_oversized_evictions_total",
+
+	// TestReadCache_SeesEveryChange checks this.
+	"understudy_proxy_redis_cache_reads_total",
 }
 
 // checkMetricsChange checks that every metric outside constantMetrics had more than one value.
