@@ -1,7 +1,6 @@
 package framework
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -53,7 +52,7 @@ func ReadPasswordFile(ctx context.Context, s Session, name string) (string, erro
 	return string(text), err
 }
 
-// ErrNotRegular is wrapped by the error of [ReadLoginFile] for a directory, a pipe or a device.
+// ErrNotRegular is wrapped by the error of [ReadLoginFile] for the operator's own pipe or device.
 var ErrNotRegular = errors.New("is not a regular file")
 
 // ReadLoginFile reads a login that will be written elsewhere. Both results describe the same file, even if another account
@@ -66,9 +65,15 @@ func ReadLoginFile(name string) (*secure.LoginFile, fs.FileInfo, error) {
 	defer f.Close()
 
 	info, err := f.Stat()
-	if err != nil || !info.Mode().IsRegular() {
-		return nil, nil, cmp.Or(err, fmt.Errorf("%s %w", name, ErrNotRegular))
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case info.IsDir(): // Unlike a pipe, this may be another account's.
+		return nil, nil, fmt.Errorf("%s is not a regular file, but a directory", name)
+	case !info.Mode().IsRegular():
+		return nil, nil, fmt.Errorf("%s %w", name, ErrNotRegular)
 	}
+
 	text, err := safepath.ReadAll(f)
 	if err != nil {
 		return nil, nil, err
