@@ -78,6 +78,15 @@ func relayServices(text, dir string) (services []string) {
 	return services
 }
 
+// hasOwnLines reports whether an override's text begins with anything but one of our documents.
+func hasOwnLines(text string) bool {
+	first := relayDocument.FindStringIndex(text)
+	if first != nil {
+		text = text[:first[0]]
+	}
+	return strings.TrimSpace(text) != ""
+}
+
 // editFile changes a user's file in place, so that it keeps its owner, mode and ACL. It creates a missing file.
 func (c *changes) editFile(name string, edit func(text string) string) error {
 	file := c.path(name)

@@ -175,7 +175,12 @@ func (p *proxySession) writeOverride(ctx context.Context) error {
 	if p.override == "" {
 		return nil
 	}
-	err := p.changes.editFile(p.override, func(text string) string { return withRelay(text, p.Compose.Service, p.relayDir()) })
+
+	var hasSettings bool
+	err := p.changes.editFile(p.override, func(text string) string {
+		hasSettings = hasOwnLines(text)
+		return withRelay(text, p.Compose.Service, p.relayDir())
+	})
 	if err != nil {
 		return err
 	}
@@ -192,6 +197,10 @@ func (p *proxySession) writeOverride(ctx context.Context) error {
 			"Append :%[2]s to COMPOSE_FILE, and add -f %[2]s after your last -f. "+
 			"If you also run Compose without either, which reads the same file, see docs/compose.md",
 			p.override, filepath.Base(p.override))
+		if hasSettings {
+			p.printf("warning: listing that file also applies its other settings. If they are not for this machine, " +
+				"move the lines from BEGIN to END to a new file, and list that instead")
+		}
 	}
 	p.printf("the project's own backup of Redis will keep succeeding, but with the old data. " +
 		"Keep the cluster's backups instead, as in docs/backup-restore.md")

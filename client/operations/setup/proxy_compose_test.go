@@ -127,6 +127,21 @@ func TestInstallCompose_OnlyAppendsToOverride(t *testing.T) {
 	}
 }
 
+// A production host lists its files, and so skips the override that the project keeps for development.
+func TestInstallCompose_WarnsOfSkippedSettings(t *testing.T) {
+	for own, wantWarning := range map[string]bool{
+		"":                                       false,
+		withRelay("", "queue", relayRoot+"jobs"): false,
+		"services: {web: {environment: [DEBUG=1]}}": true,
+	} {
+		h := newComposeHost(t)
+		h.write(composeOverride, own)
+		h.installs(composeURL)
+
+		require.Equal(t, wantWarning, strings.Contains(h.out.String(), "also applies its other settings"), own)
+	}
+}
+
 func TestWithRelay_ReplacesOnlyOwnDocument(t *testing.T) {
 	text := withRelay(withRelay("", "redis", relayRoot+"first"), "redis-cache", relayRoot+"second")
 	text = strings.ReplaceAll(text, "relay.sock", "relay.sock, --listen=:6380")
