@@ -119,8 +119,10 @@ func (p *Program) MayWrite() bool {
 }
 
 // isPlainRead reports whether p neither writes nor runs a script.
-func (p *Program) isPlainRead() bool {
-	return !p.MayWrite() && !slices.ContainsFunc(p.Calls, func(c Call) bool { return c.Command.IsScript })
+func (p *Program) isPlainRead() bool { return !p.MayWrite() && !p.hasScript() }
+
+func (p *Program) hasScript() bool {
+	return slices.ContainsFunc(p.Calls, func(c Call) bool { return c.Command.IsScript })
 }
 
 // ReadKeys iterates over the declared keys of p's scripts and read-only commands, as they are stored.

@@ -3,9 +3,13 @@ package engine_test
 import (
 	"context"
 	"fmt"
+	"runtime"
+	"runtime/debug"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -457,5 +461,53 @@ func TestRound_DoesNotDelayConnectionThatStartedIt(t *testing.T) {
 		waited := time.Since(start)
 		<-slow
 		require.Less(f.T, waited, time.Second)
+	})
+}
+
+// An idle goroutine keeps its stack, and each garbage collection only halves it.
+func TestRound_LeavesNoScriptStackWithConnection(t *testing.T) {
+	const connections = 16
+	const recursion = `EVAL "local function f(n) if n == 0 then return 0 end return 1 + f(n-1) end return f(4000)" 0`
+	stackBytes := func() int64 {
+		var stats runtime.MemStats
+		runtime.ReadMemStats(&stats)
+		return int64(stats.StackInuse)
+	}
+
+	// New goroutines start with the average stack size at the last collection, so none may run during the recursion.
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
+	runtime.GC()
+
+	redistest.Run(t, func(f *redistest.Fixture) {
+		before := stackBytes()
+		for range connections {
+			require.Equal(f.T, "4000", f.Connect().Do(recursion))
+			synctest.Wait()
+		}
+
+		runtime.GC() // It frees the stacks of goroutines that have exited.
+		require.Less(f.T, stackBytes()-before, int64(connections*256<<10))
+	})
+}
+
+// A round that has staged pages sends another write after its commit, to discard any that are left.
+func TestRound_RepliesBeforeDiscardingStagedPages(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		var isCommitted atomic.Bool
+		putsRoot := func(op kv.Op) bool { return op.Kind == kv.OpPut && op.Key == "k" }
+		f.Intercept(func(_ context.Context, txn *kv.Txn) error {
+			if isCommitted.Load() && txn.Writes() {
+				time.Sleep(5 * time.Second)
+			}
+			if slices.ContainsFunc(txn.Then, putsRoot) {
+				isCommitted.Store(true)
+			}
+			return nil
+		})
+
+		start := time.Now()
+		require.Equal(f.T, "OK", f.Connect().Call("SET", "k", strings.Repeat("x", 4<<20)))
+		require.True(f.T, isCommitted.Load())
+		require.Less(f.T, time.Since(start), time.Second)
 	})
 }
