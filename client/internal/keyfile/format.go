@@ -66,7 +66,8 @@ func detect(name string, data []byte) (Format, error) {
 const byteOrderMark = "\ufeff"
 
 var (
-	xmlPrefix = regexp.MustCompile(`^\s*<(\?xml\s|!DOCTYPE\s|!--|properties[\s>])`)
+	// xmlPrefix matches a prolog, or a tag that has an attribute or is followed by another tag. A key such as <a> is neither.
+	xmlPrefix = regexp.MustCompile(`^\s*<(\?xml\s|!DOCTYPE\s|!--|properties[\s>]|[\w:.-]+(\s+[\w:.-]+=["']|>\s*<))`)
 	// crLineEnding matches a carriage return that is followed by another entry or line. Any other is part of a value.
 	crLineEnding = regexp.MustCompile(`\r[^\n=]*[=\r]`)
 
@@ -83,6 +84,8 @@ func checkText(format Format, data []byte) error {
 		bytes.Contains(data, []byte("\n"+byteOrderMark)),
 		bytes.Contains(data, []byte("\r"+byteOrderMark)):
 		return errExtraMark
+	case bytes.Contains(data[:min(len(data), 2)], []byte{0}): // UTF-16 without a byte order mark
+		return errNotUTF8
 	case xmlPrefix.Match(head(data)):
 		return errXMLFile
 	case format != Properties && crLineEnding.Match(data): // Java defines CR as a line ending.
