@@ -26,7 +26,7 @@ func (p Process) runWithCluster(ctx context.Context, inv *Invocation) error {
 	if err := g.LoadMachineSettings(p.Machine, p.Env, inv.Spec.Route); err != nil {
 		return err
 	}
-	if g.advice == "" && inv.Spec.Route == ToAny {
+	if g.advice == "" && (inv.Spec.Route == ToAny || inv.Spec.Route == ToLocalNode) {
 		g.advice = useNodeAdvice
 	}
 
