@@ -43,6 +43,16 @@ func TestRun_ReportsUnreachableMonitor(t *testing.T) {
 	})
 }
 
+// A node cannot stand in for the monitor here, but the cluster may well be running.
+func TestKillPrimary_AsksForMonitor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		got := runOn(t, emptyNetwork(), "", "--monitor", closedAddress, "--timeout", "400ms", "-kill-primary")
+
+		require.Equal(t, problem.ExitUnavailable, got.code)
+		require.Contains(t, got.stderr, "if only the monitor is down, restart it")
+	})
+}
+
 func TestRun_ReportsInterruption(t *testing.T) {
 	f := newFakeMonitor(t)
 	ctx, cancel := context.WithCancel(t.Context())

@@ -16,9 +16,14 @@ type Session struct {
 	Monitors *admin.Client
 }
 
-// useNodeAdvice replaces the default remedy for a command that a node can serve as well as a monitor.
-const useNodeAdvice = "if only the monitor is down, pass a node's address, " +
-	"such as --monitor 127.0.0.1:8081 in the local cluster. Otherwise, " + admin.DefaultAdvice
+// unreachableAdvice returns the remedy for a command that reaches no server. The nodes may still be serving.
+func unreachableAdvice(r Route) string {
+	if r == ToMonitors {
+		return "if only the monitor is down, restart it, because this command needs one. Otherwise, " + admin.DefaultAdvice
+	}
+	return "if only the monitor is down, pass a node's address, such as --monitor 127.0.0.1:8081 in the local cluster. " +
+		"Otherwise, " + admin.DefaultAdvice
+}
 
 // runWithCluster authenticates and runs a command that needs the cluster.
 func (p Process) runWithCluster(ctx context.Context, inv *Invocation) error {
@@ -26,8 +31,8 @@ func (p Process) runWithCluster(ctx context.Context, inv *Invocation) error {
 	if err := g.LoadMachineSettings(p.Machine, p.Env, inv.Spec.Route); err != nil {
 		return err
 	}
-	if g.advice == "" && (inv.Spec.Route == ToAny || inv.Spec.Route == ToLocalNode) {
-		g.advice = useNodeAdvice
+	if g.advice == "" {
+		g.advice = unreachableAdvice(inv.Spec.Route)
 	}
 
 	login, err := p.NewLogin(g.credentials(), p.WarningLog())
