@@ -38,7 +38,8 @@ func TestRun_ReportsUnreachableMonitor(t *testing.T) {
 		require.Equal(t,
 			"client: nothing listens at "+closedAddress+
 				": if only the monitor is down, pass a node's address, such as --monitor 127.0.0.1:8081 in the local cluster. "+
-				"Otherwise, start a cluster with go run ./deploy/local or understudy init, or pass --monitor or --login\n",
+				"Otherwise, start a cluster with go run ./deploy/local or understudy init, "+
+				"join one with understudy join, or pass --monitor or --login\n",
 			got.stderr)
 	})
 }

@@ -209,7 +209,8 @@ func (i *initSession) printJoinHelp(status wire.Cluster) {
 	nodes := standbysFirst(status)
 	const moved = "The monitor has a new address. Keep an old one off, and run understudy join as root on each node " +
 		"(with --confirm-stopped if the node has a new address too), "
-	advice := "To add a node, run understudy join as root on its machine."
+	const limitMemory = " If that machine also runs your application, add --memory SIZE."
+	advice := "To add a node, run understudy join as root on its machine." + limitMemory
 	switch {
 	case i.state.hasOrphanedRegistry() && !i.isReplacement(): // Without settings, the monitor only appears to have moved.
 		advice = "The earlier cluster was revived. Run understudy join as root on each node, with its former --name."
@@ -218,7 +219,7 @@ func (i *initSession) printJoinHelp(status wire.Cluster) {
 	case hasMoved:
 		advice = moved + "the standby first."
 	case i.hasBucket() && len(monitorAddresses(status)) < 2:
-		advice = "Failover requires a second machine. Run understudy join there as root."
+		advice = "Failover requires a second machine. Run understudy join there as root." + limitMemory
 	}
 
 	i.printf("\nThe %s. understudy cluster token prints it again.\n%s\nPaste this token at the prompt:\n%s",
