@@ -66,12 +66,12 @@ func (b *browserTab) auditMachines() {
 		},
 		{
 			name: "third", nodes: "!10.0.0.1 10.0.0.2", monitors: "10.0.0.3", isAudited: true, wantCrosses: 1,
-			want: []string{"Machine down 10.0.0.1 app1", "Machine 10.0.0.2 app2", "Tiebreaker machine 10.0.0.3 m1"},
+			want: []string{"Not responding 10.0.0.1 app1", "Machine 10.0.0.2 app2", "Tiebreaker machine 10.0.0.3 m1"},
 		},
 		{
 			name: "bucket", nodes: "!192.168.100.101 192.168.100.102", monitors: "!192.168.100.101 192.168.100.102",
 			hasBucket: true, isAudited: true, wantCrosses: 1,
-			want: []string{"Machine down 192.168.100.101 app1 m1", "Machine 192.168.100.102 app2 m2"},
+			want: []string{"Not responding 192.168.100.101 app1 m1", "Machine 192.168.100.102 app2 m2"},
 		},
 		{
 			name: "many", nodes: "remote " + long + " [" + ipv6 + "] remote", monitors: "third " + long + " [" + ipv6 + "]",

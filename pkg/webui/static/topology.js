@@ -261,7 +261,7 @@ function newMachine({ name }) {
 
       const titles = machine.isTiebreaker
         ? { "": "Tiebreaker machine", unreachable: "Tiebreaker unreachable" }
-        : { "": "Machine", down: "Machine down", unreachable: "Unreachable" };
+        : { "": "Machine", down: "Not responding", unreachable: "Unreachable" };
       setText(title, titles[machine.state]);
     },
   };
