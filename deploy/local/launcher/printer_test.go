@@ -106,7 +106,10 @@ func requireCommand(t *testing.T, opts cluster.Options, action []string) {
 	require.Eventually(t, func() bool { return strings.Contains(out.String(), "try, from another terminal") },
 		20*time.Second, 20*time.Millisecond, "%s", &out)
 	monitor := regexp.MustCompile(`-monitor (\S+)`).FindStringSubmatch(out.String())[1]
-	require.Regexp(t, `\d  app\d is the primary; in sync: app1, app2\n  try, `, out.String())
+
+	// If the nodes return at different times, the maps can get different primaries, and then have a line each.
+	const inSync = `app\d is the primary; in sync: app1, app2\n`
+	require.Regexp(t, `(\d  `+inSync+`|(\S+  map \w+: `+inSync+`){2})  try, `, out.String())
 	require.Len(t, clusterStatus(t, opts.Binaries, monitor).Maps, 2)
 
 	output, err := exec.CommandContext(ctx, opts.Binaries.Client, append([]string{"-monitor", monitor}, action...)...).CombinedOutput()
