@@ -81,9 +81,12 @@ func TestRunCluster_ReusesDirectoryOnNewPorts(t *testing.T) {
 			t.Parallel()
 			opts := testOptions(t)
 			opts.Binaries, opts.ConfirmMoves, opts.Monitors = binaries, true, monitors
-			for _, action := range [][]string{{"put", "name", "Grace"}, {"get", "name"}} {
-				requireCommand(t, opts, action)
-			}
+
+			const inSync = `app\d is the primary; in sync: app1, app2\n`
+			requireCommand(t, opts, `\d  `+inSync, []string{"put", "name", "Grace"})
+
+			// If the nodes return at different times, the maps can get different primaries, and then have a line each.
+			requireCommand(t, opts, `(\d  `+inSync+`|(\S+  map \w+: `+inSync+`){2})`, []string{"get", "name"})
 		})
 	}
 }
@@ -96,7 +99,8 @@ func clusterStatus(t *testing.T, binaries cluster.Binaries, monitor string) (sta
 }
 
 // requireCommand starts a cluster, checks that it is ready when it says so, runs a client command, and stops the cluster.
-func requireCommand(t *testing.T, opts cluster.Options, action []string) {
+// The regular expression state must match the first state that it prints.
+func requireCommand(t *testing.T, opts cluster.Options, state string, action []string) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -106,10 +110,7 @@ func requireCommand(t *testing.T, opts cluster.Options, action []string) {
 	require.Eventually(t, func() bool { return strings.Contains(out.String(), "try, from another terminal") },
 		20*time.Second, 20*time.Millisecond, "%s", &out)
 	monitor := regexp.MustCompile(`-monitor (\S+)`).FindStringSubmatch(out.String())[1]
-
-	// If the nodes return at different times, the maps can get different primaries, and then have a line each.
-	const inSync = `app\d is the primary; in sync: app1, app2\n`
-	require.Regexp(t, `(\d  `+inSync+`|(\S+  map \w+: `+inSync+`){2})  try, `, out.String())
+	require.Regexp(t, state+"  try, ", out.String())
 	require.Len(t, clusterStatus(t, opts.Binaries, monitor).Maps, 2)
 
 	output, err := exec.CommandContext(ctx, opts.Binaries.Client, append([]string{"-monitor", monitor}, action...)...).CombinedOutput()
