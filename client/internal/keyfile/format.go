@@ -66,8 +66,10 @@ func detect(name string, data []byte) (Format, error) {
 const byteOrderMark = "\ufeff"
 
 var (
-	// xmlPrefix matches a prolog, or a tag that has an attribute or is followed by another tag. A key such as <a> is neither.
-	xmlPrefix = regexp.MustCompile(`^\s*<(\?xml\s|!DOCTYPE\s|!--|properties[\s>]|[\w:.-]+(\s+[\w:.-]+=["']|>\s*<))`)
+	xmlPrefix = regexp.MustCompile(`^\s*<(\?xml\s|!DOCTYPE\s|!--|properties[\s>])`)
+	// xmlElement matches XML without a prolog: a tag that has an attribute or is followed by another, and later the end of
+	// an element. Keys such as <a> and <C-x><C-s> do not match.
+	xmlElement = regexp.MustCompile(`(?s)^\s*<[\w:.-]+(\s+[\w:.-]+=["']|>\s*<).*(</|/>)`)
 	// crLineEnding matches a carriage return that is followed by another entry or line. Any other is part of a value.
 	crLineEnding = regexp.MustCompile(`\r[^\n=]*[=\r]`)
 
@@ -86,7 +88,7 @@ func checkText(format Format, data []byte) error {
 		return errExtraMark
 	case bytes.Contains(data[:min(len(data), 2)], []byte{0}): // UTF-16 without a byte order mark
 		return errNotUTF8
-	case xmlPrefix.Match(head(data)):
+	case xmlPrefix.Match(head(data)), xmlElement.Match(data):
 		return errXMLFile
 	case format != Properties && crLineEnding.Match(data): // Java defines CR as a line ending.
 		return errCRLineEnding
