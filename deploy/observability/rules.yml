@@ -1,13 +1,13 @@
-# Recording and alerting rules for Prometheus. docs/troubleshooting.md says what
-# to do about each alert. "page" is for what stops the service, or will with the next
-# failure; "ticket" is for working hours.
+# Recording and alerting rules for Prometheus. docs/troubleshooting.md is the runbook. The severity "page" means that
+# requests fail, or will after the next failure. A "ticket" can wait for working hours.
 groups:
   - name: understudy-leader
-    # What the leading monitor says of the cluster: another one may be a moment behind.
+    # These rules use the leader's metrics, because a follower's may be stale.
     rules:
       - record: cluster:understudy_finding:leader
-        # Without the instance label, a change of the leader does not reset an alert.
-        expr: max by (cluster, code, severity) (understudy_finding)
+        # Without the instance label, a change of the leader does not reset an alert. Planned work has alerts of its own,
+        # which allow it more time.
+        expr: max by (cluster, code, severity) (understudy_finding{planned!="true"})
       - record: cluster:understudy_has_primary:leader
         expr: max by (cluster, map) (understudy_has_primary and on (cluster, instance) understudy_is_leader == 1)
       - record: cluster:understudy_failover_possible:leader
@@ -41,8 +41,7 @@ groups:
           description: Run `understudy status` for the cause and the affected maps, nodes or monitors.
           runbook: docs/troubleshooting.md#{{ $labels.code | toLower }}
       - alert: UnderstudyAtRisk
-        # A pause is deliberate, so UnderstudyFailoverPaused allows it more time.
-        expr: cluster:understudy_finding:leader{severity="at-risk", code!="FAILOVER_PAUSED"} > 0
+        expr: cluster:understudy_finding:leader{severity="at-risk"} > 0
         for: 5m
         labels: {severity: page}
         annotations:
@@ -50,8 +49,7 @@ groups:
           description: Run `understudy status` for the cause and the affected maps, nodes or monitors.
           runbook: docs/troubleshooting.md#{{ $labels.code | toLower }}
       - alert: UnderstudyWarning
-        # UnderstudyMaintenanceForgotten and UnderstudyVersionsMixed allow planned work more time.
-        expr: cluster:understudy_finding:leader{severity="warning", code!~"NODE_MAINTENANCE|VERSION_SKEW"} > 0
+        expr: cluster:understudy_finding:leader{severity="warning"} > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -66,8 +64,8 @@ groups:
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: No monitor of {{ $labels.cluster }} leads.
-          description: Clients that reach a node directly are still served, but no failover is possible, and the monitors' proxies know only what they knew. Start the monitors that are down; a majority of them must reach each other.
+          summary: The monitors of {{ $labels.cluster }} have no leader.
+          description: The nodes keep serving, but no failover is possible, and the monitors route requests by stale information. Start the monitors that are down, and check that a quorum of them can connect.
           runbook: docs/troubleshooting.md#understudynoleader
       - alert: UnderstudyRequestsFailing
         expr: cluster:understudy_requests_failed:ratio_rate5m > 0.01
@@ -100,27 +98,30 @@ groups:
         for: 90s
         labels: {severity: page}
         annotations:
-          summary: Monitor {{ $labels.instance }} of {{ $labels.cluster }} has held requests for more than a minute, {{ $value }} just now.
-          description: They wait for a primary that answers and are refused after request-timeout. Where the map has a primary, this monitor does not reach it; look at its network, and at `understudy status`.
+          summary: Monitor {{ $labels.instance }} of {{ $labels.cluster }} has been buffering requests for more than a minute, currently {{ $value }}.
+          description: The requests wait for a serving primary, and fail after request-timeout. If `understudy status` shows a primary, check the network between it and this monitor.
           runbook: docs/troubleshooting.md#understudyproxybuffering
       - alert: UnderstudyTwoPrimaries
         expr: sum by (cluster, map) (understudy_is_primary) > 1
         for: 30s
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} nodes of {{ $labels.cluster }} hold themselves for the primary of map {{ $labels.map }}."
-          description: Nothing is lost by it; the deposed one cannot confirm anything and so answers nothing. It has not heard of its successor, so it reaches neither a monitor nor the others. Mend its network.
+          summary: "{{ $value }} nodes of {{ $labels.cluster }} claim to be the primary of map {{ $labels.map }}."
+          description: No write is lost, because the deposed primary is fenced and serves no requests. It has not learned of its successor, so it reaches neither a monitor nor another node. Repair its network.
           runbook: docs/troubleshooting.md#understudytwoprimaries
 
-  - name: understudy-copies
+  - name: understudy-replicas
     rules:
       - alert: UnderstudyReplicationLag
-        expr: max by (cluster, map, node) (understudy_replication_lag_seconds{node!=""} and on (cluster, instance) understudy_is_leader == 1) > 5
+        # A node in maintenance is expected to fall behind.
+        expr: >-
+          max by (cluster, map, node) (understudy_replication_lag_seconds{node!=""} and on (cluster, instance) understudy_is_leader == 1) > 5
+          unless on (cluster, node) understudy_node_maintenance == 1
         for: 2m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.node }} of {{ $labels.cluster }} is {{ $value | humanizeDuration }} behind."
-          description: It is a follower, or out of the in-sync set. Writes do not wait for it, and a forced failover to it would lose them. Look at the disk and the network of that node, and whether it is connected at all.
+          description: It is an asynchronous standby, or outside the in-sync set. Writes do not wait for it, so a forced failover to it would lose them. Check that node's disk and network.
           runbook: docs/troubleshooting.md#understudyreplicationlag
       - alert: UnderstudyStandbyRemovedOften
         # A node that fails is removed once from each of its maps.
@@ -130,14 +131,14 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Standbys of {{ $labels.cluster }} were removed from in-sync sets {{ $value | humanize }} times in an hour, more than four times for each map.
-          description: Each time writes waited for up to half a second, and a copy less counted. `understudy cluster events` names the standby and the reason, which is a slow disk or an unsteady network in most cases.
+          description: Each removal delays writes by up to half a second, and leaves one replica fewer. `understudy cluster events` names the standby and the reason, which is usually a slow disk or an unstable network.
           runbook: docs/troubleshooting.md#understudystandbyremovedoften
       - alert: UnderstudyResyncFailing
         expr: sum by (cluster, instance) (increase(understudy_resyncs_total{result="failed"}[15m])) > 2
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} does not get the primary's snapshot whole."
-          description: It tries again by itself, from the beginning. Its log says why each try ended; room on its disk and the network to the primary are the first to look at.
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} keeps failing to load the primary's snapshot."
+          description: It retries automatically, and logs the cause of each failure. Check its free disk space and its network to the primary.
           runbook: docs/troubleshooting.md#understudyresyncfailing
 
   - name: understudy-nodes
@@ -147,16 +148,16 @@ groups:
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: Prometheus does not reach {{ $labels.instance }} ({{ $labels.job }}) of {{ $labels.cluster }}.
-          description: The process is down, or Prometheus is cut off from it. `understudy status` tells how the monitors see it.
+          summary: Prometheus cannot reach {{ $labels.instance }} ({{ $labels.job }}) of {{ $labels.cluster }}.
+          description: The process is down, or partitioned from Prometheus. `understudy status` shows whether the monitors reach it.
           runbook: docs/troubleshooting.md#understudytargetdown
       - alert: UnderstudyMonitorsUnreachable
         expr: understudy_monitors_reachable == 0 and understudy_monitors > 0
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: No monitor answers {{ $labels.instance }} of {{ $labels.cluster }}.
-          description: It goes on in the role that it has, and is held for dead by the monitors. Look at its network, and whether --monitors names the right addresses.
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} cannot reach any monitor."
+          description: It keeps its current role, but any running monitor considers it down. Check its network, and the addresses in its --monitors.
           runbook: docs/troubleshooting.md#understudymonitorsunreachable
       - alert: UnderstudyDiskFull
         expr: understudy_disk_full == 1
@@ -164,30 +165,30 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The disk of {{ $labels.instance }} of {{ $labels.cluster }} is full.
-          description: Make room or enlarge it, the node goes on by itself. On a primary writes are refused meanwhile. What lies in aside/ of the data directory is never deleted by Understudy and may be moved elsewhere.
+          description: A primary rejects writes until space is free. Free some space or enlarge the disk, and the node resumes automatically. You can move the quarantined files in the data directory's aside/ elsewhere.
           runbook: docs/troubleshooting.md#understudydiskfull
       - alert: UnderstudyDiskStalled
         expr: understudy_disk_unsynced_seconds > 2
         for: 30s
         labels: {severity: ticket}
         annotations:
-          summary: The disk of {{ $labels.instance }} of {{ $labels.cluster }} has not answered for {{ $value | humanizeDuration }}.
-          description: A standby with such a disk is removed, a primary is replaced, if anybody can take over. Look at the kernel's log and at whoever else uses the disk.
+          summary: The disk of {{ $labels.instance }} of {{ $labels.cluster }} has been stalled for {{ $value | humanizeDuration }}.
+          description: A stalled standby leaves the in-sync set, and a stalled primary is replaced if a standby can take over. Check the kernel's log, and what else uses the disk.
           runbook: docs/troubleshooting.md#understudydiskstalled
       - alert: UnderstudyJournalSyncSlow
         expr: instance:understudy_journal_sync_duration_seconds:p99_rate5m > 0.1
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: One sync in a hundred takes more than {{ $value | humanizeDuration }} at {{ $labels.instance }} of {{ $labels.cluster }}.
-          description: Every write waits for the slowest disk of the in-sync set. Give the journal a disk of its own, or take the node out with `understudy node maintenance NAME on`.
+          summary: The 99th percentile of fsync latency is {{ $value | humanizeDuration }} at {{ $labels.instance }} of {{ $labels.cluster }}.
+          description: Every write waits for the slowest disk in the in-sync set. Give the journal its own disk, or continue without the node with `understudy node maintenance NAME on`.
           runbook: docs/troubleshooting.md#understudyjournalsyncslow
       - alert: UnderstudySnapshotFailing
         expr: sum by (cluster, instance) (increase(understudy_snapshots_written_total{result="failed"}[30m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.cluster }} cannot write its snapshot."
-          description: Nothing is lost, the journal still holds everything, but it grows until one can be written. The node's log says why; most often the disk has no room for a second copy of the map.
+          description: No write is lost, but the journal grows until a snapshot succeeds. The node's log has the cause, which is usually too little free space for a second snapshot.
           runbook: docs/troubleshooting.md#understudysnapshotfailing
       - alert: UnderstudyMapNearLimit
         # Caches yield to other data.
@@ -195,8 +196,8 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: The map of {{ $labels.instance }} of {{ $labels.cluster }} takes {{ $value | humanizePercentage }} of --max-bytes.
-          description: At 100 % writes that add are answered with 507, and nothing else changes. Delete keys, or start the nodes one after the other with more memory and a higher --max-bytes.
+          summary: Map {{ $labels.map }} on {{ $labels.instance }} of {{ $labels.cluster }} uses {{ $value | humanizePercentage }} of --max-bytes.
+          description: At 100%, writes that add data are rejected. Delete keys, or restart one node after the other with more memory and a higher --max-bytes.
           runbook: docs/troubleshooting.md#understudymapnearlimit
       - alert: UnderstudyDedupCacheNearlyFull
         # The cache's size is no measure, because a client is rejected when it has filled 60 % of the cache, or less.
@@ -215,7 +216,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.node }} of {{ $labels.cluster }} has been in maintenance for four hours."
-          description: It does not count as a copy and is not replaced. When the work on it is done, say `understudy node maintenance {{ $labels.node }} off`.
+          description: It holds no in-sync replica, and no spare replaces it. When the work is done, run `understudy node maintenance {{ $labels.node }} off`.
           runbook: docs/troubleshooting.md#understudymaintenanceforgotten
 
       - alert: UnderstudyBackupMissing
@@ -234,7 +235,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The --tls-cert of {{ $labels.instance }} of {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}.
-          description: Then every client without the secret refuses this process. Renew the file; the process reads it again by itself.
+          description: Clients without the secret will then reject this process. Renew the file, which is reloaded automatically.
           runbook: docs/troubleshooting.md#understudycertificateexpiring
       - alert: UnderstudyCertificateExpired
         # Prometheus refuses the certificate too. So the last value counts while the target is down.
@@ -242,7 +243,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The --tls-cert of {{ $labels.instance }} of {{ $labels.cluster }} has expired.
-          description: Every client without the secret refuses this process. Renew the file; the process reads it again by itself.
+          description: Clients without the secret reject this process. Renew the file, which is reloaded automatically.
           runbook: docs/troubleshooting.md#understudycertificateexpired
       - alert: UnderstudyVersionsMixed
         expr: count by (cluster) (count by (cluster, version, revision) (understudy_build_info)) > 1
@@ -250,7 +251,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The processes of {{ $labels.cluster }} run {{ $value }} different builds.
-          description: That is meant to last as long as a rolling restart. `understudy_build_info` tells who runs which; upgrade the rest.
+          description: Mixed versions should last only as long as a rolling upgrade. `understudy status -o wide` lists each process's version. Upgrade the remaining ones.
           runbook: docs/troubleshooting.md#understudyversionsmixed
 
   - name: understudy-monitors
@@ -260,28 +261,28 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The monitors of {{ $labels.cluster }} have elected a leader {{ $value }} times in 15 minutes.
-          description: While there is none, a failover waits. Slow disks of the monitors, a process that is starved of CPU, or an unsteady network between them is the cause in most cases.
+          description: A failover waits while there is no leader. The usual causes are a monitor's slow disk, a lack of CPU time, or an unstable network between the monitors.
           runbook: docs/troubleshooting.md#understudyelectionchurn
       - alert: UnderstudyFailoverChurn
         expr: max by (cluster, map) (changes(understudy_epoch[1h])) > 3
         labels: {severity: ticket}
         annotations:
           summary: The primary of map {{ $labels.map }} of {{ $labels.cluster }} has changed {{ $value }} times in an hour.
-          description: Each change is a pause for every client. `understudy cluster events` gives the causes. To find out in peace, `understudy config set paused=true` stops automatic failover; do not forget `understudy config set paused=false`.
+          description: Each change pauses every client. `understudy cluster events` lists the causes. You can stop automatic failover with `understudy config set paused=true` while you investigate. Resume it with `paused=false`.
           runbook: docs/troubleshooting.md#understudyfailoverchurn
       - alert: UnderstudySwitchoverAborted
         expr: sum by (cluster) (increase(understudy_failovers_total{result="aborted"}[15m])) > 0
         labels: {severity: ticket}
         annotations:
-          summary: A planned change of the primary of {{ $labels.cluster }} was given up.
-          description: The old primary goes on. The log of the leading monitor says why; the new one was most often not far enough or not heard.
+          summary: A switchover in {{ $labels.cluster }} was aborted.
+          description: The old primary keeps serving. The leader's log has the cause, which is usually a standby that was behind or unresponsive.
           runbook: docs/troubleshooting.md#understudyswitchoveraborted
       - alert: UnderstudyHookFailing
         expr: sum by (cluster, instance, hook) (increase(understudy_hook_events_total{result="failed"}[15m])) > 0
         labels: {severity: ticket}
         annotations:
-          summary: The {{ $labels.hook }} of monitor {{ $labels.instance }} of {{ $labels.cluster }} was not told of an event.
-          description: Nobody outside knows of a change of the primary. The log of that monitor says why the hook fails.
+          summary: Monitor {{ $labels.instance }} of {{ $labels.cluster }} failed to deliver an event to its {{ $labels.hook }}.
+          description: A change of the primary may have gone unreported. That monitor's log has the cause.
           runbook: docs/troubleshooting.md#understudyhookfailing
       - alert: UnderstudyFailoverPaused
         expr: max by (cluster) (understudy_failover_paused and on (cluster, instance) understudy_is_leader == 1) == 1
@@ -289,5 +290,5 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Automatic failover of {{ $labels.cluster }} has been paused for an hour.
-          description: If the primary dies now, the map waits for an operator. `understudy config set paused=false` ends the pause.
+          description: If the primary fails now, requests wait for an operator. Resume failover with `understudy config set paused=false`.
           runbook: docs/troubleshooting.md#understudyfailoverpaused

@@ -8,13 +8,13 @@ tests:
   - name: findings begin, outlast a change of the leader, and resolve
     interval: 1m
     input_series:
-      - {series: 'understudy_finding{cluster="main",instance="m1",code="MAP_UNAVAILABLE",severity="critical"}', values: '0x10 1x11 stale'}
-      - {series: 'understudy_finding{cluster="main",instance="m2",code="MAP_UNAVAILABLE",severity="critical"}', values: '_x23 1x30 0x30'}
-      - {series: 'understudy_finding{cluster="main",instance="m1",code="FAILOVER_UNAVAILABLE",severity="at-risk"}', values: '0x10 1x11 stale'}
-      - {series: 'understudy_finding{cluster="main",instance="m2",code="FAILOVER_UNAVAILABLE",severity="at-risk"}', values: '_x23 1x30 0x30'}
-      - {series: 'understudy_finding{cluster="main",instance="m1",code="NODE_DOWN",severity="warning"}', values: '0x10 1x11 stale'}
-      - {series: 'understudy_finding{cluster="main",instance="m2",code="NODE_DOWN",severity="warning"}', values: '_x23 1x30 0x30'}
-      - {series: 'understudy_finding{cluster="main",instance="m2",code="UPGRADE_PENDING",severity="info"}', values: '1x90'}
+      - {series: 'understudy_finding{cluster="main",instance="m1",code="MAP_UNAVAILABLE",planned="false",severity="critical"}', values: '0x10 1x11 stale'}
+      - {series: 'understudy_finding{cluster="main",instance="m2",code="MAP_UNAVAILABLE",planned="false",severity="critical"}', values: '_x23 1x30 0x30'}
+      - {series: 'understudy_finding{cluster="main",instance="m1",code="FAILOVER_UNAVAILABLE",planned="false",severity="at-risk"}', values: '0x10 1x11 stale'}
+      - {series: 'understudy_finding{cluster="main",instance="m2",code="FAILOVER_UNAVAILABLE",planned="false",severity="at-risk"}', values: '_x23 1x30 0x30'}
+      - {series: 'understudy_finding{cluster="main",instance="m1",code="NODE_DOWN",planned="false",severity="warning"}', values: '0x10 1x11 stale'}
+      - {series: 'understudy_finding{cluster="main",instance="m2",code="NODE_DOWN",planned="false",severity="warning"}', values: '_x23 1x30 0x30'}
+      - {series: 'understudy_finding{cluster="main",instance="m2",code="UPGRADE_PENDING",planned="false",severity="info"}', values: '1x90'}
     promql_expr_test:
       - {eval_time: 10m, expr: ALERTS}
       - {eval_time: 15m, expr: 'ALERTS{alertstate="firing"}'} # A single scrape during a failover fires nothing.
@@ -30,8 +30,9 @@ tests:
     input_series:
       - {series: 'understudy_is_leader{cluster="main",instance="m1"}', values: '1x310'}
       - {series: 'understudy_is_leader{cluster="main",instance="m2"}', values: '0x310'}
-      - {series: 'understudy_finding{cluster="main",instance="m1",code="NODE_MAINTENANCE",severity="warning"}', values: '0x10 1x300'}
+      - {series: 'understudy_finding{cluster="main",instance="m1",code="NODE_MAINTENANCE",planned="true",severity="warning"}', values: '0x10 1x300'}
       - {series: 'understudy_node_maintenance{cluster="main",instance="m1",node="app3"}', values: '0x10 1x300'}
+      - {series: 'understudy_replication_lag_seconds{cluster="main",instance="m1",map="default",node="app3"}', values: '0x10 20x300'}
       - {series: 'understudy_registry_term{cluster="main",instance="m1"}', values: '1x10 2+1x300'}
       - {series: 'understudy_epoch{cluster="main",instance="m1",map="default"}', values: '1x10 2+1x300'}
       - {series: 'understudy_failovers_total{cluster="main",instance="m1",reason="planned",result="aborted"}', values: '0x10 1+1x300'}
@@ -100,7 +101,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'understudy_is_leader{cluster="main",instance="m1"}', values: '1x310'}
-      - {series: 'understudy_finding{cluster="main",instance="m1",code="FAILOVER_PAUSED",severity="at-risk"}', values: '0x10 1x300'}
+      - {series: 'understudy_finding{cluster="main",instance="m1",code="FAILOVER_PAUSED",planned="true",severity="at-risk"}', values: '0x10 1x300'}
       - {series: 'understudy_failover_paused{cluster="main",instance="m1"}', values: '0x10 1x300'}
     promql_expr_test:
       - {eval_time: 10m, expr: ALERTS}

@@ -16,7 +16,6 @@ import (
 	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/secure"
-	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
 
@@ -40,7 +39,7 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 		status := m.coordinator.Cluster()
 		switch v := uiserver.NewStatus(name, status, uiserver.AllPermissions()); {
 		case ctx.Err() != nil: // A stopped coordinator returns an empty status.
-		case len(faults(status)) > 0:
+		case len(diagnose.Check(status, time.Now()).Faults()) > 0:
 			level := zerolog.WarnLevel
 			if v.Health == webui.Failure {
 				// This may be the only error in the log, because the rules log a rejected failover at info level if the
@@ -55,15 +54,6 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 		}
 	}
 	return nil
-}
-
-// faults returns the findings of c that merit a warning. Unavailable failover does not count if the replication factor
-// is 1, because the operator has opted out of it.
-func faults(c wire.Cluster) diagnose.Findings {
-	return diagnose.Check(c, time.Now()).Filter(func(f diagnose.Finding) bool {
-		isOptedOut := f.Code == diagnose.FailoverUnavailable && c.Settings.ReplicationFactor <= 1
-		return f.Severity > diagnose.Info && !isOptedOut
-	})
 }
 
 // newHook returns the hook that delivers the coordinator's events.
@@ -90,9 +80,6 @@ func (m *monitor) newAlerts(o Options, hooks *hook.Hook) *hook.Alerts {
 		File:    filepath.Join(o.Data, "alert.json"),
 		Leader:  m.store.LeaderName,
 		Peers:   m.membership.PeerReports,
-		Check: func() (wire.Cluster, diagnose.Findings) {
-			status := m.coordinator.Cluster()
-			return status, faults(status)
-		},
+		Status:  m.coordinator.Cluster,
 	})
 }

@@ -111,6 +111,5 @@ var defaultMap = diagnose.Subject{Kind: diagnose.KindMap, Name: protocol.Default
 
 // survivesSuccessfulRead reports whether f keeps its severity despite a successful read of the default map.
 func survivesSuccessfulRead(f diagnose.Finding) bool {
-	refuted := []diagnose.Code{diagnose.ClusterUnknown, diagnose.RegistryLost, diagnose.NoNodes, diagnose.RestoreIncomplete}
-	return !slices.Contains(refuted, f.Code) && (f.Code != diagnose.MapUnavailable || f.Subject != defaultMap)
+	return !f.Code.Is(diagnose.NoCluster) && (f.Code != diagnose.MapUnavailable || f.Subject != defaultMap)
 }

@@ -34,8 +34,8 @@ type AlertOptions struct {
 	Leader func() string
 	// Peers returns the latest reports of the reachable monitors.
 	Peers func() []wire.MonitorReport
-	// Check returns the cluster's status, and those of its findings that need attention.
-	Check func() (wire.Cluster, diagnose.Findings)
+	// Status returns the cluster's status.
+	Status func() wire.Cluster
 }
 
 // Alerts sends the events "unhealthy" and "healthy" to a [Hook]. It is safe for concurrent use.
@@ -105,7 +105,8 @@ func (a *Alerts) check(ctx context.Context) {
 	var status wire.Cluster
 	var findings diagnose.Findings
 	if isSender {
-		status, findings = a.opts.Check()
+		status = a.opts.Status()
+		findings = diagnose.Check(status, time.Now()).Faults()
 	}
 
 	a.mu.Lock()
@@ -120,8 +121,6 @@ func (a *Alerts) check(ctx context.Context) {
 		return
 	}
 
-	// Mixed versions are the normal state of a rolling upgrade, however long it takes.
-	findings = findings.Filter(func(f diagnose.Finding) bool { return f.Code != diagnose.VersionSkew })
 	a.cluster = status.Cluster
 	a.debouncer.observe(time.Now(), findings, leader != "")
 }

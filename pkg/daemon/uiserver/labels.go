@@ -13,58 +13,25 @@ import (
 
 // This file computes the node labels in the cluster diagram.
 
-// setLabels sets n's role and activity from its status and findings. n.Primaries and n.Replicas must already be set.
-func setLabels(n *webui.Node, status wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatus) {
+// setLabels sets n's role and activity. n.Primaries must already be set. A node that sends no heartbeats has no activity,
+// and its state takes the place of its role.
+func setLabels(n *webui.Node, label diagnose.NodeLabel, status wire.NodeStatus, numMaps int) {
 	switch {
-	case findings.Has(diagnose.NodeDataMissing):
-		n.Role = "no data"
-	case status.State == protocol.StateUnreachable && (findings.Has(diagnose.PartialPartition) || n.HeartbeatAgeMS < 0):
-		n.Role = "unresponsive" // It may be running: another node reaches it, or it has never sent a heartbeat here.
+	case label.State == diagnose.Unreachable:
+		n.Role = "unreachable" // The diagram continues this on its next line.
 	case status.State == protocol.StateUnreachable:
-		n.Role = "down"
-	case n.Primaries > 0:
-		n.Role, n.Activity = "primary", servingLabel(n.Name, maps)
-	case status.Async:
-		n.Role, n.Activity = "async", "async replica"
-	case status.State == protocol.StateSpare:
-		n.Role, n.Activity = "spare", "not in use"
-	case n.Replicas > 0:
-		n.Role, n.Activity = "standby", "in sync"
+		n.Role = label.State
 	default:
-		n.Role, n.Activity = "standby", "not in sync"
+		n.Role = string(label.Role)
+		n.Activity = label.State
 	}
-	if label := findings.FaultLabel(status); label != "" && n.Activity != "" {
-		n.Activity = label
-	}
-}
 
-// qualifyLabels replaces the labels of n that a monitor without a quorum cannot know to be true.
-func qualifyLabels(n *webui.Node, status wire.NodeStatus, c wire.Cluster) {
-	switch {
-	case status.State == protocol.StateUnreachable && diagnose.LacksQuorum(c):
-		n.Role = "unreachable"
-	case status.State != protocol.StateUnreachable && n.Primaries == 0 && diagnose.IsSyncUnknown(c, n.Name):
-		n.Activity = "sync unknown"
-	}
-}
-
-// servingLabel describes how many maps a primary is serving.
-func servingLabel(node string, maps []wire.MapStatus) string {
-	served := 0
-	for _, m := range maps {
-		if m.Primary == node && m.Serving {
-			served++
+	if n.Activity == diagnose.Serving && numMaps > 1 {
+		n.Activity = fmt.Sprintf("serves %d maps", n.Primaries)
+		if n.Primaries == 1 {
+			n.Activity = "serves 1 map"
 		}
 	}
-	switch {
-	case served == 0:
-		return "not serving"
-	case len(maps) == 1:
-		return "serving"
-	case served == 1:
-		return "serves 1 map"
-	}
-	return fmt.Sprintf("serves %d maps", served)
 }
 
 // upstreamNodes returns the nodes that n replicates from. With chained replication, these are not the primaries.

@@ -36,6 +36,7 @@ func TestStatus_CauseAndNodeLabels(t *testing.T) {
 		}, "app3 is down (and 3 more)", "standby: in sync"},
 		{func(c *wire.Cluster) {
 			c.Nodes[1].State, c.Maps[0].InSync = protocol.StateCatchingUp, []string{"app1"}
+			c.Maps[0].Members = []string{"app1", "app2"}
 		}, "app2 is catching up", "standby: catching up"},
 		{func(c *wire.Cluster) { c.Nodes[1].Maintenance = true }, "app2 is in maintenance", "standby: maintenance"},
 		{func(c *wire.Cluster) { c.Monitors = append(c.Monitors, wire.MonitorStatus{Name: "m2"}) }, "monitor m2 is down or unreachable", "standby: in sync"},

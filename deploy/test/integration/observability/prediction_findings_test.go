@@ -22,7 +22,7 @@ import (
 
 var (
 	printedCode   = regexp.MustCompile(`(?m)^([A-Z]+_[A-Z_]+)  `)
-	findingSeries = regexp.MustCompile(`(?m)^understudy_finding\{code="(\w+)",severity="(.+)"\} (\d+)$`)
+	findingSeries = regexp.MustCompile(`(?m)^understudy_finding\{code="(\w+)",planned="\w+",severity="(.+)"\} (\d+)$`)
 	riskyAdvice   = regexp.MustCompile(`--(force|discard|confirm-stopped|replace)(\s|[.,;]|$)|node admit|backup restore|map drop`)
 )
 

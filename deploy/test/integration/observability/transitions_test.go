@@ -107,7 +107,7 @@ func requireConsistentStatus(c *framework.Cluster, status wire.Cluster) {
 	for _, n := range status.Nodes {
 		lacksNode := func(m wire.MapStatus) bool { return !slices.Contains(m.InSync, n.Name) }
 		if status.Leader != "" && !slices.ContainsFunc(status.Maps, lacksNode) {
-			require.NotEqual(c.T, "catching up", findings.FaultLabel(n), printed)
+			require.NotEqual(c.T, "catching up", findings.NodeLabel(status, n).State, printed)
 		}
 	}
 }

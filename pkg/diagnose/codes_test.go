@@ -1,0 +1,80 @@
+package diagnose
+
+import (
+	"maps"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// counted returns the codes that the metric reports for c.
+func counted(c wire.Cluster) []Code {
+	counts := Check(c, now).Counts()
+	maps.DeleteFunc(counts, func(_ Code, count int) bool { return count == 0 })
+	return slices.Collect(maps.Keys(counts))
+}
+
+func pauseFailover(c *wire.Cluster) {
+	c.Settings.Paused = true
+	for i := range c.Maps {
+		c.Maps[i].Failover = wire.FailoverStatus{}
+	}
+}
+
+func maintainStandby(c *wire.Cluster) {
+	loseStandby(c)
+	c.Nodes[1].State = protocol.StateMaintenance
+	c.Nodes[1].Maintenance = true
+}
+
+func TestCounts_OmitConsequencesOfPlannedWork(t *testing.T) {
+	for name, test := range map[string]struct {
+		change func(*wire.Cluster)
+		want   []Code
+	}{
+		"pause":       {pauseFailover, []Code{FailoverPaused}},
+		"maintenance": {maintainStandby, []Code{NodeMaintenance}},
+		"the standby fails during a pause": {
+			func(c *wire.Cluster) { pauseFailover(c); loseStandby(c) },
+			[]Code{FailoverPaused, NodeDown, FailoverUnavailable},
+		},
+		"a second fault blocks the failover": {
+			func(c *wire.Cluster) { pauseFailover(c); blockFailover(protocol.ReasonStaleDirectory)(c) },
+			[]Code{FailoverPaused, FailoverUnavailable},
+		},
+		"requests fail": {
+			func(c *wire.Cluster) { maintainStandby(c); c.Settings.MinReplicas = 2 },
+			[]Code{NodeMaintenance, MapBelowMinReplicas},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := healthy()
+			test.change(&c)
+			require.ElementsMatch(t, test.want, counted(c))
+		})
+	}
+}
+
+func TestFaults_OmitWhatIsChosenOrQuiet(t *testing.T) {
+	c := healthy()
+	c.Nodes = c.Nodes[:1]
+	c.Maps = []wire.MapStatus{{Name: "a", Primary: "app1", Serving: true, InSync: []string{"app1"}}}
+	c.Nodes[0].Build.FeatureLevel = 1
+	require.Equal(t, "FAILOVER_UNAVAILABLE VERSION_SKEW", outline(Check(c, now)))
+	require.Equal(t, "FAILOVER_UNAVAILABLE", outline(Check(c, now).Faults()))
+
+	c.Settings.ReplicationFactor = 1
+	require.Empty(t, Check(c, now).Faults())
+}
+
+func TestCodes_LabelEveryNodeFault(t *testing.T) {
+	for _, d := range Codes {
+		if d.Code.Is(NodeFault | StopsNode) {
+			require.NotEmpty(t, d.Label, d.Code)
+		}
+	}
+}
