@@ -38,6 +38,32 @@ func TestCounts_OmitConsequencesOfPlannedWork(t *testing.T) {
 	}{
 		"pause":       {pauseFailover, []Code{FailoverPaused}},
 		"maintenance": {maintainStandby, []Code{NodeMaintenance}},
+		"the standby's machine is off for maintenance": {
+			func(c *wire.Cluster) {
+				addWitness(c)
+				maintainStandby(c)
+				loseStandby(c)
+				c.Monitors[1].Reachable = false
+			},
+			[]Code{NodeMaintenance},
+		},
+		"a node that is still needed stops in maintenance": {
+			func(c *wire.Cluster) {
+				maintainStandby(c)
+				loseStandby(c)
+				c.Maps[0].InSync = []string{"app1", "app2"}
+			},
+			[]Code{NodeDown, FailoverUnavailable},
+		},
+		"another standby fails during maintenance": {
+			func(c *wire.Cluster) {
+				maintainStandby(c)
+				loseStandby(c)
+				c.Nodes = append(c.Nodes, wire.NodeStatus{Name: "app3", Address: "10.0.0.4:2", State: protocol.StateUnreachable})
+				c.Maps[0].Members = []string{"app1", "app2", "app3"}
+			},
+			[]Code{NodeMaintenance, NodeDown, FailoverUnavailable},
+		},
 		"the standby fails during a pause": {
 			func(c *wire.Cluster) { pauseFailover(c); loseStandby(c) },
 			[]Code{FailoverPaused, NodeDown, FailoverUnavailable},

@@ -117,29 +117,56 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 	}
 }
 
-// mergeMachineFaults makes one cause of a node and a monitor that are down on the same machine.
+// mergeMachineFaults makes one cause of each machine whose processes are all down.
 func (c *checker) mergeMachineFaults() {
-	for i, node := range c.findings {
-		if node.Code != NodeDown || node.Cause != nil {
+	for i, f := range c.findings {
+		if f.Code != NodeDown || (f.Cause != nil && !f.Cause.Code.Is(Planned)) {
 			continue
 		}
 
-		address := c.node(node.Subject.Name).Address
-		colocated, _, loopback := splitMonitors(c.Cluster, address)
-		mayBeRunning := c.lacksQuorum || c.cause(KindNode, []string{node.Subject.Name}, PartialPartition) != nil
-		if loopback || mayBeRunning {
-			continue
-		}
-
-		for j, f := range c.findings {
-			if root := f.root(); root.Code == MonitorDown && slices.Contains(colocated, root.Subject.Name) {
-				c.findings[j].Cause = new(node.root())
-				c.findings[i].NextStep = "Its monitor is down too, so start the machine " + hostname(address) +
-					", or both services on it"
-				c.findings[i].Command = startCommand(address, "understudy-monitor understudy-node")
+		address := c.node(f.Subject.Name).Address
+		lost := c.lostMachine(address)
+		units := "understudy-node"
+		for j, other := range c.findings {
+			if root := other.root(); root == f.root() || !slices.Contains(lost, root) {
+				continue
 			}
+
+			if other.Code == MonitorDown {
+				units = "understudy-monitor understudy-node"
+			}
+			c.findings[j].Cause = new(f.root())
+			c.findings[i].NextStep = "All its processes are down, so start the machine " + hostname(address) + ", or its services"
+			c.findings[i].Command = startCommand(address, units)
 		}
 	}
+}
+
+// lostMachine returns the findings that report the processes on the machine of address as down. It returns nil if any of
+// them may be running.
+func (c *checker) lostMachine(address string) (lost []Ref) {
+	monitors, _, loopback := splitMonitors(c.Cluster, address)
+	if loopback || c.lacksQuorum {
+		return nil
+	}
+
+	for _, name := range monitors {
+		lost = append(lost, Ref{MonitorDown, Subject{KindMonitor, name}})
+	}
+	for _, n := range c.Nodes {
+		if hostname(n.Address) != hostname(address) {
+			continue
+		}
+		if c.cause(KindNode, []string{n.Name}, PartialPartition) != nil {
+			return nil
+		}
+		lost = append(lost, Ref{NodeDown, Subject{KindNode, n.Name}})
+	}
+
+	if slices.ContainsFunc(lost, func(ref Ref) bool { return c.roots[ref] == nil }) {
+		return nil
+	}
+	return lost
 }
 
 // checkScheduledBackup reports a failed backup on the machine of m. Another machine's success does not make up for it,
@@ -228,10 +255,6 @@ func (c *checker) checkMachines() {
 
 // checkReplicaMachines reports the first map whose members are all on one machine.
 func (c *checker) checkReplicaMachines() {
-	if c.clusterCause(MachineCritical) != nil {
-		return
-	}
-
 	hosts := map[string]string{}
 	for _, n := range c.Nodes {
 		if !isLoopback(n.Address) {

@@ -108,7 +108,7 @@ func (c *checker) checkLinks(differences []wire.Disagreement) {
 			),
 			Summary:  d.String(),
 			Impact:   "Replication or failover may fail between them",
-			NextStep: "Check the firewalls and the MTU between them",
+			NextStep: c.openPorts(c.node(d.Subject).Address),
 		})
 	}
 }
@@ -131,7 +131,8 @@ func (c *checker) checkMonitorLink() {
 		Code: MonitorLinkSlow, Subject: clusterSubject,
 		Summary:  "the monitor's link to " + nodes + " is slow or blocked",
 		Impact:   "New connections time out, so requests through this monitor can fail",
-		NextStep: "Check the firewalls, DNS and the MTU, or raise heartbeat-expiry if the link is slow",
+		NextStep: "Open TCP port " + port(slow[0].Address) + " of " + hostname(slow[0].Address) +
+			", check DNS and the MTU, or raise heartbeat-expiry",
 	})
 }
 
@@ -170,12 +171,21 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 	}
 
 	// Refine the advice by what is known about the silence.
+	isInSync := slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool { return slices.Contains(m.InSync, n.Name) })
 	switch {
 	case c.lacksQuorum:
 		f.Summary = n.Name + " is " + Unreachable
 		f.NextStep = checkOtherSide
 		f.Command = ""
 		f.Cause = cmp.Or(c.clusterCause(MonitorPartitioned), f.Cause)
+	case n.Maintenance && !isInSync && f.Cause == nil: // Stopping the node is what maintenance is for.
+		f.Cause = c.add(Finding{
+			Code: NodeMaintenance, Subject: s,
+			Summary:  n.Name + " is down for maintenance",
+			Impact:   noReplicas,
+			NextStep: "When you are done, start " + n.Name + " and end the maintenance",
+			Command:  "understudy node maintenance " + n.Name + " off",
+		})
 	case hasSlowLink(n):
 		f.Cause = c.clusterCause(MonitorLinkSlow)
 	case reachableByPeer:

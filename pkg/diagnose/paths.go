@@ -24,20 +24,41 @@ func (c *checker) checkPaths() {
 		var cause *Ref
 		for _, p := range c.blockedPathsTo(host) {
 			sources = append(sources, p.From)
-			target := c.processAt(p.Address)
-			cause = cmp.Or(cause, c.cause(target.Kind, []string{target.Name}, NodePortBlocked),
-				c.cause(target.Kind, []string{target.Name, p.From}, ReplicationFailing, PartialPartition))
+			cause = cmp.Or(cause, c.pathCause(p))
 		}
 		slices.Sort(sources)
 
 		c.add(Finding{
 			Code: ConnectionsBlocked, Subject: c.processAt(path.Address),
-			Cause:    cmp.Or(cause, c.clusterCause(MonitorLinkSlow)),
+			Cause:    cause,
 			Summary:  "new connections to " + host + " fail from " + strings.Join(slices.Compact(sources), ", "),
 			Impact:   "Requests can stop when a process or a machine next restarts",
 			NextStep: c.openPorts(path.Address),
 		})
 	}
+}
+
+// pathCause returns a network fault at either end of p, or nil. Any other fault of those processes, such as a full disk,
+// would hide the firewall behind a remedy that does not open it.
+func (c *checker) pathCause(p wire.BlockedPath) *Ref {
+	target := c.processAt(p.Address)
+	ends := []Subject{target, {KindNode, p.From}}
+
+	isSlowEnd := func(n wire.NodeStatus) bool {
+		return hasSlowLink(n) && (n.Name == p.From || hostname(n.Address) == hostname(p.Address))
+	}
+	if slices.ContainsFunc(c.Nodes, isSlowEnd) {
+		ends = append(ends, clusterSubject)
+	}
+
+	for _, end := range ends {
+		for _, f := range c.findings.ForSubject(end).WithTraits(Network) {
+			if root := f.root(); root.Code.Is(Network) {
+				return &root
+			}
+		}
+	}
+	return nil
 }
 
 func (c *checker) blockedPathsTo(host string) []wire.BlockedPath {

@@ -26,7 +26,7 @@ const (
 type Report struct {
 	ExitCode int    `json:"exit_code"`
 	Summary  string `json:"summary"` // the reason for ExitCode
-	// Problems lists the problems in the cluster status. Not all of them affect ExitCode.
+	// Problems lists the root causes in the cluster status, with their remedies. Not all of them affect ExitCode.
 	Problems []string `json:"problems"`
 	// Findings lists the findings from the status, followed by those from the client's own requests.
 	Findings diagnose.Findings `json:"findings"`

@@ -61,7 +61,7 @@ func checkBlockedPort(c *framework.Cluster, from, to string) {
 	checkFindings(c, all)
 	for _, p := range all {
 		require.NotEqual(c.T, health.Healthy, p.health.ExitCode, "%v", p)
-		require.Regexp(c.T, "(Open TCP|firewall blocks its) port "+port, p.health.Problems, "%v", p)
+		require.Regexp(c.T, "(Open TCP|firewall blocks (its|their)) port "+port, p.health.Problems, "%v", p)
 	}
 
 	restarted := from
