@@ -128,6 +128,20 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 			c.Leader = ""
 			c.Monitors = append(c.Monitors, wire.MonitorStatus{Name: "m2"}, wire.MonitorStatus{Name: "m3"})
 		}},
+		{"MONITOR_HOOK_MISSING", "monitor m2 (10.0.0.2) has no hook for alerts, although m1 has one", func(c *wire.Cluster) {
+			addWitness(c)
+			c.Monitors[0].HasHook = true
+		}},
+		{"MONITOR_DOWN > MACHINE_CRITICAL", "monitor m2 is down or unreachable", func(c *wire.Cluster) {
+			addWitness(c)
+			c.Monitors[0].HasHook = true
+			c.Monitors[1].Reachable = false
+		}},
+		{"", "", func(c *wire.Cluster) {
+			addWitness(c)
+			c.Monitors[0].HasHook = true
+			c.Monitors[1].HasHook = true
+		}},
 		{"MONITOR_COLOCATED", "app1 and m1 are on the same machine", func(c *wire.Cluster) { c.Monitors[0].Address = "10.0.0.1:1" }},
 		{"NODE_REJECTED", "the monitors reject app9 at h:1", func(c *wire.Cluster) { c.Rejected = []wire.NodeEvidence{{Name: "app9", Address: "h:1"}} }},
 		{"STRAY_REPLICA", "app2 is a spare, but keeps its replica of map a", func(c *wire.Cluster) {

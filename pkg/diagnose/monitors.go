@@ -15,6 +15,7 @@ func (c *checker) checkMonitors() {
 	for _, m := range processes {
 		c.checkMonitor(m)
 		c.checkScheduledBackup(m)
+		c.checkHook(m)
 	}
 
 	witness, hasWitness := c.Witness()
@@ -183,6 +184,28 @@ func (c *checker) checkScheduledBackup(m wire.MonitorStatus) {
 		NextStep: "Fix the cause that journalctl -u understudy-backup shows there, and run it again",
 		Command:  "systemctl start understudy-backup",
 	})
+}
+
+// checkHook reports a monitor that could not send the alerts that another sends now. A cluster without any hook is not
+// faulty, because its owner may use Prometheus.
+func (c *checker) checkHook(m wire.MonitorStatus) {
+	i := slices.IndexFunc(c.Monitors, func(other wire.MonitorStatus) bool { return other.HasHook })
+	if i < 0 || m.HasHook || !m.Reachable {
+		return
+	}
+
+	source := c.Monitors[i].Name
+	f := Finding{
+		Code: MonitorHookMissing, Subject: Subject{KindMonitor, m.Name},
+		Summary:  "monitor " + m.Name + " (" + hostname(m.Address) + ") has no hook for alerts, although " + source + " has one",
+		Impact:   "No alert may report the loss of " + source + ", or a failover",
+		NextStep: "Restart " + m.Name + " with the --webhook or --hook-command of " + source,
+	}
+	if !isLoopback(m.Address) {
+		f.NextStep = "Copy the hook's lines in /etc/understudy/monitor.env from " + source + " to " + m.Name + ", and restart " + m.Name
+		f.Command = "systemctl restart understudy-monitor"
+	}
+	c.add(f)
 }
 
 // monitorFault returns the most likely reason why the monitors lack a quorum, or would lack one after the loss of a

@@ -31,6 +31,10 @@ func (i *initSession) replaceMonitor(ctx context.Context) error {
 		return i.changes.undo(ctx, err)
 	}
 
+	// The status cannot warn of this, because there is no other monitor to compare with.
+	i.printf("alerts are not restored: if the old monitor had a hook, add its lines to /etc/understudy/monitor.env, " +
+		"and run systemctl restart understudy-monitor")
+
 	// Keep the new monitor after any other error. The operator also needs it to force a rejected rebuild.
 	i.printJoinHelp(status)
 	return err

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
@@ -171,6 +172,9 @@ func (j *joinSession) awaitFailover(ctx context.Context) error {
 			text, isPossible := describeFailover(peer)
 			if _, localPossible := describeFailover(local); (isPossible && localPossible) || time.Since(start) >= settleDelay {
 				j.printf("%s", text)
+				for _, f := range diagnose.Check(local, time.Now()).WithCode(diagnose.MonitorHookMissing) {
+					j.printf("warning: %s", f)
+				}
 				return nil
 			}
 		}

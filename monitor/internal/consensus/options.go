@@ -62,6 +62,8 @@ type Options struct {
 	CannotConnect func() []string
 	// Alert returns [wire.MonitorReport.Alert]. It may be nil.
 	Alert func() *wire.Alert
+	// HasHook is this monitor's [wire.MonitorStatus.HasHook].
+	HasHook bool
 	// Encryption returns this monitor's encryption status.
 	Encryption func() *wire.Encryption
 	// DiskErr returns an error if this monitor's disk is not writable. It may be nil, and must not block.

@@ -113,7 +113,7 @@ func (a *Alerts) check(ctx context.Context) {
 	defer a.mu.Unlock()
 	for _, peer := range peers {
 		if peer.Alert != nil {
-			a.debouncer.merge(*peer.Alert, leader == a.opts.Monitor)
+			a.debouncer.merge(*peer.Alert, isSender && leader != "")
 		}
 	}
 	if !isSender || ctx.Err() != nil { // A stopping monitor has an empty status.
@@ -125,14 +125,27 @@ func (a *Alerts) check(ctx context.Context) {
 	a.debouncer.observe(time.Now(), findings, leader != "")
 }
 
-// isSender reports whether this monitor is the leader or, if neither it nor a reachable peer has one, the first of
-// them by name.
+// isSender reports whether this monitor is the one that sends the alerts, of those that it can reach and that have a
+// hook. The leader has the most accurate status, so it comes first. Its followers come next, and names break ties.
 func (a *Alerts) isSender(leader string, peers []wire.MonitorReport) bool {
-	if leader != "" {
-		return leader == a.opts.Monitor
+	if leader == a.opts.Monitor {
+		return true
 	}
+
+	hasLeader := leader != ""
+	isLeaderWithoutHook := func(p wire.MonitorReport) bool { return p.Name == leader && p.Alert == nil }
+	if hasLeader && !slices.ContainsFunc(peers, isLeaderWithoutHook) {
+		return false
+	}
+
 	return !slices.ContainsFunc(peers, func(p wire.MonitorReport) bool {
-		return p.Alert != nil && (p.Leader != "" || p.Name < a.opts.Monitor)
+		switch peerHasLeader := p.Leader != ""; {
+		case p.Alert == nil:
+			return false
+		case peerHasLeader != hasLeader:
+			return peerHasLeader
+		}
+		return p.Name < a.opts.Monitor
 	})
 }
 

@@ -51,7 +51,7 @@ type fault struct {
 }
 
 // observe records a health check, and advances the alert if an event is due.
-func (d *debouncer) observe(now time.Time, findings diagnose.Findings, isLeader bool) {
+func (d *debouncer) observe(now time.Time, findings diagnose.Findings, hasLeader bool) {
 	d.record(now, findings)
 	isSteady := now.Sub(d.stateSince) >= holdTime
 
@@ -60,7 +60,7 @@ func (d *debouncer) observe(now time.Time, findings diagnose.Findings, isLeader 
 		if isSteady && d.alert.Unhealthy {
 			d.raise(now, false, d.alert.Codes)
 		}
-	case isSteady && !d.alert.Unhealthy, d.hasNewFault(now, isLeader):
+	case isSteady && !d.alert.Unhealthy, d.hasNewFault(now, hasLeader):
 		d.raiseUnhealthy(now)
 	case d.alert.Unhealthy && now.Sub(d.observingSince) >= forgetTime:
 		d.forgetResolvedCodes(now)
@@ -120,10 +120,10 @@ func (f *fault) appear(now time.Time, isRootCause bool) {
 }
 
 // hasNewFault reports whether a current finding of a kind that was not announced has lasted, or is flapping.
-func (d *debouncer) hasNewFault(now time.Time, isLeader bool) bool {
-	// Behind a flapping link, a follower has findings that the leader never sees. The leader would keep forgetting
-	// them, and the follower would keep announcing them.
-	mayReportFlapping := isLeader || !d.alert.Unhealthy
+func (d *debouncer) hasNewFault(now time.Time, hasLeader bool) bool {
+	// Behind a flapping link, a monitor without a leader has findings that the others never see. They would keep
+	// forgetting those findings, and it would keep announcing them.
+	mayReportFlapping := hasLeader || !d.alert.Unhealthy
 
 	for ref, f := range d.faults {
 		if f.since.IsZero() || d.isAnnounced(ref.Code) {
@@ -207,12 +207,12 @@ func (d *debouncer) raise(now time.Time, isUnhealthy bool, codes []string) {
 	d.replace(wire.Alert{Version: version, ID: version, Unhealthy: isUnhealthy, Codes: codes, Pending: d.hooks})
 }
 
-// merge reconciles the alert with that of a peer.
-func (d *debouncer) merge(peer wire.Alert, isLeader bool) {
+// merge reconciles the alert with that of a peer. hasLeader is true if this monitor is the sender, and has a leader.
+func (d *debouncer) merge(peer wire.Alert, hasLeader bool) {
 	switch {
 	case peer.Version <= d.alert.Version:
 
-	case isLeader && !d.observingSince.IsZero() && peer.Unhealthy && d.alert.Unhealthy && peer.ID != d.alert.ID:
+	case hasLeader && !d.observingSince.IsZero() && peer.Unhealthy && d.alert.Unhealthy && peer.ID != d.alert.ID:
 		// Both sides have reported a partition. The peer's alert lacks the leader's findings, which would then be
 		// announced again.
 		d.alert.Version = peer.Version + 1

@@ -216,6 +216,34 @@ func TestAlerts_SurviveLeaderChange(t *testing.T) {
 	})
 }
 
+// The leader has no hook, as after its machine was replaced. The other monitor must report that, and its cure.
+func TestAlerts_ComeFromFollowerIfLeaderHasNoHook(t *testing.T) {
+	withWebhook(t, framework.TwoMachines(), func(t *testing.T, c *framework.Cluster, h *webhook) {
+		restart := func(name string) {
+			c.Monitors.Stop(name)
+			c.Monitors.Start(name)
+			c.Machines.WaitWitnessHealthy()
+			time.Sleep(framework.SettleDelay)
+		}
+		withHook := c.Opts.Monitor
+		replaced := c.Monitors.Followers()[0]
+		c.Opts.Monitor = nil
+		restart(replaced)
+		c.Opts.Monitor = withHook
+		restart(c.Monitors.Leader())
+		require.Equal(t, replaced, c.Monitors.Leader())
+		h.expect(t, "monitor "+replaced+" .* has no hook.* Copy the hook's lines")
+
+		_, standby := c.Roles()
+		c.Nodes.Crash(standby)
+		h.expect(t, "unhealthy: "+standby+" is down")
+
+		c.Nodes.Start(standby)
+		restart(replaced)
+		h.expect(t, "healthy again")
+	})
+}
+
 func TestAlerts_ComeFromBothSidesOfPartition(t *testing.T) {
 	withWebhook(t, framework.TwoMachines(), func(t *testing.T, c *framework.Cluster, h *webhook) {
 		c.Machines.Partition()

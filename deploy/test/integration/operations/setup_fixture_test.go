@@ -182,6 +182,7 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 		o := monitor.DefaultOptions()
 		common(&o.Options)
 		o.MovedFrom = env["MOVED_FROM"]
+		o.Hook.URL = env["WEBHOOK"]
 		if env["PEERS"] != "" {
 			o.Peers, _ = monitor.ParsePeers(env["PEERS"])
 		}

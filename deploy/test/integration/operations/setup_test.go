@@ -265,6 +265,7 @@ func TestInit_ReplacesMonitor(t *testing.T) {
 				}
 				next := s.add("next", tt.ip)
 				out := next.mustInit(setup.Options{}, token)
+				require.Contains(t, out, "alerts are not restored")
 				require.Equal(t, tt.rebuilds, strings.Contains(out, "no acknowledged writes were lost"))
 				if tt.nodeToken {
 					require.Regexp(t, `(?s)understudy config set min-replicas=2\n.*in this order: two, one\n`, out)

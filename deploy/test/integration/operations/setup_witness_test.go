@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/operations/setup"
+	"understudy.example/deploy/test/integration/framework"
 	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/testkit/fakebucket"
 	"understudy.example/pkg/testkit/testsize"
@@ -221,6 +222,14 @@ func TestSetupWitness_ResumesAfterKill(t *testing.T) {
 	})
 }
 
+// addWebhook follows docs/alerts.md on one machine.
+func (s *setupMachine) addWebhook() {
+	const settings = "etc/understudy/monitor.env"
+	s.write(settings, s.read(settings)+"UNDERSTUDY_WEBHOOK=http://hook/\n")
+	s.controlMonitor("restart")
+	time.Sleep(framework.SettleDelay)
+}
+
 func TestSetupWitness_ReplacesEitherMachine(t *testing.T) {
 	for name, tt := range map[string]struct {
 		loseFirst bool
@@ -235,6 +244,7 @@ func TestSetupWitness_ReplacesEitherMachine(t *testing.T) {
 				if tt.loseFirst {
 					left, lost = lost, left
 				}
+				left.addWebhook()
 				start := time.Now()
 				left.requireServesAlone(lost)
 				time.Sleep(3 * time.Second)
@@ -250,6 +260,7 @@ func TestSetupWitness_ReplacesEitherMachine(t *testing.T) {
 					out = next.mustJoin(replace, token)
 				}
 				require.Contains(t, out, witnessActiveMessage)
+				require.Regexp(t, `warning: monitor .* has no hook for alerts.* Copy the hook's lines`, out)
 				next.requireServesAlone(left)
 			})
 		})
