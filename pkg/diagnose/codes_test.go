@@ -21,7 +21,7 @@ func counted(c wire.Cluster) []Code {
 func pauseFailover(c *wire.Cluster) {
 	c.Settings.Paused = true
 	for i := range c.Maps {
-		c.Maps[i].Failover = wire.FailoverStatus{}
+		c.Maps[i].Failover = wire.FailoverStatus{Reason: protocol.Reason{Code: protocol.ReasonPaused}}
 	}
 }
 
@@ -64,13 +64,25 @@ func TestCounts_OmitConsequencesOfPlannedWork(t *testing.T) {
 			},
 			[]Code{NodeMaintenance, NodeDown, FailoverUnavailable},
 		},
+		"the standby fails on the machine of a spare in maintenance": {
+			func(c *wire.Cluster) {
+				loseStandby(c)
+				spare := wire.NodeStatus{Name: "app3", Address: "10.0.0.2:3", State: protocol.StateUnreachable, Maintenance: true}
+				c.Nodes = append(c.Nodes, spare)
+			},
+			[]Code{NodeMaintenance, NodeDown, FailoverUnavailable},
+		},
+		"resuming would not help": {
+			func(c *wire.Cluster) { pauseFailover(c); blockFailover(protocol.ReasonPriorityZero)(c) },
+			[]Code{FailoverPaused, FailoverUnavailable},
+		},
 		"the standby fails during a pause": {
 			func(c *wire.Cluster) { pauseFailover(c); loseStandby(c) },
 			[]Code{FailoverPaused, NodeDown, FailoverUnavailable},
 		},
 		"a second fault blocks the failover": {
-			func(c *wire.Cluster) { pauseFailover(c); blockFailover(protocol.ReasonStaleDirectory)(c) },
-			[]Code{FailoverPaused, FailoverUnavailable},
+			func(c *wire.Cluster) { maintainStandby(c); blockFailover(protocol.ReasonStaleDirectory)(c) },
+			[]Code{NodeMaintenance, FailoverUnavailable},
 		},
 		"requests fail": {
 			func(c *wire.Cluster) { maintainStandby(c); c.Settings.MinReplicas = 2 },

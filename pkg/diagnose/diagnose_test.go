@@ -95,9 +95,7 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 		{"DISK_FULL > PRIMARY_DISK_UNWRITABLE DISK_FULL", "app1 has a full disk and app2 has a full disk", func(c *wire.Cluster) {
 			c.Nodes[0].Disk.Full, c.Nodes[1].Disk.Full = true, true
 		}},
-		{"FAILOVER_PAUSED > FAILOVER_UNAVAILABLE", "automatic failover is paused", func(c *wire.Cluster) {
-			c.Settings.Paused, c.Maps[0].Failover = true, wire.FailoverStatus{}
-		}},
+		{"FAILOVER_PAUSED > FAILOVER_UNAVAILABLE", "automatic failover is paused", pauseFailover},
 		{"MAP_BELOW_MIN_REPLICAS FAILOVER_PAUSED", "", func(c *wire.Cluster) {
 			c.Settings.Paused, c.Settings.MinReplicas = true, 3
 		}},

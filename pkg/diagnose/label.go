@@ -68,7 +68,7 @@ func nodeRole(c wire.Cluster, n wire.NodeStatus) protocol.State {
 
 // activity returns the state of a node that is not impaired.
 func activity(c wire.Cluster, n wire.NodeStatus, role protocol.State) string {
-	isUnserved := func(m wire.MapStatus) bool { return m.Primary == n.Name && !m.Serving }
+	isUnserved := func(m wire.MapStatus) bool { return m.Primary == n.Name && !m.Serving && !m.Hidden }
 	isBehind := func(m wire.MapStatus) bool {
 		return slices.Contains(m.Members, n.Name) && !slices.Contains(m.InSync, n.Name)
 	}

@@ -129,7 +129,9 @@ func (c *checker) mergeMachineFaults() {
 		lost := c.lostMachine(address)
 		units := "understudy-node"
 		for j, other := range c.findings {
-			if root := other.root(); root == f.root() || !slices.Contains(lost, root) {
+			root := other.root()
+			isOtherNode := f.Cause != nil && root.Code == NodeDown // One node's maintenance does not cover another.
+			if root == f.root() || isOtherNode || !slices.Contains(lost, root) {
 				continue
 			}
 

@@ -100,6 +100,7 @@ func (c *checker) checkRejected(down []wire.NodeStatus) {
 // checkLinks reports network faults between processes that are running.
 func (c *checker) checkLinks(differences []wire.Disagreement) {
 	for _, d := range differences {
+		address := c.node(d.Subject).Address
 		c.add(Finding{
 			Code: PartialPartition, Subject: Subject{KindNode, d.Subject},
 			Cause: cmp.Or(
@@ -108,7 +109,9 @@ func (c *checker) checkLinks(differences []wire.Disagreement) {
 			),
 			Summary:  d.String(),
 			Impact:   "Replication or failover may fail between them",
-			NextStep: c.openPorts(c.node(d.Subject).Address),
+			NextStep: c.openPorts(address),
+
+			blockedHost: hostname(address),
 		})
 	}
 }
@@ -131,8 +134,9 @@ func (c *checker) checkMonitorLink() {
 		Code: MonitorLinkSlow, Subject: clusterSubject,
 		Summary:  "the monitor's link to " + nodes + " is slow or blocked",
 		Impact:   "New connections time out, so requests through this monitor can fail",
-		NextStep: "Open TCP port " + port(slow[0].Address) + " of " + hostname(slow[0].Address) +
-			", check DNS and the MTU, or raise heartbeat-expiry",
+		NextStep: "Open " + c.blockedPorts(slow[0].Address) + ", check DNS and the MTU, or raise heartbeat-expiry",
+
+		blockedHost: hostname(slow[0].Address),
 	})
 }
 
@@ -183,7 +187,7 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 			Code: NodeMaintenance, Subject: s,
 			Summary:  n.Name + " is down for maintenance",
 			Impact:   noReplicas,
-			NextStep: "When you are done, start " + n.Name + " and end the maintenance",
+			NextStep: "When you are done, start all stopped services on the machine of " + n.Name + ", and end the maintenance",
 			Command:  "understudy node maintenance " + n.Name + " off",
 		})
 	case hasSlowLink(n):
@@ -282,6 +286,8 @@ func (c *checker) checkRunning(n wire.NodeStatus) {
 			Impact:   "It sends heartbeats, but no process can reach it at " + n.Address,
 			NextStep: c.openPorts(n.Address),
 			Detail:   "if it has moved, run understudy join there",
+
+			blockedHost: hostname(n.Address),
 		})
 
 	case n.State == protocol.StateCorrupt:
@@ -364,13 +370,21 @@ func (c *checker) checkReplicas(n wire.NodeStatus) {
 	// Each of the following findings is a consequence of whatever keeps the node from replicating.
 	cause := c.replicationCause(n)
 	if names, failing := findReplicas(n, func(m wire.NodeMapStatus) bool { return m.Fault != "" && !m.Diverged }); names != "" {
-		cause = c.add(Finding{
+		f := Finding{
 			Code: ReplicationFailing, Subject: s, Cause: cause,
 			Summary:  n.Name + " cannot replicate " + names,
 			Impact:   "It falls behind",
 			NextStep: "Check the firewalls and the MTU between " + n.Name + " and the primary",
 			Detail:   failing[0].Fault,
-		})
+		}
+		for _, m := range c.Maps {
+			primary := c.node(m.Primary).Address
+			if m.Map == failing[0].Map && slices.Contains(c.BlockedPaths, wire.BlockedPath{From: n.Name, Address: primary}) {
+				f.NextStep = c.openPorts(primary)
+				f.blockedHost = hostname(primary)
+			}
+		}
+		cause = c.add(f)
 	}
 
 	if state, ok := transitionalStates[n.State]; ok && c.cause(KindNode, []string{n.Name}, nodeFaults...) == nil {

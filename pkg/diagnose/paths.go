@@ -1,7 +1,6 @@
 package diagnose
 
 import (
-	"cmp"
 	"net"
 	"slices"
 	"strings"
@@ -21,12 +20,16 @@ func (c *checker) checkPaths() {
 		reported = append(reported, host)
 
 		var sources []string
-		var cause *Ref
 		for _, p := range c.blockedPathsTo(host) {
 			sources = append(sources, p.From)
-			cause = cmp.Or(cause, c.pathCause(p))
 		}
 		slices.Sort(sources)
+
+		// Any other cause, such as a full disk, would hide the firewall behind a remedy that does not open it.
+		var cause *Ref
+		if i := slices.IndexFunc(c.findings, func(f Finding) bool { return f.Cause == nil && f.blockedHost == host }); i >= 0 {
+			cause = new(c.findings[i].root())
+		}
 
 		c.add(Finding{
 			Code: ConnectionsBlocked, Subject: c.processAt(path.Address),
@@ -36,29 +39,6 @@ func (c *checker) checkPaths() {
 			NextStep: c.openPorts(path.Address),
 		})
 	}
-}
-
-// pathCause returns a network fault at either end of p, or nil. Any other fault of those processes, such as a full disk,
-// would hide the firewall behind a remedy that does not open it.
-func (c *checker) pathCause(p wire.BlockedPath) *Ref {
-	target := c.processAt(p.Address)
-	ends := []Subject{target, {KindNode, p.From}}
-
-	isSlowEnd := func(n wire.NodeStatus) bool {
-		return hasSlowLink(n) && (n.Name == p.From || hostname(n.Address) == hostname(p.Address))
-	}
-	if slices.ContainsFunc(c.Nodes, isSlowEnd) {
-		ends = append(ends, clusterSubject)
-	}
-
-	for _, end := range ends {
-		for _, f := range c.findings.ForSubject(end).WithTraits(Network) {
-			if root := f.root(); root.Code.Is(Network) {
-				return &root
-			}
-		}
-	}
-	return nil
 }
 
 func (c *checker) blockedPathsTo(host string) []wire.BlockedPath {
@@ -80,9 +60,14 @@ func (c *checker) processAt(address string) Subject {
 	return clusterSubject
 }
 
-// openPorts returns the remedy for an address that accepts no connections. It includes the other blocked ports of that
-// machine. A path that drops large packets looks the same, because a TLS handshake needs some.
+// openPorts returns the remedy for an address that accepts no connections. A path that drops large packets looks the same,
+// because a TLS handshake needs some.
 func (c *checker) openPorts(address string) string {
+	return "Open " + c.blockedPorts(address) + " in the firewalls, or if none blocks it, check the path's MTU"
+}
+
+// blockedPorts names the port of address, and the other blocked ports of that machine.
+func (c *checker) blockedPorts(address string) string {
 	host := hostname(address)
 	ports := []string{port(address)}
 	for _, p := range c.blockedPathsTo(host) {
@@ -91,12 +76,11 @@ func (c *checker) openPorts(address string) string {
 	slices.Sort(ports)
 	ports = slices.Compact(ports)
 
-	noun := "port "
+	noun := "TCP port "
 	if len(ports) > 1 {
-		noun = "ports "
+		noun = "TCP ports "
 	}
-	return "Open TCP " + noun + strings.Join(ports, ", ") + " of " + host +
-		" in the firewalls, or if none blocks it, check the path's MTU"
+	return noun + strings.Join(ports, ", ") + " of " + host
 }
 
 func hostname(address string) string {

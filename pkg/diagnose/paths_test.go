@@ -61,22 +61,26 @@ func TestCheck_BlamesBlockedPathOnlyOnNetwork(t *testing.T) {
 		change func(*wire.Cluster)
 		cause  Code
 	}{
-		"replication fails":      {failReplication, ReplicationFailing},
-		"its own link is slow":   {func(c *wire.Cluster) { c.Nodes[0].ConnectFailed = true }, MonitorLinkSlow},
-		"a disk is full":         {func(c *wire.Cluster) { failReplication(c); c.Nodes[1].Disk.Full = true }, ""},
-		"another link is slow":   {func(c *wire.Cluster) { c.Nodes[2].ConnectFailed = true }, ""},
-		"another port is closed": {func(c *wire.Cluster) { c.Nodes[2].UnreachableReason = "refused" }, ""},
+		"replication fails":           {failReplication, ReplicationFailing},
+		"its own link is slow":        {func(c *wire.Cluster) { c.Nodes[0].ConnectFailed = true }, MonitorLinkSlow},
+		"its own port is closed":      {func(c *wire.Cluster) { c.Nodes[0].UnreachableReason = "refused" }, NodePortBlocked},
+		"the source's port is closed": {func(c *wire.Cluster) { c.Nodes[1].UnreachableReason = "refused" }, ""},
+		"a disk is full":              {func(c *wire.Cluster) { failReplication(c); c.Nodes[1].Disk.Full = true }, ""},
+		"another link is slow":        {func(c *wire.Cluster) { c.Nodes[2].ConnectFailed = true }, ""},
+		"another port is closed":      {func(c *wire.Cluster) { c.Nodes[2].UnreachableReason = "refused" }, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := healthy()
 			c.Nodes = append(c.Nodes, wire.NodeStatus{Name: "app3", Address: "10.0.0.4:2", State: protocol.StateSpare})
-			c.BlockedPaths = []wire.BlockedPath{{From: "app2", Address: c.Nodes[0].Address}}
+			c.BlockedPaths = []wire.BlockedPath{{From: "app2", Address: "10.0.0.1:2"}, {From: "app2", Address: "10.0.0.1:1"}}
 			test.change(&c)
 
 			var cause Code
-			if f := Check(c, now).WithCode(ConnectionsBlocked)[0]; f.Cause != nil {
+			f := Check(c, now).WithCode(ConnectionsBlocked)[0]
+			if f.Cause != nil {
 				cause = f.Cause.Code
 			}
+			require.Contains(t, f.NextStep, "ports 1, 2 of 10.0.0.1")
 			require.Equal(t, test.cause, cause)
 		})
 	}

@@ -13,9 +13,9 @@ import (
 
 // This file computes the node labels in the cluster diagram.
 
-// setLabels sets n's role and activity. n.Primaries must already be set. A node that sends no heartbeats has no activity,
-// and its state takes the place of its role.
-func setLabels(n *webui.Node, label diagnose.NodeLabel, status wire.NodeStatus, numMaps int) {
+// setLabels sets n's role and activity. A node that sends no heartbeats has no activity, and its
+// state takes the place of its role.
+func setLabels(n *webui.Node, label diagnose.NodeLabel, status wire.NodeStatus, maps []wire.MapStatus) {
 	switch {
 	case label.State == diagnose.Unreachable:
 		n.Role = "unreachable" // The diagram continues this on its next line.
@@ -26,12 +26,24 @@ func setLabels(n *webui.Node, label diagnose.NodeLabel, status wire.NodeStatus, 
 		n.Activity = label.State
 	}
 
-	if n.Activity == diagnose.Serving && numMaps > 1 {
-		n.Activity = fmt.Sprintf("serves %d maps", n.Primaries)
-		if n.Primaries == 1 {
-			n.Activity = "serves 1 map"
+	if n.Activity == diagnose.Serving && len(maps) > 1 {
+		n.Activity = servingLabel(n.Name, maps)
+	}
+}
+
+// servingLabel describes how many maps a primary is serving.
+func servingLabel(node string, maps []wire.MapStatus) string {
+	served := 0
+	for _, m := range maps {
+		if m.Primary == node && m.Serving {
+			served++
 		}
 	}
+
+	if served == 1 {
+		return "serves 1 map"
+	}
+	return fmt.Sprintf("serves %d maps", served)
 }
 
 // upstreamNodes returns the nodes that n replicates from. With chained replication, these are not the primaries.

@@ -1,6 +1,7 @@
 package uiserver
 
 import (
+	"encoding/json"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -68,4 +69,24 @@ func TestStatus_SourcesFollowReplicationChain(t *testing.T) {
 	require.Equal(t, [][]string{nil, {"app1"}, {"app2"}}, sources())
 	c.Maps[0].Serving = false
 	require.Equal(t, [][]string{nil, nil, nil}, sources())
+}
+
+func TestStatus_HidesRemedyThatNamesMachine(t *testing.T) {
+	c := healthy(1)
+	c.Nodes[1].Address = "10.9.8.7:7400"
+	c.Nodes[1].State = protocol.StateUnreachable
+	c.Maps[0].InSync = []string{"app1"}
+	c.Maps[0].Failover = wire.FailoverStatus{}
+
+	text, err := json.Marshal(NewStatus("m1", c, Permissions{Map: func(protocol.MapID) bool { return true }}))
+	require.NoError(t, err)
+	require.NotContains(t, string(text), "10.9.8.7")
+}
+
+func TestStatus_PrimaryServesDuringRestore(t *testing.T) {
+	c := healthy(3)
+	c.Maps[2].Hidden = true
+	c.Maps[2].Serving = false
+
+	require.Equal(t, "serves 2 maps", NewStatus("m1", c, AllPermissions()).Nodes[0].Activity)
 }

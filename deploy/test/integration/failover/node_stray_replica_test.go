@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/test/integration/framework"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
 )
@@ -35,8 +36,14 @@ func restartAsSpare(c *framework.Cluster) {
 }
 
 func strayReplicaProblem(maps string) string {
-	return framework.AsyncName + " is a spare, but keeps its replica of " + maps +
-		". Clients are not affected. Wait until the primary confirms an in-sync set of 2."
+	return framework.AsyncName + " is a spare, but keeps its replica of " + maps
+}
+
+func strayReplicas(c *framework.Cluster) (summaries []string) {
+	for _, f := range c.Findings(diagnose.StrayReplica) {
+		summaries = append(summaries, f.Summary)
+	}
+	return summaries
 }
 
 // The registry still lists both lost nodes as in sync.
@@ -48,13 +55,13 @@ func TestStrayReplica_RetainedIfLastReplica(t *testing.T) {
 		c.Nodes.PowerOff("app2")
 		restartAsSpare(c)
 		require.Equal(t, 2, c.Disks.CountFiles(framework.AsyncName, "/data/maps"))
-		require.Contains(t, c.Problems(), strayReplicaProblem("maps default, orders"))
+		require.Contains(t, strayReplicas(c), strayReplicaProblem("maps default, orders"))
 		require.Contains(t, string(c.HTTP.Send(http.MethodGet, framework.MonitorAddress+"/v1/explain", "").Body), "with a stray replica")
 
 		c.Admin.MustSend(http.MethodPost, "/v1/failover",
 			fmt.Sprintf(`{"map":"orders","to":%q,"force":true,"confirm_stopped":true,"reason":"fire"}`, framework.AsyncName))
 		require.Equal(t, "paid", c.Clients.Read("orders", "order"))
-		c.Eventually("only the other stray replica is reported", func() bool { return slices.Contains(c.Problems(), strayReplicaProblem("map default")) })
+		c.Eventually("only the other stray replica is reported", func() bool { return slices.Contains(strayReplicas(c), strayReplicaProblem("map default")) })
 	})
 }
 
@@ -99,7 +106,7 @@ func TestStrayReplica_KeptUntilPrimaryConfirms(t *testing.T) {
 		c.Net.HealBoth(framework.AsyncName, primary)
 		time.Sleep(15 * time.Second) // longer than the read timeout
 		require.Equal(t, 1, c.Disks.CountFiles(framework.AsyncName, "/data/maps"))
-		require.Contains(t, c.Problems(), strayReplicaProblem("map default"))
+		require.Contains(t, strayReplicas(c), strayReplicaProblem("map default"))
 	})
 }
 
@@ -114,10 +121,10 @@ func TestStrayReplica_DeletedAfterConfirmation(t *testing.T) {
 		c.Net.CutBoth(framework.AsyncName, "app1")
 		c.Net.CutBoth(framework.AsyncName, "app2")
 		restartAsSpare(c)
-		require.Contains(t, c.Problems(), strayReplicaProblem("maps default, orders"))
+		require.Contains(t, strayReplicas(c), strayReplicaProblem("maps default, orders"))
 
 		c.Admin.DeleteMap("orders")
-		c.Eventually("the deleted map's replica is removed", func() bool { return slices.Contains(c.Problems(), strayReplicaProblem("map default")) })
+		c.Eventually("the deleted map's replica is removed", func() bool { return slices.Contains(strayReplicas(c), strayReplicaProblem("map default")) })
 		require.Equal(t, 1, c.Disks.CountFiles(framework.AsyncName, "/data/maps"))
 		c.Admin.CreateMap("orders")
 		c.Network.Reconnect(framework.AsyncName)

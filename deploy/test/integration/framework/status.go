@@ -10,7 +10,6 @@ import (
 
 	"understudy.example/client/operations/health"
 	"understudy.example/deploy/internal/cluster"
-	"understudy.example/pkg/daemon/uiserver"
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/requeststats"
@@ -62,9 +61,14 @@ func (c *Cluster) Standbys() []string {
 	return slices.DeleteFunc(slices.Clone(m.InSync), func(name string) bool { return name == m.Primary })
 }
 
-// Problems returns the problems that the web UI would list.
-func (c *Cluster) Problems() []string {
-	return uiserver.NewStatus(MonitorName, c.HTTP.Cluster(), uiserver.AllPermissions()).Problems
+// Problems returns the messages of all findings that need attention, including the consequences that the status omits.
+func (c *Cluster) Problems() (problems []string) {
+	for _, f := range diagnose.Check(c.HTTP.Cluster(), time.Now()).Merged() {
+		if f.Severity > diagnose.Info {
+			problems = append(problems, f.String())
+		}
+	}
+	return problems
 }
 
 // Findings returns the current findings that match any of codes.

@@ -155,3 +155,46 @@ func addMemory(c *framework.Cluster, nodes ...string) {
 		c.WaitHealthy()
 	}
 }
+
+// Resuming failover would not make one possible, so the pause must not silence the page.
+func TestPause_DoesNotExcuseOtherFault(t *testing.T) {
+	testsize.FullOnly(t)
+	framework.WithCluster(t, installations()["third machine"], func(t *testing.T, c *framework.Cluster) {
+		pages := func() bool {
+			time.Sleep(framework.SettleDelay)
+			return diagnose.Check(c.HTTP.Cluster(), time.Now()).Counts()[diagnose.FailoverUnavailable] > 0
+		}
+		_, standby := c.Roles()
+
+		c.Admin.PauseFailover(true)
+		require.False(t, pages())
+
+		c.Nodes.Stop(standby)
+		c.Opts.Node = func(_ string, o *appnode.Options) { o.Priority = 0 }
+		c.Nodes.Start(standby)
+		time.Sleep(20 * time.Second)
+		require.True(t, pages())
+		require.NotEmpty(t, c.Findings(diagnose.PriorityZero))
+	})
+}
+
+func TestRemedy_NamesFirewallsOfBothMachines(t *testing.T) {
+	testsize.FullOnly(t)
+	framework.WithCluster(t, installations()["bucket"], func(t *testing.T, c *framework.Cluster) {
+		block := func(isBlocked bool) {
+			for _, m := range framework.BothMachines() {
+				for _, to := range m.Processes() {
+					blockPort(c, m.Other().Node, to, isBlocked)
+				}
+			}
+		}
+
+		block(true)
+		time.Sleep(90 * time.Second)
+		problems := c.ProblemsAt(c.Monitors.Leader())
+		block(false)
+
+		require.Contains(t, problems, " of one")
+		require.Contains(t, problems, " of two")
+	})
+}
