@@ -262,6 +262,8 @@ func (c *checker) checkDisk(n wire.NodeStatus) {
 			Impact:   "Writes fail",
 			NextStep: "Fix its disk, or start a standby that can take over",
 		})
+	} else if n.Disk.Rehearsal.Error != "" {
+		c.addFailedRehearsal(n, diskFault)
 	}
 
 	if n.Disk.Repairing != "" {
@@ -273,6 +275,49 @@ func (c *checker) checkDisk(n wire.NodeStatus) {
 			Detail:   n.Disk.Repairing,
 		})
 	}
+}
+
+// addFailedRehearsal reports a disk that would fail a promotion or a restart. diskFault is its finding if writes already
+// fail, and otherwise nil.
+func (c *checker) addFailedRehearsal(n wire.NodeStatus, diskFault *Ref) {
+	s := Subject{KindNode, n.Name}
+	f := Finding{
+		Code: DiskFailed, Subject: s,
+		Summary:  n.Name + " cannot create or replace its files",
+		Impact:   "It may be unable to take over or to restart, and its writes can fail at any time",
+		NextStep: "Make that path writable for the node again (check its owner, its mode, lsattr and dmesg)",
+		Detail:   n.Disk.Rehearsal.Error,
+	}
+	if n.Disk.Rehearsal.NoSpace {
+		f.Code = DiskFull
+		f.Summary = "the disk of " + n.Name + " is full or nearly full"
+		f.NextStep = "Free space on " + n.Name
+	}
+	if diskFault == nil {
+		diskFault = c.add(f)
+	}
+
+	if slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool { return c.dependsOnDisk(m, n.Name) }) {
+		c.add(Finding{
+			Code: MachineCritical, Subject: s, Cause: diskFault,
+			Summary:  "the next failure or restart could stop requests, because of the disk of " + n.Name,
+			Impact:   "The cluster cannot rely on that replica",
+			NextStep: f.NextStep,
+		})
+	}
+}
+
+// dependsOnDisk reports whether the named node is in sync for m, and too few others could stand in for it. To survive
+// the loss of any one machine, a map needs two in-sync replicas that have passed their rehearsals. A map that cannot
+// fail over at all has a finding of its own.
+func (c *checker) dependsOnDisk(m wire.MapStatus, name string) bool {
+	passed := 0
+	for _, other := range m.InSync {
+		if c.node(other).Disk.Rehearsal.Error == "" {
+			passed++
+		}
+	}
+	return m.Failover.Possible && slices.Contains(m.InSync, name) && passed < 2
 }
 
 // checkRunning reports why a node that is sending heartbeats is out of service.

@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// This file persists the latest [protocol.Generation] that the node has seen. It is an idle node's only write, made
+// This file persists the latest [protocol.Generation] that the node has seen. Even an idle node writes it
 // once a minute. On ext4, replacing a file by rename costs several times as much as overwriting it in place, but a
 // power loss can tear an in-place write.
 //

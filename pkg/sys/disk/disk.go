@@ -43,6 +43,11 @@ type FS interface {
 	// ReadDir returns the entries sorted by name.
 	ReadDir(op, name string) ([]fs.DirEntry, error)
 	Stat(op, name string) (fs.FileInfo, error)
+	// Access returns an error unless this process may read and modify a file or directory. It writes nothing.
+	Access(op, name string) error
+	// Available returns how many bytes an unprivileged process can add to the file system that contains name. If no
+	// inode is left, the error satisfies IsFull.
+	Available(op, name string) (int64, error)
 	// SyncDir fsyncs a directory. Without it, a power loss can undo creations, renames and removals.
 	SyncDir(op, name string) error
 	// Lock creates the file if needed and locks it exclusively, without blocking. If any process, including this one,

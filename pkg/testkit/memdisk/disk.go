@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -353,6 +354,27 @@ func (d *Disk) Stat(_, name string) (fs.FileInfo, error) {
 		return nil, pathError("stat", name, fs.ErrNotExist)
 	}
 	return n.info(base), nil
+}
+
+// Access implements [disk.FS]. A Disk has no permissions, so it denies access only if it is read-only.
+func (d *Disk) Access(op, name string) error {
+	if _, err := d.Stat(op, name); err != nil {
+		return err
+	}
+
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.readOnly {
+		return pathError("access", name, syscall.EROFS)
+	}
+	return nil
+}
+
+// Available implements [disk.FS].
+func (d *Disk) Available(_, _ string) (int64, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return int64(d.fit(math.MaxInt)), nil
 }
 
 // Lock implements [disk.FS].

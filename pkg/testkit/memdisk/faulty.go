@@ -167,6 +167,11 @@ func (f *Faulty) Mkdir(op, name string, perm fs.FileMode) error {
 	return asPathError("mkdir", name, f.call(op, func() error { return f.FS.Mkdir(op, name, perm) }))
 }
 
+// Access implements [disk.FS].
+func (f *Faulty) Access(op, name string) error {
+	return asPathError("access", name, f.call(op, func() error { return f.FS.Access(op, name) }))
+}
+
 // SyncDir implements [disk.FS].
 func (f *Faulty) SyncDir(op, name string) error {
 	return asPathError("sync", name, f.call(op, func() error { return f.FS.SyncDir(op, name) }))

@@ -17,8 +17,15 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// A node overwrites and fsyncs one file. A monitor persists the generation and, if it has peers, their log positions.
-func TestIdleCluster_WritesOnlyGenerations(t *testing.T) {
+// These are the disk operations of an idle node in one minute.
+const (
+	generationSteps = 2 // write, sync
+	rehearsalSteps  = 6 // create, write, sync, rename, sync the directory, remove
+)
+
+// A node overwrites and fsyncs one file, and rehearses a promotion. A monitor persists the generation and, if it has
+// peers, their log positions.
+func TestIdleCluster_WritesOnlyGenerationsAndRehearsals(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for monitors, logWrites := range map[int]int64{1: 1, 3: 2} {
@@ -36,7 +43,7 @@ func TestIdleCluster_WritesOnlyGenerations(t *testing.T) {
 				}
 				time.Sleep(time.Minute)
 				for name, n := range c.Nodes.ByName {
-					require.Equal(t, 2, n.Mem.Steps()-steps[name], "writes and syncs of %s", name)
+					require.Equal(t, generationSteps+rehearsalSteps, n.Mem.Steps()-steps[name], "writes and syncs of %s", name)
 				}
 				for name, d := range c.LogDisks {
 					require.Equal(t, logWrites, d.Writes.Load(), "Raft log writes of %s", name)

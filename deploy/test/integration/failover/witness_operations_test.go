@@ -75,7 +75,7 @@ func TestWitness_IdleClusterSendsFewRequests(t *testing.T) {
 		// one read and one write.
 		require.Contains(c.T, []int{13, 14}, readsNow-reads, "reads")
 		require.Equal(c.T, 2, writesNow-writes, "writes")
-		require.Equal(c.T, 2, c.Nodes.ByName["app1"].Mem.Steps()-steps, "writes and syncs of a node")
+		require.Equal(c.T, generationSteps+rehearsalSteps, c.Nodes.ByName["app1"].Mem.Steps()-steps, "writes and syncs of a node")
 		for name, d := range c.LogDisks {
 			require.EqualValues(c.T, 2, d.Writes.Load(), "Raft log writes of %s, as with three monitors", name)
 		}
