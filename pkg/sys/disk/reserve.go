@@ -28,6 +28,9 @@ const (
 // letting ordinary data grow. This works as long as essential writes only replace data; a write that adds data
 // permanently uses DoPermanent, which preserves half of the reserve.
 //
+// The freed space is not guaranteed. Another process can take it first, and on ext4 an unprivileged process gets none
+// while root is using the blocks that are reserved for root.
+//
 // The file contains random bytes, because file systems may store zeros or compressible data in less space.
 //
 // Reserve is safe for concurrent use. A write's first attempt takes no lock, so the reserve costs nothing while the
