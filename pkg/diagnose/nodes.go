@@ -134,7 +134,7 @@ func (c *checker) checkMonitorLink() {
 		Code: MonitorLinkSlow, Subject: clusterSubject,
 		Summary:  "the monitor's link to " + nodes + " is slow or blocked",
 		Impact:   "New connections time out, so requests through this monitor can fail",
-		NextStep: "Open " + c.blockedPorts(slow[0].Address) + ", check DNS and the MTU, or raise heartbeat-expiry",
+		NextStep: "Open " + c.blockedPorts(slow[0].Address) + " with no rate limit, check the MTU, or raise heartbeat-expiry",
 
 		blockedHost: hostname(slow[0].Address),
 	})

@@ -61,9 +61,9 @@ func (c *checker) processAt(address string) Subject {
 }
 
 // openPorts returns the remedy for an address that accepts no connections. A path that drops large packets looks the same,
-// because a TLS handshake needs some.
+// because a TLS handshake needs some. So does an open port with a rate limit, which the probes exceed.
 func (c *checker) openPorts(address string) string {
-	return "Open " + c.blockedPorts(address) + " in the firewalls, or if none blocks it, check the path's MTU"
+	return "Open " + c.blockedPorts(address) + " in the firewalls with no rate limit (ufw limit), or check the MTU"
 }
 
 // blockedPorts names the port of address, and the other blocked ports of that machine.
