@@ -99,6 +99,8 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 			NextStep: "Wait if it has just stopped or returned, and check both monitors' logs if this persists",
 			Detail:   m.WitnessFault,
 		})
+	case m.LogBehindWitness:
+		c.add(c.logBehindFinding(m))
 	case m.WitnessFault != "" && c.lacksQuorum && !witness.Reachable:
 		c.add(Finding{
 			Code: WitnessUnusable, Subject: s,
@@ -116,6 +118,29 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 			Detail:   m.WitnessFault,
 		})
 	}
+}
+
+// logBehindFinding describes a monitor whose log is behind the bucket. If the other monitor has the missing entries,
+// Raft cures that. If it lacks them too, as after both machines were reverted to snapshots, only a new witness does.
+func (c *checker) logBehindFinding(m wire.MonitorStatus) Finding {
+	f := Finding{
+		Code: WitnessUnusable, Subject: Subject{KindMonitor, m.Name},
+		Summary:  "the log of monitor " + m.Name + " is behind the bucket",
+		Impact:   needsPeer,
+		NextStep: "Make sure that the other monitor runs, and wait until this one has caught up with it",
+	}
+
+	mayHaveEntries := func(other wire.MonitorStatus) bool { return !other.Reachable || !other.LogBehindWitness }
+	if slices.ContainsFunc(c.MonitorProcesses(), mayHaveEntries) {
+		return f
+	}
+
+	// Both monitors have the same fault, so the first one's finding covers the second.
+	witness, _ := c.Witness()
+	f.Cause = c.cause(KindMonitor, []string{c.MonitorProcesses()[0].Name}, WitnessUnusable)
+	f.NextStep = "Stop any clone of these machines, then remove the bucket and add it again"
+	f.Command = "understudy monitor remove " + witness.Name + " && understudy monitor add " + witness.Name + " " + witness.Address
+	return f
 }
 
 // mergeMachineFaults makes one cause of each machine whose processes are all down.

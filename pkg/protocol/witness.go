@@ -1,6 +1,7 @@
 package protocol
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 )
@@ -18,6 +19,9 @@ type WitnessStatus struct {
 
 // MaxWitnessFaultLength limits the error texts of a [WitnessStatus], in bytes.
 const MaxWitnessFaultLength = 400
+
+// ErrLogBehindWitness indicates that a monitor's log ends before the index in the witness's object.
+var ErrLogBehindWitness = errors.New("behind the bucket")
 
 // IsReachable reports whether the last read succeeded.
 func (s WitnessStatus) IsReachable() bool { return s.ReadDone && s.ReadError == "" }
@@ -47,9 +51,9 @@ func (s WitnessStatus) CheckCanRunWithoutPeer(name, id string) error {
 	case !slices.Contains(s.InSync, id):
 		return fmt.Errorf("the bucket does not list monitor %s as in sync, so it may be missing changes", name)
 	case s.LogStale:
-		return fmt.Errorf("the log of monitor %s is behind the bucket "+
+		return fmt.Errorf("the log of monitor %s is %w "+
 			"(either a clone of this cluster uses the bucket, or the monitors were restored from a backup: stop any clone, "+
-			"then remove the bucket with understudy monitor remove and add it again with understudy monitor add)", name)
+			"then remove the bucket with understudy monitor remove and add it again with understudy monitor add)", name, ErrLogBehindWitness)
 	}
 	return nil
 }

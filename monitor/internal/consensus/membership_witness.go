@@ -467,19 +467,22 @@ func (m *Membership) checkCanRunWithoutPeer(name, id string) error {
 	return m.witnessStatusOf(w, name, id).CheckCanRunWithoutPeer(name, id)
 }
 
-// witnessFault returns the given monitor's [wire.MonitorStatus.WitnessFault] and [wire.MonitorStatus.WitnessPending].
-func (m *Membership) witnessFault(name, id string) (fault string, isPending bool) {
+// setWitnessFault fills in the fields of out that describe the witness fault of that monitor, which has the given ID.
+func (m *Membership) setWitnessFault(out *wire.MonitorStatus, id string) {
 	w := m.Store.witness()
 	if w == nil {
-		return "", false
+		return
 	}
 
 	// An error on either monitor counts, because the holder needs the bucket to list its peer again.
 	hasError := func(p remotePeer) bool { return m.witnessStatusOf(w, p.name, p.id).HasBucketError() }
 	isBucketFaulty := w.status().HasBucketError() || slices.ContainsFunc(m.remotePeers(), hasError)
 
-	status := m.witnessStatusOf(w, name, id)
-	return problem.Text(status.CheckCanRunWithoutPeer(name, id)), status.IsPending(id) && !isBucketFaulty
+	status := m.witnessStatusOf(w, out.Name, id)
+	err := status.CheckCanRunWithoutPeer(out.Name, id)
+	out.WitnessFault = problem.Text(err)
+	out.WitnessPending = status.IsPending(id) && !isBucketFaulty
+	out.LogBehindWitness = errors.Is(err, protocol.ErrLogBehindWitness)
 }
 
 // witnessStatusOf returns the given monitor's status for w, as far as this monitor knows it.

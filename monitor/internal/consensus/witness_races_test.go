@@ -230,6 +230,7 @@ func TestWitness_ObjectAheadOfLogsBlocksElection(t *testing.T) {
 		require.False(t, m2.Store.IsLeader())
 		require.ErrorContains(t, m2.CheckCanCommit(""), "the log of monitor m2 is behind the bucket")
 		require.Error(t, m2.CheckListedByWitness())
+		require.True(t, m2.Statuses("")[1].LogBehindWitness)
 
 		f.wipe("m1")
 		f.net.HealAll()

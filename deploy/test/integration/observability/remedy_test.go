@@ -17,7 +17,9 @@ import (
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
 )
 
 // These are the findings that the owner of two machines is most likely to meet. Each case causes a fault, and then does
@@ -76,6 +78,43 @@ func TestRemedies_RestoreHealth(t *testing.T) {
 	}
 }
 
+// Both machines are reverted to snapshots, so the bucket has seen Raft entries that neither monitor has.
+func TestRemedy_CuresRevertedMachines(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	framework.WithCluster(t, framework.TwoMachines(), func(t *testing.T, c *framework.Cluster) {
+		c.AwaitNoProblem()
+		c.Monitors.RestartAll(c.Monitors.Copy)
+		snapshots := map[string]*memdisk.Disk{}
+		for name, n := range c.Nodes.ByName {
+			snapshots[name] = n.Mem.Copy()
+		}
+
+		// Add more entries than the restart will, and wait until the bucket has seen them.
+		c.AwaitNoProblem()
+		for range 20 {
+			c.Admin.PauseFailover(true)
+			c.Admin.PauseFailover(false)
+		}
+		time.Sleep(time.Minute + framework.SettleDelay)
+
+		for _, m := range framework.BothMachines() {
+			c.Machines.PowerOff(m)
+		}
+		for _, m := range framework.BothMachines() {
+			c.Monitors.Restore(m.Monitor)
+			c.Nodes.Restore(m.Node, snapshots[m.Node])
+			c.Machines.Start(m)
+		}
+		time.Sleep(blockedPortDelay)
+
+		findings, printed := currentFindings(c)
+		require.Len(t, findings.RootCauses(), 1, printed)
+		followRemedy(c, findings.RootCauses()[0])
+		c.AwaitNoProblem()
+	})
+}
+
 // enableFirewall blocks the other machine's new connections to both processes of m.
 func enableFirewall(c *framework.Cluster, m framework.Machine, on bool) {
 	for _, name := range m.Processes() {
@@ -115,6 +154,9 @@ func followRemedy(c *framework.Cluster, f diagnose.Finding) {
 		c.Nodes.ByName[args[1]].Mem.SetCapacity(0)
 	case says(`Make sure that the monitors can reach the object store`):
 		c.Machines.HealBucket()
+	case says(`: understudy monitor remove (\w+) && understudy monitor add (\w+) (\S+)$`):
+		c.Admin.MustSend(http.MethodDelete, wire.PathMonitors+"/"+args[1], "")
+		c.Admin.MustSend(http.MethodPost, wire.PathMonitors, fmt.Sprintf(`{"name":%q,"address":%q}`, args[2], args[3]))
 	case says(`Start the machines of all monitors`):
 		for _, m := range framework.BothMachines() {
 			c.Machines.Start(m)

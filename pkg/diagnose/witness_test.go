@@ -1,0 +1,25 @@
+package diagnose
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestLogBehindWitness_ReplacesBucketOnlyIfBothAreBehind(t *testing.T) {
+	c := healthy()
+	addWitness(&c)
+	fallBehind := func(i int) {
+		c.Monitors[i].WitnessFault = "any text"
+		c.Monitors[i].LogBehindWitness = true
+	}
+
+	fallBehind(1)
+	require.Contains(t, Check(c, now)[0].NextStep, "wait until this one has caught up")
+	require.Empty(t, Check(c, now)[0].Command)
+
+	fallBehind(0)
+	causes := Check(c, now).RootCauses()
+	require.Len(t, causes, 1)
+	require.Equal(t, "understudy monitor remove vote && understudy monitor add vote https://s3.example.org/votes/shop", causes[0].Command)
+}
