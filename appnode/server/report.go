@@ -132,6 +132,7 @@ func (r *reporter) baseHeartbeat() wire.Heartbeat {
 			Generation:   *r.registry.generation.Load(),
 		},
 	}
+	hb.Memory.Requested = r.opts.RequestedMemory
 	if r.opts.Async {
 		// Priority 0 prevents promotion if the node is registered as an ordinary one, because there are too many.
 		hb.Async = true

@@ -40,16 +40,22 @@ func (o Options) Limits() quota.Limits {
 	return quota.LimitsFor(o.UsableMemory(), cmp.Or(o.OpenFiles, assumedOpenFiles))
 }
 
-// detectMemory sets o.Memory from the machine and cgroup, unless the flag has set it.
-func (o *Options) detectMemory() {
+// detectMemory sets o.Memory from the machine and cgroup, unless the flag has set a size that the machine has. machine
+// is in bytes, or 0 if unknown.
+//
+// A flag outlives a move to a smaller machine. A node that trusted it would be killed before it rejects a write, and one
+// that refused to start would leave its maps without a standby.
+func (o *Options) detectMemory(machine int64) {
 	o.memorySource = memoryFlag
-	if o.Memory != 0 {
+	if o.Memory != 0 && (machine == 0 || o.Memory <= machine) {
 		return
 	}
+
+	o.RequestedMemory = o.Memory
 	cgroup, err := memlimit.FromCgroup()
 	noLimit := errors.Is(err, memlimit.ErrNoLimit) || errors.Is(err, memlimit.ErrNoCgroup) ||
 		errors.Is(err, memlimit.ErrCgroupsNotSupported)
-	o.Memory, o.memorySource = chooseMemory(MachineMemory(), int64(cgroup), strconv.IntSize)
+	o.Memory, o.memorySource = chooseMemory(machine, int64(cgroup), strconv.IntSize)
 	if err != nil && !noLimit {
 		o.memorySource += " (cgroup limit unknown: " + err.Error() + ")"
 	}
@@ -107,6 +113,10 @@ func (o Options) LimitHeap() {
 	heap, _ := SetHeapLimit(o.Memory)
 	o.Log.Info().Str("memory", protocol.FormatSize(o.Memory)).Str("from", o.memorySource).Str("heap", heap).
 		Str("requests", protocol.FormatSize(budgets.Requests)).Msg("memory limits set")
+	if o.RequestedMemory != 0 {
+		o.Log.Warn().Str("requested", protocol.FormatSize(o.RequestedMemory)).Str("limit", protocol.FormatSize(o.Memory)).
+			Msg("--memory exceeds this machine's memory, using a lower limit")
+	}
 	if o.Memory < MinMemory {
 		o.Log.Warn().Str("needed", protocol.FormatFlagSize(MinMemory)).
 			Msg("insufficient memory: large requests may crash this process")

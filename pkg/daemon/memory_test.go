@@ -39,7 +39,7 @@ func TestLimitHeap_FollowsMemoryBudget(t *testing.T) {
 	o.LimitHeap()
 	require.Equal(t, before, debug.SetMemoryLimit(-1), "a daemon in a test does not own the process")
 
-	o.detectMemory()
+	o.detectMemory(1 << 30)
 	t.Setenv("GOMEMLIMIT", "1TiB")
 	o.LimitHeap()
 	require.Equal(t, before, debug.SetMemoryLimit(-1))
@@ -48,6 +48,26 @@ func TestLimitHeap_FollowsMemoryBudget(t *testing.T) {
 	o.LimitHeap()
 	require.EqualValues(t, 208<<20, debug.SetMemoryLimit(-1))
 	require.Contains(t, log.String(), `"memory":"256.0 MiB","from":"--memory","heap":"208.0 MiB","requests":"64.0 MiB"`)
+}
+
+func TestDetectMemory_LowersFlagOnSmallerMachine(t *testing.T) {
+	t.Setenv("GOMEMLIMIT", "1TiB") // Keeps LimitHeap from limiting the test.
+	const flag int64 = 1 << 30
+
+	for _, machine := range []int64{0, flag} {
+		o := Options{Memory: flag}
+		o.detectMemory(machine)
+		require.Equal(t, flag, o.Memory)
+		require.Zero(t, o.RequestedMemory)
+	}
+
+	var log bytes.Buffer
+	o := Options{Memory: flag, Log: zerolog.New(&log)}
+	o.detectMemory(512 << 20)
+	o.LimitHeap()
+	require.LessOrEqual(t, o.Memory, int64(384<<20), "the test's cgroup may allow even less")
+	require.Equal(t, flag, o.RequestedMemory)
+	require.Contains(t, log.String(), `"level":"warn","requested":"1.0 GiB"`)
 }
 
 func TestOptions_RejectsTooLittleMemory(t *testing.T) {

@@ -29,7 +29,7 @@ func (c *checker) memoryRemedy(n wire.NodeStatus) (nextStep, command string) {
 // rollingRestart returns a remedy that restarts each node. If a restart could stop requests or lose a replica, it
 // returns what has to happen first.
 func (c *checker) rollingRestart(nextStep, command string) (string, string) {
-	const reason = ", because raising the limit restarts each node"
+	const reason = ", because changing the limit restarts each node"
 
 	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(n wire.NodeStatus) bool { return n.Async || n.Removed })
 	if i := slices.IndexFunc(nodes, func(n wire.NodeStatus) bool { return n.Disk.Repairing != "" }); i >= 0 {
@@ -50,6 +50,29 @@ func (c *checker) rollingRestart(nextStep, command string) (string, string) {
 		return "Start " + nodes[i].Name + " first" + reason, ""
 	}
 	return nextStep, command
+}
+
+// checkMemoryLowered reports a node whose --memory exceeds the memory of its machine.
+func (c *checker) checkMemoryLowered(n wire.NodeStatus) {
+	if n.Memory.Requested == 0 {
+		return
+	}
+
+	// Round up, because join rejects a size that is lower than the current limit if the data does not fit.
+	const mib = 1 << 20
+	size := (n.Memory.Total + mib - 1) / mib * mib
+
+	f := Finding{
+		Code: MemoryLimitLowered, Subject: Subject{KindNode, n.Name},
+		Summary:  "the machine of " + n.Name + " has less memory than its --memory of " + protocol.FormatSize(n.Memory.Requested),
+		Impact:   "It uses at most " + protocol.FormatSize(n.Memory.Total) + ", so its maps are full sooner",
+		NextStep: "Lower the setting on the machine of " + n.Name + ", and further if an application runs there",
+		Command:  "understudy join --memory " + protocol.FormatFlagSize(size),
+	}
+	if !n.Async {
+		f.NextStep, f.Command = c.rollingRestart(f.NextStep, f.Command)
+	}
+	c.add(f)
 }
 
 // checkMemoryFull reports the maps whose primaries are rejecting writes for lack of memory. If the nodes' budget is the

@@ -80,3 +80,16 @@ func TestMemoryRemedy_RestartsOnlyWhenSafe(t *testing.T) {
 		})
 	}
 }
+
+func TestMemoryLimitLowered_SuggestsCurrentLimit(t *testing.T) {
+	c := healthy()
+	c.Nodes[0].Memory.Requested = 2 << 30
+	c.Nodes[0].Memory.Total = 351<<20 + 1
+
+	findings := Check(c, now)
+	require.Equal(t, "MEMORY_LIMIT_LOWERED", outline(findings))
+	require.Equal(t, "understudy join --memory 352MiB", findings[0].Command)
+
+	loseStandby(&c)
+	require.Empty(t, Check(c, now).WithCode(MemoryLimitLowered)[0].Command, "it would restart the last node")
+}

@@ -45,6 +45,7 @@ func (c *checker) checkNodes() {
 			c.checkDisk(n)
 			c.checkRunning(n)
 			c.checkSettings(n)
+			c.checkMemoryLowered(n)
 		}
 	}
 

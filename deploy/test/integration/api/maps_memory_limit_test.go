@@ -11,6 +11,7 @@ import (
 	appnode "understudy.example/appnode/server"
 	"understudy.example/client/operations/health"
 	"understudy.example/deploy/test/integration/framework"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
@@ -101,6 +102,32 @@ func TestMemoryFull_IsCriticalUntilRollingRestart(t *testing.T) {
 			c.WaitMaps("all replicas", framework.FullyReplicated)
 		}
 		require.Equal(t, health.Healthy, writeAndAssess().ExitCode)
+	})
+}
+
+// The standby returns on a smaller machine, with a limit below the size of its data. It must remain a standby.
+func TestMemoryLimit_LoweredStandbyStillTakesOver(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	framework.WithCluster(t, framework.TwoNodes(), func(t *testing.T, c *framework.Cluster) {
+		primary, standby := c.Roles()
+		require.Empty(t, c.Clients.PutBytes(c.LoadTarget, "default", "a", 200_000).Code())
+
+		c.Opts.Node = func(_ string, n *appnode.Options) {
+			n.RequestedMemory = 2 << 30
+			n.Memory = 256 << 20
+			n.AllMapsBytes = 100_000 // Spares the test from writing 50 MiB.
+		}
+		c.Nodes.Crash(standby)
+		c.Nodes.Start(standby)
+		time.Sleep(framework.SettleDelay)
+		c.WaitMaps("all replicas", framework.FullyReplicated)
+		require.Len(t, c.Findings(diagnose.MemoryLimitLowered), 1)
+
+		c.Nodes.Crash(primary)
+		c.Eventually("the standby takes over", func() bool { return c.IsServingPrimary(standby) })
+		requireOutOfMemory(c, c.Clients.PutBytes(c.LoadTarget, "default", "b", 1000), standby)
+		require.Empty(t, c.Clients.PutBytes(c.LoadTarget, "default", "a", 1000).Code(), "a write that shrinks the map should succeed")
 	})
 }
 
