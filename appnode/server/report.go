@@ -115,6 +115,7 @@ func (r *reporter) baseHeartbeat() wire.Heartbeat {
 		RequestStats: r.requests.stats.Read(),
 		AllowKill:    r.opts.AllowKill,
 		Encryption:   r.opts.EncryptionStatus(),
+		RestartFault: r.opts.RestartFault(),
 		Memory:       r.shared.Memory(),
 		Budgets:      r.shared.Budgets(r.registry.nodeName),
 		NodeReport: protocol.NodeReport{

@@ -31,10 +31,10 @@ import (
 // Settings is implemented by a daemon's options type, which embeds [Options].
 type Settings interface {
 	Validate() error
-	logger() zerolog.Logger
+	common() Options
 }
 
-func (o Options) logger() zerolog.Logger { return o.Log }
+func (o Options) common() Options { return o }
 
 // Main runs a daemon and returns its exit code. It calls options to parse args, which exclude the program name,
 // validates the result, and calls run with a context that is canceled on SIGINT or SIGTERM.
@@ -59,7 +59,20 @@ func Main[O Settings](args []string, stderr io.Writer, name string,
 		_, _ = fmt.Fprintf(out, "%s: %v\n", name, err)
 		return problem.ExitUsage
 	}
-	restoreLogs := RedirectLogs(o.logger())
+
+	if check := o.common().restart; check != nil {
+		check.parse = func(settings []string) (*pflag.FlagSet, error) {
+			discard := spool.New(io.Discard)
+			defer discard.Close()
+			next, err := options(append(settings, args...), discard)
+			if err != nil {
+				return nil, err
+			}
+			return next.common().flags, next.Validate()
+		}
+	}
+
+	restoreLogs := RedirectLogs(o.common().Log)
 	defer restoreLogs()
 	if err := run(ctx, o); err != nil {
 		_, _ = fmt.Fprintf(out, "%s: %v\n", name, err)

@@ -20,7 +20,7 @@ type fakeOptions struct{ err error }
 
 func (o fakeOptions) Validate() error { return o.err }
 
-func (fakeOptions) logger() zerolog.Logger { return zerolog.Nop() }
+func (fakeOptions) common() Options { return Options{Log: zerolog.Nop()} }
 
 func TestMain_ReturnsExitCode(t *testing.T) {
 	errInjected := errors.New("injected error")

@@ -70,6 +70,8 @@ type Options struct {
 	DiskErr func() error
 	// BackupFailed returns [wire.MonitorReport.BackupFailed]. It may be nil, and must not block.
 	BackupFailed func() bool
+	// RestartFault returns [wire.MonitorReport.RestartFault]. It may be nil, and must not block.
+	RestartFault func() *wire.RestartFault
 
 	Build    protocol.BuildInfo // this monitor's version and feature level
 	Settings protocol.Settings  // initial settings; ignored by an existing registry
@@ -98,6 +100,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.BackupFailed == nil {
 		o.BackupFailed = func() bool { return false }
+	}
+	if o.RestartFault == nil {
+		o.RestartFault = func() *wire.RestartFault { return nil }
 	}
 	if o.OnChange == nil {
 		o.OnChange = func(registry.Registry) {}

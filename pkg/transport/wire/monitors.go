@@ -69,6 +69,8 @@ type MonitorReport struct {
 	DiskFault string `json:"disk_fault,omitempty"`
 	// BackupFailed is set if the last scheduled backup on this monitor's machine failed.
 	BackupFailed bool `json:"backup_failed,omitzero"`
+	// RestartFault is set if this monitor would not start again.
+	RestartFault *RestartFault `json:"restart_fault,omitempty"`
 	// Witness is this monitor's status for the witness, if there is one.
 	Witness *protocol.WitnessStatus `json:"witness,omitempty"`
 	// Alert is set in the responses of a monitor that has a hook.

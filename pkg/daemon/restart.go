@@ -1,0 +1,168 @@
+package daemon
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+// restartInterval is the time between two checks. A fault is reported once two in a row have found it, so that a file
+// that is being replaced, or a unit that is disabled just before it is stopped, raises no alarm.
+const restartInterval = 15 * time.Second
+
+// restartCheck finds out whether a packaged daemon would start again. A running process has no need for its unit, its
+// program or its settings, so a mistake in them would otherwise show only after a reboot. The check only reads files,
+// and only the status uses its result.
+type restartCheck struct {
+	root    systemd.Root
+	kind    string // "monitor" or "node"
+	program string // the path of the binary
+	flags   *pflag.FlagSet
+	// parse validates the daemon's command line with settings in front of it, and returns the resulting flags.
+	parse func(settings []string) (*pflag.FlagSet, error)
+
+	// Only what existed at the start can go missing. A directory service may provide the account, and a drop-in the
+	// settings.
+	hadAccount, hadSettings bool
+
+	fault atomic.Pointer[wire.RestartFault]
+}
+
+// newRestartCheck returns nil unless the process runs in the package's unit for kind.
+func newRestartCheck(root systemd.Root, kind string, flags *pflag.FlagSet) *restartCheck {
+	c := &restartCheck{root: root, kind: kind, flags: flags}
+	program, err := os.Executable()
+	if err != nil || !root.IsRunningAs(c.unit()) {
+		return nil
+	}
+
+	c.program = program
+	return c
+}
+
+func (c *restartCheck) unit() string { return "understudy-" + c.kind + ".service" }
+
+func (c *restartCheck) settingsFile() string { return "/etc/understudy/" + c.kind + ".env" }
+
+// RestartFault returns what would keep this process from starting again, or nil if nothing is known. It does not block.
+func (o Options) RestartFault() *wire.RestartFault {
+	if o.restart == nil {
+		return nil
+	}
+	return o.restart.fault.Load()
+}
+
+// CheckRestart keeps [Options.RestartFault] current until ctx is done. It returns immediately unless [Main] runs in one
+// of the package's units.
+func (o Options) CheckRestart(ctx context.Context) error {
+	c := o.restart
+	if c == nil {
+		return nil
+	}
+
+	c.hadAccount = c.listsAccount()
+	_, err := os.Stat(c.root.Path(c.settingsFile()))
+	c.hadSettings = err == nil
+
+	var previous wire.RestartFault
+	for wake.Sleep(ctx, wake.Until(restartInterval)) == nil {
+		fault, err := c.check()
+		switch reported := c.fault.Load(); {
+		case err == nil:
+			c.fault.Store(nil)
+		case fault == previous && (reported == nil || *reported != fault):
+			o.Log.Warn().Err(err).Msg("a restart would fail")
+			c.fault.Store(&fault)
+		}
+		previous = fault
+	}
+	return nil
+}
+
+// check returns the first fault, in the order in which a start would meet it. The error is only for the log, because it
+// can quote a secret setting. A masked unit needs no check: systemd ignores its notifications, so the watchdog stops it.
+func (c *restartCheck) check() (wire.RestartFault, error) {
+	switch {
+	case !c.root.IsEnabled(c.unit()):
+		return wire.RestartFault{Kind: wire.RestartDisabled}, errors.New("the unit is disabled")
+	case c.hadAccount && !c.listsAccount():
+		return wire.RestartFault{Kind: wire.RestartPackage}, errors.New("the account understudy is missing")
+	}
+	if info, err := os.Stat(c.program); err != nil || info.Mode()&0o111 == 0 {
+		return wire.RestartFault{Kind: wire.RestartPackage}, fmt.Errorf("%s is missing or not executable", c.program)
+	}
+
+	flags, err := c.parseSettings()
+	if err != nil {
+		return wire.RestartFault{Kind: wire.RestartSettings, File: c.settingsFile()}, err
+	}
+
+	var fault wire.RestartFault
+	flags.Visit(func(f *pflag.Flag) {
+		if placeholder, _ := pflag.UnquoteUsage(f); placeholder != "file" || err != nil {
+			return
+		}
+		if err = checkFile(f.Value.String(), f.Name == "secret-file"); err != nil {
+			fault = wire.RestartFault{Kind: wire.RestartFile, File: protocol.SanitizeLine(f.Value.String(), protocol.MaxFaultLength)}
+		}
+	})
+	return fault, err
+}
+
+func (c *restartCheck) listsAccount() bool {
+	accounts, err := os.ReadFile(c.root.Path("/etc/passwd"))
+	return err == nil && bytes.Contains(accounts, []byte("\nunderstudy:"))
+}
+
+// parseSettings returns the flags with which the daemon would start, given the current contents of its settings file.
+func (c *restartCheck) parseSettings() (*pflag.FlagSet, error) {
+	// Other errors prove nothing, because systemd reads the file as root.
+	variables, err := c.root.ReadEnvironment(c.settingsFile())
+	if c.hadSettings && errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+
+	var settings []string
+	c.flags.VisitAll(func(f *pflag.Flag) {
+		if value := variables[variableFor(f.Name)]; value != "" {
+			settings = append(settings, "--"+f.Name+"="+value)
+		}
+	})
+	return c.parse(settings)
+}
+
+// checkFile returns an error if the daemon could not load a file that a flag names.
+func checkFile(name string, isSecret bool) error {
+	info, err := os.Stat(name)
+	if name == "" || (err == nil && !info.Mode().IsRegular()) {
+		return nil // A pipe can be read only once.
+	}
+	if err != nil {
+		return err
+	}
+
+	text, err := os.ReadFile(name)
+	switch {
+	case !isSecret:
+		return err
+	case errors.Is(err, fs.ErrPermission) && info.Mode()&0o400 != 0:
+		return nil // The unit gives the secret to the service account before each start.
+	case err != nil:
+		return err
+	}
+	_, err = secure.ParseSecret(name, text)
+	return err
+}
