@@ -20,7 +20,7 @@ make_machine() {
     ip link delete "$1"
     ip netns delete "$1"
     ip neighbour flush dev switch
-    umount "$disk/root"
+    umount --recursive "$disk/root"
     rm -rf "$disk"
   fi
   mkdir -p "$disk"/{changes,work,root}
