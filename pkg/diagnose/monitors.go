@@ -229,7 +229,8 @@ func (c *checker) checkHook(m wire.MonitorStatus) {
 		NextStep: "Restart " + m.Name + " with the --webhook or --hook-command of " + source,
 	}
 	if !isLoopback(m.Address) {
-		f.NextStep = "Copy the hook's lines in /etc/understudy/monitor.env from " + source + " to " + m.Name + ", and restart " + m.Name
+		f.NextStep = "Copy the hook's lines in /etc/understudy/monitor.env from " + source + " to " + m.Name +
+			", and restart " + m.Name
 		f.Command = "systemctl restart understudy-monitor"
 	}
 	c.add(f)
