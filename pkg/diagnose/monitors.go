@@ -11,6 +11,8 @@ import (
 )
 
 func (c *checker) checkMonitors() {
+	c.checkWitnessAhead()
+
 	processes := c.MonitorProcesses()
 	for _, m := range processes {
 		c.checkMonitor(m)
@@ -91,6 +93,7 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 			Command:  startCommand(m.Address, "understudy-monitor"),
 		})
 	case partition != nil: // The bucket works, and is right to exclude this monitor.
+	case c.clusterCause(WitnessUnusable) != nil: // checkWitnessAhead has covered both monitors.
 	case m.WitnessPending: // A monitor that has failed still counts as reachable until its peer next queries it.
 		c.add(Finding{
 			Code: MonitorNotInSync, Subject: s, Cause: diskFault,
@@ -100,7 +103,12 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 			Detail:   m.WitnessFault,
 		})
 	case m.LogBehindWitness:
-		c.add(c.logBehindFinding(m))
+		c.add(Finding{
+			Code: WitnessUnusable, Subject: s,
+			Summary:  "the log of monitor " + m.Name + " is behind the bucket",
+			Impact:   needsPeer,
+			NextStep: "Make sure that the other monitor runs, and wait until this one has caught up with it",
+		})
 	case m.WitnessFault != "" && c.lacksQuorum && !witness.Reachable:
 		c.add(Finding{
 			Code: WitnessUnusable, Subject: s,
@@ -120,27 +128,25 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 	}
 }
 
-// logBehindFinding describes a monitor whose log is behind the bucket. If the other monitor has the missing entries,
-// Raft cures that. If it lacks them too, as after both machines were reverted to snapshots, only a new witness does.
-func (c *checker) logBehindFinding(m wire.MonitorStatus) Finding {
-	f := Finding{
-		Code: WitnessUnusable, Subject: Subject{KindMonitor, m.Name},
-		Summary:  "the log of monitor " + m.Name + " is behind the bucket",
-		Impact:   needsPeer,
-		NextStep: "Make sure that the other monitor runs, and wait until this one has caught up with it",
-	}
-
-	mayHaveEntries := func(other wire.MonitorStatus) bool { return !other.Reachable || !other.LogBehindWitness }
-	if slices.ContainsFunc(c.MonitorProcesses(), mayHaveEntries) {
-		return f
-	}
-
-	// Both monitors have the same fault, so the first one's finding covers the second.
+// checkWitnessAhead reports that no monitor has the entries that the bucket has seen, as after both machines were
+// reverted to snapshots. Raft cannot cure that, so only a new witness does.
+func (c *checker) checkWitnessAhead() {
 	witness, _ := c.Witness()
-	f.Cause = c.cause(KindMonitor, []string{c.MonitorProcesses()[0].Name}, WitnessUnusable)
-	f.NextStep = "Stop any clone of these machines, then remove the bucket and add it again"
-	f.Command = "understudy monitor remove " + witness.Name + " && understudy monitor add " + witness.Name + " " + witness.Address
-	return f
+	isBehind := func(m wire.MonitorStatus) bool { return m.LogBehindWitness }
+	mayHaveEntries := func(m wire.MonitorStatus) bool {
+		return !m.Reachable || (slices.Contains(witness.InSync, m.Name) && !m.LogBehindWitness)
+	}
+	if !slices.ContainsFunc(c.Monitors, isBehind) || slices.ContainsFunc(c.MonitorProcesses(), mayHaveEntries) {
+		return
+	}
+
+	c.add(Finding{
+		Code: WitnessUnusable, Subject: clusterSubject,
+		Summary:  "the monitors' logs are behind the bucket",
+		Impact:   "Neither can continue without the other",
+		NextStep: "Stop any clone of these machines, then remove the bucket and add it again",
+		Command:  fmt.Sprintf("understudy monitor remove %[1]s && understudy monitor add %[1]s %[2]s", witness.Name, witness.Address),
+	})
 }
 
 // mergeMachineFaults makes one cause of each machine whose processes are all down.

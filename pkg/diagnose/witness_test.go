@@ -9,6 +9,7 @@ import (
 func TestLogBehindWitness_ReplacesBucketOnlyIfBothAreBehind(t *testing.T) {
 	c := healthy()
 	addWitness(&c)
+	c.Monitors[2].InSync = []string{"m1", "m2"}
 	fallBehind := func(i int) {
 		c.Monitors[i].WitnessFault = "any text"
 		c.Monitors[i].LogBehindWitness = true
@@ -22,4 +23,10 @@ func TestLogBehindWitness_ReplacesBucketOnlyIfBothAreBehind(t *testing.T) {
 	causes := Check(c, now).RootCauses()
 	require.Len(t, causes, 1)
 	require.Equal(t, "understudy monitor remove vote && understudy monitor add vote https://s3.example.org/votes/shop", causes[0].Command)
+
+	// The machines stopped one after the other, so the bucket lists only the second.
+	c.Monitors[2].InSync = []string{"m2"}
+	c.Monitors[0].LogBehindWitness = false
+	c.Monitors[0].WitnessPending = true
+	require.Equal(t, causes, Check(c, now).RootCauses())
 }
