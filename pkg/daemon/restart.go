@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -22,6 +24,9 @@ import (
 // restartInterval is the time between two checks. A fault is reported once two in a row have found it, so that a file
 // that is being replaced, or a unit that is disabled just before it is stopped, raises no alarm.
 const restartInterval = 15 * time.Second
+
+// chownedFiles may belong to root, because deploy/package/daemon.service gives them to the account before each start.
+var chownedFiles = []string{"/etc/understudy/secret", "/etc/understudy/bucket-key"}
 
 // restartCheck finds out whether a packaged daemon would start again. A running process has no need for its unit, its
 // program or its settings, so a mistake in them would otherwise show only after a reboot. The check only reads files,
@@ -115,8 +120,16 @@ func (c *restartCheck) check() (wire.RestartFault, error) {
 		if placeholder, _ := pflag.UnquoteUsage(f); placeholder != "file" || err != nil {
 			return
 		}
-		if err = checkFile(f.Value.String(), f.Name == "secret-file"); err != nil {
-			fault = wire.RestartFault{Kind: wire.RestartFile, File: protocol.SanitizeLine(f.Value.String(), protocol.MaxFaultLength)}
+
+		name := f.Value.String()
+		switch err = checkFile(name, f.Name == "secret-file"); {
+		case err == nil:
+		case errors.Is(err, fs.ErrPermission) && slices.Contains(chownedFiles, name):
+			err = nil
+		case filepath.IsAbs(name):
+			fault = wire.RestartFault{Kind: wire.RestartFile, File: protocol.SanitizeLine(name, protocol.MaxFaultLength)}
+		default: // It may be a secret that was pasted in place of its file's name.
+			fault = wire.RestartFault{Kind: wire.RestartSettings, File: c.settingsFile()}
 		}
 	})
 	return fault, err
@@ -155,12 +168,7 @@ func checkFile(name string, isSecret bool) error {
 	}
 
 	text, err := os.ReadFile(name)
-	switch {
-	case !isSecret:
-		return err
-	case errors.Is(err, fs.ErrPermission) && info.Mode()&0o400 != 0:
-		return nil // The unit gives the secret to the service account before each start.
-	case err != nil:
+	if err != nil || !isSecret {
 		return err
 	}
 	_, err = secure.ParseSecret(name, text)

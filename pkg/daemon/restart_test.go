@@ -96,6 +96,7 @@ func TestRestartCheck_ReportsFaultUntilFixed(t *testing.T) {
 		"no settings":      {wire.RestartSettings, func(n *packagedNode) { n.remove(nodeSettings) }},
 		"invalid settings": {wire.RestartSettings, func(n *packagedNode) { n.write(nodeSettings, "UNDERSTUDY_MEMORY=1,5GiB") }},
 		"missing key":      {wire.RestartFile, func(n *packagedNode) { n.write(nodeSettings, "UNDERSTUDY_TLS_KEY="+n.root.Path("/key")) }},
+		"pasted key":       {wire.RestartSettings, func(n *packagedNode) { n.write(nodeSettings, "UNDERSTUDY_TLS_KEY=hunter2") }},
 		"no secret":        {wire.RestartFile, func(n *packagedNode) { n.remove(nodeSecret) }},
 		"invalid secret":   {wire.RestartFile, func(n *packagedNode) { n.write(nodeSecret, "typo") }},
 	} {

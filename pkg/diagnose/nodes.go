@@ -217,7 +217,7 @@ func (c *checker) checkDiskFailed(n wire.NodeStatus) *Ref {
 		Code: DiskFailed, Subject: Subject{KindNode, n.Name},
 		Summary:  n.Name + " has a failed disk",
 		Impact:   cannotWrite,
-		NextStep: "Repair or replace the disk",
+		NextStep: "Check the owner and the mode of its files, and if those are right, repair or replace the disk",
 		Detail:   n.Disk.Failure,
 	})
 }
@@ -288,6 +288,8 @@ func (c *checker) addFailedRehearsal(n wire.NodeStatus, diskFault *Ref) {
 		Impact:   "It may be unable to take over or to restart, and its writes can fail at any time",
 		NextStep: "Make that path writable for the node again (check its owner, its mode, lsattr and dmesg)",
 		Detail:   n.Disk.Rehearsal.Error,
+
+		isPrediction: true,
 	}
 	if n.Disk.Rehearsal.NoSpace {
 		f.Code = DiskFull

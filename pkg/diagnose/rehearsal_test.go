@@ -64,3 +64,23 @@ func TestRehearsal_SeverityDependsOnRole(t *testing.T) {
 		})
 	}
 }
+
+// The primary still serves, so its failed rehearsal is not why the map has no standby.
+func TestRehearsal_ExplainsNoOtherFinding(t *testing.T) {
+	for _, rehearsal := range []protocol.Rehearsal{noSpace, noAccess} {
+		c := healthy()
+		maintainStandby(&c)
+		c.Nodes[0].Disk.Rehearsal = rehearsal
+
+		findings := Check(c, now)
+		require.Equal(t, NodeMaintenance, findings.WithCode(FailoverUnavailable)[0].Cause.Code)
+		require.Empty(t, findings.WithTraits(StopsNode))
+	}
+}
+
+// After chown -R root, the probe fails too. The disk is fine, and replacing it would discard a replica.
+func TestDiskFailed_SuggestsCheckingOwnerFirst(t *testing.T) {
+	c := healthy()
+	c.Nodes[1].Disk = protocol.Disk{Failure: "create generation.json.tmp: permission denied", Rehearsal: noAccess}
+	require.Contains(t, Check(c, now).WithCode(DiskFailed)[0].NextStep, "owner")
+}
