@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"understudy.example/appnode/internal/proxywatch"
 	"understudy.example/appnode/internal/replica"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
@@ -37,6 +38,7 @@ type reporter struct {
 	requests *requestCounters
 
 	monitorPorts *daemon.PortProbe
+	proxies      *proxywatch.Watcher
 
 	cache    heartbeatCache
 	stopping atomic.Bool // set by announceStop
@@ -118,6 +120,7 @@ func (r *reporter) baseHeartbeat() wire.Heartbeat {
 		RestartFault: r.opts.RestartFault(),
 		Memory:       r.shared.Memory(),
 		Budgets:      r.shared.Budgets(r.registry.nodeName),
+		Proxies:      r.proxies.Statuses(),
 		NodeReport: protocol.NodeReport{
 			Cluster:      r.dir.Cluster(),
 			Name:         r.opts.Name,

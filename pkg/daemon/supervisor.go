@@ -20,6 +20,8 @@ type Supervisor struct {
 	Notify func(message string) error
 	// Watchdog is how long the supervisor waits for a message before killing the process. Zero disables it.
 	Watchdog time.Duration
+	// BootID identifies the machine's current boot. It is empty outside the package's units.
+	BootID string
 }
 
 // SupervisorFromEnv returns the supervisor specified by the environment. The protocol is one datagram per message,
@@ -29,7 +31,7 @@ func SupervisorFromEnv(env func(string) string) Supervisor {
 	if socket == "" {
 		return Supervisor{}
 	}
-	s := Supervisor{Notify: func(message string) error {
+	s := Supervisor{BootID: env("MACHINE_BOOT_ID"), Notify: func(message string) error {
 		conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"})
 		if err != nil {
 			return err

@@ -140,6 +140,10 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 			c.Monitors[0].HasHook = true
 			c.Monitors[1].HasHook = true
 		}},
+		{"MAP_UNAVAILABLE > PROXY_DOWN", "", func(c *wire.Cluster) {
+			c.Maps[0].Serving = false
+			c.Nodes[1].Proxies = []wire.ProxyStatus{{Name: "a", State: wire.ProxyFailing}, {Name: "b", State: wire.ProxyUnchecked}}
+		}},
 		{"MONITOR_COLOCATED", "app1 and m1 are on the same machine", func(c *wire.Cluster) { c.Monitors[0].Address = "10.0.0.1:1" }},
 		{"NODE_REJECTED", "the monitors reject app9 at h:1", func(c *wire.Cluster) { c.Rejected = []wire.NodeEvidence{{Name: "app9", Address: "h:1"}} }},
 		{"STRAY_REPLICA", "app2 is a spare, but keeps its replica of map a", func(c *wire.Cluster) {

@@ -9,6 +9,7 @@
 #                      machines, a valid access key for the bucket, and a hook that delivers the alert.
 #   A restart needs    units that are enabled and not masked, the programs, their account, valid settings, the secret,
 #                      the certificate of the bucket's CA, and data that is as recent as the bucket's.
+#   The application needs a proxy that is installed, enabled and running, with a login that new connections accept.
 
 # mistake NAME DAMAGE STEP [CURE] adds a row. DAMAGE and CURE are lines of shell for this script. STEP is a pattern for
 # the next step that the status should print, and CURE does what that step says in prose. If the status also prints a
@@ -19,7 +20,7 @@ list_mistakes() {
   mistake full_disk 'fill_disk app2' 'Free .*space' "on app2 'rm $data/log*'"
   mistake downsized 'downsize app2' 'join --memory'
   mistake snapshots revert_to_snapshots 'monitor remove'
-  mistake replaced_without_hook replace_standby 'Copy .*monitor.env' 'set_webhook app2'
+  mistake replaced_without_hook 'replace_standby; succeeds app2 understudy proxy --install shop' 'Copy .*monitor.env' 'set_webhook app2'
   mistake rate_limit "reject_connections app2 'limit rate over 12/minute burst 6 packets'" 'rate limit' 'on app2 nft flush ruleset'
 
   mistake closed_firewall 'reject_connections app2' 'Open .*8080' 'on app2 nft flush ruleset'
@@ -33,6 +34,12 @@ list_mistakes() {
   mistake deleted_secret "on app2 mv $etc/secret ." 'secret' "on app2 mv secret $etc"
   mistake deleted_program 'on app2 rm /usr/bin/understudy-node' 'Reinstall' "install app2 $version --reinstall"
   mistake deleted_account 'on app2 userdel --force understudy' 'Reinstall' "install app2 $version --reinstall"
+
+  mistake stopped_proxy 'on app2 systemctl stop understudy-proxy@shop.socket' 'proxy --install shop'
+  mistake disabled_proxy 'on app2 systemctl disable understudy-proxy@shop' 'proxy --install shop'
+  mistake revoked_proxy 'succeeds app1 understudy user remove shop.app2' 'proxy --install shop'
+  mistake forgotten_proxy 'rotate_secret app1' 'proxy --install shop'
+  mistake replaced_without_proxy 'replace_standby; set_webhook app2; on app2 systemctl restart understudy-monitor' 'original flags'
 
   limit deleted_ca 'on app2 rm /etc/ssl/certs/store.pem' 'reads the trusted CA certificates only once'
   limit wrong_webhook "on app2 'sed -i s/:9100/:9101/ $etc/monitor.env; systemctl restart understudy-monitor'" "do not test the alert's destination"
@@ -70,7 +77,16 @@ replace_standby() {
   power_off app2
   new_ext4_machine app2 2
   token app1 | expect "$fault_tolerant" app2 understudy join --replace --memory 1GiB
-  succeeds app2 understudy proxy --install shop
+}
+
+# rotate_secret MACHINE follows docs/security.md, but reruns the proxy's installer only on MACHINE.
+rotate_secret() {
+  local m secret
+  secret=$(on app1 understudy cluster new-secret)
+  for m in app1 app2; do on $m "cat >>$etc/secret" <<<"$secret"; done
+  sleep 6
+  succeeds "$1" understudy proxy --install shop
+  for m in app1 app2; do on $m sed -i 1d $etc/secret; done
 }
 
 # reject_connections MACHINE [CONDITION] spares the established connections, as a firewall's reload does.

@@ -25,6 +25,10 @@ const (
 // load on the map: concurrent callers share one read, and its result is cached briefly. Health is safe for concurrent
 // use.
 type Health struct {
+	// Also, if set before the first check, is a further condition that is checked after a successful read. It is never
+	// called concurrently.
+	Also func() error
+
 	read func(ctx context.Context) error
 
 	mu   sync.Mutex   // guards last
@@ -60,6 +64,9 @@ func (h *Health) Err() error {
 		ctx, cancel := context.WithTimeout(access.WithPeer(context.Background(), access.Peer{}), healthTimeout)
 		defer cancel()
 		probe.err = h.read(ctx)
+		if probe.err == nil && h.Also != nil {
+			probe.err = h.Also()
+		}
 		close(probe.done)
 	}
 	<-probe.done

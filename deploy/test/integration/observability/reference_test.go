@@ -1,9 +1,11 @@
 package observability
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"maps"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -19,6 +21,7 @@ import (
 	"understudy.example/deploy/test/integration/framework"
 	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/sys/spool"
+	"understudy.example/pkg/sys/systemd"
 )
 
 //nolint:lll // Markdown paragraphs are not wrapped.
@@ -81,7 +84,12 @@ func metricsReference(t *testing.T) string {
 	o := framework.WithSpreadReads(framework.Options{
 		Nodes: 2, Secret: true,
 		Monitor: func(o *monitor.Options) { o.Hook.URL, o.Output = "http://hook:80/", output },
-		Node:    func(_ string, o *appnode.Options) { o.MaxBytes, o.Output = 64<<20, output },
+		Node: func(_ string, o *appnode.Options) {
+			o.MaxBytes, o.Output = 64<<20, output
+			o.Supervisor.BootID = "boot"
+			o.InstalledProxies = func() map[string]systemd.Proxy { return map[string]systemd.Proxy{"shop": {Address: "127.0.0.1:1"}} }
+			o.DialProxy = func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }
+		},
 	})
 	monitors, nodes := map[string]string{}, map[string]string{}
 	framework.WithCluster(t, o, func(_ *testing.T, c *framework.Cluster) {

@@ -1,0 +1,194 @@
+// Package proxywatch checks the proxy services of a node's machine in the way that their applications reach them. Only
+// the status uses the results.
+//
+// The node checks the proxies, because a proxy that cannot log in could not report that. It learns of them from systemd's
+// files, because a list in the registry would need a feature level.
+//
+// The package may import pkg, but none of the node's other packages.
+package proxywatch
+
+import (
+	"context"
+	"maps"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/wire"
+)
+
+const (
+	// Interval is the time between the starts of two checks, and the timeout of each.
+	Interval = 10 * time.Second
+	// maxHeaderBytes limits what is read of a response.
+	maxHeaderBytes = 4 << 10
+)
+
+// Options configures [New]. All fields are required.
+type Options struct {
+	Node   string // the node's name
+	BootID string
+	// Installed returns the machine's proxies, as [systemd.Root.Proxies] does.
+	Installed func() map[string]systemd.Proxy
+	// Users returns the cluster's users.
+	Users func() []protocol.User
+	// Dial connects to an address of this machine, without TLS.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// Read reads from the cluster through the node. If that fails too, the cluster or the host is at fault, and not a proxy.
+	Read func() error
+}
+
+// Watcher checks a machine's proxies. It is safe for concurrent use.
+type Watcher struct {
+	opts     Options
+	statuses atomic.Pointer[[]wire.ProxyStatus]
+}
+
+// New returns a watcher. Call [Watcher.Run] to start it.
+func New(o Options) *Watcher { return &Watcher{opts: o} }
+
+// Statuses returns the latest results, sorted by name. It does not block. The caller must not modify them.
+func (w *Watcher) Statuses() []wire.ProxyStatus {
+	if statuses := w.statuses.Load(); statuses != nil {
+		return *statuses
+	}
+	return nil
+}
+
+// Host returns this machine's identity if user belongs to a proxy that is installed here, and otherwise the zero value.
+func (w *Watcher) Host(user string) wire.ProxyHost {
+	name, isOwn := strings.CutSuffix(user, "."+w.opts.Node)
+	if !isOwn || w.opts.BootID == "" {
+		return wire.ProxyHost{}
+	}
+	if _, ok := w.opts.Installed()[name]; !ok {
+		return wire.ProxyHost{}
+	}
+	return wire.ProxyHost{Node: w.opts.Node, BootID: w.opts.BootID}
+}
+
+// Run checks the proxies until ctx is done.
+func (w *Watcher) Run(ctx context.Context) {
+	var histories map[string]*history
+	for {
+		next := time.Now().Add(Interval)
+		histories = w.follow(histories)
+		w.publish(histories) // A hung proxy must not hide a new one for a whole round.
+
+		var checks sync.WaitGroup
+		for _, h := range histories {
+			checks.Go(func() { w.check(ctx, h) })
+		}
+		checks.Wait()
+		if ctx.Err() != nil {
+			return
+		}
+
+		w.publish(histories)
+		if wake.Sleep(ctx, time.Until(next)) != nil {
+			return
+		}
+	}
+}
+
+// follow returns a history for each proxy that should run here, and continues those in old.
+func (w *Watcher) follow(old map[string]*history) map[string]*history {
+	installed := w.opts.Installed()
+
+	// A Unix socket would not admit the node's account.
+	var names []string
+	for _, name := range slices.Sorted(maps.Keys(installed)) {
+		if _, err := netip.ParseAddrPort(installed[name].Address); err == nil && protocol.CheckName("proxy", name) == nil {
+			names = append(names, name)
+		}
+	}
+
+	// The installer creates such users, and they outlive their machine.
+	for _, u := range w.opts.Users() {
+		name, isOwn := strings.CutSuffix(u.Name, "."+w.opts.Node)
+		_, isInstalled := installed[name]
+		if isOwn && !isInstalled && len(u.Grants) == 1 && u.Grants[0].Permission == protocol.PermWrite {
+			names = append(names, name)
+		}
+	}
+
+	histories := map[string]*history{}
+	for _, name := range names[:min(len(names), wire.MaxProxies)] {
+		h := old[name]
+		if h == nil || h.proxy.Address != installed[name].Address { // It was just installed, moved or removed.
+			h = &history{state: wire.ProxyUnchecked}
+		}
+		h.proxy = installed[name]
+		histories[name] = h
+	}
+	return histories
+}
+
+func (w *Watcher) publish(histories map[string]*history) {
+	var statuses []wire.ProxyStatus
+	for _, name := range slices.Sorted(maps.Keys(histories)) {
+		if h := histories[name]; h.proxy.Address != "" || h.state == wire.ProxyMissing {
+			statuses = append(statuses, wire.ProxyStatus{Name: name, State: h.state})
+		}
+	}
+	w.statuses.Store(&statuses)
+}
+
+// check probes one proxy, and records the result in h.
+func (w *Watcher) check(ctx context.Context, h *history) {
+	if h.proxy.Address == "" {
+		h.fail(wire.ProxyMissing)
+		return
+	}
+
+	state, run := w.probe(ctx, h.proxy.Address)
+	h.countRestart(time.Now(), run)
+
+	switch {
+	case state == wire.ProxyServing:
+		h.pass()
+	case ctx.Err() == nil && w.opts.Read() == nil:
+		h.fail(state)
+	default:
+		h.excuse()
+	}
+}
+
+// probe requests /health on a new connection, and returns the state that it shows and the process that responded. Any
+// local user may hold that port, so the body is not read, and nothing of the response may be reported.
+func (w *Watcher) probe(ctx context.Context, address string) (state wire.ProxyState, run string) {
+	ctx, cancel := context.WithTimeout(ctx, Interval)
+	defer cancel()
+
+	// The proxy accepts this host name on every socket.
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost/health", nil)
+	if err != nil {
+		return wire.ProxyUnresponsive, ""
+	}
+	transport := &http.Transport{
+		DialContext: func(_ context.Context, network, _ string) (net.Conn, error) {
+			return w.opts.Dial(ctx, network, address) // The transport's own context outlives the request.
+		},
+		DisableKeepAlives:      true,
+		MaxResponseHeaderBytes: maxHeaderBytes,
+	}
+	res, err := transport.RoundTrip(req)
+	if err != nil {
+		return wire.ProxyUnresponsive, ""
+	}
+	defer res.Body.Close()
+
+	run = res.Header.Get(wire.HeaderRun)
+	if res.StatusCode != http.StatusOK {
+		return wire.ProxyFailing, run
+	}
+	return wire.ProxyServing, run
+}

@@ -1,0 +1,191 @@
+package proxywatch
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/transport/wire"
+)
+
+// machine is the world of a watcher on the node app1. Tests change it between two checks.
+type machine struct {
+	*Watcher
+	mu        sync.Mutex
+	installed map[string]systemd.Proxy
+	users     []protocol.User
+	respond   func(w io.Writer) // nil refuses the connection
+	readErr   error
+}
+
+func respondWith(status int, run string) func(io.Writer) {
+	return func(w io.Writer) { fmt.Fprintf(w, "HTTP/1.1 %d X\r\n%s: %s\r\n\r\n", status, wire.HeaderRun, run) }
+}
+
+func (m *machine) dial(context.Context, string, string) (net.Conn, error) {
+	respond := locked(m, &m.respond)()
+	if respond == nil {
+		return nil, errors.New("connection refused")
+	}
+
+	client, server := net.Pipe()
+	go func() {
+		defer server.Close()
+		_, _ = http.ReadRequest(bufio.NewReader(server))
+		respond(server)
+		_, _ = io.Copy(io.Discard, server) // The watcher must close the connection, or this goroutine fails the test.
+	}()
+	return client, nil
+}
+
+func locked[T any](m *machine, field *T) func() T {
+	return func() T {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		return *field
+	}
+}
+
+// after makes a change, waits for some checks, and returns the state of the first proxy.
+func (m *machine) after(checks time.Duration, change func()) wire.ProxyState {
+	m.mu.Lock()
+	change()
+	m.mu.Unlock()
+
+	time.Sleep(checks * Interval)
+	if statuses := m.Statuses(); len(statuses) > 0 {
+		return statuses[0].State
+	}
+	return ""
+}
+
+func noChange() {}
+
+func withMachine(t *testing.T, test func(t *testing.T, m *machine)) {
+	synctest.Test(t, func(t *testing.T) {
+		m := &machine{
+			installed: map[string]systemd.Proxy{"shop": {Address: "127.0.0.1:1", IsEnabled: true}},
+			respond:   respondWith(http.StatusOK, "first"),
+		}
+		m.Watcher = New(Options{
+			Node: "app1", BootID: "boot", Dial: m.dial,
+			Installed: locked(m, &m.installed), Users: locked(m, &m.users), Read: locked(m, &m.readErr),
+		})
+		go m.Run(t.Context())
+
+		time.Sleep(Interval / 2)
+		require.Equal(t, []wire.ProxyStatus{{Name: "shop", State: wire.ProxyServing}}, m.Statuses())
+		test(t, m)
+	})
+}
+
+func TestWatcher_ReportsThirdFailure(t *testing.T) {
+	for name, test := range map[string]struct {
+		respond func(io.Writer)
+		want    wire.ProxyState
+	}{
+		"stopped":     {nil, wire.ProxyUnresponsive},
+		"failing":     {respondWith(http.StatusServiceUnavailable, "first"), wire.ProxyFailing},
+		"redirect":    {respondWith(http.StatusFound, "first"), wire.ProxyFailing},
+		"garbage":     {func(w io.Writer) { fmt.Fprint(w, "\x1b[2J-ERR\r\n") }, wire.ProxyUnresponsive},
+		"huge header": {respondWith(http.StatusOK, strings.Repeat("x", 2*maxHeaderBytes)), wire.ProxyUnresponsive},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withMachine(t, func(t *testing.T, m *machine) {
+				require.Equal(t, wire.ProxyServing, m.after(maxFailures-1, func() { m.respond = test.respond }))
+				require.Equal(t, test.want, m.after(1, noChange))
+				require.Equal(t, wire.ProxyServing, m.after(1, func() { m.respond = respondWith(http.StatusOK, "first") }))
+			})
+		})
+	}
+}
+
+func TestWatcher_TimesOutOnHungProxy(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		require.Equal(t, wire.ProxyServing, m.after(maxFailures, func() { m.respond = func(io.Writer) {} }))
+		require.Equal(t, wire.ProxyUnresponsive, m.after(1, noChange))
+	})
+}
+
+func TestWatcher_ReadsNoBody(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		endless := func(w io.Writer) {
+			respondWith(http.StatusOK, "first")(w)
+			for err := error(nil); err == nil; {
+				_, err = w.Write(make([]byte, 1<<10))
+			}
+		}
+		require.Equal(t, wire.ProxyServing, m.after(2*maxFailures, func() { m.respond = endless }))
+	})
+}
+
+func TestWatcher_OutageNeitherRaisesNorEndsFault(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		m.after(maxFailures-1, func() { m.respond = nil })
+		require.Equal(t, wire.ProxyUnchecked, m.after(10, func() { m.readErr = errors.New("no primary") }))
+		require.Equal(t, wire.ProxyUnchecked, m.after(maxFailures-1, func() { m.readErr = nil }))
+		require.Equal(t, wire.ProxyUnresponsive, m.after(1, noChange))
+		require.Equal(t, wire.ProxyUnresponsive, m.after(10, func() { m.readErr = errors.New("no primary") }))
+	})
+}
+
+func TestWatcher_ReportsRestartsUntilStable(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		restart := func() { m.respond = respondWith(http.StatusOK, time.Now().String()) }
+		for range maxRestarts - 1 {
+			require.Equal(t, wire.ProxyServing, m.after(stableTime/Interval, restart))
+		}
+		require.Equal(t, wire.ProxyRestarting, m.after(stableTime/Interval, restart))
+		require.Equal(t, wire.ProxyServing, m.after(1, noChange))
+	})
+}
+
+func TestWatcher_FollowsInstallation(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		install := func(p systemd.Proxy) func() { return func() { m.installed = map[string]systemd.Proxy{"shop": p} } }
+		write := []protocol.Grant{{Permission: protocol.PermWrite}}
+		m.after(0, func() {
+			m.users = []protocol.User{
+				{Name: "shop.app1", Grants: write}, {Name: "blog.app2", Grants: write}, {Name: "audit.app1"},
+			}
+		})
+
+		require.Equal(t, wire.ProxyDisabled, m.after(1, install(systemd.Proxy{Address: "[::1]:1"})))
+		require.Empty(t, m.after(maxFailures, install(systemd.Proxy{Address: "/run/shop.sock"})), "it is not watched")
+		require.Equal(t, wire.ProxyHost{Node: "app1", BootID: "boot"}, m.Host("shop.app1"))
+		require.Zero(t, m.Host("shop.app2"))
+		require.Zero(t, m.Host("shop"))
+
+		require.Empty(t, m.after(maxFailures-1, func() { m.installed = nil }))
+		require.Equal(t, wire.ProxyMissing, m.after(1, noChange))
+		require.Len(t, m.Statuses(), 1)
+		require.Zero(t, m.Host("shop.app1"))
+	})
+}
+
+func TestWatcher_LimitsProxies(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		for _, count := range []int{wire.MaxProxies - 1, wire.MaxProxies, wire.MaxProxies + 1} {
+			installed := map[string]systemd.Proxy{}
+			for i := range count {
+				installed[fmt.Sprint("app", i)] = systemd.Proxy{Address: "127.0.0.1:1"}
+			}
+
+			m.after(1, func() { m.installed = installed })
+			require.Len(t, m.Statuses(), min(count, wire.MaxProxies))
+		}
+	})
+}

@@ -1,0 +1,196 @@
+package observability
+
+import (
+	"context"
+	"maps"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/client/operations/health"
+	"understudy.example/client/proxy"
+	"understudy.example/deploy/test/integration/framework"
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+// proxyFaultDelay outlasts the three checks after which a node reports a proxy.
+const proxyFaultDelay = 45 * time.Second
+
+// proxyServices plays systemd for the proxy shop on each node's machine.
+type proxyServices struct {
+	*framework.Cluster
+	logins  map[string]string // by node
+	running map[string]framework.LocalProxy
+
+	mu        sync.Mutex
+	installed map[string]map[string]systemd.Proxy // by node
+}
+
+func (s *proxyServices) configure(node string, o *appnode.Options) {
+	o.Supervisor.BootID = "boot of " + node
+	o.InstalledProxies = func() map[string]systemd.Proxy {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return maps.Clone(s.installed[node])
+	}
+	o.DialProxy = func(ctx context.Context, network, _ string) (net.Conn, error) {
+		host := framework.ProxyHostOf(node)
+		return s.Net.Host(host).Dial(ctx, network, host+":7379")
+	}
+}
+
+func (s *proxyServices) setInstalled(node string, isInstalled bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.installed[node] = nil
+	if isInstalled {
+		s.installed[node] = map[string]systemd.Proxy{"shop": {Address: "127.0.0.1:7379", IsEnabled: true}}
+	}
+}
+
+// startOn starts a proxy with the login of node, on a host that has the given boot ID.
+func (s *proxyServices) startOn(host, node, bootID string) framework.LocalProxy {
+	return s.Clients.StartProxyAs(host, secure.Credentials{LoginFile: s.logins[node]}, "shop", func(o *proxy.Options) {
+		o.Supervisor.BootID = bootID
+	})
+}
+
+func (s *proxyServices) start(node string) {
+	s.running[node] = s.startOn(framework.ProxyHostOf(node), node, "boot of "+node)
+}
+
+func (s *proxyServices) stop(node string) { require.NoError(s.T, s.running[node].Process.Stop()) }
+
+func withProxyServices(t *testing.T, scenario func(t *testing.T, s *proxyServices, h *webhook)) {
+	t.Parallel()
+	s := &proxyServices{
+		logins: map[string]string{}, running: map[string]framework.LocalProxy{}, installed: map[string]map[string]systemd.Proxy{},
+	}
+	o := installations()["bucket"]
+	o.Node = s.configure
+
+	withWebhook(t, o, func(t *testing.T, c *framework.Cluster, h *webhook) {
+		s.Cluster = c
+		c.Admin.CreateMap("shop")
+		for _, node := range c.Nodes.Names() {
+			s.logins[node] = c.Admin.LoginFile("shop."+node, "shop")
+			s.setInstalled(node, true)
+			s.start(node)
+		}
+		time.Sleep(proxyFaultDelay)
+		require.Equal(t, []wire.ProxyStatus{{Name: "shop", State: wire.ProxyServing}}, c.NodeStatus("app2").Proxies)
+		require.Empty(t, c.Problems())
+
+		scenario(t, s, h)
+	})
+}
+
+func TestProxy_AlertsOnceIfStopped(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, h *webhook) {
+		s.stop("app2")
+		time.Sleep(proxyFaultDelay)
+		var printed strings.Builder
+		require.NoError(t, health.WriteStatus(&printed, s.HTTP.Cluster()))
+		require.Contains(t, printed.String(), "DEGRADED  the proxy shop on app2 does not respond")
+		require.Contains(t, printed.String(), "Proxies on app1: shop\nProxies on app2: shop (unresponsive)\n")
+		s.RequireMetric(framework.MonitorAddress, `understudy_node_proxy_down{node="app2",proxy="shop"} 1`)
+		h.expect(t, "unhealthy: the proxy shop on app2 .* understudy proxy --install shop")
+
+		s.start("app2")
+		h.expect(t, "healthy again")
+	})
+}
+
+// The established connections outlive the old secret, so only a new one reveals that the login lacks the new CA.
+func TestProxy_IsReportedIfForgottenInRotation(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, _ *webhook) {
+		next := secure.GenerateSecret()
+		for _, secrets := range [][]string{{s.Secret, next}, {next}} {
+			for _, name := range slices.Concat(s.Nodes.Names(), s.Monitors.Names(), []string{"client"}) {
+				s.SetSecret(name, secrets...)
+			}
+			time.Sleep(framework.SettleDelay)
+		}
+
+		forgotten := s.running["app2"]
+		require.Equal(t, "OK", forgotten.Redis().Do("SET", "k", "v"))
+		require.Equal(t, http.StatusServiceUnavailable, forgotten.App.Send(http.MethodGet, forgotten.Host+":7380/readyz", "").Status)
+
+		time.Sleep(proxyFaultDelay)
+		require.Contains(t, s.Finding(diagnose.ProxyDown).Summary, "cannot log in")
+	})
+}
+
+func TestProxy_IsMissingOnlyIfInstalledElsewhere(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, _ *webhook) {
+		s.Admin.AddUser(wire.UserRequest{Name: "reports.app2", Permission: protocol.PermWrite, Map: "shop"})
+		s.stop("app2")
+		s.setInstalled("app2", false)
+		time.Sleep(proxyFaultDelay)
+
+		require.Equal(t, []wire.ProxyStatus{{Name: "shop", State: wire.ProxyMissing}}, s.NodeStatus("app2").Proxies)
+		require.Len(t, s.Problems(), 1)
+		require.Contains(t, s.Problems()[0], "original flags, as in docs/replace-machine.md")
+	})
+}
+
+func TestProxy_IsNotBlamedForLostMachine(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, h *webhook) {
+		primary, _ := s.Roles()
+		s.stop(primary)
+		powerCycle(s.Cluster, primary, 100*time.Second)
+		s.start(primary)
+		time.Sleep(alertWait)
+
+		var kinds []string
+		for _, e := range h.takeEvents() {
+			require.NotContains(t, strings.ToLower(e.Text), "proxy")
+			kinds = append(kinds, e.Event)
+		}
+		require.Equal(t, []string{"failover", "unhealthy", "healthy"}, kinds)
+	})
+}
+
+func TestProxy_IsNotBlamedForOutage(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, _ *webhook) {
+		primary, _ := s.Roles()
+		s.Admin.PauseFailover(true)
+		s.Nodes.Crash(primary)
+		time.Sleep(2 * proxyFaultDelay)
+		require.Empty(t, s.Findings(diagnose.ProxyDown))
+
+		s.Nodes.Start(primary)
+		s.Admin.PauseFailover(false)
+		s.AwaitNoProblem()
+	})
+}
+
+func TestProxy_RejectsRequestsOnClone(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, _ *webhook) {
+		clone := s.startOn("staging", "app2", "boot of the clone")
+		const rejection = "this login works only on the machine of app2"
+		require.Contains(t, clone.Redis().Do("FLUSHALL"), rejection)
+		put := clone.App.Send(http.MethodPut, clone.Host+":7379/v1/kv/k", "v", "Authorization", "Bearer "+framework.ProxyPassword)
+		require.Contains(t, string(put.Body), rejection)
+
+		// Neither proxy decides again, and the original's needs no response from its node.
+		s.Nodes.Stop("app2")
+		time.Sleep(framework.SettleDelay)
+		require.Contains(t, clone.Redis().Do("FLUSHALL"), rejection)
+		s.stop("app2")
+		s.start("app2")
+		require.Equal(t, "OK", s.running["app2"].Redis().Do("SET", "k", "v"))
+	})
+}
