@@ -29,23 +29,30 @@ const findViolations = `axe.run({ preload: false, resultTypes: ["violations"] })
 	.flatMap((v) => v.nodes.map((n) => v.id + ": " + n.target + ": " + n.failureSummary)))`
 
 // findClipped is a script that returns the elements whose content is clipped or wider than the window. One-line
-// previews of values end in an ellipsis by design.
-const findClipped = `[...document.querySelectorAll("body, body :not(.sr-only, .value, input, select)")]
+// previews of values and long names of proxies contain an ellipsis by design.
+const findClipped = `[...document.querySelectorAll("body, body :not(.sr-only, .value, .proxy .name *, input, select)")]
 	.filter((e) => e.checkVisibility() && (e === document.body || getComputedStyle(e).overflow !== "visible"))
 	.filter((e) => e.scrollHeight > e.clientHeight + 1 || e.scrollWidth > e.clientWidth + 1)
 	.map((e) => e.outerHTML.slice(0, 100))`
 
-// No view has a serious violation or clipped text, whether the cluster is healthy or nodes are down.
-func TestWebUI_IsAccessible(t *testing.T) {
-	testsize.FullOnly(t)
+// readAxe returns the source of axe-core, or skips the test if it is not installed.
+func readAxe(t *testing.T) string {
+	t.Helper()
 	axe, err := os.ReadFile(filepath.Join(root, ".ci/node_modules/axe-core/axe.min.js"))
 	if err != nil {
 		skipUnlessCI(t, "axe-core is not installed: run npm ci --prefix .ci")
 	}
+	return string(axe)
+}
+
+// No view has a serious violation or clipped text, whether the cluster is healthy or nodes are down.
+func TestWebUI_IsAccessible(t *testing.T) {
+	testsize.FullOnly(t)
+	axe := readAxe(t)
 
 	f := startSerialCluster(t, unencrypted)
 	b := openTab(t, f.MonitorURL())
-	run[bool](b, string(axe)+"; true")
+	run[bool](b, axe+"; true")
 
 	p := dataPage{f, b}
 	p.set("config/flags/beta", "", "true")

@@ -11,7 +11,7 @@ import (
 
 // fakeTopology is a script that replaces the processes in every status. Its arguments are the reporter's name,
 // the hosts of the nodes, those of the monitors, and whether there is a bucket. A "!" marks a process as down. app2 is the
-// primary.
+// primary. The nodes that are up report the proxies in window.fakeProxies, which has a list for each node.
 const fakeTopology = `(async (reporter, nodes, monitors, hasBucket) => {
 	window.realFetch ??= fetch;
 	const view = await (await realFetch("/page/view")).json();
@@ -22,7 +22,7 @@ const fakeTopology = `(async (reporter, nodes, monitors, hasBucket) => {
 	const [primary, standby] = view.nodes;
 	view.nodes = processes(nodes, "app", ":8081", (down, i) => {
 		if (down) return { ...standby, role: "down", activity: "", health: "failure", sources: [] };
-		return i === 1 ? primary : { ...standby, sources: ["app2"] };
+		return { ...(i === 1 ? primary : { ...standby, sources: ["app2"] }), proxies: window.fakeProxies?.[i] };
 	});
 	view.monitors = processes(monitors, "m", ":8080", (down, i) => ({ reachable: !down, leader: i === 1 }));
 	view.maps[0].primary = "app2";

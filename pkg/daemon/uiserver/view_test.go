@@ -418,3 +418,25 @@ func TestNewStatus_ShowsCapacityOfReadableMaps(t *testing.T) {
 		require.Equal(t, want, NewStatus("m1", c, only(2)).Capacity.Health)
 	}
 }
+
+func TestStatus_ListsProxiesWithTheirHealth(t *testing.T) {
+	c := healthy(1)
+	c.Nodes[1].Proxies = []wire.ProxyStatus{
+		{Name: "blog", State: wire.ProxyServing},
+		{Name: "shop", State: wire.ProxyDisabled},
+		{Name: "wiki", State: wire.ProxyUnchecked},
+	}
+
+	v := NewStatus("m1", c, AllPermissions())
+	require.Empty(t, v.Nodes[0].Proxies)
+	require.Equal(t, []webui.Proxy{
+		{Name: "blog", State: wire.ProxyServing, Health: webui.Healthy},
+		{Name: "shop", State: wire.ProxyDisabled, Health: webui.Failure},
+		{Name: "wiki", State: wire.ProxyUnchecked},
+	}, v.Nodes[1].Proxies)
+
+	// A user who may not see nodes learns nothing about other applications.
+	restricted, err := json.Marshal(NewStatus("m1", c, Permissions{Map: AllPermissions().Map}))
+	require.NoError(t, err)
+	require.NotRegexp(t, "blog|shop|wiki", string(restricted))
+}

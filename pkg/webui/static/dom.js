@@ -51,6 +51,14 @@ export function renderList(parent, items, key, create) {
   childrenByParent.set(parent, current);
 }
 
+// nameLabel returns the label of a name in the diagram. A long name is shortened in the middle, because the names in a
+// cluster usually differ at the end.
+export function nameLabel(name) {
+  const long = name.length > 8;
+  const parts = long ? [name.slice(0, -3), name.slice(-3)] : [name];
+  return el("span", { class: long ? "name long" : "name" }, ...parts.map((part) => el("span", {}, part)));
+}
+
 // textBlock returns a box with a minimum height, so that changing text does not shift the layout.
 export const textBlock = (...children) => el("div", { class: "lines" }, ...children);
 

@@ -3,14 +3,16 @@
 //
 // The machines form two columns, with the clients above and the tiebreaker below. Writes run between the columns and
 // requests outside them, so no line crosses another machine. No position depends on a role or on health, so a failover
-// moves no box.
+// moves no box. If proxies are installed, they replace the clients: each machine lists its own above its processes.
 
 import { centerX, centerY, minWidth, row, tip } from "./layout.js";
+import { proxiesBox } from "./proxies.js";
 
 const maxMachineWidth = 300;
 const padding = 8; // around the boxes of a machine
 const rowGap = 18;
 const requestMargin = 16; // on both sides, for the requests to lower rows
+const routeGap = 36; // below the proxies, for their requests
 const titleHeight = 32;
 const heights = { node: 84, monitor: 44 };
 
@@ -32,6 +34,7 @@ function machineState(processes) {
   return roles.includes("down") ? "down" : "unreachable";
 }
 
+const nodesOf = (machine) => machine.processes.filter((p) => p.kind === "node");
 const runs = (machine, kind) => machine.processes.some((p) => p.kind === kind);
 
 // groupByMachine returns the machines on which the boxes' processes run. It returns none if all share one host, if they
@@ -66,20 +69,21 @@ export function layoutMachines(availableWidth, machines, bucket) {
   const w = Math.min(maxMachineWidth, (width - spacing) / 2 - (isPair ? 0 : requestMargin));
 
   const [clients] = row(width, 1, Math.min(140, width / 3.5), 0, 4, 30);
-  const top = clients.y + clients.h + rowGap;
+  const hasProxies = machines.some((m) => proxiesOf(m).length > 0);
+  const top = hasProxies ? clients.y : clients.y + clients.h + rowGap;
   const frames = [];
   let y = top;
   for (let i = 0; i < inColumns.length; i += 2) {
-    frames.push(...placeRow(inColumns.slice(i, i + 2), row(width, 2, w, spacing, y, 0)));
+    frames.push(...placeRow(inColumns.slice(i, i + 2), row(width, 2, w, spacing, y, 0), hasProxies));
     y = Math.max(...frames.map(bottom)) + rowGap;
   }
 
   const [slot] = row(width, 1, Math.min(240, Math.max(204, width / 3)), 0, y, 50);
   const third = machines.find((m) => m.isTiebreaker);
-  const tiebreaker = third ? placeRow([third], [slot])[0] : bucket && { ...bucket, ...slot };
+  const tiebreaker = third ? placeRow([third], [slot], false)[0] : bucket && { ...bucket, ...slot };
 
   const placed = tiebreaker ? [...frames, tiebreaker] : frames;
-  const boxes = placed.flatMap((box) => [box, ...(box.processes ?? [])]);
+  const boxes = placed.flatMap((box) => [box, box.proxies ?? [], box.processes ?? []].flat());
   const middle = Math.round(width / 2);
   const side = (box) => (centerX(box) < middle ? -1 : 1);
   const outerX = (box, offset = 0) => centerX(box) + side(box) * (box.w / 2 + offset);
@@ -88,7 +92,9 @@ export function layoutMachines(availableWidth, machines, bucket) {
 
   return {
     height: Math.max(...placed.map(bottom)),
-    boxes: [{ kind: "clients", name: "Clients", ...clients }, ...boxes],
+    boxes: hasProxies ? boxes : [{ kind: "clients", name: "Clients", ...clients }, ...boxes],
+    hasProxies,
+    frames,
     nodes,
     tiebreaker,
     // With more rows, the lines to the tiebreaker would cross other machines.
@@ -114,6 +120,19 @@ export function layoutMachines(availableWidth, machines, bucket) {
       if (frame.y === top) return [...start, [x, top - tip]];
       return [...start, [x, centerY(node)], [outerX(node, tip), centerY(node)]];
     },
+    proxied(from, to) {
+      const node = nodes[to];
+      const frame = frames.find((f) => f.processes.includes(node));
+      const railY = bottom(from) + 14;
+      const start = [
+        [centerX(from), bottom(from)],
+        [centerX(from), railY],
+      ];
+      if (node.y === bottom(from) + routeGap) return [...start, [centerX(node), railY], [centerX(node), node.y - tip]];
+
+      const x = outerX(frame, isPair ? 4 : requestMargin - 4);
+      return [...start, [x, railY], [x, centerY(node)], [outerX(node, tip), centerY(node)]];
+    },
     writes: (from, to) => [
       [innerX(nodes[from]), centerY(nodes[from])],
       [middle, centerY(nodes[from])],
@@ -126,21 +145,34 @@ export function layoutMachines(availableWidth, machines, bucket) {
 
 const bottom = (box) => box.y + box.h;
 
+// proxiesOf returns a machine's proxies. If it runs several nodes, they all check the same ones.
+const proxiesOf = (machine) => nodesOf(machine).find((n) => n.proxies?.length > 0)?.proxies ?? [];
+
 // placeRow places each machine in a slot, and stacks its processes below its address. A long address wraps, because
-// any part of it may be the one that differs.
-function placeRow(machines, slots) {
+// any part of it may be the one that differs. With hasProxies, the processes follow boxes of proxies, which have one
+// height so that the nodes stay level.
+function placeRow(machines, slots, hasProxies) {
   const w = slots[0].w - 2 * padding;
   const lines = Math.ceil(Math.max(...machines.map((m) => m.name.length)) / Math.floor(w / charWidth));
 
+  const lists = machines.map((m) =>
+    hasProxies && runs(m, "node") ? proxiesBox(m.name, proxiesOf(m), nodesOf(m), w) : undefined,
+  );
+  const listHeight = Math.max(...lists.map((list) => list?.h ?? 0));
+
   return machines.map((machine, i) => {
     const slot = slots[i];
-    const processes = [];
     let y = slot.y + titleHeight + lines * lineHeight;
+
+    const proxies = lists[i] && { ...lists[i], x: slot.x + padding, y, h: listHeight };
+    if (listHeight > 0) y += listHeight + routeGap;
+
+    const processes = [];
     for (const process of machine.processes) {
       processes.push({ ...process, x: slot.x + padding, y, w, h: heights[process.kind] });
       y += heights[process.kind] + padding;
     }
 
-    return { ...machine, ...slot, h: y - slot.y, processes };
+    return { ...machine, ...slot, h: y - slot.y, proxies, processes };
   });
 }

@@ -1,8 +1,9 @@
 import { kill } from "./admin.js";
-import { el, renderList, setAttribute, setText, svgEl } from "./dom.js";
-import { layout } from "./layout.js";
+import { el, nameLabel, renderList, setAttribute, setText, svgEl } from "./dom.js";
+import { centerX, layout, minWidth, row } from "./layout.js";
 import { groupByMachine, layoutMachines } from "./machines.js";
 import { roleName } from "./nodes.js";
+import { newProxies, proxiesBox, trackProxies } from "./proxies.js";
 import { formatAge } from "./time.js";
 
 const byId = (id) => document.getElementById(id);
@@ -11,6 +12,7 @@ const killPrompt = byId("invitation");
 const maxNodes = 9;
 const maxMonitors = 5; // boxes
 const maxAnimated = 9; // arrows of one kind
+const processesHeight = 380; // of the diagram without machines, below the proxies
 const heart = "M0 5C-9-1-4-8 0-3C4-8 9-1 0 5Z";
 const cross = "M-5-5L5 5M5-5L-5 5";
 const arrowhead = "M1 0L-9-5.5V5.5Z";
@@ -22,15 +24,17 @@ let killTarget;
 new ResizeObserver(() => lastArgs && renderTopology(...lastArgs)).observe(byId("boxes"));
 killPrompt.querySelector("button").addEventListener("click", () => kill(killTarget));
 
-// renderTopology draws the clients, monitors, witness and nodes, with the requests, heartbeats and writes between them.
+// renderTopology draws the clients, proxies, monitors, witness and nodes, with the requests, heartbeats and writes
+// between them.
 export function renderTopology(status, meter) {
   lastArgs = [status, meter];
   renderKillPrompt(status);
 
+  const proxies = trackProxies(status.nodes);
   const nodes = limitBoxes(
     maxNodes,
     "nodes",
-    status.nodes.length > 0 ? status.nodes.map(nodeBox) : boxesOfMaps(status.maps),
+    status.nodes.length > 0 ? status.nodes.map((n) => nodeBox(n, proxies.get(n.name))) : boxesOfMaps(status.maps),
   );
   const monitors = limitBoxes(
     maxMonitors,
@@ -43,19 +47,17 @@ export function renderTopology(status, meter) {
   const { boxes, edges } =
     machines.length > 0
       ? arrangeMachines(machines, status, meter, writing)
-      : arrangeProcesses(monitors, nodes, status, meter, writing);
-  renderList(
-    byId("boxes"),
-    boxes,
-    (b) => `${b.kind} ${b.name}`,
-    (b) => (b.kind === "machine" ? newMachine(b) : newBox(b)),
-  );
+      : arrangeProcesses(monitors, nodes, proxies, status, meter, writing);
+  renderList(byId("boxes"), boxes, (b) => `${b.kind} ${b.name}`, newPlaced);
   renderList(byId("wires"), edges, (w) => w.key, newEdge);
 }
 
 // arrangeProcesses sizes the diagram for a row of monitors above the nodes, and returns its boxes and edges.
-function arrangeProcesses(monitors, nodes, status, meter, writing) {
-  diagram.style.height = "";
+function arrangeProcesses(monitors, nodes, proxies, status, meter, writing) {
+  const above = proxiesAboveClients(proxies);
+  diagram.style.height = above ? `${processesHeight}px` : "";
+  diagram.style.marginTop = above ? `${-above.y}px` : "";
+
   const geometry = layout(
     diagram.clientWidth,
     diagram.clientHeight,
@@ -66,6 +68,7 @@ function arrangeProcesses(monitors, nodes, status, meter, writing) {
   diagram.classList.toggle("stacked", Boolean(geometry.stacked));
 
   const boxes = [
+    ...(above ? [above] : []),
     { kind: "clients", name: "Clients", ...geometry.clients },
     ...monitors.map((m, i) => ({ ...m, ...geometry.monitors[i] })),
     ...(status.witness ? [{ ...witnessBox(status.witness, geometry.witness), ...geometry.witness }] : []),
@@ -77,7 +80,26 @@ function arrangeProcesses(monitors, nodes, status, meter, writing) {
     ...requests(geometry, monitors, nodes, status.maps, meter, writing),
     ...writes(geometry, nodes, writing),
   ];
+  if (above) {
+    const path = [above.y + above.h, geometry.clients.y].map((y) => [centerX(above), y]);
+    edges.push(line("proxies", path, above.isServing ? "request" : "idle"));
+  }
+
   return { boxes, edges };
+}
+
+// proxiesAboveClients returns one box for the proxies of all nodes, if there are any. It lies in the diagram's top
+// margin, so that the other boxes need not make room for it.
+function proxiesAboveClients(byNode) {
+  const proxies = [...byNode].flatMap(([node, own]) =>
+    own.map((p) => ({ ...p, name: byNode.size > 1 ? `${p.name} on ${node}` : p.name })),
+  );
+  if (proxies.length === 0) return undefined;
+
+  const width = Math.max(diagram.clientWidth, minWidth);
+  const [{ x, w }] = row(width, 1, Math.min(width, 320), 0, 0, 0);
+  const box = proxiesBox("all", proxies, [], w);
+  return { ...box, x, y: -box.h - 10 };
 }
 
 // arrangeMachines sizes the diagram for a frame per machine, and returns its boxes and edges. It omits the heartbeats
@@ -85,6 +107,7 @@ function arrangeProcesses(monitors, nodes, status, meter, writing) {
 function arrangeMachines(machines, status, meter, writing) {
   const geometry = layoutMachines(diagram.clientWidth, machines, status.witness && bucketBox(status.witness));
   diagram.style.height = `${geometry.height}px`;
+  diagram.style.marginTop = "";
   diagram.classList.remove("stacked");
 
   const { boxes, nodes, tiebreaker } = geometry;
@@ -102,14 +125,36 @@ function arrangeMachines(machines, status, meter, writing) {
   });
 
   const served = status.maps.filter((m) => m.serving);
-  const routes = running(nodes).flatMap((to) => {
-    const { name } = nodes[to];
+  const routes = (geometry.hasProxies ? routesFromProxies : routesFromClients)(geometry, served, meter);
+  return { boxes, edges: [...links, ...routes, ...writes(geometry, nodes, writing)] };
+}
+
+// routesFromClients returns the arrows to the primaries of the served maps, and to other nodes that serve reads.
+function routesFromClients(geometry, served, meter) {
+  return running(geometry.nodes).flatMap((to) => {
+    const { name } = geometry.nodes[to];
     const used = served.length > 0 && ["direct", "monitor"].some((path) => meter.isInUse(name, path));
     if (!used && !served.some((m) => m.primary === name)) return [];
     return arrow(`request ${name}`, geometry.request(to), used ? "request" : "idle", used);
   });
+}
 
-  return { boxes, edges: [...links, ...routes, ...writes(geometry, nodes, writing)] };
+// routesFromProxies returns the arrows from each machine's proxies to the primaries of the served maps. An arrow is
+// dashed unless one of its proxies is known to serve. Nodes do not report where a request came from, so all solid
+// arrows to a node are animated alike.
+function routesFromProxies({ frames, nodes, proxied }, served, meter) {
+  const primaries = running(nodes).filter((i) => served.some((m) => m.primary === nodes[i].name));
+  const sources = frames.filter((f) => !f.state && f.proxies?.rows.length > 0).map((f) => f.proxies);
+  const isCrowded = sources.length * primaries.length > maxAnimated;
+
+  // Routes share segments, so the solid ones are drawn last.
+  sources.sort((a, b) => Number(a.isServing) - Number(b.isServing));
+  return sources.flatMap((from) =>
+    primaries.flatMap((to) => {
+      const isAnimated = from.isServing && !isCrowded && meter.isInUse(nodes[to].name, "direct");
+      return arrow(`proxies ${from.name} ${to}`, proxied(from, to), from.isServing ? "request" : "idle", isAnimated);
+    }),
+  );
 }
 
 // renderKillPrompt offers to kill a primary, if another node would take over.
@@ -124,7 +169,7 @@ function renderKillPrompt({ nodes, maps, can_administer }) {
   );
 }
 
-function nodeBox(n) {
+function nodeBox(n, proxies) {
   const down = !n.activity;
   let activity = n.activity;
   if (n.role === "unreachable") activity = "from here";
@@ -141,6 +186,7 @@ function nodeBox(n) {
     down,
     sources: n.sources ?? [],
     async: n.replicas === 0,
+    proxies,
   };
 }
 
@@ -225,19 +271,28 @@ function limitBoxes(count, plural, boxes) {
   return [...boxes.filter((b) => shown.has(b)), rest];
 }
 
-// newBox creates the element of a box. All its text is in normal flow, so no resize can make the parts overlap.
-// A long name is shortened in the middle, because the names in a cluster usually differ at the end.
-function newBox({ kind, name }) {
-  const [role, activity] = [el("span", { class: "role" }), el("span", { class: "activity" })];
-  const long = name.length > 8;
-  const parts = long ? [name.slice(0, -3), name.slice(-3)] : [name];
-  const label = el("span", { class: long ? "name long" : "name" }, ...parts.map((part) => el("span", {}, part)));
-  const node = el("li", { class: kind, title: name }, label, role, activity);
+// newPlaced creates the element for any kind of box, and keeps it at the box's position.
+function newPlaced(first) {
+  const create = { machine: newMachine, proxies: newProxies }[first.kind] ?? newBox;
+  const { node, update } = create(first);
 
   return {
     node,
     update: (box) => {
       place(node, box);
+      update(box);
+    },
+  };
+}
+
+// newBox creates the element of a box. All its text is in normal flow, so no resize can make the parts overlap.
+function newBox({ kind, name }) {
+  const [role, activity] = [el("span", { class: "role" }), el("span", { class: "activity" })];
+  const node = el("li", { class: kind, title: name }, nameLabel(name), role, activity);
+
+  return {
+    node,
+    update: (box) => {
       setAttribute(node, "data-health", box.health ?? "healthy");
       setAttribute(node, "data-role", box.role ?? "");
       node.classList.toggle("gone", Boolean(box.down));
@@ -256,7 +311,6 @@ function newMachine({ name }) {
   return {
     node,
     update: (machine) => {
-      place(node, machine);
       node.classList.toggle("gone", Boolean(machine.state));
 
       const titles = machine.isTiebreaker
