@@ -6,10 +6,27 @@ import (
 	"net"
 	"net/http"
 	"strings"
+
+	"understudy.example/pkg/transport/secure"
 )
 
 // CheckProxy returns nil if the local proxy can read its map. address is a host:port, or the absolute path of a socket.
-func CheckProxy(ctx context.Context, dial func(context.Context, string, string) (net.Conn, error), address string) error {
+func CheckProxy(ctx context.Context, dial secure.Dial, address string) error {
+	status, err := getFromProxy(ctx, dial, address, "/readyz", "")
+	if err == nil && status != http.StatusOK {
+		return fmt.Errorf("the proxy at %s cannot read its map (%d %s)", address, status, http.StatusText(status))
+	}
+	return err
+}
+
+// ProxyAccepts reports whether the local proxy at address accepts password. It does not depend on the cluster.
+func ProxyAccepts(ctx context.Context, dial secure.Dial, address, password string) (bool, error) {
+	status, err := getFromProxy(ctx, dial, address, "/metrics", password)
+	return status == http.StatusOK, err
+}
+
+// getFromProxy sends a GET request on a new connection, and returns the status code.
+func getFromProxy(ctx context.Context, dial secure.Dial, address, path, password string) (status int, err error) {
 	network := "tcp"
 	if strings.HasPrefix(address, "/") {
 		network = "unix"
@@ -19,18 +36,18 @@ func CheckProxy(ctx context.Context, dial func(context.Context, string, string) 
 		DisableKeepAlives: true,
 	}
 
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost/readyz", nil)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost"+path, nil)
 	if err != nil {
-		return err
+		return 0, err
 	}
+	if password != "" {
+		request.Header.Set("Authorization", "Bearer "+password)
+	}
+
 	response, err := transport.RoundTrip(request)
 	if err != nil {
-		return fmt.Errorf("the proxy at %s did not respond: %w", address, err)
+		return 0, fmt.Errorf("the proxy at %s did not respond: %w", address, err)
 	}
 	defer response.Body.Close()
-
-	if response.StatusCode != http.StatusOK {
-		return fmt.Errorf("the proxy at %s cannot read its map (%s)", address, response.Status)
-	}
-	return nil
+	return response.StatusCode, nil
 }

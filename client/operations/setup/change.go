@@ -90,16 +90,24 @@ func (c *changes) writeFile(name, text string, mode fs.FileMode) error {
 
 // replaceFile writes a file atomically and durably, preserving an existing file's mode and owner.
 func replaceFile(file string, text []byte, mode fs.FileMode) error {
+	return replaceFileLike(file, text, mode, nil)
+}
+
+// replaceFileLike is like [replaceFile], but takes the mode and owner from like, unless that is nil.
+func replaceFileLike(file string, text []byte, mode fs.FileMode, like fs.FileInfo) error {
 	dir, base, err := safepath.OpenParent(file)
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
 
+	if like == nil {
+		like, _ = dir.Lstat(base) // nil for a new file
+	}
 	owner, group := -1, -1
-	if info, err := dir.Lstat(base); err == nil && info.Mode().IsRegular() {
-		mode = info.Mode().Perm()
-		if stat, ok := info.Sys().(*syscall.Stat_t); ok {
+	if like != nil && like.Mode().IsRegular() {
+		mode = like.Mode().Perm()
+		if stat, ok := like.Sys().(*syscall.Stat_t); ok {
 			owner, group = int(stat.Uid), int(stat.Gid)
 		}
 	}

@@ -53,7 +53,7 @@ type ProxyOptions struct {
 	CheckLogin func(ctx context.Context, mapName string) error
 }
 
-// proxySession holds the state of [InstallProxy].
+// proxySession holds the state of [InstallProxy], or of a command that changes an installed proxy.
 type proxySession struct {
 	*session
 	ProxyOptions
@@ -106,7 +106,7 @@ func (p *proxySession) install(ctx context.Context) (redisURL string, err error)
 	if err != nil {
 		return "", err
 	}
-	if err := p.addPassword(ctx); err != nil {
+	if err := p.addPassword(ctx, address); err != nil {
 		return "", err
 	}
 
@@ -114,12 +114,18 @@ func (p *proxySession) install(ctx context.Context) (redisURL string, err error)
 	if err != nil {
 		return "", err
 	}
-	if _, err := p.update(p.configFile("redis.env"), "REDIS_URL="+redisURL+"\n", 0o600); err != nil {
+	if err := p.saveURL(redisURL); err != nil {
 		return "", err
 	}
-	p.printf("the URL is saved in %s, for EnvironmentFile= in the application's unit", p.configFile("redis.env"))
-
 	return redisURL, p.writeOverride(ctx)
+}
+
+func (p *proxySession) saveURL(redisURL string) error {
+	if _, err := p.update(p.configFile("redis.env"), "REDIS_URL="+redisURL+"\n", 0o600); err != nil {
+		return err
+	}
+	p.printf("the URL is saved in %s, for EnvironmentFile= in the application's unit", p.configFile("redis.env"))
+	return nil
 }
 
 func (p *proxySession) service() string { return unitName(kindProxy + p.instance) }
@@ -183,7 +189,7 @@ func (p *proxySession) plan(ctx context.Context) error {
 		return err
 	}
 
-	if err := p.checkPassword(wanted[0]); err != nil {
+	if err := p.planPassword(wanted[0]); err != nil {
 		return err
 	}
 	if err := p.checkAccess(ctx); err != nil {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io/fs"
-	"os"
 	"regexp"
 	"slices"
 
@@ -57,12 +56,7 @@ func (p *proxySession) chooseNamedInstance() error {
 
 // candidateInstances returns p.instance, followed by the instances that exist.
 func (p *proxySession) candidateInstances() []string {
-	names := []string{p.instance}
-	entries, _ := os.ReadDir(p.changes.path(proxyConfigDir)) // It is missing before the first installation.
-	for _, entry := range entries {
-		names = append(names, entry.Name())
-	}
-	return names
+	return append([]string{p.instance}, installedProxies(p.machine)...)
 }
 
 // isSameCluster reports whether two logins have anything in common. Each part can change during a cluster's life.

@@ -3,18 +3,20 @@ package setup
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/url"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
 
+	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/safepath"
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/sys/wake"
 )
+
+// finishAdvice is a format that takes the proxy's name.
+const finishAdvice = "Once the application has the new URL, run understudy proxy --rotate %s --finish"
 
 func (p *proxySession) passwordFile() string {
 	return cmp.Or(p.flag("local-password-file"), proxyStateDir+p.instance+"/local-password")
@@ -32,62 +34,82 @@ func (p *proxySession) removePasswordOnUndo() {
 	}
 }
 
-// checkPassword verifies that the service, whose URL has the given address, can use a supplied password.
-func (p *proxySession) checkPassword(address string) error {
+// usesPassword reports whether the service's URL, which has the given address, contains a password.
+func (p *proxySession) usesPassword(address string) bool {
+	return !p.hasNoPassword() && !strings.HasPrefix(address, "/")
+}
+
+// planPassword chooses the password to add, if any, and verifies that the service can use it at address.
+func (p *proxySession) planPassword(address string) error {
+	// A password file that the operator has named in proxy.env takes precedence over a login file.
+	if p.Name == "" && p.usesPassword(address) && p.flag("local-password-file") == "" {
+		p.Password = p.Login.Proxy.Password
+	}
 	if p.Password == "" {
 		return nil
 	}
-	if p.hasNoPassword() || strings.HasPrefix(address, "/") {
+	if !p.usesPassword(address) {
 		return reject("this service's URL has no password, because of --no-password or a Unix socket: omit --local-password-file")
 	}
 
-	text, err := readOptional(p.machine.Root(), p.passwordFile())
-	if err != nil {
-		return err
-	}
-	_, err = proxy.ParsePasswords(p.passwordFile(), text+passwordAddition(text, p.Password))
+	_, _, err := p.passwordsWithNew()
 	return err
 }
 
-// passwordAddition returns what to append to a password file's text so that its last line is password.
-func passwordAddition(text, password string) string {
-	if strings.HasSuffix("\n"+text, "\n"+password+"\n") {
-		return ""
+// passwordsWithNew returns the text that the password file needs for its last password to be p.Password.
+func (p *proxySession) passwordsWithNew() (text string, changed bool, err error) {
+	if text, err = readOptional(p.machine.Root(), p.passwordFile()); err != nil {
+		return "", false, err
 	}
-	return "\n" + password + "\n"
+	passwords := strings.Fields(text)
+	if len(passwords) > 0 && passwords[len(passwords)-1] == p.Password {
+		return text, false, nil
+	}
+
+	text = strings.TrimLeft(strings.TrimSpace(text)+"\n"+p.Password+"\n", "\n")
+	_, err = proxy.ParsePasswords(p.passwordFile(), text)
+	return text, true, err
 }
 
-// addPassword makes the running proxy accept a supplied password. The earlier ones remain valid, because the application is
-// still using one of them.
-func (p *proxySession) addPassword(ctx context.Context) error {
+// addPassword makes the proxy at address accept p.Password. The earlier ones remain valid, because the application is still
+// using one of them.
+func (p *proxySession) addPassword(ctx context.Context, address string) error {
 	if p.Password == "" {
 		return nil
 	}
 
-	file, err := safepath.OpenFile(p.changes.path(p.passwordFile()), os.O_RDWR|os.O_APPEND, 0)
+	text, changed, err := p.passwordsWithNew()
 	if err != nil {
 		return err
 	}
-	defer file.Close()
+	if changed {
+		if err := p.changes.writeFile(p.passwordFile(), text, 0o600); err != nil {
+			return err
+		}
+		p.printf("added the password, and the previous one stays valid. "+finishAdvice, cmp.Or(p.Name, p.instance))
+	}
+	return p.awaitPassword(ctx, address, p.Password, true)
+}
 
-	text, err := safepath.ReadAll(file)
-	if err != nil {
-		return err
+// awaitPassword waits until the proxy at address has reloaded its passwords, and so accepts or rejects password as wanted.
+func (p *proxySession) awaitPassword(ctx context.Context, address, password string, wantAccepted bool) error {
+	// A stopped proxy reads the file when it starts. Until then, any local user could hold its port and receive the password.
+	if !p.changes.isActive(ctx, p.socket()) {
+		return ctx.Err()
 	}
-	addition := passwordAddition(string(text), p.Password)
-	if addition == "" {
-		return nil
-	}
-	_, err = file.WriteString(addition)
-	if err := errors.Join(err, file.Sync()); err != nil {
-		return err
-	}
-	p.printf("added the password. The previous one stays valid: once the application has the new URL, "+
-		"remove it from %s, as in docs/proxy.md#change-the-local-password", p.passwordFile())
 
-	// The URL should work when it is printed. An interrupt only shortens the wait, because the password is already stored.
-	_ = wake.Sleep(ctx, 3*proxy.ReloadInterval)
-	return nil
+	ctx, cancel := context.WithTimeout(ctx, proxyTimeout)
+	defer cancel()
+	for {
+		isAccepted, err := admin.ProxyAccepts(ctx, p.machine.Dial, address, password)
+		if err == nil && isAccepted == wantAccepted {
+			return nil
+		}
+
+		if wake.Sleep(ctx, proxy.ReloadInterval/2) != nil {
+			return unavailable("the proxy has not reloaded %s: see journalctl -u %s", p.passwordFile(), p.service())
+		}
+	}
 }
 
 // redisURL returns the URL of the running service, and warns if other hosts may have another one.
@@ -103,9 +125,8 @@ func (p *proxySession) redisURL(address string) (string, error) {
 	if port := addrPort(address); len(p.Listen) == 0 && shared.Port != 0 && port != strconv.Itoa(int(shared.Port)) {
 		p.printf("this service keeps its port %s: to use that of a new service, add --listen localhost:%d", port, shared.Port)
 	}
-	address = cmp.Or(p.flag("expose-as"), address)
 	if p.hasNoPassword() {
-		return "redis://" + address, nil
+		return "redis://" + cmp.Or(p.flag("expose-as"), address), nil
 	}
 
 	file := p.passwordFile()
@@ -133,10 +154,12 @@ func (p *proxySession) redisURL(address string) (string, error) {
 		p.printf("the login file has no local password, so each host has its own URL: " +
 			"add one on a cluster machine with understudy user refresh-login FILE")
 	case shared.Password != password:
-		p.printf("this service keeps its local password: to use the login file's, add it to %s, "+
-			"as in docs/proxy.md#change-the-local-password", file)
+		p.printf("this service keeps the local password in %s: to use the login file's, add it there", file)
 	}
+	return p.urlWithPassword(address, password), nil
+}
 
+func (p *proxySession) urlWithPassword(address, password string) string {
 	// Unlike url.UserPassword, this also escapes the characters that a shell would interpret.
-	return "redis://:" + url.QueryEscape(password) + "@" + address, nil
+	return "redis://:" + url.QueryEscape(password) + "@" + cmp.Or(p.flag("expose-as"), address)
 }

@@ -172,13 +172,13 @@ func TestInstallProxy_LeavesNothingOnFailure(t *testing.T) {
 func TestInstallProxy_KeepsManualService(t *testing.T) {
 	h := newProxyHost(t)
 	h.write(proxyConfigDir+"web/login", string(h.options.Login.Text()))
-	h.write(proxyConfigDir+"web/proxy.env", `PROXY_FLAGS="--timeout 1m --map orders"`+"\n")
-	h.write(proxyStateDir+"web/local-password", "my/own@$password\n")
+	h.write(proxyConfigDir+"web/proxy.env", `PROXY_FLAGS="--timeout 1m --local-password-file /etc/password"`+"\n")
+	h.write("/etc/password", "my/own@$password\n")
 	h.options.Flags = map[string]string{"timeout": "2m0s"}
 
 	h.installs("redis://:my%2Fown%40%24password@127.0.0.1:7379")
-	require.Regexp(t, "keeps its port 7379.*\n.*keeps its local password", h.out.String())
-	require.Equal(t, "PROXY_FLAGS=--map orders --timeout=2m0s\n", h.read(proxyConfigDir+"web/proxy.env"))
+	require.Regexp(t, "keeps its port 7379.*\n.*keeps the local password", h.out.String())
+	require.Equal(t, "PROXY_FLAGS=--local-password-file /etc/password --timeout=2m0s\n", h.read(proxyConfigDir+"web/proxy.env"))
 }
 
 func TestInstanceName_IsValidInAccount(t *testing.T) {
@@ -241,11 +241,15 @@ func TestInstallProxy_RejectsMoveToForeignAddress(t *testing.T) {
 	h.installs("redis://:" + sharedPassword + "@127.0.0.1:20001")
 }
 
-func TestInstallProxy_PrintsOneOfSeveralPasswords(t *testing.T) {
+// A rotation keeps only the last password when it finishes, so that must be the one in the URL.
+func TestInstallProxy_PutsPasswordOfLoginFileLast(t *testing.T) {
+	const file, other = proxyStateDir + "web/local-password", "another-local-password"
 	h := newProxyHost(t)
 	h.write(proxyConfigDir+"web/login", string(h.options.Login.Text()))
-	for first, want := range map[string]string{sharedPassword: sharedPassword, "first": "last"} {
-		h.write(proxyStateDir+"web/local-password", first+"\n\nlast\n")
-		h.installs("redis://:" + want + "@127.0.0.1:7379")
+
+	for _, text := range []string{other, sharedPassword + "\n\n" + other} {
+		h.write(file, text)
+		h.installs("redis://:" + sharedPassword + "@127.0.0.1:7379")
+		require.Equal(t, text+"\n"+sharedPassword+"\n", h.read(file))
 	}
 }

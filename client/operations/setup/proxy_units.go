@@ -9,15 +9,20 @@ import (
 	"time"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/safepath"
 	"understudy.example/pkg/sys/wake"
 )
 
 func dropIn(unit, name string) string { return "/etc/systemd/system/" + unit + ".d/" + name + ".conf" }
 
+func (p *proxySession) installMarker() string {
+	return "/run/understudy-proxy-" + p.instance + ".installing"
+}
+
 // start writes the files and starts the units.
 func (p *proxySession) start(ctx context.Context) error {
 	// If the command is killed, the marker tells the next run that the units may be older than their files.
-	marker := "/run/understudy-proxy-" + p.instance + ".installing"
+	marker := p.installMarker()
 	wasKilled := exists(p.machine.Root(), marker)
 	if err := p.changes.writeFile(marker, "", 0o600); err != nil {
 		return err
@@ -114,7 +119,7 @@ func (p *proxySession) writeCredential(ctx context.Context, base, text string) (
 
 // update writes a file unless it already contains text.
 func (p *proxySession) update(name, text string, mode fs.FileMode) (changed bool, err error) {
-	if old, err := os.ReadFile(p.changes.path(name)); err == nil && string(old) == text {
+	if old, err := safepath.ReadFile(p.changes.path(name)); err == nil && string(old) == text {
 		return false, nil
 	}
 	return true, p.changes.writeFile(name, text, mode)

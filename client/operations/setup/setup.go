@@ -95,7 +95,7 @@ func lockMachine(m Machine, kind string, out io.Writer) (*session, error) {
 	}
 	lock, err := disk.OS().Lock("", filepath.Join(m.Root(), lockFile))
 	if errors.Is(err, disk.ErrLocked) {
-		return nil, reject("another init, join, leave or proxy --install is running on this machine: wait for it to finish")
+		return nil, reject("another init, join, leave or proxy command is running on this machine: wait for it to finish")
 	}
 	if err != nil {
 		return nil, err

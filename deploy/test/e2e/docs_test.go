@@ -89,6 +89,7 @@ func TestDocs_IndexIsComplete(t *testing.T) {
 		"Restore a backup": "understudy backup restore ",
 		"Upgrade":          "understudy cluster finish-upgrade",
 		"a new password":   "understudy user rotate ",
+		"REDIS_URL":        "understudy proxy --rotate ",
 		"a cron job":       "0 3 * * * understudy lock ",
 	} {
 		row := regexp.MustCompile(`(?m)^\| [^|]*` + task + `[^|]*\| \[.*?` + link.String()).FindStringSubmatch(index)

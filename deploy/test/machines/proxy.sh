@@ -70,6 +70,7 @@ start_second_proxy() {
 
   local get='curl -sS -m 15 --unix-socket /run/billing.sock http://localhost/v1/kv/where'
   expect '^orders$' web runuser -u billing -- "$get"
+  expect 'has no local password' web '! understudy proxy --rotate billing'
   expect 'curl: \(7\)' web "! runuser -u nobody -- $get"
 }
 
@@ -119,16 +120,16 @@ proxy_responds() { [ "$(on web curl -sS -m 15 -o /dev/null -w '%{http_code}' -u 
 
 add_local_password() {
   local new
-  succeeds web "$(code_block docs/proxy.md /dev/urandom)"
+  succeeds web "$(code_block docs/proxy.md 'rotate --login')"
   new=$(on web cat shop.login | sed -n 's/^#local-proxy.*password=//p')
-  expect "REDIS_URL=redis://:$new@" web "$(code_block docs/proxy.md "of=$proxy_password")"
-  await "the new password is accepted" proxy_responds 200 "$new"
+  expect "REDIS_URL=redis://:$new@" web "$(code_block docs/proxy.md 'shop.login --install')"
+  proxy_responds 200 "$new" || fail "the new password is rejected"
 }
 
 # remove_local_password OLD
 remove_local_password() {
-  succeeds web "$(code_block docs/proxy.md setpriv)"
-  await "the old password is rejected" proxy_responds 401 "$1"
+  succeeds web "$(code_block docs/proxy.md 'rotate shop --finish')"
+  proxy_responds 401 "$1" || fail "the old password is not rejected"
 }
 
 rotate_local_password() {
@@ -244,25 +245,73 @@ restore_under_proxies() {
   succeeds m1 understudy backup restore copy.jsonl
 }
 
+# start_visits MACHINE NAME increments a key at the saved URL until stop_visits, each time on a new connection.
+start_visits() {
+  on "$1" "touch $2.running; . /etc/understudy-proxy/shop/redis.env
+    while [ -e $2.running ]; do redis-cli --no-auth-warning -u \$REDIS_URL incr load; sleep 0.02; done" &>"$work/visits.$1.$2" &
+  visitors[$1.$2]=$!
+  await "$1 has a visitor" test -s "$work/visits.$1.$2"
+}
+
+# stop_visits MACHINE NAME
+stop_visits() {
+  on "$1" rm "$2.running"
+  wait "${visitors[$1.$2]}"
+  ! grep -vx '[0-9]\+' "$work/visits.$1.$2" || fail "a command failed on $1"
+}
+
+rotate_named_password() {
+  local m
+  local -A visitors old
+  for m in app1 app2; do
+    old[$m]=$(url_of $m)
+    start_visits $m old
+  done
+
+  for m in app1 app2; do
+    expect ^REDIS_URL= $m "$(code_block docs/proxy.md $'rotate shop\n')"
+    start_visits $m new
+  done
+  for m in app1 app2; do
+    stop_visits $m old
+    succeeds $m "$(code_block docs/proxy.md 'rotate shop --finish')"
+    expect WRONGPASS $m "redis-cli -u ${old[$m]} ping || true"
+  done
+  for m in app1 app2; do stop_visits $m new; done
+
+  expect "^$(cat "$work"/visits.* | wc -l)\$" app1 redis-cli -u "$(url_of app1)" get load
+  step "  $(cat "$work/last") increments"
+}
+
 remove_named_proxy() {
   local left
-  succeeds app2 "$(code_block docs/proxy.md 'user remove')"
-  succeeds app2 "$(code_block docs/proxy.md 'disable --now')"
+  expect 'Installed proxies: shop$' app2 '! understudy proxy --remove shpo'
+  on app2 systemctl set-property understudy-proxy@shop CPUWeight=50
+  expect 'revoked user shop.app2' app2 "$(code_block docs/proxy.md 'proxy --remove')"
+  grep -q 'override remains' "$work/last" || fail "the Compose project is not mentioned"
+
   left=$(on app2 'find /etc/{systemd,understudy-proxy} /run/understudy* /var/lib/{private,understudy-proxy} -name "*shop*"
-    (ss -Hxtln; understudy user list) | grep -E "relay.sock|:7390|shop.app2" || true')
+    (ss -Hxtln; understudy user list; systemctl list-units --all) | grep -E "relay.sock|:7390|shop.app2|@shop" || true')
   [ -z "$left" ] || fail "the proxy has left something behind: $left"
+
+  sleep 45 # A node reports a missing proxy after three checks, 10 s apart.
+  ! on m1 understudy status -o json | grep -A5 PROXY_DOWN || fail "the removed proxy is reported"
 }
 
 named_proxy() {
-  local redis_url
+  local m redis_url
   step "install, init, join and join"
   set_up
   step "both machines install the proxy concurrently"
   install_on_both
+  for m in app1 app2; do on $m ln -sf "$redis_cli" /usr/bin/redis-cli; done
+
+  step "the password is changed under load"
+  rotate_named_password
 
   step "a password is supplied"
-  on app2 'echo the-supplied-password >new-password'
-  succeeds app2 "$(code_block docs/proxy.md new-password)"
+  redis_url=$(url_of app2)
+  succeeds app2 'echo the-supplied-password | understudy proxy --install shop --local-password-file -'
   count_visit app2 3
   redis_url=redis://:the-supplied-password@${redis_url#*@}
   count_visit app2 4
@@ -278,7 +327,7 @@ named_proxy() {
 
   step "the cluster is restored"
   restore_under_proxies
-  succeeds app2 understudy proxy --install shop
+  for m in app1 app2; do succeeds $m understudy proxy --install shop; done
   count_visit app2 6
 
   step "the proxy is removed, and a new one finds the data"

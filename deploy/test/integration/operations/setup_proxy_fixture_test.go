@@ -6,7 +6,9 @@ import (
 	"net"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -23,6 +25,7 @@ import (
 
 const (
 	shopUnit     = "understudy-proxy@shop.service"
+	shopSocket   = "understudy-proxy@shop.socket"
 	shopLogin    = "etc/understudy-proxy/shop/login"
 	shopPassword = "var/lib/understudy-proxy/shop/local-password"
 )
@@ -43,6 +46,23 @@ func withProxyMachines(t *testing.T, scenario func(t *testing.T, small, one, two
 		small, one, two, _ := s.threeMachines()
 		scenario(t, newProxyMachine(small), newProxyMachine(one), newProxyMachine(two))
 	})
+}
+
+// killBefore runs command, and kills it just before it runs its step-th program. It reports whether command finished first.
+func (m proxyMachine) killBefore(step int, command func()) (finished bool) {
+	m.commandHook = func(string) error {
+		step--
+		if step == 0 {
+			runtime.Goexit()
+		}
+		return nil
+	}
+
+	var wg sync.WaitGroup
+	wg.Go(command)
+	wg.Wait()
+	m.commandHook = nil
+	return step > 0
 }
 
 func (proxyMachine) Hostname() (string, error) { return "debian", nil }

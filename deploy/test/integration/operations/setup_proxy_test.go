@@ -4,7 +4,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -69,18 +68,7 @@ func TestSetupProxy_AddsSuppliedPassword(t *testing.T) {
 func TestSetupProxy_ResumesAfterKill(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
 		killBefore := func(step int) (finished bool) {
-			one.commandHook = func(string) error {
-				step--
-				if step == 0 {
-					runtime.Goexit()
-				}
-				return nil
-			}
-			var wg sync.WaitGroup
-			wg.Go(func() { _, _, _ = one.install(t.Context(), setup.ProxyOptions{}) })
-			wg.Wait()
-			one.commandHook = nil
-			return step > 0
+			return one.killBefore(step, func() { _, _, _ = one.install(t.Context(), setup.ProxyOptions{}) })
 		}
 
 		for step := 1; !killBefore(step); step++ {
@@ -88,7 +76,7 @@ func TestSetupProxy_ResumesAfterKill(t *testing.T) {
 			killBefore(step)
 			one.requireVisit(url, step)
 
-			for _, unit := range []string{shopUnit, "understudy-proxy@shop.socket"} {
+			for _, unit := range []string{shopUnit, shopSocket} {
 				require.NoError(t, one.processes[unit].Stop())
 			}
 			for _, dir := range []string{"etc/systemd", "etc/understudy-proxy", "var/lib/understudy-proxy"} {

@@ -1,0 +1,73 @@
+package keys
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"understudy.example/client/cli/framework"
+	"understudy.example/client/operations/setup"
+	"understudy.example/pkg/sys/flags"
+)
+
+// checkOnly rejects all flags but mode and the allowed ones.
+func checkOnly(line framework.CommandLine, mode string, allowed ...string) error {
+	for _, name := range slices.Sorted(maps.Keys(line.Changed)) {
+		if line.Changed[name] && name != mode && !slices.Contains(allowed, name) {
+			return fmt.Errorf("--%s has no effect with --%s: remove it", name, mode)
+		}
+	}
+	return nil
+}
+
+func (c *ProxyCommand) checkRotate(line framework.CommandLine) error {
+	c.name = line.Operand()
+
+	switch {
+	case (c.name != "") == line.Changed["login"]:
+		return errors.New("--rotate needs either the proxy's name, as in understudy proxy --rotate shop, or --login FILE")
+	case c.finish && c.name == "":
+		return errors.New("a login file has only one local password: run understudy proxy --rotate NAME --finish on each host")
+	case c.finish:
+		return checkOnly(line, "finish", "rotate")
+	}
+	return checkOnly(line, "rotate", "login", "local-password-file")
+}
+
+// runRotate changes the local password. As with --install, standard output gets only REDIS_URL.
+func (c *ProxyCommand) runRotate(ctx context.Context, s framework.Session) error {
+	if c.finish {
+		return setup.FinishProxyRotation(ctx, s.Machine, c.name, s.Stderr)
+	}
+
+	password, err := c.readLocalPassword(ctx, s)
+	if err != nil {
+		return err
+	}
+	if c.name == "" {
+		return rotateLoginFile(s, password)
+	}
+
+	url, err := setup.RotateProxyPassword(ctx, s.Machine, c.name, password, s.Stderr)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintln(s.Stdout, "REDIS_URL="+url)
+	return err
+}
+
+func rotateLoginFile(s framework.Session, password string) error {
+	login, info, err := framework.ReadLoginFile(s.LoginFile)
+	if err != nil {
+		return err
+	}
+	if err := setup.RotateLoginFile(s.LoginFile, *login, info, password); err != nil {
+		return err
+	}
+
+	_, err = fmt.Fprintf(s.Stderr, "changed the local password in %[1]s. Copy the file to each of the application's hosts, "+
+		"and run understudy proxy --install --login %[1]s there\n", flags.ShellQuote(s.LoginFile))
+	return err
+}

@@ -1,0 +1,57 @@
+package cli
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/secure"
+)
+
+func TestProxyManage_RejectsInvalidInput(t *testing.T) {
+	for args, want := range map[string]string{
+		"--finish":                                       "requires --rotate",
+		"--install shop --finish":                        "requires --rotate",
+		"--rotate":                                       "needs either",
+		"--rotate shop --login f":                        "needs either",
+		"--rotate shop --map orders":                     "--map has no effect",
+		"--rotate shop --local-password-file=":           "is empty",
+		"--rotate shop --finish --local-password-file f": "has no effect with --finish",
+		"--rotate --login f --finish":                    "on each host",
+	} {
+		got := run(t, "", strings.Fields("proxy "+args)...)
+		require.Equal(t, problem.ExitUsage, got.code, args)
+		require.Contains(t, got.stderr, want, args)
+	}
+}
+
+func TestProxyRotate_ChangesOnlyLocalPasswordInLoginFile(t *testing.T) {
+	writeProxyFiles(t)
+	rotate := strings.Fields("proxy --rotate --login shop.login")
+	read := func() *secure.LoginFile {
+		login, err := secure.ReadLoginFile("shop.login")
+		require.NoError(t, err)
+		return login
+	}
+	require.Contains(t, run(t, "", rotate...).stderr, "has no local password")
+
+	want := read()
+	want.Proxy = secure.LocalProxy{Port: 7379, Password: "the-previous-password"}
+	require.NoError(t, os.WriteFile("shop.login", want.Text(), 0o600))
+	require.NoError(t, os.Chmod("shop.login", 0o640))
+
+	got := run(t, "", rotate...)
+	require.Zero(t, got.code, got.stderr)
+	require.NotEqual(t, want.Proxy.Password, read().Proxy.Password)
+	require.NotContains(t, got.stdout+got.stderr, read().Proxy.Password)
+
+	want.Proxy.Password = "the-supplied-password"
+	require.Zero(t, run(t, want.Proxy.Password, append(rotate, "--local-password-file", "-")...).code)
+	require.Equal(t, want, read())
+	info, err := os.Stat("shop.login")
+	require.NoError(t, err)
+	require.EqualValues(t, 0o640, info.Mode())
+}

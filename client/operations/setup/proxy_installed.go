@@ -1,0 +1,59 @@
+package setup
+
+import (
+	"cmp"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/transport/secure"
+)
+
+// installedProxies returns the sorted names of the machine's instances, including partly installed or removed ones.
+func installedProxies(m Machine) []string {
+	names := slices.Collect(maps.Keys(systemd.Root(m.Root()).Proxies()))
+	entries, _ := os.ReadDir(filepath.Join(m.Root(), proxyConfigDir)) // It is missing before the first installation.
+	for _, entry := range entries {
+		if entry.IsDir() {
+			names = append(names, entry.Name())
+		}
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// findProxy returns the instance that has this name, or that the installer created for it.
+func findProxy(m Machine, name string) (instance string, err error) {
+	installed := installedProxies(m)
+	for _, instance := range []string{name, instanceName(name)} {
+		if slices.Contains(installed, instance) {
+			return instance, nil
+		}
+	}
+
+	list := cmp.Or(strings.Join(installed, ", "), "none")
+	return "", reject("this machine has no proxy %s. Installed proxies: %s", name, list)
+}
+
+// openProxy locks the machine in order to change an installed proxy. The caller must call close.
+func openProxy(m Machine, name string, out io.Writer) (*proxySession, error) {
+	s, err := lockMachine(m, kindProxy, out)
+	if err != nil {
+		return nil, err
+	}
+
+	p := &proxySession{session: s, ProxyOptions: ProxyOptions{Name: name}}
+	if p.instance, err = findProxy(m, name); err != nil {
+		s.close()
+		return nil, err
+	}
+	p.installed, _ = secure.ReadLoginFile(p.changes.path(p.configFile("login"))) // A broken proxy must be removable.
+	return p, nil
+}
+
+func (p *proxySession) hasRelay() bool { return exists(p.machine.Root(), dropIn(p.socket(), "relay")) }

@@ -1,0 +1,156 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"io"
+	"io/fs"
+	"strings"
+
+	"understudy.example/client/proxy"
+	"understudy.example/pkg/transport/secure"
+)
+
+// rotation changes the local password of an installed proxy. Its only state is the password file, whose last line is the
+// newest password, so each step can be rerun.
+type rotation struct {
+	*proxySession
+	address   string   // of the first socket
+	passwords []string // before any change
+}
+
+// RotateProxyPassword adds a local password to an installed proxy, and returns the Redis URL once the proxy accepts it. An
+// empty password means a random one. During a rotation, it adds none and returns the pending URL. A failure changes nothing.
+func RotateProxyPassword(ctx context.Context, m Machine, name, password string, out io.Writer) (redisURL string, err error) {
+	err = withRotation(ctx, m, name, out, func(r rotation) error {
+		redisURL, err = r.begin(ctx, password)
+		return err
+	})
+	return redisURL, err
+}
+
+// FinishProxyRotation revokes all local passwords of an installed proxy but the newest. A failure changes nothing.
+func FinishProxyRotation(ctx context.Context, m Machine, name string, out io.Writer) error {
+	return withRotation(ctx, m, name, out, func(r rotation) error { return r.finish(ctx) })
+}
+
+// withRotation reads the proxy's settings and runs step, whose changes it rolls back if that fails.
+func withRotation(ctx context.Context, m Machine, name string, out io.Writer, step func(rotation) error) error {
+	p, err := openProxy(m, name, out)
+	if err != nil {
+		return err
+	}
+	defer p.close()
+
+	if p.env.text, err = readOptional(m.Root(), p.configFile("proxy.env")); err != nil {
+		return err
+	}
+	addresses, err := p.configuredAddresses(ctx)
+	if err != nil {
+		return err
+	}
+	r := rotation{proxySession: p, address: addresses[0]}
+	if !p.usesPassword(r.address) {
+		return reject("proxy %s has no local password, because of --no-password or a Unix socket", name)
+	}
+
+	text, err := readOptional(m.Root(), p.passwordFile())
+	if err != nil {
+		return err
+	}
+	if p.installed == nil || text == "" {
+		return reject("proxy %s lacks its login or its local password: install it again", name)
+	}
+	if r.passwords, err = proxy.ParsePasswords(p.passwordFile(), text); err != nil {
+		return err
+	}
+
+	if err = step(r); err != nil && len(p.changes.files) > 0 {
+		return p.changes.undo(ctx, err)
+	}
+	return err
+}
+
+func (r rotation) newest() string { return r.passwords[len(r.passwords)-1] }
+
+func (r rotation) begin(ctx context.Context, supplied string) (redisURL string, err error) {
+	isPending := len(r.passwords) > 1
+	switch {
+	case isPending && supplied != "" && supplied != r.newest():
+		return "", reject("a rotation to another password is in progress: omit --local-password-file to print its URL, "+
+			"and complete it with understudy proxy --rotate %s --finish", r.Name)
+	case isPending:
+		r.Password = r.newest()
+		r.printf("a rotation is in progress, so no password was added. "+finishAdvice, r.Name)
+	case supplied == r.newest():
+		r.Password = supplied
+		r.printf("the proxy already has only this password")
+	default:
+		r.Password = cmp.Or(supplied, rand.Text())
+	}
+	if err := r.addPassword(ctx, r.address); err != nil {
+		return "", err
+	}
+
+	// The installer prefers the login's password, and a proxy that has lost its state starts with it.
+	if login := *r.installed; login.Proxy.Password != "" {
+		login.Proxy.Password = r.Password
+		if _, err := r.update(r.configFile("login"), string(login.Text()), 0o640); err != nil {
+			return "", err
+		}
+	}
+	redisURL = r.urlWithPassword(r.address, r.Password)
+	if err := r.saveURL(redisURL); err != nil {
+		return "", err
+	}
+
+	switch {
+	case r.installed.User != r.machineUser():
+		r.printf("warning: installing the login file again would bring its password back. " +
+			"To change it for all hosts, run understudy proxy --rotate --login FILE")
+	case supplied == "" && !isPending:
+		r.printf("warning: only this machine has the new password. For the same URL everywhere, " +
+			"pass that password to the other machines with --local-password-file FILE")
+	}
+	if r.hasRelay() {
+		r.printf("warning: the Compose project's password is unchanged: to change it, rerun --install with --compose-password-file")
+	}
+	return redisURL, nil
+}
+
+func (r rotation) finish(ctx context.Context) error {
+	// After an interrupted rotation, the application cannot have the newest password yet.
+	saved, err := readOptional(r.machine.Root(), r.configFile("redis.env"))
+	if err != nil {
+		return err
+	}
+	if len(r.passwords) > 1 && !strings.Contains(saved, r.urlWithPassword(r.address, r.newest())) {
+		return reject("%s lacks the newest password, so the application would lose its access: "+
+			"run understudy proxy --rotate %s first", r.configFile("redis.env"), r.Name)
+	}
+
+	if _, err := r.update(r.passwordFile(), r.newest()+"\n", 0o600); err != nil {
+		return err
+	}
+	for _, password := range r.passwords {
+		if err := r.awaitPassword(ctx, r.address, password, password == r.newest()); err != nil {
+			return err
+		}
+	}
+	r.printf("proxy %s now has only the newest password. Open connections stay logged in: "+
+		"after a leak, run systemctl restart %s", r.Name, r.service())
+	return nil
+}
+
+// RotateLoginFile replaces the local password in a login file, which was read from name and is described by info. An empty
+// password means a random one.
+func RotateLoginFile(name string, login secure.LoginFile, info fs.FileInfo, password string) error {
+	if login.Proxy.Password == "" {
+		return reject("%s has no local password: add one on a cluster machine with understudy user refresh-login FILE", name)
+	}
+	login.Proxy.Password = cmp.Or(password, rand.Text())
+
+	// The owner comes from info, because an account that replaced the file in the meantime must not receive the login.
+	return replaceFileLike(name, login.Text(), 0o600, info)
+}

@@ -1,0 +1,139 @@
+package operations
+
+import (
+	"context"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	redigo "github.com/gomodule/redigo/redis"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/operations/setup"
+	"understudy.example/deploy/test/integration/framework"
+	"understudy.example/pkg/transport/secure"
+)
+
+func (m proxyMachine) rotate(password string) (redisURL string, err error) {
+	return setup.RotateProxyPassword(m.env.t.Context(), m, "shop", password, io.Discard)
+}
+
+func (m proxyMachine) mustRotate(password string) (redisURL string) {
+	t := m.env.t
+	t.Helper()
+	redisURL, err := m.rotate(password)
+	require.NoError(t, err)
+	require.Equal(t, "REDIS_URL="+redisURL+"\n", m.read("etc/understudy-proxy/shop/redis.env"))
+	return redisURL
+}
+
+func (m proxyMachine) finishRotation() error {
+	return setup.FinishProxyRotation(m.env.t.Context(), m, "shop", io.Discard)
+}
+
+func (m proxyMachine) requireWrongPassword(redisURL string) {
+	m.env.t.Helper()
+	_, err := redigo.DialURL(redisURL, redigo.DialContextFunc(m.Dial))
+	require.ErrorContains(m.env.t, err, "WRONGPASS")
+}
+
+func TestRotateProxy_AcceptsBothPasswordsUntilFinished(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, two proxyMachine) {
+		old := one.mustInstall(setup.ProxyOptions{})
+		starts := one.starts
+
+		url := one.mustRotate("")
+		one.requireVisit(url, 1)
+		one.requireVisit(old, 2)
+
+		before := one.snapshot()
+		require.Equal(t, url, one.mustRotate(""))
+		require.Equal(t, url, one.mustInstall(setup.ProxyOptions{}))
+		_, err := one.rotate("yet-another-password")
+		require.ErrorContains(t, err, "in progress")
+		require.Equal(t, before, one.snapshot())
+
+		for range 2 {
+			require.NoError(t, one.finishRotation())
+			one.requireWrongPassword(old)
+		}
+		one.requireVisit(url, 3)
+		require.Equal(t, starts, one.starts)
+
+		const supplied = `the/new@"shared"#password`
+		two.mustInstall(setup.ProxyOptions{})
+		require.Equal(t, one.mustRotate(supplied), two.mustRotate(supplied))
+	})
+}
+
+// The first run is killed after it has added the password, but before it has saved the URL.
+func TestRotateProxy_ResumesAfterKill(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+		old := one.mustInstall(setup.ProxyOptions{})
+		require.False(t, one.killBefore(2, func() { _, _ = one.rotate("") }))
+		passwords := strings.Fields(one.read(shopPassword))
+		require.Len(t, passwords, 2)
+
+		require.ErrorContains(t, one.finishRotation(), "lacks the newest password")
+		one.requireVisit(old, 1)
+
+		url := one.mustRotate("")
+		require.Contains(t, url, passwords[1])
+		require.False(t, one.killBefore(2, func() { _ = one.finishRotation() }))
+		require.NoError(t, one.finishRotation())
+		one.requireVisit(url, 2)
+		require.Equal(t, passwords[1]+"\n", one.read(shopPassword))
+	})
+}
+
+func TestRotateProxy_ChangesNothingOnFailure(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+		one.mustInstall(setup.ProxyOptions{})
+		before := one.snapshot()
+
+		_, err := setup.RotateProxyPassword(t.Context(), one, "../shop", "", io.Discard)
+		require.ErrorContains(t, err, "Installed proxies: shop")
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		defer cancel()
+		_, err = setup.RotateProxyPassword(ctx, one, "shop", "", io.Discard)
+		require.ErrorContains(t, err, "has not reloaded")
+		require.Equal(t, before, one.snapshot())
+
+		// A compromised proxy replaces its file with a link to one of root's.
+		file := filepath.Join(one.root, shopPassword)
+		require.NoError(t, os.Chmod(filepath.Dir(file), 0o777))
+		require.NoError(t, os.Remove(file))
+		require.NoError(t, os.Symlink(filepath.Join(one.root, "etc/understudy/secret"), file))
+		before = one.snapshot()
+
+		_, err = one.rotate("")
+		require.ErrorContains(t, err, "symbolic link")
+		require.ErrorContains(t, one.finishRotation(), "symbolic link")
+		require.Equal(t, before, one.snapshot())
+	})
+}
+
+func TestRotateProxy_FollowsLoginFile(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, two proxyMachine) {
+		login, err := secure.ReadLoginFile(one.addApplication("shop"))
+		require.NoError(t, err)
+		login.Proxy = secure.LocalProxy{Port: 7379, Password: framework.ProxyPassword}
+		old := one.mustInstall(setup.ProxyOptions{Login: login})
+		two.mustInstall(setup.ProxyOptions{Login: login})
+
+		login.Proxy.Password = "the-new-shared-password"
+		for i, m := range []proxyMachine{one, two} {
+			url := m.mustInstall(setup.ProxyOptions{Login: login})
+			require.Contains(t, url, login.Proxy.Password)
+			m.requireVisit(old, 2*i+1)
+
+			require.NoError(t, m.finishRotation())
+			m.requireVisit(url, 2*i+2)
+			m.requireWrongPassword(old)
+		}
+	})
+}
