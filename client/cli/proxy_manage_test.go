@@ -13,6 +13,10 @@ import (
 
 func TestProxyManage_RejectsInvalidInput(t *testing.T) {
 	for args, want := range map[string]string{
+		"--remove":                                       "needs the proxy's name",
+		"--remove shop --install":                        "--install has no effect",
+		"--remove shop --rotate":                         "--rotate has no effect",
+		"--remove shop --monitor m1:8080":                "--monitor has no effect",
 		"--finish":                                       "requires --rotate",
 		"--install shop --finish":                        "requires --rotate",
 		"--rotate":                                       "needs either",

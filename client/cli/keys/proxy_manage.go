@@ -22,6 +22,13 @@ func checkOnly(line framework.CommandLine, mode string, allowed ...string) error
 	return nil
 }
 
+func (c *ProxyCommand) checkRemove(line framework.CommandLine) error {
+	if c.name = line.Operand(); c.name == "" {
+		return errors.New("--remove needs the proxy's name, as in understudy proxy --remove shop")
+	}
+	return checkOnly(line, "remove")
+}
+
 func (c *ProxyCommand) checkRotate(line framework.CommandLine) error {
 	c.name = line.Operand()
 

@@ -18,11 +18,12 @@ import (
 
 // These must match deploy/package/proxy.service.
 const (
-	kindProxy      = "proxy@"
-	proxyGroup     = "understudy-proxy"
-	proxyConfigDir = "/etc/understudy-proxy/"
-	proxyStateDir  = "/var/lib/understudy-proxy/"
-	keyProxyFlags  = "PROXY_FLAGS"
+	kindProxy       = "proxy@"
+	proxyGroup      = "understudy-proxy"
+	proxyConfigDir  = "/etc/understudy-proxy/"
+	proxyStateDir   = "/var/lib/understudy-proxy/"
+	proxyPrivateDir = "/var/lib/private/understudy-proxy/" // DynamicUser makes the state directory a link to here
+	keyProxyFlags   = "PROXY_FLAGS"
 )
 
 // proxyTimeout limits each of the waits for the cluster and for the proxy.

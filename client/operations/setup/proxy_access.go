@@ -124,17 +124,10 @@ func (p *proxySession) hasWorkingLogin(ctx context.Context, users []wire.UserSta
 		return false, nil
 	}
 
-	login, err := secure.NewLogin(secure.Credentials{Login: p.Login}, p.machine.Dial, zerolog.Nop())
+	client, err := p.loginClient(p.Login.Monitors...)
 	if err != nil {
 		return false, err
 	}
-	client := admin.New(admin.Options{
-		Monitors:      p.Login.Monitors,
-		Timeout:       proxyTimeout,
-		Dial:          login.Dial,
-		Authorization: login.Authorization,
-		Notify:        func(string) {},
-	})
 	defer client.Close()
 
 	err = client.TryRead(ctx, p.mapName())
@@ -145,6 +138,21 @@ func (p *proxySession) hasWorkingLogin(ctx context.Context, users []wire.UserSta
 		return false, nil
 	}
 	return err == nil, err
+}
+
+// loginClient returns a client that authenticates with p.Login. The caller must close it.
+func (p *proxySession) loginClient(addresses ...string) (*admin.Client, error) {
+	login, err := secure.NewLogin(secure.Credentials{Login: p.Login}, p.machine.Dial, zerolog.Nop())
+	if err != nil {
+		return nil, err
+	}
+	return admin.New(admin.Options{
+		Monitors:      addresses,
+		Timeout:       proxyTimeout,
+		Dial:          login.Dial,
+		Authorization: login.Authorization,
+		Notify:        func(string) {},
+	}), nil
 }
 
 // planUser plans to create this machine's user, unless that would take something away from someone else.

@@ -2,6 +2,7 @@ package setup
 
 import (
 	"cmp"
+	"context"
 	"io"
 	"maps"
 	"os"
@@ -54,6 +55,18 @@ func openProxy(m Machine, name string, out io.Writer) (*proxySession, error) {
 	}
 	p.installed, _ = secure.ReadLoginFile(p.changes.path(p.configFile("login"))) // A broken proxy must be removable.
 	return p, nil
+}
+
+// stopUnits disables and stops the instance. The socket comes first, because a connection would start the service again.
+func (p *proxySession) stopUnits(ctx context.Context) error {
+	for _, unit := range []string{p.socket(), p.service()} {
+		for _, verb := range []string{"disable", "stop"} {
+			if err := p.changes.systemctl(ctx, verb, unit); err != nil && hasUnit(p.machine, unitName(kindProxy)) {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 func (p *proxySession) hasRelay() bool { return exists(p.machine.Root(), dropIn(p.socket(), "relay")) }

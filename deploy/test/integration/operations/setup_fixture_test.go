@@ -23,6 +23,7 @@ import (
 	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/sys/flags"
+	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/skew"
 	"understudy.example/pkg/transport/access"
@@ -30,6 +31,8 @@ import (
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 )
+
+const bootIDFile = "proc/sys/kernel/random/boot_id"
 
 // setupEnv is a network of empty machines with the package installed, for testing init and join.
 type setupEnv struct {
@@ -39,6 +42,8 @@ type setupEnv struct {
 	logs    *framework.LogBuffer
 	servers []*setupMachine
 	store   *setupStore // nil without a bucket
+	// hasBootIDs gives new machines a boot ID, so that their nodes watch their proxies.
+	hasBootIDs bool
 }
 
 func withSetupEnv(t *testing.T, scenario func(t *testing.T, s *setupEnv)) {
@@ -83,6 +88,9 @@ func (s *setupEnv) add(name, ip string) *setupMachine {
 		m.write(file, "")
 	}
 	m.write("etc/understudy/node.env", "# the name\n#UNDERSTUDY_NAME=\nUNDERSTUDY_PRIORITY=50\n")
+	if s.hasBootIDs {
+		m.write(bootIDFile, ip)
+	}
 	s.servers = append(s.servers, m)
 	return m
 }
@@ -195,6 +203,9 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 		common(&o.Options)
 		o.Monitors, o.Async, o.Fsync = strings.Split(env["MONITORS"], ","), env["ASYNC"] == "true", false
 		o.SegmentBytes = framework.SegmentBytes
+		o.Supervisor.BootID = systemd.Root(s.root).BootID()
+		o.InstalledProxies = systemd.Root(s.root).Proxies
+		o.DialProxy = proxyMachine{s}.Dial
 		o.Memory, _ = flags.ParseSize(env["MEMORY"]) // 0 if unset
 		return func(ctx context.Context) error { return appnode.Run(ctx, o) }
 	}

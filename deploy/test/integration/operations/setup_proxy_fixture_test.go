@@ -43,9 +43,19 @@ func withProxyMachines(t *testing.T, scenario func(t *testing.T, small, one, two
 	framework.SkipInShortSuite(t)
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		s.hasBootIDs = true
 		small, one, two, _ := s.threeMachines()
 		scenario(t, newProxyMachine(small), newProxyMachine(one), newProxyMachine(two))
 	})
+}
+
+// cloneAt boots a copy of the machine's disk at another address. Its proxy's units are enabled.
+func (m proxyMachine) cloneAt(ip string) proxyMachine {
+	clone := proxyMachine{m.withDiskAt(ip)}
+	clone.write(bootIDFile, ip)
+	clone.enabled[shopUnit] = true
+	clone.enabled[shopSocket] = true
+	return clone
 }
 
 // killBefore runs command, and kills it just before it runs its step-th program. It reports whether command finished first.

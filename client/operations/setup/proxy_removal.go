@@ -1,0 +1,139 @@
+package setup
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/safepath"
+	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/transport/wire"
+)
+
+// RemoveProxy stops an installed proxy and deletes its files. It revokes the proxy's user if that provably belongs to this
+// machine, and keeps the map. It can be rerun after an interruption.
+func RemoveProxy(ctx context.Context, m Machine, name string, out io.Writer) error {
+	p, err := openProxy(m, name, out)
+	if err != nil {
+		return err
+	}
+	defer p.close()
+
+	// This comes first, because the node vouches only for a proxy that is still installed.
+	if err := p.revokeUser(ctx); err != nil {
+		return fmt.Errorf("proxy %s was not removed, because revoking its user failed: %w", name, err)
+	}
+	if p.hasRelay() {
+		p.printf("the Compose project's override remains: remove the relay from it, as in docs/compose.md#go-back-to-redis")
+	}
+
+	if err := p.stopUnits(ctx); err != nil {
+		return err
+	}
+	if err := p.deleteFiles(ctx); err != nil {
+		return err
+	}
+	p.printf("removed proxy %s. Its data stays in the cluster", name)
+	return nil
+}
+
+// revokeUser removes the proxy's user, or else tells the operator how to.
+func (p *proxySession) revokeUser(ctx context.Context) error {
+	p.Login = p.draftLogin()
+	if p.installed == nil {
+		p.Login.User = p.machineUser()
+	}
+	keep := func() error {
+		p.printf("kept user %[1]s, because another machine may use it. "+
+			"If none does, run understudy user remove %[1]s on a cluster machine", p.Login.User)
+		return nil
+	}
+
+	status, err := p.refreshLogin(ctx)
+	switch {
+	case err != nil && (ctx.Err() != nil || p.installed == nil):
+		return ctx.Err()
+	case err != nil: // This host is outside the cluster, or cannot reach it.
+		return keep()
+	}
+	client := p.client(p.state.access().Monitors...)
+	defer client.Close()
+
+	users, err := client.Users(ctx)
+	if err != nil || !slices.ContainsFunc(users.Users, func(u wire.UserStatus) bool { return u.Name == p.Login.User }) {
+		return err
+	}
+	if !p.ownsUser(ctx, status) {
+		return keep()
+	}
+
+	path := wire.PathUsers + "/" + p.Login.User
+	if _, err := admin.Send[wire.UserResponse](ctx, client, http.MethodDelete, path, nil); err != nil {
+		return err
+	}
+	p.printf("revoked user %s", p.Login.User)
+	return nil
+}
+
+// ownsUser reports whether the node that the proxy's user is named after runs on this machine. A clone has the same files
+// as its original, so only the boot ID can prove that. The request goes to the registered address, because at a local one
+// the clone's own node could respond.
+func (p *proxySession) ownsUser(ctx context.Context, status wire.Cluster) bool {
+	node := nodeByName(status, p.state.node.get(keyName))
+	if p.installed == nil || p.Login.User != p.machineUser() || !isUp(node) {
+		return false
+	}
+
+	client, err := p.loginClient(node.Address)
+	if err != nil {
+		return false
+	}
+	defer client.Close()
+
+	host, err := admin.Send[wire.ProxyHost](ctx, client, http.MethodGet, wire.PathProxyHost, nil)
+	return err == nil && host.BootID != "" && host.BootID == systemd.Root(p.machine.Root()).BootID()
+}
+
+// deleteFiles deletes everything that the installer, systemd and the stopped proxy have created for the instance.
+func (p *proxySession) deleteFiles(ctx context.Context) error {
+	// A rerun finds the instance by this directory, so it must exist until the end.
+	if err := p.changes.mkdirParent(p.changes.path(p.configFile("login"))); err != nil {
+		return err
+	}
+
+	names := []string{proxyStateDir + p.instance, proxyPrivateDir + p.instance, p.relayDir(), p.installMarker()}
+	address := systemd.Root(p.machine.Root()).Proxies()[p.instance].Address
+	if info, err := os.Lstat(p.changes.path(address)); err == nil && info.Mode()&fs.ModeSocket != 0 {
+		names = append(names, address)
+	}
+	for _, unit := range []string{p.service(), p.socket()} {
+		_ = p.changes.systemctl(ctx, "reset-failed", unit) // This fails if systemd has already forgotten the unit.
+		names = append(names, "/etc/systemd/system/"+unit+".d", "/etc/systemd/system.control/"+unit+".d")
+	}
+	for _, name := range names {
+		if err := removeTree(p.changes.path(name)); err != nil {
+			return err
+		}
+	}
+
+	if err := p.changes.systemctl(ctx, "daemon-reload"); err != nil {
+		return err
+	}
+	return removeTree(p.changes.path(proxyConfigDir + p.instance))
+}
+
+// removeTree removes name and its contents, if it exists. It removes links without following them.
+func removeTree(name string) error {
+	parent, err := safepath.OpenDir(filepath.Dir(name))
+	if err != nil {
+		return ignoreMissing(err)
+	}
+	defer parent.Close()
+	return parent.RemoveAll(filepath.Base(name))
+}
