@@ -81,7 +81,7 @@ func sections() []framework.Section {
 			Commands:   node.Commands(),
 		}, {
 			Name:     "redis",
-			Short:    "Check a Redis workload; copy its data in or out; declare a cache",
+			Short:    "Check a Redis workload; copy data; declare a cache; run redis-cli",
 			Commands: redis.Commands(),
 		}, {
 			Name:       "user",

@@ -51,6 +51,7 @@ var sampleArguments = map[string][]string{
 	"put":                {"k v"},
 	"redis cache":        {"", "--db 1 --size 1MiB"},
 	"redis check":        {"REDIS"},
+	"redis cli":          {"shop"},
 	"redis copy":         {"REDIS/0 REDIS/1"},
 	"touch":              {"k --ttl 1h"},
 	"ttl":                {"k"},

@@ -2,11 +2,15 @@ package cli
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/cli/framework"
+	"understudy.example/client/operations/program"
+	"understudy.example/client/operations/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/secure"
 )
@@ -58,4 +62,35 @@ func TestProxyRotate_ChangesOnlyLocalPasswordInLoginFile(t *testing.T) {
 	info, err := os.Stat("shop.login")
 	require.NoError(t, err)
 	require.EqualValues(t, 0o640, info.Mode())
+}
+
+// machineAt is a machine whose files are in a directory.
+type machineAt struct {
+	setup.Local
+	root string
+}
+
+func (m machineAt) Root() string { return m.root }
+
+func TestRedisCLI_ExplainsWhatIsMissing(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	machine := machineAt{root: t.TempDir()}
+	dir := filepath.Join(machine.root, "etc/understudy-proxy/shop")
+	require.NoError(t, os.MkdirAll(dir, 0o755))
+	runCLI := func(name string) result {
+		var errs strings.Builder
+		code := framework.Process{
+			Args: []string{"redis", "cli", name, "--", "-n", "1", "ping"}, Env: func(string) string { return "" },
+			Stdout: &errs, Stderr: &errs, Machine: machine,
+		}.Run(t.Context(), Commands())
+		return result{code: code, stderr: errs.String()}
+	}
+
+	require.Contains(t, runCLI("shpo").stderr, "Installed proxies: shop")
+	require.Contains(t, runCLI("shop").stderr, "understudy proxy --install shop")
+
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "redis.env"), []byte("REDIS_URL=redis://127.0.0.1:7379\n"), 0o600))
+	got := runCLI("shop")
+	require.Equal(t, program.ExitNotFound, got.code)
+	require.Contains(t, got.stderr, "redis-tools")
 }

@@ -3,7 +3,9 @@ package setup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"io"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
@@ -70,3 +72,21 @@ func (p *proxySession) stopUnits(ctx context.Context) error {
 }
 
 func (p *proxySession) hasRelay() bool { return exists(p.machine.Root(), dropIn(p.socket(), "relay")) }
+
+// ProxyURL returns the Redis URL that was saved for an installed proxy.
+func ProxyURL(m Machine, name string) (string, error) {
+	instance, err := findProxy(m, name)
+	if err != nil {
+		return "", err
+	}
+
+	text, err := readOptional(m.Root(), proxyConfigDir+instance+"/redis.env")
+	redisURL := settings{text: text}.get("REDIS_URL")
+	switch {
+	case errors.Is(err, fs.ErrPermission):
+		return "", reject("only root can read the password of proxy %s: rerun the command with sudo", name)
+	case err == nil && redisURL == "":
+		return "", reject("proxy %[1]s has no saved URL: run understudy proxy --install %[1]s", name)
+	}
+	return redisURL, err
+}

@@ -13,7 +13,6 @@ import (
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/testkit/markdown"
 	"understudy.example/pkg/testkit/testsize"
-	"understudy.example/pkg/transport/secure"
 )
 
 // The proxy prints what its guide shows, and the guides' clients work through it, also after the primary is killed.
@@ -64,18 +63,6 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 	require.Equal(t, "shop", status.Maps[1].Name)
 	f.kill(status.Maps[1].Primary)
 	runClients(2)
-
-	t.Run("README", func(t *testing.T) {
-		requireProgram(t, "redis-cli")
-		script := markdown.Containing(t, document(t, "README.md"), "redis.env")[0]
-
-		login, err := secure.ReadLoginFile(filepath.Join(dir, "shop.login"))
-		require.NoError(t, err)
-		variable := "REDIS_URL=redis://:" + login.Proxy.Password + "@" + address + "\n"
-		require.NoError(t, os.WriteFile(filepath.Join(dir, "redis.env"), []byte(variable), 0o600))
-		script = strings.Replace(script, "/etc/understudy-proxy/shop/", "", 1)
-		require.Regexp(t, "(?m)^PONG\nredis://", runScript(t, dir, "bash -e <<'END'\n"+script+"printenv REDIS_URL\nEND\n"))
-	})
 
 	require.NoError(t, cmd.Process.Signal(os.Interrupt))
 	require.NoError(t, cmd.Wait())

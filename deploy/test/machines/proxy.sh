@@ -279,7 +279,7 @@ rotate_named_password() {
   done
   for m in app1 app2; do stop_visits $m new; done
 
-  expect "^$(cat "$work"/visits.* | wc -l)\$" app1 redis-cli -u "$(url_of app1)" get load
+  expect "^$(cat "$work"/visits.* | wc -l)\$" app1 understudy redis cli shop -- get load
   step "  $(cat "$work/last") increments"
 }
 
@@ -305,6 +305,8 @@ named_proxy() {
   step "both machines install the proxy concurrently"
   install_on_both
   for m in app1 app2; do on $m ln -sf "$redis_cli" /usr/bin/redis-cli; done
+  expect '^PONG$' app1 "$(code_block README.md 'redis cli')"
+  expect '^0$' app1 "$(code_block docs/proxy.md 'redis cli')"
 
   step "the password is changed under load"
   rotate_named_password

@@ -1,5 +1,5 @@
-// Package redis implements the subcommands of understudy redis, which check a workload, copy its data and declare
-// caches.
+// Package redis implements the subcommands of understudy redis, which check a workload, copy its data, declare
+// caches and run redis-cli.
 //
 // The package may import pkg and the CLI's other packages, except cli and the other groups of commands.
 package redis
@@ -12,5 +12,6 @@ func Commands() []framework.Command {
 		new(checkCommand),
 		new(copyCommand),
 		new(cacheCommand),
+		new(cliCommand),
 	}
 }

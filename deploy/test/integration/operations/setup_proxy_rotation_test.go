@@ -26,7 +26,10 @@ func (m proxyMachine) mustRotate(password string) (redisURL string) {
 	t.Helper()
 	redisURL, err := m.rotate(password)
 	require.NoError(t, err)
-	require.Equal(t, "REDIS_URL="+redisURL+"\n", m.read("etc/understudy-proxy/shop/redis.env"))
+
+	saved, err := setup.ProxyURL(m, "shop")
+	require.NoError(t, err)
+	require.Equal(t, redisURL, saved)
 	return redisURL
 }
 
