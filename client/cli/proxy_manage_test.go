@@ -13,6 +13,7 @@ import (
 	"understudy.example/client/operations/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
 )
 
 func TestProxyManage_RejectsInvalidInput(t *testing.T) {
@@ -62,6 +63,27 @@ func TestProxyRotate_ChangesOnlyLocalPasswordInLoginFile(t *testing.T) {
 	info, err := os.Stat("shop.login")
 	require.NoError(t, err)
 	require.EqualValues(t, 0o640, info.Mode())
+}
+
+func TestUserRotate_RejectsOnlyUsersOfInstalledProxies(t *testing.T) {
+	f := newFakeMonitor(t)
+	var node wire.NodeStatus
+	node.Name = "app1"
+	node.Proxies = []wire.ProxyStatus{{Name: "shop", State: wire.ProxyServing}, {Name: "mail", State: wire.ProxyMissing}}
+	f.on("GET /v1/status", wire.Cluster{Nodes: []wire.NodeStatus{node}})
+
+	for _, flags := range []string{"", "--finish"} {
+		got := f.run(t, strings.Fields("user rotate shop.app1 "+flags)...)
+		require.NotZero(t, got.code)
+		require.Contains(t, got.stderr, "understudy proxy --rotate shop")
+	}
+	require.NotContains(t, strings.Join(f.requests(), "\n"), wire.PathUsers)
+
+	for _, user := range []string{"mail.app1", "shop.app2", "shop"} {
+		f.on("DELETE "+wire.PathUsers+"/"+user+wire.PathPassword, wire.UserResponse{})
+		got := f.run(t, "user", "rotate", user, "--finish")
+		require.Zero(t, got.code, got.stderr)
+	}
 }
 
 // machineAt is a machine whose files are in a directory.

@@ -90,3 +90,15 @@ func ProxyURL(m Machine, name string) (string, error) {
 	}
 	return redisURL, err
 }
+
+// ProxyOfUser returns the name of this machine's proxy for which [InstallProxy] created user, or "" if there is none or
+// the caller cannot read its login.
+func ProxyOfUser(m Machine, user string) string {
+	for _, name := range installedProxies(m) {
+		login, err := secure.ReadLoginFile(filepath.Join(m.Root(), proxyConfigDir, name, "login"))
+		if err == nil && login.User == user && strings.HasPrefix(user, name+".") {
+			return name
+		}
+	}
+	return ""
+}

@@ -4,10 +4,13 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 
 	"github.com/spf13/pflag"
 
 	"understudy.example/client/cli/framework"
+	"understudy.example/client/operations/setup"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -49,6 +52,10 @@ func (c *rotateCommand) check(line framework.CommandLine) error {
 }
 
 func (c *rotateCommand) Run(ctx context.Context, s framework.Session) error {
+	if err := checkNotProxyUser(ctx, s, c.user); err != nil {
+		return err
+	}
+
 	path := framework.ItemPath(wire.PathUsers, c.user) + wire.PathPassword
 	if c.finish {
 		return changeUser(ctx, s, userChange{
@@ -67,4 +74,37 @@ func (c *rotateCommand) Run(ctx context.Context, s framework.Session) error {
 		body:        func(login wire.Login) any { return login },
 		credentials: c.credentials,
 	})
+}
+
+// checkNotProxyUser rejects a user that proxy --install has created. Its proxy would never receive the new password, so
+// --finish would stop the application. The name alone proves nothing, because an operator may give it to any user.
+func checkNotProxyUser(ctx context.Context, s framework.Session, user string) error {
+	if !strings.Contains(user, ".") {
+		return nil
+	}
+	reject := func(proxy, machine string) error {
+		return problem.Errorf(problem.Forbidden, "the installed proxy %[1]s on %[2]s uses user %[3]s, and would lose its access. "+
+			"To change the password in REDIS_URL, run understudy proxy --rotate %[1]s there. To replace its login, "+
+			"run understudy user remove %[3]s, and then understudy proxy --install %[1]s there", proxy, machine, user)
+	}
+
+	// The status lacks the proxies that no node watches.
+	if s.Machine != nil {
+		if name := setup.ProxyOfUser(s.Machine, user); name != "" {
+			return reject(name, "this machine")
+		}
+	}
+
+	status, err := s.Monitors.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	for _, node := range status.Nodes {
+		for _, proxy := range node.Proxies {
+			if proxy.Name+"."+node.Name == user && proxy.State != wire.ProxyMissing {
+				return reject(proxy.Name, node.Name)
+			}
+		}
+	}
+	return nil
 }
