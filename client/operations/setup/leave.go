@@ -56,20 +56,23 @@ func Leave(ctx context.Context, m Machine, o Options, out io.Writer) error {
 		// A drop-in has moved the data directory, so the checks that protect the last replica cannot run.
 		return reject("the node is running, but its data is not in %s: run understudy node remove NAME, "+
 			"then stop the node and move its data directory away", dataDir(kindNode))
-	case hasData:
-		if err := s.deregister(ctx, o.Force); err != nil {
+	}
+
+	archive = archivePrefix + time.Now().UTC().Format("20060102T150405.000Z")
+	if hasData {
+		if err := s.deregister(ctx, o.Force, archive); err != nil {
 			return err
 		}
 	}
-	archive = archivePrefix + time.Now().UTC().Format("20060102T150405.000Z")
 	if err := s.changes.writeFile(leavingFile, archive, 0o644); err != nil {
 		return err
 	}
 	return s.archive(ctx, archive)
 }
 
-// deregister removes the machine's node, and then its monitor. It changes nothing unless both can leave.
-func (s *session) deregister(ctx context.Context, force bool) error {
+// deregister removes the machine's node, and then its monitor. It changes nothing unless both can leave. On a clone, it
+// instead retires the proxies, whose logins get the suffix archive.
+func (s *session) deregister(ctx context.Context, force bool, archive string) error {
 	status, err := s.localClusterStatus(ctx)
 	if err != nil {
 		return fmt.Errorf("%w\nNothing was changed, because leaving requires a monitor leader. %s", err, abandonAdvice)
@@ -89,6 +92,12 @@ func (s *session) deregister(ctx context.Context, force bool) error {
 	}
 	_, hasWitness := status.Witness()
 	switch {
+	case local.Name == "" && s.isClone(status):
+		// This precedes the marker, because a run that resumes from the marker can no longer recognize a clone.
+		if err := s.retireProxies(ctx, archive); err != nil {
+			return err
+		}
+		return s.removeNode(ctx, others, force)
 	case local.Name == "":
 		return s.removeNode(ctx, others, force)
 	case len(others) == 0 && len(status.Nodes)+len(status.Rejected) == 0:
@@ -156,6 +165,37 @@ func (s *session) isRegisteredElsewhere(local settings, registered string) bool 
 	networks, err := s.machine.Networks()
 	return err == nil &&
 		(isUnassigned(local.listen(), networks) || (registered != local.address() && isUnassigned(registered, networks)))
+}
+
+// isClone reports whether this machine's node, or else its monitor, is running on another machine. A machine that was
+// replaced, or whose address has changed, is no clone, and its applications may still need their proxies.
+func (s *session) isClone(status wire.Cluster) bool {
+	if s.state.isNode() {
+		node := nodeByName(status, s.state.node.get(keyName))
+		return isUp(node) && node.UUID == s.state.identity.UUID && s.isRegisteredElsewhere(s.state.node, node.Address)
+	}
+
+	// A monitor has no UUID, and its replacement reuses its name, so only the address identifies the original.
+	return slices.ContainsFunc(status.MonitorProcesses(), func(m wire.MonitorStatus) bool {
+		return m.Reachable && m.Address == s.state.monitor.address() && s.isRegisteredElsewhere(s.state.monitor, m.Address)
+	})
+}
+
+// retireProxies stops and disables a clone's proxies, and archives their logins so that none can start again.
+func (s *session) retireProxies(ctx context.Context, archive string) error {
+	for _, name := range installedProxies(s.machine) {
+		p := &proxySession{session: s, instance: name}
+		if err := p.stopUnits(ctx); err != nil {
+			return err
+		}
+
+		login := s.changes.path(p.configFile("login"))
+		if err := os.Rename(login, login+"."+archive); ignoreMissing(err) != nil {
+			return err
+		}
+		s.printf("stopped and disabled proxy %s and archived its login, because it served the original's data", name)
+	}
+	return nil
 }
 
 // removeNode removes the machine's node if it is registered, and stops it once it has left every in-sync set. It then
