@@ -104,7 +104,7 @@ func (c *restartCheck) check() (wire.RestartFault, error) {
 	case !c.root.IsEnabled(c.unit()):
 		return wire.RestartFault{Kind: wire.RestartDisabled}, errors.New("the unit is disabled")
 	case c.hadAccount && !c.listsAccount():
-		return wire.RestartFault{Kind: wire.RestartPackage}, errors.New("the account understudy is missing")
+		return wire.RestartFault{Kind: wire.RestartPackage}, errors.New("the service account is missing")
 	}
 	if info, err := os.Stat(c.program); err != nil || info.Mode()&0o111 == 0 {
 		return wire.RestartFault{Kind: wire.RestartPackage}, fmt.Errorf("%s is missing or not executable", c.program)

@@ -33,7 +33,7 @@ func restartFinding(s Subject, host string, fault wire.RestartFault) Finding {
 	case wire.RestartPackage:
 		f.NextStep = "Reinstall the package on " + host + ", because its program or its account is missing"
 	case wire.RestartFile:
-		f.NextStep = "Restore " + fault.File + " on " + host + ", and let the account understudy read it"
+		f.NextStep = "Restore " + fault.File + " on " + host + ", and let the service account read it"
 	case wire.RestartSettings:
 		f.NextStep = "Correct " + fault.File + " on " + host + ", where its log shows the error"
 	default: // from a later version
