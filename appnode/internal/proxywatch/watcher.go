@@ -69,7 +69,7 @@ func (w *Watcher) Host(user string) wire.ProxyHost {
 	if !isOwn || w.opts.BootID == "" {
 		return wire.ProxyHost{}
 	}
-	if _, ok := w.opts.Installed()[name]; !ok {
+	if _, ok := w.opts.Installed()[systemd.ProxyInstance(name)]; !ok {
 		return wire.ProxyHost{}
 	}
 	return wire.ProxyHost{Node: w.opts.Node, BootID: w.opts.BootID}
@@ -101,24 +101,34 @@ func (w *Watcher) Run(ctx context.Context) {
 
 // follow returns a history for each proxy that should run here, and continues those in old.
 func (w *Watcher) follow(old map[string]*history) map[string]*history {
-	installed := w.opts.Installed()
+	installed := maps.Clone(w.opts.Installed())
 
-	// A Unix socket would not admit the node's account.
-	var names []string
-	for _, name := range slices.Sorted(maps.Keys(installed)) {
-		if _, err := netip.ParseAddrPort(installed[name].Address); err == nil && protocol.CheckName("proxy", name) == nil {
-			names = append(names, name)
-		}
-	}
-
-	// The installer creates such users, and they outlive their machine.
+	// The installer creates the user NAME.NODE, which outlives its machine. NAME is also what the operator calls the proxy,
+	// even if its units need another name.
+	var missing []string
 	for _, u := range w.opts.Users() {
 		name, isOwn := strings.CutSuffix(u.Name, "."+w.opts.Node)
-		_, isInstalled := installed[name]
-		if isOwn && !isInstalled && len(u.Grants) == 1 && u.Grants[0].Permission == protocol.PermWrite {
-			names = append(names, name)
+		if !isOwn {
+			continue
+		}
+
+		proxy, isInstalled := installed[systemd.ProxyInstance(name)]
+		_, isInstalledWithLogin := installed[systemd.ProxyInstance(u.Name)]
+		switch {
+		case isInstalled:
+			delete(installed, systemd.ProxyInstance(name))
+			installed[name] = proxy
+		case !isInstalledWithLogin && len(u.Grants) == 1 && u.Grants[0].Permission == protocol.PermWrite:
+			missing = append(missing, name)
 		}
 	}
+
+	// A Unix socket would not admit the node's account.
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(installed)), func(name string) bool {
+		_, err := netip.ParseAddrPort(installed[name].Address)
+		return err != nil || protocol.CheckName("proxy", name) != nil
+	})
+	names = append(names, missing...)
 
 	histories := map[string]*history{}
 	for _, name := range names[:min(len(names), wire.MaxProxies)] {

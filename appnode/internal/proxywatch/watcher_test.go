@@ -176,6 +176,20 @@ func TestWatcher_FollowsInstallation(t *testing.T) {
 	})
 }
 
+func TestWatcher_KnowsProxyWhoseUnitsHaveAnotherName(t *testing.T) {
+	withMachine(t, func(t *testing.T, m *machine) {
+		m.after(maxFailures, func() {
+			m.installed = map[string]systemd.Proxy{systemd.ProxyInstance("example.com"): m.installed["shop"]}
+			m.users = []protocol.User{{Name: "example.com.app1", Grants: []protocol.Grant{{Permission: protocol.PermWrite}}}}
+		})
+		require.Equal(t, []wire.ProxyStatus{{Name: "example.com", State: wire.ProxyServing}}, m.Statuses())
+		require.NotZero(t, m.Host("example.com.app1"))
+
+		m.after(maxFailures, func() { m.installed = nil })
+		require.Equal(t, []wire.ProxyStatus{{Name: "example.com", State: wire.ProxyMissing}}, m.Statuses())
+	})
+}
+
 func TestWatcher_LimitsProxies(t *testing.T) {
 	withMachine(t, func(t *testing.T, m *machine) {
 		for _, count := range []int{wire.MaxProxies - 1, wire.MaxProxies, wire.MaxProxies + 1} {

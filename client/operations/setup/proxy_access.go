@@ -167,6 +167,15 @@ func (p *proxySession) planUser(status wire.Cluster, users []wire.UserStatus) er
 			p.service(), p.configFile("login"))
 	}
 
+	isReadOnly := func(u wire.UserStatus) bool {
+		canWrite := func(g protocol.GrantStatus) bool { return g.Permission != protocol.PermRead }
+		return u.Name == p.installed.User && u.Name != name && !slices.ContainsFunc(u.Grants, canWrite)
+	}
+	if p.installed != nil && slices.ContainsFunc(users, isReadOnly) {
+		return reject("%s has the login of the read-only user %s, and this command would give it write access: "+
+			"run understudy proxy --install --login FILE with that user's current login file", p.service(), p.installed.User)
+	}
+
 	// A proxy that was installed with a login file keeps its map, so this machine would get different keys.
 	isOldUser := func(u wire.UserStatus) bool { return u.Name == p.Name }
 	if p.installed == nil && p.access.createMap && p.flag("map") == "" && slices.ContainsFunc(users, isOldUser) {

@@ -33,7 +33,7 @@ func installedProxies(m Machine) []string {
 // findProxy returns the instance that has this name, or that the installer created for it.
 func findProxy(m Machine, name string) (instance string, err error) {
 	installed := installedProxies(m)
-	for _, instance := range []string{name, instanceName(name)} {
+	for _, instance := range []string{name, systemd.ProxyInstance(name)} {
 		if slices.Contains(installed, instance) {
 			return instance, nil
 		}

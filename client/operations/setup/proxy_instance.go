@@ -3,12 +3,10 @@ package setup
 import (
 	"bytes"
 	"errors"
-	"fmt"
-	"hash/crc32"
 	"io/fs"
-	"regexp"
 	"slices"
 
+	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/transport/secure"
 )
 
@@ -18,7 +16,7 @@ func (p *proxySession) chooseInstance() error {
 		return p.chooseNamedInstance()
 	}
 
-	p.instance = instanceName(p.Login.User)
+	p.instance = systemd.ProxyInstance(p.Login.User)
 	var conflict error
 	for _, name := range p.candidateInstances() {
 		login, err := secure.ReadLoginFile(p.changes.path(proxyConfigDir + name + "/login"))
@@ -38,7 +36,7 @@ func (p *proxySession) chooseInstance() error {
 
 // chooseNamedInstance finds the instance that is named after the application, or whose user is, or names a new one.
 func (p *proxySession) chooseNamedInstance() error {
-	p.instance = instanceName(p.Name)
+	p.instance = systemd.ProxyInstance(p.Name)
 	for _, name := range p.candidateInstances() {
 		login, err := secure.ReadLoginFile(p.changes.path(proxyConfigDir + name + "/login"))
 		switch {
@@ -63,17 +61,4 @@ func (p *proxySession) candidateInstances() []string {
 func isSameCluster(a, b *secure.LoginFile) bool {
 	return a.Password == b.Password || bytes.Equal(a.Authority, b.Authority) ||
 		slices.ContainsFunc(a.Addresses(), func(address string) bool { return slices.Contains(b.Addresses(), address) })
-}
-
-var invalidInAccount = regexp.MustCompile(`[^\w-]`)
-
-// instanceName returns user, or a substitute if systemd would reject the account understudy_USER.
-func instanceName(user string) string {
-	const maxLength = 31 - len("understudy_")
-
-	name := invalidInAccount.ReplaceAllString(user, "-")
-	if name == user && len(name) <= maxLength {
-		return name
-	}
-	return fmt.Sprintf("%.11s-%08x", name, crc32.ChecksumIEEE([]byte(user)))
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 )
@@ -184,8 +185,8 @@ func TestInstallProxy_KeepsManualService(t *testing.T) {
 func TestInstanceName_IsValidInAccount(t *testing.T) {
 	names := map[string]bool{}
 	for _, user := range []string{"a-b", "a.b", strings.Repeat("a", 21), strings.Repeat("a", 22)} {
-		require.Regexp(t, `^[\w-]{1,20}$`, instanceName(user))
-		names[instanceName(user)] = true
+		require.Regexp(t, `^[\w-]{1,20}$`, systemd.ProxyInstance(user))
+		names[systemd.ProxyInstance(user)] = true
 	}
 	require.Len(t, names, 4)
 }

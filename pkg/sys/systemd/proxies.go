@@ -1,8 +1,11 @@
 package systemd
 
 import (
+	"fmt"
+	"hash/crc32"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 )
 
@@ -13,6 +16,20 @@ const (
 	listenSuffix    = ".socket.d/listen.conf"
 )
 
+var invalidInAccount = regexp.MustCompile(`[^\w-]`)
+
+// ProxyInstance returns the name of the units' instance for an application or a user. That is name itself, or a substitute
+// if systemd would reject the account understudy_NAME.
+func ProxyInstance(name string) string {
+	const maxLength = 31 - len("understudy_")
+
+	valid := invalidInAccount.ReplaceAllString(name, "-")
+	if valid == name && len(name) <= maxLength {
+		return name
+	}
+	return fmt.Sprintf("%.11s-%08x", valid, crc32.ChecksumIEEE([]byte(name)))
+}
+
 // Proxy is an instance of the proxy's units.
 type Proxy struct {
 	// Address is the first that its socket listens on, which is IP:PORT or a path. It is empty if the drop-in is unreadable.
@@ -21,23 +38,34 @@ type Proxy struct {
 	IsEnabled bool
 }
 
-// Proxies returns the proxies for which understudy proxy --install has chosen addresses, by name.
+// Proxies returns the proxies for which understudy proxy --install has chosen addresses, by instance.
 func (r Root) Proxies() map[string]Proxy {
 	proxies := map[string]Proxy{}
 	files, _ := filepath.Glob(r.Path(listenPrefix + "*" + listenSuffix)) // The pattern is valid.
 
 	for _, file := range files {
 		name := strings.TrimSuffix(strings.TrimPrefix(file, r.Path(listenPrefix)), listenSuffix)
-		text, _ := os.ReadFile(file)
 		proxies[name] = Proxy{
-			Address:   firstListenStream(string(text)),
+			Address:   firstListenStream(readDropIns(filepath.Dir(file))),
 			IsEnabled: r.IsEnabled(proxyUnitPrefix+name+".socket") || r.IsEnabled(proxyUnitPrefix+name+".service"),
 		}
 	}
 	return proxies
 }
 
-// firstListenStream returns the first address in a socket's drop-in. An empty assignment discards the earlier ones.
+// readDropIns concatenates the drop-ins in dir in the order in which systemd applies them, because one from systemctl edit
+// can replace the installer's addresses. It skips those that are unreadable.
+func readDropIns(dir string) string {
+	var all strings.Builder
+	files, _ := filepath.Glob(dir + "/*.conf")
+	for _, file := range files {
+		text, _ := os.ReadFile(file)
+		all.WriteString(string(text) + "\n")
+	}
+	return all.String()
+}
+
+// firstListenStream returns the first address in a socket's drop-ins. An empty assignment discards the earlier ones.
 func firstListenStream(text string) (first string) {
 	for line := range strings.Lines(text) {
 		address, ok := strings.CutPrefix(strings.TrimSpace(line), "ListenStream=")

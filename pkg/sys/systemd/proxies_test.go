@@ -1,6 +1,7 @@
 package systemd
 
 import (
+	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -15,6 +16,14 @@ func TestProxies_HaveFirstAddress(t *testing.T) {
 		r := rootWith(t, "/etc/systemd/system/understudy-proxy@shop.socket.d/listen.conf", text)
 		require.Equal(t, map[string]Proxy{"shop": {Address: want}}, r.Proxies(), text)
 	}
+}
+
+func TestProxies_FollowLaterDropIn(t *testing.T) {
+	const dir = "/etc/systemd/system/understudy-proxy@shop.socket.d/"
+	r := rootWith(t, dir+"listen.conf", "ListenStream=\nListenStream=127.0.0.1:1")
+	require.NoError(t, os.WriteFile(r.Path(dir+"override.conf"), []byte("ListenStream=\nListenStream=172.17.0.1:2"), 0o600))
+	require.NoError(t, os.WriteFile(r.Path(dir+"relay.conf"), []byte("ListenStream=/run/relay.sock"), 0o600))
+	require.Equal(t, "172.17.0.1:2", r.Proxies()["shop"].Address)
 }
 
 func TestBootID_HasFormatOfSystemd(t *testing.T) {
