@@ -92,7 +92,7 @@ func (s *session) deregister(ctx context.Context, force bool, archive string) er
 	}
 	_, hasWitness := status.Witness()
 	switch {
-	case local.Name == "" && s.isClone(status):
+	case local.Name == "" && s.isClone(ctx, status):
 		// This precedes the marker, because a run that resumes from the marker can no longer recognize a clone.
 		if err := s.retireProxies(ctx, archive); err != nil {
 			return err
@@ -169,7 +169,10 @@ func (s *session) isRegisteredElsewhere(local settings, registered string) bool 
 
 // isClone reports whether this machine's node, or else its monitor, is running on another machine. A machine that was
 // replaced, or whose address has changed, is no clone, and its applications may still need their proxies.
-func (s *session) isClone(status wire.Cluster) bool {
+func (s *session) isClone(ctx context.Context, status wire.Cluster) bool {
+	if s.changes.isActive(ctx, unitName(kindNode)) {
+		return false // It may be the process that sends the heartbeats, although it has lost its address.
+	}
 	if s.state.isNode() {
 		node := nodeByName(status, s.state.node.get(keyName))
 		return isUp(node) && node.UUID == s.state.identity.UUID && s.isRegisteredElsewhere(s.state.node, node.Address)

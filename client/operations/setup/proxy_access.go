@@ -191,8 +191,16 @@ func (p *proxySession) planUser(status wire.Cluster, users []wire.UserStatus) er
 		return reject("user %[1]s exists with other grants than write on map %[2]s: choose another name for the application, "+
 			"or run understudy user remove %[1]s", name, p.mapName())
 	}
-	if node := p.state.node.get(keyName); node != "" && nodeByName(status, node).UUID != p.state.identity.UUID {
-		return reject("this machine is no longer the cluster's node %s, whose proxy would lose its access. %s", node, leaveAdvice)
+
+	// A clone has its original's UUID, so the address must match too.
+	nodeName := p.state.node.get(keyName)
+	switch node := nodeByName(status, nodeName); {
+	case nodeName == "":
+	case node.UUID != p.state.identity.UUID:
+		return reject("this machine is no longer the cluster's node %s, whose proxy would lose its access. %s", nodeName, leaveAdvice)
+	case p.isRegisteredElsewhere(p.state.node, node.Address):
+		return reject("node %s is registered at %s, whose proxy would lose its access. On a clone, run understudy leave. "+
+			"If this machine has moved, run understudy join first", node.Name, node.Address)
 	}
 	p.access.removeUser = true
 	return nil

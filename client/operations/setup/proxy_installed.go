@@ -39,8 +39,27 @@ func findProxy(m Machine, name string) (instance string, err error) {
 		}
 	}
 
+	for i, instance := range installed {
+		installed[i] = proxyName(m, instance)
+	}
 	list := cmp.Or(strings.Join(installed, ", "), "none")
 	return "", reject("this machine has no proxy %s. Installed proxies: %s", name, list)
+}
+
+// proxyName returns the name that an instance was installed with. That differs if systemd does not allow it, and then only
+// the login's user NAME.MACHINE records it.
+func proxyName(m Machine, instance string) string {
+	login, err := secure.ReadLoginFile(filepath.Join(m.Root(), proxyConfigDir, instance, "login"))
+	if err != nil {
+		return instance
+	}
+
+	for i, c := range login.User {
+		if c == '.' && systemd.ProxyInstance(login.User[:i]) == instance {
+			return login.User[:i]
+		}
+	}
+	return instance
 }
 
 // openProxy locks the machine in order to change an installed proxy. The caller must call close.
@@ -56,6 +75,13 @@ func openProxy(m Machine, name string, out io.Writer) (*proxySession, error) {
 		return nil, err
 	}
 	p.installed, _ = secure.ReadLoginFile(p.changes.path(p.configFile("login"))) // A broken proxy must be removable.
+	if p.instance == name {
+		p.Name = proxyName(m, name)
+	}
+	if p.env.text, err = readOptional(m.Root(), p.configFile("proxy.env")); err != nil {
+		s.close()
+		return nil, err
+	}
 	return p, nil
 }
 
@@ -73,7 +99,7 @@ func (p *proxySession) stopUnits(ctx context.Context) error {
 
 func (p *proxySession) hasRelay() bool { return exists(p.machine.Root(), dropIn(p.socket(), "relay")) }
 
-// ProxyURL returns the Redis URL that was saved for an installed proxy.
+// ProxyURL returns the Redis URL at which this machine reaches an installed proxy.
 func ProxyURL(m Machine, name string) (string, error) {
 	instance, err := findProxy(m, name)
 	if err != nil {
@@ -88,14 +114,21 @@ func ProxyURL(m Machine, name string) (string, error) {
 	case err == nil && redisURL == "":
 		return "", reject("proxy %[1]s has no saved URL: run understudy proxy --install %[1]s", name)
 	}
+
+	// With --expose-as, the saved address may resolve only in containers, or lead to another machine.
+	address := systemd.Root(m.Root()).Proxies()[instance].Address
+	if credentials, _, ok := strings.Cut(redisURL, "@"); ok && addrPort(address) != "" {
+		redisURL = credentials + "@" + address
+	}
 	return redisURL, err
 }
 
 // ProxyOfUser returns the name of this machine's proxy for which [InstallProxy] created user, or "" if there is none or
 // the caller cannot read its login.
 func ProxyOfUser(m Machine, user string) string {
-	for _, name := range installedProxies(m) {
-		login, err := secure.ReadLoginFile(filepath.Join(m.Root(), proxyConfigDir, name, "login"))
+	for _, instance := range installedProxies(m) {
+		name := proxyName(m, instance)
+		login, err := secure.ReadLoginFile(filepath.Join(m.Root(), proxyConfigDir, instance, "login"))
 		if err == nil && login.User == user && strings.HasPrefix(user, name+".") {
 			return name
 		}

@@ -52,7 +52,20 @@ func (p *proxySession) planPassword(address string) error {
 		return reject("this service's URL has no password, because of --no-password or a Unix socket: omit --local-password-file")
 	}
 
-	_, _, err := p.passwordsWithNew()
+	// Configuration management may repeat the original command during a rotation. If that made the old password the newest,
+	// --finish would revoke the one that the application now uses.
+	text, err := readOptional(p.machine.Root(), p.passwordFile())
+	if err != nil {
+		return err
+	}
+	if passwords := strings.Fields(text); len(passwords) > 1 && slices.Contains(passwords[:len(passwords)-1], p.Password) {
+		p.printf("a rotation is replacing the given password, so the URL keeps the newer one")
+		p.Password = passwords[len(passwords)-1]
+		p.Login = new(*p.Login)
+		p.Login.Proxy.Password = p.Password
+	}
+
+	_, _, err = p.passwordsWithNew()
 	return err
 }
 

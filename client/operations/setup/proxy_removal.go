@@ -39,7 +39,12 @@ func RemoveProxy(ctx context.Context, m Machine, name string, out io.Writer) err
 	if err := p.deleteFiles(ctx); err != nil {
 		return err
 	}
-	p.printf("removed proxy %s. Its data stays in the cluster", name)
+
+	// Only the deleted files recorded which map that is.
+	p.printf("removed proxy %s. Its data stays in map %s", name, p.mapName())
+	if p.mapName() != p.Name {
+		p.printf("to find that data again, install the proxy with --map %s", p.mapName())
+	}
 	return nil
 }
 

@@ -43,9 +43,6 @@ func withRotation(ctx context.Context, m Machine, name string, out io.Writer, st
 	}
 	defer p.close()
 
-	if p.env.text, err = readOptional(m.Root(), p.configFile("proxy.env")); err != nil {
-		return err
-	}
 	addresses, err := p.configuredAddresses(ctx)
 	if err != nil {
 		return err
@@ -82,7 +79,8 @@ func (r rotation) begin(ctx context.Context, supplied string) (redisURL string, 
 			"and complete it with understudy proxy --rotate %s --finish", r.Name)
 	case isPending:
 		r.Password = r.newest()
-		r.printf("a rotation is in progress, so no password was added. "+finishAdvice, r.Name)
+		r.printf("a rotation is in progress, so no password was added. "+finishAdvice+
+			". To replace this password too, then rotate again", r.Name)
 	case supplied == r.newest():
 		r.Password = supplied
 		r.printf("the proxy already has only this password")

@@ -243,14 +243,17 @@ func TestInstallProxy_RejectsMoveToForeignAddress(t *testing.T) {
 }
 
 // A rotation keeps only the last password when it finishes, so that must be the one in the URL.
-func TestInstallProxy_PutsPasswordOfLoginFileLast(t *testing.T) {
+func TestInstallProxy_PrintsLastPassword(t *testing.T) {
 	const file, other = proxyStateDir + "web/local-password", "another-local-password"
 	h := newProxyHost(t)
 	h.write(proxyConfigDir+"web/login", string(h.options.Login.Text()))
 
-	for _, text := range []string{other, sharedPassword + "\n\n" + other} {
-		h.write(file, text)
-		h.installs("redis://:" + sharedPassword + "@127.0.0.1:7379")
-		require.Equal(t, text+"\n"+sharedPassword+"\n", h.read(file))
-	}
+	h.write(file, other)
+	h.installs("redis://:" + sharedPassword + "@127.0.0.1:7379")
+	require.Equal(t, other+"\n"+sharedPassword+"\n", h.read(file))
+
+	// A rotation is replacing the login file's password.
+	h.write(file, sharedPassword+"\n\n"+other)
+	h.installs("redis://:" + other + "@127.0.0.1:7379")
+	require.Equal(t, sharedPassword+"\n\n"+other, h.read(file))
 }

@@ -1,0 +1,133 @@
+package operations
+
+import (
+	"io"
+	"net/http"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/operations/setup"
+	"understudy.example/deploy/test/integration/framework"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+// The owner of a staging clone responds to the proxy's rejection by removing it and installing it again.
+func TestSetupProxy_OnCloneKeepsUserOfOriginal(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+		url := one.mustInstall(setup.ProxyOptions{})
+		one.requireVisit(url, 1)
+
+		clone := one.cloneAt("10.0.0.61")
+		clone.mustRemove()
+		_, _, err := clone.install(t.Context(), setup.ProxyOptions{})
+		require.ErrorContains(t, err, "On a clone, run understudy leave")
+
+		time.Sleep(10 * time.Second)
+		one.requireVisit(url, 2)
+	})
+}
+
+// readdressed is a running machine that has lost the address on which its node listens.
+type readdressed struct{ proxyMachine }
+
+func (readdressed) Networks() ([]netip.Prefix, error) {
+	return []netip.Prefix{netip.MustParsePrefix("10.0.0.61/24")}, nil
+}
+
+// The node keeps sending heartbeats after DHCP has changed the machine's address.
+func TestLeave_KeepsProxiesAfterAddressChange(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, _, two proxyMachine) {
+		two.mustInstall(setup.ProxyOptions{})
+
+		var out strings.Builder
+		err := setup.Leave(t.Context(), readdressed{two}, setup.Options{Force: true}, &out)
+		require.NotEmpty(t, two.read(shopLogin), "%v\n%s", err, &out)
+	})
+}
+
+func (m proxyMachine) sharedLogin() *secure.LoginFile {
+	login, err := secure.ReadLoginFile(m.addApplication("shop"))
+	require.NoError(m.env.t, err)
+	login.Proxy = secure.LocalProxy{Port: 7379, Password: framework.ProxyPassword}
+	return login
+}
+
+// The unchanged login file is installed again between steps 2 and 3, as configuration management does.
+func TestRotateProxy_SurvivesOldLoginFile(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+		login := one.sharedLogin()
+		one.mustInstall(setup.ProxyOptions{Login: login})
+		url := one.mustRotate("")
+
+		require.Equal(t, url, one.mustInstall(setup.ProxyOptions{Login: login}))
+		require.NoError(t, one.finishRotation())
+		one.requireVisit(url, 1)
+	})
+}
+
+// The same happens with a name, if the original command line had --local-password-file.
+func TestRotateProxy_SurvivesOriginalCommand(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+		original := setup.ProxyOptions{Password: framework.ProxyPassword}
+		one.mustInstall(original)
+		url := one.mustRotate("the-new-shared-password")
+
+		require.Equal(t, url, one.mustInstall(original))
+		require.NoError(t, one.finishRotation())
+		one.requireVisit(url, 1)
+	})
+}
+
+// redis cli dials the address in this URL, which only containers may be able to resolve.
+func TestProxyURL_HasLocalAddress(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+		one.mustInstall(setup.ProxyOptions{Flags: map[string]string{"expose-as": "host.docker.internal:7379"}})
+		url, err := setup.ProxyURL(one, "shop")
+		require.NoError(t, err)
+		require.Contains(t, url, one.proxyAddress())
+	})
+}
+
+// The proxy's map is not named after it, and only the deleted files recorded that.
+func TestRemoveProxy_NamesMap(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, small, one, _ proxyMachine) {
+		login := one.sharedLogin()
+		login.Map = "default"
+		require.NoError(t, small.callMonitor(http.MethodDelete, wire.PathUsers+"/shop", nil))
+		var user wire.UserResponse
+		request := wire.UserRequest{Name: "shop", Permission: protocol.PermWrite, Map: login.Map}
+		require.NoError(t, small.call(http.MethodPost, wire.PathUsers, request, &user))
+		login.Password = user.Password
+		one.requireVisit(one.mustInstall(setup.ProxyOptions{Login: login}), 1)
+
+		var out strings.Builder
+		require.NoError(t, setup.RemoveProxy(t.Context(), one, "shop", &out))
+		require.Contains(t, out.String(), "--map default")
+	})
+}
+
+// systemctl shows the name of the units.
+func TestRemoveProxy_AcceptsNameOfUnits(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, small, one, _ proxyMachine) {
+		one.mustInstall(setup.ProxyOptions{}) // It serves the readiness check of the other.
+		o := setup.ProxyOptions{
+			Name: "shop.example.com", Listen: []string{"127.0.0.1:7400"}, CheckFlags: func(_, _ []string) error { return nil },
+		}
+		one.write("var/lib/understudy-proxy/"+systemd.ProxyInstance(o.Name)+"/local-password", framework.ProxyPassword)
+		_, err := setup.InstallProxy(t.Context(), one, o, io.Discard)
+		require.NoError(t, err)
+
+		require.ErrorContains(t, setup.RemoveProxy(t.Context(), one, "typo", io.Discard), o.Name)
+
+		var out strings.Builder
+		require.NoError(t, setup.RemoveProxy(t.Context(), one, systemd.ProxyInstance(o.Name), &out))
+		require.False(t, small.hasUser("shop.example.com.one"), "%v\n%s", err, &out)
+	})
+}
