@@ -58,18 +58,29 @@ changed_addresses() {
   check_written
 }
 
-# The monitor has only the private address 172.31.0.5. This script acts as the NAT router for 203.0.113.5.
+# await_cached_reads requires that repeated reads hit the cache of each data machine's proxy.
+await_cached_reads() {
+  local m
+  for m in app1 app2; do await "$m serves reads from its cache" reads_from_cache $m; done
+}
+
+# Each machine has only a private address, and advertises one in 203.0.113.0/24. This script acts as the NAT router.
 nat() {
+  local -A shop_url
   local m line
   command -v nft >/dev/null || fail "nat needs nft: on Debian, install nftables"
   step "a monitor behind NAT: init --advertise"
   sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.{all,switch}.send_redirects=0
   ip address add 172.31.0.1/24 dev switch
-  nft 'add table ip cloud
-    add chain ip cloud in { type nat hook prerouting priority dstnat; }
-    add chain ip cloud out { type nat hook postrouting priority srcnat; }
-    add rule ip cloud in ip daddr 203.0.113.5 dnat to 172.31.0.5
-    add rule ip cloud out ip saddr 172.31.0.5 ip daddr 10.0.0.0/24 snat to 203.0.113.5'
+  ip route add 203.0.113.0/24 dev switch
+  sysctl -qew net.bridge.bridge-nf-call-iptables=0 # The bridge would otherwise drop what a machine sends to itself.
+  nft 'table ip cloud {
+    map private { type ipv4_addr : ipv4_addr; elements = { 203.0.113.1 : 10.0.0.1, 203.0.113.2 : 10.0.0.2, 203.0.113.5 : 172.31.0.5 }; }
+    map public { type ipv4_addr : ipv4_addr; elements = { 10.0.0.1 : 203.0.113.1, 10.0.0.2 : 203.0.113.2, 172.31.0.5 : 203.0.113.5 }; }
+    chain in { type nat hook prerouting priority dstnat; dnat to ip daddr map @private; }
+    chain own { type nat hook output priority -100; dnat to ip daddr map @private; }
+    chain out { type nat hook postrouting priority srcnat; snat to ip saddr map @public; }
+  }'
   make_machine m1
   reboot_at m1 172.31.0.5/24
   ip -n m1 route add default via 172.31.0.1
@@ -77,15 +88,24 @@ nat() {
   expect 'with --advertise' m1 '! understudy init --listen 203.0.113.5'
   expect 'the monitor is running at 203.0.113.5:8080' m1 understudy init --advertise 203.0.113.5
   line=$(tail -1 "$work/last")
+  step "nodes behind NAT, and their proxies: join --advertise"
   for m in app1 app2; do
     new_machine $m ${m#app}
-    ip -n $m route add 203.0.113.5 via 10.0.0.9
-    expect "$m is in sync" $m understudy join <<<"$line"
+    ip -n $m route add default via 10.0.0.9
+    expect "$m is in sync" $m understudy join --advertise 203.0.113.${m#app} <<<"$line"
+  done
+  for m in app1 app2; do
+    succeeds $m understudy proxy --install shop
+    shop_url[$m]=$(url_of $m)
   done
   log_in
+  await_cached_reads
   step "a failover through the NAT"
   under_load at_10.0.0.2 succeeds app1 systemctl kill --signal KILL understudy-node
+  await "app2 is the primary" is_primary app2
   await_healthy
+  await_cached_reads
   nft delete table ip cloud
+  ip route delete 203.0.113.0/24 dev switch
   ip address delete 172.31.0.1/24 dev switch
 }

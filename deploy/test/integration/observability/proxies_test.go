@@ -62,8 +62,10 @@ func (s *proxyServices) setInstalled(node string, isInstalled bool) {
 
 // startOn starts a proxy with the login of node, on a host that has the given boot ID.
 func (s *proxyServices) startOn(host, node, bootID string) framework.LocalProxy {
-	return s.Clients.StartProxyAs(host, secure.Credentials{LoginFile: s.logins[node]}, "shop", func(o *proxy.Options) {
+	login := secure.Credentials{LoginFile: s.logins[node]}
+	return s.Clients.StartProxyAs(host, login, "shop", s.Clients.Near(node), func(o *proxy.Options) {
 		o.Supervisor.BootID = bootID
+		o.IsLocal = func(string) bool { return false } // as behind NAT
 	})
 }
 
@@ -192,5 +194,30 @@ func TestProxy_RejectsRequestsOnClone(t *testing.T) {
 		s.stop("app2")
 		s.start("app2")
 		require.Equal(t, "OK", s.running["app2"].Redis().Do("SET", "k", "v"))
+	})
+}
+
+func TestProxy_CachesReadsBehindNAT(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, _ *webhook) {
+		requireHits := func(value string) {
+			require.Equal(t, "OK", s.running["app1"].Redis().Do("SET", "k", value))
+			for node, p := range s.running {
+				before, client := p.CacheHits(), p.Redis()
+				for range 50 {
+					require.Equal(t, value, client.Do("GET", "k"))
+					time.Sleep(time.Millisecond)
+				}
+				require.Greater(t, p.CacheHits(), before, node)
+			}
+		}
+		requireHits("before")
+
+		primary, standby := s.Roles()
+		s.Nodes.Crash(primary)
+		s.WaitInSync(standby)
+		s.Nodes.Start(primary)
+		s.AwaitNoProblem()
+		time.Sleep(framework.SettleDelay)
+		requireHits("after")
 	})
 }
