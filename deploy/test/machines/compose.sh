@@ -362,4 +362,8 @@ compose() {
   step "both machines upgrade the package"
   for m in app2 app1; do under_visits upgrade_docker_host $m; done
   check_local_reads
+
+  step "the proxies were watched, and never blamed"
+  expect '^Proxies on app1' m1 understudy status
+  succeeds m1 '! journalctl --unit understudy-monitor | grep "the proxy "'
 }
