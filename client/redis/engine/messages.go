@@ -30,6 +30,13 @@ const (
 	largeMessageTTL = 5 * time.Second
 )
 
+// IsNotificationChannel reports whether a channel or pattern is meant for Redis's keyspace notifications.
+func IsNotificationChannel(name string) bool {
+	// Redis's manual suggests the pattern "__key*__:*", and Traefik uses "__keyspace*:traefik*".
+	return strings.HasPrefix(name, "__keyspace") || strings.HasPrefix(name, "__keyevent") ||
+		strings.HasPrefix(name, "__key*")
+}
+
 // CheckChannel returns a [resp.Failure] if a channel's name or pattern is too long to match quickly.
 func CheckChannel(name string) error {
 	if len(name) > maxPatternBytes {

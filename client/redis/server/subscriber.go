@@ -8,6 +8,7 @@ import (
 	"understudy.example/client/redis/presence"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/sys/logs"
 )
 
 // topic is the channel or pattern of a subscription.
@@ -58,6 +59,12 @@ func (s *subscriber) subscribe(names []string, kind presence.Kind) resp.Reply {
 	}
 	if bytes > max(s.out.memory.share(), freeInputBytes) {
 		return resp.MemoryLimitf("the connection's subscriptions exceed its share of the proxy's --memory")
+	}
+
+	// Redis accepts such a subscription even if notifications are off, so clients do not expect an error.
+	if slices.ContainsFunc(names, engine.IsNotificationChannel) {
+		s.broker.log.Warn().Func(logs.Sampled()).Int64("client", s.session.id).
+			Msg("Redis client subscribed to keyspace notifications, which are never sent")
 	}
 
 	return s.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {

@@ -128,3 +128,19 @@ func TestSubscribe_RestartsFeedInPipeline(t *testing.T) {
 		require.Equal(f.T, `["message" "b" "hello"]`, c.Read())
 	})
 }
+
+func TestSubscribe_WarnsOfKeyspaceNotifications(t *testing.T) {
+	for command, warnings := range map[string]int{
+		"PSUBSCRIBE __keyspace*:secret*":                           1,
+		"PSUBSCRIBE __key*__:secret":                               1,
+		"SUBSCRIBE news __keyevent@0__:expired __keyevent@0__:del": 1,
+		"SUBSCRIBE __redis__:invalidate __keys":                    0,
+		"PSUBSCRIBE *":                                             0,
+	} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			require.Contains(f.T, f.Connect().Do(command), `subscribe" `)
+			require.Equal(f.T, warnings, strings.Count(f.Log(), "keyspace notifications"), command)
+			require.NotContains(f.T, f.Log(), "secret")
+		})
+	}
+}
