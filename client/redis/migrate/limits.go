@@ -106,14 +106,20 @@ func (c *checker) checkClients(ctx context.Context) error {
 	return err
 }
 
-// checkChannels checks the channels that currently have subscribers.
+// checkChannels checks the channels that currently have subscribers. It must follow [checker.checkNotifications].
 func (c *checker) checkChannels(ctx context.Context) error {
+	// Redis lists no patterns, so a subscriber such as Traefik shows only in their number.
+	if n := c.server.info["pubsub_patterns"]; c.hidesNotifications && n != "" && n != "0" {
+		c.report.Warnings.add(Patterns, "patterns: "+n)
+	}
+
 	subcommands := []string{"CHANNELS"}
 	if n := c.server.info["pubsubshard_channels"]; n != "" && n != "0" {
 		subcommands = append(subcommands, "SHARDCHANNELS")
 	}
 
 	longest := 0
+	var notified []string
 	for _, subcommand := range subcommands {
 		channels, err := redigo.Strings(c.server.do(ctx, "PUBSUB", subcommand))
 		if isRejection(err) || errors.Is(err, errReplyTooLarge) {
@@ -127,9 +133,15 @@ func (c *checker) checkChannels(ctx context.Context) error {
 			if name == "__sentinel__:hello" {
 				c.report.Warnings.add(Sentinel, "a Sentinel monitors this server")
 			}
+			if c.hidesNotifications && engine.IsNotificationChannel(name) {
+				notified = append(notified, name)
+			}
 		}
 	}
 
+	if len(notified) > 0 {
+		c.report.Problems.add(Notifications, fmt.Sprintf("%s (channels: %d)", kv.Quote(notified[0]), len(notified)))
+	}
 	if longest > engine.MaxChannelBytes {
 		c.report.Problems.add(LongName, fmt.Sprintf("a channel: %d bytes, limit %d", longest, engine.MaxChannelBytes))
 	}
