@@ -72,6 +72,23 @@ func (r *Report) checkUsage(info map[string]string) {
 	}
 }
 
+// checkSilentDifferences warns of supported commands whose difference from Redis can lose data without an error.
+func (r *Report) checkSilentDifferences(info map[string]string) {
+	for _, command := range []struct {
+		name string
+		code Code
+	}{
+		{"CLIENT REPLY", NoReplies},
+		{"PUBSUB NUMSUB", SubscriberCounts},
+		{"PUBSUB SHARDNUMSUB", SubscriberCounts},
+	} {
+		field := "cmdstat_" + strings.ToLower(strings.ReplaceAll(command.name, " ", "|"))
+		if calls := counter(info[field], "calls"); calls > 0 {
+			r.Warnings.add(command.code, fmt.Sprintf("%s (calls: %d)", command.name, calls))
+		}
+	}
+}
+
 // checkClients checks the names and users of the current connections.
 func (c *checker) checkClients(ctx context.Context) error {
 	list, err := redigo.String(c.server.do(ctx, "CLIENT", "LIST"))

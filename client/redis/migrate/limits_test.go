@@ -168,3 +168,20 @@ func TestCheck_FindsKeyspaceNotifications(t *testing.T) {
 		require.Len(t, c.report.Problems, test.problems, name)
 	}
 }
+
+func TestCheck_WarnsOfSilentDifferences(t *testing.T) {
+	for command, want := range map[string][]Code{
+		"client|reply":       {NoReplies},
+		"pubsub|numsub":      {SubscriberCounts},
+		"pubsub|shardnumsub": {SubscriberCounts},
+		"pubsub|channels":    nil, // The check sends it too.
+	} {
+		var r Report
+		r.checkSilentDifferences(map[string]string{"cmdstat_" + command: "calls=0,rejected_calls=1"})
+		require.Empty(t, codesOf(r), command)
+
+		r.checkSilentDifferences(map[string]string{"cmdstat_" + command: "calls=1"})
+		require.Equal(t, want, codesOf(r), command)
+		require.Empty(t, r.Problems, command)
+	}
+}
