@@ -17,7 +17,7 @@ import (
 // Host is the state of the proxy that commands report. It must be safe for concurrent use.
 type Host interface {
 	// Info returns the named sections of INFO, or all if none is named. db is the selected database.
-	Info(db engine.Database, sections []string) string
+	Info(db engine.Database, sections []string) (string, error)
 	// Settings returns the settings of CONFIG GET by name. db is the selected database.
 	Settings(db engine.Database) map[string]string
 	// Receivers returns the number of this proxy's subscriptions, including patterns, that cover a channel.
@@ -53,7 +53,11 @@ type hostCommands struct{ Host }
 
 // INFO [section ...]
 func (h hostCommands) info(c *engine.Call) resp.Reply {
-	return resp.Verbatim{Format: "txt", Text: h.Info(c.Database(), c.Args[1:])}
+	text, err := h.Info(c.Database(), c.Args[1:])
+	if err != nil {
+		engine.Raise(resp.ReplyForError(err))
+	}
+	return resp.Verbatim{Format: "txt", Text: text}
 }
 
 // CONFIG GET pattern [pattern ...]
