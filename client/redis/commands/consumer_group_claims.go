@@ -55,7 +55,7 @@ func xclaim(c *engine.Call) resp.Reply {
 		g.SetLastID(o.lastID)
 	}
 
-	batch := newDeliveryBatch(c, g, c.Args[3])
+	batch := newDeliveryBatch(c, 0, g, c.Args[3])
 	batch.justIDs = o.justIDs
 	batch.takesAll = true // The client may next delete the previous owner, and with it whatever was left out.
 	for _, id := range g.EachEntry(ids) {
@@ -112,7 +112,7 @@ func xautoclaim(c *engine.Call) resp.Reply {
 	count, justIDs := parseAutoClaimOptions(c.Args[6:])
 
 	g := openGroup(c, 0, c.Args[2], noGroup)
-	batch := newDeliveryBatch(c, g, c.Args[3])
+	batch := newDeliveryBatch(c, 0, g, c.Args[3])
 	batch.justIDs = justIDs
 
 	var deleted []resp.Reply

@@ -35,6 +35,7 @@ func wholeQuota(c *engine.Call) quota {
 // deliveryBatch collects the entries that one command gives to a consumer from one stream.
 type deliveryBatch struct {
 	call     *engine.Call
+	keyIndex int // of the stream, in call.Items
 	group    collection.Group
 	consumer string
 	justIDs  bool
@@ -48,9 +49,12 @@ type deliveryBatch struct {
 }
 
 // newDeliveryBatch returns an empty batch with the whole quota, and creates the consumer if necessary.
-func newDeliveryBatch(c *engine.Call, g collection.Group, consumer string) *deliveryBatch {
+func newDeliveryBatch(c *engine.Call, keyIndex int, g collection.Group, consumer string) *deliveryBatch {
 	addConsumer(c, g, consumer)
-	return &deliveryBatch{call: c, group: g, consumer: consumer, quota: wholeQuota(c), maxFirstBytes: math.MaxInt}
+	return &deliveryBatch{
+		call: c, keyIndex: keyIndex, group: g, consumer: consumer,
+		quota: wholeQuota(c), maxFirstBytes: math.MaxInt,
+	}
 }
 
 func (b *deliveryBatch) now() int64 { return b.call.Now().UnixMilli() }
@@ -105,11 +109,13 @@ func (b *deliveryBatch) redelivery(d collection.Delivery) collection.Delivery {
 	return d
 }
 
-// finish returns the replies. It updates the consumer only if there are any, so that an idle poll writes nothing.
+// finish returns the replies. If there are none, the engine updates the consumer later, so that the poll writes nothing.
 func (b *deliveryBatch) finish() []resp.Reply {
 	if len(b.replies) > 0 {
 		b.call.MarkPop()
 		b.group.SetConsumer(collection.Consumer{Name: b.consumer, SeenAt: b.now(), ActiveAt: b.now()})
+	} else {
+		b.call.NotePoll(b.keyIndex, b.group, b.consumer)
 	}
 	return b.replies
 }

@@ -21,7 +21,7 @@ func xreadgroup(c *engine.Call) resp.Reply {
 
 	reads := make([]groupRead, len(c.Items))
 	for i, position := range c.Args[len(c.Args)-len(c.Items):] {
-		reads[i] = newGroupRead(c, openGroup(c, i, o.group, noGroupToRead), o.consumer, position)
+		reads[i] = newGroupRead(c, i, openGroup(c, i, o.group, noGroupToRead), o.consumer, position)
 	}
 	if len(reads) > 1 {
 		shareQuota(wholeQuota(c), reads)
@@ -70,10 +70,10 @@ type groupRead struct {
 	after     collection.StreamID // where the history begins
 }
 
-func newGroupRead(c *engine.Call, g collection.Group, consumer, position string) groupRead {
+func newGroupRead(c *engine.Call, keyIndex int, g collection.Group, consumer, position string) groupRead {
 	engine.Check(position != "$", replyLastIDInGroup)
 
-	r := groupRead{deliveryBatch: newDeliveryBatch(c, g, consumer), isHistory: position != ">"}
+	r := groupRead{deliveryBatch: newDeliveryBatch(c, keyIndex, g, consumer), isHistory: position != ">"}
 	if r.isHistory {
 		r.after = streamIDArg(position, 0)
 	}

@@ -25,6 +25,8 @@ const (
 	MinSweepPause      = minSweepPause
 	MessageTTL         = messageTTL
 	FullMapTime        = fullMapTime
+	SeenInterval       = seenInterval
+	MaxNotedPolls      = maxNotedPolls
 	MaxPatternBytes    = maxPatternBytes
 	DefaultMaxSteps    = defaultMaxSteps
 )

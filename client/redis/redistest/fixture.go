@@ -90,7 +90,11 @@ func (f *Fixture) newProxy(latency time.Duration, change func(*Options)) *Proxy 
 	o.Server.Engine = p.Engine
 	p.Server = server.Endpoint{Server: server.New(o.Server), Users: access.SharedPassword(Password)}
 
+	var background sync.WaitGroup
+	background.Go(func() { p.Engine.RecordPolls(f.T.Context()) })
+
 	f.T.Cleanup(func() {
+		background.Wait()
 		p.Server.Shutdown(f.T.Context()) // The context is done, so this does not wait for clients.
 		require.NotContains(f.T, p.Log(), `"leak":`)
 	})

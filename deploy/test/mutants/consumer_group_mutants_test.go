@@ -19,6 +19,12 @@ func TestRedisConsumerGroupMutants(t *testing.T) {
 		mutant.One("a delivery commits with its pending record", commands+"/consumer_group_reads.go", "!o.noAck", "false"))
 	caughtBy(t, redisEngine, "TestGroups_IdlePollsWriteNothing",
 		mutant.One("only a delivery updates its consumer", commands+"/consumer_group_delivery.go", "len(b.replies) > 0", "true"))
+	caughtBy(t, redisEngine, "TestPolls_",
+		mutant.One("an empty poll is noted", commands+"/consumer_group_delivery.go",
+			"b.call.NotePoll(b.keyIndex, b.group, b.consumer)", ""),
+		mutant.One("a deleted consumer stays deleted", redisEngine+"/polls.go",
+			"consumer, exists && ", "consumer, !exists || "),
+		mutant.One("a duplicate update reserves nothing", redisEngine+"/polls.go", "b.retry.DeferReservations()", ""))
 	caughtBy(t, redisEngine, "TestGroups_WakeOldestReaderOfEach",
 		mutant.One("a deletion wakes the readers", redisEngine+"/blocking.go", "w.revision < k.seenAt", "w.revision < k.readyAt"))
 	caughtBy(t, redisEngine, "TestGroups_TolerateDifferentClocks",

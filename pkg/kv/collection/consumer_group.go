@@ -101,15 +101,22 @@ func (g Group) ConsumerCount() int { return g.records().prefixSpan(g.prefix(cons
 func (g Group) Consumers() iter.Seq[Consumer] {
 	prefix := g.prefix(consumerRecord)
 	return decodeAll(g.records().scan(g.records().prefixSpan(prefix), 0), func(e entry) Consumer {
-		d := kv.NewDecoder(e.value)
-		return Consumer{Name: after(e.key, len(prefix)), SeenAt: int64(d.Uvarint()), ActiveAt: int64(d.Uvarint()) - 1}
+		return decodeConsumer(after(e.key, len(prefix)), e)
 	})
 }
 
-// HasConsumer reports whether a consumer exists.
-func (g Group) HasConsumer(name string) bool {
-	_, _, found := g.records().find(g.prefix(consumerRecord) + name)
-	return found
+func decodeConsumer(name string, e entry) Consumer {
+	d := kv.NewDecoder(e.value)
+	return Consumer{Name: name, SeenAt: int64(d.Uvarint()), ActiveAt: int64(d.Uvarint()) - 1}
+}
+
+// Consumer returns a consumer, and reports whether it exists.
+func (g Group) Consumer(name string) (_ Consumer, exists bool) {
+	e, _, found := g.records().find(g.prefix(consumerRecord) + name)
+	if !found {
+		return Consumer{}, false
+	}
+	return decodeConsumer(name, e), true
 }
 
 // SetConsumer adds or updates a consumer.
