@@ -47,7 +47,7 @@ func reserveShareOf(accesses []itemAccess) reserveShare {
 		case shrank || !it.Exists:
 		case it.valueChanged && after != nil && (after.Type() == collection.TypeList || after.HasGroups()):
 			share = noReserve
-		case !isRQWork(a):
+		case !isBookkeeping(a):
 			share = min(share, halfReserve)
 		}
 	}
@@ -62,11 +62,34 @@ func isGroupWork(before, after *collection.Collection) bool {
 	return collection.Stream{Collection: after}.LastID() == collection.Stream{Collection: before}.LastID()
 }
 
-// isRQWork reports whether a writes one of RQ's keys, other than a new job. An RQ worker registers itself, and starts and
-// finishes each job, in transactions that pop nothing. Only their keys distinguish them from the writes of sessions.
-func isRQWork(a itemAccess) bool {
+// bookkeepingKeys lists the keys in which job libraries record their work. Their workers register themselves, and start and
+// finish each job, in transactions that pop nothing. Only the names distinguish those from the writes of sessions. The first
+// match applies. Celery's results are absent, because they outlast their jobs and would use up the reserve.
+var bookkeepingKeys = []struct {
+	name     string
+	isPrefix bool
+	isJob    bool // creating the key adds a job, so only later writes count
+}{
+	// RQ
+	{name: "rq:job:", isPrefix: true, isJob: true},
+	{name: "rq:", isPrefix: true},
+
+	// Celery, through the Redis transport of kombu
+	{name: "unacked"},
+	{name: "unacked_index"},
+	{name: "unacked_mutex"},
+	{name: "_kombu.binding.", isPrefix: true},
+}
+
+// isBookkeeping reports whether a writes one of the [bookkeepingKeys], other than a new job.
+func isBookkeeping(a itemAccess) bool {
 	name := strings.TrimPrefix(a.item.Key, redisformat.FolderOf(a.item.Key).KeyPrefix())
-	return strings.HasPrefix(name, "rq:") && (a.before.Exists || !strings.HasPrefix(name, "rq:job:"))
+	for _, k := range bookkeepingKeys {
+		if name == k.name || (k.isPrefix && strings.HasPrefix(name, k.name)) {
+			return a.before.Exists || !k.isJob
+		}
+	}
+	return false
 }
 
 // IsMapFull reports whether the map has recently rejected a write, so that a worker should add as little as it can.

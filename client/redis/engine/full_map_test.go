@@ -27,18 +27,25 @@ func limitToCurrentSize(f *redistest.Fixture) {
 func TestReserve_SharesByKindOfWrite(t *testing.T) {
 	// Each command stores @, which fits in its share and is then made to exceed it.
 	for command, share := range map[string]int{
-		"RPUSH jobs @":                  0,
-		"LPUSH new @":                   0,
-		"XADD stream * f @":             0,
-		"HSET rq:job:2 data @":          testReserve / 2,
-		"SET session @":                 testReserve / 2,
-		"HSET hash f @":                 testReserve / 2,
-		"XADD log * f @":                testReserve / 2,
-		"ZADD delayed 1 @":              testReserve / 2,
-		"PUBLISH news @":                testReserve,
-		"HSET rq:job:1 status @":        testReserve,
-		"HSET rq:worker:a birth @":      testReserve,
-		"EVAL pop_and_set 2 jobs job @": testReserve,
+		"RPUSH jobs @":                   0,
+		"LPUSH new @":                    0,
+		"XADD stream * f @":              0,
+		"HSET rq:job:2 data @":           testReserve / 2,
+		"SET session @":                  testReserve / 2,
+		"HSET hash f @":                  testReserve / 2,
+		"XADD log * f @":                 testReserve / 2,
+		"ZADD delayed 1 @":               testReserve / 2,
+		"HSET unacked_orders f @":        testReserve / 2,
+		"HSET shop:unacked tag @":        testReserve / 2,
+		"SET celery-task-meta-1 @":       testReserve / 2,
+		"HSET unacked tag @":             testReserve,
+		"ZADD unacked_index 1 @":         testReserve,
+		"SET unacked_mutex @ NX PX 9000": testReserve,
+		"SADD _kombu.binding.celery @":   testReserve,
+		"PUBLISH news @":                 testReserve,
+		"HSET rq:job:1 status @":         testReserve,
+		"HSET rq:worker:a birth @":       testReserve,
+		"EVAL pop_and_set 2 jobs job @":  testReserve,
 	} {
 		t.Run(command, func(t *testing.T) {
 			redistest.Run(t, func(f *redistest.Fixture) {

@@ -172,7 +172,8 @@ func TestRedisReserveMutants(t *testing.T) {
 	const file = redisEngine + "/full_map.go"
 	caughtBy(t, redisEngine, "TestReserve_",
 		mutant.One("a push claims nothing", file, "share = noReserve", "share = halfReserve"),
-		mutant.One("RQ's workers use the whole reserve", file, "case !isRQWork(a):", "default:"),
+		mutant.One("bookkeeping uses the whole reserve", file, "case !isBookkeeping(a):", "default:"),
+		mutant.One("a similar name is not bookkeeping", file, "k.isPrefix && ", ""),
 		mutant.One("reservations use the reserve", redisEngine+"/commit.go", "t.Else = r.claimReserve(t.Else)", ""),
 		mutant.One("a program that runs alone claims it", redisRetry+"/rules.go", "f.ReserveUnclaimed", "false"))
 }

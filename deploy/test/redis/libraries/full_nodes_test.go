@@ -15,18 +15,18 @@ import (
 )
 
 // The workers start only once three maps have filled the nodes, and visitors of the other two take whatever they free.
-// Celery is absent, because it can lose a job in a full map.
 func TestQueues_DrainFullNodes(t *testing.T) {
 	testsize.FullOnly(t)
 	requireMessenger(t)
 	const jobs = 60
+	t.Setenv("IGNORE_RESULTS", "1") // Celery's results get no more of the reserve than sessions do.
 
 	f := startCluster(t, "--all-maps-bytes", "4MiB")
 	f.proxy = f.startProxy(t, "first", nil)
 	proxies := []cluster.Proxy{f.proxy, f.startProxy(t, "second", nil)}
 
 	var queues []*jobQueue
-	for _, name := range []string{"bullmq", "laravel", "rq", "sidekiq"} {
+	for _, name := range []string{"bullmq", "celery", "laravel", "rq", "sidekiq"} {
 		if q := newQueue(t, name); q != nil {
 			q.startProducer(t, q.newProcess(t, "produce", f.proxy))
 			queues = append(queues, q)

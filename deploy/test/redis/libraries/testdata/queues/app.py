@@ -8,6 +8,7 @@ import redis
 
 app = celery.Celery("app", broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
 app.conf.worker_proc_alive_timeout = 120  # A slow host needs over 4 s to fork.
+app.conf.task_ignore_result = "IGNORE_RESULTS" in os.environ
 
 
 def payload_of(job_id, kind):
@@ -42,7 +43,7 @@ def produce():
             elif kind == "large-dead":
                 assert str(result.get(propagate=False)) == "last attempt"
                 complete(job_id)
-            elif int(job_id) % 50 == 0:  # Results arrive by pub/sub.
+            elif int(job_id) % 50 == 0 and not job.ignore_result:  # Results arrive by pub/sub.
                 assert result.get() == job_id
             print("ok", flush=True)
         except redis.TimeoutError:  # The result backend waits for 120 s.
