@@ -148,8 +148,8 @@ follow_advice() {
   await_all_healthy "the remedy has worked"
 }
 
-# visit counts a visit through app2's proxy, without retries. A lost or repeated write would give the wrong sum.
-visit() {
+# add_visit counts a visit through app2's proxy, without retries. A lost or repeated write would give the wrong sum.
+add_visit() {
   count_visit app2 $(($(wc -l <"$work/visits") + 1))
   echo visit | tee -a "$work/written" >>"$work/visits"
 }
@@ -161,18 +161,18 @@ survive() {
   redis_url=$(url_of app2)
   first_alert=$(($(wc -l <"$work/received") + 1))
   : >"$work/visits"
-  visit
+  add_visit
 
   step "  still HEALTHY, so the primary loses power"
   for _ in {1..50}; do
-    visit
+    add_visit
     sleep 0.1
   done &
   visitor=$!
   sleep 1
   power_off app1
   wait $visitor || fail "the application did not survive the power loss"
-  visit
+  add_visit
   await "an alert arrives" has_alert $first_alert
 
   step "  both machines boot again"
@@ -181,7 +181,7 @@ survive() {
   shut_down app2
   power_on app2
   await_all_healthy "app2 has returned from a reboot"
-  visit
+  add_visit
 }
 
 # check_promise DAMAGE [STEP [CURE]] creates $work/unreported if the status says HEALTHY despite the damage.
