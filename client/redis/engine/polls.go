@@ -21,7 +21,9 @@ import (
 // rounds of its own.
 
 const (
-	// seenInterval is the least time between two updates of an idle consumer, whichever proxies it polls through.
+	// An idle consumer is updated once in each seenInterval, whichever proxies it polls through. The intervals are aligned
+	// with the clock, so that all consumers fall due together. Their updates then share commits, and blocked readers do not
+	// wake each other in turn.
 	seenInterval = 20 * time.Second
 	// maxNotedPolls limits the consumers that wait for an update. Any other is noted at its next poll.
 	maxNotedPolls = 4096
@@ -77,7 +79,7 @@ func (c *Call) NotePoll(i int, g collection.Group, name string) {
 // not, or two proxies with different clocks would overwrite each other's time at every poll.
 func dueConsumer(c *Call, g collection.Group, name string) (_ collection.Consumer, isDue bool) {
 	consumer, exists := g.Consumer(name)
-	return consumer, exists && c.Now().UnixMilli()-consumer.SeenAt >= seenInterval.Milliseconds()
+	return consumer, exists && consumer.SeenAt < c.Now().Truncate(seenInterval).UnixMilli()
 }
 
 // record is the [Command.Run] that updates p's consumer, unless it has been deleted or updated since the poll.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -278,5 +279,44 @@ func TestPolls_AreBoundedAndShareCommits(t *testing.T) {
 		c.Do(emptyPoll)
 		time.Sleep(time.Second)
 		requireIdleBelow(c, time.Second)
+	})
+}
+
+// Each stream had its last delivery at another time, yet their updates share commits.
+func TestPolls_OfManyStreamsCommitThreeTimesPerMinute(t *testing.T) {
+	const streams, minutes = 10, 5
+
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		var keys string
+		for i := range streams {
+			key := fmt.Sprint("s", i)
+			keys += " " + key
+			c.Do("XGROUP CREATE "+key+" g 0 MKSTREAM", "XADD "+key+" 1 f v", "XREADGROUP GROUP g w STREAMS "+key+" >")
+			time.Sleep(2 * time.Second)
+		}
+
+		before := mapRevision(f)
+		for range minutes * 60 {
+			c.Run("XREADGROUP GROUP g w BLOCK 1000 STREAMS" + keys + strings.Repeat(" >", streams) + " => nil")
+		}
+		require.LessOrEqual(f.T, int(mapRevision(f)-before), 3*minutes)
+	})
+}
+
+// If the readers fell due one after another, each update would wake the next reader, forever.
+func TestPolls_LetStaggeredReadersRest(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		for i := range 250 {
+			c.Do(fmt.Sprintf("XGROUP CREATE s g%d $ MKSTREAM", i))
+			startBlocked(f.Proxy, fmt.Sprintf("XREADGROUP GROUP g%d w BLOCK 0 STREAMS s >", i))
+			time.Sleep(80 * time.Millisecond)
+		}
+		time.Sleep(time.Minute)
+
+		before := mapRevision(f)
+		time.Sleep(time.Minute)
+		require.Equal(f.T, before, mapRevision(f))
 	})
 }
