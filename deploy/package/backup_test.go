@@ -34,3 +34,25 @@ func TestBackupUnit_PassesSettingsToCLI(t *testing.T) {
 		require.Equal(t, "backup save "+want+"\n", string(out), settings)
 	}
 }
+
+func TestBackupUnit_AcceptsPublicKeyOnlyForS3(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, tree(dir).write("private", "# public key: age1a\nAGE-SECRET-KEY-1A\nage1b\n", 0o600))
+	require.NoError(t, tree(dir).write("public", "# a comment\n\nage1a\n", 0o600))
+	text := strings.NewReplacer("\\\n", " ", "$$", "$").Replace(unit("backup.service"))
+	command := regexp.MustCompile(`\nExecStartPre=(/bin/sh .*)`).FindStringSubmatch(text)[1]
+
+	for settings, isAccepted := range map[string]bool{
+		"":                                   true,
+		"UNDERSTUDY_BACKUP_KEY_FILE=private": true,
+		"UNDERSTUDY_BACKUP_KEY_FILE=missing": true, // The CLI reports it.
+		"UNDERSTUDY_BACKUP_KEY_FILE=public UNDERSTUDY_BACKUP_KEEP=0":        false,
+		"UNDERSTUDY_BACKUP_KEY_FILE=public UNDERSTUDY_BACKUP_DEST=s3://a/b": true,
+	} {
+		cmd := exec.CommandContext(t.Context(), "sh", "-c", command)
+		cmd.Dir, cmd.Env = dir, append(strings.Fields(settings), "PATH=/usr/bin:/bin")
+		out, err := cmd.CombinedOutput()
+		require.Equal(t, isAccepted, err == nil, settings)
+		require.Equal(t, isAccepted, len(out) == 0, "%s", out)
+	}
+}

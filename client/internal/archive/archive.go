@@ -1,4 +1,5 @@
-// Package archive names, finds and prunes the backups in a directory or under an S3 prefix.
+// Package archive names, finds and prunes the backups in a directory or under an S3 prefix. It also compresses and
+// encrypts backups, wherever they are stored.
 //
 // An archive has no index that could disagree with its files. A name contains the time and the cluster's ID, and
 // everything else is read from the backups themselves. retention.go decides what to delete, without any I/O.
@@ -35,9 +36,11 @@ type storage interface {
 	location(name string) string
 }
 
-// Options configures access to backups. Only Encryption is optional. The object store and its credentials come from the
-// process's AWS_* variables.
+// Options configures access to backups. Only Keys and Encryption are optional. The object store and its credentials come
+// from the process's AWS_* variables.
 type Options struct {
+	Keys Keys
+	// Encryption is what the object store is asked to apply in addition.
 	Encryption Encryption
 	// Timeout limits how long a connection to the object store may make no progress.
 	Timeout time.Duration
@@ -90,7 +93,11 @@ var ErrNotPruned = errors.New("the backup was saved, but pruning failed")
 // Save adds a backup and prunes the same cluster's earlier ones. It returns the new backup's path or URL if one was
 // stored, even with an error. It deletes complete backups only after it has read back and verified the new one.
 func (a *Archive) Save(ctx context.Context, req SaveRequest) (location string, err error) {
-	added, ok := parseName(formatName(req.Cluster, req.Time))
+	name := formatName(req.Cluster, req.Time) + compressedSuffix
+	if a.opts.Keys.isSet() {
+		name += encryptedSuffix
+	}
+	added, ok := parseName(name)
 	if !ok {
 		return "", fmt.Errorf("name the backup: invalid cluster ID %q", req.Cluster)
 	}
@@ -111,7 +118,7 @@ func (a *Archive) Save(ctx context.Context, req SaveRequest) (location string, e
 
 	var incompleteErr error
 	err = a.storage.create(ctx, added.name, func(w io.Writer) error {
-		err := req.Write(w)
+		err := a.opts.Keys.Encode(w, added.name, req.Write)
 		if errors.Is(err, backup.ErrIncomplete) {
 			incompleteErr = err
 			return nil
@@ -151,7 +158,27 @@ func (a *Archive) markIncomplete(ctx context.Context, added entry, prune bool) (
 	if err != nil {
 		return location, err
 	}
-	return location, a.remove(ctx, surplusIncomplete(history[incomplete]))
+
+	// Anyone with access to the storage can add plain files, so those must not displace encrypted ones.
+	peers := slices.DeleteFunc(history[incomplete], func(e entry) bool { return e.encrypted != added.encrypted })
+	return location, a.remove(ctx, surplusIncomplete(a.decryptable(ctx, peers)))
+}
+
+// decryptable returns the entries that are plain, or whose header shows that the keys fit.
+func (a *Archive) decryptable(ctx context.Context, entries []entry) []entry {
+	return slices.DeleteFunc(entries, func(e entry) bool {
+		if !e.encrypted {
+			return false
+		}
+
+		r, err := a.listedFile(e).Open(ctx)
+		if err != nil {
+			a.opts.Notify(fmt.Sprintf("keeping %s: %v", e.name, err))
+			return true
+		}
+		_ = r.Close() // It was only read.
+		return false
+	})
 }
 
 // prune verifies the backup that was just added and applies the retention rules.
@@ -188,7 +215,7 @@ func (a *Archive) pruneBefore(ctx context.Context, added entry, history map[kind
 		case err == nil:
 			valid = append(valid, e)
 		case errors.Is(err, fs.ErrNotExist): // pruned by a concurrent run
-		case errors.Is(err, fs.ErrPermission): // This will not pass, so it must not block pruning.
+		case errors.Is(err, fs.ErrPermission), errors.Is(err, errUndecryptable): // These last, so they must not block pruning.
 			a.opts.Notify(fmt.Sprintf("keeping %s: %v", e.name, err))
 		case errors.Is(err, ErrUnreadable):
 			return err // the backup may be valid, and the only evidence of a data loss
@@ -198,15 +225,20 @@ func (a *Archive) pruneBefore(ctx context.Context, added entry, history map[kind
 		}
 	}
 
-	surplus, notes := surplusComplete(append(valid, added), keep)
+	surplusOfValid := surplusComplete
+	if added.encrypted {
+		surplusOfValid = surplusWithKey
+	}
+	surplus, notes := surplusOfValid(append(valid, added), keep)
 	for _, note := range notes {
 		a.opts.Notify(note)
 	}
 	for _, e := range history[future] {
 		a.opts.Notify(fmt.Sprintf("keeping %s: it is dated in the future", e.name))
 	}
-	expired := expiredIncomplete(history[incomplete], added.time)
-	return a.remove(ctx, slices.Concat(surplus, surplusInvalid(invalid, keep), expired))
+	expired := a.decryptable(ctx, expiredIncomplete(history[incomplete], added.time))
+	encrypted, plain := splitEncrypted(invalid)
+	return a.remove(ctx, slices.Concat(surplus, surplusInvalid(encrypted, keep), surplusInvalid(plain, keep), expired))
 }
 
 // verify reads an entire backup and sets e.keys.

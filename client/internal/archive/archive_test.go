@@ -125,7 +125,7 @@ func TestSave_KeepsLatestBackups(t *testing.T) {
 	// These are neither deleted nor counted.
 	foreign := formatName(otherCluster, january(1))
 	others := []string{
-		"mine.jsonl", "backup-mine.jsonl", "daily-19980101T000000Z.jsonl", ours[0] + ".gz", strings.Replace(ours[0], ".jsonl", "-keep.jsonl", 1),
+		"mine.jsonl", "backup-mine.jsonl", "daily-19980101T000000Z.jsonl", ours[0] + ".xz", strings.Replace(ours[0], ".jsonl", "-keep.jsonl", 1),
 		foreign, foreign + ".incomplete", foreign + ".1.tmp", formatName(otherCluster, january(20)), formatName(ourCluster, f.now.Add(day)),
 	}
 	for _, name := range others {

@@ -18,14 +18,17 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/encrypt"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
+
+	"understudy.example/pkg/kv"
 )
 
 const (
 	// An upload holds two parts in memory. S3 accepts maxParts parts, which limits a backup to 78 GiB.
 	partBytes = 8 << 20
 	maxParts  = 10000
-	// writeDelay is how long each write waits for the part in flight; see [upload].
-	writeDelay = time.Second
+	// A write waits for the part in flight for pageDelay per [kv.PageBytes], but at most for maxWriteDelay; see [upload].
+	pageDelay     = time.Second
+	maxWriteDelay = 8 * time.Second
 	// abortTimeout limits the cleanup after a failed upload, which also delays the exit after Ctrl-C.
 	abortTimeout = 5 * time.Second
 )
@@ -244,7 +247,7 @@ func (u *upload) Write(b []byte) (written int, err error) {
 	if u.done != nil {
 		select {
 		case <-u.done:
-		case <-time.After(writeDelay):
+		case <-time.After(min(pageDelay*time.Duration(len(b))/kv.PageBytes, maxWriteDelay)):
 		}
 	}
 

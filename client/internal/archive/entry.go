@@ -5,15 +5,19 @@ import (
 	"time"
 )
 
-// A backup is named backup-TIME-CLUSTER.jsonl. The milliseconds distinguish runs that start in the same second.
+// A backup is named backup-TIME-CLUSTER.jsonl.gz, followed by .age if it is encrypted. The milliseconds distinguish runs
+// that start in the same second. Release 0.10.0 wrote plain .jsonl files, and ignores the others.
 const (
 	namePrefix       = "backup-"
 	timeLayout       = "20060102T150405.000Z"
 	extension        = ".jsonl"
+	compressedSuffix = ".gz"
+	encryptedSuffix  = ".age"
 	incompleteSuffix = ".incomplete"
 )
 
-var namePattern = regexp.MustCompile(`^backup-(\d{8}T\d{6}\.\d{3}Z)-([0-9a-f]+)\.jsonl(|\.incomplete|\.\d+\.tmp)$`)
+var namePattern = regexp.MustCompile(
+	`^backup-(\d{8}T\d{6}\.\d{3}Z)-([0-9a-f]+)\.jsonl(|\.gz|\.gz\.age)(|\.incomplete|\.\d+\.tmp)$`)
 
 // kind is the state of a file according to its name.
 type kind int
@@ -32,6 +36,8 @@ type entry struct {
 	time    time.Time
 	kind    kind
 	size    int64
+	// encrypted is what the name claims. Reading the file enforces it.
+	encrypted bool
 	// keys is the number of keys in each map, once the backup is verified. It excludes keys with a lease or a deadline,
 	// because locks and sessions are transient.
 	keys map[string]int
@@ -42,6 +48,7 @@ const maxClockSkew = 15 * time.Minute
 
 func (e entry) isFuture(now time.Time) bool { return e.time.Sub(now) > maxClockSkew }
 
+// formatName returns the name of a plain backup.
 func formatName(cluster string, t time.Time) string {
 	return namePrefix + t.UTC().Format(timeLayout) + "-" + cluster + extension
 }
@@ -54,8 +61,8 @@ func parseName(name string) (entry, bool) {
 	}
 
 	t, err := time.Parse(timeLayout, match[1])
-	e := entry{name: name, cluster: match[2], time: t}
-	switch match[3] {
+	e := entry{name: name, cluster: match[2], time: t, encrypted: match[3] == compressedSuffix+encryptedSuffix}
+	switch match[4] {
 	case "":
 		e.kind = complete
 	case incompleteSuffix:
@@ -64,4 +71,16 @@ func parseName(name string) (entry, bool) {
 		e.kind = temporary
 	}
 	return e, err == nil
+}
+
+// splitEncrypted separates the encrypted entries from the others, and preserves their order.
+func splitEncrypted(entries []entry) (encrypted, plain []entry) {
+	for _, e := range entries {
+		if e.encrypted {
+			encrypted = append(encrypted, e)
+		} else {
+			plain = append(plain, e)
+		}
+	}
+	return encrypted, plain
 }

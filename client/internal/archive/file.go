@@ -26,6 +26,8 @@ type File struct {
 	archive *Archive
 	name    string
 	size    int64 // according to a listing, or 0 if unknown
+	// mustBeEncrypted is set if the file was listed as encrypted. Otherwise a name could pass off a forged backup.
+	mustBeEncrypted bool
 }
 
 func (a *Archive) file(name string) File {
@@ -34,13 +36,13 @@ func (a *Archive) file(name string) File {
 
 func (a *Archive) listedFile(e entry) File {
 	f := a.file(e.name)
-	f.size = e.size
+	f.size, f.mustBeEncrypted = e.size, e.encrypted
 	return f
 }
 
 // Find returns the regular file or the object at location. For a directory or an S3 prefix, it returns the latest
-// complete backup there, and fails if that is dated in the future or there are backups of several clusters. It does not
-// verify the backup.
+// complete backup there, and fails if that is dated in the future or there are backups of several clusters. With keys, it
+// considers only encrypted backups. It does not verify the backup.
 func Find(ctx context.Context, location string, opts Options) (File, error) {
 	if !IsArchive(location) {
 		dir, name := filepath.Split(location)
@@ -57,7 +59,7 @@ func Find(ctx context.Context, location string, opts Options) (File, error) {
 	if b, ok := a.storage.(*bucket); ok && b.prefix != "" && !strings.HasSuffix(location, "/") {
 		root := &Archive{storage: b.root(), opts: opts}
 		object := root.file(strings.TrimSuffix(b.prefix, "/"))
-		r, err := object.Open(ctx)
+		r, _, err := root.storage.open(ctx, object.name)
 		if err == nil {
 			return object, r.Close()
 		}
@@ -75,6 +77,12 @@ func (a *Archive) latest(ctx context.Context, location string) (File, error) {
 	entries, err := a.list(ctx)
 	if err != nil {
 		return File{}, err
+	}
+
+	if a.opts.Keys.isSet() {
+		if entries, err = a.skipPlain(entries, location); err != nil {
+			return File{}, err
+		}
 	}
 
 	// A cluster that has only incomplete backups is a candidate too, or another cluster's would be chosen in its place.
@@ -118,6 +126,32 @@ func (a *Archive) latest(ctx context.Context, location string) (File, error) {
 	return latest, nil
 }
 
+// skipPlain returns the encrypted entries, and names the complete plain backups that are newer than any complete one of
+// those. Anyone with access to the storage could have added them.
+func (a *Archive) skipPlain(entries []entry, location string) ([]entry, error) {
+	var newer []string
+	hasEncrypted := false
+	for _, e := range entries {
+		switch {
+		case e.kind != complete:
+		case e.encrypted:
+			newer, hasEncrypted = nil, true
+		default:
+			newer = append(newer, a.storage.location(e.name))
+		}
+	}
+
+	if !hasEncrypted && len(newer) > 0 {
+		return nil, fmt.Errorf("found no encrypted backup at %s: if you trust the latest unencrypted one, specify %s",
+			location, newer[len(newer)-1])
+	}
+	for _, skipped := range newer {
+		a.opts.Notify("skipping " + skipped + ", which is newer but not encrypted: if you trust it, specify it")
+	}
+	encrypted, _ := splitEncrypted(entries)
+	return encrypted, nil
+}
+
 // checkNotFuture returns an error if the last of the backups is dated in the future. Only the operator can tell whether
 // this machine's clock is wrong, or the one that named the backup.
 func (a *Archive) checkNotFuture(backups []entry, now time.Time) error {
@@ -139,10 +173,31 @@ func (a *Archive) checkNotFuture(backups []entry, now time.Time) error {
 		"specify the backup to use:\n  %s", now.UTC().Format(time.RFC3339), choices)
 }
 
-// Open returns the file's contents. The caller must close the reader.
+// Open returns the file's plain text. The caller must close the reader.
 func (f File) Open(ctx context.Context) (io.ReadCloser, error) {
 	r, _, err := f.archive.storage.open(ctx, f.name)
-	return r, err
+	if err != nil {
+		return nil, err
+	}
+
+	plain, err := f.archive.opts.Keys.decode(r, f.mustBeEncrypted)
+	if err != nil {
+		return nil, errors.Join(err, r.Close())
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{plain, r}, nil
+}
+
+// read passes the plain text of stored to fn. stored is no longer in use when it returns.
+func (f File) read(stored io.Reader, fn func(plain io.Reader) error) error {
+	plain, err := f.archive.opts.Keys.decode(stored, f.mustBeEncrypted)
+	if err != nil {
+		return err
+	}
+	defer plain.Close()
+	return fn(plain)
 }
 
 // ErrUnreadable marks any failure to read a backup, which implies nothing about its contents.
@@ -154,7 +209,8 @@ type unreadableError struct{ error }
 // Unwrap returns both errors.
 func (u unreadableError) Unwrap() []error { return []error{u.error, ErrUnreadable} }
 
-// Check applies [backup.Check] to the file. Unless an error matches [ErrUnreadable], the contents are at fault.
+// Check applies [backup.Check] to the file. Unless an error matches [ErrUnreadable], the contents or the
+// keys are at fault.
 func (f File) Check(ctx context.Context) (backup.Contents, error) {
 	r, err := f.openWithProgress(ctx)
 	if err != nil {
@@ -162,7 +218,11 @@ func (f File) Check(ctx context.Context) (backup.Contents, error) {
 	}
 	defer r.Close()
 
-	contents, err := backup.Check(r)
+	var contents backup.Contents
+	err = f.read(r, func(plain io.Reader) (err error) {
+		contents, err = backup.Check(plain)
+		return err
+	})
 	if err == nil {
 		return contents, nil
 	}
@@ -186,7 +246,13 @@ func (f File) IsIntact(ctx context.Context) bool {
 		return false
 	}
 	defer r.Close()
-	return backup.IsIntact(r)
+
+	isIntact := false
+	err = f.read(r, func(plain io.Reader) error {
+		isIntact = backup.IsIntact(plain)
+		return nil
+	})
+	return err == nil && isIntact
 }
 
 func (f File) openWithProgress(ctx context.Context) (*progressReader, error) {

@@ -44,12 +44,36 @@ func surplusComplete(backups []entry, keep int) (surplus []entry, notes []string
 			}
 		}
 		retained[l.before], retained[l.after] = true, true
-		notes = append(notes, fmt.Sprintf("keeping %s: %s lacks map %s, or most of its keys", before, after, l.mapName))
+		notes = append(notes, l.note(backups))
 	}
 
 	for i, e := range old {
 		if !retained[i] {
 			surplus = append(surplus, e)
+		}
+	}
+	return surplus, notes
+}
+
+// surplusWithKey is [surplusComplete] for a run that encrypts. Anyone with access to the storage can add plain files, so
+// they never count, and never displace a loss. A plain backup is deleted once keep encrypted ones follow it, unless it is
+// on either side of a loss.
+func surplusWithKey(backups []entry, keep int) (surplus []entry, notes []string) {
+	encrypted, plain := splitEncrypted(backups)
+	surplus, notes = surplusComplete(encrypted, keep)
+	if len(encrypted) < keep {
+		return surplus, notes
+	}
+
+	for _, e := range plain {
+		if e.time.Before(encrypted[len(encrypted)-keep].time) {
+			surplus = append(surplus, e)
+		}
+	}
+	for _, l := range findLosses(backups) {
+		if before, after := backups[l.before], backups[l.after]; !before.encrypted || !after.encrypted {
+			surplus = slices.DeleteFunc(surplus, func(e entry) bool { return e.name == before.name || e.name == after.name })
+			notes = append(notes, l.note(backups))
 		}
 	}
 	return surplus, notes
@@ -61,6 +85,11 @@ type loss struct {
 	after   int     // index of the first backup that shows it
 	mapName string  // a map that shows it there
 	weight  float64 // its share of all keys lost from a map, summed over the affected maps
+}
+
+// note explains why the backup before the loss is retained.
+func (l *loss) note(backups []entry) string {
+	return fmt.Sprintf("keeping %s: %s lacks map %s, or most of its keys", backups[l.before].name, backups[l.after].name, l.mapName)
 }
 
 // findLosses returns the losses of all maps, merging those that follow the same backup.

@@ -224,7 +224,7 @@ func (e Encryption) headers() (encrypt.ServerSide, error) {
 // Check returns an error unless e is valid and can be applied to location.
 func (e Encryption) Check(location string) error {
 	if e != (Encryption{}) && !isURL(location) {
-		return errors.New("--sse and UNDERSTUDY_BACKUP_SSE apply only to s3://BUCKET/PREFIX: to encrypt a file, use age")
+		return errors.New("--sse and UNDERSTUDY_BACKUP_SSE apply only to s3://BUCKET/PREFIX: to encrypt a file, use --key-file")
 	}
 	_, err := e.headers()
 	return err

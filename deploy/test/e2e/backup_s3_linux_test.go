@@ -238,7 +238,7 @@ func (t *truncatingWriter) Write(b []byte) (int, error) {
 func (s *s3Backups) checkBrokenDownloads() {
 	var downloads atomic.Int32
 	breaking := s.proxy(func(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
-		if path.Ext(r.URL.Path) == ".jsonl" && downloads.Add(1) > 1 {
+		if path.Ext(r.URL.Path) == ".gz" && downloads.Add(1) > 1 {
 			return &truncatingWriter{w, 2 << 20}
 		}
 		return w
@@ -260,7 +260,7 @@ func (s *s3Backups) checkIncompleteBackup() {
 	s.await("an incomplete backup is stored", func() bool {
 		o := s.backup("", "save", s3Prefix, "--keep", "1", "--timeout", "1s")
 		require.NotZero(s.t, o.code)
-		return strings.Contains(o.stdout, ".jsonl.incomplete\n")
+		return strings.Contains(o.stdout, ".jsonl.gz.incomplete\n")
 	})
 	if !s.paused() {
 		require.Len(s.t, s.objects(), 2)

@@ -60,7 +60,7 @@ var dataSteps = []guideStep{
 	{page: "docs/backup-restore.md", contains: "systemctl start"},
 	{page: "docs/backup-restore.md", contains: "BACKUP="},
 	{page: "docs/backup-restore.md", contains: "--map rehearsal"},
-	{do: `cp "$(ls "$BACKUP"/*.jsonl | tail -1)" "$shared/backup" && understudy put a 2 --map shop`},
+	{do: `cp "$(ls "$BACKUP"/*.jsonl.gz | tail -1)" "$shared/backup" && understudy put a 2 --map shop`},
 	{page: "docs/backup-restore.md", contains: "BACKUP\" --map shop --replace"},
 	{do: `[ "$(understudy get a --map shop)" = 1 ] && understudy put a 3 --map shop`},
 	{page: "docs/backup-options.md", contains: "--prefix"},

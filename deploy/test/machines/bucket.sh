@@ -104,3 +104,39 @@ bucket_cluster() {
   step "power loss on the remaining original machine"
   under_load at_10.0.0.4 cut_power app2
 }
+
+# backup_guide TEXT prints the code block of docs/backup-restore.md that contains TEXT, adapted to the store.
+backup_guide() {
+  code_block docs/backup-restore.md "$1" | sed -E "s/^ +//; /^apt /d; s,s3://backups,s3://votes/backups,; s/KEEP=14/KEEP=3/
+    s/AKIAEXAMPLE/$key_id/; s/the-secret-of-this-key/$key_secret/; s/eu-central-1/us-east-1/; s,https://HOST,$store,"
+}
+
+# bucket_backups follows "Back up to S3", and then "Total loss" with only the bucket and the key file.
+bucket_backups() {
+  local m settings='set -a; . /etc/understudy/backup.env; BACKUP=$UNDERSTUDY_BACKUP_DEST'
+  step "a store, init --bucket, join and an application's map"
+  start_store
+  set_up_pair lost
+  succeeds app1 'understudy map create shop; understudy put session a-secret-value --map shop'
+
+  step "both machines back up to S3 with one key"
+  on app1 install /dev/stdin /usr/local/bin/age-keygen <"$(command -v age-keygen)"
+  succeeds app1 "$(backup_guide age-keygen)"
+  on app1 cat /etc/understudy/backup-key >"$work/backup-key"
+  on app2 'umask 077; cat >/etc/understudy/backup-key' <"$work/backup-key"
+  for m in app1 app2; do backup_guide UNDERSTUDY_BACKUP_DEST=s3 | on $m 'cat >>/etc/understudy/backup.env'; done
+  for m in app1 app2 app1 app2 app1; do succeeds $m systemctl start understudy-backup; done
+  expect '^3$' app2 "$settings; understudy backup list \$BACKUP | grep -c 'yes .*gz.age\$'"
+  succeeds app1 '! journalctl | grep AGE-SECRET-KEY'
+  ! grep -r a-secret-value /run/store || fail "the store has a plain value"
+
+  step "both machines are lost, and new ones are restored"
+  for m in app1 app2; do power_off $m; done
+  set_up_pair restored
+  on app1 'umask 077; cat >/etc/understudy/backup-key' <"$work/backup-key"
+  backup_guide UNDERSTUDY_BACKUP_DEST=s3 | on app1 'cat >>/etc/understudy/backup.env'
+  expect 'no private key is set' app1 "$settings; ! UNDERSTUDY_BACKUP_KEY_FILE= understudy backup restore \$BACKUP"
+  succeeds app1 "$settings; understudy backup verify \$BACKUP; understudy backup restore \$BACKUP"
+  expect '^a-secret-value$' app2 understudy get session --map shop
+  await_pair
+}

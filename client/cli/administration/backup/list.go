@@ -38,7 +38,7 @@ func (c *listCommand) check(line framework.CommandLine) error {
 
 // Run prints the backups in the directory or S3 prefix given by the operand.
 func (c *listCommand) Run(ctx context.Context, s framework.Session) error {
-	dest, err := archive.Open(ctx, c.dest, archiveOptions(s, show.NewProgress(s.Stderr)))
+	dest, err := archive.Open(ctx, c.dest, archiveOptions(s, show.NewProgress(s.Stderr), archive.Keys{}))
 	if err != nil {
 		return err
 	}

@@ -30,6 +30,7 @@ type restoreCommand struct {
 	prefix    string
 	replace   bool
 	ignoreAge bool
+	keyFlag
 	framework.DataLossFlags
 }
 
@@ -63,11 +64,15 @@ func (c *restoreCommand) flags(f *pflag.FlagSet) {
 	f.BoolVar(&c.replace, "replace", false, "replace the existing map, keeping it under another name")
 	f.StringVar(&c.prefix, "prefix", "", "with --map, put only the keys that begin with `PREFIX`")
 	f.BoolVar(&c.ignoreAge, "ignore-age", false, "count TTLs from now, instead of skipping expired keys")
+	c.registerKeyFile(f, "decrypt")
 	c.RegisterDataLoss(f, "restore maps whose replicas are all lost")
 }
 
 // check validates the restore flags. A forced restore requires a reason.
 func (c *restoreCommand) check(line framework.CommandLine) error {
+	if err := c.checkKeyFile(line); err != nil {
+		return err
+	}
 	if err := framework.CheckReason(c.Reason); err != nil {
 		return err
 	}
@@ -111,6 +116,9 @@ func (c *restoreCommand) checkPrefix() (err error) {
 
 // Run restores the backup given by the operand.
 func (c *restoreCommand) Run(ctx context.Context, s framework.Session) error {
+	if err := c.readKeys(s); err != nil {
+		return err
+	}
 	if c.prefix != "" {
 		return c.restorePrefix(ctx, s)
 	}
@@ -192,7 +200,7 @@ func (c *restoreCommand) openVerified(
 			"so it cannot read from a pipe: save the backup to a file first")
 	}
 
-	file, err := archive.Find(ctx, c.source, archiveOptions(s, progress))
+	file, err := archive.Find(ctx, c.source, archiveOptions(s, progress, c.keys))
 	if err != nil {
 		return nil, contents, err
 	}
@@ -211,11 +219,11 @@ func (c *restoreCommand) openForRestore(
 	ctx context.Context, s framework.Session, progress *show.Progress,
 ) (src io.ReadCloser, contents backup.Contents, err error) {
 	if isStream(c.source) {
-		src, _, err = openStream(s, c.source)
+		src, _, err = openStream(ctx, s, c.source, c.keys)
 		return src, contents, err
 	}
 
-	file, err := archive.Find(ctx, c.source, archiveOptions(s, progress))
+	file, err := archive.Find(ctx, c.source, archiveOptions(s, progress, c.keys))
 	if err != nil {
 		return nil, contents, err
 	}

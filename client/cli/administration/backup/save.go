@@ -30,6 +30,7 @@ type saveCommand struct {
 	revision   kv.Revision // 0 means the current one
 	keep       int         // 0 keeps all backups
 	encryption archive.Encryption
+	keyFlag
 }
 
 func (c *saveCommand) Spec() framework.Spec {
@@ -40,6 +41,7 @@ func (c *saveCommand) Spec() framework.Spec {
 
 DEST is a file, - for standard output, a directory, or s3://BUCKET/PREFIX. In
 the last two, the backup is named automatically. S3 uses the AWS_* variables.
+Those backups are compressed, like any with a key or a name that ends in .gz.
 
 Writes continue during the backup. If no monitor is running, name a node with
 --monitor. --timeout (1m) applies to each request.`,
@@ -61,11 +63,16 @@ func (c *saveCommand) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.mapName, "map", "", "save only the map `NAME`, to a file or -")
 	f.Uint64Var((*uint64)(&c.revision), "revision", 0, "with --map, save the map as of revision `N`")
 	f.IntVar(&c.keep, "keep", 0, "keep the latest `N` backups; 0 only stores this one")
+	c.registerKeyFile(f, "encrypt")
 	f.StringVar(&c.encryption.Algorithm, "sse", "", "have S3 encrypt it with `TYPE` AES256 or aws:kms")
 	f.StringVar(&c.encryption.KMSKeyID, "sse-kms-key-id", "", "with --sse aws:kms, the key's `ID`")
 }
 
 func (c *saveCommand) check(line framework.CommandLine) error {
+	if err := c.checkKeyFile(line); err != nil {
+		return err
+	}
+
 	c.dest = line.Operand()
 
 	switch {
@@ -90,6 +97,12 @@ func (c *saveCommand) Run(ctx context.Context, s framework.Session) error {
 	encryption.Algorithm = cmp.Or(encryption.Algorithm, s.Env(envSSE))
 	encryption.KMSKeyID = cmp.Or(encryption.KMSKeyID, s.Env(envSSEKeyID))
 	if err := encryption.Check(c.dest); err != nil {
+		return framework.UsageError(err.Error())
+	}
+	if err := c.readKeys(s); err != nil {
+		return err
+	}
+	if err := c.keys.CheckSave(c.dest, c.keep); err != nil {
 		return framework.UsageError(err.Error())
 	}
 
@@ -123,17 +136,21 @@ func (c *saveCommand) Run(ctx context.Context, s framework.Session) error {
 func (c *saveCommand) save(
 	ctx context.Context, s framework.Session, cluster backup.Cluster, progress *show.Progress,
 ) (result backup.Result, err error) {
-	switch {
-	case c.dest == "-":
-		return c.saveTo(ctx, s.Stdout, cluster)
-	case isArchive(c.dest):
+	if isArchive(c.dest) {
 		return c.saveToArchive(ctx, s, cluster, progress)
 	}
 
-	err = archive.WriteFile(c.dest, func(w io.Writer) error {
-		result, err = c.saveTo(ctx, w, cluster)
-		return err
-	})
+	write := func(dst io.Writer) error {
+		return c.keys.Encode(dst, c.dest, func(w io.Writer) (err error) {
+			result, err = c.saveTo(ctx, w, cluster)
+			return err
+		})
+	}
+	if c.dest == "-" {
+		err = write(s.Stdout)
+	} else {
+		err = archive.WriteFile(c.dest, write)
+	}
 	return result, err
 }
 
@@ -149,7 +166,7 @@ func (c *saveCommand) saveTo(ctx context.Context, w io.Writer, cluster backup.Cl
 func (c *saveCommand) saveToArchive(
 	ctx context.Context, s framework.Session, cluster backup.Cluster, progress *show.Progress,
 ) (backup.Result, error) {
-	options := archiveOptions(s, progress)
+	options := archiveOptions(s, progress, c.keys)
 	options.Encryption = c.encryption
 	dest, err := archive.Open(ctx, c.dest, options)
 	if err != nil {

@@ -49,18 +49,32 @@ func isStream(location string) bool {
 	return location == "-" || err != nil || !info.Mode().IsRegular()
 }
 
-// openStream opens standard input or the pipe at location, and returns its name for errors.
-func openStream(s framework.Session, location string) (_ io.ReadCloser, name string, _ error) {
-	if location == "-" {
-		return io.NopCloser(s.Stdin), "standard input", nil
+// openStream returns the plain text of standard input or the pipe at location, and its name for errors.
+func openStream(
+	ctx context.Context, s framework.Session, location string, keys archive.Keys,
+) (_ io.ReadCloser, name string, err error) {
+	src, name := io.NopCloser(s.Stdin), "standard input"
+	if location != "-" {
+		if src, err = safepath.Open(location); err != nil {
+			return nil, "", err
+		}
+		name = location
 	}
-	f, err := safepath.Open(location)
-	return f, location, err
+
+	plain, err := keys.Decode(framework.Interruptible(ctx, src))
+	if err != nil {
+		return nil, "", errors.Join(fmt.Errorf("%s: %w", name, err), src.Close())
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{plain, src}, name, nil
 }
 
 // archiveOptions returns the options for stored backups. The caller must end progress.
-func archiveOptions(s framework.Session, progress *show.Progress) archive.Options {
+func archiveOptions(s framework.Session, progress *show.Progress, keys archive.Keys) archive.Options {
 	return archive.Options{
+		Keys:     keys,
 		Timeout:  s.Timeout,
 		Progress: progress.ShowVerified,
 		Notify: func(notice string) {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/spf13/pflag"
+
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/archive"
 	"understudy.example/client/internal/show"
@@ -15,6 +17,7 @@ import (
 // verifyCommand implements backup verify.
 type verifyCommand struct {
 	source string
+	keyFlag
 }
 
 func (c *verifyCommand) Spec() framework.Spec {
@@ -29,6 +32,7 @@ prefix selects its latest complete backup. No cluster is needed.`,
 
 		MinArgs:     1,
 		UnusedFlags: framework.ConnectionFlags,
+		Flags:       func(f *pflag.FlagSet) { c.registerKeyFile(f, "decrypt") },
 		Check:       c.check,
 		Route:       framework.NoLogin,
 		Timeout:     backupTimeout,
@@ -36,12 +40,20 @@ prefix selects its latest complete backup. No cluster is needed.`,
 }
 
 func (c *verifyCommand) check(line framework.CommandLine) error {
+	if err := c.checkKeyFile(line); err != nil {
+		return err
+	}
+
 	c.source = line.Operand()
 	return checkBackup(c.source, "")
 }
 
 // Run reads the entire backup given by the operand, and prints a summary.
 func (c *verifyCommand) Run(ctx context.Context, s framework.Session) error {
+	if err := c.readKeys(s); err != nil {
+		return err
+	}
+
 	contents, err := c.readContents(ctx, s)
 	protocol.SortMaps(contents.Maps, func(m backup.Map) string { return m.Name })
 	switch {
@@ -59,20 +71,20 @@ func (c *verifyCommand) readContents(ctx context.Context, s framework.Session) (
 		progress := show.NewProgress(s.Stderr)
 		defer progress.End()
 
-		file, err := archive.Find(ctx, c.source, archiveOptions(s, progress))
+		file, err := archive.Find(ctx, c.source, archiveOptions(s, progress, c.keys))
 		if err != nil {
 			return backup.Contents{}, err
 		}
 		return checkFile(ctx, file)
 	}
 
-	src, name, err := openStream(s, c.source)
+	src, name, err := openStream(ctx, s, c.source, c.keys)
 	if err != nil {
 		return backup.Contents{}, err
 	}
 	defer src.Close()
 
-	contents, err := backup.Check(framework.Interruptible(ctx, src))
+	contents, err := backup.Check(src)
 	if err != nil {
 		err = fmt.Errorf("%s: %w", name, err)
 	}

@@ -1,0 +1,40 @@
+package backup
+
+import (
+	"cmp"
+	"errors"
+
+	"github.com/spf13/pflag"
+
+	"understudy.example/client/cli/framework"
+	"understudy.example/client/internal/archive"
+)
+
+// envKeyFile supplies the default for --key-file, because the daily service is configured with variables.
+const envKeyFile = "UNDERSTUDY_BACKUP_KEY_FILE"
+
+// keyFlag is --key-file, which save, verify and restore share.
+type keyFlag struct {
+	keyFile string
+	keys    archive.Keys // set by readKeys
+}
+
+func (k *keyFlag) registerKeyFile(f *pflag.FlagSet, verb string) {
+	f.StringVar(&k.keyFile, "key-file", "", verb+" with the age key in `FILE`")
+}
+
+// checkKeyFile rejects an empty flag, with which a script's unset variable would turn encryption off.
+func (k *keyFlag) checkKeyFile(line framework.CommandLine) error {
+	if line.Changed["key-file"] && k.keyFile == "" {
+		return errors.New("--key-file is empty: specify a file from age-keygen, or omit the flag")
+	}
+	return nil
+}
+
+// readKeys reads the key file, if the flag or the variable names one.
+func (k *keyFlag) readKeys(s framework.Session) (err error) {
+	if path := cmp.Or(k.keyFile, s.Env(envKeyFile)); path != "" {
+		k.keys, err = archive.ReadKeys(path)
+	}
+	return err
+}
