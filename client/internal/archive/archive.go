@@ -159,15 +159,16 @@ func (a *Archive) markIncomplete(ctx context.Context, added entry, prune bool) (
 		return location, err
 	}
 
-	// Anyone with access to the storage can add plain files, so those must not displace encrypted ones.
-	peers := slices.DeleteFunc(history[incomplete], func(e entry) bool { return e.encrypted != added.encrypted })
+	// Anyone with access to the storage can add plain files, so those must not displace encrypted ones. Besides, only
+	// the sizes of files with the same encoding can be compared.
+	peers := slices.DeleteFunc(history[incomplete], func(e entry) bool { return e.suffix != added.suffix })
 	return location, a.remove(ctx, surplusIncomplete(a.decryptable(ctx, peers)))
 }
 
-// decryptable returns the entries that are plain, or whose header shows that the keys fit.
+// decryptable returns the entries that are plain, or whose beginning shows that the keys fit.
 func (a *Archive) decryptable(ctx context.Context, entries []entry) []entry {
 	return slices.DeleteFunc(entries, func(e entry) bool {
-		if !e.encrypted {
+		if !e.isEncrypted() {
 			return false
 		}
 
@@ -226,7 +227,7 @@ func (a *Archive) pruneBefore(ctx context.Context, added entry, history map[kind
 	}
 
 	surplusOfValid := surplusComplete
-	if added.encrypted {
+	if added.isEncrypted() {
 		surplusOfValid = surplusWithKey
 	}
 	surplus, notes := surplusOfValid(append(valid, added), keep)

@@ -151,7 +151,7 @@ func TestSave_PrunesIncompleteBackups(t *testing.T) {
 	var largest []string
 	for d := 1; d <= 9; d++ {
 		name := func(hour time.Duration) string {
-			return formatName(ourCluster, january(10+d).Add(hour*time.Hour)) + ".incomplete"
+			return formatName(ourCluster, january(10+d).Add(hour*time.Hour)) + ".gz.incomplete"
 		}
 		f.put(name(0), "keys")
 		largest = append(largest, f.put(name(1), strings.Repeat("keys", 12-d)))

@@ -151,7 +151,7 @@ func (k Keys) decode(src io.Reader, mustBeEncrypted bool) (io.ReadCloser, error)
 	}
 
 	if !plain.beginsWith(gzipMagic) {
-		return io.NopCloser(plain), nil
+		return io.NopCloser(plain), plain.failure
 	}
 	return decompress(plain)
 }

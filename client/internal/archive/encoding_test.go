@@ -262,8 +262,39 @@ func TestSave_RetainsLossBeforeFirstEncryptedBackup(t *testing.T) {
 	f := newFixtureWithKey(t)
 	plain := f.putDaily(backupOf(9, 0), backupOf(9, 0))
 	emptied := f.mustSave(1, backupOf(0, 0))
+
+	// This one poses as the last before the loss.
+	plain = append(plain, f.put(formatName(ourCluster, january(3)), backupOf(5, 0)))
 	for range 2 {
-		f.requireFiles(plain[1:], emptied, f.mustSave(1, backupOf(9, 0)))
+		f.requireFiles(plain, emptied, f.mustSave(1, backupOf(9, 0)))
+	}
+}
+
+// Another machine lacks the key, and a queue is emptied between its backups and ours.
+func TestSave_BoundsEncryptedBackupsThatPlainOnesRetain(t *testing.T) {
+	f := newFixtureWithKey(t)
+	for range maxLosses + 5 {
+		f.now = f.now.Add(time.Hour)
+		f.put(formatName(ourCluster, f.now), backupOf(9, 0))
+		f.mustSave(2, backupOf(0, 0))
+	}
+
+	entries, err := f.list(t.Context())
+	require.NoError(t, err)
+	encrypted, _ := splitEncrypted(entries)
+	require.Len(t, encrypted, maxLosses+2)
+}
+
+func TestSave_ComparesOnlyIncompleteBackupsOfSameKind(t *testing.T) {
+	for _, f := range []*fixture{newFixture(t), newFixtureWithKey(t)} {
+		f.put(formatName(ourCluster, f.now)+incompleteSuffix, backupOf(100, 0))
+		f.put(encryptedName(f.now)+incompleteSuffix, encode(t, f.opts.Keys, "")+randomText(2*kv.PageBytes))
+
+		largest, err := f.save(7, backupOf(900, 0), backup.ErrIncomplete)
+		require.ErrorIs(t, err, backup.ErrIncomplete)
+		_, err = f.save(7, backupOf(0, 0), backup.ErrIncomplete)
+		require.ErrorIs(t, err, backup.ErrIncomplete)
+		require.FileExists(t, filepath.Join(f.dir, largest))
 	}
 }
 
@@ -341,6 +372,8 @@ func TestFind_WithKeySelectsOnlyEncryptedBackups(t *testing.T) {
 	require.Equal(t, filepath.Join(f.dir, good), file.Previous)
 	_, err = file.Check(t.Context())
 	require.ErrorIs(t, err, errNotEncrypted)
+	file, err = Find(t.Context(), file.Location, f.opts)
+	require.NoError(t, err)
 	_, err = file.Open(t.Context())
 	require.ErrorIs(t, err, errNotEncrypted)
 

@@ -2,6 +2,7 @@ package archive
 
 import (
 	"regexp"
+	"strings"
 	"time"
 )
 
@@ -36,12 +37,14 @@ type entry struct {
 	time    time.Time
 	kind    kind
 	size    int64
-	// encrypted is what the name claims. Reading the file enforces it.
-	encrypted bool
+	suffix  string // what follows .jsonl in the name of a complete backup
 	// keys is the number of keys in each map, once the backup is verified. It excludes keys with a lease or a deadline,
 	// because locks and sessions are transient.
 	keys map[string]int
 }
+
+// isEncrypted reports what the name claims. Reading the file enforces it.
+func (e entry) isEncrypted() bool { return strings.HasSuffix(e.suffix, encryptedSuffix) }
 
 // maxClockSkew is how far apart two correct clocks may be. S3 rejects requests beyond the same limit.
 const maxClockSkew = 15 * time.Minute
@@ -61,7 +64,7 @@ func parseName(name string) (entry, bool) {
 	}
 
 	t, err := time.Parse(timeLayout, match[1])
-	e := entry{name: name, cluster: match[2], time: t, encrypted: match[3] == compressedSuffix+encryptedSuffix}
+	e := entry{name: name, cluster: match[2], time: t, suffix: match[3]}
 	switch match[4] {
 	case "":
 		e.kind = complete
@@ -76,7 +79,7 @@ func parseName(name string) (entry, bool) {
 // splitEncrypted separates the encrypted entries from the others, and preserves their order.
 func splitEncrypted(entries []entry) (encrypted, plain []entry) {
 	for _, e := range entries {
-		if e.encrypted {
+		if e.isEncrypted() {
 			encrypted = append(encrypted, e)
 		} else {
 			plain = append(plain, e)

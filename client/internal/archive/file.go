@@ -26,8 +26,6 @@ type File struct {
 	archive *Archive
 	name    string
 	size    int64 // according to a listing, or 0 if unknown
-	// mustBeEncrypted is set if the file was listed as encrypted. Otherwise a name could pass off a forged backup.
-	mustBeEncrypted bool
 }
 
 func (a *Archive) file(name string) File {
@@ -36,7 +34,7 @@ func (a *Archive) file(name string) File {
 
 func (a *Archive) listedFile(e entry) File {
 	f := a.file(e.name)
-	f.size, f.mustBeEncrypted = e.size, e.encrypted
+	f.size = e.size
 	return f
 }
 
@@ -134,7 +132,7 @@ func (a *Archive) skipPlain(entries []entry, location string) ([]entry, error) {
 	for _, e := range entries {
 		switch {
 		case e.kind != complete:
-		case e.encrypted:
+		case e.isEncrypted():
 			newer, hasEncrypted = nil, true
 		default:
 			newer = append(newer, a.storage.location(e.name))
@@ -180,7 +178,7 @@ func (f File) Open(ctx context.Context) (io.ReadCloser, error) {
 		return nil, err
 	}
 
-	plain, err := f.archive.opts.Keys.decode(r, f.mustBeEncrypted)
+	plain, err := f.decode(r)
 	if err != nil {
 		return nil, errors.Join(err, r.Close())
 	}
@@ -190,9 +188,15 @@ func (f File) Open(ctx context.Context) (io.ReadCloser, error) {
 	}{plain, r}, nil
 }
 
+// decode rejects a plain file whose name claims that it is encrypted, or that name could pass off a forged backup.
+func (f File) decode(stored io.Reader) (io.ReadCloser, error) {
+	mustBeEncrypted := strings.HasSuffix(strings.TrimSuffix(f.name, incompleteSuffix), encryptedSuffix)
+	return f.archive.opts.Keys.decode(stored, mustBeEncrypted)
+}
+
 // read passes the plain text of stored to fn. stored is no longer in use when it returns.
 func (f File) read(stored io.Reader, fn func(plain io.Reader) error) error {
-	plain, err := f.archive.opts.Keys.decode(stored, f.mustBeEncrypted)
+	plain, err := f.decode(stored)
 	if err != nil {
 		return err
 	}

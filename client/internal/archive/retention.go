@@ -44,7 +44,7 @@ func surplusComplete(backups []entry, keep int) (surplus []entry, notes []string
 			}
 		}
 		retained[l.before], retained[l.after] = true, true
-		notes = append(notes, l.note(backups))
+		notes = append(notes, lossNote(before, after, l.mapName))
 	}
 
 	for i, e := range old {
@@ -55,28 +55,55 @@ func surplusComplete(backups []entry, keep int) (surplus []entry, notes []string
 	return surplus, notes
 }
 
+func lossNote(before, after, mapName string) string {
+	return fmt.Sprintf("keeping %s: %s lacks map %s, or most of its keys", before, after, mapName)
+}
+
 // surplusWithKey is [surplusComplete] for a run that encrypts. Anyone with access to the storage can add plain files, so
-// they never count, and never displace a loss. A plain backup is deleted once keep encrypted ones follow it, unless it is
-// on either side of a loss.
+// they never count. A plain backup is deleted once keep encrypted ones follow it.
+//
+// It retains every plain backup that precedes a loss, because the last of them may be forged, and the first backup that
+// shows the loss. Such runs add no plain files, so only the encrypted ones among those need a bound.
 func surplusWithKey(backups []entry, keep int) (surplus []entry, notes []string) {
-	encrypted, plain := splitEncrypted(backups)
+	encrypted, _ := splitEncrypted(backups)
 	surplus, notes = surplusComplete(encrypted, keep)
 	if len(encrypted) < keep {
 		return surplus, notes
 	}
 
-	for _, e := range plain {
-		if e.time.Before(encrypted[len(encrypted)-keep].time) {
-			surplus = append(surplus, e)
+	retained, evidence := map[string]bool{}, map[string]bool{}
+	for i, e := range backups {
+		if e.isEncrypted() || !e.time.Before(encrypted[len(encrypted)-keep].time) {
+			continue
+		}
+		surplus = append(surplus, e)
+
+		after, mapName, found := firstLoss(e, backups[i+1:])
+		if !found {
+			continue
+		}
+		retained[e.name] = true
+		notes = append(notes, lossNote(e.name, after.name, mapName))
+		if !after.isEncrypted() {
+			retained[after.name] = true
+		} else if len(evidence) < maxLosses {
+			evidence[after.name] = true
 		}
 	}
-	for _, l := range findLosses(backups) {
-		if before, after := backups[l.before], backups[l.after]; !before.encrypted || !after.encrypted {
-			surplus = slices.DeleteFunc(surplus, func(e entry) bool { return e.name == before.name || e.name == after.name })
-			notes = append(notes, l.note(backups))
+	return slices.DeleteFunc(surplus, func(e entry) bool { return retained[e.name] || evidence[e.name] }), notes
+}
+
+// firstLoss returns the first of the later backups that has lost one of before's maps, and that map.
+func firstLoss(before entry, later []entry) (_ entry, mapName string, found bool) {
+	names := slices.Sorted(maps.Keys(before.keys))
+	for _, after := range later {
+		for _, name := range names {
+			if isLost(name, before, after) {
+				return after, name, true
+			}
 		}
 	}
-	return surplus, notes
+	return entry{}, "", false
 }
 
 // loss records that a map in one backup is absent from a later one, or has fewer than half of its keys there.
@@ -85,11 +112,6 @@ type loss struct {
 	after   int     // index of the first backup that shows it
 	mapName string  // a map that shows it there
 	weight  float64 // its share of all keys lost from a map, summed over the affected maps
-}
-
-// note explains why the backup before the loss is retained.
-func (l *loss) note(backups []entry) string {
-	return fmt.Sprintf("keeping %s: %s lacks map %s, or most of its keys", backups[l.before].name, backups[l.after].name, l.mapName)
 }
 
 // findLosses returns the losses of all maps, merging those that follow the same backup.
