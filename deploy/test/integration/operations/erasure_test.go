@@ -1,0 +1,186 @@
+package operations
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/deploy/test/integration/framework"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/sys/disk"
+)
+
+// The numbers of docs/erasing-data.md. A round of filler is shorter here, so that the test writes no more than it must.
+const (
+	sweepWait        = time.Minute
+	fillerNames      = 3000
+	fillerNameDigits = 8000
+	historyWait      = 12 * time.Minute
+	erasingSnapshots = 2
+	fillerWrites     = 250
+	fillerBytes      = 32 << 10
+)
+
+// Strings that occur only in the data to erase.
+const (
+	erasedKey      = "marker-in-key-name"
+	erasedValue    = "marker-in-value"
+	erasedField    = "marker-in-hash-field"
+	erasedResponse = "marker-in-response"
+)
+
+// TestErasure_RemovesDeletedDataFromBothNodes follows docs/erasing-data.md while an application keeps writing.
+func TestErasure_RemovesDeletedDataFromBothNodes(t *testing.T) {
+	t.Parallel()
+	framework.SkipInShortSuite(t)
+
+	// Use the snapshot interval and history of a node with 1 GiB, or step 2 alone would displace the journal.
+	o := framework.PairOptions{Map: "shop"}
+	o.Node = func(_ string, o *appnode.Options) {
+		o.SnapshotBytes = appnode.DefaultOptions().SnapshotBytes
+		o.HistoryBytes = 62 << 20
+	}
+
+	framework.WithProxiedPair(t, o, func(t *testing.T, p *framework.ProxiedPair) {
+		markers := []string{erasedKey, erasedValue, erasedField, erasedResponse}
+		operator := p.RedisAt(p.Primary)
+		stopWriting := startOrders(t, p.RedisAt(p.Standby))
+
+		require.Equal(t, "OK", operator.Do("SET", erasedKey, erasedValue))
+		require.Equal(t, "OK", operator.Do("SET", "token", erasedResponse))
+		require.Equal(t, "2", operator.Do("HSET", "customers", erasedField, "1", "other", "2"))
+
+		// Step 1. The first deletion's client never writes again, so the previous value stays in the deduplication cache.
+		p.Clients.Backup().Do("shop", kv.Op{Kind: kv.OpDelete, Key: "token", Prev: true})
+		require.Equal(t, "1", operator.Do("HDEL", "customers", erasedField))
+		require.Equal(t, "1", operator.Do("DEL", erasedKey))
+		time.Sleep(sweepWait)
+		requireOnBothNodes(p, markers)
+
+		// Steps 2 and 3 remove the data from the history, but not from the journal.
+		for i := range fillerNames {
+			require.Equal(t, "OK", operator.Do("SETEX", fmt.Sprintf("erase-%0*d", fillerNameDigits, i), "1", "x"))
+		}
+		time.Sleep(historyWait)
+		requireOnBothNodes(p, markers)
+
+		// Steps 4 and 5.
+		fillUntilSnapshots(p, operator)
+
+		// Step 6.
+		for _, node := range p.Nodes.Names() {
+			require.Empty(t, searchDataDir(p, node, markers), node)
+		}
+
+		// The remaining files of both nodes still contain every acknowledged write.
+		orders := stopWriting()
+		require.Greater(t, orders, 50)
+		for _, node := range p.Nodes.Names() {
+			p.Nodes.Crash(node)
+		}
+		for _, node := range p.Nodes.Names() {
+			p.Nodes.Start(node)
+		}
+		for range p.Nodes.Names() {
+			p.WaitHealthy()
+			state := p.Clients.Backup().State("shop")
+			for i := range orders {
+				require.Equal(t, strconv.Itoa(i), state[fmt.Sprint("order:", i)])
+			}
+			require.Contains(t, state["customers"], "other")
+			p.Admin.Switchover()
+		}
+	})
+}
+
+// startOrders writes the keys order:0, order:1 and so on, until stop returns how many were acknowledged.
+func startOrders(t *testing.T, client framework.RedisClient) (stop func() int) {
+	var (
+		writer sync.WaitGroup
+		count  int
+	)
+	done := make(chan struct{})
+	writer.Go(func() {
+		for assert.Equal(t, "OK", client.Do("SET", fmt.Sprint("order:", count), strconv.Itoa(count))) {
+			count++
+			select {
+			case <-done:
+				return
+			case <-time.After(time.Second):
+			}
+		}
+	})
+
+	stop = sync.OnceValue(func() int {
+		close(done)
+		writer.Wait()
+		return count
+	})
+	t.Cleanup(func() { stop() })
+	return stop
+}
+
+// fillUntilSnapshots writes rounds of filler until each node has logged erasingSnapshots more snapshots of shop.
+func fillUntilSnapshots(p *framework.ProxiedPair, client framework.RedisClient) {
+	written := func(node string) (n int) {
+		for _, line := range p.Logs.Matching(regexp.MustCompile(`snapshot written`)) {
+			if strings.Contains(line, node) && strings.Contains(line, "shop") {
+				n++
+			}
+		}
+		return n
+	}
+	want := map[string]int{}
+	for _, node := range p.Nodes.Names() {
+		want[node] = written(node) + erasingSnapshots
+	}
+
+	filler := strings.Repeat("x", fillerBytes)
+	for node := range want {
+		for round := 0; written(node) < want[node]; round++ {
+			require.Less(p.T, round, 100, "%s writes no snapshots", node)
+			for range fillerWrites {
+				require.Equal(p.T, "OK", client.Do("SETEX", "erase-filler", "1", filler))
+			}
+		}
+	}
+}
+
+// requireOnBothNodes fails the test unless each node's data directory contains every marker.
+func requireOnBothNodes(p *framework.ProxiedPair, markers []string) {
+	p.T.Helper()
+	for _, node := range p.Nodes.Names() {
+		require.Len(p.T, searchDataDir(p, node, markers), len(markers), node)
+	}
+}
+
+// searchDataDir returns the files in a node's data directory that contain each marker. It omits markers that it does not find.
+func searchDataDir(p *framework.ProxiedPair, node string, markers []string) map[string][]string {
+	files := p.Nodes.ByName[node].Mem
+	found := map[string][]string{}
+	for _, name := range framework.ListFiles(p.T, files, "/data") {
+		contents, err := disk.ReadFile(files, "search", name)
+		if errors.Is(err, fs.ErrNotExist) { // The running node has deleted it.
+			continue
+		}
+		require.NoError(p.T, err)
+
+		for _, marker := range markers {
+			if bytes.Contains(contents, []byte(marker)) {
+				found[marker] = append(found[marker], name)
+			}
+		}
+	}
+	return found
+}
