@@ -145,7 +145,8 @@ func (c *checker) checkWitnessAhead() {
 		Summary:  "the monitors' logs are behind the bucket",
 		Impact:   "Neither can continue without the other",
 		NextStep: "Stop any clone of these machines, then remove the bucket and add it again",
-		Command:  fmt.Sprintf("understudy monitor remove %[1]s && understudy monitor add %[1]s %[2]s", witness.Name, witness.Address),
+		Command: fmt.Sprintf("understudy monitor remove %[1]s && understudy monitor add %[1]s %[2]s",
+			witness.Name, witness.Address),
 	})
 }
 

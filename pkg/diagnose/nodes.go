@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"understudy.example/pkg/protocol"
@@ -112,7 +113,7 @@ func (c *checker) checkLinks(differences []wire.Disagreement) {
 			Impact:   "Replication or failover may fail between them",
 			NextStep: c.openPorts(address),
 
-			blockedHost: hostname(address),
+			blockedHosts: []string{hostname(address)},
 		})
 	}
 }
@@ -131,13 +132,20 @@ func (c *checker) checkMonitorLink() {
 	if len(slow) > 1 {
 		nodes = fmt.Sprintf("%d nodes", len(slow))
 	}
+
+	var hosts, ports []string
+	for _, n := range slow {
+		if host := hostname(n.Address); !slices.Contains(hosts, host) {
+			hosts, ports = append(hosts, host), append(ports, c.blockedPorts(n.Address))
+		}
+	}
 	c.add(Finding{
 		Code: MonitorLinkSlow, Subject: clusterSubject,
 		Summary:  "the monitor's link to " + nodes + " is slow or blocked",
 		Impact:   "New connections time out, so requests through this monitor can fail",
-		NextStep: "Open " + c.blockedPorts(slow[0].Address) + " with no rate limit, check the MTU, or raise heartbeat-expiry",
+		NextStep: "Open " + strings.Join(ports, " and ") + " with no rate limit, check the MTU, or raise heartbeat-expiry",
 
-		blockedHost: hostname(slow[0].Address),
+		blockedHosts: hosts,
 	})
 }
 
@@ -335,7 +343,7 @@ func (c *checker) checkRunning(n wire.NodeStatus) {
 			NextStep: c.openPorts(n.Address),
 			Detail:   "if it has moved, run understudy join there",
 
-			blockedHost: hostname(n.Address),
+			blockedHosts: []string{hostname(n.Address)},
 		})
 
 	case n.State == protocol.StateCorrupt:
@@ -429,7 +437,7 @@ func (c *checker) checkReplicas(n wire.NodeStatus) {
 			primary := c.node(m.Primary).Address
 			if m.Map == failing[0].Map && slices.Contains(c.BlockedPaths, wire.BlockedPath{From: n.Name, Address: primary}) {
 				f.NextStep = c.openPorts(primary)
-				f.blockedHost = hostname(primary)
+				f.blockedHosts = []string{hostname(primary)}
 			}
 		}
 		cause = c.add(f)

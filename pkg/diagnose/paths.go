@@ -27,7 +27,8 @@ func (c *checker) checkPaths() {
 
 		// Any other cause, such as a full disk, would hide the firewall behind a remedy that does not open it.
 		var cause *Ref
-		if i := slices.IndexFunc(c.findings, func(f Finding) bool { return f.Cause == nil && f.blockedHost == host }); i >= 0 {
+		opensHost := func(f Finding) bool { return f.Cause == nil && slices.Contains(f.blockedHosts, host) }
+		if i := slices.IndexFunc(c.findings, opensHost); i >= 0 {
 			cause = new(c.findings[i].root())
 		}
 

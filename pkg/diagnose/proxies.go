@@ -24,6 +24,7 @@ func (c *checker) proxyFinding(n wire.NodeStatus, p wire.ProxyStatus) Finding {
 	}
 
 	switch p.State {
+	case wire.ProxyUnresponsive, wire.ProxyServing, wire.ProxyUnchecked: // Only the first is a fault.
 	case wire.ProxyFailing:
 		f.Summary = proxy + " cannot log in or read its map"
 		f.Impact = "Its application has no store on that machine, or loses it at the next restart"

@@ -40,5 +40,5 @@ func (osFS) Available(_, name string) (int64, error) {
 	if info.Files > 0 && info.Ffree == 0 {
 		return 0, fmt.Errorf("no free inodes for %s: %w", name, unix.ENOSPC)
 	}
-	return int64(info.Bavail) * int64(info.Frsize), nil
+	return int64(info.Bavail) * int64(info.Frsize), nil //nolint:unconvert // Frsize has 32 bits on some architectures.
 }
