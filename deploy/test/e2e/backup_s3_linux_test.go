@@ -1,6 +1,8 @@
 package e2e
 
 import (
+	"crypto/rand"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -197,9 +199,11 @@ func (s *s3Backups) checkRejections() {
 }
 
 func (s *s3Backups) checkBrokenUploads() {
-	// JSON expands each control character to six bytes, so the backup needs two parts.
-	for i := range 14 {
-		s.succeeds(s.client("put", fmt.Sprint("large", i), strings.Repeat("\x01", 110_000)))
+	// Random values do not compress, so the backup needs two parts of 8 MiB.
+	value := make([]byte, 90_000)
+	for i := range 100 {
+		_, _ = rand.Read(value) // It never returns an error.
+		s.succeeds(s.client("put", fmt.Sprint("large", i), base64.StdEncoding.EncodeToString(value)))
 	}
 
 	var breaks atomic.Int32
