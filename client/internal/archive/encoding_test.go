@@ -92,7 +92,7 @@ func TestKeys_EncryptWithFirstAndDecryptWithAny(t *testing.T) {
 		for _, size := range []int{0, decodeChunkBytes - 1, decodeChunkBytes, decodeChunkBytes + 1} {
 			text, err := decode(both, strings.NewReader(encode(t, keys, randomText(size))))
 			require.NoError(t, err)
-			require.True(t, text == randomText(size))
+			require.Zero(t, strings.Compare(randomText(size), text))
 		}
 	}
 
@@ -231,7 +231,7 @@ func TestEncode_AcceptsPagesDuringSlowPart(t *testing.T) {
 
 					received, err := decode(keys, &store.received)
 					require.NoError(t, err)
-					require.True(t, received == text)
+					require.Zero(t, strings.Compare(text, received))
 				})
 			})
 		}

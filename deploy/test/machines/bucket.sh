@@ -120,7 +120,7 @@ bucket_backups() {
   succeeds app1 'understudy map create shop; understudy put session a-secret-value --map shop'
 
   step "both machines back up to S3 with one key"
-  on app1 install /dev/stdin /usr/local/bin/age-keygen <"$(command -v age-keygen)"
+  on app1 install /dev/stdin /usr/bin/age-keygen <"$(command -v age-keygen)"
   succeeds app1 "$(backup_guide age-keygen)"
   on app1 cat /etc/understudy/backup-key >"$work/backup-key"
   on app2 'umask 077; cat >/etc/understudy/backup-key' <"$work/backup-key"

@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
@@ -112,7 +111,11 @@ func startOrders(t *testing.T, client framework.RedisClient) (stop func() int) {
 	)
 	done := make(chan struct{})
 	writer.Go(func() {
-		for assert.Equal(t, "OK", client.Do("SET", fmt.Sprint("order:", count), strconv.Itoa(count))) {
+		for {
+			if reply := client.Do("SET", fmt.Sprint("order:", count), strconv.Itoa(count)); reply != "OK" {
+				t.Errorf("order %d failed: %v", count, reply)
+				return
+			}
 			count++
 			select {
 			case <-done:
