@@ -138,5 +138,5 @@ bucket_backups() {
   expect 'no private key is set' app1 "$settings; ! UNDERSTUDY_BACKUP_KEY_FILE= understudy backup restore \$BACKUP"
   succeeds app1 "$settings; understudy backup verify \$BACKUP; understudy backup restore \$BACKUP"
   expect '^a-secret-value$' app2 understudy get session --map shop
-  await_pair
+  await "the new cluster is healthy" on app2 understudy health
 }
