@@ -1,11 +1,10 @@
 package daemon
 
 import (
-	"bytes"
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -32,7 +31,8 @@ type packagedNode struct {
 	Options
 	t    *testing.T
 	root systemd.Root
-	log  bytes.Buffer
+	// warnings counts the lines that were logged.
+	warnings atomic.Int32
 }
 
 func (n *packagedNode) write(name, text string) {
@@ -73,14 +73,14 @@ func withPackagedNode(t *testing.T, test func(n *packagedNode)) {
 		flags, err := parseCommonFlags(nil)
 		require.NoError(t, err)
 
-		n.Log = zerolog.New(&n.log)
+		n.Log = zerolog.New(io.Discard).Hook(zerolog.HookFunc(func(*zerolog.Event, zerolog.Level, string) { n.warnings.Add(1) }))
 		n.restart = newRestartCheck(n.root, "node", flags)
 		n.restart.program = n.root.Path(nodeProgram)
 		n.restart.parse = parseCommonFlags
 		go func() { _ = n.CheckRestart(t.Context()) }()
 
 		require.Nil(t, n.afterChecks(3))
-		require.Empty(t, n.log.String())
+		require.Zero(t, n.warnings.Load())
 		test(n)
 	})
 }
@@ -106,7 +106,7 @@ func TestRestartCheck_ReportsFaultUntilFixed(t *testing.T) {
 				require.Nil(n.t, n.afterChecks(1), "one check is not enough")
 				require.Equal(n.t, test.want, n.afterChecks(1).Kind)
 				require.NotNil(n.t, n.afterChecks(5))
-				require.Equal(n.t, 1, strings.Count(n.log.String(), "a restart would fail"))
+				require.EqualValues(n.t, 1, n.warnings.Load())
 
 				n.install()
 				require.Nil(n.t, n.afterChecks(1))
