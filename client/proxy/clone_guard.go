@@ -94,7 +94,8 @@ func (g *cloneGuard) check() error {
 		}
 		if host.BootID != "" {
 			rejection = problem.Errorf(problem.Unauthenticated, "this login works only on the machine of %s. "+
-				"On a clone of that machine, run understudy leave. On another host, see docs/proxy.md#hosts-outside-the-cluster",
+				"On a clone of that machine, run understudy leave. "+
+				"On another host, see /usr/share/understudy/docs/proxy.md#hosts-outside-the-cluster",
 				host.Node)
 		}
 	}

@@ -1,4 +1,4 @@
-# Recording and alerting rules for Prometheus. docs/troubleshooting.md is the runbook. The severity "page" means that
+# Recording and alerting rules for Prometheus. Each alert names its entry in the runbook. The severity "page" means that
 # requests fail, or will after the next failure. A "ticket" can wait for working hours.
 groups:
   - name: understudy-leader
@@ -39,7 +39,7 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }} is failing requests: {{ $labels.code }}."
           description: Run `understudy status` for the cause and the affected maps, nodes or monitors.
-          runbook: docs/troubleshooting.md#{{ $labels.code | toLower }}
+          runbook: /usr/share/understudy/docs/troubleshooting.md#{{ $labels.code | toLower }}
       - alert: UnderstudyAtRisk
         expr: cluster:understudy_finding:leader{severity="at-risk"} > 0
         for: 5m
@@ -47,7 +47,7 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }} may not survive the next failure: {{ $labels.code }}."
           description: Run `understudy status` for the cause and the affected maps, nodes or monitors.
-          runbook: docs/troubleshooting.md#{{ $labels.code | toLower }}
+          runbook: /usr/share/understudy/docs/troubleshooting.md#{{ $labels.code | toLower }}
       - alert: UnderstudyWarning
         expr: cluster:understudy_finding:leader{severity="warning"} > 0
         for: 5m
@@ -55,7 +55,7 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }} needs attention: {{ $labels.code }}."
           description: Run `understudy status` for the cause and the affected maps, nodes or monitors.
-          runbook: docs/troubleshooting.md#{{ $labels.code | toLower }}
+          runbook: /usr/share/understudy/docs/troubleshooting.md#{{ $labels.code | toLower }}
 
   - name: understudy-service
     rules:
@@ -66,7 +66,7 @@ groups:
         annotations:
           summary: The monitors of {{ $labels.cluster }} have no leader.
           description: The nodes keep serving, but no failover is possible, and the monitors route requests by stale information. Start the monitors that are down, and check that a quorum of them can connect.
-          runbook: docs/troubleshooting.md#understudynoleader
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudynoleader
       - alert: UnderstudyRequestsFailing
         expr: cluster:understudy_requests_failed:ratio_rate5m > 0.01
         for: 5m
@@ -74,7 +74,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.cluster }} are failing."
           description: A failover only delays requests. Run `understudy status`, and see the dashboard's failed requests for the affected clients.
-          runbook: docs/troubleshooting.md#understudyrequestsfailing
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudyrequestsfailing
       - alert: UnderstudyProxyFailing
         # A ratio would hide one application among many, or its writes among its reads. A single burst of failures
         # leaves the window before the alert fires. The window needs a scrape interval of at most 30s.
@@ -84,7 +84,7 @@ groups:
         annotations:
           summary: Local proxy {{ $labels.instance }} of {{ $labels.cluster }} keeps failing requests.
           description: If `understudy status` is healthy, check the proxy's log, login, grants and network.
-          runbook: docs/troubleshooting.md#understudyproxyfailing
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudyproxyfailing
       - alert: UnderstudyProxyDown
         expr: up{job="understudy-proxies"} == 0
         for: 1m
@@ -92,7 +92,7 @@ groups:
         annotations:
           summary: Prometheus cannot reach local proxy {{ $labels.instance }} of {{ $labels.cluster }}.
           description: The applications on its host are not served while it is down. Start it, or check its --health-listen.
-          runbook: docs/troubleshooting.md#understudyproxydown
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudyproxydown
       - alert: UnderstudyProxyBuffering
         expr: max_over_time(understudy_proxy_buffered_requests[45s]) > 0
         for: 90s
@@ -100,7 +100,7 @@ groups:
         annotations:
           summary: Monitor {{ $labels.instance }} of {{ $labels.cluster }} has been buffering requests for more than a minute, currently {{ $value }}.
           description: The requests wait for a serving primary, and fail after request-timeout. If `understudy status` shows a primary, check the network between it and this monitor.
-          runbook: docs/troubleshooting.md#understudyproxybuffering
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudyproxybuffering
       - alert: UnderstudyTwoPrimaries
         expr: sum by (cluster, map) (understudy_is_primary) > 1
         for: 30s
@@ -108,7 +108,7 @@ groups:
         annotations:
           summary: "{{ $value }} nodes of {{ $labels.cluster }} claim to be the primary of map {{ $labels.map }}."
           description: No write is lost, because the deposed primary is fenced and serves no requests. It has not learned of its successor, so it reaches neither a monitor nor another node. Repair its network.
-          runbook: docs/troubleshooting.md#understudytwoprimaries
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudytwoprimaries
 
   - name: understudy-replicas
     rules:
@@ -122,7 +122,7 @@ groups:
         annotations:
           summary: "{{ $labels.node }} of {{ $labels.cluster }} is {{ $value | humanizeDuration }} behind."
           description: It is an asynchronous standby, or outside the in-sync set. Writes do not wait for it, so a forced failover to it would lose them. Check that node's disk and network.
-          runbook: docs/troubleshooting.md#understudyreplicationlag
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudyreplicationlag
       - alert: UnderstudyStandbyRemovedOften
         # A node that fails is removed once from each of its maps.
         expr: >-
@@ -132,14 +132,14 @@ groups:
         annotations:
           summary: Standbys of {{ $labels.cluster }} were removed from in-sync sets {{ $value | humanize }} times in an hour, more than four times for each map.
           description: Each removal delays writes by up to half a second, and leaves one replica fewer. `understudy cluster events` names the standby and the reason, which is usually a slow disk or an unstable network.
-          runbook: docs/troubleshooting.md#understudystandbyremovedoften
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudystandbyremovedoften
       - alert: UnderstudyResyncFailing
         expr: sum by (cluster, instance) (increase(understudy_resyncs_total{result="failed"}[15m])) > 2
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.cluster }} keeps failing to load the primary's snapshot."
           description: It retries automatically, and logs the cause of each failure. Check its free disk space and its network to the primary.
-          runbook: docs/troubleshooting.md#understudyresyncfailing
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudyresyncfailing
 
   - name: understudy-nodes
     rules:
@@ -150,7 +150,7 @@ groups:
         annotations:
           summary: Prometheus cannot reach {{ $labels.instance }} ({{ $labels.job }}) of {{ $labels.cluster }}.
           description: The process is down, or partitioned from Prometheus. `understudy status` shows whether the monitors reach it.
-          runbook: docs/troubleshooting.md#understudytargetdown
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudytargetdown
       - alert: UnderstudyMonitorsUnreachable
         expr: understudy_monitors_reachable == 0 and understudy_monitors > 0
         for: 1m
@@ -158,7 +158,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.cluster }} cannot reach any monitor."
           description: It keeps its current role, but any running monitor considers it down. Check its network, and the addresses in its --monitors.
-          runbook: docs/troubleshooting.md#understudymonitorsunreachable
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudymonitorsunreachable
       - alert: UnderstudyDiskFull
         expr: understudy_disk_full == 1
         for: 1m
@@ -166,7 +166,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} of {{ $labels.cluster }} is full.
           description: A primary rejects writes until space is free. Free some space or enlarge the disk, and the node resumes automatically. You can move the quarantined files in the data directory's aside/ elsewhere.
-          runbook: docs/troubleshooting.md#understudydiskfull
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudydiskfull
       - alert: UnderstudyDiskStalled
         expr: understudy_disk_unsynced_seconds > 2
         for: 30s
@@ -174,7 +174,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} of {{ $labels.cluster }} has been stalled for {{ $value | humanizeDuration }}.
           description: A stalled standby leaves the in-sync set, and a stalled primary is replaced if a standby can take over. Check the kernel's log, and what else uses the disk.
-          runbook: docs/troubleshooting.md#understudydiskstalled
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudydiskstalled
       - alert: UnderstudyJournalSyncSlow
         expr: instance:understudy_journal_sync_duration_seconds:p99_rate5m > 0.1
         for: 10m
@@ -182,14 +182,14 @@ groups:
         annotations:
           summary: The 99th percentile of fsync latency is {{ $value | humanizeDuration }} at {{ $labels.instance }} of {{ $labels.cluster }}.
           description: Every write waits for the slowest disk in the in-sync set. Give the journal its own disk, or continue without the node with `understudy node maintenance NAME on`.
-          runbook: docs/troubleshooting.md#understudyjournalsyncslow
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudyjournalsyncslow
       - alert: UnderstudySnapshotFailing
         expr: sum by (cluster, instance) (increase(understudy_snapshots_written_total{result="failed"}[30m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.cluster }} cannot write its snapshot."
           description: No write is lost, but the journal grows until a snapshot succeeds. The node's log has the cause, which is usually too little free space for a second snapshot.
-          runbook: docs/troubleshooting.md#understudysnapshotfailing
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudysnapshotfailing
       - alert: UnderstudyMapNearLimit
         # Caches yield to other data.
         expr: (understudy_map_bytes - understudy_cache_bytes) / understudy_map_limit_bytes > 0.85
@@ -198,7 +198,7 @@ groups:
         annotations:
           summary: Map {{ $labels.map }} on {{ $labels.instance }} of {{ $labels.cluster }} uses {{ $value | humanizePercentage }} of --max-bytes.
           description: At 100%, writes that add data are rejected. Delete keys, or restart one node after the other with more memory and a higher --max-bytes.
-          runbook: docs/troubleshooting.md#understudymapnearlimit
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudymapnearlimit
       - alert: UnderstudyDedupCacheNearlyFull
         # The cache's size is no measure, because a client is rejected when it has filled 60 % of the cache, or less.
         expr: >-
@@ -209,7 +209,7 @@ groups:
         annotations:
           summary: The deduplication cache of map {{ $labels.map }} on {{ $labels.instance }} of {{ $labels.cluster }} is at {{ $value | humanizePercentage }} of its {{ $labels.kind }} limit.
           description: At the quota limit, one user's writes are rejected for up to ten minutes, and `understudy status` names the user. At the session limit, new sessions evict the oldest. Look for an application that sends an Idempotency-Key with every write, or opens a client per request.
-          runbook: docs/troubleshooting.md#understudydedupcachenearlyfull
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudydedupcachenearlyfull
       - alert: UnderstudyMaintenanceForgotten
         expr: max by (cluster, node) (understudy_node_maintenance) == 1
         for: 4h
@@ -217,7 +217,7 @@ groups:
         annotations:
           summary: "{{ $labels.node }} of {{ $labels.cluster }} has been in maintenance for four hours."
           description: It holds no in-sync replica, and no spare replaces it. When the work is done, run `understudy node maintenance {{ $labels.node }} off`.
-          runbook: docs/troubleshooting.md#understudymaintenanceforgotten
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudymaintenanceforgotten
 
       - alert: UnderstudyBackupMissing
         # A new cluster gets two days for its first backup.
@@ -228,7 +228,7 @@ groups:
         annotations:
           summary: No complete backup of {{ $labels.cluster }} is recorded.
           description: Turn on the daily one with `systemctl enable --now understudy-backup.timer`.
-          runbook: docs/troubleshooting.md#understudybackupmissing
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudybackupmissing
 
       - alert: UnderstudyCertificateExpiring
         expr: (understudy_certificate_expiry_timestamp_seconds > time()) - time() <= 14 * 86400
@@ -236,7 +236,7 @@ groups:
         annotations:
           summary: The --tls-cert of {{ $labels.instance }} of {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}.
           description: Clients without the secret will then reject this process. Renew the file, which is reloaded automatically.
-          runbook: docs/troubleshooting.md#understudycertificateexpiring
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudycertificateexpiring
       - alert: UnderstudyCertificateExpired
         # Prometheus refuses the certificate too. So the last value counts while the target is down.
         expr: (last_over_time(understudy_certificate_expiry_timestamp_seconds[1d]) > 0) <= time() and on (cluster, instance) up
@@ -244,7 +244,7 @@ groups:
         annotations:
           summary: The --tls-cert of {{ $labels.instance }} of {{ $labels.cluster }} has expired.
           description: Clients without the secret reject this process. Renew the file, which is reloaded automatically.
-          runbook: docs/troubleshooting.md#understudycertificateexpired
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudycertificateexpired
       - alert: UnderstudyVersionsMixed
         expr: count by (cluster) (count by (cluster, version, revision) (understudy_build_info)) > 1
         for: 1h
@@ -252,7 +252,7 @@ groups:
         annotations:
           summary: The processes of {{ $labels.cluster }} run {{ $value }} different builds.
           description: Mixed versions should last only as long as a rolling upgrade. `understudy status -o wide` lists each process's version. Upgrade the remaining ones.
-          runbook: docs/troubleshooting.md#understudyversionsmixed
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudyversionsmixed
 
   - name: understudy-monitors
     rules:
@@ -262,28 +262,28 @@ groups:
         annotations:
           summary: The monitors of {{ $labels.cluster }} have elected a leader {{ $value }} times in 15 minutes.
           description: A failover waits while there is no leader. The usual causes are a monitor's slow disk, a lack of CPU time, or an unstable network between the monitors.
-          runbook: docs/troubleshooting.md#understudyelectionchurn
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudyelectionchurn
       - alert: UnderstudyFailoverChurn
         expr: max by (cluster, map) (changes(understudy_epoch[1h])) > 3
         labels: {severity: ticket}
         annotations:
           summary: The primary of map {{ $labels.map }} of {{ $labels.cluster }} has changed {{ $value }} times in an hour.
           description: Each change pauses every client. `understudy cluster events` lists the causes. You can stop automatic failover with `understudy config set paused=true` while you investigate. Resume it with `paused=false`.
-          runbook: docs/troubleshooting.md#understudyfailoverchurn
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudyfailoverchurn
       - alert: UnderstudySwitchoverAborted
         expr: sum by (cluster) (increase(understudy_failovers_total{result="aborted"}[15m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: A switchover in {{ $labels.cluster }} was aborted.
           description: The old primary keeps serving. The leader's log has the cause, which is usually a standby that was behind or unresponsive.
-          runbook: docs/troubleshooting.md#understudyswitchoveraborted
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudyswitchoveraborted
       - alert: UnderstudyHookFailing
         expr: sum by (cluster, instance, hook) (increase(understudy_hook_events_total{result="failed"}[15m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: Monitor {{ $labels.instance }} of {{ $labels.cluster }} failed to deliver an event to its {{ $labels.hook }}.
           description: A change of the primary may have gone unreported. That monitor's log has the cause.
-          runbook: docs/troubleshooting.md#understudyhookfailing
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudyhookfailing
       - alert: UnderstudyFailoverPaused
         expr: max by (cluster) (understudy_failover_paused and on (cluster, instance) understudy_is_leader == 1) == 1
         for: 1h
@@ -291,4 +291,4 @@ groups:
         annotations:
           summary: Automatic failover of {{ $labels.cluster }} has been paused for an hour.
           description: If the primary fails now, requests wait for an operator. Resume failover with `understudy config set paused=false`.
-          runbook: docs/troubleshooting.md#understudyfailoverpaused
+          runbook: /usr/share/understudy/docs/troubleshooting.md#understudyfailoverpaused

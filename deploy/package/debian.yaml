@@ -9,6 +9,7 @@ description: |-
   A monitor on a small third machine promotes the standby to primary. Alternatively,
   each machine runs a monitor, and an S3-compatible bucket acts as the tiebreaker.
   This package contains the daemons for all machines and the command-line client.
+  Its guides are in /usr/share/understudy/docs.
 license: MIT
 depends:
   - passwd

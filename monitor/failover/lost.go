@@ -33,7 +33,7 @@ func (f *facts) explainNoCandidate() error {
 
 // describeLastResort returns how to make a lost map available again without its in-sync replicas.
 func (f *facts) describeLastResort() string {
-	const guide = "docs/disaster-recovery.md"
+	const guide = "/usr/share/understudy/docs/disaster-recovery.md"
 	replicas := f.longerReplicas(protocol.Position{}, nil)
 	if len(replicas) == 0 {
 		return "restore a backup onto empty nodes, since no running node has a replica: " +

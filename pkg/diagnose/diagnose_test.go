@@ -235,8 +235,9 @@ func TestCheck_NamesReplacementGuideAfterLongSilence(t *testing.T) {
 		loseStandby(&c)
 		c.Nodes[1].HeartbeatAgeMS = ageMS
 
-		problem := strings.Join(Check(c, now).WithCode(NodeDown).Problems(), "")
-		require.Equal(t, want, strings.Contains(problem, "disaster-recovery.md"), "%d ms: %s", ageMS, problem)
+		// Alerts omit a finding's detail, so the guide belongs in the next step.
+		step := Check(c, now).WithCode(NodeDown)[0].NextStep
+		require.Equal(t, want, strings.Contains(step, "replace-machine.md"), "%d ms: %s", ageMS, step)
 	}
 }
 
@@ -248,5 +249,5 @@ func TestCheck_IsolatedNodeDoesNotSuggestReplacingPeer(t *testing.T) {
 
 	problem := strings.Join(Check(c, now).WithCode(NodeDown).Problems(), "")
 	require.Contains(t, problem, "app2 is unresponsive")
-	require.NotContains(t, problem, "disaster-recovery.md")
+	require.NotContains(t, problem, "replace-machine.md")
 }

@@ -157,7 +157,8 @@ func (c *checker) mergeMachineFaults() {
 			continue
 		}
 
-		address := c.node(f.Subject.Name).Address
+		node := c.node(f.Subject.Name)
+		address := node.Address
 		lost := c.lostMachine(address)
 		units := "understudy-node"
 		for j, other := range c.findings {
@@ -171,7 +172,7 @@ func (c *checker) mergeMachineFaults() {
 				units = "understudy-monitor understudy-node"
 			}
 			c.findings[j].Cause = new(f.root())
-			c.findings[i].NextStep = "All its processes are down, so start the machine " + hostname(address) + ", or its services"
+			c.findings[i].NextStep = "Start the machine " + hostname(address) + ", or all its services" + c.replacementHint(node)
 			c.findings[i].Command = startCommand(address, units)
 		}
 	}

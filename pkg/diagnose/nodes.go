@@ -164,7 +164,7 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 				Summary:  reason.Summary,
 				Impact:   noReplicas,
 				NextStep: reason.NextStep,
-				Detail:   "if the data is lost, see docs/disaster-recovery.md",
+				Detail:   "if the data is lost, see /usr/share/understudy/docs/disaster-recovery.md",
 			})
 			return
 		}
@@ -210,11 +210,19 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 		fallthrough
 	case n.HeartbeatAgeMS > maxRestartTime.Milliseconds():
 		f.Detail = "if it has moved, run understudy join there"
-		if c.SourceNode == "" { // A node that reaches no monitor may itself be the one that is cut off.
-			f.Detail += ". If it is lost, see docs/disaster-recovery.md"
-		}
+		f.NextStep += c.replacementHint(n)
 	}
 	c.add(f)
+}
+
+// replacementHint returns a suffix for the next step that leads to the guide for a lost machine. It is empty while n may
+// only be restarting, and in the status of a node that reaches no monitor, which may itself be partitioned.
+func (c *checker) replacementHint(n wire.NodeStatus) string {
+	mayBeRestarting := n.HeartbeatAgeMS >= 0 && n.HeartbeatAgeMS <= maxRestartTime.Milliseconds()
+	if mayBeRestarting || c.SourceNode != "" {
+		return ""
+	}
+	return " (if it is lost, see /usr/share/understudy/docs/replace-machine.md)"
 }
 
 func (c *checker) checkDiskFailed(n wire.NodeStatus) *Ref {
@@ -419,7 +427,7 @@ func (c *checker) checkReplicas(n wire.NodeStatus) {
 			Code: ReplicaDiverged, Subject: s,
 			Summary:  n.Name + " has diverged from the primary of " + names,
 			Impact:   "It may hold the only copy of acknowledged writes, and cannot catch up",
-			NextStep: "Keep its data directory, and follow docs/disaster-recovery.md#diverged-replicas",
+			NextStep: "Keep its data directory, and follow /usr/share/understudy/docs/disaster-recovery.md#diverged-replicas",
 		})
 	}
 

@@ -41,7 +41,8 @@ func (c *checker) proxyFinding(n wire.NodeStatus, p wire.ProxyStatus) Finding {
 	case wire.ProxyMissing:
 		// Without --compose, a project would keep running its own Redis.
 		f.Summary = proxy + " is not installed"
-		f.NextStep = "Install it on " + hostname(n.Address) + " with its original flags, as in docs/replace-machine.md"
+		f.NextStep = "Install it on " + hostname(n.Address) + " with its original flags, " +
+			"as in /usr/share/understudy/docs/replace-machine.md"
 	}
 	return f
 }

@@ -83,6 +83,6 @@ func DataMissingReason(node string) Reason {
 		Code:       ReasonDataMissing,
 		Summary:    node + " is running with an empty data directory",
 		NextStep:   "Mount the data disk of " + node + ", and restart it",
-		UnsafeStep: "Only if that disk is permanently lost, follow docs/disaster-recovery.md",
+		UnsafeStep: "Only if that disk is permanently lost, follow /usr/share/understudy/docs/disaster-recovery.md",
 	}
 }

@@ -26,6 +26,7 @@ const RootHelpFooter = `
 Run "%[1]s help COMMAND" for its flags and the global ones, such as
 --monitor and -o json. Flags take one dash or two. For shell completion, see
 "%[1]s help completion". --version prints the version.
+The package installs the guides in /usr/share/understudy/docs; see its README.md.
 Exit codes: 0 success, 1 failure, 2 usage, 3 unavailable, 4 rejected.
 `
 

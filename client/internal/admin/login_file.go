@@ -54,7 +54,8 @@ func checkCA(f *secure.LoginFile, status wire.Cluster) error {
 		}
 	}
 	if !encrypted {
-		return fmt.Errorf("this cluster is unencrypted and requires no login (docs/security.md#encryption): "+
+		return fmt.Errorf("this cluster is unencrypted and requires no login "+
+			"(/usr/share/understudy/docs/security.md#encryption): "+
 			"configure applications with the addresses %s", strings.Join(f.Addresses(), ","))
 	}
 	return nil

@@ -18,4 +18,4 @@ var redisCommands = regexp.MustCompile(`^(\s|#.*\n)*(` + redisWrites +
 	`|(?i:SELECT \d|FLUSHALL|FLUSHDB|DEL |` + redisWrites + `)[^=\n]*(\n|$))`)
 
 var errRedisFile = errors.New("this is a Redis snapshot or command file, which -update cannot import: " +
-	`load it into Redis, and use "understudy redis copy" as described in docs/replace-redis.md`)
+	`load it into Redis, and use "understudy redis copy" as described in /usr/share/understudy/docs/replace-redis.md`)

@@ -12,7 +12,8 @@ import (
 // there was a bucket, because the object's name was lost with the old registry.
 const fencingAdvice = `next, make sure that the old registry cannot return, or two primaries may accept writes:
 - keep each lost machine off until its monitor's data directory has been emptied
-- if the cluster had a bucket, delete its old object PREFIX/vote-ID: see docs/disaster-recovery.md#clusters-with-a-bucket`
+- if the cluster had a bucket, delete its old object PREFIX/vote-ID:
+  see /usr/share/understudy/docs/disaster-recovery.md#clusters-with-a-bucket`
 
 // Rebuilt prints the result of cluster recover: the nodes' reports, the new primaries, and whether writes may be lost.
 func Rebuilt(w io.Writer, rebuilt wire.RebuildResponse) error {

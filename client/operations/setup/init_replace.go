@@ -91,7 +91,7 @@ func (i *initSession) checkLost(ctx context.Context) (err error) {
 	for _, resp := range i.lostCluster {
 		if slices.Contains(i.token.Nodes, resp.address) {
 			return fmt.Errorf("cannot rebuild the registry: none of the token's nodes responded: %w. "+
-				"If they are all lost, see docs/disaster-recovery.md#total-loss", resp.userError("the node"))
+				"If they are all lost, see /usr/share/understudy/docs/disaster-recovery.md#total-loss", resp.userError("the node"))
 		}
 	}
 	return nil

@@ -61,7 +61,8 @@ func explainLost(status wire.Cluster, maps []string) string {
 			commands = append(commands, "understudy backup restore BACKUP"+flags)
 		}
 	}
-	return text + "\n  " + strings.Join(uniqueAddresses(commands), "\n  ") + "\nSee docs/disaster-recovery.md."
+	return text + "\n  " + strings.Join(uniqueAddresses(commands), "\n  ") +
+		"\nSee /usr/share/understudy/docs/disaster-recovery.md."
 }
 
 // failoverHint returns a message suffix if the cluster still needs a second node.

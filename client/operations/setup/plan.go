@@ -162,7 +162,8 @@ func checkInit(st state, o Options, hasToken, hasBucket bool) error {
 	case st.monitor.get(keyPeers) != "" && hasBucket && !hasToken && !st.hasRegistry:
 		return reject("this machine is part of a cluster with a bucket, but its monitor has no data: " + lostMachineAdvice)
 	case hasPeers && ((!st.hasRegistry && !hasBucket) || addressChanged):
-		return reject("%s sets %s: multiple monitors must be configured manually, see docs/deployment.md#multiple-monitors",
+		return reject("%s sets %s: multiple monitors must be configured manually, "+
+			"see /usr/share/understudy/docs/deployment.md#multiple-monitors",
 			settingsFile(kindMonitor), keyPeers)
 	case st.hasRegistry && !st.hasOrphanedRegistry() && o.Name != "" && o.Name != name:
 		return reject("this machine already runs monitor %s, which cannot be renamed: omit --name", name)
@@ -294,7 +295,7 @@ func (j joinFacts) checkCluster(p nodePlan) error {
 	case isNew && len(j.token.Nodes) > 0 && len(nodeAddresses(j.status)) == 0:
 		return reject("the monitor is new and does not know the nodes at %s yet: run this command there first. "+
 			"If they are all lost, use the token from understudy cluster token on the monitor's machine, "+
-			"and see docs/disaster-recovery.md#total-loss", strings.Join(j.token.Nodes, ", "))
+			"and see /usr/share/understudy/docs/disaster-recovery.md#total-loss", strings.Join(j.token.Nodes, ", "))
 	case isNew && p.asyncStandby:
 		return reject("the cluster has no primary for an asynchronous standby to replicate: first join a node without --async")
 	}

@@ -19,7 +19,7 @@ import (
 // and a node. They perform no I/O and never read the clock.
 
 const (
-	lostMachineAdvice = "see docs/disaster-recovery.md#clusters-with-a-bucket"
+	lostMachineAdvice = "see /usr/share/understudy/docs/disaster-recovery.md#clusters-with-a-bucket"
 	// wipeMonitorAdvice is the advice for clearing the data of a monitor that must not vote again. The commands never delete
 	// it themselves.
 	wipeMonitorAdvice = "run systemctl stop understudy-monitor, move the contents of /var/lib/understudy/monitor away, " +
@@ -53,12 +53,12 @@ func checkBucketInit(st state, b Bucket, localMonitor response) error {
 			witness.Address, witness.Name)
 	case isOnlyMonitor && st.hasOrphanedRegistry() && localMonitor.err != nil:
 		return reject("%s contains an earlier cluster, whose settings are missing. To revive it, "+
-			"see docs/installation.md#reinstall-after-a-purge. %s", dataDir(kindMonitor), startAfreshAdvice)
+			"see /usr/share/understudy/docs/installation.md#reinstall-after-a-purge. %s", dataDir(kindMonitor), startAfreshAdvice)
 	case isOnlyMonitor && localMonitor.err != nil:
 		return reject("this machine's monitor is not responding: start it with systemctl start understudy-monitor")
 	case isOnlyMonitor && len(localMonitor.status.Nodes) > 0:
 		return reject("this machine's monitor manages nodes on other machines, and init --bucket would add a node here: " +
-			"see docs/tiebreaker-bucket.md#migrate-to-a-bucket")
+			"see /usr/share/understudy/docs/tiebreaker-bucket.md#migrate-to-a-bucket")
 	}
 	return nil
 }

@@ -164,7 +164,8 @@ func checkCanSync(status wire.Cluster, node wire.NodeStatus) error {
 	}
 	if names := status.NodesForRebuild(); len(names) > 0 {
 		return fmt.Errorf("the monitor is new and does not know the cluster whose data is on %s. "+
-			"Run understudy join there with the new token, or see docs/disaster-recovery.md#replace-the-monitor",
+			"Run understudy join there with the new token, "+
+			"or see /usr/share/understudy/docs/disaster-recovery.md#replace-the-monitor",
 			strings.Join(names, ", "))
 	}
 	var unserved []string

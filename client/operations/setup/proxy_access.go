@@ -91,7 +91,7 @@ func (p *proxySession) refreshLogin(ctx context.Context) (wire.Cluster, error) {
 	monitors := p.state.access().Monitors
 	if len(monitors) == 0 || p.state.secret == nil {
 		return wire.Cluster{}, reject("this machine is not part of an encrypted cluster: run understudy join first, " +
-			"or see docs/proxy.md#hosts-outside-the-cluster")
+			"or see /usr/share/understudy/docs/proxy.md#hosts-outside-the-cluster")
 	}
 	if err := p.useSecret(p.state.secret); err != nil {
 		return wire.Cluster{}, err

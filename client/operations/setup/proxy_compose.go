@@ -195,7 +195,7 @@ func (p *proxySession) writeOverride(ctx context.Context) error {
 	} else {
 		p.printf("warning: Compose skips or overrides the relay in %[1]s, so the old Redis would keep running. "+
 			"Append :%[2]s to COMPOSE_FILE, and add -f %[2]s after your last -f. "+
-			"If you also run Compose without either, which reads the same file, see docs/compose.md",
+			"If you also run Compose without either, which reads the same file, see /usr/share/understudy/docs/compose.md",
 			p.override, filepath.Base(p.override))
 		if hasSettings {
 			p.printf("warning: listing that file also applies its other settings. If they are not for this machine, " +
@@ -203,8 +203,8 @@ func (p *proxySession) writeOverride(ctx context.Context) error {
 		}
 	}
 	p.printf("the project's own backup of Redis will keep succeeding, but with the old data. " +
-		"Keep the cluster's backups instead, as in docs/backup-restore.md")
-	p.printf("to keep the old Redis' data, copy it now, as in docs/compose.md. " +
+		"Keep the cluster's backups instead, as in /usr/share/understudy/docs/backup-restore.md")
+	p.printf("to keep the old Redis' data, copy it now, as in /usr/share/understudy/docs/compose.md. " +
 		"Then start the project with your usual command and flags")
 	return nil
 }

@@ -30,7 +30,8 @@ func RemoveProxy(ctx context.Context, m Machine, name string, out io.Writer) err
 		return fmt.Errorf("proxy %s was not removed, because revoking its user failed: %w", name, err)
 	}
 	if p.hasRelay() {
-		p.printf("the Compose project's override remains: remove the relay from it, as in docs/compose.md#go-back-to-redis")
+		p.printf("the Compose project's override remains: remove the relay from it, " +
+			"as in /usr/share/understudy/docs/compose.md#go-back-to-redis")
 	}
 
 	if err := p.stopUnits(ctx); err != nil {

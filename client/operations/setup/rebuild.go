@@ -67,7 +67,7 @@ func checkNoMonitor(responses []response, isNew func(wire.Cluster) bool) error {
 		if resp.err == nil && resp.status.SourceNode == "" && !isNew(resp.status) {
 			return reject("the cluster's monitor is not lost: it responded through %s and is at %s. "+
 				"To make this machine a node of that cluster, use understudy join with the token of understudy cluster token. "+
-				"For one of several monitors, see docs/disaster-recovery.md",
+				"For one of several monitors, see /usr/share/understudy/docs/disaster-recovery.md",
 				resp.address, strings.Join(monitorAddresses(resp.status), ", "))
 		}
 	}
@@ -104,11 +104,11 @@ func (s *session) rebuild(ctx context.Context, monitor string, relayed []string,
 	case code == problem.NotFound:
 		return unavailable("the registry was not rebuilt because the monitor receives no heartbeats. It keeps running. " +
 			"Start the nodes, allow them to reach its port, then rerun this command. " +
-			"If they are all lost, see docs/disaster-recovery.md#total-loss")
+			"If they are all lost, see /usr/share/understudy/docs/disaster-recovery.md#total-loss")
 	case code == problem.WouldLoseData:
 		return problem.Errorf(code, "the registry was not rebuilt: %v\nThe new monitor keeps running. "+
 			"Start the missing nodes, then rerun this command. "+
-			"If that does not help, see docs/disaster-recovery.md#replace-the-monitor: "+
+			"If that does not help, see /usr/share/understudy/docs/disaster-recovery.md#replace-the-monitor: "+
 			"understudy cluster recover --force --reason TEXT accepts the loss", err)
 	case err != nil:
 		return err

@@ -45,7 +45,8 @@ func unitName(kind string) string { return "understudy-" + kind + ".service" }
 const leaveAdvice = "To remove this machine from that cluster, run understudy leave"
 
 // startAfreshAdvice is for a machine that still has the data of a cluster that was uninstalled.
-const startAfreshAdvice = "To start afresh, erase that cluster on every machine: see docs/installation.md#uninstall"
+const startAfreshAdvice = "To start afresh, erase that cluster on every machine: " +
+	"see /usr/share/understudy/docs/installation.md#uninstall"
 
 // state describes a machine's role in a cluster, as recorded in its files.
 type state struct {
@@ -177,7 +178,7 @@ func (s state) checkEncrypted() error {
 	hasRun := (s.isMonitor() && s.hasRegistry) || (s.isNode() && s.identity.Cluster != "")
 	if hasRun && s.configuredSecretFile() == "" {
 		return reject("this machine belongs to a cluster without a secret, which has no token: " +
-			"see docs/security.md#enable-encryption-on-a-running-cluster. " + leaveAdvice)
+			"see /usr/share/understudy/docs/security.md#enable-encryption-on-a-running-cluster. " + leaveAdvice)
 	}
 	return nil
 }

@@ -115,7 +115,7 @@ func newAlertEvent(alert wire.Alert, cluster string, roots diagnose.Findings) Ev
 
 	e.Event = "unhealthy"
 	e.Detail = protocol.SanitizeLine(describeFaults(roots), protocol.MaxDetail)
-	e.Text = "Understudy is unhealthy: " + e.Detail + " [" + strings.Join(alert.Codes, ", ") + "]"
+	e.Text = "Understudy is unhealthy: " + e.Detail + " [" + strings.Join(alert.Codes, ", ") + "] " + diagnose.RunbookHint
 	return e
 }
 

@@ -5,7 +5,7 @@ info:
   title: Understudy
   version: "1"
   description: |
-    The API for reading, writing and watching keys. See docs/http-api.md for a guide with examples.
+    The API for reading, writing and watching keys. See /usr/share/understudy/docs/http-api.md for a guide with examples.
 
     Send requests to any monitor or node. During a failover, it buffers them and retries on the new primary.
 
@@ -942,7 +942,7 @@ components:
     ErrorCode:
       type: string
       description: |
-        A machine-readable error code; see docs/http-api.md#errors. Newer versions may add codes.
+        A machine-readable error code; see /usr/share/understudy/docs/http-api.md#errors. Newer versions may add codes.
 
         | Status | Codes |
         |---|---|

@@ -76,7 +76,7 @@ func TestRunbook_MatchesCodesAndAlerts(t *testing.T) {
 			anchor = strings.ToLower(alert)
 			want = append(want, "other alerts: "+alert)
 		}
-		require.Contains(t, rule, "runbook: docs/troubleshooting.md#"+anchor+"\n", alert)
+		require.Contains(t, rule, "runbook: /usr/share/understudy/docs/troubleshooting.md#"+anchor+"\n", alert)
 	}
 	for _, section := range strings.Split(readObservabilityFile(t, "../../docs/troubleshooting.md"), "\n## ")[1:] {
 		title, _, _ := strings.Cut(section, "\n")

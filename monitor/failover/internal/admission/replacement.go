@@ -70,7 +70,7 @@ func (s *slot) checkNotInSync() (err error) {
 				Summary:  s.describeConflict("may have the last in-sync replica of map " + config.Name),
 				NextStep: "Restart the old node, and give the new one another name",
 				UnsafeStep: "Only if the old one is permanently lost and stays off, run understudy node admit " + s.name +
-					" --confirm-stopped. See docs/disaster-recovery.md",
+					" --confirm-stopped. See /usr/share/understudy/docs/disaster-recovery.md",
 			}.Reject(problem.DuplicateNode)
 		case err == nil:
 			err = protocol.Reason{
