@@ -173,11 +173,10 @@ func (t *trackedChange) measure(requests Requests) {
 	default:
 		// Clients can forge their reports, so a change is charged with no more than the interval that was measured.
 		limit := requeststats.Microseconds(due.Sub(t.start))
-		t.WaitCapped = count.LongestUS > limit
+		isCapped := count.LongestUS > limit
 		count.LongestUS = min(max(count.LongestUS, requeststats.Microseconds(minWait)), limit)
 
-		t.Wait, t.WaitMS = count.WaitText(t.WaitCapped), count.LongestMS()
-		t.Failed = count.Failed
+		t.Wait, t.WaitMS = count.WaitText(isCapped), count.LongestMS()
 	}
 }
 

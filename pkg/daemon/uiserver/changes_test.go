@@ -84,7 +84,6 @@ func TestChanges_FormatsWait(t *testing.T) {
 			f.report(registry.KindFailover, 0, 2)
 			time.Sleep(2 * time.Second)
 			require.Equal(t, want, f.update()[0].Wait)
-			require.Equal(t, f.count.Failed, f.update()[0].Failed)
 		})
 	}
 }

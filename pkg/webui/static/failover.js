@@ -16,15 +16,8 @@ export function changeTitle({ kind, from, to }) {
   return kind === "failover" && to.every((name) => name === from) ? "Recovery" : (kinds[kind] ?? "New primary");
 }
 
-// describeWait returns a clause about the requests around a change, or "" if their wait is unknown. It speaks only of
-// reports, because a client that died with the primary, or is still connecting to it, is counted nowhere.
-export function describeWait({ wait, wait_ms: ms, wait_capped: isCapped, failed }) {
-  if (!wait) return wait;
-  if (!ms) return "clients and servers reported no wait";
-
-  const clause = `clients and servers reported ${isCapped ? "a wait of at least" : "waits of up to"} ${formatMS(ms)}`;
-  return failed ? `${clause}, and ${failed.toLocaleString("en")} ${failed === 1 ? "failure" : "failures"}` : clause;
-}
+// describeWait returns the server's clause about the requests around a change, or "" if their wait is unknown.
+export const describeWait = ({ wait }) => wait.replace(" ms", "\u00a0ms");
 
 // renderLastFailover shows the last change of primary and its cost to clients.
 export function renderLastFailover(status) {
