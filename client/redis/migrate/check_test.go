@@ -77,7 +77,6 @@ func TestEstimatePeak_AddsFreedMemory(t *testing.T) {
 
 		require.Equal(t, tt.want, r.PeakNodeBytes, name)
 		require.Equal(t, tt.want > 0, strings.Contains(r.Text(), "used_memory_peak"), name)
-		require.Equal(t, tt.want == 0, len(r.NotChecked) == 1, name)
 	}
 }
 

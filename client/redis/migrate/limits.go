@@ -30,16 +30,6 @@ const maxValueBytes = 32 << 20
 // into pages, but a warning at that size would list ordinary keys of almost every application.
 const slowCollectionLength = 100_000
 
-// omitUndetectable lists the differences in docs/reference/redis.md that leave no reliable trace in Redis.
-func (r *Report) omitUndetectable() {
-	r.omit("command options newer than Redis 7.2, and the length of patterns")
-	r.omit("the size and work of commands, transactions, pipelines and replies")
-	r.omit("the size and Lua features of scripts, and which commands scripts and transactions contain")
-	r.omit("reliance on the order of sets, on error texts, or on SCAN being isolated or resumable on another host")
-	r.omit("clients, channels and keys that exist only at other times")
-	r.omit("throughput, latency, slow subscribers and the clients' timeouts")
-}
-
 // checkUsage checks the gauges of INFO. Unlike the counters of commands, they survive CONFIG RESETSTAT.
 func (r *Report) checkUsage(info map[string]string) {
 	gauge := func(name string) int {
@@ -64,11 +54,8 @@ func (r *Report) checkUsage(info map[string]string) {
 		r.Warnings.add(Tracking, fmt.Sprintf("CLIENT TRACKING (current clients: %d)", n))
 	}
 
-	switch {
-	case len(info) == 0:
+	if len(info) == 0 {
 		r.omit("functions and the numbers of clients and blocking keys, because INFO is not permitted")
-	case info["total_blocking_keys"] == "":
-		r.omit("the number of keys that clients block on, because INFO does not report it")
 	}
 }
 
