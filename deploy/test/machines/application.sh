@@ -14,6 +14,9 @@ log_in() {
 
 request() { curl --noproxy '*' -sS --fail-with-body --max-time 20 --cacert "$work/ca.pem" --oauth2-bearer "$password" "$@"; }
 
+# count_visit MACHINE SUM increments a key through the machine's proxy, using the password in $redis_url.
+count_visit() { expect "^$2\$" "$1" "curl -sS -m 15 -X POST '${redis_url/redis:\/\//http://app}/v1/kv/visits?increment=1'"; }
+
 # write METHOD writes a new key using one of these methods:
 #   library     the CLI, which uses the Go library, given only the login file
 #   at_ADDRESS  curl, without retries

@@ -1,0 +1,57 @@
+# The rolling upgrade of two machines with a bucket. ./run sources this file inside its namespaces.
+
+# change_pair_version MACHINE VERSION installs a version while the application on the other machine keeps counting. The
+# machine's own proxy closes its connections when it restarts, so it is checked only afterwards.
+change_pair_version() {
+  local other counter
+  other=$(other_than "$1")
+  on "$other" touch counting
+  keep_counting "$other" &
+  counter=$!
+
+  install "$1" "$2" '--yes --allow-downgrades'
+  await_pair
+  expect "understudy $2," "$1" '/proc/$(systemctl show --value --property MainPID understudy-proxy@shop)/exe --version'
+
+  on "$other" rm counting
+  wait $counter || fail "a command failed on $other"
+  [ "$(ask "$1" "$(url_of "$1")" get count)" = "$(wc -l <"$work/counted")" ] || fail "an increment was lost or repeated"
+}
+
+# keep_counting MACHINE increments a counter through the machine's proxy, for as long as its file "counting" exists.
+keep_counting() {
+  local url
+  url=$(url_of "$1")
+  while on "$1" test -e counting; do ask "$1" "$url" -r 50 -i 0.01 incr count >>"$work/counted"; done
+}
+
+# old_pair upgrades the installation of docs/replace-redis.md, and rolls it back. Neither may send an alert. It pauses
+# between the machines, because a mixed cluster must stay quiet too.
+old_pair() {
+  local m to
+  step "set up $old_version with a hook and the application's proxies"
+  version=$old_version set_up_alerts upgrade
+  : >"$work/counted"
+  for m in app1 app2; do
+    succeeds $m understudy proxy --install shop
+    record_events $m
+    await_pair
+  done
+
+  for to in $version $old_version; do
+    for m in app1 app2; do
+      step "install $to on $m"
+      under_load library change_pair_version $m $to
+      sleep $alert_delay
+      check_alerts 0 0
+      expect '^healthy' app1 understudy health
+      expect '^healthy' app2 understudy health
+    done
+    for m in app1 app2; do succeeds $m systemctl start understudy-backup; done
+  done
+
+  step "the hook works, so its silence counts"
+  succeeds app2 systemctl stop understudy-node
+  await_alert unhealthy 1
+  cat "$work/counted" >>"$work/written"
+}
