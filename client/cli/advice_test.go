@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/cli/framework"
@@ -205,4 +206,23 @@ func TestAdvisedCommands_Exist(t *testing.T) {
 		}
 	})
 	require.Greater(t, checked, 100, "the pattern no longer finds the commands")
+}
+
+// A command's help often mentions a flag without the program's name, so [TestAdvisedCommands_Exist] does not see it.
+func TestHelp_MentionsOnlyExistingFlags(t *testing.T) {
+	root := newTestRoot()
+	known := map[string]bool{}
+	framework.Walk(root, func(c *cobra.Command) {
+		c.LocalFlags().VisitAll(func(f *pflag.Flag) { known[f.Name] = true })
+	})
+	serverFlags := []string{"allow-kill", "peers"}
+
+	mention := regexp.MustCompile(`--([a-z][a-z-]*[a-z])`)
+	framework.Walk(root, func(c *cobra.Command) {
+		for _, m := range mention.FindAllStringSubmatch(c.Short+c.Long+c.LocalFlags().FlagUsages(), -1) {
+			if !known[m[1]] && !slices.Contains(serverFlags, m[1]) {
+				t.Errorf("the help of %s mentions %s, which no command accepts", c.CommandPath(), m[0])
+			}
+		}
+	})
 }

@@ -11,13 +11,14 @@ traces() {
 
 uninstall() {
   local left
-  step "one machine runs a monitor, a node, a backup and a proxy with drop-ins"
+  step "one machine runs a monitor, a node, a backup, a proxy with drop-ins and a dead man's switch"
   new_machine m1 3
   succeeds m1 understudy init
   token m1 | succeeds m1 understudy join --name app1 --memory 512M
   succeeds m1 'understudy put name Ada; systemctl start understudy-backup'
   succeeds m1 understudy user add shop --can write --write-login shop.login
   succeeds m1 understudy proxy --install --login shop.login --listen localhost:7400 --memory 256m
+  succeeds m1 "mkdir -p /etc/cron.d; $(code_block docs/replace-redis.md cron.d)"
   succeeds m1 systemctl set-property understudy-node MemoryMax=1G
 
   step "the sizes are stored without ambiguous units"

@@ -21,7 +21,7 @@ func (c *removeCommand) Spec() framework.Spec {
 
 With a bucket, only a monitor that is down can be removed. Once the bucket is
 removed, a failover needs both monitors. The bucket's NAME is "vote" unless you
-chose another, which status --wide shows. The default timeout is 15s.`,
+chose another, which status -o wide shows. The default timeout is 15s.`,
 
 		MinArgs: 1,
 		Name:    &c.name,
