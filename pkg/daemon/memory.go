@@ -44,7 +44,7 @@ func (o Options) Limits() quota.Limits {
 // is in bytes, or 0 if unknown.
 //
 // A flag outlives a move to a smaller machine. A node that trusted it would be killed before it rejects a write, and one
-// that refused to start would leave its maps without a standby.
+// that failed to start would leave its maps without a standby.
 func (o *Options) detectMemory(machine int64) {
 	o.memorySource = memoryFlag
 	if o.Memory != 0 && (machine == 0 || o.Memory <= machine) {

@@ -27,7 +27,7 @@ type machine struct {
 	mu        sync.Mutex
 	installed map[string]systemd.Proxy
 	users     []protocol.User
-	respond   func(w io.Writer) // nil refuses the connection
+	respond   func(w io.Writer) // nil means "connection refused"
 	readErr   error
 }
 

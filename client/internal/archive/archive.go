@@ -40,7 +40,7 @@ type storage interface {
 // from the process's AWS_* variables.
 type Options struct {
 	Keys Keys
-	// Encryption is what the object store is asked to apply in addition.
+	// Encryption selects server-side encryption, which is independent of Keys.
 	Encryption Encryption
 	// Timeout limits how long a connection to the object store may make no progress.
 	Timeout time.Duration
@@ -216,7 +216,7 @@ func (a *Archive) pruneBefore(ctx context.Context, added entry, history map[kind
 		case err == nil:
 			valid = append(valid, e)
 		case errors.Is(err, fs.ErrNotExist): // pruned by a concurrent run
-		case errors.Is(err, fs.ErrPermission), errors.Is(err, errUndecryptable): // These last, so they must not block pruning.
+		case errors.Is(err, fs.ErrPermission), errors.Is(err, errUndecryptable): // Permanent, so do not block pruning.
 			a.opts.Notify(fmt.Sprintf("keeping %s: %v", e.name, err))
 		case errors.Is(err, ErrUnreadable):
 			return err // the backup may be valid, and the only evidence of a data loss

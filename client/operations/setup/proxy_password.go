@@ -52,7 +52,7 @@ func (p *proxySession) planPassword(address string) error {
 		return reject("this service's URL has no password, because of --no-password or a Unix socket: omit --local-password-file")
 	}
 
-	// Configuration management may repeat the original command during a rotation. If that made the old password the newest,
+	// Configuration management may repeat the original command during a rotation. If that made the old password the latest,
 	// --finish would revoke the one that the application now uses.
 	text, err := readOptional(p.machine.Root(), p.passwordFile())
 	if err != nil {

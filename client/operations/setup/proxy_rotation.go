@@ -13,7 +13,7 @@ import (
 )
 
 // rotation changes the local password of an installed proxy. Its only state is the password file, whose last line is the
-// newest password, so each step can be rerun.
+// latest password, so each step can be rerun.
 type rotation struct {
 	*proxySession
 	address   string   // of the first socket
@@ -30,7 +30,7 @@ func RotateProxyPassword(ctx context.Context, m Machine, name, password string, 
 	return redisURL, err
 }
 
-// FinishProxyRotation revokes all local passwords of an installed proxy but the newest. A failure changes nothing.
+// FinishProxyRotation revokes all local passwords of an installed proxy but the latest. A failure changes nothing.
 func FinishProxyRotation(ctx context.Context, m Machine, name string, out io.Writer) error {
 	return withRotation(ctx, m, name, out, func(r rotation) error { return r.finish(ctx) })
 }
@@ -69,19 +69,19 @@ func withRotation(ctx context.Context, m Machine, name string, out io.Writer, st
 	return err
 }
 
-func (r rotation) newest() string { return r.passwords[len(r.passwords)-1] }
+func (r rotation) latest() string { return r.passwords[len(r.passwords)-1] }
 
 func (r rotation) begin(ctx context.Context, supplied string) (redisURL string, err error) {
 	isPending := len(r.passwords) > 1
 	switch {
-	case isPending && supplied != "" && supplied != r.newest():
+	case isPending && supplied != "" && supplied != r.latest():
 		return "", reject("a rotation to another password is in progress: omit --local-password-file to print its URL, "+
 			"and complete it with understudy proxy --rotate %s --finish", r.Name)
 	case isPending:
-		r.Password = r.newest()
+		r.Password = r.latest()
 		r.printf("a rotation is in progress, so no password was added. "+finishAdvice+
 			". To replace this password too, then rotate again", r.Name)
-	case supplied == r.newest():
+	case supplied == r.latest():
 		r.Password = supplied
 		r.printf("the proxy already has only this password")
 	default:
@@ -118,25 +118,25 @@ func (r rotation) begin(ctx context.Context, supplied string) (redisURL string, 
 }
 
 func (r rotation) finish(ctx context.Context) error {
-	// After an interrupted rotation, the application cannot have the newest password yet.
+	// After an interrupted rotation, the application cannot have the latest password yet.
 	saved, err := readOptional(r.machine.Root(), r.configFile("redis.env"))
 	if err != nil {
 		return err
 	}
-	if len(r.passwords) > 1 && !strings.Contains(saved, r.urlWithPassword(r.address, r.newest())) {
-		return reject("%s lacks the newest password, so the application would lose its access: "+
+	if len(r.passwords) > 1 && !strings.Contains(saved, r.urlWithPassword(r.address, r.latest())) {
+		return reject("%s lacks the latest password, so the application would lose its access: "+
 			"run understudy proxy --rotate %s first", r.configFile("redis.env"), r.Name)
 	}
 
-	if _, err := r.update(r.passwordFile(), r.newest()+"\n", 0o600); err != nil {
+	if _, err := r.update(r.passwordFile(), r.latest()+"\n", 0o600); err != nil {
 		return err
 	}
 	for _, password := range r.passwords {
-		if err := r.awaitPassword(ctx, r.address, password, password == r.newest()); err != nil {
+		if err := r.awaitPassword(ctx, r.address, password, password == r.latest()); err != nil {
 			return err
 		}
 	}
-	r.printf("proxy %s now has only the newest password. Open connections stay logged in: "+
+	r.printf("proxy %s now has only the latest password. Open connections stay logged in: "+
 		"after a leak, run systemctl restart %s", r.Name, r.service())
 	return nil
 }

@@ -89,7 +89,7 @@ function arrangeProcesses(monitors, nodes, proxies, status, meter, writing) {
 }
 
 // proxiesAboveClients returns one box for the proxies of all nodes, if there are any. It lies in the diagram's top
-// margin, so that the other boxes need not make room for it.
+// margin, so that the other boxes need not move for it.
 function proxiesAboveClients(byNode) {
   const proxies = [...byNode].flatMap(([node, own]) =>
     own.map((p) => ({ ...p, name: byNode.size > 1 ? `${p.name} on ${node}` : p.name })),

@@ -80,7 +80,7 @@ func TestRotateProxy_ResumesAfterKill(t *testing.T) {
 		passwords := strings.Fields(one.read(shopPassword))
 		require.Len(t, passwords, 2)
 
-		require.ErrorContains(t, one.finishRotation(), "lacks the newest password")
+		require.ErrorContains(t, one.finishRotation(), "lacks the latest password")
 		one.requireVisit(old, 1)
 
 		url := one.mustRotate("")
