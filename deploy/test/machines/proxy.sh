@@ -285,6 +285,14 @@ rotate_named_password() {
   step "  $(cat "$work/last") increments"
 }
 
+# The runbook's commands for a full map and a stuck queue.
+inspect_data() {
+  succeeds app1 'understudy redis cli shop -- rpush queue:default one two "$(printf %100000s)"'
+  expect 'Biggest +list found .*queue:default' app1 "$(code_block docs/troubleshooting.md memkeys)"
+  expect '^3$' app1 "$(code_block docs/troubleshooting.md llen)"
+  expect '^id=[0-9]+ ' app1 "$(code_block docs/troubleshooting.md 'client list')"
+}
+
 remove_named_proxy() {
   local left
   expect 'Installed proxies: shop$' app2 '! understudy proxy --remove shpo'
@@ -309,6 +317,7 @@ named_proxy() {
   for m in app1 app2; do on $m ln -sf "$redis_cli" /usr/bin/redis-cli; done
   expect '^PONG$' app1 "$(code_block README.md 'redis cli')"
   expect '^0$' app1 "$(code_block docs/proxy.md 'redis cli')"
+  inspect_data
 
   step "the password is changed under load"
   rotate_named_password
