@@ -31,7 +31,7 @@
 // # Differences from a real cluster
 //
 // There is no persistence, replication, encryption, authentication or etcd API. Stale reads always return current data,
-// and map size is limited only by process memory. See docs/clients.md in the repository for details.
+// and map size is limited only by process memory.
 //
 // The package may import anything in pkg, but no program.
 package understudytest
