@@ -222,7 +222,7 @@ func (c *checker) replacementHint(n wire.NodeStatus) string {
 	if mayBeRestarting || c.SourceNode != "" {
 		return ""
 	}
-	return " (if it is lost, see /usr/share/understudy/docs/replace-machine.md)"
+	return " (if it is lost, see /usr/share/understudy/docs/replace-machine.md instead)"
 }
 
 func (c *checker) checkDiskFailed(n wire.NodeStatus) *Ref {

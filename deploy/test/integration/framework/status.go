@@ -173,7 +173,7 @@ func (c *Cluster) RequestStats(addr string) requeststats.Count {
 // With a single fault, the status output must fit in this many lines and columns. Each further root cause, and each
 // process or map beyond the usual five processes and one map, needs more lines.
 const (
-	StatusLines   = 17
+	StatusLines   = 20
 	StatusColumns = 100
 )
 

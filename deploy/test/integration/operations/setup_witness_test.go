@@ -306,7 +306,7 @@ func TestSetupWitness_RecoversFromRegistryLoss(t *testing.T) {
 		one.powerOff()
 		time.Sleep(10 * time.Second)
 		token, next := two.token(), s.add("next", "10.0.0.4")
-		next.requireRejected(next.join, none, token, "see docs/disaster-recovery.md#clusters-with-a-bucket")
+		next.requireRejected(next.join, none, token, "see /usr/share/understudy/docs/disaster-recovery.md#clusters-with-a-bucket")
 		_, err = two.init(none, token)
 		require.ErrorContains(t, err, "make sure that the other machine stays off")
 
