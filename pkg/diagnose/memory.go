@@ -16,7 +16,8 @@ func (c *checker) memoryRemedy(n wire.NodeStatus) (nextStep, command string) {
 		if n.Memory.Explicit {
 			return "Restart " + nodes + " with a higher --all-maps-bytes", ""
 		}
-		return "Give " + nodes + " more than " + protocol.FormatSize(n.Memory.Total) + " of memory, on its machine",
+		size := protocol.FormatSize(n.Memory.Total)
+		return "Delete keys, or give " + nodes + " more than " + size + " of memory, on its machine",
 			"understudy join --memory SIZE"
 	}
 
@@ -137,7 +138,10 @@ func (c *checker) addFullNodes(names []string) *Ref {
 		// The map's size excludes TTLs and the surcharge, so printing it would suggest that memory is left.
 		summary += ", where the largest map is " + largest.Name
 	}
-	f := Finding{Code: MemoryFull, Subject: clusterSubject, Summary: summary, Impact: growthRejected}
+	f := Finding{
+		Code: MemoryFull, Subject: clusterSubject, Summary: summary, Impact: growthRejected,
+		Detail: "this is reported for up to a minute after the last rejected write",
+	}
 	f.NextStep, f.Command = c.memoryRemedy(c.node(names[0]))
 	return c.add(f)
 }
