@@ -44,7 +44,15 @@ func Join(ctx context.Context, m Machine, o Options, token Token, out io.Writer)
 	if err := j.check(ctx); err != nil {
 		return err
 	}
-	return j.run(ctx)
+	if err := j.run(ctx); err != nil {
+		return err
+	}
+
+	// The status is healthy without the backups' settings, so nothing else would remind the operator.
+	if j.plan.isReplacement && !j.plan.asyncStandby {
+		s.printf("on a new machine, next set up its proxies, alerts and backups: see /usr/share/understudy/docs/replace-machine.md")
+	}
+	return nil
 }
 
 // run executes the plans.

@@ -9,12 +9,16 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/safepath"
 	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/transport/wire"
 )
+
+// deadManSwitch is the cron job that docs/replace-redis.md has the operator create.
+const deadManSwitch = "/etc/cron.d/understudy"
 
 // RemoveProxy stops an installed proxy and deletes its files. It revokes the proxy's user if that provably belongs to this
 // machine, and keeps the map. It can be rerun after an interruption.
@@ -32,6 +36,12 @@ func RemoveProxy(ctx context.Context, m Machine, name string, out io.Writer) err
 	if p.hasRelay() {
 		p.printf("the Compose project's override remains: remove the relay from it, " +
 			"as in /usr/share/understudy/docs/compose.md#go-back-to-redis")
+	}
+
+	// That job discards its errors, so the operator would learn of them only from a false alarm.
+	if job, _ := readOptional(m.Root(), deadManSwitch); strings.Contains(job, p.configFile("redis.env")) {
+		p.printf("warning: the dead man's switch in %s checks this proxy, and will raise an alarm: "+
+			"name another proxy there, or delete the file and its check", deadManSwitch)
 	}
 
 	if err := p.stopUnits(ctx); err != nil {

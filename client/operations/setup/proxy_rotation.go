@@ -108,7 +108,7 @@ func (r rotation) begin(ctx context.Context, supplied string) (redisURL string, 
 		r.printf("warning: installing the login file again would bring its password back. " +
 			"To change it for all hosts, run understudy proxy --rotate --login FILE")
 	case supplied == "" && !isPending:
-		r.printf("warning: only this machine has the new password. For the same URL everywhere, " +
+		r.printf("only this machine has the new password. If you need the same URL everywhere, " +
 			"pass that password to the other machines with --local-password-file FILE")
 	}
 	if r.hasRelay() {

@@ -79,6 +79,7 @@ replace_machine() {
   power_off app1
   new_bucket_machine app1 4
   token app2 | expect "$fault_tolerant" app1 understudy join --replace
+  grep -q 'alerts and backups: see .*replace-machine.md' "$work/last" || fail "join does not name the remaining steps"
   await_pair
 }
 
@@ -105,9 +106,9 @@ bucket_cluster() {
   under_load at_10.0.0.4 cut_power app2
 }
 
-# backup_guide TEXT prints the code block of docs/backup-restore.md that contains TEXT, adapted to the store.
+# backup_guide TEXT [PAGE] prints the code block of docs/backup-restore.md or PAGE that contains TEXT, adapted to the store.
 backup_guide() {
-  code_block docs/backup-restore.md "$1" | sed -E "s/^ +//; /^apt /d; s,s3://backups,s3://votes/backups,; s/KEEP=14/KEEP=3/
+  code_block "${2:-docs/backup-restore.md}" "$1" | sed -E "s/^ +//; /^apt /d; s,s3://backups,s3://votes/backups,; s/KEEP=14/KEEP=3/
     s/AKIAEXAMPLE/$key_id/; s/the-secret-of-this-key/$key_secret/; s/eu-central-1/us-east-1/; s,https://HOST,$store,"
 }
 
@@ -134,7 +135,7 @@ bucket_backups() {
   for m in app1 app2; do power_off $m; done
   set_up_pair restored
   on app1 'umask 077; cat >/etc/understudy/backup-key' <"$work/backup-key"
-  backup_guide UNDERSTUDY_BACKUP_DEST=s3 | on app1 'cat >>/etc/understudy/backup.env'
+  settings=$(backup_guide 'export AWS_' docs/disaster-recovery.md)
   expect 'no private key is set' app1 "$settings; ! UNDERSTUDY_BACKUP_KEY_FILE= understudy backup restore \$BACKUP"
   succeeds app1 "$settings; understudy backup verify \$BACKUP; understudy backup restore \$BACKUP"
   expect '^a-secret-value$' app2 understudy get session --map shop

@@ -50,5 +50,8 @@ func (c *listCommand) Run(ctx context.Context, s framework.Session) error {
 	if s.JSON {
 		return show.JSON(s.Stdout, map[string][]archive.Backup{"backups": backups})
 	}
+	if len(backups) == 0 {
+		s.Notify("no backups are directly in " + c.dest + ": check that it ends with their directory or prefix")
+	}
 	return show.Backups(s.Stdout, backups)
 }

@@ -113,6 +113,22 @@ func TestRemoveProxy_NamesMap(t *testing.T) {
 	})
 }
 
+// The documented cron job reads the proxy's redis.env, and stops pinging once that is deleted.
+func TestRemoveProxy_WarnsOfDeadManSwitch(t *testing.T) {
+	for checked, wantsWarning := range map[string]bool{"shop": true, "shop2": false} {
+		t.Run(checked, func(t *testing.T) {
+			withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+				one.mustInstall(setup.ProxyOptions{})
+				one.write("etc/cron.d/understudy", "* * * * * root (. /etc/understudy-proxy/"+checked+"/redis.env && understudy health)\n")
+
+				var out strings.Builder
+				require.NoError(t, setup.RemoveProxy(t.Context(), one, "shop", &out))
+				require.Equal(t, wantsWarning, strings.Contains(out.String(), "dead man's switch"), out.String())
+			})
+		})
+	}
+}
+
 // systemctl shows the name of the units.
 func TestRemoveProxy_AcceptsNameOfUnits(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, small, one, _ proxyMachine) {
