@@ -45,7 +45,7 @@ func withoutVolatileFields(c wire.Cluster) wire.Cluster {
 	for i, n := range c.Nodes {
 		c.Nodes[i] = wire.NodeStatus{
 			Name: n.Name, State: n.State, Maintenance: n.Maintenance, Removed: n.Removed,
-			Disk:       protocol.Disk{Full: n.Disk.Full, Rehearsal: n.Disk.Rehearsal},
+			Disk:       protocol.Disk{Full: n.Disk.Full, LacksSpace: n.Disk.LacksSpace, Rehearsal: n.Disk.Rehearsal},
 			PeerStatus: n.PeerStatus, UnreachableReason: n.UnreachableReason,
 		}
 	}
@@ -101,7 +101,7 @@ func needsOperator(c wire.Cluster) bool {
 			diagnose.ClockSkew) ||
 		len(c.Rejected) > 0 ||
 		slices.ContainsFunc(c.Nodes, func(n wire.NodeStatus) bool {
-			return n.Disk.Full || n.Disk.Rehearsal.Error != "" || n.UnreachableReason != "" || isLagging(n)
+			return n.Disk.RejectsWrites() || n.Disk.Rehearsal.Error != "" || n.UnreachableReason != "" || isLagging(n)
 		})
 }
 
