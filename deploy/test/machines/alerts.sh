@@ -162,6 +162,8 @@ alerts_guide() {
   await "the cron job succeeds" on app1 "$cron_job"
   succeeds app1 "systemctl stop understudy-proxy@shop.{socket,service}; ! $cron_job"
   [ "$(grep -c ^/PING "$work/received")" = 1 ] || fail "expected one ping: $(cat "$work/received")"
+  succeeds app1 systemctl start understudy-proxy@shop # A stopped proxy would keep the cluster unhealthy.
+  await "the proxy is healthy" on app1 understudy health
 
   step "the test sends two messages"
   follow_alerts_guide app2 'systemctl stop understudy-node'

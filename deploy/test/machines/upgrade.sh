@@ -33,7 +33,7 @@ old_pair() {
   version=$old_version set_up_alerts upgrade
   : >"$work/counted"
   for m in app1 app2; do
-    succeeds $m understudy proxy --install shop
+    succeeds $m understudy proxy --install shop --map shop # The flag is needed because log_in has created a user of that name.
     record_events $m
     await_pair
   done
