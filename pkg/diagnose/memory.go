@@ -16,8 +16,12 @@ func (c *checker) memoryRemedy(n wire.NodeStatus) (nextStep, command string) {
 		if n.Memory.Explicit {
 			return "Restart " + nodes + " with a higher --all-maps-bytes", ""
 		}
-		size := protocol.FormatSize(n.Memory.Total)
-		return "Delete keys, or give " + nodes + " more than " + size + " of memory, on its machine",
+
+		action := "Delete keys, or give "
+		if n.Async { // Its shortage is no reason to delete production's data.
+			action = "Give "
+		}
+		return action + nodes + " more than " + protocol.FormatSize(n.Memory.Total) + " of memory, on its machine",
 			"understudy join --memory SIZE"
 	}
 

@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -92,4 +93,13 @@ func TestMemoryLimitLowered_SuggestsCurrentLimit(t *testing.T) {
 
 	loseStandby(&c)
 	require.Empty(t, Check(c, now).WithCode(MemoryLimitLowered)[0].Command, "it would restart the last node")
+}
+
+// An asynchronous standby's limit rejects no writes, so deleting keys would harm production for nothing.
+func TestMemoryRemedy_SuggestsDeletingKeysUnlessAsync(t *testing.T) {
+	c := &checker{Cluster: healthy()}
+	for _, isAsync := range []bool{false, true} {
+		nextStep, _ := c.memoryRemedy(wire.NodeStatus{Name: "far", Async: isAsync})
+		require.Equal(t, !isAsync, strings.HasPrefix(nextStep, "Delete keys"), nextStep)
+	}
 }
