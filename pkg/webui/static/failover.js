@@ -17,7 +17,7 @@ export function changeTitle({ kind, from, to }) {
 }
 
 // describeWait returns the server's clause about the requests around a change, or "" if their wait is unknown.
-export const describeWait = ({ wait }) => wait.replace(" ms", "\u00a0ms");
+export const describeWait = ({ wait = "" }) => wait.replace(" ms", "\u00a0ms");
 
 // renderLastFailover shows the last change of primary and its cost to clients.
 export function renderLastFailover(status) {
