@@ -210,6 +210,7 @@ func TestCommitDelay_BoundsStandbyLag(t *testing.T) {
 			for i := range 20 {
 				a.write("k", fmt.Sprint(i))
 				committed, commitTimes = append(committed, a.state().Position().Seq), append(commitTimes, time.Now())
+				synctest.Wait()
 				require.NotEqual(t, fmt.Sprint(i), b.appliedValue("k"), "the commit seq waits for the next records")
 				time.Sleep(pause)
 				synctest.Wait()

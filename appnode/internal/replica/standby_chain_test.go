@@ -33,6 +33,7 @@ func withChain(t *testing.T, standbys int, test func(t *testing.T, f *fixture, a
 		f.registry.waitInSync(names...)
 		chain := f.chainOrder()
 		f.waitChained(chain...)
+		f.settle()
 		test(t, f, f.member("a"), chain)
 	})
 }
