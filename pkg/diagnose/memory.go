@@ -12,23 +12,18 @@ const growthRejected = "Writes that add data are rejected, while reads and delet
 
 // memoryRemedy returns the next step and the command for a node whose maps need more memory.
 func (c *checker) memoryRemedy(n wire.NodeStatus) (nextStep, command string) {
-	remedy := func(nodes string) (nextStep, command string) {
+	remedy := func(give, nodes string) (nextStep, command string) {
 		if n.Memory.Explicit {
 			return "Restart " + nodes + " with a higher --all-maps-bytes", ""
 		}
-
-		action := "Delete keys, or give "
-		if n.Async { // Its shortage is no reason to delete production's data.
-			action = "Give "
-		}
-		return action + nodes + " more than " + protocol.FormatSize(n.Memory.Total) + " of memory, on its machine",
+		return give + " " + nodes + " more than " + protocol.FormatSize(n.Memory.Total) + " of memory, on its machine",
 			"understudy join --memory SIZE"
 	}
 
-	if n.Async { // Its limit is its own, and no request depends on it.
-		return remedy(n.Name)
+	if n.Async { // Its limit is its own and no request depends on it, so it is no reason to delete production's data.
+		return remedy("Give", n.Name)
 	}
-	return c.rollingRestart(remedy("one node after the other"))
+	return c.rollingRestart(remedy("Delete keys, or give", "one node after the other"))
 }
 
 // rollingRestart returns a remedy that restarts each node. If a restart could stop requests or lose a replica, it
