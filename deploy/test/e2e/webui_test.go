@@ -134,6 +134,7 @@ func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
 	require.Empty(t, run[[]string](b, "[...window.moved]"))
 	f.checkConsistency()
 	b.requireLossShownAfterSwitchover()
+	b.requireWaitTexts()
 	b.requireFailureHint()
 	b.requireNoOverlap()
 	require.Empty(t, b.consoleErrors())
@@ -205,6 +206,22 @@ func (b *browserTab) requireLossShownAfterSwitchover() {
 	b.await("body[data-losses]", "Understudy")
 	want := []string{"An earlier change may have lost writes.", "No acknowledged write was lost."}
 	require.Equal(b.t, want, run[[]string](b, "window.losses"))
+}
+
+// requireWaitTexts checks that the page keeps the server's wording of a wait, and never breaks a line before its unit.
+func (b *browserTab) requireWaitTexts() {
+	b.t.Helper()
+	for change, want := range map[string]string{
+		`{}`:           "",
+		`{ wait: "" }`: "",
+
+		`{ wait: "no delayed request was measured" }`:           "no delayed request was measured",
+		`{ wait: "a measured request took at least 1,090 ms" }`: "a measured request took at least 1,090\u00a0ms",
+
+		`{ wait: "no measured request took longer than 26 ms, and 2 requests failed" }`: "no measured request took longer than 26\u00a0ms, and 2 requests failed",
+	} {
+		require.Equal(b.t, want, resolve[string](b, `import("./page/failover.js").then((m) => m.describeWait(`+change+`))`))
+	}
 }
 
 // requireFailureHint checks that the overview says where to find the reason for failures, but only if there are any.
