@@ -241,6 +241,27 @@ func TestCheck_NamesReplacementGuideAfterLongSilence(t *testing.T) {
 	}
 }
 
+// With two machines, a lost node takes its monitor with it, and both share one next step.
+func TestCheck_NamesReplacementGuideForLostMachine(t *testing.T) {
+	restart := maxRestartTime.Milliseconds()
+
+	for ageMS, want := range map[int64]string{
+		restart:     "Start the machine 10.0.0.2, or all its services",
+		restart + 1: "Start the machine 10.0.0.2, or if lost, see /usr/share/understudy/docs/replace-machine.md",
+	} {
+		c := healthy()
+		addWitness(&c)
+		loseStandby(&c)
+		c.Monitors[1].Reachable = false
+		c.Nodes[1].HeartbeatAgeMS = ageMS
+
+		roots := Check(c, now).RootCauses()
+		require.Len(t, roots, 1)
+		require.Equal(t, want, roots[0].NextStep)
+		require.Equal(t, "systemctl start understudy-monitor understudy-node", roots[0].Command)
+	}
+}
+
 func TestCheck_IsolatedNodeDoesNotSuggestReplacingPeer(t *testing.T) {
 	c := healthy()
 	loseStandby(&c)

@@ -160,6 +160,11 @@ func (c *checker) mergeMachineFaults() {
 		node := c.node(f.Subject.Name)
 		address := node.Address
 		lost := c.lostMachine(address)
+		alternative := ", or all its services"
+		if c.mayBeLost(node) {
+			alternative = replacementHint
+		}
+
 		units := "understudy-node"
 		for j, other := range c.findings {
 			root := other.root()
@@ -172,7 +177,7 @@ func (c *checker) mergeMachineFaults() {
 				units = "understudy-monitor understudy-node"
 			}
 			c.findings[j].Cause = new(f.root())
-			c.findings[i].NextStep = "Start the machine " + hostname(address) + ", or all its services" + c.replacementHint(node)
+			c.findings[i].NextStep = "Start the machine " + hostname(address) + alternative
 			c.findings[i].Command = startCommand(address, units)
 		}
 	}

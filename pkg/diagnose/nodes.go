@@ -179,8 +179,10 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 		Cause:    c.checkDiskFailed(n), // A failed disk in its last report is probably why it exited.
 	}
 
+	start := f.NextStep
 	if !isLoopback(n.Address) {
-		f.NextStep += " on " + hostname(n.Address) + ", or that machine if it is off"
+		start += " on " + hostname(n.Address)
+		f.NextStep = start + ", or that machine if it is off"
 	}
 
 	// Refine the advice by what is known about the silence.
@@ -210,19 +212,21 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 		fallthrough
 	case n.HeartbeatAgeMS > maxRestartTime.Milliseconds():
 		f.Detail = "if it has moved, run understudy join there"
-		f.NextStep += c.replacementHint(n)
+		if c.mayBeLost(n) {
+			f.NextStep = start + replacementHint
+		}
 	}
 	c.add(f)
 }
 
-// replacementHint returns a suffix for the next step that leads to the guide for a lost machine. It is empty while n may
-// only be restarting, and in the status of a node that reaches no monitor, which may itself be partitioned.
-func (c *checker) replacementHint(n wire.NodeStatus) string {
+// replacementHint ends the next step for a machine that may be lost. It is terse because the path is long.
+const replacementHint = ", or if lost, see /usr/share/understudy/docs/replace-machine.md"
+
+// mayBeLost reports whether n has been unresponsive for longer than a restart takes. It is false in the status of a node
+// that reaches no monitor, because that node may itself be partitioned.
+func (c *checker) mayBeLost(n wire.NodeStatus) bool {
 	mayBeRestarting := n.HeartbeatAgeMS >= 0 && n.HeartbeatAgeMS <= maxRestartTime.Milliseconds()
-	if mayBeRestarting || c.SourceNode != "" {
-		return ""
-	}
-	return " (if it is lost, see /usr/share/understudy/docs/replace-machine.md instead)"
+	return !mayBeRestarting && c.SourceNode == ""
 }
 
 func (c *checker) checkDiskFailed(n wire.NodeStatus) *Ref {
@@ -427,7 +431,7 @@ func (c *checker) checkReplicas(n wire.NodeStatus) {
 			Code: ReplicaDiverged, Subject: s,
 			Summary:  n.Name + " has diverged from the primary of " + names,
 			Impact:   "It may hold the only copy of acknowledged writes, and cannot catch up",
-			NextStep: "Keep its data directory, and follow /usr/share/understudy/docs/disaster-recovery.md#diverged-replicas",
+			NextStep: "Keep its data directory, and see /usr/share/understudy/docs/disaster-recovery.md#diverged-replicas",
 		})
 	}
 

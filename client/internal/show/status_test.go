@@ -118,8 +118,6 @@ NODE_DOWN  app2 is down.
   Impact:  Writes have one replica, and failover is unavailable.
   Next:    Start app2 on 10.0.0.2, or that machine if it is off.
            systemctl start understudy-node
-
-Each code is explained in /usr/share/understudy/docs/troubleshooting.md
 `, status(t, c))
 }
 

@@ -16,6 +16,9 @@ import (
 // maxNamedFaults limits the root causes in an alert's text, which must fit on a phone.
 const maxNamedFaults = 3
 
+// runbookHint ends an unhealthy alert, and tells its reader where to look up the codes.
+const runbookHint = "Each code is explained in /usr/share/understudy/docs/troubleshooting.md"
+
 // Event is the JSON payload that a command receives on stdin and a webhook receives as its body.
 type Event struct {
 	V       int            `json:"v"`
@@ -115,7 +118,7 @@ func newAlertEvent(alert wire.Alert, cluster string, roots diagnose.Findings) Ev
 
 	e.Event = "unhealthy"
 	e.Detail = protocol.SanitizeLine(describeFaults(roots), protocol.MaxDetail)
-	e.Text = "Understudy is unhealthy: " + e.Detail + " [" + strings.Join(alert.Codes, ", ") + "] " + diagnose.RunbookHint
+	e.Text = "Understudy is unhealthy: " + e.Detail + " [" + strings.Join(alert.Codes, ", ") + "] " + runbookHint
 	return e
 }
 

@@ -170,10 +170,10 @@ func (c *Cluster) RequestStats(addr string) requeststats.Count {
 	return v.LastHour.Count
 }
 
-// With a single fault, the status output must fit in this many lines and columns. Each further root cause, and each
-// process or map beyond the usual five processes and one map, needs more lines.
+// With a single fault, the status output must fit in this many lines and columns. Each further root cause, installed
+// proxies, and each process or map beyond the usual five processes and one map need more lines.
 const (
-	StatusLines   = 20
+	StatusLines   = 17
 	StatusColumns = 100
 )
 
