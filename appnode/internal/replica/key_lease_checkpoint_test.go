@@ -72,12 +72,15 @@ func (m *member) fillDisk() {
 
 func TestLeaseCheckpoint_SurvivesSwitchover(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		granted := time.Now()
 		id := f.checkpointedLock(a, b)
 		requireApprox(t, ttl-4*time.Second, a.remaining(id))
 		require.Equal(t, []string{"2 k="}, a.history(), "lease records must be invisible to watchers")
 		require.EqualValues(t, 2, a.state().Revision())
 		f.requireSameState(a, b)
-		elapsed := 4*time.Second + a.waitExpired("k")
+
+		a.waitExpired("k")
+		elapsed := time.Since(granted)
 		require.Greater(t, elapsed, store.LeaseLifetime(ttl, true))
 		require.Less(t, elapsed, maxLockLifetime+expiryTolerance)
 	})
