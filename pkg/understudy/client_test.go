@@ -210,6 +210,7 @@ func TestState_RestartsInterruptedRead(t *testing.T) {
 		require.EqualValues(t, 5, pages.Load())
 		require.Len(t, state["3"], kv.MaxValue)
 
+		synctest.Wait() // The interrupted request may still be running, and would take one of the failures below.
 		pages.Store(10)
 		f.data.compactedReads = 2
 		state, err = f.State(t.Context())
