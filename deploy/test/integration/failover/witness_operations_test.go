@@ -193,6 +193,34 @@ func TestWitness_UnusableIfBucketTestFails(t *testing.T) {
 	}
 }
 
+// The only monitor shares the machine of app1. It stays, and the other machine gets the second monitor.
+func TestWitness_MigratesFromColocatedMonitor(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		c := framework.NewCluster(t, dir, framework.Options{Nodes: 2, Monitors: 2})
+		c.Machines.AddBucketStore()
+		c.LoadInterval = 100 * time.Millisecond
+
+		c.Opts.Monitor = func(o *monitor.Options) { o.Peers = nil }
+		c.Opts.Node = func(_ string, o *appnode.Options) { o.Monitors = []string{framework.MonitorAt("m1")} }
+		c.RunStaggered(append([]string{"m1"}, c.Nodes.Names()...), c.Monitors.Start, c.Nodes.Start)
+		c.WaitReplicas()
+		c.Opts.Monitor, c.Opts.Node = nil, nil
+
+		l := c.Clients.StartLoadThrough(framework.NodeAt("app1"), framework.NodeAt("app2"))
+		addVoter(c, "m2")
+		resp := addWitness(c)
+		require.Empty(t, resp.Code(), "%s", resp.Body)
+		c.Machines.WaitWitnessHealthy()
+		l.RequireNoFailure(t)
+
+		requireSurvives(c, c.Machines.PlacePrimary(true))
+		startAllAndVerify(c)
+	})
+}
+
 // The nodes' flags list the original monitors throughout.
 func TestWitness_MigratesFromThirdMonitorAndBack(t *testing.T) {
 	testsize.FullOnly(t)
