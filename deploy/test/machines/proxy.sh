@@ -314,7 +314,7 @@ named_proxy() {
   set_up
   step "both machines install the proxy concurrently"
   install_on_both
-  for m in app1 app2; do on $m ln -sf "$redis_cli" /usr/bin/redis-cli; done
+  for m in app1 app2; do on $m "[ -e /usr/bin/redis-cli ] || ln -s $redis_cli /usr/bin/"; done
   expect '^PONG$' app1 "$(code_block README.md 'redis cli')"
   expect '^0$' app1 "$(code_block docs/proxy.md 'redis cli')"
   inspect_data
