@@ -193,7 +193,7 @@ func TestWitness_UnusableIfBucketTestFails(t *testing.T) {
 	}
 }
 
-// The only monitor shares the machine of app1. It stays, and the other machine gets the second monitor.
+// The only monitor shares the machine of app1. It restarts with the access key, and the other machine gets a monitor.
 func TestWitness_MigratesFromColocatedMonitor(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -203,7 +203,10 @@ func TestWitness_MigratesFromColocatedMonitor(t *testing.T) {
 		c.Machines.AddBucketStore()
 		c.LoadInterval = 100 * time.Millisecond
 
-		c.Opts.Monitor = func(o *monitor.Options) { o.Peers = nil }
+		c.Opts.Monitor = func(o *monitor.Options) {
+			o.Peers = nil
+			o.Bucket = monitor.Bucket{}
+		}
 		c.Opts.Node = func(_ string, o *appnode.Options) { o.Monitors = []string{framework.MonitorAt("m1")} }
 		c.RunStaggered(append([]string{"m1"}, c.Nodes.Names()...), c.Monitors.Start, c.Nodes.Start)
 		c.WaitReplicas()
@@ -211,6 +214,10 @@ func TestWitness_MigratesFromColocatedMonitor(t *testing.T) {
 
 		l := c.Clients.StartLoadThrough(framework.NodeAt("app1"), framework.NodeAt("app2"))
 		addVoter(c, "m2")
+		c.Monitors.Stop("m1")
+		c.Monitors.Start("m1")
+		c.Monitors.WaitReady("m1")
+
 		resp := addWitness(c)
 		require.Empty(t, resp.Code(), "%s", resp.Body)
 		c.Machines.WaitWitnessHealthy()
