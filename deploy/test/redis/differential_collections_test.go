@@ -83,7 +83,7 @@ func startServersWithTinyPages(t *testing.T) servers {
 		})
 	}()
 	t.Cleanup(func() { require.NoError(t, <-stopped) })
-	return servers{proxy: socket.Address, redis: startRedis(t)}
+	return servers{proxy: socket.Address, redis: startReferenceRedis(t)}
 }
 
 func (r *round) runCollections(version string) {

@@ -100,7 +100,7 @@ type pubsubRound struct {
 
 func startPubsubRound(t *testing.T, version string) pubsubRound {
 	c := startCluster(t, false)
-	r := pubsubRound{round: &round{t: t, servers: servers{redis: startRedis(t)}, generator: newGenerator(chosenSeed(t), 0)}}
+	r := pubsubRound{round: &round{t: t, servers: servers{redis: startReferenceRedis(t)}, generator: newGenerator(chosenSeed(t), 0)}}
 
 	for _, name := range []string{"web1", "web2"} {
 		proxy, err := c.StartProxy(patientContext(t), cluster.ProxyOptions{Name: name})

@@ -7,8 +7,6 @@ import (
 	"io"
 	"net"
 	"os"
-	"os/exec"
-	"regexp"
 	"runtime"
 	"slices"
 	"strconv"
@@ -140,52 +138,12 @@ func TestDifferential_ParsesLikeRedis(t *testing.T) {
 	}
 }
 
-// requireReferenceRedis skips the test unless Redis has the version whose details we follow. Others word some errors differently.
-func requireReferenceRedis(t *testing.T) {
-	t.Helper()
-	requireProgram(t, "redis-server")
-	version, err := exec.CommandContext(t.Context(), "redis-server", "--version").Output()
-	require.NoError(t, err)
-	if !regexp.MustCompile(` v=8\.8\.`).Match(version) {
-		t.Skipf("the comparison needs Redis 8.8 (conda-forge: redis-server=8.8), but found %s", version)
-	}
-}
-
 // servers holds the addresses of the two implementations.
 type servers struct{ redis, proxy string }
 
 func startServers(t *testing.T) servers {
 	c := startPair(t)
-	return servers{proxy: startProxy(t, c, "--map", "shop").Address, redis: startRedis(t)}
-}
-
-func startRedis(t *testing.T, flags ...string) (address string) {
-	addresses, err := cluster.FreeAddresses(t.Context(), 1)
-	require.NoError(t, err)
-	host, port, err := net.SplitHostPort(addresses[0])
-	require.NoError(t, err)
-
-	server := exec.CommandContext(t.Context(), "redis-server", "--bind", host, "--port", port, "--save", "", "--locale-collate", "C")
-
-	// Timeouts must expire promptly, and long elements must not change the order of a collection or the steps of a scan.
-	server.Args = append(server.Args, "--hz", "500", "--stream-node-max-bytes", "0",
-		"--hash-max-listpack-value", "8192", "--set-max-listpack-value", "8192", "--zset-max-listpack-value", "8192")
-	server.Args = append(server.Args, flags...)
-	server.Dir = t.TempDir()
-	log, err := server.StdoutPipe()
-	require.NoError(t, err)
-	require.NoError(t, server.Start())
-	t.Cleanup(func() { _ = server.Wait() }) // The context has killed it.
-
-	var lines []string
-	for scanner := bufio.NewScanner(log); scanner.Scan(); {
-		if strings.Contains(scanner.Text(), "Ready to accept connections") {
-			return addresses[0]
-		}
-		lines = append(lines, scanner.Text())
-	}
-	require.FailNow(t, "redis-server failed to start", strings.Join(lines, "\n"))
-	return ""
+	return servers{proxy: startProxy(t, c, "--map", "shop").Address, redis: startReferenceRedis(t)}
 }
 
 func dial(t *testing.T, address string) connection {
