@@ -7,6 +7,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
+const clockBaseName = "clock.json"
+
 // clockFile is the content of maps/ID/clock.json. It is in the map's directory so that it is deleted or quarantined
 // along with the journal.
 type clockFile struct {
@@ -15,7 +17,7 @@ type clockFile struct {
 }
 
 func clockName(id protocol.MapID) string {
-	return filepath.Join(mapsName, fmt.Sprint(uint64(id)), "clock.json")
+	return filepath.Join(mapsName, fmt.Sprint(uint64(id)), clockBaseName)
 }
 
 // ClockOffset reads the offset last stored by [Dir.SetClockOffset], or returns nil if there is none.

@@ -42,17 +42,20 @@ func (d *Dir) CheckFreeSpace(n int64) error {
 // file that they need, and then replaces a small file in the way that they replace accepted.json and identity.json.
 // It must not be called concurrently.
 //
+// journalUses reports whether a name in a map's directory belongs to the journal. Entries that the node never uses are
+// ignored, because a file that root has left there would otherwise raise a false alarm.
+//
 // It writes nothing in the maps' directories, because a write for each of hundreds of maps would wear out an SD card.
-func (d *Dir) Rehearse() error {
+func (d *Dir) Rehearse(journalUses func(name string) bool) error {
 	if d.CheckPath() != nil {
 		return nil // The node is stopping, and the path may belong to another directory.
 	}
 
-	if err := d.checkAccess(d.dir, append([]string{mapsName, reserveName}, scrubbedNames...)); err != nil {
+	if err := d.checkAccess(d.dir, neededNames()); err != nil {
 		return err
 	}
 	for _, id := range slices.Sorted(maps.Keys(d.Maps())) { // Sorted, so that the same fault gives the same error.
-		if err := d.checkJournalAccess(d.MapDir(id)); err != nil {
+		if err := d.checkMapAccess(id, journalUses); err != nil {
 			return err
 		}
 	}
@@ -65,9 +68,23 @@ func (d *Dir) Rehearse() error {
 	return d.fs.Remove(rehearsalOp, name)
 }
 
-// checkJournalAccess calls checkAccess for a map's directory and all of its entries.
-func (d *Dir) checkJournalAccess(dir string) error {
-	entries, err := d.fs.ReadDir(accessOp, dir)
+// neededNames returns the entries of the data directory that the node writes, or that must be free for it to create. It
+// omits the generation files themselves, because the disk probe overwrites them.
+func neededNames() []string {
+	names := []string{mapsName, lockName, reserveName}
+	for _, name := range scrubbedNames {
+		names = append(names, name, name+disk.TempSuffix)
+	}
+	return append(names, generationName+disk.TempSuffix, secondGenerationName+disk.TempSuffix)
+}
+
+// checkMapAccess checks the access to a map's failure marker, its directory, its clock and its journal's files.
+func (d *Dir) checkMapAccess(id protocol.MapID, journalUses func(name string) bool) error {
+	if err := d.checkPathAccess(d.mapPath(id, failedSuffix)); err != nil {
+		return err
+	}
+
+	entries, err := d.fs.ReadDir(accessOp, d.MapDir(id))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -75,21 +92,30 @@ func (d *Dir) checkJournalAccess(dir string) error {
 		return err
 	}
 
-	var names []string
+	names := []string{clockBaseName, clockBaseName + disk.TempSuffix}
 	for _, entry := range entries {
-		names = append(names, entry.Name())
+		if journalUses(entry.Name()) {
+			names = append(names, entry.Name())
+		}
 	}
-	return d.checkAccess(dir, names)
+	return d.checkAccess(d.MapDir(id), names)
 }
 
-// checkAccess returns an error unless this process may read and modify dir and the named entries in it. It skips those
-// that do not exist, because some files are optional, and segments and maps can be deleted at any time.
+// checkAccess calls checkPathAccess for dir and the named entries in it.
 func (d *Dir) checkAccess(dir string, names []string) error {
 	for _, name := range append([]string{"."}, names...) {
-		err := d.fs.Access(accessOp, filepath.Join(dir, name))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := d.checkPathAccess(filepath.Join(dir, name)); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// checkPathAccess returns an error unless this process may read and modify path. It accepts a path that does not exist,
+// because some files are optional, and segments and maps can be deleted at any time.
+func (d *Dir) checkPathAccess(path string) error {
+	if err := d.fs.Access(accessOp, path); !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
 	return nil
 }

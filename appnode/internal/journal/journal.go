@@ -17,6 +17,7 @@
 //	segment.go   segment files and their background preallocation
 //	read.go      reading concurrently with modifications
 //	verify.go    scrubbing an open journal
+//	names.go     telling the journal's files from foreign ones
 //
 // The binary formats are in record.go, format.go and snapshot_format.go. DESIGN.md lists the guarantees and their
 // tests.

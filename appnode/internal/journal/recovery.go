@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"understudy.example/pkg/protocol"
@@ -146,7 +145,7 @@ func (d directory) verifySnapshot() (Meta, uint64, error) {
 }
 
 // listSegments returns the sorted indexes of the valid segments: the last contiguous run in the snapshot's generation.
-// Other segments and temporary files are remnants of interrupted operations, and are added to s.obsolete.
+// Other segments and the journal's temporary files are remnants of interrupted operations, and are added to s.obsolete.
 func (s *scan) listSegments() (indexes []uint64, err error) {
 	files, err := s.dir.FS.ReadDir("journal open", s.dir.Dir)
 	if err != nil {
@@ -159,7 +158,7 @@ func (s *scan) listSegments() (indexes []uint64, err error) {
 		switch {
 		case ok && generation == s.generation:
 			indexes = append(indexes, i)
-		case ok || strings.HasSuffix(file.Name(), disk.TempSuffix):
+		case ok || isTempName(file.Name()):
 			hasOtherGeneration = hasOtherGeneration || ok
 			s.obsolete = append(s.obsolete, file.Name())
 		}
