@@ -143,15 +143,16 @@ func (c *restartCheck) listsAccount() bool {
 // parseSettings returns the flags with which the daemon would start, given the current contents of its settings file.
 func (c *restartCheck) parseSettings() (*pflag.FlagSet, error) {
 	// Other errors prove nothing, because systemd reads the file as root.
-	variables, err := c.root.ReadEnvironment(c.settingsFile())
+	text, err := os.ReadFile(c.root.Path(c.settingsFile()))
 	if c.hadSettings && errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 
+	variables := systemd.ParseEnvironment(string(text))
 	var settings []string
 	c.flags.VisitAll(func(f *pflag.Flag) {
-		if value := variables[variableFor(f.Name)]; value != "" {
-			settings = append(settings, "--"+f.Name+"="+value)
+		if v := variables[variableFor(f.Name)]; v.IsCertain && v.Value != "" {
+			settings = append(settings, "--"+f.Name+"="+v.Value)
 		}
 	})
 	return c.parse(settings)

@@ -1,6 +1,9 @@
 package diagnose
 
-import "understudy.example/pkg/transport/wire"
+import (
+	"understudy.example/pkg/sys/proxyunit"
+	"understudy.example/pkg/transport/wire"
+)
 
 // checkProxies reports the proxies on which an application cannot rely.
 func (c *checker) checkProxies() {
@@ -16,7 +19,7 @@ func (c *checker) checkProxies() {
 func (c *checker) proxyFinding(n wire.NodeStatus, p wire.ProxyStatus) Finding {
 	proxy := "the proxy " + p.Name + " on " + n.Name
 	f := Finding{
-		Code: ProxyDown, Subject: Subject{KindProxy, p.Name + "." + n.Name},
+		Code: ProxyDown, Subject: Subject{KindProxy, proxyunit.User(p.Name, n.Name)},
 		Summary:  proxy + " does not respond",
 		Impact:   "Its application has no store on that machine",
 		NextStep: "Rerun its installer on " + hostname(n.Address),

@@ -3,7 +3,7 @@ package proxywatch
 import (
 	"time"
 
-	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -17,7 +17,7 @@ const (
 
 // history turns the checks of one proxy into its state. It performs no I/O.
 type history struct {
-	proxy systemd.Proxy // zero if it is not installed
+	proxy proxyunit.Proxy // zero if it is not installed
 	state wire.ProxyState
 
 	failures int // consecutive

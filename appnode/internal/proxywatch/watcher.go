@@ -14,13 +14,12 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )
@@ -36,8 +35,8 @@ const (
 type Options struct {
 	Node   string // the node's name
 	BootID string
-	// Installed returns the machine's proxies, as [systemd.Root.Proxies] does.
-	Installed func() map[string]systemd.Proxy
+	// Installed returns the machine's proxies, as [proxyunit.Installed] does.
+	Installed func() map[proxyunit.Instance]proxyunit.Proxy
 	// Users returns the cluster's users.
 	Users func() []protocol.User
 	// Dial connects to an address of this machine, without TLS.
@@ -65,11 +64,11 @@ func (w *Watcher) Statuses() []wire.ProxyStatus {
 
 // Host returns this machine's identity if user belongs to a proxy that is installed here, and otherwise the zero value.
 func (w *Watcher) Host(user string) wire.ProxyHost {
-	name, isOwn := strings.CutSuffix(user, "."+w.opts.Node)
+	name, isOwn := proxyunit.NameOfUser(user, w.opts.Node)
 	if !isOwn || w.opts.BootID == "" {
 		return wire.ProxyHost{}
 	}
-	if _, ok := w.opts.Installed()[systemd.ProxyInstance(name)]; !ok {
+	if _, ok := w.opts.Installed()[proxyunit.InstanceFor(name)]; !ok {
 		return wire.ProxyHost{}
 	}
 	return wire.ProxyHost{Node: w.opts.Node, BootID: w.opts.BootID}
@@ -101,22 +100,26 @@ func (w *Watcher) Run(ctx context.Context) {
 
 // follow returns a history for each proxy that should run here, and continues those in old.
 func (w *Watcher) follow(old map[string]*history) map[string]*history {
-	installed := maps.Clone(w.opts.Installed())
+	instances := w.opts.Installed()
+	installed := map[string]proxyunit.Proxy{} // by name
+	for instance, proxy := range instances {
+		installed[string(instance)] = proxy
+	}
 
 	// The installer creates the user NAME.NODE, which outlives its machine. NAME is also what the operator calls the proxy,
 	// even if its units need another name.
 	var missing []string
 	for _, u := range w.opts.Users() {
-		name, isOwn := strings.CutSuffix(u.Name, "."+w.opts.Node)
+		name, isOwn := proxyunit.NameOfUser(u.Name, w.opts.Node)
 		if !isOwn {
 			continue
 		}
 
-		proxy, isInstalled := installed[systemd.ProxyInstance(name)]
-		_, isInstalledWithLogin := installed[systemd.ProxyInstance(u.Name)]
+		proxy, isInstalled := instances[proxyunit.InstanceFor(name)]
+		_, isInstalledWithLogin := instances[proxyunit.InstanceFor(u.Name)]
 		switch {
 		case isInstalled:
-			delete(installed, systemd.ProxyInstance(name))
+			delete(installed, string(proxyunit.InstanceFor(name)))
 			installed[name] = proxy
 		case !isInstalledWithLogin && len(u.Grants) == 1 && u.Grants[0].Permission == protocol.PermWrite:
 			missing = append(missing, name)

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -25,7 +25,7 @@ import (
 type machine struct {
 	*Watcher
 	mu        sync.Mutex
-	installed map[string]systemd.Proxy
+	installed map[proxyunit.Instance]proxyunit.Proxy
 	users     []protocol.User
 	respond   func(w io.Writer) // nil means "connection refused"
 	readErr   error
@@ -77,7 +77,7 @@ func noChange() {}
 func withMachine(t *testing.T, test func(t *testing.T, m *machine)) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &machine{
-			installed: map[string]systemd.Proxy{"shop": {Address: "127.0.0.1:1", IsEnabled: true}},
+			installed: map[proxyunit.Instance]proxyunit.Proxy{"shop": {Address: "127.0.0.1:1", IsEnabled: true}},
 			respond:   respondWith(http.StatusOK, "first"),
 		}
 		m.Watcher = New(Options{
@@ -155,7 +155,9 @@ func TestWatcher_ReportsRestartsUntilStable(t *testing.T) {
 
 func TestWatcher_FollowsInstallation(t *testing.T) {
 	withMachine(t, func(t *testing.T, m *machine) {
-		install := func(p systemd.Proxy) func() { return func() { m.installed = map[string]systemd.Proxy{"shop": p} } }
+		install := func(p proxyunit.Proxy) func() {
+			return func() { m.installed = map[proxyunit.Instance]proxyunit.Proxy{"shop": p} }
+		}
 		write := []protocol.Grant{{Permission: protocol.PermWrite}}
 		m.after(0, func() {
 			m.users = []protocol.User{
@@ -163,8 +165,8 @@ func TestWatcher_FollowsInstallation(t *testing.T) {
 			}
 		})
 
-		require.Equal(t, wire.ProxyDisabled, m.after(1, install(systemd.Proxy{Address: "[::1]:1"})))
-		require.Empty(t, m.after(maxFailures, install(systemd.Proxy{Address: "/run/shop.sock"})), "it is not watched")
+		require.Equal(t, wire.ProxyDisabled, m.after(1, install(proxyunit.Proxy{Address: "[::1]:1"})))
+		require.Empty(t, m.after(maxFailures, install(proxyunit.Proxy{Address: "/run/shop.sock"})), "it is not watched")
 		require.Equal(t, wire.ProxyHost{Node: "app1", BootID: "boot"}, m.Host("shop.app1"))
 		require.Zero(t, m.Host("shop.app2"))
 		require.Zero(t, m.Host("shop"))
@@ -179,7 +181,7 @@ func TestWatcher_FollowsInstallation(t *testing.T) {
 func TestWatcher_KnowsProxyWhoseUnitsHaveAnotherName(t *testing.T) {
 	withMachine(t, func(t *testing.T, m *machine) {
 		m.after(maxFailures, func() {
-			m.installed = map[string]systemd.Proxy{systemd.ProxyInstance("example.com"): m.installed["shop"]}
+			m.installed = map[proxyunit.Instance]proxyunit.Proxy{proxyunit.InstanceFor("example.com"): m.installed["shop"]}
 			m.users = []protocol.User{{Name: "example.com.app1", Grants: []protocol.Grant{{Permission: protocol.PermWrite}}}}
 		})
 		require.Equal(t, []wire.ProxyStatus{{Name: "example.com", State: wire.ProxyServing}}, m.Statuses())
@@ -193,9 +195,9 @@ func TestWatcher_KnowsProxyWhoseUnitsHaveAnotherName(t *testing.T) {
 func TestWatcher_LimitsProxies(t *testing.T) {
 	withMachine(t, func(t *testing.T, m *machine) {
 		for _, count := range []int{wire.MaxProxies - 1, wire.MaxProxies, wire.MaxProxies + 1} {
-			installed := map[string]systemd.Proxy{}
+			installed := map[proxyunit.Instance]proxyunit.Proxy{}
 			for i := range count {
-				installed[fmt.Sprint("app", i)] = systemd.Proxy{Address: "127.0.0.1:1"}
+				installed[proxyunit.InstanceFor(fmt.Sprint("app", i))] = proxyunit.Proxy{Address: "127.0.0.1:1"}
 			}
 
 			m.after(1, func() { m.installed = installed })

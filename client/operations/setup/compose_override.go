@@ -11,6 +11,7 @@ import (
 
 	"understudy.example/client/internal/safepath"
 	"understudy.example/client/proxy"
+	"understudy.example/pkg/sys/proxyunit"
 )
 
 // composeFiles lists the files that Compose looks for, in its order of preference.
@@ -45,7 +46,7 @@ services:
 
 // relayDocument matches a document in relayFormat up to the socket's directory, and captures the service and that directory.
 var relayDocument = regexp.MustCompile(
-	`(?m)^--- # BEGIN understudy (\S+)\r?\n(?:(?:[^-\n].*)?\n)*? .*(` + relayRoot + `[\w.-]+)`,
+	`(?m)^--- # BEGIN understudy (\S+)\r?\n(?:(?:[^-\n].*)?\n)*? .*(` + proxyunit.RelayRoot + `[\w.-]+)`,
 )
 
 // chooseOverride returns the name of the override that Compose reads by default, or would read if it existed.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"understudy.example/client/proxy"
+	"understudy.example/pkg/sys/proxyunit"
 )
 
 // composeTimeout limits each run of Compose, which waits forever if one of the project's files is a pipe.
@@ -89,7 +90,7 @@ func (c *ComposeOptions) config(ctx context.Context, services ...string) (compos
 // relayDir returns the directory of the proxy whose socket the service mounts, or "".
 func (s composeService) relayDir() string {
 	for _, volume := range s.Volumes {
-		if strings.HasPrefix(volume.Source, relayRoot) {
+		if strings.HasPrefix(volume.Source, proxyunit.RelayRoot) {
 			return volume.Source
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -92,13 +93,13 @@ func TestRealCompose_GuideRestoresOverride(t *testing.T) {
 				h.write(override, own)
 			}
 			h.installs(composeURL)
-			h.write(override, withRelay(h.read(override), "queue", relayRoot+"jobs"))
+			h.write(override, withRelay(h.read(override), "queue", proxyunit.RelayRoot+"jobs"))
 			h.installs(composeURL)
 
 			project, err := h.options.Compose.load(t.Context())
 			require.NoError(t, err)
-			require.True(t, project.Services["cache"].relaysTo(relayRoot+"shop"))
-			require.True(t, project.Services["queue"].relaysTo(relayRoot+"jobs"))
+			require.True(t, project.Services["cache"].relaysTo(proxyunit.RelayRoot+"shop"))
+			require.True(t, project.Services["queue"].relaysTo(proxyunit.RelayRoot+"jobs"))
 			require.Equal(t, own != "", project.Services["web"].Environment["SETTING"] == "mine")
 
 			for _, service := range []string{"cache", "queue"} {

@@ -192,7 +192,7 @@ func (s *session) retireProxies(ctx context.Context, archive string) error {
 			return err
 		}
 
-		login := s.changes.path(p.configFile("login"))
+		login := s.changes.path(p.instance.ConfigFile("login"))
 		if err := os.Rename(login, login+"."+archive); ignoreMissing(err) != nil {
 			return err
 		}

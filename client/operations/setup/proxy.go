@@ -3,27 +3,21 @@ package setup
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"io/fs"
-	"os"
 	"strings"
 	"time"
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/secure"
 )
 
 // These must match deploy/package/proxy.service.
 const (
-	kindProxy       = "proxy@"
-	proxyGroup      = "understudy-proxy"
-	proxyConfigDir  = "/etc/understudy-proxy/"
-	proxyStateDir   = "/var/lib/understudy-proxy/"
-	proxyPrivateDir = "/var/lib/private/understudy-proxy/" // DynamicUser makes the state directory a link to here
-	keyProxyFlags   = "PROXY_FLAGS"
+	kindProxy     = "proxy@"
+	keyProxyFlags = "PROXY_FLAGS"
 )
 
 // proxyTimeout limits each of the waits for the cluster and for the proxy.
@@ -58,7 +52,7 @@ type ProxyOptions struct {
 type proxySession struct {
 	*session
 	ProxyOptions
-	instance  string
+	instance  proxyunit.Instance
 	installed *secure.LoginFile // the instance's current login, or nil
 	env       settings          // the planned proxy.env
 	addresses []string          // the planned sockets, or nil to keep the current ones
@@ -122,19 +116,11 @@ func (p *proxySession) install(ctx context.Context) (redisURL string, err error)
 }
 
 func (p *proxySession) saveURL(redisURL string) error {
-	if _, err := p.update(p.configFile("redis.env"), "REDIS_URL="+redisURL+"\n", 0o600); err != nil {
+	if _, err := p.update(p.instance.ConfigFile("redis.env"), "REDIS_URL="+redisURL+"\n", 0o600); err != nil {
 		return err
 	}
-	p.printf("the URL is saved in %s, for EnvironmentFile= in the application's unit", p.configFile("redis.env"))
+	p.printf("the URL is saved in %s, for EnvironmentFile= in the application's unit", p.instance.ConfigFile("redis.env"))
 	return nil
-}
-
-func (p *proxySession) service() string { return unitName(kindProxy + p.instance) }
-
-func (p *proxySession) socket() string { return "understudy-" + kindProxy + p.instance + ".socket" }
-
-func (p *proxySession) configFile(name string) string {
-	return proxyConfigDir + p.instance + "/" + name
 }
 
 func (p *proxySession) flag(name string) string {
@@ -151,11 +137,11 @@ func (p *proxySession) plan(ctx context.Context) error {
 		return err
 	}
 
-	text, err := os.ReadFile(p.changes.path(p.configFile("proxy.env")))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	text, err := readOptional(p.machine.Root(), p.instance.ConfigFile("proxy.env"))
+	if err != nil {
 		return err
 	}
-	p.env = settings{text: string(text)}
+	p.env = settings{text: text}
 	oldHealth := p.flag("health-listen")
 	p.env = withProxyFlags(p.env, p.Flags)
 
@@ -172,7 +158,7 @@ func (p *proxySession) plan(ctx context.Context) error {
 	}
 
 	// The check cannot see flags in an operator's drop-in, so it must not block a rotated login, which needs no restart.
-	if p.env.text != string(text) || p.addresses != nil || p.hasNewMap() {
+	if p.env.text != text || p.addresses != nil || p.hasNewMap() {
 		if err := p.CheckFlags(splitArgs(p.env.get(keyProxyFlags)), wanted); err != nil {
 			return fmt.Errorf("nothing was installed, because the proxy would not start: %w", err)
 		}
@@ -180,7 +166,7 @@ func (p *proxySession) plan(ctx context.Context) error {
 
 	// The instance releases its own addresses when it restarts.
 	var held []string
-	if p.changes.isActive(ctx, p.socket()) {
+	if p.changes.isActive(ctx, p.instance.Socket()) {
 		held = current
 	}
 	if err := p.checkSockets(ctx, wanted, held); err != nil {
@@ -198,7 +184,7 @@ func (p *proxySession) plan(ctx context.Context) error {
 	}
 
 	// The cluster is serving, so a proxy that is not needs a restart. After a restore, it still expects the old cluster's ID.
-	if p.Name != "" && p.changes.isActive(ctx, p.service()) {
+	if p.Name != "" && p.changes.isActive(ctx, p.instance.Service()) {
 		ctx, cancel := context.WithTimeout(ctx, proxyTimeout)
 		defer cancel()
 		p.isFailing = admin.CheckProxy(ctx, p.machine.Dial, current[0]) != nil

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
-	"fmt"
 	"net/http"
 	"slices"
 
@@ -14,6 +12,7 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
@@ -36,12 +35,7 @@ func (p *proxySession) machineUser() string {
 	if !p.state.isNode() {
 		machine = cmp.Or(p.state.monitor.get(keyName), defaultMonitorName) + ".monitor"
 	}
-
-	user := p.Name + "." + machine
-	if protocol.CheckUserName(user) != nil { // It is too long.
-		return fmt.Sprintf("%.22s.%.23s-%.8x", p.Name, machine, sha256.Sum256([]byte(user)))
-	}
-	return user
+	return proxyunit.User(p.Name, machine)
 }
 
 // draftLogin returns the parts of the login that do not depend on the cluster. An installed proxy keeps its map.
@@ -164,7 +158,7 @@ func (p *proxySession) planUser(status wire.Cluster, users []wire.UserStatus) er
 
 	if p.installed != nil && p.installed.User != name && !isSameCluster(p.installed, p.Login) {
 		return reject("%s has the login of another cluster: choose another name, or delete %s to replace it",
-			p.service(), p.configFile("login"))
+			p.instance.Service(), p.instance.ConfigFile("login"))
 	}
 
 	isReadOnly := func(u wire.UserStatus) bool {
@@ -173,7 +167,7 @@ func (p *proxySession) planUser(status wire.Cluster, users []wire.UserStatus) er
 	}
 	if p.installed != nil && slices.ContainsFunc(users, isReadOnly) {
 		return reject("%s has the login of the read-only user %s, and this command would give it write access: "+
-			"run understudy proxy --install --login FILE with that user's current login file", p.service(), p.installed.User)
+			"run understudy proxy --install --login FILE with that user's current login file", p.instance.Service(), p.installed.User)
 	}
 
 	// A proxy that was installed with a login file keeps its map, so this machine would get different keys.

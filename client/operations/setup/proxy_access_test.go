@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/proxyunit"
 )
 
 func TestMachineUser_IsValidAndUnique(t *testing.T) {
@@ -32,13 +33,13 @@ func TestInstallProxy_RejectsUnusableName(t *testing.T) {
 	h.fails("run understudy join first")
 
 	h.options.Password = sharedPassword
-	h.write(proxyStateDir+"shop/local-password", strings.Repeat("an-earlier-password\n", 204))
+	h.write(proxyunit.StateRoot+"shop/local-password", strings.Repeat("an-earlier-password\n", 204))
 	h.fails("remove the unused passwords")
 
 	h.options.Flags = map[string]string{"no-password": "true"}
 	h.fails("omit --local-password-file")
 	require.NoDirExists(t, h.root+"/etc")
 
-	h.write(proxyConfigDir+"shop/login", "corrupt")
+	h.write(proxyunit.ConfigRoot+"shop/login", "corrupt")
 	h.fails("repair the file")
 }

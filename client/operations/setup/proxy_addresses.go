@@ -26,7 +26,7 @@ func DerivedPort(name string) uint16 {
 // planAddresses chooses the sockets, and returns their addresses before and after the installation.
 func (p *proxySession) planAddresses(ctx context.Context) (current, wanted []string, err error) {
 	listen := p.Listen
-	isNew := !exists(p.machine.Root(), p.configFile("login")) && !exists(p.machine.Root(), dropIn(p.socket(), "listen"))
+	isNew := !exists(p.machine.Root(), p.instance.ConfigFile("login")) && !exists(p.machine.Root(), dropIn(p.instance.Socket(), "listen"))
 	if len(listen) == 0 && isNew && p.Login.Proxy.Port != 0 {
 		listen = []string{fmt.Sprintf("localhost:%d", p.Login.Proxy.Port)}
 	}
@@ -103,7 +103,7 @@ func sharesPort(address string, others ...string) bool {
 
 // configuredAddresses returns the socket unit's addresses other than the relay's, of which there is at least one.
 func (p *proxySession) configuredAddresses(ctx context.Context) (addresses []string, err error) {
-	text, err := p.machine.Run(ctx, "systemctl", "show", "--value", "--property", "Listen", p.socket())
+	text, err := p.machine.Run(ctx, "systemctl", "show", "--value", "--property", "Listen", p.instance.Socket())
 	if err != nil {
 		return nil, err
 	}
@@ -114,7 +114,7 @@ func (p *proxySession) configuredAddresses(ctx context.Context) (addresses []str
 		}
 	}
 	if len(addresses) == 0 {
-		return nil, reject("%[1]s has no address: check it with systemctl cat %[1]s", p.socket())
+		return nil, reject("%[1]s has no address: check it with systemctl cat %[1]s", p.instance.Socket())
 	}
 	return addresses, nil
 }

@@ -24,11 +24,9 @@ type ComposeOptions struct {
 	Run func(ctx context.Context, args ...string) (stdout, stderr string, err error)
 }
 
-const relayRoot = "/run/understudy-proxy/"
-
-func (p *proxySession) relayDir() string { return relayRoot + p.instance }
-
-func (p *proxySession) relaySocket() string { return p.relayDir() + "/" + proxy.RelaySocketName }
+func (p *proxySession) relaySocket() string {
+	return p.instance.RelayDir() + "/" + proxy.RelaySocketName
+}
 
 func (p *proxySession) projectHas(name string) bool {
 	return exists(p.machine.Root(), filepath.Join(p.Compose.Dir, name))
@@ -67,7 +65,7 @@ func (p *proxySession) planCompose(ctx context.Context) error {
 		return err
 	}
 
-	if redis := project.Services[p.Compose.Service]; !redis.relaysTo(p.relayDir()) {
+	if redis := project.Services[p.Compose.Service]; !redis.relaysTo(p.instance.RelayDir()) {
 		p.warnOfChanges(redis)
 		p.override = override
 	}
@@ -87,9 +85,9 @@ func (p *proxySession) checkProject(project composeProject, overrideText string)
 	}
 
 	// The project lacks the relays of inactive profiles, and those of an override that it skips.
-	users := relayServices(overrideText, p.relayDir())
+	users := relayServices(overrideText, p.instance.RelayDir())
 	for name, service := range project.Services {
-		if service.relayDir() == p.relayDir() {
+		if service.relayDir() == p.instance.RelayDir() {
 			users = append(users, name)
 		}
 	}
@@ -117,7 +115,7 @@ func (p *proxySession) warnOfChanges(redis composeService) {
 	if port := redis.option("--port"); port != "" && port != "6379" {
 		p.printf("warning: the old Redis has a --port other than 6379: append --listen=:PORT to the override's command")
 	}
-	if dir := redis.relayDir(); dir != "" && dir != p.relayDir() {
+	if dir := redis.relayDir(); dir != "" && dir != p.instance.RelayDir() {
 		p.printf("warning: service %s has been using the proxy %s, whose keys it will no longer see",
 			p.Compose.Service, filepath.Base(dir))
 	}
@@ -127,19 +125,19 @@ func (c *ComposeOptions) keepsPassword() bool { return c.Password == "" && !c.No
 
 // checkRelaySocket verifies that the operator has decided on the socket's password, and that the relay could connect.
 func (p *proxySession) checkRelaySocket(ctx context.Context) error {
-	if p.Compose.keepsPassword() && !exists(p.machine.Root(), p.configFile(proxy.RelayPasswordName)) {
+	if p.Compose.keepsPassword() && !exists(p.machine.Root(), p.instance.ConfigFile(proxy.RelayPasswordName)) {
 		return reject("--compose needs the password that the application sends to Redis: " +
 			"add --compose-password-file FILE, or --compose-no-password if it sends none")
 	}
 
 	// The setting applies to all of a unit's sockets.
-	group, err := p.machine.Run(ctx, "systemctl", "show", "--value", "--property", "SocketGroup", p.socket())
+	group, err := p.machine.Run(ctx, "systemctl", "show", "--value", "--property", "SocketGroup", p.instance.Socket())
 	if err != nil {
 		return err
 	}
 	if !slices.Contains([]string{"", "root", "0"}, group) {
 		return reject("%[1]s has SocketGroup=%[2]s, which would keep the relay out: "+
-			"find that line with systemctl cat %[1]s, remove it, and run systemctl daemon-reload", p.socket(), group)
+			"find that line with systemctl cat %[1]s, remove it, and run systemctl daemon-reload", p.instance.Socket(), group)
 	}
 	return nil
 }
@@ -153,7 +151,7 @@ func (p *proxySession) writeRelay(ctx context.Context) (socketAdded, passwordCha
 	// A password that is kept is still passed on, because a killed run may not have set the file's group.
 	password := p.Compose.Password
 	if p.Compose.keepsPassword() {
-		if password, err = readOptional(p.machine.Root(), p.configFile(proxy.RelayPasswordName)); err != nil {
+		if password, err = readOptional(p.machine.Root(), p.instance.ConfigFile(proxy.RelayPasswordName)); err != nil {
 			return false, false, err
 		}
 	}
@@ -166,7 +164,7 @@ func (p *proxySession) writeRelay(ctx context.Context) (socketAdded, passwordCha
 	}
 
 	// systemd reads drop-ins in alphabetical order, so listen.conf, which discards earlier addresses, keeps this one.
-	socketAdded, err = p.update(dropIn(p.socket(), "relay"), "[Socket]\nListenStream="+p.relaySocket()+"\n", 0o644)
+	socketAdded, err = p.update(dropIn(p.instance.Socket(), "relay"), "[Socket]\nListenStream="+p.relaySocket()+"\n", 0o644)
 	return socketAdded, passwordChanged, err
 }
 
@@ -179,7 +177,7 @@ func (p *proxySession) writeOverride(ctx context.Context) error {
 	var hasSettings bool
 	err := p.changes.editFile(p.override, func(text string) string {
 		hasSettings = hasOwnLines(text)
-		return withRelay(text, p.Compose.Service, p.relayDir())
+		return withRelay(text, p.Compose.Service, p.instance.RelayDir())
 	})
 	if err != nil {
 		return err
@@ -190,7 +188,7 @@ func (p *proxySession) writeOverride(ctx context.Context) error {
 		return reject("the project does not load with the relay in %s. %v", p.override, err)
 	}
 
-	if project.Services[p.Compose.Service].relaysTo(p.relayDir()) {
+	if project.Services[p.Compose.Service].relaysTo(p.instance.RelayDir()) {
 		p.printf("the relay is in %s. Wherever you use -f or COMPOSE_FILE, list that file last", p.override)
 	} else {
 		p.printf("warning: Compose skips or overrides the relay in %[1]s, so the old Redis would keep running. "+

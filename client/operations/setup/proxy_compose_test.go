@@ -9,13 +9,15 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/sys/proxyunit"
 )
 
 const (
 	composeURL      = "redis://:" + sharedPassword + "@127.0.0.1:20001"
 	mainFile        = "/srv/docker-compose.yml"
 	composeOverride = "/srv/docker-compose.override.yml"
-	relayPassword   = proxyConfigDir + "shop/relay-password"
+	relayPassword   = proxyunit.ConfigRoot + "shop/relay-password"
 )
 
 // newComposeHost returns a host with a fake Compose. compose_project_test.go has the tests with the real one.
@@ -115,7 +117,7 @@ func TestInstallCompose_OnlyAppendsToOverride(t *testing.T) {
 		h.options.Compose.Run = h.fakeCompose
 		for range 2 {
 			h.installs(composeURL)
-			require.Equal(t, own+withRelay("", "cache", relayRoot+"shop"), h.read(file))
+			require.Equal(t, own+withRelay("", "cache", proxyunit.RelayRoot+"shop"), h.read(file))
 		}
 		after, err := os.Stat(h.root + file)
 		require.NoError(t, err)
@@ -130,9 +132,9 @@ func TestInstallCompose_OnlyAppendsToOverride(t *testing.T) {
 // A production host lists its files, and so skips the override that the project keeps for development.
 func TestInstallCompose_WarnsOfSkippedSettings(t *testing.T) {
 	for own, wantWarning := range map[string]bool{
-		"":                                       false,
-		withRelay("", "queue", relayRoot+"jobs"): false,
-		"services: {web: {environment: [DEBUG=1]}}": true,
+		"": false,
+		withRelay("", "queue", proxyunit.RelayRoot+"jobs"): false,
+		"services: {web: {environment: [DEBUG=1]}}":        true,
 	} {
 		h := newComposeHost(t)
 		h.write(composeOverride, own)
@@ -143,11 +145,11 @@ func TestInstallCompose_WarnsOfSkippedSettings(t *testing.T) {
 }
 
 func TestWithRelay_ReplacesOnlyOwnDocument(t *testing.T) {
-	text := withRelay(withRelay("", "redis", relayRoot+"first"), "redis-cache", relayRoot+"second")
+	text := withRelay(withRelay("", "redis", proxyunit.RelayRoot+"first"), "redis-cache", proxyunit.RelayRoot+"second")
 	text = strings.ReplaceAll(text, "relay.sock", "relay.sock, --listen=:6380")
 
-	require.Equal(t, strings.Replace(text, "first", "new", 1), withRelay(text, "redis", relayRoot+"new"))
-	require.Equal(t, strings.Replace(text, "second", "new", 1), withRelay(text, "redis-cache", relayRoot+"new"))
+	require.Equal(t, strings.Replace(text, "first", "new", 1), withRelay(text, "redis", proxyunit.RelayRoot+"new"))
+	require.Equal(t, strings.Replace(text, "second", "new", 1), withRelay(text, "redis-cache", proxyunit.RelayRoot+"new"))
 }
 
 // Another account plants an entry, before the installer starts or after its checks.

@@ -12,54 +12,48 @@ import (
 	"slices"
 	"strings"
 
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/transport/secure"
 )
 
-// installedProxies returns the sorted names of the machine's instances, including partly installed or removed ones.
-func installedProxies(m Machine) []string {
-	names := slices.Collect(maps.Keys(systemd.Root(m.Root()).Proxies()))
-	entries, _ := os.ReadDir(filepath.Join(m.Root(), proxyConfigDir)) // It is missing before the first installation.
+// installedProxies returns the machine's instances in order, including partly installed or removed ones.
+func installedProxies(m Machine) []proxyunit.Instance {
+	instances := slices.Collect(maps.Keys(proxyunit.Installed(systemd.Root(m.Root()))))
+	entries, _ := os.ReadDir(filepath.Join(m.Root(), proxyunit.ConfigRoot)) // It is missing before the first installation.
 	for _, entry := range entries {
 		if entry.IsDir() {
-			names = append(names, entry.Name())
+			instances = append(instances, proxyunit.Instance(entry.Name()))
 		}
 	}
 
-	slices.Sort(names)
-	return slices.Compact(names)
+	slices.Sort(instances)
+	return slices.Compact(instances)
 }
 
 // findProxy returns the instance that has this name, or that the installer created for it.
-func findProxy(m Machine, name string) (instance string, err error) {
+func findProxy(m Machine, name string) (proxyunit.Instance, error) {
 	installed := installedProxies(m)
-	for _, instance := range []string{name, systemd.ProxyInstance(name)} {
+	for _, instance := range []proxyunit.Instance{proxyunit.Instance(name), proxyunit.InstanceFor(name)} {
 		if slices.Contains(installed, instance) {
 			return instance, nil
 		}
 	}
 
-	for i, instance := range installed {
-		installed[i] = proxyName(m, instance)
+	var names []string
+	for _, instance := range installed {
+		names = append(names, instance.Name(installedUser(m, instance)))
 	}
-	list := cmp.Or(strings.Join(installed, ", "), "none")
-	return "", reject("this machine has no proxy %s. Installed proxies: %s", name, list)
+	return "", reject("this machine has no proxy %s. Installed proxies: %s", name, cmp.Or(strings.Join(names, ", "), "none"))
 }
 
-// proxyName returns the name that an instance was installed with. That differs if systemd does not allow it, and then only
-// the login's user NAME.MACHINE records it.
-func proxyName(m Machine, instance string) string {
-	login, err := secure.ReadLoginFile(filepath.Join(m.Root(), proxyConfigDir, instance, "login"))
+// installedUser returns the user of an instance's login, or "" if that is unreadable.
+func installedUser(m Machine, instance proxyunit.Instance) string {
+	login, err := secure.ReadLoginFile(filepath.Join(m.Root(), instance.ConfigFile("login")))
 	if err != nil {
-		return instance
+		return ""
 	}
-
-	for i, c := range login.User {
-		if c == '.' && systemd.ProxyInstance(login.User[:i]) == instance {
-			return login.User[:i]
-		}
-	}
-	return instance
+	return login.User
 }
 
 // openProxy locks the machine in order to change an installed proxy. The caller must call close.
@@ -74,11 +68,11 @@ func openProxy(m Machine, name string, out io.Writer) (*proxySession, error) {
 		s.close()
 		return nil, err
 	}
-	p.installed, _ = secure.ReadLoginFile(p.changes.path(p.configFile("login"))) // A broken proxy must be removable.
-	if p.instance == name {
-		p.Name = proxyName(m, name)
+	p.installed, _ = secure.ReadLoginFile(p.changes.path(p.instance.ConfigFile("login"))) // A broken proxy must be removable.
+	if string(p.instance) == name {
+		p.Name = p.instance.Name(installedUser(m, p.instance))
 	}
-	if p.env.text, err = readOptional(m.Root(), p.configFile("proxy.env")); err != nil {
+	if p.env.text, err = readOptional(m.Root(), p.instance.ConfigFile("proxy.env")); err != nil {
 		s.close()
 		return nil, err
 	}
@@ -87,7 +81,7 @@ func openProxy(m Machine, name string, out io.Writer) (*proxySession, error) {
 
 // stopUnits disables and stops the instance. The socket comes first, because a connection would start the service again.
 func (p *proxySession) stopUnits(ctx context.Context) error {
-	for _, unit := range []string{p.socket(), p.service()} {
+	for _, unit := range []string{p.instance.Socket(), p.instance.Service()} {
 		for _, verb := range []string{"disable", "stop"} {
 			if err := p.changes.systemctl(ctx, verb, unit); err != nil && hasUnit(p.machine, unitName(kindProxy)) {
 				return err
@@ -97,7 +91,9 @@ func (p *proxySession) stopUnits(ctx context.Context) error {
 	return nil
 }
 
-func (p *proxySession) hasRelay() bool { return exists(p.machine.Root(), dropIn(p.socket(), "relay")) }
+func (p *proxySession) hasRelay() bool {
+	return exists(p.machine.Root(), dropIn(p.instance.Socket(), "relay"))
+}
 
 // ProxyURL returns the Redis URL at which this machine reaches an installed proxy.
 func ProxyURL(m Machine, name string) (string, error) {
@@ -106,7 +102,7 @@ func ProxyURL(m Machine, name string) (string, error) {
 		return "", err
 	}
 
-	text, err := readOptional(m.Root(), proxyConfigDir+instance+"/redis.env")
+	text, err := readOptional(m.Root(), instance.ConfigFile("redis.env"))
 	redisURL := settings{text: text}.get("REDIS_URL")
 	switch {
 	case errors.Is(err, fs.ErrPermission):
@@ -116,7 +112,7 @@ func ProxyURL(m Machine, name string) (string, error) {
 	}
 
 	// With --expose-as, the saved address may resolve only in containers, or lead to another machine.
-	address := systemd.Root(m.Root()).Proxies()[instance].Address
+	address := proxyunit.Installed(systemd.Root(m.Root()))[instance].Address
 	if credentials, _, ok := strings.Cut(redisURL, "@"); ok && addrPort(address) != "" {
 		redisURL = credentials + "@" + address
 	}
@@ -127,9 +123,8 @@ func ProxyURL(m Machine, name string) (string, error) {
 // the caller cannot read its login.
 func ProxyOfUser(m Machine, user string) string {
 	for _, instance := range installedProxies(m) {
-		name := proxyName(m, instance)
-		login, err := secure.ReadLoginFile(filepath.Join(m.Root(), proxyConfigDir, instance, "login"))
-		if err == nil && login.User == user && strings.HasPrefix(user, name+".") {
+		name := instance.Name(user)
+		if installedUser(m, instance) == user && strings.HasPrefix(user, name+".") {
 			return name
 		}
 	}

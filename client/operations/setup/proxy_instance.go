@@ -6,7 +6,7 @@ import (
 	"io/fs"
 	"slices"
 
-	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/secure"
 )
 
@@ -16,10 +16,10 @@ func (p *proxySession) chooseInstance() error {
 		return p.chooseNamedInstance()
 	}
 
-	p.instance = systemd.ProxyInstance(p.Login.User)
+	p.instance = proxyunit.InstanceFor(p.Login.User)
 	var conflict error
 	for _, name := range p.candidateInstances() {
-		login, err := secure.ReadLoginFile(p.changes.path(proxyConfigDir + name + "/login"))
+		login, err := secure.ReadLoginFile(p.changes.path(name.ConfigFile("login")))
 		switch {
 		case err != nil:
 		case login.User == p.Login.User && isSameCluster(login, p.Login):
@@ -28,7 +28,7 @@ func (p *proxySession) chooseInstance() error {
 			return nil
 		case name == p.instance:
 			conflict = reject("%s has the login of another user or cluster: add a user with another name, "+
-				"or delete %s to replace it", p.service(), p.configFile("login"))
+				"or delete %s to replace it", p.instance.Service(), p.instance.ConfigFile("login"))
 		}
 	}
 	return conflict
@@ -36,9 +36,9 @@ func (p *proxySession) chooseInstance() error {
 
 // chooseNamedInstance finds the instance that is named after the application, or whose user is, or names a new one.
 func (p *proxySession) chooseNamedInstance() error {
-	p.instance = systemd.ProxyInstance(p.Name)
+	p.instance = proxyunit.InstanceFor(p.Name)
 	for _, name := range p.candidateInstances() {
-		login, err := secure.ReadLoginFile(p.changes.path(proxyConfigDir + name + "/login"))
+		login, err := secure.ReadLoginFile(p.changes.path(name.ConfigFile("login")))
 		switch {
 		case err == nil && (name == p.instance || login.User == p.Name || login.User == p.machineUser()):
 			p.instance = name
@@ -53,8 +53,8 @@ func (p *proxySession) chooseNamedInstance() error {
 }
 
 // candidateInstances returns p.instance, followed by the instances that exist.
-func (p *proxySession) candidateInstances() []string {
-	return append([]string{p.instance}, installedProxies(p.machine)...)
+func (p *proxySession) candidateInstances() []proxyunit.Instance {
+	return append([]proxyunit.Instance{p.instance}, installedProxies(p.machine)...)
 }
 
 // isSameCluster reports whether two logins have anything in common. Each part can change during a cluster's life.

@@ -19,7 +19,7 @@ import (
 const finishAdvice = "Once the application has the new URL, run understudy proxy --rotate %s --finish"
 
 func (p *proxySession) passwordFile() string {
-	return cmp.Or(p.flag("local-password-file"), proxyStateDir+p.instance+"/local-password")
+	return cmp.Or(p.flag("local-password-file"), p.instance.StateDir()+"/local-password")
 }
 
 func (p *proxySession) hasNoPassword() bool {
@@ -99,7 +99,7 @@ func (p *proxySession) addPassword(ctx context.Context, address string) error {
 		if err := p.changes.writeFile(p.passwordFile(), text, 0o600); err != nil {
 			return err
 		}
-		p.printf("added the password, and the previous one stays valid. "+finishAdvice, cmp.Or(p.Name, p.instance))
+		p.printf("added the password, and the previous one stays valid. "+finishAdvice, cmp.Or(p.Name, string(p.instance)))
 	}
 	return p.awaitPassword(ctx, address, p.Password, true)
 }
@@ -107,7 +107,7 @@ func (p *proxySession) addPassword(ctx context.Context, address string) error {
 // awaitPassword waits until the proxy at address has reloaded its passwords, and so accepts or rejects password as wanted.
 func (p *proxySession) awaitPassword(ctx context.Context, address, password string, wantAccepted bool) error {
 	// A stopped proxy reads the file when it starts. Until then, any local user could hold its port and receive the password.
-	if !p.changes.isActive(ctx, p.socket()) {
+	if !p.changes.isActive(ctx, p.instance.Socket()) {
 		return ctx.Err()
 	}
 
@@ -120,7 +120,7 @@ func (p *proxySession) awaitPassword(ctx context.Context, address, password stri
 		}
 
 		if wake.Sleep(ctx, proxy.ReloadInterval/2) != nil {
-			return unavailable("the proxy has not reloaded %s: see journalctl -u %s", p.passwordFile(), p.service())
+			return unavailable("the proxy has not reloaded %s: see journalctl -u %s", p.passwordFile(), p.instance.Service())
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/safepath"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/transport/wire"
 )
@@ -39,7 +40,7 @@ func RemoveProxy(ctx context.Context, m Machine, name string, out io.Writer) err
 	}
 
 	// That job discards its errors, so the operator would learn of them only from a false alarm.
-	if job, _ := readOptional(m.Root(), deadManSwitch); strings.Contains(job, p.configFile("redis.env")) {
+	if job, _ := readOptional(m.Root(), deadManSwitch); strings.Contains(job, p.instance.ConfigFile("redis.env")) {
 		p.printf("warning: the dead man's switch in %s checks this proxy, and will raise an alarm: "+
 			"name another proxy there, or delete the file and its check", deadManSwitch)
 	}
@@ -119,16 +120,16 @@ func (p *proxySession) ownsUser(ctx context.Context, status wire.Cluster) bool {
 // deleteFiles deletes everything that the installer, systemd and the stopped proxy have created for the instance.
 func (p *proxySession) deleteFiles(ctx context.Context) error {
 	// A rerun finds the instance by this directory, so it must exist until the end.
-	if err := p.changes.mkdirParent(p.changes.path(p.configFile("login"))); err != nil {
+	if err := p.changes.mkdirParent(p.changes.path(p.instance.ConfigFile("login"))); err != nil {
 		return err
 	}
 
-	names := []string{proxyStateDir + p.instance, proxyPrivateDir + p.instance, p.relayDir(), p.installMarker()}
-	address := systemd.Root(p.machine.Root()).Proxies()[p.instance].Address
+	names := []string{p.instance.StateDir(), p.instance.PrivateDir(), p.instance.RelayDir(), p.installMarker()}
+	address := proxyunit.Installed(systemd.Root(p.machine.Root()))[p.instance].Address
 	if info, err := os.Lstat(p.changes.path(address)); err == nil && info.Mode()&fs.ModeSocket != 0 {
 		names = append(names, address)
 	}
-	for _, unit := range []string{p.service(), p.socket()} {
+	for _, unit := range []string{p.instance.Service(), p.instance.Socket()} {
 		_ = p.changes.systemctl(ctx, "reset-failed", unit) // This fails if systemd has already forgotten the unit.
 		names = append(names, "/etc/systemd/system/"+unit+".d", "/etc/systemd/system.control/"+unit+".d")
 	}
@@ -141,7 +142,7 @@ func (p *proxySession) deleteFiles(ctx context.Context) error {
 	if err := p.changes.systemctl(ctx, "daemon-reload"); err != nil {
 		return err
 	}
-	return removeTree(p.changes.path(proxyConfigDir + p.instance))
+	return removeTree(p.changes.path(proxyunit.ConfigRoot + string(p.instance)))
 }
 
 // removeTree removes name and its contents, if it exists. It removes links without following them.

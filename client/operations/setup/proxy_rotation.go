@@ -94,7 +94,7 @@ func (r rotation) begin(ctx context.Context, supplied string) (redisURL string, 
 	// The installer prefers the login's password, and a proxy that has lost its state starts with it.
 	if login := *r.installed; login.Proxy.Password != "" {
 		login.Proxy.Password = r.Password
-		if _, err := r.update(r.configFile("login"), string(login.Text()), 0o640); err != nil {
+		if _, err := r.update(r.instance.ConfigFile("login"), string(login.Text()), 0o640); err != nil {
 			return "", err
 		}
 	}
@@ -119,13 +119,13 @@ func (r rotation) begin(ctx context.Context, supplied string) (redisURL string, 
 
 func (r rotation) finish(ctx context.Context) error {
 	// After an interrupted rotation, the application cannot have the latest password yet.
-	saved, err := readOptional(r.machine.Root(), r.configFile("redis.env"))
+	saved, err := readOptional(r.machine.Root(), r.instance.ConfigFile("redis.env"))
 	if err != nil {
 		return err
 	}
 	if len(r.passwords) > 1 && !strings.Contains(saved, r.urlWithPassword(r.address, r.latest())) {
 		return reject("%s lacks the latest password, so the application would lose its access: "+
-			"run understudy proxy --rotate %s first", r.configFile("redis.env"), r.Name)
+			"run understudy proxy --rotate %s first", r.instance.ConfigFile("redis.env"), r.Name)
 	}
 
 	if _, err := r.update(r.passwordFile(), r.latest()+"\n", 0o600); err != nil {
@@ -137,7 +137,7 @@ func (r rotation) finish(ctx context.Context) error {
 		}
 	}
 	r.printf("proxy %s now has only the latest password. Open connections stay logged in: "+
-		"after a leak, run systemctl restart %s", r.Name, r.service())
+		"after a leak, run systemctl restart %s", r.Name, r.instance.Service())
 	return nil
 }
 

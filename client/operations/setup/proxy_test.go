@@ -16,7 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 )
@@ -95,7 +95,7 @@ func (h *proxyHost) Run(_ context.Context, _ string, args ...string) (out string
 		}
 		h.active[unit] = true
 		if unit == "understudy-proxy@shop.service" {
-			h.write(proxyStateDir+"shop/local-password", sharedPassword)
+			h.write(proxyunit.StateRoot+"shop/local-password", sharedPassword)
 			err, h.startErr = h.startErr, nil
 		}
 	}
@@ -134,7 +134,7 @@ func TestInstallProxy_RestartsOnlyForNewSettings(t *testing.T) {
 	h.listenErr = syscall.EADDRINUSE // by the service itself
 	h.options.Login.Password, _ = access.NewPassword("shop")
 	h.installs(url)
-	require.Contains(t, h.read(proxyConfigDir+"shop/login"), h.options.Login.Password)
+	require.Contains(t, h.read(proxyunit.ConfigRoot+"shop/login"), h.options.Login.Password)
 	require.Zero(t, h.restarts)
 
 	h.options.Flags = map[string]string{"map": "orders"}
@@ -145,7 +145,7 @@ func TestInstallProxy_RestartsOnlyForNewSettings(t *testing.T) {
 	h.options.Listen = []string{"0.0.0.0:20001"}
 	h.startErr = errors.New("failed")
 	h.fails("failed to start")
-	require.Equal(t, "PROXY_FLAGS=--timeout=2m0s --map=orders\n", h.read(proxyConfigDir+"shop/proxy.env"))
+	require.Equal(t, "PROXY_FLAGS=--timeout=2m0s --map=orders\n", h.read(proxyunit.ConfigRoot+"shop/proxy.env"))
 	require.Len(t, h.active, 2)
 
 	h.options.Login = newLogin(t, "staging:8080")
@@ -165,28 +165,28 @@ func TestInstallProxy_LeavesNothingOnFailure(t *testing.T) {
 		h.fails(wantText)
 
 		require.NoDirExists(t, h.root+"/etc")
-		require.NoFileExists(t, h.root+proxyStateDir+"shop/local-password")
+		require.NoFileExists(t, h.root+proxyunit.StateRoot+"shop/local-password")
 		require.Empty(t, h.active)
 	}
 }
 
 func TestInstallProxy_KeepsManualService(t *testing.T) {
 	h := newProxyHost(t)
-	h.write(proxyConfigDir+"web/login", string(h.options.Login.Text()))
-	h.write(proxyConfigDir+"web/proxy.env", `PROXY_FLAGS="--timeout 1m --local-password-file /etc/password"`+"\n")
+	h.write(proxyunit.ConfigRoot+"web/login", string(h.options.Login.Text()))
+	h.write(proxyunit.ConfigRoot+"web/proxy.env", `PROXY_FLAGS="--timeout 1m --local-password-file /etc/password"`+"\n")
 	h.write("/etc/password", "my/own@$password\n")
 	h.options.Flags = map[string]string{"timeout": "2m0s"}
 
 	h.installs("redis://:my%2Fown%40%24password@127.0.0.1:7379")
 	require.Regexp(t, "keeps its port 7379.*\n.*keeps the local password", h.out.String())
-	require.Equal(t, "PROXY_FLAGS=--local-password-file /etc/password --timeout=2m0s\n", h.read(proxyConfigDir+"web/proxy.env"))
+	require.Equal(t, "PROXY_FLAGS=--local-password-file /etc/password --timeout=2m0s\n", h.read(proxyunit.ConfigRoot+"web/proxy.env"))
 }
 
 func TestInstanceName_IsValidInAccount(t *testing.T) {
-	names := map[string]bool{}
+	names := map[proxyunit.Instance]bool{}
 	for _, user := range []string{"a-b", "a.b", strings.Repeat("a", 21), strings.Repeat("a", 22)} {
-		require.Regexp(t, `^[\w-]{1,20}$`, systemd.ProxyInstance(user))
-		names[systemd.ProxyInstance(user)] = true
+		require.Regexp(t, `^[\w-]{1,20}$`, proxyunit.InstanceFor(user))
+		names[proxyunit.InstanceFor(user)] = true
 	}
 	require.Len(t, names, 4)
 }
@@ -195,7 +195,7 @@ func TestInstallProxy_ChecksFlagsFirst(t *testing.T) {
 	const env = `PROXY_FLAGS=--local-password-file "/a b"` + "\n"
 	h := newProxyHost(t)
 	h.installs("redis://:" + sharedPassword + "@127.0.0.1:20001")
-	h.write(proxyConfigDir+"shop/proxy.env", env)
+	h.write(proxyunit.ConfigRoot+"shop/proxy.env", env)
 
 	h.write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "1024\n")
 	h.listenErr = syscall.EADDRINUSE
@@ -213,7 +213,7 @@ func TestInstallProxy_ChecksFlagsFirst(t *testing.T) {
 	h.fails("conflict")
 
 	require.Zero(t, h.restarts)
-	require.Equal(t, env, h.read(proxyConfigDir+"shop/proxy.env"))
+	require.Equal(t, env, h.read(proxyunit.ConfigRoot+"shop/proxy.env"))
 }
 
 func TestInstallProxy_ChecksFlagsOnlyForRestart(t *testing.T) {
@@ -244,9 +244,9 @@ func TestInstallProxy_RejectsMoveToForeignAddress(t *testing.T) {
 
 // A rotation keeps only the last password when it finishes, so that must be the one in the URL.
 func TestInstallProxy_PrintsLastPassword(t *testing.T) {
-	const file, other = proxyStateDir + "web/local-password", "another-local-password"
+	const file, other = proxyunit.StateRoot + "web/local-password", "another-local-password"
 	h := newProxyHost(t)
-	h.write(proxyConfigDir+"web/login", string(h.options.Login.Text()))
+	h.write(proxyunit.ConfigRoot+"web/login", string(h.options.Login.Text()))
 
 	h.write(file, other)
 	h.installs("redis://:" + sharedPassword + "@127.0.0.1:7379")

@@ -10,13 +10,14 @@ import (
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/safepath"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/wake"
 )
 
 func dropIn(unit, name string) string { return "/etc/systemd/system/" + unit + ".d/" + name + ".conf" }
 
 func (p *proxySession) installMarker() string {
-	return "/run/understudy-proxy-" + p.instance + ".installing"
+	return "/run/understudy-proxy-" + string(p.instance) + ".installing"
 }
 
 // start writes the files and starts the units.
@@ -60,15 +61,15 @@ func (p *proxySession) startUnits(ctx context.Context, restartSocket, restartSer
 	}
 
 	// Restarting the socket interrupts the service, which then appears inactive. Make starting it a rollback's last step.
-	if restartSocket && p.changes.isActive(ctx, p.service()) {
-		running := unitState{name: p.service(), enabled: true, active: true}
+	if restartSocket && p.changes.isActive(ctx, p.instance.Service()) {
+		running := unitState{name: p.instance.Service(), enabled: true, active: true}
 		defer func() { p.changes.units = append(p.changes.units, running) }()
 	}
 
-	if err := p.changes.start(ctx, p.socket(), restartSocket); err != nil {
+	if err := p.changes.start(ctx, p.instance.Socket(), restartSocket); err != nil {
 		return err
 	}
-	return p.changes.start(ctx, p.service(), restartSocket || restartService)
+	return p.changes.start(ctx, p.instance.Service(), restartSocket || restartService)
 }
 
 func (p *proxySession) writeSocket() (changed bool, err error) {
@@ -76,13 +77,13 @@ func (p *proxySession) writeSocket() (changed bool, err error) {
 		return false, nil
 	}
 	text := "[Socket]\nListenStream=\nListenStream=" + strings.Join(p.addresses, "\nListenStream=") + "\n"
-	return p.update(dropIn(p.socket(), "listen"), text, 0o644)
+	return p.update(dropIn(p.instance.Socket(), "listen"), text, 0o644)
 }
 
 func (p *proxySession) writeFlags() (changed bool, err error) {
 	if p.Memory != 0 {
 		text := fmt.Sprintf("[Service]\nMemoryMax=%d\n", 2*p.Memory)
-		if _, err := p.update(dropIn(p.service(), "memory"), text, 0o644); err != nil {
+		if _, err := p.update(dropIn(p.instance.Service(), "memory"), text, 0o644); err != nil {
 			return false, err
 		}
 	}
@@ -90,12 +91,12 @@ func (p *proxySession) writeFlags() (changed bool, err error) {
 	if p.env.text == "" {
 		return false, nil
 	}
-	return p.update(p.configFile("proxy.env"), p.env.text, 0o644)
+	return p.update(p.instance.ConfigFile("proxy.env"), p.env.text, 0o644)
 }
 
 // writeLogin installs the login. If it replaces one that was just revoked, a rollback keeps it for the running proxy.
 func (p *proxySession) writeLogin(ctx context.Context) error {
-	isPermanent := p.access.removeUser && p.changes.isActive(ctx, p.service())
+	isPermanent := p.access.removeUser && p.changes.isActive(ctx, p.instance.Service())
 	earlier := p.changes.files
 
 	_, err := p.writeCredential(ctx, "login", string(p.Login.Text()))
@@ -107,11 +108,11 @@ func (p *proxySession) writeLogin(ctx context.Context) error {
 
 // writeCredential updates a file in the instance's directory that only root and the proxy may read.
 func (p *proxySession) writeCredential(ctx context.Context, base, text string) (changed bool, err error) {
-	name := p.configFile(base)
+	name := p.instance.ConfigFile(base)
 	if changed, err = p.update(name, text, 0o600); err != nil {
 		return false, err
 	}
-	if _, err := p.machine.Run(ctx, "chgrp", proxyGroup, p.changes.path(name)); err != nil {
+	if _, err := p.machine.Run(ctx, "chgrp", proxyunit.Group, p.changes.path(name)); err != nil {
 		return false, err
 	}
 	return changed, os.Chmod(p.changes.path(name), 0o640)
@@ -142,7 +143,7 @@ func (p *proxySession) awaitReady(ctx context.Context) (string, error) {
 		}
 
 		if wake.Sleep(ctx, 100*time.Millisecond) != nil {
-			return "", unavailable("%v: see journalctl -u %s", err, p.service())
+			return "", unavailable("%v: see journalctl -u %s", err, p.instance.Service())
 		}
 	}
 }

@@ -3,9 +3,11 @@ package setup
 import (
 	"cmp"
 	"net"
+	"regexp"
 	"slices"
 	"strings"
 
+	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -46,44 +48,8 @@ type settings struct {
 // setting is a variable assignment. The value must not require quoting.
 type setting struct{ key, value string }
 
-// lines returns the logical lines, including their terminators. A trailing backslash continues a line, except in a
-// comment.
-func (s settings) lines() (all []string) {
-	continued := false
-	for line := range strings.Lines(s.text) {
-		if continued {
-			all[len(all)-1] += line
-		} else {
-			all = append(all, line)
-		}
-		first := strings.TrimSpace(all[len(all)-1])
-		continued = strings.HasSuffix(line, "\\\n") && first[0] != '#' && first[0] != ';'
-	}
-	return all
-}
-
-// parseAssignment returns the value that line assigns to key, and reports whether it assigns to key.
-func parseAssignment(line, key string) (value string, ok bool) {
-	name, value, ok := strings.Cut(line, "=")
-	if !ok || strings.TrimSpace(name) != key {
-		return "", false
-	}
-	value = strings.TrimSpace(strings.ReplaceAll(value, "\\\n", ""))
-	if n := len(value); n >= 2 && value[0] == value[n-1] && (value[0] == '"' || value[0] == '\'') {
-		value = value[1 : n-1]
-	}
-	return value, true
-}
-
 // get returns the value of the last assignment to key, or "" if there is none.
-func (s settings) get(key string) string {
-	for _, line := range slices.Backward(s.lines()) {
-		if value, ok := parseAssignment(line, key); ok {
-			return value
-		}
-	}
-	return ""
-}
+func (s settings) get(key string) string { return systemd.ParseEnvironment(s.text)[key].Value }
 
 // list returns the elements of a comma-separated variable.
 func (s settings) list(key string) []string {
@@ -93,15 +59,17 @@ func (s settings) list(key string) []string {
 // with returns a copy of s with v applied. It replaces the effective assignment, or else the package's commented-out
 // line, so that the value stays next to its documentation. Other lines are preserved.
 func (s settings) with(v setting) settings {
-	lines, line := s.lines(), v.key+"="+v.value+"\n"
-	for _, key := range []string{v.key, "#" + v.key} {
-		for i := range slices.Backward(lines) {
-			if _, ok := parseAssignment(lines[i], key); ok {
-				lines[i] = line
-				return settings{s.kind, strings.Join(lines, "")}
-			}
-		}
+	line := v.key + "=" + v.value + "\n"
+	if old, ok := systemd.ParseEnvironment(s.text)[v.key]; ok {
+		return settings{s.kind, s.text[:old.Start] + line + s.text[old.End:]}
 	}
+
+	commented := regexp.MustCompile(`(?m)^[ \t]*#` + v.key + `[ \t]*=.*\n?`)
+	if all := commented.FindAllStringIndex(s.text, -1); all != nil {
+		last := all[len(all)-1]
+		return settings{s.kind, s.text[:last[0]] + line + s.text[last[1]:]}
+	}
+
 	if s.text != "" && !strings.HasSuffix(s.text, "\n") {
 		line = "\n" + line
 	}

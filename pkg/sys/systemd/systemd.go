@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 )
 
 // Root is the root directory of a machine: "/", except in tests.
@@ -32,26 +33,39 @@ func (r Root) IsEnabled(unit string) bool {
 	})
 }
 
+// BootID returns the ID of the machine's current boot as systemd formats it, or "" if it is unknown. A service's sandbox
+// may show another ID, so the units pass theirs in a variable instead.
+func (r Root) BootID() string {
+	id, _ := os.ReadFile(r.Path("/proc/sys/kernel/random/boot_id"))
+	return strings.ReplaceAll(strings.TrimSpace(string(id)), "-", "")
+}
+
 // assignment matches one assignment of an EnvironmentFile. A quoted or escaped value can span several lines.
-var assignment = regexp.MustCompile(`(?m)^[ \t]*(\w+)[ \t]*=[ \t]*('[^']*'|"(?s:\\.|[^"\\])*"|(?s:\\.|[^\n\\])*)(.*)`)
+var assignment = regexp.MustCompile(`(?m)^[ \t]*(\w+)[ \t]*=[ \t]*((?:'[^']*'|"(?s:\\.|[^"\\])*"|(?s:\\.|[^\n\\])*).*)\n?`)
 
-// plainValue matches a value without escapes, and captures it without its quotes and trailing space.
-var plainValue = regexp.MustCompile(`^(?:'([^']*)'|"([^"\\]*)"|([^'"\\]*?))\s*$`)
+// plainValue matches a value without escapes or partial quotes.
+var plainValue = regexp.MustCompile(`^(?:'[^']*'|"[^"\\]*"|[^'"\\]*)$`)
 
-// ReadEnvironment returns the variables of an EnvironmentFile. It omits values that have escapes or partial quotes,
-// because systemd's versions differ in how they read those.
-func (r Root) ReadEnvironment(name string) (map[string]string, error) {
-	text, err := os.ReadFile(r.Path(name))
-	if err != nil {
-		return nil, err
-	}
+// Variable is an assignment in an EnvironmentFile.
+type Variable struct {
+	Value string // without its outer quotes and its line continuations
+	// IsCertain is false if the value has escapes or partial quotes, because systemd's versions differ in how they read those.
+	IsCertain bool
+	// Start and End are the byte offsets of the assignment's lines, including the last line break.
+	Start, End int
+}
 
-	variables := map[string]string{}
-	for _, a := range assignment.FindAllStringSubmatch(string(text), -1) {
-		delete(variables, a[1]) // The last assignment wins.
-		if value := plainValue.FindStringSubmatch(a[2] + a[3]); value != nil {
-			variables[a[1]] = value[1] + value[2] + value[3]
+// ParseEnvironment returns the last assignment to each variable in the text of an EnvironmentFile.
+func ParseEnvironment(text string) map[string]Variable {
+	variables := map[string]Variable{}
+	for _, at := range assignment.FindAllStringSubmatchIndex(text, -1) {
+		name, written := text[at[2]:at[3]], strings.TrimSpace(text[at[4]:at[5]])
+
+		value := strings.TrimSpace(strings.ReplaceAll(written, "\\\n", ""))
+		if n := len(value); n >= 2 && value[0] == value[n-1] && (value[0] == '"' || value[0] == '\'') {
+			value = value[1 : n-1]
 		}
+		variables[name] = Variable{Value: value, IsCertain: plainValue.MatchString(written), Start: at[0], End: at[1]}
 	}
-	return variables, nil
+	return variables
 }

@@ -11,6 +11,7 @@ import (
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/operations/setup"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -101,7 +102,7 @@ func checkNotProxyUser(ctx context.Context, s framework.Session, user string) er
 	}
 	for _, node := range status.Nodes {
 		for _, proxy := range node.Proxies {
-			if proxy.Name+"."+node.Name == user && proxy.State != wire.ProxyMissing {
+			if proxyunit.User(proxy.Name, node.Name) == user && proxy.State != wire.ProxyMissing {
 				return reject(proxy.Name, node.Name)
 			}
 		}

@@ -19,7 +19,7 @@ import (
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 )
@@ -34,12 +34,12 @@ type proxyServices struct {
 	running map[string]framework.LocalProxy
 
 	mu        sync.Mutex
-	installed map[string]map[string]systemd.Proxy // by node
+	installed map[string]map[proxyunit.Instance]proxyunit.Proxy // by node
 }
 
 func (s *proxyServices) configure(node string, o *appnode.Options) {
 	o.Supervisor.BootID = "boot of " + node
-	o.InstalledProxies = func() map[string]systemd.Proxy {
+	o.InstalledProxies = func() map[proxyunit.Instance]proxyunit.Proxy {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return maps.Clone(s.installed[node])
@@ -56,7 +56,7 @@ func (s *proxyServices) setInstalled(node string, isInstalled bool) {
 
 	s.installed[node] = nil
 	if isInstalled {
-		s.installed[node] = map[string]systemd.Proxy{"shop": {Address: "127.0.0.1:7379", IsEnabled: true}}
+		s.installed[node] = map[proxyunit.Instance]proxyunit.Proxy{"shop": {Address: "127.0.0.1:7379", IsEnabled: true}}
 	}
 }
 
@@ -78,7 +78,7 @@ func (s *proxyServices) stop(node string) { require.NoError(s.T, s.running[node]
 func withProxyServices(t *testing.T, scenario func(t *testing.T, s *proxyServices, h *webhook)) {
 	t.Parallel()
 	s := &proxyServices{
-		logins: map[string]string{}, running: map[string]framework.LocalProxy{}, installed: map[string]map[string]systemd.Proxy{},
+		logins: map[string]string{}, running: map[string]framework.LocalProxy{}, installed: map[string]map[proxyunit.Instance]proxyunit.Proxy{},
 	}
 	o := installations()["bucket"]
 	o.Node = s.configure

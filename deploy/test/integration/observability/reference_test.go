@@ -20,8 +20,8 @@ import (
 	appnode "understudy.example/appnode/server"
 	"understudy.example/deploy/test/integration/framework"
 	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/spool"
-	"understudy.example/pkg/sys/systemd"
 )
 
 //nolint:lll // Markdown paragraphs are not wrapped.
@@ -87,7 +87,9 @@ func metricsReference(t *testing.T) string {
 		Node: func(_ string, o *appnode.Options) {
 			o.MaxBytes, o.Output = 64<<20, output
 			o.Supervisor.BootID = "boot"
-			o.InstalledProxies = func() map[string]systemd.Proxy { return map[string]systemd.Proxy{"shop": {Address: "127.0.0.1:1"}} }
+			o.InstalledProxies = func() map[proxyunit.Instance]proxyunit.Proxy {
+				return map[proxyunit.Instance]proxyunit.Proxy{"shop": {Address: "127.0.0.1:1"}}
+			}
 			o.DialProxy = func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }
 		},
 	})

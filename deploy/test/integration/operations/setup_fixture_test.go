@@ -23,6 +23,7 @@ import (
 	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/sys/flags"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/skew"
@@ -204,7 +205,7 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 		o.Monitors, o.Async, o.Fsync = strings.Split(env["MONITORS"], ","), env["ASYNC"] == "true", false
 		o.SegmentBytes = framework.SegmentBytes
 		o.Supervisor.BootID = systemd.Root(s.root).BootID()
-		o.InstalledProxies = systemd.Root(s.root).Proxies
+		o.InstalledProxies = func() map[proxyunit.Instance]proxyunit.Proxy { return proxyunit.Installed(systemd.Root(s.root)) }
 		o.DialProxy = proxyMachine{s}.Dial
 		o.Memory, _ = flags.ParseSize(env["MEMORY"]) // 0 if unset
 		return func(ctx context.Context) error { return appnode.Run(ctx, o) }

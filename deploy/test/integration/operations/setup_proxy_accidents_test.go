@@ -13,7 +13,7 @@ import (
 	"understudy.example/client/operations/setup"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 )
@@ -136,14 +136,14 @@ func TestRemoveProxy_AcceptsNameOfUnits(t *testing.T) {
 		o := setup.ProxyOptions{
 			Name: "shop.example.com", Listen: []string{"127.0.0.1:7400"}, CheckFlags: func(_, _ []string) error { return nil },
 		}
-		one.write("var/lib/understudy-proxy/"+systemd.ProxyInstance(o.Name)+"/local-password", framework.ProxyPassword)
+		one.write("var/lib/understudy-proxy/"+string(proxyunit.InstanceFor(o.Name))+"/local-password", framework.ProxyPassword)
 		_, err := setup.InstallProxy(t.Context(), one, o, io.Discard)
 		require.NoError(t, err)
 
 		require.ErrorContains(t, setup.RemoveProxy(t.Context(), one, "typo", io.Discard), o.Name)
 
 		var out strings.Builder
-		require.NoError(t, setup.RemoveProxy(t.Context(), one, systemd.ProxyInstance(o.Name), &out))
+		require.NoError(t, setup.RemoveProxy(t.Context(), one, string(proxyunit.InstanceFor(o.Name)), &out))
 		require.False(t, small.hasUser("shop.example.com.one"), "%v\n%s", err, &out)
 	})
 }
