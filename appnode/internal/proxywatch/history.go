@@ -17,8 +17,9 @@ const (
 
 // history turns the checks of one proxy into its state. It performs no I/O.
 type history struct {
-	proxy proxyunit.Proxy // zero if it is not installed
-	state wire.ProxyState
+	isInstalled bool
+	proxy       proxyunit.Proxy
+	state       wire.ProxyState
 
 	failures int // consecutive
 
@@ -27,7 +28,7 @@ type history struct {
 	restarts int
 }
 
-// countRestart records which process has responded. run is empty if none has, or if it is of version 0.10.0.
+// countRestart records which process has responded. run is empty if none has.
 func (h *history) countRestart(now time.Time, run string) {
 	switch {
 	case run == "":

@@ -62,16 +62,19 @@ func (w *Watcher) Statuses() []wire.ProxyStatus {
 	return nil
 }
 
-// Host returns this machine's identity if user belongs to a proxy that is installed here, and otherwise the zero value.
+// Host describes this machine to the proxy that has logged in as user.
 func (w *Watcher) Host(user string) wire.ProxyHost {
+	host := wire.ProxyHost{MemberBootID: w.opts.BootID}
 	name, isOwn := proxyunit.NameOfUser(user, w.opts.Node)
 	if !isOwn || w.opts.BootID == "" {
-		return wire.ProxyHost{}
+		return host
 	}
-	if _, ok := w.opts.Installed()[proxyunit.InstanceFor(name)]; !ok {
-		return wire.ProxyHost{}
+
+	if _, ok := w.opts.Installed()[proxyunit.InstanceFor(name)]; ok {
+		host.Node = w.opts.Node
+		host.BootID = w.opts.BootID
 	}
-	return wire.ProxyHost{Node: w.opts.Node, BootID: w.opts.BootID}
+	return host
 }
 
 // Run checks the proxies until ctx is done.
@@ -128,18 +131,20 @@ func (w *Watcher) follow(old map[string]*history) map[string]*history {
 
 	// A Unix socket would not admit the node's account.
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(installed)), func(name string) bool {
-		_, err := netip.ParseAddrPort(installed[name].Address)
-		return err != nil || protocol.CheckName("proxy", name) != nil
+		address := installed[name].Address
+		_, err := netip.ParseAddrPort(address)
+		return (err != nil && address != "") || protocol.CheckName("proxy", name) != nil
 	})
 	names = append(names, missing...)
 
 	histories := map[string]*history{}
 	for _, name := range names[:min(len(names), wire.MaxProxies)] {
+		proxy, isInstalled := installed[name]
 		h := old[name]
-		if h == nil || h.proxy.Address != installed[name].Address { // It was just installed, moved or removed.
-			h = &history{state: wire.ProxyUnchecked}
+		if h == nil || h.isInstalled != isInstalled || h.proxy.Address != proxy.Address {
+			h = &history{isInstalled: isInstalled, state: wire.ProxyUnchecked}
 		}
-		h.proxy = installed[name]
+		h.proxy = proxy
 		histories[name] = h
 	}
 	return histories
@@ -148,7 +153,7 @@ func (w *Watcher) follow(old map[string]*history) map[string]*history {
 func (w *Watcher) publish(histories map[string]*history) {
 	var statuses []wire.ProxyStatus
 	for _, name := range slices.Sorted(maps.Keys(histories)) {
-		if h := histories[name]; h.proxy.Address != "" || h.state == wire.ProxyMissing {
+		if h := histories[name]; h.isInstalled || h.state == wire.ProxyMissing {
 			statuses = append(statuses, wire.ProxyStatus{Name: name, State: h.state})
 		}
 	}
@@ -157,8 +162,11 @@ func (w *Watcher) publish(histories map[string]*history) {
 
 // check probes one proxy, and records the result in h.
 func (w *Watcher) check(ctx context.Context, h *history) {
-	if h.proxy.Address == "" {
+	if !h.isInstalled {
 		h.fail(wire.ProxyMissing)
+		return
+	}
+	if h.proxy.Address == "" { // It stays unchecked, because a probe of a guessed address could raise a false alarm.
 		return
 	}
 

@@ -167,14 +167,18 @@ func TestWatcher_FollowsInstallation(t *testing.T) {
 
 		require.Equal(t, wire.ProxyDisabled, m.after(1, install(proxyunit.Proxy{Address: "[::1]:1"})))
 		require.Empty(t, m.after(maxFailures, install(proxyunit.Proxy{Address: "/run/shop.sock"})), "it is not watched")
-		require.Equal(t, wire.ProxyHost{Node: "app1", BootID: "boot"}, m.Host("shop.app1"))
-		require.Zero(t, m.Host("shop.app2"))
-		require.Zero(t, m.Host("shop"))
+		require.Equal(t, wire.ProxyUnchecked, m.after(2*maxFailures, install(proxyunit.Proxy{})), "its address is unknown")
+
+		// A proxy of 0.11.0 would take any other BootID than its own for proof that it runs on a clone.
+		forOthers := wire.ProxyHost{MemberBootID: "boot"}
+		require.Equal(t, wire.ProxyHost{Node: "app1", BootID: "boot", MemberBootID: "boot"}, m.Host("shop.app1"))
+		require.Equal(t, forOthers, m.Host("shop.app2"))
+		require.Equal(t, forOthers, m.Host("shop"))
 
 		require.Empty(t, m.after(maxFailures-1, func() { m.installed = nil }))
 		require.Equal(t, wire.ProxyMissing, m.after(1, noChange))
 		require.Len(t, m.Statuses(), 1)
-		require.Zero(t, m.Host("shop.app1"))
+		require.Equal(t, forOthers, m.Host("shop.app1"))
 	})
 }
 

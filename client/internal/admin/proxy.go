@@ -10,11 +10,22 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-// CheckProxy returns nil if the local proxy can read its map. address is a host:port, or the absolute path of a socket.
-func CheckProxy(ctx context.Context, dial secure.Dial, address string) error {
+// ProxyHealth is a local proxy's response to a health check.
+type ProxyHealth struct {
+	IsReady bool // it can read its map
+}
+
+// ProbeProxy returns the health of a local proxy. address is a host:port, or the absolute path of a socket.
+func ProbeProxy(ctx context.Context, dial secure.Dial, address string) (ProxyHealth, error) {
 	status, err := getFromProxy(ctx, dial, address, "/readyz", "")
-	if err == nil && status != http.StatusOK {
-		return fmt.Errorf("the proxy at %s cannot read its map (%d %s)", address, status, http.StatusText(status))
+	return ProxyHealth{IsReady: status == http.StatusOK}, err
+}
+
+// CheckProxy returns nil if the local proxy at address can read its map.
+func CheckProxy(ctx context.Context, dial secure.Dial, address string) error {
+	health, err := ProbeProxy(ctx, dial, address)
+	if err == nil && !health.IsReady {
+		return fmt.Errorf("the proxy at %s cannot read its map", address)
 	}
 	return err
 }

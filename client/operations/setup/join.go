@@ -87,6 +87,9 @@ func (j *joinSession) run(ctx context.Context) error {
 	if err := j.awaitReady(ctx); err != nil {
 		return err
 	}
+	if hasSystemd(m) {
+		s.restartFailingProxies(ctx)
+	}
 	return j.addMonitor(ctx)
 }
 

@@ -184,7 +184,7 @@ func (p *proxySession) plan(ctx context.Context) error {
 	}
 
 	// The cluster is serving, so a proxy that is not needs a restart. After a restore, it still expects the old cluster's ID.
-	if p.Name != "" && p.changes.isActive(ctx, p.instance.Service()) {
+	if p.Name != "" && p.isRunning(ctx) {
 		ctx, cancel := context.WithTimeout(ctx, proxyTimeout)
 		defer cancel()
 		p.isFailing = admin.CheckProxy(ctx, p.machine.Dial, current[0]) != nil

@@ -73,6 +73,15 @@ func (p *proxySession) planAccess(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
+	// A machine that was built from another's snapshot has that machine's login. The cluster accepts it, but the proxy would
+	// take its machine for a clone. The other node keeps its user.
+	isOwnerOfLogin := func(n wire.NodeStatus) bool { return p.Login.User == proxyunit.User(p.Name, n.Name) }
+	if p.Login.User != p.machineUser() && slices.ContainsFunc(status.Nodes, isOwnerOfLogin) {
+		p.printf("replacing the login of %s, which belongs to another machine", p.Login.User)
+		return p.planUser(status, users.Users)
+	}
+
 	works, err := p.hasWorkingLogin(ctx, users.Users)
 	if err != nil || works {
 		return err

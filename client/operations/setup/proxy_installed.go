@@ -11,7 +11,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
+	"understudy.example/client/internal/admin"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/transport/secure"
@@ -89,6 +91,45 @@ func (p *proxySession) stopUnits(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// probeTimeout limits one request to a running proxy, where no response is an acceptable result.
+const probeTimeout = 5 * time.Second
+
+// probe returns the health of the running instance, which is zero if that does not respond.
+func (p *proxySession) probe(ctx context.Context) admin.ProxyHealth {
+	addresses, err := p.configuredAddresses(ctx)
+	if err != nil {
+		return admin.ProxyHealth{}
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	health, _ := admin.ProbeProxy(ctx, p.machine.Dial, addresses[0])
+	return health
+}
+
+func (p *proxySession) isRunning(ctx context.Context) bool {
+	return p.changes.isActive(ctx, p.instance.Service())
+}
+
+// restartFailingProxies restarts the machine's proxies that cannot read their map, after its node has joined.
+//
+// A server may have been moved by copying it. A proxy that started on the copy while the original still ran has taken this
+// machine for a clone. It opens no connection to the cluster, so it would never learn the node's new address.
+func (s *session) restartFailingProxies(ctx context.Context) {
+	for _, instance := range installedProxies(s.machine) {
+		p := &proxySession{session: s, instance: instance}
+		if !p.isRunning(ctx) || p.probe(ctx).IsReady {
+			continue
+		}
+
+		if err := s.changes.systemctl(ctx, "restart", instance.Service()); err != nil {
+			s.printf("warning: %v", err)
+		} else {
+			s.printf("restarted %s, because it could not read its map", instance.Service())
+		}
+	}
 }
 
 func (p *proxySession) hasRelay() bool {

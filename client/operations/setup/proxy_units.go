@@ -61,7 +61,7 @@ func (p *proxySession) startUnits(ctx context.Context, restartSocket, restartSer
 	}
 
 	// Restarting the socket interrupts the service, which then appears inactive. Make starting it a rollback's last step.
-	if restartSocket && p.changes.isActive(ctx, p.instance.Service()) {
+	if restartSocket && p.isRunning(ctx) {
 		running := unitState{name: p.instance.Service(), enabled: true, active: true}
 		defer func() { p.changes.units = append(p.changes.units, running) }()
 	}
@@ -96,7 +96,7 @@ func (p *proxySession) writeFlags() (changed bool, err error) {
 
 // writeLogin installs the login. If it replaces one that was just revoked, a rollback keeps it for the running proxy.
 func (p *proxySession) writeLogin(ctx context.Context) error {
-	isPermanent := p.access.removeUser && p.changes.isActive(ctx, p.instance.Service())
+	isPermanent := p.access.removeUser && p.isRunning(ctx)
 	earlier := p.changes.files
 
 	_, err := p.writeCredential(ctx, "login", string(p.Login.Text()))

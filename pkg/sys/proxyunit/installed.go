@@ -1,6 +1,8 @@
 package proxyunit
 
 import (
+	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -8,15 +10,16 @@ import (
 	"understudy.example/pkg/sys/systemd"
 )
 
-// The installer writes each proxy's addresses to a drop-in of its socket unit.
+// The installer writes each proxy's addresses to the drop-in listen.conf of its socket unit.
 const (
-	listenPrefix = "/etc/systemd/system/" + unitPrefix
-	listenSuffix = ".socket.d/listen.conf"
+	dropInPrefix = "/etc/systemd/system/" + unitPrefix
+	dropInSuffix = ".socket.d"
 )
 
 // Proxy describes the units of an [Instance].
 type Proxy struct {
-	// Address is the first that its socket listens on, which is IP:PORT or a path. It is empty if the drop-in is unreadable.
+	// Address is the first that its socket listens on, which is IP:PORT or a path. It is empty if that is unknown, because
+	// the caller may not read one of the socket's drop-ins.
 	Address string
 	// IsEnabled reports whether its socket or its service starts at boot. Either starts the other.
 	IsEnabled bool
@@ -25,37 +28,21 @@ type Proxy struct {
 // Installed returns the proxies for which understudy proxy --install has chosen addresses.
 func Installed(root systemd.Root) map[Instance]Proxy {
 	proxies := map[Instance]Proxy{}
-	files, _ := filepath.Glob(root.Path(listenPrefix + "*" + listenSuffix)) // The pattern is valid.
+	dirs, _ := filepath.Glob(root.Path(dropInPrefix + "*" + dropInSuffix)) // The pattern is valid.
 
-	for _, file := range files {
-		i := Instance(strings.TrimSuffix(strings.TrimPrefix(file, root.Path(listenPrefix)), listenSuffix))
-		proxies[i] = Proxy{
-			Address:   firstListenStream(readDropIns(filepath.Dir(file))),
-			IsEnabled: root.IsEnabled(i.Socket()) || root.IsEnabled(i.Service()),
+	for _, dir := range dirs {
+		i := Instance(strings.TrimSuffix(strings.TrimPrefix(dir, root.Path(dropInPrefix)), dropInSuffix))
+		if _, err := os.Lstat(dir + "/listen.conf"); i != "" && (err == nil || errors.Is(err, fs.ErrPermission)) {
+			proxies[i] = i.describe(root)
 		}
 	}
 	return proxies
 }
 
-// readDropIns concatenates the drop-ins in dir in the order in which systemd applies them, because one from systemctl edit
-// can replace the installer's addresses. It skips those that are unreadable.
-func readDropIns(dir string) string {
-	var all strings.Builder
-	files, _ := filepath.Glob(dir + "/*.conf")
-	for _, file := range files {
-		text, _ := os.ReadFile(file)
-		all.WriteString(string(text) + "\n")
+func (i Instance) describe(root systemd.Root) Proxy {
+	proxy := Proxy{IsEnabled: root.IsEnabled(i.Socket()) || root.IsEnabled(i.Service())}
+	if addresses, _ := root.DropInList(i.Socket(), "ListenStream"); len(addresses) > 0 {
+		proxy.Address = addresses[0]
 	}
-	return all.String()
-}
-
-// firstListenStream returns the first address in a socket's drop-ins. An empty assignment discards the earlier ones.
-func firstListenStream(text string) (first string) {
-	for line := range strings.Lines(text) {
-		address, ok := strings.CutPrefix(strings.TrimSpace(line), "ListenStream=")
-		if ok && (first == "" || address == "") {
-			first = address
-		}
-	}
-	return first
+	return proxy
 }

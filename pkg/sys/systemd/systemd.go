@@ -5,6 +5,10 @@
 package systemd
 
 import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -31,6 +35,66 @@ func (r Root) IsEnabled(unit string) bool {
 		links, _ := filepath.Glob(r.Path(dir + "/systemd/system/*/" + unit)) // Unit names are valid patterns.
 		return len(links) > 0
 	})
+}
+
+// unitDirs lists the directories that administrators and packages put units in, by decreasing precedence.
+var unitDirs = []string{
+	"/etc/systemd/system.control", "/etc/systemd/system", "/run/systemd/system", "/usr/local/lib/systemd/system",
+	"/usr/lib/systemd/system",
+}
+
+// DropInList returns the values that the drop-ins of a template's instance give to a list such as ListenStream. An empty
+// assignment discards the earlier ones. It fails if the caller may not read a drop-in, which could replace any value.
+func (r Root) DropInList(unit, key string) (values []string, err error) {
+	files, err := r.dropIns(unit)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, base := range slices.Sorted(maps.Keys(files)) {
+		text, err := os.ReadFile(files[base])
+		if errors.Is(err, fs.ErrPermission) { // systemd skips the files that root cannot read either.
+			return nil, err
+		}
+
+		for line := range strings.Lines(continuation.ReplaceAllString(string(text), "$1 ")) {
+			switch name, value, _ := strings.Cut(line, "="); {
+			case strings.TrimSpace(name) != key:
+			case strings.TrimSpace(value) == "":
+				values = nil
+			default:
+				values = append(values, strings.TrimSpace(value))
+			}
+		}
+	}
+	return values, nil
+}
+
+// continuation matches a line of a unit file that is no comment and ends with a backslash.
+var continuation = regexp.MustCompile(`(?m)^([ \t]*[^#; \t\n].*)\\\r?\n`)
+
+// dropIns returns the paths of an instance's drop-ins by file name. Of those with the same name, only one applies.
+func (r Root) dropIns(unit string) (map[string]string, error) {
+	prefix, _, _ := strings.Cut(unit, "@")
+	template := prefix + "@" + filepath.Ext(unit)
+
+	files := map[string]string{}
+	for _, parent := range unitDirs {
+		for _, name := range []string{unit, template} {
+			dir := r.Path(parent + "/" + name + ".d")
+			entries, err := os.ReadDir(dir)
+			if errors.Is(err, fs.ErrPermission) {
+				return nil, err
+			}
+
+			for _, entry := range entries {
+				if base := entry.Name(); filepath.Ext(base) == ".conf" && base[0] != '.' {
+					files[base] = cmp.Or(files[base], filepath.Join(dir, base))
+				}
+			}
+		}
+	}
+	return files, nil
 }
 
 // BootID returns the ID of the machine's current boot as systemd formats it, or "" if it is unknown. A service's sandbox

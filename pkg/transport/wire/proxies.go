@@ -6,11 +6,14 @@ const PathProxyHost = "/v1/proxy-host"
 // HeaderRun identifies a proxy's process in its response to /health, so that its node can count restarts.
 const HeaderRun = "Understudy-Run"
 
-// ProxyHost tells the user NAME.NODE on which machine its node runs. It is zero unless the responding node is NODE, and
-// has the proxy NAME installed.
+// ProxyHost tells a proxy on which machine the responding node runs.
 type ProxyHost struct {
+	// Node and BootID are set only for the user NAME.NODE, and only if the node is NODE and has the proxy NAME installed.
+	// A proxy on a machine with another BootID takes that machine for a clone.
 	Node   string `json:"node,omitempty"`
 	BootID string `json:"boot_id,omitempty"`
+	// MemberBootID is the same ID, but for every user. It can prove only that a machine is a member. 0.11.0 omits it.
+	MemberBootID string `json:"member_boot_id,omitempty"`
 }
 
 // MaxProxies is the number of proxies that a node watches. It ignores those whose names come later.
@@ -28,7 +31,8 @@ type ProxyState string
 // States of a proxy. All but the first two are faults.
 const (
 	ProxyServing ProxyState = "serving"
-	// ProxyUnchecked means that the proxy has neither passed a check nor failed enough of them.
+	// ProxyUnchecked means that the proxy has neither passed a check nor failed enough of them, or that the node
+	// cannot read its address.
 	ProxyUnchecked    ProxyState = "unchecked"
 	ProxyUnresponsive ProxyState = "unresponsive"
 	// ProxyFailing means that the proxy responds, but cannot log in or read its map.

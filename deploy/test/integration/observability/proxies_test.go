@@ -187,13 +187,30 @@ func TestProxy_RejectsRequestsOnClone(t *testing.T) {
 		put := clone.App.Send(http.MethodPut, clone.Host+":7379/v1/kv/k", "v", "Authorization", "Bearer "+framework.ProxyPassword)
 		require.Contains(t, string(put.Body), rejection)
 
-		// Neither proxy decides again, and the original's needs no response from its node.
+		// The silence of that node proves nothing to the clone, and the original's needs no response from its node.
 		s.Nodes.Stop("app2")
-		time.Sleep(framework.SettleDelay)
+		time.Sleep(proxyFaultDelay)
 		require.Contains(t, clone.Redis().Do("FLUSHALL"), rejection)
 		s.stop("app2")
 		s.start("app2")
 		require.Equal(t, "OK", s.running["app2"].Redis().Do("SET", "k", "v"))
+	})
+}
+
+// The machine of app1 was built from a snapshot of app2, so its proxy has the login of app2.
+func TestProxy_ServesOnceItsMachineIsMember(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, _ *webhook) {
+		s.stop("app1")
+		s.Nodes.Stop("app1")
+		time.Sleep(proxyFaultDelay)
+		copied := s.startOn(framework.ProxyHostOf("app1"), "app2", "boot of app1")
+		rejection := copied.Redis().Do("SET", "k", "v")
+		require.Contains(t, rejection, "this login works only on the machine of app2")
+		require.NotContains(t, rejection, "leave")
+
+		s.Nodes.Start("app1")
+		time.Sleep(10 * time.Second)
+		require.Equal(t, "OK", copied.Redis().Do("SET", "k", "v"))
 	})
 }
 

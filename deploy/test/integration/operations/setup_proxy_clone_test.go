@@ -3,10 +3,13 @@ package operations
 import (
 	"io"
 	"net/http"
+	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
+	redigo "github.com/gomodule/redigo/redis"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/operations/setup"
@@ -59,5 +62,61 @@ func TestLeave_KeepsProxiesOfOtherMachines(t *testing.T) {
 		require.NoError(t, moved.leave())
 		require.Contains(t, moved.snapshot(), shopUnit)
 		require.NotEmpty(t, moved.read(shopLogin))
+	})
+}
+
+// bootProxy starts the proxy of a clone, which must reject its clients.
+func (m proxyMachine) bootProxy() {
+	for _, unit := range []string{shopSocket, shopUnit} {
+		_, err := m.Run(m.env.t.Context(), "systemctl", "start", unit)
+		require.NoError(m.env.t, err)
+	}
+
+	conn, err := redigo.Dial("tcp", m.proxyAddress(), redigo.DialContextFunc(m.Dial),
+		redigo.DialPassword(strings.TrimSpace(m.read(shopPassword))))
+	require.NoError(m.env.t, err)
+	defer conn.Close()
+	_, err = conn.Do("GET", "visits")
+	require.ErrorContains(m.env.t, err, "works only on the machine of two")
+}
+
+// A lost machine is replaced with a snapshot of the other, whose cluster files were moved away.
+func TestInstallProxy_ReplacesLoginOfAnotherNode(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, small, one, two proxyMachine) {
+		one.mustInstall(setup.ProxyOptions{})
+		url := two.mustInstall(setup.ProxyOptions{})
+		one.powerOff()
+
+		replacement := two.cloneAt("10.0.0.61")
+		require.NoError(t, os.RemoveAll(replacement.root+"/etc/understudy"))
+		require.NoError(t, os.RemoveAll(replacement.root+"/var/lib/understudy"))
+		replacement.bootProxy()
+		replacement.mustJoin(setup.Options{Name: "one", Replace: true}, small.token())
+
+		require.Equal(t, url, replacement.mustInstall(setup.ProxyOptions{}))
+		require.Contains(t, replacement.read(shopLogin), "shop.one")
+		replacement.requireVisit(url, 1)
+		two.requireVisit(url, 2)
+	})
+}
+
+// A server is moved by copying it, and the copy boots while the original still runs.
+func TestJoin_RestartsOnlyRejectingProxy(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, small, _, two proxyMachine) {
+		url := two.mustInstall(setup.ProxyOptions{})
+		early := two.cloneAt("10.0.0.61")
+		early.bootProxy()
+		two.powerOff()
+		require.NoError(t, os.RemoveAll(early.root+"/var/lib/understudy"))
+		require.NoError(t, os.CopyFS(early.root+"/var/lib/understudy", os.DirFS(two.root+"/var/lib/understudy")))
+
+		join := func() string {
+			var out strings.Builder
+			require.NoError(t, setup.Join(t.Context(), early, setup.Options{ConfirmStopped: true}, small.token(), &out))
+			return out.String()
+		}
+		require.Contains(t, join(), "restarted "+shopUnit)
+		early.requireVisit(url, 1)
+		require.NotContains(t, join(), "restarted")
 	})
 }

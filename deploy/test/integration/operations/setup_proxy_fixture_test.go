@@ -20,6 +20,7 @@ import (
 	"understudy.example/client/proxy"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/transport/secure"
 )
 
@@ -127,6 +128,7 @@ func (m proxyMachine) startProxy() {
 		OpenFiles: 1 << 20,
 		Log:       m.env.logs.Logger(),
 	}
+	o.Supervisor.BootID = systemd.Root(m.root).BootID()
 	m.processes[shopUnit] = framework.StartProcess(func(ctx context.Context) error {
 		defer sockets.Close()
 		return proxy.Run(ctx, sockets, o)
