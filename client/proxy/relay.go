@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"io"
 	"net"
@@ -24,13 +25,22 @@ const (
 	relayDialTimeout = 15 * time.Second
 	relayRetryDelay  = 50 * time.Millisecond
 
+	// announcementPrefix begins the abstract address of a relay's own connection; see [relayUsage].
+	//
+	// An address identifies that connection without a byte being sent. No client can imitate it through the relay, and a
+	// proxy of 0.11.0 sees only a client that has not sent its first command yet.
+	announcementPrefix = "@understudy-relay"
+	// announcementInterval is the shortest time between two announcements.
+	announcementInterval = 5 * time.Second
+
 	relayBufferBytes = 16 << 10 // for each direction of a connection
 )
 
 // Relay runs in a container in place of Redis, and copies its clients' bytes to and from the host's proxy. It interprets
 // nothing, so it keeps working through that proxy's upgrades, and the proxy's limits also bound its connections.
 type Relay struct {
-	Dial func(context.Context) (net.Conn, error) // connects to the proxy's [RelaySocketName]
+	// Dial connects to the proxy's [proxyunit.RelaySocketName]. from is the connection's local address, or empty for none.
+	Dial func(ctx context.Context, from string) (net.Conn, error)
 	Log  zerolog.Logger
 
 	mu       sync.Mutex // guards the fields below
@@ -38,11 +48,23 @@ type Relay struct {
 	lastSeen time.Time // when a client last connected or left
 }
 
+// DialRelaySocket returns a [Relay.Dial] for the socket at path.
+func DialRelaySocket(path string) func(context.Context, string) (net.Conn, error) {
+	return func(ctx context.Context, from string) (net.Conn, error) {
+		var dialer net.Dialer
+		if from != "" {
+			dialer.LocalAddr = &net.UnixAddr{Net: "unix", Name: from}
+		}
+		return dialer.DialContext(ctx, "unix", path)
+	}
+}
+
 // Run serves the clients of ln until ctx is done and they have left, but for at most 50 s longer. It closes ln.
 func (r *Relay) Run(ctx context.Context, ln net.Listener) {
 	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var running sync.WaitGroup
 	running.Go(func() { r.accept(serving, ln, &running) })
+	running.Go(func() { r.announce(serving) })
 
 	<-ctx.Done()
 	r.Log.Info().Msg("relay stopping once its clients have left")
@@ -56,6 +78,23 @@ func (r *Relay) Run(ctx context.Context, ln net.Listener) {
 	stop()
 	running.Wait()
 }
+
+// announce keeps a connection to the proxy open until ctx is done. It logs no failure, because no client is affected.
+func (r *Relay) announce(ctx context.Context) {
+	for ctx.Err() == nil {
+		next := time.Now().Add(announcementInterval)
+		if conn, err := r.Dial(ctx, announcementAddress()); err == nil {
+			stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+			_, _ = io.Copy(io.Discard, conn)
+			stop()
+			_ = conn.Close()
+		}
+		_ = wake.Sleep(ctx, time.Until(next))
+	}
+}
+
+// announcementAddress returns a new address each time, because relays may share a network namespace.
+func announcementAddress() string { return announcementPrefix + "-" + rand.Text() }
 
 func (r *Relay) isIdle() bool {
 	r.mu.Lock()
@@ -123,7 +162,7 @@ func (r *Relay) connect(ctx context.Context) (net.Conn, error) {
 	defer cancel()
 
 	for {
-		conn, err := r.Dial(ctx)
+		conn, err := r.Dial(ctx, "")
 		if err == nil || wake.Sleep(ctx, relayRetryDelay) != nil {
 			return conn, err
 		}

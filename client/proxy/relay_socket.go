@@ -13,23 +13,12 @@ import (
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/httpd"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/httpx"
 )
 
-const (
-	// RelaySocketName is the file name of the inherited Unix socket to which a [Relay] connects.
-	//
-	// That socket takes the place of a Redis on a private network of containers, and has that Redis's password, which may be
-	// short or absent. It serves only Redis clients, because a forged HTTP request could otherwise read and write keys.
-	RelaySocketName = "relay.sock"
-
-	// RelayPasswordName is the file with that password, in the login file's directory. It is empty if there is none. It must
-	// exist, so that losing it never opens the socket.
-	RelayPasswordName = "relay-password"
-)
-
-// ParseRelayPassword returns the password in the text of a [RelayPasswordName] file, or "" if the text is empty. Its
+// ParseRelayPassword returns the password in the text of a [proxyunit.RelayPasswordName] file, or "" if the text is empty. Its
 // errors never include the password.
 func ParseRelayPassword(text string) (string, error) {
 	if text == "" {
@@ -45,7 +34,7 @@ func ParseRelayPassword(text string) (string, error) {
 
 // separateRelay moves the relay's socket, if there is one, from s.Clients to s.Relay, and reads its password.
 func (s *Sockets) separateRelay() error {
-	isRelay := func(c Socket) bool { return filepath.Base(c.Listener.Addr().String()) == RelaySocketName }
+	isRelay := func(c Socket) bool { return filepath.Base(c.Listener.Addr().String()) == proxyunit.RelaySocketName }
 	i := slices.IndexFunc(s.Clients, isRelay)
 	if i < 0 {
 		return nil
@@ -53,7 +42,7 @@ func (s *Sockets) separateRelay() error {
 	s.Relay = &Socket{Listener: s.Clients[i].Listener}
 	s.Clients = slices.Delete(s.Clients, i, i+1)
 
-	name := filepath.Join(filepath.Dir(s.settings.LoginFile), RelayPasswordName)
+	name := filepath.Join(filepath.Dir(s.settings.LoginFile), proxyunit.RelayPasswordName)
 	text, err := s.settings.readPasswordFile(name)
 	if err != nil {
 		return fmt.Errorf("read the relay's password: %w; rerun the installer with --compose and a password flag", err)
@@ -90,5 +79,5 @@ func (p *proxy) serveRelay(servers *daemon.Group, s Socket) {
 		Log:         p.Log,
 		GracePeriod: gracePeriod,
 	}
-	servers.Go("relay", func(ctx context.Context) error { return httpd.Serve(ctx, linger(s.Listener), o) })
+	servers.Go("relay", func(ctx context.Context) error { return httpd.Serve(ctx, linger(p.usage.relay), o) })
 }

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net"
@@ -15,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/understudy/understudytest"
 )
@@ -29,10 +31,13 @@ const (
 // relayFixture runs a relay and its proxy in virtual time.
 type relayFixture struct {
 	t       *testing.T
+	network *memnet.Net
 	host    *memnet.Host
 	ctx     context.Context
 	running sync.WaitGroup
 
+	stateDir  string
+	stopProxy func()
 	stopRelay func() time.Duration // returns how long that took
 }
 
@@ -42,11 +47,13 @@ func withRelay(t *testing.T, test func(f *relayFixture)) {
 		network := memnet.New(1)
 		defer network.Close()
 		ctx, cancel := context.WithCancel(t.Context())
-		f := &relayFixture{t: t, host: network.Host("host"), ctx: ctx}
+		f := &relayFixture{t: t, network: network, host: network.Host("host"), ctx: ctx, stateDir: t.TempDir()}
 		defer f.running.Wait()
 		defer cancel()
 
-		relay := Relay{Dial: func(ctx context.Context) (net.Conn, error) { return f.host.Dial(ctx, "tcp", relaySocketAddress) }}
+		relay := Relay{Dial: func(ctx context.Context, from string) (net.Conn, error) {
+			return network.Host(cmp.Or(from, "host")).Dial(ctx, "tcp", relaySocketAddress)
+		}}
 		ln := f.listen(relayAddress)
 		relayCtx, signal := context.WithCancel(ctx)
 		var relayRunning sync.WaitGroup
@@ -76,7 +83,18 @@ func (f *relayFixture) startProxy(relayPasswords ...string) {
 		Relay:   &Socket{Listener: f.listen(relaySocketAddress), Passwords: relayPasswords},
 	}
 	o := Options{Addresses: cluster.Monitors, Login: openLogin(cluster.Dial), Map: protocol.DefaultMapName, Memory: MinMemory, OpenFiles: 1024}
-	f.running.Go(func() { require.NoError(f.t, Run(f.ctx, sockets, o)) })
+	o.StateDir = f.stateDir
+
+	ctx, cancel := context.WithCancel(f.ctx)
+	stopped := make(chan struct{})
+	f.running.Go(func() {
+		defer close(stopped)
+		require.NoError(f.t, Run(ctx, sockets, o))
+	})
+	f.stopProxy = func() {
+		cancel()
+		<-stopped
+	}
 }
 
 func (f *relayFixture) send(address, text string) net.Conn {
@@ -171,7 +189,7 @@ func (namedListener) Close() error     { return nil }
 
 func TestRelay_NeverDropsPassword(t *testing.T) {
 	dir := t.TempDir()
-	socket := namedListener{path: filepath.Join(dir, RelaySocketName)}
+	socket := namedListener{path: filepath.Join(dir, proxyunit.RelaySocketName)}
 	require.NoError(t, os.WriteFile(socket.path, nil, 0o600))
 	settings := Settings{Listen: []string{"127.0.0.1:0"}, LoginFile: filepath.Join(dir, "login"), NoPassword: true}
 
@@ -179,7 +197,7 @@ func TestRelay_NeverDropsPassword(t *testing.T) {
 	require.ErrorIs(t, err, os.ErrNotExist)
 
 	listenWith := func(text string) (*Sockets, error) {
-		require.NoError(t, os.WriteFile(filepath.Join(dir, RelayPasswordName), []byte(text), 0o600))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, proxyunit.RelayPasswordName), []byte(text), 0o600))
 		return Listen(t.Context(), settings, []net.Listener{socket})
 	}
 	longest := strings.Repeat("x", maxPasswordBytes)

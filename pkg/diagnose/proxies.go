@@ -9,7 +9,9 @@ import (
 func (c *checker) checkProxies() {
 	for _, n := range c.Nodes {
 		for _, p := range n.Proxies {
-			if p.State.IsFault() {
+			// Stopping or reconfiguring the application is what maintenance is for.
+			isPlanned := n.Maintenance && (p.State == wire.ProxyUnused || p.State == wire.ProxyRejecting)
+			if p.State.IsFault() && !isPlanned {
 				c.add(c.proxyFinding(n, p))
 			}
 		}
@@ -41,11 +43,41 @@ func (c *checker) proxyFinding(n wire.NodeStatus, p wire.ProxyStatus) Finding {
 	case wire.ProxyDisabled:
 		f.Summary = proxy + " is not enabled at boot"
 		f.Impact = "Its application has no store on that machine after the next reboot"
+	case wire.ProxyUnused:
+		f.Summary = proxy + " is not used by its Compose project"
+		f.Impact = "The project is stopped on that machine, or runs its old Redis with other data"
+		f.NextStep = "On " + hostname(n.Address) + ", start the project with its override as the last file"
+		f.Command = "docker compose -f FILE -f OVERRIDE up -d"
+	case wire.ProxyRejecting:
+		f.Summary = proxy + " rejects its application's password"
+		f.NextStep = "On " + hostname(n.Address) + ", restart the application with the URL in this file"
+		f.Command = "cat " + proxyunit.InstanceFor(p.Name).ConfigFile("redis.env")
 	case wire.ProxyMissing:
-		// Without --compose, a project would keep running its own Redis.
 		f.Summary = proxy + " is not installed"
 		f.NextStep = "Install it on " + hostname(n.Address) + " with its original flags, " +
 			"as in /usr/share/understudy/docs/replace-machine.md"
+
+		// Without these flags, the status would be healthy while the project runs a Redis of its own.
+		if flags := c.composeFlags(p.Name); flags != "" {
+			f.NextStep = "On " + hostname(n.Address) + ", run this in the Compose project's directory, and then start the project"
+			f.Command += flags
+		}
 	}
 	return f
+}
+
+// composeFlags returns the installer's flags for the named proxy's Compose project, or "" if no machine has one.
+func (c *checker) composeFlags(name string) string {
+	for _, n := range c.Nodes {
+		for _, p := range n.Proxies {
+			switch {
+			case p.Name != name:
+			case p.Relay == wire.RelayPassword:
+				return " --compose SERVICE --compose-password-file FILE"
+			case p.Relay == wire.RelayNoPassword:
+				return " --compose SERVICE --compose-no-password"
+			}
+		}
+	}
+	return ""
 }

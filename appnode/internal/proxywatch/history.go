@@ -43,13 +43,16 @@ func (h *history) countRestart(now time.Time, run string) {
 	}
 }
 
-// pass records a successful check.
-func (h *history) pass() {
+// pass records a successful check, in which the proxy has reported that it is serving, unused or rejecting. The proxy has
+// already waited for those faults to last.
+func (h *history) pass(reported wire.ProxyState) {
 	h.failures = 0
 
 	switch {
 	case h.restarts >= maxRestarts:
 		h.state = wire.ProxyRestarting
+	case reported.IsFault():
+		h.state = reported
 	case !h.proxy.IsEnabled:
 		h.state = wire.ProxyDisabled
 	default:

@@ -154,10 +154,20 @@ func (w *Watcher) publish(histories map[string]*history) {
 	var statuses []wire.ProxyStatus
 	for _, name := range slices.Sorted(maps.Keys(histories)) {
 		if h := histories[name]; h.isInstalled || h.state == wire.ProxyMissing {
-			statuses = append(statuses, wire.ProxyStatus{Name: name, State: h.state})
+			statuses = append(statuses, wire.ProxyStatus{Name: name, State: h.state, Relay: relayAccess(h.proxy)})
 		}
 	}
 	w.statuses.Store(&statuses)
+}
+
+func relayAccess(p proxyunit.Proxy) wire.RelayAccess {
+	switch {
+	case !p.HasRelay:
+		return ""
+	case p.IsRelayOpen:
+		return wire.RelayNoPassword
+	}
+	return wire.RelayPassword
 }
 
 // check probes one proxy, and records the result in h.
@@ -174,8 +184,8 @@ func (w *Watcher) check(ctx context.Context, h *history) {
 	h.countRestart(time.Now(), run)
 
 	switch {
-	case state == wire.ProxyServing:
-		h.pass()
+	case state == wire.ProxyServing, state == wire.ProxyUnused, state == wire.ProxyRejecting:
+		h.pass(state)
 	case ctx.Err() == nil && w.opts.Read() == nil:
 		h.fail(state)
 	default:
@@ -184,7 +194,7 @@ func (w *Watcher) check(ctx context.Context, h *history) {
 }
 
 // probe requests /health on a new connection, and returns the state that it shows and the process that responded. Any
-// local user may hold that port, so the body is not read, and nothing of the response may be reported.
+// local user may hold that port, so the body is not read, and no text of the response may be reported.
 func (w *Watcher) probe(ctx context.Context, address string) (state wire.ProxyState, run string) {
 	ctx, cancel := context.WithTimeout(ctx, Interval)
 	defer cancel()
@@ -210,6 +220,9 @@ func (w *Watcher) probe(ctx context.Context, address string) (state wire.ProxySt
 	run = res.Header.Get(wire.HeaderRun)
 	if res.StatusCode != http.StatusOK {
 		return wire.ProxyFailing, run
+	}
+	if use := wire.ProxyState(res.Header.Get(wire.HeaderUse)); use == wire.ProxyUnused || use == wire.ProxyRejecting {
+		return use, run
 	}
 	return wire.ProxyServing, run
 }

@@ -209,3 +209,15 @@ func TestWatcher_LimitsProxies(t *testing.T) {
 		}
 	})
 }
+
+func TestWatcher_AcceptsOnlyKnownUse(t *testing.T) {
+	for use, want := range map[string]wire.ProxyState{
+		"unused": wire.ProxyUnused, "rejecting": wire.ProxyRejecting, "missing": wire.ProxyServing, "<b>": wire.ProxyServing,
+	} {
+		withMachine(t, func(t *testing.T, m *machine) {
+			respond := func(w io.Writer) { fmt.Fprintf(w, "HTTP/1.1 200 OK\r\n%s: %s\r\n\r\n", wire.HeaderUse, use) }
+			require.Equal(t, want, m.after(1, func() { m.respond = respond }))
+			require.Equal(t, wire.ProxyServing, m.after(1, func() { m.respond = respondWith(http.StatusOK, "first") }))
+		})
+	}
+}

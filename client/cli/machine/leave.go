@@ -1,9 +1,14 @@
 package machine
 
 import (
+	"bufio"
 	"context"
+	"fmt"
+	"os"
+	"strings"
 
 	"github.com/spf13/pflag"
+	"golang.org/x/term"
 
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/operations/setup"
@@ -12,6 +17,7 @@ import (
 // leaveCommand implements leave.
 type leaveCommand struct {
 	options setup.Options
+	proxies string // "stop", "keep", or empty to ask
 }
 
 func (c *leaveCommand) Spec() framework.Spec {
@@ -24,10 +30,11 @@ func (c *leaveCommand) Spec() framework.Spec {
 It moves primaries away, removes the machine's node and monitor, stops their
 services, and moves their data, settings and secret aside, so that the machine
 can join again. Nothing is deleted. The cluster's only monitor cannot leave.
+On a clone, it also stops the proxies, but asks about any that has clients.
 Repeat the command if it was interrupted. The default timeout is 10m.`,
 
 		Flags:   c.flags,
-		Check:   framework.CheckMachineCommand,
+		Check:   c.check,
 		Route:   framework.NoLogin,
 		Timeout: setup.DefaultTimeout,
 	}
@@ -35,10 +42,40 @@ Repeat the command if it was interrupted. The default timeout is 10m.`,
 
 func (c *leaveCommand) flags(f *pflag.FlagSet) {
 	f.BoolVar(&c.options.Force, "force", false, "leave even if a map loses its last in-sync standby")
+	f.StringVar(&c.proxies, "proxies", "", "`stop|keep` a clone's proxies that have clients")
+}
+
+func (c *leaveCommand) check(line framework.CommandLine) error {
+	if line.Changed["proxies"] && c.proxies != "stop" && c.proxies != "keep" {
+		return fmt.Errorf("invalid --proxies %q: use stop or keep", c.proxies)
+	}
+	return framework.CheckMachineCommand(line)
 }
 
 func (c *leaveCommand) Run(ctx context.Context, s framework.Session) error {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
+
+	if c.proxies != "" {
+		c.options.MayStopProxy = func(string) (bool, error) { return c.proxies == "stop", nil }
+	} else if f, ok := s.Stdin.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		c.options.MayStopProxy = func(name string) (bool, error) { return askToStopProxy(ctx, s, name) }
+	}
 	return setup.Leave(ctx, s.Machine, c.options, s.Stdout)
+}
+
+func askToStopProxy(ctx context.Context, s framework.Session, name string) (bool, error) {
+	fmt.Fprintf(s.Stderr, "Proxy %s has clients, but this machine's node runs on another machine.\n"+
+		"Stop the proxy on a clone, but keep it if the application stays here. Stop it? [yes/no] ", name)
+
+	line, err := bufio.NewReader(framework.Interruptible(ctx, s.Stdin)).ReadString('\n')
+	switch reply := strings.ToLower(strings.TrimSpace(line)); {
+	case err != nil:
+		return false, ErrPromptCanceled
+	case reply == "y" || reply == "yes":
+		return true, nil
+	case reply == "n" || reply == "no":
+		return false, nil
+	}
+	return false, framework.UsageError("the reply must be yes or no; nothing was changed")
 }

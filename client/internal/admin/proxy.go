@@ -8,36 +8,43 @@ import (
 	"strings"
 
 	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
 )
 
 // ProxyHealth is a local proxy's response to a health check.
 type ProxyHealth struct {
-	IsReady bool // it can read its map
+	IsReady    bool // it can read its map
+	IsUnused   bool // see [wire.ProxyUnused]
+	HasClients bool // see [wire.HeaderClients]
 }
 
 // ProbeProxy returns the health of a local proxy. address is a host:port, or the absolute path of a socket.
 func ProbeProxy(ctx context.Context, dial secure.Dial, address string) (ProxyHealth, error) {
-	status, err := getFromProxy(ctx, dial, address, "/readyz", "")
-	return ProxyHealth{IsReady: status == http.StatusOK}, err
+	status, header, err := getFromProxy(ctx, dial, address, "/health", "") // /readyz has no headers without a password.
+	return ProxyHealth{
+		IsReady:    status == http.StatusOK,
+		IsUnused:   header.Get(wire.HeaderUse) == string(wire.ProxyUnused),
+		HasClients: header.Get(wire.HeaderClients) != "",
+	}, err
 }
 
 // CheckProxy returns nil if the local proxy at address can read its map.
 func CheckProxy(ctx context.Context, dial secure.Dial, address string) error {
-	health, err := ProbeProxy(ctx, dial, address)
-	if err == nil && !health.IsReady {
-		return fmt.Errorf("the proxy at %s cannot read its map", address)
+	status, _, err := getFromProxy(ctx, dial, address, "/readyz", "")
+	if err == nil && status != http.StatusOK {
+		return fmt.Errorf("the proxy at %s cannot read its map (%d %s)", address, status, http.StatusText(status))
 	}
 	return err
 }
 
 // ProxyAccepts reports whether the local proxy at address accepts password. It does not depend on the cluster.
 func ProxyAccepts(ctx context.Context, dial secure.Dial, address, password string) (bool, error) {
-	status, err := getFromProxy(ctx, dial, address, "/metrics", password)
-	return status == http.StatusOK, err
+	status, _, err := getFromProxy(ctx, dial, address, "/metrics", password)
+	return status == http.StatusOK || status == http.StatusNotFound, err // A relay's socket has no paths.
 }
 
-// getFromProxy sends a GET request on a new connection, and returns the status code.
-func getFromProxy(ctx context.Context, dial secure.Dial, address, path, password string) (status int, err error) {
+// getFromProxy sends a GET request on a new connection, and returns the status code and the header.
+func getFromProxy(ctx context.Context, dial secure.Dial, address, path, password string) (int, http.Header, error) {
 	network := "tcp"
 	if strings.HasPrefix(address, "/") {
 		network = "unix"
@@ -49,7 +56,7 @@ func getFromProxy(ctx context.Context, dial secure.Dial, address, path, password
 
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost"+path, nil)
 	if err != nil {
-		return 0, err
+		return 0, nil, err
 	}
 	if password != "" {
 		request.Header.Set("Authorization", "Bearer "+password)
@@ -57,8 +64,8 @@ func getFromProxy(ctx context.Context, dial secure.Dial, address, path, password
 
 	response, err := transport.RoundTrip(request)
 	if err != nil {
-		return 0, fmt.Errorf("the proxy at %s did not respond: %w", address, err)
+		return 0, nil, fmt.Errorf("the proxy at %s did not respond: %w", address, err)
 	}
 	defer response.Body.Close()
-	return response.StatusCode, nil
+	return response.StatusCode, response.Header, nil
 }

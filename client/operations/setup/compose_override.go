@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"understudy.example/client/internal/safepath"
-	"understudy.example/client/proxy"
 	"understudy.example/pkg/sys/proxyunit"
 )
 
@@ -66,7 +65,7 @@ func withRelay(text, service, dir string) string {
 			return text[:match[4]] + dir + text[match[5]:]
 		}
 	}
-	return text + fmt.Sprintf(relayFormat, service, proxy.RelaySocketName, dir)
+	return text + fmt.Sprintf(relayFormat, service, proxyunit.RelaySocketName, dir)
 }
 
 // relayServices returns the services that our documents in text connect to the socket in dir.

@@ -60,7 +60,7 @@ func Leave(ctx context.Context, m Machine, o Options, out io.Writer) error {
 
 	archive = archivePrefix + time.Now().UTC().Format("20060102T150405.000Z")
 	if hasData {
-		if err := s.deregister(ctx, o.Force, archive); err != nil {
+		if err := s.deregister(ctx, o, archive); err != nil {
 			return err
 		}
 	}
@@ -72,7 +72,7 @@ func Leave(ctx context.Context, m Machine, o Options, out io.Writer) error {
 
 // deregister removes the machine's node, and then its monitor. It changes nothing unless both can leave. On a clone, it
 // instead retires the proxies, whose logins get the suffix archive.
-func (s *session) deregister(ctx context.Context, force bool, archive string) error {
+func (s *session) deregister(ctx context.Context, o Options, archive string) error {
 	status, err := s.localClusterStatus(ctx)
 	if err != nil {
 		return fmt.Errorf("%w\nNothing was changed, because leaving requires a monitor leader. %s", err, abandonAdvice)
@@ -94,12 +94,12 @@ func (s *session) deregister(ctx context.Context, force bool, archive string) er
 	switch {
 	case local.Name == "" && s.isClone(ctx, status):
 		// This precedes the marker, because a run that resumes from the marker can no longer recognize a clone.
-		if err := s.retireProxies(ctx, archive); err != nil {
+		if err := s.retireProxies(ctx, o.MayStopProxy, archive); err != nil {
 			return err
 		}
-		return s.removeNode(ctx, others, force)
+		return s.removeNode(ctx, others, o.Force)
 	case local.Name == "":
-		return s.removeNode(ctx, others, force)
+		return s.removeNode(ctx, others, o.Force)
 	case len(others) == 0 && len(status.Nodes)+len(status.Rejected) == 0:
 		return nil
 	case len(others) == 0:
@@ -110,7 +110,7 @@ func (s *session) deregister(ctx context.Context, force bool, archive string) er
 	case hasWitness && checkRedundancy(status) != nil && s.changes.isActive(ctx, unitName(kindMonitor)):
 		return reject("the other monitor could not continue without %s: %v", local.Name, checkRedundancy(status))
 	}
-	if err := s.removeNode(ctx, others, force); err != nil {
+	if err := s.removeNode(ctx, others, o.Force); err != nil {
 		return err
 	}
 	return s.removeLocalMonitor(ctx, local.Name, others, hasWitness)
@@ -185,9 +185,34 @@ func (s *session) isClone(ctx context.Context, status wire.Cluster) bool {
 }
 
 // retireProxies stops and disables a clone's proxies, and archives their logins so that none can start again.
-func (s *session) retireProxies(ctx context.Context, archive string) error {
-	for _, name := range installedProxies(s.machine) {
-		p := &proxySession{session: s, instance: name}
+//
+// It asks about those that have clients, because the original may be a server to which only the node has moved, while the
+// application has stayed on this machine.
+func (s *session) retireProxies(ctx context.Context, mayStop func(name string) (bool, error), archive string) error {
+	var retired []*proxySession
+	for _, instance := range installedProxies(s.machine) {
+		p := &proxySession{session: s, instance: instance}
+		p.Name = instance.Name(installedUser(s.machine, instance))
+		if p.isRunning(ctx) && p.probe(ctx).HasClients {
+			if mayStop == nil {
+				return reject("proxy %s has clients, but this machine's node runs on another machine. Nothing was changed. "+
+					"On a clone, add --proxies stop. If the node has moved and the application stays here, add --proxies keep", p.Name)
+			}
+
+			isConfirmed, err := mayStop(p.Name)
+			if err != nil {
+				return err
+			}
+			if !isConfirmed {
+				s.printf("keeping proxy %s. Before it restarts, give it a login of its own, "+
+					"as in /usr/share/understudy/docs/proxy.md#hosts-outside-the-cluster", p.Name)
+				continue
+			}
+		}
+		retired = append(retired, p)
+	}
+
+	for _, p := range retired {
 		if err := p.stopUnits(ctx); err != nil {
 			return err
 		}
@@ -196,7 +221,7 @@ func (s *session) retireProxies(ctx context.Context, archive string) error {
 		if err := os.Rename(login, login+"."+archive); ignoreMissing(err) != nil {
 			return err
 		}
-		s.printf("stopped and disabled proxy %s and archived its login, because it served the original's data", name)
+		s.printf("stopped and disabled proxy %s and archived its login, because it served the original's data", p.Name)
 	}
 	return nil
 }

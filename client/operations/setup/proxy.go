@@ -112,7 +112,10 @@ func (p *proxySession) install(ctx context.Context) (redisURL string, err error)
 	if err := p.saveURL(redisURL); err != nil {
 		return "", err
 	}
-	return redisURL, p.writeOverride(ctx)
+	if err := p.writeOverride(ctx); err != nil {
+		return "", err
+	}
+	return redisURL, p.forgetRelay()
 }
 
 func (p *proxySession) saveURL(redisURL string) error {

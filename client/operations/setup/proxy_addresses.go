@@ -109,7 +109,7 @@ func (p *proxySession) configuredAddresses(ctx context.Context) (addresses []str
 	}
 
 	for line := range strings.SplitSeq(text, "\n") {
-		if address, ok := strings.CutSuffix(line, " (Stream)"); ok && address != p.relaySocket() {
+		if address, ok := strings.CutSuffix(line, " (Stream)"); ok && address != p.instance.RelaySocket() {
 			addresses = append(addresses, address)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"understudy.example/client/proxy"
+	"understudy.example/pkg/sys/proxyunit"
 )
 
 // ComposeOptions describes a Compose project whose Redis service becomes a relay to the proxy.
@@ -22,10 +23,6 @@ type ComposeOptions struct {
 	HasFileVariables bool
 	// Run runs docker compose in Dir, as [RunCompose] does in the working directory.
 	Run func(ctx context.Context, args ...string) (stdout, stderr string, err error)
-}
-
-func (p *proxySession) relaySocket() string {
-	return p.instance.RelayDir() + "/" + proxy.RelaySocketName
 }
 
 func (p *proxySession) projectHas(name string) bool {
@@ -125,7 +122,7 @@ func (c *ComposeOptions) keepsPassword() bool { return c.Password == "" && !c.No
 
 // checkRelaySocket verifies that the operator has decided on the socket's password, and that the relay could connect.
 func (p *proxySession) checkRelaySocket(ctx context.Context) error {
-	if p.Compose.keepsPassword() && !exists(p.machine.Root(), p.instance.ConfigFile(proxy.RelayPasswordName)) {
+	if p.Compose.keepsPassword() && !exists(p.machine.Root(), p.instance.ConfigFile(proxyunit.RelayPasswordName)) {
 		return reject("--compose needs the password that the application sends to Redis: " +
 			"add --compose-password-file FILE, or --compose-no-password if it sends none")
 	}
@@ -151,11 +148,11 @@ func (p *proxySession) writeRelay(ctx context.Context) (socketAdded, passwordCha
 	// A password that is kept is still passed on, because a killed run may not have set the file's group.
 	password := p.Compose.Password
 	if p.Compose.keepsPassword() {
-		if password, err = readOptional(p.machine.Root(), p.instance.ConfigFile(proxy.RelayPasswordName)); err != nil {
+		if password, err = readOptional(p.machine.Root(), p.instance.ConfigFile(proxyunit.RelayPasswordName)); err != nil {
 			return false, false, err
 		}
 	}
-	if passwordChanged, err = p.writeCredential(ctx, proxy.RelayPasswordName, password); err != nil {
+	if passwordChanged, err = p.writeCredential(ctx, proxyunit.RelayPasswordName, password); err != nil {
 		return false, false, err
 	}
 	if password != "" && len(password) < proxy.MinPasswordBytes {
@@ -164,7 +161,7 @@ func (p *proxySession) writeRelay(ctx context.Context) (socketAdded, passwordCha
 	}
 
 	// systemd reads drop-ins in alphabetical order, so listen.conf, which discards earlier addresses, keeps this one.
-	socketAdded, err = p.update(dropIn(p.instance.Socket(), "relay"), "[Socket]\nListenStream="+p.relaySocket()+"\n", 0o644)
+	socketAdded, err = p.update(dropIn(p.instance.Socket(), "relay"), "[Socket]\nListenStream="+p.instance.RelaySocket()+"\n", 0o644)
 	return socketAdded, passwordChanged, err
 }
 
@@ -205,4 +202,13 @@ func (p *proxySession) writeOverride(ctx context.Context) error {
 	p.printf("to keep the old Redis' data, copy it now, as in /usr/share/understudy/docs/compose.md. " +
 		"Then start the project with your usual command and flags")
 	return nil
+}
+
+// forgetRelay makes the project count as not switched yet, so that the proxy is not unused before its relay has started.
+// Without --compose it does nothing, because the remedies for other faults rerun the installer too.
+func (p *proxySession) forgetRelay() error {
+	if p.Compose == nil {
+		return nil
+	}
+	return removeFile(p.changes.path(p.instance.StateDir() + "/" + proxy.RelayStateName))
 }

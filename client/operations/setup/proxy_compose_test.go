@@ -193,3 +193,19 @@ func TestLeave_KeepsDataInsideItsDirectory(t *testing.T) {
 	require.ErrorContains(t, s.archive(t.Context(), archivePrefix+"1"), "move the data")
 	require.NoFileExists(t, h.root+"/etc/cron.d/job")
 }
+
+func TestInstallCompose_AloneForgetsRelay(t *testing.T) {
+	const file = proxyunit.StateRoot + "shop/relay-state"
+	h := newComposeHost(t)
+	h.installs(composeURL)
+	h.write(file, "unused")
+
+	compose := h.options.Compose
+	h.options.Compose = nil
+	h.installs(composeURL)
+	require.FileExists(t, h.root+file)
+
+	h.options.Compose = compose
+	h.installs(composeURL)
+	require.NoFileExists(t, h.root+file)
+}

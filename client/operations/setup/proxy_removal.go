@@ -35,8 +35,8 @@ func RemoveProxy(ctx context.Context, m Machine, name string, out io.Writer) err
 		return fmt.Errorf("proxy %s was not removed, because revoking its user failed: %w", name, err)
 	}
 	if p.hasRelay() {
-		p.printf("the Compose project's override remains: remove the relay from it, " +
-			"as in /usr/share/understudy/docs/compose.md#go-back-to-redis")
+		p.printf("a Compose project may still have the relay in its override, and the relay's container may still run: " +
+			"if so, remove both as in /usr/share/understudy/docs/compose.md#go-back-to-redis")
 	}
 
 	// That job discards its errors, so the operator would learn of them only from a false alarm.

@@ -33,6 +33,7 @@ const (
 	immediate       handlerFlags = 1 << iota
 	beforeLogin                  // the command needs no password
 	whileSubscribed              // a subscriber may send it in RESP2
+	withKeys                     // it can name keys, although its entry declares none
 	noScript                     // see [commands.Entry.NoScript]
 )
 
@@ -70,11 +71,11 @@ func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, map[
 	add("Transactions", "multi", 1, onTransaction((*transaction).multi), immediate|noScript)
 	add("Transactions", "exec", -1, onTransaction((*transaction).exec), immediate|noScript)
 	add("Transactions", "discard", 1, onTransaction((*transaction).discard), immediate|noScript)
-	add("Transactions", "watch", -2, onTransaction((*transaction).watch), immediate|noScript)
+	add("Transactions", "watch", -2, onTransaction((*transaction).watch), immediate|withKeys|noScript)
 	add("Transactions", "unwatch", 1, onTransaction((*transaction).unwatch), immediate|noScript)
 
 	for _, name := range []string{"eval", "evalsha", "eval_ro", "evalsha_ro"} {
-		add("Scripts", name, -3, (*conn).eval, immediate|noScript)
+		add("Scripts", name, -3, (*conn).eval, immediate|withKeys|noScript)
 	}
 	add("Scripts", "script", -2, (*conn).script, noScript)
 

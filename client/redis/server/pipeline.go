@@ -217,6 +217,7 @@ func (p *pipeline) record(command string, program *engine.Program, latency time.
 	for range program.Calls {
 		p.server.options.OnCommand(resp.IsServiceFailure(program.Reply), latency)
 	}
+	p.server.stats.programs.Add(1)
 	p.server.stats.hits.Add(program.Lookups.Hits)
 	p.server.stats.misses.Add(program.Lookups.Misses)
 

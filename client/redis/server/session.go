@@ -72,6 +72,7 @@ func (s *session) checkPassword(password string) resp.Reply {
 	if err != nil {
 		s.users.AuditDenial(ctx, "AUTH", "map "+s.options.HomeMap, err)
 		s.options.OnCommand(true, 0) // The client's commands never arrive, so nothing else would raise an alert.
+		s.stats.loginRejections.Add(1)
 		return resp.ErrorReply("WRONGPASS " + err.Error())
 	}
 	return s.logIn(ctx)

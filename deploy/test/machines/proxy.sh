@@ -298,7 +298,7 @@ remove_named_proxy() {
   expect 'Installed proxies: shop$' app2 '! understudy proxy --remove shpo'
   on app2 systemctl set-property understudy-proxy@shop CPUWeight=50
   expect 'revoked user shop.app2' app2 "$(code_block docs/proxy.md 'proxy --remove')"
-  grep -q 'override remains' "$work/last" || fail "the Compose project is not mentioned"
+  grep -q 'may still have the relay' "$work/last" || fail "the Compose project is not mentioned"
 
   left=$(on app2 'find /etc/{systemd,understudy-proxy} /run/understudy* /var/lib/{private,understudy-proxy} -name "*shop*"
     (ss -Hxtln; understudy user list; systemctl list-units --all) | grep -E "relay.sock|:7390|shop.app2|@shop" || true')

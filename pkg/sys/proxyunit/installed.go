@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"understudy.example/pkg/sys/systemd"
@@ -23,6 +24,9 @@ type Proxy struct {
 	Address string
 	// IsEnabled reports whether its socket or its service starts at boot. Either starts the other.
 	IsEnabled bool
+
+	HasRelay    bool // it has a socket for a Compose project's relay
+	IsRelayOpen bool // that socket is known to need no password
 }
 
 // Installed returns the proxies for which understudy proxy --install has chosen addresses.
@@ -41,8 +45,15 @@ func Installed(root systemd.Root) map[Instance]Proxy {
 
 func (i Instance) describe(root systemd.Root) Proxy {
 	proxy := Proxy{IsEnabled: root.IsEnabled(i.Socket()) || root.IsEnabled(i.Service())}
-	if addresses, _ := root.DropInList(i.Socket(), "ListenStream"); len(addresses) > 0 {
+	addresses, _ := root.DropInList(i.Socket(), "ListenStream")
+	if len(addresses) > 0 {
 		proxy.Address = addresses[0]
+	}
+
+	if slices.Contains(addresses, i.RelaySocket()) {
+		info, err := os.Stat(root.Path(i.ConfigFile(RelayPasswordName))) // Its size is no secret.
+		proxy.HasRelay = true
+		proxy.IsRelayOpen = err == nil && info.Size() == 0
 	}
 	return proxy
 }

@@ -62,3 +62,11 @@ func TestInstalled_AppliesDropInsAsSystemdDoes(t *testing.T) {
 		require.Equal(t, map[Instance]Proxy{"shop": {Address: want}}, Installed(r), name)
 	}
 }
+
+func TestInstalled_FindsRelay(t *testing.T) {
+	r := rootWith(t, listenFile, "ListenStream=127.0.0.1:1\nListenStream=/run/understudy-proxy/shop/relay.sock")
+	for password, isOpen := range map[string]bool{"": true, "secret": false} {
+		write(t, r, "/etc/understudy-proxy/shop/relay-password", password)
+		require.Equal(t, Proxy{Address: "127.0.0.1:1", HasRelay: true, IsRelayOpen: isOpen}, Installed(r)["shop"])
+	}
+}

@@ -27,6 +27,19 @@ const (
 	unitPrefix = "understudy-proxy@"
 )
 
+// Files of a Compose project's relay.
+const (
+	// RelaySocketName is the file name of the Unix socket to which the relay connects.
+	//
+	// That socket takes the place of a Redis on a private network of containers, and has that Redis's password, which may be
+	// short or absent. It serves only Redis clients, because a forged HTTP request could otherwise read and write keys.
+	RelaySocketName = "relay.sock"
+
+	// RelayPasswordName is the file with that password, in the login file's directory. It is empty if there is none. It must
+	// exist, so that losing it never opens the socket.
+	RelayPasswordName = "relay-password"
+)
+
 // User returns the user of the proxy name on a machine. A name that would be too long is shortened with a hash.
 func User(name, machine string) string {
 	user := name + "." + machine
@@ -86,3 +99,6 @@ func (i Instance) PrivateDir() string { return "/var/lib/private/understudy-prox
 
 // RelayDir returns the directory that a Compose project's relay mounts.
 func (i Instance) RelayDir() string { return RelayRoot + string(i) }
+
+// RelaySocket returns the path of the socket to which that relay connects.
+func (i Instance) RelaySocket() string { return i.RelayDir() + "/" + RelaySocketName }

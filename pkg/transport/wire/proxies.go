@@ -3,8 +3,15 @@ package wire
 // PathProxyHost returns a [ProxyHost] on GET, from a node.
 const PathProxyHost = "/v1/proxy-host"
 
-// HeaderRun identifies a proxy's process in its response to /health, so that its node can count restarts.
-const HeaderRun = "Understudy-Run"
+// Headers of a proxy's response to /health. They do not affect its status code.
+const (
+	// HeaderRun identifies the proxy's process, so that its node can count restarts.
+	HeaderRun = "Understudy-Run"
+	// HeaderUse is [ProxyUnused], [ProxyRejecting] or absent.
+	HeaderUse = "Understudy-Use"
+	// HeaderClients is "true" if a client is connected or has used a key in the last ten minutes, and otherwise absent.
+	HeaderClients = "Understudy-Clients"
+)
 
 // ProxyHost tells a proxy on which machine the responding node runs.
 type ProxyHost struct {
@@ -23,7 +30,18 @@ const MaxProxies = 100
 type ProxyStatus struct {
 	Name  string     `json:"name"`
 	State ProxyState `json:"state"`
+	// Relay is empty unless the proxy has a socket for a Compose project's relay.
+	Relay RelayAccess `json:"relay,omitempty"`
 }
+
+// RelayAccess is what protects the socket of a Compose project's relay.
+type RelayAccess string
+
+// Values of [RelayAccess].
+const (
+	RelayPassword   RelayAccess = "password"
+	RelayNoPassword RelayAccess = "open"
+)
 
 // ProxyState is the result of a node's checks of a proxy.
 type ProxyState string
@@ -40,6 +58,10 @@ const (
 	ProxyRestarting ProxyState = "restarting"
 	// ProxyDisabled means that the proxy serves, but would not start at the next boot.
 	ProxyDisabled ProxyState = "disabled"
+	// ProxyUnused means that a Compose project's relay has run, but its socket has had no connection for two minutes.
+	ProxyUnused ProxyState = "unused"
+	// ProxyRejecting means that for two minutes, clients have lacked the right password, and none has used a key.
+	ProxyRejecting ProxyState = "rejecting"
 	// ProxyMissing means that the proxy has a user, but is not installed. A monitor's status lists it only if another
 	// machine has that proxy, because an operator may have given such a name to any user.
 	ProxyMissing ProxyState = "missing"

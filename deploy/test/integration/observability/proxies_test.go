@@ -148,6 +148,54 @@ func TestProxy_IsMissingOnlyIfInstalledElsewhere(t *testing.T) {
 	})
 }
 
+func TestProxy_IsMissingWithComposeFlags(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, _ *webhook) {
+		s.stop("app2")
+		s.setInstalled("app2", false)
+
+		for isOpen, flag := range map[bool]string{true: "--compose-no-password", false: "--compose-password-file FILE"} {
+			s.mu.Lock()
+			s.installed["app1"]["shop"] = proxyunit.Proxy{Address: "127.0.0.1:7379", IsEnabled: true, HasRelay: true, IsRelayOpen: isOpen}
+			s.mu.Unlock()
+
+			time.Sleep(proxyFaultDelay)
+			require.Equal(t, "understudy proxy --install shop --compose SERVICE "+flag, s.Finding(diagnose.ProxyDown).Command)
+		}
+	})
+}
+
+// sendWrongPassword plays an application with a wrong password for the given time.
+func (s *proxyServices) sendWrongPassword(node string, d time.Duration) {
+	client := s.running[node].Redis()
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(10 * time.Second) {
+		require.Contains(s.T, client.Do("AUTH", "wrong"), "WRONGPASS")
+	}
+}
+
+func TestProxy_AlertsOnceIfRejecting(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, h *webhook) {
+		s.sendWrongPassword("app2", 3*time.Minute)
+		h.expect(t, "unhealthy: the proxy shop on app2 rejects .* /etc/understudy-proxy/shop/redis.env")
+
+		require.Equal(t, "OK", s.running["app2"].Redis().Do("SET", "k", "v"))
+		h.expect(t, "healthy again")
+	})
+}
+
+func TestProxy_MayRejectDuringMaintenance(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, _ *webhook) {
+		_, standby := s.Roles()
+		s.Admin.SetMaintenance(standby, true)
+		s.sendWrongPassword(standby, 3*time.Minute)
+		require.Equal(t, wire.ProxyRejecting, s.NodeStatus(standby).Proxies[0].State)
+		require.Empty(t, s.Findings(diagnose.ProxyDown))
+
+		s.Admin.SetMaintenance(standby, false)
+		time.Sleep(framework.SettleDelay)
+		require.Len(t, s.Findings(diagnose.ProxyDown), 1)
+	})
+}
+
 func TestProxy_IsNotBlamedForLostMachine(t *testing.T) {
 	withProxyServices(t, func(t *testing.T, s *proxyServices, h *webhook) {
 		primary, _ := s.Roles()

@@ -1,6 +1,7 @@
 package operations
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"os"
@@ -119,4 +120,33 @@ func TestJoin_RestartsOnlyRejectingProxy(t *testing.T) {
 		early.requireVisit(url, 1)
 		require.NotContains(t, join(), "restarted")
 	})
+}
+
+// The node has moved to another server, while the application has stayed and its proxy keeps serving.
+func TestLeave_AsksBeforeStoppingProxyWithClients(t *testing.T) {
+	for _, isConfirmed := range []bool{false, true} {
+		t.Run(fmt.Sprint("confirmed=", isConfirmed), func(t *testing.T) {
+			withProxyMachines(t, func(t *testing.T, small, _, two proxyMachine) {
+				url := two.mustInstall(setup.ProxyOptions{})
+				two.controlNode("stop")
+				two.withDiskAt("10.0.0.61").mustJoin(setup.Options{ConfirmStopped: true}, small.token())
+				two.requireVisit(url, 1)
+
+				before := two.snapshot()
+				require.ErrorContains(t, two.leave(), "proxy shop has clients")
+				require.Equal(t, before, two.snapshot())
+
+				o := setup.Options{MayStopProxy: func(name string) (bool, error) {
+					require.Equal(t, "shop", name)
+					return isConfirmed, nil
+				}}
+				require.NoError(t, setup.Leave(t.Context(), two, o, io.Discard))
+				if isConfirmed {
+					require.NotContains(t, two.snapshot(), shopUnit)
+				} else {
+					two.requireVisit(url, 2)
+				}
+			})
+		})
+	}
 }
