@@ -18,18 +18,22 @@ import (
 
 func TestProxyManage_RejectsInvalidInput(t *testing.T) {
 	for args, want := range map[string]string{
-		"--remove":                                       "needs the proxy's name",
-		"--remove shop --install":                        "--install has no effect",
-		"--remove shop --rotate":                         "--rotate has no effect",
-		"--remove shop --monitor m1:8080":                "--monitor has no effect",
-		"--finish":                                       "requires --rotate",
-		"--install shop --finish":                        "requires --rotate",
-		"--rotate":                                       "needs either",
-		"--rotate shop --login f":                        "needs either",
-		"--rotate shop --map orders":                     "--map has no effect",
-		"--rotate shop --local-password-file=":           "is empty",
-		"--rotate shop --finish --local-password-file f": "has no effect with --finish",
-		"--rotate --login f --finish":                    "on each host",
+		"--remove":                                         "needs the proxy's name",
+		"--remove shop --install":                          "--install has no effect",
+		"--remove shop --rotate":                           "--rotate has no effect",
+		"--remove shop --monitor m1:8080":                  "--monitor has no effect",
+		"--finish":                                         "requires --rotate",
+		"--install shop --finish":                          "requires --rotate",
+		"--rotate":                                         "needs either",
+		"--rotate shop --login f":                          "needs either",
+		"--rotate shop --map orders":                       "--map has no effect",
+		"--rotate shop --local-password-file=":             "is empty",
+		"--rotate shop --finish --local-password-file f":   "has no effect with --finish",
+		"--rotate --login f --compose-password-file f":     "has no Compose password",
+		"--rotate shop --compose-password-file=":           "is empty",
+		"--rotate shop --compose-no-password":              "has no effect",
+		"--rotate shop --finish --compose-password-file f": "has no effect with --finish",
+		"--rotate --login f --finish":                      "on each host",
 	} {
 		got := run(t, "", strings.Fields("proxy "+args)...)
 		require.Equal(t, problem.ExitUsage, got.code, args)

@@ -21,6 +21,7 @@ const ReloadInterval = time.Second
 // It polls by name, because editors and Kubernetes replace the file instead of writing to it.
 type passwordReloader struct {
 	file     string
+	read     func(s Settings, file string) ([]string, error)
 	settings Settings // decide who may own the file
 	users    *access.Users
 	log      zerolog.Logger
@@ -43,7 +44,7 @@ func (r *passwordReloader) run(ctx context.Context) error {
 }
 
 func (r *passwordReloader) poll() {
-	passwords, err := r.read()
+	passwords, err := r.load()
 	isStable := slices.Equal(passwords, r.pending)
 	r.pending = passwords
 
@@ -64,15 +65,15 @@ func (r *passwordReloader) poll() {
 	}
 }
 
-func (r *passwordReloader) read() ([]string, error) {
+func (r *passwordReloader) load() ([]string, error) {
 	// A pipe can supply the password at startup, but opening it again could block forever.
 	if info, err := os.Stat(r.file); err == nil && !info.Mode().IsRegular() {
 		return nil, errors.New("not a regular file")
 	}
 
-	text, err := r.settings.readPasswordFile(r.file)
-	if err != nil {
-		return nil, err
+	passwords, err := r.read(r.settings, r.file)
+	if err == nil && len(passwords) == 0 {
+		return nil, errors.New("the file is missing or empty")
 	}
-	return ParsePasswords(r.file, text)
+	return passwords, err
 }

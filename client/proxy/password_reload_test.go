@@ -23,6 +23,7 @@ const (
 func newReloader(t *testing.T) *passwordReloader {
 	return &passwordReloader{
 		file:    filepath.Join(t.TempDir(), "password"),
+		read:    Settings.readPasswords,
 		users:   access.SharedPassword(oldPassword),
 		current: []string{oldPassword},
 	}

@@ -2,7 +2,9 @@ package proxy
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"net/http"
 	"path/filepath"
 	"slices"
@@ -32,8 +34,8 @@ func ParseRelayPassword(text string) (string, error) {
 	return password, nil
 }
 
-// separateRelay moves the relay's socket, if there is one, from s.Clients to s.Relay, and reads its password.
-func (s *Sockets) separateRelay() error {
+// separateRelay moves the relay's socket, if there is one, from s.Clients to s.Relay, and reads its passwords.
+func (s *Sockets) separateRelay() (err error) {
 	isRelay := func(c Socket) bool { return filepath.Base(c.Listener.Addr().String()) == proxyunit.RelaySocketName }
 	i := slices.IndexFunc(s.Clients, isRelay)
 	if i < 0 {
@@ -42,29 +44,72 @@ func (s *Sockets) separateRelay() error {
 	s.Relay = &Socket{Listener: s.Clients[i].Listener}
 	s.Clients = slices.Delete(s.Clients, i, i+1)
 
-	name := filepath.Join(filepath.Dir(s.settings.LoginFile), proxyunit.RelayPasswordName)
-	text, err := s.settings.readPasswordFile(name)
-	if err != nil {
-		return fmt.Errorf("read the relay's password: %w; rerun the installer with --compose and a password flag", err)
-	}
-	password, err := ParseRelayPassword(text)
-	if err != nil {
-		return fmt.Errorf("read %s: %w", name, err)
+	s.Relay.Passwords, err = s.settings.readRelayPasswords()
+	return err
+}
+
+// ParseEarlierRelayPasswords returns the passwords in the text of a [proxyunit.EarlierRelayPasswordsName] file. Its errors
+// never include a password.
+func ParseEarlierRelayPasswords(text string) (passwords []string, err error) {
+	if len(text) > maxPasswordFileBytes {
+		return nil, fmt.Errorf("the earlier passwords have more than %d bytes", maxPasswordFileBytes)
 	}
 
-	if password != "" {
-		s.Relay.Passwords = []string{password}
+	for line := range strings.Lines(text) {
+		password, err := ParseRelayPassword(line)
+		if err != nil {
+			return nil, err
+		}
+		passwords = append(passwords, password)
 	}
-	return nil
+	return passwords, nil
+}
+
+func (s Settings) relayFile(base string) string {
+	return filepath.Join(filepath.Dir(s.LoginFile), base)
+}
+
+// readRelayPasswords returns the passwords of the relay's socket, or nil if it needs none.
+func (s Settings) readRelayPasswords() ([]string, error) {
+	name := s.relayFile(proxyunit.RelayPasswordName)
+	text, err := s.readPasswordFile(name)
+	if err != nil {
+		return nil, fmt.Errorf("read the relay's password: %w; rerun the installer with --compose and a password flag", err)
+	}
+	latest, err := ParseRelayPassword(text)
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", name, err)
+	}
+	if latest == "" {
+		return nil, nil
+	}
+
+	name = s.relayFile(proxyunit.EarlierRelayPasswordsName)
+	if text, err = s.readPasswordFile(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("read the relay's earlier passwords: %w", err)
+	}
+	earlier, err := ParseEarlierRelayPasswords(text)
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", name, err)
+	}
+	return append(earlier, latest), nil
 }
 
 // serveRelay serves Redis clients on the relay's socket, in a goroutine of servers.
-func (p *proxy) serveRelay(servers *daemon.Group, s Socket) {
-	users := new(access.Users)
+func (p *proxy) serveRelay(servers *daemon.Group, s Socket, settings Settings) {
+	users := &access.Users{Log: p.Log}
 	if len(s.Passwords) > 0 {
-		users = access.SharedPassword(s.Passwords...)
+		users.SetShared(s.Passwords)
+		reloader := passwordReloader{
+			file:     settings.relayFile(proxyunit.RelayPasswordName),
+			read:     func(s Settings, _ string) ([]string, error) { return s.readRelayPasswords() },
+			settings: settings,
+			users:    users,
+			log:      p.Log,
+			current:  s.Passwords,
+		}
+		servers.Go("relay passwords", reloader.run)
 	}
-	users.Log = p.Log
 
 	notFound := func(w http.ResponseWriter, _ *http.Request) {
 		httpx.WriteError(w, problem.Errorf(problem.NotFound, "this address serves only Redis clients"))

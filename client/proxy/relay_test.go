@@ -84,6 +84,7 @@ func (f *relayFixture) startProxy(relayPasswords ...string) {
 	}
 	o := Options{Addresses: cluster.Monitors, Login: openLogin(cluster.Dial), Map: protocol.DefaultMapName, Memory: MinMemory, OpenFiles: 1024}
 	o.StateDir = f.stateDir
+	sockets.settings.LoginFile = filepath.Join(f.stateDir, "login")
 
 	ctx, cancel := context.WithCancel(f.ctx)
 	stopped := make(chan struct{})
@@ -121,6 +122,29 @@ func TestRelay_HasItsOwnPassword(t *testing.T) {
 		f.startProxy("a :b")
 		require.Regexp(f.t, `^-NOAUTH.*\n-WRONGPASS.*\n\+OK\s+:1`, f.do(relayAddress, "INCR n", "AUTH "+urlPassword, `AUTH "a :b"`, "INCR n"))
 		require.Regexp(f.t, `^-WRONGPASS.*\n\+OK\s+:2`, f.do(proxyAddress, `AUTH "a :b"`, "AUTH "+urlPassword, "INCR n"))
+	})
+}
+
+func TestRelay_ReloadsPasswords(t *testing.T) {
+	withRelay(t, func(f *relayFixture) {
+		f.startProxy("old")
+		acceptedAfter := func(earlier, latest string) (accepted []string) {
+			require.NoError(f.t, os.WriteFile(filepath.Join(f.stateDir, proxyunit.EarlierRelayPasswordsName), []byte(earlier), 0o600))
+			require.NoError(f.t, os.WriteFile(filepath.Join(f.stateDir, proxyunit.RelayPasswordName), []byte(latest), 0o600))
+			time.Sleep(3 * ReloadInterval)
+
+			for _, password := range []string{"", "old", "a new one"} {
+				if strings.HasPrefix(f.do(relayAddress, `AUTH "`+password+`"`), "+OK") {
+					accepted = append(accepted, password)
+				}
+			}
+			return accepted
+		}
+
+		require.Equal(f.t, []string{"old", "a new one"}, acceptedAfter("old\n", "a new one"))
+		require.Equal(f.t, []string{"a new one"}, acceptedAfter("", "a new one"))
+		require.Equal(f.t, []string{"a new one"}, acceptedAfter("old\n", ""), "only a restart may open the socket")
+		require.Equal(f.t, []string{"a new one"}, acceptedAfter("\n", "old"))
 	})
 }
 

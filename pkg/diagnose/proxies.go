@@ -52,6 +52,10 @@ func (c *checker) proxyFinding(n wire.NodeStatus, p wire.ProxyStatus) Finding {
 		f.Summary = proxy + " rejects its application's password"
 		f.NextStep = "On " + hostname(n.Address) + ", restart the application with the URL in this file"
 		f.Command = "cat " + proxyunit.InstanceFor(p.Name).ConfigFile("redis.env")
+		if p.Relay == wire.RelayPassword {
+			f.NextStep = "On " + hostname(n.Address) + ", put the password that the Compose project sends in a file, and add it"
+			f.Command = "understudy proxy --rotate " + p.Name + " --compose-password-file FILE"
+		}
 	case wire.ProxyMissing:
 		f.Summary = proxy + " is not installed"
 		f.NextStep = "Install it on " + hostname(n.Address) + " with its original flags, " +

@@ -105,6 +105,12 @@ func (p *proxySession) install(ctx context.Context) (redisURL string, err error)
 		return "", err
 	}
 
+	if p.Compose != nil && p.Compose.Password != "" {
+		if err := p.awaitRelayPassword(ctx, p.Compose.Password, true); err != nil {
+			return "", err
+		}
+	}
+
 	redisURL, err = p.redisURL(address)
 	if err != nil {
 		return "", err
@@ -125,6 +131,9 @@ func (p *proxySession) saveURL(redisURL string) error {
 	p.printf("the URL is saved in %s, for EnvironmentFile= in the application's unit", p.instance.ConfigFile("redis.env"))
 	return nil
 }
+
+// displayName returns the operand with which other commands find this proxy.
+func (p *proxySession) displayName() string { return cmp.Or(p.Name, string(p.instance)) }
 
 func (p *proxySession) flag(name string) string {
 	value, _ := cutFlag(strings.Fields(p.env.get(keyProxyFlags)), name)

@@ -140,29 +140,18 @@ func (p *proxySession) checkRelaySocket(ctx context.Context) error {
 }
 
 // writeRelay writes the relay's password and then its socket, because a proxy does not start with only the socket.
-func (p *proxySession) writeRelay(ctx context.Context) (socketAdded, passwordChanged bool, err error) {
+func (p *proxySession) writeRelay(ctx context.Context) (socketAdded, needsRestart bool, err error) {
 	if p.Compose == nil {
 		return false, false, nil
 	}
 
-	// A password that is kept is still passed on, because a killed run may not have set the file's group.
-	password := p.Compose.Password
-	if p.Compose.keepsPassword() {
-		if password, err = readOptional(p.machine.Root(), p.instance.ConfigFile(proxyunit.RelayPasswordName)); err != nil {
-			return false, false, err
-		}
-	}
-	if passwordChanged, err = p.writeCredential(ctx, proxyunit.RelayPasswordName, password); err != nil {
+	if needsRestart, err = p.installRelayPassword(ctx); err != nil {
 		return false, false, err
-	}
-	if password != "" && len(password) < proxy.MinPasswordBytes {
-		p.printf("warning: the Compose password is shorter than %d characters, and failed logins are not throttled, "+
-			"so a container on the project's network could guess it", proxy.MinPasswordBytes)
 	}
 
 	// systemd reads drop-ins in alphabetical order, so listen.conf, which discards earlier addresses, keeps this one.
 	socketAdded, err = p.update(dropIn(p.instance.Socket(), "relay"), "[Socket]\nListenStream="+p.instance.RelaySocket()+"\n", 0o644)
-	return socketAdded, passwordChanged, err
+	return socketAdded, needsRestart, err
 }
 
 // writeOverride adds the relay to the override. It leaves the containers alone, so that the old Redis can still be copied.

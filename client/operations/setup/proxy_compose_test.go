@@ -3,7 +3,10 @@ package setup
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -208,4 +211,79 @@ func TestInstallCompose_AloneForgetsRelay(t *testing.T) {
 	h.options.Compose = compose
 	h.installs(composeURL)
 	require.NoFileExists(t, h.root+file)
+}
+
+// composePasswords returns the earlier passwords and the latest, as the proxy would read them.
+func (h *proxyHost) composePasswords() string {
+	return h.read(relayPassword+".earlier") + h.read(relayPassword)
+}
+
+// followRelayPasswords makes the fake proxy accept only the passwords in its files.
+func (h *proxyHost) followRelayPasswords() {
+	h.server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		password, hasPassword := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
+		if hasPassword && password != sharedPassword && !slices.Contains(strings.Split(h.composePasswords(), "\n"), password) {
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+	})
+}
+
+func (h *proxyHost) rotateCompose(password string) error {
+	url, err := RotateProxyPassword(h.t.Context(), h, "shop", NewPasswords{Compose: password}, &h.out)
+	require.Empty(h.t, url)
+	return err
+}
+
+func TestRotateCompose_KeepsEarlierPasswordsUntilFinished(t *testing.T) {
+	h := newComposeHost(t)
+	h.followRelayPasswords()
+	h.installs(composeURL)
+
+	// A mistyped password can be corrected, and each step can be repeated.
+	for _, password := range []string{"new one", "typo", "new one", "new one"} {
+		require.NoError(t, h.rotateCompose(password))
+	}
+	require.Equal(t, "secret\ntypo\nnew one", h.composePasswords())
+
+	h.installs(composeURL)
+	require.Equal(t, "secret\ntypo\nnew one", h.composePasswords(), "the original command was repeated")
+
+	for range 2 {
+		require.NoError(t, FinishProxyRotation(t.Context(), h, "shop", &h.out))
+		require.Equal(t, "new one", h.composePasswords())
+	}
+
+	h.options.Compose.Password = "third"
+	h.installs(composeURL)
+	require.Equal(t, "new one\nthird", h.composePasswords())
+	require.Zero(t, h.restarts)
+	require.NotContains(t, h.out.String(), "new one")
+}
+
+func TestRotateCompose_NeedsProjectWithPassword(t *testing.T) {
+	h := newProxyHost(t)
+	h.installs(composeURL)
+	require.ErrorContains(t, h.rotateCompose("new"), "has no Compose project")
+
+	h = newComposeHost(t)
+	h.options.Compose.Password = ""
+	h.options.Compose.NoPassword = true
+	h.installs(composeURL)
+	require.ErrorContains(t, h.rotateCompose("new"), "accepts any")
+	require.Empty(t, h.composePasswords())
+}
+
+// Each earlier password takes 256 bytes of a file of at most 4,096.
+func TestRotateCompose_LimitsEarlierPasswords(t *testing.T) {
+	password := func(i int) string { return fmt.Sprintf("%0255d", i) }
+	h := newComposeHost(t)
+	h.options.Compose.Password = password(0)
+	h.installs(composeURL)
+	for i := 1; i <= 16; i++ {
+		require.NoError(t, h.rotateCompose(password(i)))
+	}
+
+	before := h.composePasswords()
+	require.ErrorContains(t, h.rotateCompose(password(17)), "--finish")
+	require.Equal(t, before, h.composePasswords())
 }

@@ -99,7 +99,7 @@ func (p *proxySession) addPassword(ctx context.Context, address string) error {
 		if err := p.changes.writeFile(p.passwordFile(), text, 0o600); err != nil {
 			return err
 		}
-		p.printf("added the password, and the previous one stays valid. "+finishAdvice, cmp.Or(p.Name, string(p.instance)))
+		p.printf("added the password, and the previous one stays valid. "+finishAdvice, p.displayName())
 	}
 	return p.awaitPassword(ctx, address, p.Password, true)
 }
@@ -120,7 +120,7 @@ func (p *proxySession) awaitPassword(ctx context.Context, address, password stri
 		}
 
 		if wake.Sleep(ctx, proxy.ReloadInterval/2) != nil {
-			return unavailable("the proxy has not reloaded %s: see journalctl -u %s", p.passwordFile(), p.instance.Service())
+			return unavailable("the proxy has not reloaded its passwords: see journalctl -u %s", p.instance.Service())
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"io"
 	"io/fs"
 	"strings"
@@ -20,53 +21,87 @@ type rotation struct {
 	passwords []string // before any change
 }
 
-// RotateProxyPassword adds a local password to an installed proxy, and returns the Redis URL once the proxy accepts it. An
-// empty password means a random one. During a rotation, it adds none and returns the pending URL. A failure changes nothing.
-func RotateProxyPassword(ctx context.Context, m Machine, name, password string, out io.Writer) (redisURL string, err error) {
-	err = withRotation(ctx, m, name, out, func(r rotation) error {
-		redisURL, err = r.begin(ctx, password)
-		return err
+// NewPasswords holds the passwords that [RotateProxyPassword] adds. If both are empty, the local password becomes random.
+type NewPasswords struct {
+	Local   string // for REDIS_URL
+	Compose string // the one that a Compose project sends to its relay
+}
+
+// RotateProxyPassword adds passwords to an installed proxy, and returns once the proxy accepts them. redisURL is empty if
+// only the Compose password changes. During a rotation of the local password, it adds no other, and returns the pending
+// URL. A failure changes nothing.
+func RotateProxyPassword(ctx context.Context, m Machine, name string, n NewPasswords, out io.Writer) (redisURL string, err error) {
+	err = changeProxy(ctx, m, name, out, func(p *proxySession) error {
+		if n.Compose != "" {
+			if err := p.addRelayPassword(ctx, n.Compose); err != nil || n.Local == "" {
+				return err
+			}
+		}
+
+		r, err := p.newRotation(ctx)
+		if err != nil {
+			return err
+		}
+		if redisURL, err = r.begin(ctx, n.Local); err != nil {
+			return err
+		}
+		if n.Compose == "" && p.hasRelayPassword() {
+			p.printf("the Compose project's password is unchanged: to change it too, rerun with --compose-password-file FILE")
+		}
+		return nil
 	})
 	return redisURL, err
 }
 
-// FinishProxyRotation revokes all local passwords of an installed proxy but the latest. A failure changes nothing.
+// FinishProxyRotation revokes all local and Compose passwords of an installed proxy but the latest of each. A failure
+// changes nothing.
 func FinishProxyRotation(ctx context.Context, m Machine, name string, out io.Writer) error {
-	return withRotation(ctx, m, name, out, func(r rotation) error { return r.finish(ctx) })
+	return changeProxy(ctx, m, name, out, func(p *proxySession) error {
+		r, err := p.newRotation(ctx)
+		if errors.Is(err, errNoLocalPassword) && p.hasRelayPassword() {
+			return p.revokeEarlierRelayPasswords(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		return r.finish(ctx)
+	})
 }
 
-// withRotation reads the proxy's settings and runs step, whose changes it rolls back if that fails.
-func withRotation(ctx context.Context, m Machine, name string, out io.Writer, step func(rotation) error) error {
+// changeProxy opens an installed proxy and runs step, whose changes it rolls back if that fails.
+func changeProxy(ctx context.Context, m Machine, name string, out io.Writer, step func(*proxySession) error) error {
 	p, err := openProxy(m, name, out)
 	if err != nil {
 		return err
 	}
 	defer p.close()
 
-	addresses, err := p.configuredAddresses(ctx)
-	if err != nil {
-		return err
-	}
-	r := rotation{proxySession: p, address: addresses[0]}
-	if !p.usesPassword(r.address) {
-		return reject("proxy %s has no local password, because of --no-password or a Unix socket", name)
-	}
-
-	text, err := readOptional(m.Root(), p.passwordFile())
-	if err != nil {
-		return err
-	}
-	if p.installed == nil || text == "" {
-		return reject("proxy %s lacks its login or its local password: install it again", name)
-	}
-	if r.passwords, err = proxy.ParsePasswords(p.passwordFile(), text); err != nil {
-		return err
-	}
-
-	if err = step(r); err != nil && len(p.changes.files) > 0 {
+	if err = step(p); err != nil && len(p.changes.files) > 0 {
 		return p.changes.undo(ctx, err)
 	}
 	return err
+}
+
+var errNoLocalPassword = reject("this proxy has no local password, because of --no-password or a Unix socket")
+
+func (p *proxySession) newRotation(ctx context.Context) (rotation, error) {
+	addresses, err := p.configuredAddresses(ctx)
+	if err != nil {
+		return rotation{}, err
+	}
+	if !p.usesPassword(addresses[0]) {
+		return rotation{}, errNoLocalPassword
+	}
+
+	text, err := readOptional(p.machine.Root(), p.passwordFile())
+	if err != nil {
+		return rotation{}, err
+	}
+	if p.installed == nil || text == "" {
+		return rotation{}, reject("proxy %s lacks its login or its local password: install it again", p.Name)
+	}
+	passwords, err := proxy.ParsePasswords(p.passwordFile(), text)
+	return rotation{proxySession: p, address: addresses[0], passwords: passwords}, err
 }
 
 func (r rotation) latest() string { return r.passwords[len(r.passwords)-1] }
@@ -111,9 +146,6 @@ func (r rotation) begin(ctx context.Context, supplied string) (redisURL string, 
 		r.printf("only this machine has the new password. If you need the same URL everywhere, " +
 			"pass that password to the other machines with --local-password-file FILE")
 	}
-	if r.hasRelay() {
-		r.printf("warning: the Compose project's password is unchanged: to change it, rerun --install with --compose-password-file")
-	}
 	return redisURL, nil
 }
 
@@ -136,6 +168,10 @@ func (r rotation) finish(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := r.revokeEarlierRelayPasswords(ctx); err != nil {
+		return err
+	}
+
 	r.printf("proxy %s now has only the latest password. Open connections stay logged in: "+
 		"after a leak, run systemctl restart %s", r.Name, r.instance.Service())
 	return nil

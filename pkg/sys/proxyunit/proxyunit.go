@@ -38,6 +38,10 @@ const (
 	// RelayPasswordName is the file with that password, in the login file's directory. It is empty if there is none. It must
 	// exist, so that losing it never opens the socket.
 	RelayPasswordName = "relay-password"
+
+	// EarlierRelayPasswordsName is the file next to it with the passwords that stay valid during a rotation, one per line.
+	// They have a file of their own, because 0.11.0 does not start with a second line in the first.
+	EarlierRelayPasswordsName = "relay-password.earlier"
 )
 
 // User returns the user of the proxy name on a machine. A name that would be too long is shortened with a hash.

@@ -18,7 +18,7 @@ import (
 )
 
 func (m proxyMachine) rotate(password string) (redisURL string, err error) {
-	return setup.RotateProxyPassword(m.env.t.Context(), m, "shop", password, io.Discard)
+	return setup.RotateProxyPassword(m.env.t.Context(), m, "shop", setup.NewPasswords{Local: password}, io.Discard)
 }
 
 func (m proxyMachine) mustRotate(password string) (redisURL string) {
@@ -97,12 +97,12 @@ func TestRotateProxy_ChangesNothingOnFailure(t *testing.T) {
 		one.mustInstall(setup.ProxyOptions{})
 		before := one.snapshot()
 
-		_, err := setup.RotateProxyPassword(t.Context(), one, "../shop", "", io.Discard)
+		_, err := setup.RotateProxyPassword(t.Context(), one, "../shop", setup.NewPasswords{}, io.Discard)
 		require.ErrorContains(t, err, "Installed proxies: shop")
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
-		_, err = setup.RotateProxyPassword(ctx, one, "shop", "", io.Discard)
+		_, err = setup.RotateProxyPassword(ctx, one, "shop", setup.NewPasswords{}, io.Discard)
 		require.ErrorContains(t, err, "has not reloaded")
 		require.Equal(t, before, one.snapshot())
 

@@ -1,0 +1,170 @@
+package setup
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"understudy.example/client/proxy"
+	"understudy.example/pkg/sys/proxyunit"
+)
+
+// This file changes the password that a Compose project sends to its relay. As with the local password, a new one is added
+// to the earlier ones, which only --finish revokes, because the project's containers cannot all switch at the same moment.
+
+// relayPasswords lists the passwords of the relay's socket. The last is the latest. It is empty if the socket needs none.
+type relayPasswords []string
+
+func (r relayPasswords) latest() string {
+	if len(r) == 0 {
+		return ""
+	}
+	return r[len(r)-1]
+}
+
+func (r relayPasswords) earlier() []string { return r[:max(0, len(r)-1)] }
+
+// with returns the passwords after adding password, or moving it to the end.
+func (r relayPasswords) with(password string) relayPasswords {
+	others := slices.DeleteFunc(slices.Clone(r), func(old string) bool { return old == password })
+	return append(others, password)
+}
+
+// readRelayPasswords returns the installed passwords.
+func (p *proxySession) readRelayPasswords() (relayPasswords, error) {
+	text, err := readOptional(p.machine.Root(), p.instance.ConfigFile(proxyunit.RelayPasswordName))
+	if err != nil {
+		return nil, err
+	}
+	latest, err := proxy.ParseRelayPassword(text)
+	if err != nil || latest == "" {
+		return nil, err
+	}
+
+	if text, err = readOptional(p.machine.Root(), p.instance.ConfigFile(proxyunit.EarlierRelayPasswordsName)); err != nil {
+		return nil, err
+	}
+	earlier, err := proxy.ParseEarlierRelayPasswords(text)
+	return relayPasswords(earlier).with(latest), err
+}
+
+func (p *proxySession) hasRelayPassword() bool {
+	passwords, err := p.readRelayPasswords()
+	return err == nil && len(passwords) > 0
+}
+
+// writeRelayPasswords replaces the installed passwords. The earlier ones come first, so that a password that moves to their
+// file is valid throughout.
+func (p *proxySession) writeRelayPasswords(ctx context.Context, passwords relayPasswords) error {
+	var earlier strings.Builder
+	for _, password := range passwords.earlier() {
+		earlier.WriteString(password + "\n")
+	}
+	if _, err := proxy.ParseEarlierRelayPasswords(earlier.String()); err != nil {
+		return reject("%v: revoke them first with understudy proxy --rotate %s --finish", err, p.displayName())
+	}
+
+	if earlier.Len() > 0 || exists(p.machine.Root(), p.instance.ConfigFile(proxyunit.EarlierRelayPasswordsName)) {
+		if _, err := p.writeCredential(ctx, proxyunit.EarlierRelayPasswordsName, earlier.String()); err != nil {
+			return err
+		}
+	}
+	_, err := p.writeCredential(ctx, proxyunit.RelayPasswordName, passwords.latest())
+	return err
+}
+
+// describeRelayPasswords warns of a weak password, and says how to complete a rotation.
+func (p *proxySession) describeRelayPasswords(passwords relayPasswords) {
+	if n := len(passwords.latest()); n > 0 && n < proxy.MinPasswordBytes {
+		p.printf("warning: the Compose password is shorter than %d characters, and failed logins are not throttled, "+
+			"so a container on the project's network could guess it", proxy.MinPasswordBytes)
+	}
+	if len(passwords.earlier()) > 0 {
+		p.printf("the earlier Compose password stays valid too. Once all of the project's containers have the latest, "+
+			"run understudy proxy --rotate %s --finish", p.displayName())
+	}
+}
+
+// awaitRelayPassword is like [proxySession.awaitPassword] for the relay's socket.
+func (p *proxySession) awaitRelayPassword(ctx context.Context, password string, wantAccepted bool) error {
+	// A connection to that socket would pass for the project's return, and no container is there to notice a delay.
+	if p.isRunning(ctx) && p.probe(ctx).IsUnused {
+		return nil
+	}
+	return p.awaitPassword(ctx, p.instance.RelaySocket(), password, wantAccepted)
+}
+
+// installRelayPassword applies the installer's password flags. It reports whether the socket now needs a password but did
+// not, or the reverse, which only a restart applies.
+func (p *proxySession) installRelayPassword(ctx context.Context) (needsRestart bool, err error) {
+	old, err := p.readRelayPasswords()
+	if err != nil && p.Compose.keepsPassword() { // Otherwise the flag repairs the files.
+		return false, err
+	}
+	isBroken := err != nil
+
+	// Passwords that are kept are still written, because a killed run may not have set their files' group.
+	passwords := old
+	switch given := p.Compose.Password; {
+	case p.Compose.NoPassword:
+		passwords = nil
+	case slices.Contains(old.earlier(), given):
+		// Configuration management may repeat the original command during a rotation. If that made the old password the
+		// latest, --finish would revoke the one that the project now sends.
+		p.printf("a rotation is replacing the given Compose password, so the newer one stays the latest")
+	case given != "":
+		passwords = old.with(given)
+	}
+
+	if err := p.writeRelayPasswords(ctx, passwords); err != nil {
+		return false, err
+	}
+	p.describeRelayPasswords(passwords)
+	return isBroken || (len(old) == 0) != (len(passwords) == 0), nil
+}
+
+// addRelayPassword makes password the latest of the running proxy's Compose passwords.
+func (p *proxySession) addRelayPassword(ctx context.Context, password string) error {
+	if !p.hasRelay() {
+		return reject("proxy %s has no Compose project: omit --compose-password-file", p.Name)
+	}
+	old, err := p.readRelayPasswords()
+	if err != nil {
+		return err
+	}
+	if len(old) == 0 {
+		return reject("the Compose project needs no password, so the proxy accepts any. Give the project its password first, "+
+			"and then run understudy proxy --install %s --compose SERVICE --compose-password-file FILE", p.Name)
+	}
+
+	passwords := old.with(password)
+	if err := p.writeRelayPasswords(ctx, passwords); err != nil {
+		return err
+	}
+	if err := p.awaitRelayPassword(ctx, password, true); err != nil {
+		return err
+	}
+
+	p.printf("proxy %s accepts this Compose password", p.Name)
+	p.describeRelayPasswords(passwords)
+	return nil
+}
+
+// revokeEarlierRelayPasswords leaves the running proxy only the latest Compose password, if it has any.
+func (p *proxySession) revokeEarlierRelayPasswords(ctx context.Context) error {
+	passwords, err := p.readRelayPasswords()
+	if err != nil || len(passwords.earlier()) == 0 {
+		return err
+	}
+
+	if err := p.writeRelayPasswords(ctx, relayPasswords{passwords.latest()}); err != nil {
+		return err
+	}
+	for _, password := range passwords.earlier() {
+		if err := p.awaitRelayPassword(ctx, password, false); err != nil {
+			return err
+		}
+	}
+	p.printf("revoked the earlier Compose password")
+	return nil
+}
