@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/internal/admin"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/testkit/memnet"
@@ -122,6 +123,18 @@ func TestRelay_HasItsOwnPassword(t *testing.T) {
 		f.startProxy("a :b")
 		require.Regexp(f.t, `^-NOAUTH.*\n-WRONGPASS.*\n\+OK\s+:1`, f.do(relayAddress, "INCR n", "AUTH "+urlPassword, `AUTH "a :b"`, "INCR n"))
 		require.Regexp(f.t, `^-WRONGPASS.*\n\+OK\s+:2`, f.do(proxyAddress, `AUTH "a :b"`, "AUTH "+urlPassword, "INCR n"))
+	})
+}
+
+// The installer waits until the proxy accepts or rejects a password, which may be any that Redis allows.
+func TestRelay_ShowsInstallerWhichPasswordsWork(t *testing.T) {
+	withRelay(t, func(f *relayFixture) {
+		f.startProxy("plain", " padded ", "é :")
+		for password, want := range map[string]bool{"plain": true, " padded ": true, "é :": true, "plain ": false, "padded": false} {
+			isAccepted, err := admin.ProxyAccepts(f.ctx, f.host.Dial, relaySocketAddress, password)
+			require.NoError(f.t, err)
+			require.Equal(f.t, want, isAccepted, "%q", password)
+		}
 	})
 }
 

@@ -59,7 +59,7 @@ func getFromProxy(ctx context.Context, dial secure.Dial, address, path, password
 		return 0, nil, err
 	}
 	if password != "" {
-		request.Header.Set("Authorization", "Bearer "+password)
+		request.SetBasicAuth("default", password) // A bearer token would lose its outer spaces.
 	}
 
 	response, err := transport.RoundTrip(request)

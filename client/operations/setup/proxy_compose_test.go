@@ -221,7 +221,7 @@ func (h *proxyHost) composePasswords() string {
 // followRelayPasswords makes the fake proxy accept only the passwords in its files.
 func (h *proxyHost) followRelayPasswords() {
 	h.server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		password, hasPassword := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
+		_, password, hasPassword := r.BasicAuth()
 		if hasPassword && password != sharedPassword && !slices.Contains(strings.Split(h.composePasswords(), "\n"), password) {
 			w.WriteHeader(http.StatusUnauthorized)
 		}
