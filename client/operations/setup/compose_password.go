@@ -2,6 +2,7 @@ package setup
 
 import (
 	"context"
+	"os"
 	"slices"
 	"strings"
 
@@ -64,13 +65,32 @@ func (p *proxySession) writeRelayPasswords(ctx context.Context, passwords relayP
 		return reject("%v: revoke them first with understudy proxy --rotate %s --finish", err, p.displayName())
 	}
 
-	if earlier.Len() > 0 || exists(p.machine.Root(), p.instance.ConfigFile(proxyunit.EarlierRelayPasswordsName)) {
+	hasFile := exists(p.machine.Root(), p.instance.ConfigFile(proxyunit.EarlierRelayPasswordsName))
+	if earlier.Len() > 0 && !hasFile {
+		if err := p.createEarlierRelayPasswords(); err != nil {
+			return err
+		}
+	}
+	if earlier.Len() > 0 || hasFile {
 		if _, err := p.writeCredential(ctx, proxyunit.EarlierRelayPasswordsName, earlier.String()); err != nil {
 			return err
 		}
 	}
 	_, err := p.writeCredential(ctx, proxyunit.RelayPasswordName, passwords.latest())
 	return err
+}
+
+// createEarlierRelayPasswords creates that file empty, with the group and mode of the latest password's. If those were set
+// afterwards, a killed command could leave a file that the proxy cannot read, and the proxy would fail at its next start.
+func (p *proxySession) createEarlierRelayPasswords() error {
+	like, err := os.Stat(p.changes.path(p.instance.ConfigFile(proxyunit.RelayPasswordName)))
+	if err != nil {
+		return err
+	}
+
+	file := p.changes.path(p.instance.ConfigFile(proxyunit.EarlierRelayPasswordsName))
+	p.changes.files = append(p.changes.files, func() error { return removeFile(file) })
+	return replaceFileLike(file, nil, 0o600, like)
 }
 
 // describeRelayPasswords warns of a weak password, and says how to complete a rotation.
@@ -135,6 +155,13 @@ func (p *proxySession) addRelayPassword(ctx context.Context, password string) er
 	if len(old) == 0 {
 		return reject("the Compose project needs no password, so the proxy accepts any. Give the project its password first, "+
 			"and then run understudy proxy --install %s --compose SERVICE --compose-password-file FILE", p.Name)
+	}
+
+	// An earlier password must become the latest before it leaves its file, because the project may still be sending it.
+	if slices.Contains(old.earlier(), password) {
+		if err := p.writeRelayPasswords(ctx, append(slices.Clone(old), password)); err != nil {
+			return err
+		}
 	}
 
 	passwords := old.with(password)

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/sys/proxyunit"
@@ -286,4 +287,33 @@ func TestRotateCompose_LimitsEarlierPasswords(t *testing.T) {
 	before := h.composePasswords()
 	require.ErrorContains(t, h.rotateCompose(password(17)), "--finish")
 	require.Equal(t, before, h.composePasswords())
+}
+
+// observedHost calls observe before each command, and so after each write of a password file.
+type observedHost struct {
+	*proxyHost
+	observe func()
+}
+
+func (h observedHost) Run(ctx context.Context, name string, args ...string) (string, error) {
+	h.observe()
+	return h.proxyHost.Run(ctx, name, args...)
+}
+
+// The operator begins a rotation, and returns to the password that the project still sends. Both commands may be killed.
+func TestRotateCompose_KeepsPasswordValidAtEachStep(t *testing.T) {
+	h := newComposeHost(t)
+	h.installs(composeURL)
+
+	observed := observedHost{h, func() {
+		assert.Contains(t, strings.Split(h.composePasswords(), "\n"), "secret")
+		if info, err := os.Stat(h.root + relayPassword + ".earlier"); err == nil {
+			assert.EqualValues(t, 0o640, info.Mode(), "the proxy does not start unless it can read the file")
+		}
+	}}
+	for _, password := range []string{"typo", "secret"} {
+		_, err := RotateProxyPassword(t.Context(), observed, "shop", NewPasswords{Compose: password}, &h.out)
+		require.NoError(t, err)
+	}
+	require.Equal(t, "typo\nsecret", h.composePasswords())
 }
