@@ -42,7 +42,7 @@ Repeat the command if it was interrupted. The default timeout is 10m.`,
 
 func (c *leaveCommand) flags(f *pflag.FlagSet) {
 	f.BoolVar(&c.options.Force, "force", false, "leave even if a map loses its last in-sync standby")
-	f.StringVar(&c.proxies, "proxies", "", "`stop|keep` a clone's proxies that have clients")
+	f.StringVar(&c.proxies, "proxies", "", "`stop|keep` a clone's proxies without asking")
 }
 
 func (c *leaveCommand) check(line framework.CommandLine) error {
@@ -56,8 +56,9 @@ func (c *leaveCommand) Run(ctx context.Context, s framework.Session) error {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
 
-	if c.proxies != "" {
-		c.options.MayStopProxy = func(string) (bool, error) { return c.proxies == "stop", nil }
+	c.options.KeepProxies = c.proxies == "keep"
+	if c.proxies == "stop" {
+		c.options.MayStopProxy = func(string) (bool, error) { return true, nil }
 	} else if f, ok := s.Stdin.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		c.options.MayStopProxy = func(name string) (bool, error) { return askToStopProxy(ctx, s, name) }
 	}

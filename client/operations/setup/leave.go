@@ -94,7 +94,7 @@ func (s *session) deregister(ctx context.Context, o Options, archive string) err
 	switch {
 	case local.Name == "" && s.isClone(ctx, status):
 		// This precedes the marker, because a run that resumes from the marker can no longer recognize a clone.
-		if err := s.retireProxies(ctx, o.MayStopProxy, archive); err != nil {
+		if err := s.retireProxies(ctx, o, archive); err != nil {
 			return err
 		}
 		return s.removeNode(ctx, others, o.Force)
@@ -188,26 +188,20 @@ func (s *session) isClone(ctx context.Context, status wire.Cluster) bool {
 //
 // It asks about those that have clients, because the original may be a server to which only the node has moved, while the
 // application has stayed on this machine.
-func (s *session) retireProxies(ctx context.Context, mayStop func(name string) (bool, error), archive string) error {
+func (s *session) retireProxies(ctx context.Context, o Options, archive string) error {
 	var retired []*proxySession
 	for _, instance := range installedProxies(s.machine) {
 		p := &proxySession{session: s, instance: instance}
 		p.Name = instance.Name(installedUser(s.machine, instance))
-		if p.isRunning(ctx) && p.probe(ctx).HasClients {
-			if mayStop == nil {
-				return reject("proxy %s has clients, but this machine's node runs on another machine. Nothing was changed. "+
-					"On a clone, add --proxies stop. If the node has moved and the application stays here, add --proxies keep", p.Name)
-			}
 
-			isConfirmed, err := mayStop(p.Name)
-			if err != nil {
-				return err
-			}
-			if !isConfirmed {
-				s.printf("keeping proxy %s. Before it restarts, give it a login of its own, "+
-					"as in /usr/share/understudy/docs/proxy.md#hosts-outside-the-cluster", p.Name)
-				continue
-			}
+		mayStop, err := p.mayRetire(ctx, o)
+		if err != nil {
+			return err
+		}
+		if !mayStop {
+			s.printf("keeping proxy %s. Before it restarts, give it a login of its own, "+
+				"as in /usr/share/understudy/docs/proxy.md#hosts-outside-the-cluster", p.Name)
+			continue
 		}
 		retired = append(retired, p)
 	}
@@ -224,6 +218,20 @@ func (s *session) retireProxies(ctx context.Context, mayStop func(name string) (
 		s.printf("stopped and disabled proxy %s and archived its login, because it served the original's data", p.Name)
 	}
 	return nil
+}
+
+// mayRetire reports whether [session.retireProxies] may stop the proxy.
+func (p *proxySession) mayRetire(ctx context.Context, o Options) (bool, error) {
+	switch {
+	case o.KeepProxies:
+		return false, nil
+	case !p.isRunning(ctx) || !p.probe(ctx).HasClients:
+		return true, nil
+	case o.MayStopProxy == nil:
+		return false, reject("proxy %s has clients, but this machine's node runs on another machine. Nothing was changed. "+
+			"On a clone, add --proxies stop. If the node has moved and the application stays here, add --proxies keep", p.Name)
+	}
+	return o.MayStopProxy(p.Name)
 }
 
 // removeNode removes the machine's node if it is registered, and stops it once it has left every in-sync set. It then

@@ -58,6 +58,8 @@ type Options struct {
 
 	// Force lets Leave remove a node even if that leaves a map without a standby.
 	Force bool
+	// KeepProxies keeps Leave from stopping any proxy of a clone, whether or not it has clients.
+	KeepProxies bool
 	// MayStopProxy decides whether Leave stops a clone's proxy that has clients. An error cancels the command before it has
 	// changed anything. If the field is nil, such a proxy cancels it too.
 	MayStopProxy func(name string) (bool, error)

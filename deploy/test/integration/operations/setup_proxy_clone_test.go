@@ -150,3 +150,16 @@ func TestLeave_AsksBeforeStoppingProxyWithClients(t *testing.T) {
 		})
 	}
 }
+
+// The application that stays on the machine is stopped or idle, so nothing shows that its proxy is still needed.
+func TestLeave_KeepsIdleProxyIfTold(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, small, _, two proxyMachine) {
+		url := two.mustInstall(setup.ProxyOptions{})
+		two.controlNode("stop")
+		two.withDiskAt("10.0.0.61").mustJoin(setup.Options{ConfirmStopped: true}, small.token())
+
+		require.NoError(t, setup.Leave(t.Context(), two, setup.Options{KeepProxies: true}, io.Discard))
+		require.Contains(t, two.snapshot(), shopUnit)
+		two.requireVisit(url, 1)
+	})
+}
