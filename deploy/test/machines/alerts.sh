@@ -13,8 +13,8 @@ record_events() {
     systemctl restart understudy-monitor"
 }
 
-# events KIND prints both machines' events in order of time. It reads their disks, because a machine may be off.
-events() { cat /run/machines/app[12]/root$events_file | grep "\"event\":\"$1\"" | sed -E 's/.*"at":"([^"]*)".*/\1 &/' | sort || true; }
+# events KIND prints all machines' events in order of time. It reads their disks, because a machine may be off.
+events() { cat /run/machines/*/root$events_file | grep "\"event\":\"$1\"" | sed -E 's/.*"at":"([^"]*)".*/\1 &/' | sort || true; }
 count_events() { events "$1" | wc -l; }
 
 # check_alerts UNHEALTHY HEALTHY checks the numbers of events so far.

@@ -123,7 +123,7 @@ copy_from_redis() {
 
 # Compose starts the other services only after the relay has passed the project's own health check.
 start_on_relay() {
-  expect 'relay started' "$1" "$(compose_guide "$2" 'compose up')"
+  expect 'relay started' "$1" "$(compose_guide "$2" 'compose logs')"
   [ "$(redis_container "$1" "$2" '{{.State.Health.Status}}')" = healthy ] || fail "$2's relay on $1 is not healthy"
   succeeds "$1" sha256sum --check "$2.sums"
   await_site "$1" "$2"
@@ -293,7 +293,7 @@ switch_wiki() {
     on_both succeeds "$(wiki_guide $service --compose-no-password)"
     succeeds app1 "$(wiki_guide $service 'redis copy')"
   done
-  on_both succeeds "$(wiki_guide cache 'compose up')"
+  on_both succeeds "$(wiki_guide cache 'compose logs')"
   on_both verify_wiki
 }
 
@@ -318,14 +318,107 @@ build_image_without_buildkit() {
   expect '^65532$' app1 stat --format %u /var/lib/docker/volumes/state/_data
 }
 
+# watch_proxies records every state that the status reports, from now on. m1 must not reboot.
+watch_proxies() {
+  put_file m1 watch <<'END'
+while sleep 2; do understudy status -o json | grep '"state":' | sort -u >>/srv/states; done
+END
+  succeeds m1 systemd-run --unit watch sh /srv/watch
+}
+
+# all_serve COUNT reports whether that many proxies have passed their checks.
+all_serve() { [ "$(on m1 understudy status -o json | grep -c '"state": "serving"')" = "$1" ]; }
+
+# check_never_blamed COUNT requires that all proxies serve, and that none has been unused or rejecting since watch_proxies.
+check_never_blamed() {
+  await "$1 proxies serve" all_serve "$1"
+  await "the status has been recorded" on m1 grep serving states
+  succeeds m1 'systemctl is-active watch; ! grep -E "unused|rejecting" states'
+}
+
+restart_project() {
+  succeeds "$1" "cd $2; docker compose down; docker compose up -d"
+  await_site "$1" "$2"
+}
+
+worker_restarts() { on "$1" "docker inspect --format '{{.RestartCount}}' blog-worker-1"; }
+
+# without_failures MACHINES COMMAND... runs COMMAND while blog has visitors on the machines. No visit may fail, and no
+# worker may crash, as it does at any error.
+without_failures() {
+  local m pid visitors=()
+  local -A before
+  rm -f "$work"/failures.*
+  touch "$work/visiting"
+  for m in $1; do
+    before[$m]=$(worker_restarts "$m")
+    keep_visiting "$m" blog &
+    visitors+=($!)
+  done
+
+  "${@:2}"
+  sleep 6 # The proxy may take a few seconds to close the connections of a revoked password.
+  rm "$work/visiting"
+  for pid in "${visitors[@]}"; do wait "$pid"; done
+
+  ! grep . "$work"/failures.* || fail "a visit failed during ${*:2}"
+  for m in $1; do [ "$(worker_restarts "$m")" = "${before[$m]}" ] || fail "the worker on $m crashed during ${*:2}"; done
+}
+
+# send_password MACHINE PASSWORD makes blog's web server and worker send another password.
+send_password() {
+  on "$1" "sed -i s/^PASSWORD=.*/PASSWORD=$2/ blog/.env"
+  succeeds "$1" "$(compose_guide blog 'up -d --no-deps')"
+}
+
+# The old worker increments clean-stops only if none of its commands has failed.
+switch_password() {
+  ask_service "$1" blog del clean-stops >/dev/null
+  send_password "$1" "$2"
+  [ "$(ask_service "$1" blog get clean-stops)" = 1 ] || fail "the old worker on $1 failed"
+  await_site "$1" blog
+  [ "$(worker_restarts "$1")" = 0 ] || fail "the new worker on $1 crashed"
+}
+
+# A machine has no visitors while its web server is recreated, as if a load balancer had drained it.
+change_compose_password() {
+  local m old=${redis_password[blog]} new=correct-horse
+  for m in app1 app2; do put_file $m blog/password.txt 600 <<<$new; done
+  without_failures 'app1 app2' on_both succeeds "$(compose_guide blog 'rotate shop --compose-password-file')"
+
+  for m in app1 app2; do without_failures "$(other_than $m)" switch_password $m $new; done
+  redis_password[blog]=$new
+
+  # The health check sends the password, so the relay is recreated at a quiet time. That disconnects the worker.
+  on_both succeeds 'cd blog; docker compose stop worker; docker compose up -d'
+  on_both await_site blog
+
+  without_failures 'app1 app2' on_both succeeds "$(compose_guide blog 'rotate shop --finish')"
+  for m in app1 app2; do
+    expect '^WRONGPASS' $m "$redis_cli -h $(redis_address $m blog) auth $old"
+    verify_site $m blog
+  done
+}
+
+# The outage outlasts the two minutes after which a proxy could count as unused or rejecting. The workers keep logging in
+# and failing. wiki has neither clients nor a health check, so for its proxies this is also an idle night.
+stop_cluster_under_projects() {
+  on_both succeeds systemctl stop understudy-node
+  sleep 130
+  on_both succeeds systemctl start understudy-node
+  await_healthy
+}
+
 compose() {
   local m project
+  local -A redis_password=([shop]='' [blog]=${redis_password[blog]}) # Later scenarios start with the original password.
   step "init, join and join, and both nodes install Docker"
   set_up
   password=$(on m1 understudy user add metrics --can read 2>/dev/null)
   on m1 understudy cluster ca >"$work/ca.pem"
   install_downloaded m1 'libfcgi*'
   on_both install_docker
+  watch_proxies
 
   step "the image builds without BuildKit"
   build_image_without_buildkit
@@ -353,7 +446,6 @@ compose() {
   step "power loss at the primary"
   under_visits cut_power_at_docker_host app1
   on_both verify_wiki
-  on_both remove_wiki
   check_local_reads
 
   step "the primary reboots"
@@ -363,7 +455,84 @@ compose() {
   for m in app2 app1; do under_visits upgrade_docker_host $m; done
   check_local_reads
 
+  step "a project restarts"
+  on_both restart_project shop
+
+  step "a password is changed under load"
+  change_compose_password
+
+  step "the cluster has a long outage, and a project is idle"
+  stop_cluster_under_projects
+  check_never_blamed 8
+  for_projects await_site
+  for_projects verify_site
+  on_both verify_wiki
+  on_both remove_wiki
+
   step "the proxies were watched, and never blamed"
   expect '^Proxies on app1' m1 understudy status
   succeeds m1 '! journalctl --unit understudy-monitor | grep "the proxy "'
+}
+
+# relay_runs MACHINE VERSION checks the program in one of wiki's containers.
+relay_runs() { expect "understudy $2," "$1" '/proc/$(docker inspect -f {{.State.Pid}} wiki-cache-1)/exe --version'; }
+
+# install_everywhere VERSION changes the version of the cluster's machines, one at a time.
+install_everywhere() {
+  local m
+  for m in app2 m1 app1; do
+    install $m "$1" '--yes --allow-downgrades'
+    await "$m runs $1" runs_version $m "$1"
+    await_healthy
+  done
+}
+
+# proxy_log MACHINE prints what the current process of one of wiki's proxies has logged.
+proxy_log() {
+  on "$1" 'journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show --value --property InvocationID understudy-proxy@wiki-cache)'
+}
+
+# old_compose mixes the versions of relays, proxies and nodes. It uses wiki, because an idle project shows no sign of life
+# unless its relay does.
+old_compose() {
+  local redis_url log
+  step "set up $old_version with a project, and a proxy on a host outside the cluster"
+  version=$old_version set_up
+  on_both install_docker
+  switch_wiki
+  log_in
+  new_machine web 6 $old_version
+  copy_login shop
+  install_proxy
+  redis_url=$(sed -n 's/^REDIS_URL=//p' "$work/last")
+  count_visit web 1
+  watch_proxies
+
+  step "the cluster is upgraded, and the containers keep running"
+  install_everywhere $version
+  on_both relay_runs $old_version
+  on_both verify_wiki
+
+  step "the outside host's old proxy restarts"
+  succeeds web systemctl restart understudy-proxy@shop
+  count_visit web 2
+
+  step "the project is idle for three minutes"
+  sleep 180
+  check_never_blamed 4
+  count_visit web 3
+
+  step "the cluster is rolled back under new relays"
+  on_both succeeds "$in_wiki; docker compose restart"
+  on_both relay_runs $version
+  install_everywhere $old_version
+  on_both relay_runs $version
+  on_both verify_wiki
+
+  step "the old proxy logs nothing about the relay's own connection"
+  log=$(proxy_log app1)
+  sleep 70
+  [ "$(proxy_log app1)" = "$log" ] || fail "the proxy has logged something: $(proxy_log app1)"
+  on_both verify_wiki
+  check_never_blamed 4
 }
