@@ -20,8 +20,8 @@ import (
 	"understudy.example/pkg/transport/httpx"
 )
 
-// ParseRelayPassword returns the password in the text of a [proxyunit.RelayPasswordName] file, or "" if the text is empty. Its
-// errors never include the password.
+// ParseRelayPassword returns the password in the text of a [proxyunit.RelayPasswordName] file, or "" if the text is empty.
+// Its errors never include the password.
 func ParseRelayPassword(text string) (string, error) {
 	if text == "" {
 		return "", nil

@@ -72,12 +72,11 @@ func (p *proxySession) writeRelayPasswords(ctx context.Context, passwords relayP
 		}
 	}
 	if earlier.Len() > 0 || hasFile {
-		if _, err := p.writeCredential(ctx, proxyunit.EarlierRelayPasswordsName, earlier.String()); err != nil {
+		if err := p.writeCredential(ctx, proxyunit.EarlierRelayPasswordsName, earlier.String()); err != nil {
 			return err
 		}
 	}
-	_, err := p.writeCredential(ctx, proxyunit.RelayPasswordName, passwords.latest())
-	return err
+	return p.writeCredential(ctx, proxyunit.RelayPasswordName, passwords.latest())
 }
 
 // createEarlierRelayPasswords creates that file empty, with the group and mode of the latest password's. If those were set

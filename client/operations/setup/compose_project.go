@@ -98,7 +98,9 @@ func (s composeService) relayDir() string {
 
 // relaysTo reports whether the service runs a relay to the socket in dir, and publishes no port.
 func (s composeService) relaysTo(dir string) bool {
-	hasSocket := slices.ContainsFunc(s.Command, func(arg string) bool { return strings.HasSuffix(arg, proxyunit.RelaySocketName) })
+	hasSocket := slices.ContainsFunc(s.Command, func(arg string) bool {
+		return strings.HasSuffix(arg, proxyunit.RelaySocketName)
+	})
 	return slices.Contains(s.Entrypoint, "--relay") && hasSocket && s.relayDir() == dir && len(s.Ports) == 0
 }
 

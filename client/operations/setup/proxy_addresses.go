@@ -26,7 +26,8 @@ func DerivedPort(name string) uint16 {
 // planAddresses chooses the sockets, and returns their addresses before and after the installation.
 func (p *proxySession) planAddresses(ctx context.Context) (current, wanted []string, err error) {
 	listen := p.Listen
-	isNew := !exists(p.machine.Root(), p.instance.ConfigFile("login")) && !exists(p.machine.Root(), dropIn(p.instance.Socket(), "listen"))
+	isNew := !exists(p.machine.Root(), p.instance.ConfigFile("login")) &&
+		!exists(p.machine.Root(), dropIn(p.instance.Socket(), "listen"))
 	if len(listen) == 0 && isNew && p.Login.Proxy.Port != 0 {
 		listen = []string{fmt.Sprintf("localhost:%d", p.Login.Proxy.Port)}
 	}

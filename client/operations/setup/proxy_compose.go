@@ -150,7 +150,8 @@ func (p *proxySession) writeRelay(ctx context.Context) (socketAdded, needsRestar
 	}
 
 	// systemd reads drop-ins in alphabetical order, so listen.conf, which discards earlier addresses, keeps this one.
-	socketAdded, err = p.update(dropIn(p.instance.Socket(), "relay"), "[Socket]\nListenStream="+p.instance.RelaySocket()+"\n", 0o644)
+	listen := "[Socket]\nListenStream=" + p.instance.RelaySocket() + "\n"
+	socketAdded, err = p.update(dropIn(p.instance.Socket(), "relay"), listen, 0o644)
 	return socketAdded, needsRestart, err
 }
 

@@ -11,7 +11,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/sys/proxyunit"
@@ -306,9 +305,9 @@ func TestRotateCompose_KeepsPasswordValidAtEachStep(t *testing.T) {
 	h.installs(composeURL)
 
 	observed := observedHost{h, func() {
-		assert.Contains(t, strings.Split(h.composePasswords(), "\n"), "secret")
+		require.Contains(t, strings.Split(h.composePasswords(), "\n"), "secret")
 		if info, err := os.Stat(h.root + relayPassword + ".earlier"); err == nil {
-			assert.EqualValues(t, 0o640, info.Mode(), "the proxy does not start unless it can read the file")
+			require.EqualValues(t, 0o640, info.Mode(), "the proxy does not start unless it can read the file")
 		}
 	}}
 	for _, password := range []string{"typo", "secret"} {

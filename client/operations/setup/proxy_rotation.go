@@ -30,7 +30,9 @@ type NewPasswords struct {
 // RotateProxyPassword adds passwords to an installed proxy, and returns once the proxy accepts them. redisURL is empty if
 // only the Compose password changes. During a rotation of the local password, it adds no other, and returns the pending
 // URL. A failure changes nothing.
-func RotateProxyPassword(ctx context.Context, m Machine, name string, n NewPasswords, out io.Writer) (redisURL string, err error) {
+func RotateProxyPassword(
+	ctx context.Context, m Machine, name string, n NewPasswords, out io.Writer,
+) (redisURL string, err error) {
 	err = changeProxy(ctx, m, name, out, func(p *proxySession) error {
 		if n.Compose != "" {
 			if err := p.addRelayPassword(ctx, n.Compose); err != nil || n.Local == "" {

@@ -99,7 +99,7 @@ func (p *proxySession) writeLogin(ctx context.Context) error {
 	isPermanent := p.access.removeUser && p.isRunning(ctx)
 	earlier := p.changes.files
 
-	_, err := p.writeCredential(ctx, "login", string(p.Login.Text()))
+	err := p.writeCredential(ctx, "login", string(p.Login.Text()))
 	if isPermanent {
 		p.changes.files = earlier
 	}
@@ -107,15 +107,15 @@ func (p *proxySession) writeLogin(ctx context.Context) error {
 }
 
 // writeCredential updates a file in the instance's directory that only root and the proxy may read.
-func (p *proxySession) writeCredential(ctx context.Context, base, text string) (changed bool, err error) {
+func (p *proxySession) writeCredential(ctx context.Context, base, text string) error {
 	name := p.instance.ConfigFile(base)
-	if changed, err = p.update(name, text, 0o600); err != nil {
-		return false, err
+	if _, err := p.update(name, text, 0o600); err != nil {
+		return err
 	}
 	if _, err := p.machine.Run(ctx, "chgrp", proxyunit.Group, p.changes.path(name)); err != nil {
-		return false, err
+		return err
 	}
-	return changed, os.Chmod(p.changes.path(name), 0o640)
+	return os.Chmod(p.changes.path(name), 0o640)
 }
 
 // update writes a file unless it already contains text.
