@@ -16,7 +16,7 @@ import (
 
 // Host is the state of the proxy that commands report. It must be safe for concurrent use.
 type Host interface {
-	// Info returns the named sections of INFO, or all if none is named. db is the selected database.
+	// Info returns the named sections of INFO, or the default ones if none is named. db is the selected database.
 	Info(db engine.Database, sections []string) (string, error)
 	// Settings returns the settings of CONFIG GET by name. db is the selected database.
 	Settings(db engine.Database) map[string]string

@@ -217,6 +217,7 @@ func (p *pipeline) record(command string, program *engine.Program, latency time.
 	for range program.Calls {
 		p.server.options.OnCommand(resp.IsServiceFailure(program.Reply), latency)
 	}
+	p.server.stats.command(command).nanoseconds.Add(int64(latency))
 	p.server.stats.programs.Add(1)
 	p.server.stats.hits.Add(program.Lookups.Hits)
 	p.server.stats.misses.Add(program.Lookups.Misses)
@@ -280,10 +281,12 @@ func (p *pipeline) query(run func(context.Context, *engine.Conn) (resp.Reply, er
 		r = resp.ReplyForError(err)
 	}
 
+	latency := time.Since(start)
+	p.server.stats.command(p.session.command.Name).nanoseconds.Add(int64(latency))
 	if resp.IsServiceFailure(r) {
-		p.failedAfter = time.Since(start)
+		p.failedAfter = latency
 	} else {
-		p.server.options.OnCommand(false, time.Since(start))
+		p.server.options.OnCommand(false, latency)
 	}
 	return r
 }

@@ -96,7 +96,7 @@ func TestRedisInfo_ReportsKeysAndMemory(t *testing.T) {
 				}
 				time.Sleep(6 * time.Second)
 
-				require.Equal(t, "# Keyspace\r\ndb0:keys=3,expires=0\r\ndb1:keys=1,expires=1\r\ndb15:keys=1,expires=1\r\n",
+				require.Equal(t, "# Keyspace\r\ndb0:keys=3,expires=0,avg_ttl=0\r\ndb1:keys=1,expires=1,avg_ttl=0\r\ndb15:keys=1,expires=1,avg_ttl=0\r\n",
 					doImmediately(redis, t, "INFO", "keyspace"))
 
 				sizes := map[string]int64{}
