@@ -5,8 +5,11 @@ import (
 	"context"
 	"io"
 	"net"
+	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -79,6 +82,30 @@ func TestRun_AdmitsSimultaneousConnectionsUpToLimit(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestRun_DisplacesLeakedConnections(t *testing.T) {
+	withSmallProxy(t, func(t *testing.T, open func(int) []net.Conn) {
+		leaked := open(smallLimit)
+		for _, conn := range leaked {
+			require.Equal(t, "+OK", exchange(conn, authCommand))
+			time.Sleep(time.Millisecond)
+		}
+		time.Sleep(time.Minute)
+
+		const newClients = 20
+		var logins sync.WaitGroup
+		replies := make([]string, newClients)
+		for i, conn := range open(newClients) {
+			logins.Go(func() { replies[i] = exchange(conn, authCommand) })
+		}
+		logins.Wait()
+		require.Equal(t, slices.Repeat([]string{"+OK"}, newClients), replies)
+
+		for i, conn := range leaked {
+			require.Equal(t, i >= newClients, exchange(conn, "PING") == "+PONG", "connection %d", i)
+		}
+	})
 }
 
 func TestRun_EvictsUnauthenticatedFlood(t *testing.T) {

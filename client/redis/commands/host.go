@@ -62,10 +62,10 @@ func (h hostCommands) info(c *engine.Call) resp.Reply {
 
 // CONFIG GET pattern [pattern ...]
 //
-// The other subcommands get the error of a hosted Redis, which clients expect.
+// Package server executes SET and RESETSTAT. The other subcommands get the error of a hosted Redis, which clients expect.
 func (h hostCommands) config(c *engine.Call) resp.Reply {
 	if !strings.EqualFold(c.Args[1], "GET") {
-		return resp.Errorf("unknown command 'CONFIG %.64s': Understudy supports only CONFIG GET", c.Args[1])
+		return resp.Errorf("unknown command 'CONFIG %.64s': Understudy supports only CONFIG GET, SET and RESETSTAT", c.Args[1])
 	}
 	if len(c.Args) < 3 {
 		return resp.WrongArity("config|get")

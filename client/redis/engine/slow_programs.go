@@ -18,12 +18,14 @@ const (
 	costlyReads = 8
 	// From costlyBytes, the program also accounts for most of its round's snapshot and commit.
 	costlyBytes = maxRoundWrites
+	// costlyKeys is for the commands that are not programs, and list or delete keys on the nodes.
+	costlyKeys = 1000
 )
 
 // Cost describes how long a program has kept the proxy's other programs waiting.
 type Cost struct {
 	Time    time.Duration // over all its executions; 0 for a program that does little work
-	Slowest *Command      // of the call that took the longest; nil if none has run
+	Slowest *Call         // the call that took the longest; nil if none has run
 }
 
 // timing holds the measurements of an execution.
@@ -35,12 +37,12 @@ type timing struct {
 }
 
 // finishCall records that a call of the program has returned.
-func (x *execution) finishCall(cmd *Command) {
+func (x *execution) finishCall(c *Call) {
 	took := time.Since(x.started) - x.elapsed
 	x.elapsed += took
 	if took >= x.longestCall {
 		x.longestCall = took
-		x.program.Cost.Slowest = cmd
+		x.program.Cost.Slowest = c
 	}
 }
 
@@ -81,20 +83,50 @@ func (c *Conn) chargedTxn(ctx context.Context, t *kv.Txn, programs []*Program) (
 		return c.engine.mergedTxn(ctx, c.client, t)
 	}
 
-	start, hadOutage := time.Now(), false
-	ctx = routing.WithWantedFunc(ctx, func(lastOutage time.Time) bool {
-		hadOutage = hadOutage || lastOutage.After(start)
-		return c.client.IsWanted(lastOutage)
-	})
+	ctx, elapsed := c.startTimer(ctx)
 	res, err := c.engine.txn(ctx, t) // It is too large to be merged.
-	if hadOutage || (err != nil && !resp.IsRejection(err)) {
+	if err != nil && !resp.IsRejection(err) {
 		return res, err
 	}
 
 	for _, p := range programs {
 		if p.hasManyKeys() {
-			p.Cost.Time += time.Since(start)
+			p.Cost.Time += elapsed()
 		}
 	}
 	return res, err
+}
+
+// startTimer times the requests that use the returned context. elapsed returns 0 if one has waited for a failover.
+func (c *Conn) startTimer(ctx context.Context) (_ context.Context, elapsed func() time.Duration) {
+	start, hadOutage := time.Now(), false
+	ctx = routing.WithWantedFunc(ctx, func(lastOutage time.Time) bool {
+		hadOutage = hadOutage || lastOutage.After(start)
+		return c.client.IsWanted(lastOutage)
+	})
+
+	return ctx, func() time.Duration {
+		if hadOutage {
+			return 0
+		}
+		return time.Since(start)
+	}
+}
+
+// TakeCost returns and resets the cost of the listings and flushes since its last call.
+func (c *Conn) TakeCost() Cost {
+	cost := Cost{Time: c.cost}
+	c.cost = 0
+	return cost
+}
+
+// deletedKeys returns how many keys a transaction of range deletions has deleted.
+func deletedKeys(outcome *kv.Outcome) (count int) {
+	for _, op := range outcome.Ops {
+		count += op.Count
+		if op.Txn != nil {
+			count += deletedKeys(op.Txn)
+		}
+	}
+	return count
 }

@@ -91,7 +91,7 @@ func TestCheckCommands_TellsConfigSetFromProbes(t *testing.T) {
 	var r Report
 	r.checkCommands(map[string]string{"cmdstat_config|get": "calls=1", "cmdstat_config|set": "calls=2", "cmdstat_save": "calls=1"})
 	require.Equal(t, []Code{ConfigSet, AdminCommand}, codesOf(r))
-	require.Contains(t, r.Warnings[0].Message, "an application may depend on it")
+	require.Contains(t, r.Warnings[0].Message, "test that your application starts")
 	require.Equal(t, []string{"CONFIG SET (calls: 2)"}, r.Warnings[0].Examples)
 }
 

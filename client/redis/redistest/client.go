@@ -30,9 +30,14 @@ func (p *Proxy) Connect() *Client { return p.ConnectAs(access.Peer{}, nil) }
 
 // ConnectAs connects a client whose admission fails with admitErr.
 func (p *Proxy) ConnectAs(peer access.Peer, admitErr error) *Client {
+	return p.ConnectAdmitted(peer, func(context.Context) error { return admitErr })
+}
+
+// ConnectAdmitted connects a client whose admission admit decides.
+func (p *Proxy) ConnectAdmitted(peer access.Peer, admit func(context.Context) error) *Client {
 	near, far := net.Pipe()
 	p.T.Cleanup(func() { _ = near.Close() })
-	go p.Server.ServeConn(access.WithPeer(p.T.Context(), peer), far, func(context.Context) error { return admitErr })
+	go p.Server.ServeConn(access.WithPeer(p.T.Context(), peer), far, admit)
 	return &Client{p.T, near, bufio.NewReader(near)}
 }
 

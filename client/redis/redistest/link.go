@@ -72,7 +72,7 @@ func (l *Link) BeforeRange(fn func()) {
 	l.settings.beforeRange = fn
 }
 
-// StartOutage makes transactions wait until d has passed.
+// StartOutage makes requests wait until d has passed.
 func (l *Link) StartOutage(d time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -128,6 +128,10 @@ func (l *Link) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 
 // Range implements [kv.Service].
 func (l *Link) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	if err := l.awaitPrimary(ctx); err != nil {
+		return nil, err
+	}
+
 	settings := l.current()
 	if settings.beforeRange != nil {
 		settings.beforeRange()

@@ -55,7 +55,7 @@ func (e *clientEntry) announce() {
 
 	var text []byte
 	if e.status.name != "" && !e.isClosed {
-		a := announcement{e.announcer.idOffset + e.id, clientAddress(e.socket), e.connected.UnixMilli(), e.status.lasting()}
+		a := announcement{e.table.announcer.idOffset + e.id, e.out.socket.address, e.connected.UnixMilli(), e.status.lasting()}
 		text, _ = json.Marshal(a) // These types cannot fail.
 	}
 	e.setAnnouncedLocked(string(text))
@@ -75,10 +75,10 @@ func (e *clientEntry) withdraw() {
 
 func (e *clientEntry) setAnnouncedLocked(text string) {
 	if text != "" {
-		e.announcer.recorder.Add(presence.Record{Kind: presence.Client, Name: text}, 1)
+		e.table.announcer.recorder.Add(presence.Record{Kind: presence.Client, Name: text}, 1)
 	}
 	if e.announced != "" {
-		e.announcer.recorder.Add(presence.Record{Kind: presence.Client, Name: e.announced}, -1)
+		e.table.announcer.recorder.Add(presence.Record{Kind: presence.Client, Name: e.announced}, -1)
 	}
 	e.announced = text
 }
@@ -95,11 +95,10 @@ func announcedClients(peers *presence.Peers) (lines []clientLine) {
 			name:         a.Name,
 			library:      library{a.Library, a.LibraryVersion},
 			database:     a.Database,
-			command:      "NULL", // Redis's word for an unknown command
 			since:        time.Now(),
 			resp3:        a.RESP3,
 			isSubscriber: a.IsSubscriber,
-		}})
+		}, nil})
 	}
 	return lines
 }

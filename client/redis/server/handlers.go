@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"strings"
-	"time"
 
 	"github.com/rs/zerolog"
 
@@ -12,7 +11,6 @@ import (
 	"understudy.example/client/redis/presence"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/routing"
 )
 
 // handler executes a command that needs the state of its connection.
@@ -84,6 +82,9 @@ func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, map[
 	add("Connections", "quit", -1, onSession((*session).quit), immediate|beforeLogin|whileSubscribed|noScript)
 	add("Connections", "client", -2, (*conn).client, noScript)
 	add("Connections", "wait", 3, (*conn).wait, 0)
+
+	add("Monitoring", "monitor", 1, (*conn).monitor, noScript)
+	add("Monitoring", "slowlog", -2, (*conn).slowlog, 0)
 	return table, handlers
 }
 
@@ -168,9 +169,9 @@ func (c *conn) ping(args []string) resp.Reply {
 	return c.runAlone(args)
 }
 
-// CLIENT ID|GETNAME
+// CLIENT ID|GETNAME|INFO
 // CLIENT SETNAME name
-// CLIENT SETINFO|TRACKING|LIST ...
+// CLIENT SETINFO|TRACKING|LIST|KILL ...
 //
 // The other subcommands go directly to [replyMode.set] and [tracker.setCaching].
 func (c *conn) client(args []string) resp.Reply {
@@ -194,8 +195,13 @@ func (c *conn) client(args []string) resp.Reply {
 		return c.tracker.set(args[2], args[3:])
 	case strings.EqualFold(args[1], "LIST"):
 		return c.listClients(args[2:])
+	case commands.IsSubcommand(args, "INFO", 0):
+		return c.describeClient()
+	case strings.EqualFold(args[1], "KILL") && len(args) > 2:
+		return c.killClients(args[2:])
 	}
-	return commands.RejectSubcommand(args, "ID", "LIST", "GETNAME", "SETNAME", "SETINFO", "REPLY", "TRACKING", "CACHING")
+	return commands.RejectSubcommand(args,
+		"ID", "INFO", "LIST", "KILL", "GETNAME", "SETNAME", "SETINFO", "REPLY", "TRACKING", "CACHING")
 }
 
 // WAIT numreplicas timeout
@@ -213,42 +219,4 @@ func (c *conn) wait(args []string) resp.Reply {
 		return resp.Errorf("timeout is negative")
 	}
 	return int64(c.pipeline.cluster.Standbys())
-}
-
-// CLIENT LIST [TYPE type|ID id [id ...]]
-func (c *conn) listClients(options []string) resp.Reply {
-	selects, rejection := parseClientFilter(options)
-	if rejection != nil {
-		return rejection
-	}
-
-	c.publishStatus()
-	peers := c.readPeers()
-	for {
-		text := c.server.clients.list(selects, peers)
-		if c.server.buffers.admits(len(text)) {
-			return resp.Verbatim{Format: "txt", Text: text}
-		}
-
-		bytes := len(text)
-		if err := c.watchdog.observe(func() error { return c.server.buffers.awaitCapacity(c.session.ctx, bytes) }); err != nil {
-			return resp.ReplyForError(err)
-		}
-	}
-}
-
-// peersTimeout lets CLIENT LIST wait for a failover, but not for an outage that no probe has detected yet.
-const peersTimeout = 3 * time.Second
-
-// readPeers returns the records of the other proxies, or none in an outage, when operators need CLIENT LIST the most.
-func (c *conn) readPeers() *presence.Peers {
-	ctx, cancel := context.WithTimeout(c.session.ctx, peersTimeout)
-	defer cancel()
-
-	if !c.server.readsFail.Load() {
-		if peers, err := c.pipeline.cluster.Peers(routing.WithWantedFunc(ctx, nil)); err == nil {
-			return peers
-		}
-	}
-	return new(presence.Peers)
 }

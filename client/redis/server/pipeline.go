@@ -7,16 +7,12 @@ import (
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/resp"
-	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/routing"
 )
 
 // outagePause separates the attempts of a command that the cluster cannot serve at the moment.
 const outagePause = 100 * time.Millisecond
-
-// slowCommandTime is the [engine.Cost] from which a command is logged.
-const slowCommandTime = 50 * time.Millisecond
 
 // A batch takes no further input once it has reached one of these bounds, or its commands count as bulk.
 const (
@@ -212,6 +208,8 @@ func (p *pipeline) sendReplies() {
 	p.out.send()
 }
 
+var execArguments = []string{"EXEC"}
+
 // record counts the commands of a program that has its reply.
 func (p *pipeline) record(command string, program *engine.Program, latency time.Duration) {
 	for range program.Calls {
@@ -222,9 +220,12 @@ func (p *pipeline) record(command string, program *engine.Program, latency time.
 	p.server.stats.hits.Add(program.Lookups.Hits)
 	p.server.stats.misses.Add(program.Lookups.Misses)
 
-	if program.Cost.Time >= slowCommandTime {
-		p.logSlow(command, program)
+	finished := finishedCommand{name: command, args: execArguments, calls: len(program.Calls), cost: program.Cost}
+	if command != "exec" {
+		finished.args = program.Calls[0].Args
 	}
+	p.server.slow.record(p.session, finished)
+
 	for _, e := range program.Evictions() {
 		p.server.recordEviction(command, e)
 	}
@@ -235,28 +236,6 @@ func (p *pipeline) record(command string, program *engine.Program, latency time.
 			p.server.recordRejection(program.Calls[i].Command.Name, r)
 		}
 	}
-}
-
-// logSlow logs a program that has delayed others. It omits the arguments, which may be secret.
-func (p *pipeline) logSlow(command string, program *engine.Program) {
-	// All scripts share a few command names, so one that is often a little slow must not use up the lines of a long stall.
-	sampled := logs.Sampled("command", command, "under_1s", program.Cost.Time < time.Second)
-	event := p.server.options.Log.Warn().Func(sampled).Str("command", command)
-
-	if slowest := program.Cost.Slowest; slowest != nil {
-		if command == "exec" {
-			event.Int("commands", len(program.Calls)).Str("slowest", slowest.Name)
-		}
-		if slowest.IsScript {
-			event.Str("script", slowest.ScriptHash)
-		}
-	}
-
-	event.Int64("client", p.session.id).Str("address", clientAddress(p.in.socket.Conn))
-	if p.session.name != "" {
-		event.Str("name", p.session.name)
-	}
-	event.Dur("took_ms", program.Cost.Time.Round(time.Millisecond)).Msg("slow Redis command")
 }
 
 // query executes a command that uses the cluster but is not a program, after all earlier commands. It returns the reply.

@@ -51,7 +51,7 @@ func (c *conn) keepRepliesAligned(args []string) {
 			c.session.replies.skipsCurrent = true
 		}
 	case "reset": // The client expects replies to resume, and messages to stop.
-		isMisaligned = c.session.replies.isOff || c.subscriber.isRestricted()
+		isMisaligned = c.session.replies.isOff || c.subscriber.isRestricted() || c.session.isMonitoring
 	case "client": // Redis changes the mode in the middle of EXEC's reply, which leaves that incomplete.
 		isMisaligned = c.tx.isOpen && commands.IsSubcommand(args, "REPLY", 1)
 	}

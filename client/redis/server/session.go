@@ -21,10 +21,11 @@ type session struct {
 	out     *output
 	admit   func(context.Context) error // charges the connection to a caller
 
-	ctx         context.Context // identifies the caller, and withdraws its requests if it leaves during an outage
-	hasPassword bool            // the socket requires a password
-	loggedIn    bool
-	closing     bool // no further commands are read
+	ctx          context.Context // identifies the caller, and withdraws its requests if it leaves during an outage
+	hasPassword  bool            // the socket requires a password
+	loggedIn     bool
+	closing      bool // no further commands are read
+	isMonitoring bool // it has sent MONITOR
 
 	id       int64
 	name     string

@@ -14,6 +14,8 @@ import (
 // topic is the channel or pattern of a subscription.
 type topic = presence.Record
 
+type topicCounts struct{ channels, patterns, shardChannels int }
+
 // subscriptionBytes returns the memory of one subscription.
 func subscriptionBytes(name string) int {
 	const overhead = 384 // of the entries in four maps
@@ -30,9 +32,9 @@ type subscriber struct {
 	pipeline *pipeline
 	out      *output
 
-	topics        map[topic]bool
-	bytes         int // their memory
-	shardChannels int // how many of them are shard channels
+	topics map[topic]bool
+	counts topicCounts
+	bytes  int // their memory
 
 	// broker.mu guards these fields:
 	registered int    // how many topics the broker has of it
@@ -150,8 +152,13 @@ func (s *subscriber) close() {
 
 // account accounts for a new subscription if sign is 1, or for a removed one if it is -1.
 func (s *subscriber) account(t topic, sign int) {
-	if t.Kind == presence.ShardChannel {
-		s.shardChannels += sign
+	switch t.Kind {
+	case presence.ShardChannel:
+		s.counts.shardChannels += sign
+	case presence.Pattern:
+		s.counts.patterns += sign
+	default:
+		s.counts.channels += sign
 	}
 
 	bytes := sign * subscriptionBytes(t.Name)
@@ -161,9 +168,9 @@ func (s *subscriber) account(t topic, sign int) {
 
 // confirmation returns the reply to a change of one subscription. As in Redis, shard channels are counted separately.
 func (s *subscriber) confirmation(name resp.Reply, kind presence.Kind) resp.Reply {
-	count := len(s.topics) - s.shardChannels
+	count := s.counts.channels + s.counts.patterns
 	if kind == presence.ShardChannel {
-		count = s.shardChannels
+		count = s.counts.shardChannels
 	}
 	return resp.PushReply{s.session.command.Name, name, int64(count)}
 }

@@ -19,8 +19,8 @@ type tracker struct {
 
 	client *tracking.Client // nil while tracking is off
 	trackingOptions
-	unlink     func() bool // lets the connection outlive its target
-	cachesNext bool        // CLIENT CACHING YES precedes the current command
+	unlink     func() // lets the connection outlive its target
+	cachesNext bool   // CLIENT CACHING YES precedes the current command
 }
 
 type trackingOptions struct {
@@ -51,12 +51,28 @@ func (t *tracker) set(state string, options []string) resp.Reply {
 	t.client = &tracking.Client{ID: t.id, Notify: target.subscriber.invalidate}
 
 	// A target that reconnects has another ID, and only the loss of this connection makes the client redirect again.
-	t.unlink = context.AfterFunc(target.open, func() {
+	stopFollowing := context.AfterFunc(target.open, func() {
 		if t.server.draining.Err() == nil { // A shutdown closes it too, but after its replies.
 			t.out.disconnect()
 		}
 	})
+	target.redirected.Add(1)
+	t.unlink = func() {
+		stopFollowing()
+		target.redirected.Add(-1)
+	}
 	return resp.ReplyOK
+}
+
+// redirect returns the field redir of CLIENT LIST.
+func (t *tracker) redirect() int64 {
+	switch {
+	case t.client == nil:
+		return -1
+	case t.targetID == t.id:
+		return 0
+	}
+	return t.targetID
 }
 
 func (t *tracker) parseOptions(args []string) (trackingOptions, resp.Reply) {

@@ -14,6 +14,7 @@ func TestUnsupported_CoversRedisCommands(t *testing.T) {
 	requireReferenceRedis(t)
 	servers := startServers(t)
 	probes := []string{"asking", "cluster", "command", "config", "readonly", "readwrite"}
+	supported := []string{"config", "config|get", "config|resetstat", "config|set"}
 
 	names := sendAlone(t, servers.redis, "COMMAND", "LIST").elements
 	require.NotEmpty(t, names)
@@ -22,7 +23,7 @@ func TestUnsupported_CoversRedisCommands(t *testing.T) {
 		r := sendAlone(t, servers.proxy, args...)
 
 		switch {
-		case slices.Contains(probes, args[0]) && name.data != "config" && name.data != "config|get":
+		case slices.Contains(probes, args[0]) && !slices.Contains(supported, name.data):
 			require.Regexp(t, "^-ERR unknown command", r.String(), name.data)
 		case r.kind == '-' && !strings.HasPrefix(r.text, "UNSUPPORTED "): // It is supported, but probably lacks arguments.
 			require.Equal(t, sendAlone(t, servers.redis, args...).String(), r.String(), name.data)

@@ -1,0 +1,143 @@
+package server
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/sys/logs"
+)
+
+// maxFeedCommandBytes is the size above which MONITOR shortens a command as SLOWLOG does. Otherwise, one large value would
+// put every monitoring client too far behind.
+const maxFeedCommandBytes = 64 << 10
+
+// commandFeed sends each command to the clients that have sent MONITOR. It is safe for concurrent use.
+//
+// It shows a command when it arrives, and not when it runs, because a program runs again after a conflict.
+type commandFeed struct {
+	log      zerolog.Logger
+	isActive atomic.Bool // outputs is not empty; this spares all commands the lock
+
+	mu      sync.Mutex // guards outputs
+	outputs []*output
+}
+
+// MONITOR
+func (c *conn) monitor([]string) resp.Reply {
+	c.pipeline.respond(resp.ReplyOK)
+	c.out.send() // The reply must precede the first line.
+
+	if !c.session.isMonitoring {
+		c.session.isMonitoring = true
+		c.server.feed.add(c.out)
+	}
+	return responded{}
+}
+
+func (f *commandFeed) add(out *output) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.outputs = append(f.outputs, out)
+	f.isActive.Store(true)
+}
+
+func (f *commandFeed) remove(out *output) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.outputs = slices.DeleteFunc(f.outputs, func(other *output) bool { return other == out })
+	f.isActive.Store(len(f.outputs) > 0)
+}
+
+// show sends the command that c has received. It never waits, but disconnects the clients that are too far behind.
+func (f *commandFeed) show(c *conn, args []string) {
+	name := c.session.command.Name
+	if !f.isActive.Load() || isAdministrative(name, args) {
+		return
+	}
+
+	now := time.Now()
+	line := fmt.Appendf(nil, "+%d.%06d [%d %s]", now.Unix(), now.Nanosecond()/1000, *c.tx.currentDatabase(), c.in.socket.address)
+	args = redactArguments(name, args)
+	if c.budget.current.Total() > maxFeedCommandBytes {
+		args = shortenArguments(args)
+	}
+	for _, arg := range args {
+		line = appendQuoted(append(line, ' '), arg)
+	}
+	line = append(line, "\r\n"...)
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.outputs = slices.DeleteFunc(f.outputs, func(out *output) bool {
+		return out != c.out && !f.send(out, line) // The sender would take the line for its reply.
+	})
+}
+
+// send reports whether out's client is still connected. It gets only half of a connection's share of the buffers, because
+// other clients' large replies would have to wait if it filled them.
+func (f *commandFeed) send(out *output, line []byte) bool {
+	if out.unsent().bytes <= max(out.memory.share()/2, outputChunkBytes) && out.push(line) {
+		return true
+	}
+
+	f.log.Warn().Func(logs.Sampled()).Str("address", out.socket.address).Msg("disconnecting Redis client: it is too far behind in MONITOR")
+	out.disconnect()
+	return false
+}
+
+// isAdministrative reports whether Redis omits a command from MONITOR. Exporters send these all the time.
+func isAdministrative(name string, args []string) bool {
+	switch name {
+	case "config", "monitor", "slowlog":
+		return true
+	case "client":
+		return strings.EqualFold(args[1], "LIST") || strings.EqualFold(args[1], "KILL")
+	}
+	return false
+}
+
+// redactArguments returns args without anything that could be a password. It keeps only the words that it recognizes,
+// because a malformed command can have the password in any position.
+func redactArguments(name string, args []string) []string {
+	matches := func(i int, words ...string) bool {
+		return i < len(args) && slices.ContainsFunc(words, func(word string) bool { return strings.EqualFold(args[i], word) })
+	}
+
+	var kept int
+	switch {
+	case name == "hello" && matches(1, "2", "3") && matches(2, "AUTH", "SETNAME"):
+		kept = 3
+	case name == "hello" && matches(1, "2", "3"), name == "config" && matches(1, "SET"):
+		kept = 2
+	case name == "hello", name == "auth":
+		kept = 1
+	default:
+		return args
+	}
+	return slices.Concat(args[:kept], slices.Repeat([]string{"(redacted)"}, len(args)-kept))
+}
+
+// appendQuoted appends text in the notation that redis-cli prints and parses. Go's differs in its escapes.
+func appendQuoted(line []byte, text string) []byte {
+	const special, escapes, digits = "\\\"\n\r\t\a\b", `\"nrtab`, "0123456789abcdef"
+
+	line = append(line, '"')
+	for i := range len(text) {
+		switch b, escape := text[i], strings.IndexByte(special, text[i]); {
+		case escape >= 0:
+			line = append(line, '\\', escapes[escape])
+		case b < ' ' || b > '~':
+			line = append(line, '\\', 'x', digits[b>>4], digits[b&0xf])
+		default:
+			line = append(line, b)
+		}
+	}
+	return append(line, '"')
+}
