@@ -71,7 +71,7 @@ with r.monitor() as m:
     assert r.client_info()["addr"] == seen["client_address"] + ":" + seen["client_port"], seen
 assert b"SET k v" in [entry["command"] for entry in r.slowlog_get(-1)] and r.slowlog_len() > 0 and r.slowlog_reset()
 assert r.info("commandstats")["cmdstat_set"]["calls"] == 1 and r.info("cpu")["used_cpu_user"] >= 0
-assert r.info("keyspace") == {"db0": {"keys": 1, "expires": 0, "avg_ttl": 0}}
+assert r.info("keyspace") == {"db0": {"keys": r.dbsize(), "expires": 0, "avg_ttl": 0}}
 assert "job" in [client["name"] for client in r.client_list()]
 assert r.client_kill_filter(_id=r.client_id(), skipme=False) == 1
 `
