@@ -75,6 +75,35 @@ func TestSlowLog_BlamesOnlyOwnWork(t *testing.T) {
 	}
 }
 
+// A listing inside a program is a single read, but all other programs wait for it.
+func TestSlowLog_IncludesListingInsideProgram(t *testing.T) {
+	tests := []struct {
+		name      string
+		keys      int
+		hasOutage bool
+		want      string
+	}{
+		{name: "many keys", keys: 1000, want: `^\[\[0 \d+ 80000 \["KEYS" "secret\*"\]`},
+		{name: "few keys on a slow link", keys: 999, want: `^\[\]$`},
+		{name: "many keys during a failover", keys: 1000, hasOutage: true, want: `^\[\]$`},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			redistest.Run(t, func(f *redistest.Fixture) {
+				writeKeys(f, tt.keys)
+				f.BeforeRange(func() { time.Sleep(80 * time.Millisecond) })
+				if tt.hasOutage {
+					f.StartOutage(time.Second)
+				}
+
+				c := f.Connect()
+				c.Do("MULTI", "KEYS secret*", "EXEC")
+				require.Regexp(f.T, tt.want, c.Do("SLOWLOG GET"))
+			})
+		})
+	}
+}
+
 func TestSlowLog_ShowsSlowestCommandOfTransaction(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		script := prepareSlowScript(f)
