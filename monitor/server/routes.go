@@ -78,8 +78,8 @@ type apiOptions struct {
 	OnLibraryFailures func(n uint64) // called for each report of the Go library
 }
 
-// api implements the monitor-specific HTTP handlers. Handlers for nodes and peers are in routes_internal.go, and the
-// event stream is in events.go.
+// api implements the monitor-specific HTTP handlers. Handlers for nodes and peers are in routes_internal.go, the
+// event stream is in events.go, and the local proxies' reports are in proxy_reports.go.
 type api struct {
 	*endpoint.Router
 	users       *access.Users
@@ -88,6 +88,7 @@ type api struct {
 	requests    *requestTotals
 	receiver    heartbeat.Receiver
 
+	proxyReports      proxyReports
 	onLibraryFailures func(n uint64)
 }
 
@@ -98,13 +99,14 @@ func addRoutes(r *endpoint.Router, o apiOptions) {
 	a.onLibraryFailures = o.OnLibraryFailures
 	r.NotFoundHint = ": GET / lists all paths"
 	r.Get(wire.PathHeartbeat, a.heartbeats)
-	r.Get(wire.PathClusterStatus, serveValue(a, a.coordinator.Cluster))
+	r.Get(wire.PathClusterStatus, serveValue(a, a.status))
 	r.Get("/v1/history", serveValue(a, a.coordinator.History))
 	r.Get(wire.PathMaps, a.reply(a.maps))
 	r.Get(wire.PathMaps+"/{name}", a.reply(a.mapStatus))
 	r.Get(wire.PathUsers, serveValue(a, a.coordinator.Users))
 	r.Get(wire.PathEvents, a.events)
 	r.Post(wire.PathClientReport, a.reply(a.clientReport))
+	r.Post(wire.PathProxyReport, a.reply(a.proxyReport))
 	r.Post(wire.PathQueryPeer, a.reply(a.queryPeer))
 	r.Post(wire.PathTestBucket, a.reply(a.testBucket))
 	r.Method(http.MethodGet, wire.PathRaft, o.Raft)
@@ -186,7 +188,7 @@ func (a *api) visibleMap(name string) (wire.MapStatus, error) {
 // uiStatus serves the web UI's status data. It forwards the request to the leader, which has the most accurate status.
 // If there is no leader, it serves the local status, because that is when the UI matters most.
 func (a *api) uiStatus(w http.ResponseWriter, r *http.Request) {
-	status := a.coordinator.Cluster()
+	status := a.status()
 	if status.Leader != a.Process.Name && status.Leader != "" && r.Header.Get(wire.HeaderForwarded) == "" {
 		a.membership.AtLeader(http.HandlerFunc(a.uiStatus)).ServeHTTP(w, r)
 		return
@@ -295,6 +297,7 @@ func indexEntries() []indexEntry {
 		{"GET", webui.PathData, "keys for the web UI"},
 		{"GET", webui.Files, "scripts and styles for the web UI"},
 		{"POST", wire.PathClientReport, "for the Go library: report failed and slow requests for the web UI"},
+		{"POST", wire.PathProxyReport, "for local proxies: report the Redis clients' activity for the status"},
 		{"GET", "/metrics", "metrics for Prometheus"},
 		{"GET", "/debug/pprof/*", "runtime profiles, with --pprof"},
 		{"GET", wire.PathHeartbeat, "for nodes: heartbeats, on an upgraded connection"},

@@ -198,3 +198,20 @@ func TestStatus_ColorsOnlyItsOwnWords(t *testing.T) {
 		require.Equal(t, wantEscapes, strings.Count(out.String(), "\x1b"), out.String())
 	}
 }
+
+func TestStatus_ShowsClientsOfProxies(t *testing.T) {
+	node := wire.NodeStatus{Name: "app1", Proxies: []wire.ProxyStatus{
+		{Name: "auth", State: wire.ProxyServing}, // It does not report.
+		{Name: "blog", State: wire.ProxyServing},
+		{Name: "shop", State: wire.ProxyRejecting},
+		{Name: "wiki", State: wire.ProxyUnresponsive},
+	}}
+	c := wire.Cluster{Nodes: []wire.NodeStatus{node}, Proxies: []wire.ProxyActivity{
+		{Name: "blog", Node: "app2", Traffic: &wire.ProxyTraffic{Clients: 99}},
+		{Name: "blog", Node: "app1", Traffic: &wire.ProxyTraffic{Clients: 1}},
+		{Name: "shop", Node: "app1", Traffic: &wire.ProxyTraffic{Clients: 12}},
+		{Name: "wiki", Node: "app1"},
+	}}
+
+	require.Equal(t, "Proxies on app1: auth, blog (1 client), shop (rejecting, 12), wiki (unresponsive)\n", proxyBlock(c))
+}

@@ -67,8 +67,8 @@ func TestNode_ForwardsEveryAdminRequest(t *testing.T) {
 
 	for _, route := range routes {
 		method, path := route[1], regexp.MustCompile(`\{.*?\}`).ReplaceAllString(route[2], "unknown")
-		if strings.Contains(path, "/watch") || path == "/v1/events" || path == "/v1/waited" {
-			continue // A stream would not end, and the library sends its statistics only to monitors.
+		if strings.Contains(path, "/watch") || path == "/v1/events" || path == "/v1/waited" || path == "/v1/proxy-report" {
+			continue // A stream would not end, and clients send their statistics only to monitors.
 		}
 
 		body := "invalid"

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -74,5 +75,19 @@ func TestReports_SurviveLongDisconnection(t *testing.T) {
 		last.isHung.Store(false)
 		time.Sleep(time.Minute)
 		require.Equal(t, reportOfOneSecond(1), last.reports.Read())
+	})
+}
+
+// Two of the addresses are unreachable, and the others respond with 404.
+func TestReportProxy_TriesEveryMonitorOnce(t *testing.T) {
+	withMonitors(t, func(t *testing.T, c *Cluster, first, last *fakeMonitor) {
+		start := time.Now()
+		c.ReportProxy(t.Context(), wire.ProxyReport{Map: shopMap})
+		require.LessOrEqual(t, time.Since(start), responseTimeout)
+
+		c.ReportProxy(t.Context(), wire.ProxyReport{Map: protocol.DefaultMap}) // The client may not read this map.
+		time.Sleep(time.Minute)
+		require.EqualValues(t, 1, first.proxyPosts.Load())
+		require.EqualValues(t, 1, last.proxyPosts.Load())
 	})
 }

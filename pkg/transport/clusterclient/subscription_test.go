@@ -32,6 +32,8 @@ type fakeMonitor struct {
 	isNode  atomic.Bool // it accepts no reports
 	reports requeststats.Reports
 	posts   atomic.Int32 // reports received, including rejected ones
+
+	proxyPosts atomic.Int32 // reports of proxies, which it rejects as 0.11.0 does
 }
 
 func (m *fakeMonitor) serveReport(w http.ResponseWriter, r *http.Request) {
@@ -53,6 +55,10 @@ func (m *fakeMonitor) serveReport(w http.ResponseWriter, r *http.Request) {
 func (m *fakeMonitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path == wire.PathClientReport {
 		m.serveReport(w, r)
+	}
+	if r.URL.Path == wire.PathProxyReport {
+		m.proxyPosts.Add(1)
+		http.NotFound(w, r)
 	}
 	if r.URL.Path != wire.PathEvents {
 		return

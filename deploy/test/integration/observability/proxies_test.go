@@ -2,6 +2,8 @@ package observability
 
 import (
 	"context"
+	"encoding/json"
+	"fmt"
 	"maps"
 	"net"
 	"net/http"
@@ -18,6 +20,7 @@ import (
 	"understudy.example/client/proxy"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/secure"
@@ -106,12 +109,64 @@ func TestProxy_AlertsOnceIfStopped(t *testing.T) {
 		var printed strings.Builder
 		require.NoError(t, health.WriteStatus(&printed, s.HTTP.Cluster()))
 		require.Contains(t, printed.String(), "DEGRADED  the proxy shop on app2 does not respond")
-		require.Contains(t, printed.String(), "Proxies on app1: shop\nProxies on app2: shop (unresponsive)\n")
+		require.Contains(t, printed.String(), "Proxies on app1: shop (0 clients)\nProxies on app2: shop (unresponsive)\n")
 		s.RequireMetric(framework.MonitorAddress, `understudy_node_proxy_down{node="app2",proxy="shop"} 1`)
 		h.expect(t, "unhealthy: the proxy shop on app2 .* understudy proxy --install shop")
 
 		s.start("app2")
 		h.expect(t, "healthy again")
+	})
+}
+
+// proxiesAt returns the proxies in a monitor's status.
+func (s *proxyServices) proxiesAt(monitor string) []wire.ProxyActivity {
+	var status wire.Cluster
+	resp := s.HTTP.SendWithin(time.Second, http.MethodGet, framework.MonitorAt(monitor)+wire.PathClusterStatus, "")
+	require.NoError(s.T, json.Unmarshal(resp.Body, &status))
+	return status.Proxies
+}
+
+func TestProxy_ReportsTrafficToEveryMonitor(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, _ *webhook) {
+		client := s.running["app1"].Redis()
+		client.Do("SET", "secret-key", "secret-value")
+		client.Do("LPOP", "secret-key")
+		client.Do("LPOP", "secret-key")
+		time.Sleep(wire.ProxyReportInterval + time.Second)
+
+		for _, monitor := range s.Monitors.Names() {
+			proxies := s.proxiesAt(monitor)
+			require.Len(t, proxies, 2)
+
+			p := proxies[0]
+			require.Equal(t, []string{"shop", "app1", "shop.app1"}, []string{p.Map, p.Node, p.User})
+			require.EqualValues(t, 1, p.Traffic.Clients)
+			require.EqualValues(t, 2, p.Traffic.TopCommands["lpop"])
+			require.Equal(t, map[string]uint64{"WRONGTYPE": 2}, p.Traffic.Errors)
+		}
+	})
+}
+
+func TestProxyReport_AddsNoTextToStatus(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, _ *webhook) {
+		guest := s.Admin.AddUser(wire.UserRequest{Name: "guest", Permission: protocol.PermRead, Map: protocol.DefaultMapName})
+		time.Sleep(framework.UserPropagationDelay)
+		send := func(id protocol.MapID) problem.Code {
+			const format = `{"map":%s,"node":"evil","traffic":{"host":"evil","top_commands":{"get":1,"evil":2,"<evil>":3},"errors":{"EVIL":4}}}`
+			mapID, err := json.Marshal(id)
+			require.NoError(t, err)
+			return guest.Request(http.MethodPost, framework.MonitorAddress+wire.PathProxyReport, fmt.Sprintf(format, mapID)).Code()
+		}
+
+		require.Equal(t, problem.Forbidden, send(s.HTTP.Cluster().Maps[1].Map))
+		require.Empty(t, send(protocol.DefaultMap))
+
+		status := s.HTTP.Cluster()
+		require.Equal(t, map[string]uint64{"get": 1}, status.Proxies[0].Traffic.TopCommands)
+		text, err := json.Marshal(status)
+		require.NoError(t, err)
+		require.NotContains(t, strings.ToLower(string(text)), "evil")
+		require.Empty(t, s.Problems())
 	})
 }
 
