@@ -84,7 +84,7 @@ func (a *api) queryPeer(w http.ResponseWriter, r *http.Request) (any, error) {
 		return nil, err
 	}
 	self := a.membership.QueryPeer(report)
-	self.RequestStats, self.Reports = a.requests.local.Read(), a.requests.reports.Read()
+	self.RequestStats = a.requests.local.Read()
 	self.LibraryStats = a.requests.library.Read()
 	return self, nil
 }

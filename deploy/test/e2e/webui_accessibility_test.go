@@ -114,6 +114,7 @@ func (b *browserTab) auditViews(state, keySource string) {
 	b.t.Helper()
 	for _, view := range []struct{ name, query, selector, text string }{
 		{"overview", "", "#boxes", "app1"},
+		{"applications", "", "#applications", "No proxy is reporting"},
 		{"keys", "?prefix=config/&key=config/database", "#key-value", "5432"},
 		{"nodes", "", "#nodes", "app1"},
 		{"events", "", "#history", "app1"},

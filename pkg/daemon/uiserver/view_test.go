@@ -440,3 +440,21 @@ func TestStatus_ListsProxiesWithTheirHealth(t *testing.T) {
 	require.NoError(t, err)
 	require.NotRegexp(t, "blog|shop|wiki", string(restricted))
 }
+
+func TestStatus_ShowsProxiesOfReadableMaps(t *testing.T) {
+	traffic := &wire.ProxyTraffic{Clients: 3}
+	c := wire.Cluster{
+		Maps: []wire.MapStatus{{Map: 1, Name: "blog"}, {Map: 2, Name: "shop"}},
+		Proxies: []wire.ProxyActivity{
+			{Map: "blog", Name: "blog", Node: "app1", State: wire.ProxyFailing, User: "blog.app1"},
+			{Map: "shop", User: "worker", Host: "10.0.0.9", Traffic: traffic},
+		},
+	}
+
+	want := []webui.MapProxy{{ProxyActivity: c.Proxies[0], Health: webui.Failure}, {ProxyActivity: c.Proxies[1]}}
+	require.Equal(t, want, NewStatus("m1", c, AllPermissions()).Proxies)
+
+	onlyShop := Permissions{Map: func(id protocol.MapID) bool { return id == 2 }}
+	want = []webui.MapProxy{{ProxyActivity: wire.ProxyActivity{Map: "shop", Traffic: traffic}}}
+	require.Equal(t, want, NewStatus("m1", c, onlyShop).Proxies)
+}

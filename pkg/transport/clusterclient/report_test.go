@@ -11,8 +11,8 @@ import (
 )
 
 // reportOfOneSecond returns what a fakeMonitor holds after a request that waited for a second.
-func reportOfOneSecond(failed uint64) []wire.UserReport {
-	return []wire.UserReport{{User: "shop", ClientReport: wire.ClientReport{Failed: failed, LongestUS: 1e6}}}
+func reportOfOneSecond(failed uint64) *wire.ClientReport {
+	return &wire.ClientReport{Failed: failed, LongestUS: 1e6}
 }
 
 func TestReports_UseOnlyCurrentMonitor(t *testing.T) {
@@ -20,8 +20,8 @@ func TestReports_UseOnlyCurrentMonitor(t *testing.T) {
 		c.unreported.add(1, time.Second)
 		time.Sleep(10 * time.Second)
 
-		require.Equal(t, reportOfOneSecond(1), first.reports.Read())
-		require.Empty(t, last.reports.Read())
+		require.Equal(t, reportOfOneSecond(1), first.total.Load())
+		require.Nil(t, last.total.Load())
 	})
 }
 
@@ -31,8 +31,8 @@ func TestReports_BypassHungMonitor(t *testing.T) {
 		c.unreported.add(1, time.Second)
 		time.Sleep(reportDelay + reportHedgeDelay + 50*time.Millisecond)
 
-		require.Equal(t, reportOfOneSecond(1), last.reports.Read())
-		require.Equal(t, reportOfOneSecond(0), first.reports.Read(), "a failure must be counted only once")
+		require.Equal(t, reportOfOneSecond(1), last.total.Load())
+		require.Equal(t, reportOfOneSecond(0), first.total.Load(), "a failure must be counted only once")
 	})
 }
 
@@ -45,7 +45,7 @@ func TestReports_AreKeptUntilAccepted(t *testing.T) {
 
 		last.isNode.Store(false)
 		time.Sleep(10 * time.Second)
-		require.Equal(t, reportOfOneSecond(1), last.reports.Read())
+		require.Equal(t, reportOfOneSecond(1), last.total.Load())
 	})
 }
 
@@ -60,7 +60,7 @@ func TestReports_StopRetryingUntilNextSlowRequest(t *testing.T) {
 		last.isNode.Store(false)
 		c.unreported.add(0, slowThreshold)
 		time.Sleep(time.Second)
-		require.Equal(t, reportOfOneSecond(1), last.reports.Read())
+		require.Equal(t, reportOfOneSecond(1), last.total.Load())
 	})
 }
 
@@ -74,7 +74,7 @@ func TestReports_SurviveLongDisconnection(t *testing.T) {
 
 		last.isHung.Store(false)
 		time.Sleep(time.Minute)
-		require.Equal(t, reportOfOneSecond(1), last.reports.Read())
+		require.Equal(t, reportOfOneSecond(1), last.total.Load())
 	})
 }
 

@@ -15,7 +15,6 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/httpx"
-	"understudy.example/pkg/transport/requeststats"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -29,9 +28,9 @@ type fakeMonitor struct {
 	isHung  atomic.Bool
 	streams atomic.Int32 // currently open
 
-	isNode  atomic.Bool // it accepts no reports
-	reports requeststats.Reports
-	posts   atomic.Int32 // reports received, including rejected ones
+	isNode atomic.Bool                       // it accepts no reports
+	total  atomic.Pointer[wire.ClientReport] // of the accepted reports; nil if there are none
+	posts  atomic.Int32                      // reports received, including rejected ones
 
 	proxyPosts atomic.Int32 // reports of proxies, which it rejects as 0.11.0 does
 }
@@ -45,7 +44,12 @@ func (m *fakeMonitor) serveReport(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	m.reports.Add("shop", report)
+	total := report
+	if earlier := m.total.Load(); earlier != nil {
+		total = wire.ClientReport{Failed: earlier.Failed + report.Failed, LongestUS: max(earlier.LongestUS, report.LongestUS)}
+	}
+	m.total.Store(&total)
+
 	if m.isHung.Load() {
 		<-r.Context().Done()
 	}

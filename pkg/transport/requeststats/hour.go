@@ -119,8 +119,6 @@ type Summary struct {
 	Count
 	// Headline is the total formatted as text.
 	Headline string `json:"headline"`
-	// Reports contains one line per user whose applications have reported failed or slow requests. See [Reports].
-	Reports []string `json:"reports,omitempty"`
 	// Seconds is the period covered: an hour, or less if the monitor started more recently.
 	Seconds int64 `json:"seconds"`
 	// Steps subdivides that period, oldest first. The last step is still in progress.

@@ -46,7 +46,6 @@ type MonitorReport struct {
 	// HeartbeatAgesMS is the time since this monitor last received a heartbeat from each node, in milliseconds.
 	HeartbeatAgesMS map[string]int64   `json:"heartbeat_ages_ms,omitempty"`
 	RequestStats    RequestStats       `json:"request_stats,omitzero"`
-	Reports         []UserReport       `json:"reports,omitempty"` // received by this monitor in the last hour
 	Encryption      *Encryption        `json:"encryption,omitempty"`
 	Build           protocol.BuildInfo `json:"build,omitzero"`
 	// LibraryStats summarizes the slow requests reported to this monitor by the Go library, across all users.

@@ -56,12 +56,6 @@ type ClientReport struct {
 	LongestUS uint32 `json:"longest_us"`
 }
 
-// UserReport aggregates the reports of one user's applications.
-type UserReport struct {
-	User string `json:"user"`
-	ClientReport
-}
-
 // Limits for a single [ClientReport].
 const (
 	MaxFailed  = 1_000_000

@@ -1,3 +1,4 @@
+import { renderApplications } from "./applications.js";
 import { renderCapacity } from "./capacity.js";
 import { el, setAttribute, setText } from "./dom.js";
 import { renderLastFailover } from "./failover.js";
@@ -54,6 +55,7 @@ function onStatus(latest) {
   renderLastFailover(status);
   renderRequests(status, meter.total);
   eventLog.renderWaits(status.changes ?? []);
+  renderApplications(status, meter);
   maps.render(status, meter);
   keyBrowser.render(status);
   renderNodes(status, meter);

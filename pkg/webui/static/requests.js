@@ -50,12 +50,6 @@ export function renderRequests(status, total) {
 
   byId("failure-hint").hidden = !hour.failed;
   setText(byId("period"), `Reported by servers and clients that may write, in the last ${formatPeriod(hour.seconds)}`);
-  renderList(
-    byId("reports"),
-    hour.reports ?? [],
-    (line) => line,
-    (line) => ({ node: el("span", {}, line) }),
-  );
 
   const { steps, longest_us: longest = 0 } = hour;
   const slots = Math.max(minBars, steps.length);

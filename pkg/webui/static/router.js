@@ -1,7 +1,7 @@
 // The route is kept in the URL's fragment, as in #/keys?map=default&prefix=config/. The server therefore needs no
 // routes, and links keep the path, which contains the token of "understudy cluster ui".
 
-const views = ["overview", "keys", "nodes", "events"];
+const views = ["overview", "applications", "keys", "nodes", "events"];
 
 // currentRoute returns the view and the parameters in the URL. An unknown view selects the overview.
 export function currentRoute() {

@@ -190,10 +190,6 @@ func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 			t.Helper()
 			require.Error(t, err, what)
 			require.Zero(t, c.RequestStats(framework.MonitorAddress).Failed, what)
-			view, _ := c.HTTP.WebUIStatus(framework.MonitorAddress)
-			for _, line := range view.LastHour.Reports {
-				require.Contains(t, line, ": 0 failed", what)
-			}
 		}
 		_, err = lib.Get(ctx, "k")
 		requireNotCounted("permission denied", err)

@@ -52,7 +52,7 @@ func TestAuthorization_HidesOtherMaps(t *testing.T) {
 	})
 }
 
-func TestRequestStats_ListUserReportsSeparately(t *testing.T) {
+func TestRequestStats_ExcludeReportsOfReaders(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	framework.WithCluster(t, framework.Options{Nodes: 2, Monitors: 3, Secret: true}, func(t *testing.T, c *framework.Cluster) {
@@ -66,6 +66,5 @@ func TestRequestStats_ListUserReportsSeparately(t *testing.T) {
 		var v webui.View
 		require.NoError(t, json.Unmarshal(guest.Request(http.MethodGet, framework.MonitorAddress+webui.PathView, "").Body, &v))
 		require.Less(t, v.LastHour.LongestUS, uint32(300_000_000))
-		require.Equal(t, []string{"Client-side requests of user guest: 3,000 failed, longest 300,000 ms"}, v.LastHour.Reports)
 	})
 }
