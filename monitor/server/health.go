@@ -28,7 +28,7 @@ const (
 
 // logHealth logs the web UI's summary while the cluster is unhealthy, until ctx is done. A process is expected to be
 // missing briefly after a start or stop, so no other code warns about it. logHealth provides the warning if it does not
-// come back.
+// come back. It also records the outages of proxies, because building the status twice is costly with many maps.
 func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger) error {
 	var unhealthy daemon.FaultLog
 	for wake.Sleep(ctx, wake.Until(healthInterval)) == nil {
@@ -37,6 +37,8 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 			continue
 		}
 		status := m.coordinator.Cluster()
+		m.recordProxyEvents(ctx, status.Nodes, log)
+
 		switch v := uiserver.NewStatus(name, status, uiserver.AllPermissions()); {
 		case ctx.Err() != nil: // A stopped coordinator returns an empty status.
 		case len(diagnose.Check(status, time.Now()).Faults()) > 0:

@@ -33,6 +33,10 @@ func TestDescribe_RendersFields(t *testing.T) {
 		"registry rebuilt: the registry was rebuilt from the nodes, with a as primary; possible data loss": {
 			Kind: registry.KindRebuilt, Node: "a",
 		},
+		"proxy down: the proxy shop on a is unresponsive": {
+			Kind: registry.KindProxyDown, Node: "a", Subject: "shop", Values: []string{"unresponsive"},
+		},
+		"proxy recovered: the proxy shop on a is serving again": {Kind: registry.KindProxyRecovered, Node: "a", Subject: "shop"},
 		"future kind: future kind a x, y (future-rule)": {
 			Kind: "future-kind", Node: "a", Values: []string{"x", "y"}, Cause: "future-rule",
 		},

@@ -57,6 +57,12 @@ const (
 	KindLeaderTransferred EventKind = "leader-transferred" // Node: the primary that only the new leader can reach
 )
 
+// Events of the installed proxy in Subject, on the machine of Node.
+const (
+	KindProxyDown      EventKind = "proxy-down" // Values: its state
+	KindProxyRecovered EventKind = "proxy-recovered"
+)
+
 // Events of the user in Subject.
 const (
 	KindUserAdded       EventKind = "user-added"     // Values: the permission, then its map if it has one

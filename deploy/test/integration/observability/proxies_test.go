@@ -19,9 +19,11 @@ import (
 	"understudy.example/client/operations/health"
 	"understudy.example/client/proxy"
 	"understudy.example/deploy/test/integration/framework"
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
@@ -115,6 +117,16 @@ func TestProxy_AlertsOnceIfStopped(t *testing.T) {
 
 		s.start("app2")
 		h.expect(t, "healthy again")
+
+		var history registry.History
+		require.NoError(t, json.Unmarshal(s.HTTP.SendWithin(time.Second, http.MethodGet, framework.MonitorAddress+"/v1/history", "").Body, &history))
+		var outage []string
+		for _, e := range history.Events {
+			if e.Subject == "shop" {
+				outage = append(outage, eventlog.Describe(e).Message)
+			}
+		}
+		require.Equal(t, []string{"the proxy shop on app2 is unresponsive", "the proxy shop on app2 is serving again"}, outage)
 	})
 }
 

@@ -1,0 +1,61 @@
+package server
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/daemon/eventlog"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/wire"
+)
+
+// proxyHistory records the events of the proxy shop on app1.
+type proxyHistory struct {
+	now    time.Time
+	events []registry.HistoryEvent
+}
+
+// observe returns the message of the event that state causes, or "" if there is none.
+func (h *proxyHistory) observe(state wire.ProxyState) (message string) {
+	nodes := []wire.NodeStatus{
+		{Name: "app1", Proxies: []wire.ProxyStatus{{Name: "shop", State: state}}},
+		{Name: "app2", Proxies: []wire.ProxyStatus{{Name: "shop", State: wire.ProxyServing}}},
+	}
+	for _, e := range proxyEvents(nodes, h.events, h.now) {
+		e.At = h.now
+		h.events = append(h.events, e)
+		message += eventlog.Describe(e).Message
+	}
+	return message
+}
+
+func TestProxyEvents_RecordEachOutageOnce(t *testing.T) {
+	var h proxyHistory
+	require.Empty(t, h.observe(wire.ProxyUnchecked))
+	require.Empty(t, h.observe(wire.ProxyServing))
+	require.Empty(t, h.observe(wire.ProxyDisabled), "it still serves")
+
+	require.Equal(t, "the proxy shop on app1 is unresponsive", h.observe(wire.ProxyUnresponsive))
+	require.Empty(t, h.observe(wire.ProxyUnresponsive))
+	require.Empty(t, h.observe(wire.ProxyUnchecked), "its node has restarted")
+	require.Empty(t, h.observe(wire.ProxyFailing))
+
+	require.Equal(t, "the proxy shop on app1 is serving again", h.observe(wire.ProxyServing))
+	require.Empty(t, h.observe(wire.ProxyServing))
+}
+
+func TestProxyEvents_AreLimitedPerHour(t *testing.T) {
+	var h proxyHistory
+	for range maxHourlyProxyOutages {
+		require.NotEmpty(t, h.observe(wire.ProxyFailing))
+		require.NotEmpty(t, h.observe(wire.ProxyServing))
+	}
+
+	h.now = h.now.Add(time.Hour - 1)
+	require.Empty(t, h.observe(wire.ProxyFailing))
+
+	h.now = h.now.Add(1)
+	require.NotEmpty(t, h.observe(wire.ProxyFailing))
+}
