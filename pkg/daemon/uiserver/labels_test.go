@@ -40,9 +40,9 @@ func TestStatus_CauseAndNodeLabels(t *testing.T) {
 			c.Maps[0].Members = []string{"app1", "app2"}
 		}, "app2 is catching up", "standby: catching up"},
 		{func(c *wire.Cluster) { c.Nodes[1].Maintenance = true }, "app2 is in maintenance", "standby: maintenance"},
-		{func(c *wire.Cluster) { c.Monitors = append(c.Monitors, wire.MonitorStatus{Name: "m2"}) }, "monitor m2 is down or unreachable", "standby: in sync"},
+		{func(c *wire.Cluster) { c.Monitors = append(c.Monitors, wire.MonitorStatus{Name: "m2"}) }, "Monitor m2 is down or unreachable", "standby: in sync"},
 		{func(c *wire.Cluster) { c.SourceNode = "app1" }, "app1 cannot reach any monitor", "standby: in sync"},
-		{func(c *wire.Cluster) { c.Settings.Paused = true }, "automatic failover is paused", "standby: in sync"},
+		{func(c *wire.Cluster) { c.Settings.Paused = true }, "Automatic failover is paused", "standby: in sync"},
 	} {
 		c := healthy(1)
 		test.change(&c)

@@ -278,7 +278,7 @@ func TestStatus_Summary(t *testing.T) {
 
 			require.Equal(t, test.health == webui.Healthy, len(v.Findings) == 0)
 			for _, f := range v.Findings {
-				require.Contains(t, strings.Join(v.Problems, "\n"), f.Summary)
+				require.Contains(t, strings.ToLower(strings.Join(v.Problems, "\n")), strings.ToLower(f.Summary))
 			}
 			text, err := json.Marshal(v)
 			require.NoError(t, err)
@@ -303,7 +303,7 @@ func TestStatus_ListsDeadNodeOnce(t *testing.T) {
 	// A user who may not see the nodes gets the consequence instead.
 	findings := NewStatus("m1", c, Permissions{Map: func(id protocol.MapID) bool { return id == 1 }}).Findings
 	require.Len(t, findings, 1)
-	require.Equal(t, "no failover is possible for map map1", findings[0].Summary)
+	require.Equal(t, "No failover is possible for map map1", findings[0].Summary)
 
 	// A node's problem is as severe as its worst consequence.
 	c.Nodes[0].State = protocol.StateUnreachable

@@ -39,33 +39,33 @@ func TestStatus_SummaryWithWitness(t *testing.T) {
 		"healthy": {change: func(*wire.Cluster) {}, summary: safe},
 		"the standby's monitor cannot reach the bucket": {
 			change:  func(c *wire.Cluster) { c.Monitors[1].WitnessFault = "monitor m2" + unreached },
-			summary: needsText("app1"), cause: "monitor m2 cannot use the bucket", reason: "monitor m2 cannot use the bucket",
+			summary: needsText("app1"), cause: "Monitor m2 cannot use the bucket", reason: "monitor m2 cannot use the bucket",
 		},
 		"the primary's monitor cannot reach the bucket": {
 			change: func(c *wire.Cluster) {
 				c.Monitors[0].WitnessFault, c.Monitors[2].Reachable = "monitor m1"+unreached, false
 			},
-			summary: needsText("app2"), cause: "monitor m1 cannot use the bucket",
+			summary: needsText("app2"), cause: "Monitor m1 cannot use the bucket",
 		},
 		"the standby's monitor is down, and then the bucket": {
 			change: func(c *wire.Cluster) {
 				c.Monitors[1].Reachable, c.Monitors[1].WitnessFault = false, "monitor m2 is missing"
 				c.Monitors[2].Reachable, c.Monitors[2].WitnessFault = false, "monitor m1"+unreached
 			},
-			summary: needsText("app1"), cause: "monitor m2 is down or unreachable", reason: "monitor m2 is unreachable",
+			summary: needsText("app1"), cause: "Monitor m2 is down or unreachable", reason: "monitor m2 is unreachable",
 		},
 		"the disk of the standby's monitor hangs": {
 			change:  func(c *wire.Cluster) { c.Monitors[1].StalledMS = 1000 },
-			summary: needsText("app1"), cause: "the disk of monitor m2 is stalled or very slow", reason: "monitor m2 cannot write to its disk",
+			summary: needsText("app1"), cause: "The disk of monitor m2 is stalled or very slow", reason: "monitor m2 cannot write to its disk",
 		},
 		"the disk of the standby's monitor has failed": {
 			change:  func(c *wire.Cluster) { c.Monitors[1].DiskFault = "monitor m2 has a failed disk (EIO)" },
-			summary: needsText("app1"), cause: "monitor m2 cannot write to its disk", reason: "monitor m2 cannot write to its disk",
+			summary: needsText("app1"), cause: "Monitor m2 cannot write to its disk", reason: "monitor m2 cannot write to its disk",
 		},
 		"one monitor": {
 			change:  func(c *wire.Cluster) { c.Monitors = []wire.MonitorStatus{c.Monitors[0], c.Monitors[2]} },
 			summary: needsText("app1"), reason: "no monitor runs on another machine",
-			cause: "the bucket has no effect with only one monitor",
+			cause: "The bucket has no effect with only one monitor",
 		},
 		"both monitors on one machine": {
 			change:  func(c *wire.Cluster) { c.Monitors[1].Address = "10.0.0.1:8078" },
@@ -76,7 +76,7 @@ func TestStatus_SummaryWithWitness(t *testing.T) {
 			change: func(c *wire.Cluster) {
 				c.Monitors[0].Address, c.Monitors[1].Address, c.Monitors[1].Reachable = "10.0.0.3:8079", "10.0.0.4:8079", false
 			},
-			summary: safe, cause: "monitor m2 is down or unreachable",
+			summary: safe, cause: "Monitor m2 is down or unreachable",
 		},
 		"everything on loopback": {
 			change: func(c *wire.Cluster) {
@@ -84,7 +84,7 @@ func TestStatus_SummaryWithWitness(t *testing.T) {
 				c.Nodes[0].Address, c.Nodes[1].Address = "127.0.0.1:3", "127.0.0.1:4"
 				c.Monitors[1].WitnessFault = "monitor m2" + unreached
 			},
-			summary: safe, cause: "monitor m2 cannot use the bucket",
+			summary: safe, cause: "Monitor m2 cannot use the bucket",
 		},
 	} {
 		c := twoMachines()

@@ -78,7 +78,7 @@ func checkVerdicts(c *framework.Cluster, p prediction) {
 		diagnose.Warning: webui.Warning, diagnose.AtRisk: webui.Warning, diagnose.Critical: webui.Failure,
 	}
 	require.Equal(c.T, color[worst], p.view.Health, "%v", p)
-	require.Equal(c.T, p.findings.Headline(), p.view.Cause, "%v", p)
+	require.Equal(c.T, strings.ToLower(p.findings.Headline()), strings.ToLower(p.view.Cause), "%v", p)
 	require.Equal(c.T, p.health.Problems, p.view.Problems)
 	switch own := p.health.Findings.WithCode(diagnose.ReadFailed, diagnose.ProcessNotReady); {
 	case worst == diagnose.Critical && p.health.ExitCode == health.AtRisk:
