@@ -136,6 +136,7 @@ func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
 	b.requireLossShownAfterSwitchover()
 	b.requireWaitTexts()
 	b.requireFailureHint()
+	b.requireOldFailuresSetApart()
 	b.requireNoOverlap()
 	require.Empty(t, b.consoleErrors())
 }
@@ -232,6 +233,26 @@ func (b *browserTab) requireFailureHint() {
 		return !document.querySelector("#failure-hint").hidden;
 	}))`)
 	require.Equal(b.t, []bool{true, false}, isShown)
+}
+
+// requireOldFailuresSetApart checks that failures are not attributed to a later failover. They were counted by 00:10.
+func (b *browserTab) requireOldFailuresSetApart() {
+	b.t.Helper()
+	for change, want := range map[string]string{
+		`{ at: at("00:20"), duration_ms: 300 }`:    "3 failed before the failover,",
+		`{ at: at("00:20"), duration_ms: 15_000 }`: "3 failed,", // The outage had begun.
+		`{ at: at("00:20") }`:                      "3 failed,", // It may have.
+		`{ at: at("00:05"), duration_ms: 300 }`:    "3 failed,",
+		`{ at: at("00:25"), kind: "switchover" }`:  "3 failed before the switchover,",
+	} {
+		got := resolve[string](b, `import("./page/requests.js").then((m) => {
+			const at = (time) => "2026-01-01T00:" + time + "Z";
+			const hour = { requests: 9, failed: 3, seconds: 30, step_seconds: 10, steps: [{ failed: 3 }, {}, {}], end: at("00:30") };
+			m.renderRequests({ last_hour: hour, changes: [{ id: 1, kind: "failover", from: "app1", to: ["app2"], ...`+change+` }] }, {});
+			return document.querySelector("#line").textContent;
+		})`)
+		require.Contains(b.t, got, want, change)
+	}
 }
 
 // The web UI reports when its server is down, and a node's web UI works without a monitor.

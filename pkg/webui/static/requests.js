@@ -6,20 +6,37 @@ import { formatRate } from "./meter.js";
 const byId = (id) => document.getElementById(id);
 const minBars = 10;
 const labelWidth = 110; // pixels
+const maxSwitchoverTime = 10_000; // ms after which a monitor has aborted one
 
 let lastArgs;
 new ResizeObserver(() => lastArgs?.[0].last_hour && renderRequests(...lastArgs)).observe(
   byId("waits").querySelector("canvas"),
 );
 
-// totalsParts returns the totals of the hour, in the words of requeststats.Count.Text.
-function totalsParts({ requests = 0, failed = 0, longest_us: longest = 0 }) {
+// totalsParts returns the totals of the hour, in the words of requeststats.Count.Text. They appear next to the latest
+// change of primary, so failures that preceded it would otherwise be taken for its cost.
+function totalsParts(hour, change) {
+  const { requests = 0, failed = 0, longest_us: longest = 0 } = hour;
   if (!requests) return [{ part: "no requests" }];
+
+  const count = failed.toLocaleString("en");
   return [
     { part: `${requests.toLocaleString("en")} ${requests === 1 ? "request" : "requests"},` },
-    { part: `${failed.toLocaleString("en")} failed,`, failed },
+    failuresPrecede(hour, change)
+      ? { part: `${count} failed before the ${changeTitle(change).toLowerCase()},` }
+      : { part: `${count} failed,`, failed },
     { part: `longest ${Math.ceil(longest / 1000).toLocaleString("en")} ms` },
   ];
+}
+
+// failuresPrecede reports whether the hour has failures, and all were counted before change began. The beginning of a
+// failover is unknown if it has no duration.
+function failuresPrecede({ steps, step_seconds: stepSeconds, end }, change) {
+  const last = steps.findLastIndex((s) => s.failed);
+  if (last < 0 || !(change?.duration_ms || change?.kind === "switchover")) return false;
+
+  const countedBy = Date.parse(end) - (steps.length - 1 - last) * stepSeconds * 1000;
+  return countedBy < Date.parse(change.at) - (change.duration_ms ?? maxSwitchoverTime);
 }
 
 // renderRequests shows the last hour, which the monitor keeps. total has the current rate.
@@ -30,7 +47,7 @@ export function renderRequests(status, total) {
   if (!hour) return;
 
   // A narrow screen breaks the line only between its parts.
-  const parts = totalsParts(hour).map((part, i) => ({ ...part, i }));
+  const parts = totalsParts(hour, changes[0]).map((part, i) => ({ ...part, i }));
   renderList(
     byId("line"),
     parts,
