@@ -215,3 +215,15 @@ func TestStatus_ShowsClientsOfProxies(t *testing.T) {
 
 	require.Equal(t, "Proxies on app1: auth, blog (1 client), shop (rejecting, 12), wiki (unresponsive)\n", proxyBlock(c))
 }
+
+func TestStatus_KeepsProxyAndClientsOnOneLine(t *testing.T) {
+	c := wire.Cluster{Nodes: []wire.NodeStatus{{Name: "app1"}}}
+	for name := range strings.FieldsSeq("analytics blog chat crm forum mail photos shop tickets wiki") {
+		c.Nodes[0].Proxies = append(c.Nodes[0].Proxies, wire.ProxyStatus{Name: name, State: wire.ProxyServing})
+		c.Proxies = append(c.Proxies, wire.ProxyActivity{Name: name, Node: "app1", Traffic: new(wire.ProxyTraffic)})
+	}
+
+	require.Equal(t, `Proxies on app1: analytics (0 clients), blog (0), chat (0), crm (0), forum (0), mail (0),
+                 photos (0), shop (0), tickets (0), wiki (0)
+`, proxyBlock(c))
+}
