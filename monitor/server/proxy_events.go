@@ -6,6 +6,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
 )
@@ -50,7 +51,7 @@ func proxyEvents(nodes []wire.NodeStatus, history []registry.HistoryEvent, now t
 			switch isRecorded := wasDown[proxy{n.Name, p.Name}]; {
 			case isServing && isRecorded:
 				events = append(events, registry.HistoryEvent{Kind: registry.KindProxyRecovered, Node: n.Name, Subject: p.Name})
-			case !isServing && p.State.IsFault() && !isRecorded && recentOutages < maxHourlyProxyOutages:
+			case !isServing && diagnose.IsProxyDown(n, p) && !isRecorded && recentOutages < maxHourlyProxyOutages:
 				events = append(events, registry.HistoryEvent{
 					Kind: registry.KindProxyDown, Node: n.Name, Subject: p.Name, Values: []string{string(p.State)},
 				})

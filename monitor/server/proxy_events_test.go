@@ -13,14 +13,15 @@ import (
 
 // proxyHistory records the events of the proxy shop on app1.
 type proxyHistory struct {
-	now    time.Time
-	events []registry.HistoryEvent
+	now           time.Time
+	events        []registry.HistoryEvent
+	inMaintenance bool
 }
 
 // observe returns the message of the event that state causes, or "" if there is none.
 func (h *proxyHistory) observe(state wire.ProxyState) (message string) {
 	nodes := []wire.NodeStatus{
-		{Name: "app1", Proxies: []wire.ProxyStatus{{Name: "shop", State: state}}},
+		{Name: "app1", Maintenance: h.inMaintenance, Proxies: []wire.ProxyStatus{{Name: "shop", State: state}}},
 		{Name: "app2", Proxies: []wire.ProxyStatus{{Name: "shop", State: wire.ProxyServing}}},
 	}
 	for _, e := range proxyEvents(nodes, h.events, h.now) {
@@ -58,4 +59,19 @@ func TestProxyEvents_AreLimitedPerHour(t *testing.T) {
 
 	h.now = h.now.Add(1)
 	require.NotEmpty(t, h.observe(wire.ProxyFailing))
+}
+
+// An application is stopped or reconfigured during maintenance, which the status does not report either.
+func TestProxyEvents_OmitPlannedStates(t *testing.T) {
+	h := proxyHistory{inMaintenance: true}
+	require.Empty(t, h.observe(wire.ProxyUnused))
+	require.Empty(t, h.observe(wire.ProxyRejecting))
+	require.Empty(t, h.observe(wire.ProxyServing))
+
+	require.NotEmpty(t, h.observe(wire.ProxyUnresponsive))
+	require.Empty(t, h.observe(wire.ProxyUnused))
+	require.NotEmpty(t, h.observe(wire.ProxyServing))
+
+	h.inMaintenance = false
+	require.Equal(t, "the proxy shop on app1 is unused", h.observe(wire.ProxyUnused))
 }

@@ -9,13 +9,18 @@ import (
 func (c *checker) checkProxies() {
 	for _, n := range c.Nodes {
 		for _, p := range n.Proxies {
-			// Stopping or reconfiguring the application is what maintenance is for.
-			isPlanned := n.Maintenance && (p.State == wire.ProxyUnused || p.State == wire.ProxyRejecting)
-			if p.State.IsFault() && !isPlanned {
+			if IsProxyDown(n, p) {
 				c.add(c.proxyFinding(n, p))
 			}
 		}
 	}
+}
+
+// IsProxyDown reports whether the proxy p on n's machine raises [ProxyDown].
+func IsProxyDown(n wire.NodeStatus, p wire.ProxyStatus) bool {
+	// Stopping or reconfiguring the application is what maintenance is for.
+	isPlanned := n.Maintenance && (p.State == wire.ProxyUnused || p.State == wire.ProxyRejecting)
+	return p.State.IsFault() && !isPlanned
 }
 
 func (c *checker) proxyFinding(n wire.NodeStatus, p wire.ProxyStatus) Finding {
