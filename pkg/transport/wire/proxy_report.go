@@ -90,7 +90,7 @@ type ProxyActivity struct {
 	Name  string     `json:"name,omitempty"`
 	Node  string     `json:"node,omitempty"`
 	State ProxyState `json:"state,omitempty"`
-	User  string     `json:"user,omitempty"` // empty in a cluster without a secret
+	User  string     `json:"user,omitempty"` // root in a cluster without a secret
 	// Host is the IP address from which the latest report came. Host and Traffic are unset if there is no recent report.
 	Host    string        `json:"host,omitempty"`
 	Traffic *ProxyTraffic `json:"traffic,omitempty"`

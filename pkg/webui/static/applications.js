@@ -113,7 +113,7 @@ function describeProxy({ map, name, node, state, health, user, host, traffic }) 
     };
   }
 
-  const remarks = [traffic.port && `port ${traffic.port}`, user && `user ${user}`];
+  const remarks = [traffic.port && `port ${traffic.port}`, user && user !== "root" && `user ${user}`];
   return {
     machine: host ?? "Other host",
     remark: remarks.filter(Boolean).join(", "),
