@@ -17,6 +17,9 @@ type WatchRequest struct {
 	// Resumed marks the continuation of a watch that has received everything up to After. A client-requested compaction
 	// cancels such a watch only if it has missed a change.
 	Resumed bool
+	// Summary asks for what Redis's keyspace notifications need: the [Entry.Cause] of each tombstone, which other watches do
+	// not get, and values that only tell their Redis types, except for those of messages. Nodes of 0.11.0 ignore it.
+	Summary bool
 }
 
 // Check returns a [problem.Error] if the request is invalid.

@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 )
 
 // This file chooses what leaves a cache. Every deletion is built from the cache's folder or its own keys, never from a
@@ -182,7 +183,8 @@ func (p *evictionPlan) add(c *cache, ops []kv.Op) *Eviction {
 // openEviction returns a transaction of a database that is not full yet.
 func (p *evictionPlan) openEviction(database int) *Eviction {
 	if n := len(p.evictions); n == 0 || p.evictions[n-1].Database != database || p.evictions[n-1].work.fillsRecord() {
-		p.evictions = append(p.evictions, &Eviction{Database: database})
+		mark := kv.Op{Kind: kv.OpDelete, Key: redisformat.EvictionKey}
+		p.evictions = append(p.evictions, &Eviction{Database: database, Ops: []kv.Op{mark}})
 	}
 	return p.evictions[len(p.evictions)-1]
 }

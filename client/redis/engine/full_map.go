@@ -33,7 +33,7 @@ func reserveShareOf(accesses []itemAccess) reserveShare {
 	share := wholeReserve
 	for _, a := range accesses {
 		it := a.item
-		if it.writes == a.before.writes || strings.HasPrefix(it.Key, messagePrefix) {
+		if it.writes == a.before.writes || strings.HasPrefix(it.Key, redisformat.MessagePrefix) {
 			continue
 		}
 

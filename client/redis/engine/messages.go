@@ -19,23 +19,14 @@ import (
 // order, commits with its transaction and survives a failover. Watches read the map's history, so the key itself can
 // expire quickly.
 const (
-	messagePrefix = redisformat.ReservedPrefix + "message"
-
-	ordinaryMessagePrefix = messagePrefix + "/"
-	shardMessagePrefix    = messagePrefix + "-shard/"
+	ordinaryMessagePrefix = redisformat.MessagePrefix + "/"
+	shardMessagePrefix    = redisformat.MessagePrefix + "-shard/"
 
 	messageTTL = 100 * time.Millisecond
 	// A large message has pages, which the watch does not carry. They stay for as long as a failover or a slow transfer
 	// takes, because a small node's history cannot hold them once they are deleted.
 	largeMessageTTL = 5 * time.Second
 )
-
-// IsNotificationChannel reports whether a channel or pattern is meant for Redis's keyspace notifications.
-func IsNotificationChannel(name string) bool {
-	// Redis's manual suggests the pattern "__key*__:*", and Traefik uses "__keyspace*:traefik*".
-	return strings.HasPrefix(name, "__keyspace") || strings.HasPrefix(name, "__keyevent") ||
-		strings.HasPrefix(name, "__key*")
-}
 
 // CheckChannel returns a [resp.Failure] if a channel's name or pattern is too long to match quickly.
 func CheckChannel(name string) error {
@@ -74,8 +65,8 @@ func (c *Call) Publish(channel presence.Record, payload string) {
 	message.SetTTL(ttl.Milliseconds())
 }
 
-// A Feed calls deliver for the messages on all channels, in order and through outages. It returns when ctx is done, or
-// if it cannot continue without a gap.
+// A Feed calls deliver for the messages on all channels, including keyspace notifications, in order and through
+// outages. It returns when ctx is done, or if it cannot continue without a gap.
 type Feed func(ctx context.Context, deliver func(revision kv.Revision, channel presence.Record, payload string)) error
 
 // Subscribe returns the revision after which a new subscriber must get messages, and a feed that starts there. A caller
@@ -85,14 +76,15 @@ func (c *Conn) Subscribe(ctx context.Context) (after kv.Revision, _ Feed, _ erro
 	if err != nil {
 		return 0, nil, err
 	}
-	res, err := c.engine.read(ctx, id, nil, ConditionalOp(kv.Exists(messagePrefix)))
+	res, err := c.engine.read(ctx, id, []keyRead{notificationsRead})
 	if err != nil {
 		return 0, nil, err
 	}
 
 	w := &messageWatch{
 		engine:  c.engine,
-		request: kv.WatchRequest{Map: id, Key: messagePrefix, End: kv.PrefixEnd(messagePrefix), After: res.Revision},
+		request: kv.WatchRequest{Map: id, After: res.Revision},
+		classes: storedClasses(notificationsRead.parse(res.Op(0)).value.Text),
 	}
 	return res.Revision, w.run, nil
 }
@@ -101,20 +93,42 @@ func (c *Conn) Subscribe(ctx context.Context) (after kv.Revision, _ Feed, _ erro
 type messageWatch struct {
 	engine  *Engine
 	request kv.WatchRequest // advances with each event
+	classes EventClasses    // as of that position
 }
 
 func (w *messageWatch) run(ctx context.Context, deliver func(kv.Revision, presence.Record, string)) error {
 	ctx = routing.WithWantedFunc(ctx, nil) // The feed outlives the client that started it.
 
-	err := w.follow(ctx, deliver)
-	for (resp.IsOutage(err) || problem.CodeOf(err) == problem.OutcomeUnknown) && wake.Sleep(ctx, watchRetryDelay) == nil {
+	for {
+		if w.needsOtherRange() {
+			w.chooseRange()
+		}
+
+		err := w.follow(ctx, deliver)
+		isTemporary := resp.IsOutage(err) || problem.CodeOf(err) == problem.OutcomeUnknown
+		if err != nil && (!isTemporary || wake.Sleep(ctx, watchRetryDelay) != nil) {
+			return err
+		}
 		w.request.Resumed = true
-		err = w.follow(ctx, deliver)
 	}
-	return err
 }
 
-// follow delivers messages until the watch fails.
+// needsOtherRange reports whether the watch must switch between the messages and the whole map. It can do that only
+// between revisions, because a position within one counts the changes in the range.
+func (w *messageWatch) needsOtherRange() bool {
+	return w.request.End == "" || (w.request.Summary != w.classes.AreOn() && w.request.Delivered == 0)
+}
+
+func (w *messageWatch) chooseRange() {
+	w.request.Summary = w.classes.AreOn()
+	if w.request.Summary {
+		w.request.Key, w.request.End = "", kv.NoEnd
+	} else {
+		w.request.Key, w.request.End = redisformat.MessagePrefix, kv.PrefixEnd(redisformat.MessagePrefix)
+	}
+}
+
+// follow delivers messages until the watch fails, or needs another range.
 func (w *messageWatch) follow(ctx context.Context, deliver func(kv.Revision, presence.Record, string)) error {
 	events, err := w.engine.options.Service.Watch(ctx, new(w.request))
 	if err != nil {
@@ -122,7 +136,7 @@ func (w *messageWatch) follow(ctx context.Context, deliver func(kv.Revision, pre
 	}
 	defer events.Close()
 
-	for {
+	for !w.needsOtherRange() {
 		event, err := events.Next(ctx, watchProgressInterval)
 		if err != nil {
 			return err
@@ -135,6 +149,9 @@ func (w *messageWatch) follow(ctx context.Context, deliver func(kv.Revision, pre
 		}
 		values := make([]string, len(event.Entries))
 		for i, entry := range event.Entries {
+			if !strings.HasPrefix(entry.Key, redisformat.MessagePrefix) {
+				continue
+			}
 			if values[i], err = w.readValue(ctx, entry.Key, entry.Value, event.Revision); err != nil {
 				return err
 			}
@@ -142,16 +159,35 @@ func (w *messageWatch) follow(ctx context.Context, deliver func(kv.Revision, pre
 		w.request = next
 
 		for i, entry := range event.Entries {
-			kind := presence.Channel
-			if strings.HasPrefix(entry.Key, shardMessagePrefix) {
-				kind = presence.ShardChannel
-			}
+			w.handleChange(entry, values[i], func(channel presence.Record, payload string) {
+				deliver(event.Revision, channel, payload)
+			})
+		}
+	}
+	return nil
+}
 
-			d := kv.NewDecoder(values[i])
-			channel, payload := d.Text(), d.Rest()
-			if d.Err() == nil && CheckChannel(channel) == nil { // Otherwise it has expired, or is no message.
-				deliver(event.Revision, presence.Record{Kind: kind, Name: channel}, payload)
-			}
+// handleChange delivers the messages that a change stands for. value is the whole string of a message's key.
+func (w *messageWatch) handleChange(entry *kv.Entry, value string, deliver func(presence.Record, string)) {
+	switch {
+	case entry.Key == redisformat.NotificationsKey:
+		w.classes = storedClasses(value)
+
+	case strings.HasPrefix(entry.Key, redisformat.MessagePrefix):
+		kind := presence.Channel
+		if strings.HasPrefix(entry.Key, shardMessagePrefix) {
+			kind = presence.ShardChannel
+		}
+
+		d := kv.NewDecoder(value)
+		channel, payload := d.Text(), d.Rest()
+		if d.Err() == nil && CheckChannel(channel) == nil { // Otherwise it has expired, or is no message.
+			deliver(presence.Record{Kind: kind, Name: channel}, payload)
+		}
+
+	default:
+		for channel, payload := range w.classes.notifications(entry) {
+			deliver(presence.Record{Kind: presence.Channel, Name: channel}, payload)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 )
 
 // sharedRejection lets the programs of one pipeline share a full map's rejection.
@@ -74,7 +75,7 @@ func demandOf(p *Program, accesses []itemAccess) demand {
 		}
 
 		// Pops and messages may use the whole reserve, and a cache evicts a large value instead of rejecting it.
-		isExempt := p.pops || p.large.isWriting || strings.HasPrefix(it.Key, messagePrefix)
+		isExempt := p.pops || p.large.isWriting || strings.HasPrefix(it.Key, redisformat.MessagePrefix)
 		if a.before.Exists || !it.Exists || isExempt {
 			return demand{writes: true}
 		}

@@ -110,13 +110,8 @@ func (c *checker) checkClients(ctx context.Context) error {
 	return err
 }
 
-// checkChannels checks the channels that currently have subscribers. It must follow [checker.checkNotifications].
+// checkChannels checks the channels that currently have subscribers. It must follow [checker.checkEventSetting].
 func (c *checker) checkChannels(ctx context.Context) error {
-	// Redis lists no patterns, so a subscriber such as Traefik shows only in their number.
-	if n := c.server.info["pubsub_patterns"]; c.hidesNotifications && n != "" && n != "0" {
-		c.report.Warnings.add(Patterns, "patterns: "+n)
-	}
-
 	subcommands := []string{"CHANNELS"}
 	if n := c.server.info["pubsubshard_channels"]; n != "" && n != "0" {
 		subcommands = append(subcommands, "SHARDCHANNELS")
@@ -137,15 +132,13 @@ func (c *checker) checkChannels(ctx context.Context) error {
 			if name == "__sentinel__:hello" {
 				c.report.Warnings.add(Sentinel, "a Sentinel monitors this server")
 			}
-			if c.hidesNotifications && engine.IsNotificationChannel(name) {
+			if engine.IsNotificationChannel(name) {
 				notified = append(notified, name)
 			}
 		}
 	}
 
-	if len(notified) > 0 {
-		c.report.Problems.add(Notifications, fmt.Sprintf("%s (channels: %d)", kv.Quote(notified[0]), len(notified)))
-	}
+	c.checkEventSubscribers(notified)
 	if longest > engine.MaxChannelBytes {
 		c.report.Problems.add(LongName, fmt.Sprintf("a channel: %d bytes, limit %d", longest, engine.MaxChannelBytes))
 	}

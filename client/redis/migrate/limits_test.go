@@ -139,36 +139,6 @@ func TestCheckLimits_AcceptsValuesUpToLimit(t *testing.T) {
 	}
 }
 
-// Managed servers reject CONFIG, so only their subscribers can reveal keyspace notifications.
-func TestCheck_FindsKeyspaceNotifications(t *testing.T) {
-	setting := func(events string) any { return []any{[]byte("notify-keyspace-events"), []byte(events)} }
-	for name, test := range map[string]struct {
-		config            any // nil if CONFIG is rejected
-		channel, patterns string
-		problems          int
-		want              []Code
-	}{
-		"enabled":               {setting("AKE"), "__keyevent@0__:expired", "1", 1, []Code{Notifications}},
-		"disabled":              {setting(""), "__keyevent@0__:expired", "1", 0, nil},
-		"hidden, with channel":  {nil, "__keyevent@0__:expired", "0", 1, []Code{Notifications}},
-		"hidden, with patterns": {nil, "news", "1", 0, []Code{Patterns}},
-		"hidden, with neither":  {nil, "news", "0", 0, nil},
-	} {
-		replies := map[string]any{"PUBSUB CHANNELS": []any{[]byte(test.channel)}}
-		if test.config != nil {
-			replies["CONFIG GET notify-keyspace-events"] = test.config
-		}
-		s, _ := scriptedProxy(replies)
-		s.info["pubsub_patterns"] = test.patterns
-
-		c := checker{server: s}
-		require.NoError(t, c.checkNotifications(t.Context()))
-		require.NoError(t, c.checkChannels(t.Context()))
-		require.Equal(t, test.want, codesOf(c.report), name)
-		require.Len(t, c.report.Problems, test.problems, name)
-	}
-}
-
 func TestCheck_WarnsOfSilentDifferences(t *testing.T) {
 	for command, want := range map[string][]Code{
 		"client|reply":       {NoReplies},

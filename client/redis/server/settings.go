@@ -1,25 +1,32 @@
 package server
 
 import (
+	"context"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
 
+	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/transport/routing"
 )
 
 // maxSlowEntries limits slowlog-max-len, and with it the entries' memory to about 6 MiB.
 const maxSlowEntries = 1024
 
-// settings holds what CONFIG SET can change. They apply to one proxy until it restarts. It is safe for concurrent use.
+// settings holds what CONFIG SET can change. It is safe for concurrent use.
 type settings struct {
+	notifications atomic.Pointer[engine.EventClasses] // the map's, as last read; nil if it is unknown
+
+	// These apply to one proxy until it restarts.
 	idleSeconds atomic.Int64 // timeout; 0 is off
 	slowMicros  atomic.Int64 // slowlog-log-slower-than; -1 is off
 	slowEntries atomic.Int64 // slowlog-max-len
 }
 
-// setting describes one of the [settings]. The defaults are those of Redis.
+// setting describes one of a proxy's own [settings]. The defaults are those of Redis.
 type setting struct {
 	value             *atomic.Int64
 	initial, min, max int64
@@ -46,38 +53,51 @@ func (s *settings) addTo(values map[string]string) {
 	for name, setting := range s.byName() {
 		values[name] = strconv.FormatInt(setting.value.Load(), 10)
 	}
+	if classes := s.notifications.Load(); classes != nil {
+		values[engine.NotificationsSetting] = string(*classes)
+	}
 }
 
-// set changes all the settings in pairs of names and values, or none.
-func (s *settings) set(pairs []string) resp.Reply {
+// settingChanges holds the valid arguments of CONFIG SET.
+type settingChanges struct {
+	own           map[*atomic.Int64]int64
+	notifications *engine.EventClasses // nil to keep them
+}
+
+// parse validates pairs of names and values.
+func (s *settings) parse(pairs []string) (changes settingChanges, rejection resp.Reply) {
 	const invalid = "CONFIG SET failed (possibly related to argument '%s') - "
 
-	known := s.byName()
-	values := map[string]int64{}
-	for ; len(pairs) > 0; pairs = pairs[2:] {
-		name := strings.ToLower(pairs[0])
-		setting, isKnown := known[name]
-		value, isInteger := resp.ParseInteger(pairs[1])
-		_, isRepeated := values[name]
+	changes.own = map[*atomic.Int64]int64{}
+	seen := map[string]bool{}
+	for pair := range slices.Chunk(pairs, 2) {
+		name := strings.ToLower(pair[0])
+		setting, isOwn := s.byName()[name]
+		value, isInteger := resp.ParseInteger(pair[1])
 
 		switch {
-		case !isKnown: // Clients expect the error of a hosted Redis.
-			return resp.Errorf("unknown command 'CONFIG SET': Understudy can set only timeout, slowlog-log-slower-than " +
-				"and slowlog-max-len")
-		case isRepeated:
-			return resp.Errorf(invalid+"duplicate parameter", name)
+		case seen[name]:
+			rejection = resp.Errorf(invalid+"duplicate parameter", name)
+		case name == engine.NotificationsSetting:
+			changes.notifications = new(engine.EventClasses)
+			*changes.notifications, rejection = engine.ParseEventClasses(pair[1])
+		case !isOwn: // Clients expect the error of a hosted Redis.
+			rejection = resp.Errorf("unknown command 'CONFIG SET': Understudy can set only notify-keyspace-events, timeout, " +
+				"slowlog-log-slower-than and slowlog-max-len")
 		case !isInteger:
-			return resp.Errorf(invalid+"argument couldn't be parsed into an integer", name)
+			rejection = resp.Errorf(invalid+"argument couldn't be parsed into an integer", name)
 		case value < setting.min || value > setting.max:
-			return resp.Errorf(invalid+"argument must be between %d and %d inclusive", name, setting.min, setting.max)
+			rejection = resp.Errorf(invalid+"argument must be between %d and %d inclusive", name, setting.min, setting.max)
+		default:
+			changes.own[setting.value] = value
 		}
-		values[name] = value
-	}
 
-	for name, value := range values {
-		known[name].value.Store(value)
+		if rejection != nil {
+			return settingChanges{}, rejection
+		}
+		seen[name] = true
 	}
-	return resp.ReplyOK
+	return changes, nil
 }
 
 // changesConfig reports whether args, which invoke CONFIG, need [conn.configure]. Package commands has the other
@@ -92,14 +112,64 @@ func (c *conn) configure(args []string) resp.Reply {
 	isSet := strings.EqualFold(args[1], "SET")
 	switch {
 	case isSet && len(args) >= 4 && len(args)%2 == 0:
-		r := c.server.settings.set(args[2:])
-		if c.server.settings.idleSeconds.Load() > 0 {
-			c.server.startIdleTimeout()
-		}
-		return r
+		return c.changeSettings(args[2:])
 	case !isSet && len(args) == 2:
 		c.server.stats.reset()
 		return resp.ReplyOK
 	}
 	return resp.WrongArity("config|" + strings.ToLower(args[1]))
+}
+
+// changeSettings changes all the settings in pairs of names and values, or none.
+func (c *conn) changeSettings(pairs []string) resp.Reply {
+	changes, rejection := c.server.settings.parse(pairs)
+	if rejection != nil {
+		return rejection
+	}
+
+	if changes.notifications != nil { // It comes first, because only it can fail.
+		failure := c.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
+			return nil, cluster.SetNotifications(ctx, *changes.notifications)
+		})
+		if failure != nil {
+			return failure
+		}
+		c.server.settings.notifications.Store(changes.notifications)
+	}
+
+	for setting, value := range changes.own {
+		setting.Store(value)
+	}
+	if c.server.settings.idleSeconds.Load() > 0 {
+		c.server.startIdleTimeout()
+	}
+	return resp.ReplyOK
+}
+
+// refreshSettings prepares for CONFIG GET with patterns, by reading the map's setting. It returns nil, or an error reply.
+//
+// A client that names the setting may add to it, so it waits for the current value. An exporter that asks for all settings
+// must not hang in an outage, and gets the last known one.
+func (c *conn) refreshSettings(patterns []string) resp.Reply {
+	refresh := func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
+		classes, err := cluster.Notifications(ctx)
+		if err == nil {
+			c.server.settings.notifications.Store(&classes)
+		}
+		return nil, err
+	}
+	names := func(pattern string) bool { return strings.EqualFold(pattern, engine.NotificationsSetting) }
+	matches := func(pattern string) bool {
+		return engine.MatchGlob(strings.ToLower(pattern), engine.NotificationsSetting)
+	}
+
+	switch {
+	case slices.ContainsFunc(patterns, names):
+		return c.pipeline.query(refresh)
+	case slices.ContainsFunc(patterns, matches) && !c.server.readsFail.Load():
+		ctx, cancel := context.WithTimeout(c.session.ctx, keyspaceTimeout)
+		defer cancel()
+		_, _ = refresh(routing.WithWantedFunc(ctx, nil), c.pipeline.cluster)
+	}
+	return nil
 }

@@ -63,13 +63,13 @@ func (s *subscriber) subscribe(names []string, kind presence.Kind) resp.Reply {
 		return resp.MemoryLimitf("the connection's subscriptions exceed its share of the proxy's --memory")
 	}
 
-	// Redis accepts such a subscription even if notifications are off, so clients do not expect an error.
-	if slices.ContainsFunc(names, engine.IsNotificationChannel) {
-		s.broker.log.Warn().Func(logs.Sampled()).Int64("client", s.session.id).
-			Msg("Redis client subscribed to keyspace notifications, which are never sent")
-	}
-
 	return s.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
+		if kind != presence.ShardChannel && slices.ContainsFunc(names, engine.IsNotificationChannel) {
+			if err := s.checkNotifications(ctx, cluster, names); err != nil {
+				return nil, err
+			}
+		}
+
 		if s.after != nil && len(s.topics) > 0 { // The other subscriptions have kept the broker's feed running.
 			s.add(names, kind, *s.after, nil)
 			return responded{}, nil
@@ -82,6 +82,28 @@ func (s *subscriber) subscribe(names []string, kind presence.Kind) resp.Reply {
 		}
 		return responded{}, err
 	})
+}
+
+// checkNotifications keeps a subscriber from silently waiting for keyspace notifications that will never come.
+func (s *subscriber) checkNotifications(ctx context.Context, cluster *engine.Conn, names []string) error {
+	classes, err := cluster.Notifications(ctx)
+	if err != nil {
+		return err
+	}
+
+	// Redis accepts such a subscription while notifications are off, so clients do not expect an error.
+	if !classes.AreOn() {
+		s.broker.log.Warn().Func(logs.Sampled()).Int64("client", s.session.id).
+			Msg("Redis client subscribed to keyspace notifications, which are off: set notify-keyspace-events")
+		return nil
+	}
+
+	for _, name := range names {
+		if err := engine.CheckEventChannel(name); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // add adds subscriptions. It holds the broker's lock throughout, so that they are confirmed ahead of any message.

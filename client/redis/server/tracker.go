@@ -19,16 +19,17 @@ type tracker struct {
 
 	client *tracking.Client // nil while tracking is off
 	trackingOptions
-	unlink     func() // lets the connection outlive its target
-	cachesNext bool   // CLIENT CACHING YES precedes the current command
+	unlink      func() // lets the connection outlive its target
+	isException bool   // CLIENT CACHING precedes the current command
 }
 
 type trackingOptions struct {
 	targetID int64 // of the connection that gets the invalidations
 	isOptIn  bool
+	isOptOut bool
 }
 
-// CLIENT TRACKING ON|OFF [REDIRECT id] [OPTIN] [NOLOOP]
+// CLIENT TRACKING ON|OFF [REDIRECT id] [OPTIN|OPTOUT] [NOLOOP]
 func (t *tracker) set(state string, options []string) resp.Reply {
 	o, rejection := t.parseOptions(options)
 	switch {
@@ -41,6 +42,9 @@ func (t *tracker) set(state string, options []string) resp.Reply {
 		return resp.ReplySyntaxError
 	}
 
+	if o.isOptIn && o.isOptOut {
+		return resp.Errorf("You can't use both OPTIN and OPTOUT")
+	}
 	target := t.server.clients.find(o.targetID)
 	if target == nil {
 		return resp.Errorf("The client ID you want redirect to does not exist") // Frappe looks for this text.
@@ -81,8 +85,10 @@ func (t *tracker) parseOptions(args []string) (trackingOptions, resp.Reply) {
 		switch option := strings.ToUpper(args[0]); {
 		case option == "OPTIN":
 			o.isOptIn = true
+		case option == "OPTOUT":
+			o.isOptOut = true
 		case option == "NOLOOP": // It suppresses nothing, because a watch does not report who has written.
-		case option == "OPTOUT", option == "BCAST", option == "PREFIX":
+		case option == "BCAST", option == "PREFIX":
 			return o, resp.Failuref(resp.CodeUnsupported, "CLIENT TRACKING does not support %s: omit it, or use OPTIN", option)
 		case option != "REDIRECT" || len(args) < 2:
 			return o, resp.ReplySyntaxError
@@ -100,21 +106,23 @@ func (t *tracker) parseOptions(args []string) (trackingOptions, resp.Reply) {
 	return o, nil
 }
 
-// CLIENT CACHING YES
+// CLIENT CACHING YES|NO
 func (t *tracker) setCaching(choice string) resp.Reply {
-	if t.client == nil || !t.isOptIn || !strings.EqualFold(choice, "YES") {
-		return resp.Errorf("CLIENT CACHING takes only YES, after CLIENT TRACKING ON OPTIN")
+	isValid := (t.isOptIn && strings.EqualFold(choice, "YES")) || (t.isOptOut && strings.EqualFold(choice, "NO"))
+	if t.client == nil || !isValid {
+		return resp.Errorf("CLIENT CACHING takes only YES after CLIENT TRACKING ON OPTIN, or NO after OPTOUT")
 	}
-	t.cachesNext = true
+	t.isException = true
 	return resp.ReplyOK
 }
 
-// tracksCurrent reports whether the client may cache the reply to the current command.
-func (t *tracker) tracksCurrent() bool { return t.client != nil && (!t.isOptIn || t.cachesNext) }
+// tracksCurrent reports whether the client may cache the reply to the current command. It does by default unless it has
+// chosen OPTIN, and CLIENT CACHING makes an exception.
+func (t *tracker) tracksCurrent() bool { return t.client != nil && t.isOptIn == t.isException }
 
 // finishCommand ends the effect of CLIENT CACHING after one command or transaction.
 func (t *tracker) finishCommand(name string, inTransaction bool) {
-	t.cachesNext = t.cachesNext && (inTransaction || name == "client")
+	t.isException = t.isException && (inTransaction || name == "client")
 }
 
 // close stops tracking for a closed connection. A client that redirects keeps its cache, so it must be told.
@@ -135,5 +143,5 @@ func (t *tracker) stop(remove func(*tracking.Client)) {
 	t.unlink()
 	remove(t.client)
 	t.client = nil
-	t.cachesNext = false
+	t.isException = false
 }

@@ -138,6 +138,17 @@ func TestTracking_OptInCoversOneCommandOrTransaction(t *testing.T) {
 	})
 }
 
+func TestTracking_OptOutExemptsOneCommandOrTransaction(t *testing.T) {
+	run(t, func(f *redistest.Fixture, _ *faultyWatches) {
+		c := connect(f, "OPTOUT")
+		require.Regexp(f.T, "^-ERR", c.Do("CLIENT CACHING YES"))
+		c.Do("GET a", "CLIENT CACHING NO", "GET b", "GET c", "CLIENT CACHING NO", "MULTI", "GET d", "GET e", "EXEC", "GET f")
+
+		f.Connect().Do("MSET a 1 b 1 c 1 d 1 e 1 f 1")
+		requireInvalidated(c, "a", "c", "f")
+	})
+}
+
 func TestTracking_LocalWriteNeedsNoWatch(t *testing.T) {
 	run(t, func(f *redistest.Fixture, watches *faultyWatches) {
 		watches.isIdle.Store(true)
@@ -257,7 +268,7 @@ func TestTracking_RejectionChangesNothing(t *testing.T) {
 			CLIENT TRACKING ON REDIRECT 7 REDIRECT 8 => -ERR A client can only redirect...
 			CLIENT TRACKING ON BCAST => -UNSUPPORTED...
 			CLIENT TRACKING ON PREFIX a => -UNSUPPORTED...
-			CLIENT TRACKING ON OPTOUT => -UNSUPPORTED...
+			CLIENT TRACKING ON OPTIN OPTOUT => -ERR You can't use both...
 			CLIENT CACHING YES => -ERR CLIENT CACHING takes only...`)
 
 		f.Write(engine.PutOp("k", "1", 0))

@@ -19,10 +19,12 @@ func FlushOps(database int) []kv.Op {
 	return ops
 }
 
-// FlushAllOps returns the operations of FLUSHALL. Caches stay declared, and subscribers stay counted.
+// FlushAllOps returns the operations of FLUSHALL. Caches stay declared, notifications stay on, and subscribers stay
+// counted.
 func FlushAllOps() []kv.Op {
 	reserved := []kv.Op{
-		{Kind: kv.OpDelete, Key: kv.PrefixEnd(CachePrefix), End: PresencePrefix},
+		{Kind: kv.OpDelete, Key: kv.PrefixEnd(CachePrefix), End: NotificationsKey},
+		{Kind: kv.OpDelete, Key: kv.After(NotificationsKey), End: PresencePrefix},
 		{Kind: kv.OpDelete, Key: kv.PrefixEnd(PresencePrefix), End: kv.PrefixEnd(ReservedPrefix)},
 	}
 	return append(reserved, deleteUnreserved()...)

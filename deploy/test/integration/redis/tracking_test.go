@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/valkey-io/valkey-go"
+	"github.com/valkey-io/valkey-go/valkeylock"
 
 	"understudy.example/client/redis/tracking"
 	"understudy.example/deploy/test/integration/framework"
@@ -22,14 +23,18 @@ type cachingClient struct {
 	t *testing.T
 }
 
-func newCachingClient(p framework.LocalProxy) cachingClient {
-	client, err := valkey.NewClient(valkey.ClientOption{
+func valkeyOptions(p framework.LocalProxy) valkey.ClientOption {
+	return valkey.ClientOption{
 		InitAddress: []string{p.Host + ":7379"},
 		Password:    framework.ProxyPassword,
 		DialCtxFn: func(ctx context.Context, address string, _ *net.Dialer, _ *tls.Config) (net.Conn, error) {
 			return p.Net.Host(p.Host).Dial(ctx, "tcp", address)
 		},
-	})
+	}
+}
+
+func newCachingClient(p framework.LocalProxy) cachingClient {
+	client, err := valkey.NewClient(valkeyOptions(p))
 	require.NoError(p.T, err)
 	return cachingClient{client, p.T}
 }
@@ -82,5 +87,32 @@ func TestRedisTracking_CacheConvergesThroughFaults(t *testing.T) {
 		c.Nodes.PowerOff(primary)
 		converges(tracking.MaxLag)
 		converges(50 * time.Millisecond)
+	})
+}
+
+// The lock uses OPTOUT, and its waiter learns of the release only from an invalidation.
+func TestRedisTracking_PassesLockOn(t *testing.T) {
+	t.Parallel()
+	framework.SkipInShortSuite(t)
+
+	framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
+		var lockers []valkeylock.Locker
+		for _, p := range c.Clients.StartProxies(nearProxy, farProxy) {
+			locker, err := valkeylock.NewLocker(valkeylock.LockerOption{ClientOption: valkeyOptions(p)})
+			require.NoError(t, err)
+			defer locker.Close()
+			lockers = append(lockers, locker)
+		}
+
+		const holdTime = 20 * time.Second
+		_, release, err := lockers[0].WithContext(t.Context(), "lock")
+		require.NoError(t, err)
+		start := time.Now()
+		time.AfterFunc(holdTime, release)
+
+		_, release, err = lockers[1].WithContext(t.Context(), "lock")
+		require.NoError(t, err)
+		require.WithinRange(t, time.Now(), start.Add(holdTime), start.Add(holdTime+time.Second))
+		release()
 	})
 }

@@ -35,7 +35,7 @@ var healthyRejections = []rejection{
 	{command: "set", code: "LIMIT", php: `set("a", str_repeat("x", 33 << 20))`},
 	{command: "get", code: "NOPERM", php: `get("understudy-redis/a")`, args: []string{"understudy-redis/a"}},
 	{command: "flushall", code: "NOPERM", php: `flushAll()`},
-	{command: "config", code: "ERR", php: `rawCommand("config", "set", "notify-keyspace-events", "Ex")`, phpResult: "false"},
+	{command: "config", code: "ERR", php: `rawCommand("config", "set", "maxmemory", "1")`, phpResult: "false"},
 }
 
 var missingMapRejections = []rejection{
