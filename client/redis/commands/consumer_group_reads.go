@@ -16,7 +16,7 @@ const replyLastIDInGroup = resp.ErrorReply("ERR The $ ID is meaningless in the c
 
 // XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id|> [id|> ...]
 func xreadgroup(c *engine.Call) resp.Reply {
-	o := parseReadOptions(c.Args[1:], true)
+	o := parseReadOptions(c, true)
 	engine.Check(o.hasGroup, "ERR Missing GROUP option for XREADGROUP")
 
 	reads := make([]groupRead, len(c.Items))

@@ -52,3 +52,11 @@ func TestConsumerGroups_ReportExactLag(t *testing.T) {
 		XSETID s 9 ENTRIESADDED 50 MAXDELETEDID 3 => OK
 		XINFO STREAM s => ["length" 2 "radix-tree-keys" 1 "radix-tree-nodes" 1 "last-generated-id" "9-0" "max-deleted-entry-id" "0-0" "entries-added" 50 ...`)
 }
+
+func TestStreamRead_RejectsBlockInScript(t *testing.T) {
+	runWithBothGeometries(t, `
+		XGROUP CREATE s g $ MKSTREAM => OK
+		EVAL "return redis.pcall('xread', 'BLOCK', 0, 'STREAMS', 's', '$')" 0 => -ERR xread command is not allowed with BLOCK option from scripts
+		EVAL "return redis.pcall('XREADGROUP', 'GROUP', 'g', 'c', 'BLOCK', 1, 'STREAMS', 's', '>')" 0 => -ERR XREADGROUP command is not allowed...
+		EVAL "return redis.call('xread', 'STREAMS', 's', '$')" 0 => nil`)
+}

@@ -84,7 +84,7 @@ func TestGroups_WorkInTransactionsAndScripts(t *testing.T) {
 		watcher.Run("WATCH s => OK")
 
 		require.Equal(f.T, `OK; QUEUED; QUEUED; [[["s" [["0-1" ["f" "a"]]]]] nil]`, c.Do("MULTI", read, read, "EXEC"))
-		c.Run(`EVAL "return redis.call(unpack(ARGV))" 0 ` + read + " => nil")
+		c.Run(`EVAL "return redis.call(unpack(ARGV))" 0 XREADGROUP GROUP g w STREAMS s > => nil`)
 		require.Equal(f.T, "OK; nil", watcher.Do("MULTI", "EXEC"))
 	})
 }

@@ -11,8 +11,12 @@ func (c *Call) Invoke(cmd *Command, args []string, db Database) resp.Reply {
 	if rejection != nil {
 		return rejection
 	}
+	inner.isInvoked = true
 	return c.execution.runCommand(&inner)
 }
+
+// IsInScript reports whether a script has made the call with [Call.Invoke].
+func (c *Call) IsInScript() bool { return c.isInvoked }
 
 // Abort undoes the whole program and fails it with err, unless err is nil or the program was aborted before.
 func (c *Call) Abort(err error) { c.execution.abort(err) }

@@ -3,6 +3,7 @@ package redis
 import (
 	"crypto/sha1"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -79,7 +80,9 @@ func (g *generator) statement() string {
 
 func (g *generator) call() string {
 	args := g.vary(command(g.dataArgs(g.key())...)).args
-	if g.oneIn(10) {
+	// Redis 7.2 rejects BLOCK in a script, but 8.8 ignores it.
+	blocks := slices.ContainsFunc(args, func(arg string) bool { return strings.EqualFold(arg, "BLOCK") })
+	if g.oneIn(10) || blocks {
 		args = g.vary(command("SELECT", g.database())).args
 	}
 
