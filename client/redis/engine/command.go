@@ -18,6 +18,11 @@ type Command struct {
 	// other effect. It is nil if only a connection can execute the command.
 	Run func(*Call) resp.Reply
 
+	// LastKeyDatabase, if set, returns the database of the last of Keys, which need not be the selected one. If it raises
+	// an error, Run must raise that too.
+	LastKeyDatabase func(args []string, selected Database) Database
+	// OnlyReads, if set, reports whether a call with these arguments counts as ReadOnly. It must not raise an error.
+	OnlyReads func(args []string) bool
 	// ExistenceOnly, if set, reports whether Run reads nothing of its items but whether they exist.
 	ExistenceOnly func(args []string) bool
 	// Native, if set, translates the command to native operations. It returns nil if these arguments need Run.
