@@ -206,7 +206,7 @@ func supportedCommands(t *testing.T, groups ...string) (names []string) {
 func (c *coverage) requireComplete(t *testing.T) {
 	names := supportedCommands(t, "Lists", "Hashes", "Sets", "Sorted sets", "Streams", "HyperLogLogs")
 	names = append(names, bitCommands...)
-	for _, name := range append(names, "PUBLISH", "PUBSUB") {
+	for _, name := range append(names, "PUBLISH", "PUBSUB", "COPY", "MOVE", "RANDOMKEY", "SORT", "SORT_RO") {
 		for _, where := range []string{" alone", " in EXEC", " in EVAL"} {
 			_, found := c.compared.Load(name + where)
 			require.True(t, found, "the test never compared %s%s", name, where)
@@ -217,6 +217,7 @@ func (c *coverage) requireComplete(t *testing.T) {
 func TestDifferential_GeneratesAllStringAndKeyCommands(t *testing.T) {
 	g := newGenerator(1, 0)
 	generated := repeat(5000, func() string { return g.dataCommand("a").args[0] })
+	generated = append(generated, "SORT", "SORT_RO") // They have templates.
 	require.Subset(t, append(generated, bitCommands...), supportedCommands(t, "Strings", "Keys"))
 }
 

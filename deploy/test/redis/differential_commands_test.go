@@ -156,7 +156,7 @@ func (g *generator) options(words string) (args []string) {
 
 // dataArgs returns a command for strings or keys, whose reply contains no time.
 func (g *generator) dataArgs(key string) []string {
-	switch g.IntN(21) {
+	switch g.IntN(23) {
 	case 0, 1:
 		if g.oneIn(4) {
 			return []string{"GETRANGE", key, g.word("0 1 2 -1 -2 -100 100 x"), g.word("0 1 3 -1 -2 -99 -101 100")}
@@ -190,6 +190,10 @@ func (g *generator) dataArgs(key string) []string {
 		return []string{"SETRANGE", key, pick(g, "0", "0", "1", "3", "40", "-1", g.notInteger()), g.fragment()}
 	case 19:
 		return []string{"INCRBYFLOAT", key, g.float()}
+	case 20:
+		return slices.Concat([]string{"COPY", key, g.key()}, pick(g, nil, []string{"DB", g.database()}), g.options("REPLACE"))
+	case 21:
+		return []string{"MOVE", key, g.database()}
 	}
 	return pick(g, []string{"PING"}, []string{"PING", g.value()}, []string{"ECHO", g.value()})
 }

@@ -49,7 +49,7 @@ func (r request) agree(redis, ours reply, slack time.Duration) bool {
 		return areClose(redis.elements[0].data, ours.elements[0].data, int64(slack/time.Second))
 	case redis.kind == ':' && r.clockUnit != 0 && len(redis.text) > len("999"): // Smaller numbers are counts or codes.
 		return areClose(redis.text, ours.text, int64(slack/r.clockUnit))
-	case r.isAny("SRANDMEMBER HRANDFIELD ZRANDMEMBER"): // [round.draw] checks the elements.
+	case r.isAny("SRANDMEMBER HRANDFIELD ZRANDMEMBER RANDOMKEY"): // [round.draw] checks those of collections.
 		return haveSameShape(redis, ours)
 	case r.is("XINFO"):
 		return agreeOnStreamInfo(redis, ours)
@@ -123,7 +123,7 @@ func normalizeError(text string) string {
 var (
 	// infoFigure matches the names of the figures in INFO that describe the server or its history.
 	infoFigure = regexp.MustCompile(`^(uptime_\w+|total_\w+|\w+_clients|(used_|max)memory(_peak)?(_human)?|` +
-		`process_id|run_id|tcp_port|mem_fragmentation_ratio|instantaneous_\w+|keyspace_\w+):`)
+		`used_cpu_\w+|process_id|run_id|tcp_port|mem_fragmentation_ratio|instantaneous_\w+|keyspace_\w+):`)
 	// optionalInfo matches the lines that Redis may lack: it counts other errors, and our key counts lag.
 	optionalInfo = regexp.MustCompile(`^(\w+_version|errorstat_\w+|db\d+):`)
 )

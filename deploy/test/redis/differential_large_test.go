@@ -13,7 +13,9 @@ const largeCommands = `SET a @, SET b @ GET, SETNX b @, MSET a @ b @, APPEND a @
 	GETRANGE a 262000 263000, STRLEN b, RENAME a b, TYPE b, INCR a, SETBIT a 12000000 1, BITCOUNT a, LLEN a, GET list,
 	HSET hash # @ # @, HSETNX hash # @, HMGET hash # #, HSTRLEN hash #, HEXISTS hash #, HDEL hash #,
 	LPUSH list @, RPUSH list @ X, LSET list # @, LINSERT list BEFORE X @, LREM list 1 @, LPOS list @, RPOPLPUSH list list,
-	LTRIM list 1 4, RPOP list, LRANGE list 0 3, XADD stream MAXLEN 3 1-* F @, XRANGE stream - +`
+	LTRIM list 1 4, RPOP list, LRANGE list 0 3, XADD stream MAXLEN 3 1-* F @, XRANGE stream - +,
+	COPY a b REPLACE, COPY hash copy REPLACE, HMGET copy 0 1 2 3, COPY stream copy REPLACE, XRANGE copy - +,
+	SORT list BY NOSORT DESC STORE copy, LRANGE copy 0 3`
 
 func TestDifferential_AgreesOnLargeValues(t *testing.T) {
 	requireReferenceRedis(t)
@@ -55,7 +57,7 @@ const largeMemberCommands = `ZADD a # @ # @ # @, ZADD b GT CH # @ # @, ZINCRBY a
 	ZRANGE a 0 -1 WITHSCORES, ZREVRANGEBYSCORE a 3 # LIMIT 0 2, ZCOUNT a # 3, ZUNION 2 a b, ZINTER 2 a b, ZDIFF 2 a b,
 	ZINTERCARD 2 a b, ZUNIONSTORE lex 2 a b WEIGHTS 0 0, ZRANGEBYLEX lex [@ +, ZREVRANGEBYLEX lex (@ -, ZLEXCOUNT lex (b [@,
 	ZREMRANGEBYLEX lex (@ [@, ZINTERSTORE c 2 a lex, ZPOPMAX c, ZDIFFSTORE c 2 a b, ZMPOP 2 c b MIN, ZRANGESTORE c a 0 #,
-	ZPOPMIN c 2, ZREM a @ @, ZREMRANGEBYRANK a # #, ZREMRANGEBYSCORE b # #`
+	ZPOPMIN c 2, ZREM a @ @, ZREMRANGEBYRANK a # #, ZREMRANGEBYSCORE b # #, COPY a b REPLACE, SORT b ALPHA`
 
 func TestDifferential_AgreesOnLargeMembers(t *testing.T) {
 	requireReferenceRedis(t)

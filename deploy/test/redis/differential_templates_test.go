@@ -99,6 +99,29 @@ var templateFamilies = []string{
 
 	groupTemplates,
 
+	// SORT has keys of its own, because Redis leaves the order of equal texts to qsort, and compares them only up to a NUL.
+	// Its SORT also converts a sorted set, which changes the order of ZSCAN.
+	`RPUSH ROWS {row}
+	SADD ROWSET {row}
+	ZADD ROWRANKS {small row}
+	MSET {W:1|W:2|W:3|W:10|W:-4 small|small|small|row}
+	HSET H:1|H:2|H:3|H:10|W:2.5 F|G small|small|row
+	SORT|SORT_RO rows [LIMIT index count] [ASC|DESC] [ALPHA] [GET getter] [GET getter] [STORE list]
+	SORT rows [LIMIT 1 20] STORE|STORE|GET|LIMIT|BOGUS ROWS
+	SORT|SORT_RO rows BY W:*|H:*->F|W:*->F [DESC] [GET getter] [LIMIT count count] [STORE list]
+	SORT|SORT_RO ROWS|ROWRANKS BY NOSORT [BY W:*] [DESC] [LIMIT count count] [GET getter]
+	SORT list0|list1|set0|set1|hash0 ALPHA [BY NOSORT] [DESC] [LIMIT count count] STORE list
+	DEL ROWS|ROWSET|ROWRANKS`,
+
+	`COPY list|hash|set|zset|stream list|hash|set|zset|stream DB 0|7|7|invalid [REPLACE]
+	COPY list list REPLACE
+	COPY hash hash REPLACE
+	COPY set set REPLACE
+	COPY zset zset REPLACE
+	COPY queue queue REPLACE
+	MOVE list|hash|set|zset|stream|queue 0|7|16
+	RANDOMKEY`,
+
 	`BITFIELD bits [OVERFLOW WRAP|SAT|FAIL] INCRBY encoding offset integer [GET encoding offset]
 	BITFIELD bits {OVERFLOW WRAP|SAT|FAIL SET|INCRBY encoding offset bitvalue}
 	BITFIELD|BITFIELD_RO bits [GET encoding offset] [OVERFLOW SAT|side] [SET encoding offset bitvalue]
@@ -179,6 +202,12 @@ func (g *generator) argument(word string) string {
 		return g.element()
 	case "name":
 		return g.usually(pick(g, "-", "+", "["+g.element(), "("+g.element()), "", "a", "[", "(", "+a", "--")
+	case "rows":
+		return g.usually(g.word("ROWS ROWSET ROWRANKS"), "MISSING", "HLL0")
+	case "row": // Unlike Redis 7.2, later versions reject an empty weight.
+		return g.usually(g.word("1 2 3 10 -4 2.5 1.0 01 1e1"), g.word("7 -inf +3 .5"), g.usually("0", "x", "1 ", "nan"))
+	case "getter":
+		return g.word("# # W:* H:*->F H:*->G H:* W:*-> W:*->F W:1 *")
 	case "side":
 		return g.usually(g.word("LEFT RIGHT left"), "MIN")
 	case "extreme":
@@ -291,7 +320,8 @@ func (g *generator) fromTemplate(template string) request {
 	r := command(g.expand(template)...)
 
 	// Without its count, SPOP would take different members. The others report a subcommand's wrong arity differently.
-	if r.isAny("SPOP PUBSUB XGROUP XINFO") {
+	// Without STORE, SORT need not order a set.
+	if r.isAny("SPOP PUBSUB XGROUP XINFO SORT") {
 		return r
 	}
 	return g.vary(r)

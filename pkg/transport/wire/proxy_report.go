@@ -69,6 +69,7 @@ const redisErrorCodes = "ERR EXECABORT LIMIT NOAUTH NOPERM NOPROTO NOSCRIPT OOM 
 // redisCommands lists the commands that proxies support, because monitors do not link the Redis packages. A test in
 // client/proxy checks that none is missing.
 const redisCommands = `
+	copy move randomkey sort sort_ro
 	append auth bitcount bitfield bitfield_ro blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin client
 	config dbsize decr decrby del discard echo eval eval_ro evalsha evalsha_ro exec exists expire expireat expiretime
 	flushall flushdb get getbit getdel getex getrange getset hdel hello hexists hget hgetall hincrby hincrbyfloat hkeys

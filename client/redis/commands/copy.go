@@ -1,0 +1,75 @@
+package commands
+
+import (
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/resp"
+)
+
+// This file implements the commands that can write a key in another database.
+
+const replySameKey = resp.ErrorReply("ERR source and destination objects are the same")
+
+func copyCommands() []engine.Command {
+	return []engine.Command{
+		{Name: "copy", Arity: -3, Keys: firstTwoKeys, LastKeyDatabase: copyDatabase, Run: copyKey},
+		{Name: "move", Arity: 3, Keys: firstKeyTwice, LastKeyDatabase: moveDatabase, Run: moveKey},
+	}
+}
+
+// COPY source destination [DB database] [REPLACE]
+func copyKey(c *engine.Call) resp.Reply {
+	database, replaces := parseCopyOptions(c.Args[3:], c.Database())
+	engine.Check(database != c.Database() || c.Args[1] != c.Args[2], replySameKey)
+
+	from, to := c.Items[0], c.Items[1]
+	if !from.Exists || (to.Exists && !replaces) {
+		return int64(0)
+	}
+	c.Duplicate(from, to)
+	return int64(1)
+}
+
+func parseCopyOptions(args words, selected engine.Database) (database engine.Database, replaces bool) {
+	database = selected
+	for len(args) > 0 {
+		if args.accept("REPLACE") {
+			replaces = true
+		} else {
+			args.expect("DB")
+			database = databaseArg(args.next())
+		}
+	}
+	return database, replaces
+}
+
+func copyDatabase(args []string, selected engine.Database) engine.Database {
+	database, _ := parseCopyOptions(args[3:], selected)
+	return database
+}
+
+// MOVE key database
+//
+// Unlike RENAME, it cannot keep a collection's pages, because each database stores its own.
+func moveKey(c *engine.Call) resp.Reply {
+	engine.Check(databaseArg(c.Args[2]) != c.Database(), replySameKey)
+
+	from, to := c.Items[0], c.Items[1]
+	if !from.Exists || to.Exists {
+		return int64(0)
+	}
+	c.Duplicate(from, to)
+	from.Discard()
+	return int64(1)
+}
+
+func moveDatabase(args []string, _ engine.Database) engine.Database { return databaseArg(args[2]) }
+
+func firstKeyTwice(args []string) []string { return []string{args[1], args[1]} }
+
+func databaseArg(text string) engine.Database {
+	database, rejection := engine.ParseDatabase(text)
+	if rejection != nil {
+		engine.Raise(rejection)
+	}
+	return database
+}
