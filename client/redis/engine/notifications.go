@@ -82,19 +82,16 @@ const sentEvents = "del expired evicted set rpush hset sadd zadd xadd"
 // notifications iterates over the channels and payloads that report a change.
 func (c EventClasses) notifications(entry *kv.Entry) iter.Seq2[string, string] {
 	return func(yield func(channel, payload string) bool) {
-		database, name, isClientKey := splitKey(entry.Key)
-		if !isClientKey {
-			return
-		}
-
 		event, isSent := deleteEvents[entry.Cause]
 		if !entry.Deleted() {
 			event, isSent = writeEvents[collection.TypeOf(entry.Key, entry.Value)]
 		}
-		if !isSent || !c.hasAny("A"+event.class) {
+		if !isSent || !c.hasAny("A"+event.class) || redisformat.IsInternal(entry.Key) {
 			return
 		}
 
+		database := databaseOf(entry.Key)
+		name := database.nameOf(entry.Key)
 		suffix := "@" + strconv.Itoa(int(database)) + "__:"
 		if c.hasAny("K") && !yield("__keyspace"+suffix+name, event.name) {
 			return
@@ -103,17 +100,6 @@ func (c EventClasses) notifications(entry *kv.Entry) iter.Seq2[string, string] {
 			yield("__keyevent"+suffix+event.name, name)
 		}
 	}
-}
-
-// splitKey returns the database and the name of a stored key, unless it is internal.
-func splitKey(key string) (_ Database, name string, ok bool) {
-	folder := redisformat.FolderOf(key)
-	for d := range Database(redisformat.NumDatabases) {
-		if folder == redisformat.DatabaseFolder(int(d)) {
-			return d, d.nameOf(key), true
-		}
-	}
-	return 0, "", false
 }
 
 // IsNotificationChannel reports whether a channel or pattern is meant for keyspace notifications.

@@ -55,6 +55,7 @@ func TestNotifications_NameEachChange(t *testing.T) {
 			{"EXPIRE s 200", ""},
 			{"PERSIST s", "event@0:set s"},
 			{"RENAME s t", "event@0:del s, event@0:set t"},
+			{"COPY t u DB 3", "event@3:set u"},
 			{"SELECT 12", ""},
 			{"SET k v", "event@12:set k"},
 			{"FLUSHDB", ""},
