@@ -185,7 +185,35 @@ func TestBitmaps_ReplyLikeRedis(t *testing.T) {
 			GETBIT b 4294967295 => 0
 			SETBIT b 12582910 0 => 0
 			SETBIT b 12582911 1 => 0
-			SETBIT b 12582912 1 => -LIMIT ...`)
+			SETBIT b 12582912 1 => -LIMIT ...
+			BITPOS b 1 6 => 12582911
+			BITOP NOT c b => 1572864
+			APPEND b x => 1572865
+			BITOP NOT c b => -LIMIT ...`)
+	})
+}
+
+func TestBitmaps_AreCombinedAndSearched(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Connect().Run(`
+			MSET a "\xff\xf0" b "\x0f" => OK
+			SET c old EX 100 => OK
+			BITOP AND c a b => 2
+			TTL c => -1
+			BITPOS c 1 => 4
+			BITPOS c 1 1 => -1
+			BITOP XOR c c a missing => 2
+			BITPOS c 0 5 -1 BIT => 5
+			BITOP OR c b a => 2
+			BITPOS c 0 => 12
+			SET c "\xff" => OK
+			BITPOS c 0 => 8
+			BITPOS c 0 0 -1 => -1
+			BITOP NOT c missing => 0
+			EXISTS c => 0
+			BITPOS c 0 => 0
+			SET c text => OK
+			SUBSTR c 1 -2 => "ex"`)
 	})
 }
 

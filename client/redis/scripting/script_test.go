@@ -97,7 +97,7 @@ func TestScript_CannotHideFailure(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()
 		for script, code := range map[string]resp.FailureCode{
-			"redis.pcall('geoadd', 'h', 'f')":                           resp.CodeUnsupported,
+			"redis.pcall('lcs', 'h', 'f')":                              resp.CodeUnsupported,
 			"pcall(redis.setresp, 3)":                                   resp.CodeUnsupported,
 			"redis.set_repl(redis.REPL_NONE)":                           resp.CodeUnsupported,
 			"return loadstring":                                         resp.CodeUnsupported,

@@ -122,13 +122,13 @@ func TestErrors_UseRedisCodes(t *testing.T) {
 func TestRejections_AreCountedAndLoggedWithoutData(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()
-		c.Do("SET secret secret", "GEOADD secret a", "secret", "MULTI", "INCR secret", "EXEC",
+		c.Do("SET secret secret", "LCS secret a", "secret", "MULTI", "INCR secret", "EXEC",
 			`EVAL "return {err='secret x'}" 0`)
 		f.Intercept(func(context.Context, *kv.Txn) error { return problem.Errorf(problem.DiskFull, "secret") })
 		c.Do("SET a 1", "SET b 1", "DBSIZE")
 
 		require.ElementsMatch(f.T, []string{
-			"geoadd UNSUPPORTED", "unknown ERR", "incr ERR", "eval ERR",
+			"lcs UNSUPPORTED", "unknown ERR", "incr ERR", "eval ERR",
 			"set UNAVAILABLE", "set UNAVAILABLE", "dbsize UNAVAILABLE",
 		}, f.Rejections())
 		require.EqualValues(f.T, 7, f.Commands.Load())

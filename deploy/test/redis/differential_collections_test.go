@@ -27,7 +27,7 @@ import (
 const collectionRounds = 7
 
 // bitCommands are the commands on strings that are generated from templates.
-var bitCommands = strings.Fields("BITFIELD BITFIELD_RO SETBIT GETBIT BITCOUNT")
+var bitCommands = strings.Fields("BITFIELD BITFIELD_RO SETBIT GETBIT BITCOUNT BITPOS BITOP")
 
 // This is like TestDifferential_AgreesWithRedis, for the other data types.
 func TestDifferential_AgreesOnCollections(t *testing.T) {
@@ -113,7 +113,7 @@ func (r *round) runCollections(version string) {
 		}
 	}
 
-	for _, key := range slices.Concat(collectionKeys, allKeys, []string{"NAMES"}) {
+	for _, key := range slices.Concat(collectionKeys, allKeys, []string{"NAMES", "PLACES0", "PLACES1"}) {
 		r.send(first, command("GET", key), command("LRANGE", key, "0", "-1"), command("HGETALL", key), command("SMEMBERS", key),
 			command("ZRANGE", key, "0", "-1", "WITHSCORES"), command("XRANGE", key, "-", "+"),
 			request{args: []string{"PEXPIRETIME", key}, clockUnit: time.Millisecond})
@@ -204,7 +204,7 @@ func supportedCommands(t *testing.T, groups ...string) (names []string) {
 }
 
 func (c *coverage) requireComplete(t *testing.T) {
-	names := supportedCommands(t, "Lists", "Hashes", "Sets", "Sorted sets", "Streams", "HyperLogLogs")
+	names := supportedCommands(t, "Lists", "Hashes", "Sets", "Sorted sets", "Geospatial", "Streams", "HyperLogLogs")
 	names = append(names, bitCommands...)
 	for _, name := range append(names, "PUBLISH", "PUBSUB", "COPY", "MOVE", "RANDOMKEY", "SORT", "SORT_RO") {
 		for _, where := range []string{" alone", " in EXEC", " in EVAL"} {

@@ -159,7 +159,7 @@ func (g *generator) dataArgs(key string) []string {
 	switch g.IntN(23) {
 	case 0, 1:
 		if g.oneIn(4) {
-			return []string{"GETRANGE", key, g.word("0 1 2 -1 -2 -100 100 x"), g.word("0 1 3 -1 -2 -99 -101 100")}
+			return []string{g.word("GETRANGE SUBSTR"), key, g.word("0 1 2 -1 -2 -100 100 x"), g.word("0 1 3 -1 -2 -99 -101 100")}
 		}
 		return []string{g.word("GET GET GETDEL STRLEN TYPE PERSIST"), key}
 	case 2, 3, 4:

@@ -55,6 +55,8 @@ func (r request) agree(redis, ours reply, slack time.Duration) bool {
 		return agreeOnStreamInfo(redis, ours)
 	case r.is("XPENDING") && len(r.args) > 3:
 		return slices.EqualFunc(redis.elements, ours.elements, agreeOnDelivery)
+	case isSameCoordinate(r, redis, ours):
+		return true
 	case redis.text != ours.text || redis.data != ours.data:
 		return false
 	case r.isAny("KEYS SMEMBERS SPOP SUNION SINTER SDIFF") || r.is("PUBSUB", "CHANNELS") || r.is("PUBSUB", "SHARDCHANNELS"):

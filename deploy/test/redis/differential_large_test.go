@@ -11,6 +11,7 @@ import (
 // In these commands, "@" is a value that is often large, and "#" a small number. Names in lower case are long keys.
 const largeCommands = `SET a @, SET b @ GET, SETNX b @, MSET a @ b @, APPEND a @, SETRANGE b 262143 @, GETDEL a, MGET a b hash,
 	GETRANGE a 262000 263000, STRLEN b, RENAME a b, TYPE b, INCR a, SETBIT a 12000000 1, BITCOUNT a, LLEN a, GET list,
+	BITPOS a 1 262144, SUBSTR b -9 -1,
 	HSET hash # @ # @, HSETNX hash # @, HMGET hash # #, HSTRLEN hash #, HEXISTS hash #, HDEL hash #,
 	LPUSH list @, RPUSH list @ X, LSET list # @, LINSERT list BEFORE X @, LREM list 1 @, LPOS list @, RPOPLPUSH list list,
 	LTRIM list 1 4, RPOP list, LRANGE list 0 3, XADD stream MAXLEN 3 1-* F @, XRANGE stream - +,

@@ -98,6 +98,7 @@ var templateFamilies = []string{
 	XREAD [COUNT count] STREAMS stream stream id id|$`,
 
 	groupTemplates,
+	geospatialTemplates,
 
 	// SORT has keys of its own, because Redis leaves the order of equal texts to qsort, and compares them only up to a NUL.
 	// Its SORT also converts a sorted set, which changes the order of ZSCAN.
@@ -129,6 +130,10 @@ var templateFamilies = []string{
 	GETBIT bits offset
 	BITCOUNT bits [index index]
 	BITCOUNT bits index index BYTE|BIT|bit|side
+	BITPOS bits 0|1|0|1|small|invalid [index] [index]
+	BITPOS bits 0|1 index index BYTE|BIT|bit|side
+	BITOP AND|OR|xor|side bits bits [bits] [bits]
+	BITOP NOT bits bits [bits]
 	GET bits`,
 
 	// Only Redis's PFCOUNT caches its result in the value, which GET and WATCH would notice, so these have their own keys.
@@ -279,7 +284,7 @@ func (g *generator) numericArgument(word string) string {
 	case "bound":
 		return pick(g, "", "", "(") + pick(g, g.score(), g.score(), g.word("-inf +inf"))
 	}
-	return word
+	return g.geospatialArgument(word)
 }
 
 // element returns one of fewer than 128 texts, so that a scan takes one step. A few long ones fill several default pages.

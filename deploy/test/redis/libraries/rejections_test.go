@@ -28,9 +28,9 @@ type rejection struct {
 }
 
 var healthyRejections = []rejection{
-	{command: "geoadd", code: "UNSUPPORTED", php: `geoAdd("a", 1, 2, "b")`, args: []string{"a", "1", "2", "b"}},
-	{command: "geoadd", code: "UNSUPPORTED", php: `multi()->geoAdd("a", 1, 2, "b")`},
-	{command: "eval", code: "UNSUPPORTED", php: `eval("redis.pcall('geoadd', 'a', 1, 2, 'b')")`},
+	{command: "dump", code: "UNSUPPORTED", php: `dump("a")`, args: []string{"a"}},
+	{command: "dump", code: "UNSUPPORTED", php: `multi()->dump("a")`},
+	{command: "eval", code: "UNSUPPORTED", php: `eval("redis.pcall('dump', 'a')")`},
 	{command: "get", code: "LIMIT", php: `get("")`, args: []string{""}},
 	{command: "set", code: "LIMIT", php: `set("a", str_repeat("x", 33 << 20))`},
 	{command: "get", code: "NOPERM", php: `get("understudy-redis/a")`, args: []string{"understudy-redis/a"}},

@@ -1,0 +1,133 @@
+package commands
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/geo"
+	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/kv/collection"
+)
+
+func geospatialCommands() []engine.Command {
+	return []engine.Command{
+		writer("geoadd", -5, firstKey, geoadd),
+		reader("geopos", -2, firstKey, geopos),
+		reader("geohash", -2, firstKey, geohash),
+		reader("geodist", -4, firstKey, geodist),
+
+		reader("geosearch", -7, firstKey, geosearch),
+		writer("geosearchstore", -8, firstTwoKeys, geosearch),
+		writer("georadius", -6, storeOptionAndFirstKey(6), georadius),
+		reader("georadius_ro", -6, firstKey, georadius),
+		writer("georadiusbymember", -5, storeOptionAndFirstKey(5), georadiusbymember),
+		reader("georadiusbymember_ro", -5, firstKey, georadiusbymember),
+	}
+}
+
+// The work for each member.
+const (
+	pointSteps    = 100 // to convert between a score and a point
+	locateSteps   = 200
+	distanceSteps = 1500
+)
+
+// parsePoint consumes a longitude and a latitude.
+func parsePoint(args *words) geo.Point {
+	p := geo.Point{Longitude: scoreArg(args.next(), replyNotFloat), Latitude: scoreArg(args.next(), replyNotFloat)}
+	if !p.IsValid() {
+		pair := fmt.Sprintf("%f,%f", p.Longitude, p.Latitude)
+		engine.Raise(resp.Errorf("invalid longitude,latitude pair %s", strings.ToLower(strings.ReplaceAll(pair, "+", ""))))
+	}
+	return p
+}
+
+var metersPerUnit = map[string]float64{"m": 1, "km": 1000, "ft": 0.3048, "mi": 1609.34}
+
+// unitArg returns the length of a unit in meters.
+func unitArg(text string) float64 {
+	meters, found := metersPerUnit[strings.ToLower(text)]
+	engine.Check(found, "ERR unsupported unit provided. please use M, KM, FT, MI")
+	return meters
+}
+
+// distanceReply returns a string with four decimals, even in RESP3. Redis scales the number before it rounds.
+func distanceReply(distance float64) resp.Reply {
+	return strconv.FormatFloat(math.RoundToEven(distance*1e4)/1e4, 'f', 4, 64)
+}
+
+func pointReply(p geo.Point) resp.Reply {
+	return []resp.Reply{resp.Double(p.Longitude), resp.Double(p.Latitude)}
+}
+
+// GEOADD key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]
+func geoadd(c *engine.Call) resp.Reply {
+	var o addOptions
+	args := words(c.Args[2:])
+	for isOption := true; isOption; {
+		switch {
+		case args.accept("NX"):
+			o.ifAbsent = true
+		case args.accept("XX"):
+			o.ifExists = true
+		case args.accept("CH"):
+			o.countsChanges = true
+		default:
+			isOption = false
+		}
+	}
+	engine.Check(len(args) > 0 && len(args)%3 == 0, resp.ReplySyntaxError)
+	engine.Check(!o.ifAbsent || !o.ifExists, resp.ReplySyntaxError)
+
+	var members []collection.Member
+	for len(args) > 0 {
+		score := parsePoint(&args).Score()
+		members = append(members, collection.Member{Name: args.next(), Score: score})
+	}
+	return o.add(c, members)
+}
+
+// GEOPOS key [member ...]
+func geopos(c *engine.Call) resp.Reply { return describePoints(c, pointReply, resp.NullArray{}) }
+
+// GEOHASH key [member ...]
+func geohash(c *engine.Call) resp.Reply {
+	return describePoints(c, func(p geo.Point) resp.Reply { return p.Geohash() }, nil)
+}
+
+// describePoints returns a reply for each member that follows the key.
+func describePoints(c *engine.Call, describe func(geo.Point) resp.Reply, missing resp.Reply) resp.Reply {
+	z := c.OpenSortedSet(0)
+	replies := slices.Repeat([]resp.Reply{missing}, len(c.Args)-2)
+	for i, name := range z.Each(c.Args[2:]) {
+		if score, found := z.Score(name); found {
+			replies[i] = describe(geo.FromScore(score))
+			c.Spend(pointSteps)
+			c.Reserve(resp.ReplyBytes(replies[i]))
+		}
+	}
+	return replies
+}
+
+// GEODIST key member1 member2 [M|KM|FT|MI]
+func geodist(c *engine.Call) resp.Reply {
+	engine.Check(len(c.Args) <= 5, resp.ReplySyntaxError)
+	unit := 1.0
+	if len(c.Args) == 5 {
+		unit = unitArg(c.Args[4])
+	}
+
+	z := c.OpenSortedSet(0)
+	from, hasFrom := z.Score(c.Args[2])
+	to, hasTo := z.Score(c.Args[3])
+	if !hasFrom || !hasTo {
+		return nil
+	}
+
+	c.Spend(distanceSteps)
+	return distanceReply(geo.Distance(geo.FromScore(from), geo.FromScore(to)) / unit)
+}
