@@ -183,7 +183,8 @@ func (p *evictionPlan) add(c *cache, ops []kv.Op) *Eviction {
 // openEviction returns a transaction of a database that is not full yet.
 func (p *evictionPlan) openEviction(database int) *Eviction {
 	if n := len(p.evictions); n == 0 || p.evictions[n-1].Database != database || p.evictions[n-1].work.fillsRecord() {
-		mark := kv.Op{Kind: kv.OpDelete, Key: redisformat.EvictionKey}
+		// The mark is a range, because a profile would reject the deletion of a single key that it does not list.
+		mark := kv.Op{Kind: kv.OpDelete, Key: redisformat.EvictionKey, End: kv.After(redisformat.EvictionKey)}
 		p.evictions = append(p.evictions, &Eviction{Database: database, Ops: []kv.Op{mark}})
 	}
 	return p.evictions[len(p.evictions)-1]

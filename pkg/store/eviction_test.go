@@ -156,6 +156,14 @@ func TestEvictions_SkipReadOnlyKeys(t *testing.T) {
 	require.Empty(t, m.Evictions(EvictionBudget{}))
 }
 
+// The profile does not list the key that marks an eviction.
+func TestEvictions_PassProfileThatRejectsOtherKeys(t *testing.T) {
+	m := newCache(t, 1, 1)
+	require.NoError(t, m.ApplyProfile(at(1, 2), fmt.Appendf(nil, `{"initial":{%q:""},"other_keys":"refuse"}`, db1+"key/0000")))
+
+	require.Equal(t, []string{db1 + "key/0000"}, evict(t, m, EvictionBudget{}))
+}
+
 func TestEvictions_FollowRestoredDeclarations(t *testing.T) {
 	const restored = "understudy-redis/db2/key/a"
 	limit := backupEntry(redisformat.CacheKey(2), 0)
