@@ -52,8 +52,9 @@ func (l clientLine) String() string {
 	add(isLocal, " sub=%d psub=%d ssub=%d multi=%d", l.topics.channels, l.topics.patterns, l.topics.shardChannels, l.queued)
 
 	// redis-py fails to parse CLIENT INFO without these. A connection has no fixed output buffer, so obl is always 0.
-	add(isLocal, " qbuf=%d qbuf-free=%d argv-mem=%d multi-mem=%d obl=0 oll=%d omem=%d tot-mem=%d", l.memory.input,
-		max(0, resp.ReadBufferBytes-l.memory.input), l.memory.arguments, l.memory.transaction, unsent.chunks, unsent.bytes, totalBytes)
+	add(isLocal, " qbuf=%d qbuf-free=%d", l.memory.input, max(0, resp.ReadBufferBytes-l.memory.input))
+	add(isLocal, " argv-mem=%d multi-mem=%d", l.memory.arguments, l.memory.transaction)
+	add(isLocal, " obl=0 oll=%d omem=%d tot-mem=%d", unsent.chunks, unsent.bytes, totalBytes)
 
 	add(true, " cmd=%s user=default", cmp.Or(l.command, "NULL"))
 	add(isLocal, " redir=%d", l.redirect)
@@ -62,18 +63,15 @@ func (l clientLine) String() string {
 }
 
 func (l clientLine) flags() string {
-	var flags string
-	for _, flag := range []struct {
-		letter string
-		isSet  bool
-	}{
-		{"O", l.isMonitoring}, {"P", l.isSubscriber}, {"x", l.inTransaction}, {"b", l.isBlocked}, {"t", l.isTracking},
-		{"U", l.local != nil && l.local.out.socket.isUnix()},
-	} {
-		if flag.isSet {
-			flags += flag.letter
+	letter := func(text string, isSet bool) string {
+		if isSet {
+			return text
 		}
+		return ""
 	}
+
+	flags := letter("O", l.isMonitoring) + letter("P", l.isSubscriber) + letter("x", l.inTransaction) +
+		letter("b", l.isBlocked) + letter("t", l.isTracking) + letter("U", l.local != nil && l.local.out.socket.isUnix())
 	return cmp.Or(flags, "N")
 }
 

@@ -35,8 +35,10 @@ func TestClientList_DescribesEachState(t *testing.T) {
 		commands []string
 		want     string
 	}{
-		{"named", []string{"CLIENT SETNAME worker", "CLIENT SETINFO lib-name rq", "CLIENT SETINFO lib-ver 2", "SELECT 2"},
-			"name=worker flags=N db=2 multi=-1 cmd=select redir=-1 lib-name=rq lib-ver=2"},
+		{
+			"named", []string{"CLIENT SETNAME worker", "CLIENT SETINFO lib-name rq", "CLIENT SETINFO lib-ver 2", "SELECT 2"},
+			"name=worker flags=N db=2 multi=-1 cmd=select redir=-1 lib-name=rq lib-ver=2",
+		},
 		{"subscribed", []string{"SUBSCRIBE a", "SUBSCRIBE b", "PSUBSCRIBE c*"}, "flags=P sub=2 psub=1 ssub=0"},
 		{"in a transaction", []string{"MULTI", "INCR a", "INCR b"}, "flags=x multi=2"},
 		{"tracking", []string{"HELLO 3", "CLIENT TRACKING ON"}, "flags=t redir=0 resp=3"},
@@ -142,6 +144,7 @@ func TestClientAddress_OnUnixSocketHasID(t *testing.T) {
 	_, err = fmt.Fprint(near, "CLIENT INFO\r\n")
 	require.NoError(t, err)
 	lines := bufio.NewScanner(near)
-	require.True(t, lines.Scan() && lines.Scan())
+	lines.Scan() // the reply's length
+	require.True(t, lines.Scan())
 	require.Subset(t, strings.Fields(lines.Text()), []string{"addr=" + path + ":1", "laddr=" + path + ":0", "flags=U"})
 }

@@ -63,7 +63,8 @@ func (f *commandFeed) show(c *conn, args []string) {
 	}
 
 	now := time.Now()
-	line := fmt.Appendf(nil, "+%d.%06d [%d %s]", now.Unix(), now.Nanosecond()/1000, *c.tx.currentDatabase(), c.in.socket.address)
+	line := fmt.Appendf(nil, "+%d.%06d [%d %s]",
+		now.Unix(), now.Nanosecond()/1000, *c.tx.currentDatabase(), c.in.socket.address)
 	args = redactArguments(name, args)
 	if c.budget.current.Total() > maxFeedCommandBytes {
 		args = shortenArguments(args)
@@ -87,7 +88,8 @@ func (f *commandFeed) send(out *output, line []byte) bool {
 		return true
 	}
 
-	f.log.Warn().Func(logs.Sampled()).Str("address", out.socket.address).Msg("disconnecting Redis client: it is too far behind in MONITOR")
+	f.log.Warn().Func(logs.Sampled()).Str("address", out.socket.address).
+		Msg("disconnecting Redis client: it is too far behind in MONITOR")
 	out.disconnect()
 	return false
 }

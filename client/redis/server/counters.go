@@ -123,7 +123,12 @@ func (s *statistics) sinceReset() Counters {
 
 	for name, old := range base.ByCommand {
 		now := c.ByCommand[name]
-		c.ByCommand[name] = CommandCounts{now.Calls - old.Calls, now.Time - old.Time, now.Rejected - old.Rejected, now.Errors - old.Errors}
+		c.ByCommand[name] = CommandCounts{
+			Calls:    now.Calls - old.Calls,
+			Time:     now.Time - old.Time,
+			Rejected: now.Rejected - old.Rejected,
+			Errors:   now.Errors - old.Errors,
+		}
 	}
 	for code, old := range base.Errors {
 		c.Errors[code] -= old

@@ -179,8 +179,9 @@ func (s *subscriber) account(t topic, sign int) {
 		s.counts.shardChannels += sign
 	case presence.Pattern:
 		s.counts.patterns += sign
-	default:
+	case presence.Channel:
 		s.counts.channels += sign
+	case presence.Client: // It is no topic.
 	}
 
 	bytes := sign * subscriptionBytes(t.Name)
