@@ -73,10 +73,10 @@ func (t *tracker) redirect() int64 {
 	switch {
 	case t.client == nil:
 		return -1
-	case t.targetID == t.id:
-		return 0
+	case t.targetID != t.id:
+		return t.targetID
 	}
-	return t.targetID
+	return 0
 }
 
 func (t *tracker) parseOptions(args []string) (trackingOptions, resp.Reply) {

@@ -230,3 +230,17 @@ func TestRedisLimitMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestLargeElement_IsRejectedIfUnreadable",
 		mutant.One("an unreadable entry is rejected", redisEngine+"/large.go", "readMargin; size > limit", "readMargin; false"))
 }
+
+func TestRedisDebuggingMutants(t *testing.T) {
+	caughtBy(t, redisServer, "TestDebugging_",
+		mutant.One("MONITOR shows no password", redisServer+"/command_feed.go", "args = redactArguments(name, args)", ""),
+		mutant.One("nor does SLOWLOG", redisServer+"/slow_log.go", "redactArguments(c.name, args)", "args"))
+	caughtBy(t, redisServer, "TestIdleClient_",
+		mutant.One("a client with state is not displaced", redisServer+"/idle_clients.go", "&& !hasState", "&& (hasState || true)"))
+}
+
+func TestRedisNotificationMutants(t *testing.T) {
+	caughtBy(t, "./pkg/store", "TestSummaryWatch_",
+		mutant.One("other watches get no causes", "./pkg/store/watch.go", "if w.Summary {", "if true {"),
+		mutant.One("a snapshot keeps them", "./pkg/store/snapshot.go", "packDeletion(e.Mod, e.Cause)", "packDeletion(e.Mod, 0)"))
+}
