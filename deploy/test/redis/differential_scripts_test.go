@@ -78,11 +78,14 @@ func (g *generator) statement() string {
 	return "r[#r+1] = " + g.call()
 }
 
+// hasBlockOption finds the stream reads that Redis 7.2 rejects in a script, as we do. Redis 8.8 ignores the option there.
+func hasBlockOption(args []string) bool {
+	return slices.ContainsFunc(args, func(arg string) bool { return strings.EqualFold(arg, "BLOCK") })
+}
+
 func (g *generator) call() string {
 	args := g.vary(command(g.dataArgs(g.key())...)).args
-	// Redis 7.2 rejects BLOCK in a script, but 8.8 ignores it.
-	blocks := slices.ContainsFunc(args, func(arg string) bool { return strings.EqualFold(arg, "BLOCK") })
-	if g.oneIn(10) || blocks {
+	if g.oneIn(10) || hasBlockOption(args) {
 		args = g.vary(command("SELECT", g.database())).args
 	}
 

@@ -332,9 +332,17 @@ func (g *generator) fromTemplate(template string) request {
 	return g.vary(r)
 }
 
+func (g *generator) scriptableCommand() request {
+	for {
+		if r := g.collectionCommand(); !hasBlockOption(r.args) {
+			return r
+		}
+	}
+}
+
 // collectionScript returns a script that replies with the results of a few commands. Only some of its keys are declared.
 func (g *generator) collectionScript() request {
-	r := request{queued: repeat(1+g.IntN(4), g.collectionCommand)}
+	r := request{queued: repeat(1+g.IntN(4), g.scriptableCommand)}
 
 	var calls, args []string
 	for _, called := range r.queued {
