@@ -96,7 +96,8 @@ func (g *heapGuard) Run(ctx context.Context) error {
 	}
 }
 
-// check acts on a collection. gaps is the space between objects that allocations had not used by then.
+// check acts on a collection. gaps is the space between objects that allocations had not used by then. After a burst,
+// a calm node collects before it has reused all that the burst left free, which can cause one unnecessary repack.
 func (g *heapGuard) check(heap heapSample, gaps int64, replicas []*replica.Replica) {
 	if excess := g.excess(heap, gaps); excess > 0 {
 		var states []store.OldState

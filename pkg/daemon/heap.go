@@ -24,7 +24,7 @@ const (
 	// rateHalfLife is how fast a burst of allocations is forgotten.
 	rateHalfLife = 10 * time.Second
 
-	// The lower bounds leave space for the start of a burst, until a collection has measured its rate.
+	// The lower bounds leave space for the start of a burst, until two or three collections have measured its rate.
 	minGarbage        = 4 << 20
 	minGarbagePercent = 6
 
@@ -42,7 +42,7 @@ const (
 // heapState holds the inputs of [heapPercent], in bytes.
 type heapState struct {
 	live      float64
-	scannable float64 // the part of live that contains pointers
+	scannable float64 // objects that contain pointers, including those allocated since the latest collection
 	rate      float64 // the recent peak of allocations per second
 }
 

@@ -58,7 +58,6 @@ func TestPeakRate_RisesImmediatelyAndHalvesEveryTenSeconds(t *testing.T) {
 	}
 }
 
-// The rate depends on the host's speed, so only the bounds are checked.
 func TestPaceHeap_TracksLiveHeap(t *testing.T) {
 	t.Setenv("GOGC", "")
 	prev := debug.SetGCPercent(777)
@@ -72,9 +71,15 @@ func TestPaceHeap_TracksLiveHeap(t *testing.T) {
 		return int(s[0].Value.Uint64())
 	}
 
+	// In a burst, a large heap gets its upper bound. Without the rate, it would get the lower one.
 	much := make([]byte, 2*largeHeap)
-	require.Eventually(t, func() bool { return pace() <= 50 }, 10*time.Second, time.Millisecond)
+	var garbage []byte
+	require.Eventually(t, func() bool {
+		garbage = make([]byte, largeHeap)
+		return pace() == 50
+	}, 30*time.Second, time.Millisecond)
 	runtime.KeepAlive(much)
+	runtime.KeepAlive(garbage)
 
 	much = nil
 	require.Eventually(t, func() bool { return pace() > 50 }, 10*time.Second, time.Millisecond)
