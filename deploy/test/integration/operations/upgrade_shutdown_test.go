@@ -46,6 +46,7 @@ func TestShutdown_LastNodeWaitIsBounded(t *testing.T) {
 		start := time.Now()
 		c.Terminate(primary)
 		require.InDelta(t, 5, time.Since(start).Seconds(), 0.1)
+		require.Equal(t, 1, c.Logs.Count("in case a stopped standby returns"))
 
 		c.Nodes.Start(primary)
 		c.WaitInSync(primary)
@@ -53,6 +54,7 @@ func TestShutdown_LastNodeWaitIsBounded(t *testing.T) {
 		start = time.Now()
 		c.Terminate(primary)
 		require.Less(t, time.Since(start), 100*time.Millisecond)
+		require.Equal(t, 1, c.Logs.Count("in case a stopped standby returns"))
 	})
 }
 
