@@ -15,6 +15,7 @@ depends:
   - passwd
 recommends:
   - ca-certificates # for tiebreaker buckets, S3 backups and HTTPS webhooks
+  - redis-tools # for understudy redis cli
 disable_globbing: true
 contents:
   - {src: TREE/usr, dst: /usr}
