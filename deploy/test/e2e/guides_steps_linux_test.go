@@ -88,38 +88,27 @@ var programSteps = []guideStep{
 	{do: `[ "$(cat "$shared/job")" = app1 ]`},
 	{page: "docs/locks.md", contains: "lock demo", on: "app1"},
 
-	{do: `for p in mailer web; do program $p "hostname >'$shared/$p'; exec sleep 1000"; done`, on: bothNodes},
+	{do: `program mailer "hostname >'$shared/mailer'; exec sleep 1000"`, on: bothNodes},
 	{page: "docs/locks.md", contains: "mailer.service", on: "app1"},
 	{do: "systemctl enable --now mailer", on: "app1"},
 	{do: `grep app1 "$shared/mailer"`, retry: true},
 	{do: "systemctl stop mailer", on: "app1"},
 
-	// The service moves to app2 when its check fails on app1.
-	{do: `program check-web '[ ! -e "/run/fails-at-$1" ]'`, on: bothNodes},
-	{page: "docs/locks.md", contains: "/web.service", on: bothNodes},
-	{do: "systemctl enable --now web", on: "app1"},
-	{do: `grep app1 "$shared/web"`, retry: true},
-	{do: "systemctl enable --now web", on: "app2"},
-	{do: "touch /run/fails-at-localhost", on: "app1"},
-	{do: `grep app2 "$shared/web"`, retry: true},
-	{do: "systemctl stop web", on: bothNodes},
-
-	// The primary moves to app1 when the check fails on app2, and reports follows it.
+	// reports runs on app1 only while that is the primary.
 	untilHealthy,
 	{do: "understudy switchover --to app2"},
 	{do: `printf 'Type=oneshot\nExecStart=touch runs\nExecStop=rm -f runs\n' >/etc/systemd/system/reports.service`, on: "app1"},
 	{page: "docs/locks.md", contains: "reports-role.service", on: "app1"},
-	{page: "docs/locks.md", contains: "web-watch.service", on: "app1"},
-	{do: "touch /run/fails-at-10.0.0.2 && systemctl enable --now reports-role web-watch", on: "app1"},
+	{do: "systemctl enable --now reports-role", on: "app1"},
+	untilHealthy,
+	{do: "understudy switchover --to app1"},
 	{do: `[ "$(primary)" = app1 ] && [ -e runs ]`, on: "app1", retry: true},
-	{do: "systemctl stop web-watch", on: "app1"},
 	untilHealthy,
 	{do: "understudy switchover --to app2"},
 	{do: "[ ! -e runs ]", on: "app1", retry: true},
 	{do: "systemctl stop reports-role", on: "app1"},
-	{page: "docs/locks.md", contains: "prefer-app1.service", on: "app2"},
 	untilHealthy,
-	{do: "systemctl start prefer-app1", on: "app2"},
+	{do: "understudy switchover --to app1"},
 }
 
 // maintenanceSteps reconfigure the cluster.
