@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -16,6 +15,7 @@ import (
 
 	"understudy.example/client/redis/redistest"
 	"understudy.example/client/redis/server"
+	"understudy.example/pkg/testkit/testenv"
 )
 
 // clientIDs returns the IDs that a CLIENT LIST command reports, separated by spaces.
@@ -126,10 +126,7 @@ func TestClientKill_ClosesSelectedClients(t *testing.T) {
 }
 
 func TestClientAddress_OnUnixSocketHasID(t *testing.T) {
-	dir, err := os.MkdirTemp("", "") //nolint:usetesting // The test's own directory can exceed the length of a socket's path.
-	require.NoError(t, err)
-	defer os.RemoveAll(dir)
-	path := filepath.Join(dir, "s")
+	path := filepath.Join(testenv.SocketDir(t), "s")
 	listener, err := net.Listen("unix", path)
 	require.NoError(t, err)
 	defer listener.Close()
