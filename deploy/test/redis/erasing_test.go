@@ -24,6 +24,7 @@ func TestErasing_GuideFindsKeysThatContainText(t *testing.T) {
 	proxy.run("", "SET", "plain", "to "+text)
 	proxy.run("", "SET", "binary", "\xff"+text)
 	proxy.run("", "SET", "user:"+text, "1")
+	proxy.run("", "SET", "token:\xff"+text, "1")
 	proxy.run("", "SET", "other", "Zoë")
 	proxy.run("", "-n", "1", "RPUSH", "queue", text)
 	for _, hash := range []string{"customers", "suppliers"} {
@@ -45,10 +46,12 @@ func TestErasing_GuideFindsKeysThatContainText(t *testing.T) {
 	search := exec.CommandContext(patientContext(t), "sh", "-c", markdown.Containing(t, string(guide), "backup save -")[0])
 	search.Env = []string{"PATH=" + bin + ":" + os.Getenv("PATH"), "UNDERSTUDY_MONITOR=" + c.MonitorURL()}
 	search.Stdin = strings.NewReader(text + "\n")
-	search.Stderr = t.Output()
+	var stderr strings.Builder
+	search.Stderr = &stderr
 	output, err := search.Output()
 	require.NoError(t, err)
+	require.Contains(t, stderr.String(), "saved map shop")
 
-	want := []string{"binary", "customers", "plain", "understudy-redis/db1/key/queue", "user:" + text}
+	want := []string{"binary", "customers", "plain", "token:\ufffd" + text, "understudy-redis/db1/key/queue", "user:" + text}
 	require.Equal(t, want, strings.Split(strings.TrimSpace(string(output)), "\n"))
 }
