@@ -46,7 +46,7 @@ func TestShutdown_LastNodeWaitIsBounded(t *testing.T) {
 		start := time.Now()
 		c.Terminate(primary)
 		require.InDelta(t, 5, time.Since(start).Seconds(), 0.1)
-		require.Equal(t, 1, c.Logs.Count("in case a stopped standby returns"))
+		require.Equal(t, 1, c.Logs.Count("until a standby can take over"))
 
 		c.Nodes.Start(primary)
 		c.WaitInSync(primary)
@@ -54,7 +54,7 @@ func TestShutdown_LastNodeWaitIsBounded(t *testing.T) {
 		start = time.Now()
 		c.Terminate(primary)
 		require.Less(t, time.Since(start), 100*time.Millisecond)
-		require.Equal(t, 1, c.Logs.Count("in case a stopped standby returns"))
+		require.Equal(t, 1, c.Logs.Count("until a standby can take over"))
 	})
 }
 
