@@ -50,8 +50,8 @@ func (c *checker) proxyFinding(n wire.NodeStatus, p wire.ProxyStatus) Finding {
 		f.Impact = "Its application has no store on that machine after the next reboot"
 	case wire.ProxyUnused:
 		f.Summary = proxy + " is not used by its Compose project"
-		f.Impact = "The project is stopped on that machine, or runs its old Redis with other data"
-		f.NextStep = "On " + hostname(n.Address) + ", start the project with its override as the last file"
+		f.Impact = "The project is stopped on that machine, or writes to its old Redis instead of the cluster"
+		f.NextStep = "On " + hostname(n.Address) + ", run this in the project's directory, with its override last"
 		f.Command = "docker compose -f FILE -f OVERRIDE up -d"
 	case wire.ProxyRejecting:
 		f.Summary = proxy + " rejects its application's password"
