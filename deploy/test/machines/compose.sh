@@ -327,7 +327,11 @@ END
 }
 
 # all_serve COUNT reports whether that many proxies have passed their checks.
-all_serve() { [ "$(on m1 understudy status -o json | grep -c '"state": "serving"')" = "$1" ]; }
+all_serve() {
+  local count='import json, sys
+print(sum(p["state"] == "serving" for n in json.load(sys.stdin)["nodes"] for p in n.get("proxies", [])))'
+  [ "$(on m1 understudy status -o json | python3 -c "$count")" = "$1" ]
+}
 
 # check_never_blamed COUNT requires that all proxies serve, and that none has been unused or rejecting since watch_proxies.
 check_never_blamed() {
