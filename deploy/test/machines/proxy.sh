@@ -267,7 +267,7 @@ rotate_named_password() {
     old[$m]=$(url_of $m)
     start_visits $m old
   done
-  await "the nodes report their proxies" on m1 '[ "$(understudy status -o json | grep -c \"proxies\")" = 2 ]'
+  await "the nodes report their proxies" on m1 '[ "$(understudy status | grep -c "^Proxies on")" = 2 ]'
   for m in m1 app1; do expect 'run understudy proxy --rotate shop there' $m '! understudy user rotate shop.app1'; done
 
   for m in app1 app2; do
