@@ -36,7 +36,8 @@ func TestClientList_DescribesEachState(t *testing.T) {
 		want     string
 	}{
 		{
-			"named", []string{"CLIENT SETNAME worker", "CLIENT SETINFO lib-name rq", "CLIENT SETINFO lib-ver 2", "SELECT 2"},
+			"named",
+			[]string{"CLIENT SETNAME worker", "CLIENT SETINFO lib-name rq", "CLIENT SETINFO lib-ver 2", "SELECT 2"},
 			"name=worker flags=N db=2 multi=-1 cmd=select redir=-1 lib-name=rq lib-ver=2",
 		},
 		{"subscribed", []string{"SUBSCRIBE a", "SUBSCRIBE b", "PSUBSCRIBE c*"}, "flags=P sub=2 psub=1 ssub=0"},
