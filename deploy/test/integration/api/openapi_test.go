@@ -181,7 +181,8 @@ func (f *openAPIFixture) requireKnownParameters(r *http.Request, route *routers.
 
 // comparePaths compares the specification's paths with the monitor's index, and its methods with the Allow headers.
 func (f *openAPIFixture) comparePaths() {
-	operatorPaths := regexp.MustCompile(`^/(internal|page|metrics|debug/pprof|v1/(status|history|events|explain|rebuild|freeze|users|clock|waited|proxy-report))\b`)
+	operatorPaths := regexp.MustCompile(`^/(internal|page|metrics|debug/pprof|` +
+		`v1/(status|history|events|explain|rebuild|freeze|users|clock|waited|proxy-report))\b`)
 	index, _, _ := strings.Cut(string(f.HTTP.Send("GET", framework.MonitorAddress+"/", "").Body), "\nAdmin requests\n")
 	var paths []string
 	for _, found := range regexp.MustCompile(`(?m)^[A-Z ]+ (/\S+)`).FindAllStringSubmatch(index, -1) {
