@@ -91,14 +91,18 @@ func (m *Monitor) ValidateChange(change protocol.ChangeInSync, now time.Time) (r
 		primary.name, primary.entry.Address, timeout)
 }
 
-// removesLiveStandby reports whether change removes a standby that is up and that the monitor has not itself marked for
-// removal. Removals after a crash are therefore not delayed. Suspicion alone does not end a deferral in progress.
+// removesLiveStandby reports whether change removes a standby that is up, other than at the monitor's own request.
+// Removals after a crash are therefore not delayed. Suspicion alone does not end a deferral in progress.
 func (m *Monitor) removesLiveStandby(change protocol.ChangeInSync, isRetry bool) bool {
 	config := m.reg.Maps[change.Map]
 	return slices.ContainsFunc(config.InSync, func(u protocol.UUID) bool {
 		w := m.byUUID[u]
 		alive := w != nil && !w.isDead() && (!w.isSuspect() || isRetry)
-		return alive && !slices.Contains(change.InSync, u) && !config.IsLeaving(u) && !config.IsDown(u)
+
+		// A replica that reconnects before its removal stays listed as down. If that mark exempted later requests, an
+		// unreachable primary could drop its only successor. The cause describes only a request's first removal.
+		marked := config.IsLeaving(u) || (config.IsDown(u) && change.Cause == protocol.CauseDeclaredDown)
+		return alive && !marked && !slices.Contains(change.InSync, u)
 	})
 }
 
