@@ -1,6 +1,7 @@
 package chaos
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"testing"
 	"time"
@@ -25,11 +26,15 @@ func TestRandomFaults_FailNoRequest(t *testing.T) {
 func runRandomFaults(c *framework.Cluster, rng *rand.Rand) {
 	c.Network.SetLANLatency()
 	l := c.Clients.StartStrictLoad()
-	for range 8 {
+	for round := range 8 {
 		time.Sleep(time.Duration(rng.Int64N(int64(200 * time.Millisecond))))
 		c.InjectRandomFault(rng)
 		time.Sleep(time.Duration(rng.Int64N(int64(time.Second))))
 		c.Network.Heal()
+
+		// The status may still list a standby whose removal is imminent, and the next fault would overlap with this
+		// one. A write returns only after every standby has acknowledged it or has been removed.
+		c.Clients.MustPut(fmt.Sprint("healed-", round), "yes")
 		c.WaitReplicas()
 	}
 	c.T.Logf("slowest request took %s", l.StopAndVerify())
