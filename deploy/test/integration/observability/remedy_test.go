@@ -84,11 +84,14 @@ func TestRemedy_CuresRevertedMachines(t *testing.T) {
 	t.Parallel()
 	framework.WithCluster(t, framework.TwoMachines(), func(t *testing.T, c *framework.Cluster) {
 		c.AwaitNoProblem()
-		c.Monitors.RestartAll(c.Monitors.Copy)
+
+		// The nodes come first. A restarted monitor starts a registry generation, and a node's snapshot that contained
+		// it would make the reverted registry stale too.
 		snapshots := map[string]*memdisk.Disk{}
 		for name, n := range c.Nodes.ByName {
 			snapshots[name] = n.Mem.Copy()
 		}
+		c.Monitors.RestartAll(c.Monitors.Copy)
 
 		// Add more entries than the restart will, and wait until the bucket has seen them.
 		c.AwaitNoProblem()
