@@ -3,6 +3,7 @@ package lua
 import (
 	"math"
 	"math/big"
+	"math/rand/v2"
 )
 
 // This file implements https://www.lua.org/manual/5.1/manual.html#5.6.
@@ -24,7 +25,7 @@ func mathLibrary() Fields {
 		"min":        extreme(func(a, b float64) bool { return a < b }),
 		"modf":       mathModf,
 		"random":     mathRandom,
-		"randomseed": func(c Call) { c.machine.random = newRandom(int32(c.integer(1))) },
+		"randomseed": func(c Call) { c.machine.random.seed(int32(c.integer(1))) },
 	}
 
 	for name, f := range map[string]func(float64) float64{
@@ -111,15 +112,30 @@ func mathModf(c Call) {
 	c.Return(integer, fraction)
 }
 
-// random is the state of POSIX's lrand48, so that a seed gives the same sequence everywhere.
-type random uint64
+// random is the generator of math.random. After math.randomseed it is POSIX's lrand48, as in Redis, so that a seed gives
+// the same sequence everywhere.
+//
+// Until then it needs more state. Redis continues one sequence from script to script, but each run here starts at a
+// random point. Among the 48 bits of lrand48, two of some million runs would pick the same, and build the same ID.
+type random struct {
+	unseeded rand.PCG
+	isSeeded bool
+	lrand48  uint64
+}
 
-func newRandom(seed int32) random { return random(uint32(seed))<<16 | 0x330e }
+func (r *random) seed(seed int32) {
+	r.isSeeded = true
+	r.lrand48 = uint64(uint32(seed))<<16 | 0x330e
+}
 
 // next returns a number in [0, 1).
 func (r *random) next() float64 {
-	*r = (*r*0x5deece66d + 0xb) & (1<<48 - 1)
-	return float64(*r>>17%math.MaxInt32) / math.MaxInt32
+	if !r.isSeeded {
+		return float64(r.unseeded.Uint64()>>11) / (1 << 53)
+	}
+
+	r.lrand48 = (r.lrand48*0x5deece66d + 0xb) & (1<<48 - 1)
+	return float64(r.lrand48>>17%math.MaxInt32) / math.MaxInt32
 }
 
 func mathRandom(c Call) {

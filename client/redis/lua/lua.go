@@ -12,6 +12,7 @@ package lua
 import (
 	"errors"
 	"maps"
+	"math/rand/v2"
 	"slices"
 )
 
@@ -87,8 +88,9 @@ func NewEnvironment(extra Fields) *Environment {
 type Options struct {
 	// Memory limits the bytes of the script's live values and its call stack, to within an eighth. At most 256 MiB are used.
 	Memory int64
-	Seed   int32 // of math.random
-	Host   any   // the result of [Call.Host]
+	// Seed determines the results of math.random, until the script calls math.randomseed.
+	Seed [2]uint64
+	Host any // the result of [Call.Host]
 	// Spend receives the steps of work since its last call, about every millisecond and at the end. An error ends the
 	// script, even inside a library function or a protected call. It must not be nil.
 	Spend func(steps int64) error
@@ -124,7 +126,7 @@ func (e *Environment) NewMachine(o Options) *Machine {
 		globals:    *e.globals,
 		stringMeta: e.stringMeta,
 		memory:     memory{limit: limit, budget: limit},
-		random:     newRandom(o.Seed),
+		random:     random{unseeded: *rand.NewPCG(o.Seed[0], o.Seed[1])},
 		json:       defaultJSONSettings,
 	}
 	m.globals.entries = slices.Clone(m.globals.entries)

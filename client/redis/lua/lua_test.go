@@ -51,6 +51,7 @@ var results = map[string]string{
 	`return pcall(function() error('no') end)`:                                                "false test:1: no",
 	`return xpcall(error, function() return 'handled' end)`:                                   "false handled",
 	`return -5 % 3, 1 / 3, 1e15, 10 ^ 23 == 1e23, math.log10(1000)`:                           "1 0.33333333333333 1e+15 true 3",
+	`math.randomseed(1); return math.random(1e6), math.random(1e6)`:                           "41631 454493",
 	`return tonumber('0x10'), tonumber('z', 36), tonumber('1_0')`:                             "16 35 nil",
 	`return ('key:12'):find('(%a+):()%d-$')`:                                                  "1 6 key 5",
 	`return ('a (b (c)) d'):gsub('%b()', '<%0>')`:                                             "a <(b (c))> d 1",
@@ -175,6 +176,22 @@ func TestRun_CannotAffectOtherScripts(t *testing.T) {
 	require.NoError(t, err)
 	second, _ := run(script)
 	require.Equal(t, first, second)
+}
+
+// If some bits of the seed did not count, runs would repeat each other's numbers sooner.
+func TestRandom_DependsOnWholeSeed(t *testing.T) {
+	script, err := Compile("test", "return math.random()")
+	require.NoError(t, err)
+
+	seen := map[Value]bool{}
+	for bit := range 128 {
+		o := Options{Memory: testMemory, Spend: func(int64) error { return nil }}
+		o.Seed[bit/64] = 1 << (bit % 64)
+		n, err := testEnvironment.NewMachine(o).Run(script)
+		require.NoError(t, err)
+		seen[n] = true
+	}
+	require.Len(t, seen, 128)
 }
 
 // requireBounded fails if a script panics, or takes far more than its memory from the operating system. The fuzzer itself

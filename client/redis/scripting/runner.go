@@ -66,7 +66,7 @@ func (r *Runner) Bind(name string, args []string) (_ *engine.Command, _ Handle, 
 		return nil, Handle{}, rejection
 	}
 
-	seed := rand.Int32()
+	seed := [2]uint64{rand.Uint64(), rand.Uint64()}
 	cmd.ScriptHash = found.hash
 	cmd.ReadOnly = cmd.ReadOnly || found.noWrites
 	cmd.Run = func(c *engine.Call) resp.Reply { return r.run(c, found, seed) }
