@@ -18,41 +18,46 @@ const replicateAll = 3.0
 
 func newEnvironment() *lua.Environment {
 	return lua.NewEnvironment(lua.Fields{
-		"KEYS":  false, // set for each run
-		"ARGV":  false,
-		"pcall": lua.ProtectedCall(unwrapError),
-		"redis": lua.Fields{
-			"call":         luaCall,
-			"pcall":        func(c lua.Call) { c.Return(toLua(c, interpreterOf(c).call(c))) },
-			"error_reply":  replyConstructor(newErrorReply),
-			"status_reply": replyConstructor(func(text string) resp.Reply { return resp.Status(text) }),
-			"sha1hex":      luaSHA1,
-
-			"log":         luaLog,
-			"LOG_DEBUG":   0.0,
-			"LOG_VERBOSE": 1.0,
-			"LOG_NOTICE":  2.0,
-			"LOG_WARNING": 3.0,
-
-			// Older scripts ask for their effects to be replicated instead of their text, which is always the case.
-			"replicate_commands": func(c lua.Call) { c.Return(true) },
-			"set_repl":           luaSetReplication,
-			"REPL_NONE":          0.0,
-			"REPL_AOF":           1.0,
-			"REPL_REPLICA":       2.0,
-			"REPL_SLAVE":         2.0,
-			"REPL_ALL":           replicateAll,
-
-			// These do nothing outside Redis's debugger.
-			"breakpoint": func(c lua.Call) { c.Return(false) },
-			"debug":      func(lua.Call) {},
-
-			"acl_check_cmd":     lua.Unsupported("redis.acl_check_cmd"),
-			"setresp":           lua.Unsupported("redis.setresp"),
-			"REDIS_VERSION":     resp.RedisVersion,
-			"REDIS_VERSION_NUM": float64(resp.RedisVersionNumber),
-		},
+		"KEYS":   false, // set for each run
+		"ARGV":   false,
+		"pcall":  lua.ProtectedCall(unwrapError),
+		"redis":  redisLibrary(),
+		"server": redisLibrary(), // its name in Valkey
 	})
+}
+
+func redisLibrary() lua.Fields {
+	return lua.Fields{
+		"call":         luaCall,
+		"pcall":        func(c lua.Call) { c.Return(toLua(c, interpreterOf(c).call(c))) },
+		"error_reply":  replyConstructor(newErrorReply),
+		"status_reply": replyConstructor(func(text string) resp.Reply { return resp.Status(text) }),
+		"sha1hex":      luaSHA1,
+
+		"log":         luaLog,
+		"LOG_DEBUG":   0.0,
+		"LOG_VERBOSE": 1.0,
+		"LOG_NOTICE":  2.0,
+		"LOG_WARNING": 3.0,
+
+		// Older scripts ask for their effects to be replicated instead of their text, which is always the case.
+		"replicate_commands": func(c lua.Call) { c.Return(true) },
+		"set_repl":           luaSetReplication,
+		"REPL_NONE":          0.0,
+		"REPL_AOF":           1.0,
+		"REPL_REPLICA":       2.0,
+		"REPL_SLAVE":         2.0,
+		"REPL_ALL":           replicateAll,
+
+		// These do nothing outside Redis's debugger.
+		"breakpoint": func(c lua.Call) { c.Return(false) },
+		"debug":      func(lua.Call) {},
+
+		"acl_check_cmd":     lua.Unsupported("redis.acl_check_cmd"),
+		"setresp":           lua.Unsupported("redis.setresp"),
+		"REDIS_VERSION":     resp.RedisVersion,
+		"REDIS_VERSION_NUM": float64(resp.RedisVersionNumber),
+	}
 }
 
 func interpreterOf(c lua.Call) *interpreter { return c.Host().(*interpreter) }

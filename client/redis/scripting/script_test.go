@@ -135,6 +135,15 @@ func TestScript_RunsAgainFromSameState(t *testing.T) {
 	})
 }
 
+func TestScript_KnowsValkeysNameOfLibrary(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Connect().Run(`
+			EVAL "server.call('set', 'k', server.LOG_WARNING); return server.pcall('get', 'k')" 0 => "3"
+			EVAL "return server.error_reply('MY error')" 0 => -MY error
+			EVAL "local server = 1; return server" 0 => 1`)
+	})
+}
+
 // limitCache gives f a proxy whose script cache has that many bytes.
 func limitCache(f *redistest.Fixture, bytes int64) {
 	f.Configure(func(o *redistest.Options) { o.Server.Memory = bytes * scripting.ScriptMemoryRatio })
