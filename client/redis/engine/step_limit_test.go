@@ -90,6 +90,18 @@ func TestOverwrite_PreservesRepliesAndUndoLog(t *testing.T) {
 	})
 }
 
+func TestOverwrite_PreservesSlicesOfLargeString(t *testing.T) {
+	const script = `redis.call('setrange', 's', 2e6, '.'); redis.call('setrange', 's', 0, 'first')
+local slice = redis.call('getrange', 's', 0, -1); redis.call('set', 'copy', slice)
+redis.call('setrange', 's', 0, 'later'); return slice:sub(1, 5)`
+
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		require.Equal(f.T, `"first"`, c.Call("EVAL", script, "0"))
+		require.Equal(f.T, `"first"; "later"`, c.Do("GETRANGE copy 0 4", "GETRANGE s 0 4"))
+	})
+}
+
 // The replies are short, but each command examines many subscriptions.
 func TestWork_CountsSubscriptions(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {

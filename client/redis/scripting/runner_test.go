@@ -1,11 +1,15 @@
 package scripting
 
 import (
+	"reflect"
 	"strconv"
 	"testing"
+	"unsafe"
 
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/redis/lua"
 )
 
 func TestFormatArgument_MatchesRedis(t *testing.T) {
@@ -16,6 +20,22 @@ func TestFormatArgument_MatchesRedis(t *testing.T) {
 		n, err := strconv.ParseFloat(want, 64)
 		require.NoError(t, err)
 		require.Equal(t, want, formatArgument(n))
+	}
+}
+
+func TestToScalarReply_CopiesTrimmedText(t *testing.T) {
+	text := "short\x00 and a long remainder"
+	for _, name := range []string{"ok", "err"} {
+		script, err := lua.Compile(scriptName, "return {"+name+" = ARGV[1]}")
+		require.NoError(t, err)
+		m := newEnvironment().NewMachine(lua.Options{Memory: 1 << 20, Spend: func(int64) error { return nil }})
+		m.SetStrings("ARGV", []string{text})
+		value, err := m.Run(script)
+		require.NoError(t, err)
+
+		reply := reflect.ValueOf(toScalarReply(value)).String()
+		require.Equal(t, "short", reply)
+		require.NotSame(t, unsafe.StringData(text), unsafe.StringData(reply))
 	}
 }
 

@@ -110,11 +110,12 @@ func toScalarReply(value lua.Value) resp.Reply {
 		}
 	}
 
+	// A trimmed text is copied, because the reply is charged only for what remains, but would keep all of it alive.
 	if text, ok := field[string](value, "err"); ok {
-		return resp.ErrorReply(strings.TrimRight(resp.BeforeZero(text), "\r\n"))
+		return resp.ErrorReply(strings.Clone(strings.TrimRight(resp.BeforeZero(text), "\r\n")))
 	}
 	if text, ok := field[string](value, "ok"); ok {
-		return resp.Status(resp.BeforeZero(text))
+		return resp.Status(strings.Clone(resp.BeforeZero(text)))
 	}
 	if n, ok := field[float64](value, "double"); ok {
 		return resp.Double(n)
