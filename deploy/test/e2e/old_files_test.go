@@ -12,6 +12,7 @@ import (
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 )
 
 // withLevel2Data starts a cluster on data directories that 0.9.0 left at feature level 2. See testdata/README.md.
@@ -41,7 +42,8 @@ func TestOldFiles_JournalsAreReplayed(t *testing.T) {
 	f := startCluster(t, withLevel2Data)
 	f.requireLevel2Keys()
 
-	// The level stays, but restricts nothing.
+	// The monitor raises the level on its own, but leaves the last one to the operator.
+	f.awaitLevel(protocol.MaxSupportedLevel - 1)
 	f.await("the status reports the pending upgrade", func() bool {
 		return strings.Contains(f.client("status").stdout, "understudy cluster finish-upgrade")
 	})

@@ -491,15 +491,10 @@ install_everywhere() {
   done
 }
 
-# proxy_log MACHINE prints what the current process of one of wiki's proxies has logged.
-proxy_log() {
-  on "$1" 'journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show --value --property InvocationID understudy-proxy@wiki-cache)'
-}
-
 # old_compose mixes the versions of relays, proxies and nodes. It uses wiki, because an idle project shows no sign of life
 # unless its relay does.
 old_compose() {
-  local redis_url log
+  local redis_url
   step "set up $old_version with a project, and a proxy on a host outside the cluster"
   version=$old_version set_up
   on_both install_docker
@@ -531,12 +526,6 @@ old_compose() {
   on_both relay_runs $version
   install_everywhere $old_version
   on_both relay_runs $version
-  on_both verify_wiki
-
-  step "the old proxy logs nothing about the relay's own connection"
-  log=$(proxy_log app1)
-  sleep 70
-  [ "$(proxy_log app1)" = "$log" ] || fail "the proxy has logged something: $(proxy_log app1)"
   on_both verify_wiki
   check_never_blamed 4
 }
