@@ -15,6 +15,8 @@ const (
 	WatchLingerTime    = watchLingerTime
 	MaxDeliveryTime    = maxDeliveryTime
 	MaxRoundWrites     = maxRoundWrites
+	MaxRoundItems      = maxRoundItems
+	MaxRanges          = maxRanges
 	MaxMergedOps       = maxMergedOps
 	MaxMergedReadTime  = maxMergedReadTime
 	MaxMergedReadBytes = maxMergedReadBytes
@@ -35,21 +37,27 @@ const (
 const IncrementSteps = commandSteps + keySteps + 2*elementSteps
 
 var (
-	ErrLockTimeout     = errLockTimeout
-	ErrCommitTooLarge  = errCommitTooLarge
-	ErrTooManyWatches  = errTooManyWatches
-	ErrProgramTooLarge = errProgramTooLarge
-	ErrTooManyReads    = errTooManyReads
-	ErrContended       = errContended
-	ErrTooMuchWork     = errTooMuchWork
-	ReservationKey     = reservationKey
-	ListReservationsOp = listReservationsOp
-	CheckPattern       = checkPattern
+	ErrLockTimeout      = errLockTimeout
+	ErrCommitTooLarge   = errCommitTooLarge
+	ErrTooManyWatches   = errTooManyWatches
+	ErrProgramTooLarge  = errProgramTooLarge
+	ErrKeysExceedMemory = errKeysExceedMemory
+	ErrTooManyMatches   = errTooManyMatches
+	ErrTooManyReads     = errTooManyReads
+	ErrContended        = errContended
+	ErrTooMuchWork      = errTooMuchWork
+	ReservationKey      = reservationKey
+	ListReservationsOp  = listReservationsOp
+	CheckPattern        = checkPattern
 )
 
 func (e *Engine) SweepMap(ctx context.Context) error { return e.sweepMap(ctx) }
 
 func (e *Engine) DeferLock(d time.Duration) { e.deferLock(d) }
+
+func (e *Engine) MaxItems() int { return e.maxItems() }
+
+func (e *Engine) MaxProgramBytes() int { return e.maxProgramBytes() }
 
 func (e *Engine) MayLock() bool { return e.mayLock() }
 

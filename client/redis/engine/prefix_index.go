@@ -15,6 +15,10 @@ const (
 	maxPrefixKeys = 4096
 	// minRangeKeys is the least number of neighbors that are deleted as a range.
 	minRangeKeys = 3
+	// maxRanges limits the ranges that a commit deletes, because each uses some of the work that the primary allows for it.
+	// A range counts once more for each rangeKeyBytes of its key.
+	maxRanges     = 16 << 10
+	rangeKeyBytes = 256
 	// indexEntryBytes is the memory of an [indexEntry], without its key and value.
 	indexEntryBytes = 56
 )
@@ -30,6 +34,7 @@ type prefixIndex struct {
 
 	limit                int64 // of the sum of the next two
 	keyBytes, valueBytes int64
+	hasOverflowed        bool // the program has needed a key for which there was no space
 }
 
 // prefixNode is a prefix that has been read completely, or else has children, one for each following byte.
@@ -68,6 +73,9 @@ func (p *prefixIndex) deepest(key string) *prefixNode {
 	}
 	return n
 }
+
+// covers reports whether key is in a leaf.
+func (p *prefixIndex) covers(key string) bool { return p.deepest(key).children == nil }
 
 // load returns the leaf that covers key, and reads it if necessary. It returns nil if the key must be read singly, or if
 // x has failed.
@@ -190,13 +198,31 @@ func (x *execution) readSnapshotPage(key, end string, withValues bool) (page *kv
 // addIndex makes t validate the prefixes that a wide program has read, and apply its deletions there.
 func (r *round) addIndex(t *kv.Txn) {
 	itemKeys := slices.Sorted(maps.Keys(r.snapshot.items))
+	var runs [][]indexEntry
 	for _, leaf := range r.index.leaves {
 		t.If = append(t.If, r.snapshot.hasNoPuts(leaf.prefix, kv.PrefixEnd(leaf.prefix)))
 
 		for rest := leaf.entries; len(rest) > 0; {
 			run := deletedRun(rest, itemKeys)
-			t.Then = appendDeletions(t.Then, run)
+			if len(run) > 0 {
+				runs = append(runs, run)
+			}
 			rest = rest[max(1, len(run)):]
+		}
+	}
+
+	// The longest runs gain the most from being ranges.
+	slices.SortStableFunc(runs, func(a, b []indexEntry) int { return len(b) - len(a) })
+	ranges := 0
+	for _, run := range runs {
+		ranges += 1 + len(run[0].key)/rangeKeyBytes
+		if len(run) >= minRangeKeys && ranges <= maxRanges {
+			t.Then = append(t.Then, kv.Op{Kind: kv.OpDelete, Key: run[0].key, End: kv.After(run[len(run)-1].key)})
+			continue
+		}
+
+		for _, e := range run {
+			t.Then = append(t.Then, kv.Op{Kind: kv.OpDelete, Key: e.key})
 		}
 	}
 }
@@ -211,14 +237,4 @@ func deletedRun(entries []indexEntry, itemKeys []string) []indexEntry {
 		}
 	}
 	return entries
-}
-
-func appendDeletions(ops []kv.Op, run []indexEntry) []kv.Op {
-	if len(run) >= minRangeKeys {
-		return append(ops, kv.Op{Kind: kv.OpDelete, Key: run[0].key, End: kv.After(run[len(run)-1].key)})
-	}
-	for _, e := range run {
-		ops = append(ops, kv.Op{Kind: kv.OpDelete, Key: e.key})
-	}
-	return ops
 }

@@ -85,10 +85,12 @@ func (p *Program) appendReads(reads []keyRead, lazily bool) []keyRead {
 	if p.isTransaction {
 		reads = appendReads(reads, slices.Collect(maps.Keys(p.watched)), false)
 	}
-	if p.isWide() && p.hasManyKeys() { // It reads them by their prefixes.
-		return reads
-	}
+	usesPrefixes := p.isWide() && p.hasManyKeys()
 	for _, c := range p.Calls {
+		if usesPrefixes && (lazily || c.Command.IsScript || c.Command.OnlyDeletes) { // See [prefixIndex].
+			continue
+		}
+
 		// A large write needs the old root in order to delete its pages, or it would outrun the sweeper.
 		existenceOnly := c.existenceOnly() && (lazily || !c.hasLargeArgument)
 		reads = appendReads(reads, c.keys, existenceOnly || (lazily && c.Command.IsScript))

@@ -143,7 +143,6 @@ func TestRound_SplitsLargePrograms(t *testing.T) {
 			commands = append(commands, fmt.Sprintf(`EVAL "return redis.call('setnx', KEYS[2], redis.call('get', KEYS[1]))" 2 %d copy%[1]d`, i))
 		}
 		require.Equal(f.T, strings.Fields("1 1 1 1 1 1 1 1"), inOneRound(f, commands...))
-		require.Contains(f.T, f.Connect().Do("MGET 0 1 2 3 4 5 6 7"), "-LIMIT ")
 	})
 }
 

@@ -19,12 +19,12 @@ import (
 // The limits of one proxy with the default --memory. They cause only warnings, because more proxies or memory lift them.
 const (
 	defaultConnections = 4096
-	defaultReplyBytes  = 32 << 20
+	defaultReplyBytes  = 64 << 20
 )
 
 // maxValueBytes is the size of the largest value at the default --memory. A value is copied in one piece, so this also
 // bounds our own memory.
-const maxValueBytes = 32 << 20
+const maxValueBytes = 64 << 20
 
 // slowCollectionLength is the length above which slow writes deserve a warning. They begin as soon as a collection spills
 // into pages, but a warning at that size would list ordinary keys of almost every application.

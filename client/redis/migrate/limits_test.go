@@ -63,7 +63,7 @@ func TestCheck_ReportsOnlyAboveLimit(t *testing.T) {
 		{LongName, 1024, func(r *Report, n int64) { checkPage(r, consumerGroup{name: make([]byte, n)}) }},
 		{LongName, 1024, func(r *Report, n int64) { checkPage(r, consumerPage{names: [][]byte{nil, make([]byte, n)}}) }},
 		{LongTTL, kv.MaxTTL.Milliseconds(), func(r *Report, n int64) { r.warnOfKey(0, &key{ttl: n}, 0) }},
-		{LargeCollection, 32 << 20, func(r *Report, n int64) { r.warnOfKey(0, &key{}, n) }},
+		{LargeCollection, 64 << 20, func(r *Report, n int64) { r.warnOfKey(0, &key{}, n) }},
 		{SlowCollection, 100_000, func(r *Report, n int64) { r.warnOfKey(0, &key{typeName: typeSet, length: n}, 0) }},
 	} {
 		for n, want := range map[int64][]Code{c.limit - 1: nil, c.limit: nil, c.limit + 1: {c.code}} {
@@ -115,7 +115,7 @@ func TestCheck_WarnsOfEarlierTracking(t *testing.T) {
 }
 
 func TestCheckLimits_AcceptsValuesUpToLimit(t *testing.T) {
-	data := make([]byte, 32<<20+1)
+	data := make([]byte, 64<<20+1)
 	name := data[:1]
 
 	for _, c := range []struct {
@@ -123,13 +123,13 @@ func TestCheckLimits_AcceptsValuesUpToLimit(t *testing.T) {
 		before   element // the parts that precede the value
 		limit    int
 	}{
-		{typeString, nil, 32 << 20},
-		{typeList, nil, 32 << 20},
-		{typeHash, element{data[:128<<10]}, 32 << 20},
+		{typeString, nil, 64 << 20},
+		{typeList, nil, 64 << 20},
+		{typeHash, element{data[:128<<10]}, 64 << 20},
 		{typeHash, element{data[:128<<10+1]}, collection.MaxElement - 128<<10 - 4},
-		{typeStream, element{name, name, data[:20<<20], name}, 12 << 20},
+		{typeStream, element{name, name, data[:20<<20], name}, 44 << 20},
 		{typeSet, nil, collection.MaxElement},
-		{typeSortedSet, element{name}, 32 << 20},
+		{typeSortedSet, element{name}, 64 << 20},
 	} {
 		for _, size := range []int{c.limit - 1, c.limit, c.limit + 1} {
 			k := &key{name: "k", typeName: c.typeName, length: int64(size), page: []element{append(c.before, data[:size])}}

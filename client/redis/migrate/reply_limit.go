@@ -13,12 +13,12 @@ const (
 	maxReplyBytes = 16 << 20
 	// maxLargeReplyBytes applies instead to a request that cannot be divided further. Even that can return several large
 	// values: XINFO includes two entries, and HSCAN all fields in a bucket of Redis's hash table.
-	maxLargeReplyBytes = 8 * maxValueBytes
+	maxLargeReplyBytes = 4 * maxValueBytes
 	// replyOverhead is the memory that an array's element needs in addition to its contents.
 	replyOverhead = 48
 )
 
-var errReplyTooLarge = errors.New("a value exceeds 32 MiB, or a reply 256 MiB")
+var errReplyTooLarge = errors.New("a value exceeds 64 MiB, or a reply 256 MiB")
 
 // limitedConn fails a read once the replies exceed a budget. Redis limits a page only by its number of elements, and
 // the client library allocates whatever length a header announces, so headers are checked before it sees them.

@@ -15,15 +15,19 @@ import (
 const (
 	// LargeBytes is the length above which an argument or a reply is large.
 	LargeBytes = kv.MaxValue
-	// MaxCommandBytes limits [Size.Ordinary] of a command, and of the queued commands and watched keys of a transaction.
+	// MaxCommandBytes is how many bytes of ordinary values one commit can store.
 	MaxCommandBytes = kv.MaxTxn
+	// maxReserved exceeds every limit, but cannot make a 32-bit sum overflow.
+	maxReserved = 1 << 30
 )
 
 // These errors report a command that the reader has consumed, so the connection can continue with the next.
 var (
-	ErrCommandTooLarge error = Failuref(CodeLimit, "command larger than 8 MiB, not counting values above 1.5 MiB")
-	ErrValueTooLarge   error = MemoryLimitf(
-		"value is too large: those of one command or MULTI may total 16 MiB or a sixteenth of the proxy's --memory")
+	ErrCommandTooLarge error = MemoryLimitf(
+		"command is too large: its arguments, at 32 bytes plus their length, may take an eighth of the proxy's --memory, " +
+			"up to 256 MiB")
+	ErrValueTooLarge error = MemoryLimitf(
+		"value is too large: those of one command or MULTI may total an eighth of the proxy's --memory, up to 256 MiB")
 	ErrLineTooLong error = Failuref(CodeLimit, "line longer than 16 KiB").Routine()
 )
 
@@ -47,12 +51,12 @@ func (s Size) Plus(other Size) Size { return Size{s.Large + other.Large, s.Ordin
 // Total returns the sum of both parts.
 func (s Size) Total() int { return s.Large + s.Ordinary }
 
-// Check returns [ErrCommandTooLarge] or [ErrValueTooLarge] if s exceeds a limit.
-func (s Size) Check(maxLarge int) error {
+// Check returns [ErrCommandTooLarge] or [ErrValueTooLarge] if that part of s exceeds limit.
+func (s Size) Check(limit int) error {
 	switch {
-	case s.Ordinary > MaxCommandBytes:
+	case s.Ordinary > limit:
 		return ErrCommandTooLarge
-	case s.Large > maxLarge:
+	case s.Large > limit:
 		return ErrValueTooLarge
 	}
 	return nil
@@ -113,7 +117,7 @@ func (r CommandReader) Read() (Command, error) {
 }
 
 func (r CommandReader) readArray(count int) (Command, error) {
-	switch err := r.Reserve(Size{Ordinary: min(count, MaxCommandBytes) * ElementBytes}); {
+	switch err := r.Reserve(Size{Ordinary: min(count, maxReserved/ElementBytes) * ElementBytes}); {
 	case errors.Is(err, ErrCommandTooLarge):
 		name, err := r.readBulk(r.Reserve)
 		if err != nil {
@@ -189,8 +193,6 @@ func parseLength(text []byte) (_ int, ok bool) {
 
 // readBulk reads an argument. If reserve asks to skip it, readBulk does so and returns that error.
 func (r CommandReader) readBulk(reserve func(Size) error) (text string, _ error) {
-	const maxReserved = 1 << 30 // exceeds every limit, but cannot make a 32-bit sum overflow
-
 	line, err := r.readLine()
 	if err != nil {
 		return "", err

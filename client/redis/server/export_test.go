@@ -10,6 +10,7 @@ import (
 // The tests that use package redistest are external, because it imports this package.
 
 const (
+	CallBytes         = callBytes
 	MaxLoginBytes     = maxLoginBytes
 	FreeInputBytes    = freeInputBytes
 	BulkInputBytes    = bulkInputBytes

@@ -31,13 +31,15 @@ type Attempt struct {
 	Now     time.Time
 	Width   Width // of the program; not Wide if it has its final reply
 
-	// After a conflict:
-	Wrote    bool // the batch modified a key
-	ReadLate bool // it read some keys after its snapshot
+	// After a conflict or a rejection:
+	Wrote        bool // the batch modified a key
+	ReadLate     bool // it read some keys after its snapshot
+	UsesManyKeys bool // more than a round should
 
 	// After a rejection:
 	Code                 problem.Code
-	WritesManyKeys       bool // the program can write, and uses more keys than a round should; also for Conflict
+	WritesInSteps        bool // the program is a transaction or a script that can write
+	PutsTooLarge         bool // its new values alone exceed a commit
 	WritesLarge          bool // it has written a value that needs overflow pages
 	ReservationsRejected bool // the commit included the batch's reservations; also for Blocked
 	ReserveUnclaimed     bool // the program may use the nodes' reserve, but the commit did not expect a full map
@@ -46,7 +48,12 @@ type Attempt struct {
 }
 
 func (a Attempt) isRejected() bool { return a.Outcome == ReadRejected || a.Outcome == CommitRejected }
-func (a Attempt) isTooLarge() bool { return a.isRejected() && a.Code == problem.TooLarge }
+func (a Attempt) isReadTooLarge() bool {
+	return a.Outcome == ReadRejected && a.Code == problem.TooLarge
+}
+func (a Attempt) isCommitTooLarge() bool {
+	return a.Outcome == CommitRejected && a.Code == problem.TooLarge
+}
 func (a Attempt) isMapFull() bool {
 	return a.Outcome == CommitRejected && a.Code == problem.OutOfMemory
 }
@@ -84,5 +91,6 @@ const (
 	RequestError Cause = iota // the error of the attempt's request
 	Contended
 	CommitTooLarge
+	ReadTooLarge
 	LockTimeout
 )

@@ -39,10 +39,11 @@ func (d Decision) isFinal() bool { return d.Verdict == FailProgram || d.Verdict 
 // allModels returns every combination of a width and the flags that rejections read or set, reachable or not.
 func allModels() (all []model) {
 	for width := range Narrowed + 1 {
-		for bits := range 1 << 7 {
+		for bits := range 1 << 8 {
 			plan := Plan{bits&1 != 0, bits&2 != 0, bits&4 != 0}
 			state := State{
 				plan: plan, triedReserve: bits&8 != 0, cannotReserve: bits&16 != 0, hasSwept: bits&32 != 0, rejectsLarge: bits&64 != 0,
+				wasPinned: bits&128 != 0,
 			}
 			all = append(all, model{state, width})
 		}
@@ -59,10 +60,11 @@ func (m *model) rejections() (all []Attempt) {
 
 	for _, outcome := range outcomes {
 		for _, code := range []problem.Code{problem.TooLarge, problem.OutOfMemory, problem.Forbidden} {
-			for bits := range 1 << 4 {
+			for bits := range 1 << 5 {
 				all = append(all, Attempt{
 					Outcome: outcome, Code: code, WritesLarge: bits&8 != 0,
-					WritesManyKeys: bits&1 != 0, ReservationsRejected: bits&2 != 0, ReserveUnclaimed: bits&4 != 0,
+					UsesManyKeys: bits&1 != 0, ReservationsRejected: bits&2 != 0, ReserveUnclaimed: bits&4 != 0,
+					ReadLate: bits&16 != 0, WritesInSteps: true,
 				})
 			}
 		}
@@ -103,7 +105,7 @@ func TestRejections_AlwaysEnd(t *testing.T) {
 		known[m] = length + 1
 		return length + 1
 	}
-	require.Equal(t, 9, longest(model{}), "eight remedies, and then the failure")
+	require.Equal(t, 10, longest(model{}), "nine remedies, and then the failure")
 
 	// No other outcome between two rejections makes a remedy available again.
 	for _, m := range allModels() {

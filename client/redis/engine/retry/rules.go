@@ -39,7 +39,7 @@ var rules = []rule{
 	{
 		// A script that only deletes its KEYS needs no values.
 		name:   "read values lazily",
-		when:   func(f facts) bool { return f.Outcome == ReadRejected && f.isTooLarge() && !f.plan.LazyValues },
+		when:   func(f facts) bool { return f.isReadTooLarge() && !f.plan.LazyValues },
 		remedy: func(s *State) { s.plan.LazyValues = true },
 	},
 	{
@@ -57,6 +57,21 @@ var rules = []rule{
 		verdict: RejectLarge,
 	},
 	{
+		// If it reads everything at one revision, it needs no validation.
+		name:   "pin reader",
+		when:   func(f facts) bool { return f.isCommitTooLarge() && !f.Wrote && f.ReadLate && !f.wasPinned },
+		remedy: func(s *State) { s.isReader, s.wasPinned = true, true },
+	},
+	{
+		// Under the write lock, one condition validates a whole prefix, and most items last for only one command.
+		name: "widen",
+		when: func(f facts) bool {
+			mayShrink := (f.isCommitTooLarge() && !f.PutsTooLarge) || (f.isReadTooLarge() && f.WritesInSteps)
+			return f.Width == Ordinary && (f.Outcome == TooManyKeys || (mayShrink && f.UsesManyKeys))
+		},
+		verdict: Widen,
+	},
+	{
 		// The program may fit a full map although its reservations do not.
 		name:   "stop reserving",
 		when:   func(f facts) bool { return f.Outcome == CommitRejected && f.ReservationsRejected && !f.cannotReserve },
@@ -69,17 +84,19 @@ var rules = []rule{
 		remedy: func(s *State) { s.triedReserve = true },
 	},
 	{
-		// Under the write lock, one condition validates a whole prefix.
-		name: "widen",
-		when: func(f facts) bool {
-			return f.Width == Ordinary && (f.Outcome == TooManyKeys || (f.isTooLarge() && f.WritesManyKeys))
-		},
-		verdict: Widen,
+		name:    "wide commit too large",
+		when:    func(f facts) bool { return f.isCommitTooLarge() && f.Width == Wide },
+		verdict: Narrow, cause: CommitTooLarge,
 	},
 	{
-		name:    "wide commit too large",
-		when:    func(f facts) bool { return f.isTooLarge() && f.Width == Wide },
-		verdict: Narrow, cause: CommitTooLarge,
+		name:    "read too large",
+		when:    facts.isReadTooLarge,
+		verdict: FailProgram, cause: ReadTooLarge,
+	},
+	{
+		name:    "commit too large",
+		when:    facts.isCommitTooLarge,
+		verdict: FailProgram, cause: CommitTooLarge,
 	},
 	{
 		name:    "no remedy",
@@ -129,7 +146,7 @@ var rules = []rule{
 		// Among so many keys, one may expire in every attempt. Only a wide program tolerates that.
 		name: "widen starving program",
 		when: func(f facts) bool {
-			return f.Outcome == Conflict && f.conflicts >= isolatingConflicts && f.WritesManyKeys && f.Width == Ordinary
+			return f.Outcome == Conflict && f.conflicts >= isolatingConflicts && f.UsesManyKeys && f.Width == Ordinary
 		},
 		verdict: Widen,
 	},
