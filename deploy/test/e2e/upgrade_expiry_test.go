@@ -42,12 +42,20 @@ func (u *upgrade) checkExpiringKeys() {
 	}
 }
 
+// openLibrary returns a client of the Go library, which the caller must close.
+func (f *fixture) openLibrary() *understudy.Client {
+	f.t.Helper()
+	monitor := strings.TrimPrefix(f.MonitorURL(), "http://")
+	lib, err := understudy.Open(understudy.Options{Monitors: []string{monitor}, SecretFile: f.SecretFile(), RequestTimeout: requestTimeout})
+	require.NoError(f.t, err)
+	return lib
+}
+
 // checkExpiryAfterUpgrade checks TTLs and locks once the upgrade is finalized.
 func (u *upgrade) checkExpiryAfterUpgrade() {
 	u.t.Helper()
 	monitor := strings.TrimPrefix(u.MonitorURL(), "http://")
-	lib, err := understudy.Open(understudy.Options{Monitors: []string{monitor}, SecretFile: u.SecretFile(), RequestTimeout: requestTimeout})
-	require.NoError(u.t, err)
+	lib := u.openLibrary()
 	defer lib.Close()
 
 	u.mustRun(u.previous.Client, "put", "leased", "2", "--ttl", "1h")
