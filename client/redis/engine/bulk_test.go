@@ -361,6 +361,15 @@ func TestBulkDeletion_HasManyShortRuns(t *testing.T) {
 	})
 }
 
+func TestBulkDeletion_RunsOnce(t *testing.T) {
+	testsize.FullOnly(t)
+	redistest.Run(t, func(f *redistest.Fixture) {
+		keys := fillKeys(f, engine.MaxRequestKeys+1)
+		require.Equal(t, fmt.Sprint(len(keys)), f.Connect().Call(withKeys("DEL", keys)...))
+		require.EqualValues(t, 1, f.Reads.Load(), "only the wide run takes a snapshot")
+	})
+}
+
 // The index has no memory for the keys.
 func TestBulkDeletion_ReadsUncoveredKeysTogether(t *testing.T) {
 	testsize.FullOnly(t)

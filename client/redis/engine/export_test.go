@@ -15,7 +15,7 @@ const (
 	WatchLingerTime    = watchLingerTime
 	MaxDeliveryTime    = maxDeliveryTime
 	MaxRoundWrites     = maxRoundWrites
-	MaxRoundItems      = maxRoundItems
+	MaxRequestKeys     = maxRequestKeys
 	MaxRanges          = maxRanges
 	MaxMergedOps       = maxMergedOps
 	MaxMergedReadTime  = maxMergedReadTime
