@@ -33,11 +33,11 @@ func reserveShareOf(accesses []itemAccess) reserveShare {
 	share := wholeReserve
 	for _, a := range accesses {
 		it := a.item
-		if it.writes == a.before.writes || strings.HasPrefix(it.Key, redisformat.MessagePrefix) {
+		if it.writes == a.before().writes || strings.HasPrefix(it.Key, redisformat.MessagePrefix) {
 			continue
 		}
 
-		before, after := a.before.Collection(), it.Collection()
+		before, after := a.before().Collection(), it.Collection()
 		shrank := before != nil && (after == nil || after.Len() < before.Len())
 		switch {
 		case shrank && (before.Type() == collection.TypeList || before.Type() == collection.TypeSortedSet):
@@ -86,7 +86,7 @@ func isBookkeeping(a itemAccess) bool {
 	name := strings.TrimPrefix(a.item.Key, redisformat.FolderOf(a.item.Key).KeyPrefix())
 	for _, k := range bookkeepingKeys {
 		if name == k.name || (k.isPrefix && strings.HasPrefix(name, k.name)) {
-			return a.before.Exists || !k.isJob
+			return a.before().Exists || !k.isJob
 		}
 	}
 	return false

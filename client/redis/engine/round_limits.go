@@ -38,12 +38,12 @@ func (u *roundUsage) charge(x *execution, accesses []itemAccess) {
 
 // overhead estimates the bytes that a write adds to the commit or the undo log, beyond what [execution.written] counts.
 func (a itemAccess) overhead() int {
-	if a.item.writes == a.before.writes {
+	if a.item.writes == a.before().writes {
 		return 0
 	}
 
-	bytes := kv.EntryCost + len(a.item.Key) + len(a.before.newValue.Text)
-	if c := a.item.Collection(); c != nil && a.before.writes == 0 {
+	bytes := kv.EntryCost + len(a.item.Key) + len(a.before().newValue.Text)
+	if c := a.item.Collection(); c != nil && a.before().writes == 0 {
 		bytes += int(min(c.Bytes(), int64(collection.DefaultGeometry.InlineBytes)))
 	}
 	return bytes

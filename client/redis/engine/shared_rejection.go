@@ -70,13 +70,13 @@ func demandOf(p *Program, accesses []itemAccess) demand {
 	d := demand{reserveShare: reserveShareOf(accesses)}
 	for _, a := range accesses {
 		it := a.item
-		if it.writes == a.before.writes {
+		if it.writes == a.before().writes {
 			continue
 		}
 
 		// Pops and messages may use the whole reserve, and a cache evicts a large value instead of rejecting it.
 		isExempt := p.pops || p.large.isWriting || strings.HasPrefix(it.Key, redisformat.MessagePrefix)
-		if a.before.Exists || !it.Exists || isExempt {
+		if a.before().Exists || !it.Exists || isExempt {
 			return demand{writes: true}
 		}
 
