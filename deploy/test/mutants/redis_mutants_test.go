@@ -93,6 +93,21 @@ func TestRedisInvariantMutants(t *testing.T) {
 		mutant.One("no write depends on a read lease", redisEngine+"/commit.go", "r.snapshot.allowsReadLease &&", "false &&"))
 }
 
+// TestRedisBulkMutants covers the programs whose keys exceed a request.
+func TestRedisBulkMutants(t *testing.T) {
+	const bulk = redisEngine + "/bulk.go"
+
+	caughtBy(t, redisEngine, "TestBulkRead_",
+		mutant.One("a part omits later values", bulk, " || stored.version.revision > s.revision", ""),
+		mutant.One("a part includes deleted keys", bulk, "!stored.exists || ", ""),
+		mutant.One("a part omits later keys", bulk, "if r.existenceOnly {", "if false {"),
+		mutant.One("a later deadline is validated", bulk, "stored.expires && res.Seq != s.seq", "false"),
+		mutant.One("the parts share a clock", bulk, "result.Expiry.Now = now", ""),
+		mutant.One("due keys are deleted first", redisEngine+"/snapshot.go", "s.isPinned = true", ""))
+	caughtBy(t, redisEngine, "TestBulkCommit_DetectsOtherProtocols",
+		mutant.One("a summary covers all keys", redisEngine+"/wide.go", "kv.After(next.Key)", "next.Key"))
+}
+
 // TestRedisWriteLockMutants covers the rules of the engine's write lock.
 func TestRedisWriteLockMutants(t *testing.T) {
 	// The lock stops all other Redis writes.
@@ -184,7 +199,7 @@ func TestRedisSharedRejectionMutants(t *testing.T) {
 		mutant.One("a smaller write is tried", file, "d.createdBytes < r.rejected.createdBytes", "d.createdBytes == 0"),
 		mutant.One("a write with a larger share is tried", file, " || d.reserveShare > r.rejected.reserveShare", ""),
 		mutant.One("a wide program ends the rejection", file, "p.isWide()", "false"),
-		mutant.One("an overwrite is tried", file, "a.before.Exists || ", ""),
+		mutant.One("an overwrite is tried", file, "a.before().Exists || ", ""),
 		mutant.One("another write ends the rejection", file, "r.err = nil", "return nil"))
 }
 
@@ -193,7 +208,7 @@ func TestRedisContentionMutants(t *testing.T) {
 		mutant.One("the first conflict reserves", redisEngine+"/commit.go", "b.guessContended(r.snapshot.items)", ""),
 		mutant.One("no pause follows a conflict", redisEngine+"/committer.go", ", c.hasCommitted:", ":"),
 		mutant.One("a starving program runs alone", redisRetry+"/rules.go", "f.conflicts >= isolatingConflicts && !f.plan.Alone", "false"),
-		mutant.One("it becomes wide if it has many keys", redisEngine+"/commit.go", "wrote && b.usedManyKeys()", "false"),
+		mutant.One("it becomes wide if it has many keys", redisEngine+"/commit.go", "UsesManyKeys: b.usedManyKeys(),", ""),
 		mutant.One("a full map's script takes the lock", redisRetry+"/retry.go", "s.cannotReserve && s.conflicts >= starvedConflicts", "false"),
 		mutant.One("it does not wait for a rejected lock", redisEngine+"/lock.go", "(err):\n\t\tr.countLockAttempt()", "(err):"),
 		mutant.One("only that program fails", redisRetry+"/rules.go", "FailProgram, cause: Contended", "ReturnBatch, cause: Contended"))
