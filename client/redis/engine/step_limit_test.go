@@ -129,3 +129,17 @@ func TestWork_CountsSubscriptions(t *testing.T) {
 		require.Equal(f.T, "2", c.Do("PUBLISH 1 hello"))
 	})
 }
+
+// Together, the operands have more members than a program may hold.
+func TestUnion_HoldsOnlyNewMembers(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		member := strings.Repeat("m", 500_000)
+		c.Call("SADD", "set", member)
+		c.Call("ZADD", "sorted", "2", member)
+
+		require.Equal(f.T, "1", c.Do("SUNIONSTORE all"+strings.Repeat(" set", 40)))
+		require.Equal(f.T, "1", c.Do("ZUNIONSTORE sums 80"+strings.Repeat(" set sorted", 40)))
+		require.Equal(f.T, `"120"`, c.Call("ZSCORE", "sums", member))
+	})
+}
