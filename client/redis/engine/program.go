@@ -23,6 +23,7 @@ type Program struct {
 	watched   WatchSet
 	hasFailed bool        // the reply is final, and the program has no effect
 	isCostly  bool        // its latest execution reached costlyBytes
+	isLong    bool        // its latest execution reached longSteps
 	width     retry.Width // see wide.go
 	wideErr   error       // why it was narrowed, if so
 	large     largeState

@@ -22,6 +22,9 @@ const (
 	costlyKeys = 1000
 )
 
+// longSteps is the work that fills a round. Repeating that much after a conflict delays the proxy's other programs too.
+const longSteps = int64(maxRoundTime / time.Nanosecond)
+
 // Cost describes how long a program has kept the proxy's other programs waiting.
 type Cost struct {
 	Time    time.Duration // over all its executions; 0 for a program that does little work
@@ -52,6 +55,7 @@ func (x *execution) chargeTime() {
 	if x.steps >= costlySteps || x.lateReads >= costlyReads {
 		x.program.Cost.Time += x.elapsed - x.longestRead
 	}
+	x.program.isLong = x.steps >= longSteps
 	x.program.isCostly = x.program.isWide() || int64(x.bytes)+x.written >= costlyBytes
 }
 
