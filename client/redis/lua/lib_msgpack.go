@@ -3,6 +3,7 @@ package lua
 import (
 	"errors"
 	"math"
+	"unsafe"
 
 	"github.com/tinylib/msgp/msgp"
 )
@@ -98,7 +99,8 @@ func msgpackUnpack(c Call, limit, offset int) {
 		limit = math.MaxInt
 	}
 
-	d := &msgpackDecoder{Call: c, rest: msgp.UnsafeBytes(text[offset:])} // It only reads them.
+	// The decoder only reads the bytes. Copying them for each call would make a loop over the values quadratic.
+	d := &msgpackDecoder{Call: c, rest: unsafe.Slice(unsafe.StringData(text), len(text))[offset:]}
 	for count := 0; count < limit && len(d.rest) > 0; count++ {
 		c.returnOneOfMany(d.decode(0))
 	}
