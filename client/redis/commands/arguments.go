@@ -92,9 +92,16 @@ func (w *words) expect(option string) { engine.Check(w.accept(option), resp.Repl
 
 func (w *words) expectEnd() { engine.Check(len(*w) == 0, resp.ReplySyntaxError) }
 
+// keyword returns an argument in upper case, to compare it with the names of options. It cuts one that is longer than any
+// of them, because converting text that is not ASCII takes far longer than an argument is charged for.
+func keyword(text string) string {
+	const maxBytes = 32
+	return strings.ToUpper(text[:min(len(text), maxBytes)])
+}
+
 // timeoutArg parses a timeout in seconds.
-func timeoutArg(text string) time.Duration {
-	seconds, _ := longDoubleArg(text, "ERR timeout is not a float or out of range").Float64()
+func timeoutArg(c *engine.Call, text string) time.Duration {
+	seconds, _ := longDoubleArg(c, text, "ERR timeout is not a float or out of range").Float64()
 	return millisecondsTimeout(math.Ceil(seconds * 1000))
 }
 

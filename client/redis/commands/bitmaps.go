@@ -17,7 +17,7 @@ func keysAfterOperator(args []string) []string { return args[2:] }
 // BITOP AND|OR|XOR destination key [key ...]
 // BITOP NOT destination key
 func bitop(c *engine.Call) resp.Reply {
-	operator := strings.ToUpper(c.Args[1])
+	operator := keyword(c.Args[1])
 	destination, sources := c.Items[0], c.Items[1:]
 	engine.Check(slices.Contains([]string{"AND", "OR", "XOR", "NOT"}, operator), resp.ReplySyntaxError)
 	engine.Check(operator != "NOT" || len(sources) == 1, "ERR BITOP NOT must be called with a single source key.")
@@ -40,9 +40,6 @@ func bitop(c *engine.Call) resp.Reply {
 	}
 	for _, it := range sources {
 		c.Spend(int64(size))
-		if c.Err() != nil {
-			engine.Raise(nil) // The execution has the error.
-		}
 		combineBits(operator, result, it.Peek())
 	}
 

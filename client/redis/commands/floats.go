@@ -36,18 +36,13 @@ var (
 )
 
 // longDoubleArg parses a number, or raises rejection.
-func longDoubleArg(text string, rejection resp.ErrorReply) *big.Float {
+func longDoubleArg(c *engine.Call, text string, rejection resp.ErrorReply) *big.Float {
+	const parseSteps, digitSteps = 2000, 50
+
+	c.Spend(int64(parseSteps + digitSteps*min(len(text), maxLongDoubleText)))
 	n := parseLongDouble(text)
 	engine.Check(n != nil, rejection)
 	return n
-}
-
-// addendArg is like [longDoubleArg], but counts the work.
-func addendArg(c *engine.Call, text string, rejection resp.ErrorReply) *big.Float {
-	const parseSteps, digitSteps = 1000, 50
-
-	c.Spend(int64(parseSteps + digitSteps*min(len(text), maxLongDoubleText)))
-	return longDoubleArg(text, rejection)
 }
 
 // addFloats returns the sum of two numbers as Redis prints it.
@@ -96,16 +91,48 @@ func parseLongDouble(text string) *big.Float {
 }
 
 // parseDouble accepts what C's strtod does, except NaN. isInRange is false if n has been rounded to zero or an infinity.
-func parseDouble(text string) (n float64, isInRange, ok bool) {
-	if strings.ContainsAny(text, "xX") && !strings.ContainsAny(text, "pP") {
-		text += "p0"
+func parseDouble(c *engine.Call, text string) (n float64, isInRange, ok bool) {
+	exponentLetters := "eE"
+	if strings.ContainsAny(text, "xX") {
+		exponentLetters = "pP"
+		if !strings.ContainsAny(text, exponentLetters) {
+			text += "p0"
+		}
 	}
 
 	n, err := strconv.ParseFloat(text, 64)
+	mantissa := text
+	if i := strings.IndexAny(text, exponentLetters); i >= 0 {
+		mantissa = text[:i]
+	}
+	isInRange = err == nil && (n != 0 || strings.Trim(mantissa, "+-.0xX") == "")
+	c.Spend(doubleSteps(text, n, isInRange))
+
 	if errors.Is(err, strconv.ErrSyntax) || math.IsNaN(n) || strings.Contains(text, "_") {
 		return 0, false, false
 	}
+	return n, isInRange, true
+}
 
-	hasUnderflowed := n == 0 && strings.Trim(text, "+-.0") != "" && !zeroSyntax.MatchString(text)
-	return n, err == nil && !hasUnderflowed, true
+// doubleSteps returns the work of parsing text as n. For many digits, and at the ends of the range, package strconv may fall
+// back to arbitrary precision, which passes over the digits again for every few units of the binary exponent.
+func doubleSteps(text string, n float64, isInRange bool) int64 {
+	const (
+		maxFastDigits, maxSlowDigits = 19, 800
+		maxExponent                  = 1074
+		smallestNormal               = 0x1p-1022
+
+		byteSteps, exponentSteps, digitsPerStep = 8, 10, 16
+	)
+
+	_, exponent := math.Frexp(n)
+	switch {
+	case !isInRange:
+		exponent = maxExponent
+	case len(text) <= maxFastDigits && math.Abs(n) >= smallestNormal:
+		exponent = 0
+	}
+
+	stepsPerUnit := exponentSteps + min(len(text), maxSlowDigits)/digitsPerStep
+	return byteSteps*int64(len(text)) + int64(max(exponent, -exponent)*stepsPerUnit)
 }

@@ -36,9 +36,12 @@ const (
 	distanceSteps = 1500
 )
 
+// coverSteps is the work of finding the cells that a search must scan.
+const coverSteps = 2000
+
 // parsePoint consumes a longitude and a latitude.
-func parsePoint(args *words) geo.Point {
-	p := geo.Point{Longitude: scoreArg(args.next(), replyNotFloat), Latitude: scoreArg(args.next(), replyNotFloat)}
+func parsePoint(c *engine.Call, args *words) geo.Point {
+	p := geo.Point{Longitude: scoreArg(c, args.next(), replyNotFloat), Latitude: scoreArg(c, args.next(), replyNotFloat)}
 	if !p.IsValid() {
 		pair := fmt.Sprintf("%f,%f", p.Longitude, p.Latitude)
 		engine.Raise(resp.Errorf("invalid longitude,latitude pair %s", strings.ToLower(strings.ReplaceAll(pair, "+", ""))))
@@ -46,11 +49,11 @@ func parsePoint(args *words) geo.Point {
 	return p
 }
 
-var metersPerUnit = map[string]float64{"m": 1, "km": 1000, "ft": 0.3048, "mi": 1609.34}
+var metersPerUnit = map[string]float64{"M": 1, "KM": 1000, "FT": 0.3048, "MI": 1609.34}
 
 // unitArg returns the length of a unit in meters.
 func unitArg(text string) float64 {
-	meters, found := metersPerUnit[strings.ToLower(text)]
+	meters, found := metersPerUnit[keyword(text)]
 	engine.Check(found, "ERR unsupported unit provided. please use M, KM, FT, MI")
 	return meters
 }
@@ -85,7 +88,7 @@ func geoadd(c *engine.Call) resp.Reply {
 
 	var members []collection.Member
 	for len(args) > 0 {
-		score := parsePoint(&args).Score()
+		score := parsePoint(c, &args).Score()
 		members = append(members, collection.Member{Name: args.next(), Score: score})
 	}
 	return o.add(c, members)

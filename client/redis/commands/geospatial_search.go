@@ -49,13 +49,13 @@ func geosearch(c *engine.Call) resp.Reply {
 			s.centerOn(args.next())
 			fromMember = true
 		case !fromMember && len(args) > 2 && args.accept("FROMLONLAT"):
-			s.area.Center = parsePoint(&args)
+			s.area.Center = parsePoint(c, &args)
 			fromPoint = true
 		case !s.area.IsBox && len(args) > 2 && args.accept("BYRADIUS"):
-			s.parseRadius(&args)
+			s.parseRadius(c, &args)
 			byRadius = true
 		case !byRadius && len(args) > 3 && args.accept("BYBOX"):
-			s.parseBox(&args)
+			s.parseBox(c, &args)
 		case s.stores && args.accept("STOREDIST"):
 			s.storesDistance = true
 		default:
@@ -79,8 +79,8 @@ func geosearch(c *engine.Call) resp.Reply {
 func georadius(c *engine.Call) resp.Reply {
 	s := newGeoSearch(c)
 	args := words(c.Args[2:])
-	s.area.Center = parsePoint(&args)
-	s.parseRadius(&args)
+	s.area.Center = parsePoint(c, &args)
+	s.parseRadius(c, &args)
 	s.parseRadiusOptions(args)
 	return s.run(c)
 }
@@ -90,7 +90,7 @@ func georadiusbymember(c *engine.Call) resp.Reply {
 	s := newGeoSearch(c)
 	s.centerOn(c.Args[2])
 	if args := words(c.Args[3:]); s.source.Len() > 0 { // Redis accepts any radius for a missing key.
-		s.parseRadius(&args)
+		s.parseRadius(c, &args)
 	}
 	s.parseRadiusOptions(c.Args[5:])
 	return s.run(c)
@@ -117,17 +117,17 @@ func (s *geoSearch) centerOn(name string) {
 	s.area.Center = geo.FromScore(score)
 }
 
-func (s *geoSearch) parseRadius(args *words) {
-	radius := scoreArg(args.next(), "ERR need numeric radius")
+func (s *geoSearch) parseRadius(c *engine.Call, args *words) {
+	radius := scoreArg(c, args.next(), "ERR need numeric radius")
 	engine.Check(radius >= 0, "ERR radius cannot be negative")
 
 	s.unit = unitArg(args.next())
 	s.area.HalfWidth, s.area.HalfHeight = radius*s.unit, radius*s.unit
 }
 
-func (s *geoSearch) parseBox(args *words) {
-	width := scoreArg(args.next(), "ERR need numeric width")
-	height := scoreArg(args.next(), "ERR need numeric height")
+func (s *geoSearch) parseBox(c *engine.Call, args *words) {
+	width := scoreArg(c, args.next(), "ERR need numeric width")
+	height := scoreArg(c, args.next(), "ERR need numeric height")
 	engine.Check(width >= 0 && height >= 0, "ERR height or width cannot be negative")
 
 	s.unit = unitArg(args.next())
@@ -204,6 +204,7 @@ func (s *geoSearch) run(c *engine.Call) resp.Reply {
 // scan iterates over the members in the area, cell by cell.
 func (s *geoSearch) scan(c *engine.Call) iter.Seq[geoMatch] {
 	return func(yield func(geoMatch) bool) {
+		c.Spend(coverSteps)
 		for _, cell := range s.area.Cover() {
 			span := collection.Span{From: s.source.CountBelow(cell.From, false), To: s.source.CountBelow(cell.To, false)}
 			for m := range s.source.Range(span) {

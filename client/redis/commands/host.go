@@ -17,12 +17,11 @@ import (
 // Host is the state of the proxy that commands report. It must be safe for concurrent use.
 type Host interface {
 	// Info returns the named sections of INFO, or the default ones if none is named. db is the selected database.
-	Info(db engine.Database, sections []string) (string, error)
+	// Unless mayWait is true, it makes no request to the cluster.
+	Info(db engine.Database, sections []string, mayWait bool) (string, error)
 	// Settings returns the settings of CONFIG GET by name. db is the selected database.
 	Settings(db engine.Database) map[string]string
-	// Receivers returns the number of this proxy's subscriptions, including patterns, that cover a channel.
-	Receivers(channel presence.Record) int
-	// Subscribers returns the number of this proxy's subscriptions to exactly that channel.
+	// Subscribers returns the number of this proxy's subscriptions to exactly that channel or pattern.
 	Subscribers(channel presence.Record) int
 	// Topics returns the channels or patterns of one kind that have subscribers on this proxy, in any order.
 	Topics(presence.Kind) []string
@@ -53,10 +52,14 @@ type hostCommands struct{ Host }
 
 // INFO [section ...]
 func (h hostCommands) info(c *engine.Call) resp.Reply {
-	text, err := h.Info(c.Database(), c.Args[1:])
+	const infoSteps, byteSteps = 100_000, 10
+
+	text, err := h.Info(c.Database(), c.Args[1:], !c.IsInProgram())
 	if err != nil {
 		engine.Raise(resp.ReplyForError(err))
 	}
+
+	c.Spend(infoSteps + byteSteps*int64(len(text)))
 	return resp.Verbatim{Format: "txt", Text: text}
 }
 
@@ -71,11 +74,19 @@ func (h hostCommands) config(c *engine.Call) resp.Reply {
 		return resp.WrongArity("config|get")
 	}
 
+	const settingsSteps, lowerCaseSteps = 3000, 20
+
+	c.Spend(settingsSteps)
+	var patterns []string
+	for _, pattern := range c.Args[2:] {
+		c.Spend(lowerCaseSteps * int64(len(pattern)))
+		patterns = append(patterns, strings.ToLower(pattern))
+	}
+
 	settings := h.Settings(c.Database())
 	var reply resp.MapReply
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		matches := func(pattern string) bool { return engine.MatchGlob(strings.ToLower(pattern), name) }
-		if slices.ContainsFunc(c.Args[2:], matches) {
+		if slices.ContainsFunc(patterns, func(pattern string) bool { return c.MatchGlob(pattern, name) }) {
 			reply = append(reply, name, settings[name])
 		}
 	}

@@ -71,10 +71,6 @@ func mergeSketches(c *engine.Call, sketch *hyperloglog.Sketch) {
 		}
 
 		c.Spend(sketchSteps)
-		if c.Err() != nil {
-			engine.Raise(nil) // The execution has the error.
-		}
-
 		err := sketch.Merge(it.Peek())
 		engine.Check(!errors.Is(err, hyperloglog.ErrInvalid), "WRONGTYPE Key is not a valid HyperLogLog string value.")
 		engine.Check(err == nil, "INVALIDOBJ Corrupted HLL object detected")

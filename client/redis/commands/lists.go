@@ -131,7 +131,7 @@ func move(c *engine.Call, from, to end) resp.Reply {
 }
 
 func moveOrBlock(c *engine.Call, from, to end) resp.Reply {
-	timeout := timeoutArg(c.Args[len(c.Args)-1])
+	timeout := timeoutArg(c, c.Args[len(c.Args)-1])
 	if !c.Items[0].Exists {
 		c.Block(c.Items[:1], collection.TypeList, timeout)
 	}

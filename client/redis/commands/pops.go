@@ -59,7 +59,7 @@ func (f popFamily) parseEnd(word string) end {
 // BLPOP|BRPOP|BZPOPMIN|BZPOPMAX key [key ...] timeout
 func (f popFamily) popOneOrBlock(e end) func(*engine.Call) resp.Reply {
 	return func(c *engine.Call) resp.Reply {
-		timeout := timeoutArg(c.Args[len(c.Args)-1])
+		timeout := timeoutArg(c, c.Args[len(c.Args)-1])
 		key := firstExisting(c)
 		if key < 0 {
 			c.Block(c.Items, f.kind, timeout)
@@ -80,7 +80,7 @@ func (f popFamily) popMany(c *engine.Call) resp.Reply {
 // BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]
 func (f popFamily) popManyOrBlock(c *engine.Call) resp.Reply {
 	e, count := f.parseMany(c.Args[2:])
-	timeout := timeoutArg(c.Args[1])
+	timeout := timeoutArg(c, c.Args[1])
 	if firstExisting(c) < 0 {
 		c.Block(c.Items, f.kind, timeout)
 	}

@@ -2,7 +2,6 @@ package commands
 
 import (
 	"slices"
-	"strings"
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/presence"
@@ -17,9 +16,14 @@ func (h hostCommands) publish(c *engine.Call) resp.Reply {
 	channel := presence.Record{Kind: presence.Channel, Name: c.Args[1]}
 	c.Publish(channel, c.Args[2])
 
-	receivers := h.Receivers(channel) + c.Peers().Count(channel)
+	receivers := h.Subscribers(channel) + c.Peers().Count(channel)
+	for _, pattern := range h.Topics(presence.Pattern) {
+		if c.MatchGlob(pattern, channel.Name) {
+			receivers += h.Subscribers(presence.Record{Kind: presence.Pattern, Name: pattern})
+		}
+	}
 	for pattern, count := range c.Peers().All(presence.Pattern) {
-		if engine.MatchGlob(pattern, channel.Name) {
+		if c.MatchGlob(pattern, channel.Name) {
 			receivers += count
 		}
 	}
@@ -39,7 +43,7 @@ func (h hostCommands) spublish(c *engine.Call) resp.Reply {
 // PUBSUB NUMSUB|SHARDNUMSUB [channel ...]
 // PUBSUB NUMPAT
 func (h hostCommands) pubsub(c *engine.Call) resp.Reply {
-	switch subcommand := strings.ToUpper(c.Args[1]); {
+	switch subcommand := keyword(c.Args[1]); {
 	case subcommand == "NUMPAT" && len(c.Args) == 2:
 		return int64(len(h.allTopics(c, presence.Pattern)))
 	case subcommand == "NUMSUB":

@@ -26,7 +26,7 @@ func sortCommands() []engine.Command {
 func sortKeys(args []string) []string {
 	keys := args[1:2]
 	for i := 2; i < len(args)-1; i++ {
-		switch strings.ToUpper(args[i]) {
+		switch keyword(args[i]) {
 		case "STORE":
 			i++
 			keys = []string{args[1], args[i]}
@@ -161,7 +161,7 @@ func (o sortOptions) sort(c *engine.Call, elements []string) []string {
 			w.score = float64(resp.BoolReply(exists)) // A missing weight precedes even an empty one.
 			w.text = text
 		} else {
-			w.score = parseSortScore(text)
+			w.score = parseSortScore(c, text)
 			w.text = w.element
 		}
 
@@ -187,12 +187,12 @@ func (o sortOptions) sort(c *engine.Call, elements []string) []string {
 }
 
 // parseSortScore parses a weight as a C string, so an empty one is 0, and spaces may precede the number.
-func parseSortScore(text string) float64 {
+func parseSortScore(c *engine.Call, text string) float64 {
 	text, _, _ = strings.Cut(text, "\x00")
 	if text == "" {
 		return 0
 	}
-	return scoreArg(strings.TrimLeft(text, " \t\n\v\f\r"), "ERR One or more scores can't be converted into double")
+	return scoreArg(c, strings.TrimLeft(text, " \t\n\v\f\r"), "ERR One or more scores can't be converted into double")
 }
 
 // results returns the values of all GET patterns for each element, or the elements if there is no pattern.

@@ -56,8 +56,8 @@ func sortedSetCommands() []engine.Command {
 
 var sortedSetPops = popFamily{kind: collection.TypeSortedSet, headName: "MIN", tailName: "MAX", pop: popMembers}
 
-func scoreArg(text string, rejection resp.ErrorReply) float64 {
-	score, isInRange, ok := parseDouble(text)
+func scoreArg(c *engine.Call, text string, rejection resp.ErrorReply) float64 {
+	score, isInRange, ok := parseDouble(c, text)
 	engine.Check(ok && isInRange, rejection)
 	return score
 }
@@ -121,7 +121,7 @@ type addOptions struct {
 }
 
 // parse parses the arguments after the key.
-func (o *addOptions) parse(args words) (members []collection.Member) {
+func (o *addOptions) parse(c *engine.Call, args words) (members []collection.Member) {
 	for isOption := true; isOption; {
 		switch {
 		case args.accept("NX"):
@@ -148,7 +148,7 @@ func (o *addOptions) parse(args words) (members []collection.Member) {
 	engine.Check(!o.increments || len(args) == 2, "ERR INCR option supports a single increment-element pair")
 
 	for pair := range slices.Chunk(args, 2) {
-		members = append(members, collection.Member{Name: pair[1], Score: scoreArg(pair[0], replyNotFloat)})
+		members = append(members, collection.Member{Name: pair[1], Score: scoreArg(c, pair[0], replyNotFloat)})
 	}
 	return members
 }
@@ -189,7 +189,7 @@ func (o *addOptions) add(c *engine.Call, members []collection.Member) resp.Reply
 // ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]
 // ZINCRBY key increment member
 func zadd(c *engine.Call, o addOptions) resp.Reply {
-	members := o.parse(c.Args[2:])
+	members := o.parse(c, c.Args[2:])
 	return o.add(c, members)
 }
 
@@ -322,7 +322,7 @@ func (k rangeKind) resolve(c *engine.Call, key int, low, high string) (collectio
 	if k == byName {
 		parse = parseNameBound
 	}
-	from, to := parse(low, head), parse(high, tail)
+	from, to := parse(c, low, head), parse(c, high, tail)
 	z := c.OpenSortedSet(key)
 	return z, collection.Span{From: from(z), To: to(z)}
 }
@@ -330,15 +330,15 @@ func (k rangeKind) resolve(c *engine.Call, key int, low, high string) (collectio
 // bound returns the number of members before a range's bound.
 type bound func(collection.SortedSet) int
 
-func parseScoreBound(text string, e end) bound {
+func parseScoreBound(c *engine.Call, text string, e end) bound {
 	text, isExclusive := strings.CutPrefix(text, "(")
-	score, _, ok := parseDouble(strings.TrimLeft(cmp.Or(resp.BeforeZero(text), "0"), " \t\n\v\f\r"))
+	score, _, ok := parseDouble(c, strings.TrimLeft(cmp.Or(resp.BeforeZero(text), "0"), " \t\n\v\f\r"))
 	engine.Check(ok, "ERR min or max is not a float")
 
 	return func(z collection.SortedSet) int { return z.CountBelow(score, isExclusive == (e == head)) }
 }
 
-func parseNameBound(text string, e end) bound {
+func parseNameBound(_ *engine.Call, text string, e end) bound {
 	switch text {
 	case "-":
 		return func(collection.SortedSet) int { return 0 }

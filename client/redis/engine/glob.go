@@ -25,10 +25,21 @@ func (c *Call) Matcher(pattern string) func(name string) bool {
 	if err := checkPattern(pattern); err != nil {
 		Raise(resp.ReplyForError(err))
 	}
-	return func(name string) bool { return pattern == "*" || c.execution.matchGlob(pattern, name) }
+	return func(name string) bool { return pattern == "*" || c.MatchGlob(pattern, name) }
 }
 
-// matchGlob is like [MatchGlob], but counts toward the program's work, because a pattern can be slow.
+// MatchGlob is like the function [MatchGlob], but counts toward the program's work, because a pattern can be slow.
+func (c *Call) MatchGlob(pattern, name string) bool {
+	if c.execution == nil {
+		return MatchGlob(pattern, name)
+	}
+
+	matches := c.execution.matchGlob(pattern, name)
+	c.Spend(recordSteps)
+	return matches
+}
+
+// matchGlob is like [Call.MatchGlob], but returns false instead of raising an error.
 func (x *execution) matchGlob(pattern, name string) bool {
 	return x.err == nil && matchMetered(pattern, name, func(bytes int) bool {
 		x.spend(int64(bytes) * matchSteps)

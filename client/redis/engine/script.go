@@ -9,6 +9,7 @@ import "understudy.example/client/redis/resp"
 func (c *Call) Invoke(cmd *Command, args []string, db Database) resp.Reply {
 	inner, rejection := NewCall(cmd, args, db)
 	if rejection != nil {
+		c.Spend(inner.baseSteps(rejection))
 		return rejection
 	}
 	inner.isInvoked = true

@@ -10,10 +10,12 @@ const (
 
 	commandSteps   = 300
 	keySteps       = 100
-	elementSteps   = 100  // an argument, or an element of a result
-	rejectionSteps = 1000 // a panic and its recovery
-	matchSteps     = 4    // a byte of a glob pattern
-	recordSteps    = 20   // a presence record of another proxy
+	elementSteps   = 100    // an argument, or an element of a result
+	rejectionSteps = 1000   // a panic and its recovery
+	openSteps      = 300    // of a collection
+	readSteps      = 10_000 // a request to the cluster
+	matchSteps     = 4      // a byte of a glob pattern
+	recordSteps    = 20     // a presence record of another proxy, or the start of a match
 
 	copiedBytesPerStep = 4 // into new memory
 	movedBytesPerStep  = 32
@@ -55,9 +57,19 @@ func (x *execution) raiseIfAborted() {
 	}
 }
 
-// Spend counts steps of work, of about a nanosecond each. Beyond the program's budget, [Call.Err] returns an error. A data
-// command needs it only for work that is not proportional to its arguments, the elements it visits and the memory it holds.
-func (c *Call) Spend(steps int64) { c.execution.spend(steps) }
+// Spend counts steps of work, of about a nanosecond each. A data command needs it only for work that is not proportional to
+// its arguments, the elements it visits and the memory it holds. Beyond the program's budget, it ends a data command, but a
+// script must check [Call.Err]. Outside a program, it does nothing.
+func (c *Call) Spend(steps int64) {
+	if c.execution == nil {
+		return
+	}
+
+	c.execution.spend(steps)
+	if !c.Command.IsScript {
+		c.execution.raiseIfAborted()
+	}
+}
 
 // baseSteps returns the work of dispatching a data command that has returned r, and of reading its arguments.
 func (c *Call) baseSteps(r resp.Reply) int64 {

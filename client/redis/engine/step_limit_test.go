@@ -143,3 +143,60 @@ func TestUnion_HoldsOnlyNewMembers(t *testing.T) {
 		require.Equal(f.T, `"120"`, c.Call("ZSCORE", "sums", member))
 	})
 }
+
+// Each command allocates little, but takes long for its size. The budget allows a hundred ordinary ones.
+func TestWork_CountsComputation(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Engine.SetMaxSteps(2e5)
+		c := f.Connect()
+		c.Do("GEOADD places 0 0 origin")
+		subscriber := f.Connect()
+		subscriber.Do("PSUBSCRIBE *" + strings.Repeat("a", 100) + "b")
+
+		repeat := func(command string) string {
+			c.Do("MULTI")
+			c.Do(slices.Repeat([]string{command}, 40)...)
+			return c.Do("EXEC")
+		}
+
+		require.NotEqual(f.T, replyTooMuchWork, repeat("ZCOUNT places 0 1"))
+		for _, command := range []string{
+			"GEOSEARCH places FROMLONLAT 0 0 BYRADIUS 5e-324 m",
+			"ZCOUNT places 5e-324 1",
+			"BLPOP list 0." + strings.Repeat("0", 1000),
+			"PUBLISH " + strings.Repeat("a", 1000) + " hello",
+			"CONFIG GET [" + strings.Repeat("z", 1000) + "]",
+		} {
+			require.Equal(f.T, replyTooMuchWork, repeat(command), command)
+		}
+	})
+}
+
+func TestWork_CountsInfo(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Engine.SetMaxSteps(1e6)
+		c := f.Connect()
+		require.Contains(f.T, c.Do("SET a 1", "INFO keyspace"), "db0:keys=1")
+
+		// A program reports the last count, because others would wait for its request.
+		const script = `local text; for i = 1, 5 do text = redis.call('info', 'keyspace') end; return text`
+		reads := f.Reads.Load()
+		require.Contains(f.T, c.Call("EVAL", script, "0"), "db0:keys=1")
+		require.Less(f.T, f.Reads.Load(), reads+5)
+
+		require.Equal(f.T, replyTooMuchWork, c.Do(`EVAL "for i = 1, 20 do redis.call('info') end" 0`))
+	})
+}
+
+// The proxy that wrote the list has its pages in its cache, and so needs less work.
+func TestWork_CountsFetchedPages(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		cold := f.AddProxy(0)
+		f.Connect().Call("EVAL", "for i = 1, 30 do redis.call('rpush', 'list', ('a'):rep(1e5)) end", "0")
+
+		f.Engine.SetMaxSteps(3e5)
+		cold.Engine.SetMaxSteps(3e5)
+		require.Equal(f.T, "nil", f.Connect().Do("LPOS list b"))
+		require.Equal(f.T, replyTooMuchWork, cold.Connect().Do("LPOS list b"))
+	})
+}

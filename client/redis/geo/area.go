@@ -77,12 +77,10 @@ func (a Area) estimateLevel() int {
 	if a.IsBox {
 		radius = math.Hypot(a.HalfWidth, a.HalfHeight)
 	}
-	if radius == 0 {
-		return finestLevel
-	}
 
+	// A tiny radius could be doubled a thousand times, so stop where even a pole would get the finest level.
 	level := -1
-	for ; radius < halfEquator; radius *= 2 {
+	for ; radius < halfEquator && level < finestLevel+2; radius *= 2 {
 		level++
 	}
 

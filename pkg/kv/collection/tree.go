@@ -243,7 +243,7 @@ type position struct {
 
 // seek returns the position of at, or of the first entry after it.
 func (t *tree) seek(at target) position {
-	t.source.Spend(len(at.key) / comparedBytesPerStep)
+	t.source.Spend(len(at.key) / copiedBytesPerStep) // The caller has built the key.
 	rank := 0
 	for l := &t.root; ; {
 		n := t.load(l)
