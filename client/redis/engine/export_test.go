@@ -70,3 +70,10 @@ func (e *Engine) WatchedKeys() int {
 	defer e.waiters.mu.Unlock()
 	return len(e.waiters.watches)
 }
+
+// Charged returns the steps and the bytes that the call's program has been charged so far. The bytes include the
+// one large string that its round may cache.
+func (c *Call) Charged() (steps, bytes int64) {
+	x := c.execution
+	return x.steps, int64(x.bytes+len(x.round.largeString.text)) + x.written
+}
