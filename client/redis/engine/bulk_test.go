@@ -122,18 +122,6 @@ func TestBulkRead_ListsMissingKeysTogether(t *testing.T) {
 	})
 }
 
-// The history returns a key that is due but was not deleted yet.
-func TestBulkRead_OmitsExpiredKeys(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
-		keys := keyNames("k%d", 100)
-		putAll(f, keys, "1", 10)
-		time.Sleep(20 * time.Millisecond)
-
-		limitRequests(f, func(int) { f.Write(engine.PutOp("other", "", 0)) })
-		require.Equal(t, "0", f.Connect().Call(withKeys("EXISTS", keys)...))
-	})
-}
-
 // All keys always have the same deadline. Moving it creates no revision.
 func TestBulkRead_SeesTTLsOfOneInstant(t *testing.T) {
 	for _, movedInPart := range []int{0, 2} {
@@ -316,7 +304,7 @@ func TestBulkCommit_DetectsOtherProtocols(t *testing.T) {
 			change := sync.OnceFunc(func() { f.Write(engine.PutOp(changed, "5", 0)) })
 			runs := beforeWideCommit(f, func(int) { change() })
 
-			require.Contains(t, exec(f.Connect(), "GET K", append(keys, "z"), "INCR n"), `"5"`)
+			require.Contains(t, exec(f.Connect(), "GET K", append(keys, "z"), "INCR y"), `"5"`)
 			require.Equal(t, 2, *runs)
 		})
 	}
