@@ -366,10 +366,11 @@ func TestBulkDeletion_ReadsUncoveredKeysTogether(t *testing.T) {
 		keys := keyNames("k%0100d", 30_000)
 		putAll(f, keys, "", 0)
 
+		f.BeforeRange(func() { f.Reads.Add(1) })
 		c := f.Connect()
 		require.Equal(t, len(keys), strings.Count(exec(c, "DEL K", keys), "1"))
 		require.Equal(t, "0", c.Do("DBSIZE"))
-		require.Less(t, f.Reads.Load(), int64(100))
+		require.Less(t, f.Reads.Load(), int64(1000))
 	})
 }
 
