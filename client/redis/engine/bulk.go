@@ -26,9 +26,10 @@ const (
 
 	// maxRoundItems is the number of items beyond which a round needs the [bulkTurn], and runs no further program.
 	maxRoundItems = 16 << 10
-	// memoryPerItem is how much of the proxy's memory entitles a round to one item. The item takes about half of that, with
-	// its undo record and its conditions.
-	memoryPerItem = 1 << 10
+	// A round may have one item for each memoryPerItem of the proxy's memory beyond fixedMemory, which the process needs
+	// anyway. An item takes about half of that, with its arguments, its reply and its conditions.
+	memoryPerItem = 960
+	fixedMemory   = 32 << 20
 )
 
 // These errors have the store's code, so that the retry rules for a rejected read apply. See [readFailure].
@@ -37,8 +38,8 @@ var (
 	errTooManyItems     error = problem.Errorf(problem.TooLarge, "the keys exceed the memory")
 )
 
-var errKeysExceedMemory = resp.MemoryLimitf("the program uses more than one key for each KiB of the proxy's --memory, " +
-	"or 2,097,152 keys: nothing was applied; use fewer keys at a time, or raise --memory")
+var errKeysExceedMemory = resp.MemoryLimitf(
+	"the program uses more keys than the proxy's --memory allows: nothing was applied; use fewer keys, or raise --memory")
 
 // readFailure returns the reply to a program whose keys could not be read even in parts.
 func readFailure(err error) error {
@@ -51,8 +52,10 @@ func readFailure(err error) error {
 	return err
 }
 
-// maxItems limits the items of a round.
-func (e *Engine) maxItems() int { return e.MaxValue() / (memoryPerItem / programMemoryRatio) }
+// maxItems limits the items of a round. It follows the memory between the same bounds as [Engine.MaxValue].
+func (e *Engine) maxItems() int {
+	return int((int64(e.MaxValue())*programMemoryRatio - fixedMemory) / memoryPerItem)
+}
 
 // admitItems returns an error unless there is memory for that many further items.
 func (s *snapshot) admitItems(count int) error {

@@ -236,7 +236,7 @@ func TestBulkKeys_AreLimitedByMemory(t *testing.T) {
 	testsize.FullOnly(t)
 	redistest.Run(t, func(f *redistest.Fixture) {
 		limit := f.Engine.MaxItems()
-		require.Equal(t, redistest.Memory>>10, limit)
+		require.Equal(t, 104_857, limit)
 		keys := keyNames("k%d", limit+1)
 		putAll(f, keys, "1", 0)
 
@@ -337,6 +337,7 @@ func TestBulkCommit_LimitsNetWrites(t *testing.T) {
 func TestBulkDeletion_HasManyShortRuns(t *testing.T) {
 	testsize.FullOnly(t)
 	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Configure(func(o *redistest.Options) { o.Engine.Memory = 2 * redistest.Memory })
 		keys := keyNames("k%06d", 4*5*engine.MaxRanges/2)
 		putAll(f, keys, "", 0)
 
@@ -378,7 +379,7 @@ func TestBulkDeletion_ReadsUncoveredKeysTogether(t *testing.T) {
 func TestWideProgram_StopsAtItsMemory(t *testing.T) {
 	testsize.FullOnly(t)
 	for script, want := range map[string]error{
-		`redis.call('set', 'w' .. i, ('x'):rep(30))`:               engine.ErrCommitTooLarge,
+		`redis.call('set', 'w' .. i, ('x'):rep(60))`:               engine.ErrCommitTooLarge,
 		`redis.call('set', 'w' .. i, 1) redis.call('del', 'w'..i)`: engine.ErrKeysExceedMemory,
 	} {
 		redistest.Run(t, func(f *redistest.Fixture) {
