@@ -26,3 +26,18 @@ func TestLaterFeatures_GetErrorsOfRedis72(t *testing.T) {
 			XREAD STREAMS s + => -ERR Invalid stream ID...`)
 	})
 }
+
+func TestLaterSubcommand_CountsAsUnknownCommand(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Connect().Run(`
+			EVAL "return redis.pcall('SLOWLOG', 'LATER')" 0 => -ERR Unknown Redis command called from script
+			MULTI => OK
+			SET k v => QUEUED
+			CLIENT CAPA redirect => -ERR unknown subcommand 'CAPA'...
+			DISCARD => OK
+			MULTI => OK
+			SET k v => QUEUED
+			XINFO LATER s => -ERR unknown subcommand 'LATER'...
+			EXEC => -EXECABORT...`)
+	})
+}

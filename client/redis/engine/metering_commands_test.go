@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/resp"
@@ -154,7 +153,9 @@ func (d dataset) verifyAwkwardArguments(m *meter, words []string) {
 func (d dataset) verify(m *meter, words []string) work {
 	args := d.expand(words)
 	entry, rejection := m.table.Lookup(args)
-	require.Nil(m.tb, rejection, words)
+	if rejection != nil {
+		return work{err: fmt.Errorf("rejected on arrival: %v", rejection)}
+	}
 
 	var size resp.Size
 	for _, arg := range args {

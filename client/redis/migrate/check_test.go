@@ -45,6 +45,19 @@ func TestStoredBytes_MatchesMeasurements(t *testing.T) {
 	}
 }
 
+func TestCheckCommands_ReportsLaterOnes(t *testing.T) {
+	info := map[string]string{}
+	for name := range strings.FieldsSeq("get hexpire JSON.GET xinfo|stream xinfo|later command|info command|docs") {
+		info["cmdstat_"+name] = "calls=1"
+	}
+
+	var r Report
+	r.checkCommands(info)
+	require.Empty(t, r.Warnings)
+	require.Len(t, r.Problems, 1)
+	require.Equal(t, []string{"JSON.GET (calls: 1)", "HEXPIRE (calls: 1)", "XINFO LATER (calls: 1)"}, r.Problems[0].Examples)
+}
+
 func TestNodeMemory_FitsGigabyteInFourGiB(t *testing.T) {
 	require.LessOrEqual(t, nodeMemory(1e9), int64(4<<30))
 }

@@ -75,7 +75,8 @@ func TestAuth_GuardsEveryCommand(t *testing.T) {
 		c := f.ConnectAs(access.Peer{MustLogIn: true}, nil)
 		for _, cmd := range server.Commands() {
 			if !slices.Contains([]string{"auth", "hello", "quit"}, cmd.Name) {
-				args := slices.Repeat([]string{cmd.Name}, max(cmd.Arity, -cmd.Arity))
+				args := slices.Repeat([]string{"help"}, max(cmd.Arity, -cmd.Arity)) // An unknown subcommand would get ERR.
+				args[0] = cmd.Name
 				require.Contains(f.T, c.Call(args...), "-NOAUTH", cmd.Name)
 			}
 		}

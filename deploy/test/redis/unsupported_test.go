@@ -13,7 +13,7 @@ import (
 func TestUnsupported_CoversRedisCommands(t *testing.T) {
 	requireReferenceRedis(t)
 	servers := startServers(t)
-	probes := []string{"asking", "cluster", "command", "config", "readonly", "readwrite"}
+	probes := []string{"asking", "cluster", "config", "readonly", "readwrite"}
 	supported := []string{"config", "config|get", "config|resetstat", "config|set"}
 
 	names := sendAlone(t, servers.redis, "COMMAND", "LIST").elements

@@ -70,8 +70,8 @@ const redisErrorCodes = "ERR EXECABORT LIMIT NOAUTH NOPERM NOPROTO NOSCRIPT OOM 
 // client/proxy checks that none is missing.
 const redisCommands = `
 	append auth bitcount bitfield bitfield_ro bitop bitpos blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax
-	bzpopmin client config copy dbsize decr decrby del discard echo eval eval_ro evalsha evalsha_ro exec exists expire
-	expireat expiretime flushall flushdb geoadd geodist geohash geopos georadius georadius_ro georadiusbymember
+	bzpopmin client command config copy dbsize decr decrby del discard echo eval eval_ro evalsha evalsha_ro exec exists
+	expire expireat expiretime flushall flushdb geoadd geodist geohash geopos georadius georadius_ro georadiusbymember
 	georadiusbymember_ro geosearch geosearchstore get getbit getdel getex getrange getset hdel hello hexists hget
 	hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hstrlen hvals incr incrby
 	incrbyfloat info keys lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset ltrim memory mget
