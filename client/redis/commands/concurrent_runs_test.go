@@ -67,7 +67,9 @@ func TestConcurrentRuns_GetDistinctRandomNumbers(t *testing.T) {
 }
 
 func TestConcurrentRuns_GetDistinctStreamIDs(t *testing.T) {
-	for _, command := range []string{"XADD s * f v", "XADD s 1-* f v", `EVAL "return redis.call('xadd', 's', '*', 'f', 'v')" 0`} {
+	const script = `EVAL "return redis.call('xadd', 's', '*', 'f', 'v')" 0`
+
+	for _, command := range []string{"XADD s * f v", "XADD s 1-* f v", script} {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			require.Len(f.T, countReplies(f.T, runConcurrently(command, f.Proxy, f.AddProxy(0))), concurrentRuns, command)
 			require.Equal(f.T, strconv.Itoa(concurrentRuns), f.Connect().Do("XLEN s"))

@@ -77,3 +77,8 @@ func (c *Call) Charged() (steps, bytes int64) {
 	x := c.execution
 	return x.steps, int64(x.bytes+len(x.round.largeString.text)) + x.written
 }
+
+// ItemMemory returns the memory that the limit on items assumes for those of the call's round.
+func (c *Call) ItemMemory() int64 {
+	return int64(len(c.execution.round.snapshot.items)) * memoryPerItem
+}

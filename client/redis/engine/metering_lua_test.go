@@ -25,6 +25,37 @@ func BenchmarkMetering_LuaLibrary(b *testing.B) {
 	}
 }
 
+func TestMetering_CoversWideScripts(t *testing.T) {
+	testsize.FullOnly(t)
+	meterWideScripts(t, work.checkCounters)
+}
+
+func BenchmarkMetering_WideScripts(b *testing.B) {
+	for b.Loop() {
+		meterWideScripts(b, work.checkTime)
+	}
+}
+
+// meterWideScripts runs scripts with so many keys that they take the write lock.
+func meterWideScripts(tb testing.TB, check func(work) error) {
+	for _, commands := range []string{
+		`redis.call('set', 'key:' .. i, 1)`,
+		`redis.call('hset', 'key:' .. i, 'field', 1)`,
+		`redis.call('set', 'key:' .. i, 1); redis.call('del', 'key:' .. i)`,
+		`redis.call('del', 'key:' .. i)`,
+	} {
+		script := fmt.Sprintf("for i = 1, %d do %s end", 3*engine.MaxUndeclaredKeys, commands)
+		newMeter(tb, check).verify(script, func() work {
+			m := newMeter(tb, check) // After a wide program has failed, an engine pauses before it takes the lock again.
+			_, m.weighs = tb.(*testing.T)
+
+			w := m.measureScript(script)
+			assert.NoError(tb, w.err, script)
+			return w
+		})
+	}
+}
+
 // luaVariables define the variables of testdata/metered_functions.txt.
 var luaVariables = map[string]string{
 	"text":   `('a'):rep(5e4)`,

@@ -52,6 +52,7 @@ type work struct {
 	err   error // of a limit
 
 	steps, bytes                int64 // charged
+	itemBytes                   int64 // charged for the keys that it has added to its round
 	allocations, allocatedBytes int64
 	retainedBytes               int64 // by the reply and the writes; 0 unless [meter.weighs] is set
 	cpuTime                     time.Duration
@@ -64,8 +65,8 @@ func (w work) checkCounters() error {
 		return fmt.Errorf("allocated %d bytes for %d steps", w.allocatedBytes, w.steps)
 	case w.allocations > steps/minStepsPerAllocation:
 		return fmt.Errorf("made %d allocations for %d steps", w.allocations, w.steps)
-	case w.retainedBytes > w.bytes*maxRetainedPerByte+freeRetainedBytes:
-		return fmt.Errorf("retained %d bytes, but was charged %d", w.retainedBytes, w.bytes)
+	case w.retainedBytes > w.bytes*maxRetainedPerByte+w.itemBytes+freeRetainedBytes:
+		return fmt.Errorf("retained %d bytes, but was charged %d", w.retainedBytes, w.bytes+w.itemBytes)
 	}
 	return nil
 }
@@ -126,6 +127,7 @@ func (m *meter) measure(keys []string, db engine.Database, run func(*engine.Call
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 
+		itemBytes := c.ItemMemory()
 		before := m.memStats()
 		start := threadTime()
 		reply := run(c)
@@ -138,6 +140,7 @@ func (m *meter) measure(keys []string, db engine.Database, run func(*engine.Call
 			allocations:    int64(after.Mallocs - before.Mallocs),
 			allocatedBytes: int64(after.TotalAlloc - before.TotalAlloc),
 			cpuTime:        cpuTime,
+			itemBytes:      c.ItemMemory() - itemBytes,
 		}
 		w.steps, w.bytes = c.Charged()
 		if m.weighs && w.err == nil {
