@@ -44,13 +44,13 @@ func TestConsumerGroups_ReportExactLag(t *testing.T) {
 		XGROUP CREATE s g 0 ENTRIESREAD 7 => OK
 		XADD s 3 f v => "3-0"
 		XADD s 4 f v => "4-0"
-		XINFO GROUPS s => [["name" "g" "consumers" 0 "pending" 0 "last-delivered-id" "0-0" "entries-read" 0 "lag" 3]]
+		XINFO GROUPS s => [["name" "g" "consumers" 0 "pending" 0 "last-delivered-id" "0-0" "entries-read" 1 "lag" 3]]
 		XDEL s 3 => 1
 		XGROUP SETID s g 2 => OK
-		XINFO GROUPS s => [["name" "g" "consumers" 0 "pending" 0 "last-delivered-id" "2-0" "entries-read" 2 "lag" 1]]
+		XINFO GROUPS s => [["name" "g" "consumers" 0 "pending" 0 "last-delivered-id" "2-0" "entries-read" 3 "lag" 1]]
 		XSETID s 3 => -ERR The ID specified in XSETID is smaller than the target stream top item
 		XSETID s 9 ENTRIESADDED 50 MAXDELETEDID 3 => OK
-		XINFO STREAM s => ["length" 2 "radix-tree-keys" 1 "radix-tree-nodes" 1 "last-generated-id" "9-0" "max-deleted-entry-id" "0-0" "entries-added" 50 ...`)
+		XINFO STREAM s => ["length" 2 "radix-tree-keys" 1 "radix-tree-nodes" 1 "last-generated-id" "9-0" "max-deleted-entry-id" "3-0" "entries-added" 50 ...`)
 }
 
 func TestStreamRead_RejectsBlockInScript(t *testing.T) {

@@ -124,7 +124,12 @@ func listConsumers(c *engine.Call) resp.Reply {
 
 func appendProgress(info resp.MapReply, g collection.Group) resp.MapReply {
 	lag := int64(g.Unread().Len())
-	return append(info, "last-delivered-id", g.LastID().String(), "entries-read", g.Stream.Additions()-lag, "lag", lag)
+
+	var read resp.Reply // Redis also reports null if it does not know.
+	if additions, isKnown := g.Stream.Additions(); isKnown {
+		read = additions - lag
+	}
+	return append(info, "last-delivered-id", g.LastID().String(), "entries-read", read, "lag", lag)
 }
 
 func describeStream(c *engine.Call) resp.Reply {
@@ -134,16 +139,21 @@ func describeStream(c *engine.Call) resp.Reply {
 		first = id
 	}
 
-	// Clients require all fields, although there is no radix tree and deleted IDs are not recorded.
+	// Clients require the fields of Redis 6, although there is no radix tree.
 	info := resp.MapReply{
 		"length", int64(s.Len()),
 		"radix-tree-keys", int64(s.Len()+trimUnit-1) / trimUnit,
 		"radix-tree-nodes", int64(1),
 		"last-generated-id", s.LastID().String(),
-		"max-deleted-entry-id", minStreamID.String(),
-		"entries-added", s.Additions(),
-		"recorded-first-entry-id", first.String(),
 	}
+	if id, isKnown := s.MaxDeletedID(); isKnown {
+		info = append(info, "max-deleted-entry-id", id.String())
+	}
+	if additions, isKnown := s.Additions(); isKnown {
+		info = append(info, "entries-added", additions)
+	}
+	info = append(info, "recorded-first-entry-id", first.String())
+
 	if len(c.Args) == 3 {
 		info = append(info, "groups", int64(s.GroupCount()))
 		return append(info, "first-entry", entryAt(c, s, 0), "last-entry", entryAt(c, s, s.Len()-1))

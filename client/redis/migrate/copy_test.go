@@ -55,7 +55,7 @@ func TestCopy_FollowsExpiry(t *testing.T) {
 
 		time.Sleep(30 * time.Second)
 		require.True(t, matches(source, missing))
-		require.Contains(t, source.writeCommands(), command{"PEXPIRE", "k", int64(0)})
+		require.Contains(t, source.writeCommands(true), command{"PEXPIRE", "k", int64(0)})
 	})
 }
 

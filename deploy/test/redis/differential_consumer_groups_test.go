@@ -2,6 +2,7 @@ package redis
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,6 +20,7 @@ const groupTemplates = `XADD queue next element element
 	XREADGROUP GROUP group consumer [COUNT count] STREAMS queue queue >|0|job >|0
 	XACK queue group job [job] [job]
 	XDEL queue job
+	XTRIM queue MAXLEN 20
 	XSETID queue unused [ENTRIESADDED count|5000] [MAXDELETEDID 0|99999999]
 	XPENDING queue group
 	XPENDING queue group [IDLE idle] -|position +|position count [consumer]
@@ -71,7 +73,7 @@ func agreeOnDelivery(redis, ours reply) bool {
 
 // incomparableInfo lists the fields of XINFO that depend on time or on Redis's storage, or that Redis only estimates.
 var incomparableInfo = strings.Fields(`idle inactive seen-time active-time radix-tree-keys radix-tree-nodes
-	max-deleted-entry-id entries-added entries-read lag`)
+	entries-read lag`)
 
 // agreeOnStreamInfo compares an object of XINFO, or a list of them. Redis 8 has additional fields.
 func agreeOnStreamInfo(redis, ours reply) bool {
@@ -101,6 +103,10 @@ func agreeOnInfoField(name string, redis, ours reply) bool {
 		return agreeOnStreamInfo(redis, ours)
 	case "pending":
 		return redis.text == ours.text && slices.EqualFunc(redis.elements, ours.elements, agreeOnDelivery)
+	case "entries-added":
+		if strings.HasPrefix(redis.text, "-") { // Redis's count has overflowed, and ours has stopped.
+			return ours.text == strconv.FormatInt(math.MaxInt64, 10)
+		}
 	}
 	return slices.Contains(incomparableInfo, name) || redis.String() == ours.String()
 }

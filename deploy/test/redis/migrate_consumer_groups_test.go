@@ -26,12 +26,17 @@ const groupData = `
 	redis.call('XGROUP', 'CREATE', 'drained', '', 0, 'MKSTREAM')
 	redis.call('XADD', 'drained', '7-7', 'n', 1)
 	redis.call('XREADGROUP', 'GROUP', '', '', 'STREAMS', 'drained', '>')
-	redis.call('XDEL', 'drained', '7-7')`
+	redis.call('XDEL', 'drained', '7-7')
 
-// describeGroups returns a stream's entries, last ID, groups, consumers and pending entries, with idle times in hours.
+	redis.call('XGROUP', 'CREATE', 'unused', 'g', 0, 'MKSTREAM')
+	redis.call('XGROUP', 'CREATE', 'trimmed', 'g', 0, 'MKSTREAM')
+	redis.call('XADD', 'trimmed', 'MAXLEN', 0, '7-7', 'n', 1)`
+
+// describeGroups returns a stream's entries, last ID, counters, groups, consumers and pending entries, with idle times in
+// hours.
 const describeGroups = `
 	local key = KEYS[1]
-	local state = {redis.call('XRANGE', key, '-', '+'), redis.call('XINFO', 'STREAM', key)[8]}
+	local state = {redis.call('XRANGE', key, '-', '+'), unpack(redis.call('XINFO', 'STREAM', key), 7, 12)}
 	for _, group in ipairs(redis.call('XINFO', 'GROUPS', key)) do
 		table.insert(state, {unpack(group, 1, 8)})
 		for _, consumer in ipairs(redis.call('XINFO', 'CONSUMERS', key, group[2])) do
@@ -62,8 +67,9 @@ func TestCopyGroups_SurviveThereAndBack(t *testing.T) {
 		result := copyInProcess(t, step.from.url(), step.to.url(), func(string) {})
 		require.Empty(t, result.Skipped)
 		require.Empty(t, result.Warnings)
-		requireSameGroups(t, source, step.to, "jobs")
-		requireSameGroups(t, source, step.to, "drained")
+		for _, key := range []string{"jobs", "drained", "unused", "trimmed"} {
+			requireSameGroups(t, source, step.to, key)
+		}
 	}
 }
 
@@ -103,7 +109,7 @@ func TestCopyGroups_FailureSkipsWholeStream(t *testing.T) {
 
 	result := copyInProcess(t, source.url(), target.url(), func(string) {})
 	require.Equal(t, map[migrate.Code]int{migrate.Rejected: 2}, counts(result.Skipped))
-	require.Equal(t, "0", target.run("DBSIZE"))
+	require.Equal(t, "0", target.run("EXISTS jobs drained"))
 }
 
 // With a lower last ID, the group would never get the next job.

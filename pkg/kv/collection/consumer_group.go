@@ -4,12 +4,14 @@ import (
 	"encoding/binary"
 	"iter"
 	"slices"
+	"strings"
 
 	"understudy.example/pkg/kv"
 )
 
 // A stream keeps its consumer groups in its second tree, so they commit, move and expire with its entries. The first byte
-// of a key gives the kind of record. No record stores a count, because that is the difference of two ranks.
+// of a key gives the kind of record. No record stores a count, because that is the difference of two ranks. The tree also has
+// the records of stream_counters.go.
 const (
 	consumerRecord = "c" // group, consumer: its times
 	groupRecord    = "g" // group: the last delivered ID
@@ -42,9 +44,18 @@ type Delivery struct {
 	Count    int64
 }
 
-// HasGroups reports whether c, which may be nil, is a stream with consumer groups.
+// HasGroups reports whether c, which may be nil, is a stream with consumer groups. It reads no page, so in the rare case that
+// a stream's only records are in one, it takes them for a group's.
 func (c *Collection) HasGroups() bool {
-	return c != nil && c.kind == TypeStream && c.index.root.count > 0
+	if c == nil || !c.hasRecords() {
+		return false
+	}
+
+	root := c.index.root
+	if root.count > counterRecords || root.node == nil || root.height > 0 {
+		return true
+	}
+	return slices.ContainsFunc(root.node.entries, func(e entry) bool { return strings.HasPrefix(e.key, groupRecord) })
 }
 
 // GroupCount returns the number of groups.
@@ -75,9 +86,7 @@ func (g Group) LastID() StreamID {
 
 // SetLastID sets [Group.LastID], and creates the group if necessary.
 func (g Group) SetLastID(id StreamID) {
-	if !g.Stream.HasGroups() {
-		g.Stream.additions = uint64(g.Stream.Len())
-	}
+	g.Stream.startCounting()
 	g.records().put(groupRecord+g.Name, id.key())
 }
 

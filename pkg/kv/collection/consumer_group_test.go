@@ -42,7 +42,7 @@ func TestGroup_MatchesGoldenRoot(t *testing.T) {
 	require.Equal(t, golden, s.values[testKey])
 
 	require.Equal(t, StreamID{1, 2}, g.LastID())
-	require.Equal(t, int64(1), g.Stream.Additions())
+	require.EqualValues(t, 1, g.Stream.additions)
 	require.Equal(t, []Consumer{{"ann", 5, 6}}, slices.Collect(g.Consumers()))
 	require.Equal(t, []Delivery{{StreamID{1, 2}, "ann", 300, 3}}, slices.Collect(g.PendingOf("ann").Range(Span{To: 9})))
 
