@@ -4,10 +4,13 @@ import (
 	"context"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"understudy.example/client/redis/server"
+	"understudy.example/pkg/kv"
 	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -78,9 +81,10 @@ type clientHistory struct {
 
 // observe adds a sample.
 //
-// The proxy is rejecting if each of the last two periods had a rejection, and neither had a use. A stranger's attempts
-// beside a working application thus raise nothing. The first period starts with the first rejection, because two typing
-// errors in quick succession could otherwise fall into different periods.
+// The proxy is rejecting if each of the last two periods had a rejection, and neither had a use or an open connection that
+// has used a key. A stranger's attempts beside a working application thus raise nothing, even if that is idle. The first
+// period starts with the first rejection, because two typing errors in quick succession could otherwise fall into different
+// periods.
 func (h *clientHistory) observe(now time.Time, a server.Activity) {
 	isUsed := a.KeyRequests != h.latest.KeyRequests || a.Waiting > 0
 	isRejected := a.LoginRejections != h.latest.LoginRejections
@@ -90,6 +94,11 @@ func (h *clientHistory) observe(now time.Time, a server.Activity) {
 		*h = clientHistory{latest: a, usedAt: now}
 		return
 	}
+	if a.KeyUsers > 0 {
+		*h = clientHistory{latest: a, usedAt: h.usedAt}
+		return
+	}
+
 	if isRejected {
 		if now.Sub(h.lastRejection) >= 2*rejectionPeriod {
 			h.firstRejection = now
@@ -108,4 +117,38 @@ func (h *clientHistory) observe(now time.Time, a server.Activity) {
 // hasClients reports whether a client is connected, or has recently used a key. PHP connects for each request.
 func (h *clientHistory) hasClients(now time.Time) bool {
 	return h.latest.Connected > 0 || now.Sub(h.usedAt) < usageMemory
+}
+
+// keyUsers is a [kv.Service] that counts the open HTTP and etcd connections that have used a key. It is safe for concurrent use.
+type keyUsers struct {
+	kv.Service
+	connections sync.Map // has the context of each as a key
+	count       atomic.Int64
+}
+
+// Range implements [kv.Service].
+func (u *keyUsers) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	u.add(httpx.LifetimeFromContext(ctx))
+	return u.Service.Range(ctx, r)
+}
+
+// Txn implements [kv.Service].
+func (u *keyUsers) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	u.add(httpx.LifetimeFromContext(ctx))
+	return u.Service.Txn(ctx, t)
+}
+
+func (u *keyUsers) add(connection context.Context) {
+	if connection == nil {
+		return
+	}
+	if _, isCounted := u.connections.LoadOrStore(connection, nil); isCounted {
+		return
+	}
+
+	u.count.Add(1)
+	context.AfterFunc(connection, func() {
+		u.connections.Delete(connection)
+		u.count.Add(-1)
+	})
 }

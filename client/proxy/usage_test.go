@@ -2,8 +2,10 @@ package proxy
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -11,13 +13,17 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
 
 	"understudy.example/client/redis/server"
 	"understudy.example/pkg/transport/wire"
 )
 
-// Each character of a timeline is half a minute. r is a rejection, u a use, b both, and w a rejection while a client waits.
-// In the result, ! marks the times at which the proxy is rejecting.
+// Each character of a timeline is half a minute. r is a rejection, u a use, b both, w a rejection while a client waits,
+// and i one beside an idle connection that has used a key. In the result, ! marks the times at which the proxy is rejecting.
 func TestClientHistory_FindsLastingRejections(t *testing.T) {
 	for name, test := range map[string]struct{ timeline, want string }{
 		"wrong password":      {"rrrrrr", "....!!"},
@@ -26,6 +32,7 @@ func TestClientHistory_FindsLastingRejections(t *testing.T) {
 		"rare attempts":       {"r...r...r...r", "............."},
 		"working application": {"rrrbrrrbrrrb", "............"},
 		"blocked worker":      {"wwwwwwww", "........"},
+		"idle application":    {"uiiiiiirrrrr", "...........!"},
 		"corrected":           {"rrrrru.r", "....!..."},
 		"stopped":             {"rrrrr....................", "....!!!!!!!!!!!!!!!!!!!!."},
 		"occasional retries":  {"rrrrr..........r..........", "....!!!!!!!!!!!!!!!!!!!!!!"},
@@ -37,6 +44,10 @@ func TestClientHistory_FindsLastingRejections(t *testing.T) {
 			a.Waiting = 0
 			if event == 'w' {
 				a.Waiting = 1
+			}
+			a.KeyUsers = 0
+			if event == 'i' {
+				a.KeyUsers = 1
 			}
 			if event == 'u' || event == 'b' {
 				a.KeyRequests++
@@ -104,6 +115,7 @@ func TestUsage_IgnoresRejectionsOnlyBesideApplication(t *testing.T) {
 		login + "BLPOP jobs 0\r\n":   "",
 		login + "SUBSCRIBE news\r\n": "",
 		"GET /v1/watch?prefix=k HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + urlPassword + "\r\n\r\n": "",
+		"GET /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + urlPassword + "\r\n\r\n":           "",
 		login + "GET k\r\n": wire.ProxyRejecting, // It has been idle since.
 	} {
 		withRelay(t, func(f *relayFixture) {
@@ -117,6 +129,27 @@ func TestUsage_IgnoresRejectionsOnlyBesideApplication(t *testing.T) {
 		f.startProxy("right")
 		exporter := []string{"AUTH wrong", "AUTH right", "PING", "INFO", "CONFIG GET *", "DBSIZE", "CLIENT LIST"}
 		require.Equal(f.t, wire.ProxyRejecting, f.useAfterRepeating(exporter...))
+	})
+}
+
+func TestUsage_CountsEtcdClientUntilItLeaves(t *testing.T) {
+	withRelay(t, func(f *relayFixture) {
+		f.startProxy("right")
+		dial := func(ctx context.Context, address string) (net.Conn, error) { return f.host.Dial(ctx, "tcp", address) }
+		conn, err := grpc.NewClient("passthrough:///"+proxyAddress,
+			grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(dial))
+		require.NoError(f.t, err)
+		defer conn.Close()
+
+		login, err := pb.NewAuthClient(conn).Authenticate(f.ctx, &pb.AuthenticateRequest{Name: "app", Password: urlPassword})
+		require.NoError(f.t, err)
+		ctx := metadata.AppendToOutgoingContext(f.ctx, "token", login.Token)
+		_, err = pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte("k")})
+		require.NoError(f.t, err)
+		require.Empty(f.t, f.useAfterRepeating("AUTH wrong"))
+
+		require.NoError(f.t, conn.Close())
+		require.Equal(f.t, wire.ProxyRejecting, f.useAfterRepeating("AUTH wrong"))
 	})
 }
 

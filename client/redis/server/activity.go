@@ -7,6 +7,7 @@ type Activity struct {
 	LoginRejections int64 // replies WRONGPASS, and NOAUTH to a command with keys
 
 	Connected int64 // open connections
+	KeyUsers  int64 // those of them that have used a key
 	Waiting   int64 // blocked clients and subscriptions
 }
 
