@@ -1,5 +1,7 @@
 package kv
 
+import "encoding/binary"
+
 // This file computes upper bounds on encoded response sizes, in bytes. Servers charge them to the caller before
 // encoding a response.
 
@@ -39,6 +41,9 @@ func (e *Event) Size() int {
 		} else {
 			n += before.Size()
 		}
+	}
+	for _, events := range e.RedisEvents {
+		n += binary.MaxVarintLen32 + len(events)
 	}
 	return n
 }

@@ -18,8 +18,10 @@ type WatchRequest struct {
 	// cancels such a watch only if it has missed a change.
 	Resumed bool
 	// Summary asks for what Redis's keyspace notifications need: the [Entry.Cause] of each tombstone, which other watches do
-	// not get, and values that only tell their Redis types, except for those of messages. Nodes of 0.11.0 ignore it.
+	// not get, and values that only tell their Redis types, except for those of messages. It may omit flushed keys.
 	Summary bool
+	// RedisEvents asks for [Event.RedisEvents]. A client that does not set it cannot decode them.
+	RedisEvents bool
 }
 
 // Check returns a [problem.Error] if the request is invalid.
@@ -64,8 +66,11 @@ type Event struct {
 	Entries  []*Entry // in transaction order
 	// Before holds the previous entry for each element of Entries, or nil if the key did not exist. The slice is nil
 	// unless [WatchRequest.Before] was set.
-	Before  []*Entry
-	Partial bool // the revision continues in the next event
+	Before []*Entry
+	// RedisEvents holds the [Op.Events] for each element of Entries. It may be nil if all are empty, and is nil unless
+	// [WatchRequest.RedisEvents] was set.
+	RedisEvents []string
+	Partial     bool // the revision continues in the next event
 }
 
 // Split divides e into a first part whose total [Entry.Size] is at most bytes, and the remainder. The first part always
@@ -77,6 +82,9 @@ func (e *Event) Split(bytes int) (part, rest Event) {
 		if e.Before != nil && e.Before[n] != nil {
 			size += e.Before[n].Size()
 		}
+		if e.RedisEvents != nil {
+			size += len(e.RedisEvents[n])
+		}
 		if n > 0 && size > bytes {
 			break
 		}
@@ -86,6 +94,9 @@ func (e *Event) Split(bytes int) (part, rest Event) {
 		part.Entries, part.Partial = e.Entries[:n], true
 		if e.Before != nil {
 			part.Before = e.Before[:n]
+		}
+		if e.RedisEvents != nil {
+			part.RedisEvents = e.RedisEvents[:n]
 		}
 	}
 	return part, rest
@@ -97,6 +108,9 @@ func (e *Event) skip(n int) Event {
 	rest.Offset, rest.Entries = e.Offset+n, e.Entries[n:]
 	if e.Before != nil {
 		rest.Before = e.Before[n:]
+	}
+	if e.RedisEvents != nil {
+		rest.RedisEvents = e.RedisEvents[n:]
 	}
 	return rest
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/tidwall/btree"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 )
 
@@ -18,13 +19,22 @@ func deadlineAfter(now kv.Instant, ttl time.Duration) kv.Instant {
 	return min(now.Add(ttl)+1, kv.MaxInstant)
 }
 
+// deadlineAt returns the deadline that lies some milliseconds after now. If they are not positive, it is due.
+func deadlineAt(now kv.Instant, milliseconds int64) kv.Instant {
+	if milliseconds <= 0 {
+		return now
+	}
+	return deadlineAfter(now, time.Duration(min(milliseconds, kv.MaxTTL.Milliseconds()))*time.Millisecond)
+}
+
 // isDue reports whether p has a deadline that is not after now. p may be nil.
 func (p *packed) isDue(now kv.Instant) bool { return p.hasDeadline() && p.deadline() <= now }
 
 // deadlines indexes the current entries that have a deadline, ordered by deadline and then by key. The zero value is
 // empty.
 type deadlines struct {
-	tree *btree.BTreeG[deadlineItem] // allocated lazily
+	tree   *btree.BTreeG[deadlineItem]     // allocated lazily
+	counts [redisformat.NumDatabases]int32 // of the clients' keys in each Redis database
 }
 
 // deadlineItem points to its entry instead of copying the key. It repeats the deadline, so that most comparisons need
@@ -42,23 +52,23 @@ func (d deadlineItem) less(other deadlineItem) bool {
 }
 
 // clone returns a copy that can be modified independently. Only d's owner may call it.
-func (d deadlines) clone() deadlines {
+func (d *deadlines) clone() deadlines {
 	if d.tree == nil {
-		return d
+		return deadlines{}
 	}
-	return deadlines{d.tree.Copy()}
+	return deadlines{d.tree.Copy(), d.counts}
 }
 
 // copy is like clone for an immutable index. See [cloneTree].
-func (d deadlines) copy() deadlines {
+func (d *deadlines) copy() deadlines {
 	if d.tree == nil {
-		return d
+		return deadlines{}
 	}
 	shared := *d.tree
-	return deadlines{shared.Copy()}
+	return deadlines{shared.Copy(), d.counts}
 }
 
-func (d deadlines) len() int {
+func (d *deadlines) len() int {
 	if d.tree == nil {
 		return 0
 	}
@@ -67,6 +77,13 @@ func (d deadlines) len() int {
 
 // replace updates the index after the entry before was replaced with after. Either may be nil.
 func (d *deadlines) replace(before, after *packed) {
+	switch had, has := before.hasDeadline(), after.hasDeadline(); {
+	case had && !has:
+		d.count(before.key(), -1)
+	case has && !had:
+		d.count(after.key(), +1)
+	}
+
 	if before.hasDeadline() {
 		d.tree.Delete(deadlineItem{before.deadline(), before})
 	}
@@ -80,8 +97,23 @@ func (d *deadlines) replace(before, after *packed) {
 	d.tree.Set(deadlineItem{after.deadline(), after})
 }
 
+func (d *deadlines) count(key string, delta int32) {
+	if database, ok := redisformat.DatabaseOf(key); ok {
+		d.counts[database] += delta
+	}
+}
+
+// ExpiringKeys returns the number of clients' keys with a deadline in each Redis database.
+func (s *state) ExpiringKeys() []int {
+	counts := make([]int, len(s.deadlines.counts))
+	for database, count := range s.deadlines.counts {
+		counts[database] = int(count)
+	}
+	return counts
+}
+
 // hasDue reports whether more than n keys are due.
-func (d deadlines) hasDue(n int, now kv.Instant) bool {
+func (d *deadlines) hasDue(n int, now kv.Instant) bool {
 	if d.len() <= n {
 		return false
 	}
@@ -90,7 +122,7 @@ func (d deadlines) hasDue(n int, now kv.Instant) bool {
 }
 
 // ascendDue calls fn for each due entry, earliest first, until fn returns false.
-func (d deadlines) ascendDue(now kv.Instant, fn func(*packed) bool) {
+func (d *deadlines) ascendDue(now kv.Instant, fn func(*packed) bool) {
 	if d.tree != nil {
 		d.tree.Scan(func(item deadlineItem) bool { return item.at <= now && fn(item.entry) })
 	}

@@ -146,7 +146,7 @@ func (m *Map) ApplyExpiry(pos protocol.Position, payload []byte) error {
 // applyExpiry deletes the due entries, which must be sorted by key, in one revision.
 func (m *Map) applyExpiry(pos protocol.Position, clock kv.Instant, due []*packed) {
 	exec := executor{state: &m.state, next: m.revision + 1}
-	exec.removeAll(due, kv.Expired)
+	exec.removeAll(due, kv.Expired, "")
 	m.finish(&exec)
 
 	m.position = pos

@@ -175,3 +175,6 @@ func (r *Replica) awaitExpiry(ctx context.Context, key string, now kv.Instant) e
 	}
 	return nil
 }
+
+// ExpiringKeys returns the number of clients' keys with a deadline in each Redis database.
+func (r *Replica) ExpiringKeys() []int { return r.published.view.Load().ExpiringKeys() }

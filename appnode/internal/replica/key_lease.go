@@ -437,23 +437,10 @@ func (p *primary) evaluateLease(ctx context.Context, r *kv.LeaseRequest) (eval l
 }
 
 const (
-	// revisionSampleInterval is how often the writer samples the map's revision in order to determine the age of the
-	// history later.
-	revisionSampleInterval = 30 * time.Second
 	// restoreTimeout is how long a restore's staged keys are retained after its last step. It is long because a cluster
 	// restore loads all other maps between two steps of the first map.
 	restoreTimeout = 24 * time.Hour
-	// maxTailExcess is the history excess on a node, in bytes, above which a map also compacts its latest changes. They
-	// are normally retained so that watchers can keep up, but they occupy up to a megabyte per map, and a node may host
-	// many maps.
-	maxTailExcess = 4 << 20
 )
-
-// revisionSample is the map's revision at a point in time.
-type revisionSample struct {
-	at       time.Time
-	revision kv.Revision
-}
 
 // housekeeping returns the internal writes that are due: evicting, revoking expired leases, aborting abandoned restores
 // and compacting the history. Each is an ordinary transaction. The writer calls it before every batch.
@@ -516,34 +503,6 @@ func abandonedRestore(m *store.Map, c *mapClock) uint64 {
 		return stage.ID
 	}
 	return 0
-}
-
-// compactionTarget returns the revision up to which the history should be compacted now, or 0. History is compacted
-// when it is too old or uses too much memory. Large compactions proceed in several steps.
-func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
-	from, bytes := e.latest.History()
-	if n := len(e.revisionSamples); n == 0 || now.Sub(e.revisionSamples[n-1].at) >= revisionSampleInterval {
-		e.revisionSamples = append(e.revisionSamples, revisionSample{now, e.latest.Revision()})
-	}
-	for now.Sub(e.revisionSamples[0].at) > store.HistoryRetention {
-		e.compactTo, e.revisionSamples = e.revisionSamples[0].revision, e.revisionSamples[1:]
-	}
-	target := e.compactTo
-	// The node's total shrinks only when a compaction is published, and must not trigger another one before then.
-	publishedFrom, _ := e.published.view.Load().History()
-	if nodeExcess, mapExcess := e.published.memory.excessHistory(bytes); publishedFrom == from && nodeExcess > 0 {
-		if mapExcess > bytes/4 { // A node with less memory has joined. Compact in back-to-back steps.
-			e.compactTo = max(e.compactTo, e.latest.RevisionToFree(mapExcess))
-		}
-		target = max(e.compactTo, e.latest.RevisionToFree(bytes/4))
-		if target <= from && nodeExcess > maxTailExcess {
-			target = e.latest.Revision() - (e.latest.Revision()-from)/2
-		}
-	}
-	if target <= from {
-		return 0
-	}
-	return e.latest.NextCompaction(target)
 }
 
 // mapClock supplies the timestamps for an epoch's records. It continues from the last record's timestamp using the

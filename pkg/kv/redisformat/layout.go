@@ -16,11 +16,6 @@ const (
 	PresencePrefix = ReservedPrefix + "presence/"
 	// LockKey is the lock on all Redis writes to a map. It has the form of the oldest reservation of the empty key.
 	LockKey = ReservedPrefix + "reservation/ef46db3751d8e999/!"
-	// HalfReserveKey never exists. A transaction that deletes it may exceed the memory limits by half of the nodes' reserve.
-	// The claim is an operation instead of a field so that 0.9.0 accepts and ignores it.
-	HalfReserveKey = ReservedPrefix + "reserve/half"
-	// WholeReserveKey is like [HalfReserveKey] for all of the reserve.
-	WholeReserveKey = ReservedPrefix + "reserve/whole"
 	// NumDatabases is the number of databases.
 	NumDatabases = 16
 	// DatabasesPrefix begins every [Folder].
@@ -64,16 +59,24 @@ var folders = func() (all [NumDatabases]Folder) {
 // DatabaseFolder returns the folder of a database, whose number must be valid.
 func DatabaseFolder(number int) Folder { return folders[number] }
 
-// FolderOf returns the folder of the database that has key, or "" if key is internal.
-func FolderOf(key string) Folder {
+// DatabaseOf returns the database that has key. ok is false if key is internal.
+func DatabaseOf(key string) (number int, ok bool) {
 	if !strings.HasPrefix(key, ReservedPrefix) {
-		return folders[0]
+		return 0, true
 	}
 
-	for _, folder := range folders[1:] {
-		if strings.HasPrefix(key, string(folder)) && strings.HasPrefix(key, folder.KeyPrefix()) {
-			return folder
+	for i, prefix := range keyPrefixes {
+		if strings.HasPrefix(key, prefix) {
+			return i + 1, true
 		}
+	}
+	return 0, false
+}
+
+// FolderOf returns the folder of the database that has key, or "" if key is internal.
+func FolderOf(key string) Folder {
+	if number, ok := DatabaseOf(key); ok {
+		return folders[number]
 	}
 	return ""
 }

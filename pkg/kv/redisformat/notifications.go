@@ -19,6 +19,11 @@ const (
 	EvictionKey = ReservedPrefix + "eviction"
 )
 
+// SendsCommandEvents reports whether a value of [NotificationsKey] selects a channel and any class of [kv.Op.Events].
+func SendsCommandEvents(setting string) bool {
+	return strings.ContainsAny(setting, "KE") && strings.ContainsAny(setting, "Ag$lshzt")
+}
+
 // IsFlushRange reports whether [key, end) has the shape of a range in [FlushOps] or [FlushAllOps] of any version.
 // Other deletions of clients' keys begin at such a key, or at a prefix that a client has chosen.
 func IsFlushRange(key, end string) bool {

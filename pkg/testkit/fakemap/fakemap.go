@@ -47,6 +47,7 @@ type Map struct {
 
 	mu       sync.Mutex // guards the fields below
 	primary  string     // node name reported in responses
+	level    protocol.FeatureLevel
 	data     *store.Map
 	view     *store.ReadView // current state of data
 	watchErr error           // if non-nil, all watches fail with it
@@ -73,6 +74,7 @@ type revisionSample struct {
 // New returns an empty map whose primary is the named node.
 func New(name string) *Map {
 	m := &Map{created: time.Now(), data: store.NewMap(), leases: map[kv.LeaseID]lease{}}
+	m.level = protocol.MaxSupportedLevel
 	m.data.LimitTombstoneBytes(store.MaxTombstoneBytes)
 	m.TakeOver(name)
 	return m
@@ -104,6 +106,13 @@ func (m *Map) SetReserve(n int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.data.SetReserve(store.Reserve{Bytes: n})
+}
+
+// SetLevel sets the cluster's feature level, which is initially the highest.
+func (m *Map) SetLevel(level protocol.FeatureLevel) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.level = level
 }
 
 // FailWatches makes all watches fail with err. A nil err clears the error.
@@ -177,12 +186,17 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &kv.TxnResult{Header: m.header(), Outcome: out}, nil
+	return &kv.TxnResult{Header: m.header(), Outcome: out, Level: m.level}, nil
 }
 
 // write executes a transaction that may modify the map. The caller must hold mu.
 func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
-	next := store.NextRecord{Time: m.created.UnixNano() + int64(time.Since(m.created)), Clock: m.expiryClock()}
+	next := store.NextRecord{
+		Time:      m.created.UnixNano() + int64(time.Since(m.created)),
+		UnixMilli: time.Now().UnixMilli(),
+		Clock:     m.expiryClock(),
+		Level:     m.level,
+	}
 	if m.data.NeedsFirstCheckpoint(t) {
 		m.checkpointLeases()
 	}
@@ -204,6 +218,7 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	}
 	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Replicas: replicas, Duplicate: result.Duplicate}
 	res.Revision = result.Revision
+	res.Level = m.level
 	return res, nil
 }
 
