@@ -50,7 +50,7 @@ type deliveryBatch struct {
 
 // newDeliveryBatch returns an empty batch with the whole quota, and creates the consumer if necessary.
 func newDeliveryBatch(c *engine.Call, keyIndex int, g collection.Group, consumer string) *deliveryBatch {
-	addConsumer(c, g, consumer)
+	addConsumer(c, keyIndex, g, consumer)
 	return &deliveryBatch{
 		call: c, keyIndex: keyIndex, group: g, consumer: consumer,
 		quota: wholeQuota(c), maxFirstBytes: math.MaxInt,

@@ -2,6 +2,7 @@ package commands
 
 import (
 	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/keyevent"
 	"understudy.example/client/redis/resp"
 )
 
@@ -11,7 +12,7 @@ const replySameKey = resp.ErrorReply("ERR source and destination objects are the
 
 func copyCommands() []engine.Command {
 	return []engine.Command{
-		{Name: "copy", Arity: -3, Keys: firstTwoKeys, LastKeyDatabase: copyDatabase, Run: copyKey},
+		{Name: "copy", Arity: -3, Keys: firstTwoKeys, LastKeyDatabase: copyDatabase, Run: copyKey, Event: keyevent.CopyTo},
 		{Name: "move", Arity: 3, Keys: firstKeyTwice, LastKeyDatabase: moveDatabase, Run: moveKey},
 	}
 }
@@ -59,6 +60,8 @@ func moveKey(c *engine.Call) resp.Reply {
 	}
 	c.Duplicate(from, to)
 	from.Discard()
+	c.Notify(0, keyevent.MoveFrom)
+	c.Notify(1, keyevent.MoveTo)
 	return int64(1)
 }
 

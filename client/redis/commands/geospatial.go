@@ -9,6 +9,7 @@ import (
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/geo"
+	"understudy.example/client/redis/keyevent"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
 )
@@ -22,9 +23,9 @@ func geospatialCommands() []engine.Command {
 
 		reader("geosearch", -7, firstKey, geosearch),
 		writer("geosearchstore", -8, firstTwoKeys, geosearch),
-		writer("georadius", -6, storeOptionAndFirstKey(6), georadius),
+		sending(keyevent.GeoRadiusStore, writer("georadius", -6, storeOptionAndFirstKey(6), georadius)),
 		reader("georadius_ro", -6, firstKey, georadius),
-		writer("georadiusbymember", -5, storeOptionAndFirstKey(5), georadiusbymember),
+		sending(keyevent.GeoRadiusStore, writer("georadiusbymember", -5, storeOptionAndFirstKey(5), georadiusbymember)),
 		reader("georadiusbymember_ro", -5, firstKey, georadiusbymember),
 	}
 }

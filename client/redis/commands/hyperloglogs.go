@@ -5,6 +5,7 @@ import (
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/hyperloglog"
+	"understudy.example/client/redis/keyevent"
 	"understudy.example/client/redis/resp"
 )
 
@@ -19,7 +20,7 @@ func hyperLogLogCommands() []engine.Command {
 	return []engine.Command{
 		writer("pfadd", -2, firstKey, pfadd),
 		reader("pfcount", -2, allKeys, pfcount),
-		writer("pfmerge", -2, allKeys, pfmerge),
+		sending(keyevent.PFAdd, writer("pfmerge", -2, allKeys, pfmerge)),
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/keyevent"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
 )
@@ -14,8 +15,8 @@ func listCommands() []engine.Command {
 	return []engine.Command{
 		writer("lpush", -3, firstKey, head.push),
 		writer("rpush", -3, firstKey, tail.push),
-		writer("lpushx", -3, firstKey, head.pushIfExists),
-		writer("rpushx", -3, firstKey, tail.pushIfExists),
+		sending(keyevent.LPush, writer("lpushx", -3, firstKey, head.pushIfExists)),
+		sending(keyevent.RPush, writer("rpushx", -3, firstKey, tail.pushIfExists)),
 		writer("lpop", -2, firstKey, head.pop),
 		writer("rpop", -2, firstKey, tail.pop),
 		writer("lmpop", -4, countedKeys(1), listPops.popMany),
@@ -98,7 +99,9 @@ func (e end) pop(c *engine.Call) resp.Reply {
 
 func popElements(c *engine.Call, key int, e end, count int64) []resp.Reply {
 	elements := e.take(c, c.OpenList(key), count)
+	c.Notify(key, e.choose(keyevent.LPop, keyevent.RPop))
 	c.NotePop(key, func(c *engine.Call) {
+		c.Notify(0, e.choose(keyevent.LPush, keyevent.RPush))
 		for _, element := range slices.Backward(elements) {
 			e.add(c, c.OpenList(0), element)
 		}
@@ -127,6 +130,8 @@ func move(c *engine.Call, from, to end) resp.Reply {
 	element := from.take(c, source, 1)[0]
 	to.add(c, destination, element)
 	c.MarkPop()
+	c.Notify(1, to.choose(keyevent.LPush, keyevent.RPush))
+	c.Notify(0, from.choose(keyevent.LPop, keyevent.RPop))
 	return element
 }
 

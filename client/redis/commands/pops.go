@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/keyevent"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
 )
@@ -22,6 +23,14 @@ const (
 // span selects up to count elements, beginning at e.
 func (e end) span(c *collection.Collection, count int64) collection.Span {
 	return limitSpan(collection.Span{To: c.Len(), Reverse: e == tail}, 0, count)
+}
+
+// choose returns the event for e.
+func (e end) choose(forHead, forTail keyevent.Event) keyevent.Event {
+	if e == head {
+		return forHead
+	}
+	return forTail
 }
 
 // optionalCount parses the count that may follow the key of a pop.

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/keyevent"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
 )
@@ -17,7 +18,7 @@ import (
 func sortCommands() []engine.Command {
 	storesNothing := func(args []string) bool { return len(sortKeys(args)) == 1 }
 	return []engine.Command{
-		{Name: "sort", Arity: -2, Keys: sortKeys, OnlyReads: storesNothing, Run: sortElements},
+		{Name: "sort", Arity: -2, Keys: sortKeys, OnlyReads: storesNothing, Run: sortElements, Event: keyevent.SortStore},
 		reader("sort_ro", -2, firstKey, sortElements),
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/keyevent"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
 )
@@ -156,6 +157,11 @@ func (o *addOptions) parse(c *engine.Call, args words) (members []collection.Mem
 // add stores the members that the options allow in the first key, and returns the reply to ZADD.
 func (o *addOptions) add(c *engine.Call, members []collection.Member) resp.Reply {
 	z := c.OpenSortedSet(0)
+	if o.increments {
+		c.Notify(0, keyevent.ZIncr)
+	} else {
+		c.Notify(0, keyevent.ZAdd)
+	}
 
 	var count int64
 	var lastScore resp.Reply
@@ -297,6 +303,7 @@ func popMembers(c *engine.Call, key int, e end, count int64) []resp.Reply {
 	members := holdMembers(c, z, span)
 	z.Remove(span)
 
+	c.Notify(key, e.choose(keyevent.ZPopMin, keyevent.ZPopMax))
 	c.NotePop(key, func(c *engine.Call) { (&addOptions{ifAbsent: true}).add(c, members) })
 	return memberReplies(members, true)
 }

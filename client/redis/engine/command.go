@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"understudy.example/client/redis/keyevent"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
 )
@@ -27,6 +28,9 @@ type Command struct {
 	ExistenceOnly func(args []string) bool
 	// Native, if set, translates the command to native operations. It returns nil if these arguments need Run.
 	Native func(args, keys []string) *Translation
+
+	// Event is the keyspace notification for each key that the command changes, unless it calls [Call.Notify].
+	Event keyevent.Event
 
 	ReadOnly  bool // the command never writes
 	Blocks    bool // it may call [Call.Block]

@@ -52,7 +52,7 @@ func (c *Call) admit(it *Item, value string, isLarge bool) string {
 	}
 
 	var cause error
-	switch limit := c.cacheLimit(); {
+	switch limit := c.cacheLimit(c.database); {
 	case limit == 0:
 	case it.Key == overlongKey:
 		cause = errKeyTooLong
@@ -80,14 +80,28 @@ func (c *Call) applyEvictions() {
 	}
 }
 
-// cacheLimit returns the size of the call's database in bytes, or 0 if that is not a cache. The declaration joins the read
+// checkFitsCache raises a [resp.Failure] if to is in a cache that could not keep the value of from. It would displace all other
+// keys and then be evicted itself, after MOVE has deleted the original.
+func (c *Call) checkFitsCache(from, to *Item) {
+	size := int64(len(from.peekContents().Text))
+	if root := from.Collection(); root != nil {
+		size = root.Bytes()
+	}
+
+	if limit := c.cacheLimit(databaseOf(to.Key)); limit != 0 && size > limit/2 {
+		Raise(resp.Failuref(resp.CodeLimit, "the value exceeds half of the destination's cache: %d bytes, limit %d",
+			size, limit/2))
+	}
+}
+
+// cacheLimit returns the size of a database in bytes, or 0 if that is not a cache. The declaration joins the read
 // set, so no write is evicted from a database that has ceased to be a cache.
-func (c *Call) cacheLimit() int64 {
-	if c.database == 0 {
+func (c *Call) cacheLimit(db Database) int64 {
+	if db == 0 {
 		return 0
 	}
 
-	x, key := c.execution, redisformat.CacheKey(int(c.database))
+	x, key := c.execution, redisformat.CacheKey(int(db))
 	if x.round.snapshot.items[key] == nil {
 		x.loadUndeclared([]keyRead{{key: key}})
 		x.raiseIfAborted()

@@ -82,3 +82,5 @@ func (c *Call) Charged() (steps, bytes int64) {
 func (c *Call) ItemMemory() int64 {
 	return int64(len(c.execution.round.snapshot.items)) * memoryPerItem
 }
+
+const MaxItemEvents = maxItemEvents

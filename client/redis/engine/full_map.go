@@ -17,20 +17,12 @@ import (
 // their first attempt, and workers do not prepare large batches that would be rejected.
 const fullMapTime = 10 * time.Second
 
-// reserveShare is the part of the nodes' reserve that a write may use.
-type reserveShare int
-
-const (
-	noReserve    reserveShare = iota // it adds to a list, or to a stream with consumer groups
-	halfReserve                      // it is any other write
-	wholeReserve                     // it takes or finishes a job, publishes, or only removes data
-)
-
-var reserveKeys = [...]string{halfReserve: redisformat.HalfReserveKey, wholeReserve: redisformat.WholeReserveKey}
-
-// reserveShareOf returns the share of a program that has made these accesses.
-func reserveShareOf(accesses []itemAccess) reserveShare {
-	share := wholeReserve
+// reserveShareOf returns the share of a program that has made these accesses:
+//   - none if it adds to a list, or to a stream with consumer groups;
+//   - all if it takes or finishes a job, publishes, or only removes data;
+//   - half for any other write.
+func reserveShareOf(accesses []itemAccess) kv.ReserveShare {
+	share := kv.WholeReserve
 	for _, a := range accesses {
 		it := a.item
 		if it.writes == a.before().writes || strings.HasPrefix(it.Key, redisformat.MessagePrefix) {
@@ -41,14 +33,14 @@ func reserveShareOf(accesses []itemAccess) reserveShare {
 		shrank := before != nil && (after == nil || after.Len() < before.Len())
 		switch {
 		case shrank && (before.Type() == collection.TypeList || before.Type() == collection.TypeSortedSet):
-			return wholeReserve
+			return kv.WholeReserve
 		case it.valueChanged && isGroupWork(before, after):
-			return wholeReserve
+			return kv.WholeReserve
 		case shrank || !it.Exists:
 		case it.valueChanged && after != nil && (after.Type() == collection.TypeList || after.HasGroups()):
-			share = noReserve
+			share = kv.NoReserve
 		case !isBookkeeping(a):
-			share = min(share, halfReserve)
+			share = min(share, kv.HalfReserve)
 		}
 	}
 	return share
@@ -62,34 +54,22 @@ func isGroupWork(before, after *collection.Collection) bool {
 	return collection.Stream{Collection: after}.LastID() == collection.Stream{Collection: before}.LastID()
 }
 
-// bookkeepingKeys lists the keys in which job libraries record their work. Their workers register themselves, and start and
-// finish each job, in transactions that pop nothing. Only the names distinguish those from the writes of sessions. The first
-// match applies. Celery's results are absent, because they outlast their jobs and would use up the reserve.
-var bookkeepingKeys = []struct {
-	name     string
-	isPrefix bool
-	isJob    bool // creating the key adds a job, so only later writes count
-}{
-	// RQ
-	{name: "rq:job:", isPrefix: true, isJob: true},
-	{name: "rq:", isPrefix: true},
+// celeryJobs is the hash in which Celery's transport, kombu, records the jobs that its workers have taken.
+const celeryJobs = "unacked"
 
-	// Celery, through the Redis transport of kombu
-	{name: "unacked"},
-	{name: "unacked_index"},
-	{name: "unacked_mutex"},
-	{name: "_kombu.binding.", isPrefix: true},
-}
-
-// isBookkeeping reports whether a writes one of the [bookkeepingKeys], other than a new job.
+// isBookkeeping reports whether a writes a key in which a job library records its work, other than a new job.
+//
+// Their workers register themselves, and start and finish each job, in transactions that pop nothing. Only the names distinguish
+// those from the writes of sessions. Celery's results do not count, because they outlast their jobs and would use up the reserve.
 func isBookkeeping(a itemAccess) bool {
-	name := strings.TrimPrefix(a.item.Key, redisformat.FolderOf(a.item.Key).KeyPrefix())
-	for _, k := range bookkeepingKeys {
-		if name == k.name || (k.isPrefix && strings.HasPrefix(name, k.name)) {
-			return a.before().Exists || !k.isJob
-		}
+	name := databaseOf(a.item.Key).nameOf(a.item.Key)
+	if strings.HasPrefix(name, "rq:") {
+		return a.before().Exists || !strings.HasPrefix(name, "rq:job:")
 	}
-	return false
+
+	// Celery's names may have any prefix.
+	return strings.HasSuffix(name, celeryJobs) || strings.HasSuffix(name, celeryJobs+"_index") ||
+		strings.HasSuffix(name, celeryJobs+"_mutex") || strings.Contains(name, "_kombu.binding.")
 }
 
 // IsMapFull reports whether the map has recently rejected a write, so that a worker should add as little as it can.
@@ -101,15 +81,15 @@ func (e *Engine) isMapFull() bool {
 	return rejectedAt != nil && time.Since(*rejectedAt) < fullMapTime
 }
 
-// claimReserve appends to a commit's branch the claim of the share that all its batches may use, if the map is full.
-func (r *round) claimReserve(ops []kv.Op) []kv.Op {
-	share := wholeReserve
+// reserveClaim returns the share that all of the round's batches may use, if the map is full.
+func (r *round) reserveClaim() kv.ReserveShare {
+	if !r.isMapFull {
+		return kv.NoReserve
+	}
+
+	share := kv.WholeReserve
 	for _, b := range r.executed {
 		share = min(share, b.reserveShare)
 	}
-
-	if !r.isMapFull || share == noReserve || !(&kv.Txn{Then: ops}).Writes() {
-		return ops
-	}
-	return append(ops, kv.Op{Kind: kv.OpDelete, Key: reserveKeys[share]})
+	return share
 }

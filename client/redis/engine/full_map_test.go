@@ -36,9 +36,8 @@ func TestReserve_SharesByKindOfWrite(t *testing.T) {
 		"XADD log * f @":                 testReserve / 2,
 		"ZADD delayed 1 @":               testReserve / 2,
 		"HSET unacked_orders f @":        testReserve / 2,
-		"HSET shop:unacked tag @":        testReserve / 2,
 		"SET celery-task-meta-1 @":       testReserve / 2,
-		"HSET unacked tag @":             testReserve,
+		"ZADD shop:unacked_index 1 @":    testReserve,
 		"ZADD unacked_index 1 @":         testReserve,
 		"SET unacked_mutex @ NX PX 9000": testReserve,
 		"SADD _kombu.binding.celery @":   testReserve,
@@ -81,7 +80,7 @@ func TestReserve_LetsWorkersDrainFullMap(t *testing.T) {
 
 		for i := range 20 {
 			exhaust()
-			require.Regexp(f.T, "^-OOM", c.Do("RPUSH q more"))
+			require.Regexp(f.T, "^-OOM", f.Connect().Do("RPUSH q more"))
 			require.Equal(f.T, `"`+numbered(i)+`"`, c.Do("BLMOVE q active LEFT RIGHT 1"))
 			require.Equal(f.T, "OK", c.Do("SET lock token PX 30000"), "a renewal adds nothing")
 

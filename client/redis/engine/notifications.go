@@ -3,10 +3,11 @@ package engine
 import (
 	"context"
 	"iter"
-	"slices"
+	"maps"
 	"strconv"
 	"strings"
 
+	"understudy.example/client/redis/keyevent"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
@@ -16,8 +17,8 @@ import (
 // Nobody publishes keyspace notifications. Each proxy derives them from the map's history, in the watch that also carries
 // the messages. A subscriber therefore gets each once, in order and through a failover, whoever made the change.
 //
-// The history has the results of commits, and not their commands, so all changes of one type have the same name.
-// Publishing exact names would slow every write, and expiry would still need this mechanism.
+// A change in the history has the events of the commands that caused it (events.go). One without any comes from a plain SET
+// or DEL, from another protocol, or from below feature level 4, and is named after its result.
 
 // NotificationsSetting is the name of the setting in CONFIG.
 const NotificationsSetting = "notify-keyspace-events"
@@ -57,47 +58,46 @@ func (c EventClasses) AreOn() bool { return c.hasAny("KE") }
 
 func (c EventClasses) hasAny(letters string) bool { return strings.ContainsAny(string(c), letters) }
 
-// keyEvent is a kind of notification.
-type keyEvent struct {
-	class string // its letter in the setting
-	name  string
-}
-
+// These events are for the changes that have none of their own. As in Redis, a flush sends nothing.
 var (
-	writeEvents = map[collection.Type]keyEvent{
-		collection.TypeString:    {"$", "set"},
-		collection.TypeList:      {"l", "rpush"},
-		collection.TypeHash:      {"h", "hset"},
-		collection.TypeSet:       {"s", "sadd"},
-		collection.TypeSortedSet: {"z", "zadd"},
-		collection.TypeStream:    {"t", "xadd"},
+	writeEvents = map[collection.Type]keyevent.Event{
+		collection.TypeString:    keyevent.Set,
+		collection.TypeList:      keyevent.RPush,
+		collection.TypeHash:      keyevent.HSet,
+		collection.TypeSet:       keyevent.SAdd,
+		collection.TypeSortedSet: keyevent.ZAdd,
+		collection.TypeStream:    keyevent.XAdd,
 	}
-	// As in Redis, a flush sends nothing.
-	deleteEvents = map[kv.Cause]keyEvent{kv.Requested: {"g", "del"}, kv.Expired: {"x", "expired"}, kv.Evicted: {"e", "evicted"}}
+	deleteEvents = map[kv.Cause]keyevent.Event{kv.Requested: keyevent.Del, kv.Expired: keyevent.Expired, kv.Evicted: keyevent.Evicted}
 )
 
-// sentEvents has the names of all the events above.
-const sentEvents = "del expired evicted set rpush hset sadd zadd xadd"
+// notifications iterates over the channels and payloads that report a change, whose [kv.Op.Events] are given.
+func (c EventClasses) notifications(entry *kv.Entry, events string) iter.Seq2[string, string] {
+	switch {
+	case redisformat.IsInternal(entry.Key):
+		events = ""
+	case events != "":
+	case entry.Deleted():
+		events = Events(deleteEvents[entry.Cause])
+	default:
+		events = Events(writeEvents[collection.TypeOf(entry.Key, entry.Value)])
+	}
 
-// notifications iterates over the channels and payloads that report a change.
-func (c EventClasses) notifications(entry *kv.Entry) iter.Seq2[string, string] {
 	return func(yield func(channel, payload string) bool) {
-		event, isSent := deleteEvents[entry.Cause]
-		if !entry.Deleted() {
-			event, isSent = writeEvents[collection.TypeOf(entry.Key, entry.Value)]
-		}
-		if !isSent || !c.hasAny("A"+event.class) || redisformat.IsInternal(entry.Key) {
-			return
-		}
-
 		database := databaseOf(entry.Key)
 		name := database.nameOf(entry.Key)
 		suffix := "@" + strconv.Itoa(int(database)) + "__:"
-		if c.hasAny("K") && !yield("__keyspace"+suffix+name, event.name) {
-			return
-		}
-		if c.hasAny("E") {
-			yield("__keyevent"+suffix+event.name, name)
+
+		for _, event := range []keyevent.Event(events) {
+			if event.String() == "" || !c.hasAny("A"+event.Class()) {
+				continue
+			}
+			if c.hasAny("K") && !yield("__keyspace"+suffix+name, event.String()) {
+				return
+			}
+			if c.hasAny("E") && !yield("__keyevent"+suffix+event.String(), name) {
+				return
+			}
 		}
 	}
 }
@@ -112,12 +112,38 @@ func IsNotificationChannel(name string) bool {
 // CheckEventChannel returns a [resp.Failure] if a channel or pattern selects only events that are never sent. name must
 // have passed [CheckChannel].
 func CheckEventChannel(name string) error {
-	_, event, hasEvent := strings.Cut(name, ":")
-	matches := func(sent string) bool { return MatchGlob(event, sent) }
-	if !strings.HasPrefix(name, "__keyevent") || !hasEvent || slices.ContainsFunc(strings.Fields(sentEvents), matches) {
-		return nil
+	if event, isSelected := selectsEvent(name, keyevent.All()); !isSelected {
+		return resp.Failuref(resp.CodeUnsupported, "the event '%.32s' is never sent", event)
 	}
-	return resp.Failuref(resp.CodeUnsupported, "the event '%.32s' is never sent: subscribe to one of %s", event, sentEvents)
+	return nil
+}
+
+// CheckEventChannel is like the function, but also rejects the events that need a later feature level than the cluster's.
+func (c *Conn) CheckEventChannel(name string) error {
+	if err := CheckEventChannel(name); err != nil || c.engine.service.isCurrent.Load() {
+		return err
+	}
+
+	event, selectsWrite := selectsEvent(name, maps.Values(writeEvents))
+	if _, selectsDeletion := selectsEvent(name, maps.Values(deleteEvents)); !selectsWrite && !selectsDeletion {
+		return resp.Failuref(resp.CodeUnsupported, "the event '%.32s' is not sent until the cluster's upgrade is finalized", event)
+	}
+	return nil
+}
+
+// selectsEvent returns the part of a channel or pattern that names an event, and reports whether it can get one of events.
+func selectsEvent(name string, events iter.Seq[keyevent.Event]) (pattern string, isSelected bool) {
+	_, pattern, hasEvent := strings.Cut(name, ":")
+	if !strings.HasPrefix(name, "__keyevent") || !hasEvent {
+		return "", true
+	}
+
+	for event := range events {
+		if MatchGlob(pattern, event.String()) {
+			return pattern, true
+		}
+	}
+	return pattern, false
 }
 
 var notificationsRead = keyRead{key: redisformat.NotificationsKey}

@@ -15,6 +15,8 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // listenToEvents subscribes at another proxy. events returns the channels and payloads since its last call.
@@ -41,27 +43,32 @@ func TestNotifications_NameEachChange(t *testing.T) {
 		c.Do("CONFIG SET notify-keyspace-events EA")
 
 		for _, step := range [][2]string{
-			{"INCR s", "event@0:set s"},
-			{"LPUSH l a b", "event@0:rpush l"},
-			{"RPOP l", "event@0:rpush l"},
-			{"RPOP l", "event@0:del l"},
-			{"HINCRBY h f 1", "event@0:hset h"},
+			{"INCR s", "event@0:incrby s"},
+			{"LPUSH l a b", "event@0:lpush l"},
+			{"RPOP l", "event@0:rpop l"},
+			{"LMOVE l other LEFT RIGHT", "event@0:lpop l, event@0:del l, event@0:rpush other"},
+			{"HINCRBY h f 1", "event@0:hincrby h"},
 			{"SADD m a", "event@0:sadd m"},
-			{"ZADD z 1 a", "event@0:zadd z"},
-			{"XADD x * f v", "event@0:xadd x"},
+			{"SINTERSTORE m m missing", "event@0:del m"},
+			{"ZADD z INCR 1 a", "event@0:zincr z"},
+			{"XADD x 1 f v", "event@0:xadd x"},
+			{"XADD x MAXLEN 1 2 f v", "event@0:xadd x, event@0:xtrim x"},
+			{"XGROUP CREATE x g 0", "event@0:xgroup-create x"},
+			{"XREADGROUP GROUP g c STREAMS x >", "event@0:xgroup-createconsumer x"},
+			{"XACK x g 2", ""},
 			{"GET s", ""},
 			{"DEL missing", ""},
-			{"EXPIRE s 100", "event@0:set s"},
-			{"EXPIRE s 200", ""},
-			{"PERSIST s", "event@0:set s"},
-			{"RENAME s t", "event@0:del s, event@0:set t"},
-			{"COPY t u DB 3", "event@3:set u"},
+			{"EXPIRE s 100", "event@0:expire s"},
+			{"EXPIRE s 200", "event@0:expire s"},
+			{"PERSIST s", "event@0:persist s"},
+			{"RENAME s t", "event@0:rename_from s, event@0:rename_to t"},
+			{"COPY t u DB 3", "event@3:copy_to u"},
 			{"SELECT 12", ""},
 			{"SET k v", "event@12:set k"},
 			{"FLUSHDB", ""},
 			{"SET k v", "event@12:set k"},
 			{"FLUSHALL", ""},
-			{"SET k v PX 100", "event@12:set k"},
+			{"SET k v PX 100", "event@12:set k, event@12:expire k"},
 		} {
 			c.Do(step[0])
 			require.Equal(f.T, step[1], events(), step[0])
@@ -70,6 +77,51 @@ func TestNotifications_NameEachChange(t *testing.T) {
 		time.Sleep(time.Second)
 		require.Equal(f.T, "0", c.Do("EXISTS k"))
 		require.Equal(f.T, "event@12:expired k", events())
+	})
+}
+
+func TestNotifications_KeepEachEventOfSharedCommit(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		events, c := listenToEvents(f), f.Connect()
+		c.Do("CONFIG SET notify-keyspace-events EA")
+
+		c.Do("RPUSH q a", "LPUSH q b", "RPOP q 2", "HSET h f v", "HINCRBY h f 1", "HINCRBY h n 1")
+		require.Equal(f.T, "event@0:rpush q, event@0:lpush q, event@0:rpop q, event@0:del q, event@0:hset h, event@0:hincrby h", events())
+
+		c.Call("EVAL", "redis.call('lpush', 'undone', 1) redis.call('get', 'understudy-redis/x')", "0")
+		c.Do("RPUSH undone 1")
+		require.Equal(f.T, "event@0:rpush undone", events())
+	})
+}
+
+func TestNotifications_AreLimitedForOneKeyAndCommit(t *testing.T) {
+	testsize.FullOnly(t)
+	for _, count := range []int{engine.MaxItemEvents - 1, engine.MaxItemEvents, engine.MaxItemEvents + 1} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			events, c := listenToEvents(f), f.Connect()
+			c.Do("CONFIG SET notify-keyspace-events EA")
+
+			c.Call("EVAL", "for i = 2, ARGV[1] do redis.call('incr', 'n') end redis.call('append', 'n', 0)", "0", fmt.Sprint(count))
+			got := strings.Split(events(), ", ")
+			require.Len(f.T, got, min(count, engine.MaxItemEvents))
+			require.Equal(f.T, "event@0:append n", got[len(got)-1])
+		})
+	}
+}
+
+func TestNotifications_NameOnlyResultsBeforeUpgradeIsFinalized(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Map.SetLevel(protocol.LevelRedisWrites - 1)
+		events, c := listenToEvents(f), f.Connect()
+		c.Do("CONFIG SET notify-keyspace-events EA")
+
+		c.Do("LPUSH l a")
+		require.Equal(f.T, "event@0:rpush l", events())
+		require.Regexp(f.T, "^-UNSUPPORTED the event 'lpush' is not sent until", f.Connect().Do("SUBSCRIBE __keyevent@0__:lpush"))
+
+		f.Map.SetLevel(protocol.LevelRedisWrites)
+		c.Do("LPUSH l b")
+		require.Equal(f.T, "event@0:lpush l", events())
 	})
 }
 
@@ -216,16 +268,16 @@ func TestSubscribe_RejectsEventsThatAreNeverSent(t *testing.T) {
 
 		for _, command := range []string{
 			"SUBSCRIBE __keyevent@0__:expired", "SUBSCRIBE __keyspace@0__:lpop", "PSUBSCRIBE __keyevent@*", "PSUBSCRIBE __keyevent@*__:*",
-			"PSUBSCRIBE __keyevent@*:expire*", "SSUBSCRIBE __keyevent@0__:hdel",
+			"PSUBSCRIBE __keyevent@*:expire*", "SSUBSCRIBE __keyevent@0__:hexpire", "SUBSCRIBE __keyevent@0__:hdel",
 		} {
 			require.Contains(f.T, f.Connect().Do(command), "subscribe")
 		}
 		synctest.Wait()
 		require.Empty(f.T, f.Log())
 
-		for _, command := range []string{"SUBSCRIBE news __keyevent@0__:expire", "PSUBSCRIBE __keyevent@*__:l*"} {
+		for _, command := range []string{"SUBSCRIBE news __keyevent@0__:hexpire", "PSUBSCRIBE __keyevent@*__:n*"} {
 			c := f.Connect()
-			require.Regexp(f.T, "^-UNSUPPORTED the event '.*' is never sent: subscribe to one of del ", c.Do(command))
+			require.Regexp(f.T, "^-UNSUPPORTED the event '.*' is never sent$", c.Do(command))
 			require.Equal(f.T, "PONG", c.Do("PING"))
 		}
 	})

@@ -30,6 +30,10 @@ type Program struct {
 	rejection *sharedRejection // nil outside a pipeline
 	demand    demand           // of its latest execution in a pipeline
 	delivery
+
+	// These describe its latest execution; see taken_jobs.go.
+	storesJob     bool
+	allowanceLeft int64
 }
 
 // Lookups counts the keys of read-only commands by whether they existed.
@@ -97,23 +101,6 @@ func (p *Program) appendReads(reads []keyRead, lazily bool) []keyRead {
 		reads = appendReads(reads, c.keys, existenceOnly || (lazily && c.Command.IsScript))
 	}
 	return reads
-}
-
-// watchesMissing reports whether key is watched, and has been missing as far as the connection knows.
-func (p *Program) watchesMissing(key string) bool {
-	watched, ok := p.watched[key]
-	return ok && watched == version{}
-}
-
-// noteCreatedKeys marks the watched, missing keys that the program found or created. EXEC cannot detect that such a key
-// was deleted again, but must not commit if the client has seen it. If the creation then fails to commit, EXEC aborts
-// needlessly, which is safe.
-func (p *Program) noteCreatedKeys(accesses []itemAccess) {
-	for _, a := range accesses {
-		if p.watchesMissing(a.item.Key) && a.item.differsFrom(version{}) {
-			p.watched[a.item.Key] = versionChanged
-		}
-	}
 }
 
 // MayWrite reports whether p has a command or script that can write, whether or not it does.

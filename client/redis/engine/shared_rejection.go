@@ -24,7 +24,7 @@ type sharedRejection struct {
 type demand struct {
 	writes       bool
 	createdBytes int64 // 0 unless it only creates keys
-	reserveShare reserveShare
+	reserveShare kv.ReserveShare
 }
 
 // ShareRejections marks programs as a pipeline that has arrived completely, before any of them is executed. See
@@ -74,8 +74,8 @@ func demandOf(p *Program, accesses []itemAccess) demand {
 			continue
 		}
 
-		// Pops and messages may use the whole reserve, and a cache evicts a large value instead of rejecting it.
-		isExempt := p.pops || p.large.isWriting || strings.HasPrefix(it.Key, redisformat.MessagePrefix)
+		// Pops, taken jobs and messages may use the whole reserve, and a cache evicts a large value instead of rejecting it.
+		isExempt := p.pops || p.storesJob || p.large.isWriting || strings.HasPrefix(it.Key, redisformat.MessagePrefix)
 		if a.before().Exists || !it.Exists || isExempt {
 			return demand{writes: true}
 		}

@@ -61,17 +61,10 @@ func (r *Report) checkUsage(info map[string]string) {
 
 // checkSilentDifferences warns of supported commands whose difference from Redis can lose data without an error.
 func (r *Report) checkSilentDifferences(info map[string]string) {
-	for _, command := range []struct {
-		name string
-		code Code
-	}{
-		{"CLIENT REPLY", NoReplies},
-		{"PUBSUB NUMSUB", SubscriberCounts},
-		{"PUBSUB SHARDNUMSUB", SubscriberCounts},
-	} {
-		field := "cmdstat_" + strings.ToLower(strings.ReplaceAll(command.name, " ", "|"))
+	for _, command := range []string{"PUBSUB NUMSUB", "PUBSUB SHARDNUMSUB"} {
+		field := "cmdstat_" + strings.ToLower(strings.ReplaceAll(command, " ", "|"))
 		if calls := counter(info[field], "calls"); calls > 0 {
-			r.Warnings.add(command.code, fmt.Sprintf("%s (calls: %d)", command.name, calls))
+			r.Warnings.add(SubscriberCounts, fmt.Sprintf("%s (calls: %d)", command, calls))
 		}
 	}
 }

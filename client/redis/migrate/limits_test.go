@@ -141,7 +141,7 @@ func TestCheckLimits_AcceptsValuesUpToLimit(t *testing.T) {
 
 func TestCheck_WarnsOfSilentDifferences(t *testing.T) {
 	for command, want := range map[string][]Code{
-		"client|reply":       {NoReplies},
+		"client|reply":       nil,
 		"pubsub|numsub":      {SubscriberCounts},
 		"pubsub|shardnumsub": {SubscriberCounts},
 		"pubsub|channels":    nil, // The check sends it too.

@@ -26,9 +26,6 @@ func hasAny(events *string, letters string) bool {
 	return events == nil || strings.ContainsAny(*events, letters)
 }
 
-// inexactClasses are the classes in which Redis has events that we do not send.
-const inexactClasses = "Ag$lshzt"
-
 func (c *checker) checkEventSetting(ctx context.Context) (err error) {
 	c.events, err = c.server.eventSetting(ctx)
 	switch {
@@ -37,13 +34,11 @@ func (c *checker) checkEventSetting(ctx context.Context) (err error) {
 	case !hasAny(c.events, "KE"):
 	case hasAny(c.events, engine.UnsupportedClasses):
 		c.report.Problems.add(Notifications, "the classes m and n of "+engine.NotificationsSetting+" "+*c.events)
-	case hasAny(c.events, "K") && hasAny(c.events, inexactClasses): // These messages carry the names.
-		c.report.Warnings.add(EventNames, engine.NotificationsSetting+" "+*c.events)
 	}
 	return err
 }
 
-// checkEventSubscribers checks the channels of keyspace notifications that have subscribers, and the patterns.
+// checkEventSubscribers checks the channels of keyspace notifications that have subscribers.
 func (c *checker) checkEventSubscribers(channels []string) {
 	const maxChannels = 10
 	if !hasAny(c.events, "KE") {
@@ -51,21 +46,11 @@ func (c *checker) checkEventSubscribers(channels []string) {
 	}
 
 	var rejected int
-	var hasKeyspaceChannel bool
 	for _, name := range channels {
-		hasKeyspaceChannel = hasKeyspaceChannel || strings.HasPrefix(name, "__keyspace")
 		if rejected < maxChannels && engine.CheckChannel(name) == nil && engine.CheckEventChannel(name) != nil {
 			c.report.Problems.add(Notifications, kv.Quote(name))
 			rejected++
 		}
-	}
-	if hasKeyspaceChannel && c.events == nil {
-		c.report.Warnings.add(EventNames, "channels that begin with __keyspace")
-	}
-
-	// Redis lists no patterns, so their subscribers show only in their number.
-	if n := c.server.info["pubsub_patterns"]; n != "" && n != "0" && hasAny(c.events, inexactClasses) {
-		c.report.Warnings.add(EventNames, "patterns, which may be for notifications: "+n)
 	}
 }
 

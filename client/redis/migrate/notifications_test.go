@@ -13,17 +13,17 @@ func TestCheck_ReportsOnlyNotificationsThatDiffer(t *testing.T) {
 		problems                   int
 		want                       []Code
 	}{
-		"off":                       {"", "__keyevent@0__:hdel", "1", 0, nil},
+		"off":                       {"", "__keyevent@0__:hexpire", "1", 0, nil},
 		"only expiries":             {"xKE", expired, "1", 0, nil},
 		"channel of a sent event":   {"AE", "__keyevent@0__:del", "0", 0, nil},
-		"channel of another event":  {"AE", "__keyevent@0__:hdel", "0", 1, []Code{Notifications}},
-		"names in the messages":     {"AK", "news", "0", 0, []Code{EventNames}},
-		"patterns":                  {"gxE", "news", "1", 0, []Code{EventNames}},
+		"channel of another event":  {"AE", "__keyevent@0__:hexpire", "0", 1, []Code{Notifications}},
+		"names in the messages":     {"AK", "news", "0", 0, nil},
+		"patterns":                  {"gxE", "news", "1", 0, nil},
 		"missed reads":              {"Em", "news", "0", 1, []Code{Notifications}},
 		"hidden, with sent event":   {hidden, expired, "0", 0, nil},
-		"hidden, with other event":  {hidden, "__keyevent@0__:expire", "0", 1, []Code{Notifications}},
-		"hidden, with key channel":  {hidden, "__keyspace@0__:cart", "0", 0, []Code{EventNames}},
-		"hidden, with patterns":     {hidden, "news", "1", 0, []Code{EventNames}},
+		"hidden, with other event":  {hidden, "__keyevent@0__:new", "0", 1, []Code{Notifications}},
+		"hidden, with key channel":  {hidden, "__keyspace@0__:cart", "0", 0, nil},
+		"hidden, with patterns":     {hidden, "news", "1", 0, nil},
 		"hidden, with nothing else": {hidden, "news", "0", 0, nil},
 	} {
 		replies := map[string]any{"PUBSUB CHANNELS": []any{[]byte(test.channel)}}

@@ -9,6 +9,10 @@ import (
 	"understudy.example/pkg/problem"
 )
 
+// reserveShare lets other proxies count subscribers in a full map too. Applications skip a message, or discard data, at a
+// count of 0.
+const reserveShare = kv.WholeReserve
+
 // session is a lease, and the keys that are attached to it. The recorder's goroutine owns it.
 type session struct {
 	Options
@@ -29,7 +33,7 @@ func (s *session) update(ctx context.Context) error {
 		return err
 	}
 
-	// If the write keeps failing, as in a full map, the lease expires. Records that included departed subscribers would
+	// If the write keeps failing, the lease expires. Records that included departed subscribers would
 	// be worse than none, because libraries wait for a response from each.
 	isDue := time.Since(s.renewed) >= renewInterval
 	err := s.write(ctx, isDue)
@@ -51,7 +55,7 @@ func (s *session) ensureLease(ctx context.Context) error {
 		return err
 	}
 
-	res, err := s.Service.Txn(ctx, &kv.Txn{Map: id, Then: []kv.Op{{Kind: kv.OpGrant, TTL: leaseTTL}}})
+	res, err := s.Service.Txn(ctx, &kv.Txn{Map: id, Reserve: reserveShare, Then: []kv.Op{{Kind: kv.OpGrant, TTL: leaseTTL}}})
 	if err != nil {
 		return err
 	}
@@ -65,7 +69,7 @@ func (s *session) ensureLease(ctx context.Context) error {
 
 // write stores the buckets that have changed. If there are none and mustCheck is true, it only checks the header.
 func (s *session) write(ctx context.Context, mustCheck bool) error {
-	t := &kv.Txn{Map: s.mapID}
+	t := &kv.Txn{Map: s.mapID, Reserve: reserveShare}
 	for i, wanted := range &s.wanted {
 		switch {
 		case wanted == s.stored[i] && s.revision != 0:

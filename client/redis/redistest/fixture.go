@@ -24,6 +24,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/wire"
 )
 
 // The settings of every proxy.
@@ -84,7 +85,7 @@ func (f *Fixture) AddProxy(latency time.Duration) *Proxy {
 func (f *Fixture) newProxy(latency time.Duration, change func(*Options)) *Proxy {
 	p := &Proxy{Link: newLink(f.Map, latency), T: f.T}
 
-	o := p.defaultOptions()
+	o := p.defaultOptions(f.Map)
 	change(&o)
 	p.Engine = engine.New(o.Engine)
 	o.Server.Engine = p.Engine
@@ -101,7 +102,7 @@ func (f *Fixture) newProxy(latency time.Duration, change func(*Options)) *Proxy 
 	return p
 }
 
-func (p *Proxy) defaultOptions() Options {
+func (p *Proxy) defaultOptions(m *fakemap.Map) Options {
 	log := zerolog.New(logWriter{p})
 	return Options{
 		Engine: engine.Options{
@@ -111,7 +112,11 @@ func (p *Proxy) defaultOptions() Options {
 			Log:     log,
 		},
 		Server: server.Options{
-			HomeMap:        protocol.DefaultMapName,
+			HomeMap: protocol.DefaultMapName,
+			MapSize: func(context.Context, string) (wire.MapSize, error) {
+				state, _ := m.State()
+				return wire.MapSize{Expiring: state.ExpiringKeys()}, nil
+			},
 			Memory:         Memory,
 			RequestTimeout: Timeout,
 			OnCommand: func(failed bool, _ time.Duration) {

@@ -79,7 +79,7 @@ func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, map[
 
 	add("Connections", "auth", -2, onSession((*session).auth), beforeLogin|noScript)
 	add("Connections", "hello", -1, onSession((*session).hello), beforeLogin|noScript)
-	add("Connections", "quit", -1, onSession((*session).quit), immediate|beforeLogin|whileSubscribed|noScript)
+	add("Connections", "quit", -1, (*conn).quit, immediate|beforeLogin|whileSubscribed|noScript)
 	add("Connections", "client", -2, (*conn).client, noScript)
 	add("Connections", "wait", 3, (*conn).wait, 0)
 
@@ -100,6 +100,12 @@ func onSubscriber(
 	run func(*subscriber, []string, presence.Kind) resp.Reply, kind presence.Kind,
 ) func(*conn, []string) resp.Reply {
 	return func(c *conn, args []string) resp.Reply { return run(c.subscriber, args[1:], kind) }
+}
+
+// QUIT
+func (c *conn) quit(args []string) resp.Reply {
+	c.subscriber.drain()
+	return c.session.quit(args)
 }
 
 // DBSIZE

@@ -19,7 +19,7 @@ func TestInput_DetectsClosedSocketBehindInput(t *testing.T) {
 	require.NoError(t, err)
 	defer far.Close()
 
-	in := newInput(t.Context(), newSocket(far, 1, new(traffic)), &bufferMemory{limit: 128 << 20})
+	in := newInput(t.Context(), newSocket(far, 1, new(traffic)), &bufferMemory{limit: 128 << 20}, func() bool { return true })
 	require.True(t, in.IsWanted(time.Now()))
 
 	const size = 1 << 20

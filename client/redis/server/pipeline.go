@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"understudy.example/client/redis/engine"
@@ -38,6 +39,7 @@ type pipeline struct {
 
 	programs []*engine.Program
 	slots    []replySlot // one for each program
+	running  []replySlot // those of the programs that [pipeline.flush] has yet to finish
 	// inputBytes is how much input has been read since the first of the programs.
 	inputBytes int
 	// failedAfter is the latency of a query that has failed, until [pipeline.respond] counts it.
@@ -64,6 +66,14 @@ func (p *pipeline) currentSlot() replySlot {
 		isMuted:   p.session.replies.isMuted(),
 		isTracked: p.tracker.tracksCurrent(),
 	}
+}
+
+// owesReply reports whether the client expects a reply to the running programs or, without any, to the current command.
+func (p *pipeline) owesReply() bool {
+	if len(p.running) == 0 {
+		return !p.session.replies.isMuted()
+	}
+	return slices.ContainsFunc(p.running, func(s replySlot) bool { return !s.isMuted || len(s.following) > 0 })
 }
 
 // respond sends the reply to the current command, after those to all earlier ones.
@@ -102,15 +112,17 @@ func (p *pipeline) extendOrFlush(size int) {
 // flush executes the programs in order, and adds the replies to the output.
 func (p *pipeline) flush() {
 	defer p.budget.releasePipeline()
-	programs, slots := p.programs, p.slots
+	programs := p.programs
+	p.running = p.slots
 	p.programs, p.slots = nil, nil
+	defer func() { p.running = nil }()
 	p.inputBytes = 0
 	engine.ShareRejections(programs)
 
 	// Tracking may be the step that waits for a new primary, so it counts toward the latency of the first replies.
 	start := time.Now()
 	for i, program := range programs {
-		p.track(program, slots[i])
+		p.track(program, p.running[i])
 	}
 	latency := time.Since(start)
 
@@ -121,13 +133,13 @@ func (p *pipeline) flush() {
 		start = time.Now()
 		finished := p.executeSome(programs[:min(window, len(programs))])
 		latency += time.Since(start)
-		p.deliver(programs[:finished], slots, latency)
+		p.deliver(programs[:finished], p.running, latency)
 		if finished > 0 {
 			latency = 0
 		}
 
 		clear(programs[:finished]) // The replies may be large.
-		programs, slots = programs[finished:], slots[finished:]
+		programs, p.running = programs[finished:], p.running[finished:]
 		window = max(1, 2*finished)
 	}
 }

@@ -43,11 +43,29 @@ type subscriber struct {
 	// after is the revision that the latest SUBSCRIBE has read. Those that had arrived by then can start there too, which
 	// saves each a round trip. It is nil if the next one must read its own.
 	after *kv.Revision
+	// isDrained is the counterpart for UNSUBSCRIBE: the client has all messages that preceded the commands that have arrived.
+	isDrained bool
 }
 
-// forgetRevision keeps a subscription from getting messages that were published before it was requested. It must be
-// called before more input is read, and before any command that could publish a message or observe a later revision.
-func (s *subscriber) forgetRevision() { s.after = nil }
+// forgetRevision keeps a subscription from getting messages that were published before it was requested, and from missing
+// those that precede its end. It must be called before more input is read, and before any command that could publish a
+// message or observe a later revision.
+func (s *subscriber) forgetRevision() {
+	s.after = nil
+	s.isDrained = false
+}
+
+// drain waits for the messages that are still on their way, because their publishers have counted this client. If the cluster
+// rejects that, the client can still unsubscribe.
+func (s *subscriber) drain() {
+	if len(s.topics) == 0 || s.isDrained {
+		return
+	}
+
+	s.pipeline.flush()
+	_ = s.pipeline.useCluster(func() error { return s.broker.awaitDelivery(s.session.ctx) })
+	s.isDrained = true
+}
 
 // SUBSCRIBE|SSUBSCRIBE channel [channel ...]
 // PSUBSCRIBE pattern [pattern ...]
@@ -99,7 +117,7 @@ func (s *subscriber) checkNotifications(ctx context.Context, cluster *engine.Con
 	}
 
 	for _, name := range names {
-		if err := engine.CheckEventChannel(name); err != nil {
+		if err := cluster.CheckEventChannel(name); err != nil {
 			return err
 		}
 	}
@@ -108,7 +126,7 @@ func (s *subscriber) checkNotifications(ctx context.Context, cluster *engine.Con
 
 // add adds subscriptions. It holds the broker's lock throughout, so that they are confirmed ahead of any message.
 // feed may be nil if s already has a subscription.
-func (s *subscriber) add(names []string, kind presence.Kind, after kv.Revision, feed engine.Feed) {
+func (s *subscriber) add(names []string, kind presence.Kind, after kv.Revision, feed *engine.Feed) {
 	s.broker.mu.Lock()
 	defer s.broker.mu.Unlock()
 	if feed != nil {
@@ -147,6 +165,7 @@ func (s *subscriber) unsubscribe(names []string, kind presence.Kind) resp.Reply 
 		slices.Sort(names)
 	}
 
+	s.drain()
 	for _, name := range names {
 		s.remove(topic{Kind: kind, Name: name})
 		s.pipeline.respond(s.confirmation(name, kind))

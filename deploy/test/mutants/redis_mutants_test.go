@@ -86,7 +86,7 @@ func TestRedisInvariantMutants(t *testing.T) {
 
 	// Safety depends only on validation.
 	caughtBy(t, redisEngine, "TestRound_RepeatsOnlyDependentPrograms",
-		mutant.One("a commit validates its read set", redisEngine+"/commit.go", "t.If = it.appendUnchanged(t.If)", ""))
+		mutant.One("a commit validates its read set", redisEngine+"/commit.go", "t.If = it.appendUnchanged(t.If, r.snapshot.revision)", ""))
 	caughtBy(t, redisEngine, "TestRound_DoesNotLoseConcurrentTouch",
 		mutant.One("a commit validates deadlines", redisEngine+"/item.go", "if read.deadline != 0 {", "if false {"))
 	caughtBy(t, redisEngine, "TestReadLease_AffectsOnlyReads",
@@ -186,10 +186,10 @@ func TestRedisLargeMemberMutants(t *testing.T) {
 func TestRedisReserveMutants(t *testing.T) {
 	const file = redisEngine + "/full_map.go"
 	caughtBy(t, redisEngine, "TestReserve_",
-		mutant.One("a push claims nothing", file, "share = noReserve", "share = halfReserve"),
+		mutant.One("a push claims nothing", file, "share = kv.NoReserve", "share = kv.HalfReserve"),
 		mutant.One("bookkeeping uses the whole reserve", file, "case !isBookkeeping(a):", "default:"),
-		mutant.One("a similar name is not bookkeeping", file, "k.isPrefix && ", ""),
-		mutant.One("reservations use the reserve", redisEngine+"/commit.go", "t.Else = r.claimReserve(t.Else)", ""),
+		mutant.One("a similar name is not bookkeeping", file, "strings.HasSuffix(name, celeryJobs) ||", "strings.Contains(name, celeryJobs) ||"),
+		mutant.One("commits claim the reserve", redisEngine+"/commit.go", ", Reserve: r.reserveClaim()", ""),
 		mutant.One("a program that runs alone claims it", redisRetry+"/rules.go", "f.ReserveUnclaimed", "false"))
 }
 
@@ -222,9 +222,9 @@ func TestRedisBlindWriteMutants(t *testing.T) {
 }
 
 func TestRedisLargeMessageMutants(t *testing.T) {
-	const file = redisEngine + "/messages.go"
+	const file = redisEngine + "/feed.go"
 	caughtBy(t, redisEngine, "TestLargeMessage_",
-		mutant.One("a failed read repeats the event", file, "values := make(", "w.request = next; values := make("),
+		mutant.One("a failed read repeats the event", file, "values := make(", "f.request = next; values := make("),
 		mutant.One("deleted pages are read from the history", file, ", At: at}", "}"),
 		mutant.One("the pages are in a database's folder", "pkg/kv/collection/layout.go", "redisformat.DatabaseFolder(0))", `"")`))
 }

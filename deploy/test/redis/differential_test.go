@@ -240,10 +240,8 @@ func (r *round) fail(args []string, redis, ours any) {
 func (r *round) watch(c, other client) {
 	keys := repeat(1+r.IntN(3), r.key)
 
-	// WATCH misses a key that is created and deleted again, which takes two commands and a missing key.
-	changes := r.IntN(2)
+	changes := r.IntN(6)
 	if r.oneIn(2) {
-		changes = r.IntN(6)
 		for _, key := range keys {
 			r.send(c, command("SET", key, r.value(), "NX"))
 		}

@@ -891,6 +891,10 @@ components:
             used: {type: integer, format: int64, description: Bytes that count toward the limit.}
             cached: {type: integer, format: int64, description: The part of `used` that is in Redis caches.}
             deleted: {type: integer, format: int64, description: The part of `used` that deleted keys occupy until the next write.}
+        expiring:
+          type: array
+          description: The number of keys with a TTL in each Redis database. Only the map's primary reports it.
+          items: {type: integer}
         caches:
           type: array
           description: The Redis databases that evict keys. Only the map's primary reports them.

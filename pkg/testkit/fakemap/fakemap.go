@@ -186,7 +186,7 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &kv.TxnResult{Header: m.header(), Outcome: out, Level: m.level}, nil
+	return &kv.TxnResult{Header: m.header(), Outcome: out, Level: uint32(m.level)}, nil
 }
 
 // write executes a transaction that may modify the map. The caller must hold mu.
@@ -218,7 +218,7 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	}
 	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Replicas: replicas, Duplicate: result.Duplicate}
 	res.Revision = result.Revision
-	res.Level = m.level
+	res.Level = uint32(m.level)
 	return res, nil
 }
 

@@ -41,6 +41,7 @@ type Attempt struct {
 	WritesInSteps        bool // the program is a transaction or a script that can write
 	PutsTooLarge         bool // its new values alone exceed a commit
 	WritesLarge          bool // it has written a value that needs overflow pages
+	StoresJob            bool // it stores a job that the client has taken, and would drop after an error
 	ReservationsRejected bool // the commit included the batch's reservations; also for Blocked
 	ReserveUnclaimed     bool // the program may use the nodes' reserve, but the commit did not expect a full map
 
@@ -93,4 +94,5 @@ const (
 	CommitTooLarge
 	ReadTooLarge
 	LockTimeout
+	AwaitsMemory // the connection treats it as an outage
 )

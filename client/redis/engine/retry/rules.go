@@ -52,7 +52,7 @@ var rules = []rule{
 	{
 		// A cache then evicts their keys. The remedies below gain too little to be worth another transfer.
 		name:    "reject large values",
-		when:    func(f facts) bool { return f.isMapFull() && f.WritesLarge && !f.rejectsLarge },
+		when:    func(f facts) bool { return f.isMapFull() && f.WritesLarge && !f.StoresJob && !f.rejectsLarge },
 		remedy:  func(s *State) { s.rejectsLarge = true },
 		verdict: RejectLarge,
 	},
@@ -82,6 +82,12 @@ var rules = []rule{
 		name:   "claim the reserve",
 		when:   func(f facts) bool { return f.isMapFull() && f.ReserveUnclaimed && !f.triedReserve },
 		remedy: func(s *State) { s.triedReserve = true },
+	},
+	{
+		// An error would lose the job, whereas a stalled worker loses nothing.
+		name:    "await memory",
+		when:    func(f facts) bool { return f.isMapFull() && f.StoresJob },
+		verdict: ReturnBatch, cause: AwaitsMemory,
 	},
 	{
 		name:    "wide commit too large",

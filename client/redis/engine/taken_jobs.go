@@ -1,0 +1,96 @@
+package engine
+
+import (
+	"strings"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/problem"
+)
+
+// Some libraries take a job with one command, and store it elsewhere with the next. Sidekiq's scheduler moves it from a sorted
+// set to a queue, and Celery's worker records it as unacknowledged. In between, only the client has the job, and it drops
+// the job if the second write fails. In a full map, that write may therefore use the whole reserve. If even that is used up, it
+// waits for memory as it would for a primary.
+
+// errAwaitsMemory makes a connection submit its program again, as after an outage.
+var errAwaitsMemory = problem.RetryLater(problem.Overloaded, "the map is full")
+
+// allowance is how many bytes a connection may add to collections on account of the jobs that it has just taken.
+type allowance struct {
+	bytes   int64
+	removed int64 // by the current batch
+}
+
+// A job grows on its way, by a timestamp or an envelope. Taking 300 bytes allows 2 × 300 + 1,024.
+const (
+	allowanceRatio = 2
+	allowanceSlack = 1 << 10
+)
+
+// sizeChange describes the writes of an execution.
+type sizeChange struct {
+	removed      int64 // bytes, from lists and sorted sets
+	added        int64 // bytes, to collections
+	storesString bool
+	recordsJob   bool // it has added to [celeryJobs], which uses another connection than the pop
+}
+
+func sizeChangeOf(accesses []itemAccess) (change sizeChange) {
+	bytes := func(c *collection.Collection) int64 {
+		if c == nil {
+			return 0
+		}
+		return c.Bytes()
+	}
+
+	for _, a := range accesses {
+		it := a.item
+		if it.writes == a.before().writes || !it.valueChanged {
+			continue
+		}
+
+		before, after := a.before().Collection(), it.Collection()
+		switch growth := bytes(after) - bytes(before); {
+		case it.Exists && it.IsString():
+			change.storesString = true
+		case growth > 0:
+			change.added += growth
+			change.recordsJob = change.recordsJob || (after.Type() == collection.TypeHash && strings.HasSuffix(it.Key, celeryJobs))
+		case growth < 0 && (before.Type() == collection.TypeList || before.Type() == collection.TypeSortedSet):
+			change.removed -= growth
+		}
+	}
+	return change
+}
+
+// apply accounts for an execution, and reports whether that has stored a job that was taken before.
+//
+// A rate limiter removes entries too. It gets nothing if it adds its own in the same program, and the strings of sessions and
+// caches never count, or they would use up the reserve on a connection that they share with it.
+func (a *allowance) apply(change sizeChange) (storesJob bool) {
+	switch {
+	case change.added == 0 && change.removed > 0:
+		a.removed += change.removed
+		a.bytes = allowanceRatio*a.removed + allowanceSlack
+	case change.added > 0 && change.added <= a.bytes && !change.storesString:
+		a.bytes -= change.added
+		return true
+	}
+	return change.recordsJob
+}
+
+// noteReserveUse lowers b's share of the reserve to that of p, which has made these accesses.
+func (b *batch) noteReserveUse(p *Program, accesses []itemAccess) {
+	p.storesJob = b.allowance.apply(sizeChangeOf(accesses)) && !p.pops
+	p.allowanceLeft = b.allowance.bytes
+	if !p.pops && !p.storesJob {
+		b.reserveShare = min(b.reserveShare, reserveShareOf(accesses))
+	}
+}
+
+// resetReserveUse prepares b for running its programs from the first.
+func (b *batch) resetReserveUse() {
+	b.reserveShare = kv.WholeReserve
+	b.allowance = allowance{bytes: b.initialAllowance}
+}
