@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -198,5 +199,19 @@ func TestWork_CountsFetchedPages(t *testing.T) {
 		cold.Engine.SetMaxSteps(3e5)
 		require.Equal(f.T, "nil", f.Connect().Do("LPOS list b"))
 		require.Equal(f.T, replyTooMuchWork, cold.Connect().Do("LPOS list b"))
+	})
+}
+
+func TestWork_EndsListing(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		for i := range 100 {
+			f.Write(engine.PutOp(strconv.Itoa(i), blob(100_000), 0))
+		}
+		f.Engine.SetMaxSteps(1e6)
+		var pages atomic.Int64
+		f.BeforeRange(func() { pages.Add(1) })
+
+		require.Equal(f.T, "OK; QUEUED; "+replyTooMuchWork, f.Connect().Do("MULTI", "SCAN 0 TYPE list", "EXEC"))
+		require.EqualValues(f.T, 10, pages.Load(), "each has one value")
 	})
 }
