@@ -15,8 +15,6 @@ import (
 const (
 	// LargeBytes is the length above which an argument or a reply is large.
 	LargeBytes = kv.MaxValue
-	// MaxCommandBytes is how many bytes of ordinary values one commit can store.
-	MaxCommandBytes = kv.MaxTxn
 	// maxReserved exceeds every limit, but cannot make a 32-bit sum overflow.
 	maxReserved = 1 << 30
 )
