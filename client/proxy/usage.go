@@ -119,7 +119,8 @@ func (h *clientHistory) hasClients(now time.Time) bool {
 	return h.latest.Connected > 0 || now.Sub(h.usedAt) < usageMemory
 }
 
-// keyUsers is a [kv.Service] that counts the open HTTP and etcd connections that have used a key. It is safe for concurrent use.
+// keyUsers is a [kv.Service] that counts the open HTTP and etcd connections that have used a key. It is safe for
+// concurrent use.
 type keyUsers struct {
 	kv.Service
 	connections sync.Map // has the context of each as a key

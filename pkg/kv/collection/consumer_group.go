@@ -10,8 +10,8 @@ import (
 )
 
 // A stream keeps its consumer groups in its second tree, so they commit, move and expire with its entries. The first byte
-// of a key gives the kind of record. No record stores a count, because that is the difference of two ranks. The tree also has
-// the records of stream_counters.go.
+// of a key gives the kind of record. No record stores a count, because that is the difference of two ranks. The tree
+// also has the records of stream_counters.go.
 const (
 	consumerRecord = "c" // group, consumer: its times
 	groupRecord    = "g" // group: the last delivered ID
@@ -44,8 +44,8 @@ type Delivery struct {
 	Count    int64
 }
 
-// HasGroups reports whether c, which may be nil, is a stream with consumer groups. It reads no page, so in the rare case that
-// a stream's only records are in one, it takes them for a group's.
+// HasGroups reports whether c, which may be nil, is a stream with consumer groups. It reads no page, so in the rare
+// case that a stream's only records are in one, it takes them for a group's.
 func (c *Collection) HasGroups() bool {
 	if c == nil || !c.hasRecords() {
 		return false

@@ -77,7 +77,8 @@ func (s Stream) SetMaxDeletedID(id StreamID) {
 	s.index.put(deletionRecord, encodeDeletion(id, s.removed()))
 }
 
-// keepMaxDeletedID calls change, which may alter [Stream.removed]. An unknown ID must stay unknown, so its record is deleted.
+// keepMaxDeletedID calls change, which may alter [Stream.removed]. An unknown ID must stay unknown, so its record is
+// deleted.
 func (s Stream) keepMaxDeletedID(change func()) {
 	id, isKnown := s.MaxDeletedID()
 	change()
