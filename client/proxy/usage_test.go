@@ -116,7 +116,9 @@ func TestUsage_IgnoresRejectionsOnlyBesideApplication(t *testing.T) {
 		login + "SUBSCRIBE news\r\n": "",
 		"GET /v1/watch?prefix=k HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + urlPassword + "\r\n\r\n": "",
 		"GET /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer " + urlPassword + "\r\n\r\n":           "",
-		login + "GET k\r\n": wire.ProxyRejecting, // It has been idle since.
+		login + "GET k\r\n":         "", // It has been idle since.
+		login + "GET k\r\nQUIT\r\n": wire.ProxyRejecting,
+		login + "INFO\r\n":          wire.ProxyRejecting,
 	} {
 		withRelay(t, func(f *relayFixture) {
 			f.startProxy("right")

@@ -1,5 +1,7 @@
 package server
 
+import "context"
+
 // Activity shows whether an application uses a server. Tools that only send commands such as INFO do not.
 type Activity struct {
 	// These count from the server's start.
@@ -17,6 +19,19 @@ func (s *Server) Activity() Activity {
 		KeyRequests:     s.stats.programs.Load(),
 		LoginRejections: s.stats.loginRejections.Load(),
 		Connected:       int64(s.clients.len()),
+		KeyUsers:        s.stats.keyUsers.Load(),
 		Waiting:         s.clients.blocked.Load() + int64(s.broker.len()),
 	}
+}
+
+// countKeyRequest counts a program that the session has completed.
+func (s *session) countKeyRequest() {
+	s.stats.programs.Add(1)
+	if s.hasUsedKey {
+		return
+	}
+
+	s.hasUsedKey = true
+	s.stats.keyUsers.Add(1)
+	context.AfterFunc(s.ctx, func() { s.stats.keyUsers.Add(-1) })
 }

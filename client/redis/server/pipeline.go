@@ -228,7 +228,7 @@ func (p *pipeline) record(command string, program *engine.Program, latency time.
 		p.server.options.OnCommand(resp.IsServiceFailure(program.Reply), latency)
 	}
 	p.server.stats.command(command).nanoseconds.Add(int64(latency))
-	p.server.stats.programs.Add(1)
+	p.session.countKeyRequest()
 	p.server.stats.hits.Add(program.Lookups.Hits)
 	p.server.stats.misses.Add(program.Lookups.Misses)
 

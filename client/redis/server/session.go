@@ -26,6 +26,7 @@ type session struct {
 	loggedIn     bool
 	closing      bool // no further commands are read
 	isMonitoring bool // it has sent MONITOR
+	hasUsedKey   bool // it counts in [Activity.KeyUsers]
 
 	id       int64
 	name     string
