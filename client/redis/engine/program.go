@@ -16,6 +16,7 @@ type Program struct {
 	Reply   resp.Reply // provisional until [Conn.Execute] reports the program as finished
 	Cost    Cost
 	Lookups Lookups // of its latest execution
+	Tracer  Tracer  // may be nil
 
 	isTransaction bool
 	// watched is shared with the connection. A transaction is aborted if one of these keys has changed, and any other

@@ -13,6 +13,7 @@ func (c *Call) Invoke(cmd *Command, args []string, db Database) resp.Reply {
 		return rejection
 	}
 	inner.isInvoked = true
+	c.Trace(db, args)
 	return c.execution.runCommand(&inner)
 }
 
@@ -30,3 +31,19 @@ func (c *Call) ChargeReply(bytes int) { c.execution.charge(bytes) }
 
 // IsTrial reports whether this run only predicts the script's keys. It sees wrong data, so it must have no visible effect.
 func (c *Call) IsTrial() bool { return c.execution.isTrial() }
+
+// Tracer receives the commands that a program's scripts call. Its methods are called by one goroutine at a time, and delay
+// the other programs of the round.
+type Tracer interface {
+	// Restart begins an execution, which replaces all earlier ones.
+	Restart()
+	// Add reports a command. It must not retain args.
+	Add(db Database, args []string)
+}
+
+// Trace reports a command to [Program.Tracer], if that is set. [Call.Invoke] reports its own.
+func (c *Call) Trace(db Database, args []string) {
+	if tracer := c.execution.program.Tracer; tracer != nil {
+		tracer.Add(db, args)
+	}
+}

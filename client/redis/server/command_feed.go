@@ -10,6 +10,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/sys/logs"
 )
@@ -20,10 +21,12 @@ const maxFeedCommandBytes = 64 << 10
 
 // commandFeed sends each command to the clients that have sent MONITOR. It is safe for concurrent use.
 //
-// It shows a command when it arrives, and not when it runs, because a program runs again after a conflict.
+// It shows a command when it arrives, and not when it runs, because a program runs again after a conflict. The
+// commands of a script follow once it has its reply; see [scriptTrace].
 type commandFeed struct {
-	log      zerolog.Logger
-	isActive atomic.Bool // outputs is not empty; this spares all commands the lock
+	log         zerolog.Logger
+	isActive    atomic.Bool  // outputs is not empty; this spares all commands the lock
+	tracedBytes atomic.Int64 // in all scriptTraces
 
 	mu      sync.Mutex // guards outputs
 	outputs []*output
@@ -62,23 +65,33 @@ func (f *commandFeed) show(c *conn, args []string) {
 		return
 	}
 
-	now := time.Now()
-	line := fmt.Appendf(nil, "+%d.%06d [%d %s]",
-		now.Unix(), now.Nanosecond()/1000, *c.tx.currentDatabase(), c.in.socket.address)
 	args = redactArguments(name, args)
-	if c.budget.current.Total() > maxFeedCommandBytes {
+	f.broadcast(appendFeedLine(nil, *c.tx.currentDatabase(), c.in.socket.address, args), c.out)
+}
+
+// appendFeedLine appends a command as MONITOR shows it.
+func appendFeedLine(line []byte, db engine.Database, source string, args []string) []byte {
+	bytes := len(args) * resp.ElementBytes
+	for _, arg := range args {
+		bytes += len(arg)
+	}
+	if bytes > maxFeedCommandBytes {
 		args = shortenArguments(args)
 	}
+
+	now := time.Now()
+	line = fmt.Appendf(line, "+%d.%06d [%d %s]", now.Unix(), now.Nanosecond()/1000, db, source)
 	for _, arg := range args {
 		line = appendQuoted(append(line, ' '), arg)
 	}
-	line = append(line, "\r\n"...)
+	return append(line, "\r\n"...)
+}
 
+// broadcast sends lines to all monitoring clients but their sender, which would take them for its reply.
+func (f *commandFeed) broadcast(lines []byte, sender *output) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.outputs = slices.DeleteFunc(f.outputs, func(out *output) bool {
-		return out != c.out && !f.send(out, line) // The sender would take the line for its reply.
-	})
+	f.outputs = slices.DeleteFunc(f.outputs, func(out *output) bool { return out != sender && !f.send(out, lines) })
 }
 
 // send reports whether out's client is still connected. It gets only half of a connection's share of the buffers, because

@@ -44,3 +44,6 @@ func (s *Server) SetBufferLimit(bytes int64)   { s.buffers.limit = bytes }
 func (s *Server) BuffersUsed() int64           { return s.buffers.used.Load() }
 func (s *Server) BuffersAreFull() bool         { return s.buffers.isFull() }
 func (s *Server) BufferWaiters() *atomic.Int64 { return &s.buffers.waiters }
+
+// TracedBytes returns the memory of the commands that MONITOR has yet to show.
+func (s *Server) TracedBytes() int64 { return s.feed.tracedBytes.Load() }

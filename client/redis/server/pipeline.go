@@ -56,6 +56,7 @@ type replySlot struct {
 
 // add appends the program of the current command.
 func (p *pipeline) add(program *engine.Program) {
+	p.server.feed.trace(program, &p.server.buffers)
 	p.programs = append(p.programs, program)
 	p.slots = append(p.slots, p.currentSlot())
 }
@@ -142,6 +143,7 @@ func (p *pipeline) flush() {
 		programs, p.running = programs[finished:], p.running[finished:]
 		window = max(1, 2*finished)
 	}
+	discardTraces(programs)
 }
 
 // track records the keys that a program is about to read, if the client may cache them.
@@ -237,6 +239,7 @@ func (p *pipeline) record(command string, program *engine.Program, latency time.
 		finished.args = program.Calls[0].Args
 	}
 	p.server.slow.record(p.session, finished)
+	p.server.feed.showTrace(program, p.out)
 
 	for _, e := range program.Evictions() {
 		p.server.recordEviction(command, e)
