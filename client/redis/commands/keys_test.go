@@ -63,7 +63,7 @@ func TestCommands_RejectKeysAndValuesBeyondLimits(t *testing.T) {
 		require.Equal(f.T, "1", c.Do("DBSIZE"))
 
 		// The reply would be far larger than what was read.
-		require.Contains(f.T, c.Call(slices.Concat([]string{"MGET"}, slices.Repeat([]string{key}, 100))...), "exceed 16 MiB")
+		require.Contains(f.T, c.Call(slices.Concat([]string{"MGET"}, slices.Repeat([]string{key}, 100))...), "exceed an eighth")
 	})
 }
 
