@@ -71,8 +71,9 @@ func sizeChangeOf(accesses []itemAccess) (change sizeChange) {
 func (a *allowance) apply(change sizeChange) (storesJob bool) {
 	switch {
 	case change.added == 0 && change.removed > 0:
+		// A scheduler may remove a small index entry between taking its job and storing it.
 		a.removed += change.removed
-		a.bytes = allowanceRatio*a.removed + allowanceSlack
+		a.bytes = max(a.bytes, allowanceRatio*a.removed+allowanceSlack)
 	case change.added > 0 && change.added <= a.bytes && !change.storesString:
 		a.bytes -= change.added
 		return true

@@ -42,6 +42,21 @@ func TestTakenJob_MayUseReserve(t *testing.T) {
 	}
 }
 
+// Resque's scheduler pops a job, removes its timestamp from the schedule, and only then pushes the job.
+func TestTakenJob_KeepsAllowanceAfterSmallerRemoval(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		scheduler, job := f.Connect(), blob(2000)
+		callWith(scheduler, job, "RPUSH delayed:1 @")
+		scheduler.Do("ZADD schedule 1 1")
+		limitToCurrentSize(f)
+
+		scheduler.Do("LPOP delayed:1")
+		require.Equal(f.T, "OK; QUEUED; QUEUED; [0 1]", scheduler.Do("MULTI", "DEL delayed:1", "ZREM schedule 1", "EXEC"))
+		crowd(f)
+		require.Equal(f.T, "1", callWith(scheduler, job, "RPUSH queue @"))
+	})
+}
+
 func TestTakenJob_IsNotRateLimitersEntry(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()
