@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 )
 
 func TestWatcherGrace_IsBounded(t *testing.T) {
@@ -60,5 +61,28 @@ func TestCompaction_LetsWatchersPassLargeDeletion(t *testing.T) {
 			_, bytes := a.state().History()
 			return bytes <= 1<<20
 		})
+	})
+}
+
+// A summary watch gets no entries of a large flush. Its proxy must still learn that it has passed that revision, because
+// UNSUBSCRIBE waits for that.
+func TestWatch_ReportsProgressAfterSkippedFlush(t *testing.T) {
+	withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
+		var puts []kv.Op
+		for i := range 5000 {
+			puts = append(puts, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k", i)})
+		}
+		require.NoError(t, a.send(t.Context(), &kv.Txn{Then: puts}).err)
+
+		w, err := a.replica.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: a.state().Revision(), Summary: true})
+		require.NoError(t, err)
+		defer w.Close()
+		require.NoError(t, a.send(t.Context(), &kv.Txn{Then: redisformat.FlushAllOps()}).err)
+
+		start := time.Now()
+		event, err := w.Next(t.Context(), time.Hour)
+		require.NoError(t, err)
+		require.Equal(t, kv.Event{Revision: a.state().Revision()}, event)
+		require.Zero(t, time.Since(start))
 	})
 }
