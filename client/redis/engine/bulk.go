@@ -116,6 +116,13 @@ func (t *bulkTurn) release() {
 	}
 }
 
+// prefersLazyValues reports whether a read that was too large should first be retried without the values of a script's KEYS.
+// The script may not need them, and a few large values cost about as many round trips either way.
+func (b *batch) prefersLazyValues() bool {
+	p := b.programs[0]
+	return p.hasScript() && !p.hasManyKeys() && !b.retry.Plan().LazyValues
+}
+
 // readInParts calls read for consecutive parts of reads, and again for a shorter one if the store finds it too large. read
 // returns the size of its response.
 func readInParts(reads []keyRead, read func(part []keyRead) (bytes int, _ error)) error {
