@@ -153,6 +153,22 @@ func TestBulkRead_SeesTTLsOfOneInstant(t *testing.T) {
 	}
 }
 
+// The values exceed a response, but are too few for parts, so they come from the history, which has no deadlines.
+func TestBulkRead_WatchesExpiringKeys(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		keys := keyNames("k%d", 10)
+		putAll(f, keys, blob(mib), 100_000)
+
+		c := f.Connect()
+		c.Call(withKeys("WATCH", keys)...)
+		require.Equal(t, "[1]", exec(c, "", nil, "INCR z"))
+
+		c.Call(withKeys("WATCH", keys)...)
+		f.Connect().Do("EXPIRE k9 500")
+		require.Equal(t, "nil", exec(c, "", nil, "INCR z"))
+	})
+}
+
 func TestBulkRead_StartsOverAfterCompaction(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		keys := keyNames("k%d", 100)
