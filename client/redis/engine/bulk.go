@@ -1,9 +1,9 @@
 package engine
 
 import (
-	"cmp"
 	"context"
 	"errors"
+	"time"
 
 	"understudy.example/client/redis/engine/retry"
 	"understudy.example/client/redis/resp"
@@ -167,9 +167,13 @@ func (s *snapshot) loadUnchanged(reads []keyRead) (others []keyRead, bytes int, 
 			return 0, err
 		}
 
+		readAt := time.Now()
 		for i, r := range part {
 			result := res.Op(i)
-			now = cmp.Or(now, result.Expiry.Now)
+			if now == 0 {
+				now = result.Expiry.Now
+				s.ttlsReadAt = readAt
+			}
 			result.Expiry.Now = now
 
 			// A missing key may have been deleted since.

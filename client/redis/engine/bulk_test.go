@@ -169,6 +169,19 @@ func TestBulkRead_WatchesExpiringKeys(t *testing.T) {
 	})
 }
 
+// EXPIRETIME adds the TTL to the program's time, which begins only after the last part.
+func TestBulkRead_KeepsExpiryTimes(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		keys := keyNames("k%03d", 120)
+		putAll(f, keys, "1", 100_000)
+		c := f.Connect()
+		want := exec(c, "PEXPIRETIME K", keys)
+
+		limitRequests(f, func(int) { time.Sleep(time.Second) })
+		require.Equal(t, want, exec(c, "PEXPIRETIME K", keys))
+	})
+}
+
 func TestBulkRead_StartsOverAfterCompaction(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		keys := keyNames("k%d", 100)
