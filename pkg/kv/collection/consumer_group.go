@@ -100,7 +100,12 @@ func (g Group) Destroy() bool {
 	for _, kind := range []string{consumerRecord, ownerRecord, pendingRecord} {
 		g.records().deletePrefix(g.prefix(kind))
 	}
-	return g.records().delete(groupRecord + g.Name)
+	if !g.records().delete(groupRecord + g.Name) {
+		return false
+	}
+
+	g.Stream.gatherCounters()
+	return true
 }
 
 // ConsumerCount returns the number of consumers.

@@ -3,6 +3,7 @@ package collection
 import (
 	"encoding/binary"
 	"math"
+	"slices"
 
 	"understudy.example/pkg/kv"
 )
@@ -37,6 +38,23 @@ func (c *Collection) hasRecords() bool { return c.kind == TypeStream && c.index.
 func (s Stream) startCounting() {
 	if !s.hasRecords() {
 		s.additions = uint64(s.Len())
+	}
+}
+
+// gatherCounters moves the last few records into one leaf, which the root can embed.
+//
+// The records of consumers lie between the counters, and can push them into different pages. Those would outlast the last
+// group, so [Collection.HasGroups] would stay true, and a full map would reject the stream's entries as it does new jobs.
+func (s Stream) gatherCounters() {
+	count := s.index.root.count
+	if count > counterRecords {
+		return
+	}
+
+	records := slices.Collect(s.index.scan(Span{To: count}, 0))
+	s.index.remove(0, count)
+	for _, e := range records {
+		s.index.put(e.key, e.value)
 	}
 }
 

@@ -100,3 +100,27 @@ func TestStreamCounters_MatchGoldenRoot(t *testing.T) {
 	store.commit(s.Collection)
 	require.Equal(t, golden, store.values[testKey])
 }
+
+// The records of consumers lie between the two counters, so many of them push those into different leaves.
+func TestStreamCounters_ReturnToRootAfterLastGroup(t *testing.T) {
+	for _, consumers := range []int{1, 100, 5000} {
+		store := newStore(t, DefaultGeometry)
+		c := store.open(New(TypeStream))
+		for i := range 1000 {
+			addSample(c, i)
+		}
+		Stream{c}.Delete(StreamID{1000, 4})
+
+		g := Group{Stream{c}, "g"}
+		g.SetLastID(StreamID{})
+		for i := range consumers {
+			g.SetConsumer(Consumer{Name: fmt.Sprint("worker", i)})
+		}
+		c = store.commit(c)
+
+		require.True(t, Group{Stream{c}, "g"}.Destroy())
+		c = store.commit(c)
+		require.False(t, c.HasGroups(), "%d consumers", consumers)
+		require.Equal(t, "1000 1000-4", streamCounters(Stream{c}))
+	}
+}
