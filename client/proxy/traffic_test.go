@@ -7,8 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/resp"
 	"understudy.example/client/redis/server"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/transport/wire"
 )
 

@@ -98,7 +98,7 @@ func (u unpacked) notices(t *testing.T) {
 			requireText("\n" + module.Path + "@" + module.Version + "/")
 		}
 	}
-	for _, file := range []string{"LICENSE", "client/redis/lua/NOTICE"} {
+	for _, file := range []string{"LICENSE", "pkg/redis/lua/NOTICE"} {
 		requireText(unpacked{"../.."}.read(t, file))
 	}
 

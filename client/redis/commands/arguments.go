@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/resp"
 )
 
 // This file has the parsers of arguments that the data types share. They raise Redis's errors.

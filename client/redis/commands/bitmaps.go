@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/resp"
 )
 
 // This file implements the commands that combine and search whole bitmaps.

@@ -4,8 +4,8 @@ import (
 	"math"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/resp"
 )
 
 // claimOptions holds the options of XCLAIM.

@@ -4,8 +4,8 @@ import (
 	"math"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/resp"
 )
 
 // A read or XAUTOCLAIM that exceeded the limits of a program or of a full map would fail again each time that its worker

@@ -6,8 +6,8 @@ import (
 	"math"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/resp"
 )
 
 const replyLastIDInGroup = resp.ErrorReply("ERR The $ ID is meaningless in the context of XREADGROUP: " +

@@ -2,8 +2,8 @@ package commands
 
 import (
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/keyevent"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/keyevent"
+	"understudy.example/pkg/redis/resp"
 )
 
 // This file implements the commands that can write a key in another database.

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/resp"
 )
 
 // Redis adds floats as x86 long doubles, so 0.1 + 0.2 gives 0.3, unlike in a float64. These are their parameters, with

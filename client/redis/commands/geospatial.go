@@ -8,10 +8,10 @@ import (
 	"strings"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/geo"
-	"understudy.example/client/redis/keyevent"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/geo"
+	"understudy.example/pkg/redis/keyevent"
+	"understudy.example/pkg/redis/resp"
 )
 
 func geospatialCommands() []engine.Command {

@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/geo"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/geo"
+	"understudy.example/pkg/redis/resp"
 )
 
 // geoSearch is GEOSEARCH or one of its variants. The source is the call's last key, and a destination is its first.

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/presence"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/presence"
+	"understudy.example/pkg/redis/resp"
 )
 
 // This file implements the commands that concern the proxy rather than a data type, but that transactions and

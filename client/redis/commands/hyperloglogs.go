@@ -4,9 +4,9 @@ import (
 	"errors"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/hyperloglog"
-	"understudy.example/client/redis/keyevent"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/hyperloglog"
+	"understudy.example/pkg/redis/keyevent"
+	"understudy.example/pkg/redis/resp"
 )
 
 // This file implements the commands on HyperLogLogs, which are strings. See https://redis.io/docs/latest/commands/.

@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/resp"
 )
 
 // This file implements COMMAND, from which libraries learn what they may send. It describes only what is supported.

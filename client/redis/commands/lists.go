@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/keyevent"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/keyevent"
+	"understudy.example/pkg/redis/resp"
 )
 
 func listCommands() []engine.Command {

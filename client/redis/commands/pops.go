@@ -5,9 +5,9 @@ import (
 	"strings"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/keyevent"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/keyevent"
+	"understudy.example/pkg/redis/resp"
 )
 
 // This file implements the pops from several keys, which lists and sorted sets share.

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/presence"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/presence"
+	"understudy.example/pkg/redis/resp"
 )
 
 // This file implements the commands that publish messages and count subscribers. Each count is the sum of this proxy's own

@@ -5,8 +5,8 @@ import (
 	"sync"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/resp"
 )
 
 // keySampler draws keys without listing their database. It is safe for concurrent use.

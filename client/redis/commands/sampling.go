@@ -6,8 +6,8 @@ import (
 	"strconv"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/resp"
 )
 
 // This file has what hashes, sets and sorted sets share in order to return a part of their elements.

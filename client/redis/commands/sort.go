@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/keyevent"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/keyevent"
+	"understudy.example/pkg/redis/resp"
 )
 
 // This file implements SORT.

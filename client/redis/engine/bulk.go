@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"understudy.example/client/redis/engine/retry"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/resp"
 )
 
 // The store limits the size of a request and of its response. A program must not notice, so it reads its keys in parts, and

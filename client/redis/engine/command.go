@@ -1,9 +1,9 @@
 package engine
 
 import (
-	"understudy.example/client/redis/keyevent"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/keyevent"
+	"understudy.example/pkg/redis/resp"
 )
 
 // Command describes a Redis command. Its functions get all arguments, beginning with the name, and report a bad one with

@@ -3,7 +3,7 @@ package engine
 import (
 	"unsafe"
 
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/resp"
 )
 
 // draft is the memory of an item's new string, while one execution may modify it in place (copy-on-write). It ends when the

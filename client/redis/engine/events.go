@@ -1,6 +1,6 @@
 package engine
 
-import "understudy.example/client/redis/keyevent"
+import "understudy.example/pkg/redis/keyevent"
 
 // This file records what commands have done to each item. The commit stores that with the key's change, from which
 // notifications.go derives the keyspace notifications.

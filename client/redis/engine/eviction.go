@@ -5,9 +5,9 @@ import (
 	"errors"
 	"slices"
 
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/resp"
 )
 
 // Applications do not expect a write to a cache to fail. They either crash, or ignore the error and keep reading the value

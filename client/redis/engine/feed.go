@@ -6,12 +6,12 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"understudy.example/client/redis/presence"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/presence"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/routing"
 )

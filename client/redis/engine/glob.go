@@ -3,7 +3,7 @@ package engine
 import (
 	"strings"
 
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/resp"
 )
 
 // maxPatternBytes bounds the cost of a match, which can be the product of the lengths of pattern and name.

@@ -13,8 +13,8 @@ import (
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/transport/routing"
 )
 

@@ -3,11 +3,11 @@ package engine
 import (
 	"time"
 
-	"understudy.example/client/redis/presence"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/presence"
+	"understudy.example/pkg/redis/resp"
 )
 
 // A message is a key with a random name, which the subscribers' proxies watch. It therefore crosses proxies, keeps its

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
 	"understudy.example/client/redis/server"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/testkit/testsize"
 )
 

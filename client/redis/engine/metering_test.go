@@ -16,11 +16,11 @@ import (
 
 	"understudy.example/client/redis/commands"
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/presence"
-	"understudy.example/client/redis/resp"
 	"understudy.example/client/redis/scripting"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/presence"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/testkit/fakemap"
 )
 

@@ -7,11 +7,11 @@ import (
 	"strconv"
 	"strings"
 
-	"understudy.example/client/redis/keyevent"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/keyevent"
+	"understudy.example/pkg/redis/resp"
 )
 
 // Nobody publishes keyspace notifications. Each proxy derives them from the map's history, in the watch that also carries

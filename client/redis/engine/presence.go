@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"understudy.example/client/redis/presence"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/presence"
 )
 
 // Presence returns the recorder of this proxy's subscribers and named clients. The engine closes it.

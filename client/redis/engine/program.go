@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"understudy.example/client/redis/engine/retry"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/resp"
 )
 
 // Program is what must be atomic: a command, a script or a transaction. It may be executed any number of times before

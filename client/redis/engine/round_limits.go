@@ -3,9 +3,9 @@ package engine
 import (
 	"time"
 
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/resp"
 )
 
 // A round executes no further programs once they have written or returned this many bytes, or used this much time. The

@@ -1,6 +1,6 @@
 package engine
 
-import "understudy.example/client/redis/resp"
+import "understudy.example/pkg/redis/resp"
 
 // This file has the methods of [Call] for a command with [Command.IsScript].
 

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/transport/routing"
 )
 

@@ -1,6 +1,6 @@
 package engine
 
-import "understudy.example/client/redis/resp"
+import "understudy.example/pkg/redis/resp"
 
 // A program's work is limited because the map's other programs wait for it. It is counted instead of timed, so that a busy
 // host accepts what an idle one does. A step takes 1 to 2 ns on an idle core.

@@ -1,8 +1,8 @@
 package engine
 
 import (
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/resp"
 )
 
 // undeclaredBatch is how many keys [Call.ReadUndeclared] reads together. As many roots of 16 KiB fit in one response.

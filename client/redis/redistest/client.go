@@ -13,7 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/transport/access"
 )
 

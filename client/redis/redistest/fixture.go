@@ -18,10 +18,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
 	"understudy.example/client/redis/server"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"

@@ -5,9 +5,9 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/client/redis/lua"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/lua"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/logs"
 )
 

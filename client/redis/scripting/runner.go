@@ -17,8 +17,8 @@ import (
 
 	"understudy.example/client/redis/commands"
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/lua"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/lua"
+	"understudy.example/pkg/redis/resp"
 )
 
 // The ratios of the proxy's memory to its parts.

@@ -9,7 +9,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/lua"
+	"understudy.example/pkg/redis/lua"
 )
 
 func TestFormatArgument_MatchesRedis(t *testing.T) {

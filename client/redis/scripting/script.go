@@ -10,9 +10,9 @@ import (
 
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
-	"understudy.example/client/redis/lua"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/lua"
+	"understudy.example/pkg/redis/resp"
 )
 
 const (

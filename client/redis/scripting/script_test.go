@@ -9,8 +9,8 @@ import (
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
-	"understudy.example/client/redis/resp"
 	"understudy.example/client/redis/scripting"
+	"understudy.example/pkg/redis/resp"
 )
 
 func TestScript_ConvertsValues(t *testing.T) {

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"strings"
 
-	"understudy.example/client/redis/lua"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/lua"
+	"understudy.example/pkg/redis/resp"
 )
 
 // This file implements https://redis.io/docs/latest/develop/programmability/lua-api/#data-type-conversion.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/presence"
+	"understudy.example/pkg/redis/presence"
 )
 
 // announcementDelay is how long a connection must have had its name before other proxies list it. Some libraries name

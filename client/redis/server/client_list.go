@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/client/redis/presence"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/presence"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/transport/routing"
 )
 

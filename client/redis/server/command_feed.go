@@ -11,7 +11,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/logs"
 )
 

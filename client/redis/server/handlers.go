@@ -8,9 +8,9 @@ import (
 
 	"understudy.example/client/redis/commands"
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/presence"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/presence"
+	"understudy.example/pkg/redis/resp"
 )
 
 // handler executes a command that needs the state of its connection.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/routing"
 )

@@ -4,7 +4,7 @@ import (
 	"strings"
 
 	"understudy.example/client/redis/commands"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/resp"
 )
 
 // replyMode is the state of CLIENT REPLY. As in Redis, it also suppresses errors, but never a [resp.PushReply].

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/redis/redistest"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/resp"
 )
 
 func TestReplies_StayAligned(t *testing.T) {

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/resp"
 )
 
 // traceShareRatio limits the sum of all traces to a part of [bufferMemory.share]. A trace is sent in one piece, so a larger

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/transport/routing"
 )
 

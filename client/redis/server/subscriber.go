@@ -5,9 +5,9 @@ import (
 	"slices"
 
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/presence"
-	"understudy.example/client/redis/resp"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/presence"
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/logs"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"strings"
 
-	"understudy.example/client/redis/resp"
 	"understudy.example/client/redis/tracking"
+	"understudy.example/pkg/redis/resp"
 )
 
 // trackingMemoryRatio limits the tracked keys to that part of the proxy's memory.

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/redis/redistest"
-	"understudy.example/client/redis/resp"
+	"understudy.example/pkg/redis/resp"
 )
 
 func TestCommandReader_FollowsRedisInEdgeCases(t *testing.T) {
